@@ -9,7 +9,7 @@ import (
 
 // The types of upgrades and state checks. Package server documents their fields.
 type (
-	// UpgradeAction is what Node.Upgrade does.
+	// UpgradeAction selects what Node.Upgrade does.
 	UpgradeAction = client.UpgradeAction
 	// UpgradeStatus describes the active version, and what prevents the next step of an upgrade. Its main fields are
 	// Finalized, Held, Version, CanFinalize and Blockers.
@@ -26,19 +26,20 @@ type (
 const (
 	// UpgradeShow changes nothing.
 	UpgradeShow = client.UpgradeShow
-	// UpgradeFinalize lets a cluster that oarlock 0.2.0 or 0.1.0 has created use application versions and schemas.
-	// Afterwards, no server can go back to those releases. Every member must be reachable and upgraded.
+	// UpgradeFinalize enables application versions and schemas in a cluster created by oarlock 0.2.0 or 0.1.0. Afterwards,
+	// no server can go back to those releases. Every member must be reachable and upgraded.
 	UpgradeFinalize = client.UpgradeFinalize
 	// UpgradeFinalizeHeld is UpgradeFinalize and UpgradeHold in one step.
 	UpgradeFinalizeHeld = client.UpgradeFinalizeHeld
 	// UpgradeHold stops the activation of new versions and schemas, so that servers can go back to the previous program.
 	UpgradeHold = client.UpgradeHold
-	// UpgradeRelease ends a hold.
+	// UpgradeRelease undoes UpgradeHold.
 	UpgradeRelease = client.UpgradeRelease
 )
 
-// Upgrade performs an action in all groups and shards, and returns the cluster's status after it. It works on every node,
-// and is safe to repeat. If it fails in some groups, the error names them, and matches ErrUnknown if others have changed.
+// Upgrade performs an action in all groups and shards, and returns the cluster's resulting status. It works on every
+// node, and is safe to repeat. If it fails in some groups, the error names them. The error matches ErrUnknown if the
+// action has changed other groups.
 //
 // Finalized and Held are true if they are true of every group. The versions are those of the first group that has a
 // blocker or a version left to activate, or else of group 1. With several groups, each blocker's Reason names the first
@@ -86,9 +87,9 @@ func (n *Node) ReleaseQuarantine(ctx context.Context, id ServerID) error {
 	return n.Client().ReleaseQuarantine(ctx, id)
 }
 
-// ReplaceState replaces the state of a server that differs with the leader's, which a majority must share. The server
-// keeps a copy of its old state. Call Verify afterwards: it ends the quarantine. If there is no majority, see
-// client.Client.ReplaceState.
+// ReplaceState overwrites a diverged server's state with the leader's state. A majority must have the same state as the
+// leader. The server keeps a copy of its old state. Call Verify afterwards to end the quarantine. If no majority agrees,
+// see client.Client.ReplaceState.
 func (n *Node) ReplaceState(ctx context.Context, id ServerID) (Replacement, error) {
 	if err := n.Client().RequireSingleGroup(ctx); err != nil {
 		return Replacement{}, withGroupAdvice(err)

@@ -17,8 +17,8 @@ import (
 )
 
 // Backup writes a backup of all groups to a writer. The backup contains all writes acknowledged before the call. The
-// cluster continues to serve, and the backup yields to its commands. To write a file, use BackupFile. If you store the
-// output in another way, report that with client.Client.RecordBackup.
+// cluster continues to serve, and commands take priority over the backup. To write a file, use BackupFile. If you store
+// the output in another way, record the backup with client.Client.RecordBackup.
 func (n *Node) Backup(ctx context.Context, to io.Writer) (backup.Info, error) {
 	return n.Client().Backup(ctx, to, client.BackupOptions{AllGroups: true})
 }
@@ -69,9 +69,9 @@ type RollbackOptions = config.RollbackOptions
 // backup are lost. The membership does not change, and all members must be reachable.
 //
 // Before the cluster's state is replaced, one server executes the backup's log entries, if there are any, and restores
-// the result as a test. If its state machine fails, that server stops and must be restarted. After an error the
-// cluster's state is unchanged, unless the error matches client.ErrUnknown. Several groups are rolled back one after the
-// other, so that error can also mean that only some of them were.
+// the result as a test. If its state machine fails, that server stops and must be restarted. After an error the cluster's
+// state is unchanged, unless the error matches client.ErrUnknown. Several groups are rolled back one after the other, so
+// ErrUnknown can also mean that only some groups were rolled back.
 func (n *Node) Rollback(ctx context.Context, file string, o RollbackOptions) error {
 	r := offline.Rolling{RollbackOptions: offline.RollbackOptions(o), Client: n.Client(), WholeCluster: true}
 	_, err := r.ToPath(ctx, file)

@@ -42,7 +42,7 @@ var (
 	ErrSeveralGroups = client.ErrSeveralGroups
 	// ErrNoShards reports that the cluster has no shard set with that name, or that the set was deleted.
 	ErrNoShards = client.ErrNoShards
-	// ErrShardsExist reports that a shard set with that name has other options.
+	// ErrShardsExist reports that a shard set with that name already exists with different options.
 	ErrShardsExist = client.ErrShardsExist
 	// ErrPlacement reports that the servers cannot hold the shards as requested; the message says why.
 	ErrPlacement = client.ErrPlacement

@@ -21,31 +21,31 @@ type Model[S, C, R any] struct {
 
 	core        *modelCore[S]
 	unnamed     *Command[S, C, R]
-	onlyNamed   bool // the model comes from ModelOf
+	onlyNamed   bool // the model was created by ModelOf, so it accepts only named commands
 	name        string
 	formerNames []string
-	onTimer     []func(S, Entry, string) // by position in Codec.TimersFields
+	onTimer     []func(S, Entry, string) // the callback of each Timers field, in the order of Codec.TimersFields
 	reads       localReads[S]
 }
 
-// modelTypes is what a caller needs to know about a model.
+// modelTypes is the part of a model that is needed to encode and decode calls and their answers.
 type modelTypes struct {
 	codec  *typed.Codec
-	errors []error // the declared ones
+	errors []error // the errors declared with Model.Errors
 }
 
 // modelCore is the part of a model that does not depend on the types of its unnamed command.
 type modelCore[S any] struct {
 	modelTypes
-	lowest     uint64                 // 0 unless the program declares versions
-	migrations []func(S, Entry) error // to each version above the lowest; an element may be nil
+	lowest     uint64                 // the lowest supported application version; 0 if the program declares no versions
+	migrations []func(S, Entry) error // element i migrates the state to version lowest+i+1, and may be nil
 	commands   map[typed.Call]func(state *typed.State, version uint64, entry Entry) []byte
 	queries    map[typed.Call]func(state *typed.State, query []byte) ([]byte, error)
 }
 
 func (c *modelCore[S]) highest() uint64 { return c.lowest + uint64(len(c.migrations)) }
 
-// requireUnused panics if a declaration comes so late that running machines would differ by it.
+// requireUnused panics if the model is already in use. A declaration at that point could make running state machines diverge.
 func (c *modelCore[S]) requireUnused(declaration string) {
 	if c.codec.InUse() {
 		panic("oarlock: " + declaration + ": the model is already in use; complete it before you call New or Propose")
@@ -84,9 +84,8 @@ func ModelOf[S any](empty S) *Model[S, struct{}, struct{}] {
 
 var errOnlyNamed = errors.New("the command has no name, but this model has only named commands")
 
-// Errors declares errors that callers can test for with errors.Is, also if a command or query wraps them. The text of
-// an error identifies it between programs, so keep it. Errors returns m. Call it before New. It panics if two errors
-// have the same text.
+// Errors declares errors that callers can test for with errors.Is, even if a command or query wraps them. Programs identify an
+// error by its text, so do not change the text. Errors returns m. Call it before New. It panics if two errors have the same text.
 func (m *Model[S, C, R]) Errors(errs ...error) *Model[S, C, R] {
 	m.core.requireUnused("Model.Errors")
 	for _, err := range errs {
@@ -108,12 +107,12 @@ func (m *Model[S, C, R]) Named(name string, formerNames ...string) *Model[S, C, 
 	return m
 }
 
-// Version declares the next version of the application; the arguments of NewModel are version 1. Once every member has
-// the version, all replicas call migrate at the same log entry, and execute later commands with apply. A nil migrate
-// leaves the state as it is, and a nil apply keeps the previous function. An error from migrate stops the replica.
-// For a named command, see Command.Version.
+// Version declares the next version of the application; the state and function passed to NewModel are version 1. Once
+// every member supports the version, all replicas call migrate at the same log entry, and execute later commands with
+// apply. A nil migrate leaves the state as it is, and a nil apply keeps the previous function. An error from migrate
+// stops the replica. For a named command, see Command.Version.
 //
-// Version returns m. Call it before New. It panics if the number does not follow the previous one.
+// Version returns m. Call it before New. It panics if version is not the previous version plus one.
 func (m *Model[S, C, R]) Version(version uint64, migrate func(state S, entry Entry) error,
 	apply func(state S, entry Entry, command C) (R, error),
 ) *Model[S, C, R] {
@@ -128,8 +127,8 @@ func (m *Model[S, C, R]) Version(version uint64, migrate func(state S, entry Ent
 	return m
 }
 
-// Since declares that the arguments of NewModel are the given version, and that the program implements no earlier one.
-// It returns m. Call it before Version and New.
+// Since sets the lowest application version that the program supports. The state and function passed to NewModel then
+// count as that version instead of version 1. It returns m. Call it before Version and New.
 func (m *Model[S, C, R]) Since(version uint64) *Model[S, C, R] {
 	if version == 0 || m.core.lowest != 0 {
 		panic("oarlock: Model.Since: call it once, before Version, with a version of at least 1")
@@ -142,9 +141,9 @@ func (m *Model[S, C, R]) Since(version uint64) *Model[S, C, R] {
 // sim.Check: smtest.Run(t, m.New, …). Without a server, the machine runs the highest version.
 func (m *Model[S, C, R]) New() StateMachine { return m.NewWith(nil) }
 
-// NewWith is like New, but passes the empty state, in the highest version, to fill. Use it to make a backup from
-// existing data with BackupMachine. A node refuses the result with statemachine.ErrFilled, because the other servers
-// would not have the data.
+// NewWith is like New, but calls fill to populate the state, after migrating the empty state to the highest version. Use
+// it to make a backup from existing data with BackupMachine. A node refuses to run such a state machine
+// (statemachine.ErrFilled), because the other servers would not have the data.
 func (m *Model[S, C, R]) NewWith(fill func(state S)) StateMachine {
 	if i := slices.IndexFunc(m.onTimer, func(fire func(S, Entry, string)) bool { return fire == nil }); i >= 0 {
 		panic(fmt.Sprintf("oarlock: Model.New: no function fires the timers in the field %s; call OnTimer", m.core.codec.TimersFields()[i]))

@@ -17,10 +17,10 @@ import (
 type Command[S, C, R any] struct {
 	model    *modelCore[S]
 	call     typed.Call
-	versions []commandVersion[S, C, R] // from the lowest to the highest
+	versions []commandVersion[S, C, R] // the apply functions, sorted by ascending version
 }
 
-// commandVersion holds the function that executes a command from a version on.
+// commandVersion holds a command's apply function, and the first application version that uses it.
 type commandVersion[S, C, R any] struct {
 	since uint64
 	apply func(S, Entry, C) (R, error)
@@ -47,7 +47,7 @@ func newCommand[S, C, R any](model *modelCore[S], call typed.Call, apply func(S,
 	return c
 }
 
-// Version replaces the apply function from the given version of the application on. Declare that version with
+// Version sets the apply function for the given application version and later ones. Declare that version with
 // Model.Version first. Version returns c.
 func (c *Command[S, C, R]) Version(version uint64, apply func(state S, entry Entry, command C) (R, error)) *Command[S, C, R] {
 	c.model.requireUnused("Command.Version")
@@ -115,8 +115,8 @@ func (c *Command[S, C, R]) Encode(command C) []byte {
 	return encoded
 }
 
-// Decode returns the argument in the bytes of a command, such as those of a feed item. ok is false if the bytes belong
-// to another command. Decode ignores fields that C lacks. It cannot tell whether apply has refused the command.
+// Decode extracts the argument from an encoded command, for example from a feed item. ok is false if the bytes belong to
+// another command. Decode ignores fields that C lacks. It cannot tell whether apply has refused the command.
 func (c *Command[S, C, R]) Decode(encoded []byte) (command C, ok bool, err error) {
 	var decoded C
 	if ok, err = c.model.codec.Decode(c.call, encoded, &decoded); err != nil {
@@ -164,9 +164,9 @@ type Query[Q, A any] struct {
 	call  typed.Call
 }
 
-// NewQuery adds a named query to a model. Unlike Model.Read, it also serves remote clients. The answer function must
-// not change the state, but its result may refer to the state. If it returns NotYet, the caller waits. Any other error
-// reaches the caller as the error of a command does.
+// NewQuery adds a named query to a model. Unlike Model.Read, it also serves remote clients. The answer function must not
+// change the state, but its result may refer to the state. If it returns NotYet, the caller waits. Any other error
+// reaches the caller as a *Refused, like the error of a command.
 //
 // Call NewQuery before the model's first use. It panics if the name is taken or a type cannot be encoded.
 func NewQuery[S, Q, A, C0, R0 any](model *Model[S, C0, R0], name string, answer func(state S, query Q) (A, error)) *Query[Q, A] {
@@ -229,7 +229,7 @@ type matchedRefusal struct{ errs []error }
 func (m *matchedRefusal) Error() string   { return m.errs[0].Error() }
 func (m *matchedRefusal) Unwrap() []error { return m.errs }
 
-// encodeAnswer encodes what a model's function has returned.
+// encodeAnswer encodes the result or error that a command's or query's function has returned.
 func encodeAnswer[R any](model *modelTypes, state *typed.State, call typed.Call, result *R, failure error) ([]byte, error) {
 	var refusal typed.Refusal
 	if failure != nil {
@@ -243,7 +243,8 @@ func encodeAnswer[R any](model *modelTypes, state *typed.State, call typed.Call,
 	return state.EncodeAnswer(call, refusal, result)
 }
 
-// decodeAnswer is the inverse of encodeAnswer. outcome says what has happened to the call.
+// decodeAnswer is the inverse of encodeAnswer. outcome, such as "the command was executed", begins the error message if
+// decoding fails.
 func decodeAnswer[R any](model *modelTypes, call typed.Call, answer []byte, outcome string) (none R, err error) {
 	var result R
 	refusal, err := model.codec.DecodeAnswer(call, answer, &result)

@@ -13,15 +13,16 @@ import (
 type modelMachine[S, C, R any] struct {
 	model  *Model[S, C, R]
 	state  *typed.State
-	active uint64 // 0 until a server sets it, or the machine is used without one
-	filled bool   // by NewWith
+	active uint64 // the active application version; 0 until SetVersion or ready sets it
+	filled bool   // NewWith has populated the state
 }
 
 func (m *modelMachine[S, C, R]) wasFilled() bool { return m.filled }
 
 func (m *modelMachine[S, C, R]) markSharded() { m.model.reads.sharded.Store(true) }
 
-// ready returns the state. A machine without a server first migrates to the highest version.
+// ready returns the state. If no server has set the active version, as in tests, it first migrates the state to the
+// highest version.
 func (m *modelMachine[S, C, R]) ready() *typed.State {
 	if lowest, highest := m.Versions(); m.active == 0 {
 		for m.active = lowest; m.active < highest; m.active++ {
@@ -86,7 +87,8 @@ func (m *modelMachine[S, C, R]) Restore(snapshot io.Reader) error {
 // StateHash implements statemachine.Hasher.
 func (m *modelMachine[S, C, R]) StateHash() uint64 { return m.ready().Hash() }
 
-// Application implements statemachine.Identified. Declared versions take the place of the version string.
+// Application implements statemachine.Identified. The version string is empty, because a model reports its versions
+// through Versions.
 func (m *modelMachine[S, C, R]) Application() (name, version string) { return m.model.name, "" }
 
 // FormerNames implements statemachine.Renamed.
@@ -140,8 +142,9 @@ func (m *modelMachine[S, C, R]) Admit(command []byte) error {
 	return nil
 }
 
-// Refusal returns the reason for which a result refuses its command, or "". Package smtest calls it.
+// Refusal returns the refusal reason in an encoded result, or "" if the command was not refused. Package smtest calls it.
 func (m *modelMachine[S, C, R]) Refusal(result []byte) (string, error) { return typed.Reason(result) }
 
-// CheckSnapshotKeepsState returns an error if a snapshot would change a time in the state. Package smtest calls it.
+// CheckSnapshotKeepsState returns an error if a snapshot would change a time.Time in the state, for example by dropping
+// its zone. Package smtest calls it.
 func (m *modelMachine[S, C, R]) CheckSnapshotKeepsState() error { return m.ready().CheckTimes() }

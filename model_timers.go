@@ -13,7 +13,7 @@ import (
 // to Model.OnTimer. The zero value has no timers. Timers count cluster time (see Entry).
 type Timers typed.Timers
 
-// Set starts the timer with the given key, or moves it. The timer is due at the given time after the entry.
+// Set starts the timer with the given key, or reschedules it. The timer is due at the cluster time entry.Time + after.
 func (t *Timers) Set(entry Entry, key string, after time.Duration) {
 	(*typed.Timers)(t).Set(key, entry.Time+min(int64(after), math.MaxInt64-max(entry.Time, 0)))
 }
@@ -24,7 +24,7 @@ func (t *Timers) Stop(key string) { (*typed.Timers)(t).Stop(key) }
 // Due returns the cluster time at which a timer fires. ok is false if it has fired, or was stopped or never set.
 func (t *Timers) Due(key string) (nanos int64, ok bool) { return (*typed.Timers)(t).Due(key) }
 
-// OnTimer sets the function that fires the Timers in the named field of the state. It must be as deterministic as
+// OnTimer sets the function to call when a timer in the named field of the state expires. It must be as deterministic as
 // apply. Its entry has only an Index and a Time. OnTimer returns m. Call it before New, once for each such field.
 //
 // Timers fire in the order of their times, and before any command of the same or a later time. So apply never sees
@@ -40,8 +40,8 @@ func (m *Model[S, C, R]) OnTimer(field string, fire func(state S, entry Entry, k
 	return m
 }
 
-// timedMachine is the state machine of a model that has timers. Other models must not implement Scheduled, because
-// the server would then count a clock entry as a use of their state.
+// timedMachine is the state machine of a model that has timers. Other models must not implement Scheduled, because the
+// server would then treat clock entries as if they could change the state.
 type timedMachine[S, C, R any] struct{ *modelMachine[S, C, R] }
 
 // Apply implements StateMachine.

@@ -11,18 +11,18 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// Topics lets a state machine wake only the queries that wait for what it has changed. Embed it in a model's state or
-// in your own state machine, and call its method Changed(topic) whenever you change something that a query may wait
-// for. Topics is not stored. Without it, every waiting query runs again after every batch of commands.
+// Topics lets a state machine wake only the queries that are waiting for the data that changed. Embed it in a model's state or in
+// your own state machine, and call its method Changed(topic) whenever you change something that a query may wait for. Topics is
+// not included in snapshots. Without it, every waiting query runs again after every batch of commands.
 type Topics = statemachine.Topics
 
-// NotYet returns the error with which a query waits. The server runs the query again after one of the topics has
-// changed. Without topics, it does so after every batch of commands.
+// NotYet creates the error that a query function returns to make its caller wait. The server runs the query again after
+// one of the topics has changed. Without topics, it does so after every batch of commands.
 func NotYet(topics ...string) error { return statemachine.NotYet(topics...) }
 
-// Read calls the given function with the node's state. Consistency works as in Node.Query. Commands are blocked while
-// the function runs. Copy the data you need; do not modify the state or keep references to it. The function
-// must not call Propose, Query or Read: such a call waits for itself, and the node reports it as a problem.
+// Read calls the given function with the node's state. Consistency works as in Node.Query. Commands are blocked while the
+// function runs. Copy the data you need; do not modify the state or keep references to it. The function must not call
+// Propose, Query or Read: such a call deadlocks, and the node reports it as a problem.
 //
 // The function never runs after Read has returned. If ctx is done while the function is running, Read waits for it.
 // The error matches ErrBehind if this node's state machine is stuck or quarantined, or if its disk is full.
@@ -49,8 +49,8 @@ func (m *Model[S, C, R]) Wait(ctx context.Context, node *Node, ready func(state 
 	})
 }
 
-// localReads holds the functions of pending calls of Read and Wait. Each call sends a random key as its query, so it
-// also reaches a machine that another one wraps, and a remote client cannot guess it.
+// localReads holds the callbacks of pending Read and Wait calls, each under a random key that a remote client cannot
+// guess. The call sends the key as an ordinary query, so it works even if another state machine wraps the model's.
 type localReads[S any] struct {
 	pending sync.Map    // from readKey to *localRead[S]
 	sharded atomic.Bool // the model also runs as a shard, which these calls do not reach
@@ -60,12 +60,13 @@ type localReads[S any] struct {
 // A readKey is localReadMark, followed by random bytes.
 type readKey [len(localReadMark) + 16]byte
 
-// localReadMark has the form of a named query without a name.
+// localReadMark is the prefix of the queries that Read and Wait send. It looks like a named query with an empty name, so
+// it cannot collide with a real one.
 const localReadMark = "\xc1\xa0local"
 
 type localRead[S any] struct {
 	mu   sync.Mutex    // held while read runs, because it may write to the caller's variables
-	read func(S) error // nil once it has succeeded, or its call has returned
+	read func(S) error // the callback; nil once it has succeeded, or Read or Wait has returned
 }
 
 func (l *localReads[S]) run(ctx context.Context, node *Node, consistency []Consistency, read func(S) error) error {
@@ -75,7 +76,7 @@ func (l *localReads[S]) run(ctx context.Context, node *Node, consistency []Consi
 		})
 	}
 	var key readKey
-	_, _ = rand.Read(key[copy(key[:], localReadMark):]) // It never fails.
+	_, _ = rand.Read(key[copy(key[:], localReadMark):]) // rand.Read never fails.
 	r := &localRead[S]{read: read}
 	l.pending.Store(key, r)
 	defer func() {
@@ -97,13 +98,13 @@ func (l *localReads[S]) run(ctx context.Context, node *Node, consistency []Consi
 
 var errOtherModel = fmt.Errorf("%w: the node does not run this Model: call the Model whose New has made the node's state machine", wire.ErrQuery)
 
-// answer runs the function that a query stands for. local is false if the query does not come from Read or Wait.
+// answer runs the Read or Wait callback whose key is query. local is false if the query does not come from Read or Wait.
 func (l *localReads[S]) answer(query []byte, state S) (local bool, err error) {
 	if len(query) != len(readKey{}) || string(query[:len(localReadMark)]) != localReadMark {
 		return false, nil
 	}
 	found, ok := l.pending.Load(readKey(query))
-	if !ok { // The call has returned, or belongs to another Model.
+	if !ok { // Read or Wait has already returned, or was called on another Model.
 		return true, nil
 	}
 	r := found.(*localRead[S])

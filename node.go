@@ -16,11 +16,11 @@ import (
 )
 
 // A Node is one running server of a cluster. Its methods may be called from any goroutine, but not from the state
-// machine's methods or from the function passed to Model.Read: such a call would wait for itself.
+// machine's methods or from the function passed to Model.Read: such a call would deadlock.
 //
-// With the setting log.repair, a node replaces a damaged store while it runs. It then empties the state machine by
-// passing a snapshot to Restore that it took before the first command. If that is not possible, the node stops, and
-// replaces the store at its next start.
+// With the setting log.repair, a node replaces a damaged store while it runs. It then resets the state machine by calling
+// Restore with a snapshot of the empty state, taken before the first command. If that is not possible, the node stops,
+// and replaces the store at its next start.
 type Node struct {
 	node   *node.Node
 	logger *slog.Logger
@@ -40,7 +40,7 @@ func newNode(o Options, start func(launch.Options) (*node.Node, error)) (*Node, 
 	return &Node{node: started, logger: l.Node.Logger}, nil
 }
 
-// withGroupAdvice adds the way out to an error that matches ErrSeveralGroups.
+// withGroupAdvice appends a hint about which options to set if err matches ErrSeveralGroups.
 func withGroupAdvice(err error) error {
 	if errors.Is(err, ErrSeveralGroups) {
 		return fmt.Errorf("%w (Options.DefaultGroupOnly for the default group, client.Options.Group for the others)", err)
@@ -50,8 +50,8 @@ func withGroupAdvice(err error) error {
 
 // Open reads a cluster file and starts the server that has the given id. It calls Load, sets Machine, and calls Start.
 //
-// If the file has a [pod] table, pass the id 0. Open then waits for a cluster while the pod's volume is empty. To be
-// able to cancel that wait, call Load and Join instead. See docs/kubernetes.md.
+// If the file has a [pod] table, pass the id 0. If the pod's volume is empty, Open then waits until there is a cluster to
+// join. To be able to cancel that wait, call Load and Join instead. See docs/kubernetes.md.
 func Open(file string, id ServerID, machine StateMachine) (*Node, error) {
 	o, err := Load(file, id)
 	if err != nil {
@@ -79,10 +79,10 @@ func Start(o Options) (*Node, error) { return newNode(o, launch.Start) }
 // state machine. The error matches ErrMemberExists if a member already has this id with a different store; see
 // Options.ReplaceDisk.
 //
-// Without Options.OpenGroups, Join leaves out the groups that the application opens itself. Status lists them as a
-// problem until you have added the server to them.
+// Without Options.OpenGroups, Join does not add the server to the groups that the application opens itself. Status lists
+// them as a problem until you have added the server to them.
 //
-// In a cluster with shards, the server becomes a learner if there are five voters. It gets its shards after Join returns.
+// In a cluster with shards, the server becomes a learner if there are already five voters. It gets its shards after Join returns.
 //
 // Join is safe to call at every start. An existing member simply restarts, and a removed server stays removed: the error
 // matches ErrRemoved, or Status reports the removal as soon as the server learns of it.
@@ -105,9 +105,9 @@ func (n *Node) ProposeIndexed(ctx context.Context, command []byte) (result []byt
 	return n.node.ProposeIndexed(ctx, command)
 }
 
-// Feed returns the commands that the state machine has executed, from an index on, and waits for further ones. It reads
-// from this server, and from another one if this one cannot continue, with no gap and no repeat. The iteration ends
-// with an error, for example when ctx is done or the log no longer has the index. See package feed.
+// Feed returns the commands that the state machine has executed, starting at index from, and then waits for new ones. It
+// reads from this server, and switches to another server if necessary, without skipping or repeating a command. The
+// iteration ends with an error, for example when ctx is done or the log no longer has the index. See package feed.
 func (n *Node) Feed(ctx context.Context, from uint64, o feed.Options) iter.Seq2[feed.Item, error] {
 	return n.node.Feed(ctx, from, o)
 }
@@ -116,15 +116,16 @@ func (n *Node) Feed(ctx context.Context, from uint64, o feed.Options) iter.Seq2[
 // pass a weaker Consistency. If there is no leader, Query waits for one until ctx is done. A failed query is always
 // safe to retry. If the state machine returns NotYet, Query waits until it has an answer (see docs/waiting.md).
 //
-// Query waits for a state machine that is behind, and is never forwarded. The error matches ErrBehind if the machine is
-// stuck or quarantined, or if the disk is full. Client().Query sends the query to the leader instead.
+// If this node's state machine is behind, Query waits for it; the query is never forwarded to another server. The error matches
+// ErrBehind if the machine is stuck or quarantined, or if the disk is full. Client().Query sends the query to the leader instead.
 func (n *Node) Query(ctx context.Context, query []byte, consistency ...Consistency) ([]byte, error) {
 	return n.node.Query(ctx, query, consistency...)
 }
 
 // WaitReady waits until the node knows a leader and has applied everything that was committed when it learned of that
-// leader. If ctx is done first, the error says what the node is waiting for. WaitReady fails early if the node stops,
-// or if the other servers refuse it. Shards count only until the stored ones have caught up once.
+// leader. If ctx is done first, the error says what the node is waiting for. WaitReady fails early if the node stops, or
+// if the other servers refuse it. After a start, it also waits for the shards already on this node's disk to catch up;
+// from then on it ignores shards.
 func (n *Node) WaitReady(ctx context.Context) error { return n.node.WaitReady(ctx, 0) }
 
 // TransferLeadership transfers leadership to the given voter. Pass 0 to select the most suitable voter. Use it before

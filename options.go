@@ -27,15 +27,15 @@ type Options struct {
 	Insecure      bool         // accept connections from other machines without TLS
 	Logger        *slog.Logger // slog.Default() if nil; slog.New(slog.DiscardHandler) silences it
 
-	// Name and Tags describe this server to all members and clients; see Status.Profiles. Together they may have 1,024
-	// bytes. If Name is empty or Tags is nil, the value from the cluster file or from the previous start applies.
+	// Name and Tags describe this server to all members and clients; see Status.Profiles. Their total size is limited to
+	// 1,024 bytes. If Name is empty or Tags is nil, the value from the cluster file or from the previous start applies.
 	Name string            `json:",omitempty" msgpack:",omitempty"`
 	Tags map[string]string `json:",omitempty" msgpack:",omitempty"`
 
-	// Listener replaces the node's own listener on Address; package sharedport splits one off the application's port.
-	// The node never closes it, so it can serve the next start too. Until you close it, connections that arrive while
-	// no node uses it are closed. Dial replaces TCP for all of the node's connections to other servers, and must return
-	// when ctx is done. The node adds TLS to both, if configured.
+	// Listener replaces the node's own listener on Address; use package sharedport to get a listener that shares the
+	// application's port. The node never closes it, so you can reuse it for the next start. Until you close it, connections
+	// that arrive while no node uses it are closed. Dial replaces TCP for all of the node's connections to other servers,
+	// and must return when ctx is done. The node adds TLS to both Listener and Dial, if configured.
 	Listener net.Listener                                                `json:"-" msgpack:"-"`
 	Dial     func(ctx context.Context, address string) (net.Conn, error) `json:"-" msgpack:"-"`
 
@@ -47,9 +47,9 @@ type Options struct {
 	// Kinds names the state machines that this server can run as shards. See Node.CreateShards.
 	Kinds map[string]Kind `json:"-" msgpack:"-"`
 
-	// OpenGroups opens additional groups at every start, so that Join can add the server to them; see docs/groups.md.
-	// Call open once for each group. Its last argument lists the group's initial members. It has no effect on a server
-	// that has joined or that has the group already, so it may name servers that have left.
+	// OpenGroups opens additional groups at every start, so that Join can add the server to them; see docs/groups.md. Call
+	// open once for each group. The initial argument lists the group's initial members. That list is ignored on a server
+	// that was added with Join or already has the group, so it may name servers that have left.
 	OpenGroups func(open func(group uint64, machine StateMachine, initial ...ServerID) error) error `json:"-" msgpack:"-"`
 
 	// DefaultGroupOnly limits the calls that manage the cluster to the default group. Otherwise they cover all groups,

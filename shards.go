@@ -25,8 +25,8 @@ type ShardOptions = client.ShardOptions
 // docs/shards.md.
 type Shards = client.Shards
 
-// CreateShards creates a shard set, and returns when all its shards work. It is safe to call at every start, on every
-// node. The error matches ErrShardsExist if the set exists with other options.
+// CreateShards creates a shard set, and waits until all its shards are available. It is safe to call at every start, on
+// every node. The error matches ErrShardsExist if the set exists with other options.
 func (n *Node) CreateShards(ctx context.Context, name string, o ShardOptions) (*Shards, error) {
 	return n.node.Client().CreateShards(ctx, name, o)
 }
@@ -41,8 +41,8 @@ func (n *Node) DeleteShards(ctx context.Context, name string) error {
 	return n.node.Client().DeleteShards(ctx, name)
 }
 
-// Drain moves all shards away from a server, which may be dead, and returns when it can be removed. If ctx is done first,
-// the shards keep moving, and the error names those that are stuck. Client has the calls for progress and cancelling.
+// Drain moves all shards away from a server, which may be dead, and waits until that server can be removed. If ctx is done first,
+// the shards keep moving, and the error names those that are stuck. Use Client to follow the progress or to cancel the drain.
 func (n *Node) Drain(ctx context.Context, id ServerID) error {
 	return n.node.Client().Drain(ctx, id, client.DrainOptions{})
 }

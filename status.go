@@ -20,11 +20,12 @@ type Status struct {
 	Problems []string            `json:"problems"` // problems that need an operator, with advice; empty if healthy
 
 	Version     uint64 `json:"version"`     // active version of the application
-	Finalized   bool   `json:"finalized"`   // see UpgradeFinalize
-	Held        bool   `json:"held"`        // see UpgradeHold
+	Finalized   bool   `json:"finalized"`   // the group has ended compatibility with 0.1.0 and 0.2.0; see UpgradeFinalize
+	Held        bool   `json:"held"`        // the activation of new versions is on hold; see UpgradeHold
 	Quarantined bool   `json:"quarantined"` // this node's state differs from the majority's, so it serves no reads
 
-	// Profiles has the members' names and tags. Profiles[Leader].Tags are the leader's, or nil if they are not known.
+	// Profiles holds each member's name and tags. For example, Profiles[Leader].Tags gives the leader's tags, or nil if
+	// they are unknown.
 	Profiles map[ServerID]Profile `json:"profiles,omitempty" msgpack:",omitempty"`
 }
 

@@ -10,16 +10,16 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// catalog is one listing of an archive.
+// catalog is the parsed list of an archive's objects. It is unrelated to the catalog of shards.
 type catalog struct {
-	owner owner // zero if there are no objects
-	// fulls and segments are the usable objects, in log order. all also has those that were found to be unusable.
+	owner owner // the archived cluster and group; zero if there are no objects
+	// fulls and segments are the usable objects, in log order. The field all also includes the unusable objects.
 	fulls, segments, all []object
 	runs                 []span // the parts of the log that have no gap, in ascending order
 	otherFile            string // the name of some object that is not part of an archive, if there is one
 }
 
-// span is a range of states: those after the entries from first to last, including both.
+// span is an inclusive range of log indexes. Each index stands for the state after that entry.
 type span struct{ first, last raft.Index }
 
 func (s span) contains(index raft.Index) bool { return s.first <= index && index <= s.last }
@@ -73,9 +73,9 @@ func (c *catalog) addSegment(o object) {
 	}
 }
 
-// listConsistently lists a store so that a running archiver causes no false gap. A single listing may miss a new tail
-// and show the next one, or miss both a tail and the log that has replaced it. Therefore the first listing only sets
-// the end, the second finds all tails up to there, and the third finds the logs of the tails that were deleted before.
+// listConsistently lists a store without reporting false gaps while an archiver is writing. A single listing may miss a new tail
+// (a small log object) but show the next, or miss both a tail and the merged object that replaced it. So it lists three times: to
+// choose the end index, to find all tails up to that index, and to find the merged objects that replaced deleted tails.
 func listConsistently(ctx context.Context, store Store) ([]Object, error) {
 	listed, err := store.List(ctx, kindTail)
 	if err != nil {
@@ -129,7 +129,7 @@ func (c *catalog) restorable() (all []span) {
 	return all
 }
 
-// baseFor returns the newest full backup from which the log reaches the given entry.
+// baseFor returns the newest full backup at or before index, and whether the archived log has no gap from there to index.
 func (c *catalog) baseFor(index raft.Index) (object, bool) {
 	for _, full := range slices.Backward(c.fulls) {
 		if full.last <= index {
@@ -139,7 +139,7 @@ func (c *catalog) baseFor(index raft.Index) (object, bool) {
 	return object{}, false
 }
 
-// segmentAfter returns the segment that continues the log furthest after the given entry.
+// segmentAfter returns the segment that contains entry index+1. If several do, it returns the one that ends last.
 func (c *catalog) segmentAfter(index raft.Index) (best object, ok bool) {
 	for _, o := range c.segments {
 		if o.after > index {

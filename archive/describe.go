@@ -18,12 +18,12 @@ type Info struct {
 	Application, Version string
 	// Ranges are the states that can be restored, in ascending order. Between two Ranges is a gap.
 	Ranges []Range
-	// Last is the highest index in the archive. If it is after the last Range, the newest entries follow a gap, and no
-	// full backup leads to them.
+	// Last is the highest index in the archive. If it is after the last Range, the newest entries follow a gap, and cannot
+	// be restored from any full backup.
 	Last raft.Index
 	// Fulls are the full backups, oldest first.
 	Fulls []Full
-	// Objects and Bytes measure all that is stored.
+	// Objects and Bytes are the number and total size of the stored objects.
 	Objects int
 	Bytes   int64
 	// Unreadable has an error for each object that could not be read. The other fields except Last, Objects and Bytes

@@ -16,18 +16,17 @@ import (
 
 // Point selects one state of an archive. The zero value selects the newest one.
 type Point struct {
-	// Index is the last entry of the state.
+	// Index selects the state after this log entry.
 	Index raft.Index
-	// Time, if not zero, is used instead of Index. backup.Info.IndexAt says what the state then holds.
+	// Time, if not zero, is used instead of Index. See backup.Info.IndexAt for which writes the selected state includes.
 	Time time.Time
-	// Skipped, if not nil, is called for each unreadable object that was not needed because the archive has another way
-	// to the state.
+	// Skipped, if not nil, is called for each unreadable object if the state could be exported from other objects instead.
 	Skipped func(error)
 	// Group selects one group. If it is 0 and the archive has several, the result is a backup set. Index must then be 0.
 	Group raft.GroupID
-	// Partial leaves the additional groups out of such a set that lack the state, for example because they were created
-	// later. Without it, the error then also matches backup.ErrMissing. The set has the shards that were active in the
-	// catalog at the point, so a shard that was created later is not missing.
+	// Partial lets a backup set omit additional groups that lack the requested state, for example because they were created
+	// later. Without Partial, such a group causes an error that also matches backup.ErrMissing. Only the shards that were
+	// active in the catalog at this Point belong in the set, so a shard created later does not count as missing.
 	Partial bool
 }
 
@@ -35,7 +34,8 @@ type Point struct {
 // verifies the necessary objects before it writes the first byte, and then reads them again. If a full backup is
 // damaged, it uses an older one from which the log continues. An archiver may be running meanwhile.
 //
-// Export never substitutes another state: the error then matches ErrUnreachable. After an error, discard the output.
+// If the requested state cannot be restored, the error matches ErrUnreachable. Export never substitutes another state.
+// After an error, discard the output.
 func Export(ctx context.Context, from Store, at Point, to io.Writer) (backup.Info, error) {
 	groups, err := additionalGroups(ctx, from)
 	switch {
@@ -53,7 +53,7 @@ func Export(ctx context.Context, from Store, at Point, to io.Writer) (backup.Inf
 	return e.write(ctx, to)
 }
 
-// export is the verified state of one group.
+// export describes a backup of one group that has been verified and is ready to be written.
 type export struct {
 	reader *reader
 	at     Point
@@ -76,7 +76,7 @@ func prepareExport(ctx context.Context, from Store, at Point) (e *export, err er
 func (e *export) write(ctx context.Context, to io.Writer) (backup.Info, error) {
 	for r := e.reader; ; {
 		info, began, err := r.write(ctx, e.base, e.info, to)
-		if err != nil && !began && r.skip(ctx, err) == nil { // the retention has deleted the full backup
+		if err != nil && !began && r.skip(ctx, err) == nil { // the full backup has expired and been deleted
 			if e.base, e.info, err = r.prepare(ctx, e.at); err != nil {
 				return backup.Info{}, err
 			}
@@ -91,7 +91,7 @@ func (e *export) write(ctx context.Context, to io.Writer) (backup.Info, error) {
 	}
 }
 
-// Read is like Export, but passes the backup to use as a stream. It calls use only after the verification.
+// Read is like Export, but streams the backup to the callback. It calls the callback only after verifying the objects.
 func Read(ctx context.Context, from Store, at Point, use func(io.Reader) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -120,7 +120,7 @@ type reader struct {
 	objectReader
 	catalog  *catalog
 	end      raft.Index       // the archive's highest index when the reader was opened
-	unusable map[string]error // by the name of the object
+	unusable map[string]error // why each object could not be read, by object name
 	failures []error          // why objects that still exist are unusable
 }
 
@@ -169,7 +169,7 @@ func (r *reader) prepare(ctx context.Context, at Point) (object, backup.Info, er
 			return base, info, nil
 		}
 		if errors.Is(err, errLogEnds) {
-			continue // the catalog now shows the gap, so the next attempt names it
+			continue // the new listing shows the gap, so the next attempt reports it
 		}
 		if err := r.skip(ctx, err); err != nil {
 			return base, info, err
@@ -200,14 +200,15 @@ func (r *reader) tryPrepare(ctx context.Context, at Point) (base object, info ba
 		}
 		chain = blocks[len(blocks)-1].ChainAfter()
 		times.add(p)
-		// The program that served the last entry is the one that must be able to execute all of them.
+		// Record the program that served the last entry. It must be able to execute all the exported entries.
 		info.Application, info.Version, info.Unnamed = p.application, p.version, p.application == ""
 		return nil
 	})
 	if err != nil {
 		return base, info, err
 	}
-	// An idle group stays in its last state through many segments. The latest one says for how long.
+	// Add the times from the latest segment at this index. An idle group keeps one state through many segments, and the
+	// latest shows how long that state lasted.
 	if segments := r.catalog.segmentsOf(span{index, index}); at.Time.IsZero() && len(segments) > 0 {
 		if err := r.addTimes(ctx, &times, slices.MaxFunc(segments, compareEnds)); err != nil {
 			return base, info, err
@@ -226,7 +227,7 @@ func (r *reader) tryPrepare(ctx context.Context, at Point) (base object, info ba
 // errLogEnds means that a segment was unusable, and that no other segment has its entries.
 var errLogEnds = errors.New("the log ends")
 
-// readLog passes the entries after states.first, up to and including states.last, to use.
+// readLog passes the entries after states.first, up to and including states.last, to the callback.
 func (r *reader) readLog(ctx context.Context, states span, use func(*piece, []raft.Block) error) error {
 	for at := states.first; at < states.last; {
 		segment, ok := r.catalog.segmentAfter(at)

@@ -24,7 +24,7 @@ type selection struct {
 	missing []backup.Missing // the groups that are known to lack the state
 
 	state *shards.State // the catalog; nil if there is none, or if it is missing
-	info  backup.Info   // describes file
+	info  backup.Info   // describes the catalog's backup
 	file  bytes.Buffer  // the catalog's backup
 }
 
@@ -45,7 +45,7 @@ func selectGroups(ctx context.Context, from Store, stored []raft.GroupID, at Poi
 		return nil, err
 	}
 	if len(marker) == 0 && (err != nil || e.info.Application != shards.Application) {
-		return s, nil // Without a catalog, the application may use these ids.
+		return s, nil // Without a catalog, these ids are application groups, not shards.
 	}
 	if s.groups = slices.Clone(stored[:first]); err != nil {
 		return s, s.omit(at, shards.Group, fmt.Errorf("the catalog of shards, and with it every shard: %w", err))
@@ -61,8 +61,9 @@ func selectGroups(ctx context.Context, from Store, stored []raft.GroupID, at Poi
 	return s, s.selectShards(stored[first:], at)
 }
 
-// selectShards adds the catalog's active shards to the selection. An export of the newest state also adds shards that
-// are listed as being created but have objects: only active shards are archived, so the archived catalog is behind.
+// selectShards adds the catalog's active shards to the selection. When exporting the newest state, it also adds shards in
+// phase Creating that have archived objects. Only active shards are archived, so the archived catalog must be out of date
+// for those shards.
 func (s *selection) selectShards(stored []raft.GroupID, at Point) error {
 	if !at.Time.IsZero() {
 		stored = nil
@@ -89,7 +90,7 @@ func (s *selection) selectShards(stored []raft.GroupID, at Point) error {
 	return nil
 }
 
-// omit records that a group lacks the requested state. It returns an error instead unless at.Partial is set.
+// omit records that a group lacks the requested state, if at.Partial is set. Otherwise it returns an error.
 func (s *selection) omit(at Point, group raft.GroupID, why error) error {
 	if s.state != nil && s.state.Record(group) != nil {
 		why = fmt.Errorf("%s: %w", s.state.Record(group).Name(), why)
@@ -101,7 +102,7 @@ func (s *selection) omit(at Point, group raft.GroupID, why error) error {
 	return nil
 }
 
-// begin starts a set of the given exports and the missing groups, and writes the catalog.
+// begin starts a backup set for the given exports and the missing groups, and writes the catalog.
 func (s *selection) begin(to io.Writer, exports []*export) (*backup.SetWriter, error) {
 	var all []raft.GroupID
 	for _, e := range exports {
@@ -123,7 +124,8 @@ func (s *selection) begin(to io.Writer, exports []*export) (*backup.SetWriter, e
 	return set, set.EndPart(s.info)
 }
 
-// exportSet writes a backup set of the default group and the additional ones, of which the store has the given ones.
+// exportSet writes a backup set of the default group and the additional groups. stored lists the additional groups found
+// in the store.
 func exportSet(ctx context.Context, from Store, stored []raft.GroupID, at Point, to io.Writer) (backup.Info, error) {
 	if at.Index != 0 {
 		return backup.Info{}, fmt.Errorf("%w: %s holds several groups, and each has its own indexes: choose the state by its time, "+
@@ -141,7 +143,7 @@ func exportSet(ctx context.Context, from Store, stored []raft.GroupID, at Point,
 	for _, group := range s.groups {
 		e, err := prepareExport(ctx, groupStore{from, group}, at)
 		if err == nil {
-			e.reader.decoder = nil // Hundreds of shards must not each keep a decoder.
+			e.reader.decoder = nil // Release the decoder: there may be hundreds of shards.
 			exports = append(exports, e)
 		} else if lacksState(err) {
 			err = s.omit(at, group, err)

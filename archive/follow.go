@@ -15,23 +15,23 @@ import (
 )
 
 const (
-	// pieceBytes is the size of the entries at which a piece is stored without waiting for the end of the Interval. It
-	// bounds the memory while the store is unavailable.
+	// pieceBytes is how many bytes of entries the archiver buffers before it stores them without waiting for
+	// Options.Interval. It limits memory use while the store is unavailable.
 	pieceBytes = 4 << 20
 	// finalWriteTimeout is how long a stopping archiver tries to store the entries that it has read.
 	finalWriteTimeout = 4 * time.Second
 )
 
-// logWriter turns the batches of a follower into tails.
+// logWriter collects batches of entries from the cluster, and stores them as tails (small log objects).
 type logWriter struct {
 	*shift
 	encoder *zstd.Encoder
 
-	pending  piece // what was read since the latest tail
+	pending  piece // the entries and times that were read but are not stored yet
 	batches  int
 	bytes    int
 	caughtUp bool      // the latest batch had all acknowledged writes
-	from, to time.Time // the bounds of the pending piece's times
+	from, to time.Time // the earliest and latest time that pending covers
 	flushed  time.Time // when the latest tail was stored, by this machine's monotonic clock
 	// sealed is the encoded form of pending, once a Put has been tried. A failed Put may have stored it, so a retry
 	// must write the same bytes under the same name.
@@ -39,7 +39,7 @@ type logWriter struct {
 	sealedName object
 }
 
-// followLog stores the log from the end of the archive on.
+// followLog keeps copying the cluster's log to the store, starting where the archive ends.
 func (s *shift) followLog(ctx context.Context, start resumption) error {
 	encoder, err := newEncoder()
 	if err != nil {
@@ -71,7 +71,8 @@ func (s *shift) followLog(ctx context.Context, start resumption) error {
 	return err
 }
 
-// begin starts a new piece. reach is that of the previous piece, or zero if the log begins here.
+// begin resets w.pending to an empty piece. reach is the time up to which the previous piece covers the log, or zero if
+// there is no previous piece.
 func (w *logWriter) begin(after client.LogPosition, reach time.Time) {
 	w.pending = piece{
 		owner: w.owner, start: after, end: after, reach: reach, application: w.pending.application, version: w.pending.version,
@@ -89,8 +90,8 @@ func (w *logWriter) reportGap() {
 		"archived yet; the archive continues at the next full backup; if this happens again, raise snapshots.keep_bytes", w.store, after))
 }
 
-// awaitFullAfter requests a full backup above index, and returns its position as soon as the backup has begun. By the
-// time the backup is complete, the cluster may have deleted the entries that follow it.
+// awaitFullAfter requests a full backup above index, and returns its position as soon as the backup has begun. It does
+// not wait for completion, because by then the cluster may have deleted the entries after the backup.
 func (s *shift) awaitFullAfter(ctx context.Context, index raft.Index) (client.LogPosition, error) {
 	for s.requireFull(index + 1); ; {
 		if start := s.load().newestStart; start.Index > index {
@@ -106,7 +107,7 @@ func (s *shift) awaitFullAfter(ctx context.Context, index raft.Index) (client.Lo
 	}
 }
 
-// follow reads and stores entries until ctx is done, an error is final, or the cluster has deleted the next entry.
+// follow reads and stores entries until ctx is done, a permanent error occurs, or the cluster has deleted the next entry.
 func (w *logWriter) follow(ctx context.Context) error {
 	const task = "read the cluster's log"
 	f := w.source.follow(w.pending.end)
@@ -122,7 +123,7 @@ func (w *logWriter) follow(ctx context.Context) error {
 		if ctx.Err() != nil {
 			return errStopped
 		}
-		// After a failure, the cluster may be gone for good. What was read must not wait in memory.
+		// Store the buffered entries immediately after a read error too, because the cluster may never come back.
 		if w.batches > 0 && (readErr != nil || w.isDue()) {
 			if err := w.retry(ctx, "store entries", func() error { return w.flush(ctx) }); err != nil {
 				return err
@@ -142,10 +143,10 @@ func (w *logWriter) follow(ctx context.Context) error {
 	}
 }
 
-// checkHistory returns a final error if a failed read shows that the cluster does not continue the archive.
+// checkHistory returns a permanent error if readErr shows that the archive is from a different cluster or log history.
 func (w *logWriter) checkHistory(ctx context.Context, readErr error) error {
 	if errors.Is(readErr, client.ErrCluster) {
-		if cluster, group, err := w.source.Identity(ctx); err == nil { // otherwise readErr is reported
+		if cluster, group, err := w.source.Identity(ctx); err == nil { // if this fails, the caller reports readErr
 			return w.checkOwner(w.owner, owner{cluster, group})
 		}
 	}
@@ -163,8 +164,8 @@ func (a *archiver) otherHistoryError(index raft.Index) error {
 
 func (w *logWriter) add(batch client.LogBatch) {
 	p := &w.pending
-	// Entries should be executed by the program that first executed them, and a newer one may be unable to begin at an
-	// older state.
+	// Request a full backup when the application or its version changes. Entries should be replayed by the program that
+	// first executed them, and a newer program may be unable to start from an older state.
 	changed := (batch.Application != p.application || batch.Version != p.version) && !p.reach.IsZero()
 	for _, b := range batch.Blocks {
 		w.bytes, changed = w.bytes+b.Size(), changed || b.Kind() == raft.KindUpgrade
@@ -228,7 +229,7 @@ func (w *logWriter) flush(ctx context.Context) error {
 	if w.caughtUp {
 		first := w.load().through.IsZero()
 		w.change(func(state *shiftState) { state.stored, state.through = w.sealedName, p.reach })
-		if first { // Only now can the keeper tell whether a full backup is overdue.
+		if first { // The keeper needs state.through to decide whether a full backup is overdue.
 			signal(w.wakeKeeper)
 		}
 	}

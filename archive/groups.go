@@ -68,7 +68,7 @@ func (s groupStore) Sweep(context.Context) error { return nil }
 
 func (s groupStore) String() string { return fmt.Sprintf("%s (group %d)", s.whole, s.group) }
 
-// additionalGroups returns the groups of which a store has a marker or any other object, in ascending order.
+// additionalGroups returns the groups that have a marker or any other object in the store, in ascending order.
 func additionalGroups(ctx context.Context, store Store) (groups []raft.GroupID, err error) {
 	listed, err := store.List(ctx, "g")
 	if ignoreMissing(err) != nil {
@@ -104,7 +104,7 @@ type clusterArchiver struct {
 	running sync.WaitGroup
 
 	mu       sync.Mutex
-	problems map[raft.GroupID]error // 0 stands for the search for groups
+	problems map[raft.GroupID]error // current problem by group; key 0 is for errors in finding new groups
 	failure  error
 }
 
@@ -117,7 +117,7 @@ func runCluster(ctx context.Context, c *client.Client, to Store, o Options) erro
 	a.start(func() error { return run(ctx, clientSource{c, nil}, to, a.optionsOf(raft.DefaultGroup)) })
 	problems := newProblems(a.optionsOf(0))
 	for known := map[raft.GroupID]bool{raft.DefaultGroup: true}; ctx.Err() == nil; sleep(ctx, watchIntervals*o.Interval) {
-		// The archiver of the default group reports an unreachable cluster and a foreign store.
+		// Do not report an unreachable cluster or a wrong destination here: the default group's archiver does that.
 		if err := a.addGroups(ctx, known); ctx.Err() == nil && !isFinal(err) && !errors.Is(err, client.ErrNotSent) {
 			problems.note("look for new groups", err)
 		}
@@ -155,7 +155,7 @@ func (a *clusterArchiver) addGroups(ctx context.Context, known map[raft.GroupID]
 		return err
 	}
 	for _, group := range groups {
-		// With the marker, a group that cannot be archived fails a restore instead of being left out.
+		// Write a marker first. If the group then cannot be archived, a restore fails instead of silently omitting it.
 		store, marker := groupStore{a.store, group}, groupMarker
 		if hasCatalog && group == wire.CatalogGroup {
 			marker = catalogMarker
@@ -177,7 +177,7 @@ func (a *clusterArchiver) addGroups(ctx context.Context, known map[raft.GroupID]
 	return nil
 }
 
-// optionsOf returns options whose problems are reported together with those of the other groups.
+// optionsOf returns the options for one group's archiver. Their Problem callback combines the problems of all groups.
 func (a *clusterArchiver) optionsOf(group raft.GroupID) Options {
 	o := a.options
 	if group > raft.DefaultGroup {

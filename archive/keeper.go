@@ -17,13 +17,13 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// keeper takes the full backups, merges tails and applies the retention. Each round starts from a new listing, so a
-// crash at any step leaves nothing that the next round does not handle.
+// keeper takes full backups, merges small log objects and deletes expired objects. Each round lists the archive again, so
+// it can finish any work that a crash interrupted.
 type keeper struct {
 	*shift
 	objects  objectReader
-	damaged  map[string]error // by name
-	lastFull time.Time        // when this shift last stored a full backup, by this machine's monotonic clock
+	damaged  map[string]error // the error of each damaged object, by object name
+	lastFull time.Time        // when this keeper last stored a full backup, by the local monotonic clock
 
 	rereading rereading
 	lost      object // a full backup that has vanished; zero if there is no such problem
@@ -40,7 +40,7 @@ func (s *shift) keep(ctx context.Context, damaged map[string]error) error {
 		if ctx.Err() != nil {
 			return errStopped
 		}
-		if err != nil { // each attempt can cost the cluster a snapshot, so a signal does not shorten this pause
+		if err != nil { // back off and ignore wakeKeeper: each attempt can cost the cluster a snapshot
 			if !sleep(ctx, pause) {
 				return errStopped
 			}
@@ -62,7 +62,7 @@ func (s *shift) keep(ctx context.Context, damaged map[string]error) error {
 	}
 }
 
-// round does all that is due. again means that the archive has changed in a way that needs another round at once.
+// round performs the maintenance that is due. again means that the archive has changed in a way that needs another round at once.
 func (k *keeper) round(ctx context.Context) (again bool, err error) {
 	step := func(task string, err error) error {
 		if ctx.Err() == nil && !isFinal(err) {
@@ -81,8 +81,8 @@ func (k *keeper) round(ctx context.Context) (again bool, err error) {
 		k.change(func(state *shiftState) { state.runStart = max(state.runStart, c.runs[n-1].first) })
 	}
 	verifyErr := step("verify the newest full backup", k.verifyNewest(ctx, c))
-	// Deleting comes first, because it may free the space that the other steps need. Like merging, it is not urgent
-	// enough for an early retry: step reports a failure, and the next round tries again.
+	// Delete first, because that may free space for the other steps. A failure to delete or merge needs no early retry:
+	// step reports it, and the next round tries again.
 	_ = step("delete old objects", errors.Join(k.prune(ctx, c), k.store.Sweep(ctx)))
 	if len(k.damaged) > known {
 		return true, verifyErr
@@ -106,7 +106,8 @@ func (k *keeper) forgetDeleted(c *catalog) {
 	})
 }
 
-// verifyNewest reads the newest full backup back, unless this shift has done so, and makes it the base.
+// verifyNewest verifies the newest full backup and records it as shiftState.base. If it is already recorded, only its
+// description is read again.
 func (k *keeper) verifyNewest(ctx context.Context, c *catalog) error {
 	var newest object
 	if n := len(c.fulls); n > 0 {
@@ -154,8 +155,8 @@ func (k *keeper) isFullDue(c *catalog) bool {
 	if newest.last >= state.fullDue && k.problems.set(gapProblem, nil) {
 		k.Logger.Info("the gap has ended: the archive can restore new states again", "from", uint64(newest.last))
 	}
-	// Both times come from servers. The distance counts in both directions, because a clock may have been set back. The
-	// second condition keeps servers whose clocks disagree from causing one full backup after another.
+	// Both state.through and newest.to come from server clocks. Use the absolute difference, because a clock may have been
+	// set back. Check lastFull too, so that servers whose clocks disagree do not cause one full backup after another.
 	scheduled := !state.through.IsZero() && state.through.Sub(newest.to).Abs() >= k.FullInterval &&
 		(k.lastFull.IsZero() || time.Since(k.lastFull) >= k.FullInterval/2)
 	return scheduled || newest.last < state.fullDue
@@ -206,7 +207,7 @@ func (k *keeper) storeFull(ctx context.Context, from io.Reader, end raft.Index) 
 	if err := k.checkOwner(k.owner, owner{info.Cluster, info.Snapshot.Group}); err != nil {
 		return full, info, err
 	}
-	// After a gap, no chain hash links this backup to the archive.
+	// Detect a different history by the last index and the history id. After a gap, chain hashes cannot be compared.
 	if history := k.load().history; info.Last < end || history != "" && info.History != "" && info.History != history {
 		return full, info, k.otherHistoryError(end)
 	}
@@ -234,7 +235,7 @@ type compressingReader struct {
 	from    io.Reader
 	encoder *zstd.Encoder // writes to ready
 	ready   bytes.Buffer
-	err     error // io.EOF once ready has the end
+	err     error // the first error, or io.EOF once all output has been written to ready
 	chunk   [32 << 10]byte
 }
 
@@ -245,7 +246,7 @@ func (c *compressingReader) Read(p []byte) (int, error) {
 			continue
 		}
 		if err != io.EOF { //nolint:errorlint // Only io.EOF itself is the regular end.
-			// A store must not take a lost connection for the end of the backup.
+			// Do not wrap: the store must not mistake a lost connection's EOF for the end of the backup.
 			c.err = errors.New("the backup failed: " + err.Error())
 		} else if c.err = c.encoder.Close(); c.err == nil {
 			c.err = io.EOF

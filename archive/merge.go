@@ -9,13 +9,13 @@ import (
 )
 
 const (
-	// mergeTailsMin is the number of tails at which they are merged.
+	// mergeTailsMin is the number of tails (small log objects) that triggers a merge.
 	mergeTailsMin = 32
-	// logBytesMax is the compressed size at which a log ends, unless it has only one tail.
+	// logBytesMax limits the compressed size of a merged log object, unless it consists of a single tail.
 	logBytesMax = 16 << 20
 )
 
-// merge replaces tails by logs. A week of tails would make listings and restores slow.
+// merge combines tails (small log objects) into larger objects. A week of tails would make listings and restores slow.
 func (k *keeper) merge(ctx context.Context, c *catalog) error {
 	tails := slices.DeleteFunc(slices.Clone(c.segments), func(o object) bool { return o.kind != kindTail })
 	if len(tails) < mergeTailsMin {
@@ -27,7 +27,7 @@ func (k *keeper) merge(ctx context.Context, c *catalog) error {
 		for ; n < len(tails) && merged.extend(tails[n]); n++ {
 		}
 		merged.kind = kindLog
-		// A tail is missing if the retention or another archiver has deleted it. The next round has a new listing.
+		// Ignore a missing tail: it has expired, or another archiver has deleted it. The next round lists the archive again.
 		if err := k.mergeInto(ctx, merged, tails[:n]); !isMissing(err) && !k.noteDamage(k.damaged, err) && err != nil {
 			return err
 		}
@@ -36,8 +36,8 @@ func (k *keeper) merge(ctx context.Context, c *catalog) error {
 	return nil
 }
 
-// extend adds a tail to the log that o describes, and reports whether it did. The tail must be the same writer's next
-// one, and fit within logBytesMax. Logs with equal names thus have equal contents, whichever archiver merged them.
+// extend adds a tail to the merged log object o, and reports whether it did. The tail must be the same writer's next one,
+// and fit within logBytesMax. Merged objects with equal names thus have equal contents, whichever archiver merged them.
 func (o *object) extend(tail object) bool {
 	if tail.writer != o.writer || tail.number != o.number+o.count || tail.after != o.last || o.bytes+tail.bytes > logBytesMax {
 		return false
@@ -52,7 +52,7 @@ func (o *object) extend(tail object) bool {
 	return true
 }
 
-// mergeInto stores the tails as one log, reads that log back, and only then deletes the tails.
+// mergeInto stores the tails as one log object, verifies the stored object, and only then deletes the tails.
 func (k *keeper) mergeInto(ctx context.Context, merged object, tails []object) error {
 	contents := bytes.NewBuffer(make([]byte, 0, merged.bytes))
 	k.objects.copyTo = contents
@@ -67,7 +67,8 @@ func (k *keeper) mergeInto(ctx context.Context, merged object, tails []object) e
 		return err
 	}
 	if err := k.objects.verifySegment(ctx, merged); isDamaged(err) {
-		// The text is not wrapped: the store is at fault, and the name must stay usable for the next attempt.
+		// Do not wrap err, or the caller would mark this name as damaged. The store is at fault, and the next attempt needs
+		// the same name.
 		return errors.Join(errors.New(err.Error()), k.store.Delete(ctx, merged.name()))
 	} else if err != nil {
 		return err

@@ -9,7 +9,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// The kinds of objects. Each is the beginning of a name.
+// The kinds of objects. An object's name starts with its kind.
 const (
 	kindFull = "full" // a full backup
 	kindTail = "tail" // one piece of the log
@@ -29,13 +29,13 @@ type object struct {
 	kind string
 	// A segment holds the entries after `after`, up to and including last. A full backup has after == last.
 	after, last raft.Index
-	// from and to bound the times that a segment can resolve, in whole milliseconds. For a full backup, both are the
-	// time at which it began.
+	// from and to are the earliest and latest time that a segment can map to an index, in whole milliseconds. For a full
+	// backup, both are the time at which it began.
 	from, to time.Time
 	// writer identifies one run of an archiver. An earlier run has a lower value, unless a clock is wrong.
 	writer string
-	// A writer numbers its tails and its full backups. A log consists of count tails, of which the first has the
-	// number.
+	// number is the writer's sequence number for this tail or full backup. A merged log object consists of count tails, and
+	// has the number of its first tail.
 	number, count uint64
 	owner
 
@@ -66,7 +66,7 @@ func parseName(stored Object) (object, bool) {
 	if m == nil {
 		return object{}, false
 	}
-	// A field that cannot be parsed gets a different value, so the comparison at the end rejects the name.
+	// Ignore parse errors. An invalid field formats differently, so the final comparison with o.name() rejects it.
 	number := func(text string) uint64 {
 		n, _ := strconv.ParseUint(text, 10, 64)
 		return n

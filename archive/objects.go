@@ -13,9 +13,9 @@ import (
 )
 
 const (
-	// windowBytes is the compression window, which determines the memory of writers and readers.
+	// windowBytes is the compression window, which determines the memory use of writers and readers.
 	windowBytes = 1 << 20
-	// windowBytesMax keeps a damaged frame header from demanding much memory.
+	// windowBytesMax limits the decoder's window, so that a damaged frame header cannot cause a large allocation.
 	windowBytesMax = 16 << 20
 )
 
@@ -46,7 +46,7 @@ type objectReader struct {
 	copyTo io.Writer
 }
 
-// storedStream remembers a failure of the store, which must not be taken for damage.
+// storedStream reads an object and records read errors from the store, so that they are not mistaken for damaged data.
 type storedStream struct {
 	ctx  context.Context
 	from io.Reader
@@ -63,7 +63,7 @@ func (s *storedStream) Read(p []byte) (n int, err error) {
 	return n, err
 }
 
-// passedError carries an error of a callback through objectReader.read, because it says nothing about the object.
+// passedError wraps a callback's own error, so that objectReader.read returns it without blaming the object.
 type passedError struct{ error }
 
 func pass(err error) error {
@@ -110,7 +110,7 @@ func (r *objectReader) read(ctx context.Context, o object, use func(io.Reader) e
 
 var errNotAsNamed = errors.New("its contents do not match its name")
 
-// readSegment verifies a segment, and passes its pieces to use. An error of use ends the reading.
+// readSegment verifies a segment, and passes each of its pieces to the callback. It stops if the callback fails.
 func (r *objectReader) readSegment(ctx context.Context, o object, use func(*piece) error) error {
 	return r.read(ctx, o, func(from io.Reader) error {
 		var previous *piece
@@ -139,7 +139,7 @@ func (r *objectReader) verifySegment(ctx context.Context, o object) error {
 	return r.readSegment(ctx, o, func(*piece) error { return nil })
 }
 
-// openFull passes the reader of a full backup to use, which must wrap its own errors with pass.
+// openFull opens a full backup and gives its reader to the callback. The callback must wrap its own errors with pass().
 func (r *objectReader) openFull(ctx context.Context, o object, use func(*backup.Reader) error) error {
 	return r.read(ctx, o, func(from io.Reader) error {
 		full, err := backup.NewReader(from)

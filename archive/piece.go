@@ -18,11 +18,11 @@ import (
 // A piece is the part of the log that an archiver has stored with one write. It has no blocks if the group was idle.
 type piece struct {
 	owner
-	start, end           client.LogPosition // the entry before the blocks, and their last entry
+	start, end           client.LogPosition // the entry before the first block, and the last entry of the last block
 	blocks               []raft.Block
 	moments              []backup.Moment
-	reach                time.Time // every write that was acknowledged before this time is at or before end; may be zero
-	application, version string    // the program of the server that was read
+	reach                time.Time // the log up to end has all writes acknowledged before this time; may be zero
+	application, version string    // the program running on the server that supplied the entries
 	// fullDue is the lowest index that the newest full backup should have. It is carried from piece to piece, so that
 	// it survives a restart.
 	fullDue raft.Index
@@ -77,7 +77,7 @@ func readPiece(from io.Reader) (*piece, error) {
 		return nil, errors.New("it is not a piece of a log")
 	}
 	if version := head[len(pieceMagic)]; version != pieceVersion {
-		// The compressed frame has a checksum, which tells a damaged byte from a newer format.
+		// Read to the end to verify the compressed frame's checksum. That distinguishes a damaged version byte from a newer format.
 		if _, err := io.Copy(io.Discard, from); err != nil {
 			return nil, err
 		}

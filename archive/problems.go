@@ -19,15 +19,15 @@ type problems struct {
 
 type failure struct {
 	since, logged time.Time
-	reported      error // nil until the failure has become a problem
+	reported      error // the error passed to Options.Problem; nil until the failure is reported
 }
 
-// logAgainInterval is the time between two log lines about one failure that lasts.
+// logAgainInterval is how often an ongoing failure is logged again.
 const logAgainInterval = time.Minute
 
 func newProblems(o Options) *problems { return &problems{options: o, failing: map[string]*failure{}} }
 
-// note records the outcome of one attempt at a task. task completes the words "cannot ...".
+// note records the outcome of one attempt at a task. task is a verb phrase, which follows "cannot" in messages.
 func (p *problems) note(task string, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -55,10 +55,10 @@ func (p *problems) note(task string, err error) {
 	}
 }
 
-// gapProblem is the name of the problem that the newest entries cannot be restored.
+// gapProblem is the problem key used while a gap in the log prevents restoring the newest entries.
 const gapProblem = "gap"
 
-// set reports a problem at once, or ends it if err is nil. The name is not shown.
+// set reports a problem immediately, or clears it if err is nil. name is only a key, and does not appear in messages.
 func (p *problems) set(name string, err error) (changed bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -11,7 +11,8 @@ const (
 	// rereadBytes is how much keeper.reread reads per Interval: about 10 GiB a day by default. Cloud stores charge for
 	// reads.
 	rereadBytes = 128 << 10
-	// requestBytes is added to each object's size for that limit, so that small objects do not cause many requests.
+	// requestBytes is added to each object's size when counting against rereadBytes, so that small objects do not cause
+	// many requests.
 	requestBytes = 1 << 20
 )
 
@@ -22,14 +23,14 @@ type rereading struct {
 	due  time.Time // when the next object may be read
 }
 
-// reread verifies, in a cycle and at a limited rate, the objects that the newest state needs. Otherwise the cluster
-// would show a fresh backup that cannot be restored. Tails are left out, because merging verifies them.
+// reread repeatedly verifies the objects needed to restore the newest state, at a limited rate. Otherwise the cluster could
+// report a recent backup that can no longer be restored. It skips tails (unmerged log objects), because merging verifies them.
 func (k *keeper) reread(ctx context.Context, c *catalog) error {
 	r, base, now := &k.rereading, k.load().base, time.Now()
 	if base.last == 0 {
 		return nil
 	}
-	if base.name() != r.base.name() { // a new base has just been verified
+	if base.name() != r.base.name() { // restart the cycle: a new full backup has just been verified
 		*r = rereading{base: base, last: base, due: now}
 		return nil
 	}
@@ -67,7 +68,7 @@ func (k *keeper) reread(ctx context.Context, c *catalog) error {
 	return nil
 }
 
-// lossProblem is the name of the problem that the destination has lost its contents.
+// lossProblem is the problem key used when objects have vanished from the store.
 const lossProblem = "loss"
 
 // checkLoss reports a problem if the newest full backup has vanished. Otherwise the archiver would silently take a new

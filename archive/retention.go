@@ -9,10 +9,10 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// cut is the point from which the archive must stay restorable to satisfy the retention.
+// cut is the start of the retention period. The archive must stay restorable from that point on.
 type cut struct {
-	time  time.Time  // every state from this time on
-	index raft.Index // the earliest of those states is at or after this entry
+	time  time.Time  // every state from this time on must stay restorable
+	index raft.Index // a lower bound for the log index of the states that must stay restorable
 }
 
 // findCut returns the point at which the retention period begins. It counts back from the earlier of now and the
@@ -25,7 +25,7 @@ func (c *catalog) findCut(now time.Time, retention time.Duration) (cut, bool) {
 	}
 	clocks := []time.Time{now, newest.to}
 	found := cut{time: slices.MinFunc(clocks, time.Time.Compare).Add(-retention - timeMargin), index: math.MaxUint64}
-	// An object from a clock that was once far ahead would otherwise stop the retention until that time has come.
+	// Ignore objects dated far in the future by a wrong clock. Otherwise they would block deletion until that date.
 	impossible := slices.MaxFunc(clocks, time.Time.Compare).Add(retention)
 	for _, o := range c.all {
 		if !o.to.Before(found.time) && !o.to.After(impossible) {
@@ -50,13 +50,13 @@ func (c *catalog) obsolete(base object, at cut) []object {
 	return append(fulls, segments...)
 }
 
-// prune deletes what no restore within the retention needs.
+// prune deletes the objects that are not needed to restore any state in the retention period.
 func (k *keeper) prune(ctx context.Context, c *catalog) error {
 	at, ok := c.findCut(time.Now(), k.Retention)
 	if !ok {
 		return nil
 	}
-	// If all clocks jump ahead together, every object looks old. The number of full backups does not depend on a clock.
+	// Keep a minimum number of full backups regardless of their age. If all clocks jump ahead together, every object looks old.
 	kept := max(int64(k.Retention/k.FullInterval), 1)
 	for i := int64(len(c.fulls)) - kept; i >= 0; i-- {
 		base := c.fulls[i]
@@ -64,7 +64,7 @@ func (k *keeper) prune(ctx context.Context, c *catalog) error {
 			continue
 		}
 		obsolete := c.obsolete(base, at)
-		// Older objects are the only way around a damaged base, so it is verified just before they go.
+		// Verify base just before deleting older objects. If base is damaged, a restore needs those objects.
 		if slices.ContainsFunc(obsolete, func(o object) bool { return o.after < base.last || o.kind == kindFull }) {
 			if _, err := k.objects.verifyFull(ctx, base); k.noteDamage(k.damaged, err) {
 				continue

@@ -28,10 +28,10 @@ type Options struct {
 	// Retention is how far back every state can be restored. Older objects are deleted, except those that such a
 	// restore needs, and except the newest good full backup.
 	Retention time.Duration
-	// FullInterval is the time between two full backups. A restore executes the entries of up to this period.
+	// FullInterval is the time between two full backups. A restore may have to replay this much of the log.
 	FullInterval time.Duration
-	// Interval is the time between two writes of new entries. If the whole cluster is lost, the archive lacks the
-	// writes of about this period. The archiver's other periods, such as the pause before a retry, are multiples of it.
+	// Interval is the time between two writes of new entries. If the whole cluster is lost, the archive lacks about the
+	// last Interval of writes. The archiver's other periods, such as the pause before a retry, are multiples of it.
 	Interval time.Duration
 	// Logger receives the archiver's progress and its problems. If it is nil, nothing is logged.
 	Logger *slog.Logger
@@ -43,16 +43,16 @@ type Options struct {
 
 // The archiver's periods, as multiples of Options.Interval.
 const (
-	idleIntervals    = 5   // between two pieces without entries
-	watchIntervals   = 10  // between two looks for another archiver, and two reports to the cluster
-	problemIntervals = 30  // before a failure becomes a problem
+	idleIntervals    = 5   // between writes to the store while the group is idle
+	watchIntervals   = 10  // between checks for another archiver, and between progress reports
+	problemIntervals = 30  // before an ongoing failure is reported to Options.Problem
 	retryIntervals   = 60  // the longest pause after a failed full backup
 	upkeepIntervals  = 300 // between two rounds of merging and deleting
 )
 
-// Run archives all groups of the cluster until ctx is done, or only the one that the client has chosen. It notices a
-// new group within 10 Intervals. Each group has its own connection, objects and full backups. That includes the catalog
-// of shards and every active shard.
+// Run archives all groups of the cluster until ctx is done. If the client has chosen a group, Run archives only that
+// group. Otherwise it notices a new group within 10 Intervals. Each group has its own connection, objects and full
+// backups. That includes the catalog of shards and every active shard.
 //
 // Run needs the admin right. It keeps retrying while the cluster or the store is unavailable, and continues an existing
 // archive where it ends. If the cluster has deleted entries that are not archived yet, Run reports the gap and takes a
@@ -61,7 +61,7 @@ const (
 // Any number of archivers may share a store. The one that started first does the work, and the others stand by.
 //
 // When ctx is done, Run stores the entries that it has read and returns nil, or an error if it cannot store them. It
-// returns earlier only if the store holds something else (ErrForeign), or has a newer format (backup.ErrVersion).
+// returns earlier only if the store holds unrelated data (ErrForeign), or has a newer format (backup.ErrVersion).
 func Run(ctx context.Context, c *client.Client, to Store, o Options) error {
 	if c.ChosenGroup() != 0 {
 		return run(ctx, clientSource{c, nil}, to, o)
@@ -109,7 +109,7 @@ func (c clientSource) Backup(ctx context.Context, to io.Writer, o client.BackupO
 			return backup.Info{}, context.Cause(ctx)
 		}
 	}
-	if c.ChosenGroup() == 0 { // The backup would include the shards, which have archives of their own.
+	if c.ChosenGroup() == 0 { // Select the default group to exclude the shards, which have their own archives.
 		return c.Group(raft.DefaultGroup).Backup(ctx, to, o)
 	}
 	return c.Client.Backup(ctx, to, o)
@@ -119,7 +119,7 @@ func (c clientSource) follow(after client.LogPosition) follower {
 	return c.FollowLog(after, client.FollowOptions{})
 }
 
-// archiver is one call of Run.
+// archiver archives one group during a call of Run.
 type archiver struct {
 	Options
 	source   source
@@ -127,11 +127,11 @@ type archiver struct {
 	owner    owner
 	writer   string
 	problems *problems
-	// tails and fulls count the objects that were begun. Each is used by one task of a shift.
+	// tails and fulls count the log objects and full backups started so far. Each is used by only one goroutine at a time.
 	tails, fulls uint64
 
 	isShard   bool
-	extraTask func(context.Context, *shift) error // if not nil, it runs in every shift
+	extraTask func(context.Context, *shift) error // optional; runs whenever the archiver is active rather than on standby
 }
 
 func run(ctx context.Context, from source, to Store, o Options) error {
@@ -172,10 +172,10 @@ var (
 	errStandBy = errors.New("archive: another archiver is working")
 )
 
-// isFinal reports whether only an operator can remove the cause of an error.
+// isFinal reports whether err is permanent, so that only an operator can fix it.
 func isFinal(err error) bool { return errors.Is(err, ErrForeign) || errors.Is(err, backup.ErrVersion) }
 
-// retry calls do until it succeeds or fails with a final error. If ctx ends first, it returns errStopped.
+// retry calls do until it succeeds or fails with a permanent error (see isFinal). If ctx ends first, it returns errStopped.
 func (a *archiver) retry(ctx context.Context, task string, do func() error) error {
 	for {
 		err := do()
@@ -205,7 +205,7 @@ func sleep(ctx context.Context, d time.Duration) bool {
 	}
 }
 
-// list reads the catalog, and checks that the store may be written.
+// list lists the archive, and checks that the store is empty or belongs to this archiver's cluster and group.
 func (a *archiver) list(ctx context.Context, unusable map[string]error) (*catalog, error) {
 	c, err := readCatalog(ctx, a.store, unusable)
 	switch {
@@ -227,7 +227,7 @@ func (a *archiver) checkOwner(stored, running owner) error {
 		"a new one: {cluster} in a destination stands for the cluster id)", ErrForeign, a.store, stored, running)
 }
 
-// work archives until ctx is done, an error is final, or an older archiver is found.
+// work archives until ctx is done, a permanent error occurs, or an older archiver is found.
 func (a *archiver) work(ctx context.Context) error {
 	s := &shift{archiver: a, wakeKeeper: make(chan struct{}, 1), fullBegun: make(chan struct{}, 1)}
 	var start resumption
@@ -272,7 +272,7 @@ func (a *archiver) work(ctx context.Context) error {
 	return errStopped
 }
 
-// standBy returns when no other archiver has written for two periods.
+// standBy waits until two consecutive checks find no new writes from another archiver.
 func (a *archiver) standBy(ctx context.Context) error {
 	a.Logger.Info("another archiver is writing to the destination; standing by", "destination", a.store.String())
 	a.problems.clear()
@@ -282,17 +282,17 @@ func (a *archiver) standBy(ctx context.Context) error {
 			return errStopped
 		}
 		writers, err := seen.update(ctx, a.store)
-		if silent++; err == nil && len(writers) > 0 { // if listing keeps failing, work reports that
+		if silent++; err == nil && len(writers) > 0 { // an error counts as no activity; a.work reports it if it persists
 			silent = 0
 		}
 	}
 	return nil
 }
 
-// tailSet holds the names of the tails of the previous listing.
+// tailSet holds the names of the tail objects that the previous listing found.
 type tailSet map[string]bool
 
-// update lists the tails, and returns the writers of the new ones.
+// update lists the tail objects again, and returns the writer ids of those that were not in s before.
 func (s *tailSet) update(ctx context.Context, store Store) (writers []string, err error) {
 	listed, err := store.List(ctx, kindTail)
 	if ignoreMissing(err) != nil {

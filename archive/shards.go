@@ -12,8 +12,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Each active shard has the archive of an additional group. The archiver that works on the catalog of shards runs their
-// archivers, so these never stand by. That lets them list the store and write to it less often than other groups do.
+// Each active shard is archived like an additional group. The catalog's active archiver starts the shards' archivers, so
+// a shard's archiver is never on standby. It can therefore list and write to the store less often than other archivers.
 
 // The periods for shards, as multiples of Options.Interval.
 const (
@@ -23,7 +23,7 @@ const (
 	shardUpkeepIntervals = 4 * upkeepIntervals // replaces upkeepIntervals
 )
 
-// period returns shard times Interval if this archiver works on a shard, and otherwise other times Interval.
+// period returns shard*Interval for a shard's archiver, and other*Interval for any other archiver.
 func (a *archiver) period(shard, other time.Duration) time.Duration {
 	if a.isShard {
 		return shard * a.Interval
@@ -38,8 +38,8 @@ type shardArchiver struct {
 	err  error // set before done is closed
 }
 
-// followShards archives the shards that are active, until ctx is done or an error is final. It is a task of the shift s,
-// which archives their catalog.
+// followShards archives the active shards until ctx is done or a permanent error occurs. It runs as a task of s, the
+// catalog's active archiver.
 func (a *clusterArchiver) followShards(ctx context.Context, s *shift, c *client.Client) (err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	running := map[raft.GroupID]*shardArchiver{}
@@ -84,7 +84,7 @@ func (a *clusterArchiver) startShard(ctx context.Context, c *client.Client, fail
 	shard, group := &shardArchiver{stop: stop, done: make(chan struct{})}, c.ChosenGroup()
 	go func() {
 		defer close(shard.done)
-		// A server reads its log for only a few clients at a time, so the shards must not ask in step.
+		// Start after a random delay to spread out the shards' requests. A server reads its log for only a few clients at a time.
 		if !sleep(ctx, rand.N(a.options.Interval)) {
 			return
 		}
@@ -97,7 +97,7 @@ func (a *clusterArchiver) startShard(ctx context.Context, c *client.Client, fail
 	return shard
 }
 
-// endShard waits for an archiver that has been told to stop, and withdraws its problems.
+// endShard waits for an archiver that has been told to stop, and clears its reported problems.
 func (a *clusterArchiver) endShard(group raft.GroupID, shard *shardArchiver) error {
 	<-shard.done
 	a.optionsOf(group).Problem(nil)
@@ -125,8 +125,8 @@ func (a *clusterArchiver) endFormerShards(state *shards.State, running map[raft.
 	return nil
 }
 
-// pruneShards deletes the objects of deleted groups once the retention has passed them. The archive of the catalog says
-// when that is, so that the precautions of keeper.prune against wrong clocks apply here too.
+// pruneShards deletes a deleted shard's objects once all of them are older than the retention period. It takes the cutoff
+// from the catalog's archive, so that keeper.prune's protection against wrong clocks applies here too.
 func (a *clusterArchiver) pruneShards(ctx context.Context, state *shards.State) error {
 	c, err := readCatalog(ctx, groupStore{a.store, shards.Group}, nil)
 	if err != nil {

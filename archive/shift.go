@@ -26,7 +26,7 @@ type shift struct {
 	state shiftState
 }
 
-// shiftState is what the tasks of a shift share.
+// shiftState is the state that the goroutines of an active archiver share.
 type shiftState struct {
 	// fullDue is the lowest acceptable index of the newest full backup. A gap or a change of the servers' program
 	// raises it.
@@ -35,11 +35,12 @@ type shiftState struct {
 	runStart raft.Index
 	// newestStart is the position of the newest full backup that was stored or has begun.
 	newestStart client.LogPosition
-	// history is the backup.Info.History of the archive's full backups. It is empty while none has recorded one.
+	// history is the backup.Info.History of the archive's full backups. It is empty until a full backup with a History is seen.
 	history string
 	// base is the newest full backup, once it has been verified. Otherwise it is zero.
 	base object
-	// stored is the latest tail that had all acknowledged writes, and through is the time for which that is true.
+	// stored is the latest tail object written while the archiver was caught up. The log up to its end has all writes
+	// acknowledged before the time in through.
 	stored  object
 	through time.Time
 }
@@ -69,7 +70,7 @@ func (s *shift) requireFull(index raft.Index) {
 	signal(s.wakeKeeper)
 }
 
-// noteFull records a full backup's position and history, and wakes followLog, which continues there after a gap.
+// noteFull records a full backup's position and history, and wakes followLog. After a gap, followLog resumes from that position.
 func (s *shift) noteFull(full backup.Info) {
 	s.change(func(state *shiftState) {
 		if full.Snapshot.Index > state.newestStart.Index {
@@ -84,7 +85,7 @@ func positionOf(snapshot raft.SnapshotMeta) client.LogPosition {
 	return client.LogPosition{Index: snapshot.Index, Term: snapshot.Term, Chain: snapshot.Chain}
 }
 
-// resumption describes the archive at the start of a shift, so that the shift can continue where the archive ends.
+// resumption describes the end of the archive, where an archiver continues when it becomes active.
 type resumption struct {
 	position             client.LogPosition // where the log ends; zero if the archive is empty
 	reach                time.Time
@@ -93,7 +94,7 @@ type resumption struct {
 	damaged              map[string]error
 }
 
-// resume finds the end of the archive. If the last segment is damaged, the shift reads its entries again.
+// resume finds the end of the archive. If the last segment is damaged, the archiver fetches those entries from the cluster again.
 func (s *shift) resume(ctx context.Context) (resumption, error) {
 	objects := objectReader{store: s.store}
 	for start := (resumption{damaged: map[string]error{}, tails: tailSet{}}); ; {
@@ -136,7 +137,7 @@ func (s *shift) readEnd(ctx context.Context, c *catalog, objects *objectReader, 
 	return err
 }
 
-// noteDamage reports whether err is about a damaged object. It then adds the object to damaged.
+// noteDamage reports whether err is about a damaged object. If so, it adds the object to damaged.
 func (s *shift) noteDamage(damaged map[string]error, err error) bool {
 	var failure *objectError
 	if !errors.As(err, &failure) || !isDamaged(failure) {
@@ -173,8 +174,8 @@ func (s *shift) watch(ctx context.Context, seen tailSet) error {
 	return errStopped
 }
 
-// reportProgress reports the latest tail to the cluster, if the tail is readable and the log has no gap between the
-// verified full backup and the tail.
+// reportProgress tells the cluster how far the log is archived. It does so only if state.stored is readable, and the log
+// has no gap between the verified full backup and that object.
 func (s *shift) reportProgress(ctx context.Context, objects *objectReader, state shiftState) (done bool, err error) {
 	if state.base.last == 0 || state.base.last < state.runStart || state.base.last > state.stored.last {
 		return false, nil
@@ -182,7 +183,7 @@ func (s *shift) reportProgress(ctx context.Context, objects *objectReader, state
 	_, err = objects.describeFull(ctx, state.base)
 	if err == nil {
 		if err = objects.verifySegment(ctx, state.stored); isMissing(err) {
-			return false, nil // it was just merged
+			return false, nil // the object has just been merged into a larger one
 		}
 	}
 	if isMissing(err) || isDamaged(err) {

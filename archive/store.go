@@ -21,18 +21,19 @@ import (
 // Several goroutines and several processes call these methods at the same time. A call should return when ctx is done.
 // After an error, the archive repeats the call later; it does not assume that a failed Put or Delete had no effect.
 type Store interface {
-	// Put stores all bytes of from under a name, and replaces an object with that name. The object must appear as a
-	// whole or not at all, and be durable when Put returns nil. If reading fails, Put returns that error and stores
-	// nothing. sizeHint is an estimate of the most bytes that from yields.
+	// Put stores the reader's contents under a name, replacing any object with that name. The object must appear as a whole
+	// or not at all, and be durable when Put returns nil. If reading fails, Put returns that error and stores nothing.
+	// sizeHint is an estimated upper bound on the object's size.
 	Put(ctx context.Context, name string, from io.Reader, sizeHint int64) error
 	// Get opens an object. If there is none, the error matches fs.ErrNotExist.
 	Get(ctx context.Context, name string) (io.ReadCloser, error)
-	// List returns, in any order, the objects whose names begin with prefix. It includes every object that exists
-	// during the whole call. If the place of the archive does not exist, the error matches fs.ErrNotExist.
+	// List returns, in any order, the objects whose names begin with prefix. It includes every object that exists during
+	// the whole call. If the archive's location, such as its directory, does not exist, the error matches fs.ErrNotExist.
 	List(ctx context.Context, prefix string) ([]Object, error)
 	// Delete removes an object. Removing a missing object is not an error.
 	Delete(ctx context.Context, name string) error
-	// Sweep frees the space of Put calls whose process has crashed. A Put that is disturbed by it must fail.
+	// Sweep removes partial data left by processes that crashed during Put. If Sweep removes the data of a running Put,
+	// that Put must fail.
 	Sweep(ctx context.Context) error
 	// String names the store in errors and log lines. It must not contain a secret.
 	String() string
@@ -48,7 +49,7 @@ type Object struct {
 // not its parent, so that a missing mount is noticed. Only their owner can read the files.
 func Directory(path string) Store { return directory(path) }
 
-// IsDirectory reports whether a path that can name a backup file names a directory, and therefore an archive.
+// IsDirectory reports whether path is a directory. Callers use it to distinguish an archive from a backup file.
 func IsDirectory(path string) bool {
 	stat, err := os.Stat(path)
 	return err == nil && stat.IsDir()

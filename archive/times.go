@@ -14,14 +14,14 @@ import (
 )
 
 const (
-	// timeMargin is how far from a segment's bounds its Moments can matter for a time.
+	// timeMargin widens a segment's time range on both sides when choosing the segments to read for a requested time.
 	timeMargin = 2 * backup.Accuracy
-	// edgeSegments is how many segments are read to find the first or the last time of a part of the log. One is not
-	// enough, because the Moments of its states may be in its neighbour.
+	// edgeSegments is how many segments are read to find the first or the last time of a part of the log. One segment is
+	// not enough, because the Moments for its entries may be stored in a neighbouring segment.
 	edgeSegments = 3
 )
 
-// timeTable collects the times of some pieces, in any order.
+// timeTable collects the Moments from pieces of the archived log. The pieces can be added in any order.
 type timeTable struct {
 	moments []backup.Moment
 	reach   time.Time
@@ -34,8 +34,8 @@ func (t *timeTable) add(p *piece) {
 	}
 }
 
-// within returns one Moment for each recorded state in the given ranges, in log order. If several pieces describe a
-// state, all are valid, so it gets the earliest Time and the latest Until.
+// within returns one Moment for each recorded state in the given ranges, in log order. Moments with the same index are
+// all valid, so they are merged using the earliest Time and the latest Until.
 func (t *timeTable) within(states ...span) (all []backup.Moment) {
 	slices.SortStableFunc(t.moments, func(a, b backup.Moment) int { return cmp.Compare(a.Index, b.Index) })
 	for _, m := range t.moments {
@@ -71,7 +71,7 @@ func (r *reader) addTimes(ctx context.Context, to *timeTable, segments ...object
 }
 
 // indexAt returns the last entry of the state at a time. It reads only the segments near that time. If a clock was set
-// back and showed the time twice, they include both occasions, and backup.Info.IndexAt refuses the time.
+// back and showed the time twice, those segments cover both occurrences, and backup.Info.IndexAt refuses the time.
 func (r *reader) indexAt(ctx context.Context, t time.Time) (index raft.Index, times timeTable, err error) {
 	states := r.catalog.restorable()
 	var before, near, after []object
@@ -118,7 +118,8 @@ func (r *reader) unreachableTime(refusal *backup.TimeError) error {
 	return &unreachableError{text: text, time: refusal, failures: r.failures}
 }
 
-// periodOf returns the first and the last time of some states. Both are zero if the archive has no times for them.
+// periodOf returns the earliest and latest restorable time in a range of states. Both are zero if the archive has no
+// times for that range.
 func (r *reader) periodOf(ctx context.Context, states span) (from, to time.Time, err error) {
 	segments := r.catalog.segmentsOf(states)
 	var first, last timeTable

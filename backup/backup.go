@@ -42,8 +42,8 @@ type Info struct {
 	// are then those of the first part. Missing lists the groups that a partial set lacks.
 	Parts   []Info    `json:",omitempty" msgpack:",omitempty"`
 	Missing []Missing `json:",omitempty" msgpack:",omitempty"`
-	// Catalog is true if the cluster has a catalog of shards, which is then one of the parts. Shards lists its sets.
-	// Deleted names those that were deleted during the backup; no other field mentions them.
+	// Catalog is true if the cluster has a catalog of shards, which is then one of the parts. Shards lists the shard sets.
+	// Deleted names the shard sets that were deleted during the backup; no other field mentions them.
 	Catalog bool       `json:",omitempty" msgpack:",omitempty"`
 	Shards  []ShardSet `json:",omitempty" msgpack:",omitempty"`
 	Deleted []string   `json:",omitempty" msgpack:",omitempty"`
@@ -106,7 +106,7 @@ type descriptionFrame struct {
 	Snapshot    []byte     `msgpack:"snapshot"` // a snapshot description, as in docs/format.md
 	Last        uint64     `msgpack:"last"`
 	Times       [][2]int64 `msgpack:"times,omitempty"`   // index, and nanoseconds since 1970, UTC
-	Moments     []byte     `msgpack:"moments,omitempty"` // see EncodeMoments; replaces Times for the readers that know it
+	Moments     []byte     `msgpack:"moments,omitempty"` // see EncodeMoments; readers that support this field ignore Times
 	Padding     []byte     `msgpack:"padding,omitempty"` // fills the space that CreateFileFromState has reserved
 }
 

@@ -88,7 +88,7 @@ func CreateFile(path string, write func(to io.Writer) error) error {
 	if _, err := readExisting(path); err != nil {
 		return err
 	}
-	// The comparison comes last, because another backup may replace the file while this one is written.
+	// Compare with the existing file only after writing, because another backup may replace it in the meantime.
 	return writeFile(path, write, func(written string) error { return checkReplaceWithFile(path, written) })
 }
 

@@ -4,5 +4,5 @@ package backup
 
 import "errors"
 
-// lockFile reports that this system has no suitable lock. Only its age then shows that a partial file is abandoned.
+// lockFile always fails, because this system has no suitable lock. Abandoned partial files are detected by age alone.
 func lockFile(string) (unlock func(), err error) { return func() {}, errors.ErrUnsupported }

@@ -20,13 +20,13 @@ type Moment struct {
 // Accuracy is how much older than the requested time a restored state can be. It is never newer.
 const Accuracy = time.Second
 
-// momentOverlap is how far neighbouring Moments overlap after MergeMoments. It is the part of Accuracy that is left for
-// differences between the clocks of servers and clients.
+// momentOverlap is how far neighbouring Moments overlap after MergeMoments. This part of Accuracy allows for clock skew
+// between servers and clients.
 const momentOverlap = 400 * time.Millisecond
 
-// MergeMoments appends more to all, as append does. Both must be in log order, and more must not begin before the end
-// of all. MergeMoments leaves out the Moments that Accuracy does not need, so that about two remain for each second with
-// writes. It may overwrite the last element of all.
+// MergeMoments appends the new Moments to the slice all, and returns the result. Both lists must be in log order, and the
+// new Moments must not begin before the last existing one. It drops Moments that are not needed to meet Accuracy, leaving
+// about two for each second with writes. It may overwrite the last existing element.
 func MergeMoments(all []Moment, more ...Moment) []Moment {
 	for _, m := range more {
 		switch n := len(all); {
@@ -57,7 +57,7 @@ func EncodeMoments(all []Moment) []byte {
 		at := roundUp(m.Time).UnixMilli()
 		b = binary.AppendUvarint(b, uint64(m.Index-index))
 		b = binary.AppendVarint(b, at-previous)
-		// Store 0 if Until is zero. Add 1 to every other length that is not negative, so that it differs from 0.
+		// Encode Until as an offset from Time. 0 means that Until is unset, so add 1 to offsets that are not negative.
 		var length int64
 		if !m.Until.IsZero() {
 			if length = m.Until.UnixMilli() - at; length >= 0 {
@@ -95,11 +95,11 @@ func DecodeMoments(b []byte) ([]Moment, error) {
 // roundUp rounds a time up to a whole millisecond.
 func roundUp(t time.Time) time.Time { return t.Add(time.Millisecond - 1).Truncate(time.Millisecond) }
 
-// coarseInterval is the time between two Moments of release 0.2.0, and the accuracy that its readers promise.
+// coarseInterval is how often release 0.2.0 recorded a Moment. It is also the accuracy of that release's restores by time.
 const coarseInterval = 10 * time.Second
 
-// encodeTimes returns the Moments in both forms of the description. Release 0.2.0 reads only the coarse form: pairs of
-// index and nanoseconds since 1970.
+// encodeTimes returns the Moments in the two encodings that descriptionFrame stores. Release 0.2.0 reads only the coarse
+// form: pairs of index and nanoseconds since 1970.
 func encodeTimes(all []Moment) (coarse [][2]int64, exact []byte) {
 	hasExact := false
 	for k, m := range all {

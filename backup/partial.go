@@ -13,7 +13,8 @@ import (
 // lock was left by a process that was killed.
 var partialName = regexp.MustCompile(`^\.(.+)\.[0-9]+\.partial$`)
 
-// partialIdleMin is how long a partial file must be unchanged to count as abandoned, if its lock cannot decide that.
+// partialIdleMin is how long a partial file must be unchanged to count as abandoned, where a lock cannot show whether it
+// is in use.
 const partialIdleMin = time.Hour
 
 // errLocked means that another writer holds the lock of a partial file.
@@ -28,10 +29,11 @@ func createPartial(path string) (file *os.File, unlock func(), err error) {
 		}
 		unlock, err = lockFile(file.Name())
 		if _, statErr := os.Stat(file.Name()); !errors.Is(err, errLocked) && !errors.Is(statErr, os.ErrNotExist) {
-			// Continue without a lock if the file system has none. The file's age then protects it.
+			// Continue even if the file system does not support locks. Other writers then keep the file as long as it was
+			// modified recently.
 			return file, unlock, nil
 		}
-		// Start again with another file: another writer has taken this one for abandoned, and removes it.
+		// Retry with a new file: another writer has mistaken this file for an abandoned one, and is removing it.
 		unlock()
 		if err := file.Close(); err != nil {
 			return nil, nil, err
@@ -39,9 +41,9 @@ func createPartial(path string) (file *os.File, unlock func(), err error) {
 	}
 }
 
-// removeAbandonedPartials removes the partial files that killed writers have left next to path. That includes those for
-// other names, because a name often contains the date. Errors are ignored: a file that belongs to another user must not
-// prevent a backup.
+// removeAbandonedPartials removes the partial files that killed writers have left next to path. That includes partial
+// files for other backup names, because a backup's name often contains the date. Errors are ignored: a file that belongs
+// to another user must not prevent a backup.
 func removeAbandonedPartials(path string) {
 	entries, _ := os.ReadDir(filepath.Dir(path))
 	for _, entry := range entries {
@@ -51,8 +53,8 @@ func removeAbandonedPartials(path string) {
 		}
 		partial := filepath.Join(filepath.Dir(path), entry.Name())
 		own := match[1] == filepath.Base(path)
-		// Keep a file for another name unless it is an idle backup. It may belong to another program, or to a release
-		// that takes no lock.
+		// If the partial file is for a different path, remove it only if it is idle and starts like a backup. It may belong
+		// to another program, or to a release that takes no lock.
 		stat, err := entry.Info()
 		idle := err == nil && time.Since(stat.ModTime()) >= partialIdleMin
 		if !own && !(idle && beginsLikeBackup(partial)) {

@@ -17,16 +17,17 @@ func (p Period) String() string { return formatTime(roundUp(p.From)) + " to " + 
 
 func formatTime(t time.Time) string { return t.UTC().Format("2006-01-02T15:04:05.999Z07:00") }
 
-// statePeriod is the Period for which the state after one entry is right.
+// statePeriod is the range of times for which a restore may use the state after the entry at index.
 type statePeriod struct {
 	Period
 	index raft.Index
 }
 
-// statePeriods returns the states that are right for some time. Their indexes and both ends of their Periods ascend.
+// statePeriods returns the states that can be restored by time, each with its Period. Their indexes and both ends of
+// their Periods ascend.
 //
 // A state includes all earlier entries and lacks all later ones, so the other Moments limit its Period as well. That
-// matters only if a clock was set back. The times that the clock showed twice are then left without a state.
+// matters only if a clock was set back. The times that the clock showed twice then cannot be restored.
 func (i Info) statePeriods() []statePeriod {
 	all := make([]statePeriod, len(i.Moments))
 	var from time.Time
@@ -55,8 +56,9 @@ func (i Info) statePeriods() []statePeriod {
 // until returns the Until of the k-th Moment, or zero if the Moment cannot be trusted.
 //
 // Release 0.2.0 recorded a server's own commit index every coarseInterval. It recorded only the default group, but put
-// the records into the backups of all groups. Such a record keeps the accuracy that the release promised, and lasts for
-// one interval. A record that is out of step with the previous one follows a restart, and can be arbitrarily out of date.
+// the records into the backups of all groups. Such a record keeps the accuracy that the release promised, and is valid
+// for one interval. A record that is not a whole number of intervals after the previous one was made after a restart, and
+// can be arbitrarily out of date.
 func (i Info) until(k int) time.Time {
 	m := i.Moments[k]
 	switch {
@@ -102,9 +104,9 @@ func (i Info) Reach() (first, last time.Time, ok bool) {
 	return all[0].From, all[len(all)-1].To, true
 }
 
-// IndexAt returns the index of the state at time t. That state has no write that began after t, and every write that was
-// acknowledged at least Accuracy before t. If the backup cannot tell which state that is, the error is a *TimeError.
-// Times that release 0.2.0 recorded are accurate only to ten seconds.
+// IndexAt returns the index of the state at time t. That state excludes all writes that began after t. It includes every
+// write that was acknowledged at least Accuracy before t. If the backup cannot tell which state that is, the error is a
+// *TimeError. Times that release 0.2.0 recorded are accurate only to ten seconds.
 func (i Info) IndexAt(t time.Time) (raft.Index, error) {
 	states := i.statePeriods()
 	for _, s := range slices.Backward(states) {
@@ -114,7 +116,7 @@ func (i Info) IndexAt(t time.Time) (raft.Index, error) {
 	}
 	e := &TimeError{Asked: t, first: i.Snapshot.Index, last: i.Last}
 	for _, p := range joinPeriods(states) {
-		// Round inwards, so that the message names times that work.
+		// Round From up and To down, so that the times in the error message can be restored.
 		from, to := roundUp(p.From), p.To.Truncate(time.Millisecond)
 		if to.Before(from) {
 			continue
@@ -145,7 +147,7 @@ type TimeError struct {
 
 	reach       Period
 	first, last raft.Index
-	coarse      Moment // the latest Moment of release 0.2.0 before Asked
+	coarse      Moment // the latest Moment up to Asked that release 0.2.0 recorded
 }
 
 // Error names the nearest times, and the entries that can be restored.

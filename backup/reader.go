@@ -31,11 +31,12 @@ type Reader struct {
 	chain         uint64     // the chain hash after that entry
 
 	stateDone bool // the snapshot has been read to its end
-	// Read finds the end of the snapshot by reading the frame after it. That frame waits here for Next.
+	// pendingKind and pendingBody hold the first frame after the snapshot. Read consumes that frame to find the snapshot's
+	// end, and saves it for Next.
 	pendingKind frameKind
 	pendingBody []byte
 	ended       bool
-	inSet       bool // more data follows the last frame
+	inSet       bool // the backup is part of a set, so more data follows its last frame
 }
 
 // NewReader reads a backup's metadata and returns a Reader for its contents. For a backup set, the error is ErrSet.

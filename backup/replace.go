@@ -22,8 +22,8 @@ func CheckReplace(path string, info Info) error {
 	return checkOlder(path, *old, info)
 }
 
-// checkOlder requires that the new backup has each group of the old one, and not in an older state. The exception
-// is a shard that the newer catalog has deleted, or has recovered into a group that the new backup has.
+// checkOlder fails unless the new backup contains every group of the old backup, in the same or a newer state. A shard's
+// group may be absent if the shard has since been deleted, or recovered into another group that the new backup contains.
 func checkOlder(path string, old, info Info) error {
 	if len(old.Parts) == 0 && len(info.Parts) == 0 {
 		return checkOlderGroup(path, old, info)
@@ -112,7 +112,7 @@ func checkLastTerm(path string, oldParts, parts *Parts, group raft.GroupID) erro
 		return nil
 	}
 	oldTerm, err := lastTerm(oldFile, old)
-	if err != nil && !errors.Is(err, ErrDamaged) { // the entries before the damage still count
+	if err != nil && !errors.Is(err, ErrDamaged) { // if the file is damaged, use the last term before the damage
 		return withPathAndAdvice(path, err)
 	}
 	term, err := lastTerm(file, info)
@@ -171,7 +171,7 @@ func readInfo(path string) (info Info, err error) {
 	return info, err
 }
 
-// lastTerm returns the term of a backup's last entry. With an error, it returns the last term that it has read.
+// lastTerm returns the term of a backup's last entry. On error, it returns the last term that it has read.
 func lastTerm(from io.Reader, info Info) (term raft.Term, err error) {
 	if term = info.Snapshot.Term; info.Last == info.Snapshot.Index {
 		return term, nil

@@ -15,8 +15,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// A backup set holds several groups: a head, one unchanged backup of format 1 for each group, a closing list, and the
-// position of that list (docs/format.md).
+// A backup set holds several groups. It consists of a header, an ordinary backup (format 1) for each group, a closing
+// list of the groups, and the offset of that list (docs/format.md).
 const (
 	setVersion = 2
 
@@ -24,7 +24,7 @@ const (
 	kindSetList frameKind = 6
 
 	setTrailerBytes = 8
-	// reasonBytesMax bounds the closing list of a set that lacks thousands of groups.
+	// reasonBytesMax limits each Missing.Reason, so that a set's last frame stays small even if thousands of groups are missing.
 	reasonBytesMax = 500
 )
 
@@ -38,11 +38,11 @@ var ErrMissing = errors.New("a group is missing")
 type Missing struct {
 	Group  raft.GroupID
 	Reason string
-	// Set is not empty, and Group is 0, if a rollback leaves out a whole shard set.
+	// Set is the name of a shard set that a rollback leaves out entirely. If Set is not empty, Group is 0.
 	Set string `json:",omitempty" msgpack:",omitempty"`
 }
 
-// Name returns what is missing, in words.
+// Name describes the missing group or shard set, for use in messages.
 func (m Missing) Name() string {
 	if m.Set != "" {
 		return fmt.Sprintf("the shard set %q", m.Set)
@@ -66,7 +66,7 @@ func DescribeMissing(missing []Missing) string {
 // setHead is the body of a set's first frame. Fields can be added, because readers ignore unknown ones.
 type setHead struct {
 	Cluster []byte   `msgpack:"cluster"`
-	Groups  []uint64 `msgpack:"groups"` // ascending; each has a part or is listed as missing
+	Groups  []uint64 `msgpack:"groups"` // ascending; each group is either backed up or listed as missing
 
 	Catalog bool       `msgpack:"catalog,omitempty"`
 	Shards  []ShardSet `msgpack:"shards,omitempty"`
@@ -76,13 +76,13 @@ type setHead struct {
 type setList struct {
 	Parts   []listedPart    `msgpack:"parts"` // in the order of the file
 	Missing []listedMissing `msgpack:"missing,omitempty"`
-	Deleted []string        `msgpack:"deleted,omitempty"` // shard sets
+	Deleted []string        `msgpack:"deleted,omitempty"` // names of the shard sets that were deleted during the backup
 }
 
 type listedPart struct {
 	Group uint64 `msgpack:"group"`
 	Bytes int64  `msgpack:"bytes"`
-	// Checksum is a CRC-32 (IEEE) of the part. It has another polynomial than the checksums that it covers.
+	// Checksum is a CRC-32 (IEEE) of the group's backup. Its polynomial differs from that of the frame checksums inside the backup.
 	Checksum uint32 `msgpack:"checksum"`
 }
 
@@ -91,7 +91,8 @@ type listedMissing struct {
 	Reason string `msgpack:"reason"`
 }
 
-// setLedger accounts for the groups of a set, so that writers and readers apply the same rules.
+// setLedger tracks which groups of a backup set are present, missing or still expected. Writers and readers share it, so
+// that they apply the same rules.
 type setLedger struct {
 	cluster raft.ClusterID
 	groups  []raft.GroupID
@@ -164,10 +165,10 @@ func (l *setLedger) summary(size int64) (Info, error) {
 // SetWriter writes a backup set. For each group, in any order, either Write its complete backup and call EndPart, or
 // call Omit. Then call Close. After an error, discard the output. A SetWriter is not safe for concurrent use.
 type SetWriter struct {
-	frames Writer // counts the bytes of the whole set
+	frames Writer // writes the set's own frames, and counts the bytes of the whole set
 	ledger setLedger
 	list   setList
-	part   listedPart // what has been written since the last EndPart
+	part   listedPart // the size and checksum of the data written since the last EndPart
 }
 
 // NewSetWriter starts a backup set of the given groups.

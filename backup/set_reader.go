@@ -21,8 +21,8 @@ type SetReader struct {
 	ledger  setLedger
 	listed  []listedPart
 	current *Reader
-	summed  *summingReader // the input of current
-	started bool           // Next has returned current
+	summed  *summingReader // checksums the bytes that s.current reads
+	started bool           // Next has already returned the reader of a single-group backup
 	info    Info
 	ended   bool
 }
@@ -56,8 +56,8 @@ func NewSetReader(from io.Reader) (*SetReader, error) {
 	return s, nil
 }
 
-// damaged turns err into an ErrDamaged, keeping only its text. err may match io.EOF, which callers would take for the
-// regular end.
+// damaged turns err into an ErrDamaged, keeping only its text. It does not wrap err, which may match io.EOF and be
+// mistaken for the normal end of the backup.
 func damaged(err error) error {
 	if err == nil {
 		return nil
@@ -107,8 +107,8 @@ func (s *SetReader) Next() (*Reader, error) {
 	}
 	s.frames.bytes -= int64(len(head))
 	rest := prefixed(head, s.frames.from)
-	// Anything but a backup's header begins the closing list. The two cannot be confused, because a frame has zeros in
-	// the last three of these bytes.
+	// If these bytes are not a backup's header, they start the set's last frame. The two cannot be confused, because a
+	// frame has zeros in the last three of these bytes.
 	if string(head) != magic+string(rune(formatVersion)) {
 		s.frames.from = rest
 		return nil, s.readEnd()
@@ -145,7 +145,7 @@ func (s *SetReader) finishPart() error {
 	return nil
 }
 
-// readEnd compares the closing list with the parts that were read. It returns io.EOF if all is well.
+// readEnd compares the list in the set's last frame with the groups that were read. It returns io.EOF on success.
 func (s *SetReader) readEnd() error {
 	listAt := s.frames.bytes
 	list, err := s.readList(listAt)
@@ -162,7 +162,7 @@ func (s *SetReader) readEnd() error {
 	return io.EOF
 }
 
-// readList reads from the closing list to the end of the input, and accounts for the missing groups.
+// readList reads the set's last frame and trailer, and records the missing groups and deleted shard sets.
 func (s *SetReader) readList(listAt int64) (list setList, err error) {
 	if err := s.readFrame(kindSetList, &list); err != nil {
 		return list, err
@@ -236,7 +236,8 @@ func OpenParts(file io.ReaderAt, size int64) (*Parts, error) {
 	}
 	s.frames.from, s.frames.bytes = bufio.NewReader(io.NewSectionReader(file, listAt, size-listAt)), listAt
 	list, err := s.readList(listAt)
-	// Do not return ErrCut: the parts may be intact, and CreateFile would take the file for one without data.
+	// Do not return ErrCut. CreateFile would assume that the file has no data and overwrite it, although the groups'
+	// backups may be intact.
 	if errors.Is(err, ErrCut) {
 		return nil, fmt.Errorf("%w: the set's closing list is incomplete", ErrDamaged)
 	} else if err != nil {

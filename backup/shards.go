@@ -11,11 +11,11 @@ import (
 
 // ShardSet describes a shard set at the time of a backup.
 type ShardSet struct {
-	ID       raft.GroupID   `msgpack:"id"` // distinguishes it from other sets that have had its name
+	ID       raft.GroupID   `msgpack:"id"` // distinguishes shard sets that have used the same name
 	Name     string         `msgpack:"name"`
 	Kind     string         `msgpack:"kind"`
 	Replicas int            `msgpack:"replicas"`
-	Groups   []raft.GroupID `msgpack:"groups"` // the group of each shard; one that was still being created has no part
+	Groups   []raft.GroupID `msgpack:"groups"` // each shard's group; shards that were still being created are not backed up
 }
 
 // ShardSet returns the shard set with a name, or nil.
@@ -37,7 +37,7 @@ func NewShardedSetWriter(to io.Writer, cluster raft.ClusterID, groups []raft.Gro
 	return newSetWriter(to, cluster, groups, setHead{Catalog: true, Shards: shards})
 }
 
-// ShardsDeleted records that a shard set was deleted during the backup. Its remaining groups need no part.
+// ShardsDeleted records that a shard set was deleted during the backup. Its remaining groups need not be written.
 func (w *SetWriter) ShardsDeleted(name string) error {
 	if slices.Contains(w.list.Deleted, name) {
 		return nil
@@ -62,8 +62,8 @@ func (l *setLedger) deleteShards(name string) error {
 	return nil
 }
 
-// successors maps the shards of an older backup of the same catalog to their groups in this one. A shard maps to 0 if
-// its set was deleted.
+// successors maps each shard's group id in old to the same shard's group id in i, or to 0 if its shard set was deleted.
+// Both backups must be of the same catalog.
 func (i Info) successors(old Info) map[raft.GroupID]raft.GroupID {
 	next := make(map[raft.GroupID]raft.GroupID)
 	for _, oldSet := range old.Shards {

@@ -23,7 +23,7 @@ func CreateFileFromState(path string, info Info, write func(state io.Writer) err
 	if err := CheckReplace(path, info); err != nil {
 		return Info{}, err
 	}
-	// The description comes first in the file, but is known last. It gets the space of the longest possible one.
+	// Reserve space for the longest possible description. It comes first in the file, but is known only after the state is written.
 	longest := info
 	longest.Snapshot.Size, longest.Snapshot.Checksum = math.MaxInt64, math.MaxUint32
 	head, err := encodeHead(longest, 1)
@@ -92,10 +92,10 @@ func overwriteHead(path string, head []byte) error {
 	return errors.Join(err, file.Sync(), file.Close())
 }
 
-// stateFrames writes the frames after a description that is not known yet.
+// stateFrames writes a backup's state frames and end frame, before the description frame at the start of the file is filled in.
 type stateFrames struct {
 	w         Writer
-	checksums []byte // of all frames so far, because the last frame covers them together with the description's
+	checksums []byte // each state frame's checksum; the end frame covers these and the description's
 }
 
 // Write implements io.Writer.
@@ -120,8 +120,8 @@ func (f *stateFrames) end(head []byte) error {
 	return f.w.writeFrame(kindEnd, body)
 }
 
-// DefaultLimits sets the limits that Info reports if the backup has none. A backup that was made from a state machine
-// has none, so that the configuration of the new cluster decides.
+// DefaultLimits sets the limits that Info reports if the backup has none. A backup that was made from a state machine has
+// no limits, so that the new cluster's configured limits apply.
 func (r *Reader) DefaultLimits(limits raft.GroupLimits) {
 	// Set the limits only if the backup has no log entries, because other limits could change their results.
 	if r.info.Snapshot.Limits == (raft.GroupLimits{}) && r.info.Last == r.info.Snapshot.Index {

@@ -84,7 +84,7 @@ const backupCommand = "backup-cluster"
 // noBackup is the argument of backupCommand for the cluster that takes no backup.
 const noBackup = "none"
 
-// backUpUnderLoad runs a cluster that takes a backup in turns with one that does not.
+// backUpUnderLoad compares a cluster that takes a backup with one that does not. They run in alternating time slices.
 func (t *backupTrial) backUpUnderLoad(v backupVariant) error {
 	size, speed := strconv.FormatInt(t.stateBytes, 10), strconv.FormatInt(v.options.BytesPerSecondMax, 10)
 	if v.options.FullSpeed {
@@ -100,7 +100,8 @@ func (t *backupTrial) backUpUnderLoad(v backupVariant) error {
 	return nil
 }
 
-// runBackupCluster runs three servers and their clients in turns. The speed is noBackup, "full", or a rate limit.
+// runBackupCluster runs three servers and their clients in time slices that the parent process controls. The SPEED
+// argument is noBackup, "full", or a rate limit.
 func runBackupCluster(args []string) error {
 	if len(args) != 3 {
 		return fmt.Errorf("usage: %s DIRECTORY BYTES SPEED", backupCommand)
@@ -122,7 +123,7 @@ func runBackupCluster(args []string) error {
 		if o.BytesPerSecondMax, err = strconv.ParseInt(speed, 10, 64); err != nil {
 			return err
 		}
-		o.BytesPerSecondMax = (o.BytesPerSecondMax + 1) / 2 // The cluster runs half of the time, but its clock runs all the time.
+		o.BytesPerSecondMax = (o.BytesPerSecondMax + 1) / 2 // Halve the limit: the cluster is paused half of the time, but its clock is not.
 	}
 	return serveTurns(s, new(atomic.Int64), func() error { return t.writeBackup(s.config, o) })
 }

@@ -203,7 +203,8 @@ func (b *bindingsTrial) measure() error {
 	return nil
 }
 
-// modeBare measures the kernel's cost of blocking. As many threads sleep and wake as in mode wait, but propose nothing.
+// modeBare measures the kernel's cost of blocking. It uses as many threads as mode "wait", but they only sleep and wake,
+// without proposing.
 const modeBare = "bare"
 
 // modeAsyncio runs one coroutine per client. The coroutines share one asyncio client, which calls the servers over TCP.

@@ -8,7 +8,7 @@ import (
 // The differences between Go, C and C++ are smaller than the machine's variation between two long runs. These languages
 // are therefore also compared in many short, back-to-back runs.
 const (
-	modePaired    = "paired" // replaces the mode in the rateKey of these runs
+	modePaired    = "paired" // passed to rateKey as the mode of the short, back-to-back runs
 	pairsPerRound = 10
 	pairSeconds   = 0.1
 )
@@ -30,7 +30,7 @@ func (b *bindingsTrial) measurePairs(clients int) error {
 	return nil
 }
 
-// medianRatio divides each rate by the other rate of the same pair, and returns the median.
+// medianRatio returns the median of rates[i] / others[i].
 func medianRatio(rates, others []float64) float64 {
 	ratios := make([]float64, len(rates))
 	for i := range rates {

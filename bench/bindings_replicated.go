@@ -59,7 +59,8 @@ print(f"PySyncObj {m.version('pysyncobj')}, Python {platform.python_version()}",
 	return r.report(string(version)), nil
 }
 
-// measureCluster runs each load once on a new cluster. An idle cluster would take processor time from the others.
+// measureCluster starts a cluster, runs each load once, and stops it. If left running, it would take CPU time from the
+// other systems.
 func (r *replicatedTrial) measureCluster(system string) (err error) {
 	dir, err := os.MkdirTemp(r.env.dir, "oarlock-bench-")
 	if err != nil {
@@ -96,7 +97,7 @@ func (r *replicatedTrial) measureCluster(system string) (err error) {
 	return nil
 }
 
-// measureOnLeader asks the members in turn. Only the leader makes calls.
+// measureOnLeader tries the measurement on each member until one reports a rate. Only the leader runs the load.
 func measureOnLeader(members []*counterProcess, seconds float64, clients int, way string) (float64, error) {
 	for end := time.Now().Add(30 * time.Second); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
 		for _, p := range members {

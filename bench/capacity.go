@@ -30,12 +30,12 @@ const (
 	capacityKind     = "slow"
 	capacityReplicas = 3
 	capacityCost     = time.Millisecond
-	capacityCallers  = 64 // for each server
+	capacityCallers  = 64 // concurrent callers per server
 	capacityTimeout  = 2 * time.Minute
 )
 
-// capacityBenchmark measures whether more servers execute more commands. The state machine sleeps instead of computing,
-// so that each process behaves like a machine of its own.
+// capacityBenchmark measures whether throughput grows with the number of servers. The state machine sleeps instead of
+// computing, so that each process behaves as if it had a dedicated CPU.
 func capacityBenchmark(f *flag.FlagSet) func(*environment) (report, error) {
 	shards := f.Int("shards", 96, "number of shards")
 	rounds := f.Int("rounds", 5, "number of turns of each cluster")
@@ -68,7 +68,7 @@ func measureCapacity(e *environment, shards, rounds int, during time.Duration) (
 			if err != nil {
 				return nil, fmt.Errorf("%d servers: %w", c.size, err)
 			}
-			if round > 0 { // The first turn opens the connections and the sessions.
+			if round > 0 { // Discard the first round, which opens the connections and sessions.
 				c.rates = append(c.rates, rate)
 				e.logf("  round %d/%d  %d servers  %s/s\n", round, rounds, c.size, formatCount(rate))
 			}
@@ -89,7 +89,7 @@ type capacityCluster struct {
 	servers []capacityServer
 	client  *client.Client
 	set     *client.Shards
-	written atomic.Int64 // the commands of all turns; each has a key of its own
+	written atomic.Int64 // the total number of commands sent; also gives each command a unique key
 	rates   []float64
 }
 
@@ -136,8 +136,8 @@ func (c *capacityCluster) start(dir string, shards int) error {
 	return c.client.Balance(ctx, client.BalanceOptions{})
 }
 
-// takeTurn writes for a while, and returns the commands per second. The time ends when every replica has executed every
-// command, because followers that fall behind would make the cluster look faster than it is.
+// takeTurn writes for a while, and returns the commands per second. The measurement ends only when every replica has
+// executed every command, because followers that fall behind would make the cluster look faster than it is.
 func (c *capacityCluster) takeTurn(during time.Duration) (rate float64, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), during+capacityTimeout)
 	defer cancel()
@@ -196,16 +196,15 @@ func (c *capacityCluster) close() (err error) {
 	return err
 }
 
-// processor stands for the one core of a server. All shards of the process share it.
+// processor simulates a server's single CPU core. All shards of the process share it.
 type processor struct {
 	sync.Mutex
 	freeAt   time.Time // when the latest command was due to end
 	executed atomic.Int64
 }
 
-// occupy sleeps under the lock until the core has spent capacityCost on one more command. A sleep ends late, and the more
-// so the more processes share the machine. So the time counts from when the core was due to be free, if the command was
-// already waiting then.
+// occupy simulates executing one command: it holds the lock and sleeps for capacityCost. Sleeps overshoot, especially on a busy
+// machine. To keep that error from adding up, a queued command's time counts from the scheduled end of the previous command.
 func (p *processor) occupy() {
 	arrived := time.Now()
 	p.Lock()

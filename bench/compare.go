@@ -23,7 +23,7 @@ type comparison struct {
 	rows          []row
 }
 
-// best returns the best value among the peers, or 0 if no peer was measured.
+// best returns the best value among the competing systems, or 0 if none was measured.
 func (c comparison) best(r row) (best float64) {
 	for _, k := range c.systems {
 		v := r.Values[k.name]

@@ -10,8 +10,8 @@ import (
 	"github.com/oarlock/oarlock/bench/rivals"
 )
 
-// delayedNetwork makes TCP connections that hold every byte for a fixed time, in both directions. Each goes through a
-// relay in this process, so the servers see ordinary sockets.
+// delayedNetwork makes TCP connections that delay every byte by a fixed time, in both directions. Each connection goes
+// through a relay in this process, so the servers see ordinary sockets.
 type delayedNetwork struct {
 	delay  time.Duration
 	relays sync.WaitGroup
@@ -49,7 +49,8 @@ type delayedBytes struct {
 
 var relayBuffers = sync.Pool{New: func() any { return new([64 << 10]byte) }}
 
-// relay copies one direction. Any failure closes both connections, which is how the servers learn of it.
+// relay copies data in one direction, with the delay. On any error it closes both connections, so that the servers notice
+// the failure.
 func (n *delayedNetwork) relay(from, to net.Conn) {
 	inFlight := make(chan delayedBytes, 4096)
 	go func() {
@@ -76,7 +77,7 @@ func (n *delayedNetwork) relay(from, to net.Conn) {
 		_ = timer.Close()
 	}
 	_, _ = from.Close(), to.Close()
-	for range inFlight { //nolint:revive // this lets the reader end
+	for range inFlight { //nolint:revive // drain the channel so that the reading goroutine can exit
 	}
 }
 

@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// condition is a network or disk that is slower than the test machine's.
+// condition describes a simulated network or disk that is slower than the test machine's.
 type condition struct {
 	name    string
 	options startOptions
@@ -22,8 +22,7 @@ var conditions = []condition{
 	{"sync of 2 ms", startOptions{SlowSync: 2 * time.Millisecond}},
 }
 
-// allows returns the rate at which callers complete their calls if each takes only the added time, or 0 if the condition
-// adds none.
+// allows returns the highest rate of calls that the condition's added latency permits for l, or 0 if it adds no latency.
 func (c condition) allows(l load) float64 {
 	added := 2 * c.options.Delay
 	if !l.Reads {

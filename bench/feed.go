@@ -15,7 +15,7 @@ import (
 // feedCommand is the hidden subcommand that runs one cluster of the feed benchmark.
 const feedCommand = "feed-cluster"
 
-// feedBenchmark measures whether a reader of the feed keeps up with writers at full speed, and what it costs them.
+// feedBenchmark measures whether a reader of the feed keeps up with writers at full speed, and how much it slows them down.
 func feedBenchmark(f *flag.FlagSet) func(*environment) (report, error) {
 	rounds := f.Int("rounds", 4, "number of rounds for each reader, each with two new clusters")
 	seconds := f.Float64("seconds", 3, "time for which each cluster runs in a round, in seconds")
@@ -60,7 +60,8 @@ func measureFeed(e *environment, mode string, rounds int, during time.Duration) 
 	}, nil
 }
 
-// runFeedCluster runs three servers, their clients and a reader in turns. It reports the items in place of the hashes.
+// runFeedCluster runs three servers, their clients and a feed reader, in time slices that the parent process controls. It
+// reports the number of feed items in the Hashes counter.
 func runFeedCluster(args []string) error {
 	if len(args) != 2 {
 		return fmt.Errorf("usage: %s DIRECTORY none|local|remote", feedCommand)
@@ -73,7 +74,7 @@ func runFeedCluster(args []string) error {
 	if err != nil {
 		return err
 	}
-	items, ended := &leader.hashes, make(chan error, 2) // checks are off, so nothing else counts there
+	items, ended := &leader.hashes, make(chan error, 2) // reuse the hash counter: state checks are off
 	go func() { ended <- serveTurns(s, items, nil) }()
 	go func() {
 		for reader != nil {

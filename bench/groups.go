@@ -25,16 +25,18 @@ const (
 )
 
 const (
-	// rivalGroupsMax is the most groups that dragonboat is given. More need several gigabytes for each server.
+	// rivalGroupsMax is the largest number of groups with which dragonboat is measured. More groups need several gigabytes
+	// per server.
 	rivalGroupsMax = 1000
-	// groupsRestEach is added to groupsRest for each group, because oarlock's groups take turns to check their last writes.
+	// groupsRestEach is added to groupsRest for each group, because oarlock's groups run their state checks one after
+	// another after the last write.
 	groupsRestEach = 10 * time.Millisecond
-	// groupsRetryPause lies between two attempts to use the groups that have not answered.
+	// groupsRetryPause is the delay before retrying the groups that have not responded.
 	groupsRetryPause = 200 * time.Millisecond
 )
 
 // groupsRest is how long each system needs to become idle. oarlock checks its state once after the last write, and
-// dragonboat quiesces after ten times two election timeouts.
+// dragonboat quiesces after twenty election timeouts.
 var groupsRest = map[string]time.Duration{groupsOarlock: 8 * time.Second, groupsDragonboat: 2 * time.Second, groupsQuiesce: 23 * time.Second}
 
 var errGroupsTimeout = errors.New("some groups have not answered")
@@ -79,7 +81,7 @@ type groupsTrial struct {
 	rest, during, timeout time.Duration
 
 	dir     string
-	servers []*groupsServer // those that run
+	servers []*groupsServer // the running servers
 	row     []string
 }
 
@@ -117,7 +119,7 @@ func (t *groupsTrial) run() (err error) {
 	return err
 }
 
-// create opens the groups, writes to each, and measures them at rest.
+// create opens the groups, writes to each, and measures CPU and memory use once they are idle.
 func (t *groupsTrial) create() error {
 	if err := t.start(1, 2, 3); err != nil {
 		return err
@@ -143,7 +145,7 @@ func (t *groupsTrial) create() error {
 	return err
 }
 
-// measureIdle returns the share of a core that the busiest server uses at rest.
+// measureIdle returns the share of a core that the busiest server uses while the groups are idle.
 func (t *groupsTrial) measureIdle() (string, error) {
 	time.Sleep(t.rest)
 	began := time.Now()
@@ -170,7 +172,8 @@ func (t *groupsTrial) measureWrites() error {
 	return err
 }
 
-// failOver begins with groups that are at rest.
+// failOver kills a server while the groups are idle. It measures the time until every group accepts a write, and then the
+// idle CPU use.
 func (t *groupsTrial) failOver() error {
 	if err := t.timed(func() error { return errors.Join(t.kill(1), t.useAll(t.servers, false)) }); err != nil {
 		return err
@@ -201,7 +204,7 @@ func (t *groupsTrial) restartAll() error {
 	})
 }
 
-// timed adds the duration of a step to the row. A timeout is a result, not a failure.
+// timed runs a step and adds its duration to the row. A timeout is recorded in the row instead of being returned as an error.
 func (t *groupsTrial) timed(step func() error) error {
 	began := time.Now()
 	err := step()
@@ -290,7 +293,7 @@ func (t *groupsTrial) kill(n int) (err error) {
 		err = errors.Join(err, s.process.Process.Kill())
 	}
 	for _, s := range t.servers[keep:] {
-		_ = s.process.Wait() // It reports the signal.
+		_ = s.process.Wait() // Wait only reports that the process was killed.
 	}
 	t.servers = t.servers[:keep]
 	return err

@@ -39,16 +39,16 @@ type groupHost interface {
 	Read(group uint64) error
 }
 
-// groupsRequest asks for the groups to be opened, written or read. Without any of that it asks only for the usage.
+// groupsRequest asks for the groups to be opened, written or read. An empty request only asks for the CPU time used.
 type groupsRequest struct {
 	Open        bool
-	Write, Read []uint64      // one attempt for each of these groups
-	Load        time.Duration // write to the groups that the server leads
+	Write, Read []uint64      // the groups to write to or read from, with one attempt each
+	Load        time.Duration // how long to write to the groups that the server leads
 	Inspect     bool          // free unused memory, and count the groups that the server leads
 }
 
 type groupsResponse struct {
-	Done   []uint64 // the groups whose attempt has succeeded
+	Done   []uint64 // the groups whose write or read succeeded
 	Writes int64
 	Leads  int
 	CPU    time.Duration
@@ -112,7 +112,8 @@ func answerGroupsRequest(host groupHost, count uint64, request *groupsRequest) (
 	return r, err
 }
 
-// attemptEach returns the groups for which a call succeeds. Failures are expected while a group has no leader here.
+// attemptEach returns the groups for which a call succeeds. Failures are expected while a group has no leader, or is led
+// by another server.
 func attemptEach(groups []uint64, call func(uint64) error) (done []uint64) {
 	var mu sync.Mutex
 	var next atomic.Int64
@@ -132,7 +133,7 @@ func attemptEach(groups []uint64, call func(uint64) error) (done []uint64) {
 	return done
 }
 
-// writeInTurn returns the number of commands that were executed within the time.
+// writeInTurn writes to the groups round-robin for the given duration, and returns the number of successful writes.
 func writeInTurn(groups []uint64, during time.Duration, write func(uint64) error) int64 {
 	var next, executed atomic.Int64
 	var callers sync.WaitGroup

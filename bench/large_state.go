@@ -131,7 +131,7 @@ func (t *largeTrial) kill(id raft.ServerID) error {
 	if err := process.Process.Kill(); err != nil {
 		return err
 	}
-	_ = process.Wait() // It reports the signal.
+	_ = process.Wait() // Wait only reports that the process was killed.
 	return nil
 }
 
@@ -153,7 +153,7 @@ func (t *largeTrial) write(writers int, next func() (key int64, ok bool)) error 
 		value := make([]byte, largeValueBytes)
 		random := rand.NewChaCha8([32]byte(fmt.Appendf(nil, "%032x", rand.Uint64())))
 		for key, ok := next(); ok; key, ok = next() {
-			_, _ = random.Read(value) // It never fails.
+			_, _ = random.Read(value) // ChaCha8.Read never fails.
 			if _, err := t.client.Propose(t.ctx, kv.Put(largeKey(key), value)); err != nil {
 				return err
 			}
@@ -185,7 +185,7 @@ func (t *largeTrial) awaitLocalRead(id raft.ServerID) error {
 	return t.queryServer(id, kv.Get(largeKey(0)), func(answer []byte) bool { return len(answer) > largeValueBytes })
 }
 
-// queryServer repeats a local query until the server gives an answer that is accepted.
+// queryServer repeats a local query until accept returns true for the answer.
 func (t *largeTrial) queryServer(id raft.ServerID, query []byte, accept func([]byte) bool) error {
 	for {
 		c, err := client.New(client.Options{Servers: []string{t.config.ClientAddresses()[id]}, Cluster: t.config.Cluster})
@@ -233,7 +233,7 @@ func (t *largeTrial) addMember() error {
 	return t.awaitLocalRead(id)
 }
 
-// compareStates waits until every server has all keys, and the leader's state hash.
+// compareStates waits until every server has all keys and the same state hash as the leader.
 func (t *largeTrial) compareStates() error {
 	want, err := t.client.Query(t.ctx, kv.HashOf())
 	if err != nil {
@@ -250,7 +250,7 @@ func (t *largeTrial) compareStates() error {
 	return nil
 }
 
-// usage is the highest use of any one server, in bytes.
+// usage holds the peak memory and disk use of any single server, in bytes.
 type usage struct {
 	memory, database, withSnapshots, log int64
 }

@@ -34,7 +34,7 @@ import (
 // startTimeout leaves ample time for three handshakes, the bootstrap, an election and a log replay.
 const startTimeout = 60 * time.Second
 
-// benchmark is one subcommand. Its make function registers the flags and returns the function that runs the benchmark.
+// benchmark is one subcommand. Its setUp function registers the flags and returns the function that runs the benchmark.
 type benchmark struct {
 	name        string
 	description string
@@ -134,7 +134,7 @@ func run(args []string) error {
 	var runs []func(*environment) (report, error)
 	for _, p := range chosen {
 		own := f
-		// The benchmarks have flags with equal names, so a run of all benchmarks uses their defaults.
+		// When running all benchmarks, use each one's default flag values, because their flag names collide.
 		if name == "" {
 			own = flag.NewFlagSet(p.name, flag.ContinueOnError)
 		}

@@ -136,7 +136,7 @@ func runClients(l load, during time.Duration, ask func(command []byte) error) (c
 	})
 }
 
-// runCustomClients is like drive, but calls client to get a separate request function for each client.
+// runCustomClients is like runClients, but calls client to get a separate request function for each client.
 func runCustomClients(clients int, during time.Duration, client func(int) func() error) (clientStats, error) {
 	var stop atomic.Bool
 	var total atomic.Uint64

@@ -34,7 +34,7 @@ func newClient(c *config.Config, outstanding int) (*client.Client, error) {
 	})
 }
 
-// preload writes each key of the overload once, and the large values that the stalled reader requests.
+// preload writes the keys that the overloading clients will overwrite, and the large values that stalledReader will request.
 func preload(c *config.Config) (err error) {
 	one, err := newClient(c, 32)
 	if err != nil {
@@ -64,7 +64,7 @@ type overload struct {
 
 	answered, unknown, refused atomic.Uint64
 	mu                         sync.Mutex
-	unexpected                 error // any outcome that the three counters do not cover
+	unexpected                 error // errors other than ErrUnknown and ErrBusy
 }
 
 func startOverload(c *config.Config, proposers int) (*overload, error) {
@@ -150,7 +150,7 @@ func (m *stalledReader) sendQueries(ctx context.Context, address string, cluster
 		return err
 	}
 	defer conn.Close()                                      //nolint:errcheck // the server may have closed it
-	defer context.AfterFunc(ctx, func() { conn.Close() })() //nolint:errcheck // a write sees it
+	defer context.AfterFunc(ctx, func() { conn.Close() })() //nolint:errcheck // closing only serves to interrupt Write
 	hello := wire.ClientRequest{Method: wire.MethodHello, Version: wire.ClientVersion, Cluster: cluster}
 	if _, err := conn.Write(wire.AppendClientRequest(nil, &hello)); err != nil {
 		return err

@@ -16,7 +16,7 @@ import (
 	"github.com/oarlock/oarlock/config"
 )
 
-// buildOarlock builds the command and returns its path.
+// buildOarlock builds the oarlock executable and returns its path.
 func buildOarlock(dir string) (string, error) {
 	where := exec.Command("go", "list", "-m", "-f", "{{.Dir}}", "github.com/oarlock/oarlock")
 	root, err := where.Output()

@@ -13,7 +13,7 @@ import (
 	"time"
 )
 
-// The values have this size and the keys have 8 bytes, as in https://etcd.io/docs/v3.6/op-guide/performance/.
+// Values have processValueBytes bytes and keys have 8 bytes, as in https://etcd.io/docs/v3.6/op-guide/performance/.
 const (
 	processValueBytes = 128
 	processKeys       = 1000

@@ -160,7 +160,7 @@ func (s *etcdServers) connect(urls []string, connections int) error {
 	if err != nil {
 		return err
 	}
-	defer any.Close() //nolint:errcheck // nothing is under way
+	defer any.Close() //nolint:errcheck // no request is in flight
 	for leader := ""; leader == ""; {
 		for _, url := range urls {
 			if st, err := any.Status(ctx, url); err == nil && st.Leader != 0 && st.Leader == st.Header.MemberId {

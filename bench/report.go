@@ -91,7 +91,7 @@ func probeMachine(dir string) (m machine, err error) {
 	if err != nil {
 		return m, err
 	}
-	defer os.RemoveAll(at) //nolint:errcheck // a file of a megabyte
+	defer os.RemoveAll(at) //nolint:errcheck // at worst, a 1 MiB temporary file remains
 	var name unix.Utsname
 	if err := unix.Uname(&name); err != nil {
 		return m, err

@@ -14,8 +14,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// slowSystem is three nodes whose saves take longer. The root package has no way to wrap the log, so the nodes come from
-// the package below it.
+// slowSystem is a three-node cluster with delayed log writes. It uses internal/node directly, because the root package
+// cannot wrap the log.
 type slowSystem struct {
 	nodes  []*member.Node
 	leader *member.Node

@@ -29,15 +29,15 @@ type systemSpec struct {
 	title   string // name in tables
 	role    role
 	start   func(dir string, options startOptions) (System, error)
-	modules []string // modules whose versions the page lists
+	modules []string // modules whose versions the report lists
 }
 
 // startOptions configures a system. Only oarlock supports the fields after Options.
 type startOptions struct {
 	rivals.Options
 	Recovers bool          // the system will restart or get a new member
-	Delay    time.Duration // each way between two servers
-	SlowSync time.Duration // added to each save
+	Delay    time.Duration // one-way network delay between servers
+	SlowSync time.Duration // extra delay for each log write
 }
 
 type role int
@@ -87,7 +87,8 @@ func oarlockSpec(log string) systemSpec {
 	return systemSpec{name: "oarlock-" + log, title: "oarlock, " + log, role: roleOarlock, start: start}
 }
 
-// measures reports whether the system has a result of its own for a load. All variants read in the same way.
+// measures reports whether to measure this system under load l. oarlock's variants skip read loads, because they all read
+// in the same way.
 func (k systemSpec) measures(l load) bool {
 	if l.Reads {
 		return k.role != roleVariant && k.name != storeCallsName
@@ -102,7 +103,7 @@ func variantSpec(name, title string, r role, calls nodeCalls) systemSpec {
 	return systemSpec{name: name, title: title, role: r, start: start}
 }
 
-// The systems that call oarlock in other ways.
+// These names identify the benchmark variants that use Server.Propose, a Model and the key-value store.
 const (
 	serverCallsName = "oarlock-server"
 	modelCallsName  = "oarlock-model"
@@ -129,7 +130,7 @@ func defaultSystemNames() (names []string) {
 	return names
 }
 
-// selectSystems returns the named systems, in the order of kinds.
+// selectSystems returns the named systems, in the order of systemSpecs.
 func selectSystems(names []string) (chosen []systemSpec, err error) {
 	var all []string
 	for _, k := range systemSpecs {

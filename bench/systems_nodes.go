@@ -20,7 +20,7 @@ import (
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
-// nodeCalls is one way to use the root package.
+// nodeCalls selects the state machine and the propose call that a benchmark uses with oarlock.Node.
 type nodeCalls struct {
 	machine func(startOptions) oarlock.StateMachine
 	propose func(*oarlock.Node, []byte) error
@@ -30,13 +30,13 @@ func newTallyMachine(o startOptions) oarlock.StateMachine {
 	return &oarlockMachine{Tally: rivals.Tally{Padding: o.StateBytes}}
 }
 
-// counterCalls is what the README teaches.
+// counterCalls uses Node.Propose, as the README does.
 var counterCalls = nodeCalls{newTallyMachine, func(n *oarlock.Node, command []byte) error {
 	_, err := n.Propose(context.Background(), command)
 	return err
 }}
 
-// serverCalls makes a single attempt without a session, and only works on the leader.
+// serverCalls uses Server.Propose, which makes a single attempt without a session and works only on the leader.
 var serverCalls = nodeCalls{newTallyMachine, func(n *oarlock.Node, command []byte) error {
 	_, err := n.Server().Propose(context.Background(), raft.DefaultGroup, command)
 	return err
@@ -145,7 +145,8 @@ func (s *nodeSystem) findLeader() error {
 	return err
 }
 
-// Propose repeats only a call of Server.Propose that has lost its leader. Node.Propose does that by itself.
+// Propose proposes a command, and retries after a leader change. Only Server.Propose needs this retry: Node.Propose
+// retries internally.
 func (s *nodeSystem) Propose(command []byte) error {
 	for {
 		err := s.calls.propose(s.leader.Load(), command)

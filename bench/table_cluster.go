@@ -16,7 +16,7 @@ import (
 // tableCommand is the hidden subcommand that runs one cluster of the checks benchmark.
 const tableCommand = "table-cluster"
 
-// runTableCluster runs three servers and their clients in turns.
+// runTableCluster runs three servers and their clients in time slices that the parent process controls.
 func runTableCluster(args []string) error {
 	if len(args) != 3 {
 		return fmt.Errorf("usage: %s DIRECTORY BYTES on|off", tableCommand)
@@ -35,7 +35,7 @@ func runTableCluster(args []string) error {
 // openTableCluster starts three servers, which run until the process ends, and returns the leader's state machine.
 func openTableCluster(dir string, stateBytes int, checks bool) (*oarlockSystem, *tableMachine, error) {
 	c, err := newConfig(dir, func(c *config.Config) {
-		c.Checks.Interval *= 2 // The cluster runs half of the time, but its timers run all the time.
+		c.Checks.Interval *= 2 // Double it: the cluster is paused half of the time, but its clock is not.
 		if !checks {
 			c.Checks.Interval = 0
 		}
@@ -64,8 +64,8 @@ func openTableCluster(dir string, stateBytes int, checks bool) (*oarlockSystem, 
 
 const tableRowBytes = 128
 
-// tableMachine overwrites one row of a large table for each command. Its StateHash reads the whole table, as that of a
-// machine does that keeps no running hash.
+// tableMachine overwrites one row of a large table for each command. Its StateHash reads the whole table, to model a
+// state machine without an incremental hash.
 type tableMachine struct {
 	rows   []byte
 	hashes atomic.Int64

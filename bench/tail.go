@@ -13,17 +13,18 @@ import (
 )
 
 const (
-	// tailStateBytes is the size of the counter's snapshots. It is small, because two peers take one for every 10,000 commands.
+	// tailStateBytes is the size of the counter's snapshots. It is small, because two of the other libraries take a
+	// snapshot every 10,000 commands.
 	tailStateBytes = 1 << 20
-	// tailCallersMax limits the calls in flight. Further calls wait, and that time counts.
+	// tailCallersMax limits the calls in flight. Further calls wait, and the wait counts towards their latency.
 	tailCallersMax = 2048
-	// tailTick is the shortest time between two releases of due calls.
+	// tailTick is the minimum interval at which offerLoad wakes up to start the calls that are due.
 	tailTick = 200 * time.Microsecond
 	// tailProbeTime is how long a system runs at full speed to find its highest rate.
 	tailProbeTime = 3 * time.Second
 )
 
-// tailBenchmark offers each system half of its highest rate, and measures the latency.
+// tailBenchmark runs each system at half of its maximum throughput, and measures the latency.
 func tailBenchmark(f *flag.FlagSet) func(*environment) (report, error) {
 	during := f.Duration("during", time.Minute, "duration of each run")
 	writes := f.String("writes", "128x256,1024x256", "comma-separated loads of the form BYTESxCLIENTS, which find the highest rate")

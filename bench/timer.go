@@ -8,7 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// exactTimer sleeps without holding a thread. time.Sleep is no substitute: in an idle process, it rounds up to a
+// exactTimer sleeps without holding a thread. time.Sleep is too coarse: in an idle process, it rounds up to a
 // millisecond. Only one goroutine may use a timer at a time.
 type exactTimer struct {
 	fd   int

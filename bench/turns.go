@@ -14,23 +14,23 @@ import (
 	"time"
 )
 
-// A machine's speed can change by a third within a minute, which is far more than the cost of a state check or a paced
-// backup. So two clusters, each in its own process, run in short turns and see the same changes. The waiting one is
-// suspended, so that each pays for its own background work.
+// To compare two clusters, the benchmark runs each in its own process, in short alternating time slices (turns). Changes in the
+// machine's speed then affect both equally. That speed can vary by a third within a minute, far more than the cost of a state
+// check or a throttled backup. The waiting process is suspended, so that its background work cannot slow down the other.
 const (
 	turnLength  = 100 * time.Millisecond
 	warmUpTurns = 10
-	// turnElectionTimeout keeps the pauses between a cluster's turns from causing elections.
+	// turnElectionTimeout is long enough that suspending a cluster between its time slices causes no election.
 	turnElectionTimeout = 2 * time.Second
 )
 
-// The lines that a process in turns reads. It answers each with its turnCounts.
+// These are the requests that a turnProcess reads from its standard input. It responds to each with its turnCounts.
 const (
 	requestCounts = "count"
 	requestBegin  = "begin" // starts the measured operation
 )
 
-// turnCounts is what a cluster has done so far.
+// turnCounts holds the progress counters that a cluster's process reports.
 type turnCounts struct {
 	Writes int64
 	Hashes int64 // calls of StateHash on the leader
@@ -38,17 +38,17 @@ type turnCounts struct {
 	Memory int64 // the memory that the operation needed
 }
 
-// turnProcess is a process that runs serveTurns. It is suspended except during its turns.
+// turnProcess is a process that runs serveTurns. It is suspended outside its time slices.
 type turnProcess struct {
 	command string
-	args    []string // they follow the process's directory
+	args    []string // command-line arguments after the data directory
 
 	process *exec.Cmd
 	input   io.Writer
 	output  *json.Decoder
 
-	ran          time.Duration // the length of its turns since the warm-up
-	warm, counts turnCounts    // after the warm-up, and after the latest turn
+	ran          time.Duration // total running time since the warm-up
+	warm, counts turnCounts    // the counters after the warm-up, and after the latest time slice
 }
 
 // runInTurns starts the processes, lets them take turns until done returns true, and ends them.
@@ -80,7 +80,7 @@ func runInTurns(parentDir string, done func() bool, all ...*turnProcess) (err er
 	return nil
 }
 
-// start returns when the cluster is ready.
+// start launches the process, waits until its cluster is ready, and suspends it.
 func (p *turnProcess) start(dir string) error {
 	self, err := os.Executable()
 	if err != nil {
@@ -129,12 +129,12 @@ func (p *turnProcess) kill() error {
 		return nil
 	}
 	err := p.process.Process.Kill()
-	_ = p.process.Wait() // It reports the signal, or a failure that askAndSuspend has reported.
+	_ = p.process.Wait() // The error is the kill signal, or a failure that askAndSuspend has already reported.
 	return err
 }
 
-// serveTurns is the other side of a turnProcess. 256 clients write 128 bytes at a time, until something fails or the
-// input ends. operation may be nil.
+// serveTurns runs in the child process, and answers the requests of the parent's turnProcess. Meanwhile, 256 clients
+// write 128-byte commands until an error occurs or the input ends. requestBegin starts operation, which may be nil.
 func serveTurns(s System, hashes *atomic.Int64, operation func() error) error {
 	var writes atomic.Int64
 	var spent atomic.Pointer[cost]

@@ -14,7 +14,8 @@ import (
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
-// waitersBenchmark measures what idle waiters cost the writers, and how soon a waiter on a follower has its answer.
+// waitersBenchmark measures how much idle waiting queries slow down writes, and how soon after a write a follower answers
+// a waiting query.
 func waitersBenchmark(f *flag.FlagSet) func(*environment) (report, error) {
 	waiters := f.Int("waiters", 10_000, "number of queries that wait for keys that nobody writes")
 	rounds := f.Int("rounds", 12, "number of turns with and without them")
@@ -25,8 +26,8 @@ func waitersBenchmark(f *flag.FlagSet) func(*environment) (report, error) {
 		if *waiters < 1 || *rounds < 2 || *turn <= 0 || *wakeups < 1 {
 			return report{}, errors.New("-waiters, -turn and -wakeups must be positive, and -rounds at least 2")
 		}
-		// This process holds the waiters' calls, and also runs the writers. Real writers do not pay for collecting the
-		// garbage of other programs.
+		// Collect garbage less often. This process holds the waiting queries and also runs the writers, but real writers
+		// would not pay for another program's garbage collection.
 		defer debug.SetGCPercent(debug.SetGCPercent(1000))
 		t := &waiterTrial{readTrial: readTrial{env: e, rounds: *rounds, runDuration: *turn}, waiters: *waiters}
 		defer func() { err = errors.Join(err, t.close()) }()
@@ -51,8 +52,8 @@ func waitersBenchmark(f *flag.FlagSet) func(*environment) (report, error) {
 	}
 }
 
-// commitNoticeLifetime is how long a leader keeps sending commit notices after the last waiter has left a follower. A
-// turn without waiters must not pay for them.
+// commitNoticeLifetime is how long a leader keeps sending commit notices after a follower's last waiting query has ended.
+// The benchmark pauses this long, so that the notices do not slow down the run without waiters.
 const commitNoticeLifetime = 2 * time.Second
 
 // waiterTrial uses the cluster and the clients of the reads benchmark.
@@ -67,8 +68,8 @@ type outcomes chan error
 // Complete implements client.Completion.
 func (o outcomes) Complete(_ []byte, err error) { o <- err }
 
-// settle returns when the servers have handled what the pinned clients have sent. It takes two requests on each
-// connection, because a waiter does.
+// settle waits until the servers have handled all earlier requests of t.pinnedClients. It sends two queries on each
+// connection, because starting a waiting query also takes two requests.
 func (t *waiterTrial) settle(ctx context.Context) error {
 	for _, c := range t.pinnedClients {
 		for range 2 {
@@ -80,7 +81,7 @@ func (t *waiterTrial) settle(ctx context.Context) error {
 	return nil
 }
 
-// writeRate runs the writers for one turn, beside the given number of waiters.
+// writeRate measures writes per second while the given number of queries are waiting.
 func (t *waiterTrial) writeRate(writers, waiters int) (float64, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), t.runDuration+startTimeout)
 	defer cancel()
@@ -111,7 +112,7 @@ func (t *waiterTrial) compareWrites(writers int) (row []string, err error) {
 	for round := range t.rounds + 1 { // The first round is a warm-up.
 		var rates [2]float64
 		time.Sleep(commitNoticeLifetime)
-		if _, err = t.writeRate(writers, 0); err != nil { // the first turn after a pause is slower
+		if _, err = t.writeRate(writers, 0); err != nil { // warm up: the first run after a pause is slower
 			return nil, err
 		}
 		for k := range rates {
@@ -130,7 +131,8 @@ func (t *waiterTrial) compareWrites(writers int) (row []string, err error) {
 	}, nil
 }
 
-// measureWakeups writes a key for which a client of a follower waits, after pauses of different lengths.
+// measureWakeups measures the time from a write's acknowledgement until a follower answers a query that waits for that
+// key. It pauses for a random time before each write.
 func (t *waiterTrial) measureWakeups(samples int) ([][]string, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), startTimeout+time.Duration(samples)*100*time.Millisecond)
 	defer cancel()
@@ -141,7 +143,7 @@ func (t *waiterTrial) measureWakeups(samples int) ([][]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	watcher := t.pinnedClients[status.Server%3] // the client at index k reads from server k+1
+	watcher := t.pinnedClients[status.Server%3] // a follower: the client at index k reads from server k+1
 	var latencies latencyHistogram
 	for i := range samples {
 		key, answeredAt := []byte("wake/"+strconv.Itoa(i)), make(chan time.Time, 1)

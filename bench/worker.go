@@ -57,7 +57,7 @@ type worker struct {
 	responses *json.Decoder
 }
 
-// startWorker starts a worker process. Call ready to wait for its system.
+// startWorker starts a worker process. Call waitReady to wait until its cluster has started.
 func startWorker(k systemSpec, a workerConfig) (*worker, error) {
 	self, err := os.Executable()
 	if err != nil {

@@ -28,7 +28,7 @@ func runInBackground(task *C.struct_oar_task, f func() C.oar_status) {
 	}()
 }
 
-// runTask is like runInBackground for a function that returns an error. An unknown error gets the status `otherwise`.
+// runTask is like runInBackground for a function that returns an error. An unrecognized error gets the status `otherwise`.
 func runTask(task *C.struct_oar_task, f func() error, otherwise C.oar_status) {
 	runInBackground(task, func() C.oar_status { return fail(f(), otherwise) })
 }
@@ -47,7 +47,7 @@ func newTaskGroup() *taskGroup {
 	return g
 }
 
-// start runs f on a new goroutine, whose context stop cancels. It returns false if stop has already been called.
+// start runs f on a new goroutine. Calling stop cancels f's context. start returns false if stop has already been called.
 func (g *taskGroup) start(f func(context.Context)) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()

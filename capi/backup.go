@@ -61,8 +61,8 @@ func oargo_server_restore(
 		info, err := restoreMember(c, raft.ServerID(id), C.GoString(path), options)
 		describeBackup(out, info)
 		if o.until_index != 0 || o.until_time != 0 {
-			// Damage and disk errors have their own statuses. Any other error means that the backup lacks the requested
-			// point.
+			// Default to OAR_ERR_ARGUMENT. Damage and disk errors have their own statuses. Any other error means that the
+			// backup lacks the requested point.
 			return fail(err, C.OAR_ERR_ARGUMENT)
 		}
 		return fail(err, C.OAR_ERR_IO)
@@ -82,7 +82,8 @@ func restoreMember(c *config.Config, id raft.ServerID, path string, o config.Res
 	return c.RestoreFile(id, path, o)
 }
 
-// oargo_backup_machine runs on the caller's thread, and so do the callbacks. The state machine may be bound to it.
+// oargo_backup_machine writes a state machine to a backup file. It runs the callbacks on the caller's thread, because the
+// state machine may be bound to that thread.
 //
 //export oargo_backup_machine
 func oargo_backup_machine(m *C.struct_oar_machine, source *C.oar_backup_source, path *C.char, out *C.oar_backup_info) (status C.oar_status) {

@@ -27,23 +27,23 @@ type checkRun struct {
 	previous        *C.struct_oar_check     // the program before an upgrade; its factory is nil if there is none
 	machinesCreated uint64                  // the number of state machines created so far
 	openMachines    map[*checkHost]struct{} // the state machines that have not been closed
-	threads         *checkThreads           // nil if callbacks run on the calling thread
-	withStorage     bool                    // state machines that can be reopened are Durable; simulated clusters have no storage for them
-	abortErr        error                   // why the host aborted the run; once set, no callback is called
+	threads         *checkThreads           // the threads that run callbacks; nil to use the calling thread
+	withStorage     bool                    // treat reopenable machines as Durable; false in simulations, which lack storage
+	abortErr        error                   // why the application aborted the run; once set, no callback is called
 }
 
-// errAborted is the failure of every state machine after the host has aborted the run.
+// errAborted is the failure of every state machine after the application has aborted the run.
 var errAborted = errors.New("the check has ended")
 
-// abort ensures that the host is not called again. The checks cannot be interrupted, but they finish quickly, because
-// every state machine now fails.
+// abort ensures that the application's callbacks are not called again. The checks cannot be interrupted, but they finish
+// quickly, because every state machine now fails.
 func (r *checkRun) abort(why error) {
 	if r.abortErr == nil {
 		r.abortErr = why
 	}
 }
 
-// panicIfAborted stops the calling state machine if the host has aborted the run.
+// panicIfAborted stops the calling state machine if the application has aborted the run.
 func (r *checkRun) panicIfAborted() {
 	if r.abortErr != nil {
 		panic(&statemachine.Broken{Err: errAborted})
@@ -72,7 +72,7 @@ func oargo_check(c, previous *C.struct_oar_check, o *C.oar_check_options, cluste
 	return fail(report.err(), C.OAR_ERR_CHECK_FAILED)
 }
 
-// check runs the checks. If the host aborts the run, the reason is in r.abortErr and is not returned.
+// check runs the checks. If the application aborts the run, the reason is in r.abortErr and is not returned.
 func (r *checkRun) check(o *C.oar_check_options, clusters bool) (*checkReport, error) {
 	options := smtest.Options{
 		Commands: int(o.commands), Seed: uint64(o.seed), Inline: true,
@@ -133,7 +133,7 @@ const defaultClusters = 20
 // newMachine is the factory that the checks use.
 func (r *checkRun) newMachine() statemachine.StateMachine { return r.newMachineOf(r.c) }
 
-// newMachineOf creates a state machine of one program. If the host's factory fails, the run is aborted.
+// newMachineOf creates a state machine with the given program's factory callback. If the callback fails, the run is aborted.
 func (r *checkRun) newMachineOf(program *C.struct_oar_check) statemachine.StateMachine {
 	r.panicIfAborted()
 	r.machinesCreated++
@@ -149,7 +149,8 @@ func (r *checkRun) newMachineOf(program *C.struct_oar_check) statemachine.StateM
 	return r.adopt(program, m)
 }
 
-// reopen crashes a state machine of either program, and returns one of the new program on the same storage.
+// reopen simulates a crash of a state machine, and opens the current program's state machine on the same storage. The
+// crashed machine may belong to the current or the previous program.
 func (r *checkRun) reopen(machine statemachine.StateMachine) (statemachine.StateMachine, error) {
 	r.panicIfAborted()
 	crashed := machine.(interface{ hostOf() host }).hostOf().(*checkHost)
@@ -165,7 +166,7 @@ func (r *checkRun) reopen(machine statemachine.StateMachine) (statemachine.State
 	return r.adopt(r.c, m), nil
 }
 
-// adopt wraps a new state machine of the host for the checks, and adds it to the run's open state machines.
+// adopt wraps a C state machine in the Go interface that the checks use, and adds it to r.openMachines.
 func (r *checkRun) adopt(program *C.struct_oar_check, m *C.struct_oar_machine) statemachine.StateMachine {
 	h := &checkHost{run: r, program: program, m: m, push: &pushHost{m: m}, openSnapshots: make(map[*checkSnapshot]struct{})}
 	r.openMachines[h] = struct{}{}
@@ -178,7 +179,7 @@ func (r *checkRun) adopt(program *C.struct_oar_check, m *C.struct_oar_machine) s
 	})
 }
 
-// generate asks the host for a command or a query. If the host fails, the run is aborted.
+// generate calls the application's generator to get a command or a query. If the generator fails, the run is aborted.
 func (r *checkRun) generate(query bool, random *rand.Rand) []byte {
 	number := C.uint64_t(random.Uint64())
 	if r.abortErr != nil {
@@ -197,5 +198,5 @@ func (r *checkRun) generate(query bool, random *rand.Rand) []byte {
 	return append([]byte{}, unsafe.Slice((*byte)(into.bytes.at), int(into.bytes.len))...)
 }
 
-// errGenerator wraps a failure of the host's command or query generator.
+// errGenerator wraps a failure of the application's command or query generator.
 var errGenerator = errors.New("a command or query could not be generated")

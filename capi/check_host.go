@@ -44,8 +44,7 @@ func (h *checkHost) detach() {
 	}
 }
 
-// callHost runs f, which calls one of the host's callbacks. If the callback returns OAR_ERR_CANCELLED, the run is
-// aborted.
+// callHost runs f, which calls one of the application's callbacks. If the callback returns OAR_ERR_CANCELLED, the run is aborted.
 func (h *checkHost) callHost(f func() error) error {
 	h.run.panicIfAborted()
 	if n := len(h.retained); n > 0 && h.retained[n-1].commands != nil {
@@ -61,7 +60,7 @@ func (h *checkHost) callHost(f func() error) error {
 	return &verbatimError{err}
 }
 
-// apply passes each batch to the host in a separate buffer; see retainedBatch.
+// apply passes each batch to the application in a separate buffer; see retainedBatch.
 func (h *checkHost) apply(entries []statemachine.Entry, results [][]byte) (int, error) {
 	return len(entries), h.callHost(func() error {
 		l := &retainedBatch{buffer: entryBuffer{exact: true}}
@@ -79,9 +78,9 @@ func (h *checkHost) apply(entries []statemachine.Entry, results [][]byte) (int, 
 	})
 }
 
-// retainedBatch is the buffer of a batch that has been applied. The checks overwrite the commands after Apply, to
-// detect a state machine that keeps pointers to them. The host sees only the copy in this buffer, so the buffer is kept
-// and overwritten in the same way.
+// retainedBatch is the buffer of a batch that has been applied. The checks overwrite the commands after Apply, to detect
+// a state machine that keeps pointers to them. The C state machine sees only the copy in this buffer, so the buffer is
+// kept and overwritten in the same way.
 type retainedBatch struct {
 	buffer   entryBuffer
 	commands [][]byte
@@ -100,8 +99,8 @@ func (l *retainedBatch) copyOverwrites() {
 	l.commands = nil
 }
 
-// query returns the host's error, because a query may be rejected. A misuse of the interface is a bug in the state
-// machine, however, and stops it.
+// query returns the callback's error, because a state machine may reject a query. If the callback misused the C
+// interface, query panics instead, because that is a bug in the state machine.
 func (h *checkHost) query(query []byte) (answer []byte, err error) {
 	err = h.callHost(func() (err error) { answer, err = h.push.query(query); return err })
 	if wrong := (*misuseError)(nil); errors.As(err, &wrong) {
@@ -167,7 +166,7 @@ func (h *checkHost) admit(commands []statemachine.Entry, reasons [][]byte) error
 	return h.callHost(func() error { return h.withEntryBuffer(func() error { return h.push.admit(commands, reasons) }) })
 }
 
-// withEntryBuffer runs f with a buffer of its own, which leaves the retained batches untouched.
+// withEntryBuffer runs f with a temporary entry buffer, so that f does not overwrite the batches in h.retained.
 func (h *checkHost) withEntryBuffer(f func() error) error {
 	h.push.entries = &entryBuffer{exact: true}
 	defer h.push.entries.free()

@@ -28,8 +28,8 @@ type checkReport struct {
 	Virtual   time.Duration `json:"virtual_nanos"`
 }
 
-// checkFinding is a finding with the seed that reproduces it. If Clustered is set, the seed is that of the cluster;
-// otherwise it is that of the commands.
+// checkFinding is a finding with the seed that reproduces it. Seed is the simulated cluster's seed if Clustered is set,
+// and otherwise the command generator's seed.
 type checkFinding struct {
 	smtest.Finding
 	Seed      uint64 `json:"seed"`

@@ -11,16 +11,16 @@ import (
 // oarlock.h; the Python package then replaces the C names with its own. The replacement works on single terms, not on
 // sentences, so a message that is reworded later at worst keeps its Go names.
 
-// verbatimError is an error whose message comes from the host. The message is never translated.
+// verbatimError is an error whose message comes from the application. translateToC leaves that message unchanged.
 type verbatimError struct{ err error }
 
-// These markers enclose a host's message until the report is written. The %q verb does not escape them.
+// These markers enclose an application's error message until the report is written. The %q verb does not escape them.
 const verbatimBegin, verbatimEnd = "⟦host⟧", "⟦/host⟧"
 
 // Error implements error.
 func (w *verbatimError) Error() string { return verbatimBegin + w.err.Error() + verbatimEnd }
 
-// Unwrap returns the host's error.
+// Unwrap returns the application's error.
 func (w *verbatimError) Unwrap() error { return w.err }
 
 var cNames = map[string]string{
@@ -42,8 +42,8 @@ var cNames = map[string]string{
 }
 
 var (
-	// termPattern matches a term that may need translation, or text that must be skipped: a host's message or a quoted
-	// command.
+	// termPattern matches a term that may need translation, or text that must be skipped: an application's error message or
+	// a quoted command.
 	termPattern = regexp.MustCompile(`(?s)` + verbatimBegin + `.*?` + verbatimEnd + `|"(?:[^"\\]|\\.)*"|` + "`[^`]*`|" +
 		`\b(?:implement (?:statemachine\.)?Hasher|statemachine: NextDue|provide Options\.Command(?: or Options\.Examples|, a generator)?|provide Options\.Query(?: or Options\.QueryExamples)?|` +
 		`have Snapshot return an error|ApplyBatch equals Apply|[A-Za-z]+(?:\.[A-Z][A-Za-z]*)*)\b`)

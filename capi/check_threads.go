@@ -39,7 +39,8 @@ func newCheckThreads() *checkThreads {
 	return t
 }
 
-// run waits for f. A panic of f continues on the calling goroutine, where the checks expect it.
+// run calls f on the next thread and waits for it. If f panics, run panics again on the calling goroutine, where the
+// checks recover.
 func (t *checkThreads) run(f func() error) (err error) {
 	if t == nil {
 		return f()
@@ -63,7 +64,8 @@ func (t *checkThreads) close() {
 	t.goroutines.Wait()
 }
 
-// checkOnServerThreads repeats the checks that have passed on the calling thread. Any difference is due to the threads.
+// checkOnServerThreads repeats the checks with the callbacks on other threads, as a server would run them. The checks
+// have already passed on the calling thread, so any difference is due to the threads.
 func (r *checkRun) checkOnServerThreads(options smtest.Options, report *checkReport) error {
 	r.threads = newCheckThreads()
 	defer func() {

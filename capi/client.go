@@ -28,11 +28,11 @@ import (
 // clientBinding is the Go side of an oar_client.
 type clientBinding struct {
 	*clientCalls
-	client  func() *client.Client // is asked for each call, because a shard's group can change
+	client  func() *client.Client // returns the client to use; not cached, because a shard's group can change
 	inboxMu sync.Mutex            // held by the goroutine that drains the inbox
 }
 
-// clientCalls holds the pending calls of a client, including those through the clients of its shards.
+// clientCalls holds the pending calls of a client, including calls made through its per-shard clients.
 type clientCalls struct {
 	closeTimeout time.Duration // the time limit for close
 	inMemory     bool          // the cluster is an oar_cluster, which runs no shards
@@ -56,11 +56,11 @@ type clientCall struct {
 	timer  *time.Timer
 
 	// These fields are guarded by owner.mu. The handle is valid once submitted is true. If the call is cancelled before
-	// that, cancelled keeps the cause until acceptCall can pass it on.
+	// that, cancelled keeps the cause until submitCall can pass it on.
 	handle    client.Handle
 	submitted bool
 	cancelled error
-	stopCheck context.CancelCauseFunc // ends the check for other groups; nil if the call has none
+	stopCheck context.CancelCauseFunc // cancels changeEveryGroup; nil unless the call is a membership change
 }
 
 // Complete implements client.Completion.

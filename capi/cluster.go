@@ -26,7 +26,7 @@ type clusterBinding struct {
 	*memoryCluster
 	freeing     chan struct{} // closed when oar_cluster_free begins, to wake waiting calls
 	freeingOnce sync.Once
-	declared    machineMetadata // of the servers that start next; the C object's mutex guards it
+	declared    machineMetadata // metadata for servers started from now on; guarded by the C object's mutex
 }
 
 // These timeouts apply if the cluster has no configuration. They are short, because tests wait for elections.
@@ -36,7 +36,8 @@ const (
 	clusterHeartbeat   = 20 * time.Millisecond
 )
 
-// clusterPollInterval is how often a waiting call reads the servers' status. No event reports each applied entry.
+// clusterPollInterval is how often a waiting call reads the servers' status. It must poll, because applying an entry
+// produces no event.
 const clusterPollInterval = 5 * time.Millisecond
 
 func clusterOf(h C.uintptr_t) *clusterBinding { return cgo.Handle(h).Value().(*clusterBinding) }
@@ -67,7 +68,8 @@ func oargo_cluster_declare(h C.uintptr_t, o *C.oar_cluster_options, d *C.oar_dec
 	b := clusterOf(h)
 	b.declared = machineMetadata{
 		declaration: declarationFromC(d), application: C.GoString(o.application), formerNames: stringsFromC(o.former_names, o.former_name_count),
-		// Count the programs, because a hash of the process's code would be the same for all.
+		// Give each declared program a new build number. The default, a hash of the process's code, would be the same for all
+		// of them.
 		build: b.declared.build + 1,
 	}
 }
@@ -210,7 +212,7 @@ func oargo_cluster_settle(h C.uintptr_t, timeout C.int64_t, task *C.struct_oar_t
 // settle finds the leader, and waits until all running servers have applied the entries that the leader had applied at
 // that moment. It fails if a server has stopped after a failure, because that server would never catch up.
 func (b *clusterBinding) settle(ctx context.Context) error {
-	var goal raft.Index // 0 until a leader is found
+	var goal raft.Index // the index that all servers must apply; 0 until a leader is found
 	ticker := time.NewTicker(clusterPollInterval)
 	defer ticker.Stop()
 	for {
@@ -340,8 +342,8 @@ func oargo_cluster_heal(h C.uintptr_t) (status C.oar_status) {
 	return C.OAR_OK
 }
 
-// oargo_cluster_close_all closes the cluster after all its servers have stopped. If a message was changed by encoding
-// and decoding during the test, the first call reports that.
+// oargo_cluster_close_all closes the cluster after all its servers have stopped. The first call returns an error if any
+// message in the test did not survive encoding and decoding unchanged.
 //
 //export oargo_cluster_close_all
 func oargo_cluster_close_all(h C.uintptr_t, task *C.struct_oar_task) {

@@ -23,7 +23,7 @@ type configBinding struct {
 
 func configOf(h C.uintptr_t) *configBinding { return cgo.Handle(h).Value().(*configBinding) }
 
-// clone returns a copy of the configuration. Later changes by the host do not affect the copy.
+// clone returns a copy of the configuration. Later changes by the application do not affect the copy.
 func (b *configBinding) clone() *config.Config {
 	b.mu.Lock()
 	defer b.mu.Unlock()

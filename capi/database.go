@@ -22,7 +22,7 @@ var errDatabase = errors.New("the application's database failed")
 // hostDatabase is an open oar_database. It implements dblog.Database.
 type hostDatabase struct {
 	part *C.struct_oar_part
-	db   C.uintptr_t // the host's pointer, kept as an integer because it may be any number
+	db   C.uintptr_t // the application's opaque pointer; an integer, because it may not be a valid address
 }
 
 // takeDatabaseError converts the status of a database callback into an error, and frees the message.

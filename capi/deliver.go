@@ -14,10 +14,10 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// deliverer passes the results of calls from Go to C. If many calls are pending, it passes their results in batches
-// from its own goroutine. A batch needs only one call into C, and one call back into Go for all the proposals that the
-// callbacks make. Batching also keeps the woken threads from displacing the goroutine that applies commands. The
-// goroutine starts with the first batch and ends when the server or client is closed.
+// deliverer passes the results of calls from Go to C. If many calls are pending, it passes their results in batches from
+// its own goroutine. A batch needs only one call into C, and one call back into Go for all the proposals that the
+// callbacks make. Batching also keeps the threads that wake up for results from preempting the goroutine that applies
+// commands. The goroutine starts with the first batch and ends when the server or client is closed.
 type deliverer struct {
 	inbox *C.struct_oar_inbox
 	kind  C.enum_oar_type
@@ -57,7 +57,7 @@ func newDeliverer(inbox *C.struct_oar_inbox, kind C.enum_oar_type) *deliverer {
 	return &deliverer{inbox: inbox, kind: kind}
 }
 
-// add delivers a result at once if few calls are pending, and otherwise queues it for the goroutine.
+// add delivers a result at once if few calls are pending, and otherwise queues it for the delivery goroutine.
 func (d *deliverer) add(a callResult) {
 	left := d.pendingCalls.Add(-1)
 	d.mu.Lock()
@@ -71,8 +71,8 @@ func (d *deliverer) add(a callResult) {
 		return
 	}
 	d.queue = append(d.queue, a)
-	// A result without an index does not come from an applied batch. It must not wait for the end of a batch, because
-	// that batch's state machine may hang.
+	// Deliver now, unless the result may belong to a batch that is still being applied. A result without an index belongs
+	// to no batch. It must not wait for one, because that batch's state machine may hang.
 	if d.openBatches == 0 || a.index == 0 {
 		d.wake()
 	}
@@ -93,7 +93,7 @@ func (d *deliverer) markBatch(begins bool) {
 	d.mu.Unlock()
 }
 
-// wake makes the goroutine deliver the queued results, and starts the goroutine if necessary. The caller holds mu.
+// wake signals the delivery goroutine if results are queued, and starts that goroutine if necessary. The caller holds mu.
 func (d *deliverer) wake() {
 	if !d.running && len(d.queue) > 0 {
 		d.running = true
@@ -106,8 +106,8 @@ func (d *deliverer) wake() {
 	}
 }
 
-// loop is the body of the goroutine. The goroutine is reused, because a new one would have to grow its stack before it
-// could call C.
+// loop runs on the delivery goroutine, and drains the queue at each wakeup. The goroutine is reused, because a new one
+// would have to grow its stack before it could call C.
 func (d *deliverer) loop(kick <-chan struct{}) {
 	for range kick {
 		d.drainQueue()
@@ -201,8 +201,8 @@ func (d *deliverer) fillBuffer(all []callResult, need uintptr) {
 	}
 }
 
-// stop waits until no result is being delivered, and ends the goroutine. It returns false if the timeout channel fires
-// first. The caller must ensure that no further results are added.
+// stop waits until no result is being delivered, and ends the delivery goroutine. It returns false if the timeout channel
+// fires first. The caller must ensure that no further results are added.
 func (d *deliverer) stop(expired <-chan time.Time) bool {
 	d.submitHeld(true)
 	for {

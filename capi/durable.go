@@ -13,8 +13,8 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// durableMachine is a state machine whose host stores the state itself. The changes made by the host's apply, expire
-// and restore callbacks belong to the transaction that its next commit callback ends.
+// durableMachine is a state machine whose state the application stores itself. The apply, expire and restore callbacks
+// make their changes in a transaction, which the next commit callback commits.
 type durableMachine struct{ hostMachine }
 
 // Load implements statemachine.Durable.
@@ -47,7 +47,7 @@ type syncingMachine struct{ durableMachine }
 // SyncDurable implements statemachine.DurableSyncer.
 func (s syncingMachine) SyncDurable(through uint64) error { return asBroken(s.host.sync(through)) }
 
-// asBroken wraps an error of the host's storage, so that it is reported as a failure of the state machine.
+// asBroken wraps an error of the application's storage, so that it is reported as a failure of the state machine.
 func asBroken(err error) error {
 	if err == nil {
 		return nil

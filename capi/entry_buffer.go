@@ -11,8 +11,8 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// entryBuffer is the C memory in which the host receives a batch: first the oar_entry structs, then their commands. The
-// buffer is reused, because a state machine executes one batch at a time.
+// entryBuffer is the C memory in which the application receives a batch: first the oar_entry structs, then their
+// commands. The buffer is reused, because a state machine executes one batch at a time.
 type entryBuffer struct {
 	at    unsafe.Pointer
 	size  uintptr

@@ -28,7 +28,7 @@ type eventOrLog struct {
 // eventQueue is the Go side of an oar_events subscription. If the queue is full, it drops events and counts them.
 type eventQueue struct {
 	server       *serverBinding
-	levels       *config.Levels // nil if the subscriber wants no log lines
+	levels       *config.Levels // the subscriber's log levels; nil if it wants no log lines
 	queue        chan eventOrLog
 	serverClosed chan struct{} // closed when the server is closed
 	freed        chan struct{}

@@ -199,7 +199,8 @@ func newFailure(err error, otherwise C.oar_status) failure {
 			f.cause = firstMatch(causes, err, f.status)
 		}
 	}
-	// Closing a server fails its unfetched work items. That must not be reported as a failure of the state machine.
+	// Report OAR_ERR_CLOSED rather than a state machine failure. Closing a server fails the work items that the application
+	// has not fetched yet.
 	if errors.Is(err, server.ErrClosed) {
 		switch f.status {
 		case C.OAR_ERR_FENCED, C.OAR_ERR_STATE_MACHINE:
@@ -249,8 +250,8 @@ func failCall(call *C.struct_oar_call_object, f failure) {
 	C.oar_go_call_fail(call, f.status, f.cause, text, n, C.uint64_t(f.leader), address, m, C.int32_t(f.errno), C.uint64_t(f.index))
 }
 
-// recoverAsStatus turns a panic into OAR_ERR_INTERNAL. Every function that C calls defers it, so that a panic cannot
-// end the host's process.
+// recoverAsStatus turns a panic into OAR_ERR_INTERNAL. Every function that C calls defers it, so that a panic cannot end
+// the application's process.
 func recoverAsStatus(status *C.oar_status) {
 	if r := recover(); r != nil {
 		*status = fail(panicError(r), C.OAR_ERR_INTERNAL)

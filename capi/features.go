@@ -8,27 +8,27 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// machineFeatures lists the optional interfaces that a host's state machine implements.
+// machineFeatures lists the optional interfaces that the application's state machine implements.
 type machineFeatures struct {
 	snapshots, scheduled, hashed, concurrent, durable bool
-	syncs                                             bool // the host makes its commits durable on request
-	admits                                            bool // the host checks commands before they enter the log
-	partial                                           bool // the host can end a batch early
+	syncs                                             bool // the application makes its commits durable on request
+	admits                                            bool // the application checks commands before they enter the log
+	partial                                           bool // the application may apply only the first part of a batch
 	resultsRepeat                                     bool // a replayed command must return the same result
 	machineMetadata
 }
 
 // machineMetadata holds what a server's options declare about its state machine.
 type machineMetadata struct {
-	resultBytesMax       uint64 // 0 if unknown
-	application, version string // empty if unknown
+	resultBytesMax       uint64 // the maximum size of a command's result; 0 if unknown
+	application, version string // the program's name and version; empty if unknown
 	formerNames          []string
-	build                uint64 // 0 selects the hash of the process's code
+	build                uint64 // identifies the program's build; 0 selects a hash of the process's code
 	declaration
 }
 
 // Each of these types implements optional interfaces of package statemachine. A server detects those interfaces by type
-// assertion, so newStateMachine embeds only the types for the features that the host has.
+// assertion, so newStateMachine embeds only the types for the features that the application supports.
 type (
 	withStateHash              struct{ h host }
 	withConcurrentQuery        struct{}
@@ -38,7 +38,7 @@ type (
 	}
 )
 
-// NextDue implements statemachine.Scheduled. If the host has no timers, nothing is ever due.
+// NextDue implements statemachine.Scheduled. If the state machine has no timers, nothing is ever due.
 func (m hostMachine) NextDue() (int64, bool) {
 	if !m.scheduled {
 		return 0, false

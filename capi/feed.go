@@ -23,7 +23,7 @@ type feedBinding struct {
 	object *C.struct_oar_feed_object
 	reader feed.Reader
 	stop   context.CancelFunc
-	taken  chan struct{} // capacity 1
+	taken  chan struct{} // signalled when the application has taken a batch; capacity 1
 	ended  chan struct{} // closed when the goroutine no longer uses object
 }
 
@@ -58,14 +58,14 @@ func oargo_server_feed(h C.uintptr_t, o *C.oar_feed_options, object *C.struct_oa
 	case err != nil:
 		return fail(err, C.OAR_ERR_ORDER)
 	case raft.GroupID(o.group) == raft.DefaultGroup:
-		// Use the node's feed, which continues after a repair. Other groups have only the server's.
+		// Use Node.OpenFeed, because its feed continues after a log repair. Other groups can only use Server.OpenFeed.
 		return startFeed(s.tasks, n.OpenFeed(uint64(o.from), feedOptions(o)), object, out)
 	}
 	return startFeed(s.tasks, n.Server().OpenFeed(raft.GroupID(o.group), uint64(o.from), feedOptions(o)), object, out)
 }
 
-// startFeed starts a feed's goroutine. It is a task of the server or client, so it ends before they release the host's
-// network, whether or not the application reads the feed.
+// startFeed starts a feed's goroutine in the task group of its server or client. The goroutine therefore ends before the
+// application's network is released, even if nobody reads the feed.
 func startFeed(tasks *taskGroup, reader feed.Reader, object *C.struct_oar_feed_object, out *C.uintptr_t) C.oar_status {
 	ctx, stop := context.WithCancel(tasks.ctx)
 	f := &feedBinding{object: object, reader: reader, stop: stop, taken: make(chan struct{}, 1), ended: make(chan struct{})}
@@ -126,7 +126,7 @@ func (f *feedBinding) deliverSnapshot(ctx context.Context, snapshot feed.Item, f
 	for n := len(piece); err == nil && n == len(piece); {
 		var readErr error
 		if n, readErr = state.readFull(piece); readErr != nil {
-			return nil //nolint:nilerr // The next call of Next starts the snapshot again, or returns a lasting error.
+			return nil //nolint:nilerr // The next call of Next restarts the snapshot, or returns a permanent error.
 		}
 		if n > 0 {
 			err = f.put(ctx, part(C.OAR_ITEM_SNAPSHOT_DATA, piece[:n]), from, chain)
@@ -146,7 +146,7 @@ func (f *feedBinding) put(ctx context.Context, items []feed.Item, from, chain ui
 	for i := range items {
 		size += uintptr(len(items[i].Command))
 	}
-	// The block is zeroed, because the garbage collector may read the old value of a pointer.
+	// Use zeroed memory: when Go writes a pointer field, the garbage collector may read the field's old value.
 	block := C.calloc(1, C.size_t(size+1))
 	if block == nil {
 		return fmt.Errorf("%w for a batch of %d bytes", errNoMemory, size)

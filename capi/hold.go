@@ -14,9 +14,9 @@ import (
 // holdMax is how long a proposal with OAR_PROPOSE_MORE stays in the inbox if no other call drains the inbox.
 const holdMax = 4 * time.Millisecond
 
-// inboxHold is the part of a deliverer that submits held proposals.
+// inboxHold is the deliverer's state for submitting proposals that OAR_PROPOSE_MORE has held back in the inbox.
 type inboxHold struct {
-	drain func() // passes the inbox to the server or client
+	drain func() // submits the calls in the inbox to the server or client
 
 	// The deliverer's mu guards these fields.
 	ended bool // the server or client is closing
@@ -47,10 +47,10 @@ func (d *deliverer) beginHold() {
 }
 
 // submitHeld drains the inbox if proposals are held in it. Draining counts as a delivery, so stop waits for it. If
-// closing is true, submitHeld also prevents further holds.
+// closing is true, submitHeld also keeps later proposals from being held back.
 func (d *deliverer) submitHeld(closing bool) {
 	d.mu.Lock()
-	// Read the flag only until holding has ended, because the C object may be freed after that.
+	// Do not read the inbox's flag once hold.ended is set, because the C object may have been freed.
 	held := !d.hold.ended && atomic.LoadUint32(heldFlag(d.inbox)) != 0
 	if held {
 		d.delivering++

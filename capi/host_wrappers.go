@@ -10,13 +10,14 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// resultCheckingHost compares the results of a host with those of the previous run.
+// resultCheckingHost wraps a state machine, and compares the results of replayed commands with their results before the restart.
 type resultCheckingHost struct {
 	host
 	check *apply.ResultCheck
 }
 
-// withResultCheck wraps a host whose results must repeat when the log is replayed. The check may be nil.
+// withResultCheck wraps h in a resultCheckingHost if replayed commands must return the same results. If check is nil, it
+// returns h.
 func withResultCheck(h host, features machineFeatures, check *apply.ResultCheck) host {
 	if check == nil || !features.resultsRepeat || features.durable {
 		return h
@@ -37,16 +38,16 @@ func (c resultCheckingHost) restore(snapshot io.Reader) error {
 	return c.host.restore(snapshot)
 }
 
-// machineReset wraps a host so that its state machine can be emptied for a repair. It takes a snapshot just before the
-// first change of the state, the version or the schema. Taking the snapshot in oar_server_start would block a program
-// in pull mode that starts its worker threads only afterwards.
+// machineReset wraps the application's state machine so that it can be emptied for a repair. It takes a snapshot just
+// before the first change of the state, the version or the schema. Taking the snapshot in oar_server_start would block a
+// program in pull mode that starts its worker threads only afterwards.
 //
 // No lock is needed: a server makes one change at a time, and a repair begins only after the server has closed.
 type machineReset struct {
 	host
-	machine statemachine.StateMachine // the host without this wrapper
+	machine statemachine.StateMachine // the state machine without this wrapper
 	enabled bool                      // log.repair is set
-	renew   node.Renew                // nil until the snapshot is taken
+	renew   node.Renew                // restores the empty state; nil until the snapshot is taken
 }
 
 func (r *machineReset) captureEmptyState() {

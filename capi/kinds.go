@@ -17,10 +17,10 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// hostKind adapts a kind of the host to statemachine.Kind.
+// hostKind adapts a kind of shard that the application has registered to statemachine.Kind.
 type hostKind struct {
 	server    *serverBinding
-	callbacks *C.struct_oar_kind_object // nil in pull mode
+	callbacks *C.struct_oar_kind_object // the application's create and drop callbacks; nil in pull mode
 }
 
 //export oargo_server_register_kind
@@ -48,7 +48,7 @@ func (s *serverBinding) registerKind(name string, k hostKind) error {
 	return nil
 }
 
-// creations holds the shards whose state machines the host is creating, by oar_shard.token. A token is never used
+// creations holds the shards whose state machines the application is creating, by oar_shard.token. A token is never used
 // again, so a late call of oar_shard_attach fails instead of reaching another shard.
 var creations struct {
 	mu        sync.Mutex
@@ -56,9 +56,9 @@ var creations struct {
 	byToken   map[C.uint64_t]*shardHost
 }
 
-// shardHost is the state machine of one shard. The host's side is released when the server closes it.
+// shardHost is the state machine of one shard. Closing it releases the application's state machine.
 type shardHost struct {
-	host     // nil until the host has attached a state machine
+	host     // nil until the application calls oar_shard_attach
 	features machineFeatures
 	server   *serverBinding
 	group    C.uint64_t
@@ -67,7 +67,7 @@ type shardHost struct {
 }
 
 func (k hostKind) create(info statemachine.GroupInfo) (statemachine.StateMachine, error) {
-	// The buffer has no spare bytes, because a server may have thousands of them.
+	// Allocate no spare bytes in the entry buffer, because a server may have thousands of shards.
 	h := &shardHost{server: k.server, group: C.uint64_t(info.ID), entries: entryBuffer{exact: true}}
 	if q := k.server.object.work; q != nil {
 		C.oar_work_add_shards(q, 1)
@@ -99,13 +99,13 @@ func (k hostKind) drop(info statemachine.GroupInfo) error { return k.call(C.OAR_
 
 // call runs the work item of the given kind or, in push mode, the corresponding callback.
 func (k hostKind) call(work C.uint32_t, info statemachine.GroupInfo, token C.uint64_t) error {
-	// Refuse while the server closes. It does not wait for DESTROY items then, so an earlier state machine may still
-	// use the shard's storage.
+	// Refuse if the server is closing. A closing server does not wait for OAR_WORK_DESTROY to finish, so an earlier state
+	// machine may still be using the shard's storage.
 	if k.server.closing.Err() != nil {
 		return server.ErrClosed
 	}
 	texts := [...]*C.char{C.CString(info.Set), C.CString(info.Kind), C.CString(info.Dir)}
-	// The struct is zeroed, because the garbage collector may read the old value of a pointer.
+	// Use zeroed memory: when Go writes a pointer field, the garbage collector may read the field's old value.
 	shard := (*C.oar_shard)(C.oar_alloc(C.sizeof_oar_shard))
 	defer func() {
 		C.oar_release(unsafe.Pointer(shard), C.sizeof_oar_shard)
@@ -175,8 +175,8 @@ func (h *shardHost) Close() error {
 	w := &pendingWork{done: make(chan error, 1)}
 	item := new(C.struct_oar_work_item)
 	item.work.kind, item.work.group = C.OAR_WORK_DESTROY, h.group
-	// Expect no completion while the server closes. The program's only thread may be busy closing it, and fetch this
-	// item later or never.
+	// Request a completion only if the server is not closing. The application's only thread may be busy closing the server,
+	// and may fetch this work item late or never.
 	if h.server.closing.Err() == nil {
 		handle := cgo.NewHandle(w)
 		item._go, w.release = C.uintptr_t(handle), handle.Delete

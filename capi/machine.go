@@ -18,7 +18,8 @@ import (
 
 // host is the application's state machine on the other side of the C interface, in push or pull mode.
 type host interface {
-	// apply executes the first n entries. That is all of them, unless the host has OAR_PULL_PARTIAL.
+	// apply executes entries from the start of the batch, and returns how many. It executes all of them unless
+	// OAR_PULL_PARTIAL is set.
 	apply(entries []statemachine.Entry, results [][]byte) (n int, err error)
 	query(query []byte) ([]byte, error)
 	prepare() (statemachine.Snapshot, error)
@@ -29,7 +30,7 @@ type host interface {
 	load() (index uint64, records []statemachine.Record, err error)
 	commit(index uint64, records []statemachine.Record, all bool) error
 	sync(index uint64) error
-	// markedTopics returns the set that collects the topics that the host marks as changed.
+	// markedTopics returns the set of topics that the application marks as changed.
 	markedTopics() *statemachine.Topics
 	setVersion(active uint64) error
 	migrate(to uint64, entry statemachine.Entry) error
@@ -39,14 +40,14 @@ type host interface {
 	admit(commands []statemachine.Entry, reasons [][]byte) error
 }
 
-// hostMachine adapts a host to statemachine.StateMachine. A failure in the host stops the replica with the host's error
-// message.
+// hostMachine adapts the application's state machine to statemachine.StateMachine. If the application fails, the replica
+// stops with the application's error message.
 type hostMachine struct {
 	host        host
-	scheduled   bool // the host has timers
-	admits      bool // the host checks commands before they enter the log
-	partial     bool // the host can end a batch early
-	resultsVary bool // the host has not promised that equal commands have equal results
+	scheduled   bool // the state machine has timers
+	admits      bool // the application checks commands before they enter the log
+	partial     bool // the application may apply only the first part of a batch
+	resultsVary bool // the application does not promise that a replayed command returns the same result
 
 	machineMetadata
 }
@@ -106,7 +107,7 @@ func (m hostMachine) Restore(r io.Reader) error {
 	return nil
 }
 
-// Close implements io.Closer. Only the state machines of checks and of shards are closed.
+// Close implements io.Closer. It does nothing unless the state machine was created for a conformance check or a shard.
 func (m hostMachine) Close() error {
 	if c, ok := m.host.(io.Closer); ok {
 		return c.Close()
@@ -123,7 +124,7 @@ type noSnapshotsError struct{}
 func (noSnapshotsError) Error() string        { return "the state machine does not support snapshots" }
 func (noSnapshotsError) Is(target error) bool { return target == errors.ErrUnsupported }
 
-// snapshotError wraps an error of the host's snapshot callbacks, so that it maps to OAR_ERR_SNAPSHOT.
+// snapshotError wraps an error of the application's snapshot callbacks, so that it maps to OAR_ERR_SNAPSHOT.
 func snapshotError(err error) error {
 	if err == nil || errors.Is(err, errNoSnapshots) || errors.Is(err, server.ErrClosed) {
 		return err
@@ -148,9 +149,8 @@ func callbackError(status C.oar_status, text string) error {
 	return errors.New(text)
 }
 
-// misuseError is a failure that the host did not intend to report: either the library rejected the callback's output,
-// or the callback returned a number that is not a status. A server treats it like any other failure, but a check
-// reports it as a bug.
+// misuseError means that a callback misused the C interface: either the library rejected the callback's output, or the callback
+// returned a number that is not a status. A server treats it like any other failure, but a check reports it as a bug.
 type misuseError struct{ text string }
 
 // Error implements error.
@@ -174,7 +174,7 @@ func oargo_writer_write(h C.uintptr_t, bytes unsafe.Pointer, n C.size_t) (status
 	return fail(err, C.OAR_ERR_IO)
 }
 
-// snapshotReader is the Go side of an oar_reader. It remembers a read error, because the host might ignore the error.
+// snapshotReader is the Go side of an oar_reader. It remembers a read error, because the application might ignore the error.
 type snapshotReader struct {
 	r       io.Reader
 	readErr error
@@ -199,7 +199,7 @@ func (s *snapshotReader) readFull(b []byte) (n int, err error) {
 	return n, nil
 }
 
-// checkFullyRead returns an error if the host reported a successful restore without reading the whole snapshot. A
+// checkFullyRead returns an error if the application reported a successful restore without reading the whole snapshot. A
 // partly restored state would otherwise go unnoticed. Only oarlock.h and the Python package have this rule; a Go state
 // machine may leave bytes unread.
 func (s *snapshotReader) checkFullyRead() error {
@@ -214,8 +214,8 @@ func (s *snapshotReader) checkFullyRead() error {
 	return nil
 }
 
-// errSnapshotTail reports a read error after the last byte that the host asked for. On a server, it means that the
-// snapshot is damaged. A check ignores it, because the state machine is not at fault.
+// errSnapshotTail reports a read error after the last byte that the application asked for. On a server, it means that the
+// snapshot is damaged. A conformance check ignores it, because the state machine is not at fault.
 var errSnapshotTail = errors.New("cannot read the rest of the snapshot")
 
 //export oargo_reader_read

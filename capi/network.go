@@ -37,9 +37,10 @@ func (n hostNetwork) Dial(ctx context.Context, address string) (conn net.Conn, e
 	if err != nil {
 		return nil, fmt.Errorf("connect to %s: %w", address, err)
 	}
-	defer cancelled.Close() //nolint:errcheck // a pipe without data to lose
-	defer cancel.Close()    //nolint:errcheck // the same
-	// The write fails only if Dial has already returned and closed the pipe.
+	defer cancelled.Close() //nolint:errcheck // the pipe only signals cancellation
+	defer cancel.Close()    //nolint:errcheck // the pipe only signals cancellation
+	// Signal cancellation through the pipe. Ignore the write error: it occurs only if Dial has already returned and closed
+	// the pipe.
 	defer context.AfterFunc(ctx, func() { _, _ = cancel.Write([]byte{1}) })()
 	conn, err = adoptSocket(address, false, net.FileConn, func(at *C.char, fd *C.int, text **C.char) C.oar_status {
 		return C.oar_part_connect(n.part, at, C.int(cancelled.Fd()), fd, text)
@@ -62,7 +63,7 @@ func adoptSocket[T any](
 		return none, errors.New(C.GoString(text))
 	}
 	kind, err := syscall.GetsockoptInt(int(fd), syscall.SOL_SOCKET, syscall.SO_TYPE)
-	// The descriptor is not closed, because the number may belong to any other file of the host.
+	// Do not close the descriptor: it is not a socket, so it may be an unrelated file of the application.
 	if err != nil {
 		return none, fmt.Errorf("the callback returned file descriptor %d, which is not a socket: %w", fd, err)
 	}

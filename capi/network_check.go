@@ -41,7 +41,8 @@ func (*networkCheck) Helper()                             {}
 func (*networkCheck) Close() error                        { return nil }
 func (c *networkCheck) Errorf(format string, args ...any) { c.violation = fmt.Errorf(format, args...) }
 
-// listen listens on an unused address. The address has a free TCP port, in case the host really listens on that port.
+// listen listens on an unused address. The address has a free TCP port, in case the application's network really listens
+// on that port.
 func (c *networkCheck) listen() (net.Listener, string, error) {
 	for {
 		free, err := net.Listen("tcp", "127.0.0.1:0")

@@ -55,7 +55,7 @@ func oargo_server_open_node(
 	n *C.oar_node_options, object *C.struct_oar_server_object, o *C.oar_server_options, out *C.uintptr_t,
 ) (status C.oar_status) {
 	defer recoverAsStatus(&status)
-	dir, err := filepath.Abs(C.GoString(n.data_dir)) // Resolve the path now: the host may change its working directory.
+	dir, err := filepath.Abs(C.GoString(n.data_dir)) // Resolve the path now: the application may change its working directory.
 	if err != nil {
 		return fail(err, C.OAR_ERR_IO)
 	}
@@ -91,7 +91,7 @@ func oargo_server_open_node(
 	return C.OAR_OK
 }
 
-// checkCanCreateStore checks that the options have the fields without which no store can be created.
+// checkCanCreateStore checks that the options have the fields required to create a store.
 func (s *serverBinding) checkCanCreateStore() error {
 	if s.options.Cluster == "" || s.options.Address == "" {
 		return fmt.Errorf("%w: oar_node_options.cluster and oar_node_options.address are required to create or join a cluster", errArgument)
@@ -154,8 +154,8 @@ func (s *serverBinding) join(ctx context.Context, addresses []string, replaceDis
 		if err == nil {
 			return n, nil
 		}
-		closedByHost, timedOut := s.closing.Err() != nil, ctx.Err() != nil // Read these first: beginClose ends both.
-		s.beginClose()                                                     // This happens under the lock, so that no other thread can start the server in between.
+		closedByHost, timedOut := s.closing.Err() != nil, ctx.Err() != nil // Read these first: beginClose cancels both contexts.
+		s.beginClose()                                                     // Close while s.start holds the lock, so that no other thread can start the server first.
 		switch {
 		case errors.Is(err, server.ErrStuck):
 		case closedByHost:
@@ -198,7 +198,7 @@ func oargo_server_client(
 		return nil
 	})
 	if status == C.OAR_OK {
-		clientOf(*out).parts = s.parts.retain() // The client may outlive the server, and still needs the host's network.
+		clientOf(*out).parts = s.parts.retain() // The client may outlive the server, and still needs the application's network.
 		clientOf(*out).inMemory = bool(s.object.in_cluster)
 	}
 	return status

@@ -19,7 +19,7 @@ import (
 // runOperation runs a call on the client's group, or on all groups if the client names none. The call ends at the
 // timeout, or when the client is closed.
 //
-// If the call has no effect, its failure is never reported as an unknown outcome.
+// If hasEffect is false, a failure is never reported as an unknown outcome.
 func runOperation(
 	h C.uintptr_t, timeout C.int64_t, task *C.struct_oar_task, hasEffect bool, call func(context.Context, *admin.Admin, admin.GroupList) error,
 ) {
@@ -77,7 +77,7 @@ func oargo_client_upgrade(
 	h C.uintptr_t, action C.uint32_t, timeout C.int64_t, info *C.oar_upgrade_info, report **C.char, task *C.struct_oar_task,
 ) {
 	runOperation(h, timeout, task, action != C.OAR_UPGRADE_SHOW, func(ctx context.Context, a *admin.Admin, groups admin.GroupList) error {
-		wanted := client.UpgradeAction(action) // The header has the numbers of the client protocol.
+		wanted := client.UpgradeAction(action) // oarlock.h numbers the actions as the client protocol does.
 		st, err := admin.SummarizeUpgrades(wanted, a.UpgradeGroups(ctx, groups, wanted))
 		if err != nil {
 			return err

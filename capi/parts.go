@@ -11,8 +11,8 @@ import (
 	"sync/atomic"
 )
 
-// hostPart is a database or a network that the host has implemented. A configuration shares it with its servers and
-// clients, and the last user destroys it.
+// hostPart is a database or a network that the application has implemented. A configuration shares it with its servers
+// and clients, and the last user destroys it.
 type hostPart struct {
 	c     *C.struct_oar_part
 	users atomic.Int64
@@ -20,7 +20,7 @@ type hostPart struct {
 
 func (p *hostPart) isDatabase() bool { return p.c.database.open != nil }
 
-// hostParts are the parts to which one configuration, server or client holds a reference.
+// hostParts lists the application's databases and networks to which one configuration, server or client holds a reference.
 type hostParts []*hostPart
 
 // release drops the references. The owner must call it only after its last callback has returned.
@@ -32,8 +32,8 @@ func (list hostParts) release() {
 	}
 }
 
-// retainParts returns new references to the configuration's parts, for a server or client that has copied the
-// configuration.
+// retainParts returns new references to the configuration's database and network, for a server or client that has copied
+// the configuration.
 func (b *configBinding) retainParts() hostParts {
 	b.mu.Lock()
 	defer b.mu.Unlock()

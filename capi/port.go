@@ -40,7 +40,7 @@ func (s *serverBinding) usePort(o *C.oar_server_options) {
 	}
 }
 
-// configure starts to accept connections. p may be nil.
+// configure records whether c allows remote connections. Until it is called, accept closes all connections. p may be nil.
 func (p *sharedPort) configure(c *config.Config) {
 	if p != nil {
 		allowed := c.TLS.Enabled() || c.Insecure
@@ -63,7 +63,7 @@ func (p *sharedPort) accept(fd int, head []byte) error {
 	}
 	allowsRemote := p.allowsRemote.Load()
 	if allowsRemote == nil {
-		return conn.Close() // The server is not running, and the peer tries again.
+		return conn.Close() // The server has not started yet. The peer will retry.
 	}
 	// Check the address of each connection, because the server cannot know in advance where the application listens.
 	if local, isTCP := conn.LocalAddr().(*net.TCPAddr); isTCP && !local.IP.IsLoopback() && !*allowsRemote {
@@ -79,7 +79,7 @@ func (p *sharedPort) accept(fd int, head []byte) error {
 	return nil
 }
 
-// duplicateConn returns a connection for a stream socket of the host, whose descriptor stays open.
+// duplicateConn returns a net.Conn for a duplicate of the application's stream socket. The original descriptor stays open.
 func duplicateConn(fd int) (net.Conn, error) {
 	kind, err := syscall.GetsockoptInt(fd, syscall.SOL_SOCKET, syscall.SO_TYPE)
 	if err == nil {
@@ -91,7 +91,7 @@ func duplicateConn(fd int) (net.Conn, error) {
 	if kind != syscall.SOCK_STREAM {
 		return nil, fmt.Errorf("%w: the type of socket %d is not SOCK_STREAM", errArgument, fd)
 	}
-	// An os.File would close the host's descriptor, so it gets a duplicate.
+	// Duplicate the descriptor first, because closing the os.File would otherwise close the application's socket.
 	duplicate, _, errno := syscall.Syscall(syscall.SYS_FCNTL, uintptr(fd), syscall.F_DUPFD_CLOEXEC, 0)
 	if errno != 0 {
 		return nil, fmt.Errorf("cannot duplicate socket %d: %w", fd, errno)
@@ -111,7 +111,8 @@ func oargo_server_accept(h C.uintptr_t, fd C.int, head unsafe.Pointer, n C.size_
 	return fail(port.accept(int(fd), unsafe.Slice((*byte)(head), int(n))), C.OAR_ERR_IO)
 }
 
-// oargo_recognize finds the owner of a connection from its first bytes. The owners have the same numbers in C and Go.
+// oargo_recognize decides from a connection's first bytes whether it is for oarlock or for the application. The results
+// have the same numbers in C and Go.
 //
 //export oargo_recognize
 func oargo_recognize(head unsafe.Pointer, n C.size_t, owner *C.uint32_t) (status C.oar_status) {

@@ -47,7 +47,8 @@ func oargo_client_profile(h C.uintptr_t, id C.uint64_t, timeout C.int64_t, out *
 	})
 }
 
-// selectProfile copies the profile of one member to C. An id of 0 stands for a leader that is not known.
+// selectProfile copies the profile of one member to C. An id of 0 means that the caller asked for the leader, but no
+// leader is known.
 func selectProfile(all map[raft.ServerID]server.Profile, m raft.Membership, id raft.ServerID, out **C.oar_profile) C.oar_status {
 	members, _ := memberRoles(m)
 	p, announced := all[id]
@@ -57,7 +58,7 @@ func selectProfile(all map[raft.ServerID]server.Profile, m raft.Membership, id r
 	case !announced && !slices.ContainsFunc(members, func(member raft.Member) bool { return member.ID == id }):
 		return fail(fmt.Errorf("server %d is not a member of the group", id), C.OAR_ERR_NOT_FOUND)
 	}
-	// The block holds the struct, the array of tags and the strings.
+	// Use one C allocation for the struct, the array of tags and the strings.
 	texts := stringTable{offset: int(unsafe.Sizeof(C.oar_profile{})) + len(p.Tags)*int(pointerBytes)}
 	name := texts.add(p.Name)
 	var tags []uint32

@@ -27,7 +27,7 @@ type pullHost struct {
 	topics      statemachine.Topics
 
 	firstItem  sync.Once
-	awaitFirst func() error // waits for the capture that prepareWithoutWaiting has queued; nil if there was no such call
+	awaitFirst func() error // waits for the snapshot that prepareWithoutWaiting queued; nil if there is none
 }
 
 func newPullHost(q *C.struct_oar_work_queue, group C.uint64_t, entries *entryBuffer, flags C.uint32_t) (host, machineFeatures) {
@@ -47,10 +47,10 @@ func newPullHost(q *C.struct_oar_work_queue, group C.uint64_t, entries *entryBuf
 // pendingWork is a work item whose completion a goroutine is waiting for.
 type pendingWork struct {
 	copyOutput func(data []byte) // copies the item's output, which is in C memory
-	query      bool              // the item's topics are awaited, not changed
+	query      bool              // the item is a query, so it reports topics to wait for rather than changed topics
 	changed    *statemachine.Topics
-	done       chan error // capacity 1
-	release    func()     // deletes the handle if the goroutine may stop waiting; otherwise nil
+	done       chan error // receives the item's outcome; capacity 1
+	release    func()     // deletes the cgo handle; set only if the waiting goroutine may return early
 }
 
 //export oargo_work_done
@@ -79,7 +79,7 @@ func oargo_work_done(h C.uintptr_t, with C.oar_status, data unsafe.Pointer, n C.
 	return C.OAR_OK
 }
 
-// submitAndWait queues a work item, waits until the host has completed it, and returns the item's id.
+// submitAndWait queues a work item, waits until the application has completed it, and returns the item's id.
 func (p *pullHost) submitAndWait(item *C.struct_oar_work_item, copyOutput func(data []byte)) (id C.uint64_t, err error) {
 	if p.firstItem.Do(func() {}); p.awaitFirst != nil {
 		_ = p.awaitFirst() // The snapshot's WriteTo returns this error.
@@ -94,7 +94,8 @@ func (p *pullHost) submitAndWait(item *C.struct_oar_work_item, copyOutput func(d
 	return id, <-w.done
 }
 
-// prepareWithoutWaiting queues the capture of a state, and makes all later items wait for it.
+// prepareWithoutWaiting queues a work item that captures a snapshot, and returns immediately. All later work items wait
+// for the capture.
 func (p *pullHost) prepareWithoutWaiting() *pullSnapshot {
 	w := &pendingWork{done: make(chan error, 1)}
 	h := cgo.NewHandle(w)
@@ -160,8 +161,8 @@ func (p *pullHost) prepare() (statemachine.Snapshot, error) {
 	if p.noSnapshots {
 		return nil, errNoSnapshots
 	}
-	// Do not wait for the first item. A new store captures its empty state before its first election, and a program may
-	// fetch no work until the server is ready.
+	// If this is the first work item, queue it without waiting. A new store captures its empty state before its first
+	// election, and a program may fetch no work until the server is ready.
 	var first *pullSnapshot
 	if p.firstItem.Do(func() { first = p.prepareWithoutWaiting() }); first != nil {
 		return first, nil
@@ -173,7 +174,7 @@ func (p *pullHost) prepare() (statemachine.Snapshot, error) {
 	return &pullSnapshot{host: p, id: id, await: func() error { return nil }}, nil
 }
 
-// pullSnapshot is a captured state. The host identifies it by the id of the work item that captured it.
+// pullSnapshot is a captured state. The application identifies it by the id of the work item that captured it.
 type pullSnapshot struct {
 	host  *pullHost
 	id    C.uint64_t
@@ -194,10 +195,10 @@ func (s *pullSnapshot) WriteTo(w io.Writer) (int64, error) {
 	return to.n, snapshotError(err)
 }
 
-// Close implements statemachine.Snapshot. It does not wait for the host to release the state.
+// Close implements statemachine.Snapshot. It does not wait for the application to release the state.
 func (s *pullSnapshot) Close() error {
 	if s.await() != nil {
-		return nil //nolint:nilerr // Nothing was captured, and WriteTo has the error.
+		return nil //nolint:nilerr // Nothing was captured, and WriteTo returns the error.
 	}
 	item := s.host.newItem(C.OAR_WORK_SNAPSHOT_RELEASE)
 	item.work.snapshot = s.id

@@ -100,8 +100,8 @@ func (p *pushHost) prepare() (statemachine.Snapshot, error) {
 
 const pointerBytes = C.size_t(unsafe.Sizeof(uintptr(0)))
 
-// pushSnapshot is a captured state. The host's pointer to the state is kept in C memory, because it may be any number,
-// and Go's garbage collector rejects invalid pointers.
+// pushSnapshot is a captured state. The application's pointer to the state is kept in C memory, because it may be any
+// number, and Go's garbage collector rejects invalid pointers.
 type pushSnapshot struct {
 	m           *C.struct_oar_machine
 	hostPointer *unsafe.Pointer

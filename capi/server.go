@@ -27,22 +27,22 @@ import (
 )
 
 // serverBinding is the Go side of an oar_server, from oar_server_open to oar_server_free. The node does the work. This
-// type connects the node to the host's state machine, calls, events and log.
+// type connects the node to the application's state machine, calls, events and log.
 type serverBinding struct {
 	object       *C.struct_oar_server_object
 	options      launch.Options // describes the member; unused in an oar_cluster
 	startNode    nodeStarter    // how oar_server_start starts the node
 	closeTimeout time.Duration  // the time limit for callbacks to return in close
 
-	machine       statemachine.StateMachine // of the default group
+	machine       statemachine.StateMachine // the default group's state machine
 	metadata      machineMetadata
-	reset         *machineReset      // nil if the state machine cannot be emptied for a repair
+	reset         *machineReset      // empties the state machine for a log repair; nil if that is not possible
 	repairEnabled bool               // log.repair is set
-	entries       *entryBuffer       // of the default group
-	resultCheck   *apply.ResultCheck // nil in an oar_cluster
+	entries       *entryBuffer       // the C buffer for the default group's batches
+	resultCheck   *apply.ResultCheck // checks that replayed commands return the same results; nil in an oar_cluster
 	parts         hostParts
-	port          *sharedPort              // nil without OAR_SERVER_SHARED_PORT
-	log           *logForwarder            // nil without a log callback
+	port          *sharedPort              // receives the application's connections; nil without OAR_SERVER_SHARED_PORT
+	log           *logForwarder            // passes log lines to the log callback; nil if there is no callback
 	addresses     map[raft.ServerID]string // the client addresses; nil if they equal the peer addresses
 
 	inboxMu sync.Mutex          // held by the goroutine that drains the inbox
@@ -55,9 +55,9 @@ type serverBinding struct {
 	closing    context.Context           // cancelled when the first close begins
 	beginClose context.CancelFunc
 
-	mu            sync.Mutex // held while the server is started or closed
+	mu            sync.Mutex // held while starting or closing the server
 	closed        bool
-	abandoned     error // not nil if a failed join could not stop its node, which may therefore still call the host
+	abandoned     error // the error of a failed join that could not stop its node; callbacks may still run
 	extraGroups   []extraGroup
 	groupsAtStart []pendingGroup
 	kinds         map[string]statemachine.Kind
@@ -204,7 +204,8 @@ func (s *serverBinding) start(startNode nodeStarter) error {
 	return nil
 }
 
-// nodeOptions connects the node to the host. After a repair, the node calls Tune and Started again for its new server.
+// nodeOptions returns options that connect the node to the application's state machine, events and logging. After a
+// repair, the node calls Tune and Started again for its new server.
 func (s *serverBinding) nodeOptions() node.Options {
 	var events *server.Subscription
 	return node.Options{
@@ -215,7 +216,7 @@ func (s *serverBinding) nodeOptions() node.Options {
 			o.Subscription = events
 			o.Answering = func(_ raft.GroupID, begins bool) { s.results.markBatch(begins) }
 			if s.resultCheck != nil {
-				s.resultCheck.Load() // Only now is the store known: it may have just been created or replaced.
+				s.resultCheck.Load() // Load only now, because the store may have just been created or replaced.
 			}
 		},
 		Started: func(*server.Server) {
@@ -248,7 +249,7 @@ func oargo_server_close(h C.uintptr_t, task *C.struct_oar_task) {
 // close stops the server and waits for all callbacks to return. After a timeout, it may be called again.
 func (s *serverBinding) close() error {
 	s.results.submitHeld(true)
-	s.beginClose() // A start or a join holds mu until this cancels it.
+	s.beginClose() // Cancel any running start or join first, because it holds mu.
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed {
@@ -278,7 +279,7 @@ func (s *serverBinding) close() error {
 	if !s.log.close(expired) {
 		return fmt.Errorf("%w: the log callback has not returned", server.ErrStuck)
 	}
-	s.closed = true // Everything has stopped, so closeErr is reported only once.
+	s.closed = true // Everything has stopped. Later calls return nil, so closeErr is reported once.
 	return closeErr
 }
 
@@ -298,7 +299,7 @@ func oargo_server_free(h C.uintptr_t) {
 	s := serverOf(h)
 	unregisterOpen(s)
 	s.mu.Lock()
-	s.closed = true // If the server was never started, a concurrent oar_shutdown must not use the freed C object.
+	s.closed = true // Even if never started: a concurrent oar_shutdown must not use the freed C object.
 	s.mu.Unlock()
 	s.log.close(nil)
 	s.results.stop(nil)
@@ -366,8 +367,8 @@ func stopReason(n *node.Node) error {
 	}
 }
 
-// explainClosed corrects the error of a call that failed because the node closed its server for a repair. The host has
-// not closed the server, so OAR_ERR_CLOSED would mislead it.
+// explainClosed corrects the error of a call that failed because the node closed its server for a repair. The application
+// has not closed the server, so OAR_ERR_CLOSED would mislead it.
 func (s *serverBinding) explainClosed(err error) error {
 	n := s.node.Load()
 	if n == nil || s.closing.Err() != nil || !errors.Is(err, server.ErrClosed) || errors.Is(err, server.ErrUnknown) {

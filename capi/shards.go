@@ -31,7 +31,7 @@ type setKey struct {
 	firstGroup raft.GroupID
 }
 
-// keepSet returns the handle of a set, which is valid until the client is freed.
+// keepSet returns the handle of a shard set, creating the handle if needed. It stays valid until the client is freed.
 func (b *clientCalls) keepSet(shards *client.Shards) cgo.Handle {
 	key := setKey{shards.Name(), shards.Shard(0).ChosenGroup()}
 	b.mu.Lock()
@@ -42,8 +42,8 @@ func (b *clientCalls) keepSet(shards *client.Shards) cgo.Handle {
 	return b.sets[key]
 }
 
-// runOnCatalog runs a client's call about shard sets. Such a call takes several requests. If it has an effect and is cut
-// short, its outcome is therefore unknown, whatever its last request reports.
+// runOnCatalog runs a client operation on shard sets. Such an operation sends several requests. If hasEffect is set and
+// the operation is interrupted, its outcome is therefore reported as unknown, regardless of the last request's error.
 func runOnCatalog(
 	h C.uintptr_t, timeout C.int64_t, task *C.struct_oar_task, hasEffect bool, call func(context.Context, *client.Client) error,
 ) {
@@ -71,7 +71,7 @@ func runOnCatalog(
 	})
 }
 
-// oargo_client_shards creates a set or, if create is nil, looks it up.
+// oargo_client_shards creates a shard set or, if create is nil, looks it up.
 //
 //export oargo_client_shards
 func oargo_client_shards(

@@ -122,7 +122,7 @@ func withTimeout(inner server.IndexCompletion, timeout time.Duration, query bool
 // drain different inboxes may each have calls for the other's inbox, and would deadlock.
 func drainExclusively(lock *sync.Mutex, inbox *C.struct_oar_inbox, accept func(call *C.struct_oar_call_object), flush func()) {
 	pending := (*unsafe.Pointer)(unsafe.Pointer(&inbox.pending))
-	atomic.StoreUint32(heldFlag(inbox), 0) // This must come first: a thread that has seen the flag relies on this drain.
+	atomic.StoreUint32(heldFlag(inbox), 0) // Clear the flag before draining: a thread that saw it set relies on this drain.
 	for lock.TryLock() {
 		func() {
 			defer lock.Unlock()

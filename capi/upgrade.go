@@ -15,8 +15,8 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// declaration is the copy of an oar_declaration. Its zero value declares nothing, and the host then gets none of the
-// calls in this file.
+// declaration is the copy of an oar_declaration. Its zero value declares nothing, and the application then receives no
+// version or schema callbacks.
 type declaration struct {
 	versionMin, versionMax uint64
 	schema                 []string
@@ -90,7 +90,7 @@ func (m hostMachine) AdmitBatch(commands [][]byte, refusals []error) {
 	}
 	err := m.host.admit(entries, reasons)
 	if errors.Is(err, server.ErrClosed) {
-		// Fail instead of rejecting commands that the host has not seen. After a rejection, clients would not try
+		// Fail instead of rejecting commands that the application has not seen. After a rejection, clients would not try
 		// another server.
 		panicIfFailed(err)
 	}
@@ -116,7 +116,8 @@ func withSchemaInC(items []string, f func(items **C.char, count C.size_t) error)
 	// C.malloc never returns nil: Go ends the process if memory runs out.
 	array := (**C.char)(C.malloc(C.size_t(len(items)+1) * pointerBytes))
 	defer C.free(unsafe.Pointer(array))
-	// The elements are written as integers, because the garbage collector may read the old value of a pointer.
+	// Write the pointers as integers. On a pointer write, the garbage collector may read the old value, which is
+	// uninitialized here.
 	addresses := unsafe.Slice((*uintptr)(unsafe.Pointer(array)), len(items))
 	for i, item := range items {
 		if strings.ContainsRune(item, 0) {

@@ -11,8 +11,8 @@ import (
 
 // BackupOptions are the settings of Backup. The zero value suits most callers.
 type BackupOptions struct {
-	// Server is the server that makes the backup. If it is 0, the client selects the most up-to-date follower, or the
-	// leader if there is no follower. It does the same for the shards that Server does not have.
+	// Server is the server that makes the backup. If it is 0, the client selects the most up-to-date follower, or the leader if
+	// there is no follower. The client also selects a server in this way for each shard that Server does not host.
 	Server raft.ServerID
 	// History requests a backup from which earlier states can be restored as well as the current one. The backup
 	// then contains the server's oldest usable snapshot and all log entries after it, instead of a new snapshot.
@@ -32,10 +32,9 @@ type BackupOptions struct {
 	// Notice, if not nil, receives messages for a person: what the backup is waiting for, and problems that do not make
 	// it fail. It runs on the goroutine that called Backup.
 	Notice func(message string)
-	// AllGroups backs up every group of the cluster, unless Options.Group is set. If there are several, the result is a
-	// backup set. It holds every write that was acknowledged before the call, but its groups show different moments.
-	// Progress and Notice then run on other goroutines, one call at a time. A cluster with shards is always backed up
-	// as if AllGroups were set.
+	// AllGroups backs up every group of the cluster, unless Options.Group is set. If there are several, the result is a backup set.
+	// It holds every write that was acknowledged before the call, but its groups are captured at different times. Progress and
+	// Notice then run on other goroutines, one call at a time. A cluster with shards is always backed up as if AllGroups were set.
 	AllGroups bool
 	// Partial lets a backup set leave out groups that cannot be backed up, except the first. Info.Missing lists them.
 	// Without it, such a group fails the backup with backup.ErrMissing.
@@ -44,9 +43,9 @@ type BackupOptions struct {
 
 // Backup streams a backup of the group to the given writer while the cluster keeps serving requests. If the cluster has
 // shards and Options.Group is not set, it covers the whole cluster instead (see BackupOptions.AllGroups). The backup
-// contains every write that was acknowledged before the call. Backup waits up to 10 s for a leader and uses a few MiB
-// of memory. It yields to commands, so it can take 16 times as long on a busy cluster (see BackupOptions.FullSpeed). If
-// a server's snapshot makes no progress for a few minutes, Backup asks the next server.
+// contains every write that was acknowledged before the call. Backup waits up to 10 s for a leader and uses a few MiB of
+// memory. Commands take priority, so a backup can take 16 times as long on a busy cluster (see BackupOptions.FullSpeed).
+// If a server's snapshot makes no progress for a few minutes, Backup asks the next server.
 //
 // If the connection is lost, Backup spends up to 45 s trying to reconnect, and then resumes where it stopped. If Backup
 // returns an error, the output is incomplete and you must start a new backup. To abort a backup, cancel ctx; closing

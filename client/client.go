@@ -68,8 +68,8 @@ type Options struct {
 	// proposals in flight fail with ErrUnknown if the connection is lost.
 	Sessionless bool
 	// OutstandingMax limits the number of calls in flight; further calls wait. Queries and proposals are counted
-	// separately. Default: 4096. With sessions, the limit for proposals is rounded up to a multiple of 256, and is at
-	// most 4096: the client opens one more session for each 256. It is 256 until the group is finalized.
+	// separately. Default: 4096. With sessions, the limit for proposals is rounded up to a multiple of 256, and is at most
+	// 4096: the client opens one session per 256 proposals. The limit for proposals is 256 until the group is finalized.
 	OutstandingMax int
 	// OutstandingBytesMax limits the total size of the proposals in flight. Default: 12 MiB.
 	OutstandingBytesMax int
@@ -138,22 +138,22 @@ type Client struct {
 	adminHandle
 	options Options
 	start   time.Time
-	open    context.Context // ends the feeds when the client is closed
+	open    context.Context // cancelled by Close, which ends the client's feeds
 	endOpen context.CancelCauseFunc
 
 	mu          sync.Mutex
 	engine      engine
-	core        *core // the engine of a client from New
+	core        *core // the same object as engine; set only in a client created by New
 	conns       map[connID]*conn
 	timer       *time.Timer
 	timerAt     time.Duration // when the timer fires, or never if it is stopped
 	closed      bool
 	panicErr    error // the panic that stopped the client, if any
 	completions []pendingCompletion
-	caller      *waiter // the blocked caller whose goroutine reports the current event, or nil
+	caller      *waiter // the blocking call whose goroutine is running the current event, or nil
 
-	hub    atomic.Pointer[hub] // runs the clients of Group; nil until the first is needed
-	shared *groupCore          // set in those clients, which use the hub's lock, engine, connections and timer
+	hub    atomic.Pointer[hub] // runs the clients that Group returns; nil until the first is needed
+	shared *groupCore          // set only in clients from Group; they use the hub's lock, engine, connections and timer
 
 	submittedBytes atomic.Int64 // memory used by pending Submit calls
 
@@ -162,7 +162,8 @@ type Client struct {
 	goroutines sync.WaitGroup
 }
 
-// engine is the logic without I/O that a Client drives: a core, or a multiplexer of cores. See core for the methods.
+// engine is the I/O-free protocol logic that a Client drives. It is either one group's core, or a multiplexer that runs
+// the cores of several groups. The type core documents the methods.
 type engine interface {
 	markLocal(conn connID, path *localPath)
 	Connected(now time.Duration, conn connID)
@@ -227,9 +228,9 @@ func (c *Client) Propose(ctx context.Context, command []byte) ([]byte, error) {
 // call. To accept an older result, pass a Consistency (at most one). A Bounded query never returns an older state than
 // this client has already seen.
 //
-// Query retries until ctx is done. If the state machine returns an error, Query's error matches ErrQuery. If it
-// returns statemachine.NotYet, Query waits until there is an answer, through any failure of servers, and never reads an
-// older state meanwhile. Such a query does not count towards OutstandingMax. See docs/waiting.md.
+// Query retries until ctx is done. If the state machine returns an error, Query's error matches ErrQuery. If it returns
+// statemachine.NotYet, Query waits until there is an answer, even if servers fail, and never reads an older state
+// meanwhile. Such a query does not count towards OutstandingMax. See docs/waiting.md.
 func (c *Client) Query(ctx context.Context, query []byte, consistency ...Consistency) ([]byte, error) {
 	return c.call(ctx, OpQuery, query, consistency...)
 }
@@ -252,8 +253,8 @@ func (c *Client) Seen() raft.Index {
 }
 
 // QueryLocal reads from the server that the client is connected to. That server's state may be arbitrarily stale.
-// QueryLocal is shorthand for Query with consistency Stale and works without a leader. If that server's state machine
-// is too far behind to get to the query, the client tries its other addresses.
+// QueryLocal is shorthand for Query with consistency Stale and works without a leader. If that server's state machine is
+// too far behind to run the query, the client tries its other addresses.
 func (c *Client) QueryLocal(ctx context.Context, query []byte) ([]byte, error) {
 	return c.call(ctx, OpQueryLocal, query)
 }
@@ -280,7 +281,7 @@ func (c *Client) startCall(op Op, body []byte, tag any, consistency []Consistenc
 	return h, err
 }
 
-// cancel cancels the call of h. The call may belong to any client that shares c's hub, or to their parent.
+// cancel cancels the call that h identifies. The call may belong to the client that New returned, or to any of its Group clients.
 func (c *Client) cancel(h Handle, cause error) error {
 	if h.call == nil {
 		return nil

@@ -30,8 +30,8 @@ type conn struct {
 	wakeup    chan struct{}       // signals the writer that there may be output; has capacity 1
 	closing   chan struct{}       // closed by Client.Close; the writer then flushes its output and exits
 	connected bool                // the dial has succeeded; guarded by Client.mu
-	local     *localPath          // nil unless the server is in this process; guarded by Client.mu
-	response  wire.ClientResponse // the one being delivered; a local variable would be allocated for each
+	local     *localPath          // passes proposals to a server in this process, or nil; guarded by Client.mu
+	response  wire.ClientResponse // the response being delivered; a field, to avoid one allocation per response
 }
 
 // dial starts the goroutine of a new connection. The dial has no timeout of its own, because the core aborts it when

@@ -14,17 +14,16 @@ import (
 // core implements the client's protocol logic without goroutines, clocks or sockets, so that a simulator can drive it.
 // Applications should use Client.
 //
-// The caller reports events with Start, Cancel, Connected, Disconnected, Received, Heard, Tick and Close. Each of these
-// methods takes the current time, and ignores a time before an earlier one. The caller then calls Actions and performs the returned
-// actions. The same events and seed always produce the same actions. No method blocks. A core is not safe for
-// concurrent use.
+// The caller reports events with Start, Cancel, Connected, Disconnected, Received, Heard, Tick and Close. Each of these methods
+// takes the current time, and never moves the core's clock backwards. The caller then calls Actions and performs the returned
+// actions. The same events and seed always produce the same actions. No method blocks. A core is not safe for concurrent use.
 type core struct {
 	options    coreOptions
 	random     *rand.Rand
 	now        time.Duration
 	lastPumpAt time.Duration // when sendPending last ran; Deadline ignores the retry times that had passed by then
 	closed     bool
-	shared     *groupCore // nil unless a multiplexer runs this core
+	shared     *groupCore // this group's state in the multiplexer; nil unless a multiplexer runs this core
 
 	lastCallNumber         uint64
 	freeCalls              callList
@@ -38,7 +37,7 @@ type core struct {
 	loans           loans
 	noLoanBefore    time.Duration
 	sessionOpening  bool
-	noRenewalBefore time.Duration // see keepAliveAt
+	noRenewalBefore time.Duration // no session needs a keep-alive before this time; see keepAliveAt
 	extraSessionAt  time.Duration // before this time, the client opens a session only if it has none
 
 	addresses         []string // all known server addresses, in the order in which they were added
@@ -50,10 +49,10 @@ type core struct {
 	movedAddresses  map[string]string
 	failedAt        map[string]time.Duration // when each unreachable address last failed
 	refreshDue      time.Duration            // when to request the member list again
-	refreshInterval time.Duration            // the delay before the request after that
+	refreshInterval time.Duration            // the delay that scheduleRefresh uses next
 	refreshPending  bool                     // a request for the member list is in flight
 	cluster         raft.ClusterID
-	seenIndex       raft.Index // the highest log index that any response has reflected
+	seenIndex       raft.Index // the highest log index reported in any response
 	history         historyState
 
 	lastConnID  connID
@@ -82,8 +81,8 @@ type coreOptions struct {
 	// lost fail with ErrUnknown instead of being retried.
 	Sessionless bool
 	// OutstandingMax limits the number of calls in flight; further calls wait. Queries and proposals are counted
-	// separately. Default: 4096. With sessions, the limit for proposals is rounded up to a multiple of 256, and is at
-	// most 4096: the client opens one more session for each 256. It is 256 until the group is finalized.
+	// separately. Default: 4096. With sessions, the limit for proposals is rounded up to a multiple of 256, and is at most
+	// 4096: the client opens one session per 256 proposals. The limit for proposals is 256 until the group is finalized.
 	OutstandingMax int
 	// OutstandingBytesMax limits the total size of the proposals in flight. Default: 12 MiB.
 	OutstandingBytesMax int
@@ -341,7 +340,7 @@ func (c *core) newCall(op Op) *call {
 	return k
 }
 
-// completeCall removes a call from all queues and from the window, reports its outcome, and recycles it.
+// completeCall removes a call from all queues and from its session's window, reports its outcome, and recycles it.
 func (c *core) completeCall(k *call, result []byte, err error) {
 	c.unlinkCall(k)
 	k.leaveWindow()
@@ -352,7 +351,7 @@ func (c *core) completeCall(k *call, result []byte, err error) {
 	c.freeCalls.push(k)
 }
 
-// unlinkCall removes a call from its current list and updates the counters. A proposal keeps its slot in the window.
+// unlinkCall removes a call from its current list and updates the counters. A proposal keeps its sequence number.
 func (c *core) unlinkCall(k *call) {
 	switch k.state {
 	case callQueued:
@@ -410,11 +409,11 @@ type actions struct {
 	// Dones lists the calls that have completed. Each call is reported exactly once.
 	Dones []done
 
-	// handovers lists the proposals for connections that markLocal has named. They are not part of the output.
+	// handovers lists the proposals to pass directly to a server in this process (see markLocal). TakeOutput does not return them.
 	handovers []handover
 }
 
-// handover asks the caller to pass a proposal to the server of a local connection. The response goes to core.Received.
+// handover asks the caller to pass a proposal directly to a server in this process. The response goes to core.Received.
 type handover struct {
 	conn     connID
 	id       uint32
@@ -442,6 +441,6 @@ type done struct {
 	// message passed to core.Received, so copy it before you reuse the message's buffer.
 	Result []byte
 	Err    error
-	// Index is as in IndexedCompletion.
+	// Index is the result's log index, as described at IndexedCompletion.
 	Index uint64
 }

@@ -44,7 +44,7 @@ const (
 	opSessionClose Op = 14
 	opPing         Op = 15
 	opProbeLeader  Op = 16 // a barrier, which succeeds only on the leader
-	opCheckHistory Op = 17 // a barrier with what the client has seen
+	opCheckHistory Op = 17 // a barrier that checks that the leader still has the entries this client has seen
 )
 
 var opMethods = [...]wire.Method{
@@ -107,7 +107,7 @@ type callState uint8
 const (
 	callFree           callState = iota // in core.freeCalls
 	callQueued                          // in core.queuedProposals or route.queued
-	callAwaitingResend                  // a proposal in the window, waiting to be resent with the same sequence number
+	callAwaitingResend                  // a proposal waiting to be resent with the same session and sequence number
 	callInFlight                        // in link.inFlight
 	callDelayed                         // in route.delayed, waiting for its backoff to expire
 	callParked                          // in link.parked: a query that waits on the server for a change
@@ -126,13 +126,13 @@ type call struct {
 	anyServer   bool       // the query began as a stale one, so it does not need the leader
 	indexed     bool       // the response will include a log index
 	seenIndex   raft.Index // core.seenIndex when the call was sent
-	resultIndex uint64     // done.Index, once the call has succeeded
-	losses      uint32     // historyState.losses at that time
+	resultIndex uint64     // the result's log index (done.Index), once the call has succeeded
+	losses      uint32     // historyState.losses when the call was sent
 
 	session  uint64 // the session that sequence belongs to, or 0 if there is none
 	sequence uint64
-	floor    uint64  // the floor that the latest attempt carried
-	window   *window // that of the session; nil unless the session is open and the call holds its sequence number
+	floor    uint64  // the session's lowest pending sequence number, as sent in the latest attempt
+	window   *window // the session's window; nil unless the call holds a sequence number in an open session
 	// maybeExecuted is set once an attempt has an unknown outcome. From then on, no error may claim that the command or
 	// admin request had no effect, unless window.provesRefusal shows it. The flag is irrelevant for reads.
 	maybeExecuted bool
@@ -152,7 +152,7 @@ type call struct {
 type Handle struct {
 	call       *call
 	generation uint32
-	group      *groupCore // nil unless the call is that of a client from Client.Group
+	group      *groupCore // the call's group; nil unless the call was made on a client from Client.Group
 }
 
 // callList is a doubly linked list of calls. A call is in at most one list.
@@ -181,7 +181,7 @@ func (l *callList) insert(after, k *call) {
 
 // insertByArrival inserts k in order of arrival, so that a refused call is retried before newer calls are sent.
 func (l *callList) insertByArrival(k *call) {
-	// The search runs from both ends, because thousands of waiting queries may return to the queue in their order.
+	// Search from both ends, so that requeuing thousands of waiting queries in arrival order stays fast.
 	front, back := l.first, l.last
 	for back != nil && back.arrivalNumber > k.arrivalNumber {
 		if front.arrivalNumber > k.arrivalNumber {
@@ -208,17 +208,17 @@ func (l *callList) remove(k *call) {
 	k.prev, k.next = nil, nil
 }
 
-// callTable gives the calls of a link their request ids, and finds a call by its id. It skips the ids whose slot is taken,
-// so it needs no hashing. The zero value is ready to use.
+// callTable assigns request ids to a link's calls, and finds a call by its id. An id's low bits index an array. Ids whose
+// array element is in use are skipped, so no hashing is needed. The zero value is ready to use.
 type callTable struct {
-	slots  []*call // its length is a power of two, and at least half of the slots are free
+	slots  []*call // calls by request id modulo the length, a power of two; at most half full
 	count  int
 	lastID uint32
 }
 
 func (t *callTable) slot(id uint32) **call { return &t.slots[id&uint32(len(t.slots)-1)] }
 
-// add sets k.requestID.
+// add inserts k into the table, and sets k.requestID to an unused id.
 func (t *callTable) add(k *call) {
 	if old := t.slots; 2*t.count >= len(old) {
 		t.slots = make([]*call, max(4, 2*len(old)))

@@ -18,7 +18,7 @@ const (
 	// refreshIntervalMin is how often a client that is in use requests the member list. While the client is idle, the
 	// interval doubles up to refreshIntervalMax.
 	refreshIntervalMin, refreshIntervalMax = time.Second, 10 * time.Second
-	// failureMemory is how long the client prefers other addresses to one that was unreachable.
+	// failureMemory is how long the client avoids an address after failing to reach it.
 	failureMemory = 5 * time.Second
 )
 
@@ -126,7 +126,7 @@ func (c *core) scheduleRefreshAfterLoss(l *link) {
 // the server may have moved.
 func (c *core) resolveHint(hint *wire.NotLeaderError) (address string) {
 	known := [...]string{c.options.ByID[hint.Leader], c.addressByID[hint.Leader], hint.Address}
-	if c.shared != nil && c.shared.failedRounds%8 < 4 { // a server that was replaced may still answer at its old address
+	if c.shared != nil && c.shared.failedRounds%8 < 4 { // only in some rounds: a replaced server may still answer at its old address
 		known[1] = c.shared.mux.directory.reached[hint.Leader]
 	}
 	for _, one := range known {

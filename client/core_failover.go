@@ -25,8 +25,8 @@ const (
 	// busyTimeout is how long a server may answer only ErrBusy before the client tries other servers. A follower of
 	// version 0.2.0 or older whose state machine is far behind answers ErrBusy instead of naming the leader.
 	busyTimeout = 250 * time.Millisecond
-	// burstBytesMax is the most in-flight data for which an unanswered ping suggests a dead connection. With more data,
-	// the ping may just be queued behind it.
+	// burstBytesMax limits when an unanswered ping suggests a dead connection. If more bytes than this are in flight, the
+	// ping may just be queued behind them.
 	burstBytesMax = 64 << 10
 )
 
@@ -37,7 +37,8 @@ func (c *core) pingDelay(l *link) time.Duration {
 	return min(pingIntervalMin<<min(l.idlePings, 4), pingIntervalMax, c.options.SilenceMax/3)
 }
 
-// failoverStartAt returns when the route starts to try other servers. It returns never while the active server works.
+// failoverStartAt returns when the route starts to try other servers. While the active server works, the result is the
+// constant never.
 func (c *core) failoverStartAt(r *route) time.Duration {
 	l := r.active
 	switch {
@@ -160,9 +161,9 @@ func (c *core) assignReadyLink(l *link) {
 	}
 }
 
-// replaceActiveLink makes l the route's active link. It closes the old link if that server is silent or this is the
-// read route; the calls are then retried where that is safe. Otherwise the server is only busy, and the old link stays
-// open for its responses. Without them, commands that have no session would end with an unknown outcome.
+// replaceActiveLink makes l the route's active link. It closes the old link if that server is silent or this is the read
+// route; the calls are then retried where that is safe. Otherwise the server is only busy, and the old link stays open
+// for its responses. Without those responses, commands that have no session would end with an unknown outcome.
 func (c *core) replaceActiveLink(l *link) {
 	previous := l.route.active
 	c.startDraining(previous)

@@ -5,19 +5,20 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// A cluster that is started from old copies of its disks keeps its id, but has lost entries that this client has seen.
-// Its session's id may now belong to another client, and its bounded queries wait for an index that is far away. All
-// connections end in such an event. So the client checks the history once on each connection, before the first proposal.
+// A cluster restarted from old copies of its disks keeps its id, but has lost entries that this client has seen. The
+// client's session id may now belong to another client, and its bounded queries would wait for an index far beyond the
+// end of the log. Such a restart closes all connections. So the client checks for lost entries once on each connection,
+// before the first proposal.
 
-// historyState is what the core knows about losses of history.
+// historyState tracks whether the cluster has lost log entries that this client has seen.
 type historyState struct {
 	doubted    bool   // a server lacks an entry that this client has seen, so the leader must be asked
-	losses     uint32 // how many losses were found; a response to an older request proves nothing
-	unreported error  // a loss that was found while no call was pending
+	losses     uint32 // history losses detected so far; requests sent before the latest cannot prove a new one
+	unreported error  // the error for the next call, if history was lost while no call was pending
 }
 
-// seen returns the highest index that this client has seen, and its oldest session if that has a token. The leader
-// checks them against its history.
+// seen returns the highest index that this client has seen, and the id and token of its oldest session if that session
+// has a token. The leader uses them to detect lost history.
 func (c *core) seen() wire.Seen {
 	if len(c.sessions) == 0 || c.sessions[0].token == 0 { // later sessions have random ids, and need no token
 		return wire.Seen{Index: c.seenIndex}
@@ -25,8 +26,8 @@ func (c *core) seen() wire.Seen {
 	return wire.Seen{Index: c.seenIndex, Session: c.sessions[0].id, Token: c.sessions[0].token}
 }
 
-// checkHistory starts a check on the leader route's link if one is needed. It reports whether the link may carry
-// proposals.
+// checkHistory asks the leader, if necessary, whether it still has the entries that this client has seen. It reports
+// whether the link may carry proposals.
 func (c *core) checkHistory(l *link) bool {
 	if !l.checksHistory || c.seen() == (wire.Seen{}) {
 		l.historyChecked, c.history.doubted = true, false
@@ -39,14 +40,15 @@ func (c *core) checkHistory(l *link) bool {
 	return l.historyChecked
 }
 
-// handleHistoryCheck handles the response to a check that was sent after the given number of losses.
+// handleHistoryCheck handles the response to opCheckHistory. losses is the value of c.history.losses when the check was sent.
 func (c *core) handleHistoryCheck(l *link, err error, losses uint32) {
 	l.historyPending = false
 	if err != nil && wire.ClassOf(err) != wire.ClassUsage {
 		c.rerouteAfterError(l, err)
 		return
 	}
-	// After any other usage error, such as a missing right, the proposals get the same error for themselves.
+	// Mark the link as checked even after a usage error, such as a missing access right. Unless that error reports lost
+	// history, each proposal will get the same error from the server.
 	l.route.resetFailures()
 	l.historyChecked, l.busyFailoverAt, c.history.doubted = true, 0, false
 	if wire.CodeOf(err) == wire.CodeHistoryLost && losses == c.history.losses {
@@ -75,7 +77,7 @@ func (c *core) acceptQueryIndex(k *call, index raft.Index) bool {
 	case Linearizable:
 		c.reportLoss(wire.HistoryLostError(k.seenIndex, index))
 		return false
-	case Lease: // a lease depends on clocks, so only a quorum can prove the loss
+	case Lease: // retry as linearizable: a lease depends on clocks, so it cannot prove lost history
 		c.unlinkCall(k)
 		k.consistency = Consistency{}
 		c.requeue(k)
@@ -84,8 +86,8 @@ func (c *core) acceptQueryIndex(k *call, index raft.Index) bool {
 	return true
 }
 
-// reportLoss fails the pending queries and the unsent proposals, or else the next such call. The client then continues
-// in the new history, with a new session.
+// reportLoss reports lost history by failing the pending queries and unsent proposals. If there are none, the next query
+// or proposal fails instead. The client then continues in the new history, with a new session.
 func (c *core) reportLoss(why error) {
 	before := len(c.actions.Dones)
 	c.failQueuedProposals(why)

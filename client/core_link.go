@@ -16,28 +16,28 @@ type link struct {
 	id             connID
 	route          *route
 	address        string
-	channel        *channel // carries the requests of a shared core once the link is ready
+	channel        *channel // carries requests over a socket shared with other groups; set once the link is ready
 	openedAt       time.Duration
-	callsBefore    uint64     // the arrival number of the latest call before the dial
+	callsBefore    uint64     // core.lastCallNumber when the dial began
 	connected      bool       // the dial has succeeded
-	isLocal        bool       // the server is in this process, and takes proposals as handovers
-	localPath      *localPath // the core only passes it on to the callers of a loan
+	isLocal        bool       // the server is in this process, so proposals are passed to it without encoding
+	localPath      *localPath // direct access to the in-process server, for callers that use a lent session
 	ready          bool       // the server has answered hello
 	reportsIndexes bool       // the server can return a log index with each result
 	draining       bool       // no new calls are sent; pending responses are awaited until drainDeadline
 	drainDeadline  time.Duration
 
-	checksHistory  bool // the server can check what the client has seen
-	exactIndexes   bool // the server answers a retry with the index of the execution
-	historyPending bool // such a check is in flight
-	historyChecked bool // the link may carry proposals
+	checksHistory  bool // the server supports the check for lost history (opCheckHistory)
+	exactIndexes   bool // for a retried command, the server reports the index of its original execution
+	historyPending bool // an opCheckHistory request is in flight
+	historyChecked bool // the history check is done or not needed, so the link may carry proposals
 
 	callsByID      callTable
 	inFlight       callList // requests that were sent and await a response, oldest first
 	parked         callList // queries that wait on the server for a change
 	otherCallCount int      // in-flight calls that are neither proposals nor internal requests
 	output         []byte
-	lastActivityAt time.Duration // when bytes last moved, or when the idle link sent a request
+	lastActivityAt time.Duration // when bytes were last sent or received, or when the link stopped being idle
 	pingPending    bool          // a ping was sent after lastActivityAt
 
 	server       raft.ServerID // the id that the server reported in hello
@@ -177,7 +177,7 @@ func (c *core) promoteSpareLink(r *route) {
 	}
 }
 
-// markForResend marks a proposal in the window to be sent again with the same sequence number.
+// markForResend marks a session's proposal to be sent again with the same sequence number.
 func (c *core) markForResend(k *call) {
 	k.state, k.link = callAwaitingResend, nil
 	c.resendCount++
@@ -303,8 +303,8 @@ func (c *core) forgetAddress(address string) {
 	maps.DeleteFunc(c.addressByID, func(_ raft.ServerID, known string) bool { return known == address })
 }
 
-// handlePermanentRefusal leaves a server that can never serve this client. Once every known server has refused in a
-// row, retrying is pointless, so the queued calls fail.
+// handlePermanentRefusal switches away from a server that can never serve this client. Once every known server has
+// refused in a row, retrying is pointless, so the queued calls fail.
 func (c *core) handlePermanentRefusal(l *link, why error) {
 	c.leaveServer(l)
 	r := l.route

@@ -10,12 +10,12 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// With thousands of blocked callers, the core's lock and its records cost more than the rest of a proposal. So while the
-// server in this process executes its proposals, the core lends its sessions to those callers (decision 94). A caller takes
-// a sequence number, passes its command to the server, and gives the number back after a success.
+// With thousands of blocked callers, the core's locking and bookkeeping cost more than the rest of a proposal. So while
+// the server in this process executes the client's proposals, the core lends its sessions to those callers (decision 94).
+// A caller takes a sequence number, passes its command to the server, and gives the number back after a success.
 //
-// Anything else makes the core recall the loan. The pending proposals then become ordinary calls in flight, as if the core
-// had sent them. A loan therefore needs no rules for errors, retries or cancellation.
+// Any other outcome makes the core recall the loan. The pending proposals then become ordinary calls in flight, as if the
+// core had sent them. A loan therefore needs no rules for errors, retries or cancellation.
 
 // loanPause is how long the core stops lending after it had to recall its sessions for queued proposals.
 const loanPause = time.Second
@@ -23,11 +23,11 @@ const loanPause = time.Second
 // loans holds the sessions that the core has lent. Its methods are safe for concurrent use, unlike those of the core.
 type loans struct {
 	exist atomic.Bool
-	seen  atomic.Uint64 // the highest index of a success that the core has not taken over yet
+	seen  atomic.Uint64 // the highest log index of a successful call, until takeOverSeen collects it
 
-	mu      sync.Mutex // guards the next two fields, and the floor and next of each loan
+	mu      sync.Mutex // guards all, current, and each loan's floor and next fields
 	all     []*loan
-	current int // where take begins to search
+	current int // the index of the loan that take tries first
 }
 
 // loan is one lent session. It covers the sequence numbers from floor up to, but not including, next.
@@ -35,22 +35,23 @@ type loan struct {
 	session     *session
 	link        *link
 	floor, next uint64
-	// A slot is nil once its number is given back. Whoever removes a loanCall from its slot decides the call's outcome.
+	// slots holds the pending calls by sequence number. An element is nil once its call has finished. The goroutine that
+	// removes a call from slots decides that call's outcome.
 	slots [wire.SequenceWindow]atomic.Pointer[loanCall]
 }
 
-// loanCall is a proposal under a loan.
+// loanCall is a proposal that a caller passes directly to the local server, using a lent session.
 type loanCall struct {
 	body   []byte
 	tag    any
-	handle *Handle // the recall stores the call's Handle here
+	handle *Handle // where core.recall stores the call's Handle
 
-	loan            *loan // nil unless take has succeeded
+	loan            *loan // the lent session that the call uses; nil unless loans.take has succeeded
 	sequence, floor uint64
-	requestID       uint32 // set by the recall
+	requestID       uint32 // the request id that core.recall assigns to the call
 }
 
-// heldByCore fills the slots of the proposals that were pending when the session was lent.
+// heldByCore is a placeholder in loan.slots for proposals that were already pending when the session was lent.
 var heldByCore = new(loanCall)
 
 func (o *loan) slot(sequence uint64) *atomic.Pointer[loanCall] {
@@ -96,7 +97,7 @@ func (s *loans) add(o *loan) {
 	s.exist.Store(true)
 }
 
-// remove stops take from using a loan. After that, the loan's next no longer changes.
+// remove withdraws a loan, so that take assigns no more sequence numbers from it. Afterwards, o.next no longer changes.
 func (s *loans) remove(o *loan) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -117,8 +118,8 @@ func (c *core) takeOverSeen() {
 	}
 }
 
-// lendSessionOf lends the session of a proposal that a blocked caller has just started, if all is well with the local
-// server.
+// lendSessionOf lends out the session of a blocking proposal that has just started. It does so only if the proposal went
+// to the server in this process, and there are no recent failures, queued proposals or retries.
 func (c *core) lendSessionOf(h Handle) {
 	k := h.call
 	if k.generation != h.generation || k.state != callInFlight || k.window == nil || !k.link.isLocal || !c.options.fitsLoan(k.body) ||
@@ -136,7 +137,7 @@ func (c *core) lendSessionOf(h Handle) {
 	c.loans.add(o)
 }
 
-// recallLoans recalls all loans, and reports whether there were any.
+// recallLoans takes back all lent sessions, and reports whether there were any.
 func (c *core) recallLoans() bool {
 	lent := c.loans.exist.Load()
 	for i := 0; lent && i < len(c.sessions); i++ {
@@ -145,7 +146,8 @@ func (c *core) recallLoans() bool {
 	return lent
 }
 
-// recall ends a loan, unless it is nil or has ended. It reports whether a caller has used the loan.
+// recall takes back a lent session, and turns its pending proposals into ordinary in-flight calls. It reports whether any
+// caller used the loan. It does nothing if o is nil or was already recalled.
 func (c *core) recall(o *loan) (used bool) {
 	if o == nil || o.session.loan != o {
 		return false
@@ -153,7 +155,7 @@ func (c *core) recall(o *loan) (used bool) {
 	s := o.session
 	c.loans.remove(o)
 	s.loan, used = nil, s.next < o.next
-	if o.floor > s.next { // all earlier calls have ended, and later ones have taken their slots
+	if o.floor > s.next { // skip the finished calls below o.floor; later calls may have reused their slots
 		s.floor, s.next = o.floor, o.floor
 	}
 	for s.next < o.next {

@@ -197,8 +197,9 @@ func (c *core) cancellationError(k *call, cause error) error {
 	return fmt.Errorf("%w: %w", outcome, cause)
 }
 
-// handleSequenceError handles ErrSequence for a number that is inside the window. This happens when the session's
-// stored results have reached their size limit, and the server frees results only when the floor rises.
+// handleSequenceError handles ErrSequence for a sequence number inside the session's window. This happens when the
+// session's stored results have reached their size limit, and the server frees results only when the floor (the client's
+// lowest pending sequence number) rises.
 //
 // It returns true if the call must be retried with the same number, because an earlier attempt may still be executed.
 // Otherwise it releases the number, so that the floor can pass it. The caller then queues the call for a new number.
@@ -213,8 +214,8 @@ func (c *core) handleSequenceError(k *call) (again bool) {
 	return false
 }
 
-// rerouteAfterError pauses the route or moves it to another server, depending on the error. Only the first error of a
-// burst has an effect: the others arrive after the link has been left, or during the pause.
+// rerouteAfterError pauses the route or moves it to another server, depending on the error. It ignores errors from a link
+// that the route no longer uses, and does not extend a running pause. So only the first error of a burst has an effect.
 func (c *core) rerouteAfterError(l *link, err error) {
 	r := l.route
 	if l != r.active {
@@ -328,7 +329,7 @@ func (l *link) setReady(hello *wire.ClientHello) {
 
 var errInvalidHello = fmt.Errorf("%w: invalid response to the hello request", wire.ErrMalformed)
 
-// checkHello decodes the response to hello. If the expected cluster is zero, it becomes that of the server.
+// checkHello decodes and validates the response to hello. If *expected is zero, checkHello sets it to the server's cluster id.
 func checkHello(r *wire.ClientResponse, hello *wire.ClientHello, expected *raft.ClusterID) error {
 	err := r.ClientValue(hello)
 	if err != nil || len(hello.Cluster) != len(expected) || hello.Version != wire.ClientVersion {
@@ -344,8 +345,8 @@ func checkHello(r *wire.ClientResponse, hello *wire.ClientHello, expected *raft.
 	return nil
 }
 
-// handleHelloError leaves a server that does not accept this client. If the connection was only a spare, the route
-// keeps its active server.
+// handleHelloError switches away from a server that does not accept this client. If the connection was only a spare, the
+// route keeps its active server.
 func (c *core) handleHelloError(l *link, why error) {
 	r := l.route
 	beside := r.active != nil && r.active != l && r.active.ready
@@ -379,13 +380,13 @@ func (c *core) handleBehindError(l *link, k *call) {
 	}
 }
 
-// requeue returns an unlinked call to its queue, to be sent as a new request.
+// requeue puts a call back in its queue, to be sent as a new request. Call unlinkCall first.
 func (c *core) requeue(k *call) {
 	k.state, k.link, k.session, k.sequence = callQueued, nil, 0, 0
 	c.queueOf(k).insertByArrival(k)
 }
 
-// delayCall sets an unlinked call aside until its backoff expires. The other calls on the route are not delayed.
+// delayCall sets a call aside until its backoff expires, without delaying the route's other calls. Call unlinkCall first.
 func (c *core) delayCall(k *call) {
 	k.state, k.link = callDelayed, nil
 	k.delayedUntil = c.now + c.backoff(k.delayCount)

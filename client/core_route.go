@@ -54,8 +54,8 @@ type route struct {
 	pausedUntil       time.Duration
 	failures          int // failures since the last success; they determine the backoff
 	redirects         int // redirects since the last success
-	permanentRefusals int // consecutive servers that can never serve this client
-	// refusedCalls is the arrival number of the latest call that is older than all of these refusals.
+	permanentRefusals int // how many servers in a row have permanently refused this client
+	// refusedCalls is the arrivalNumber of the last call that started before all the refusals counted in permanentRefusals.
 	refusedCalls uint64
 	// lastError is why the latest attempt failed, or nil after a success. It may belong to a different call, so use
 	// only its text and never its class.

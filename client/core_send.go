@@ -78,8 +78,8 @@ func (c *core) sendSessionless(l *link) {
 	}
 }
 
-// hasCapacityFor reports whether a new proposal may follow the retries, and fits within OutstandingBytesMax. A single
-// proposal always fits that limit.
+// hasCapacityFor reports whether a new proposal may be sent now. No retry may be waiting, and the proposal must fit
+// within OutstandingBytesMax unless it is the only one.
 func (c *core) hasCapacityFor(l *link, k *call) bool {
 	return c.resendCount == 0 && (c.proposalBytes == 0 || c.proposalBytes+len(k.body) <= c.options.OutstandingBytesMax) &&
 		c.maySend(l, len(k.body))
@@ -111,7 +111,7 @@ func (c *core) sendProposal(l *link, k *call) {
 
 func (c *core) sendInternal(l *link, op Op) { c.send(l, c.newCall(op)) }
 
-// markInFlight adds an unlinked call to those that await a response on l.
+// markInFlight records that k awaits a response on l. k must not be in any list.
 func (c *core) markInFlight(l *link, k *call) {
 	if l.inFlight.length+l.parked.length == 0 {
 		l.lastActivityAt, l.pingPending = c.now, false // the link was idle, so its silence until now does not count
@@ -122,7 +122,7 @@ func (c *core) markInFlight(l *link, k *call) {
 	l.callsByID.add(k)
 }
 
-// send appends the request of an unlinked call to the link's output, and marks the call as in flight.
+// send appends k's request to the link's output, and marks k as in flight. k must not be in any list.
 func (c *core) send(l *link, k *call) {
 	c.markInFlight(l, k)
 	request := wire.ClientRequest{
@@ -142,7 +142,8 @@ func (c *core) send(l *link, k *call) {
 	c.write(l, &request, k.tag)
 }
 
-// write appends a request to the link's output, or hands it over. tag is that of the call.
+// write appends a request to the link's output. A proposal for a server in this process goes to actions.handovers
+// instead. tag is the call's tag.
 func (c *core) write(l *link, request *wire.ClientRequest, tag any) {
 	if l.channel != nil {
 		l.channel.write(request, tag)

@@ -7,14 +7,14 @@ import (
 	"github.com/oarlock/oarlock/internal/wire"
 )
 
-// The group limits the proposals in flight of one session. A client that has more opens further sessions, one at a time,
-// and closes them when they are no longer used (decision 94).
+// The group limits how many proposals one session may have in flight. A client with more proposals opens extra sessions,
+// one at a time, and closes them when they are no longer used (decision 94).
 
 const (
 	// sessionsMax is the most sessions that a client has in one group.
 	sessionsMax = 16
-	// extraSessionPause is how long the client opens no further session after one was refused or has expired. Otherwise
-	// it would keep evicting sessions from a full table.
+	// extraSessionPause is how long the client waits before opening an extra session, after a session was refused or has
+	// expired. Without the pause, it would keep evicting other sessions from the group's full session table.
 	extraSessionPause = 10 * time.Second
 )
 
@@ -22,7 +22,7 @@ const (
 type session struct {
 	window
 	id       uint64
-	token    uint64 // see wire.Seen; only the oldest session can have one
+	token    uint64 // detects lost history (see wire.Seen); only the oldest session can have a token
 	renewing bool   // a keep-alive is in flight
 }
 
@@ -81,8 +81,8 @@ func (c *core) sessionWithCapacity() *session {
 	return nil
 }
 
-// forEachResend visits the proposals in state callAwaitingResend. It merges the sessions by arrival, so that a change of
-// leader does not reorder pipelined commands. visit may send or complete its call.
+// forEachResend visits the proposals in state callAwaitingResend. It visits them in arrival order across all sessions, so
+// that a change of leader does not reorder pipelined commands. visit may send or complete its call.
 func (c *core) forEachResend(visit func(*call)) {
 	if c.resendCount == 0 {
 		return
@@ -108,8 +108,8 @@ func (c *core) forEachResend(visit func(*call)) {
 	}
 }
 
-// openSession requests a session for the queued proposals, if the client may have one more. It reports whether the
-// proposals can expect one.
+// openSession requests another session for the queued proposals, if the limits allow it. It returns true if the request
+// has been sent or will be sent.
 func (c *core) openSession(l *link) bool {
 	if n := len(c.sessions); n > 0 {
 		capacity := uint64(n) * c.sessions[0].size
@@ -131,7 +131,7 @@ func (c *core) handleSessionOpen(l *link, r *wire.ClientResponse, sent time.Dura
 	case wire.ClassOf(r.Err) != wire.ClassUsage && !wire.CodeOf(r.Err).Lasts():
 		c.rerouteAfterError(l, r.Err)
 		return
-	case isExtra: // the queued proposals get their own responses in the other sessions
+	case isExtra: // do not fail the queued proposals: they can use the existing sessions
 		c.extraSessionAt = c.now + extraSessionPause
 		return
 	default:
@@ -145,8 +145,8 @@ func (c *core) handleSessionOpen(l *link, r *wire.ClientResponse, sent time.Dura
 	}
 	l.route.resetFailures()
 	l.busyFailoverAt = 0
-	// Until a group is finalized, another client can get the same id after a loss of history. The check for that covers one
-	// session.
+	// Use no extra session until the group is finalized. Before that, another client can get the same session id after a
+	// loss of history, and the history check covers only one session.
 	if isExtra && opened.Session < wire.SessionIDMin {
 		c.extraSessionAt = c.now + extraSessionPause
 		if c.findSession(opened.Session) == nil {
@@ -163,7 +163,8 @@ func (c *core) handleSessionOpen(l *link, r *wire.ClientResponse, sent time.Dura
 	c.noRenewalBefore = 0
 }
 
-// keepAliveAt returns when renewSessions next has work. With several sessions, a time in the future may be too early.
+// keepAliveAt returns when renewSessions next has work. With several sessions, it may return a cached time that is
+// earlier than necessary.
 func (c *core) keepAliveAt() time.Duration {
 	if c.now < c.noRenewalBefore {
 		return c.noRenewalBefore
@@ -172,7 +173,7 @@ func (c *core) keepAliveAt() time.Duration {
 	for _, s := range c.sessions {
 		at, earliestUse = min(at, c.renewalTime(s)), min(earliestUse, s.usedAt)
 	}
-	if len(c.sessions) > 1 && c.shared == nil { // this runs for every call
+	if len(c.sessions) > 1 && c.shared == nil { // cache a lower bound, because keepAliveAt runs for every call
 		c.noRenewalBefore = earliestUse + c.sessionExpiry/3
 	}
 	return at
@@ -259,12 +260,12 @@ func (k *call) leaveWindow() {
 // window holds the pending proposals of one session, indexed by sequence number. It covers the numbers from floor up
 // to, but not including, next. The value of next never exceeds floor + size.
 type window struct {
-	slots       []*call // its length is a power of two, and grows on demand, because a client may have many windows
+	slots       []*call // calls by sequence number; doubles on demand, because a client may have many windows
 	size        uint64
 	floor, next uint64
-	loan        *loan         // if not nil, callers take the numbers from next on
+	loan        *loan         // set while the session is lent; the loan then assigns new sequence numbers
 	usedAt      time.Duration // when the client sent the latest request that is known to have renewed the session
-	// provesRefusal has shown that no number from refusedFrom up to, but not including, refusedEnd is ever executed.
+	// The sequence numbers in [refusedFrom, refusedEnd) will never be executed, as provesRefusal has shown.
 	refusedFrom, refusedEnd uint64
 }
 
@@ -276,12 +277,12 @@ func (w *window) slot(sequence uint64) **call { return &w.slots[sequence&uint64(
 
 func (w *window) isFull() bool { return w.next >= w.floor+w.size }
 
-// provesRefusal is called when the session has refused k because its cache of results is full. It reports whether that
-// rules out every other attempt with k's number too (decision 102).
+// provesRefusal is called when the session has refused k because its cache of results is full. It reports whether this
+// proves that no attempt with k's sequence number is ever executed (decision 102).
 //
-// No attempt was executed before, or the session would have returned its result. If no number from the attempt's floor
-// up to k's has a result, then only later commands fill the cache. It stays full until the floor has passed k, so a
-// delayed attempt is refused as well.
+// No attempt was executed before, or the session would have returned its result. The floor is the client's lowest pending
+// sequence number. If no number from k.floor up to k.sequence has a result, then only later commands fill the cache. It
+// stays full until the floor has passed k, so a delayed attempt is refused as well.
 func (w *window) provesRefusal(k *call) bool {
 	switch {
 	case k.floor == k.sequence:

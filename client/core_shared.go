@@ -5,13 +5,13 @@ import (
 	"time"
 )
 
-// A core that a multiplexer runs has the field shared. Its links are channels on sockets that other groups use too. The
-// multiplexer knows the servers and watches idle connections, so such a core has no deadline while it has no call.
+// When a multiplexer runs a core, core.shared is set, and the core's links use sockets shared with other groups. The
+// multiplexer tracks the servers and monitors idle connections, so such a core needs no timer while it has no calls.
 
-// freeCallsMax is how many unused calls an idle shared core keeps.
+// freeCallsMax is how many call structs an idle core keeps for reuse, if a multiplexer runs it.
 const freeCallsMax = 8
 
-// attach reports that a dial has led to a channel whose server has answered hello.
+// attach completes a dial by giving the link its channel on a shared socket. The socket's server has already answered hello.
 func (c *core) attach(now time.Duration, ch *channel) {
 	c.beginEvent(now)
 	if l := c.findLink(ch.id); l != nil && !c.closed {
@@ -23,7 +23,7 @@ func (c *core) attach(now time.Duration, ch *channel) {
 	c.sendPending()
 }
 
-// refuseLink reports that the server of a dial has refused hello.
+// refuseLink tells the core that the dialed server has rejected the hello request.
 func (c *core) refuseLink(now time.Duration, conn connID, why error) {
 	c.beginEvent(now)
 	if l := c.findLink(conn); l != nil && !c.closed {
@@ -32,8 +32,8 @@ func (c *core) refuseLink(now time.Duration, conn connID, why error) {
 	c.sendPending()
 }
 
-// pingLinks is called when a socket is silent. It pings this core's links on that socket that have parked or blocked
-// calls, so that an overdue ping starts the search for another server.
+// pingLinks is called when a socket is silent. It pings this core's links on that socket that have waiting queries, or
+// calls that wait for capacity, so that an overdue ping starts the search for another server.
 func (c *core) pingLinks(now time.Duration, on *share) {
 	c.beginEvent(now)
 	for _, l := range c.links {
@@ -51,7 +51,8 @@ func (c *core) admit(l *link, bytes int) bool {
 	if l.channel.admit(bytes) {
 		return true
 	}
-	// Cancelled calls that hang on this server have used up the group's share, so no answer would name a new leader.
+	// Schedule a failover if cancelled calls that are stuck on this server have used up the group's share of the socket. No
+	// new request can be sent, so the client would never be redirected to a new leader.
 	if l.inFlight.length == 0 && l.channel.requests > 0 && l.busyFailoverAt == 0 {
 		l.busyFailoverAt = c.now + busyTimeout
 	}
@@ -85,7 +86,7 @@ func (c *core) restIfIdle() {
 	}
 }
 
-// setAddresses replaces the addresses to try. The core never changes the list, so several cores can have the same.
+// setAddresses replaces the addresses to try. The core never changes the list, so several cores can share one slice.
 func (c *core) setAddresses(addresses []string) {
 	c.addresses, c.configuredCount = slices.Clip(addresses), len(addresses)
 	for _, r := range c.routes() {
@@ -97,11 +98,11 @@ func (c *core) setAddresses(addresses []string) {
 	}
 }
 
-// followsShard reports whether an operation is meant for the data of a shard, whichever group has it.
+// followsShard reports whether an operation addresses a shard's data, and so must be redirected if the shard's group changes.
 func (o Op) followsShard() bool { return o == OpPropose || o == OpBarrier || o.isQuery() }
 
-// moveCallsTo moves to other the proposals, barriers and queries that cannot have had an effect. Their Handles stay
-// valid.
+// moveCallsTo transfers pending proposals, barriers and queries to another core, unless they may already have had an
+// effect. Their Handles stay valid.
 func (c *core) moveCallsTo(other *core) {
 	c.forEachCall(func(k *call) {
 		if !k.op.followsShard() || k.mayHaveHadEffect() {
@@ -115,8 +116,8 @@ func (c *core) moveCallsTo(other *core) {
 	})
 }
 
-// failUnsentCalls fails the calls up to an arrival number that are not in flight. Later calls may be meant for a group
-// that was created meanwhile.
+// failUnsentCalls fails the unsent calls whose arrivalNumber is at most last. It keeps later calls, because their group
+// may have been created in the meantime.
 func (c *core) failUnsentCalls(now time.Duration, last uint64, why error) {
 	c.beginEvent(now)
 	c.forEachCall(func(k *call) {

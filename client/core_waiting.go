@@ -7,9 +7,9 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Every query is first sent as an ordinary one. If the server answers "not yet", the client sends it again as a wait
-// request, and the call is parked: it leaves the calls in flight, so that it delays no other call and its duration says
-// nothing about the server. Whatever ends the wait request without an answer makes the call an ordinary query again.
+// Every query is first sent as an ordinary request. If the server answers "not yet", the client resends it as a wait request and
+// moves the call to link.parked. A parked call does not count as in flight, so it delays no other call and does not make the
+// server look slow. If the wait request ends without an answer, the call is retried as an ordinary query.
 
 // handleNotYet handles an error response, and reports whether it was "not yet".
 func (c *core) handleNotYet(l *link, k *call, err error) bool {
@@ -21,9 +21,9 @@ func (c *core) handleNotYet(l *link, k *call, err error) bool {
 		return true
 	}
 	switch k.consistency.Level {
-	case Stale: // the next server must not be behind this one
+	case Stale: // set MinIndex, so that a retry on another server cannot read an older state
 		k.consistency, k.anyServer = Consistency{Level: Bounded, MinIndex: max(notYet.Index, 1)}, true
-	case Linearizable, Lease: // at the other levels, the server may be without a leader and refuse the wait request
+	case Linearizable, Lease: // only these count as success: at other levels, a leaderless server may refuse the wait
 		c.recordSuccess(k)
 	}
 	k.lastError = nil
@@ -36,8 +36,8 @@ func (c *core) handleNotYet(l *link, k *call, err error) bool {
 	return true
 }
 
-// park sends the wait request for an unlinked query. The state at index satisfies the query's consistency, and so does
-// every later one. The request therefore needs no confirmation by the leader.
+// park sends the wait request for a query that got the response "not yet". The state at index satisfies the query's
+// consistency, and so does every later one. The request therefore needs no confirmation by the leader.
 func (c *core) park(l *link, k *call, index raft.Index) {
 	k.state, k.link = callParked, l
 	l.parked.push(k)
@@ -48,14 +48,15 @@ func (c *core) park(l *link, k *call, index raft.Index) {
 	}, nil)
 }
 
-// cancelWait tells the server that nobody waits for a parked call any more.
+// cancelWait cancels k's wait request on the server, if k is a waiting query.
 func (c *core) cancelWait(k *call) {
 	if k.state == callParked {
 		c.write(k.link, &wire.ClientRequest{Notification: true, Method: wire.MethodWaitCancel, WaitID: k.requestID}, nil)
 	}
 }
 
-// handleReturnedWait handles a wait request that the server has refused or given back.
+// handleReturnedWait handles a wait request that the server has refused, or ended without an answer. It retries the query
+// unless the error is ErrTooManyWaiters.
 func (c *core) handleReturnedWait(l *link, k *call, err error) {
 	if wire.CodeOf(err) == wire.CodeTooManyWaiters {
 		c.completeCall(k, nil, err)
@@ -67,7 +68,8 @@ func (c *core) handleReturnedWait(l *link, k *call, err error) {
 	c.rerouteAfterError(l, err)
 }
 
-// unparkCalls queues the parked calls of a link that the route leaves. Their wait requests end with the connection.
+// unparkCalls requeues the waiting queries of a link that the route no longer uses. The server drops their wait requests
+// when the connection closes.
 func (c *core) unparkCalls(l *link) {
 	for k := l.parked.first; k != nil; k = l.parked.first {
 		c.unlinkCall(k)

@@ -16,13 +16,13 @@ import (
 	"github.com/oarlock/oarlock/internal/wire"
 )
 
-// Feed returns the commands that the state machine has executed, from an index on, and waits for further ones. It reads
+// Feed returns the commands that the state machine has executed, starting at index from, and waits for new ones. It reads
 // from the first server in Options.Servers that can serve it, on a connection of its own. After a failure it continues on
 // another server, with no gap and no repeat. It needs the right to read the feed.
 //
-// The iteration ends with an error: when ctx is done or the client is closed, or one that retries cannot overcome, such
-// as feed.ErrGone, feed.ErrAhead, ErrHistoryLost or ErrDenied. The error matches errors.ErrUnsupported if all servers
-// run a version without feeds.
+// The iteration ends with an error when ctx is done, when the client is closed, or after a permanent failure, such as
+// feed.ErrGone, feed.ErrAhead, ErrHistoryLost or ErrDenied. The error matches errors.ErrUnsupported if all servers run a
+// version without feeds.
 func (c *Client) Feed(ctx context.Context, from uint64, o feed.Options) iter.Seq2[feed.Item, error] {
 	return feedread.All(ctx, func() *feedread.Reader { return c.newFeedReader(from, o) })
 }
@@ -42,7 +42,7 @@ type remoteFeed struct {
 	stream    remote.Stream
 	addresses []string
 	current   int       // the position in addresses of the server to ask first
-	goneSince time.Time // when a server first reported that the position is gone; zero after a success
+	goneSince time.Time // when a server first returned feed.ErrGone; zero after a success
 }
 
 // feedAddressesMax limits the addresses that a feed remembers. The oldest ones are forgotten.
@@ -76,7 +76,7 @@ func (f *remoteFeed) Read(ctx context.Context, r wire.FeedRequest) (batch wire.F
 		return err
 	})
 	if err == nil && batch.Members {
-		// If this fails, the next connection reports the members.
+		// Refresh the member list. A failure is harmless: the next connection also fetches the list.
 		if f.stream.CallAndDecode(ctx, wire.ClientRequest{Method: wire.MethodHello, Version: wire.ClientVersion}, &f.stream.Hello) == nil {
 			f.learnMembers()
 		}
@@ -129,7 +129,7 @@ func (f *remoteFeed) callAny(ctx context.Context, call func() error) error {
 		began := time.Now()
 		err := call()
 		if reused && !f.stream.IsConnected() && time.Since(began) < f.stream.SilenceMax {
-			err = call() // the server closes a connection that was idle for long
+			err = call() // retry: the server may have closed the connection because it was idle
 		}
 		f.learnMembers()
 		if err == nil {
@@ -155,8 +155,8 @@ func (f *remoteFeed) callAny(ctx context.Context, call func() error) error {
 
 // feedFailures collects the errors of one round over all servers.
 type feedFailures struct {
-	gone      *feed.GoneError // the one that reaches back farthest
-	lasting   []error         // of servers that will refuse again
+	gone      *feed.GoneError // the error from the server whose log starts earliest
+	lasting   []error         // errors that a retry on the same server would return again
 	temporary []error
 }
 
@@ -182,8 +182,8 @@ func (f *feedFailures) add(address string, err error) (final error) {
 	return nil
 }
 
-// verdict returns the error for a round in which no server succeeded. A server with a temporary error may still have
-// the entries, so feed.ErrGone is held back. That server may also stay down, so the delay ends once waited is true.
+// verdict returns the error for a round in which no server succeeded. A server with a temporary error may still have the entries,
+// so verdict then does not return feed.ErrGone yet. It does once waited is true, because that server may never recover.
 func (f *feedFailures) verdict(waited bool) error {
 	switch {
 	case f.gone != nil && (waited || len(f.temporary) == 0):

@@ -14,9 +14,9 @@ import (
 
 // Errors of LogFollower.Next. After either one, continue from a new backup.
 var (
-	// ErrLogCompacted means that the servers have deleted the entries that follow the position.
+	// ErrLogCompacted means that the servers have deleted the entries that follow the requested LogPosition.
 	ErrLogCompacted = errors.New("oarlock: the log no longer reaches back")
-	// ErrOtherLog means that the entry at the position is not part of the group's log.
+	// ErrOtherLog means that the entry at the requested LogPosition is not part of the group's log.
 	ErrOtherLog = errors.New("oarlock: the position belongs to a different log")
 )
 
@@ -27,8 +27,8 @@ const (
 	followTimeout = 15 * time.Second
 )
 
-// LogPosition identifies a log entry. The zero value is the position before the first entry. The position after a
-// backup without entries has the Index, Term and Chain of backup.Info.Snapshot.
+// LogPosition identifies a log entry. The zero value is the position before the first entry. To continue after a backup
+// that contains no log entries, use the Index, Term and Chain of backup.Info.Snapshot.
 type LogPosition struct {
 	Index raft.Index
 	Term  raft.Term
@@ -53,8 +53,8 @@ type LogBatch struct {
 	Moments []backup.Moment
 	// End is the position after Blocks.
 	End LogPosition
-	// Through is a time, by the server's clock, before which no write after End was acknowledged. It is zero while the
-	// LogFollower is catching up.
+	// Through is a time by the server's clock: the log up to End contains every write acknowledged before that time. It is
+	// zero while the LogFollower is catching up.
 	Through time.Time
 }
 
@@ -135,8 +135,8 @@ func (f *LogFollower) readFromAny(ctx context.Context, sources []remote.Answer) 
 		}
 	}
 	switch {
-	// A server that has failed may still have the entries. A follower can stay cut off for ever, so only the leader is
-	// worth waiting for.
+	// Report compaction only if the leader has responded or no server has failed, because a failed server may still have
+	// the entries. Do not wait for a failed follower: it can stay cut off forever.
 	case len(compacted) > 0 && (leaderResponded || len(failed) == 0):
 		return LogBatch{}, errors.Join(compacted...)
 	case len(failed) > 0:

@@ -26,13 +26,13 @@ func (c *Client) ForGroup(group raft.GroupID) (*Client, error) {
 	return New(o)
 }
 
-// Group returns the client for a group of the same cluster; 0 means the default group. The result belongs to the client
-// that New has returned: it works until that one is closed, and its own Close does nothing.
+// Group returns the client for a group of the same cluster; 0 means the default group. The group's client works until its
+// parent, the client from New, is closed. Its own Close does nothing.
 //
-// Its backups cover only that group, also for 0 in a cluster with shards.
+// Its backups cover only that group, even if id is 0 in a cluster with shards.
 //
-// All these clients share one connection to each server. Each has its own sessions, Seen, backoff and limits, and costs
-// no time while it has no call. Feeds, backups and the other calls that open a connection of their own still do so.
+// All these clients share one connection to each server. Each has its own sessions, Seen, backoff and limits, and uses no
+// CPU time while it is idle. Feeds, backups and the other calls that open a connection of their own still do so.
 func (c *Client) Group(id raft.GroupID) *Client {
 	h := c.groupHub()
 	h.mu.Lock()
@@ -45,7 +45,7 @@ type hub struct {
 	*Client
 	parent    *Client
 	mux       *multiplexer
-	verifying map[*groupCore]bool // the groups about which a goroutine is asking the catalog
+	verifying map[*groupCore]bool // the groups for which a catalog lookup is running
 	// hasCatalog is set once a server has reported an active catalog.
 	hasCatalog atomic.Bool
 }
@@ -96,7 +96,7 @@ func (c *Client) dialer() remote.Dialer {
 	return remote.Dialer{Dial: o.Dial, Cluster: o.Cluster, DialTimeout: o.DialTimeout, ResponseBytesMax: o.ResponseBytesMax}
 }
 
-// servers returns the client's group, for the calls that open a connection of their own.
+// servers returns a remote.Group for the client's group. It serves the calls that open their own connection.
 func (c *Client) servers() remote.Group {
 	return remote.Group{Dialer: c.dialer(), ID: c.group(), Addresses: c.firstAddresses}
 }
@@ -115,7 +115,7 @@ func (c *Client) knownAddresses() ([]string, error) {
 	return slices.Clone(c.core.addresses), nil
 }
 
-// firstAddresses returns the servers at which a call with a connection of its own begins.
+// firstAddresses returns the initial server addresses for calls that open their own connection, such as feeds.
 func (c *Client) firstAddresses() []string {
 	if c.shared == nil {
 		addresses := slices.Clone(c.options.Servers)
@@ -130,7 +130,7 @@ func (c *Client) firstAddresses() []string {
 	return appendNew(h.mux.directory.candidates(c.shared.servers), h.mux.directory.all()...)
 }
 
-// doubtShard is called when no server has served a call that uses its own connection. If the group is a shard, it
+// doubtShard is called when a call that uses its own connection has failed on every server. If the group is a shard, it
 // starts a reload of the shard map and sets mayHaveMoved. ended is set if the catalog no longer has the group.
 func (c *Client) doubtShard() (mayHaveMoved bool, ended error) {
 	if g := c.shared; g != nil {

@@ -37,9 +37,8 @@ func (c *Client) ApplicationGroups(ctx context.Context) (groups []raft.GroupID, 
 
 // AllGroupsOptions are the settings of an admin request that covers all groups. The zero value is valid.
 type AllGroupsOptions struct {
-	// RetryTime is how long a group's request is repeated while its leader refuses it for a reason that may pass. For
-	// example, a leader needs an election timeout to notice that a server has stopped. Default: 2 s. If it is negative,
-	// nothing is repeated.
+	// RetryTime is how long a group's request is repeated while its leader refuses it for a possibly temporary reason. For example,
+	// a leader needs an election timeout to notice that a server has stopped. Default: 2 s. If it is negative, nothing is repeated.
 	RetryTime time.Duration
 	// Progress is called after each group that is done, one call at a time. It may be nil.
 	Progress func(done, total int)
@@ -52,7 +51,7 @@ type AllGroupsOptions struct {
 // which that server is a voter, and makes it their leader. Otherwise each leader chooses its successor. At least one of
 // the two must be given. With stepDown, a leader steps down even if no server can take over; to must then be 0.
 //
-// The catalog chooses the leaders of shards, so they are left out. If Options.Group is a shard, to must be given, and
+// The catalog chooses the leaders of shards, so shards are skipped. If Options.Group is a shard, to must be given, and
 // becomes its preferred leader: see MoveShard.
 //
 // All groups are checked first. If the error matches ErrUnknown, some leaders may have changed. Repeat the call then.
@@ -67,15 +66,14 @@ type GroupChange = admin.GroupChange
 // ChangeAllGroups makes a membership change in every group that it concerns, or in Options.Group if that is set. It
 // returns those groups in ascending order.
 //
-// A server is added to the groups that it has opened. If it has not opened a group that runs on all other voters of
-// the default group, the error matches ErrSeveralGroups. Every other change concerns the groups that have the server as
-// a member. A new store must have opened all groups in which it replaces an old one. MembershipChange.From needs a
-// single group.
+// A server is added to the groups that it has opened. If a group runs on all other voters of the default group, but the new
+// server has not opened it, the error matches ErrSeveralGroups. Every other change concerns the groups that have the server as a
+// member. A new store must have opened all groups in which it replaces an old one. MembershipChange.From needs a single group.
 //
-// The catalog and the shards follow the default group, and the call waits for that; a new server gets its shards
-// afterwards. With a catalog, an added voter becomes a learner of the default group if that has five voters. Unless the
-// change is forced, a server with shards cannot be removed (see Drain), and a store is replaced only if all its shards
-// have a majority without it.
+// The call also waits until the catalog and the shards reflect the default group's change; a new server gets its shards
+// afterwards. With a catalog, an added voter becomes a learner of the default group if the group already has five voters.
+// Unless the change is forced, a server with shards cannot be removed (see Drain), and a store is replaced only if all
+// its shards have a majority without it.
 //
 // Nothing is changed unless every leader accepts its plan. The change is atomic in each group, but not across groups.
 // The default group comes last. If the error matches ErrUnknown, some groups may have changed: repeat the call, which

@@ -11,22 +11,23 @@ import (
 // localPath carries the proposals of a connection to a server in the same process. For the core they are requests on that
 // connection like any other, so sessions, retries and failover need no second implementation (decision 94).
 //
-// The server completes a proposal in a turn or between two commands, where it must not wait for the client's lock or for
+// The server completes a proposal in its event loop or between two commands, where it must not wait for the client's lock or for
 // the application. So a blocked caller reports its own response to the core, and reportLoop reports those of Submit.
 type localPath struct {
 	conn   *conn
 	server wire.LocalServer
 
 	mu       sync.Mutex
-	answered []*attempt    // for reportLoop
-	wakeup   chan struct{} // has capacity 1
+	answered []*attempt    // attempts whose responses reportLoop must pass to the core
+	wakeup   chan struct{} // wakes reportLoop; has capacity 1
 }
 
-// attempt is one proposal, from its handover until its response is reported. It implements wire.LocalCompletion.
+// attempt tracks a proposal to a server in the same process, until the client has handled the response. It implements
+// wire.LocalCompletion.
 type attempt struct {
-	loanCall // used only under a loan
+	loanCall // used only if the proposal uses a lent session
 	path     *localPath
-	waiter   *waiter // nil for Submit
+	waiter   *waiter // the blocked caller; nil for Submit
 	command  []byte  // a copy, because the call can end before the server has released the command
 	response wire.ClientResponse
 }
@@ -48,7 +49,7 @@ func (c *Client) newAttempt(w *waiter, command []byte) *attempt {
 }
 
 // proposeUnderLoan passes a blocked caller's command to the server without involving the core. It returns nil if no lent
-// session has a free number.
+// session has a free sequence number.
 func (c *Client) proposeUnderLoan(w *waiter, command []byte) *loan {
 	if c.core == nil || !c.core.loans.exist.Load() || !c.core.options.fitsLoan(command) {
 		return nil
@@ -68,7 +69,7 @@ func (c *Client) proposeUnderLoan(w *waiter, command []byte) *loan {
 	return o
 }
 
-// finishUnderLoan gives the waiter its result and returns true, if the attempt has succeeded under a loan that still lasts.
+// finishUnderLoan gives w its result and returns true if the proposal succeeded on a session that is still lent.
 func (a *attempt) finishUnderLoan(w *waiter) bool {
 	c, r := a.path.conn.client, &a.response
 	if a.loan == nil || r.Err != nil || !c.core.loans.finish(&a.loanCall, r.Index) {
@@ -111,7 +112,7 @@ func (a *attempt) CompleteAt(index raft.Index, result []byte, err error) {
 	a.path.reportLater(a)
 }
 
-// reportLater leaves a response to reportLoop.
+// reportLater queues a response for reportLoop, which passes it to the core.
 func (p *localPath) reportLater(a *attempt) {
 	p.mu.Lock()
 	p.answered = append(p.answered, a)
@@ -173,7 +174,7 @@ func (p *localPath) reportLoop() {
 	}
 }
 
-// convertError gives an error the form in which it would arrive over the connection.
+// convertError encodes and decodes the response's error, so that it looks as if it had arrived over the network.
 func (a *attempt) convertError() {
 	r := &a.response
 	if r.Err == nil {

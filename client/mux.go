@@ -11,22 +11,22 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// multiplexer runs one core for each group that is in use, and carries all their links over one socket for each server.
-// Like a core, it performs no I/O and is not safe for concurrent use. The work for an event ends in Actions.
+// multiplexer runs one core for each group that is in use, and carries all their links over one socket for each server. Like a
+// core, it performs no I/O and is not safe for concurrent use. The caller must call Actions to finish processing an event.
 type multiplexer struct {
-	options coreOptions // with defaults
+	options coreOptions // with defaults applied
 	random  *rand.Rand
 	now     time.Duration
 	closed  bool
 	cluster raft.ClusterID
-	// lookUp is called when the servers do not serve a group that the catalog may know. It must not block.
+	// lookUp starts a catalog lookup for a group that its known servers have failed to serve. It must not block.
 	lookUp func(*groupCore)
 
 	groups map[raft.GroupID]*groupCore
 	sets   map[raft.GroupID]*Shards // by the id of the set
-	shards map[raft.GroupID]shardAt // the groups of those sets
+	shards map[raft.GroupID]shardAt // the set and the shard number of each shard's group
 	timers groupHeap
-	dirty  []*groupCore // their cores have had events, and may have actions
+	dirty  []*groupCore // groups whose cores have handled events and may have actions to collect
 	dials  []dial       // a buffer for collect
 
 	directory  directory
@@ -36,7 +36,7 @@ type multiplexer struct {
 	reading    *socket       // the socket whose responses the current event delivers
 	checkAt    time.Duration // when checkSockets must run
 
-	refreshAt, refreshedAt, refreshInterval time.Duration // for the member list
+	refreshAt, refreshedAt, refreshInterval time.Duration // the schedule for refreshing the member list
 
 	actions      actions
 	actionsTaken bool
@@ -50,19 +50,19 @@ type groupCore struct {
 	core     *core // nil until the first call
 	channels []*channel
 	isDirty  bool
-	wakeAt   time.Duration // never unless the group is in multiplexer.timers
+	wakeAt   time.Duration // time of the next tick; the constant never if not in multiplexer.timers
 	heapAt   int
 
-	servers          []raft.ServerID // from the map of its set, preferred leader first; nil if they are unknown
-	directoryVersion uint64          // that of the core's addresses; 0 if they must be computed again
+	servers          []raft.ServerID // the shard's servers according to the shard map, preferred leader first; nil if unknown
+	directoryVersion uint64          // directory.version when the core's addresses were computed; 0 forces an update
 	failedRounds     int             // rounds over the core's addresses since the last success
-	searchesAll      bool            // no server of the map has the group, so the core tries every server
-	doubted          bool            // the core has asked for lookUp
-	missing          error           // the latest ErrNoGroup that every server has returned, until lookUp has judged it
-	missingFor       uint64          // the arrival number of the latest call that is older than those refusals
+	searchesAll      bool            // the shard map's servers lack the group, so the core tries every server
+	doubted          bool            // requests have failed, so followRoutes must look for other servers
+	missing          error           // the latest ErrNoGroup from all servers; kept until lookUp has checked the catalog
+	missingFor       uint64          // arrival number of the last call started before the refusals recorded in missing
 
 	ended     error      // why no call can succeed any more
-	successor *groupCore // the group that a recovery has given this shard
+	successor *groupCore // the group that replaces this one after the shard was recovered
 }
 
 func newMultiplexer(o coreOptions) *multiplexer {
@@ -114,7 +114,7 @@ func (g *groupCore) touch() *core {
 	return g.core
 }
 
-// isShard reports whether the group is in the map of a set.
+// isShard reports whether the group appears in a shard map that the client has loaded.
 func (g *groupCore) isShard() bool { return g.mux.shards[g.id].set != nil }
 
 // current returns the group that has taken over this group's calls, or the group itself.
@@ -251,7 +251,7 @@ func (m *multiplexer) collect(g *groupCore) {
 			g.channels[i].close()
 		}
 	}
-	m.dials = append(m.dials[:0], a.Dials...) // the next event overwrites a
+	m.dials = append(m.dials[:0], a.Dials...) // copy them, because the core's next event overwrites its actions
 	if len(a.Dones) > 0 {
 		c.restIfIdle()
 	}
@@ -316,8 +316,9 @@ func (g *groupCore) noteRefusal(why error, all bool, calls uint64) bool {
 	return true
 }
 
-// updateAddresses gives the core the servers to try. A shard keeps to the servers of its map, so that an election does not
-// send it through a hundred servers. Each round that fails also tries one other server, because the map may be old.
+// updateAddresses gives the core the servers to try. For a shard these are only the servers in the shard map, so that the
+// client does not try a hundred servers during an election. After each failed round it includes one other server, because
+// the map may be stale.
 func (g *groupCore) updateAddresses() {
 	d := &g.mux.directory
 	g.directoryVersion = d.version
@@ -331,7 +332,7 @@ func (g *groupCore) updateAddresses() {
 	g.core.setAddresses(addresses)
 }
 
-// chooseFirstServers points the routes that have no link at the best guess.
+// chooseFirstServers picks the first server to try for each route that has no active link.
 func (g *groupCore) chooseFirstServers() {
 	c := g.core
 	for _, r := range c.routes() {
@@ -349,7 +350,7 @@ func (g *groupCore) chooseFirstServers() {
 	}
 }
 
-// setServers applies a group's entry in a new map.
+// setServers updates the group's servers from a new shard map.
 func (g *groupCore) setServers(servers []raft.ServerID) {
 	if slices.Equal(g.servers, servers) {
 		return

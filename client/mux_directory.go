@@ -14,15 +14,15 @@ const directoryMax = 1024
 // directory knows the addresses of the servers, for all groups of a multiplexer. It prefers one address for each server, so
 // that a server with several names gets one connection.
 type directory struct {
-	version    uint64 // changes with the result of any method
+	version    uint64 // incremented whenever the addresses that the methods return may change
 	configured []string
-	learned    []string                   // from the parent client; used until a server reports the members
+	learned    []string                   // the parent client's addresses; used until a server reports the members
 	byID       map[raft.ServerID]string   // Options.Addresses
-	reached    map[raft.ServerID]string   // where a server has answered
-	reported   map[raft.ServerID][]string // what the members know each other by
+	reached    map[raft.ServerID]string   // the address at which each server has responded
+	reported   map[raft.ServerID][]string // each server's addresses according to the cluster's member list
 	identified map[string]bool            // addresses whose server is known
 	failed     map[string]bool            // addresses whose latest connection attempt has failed
-	cached     []string                   // the result of all, or nil
+	cached     []string                   // the cached result of directory.all, or nil
 	tried      int
 }
 
@@ -49,8 +49,8 @@ func appendNew(list []string, addresses ...string) []string {
 
 func (d *directory) noteChange() { d.version, d.cached = d.version+1, nil }
 
-// noteHello records the addresses in a response to hello. It keeps servers that the response omits, because it may be
-// out of date.
+// noteHello records the addresses in a response to hello. It keeps servers that the response omits, because the response
+// may be out of date.
 func (d *directory) noteHello(address string, hello *wire.ClientHello) {
 	if len(d.identified) > directoryMax+len(hello.Members) {
 		clear(d.reached)
@@ -86,7 +86,7 @@ func (d *directory) noteFailure(address string) {
 	}
 }
 
-// appendServer appends the best address of a server. If that has failed, the next best follows, and so on.
+// appendServer appends a server's addresses in order of preference, up to the first address that has not failed.
 func (d *directory) appendServer(list []string, id raft.ServerID) []string {
 	for _, address := range append([]string{d.byID[id], d.reached[id]}, d.reported[id]...) {
 		if list = appendNew(list, address); address != "" && !d.failed[address] {
@@ -96,8 +96,8 @@ func (d *directory) appendServer(list []string, id raft.ServerID) []string {
 	return list
 }
 
-// candidates returns the addresses at which the given servers may be, or nil if none is known. That includes configured
-// addresses of unknown servers, because the members may know each other by addresses that the client cannot use.
+// candidates returns the addresses at which the given servers may be, or nil if none is known. It includes configured
+// addresses whose server id is unknown, because the client may be unable to reach the addresses in the member list.
 func (d *directory) candidates(servers []raft.ServerID) (list []string) {
 	for _, id := range servers {
 		list = d.appendServer(list, id)

@@ -12,44 +12,45 @@ import (
 )
 
 const (
-	// helloID and pingID are the ids of a socket's own requests. Those of the groups follow.
+	// helloID and pingID are the ids of a socket's own requests. The groups' requests use higher ids.
 	helloID, pingID = 1, 2
-	// outstandingDefault is assumed for a server that does not report its limit.
+	// outstandingDefault is the assumed limit on requests in flight, if the server reports no limit.
 	outstandingDefault = 2048
-	// smallBodyBytes is the largest body that a socket sends although it has reached its limit on bytes.
+	// smallBodyBytes is the size up to which a request body may be sent even if the socket is at its byte limit.
 	smallBodyBytes = 512
 	// suspectAfter is how long a socket's ping may stay unanswered before all groups on it look for other servers.
 	suspectAfter = 2 * pingTimeout
 )
 
-// socket is the one connection to a server. It sends hello and pings for all groups.
+// socket is the connection to a server that all groups share. It sends hello and pings on their behalf.
 type socket struct {
 	mux      *multiplexer
 	id       connID
 	address  string
 	openedAt time.Duration
-	hello    *wire.ClientHello // nil until the server has answered
+	hello    *wire.ClientHello // the server's response to hello; nil until it arrives
 	output   []byte
 	isLocal  bool // see link.isLocal
 
 	lost    error // why the connection has ended
-	refused bool  // lost is the server's answer to hello
+	refused bool  // the server refused hello, and the lost field holds the reason
 	lostAt  time.Duration
 
 	heardAt, pingedAt time.Duration
 	pinging           bool       // a ping has no answer yet
-	suspect           bool       // that answer is overdue
-	listeners         []listener // they wait for a sign of life
+	suspect           bool       // the response to a ping is overdue
+	listeners         []listener // links that are waiting for any data from the server
 
 	lastID  uint32
 	pending map[uint32]sentRequest
 	shares  map[raft.GroupID]*share
-	blocked []*share // they wait for capacity, oldest first
-	// requests and bytes are what the server counts towards its limits. That includes the requests of cancelled calls.
+	blocked []*share // groups that are waiting for capacity on this socket, oldest first
+	// requests and bytes measure the requests in flight, which count towards the server's limits. They include the requests
+	// of cancelled calls.
 	requests, bytes, requestsMax int
 }
 
-// share is one group's use of a socket.
+// share tracks one group's channels and requests in flight on a socket.
 type share struct {
 	socket          *socket
 	group           *groupCore
@@ -59,12 +60,12 @@ type share struct {
 	wantedBytes     int // the size of the request that is blocked
 }
 
-// channel carries one link of a core.
+// channel carries one link of a group's core over a shared socket.
 type channel struct {
 	*share
 	id     connID // the link's id in its core
 	closed bool
-	waits  map[uint32]uint32 // the socket's ids of pending wait requests, by the core's ids
+	waits  map[uint32]uint32 // for pending wait requests: maps the core's request id to the socket's
 }
 
 // listener is a link that waits to become ready, or for the answer to a ping.
@@ -76,7 +77,7 @@ type listener struct {
 
 type sentRequest struct {
 	channel *channel
-	id      uint32 // the core's id
+	id      uint32 // the request id that the core assigned
 	isWait  bool
 	bytes   int
 }
@@ -98,7 +99,7 @@ func (m *multiplexer) socketTo(address string) *socket {
 	return s
 }
 
-// openChannel performs a core's dial.
+// openChannel handles a core's dial action by opening a channel on the shared socket for that address.
 func (m *multiplexer) openChannel(g *groupCore, d dial) {
 	s := m.socketTo(d.Address)
 	if s.lost != nil {
@@ -137,7 +138,7 @@ func (use *share) dropIfUnused() {
 	}
 }
 
-// write sends a core's request under an id of the socket.
+// write sends a core's request, replacing its id with one that is unique on the socket.
 func (ch *channel) write(r *wire.ClientRequest, tag any) {
 	s := ch.socket
 	switch r.Method {
@@ -203,7 +204,7 @@ func (s *socket) ping() {
 	}
 }
 
-// wake begins to watch a socket that was idle. Its silence until now does not count.
+// wake starts the timeout checks of a socket that was idle. The idle time does not count towards a timeout.
 func (s *socket) wake() {
 	if len(s.pending) == 0 && !s.pinging {
 		s.heardAt, s.pingedAt = s.mux.now, s.mux.now
@@ -211,9 +212,9 @@ func (s *socket) wake() {
 	}
 }
 
-// fits reports whether the group may send a request. At its limits the server stops reading, which would block all groups
-// and the pings. So the socket stays below them, and groups whose requests hang cannot take all capacity: a group gets a
-// fraction of what is free, and a quarter of the requests is kept for groups that have none in flight.
+// fits reports whether the group may send a request. At its limits the server stops reading, which would block all groups and the
+// pings. So the socket stays below those limits. To keep stalled groups from taking all capacity, a group gets only a fraction of
+// the free capacity, and a quarter of the request limit is reserved for groups with no request in flight.
 func (use *share) fits(bytes int) bool {
 	s := use.socket
 	free, freeBytes := s.requestsMax-s.requests, s.mux.options.OutstandingBytesMax-s.bytes
@@ -223,10 +224,11 @@ func (use *share) fits(bytes int) bool {
 	return 4*use.requests < free-s.requestsMax/4 && (use.bytes+bytes <= freeBytes || bytes == 0)
 }
 
-// admit is like fits. After a refusal, the group's core gets a tick when the request fits.
+// admit is like fits, but if it returns false, it queues the group. The group's core gets a tick once the request fits.
 func (use *share) admit(bytes int) bool {
 	s := use.socket
-	// The capacity that responses free goes to the blocked groups in order, not to the group that has freed it.
+	// While responses are being delivered, reserve the freed capacity for the blocked groups, in order. The group that
+	// freed it must queue too.
 	if s.lost == nil && (s.mux.reading != s || len(s.blocked) == 0) && use.fits(bytes) {
 		return true
 	}
@@ -236,7 +238,7 @@ func (use *share) admit(bytes int) bool {
 	return false
 }
 
-// unblock lets the blocked groups send what fits.
+// unblock wakes the blocked groups whose next request now fits within the socket's limits.
 func (s *socket) unblock() {
 	count, kept, i := len(s.blocked), 0, 0
 	for ; i < count && s.requests < s.requestsMax && s.lost == nil; i++ {
@@ -305,7 +307,7 @@ func (s *socket) answerListeners() {
 	}
 }
 
-// Received implements engine. The caller has reported Heard in the same event.
+// Received implements engine. The caller must have called Heard in the same event.
 func (m *multiplexer) Received(now time.Duration, conn connID, r *wire.ClientResponse) {
 	m.beginEvent(now)
 	switch s := m.byConn[conn]; {
@@ -353,7 +355,7 @@ func (s *socket) handleHello(r *wire.ClientResponse) {
 	}
 	m.directory.noteHello(s.address, hello)
 	if s.hello == nil {
-		// The server reads no ping while it has as many requests as it allows.
+		// Stay one request below the server's limit, because at the limit the server stops reading, even pings.
 		s.hello, s.heardAt, s.requestsMax = hello, m.now, max(1, cmp.Or(hello.OutstandingMax, outstandingDefault)-1)
 		s.answerListeners()
 	}
@@ -368,7 +370,7 @@ func (s *socket) lose(why error) {
 	if m.scheduleCheck(); s.hello == nil {
 		m.directory.noteFailure(s.address)
 	} else if delete(m.sockets, s.address); m.now-s.openedAt > refreshIntervalMax {
-		m.refreshInterval = refreshIntervalMin // the other servers may be replaced next
+		m.refreshInterval = refreshIntervalMin // refresh often: more servers may be about to be replaced
 		m.refreshSoon()
 	}
 	for _, use := range s.shares {

@@ -8,16 +8,17 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// RecoverOptions are the settings of RecoverShard. The zero value takes the newest copy that a running server has.
+// RecoverOptions are the settings of RecoverShard. The zero value recovers the shard from its newest replica on a running server.
 type RecoverOptions struct {
-	// Server, if not 0, receives the new group. Without Backup and Empty, its copy is used even if another is newer.
+	// Server, if not 0, is the server that will host the new group. Unless Backup or Empty is set, the recovery uses that
+	// server's replica, even if another replica is newer.
 	Server raft.ServerID
-	// Backup, if not nil, has the shard's data. OtherCluster allows a backup with another cluster id.
+	// Backup, if not nil, is the backup to restore the shard from. OtherCluster allows a backup with another cluster id.
 	Backup       *backup.Parts
 	OtherCluster bool
-	// Empty gives up the shard's data.
+	// Empty recreates the shard without any data.
 	Empty bool
-	// Confirm, if not nil, is called before anything changes. Its error ends the recovery.
+	// Confirm, if not nil, is called before anything changes. If it returns an error, the recovery is aborted.
 	Confirm func(Recovery) error
 }
 
@@ -25,9 +26,9 @@ type RecoverOptions struct {
 // For its fields, see [github.com/oarlock/oarlock/internal/admin.Recovery].
 type Recovery = admin.Recovery
 
-// RecoverShard gives a shard that has lost its majority for good a new group, and returns when the shard serves again.
-// The group then grows to the set's number of replicas. Writes that the chosen data lacks are lost, and the shard's
-// sessions are closed. The old group's replicas are stopped, and kept until DiscardGroup.
+// RecoverShard creates a new group for a shard that has permanently lost its majority, and waits until the shard serves
+// again. The group then grows to the set's number of replicas. Writes missing from the chosen replica or backup are lost,
+// and the shard's sessions are closed. The old group's replicas are stopped, and kept until DiscardGroup.
 //
 // The lost servers must be stopped: a majority that is merely cut off keeps serving the old group. After an error that
 // matches ErrUnknown, the shard is unavailable until you repeat the call. It needs the right to administer.

@@ -19,8 +19,9 @@ type RollbackOptions struct {
 	OtherCluster bool
 	// OtherGroup allows the backup of another group, such as the one that a shard had before it was recovered.
 	OtherGroup bool
-	// Progress, if not nil, is called after each chunk with the number of bytes sent so far and the total. It runs on
-	// the goroutine that called Rollback. If a server executes entries, it counts the backup first, and then the state.
+	// Progress, if not nil, is called after each chunk with the number of bytes sent so far and the total. It runs on the
+	// goroutine that called Rollback. If a server must replay the backup's log entries, Progress first reports the bytes of
+	// the backup, and then those of the resulting state.
 	Progress func(done, total int64)
 }
 

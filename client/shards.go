@@ -19,7 +19,7 @@ import (
 var (
 	// ErrNoShards means that the cluster has no shard set with that name, or that the set was deleted.
 	ErrNoShards = catalog.ErrNoSet
-	// ErrShardsExist means that a set with that name has another kind, count or number of replicas.
+	// ErrShardsExist means that a set with that name already exists with a different kind, count or number of replicas.
 	ErrShardsExist = catalog.ErrSetExists
 	// ErrPlacement means that the servers cannot hold the shards as requested; the text says why. Nothing was changed.
 	ErrPlacement = catalog.ErrPlacement
@@ -37,7 +37,7 @@ type ShardOptions struct {
 	Replicas int
 }
 
-// ShardOf returns the shard that has a key, in a set of count shards: (XXH64(key, seed 0) * count) >> 64.
+// ShardOf returns the number of the shard that owns key, in a set of count shards: (XXH64(key, seed 0) * count) >> 64.
 func ShardOf(key []byte, count int) int { return catalog.ShardOf(key, count) }
 
 // Shards routes keys to the shards of one set. It is safe for concurrent use, and works until its Client is closed.
@@ -46,7 +46,7 @@ type Shards struct {
 	name    string
 	id      raft.GroupID
 	options ShardOptions
-	clients []atomic.Pointer[Client] // nil until a shard is used
+	clients []atomic.Pointer[Client] // the client of each shard; nil until that shard is first used
 
 	// The hub's lock guards the other fields.
 	routes             []catalog.Route
@@ -69,11 +69,11 @@ func (s *Shards) Options() ShardOptions { return s.options }
 // Count returns the number of shards.
 func (s *Shards) Count() int { return s.options.Count }
 
-// For returns the client of the shard that has a key. It is one of those that Client.Group returns, so you need not close
-// it. Its calls follow the shard from server to server, and fail with ErrNoShards once the set is deleted.
+// For returns the client of the shard that owns key. As with Client.Group, you need not close this client. Its calls
+// follow the shard from server to server, and fail with ErrNoShards once the set is deleted.
 func (s *Shards) For(key string) *Client { return s.Shard(ShardOf([]byte(key), s.Count())) }
 
-// Shard is like For, for the shard with the given number. It panics unless that is from 0 to Count - 1.
+// Shard is like For, but selects the shard by number. It panics if number is not between 0 and Count - 1.
 func (s *Shards) Shard(number int) *Client {
 	if number < 0 || number >= s.Count() {
 		panic(fmt.Sprintf("oarlock: the set %q has the shards 0 to %d, but not shard %d", s.name, s.Count()-1, number))
@@ -105,12 +105,12 @@ func (s *Shards) All() iter.Seq2[int, *Client] {
 	}
 }
 
-// catalogPause is the time between two questions about something that the cluster is still setting up.
+// catalogPause is the polling interval while the cluster is still setting up the catalog or a shard set.
 const catalogPause = 25 * time.Millisecond
 
-// CreateShards creates a shard set, and returns when all its shards work. It is safe to repeat, also at every start and
-// from several programs. It needs the right to administer. The first set needs every voter of the cluster to be running.
-// If the error matches ErrUnknown, the set may exist.
+// CreateShards creates a shard set, and waits until all its shards are ready. It is safe to repeat, also at every start
+// and from several programs. It needs the right to administer. Creating the cluster's first set needs every voter of the
+// cluster to be running. If the error matches ErrUnknown, the set may exist.
 func (c *Client) CreateShards(ctx context.Context, name string, o ShardOptions) (*Shards, error) {
 	o.Count, o.Replicas = cmp.Or(o.Count, catalog.CountDefault), cmp.Or(o.Replicas, catalog.ReplicasDefault)
 	create := catalog.Create{Name: name, Kind: o.Kind, Count: o.Count, Replicas: o.Replicas}
@@ -126,14 +126,14 @@ func (c *Client) CreateShards(ctx context.Context, name string, o ShardOptions) 
 		if lookErr == nil && s.options == o {
 			return s, nil
 		}
-		if lookErr != nil && !errors.Is(lookErr, ErrNoShards) { // Otherwise another program has just deleted the set.
+		if lookErr != nil && !errors.Is(lookErr, ErrNoShards) { // Retry on ErrNoShards: another program has just deleted the set.
 			err = withUnknownOutcome(lookErr)
 		}
 	}
 	return nil, fmt.Errorf("create the shard set %q: %w", name, err)
 }
 
-// changeCatalog executes a command of the catalog. Repeating one is harmless, so it needs no session to be retried.
+// changeCatalog executes a catalog command, with retries. The commands are safe to repeat, so retries need no session.
 func (c *Client) changeCatalog(ctx context.Context, command catalog.Command) error {
 	for unknown := false; ; {
 		err := catalog.Do(ctx, c.Group(catalog.Group), command)
@@ -145,7 +145,8 @@ func (c *Client) changeCatalog(ctx context.Context, command catalog.Command) err
 		if mayPass && ctx.Err() != nil && !errors.Is(err, context.Cause(ctx)) {
 			err = fmt.Errorf("%w: %w", context.Cause(ctx), err)
 		}
-		// The catalog's own answer is final, because it was given after the earlier attempts.
+		// If an earlier attempt may have been executed, report an unknown outcome. ErrNoShards and ErrShardsExist are
+		// exceptions: the catalog returned them after those attempts, so they are final.
 		if answered := errors.Is(err, ErrNoShards) || errors.Is(err, ErrShardsExist); err != nil && unknown && !answered && !errors.Is(err, ErrUnknown) {
 			err = withUnknownOutcome(err)
 		}
@@ -153,7 +154,8 @@ func (c *Client) changeCatalog(ctx context.Context, command catalog.Command) err
 	}
 }
 
-// startCatalog returns when the cluster has a catalog. Its errors never match ErrUnknown, because it creates no set.
+// startCatalog creates the cluster's catalog if necessary, and waits until it is active. Its errors never match
+// ErrUnknown, because it creates no set.
 func (c *Client) startCatalog(ctx context.Context) error {
 	first := c.Group(raft.DefaultGroup)
 	for checked := false; ; checked = true {
@@ -179,7 +181,8 @@ func (c *Client) startCatalog(ctx context.Context) error {
 	}
 }
 
-// checkReservedIDs returns an error if the application has opened a group with an id that a catalog would own.
+// checkReservedIDs returns an error if the application has opened a group with an id that is reserved for the catalog and
+// the shards.
 func (c *Client) checkReservedIDs(ctx context.Context) error {
 	groups, err := c.Groups(ctx)
 	if err != nil {
@@ -189,7 +192,7 @@ func (c *Client) checkReservedIDs(ctx context.Context) error {
 	if len(taken) == 0 {
 		return nil
 	}
-	// Another caller may have started the catalog meanwhile.
+	// The reserved ids are no conflict if another caller has started the catalog meanwhile.
 	if has, err := c.findCatalog(ctx); err != nil || has {
 		return err
 	}
@@ -197,10 +200,10 @@ func (c *Client) checkReservedIDs(ctx context.Context) error {
 }
 
 // Shards returns an existing set. If the set is still being created, it waits. The error matches ErrNoShards if there is
-// no such set. While the catalog has no leader, a server's own copy of it answers after a second.
+// no such set. If the catalog has no leader, Shards falls back to a server's local copy of the catalog after a second.
 func (c *Client) Shards(ctx context.Context, name string) (*Shards, error) {
 	h := c.groupHub()
-	var creating *catalog.Map // the last answer
+	var creating *catalog.Map // the latest map that showed the set as still being created
 	for {
 		a, err := h.readMap(ctx, name)
 		switch {
@@ -245,7 +248,7 @@ func (c *Client) DeleteShards(ctx context.Context, name string) error {
 	if err == nil {
 		err = c.changeCatalog(ctx, catalog.Command{Delete: &catalog.Delete{Name: name, ID: a.Map.ID}})
 	}
-	if err != nil && !errors.Is(err, ErrNoShards) { // An earlier attempt may have deleted the set.
+	if err != nil && !errors.Is(err, ErrNoShards) { // Ignore ErrNoShards: an earlier attempt may have deleted the set.
 		return fmt.Errorf("delete the shard set %q: %w", name, err)
 	}
 	h.forget(a.Map.ID)

@@ -11,12 +11,13 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// A call never waits for the catalog. It keeps trying the servers, while a goroutine reloads the map in the background.
+// A call never waits for the catalog. It keeps trying the servers, while a goroutine reloads the shard map in the background.
 
-// reloadPauseMin and reloadPauseMax bound the pause between two reloads of a map. It grows while they bring nothing new.
+// reloadPauseMin and reloadPauseMax bound the pause between two reloads of a shard map. The pause grows while the map
+// stays unchanged.
 const reloadPauseMin, reloadPauseMax = 50 * time.Millisecond, 2 * time.Second
 
-// shardAt says which shard a group is.
+// shardAt identifies a shard by its set and its number in that set.
 type shardAt struct {
 	set    *Shards
 	number int
@@ -32,7 +33,8 @@ func (h *hub) change(event func()) {
 	})
 }
 
-// adopt returns the set that a complete map describes, and routes its calls by the map unless a newer one is known.
+// adopt returns the Shards for the complete shard map in a, creating it if necessary. It applies that map unless the
+// client already has a newer one.
 func (h *hub) adopt(name string, a catalog.Answer) (s *Shards) {
 	h.change(func() {
 		if s = h.mux.sets[a.Map.ID]; s == nil {
@@ -44,7 +46,8 @@ func (h *hub) adopt(name string, a catalog.Answer) (s *Shards) {
 	return s
 }
 
-// apply replaces the map by a newer one, and reports whether it was newer. The caller holds the hub's lock.
+// apply installs the shard map in a if it is newer than the current map, and reports whether it did. The caller holds the
+// hub's lock.
 func (s *Shards) apply(a catalog.Answer) bool {
 	if s.routes != nil && a.Revision <= s.revision || len(a.Map.Shards) != s.Count() || s.deleted != nil {
 		return false
@@ -70,7 +73,7 @@ func (s *Shards) apply(a catalog.Answer) bool {
 	return true
 }
 
-// forget ends the calls of a set that was deleted.
+// forget removes a deleted shard set from the client, and fails the calls to its shards.
 func (h *hub) forget(id raft.GroupID) {
 	h.change(func() {
 		m, s := h.mux, h.mux.sets[id]
@@ -121,8 +124,8 @@ func (s *Shards) reloadWhileDoubted() {
 	}
 }
 
-// reload reads the map once, and reports whether it has changed. A server's own copy needs no leader, but may be old, so it
-// cannot show that the set was deleted. After an error, the calls that still fail ask for the next reload.
+// reload reads the shard map once, and reports whether it has changed. A stale read needs no leader, but cannot prove
+// that the set was deleted. Errors are ignored, because calls that keep failing trigger another reload.
 func (s *Shards) reload(level raft.Level) (changed bool) {
 	h := s.hub
 	ctx, cancel := context.WithTimeout(h.open, h.dialer().Timeout())
@@ -178,14 +181,14 @@ func (c *Client) findCatalog(ctx context.Context) (bool, error) {
 	return stage.Catalog || stage.CatalogStarting, err
 }
 
-// catalogStage returns a status whose fields Catalog and CatalogStarting are current. Any server can confirm a catalog,
-// but only the default group's leader can deny it.
+// catalogStage returns a status whose fields Catalog and CatalogStarting are current. Any server can confirm that a
+// catalog exists, but only the default group's leader can confirm that there is no catalog.
 func (c *Client) catalogStage(ctx context.Context) (none UpgradeStatus, _ error) {
 	h, first := c.groupHub(), c.Group(raft.DefaultGroup)
 	for before := (GroupStatus{}); !h.hasCatalog.Load(); {
 		var g GroupStatus
 		status, err := first.Status(ctx)
-		if err != nil && !errors.Is(err, ErrNoGroup) { // The barrier waits for servers that have yet to open the group.
+		if err != nil && !errors.Is(err, ErrNoGroup) { // Ignore ErrNoGroup: Barrier below waits for servers that are still opening the group.
 			return none, err
 		} else if len(status.Groups) == 1 {
 			g = status.Groups[0]
@@ -196,7 +199,8 @@ func (c *Client) catalogStage(ctx context.Context) (none UpgradeStatus, _ error)
 			h.hasCatalog.Store(true)
 			break
 		}
-		// The server has been leader since before the barrier, so it has executed all that was acknowledged by then.
+		// Trust this status if the server has been leader since before the previous Barrier call. It has then executed every
+		// command acknowledged before that call.
 		if g.Leader != 0 && g.Leader == status.Server && before.Leader == g.Leader && before.Term == g.Term {
 			return g.Upgrade, nil
 		}
@@ -210,8 +214,8 @@ func (c *Client) catalogStage(ctx context.Context) (none UpgradeStatus, _ error)
 	return UpgradeStatus{Catalog: true}, nil
 }
 
-// readMap asks the catalog for a set. If the catalog has no leader, a server's own copy is enough, provided that it has the
-// set and is not older than what this client has seen.
+// readMap reads a set's shard map from the catalog. If the catalog has no leader, it accepts a server's local copy that
+// contains the set and is at least as new as the catalog state that this client has seen.
 func (h *hub) readMap(ctx context.Context, name string) (a catalog.Answer, err error) {
 	if err := catalog.CheckName("shard set", name); err != nil {
 		return a, err
@@ -236,7 +240,7 @@ func (h *hub) readMap(ctx context.Context, name string) (a catalog.Answer, err e
 	}
 }
 
-// ownCopy queries any server's own state, and notes the index of that state.
+// ownCopy is a catalog.Caller that queries a server's local state, and records the log index of that state.
 type ownCopy struct {
 	*Client
 	index uint64

@@ -20,7 +20,7 @@ type (
 	ReplicaCheck = wire.ReplicaCheck
 	// CheckOutcome is the outcome of a check for one replica.
 	CheckOutcome = wire.CheckOutcome
-	// CheckStatus is what one replica knows from the checks.
+	// CheckStatus is one replica's record of the results of state checks.
 	CheckStatus = wire.CheckStatus
 	// Difference names the servers that differ, and the entries in which the difference arose.
 	Difference = wire.Difference
@@ -61,8 +61,8 @@ func (c *Client) SaveStates(ctx context.Context, dir string) (result CheckResult
 	return admin.Of(c).SaveStates(ctx, dir)
 }
 
-// SavedState writes a state that a server has saved, in the format of a backup. The index is that of a Check with
-// CheckSave; such a state can be fetched only once. Index 0 selects the state that the latest ReplaceState has kept.
+// SavedState downloads a state that a server has saved, and writes it in backup format. Pass the index from a Check with
+// CheckSave; such a state can be fetched only once. Index 0 selects the old state that the latest ReplaceState kept.
 func (c *Client) SavedState(ctx context.Context, server raft.ServerID, index raft.Index, to io.Writer) (backup.Info, error) {
 	return admin.Of(c).SavedState(ctx, server, index, to)
 }
@@ -73,8 +73,8 @@ func (c *Client) ReleaseQuarantine(ctx context.Context, server raft.ServerID) er
 	return admin.Of(c).ReleaseQuarantine(ctx, server)
 }
 
-// ReplaceState replaces a server's state with the leader's. The server keeps its old state: see SavedState. A
-// quarantine ends with the next check that agrees, so call Check afterwards.
+// ReplaceState replaces a server's state with the leader's. The server keeps its old state: see SavedState. A quarantine
+// ends when a check finds that the states match again, so call Check afterwards.
 //
 // Unless force is true, the latest check must have shown that the leader has the state of a majority of the voters, and
 // that the server does not. If the error matches ErrUnknown, the state may have been replaced.

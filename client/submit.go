@@ -76,7 +76,7 @@ type pendingCompletion struct {
 func runCompletions(all []pendingCompletion) {
 	for i := range all {
 		func() {
-			// a library must not end the process for a bug in the application's callback
+			// Ignore panics: a bug in the application's callback must not make the library end the process.
 			defer func() { _ = recover() }()
 			completeIndexed(all[i].done, all[i].index, all[i].result, all[i].err)
 		}()

@@ -9,7 +9,7 @@ import (
 
 // The types of Upgrade. Package server has the same types, and documents their fields.
 type (
-	// UpgradeAction is what Upgrade does.
+	// UpgradeAction selects what Client.Upgrade does.
 	UpgradeAction = wire.UpgradeAction
 	// UpgradeStatus describes the active version of a group, and what prevents the next step of an upgrade.
 	UpgradeStatus = wire.UpgradeStatus
@@ -28,7 +28,7 @@ const (
 	UpgradeFinalizeHeld = wire.UpgradeFinalizeHeld
 	// UpgradeHold stops the activation of new versions and schemas. The group must be finalized.
 	UpgradeHold = wire.UpgradeHold
-	// UpgradeRelease ends a hold.
+	// UpgradeRelease undoes UpgradeHold.
 	UpgradeRelease = wire.UpgradeRelease
 )
 

@@ -12,18 +12,18 @@ import (
 // goroutine always waits for the outcome, even after it cancels the call. A late wake-up or attempt from an earlier call
 // is harmless.
 type waiter struct {
-	wakeup   chan struct{} // has capacity 1
-	finished atomic.Bool   // set after the next three fields
+	wakeup   chan struct{} // wakes the blocked goroutine; has capacity 1
+	finished atomic.Bool   // set once result, index and err are valid
 	result   []byte
 	index    uint64
 	err      error
 
 	answered atomic.Pointer[attempt] // a local server's response, which the blocked goroutine reports to the core
-	handle   Handle                  // that of the call; under a loan, the recall sets it, and the client's lock guards it
-	turn     wire.LocalTurn          // the turn that the blocked goroutine starts after it has released the client's lock
+	handle   Handle                  // the call's handle; with a lent session, core.recall sets it under the client's lock
+	turn     wire.LocalTurn          // the local server's turn, which the caller runs after releasing the client's lock
 }
 
-// callerGone fills waiter.answered while no goroutine would report a response.
+// callerGone is a sentinel for waiter.answered. It means that no goroutine is waiting, so a late response goes to reportLoop.
 var callerGone = new(attempt)
 
 func (w *waiter) wake() {
@@ -67,7 +67,8 @@ func (c *Client) callIndexed(ctx context.Context, op Op, body []byte, consistenc
 	return result, index, err
 }
 
-// await returns when w has its outcome. lent is the loan under which the call began, or nil. An error reports a panic.
+// await blocks until w has its outcome. lent is the lent session that the call began on, or nil. It returns an error only
+// after a panic in the client.
 func (c *Client) await(ctx context.Context, w *waiter, lent *loan) (err error) {
 	for done := ctx.Done(); err == nil; {
 		if turn := w.turn; turn != nil {

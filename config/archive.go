@@ -16,11 +16,11 @@ type Archive struct {
 	// Directory is where the server keeps the archive. If it is empty, the server runs no archiver. "{cluster}" is
 	// replaced by the cluster id.
 	Directory string
-	// The other fields are those of archive.Options.
+	// These fields have the same meaning as in archive.Options.
 	Retention, FullInterval, Interval time.Duration
 }
 
-// archiver returns the archiver of the servers, or nil if they run none.
+// archiver returns the function that runs a server's archiver, or nil if no archive directory is configured.
 func (c *Config) archiver() node.Archiver {
 	a := c.Archive
 	if a.Directory == "" {

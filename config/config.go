@@ -45,10 +45,10 @@ type Config struct {
 	lines map[string]int // The line on which each key is set; 0 if it was set with Set.
 
 	pod      podState
-	profiles map[raft.ServerID]Profile // Neither this map nor its tags are ever modified.
+	profiles map[raft.ServerID]Profile // The members' names and tags. Neither the map nor the tags are modified in place.
 
-	database dblog.Opener // If nil, log.kind selects the log.
-	network  Network      // If nil, connections use TCP.
+	database dblog.Opener // Opens the log's database. If nil, log.kind selects the log.
+	network  Network      // The network to use instead of TCP, or nil.
 }
 
 // Member is one server of the cluster.

@@ -35,8 +35,8 @@ type Key struct {
 	Doc     string // what the setting means, in Markdown
 }
 
-// setting ties a key to the field that holds its value. at returns a pointer to that field in a Config. Per-member keys
-// use memberField instead.
+// setting ties a key to the field that holds its value. Its field function returns a pointer to that field in a Config.
+// Per-member keys use memberField instead.
 type setting struct {
 	name        string
 	kind        Kind
@@ -327,7 +327,7 @@ func assignText(at any, value string) string {
 	return ""
 }
 
-// appendNames appends the names in the text of a List.
+// appendNames appends the comma-separated names in text.
 func appendNames(names []string, text string) []string {
 	for _, one := range strings.Split(text, ",") {
 		if one = strings.TrimSpace(one); one != "" {

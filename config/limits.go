@@ -18,7 +18,7 @@ const (
 	// of the number of keys.
 	assignmentsMax = 20_000
 	membersMax     = 1000
-	// problemsMax is how many problems an error lists, and problemBytesMax is the length of each.
+	// problemsMax is how many problems an error lists, and problemBytesMax limits the length of each problem's text.
 	problemsMax     = 10
 	problemBytesMax = 600
 )
@@ -55,7 +55,8 @@ func tooManyMembers(path string, members int) error {
 // quotedText matches the output of %q.
 var quotedText = regexp.MustCompile(`"(?:[^"\\]|\\.)*"`)
 
-// shorten limits what an error reveals of a file: it lists the first problems, and each quotes the start of one line.
+// shorten limits how much of a file an error reveals. It keeps only the first problemsMax problems, and truncates the
+// text that each quotes from the file.
 func shorten(path string, err error) error {
 	problems := flatten(err)
 	if more := len(problems) - problemsMax; more > 0 {

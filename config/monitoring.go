@@ -27,7 +27,7 @@ func (c *Config) metricsAddress(m Member) (string, error) {
 
 // checkMetrics validates the [metrics] table.
 func (c *Config) checkMetrics() error {
-	keys := make(map[string]string) // for each address of a member, the first key that has it
+	keys := make(map[string]string) // maps each member address to the first configuration key that uses it
 	for _, m := range slices.Backward(c.Members) {
 		keys[m.ClientAddress] = memberKey(m.ID, "client_address")
 		keys[m.Listen] = memberKey(m.ID, "listen")

@@ -48,7 +48,7 @@ const (
 
 var podName = regexp.MustCompile(`^(.*-)?([0-9]{1,9})$`)
 
-// podState is what loading has found out about this pod. It is zero unless the file has a [pod] table.
+// podState holds what Load has learned about this pod from its name and its volume. It is zero unless the file has a [pod] table.
 type podState struct {
 	id         raft.ServerID
 	namePrefix string // the pod's name without its number
@@ -68,7 +68,7 @@ func (c *Config) namesCluster() bool {
 	return named && !c.Cluster.IsZero()
 }
 
-// loadPod completes a file that has a [pod] table.
+// loadPod fills in the configuration from the pod's environment and volume, if the file has a [pod] table.
 func (c *Config) loadPod() (err error) {
 	if c.Pod == (Pod{}) {
 		return nil
@@ -121,7 +121,7 @@ func (c *Config) identifyPod() error {
 		return c.invalid("pod", "the name %q does not end in a number: set %s to the name of a server's pod, such as oarlock-0",
 			name, podNameVariable)
 	}
-	number, _ := strconv.ParseUint(parts[2], 10, 64) // The pattern allows only nine digits.
+	number, _ := strconv.ParseUint(parts[2], 10, 64) // This cannot fail: the pattern allows at most nine digits.
 	c.pod.id, c.pod.namePrefix = raft.ServerID(number+1), parts[1]
 	return nil
 }
@@ -215,28 +215,29 @@ func (c *Config) readVolume() (saved *Config, err error) {
 	return saved, nil
 }
 
-// inherit takes the settings that an operator has written into the volume's cluster file, unless c sets them too. The
-// released images have no other place for settings.
+// inherit copies the settings that an operator has written into the volume's cluster file, unless c sets them too. In the
+// container images of earlier releases, that file is the only place for settings.
 func (c *Config) inherit(saved *Config) {
 	for _, s := range settings {
 		table, _, _ := strings.Cut(s.name, ".")
 		_, set := saved.lines[s.name]
 		_, overridden := c.lines[s.name]
 		if set && !overridden && table != "cluster" && table != "tls" && table != "pod" && s.name != "metrics.listen" {
-			_ = c.Set(s.name, formatValue(s.kind, s.field(saved))) // The value was accepted when saved was read.
+			_ = c.Set(s.name, formatValue(s.kind, s.field(saved))) // This cannot fail: the value was validated when the saved file was read.
 		}
 	}
 }
 
-// savePodFile writes the volume's cluster file: an ordinary configuration that commands and released images can use. It
-// keeps the file's existing settings, and updates only the essential ones, such as the members and the TLS files.
+// savePodFile writes the volume's cluster file: an ordinary configuration that commands and the container images of
+// earlier releases can use. It keeps the file's existing settings, and updates only the essential ones, such as the
+// members and the TLS files.
 func (c *Config) savePodFile(cluster raft.ClusterID, members []raft.Member, founder bool) error {
 	saved, unreadable, err := c.readSavedFile()
 	if err != nil {
 		return err
 	}
 	path := c.volume().ClusterFile()
-	if unreadable != nil { // The file may contain an operator's settings.
+	if unreadable != nil { // Keep the damaged file under another name: it may contain an operator's settings.
 		if err := os.Rename(path, path+".damaged"); err != nil {
 			return fmt.Errorf("config: %w", err)
 		}
@@ -249,7 +250,7 @@ func (c *Config) savePodFile(cluster raft.ClusterID, members []raft.Member, foun
 	saved.Members = c.withOthers(members)
 	saved.Members[0].Founder = founder
 	saved.TLS = c.TLSFor(saved.Members[0])
-	for i, m := range saved.Members { // The volume may be mounted elsewhere later.
+	for i, m := range saved.Members { // Store relative paths, because the volume may be mounted elsewhere later.
 		if relative, err := filepath.Rel(filepath.Dir(path), m.Data); err == nil {
 			saved.Members[i].Data = relative
 		}
@@ -259,17 +260,18 @@ func (c *Config) savePodFile(cluster raft.ClusterID, members []raft.Member, foun
 		return err
 	}
 	if old, err := readFile(path); err == nil && string(old) == text.String() {
-		return nil // A pod with a full disk must be able to start.
+		return nil // Do not rewrite an unchanged file, so that a pod with a full disk can start.
 	}
 	return c.volume().SaveClusterFile(text.String())
 }
 
-// describePod adds the pod's part to the Spec of its own server. c must not change afterwards.
+// describePod adds the pod settings to s, if s describes this pod's server. c must not change afterwards.
 func (c *Config) describePod(s *node.Spec) {
 	if !c.inPod() || s.Self.ID != c.pod.id {
 		return
 	}
-	// A pod's name may not resolve yet when it starts, or may still resolve to the address of its predecessor.
+	// Bind the client listener to the host of Listen, not to the pod's name. At startup, that name may not resolve yet, or
+	// may still resolve to the previous pod's address.
 	host, _, listenErr := net.SplitHostPort(s.Self.Listen)
 	if _, port, err := net.SplitHostPort(s.Self.ClientAddress); err == nil && listenErr == nil {
 		s.Self.ClientListen = net.JoinHostPort(host, port)

@@ -141,7 +141,7 @@ func (c *Config) encodeProfile(b *strings.Builder, id raft.ServerID) {
 	}
 }
 
-// checkProfiles finds names that are used twice, and profiles that outgrow their limit when a pod's name is inserted.
+// checkProfiles finds names that are used twice, and profiles that exceed the size limit when a pod's name is inserted.
 func (c *Config) checkProfiles() (found []error) {
 	if !c.inPod() && !c.profiles[podProfile].IsZero() {
 		return []error{c.invalid("pod", "has a name or tags, but no volume and address: for a listed server, set them in its [[member]]")}

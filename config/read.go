@@ -43,7 +43,7 @@ func (c *Config) read(content []byte) error {
 		mistake.File = c.path
 		return mistake
 	}
-	// The strict parser first: it knows all of TOML's rules (a key twice, a table twice), which a syntax tree does not.
+	// Run the strict parser first. Unlike the syntax tree, it enforces all of TOML's rules, such as no duplicate keys or tables.
 	var whole map[string]any
 	if err := toml.Unmarshal(content, &whole); err != nil {
 		var syntax *toml.DecodeError
@@ -253,7 +253,8 @@ func (c *Config) setFromFile(key string, p keyValue) (wrong string) {
 	if !ok {
 		return fmt.Sprintf("must be written as %s", exampleValues[s.kind])
 	}
-	// TOML treats the quoted key "timing.close_timeout" as a different key, so its parser misses this duplicate.
+	// Reject a duplicate key. The TOML parser misses it if it is quoted, as in "timing.close_timeout", because TOML treats
+	// that as a different key.
 	if line := c.lines[key]; line > 0 {
 		return fmt.Sprintf("is already set on line %d", line)
 	}

@@ -15,9 +15,9 @@ type Rights struct {
 	Read  []string
 	Write []string
 	Admin []string
-	// Feed lists the clients that may read the feed, which shows every command in the log. It includes Read, and may
-	// repeat names from the other lists. "*" stands for every client that may read, and so does a nil list. With an
-	// empty list that is not nil, only Admin includes the feed.
+	// Feed lists the clients that may read the feed, which shows every command in the log. These clients also get read
+	// access, and may appear in the other lists too. "*" stands for every client that may read, and so does a nil list.
+	// With an empty list that is not nil, only Admin clients may read the feed.
 	Feed []string
 }
 

@@ -53,7 +53,7 @@ func (c *Config) ServerOptions(m Member, machine statemachine.StateMachine) serv
 			HeartbeatInterval: c.Timing.HeartbeatInterval, Priority: m.Priority, ClockDriftPPM: c.Timing.ClockDriftPPM,
 			JoinTimeout: c.Timing.JoinTimeout, SnapshotReplayTime: c.Snapshots.ReplayTime,
 			SnapshotLogBytes: c.Snapshots.LogBytes, SnapshotKeepBytes: c.Snapshots.KeepBytes,
-			ManualFinalize: c.Upgrade.ManualFinalize, CheckInterval: cmp.Or(c.Checks.Interval, -1), // for the server, 0 is the default
+			ManualFinalize: c.Upgrade.ManualFinalize, CheckInterval: cmp.Or(c.Checks.Interval, -1), // -1 turns the checks off; 0 would select the server's default
 		},
 		CommandBytesMax: z.CommandBytesMax, BlockBytesMax: z.BlockBytesMax, FrameBytesMax: z.FrameBytesMax,
 		InflightBytesMax: z.InflightBytesMax, InflightMessagesMax: z.InflightMessagesMax, TailBytesMax: z.TailBytesMax, WaitersMax: z.WaitersMax,
@@ -64,7 +64,7 @@ func (c *Config) ServerOptions(m Member, machine statemachine.StateMachine) serv
 	}
 }
 
-// InternalSpec describes a member to the package that runs it. It is public only for oarlock's own use.
+// InternalSpec returns the node.Spec with which package internal/node runs a member. It is public only for oarlock's own use.
 func (c *Config) InternalSpec(id raft.ServerID) (*node.Spec, error) {
 	m, err := c.Member(id)
 	if err != nil {
@@ -81,7 +81,7 @@ func (c *Config) withSpec(id raft.ServerID, use func(*node.Spec) error) error {
 	return use(s)
 }
 
-// spec translates the configuration for one member. Later changes to c do not affect the result.
+// spec converts the configuration to a node.Spec for one member. Later changes to c do not affect the result.
 func (c *Config) spec(m Member) *node.Spec {
 	c = c.Clone()
 	describe := func(m Member) node.Member {

@@ -12,9 +12,9 @@ import (
 
 // Stopped is one group in the data directory of a stopped server, open for reading. No file in the directory is changed.
 //
-// Its fields are Identity, Dir, Group, Groups (all groups in the store), LastTerm and Last (the last log entry), Commit,
-// Lost (acknowledged entries are missing), Quarantined (its snapshots may contain a wrong state), Members, History,
-// SyncPoint (the state is in the storage of a statemachine.DurableSyncer) and NeedsSnapshot (so Backup is impossible).
+// Its fields are Identity, Dir, Group, Groups (all groups in the store), LastTerm and Last (the last log entry), Commit, Lost
+// (acknowledged entries are missing), Quarantined (its snapshots may contain a wrong state), Members, History, SyncPoint (the
+// state is in the storage of a statemachine.DurableSyncer) and NeedsSnapshot (Backup is impossible for lack of a snapshot).
 type Stopped offline.Stopped
 
 // OpenStopped opens the default group of a data directory, and copies the log into a new subdirectory of scratch, which

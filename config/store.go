@@ -126,8 +126,8 @@ type RollbackOptions struct {
 	Confirm func(backup.Info) error
 	// Progress, if set, is called after each uploaded chunk with the number of bytes sent so far and the total size.
 	Progress func(done, total int64)
-	// Partial rolls back the groups that are both in the backup and in the cluster, even if one of them has others.
-	// Without it, the error then matches backup.ErrMissing.
+	// Partial allows the backup and the cluster to have different groups, and rolls back only the groups that are in both.
+	// Without Partial, such a mismatch gives an error that matches backup.ErrMissing.
 	Partial bool
 	// Shards, if set, limits the rollback to the shard set with that name.
 	Shards string
@@ -137,9 +137,9 @@ type RollbackOptions struct {
 // index of the log entry that replaced the state. It verifies the whole file first. For the effects and the errors, see
 // client.Client.Rollback. path can also be the directory of an archive; the selected state is then copied to Scratch.
 //
-// With a backup set, Rollback covers every group, unless c has chosen one. It checks all groups first, and then rolls
-// them back one after the other; the index is that of the first. Machine is not used, and Until cannot be. If a later
-// group fails, the error matches client.ErrUnknown and says which groups were rolled back.
+// With a backup set, Rollback covers every group, unless c has Options.Group set. It checks all groups first, and then
+// rolls them back one after the other; it returns the first group's index. Machine is ignored, and Until is not allowed.
+// If a later group fails, the error matches client.ErrUnknown and says which groups were rolled back.
 func Rollback(ctx context.Context, c *client.Client, path string, o RollbackOptions) (raft.Index, error) {
 	return offline.Rollback(ctx, c, path, offline.RollbackOptions(o))
 }

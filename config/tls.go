@@ -111,6 +111,6 @@ func openClientTLS(t TLS) (*certs.Files, error) {
 			t.Certificate, t.Key, t.Authorities)}
 	}
 	return certs.Open(certs.Paths(t), certs.Owner{}, func(_ string, err error) error {
-		return &Error{Text: err.Error(), Err: err} // The paths may come from flags, so the error names no key.
+		return &Error{Text: err.Error(), Err: err} // The paths may come from flags, so the error names no configuration key.
 	})
 }

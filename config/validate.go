@@ -51,7 +51,7 @@ func (c *Config) describeKey(key string) string {
 type sizeConstraint struct {
 	smallKey       string
 	neededBytes    int64
-	overhead       string // Describes the overhead that need includes, if any.
+	overhead       string // Describes the overhead that neededBytes includes, if any.
 	largeKey       string
 	availableBytes int64
 }
@@ -193,7 +193,7 @@ func CheckAddress(address string) error { return tcp.CheckAddress(address) }
 func isLoopback(address string) bool {
 	host, err := transport.HostOf(address)
 	if err != nil {
-		return true // checkAddresses reports the invalid address.
+		return true // Avoid a second error: checkAddresses reports the invalid address.
 	}
 	ip := net.ParseIP(host)
 	return host == "localhost" || ip != nil && ip.IsLoopback()

@@ -55,7 +55,7 @@ func (c *Config) Write(path string) error {
 	named := c.encodesLogKind()
 	c.path = path
 	if named {
-		return c.Set("log.kind", c.Log.Kind) // The file now names the kind, so c must do so too.
+		return c.Set("log.kind", c.Log.Kind) // The file now sets log.kind explicitly, so mark it as set in c too.
 	}
 	return nil
 }
@@ -82,9 +82,9 @@ func (c *Config) Encode(w io.Writer) error {
 		}
 		fmt.Fprintf(&b, "%s%s = %s\n", mark, key, tomlLiteral(s.kind, value))
 	}
-	c.encodeProfile(&b, podProfile) // [pod] is the last table.
+	c.encodeProfile(&b, podProfile) // These keys land in [pod], the last table written above.
 	for i := range c.Members {
-		if !c.inPod() { // A pod finds the members on its volume.
+		if !c.inPod() { // Write no members for a pod: it reads them from its volume.
 			c.encodeMember(&b, i)
 		}
 	}
@@ -92,8 +92,8 @@ func (c *Config) Encode(w io.Writer) error {
 	return err
 }
 
-// encodesLogKind reports whether Encode writes log.kind even if it has the default value. A new file always names the
-// kind. An existing file without the key keeps it out, because its stores may have the default of an older version.
+// encodesLogKind reports whether Encode writes log.kind even if it has the default value. A new file always names the kind. If an
+// existing file lacks the key, Encode does not add it, because the stores may use an older version's default kind.
 func (c *Config) encodesLogKind() bool { return c.path == "" || c.namesLogKind() }
 
 // AddMember adds a member with Founder = false to the configuration. If the configuration came from a file, AddMember

@@ -9,8 +9,8 @@
 //		next = item.Index + 1
 //	}
 //
-// A feed omits retries and all other entries that did not reach the state machine. It has no results, and no timers.
-// Servers do not keep their log for a reader. See docs/feed.md.
+// A feed omits retries and all other entries that did not reach the state machine. It includes neither command results
+// nor timer events. Servers do not keep their log for a reader. See docs/feed.md.
 package feed
 
 import (
@@ -23,7 +23,7 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// Now is an index to start from. The feed then begins after every command that was acknowledged before its first read.
+// Now is a special start index. It makes the feed begin after every command that was acknowledged before its first read.
 // The indexes 0 and 1 both mean the beginning of the log.
 const Now uint64 = math.MaxUint64
 
@@ -68,21 +68,21 @@ type Item struct {
 
 // Options are the settings of a feed. The zero value suits most readers.
 type Options struct {
-	// Chain is the Chain of the item before the start index, if you resume at that item's Index + 1. The feed then fails
-	// with client.ErrHistoryLost if the group has lost that item and written other entries in its place. 0 skips this
-	// check. A running feed always makes it.
+	// Chain lets a resumed feed detect lost history. If you resume at an item's Index + 1, set it to that item's Chain. The
+	// feed then fails with client.ErrHistoryLost if the group has lost that item and written other entries in its place. 0
+	// skips this check at the start; once running, a feed always checks.
 	Chain uint64
-	// Snapshot makes the feed deliver an item of KindSnapshot, and continue after its index, wherever commands alone
-	// cannot rebuild the state: in place of ErrGone, after a rollback, and first of all if the feed starts from Now.
+	// Snapshot makes the feed deliver an item of KindSnapshot, and continue after its index, wherever commands alone cannot
+	// rebuild the state: in place of ErrGone, after a rollback, and as the first item if the feed starts from Now.
 	Snapshot bool
 }
 
 // Reader reads a feed in batches. Use it in place of Feed if you handle many items at once, or need a timeout for each
 // read. Only oarlock implements it, so later versions may add methods.
 type Reader interface {
-	// Next waits until the position advances, and returns the items that it has passed: about 1 MiB at most, and none
-	// if no entry was an item. A snapshot is the only item of its batch. Next retries until ctx is done. After an error
-	// the position is unchanged, and you may call Next again. Calls must not overlap.
+	// Next waits for further log entries, and returns the items among them: about 1 MiB at most, and possibly no items at
+	// all. A snapshot is the only item of its batch. Next retries until ctx is done. After an error the position is
+	// unchanged, and you may call Next again. Calls must not overlap.
 	Next(ctx context.Context) ([]Item, error)
 	// Position returns the start index and the Options.Chain with which another feed would continue this one. Do not
 	// call it during Next.
@@ -92,13 +92,13 @@ type Reader interface {
 }
 
 var (
-	// ErrGone means that the feed no longer reaches back to the index. The error is a *GoneError.
+	// ErrGone means that the entries at the requested index are no longer available. The error is a *GoneError.
 	ErrGone = errors.New("oarlock: the feed no longer reaches back")
 	// ErrAhead means that the index is beyond the group's next entry, as a leader has confirmed.
 	ErrAhead = errors.New("oarlock: the feed has not reached the index")
 )
 
-// GoneError matches ErrGone.
+// GoneError reports the oldest index that is still available. It matches ErrGone.
 type GoneError struct {
 	// First is the lowest index from which a feed could start.
 	First uint64

@@ -21,7 +21,7 @@ import (
 // that maps big-endian indexes to entries in MessagePack.
 type boltLog struct {
 	path    string
-	file    *os.File // closed by db, once that exists
+	file    *os.File // the bolt file; once db is open, db.Close closes it
 	db      *bbolt.DB
 	tx      *bbolt.Tx
 	entries *bbolt.Bucket
@@ -88,7 +88,7 @@ func hasBoltMagic(path string) (bool, error) {
 	return binary.NativeEndian.Uint32(head[pageHeaderBytes:]) == magic, err
 }
 
-// openBoltLog takes a shared lock on the file, which a running server holds exclusively.
+// openBoltLog opens a log read-only, with a shared lock. That fails while the server runs, because it holds an exclusive lock.
 func openBoltLog(path string) (*boltLog, error) {
 	l := &boltLog{path: path}
 	if isBolt, err := hasBoltMagic(path); err != nil {
@@ -137,7 +137,7 @@ func (l *boltLog) open() (err error) {
 	return nil
 }
 
-// close releases the file and its lock. It does nothing for nil. Nothing was written, so errors lose nothing.
+// close releases the file and its lock. It does nothing if l is nil. It ignores errors, because the file was only read.
 func (l *boltLog) close() {
 	switch {
 	case l == nil:
@@ -156,7 +156,7 @@ func (l *boltLog) damaged(format string, args ...any) error {
 		ErrDamaged, l.path, fmt.Sprintf(format, args...))
 }
 
-// guard turns the panics and memory faults with which bbolt reacts to damage into errors.
+// guard calls read, and converts panics and memory faults into errors. A damaged file can cause both in bbolt.
 func (l *boltLog) guard(read func() error) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
@@ -170,7 +170,7 @@ func (l *boltLog) guard(read func() error) (err error) {
 // each visits the entries from an index on, in order.
 func (l *boltLog) each(from uint64, visit func(*raft.Log) error) error {
 	return l.guard(func() error {
-		// Seek would skip entries if a key were damaged, so all keys are read.
+		// Scan all keys from the start, because Seek could skip entries if a key is damaged.
 		cursor, previous := l.entries.Cursor(), uint64(0)
 		for key, value := cursor.First(); key != nil; key, value = cursor.Next() {
 			if len(key) != 8 || binary.BigEndian.Uint64(key) <= previous {
@@ -220,7 +220,7 @@ var messagePack = func() *codec.MsgpackHandle {
 	return handle
 }()
 
-// decodeMessagePack copies what it decodes, so the result outlives the file's mapping.
+// decodeMessagePack decodes exactly one value. It copies the data, so the result stays valid after the bolt file is unmapped.
 func decodeMessagePack(encoded []byte, into any) error {
 	from := bytes.NewReader(encoded)
 	if err := codec.NewDecoder(from, messagePack).Decode(into); err != nil {

@@ -28,8 +28,8 @@ type callID [16]byte
 
 var errNotACommand = errors.New("hashicorp: not a command for a raft.FSM: propose it with Machine.Apply, or wrap it with hashicorp.Encode")
 
-// Encode returns the command that makes every FSM receive the Data, Extensions and AppendedAt of log. Use it to propose
-// through a client.Client, which gets no Response; its result is the entry's index in 8 big-endian bytes.
+// Encode returns the command that makes every FSM receive the Data, Extensions and AppendedAt of log. Use it to propose through a
+// client.Client. Such a client does not get the FSM's response: the command's result is the entry's index, as 8 big-endian bytes.
 func Encode(log raft.Log) []byte { return encode(log, callID{}) }
 
 func encode(log raft.Log, call callID) []byte {
@@ -44,8 +44,7 @@ func encode(log raft.Log, call callID) []byte {
 	return append(append(command, log.Extensions...), log.Data...)
 }
 
-// Decode returns what the FSM has received for an entry, such as the Entry of a feed's item. The caller owns the
-// result.
+// Decode returns the raft.Log that the FSM receives for an entry, such as the Entry of a feed's item. The caller owns the result.
 func Decode(entry oarlock.Entry) (*raft.Log, error) {
 	extensions, data, err := splitCommand(entry.Command)
 	if err != nil {

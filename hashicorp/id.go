@@ -12,7 +12,7 @@ import (
 
 // ID returns the oarlock id for a string id, the same in every process and version. A decimal number from 1 to 2^32 - 1
 // without leading zeros keeps its value. Any other string gets a number from 2^48 to 2^49 - 1, taken from its SHA-256.
-// Set Options.Name to the string, so that Status.Profiles leads back to it.
+// Set Options.Name to the string, so that Status.Profiles maps the number back to the string.
 func ID(id raft.ServerID) oarlock.ServerID {
 	if n, err := strconv.ParseUint(string(id), 10, 32); err == nil && id[0] != '0' {
 		return oarlock.ServerID(n)

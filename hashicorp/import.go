@@ -46,19 +46,19 @@ type ImportOptions struct {
 // Imported describes a finished import.
 type Imported struct {
 	Server        raft.ServerID // the server whose data was used
-	Index, Term   uint64        // of its last entry
-	SnapshotIndex uint64        // 0 if the state was built from the log alone
-	Commands      int           // executed after the snapshot
-	// Unconfirmed counts those of the commands that were not found on a majority of the voters.
+	Index, Term   uint64        // the index and term of that server's last entry
+	SnapshotIndex uint64        // the index of the restored snapshot; 0 if the state was built from the log alone
+	Commands      int           // the number of commands executed after the snapshot
+	// Unconfirmed counts the executed commands that were not found on a majority of the voters.
 	Unconfirmed   int
-	Configuration raft.Configuration // the old cluster's last one
+	Configuration raft.Configuration // the old cluster's last configuration
 	Backup        backup.Info
 }
 
-// Import reads the directories of a stopped hashicorp/raft cluster, rebuilds the state in fsm, and writes it to a new
-// backup file for oarlock.Restore. fsm must be empty; discard it afterwards. Import reads logs of raft-boltdb v1 and v2
-// and file snapshots, and never writes to them. It fails if a directory has later entries in a log of raft-wal, or, if
-// LogFile is not set, in another bolt file beside an empty log. After an error there is no file.
+// Import reads the directories of a stopped hashicorp/raft cluster, rebuilds the state in fsm, and writes it to a new backup file
+// for oarlock.Restore. fsm must be empty; discard it afterwards. Import reads logs of raft-boltdb v1 and v2 and file snapshots,
+// and never writes to them. It fails if a directory also has a raft-wal log with later entries. If LogFile is not set and the log
+// is empty, it also fails if another bolt file has later entries. On error, it leaves no backup file.
 //
 // Import uses the server that would win an election, and executes its whole log, as that server would as leader. The
 // state therefore has every acknowledged write, and may have some whose callers never got an answer. All indexes of the

@@ -36,14 +36,14 @@ type Machine struct {
 	fsm         raft.FSM
 
 	mu    sync.Mutex
-	calls map[callID]*call // the calls that the state machine has not taken yet
+	calls map[callID]*call // pending Apply and Read calls that the state machine has not handled yet
 }
 
 // call is a pending call of Apply or Read.
 type call struct {
-	read     func() // nil for Apply
+	read     func() // the function passed to Read; nil for Apply
 	response any
-	done     chan struct{} // closed when the state machine has finished with a call that it took
+	done     chan struct{} // closed when the state machine has finished handling this call
 }
 
 // NewMachine returns a Machine for an FSM, which must be empty. If it is a raft.BatchingFSM, it receives batches. The
@@ -98,7 +98,7 @@ func (m *Machine) Read(ctx context.Context, node *oarlock.Node, read func(), con
 	}
 	id, c := m.register(read)
 	_, err := node.Query(ctx, id[:], consistency...)
-	if m.take(id) == nil { // Wait for the function if the state machine has taken it, because it may still be running.
+	if m.take(id) == nil { // The state machine has started this read, so wait until it finishes.
 		<-c.done
 	}
 	return err
@@ -114,7 +114,7 @@ func (m *Machine) register(read func()) (id callID, c *call) {
 	return id, c
 }
 
-// take removes a call. It returns nil if there is none.
+// take removes and returns a pending call, or returns nil if there is no such call.
 func (m *Machine) take(id callID) *call {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -171,7 +171,7 @@ func (a adapter) ApplyBatch(entries []oarlock.Entry, results [][]byte) {
 	}
 }
 
-// batchLogsMax is the default size of a batch in hashicorp/raft. An FSM may never have seen a larger one.
+// batchLogsMax is the default size of a batch in hashicorp/raft. Existing FSMs might not handle larger batches.
 const batchLogsMax = 64
 
 // execute passes commands and configurations to an FSM, and returns one response for each.
@@ -244,8 +244,8 @@ func (a adapter) Snapshot() (oarlock.Snapshot, error) {
 // Restore implements statemachine.StateMachine.
 func (a adapter) Restore(from io.Reader) error { return a.m.fsm.Restore(io.NopCloser(from)) }
 
-// Admit implements statemachine.Admitter. Many FSMs panic at data that they cannot decode, which would stop every
-// replica.
+// Admit implements statemachine.Admitter. It rejects commands that are not in Encode's format, because many FSMs panic on
+// data that they cannot decode, which would stop every replica.
 func (adapter) Admit(command []byte) error {
 	_, _, err := splitCommand(command)
 	return err

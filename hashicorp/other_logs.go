@@ -13,17 +13,17 @@ import (
 	"strconv"
 )
 
-// logSearch looks in a server's directory for entries that the import would miss. An application can keep the term and
-// the vote in one store and the log in another, or can have moved its log. The first store then looks like a log that is
-// empty or short. The search never chooses a store, because the one that it finds may belong to another Raft group.
+// logSearch looks in a server's directory for entries that the import would miss. An application can keep the term and the vote
+// in one store and the log in another, or can have moved its log. The first store then looks like a log that is empty or short.
+// The search only reports another store and never imports it, because it may belong to another Raft group.
 type logSearch struct {
-	path string // of the log that the import reads
+	path string // the path of the log that the import reads
 	last uint64 // the highest index in that log and in the snapshot
 	// doubtful is set if the log at path may not be the server's log: the caller has not named it, and it is empty or ends
 	// before the snapshot. If doubtful is false, the search skips unreadable files and looks only for raft-wal, the format
 	// to which applications migrate.
 	doubtful bool
-	seen     map[string]bool // directories, without symbolic links
+	seen     map[string]bool // the directories already visited, with symbolic links resolved
 }
 
 // refuseOtherLogs returns an error if another store in the server's directory has entries after the last one of s.
@@ -42,7 +42,7 @@ func (s *source) refuseOtherLogs(ctx context.Context, o ImportOptions) error {
 	return search.visit(ctx, o.Dirs[s.id])
 }
 
-// enter reports whether a directory is new to the search.
+// enter marks a directory as visited, and reports whether this is the first visit.
 func (l logSearch) enter(dir string) (isNew bool, err error) {
 	if dir, err = filepath.Abs(dir); err == nil {
 		dir, err = filepath.EvalSymlinks(dir)
@@ -60,7 +60,7 @@ func (l logSearch) visit(ctx context.Context, dir string) error {
 	if err != nil {
 		return l.unreadable(err)
 	}
-	segment := "" // the newest one of raft-wal
+	segment := "" // the newest raft-wal segment in dir
 	for _, file := range files {
 		path := filepath.Join(dir, file.Name())
 		switch info, statErr := os.Stat(path); {
@@ -110,7 +110,8 @@ func (l logSearch) checkBolt(path string) error {
 		"this server's log", l.path, l.last, path, other.last)
 }
 
-// unreadable returns the error for something that may be the log, but cannot be read. It returns nil for nil.
+// unreadable wraps the error from reading a file or directory that might hold the real log. It returns nil if err is nil
+// or l.doubtful is false.
 func (l logSearch) unreadable(err error) error {
 	if err == nil || !l.doubtful {
 		return nil
@@ -125,7 +126,7 @@ var walSegmentName = regexp.MustCompile(`^[0-9]{20}-[0-9a-f]{16}\.wal$`)
 // lastWALIndex returns the index at which a log of raft-wal ends, given its newest segment. A segment has a header and
 // then frames, and is filled up with zeros. Each frame has a type and a length, and is padded to 8 bytes.
 //
-// With an error, such as for a write that a crash has torn, it returns the index that the log is known to reach.
+// On error, such as a torn write, it still returns the highest index that the log is known to contain.
 func lastWALIndex(segment string) (uint64, error) {
 	const (
 		magic, headerBytes                           = 0x58eb6b0d, 32

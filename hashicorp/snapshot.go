@@ -39,7 +39,7 @@ type sink struct {
 	id string
 
 	mu      sync.Mutex
-	w       io.Writer // nil after Close or Cancel
+	w       io.Writer // the destination; nil after Close or Cancel
 	written int64
 	err     error
 }

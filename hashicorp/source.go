@@ -18,18 +18,18 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// source is the data of one stopped server. The library's own stores write to their directories when they are opened,
-// so the files are read directly.
+// source is the data of one stopped server. Import reads the files directly, because hashicorp/raft's stores write to
+// their directories when they are opened.
 type source struct {
 	id       raft.ServerID
 	log      *boltLog
-	snapshot fileSnapshot // the newest one; zero if there is none
+	snapshot fileSnapshot // the server's newest snapshot; zero if it has no snapshot
 
 	lastIndex, lastTerm uint64
 	configuration       raft.Configuration
 }
 
-// openSource locks a server's log, and checks that the log continues its newest snapshot and is the server's only one.
+// openSource locks a server's log, and checks that the log continues its newest snapshot and is the server's only log.
 func openSource(ctx context.Context, id raft.ServerID, o ImportOptions) (_ *source, err error) {
 	s, dir := &source{id: id}, o.Dirs[id]
 	if o.LogFile != "" {
@@ -56,8 +56,8 @@ func openSource(ctx context.Context, id raft.ServerID, o ImportOptions) (_ *sour
 // scanLog finds the last entry and the last configuration.
 func (s *source) scanLog(ctx context.Context) error {
 	s.lastIndex, s.lastTerm, s.configuration = s.snapshot.Index, s.snapshot.Term, s.snapshot.Configuration
-	// A server that receives a snapshot keeps the entries that it had. Those that remain after the snapshot's index were
-	// never committed if their term is lower than the snapshot's.
+	// Skip leftover entries. A server that receives a snapshot keeps its old log, but entries after the snapshot's index
+	// were never committed if their term is lower than the snapshot's.
 	obsolete := false
 	return s.log.each(s.snapshot.Index+1, func(log *raft.Log) error {
 		obsolete = obsolete || s.lastIndex == s.snapshot.Index && log.Term < s.snapshot.Term
@@ -89,8 +89,8 @@ type fileSnapshot struct {
 	dir string
 }
 
-// newestSnapshot selects a snapshot by the names of the directories, which are TERM-INDEX-TIME. It never falls back to
-// an older one, because the entries up to a received snapshot need not be the committed ones.
+// newestSnapshot selects a snapshot by the names of the directories, which are TERM-INDEX-TIME. It never falls back to an
+// older snapshot: if the newest came from the leader, the log entries before it may differ from the committed entries.
 func newestSnapshot(parent string) (newest fileSnapshot, err error) {
 	entries, err := os.ReadDir(parent)
 	if errors.Is(err, fs.ErrNotExist) {

@@ -145,7 +145,7 @@ func (s metricSink) collectServer(st *server.Status) {
 	s.send(sendQueue, float64(t.QueuedBytes))
 	s.send(refusedConnections, float64(t.RefusedConns))
 	connected := make(map[string]bool)
-	for _, p := range t.Peers { // A server appears once for each of its stores, so the entries are merged.
+	for _, p := range t.Peers { // Merge the entries by id, because a server appears once for each of its stores.
 		if id := strconv.FormatUint(uint64(p.ID), 10); !p.Visitor {
 			connected[id] = connected[id] || p.Connected
 		}
@@ -256,7 +256,7 @@ func (s metricSink) collectFollowers(g *server.GroupStatus, id string) {
 }
 
 // followerProgress returns the progress of each member that a leader replicates to. While a member's store is being
-// replaced, the leader tracks both stores. The result has the store that answered last.
+// replaced, the leader tracks both stores. The result then contains the store that responded most recently.
 func followerProgress(g *server.GroupStatus) map[raft.ServerID]raft.ProgressStatus {
 	all := make(map[raft.ServerID]raft.ProgressStatus, len(g.Progress))
 	for _, p := range g.Progress {
@@ -267,8 +267,8 @@ func followerProgress(g *server.GroupStatus) map[raft.ServerID]raft.ProgressStat
 	return all
 }
 
-// entriesBehind returns to minus from, or 0 if that would be negative. A follower that has no position yet reports 0 or
-// 1. It is counted from the start of the log, because the indexes of a restored group do not begin at 1.
+// entriesBehind returns to - from, or 0 if that would be negative. A from of 0 or 1 means that the follower's position is not
+// known yet. The distance is then measured from the start of the log, because the indexes of a restored group do not begin at 1.
 func entriesBehind(g *server.GroupStatus, to, from raft.Index) float64 {
 	if from <= 1 && g.First > 1 {
 		from = g.First - 1

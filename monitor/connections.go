@@ -7,15 +7,15 @@ import (
 	"time"
 )
 
-// evictAfter is how long a connection may stay in each state before a full port may close it. An idle connection can be
-// closed at once, because its client reconnects. A new connection needs time to send its request, and an active one
-// needs time for /readyz to answer.
+// evictAfter is how long a connection may stay in each state before it may be closed to make room for another. An idle
+// connection can be closed at once, because its client reconnects. A new connection needs time to send its request, and
+// an active one needs time for /readyz to answer.
 var evictAfter = map[http.ConnState]time.Duration{
 	http.StateIdle: 0, http.StateNew: 250 * time.Millisecond, http.StateActive: time.Second,
 }
 
-// connectionTable keeps one of a port's connectionsMax places free. Otherwise clients that merely stay connected would
-// lock out the health checks, and a supervisor would restart a healthy server.
+// connectionTable closes a connection whenever a port reaches connectionsMax, so that a new one can be accepted. Otherwise
+// clients that merely stay connected would lock out the health checks, and a supervisor would restart a healthy server.
 type connectionTable struct {
 	mu    sync.Mutex
 	open  map[net.Conn]connectionState
@@ -23,7 +23,7 @@ type connectionTable struct {
 }
 
 type connectionState struct {
-	evictAt time.Time // from when the connection may be closed
+	evictAt time.Time // the earliest time at which the connection may be closed
 	active  bool
 }
 
@@ -35,20 +35,21 @@ func (c connectionState) precedes(o connectionState) bool {
 	return c.evictAt.Before(o.evictAt)
 }
 
-// setState is the http.Server's ConnState.
+// setState is the http.Server's ConnState callback. It records the state, and evicts a connection if necessary.
 func (t *connectionTable) setState(conn net.Conn, state http.ConnState) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	_, known := t.open[conn]
 	if grace, open := evictAfter[state]; !open {
 		delete(t.open, conn)
-	} else if known || state == http.StateNew { // Ignore the states that an evicted connection still reports.
+	} else if known || state == http.StateNew { // Ignore state changes of a connection that was already evicted.
 		t.open[conn] = connectionState{time.Now().Add(grace), state == http.StateActive}
 	}
 	t.evict()
 }
 
-// evict closes one connection if the port is full. The caller holds t.mu.
+// evict closes one connection if connectionsMax are open. If it is too early to close that connection, evict schedules a
+// retry. The caller holds t.mu.
 func (t *connectionTable) evict() {
 	if t.retry != nil {
 		t.retry.Stop()
@@ -71,5 +72,5 @@ func (t *connectionTable) evict() {
 		return
 	}
 	delete(t.open, first)
-	_ = first.Close() // It fails only if the connection has just been closed.
+	_ = first.Close() // Close fails only if the connection is already closed.
 }

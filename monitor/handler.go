@@ -103,8 +103,8 @@ type handler struct {
 // notice an outage that is shorter than the interval.
 const surveysPerSample = 2
 
-// observe judges the cluster and takes samples until the server stops, so that a newly opened page can show recent
-// history.
+// observe periodically checks the cluster's health and takes samples until the server stops, so that a newly opened page
+// can show recent history.
 func (h *handler) observe() {
 	ctx, cancel := context.WithCancel(context.Background())
 	go func() {
@@ -145,9 +145,9 @@ func (h *handler) serveVerdict(w http.ResponseWriter, r *http.Request) {
 	writeJSON(w, view)
 }
 
-// chosenGroup returns the group that the parameter "brief" names, or 0. A shortened response must include that group.
+// chosenGroup returns the group id in the URL parameter "brief", or 0. A brief response omits groups, but must include this one.
 func chosenGroup(r *http.Request) raft.GroupID {
-	id, _ := strconv.ParseUint(r.FormValue("brief"), 10, 64) // Any other text chooses no group.
+	id, _ := strconv.ParseUint(r.FormValue("brief"), 10, 64) // Ignore the error: text that is not a number selects no group.
 	return raft.GroupID(id)
 }
 

@@ -11,7 +11,7 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// historyMax is the number of events that the page shows. eventBufferSize is the buffer of the event subscription.
+// historyMax is the number of events that the page shows. eventBufferSize is the buffer size of the event subscription.
 const (
 	historyMax      = 100
 	eventBufferSize = 256
@@ -33,7 +33,7 @@ type eventRecord struct {
 	Role   string
 	Server raft.ServerID // the other server that the event concerns
 	Text   string        // the event's error message
-	// Sentence describes the whole event for people.
+	// Sentence is a human-readable description of the event.
 	Sentence string
 }
 
@@ -63,7 +63,7 @@ func newEventRecord(e server.Event, self raft.ServerID, at time.Time) eventRecor
 	return n
 }
 
-// newMemberRecord returns the event that another server has gone down or returned.
+// newMemberRecord returns a "server up" or "server down" event for another member.
 func newMemberRecord(m health.Member, at time.Time) eventRecord {
 	if m.Up {
 		return eventRecord{Time: at, Kind: "server up", Server: m.ID, Sentence: fmt.Sprintf("Server %d is up again.", m.ID)}

@@ -90,7 +90,7 @@ func OpenPort(s *server.Server, address string, h http.Handler, logger *slog.Log
 	return p, nil
 }
 
-// listen opens the port, or reports why it cannot.
+// listen opens the port. On failure, it records a problem in the server's status and returns nil.
 func (p *Port) listen(address string) net.Listener {
 	listener, err := net.Listen("tcp", address)
 	if err != nil {

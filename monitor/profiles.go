@@ -55,7 +55,7 @@ func serveProfileIndex(w http.ResponseWriter) {
 	fmt.Fprintln(w, `<li><a href="cmdline">command line</a></ul>`)
 }
 
-// serveSymbols names the functions at the addresses in the query, which are separated by plus signs.
+// serveSymbols responds with the function name for each code address in the URL query. The addresses are separated by plus signs.
 func serveSymbols(w http.ResponseWriter, r *http.Request) {
 	fmt.Fprintln(w, "num_symbols: 1") // Any positive number tells pprof that symbols are available.
 	for word := range strings.SplitSeq(r.URL.RawQuery, "+") {

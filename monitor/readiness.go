@@ -12,7 +12,7 @@ import (
 // one query to the leader.
 type readinessChecker struct {
 	server  *server.Server
-	probe   health.Probe // used by the running check
+	probe   health.Probe // accessed only by the goroutine of the running check
 	mu      sync.Mutex
 	running *readinessCheck // nil while no check is running
 }

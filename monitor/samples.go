@@ -11,25 +11,25 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// The page plots the samples of the last sampleSpan.
+// A sample is taken every sampleInterval. The monitoring page plots the samples that are at most sampleSpan old.
 const (
 	sampleInterval = 5 * time.Second
 	sampleSpan     = 15 * time.Minute
 )
 
-// sampleHistory holds what the page plots.
+// sampleHistory holds the recent samples that the monitoring page plots.
 type sampleHistory struct {
-	before   server.Status // before and beforeAt belong to the goroutine that calls add
+	before   server.Status // the status at the previous sample; only the goroutine calling add uses it and beforeAt
 	beforeAt time.Time
 
 	mu      sync.Mutex
 	samples []sample
 }
 
-// sample describes one sampleInterval.
+// sample holds the measurements of one sampleInterval.
 type sample struct {
 	at          time.Time
-	median, p99 map[string]float64 // seconds by stage; a stage without measurements is missing
+	median, p99 map[string]float64 // latency in seconds, by stage; stages without measurements are omitted
 	syncs       float64            // per second
 	groups      []groupSample      // sorted by id
 }
@@ -47,7 +47,7 @@ type followerSample struct {
 	behind float32
 }
 
-// add records the changes since the previous status.
+// add appends a sample computed from the difference between st and the previous status, and drops samples older than sampleSpan.
 func (h *sampleHistory) add(at time.Time, st server.Status, verdict health.Verdict) {
 	before, seconds := h.before, at.Sub(h.beforeAt).Seconds()
 	h.before, h.beforeAt = st, at

@@ -12,13 +12,13 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// sentence returns a text with a capital letter and a full stop.
+// sentence capitalizes the first letter of text, and makes it end with a full stop.
 func sentence(text string) string {
 	first, size := utf8.DecodeRuneInString(text)
 	return string(unicode.ToUpper(first)) + strings.TrimSuffix(text[size:], ".") + "."
 }
 
-// describeEvent returns an event of the server self as a sentence.
+// describeEvent describes an event in one sentence. self is the id of the server on which the event occurred.
 func describeEvent(e server.Event, self raft.ServerID) string {
 	text := describeKind(e, self)
 	if e.Err != nil && !errors.Is(e.Err, server.ErrClosed) {
@@ -27,7 +27,7 @@ func describeEvent(e server.Event, self raft.ServerID) string {
 	return sentence(text)
 }
 
-// resolvedPrefix begins the error of an EventProblem that reports the end of a problem.
+// resolvedPrefix is the prefix of an EventProblem's error text if the problem has been resolved.
 const resolvedPrefix = "resolved: "
 
 func describeKind(e server.Event, self raft.ServerID) string {

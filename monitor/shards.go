@@ -15,7 +15,7 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// countShards returns what the catalog shows of the health of the shards. It reads no replica.
+// countShards counts the shards by health. It uses only the catalog, not the status of any replica.
 func countShards(state *catalog.State) (c health.ShardCounts) {
 	for _, r := range state.Groups {
 		if r.Phase != catalog.Active && r.Phase != catalog.Recovering {
@@ -50,9 +50,10 @@ func workOf(g *server.GroupStatus) work {
 	return work{g.Commands, g.Reads.Linearizable + g.Reads.Lease + g.Reads.Bounded + g.Reads.Stale}
 }
 
-// shardWork sums up the work of shards. A plain sum would fall when a replica leaves, which Prometheus takes for a restart.
+// shardWork accumulates the command and query counts of this server's shards. Simply adding up the current replicas'
+// counters would make the total drop when a replica leaves, which Prometheus treats as a restart.
 type shardWork struct {
-	mu     sync.Mutex // held from reading the status until it is added, so that no older status follows a newer one
+	mu     sync.Mutex // held while a status is read and added, so that statuses are added in order
 	last   map[raft.GroupID]work
 	byKind map[string]work
 }
@@ -70,7 +71,7 @@ func (w *shardWork) add(state *catalog.State, shards []server.GroupStatus) {
 			continue
 		}
 		before, sum := last[id], w.byKind[r.Kind]
-		// Count from zero if the replica has left and returned.
+		// Count from zero if the counters have dropped: the replica has left this server and returned.
 		if now.commands < before.commands || now.reads < before.reads {
 			before = work{}
 		}
@@ -125,7 +126,7 @@ const (
 	mapProblemsMax = 20
 )
 
-// The marks of a replica on the map.
+// The characters that represent a replica's state in mapRow.Marks.
 const (
 	markNone     = '.'
 	markFollower = 'f'
@@ -135,21 +136,22 @@ const (
 	markProblem  = 'p'
 )
 
-// shardMap is the response of /shards. The shards of all sets form one list, and the map shows one part of it.
+// shardMap is the response of /shards: a grid of servers and shards. The shards of all sets are split into parts of at
+// most mapShardsMax, and each response shows one part.
 type shardMap struct {
 	Sets     int
 	Paused   bool
 	Stages   map[health.Stage]int
 	Servers  []mapRow
-	Parts    []string // the name of each part
+	Parts    []string // the label of each part, which names its first and last shard
 	Part     int
-	Shards   []string // the name of each shard of this part
-	Problems []string // of all parts, as far as this server knows them
+	Shards   []string // the names of the shards in the part being shown
+	Problems []string // the shard problems that this server knows of, including those in other parts
 }
 
 type mapRow struct {
 	health.ServerShards
-	Marks string // one for each shard of the part
+	Marks string // one character, such as markLeader, for each entry of shardMap.Shards
 }
 
 func (h *handler) serveShards(w http.ResponseWriter, r *http.Request) {
@@ -158,7 +160,7 @@ func (h *handler) serveShards(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "this server has no catalog of shards", http.StatusNotFound)
 		return
 	}
-	part, _ := strconv.Atoi(r.FormValue("part")) // Any other text chooses the first part.
+	part, _ := strconv.Atoi(r.FormValue("part")) // Ignore the error: text that is not a number selects the first part.
 	st := h.server.StatusFrom(catalog.Group+1, math.MaxInt)
 	m := mapper{state: state, self: storeOf(&st), local: make(map[raft.GroupID]*server.GroupStatus, len(st.Groups))}
 	for i := range st.Groups {
@@ -167,7 +169,7 @@ func (h *handler) serveShards(w http.ResponseWriter, r *http.Request) {
 	writeJSON(w, m.draw(part))
 }
 
-// mapper draws the map from the catalog and from this server's replicas. It asks no other server.
+// mapper builds a shardMap from the catalog and from this server's replicas. It asks no other server.
 type mapper struct {
 	state *catalog.State
 	self  catalog.Store
@@ -212,7 +214,7 @@ func (m mapper) draw(part int) shardMap {
 	return view
 }
 
-// describePart returns the name of a part, and appends its problems.
+// describePart returns the label for one part of the shard map, and appends the problems of its shards to problems.
 func (m mapper) describePart(records []*catalog.Record, problems *[]string) string {
 	name, before := shardName(records[0])+" to "+shardName(records[len(records)-1]), len(*problems)
 	for _, r := range records {

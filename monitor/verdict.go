@@ -17,10 +17,12 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// verdictAgeMax is how long a verdict is reused, so that many open pages cause no more surveys than one.
+// verdictAgeMax is how long a verdict on the cluster's health is cached, so that many open browser tabs cause no more
+// surveys than a single tab.
 const verdictAgeMax = time.Second
 
-// verdictAgePerGroup extends that time on a server with many groups, because a survey asks about each of them.
+// verdictAgePerGroup, multiplied by the number of groups, replaces verdictAgeMax if the product is larger. A survey asks
+// about every group, so a server with many groups caches its verdict longer.
 const verdictAgePerGroup = 6 * time.Millisecond
 
 // clusterView is the response of /verdict.
@@ -33,23 +35,24 @@ type clusterView struct {
 // serverView describes a server that has sent a report since the local server started.
 type serverView struct {
 	ID       raft.ServerID
-	Version  string // as last reported
-	Page     string // the URL of its page, or empty if none is known
-	Problems int    // 0 while it sends no report
+	Version  string // the version that the server last reported
+	Page     string // the URL of the server's monitoring page, or empty if unknown
+	Problems int    // the number of the server's problems; 0 if it did not answer the last survey
 }
 
-// judge surveys the cluster for one server, and records an event when another server goes down or returns.
+// judge asks the other servers for their status and assesses the cluster's health. It records an event when another
+// server goes down or comes back up.
 type judge struct {
 	server *server.Server
 	self   raft.ServerID
 	events *eventHistory
 
-	turn    chan struct{} // a semaphore that guards the fields below; unlike a mutex, a request can stop waiting for it
+	turn    chan struct{} // a semaphore that guards the fields below; not a mutex, so that waiting can be cancelled
 	latest  clusterView
-	counted *catalog.State // the catalog that shards describes
+	counted *catalog.State // the catalog state from which the shards field was computed
 	shards  health.ShardCounts
 	servers map[raft.ServerID]serverView
-	wasUp   map[raft.ServerID]bool // has no key for a server that was never seen up
+	wasUp   map[raft.ServerID]bool // whether each server was up at the last survey; no key if it was never seen up
 }
 
 func newJudge(s *server.Server, events *eventHistory) *judge {
@@ -89,8 +92,8 @@ func (j *judge) view(ctx context.Context) (clusterView, error) {
 	return j.latest, nil
 }
 
-// withoutFormerGroups leaves out the groups that the server was removed from, unless it is in no other group. Its
-// membership of such a group is out of date.
+// withoutFormerGroups drops the reports of groups that s was removed from, because s has an outdated member list for
+// them. If that would leave nothing, it returns all reports.
 func withoutFormerGroups(s *server.Server, reports []wire.ReplicaReport) []wire.ReplicaReport {
 	kept := slices.DeleteFunc(slices.Clone(reports), func(r wire.ReplicaReport) bool {
 		g, _ := s.GroupStatus(r.Group)
@@ -102,7 +105,7 @@ func withoutFormerGroups(s *server.Server, reports []wire.ReplicaReport) []wire.
 	return kept
 }
 
-// membersByID returns one judgement for each server. A server counts as up if it is up in any group.
+// membersByID returns the health of each server, merged across groups. A server counts as up if it is up in any group.
 func membersByID(v health.Verdict) map[raft.ServerID]health.Member {
 	members := make(map[raft.ServerID]health.Member)
 	for _, g := range v.Groups {
@@ -139,7 +142,7 @@ func (j *judge) recordChanges(members map[raft.ServerID]health.Member) {
 		switch {
 		case id == j.self, m.Up == wasUp:
 			continue
-		case m.Unknown && !reports: // Add no event for a server that has not reported: an old one never does.
+		case m.Unknown && !reports: // Add no event if the server has never reported: old releases send no reports.
 			continue
 		case seen:
 			j.events.add(newMemberRecord(m, time.Now()))
@@ -148,15 +151,15 @@ func (j *judge) recordChanges(members map[raft.ServerID]health.Member) {
 	}
 }
 
-// pageURL returns the URL of the page of a server that has the given address for Raft traffic, and whose monitoring
-// port listens on listen. It is empty if that port is only for the loopback interface of another machine.
+// pageURL returns the URL of a server's monitoring page. listen is the listen address of its monitoring port, and address
+// is its Raft address. The result is empty if the port listens only on the loopback interface of another machine.
 func pageURL(listen, address string) string {
 	port, err := netip.ParseAddrPort(listen)
 	if err != nil {
 		return ""
 	}
 	host, _, err := net.SplitHostPort(address)
-	ip, _ := netip.ParseAddr(host) // A name leaves ip invalid.
+	ip, _ := netip.ParseAddr(host) // Ignore the error: for a host name, ip is invalid and so not a loopback address.
 	switch {
 	case port.Addr().IsUnspecified() && err == nil:
 		_, number, _ := net.SplitHostPort(listen)

@@ -30,7 +30,7 @@ type Files struct {
 	pendingRemoval map[string]bool      // the files to remove when their last reader closes
 
 	recordLocks [16]sync.Mutex // serialize access to record files; the group id selects the lock
-	packs       sync.Map       // from raft.GroupID to *pack
+	packs       sync.Map       // the cached record packs: maps the id from packGroup to *pack
 }
 
 var _ Snapshots = (*Files)(nil)
@@ -240,8 +240,8 @@ func (f *Files) List(group raft.GroupID) ([]raft.SnapshotMeta, error) {
 // Remove deletes a snapshot's files. If a file is open for reading, deletion is deferred until it is closed. A file
 // that is still being written is not deleted.
 //
-// A sync point has no file. For it, Remove deletes the files up to its index that List does not return: unfinished
-// transfers, and files with a damaged header.
+// If meta is a sync point (see SnapshotMeta.IsSyncPoint), it has no file. Remove then deletes the files up to meta.Index
+// that List does not return: unfinished transfers, and files with a damaged header.
 func (f *Files) Remove(meta raft.SnapshotMeta) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()

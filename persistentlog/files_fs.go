@@ -168,8 +168,8 @@ func syncParent(dir string) error {
 	return syncAndClose(f)
 }
 
-// syncAndClose syncs and closes a directory. Windows cannot sync a directory, and NTFS journals directory entries
-// itself.
+// syncAndClose syncs and closes a directory. It skips the sync on Windows, where directories cannot be synced and NTFS
+// journals directory entries itself.
 func syncAndClose(dir *os.File) error {
 	var err error
 	if runtime.GOOS != "windows" {

@@ -21,19 +21,19 @@ const (
 	packValueMax = 1 << 10 // a larger value gets a file of its own
 )
 
-// isPacked reports whether a record may be in a pack. Damage to a pack affects many groups, so it holds only records that
-// a server can recreate. The default group has files of its own.
+// isPacked reports whether a record may be stored in a pack, a file shared by 256 groups. Damage to a pack affects many
+// groups, so packs hold only records that a server can recreate. The default group's records are never packed.
 func isPacked(group raft.GroupID, name string) bool {
 	return group != raft.DefaultGroup && (name == "application" || name == "empty_state" || name == "placement")
 }
 
-// packGroup returns the id under which a group's pack is stored.
+// packGroup returns the artificial group id whose directory holds the pack for the given group.
 func packGroup(group raft.GroupID) raft.GroupID { return ^(group >> packIDBits) ^ 1<<59 }
 
-// packKey is the last byte of a group's id, followed by a record's name.
+// packKey returns a record's key within its pack: the low byte of the group id, followed by the record's name.
 func packKey(group raft.GroupID, name string) string { return string([]byte{byte(group)}) + name }
 
-// pack is the cached content of one pack.
+// pack caches one pack file, which holds the small records of 256 groups.
 type pack struct {
 	files   *Files
 	id      raft.GroupID
@@ -45,7 +45,7 @@ type pack struct {
 	pending *packWrite        // the changes for the next write, or nil
 }
 
-// packWrite is one write of a pack. writeMu guards done and err.
+// packWrite is a batch of changes that are written to a pack together. pack.writeMu guards done and err.
 type packWrite struct {
 	changes map[string][]byte // a nil value deletes the entry
 	done    bool

@@ -46,7 +46,7 @@ type fileReader struct {
 	layout fileLayout
 
 	nextPiece int64  // the number of the next piece to read
-	skipBytes int    // the number of bytes in that piece that precede the requested offset
+	skipBytes int    // the bytes to skip at the start of nextPiece, to reach the requested offset
 	buf       []byte // the buffer for one piece and its checksum
 	unread    []byte // the bytes of the current piece that Read has not returned yet
 	fromStart bool   // true if reading started at offset 0

@@ -40,7 +40,7 @@ const RecordBytesMax = 1 << 20
 var ErrNoRecord = fmt.Errorf("persistentlog: no such record: %w", fs.ErrNotExist)
 
 // A record's file is named NAME-GENERATION.record. FS.Rename cannot replace a file, so each write creates the next
-// generation, and the highest one counts. The file contains the magic, the value and a checksum.
+// generation, and only the highest generation is read. The file contains the magic, the value and a checksum.
 const (
 	recordMagic     = "oarrecd\x01" // The last byte is the format version.
 	suffixRecord    = ".record"
@@ -181,7 +181,7 @@ func (f *Files) writeOwnFile(group raft.GroupID, name string, value []byte) erro
 }
 
 func (f *Files) writeRecordFile(path string, b []byte) (err error) {
-	if err := f.fs.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) { // A crash may have left the file.
+	if err := f.fs.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) { // Remove any file left by a crash.
 		return err
 	}
 	file, err := f.fs.Create(path)
@@ -198,7 +198,8 @@ func (f *Files) writeRecordFile(path string, b []byte) (err error) {
 // DeleteRecord implements Records.
 func (f *Files) DeleteRecord(group raft.GroupID, name string) error {
 	defer f.lockRecords(group)()
-	// Delete the record's own file first. Otherwise a crash could uncover an older value.
+	// Delete the record's separate file before its pack entry. That file may hold an older value, which a crash in between
+	// would otherwise make visible.
 	if err := f.deleteOwnFile(group, name); err != nil || !isPacked(group, name) {
 		return err
 	}
@@ -212,7 +213,8 @@ func (f *Files) deleteOwnFile(group raft.GroupID, name string) error {
 	}
 	dir := groupDir(group)
 	for _, generation := range generations {
-		// Older generations must be durably gone first. Otherwise a crash could bring an older value back.
+		// Sync before each removal, so that older generations are durably removed first. Otherwise a crash could bring an
+		// older value back.
 		if err := f.fs.SyncDir(dir); err != nil {
 			return f.recordError("sync", dir, err)
 		}

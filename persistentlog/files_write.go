@@ -22,7 +22,7 @@ type fileWriter struct {
 	layout     fileLayout
 
 	writtenBytes  int64  // the number of snapshot bytes written so far
-	checksum      uint32 // the checksum of those bytes
+	checksum      uint32 // the checksum of the snapshot bytes written so far
 	buf           []byte // the current piece, which has not been written to the file yet
 	unsyncedBytes int64
 	err           error // the first error; nothing is written after it
@@ -60,7 +60,7 @@ func (f *Files) newWriter(meta raft.SnapshotMeta) (*fileWriter, error) {
 	if err := f.fs.SyncDir("."); err != nil {
 		return nil, f.wrapError("sync the parent directory of", dir, err)
 	}
-	f.mu.Lock() // only now, so that other groups do not wait for the sync
+	f.mu.Lock() // Lock only after the sync, so that other groups do not wait for it.
 
 	defer f.mu.Unlock()
 	place := snapshotKey{meta.Group, meta.Index}
@@ -95,8 +95,8 @@ func (f *Files) newWriter(meta raft.SnapshotMeta) (*fileWriter, error) {
 	return w, nil
 }
 
-// choosePartialFile returns the number of the newest partial file of this transfer, or fresh if there is none. It
-// removes the group's other partial files, except those that are being written.
+// choosePartialFile returns the number of the newest partial file of this transfer, or the unused number passed as fresh
+// if there is no such file. It removes the group's other partial files, except those that are being written.
 func (w *fileWriter) choosePartialFile(files []snapshotFile, fresh uint64) (uint64, error) {
 	number := fresh
 	for _, s := range files {
@@ -307,7 +307,8 @@ func (w *fileWriter) publish(meta raft.SnapshotMeta) error {
 		return errors.Join(f.wrapError("rename", w.name, err), f.removeFile(w.name))
 	}
 	if err := f.fs.SyncDir(groupDir(meta.Group)); err != nil {
-		// No caller knows about this snapshot yet, so it does not matter whether the new name survives a crash.
+		// Remove the file without a sync. No caller knows about this snapshot yet, so it does not matter whether it reappears
+		// after a crash.
 		return errors.Join(f.wrapError("sync the directory of", w.finalName, err), f.removeFile(w.finalName))
 	}
 	// The error can be ignored: an older copy that remains is deleted when Remove is called for the snapshot.

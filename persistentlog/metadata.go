@@ -14,8 +14,8 @@ import (
 //
 // Read-only methods may be called concurrently. All other methods require external locking.
 type GroupMetadata struct {
-	// In state, a First or Next of 0 stands for 1. Time and Chain stay zero, because State takes them from the last
-	// block.
+	// state holds the metadata. A First or Next of 0 means 1. Time and Chain stay zero, because the State method takes them
+	// from the last block.
 	state State
 }
 
@@ -139,8 +139,7 @@ func (s *GroupMetadata) Apply(u Update) {
 		at := u.Snapshot.Index
 		s.state.First, s.state.Next = at+1, at+1
 		s.state.Trail, s.state.Memberships = nil, nil
-		// The commit index must not point past the end of the log, and the entries after the snapshot were just
-		// discarded.
+		// Limit the commit index to the snapshot's index, because the entries after the snapshot were just discarded.
 		s.state.Commit = min(s.state.Commit, at)
 	}
 	for _, b := range u.Blocks {

@@ -16,7 +16,7 @@ type SpaceManaged interface {
 // The methods may be called from any goroutine and may block on disk I/O. All calls finish before the log is closed.
 type SpaceManager = Room
 
-// Room is the declared name of SpaceManager. Prefer SpaceManager in new code.
+// Room is the type for which SpaceManager is an alias. Prefer SpaceManager in new code.
 type Room interface {
 	// Look reports the available disk space and adjusts the size of the reserve. Its argument is the number of
 	// additional bytes that the server may need for snapshots and incoming entries. An error means that the available
@@ -42,7 +42,7 @@ var ErrNoSpace = errors.New("persistentlog: not enough disk space")
 // SpaceState is the result of SpaceManager.Look. All sizes are in bytes.
 type SpaceState = RoomState
 
-// RoomState is the declared name of SpaceState. Prefer SpaceState in new code.
+// RoomState is the type for which SpaceState is an alias. Prefer SpaceState in new code.
 type RoomState struct {
 	// Path is the log directory. It tells the operator on which file system to free space.
 	Path string

@@ -16,7 +16,8 @@ func Validate(updates []Update, metadata func(raft.GroupID) *GroupMetadata) erro
 		return validateUpdate(metadata(updates[0].Group), updates[0])
 	}
 	type seen struct {
-		// meta has the group's earlier updates applied. It is nil until a second update for the group appears.
+		// metadata is a copy of the group's metadata with the earlier updates applied. It is nil until a second update for
+		// the group appears.
 		metadata *GroupMetadata
 		first    int
 	}

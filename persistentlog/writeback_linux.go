@@ -8,9 +8,8 @@ import (
 	"github.com/oarlock/oarlock/internal/system/eintr"
 )
 
-// startWriteback waits until the bytes before from are on disk, and then starts writing the given range in the
-// background. Unlike a sync, it keeps the disk busy and commits no metadata, which halves the time needed for a
-// snapshot of 256 MiB.
+// startWriteback waits until all bytes before the given range are on disk, and then starts writing that range in the background.
+// Unlike a sync, it keeps the disk busy and commits no metadata, which halves the time needed for a snapshot of 256 MiB.
 func (f diskFile) startWriteback(from, size int64) error {
 	raw, err := f.SyscallConn()
 	if err != nil {

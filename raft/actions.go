@@ -47,8 +47,7 @@ type Actions struct {
 	// Membership is set if the membership changed in this turn. Connect to its members.
 	Membership *MembershipAt
 
-	// GaveUp is set if this leader gave up a membership change in this turn. That is final only when ChangeEnded is
-	// set.
+	// GaveUp is set if this leader aborted a membership change in this turn. The abort is not final until ChangeEnded is set.
 	GaveUp *GaveUp
 	// ChangeEnded is set on a leader when a membership change is over: its final membership was committed in this turn,
 	// or ChangeMembership found nothing to change. Use it to answer callers that are waiting for the change.
@@ -65,9 +64,9 @@ type Actions struct {
 // Blocks belongs to the Actions: copy the slice if you keep it after the turn.
 type Save struct {
 	Seq SaveSeq
-	// Hard is saved if it is not nil.
+	// Hard is the term and vote to save, or nil if there is no change.
 	Hard *HardState
-	// Birth is saved if it is not nil.
+	// Birth is the bootstrap record to save, or nil if there is no change.
 	Birth *Birth
 	// Blocks continue the log. If the first one begins at or below the last index of the log, it replaces everything
 	// from its own index on, in the same atomic save.
@@ -89,16 +88,16 @@ type Send struct {
 	Wait SaveSeq
 }
 
-// GaveUp describes a membership change that was given up, and the new member that was the cause.
+// GaveUp describes why a membership change was aborted, and which new member caused the abort.
 type GaveUp struct {
 	Member Member // Member is zero if the change was cancelled, or if no single new member was the cause.
-	Reason string // a constant text
+	Reason string // why the change was aborted; always a string constant
 }
 
-// ChangeEnded is a committed membership in which no change is open.
+// ChangeEnded is the outcome of a membership change. At is the resulting committed membership.
 type ChangeEnded struct {
 	At     MembershipAt
-	GaveUp *GaveUp // GaveUp is nil if the change was made, or if this leader knows of no change.
+	GaveUp *GaveUp // GaveUp is why the change was aborted; nil on success, or if this leader saw no change.
 }
 
 // Fill asks the server to read entries from the log in the background, for an append request to a follower.
@@ -111,7 +110,7 @@ type Fill struct {
 	MaxBytes int
 }
 
-// FillResult says how a fill ended.
+// FillResult is the outcome of the log read that a Fill requested.
 type FillResult uint8
 
 const (
@@ -133,7 +132,7 @@ type Read struct {
 	Err error
 }
 
-// Install names a snapshot to fetch and from whom.
+// Install identifies a snapshot to fetch and the server to fetch it from.
 type Install struct {
 	From      ServerID
 	FromStore StoreID
@@ -211,7 +210,7 @@ type Trace struct {
 	Index   Index
 	Server  ServerID
 	Refusal Refusal
-	Reason  string // a constant text, or empty
+	Reason  string // a string constant whose meaning depends on Kind, or empty
 	Elapsed time.Duration
 }
 

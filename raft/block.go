@@ -82,7 +82,7 @@ func AppendEntryHeader(buf []byte, size int) []byte {
 	return append(buf, 0xc6, byte(size>>24), byte(size>>16), byte(size>>8), byte(size))
 }
 
-// ParseBlock reads one whole block, and verifies its checksum, its fields and the limits of its entries. The block
+// ParseBlock reads one whole block, and verifies its checksum, its fields and the lengths of its entries. The block
 // refers to record, which must not change afterwards. Every error matches ErrBadBlock.
 func ParseBlock(record []byte) (Block, error) {
 	meta, size, err := ParseBlockHeader(record)
@@ -216,9 +216,9 @@ func (b Block) Bytes() []byte { return b.encoded }
 // Size returns the length of Bytes.
 func (b Block) Size() int { return len(b.encoded) }
 
-// Clip returns the part of the block from index from up to, but not including, index to. Indexes outside the block are
-// ignored, and an empty part is the zero Block. A part has its own header and a copy of its entries. The whole block is
-// returned without a copy.
+// Clip returns the part of the block in the index range [from, to). Indexes outside the block are ignored, and an empty
+// result is the zero Block. If the range covers the whole block, Clip returns b without copying. Otherwise the result has
+// its own header and a copy of the entries.
 func (b Block) Clip(from, to Index) Block {
 	from, to = max(from, b.First()), min(to, b.Next())
 	if from >= to {

@@ -109,8 +109,8 @@ func (n *Node) adoptBootstrap(b Birth, how string) {
 	n.trace(Trace{Kind: TraceBootstrap, Reason: how})
 }
 
-// continueBootstrap runs after a save. The proposer sends its record as soon as that is durable, because every member
-// repeats its requests while it waits.
+// continueBootstrap counts this server's own confirmation after a save. If this server proposed the bootstrap record and
+// the record is now durable, it is sent without delay, because every member keeps repeating its requests until then.
 func (n *Node) continueBootstrap() {
 	if n.isBootstrapProposer() && n.HasSavedBootstrap() && !n.bootstrap.hasConfirmed(n.config.ID) {
 		n.bootstrap.retryAt = n.clock.now
@@ -126,8 +126,8 @@ func (n *Node) countOwnBootstrap() {
 	n.countBootstrapConfirmation(n.config.ID)
 }
 
-// countBootstrapConfirmation completes the bootstrap after the last confirmation, and notifies the other voters. They do
-// not pass that on: a voter that misses the message repeats its request.
+// countBootstrapConfirmation records that a voter has saved the bootstrap record. Once all voters have, it completes the
+// bootstrap and notifies them. They do not forward the notification: a voter that misses it repeats its request.
 func (n *Node) countBootstrapConfirmation(id ServerID) {
 	b := &n.bootstrap
 	if !b.hasConfirmed(id) {
@@ -146,7 +146,7 @@ func (n *Node) countBootstrapConfirmation(id ServerID) {
 	}
 }
 
-// completeBootstrap marks the bootstrap as complete. The server with the highest rank starts an election immediately,
+// completeBootstrap marks the bootstrap as complete. The server that firstLeader selects starts an election immediately,
 // so that the group does not wait an election timeout for its first leader.
 func (n *Node) completeBootstrap() {
 	if n.bootstrapped {
@@ -188,8 +188,8 @@ func (n *Node) handleBootstrapRequest(m *Message) {
 			return
 		}
 		if own.IsZero() && m.From > n.config.ID {
-			// Do not respond. Without a record, a response only shows this server's store, which only the proposer
-			// needs.
+			// Do not respond. This server has no bootstrap record, so a response would carry only its store id. Only the
+			// proposer, which has the lowest server id, needs that.
 			n.proposeBootstrap()
 			return
 		}

@@ -15,9 +15,9 @@ const (
 	ChangeAddLearner ChangeKind = 2 // ID, Store, Address: adds a learner
 	ChangePromote    ChangeKind = 3 // ID: a learner becomes a voter
 	ChangeDemote     ChangeKind = 4 // ID: a voter becomes a learner
-	ChangeRemove     ChangeKind = 5 // ID
+	ChangeRemove     ChangeKind = 5 // ID: removes the member
 	ChangeReplace    ChangeKind = 6 // ID, Store, Address: replaces the member's lost store by a new one
-	ChangeAddress    ChangeKind = 7 // ID, Address: where the member is reached now
+	ChangeAddress    ChangeKind = 7 // ID, Address: changes the member's address
 )
 
 var changeNames = [...]string{
@@ -42,8 +42,9 @@ type Change struct {
 // ErrChange is matched by the errors of changes that are impossible with the current membership.
 var ErrChange = errors.New("raft: impossible change")
 
-// After returns the membership that results if all changes are made to m. m must have no open change, and the result
-// has none. The order of the changes does not matter. If two of them concern the same server, the result is an error.
+// After returns the membership that results if all changes are made to m. No change may be in progress in m, and none is
+// in progress in the result. The order of the changes does not matter. If two of them concern the same server, the result
+// is an error.
 func (m Membership) After(changes []Change) (Membership, error) {
 	if m.Changing() {
 		return Membership{}, withReason(ErrChange, "another change is in progress")
@@ -162,7 +163,7 @@ func indexOf(list []Member, id ServerID) int {
 // sameVoters reports whether two lists hold the same servers.
 func sameVoters(a, b []Member) bool { return slices.EqualFunc(a, b, Member.sameIdentity) }
 
-// firstStage returns the first membership entry of a change from the settled membership m to w.
+// firstStage returns the first membership entry of a change from m to the wanted membership w. No change may be in progress in m.
 func (m Membership) firstStage(w Membership) Membership {
 	if sameVoters(m.Voters, w.Voters) {
 		return w.Clone() // The voters stay the same, so one entry is enough.

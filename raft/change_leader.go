@@ -40,8 +40,8 @@ type MembershipChange struct {
 	// store that is being replaced. Forced is not stored in the log, so a new leader that takes over the change runs
 	// the checks. If they fail, it eventually aborts the change, unless you repeat the request with Forced.
 	Forced bool
-	// Cancel gives up the open change. This is possible only while its new members catch up. Changes must be empty. If
-	// no change is open, there is nothing to do.
+	// Cancel aborts the change in progress, if there is one. This is possible only while its new members are still catching
+	// up. Changes must be empty.
 	Cancel bool
 }
 
@@ -87,8 +87,8 @@ func (m Membership) containsChange(c Change) bool {
 	return false
 }
 
-// ChangeMembership begins a change. This leader or a later one completes it or gives it up. To request a change that is
-// already made or in progress is not an error, and begins nothing.
+// ChangeMembership begins a change. This leader or a later one completes or aborts it. If the change is already made or
+// in progress, the call succeeds without starting another.
 //
 // If the call succeeds, Actions.ChangeEnded later reports the final, committed membership. Use Membership.Holds to see
 // whether the change was made. If this server loses leadership first, nothing is reported; repeat the request on the
@@ -170,8 +170,8 @@ func (n *Node) appendMembership(m Membership) {
 		n.leadership.quorumContactAt = n.clock.now
 	}
 	if m.Joint() {
-		// End the lease. Only the old voters have promised it, and the new voters will soon be able to elect a leader
-		// without them (lease.go).
+		// End the lease. Only the old voters have promised not to elect another leader, and the new voters will soon be able
+		// to elect a leader without them (lease.go).
 		n.leadership.leaseEnd = 0
 	}
 	index := n.terms.next
@@ -254,8 +254,8 @@ func (n *Node) advanceChange() {
 const (
 	// slowCatchUpRoundsMax is the number of consecutive slow rounds after which the change is aborted.
 	slowCatchUpRoundsMax = 10
-	// catchUpStallTimeouts is the number of JoinTimeouts for which the member's log and its snapshot download may both
-	// make no progress, for example while it restores a snapshot.
+	// catchUpStallTimeouts is how long a new member may stall before the change is aborted, as a multiple of JoinTimeout. A
+	// member stalls if neither its log nor its snapshot download advances, for example while it restores a snapshot.
 	catchUpStallTimeouts = 10
 )
 
@@ -314,8 +314,8 @@ func (p *progress) unreachableReason() string {
 }
 
 // updateCatchUpRound ends the current catch-up round if the member has all entries that were committed when the round
-// started. A round is fast if it took less than enough, an election timeout. After a fast round, the remaining entries
-// should take no longer, so making the member a voter does not stall the group.
+// started. A round is fast if it took less than an election timeout, which the caller passes as the last argument. After
+// a fast round, the remaining entries should take no longer, so making the member a voter does not stall the group.
 func (p *progress) updateCatchUpRound(last Index, now, enough time.Duration) {
 	if p.catchUpTarget == 0 {
 		p.catchUpTarget, p.catchUpStartedAt = last, now
@@ -336,7 +336,8 @@ func (p *progress) isCaughtUp(now, enough time.Duration) bool {
 	return p.lastRoundFast && now-p.catchUpStartedAt < enough
 }
 
-// isLeaving reports whether this leader is no longer a voter. It then leads only until that membership is committed.
+// isLeaving reports whether this leader is no longer a voter. It then stays leader only until its removal or demotion is
+// committed.
 func (n *Node) isLeaving() bool {
 	return !n.membership().IsVoter(n.config.ID, n.config.Store)
 }
@@ -375,8 +376,8 @@ func (n *Node) checkChangeSafety(m, w Membership, forced bool) error {
 			return n.justElectedError(fmt.Sprintf("it does not know yet whether server %d still runs on the store that is to be replaced", old.ID))
 		}
 	}
-	// A future voter counts as able if it is reachable or not a member yet, because the leader waits for it to catch
-	// up.
+	// able reports whether a voter can count towards the new majority. A server that is not a voter yet counts if it is
+	// reachable or has not been added yet, because the leader will wait for it to catch up.
 	able := func(v Member) bool {
 		return n.canReplicate(v) || !slices.ContainsFunc(m.Voters, v.sameIdentity) && (n.isReachable(v) || !slices.ContainsFunc(m.Members(), v.sameIdentity))
 	}

@@ -106,7 +106,7 @@ func (n *Node) advanceClock(now time.Duration) {
 		if !n.saves.pauseGraceUsed { // Give the disk more time, because it may have been paused too.
 			n.saves.progressedAt, n.saves.pauseGraceUsed = now, true
 		}
-		if !n.execution.pauseGraceUsed { // Do the same for the state machine.
+		if !n.execution.pauseGraceUsed { // Give the state machine more time, because it may have been paused too.
 			n.execution.progressedAt, n.execution.pauseGraceUsed = now, true
 		}
 	}

@@ -31,8 +31,8 @@ type Config struct {
 	// sent before a restart.
 	Run RunID
 
-	// Priority: a leader transfers leadership to a voter with a higher priority that has caught up. Elections ignore
-	// it. Default: 0.
+	// Priority is this server's leadership priority. A leader transfers leadership to a voter that has a higher priority
+	// and has caught up. Elections ignore priorities. Default: 0.
 	Priority uint8
 
 	// ClockDriftPPM, if it is not zero, allows leases (Node.Lease). It is the maximum difference between the rates of
@@ -49,8 +49,8 @@ type Config struct {
 	InflightMessagesMax int // unacknowledged messages per follower. Default: 256
 	UncommittedBytesMax int // uncommitted bytes in the leader's log. Default: 64 MiB
 
-	// SnapshotsOnDemand allows sync points as snapshot pointers (SnapshotMeta.IsSyncPoint). A leader's server must then
-	// follow Node.SnapshotDemand. A server that cannot restore its state may be elected if no other server is.
+	// SnapshotsOnDemand allows snapshot pointers that have no file (SnapshotMeta.IsSyncPoint). The leader's server must then take a
+	// snapshot when Node.SnapshotDemand asks for one. As a last resort, a server that cannot restore its state may also be elected.
 	SnapshotsOnDemand bool
 
 	// Seed is the seed of the random election timeouts. Give each server a different one.

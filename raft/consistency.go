@@ -38,7 +38,7 @@ func (l Level) String() string {
 	return fmt.Sprintf("level-%d", uint8(l))
 }
 
-// Consistency is what the answer of a query has to reflect. The zero value is Linearizable.
+// Consistency specifies how recent a query's result must be. The zero value is Linearizable.
 type Consistency struct {
 	Level Level
 	// MaxAge is the maximum staleness of a Bounded query. For example, with one second the result includes every write

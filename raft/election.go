@@ -6,8 +6,9 @@ import "time"
 type electionState struct {
 	randomState uint64
 	timeoutAt   time.Duration // timeoutAt is the time at which the election timer expires.
-	held        bool          // held is true while the server postpones the campaign that is due.
-	// pauseGraceUsed is true if a pause restarted the timer, and nothing else has restarted it since.
+	held        bool          // held is true while the server postpones an election that is due.
+	// pauseGraceUsed is true if the election timer was restarted because the process had been paused, and nothing else has
+	// restarted it since.
 	pauseGraceUsed bool
 	// restoring is true while the state machine is being restored from a snapshot and cannot serve clients.
 	restoring    bool
@@ -15,8 +16,8 @@ type electionState struct {
 	quarantined  bool // quarantined is true if the state machine differs from the majority's.
 	// installedIndex is the index of the snapshot that was installed after needSnapshot was set, or zero.
 	installedIndex Index
-	// leaderlessTimeouts counts the election timeouts of a server that cannot campaign, since it last knew a leader
-	// with a quorum.
+	// leaderlessTimeouts counts the election timeouts at which this server was not allowed to campaign. It is reset when a
+	// leader shows that it has a quorum.
 	leaderlessTimeouts int
 
 	// leaderConfirmedAt is when the leader last reported a newly confirmed round, which proves that it has a quorum.
@@ -24,8 +25,8 @@ type electionState struct {
 	// that can send but not receive confirms no rounds, so it cannot block elections (openraft#2080).
 	leaderConfirmedAt time.Duration
 	leaderConfirmed   bool
-	// promisedAt is like leaderConfirmedAt, but is used for leases. The promise also holds after a new term or a
-	// restart (lease.go).
+	// promisedAt is when this server last promised to withhold its vote, so that the leader can hold a lease. Unlike the
+	// wait after leaderConfirmedAt, the promise survives a new term or a restart (lease.go).
 	promisedAt     time.Duration
 	promised       bool
 	confirmedRound Round // confirmedRound is the latest round that the leader has reported as confirmed in this term.
@@ -158,7 +159,7 @@ func (n *Node) startPreVote(now time.Duration) {
 }
 
 // startElection increments the term and requests votes. The requests are held until the new term and the server's own
-// vote are durable. Saved then counts the own vote.
+// vote are durable. Node.Saved then counts that vote.
 func (n *Node) startElection(now time.Duration, forced bool) {
 	n.role, n.leader = RoleCandidate, peer{}
 	n.setHardState(HardState{Term: n.hardState.Term + 1, Vote: n.config.ID, VoteStore: n.config.Store})

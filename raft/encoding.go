@@ -13,25 +13,25 @@ import (
 // The MessagePack methods exist because github.com/vmihailenco/msgpack would otherwise use MarshalText. Do not add
 // MarshalBinary: gob would use it, and could no longer read stored values.
 
-// MarshalText implements encoding.TextMarshaler with the form of String.
+// MarshalText implements encoding.TextMarshaler. It returns the same text as String.
 func (c ClusterID) MarshalText() ([]byte, error) { return []byte(c.String()), nil }
 
-// MarshalText implements encoding.TextMarshaler with the form of String.
+// MarshalText implements encoding.TextMarshaler. It returns the same text as String.
 func (s StoreID) MarshalText() ([]byte, error) { return []byte(s.String()), nil }
 
-// MarshalText implements encoding.TextMarshaler with the form of String.
+// MarshalText implements encoding.TextMarshaler. It returns the same text as String.
 func (r Role) MarshalText() ([]byte, error) { return []byte(r.String()), nil }
 
-// MarshalText implements encoding.TextMarshaler with the form of String.
+// MarshalText implements encoding.TextMarshaler. It returns the same text as String.
 func (s ProgressState) MarshalText() ([]byte, error) { return []byte(s.String()), nil }
 
-// MarshalText implements encoding.TextMarshaler with the form of String.
+// MarshalText implements encoding.TextMarshaler. It returns the same text as String.
 func (r Refusal) MarshalText() ([]byte, error) { return []byte(r.String()), nil }
 
-// UnmarshalText implements encoding.TextUnmarshaler. It accepts the form of String.
+// UnmarshalText implements encoding.TextUnmarshaler. It accepts the text that String returns.
 func (c *ClusterID) UnmarshalText(text []byte) error { return idFromText(text, c) }
 
-// UnmarshalText implements encoding.TextUnmarshaler. It accepts the form of String.
+// UnmarshalText implements encoding.TextUnmarshaler. It accepts the text that String returns.
 func (s *StoreID) UnmarshalText(text []byte) error { return idFromText(text, s) }
 
 // UnmarshalText implements encoding.TextUnmarshaler. It accepts a name or a number.
@@ -73,10 +73,10 @@ func (s ProgressState) MarshalMsgpack() ([]byte, error) { return []byte{msgpackU
 // MarshalMsgpack encodes the value as a MessagePack integer.
 func (r Refusal) MarshalMsgpack() ([]byte, error) { return []byte{msgpackUint8, byte(r)}, nil }
 
-// UnmarshalMsgpack decodes one MessagePack value: 16 bytes, or the form of String.
+// UnmarshalMsgpack decodes one MessagePack value: 16 bytes, or the text that String returns.
 func (c *ClusterID) UnmarshalMsgpack(data []byte) error { return idFromMsgpack(data, c) }
 
-// UnmarshalMsgpack decodes one MessagePack value: 16 bytes, or the form of String.
+// UnmarshalMsgpack decodes one MessagePack value: 16 bytes, or the text that String returns.
 func (s *StoreID) UnmarshalMsgpack(data []byte) error { return idFromMsgpack(data, s) }
 
 // UnmarshalMsgpack decodes one MessagePack value: an integer or a name.

@@ -8,10 +8,10 @@ type ReasonError struct {
 	Reason error // Reason gives the details, without the text of Err.
 }
 
-// Error returns both texts.
+// Error returns the messages of Err and Reason, separated by a colon.
 func (e *ReasonError) Error() string { return e.Err.Error() + ": " + e.Reason.Error() }
 
-// Unwrap returns both errors.
+// Unwrap returns Err and Reason.
 func (e *ReasonError) Unwrap() []error { return []error{e.Err, e.Reason} }
 
 // withReason adds a formatted reason to an error of this package.

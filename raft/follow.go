@@ -66,9 +66,9 @@ func (n *Node) commitTo(index Index) {
 	}
 }
 
-// Committed reports that the entry with this index and term is committed, as a leader has announced outside Raft. The
-// call has no effect unless this server is a follower and has that entry. All earlier entries then match too (Log
-// Matching).
+// Committed notifies the Node that the entry with this index and term is committed. Use it if a leader announces that by
+// other means than a Raft message. The call has no effect unless this server is a follower and has that entry. All
+// earlier entries then match too (Log Matching).
 func (n *Node) Committed(now time.Duration, index Index, term Term) {
 	if !n.beginInput(now) || n.role != RoleFollower || n.hardState.Lost || index <= n.commit {
 		return
@@ -85,7 +85,7 @@ func (n *Node) handleAppendRequest(now time.Duration, m *Message) {
 		return
 	}
 	if n.Erased() {
-		return // Do not acknowledge, because that could make this server a voter before it has a state.
+		return // Do not acknowledge: the leader could make this server a voter while it has no state.
 	}
 	if n.contradictsCommittedLog(m) {
 		n.trace(Trace{Kind: TraceDropped, Server: m.From, Reason: "an append that contradicts what is committed here"})
@@ -105,8 +105,8 @@ func (n *Node) handleAppendRequest(now time.Duration, m *Message) {
 		}
 	}
 	verified := max(m.Next-1, n.commit)
-	// The leader's commit index may be beyond the entries that this message verified. The local entries there could
-	// come from another leader, so they must not be committed (copycat#265).
+	// Commit only entries that this message has verified, even if the leader's commit index is higher. Later local entries
+	// could come from another leader (copycat#265).
 	n.commitTo(min(m.Commit, m.Next-1))
 	n.queueAck(m, verified)
 }

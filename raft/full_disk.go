@@ -33,9 +33,9 @@ func (n *Node) anyDiskFull() bool {
 	return false
 }
 
-// hasFreeSpace reports whether a voter counts toward a majority with free space. An unreachable or lagging voter does
-// not count, because it stores no new entries. Just after an election, voters get the benefit of the doubt, because
-// they have had no time to respond.
+// hasFreeSpace reports whether a voter counts toward a majority with free space. An unreachable or lagging voter does not
+// count, because it stores no new entries. Just after an election, voters are assumed to have space unless they report
+// otherwise, because they have had no time to respond.
 func (n *Node) hasFreeSpace(m Member) bool {
 	if n.isSelf(m) {
 		return !n.diskFull
@@ -59,8 +59,8 @@ func (n *Node) canStoreEntries(m Member) bool {
 		(len(p.inflight) == 0 || n.clock.now-p.progressedAt < n.config.ElectionTimeoutMax)
 }
 
-// withholdsEntries reports whether the leader sends no new entries to a follower with a full disk. While the other
-// voters can commit without that follower, the entries would only use up its reserve. Replication resumes as soon as
+// withholdsEntries reports whether the leader sends no new entries to a follower with a full disk. While the other voters
+// can commit without that follower, the entries would only use up its reserved disk space. Replication resumes as soon as
 // the follower is needed for a quorum.
 func (n *Node) withholdsEntries(p *progress) bool {
 	return p.diskFull && n.quorum().isReached(n.canStoreEntries)
@@ -89,7 +89,7 @@ func (n *Node) transferIfDiskFull() {
 		return
 	}
 	if p := n.successorWithFreeSpace(); p != nil {
-		// This delay applies if the transfer fails.
+		// Delay the next attempt, in case this transfer fails.
 		n.leadership.nextDiskFullTransferAt = now + transferDelayTimeouts*n.config.ElectionTimeoutMax
 		n.beginTransfer(transfer{target: peer{p.member.ID, p.member.Store}, targetFixed: true, reason: "its disk is full"})
 	}

@@ -1,7 +1,7 @@
 package raft
 
-// ReleaseMemory frees the buffers that the Node keeps for reuse, as far as they are empty and large. It makes the result
-// of the last call to Actions invalid, and has no other effect.
+// ReleaseMemory frees the large, empty buffers that the Node keeps for reuse. It invalidates the result of the last call
+// to Actions, and has no other effect.
 func (n *Node) ReleaseMemory() {
 	n.actionBuffers[1-n.currentBuffer].reset()
 	for i := range n.actionBuffers {
@@ -22,15 +22,15 @@ func (n *Node) ReleaseMemory() {
 	}
 }
 
-// release drops an empty slice with space for more than kept elements.
+// release sets *s to nil if it is empty and its capacity exceeds the given number of elements.
 func release[T any](s *[]T, kept int) {
 	if len(*s) == 0 && cap(*s) > kept {
 		*s = nil
 	}
 }
 
-// LendSends gives the Node an empty buffer for the messages of this turn, unless it already has messages. TakeSends takes
-// it back. The groups of a server can thus share a buffer that stays in the processor's cache.
+// LendSends gives the Node an empty buffer for the messages of this turn, unless the Node has already queued messages.
+// TakeSends takes the buffer back. The groups of a server can thus share a buffer that stays in the processor's cache.
 func (n *Node) LendSends(buffer []Send) {
 	if a := n.pendingActions(); len(a.Sends) == 0 {
 		a.Sends = buffer
@@ -46,8 +46,8 @@ func (n *Node) TakeSends() []Send {
 	return buffer[:0]
 }
 
-// Warm reads the memory that the Node refers to and that the next turn is likely to use, and has no other effect. These
-// reads do not depend on each other, so the processor waits for their cache misses together. The result means nothing.
+// Warm prefetches the Node's data for the next turn into the processor's cache, by reading it. These reads do not depend
+// on each other, so the processor waits for their cache misses together. The result means nothing.
 //
 //go:noinline
 func (n *Node) Warm() (sum uint64) {

@@ -32,7 +32,7 @@ type Term uint64
 // Index is the position of an entry in the log. The first entry has index 1; zero means before the first entry.
 type Index uint64
 
-// SaveSeq numbers the saves that one run of a Node asks for, from 1 up, never reused in that run. Zero means none.
+// SaveSeq is the sequence number of a save. Each Node counts its saves from 1 and never reuses a number. Zero means no save.
 type SaveSeq uint64
 
 // Round numbers the heartbeat rounds of one leader in one term, from 1 up, never reused. Zero means none.
@@ -45,7 +45,7 @@ type ReadID uint64
 type Kind uint8
 
 const (
-	// KindCommand is an application command in its session envelope.
+	// KindCommand is an application command, together with the header that identifies its session.
 	KindCommand Kind = 1
 	// KindNoOp is the empty entry that a leader appends at the start of its term (dissertation 3.6.2 and 6.4).
 	KindNoOp Kind = 2
@@ -153,10 +153,9 @@ func hexDigit(c byte) (byte, bool) {
 // kindMax is the highest entry kind that this version can execute.
 const kindMax = KindUpgrade
 
-// CheckKindSupported checks that it is safe to propose an entry of the given kind. Call it on the leader for any kind
-// above KindSession, because an older replica stops at a kind that it does not know. Every member, including learners,
-// must be reachable, support the kind, and have saved the log up to the index saved. The error names a member that does
-// not.
+// CheckKindSupported checks that it is safe to propose an entry of the given kind. Call it on the leader for any kind above
+// KindSession, because an older replica stops at a kind that it does not know. Every member, including learners, must be
+// reachable, support the kind, and have saved the log up to the given index. The error names a member that fails this check.
 func (n *Node) CheckKindSupported(kind Kind, saved Index) error {
 	if n.role != RoleLeader {
 		return ErrNotLeader

@@ -12,8 +12,8 @@ import "time"
 // leadership transfer disables leases for the rest of the term, because voters grant the successor's requests despite
 // their promises.
 
-// Lease returns the index that a read must wait for, if this server is leader and holds a valid lease at the time now.
-// Take that time from the clock after the read request has arrived.
+// Lease returns the index that a read must wait for, if this server is leader and holds a valid lease at the given time.
+// Read that time from the clock after the read request has arrived.
 func (n *Node) Lease(now time.Duration) (Index, bool) {
 	if !n.beginInput(now) {
 		return 0, false
@@ -31,8 +31,9 @@ func (n *Node) currentLease() (Index, bool) {
 	return n.commit, n.clock.now < n.leadership.leaseEnd && n.leadership.confirmedRound >= n.leadership.firstRoundAfterPause
 }
 
-// extendLease extends the lease after a quorum has confirmed round. The heartbeats of round reported an earlier round
-// as confirmed, and basis is the time of that earlier confirmation. No voter's promise can have started before basis.
+// extendLease extends the lease after a quorum has confirmed the given heartbeat round. The lease is measured from basis,
+// the time at which an earlier round was confirmed. Voters promise to withhold their votes when they learn of that
+// confirmation, so no promise can have started before basis.
 func (n *Node) extendLease(round Round, basis time.Duration) {
 	if n.config.ClockDriftPPM == 0 || basis == 0 {
 		return

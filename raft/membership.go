@@ -38,7 +38,7 @@ type Membership struct {
 // IsZero reports whether m is empty.
 func (m Membership) IsZero() bool { return len(m.Voters) == 0 }
 
-// Changing reports whether a change is open, in any stage.
+// Changing reports whether a membership change is in progress, in any stage.
 func (m Membership) Changing() bool { return len(m.WantedVoters) > 0 }
 
 func (m Membership) memberLists() [5][]Member {

@@ -11,19 +11,19 @@ type MessageType uint8
 const (
 	// MessagePreVoteRequest asks whether a vote would be granted. It changes no server's term (dissertation 9.6).
 	MessagePreVoteRequest MessageType = 1
-	// MessagePreVoteResponse answers it. A rejection carries the voter's term, so that a sender with an older term can
-	// catch up.
+	// MessagePreVoteResponse answers a MessagePreVoteRequest. A rejection carries the voter's term, so that a sender with
+	// an older term can catch up.
 	MessagePreVoteResponse MessageType = 2
-	// MessageVoteRequest asks for the one vote of a term (dissertation 3.4).
+	// MessageVoteRequest asks for the receiver's vote in an election (dissertation 3.4).
 	MessageVoteRequest MessageType = 3
-	// MessageVoteResponse grants or refuses it.
+	// MessageVoteResponse grants or refuses a vote.
 	MessageVoteResponse MessageType = 4
 	// MessageAppendRequest carries blocks, or only a commit index (dissertation 3.5).
 	MessageAppendRequest MessageType = 5
 	// MessageAppendResponse reports up to which index the follower's log matches and is durable, or where to look for
 	// the match.
 	MessageAppendResponse MessageType = 6
-	// MessageHeartbeatRequest prevents elections, opens a round, and carries the commit index and the cluster time.
+	// MessageHeartbeatRequest prevents elections, starts a heartbeat round, and carries the commit index and the cluster time.
 	MessageHeartbeatRequest MessageType = 7
 	// MessageHeartbeatResponse confirms a round.
 	MessageHeartbeatResponse MessageType = 8
@@ -31,7 +31,7 @@ const (
 	MessageSnapshotOffer MessageType = 9
 	// MessageBootstrapRequest proposes a group's bootstrap record to one of its voters.
 	MessageBootstrapRequest MessageType = 10
-	// MessageBootstrapResponse confirms that the sender has saved that record.
+	// MessageBootstrapResponse confirms that the sender has saved the bootstrap record.
 	MessageBootstrapResponse MessageType = 11
 	// MessageRefusal tells a sender why its messages have no effect (Refusal).
 	MessageRefusal MessageType = 12
@@ -40,7 +40,8 @@ const (
 	// MessageReadIndexRequest asks the leader for the index that reads on another server must wait for (dissertation
 	// 6.4).
 	MessageReadIndexRequest MessageType = 14
-	// MessageReadIndexResponse answers it after a quorum has confirmed a round that began after the request.
+	// MessageReadIndexResponse answers a MessageReadIndexRequest, once a quorum has confirmed a heartbeat round that began
+	// after the request.
 	MessageReadIndexResponse MessageType = 15
 	// MessageNotice carries Message.Notice from one server to another. It is not part of Raft, and the Node ignores it.
 	MessageNotice MessageType = 16
@@ -90,8 +91,8 @@ const (
 	// RefusalLostBootstrap: the sender asks to bootstrap the group, although its store has already confirmed the
 	// bootstrap. Either the store has lost its bootstrap record, or the request was delayed.
 	RefusalLostBootstrap Refusal = 7
-	// RefusalIncompatible: the sender has another history or runs another application. Servers send and handle this
-	// refusal themselves; the Node never sees it.
+	// RefusalIncompatible: the sender has a different bootstrap record (Message.History) or runs another application.
+	// Servers send and handle this refusal themselves; the Node never sees it.
 	RefusalIncompatible Refusal = 8
 )
 
@@ -140,10 +141,10 @@ type Message struct {
 	// PreVoteResponse that grants the vote repeats that term.
 	Term Term
 
-	// LastIndex and LastTerm are the last entry of the candidate's log in vote and pre-vote requests. In a
-	// TransferRequest they are the last entry that the successor must have. In append and heartbeat responses they are
-	// the last entry of the follower's log, durable or not; an append response omits LastTerm. In a Refusal that tells
-	// a server of its removal they are the entry of the membership without it.
+	// LastIndex and LastTerm are the last entry of the candidate's log in vote and pre-vote requests. In a TransferRequest
+	// they are the last entry that the successor must have. In append and heartbeat responses they are the last entry of
+	// the follower's log, durable or not; an append response omits LastTerm. In a Refusal that tells a server of its
+	// removal they are the membership entry that removed it.
 	LastIndex Index
 	LastTerm  Term
 
@@ -160,9 +161,9 @@ type Message struct {
 	// First and Next are the half-open range of entries that an AppendRequest carries; First is PrevIndex+1, and
 	// First == Next carries none. Blocks holds them, contiguous and in order.
 	First, Next Index
-	// Blocks are the entries. The Node leaves them empty in the messages that it sends, and its server fills them in.
-	// Of received blocks the Node reads only the headers. Step borrows them: the ones to keep are in the Actions of the
-	// same turn.
+	// Blocks are the entries. The Node leaves them empty in the messages that it sends, and its server fills them in. The
+	// Node reads only the headers of received blocks. It does not retain them beyond the turn: the blocks to save are
+	// returned in that turn's Actions.
 	Blocks []Block
 	// Memberships are the decoded membership entries in Blocks, by index. They are not transmitted: the receiving
 	// server decodes them, because the Node parses nothing.
@@ -196,7 +197,7 @@ type Message struct {
 	// snapshot at PrevIndex and should take another one.
 	WantSnapshot bool
 
-	// Priority, in a HeartbeatResponse, is the sender's priority (Config.Priority), if it could lead now.
+	// Priority, in a HeartbeatResponse, is the sender's priority (Config.Priority), or zero if the sender cannot lead now.
 	Priority uint8
 	// Promise, in a HeartbeatResponse, is how long the sender will vote for no other server, by its own clock. Zero: no
 	// promise. See Node.Lease.
@@ -207,19 +208,19 @@ type Message struct {
 	// Full, in a HeartbeatResponse, reports that the sender's disk has no space left except the reserve. The sender
 	// still stores what the leader sends. A leader accepts nothing new from clients while no majority has space.
 	Full bool
-	// KindMax, in a HeartbeatResponse, is the highest kind of entry that the sender executes. Zero: the sender's
-	// version does not report it.
+	// KindMax, in a HeartbeatResponse, is the highest kind of entry that the sender can execute. Zero: the sender's version
+	// does not report it.
 	KindMax Kind
 	// Run, in a ReadIndexRequest, is Config.Run of the Node that asks. The response repeats it.
 	Run RunID
 
 	// Snapshot describes the snapshot in a SnapshotOffer.
 	Snapshot SnapshotMeta
-	// Birth is the proposed bootstrap record in a BirthRequest, and the saved one in a BirthResponse.
+	// Birth is the proposed bootstrap record in a MessageBootstrapRequest, and the saved one in a MessageBootstrapResponse.
 	Birth Birth
-	// Refusal is the reason in a Refusal.
+	// Refusal is the reason given in a MessageRefusal.
 	Refusal Refusal
-	// Notice is the content of a Notice. Its bytes are never modified.
+	// Notice is the content of a MessageNotice. Its bytes are never modified.
 	Notice []byte
 
 	// History identifies the sender's complete bootstrap record, and Application is an opaque description of its
@@ -240,14 +241,14 @@ func (m *Message) sender() peer { return peer{m.From, m.FromStore} }
 type SnapshotMeta struct {
 	Group           GroupID
 	Index           Index      // the last entry that the snapshot covers
-	Term            Term       // the term of that entry
-	Time            int64      // cluster time after that entry, nanoseconds
-	Chain           uint64     // chain hash after that entry
+	Term            Term       // the term of the entry at Index
+	Time            int64      // cluster time after the entry at Index, in nanoseconds
+	Chain           uint64     // chain hash after the entry at Index
 	Membership      Membership // the membership in force at Index
 	MembershipIndex Index      // the index of Membership's log entry
 	Limits          GroupLimits
-	Size            int64  // bytes of the stream
-	Checksum        uint32 // CRC32C of the stream
+	Size            int64  // size of the snapshot's data in bytes
+	Checksum        uint32 // CRC32C of the snapshot's data
 }
 
 // IsZero reports whether m describes no snapshot.

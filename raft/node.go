@@ -90,8 +90,8 @@ func NewNode(c Config, s State, now time.Duration) (*Node, error) {
 	n.election.randomState = mix64(c.Seed ^ uint64(c.ID)*0x9e3779b97f4a7c15 ^ uint64(c.Group))
 	n.restartElectionTimer(now)
 	n.bootstrap.retryAt = now
-	// Starting at the current time in nanoseconds skips all numbers of earlier Nodes in this process, because each
-	// request takes longer than a nanosecond.
+	// Start the request numbers at the current time in nanoseconds. That exceeds every number that an earlier Node in this
+	// process has used, because each request takes longer than a nanosecond.
 	n.forwarded.requestNumber = uint64(max(now, 0))
 	n.election.promised, n.election.promisedAt = s.Hard.Term > 0, now
 	if s.Hard.Lost {
@@ -163,7 +163,7 @@ func (n *Node) finishTurn() {
 	n.flushAck()
 }
 
-// closeSave gives the open save its sequence number and moves it to out. It does nothing if the save is empty.
+// closeSave gives this turn's save its sequence number and moves it to out. It does nothing if the save is empty.
 func (n *Node) closeSave(out *Actions) {
 	s := &n.openSave
 	if n.fault != nil || (!n.hardStateDirty && !n.bootstrapDirty && len(s.Blocks) == 0 && s.Snapshot == nil) {
@@ -185,7 +185,7 @@ func (n *Node) closeSave(out *Actions) {
 	s.Commit = min(n.commit, n.terms.last())
 	blocks := out.Save.Blocks
 	out.Save = *s
-	// The open save takes over the block slice of out, which avoids an allocation in every turn.
+	// Reuse out's old block slice for the next save, to avoid an allocation in every turn.
 	n.openSave = Save{Blocks: blocks[:0]}
 	n.hardStateDirty, n.bootstrapDirty = false, false
 }
@@ -219,8 +219,8 @@ func (n *Node) Saved(now time.Duration, seq SaveSeq) {
 }
 
 // Applied tells the Node that the state machine has executed the log up to index. due is the cluster time of the next
-// expiry in the replicated state; hasExpiry is false if there is none. At startup, a state machine with its own storage
-// may be ahead of the saved commit index. The Node then treats the entries up to index as committed.
+// expiry in the replicated state; hasDue is false if there is none. At startup, a state machine with its own storage may
+// be ahead of the saved commit index. The Node then treats the entries up to index as committed.
 func (n *Node) Applied(now time.Duration, index Index, due int64, hasDue bool) {
 	if !n.beginInput(now) {
 		return
@@ -318,7 +318,7 @@ func (n *Node) appendAsLeader(kind Kind, count uint32, bytes int) {
 	n.appendBlock(Blank(meta), bytes)
 }
 
-// appendBlock adds a block to the end of the log and to the open save.
+// appendBlock adds a block to the end of the log and to this turn's save.
 func (n *Node) appendBlock(b Block, bytes int) {
 	n.saves.recordAppend(b.First(), b.Next())
 	n.sizes.add(b.First(), b.Next(), bytes)
@@ -327,7 +327,7 @@ func (n *Node) appendBlock(b Block, bytes int) {
 	n.openSave.Blocks = append(n.openSave.Blocks, b)
 }
 
-// truncate removes the entries at index from and later, both from the log and from the open save.
+// truncate removes the entries at and after the given index, both from the log and from this turn's save.
 func (n *Node) truncate(from Index) {
 	if from <= n.commit {
 		n.failInvariant("the log would be truncated at or below its commit index")
@@ -351,8 +351,8 @@ func (n *Node) truncate(from Index) {
 }
 
 // Memberships returns the memberships in the log, oldest first, beginning with the one that was in force at the log's
-// start. The last one is in force now. The newest one up to the commit index is committed. The caller owns the list,
-// but must not change what it refers to.
+// start. The last one is in force now. Those at or below the commit index are committed. The caller owns the slice, but
+// must not modify the member lists in it.
 func (n *Node) Memberships() []MembershipAt { return slices.Clone(n.memberships) }
 
 // membership returns the current membership, which is the latest one in the log, whether or not it is committed.
@@ -385,13 +385,14 @@ func (n *Node) setHardState(h HardState) {
 	n.saves.hardStateSeq = n.saves.openSeq()
 }
 
-// sendAfterHardState queues a message that is held until both the current hard state and the save wait are durable.
+// sendAfterHardState queues a message that is held until both the current hard state and the save with the given number
+// are durable.
 func (n *Node) sendAfterHardState(m Message, wait SaveSeq) {
 	n.queueMessage(m, max(wait, n.saves.pendingSeq(n.saves.hardStateSeq)))
 }
 
-// queueMessage queues a message that is held only until the save wait is durable. If wait is zero, the message is not
-// held.
+// queueMessage queues a message that is held only until the save with the given number is durable. If wait is zero, the
+// message is not held.
 func (n *Node) queueMessage(m Message, wait SaveSeq) {
 	m.Group, m.From = n.config.Group, n.config.ID
 	if member, ok := n.membership().Member(m.To); ok && m.ToStore.IsZero() && m.Type != MessageRefusal {

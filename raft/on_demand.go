@@ -5,15 +5,15 @@ import (
 	"time"
 )
 
-// A server whose state machine has its own storage need not keep snapshots (decision 76). Its snapshot pointer is then
-// a sync point: it shows that the state machine has made an index durable, and names no bytes. As leader, such a server
-// takes a snapshot only when a member needs one.
+// A server whose state machine has its own storage need not keep snapshots (decision 76). Its snapshot pointer is then a
+// sync point: it shows that the state machine has made an index durable, and refers to no snapshot file. As leader, such
+// a server takes a snapshot only when a member needs one.
 
 // syncPointChecksum marks a sync point, together with a size of zero. The checksum of an empty stream is zero, so no
 // snapshot has this combination.
 const syncPointChecksum = math.MaxUint32
 
-// AsSyncPoint returns the sync point at the index of m.
+// AsSyncPoint returns m as a sync point, which is a snapshot pointer without a file (see IsSyncPoint).
 func (m SnapshotMeta) AsSyncPoint() SnapshotMeta {
 	m.Size, m.Checksum = 0, syncPointChecksum
 	return m
@@ -25,7 +25,7 @@ func (m SnapshotMeta) IsSyncPoint() bool { return m.Size == 0 && m.Checksum == s
 
 // snapshotNeed is what a leader with Config.SnapshotsOnDemand knows about a member's need for a snapshot.
 type snapshotNeed struct {
-	// index is zero unless the member has asked for a snapshot. It can use every snapshot from that index on.
+	// index is the lowest snapshot index that the member is sure to accept, or zero if it has not asked for a snapshot.
 	index Index
 	// snapshot is the snapshot that the member last read from, and offset is the highest offset that it has reached
 	// there.
@@ -43,16 +43,17 @@ func (n *Node) isDownloading(p *progress) bool {
 
 // SnapshotDemand describes the members for which a leader must take or keep a snapshot.
 type SnapshotDemand struct {
-	// Behind is true if a member needs entries that are no longer in the log. Any snapshot helps it.
+	// Behind is true if a member needs entries that are no longer in the log. That member can use any snapshot.
 	Behind bool
-	// Index is not zero if a member has lost its state. That member may be unable to use a snapshot below Index.
+	// Index is the snapshot index needed by a member that has lost its state, or zero if there is no such member. The
+	// member may be unable to use an older snapshot.
 	Index Index
-	// Downloading is the oldest snapshot whose download makes progress, or zero.
+	// Downloading is the index of the oldest snapshot whose download is making progress, or zero.
 	Downloading Index
 }
 
-// SnapshotDemand returns what the members of a leader with Config.SnapshotsOnDemand need. Members that have not answered
-// for longer than alive are ignored, so a server that is down causes no snapshot.
+// SnapshotDemand returns which snapshots the members need from a leader with Config.SnapshotsOnDemand. alive is a
+// timeout: members that have not answered within it are ignored, so no snapshot is taken for a server that is down.
 func (n *Node) SnapshotDemand(now, alive time.Duration) (d SnapshotDemand) {
 	for _, p := range n.leadership.progress {
 		if !p.needsSnapshot() || !p.responded || now-p.respondedAt > alive || p.lostLog {
@@ -68,8 +69,8 @@ func (n *Node) SnapshotDemand(now, alive time.Duration) (d SnapshotDemand) {
 
 func (p *progress) needsSnapshot() bool { return p.state == ProgressSnapshot || p.need.index != 0 }
 
-// TakingSnapshot tells a leader that its server is writing a snapshot. That counts as progress of the members that wait
-// for one, so it does not abort the change that adds them.
+// TakingSnapshot tells a leader that its server is writing a snapshot. The leader counts that as progress for members
+// that are waiting for the snapshot, so that it does not abort the membership change that adds them.
 func (n *Node) TakingSnapshot() {
 	for _, p := range n.leadership.progress {
 		if p.state == ProgressSnapshot && p.offeredSnapshot.IsSyncPoint() {
@@ -112,14 +113,14 @@ func (n *Node) requestedSnapshot(p *progress) SnapshotMeta {
 	return n.snapshot
 }
 
-// replacesPointer reports whether meta replaces a pointer with the same index. The state of an idle group alternates
-// between a sync point and a snapshot without any new entry.
+// replacesPointer reports whether meta replaces the current snapshot pointer, although both have the same index. In an
+// idle group, the pointer can alternate between a snapshot and a sync point (which has no file) without any new entry.
 func (n *Node) replacesPointer(meta SnapshotMeta) bool {
 	return n.config.SnapshotsOnDemand && meta.Index == n.snapshot.Index && !meta.Same(n.snapshot) && !n.election.restoring
 }
 
-// updateOffers runs after the pointer has changed. Members that wait for a snapshot get the new one. A sync point
-// withdraws all offers, because the server removes its files next.
+// updateOffers offers the new snapshot to waiting members after the snapshot pointer has changed. If the pointer is now a
+// sync point, which has no file, it withdraws all offers, because the server is about to remove its snapshot files.
 func (n *Node) updateOffers() {
 	for _, p := range n.leadership.progress {
 		if n.snapshot.IsSyncPoint() {
@@ -140,12 +141,13 @@ func (n *Node) asksForSnapshot() bool {
 }
 
 // A server that has lost its state may have the only complete log. It would then refuse its vote to every server that
-// could give it a snapshot. So it campaigns as a last resort, replicates its log, and gives leadership away.
+// could give it a snapshot. So it campaigns as a last resort, replicates its log, and transfers leadership.
 const (
-	// statelessCampaignTimeouts is the number of election timeouts without a leader before such a campaign.
+	// statelessCampaignTimeouts is the number of election timeouts without a leader after which a server that has lost its
+	// state starts an election.
 	statelessCampaignTimeouts = 4
-	// statelessLeadTimeouts is how long such a leader waits for its first commit. If that fails, other servers may need a
-	// snapshot, and one that has received the log meanwhile can provide it.
+	// statelessLeadTimeouts is the number of election timeouts for which a leader that has lost its state waits for its first
+	// commit. It then steps down: followers may need a snapshot, which a server that has meanwhile received the log can provide.
 	statelessLeadTimeouts = 10
 )
 

@@ -16,8 +16,8 @@ func (n *Node) CampaignDue(now time.Duration) bool {
 	return now >= n.election.timeoutAt && (n.canCampaign() || n.mayCampaignStateless() || n.needsRemovalProbe())
 }
 
-// HoldCampaign postpones the campaign that is due, until it is called with false. The Node forgets its leader, but
-// still votes and answers bootstrap requests.
+// HoldCampaign postpones an election that is due if hold is true, and allows it again if hold is false. Meanwhile the
+// Node forgets its leader, but still votes and answers bootstrap requests.
 func (n *Node) HoldCampaign(hold bool) {
 	if n.election.held = hold; hold {
 		n.leader = peer{}
@@ -29,7 +29,7 @@ func (n *Node) HasSavedBootstrap() bool {
 	return !n.bootstrap.record.IsZero() && n.saves.pendingSeq(n.saves.bootstrapSeq) == 0
 }
 
-// Campaigning reports whether this server still looks for a leader, or is one that has not committed an entry yet.
+// Campaigning reports whether this server knows no leader, or is a leader that has not committed an entry in its term yet.
 func (n *Node) Campaigning() bool {
 	if n.role == RoleLeader {
 		return !n.ownTermCommitted()
@@ -37,8 +37,8 @@ func (n *Node) Campaigning() bool {
 	return n.leader == peer{}
 }
 
-// Prospects reports whether the voters whose links are not down form a quorum, and whether this server has the highest
-// rank among them.
+// Prospects estimates whether an election is worth starting. quorum is true if the voters whose links are not down form a
+// quorum. first is true if this server is the preferred candidate among them.
 func (n *Node) Prospects(link func(Member) LinkState) (quorum, first bool) {
 	if !n.bootstrapped {
 		return true, false
@@ -54,7 +54,8 @@ func (n *Node) Prospects(link func(Member) LinkState) (quorum, first bool) {
 	return quorum, first
 }
 
-// rank orders the servers differently in each group. In the default group all have the same rank.
+// rank returns how strongly a server is preferred as a candidate. The order of the servers differs from group to group,
+// which spreads the leaders. In the default group, all servers have the same rank.
 func (n *Node) rank(id ServerID) uint64 {
 	if n.config.Group == DefaultGroup {
 		return 0
@@ -74,10 +75,10 @@ func (n *Node) firstLeader(voters []Member) ServerID {
 }
 
 // SetBusy tells the Node whether other groups wait for the processor. A busy leader that sends entries sends fewer
-// heartbeats, and sends them together with entries. It also repeats an unanswered round later.
+// heartbeats, and sends them together with entries. It also waits longer before it repeats an unanswered heartbeat round.
 func (n *Node) SetBusy(busy bool) { n.busy = busy }
 
-// HeartbeatGapMax returns the longest time for which a leader that is awake sends no heartbeats.
+// HeartbeatGapMax returns the longest interval between a leader's heartbeats, unless the group is quiet.
 func (n *Node) HeartbeatGapMax() time.Duration {
 	return min(3*n.config.HeartbeatInterval, n.config.ElectionTimeoutMin/2)
 }
@@ -92,7 +93,8 @@ func (n *Node) startPacedRound() {
 	l.nextHeartbeatAt = min(now+2*interval, l.roundAt+n.HeartbeatGapMax())
 }
 
-// mayPaceRound reports whether this turn has appended entries, and every member gets them at once.
+// mayPaceRound reports whether a busy leader may delay its heartbeats. It may if this turn has appended entries that can
+// be sent to every connected member immediately.
 func (n *Node) mayPaceRound() bool {
 	l := &n.leadership
 	if !n.busy || len(n.openSave.Blocks) == 0 || l.heartbeatDue || l.confirmedRound < l.round || l.transfer != nil {
@@ -119,6 +121,6 @@ func (n *Node) AwaitsAcknowledgement() bool {
 	})
 }
 
-// SetStorageHung tells the Node whether a write of another group to the same log does not return. The Node then acts as
-// if its own did not.
+// SetStorageHung tells the Node whether another group's write to the shared log is stuck. If so, the Node acts as if its
+// own write were stuck.
 func (n *Node) SetStorageHung(hung bool) { n.saves.othersHung = hung }

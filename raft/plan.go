@@ -116,7 +116,7 @@ func (n *Node) addMembersToPlan(plan *MembershipPlan, end Membership) {
 			if q.responded {
 				p.Silent = n.clock.now - q.respondedAt
 			}
-			// Without a match, count from the log's start, which is far above 1 in a restored group.
+			// If the member has acknowledged nothing, count from the log's first index, which is far above 1 in a restored group.
 			has := cmp.Or(q.match, n.terms.first-1)
 			p.Behind = max(n.sendLimit(q)-1, has) - has
 		}
@@ -124,8 +124,8 @@ func (n *Node) addMembersToPlan(plan *MembershipPlan, end Membership) {
 	}
 }
 
-// faultTolerance returns how many more voters of m can fail without the loss of a quorum. now is the current
-// membership. Servers that are not in now count as reachable, because the leader has not contacted them yet.
+// faultTolerance returns how many more voters of m can fail without the loss of a quorum. The second argument is the
+// current membership. Servers outside it count as reachable, because the leader has not contacted them yet.
 func (n *Node) faultTolerance(m, now Membership) int {
 	least := 0
 	for k, half := range quorumOf(m).voterSets {

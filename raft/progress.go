@@ -18,14 +18,14 @@ type progress struct {
 	incompatible string // incompatible is the reason that Node.Incompatible has reported, or empty.
 
 	probeSent bool  // probeSent is true while a probe is unanswered.
-	probeEnd  Index // probeEnd is the index after the last entry of that probe.
+	probeEnd  Index // probeEnd is the index after the last entry of the latest probe.
 	// progressedAt is when match last increased, or when an append was sent while none was in flight.
 	progressedAt time.Duration
 	respondedAt  time.Duration // respondedAt is the time of the member's latest response.
 	responded    bool
 	// disconnected is true if a connection to the member failed, and the member has not answered any later round.
 	disconnected      bool
-	disconnectedRound Round // disconnectedRound is the leader's latest round at the time of that failure.
+	disconnectedRound Round // disconnectedRound is the leader's latest round when the connection failed.
 
 	fillSeq   uint64 // fillSeq identifies the Fill in progress, or is zero.
 	fillFirst Index
@@ -41,7 +41,7 @@ type progress struct {
 	diskFull bool // diskFull is true if the member last reported that only its disk reserve is left.
 	// kindMax is the highest entry kind that the member can execute, according to its last report.
 	kindMax Kind
-	run     RunID         // run identifies the member's process that sent these reports.
+	run     RunID         // run identifies the member's process run that sent its latest response.
 	promise time.Duration // promise is the duration of the member's latest lease promise, or zero (lease.go).
 	asleep  bool          // asleep is true if the member has gone quiet with this leader. Only a quiet leader uses it.
 	lostLog bool          // lostLog is true if the member has lost entries that it had acknowledged.
@@ -52,12 +52,12 @@ type progress struct {
 	// download that restarts and fails at the same offset therefore does not count as progress.
 	snapshotBytesFetched int64
 	catchUpTarget        Index         // catchUpTarget is the commit index at the start of the current catch-up round.
-	catchUpStartedAt     time.Duration // catchUpStartedAt is the start time of that round.
+	catchUpStartedAt     time.Duration // catchUpStartedAt is when the current catch-up round started.
 	slowRounds           int           // slowRounds counts consecutive catch-up rounds that took too long.
 	lastRoundFast        bool          // lastRoundFast is true if the last catch-up round finished in time.
 
 	removalIndex Index         // removalIndex is the entry that removed the member, or zero.
-	removedAt    time.Duration // removedAt is when that entry was appended.
+	removedAt    time.Duration // removedAt is when the entry at removalIndex was appended.
 	// removalRound is the first heartbeat round that told the member that its removal is committed.
 	removalRound Round
 }

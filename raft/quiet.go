@@ -11,14 +11,15 @@ type LinkState uint8
 
 // The values of LinkState.
 const (
-	LinkNone LinkState = 0 // The peer has sent no beats, perhaps because its version has none.
-	LinkDown LinkState = 1 // Its beats have stopped.
+	LinkNone LinkState = 0 // The peer has sent no beats, perhaps because its version does not support them.
+	LinkDown LinkState = 1 // The peer has stopped sending beats.
 	LinkUp   LinkState = 2
 )
 
 // Sleep tells one follower that its leader has gone quiet.
 type Sleep struct {
-	// Peer has the id and the store of the follower in the result of Node.Sleep, and of the leader in Node.FollowSleep.
+	// Peer holds the other server's id and store: the follower's in the result of Node.Sleep, and the leader's in the
+	// argument of Node.FollowSleep.
 	Peer  Member
 	Term  Term
 	Round Round // the leader's last round
@@ -28,26 +29,26 @@ type Sleep struct {
 	Priority uint8
 }
 
-// Contact is the latest sign of life from a server that has gone quiet together with this one.
+// Contact reports when a peer in a quiet group was last known to be running.
 type Contact struct {
-	Peer  Member // ID and Store
+	Peer  Member // the other server; only ID and Store are used
 	At    time.Duration
-	Ended bool // the peer may be awake, and there will be no further reports about it
+	Ended bool // true if the peer may no longer be quiet; no further Contact follows for it
 }
 
-// quietState is the part of the Node that a quiet replica of either role uses.
+// quietState records whether a leader or follower is quiet, and its state when it went quiet.
 type quietState struct {
 	on    bool
-	sleep Sleep // On a leader, only Round is set.
+	sleep Sleep // sleep is the state at the time of going quiet. On a leader, only Round is set.
 }
 
 // idleState tells a leader when it may go quiet.
 type idleState struct {
 	workAt time.Duration // workAt is when the leader last had work.
-	round  Round         // round is the first round after that work.
+	round  Round         // round is the first heartbeat round after workAt.
 	// quorumAt is when a quiet leader last had contact with a quorum, or zero.
 	quorumAt time.Duration
-	// learnerAt is when a quiet leader looks for a learner that may not know the group yet, or Never.
+	// learnerAt is when a quiet leader must wake to contact a learner that may not know of its own membership yet, or Never.
 	learnerAt time.Duration
 }
 
@@ -81,7 +82,8 @@ func (n *Node) wake() {
 	}
 }
 
-// forgetConfirmations ends the lease. A quiet leader cannot notice a pause, so its earlier rounds prove nothing.
+// forgetConfirmations ends the lease, and stops relying on earlier heartbeat rounds. A quiet leader cannot detect that
+// its process was paused, so those rounds no longer prove that it is the leader.
 func (n *Node) forgetConfirmations() {
 	l := &n.leadership
 	l.firstRoundAfterPause, l.confirmedAt, l.leaseEnd = l.round+1, 0, 0
@@ -90,7 +92,7 @@ func (n *Node) forgetConfirmations() {
 	}
 }
 
-// wakeForMessage wakes a quiet Node, unless m belongs to the rounds before it went quiet.
+// wakeForMessage wakes a quiet Node, unless m is a delayed message from a heartbeat round before the Node went quiet.
 func (n *Node) wakeForMessage(m *Message) {
 	leftover := m.Term == n.hardState.Term && m.Round <= n.quiet.sleep.Round && !m.Reject
 	switch m.Type {
@@ -116,7 +118,8 @@ func (n *Node) IdleAt() time.Duration {
 }
 
 // Sleep makes an idle leader quiet, and reports whether it did. Call it after Actions. The server must deliver each
-// Sleep to its follower or report the contact as ended, and must tell those followers when this Node is awake again.
+// returned Sleep to its follower, or else pass a Contact with Ended set to KeepQuiet. It must also notify those followers
+// when this Node wakes.
 func (n *Node) Sleep(now time.Duration, link func(Member) LinkState) (sleeps []Sleep, quiet bool) {
 	l := &n.leadership
 	if !n.beginInput(now) || now < n.IdleAt() || n.saves.lastIssued > n.saves.lastCompleted || !n.isLeaderSettled() {
@@ -166,12 +169,12 @@ func (n *Node) isLeaderSettled() bool {
 // isMemberSettled reports whether a member has saved and executed everything that it will be sent.
 func (n *Node) isMemberSettled(p *progress) bool {
 	complete := p.match == n.terms.last() || p.match > 0 && p.diskFull && n.withholdsEntries(p)
-	// The test of applied also excludes a member without a usable state, which reports entry 1 as executed.
+	// Checking p.applied also excludes a member without a usable state, because such a member always reports index 1.
 	return complete && p.applied >= p.match && !p.needsSnapshot() && !p.lostLog && p.removalIndex == 0
 }
 
-// isAbsent reports whether the leader may go quiet without a member. A member that has no link but answers needs its
-// heartbeats, and a removed one is still being told of its removal.
+// isAbsent reports whether a member is unreachable, so that the leader may go quiet without it. It is false for a member that
+// responds but sends no beats, which still needs heartbeats, and for a removed member that must still learn of its removal.
 func (n *Node) isAbsent(p *progress, link LinkState) bool {
 	switch now := n.clock.now; {
 	case link == LinkUp || p.removalIndex != 0:
@@ -215,14 +218,15 @@ func (n *Node) matchesSleep(s *Sleep) bool {
 	return s.Index == n.terms.last() && n.executedIndex() >= s.Index && s.Full == n.diskFull && !n.hardState.Lost
 }
 
-// KeepQuiet must be the first input in each turn of a quiet Node. clusterTime is the leader's cluster time when it went
-// quiet, plus the time for which its server is known to have run since. A follower wakes if its contact has ended.
+// KeepQuiet tells a quiet Node the time and its latest contacts with peers. Call it first in each turn of a quiet Node.
+// clusterTime is the leader's cluster time when it went quiet, plus the time for which the leader's server is known to
+// have run since. A follower wakes if Contact.Ended is set.
 func (n *Node) KeepQuiet(now time.Duration, clusterTime int64, contacts []Contact) {
 	c := &n.clock
 	if n.fault != nil || !n.quiet.on {
 		return
 	}
-	c.now, c.expectedWakeAt = max(c.now, now), 0 // Skip the detection of pauses: the server has already left them out.
+	c.now, c.expectedWakeAt = max(c.now, now), 0 // Skip pause detection: clusterTime already excludes any pause.
 	c.observeClusterTime(clusterTime)
 	if n.role == RoleLeader {
 		c.startClusterTime(c.now)
@@ -263,8 +267,8 @@ func (n *Node) hadQuietQuorum(now time.Duration) bool {
 	return at != 0 && now-at < n.config.ElectionTimeoutMin
 }
 
-// Restless reports whether a quiet Node has a reason to wake that no caller waits for. The server must call Wake soon.
-// It may delay that, so that not all its groups wake together.
+// Restless reports whether a quiet Node needs to wake for background work. The server must call Wake soon, but may delay
+// the call so that its groups do not all wake together.
 func (n *Node) Restless() bool {
 	switch l := &n.leadership; {
 	case !n.quiet.on:
@@ -292,7 +296,7 @@ func (n *Node) priorityTransferAt() time.Duration {
 	return Never
 }
 
-// quietDeadline is roleDeadline for a quiet Node.
+// quietDeadline returns the time at which the next timer of a quiet Node expires.
 func (n *Node) quietDeadline() time.Duration {
 	if n.role != RoleLeader {
 		return n.forwardDeadline()

@@ -8,9 +8,11 @@ import "time"
 // servers are far apart, that wait would double the time of a read, so the rounds overlap.
 
 const (
-	// distantRoundTrip is the round trip from which rounds overlap. Below it, the extra rounds cost more than the wait.
+	// distantRoundTrip is the round-trip time at or above which heartbeat rounds for reads overlap. Below it, extra rounds
+	// cost more than waiting for the previous round.
 	distantRoundTrip = 400 * time.Microsecond
-	// roundsPerTrip is how many overlapping rounds start within one round trip, unless they would be closer than roundGapMin.
+	// roundsPerTrip is the maximum number of overlapping heartbeat rounds that start within one round trip. They start at
+	// least roundGapMin apart.
 	roundsPerTrip = 16
 	roundGapMin   = 100 * time.Microsecond
 )
@@ -27,15 +29,15 @@ type pendingRead struct {
 type sentRound struct {
 	round  Round
 	sentAt time.Duration
-	// leaseStart is when the leader confirmed the earlier round that this round's heartbeats report. It is zero if
-	// there was no such round, or if a pause has happened since.
+	// leaseStart is the time from which a lease is measured once this round is confirmed: the last confirmation before the
+	// round was sent. It is zero if there was none, or if the process has been paused since.
 	leaseStart time.Duration
 }
 
 // ReadIndex requests a linearizable read. It works on any server of the group: a server that is not the leader asks the
-// leader. Actions.Reads contains the decision exactly once, in this turn or a later one. It is the index to wait for,
-// or ErrNotLeader if leadership was lost first or no leader answered within two election timeouts. If ReadIndex itself
-// returns an error, no decision follows.
+// leader. Actions.Reads contains the result exactly once, in this turn or a later one. It is the index to wait for, or
+// ErrNotLeader if leadership was lost first or no leader answered within two election timeouts. If ReadIndex itself
+// returns an error, no result follows.
 func (n *Node) ReadIndex(now time.Duration, id ReadID) error {
 	if !n.beginInput(now) {
 		return ErrFault
@@ -50,7 +52,7 @@ func (n *Node) ReadIndex(now time.Duration, id ReadID) error {
 }
 
 // hasRecentQuorum reports whether a quorum has confirmed a round that started within the last ElectionTimeoutMin and
-// after the last pause.
+// after the last pause of this process.
 func (n *Node) hasRecentQuorum(now time.Duration) bool {
 	l := &n.leadership
 	return n.role == RoleLeader && l.confirmedRound >= l.firstRoundAfterPause && l.confirmedRound > 0 && now-l.quorumContactAt < n.config.ElectionTimeoutMin
@@ -66,7 +68,8 @@ func (n *Node) OverlapsReadRounds() bool {
 	return n.role == RoleLeader && l.roundTrip >= distantRoundTrip && len(l.unconfirmedRounds) < 2*roundsPerTrip
 }
 
-// readRoundAt returns when the waiting reads get a round. It is Never if there are none, or if they wait for a response.
+// readRoundAt returns when to start a heartbeat round for the waiting reads. It returns Never if no read needs a new
+// round, or if the leader must first receive a response.
 func (n *Node) readRoundAt() time.Duration {
 	l := &n.leadership
 	switch {
@@ -99,7 +102,8 @@ func (n *Node) startRound() {
 	}
 	l.heartbeatDue, l.roundAt = false, now
 	l.nextHeartbeatAt = now + n.config.HeartbeatInterval
-	// Send the next heartbeats later: responses are waiting for a turn, and more heartbeats would delay them.
+	// Delay the next heartbeats: the busy server has not processed earlier responses yet, and more heartbeats would slow it
+	// down further.
 	if n.busy && l.confirmedRound+1 < l.round {
 		l.nextHeartbeatAt = now + min(2*n.config.HeartbeatInterval, n.HeartbeatGapMax())
 	}
@@ -145,8 +149,8 @@ func (n *Node) handleHeartbeatResponse(now time.Duration, m *Message) {
 	}
 	n.recordSnapshotRequest(p, m)
 	if m.WantSnapshot && p.state != ProgressSnapshot && !n.snapshot.IsZero() {
-		// The leader offers the snapshot and also keeps sending entries. The follower acknowledges entries as usual,
-		// and this snapshot may be useless to it because it is older than the follower's damaged one.
+		// Offer the snapshot, but keep sending entries, which the follower acknowledges as usual. The follower may be unable
+		// to use this snapshot if it is older than the follower's damaged one.
 		n.sendOffer(p, n.requestedSnapshot(p))
 	}
 	switch {

@@ -19,13 +19,13 @@ type applyProgress struct {
 	batchEnd Index
 	// progressedAt is when executedThrough last changed, or when an idle state machine received work.
 	progressedAt time.Duration
-	// pauseGraceUsed is true if a pause reset progressedAt, and there has been no progress since.
+	// pauseGraceUsed is true if progressedAt was reset because the process had been paused, and there has been no progress since.
 	pauseGraceUsed bool
 }
 
-// Executing tells the Node how far the state machine is. through is the last executed entry. until is the last entry of
-// the oldest unfinished batch; if the state machine is idle, until must not exceed through. If Executing is never
-// called, the Node relies on Applied alone.
+// Executing reports the state machine's progress to the Node. The first index is the last executed entry. The second is
+// the last entry of the oldest unfinished batch; if the state machine is idle, it must not exceed the first. If Executing
+// is never called, the Node relies on Applied alone.
 func (n *Node) Executing(now time.Duration, through, until Index) {
 	if !n.beginInput(now) {
 		return
@@ -36,7 +36,7 @@ func (n *Node) Executing(now time.Duration, through, until Index) {
 	}
 	e.executedThrough, e.batchEnd = through, until
 	if n.clock.expectedWakeAt != 0 {
-		n.clock.expectedWakeAt = n.Deadline() // Executing may be called after Actions has computed the wake-up time.
+		n.clock.expectedWakeAt = n.Deadline() // Update the wake-up time, which Actions may already have computed.
 	}
 }
 
@@ -83,7 +83,7 @@ func (n *Node) reportedExecutedIndex() Index { return max(1, n.executedIndex()) 
 
 // commitSamples remembers what the commit index was about an election timeout ago.
 type commitSamples struct {
-	older   Index // older was sampled between one and two times ElectionTimeoutMin ago.
+	older   Index // older is the commit index from one to two ElectionTimeoutMin intervals ago.
 	newer   Index
 	newerAt time.Duration
 }
@@ -132,8 +132,8 @@ func (n *Node) CanServe() bool {
 // If the state machine hangs, the successor must be past the stuck batch. If it is still executing entries from earlier
 // terms, the successor must have executed them all. Servers that do not report their executed index are not considered.
 //
-// Without such a successor the leader stays. The same entry may hang on every server, and leadership would then rotate
-// forever.
+// Without such a successor this server stays leader. The same entry may hang on every server, and leadership would then
+// rotate forever.
 func (n *Node) transferIfApplyLags() {
 	now, l := n.clock.now, &n.leadership
 	hang, hangs := n.Hung()
@@ -142,7 +142,8 @@ func (n *Node) transferIfApplyLags() {
 	case now < l.nextApplyLagTransferAt || !n.ownTermCommitted():
 		return
 	case n.election.quarantined:
-		// Require a successor past entry 1, which is what another quarantined server reports as executed.
+		// Require a successor that has executed more than entry 1. This excludes other quarantined servers, which always
+		// report index 1.
 		past, reason = max(l.noopIndex, min(n.commit, 2)), "it is quarantined"
 	case n.isStateless():
 		past, reason = l.noopIndex, "its state machine has no state"

@@ -59,8 +59,8 @@ func (n *Node) clearRemovalIfMember(at MembershipAt) {
 // The notice identifies the membership entry, so that a recently added server can see that its own membership is newer.
 func (n *Node) notifyIfRemoved(m *Message) {
 	certain := n.commit
-	// This server's own removal notice proves that the entry is committed. If several servers were removed together,
-	// one of them may have to notify the others.
+	// If this server has received a removal notice, treat the entry that the notice names as committed. If several servers
+	// were removed together, one of them may have to notify the others.
 	if term, ok := n.terms.termAt(n.reportedRemoval.Index); ok && term == n.reportedRemoval.Term {
 		certain = max(certain, n.reportedRemoval.Index)
 	}

@@ -19,7 +19,7 @@ const (
 	RepairWait RepairStep = iota
 	// RepairMove: move the old store away, and format the new one.
 	RepairMove
-	// RepairReplace: start the server on the new store, and ask the leader for Change.
+	// RepairReplace: start the server on the new store, and ask the leader to make the change that Repair.Change returns.
 	RepairReplace
 	// RepairDone: the new store is a member.
 	RepairDone

@@ -14,12 +14,13 @@ type leaderState struct {
 	confirmedRound       Round // confirmedRound is the latest round that a quorum has answered.
 	readRound            Round // readRound is the latest round that reads are waiting for.
 	readRoundSentAt      time.Duration
-	roundTrip            time.Duration // roundTrip is about the shortest recent time to confirm a round, or zero.
+	roundTrip            time.Duration // roundTrip estimates the shortest recent time to confirm a round; zero if unknown.
 	firstRoundAfterPause Round         // Rounds below firstRoundAfterPause do not prove that this server is still the leader.
 	unconfirmedRounds    []sentRound
 	electedAt            time.Duration
 	quorumContactAt      time.Duration // quorumContactAt is when the latest confirmed round was sent.
-	// confirmedAt is when a quorum last confirmed a round. It is zero if none has since the election or the last pause.
+	// confirmedAt is when a quorum last confirmed a round. It is zero if none has since the election or the last pause of
+	// this process.
 	confirmedAt   time.Duration
 	leaseEnd      time.Duration
 	leaseDisabled bool      // leaseDisabled is true once a transfer has started in this term.
@@ -39,8 +40,9 @@ type leaderState struct {
 	// repeatChangeReport is true if ChangeEnded must be reported again for a new caller.
 	repeatChangeReport bool
 	abortedChange      *GaveUp // abortedChange describes the last change that was aborted.
-	abortIndex         Index   // abortIndex is the entry that aborted that change.
-	// pauseGraceUsed is true if a pause reset quorumContactAt, and no round has been confirmed since.
+	abortIndex         Index   // abortIndex is the log entry that aborted abortedChange.
+	// pauseGraceUsed is true if quorumContactAt was reset because the process had been paused, and no round has been
+	// confirmed since.
 	pauseGraceUsed  bool
 	roundAt         time.Duration // roundAt is when the latest round was sent.
 	nextHeartbeatAt time.Duration
@@ -236,9 +238,9 @@ func (n *Node) requestFill(p *progress, limit Index) {
 }
 
 // Filled reports the result of the Fill with that To, ToStore and Seq. For FillRead, next is the index after the last
-// entry read, and bytes is the size of the entries. If send is true, the server puts the blocks into m and sends it
-// now. Otherwise drop the blocks: the term or the state of the follower has changed. After the other results the leader
-// probes again, or offers a snapshot.
+// entry read, and bytes is the size of the entries. If send is true, the server puts the blocks into m and sends it now.
+// Otherwise drop the blocks: the term or the state of the follower has changed. For any result other than FillRead, the
+// leader probes again, or offers a snapshot.
 func (n *Node) Filled(
 	now time.Duration, to ServerID, store StoreID, seq uint64, result FillResult, next Index, bytes int,
 ) (m Message, send bool) {
@@ -341,7 +343,7 @@ func (n *Node) updateMatch(now time.Duration, p *progress, m *Message) {
 	}
 	switch p.state {
 	case ProgressProbe:
-		// The probe has succeeded only if the response reaches the entry before the probe, or raises match.
+		// Start streaming only if the response acknowledges the entry just before p.next, or raises the match index.
 		if m.Match+1 >= p.next || news {
 			p.enterState(ProgressStream, m.Match+1)
 			n.traceProgress(p)
@@ -376,7 +378,8 @@ func (n *Node) handleReject(p *progress, m *Message) {
 	n.startProbing(p, max(hint, p.match)+1)
 }
 
-// startProbing switches a member to the Probe state, to search from next for the last index at which the logs match.
+// startProbing switches a member to the Probe state, in which the leader searches backwards from the given index for the
+// point where the logs match.
 func (n *Node) startProbing(p *progress, next Index) {
 	was := p.state
 	p.enterState(ProgressProbe, next)

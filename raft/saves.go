@@ -6,16 +6,16 @@ import "time"
 // sequence number that is never reused, rather than by term and index. An entry can be truncated and received again,
 // and the completion of its first save must not acknowledge the second copy.
 type saveTracker struct {
-	othersHung bool // othersHung is true while a write of another group does not return.
+	othersHung bool // othersHung is true while another group's write to the shared log is stuck.
 
-	lastIssued    SaveSeq // lastIssued is the latest save given to the server. The open save has the next number.
+	lastIssued    SaveSeq // lastIssued is the latest save given to the server; this turn's save gets the next number.
 	lastCompleted SaveSeq // lastCompleted is the latest save that was reported as durable.
 	// durableEnd is the index after the last entry of the current log that is known to be on disk.
 	durableEnd Index
 	pending    []pendingSave
 	// progressedAt is when a save last completed, or when a save was issued while none was pending.
 	progressedAt time.Duration
-	// pauseGraceUsed is true if a pause reset progressedAt, and there has been no progress since.
+	// pauseGraceUsed is true if progressedAt was reset because the process had been paused, and there has been no progress since.
 	pauseGraceUsed bool
 	hardStateSeq   SaveSeq // hardStateSeq is the save that contains the current hard state.
 	bootstrapSeq   SaveSeq // bootstrapSeq is the save that contains the current bootstrap record.
@@ -30,7 +30,7 @@ type pendingSave struct {
 // openSeq returns the sequence number of the save that the current turn is building.
 func (s *saveTracker) openSeq() SaveSeq { return s.lastIssued + 1 }
 
-// recordAppend records that the open save contains the entries from first up to, but not including, next.
+// recordAppend records that this turn's save contains the entries [first, next).
 func (s *saveTracker) recordAppend(first, next Index) {
 	if k := len(s.pending) - 1; k >= 0 && s.pending[k].seq == s.openSeq() && s.pending[k].next == first {
 		s.pending[k].next = next
@@ -39,7 +39,7 @@ func (s *saveTracker) recordAppend(first, next Index) {
 	s.pending = append(s.pending, pendingSave{seq: s.openSeq(), first: first, next: next})
 }
 
-// recordTruncation records that the entries at index from and later no longer count as saved or pending.
+// recordTruncation records that the entries at and after the given index no longer count as saved or pending.
 func (s *saveTracker) recordTruncation(from Index) {
 	s.durableEnd = min(s.durableEnd, from)
 	for k := range s.pending {
@@ -48,7 +48,7 @@ func (s *saveTracker) recordTruncation(from Index) {
 	}
 }
 
-// recordInstall records that the open save replaces the log with a snapshot that ends before next.
+// recordInstall records that this turn's save replaces the log with a snapshot whose last index is next-1.
 func (s *saveTracker) recordInstall(next Index) {
 	s.durableEnd = 1
 	s.pending = append(s.pending[:0], pendingSave{seq: s.openSeq(), first: 0, next: next})
@@ -66,7 +66,7 @@ func (s *saveTracker) recordCompletion(now time.Duration, seq SaveSeq) {
 	s.pending = append(s.pending[:0], s.pending[k:]...)
 }
 
-// pendingSeq returns seq if that save has not completed, and zero otherwise. A message waits for the result.
+// pendingSeq returns seq if that save has not completed, and zero otherwise. Callers use the result as Send.Wait.
 func (s *saveTracker) pendingSeq(seq SaveSeq) SaveSeq {
 	if seq <= s.lastCompleted {
 		return 0

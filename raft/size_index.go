@@ -52,7 +52,7 @@ func (w *sizeIndex) bytesBefore(i Index) uint64 {
 	return p.bytesBefore + (q.bytesBefore-p.bytesBefore)*uint64(i-p.index)/uint64(q.index-p.index)
 }
 
-// size estimates the size of the entries from index from up to, but not including, index to.
+// size estimates the size of the entries in the range [from, to).
 func (w *sizeIndex) size(from, to Index) int {
 	if from >= to {
 		return 0
@@ -60,8 +60,8 @@ func (w *sizeIndex) size(from, to Index) int {
 	return int(w.bytesBefore(to) - w.bytesBefore(from))
 }
 
-// messageEnd returns the exclusive end of a message that starts at from. The message has at least one entry and about
-// bytesMax bytes at most, and does not end inside a large block.
+// messageEnd returns the exclusive end index for a message that carries the first entries of the range [from, to). The
+// message has at least one entry, is limited to roughly bytesMax bytes, and does not end inside a large block.
 func (w *sizeIndex) messageEnd(from, to Index, bytesMax int) Index {
 	if w.size(from, to) <= bytesMax {
 		return to

@@ -19,7 +19,7 @@ func (n *Node) Snapshotted(now time.Duration, meta SnapshotMeta) {
 	n.updateOffers()
 }
 
-// Compacted reports that the log dropped the entries up to and including through.
+// Compacted reports that the log dropped the entries up to and including the given index.
 func (n *Node) Compacted(now time.Duration, through Index) {
 	if !n.beginInput(now) {
 		return
@@ -159,9 +159,9 @@ func (n *Node) Installed(now time.Duration, meta SnapshotMeta) bool {
 	return true
 }
 
-// InstallFailed reports that a fetch was given up. The Node informs the leader, so that it can offer a newer snapshot.
-// Set spoilt if another attempt is useless, for example because the leader's file is damaged. The leader should then
-// take another snapshot.
+// InstallFailed reports that a fetch was abandoned. The Node informs the leader, which may then offer a newer snapshot.
+// Set spoilt if another attempt is useless, for example because the leader's file is damaged. The leader should then take
+// another snapshot.
 func (n *Node) InstallFailed(now time.Duration, meta SnapshotMeta, spoilt bool) {
 	if !n.beginInput(now) || !n.install.Snapshot.Same(meta) {
 		return
@@ -176,8 +176,8 @@ func (n *Node) InstallFailed(now time.Duration, meta SnapshotMeta, spoilt bool) 
 	}
 }
 
-// Offered returns the indexes of the snapshots that members still have to fetch, at most one for each member. Members
-// that have not answered for longer than alive are ignored. Keep the files of these snapshots, however old they are.
+// Offered returns the indexes of the snapshots that members still have to fetch, at most one for each member. alive is a
+// timeout: members that have not answered within it are ignored. Keep the files of these snapshots, however old they are.
 func (n *Node) Offered(now, alive time.Duration) (indexes []Index) {
 	for _, p := range n.leadership.progress {
 		if p.state == ProgressSnapshot && p.responded && now-p.respondedAt <= alive && !p.lostLog {
@@ -189,9 +189,9 @@ func (n *Node) Offered(now, alive time.Duration) (indexes []Index) {
 	return indexes
 }
 
-// KeepFrom returns the first index of this leader's log that a member still needs. Members that have not answered for
-// longer than alive are ignored. A member that receives a snapshot needs the entries after that snapshot. If no member
-// needs any, or this server is not the leader, the result is the end of the log.
+// KeepFrom returns the first index of this leader's log that a member still needs. alive is a timeout: members that have
+// not answered within it are ignored. A member that receives a snapshot needs the entries after that snapshot. If no
+// member needs any, or this server is not the leader, the result is the end of the log.
 func (n *Node) KeepFrom(now, alive time.Duration) Index {
 	keep := n.terms.next
 	for _, p := range n.leadership.progress {

@@ -5,12 +5,12 @@ package raft
 type HardState struct {
 	Term Term
 	Vote ServerID // Vote is zero if the server has not voted in this term.
-	// VoteStore is the store of the server that received the vote. A vote is for an id and a store: a server that
-	// replaces a lost one under the same id is another candidate of the same term.
+	// VoteStore is the store of the server that received the vote. A vote is for an id and a store: a server that replaces
+	// a lost one under the same id counts as a different candidate.
 	VoteStore StoreID
-	// Lost means that this store has lost entries that it had acknowledged. A leader reported it, or the server found
-	// it in its own log at its start. Such a server does not vote, start elections or acknowledge entries: it could
-	// help to elect a leader without those entries. Lost is never reset.
+	// Lost means that this store has lost entries that it had acknowledged. Either a leader reported the loss, or the
+	// server detected it at startup. Such a server does not vote, start elections or acknowledge entries: it could help to
+	// elect a leader without those entries. Lost is never reset.
 	Lost bool
 }
 
@@ -28,9 +28,9 @@ type State struct {
 	// Commit is an index that is known to be committed. The latest commit index can be higher. The log contains every
 	// entry up to Commit.
 	Commit Index
-	// First and Next limit the log: it holds the entries from First to Next - 1. They are equal if it is empty.
+	// First and Next are the bounds of the log: it holds the entries from First to Next - 1. They are equal if it is empty.
 	First, Next Index
-	// Trail gives the term of every entry from First to Next, in order. Its first run begins at First.
+	// Trail gives the term of every entry from First to Next - 1, in order. Its first run begins at First.
 	Trail []TermRun
 	// Memberships are the membership entries in the log, in order.
 	Memberships []MembershipAt

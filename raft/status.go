@@ -55,7 +55,7 @@ type ProgressStatus struct {
 	Match, Next      Index
 	InflightBytes    int
 	InflightMessages int
-	Silent           time.Duration // time since its last answer; Never if it has not answered
+	Silent           time.Duration // time since the member's last response, or Never if it has not responded
 	Filling          bool          // Filling is true while old entries are being read from disk for the member.
 	Snapshot         Index         // Snapshot is the index of the snapshot offered to the member.
 	LostLog          bool          // LostLog is true if the member has lost acknowledged entries.
@@ -64,9 +64,9 @@ type ProgressStatus struct {
 	SlowRounds       int   // consecutive rounds in which a future voter did not catch up
 	Left             Index // Left is the entry that removed the server, or zero if it is a member.
 	Full             bool  // Full is true if the member's disk has no space left except the reserve.
-	// Applied is the last entry that its state machine has executed, or zero if the member does not report it. Ready
-	// means that the state machine has executed everything that was committed an election timeout ago. So the member
-	// could lead and answer at once.
+	// Applied is the last entry that the member's state machine has executed, or zero if the member does not report it.
+	// Ready means that the state machine has executed everything that was committed an election timeout ago. So the member
+	// could become leader and serve clients immediately.
 	Applied Index
 	Ready   bool
 }

@@ -56,8 +56,8 @@ func (n *Node) Step(now time.Duration, m *Message) {
 		n.refusal = Refused{} // The peer accepts this server's messages again. Only a lost log is permanent.
 	}
 	if n.refusal.Reason == RefusalUnrecognizedStore && m.Type == MessageHeartbeatRequest && m.Term >= n.hardState.Term {
-		// Clear the refusal, because a leader knows this store. The server that refused it may be a follower now, and
-		// send nothing.
+		// Clear the refusal, because a leader now recognizes this store. Do not wait for a message from the server that
+		// refused: it may be a follower by now, and send none.
 		n.refusal = Refused{}
 	}
 	n.dispatch(now, m)

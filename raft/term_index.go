@@ -67,7 +67,7 @@ func (t *termIndex) append(next Index, term Term) {
 	t.next = next
 }
 
-// truncate removes the entries at index from and later.
+// truncate removes the entries at and after the given index.
 func (t *termIndex) truncate(from Index) {
 	for len(t.runs) > 0 && t.runs[len(t.runs)-1].First >= from {
 		t.runs = t.runs[:len(t.runs)-1]
@@ -75,7 +75,7 @@ func (t *termIndex) truncate(from Index) {
 	t.next = from
 }
 
-// compact drops the entries up to and including through, and remembers the term of through.
+// compact drops the entries up to and including the given index, and remembers the term at that index.
 func (t *termIndex) compact(through Index) {
 	if through < t.first || through >= t.next {
 		return
@@ -99,8 +99,8 @@ func (t *termIndex) reset(index Index, term Term) {
 	t.baseIndex, t.baseTerm = index, term
 }
 
-// lastPossibleMatch returns the last index at or below i whose term is at most term, together with that entry's term.
-// If another log has term at index i, the two logs cannot match beyond the result. The search skips whole terms, so
+// lastPossibleMatch returns the index and term of the last entry at or below i whose term does not exceed the given term. If
+// another log has the given term at index i, the two logs cannot match beyond that entry. The search skips whole terms, so
 // resolving a conflict takes one message per term (end of dissertation 3.5). It returns zeros if no entry qualifies.
 func (t *termIndex) lastPossibleMatch(i Index, term Term) (Index, Term) {
 	i = min(i, t.last())

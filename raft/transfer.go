@@ -29,7 +29,7 @@ type TransferEnded struct {
 	Err error
 }
 
-// transfer is a leadership transfer in progress (dissertation 3.10). It ends with the term at the latest.
+// transfer is a leadership transfer in progress (dissertation 3.10). It never outlasts the leader's term.
 type transfer struct {
 	target       peer  // target is the successor, or zero if the leader has yet to choose one.
 	targetFixed  bool  // targetFixed is true if no other server may be tried.
@@ -90,8 +90,8 @@ func (n *Node) TransferLeadership(now time.Duration, to ServerID) error {
 	return nil
 }
 
-// StepDown ends this server's leadership at once, without a successor. The server starts no election for at least two
-// election timeouts, so that others come first. If an error is returned, nothing was done: ErrNotLeader or ErrFault.
+// StepDown ends this server's leadership at once, without a successor. The server starts no election for at least two election
+// timeouts, so that other servers campaign first. If an error is returned, nothing was done: ErrNotLeader or ErrFault.
 func (n *Node) StepDown(now time.Duration) error {
 	switch {
 	case !n.beginInput(now):
@@ -135,8 +135,8 @@ func (n *Node) isEligibleSuccessor(p *progress) bool {
 // voters that are ready and have all committed entries. Otherwise it chooses the voter that is closest to that state.
 func (n *Node) bestSuccessor(tried []peer) *progress { return n.bestSuccessorPast(tried, 0) }
 
-// bestSuccessorPast is like bestSuccessor, but considers only voters that have executed the entry past. If past is
-// zero, it considers all voters.
+// bestSuccessorPast is like bestSuccessor, but considers only voters that have executed the log up to the given index. An
+// index of zero excludes no voter.
 func (n *Node) bestSuccessorPast(tried []peer, past Index) *progress {
 	var best, all *progress
 	for _, p := range n.leadership.progress {
@@ -151,7 +151,7 @@ func (n *Node) bestSuccessorPast(tried []peer, past Index) *progress {
 		}
 	}
 	if best != nil && !n.isReadyToLead(best) && n.isReadyToLead(all) {
-		return nil // The caller should retry a ready server before it tries one that could not serve clients.
+		return nil // Let the caller retry a server that can serve clients, rather than try one that lags.
 	}
 	return best
 }
@@ -192,7 +192,7 @@ func (n *Node) beginTransfer(t transfer) {
 	n.wake()
 	t.startedAt = n.clock.now
 	n.leadership.transfer = &t
-	// Voters grant the successor's requests despite their promises, so confirmed rounds no longer guarantee leadership.
+	// Disable leases: voters will vote for the successor even during a lease, so confirmed rounds no longer guarantee leadership.
 	// The TransferRequest may be delayed, so leases stay disabled for the rest of the term (dissertation 6.4.1).
 	n.leadership.leaseDisabled = true
 	n.trace(Trace{Kind: TraceTransfer, Server: t.target.id, Reason: t.reason})
@@ -232,8 +232,8 @@ func (n *Node) advanceTransfer() {
 	if p.match < n.terms.last() || t.requestSent && now-t.sentAt < n.config.HeartbeatInterval {
 		return
 	}
-	// If the term ends before an entry is committed, its caller never learns the outcome, so wait for the commit. The
-	// wait is short, because servers that are too far behind to commit can still elect the successor.
+	// Wait for the last entry to be committed: if the term ends first, the entry's caller never learns the outcome. Wait
+	// only briefly, because servers that are too far behind to commit can still elect the successor.
 	if n.commit < n.terms.last() && now-t.startedAt < n.config.HeartbeatInterval {
 		return
 	}
@@ -269,16 +269,16 @@ func (n *Node) isTransferringLeadership() bool { return n.leadership.transfer !=
 
 // A leader waits transferDelayTimeouts election timeouts before it transfers to a server with a higher priority, both
 // after its election and after a failed transfer. This keeps leadership from rotating. The delay doubles each time
-// leadership returns within twice the delay, at most transferBackoffMax times. That happens if the preferred server
-// cannot reach the other voters.
+// leadership returns within twice the delay, at most transferBackoffMax times. Leadership returns like this if the
+// preferred server cannot reach the other voters.
 const (
 	transferDelayTimeouts = 5
 	transferBackoffMax    = 4
 )
 
-// transferBackoff remembers, across terms, whether this server's automatic transfers have lasted.
+// transferBackoff tracks, across terms, whether leadership soon returned to this server after its automatic transfers.
 type transferBackoff struct {
-	transferred   bool // transferred is true if this server's last leadership ended with such a transfer.
+	transferred   bool // transferred is true if this server's last leadership ended with an automatic transfer.
 	transferredAt time.Duration
 	failures      int // failures counts the consecutive transfers after which leadership soon returned.
 }
@@ -302,8 +302,8 @@ func (n *Node) updateTransferBackoff() {
 	p.transferred = false
 }
 
-// maybeStartTransfer starts an automatic transfer if the leader's disk is hung or full, if its state machine lags, or
-// if a voter with a higher priority has caught up. The leader stays if no other voter is reachable, because stepping
+// maybeStartTransfer starts an automatic transfer if the leader's disk is hung or full, if its state machine lags, or if
+// a voter with a higher priority has caught up. This server stays leader if no other voter is reachable, because stepping
 // down would only cause an outage.
 func (n *Node) maybeStartTransfer() {
 	now := n.clock.now
@@ -349,7 +349,8 @@ func (n *Node) handleTransferRequest(now time.Duration, m *Message) {
 	n.startElection(now, true)
 }
 
-// isStorageHung reports whether saves are pending and none has completed for an election timeout.
+// isStorageHung reports whether saves are pending and none has completed for an election timeout, or whether another
+// group's write is stuck.
 func (n *Node) isStorageHung() bool {
 	s := &n.saves
 	return s.othersHung || s.lastIssued > s.lastCompleted && n.clock.now-s.progressedAt >= n.config.ElectionTimeoutMax

@@ -40,9 +40,9 @@ func (s *shared) withUsableAddress(m raft.Member, founders []raft.Member) raft.M
 	return m
 }
 
-// candidateAddresses returns one copy of m for each address at which it may be: first the address in the membership,
-// then the one in this server's configuration. Either can be stale, because a server may have moved before the group
-// recorded it, or the configuration may be old. The transport keeps trying all of them.
+// candidateAddresses returns one copy of m for each address at which the member may be reachable: first the address in
+// the membership, then the one in this server's configuration. Either can be stale, because a server may have moved
+// before the group recorded it, or the configuration may be old. The transport keeps trying all of them.
 func (r *replica) candidateAddresses(m raft.Member) []raft.Member {
 	places, own := []raft.Member{r.shared.withUsableAddress(m, r.group.Founders)}, r.shared.options.Addresses[m.ID]
 	if own != "" && own != places[0].Address && r.shared.checkAddress(own) == nil {

@@ -128,7 +128,7 @@ type adminRequest struct {
 	change raft.MembershipChange
 	target raft.ServerID // the next leader; zero selects the most suitable voter
 	check  CheckAction
-	force  bool // for adminReplace
+	force  bool // for adminReplace: the force argument of Server.ReplaceState
 	action UpgradeAction
 	mark   *wire.CatalogMark // for UpgradeStartCatalog: the catalog to activate, or nil
 	done   Completion

@@ -11,9 +11,9 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// admission holds a leader's proposals that cannot go straight into the log: the state machine checks them first,
-// or the group's rules are about to change. Proposals pass through the three lists in order. They count as uncommitted
-// meanwhile, so that the inbox refuses further proposals at the limit.
+// admission holds a leader's proposals that cannot be appended yet, because the state machine must check them first, or
+// the version under which they will run is not settled. Proposals move from waiting to checking to ready. Meanwhile they
+// count as uncommitted, so that the inbox refuses further proposals at the limit.
 type admission struct {
 	basePart
 	waiting    []proposal
@@ -23,17 +23,17 @@ type admission struct {
 
 	job              *admitJob     // the job in the apply queue, or nil
 	idleJob          *admitJob     // a finished job, for reuse
-	waits, hasWaited bool          // the ready proposals wait for the job, or have waited for an earlier one
-	probeAt          time.Duration // when the job is suspected to be blocked; zero if there is no job, or after the probe
+	waits, hasWaited bool          // whether ready is held back until job ends, and whether it was held back before
+	probeAt          time.Duration // when probeBlockedJob treats the job as blocked; zero if there is no job, or afterwards
 }
 
-// hasAdmitted reports whether proposals were, or are being, admitted under the current rules and are not appended yet.
+// hasAdmitted reports whether any proposals have passed or are undergoing the admission check, and are not appended yet.
 func (a *admission) hasAdmitted() bool { return a.job != nil || len(a.ready.proposals) > 0 }
 
 func (a *admission) isEmpty() bool { return len(a.waiting) == 0 && !a.hasAdmitted() }
 
-// admitJob asks the state machine to check commands. The job has copies of them, because their callers are answered
-// without waiting for the job if leadership ends.
+// admitJob asks the state machine to check commands. The job uses copies of the commands: if leadership ends, their
+// callers are answered while the job may still be running.
 type admitJob struct {
 	jobResult
 	applier  *apply.Applier
@@ -91,7 +91,7 @@ func (a *admission) takeProposals(now time.Duration, in *inputs) {
 	if a.isEmpty() {
 		a.ready.firstProposalAt = 0
 	} else if len(r.proposals.builtBlocks) > 0 {
-		a.ready.firstProposalAt = now // the arrival of the remaining proposals is not recorded
+		a.ready.firstProposalAt = now // approximate: the arrival times of the remaining proposals are unknown
 	}
 }
 
@@ -108,7 +108,8 @@ func (a *admission) waitsForJob(now time.Duration) bool {
 	return a.waits
 }
 
-// startJob passes the waiting proposals to the state machine, or admits them if it has no check.
+// startJob passes the waiting proposals to the state machine's admission check. If there is no such check, it admits them
+// directly.
 func (a *admission) startJob(now time.Duration) {
 	r := a.r
 	if r.upgrades.lacksActiveVersion() {

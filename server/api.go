@@ -131,8 +131,8 @@ func (s *Server) findGroup(id raft.GroupID) (*group, error) {
 	return nil, fmt.Errorf("%w: %d", ErrNoGroup, id)
 }
 
-// await submits a request and waits for its outcome. If ctx is done while the request is pending, the error matches the
-// argument lost. If ctx was already done, nothing is submitted and the error matches ErrNotSent.
+// await submits a request and waits for its outcome. lost is the error to wrap if ctx is done while the request is
+// pending. If ctx was already done, nothing is submitted and the error matches ErrNotSent.
 func (s *Server) await(ctx context.Context, lost error, submit func(w *blockingCall)) ([]byte, error) {
 	if ctx.Err() != nil {
 		return nil, fmt.Errorf("%w: %w", ErrNotSent, context.Cause(ctx))
@@ -173,7 +173,8 @@ func (s *Server) ProposeIn(ctx context.Context, p Proposal) ([]byte, error) {
 // before the call: a follower asks the leader for the read index and executes the log up to that index before it
 // answers. To accept an older result, pass a Consistency (at most one).
 //
-// The query waits while the state machine makes progress, or while the leader is no further ahead.
+// If the state machine is behind, the query waits as long as it makes progress, or as long as the leader's state machine
+// is not ahead of it.
 //
 // If the state machine returns statemachine.NotYet, Query waits until it has an answer. The wait fails if this server
 // loses its leader or falls behind, or with ErrTooManyWaiters.
@@ -244,7 +245,8 @@ func (r *replica) QueryLocal(q []byte, done Completion) (j job, ok bool) {
 	return local, true
 }
 
-// newLocalQueryJob returns the job for a stale read. The caller must add the job's bytes to its limits before it runs.
+// newLocalQueryJob returns the job for a stale read. Before the job runs, the caller must charge its bytes to each of
+// queryJob.limits.
 func (r *replica) newLocalQueryJob(local query) *queryJob {
 	return &queryJob{
 		ctx: r.ctx, applier: r.applier, answering: r.answering, queries: []query{local}, bytes: local.size(), limits: [2]*bound{&r.bounds.inbox, &r.shared.bounds.inbox},
@@ -341,9 +343,9 @@ func (s *Server) CloseSession(ctx context.Context, group raft.GroupID, session u
 	return err
 }
 
-// TakeSnapshot takes a snapshot of this server's state, and returns when the snapshot is durable. If the newest
-// snapshot is up to date, the call does nothing. The file of a statemachine.DurableSyncer is removed again after at
-// most ten minutes, unless the group has no leader.
+// TakeSnapshot takes a snapshot of this server's state, and returns when the snapshot is durable. If the newest snapshot
+// is up to date, the call does nothing. For a statemachine.DurableSyncer, the snapshot file is removed after at most ten
+// minutes, unless the group has no leader.
 func (s *Server) TakeSnapshot(ctx context.Context, group raft.GroupID) error {
 	_, err := s.await(ctx, nil, func(w *blockingCall) {
 		g, err := s.findGroup(group)

@@ -11,11 +11,11 @@ import (
 // openGrace is how long a stored group may stay unopened before clients are told that the server does not have it.
 const openGrace = time.Minute
 
-// awaitedGroups are the stored groups that the application has not opened yet in this process run. A client gives up when
-// all servers answer ErrNoGroup, which must not happen only because they have all just restarted.
+// awaitedGroups are the stored groups that the application has not opened yet in this process run. Clients get a temporary error
+// for them. Otherwise, just after all servers have restarted, they would all answer ErrNoGroup, and the client would give up.
 type awaitedGroups struct {
 	ids   groupSet
-	until atomic.Int64 // on the server's clock, in nanoseconds
+	until atomic.Int64 // the end of the openGrace period, in nanoseconds on the server's clock
 }
 
 // set adds or removes an awaited group. Either change restarts the openGrace period, because opening thousands of

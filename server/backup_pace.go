@@ -11,21 +11,21 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// While a server executes commands, the work for its paced backups takes at most one part in paceShare of the time.
-// Even if commands stood still during that work, they would lose no more than that part (decision 65). The work consists
-// of writing a snapshot, verifying the previous one, reading the parts, and the client's time between two parts.
+// While a server is executing commands, it spends at most 1/paceShare of the time on paced (throttled) backups. So commands lose
+// at most that fraction, even if backup work blocks them completely (decision 65). Backup work includes writing a snapshot,
+// verifying the previous one, reading each part of the download, and the client's time between two parts.
 const (
 	paceShare = 16
 	// paceSlice is how long a snapshot job works between two pauses.
 	paceSlice = 10 * time.Millisecond
-	// paceQuiet is the time without a command after which the server counts as idle. A pause then ends.
+	// paceQuiet is the time without a command after which the server counts as idle. Backups do not pause on an idle server.
 	paceQuiet = 200 * time.Millisecond
-	// pacePollInterval is how often a pause checks whether it is still needed.
+	// pacePollInterval is how often a paused backup checks whether it can resume early.
 	pacePollInterval = 50 * time.Millisecond
 	// pacePauseMax limits one pause, so that a stall of the disk does not suspend the backup for minutes.
 	pacePauseMax = 10 * time.Second
-	// paceBlockedMax is the number of consecutive pauses that may block Apply. The state machine then evidently holds a
-	// lock while it writes its snapshot, and more pauses would only make the commands wait longer.
+	// paceBlockedMax is the number of consecutive pauses with Apply blocked after which a snapshot job stops pausing. The
+	// state machine evidently holds a lock while it writes its snapshot, so more pauses would only delay commands further.
 	paceBlockedMax = 3
 	// The time that a client takes between two parts counts as backup work, up to clientWorkPerPart for each part.
 	// Unused allowance accumulates up to clientWorkMax, to cover a sync of the client's file. Any further time is
@@ -38,8 +38,8 @@ const (
 type backupPacer struct {
 	mu        sync.Mutex
 	commands  uint64        // the number of executed commands at the latest check
-	busyUntil time.Duration // paceQuiet after that number last changed
-	resumeAt  time.Duration // when the pauses have made up for all work so far
+	busyUntil time.Duration // when the server counts as idle: paceQuiet after the command count last changed
+	resumeAt  time.Duration // when paced backups may resume, given the work that they have done so far
 }
 
 // isBusy reports whether any group has executed a command recently. Reads do not count: probes and readers of the
@@ -104,19 +104,19 @@ func allPaced(calls []Completion) bool {
 
 // snapshotQueueCounts describes the activity of a group's snapshot queue.
 type snapshotQueueCounts struct {
-	steps   atomic.Uint64 // reads and writes of snapshot files; they show a starting backup that there is progress
-	unpaced atomic.Uint64 // jobs that were queued and are not paced
+	steps   atomic.Uint64 // counts reads and writes of snapshot files, so that backupWatch can detect progress
+	unpaced atomic.Uint64 // counts the queued jobs that were not for a paced backup; never decreases
 }
 
-// jobPace is embedded in the jobs that write or read a whole snapshot.
+// jobPace throttles a job that writes or reads a whole snapshot. Such jobs embed it.
 type jobPace struct {
 	paced   bool          // only paced backups need the job
 	routine bool          // nobody waits for the job; see routine_snapshots.go
-	paused  time.Duration // the total length of its pauses
+	paused  time.Duration // the total time for which the job has paused
 
-	g          *group        // nil if the replica runs without a Server
+	g          *group        // the job's group; nil if the replica runs without a Server
 	unpaced    uint64        // snapshotQueueCounts.unpaced when the job was queued
-	sliceBegan time.Duration // zero before the first step
+	sliceBegan time.Duration // when the job started or last resumed work; zero before the first step
 	blocked    int           // the number of consecutive pauses during which the state machine was stuck
 }
 
@@ -209,11 +209,11 @@ func (r pacedReader) Read(p []byte) (int, error) {
 	return r.ReadCloser.Read(p)
 }
 
-// readPace paces the parts of one backup.
+// readPace throttles the download of one backup, by pausing between its parts.
 type readPace struct {
 	g *group
-	// urgentAt is the size of the log at which the backup stops pausing, or zero if it needs no entries. The server keeps
-	// the entries for a backup only while the log grows by a limited amount.
+	// urgentAt is the value of the log's appendedBytes at which the backup stops pausing, or zero if the backup needs no
+	// log entries. The server keeps entries for a backup only until the log has grown by a limited amount.
 	urgentAt     int64
 	began, ended time.Duration // when the latest part was produced; zero before the first one
 	clientCredit time.Duration // how much of the client's time can still count as work

@@ -16,9 +16,9 @@ import (
 // member, with the given address; other servers can join later. If the until argument is not 0, entries after that index
 // are omitted.
 //
-// The first start executes the backup's entries at their own indexes and closes all sessions. The group then continues
-// at a term and an index that Restore takes from the wall clock, so that they exceed all that the old cluster has used.
-// Cluster time continues from its value in the backup.
+// The first start executes the backup's entries at their original indexes and closes all sessions. The group then
+// continues at a term and an index that Restore takes from the wall clock, so that they exceed all that the old cluster
+// has used. Cluster time continues from its value in the backup.
 //
 // If Restore fails, the log and the snapshot store are unusable and must be formatted again.
 func Restore(
@@ -27,7 +27,7 @@ func Restore(
 	return restore.Group(log, snapshots, address, from, until)
 }
 
-// BackupParts yields the groups of a backup. A *backup.SetReader is one.
+// BackupParts yields the groups of a backup. A *backup.SetReader implements it.
 type BackupParts interface {
 	Next() (*backup.Reader, error)
 	IsSet() bool
@@ -63,9 +63,8 @@ func Salvage(
 
 // MachineBackupOptions configures BackupMachine. The zero value suits most callers.
 type MachineBackupOptions struct {
-	// Index is the last index of the system from which the data comes. Every entry of the new cluster gets a higher one,
-	// though not the next one: a restored cluster continues at a number that it takes from the wall clock. Index must be
-	// below 2^52 - 1.
+	// Index is the last log index of the system from which the data is imported. All entries of the new cluster get higher
+	// indexes. They do not start at Index+1, but at a number derived from the wall clock. Index must be below 2^52 - 1.
 	Index uint64
 	// Version is the version that the state is in (see statemachine.Versioned). The new cluster migrates from there.
 	// Default: the highest version that the state machine implements.
@@ -76,8 +75,8 @@ type MachineBackupOptions struct {
 // the machine with the existing data first. No server may be using it. The backup records the application's name,
 // version and schema.
 //
-// The snapshot is streamed to the file and read back. The file appears only when it is complete and durable. If path
-// already has content, the error matches backup.ErrExists. Cancelling ctx fails the writer of Snapshot.WriteTo.
+// The snapshot is streamed to the file and read back. The file appears only when it is complete and durable. If path already has
+// content, the error matches backup.ErrExists. If ctx is cancelled, the writer passed to Snapshot.WriteTo returns an error.
 //
 // BackupMachine calls Load on a statemachine.Durable. If a server has used that storage, the backup takes the version
 // and the cluster time from it.

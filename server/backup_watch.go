@@ -9,7 +9,7 @@ import (
 const (
 	// backupStallMin is the shortest time without progress after which a backup that is starting fails.
 	backupStallMin = 2 * time.Minute
-	// backupWatchInterval is how often that progress is checked.
+	// backupWatchInterval is how often the progress of a starting backup is checked.
 	backupWatchInterval = time.Second
 )
 
@@ -28,8 +28,8 @@ var backupStageTexts = [...]string{
 	stageSnapshot: "taking a snapshot; check its state machine and its disk",
 }
 
-// backupWatch fails a starting backup that makes no progress, so that the client can ask another server. A hung call
-// into the state machine or the disk cannot be interrupted, so the backup keeps its place in the registry meanwhile.
+// backupWatch fails a starting backup that makes no progress, so that the client can ask another server. A hung call into the
+// state machine or the disk cannot be interrupted, so the backup still counts as an open download until that call returns.
 type backupWatch struct {
 	group    *group
 	stage    atomic.Int32

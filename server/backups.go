@@ -24,7 +24,7 @@ type openBackup struct {
 	group      raft.GroupID
 	began      time.Time // the backup has every write that was acknowledged before this time
 	log        persistentlog.PersistentLog
-	hold       *logHold // nil without history
+	hold       *logHold // keeps the backup's entries from being compacted; nil for a backup without history
 	file       io.ReadCloser
 	next, last raft.Index // these entries remain to be written
 
@@ -36,15 +36,15 @@ type openBackup struct {
 // BackupTimes is a function that returns the commit times, where known, of the log entries in the range [first, last].
 type BackupTimes func(first, last raft.Index) ([]backup.Moment, error)
 
-// SetBackupTimes sets a source of times for the entries of the default group that release 0.2.0 has written. Later
-// entries have their times in the log.
+// SetBackupTimes sets the function that gives backups the commit times of log entries written by release 0.2.0. It
+// applies only to the default group. Later releases store these times in the log.
 func (s *Server) SetBackupTimes(times BackupTimes) { s.backupTimes.Store(&times) }
 
 // SubmitBackup starts a backup of a group asynchronously; done receives an encoded wire.ClientBackup. The backup
 // contains every write that was acknowledged before the call. If history is true, the backup consists of a snapshot and
 // all log entries after it; the server uses the oldest snapshot from which its log continues.
 //
-// The backup runs at full speed. client.Client.Backup makes one that yields to commands.
+// The backup runs at full speed. client.Client.Backup makes a backup that is throttled while commands are running.
 func (s *Server) SubmitBackup(group raft.GroupID, history bool, done Completion) {
 	s.submitNewBackup(group, history, false, done)
 }
@@ -79,8 +79,8 @@ func (s *Server) newDownload(group raft.GroupID, source downloads.Source, inQuar
 	}}
 }
 
-// submitDownload reserves a number, and calls begin in the background. It registers the download, and passes the encoded
-// response to done.
+// submitDownload reserves a download number, and calls begin in the background. It then registers the download that begin
+// returns, and passes the encoded response to done.
 func (s *Server) submitDownload(
 	registry *downloads.Registry, group raft.GroupID, done Completion,
 	begin func(w *backupWatch, number uint64) (_ *downloads.Download, response any, _ error),
@@ -149,7 +149,8 @@ func (s *Server) beginBackup(group raft.GroupID, history, paced bool, watch *bac
 	last := max(status.Applied, barrier.index) // the status may be older than what the state machine has executed
 	defer g.pinSnapshot()()
 	if history {
-		// With snapshots on demand, there may be no earlier state. The history then begins at a new snapshot.
+		// With snapshots on demand, there may be no snapshot for the history to start from. In that case, continue below and
+		// take a new one.
 		b, err = s.beginHistoryBackup(g, last, began)
 		if err == nil {
 			return b, nil
@@ -231,7 +232,7 @@ func (s *Server) writeBackupHeader(b *openBackup, meta raft.SnapshotMeta, moment
 	return err
 }
 
-// openBackupSnapshot opens the newest snapshot. It fails if that snapshot's index is below applied.
+// openBackupSnapshot opens the newest snapshot. It fails if that snapshot's index is below the given index.
 func (s *Server) openBackupSnapshot(group raft.GroupID, applied raft.Index) (meta raft.SnapshotMeta, file io.ReadCloser, err error) {
 	g, err := s.findGroup(group)
 	if err != nil {
@@ -254,7 +255,8 @@ func (s *Server) openBackupSnapshot(group raft.GroupID, applied raft.Index) (met
 
 var errNoBackupSnapshot = errors.New("this server has no snapshot on which to base the backup")
 
-// Close implements downloads.Source. It closes the snapshot file and ends the hold of the log. b may be nil.
+// Close implements downloads.Source. It closes the snapshot file and allows the backup's log entries to be compacted. b
+// may be nil.
 func (b *openBackup) Close() {
 	if b == nil {
 		return
@@ -284,7 +286,7 @@ func (w *appendWriter) Write(p []byte) (int, error) {
 
 // Next implements downloads.Source.
 func (b *openBackup) Next(buffer []byte) (_ []byte, ended bool, err error) {
-	b.written = append(buffer, b.written...) // the first call finds the header there
+	b.written = append(buffer, b.written...) // on the first call, b.written contains the backup's header
 	ended = b.file == nil && b.next > b.last
 	err = b.writePiece()
 	buffer, b.written = b.written, nil

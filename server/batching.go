@@ -25,7 +25,7 @@ func (r *replica) Holds() bool {
 const heldProposalBytesMax = 1 << 20
 
 // A batch above one of these sizes is limited by the CPU rather than by syncs. It is then faster to prepare the next
-// batch in parallel than to wait. The sizes hold for syncs of up to smallBatchSync, and grow in proportion for slower ones.
+// batch in parallel than to wait. If a sync takes longer than smallBatchSync, the sizes are scaled up in proportion.
 const (
 	smallBatchEntries = 256
 	smallBatchBytes   = 64 << 10
@@ -42,12 +42,12 @@ func (a *movingAverage) add(value float64) { *a += (movingAverage(value) - *a) /
 type batchStats struct {
 	entries, bytes                  movingAverage
 	saveTime, commitTime, applyTime movingAverage // in nanoseconds; saveTime and commitTime start at the append
-	syncTime                        time.Duration // the time of the fastest recent saves, which does not depend on their size
-	holdUntil                       time.Duration // the first turn at or after this time stops waiting
+	syncTime                        time.Duration // estimates the duration of a sync alone, from the fastest recent saves
+	holdUntil                       time.Duration // the time until which the next batch may wait for the previous batch's results
 }
 
-// recordSave adds the time from queueing a save until its end. syncTime follows shorter times at once and longer ones
-// slowly, so that a busy moment is not taken for a slow disk.
+// recordSave records how long a save took, including its time in the queue. syncTime falls immediately but rises slowly,
+// so that a brief overload is not mistaken for a slow disk.
 func (b *batchStats) recordSave(took time.Duration) {
 	b.saveTime.add(float64(took))
 	if b.syncTime == 0 || took < b.syncTime {
@@ -72,13 +72,13 @@ func (b *batchStats) recordBatch(now time.Duration, entries, bytes int) {
 const (
 	// callersPerYield is about how many goroutines the scheduler runs before it resumes one that has yielded.
 	callersPerYield = 32
-	// idleYieldsMax is how often yieldToCallers yields without seeing a new proposal. That takes some microseconds.
+	// idleYieldsMax is the number of consecutive yields without a new proposal after which yieldToCallers returns. They
+	// take a few microseconds.
 	idleYieldsMax = 32
 )
 
-// yieldToCallers yields the processor, so that the callers that a job has answered can add commands to the next batch.
-// For a few callers it yields once. Many callers need repeated yields, which it makes only if the next batch waits for
-// those callers.
+// yieldToCallers yields the processor, so that the callers that a job has answered can add commands to the next batch. For a few
+// callers it yields once. For many callers it yields repeatedly, but only if the next batch is waiting for them.
 func (g *group) yieldToCallers(j *applyJob) {
 	callers := len(j.batch.Waiters)
 	if callers > 1 && callers <= callersPerYield {

@@ -10,12 +10,12 @@ import (
 	"github.com/oarlock/oarlock/server/internal/links"
 )
 
-// beatLoop is the goroutine that sends a server's beats. It waits neither for a turn nor for the disk.
+// beatLoop is the goroutine that sends a server's beats. It never waits for a replica's turn or for the disk.
 type beatLoop struct {
 	started atomic.Bool
 
 	mu      sync.Mutex
-	watched map[*group]watchedTurn // the quiet groups that have been scheduled
+	watched map[*group]watchedTurn // the quiet groups with a scheduled or running turn
 }
 
 // watchedTurn holds a group's count of finished turns, and the time at which the beat loop first saw that count.
@@ -84,7 +84,8 @@ func (g *group) watchIfQuiet() {
 	}
 }
 
-// abandonStalledGroups ends the bonds of the quiet groups whose turn has not ended within an election timeout.
+// abandonStalledGroups finds the quiet groups whose turn has not ended within an election timeout. It ends their bonds,
+// so that their peers stop relying on this server's beats.
 func (s *Server) abandonStalledGroups(now time.Duration) {
 	b := &s.beats
 	b.mu.Lock()
@@ -101,7 +102,7 @@ func (s *Server) abandonStalledGroups(now time.Duration) {
 		}
 	}
 	if len(b.watched) == 0 {
-		b.watched = nil // a map keeps its largest size
+		b.watched = nil // free the memory, because a map never shrinks
 	}
 }
 
@@ -113,26 +114,26 @@ func (s *Server) receiveBeat(m *raft.Message) error {
 }
 
 const (
-	// slotsMax is the number of groups that may campaign, bootstrap or wake without a caller at a time.
+	// slotsMax limits how many groups at a time may campaign, bootstrap, or wake for background work.
 	slotsMax = 256
 	// beatItemsMax limits the items in one beat, so that a beat takes only a small part of the transport's queue.
 	beatItemsMax = 4096
 )
 
-// UseLinks lets the replicas go quiet, with the given number of slots. Call it before the first turn. The caller must
-// then call TickLinks and ReceiveBeat, and run a turn for each group that DueGroups returns. Only programs that drive a
-// replica directly need these methods.
+// UseLinks enables beats, so that idle replicas can go quiet. slots limits how many groups may campaign, bootstrap or
+// wake at a time. Call it before the first turn. The caller must then call TickLinks and ReceiveBeat, and run a turn for
+// each group that DueGroups returns. Only programs that drive a replica directly need these methods.
 func (s *shared) UseLinks(slots int) {
 	o := &s.options
 	s.links = links.New(links.Config{
 		Self: links.Peer{ID: s.identity.Server, Store: s.identity.Store}, Run: (o.runID ^ o.Seed) * 0x9e3779b97f4a7c15, Slots: slots,
-		// Every peer accepts a frame of the size of this server's largest block.
+		// Limit a beat to the size of this server's largest block, because every peer accepts frames of that size.
 		ItemsMax: max(1, min(beatItemsMax, (o.BlockBytesMax-wire.BeatOverheadMax)/wire.BeatItemBytesMax)),
 	})
 }
 
 // TickLinks returns the beats to send, and when to call it again. write identifies the running write to the log, and is
-// zero if there is none. Call it first when LinksActive has become true.
+// zero if there is none. Make the first call as soon as LinksActive returns true.
 func (s *shared) TickLinks(now time.Duration, write uint64) (sends []raft.Message, next time.Duration, err error) {
 	beats, next := s.links.Tick(now, write)
 	for i := range beats {
@@ -146,7 +147,7 @@ func (s *shared) TickLinks(now time.Duration, write uint64) (sends []raft.Messag
 	return sends, next, nil
 }
 
-// ReceiveBeat reports whether m is a beat, and handles it if it is. The error is for a malformed one.
+// ReceiveBeat reports whether m is a beat, and handles it if it is. It returns an error if the beat is malformed.
 func (s *shared) ReceiveBeat(now time.Duration, m *raft.Message) (bool, error) {
 	if topicOf(m) != topicBeat {
 		return false, nil
@@ -167,5 +168,5 @@ func (s *shared) LinksActive() bool { return s.links.Active() }
 // DueGroups returns the groups that need a turn. Call it after TickLinks, after ReceiveBeat and after every turn.
 func (s *shared) DueGroups() []raft.GroupID { return s.links.TakeDue() }
 
-// MessagesLost replaces Inputs.Unreachable while LinksActive is true.
+// MessagesLost reports that messages to a server were lost. Use it instead of Inputs.Unreachable while LinksActive is true.
 func (s *shared) MessagesLost(to raft.Member) { s.links.Lost(links.Peer{ID: to.ID, Store: to.Store}) }

@@ -15,32 +15,32 @@ type (
 	// element for each member. Differences lists all current differences. Its method Agrees reports whether every member
 	// was compared and nothing differs.
 	CheckResult = wire.CheckResult
-	// ReplicaCheck is one replica's part in a CheckResult: its Server, its Outcome with a Reason, its Build and
-	// StateHash, whether it is Quarantined, and whether it has Saved its state.
+	// ReplicaCheck is one replica's entry in a CheckResult: its Server, its Outcome with a Reason, its Build and StateHash,
+	// whether it is Quarantined, and whether it has Saved its state.
 	ReplicaCheck = wire.ReplicaCheck
 	// CheckOutcome is the outcome of a check for one replica.
 	CheckOutcome = wire.CheckOutcome
 	// CheckStatus is what one replica knows from the checks: the Index of the latest one, counters, the current
 	// Differences, and whether the replica is Quarantined.
 	CheckStatus = wire.CheckStatus
-	// Difference describes a difference: its Kind, the Servers that differ from the Others, the entries from First to
-	// Last in which it arose, and a Text for the operator.
+	// Difference describes how replicas have diverged. Kind says what differs, and Servers are the replicas that differ
+	// from Others. The difference arose in the entries First to Last. Text explains it to the operator.
 	Difference = wire.Difference
 	// DifferenceKind says what differs.
 	DifferenceKind = wire.DifferenceKind
-	// Replacement is the result of ReplaceState: the server From which the state at Index was copied, and the KeptIndex
-	// of the old state.
+	// Replacement is the result of ReplaceState. From is the server whose state was copied, and Index is the index of that
+	// state. KeptIndex is the index of the saved old state.
 	Replacement = wire.Replacement
 )
 
 // The values of CheckAction.
 const (
-	// CheckNow only compares.
+	// CheckNow only compares the replicas.
 	CheckNow = wire.CheckNow
 	// CheckSave also makes every replica save its state at the checked index. See SubmitSavedState.
 	CheckSave = wire.CheckSave
-	// CheckDismiss first ends the reports of all differences of results and of restored snapshots. Such differences lie
-	// in the past, so no later check can end them.
+	// CheckDismiss first clears all reported differences in command results and in restored snapshots. They describe past
+	// events, so a later check would not clear them.
 	CheckDismiss = wire.CheckDismiss
 )
 
@@ -62,7 +62,7 @@ const (
 	DifferenceState = wire.DifferenceState
 	// DifferenceResults means that replicas have returned different results for the same commands.
 	DifferenceResults = wire.DifferenceResults
-	// DifferenceRestore means that a restored snapshot had another state hash than the state that was captured.
+	// DifferenceRestore means that a restored snapshot had a different state hash from the state of which it was taken.
 	DifferenceRestore = wire.DifferenceRestore
 )
 
@@ -84,8 +84,9 @@ func (s *Server) SubmitCheck(group raft.GroupID, action CheckAction, done Comple
 }
 
 // ReleaseQuarantine makes this server's replica serve again, although its state differs. The replica is not quarantined
-// again until a check has agreed. Its state can then spread to other servers through snapshots. The call also cancels a
-// ReplaceState that has not fetched its snapshot yet. It does nothing if the replica is not quarantined.
+// again until a check has found it in agreement with the others. Once released, its state can spread to other servers
+// through snapshots. The call also cancels a ReplaceState that has not fetched its snapshot yet. It does nothing if the
+// replica is not quarantined.
 func (s *Server) ReleaseQuarantine(ctx context.Context, group raft.GroupID) error {
 	_, err := s.await(ctx, ErrUnknown, func(w *blockingCall) { s.SubmitRelease(group, w) })
 	return err

@@ -10,18 +10,18 @@ import (
 	"github.com/oarlock/oarlock/server/internal/compare"
 )
 
-// The leader names the last entry of its log as the index of a check. No replica can have executed a later one, so
-// each can stop there. The leader collects the reports and sends all of them to every member (decision 58).
+// The leader starts a state check at the index of its last log entry. No replica can have executed a later one, so each can pause
+// at that index and report its state. The leader collects the reports and sends all of them to every member (decision 58).
 //
-// The checks have timers only while the group is quiet. Otherwise a leader with other members has a turn at every
-// heartbeat, and so has a follower.
+// Checks need their own timers only while the group is quiet. Otherwise every heartbeat causes a turn on the leader and
+// on its followers.
 
-// checkLeader is the leader's part in the checks. It is reset when the term ends.
+// checkLeader coordinates the state checks while this replica is the leader. It is reset when the term ends.
 type checkLeader struct {
 	basePart
 	sequence uint64
-	rounds   []*checkRound // oldest first
-	calls    []checkCall   // calls of Check that have no round yet
+	rounds   []*checkRound // the running and recent checks, oldest first
+	calls    []checkCall   // calls of Check whose check has not started yet
 
 	dueAt        time.Duration // when the next automatic check starts; zero if nothing is unchecked
 	checkedIndex raft.Index    // the index of the latest check
@@ -41,10 +41,10 @@ type checkCall struct {
 
 // checkRound is one check, as its leader sees it.
 type checkRound struct {
-	request   wire.CheckRequest // contains the published reports
+	request   wire.CheckRequest // the request sent to the members, with the reports published so far
 	reports   []wire.CheckReport
 	peers     []checkPeer
-	call      *checkCall // nil for an automatic check, and after the call has completed
+	call      *checkCall // the waiting Check call; nil for an automatic check, or once the call is answered
 	startedAt time.Duration
 	resendAt  time.Duration
 }
@@ -52,7 +52,7 @@ type checkRound struct {
 // checkPeer is another member's progress in one check.
 type checkPeer struct {
 	member    raft.Member
-	seen      int // the number of reports that it has confirmed
+	seen      int // the number of reports that the member has confirmed receiving
 	repliedAt time.Duration
 }
 
@@ -61,15 +61,16 @@ const (
 	checkRoundsMax = 8
 	// checkCallsMax limits the concurrent calls of Check in a group.
 	checkCallsMax = 4
-	// checkAttemptsMax is how often a requested check is made if replicas miss its index.
+	// checkAttemptsMax limits the attempts for one call of Check. A check is repeated if a replica could not examine its
+	// state at the check's index.
 	checkAttemptsMax = 5
 	// checkCallTimeout is how long a requested check waits for a member that is still executing, hashing or saving.
 	checkCallTimeout = 10 * time.Minute
-	// checkResendMax is the longest pause before a notice is repeated.
+	// checkResendMax limits the backoff before a message about a state check is sent again.
 	checkResendMax = 10 * time.Second
 )
 
-// queueCall accepts a call of Check. Its round starts later in the same turn.
+// queueCall accepts a call of Check. The check starts later in the same turn.
 func (l *checkLeader) queueCall(o adminRequest) {
 	r := l.r
 	pending := len(l.calls)
@@ -90,7 +91,7 @@ func (l *checkLeader) queueCall(o adminRequest) {
 	}
 }
 
-// reset fails the pending calls of Check, and forgets the rounds.
+// reset fails the pending calls of Check, and forgets all running and recent checks.
 func (l *checkLeader) reset(why func() error) {
 	calls, rounds := l.calls, l.rounds
 	*l = checkLeader{basePart: l.basePart, sequence: l.sequence}
@@ -123,7 +124,8 @@ func (l *checkLeader) lead(now time.Duration) {
 	}
 }
 
-// deadline returns when the next call of Check starts. In a quiet group, it also covers the timers of the rounds.
+// deadline returns when the next call of Check starts. In a quiet group, it also covers the timers of automatic and
+// running checks.
 func (l *checkLeader) deadline() time.Duration {
 	r, at := l.r, raft.Never
 	if len(l.calls) > 0 {
@@ -152,7 +154,7 @@ func (l *checkLeader) hasOpenWork() bool {
 
 func (l *checkLeader) stop(why error) { l.reset(func() error { return why }) }
 
-// forgetComplete drops the rounds that have published the reports of all members, and have nothing left to send.
+// forgetComplete drops the checks that have published the reports of all members, and have nothing left to send.
 func (l *checkLeader) forgetComplete() {
 	l.rounds = slices.DeleteFunc(l.rounds, func(round *checkRound) bool {
 		return round.call == nil && round.resendAt == raft.Never && len(round.request.Reports) > len(round.peers)
@@ -171,7 +173,7 @@ func (l *checkLeader) startDueRound(now time.Duration) {
 		l.dueAt = r.checks.nextTime(now + r.group.CheckInterval)
 	case now >= l.dueAt && now < r.checks.beginAt():
 		l.dueAt = r.checks.nextTime(r.checks.beginAt())
-	case now >= l.dueAt && len(r.hashes.running) == 0: // later checks must not push out one with a slow hash
+	case now >= l.dueAt && len(r.hashes.running) == 0: // wait for running hashes, or new checks could evict one whose hash is slow
 		l.startRound(now, nil, hash)
 	}
 }
@@ -193,7 +195,7 @@ func (l *checkLeader) startRound(now time.Duration, call *checkCall, hash bool) 
 	if hash {
 		l.hashWanted, l.hashedIndex = false, round.request.Index
 	}
-	if len(l.rounds) >= checkRoundsMax { // fewer than that have calls
+	if len(l.rounds) >= checkRoundsMax { // evict one without a caller; checkCallsMax guarantees that there is one
 		k := slices.IndexFunc(l.rounds, func(old *checkRound) bool { return old.call == nil })
 		l.rounds = slices.Delete(l.rounds, k, k+1)
 	}
@@ -231,8 +233,8 @@ func (l *checkLeader) handleWanted(w *wire.CheckWanted) {
 	}
 }
 
-// advanceRound publishes new reports, repeats the request for members that have not confirmed it, and completes the
-// round's call.
+// advanceRound takes the next steps of one check. It publishes new reports, resends the request to members that have not
+// confirmed it, and answers the waiting Check call once the check is over.
 func (l *checkLeader) advanceRound(now time.Duration, round *checkRound) {
 	age, fresh := now-round.startedAt, false
 	if len(round.reports) > len(round.request.Reports) && (len(round.reports) > len(round.peers) || age >= l.r.checks.publishDelay()) {
@@ -272,7 +274,7 @@ func (l *checkLeader) sendRound(now time.Duration, round *checkRound, fresh bool
 	}
 }
 
-// isRoundSettled reports whether every replica has reported and knows all reports, or is silent.
+// isRoundSettled reports whether each replica has either sent its own report and received all others, or stopped responding.
 func (l *checkLeader) isRoundSettled(now time.Duration, round *checkRound) bool {
 	if compare.ReportOf(round.reports, l.r.checks.self) == nil || len(round.request.Reports) < len(round.reports) {
 		return false

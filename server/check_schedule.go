@@ -5,13 +5,14 @@ import (
 	"time"
 )
 
-// A check costs about as much as ten commands. If thousands of groups each checked their state a few seconds after
-// every command, the checks would leave no time for commands. So such a server staggers the checks of its groups.
+// A check costs about as much as ten commands. If thousands of groups each checked their state a few seconds after every
+// command, the checks would leave no time for commands. So a server with many groups staggers their checks.
 
 const (
 	// checkGap is the mean time between two automatic checks on a server that staggers them.
 	checkGap = 10 * time.Millisecond
-	// checkDelayPerGroup is about the time that a group needs to serve again after a restart.
+	// checkDelayPerGroup is how much each other group on the server delays the first automatic check after a restart. It is
+	// about the time that one group needs to start serving again.
 	checkDelayPerGroup = time.Millisecond
 )
 

@@ -14,8 +14,8 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// stateChecks is every replica's part in a state check: it stops executing at the check's index, reports what it has
-// there, and draws conclusions from all reports.
+// stateChecks performs state checks on each replica. It pauses execution at the check's index, reports the state at that
+// index, and compares the reports of all replicas.
 type stateChecks struct {
 	basePart
 	self        wire.CheckReplica
@@ -25,15 +25,15 @@ type stateChecks struct {
 
 	term     raft.Term // the term and the leader of the checks listed in own
 	leaderID raft.ServerID
-	own      []*ownCheck      // this replica's part in the latest checks, oldest first
-	marks    []wire.CheckMark // the restored state, followed by the latest checks
+	own      []*ownCheck      // this replica's progress in the latest checks, oldest first
+	marks    []wire.CheckMark // checksums of command results: at the restored state, then at the latest checks
 
 	count      uint64       // the number of checks in which this replica has taken part
 	concluded  wire.CheckID // the latest check in which this replica has taken part
-	index      raft.Index   // the log index of that check
-	decided    wire.CheckID // the latest check that has decided on the quarantine
+	index      raft.Index   // the log index of the latest concluded check
+	decided    wire.CheckID // the latest check that decided whether to quarantine this replica
 	lastHashed hashedCheck
-	stateIndex raft.Index // the latest index at which the state was compared with another
+	stateIndex raft.Index // the latest index at which the state was compared with another replica's
 
 	unchecked  bool          // the state was restored, and no check has followed
 	reopenedAt time.Duration // when the replica was loaded; zero if the group was new on this server
@@ -41,13 +41,13 @@ type stateChecks struct {
 	askDelay   time.Duration
 }
 
-// ownCheck is this replica's part in one check.
+// ownCheck tracks this replica's progress in one state check.
 type ownCheck struct {
-	request    wire.CheckRequest // without reports
-	dispatched bool              // the replica no longer waits for the index
+	request    wire.CheckRequest // the leader's request, with Reports cleared
+	dispatched bool              // true once the check's jobs are queued, or the replica has skipped the check
 	jobs       int               // the number of unfinished jobs; the report is ready when they have finished
 	report     wire.CheckReport
-	membership raft.Membership // the membership at the index
+	membership raft.Membership // the membership at the check's index
 	complete   bool            // the reports of all members were compared
 }
 
@@ -60,12 +60,12 @@ type hashedCheck struct {
 const (
 	// ownChecksMax limits the checks that a replica remembers, including those whose index it has not reached.
 	ownChecksMax = 2 * checkRoundsMax
-	// checkMarksMax is the number of marks in a report. With more than two, the results of a lost report are compared
-	// at a later check.
+	// checkMarksMax is the maximum number of result checksums (marks) in a report. It is above two, so that a later check
+	// can still compare the results if a report is lost.
 	checkMarksMax = 8
 )
 
-// load finds out what the state machine lets the checks compare.
+// load determines what the state checks can compare for this state machine: state hashes, command results, or both.
 func (c *stateChecks) load(stored *raft.State) error {
 	r := c.r
 	m := r.group.StateMachine
@@ -87,7 +87,7 @@ func (c *stateChecks) load(stored *raft.State) error {
 	return nil
 }
 
-// defaultBuild returns the hash of this process's code. Replicas without a Server share one build.
+// defaultBuild returns the hash of this process's code. It returns a constant if the replica runs without a Server.
 func (c *stateChecks) defaultBuild() uint64 {
 	if c.r.shared.options.processBuild == nil {
 		return 1
@@ -99,11 +99,12 @@ func (c *stateChecks) defaultBuild() uint64 {
 	return build
 }
 
-// turn starts the checks whose index the replica has reached, and asks the leader for one if that is due.
+// turn starts the checks whose index the replica has reached, and asks the leader for a new check if one is due.
 func (c *stateChecks) turn(now time.Duration) {
 	r := c.r
 	if c.term != r.term || c.leaderID != r.leader {
-		// The indexes of the former leader's checks may never be committed. The next leader checks its first entry.
+		// Drop the former leader's checks, because their indexes may never be committed. The new leader will start a check of
+		// its own.
 		c.term, c.leaderID, c.own, c.askAt, c.askDelay = r.term, r.leader, nil, 0, 0
 		r.checkLeader.reset(r.notLeaderError)
 	}
@@ -119,7 +120,7 @@ func (c *stateChecks) addStatus(st *GroupStatus) {
 	st.Checks.Build, st.Checks.Checks, st.Checks.Index, st.Checks.StateIndex = c.build, c.count, c.index, c.stateIndex
 }
 
-// receiveNotice handles a notice of another replica.
+// receiveNotice handles a message about state checks from another replica.
 func (c *stateChecks) receiveNotice(now time.Duration, m *raft.Message, body []byte) error {
 	r := c.r
 	var n wire.CheckNotice
@@ -160,7 +161,7 @@ func (c *stateChecks) handleRequest(now time.Duration, request *wire.CheckReques
 
 func (c *stateChecks) notifyLeader(n wire.CheckNotice) {
 	if c.r.leader != 0 {
-		c.r.sendNotice(raft.Member{ID: c.r.leader}, topicCheck, n) // the local membership may not have the leader's store
+		c.r.sendNotice(raft.Member{ID: c.r.leader}, topicCheck, n) // omit the store id, which may be missing from the local membership
 	}
 }
 
@@ -171,13 +172,14 @@ func (c *stateChecks) findOwn(id wire.CheckID) *ownCheck {
 	return nil
 }
 
-// join makes the replica stop at the index of a check.
+// join registers a state check, so that the replica pauses execution at the check's index and reports its state.
 func (c *stateChecks) join(now time.Duration, request *wire.CheckRequest) {
 	own := &ownCheck{request: *request}
 	own.request.Reports = nil
 	c.forgetComplete()
 	if len(c.own) >= ownChecksMax {
-		// A requested check stays, because its caller waits. The leader has fewer of those than the limit.
+		// Evict an automatic or finished check, rather than one for which a caller is waiting. The leader runs fewer than
+		// ownChecksMax requested checks at a time.
 		k := max(0, slices.IndexFunc(c.own, func(old *ownCheck) bool { return old.request.Action == "" || old.dispatched && old.jobs == 0 }))
 		c.own = slices.Delete(c.own, k, k+1)
 	}
@@ -278,7 +280,7 @@ func (c *stateChecks) recordObservation(own *ownCheck, o apply.Observation) {
 	}
 	if o.Index > c.marks[len(c.marks)-1].Index {
 		if len(c.marks) == checkMarksMax {
-			c.marks = slices.Delete(c.marks, 1, 2) // the first one is shared with replicas that started from the same state
+			c.marks = slices.Delete(c.marks, 1, 2) // keep marks[0], which replicas restored from the same state also have
 		}
 		c.marks = append(c.marks, wire.CheckMark{Index: o.Index, Sum: o.ResultSum})
 	}
@@ -316,7 +318,8 @@ func (c *stateChecks) conclude(check *wire.CheckRequest) {
 		f.Compare(check)
 		f.DropFormerMembers(c.r.membership)
 	})
-	// The leader's copy of this replica's report may describe the state before a restart or a restore.
+	// Continue only if the leader's copy of this replica's report is current. It may describe the state before a restart or
+	// a restore.
 	own, report := c.findOwn(check.ID), compare.ReportOf(check.Reports, c.self)
 	if own == nil || report == nil || own.membership.IsZero() || own.report.StateHash != report.StateHash {
 		return
@@ -345,8 +348,8 @@ func (c *stateChecks) noteComplete(request *wire.CheckRequest) {
 	}
 }
 
-// forgetComplete drops the checks that expect no late report. They take memory, and time in every turn, which
-// adds up on a server with several groups.
+// forgetComplete drops the checks for which all reports have arrived, if the server has several groups. Keeping them
+// costs memory and slows every turn, which adds up over many groups.
 func (c *stateChecks) forgetComplete() {
 	if !c.r.shared.logBudget.several.Load() {
 		return
@@ -355,8 +358,8 @@ func (c *stateChecks) forgetComplete() {
 	c.r.checkLeader.forgetComplete()
 }
 
-// askForCheck makes a follower ask for a check if its state was restored, or if it has executed entries that no check
-// with its report covers. The pauses grow, because the leader may run a version without checks.
+// askForCheck asks the leader for a state check if this follower has restored its state or executed entries since its
+// last check. It repeats the request at growing intervals, because the leader's version may not support checks.
 func (c *stateChecks) askForCheck(now time.Duration) {
 	r := c.r
 	interval := r.group.CheckInterval
@@ -375,8 +378,8 @@ func (c *stateChecks) askForCheck(now time.Duration) {
 	}
 }
 
-// restart discards the replica's marks and finished reports after a restore, because they describe the previous state.
-// It can safely read the sum of results, because no apply job is queued.
+// restart discards the replica's result checksums (marks) and finished reports after a restore, because they describe the
+// previous state. It can safely read the sum of results, because no apply job is queued.
 func (c *stateChecks) restart(now time.Duration, j *restoreJob) {
 	c.marks = []wire.CheckMark{{Index: j.restoredIndex, Sum: c.r.applier.ResultSum()}}
 	c.own = slices.DeleteFunc(c.own, func(own *ownCheck) bool { return own.dispatched && own.jobs == 0 })

@@ -28,9 +28,9 @@ func (s *Server) Serve(listener net.Listener) error {
 func (s *Server) ServeConn(conn net.Conn) { s.clients.ServeConn(conn) }
 
 // Connect returns a connection to this server for a client in the same process. Return it from client.Options.Dial only
-// for this server's address: the server does not forward commands to the leader. If Dial returns it unwrapped, the
-// client passes its proposals to the server without encoding them. It needs no TLS; an Authorizer sees one end of a
-// net.Pipe.
+// for this server's address: the server does not forward commands to the leader. If Dial returns the connection
+// unwrapped, the client passes its proposals to the server without encoding them. The connection needs no TLS; an
+// Authorizer sees one end of a net.Pipe.
 func (s *Server) Connect() net.Conn { return s.clients.Connect() }
 
 // clientBackend adapts a Server to the interface that package clients needs.
@@ -153,7 +153,7 @@ func (b clientBackend) dispatch(r *wire.ClientRequest, c *clients.Call) {
 	case wire.MethodSnapshot:
 		b.SubmitSnapshot(r.Group, c)
 	case wire.MethodBackupRead:
-		b.backups.Read(r.Group, r.Backup, r.Offset, b.pool.run, c.Complete) // Complete copies the part
+		b.backups.Read(r.Group, r.Backup, r.Offset, b.pool.run, c.Complete) // no clone is needed, because Complete copies the bytes
 	case wire.MethodFeedRead:
 		b.submitFeedRead(r.Group, r.Feed, c)
 	case wire.MethodFeedSnapshot:
@@ -201,7 +201,7 @@ func (b clientBackend) Limits(id raft.GroupID) raft.GroupLimits {
 }
 
 func (b clientBackend) Status(id raft.GroupID) (wire.ClientStatus, error) {
-	unopened := b.unopenedGroups() // first, so that a group that is being opened is in at least one list
+	unopened := b.unopenedGroups() // read this list first, so that a group being opened is not missed by both lists
 	if id == 0 {
 		return b.clientStatus(unopened, b.sortedGroups()), nil
 	}
@@ -310,21 +310,21 @@ type ClientOptions struct {
 	FilesReserved int
 	// Authorizer determines each client's access rights. If it is nil, all clients have full access.
 	Authorizer Authorizer
-	// WaitersMax limits the queries of one connection that wait for a change. They do not count as pending requests. A
-	// query counts once more for each KiB of its size. Default: 20,000.
+	// WaitersMax limits the queries of one connection that wait for a change. They do not count as pending requests. Each
+	// query counts as 1, plus 1 for each KiB of its size. Default: 20,000.
 	WaitersMax int
 }
 
-// Authorizer determines the access rights of clients. Its only method, Authorize(conn net.Conn) Client, is called on
-// the connection's goroutine when the first request arrives. With TLS, conn is a *tls.Conn that has completed its
-// handshake. If it also has a method Notes() []string, the result appears as Status.Notes.
+// Authorizer determines the access rights of clients. Its only method, Authorize(conn net.Conn) Client, is called on the
+// connection's goroutine when the first request arrives. With TLS, conn is a *tls.Conn that has completed its handshake.
+// If the Authorizer also has a method Notes() []string, the result appears as Status.Notes.
 type Authorizer = clients.Authorizer
 
-// Client describes a connected client. Its Right field is the client's access level. Its Name field is used in error
-// messages and may be empty. Its NoFeed field, a bool, withholds the feed, which shows every command in the log.
+// Client describes a connected client. Its Right field is the client's access level. Its Name field is used in error messages and
+// may be empty. If its NoFeed field is true, the client may not read the feed, which shows every command in the log.
 type Client = clients.Client
 
-// notes returns the remarks about the server's settings.
+// notes returns the Authorizer's remarks about its settings, for Status.Notes.
 func (s *Server) notes() []string {
 	if a, ok := s.options.Clients.Authorizer.(interface{ Notes() []string }); ok {
 		return a.Notes()

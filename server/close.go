@@ -77,7 +77,8 @@ type shutdownStep struct {
 	describe func() []error // explains which part is stuck
 }
 
-// closeGraceMax is the most time that Close reserves for the components that are stopped after a stuck one.
+// closeGraceMax limits the part of CloseTimeout that Close reserves for stopping the remaining components after one has
+// got stuck.
 const closeGraceMax = time.Second
 
 // shutdownWaiter tracks the time limit of one call to Close. Close stops the components one after another, and waits
@@ -179,7 +180,7 @@ func (s *Server) shutDown(c *shutdownWaiter, closeParts bool) (failed error) {
 	c.wait(runAsync(s.pool.done.Wait), func() []error { return describeRunningJobs(groups) })
 	for _, g := range groups {
 		c.waitFor(runAsync(g.replica.applier.EndQueries), "the state machine of group %d is still running a query or a restore", g.id)
-		if !c.timedOut { // otherwise a job may still use the files
+		if !c.timedOut { // after a timeout, a job may still be using the rollback's files
 			c.waitFor(runAsync(g.replica.applier.DiscardReplay), "group %d is still removing the files of a rollback", g.id)
 		}
 	}

@@ -8,12 +8,13 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// A follower normally learns of a commit from the next append or heartbeat (decision 15). That is too late for a caller
-// who waits there. Such a follower asks the leader for a notice of each commit that no append carries (decision 72).
-// It asks only while it has uncommitted entries, so an idle group sends nothing.
+// A follower normally learns of a commit from the next append or heartbeat (decision 15). That is too slow if a caller on
+// the follower is waiting for the commit. The follower then asks the leader for a separate notice of each commit that is
+// not reported in an append (decision 72). It asks only while it has uncommitted entries, so an idle group sends nothing.
 
 const (
-	// A follower repeats its request after commitRequestInterval. The leader honours it for twice as long.
+	// commitRequestInterval is how often a follower renews its request for commit notices. A request stays valid on the
+	// leader for twice as long.
 	commitRequestInterval = time.Second
 	// commitNoticeGap is the least time between two notices to a follower. It bounds their cost under load.
 	commitNoticeGap = time.Millisecond
@@ -25,20 +26,21 @@ type commitNotice struct {
 	Term  raft.Term  `msgpack:"term"`
 }
 
-// commitNotices sends the notices on a leader, and receives them on a follower.
+// commitNotices tells followers of a commit before the next heartbeat. It sends the notices on a leader, and receives
+// them on a follower.
 type commitNotices struct {
 	basePart
-	listeners []commitListener // the followers that have asked this leader
+	listeners []commitListener // the followers that have asked this leader for commit notices
 
 	askedTerm raft.Term     // the term of this follower's latest request
-	askedAt   time.Duration // when that request was sent
-	latest    commitNotice  // the newest notice, which may have overtaken its entry
+	askedAt   time.Duration // when this follower last asked for commit notices
+	latest    commitNotice  // the newest notice received; it may arrive before the entry that it names
 }
 
 type commitListener struct {
-	member raft.Member // ID and Store
+	member raft.Member // the follower; only ID and Store are set
 	until  time.Duration
-	told   raft.Index    // the highest commit index that was sent to it
+	told   raft.Index    // the highest commit index that was sent to the follower
 	nextAt time.Duration // the earliest time for another notice
 }
 
@@ -60,7 +62,7 @@ func (c *commitNotices) request(now time.Duration) {
 	}
 }
 
-// receiveRequest registers a follower.
+// receiveRequest registers a follower that has asked for commit notices.
 func (c *commitNotices) receiveRequest(now time.Duration, m *raft.Message) {
 	if _, member := c.r.membership.Find(m.From, m.FromStore); !member || c.r.role != raft.RoleLeader {
 		return
@@ -73,8 +75,8 @@ func (c *commitNotices) receiveRequest(now time.Duration, m *raft.Message) {
 	c.listeners[k].until = now + 2*commitRequestInterval
 }
 
-// turn asks for notices on a follower. On a leader, it reports the commits that this turn's appends do
-// not carry.
+// turn requests commit notices if this replica is a follower. If it is the leader, turn sends notices for the commits
+// that this turn's appends do not report.
 func (c *commitNotices) turn(now time.Duration) {
 	r := c.r
 	if r.role != raft.RoleLeader {
@@ -92,7 +94,8 @@ func (c *commitNotices) turn(now time.Duration) {
 		}
 		if l.told < r.commit && now >= l.nextAt {
 			l.told, l.nextAt = r.commit, now+commitNoticeGap
-			// If the entry is from an earlier term, no log has it with this term, and the notice has no effect.
+			// Sending the current term is safe even if the entry is from an earlier term: the notice then matches no entry, and
+			// the follower ignores it.
 			r.sendNotice(l.member, topicCommit, commitNotice{Index: r.commit, Term: r.term})
 		}
 	}

@@ -23,9 +23,9 @@ type Completion interface {
 type IndexCompletion interface {
 	Completion
 	// CompleteAt is called instead of Complete if the command or query was executed. If err is not nil, it matches
-	// ErrResultTooLarge or ErrQuery. For a command, index is its log index. For a retry, that is the index of the
-	// execution, or the retry's own if the server no longer knows it. For a query, it is the last index applied to the
-	// state that was read. A Bounded query with MinIndex set to index sees a state that is at least as recent.
+	// ErrResultTooLarge or ErrQuery. For a command, index is its log index. For a retry, it is the index at which the command was
+	// first executed or, if the server no longer knows that, the index of the retry. For a query, it is the last index applied to
+	// the state that was read. A Bounded query with MinIndex set to index sees a state that is at least as recent.
 	CompleteAt(index raft.Index, result []byte, err error)
 }
 
@@ -94,7 +94,8 @@ func (w *blockingCall) copyIfCancellable(ctx context.Context, command []byte) []
 	return w.buf
 }
 
-// wait returns the outcome of the call. If ctx is done first, it returns an error that wraps both lost and ctx's cause.
+// wait returns the outcome of the call. If ctx is done first, it returns an error that wraps both the given error and
+// ctx's cause.
 func (w *blockingCall) wait(ctx context.Context, lost error) ([]byte, error) {
 	var a callResult
 	if done := ctx.Done(); done == nil {

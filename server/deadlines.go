@@ -9,8 +9,8 @@ import (
 )
 
 // deadlineTimer wakes groups at their deadlines, using one heap, one goroutine and one timer for all groups. Every
-// heartbeat postpones a deadline, so postponing does not touch the heap. Instead, the timer fires at the old deadline
-// and moves the group then.
+// heartbeat postpones a deadline, so postponing does not touch the heap. Instead, the timer fires at the old deadline and
+// only then updates the group's position in the heap.
 type deadlineTimer struct {
 	clock       Clock
 	mu          sync.Mutex
@@ -34,7 +34,7 @@ func (a *deadlineTimer) setDeadline(g *group, at time.Duration) {
 	g.deadline = at
 	switch {
 	case g.heapDeadline <= at && g.inHeap:
-		return // the timer fires earlier, and then finds the new deadline
+		return // leave the heap alone: when the earlier timer fires, it picks up the new deadline
 	case at == raft.Never:
 		return
 	case g.inHeap:

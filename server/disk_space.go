@@ -152,11 +152,12 @@ func (w *spaceMonitor) checkSpace() {
 	switch changed := s.shared.problems.set("room", text); {
 	case state.Full != before.Full && !state.Full:
 		s.hub.publish([]Event{{Kind: EventProblem, Err: fmt.Errorf("resolved: disk space is available on %s again, and this server accepts new commands", state.Path)}})
-	// The numbers in the message change all the time, so only a change of the level emits an event.
+	// Emit an event only if Full or Low has changed, because the numbers in the message change all the time.
 	case changed && (state.Full != before.Full || state.Low != before.Low):
 		s.hub.publish([]Event{{Kind: EventProblem, Err: text}})
 	}
-	// A replica starts with the assumption that there is enough space. Only a full disk's errors name the amount.
+	// Skip the replicas while there is enough space, which they assume from the start. A changed amount to free matters to
+	// them only while the disk is full, because only then do their errors include it.
 	if text == nil && before.Full == state.Full && before.Low == state.Low {
 		return
 	}
@@ -169,7 +170,7 @@ func (w *spaceMonitor) checkSpace() {
 	}
 }
 
-// spaceLevel is the part of a measurement that a replica acts on.
+// spaceLevel is the part of a disk space measurement that a replica acts on.
 type spaceLevel struct {
 	Full, Low bool
 	Missing   int64

@@ -73,9 +73,8 @@ var (
 	// that right.
 	ErrDenied = wire.ErrDenied
 
-	// ErrRejected means that the state machine did not admit the command (see statemachine.Admitter). The message
-	// includes its reason.
-	// ReplaceState also returns it for a replacement that it refuses.
+	// ErrRejected means that the state machine did not admit the command (see statemachine.Admitter). The message includes
+	// the state machine's reason. ReplaceState also returns ErrRejected if it refuses to replace the state.
 	ErrRejected = wire.ErrRejected
 	// ErrUpgrade means that the leader has refused a call of Upgrade. The message gives the reason.
 	ErrUpgrade = wire.ErrUpgrade

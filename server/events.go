@@ -63,14 +63,14 @@ const (
 	EventRemoved
 	// EventRollback means that the log entry at Index has rolled the state back to a backup.
 	EventRollback
-	// EventDifference means that a state check has found a difference, which Err describes. Index is the last entry of
-	// the range in which it arose. If Err is nil, the last difference of the group has ended.
+	// EventDifference means that a state check has found a difference, which Err describes. Index is the last entry of the
+	// range in which it arose. If Err is nil, all differences in the group have been resolved.
 	EventDifference
 	// EventQuarantine means that this server's replica is now quarantined, for the reason in Err. If Err is nil, the
 	// quarantine has ended.
 	EventQuarantine
 	// EventUpgrade means that this replica now runs Version of the application. It is emitted when a finalized group
-	// starts, and after it has been finalized, held or released, or has activated a version or a schema.
+	// starts, and after a group is finalized, its upgrades are held or released, or it activates a version or a schema.
 	EventUpgrade
 )
 
@@ -123,7 +123,7 @@ type Subscription struct {
 	dropped         atomic.Uint64
 	unreportedDrops uint64 // drops since the last EventDroppedEvents; guarded by hub.mu
 	hub             *eventHub
-	skipsRoutineOf  *Server // leaves out the routine events of this server's shards; may be nil
+	skipsRoutineOf  *Server // if not nil, the routine events of this server's shards are not delivered
 }
 
 // NewSubscription returns a Subscription that buffers up to size events, for use as Options.Subscription.
@@ -148,7 +148,7 @@ type eventHub struct {
 	hasSubscribers atomic.Bool
 	closed         bool
 	counts         eventCounts
-	watcher        atomic.Pointer[func(raft.GroupID)] // see placement.Watch
+	watcher        atomic.Pointer[func(raft.GroupID)] // called with the group of each event that affects shard placement; see placement.Watch
 }
 
 func (h *eventHub) subscribe(size int) *Subscription {
@@ -252,7 +252,7 @@ func (c *eventCounts) add(events []Event) {
 func (c *eventCounts) status() map[EventKind]uint64 {
 	all := make(map[EventKind]uint64, len(c.kinds))
 	for kind := EventRole; int(kind) < len(c.kinds); kind++ {
-		if kind != EventDroppedEvents { // this kind belongs to a subscription, not to the server
+		if kind != EventDroppedEvents { // only subscriptions emit this kind, so the server has no count of it
 			all[kind] = c.kinds[kind].Load()
 		}
 	}

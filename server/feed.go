@@ -19,7 +19,7 @@ import (
 // feedRequestsMax limits the pending calls of feed_read on a server. Each has a goroutine.
 const feedRequestsMax = 10_000
 
-// feedLimits bounds what the readers of feeds use on a server.
+// feedLimits limits the goroutines and memory that feed readers use on a server.
 type feedLimits struct {
 	requests atomic.Int32
 	reading  chan struct{} // a semaphore for the requests that hold a batch in memory
@@ -35,8 +35,8 @@ func (f *feedLimits) awaitReads() {
 	}
 }
 
-// Feed returns the commands that this server's state machine has executed, from an index on, and waits for further
-// ones. The iteration ends with an error: when ctx is done, when the replica stops or is quarantined, or with
+// Feed returns the commands that this server's state machine has executed, starting at the given index, and waits for
+// further ones. The iteration ends with an error: when ctx is done, when the replica stops or is quarantined, or with
 // feed.ErrGone, feed.ErrAhead or ErrHistoryLost. While the server has no leader, the feed waits. The feeds of
 // client.Client and oarlock.Node move to another server instead.
 func (s *Server) Feed(ctx context.Context, group raft.GroupID, from uint64, o feed.Options) iter.Seq2[feed.Item, error] {
@@ -85,7 +85,7 @@ func (l *localFeed) Close() {
 	}
 }
 
-// markTemporary marks the errors that this server can overcome without an operator.
+// markTemporary wraps err in feedread.Temporary if this server can recover from it without an operator.
 func markTemporary(err error) error {
 	switch wire.CodeOf(err) {
 	case wire.CodeNoLeader, wire.CodeNotLeader, wire.CodeBusy, wire.CodeBehind, wire.CodeNotReady:
@@ -111,9 +111,9 @@ func (s *Server) submitFeedRead(group raft.GroupID, request wire.FeedRequest, c 
 	})
 }
 
-// readFeed reads the next batch and calls use with it. Reading executed entries needs no leader. Before it reports that
-// an index is outside the feed, readFeed waits for a barrier. Otherwise a lagging or disconnected server could end a
-// feed that another server can continue.
+// readFeed reads the next batch and passes it to the callback. Reading executed entries needs no leader. Before it
+// reports that an index is outside the feed, readFeed waits until this server has caught up with the leader. Otherwise a
+// lagging or disconnected server could end a feed that another server can continue.
 func (s *Server) readFeed(ctx context.Context, id raft.GroupID, request wire.FeedRequest, use func(*wire.FeedBatch)) (err error) {
 	defer panics.Recover(func() string { return "read the feed" }, &err)
 	g, err := s.findGroup(id)
@@ -151,8 +151,8 @@ func (s *Server) readFeed(ctx context.Context, id raft.GroupID, request wire.Fee
 	}
 }
 
-// viewFeed returns the feed's range of indexes. If the caller must wait for the entry at index from, it also returns a
-// channel that is closed when the caller should check again. Both are read atomically, so no change is missed.
+// viewFeed returns the feed's range of indexes. If the caller must wait for the entry at the given index, it also returns
+// a channel that is closed when the caller should check again. Both are read atomically, so no change is missed.
 func (g *group) viewFeed(from raft.Index, wait bool) (view apply.FeedView, changed <-chan struct{}, err error) {
 	view, changed, needsTurn, err := g.replica.watchFeed(from, wait)
 	if needsTurn {
@@ -174,7 +174,7 @@ func awaitFeedChange(ctx context.Context, changed <-chan struct{}) error {
 func (g *group) readFeedBatch(ctx context.Context, from raft.Index, chain uint64, use func(*wire.FeedBatch)) error {
 	select {
 	case g.s.feeds.reading <- struct{}{}:
-	default: // a client that has closed its sending side has ended ctx, but still gets what is there
+	default: // check ctx only now: a half-closed connection cancels it, but still expects data
 		select {
 		case g.s.feeds.reading <- struct{}{}:
 		case <-ctx.Done():

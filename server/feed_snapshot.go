@@ -30,8 +30,8 @@ func (s *Server) submitFeedSnapshot(group raft.GroupID, indexMin uint64, done Co
 	})
 }
 
-// openFeedSnapshot opens a snapshot at or after indexMin from which this server's feed continues. It takes a new one only
-// if there is none. Closing the server ends the waits.
+// openFeedSnapshot opens a snapshot at or after indexMin from which this server's feed continues. It takes a new snapshot
+// only if no such snapshot exists. It stops waiting if the server is closed.
 func (s *Server) openFeedSnapshot(id raft.GroupID, indexMin uint64, watch *backupWatch) (_ *feedSnapshot, err error) {
 	defer panics.Recover(func() string { return "open a snapshot for a feed" }, &err)
 	watch.enter(stageExecute)
@@ -78,8 +78,8 @@ func (s *Server) openFeedSnapshot(id raft.GroupID, indexMin uint64, watch *backu
 // feedSnapshot is the downloads.Source of a feed's snapshot.
 type feedSnapshot struct {
 	info  wire.FeedSnapshot
-	state io.Reader // the state machine's bytes in file
-	file  io.Closer // nil after Close
+	state io.Reader // reads the state machine's part of the snapshot file
+	file  io.Closer // the open snapshot file; nil after Close
 }
 
 // Next implements downloads.Source.

@@ -17,10 +17,10 @@ type group struct {
 	state          atomic.Int32
 	noSuccessor    atomic.Bool // the group is deleted, so its leader stops without a transfer
 	deadlineDue    atomic.Bool // the replica's deadline has passed
-	trimRequested  atomic.Bool // other groups need the memory that this group's tail uses
+	trimRequested  atomic.Bool // other groups need the memory of this group's cached log entries
 	tailListed     atomic.Bool // the group is in Server.largeTails
 	quiet          atomic.Bool // the replica was quiet after its last turn
-	spaceTold      spaceLevel  // used only by the space monitor
+	spaceTold      spaceLevel  // the disk space level last sent to the replica; used only by spaceMonitor
 	turns          atomic.Uint64
 	lazy           lazyInputs
 	callers        concurrencyTracker
@@ -28,7 +28,7 @@ type group struct {
 	applyQueue     jobQueue
 	snapshotQueue  jobQueue
 	snapshotCounts snapshotQueueCounts
-	peers          []raft.Member // guarded by Server.peersMu
+	peers          []raft.Member // the other servers that this group connects to; guarded by Server.peersMu
 	fetchDone      chan struct{} // closed when the latest fetchJob has ended; used only in turns
 
 	// logWriter.mu guards this field.
@@ -42,7 +42,7 @@ type group struct {
 
 	// CloseGroup uses these fields. Access closedCommit and released only within Server.withGroupReserved.
 	savesPending atomic.Int32 // the saves that the log writer has not finished
-	leaving      atomic.Bool  // the replica was told to stop, and the server keeps running
+	leaving      atomic.Bool  // true if this group is being closed while the server keeps running
 	closedCommit raft.Index
 	released     <-chan struct{} // closed when the state machine is no longer used
 
@@ -137,7 +137,7 @@ func (g *group) runTurn() {
 		if !due && !trim {
 			return
 		}
-		in = g.inbox.spare // it is empty, and only turns use it
+		in = g.inbox.spare // use the spare inputs, which are empty and are accessed only by turns
 	}
 	g.replica.turnMu.Lock()
 	defer g.replica.turnMu.Unlock()
@@ -172,8 +172,8 @@ func (g *group) runTurn() {
 	g.s.deadlines.setDeadline(g, work.Deadline)
 	g.lazy.allow(after.lazyKinds, after.settled)
 	g.s.afterTurn(g, after.quiet)
-	// Only new input makes a tail grow, so only such a turn asks other groups to trim. Otherwise groups whose tails are
-	// all unsaved, and cannot shrink, would wake each other forever.
+	// Ask other groups to trim their cached log entries only if this turn had input, because only input makes a cache grow.
+	// Otherwise groups that cannot trim, because their entries are all unsaved, would wake each other forever.
 	if arrived && g.s.shared.tailBudget.Exceeded() {
 		g.s.trimTails(g)
 	}
@@ -208,8 +208,8 @@ func (g *group) returnJob(j job) {
 	}
 }
 
-// needsWake reports whether a finished job needs a turn at once. A successful query can wait for the next turn,
-// unless it concerns waiting queries.
+// needsWake reports whether a finished job needs a turn at once. A successful query can wait for the next turn, unless
+// the job has suspended or woken queries that wait for a change.
 func needsWake(j job) bool {
 	q, ok := j.(*queryJob)
 	return !ok || q.hasFailure() || q.parked || q.wakes > 0

@@ -13,7 +13,7 @@ import (
 
 // CloseGroup stops this server's replica of a group, and keeps its data. A leader first transfers leadership. When
 // CloseGroup returns nil, the server makes no more calls to the group's state machine, and OpenGroup can open the group
-// again with a new one. If the group is not open, CloseGroup does nothing. The default group cannot be closed.
+// again with a new state machine. If the group is not open, CloseGroup does nothing. The default group cannot be closed.
 //
 // The server stays a member, so the group counts it as down. Pending calls fail as they do in Close, and later ones with
 // ErrNoGroup. If ctx ends first, the replica may have stopped; call CloseGroup again.
@@ -70,7 +70,7 @@ func (s *Server) closeGroup(ctx context.Context, g *group) (last GroupStatus, er
 		if !g.noSuccessor.Load() {
 			s.transferBeforeStop(ctx, g)
 		}
-		g.closedCommit = g.replica.logState().savedCommit // the replica forgets the saved end of its log when it stops
+		g.closedCommit = g.replica.logState().savedCommit // read this now, because the replica forgets what it has saved when it stops
 		s.groups.beginRemoval(g)
 		g.inbox.stop(ErrClosed)
 		g.wake()
@@ -79,7 +79,8 @@ func (s *Server) closeGroup(ctx context.Context, g *group) (last GroupStatus, er
 		return last, err
 	}
 	last = g.status()
-	// The log learns the commit index only with the next save. Without it, the log may not prove a removal.
+	// Save the commit index, which is otherwise stored only with the next save. Without it, the stored log may not show
+	// that this server's removal is committed.
 	if err := s.saveCommit(g.id, g.closedCommit); err != nil {
 		return last, err
 	}

@@ -14,9 +14,9 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// EraseGroup closes a group, and deletes this server's snapshots and committed entries of it. The server must know that
-// it was removed from the group (GroupStatus.Removed). Otherwise the error matches ErrChangeUnsafe, and nothing is
-// deleted. If the call fails or the process ends, call it again. If the store has nothing of the group, it does nothing.
+// EraseGroup closes a group, and deletes the group's snapshots and committed entries from this server. The server must know that
+// it was removed from the group (GroupStatus.Removed). Otherwise the error matches ErrChangeUnsafe, and nothing is deleted. If
+// the call fails or the process ends, call it again. If the store has no data for the group, the call does nothing.
 //
 // If the state machine has its own storage, delete that after EraseGroup has returned nil. The server never uses that
 // state again.
@@ -42,7 +42,7 @@ func (s *Server) eraseGroup(ctx context.Context, id raft.GroupID) error {
 		if err := g.replica.checkErasable(); err != nil {
 			return err
 		}
-		// The server may be added again until the replica has stopped, so only its last status counts.
+		// Check the removal again after the replica has stopped, because the server may have been added back in the meantime.
 		last, err := s.closeGroup(ctx, g)
 		if err != nil {
 			return err
@@ -74,7 +74,8 @@ func (r *replica) CheckErasable() error {
 	case !r.Status().Removed:
 		return errStillMember
 	case r.commit == 0 && !r.restored:
-		// The log gets no mark if nothing is committed. A durable machine may be about to show that something is.
+		// Refuse for now. A log without committed entries cannot be marked as erased, but a durable state machine may yet
+		// show, once it has started, that entries were committed.
 		return fmt.Errorf("%w: the state machine has not started yet", ErrBusy)
 	}
 	return nil
@@ -111,8 +112,8 @@ type logFailure struct{ error }
 
 func (f *logFailure) Unwrap() error { return f.error }
 
-// EraseStored erases a group that has no running replica. Unless the caller knows that this server was removed, the log
-// must prove it.
+// EraseStored erases a group that has no running replica. If removed is false, the stored log must show that this server
+// was removed from the group.
 //
 // The first step is one atomic save. From then on, a replica that starts uses none of the remaining data, so the later
 // steps may be interrupted, lost in a crash, and repeated.
@@ -136,12 +137,13 @@ func (s *shared) EraseStored(id raft.GroupID, removed bool, save func(persistent
 				return err
 			}
 		}
-		// Later entries stay: this server may have acknowledged them, and must not vote as if it had not.
+		// Delete only the committed entries. This server may have acknowledged later ones, so it must still take them into
+		// account when it votes.
 		if err := log.Compact(id, pointer.Index); err != nil {
 			return &logFailure{fmt.Errorf("compact: %w", err)}
 		}
 	}
-	// The application's name stays, because it decides who may use the remaining data.
+	// Keep the record of the application's name, because it determines which application may use the remaining data.
 	return s.removeGroupFiles(id)
 }
 
@@ -188,7 +190,7 @@ func erasedPointer(log persistentlog.PersistentLog, id raft.GroupID, stored pers
 
 // removeAllSnapshots deletes all snapshot files under a group id.
 func removeAllSnapshots(snapshots persistentlog.Snapshots, id raft.GroupID) error {
-	// This removes the files that List does not return.
+	// First remove the files that List does not return. Passing a sync point to Remove deletes them.
 	if err := snapshots.Remove(raft.SnapshotMeta{Group: id, Index: math.MaxUint64}.AsSyncPoint()); err != nil {
 		return err
 	}

@@ -26,13 +26,13 @@ type groupTable struct {
 
 // get returns an open group, or nil.
 func (t *groupTable) get(id raft.GroupID) *group {
-	if g := t.first.Load(); g != nil && g.id == id { // most servers have one group, and then need no hash
+	if g := t.first.Load(); g != nil && g.id == id { // fast path: most servers have only one group, which needs no map lookup
 		return g
 	}
 	return t.byID.Load(id)
 }
 
-// add enters a group whose id is not in the table, before its first turn.
+// add inserts a group whose id is not in the table yet. Call it before the group's first turn.
 func (t *groupTable) add(g *group) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -60,7 +60,7 @@ func (t *groupTable) remove(g *group) {
 	t.order = nil
 }
 
-// hasOnlyStopped reports whether no replica runs, and one has stopped for another reason than CloseGroup.
+// hasOnlyStopped reports whether all replicas have stopped, at least one of them for a reason other than CloseGroup.
 func (t *groupTable) hasOnlyStopped() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -79,12 +79,12 @@ func (t *groupTable) sorted() []*group {
 	return t.order
 }
 
-// groupMap is a concurrent map of groups. Every message needs a look-up, which misses the processor's cache less often
-// than one in a sync.Map.
+// groupMap is a concurrent map of groups. Every message needs a lookup, and this map causes fewer CPU cache misses than a
+// sync.Map.
 type groupMap [32]struct {
 	mu     sync.RWMutex
 	groups map[raft.GroupID]*group
-	_      [32]byte // each part has a cache line of its own
+	_      [32]byte // padding, so that each array element has its own cache line
 }
 
 // Load returns a group, or nil.
@@ -174,13 +174,14 @@ func (s *Server) updateTransportPeers() {
 	}
 }
 
-// largeTails lists the groups whose tails exceeded their share of the cache after their latest turn, oldest first.
+// largeTails lists the groups whose cached log entries (tails) exceeded their share of the cache after their latest turn,
+// oldest first.
 type largeTails struct {
 	mu     sync.Mutex
 	groups []*group
 }
 
-// noteTail adds g to s.largeTails if its tail exceeds its share of the cache. It is safe for concurrent use.
+// noteTail adds g to s.largeTails if its cached log entries exceed its share of the cache. It is safe for concurrent use.
 func (s *Server) noteTail(g *group) {
 	if g.replica.tailBytes() > s.shared.tailBudget.BytesPerReplica() && !g.tailListed.Load() && !g.tailListed.Swap(true) {
 		s.largeTails.mu.Lock()
@@ -189,7 +190,7 @@ func (s *Server) noteTail(g *group) {
 	}
 }
 
-// noteSmallerShares looks for tails that have become too large because a newly opened group has reduced each group's
+// noteSmallerShares looks for groups that now cache too many log entries, because a newly opened group has reduced each group's
 // share of the cache. It scans only when the number of groups is a power of two, to keep the cost per group constant.
 func (s *Server) noteSmallerShares() {
 	if n := s.groups.open.Load(); n&(n-1) == 0 {
@@ -199,8 +200,8 @@ func (s *Server) noteSmallerShares() {
 	}
 }
 
-// trimTails asks groups with large tails to evict blocks. It wakes just enough groups to bring the cache within its
-// limit.
+// trimTails asks groups that exceed their share of the log cache to evict blocks. It wakes just enough groups to bring
+// the cache within its limit.
 func (s *Server) trimTails(except *group) {
 	budget, l := &s.shared.tailBudget, &s.largeTails
 	excess, share := budget.Bytes.Load()-budget.Max, budget.BytesPerReplica()

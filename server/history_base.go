@@ -15,18 +15,20 @@ import (
 // A backup with history begins at a snapshot, its *base*, and can include only the entries after that base. Compaction
 // therefore keeps a few older snapshots, spread over the retained log.
 
-// basesPerLog is the number of bases for SnapshotKeepBytes of log. When compaction passes the oldest one, the history
-// loses at most this fraction of the log.
+// basesPerLog is how many older snapshots are kept per SnapshotKeepBytes of log, as starting points (bases) for backups with
+// history. When compaction passes the oldest base, the available history shrinks by at most 1/basesPerLog of the log.
 const basesPerLog = 4
 
-// basePolicy decides which older snapshots stay as bases. The zero value keeps none.
+// basePolicy decides which older snapshots are kept as starting points (bases) for backups with history. The zero value
+// keeps none.
 type basePolicy struct {
-	keepBytes int64 // limits the total size of the bases
+	keepBytes int64 // limits the total size of the snapshots that the policy keeps
 	first     raft.Index
 	sizes     logSizeIndex
 }
 
-// basePolicy returns the policy for the next compaction. If disk space is low, the policy keeps no bases.
+// basePolicy returns the policy for the next compaction. If disk space is low, the policy keeps no older snapshots for
+// backups with history.
 func (l *logRetention) basePolicy() basePolicy {
 	r := l.r
 	if r.space.Low || r.space.Full {
@@ -36,8 +38,9 @@ func (l *logRetention) basePolicy() basePolicy {
 	return basePolicy{keepBytes: r.group.SnapshotKeepBytes, first: r.node.Status().First, sizes: sizes}
 }
 
-// withoutBases returns the obsolete snapshots, newest first, that need not stay as bases. The log was just compacted
-// through the given index, and the snapshot at fallback stays anyway.
+// withoutBases returns the obsolete snapshots that may be deleted, newest first. It leaves out those kept as starting
+// points (bases) for backups with history. through is the last compacted index, and fallback is the index of a snapshot
+// that is kept in any case.
 func (p basePolicy) withoutBases(obsolete []raft.SnapshotMeta, through, fallback raft.Index) (drop []raft.SnapshotMeta) {
 	first, budget := max(p.first, through+1), p.keepBytes
 	previous, hasPrevious := p.sizes.bytesBefore(first), first == 1 // a complete log needs no snapshot before it
@@ -54,12 +57,12 @@ func (p basePolicy) withoutBases(obsolete []raft.SnapshotMeta, through, fallback
 	return drop
 }
 
-// logHold keeps the log for a backup with history. It ends by itself if the log grows too much or disk space is low, so
-// that a slow client cannot fill the disk.
+// logHold prevents log compaction during a backup with history. The hold expires if the log grows too much or disk space
+// is low, so that a slow client cannot fill the disk.
 type logHold struct {
-	first      raft.Index // the log is certain to keep the entries from here on
+	first      raft.Index // the first index that the log is guaranteed to keep
 	totalBytes int64      // logSizeIndex.totalBytes when the hold began
-	exact      bool       // the entries before first are deleted even if an older snapshot needs them
+	exact      bool       // true if compaction deletes all entries below h.first, even those a kept snapshot needs
 	released   atomic.Bool
 }
 
@@ -88,9 +91,9 @@ func (l *logRetention) isLogHeld() bool {
 	return len(l.holds) > 0
 }
 
-// openHistoryBase opens the oldest usable snapshot from which the held log continues. If the log is complete, it
-// returns the empty state and no file. A base is usable only if this program can execute the entries from there to
-// last.
+// openHistoryBase opens the snapshot at which a backup with history starts: the oldest usable one that the retained log
+// follows without a gap. If the log starts at index 1, it returns the empty state and no file. A snapshot is usable only
+// if this program can execute the entries after it, up to the given last index.
 func (g *group) openHistoryBase(h *logHold, last raft.Index) (meta raft.SnapshotMeta, file io.ReadCloser, err error) {
 	o := &g.s.options
 	if h.first == 1 && g.replica.applier.CheckHistory(raft.SnapshotMeta{}, last) == nil {
@@ -100,7 +103,8 @@ func (g *group) openHistoryBase(h *logHold, last raft.Index) (meta raft.Snapshot
 	first := g.logScanner().first
 	list, refused := o.Snapshots.List(g.id)
 	for k, meta := range slices.Backward(list) {
-		// A running compaction may stop short of h.first, because it never passes the snapshots that it keeps.
+		// Skip a snapshot if the entries after it are deleted or about to be. Unless h.exact is set, a running compaction
+		// never passes the newest snapshotsKept snapshots, so h.first does not apply to them.
 		if (k > 0 || g.replica.snapshotsOnDemand()) && (meta.Index+1 < first || (k >= snapshotsKept || h.exact) && meta.Index+1 < h.first) {
 			continue
 		}
@@ -108,7 +112,7 @@ func (g *group) openHistoryBase(h *logHold, last raft.Index) (meta raft.Snapshot
 		if err == nil {
 			err = g.replica.applier.CheckHistory(meta, last)
 		}
-		if err == nil && k >= snapshotsKept { // nothing else reads a base, so it may have been damaged for long
+		if err == nil && k >= snapshotsKept { // verify an older snapshot: nothing else reads it, so damage could go unnoticed
 			err = apply.VerifySnapshot(g.replica.ctx, o.Snapshots, meta)
 		}
 		if err == nil {
@@ -116,7 +120,7 @@ func (g *group) openHistoryBase(h *logHold, last raft.Index) (meta raft.Snapshot
 				return meta, file, nil
 			}
 		}
-		if !errors.Is(err, persistentlog.ErrNoSnapshot) { // compaction has just removed it
+		if !errors.Is(err, persistentlog.ErrNoSnapshot) { // ErrNoSnapshot only means that compaction has just removed the snapshot
 			refused = errors.Join(refused, err)
 		}
 	}

@@ -11,11 +11,12 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// identityRetryDelay is the delay after a failed update of a record.
+// identityRetryDelay is how long to wait before retrying a failed update of the application name record or the restore record.
 const identityRetryDelay = 10 * time.Second
 
-// loadIdentity reads a group's records, and fails if the state machine belongs to another application. A damaged record
-// does not keep the store from opening: the name counts as not recorded, and is learned from the other members again.
+// loadIdentity reads a group's application name record and restore record, and fails if the state machine belongs to
+// another application. A damaged record does not keep the store from opening: the name counts as not recorded, and is
+// learned from the other members again.
 func (s *shared) loadIdentity(g *GroupOptions, now time.Duration) (state identityCheck, err error) {
 	state = identityCheck{program: appname.Of(g.StateMachine), configured: s.configuredPeers()}
 	record, err := appname.Read(s.options.Snapshots, g.ID)
@@ -28,7 +29,7 @@ func (s *shared) loadIdentity(g *GroupOptions, now time.Duration) (state identit
 		return state, err
 	}
 	if record != nil && !state.program.Accepts(record.Name) {
-		record = nil // see Record.FromBackup
+		record = nil // ignore a different name that came from a backup; see Record.FromBackup
 	}
 	state.setRecord(record)
 	if records, ok := s.options.Snapshots.(persistentlog.Records); ok {
@@ -52,7 +53,8 @@ func (c *identityCheck) setRecord(record *appname.Record) {
 	c.encoded = c.claim.Encode()
 }
 
-// turn updates a record if it is out of date.
+// turn updates the stored application name if it is out of date. It also deletes the restore record once a second member
+// has joined.
 func (c *identityCheck) turn(now time.Duration) {
 	c.hadLeader = c.hadLeader || c.r.leader != 0
 	if now >= c.retryAt {
@@ -97,7 +99,8 @@ func (c *identityCheck) nameToRecord(now time.Duration) (name string, ok bool) {
 	case c.r.role == raft.RoleLeader && c.allMembersReportOwnName(now):
 		return c.program.Name, true
 	}
-	// A new store also takes a former name from its leader, so that it is protected while a renaming is under way.
+	// Copy the name that the leader has recorded. A new store copies even a former name of the application, so that it
+	// rejects other applications while a rename is in progress.
 	if name, ok := c.program.RecordedBy(c.leaderClaim); ok && (c.record == nil || name == c.program.Name) {
 		return name, true
 	}
@@ -126,8 +129,8 @@ func (c *identityCheck) allMembersReportOwnName(now time.Duration) bool {
 	return true
 }
 
-// hasSecondMember reports whether another server has really joined: it is a voter, or has stored entries as a learner. A
-// server with another history can be listed in the membership, but never gets that far.
+// hasSecondMember reports whether another server has really joined: it is a voter, or has stored entries as a learner. Being
+// listed in the membership is not enough: a server with a different bootstrap record can be listed, but never stores entries.
 func (c *identityCheck) hasSecondMember() bool {
 	m := &c.r.membership
 	if len(m.Voters) > 1 || m.Joint() || !c.r.isOnlyVoter() {

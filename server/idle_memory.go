@@ -2,10 +2,11 @@ package server
 
 import "reflect"
 
-// A replica reuses its buffers, so each stays as large as its largest burst. A quiet replica frees them. Otherwise every
-// group of a server would keep the memory of its busiest moment (decision 83).
+// A replica reuses its buffers, so each one keeps the largest size that it has ever needed. A quiet replica frees them.
+// Otherwise every group of a server would keep the memory of its busiest moment (decision 83).
 
-// idleBufferBytesMax is the size up to which an empty buffer stays, so that an occasional command allocates little.
+// idleBufferBytesMax is the size of the largest empty buffer that a quiet replica keeps, so that an occasional command
+// allocates little.
 const idleBufferBytesMax = 256
 
 func releaseBuffer[T any](s *[]T) {

@@ -63,7 +63,7 @@ type inbox struct {
 	holdsReads bool
 
 	follower   bool         // the replica was not the leader after its last turn
-	lag        readRefusals // from the replica's last turn
+	lag        readRefusals // the errors with which a lagging replica refuses reads, as of its last turn
 	localReads []localRead  // stale reads that may still be queued in the apply queue, oldest first
 
 	now func() time.Duration // the server's clock; may be nil
@@ -127,7 +127,8 @@ func (b *inbox) checkAdmission(bytes int64, kind requestKind) error {
 			return ErrBusy
 		}
 		if b.follower && (kind == requestProposal || kind == requestLeaderRead) {
-			// The next turn refuses the request and names the leader. ErrBusy would make the client retry here.
+			// Skip the remaining limits, so that the next turn redirects the client to the leader. ErrBusy would make the
+			// client retry on this server.
 			continue
 		}
 		if kind == requestProposal && s.uncommitted.isFull(bytes) {
@@ -171,8 +172,8 @@ func (b *inbox) addProposal(p Proposal, done Completion) (wake bool, err error) 
 	return !b.holdsProposals || b.proposalBytes >= heldProposalBytesMax, nil
 }
 
-// finishTurn releases the bytes of the inputs that a turn has handled, and puts unhandled proposals back at the front
-// of the inbox. The argument holds sets holdsProposals. If wake is true, queued proposals need another turn now.
+// finishTurn releases the bytes of the inputs that a turn has handled, and puts unhandled proposals back at the front of
+// the inbox. It sets b.holdsProposals to its first argument. If wake is true, queued proposals need another turn now.
 func (b *inbox) finishTurn(holds bool, in *inputs) (wake bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -189,7 +190,7 @@ func (b *inbox) finishTurn(holds bool, in *inputs) (wake bool) {
 		b.pending.proposals = slices.Insert(b.pending.proposals, 0, rest...)
 		b.pending.firstProposalAt = in.firstProposalAt
 	}
-	in.Reset() // the released bytes must not stay referenced until the next turn
+	in.Reset() // drop the references now, so that the released memory can be collected
 	b.groupLimits.inbox.add(-done)
 	b.serverLimits.inbox.add(-done)
 	if b.blockedReceivers > 0 {
@@ -212,7 +213,7 @@ func (b *inbox) addQuery(q query) (wake bool, err error) {
 	return !b.holdsReads || q.consistency.Level != raft.Linearizable, nil
 }
 
-// setHoldsReads sets holdsReads after a turn. If wake is true, reads arrived during that turn and need another one now.
+// setHoldsReads sets holdsReads after a turn. If wake is true, reads arrived during that turn and need another turn now.
 func (b *inbox) setHoldsReads(confirming bool) (wake bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -367,8 +368,8 @@ type inputs struct {
 	space         *persistentlog.SpaceState // a new measurement of the free disk space, or nil
 	bytes         int64                     // the size of the proposals, queries and blocks
 
-	sharedRead *sharedRead     // the shared read among the queries, or nil
-	borrowed   *[]raft.Message // where the buffer of Messages goes back to, or nil
+	sharedRead *sharedRead     // the one query that concurrent linearizable readers share, or nil
+	borrowed   *[]raft.Message // the pooled buffer that Messages uses and that must be returned, or nil
 
 	busy             bool // other groups wait for a turn
 	mayHold          bool // the turn may keep all proposals for a larger batch
@@ -440,8 +441,8 @@ func (in *inputs) Busy() { in.busy = true }
 // programs that drive a replica directly need this method.
 func (in *inputs) Room(s persistentlog.SpaceState) { in.space = &s }
 
-// Stop queues a request to stop the replica and fail all its pending calls. The error why gives the reason. Only
-// programs that drive a replica directly need this method.
+// Stop queues a request to stop the replica and fail all its pending calls. The argument gives the reason. Only programs
+// that drive a replica directly need this method.
 func (in *inputs) Stop(why error) { in.stopErr = why }
 
 // Reset empties the inputs, and keeps their memory for reuse.

@@ -12,11 +12,11 @@ import (
 type inflightProposals struct {
 	basePart
 	newWaiters []apply.Waiter // the waiters for this turn's proposals
-	waiters    []apply.Waiter // sorted by index; the live ones start at head
+	waiters    []apply.Waiter // the calls that wait for appended entries, by index; those before head are done
 	head       int
 
 	blocks []uncommittedBlock
-	bytes  int64      // the size of blocks
+	bytes  int64      // the total size of the uncommitted blocks
 	end    raft.Index // the index after the latest block of proposals
 }
 
@@ -42,7 +42,7 @@ func (f *inflightProposals) addBlock(meta raft.BlockMeta, bytes int) {
 	f.addBytes(int64(bytes))
 	r.batching.recordBatch(r.now, int(meta.Count), bytes)
 	if r.quiet.busy {
-		r.batching.holdUntil = 0 // the syncs are shared with the other groups anyway
+		r.batching.holdUntil = 0 // do not delay the next batch: it shares its sync with other groups anyway
 	}
 }
 
@@ -65,7 +65,7 @@ func (f *inflightProposals) addWaiter(index raft.Index, done Completion) {
 	f.newWaiters = append(f.newWaiters, apply.Waiter{Index: index, Done: done})
 }
 
-// acceptNew gives this turn's waiters their term, and adds them to the others.
+// acceptNew sets the term of this turn's waiters, and moves them from newWaiters to waiters.
 func (f *inflightProposals) acceptNew(term raft.Term) {
 	for i := range f.newWaiters {
 		f.newWaiters[i].Term = term
@@ -123,7 +123,7 @@ func (f *inflightProposals) failCovered() {
 	f.head = k
 }
 
-// failAll fails all waiters. Their entries may still be executed, so why must match ErrUnknown.
+// failAll fails all waiters. Their entries may still be executed, so the given error must match ErrUnknown.
 func (f *inflightProposals) failAll(why error) {
 	for _, w := range slices.Concat(f.waiters[f.head:], f.newWaiters) {
 		f.r.answer(w.Done, nil, why)

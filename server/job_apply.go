@@ -87,7 +87,7 @@ func (e *execution) dispatchCommitted() {
 	}
 	limit := r.commit + 1
 	if r.applier.Durable() {
-		// A durable machine must not be ahead of the log that would be loaded after a crash.
+		// Execute only saved entries, so that after a crash a durable state machine is not ahead of the log.
 		limit = min(limit, r.tail.SavedEnd)
 	}
 	if r.rollbacks.lastAppended >= r.tail.SavedEnd || r.isUploading() {
@@ -110,7 +110,7 @@ func (e *execution) startJob(limit raft.Index) {
 	j := e.newJob()
 	j.batch.From, j.batch.To = r.nextToApply, limit
 	if cached := r.tail.From(r.nextToApply); cached == nil {
-		// Entries that are no longer in the tail are durable, so the job reads them from the log.
+		// Entries that are no longer cached in memory are durable, so the job reads them from the log.
 		if r.tail.First() > r.nextToApply {
 			j.batch.To = min(limit, r.tail.First())
 		}
@@ -181,7 +181,7 @@ func (e *execution) finishJob(now time.Duration, j *applyJob) {
 	case j.batch.Superseded && r.installedIndex >= j.batch.From:
 		// A snapshot was installed meanwhile. Its restore job follows this job.
 	case j.batch.Superseded && r.restoreErr != nil:
-		// An earlier job has asked for a snapshot.
+		// Nothing to do: the replica is already waiting for a snapshot from the leader.
 	case j.batch.Retired != nil && r.isOnlyVoter():
 		r.fail(j.batch.Retired)
 		return

@@ -23,7 +23,7 @@ type fetchJob struct {
 	transport transport.Transport
 	snapshots persistentlog.Snapshots
 	install   raft.Install
-	space     *diskSpace // nil if the log does not report its free space
+	space     *diskSpace // tracks free disk space; nil if the log does not report it
 	ctx       context.Context
 	cancel    context.CancelFunc
 
@@ -257,7 +257,7 @@ func (j *fetchJob) finish(r *replica, now time.Duration) {
 // snapshotFetcher downloads the snapshot that a leader has offered, and installs it.
 type snapshotFetcher struct {
 	basePart
-	job       *fetchJob // nil unless a snapshot is being fetched, or waits to be installed
+	job       *fetchJob // the fetch that is running or whose snapshot awaits installation, or nil
 	postponed *fetchJob // a finished job whose snapshot could not be installed yet, or nil
 }
 

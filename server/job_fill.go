@@ -18,7 +18,7 @@ type fillJob struct {
 	log            persistentlog.PersistentLog
 	group          raft.GroupID
 	fill           raft.Fill
-	delayedMessage *raft.Message // set if an append was ready to send, but its entries had left the tail
+	delayedMessage *raft.Message // an append that was ready to send but whose entries were no longer cached, or nil
 	blocks         []raft.Block
 	result         raft.FillResult
 }
@@ -31,7 +31,7 @@ func (j *fillJob) Step() (done bool) {
 	done = true
 	defer panics.Recover(func() string { return fmt.Sprintf("read entries from %d", j.fill.First) }, &j.err)
 	if j.result == raft.FillRead {
-		return done // startFillJob found the entries in the tail
+		return done // startFillJob has already found the entries in the cache
 	}
 	j.result = raft.FillDropped
 	blocks, err := j.log.Blocks(j.group, j.fill.First, j.fill.Next, j.fill.MaxBytes)
@@ -73,7 +73,7 @@ func (j *fillJob) extent() (next raft.Index, bytes int) {
 
 func (r *replica) startFillJob(f raft.Fill) {
 	j := &fillJob{log: r.shared.options.Log, group: r.group.ID, fill: f}
-	// The range may start in the tail after all. Unsaved entries exist only there, so the tail is tried first.
+	// Try the cache first. It may contain the start of the range after all, and unsaved entries exist only there.
 	if cached := r.tail.From(f.First); cached != nil {
 		bytes, next := 0, f.First
 		for k := 0; k < len(cached) && next < f.Next && (bytes == 0 || bytes+cached[k].Block.Size() <= f.MaxBytes); k++ {

@@ -17,7 +17,7 @@ type measureJob struct {
 	jobResult
 	log      persistentlog.PersistentLog
 	group    raft.GroupID
-	from, to raft.Index // the range of entries, which excludes to
+	from, to raft.Index // the range of entries to measure: [from, to)
 	marks    []logMark
 	failedAt raft.Index // the last entry of the range that could not be read
 }
@@ -82,7 +82,8 @@ func (l *logRetention) measureLog() {
 func (l *logRetention) finishMeasure(j *measureJob) {
 	switch {
 	case errors.Is(j.err, persistentlog.ErrDamaged) && l.r.shared.logBudget.several.Load():
-		// Every group is measured at the start. Old entries that nobody needs must not stop all of them.
+		// Report the damage, but keep running. Every group's log is measured at startup, and damage to old entries that
+		// nobody needs must not stop all groups.
 		l.r.emitEvent(Event{Kind: EventProblem, Err: fmt.Errorf("the server removes damaged entries as soon as its snapshots cover them: %w", j.err)})
 		l.unreadable.CompareAndSwap(0, uint64(j.failedAt))
 	case j.err != nil:

@@ -24,10 +24,10 @@ type queryJob struct {
 	queries    []query
 	allQueries []query   // all queries, including completed ones; nil for a stale read
 	bytes      int64     // the size of the queries
-	limits     [2]*bound // the limits that count bytes; the job releases them, because no turn may follow
+	limits     [2]*bound // the limits charged with j.bytes; freed by the job, since a turn might not follow
 
 	wakes  int  // how many waiting queries the job may run again
-	parked bool // one of the queries may have begun to wait
+	parked bool // true if one of the queries may now be waiting for a state change
 
 	panicked error // the first panic of a query that did not stop the replica
 
@@ -87,7 +87,7 @@ func (j *queryJob) Step() (done bool) {
 	return done
 }
 
-// notePanic records a query's error for the replica, and reports whether the error is a panic.
+// notePanic reports whether err comes from a panic in a query. If so, it records the panic for the replica to handle.
 func (j *queryJob) notePanic(err error) bool {
 	if err == nil {
 		return false

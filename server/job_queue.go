@@ -20,10 +20,10 @@ type jobQueue struct {
 	closed  error
 	runFunc func()
 
-	wait *slotWait // not nil while the first job waits for a slot, without a goroutine
+	wait *slotWait // the first job's pending request for a slot, or nil; no goroutine runs meanwhile
 
 	steps    uint64    // the number of steps that have begun
-	watchdog *watchdog // nil unless this is the apply queue
+	watchdog *watchdog // detects blocked state machine calls; nil unless this is the apply queue
 }
 
 func (l *jobQueue) init(g *group) {
@@ -54,7 +54,7 @@ func (l *jobQueue) push(j job) {
 
 func (l *jobQueue) run() {
 	l.mu.Lock()
-	var held *slots // granted for the first job
+	var held *slots // the slot already granted to the first job, or nil
 	if l.wait != nil {
 		held, l.wait = l.wait.slots, nil
 		if l.closed == nil && l.watchdog != nil && !l.watchdog.armed {

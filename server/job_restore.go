@@ -17,9 +17,9 @@ import (
 type restoreJob struct {
 	jobResult
 	applier   *apply.Applier
-	stored    apply.Stored // only Snapshot is set unless atStartup is true
+	stored    apply.Stored // what to restore from; only Snapshot is set unless atStartup is true
 	atStartup bool
-	jump      *jumpWork // set at the first start of a restored store
+	jump      *jumpWork // raises the term and index at the first start after a restore from a backup; else nil
 
 	recovery      apply.Recovery
 	restoredIndex raft.Index // the last entry that the restored state includes
@@ -40,7 +40,7 @@ func (j *restoreJob) Step() (done bool) {
 		j.err = j.applier.Restore(j.stored.Snapshot)
 	}
 	if j.err == nil && j.recovery.Lost == nil && j.jump != nil {
-		j.recovery.Empty.Store() // the jump takes a snapshot
+		j.recovery.Empty.Store() // store the empty state now, before j.jump.run takes a snapshot
 		j.recovery.Empty = nil
 		j.err = j.jump.run(j.applier, j.stored)
 	}
@@ -66,7 +66,7 @@ func (j *restoreJob) finish(r *replica, now time.Duration) {
 	case r.stopErr != nil:
 		return
 	case errors.Is(j.err, apply.ErrSnapshotUnusable) && !j.atStartup && j.stored.Snapshot.Index < r.restoring.Index:
-		// The job waited so long that its file was removed for newer snapshots. The restore of the newest one follows.
+		// Ignore the error. While the job was queued, a newer snapshot replaced its file, and another job will restore that snapshot.
 		return
 	case j.err != nil:
 		r.fail(j.err)
@@ -76,7 +76,7 @@ func (j *restoreJob) finish(r *replica, now time.Duration) {
 		r.node.NeedSnapshot(now, true)
 		return
 	case errors.Is(j.recovery.Lost, apply.ErrStateMissing) && r.isOnlyVoter():
-		// The store is not damaged, and must not be marked for a repair.
+		// Fail without ErrDamaged: the store is intact, and must not be marked for repair.
 		r.fail(fmt.Errorf("%w; this server is the group's only voter, so no leader can send it the state: put the state machine's "+
 			"storage back, or create a new cluster from a backup", j.recovery.Lost))
 		return

@@ -34,7 +34,7 @@ func newSaveJob(log persistentlog.PersistentLog, group raft.GroupID, s *raft.Sav
 }
 
 // takePart removes from the update as much as fits into one call to Save, and reports whether that was the last part. A
-// follower that received much at once thus saves it as if it had arrived in smaller messages.
+// follower that received many entries at once thus saves them as if they had arrived in smaller messages.
 //
 // The first part carries the hard state, the bootstrap record and an installed snapshot, because the blocks depend on
 // them. The last part carries the commit index and a locally taken snapshot, because they may refer to any block. The

@@ -5,13 +5,13 @@ import (
 	"sync"
 )
 
-// A server limits how many of its groups use files at the same time. Otherwise all groups would restore at once after a
-// restart, and the process would run out of file descriptors (decision 83). One group never reaches these limits.
+// A server limits how many of its groups use files at the same time. Otherwise all groups would restore at once after a restart,
+// and the process would run out of file descriptors (decision 83). A server with only one group never reaches these limits.
 const (
 	restoresMax       = 8
 	snapshotWritesMax = 8 // this includes the verification before a compaction
 	downloadsMax      = 4
-	recordWritesMax   = 256 // the records of a first start share their files and syncs
+	recordWritesMax   = 256 // high, because records written together at a first start share files and syncs
 )
 
 // jobSlots holds the slots for each kind of job.
@@ -38,18 +38,18 @@ func (s *jobSlots) forJob(j job) (*slots, int) {
 type slots struct {
 	mu      sync.Mutex
 	taken   int
-	waiting list.List // of *slotWait
+	waiting list.List // the queued requests, of type *slotWait
 }
 
 // slotWait is a queued request for a slot.
 type slotWait struct {
 	slots   *slots
 	granted func()
-	place   *list.Element // nil once the wait has ended; guarded by slots.mu
+	place   *list.Element // the element in slots.waiting; nil once the wait has ended; guarded by slots.mu
 }
 
-// acquire takes a slot and returns nil if fewer than limit are taken. Otherwise a later release passes its slot on by
-// calling granted, which must not block.
+// acquire takes a slot and returns nil if fewer than limit slots are in use. Otherwise it queues a request and returns
+// it. Once a slot is free, release calls the granted callback, which must not block.
 func (s *slots) acquire(limit int, granted func()) *slotWait {
 	s.mu.Lock()
 	defer s.mu.Unlock()

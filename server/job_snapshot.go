@@ -53,10 +53,10 @@ type writeJob struct {
 	ctx          context.Context
 	snapshots    persistentlog.Snapshots
 	image        *apply.Image
-	applier      *apply.Applier    // saves the feed's record for the snapshot; nil for a saved state
+	applier      *apply.Applier    // saves the feed's record; nil if the file is a saved state for a state check
 	meta         raft.SnapshotMeta // the written snapshot, including its size and checksum
 	newestIndex  raft.Index        // the newest snapshot that the log points to
-	newestBytes  int64             // the size of that snapshot
+	newestBytes  int64             // the size of the snapshot at newestIndex
 	space        *diskSpace
 	retryableErr error
 }
@@ -126,7 +126,7 @@ type compactJob struct {
 	snapshots        persistentlog.Snapshots
 	group            raft.GroupID
 	newest           raft.Index   // the snapshot that the log points to
-	compactLimit     raft.Index   // later entries are kept for followers
+	compactLimit     raft.Index   // the last entry that may be deleted; later ones are kept for followers
 	compactedThrough raft.Index   // the last entry that the job deleted
 	offered          []raft.Index // snapshots that reachable followers are fetching or were offered
 	bases            basePolicy
@@ -178,8 +178,8 @@ func (j *compactJob) Step() (done bool) {
 	return done
 }
 
-// selectSnapshots chooses the two snapshots to keep: the newest one, and the next older one that is intact. The result
-// drop lists the older and the damaged snapshots, which may be removed only if two are kept.
+// selectSnapshots chooses the two snapshots to keep: the newest one, and the next older one that is intact. The second
+// result lists the older and the damaged snapshots, which may be removed only if two are kept.
 func (j *compactJob) selectSnapshots(list []raft.SnapshotMeta) (kept, drop []raft.SnapshotMeta) {
 	for _, meta := range list {
 		switch {
@@ -187,8 +187,8 @@ func (j *compactJob) selectSnapshots(list []raft.SnapshotMeta) (kept, drop []raf
 		case len(kept) == 0: // the newest one was just written or restored, so it needs no check
 			kept = append(kept, meta)
 		case meta.Index == kept[0].Index:
-			// The leader's file for this index was fetched next to a local one. Their bytes may differ, and the pointer
-			// may name either. So both stay until a later compaction finds them old.
+			// Two files have this index: one taken locally and one fetched from the leader. Their bytes may differ, and the
+			// snapshot pointer may refer to either. Keep both until newer snapshots make them obsolete.
 		case len(kept) == snapshotsKept && slices.Contains(j.offered, meta.Index):
 			// A follower is fetching this snapshot. If each new snapshot restarted the transfer, a slow transfer would
 			// never finish. A later compaction removes the file.
@@ -229,8 +229,8 @@ func (s *snapshotter) finishCapture(j *captureJob) {
 		s.answerCalls(j.retryableErr)
 		return
 	}
-	// The image includes everything executed so far. Later apply jobs finish after this one, so the counters restart
-	// here.
+	// Reset the counters for the next snapshot. The captured state includes everything executed so far, and later apply
+	// jobs finish after this job.
 	s.logBytes, s.replayTime, s.duration = 0, 0, j.elapsed
 	if j.retryableErr != nil {
 		s.fail(j.retryableErr)

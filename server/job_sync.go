@@ -39,7 +39,7 @@ func (s *snapshotter) finishSync(now time.Duration, j *syncJob) {
 	case s.r.stopErr != nil:
 	case j.point.IsZero():
 		s.running, s.wanted = false, true
-	case s.hasFile() && now < s.nextSyncTime(now): // somebody has asked for the file meanwhile
+	case s.hasFile() && now < s.nextSyncTime(now): // keep the snapshot file, which was requested during the sync
 		s.running = false
 	case j.point.Same(s.pointer):
 		s.logBytes = 0
@@ -52,9 +52,10 @@ func (s *snapshotter) finishSync(now time.Duration, j *syncJob) {
 // compactSynced removes old snapshots and compacts the log after the state machine has made j.synced durable. It
 // removes the snapshots first, so that the log still has the entries after every snapshot that can be listed.
 func (j *compactJob) compactSynced() {
-	j.retryableErr = j.snapshots.Remove(j.synced.AsSyncPoint()) // abandoned transfers and unreadable files
+	j.retryableErr = j.snapshots.Remove(j.synced.AsSyncPoint()) // removes abandoned transfers and unreadable files
 	j.retryableErr = errors.Join(j.retryableErr, removeSnapshots(j.snapshots, j.group, func(meta raft.SnapshotMeta) bool {
-		// A later file is being installed, or was never used. A later compaction removes it.
+		// Keep any snapshot with a higher index, because its installation may be in progress. If it is never used, a later
+		// compaction removes it.
 		return meta.Index <= j.synced.Index && !meta.Same(j.synced) && (meta.Index == j.synced.Index || !slices.Contains(j.offered, meta.Index))
 	}))
 	j.retryableErr = errors.Join(j.retryableErr, removeSnapshots(j.snapshots, apply.RecoveryGroup(j.group), func(meta raft.SnapshotMeta) bool {

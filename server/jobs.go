@@ -67,19 +67,20 @@ type jobResult struct {
 // Err returns the error that the job failed with, or nil.
 func (o *jobResult) Err() error { return o.err }
 
-// funcJob runs a function whose failure does not stop the replica. Use it unless a job takes several steps, is on the path
-// of commands, or changes the state machine or the log.
+// funcJob runs a function whose failure does not stop the replica. Define a separate job type instead if the work takes
+// several steps, is part of executing commands, or changes the state machine or the log.
 type funcJob struct {
 	jobResult
 	stepTimer
-	what string // describes run in the error for a panic
+	what string // what the job does, for the error message if it panics
 	lane laneID
-	// smallWrite is true if the job needs one of the server's many slots for records, not one of the few for snapshots.
+	// smallWrite is true if the job writes only a small record. It then counts towards recordWritesMax instead of the much
+	// lower snapshotWritesMax.
 	smallWrite bool
 
-	run     func() error                        // called outside the turns, so it must not use the replica
-	then    func(now time.Duration, j *funcJob) // called in a turn, unless the replica has stopped
-	abandon func()                              // called instead of then; may be nil
+	run     func() error                        // does the work, outside any turn, so it must not use the replica
+	then    func(now time.Duration, j *funcJob) // handles the result in a turn, unless the replica has stopped
+	abandon func()                              // called if the job is dropped or the replica has stopped; may be nil
 
 	failure error // the result of run, or its panic
 }

@@ -27,7 +27,7 @@ type jumpWork struct {
 	machineErr error             // why the state machine could not produce that snapshot
 }
 
-// newJumpWork returns nil unless the store is waiting for its jump.
+// newJumpWork returns the work that prepares a restored store's jump, or nil if no jump is due.
 func (r *replica) newJumpWork(s raft.State) *jumpWork {
 	index := restore.PendingJump(s)
 	if index == 0 || !r.isOnlyVoter() || r.bootstrap == nil || !r.bootstrap.Complete {
@@ -48,7 +48,7 @@ func (w *jumpWork) run(a *apply.Applier, stored apply.Stored) (err error) {
 			return err
 		}
 	}
-	if batch.Retired != nil { // the only voter cannot fetch a later snapshot
+	if batch.Retired != nil { // fail: as the only voter, this server cannot fetch a later snapshot
 		return batch.Retired
 	}
 	image, err := a.CaptureAtJump(w.index, stored.Bootstrap.Membership)
@@ -66,7 +66,7 @@ func (w *jumpWork) run(a *apply.Applier, stored apply.Stored) (err error) {
 // reuseSnapshot sets w.snapshot if an earlier, interrupted start has already written the snapshot at the new index. It
 // removes that file if it is damaged.
 func (w *jumpWork) reuseSnapshot() error {
-	list, _ := w.snapshots.List(w.group) // the error concerns files that List has left out, and that nobody can use
+	list, _ := w.snapshots.List(w.group) // ignore the error: it only reports unusable files, which List omits
 	for _, meta := range list {
 		if meta.Index != w.index {
 			continue
@@ -126,8 +126,8 @@ func (w *errorKeepingWriter) Write(p []byte) (int, error) {
 // installJump installs the snapshot at the new index as if it had been fetched, and returns true. The Node starts no
 // election until that snapshot is restored.
 //
-// If the state machine cannot take a snapshot, the group continues at the backup's index and reports that. The backup
-// may be the only copy of the data, and a command may be needed to make its state encodable again.
+// If the state machine cannot take a snapshot, the group continues at the backup's index and installJump reports a problem and
+// returns false. The backup may be the only copy of the data, and a command may be needed to make its state encodable again.
 func (r *replica) installJump(now time.Duration, w *jumpWork) bool {
 	if w.machineErr != nil {
 		err := fmt.Errorf("group %d continues at the index of its backup, because its state machine cannot take a snapshot: "+

@@ -13,8 +13,8 @@ import (
 )
 
 // A server that is not the leader and is far behind refuses the reads of clients with ErrBehind, because another server
-// can answer them sooner. A caller in the server's own process cannot move, so its read waits until the state machine is
-// stuck (decision 100). The leader keeps all reads waiting: no other server is known to be ahead of it.
+// can answer them sooner. A caller in the server's own process cannot switch servers, so its read is refused only if the
+// state machine is stuck (decision 100). The leader keeps all reads waiting: no other server is known to be ahead of it.
 
 var errDiskFullBehind = fmt.Errorf("%w: its disk is full, so it receives no new log entries; free up disk space, "+
 	"or read from another server", wire.ErrStalled)
@@ -34,15 +34,15 @@ type lagWatch struct {
 	restoringSince time.Duration // when a turn first saw that restore
 
 	leaderExecuted raft.Index    // the leader's last executed entry; zero if its heartbeats do not report it
-	catchUpTo      raft.Index    // the first leaderExecuted since the start; 1 once this server has led
-	leaderBusyAt   time.Duration // when the leader last reported that it had not finished this replica's batch
+	catchUpTo      raft.Index    // the first nonzero leaderExecuted since startup; 1 once this server has been leader
+	leaderBusyAt   time.Duration // when the leader last reported not having executed this replica's current batch
 	ledAt          time.Duration // the latest turn in which this server was the leader
 }
 
 // readRefusals has the errors with which a replica refuses reads. They are nil while it serves them.
 type readRefusals struct {
-	err          error // for clients
-	inProcessErr error // only set together with err
+	err          error // the error for reads from clients
+	inProcessErr error // the error for reads from this process; set only if err is set
 }
 
 func (f readRefusals) of(q *query) error {
@@ -68,9 +68,9 @@ const (
 	stuckTimeoutsLong = 100
 )
 
-// stuckAt returns when the state machine counts as stuck, or raft.Never. The timeout starts when the leader was last
-// known to be executing the same entries, and is at least as long as the leader spent on them. This also applies if
-// this server was the leader at that time.
+// stuckAt returns the time at which the state machine counts as stuck, or raft.Never. If the leader was slow to execute
+// the same entries, the timeout starts when it was last known to be executing them, and lasts at least as long as it
+// spent on them. That leader may have been this server.
 func (l *lagWatch) stuckAt() time.Duration {
 	r := l.r
 	h, hangs := r.node.Hung()
@@ -78,7 +78,7 @@ func (l *lagWatch) stuckAt() time.Duration {
 		return raft.Never
 	}
 	limit := stuckTimeouts * r.group.ElectionTimeoutMax
-	// A leader that has executed nothing reports entry 1.
+	// Compare with 1, not 0, because a leader that has executed nothing reports entry 1.
 	catchingUp := l.catchUpTo > 1 && h.Next <= l.catchUpTo
 	if catchingUp || l.leaderExecuted < h.Until || r.snapshots.running || r.rollbacks.runningTrials > 0 {
 		limit = stuckTimeoutsLong * r.group.ElectionTimeoutMax
@@ -87,8 +87,8 @@ func (l *lagWatch) stuckAt() time.Duration {
 	return h.Since + leaderTook + max(limit, leaderTook)
 }
 
-// hangRefusal returns the error for a read that would wait for a hung state machine, or nil. A caller in this process
-// waits if the leader has been slow at the same entries: that is a long command, not a fault of this server.
+// hangRefusal returns the error for a read that would wait for a hung state machine, or nil. A caller in this process gets nil if
+// the leader was also slow to execute the same entries, which indicates a slow command, not a fault of this server.
 func (l *lagWatch) hangRefusal(q *query) error {
 	if h, _ := l.r.node.Hung(); q.inProcess && l.leaderBusyAt >= h.Since+l.r.group.ElectionTimeoutMax/2 {
 		return nil
@@ -99,7 +99,7 @@ func (l *lagWatch) hangRefusal(q *query) error {
 // limit returns how long work may wait for the state machine before reads are refused.
 func (l *lagWatch) limit() time.Duration { return readTimeoutFactor * l.r.group.ElectionTimeoutMax }
 
-// behindAt returns when the oldest pending work of the state machine exceeds lagWatch.limit.
+// behindAt returns the time at which the state machine's oldest pending work will have waited for lagWatch.limit, or raft.Never.
 func (l *lagWatch) behindAt() time.Duration {
 	at := raft.Never
 	if l.r.role == raft.RoleLeader {
@@ -133,7 +133,7 @@ func (l *lagWatch) turn(now time.Duration) {
 	case now < l.behindAt():
 		l.readRefusals = readRefusals{}
 		return
-	case now >= l.stuckAt(), r.hang.callsFailed && errors.Is(l.inProcessErr, errMachineStuck): // until the hang ends
+	case now >= l.stuckAt(), r.hang.callsFailed && errors.Is(l.inProcessErr, errMachineStuck): // keep refusing reads until the hang ends
 		l.readRefusals = readRefusals{errMachineStuck, errMachineStuck}
 	case l.err != nil && l.inProcessErr == nil:
 	case l.restoring:
@@ -145,7 +145,8 @@ func (l *lagWatch) turn(now time.Duration) {
 	r.reads.refuseBehind()
 }
 
-// deadline returns when the replica begins to refuse the reads of clients, or else those of its own process.
+// deadline returns when the replica will begin to refuse reads from clients. If it already refuses those, deadline
+// returns when it will also refuse reads from its own process.
 func (l *lagWatch) deadline() time.Duration {
 	switch {
 	case l.err == nil:
@@ -179,8 +180,8 @@ type localRead struct {
 	query *query
 }
 
-// setLag passes the replica's role and refusals to the admission check. It returns the stale reads that are still queued
-// and that the caller must refuse.
+// setLag records whether the replica is a follower, and the errors with which the inbox refuses new reads. It returns the
+// queued stale reads that the caller must now refuse.
 func (b *inbox) setLag(follower bool, lag readRefusals) (refused []localRead) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -213,7 +214,8 @@ func (b *inbox) dropStartedReads() {
 	}
 }
 
-// publishLag runs after each turn. It updates the admission check, and refuses queued stale reads if the replica lags.
+// publishLag runs after each turn. It tells the inbox whether to refuse new reads, and refuses queued stale reads if the
+// replica lags.
 func (g *group) publishLag(after *turnSummary) {
 	for _, read := range g.inbox.setLag(after.follower, after.refusals) {
 		if !read.job.started.Load() && claimAnswer(&read.query.claimed) {

@@ -20,7 +20,7 @@ import (
 const (
 	// lastBackupRecord is the name of the local record that holds a backupMark.
 	lastBackupRecord = "last_backup"
-	// lastBackupInterval is how often a replica sends its mark.
+	// lastBackupInterval is how often a replica sends its backupMark to other members.
 	lastBackupInterval = 10 * time.Second
 )
 
@@ -40,7 +40,7 @@ func (m backupMark) follows(other backupMark) bool {
 type lastBackup struct {
 	basePart
 	storeMu sync.Mutex                 // held while the record is written; a turn never takes it
-	stored  atomic.Pointer[backupMark] // nil if there is none
+	stored  atomic.Pointer[backupMark] // the newest stored mark; nil if no backup is known
 
 	// Only turns use these fields.
 	sendAt  time.Duration
@@ -56,7 +56,7 @@ func (l *lastBackup) addStatus(st *GroupStatus) {
 	}
 }
 
-// store makes a mark durable, unless a later one is known. records may be nil.
+// store makes a mark durable, unless an equal or newer mark is already stored. records may be nil.
 func (l *lastBackup) store(records persistentlog.Records, group raft.GroupID, m backupMark) error {
 	l.storeMu.Lock()
 	defer l.storeMu.Unlock()
@@ -74,7 +74,8 @@ func (l *lastBackup) store(records persistentlog.Records, group raft.GroupID, m 
 	return nil
 }
 
-// load reads the record. An unreadable record stops nothing, because the other members send the mark again.
+// load reads the stored backupMark. An unreadable record is reported but does not stop the replica, because the other
+// members send the mark again.
 func (l *lastBackup) load(*raft.State) error {
 	var m backupMark
 	if err := l.r.readRecord(lastBackupRecord, &m); err != nil {
@@ -85,7 +86,7 @@ func (l *lastBackup) load(*raft.State) error {
 	return nil
 }
 
-// turn sends the mark from a leader to all members, and from a follower to the leader, every lastBackupInterval. It
+// turn sends the backupMark from a leader to all members, and from a follower to the leader, every lastBackupInterval. It
 // needs no timer, because both have a turn at every heartbeat. A group that can go quiet may have no later turn, so it
 // sends at once if the mark is new or a member has become reachable again.
 func (l *lastBackup) turn(now time.Duration) {
@@ -106,7 +107,7 @@ func (l *lastBackup) turn(now time.Duration) {
 	}
 }
 
-// sendAgain treats the mark as new, because a member that may lack it has returned.
+// sendAgain flags the backupMark as unsent. It is called when a member that may lack the mark becomes reachable again.
 func (l *lastBackup) sendAgain() { l.sent = nil }
 
 func (l *lastBackup) receive(from *raft.Message, body []byte) error {
@@ -139,7 +140,7 @@ func (s *Server) recordBackup(group raft.GroupID, m backupMark) (err error) {
 	if err != nil {
 		return err
 	}
-	// A mark with an index that the log never reaches would hide all later backups.
+	// Refuse an index beyond the log. If the log never reached that index, all later backups would count as older.
 	if next := g.status().Next; m.Index >= next {
 		return fmt.Errorf("%w: the backup ends at entry %d, but this server's log ends at entry %d", ErrBackup, m.Index, next-1)
 	}

@@ -53,7 +53,7 @@ type histogram struct {
 	sum     atomic.Int64
 }
 
-// add records one duration. The duration can be slightly negative if its ends were read on different goroutines.
+// add records one duration. The duration can be slightly negative if its start and end times were read on different goroutines.
 func (h *histogram) add(d time.Duration) {
 	d = max(d, 0)
 	bucket := bits.Len64(uint64(max(d-1, 0) / firstBucketLimit))

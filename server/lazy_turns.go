@@ -8,8 +8,8 @@ import (
 )
 
 // With commands spread over many groups, nearly every input gets a turn of its own, and turns take most of the processor
-// time. Some inputs change nothing that a caller waits for. While other groups are queued, they wait for a turn that is
-// certain to come.
+// time. Some inputs change nothing that a caller waits for. While other groups are queued for a turn, such inputs trigger
+// no turn, provided that a later turn is certain to handle them.
 
 // lazyInputs records which inputs of a group may wait for a later turn. Each turn clears the fields before it drains
 // the inbox, and sets them at its end. A goroutine that adds an input and then finds a field set can therefore rely on
@@ -22,8 +22,8 @@ type lazyInputs struct {
 // The bits of lazyInputs.kinds.
 const (
 	lazyApplies  = 1 << iota // finished apply jobs may wait: the end of a running save will cause a turn
-	lazyAnswered             // a leader's apply jobs may wait if they have answered all their callers
-	lazyUntilAck             // a leader's saves and heartbeat responses matter only once a follower has acknowledged
+	lazyAnswered             // a leader's finished apply jobs may wait if they have answered all their callers
+	lazyUntilAck             // a leader's finished saves and heartbeat responses may wait until a follower acknowledges
 )
 
 func (l *lazyInputs) clear() {
@@ -68,7 +68,7 @@ func (r *replica) inputsThatMayWait(at time.Duration) (kinds uint32, settled raf
 	return kinds, settled
 }
 
-// isOnlyExecuting reports whether no call waits for this leader to learn of executed entries.
+// isOnlyExecuting reports whether this leader can postpone handling its finished apply jobs, because no call depends on them.
 func (r *replica) isOnlyExecuting() bool {
 	return !r.Holds() && !r.wantsCommits() && !r.snapshots.wanted && r.upgrades.isCaughtUpLeader() &&
 		len(r.reads.confirmed)+len(r.admission.waiting)+len(r.admission.checking)+len(r.upgrades.leader.requests) == 0

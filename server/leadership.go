@@ -13,11 +13,11 @@ import (
 // leadershipTransfers holds the requests to transfer leadership or step down, grouped by the event that they wait for.
 type leadershipTransfers struct {
 	basePart
-	awaitingSuccessor []adminRequest // not started; wait until a successor can serve clients
-	running           []adminRequest // wait until the transfer to target ends
+	awaitingSuccessor []adminRequest // requests that will start once a successor can serve clients
+	running           []adminRequest // requests that wait for the transfer to target to end
 	target            raft.ServerID
-	stepDowns         []adminRequest // found no successor; the leader steps down in the next turn
-	awaitingLeader    []adminRequest // have stepped down, and wait until the next leader is known
+	stepDowns         []adminRequest // requests whose transfer failed; the leader steps down in the next turn
+	awaitingLeader    []adminRequest // shutdown requests that wait until the next leader is known
 }
 
 // start starts a leadership transfer, or joins a running transfer to the same server.
@@ -36,7 +36,7 @@ func (t *leadershipTransfers) start(now time.Duration, o adminRequest) {
 	case errors.Is(err, raft.ErrTransferOpen) && len(t.running) > 0 && (o.kind == adminStepDown || t.target == o.target):
 		err = nil
 	case errors.Is(err, raft.ErrTransferTarget) && o.kind == adminStepDown:
-		// No server can take over, but the caller only asked this server to stop leading.
+		// No server can take over. Step down anyway, because the caller only asked this server to stop leading.
 		if err = r.node.StepDown(now); err == nil {
 			r.answer(o.done, nil, nil)
 			return

@@ -9,9 +9,9 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// logBudget limits the total size of the logs of a server with several groups (decision 83). It only chooses the logs
-// that must shrink, and reclaim.go compacts them. Entries stop counting once their group is asked to delete them. A
-// group that cannot compact, for example in quarantine, therefore does not force the others to shrink further.
+// logBudget limits the total size of the logs of a server with several groups (decision 83). It only chooses the logs that must
+// shrink, and reclaim.go compacts them. Entries stop counting towards the limit once their group is asked to delete them. A group
+// that cannot compact, for example in quarantine, therefore does not force the others to shrink further.
 type logBudget struct {
 	several atomic.Bool  // more than one replica is running
 	limit   atomic.Int64 // the largest SnapshotLogBytes plus the largest SnapshotKeepBytes
@@ -24,12 +24,12 @@ type logBudget struct {
 	shares              shareHeap
 }
 
-// logShare is one replica's part of a logBudget, whose mutex guards it.
+// logShare is one replica's part of a logBudget. It is guarded by logBudget.mu.
 type logShare struct {
 	group     raft.GroupID
 	stored    int64
-	counted   int64       // the part of stored that the replica was not asked to give up
-	asked     atomic.Bool // the budget has lowered counted, and the replica has not seen that yet
+	counted   int64       // the stored bytes, minus those that the replica was asked to delete
+	asked     atomic.Bool // set when logBudget lowers the counted field, until the replica reads the new value
 	heapIndex int
 }
 
@@ -37,8 +37,8 @@ type logShare struct {
 // take a second snapshot. Without this minimum, that entry could trigger yet another snapshot.
 const shareBytesMin = 512
 
-// OnWake sets the function that schedules a turn for a replica because of something that another replica has done. It
-// is called during turns. Only programs that drive replicas directly need this method.
+// OnWake sets the function that schedules a turn for a replica because of something that another replica has done. That
+// function is called during turns. Only programs that drive replicas directly need this method.
 func (s *shared) OnWake(wake func(raft.GroupID)) { s.logBudget.wake = wake }
 
 func (b *logBudget) join(share *logShare, g *GroupOptions) {
@@ -49,7 +49,7 @@ func (b *logBudget) join(share *logShare, g *GroupOptions) {
 	b.limit.Store(b.logBytes + b.keepBytes)
 	b.several.Store(len(b.shares) > 0)
 	if len(b.shares) == 1 && b.wake != nil {
-		b.wake(b.shares[0].group) // a single replica does not report its size
+		b.wake(b.shares[0].group) // make the first replica report its log size, which it skipped while it was alone
 	}
 	share.group = g.ID
 	heap.Push(&b.shares, share)
@@ -72,7 +72,8 @@ func (b *logBudget) report(share *logShare, stored, counted int64) {
 	if share.stored = stored; !share.asked.Load() {
 		b.count(share, counted)
 	}
-	// A log keeps the fraction that one group would keep. But it frees at least half, because each snapshot costs syncs.
+	// A log that must shrink keeps the same fraction as it would on a server with one group, but at most half, because each
+	// snapshot costs disk syncs.
 	kept := min(0.5, float64(b.keepBytes)/float64(b.limit.Load()))
 	for b.counted > b.limit.Load() && b.shares[0].counted >= shareBytesMin {
 		largest := b.shares[0]
@@ -89,7 +90,7 @@ func (b *logBudget) count(share *logShare, bytes int64) {
 	heap.Fix(&b.shares, share.heapIndex)
 }
 
-// takeRequest returns how many bytes a replica may keep, after logShare.asked was set.
+// takeRequest clears share.asked, and returns how many bytes of log the replica may keep.
 func (b *logBudget) takeRequest(share *logShare) int64 {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -100,7 +101,7 @@ func (b *logBudget) takeRequest(share *logShare) int64 {
 // overdrawn reports whether the logs exceed twice their limit. Compaction then stops waiting for lagging members.
 func (b *logBudget) overdrawn() bool { return b.stored.Load() > 2*b.limit.Load() }
 
-// shareHeap has the largest share first.
+// shareHeap is a max-heap of shares, ordered by logShare.counted.
 type shareHeap []*logShare
 
 func (h shareHeap) Len() int           { return len(h) }

@@ -16,14 +16,14 @@ import (
 const (
 	// logReadsMax limits the concurrent calls of log_read that hold blocks in memory.
 	logReadsMax = 16
-	// logReadBytes is the size at which a response ends.
+	// logReadBytes limits the size of the blocks in one log_read response.
 	logReadBytes = 1 << 20
 	// logReadSaveWait is how long log_read waits for the local disk to save what a quorum has committed.
 	logReadSaveWait = 2 * time.Second
 )
 
-// logRead serves one call of log_read. It is the Completion of a barrier, which shows that this server knows every
-// entry that was acknowledged before the call. The server keeps no state between calls, and never holds the log for one.
+// logRead serves one call of log_read. It is the Completion of a barrier, which ensures that this server has every entry
+// that was acknowledged before the call. The server keeps no state between calls, and never delays compaction for a call.
 type logRead struct {
 	g       *group
 	cursor  wire.LogCursor
@@ -112,7 +112,7 @@ func (l *logRead) read() (result wire.ClientLog, err error) {
 	return result, nil
 }
 
-// timelineAtCursor checks the cursor against the log, and returns a timeline that ends at its entry.
+// timelineAtCursor checks the cursor against the log, and returns a timeline that ends at the cursor's entry.
 func (l *logRead) timelineAtCursor() (*timeline, error) {
 	c := l.cursor
 	entry, err := l.entryAtCursor()
@@ -151,7 +151,7 @@ func (l *logRead) entryAtCursor() (raft.SnapshotMeta, error) {
 	if !errors.Is(err, persistentlog.ErrCompacted) {
 		return raft.SnapshotMeta{}, err
 	}
-	list, _ := o.Snapshots.List(l.g.id) // the error concerns files that List has left out
+	list, _ := o.Snapshots.List(l.g.id) // ignore the error: it only reports files that List omits
 	for _, meta := range list {
 		if meta.Index == index {
 			return meta, nil

@@ -15,13 +15,14 @@ import (
 )
 
 const (
-	// logScanBytes is how much of the log a search for times reads at once.
+	// logScanBytes is how much of the log a logScanner reads at once.
 	logScanBytes = 256 << 10
-	// momentsMax limits the Moments of one backup, and so their memory (28 MB). The oldest ones are dropped.
+	// momentsMax limits the number of backup.Moment values in one backup, which bounds their memory to 28 MB. The oldest
+	// are dropped first.
 	momentsMax = 500_000
 )
 
-// timeline turns consecutive blocks of a committed log into Moments.
+// timeline turns consecutive blocks of a committed log into backup.Moment values, which map wall times to log indexes.
 type timeline struct {
 	anchor  anchor
 	index   raft.Index // the latest entry
@@ -47,7 +48,7 @@ func (a anchor) wallTime(term raft.Term, clusterTime int64) time.Time {
 	return time.Unix(0, a.epoch+clusterTime).UTC()
 }
 
-// after returns the anchor that applies to a block, given the one that applied before it.
+// after returns the anchor that applies to block b: b's own if b carries a wall time, and otherwise the receiver.
 func (a anchor) after(b raft.Block) anchor {
 	if wall, ok := wire.WallTimeOf(b); ok {
 		return anchor{term: b.Term(), epoch: wall - b.Time()}
@@ -91,10 +92,10 @@ type logScanner struct {
 	ctx   context.Context
 	log   persistentlog.PersistentLog
 	group raft.GroupID
-	first raft.Index // the first entry of the log, when it was last seen
+	first raft.Index // the log's first index when the scanner was created
 }
 
-// scan passes the blocks in the range [from, to) to use.
+// scan calls use for each block in the range [from, to).
 func (l logScanner) scan(from, to raft.Index, use func(raft.Block)) error {
 	for from < to {
 		if l.ctx.Err() != nil {
@@ -121,7 +122,7 @@ func (l logScanner) findAnchor(index raft.Index, term raft.Term) (anchor, error)
 		from := end - min(step, end-l.first)
 		err := l.scan(from, end, func(b raft.Block) {
 			found, inTerm = found.after(b), inTerm && b.Term() == term
-			if b.Next() <= index { // the entry's own block may be of any size
+			if b.Next() <= index { // do not count the block that contains index, which may be of any size
 				bytes += b.Size()
 			}
 		})
@@ -149,7 +150,7 @@ func (l logScanner) timesAfter(base raft.SnapshotMeta, last raft.Index) (*timeli
 	return t, nil
 }
 
-// logScanner returns a scanner for the group's log. It stops when the replica does.
+// logScanner returns a scanner for the group's log. Its scans are cancelled when the replica stops.
 func (g *group) logScanner() logScanner {
 	return logScanner{ctx: g.replica.ctx, log: g.s.options.Log, group: g.id, first: g.replica.logState().first}
 }

@@ -30,7 +30,7 @@ type logWriter struct {
 	failed error      // the error of the first failed save; guarded by saveMu
 
 	saves, calls, bytes atomic.Uint64
-	running             atomic.Uint64 // the number of the running call to Save, or zero
+	running             atomic.Uint64 // the sequence number of the Save call in progress, or zero
 
 	clock       Clock
 	saveLatency *histogram // the duration of each call to Save
@@ -39,7 +39,7 @@ type logWriter struct {
 type savedJob struct {
 	group *group
 	job   *saveJob
-	lazy  uint32 // see lazyKinds
+	lazy  uint32 // the result of lazyKinds for job
 }
 
 func newLogWriter(log persistentlog.PersistentLog, clock Clock, took *histogram, saved func(), fail func(error)) *logWriter {

@@ -17,7 +17,7 @@ import (
 // membershipChanges holds the requests for a change of the members.
 type membershipChanges struct {
 	basePart
-	requests    []adminRequest // wait until the final membership of the change is committed
+	requests    []adminRequest // requests that wait for the change's final membership to be committed
 	abortDetail string         // why the new member of the last aborted change was unreachable
 }
 
@@ -27,7 +27,7 @@ func (c *membershipChanges) start(now time.Duration, o adminRequest) {
 		r.answer(o.done, nil, fmt.Errorf("%w: too many callers (%d) are already waiting for a membership change in this group", ErrBusy, adminRequestsMax))
 		return
 	}
-	if r.restoreErr != nil && r.role == raft.RoleLeader { // it does not know which version a new member needs
+	if r.restoreErr != nil && r.role == raft.RoleLeader { // a leader that failed to restore its state cannot tell which version a new member needs
 		r.answer(o.done, nil, r.statelessLeaderError())
 		return
 	}
@@ -42,8 +42,8 @@ func (c *membershipChanges) start(now time.Duration, o adminRequest) {
 	c.requests = append(c.requests, o)
 }
 
-// refusal applies the server's own rules to a change or its dry run, and returns the first that forbids it. Every change
-// passes here, including the automatic moves of shards.
+// refusal checks a membership change or its dry run against the server's own rules, and returns the first violation as an
+// error. Every change goes through this check, including automatic shard moves.
 func (c *membershipChanges) refusal(change raft.MembershipChange) error {
 	return c.r.checkChangeAddresses(change)
 }
@@ -151,8 +151,8 @@ func refusalReason(err error) string {
 
 var errUnknownChange = fmt.Errorf("%w: the leader has changed, and the new leader continues the membership change; you may repeat the request", ErrUnknown)
 
-// updateMemberships keeps the newest committed membership and all later ones. If they have changed, it copies the whole
-// list from the Node, because one turn can both truncate and append membership entries.
+// updateMemberships trims r.memberships to the newest committed membership and all later ones. If they have changed, it
+// copies the whole list from the Node, because one turn can both truncate and append membership entries.
 func (r *replica) updateMemberships(changed bool) {
 	list := r.memberships
 	if changed {
@@ -179,7 +179,7 @@ func (r *replica) CommittedMembership() raft.MembershipAt {
 	return raft.MembershipAt{}
 }
 
-// reportRemoval emits EventRemoved once each time that this server learns of its removal.
+// reportRemoval emits one EventRemoved whenever this server learns that it was removed from the group.
 func (r *replica) reportRemoval() {
 	removed := r.role != raft.RoleLeader && r.node.Status().Refused.Reason == raft.RefusalRemoved
 	if removed != r.removalReported {

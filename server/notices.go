@@ -17,7 +17,7 @@ const (
 	topicProgramRequest noticeTopic = 1  // no value; asks for topicProgram
 	topicProgram        noticeTopic = 2  // a programReport
 	topicCheck          noticeTopic = 8  // a wire.CheckNotice
-	topicProbe          noticeTopic = 16 // no value and no handler; only the sender's history and application matter
+	topicProbe          noticeTopic = 16 // no value and no handler; sent only to convey the sender's history and application
 	topicLastBackup     noticeTopic = 24 // a backupMark
 	topicSurvey         noticeTopic = 32 // a wire.SurveyRequest
 	topicReport         noticeTopic = 33 // a wire.SurveyResponse

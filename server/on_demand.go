@@ -11,20 +11,21 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// A statemachine.DurableSyncer gets snapshots only on demand (decision 76). The log's pointer is normally a sync point,
-// which takes four steps: sync the machine, wait until the covered entries are saved, save the pointer, and compact.
-// A snapshot replaces the sync point for as long as it is needed. Only the next sync point removes the last file, so
-// after a crash at any step, the machine's storage or a file has the state at the pointer.
+// A statemachine.DurableSyncer gets snapshots only on demand (decision 76). The log's snapshot pointer normally names a
+// sync point instead of a file: an index up to which the state machine has synced its own storage. Making one takes four
+// steps: sync the machine, wait until the covered entries are saved, save the pointer, and compact. A snapshot replaces
+// the sync point for as long as it is needed. The last snapshot file is removed only at the next sync point, so after a
+// crash at any step, either the machine's storage or a file has the state at the pointer.
 
 // onDemandState holds the snapshotter's fields for a state machine that is a statemachine.DurableSyncer.
 type onDemandState struct {
 	syncs   bool // the state machine has opted in to snapshots on demand
 	running bool // the running sync or snapshot was started by startOnDemand
-	syncDue bool // files may be waiting for their removal
-	stale   bool // a member needs another file than the newest one
+	syncDue bool // a sync point is needed, so that obsolete snapshot files can be removed
+	stale   bool // a member cannot use the newest snapshot file, and needs a new one
 
 	writtenAt time.Duration // when the pointer to the newest file became durable
-	keepUntil time.Duration // a snapshot requested by an operator or for a rollback is kept until then
+	keepUntil time.Duration // until when to keep a snapshot requested by an operator or for a rollback
 	retryAt   time.Duration // the earliest time for a snapshot that no caller has requested
 	pins      atomic.Int32  // the number of backups that have not opened their file yet
 	// catchUpBytes is how much the log has grown while a snapshot was written and fetched. Compaction keeps up to this
@@ -33,10 +34,10 @@ type onDemandState struct {
 }
 
 const (
-	// syncBytesMax is the size of the commands after which the machine is synced. It bounds both the time for which a
+	// syncBytesMax is how many bytes of commands trigger a sync of the state machine. It bounds both the time for which a
 	// sync blocks commands and the replay after a power failure.
 	syncBytesMax = 16 << 20
-	// requestedSnapshotLifetime is how long the file of TakeSnapshot stays.
+	// requestedSnapshotLifetime is how long a snapshot file created by TakeSnapshot is kept.
 	requestedSnapshotLifetime = 10 * time.Minute
 )
 
@@ -46,8 +47,8 @@ func (s *snapshotter) onDemand() bool {
 	return s.demand.syncs && s.r.applier.Rules().Finalized
 }
 
-// schedulesOnDemand reports whether startOnDemand replaces the regular schedule. That includes a machine that no longer
-// opts in, until it has a snapshot again.
+// schedulesOnDemand reports whether startOnDemand replaces the regular snapshot schedule. If the state machine stops
+// using snapshots on demand, this stays true until the log points to a snapshot file again.
 func (s *snapshotter) schedulesOnDemand() bool {
 	return s.onDemand() || s.pointer.IsSyncPoint()
 }
@@ -58,7 +59,7 @@ func (s *snapshotter) hasFile() bool { return !s.pointer.IsZero() && !s.pointer.
 // startOnDemand starts a snapshot or a sync if one is due. Call it only while neither is running.
 func (s *snapshotter) startOnDemand(now time.Duration) {
 	r, d := s.r, &s.demand
-	if r.applied < s.newestIndex { // the machine has lost its latest state, and executes the log again
+	if r.applied < s.newestIndex { // wait: the state machine has lost its latest state, and is replaying the log
 		return
 	}
 	forMember := now >= s.nextFileTime(now)
@@ -92,13 +93,13 @@ func (s *snapshotter) onDemandDeadline() time.Duration {
 	return min(s.nextFileTime(s.r.now), s.nextSyncTime(s.r.now))
 }
 
-// nextFileTime returns when a snapshot is due that no caller has requested, or raft.Never.
+// nextFileTime returns when the replica should next write a snapshot file without a caller requesting one, or raft.Never.
 func (s *snapshotter) nextFileTime(now time.Duration) time.Duration {
 	r := s.r
 	d, need := &s.demand, r.node.SnapshotDemand(now, r.memberTimeout())
 	switch {
 	case r.isUploading() || r.identity.mayBeWrongProgram():
-	case d.syncs && r.space.Full: // the file would be removed at once, and the next one would have to wait for retryAt
+	case d.syncs && r.space.Full: // skip: the file would be removed at once, and delay the next snapshot until retryAt
 	case !d.syncs, d.stale, need.Behind && !s.hasFile():
 		return d.retryAt
 	case need.Index == 0 || r.applied < need.Index:
@@ -123,10 +124,10 @@ func (s *snapshotter) nextSyncTime(now time.Duration) time.Duration {
 	need := r.node.SnapshotDemand(now, r.memberTimeout())
 	switch needed := need.Behind || need.Index != 0; {
 	case need.Downloading != 0:
-		return raft.Never // heartbeats cause the turn that notices the end
+		return raft.Never // no timer needed: a heartbeat's turn will notice the end of the download
 	case !needed && now >= d.keepUntil:
 		return 0
-	case s.logBytes >= r.group.logBytesPerSnapshot() || r.retention.mustFreeLog(): // an unused file must not hold the log without limit
+	case s.logBytes >= r.group.logBytesPerSnapshot() || r.retention.mustFreeLog(): // an unused snapshot file must not block compaction forever
 		return d.writtenAt + r.memberTimeout()
 	case needed:
 		return raft.Never
@@ -156,11 +157,12 @@ func (s *snapshotter) trackDemand(now time.Duration) {
 	case need.Downloading != 0:
 		s.allowCatchUpFrom(need.Downloading)
 	case d.syncs && !need.Behind && need.Index == 0:
-		d.stale, d.retryAt = false, 0 // the delay applies only while one need keeps causing snapshots
+		d.stale, d.retryAt = false, 0 // no member needs a snapshot, so the next one need not be delayed
 	}
 }
 
-// allowCatchUpFrom makes compaction keep the log after a snapshot for a member that has fetched it.
+// allowCatchUpFrom makes compaction keep the entries after the snapshot at index, so that a member that fetches the
+// snapshot can catch up.
 func (s *snapshotter) allowCatchUpFrom(index raft.Index) {
 	s.demand.catchUpBytes = max(s.demand.catchUpBytes, s.r.retention.sizes.totalBytes-s.r.retention.sizes.bytesBefore(index+1))
 }
@@ -180,10 +182,10 @@ func (s *snapshotter) finishOnDemand(now time.Duration, meta raft.SnapshotMeta, 
 		s.allowCatchUpFrom(meta.Index)
 		s.r.emitEvent(Event{Kind: EventSnapshot, Index: meta.Index})
 	}
-	if fetched { // the machine does not have this state yet, so the next sync point compacts
+	if fetched { // leave compaction to the next sync point: the fetched state is not restored yet
 		return true
 	}
-	// A sync point does not help a member whose snapshot has failed.
+	// Clear earlier snapshot failures, unless this was only a sync point and a member still needs a snapshot.
 	if need := s.r.node.SnapshotDemand(now, s.r.memberTimeout()); !meta.IsSyncPoint() || !need.Behind && need.Index == 0 {
 		s.failures = 0
 		s.setProblem(nil)
@@ -225,8 +227,8 @@ func (g *group) pinSnapshot() (release func()) {
 	}
 }
 
-// compactOnDemand deletes the entries and files that the pointer has made unnecessary. The machine was synced at the
-// pointer's index.
+// compactOnDemand deletes the entries and files that the log's snapshot pointer has made unnecessary. The state machine
+// must have been synced up to the pointer's index.
 func (s *snapshotter) compactOnDemand(now time.Duration) {
 	r := s.r
 	d, alive := &s.demand, r.memberTimeout()
@@ -239,7 +241,7 @@ func (s *snapshotter) compactOnDemand(now time.Duration) {
 	case needed >= s.pointer.Index && !s.hasFile(): // every member has caught up
 		d.catchUpBytes = 0
 	case needed < through && !r.space.Full:
-		// A member that misses one entry costs a copy of the whole state, so a reachable one may lag further.
+		// Keep extra log for a reachable member that lags. If even one entry that it needs is deleted, it must fetch the whole state.
 		lagMax := r.group.SnapshotKeepBytes + r.group.logBytesPerSnapshot() + d.catchUpBytes
 		through = min(through, max(needed, r.retention.sizes.compactionIndex(s.pointer.Index, lagMax), r.retention.reclaimLimit(now)))
 	}
@@ -250,8 +252,9 @@ func (s *snapshotter) compactOnDemand(now time.Duration) {
 	r.retention.addCompactJob(j)
 }
 
-// updateReserve tells the disk's reserve how large the next snapshot is. A machine that has opted in needs no
-// snapshot to free space. Until its state is restored, the server cannot know whether the group is finalized.
+// updateReserve updates the disk space that is reserved for the next snapshot. With snapshots on demand it reserves
+// nothing, because compaction needs no snapshot. That mode requires a finalized group, which is unknown until the state
+// is restored, so until then it is assumed for any state machine that has opted in.
 func (s *snapshotter) updateReserve() {
 	bytes := s.bytes
 	if s.demand.syncs && (s.onDemand() || !s.r.hasState()) {
@@ -263,7 +266,8 @@ func (s *snapshotter) updateReserve() {
 	s.reservedBytes = bytes
 }
 
-// missingStateError returns why a replica whose machine has lost its storage serves nothing yet, or nil.
+// missingStateError returns the error for reads while the state machine has lost its storage and is not rebuilt yet.
+// Otherwise it returns nil.
 func (s *snapshotter) missingStateError() error {
 	r := s.r
 	switch {
@@ -276,7 +280,8 @@ func (s *snapshotter) missingStateError() error {
 	return nil
 }
 
-// refuseProposalsWithoutState fails the proposals that reach a leader that was elected only to pass on its log.
+// refuseProposalsWithoutState fails the proposals if this leader could not restore its state machine. Such a leader is
+// elected only to replicate its log to the other voters.
 func (r *replica) refuseProposalsWithoutState(in *inputs) {
 	if n := len(in.proposals) - in.proposalsHandled; r.restoreErr != nil && n > 0 && r.node.Role() == raft.RoleLeader {
 		r.refuseProposals(in, n, r.statelessLeaderError())

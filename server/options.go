@@ -51,8 +51,8 @@ type Options struct {
 	Answering func(group raft.GroupID, begins bool)
 	// Clock, if not nil, replaces the system's monotonic clock. It is intended for tests.
 	Clock Clock
-	// WallClock, if not nil, replaces time.Now as the source of the times that a restore to a point in time uses. It is
-	// intended for tests. If only Clock is set, the server writes no wall times into its log.
+	// WallClock, if not nil, replaces time.Now as the source of the timestamps for point-in-time restores. It is intended
+	// for tests. If only Clock is set, the server writes no wall times into its log.
 	WallClock func() time.Time
 	// Seed determines the random election timeouts. If Seed is 0, a random seed is used.
 	Seed  uint64
@@ -85,8 +85,8 @@ type Options struct {
 	UnappliedBytesMax         int // commands and queries that wait for the state machine
 	UnappliedServerBytesMax   int
 
-	// WaitersMax limits the queries that wait for a change, in all groups. A query counts once more for each KiB of its
-	// size, and for each 8 of its topics. Default: 100,000.
+	// WaitersMax limits the number of queries that wait for a change, across all groups. Each query counts as one, plus one
+	// per KiB of its size, plus one per 8 topics. Default: 100,000.
 	WaitersMax int
 
 	// Clients limits the resources that clients can use.
@@ -118,9 +118,9 @@ type GroupOptions struct {
 	// voter with the lowest id. By default, a group allows 10,000 sessions and results of up to 2 MiB. Each session
 	// caches up to 256 results totalling 32 MiB, and expires after 1 h without use.
 	Limits raft.GroupLimits
-	// ManualFinalize keeps a new group readable by oarlock 0.2.0 until Server.Upgrade finalizes it. Otherwise a new
-	// group finalizes by itself if all its initial members support that. The field has no effect if the state machine
-	// lacks version 1, because a group that is not finalized runs only that version.
+	// ManualFinalize keeps a new group readable by oarlock 0.2.0 until Server.Upgrade finalizes it. Otherwise a new group
+	// finalizes by itself if all its initial members support that. The field has no effect if the state machine does not
+	// support version 1, because a group that is not finalized runs only that version.
 	ManualFinalize bool
 
 	// ElectionTimeoutMin is the lower bound of the randomized election timeout. Default: 300 ms.
@@ -271,7 +271,7 @@ func (g GroupOptions) withDefaults() GroupOptions {
 	setDefault(&g.SnapshotLogBytes, 256<<20)
 	setDefault(&g.SnapshotKeepBytes, 1<<30)
 	setDefault(&g.CheckInterval, 4*time.Second)
-	// This limit also bounds batches: a batch takes only as many commands of one session as their results could fit.
+	// This limit also bounds batches: a batch takes no more commands from one session than the session can cache results for.
 	setDefault(&g.Limits.SessionResultBytes, 32<<20)
 	g.Limits = apply.LimitsWithDefaults(g.Limits)
 	return g

@@ -13,8 +13,8 @@ import (
 // so without special handling the leader could send such a block again forever.
 type oversizedEntries struct {
 	basePart
-	next    raft.Index                      // the end of the latest oversized block that entered the tail
-	stalled map[raft.ServerID]oversizedSend // the followers that this leader has sent such a block
+	next    raft.Index                      // the index after the latest oversized block that was appended
+	stalled map[raft.ServerID]oversizedSend // the attempts to send an oversized block, by follower
 }
 
 // oversizedSend counts the attempts to send one oversized block to one follower.
@@ -23,11 +23,11 @@ type oversizedSend struct {
 	attempts int
 }
 
-// oversizedAttemptsMax is how often the leader sends an oversized block before it assumes that the follower refuses it.
+// oversizedAttemptsMax is how many times the leader sends an oversized block before it assumes that the follower refuses it.
 const oversizedAttemptsMax = 3
 
-// cacheStart returns the first entry that may be sent directly from the tail. Oversized blocks go through a fillJob
-// instead, so that oversizedEntries.checkFill sees them.
+// cacheStart returns the first entry that may be sent directly from the in-memory tail of the log. Oversized blocks go
+// through a fillJob instead, so that oversizedEntries.checkFill sees them.
 func (o *oversizedEntries) cacheStart() raft.Index {
 	return max(o.r.tail.First(), min(o.next, o.r.tail.Next))
 }
@@ -39,9 +39,9 @@ func (o *oversizedEntries) noteBlock(b raft.Block) {
 	}
 }
 
-// checkFill handles a fill whose block the follower does not accept. If a snapshot covers the block, the follower
-// gets that snapshot, which travels in small chunks. Otherwise the leader reports the limit and takes a snapshot. An
-// uncommitted block cannot be in a snapshot, so the problem then remains until an operator raises the limit.
+// checkFill handles a fillJob that has read an oversized block which the follower has repeatedly failed to accept. If a snapshot
+// covers the block, the follower gets that snapshot, which travels in small chunks. Otherwise the leader reports the limit and
+// takes a snapshot. An uncommitted block cannot be in a snapshot, so the problem then remains until an operator raises the limit.
 func (o *oversizedEntries) checkFill(now time.Duration, j *fillJob) {
 	r := o.r
 	limit := r.shared.options.BlockBytesMax

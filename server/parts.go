@@ -6,9 +6,9 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// A part is one topic of a replica, with its own state (decision 105). It may read the fields of other parts, but changes
-// them only through their methods. Like the replica, it starts no goroutine and reads no clock, and after load it leaves
-// all I/O to jobs, usually to a funcJob. It logs through replica.emitEvent.
+// A part is a component of a replica that handles one topic, such as reads, and has its own state (decision 105). It may
+// read the fields of other parts, but changes them only through their methods. Like the replica, it starts no goroutine
+// and reads no clock, and after load it leaves all I/O to jobs, usually to a funcJob. It logs through replica.emitEvent.
 //
 // To add a part, embed basePart in a new type, write the methods that it needs, and add new(yourType) to listParts.
 // Periodic work needs turn and deadline. The methods are never called concurrently.
@@ -20,8 +20,8 @@ type part interface {
 	// turn does the work that is due. It runs after the Node's actions, so the role, term and commit index are current. A
 	// step that must give the Node a request in the same turn belongs in replica.feedNode instead.
 	turn(now time.Duration)
-	// deadline returns when the part needs a turn even if no input arrives, or raft.Never. The turn must move the deadline,
-	// or the replica never rests.
+	// deadline returns when the part needs a turn even if no input arrives, or raft.Never. The turn method must advance an
+	// expired deadline, or the replica runs turns in a busy loop.
 	deadline() time.Duration
 	// hasOpenWork reports whether the part needs heartbeats, so that the group must not go quiet.
 	hasOpenWork() bool
@@ -29,11 +29,11 @@ type part interface {
 	addStatus(st *GroupStatus)
 	// releaseMemory frees the part's empty buffers. It runs after each turn of a quiet replica.
 	releaseMemory()
-	// stop fails the part's pending calls, once, when the replica stops. No call of turn follows.
+	// stop fails the part's pending calls. It is called once, when the replica stops, and turn is not called afterwards.
 	stop(why error)
 }
 
-// listParts returns the replica's parts, in the order in which each method of theirs is called.
+// listParts returns the replica's parts, in the order in which the replica calls them.
 func (r *replica) listParts() []part {
 	return []part{
 		&r.quiet,         // stops the heartbeats of an idle group
@@ -41,8 +41,8 @@ func (r *replica) listParts() []part {
 		&r.hang,          // reports a state machine that does not return
 		&r.changes,       // membership changes
 		&r.transfers,     // leadership transfers
-		&r.replacement,   // replaces a wrong state
-		&r.checks,        // must precede execution, which would pass the index of a check
+		&r.replacement,   // replaces a state that has diverged
+		&r.checks,        // must precede execution, which would otherwise run past the index of a state check
 		&r.checkLeader,   // must precede execution too
 		&r.hashes,        // state hashes and their time budget
 		&r.quarantine,    // acts on the findings of the checks
@@ -52,11 +52,11 @@ func (r *replica) listParts() []part {
 		&r.waiting,       // queries that wait for a change
 		&r.commitNotices, // tells followers of commits at once
 		&r.space,         // reacts to a full disk
-		&r.lastBackup,    // spreads the time of the last backup
+		&r.lastBackup,    // shares the time of the last backup with other members
 		&r.oversized,     // entries above the size limit
 		&r.snapshots,     // follows execution, so that a snapshot includes this turn's entries
 		&r.retention,     // compacts the log
-		&r.identity,      // excludes other histories and applications
+		&r.identity,      // refuses peers with a different history or application
 		&r.feed,          // the readers of the feed
 		&r.upgrades,      // versions and schemas
 		&r.proposals,     // packs proposals into blocks
@@ -123,7 +123,7 @@ func (r *replica) hasOpenWork() bool {
 	return false
 }
 
-// basePart gives a part its replica, and methods that do nothing.
+// basePart is embedded in every part. It holds the replica, and provides default methods that do nothing.
 type basePart struct{ r *replica }
 
 func (p *basePart) attach(r *replica)     { p.r = r }

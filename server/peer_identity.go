@@ -13,9 +13,10 @@ import (
 	"github.com/oarlock/oarlock/transport"
 )
 
-// Every message carries its sender's history and application (decisions 59 and 60). If either conflicts with this
-// replica's, the Node never sees the message, and the sender receives a refusal without a term, from which it learns of
-// the conflict too. The verdict depends only on the message, so loss and reordering cannot let a message through.
+// Every message carries its sender's history (the hash of its bootstrap record) and application name (decisions 59 and
+// 60). If either conflicts with this replica's, the Node never sees the message, and the sender receives a refusal
+// without a term, from which it learns of the conflict too. The verdict depends only on the message, so loss and
+// reordering cannot let a message through.
 
 // identityCheck is what a replica knows about its own history and application, and about those of its peers.
 type identityCheck struct {
@@ -24,25 +25,26 @@ type identityCheck struct {
 	program appname.Program
 	record  *appname.Record // the durable record, or nil
 	claim   appname.Claim
-	encoded string // claim, as messages carry it
+	encoded string // the claim field, encoded for messages
 
 	peers       []peerIdentity
 	conflicts   int           // the number of peers that have a conflict
-	leaderClaim appname.Claim // from the latest heartbeat
+	leaderClaim appname.Claim // the leader's application names, from its latest heartbeat
 	hadLeader   bool          // a leader has admitted this replica since it started
 
 	configured []raft.ServerID // the other servers in Options.Addresses, in ascending order
 	probeAt    time.Duration   // when to probe the configured servers that are not members
 	// restoredAlone is true if the store was restored from a backup and has never had a second member.
 	restoredAlone bool
-	// holdUntil is when a restoredAlone replica stops delaying proposals for responses to its probes; 0 afterwards.
+	// holdUntil is the time until which a restoredAlone replica delays proposals while it waits for responses to its
+	// probes. It is reset to 0 at that time.
 	holdUntil time.Duration
 
 	writing bool          // an update of a record is running
 	retryAt time.Duration // when to try again after a failed update of a record; 0 if none has failed
 }
 
-// peerIdentity is the content of a peer's latest message.
+// peerIdentity records what a peer's latest message showed about its history and application.
 type peerIdentity struct {
 	id      raft.ServerID
 	store   raft.StoreID
@@ -91,7 +93,8 @@ func (c *identityCheck) admitMessage(now time.Duration, m *raft.Message) bool {
 		p.encoded, p.claim = m.Application, appname.DecodeClaim(m.Application)
 	}
 	history, complete := c.ownHistory()
-	// During the bootstrap, the Node compares the records itself in the messages without a term, and has better advice.
+	// Until the bootstrap is complete, leave messages without a term to the Node. It compares the bootstrap records itself,
+	// and reports a more helpful error.
 	p.otherHistory = history != 0 && m.History != 0 && m.History != history &&
 		(complete || m.Term != 0 || m.Refusal == raft.RefusalIncompatible)
 	if !p.otherHistory && appname.Match(c.claim.Names, p.claim.Names) {
@@ -99,7 +102,7 @@ func (c *identityCheck) admitMessage(now time.Duration, m *raft.Message) bool {
 		if m.Type == raft.MessageHeartbeatRequest && m.Term >= r.term && complete {
 			c.leaderClaim = p.claim
 		}
-		return m.Refusal != raft.RefusalIncompatible // Such a refusal is obsolete: one side has restarted since.
+		return m.Refusal != raft.RefusalIncompatible // Drop an obsolete refusal: a restart of either side has ended the conflict.
 	}
 	reason, advice := c.explainConflict(p)
 	c.setConflict(p, fmt.Errorf("server %d and this server (%d) exchange no messages in group %d: server %d %s; %s",
@@ -147,7 +150,7 @@ func (c *identityCheck) find(id raft.ServerID, store raft.StoreID) *peerIdentity
 	return nil
 }
 
-// setConflict reports a conflict with a peer as a problem of the server. A nil error ends it.
+// setConflict reports a conflict with a peer as a problem of the server. A nil error clears the conflict.
 func (c *identityCheck) setConflict(p *peerIdentity, conflict error) {
 	switch {
 	case conflict == nil && p.conflict == nil:
@@ -217,8 +220,9 @@ func (c *identityCheck) deadline() time.Duration {
 	return at
 }
 
-// probes reports whether this replica looks for other histories. Two histories with different members would otherwise
-// never exchange a message. Only the default group probes, because a configured server need not host any other group.
+// probes reports whether this replica probes the configured servers to detect a different history of its group. Two
+// copies of a group with different members would otherwise never exchange a message. Only the default group probes,
+// because a configured server need not host any other group.
 func (c *identityCheck) probes() bool {
 	return len(c.configured) > 0 && (c.restoredAlone || c.r.role == raft.RoleLeader && c.r.group.ID == raft.DefaultGroup)
 }
@@ -269,7 +273,7 @@ func (c *identityCheck) rivalError() error {
 }
 
 // excludedBy returns a peer whose conflict keeps this replica from following a leader, or nil. A conflict with a minority
-// of the voters, or with a server that is not a member, does not.
+// of the voters, or with a server that is not a member, does not count.
 func (c *identityCheck) excludedBy() (by *peerIdentity) {
 	r := c.r
 	if c.conflicts == 0 || r.leader != 0 {
@@ -293,11 +297,11 @@ func (c *identityCheck) excludedBy() (by *peerIdentity) {
 	return nil
 }
 
-// errWrongProgram is the reason why a replica gives no reads and takes no snapshots.
+// errWrongProgram is the reason why a replica serves no reads and takes no snapshots.
 var errWrongProgram = errors.New("this server may run the wrong program")
 
-// wrongProgramError returns an error if the state machine may not belong to the log: the store has no record, and the
-// other members run another application.
+// wrongProgramError returns an error if the state machine may not belong to the log: the store has no record of its
+// application, and the other members run another application.
 func (c *identityCheck) wrongProgramError() error {
 	if p := c.excludedBy(); p != nil && !p.otherHistory && c.record == nil {
 		return fmt.Errorf("%w: %w", errWrongProgram, p.conflict)
@@ -309,7 +313,7 @@ func (c *identityCheck) wrongProgramError() error {
 // group's application. A snapshot taken by the wrong application could replace the group's data.
 func (c *identityCheck) mayBeWrongProgram() bool { return c.record == nil && !c.hadLeader }
 
-// addStatus adds the history, the application, and a conflict that excludes this replica.
+// addStatus adds the history and the application names to st, and any conflict that keeps this replica from following a leader.
 func (c *identityCheck) addStatus(st *GroupStatus) {
 	st.Applications = slices.Clone(c.claim.Names)
 	st.ApplicationRecorded = c.record != nil && c.record.Name == c.program.Name

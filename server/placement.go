@@ -17,20 +17,21 @@ import (
 // placement holds the calls with which package shardhost runs the catalog and the shards on a server (decision 86).
 type placement struct{ s *Server }
 
-// placementRecord says which shard a group is, so that the server can open it without the catalog.
+// placementRecord names the local record that identifies a group's shard, so that the server can open the group without
+// the catalog.
 const placementRecord = "placement"
 
 // InternalPlacement returns the calls that manage this server's shards. It is public only for oarlock's own use.
 func (s *Server) InternalPlacement() placement { return placement{s} } //nolint:revive // Other programs must not name the type.
 
-// Watch sets a function that is called when a replica's role, membership or rules change. It must not block.
+// Watch sets a function that is called when a replica's role, membership or rules change. The function must not block.
 func (p placement) Watch(changed func(raft.GroupID)) { p.s.hub.watcher.Store(&changed) }
 
 func concernsPlacement(k EventKind) bool {
 	return k == EventRole || k == EventMembership || k == EventChangeEnded || k == EventChangeAborted || k == EventUpgrade || k == EventRemoved
 }
 
-// ConcernsPlacement reports whether a Server would call the function of placement.Watch after this turn.
+// ConcernsPlacement reports whether a Server would call the callback set by placement.Watch after this turn.
 func (w *work) ConcernsPlacement() bool {
 	return slices.ContainsFunc(w.Events, func(e Event) bool { return concernsPlacement(e.Kind) })
 }
@@ -55,7 +56,7 @@ func (r *replica) Placed() wire.PlacedReplica {
 	return view
 }
 
-// Stored returns the bootstrapped groups that are not open, and whose ids a catalog would own.
+// Stored returns the bootstrapped groups that are not open, and whose ids are in the range used for the catalog and shards.
 func (p placement) Stored() (ids []raft.GroupID) {
 	for _, id := range p.s.unopenedGroups() {
 		if id >= wire.CatalogGroup && !p.s.unborn.has(id) {
@@ -65,7 +66,7 @@ func (p placement) Stored() (ids []raft.GroupID) {
 	return ids
 }
 
-// Label returns what Open has stored with a group, or nil.
+// Label returns the label that Open stored with a group, or nil.
 func (p placement) Label(id raft.GroupID) ([]byte, error) { return p.s.shared.readLabel(id) }
 
 func (s *shared) readLabel(id raft.GroupID) ([]byte, error) {
@@ -80,8 +81,8 @@ func (s *shared) readLabel(id raft.GroupID) ([]byte, error) {
 	return label, err
 }
 
-// Open opens the catalog or a shard, and stores a label with it if that is not nil. From then on, the server refuses to
-// open, close and erase such groups for the application.
+// Open opens the catalog or a shard, and stores label with it unless label is nil. From then on, the server does not let
+// the application open, close or erase the catalog or any shard.
 func (p placement) Open(g GroupOptions, label []byte) error {
 	if err := p.s.shared.WriteLabel(g.ID, label); err != nil {
 		return err
@@ -98,7 +99,7 @@ func (s *shared) WriteLabel(id raft.GroupID, label []byte) error {
 	return nil
 }
 
-// checkOwnID returns an error if the catalog owns a group's id.
+// checkOwnID returns an error if id is reserved for the catalog and its shards.
 func (s *Server) checkOwnID(id raft.GroupID) error {
 	if s.shared.catalogOwns(id) {
 		return fmt.Errorf("%w: the ids from %d on belong to the cluster's shards, which the catalog opens and moves", ErrMalformed, wire.CatalogGroup)
@@ -120,8 +121,8 @@ func (s *Server) checkCatalogActive(group raft.GroupID, usesState bool) error {
 	return nil
 }
 
-// Erase is like EraseGroup. The caller knows that this store was not a member at a committed position, so the store need
-// not have learned of its removal.
+// Erase is like EraseGroup, but also works if this store has not learned of its removal. The caller guarantees that the
+// store was not a member at the committed position absentAt.
 func (p placement) Erase(ctx context.Context, id raft.GroupID, absentAt wire.Position) error {
 	s := p.s
 	if err := s.checkNoBackup(id); err != nil {
@@ -187,7 +188,7 @@ func (s *shared) EraseAbsent(id raft.GroupID, at wire.Position, save func(persis
 	return nil
 }
 
-// Destroy closes a group and deletes everything of it, including its votes. Nobody may use the group's id again.
+// Destroy closes a group and deletes all its data, including its votes. Nobody may use the group's id again.
 func (p placement) Destroy(ctx context.Context, id raft.GroupID) error {
 	s := p.s
 	if err := s.checkNoBackup(id); err != nil {
@@ -204,8 +205,8 @@ func (p placement) Destroy(ctx context.Context, id raft.GroupID) error {
 	})
 }
 
-// DestroyStored deletes everything of a group that has no running replica. The log goes first, so that the group is not
-// opened again after a crash.
+// DestroyStored deletes all data of a group that has no running replica. It deletes the log first, so that the group is
+// not opened again after a crash.
 func (s *shared) DestroyStored(id raft.GroupID) (err error) {
 	defer panics.Recover(func() string { return "destroy the group" }, &err)
 	if err := s.options.Log.Destroy(id); err != nil {
@@ -214,7 +215,7 @@ func (s *shared) DestroyStored(id raft.GroupID) (err error) {
 	return s.removeGroupFiles(id, appname.RecordName, restore.RecordName, placementRecord)
 }
 
-// Activate sets the default group's mark of the catalog. It must be called on that group's leader.
+// Activate records mark, which identifies the cluster's catalog, in the default group. It must be called on that group's leader.
 func (p placement) Activate(ctx context.Context, mark wire.CatalogMark) error {
 	_, err := p.s.await(ctx, ErrUnknown, func(w *blockingCall) {
 		p.s.submitAdmin(raft.DefaultGroup, adminRequest{kind: adminUpgrade, action: wire.UpgradeStartCatalog, mark: &mark, done: w})
@@ -227,9 +228,9 @@ func (in *inputs) ActivateCatalog(mark wire.CatalogMark, done Completion) {
 	in.adminRequests = append(in.adminRequests, adminRequest{kind: adminUpgrade, action: wire.UpgradeStartCatalog, mark: &mark, done: done})
 }
 
-// planMark handles the oldest request to start or activate the catalog. It schedules an entry with the new mark, or
-// answers at once if the request is refused or changes nothing. A deposed leader may answer with an old mark, which
-// only makes the caller ask again.
+// planMark handles the oldest request to start or activate the catalog. It schedules an entry with the new
+// wire.CatalogMark, or answers at once if the request is refused or changes nothing. A deposed leader may answer with an
+// old mark, which only makes the caller ask again.
 func (u *upgrades) planMark(rules wire.Rules) {
 	l := &u.leader
 	mark, err := u.nextMark(rules, l.requests[0].mark)
@@ -241,7 +242,8 @@ func (u *upgrades) planMark(rules wire.Rules) {
 	l.due, l.dueAction = &rules, true
 }
 
-// nextMark returns the default group's mark after a request to start a catalog, or to activate the one in `activate`.
+// nextMark returns the CatalogMark that the default group should record. If activate is nil, the request is to start a
+// catalog; otherwise it is to activate the given one.
 func (u *upgrades) nextMark(rules wire.Rules, activate *wire.CatalogMark) (wire.CatalogMark, error) {
 	r := u.r
 	mark, self := rules.Catalog, r.shared.identity

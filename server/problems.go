@@ -17,7 +17,7 @@ import (
 // listedProblem is an entry of a problemSet.
 type listedProblem struct {
 	err   error
-	group raft.GroupID // the problem ends when this group is closed; 0 if it belongs to the server
+	group raft.GroupID // the group whose closing clears the problem; 0 for a server-wide problem
 }
 
 // problemSet holds the problems of a server that an operator must solve, by name. All replicas share it.
@@ -56,7 +56,7 @@ func (t *problemSet) clearGroup(id raft.GroupID) {
 	maps.DeleteFunc(t.byName, func(_ string, p listedProblem) bool { return p.group == id })
 }
 
-// problemsListedMax keeps a status small if a problem hits each of thousands of groups.
+// problemsListedMax limits the problems listed in a status, in case thousands of groups have one each.
 const problemsListedMax = 200
 
 // messages returns the recorded problems, sorted by name, followed by the detected ones.
@@ -120,7 +120,7 @@ func (s *Server) detectProblems() (all []string) {
 	if stopped := s.stoppedShardsProblem(); stopped != "" {
 		all = append(all, stopped)
 	}
-	// The host of the shards reports those that it cannot open.
+	// Leave out shards: package shardhost reports the ones that it cannot open.
 	if unopened := slices.DeleteFunc(s.unopenedGroups(), s.shared.catalogOwns); len(unopened) > 0 {
 		all = append(all, fmt.Sprintf("groups %s are in this server's store, but not open, so this server does not count "+
 			"towards their majorities; the application must open them after every start", wire.NameGroups(unopened)))
@@ -166,19 +166,19 @@ func (s *Server) hasLeftStoredGroup(id raft.GroupID) bool {
 	return left
 }
 
-// InspectStored reports, when a server starts, whether it has left a stored group, and whether the group's bootstrap is
-// incomplete. An error means that the store has failed.
+// InspectStored reports whether this server has left a stored group, and whether the group's bootstrap is incomplete. It
+// is called at startup. An error means that the store has failed.
 func (s *shared) InspectStored(id raft.GroupID) (left, unborn bool, _ error) {
 	loaded, err := s.options.Log.Load(id)
 	if err != nil {
-		return false, false, nil //nolint:nilerr // OpenGroup reports it.
+		return false, false, nil //nolint:nilerr // OpenGroup reports the error.
 	}
 	if id == wire.CatalogGroup {
 		s.storedCatalog.Store(true)
 	}
 	unborn = !loaded.Birth.Complete && loaded.Snapshot.IsZero()
 	if pointer := loaded.Snapshot; pointer.IsErased() {
-		if loaded.First <= pointer.Index { // A crash may undo a compaction, and no replica would repeat it.
+		if loaded.First <= pointer.Index { // Redo a compaction that a crash has undone. An erased group has no replica to do so.
 			if err := s.options.Log.Compact(id, pointer.Index); err != nil {
 				return true, false, fmt.Errorf("compact the erased group %d: %w", id, err)
 			}
@@ -190,10 +190,10 @@ func (s *shared) InspectStored(id raft.GroupID) (left, unborn bool, _ error) {
 	}
 	state, err := nodeState(loaded)
 	if err != nil {
-		return false, unborn, nil //nolint:nilerr // OpenGroup reports it.
+		return false, unborn, nil //nolint:nilerr // OpenGroup reports the error.
 	}
-	// The newest membership need not be known as committed: a leader appends the one without this server only after the
-	// joint membership is committed, so the removal cannot be undone.
+	// Use the newest membership, even if it is not known to be committed. A leader appends the membership without this
+	// server only after the joint membership is committed, so the removal cannot be undone.
 	newest := membershipAt(state, state.Next-1)
 	_, member := newest.Membership.Find(s.identity.Server, s.identity.Store)
 	return (newest.Index > 0 || !state.Snapshot.IsZero()) && !member, unborn, nil
@@ -258,8 +258,8 @@ func (s *Server) SetExpiry(name string, at time.Time) {
 	e.byName[name] = at
 }
 
-// SetLifetime records the whole period of validity of a resource that SetExpiry has named, so that an alert can wait
-// longer for a short-lived one. It is safe for concurrent use.
+// SetLifetime records the total validity period of a resource that was passed to SetExpiry, so that alerts for a
+// short-lived resource can fire closer to its expiry. It is safe for concurrent use.
 func (s *Server) SetLifetime(name string, lifetime time.Duration) {
 	e := &s.expiries
 	e.mu.Lock()

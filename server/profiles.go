@@ -10,13 +10,13 @@ import (
 	"github.com/oarlock/oarlock/server/internal/profiles"
 )
 
-// Profile is the name and the tags that a member announces, such as the address of the application's own API. Its
-// fields are Name, a string, and Tags, a map from string to string. Together they may have 1,024 bytes and 32 tags. A
-// key has 1 to 64 ASCII letters, digits, dots, hyphens and underscores. Its method Validate checks that.
+// Profile is the name and the tags that a member announces, such as the address of the application's own API. Its fields
+// are Name, a string, and Tags, a map from string to string. Together they may have up to 1,024 bytes and 32 tags. A key
+// has 1 to 64 ASCII letters, digits, dots, hyphens and underscores. Profile.Validate checks these limits.
 type Profile = wire.Profile
 
-// Profiles returns the profiles of a group's members, as far as this server knows them. Members without a name and tags
-// are left out. The profile of a member that is down is the last one that it announced. The caller owns the result.
+// Profiles returns the profiles of a group's members, as far as this server knows them. Members with neither a name nor
+// tags are left out. The profile of a member that is down is the last one that it announced. The caller owns the result.
 func (s *Server) Profiles(group raft.GroupID) map[raft.ServerID]Profile {
 	found := make(map[raft.ServerID]Profile)
 	if g := s.group(group); g != nil && s.profiles.Any() {
@@ -34,7 +34,7 @@ func (s *Server) clientProfiles(groups []wire.ClientGroup) (list []wire.ClientPr
 	for _, g := range groups {
 		maps.Copy(found, s.Profiles(raft.GroupID(g.Group)))
 	}
-	delete(found, self.Server) // A membership may still list the store that this one replaces.
+	delete(found, self.Server) // This entry may belong to the server's previous store, if a membership still lists it.
 	s.profiles.Collect(raft.Membership{Voters: []raft.Member{{ID: self.Server, Store: self.Store}}}, found)
 	for _, id := range slices.Sorted(maps.Keys(found)) {
 		list = append(list, wire.ClientProfile{ID: uint64(id), Profile: found[id]})

@@ -7,8 +7,8 @@ import (
 )
 
 // ProposeIndexed is like ProposeIn, but also returns the index at which the command was executed, as in a feed. For a
-// retry, that is the index of the first execution. The index is 0 after an error, and for a retry of which the server
-// knows only the result (see docs/feed.md).
+// retry, that is the index of the first execution. The index is 0 after an error, and for a retry if the server has kept
+// the original result but not its index (see docs/feed.md).
 func (s *Server) ProposeIndexed(ctx context.Context, p Proposal) (result []byte, index uint64, err error) {
 	call := new(indexedCall)
 	result, err = s.await(ctx, ErrUnknown, func(w *blockingCall) {
@@ -30,7 +30,7 @@ type indexedCall struct {
 	inexact bool
 }
 
-// MarkIndexInexact notes that CompleteAt will report the index of a retry.
+// MarkIndexInexact notes that CompleteAt will receive the index of a retry, not that of the first execution.
 func (c *indexedCall) MarkIndexInexact() { c.inexact = true }
 
 // CompleteAt implements IndexCompletion.

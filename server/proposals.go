@@ -18,7 +18,7 @@ type proposalQueue struct {
 	builtBlocks  []builtBlock // this turn's blocks, which still need their headers from the Node
 	parked       []proposal   // proposals that wait for the end of a leadership transfer
 	resumeParked bool         // the transfer has ended, so the parked proposals can be handled
-	sessionDraws uint64       // the number of session ids that this replica has drawn
+	sessionDraws uint64       // the number of random session ids that this replica has generated
 }
 
 // builtBlock is a block whose entries are encoded, and whose header the Node has yet to supply.
@@ -45,8 +45,8 @@ func commandOf(p *proposal) wire.Command {
 // A block ends at blockBytesTarget, unless a single command is larger. A log stores and moves whole blocks, so its
 // memory use grows with the largest block.
 //
-// A turn stops taking proposals after the block that passes turnBytesMax. Its blocks then fit into one call to Save,
-// and are on their way to the disk and the followers while the next turn encodes the rest.
+// A turn stops taking proposals after the block that takes its total above turnBytesMax. Its blocks then fit into one
+// call to Save, and are on their way to the disk and the followers while the next turn encodes the rest.
 const (
 	blockBytesTarget = 256 << 10
 	turnBytesMax     = persistentlog.SaveBytesMax - blockBytesTarget
@@ -274,8 +274,8 @@ func (r *replica) notLeaderError() error {
 	return r.redirectTo(m)
 }
 
-// nextRedirectTarget returns the server to which a removed server redirects a client. A removed server no longer learns
-// who leads, but the voters do, so it cycles through the voters that it knows. ok is false if this server is a member.
+// nextRedirectTarget returns the server to which a removed server redirects a client. It cycles through the known voters,
+// because they know the current leader and a removed server does not. ok is false if this server is a member.
 func (r *replica) nextRedirectTarget() (m raft.Member, ok bool) {
 	self := r.shared.identity
 	_, is := r.membership.Find(self.Server, self.Store)
@@ -306,7 +306,7 @@ func (q *proposalQueue) keep(in *inputs) (p proposal, ok bool) {
 	r := q.r
 	p = in.proposals[in.proposalsHandled]
 	size := proposalSize(len(p.Command))
-	// The inbox did not count its other proposals when it accepted this one, so the limit is checked again.
+	// Check the limit again: when the inbox accepted this proposal, it did not count the other proposals queued there.
 	if r.bounds.uncommitted.isFull(size) || r.shared.bounds.uncommitted.isFull(size) {
 		r.refuseProposals(in, 1, r.translateNodeError(raft.ErrUncommittedFull))
 		return p, false
@@ -346,7 +346,7 @@ func (q *proposalQueue) failParked(why error) {
 	}
 }
 
-// resume ends the wait of the parked proposals.
+// resume allows the parked proposals to be handled.
 func (q *proposalQueue) resume() { q.resumeParked = true }
 
 // deadline asks for a turn at once if parked proposals may continue.

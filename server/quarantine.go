@@ -14,18 +14,18 @@ import (
 	"github.com/oarlock/oarlock/server/internal/compare"
 )
 
-// A quarantined replica keeps its log, its vote and its state, and executes entries as before. Nothing that depends on
-// its state leaves it: no read, no result, no snapshot and no backup. It takes no snapshot, so its log is not compacted.
+// A quarantined replica keeps its log, its vote and its state, and executes entries as before. But it serves nothing that
+// depends on its state: no reads, results, snapshots or backups. It takes no snapshot, so its log is not compacted.
 
-// quarantine keeps the findings of the state checks, and stops a replica from serving a state that differs.
+// quarantine keeps the findings of the state checks, and stops a replica from serving a state that differs from the majority's.
 type quarantine struct {
 	basePart
 	findings    compare.Findings
 	record      recordState
-	differences []Difference // the current ones, derived from findings
-	found       uint64       // the number of differences that have begun
+	differences []Difference // the unresolved differences, derived from findings
+	found       uint64       // the number of differences detected so far
 
-	trustedFrom    atomic.Uint64 // older snapshots may contain a wrong state
+	trustedFrom    atomic.Uint64 // the index below which snapshots may contain a wrong state
 	refusal        error         // why the replica serves nothing; nil while it serves
 	purging        bool          // snapshots from before trustedFrom still have to be removed
 	snapshotAsker  raft.ServerID // the last server that asked this leader for a snapshot
@@ -33,13 +33,13 @@ type quarantine struct {
 	nextProblemsAt time.Duration
 }
 
-// recordState tracks the local record of the findings.
+// recordState tracks the writes of the local record that stores the findings of state checks.
 type recordState struct {
 	dirty     bool
 	writing   bool
 	retryAt   time.Duration
 	calls     []Completion // calls of ReleaseQuarantine that wait for the running write
-	nextCalls []Completion // calls that wait for the next one
+	nextCalls []Completion // calls of ReleaseQuarantine that wait for the next write
 }
 
 // load restores the quarantine and the differences of the previous process run.
@@ -48,7 +48,7 @@ func (q *quarantine) load(*raft.State) error {
 	var stored wire.CheckRecord
 	switch err := r.readRecord(wire.CheckRecordName, &stored); {
 	case errors.Is(err, persistentlog.ErrDamaged) || errors.Is(err, ErrMalformed):
-		// The record exists only if a check has found something, so the replica may have been quarantined.
+		// Assume that the replica was quarantined, because the record exists only if a state check has found something.
 		r.emitEvent(Event{Kind: EventProblem, Err: fmt.Errorf("the findings of earlier state checks are lost: %w", err)})
 		stored = wire.CheckRecord{Store: r.checks.self.Store}
 		if r.checks.hasHasher {
@@ -68,8 +68,8 @@ func (q *quarantine) load(*raft.State) error {
 	return nil
 }
 
-// storeFindings writes the record if it has changed. The job uses the apply queue, because the snapshot queue may be
-// busy for minutes.
+// storeFindings writes the findings of the state checks to disk if they have changed. The job uses the apply queue,
+// because the snapshot queue may be busy for minutes.
 func (q *quarantine) storeFindings(now time.Duration) {
 	s := &q.record
 	if s.writing || len(s.nextCalls) == 0 && (!s.dirty || now < s.retryAt) {
@@ -91,7 +91,8 @@ func (q *quarantine) storeFindings(now time.Duration) {
 	})
 }
 
-// changeFindings calls change, and reports and stores the differences that have begun or ended.
+// changeFindings applies change to the findings. It reports new and resolved differences, and marks changed findings to
+// be stored.
 func (q *quarantine) changeFindings(change func(*compare.Findings)) {
 	r, f := q.r, &q.findings
 	before, old := f.CheckRecord, q.differences
@@ -162,7 +163,7 @@ func (q *quarantine) release(done Completion) {
 	}
 }
 
-// updateRefusal makes the replica refuse or serve, after its quarantine or a replacement has begun or ended.
+// updateRefusal updates whether the replica refuses requests. Call it when a quarantine or a state replacement begins or ends.
 func (q *quarantine) updateRefusal() {
 	r := q.r
 	served, id := q.refusal == nil, r.checks.self.Server
@@ -197,8 +198,8 @@ func (q *quarantine) failCalls() {
 	q.r.reads.enterQuarantine()
 }
 
-// refuseProposals fails the proposals that reach a quarantined leader, which could give no results.
-// ErrNoLeader makes clients try other servers until one of them has taken over.
+// refuseProposals fails the proposals that reach a quarantined leader, because it must not return results. ErrNoLeader
+// makes clients try other servers until one of them has taken over.
 func (q *quarantine) refuseProposals(in *inputs) {
 	if n := len(in.proposals) - in.proposalsHandled; q.refusal != nil && q.r.role == raft.RoleLeader && n > 0 {
 		q.r.refuseProposals(in, n, fmt.Errorf("%w: %w", ErrNoLeader, q.refusal))
@@ -217,8 +218,8 @@ func (r *replica) CheckServable(index raft.Index) error {
 	return nil
 }
 
-// distrustSnapshotsBefore retires the snapshots that may contain the wrong state. Otherwise a restart, a transfer or a
-// backup with history could bring that state back.
+// distrustSnapshotsBefore stops serving the snapshots before index and schedules their removal, because they may contain
+// a wrong state. Otherwise a restart, a transfer or a backup with history could bring that state back.
 func (q *quarantine) distrustSnapshotsBefore(index raft.Index) {
 	q.trustedFrom.Store(uint64(index))
 	q.purging = true
@@ -234,7 +235,7 @@ func (q *quarantine) purgeSnapshots() {
 	if !q.purging || r.snapshots.pointer.Index < from || !r.restoring.IsZero() {
 		return
 	}
-	pointer, store := r.snapshots.pointer, r.shared.options.Snapshots // the copy is allocated, so not in every turn
+	pointer, store := r.snapshots.pointer, r.shared.options.Snapshots // copy only after the early return, to avoid an allocation in every turn
 	q.purging = false
 	r.addJob(&funcJob{
 		what: "remove snapshots", lane: queueSnapshot,
@@ -301,7 +302,7 @@ func (q *quarantine) noteMessage(now time.Duration, m *raft.Message) {
 }
 
 // reportWithheldSnapshot reports a quarantined leader whose snapshot another server needs. If that server is the only
-// other voter that is running, the group is unavailable until an operator decides.
+// other voter that is running, the group is unavailable until an operator intervenes.
 func (q *quarantine) reportWithheldSnapshot(now time.Duration) {
 	r := q.r
 	var waiting []raft.ServerID

@@ -8,22 +8,23 @@ import (
 )
 
 // This file connects a replica to its server's links (decision 82). A quiet replica has a turn only when it has input or
-// a deadline. A part that otherwise relies on the turns of heartbeats must report open work, or use whileQuiet.
+// a deadline. A part that relies on heartbeats to trigger its turns must return true from hasOpenWork, or set a deadline
+// with whileQuiet.
 
-// quietMode is a replica's part in quiet groups.
+// quietMode is the part of a replica that stops heartbeats while the group is idle, and resumes them when needed.
 type quietMode struct {
 	basePart
-	seat   *links.Seat // nil if the replica's driver has no links, and before the first and after the last turn
-	bonded bool        // the seat was last told that the replica is quiet
+	seat   *links.Seat // the entry in the link table; nil without a table, before the first turn and after stop
+	bonded bool        // the link table has this replica recorded as quiet
 	called bool        // a follower of this quiet leader has woken
 	busy   bool        // other groups are waiting during this turn
 	born   bool        // the group was bootstrapped before this turn
-	claim  string      // the replica's application claim after the previous turn
+	claim  string      // the replica's encoded application names at the end of the previous turn
 
 	slot      slotUse
 	slotUntil time.Duration // when a slot that is in use must be released
 	retrying  bool          // an earlier campaign got a slot, but no leader has been known since
-	// askedWithRecord is true if the latest bootstrap requests contained the record.
+	// askedWithRecord is true if the latest bootstrap requests contained the bootstrap record.
 	askedWithRecord bool
 }
 
@@ -40,7 +41,7 @@ const (
 // hasLinks reports whether the replica may go quiet.
 func (q *quietMode) hasLinks() bool { return q.seat != nil && q.r.shared.links.Active() }
 
-// beginTurn passes what the links have observed to the Node, before the Node gets any other input.
+// beginTurn passes the beats and lost connections recorded in the link table to the Node, before the Node gets any other input.
 func (q *quietMode) beginTurn(now time.Duration, in *inputs) {
 	r := q.r
 	table := r.shared.links
@@ -82,8 +83,8 @@ func (q *quietMode) noteContact(c raft.Contact) {
 	}
 }
 
-// pace lets a campaign or a wake-up begin once it has a slot. It runs after the turn's messages, and before the Node's
-// timers.
+// pace delays an election or the wake-up of a quiet group until the replica has one of the server's slots. It runs after
+// the turn's messages, and before the Node's timers.
 func (q *quietMode) pace(now time.Duration, in *inputs) {
 	r := q.r
 	if q.seat == nil {
@@ -101,9 +102,10 @@ func (q *quietMode) pace(now time.Duration, in *inputs) {
 		if q.slot == slotAwaited {
 			q.releaseSlot()
 		}
-	case born != q.born: // The bootstrap has already paced the first election.
+	case born != q.born: // The first election needs no slot, because the bootstrap has already waited for one.
 	case !born && q.slot == slotCampaign && now < q.slotUntil:
-		// An attempt to bootstrap takes two requests. Repetitions would only slow down a server that is busy.
+		// A bootstrap attempt sends two requests, first without and then with the bootstrap record. If the server is busy, do
+		// not repeat either, because that would only slow it down.
 		r.node.HoldCampaign(q.askedWithRecord == r.node.HasSavedBootstrap() && q.seat.Crowded())
 		q.askedWithRecord = r.node.HasSavedBootstrap()
 	default:
@@ -120,7 +122,7 @@ func (q *quietMode) campaignClass(in *inputs) links.Class {
 	switch quorum, first := q.r.node.Prospects(q.seat.Link); {
 	case !quorum:
 		return links.ClassHopeless
-	case first && !q.retrying: // Otherwise groups that cannot be won would keep the others waiting for ever.
+	case first && !q.retrying: // Retries get no priority, or elections that keep failing would starve other groups.
 		return q.slotClass(in, links.ClassRanked)
 	}
 	return q.slotClass(in, links.ClassNormal)
@@ -149,7 +151,7 @@ func (q *quietMode) releaseSlot() {
 	}
 }
 
-// endTurn lets the replica go quiet or wake, and tells the seat. It runs after the turn's other work.
+// endTurn lets the replica go quiet or wake, and records the change in the link table. It runs after the turn's other work.
 func (q *quietMode) endTurn(now time.Duration, in *inputs) {
 	r := q.r
 	if q.seat == nil {
@@ -206,10 +208,10 @@ func (q *quietMode) deadline() time.Duration {
 		consider(q.slotUntil)
 	}
 	if !r.node.Quiet() {
-		consider(r.node.IdleAt()) // A sole member has no heartbeats.
+		consider(r.node.IdleAt()) // Set a timer, because a sole member has no heartbeats to trigger turns.
 		return at
 	}
-	if q.slot == slotNone && r.node.Restless() { // The reason arose after pace.
+	if q.slot == slotNone && r.node.Restless() { // A reason to wake arose after quietMode.pace ran, so request another turn.
 		return r.now
 	}
 	return at
@@ -229,7 +231,8 @@ func (q *quietMode) hasOpenWork() bool {
 	return q.r.role == raft.RoleLeader && q.claim != q.r.identity.encoded
 }
 
-// addStatus completes the status of a quiet leader, whose Node knows only the contacts before its last turn.
+// addStatus sets st.Quiet. For a quiet leader, it also updates how long each follower has been silent, because the Node
+// has not seen the beats since its last turn.
 func (q *quietMode) addStatus(st *GroupStatus) {
 	if st.Quiet = q.seat != nil && q.r.node.Quiet(); !st.Quiet {
 		return

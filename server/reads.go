@@ -30,7 +30,7 @@ const (
 type pendingReads struct {
 	basePart
 	unconfirmed []readBatch // batches that wait for their read index, sorted by id
-	confirmed   []readBatch // batches that wait until their read index is dispatched
+	confirmed   []readBatch // batches that wait for the entry at their read index to enter the apply queue
 	jobs        []*queryJob // unfinished jobs, except stale reads
 
 	lastID          raft.ReadID
@@ -81,15 +81,16 @@ func (p *pendingReads) checkLease(now time.Duration, lease *cachedLease) (raft.I
 	return lease.index, lease.valid
 }
 
-// awaitsQuorum reports whether this leader is waiting for a heartbeat round on behalf of reads. New linearizable
-// reads need the following round, so they need not wake the group. A heartbeat response or the next heartbeat causes a
-// turn. That does not apply while rounds overlap.
+// awaitsQuorum reports whether this leader is waiting for a heartbeat round on behalf of reads. New linearizable reads
+// need the following round, so they need not wake the group. A heartbeat response or the next heartbeat causes a turn.
+// The result is false while rounds overlap.
 func (p *pendingReads) awaitsQuorum() bool {
 	return p.r.role == raft.RoleLeader && p.r.stopErr == nil && len(p.unconfirmed) > 0 && !p.r.node.OverlapsReadRounds()
 }
 
-// waitsAboveCommit reports whether a read waits for an entry that this server does not know to be committed. The round
-// that confirms a read reports only the commits that the follower had acknowledged when it began.
+// waitsAboveCommit reports whether a read waits for an entry that this server does not know to be committed. This can
+// happen because the heartbeat that confirms a read reports a commit index no higher than what the follower had
+// acknowledged when the round began.
 func (p *pendingReads) waitsAboveCommit() bool {
 	return slices.ContainsFunc(p.confirmed, func(b readBatch) bool { return b.index > p.r.commit })
 }
@@ -147,8 +148,8 @@ func (p *pendingReads) recycleQueries(qs []query) {
 	}
 }
 
-// handle handles the reads of a turn. The time now must be later than their arrival, because a lease or an age
-// that was checked earlier proves nothing about them. All reads that need a confirmation share one (dissertation 6.4).
+// handle handles the reads of a turn. The time now must be later than their arrival, because a lease or an age that was checked
+// earlier proves nothing about them. All reads that need a confirmation share one read index request (dissertation 6.4).
 func (p *pendingReads) handle(now time.Duration, qs []query) {
 	r := p.r
 	if len(qs) == 0 {
@@ -252,8 +253,8 @@ func (p *pendingReads) resolveBatch(b readBatch, read raft.Read) {
 	p.awaitReadIndex(p.r.now, b)
 }
 
-// awaitReadIndex queues a batch whose read index is known. A read with a higher MinIndex gets a batch of its own, so
-// that it does not delay the others.
+// awaitReadIndex queues a batch whose read index is known. A read whose MinIndex is above that index gets a batch of its
+// own, so that it does not delay the others.
 func (p *pendingReads) awaitReadIndex(now time.Duration, b readBatch) {
 	b.deadline = now + readTimeoutFactor*p.r.group.ElectionTimeoutMax
 	p.refuseInQuarantine(&b)
@@ -288,7 +289,7 @@ func (p *pendingReads) dispatch() {
 			kept = append(kept, b)
 			continue
 		}
-		// The caller of a confirmed read queries the state machine itself, and would block there if it hangs.
+		// Do not complete barriers here if the state machine may be blocked. Their callers query it directly, and would block too.
 		if b.index <= r.applied && r.rollbacks.runningTrials == 0 && !r.hang.callsFailed {
 			b.queries = p.answerBarriers(b.queries)
 		}

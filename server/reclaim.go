@@ -65,7 +65,7 @@ func (l *logRetention) turn(time.Duration) {
 	}
 }
 
-// takeBudgetRequest sets l.due to the last entry that must be deleted for the log to fit its share of the budget.
+// takeBudgetRequest handles the logBudget's request to shrink this log. It sets l.due to the last entry that must be deleted.
 func (l *logRetention) takeBudgetRequest() {
 	sizes := &l.sizes
 	keep := l.r.shared.logBudget.takeRequest(&l.share)
@@ -75,8 +75,8 @@ func (l *logRetention) takeBudgetRequest() {
 	}
 }
 
-// lastUnreadable returns the last unreadable entry, once it is executed. Until then no snapshot can cover it, and the
-// attempt to execute it stops the server like any other damage.
+// lastUnreadable returns the index of the last unreadable entry if it has been executed, and 0 otherwise. No snapshot can
+// cover an unexecuted entry, and trying to execute it stops the server like any other damage.
 func (l *logRetention) lastUnreadable() raft.Index {
 	if last := raft.Index(l.unreadable.Load()); last <= l.r.applied {
 		return last
@@ -84,11 +84,12 @@ func (l *logRetention) lastUnreadable() raft.Index {
 	return 0
 }
 
-// reclaimLimit returns the last unwanted entry that may be deleted now, provided that snapshots cover it.
+// reclaimLimit returns the last over-budget or unreadable entry that may be deleted now, provided that snapshots cover it.
 func (l *logRetention) reclaimLimit(now time.Duration) raft.Index {
 	r := l.r
 	through := min(l.due, r.applied)
-	// With snapshots on demand, a member that has fetched a large state must not have to fetch it again.
+	// Keep the entries that members still need, unless the logs are far over budget. Keep them even then if a member is
+	// catching up from an on-demand snapshot, so that it need not fetch a large state again.
 	if through > 0 && (!r.shared.logBudget.overdrawn() || r.snapshots.demand.catchUpBytes > 0) {
 		through = min(through, r.node.KeepFrom(now, r.memberTimeout())-1)
 	}
@@ -110,12 +111,13 @@ func (l *logRetention) deadline() time.Duration {
 	case max(min(l.due, l.r.applied), l.lastUnreadable()) <= l.compacted:
 		return raft.Never
 	case l.compactions > 0 || !l.r.snapshots.canStart():
-		return raft.Never // the end of each of these causes a turn
+		return raft.Never // no timer needed: a turn runs when the obstacle ends
 	}
 	return l.retryAt
 }
 
-// reclaim takes the next step towards deleting the unwanted entries. It runs before the Node's actions.
+// reclaim takes the next step towards deleting the entries that exceed the log budget or are unreadable. It runs before
+// the Node's actions.
 func (l *logRetention) reclaim(now time.Duration) {
 	r := l.r
 	if l.share.asked.Load() {
@@ -134,16 +136,17 @@ func (l *logRetention) reclaim(now time.Duration) {
 		}
 	case through <= l.compacted: // a member still needs the entries
 	case through <= l.fallback:
-		l.fallback = 0 // if that snapshot is damaged or gone, the next step takes a new one
+		l.fallback = 0 // if the fallback snapshot is damaged or gone, the next call takes a new one
 		l.startCompaction(now, r.snapshots.newestIndex, jobPace{})
 	case r.applied > r.snapshots.newestIndex:
-		if r.snapshots.failures == 0 { // a failed snapshot is repeated at its own pace
+		if r.snapshots.failures == 0 { // a failed snapshot is retried on its own timer
 			r.snapshots.request()
 		}
 	case !r.isOnlyVoter() && l.damaged != r.snapshots.newestIndex && r.CheckServable(r.snapshots.newestIndex) == nil:
 		l.compactToNewest(now, through)
 	case r.node.Role() == raft.RoleLeader && r.tail.Next == r.applied+1:
-		// Only a second snapshot allows the compaction, and it needs an entry. After a refusal, the next step tries again.
+		// Append a no-op: compaction requires a second snapshot, which requires a new entry. If Propose fails, the next call
+		// tries again.
 		_, err := r.node.Propose(now, raft.KindNoOp, 1, raft.BlockHeaderSize+entrySize(wire.WallTimeBytes))
 		if err == nil {
 			r.snapshots.request()
@@ -151,8 +154,8 @@ func (l *logRetention) reclaim(now time.Duration) {
 	}
 }
 
-// compactToNewest compacts the log of an idle group without keeping a second snapshot. If the only one is damaged later,
-// another voter can send its own.
+// compactToNewest compacts the log of an idle group without keeping a second snapshot. If the remaining snapshot is
+// damaged later, the replica can fetch one from another voter.
 func (l *logRetention) compactToNewest(now time.Duration, through raft.Index) {
 	r := l.r
 	l.passesFallback = true
@@ -200,8 +203,8 @@ func (l *logRetention) noteCompaction(now time.Duration, j *compactJob) {
 	}
 }
 
-// noteShorterLog records that the log was compacted through the given index. The remaining entries count towards the
-// budget again, even unwanted ones, because a second snapshot to delete a few entries would double the cost.
+// noteShorterLog records that the log was compacted through the given index. The remaining entries count towards the budget
+// again, even those that were due for deletion, because a second snapshot to delete a few entries would double the cost.
 func (l *logRetention) noteShorterLog(through raft.Index) {
 	l.compacted, l.due = max(l.compacted, through), 0
 	if l.r.shared.logBudget.several.Load() {
@@ -209,15 +212,15 @@ func (l *logRetention) noteShorterLog(through raft.Index) {
 	}
 }
 
-// unreadableWatch passes the damage that a log has found by itself to the replicas and to the status. Only the log
-// writer uses it.
+// unreadableWatch reports the unreadable entries that the log has detected to the replicas and in the server's status.
+// Only the log writer uses it.
 type unreadableWatch struct {
 	s        *Server
 	log      persistentlog.DamageReporter
 	reported map[raft.GroupID]raft.Index
 }
 
-// watchUnreadable returns the function to call after each save.
+// watchUnreadable returns a function that checks the log for unreadable entries. Call that function after each save.
 func (s *Server) watchUnreadable() func() {
 	log, ok := s.options.Log.(persistentlog.DamageReporter)
 	if !ok {

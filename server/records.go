@@ -8,13 +8,13 @@ import (
 	"github.com/oarlock/oarlock/persistentlog"
 )
 
-// records returns the store of local records, or nil if the snapshot store has none.
+// records returns the store of local records, or nil if the snapshot store does not support them.
 func (s *shared) records() persistentlog.Records {
 	records, _ := s.options.Snapshots.(persistentlog.Records)
 	return records
 }
 
-// readRecord decodes a local record. If there is none, it leaves into unchanged and returns nil.
+// readRecord decodes the named local record. If the record does not exist, it returns nil and leaves the destination unchanged.
 func (r *replica) readRecord(name string, into any) error {
 	if r.shared.records() == nil {
 		return nil
@@ -28,7 +28,7 @@ func (r *replica) readRecord(name string, into any) error {
 	return wire.DecodeClientValue(value, into)
 }
 
-// addRecordJob stores a value, as it is now, in a local record.
+// addRecordJob encodes value now, and queues a job that writes it to the named local record.
 func (r *replica) addRecordJob(lane laneID, name string, value any, finish func(now time.Duration, err error)) {
 	records, group := r.shared.records(), r.group.ID
 	encoded, err := wire.EncodeClientValue(value)

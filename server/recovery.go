@@ -31,8 +31,8 @@ func (p placement) Retire(ctx context.Context, id raft.GroupID) error {
 }
 
 // Seed writes a new group as Restore does, with this server at the given address as its only member. The data is a copy
-// of the closed group from. If from is 0, the group is empty, and begins at the given cluster time. Seed does nothing if
-// an earlier call has succeeded.
+// of the closed group whose id is from. If from is 0, the group is empty, and begins at the given cluster time. Seed does
+// nothing if an earlier call has succeeded.
 func (p placement) Seed(ctx context.Context, g GroupOptions, address string, from raft.GroupID, time int64) error {
 	s := p.s
 	return s.withGroupReserved(ctx, g.ID, func() (err error) {
@@ -40,7 +40,7 @@ func (p placement) Seed(ctx context.Context, g GroupOptions, address string, fro
 		if stored, err := s.loadGroup(g.ID); err != nil || stored.Birth.Complete {
 			return err
 		}
-		if err := s.noteErasure(g.ID, s.shared.DestroyStored(g.ID)); err != nil { // An earlier call may have left a part.
+		if err := s.noteErasure(g.ID, s.shared.DestroyStored(g.ID)); err != nil { // Delete any partial data left by an earlier call.
 			return err
 		}
 		self := raft.Member{ID: s.shared.identity.Server, Store: s.shared.identity.Store, Address: address}

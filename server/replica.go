@@ -27,12 +27,12 @@ type shared struct {
 	links         *links.Table // nil if the replicas never go quiet
 	latency       stageLatencies
 	waiters       apply.WaiterLimit
-	hasCatalog    atomic.Bool   // the ids from wire.CatalogGroup on belong to a catalog
-	storedCatalog atomic.Bool   // the log had a group with that id when the server started
-	commands      atomic.Uint64 // the commands that all groups have executed
+	hasCatalog    atomic.Bool   // group ids from wire.CatalogGroup upwards are reserved for the catalog and shards
+	storedCatalog atomic.Bool   // the log contained group wire.CatalogGroup when the server started
+	commands      atomic.Uint64 // the number of commands executed by all groups
 	hashWeight    atomic.Int64  // divides the time for state hashes among the groups; see stateHashes.charge
-	// prepareReplay is set by Open. The state machines of simulators get no snapshot call that their runs did not ask
-	// for.
+	// prepareReplay is passed on as apply.Stored.PrepareReplay. Only Open sets it, so that state machines in simulators get
+	// no unexpected Snapshot call.
 	prepareReplay bool
 }
 
@@ -85,9 +85,9 @@ type replica struct {
 	commit      raft.Index
 	membership  raft.Membership
 	committed   atomic.Pointer[raft.MembershipAt] // the newest committed membership
-	memberships []raft.MembershipAt               // that membership, and all later ones in the log
+	memberships []raft.MembershipAt               // the newest committed membership, and all later ones in the log
 
-	// These fields say how far the state machine is.
+	// These fields track the state machine's progress.
 	restored       bool              // the initial restore has finished
 	restoring      raft.SnapshotMeta // an installed snapshot that has not been restored yet
 	installedIndex raft.Index        // the newest fetched snapshot that replaced the log
@@ -100,7 +100,7 @@ type replica struct {
 	anchors   anchorState
 
 	parts     []part   // see listParts
-	partSpace [30]part // holds parts, so that a turn finds the list in the replica's own memory
+	partSpace [30]part // the backing array of parts; inline for cache locality
 	namedParts
 
 	redirects        int                            // the number of calls to nextRedirectTarget
@@ -108,7 +108,7 @@ type replica struct {
 	reportedRefusals map[raft.ServerID]raft.Refusal // the last refusal of each peer that was emitted as an event
 
 	work     work
-	borrowed *turnBuffers // nil between turns, and on a server with one group
+	borrowed *turnBuffers // the buffers lent to the current turn; nil between turns and with only one group
 }
 
 // work lists the actions that the caller of replica.Turn must perform. It is valid until the next call to Turn.
@@ -261,7 +261,7 @@ func (r *replica) isOnlyVoter() bool {
 	return len(only) == 1 && !r.membership.Joint() && only[0].ID == r.shared.identity.Server && only[0].Store == r.shared.identity.Store
 }
 
-// memberTimeout is how long a silent member still counts for the retention of entries and snapshots.
+// memberTimeout is how long entries and snapshots are retained for a member that does not respond.
 func (r *replica) memberTimeout() time.Duration { return 10 * r.group.ElectionTimeoutMax }
 
 // Deadline returns the time at which to call Turn again if no input arrives earlier.

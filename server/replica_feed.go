@@ -16,13 +16,13 @@ import (
 // work for any number of them.
 type feedReaders struct {
 	basePart
-	changed chan struct{} // nil while no reader waits
+	changed chan struct{} // closed to wake the readers; nil while no reader waits
 	next    raft.Index    // the entry that the first reader waits for
 	// Woken readers count as waiting until expectedUntil, because they usually ask for the next entry at once.
 	expectedUntil time.Duration
 }
 
-// wake wakes the readers if their entry is executed, or if they must leave. It runs after each turn.
+// wake wakes the readers if their entry is executed, or if the replica can no longer serve them. It runs after each turn.
 func (f *feedReaders) wake() {
 	r := f.r
 	if f.changed != nil && (r.applier.Applied() >= f.next || f.refusal() != nil || r.waiting.refusal(r.now) != nil) {
@@ -37,8 +37,8 @@ func (f *feedReaders) hasReaders() bool {
 	return f.changed != nil || f.r.now < f.expectedUntil
 }
 
-// refusal returns why the replica serves no feed, or nil. A quarantined replica may have dropped other commands
-// than the majority, because the session table depends on the sizes of results.
+// refusal returns why the replica serves no feed, or nil. A quarantined replica serves none: it may have skipped
+// different commands from those that the majority skipped, because the session table depends on the sizes of results.
 func (f *feedReaders) refusal() error {
 	r := f.r
 	switch {
@@ -78,7 +78,7 @@ func (f *feedReaders) watch(from raft.Index, wait bool) (view apply.FeedView, ch
 	return view, f.changed, needsTurn, nil
 }
 
-// feedRead is the part of a read that runs outside the turn's lock.
+// feedRead is the part of reading a feed that runs without holding turnMu.
 type feedRead struct {
 	view     apply.FeedView
 	from, to raft.Index
@@ -87,13 +87,14 @@ type feedRead struct {
 	group    raft.GroupID
 }
 
-// feedBlocksMax limits the blocks that a reader takes from the tail while turns wait.
+// feedBlocksMax limits the cached blocks that a feed reader collects at once, because turns are blocked meanwhile.
 const feedBlocksMax = 1024
 
-// errFeedCompacted means that the log was compacted during a read. The next attempt finds out what is left.
+// errFeedCompacted means that the log was compacted during a read. A retry determines which entries are still available.
 var errFeedCompacted = fmt.Errorf("%w: the log is being compacted", ErrBusy)
 
-// planRead prepares to read executed entries. Those that the tail lacks are durable, so the log has them.
+// planRead prepares to read executed entries. Entries that are no longer cached in the tail are durable, and are read
+// from the log.
 func (f *feedReaders) planRead(from raft.Index) (*feedRead, error) {
 	r := f.r
 	view, err := f.view(from)
@@ -119,7 +120,8 @@ func (f *feedReaders) planRead(from raft.Index) (*feedRead, error) {
 	return read, nil
 }
 
-// run returns the batch. chain is the reader's hash of the entries before it, or 0.
+// run reads the planned entries, and returns them as a batch. Unless chain is 0, it must equal the chain hash of the
+// preceding entries.
 func (f *feedRead) run(chain uint64) (batch wire.FeedBatch, err error) {
 	blocks := f.cached
 	for k := range blocks {
@@ -160,7 +162,7 @@ func (r *replica) ReadFeed(from, chain uint64) (items []feed.Item, next, nextCha
 	return batch.Items, batch.Next, batch.Chain, nil
 }
 
-// turn emits a failure to read or write the feed's record.
+// turn emits an EventProblem if reading or writing the feed's local record has failed.
 func (f *feedReaders) turn(time.Duration) {
 	if err := f.r.applier.TakeFeedProblem(); err != nil {
 		f.r.emitEvent(Event{Kind: EventProblem, Err: err})

@@ -69,8 +69,8 @@ func (r *replica) finishStoppedTurn() *work {
 	r.work.Jobs = r.work.Jobs[:0]
 	r.work.Deadline = raft.Never
 	if r.stopReported {
-		// An earlier turn has reported the stop. These fields may still hold that report if this turn panicked before
-		// it reset them.
+		// An earlier turn has already reported the stop, so clear these fields. They may still be set if this turn panicked
+		// before resetting them.
 		r.work.Fenced, r.work.StoreFailed = nil, false
 		return &r.work
 	}

@@ -130,7 +130,8 @@ func (r *replica) stepMessage(now time.Duration, m *raft.Message) {
 func (r *replica) checkAppend(m *raft.Message) error {
 	first := m.Blocks[0]
 	chain, term, ok := r.tail.ChainBefore(first.First())
-	// If the terms differ, the logs diverge before these blocks, and the Node rejects the request by itself.
+	// Compare chain hashes only if the terms match. Otherwise the logs diverge before these blocks, and the Node rejects
+	// the request itself.
 	if ok && term == m.PrevTerm && chain != first.Chain() {
 		return fmt.Errorf("entries starting at index %d do not follow entry %d of this log, although index and term match: chain hash %016x, want %016x",
 			first.First(), m.PrevIndex, first.Chain(), chain)

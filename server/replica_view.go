@@ -11,12 +11,12 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// replicaView is all that the goroutines of a Server may use of a replica. Only this file uses the field core, and a test
-// in test/rules enforces that. So this file alone decides what needs the lock of the turns.
+// replicaView is the only way for a Server's goroutines to access a replica. Only this file uses the field core, which a
+// test in test/rules enforces. So this file alone decides which accesses need turnMu.
 type replicaView struct {
 	turnMu   sync.Mutex // held during a turn, and until its work has been started
 	core     *replica
-	coreNode *raft.Node // lets prefetch ask for the Node without waiting for core
+	coreNode *raft.Node // core.node, copied here so that it can be prefetched without first loading core
 
 	// These fields never change, and their values are safe for concurrent use.
 	options    *GroupOptions
@@ -79,7 +79,7 @@ func (v *replicaView) returnBuffers() { v.core.returnBuffers() }
 type logState struct {
 	first         raft.Index
 	savedCommit   raft.Index // see replica.SavedCommit
-	lastCommitted raft.Index // the commit index, or the last entry of a durable machine that is ahead of it
+	lastCommitted raft.Index // the commit index, or the applied index if a durable state machine is further ahead
 	appendedBytes int64      // how much the log has grown in this process run
 	lacksSpace    bool       // the disk is full or almost full
 }
@@ -148,7 +148,7 @@ func (v *replicaView) planFeedRead(from raft.Index) (*feedRead, error) {
 	return v.core.feed.planRead(from)
 }
 
-// chainBefore returns the chain hash after the entry before index, or 0 if the tail does not have it.
+// chainBefore returns the chain hash of all entries before index, or 0 if the tail does not have that hash.
 func (v *replicaView) chainBefore(index raft.Index) uint64 {
 	v.turnMu.Lock()
 	defer v.turnMu.Unlock()
@@ -186,8 +186,8 @@ func (v *replicaView) storeLastBackup(m backupMark) error {
 	return v.core.lastBackup.store(v.core.shared.records(), v.options.ID, m)
 }
 
-// addSnapshotPins changes the number of backups that need the newest snapshot. It reports whether that number matters,
-// because the replica may remove its last snapshot.
+// addSnapshotPins adds n to the number of backups that need the newest snapshot. It does nothing and returns false unless
+// the state machine uses snapshots on demand, because only then can the last snapshot be removed.
 func (v *replicaView) addSnapshotPins(n int32) bool {
 	if v.core.snapshots.demand.syncs {
 		v.core.snapshots.demand.pins.Add(n)

@@ -61,7 +61,7 @@ func (l *logSizeIndex) compactionIndex(index raft.Index, keep int64) raft.Index 
 	return 0
 }
 
-// bytesBefore returns the approximate size of the log below an index, on the scale of the marks.
+// bytesBefore returns the approximate size of the log below an index, relative to the same origin as logMark.bytes.
 func (l *logSizeIndex) bytesBefore(index raft.Index) (bytes int64) {
 	for k, m := range l.marks {
 		if k == 0 || m.index <= index {
@@ -79,8 +79,8 @@ func (l *logSizeIndex) dropThrough(through raft.Index) {
 	l.marks = append(l.marks[:0], l.marks[k:]...)
 }
 
-// beginAfter is like dropThrough, but keeps a mark for the rest of the log, so that its size is not underestimated. next
-// is the end of the log.
+// beginAfter is like dropThrough, but adds a mark at the first remaining entry, so that the log's size is not
+// underestimated. next is the index after the log's last entry.
 func (l *logSizeIndex) beginAfter(through, next raft.Index) {
 	if len(l.marks) == 0 || l.marks[0].index > through {
 		return
@@ -96,22 +96,22 @@ type logRetention struct {
 	basePart
 	sizes             logSizeIndex
 	holds             []*logHold
-	compactingThrough raft.Index // no running compaction deletes later entries
+	compactingThrough raft.Index // the highest index that a running compaction may delete
 	compactions       int        // the number of running compactions
 	passesFallback    bool       // a running compaction keeps only the newest snapshot
 
-	// The remaining fields track the unwanted entries (see reclaim).
+	// The remaining fields track the entries that exceed the log budget or are unreadable (see reclaim).
 	share                           logShare
 	reportedStored, reportedCounted int64
 
 	due        raft.Index    // the entries up to this one exceed the budget; 0 if none do
-	dueBytes   int64         // the size of the log through due, on the scale of logSizeIndex
+	dueBytes   int64         // the size of the log up to the index due, measured like logMark.bytes
 	unreadable atomic.Uint64 // the last unreadable entry, or 0
-	compacted  raft.Index    // the log no longer has the entries up to this one
+	compacted  raft.Index    // the last index that has been deleted from the log
 
 	fallback raft.Index    // the snapshot before the newest one, or 0 if it is unknown
 	damaged  raft.Index    // a snapshot that has failed its verification
-	retryAt  time.Duration // the earliest time for the next step
+	retryAt  time.Duration // the earliest time for the next attempt of reclaim
 }
 
 // compactionLimit returns the last entry that may be deleted after the snapshot at index. If disk space is low, only
@@ -141,7 +141,7 @@ func (l *logRetention) noteBlock(b raft.Block) { l.sizes.recordBlock(b, l.markDi
 // noteFallback records the index of the second-newest snapshot, and lets reclaim continue at once.
 func (l *logRetention) noteFallback(index raft.Index) { l.fallback, l.retryAt = index, 0 }
 
-// addCompactJob gives a job the group's storage, and starts it.
+// addCompactJob sets j's context, storage and group, and queues the job.
 func (l *logRetention) addCompactJob(j *compactJob) {
 	r := l.r
 	j.ctx, j.log, j.snapshots, j.group = r.ctx, r.shared.options.Log, r.shared.options.Snapshots, r.group.ID

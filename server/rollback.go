@@ -10,7 +10,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// rollbacks is the event loop's view of rollbacks.
+// rollbacks is the part of a replica that checks and tracks the steps of a rollback to a backup.
 type rollbacks struct {
 	basePart
 	lastAppended  raft.Index // the latest rollback entry in the log
@@ -27,8 +27,8 @@ func (b *rollbacks) noteBlock(block raft.Block) {
 
 func (r *replica) isUploading() bool { return r.applier.OpenUpload() != 0 }
 
-// admitStep reports whether the next proposal, a rollback step, must be appended to the log. Otherwise it
-// consumes the proposal, and either completes it or starts a job that does.
+// admitStep reports whether the next proposal, a rollback step, must be appended to the log. If not, admitStep consumes
+// the proposal, and answers it either directly or through a job.
 func (b *rollbacks) admitStep(in *inputs) bool {
 	r := b.r
 	p := &in.proposals[in.proposalsHandled]
@@ -50,7 +50,7 @@ func (b *rollbacks) admitStep(in *inputs) bool {
 		space := r.shared.space
 		request.Snapshot, request.Limit = r.snapshots.newestIndex, func(w io.Writer) io.Writer { return spaceLimitedWriter{w, space} }
 		if r.snapshots.pointer.IsSyncPoint() {
-			request.Snapshot = 0 // a file at that index is about to be removed
+			request.Snapshot = 0 // use no snapshot file: any file at the sync point's index is about to be removed
 		}
 		r.addJob(&rollbackJob{applier: r.applier, request: request, done: p.done})
 	}
@@ -83,20 +83,19 @@ func decodeRollbackStep(body []byte) (r apply.RollbackRequest, err error) {
 	return r, nil
 }
 
-// checkStep returns why this server refuses a step now.
+// checkStep returns an error if this server must refuse the rollback step now.
 func (b *rollbacks) checkStep(s wire.Rollback, state wire.RollbackState) error {
 	r := b.r
 	switch open := r.applier.OpenUpload(); {
 	case r.group.ID == wire.CatalogGroup && r.shared.hasCatalog.Load():
 		return fmt.Errorf("%w: the catalog of shards cannot be rolled back, because it would give out group ids again", ErrRollback)
 	case borrowsMachine(s.Op):
-		// A trial restore returns to the current state through the newest snapshot and the saved log, so both must be
-		// ready.
+		// After a trial restore, the current state is rebuilt from the newest snapshot and the saved log, so both must be ready.
 		if !r.hasState() || r.snapshots.running || r.snapshots.savingState || r.nextToApply > r.tail.SavedEnd {
 			return fmt.Errorf("%w: this server is saving or restoring its state", ErrBusy)
 		}
 		return nil
-	case s.Op > wire.RollbackTry: // every server answers the steps of a replay
+	case s.Op > wire.RollbackTry: // the steps of a replay need no leader
 		return nil
 	case r.role != raft.RoleLeader:
 		return r.notLeaderError()
@@ -116,14 +115,14 @@ func (b *rollbacks) checkStep(s wire.Rollback, state wire.RollbackState) error {
 	if err := b.checkBackupFits(state); err != nil {
 		return fmt.Errorf("%w: %w", ErrRollback, err)
 	}
-	// If the upload filled the disk, commands would be refused until two more snapshots had removed its parts from the
-	// log.
+	// Require free space for twice the backup's state. If the upload filled the disk, commands would be refused until two
+	// more snapshots had allowed the uploaded data to be deleted from the log.
 	if space := r.shared.space.lastKnown(); (s.Upload == 0 || state.Replayed) && space != nil && uint64(max(space.Free, 0))/2 < state.Bytes {
 		return fmt.Errorf("%w: the backup's state is %d bytes and each server needs twice that much disk space, but %s has only %d bytes available: free disk space first",
 			ErrRollback, state.Bytes, space.Path, space.Free)
 	}
-	// A server that an earlier trial has just stopped still counts as reachable. So every member must also have saved
-	// the first entry of this upload.
+	// Require every member to have saved the first entry of this upload, to show that it is running. Reachability is not
+	// enough: a server that an earlier trial restore has just stopped still counts as reachable.
 	if err := r.node.CheckKindSupported(raft.KindRollback, raft.Index(s.Upload)); err != nil {
 		return fmt.Errorf("%w: a rollback requires all members to be available: %w", ErrBusy, err)
 	}
@@ -168,7 +167,7 @@ func (b *rollbacks) checkBackupFits(state wire.RollbackState) error {
 }
 
 // checkBackupVersion returns an error if the group or one of its members cannot migrate the backup's state. The trial
-// restore checks the same for one member, but after the upload.
+// restore makes the same check on each member, but only after the upload.
 func (b *rollbacks) checkBackupVersion(state wire.RollbackState) error {
 	backup := wire.Rules{Finalized: state.Version != 0, Version: max(state.Version, 1)}
 	if err := apply.CheckBackupRules(backup, b.r.upgrades.newestRules()); err != nil {

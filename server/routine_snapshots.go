@@ -7,8 +7,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// A routine snapshot is one that only the growth of the log has caused. Nobody waits for it, so it must not delay commands:
-// its jobs work in short slices, and the members take theirs at different times (decision 96).
+// A routine snapshot is triggered only by the growth of the log. Nobody waits for it, so it must not delay commands: its
+// jobs work in short slices, and the members take their routine snapshots at different times (decision 96).
 const (
 	// routineSlice is how long a job works between two pauses.
 	routineSlice = time.Millisecond
@@ -28,20 +28,20 @@ func (g *group) yieldToCommands(_, worked time.Duration, urgent func() bool) {
 	}
 }
 
-// snapshotStagger shifts a replica's routine snapshots against those of the other members. All members execute the same
-// entries, so their snapshots become due together. A delay shifts all later snapshots too.
+// snapshotStagger delays a replica's routine snapshots, so that the members take them at different times. They would
+// otherwise be due together, because all members execute the same entries. A delay shifts all later snapshots too.
 type snapshotStagger struct {
 	writeTime time.Duration // how long writing the last routine snapshot took, with its pauses
 	shift     time.Duration // the sum of the delays so far
 	until     time.Duration // the end of the last delay
 }
 
-// postpone reports whether a routine snapshot that is due must wait until the voters before this one have
-// finished theirs. nextSnapshotTime then returns the end of the wait.
+// postpone reports whether a routine snapshot that is due must wait, so that the voters listed before this server can
+// finish their snapshots first. nextSnapshotTime then returns the end of the wait.
 func (s *snapshotter) postpone(now time.Duration) bool {
 	stagger := &s.stagger
 	place := slices.IndexFunc(s.r.membership.Voters, func(m raft.Member) bool { return m.ID == s.r.shared.identity.Server }) % staggerPlaces
-	delay := time.Duration(place)*(stagger.writeTime+stagger.writeTime/2) - stagger.shift // verifying the older snapshot takes the added half
+	delay := time.Duration(place)*(stagger.writeTime+stagger.writeTime/2) - stagger.shift // the extra half allows for verifying the older snapshot
 	if stagger.writeTime < staggeredTimeMin || delay < stagger.writeTime/2 || s.logBytes >= s.r.group.logBytesPerSnapshot() {
 		return false
 	}

@@ -24,7 +24,7 @@ func (r *replica) SavedCommit() raft.Index {
 	return min(r.commit, max(r.tail.SavedEnd, 1)-1)
 }
 
-// awaitSaved waits until SavedCommit has reached the index of a committed entry.
+// awaitSaved waits until SavedCommit has reached index, which must be committed.
 func (s *Server) awaitSaved(g *group, index raft.Index, timeout time.Duration) error {
 	for deadline := s.clock.Now() + timeout; g.replica.logState().savedCommit < index; {
 		if s.clock.Now() >= deadline {

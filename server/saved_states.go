@@ -20,7 +20,8 @@ import (
 // savedGroup returns the id under which the state of the latest CheckSave is stored.
 func savedGroup(group raft.GroupID) raft.GroupID { return ^group }
 
-// keptGroup returns the id under which replaced states are stored. The server never removes them.
+// keptGroup returns the id under which the old states from before each state replacement are stored. The server never
+// removes them.
 func keptGroup(group raft.GroupID) raft.GroupID { return ^group ^ 1<<62 }
 
 // saveState captures the state after the entries that were dispatched so far, and stores it under another group id.
@@ -73,8 +74,8 @@ func (s *snapshotter) saveState(under raft.GroupID, finish func(now time.Duratio
 // SubmitSavedState opens a saved state of this server as a backup, even if the replica is quarantined. done receives
 // the same result as from SubmitBackup; read the backup with SubmitBackupRead.
 //
-// The index is that of a CheckResult of CheckSave. Such a state can be opened once, and is then deleted. If index is 0,
-// the call opens the latest state that a replacement has kept. Errors match ErrBackup.
+// Take index from the CheckResult of a CheckSave check. Such a state can be opened once, and is then deleted. If index is
+// 0, the call opens the old state that was kept by the latest state replacement. Errors match ErrBackup.
 func (s *Server) SubmitSavedState(group raft.GroupID, index raft.Index, done Completion) {
 	s.submitDownload(&s.backups, group, done, func(_ *backupWatch, number uint64) (*downloads.Download, any, error) {
 		b, err := s.openSavedState(group, index)
@@ -98,7 +99,7 @@ func (s *Server) openSavedState(group raft.GroupID, index raft.Index) (b *openBa
 		return nil, err
 	}
 	if index != 0 {
-		err = store.Remove(meta) // the file stays until it is closed
+		err = store.Remove(meta) // the open file stays readable until it is closed
 	}
 	meta.Group = group
 	b = &openBackup{group: group, began: time.Now(), file: file, next: meta.Index + 1, last: meta.Index}
@@ -111,7 +112,7 @@ func (s *Server) openSavedState(group raft.GroupID, index raft.Index) (b *openBa
 func findSavedState(store persistentlog.Snapshots, group raft.GroupID, index raft.Index) (raft.SnapshotMeta, error) {
 	if index == 0 {
 		list, err := store.List(keptGroup(group))
-		if len(list) == 0 || err != nil { // after an error, the latest state may be the one that is not listed
+		if len(list) == 0 || err != nil { // fail on any error, because List may have omitted the latest state
 			return raft.SnapshotMeta{}, errors.Join(errors.New("this server has no readable state from a replacement"), err)
 		}
 		return list[0], nil

@@ -94,8 +94,8 @@ func (s *scheduler) close() {
 	s.done.Wait()
 }
 
-// workerPool runs functions that may block. It has no limit of its own, because its callers limit their work: one job
-// per queue, and a few fills.
+// workerPool runs functions that may block. It has no limit of its own, because its callers limit their work: one job per
+// queue, and a few fillJobs.
 //
 // While functions are queued, the pool always wakes or starts one more goroutine, so no function waits for another to
 // return. In a burst of short functions, a running goroutine takes most of them, which saves goroutine switches.

@@ -7,8 +7,8 @@ import (
 	"github.com/oarlock/oarlock/transport"
 )
 
-// sendQueue collects the messages of turns that follow each other, so that those for one peer share a write. Only a
-// server with several groups uses it. The messages wait only while other groups are queued for a turn.
+// sendQueue collects the messages of consecutive turns, so that those for one peer share a write. Only a server with
+// several groups uses it. The messages wait only while other groups are queued for a turn.
 type sendQueue struct {
 	mu       sync.Mutex
 	messages []raft.Message

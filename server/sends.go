@@ -15,8 +15,8 @@ func (q *saveQueue) sendOrHold(s *raft.Send) {
 	q.r.send(&s.Message)
 }
 
-// send adds a message to the turn's work. An append request gets its entries from the tail. If they have left the tail
-// meanwhile, a fillJob reads them from the log and sends the message later.
+// send adds a message to the turn's work. An append request gets its entries from the in-memory tail of the log. If they
+// have been evicted, a fillJob reads them from the log and sends the message later.
 func (r *replica) send(m *raft.Message) {
 	if m.Type != raft.MessageAppendRequest || m.First == m.Next {
 		r.work.Sends = append(r.work.Sends, *m)
@@ -83,24 +83,24 @@ func mergeIfSuperseded(m, older *raft.Message) bool {
 			return false
 		}
 	case raft.MessageHeartbeatResponse:
-		// Each response is complete in itself: it has the newest round and the sender's current state.
+		// The newer heartbeat response replaces the older one, because it has the newest round and the sender's current state.
 	case raft.MessageVoteResponse:
 		if m.Reject != older.Reject {
-			return false // the candidate counts the first response
+			return false // keep both, because the candidate counts the first response
 		}
 		return true
 	case raft.MessagePreVoteResponse, raft.MessageBootstrapResponse:
-		// A newer refusal has the newer term, and a newer bootstrap response has the later state. Granted pre-votes are
-		// never held.
+		// The newer response replaces the older one: a pre-vote refusal has the newer term, and a bootstrap response has the
+		// later state. Granted pre-votes are never held.
 		return m.Reject == older.Reject
 	case raft.MessageReadIndexRequest:
-		return true // the newer request replaces the older one, whose response nothing waits for
+		return true // keep only the newer request: nothing waits for a response to the older one
 	default:
-		return false // a candidate requests each vote once per term, and other messages are never held
+		return false // never merge: a vote is requested once per term, and other messages are not held
 	}
 	if m.Term == older.Term {
-		// raft.Node merges the responses of one turn in the same way. This is safe because the same save makes both
-		// responses true, and entries that match the leader's log are never truncated within a term.
+		// Keep the higher Round and Match, as raft.Node does for the responses of one turn. This is safe because the same
+		// save makes both responses true, and entries that match the leader's log are never truncated within a term.
 		m.Round, m.Match = max(m.Round, older.Round), max(m.Match, older.Match)
 	}
 	return true

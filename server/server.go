@@ -61,8 +61,8 @@ type Server struct {
 	backupPacer   backupPacer
 	feeds         feedLimits
 	feedSnapshots downloads.Registry
-	executing     atomic.Int32 // the groups that are executing entries
-	logReads      atomic.Int32 // the calls of log_read that are reading
+	executing     atomic.Int32 // the number of groups that are executing entries
+	logReads      atomic.Int32 // the number of log_read calls that are reading the log
 	hub           eventHub
 	expiries      expiries
 	surveys       surveyState
@@ -134,8 +134,8 @@ func Open(o Options) (*Server, error) {
 	return s, nil
 }
 
-// OpenGroup adds a group to the server and returns once the group's log has been loaded. The state machine is restored
-// in the background, and calls to the group wait until it is ready. A group that is open must be closed first.
+// OpenGroup adds a group to the server and returns once the group's log has been loaded. The state machine is restored in
+// the background, and calls to the group wait until it is ready. OpenGroup fails if the group is already open.
 func (s *Server) OpenGroup(g GroupOptions) error {
 	if err := s.checkOwnID(g.ID); err != nil {
 		return fmt.Errorf("server: open group %d: %w", g.ID, err)
@@ -185,7 +185,7 @@ func (s *Server) checkCanOpen(id raft.GroupID) error {
 	return nil
 }
 
-// checkCanUse returns an error if a group can be neither opened, closed nor erased now. The caller holds s.mu.
+// checkCanUse returns an error if opening, closing or erasing the group is not possible now. The caller holds s.mu.
 func (s *Server) checkCanUse(id raft.GroupID) error {
 	switch {
 	case s.closing:
@@ -282,7 +282,7 @@ func (s *Server) GroupErr(id raft.GroupID) error {
 
 // Receive implements transport.Handler.
 func (s *Server) Receive(messages []raft.Message) {
-	var last *group // it has new messages, and no turn was started for them yet
+	var last *group // the group that has received messages but has not been woken yet
 	offered := false
 	s.prefetchInboxes(messages)
 	for i := range messages {

@@ -9,18 +9,18 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Shards come and go, and a server has thousands. So no single one decides whether the server is ready or has failed,
-// and its routine events are not logged (decision 93).
+// A server can have thousands of shards, which are added and removed while it runs. So no single shard determines whether
+// the server is ready or has failed, and routine events of shards are not logged (decision 93).
 
 // shardHost is the part of package shardhost that health checks and monitoring read.
 type shardHost interface {
 	// Catalog returns this server's copy of the catalog, which may be out of date, or nil.
 	Catalog() *catalog.State
-	// Starting returns why the stored shards have not caught up since the start. Once it is "", it stays so.
+	// Starting returns why the stored shards have not yet caught up after startup. Once they have, it always returns "".
 	Starting() string
 }
 
-// SetHost makes the host of the shards known to Host.
+// SetHost sets the shardHost that Host returns.
 func (p placement) SetHost(h shardHost) { p.s.shardHost.Store(&h) }
 
 // Host returns the host of the shards, or nil if the server has no catalog.
@@ -44,7 +44,7 @@ func (s *shared) catalogOwns(id raft.GroupID) bool {
 	return id >= wire.CatalogGroup && s.hasCatalog.Load()
 }
 
-// isShardRoutine reports whether an event belongs to the normal life of a shard.
+// isShardRoutine reports whether e is a shard's event that indicates no problem.
 func (s *Server) isShardRoutine(e *Event) bool {
 	if e.Group == wire.CatalogGroup || !s.shared.catalogOwns(e.Group) {
 		return false
@@ -59,8 +59,8 @@ func (s *Server) isShardRoutine(e *Event) bool {
 	}
 }
 
-// runsOnlyShards reports whether the default group and all the application's own groups have stopped, while shards may
-// still run. Such a server can no longer follow the members of its cluster, so its program must learn of the failure.
+// runsOnlyShards reports whether the default group and all the application's own groups have stopped, while shards may still run.
+// Such a server can no longer track the cluster's membership, so it must report the failure to the application.
 func (s *Server) runsOnlyShards() bool {
 	first := s.group(raft.DefaultGroup)
 	if first == nil || first.stopCause() == nil || !s.shared.hasCatalog.Load() {

@@ -47,7 +47,7 @@ func (r *replica) returnBuffers() {
 	}
 }
 
-// appendMessage adds a message, and borrows a buffer if there is none.
+// appendMessage adds m to in.Messages. If that slice is nil, it first takes a buffer from the pool.
 func (in *inputs) appendMessage(m *raft.Message) {
 	if in.Messages == nil {
 		in.borrowed = inboxBufferPool.Get().(*[]raft.Message)
@@ -56,7 +56,7 @@ func (in *inputs) appendMessage(m *raft.Message) {
 	in.Messages = append(in.Messages, *m)
 }
 
-// returnMessages gives back the buffer of messages that a turn has handled.
+// returnMessages puts the message buffer back into the pool, after a turn has handled the messages.
 func (in *inputs) returnMessages() {
 	if in.borrowed != nil {
 		clear(in.Messages)

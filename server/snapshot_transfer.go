@@ -33,7 +33,7 @@ func (s *Server) startFetch(g *group, j *fetchJob) {
 	})
 }
 
-// queueFetch runs a fetchJob as soon as fewer than downloadsMax are running. It drops a job that is cancelled earlier.
+// queueFetch runs a fetchJob as soon as fewer than downloadsMax are running. It drops the job if it is cancelled while waiting.
 func (s *Server) queueFetch(g *group, j *fetchJob, ended chan<- struct{}) {
 	start := func() { s.startFetchWorkers(g, j, ended) }
 	wait := s.jobSlots.downloads.acquire(downloadsMax, start)
@@ -41,7 +41,7 @@ func (s *Server) queueFetch(g *group, j *fetchJob, ended chan<- struct{}) {
 		start()
 		return
 	}
-	context.AfterFunc(j.ctx, func() { // the end of every job cancels its context
+	context.AfterFunc(j.ctx, func() { // this does not leak, because every job's context is cancelled when the job ends
 		if wait.cancel() {
 			j.Drop(j.ctx.Err())
 			close(ended)

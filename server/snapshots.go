@@ -19,14 +19,14 @@ type snapshotter struct {
 	pointer              raft.SnapshotMeta // the snapshot or sync point that the log durably points to
 	newestIndex          raft.Index        // the newest snapshot whose pointer is durable
 	bytes                int64             // the size of that snapshot
-	reservedBytes        int64             // how much of that size the disk's reserve includes
+	reservedBytes        int64             // the disk space that is reserved for the next snapshot
 	logBytes             int64             // the size of the entries executed since the last capture
 	replayTime           time.Duration     // the time that executing those entries took
 	startedAt            time.Duration     // when the last snapshot was started
 	duration             time.Duration     // how long capturing and writing the last snapshot took
 	wanted               bool
 	running              bool
-	paced                bool // only paced backups have asked for the running snapshot
+	paced                bool // the running snapshot was requested only by backups that are throttled
 	routine              bool // nobody has asked for the running snapshot, so it yields to commands
 	stagger              snapshotStagger
 	failures             int                // the number of failed snapshots since the last successful one
@@ -41,7 +41,8 @@ type snapshotter struct {
 	demand               onDemandState
 }
 
-// load continues from the stored pointer. A crash may have left files, which the first sync point removes.
+// load initializes the snapshotter from the log's snapshot pointer. With snapshots on demand, it also schedules a sync
+// point, which removes any files left by a crash.
 func (s *snapshotter) load(state *raft.State) error {
 	syncs := apply.Syncs(s.r.group.StateMachine)
 	s.newestIndex = state.Snapshot.Index
@@ -92,7 +93,8 @@ const followerSnapshotInterval = time.Minute
 // nothing was executed since the last snapshot, the new one is taken after the next entry.
 func (s *snapshotter) requestForFollower(now time.Duration) {
 	due := s.lastForFollowerAt == 0 || now-s.lastForFollowerAt >= followerSnapshotInterval
-	// A server that was erased and is added back can use no snapshot from before its removal.
+	// Ignore the interval after a membership change: a server that was erased and is added back cannot use a snapshot from
+	// before its removal.
 	if members := s.r.committed.Load(); s.r.role == raft.RoleLeader && (due || members != nil && members.Index > s.lastForFollowerIndex) {
 		s.lastForFollowerAt, s.lastForFollowerIndex = now, s.r.commit
 		s.requestNewer()
@@ -139,8 +141,8 @@ func (s *snapshotter) turn(now time.Duration) {
 // canStart reports whether a snapshot could start now.
 func (s *snapshotter) canStart() bool { return !s.running && s.r.hasState() && !s.isHeld() }
 
-// isHeld reports whether no snapshot may start now. A state machine never has two open snapshots, so a saved
-// state delays the next one.
+// isHeld reports whether snapshots are blocked, by a quarantine or by a running saveState. The latter blocks them because
+// a state machine never has two open snapshots.
 func (s *snapshotter) isHeld() bool { return s.r.quarantine.refusal != nil || s.savingState }
 
 // needsQueue reports whether a paced snapshot job must finish at full speed, because something other than a paced
@@ -156,8 +158,8 @@ func (s *snapshotter) needsQueue() bool {
 // Snapshots therefore take at most a tenth of the time.
 const snapshotIntervalFactor = 10
 
-// snapshotRetryDelay is the delay after a failed snapshot, unless the log's size calls for the next one. It doubles
-// with each failure, at most snapshotRetryDoublings times.
+// snapshotRetryDelay is the delay before a failed snapshot is retried. It doubles with each failure, at most
+// snapshotRetryDoublings times. Growth of the log can trigger a snapshot sooner.
 const (
 	snapshotRetryDelay     = time.Minute
 	snapshotRetryDoublings = 4
@@ -174,7 +176,7 @@ func (s *snapshotter) nextSnapshotTime() time.Duration {
 		return 0 // start at once, because the log must not grow without limit
 	case s.logBytes >= r.group.SnapshotLogBytes:
 		return rested
-	case s.failures > 0: // only a successful snapshot removes the failure from the status
+	case s.failures > 0: // retry, because only a successful snapshot clears the failure from the status
 		return max(rested, s.startedAt+snapshotRetryDelay<<min(s.failures-1, snapshotRetryDoublings))
 	case !r.applier.Durable() && s.replayTime >= r.group.SnapshotReplayTime:
 		return rested
@@ -244,7 +246,7 @@ func (s *snapshotter) startEmptyStateJob(state *apply.EmptyState) {
 	if state == nil {
 		return
 	}
-	s.running = true // a state machine never has two open snapshots
+	s.running = true // block other snapshots, because a state machine never has two open ones
 	s.r.addJob(&funcJob{
 		what: "store the empty state", lane: queueSnapshot, smallWrite: true, abandon: state.Close,
 		run: func() error { state.Store(); return nil },
@@ -326,7 +328,7 @@ func (s *Server) takeSnapshotForClient(group raft.GroupID) (answer []byte, err e
 	if g := s.group(group); g != nil {
 		defer g.pinSnapshot()()
 	}
-	if err := s.TakeSnapshot(context.Background(), group); err != nil { // closing the server ends the call
+	if err := s.TakeSnapshot(context.Background(), group); err != nil { // no timeout needed: closing the server ends the call
 		if wire.CodeOf(err) == wire.CodeUnknown {
 			err = fmt.Errorf("%w: %s", ErrSnapshot, err.Error())
 		}

@@ -22,9 +22,8 @@ type spaceWatch struct {
 // lowSpaceSnapshotInterval is how often a replica tries to free space by taking a snapshot and compacting the log.
 const lowSpaceSnapshotInterval = time.Minute
 
-// update records a new measurement, if there is one. When space becomes low, the replica takes a snapshot while
-// one still fits. When the disk becomes full, it takes another, because nothing else would compact the entries written
-// in between.
+// update records a new measurement, if there is one. When space becomes low, the replica takes a snapshot while there is still
+// space for it. When the disk becomes full, it takes another, because nothing else would compact the entries written in between.
 func (w *spaceWatch) update(now time.Duration, update *persistentlog.SpaceState) {
 	if update != nil {
 		w.snapshotDue = (update.Low || update.Full) && (w.snapshotDue || !w.Low || update.Full && !w.Full)

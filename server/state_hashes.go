@@ -12,7 +12,7 @@ import (
 	"github.com/oarlock/oarlock/server/internal/compare"
 )
 
-// hashPurpose selects the time budget from which a state hash is paid.
+// hashPurpose selects the time budget that a state hash counts against.
 type hashPurpose uint8
 
 const (
@@ -48,14 +48,14 @@ func (h *stateHashes) allows(now time.Duration, purpose hashPurpose) bool {
 	return now >= h.readyAt[purpose] && !slices.ContainsFunc(h.running, func(one runningHash) bool { return one.purpose == purpose })
 }
 
-// charge schedules the next hash after one that took the given time.
+// charge counts a hash's duration against the time budget, and sets the earliest time for the next hash.
 //
 // The groups of a server share the budget in proportion to the square roots of their costs. With equal shares, many
 // small groups would leave a large one almost nothing. With shares by cost, one large group would starve the small ones.
 func (h *stateHashes) charge(now time.Duration, purpose hashPurpose, took time.Duration) {
 	h.totalNanos += int64(took)
 	if h.cost > 0 {
-		took = min(took, 4*h.cost+10*time.Millisecond) // a pause of the process must not suspend the checks for an hour
+		took = min(took, 4*h.cost+10*time.Millisecond) // cap outliers, so that a process pause cannot suspend the checks for an hour
 	}
 	weight := int64(math.Ceil(math.Sqrt(float64(took))))
 	all := h.r.shared.hashWeight.Add(weight - h.weight)
@@ -68,13 +68,14 @@ func (h *stateHashes) addStatus(st *GroupStatus) { st.Checks.HashNanos = h.total
 // hashGraceMin is how long StateHash may run before the state machine counts as hung.
 const hashGraceMin = 10 * time.Second
 
-// isHashing reports whether the apply queue waits for a state hash that has not taken unusually long. All replicas hash
-// at the same entry, so a leadership transfer would not help.
+// isHashing reports whether the apply queue waits for a state hash that has not taken unusually long. This does not count
+// as a hang: all replicas hash at the same entry, so a leadership transfer would not help.
 func (h *stateHashes) isHashing(now time.Duration) bool {
 	return len(h.running) > 0 && h.r.applier.Applied() == h.running[0].index && now-h.running[0].queuedAt < max(hashGraceMin, 4*h.cost)
 }
 
-// addObserveJob examines the state after the entries that were dispatched so far.
+// addObserveJob queues a job that observes the state, and optionally hashes it, after the entries already in the apply
+// queue are executed.
 func (h *stateHashes) addObserveJob(hash bool, purpose hashPurpose, finish func(now time.Duration, o apply.Observation)) {
 	r := h.r
 	applier := r.applier
@@ -121,7 +122,7 @@ func (h *stateHashes) storeSnapshotHash(meta raft.SnapshotMeta) {
 	if !h.captured.Hashed || h.captured.Index != meta.Index {
 		return
 	}
-	// The previous snapshot is still the one that a restart restores, until the log points to the new one.
+	// Keep the previous snapshot's hash too, because a restart restores that snapshot until the log points to the new one.
 	h.ofSnapshots = append(h.ofSnapshots[max(0, len(h.ofSnapshots)-1):], wire.SnapshotHash{
 		Index: meta.Index, Size: meta.Size, Checksum: meta.Checksum, Build: h.r.checks.build, Hash: h.captured.Hash,
 	})
@@ -132,8 +133,8 @@ func (h *stateHashes) storeSnapshotHash(meta raft.SnapshotMeta) {
 	})
 }
 
-// compareRestoredSnapshot compares the state after a start with the hash that this build took when it captured that
-// state. A comparison between replicas cannot replace this one: all of them may lose the same data at a restart.
+// compareRestoredSnapshot hashes the state that was restored at startup, and compares it with the hash that the same build
+// recorded when it took the snapshot. Comparing replicas is not enough, because all of them may lose the same data at a restart.
 func (h *stateHashes) compareRestoredSnapshot(j *restoreJob) {
 	r := h.r
 	meta := j.stored.Snapshot
@@ -150,7 +151,7 @@ func (h *stateHashes) compareRestoredSnapshot(j *restoreJob) {
 			case !o.Hashed || o.Index != meta.Index:
 			case o.Hash != want && f.Restore == 0:
 				f.Restore = meta.Index
-			case o.Hash == want && f.Restore == meta.Index: // a later snapshot would already lack the lost data
+			case o.Hash == want && f.Restore == meta.Index: // only the same snapshot clears the finding: a later one would already lack the lost data
 				f.Restore = 0
 			}
 		})

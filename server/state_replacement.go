@@ -14,7 +14,7 @@ import (
 // To replace its state, a replica stops executing entries and asks the leader for a snapshot, like a replica whose own
 // snapshot is lost. It accepts only one that covers all entries it has executed, so its state never moves backwards.
 
-// stateReplacement replaces a replica's state with the leader's, and keeps the old one.
+// stateReplacement replaces a replica's state with the leader's, and saves a copy of the old state.
 type stateReplacement struct {
 	basePart
 	call    *replacement // nil unless a call of ReplaceState is running
@@ -66,7 +66,7 @@ func (s *stateReplacement) checkReplaceable(force bool) error {
 		return fmt.Errorf("%w: a state can be replaced only while another server is the leader", ErrBusy)
 	case s.call != nil || !r.hasState() || st.Candidacy == raft.CandidacyRestoring || r.fetcher.job != nil || r.snapshots.running:
 		return fmt.Errorf("%w: this server is saving or restoring its state", ErrBusy)
-	case r.retention.compactions > 0 && r.snapshots.onDemand(): // it would remove a fetched file at the sync point's index
+	case r.retention.compactions > 0 && r.snapshots.onDemand(): // the compaction would remove a snapshot fetched at the sync point's index
 		return fmt.Errorf("%w: this server is compacting its log", ErrBusy)
 	case force:
 		return nil
@@ -184,8 +184,8 @@ func (s *stateReplacement) finishInstall(now time.Duration, index raft.Index) {
 	}
 }
 
-// keepStateBeforeInstall reports whether a fetched snapshot must not be installed yet. A quarantined replica first saves
-// its own state, even if it only needs the snapshot to catch up: the minority may be the one that is right.
+// keepStateBeforeInstall reports whether a fetched snapshot must not be installed yet. A quarantined replica first saves its own
+// state, even if it only needs the snapshot to catch up: its state may be the correct one, although the majority differs.
 func (s *stateReplacement) keepStateBeforeInstall(now time.Duration, j *fetchJob) (wait bool) {
 	r, k := s.r, &s.keeping
 	switch {

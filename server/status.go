@@ -43,7 +43,7 @@ type Status struct {
 	Events    map[EventKind]uint64      // number of events of each kind, except EventTrace and EventDroppedEvents
 	Elections uint64                    // elections that this server has started
 	Expiries  map[string]time.Time      // when certificates expire (see SetExpiry)
-	Lifetimes map[string]time.Duration  // their whole periods of validity (see SetLifetime)
+	Lifetimes map[string]time.Duration  // total validity periods of the certificates (see SetLifetime)
 	Room      *persistentlog.SpaceState // disk space on the log's file system, or nil if unknown
 }
 
@@ -60,7 +60,7 @@ type GroupStatus struct {
 	Reads       ReadCounts
 	Waiters     WaiterCounts
 	Checks      CheckStatus // the state checks, and whether the replica is quarantined
-	QueryPanics uint64      // queries at which the state machine has panicked since the server started
+	QueryPanics uint64      // queries that made the state machine panic since the server started
 	Upgrade     UpgradeStatus
 
 	SnapshotBytes int64         // size of the newest snapshot
@@ -90,10 +90,10 @@ type GroupStatus struct {
 	// History identifies the group's bootstrap record; it is empty until the bootstrap is complete. Servers with
 	// different histories exchange no messages.
 	History string
-	// Applications has the name of the program's application, followed by the other names that the replica admits while
-	// a change of the name is possible. An empty name means "has no name" (see statemachine.Identified).
+	// Applications lists the application's name, followed by the other names that the replica accepts from peers while a
+	// rename is possible. An empty string stands for an unnamed application (see statemachine.Identified).
 	Applications []string
-	// ApplicationRecorded is true once the store has recorded the first of these names.
+	// ApplicationRecorded is true once the store has recorded Applications[0].
 	ApplicationRecorded bool
 
 	// GroupDetails has further fields, which clients receive unchanged.
@@ -108,9 +108,9 @@ func (s *Server) GroupCount() int { return int(s.groups.open.Load()) }
 
 // StatusFrom is like Status, but Status.Groups has at most count groups, whose ids are at least first.
 func (s *Server) StatusFrom(first raft.GroupID, count int) Status {
-	// Reading a group waits for its current turn. A turn answers calls before it counts its events, so the groups come
-	// first: the counters then include the effects of every call that has returned.
-	// The unopened groups are read before that, so that a group that is being opened is in at least one of the lists.
+	// The order matters. Read the unopened groups first, so that a group that is being opened is in at least one list. Read
+	// the counters last, so that they include the effects of every call that has returned: a turn answers calls before it
+	// counts its events, and reading a group waits for its current turn to end.
 	unopened := s.unopenedGroups()
 	var groups []GroupStatus
 	for _, g := range s.groupsFrom(first) {
@@ -163,20 +163,20 @@ func (r *replica) Status() GroupStatus {
 		Commands: r.applier.Commands(), TailBytes: r.tail.Bytes, Inbox: r.bounds.inbox.Status(),
 		Uncommitted: r.bounds.uncommitted.Status(), Unapplied: r.bounds.unapplied.Status(), NoSnapshot: newStatusError(r.restoreErr), Fenced: newStatusError(r.stopErr),
 	}
-	if r.stopErr != nil { // The Node gets no more inputs, so it would report its last role for ever.
+	if r.stopErr != nil { // Report a stopped replica as a follower. Its Node would keep its last role forever.
 		st.Role, st.Leader, st.Progress, st.Votes = raft.RoleFollower, 0, nil, nil
 		st.Lease, st.LeaseEnd, st.Transferring, st.Successor, st.ReadOnly = false, 0, false, 0, false
 	}
-	// A leader that is being removed must first commit the change and transfer leadership.
+	// Do not report a leader as removed yet: it must first commit the change and transfer leadership.
 	leaving := st.Refused.Reason == raft.RefusalRemoved && st.Role == raft.RoleLeader
 	st.Removed = st.Refused.Reason == raft.RefusalRemoved && !leaving
-	// The new replica of a shard refuses messages until it has the bootstrap record.
+	// Do not report refusals from a shard's new replica. They are normal until it has the bootstrap record.
 	moving := st.Refused.Reason == raft.RefusalNotBootstrapped && r.shared.catalogOwns(r.group.ID)
 	if by := st.Refused.By; by != 0 && !leaving && !moving {
 		st.Refusal = refusalText(r.shared.identity.Server, by, st.Refused.Reason)
 	}
 	st.LostData = st.LostLog || st.Refused.Reason == raft.RefusalLostBootstrap
-	if r.node.Erased() { // Its log may end before its removal, and it lacks no state that an operator must restore.
+	if r.node.Erased() { // An erased replica is removed, even if its log does not show that, and needs no restore.
 		st.Removed, st.NoSnapshot = true, nil
 		if st.Refused.Reason == raft.RefusalRemoved {
 			st.Refusal = ""
@@ -226,7 +226,7 @@ func (r *replica) reportRefusal(t *raft.Trace) {
 		return
 	}
 	if (t.Refusal == raft.RefusalRemoved || t.Refusal == raft.RefusalNotBootstrapped) && r.shared.catalogOwns(r.group.ID) {
-		return // The shard is moving.
+		return // Such refusals are normal while a shard moves.
 	}
 	if r.reportedRefusals == nil {
 		r.reportedRefusals = make(map[raft.ServerID]raft.Refusal)

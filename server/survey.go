@@ -13,7 +13,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// A survey asks the other members for the state of their replicas, so that every server can judge the cluster (decision
+// A survey asks the other members for the state of their replicas, so that every server can assess the cluster's health (decision
 // 70). The server answers, not the replica, because a replica that has stopped or is not open handles no message.
 
 const (
@@ -160,7 +160,7 @@ func (s *Server) receiveReport(m *raft.Message) error {
 	if responses, running := s.surveys.running.Load(response.Survey); running {
 		select {
 		case responses.(chan wire.ReplicaReport) <- report:
-		default: // Notices may be lost.
+		default: // Drop the report if the channel is full; surveys tolerate lost notices.
 		}
 	}
 	return nil
@@ -186,7 +186,7 @@ func (r *replica) report() wire.ReplicaReport {
 	for _, p := range st.Progress {
 		program := r.upgrades.findProgram(p.ID, p.Store)
 		match := p.Match
-		if match <= 1 && st.First > 1 { // It has no position yet, and the indexes of a restored group do not begin at 1.
+		if match <= 1 && st.First > 1 { // No match yet: count from the log's start, since a restored group does not begin at 1.
 			match = st.First - 1
 		}
 		report.Followers = append(report.Followers, wire.FollowerReport{

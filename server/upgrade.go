@@ -23,7 +23,7 @@ const (
 	// UpgradeHold stops the activation of new versions and schemas, so that servers can still go back to the previous
 	// release of the application. The group must be finalized.
 	UpgradeHold = wire.UpgradeHold
-	// UpgradeRelease ends a hold.
+	// UpgradeRelease undoes UpgradeHold.
 	UpgradeRelease = wire.UpgradeRelease
 )
 

@@ -9,10 +9,10 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// upgrades is the event loop's view of versions and schemas (decision 57).
+// upgrades is the part of a replica that manages the group's rules: its active version and schema (decision 57).
 //
 // An upgrade entry contains the complete new rules, so a leader must know the current ones to write it. The leader
-// therefore decides only after it has executed the first entry of its term, and has one upgrade entry open at a time.
+// therefore decides only after it has executed the first entry of its term, and has at most one upgrade entry pending.
 type upgrades struct {
 	basePart
 	own           programReport
@@ -21,7 +21,7 @@ type upgrades struct {
 	changed       bool       // reports, members or rules have changed since the leader last compared them
 	announced     wire.Rules // the rules for which EventUpgrade was last emitted
 	lastMigration raft.Index // the latest migration that has caused a snapshot
-	abortErr      error      // why this leader has cancelled the open membership change, or nil
+	abortErr      error      // why this leader has cancelled the pending membership change, or nil
 	leader        upgradeLeaderState
 
 	initialReportAt time.Duration // the earliest time for the next reports during the bootstrap
@@ -31,11 +31,11 @@ type upgrades struct {
 type upgradeLeaderState struct {
 	term      raft.Term
 	waitUntil time.Duration // missing reports are awaited until this time
-	waiting   bool          // a decision waits for reports
-	awaited   raft.Index    // the rules are known once this entry is executed
+	waiting   bool          // the leader is waiting for members' reports before it decides
+	awaited   raft.Index    // the entry that must be executed before the leader knows the current rules
 	appended  *wire.Rules   // the rules in this leader's latest upgrade entry, or nil
 	due       *wire.Rules   // rules that must be appended before any further command is admitted, or nil
-	dueAction bool          // the first request has asked for the due rules
+	dueAction bool          // the rules in due were requested by requests[0]
 	requests  []adminRequest
 	performed bool // the entry for the first request has been appended
 }
@@ -51,7 +51,7 @@ func (u *upgrades) isCaughtUpLeader() bool {
 	return u.r.role == raft.RoleLeader && l.term == u.r.term && u.r.applied >= l.awaited
 }
 
-// newestRules returns the rules that this leader's next entry follows.
+// newestRules returns the rules (version and schema) that will apply to this leader's next entry.
 func (u *upgrades) newestRules() wire.Rules {
 	if l := &u.leader; l.appended != nil {
 		return *l.appended
@@ -59,7 +59,7 @@ func (u *upgrades) newestRules() wire.Rules {
 	return u.r.applier.Rules()
 }
 
-// lacksActiveVersion reports whether this server's program could not execute a command now.
+// lacksActiveVersion reports whether the group's active version is older than any that this server's program implements.
 func (u *upgrades) lacksActiveVersion() bool {
 	return u.own.VersionMin > u.r.applier.Rules().Version
 }
@@ -131,7 +131,8 @@ func (u *upgrades) plan(now time.Duration) {
 			return
 		}
 	}
-	// No release runs a group of a catalog, so it needs no operator if a restart or a new member came before its first rules.
+	// Finalize the catalog or a shard automatically, even if a restart or a new member prevented that at bootstrap. No
+	// operator is needed, because releases 0.1.0 and 0.2.0 cannot run such groups.
 	if !active.Finalized && complete && u.r.shared.catalogOwns(u.r.group.ID) {
 		if rules, ok := firstRules(programs, false); ok {
 			l.due = &rules
@@ -151,7 +152,7 @@ func (u *upgrades) plan(now time.Duration) {
 	}
 	for len(l.requests) > 0 && (l.performed || l.requests[0].action == UpgradeShow) {
 		if l.waiting = !complete && now < l.waitUntil; l.waiting {
-			return // the members' first responses to this leader are probably on their way
+			return // wait: the members' first responses to this leader are probably on their way
 		}
 		u.answerRequest(nil)
 	}
@@ -174,7 +175,7 @@ func (u *upgrades) planFirstRules(now time.Duration, programs []memberProgram, c
 	}
 }
 
-// planAction handles the oldest upgrade request: it schedules an entry for it, lets it wait for reports, or answers it.
+// planAction handles the oldest upgrade request. It schedules a log entry, waits for members' reports, or answers the request.
 // Even an action that changes nothing gets an entry, because this server may have been deposed and have outdated rules.
 func (u *upgrades) planAction(now time.Duration, active wire.Rules, programs []memberProgram, complete bool) {
 	l := &u.leader
@@ -195,7 +196,8 @@ func (u *upgrades) planAction(now time.Duration, active wire.Rules, programs []m
 		l.waiting = true
 		return
 	case now <= deadline && !u.allRespondedSince(deadline-u.r.group.ElectionTimeoutMax):
-		// Finalizing cannot be undone, and a member that was stopped a moment ago still counts as reachable.
+		// Wait for a fresh response from every member. Finalizing cannot be undone, and a member that was stopped a moment
+		// ago still counts as reachable.
 		l.waiting, l.waitUntil = true, max(l.waitUntil, deadline+1)
 		return
 	default:
@@ -227,7 +229,7 @@ func (u *upgrades) appendDueRules(now time.Duration) {
 	}
 	index, err := u.r.proposals.appendEntry(now, raft.KindUpgrade, wire.AppendRules(nil, *l.due))
 	if err != nil {
-		return // the log is full or leadership is being transferred; the turn that ends either condition tries again
+		return // the log is full or leadership is being transferred; a later turn retries
 	}
 	l.appended, l.due, l.awaited, l.performed = l.due, nil, index, l.performed || l.dueAction
 	u.changed = true
@@ -259,8 +261,8 @@ func (u *upgrades) announceRules() {
 	}
 }
 
-// isSameRules is a fast form of Rules.Equal for every turn. Schemas are never modified, so the same slice means the
-// same items.
+// isSameRules is a fast form of Rules.Equal that is cheap enough to call in every turn. Schemas are never modified, so
+// the same slice means the same items.
 func isSameRules(a, b wire.Rules) bool {
 	if n := len(a.Schema); n > 0 && n == len(b.Schema) && &a.Schema[0] == &b.Schema[0] {
 		a.Schema, b.Schema = nil, nil
@@ -277,7 +279,7 @@ func (u *upgrades) status() UpgradeStatus {
 	}
 	if mark := rules.Catalog; mark.Cluster == u.r.shared.identity.Cluster && !mark.IsZero() {
 		s.Catalog, s.CatalogStarting = mark.Active, !mark.Active
-	} else if mark.Active { // A restored catalog is about to become this cluster's.
+	} else if mark.Active { // The catalog comes from another cluster's backup, and is about to be adopted.
 		s.Catalog = u.r.shared.storedCatalog.Load()
 	}
 	if u.isCaughtUpLeader() {

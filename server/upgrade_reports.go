@@ -17,7 +17,7 @@ type programReport struct {
 	VersionMin uint64   `msgpack:"version_min"`
 	VersionMax uint64   `msgpack:"version_max"`
 	Schema     []string `msgpack:"schema,omitempty"` // sorted
-	// Initial is true if this run took part in the group's bootstrap, and lets the group finalize by itself.
+	// Initial is true if this process run took part in the group's bootstrap and allows the group to finalize automatically.
 	Initial bool `msgpack:"initial,omitempty"`
 }
 
@@ -33,15 +33,15 @@ func (p *programReport) describeVersions() string {
 type peerProgram struct {
 	id     raft.ServerID
 	store  raft.StoreID
-	run    raft.RunID     // the run that sent the latest response or report
-	report *programReport // the report of that run, or nil
+	run    raft.RunID     // the peer's process run that sent the latest response or report
+	report *programReport // the report from the peer's current process run, or nil
 	// initial is the report sent during the bootstrap, or nil. It is kept when the member restarts, so that an early
 	// restart does not keep a new group from being finalized.
 	initial  *programReport
-	old      bool          // the run does not know upgrade entries
-	answered bool          // the run has responded to a heartbeat, so old is known
-	firstAt  time.Duration // when the run's first message arrived
-	lastAt   time.Duration // when its latest response or report arrived
+	old      bool          // the peer runs oarlock 0.2.0 or earlier, which lacks upgrade entries
+	answered bool          // the peer has responded to a heartbeat, so the field old is valid
+	firstAt  time.Duration // when the first message of the peer's current process run arrived
+	lastAt   time.Duration // when the peer's latest response or report arrived
 	askAt    time.Duration // the earliest time for the next request for a report
 }
 
@@ -64,9 +64,9 @@ func (u *upgrades) sendReport(to raft.Member) {
 	u.r.sendNotice(to, topicProgram, &u.own)
 }
 
-// sendInitialReports sends the report to the other initial members, because any of them may become the first leader. It
-// runs when a bootstrap record arrives: all members have started by then, and this one has not confirmed the record yet.
-// The reports are repeated only if the bootstrap takes longer than a heartbeat interval.
+// sendInitialReports sends this server's programReport to the other initial members, because any of them may become the
+// first leader. It runs when a bootstrap record arrives: all members have started by then, and this server has not
+// confirmed the record yet. The reports are repeated only if the bootstrap takes longer than a heartbeat interval.
 func (u *upgrades) sendInitialReports(now time.Duration) {
 	u.initialReportAt = now + u.r.group.HeartbeatInterval
 	for _, m := range u.r.group.Founders {
@@ -76,7 +76,7 @@ func (u *upgrades) sendInitialReports(now time.Duration) {
 	}
 }
 
-// findProgram returns the record of a server, or nil.
+// findProgram returns what is known about a server's program, or nil.
 func (u *upgrades) findProgram(id raft.ServerID, store raft.StoreID) *peerProgram {
 	for i := range u.peers {
 		if p := &u.peers[i]; p.id == id && p.store == store {
@@ -86,8 +86,8 @@ func (u *upgrades) findProgram(id raft.ServerID, store raft.StoreID) *peerProgra
 	return nil
 }
 
-// senderProgram returns the record of a message's sender, or nil if the sender is not a member. A message from another
-// run than the previous one makes the report invalid, because the program may have been replaced.
+// senderProgram returns the peerProgram of a message's sender, or nil if the sender is not a member. If the sender has
+// restarted, its report is discarded, because its program may have been replaced.
 func (u *upgrades) senderProgram(now time.Duration, m *raft.Message) *peerProgram {
 	r := u.r
 	p := u.findProgram(m.From, m.FromStore)
@@ -140,7 +140,7 @@ func (u *upgrades) receiveReport(now time.Duration, m *raft.Message, body []byte
 		return nil
 	}
 	if slices.Equal(report.Schema, u.own.Schema) {
-		report.Schema = u.own.Schema // most members run the same program, so they share the memory
+		report.Schema = u.own.Schema // share the slice to save memory; most members run the same program
 	}
 	p.report, u.changed = report, true
 	if report.Initial {
@@ -149,8 +149,8 @@ func (u *upgrades) receiveReport(now time.Duration, m *raft.Message, body []byte
 	return nil
 }
 
-// exchangeReports sends or requests a report if a Raft message shows that one is missing. Reports need no timer, so an
-// idle group sends none. The result is false if the message must be dropped.
+// exchangeReports sends or requests a programReport if a Raft message shows that one is missing. Reports need no timer,
+// so an idle group sends none. The result is false if the message must be dropped.
 func (u *upgrades) exchangeReports(now time.Duration, m *raft.Message) (deliver bool) {
 	switch m.Type {
 	case raft.MessageBootstrapRequest, raft.MessageBootstrapResponse:
@@ -176,8 +176,8 @@ func (u *upgrades) exchangeReports(now time.Duration, m *raft.Message) (deliver 
 
 // requestReport asks the sender of a response for its report, unless the leader has it or the sender cannot send one.
 func (u *upgrades) requestReport(now time.Duration, m *raft.Message, p *peerProgram) {
-	// A response that was queued before its connection was up lacks KindMax, like one from 0.1.0. A missing value
-	// therefore counts only after a while, and a later response can correct it.
+	// A response that was queued before its connection was up lacks KindMax, like one from 0.1.0. So a missing KindMax
+	// marks the peer as an old release only after an election timeout, and a later response can correct that.
 	if m.Type == raft.MessageHeartbeatResponse && (m.KindMax != 0 || now-p.firstAt >= u.r.group.ElectionTimeoutMax) {
 		if old := m.KindMax < raft.KindUpgrade; !p.answered || p.old && !old {
 			p.answered, p.old, u.changed = true, old, true
@@ -214,16 +214,18 @@ func (u *upgrades) isUnfitNewMember(now time.Duration, p *peerProgram) bool {
 	}
 	why := p.unfitReason(u.newestRules())
 	if why == "" {
-		// A transport that was written for an earlier release may lose every report, so the wait is limited.
+		// In a finalized group, wait for the new member's report. Limit the wait, because a transport written for an earlier
+		// release may drop every report.
 		return u.newestRules().Finalized && p.report == nil && (!p.answered || now-p.firstAt < r.group.ElectionTimeoutMax)
 	}
-	if r.node.ChangeMembership(now, raft.MembershipChange{Cancel: true}) == nil { // else the next response tries again
+	if r.node.ChangeMembership(now, raft.MembershipChange{Cancel: true}) == nil { // if this fails, the member's next response triggers a retry
 		u.abortErr = fmt.Errorf("%w because of server %d: %s; the cluster keeps its old members", ErrChangeAborted, p.id, why)
 	}
 	return true
 }
 
-// takeAbortError returns and forgets why this leader has cancelled the membership change. It returns nil if it has not.
+// takeAbortError returns and clears the reason why this leader cancelled the membership change. It returns nil if no
+// change was cancelled.
 func (u *upgrades) takeAbortError() (why error) {
 	why, u.abortErr = u.abortErr, nil
 	return why

@@ -44,8 +44,8 @@ func nextRules(active wire.Rules, programs []memberProgram) wire.Rules {
 	return next
 }
 
-// nextSchema returns the items that all programs have, and the active items that some program still has. A member that
-// reports no schema may still depend on the active one, which then stays as it is.
+// nextSchema returns the items that all programs have, and the active items that some program still has. If any member
+// reports no schema, the active schema is returned unchanged, because that member may still depend on it.
 func nextSchema(active []string, programs []memberProgram) (next []string) {
 	if slices.ContainsFunc(programs, func(p memberProgram) bool { return len(p.report.Schema) == 0 }) {
 		return active
@@ -72,8 +72,8 @@ func hasItem(schema []string, item string) bool {
 	return found
 }
 
-// upgradeBlockers returns the members that prevent finalizing or, in a finalized group, the activation of something that
-// another member has.
+// upgradeBlockers returns the members that prevent finalizing or, in a finalized group, the activation of a version or
+// schema item that another member supports.
 func upgradeBlockers(active wire.Rules, programs []memberProgram) (blockers []UpgradeBlocker) {
 	wantedVersion, wantedItems := active.Version, []string(nil)
 	for _, p := range programs {

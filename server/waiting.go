@@ -21,7 +21,7 @@ import (
 type WaiterCounts struct {
 	Waiting  int64  // queries that wait now
 	Wakeups  uint64 // times that a change has made a query run again
-	Returned uint64 // queries that were given back because this server could no longer follow the group
+	Returned uint64 // queries failed for a retry elsewhere, because this server could not stay up to date
 	Refused  uint64 // queries that were refused because of Options.WaitersMax
 }
 
@@ -31,7 +31,7 @@ func (s *Server) SubmitQueryContext(ctx context.Context, group raft.GroupID, q [
 	s.SubmitQuery(group, q, &firstRun{s: s, ctx: ctx, group: group, query: q, done: done}, consistency...)
 }
 
-// firstRun is the Completion of a query that goes on to wait if it has no answer yet.
+// firstRun is the Completion of a query's first execution. If the result is "not yet", it resubmits the query as a waiting query.
 type firstRun struct {
 	s     *Server
 	ctx   context.Context
@@ -72,7 +72,8 @@ func (s *Server) awaitAnswer(ctx context.Context, group raft.GroupID, q, result 
 	return w.wait(context.Background(), nil)
 }
 
-// waitUntilDone submits a query that has had no answer in the state at index. The query ends when ctx is done.
+// waitUntilDone submits a waiting query whose first execution, at index, returned "not yet". The query is cancelled when
+// ctx is done.
 func (s *Server) waitUntilDone(ctx context.Context, group raft.GroupID, q []byte, index raft.Index, done Completion) {
 	call := &contextCall{done: done, index: index}
 	w := s.newWaitingQuery(group, q, call)
@@ -90,7 +91,7 @@ func (s *Server) waitUntilDone(ctx context.Context, group raft.GroupID, q []byte
 // contextCall is the Completion of a waiting query that watches a context.
 type contextCall struct {
 	done  Completion
-	index raft.Index // the state that the first run has read
+	index raft.Index // the applied index at the query's first execution
 	mu    sync.Mutex
 	stop  func() bool // stops watching the context; nil until that has begun
 }
@@ -134,7 +135,7 @@ func (s *Server) newWaitingQuery(group raft.GroupID, q []byte, done Completion) 
 
 // waitingRead wraps a waiting query in a read request, so that it first runs with the given consistency.
 func waitingRead(w *apply.WaitingQuery, c Consistency, leaderOnly bool) query {
-	if c.Level == Stale { // a server that has executed nothing serves no stale read
+	if c.Level == Stale { // require entry 1, because a server that has executed nothing must not serve stale reads
 		c, leaderOnly = Consistency{Level: Bounded, MinIndex: 1}, false
 	}
 	return query{query: w.Query(), consistency: c, leaderOnly: leaderOnly, done: w}
@@ -161,14 +162,14 @@ func (r *replica) Wait(in *inputs, q []byte, c Consistency, leader bool, done Co
 type waitingQueries struct {
 	basePart
 	jobQueued bool // a job that runs due queries is in the apply queue
-	sliceSize int  // how many queries that job may run
-	returning bool // more queries must be given back in the next turn
+	sliceSize int  // the maximum number of due queries that one job runs
+	returning bool // the next turn must fail more waiting queries (see returnsPerTurn)
 
 	heardAt time.Duration // when the latest heartbeat arrived
-	// confirmed is the commit index of that heartbeat. It never exceeds what the leader knows this server to have.
+	// confirmed is the commit index in the latest heartbeat. It never exceeds the leader's match index for this server.
 	confirmed raft.Index
-	commit    raft.Index    // this server's commit index at that time
-	soundAt   time.Duration // the latest heartbeat that showed progress, or that there was nothing to do
+	commit    raft.Index    // this server's commit index when the latest heartbeat arrived
+	soundAt   time.Duration // when a heartbeat last showed that this replica was progressing or up to date
 }
 
 const (
@@ -176,7 +177,7 @@ const (
 	wakeSliceTime = 500 * time.Microsecond
 	wakeSliceMin  = 1
 	wakeSliceMax  = 1024
-	// returnsPerTurn keeps the event loop responsive while it gives back many queries.
+	// returnsPerTurn limits how many waiting queries one turn fails, to keep the event loop responsive.
 	returnsPerTurn = 1024
 )
 
@@ -205,7 +206,7 @@ var (
 	errNoWaiters    = fmt.Errorf("%w: its state machine is unresponsive or needs a snapshot", ErrBehind)
 )
 
-// refusal returns why this replica might not see the next change in time, or nil.
+// refusal returns an error if queries should not wait on this replica, because it might not see the next change promptly.
 func (w *waitingQueries) refusal(now time.Duration) error {
 	r := w.r
 	switch {
@@ -229,7 +230,8 @@ func (w *waitingQueries) refusal(now time.Duration) error {
 	return nil
 }
 
-// leaderSilentAt returns when the leader counts as lost. A server that starts no elections would not notice otherwise.
+// leaderSilentAt returns the time at which a silent leader counts as unreachable. This timeout is needed because a server
+// that starts no elections would not otherwise notice the loss.
 func (w *waitingQueries) leaderSilentAt() time.Duration {
 	if w.r.node.Quiet() { // The replica wakes if its leader's beats stop.
 		return raft.Never
@@ -237,7 +239,8 @@ func (w *waitingQueries) leaderSilentAt() time.Duration {
 	return w.heardAt + w.r.group.ElectionTimeoutMax
 }
 
-// turn gives the waiting queries back if this replica cannot serve them, or else runs those that are due.
+// turn fails the waiting queries if this replica cannot serve them, so that callers can retry elsewhere. Otherwise it
+// reruns those that are due.
 func (w *waitingQueries) turn(now time.Duration) {
 	r := w.r
 	waiting := r.applier.Waiting()
@@ -262,7 +265,7 @@ func (w *waitingQueries) turn(now time.Duration) {
 	}
 }
 
-// returnWaiter gives one waiting query back, and reports whether there was one.
+// returnWaiter fails one waiting query, so that its caller can retry elsewhere. It returns false if no query was waiting.
 func (w *waitingQueries) returnWaiter(why error) bool {
 	done, err := w.r.applier.Waiting().GiveBack(why)
 	if done != nil {
@@ -271,7 +274,7 @@ func (w *waitingQueries) returnWaiter(why error) bool {
 	return done != nil
 }
 
-// stop gives back all waiting queries of a replica that has stopped.
+// stop fails all waiting queries of a replica that has stopped.
 func (w *waitingQueries) stop(why error) {
 	w.r.applier.Waiting().Close(why)
 	for w.returnWaiter(why) {
@@ -285,7 +288,7 @@ func (w *waitingQueries) finishWakes(j *queryJob) {
 	w.sliceSize = min(fits, 2*w.sliceSize, wakeSliceMax)
 }
 
-// deadline returns when waiting queries may have to be given back.
+// deadline returns when a turn must check whether to fail the waiting queries, or raft.Never.
 func (w *waitingQueries) deadline() time.Duration {
 	r := w.r
 	if w.returning {
@@ -307,7 +310,7 @@ func (j *queryJob) runWaiting(q *query, w *apply.WaitingQuery) {
 	claimAnswer(&q.claimed)
 }
 
-// runDue runs the job's share of the queries that are due.
+// runDue reruns up to j.wakes of the waiting queries that are due.
 func (j *queryJob) runDue() {
 	for n := 0; n < j.wakes && j.err == nil && j.ctx.Err() == nil; n++ {
 		w := j.applier.Waiting().NextDue()

@@ -12,7 +12,7 @@ import (
 // wall time too. The leader adds an anchor before a proposal whenever the latest one would give a wrong time. Anchors
 // are in the log, so no crash, partition or downtime can separate an entry from its time (decision 66).
 const (
-	// anchorTolerance is how far the wall time that an anchor gives an entry may be from the leader's clock.
+	// anchorTolerance is the maximum difference between an entry's wall time, as derived from an anchor, and the leader's clock.
 	anchorTolerance = 50 * time.Millisecond
 	// Anchors are repeated, so that a compacted log still has one and a reader finds one nearby. Their distance is a
 	// fraction of the retained log, within these limits.
@@ -32,7 +32,7 @@ type anchorState struct {
 	wall   int64 // the wall time of this turn, in nanoseconds since 1970; 0 if the replica is not given one
 	epoch  int64 // the epoch of the latest anchor
 	bytes  int64 // the size of the proposals since the latest anchor
-	wanted bool  // a follower is fetching a snapshot, so its log will lack the latest anchor
+	wanted bool  // a new anchor is needed, because a follower that fetches a snapshot will lack the latest
 }
 
 // wallTime returns the time for a turn's inputs. The turn's proposals have all arrived and none is acknowledged yet, so
@@ -47,7 +47,8 @@ func (s *Server) wallTime() int64 {
 // anchorProposal appends an anchor if the proposal that follows needs one.
 func (r *replica) anchorProposal(now time.Duration, bytes int) error {
 	a := &r.anchors
-	// A leader that was elected in this turn has just appended its no-op, which is an anchor.
+	// r.role does not yet show a leader that was elected in this turn. That leader needs no extra anchor, because its no-op
+	// entry is one.
 	if a.wall != 0 && r.role == raft.RoleLeader {
 		epoch := a.wall - r.node.ClusterTime(now)
 		distance := min(max(r.group.SnapshotKeepBytes/anchorBytesFraction, anchorBytesMin), anchorBytesMax)

@@ -15,7 +15,8 @@ import (
 const (
 	// watchdogInterval is how often the watchdog checks a busy apply queue.
 	watchdogInterval = time.Second
-	// stackSampleInterval is the shortest time between two samples, because each one pauses the whole process.
+	// stackSampleInterval is the shortest time between two samples of the goroutine stacks, because each one pauses the
+	// whole process.
 	stackSampleInterval = 10 * time.Second
 	// stackSampleBytesMax limits the memory for a sample. Goroutines beyond the limit are not examined.
 	stackSampleBytesMax = 64 << 20
@@ -24,7 +25,7 @@ const (
 )
 
 // watchdog reports a state machine that calls into oarlock and waits, which usually means that it waits for itself
-// (decision 52). It also reports one that waits for a lock after a panic (decision 101). The timer runs only
+// (decision 52). It also reports a state machine that waits for a lock after a panic (decision 101). The timer runs only
 // while the apply queue is busy. The queue's mutex guards all fields.
 type watchdog struct {
 	timer *time.Timer
@@ -47,7 +48,7 @@ func (l *jobQueue) armWatchdog() {
 	w.timer.Reset(watchdogInterval)
 }
 
-// stopWatchdog stops the timer and withdraws the report. The caller holds l.mu.
+// stopWatchdog stops the timer and clears any problem that the watchdog has reported. The caller holds l.mu.
 func (l *jobQueue) stopWatchdog() {
 	if w := l.watchdog; w != nil && w.armed {
 		w.armed = false
@@ -71,7 +72,7 @@ func (l *jobQueue) checkProgress() {
 		l.setBlocked(nil)
 	} else {
 		since := w.since
-		l.mu.Unlock() // the event loop takes the mutex, and must not wait for a sample
+		l.mu.Unlock() // unlock, so that the event loop does not wait while stacks are sampled
 		calls, fresh := l.g.s.stacks.sampleAfter(since)
 		l.mu.Lock()
 		if l.closed != nil {
@@ -106,7 +107,8 @@ func (s *Server) InternalSurvivedPanic(err error) {
 	s.hub.publish([]Event{{Kind: EventProblem, Group: raft.DefaultGroup, Err: err}})
 }
 
-// setBlocked reports the problem, or withdraws it if err is nil. The caller holds l.mu.
+// setBlocked reports a blocked state machine as a problem of the server, or clears that problem if err is nil. The caller
+// holds l.mu.
 func (l *jobQueue) setBlocked(err error) {
 	if err != nil || l.watchdog.reported {
 		l.watchdog.reported = err != nil
@@ -132,8 +134,8 @@ type stackSampler struct {
 
 // blockedQueue describes what the goroutine of a job queue waits for.
 type blockedQueue struct {
-	call string // a public method of oarlock, or empty
-	lock bool   // a mutex, or a channel that serves as one
+	call string // the public method of oarlock in which the goroutine is blocked, or empty
+	lock bool   // whether the goroutine waits for a mutex, or for a channel used as one
 }
 
 // sampleAfter returns the result of findBlockedCalls from a time after since. If the previous sample is older than that,
@@ -150,8 +152,7 @@ func (s *stackSampler) sampleAfter(since time.Time) (calls map[string]blockedQue
 	return s.calls, true
 }
 
-// findBlockedCalls examines the goroutines that run job queues. The result has those that are blocked, by the
-// queue's address.
+// findBlockedCalls returns what the goroutine of each blocked job queue waits for, keyed by the queue's address.
 func findBlockedCalls() map[string]blockedQueue {
 	stacks := make([]byte, 1<<20)
 	n := runtime.Stack(stacks, true)
@@ -174,7 +175,7 @@ func findBlockedCalls() map[string]blockedQueue {
 func parseBlockedCall(stack string) (queue string, blocked blockedQueue) {
 	header, rest, _ := strings.Cut(stack, "\n")
 	inner, outer, ok := strings.Cut(rest, modulePath+"/server.(*jobQueue).run(")
-	if !ok || strings.Contains(header, "[runnable") { // not blocked; only the caller itself is shown as "running"
+	if !ok || strings.Contains(header, "[runnable") { // not blocked; a dump shows active goroutines, except its caller, as "runnable"
 		return "", blocked
 	}
 	queue, _, _ = strings.Cut(outer, ")")

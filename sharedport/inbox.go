@@ -94,7 +94,7 @@ func (b *Inbox) end(cause error) {
 	for {
 		select {
 		case conn := <-b.waiting:
-			_ = conn.Close() // Nothing was written to it.
+			_ = conn.Close() // Ignore the error: nothing was written to the connection.
 		default:
 			return
 		}

@@ -47,11 +47,11 @@ const (
 // beginnings are the first bytes of a server's handshake, of a MessagePack-RPC request and of a notification.
 var beginnings = [...]string{wire.PeerMagic, "\x94\x00", "\x93\x02"}
 
-// Recognize tells from the first bytes that a connection has sent to whom it belongs. More bytes never change a
-// decision. With HeadBytesMax bytes, the result is never Undecided.
+// Recognize decides from a connection's first bytes whether it is for oarlock or for the application. More bytes never
+// change a decision. With HeadBytesMax bytes, the result is never Undecided.
 //
-// Without TLS, oarlock's connections begin with the byte 0xc1, 0x93 or 0x94; all MessagePack-RPC therefore counts as
-// oarlock's. With TLS, they offer the protocol ALPN in their first record. Recognize authenticates nobody.
+// Without TLS, oarlock's connections begin with the byte 0xc1, 0x93 or 0x94; all MessagePack-RPC therefore counts as oarlock's.
+// With TLS, they offer the protocol named by the constant ALPN in their first record. Recognize authenticates nobody.
 func Recognize(head []byte) Owner {
 	for _, beginning := range beginnings {
 		if n := min(len(head), len(beginning)); string(head[:n]) != beginning[:n] {
@@ -87,7 +87,7 @@ func offersALPN(record []byte) (offered bool) {
 		offered = slices.Contains(hello.SupportedProtos, ALPN)
 		return nil, errHelloRead
 	}}
-	_ = tls.Server(recordedConn{bytes.NewReader(record)}, settings).Handshake() // It always fails.
+	_ = tls.Server(recordedConn{bytes.NewReader(record)}, settings).Handshake() // The handshake always fails, by design.
 	return offered
 }
 

@@ -73,7 +73,7 @@ func readHead(conn net.Conn) (head []byte, owner Owner, err error) {
 	if len(head) == 0 && !errors.Is(err, os.ErrDeadlineExceeded) {
 		return nil, Undecided, err
 	}
-	_ = conn.SetReadDeadline(time.Time{}) // This fails only if the connection has ended. Its owner still gets the head.
+	_ = conn.SetReadDeadline(time.Time{}) // This fails only if the connection has ended. Pass on the bytes already read anyway.
 	return head, owner, nil
 }
 

@@ -33,12 +33,12 @@ var adminNames = [adminKinds]string{
 // String returns the kind's name.
 func (k AdminKind) String() string { return adminNames[k] }
 
-// AdminRequest is a request to the leader of a group. It is skipped if it is impossible at its time, and repeated if
-// the leader refuses it for the moment.
+// AdminRequest is a request to the leader of a group. It is skipped if it is impossible when it is due, and retried if
+// the leader refuses it temporarily.
 type AdminRequest struct {
 	At     time.Duration
 	Kind   AdminKind
-	Group  int // from 0
+	Group  int // zero-based index of the group
 	Server int // position among the eligible servers, from 0; -1: the leader
 	N      int
 	For    time.Duration
@@ -91,8 +91,8 @@ var stageFaultKinds = []FaultKind{
 	FaultSnapshot, FaultPowerCut, FaultDiverge, FaultWipe,
 }
 
-// chooseOperator decides whether the plan has admin requests. Two thirds of the plans that are not lossy and have no
-// shape do.
+// chooseOperator decides whether the plan has admin requests. They are enabled in two thirds of the plans that have
+// neither Lossy nor Shape set.
 func (p *Plan) chooseOperator(r *rand.Rand) {
 	if p.Lossy || p.Shape != ShapeNone || r.IntN(3) == 0 {
 		return

@@ -10,14 +10,14 @@ import (
 type check struct {
 	number int
 	name   string
-	// afterTurn, if not nil, checks a replica after each of its turns. The other rules are checked where the relevant
-	// event happens; search for the uses of their variables.
+	// afterTurn, if not nil, checks a replica after each of its turns. A rule without afterTurn is checked where the
+	// relevant event happens; search for the uses of the rule's variable.
 	afterTurn func(r *replica, st *replicaState) error
 }
 
-// The rules. Numbers up to 40 match the list that the tests of package raft use. Two rules of that list have no entry
-// here. Rule 8 (a committed entry is never replaced) is part of rule 7. Rule 21 (the joint phase ends only after both
-// voter sets have its entry) is part of rules 10 and 19.
+// The rules that every simulated run must satisfy. Numbers up to 40 match the list that the tests of package raft use.
+// Two rules of that list have no entry here. Rule 8 (a committed entry is never replaced) is part of rule 7. Rule 21 (the
+// joint phase ends only after both voter sets have its entry) is part of rules 10 and 19.
 var (
 	checkElection              = &check{1, "a term has at most one leader", electionSafety}
 	checkVoteOnce              = &check{2, "a server votes at most once in a term, even across restarts", nil}
@@ -307,8 +307,8 @@ func readOverrun(groups int, is int64, atMost int) int {
 
 func queuesBounded(r *replica, st *replicaState) error {
 	p := r.host.world.plan
-	// An empty queue accepts a block of any size, and one more block can be admitted by a size check that ran before
-	// the first block arrived.
+	// Allow two blocks above each limit. An empty queue accepts a block of any size, and one more block can be admitted by
+	// a size check that ran before the first block arrived.
 	slack := 2 * p.BlockBytesMax
 	var uncommitted, unapplied, tails int64
 	for _, other := range r.host.replicas {

@@ -68,7 +68,7 @@ func (c *simClient) whenAwake(what func()) {
 	what()
 }
 
-// startCall starts a call of the plan.
+// startCall starts one of the client calls listed in the Plan.
 func (c *simClient) startCall(p *Call) {
 	w := c.world
 	c.maybeStartWaiter(p)

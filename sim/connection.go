@@ -158,7 +158,7 @@ func (c *conn) handleRequest(r *wire.ClientRequest) {
 	c.submit(rep, r, call)
 }
 
-// requestOverhead is the number of bytes that a request counts for in addition to its body.
+// requestOverhead is added to the size of a request's body when it is counted against queue limits.
 const requestOverhead = 64
 
 // rejectsAsBusy reports whether a request exceeds the replica's queue limits, like the inbox of a real server. An empty
@@ -244,7 +244,7 @@ type serverCall struct {
 	group       raft.GroupID
 	consistency raft.Consistency
 	indexed     bool       // the client has asked for the log index that the answer reflects
-	inexact     bool       // index is that of a retry
+	inexact     bool       // the field index refers to a retry, not to the first execution
 	index       raft.Index // the log index that the answer reflects; 0 if the replica did not report one
 }
 

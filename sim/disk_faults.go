@@ -19,7 +19,7 @@ type diskFaults struct {
 	// failCountdown makes the n-th modifying call from now fail. All later ones fail too, unless failOnce is set.
 	failCountdown         int
 	failOnce              bool // only one call fails
-	countdownAfterFailure int  // the value that powerCutCountdown gets after that single failure
+	countdownAfterFailure int  // the value assigned to powerCutCountdown after a failOnce failure
 
 	syncFailCountdown int // the n-th sync of a file whose name ends in syncFailSuffix fails once
 	syncFailSuffix    string
@@ -87,7 +87,8 @@ func (d *disk) failAt(n int, once bool) {
 	d.failCountdown, d.failOnce, d.countdownAfterFailure = n, once, 0
 }
 
-// noteCreated is called when a file is created or renamed. A new segment starts a scheduled power cut countdown.
+// noteCreated is called when a file is created or renamed. If the file is a log segment, it starts the power cut
+// countdown stored in countdownAtNewSegment.
 func (d *disk) noteCreated(name string) {
 	if d.countdownAtNewSegment > 0 && isSegment(name) {
 		d.powerCutCountdown, d.countdownAtNewSegment = d.countdownAtNewSegment, 0

@@ -13,7 +13,7 @@
 //
 // # The simulator
 //
-// The rest of the package is public only for oarlock's own use. Its names stay available, but it gets no new ones.
+// The rest of the package is public only for oarlock's own use. Its existing API stays available, but will not grow.
 //
 // The simulator runs the production code of replicas and clients in virtual time, with a simulated network, disk, clock
 // and state machine. Everything happens on one goroutine, one event after another, and depends only on the seed:

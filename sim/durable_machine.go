@@ -10,13 +10,13 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// machineStore is the own storage of a durable state machine. It holds transactions, the latest of which may not be
-// durable yet.
+// machineStore simulates the storage that a durable state machine manages itself. It holds transactions, the latest of
+// which may not be durable yet.
 type machineStore struct {
 	durable storedState
 	pending []transaction
 	rand    *rand.Rand
-	// lacksFeed is set during a process run that stands for a release; see host.lacksFeed.
+	// lacksFeed is set while the process simulates an earlier release, which has no feed; see host.lacksFeed.
 	lacksFeed bool
 	lazy      bool // transactions rarely become durable without SyncDurable
 	// syncPointAtStart is the index of the log's sync point at the start of the process, or 0.
@@ -66,7 +66,8 @@ func (v *machineStore) commit(t transaction) {
 	}
 	t.machine = t.machine.clone()
 	v.pending = append(v.pending, t)
-	// Sync a trial's state at once, and the states after it rarely, so that a start finds a trial more often.
+	// Sync the state of a trial restore at once, and the following states rarely, so that servers often restart with the
+	// trial's state in storage.
 	if t.machine.onTrial || chance(v.rand, 0.2) && (!v.durable.machine.onTrial && !v.lazy || chance(v.rand, 0.05)) {
 		v.sync(len(v.pending))
 	}

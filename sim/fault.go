@@ -56,7 +56,7 @@ const (
 	FaultSleep       // client N is paused
 	FaultSnapshot    // Server takes a snapshot
 	FaultHungApply   // the state machine of Server hangs, or those of all servers if N is a multiple of 4
-	FaultLostState   // the own storage of the state machines of Server is deleted, or replaced by a copy of age For if N is odd
+	FaultLostState   // Server's state machines lose their storage; if N is odd, it reverts to a copy of age For
 	faultKinds
 )
 
@@ -84,7 +84,7 @@ const slowApplyMax = 300
 // the time of the fault.
 const leaderServer = -1
 
-// Fault is one fault of a plan. It is skipped if it is impossible at its time: for example, a server that is down
+// Fault is one fault of a plan. It is skipped if it is impossible when it is due: for example, a server that is down
 // cannot be paused, or the plan's budget for faults is used up.
 type Fault struct {
 	At     time.Duration // since the run began
@@ -130,7 +130,7 @@ func (p *Plan) addFaults(r *rand.Rand) {
 	}
 	// Each plan scales the weights randomly, so that some kinds are frequent in it and others are absent.
 	sum := 0
-	// FaultHungApply has its own random stream, so that it does not change the other faults of a seed.
+	// Stop before FaultHungApply. It is drawn from a separate random stream, so that it does not change the other faults of a seed.
 	for k := range FaultHungApply {
 		weights[k] *= pick(r, 0, 1, 1, 1, 2, 4)
 		sum += weights[k]

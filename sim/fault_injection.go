@@ -101,7 +101,7 @@ func (w *world) applyFault(f *Fault, h *host) bool {
 		h.countsAsDamaged = true
 		return true
 	}
-	// These two faults also apply to a server that is down: they delay its next start.
+	// FaultSlowDisk and FaultHungDisk also apply to a server that is down: they delay its next start.
 	down := !h.up && h.damage == nil && (f.Kind == FaultSlowDisk || f.Kind == FaultHungDisk)
 	if !h.up && !down || h.restartPending {
 		return false

@@ -25,7 +25,7 @@ type host struct {
 	store     *store
 	feedModel feedRecordModel
 
-	program      *program // the program of the next start
+	program      *program // the application program that the server runs from its next start
 	programByRun map[raft.RunID]*program
 
 	joinsLater          bool  // the server is not an initial member, and learns its membership from a leader
@@ -38,7 +38,7 @@ type host struct {
 	incarnation    int // number of process starts
 	run            raft.RunID
 	pausedUntil    time.Duration
-	crashCountdown int  // the server crashes after this many more effects; 0: no crash is scheduled
+	crashCountdown int  // sends and writes left until the server crashes; 0: no crash is scheduled
 	killOnly       bool // the scheduled crash kills the process without a power cut
 	downtime       time.Duration
 	restartPending bool // a replica has stopped, and the process is waiting for its restart
@@ -189,8 +189,8 @@ func (h *host) startProcess() {
 		w.countSituation(sawReplacedServerReturned)
 	}
 	soon := 0.06
-	// The process was killed after a disk error, so it may now read data that is not durable. Make a power cut more
-	// likely.
+	// If the previous process was killed after a disk error, this one may read data that is not durable. Make a power cut
+	// more likely in that case.
 	if h.store.disk.mutationFailed {
 		soon = 0.3
 	}
@@ -200,7 +200,8 @@ func (h *host) startProcess() {
 	err := h.openReplicas()
 	if h.startError > 0 {
 		h.startError = 0
-		// A single failure that has not happened yet stays scheduled, and hits a call after the start.
+		// Clear the injected start error, unless it fails only one call. Such an error stays scheduled if it has not happened
+		// yet, and hits a later call.
 		if !h.startErrorOnce {
 			h.store.disk.failCountdown, h.store.disk.readFailCountdown = 0, 0
 		}
@@ -374,8 +375,8 @@ func (h *host) handleReplicaStop(r *replica, why error, store bool) {
 	case w.plan.Durable && (h.losesWrites || h.logCorrupted) && strings.Contains(firstLine(why), "the log was replaced with an older copy"):
 		w.countSituation(sawMachineAhead)
 		h.damage = fmt.Errorf("%w: %w", persistentlog.ErrDamaged, why)
-	// The log has lost its pointer to the snapshot that was to undo a trial restore or a replay, so no right state is
-	// left.
+	// The log has lost its pointer to the snapshot needed to undo a trial restore or a replay, so the correct state cannot
+	// be recovered.
 	case w.plan.Durable && h.mayLackState() && strings.Contains(firstLine(why), "has no snapshot from which to recover"):
 		h.damage = fmt.Errorf("%w: %w", persistentlog.ErrDamaged, why)
 	case errors.Is(why, errDisk) && h.expectedDiskError != nil, errors.Is(why, errPower):

@@ -89,7 +89,7 @@ func buildHistory(ops []*op, o *groupOracle, key int) (history, hinted []porcupi
 			continue
 		case errors.Is(k.err, client.ErrResultTooLarge):
 		case k.changeNumber == 0:
-			continue // The command can be ordered last, after everything that clients observed.
+			continue // Skip a command that never ran: it can be ordered after everything that clients observed.
 		default:
 			p.Return = math.MaxInt64
 		}

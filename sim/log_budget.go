@@ -7,14 +7,14 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// logSlackBytes is how much each log may hold beyond the budget. Small logs are never compacted for it.
+// logSlackBytes is how much each log may hold beyond the budget. It is needed because the budget never compacts small logs.
 const logSlackBytes = 1024
 
 // checkCompaction checks that a replica has not compacted its log further than its newest snapshot allows.
 func (o *groupOracle) checkCompaction(r *replica, through raft.Index) {
 	w, h := o.world, r.host
-	// A replica may compact up to its newest snapshot only for the budget of several groups, and only if other servers
-	// have the state.
+	// A replica may compact up to its newest snapshot only to meet the log budget that several groups share, and only if
+	// other servers have the state.
 	needsTwo := !r.syncs && (w.plan.Groups == 1 || len(w.hosts) == 1)
 	if newest := r.log.durable.snapshot.Index; through > newest || through == newest && needsTwo {
 		w.fail(checkCompact, "server %v group %d compacts its log through %d, but its newest snapshot is at %d", h, o.group, through, newest)
@@ -34,9 +34,9 @@ func (w *world) exceededLogBudget() string {
 		if !h.up || !h.hasIntactStore() || h.snapshotCorrupted {
 			continue
 		}
-		most := (w.plan.SnapshotLogBytes + w.plan.SnapshotKeepBytes) * 5 / 4 // sizes are estimates
+		most := (w.plan.SnapshotLogBytes + w.plan.SnapshotKeepBytes) * 5 / 4 // allow 25% extra, because servers only estimate the sizes
 		if slices.ContainsFunc(h.replicas, func(r *replica) bool { return r.syncs }) {
-			most *= 2 // a snapshot that somebody has asked for holds the log for a while
+			most *= 2 // a snapshot taken on demand delays compaction for a while
 		}
 		var bytes int64
 		for g, r := range h.replicas {

@@ -82,18 +82,19 @@ type machine struct {
 	oracle *groupOracle
 	server raft.ServerID
 	user   *userMachine // the user's state machine under test; nil if there is none
-	// executing is true in a step that executes entries. It tells the restore of a rollback from that of a trial.
+	// executing is true during a job step that executes entries. Restore uses it to distinguish a real rollback from a
+	// trial restore.
 	executing bool
 	topics    statemachine.Topics
 
 	program    *program
 	told       machineRules
 	toldLegacy bool
-	admitted   map[uint32]admission // the latest verdict on each command, by its number
+	admitted   map[uint32]admission // the latest admission result for each command, by command number
 }
 
-// machineState is the part of a machine that snapshots and its own storage hold. A rollback replaces the cells and the
-// timer, but counts as one more change, so that the oracle can number all changes of a group.
+// machineState is the part of a machine that is saved in snapshots and in the machine's own storage. A rollback replaces
+// the cells and the timer, but counts as one more change, so that the oracle can number all changes of a group.
 type machineState struct {
 	index       uint64 // the index of the last entry that changed the state
 	count       uint64 // the number of changes so far
@@ -102,7 +103,7 @@ type machineState struct {
 	cellHashes  [keysMax]uint64 // the hash of each cell
 	cellHashSum uint64          // the sum of cellHashes
 	due         int64
-	rules       machineRules // the rules that the state follows
+	rules       machineRules // the version and schema of the state
 	flaw        uint64       // not zero after a defect has changed the state; only StateHash depends on it
 	onTrial     bool         // the state is that of a trial restore
 }
@@ -284,18 +285,19 @@ func (m *machine) Restore(r io.Reader) error {
 	}
 	m.oracle.checkMachineState(m, restoredDescription)
 	m.checkTold(restoredDescription)
-	m.told = machineRules{} // A real machine may keep the rules in the part that Restore replaces.
+	m.told = machineRules{} // Forget the rules, because a real machine may keep them in the state that Restore replaces.
 	if m.activeDefect(server.DifferenceRestore) != nil {
 		m.flaw = 1
 	}
 	if mark != 0 {
 		return m.restoreBackup(m.oracle.world.rollbacks[mark-1], &before)
 	}
-	m.executing = true // After a trial, the server restores its own snapshot and executes its log in the same step.
+	m.executing = true // After a trial restore, the server restores its own snapshot and replays its log in one step.
 	return nil
 }
 
-// readState replaces the machine's own state, and returns the mark at the end of the snapshot.
+// readState replaces machineState with the snapshot in r. It returns the snapshot's last field, which is the rollback's
+// number in a backup, and otherwise 0.
 func (m *machine) readState(r io.Reader) (mark uint32, err error) {
 	var head [7]uint64
 	if err := binary.Read(r, binary.BigEndian, head[:]); err != nil {

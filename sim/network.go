@@ -54,7 +54,7 @@ func (n *network) send(from *host, m *raft.Message) {
 	w := n.world
 	w.addToDigest(uint64(m.Type)<<56 ^ uint64(m.From)<<48 ^ uint64(m.To)<<40 ^ uint64(m.Term)<<20 ^ uint64(m.Next+m.Match))
 	to := w.findHost(m.To, m.ToStore)
-	// A notice may name no store. A real transport sends it to the address that the sender's membership has for the id.
+	// If a notice names no store, look up its recipient in the sender's membership, as a real transport does.
 	if m.Type == raft.MessageNotice && m.ToStore.IsZero() {
 		if member, ok := from.replicas[m.Group-1].seen.membership.Member(m.To); ok {
 			to = w.findHost(member.ID, member.Store)
@@ -79,7 +79,7 @@ func (n *network) send(from *host, m *raft.Message) {
 		return
 	}
 	n.deliver(*m, to, from)
-	// The late duplicate may arrive after the server was added again.
+	// Sometimes send a late duplicate of a removal message, which may arrive after the server was added again.
 	if m.Type == raft.MessageRefusal && m.Refusal == raft.RefusalRemoved && chance(w.netRand, 0.5) {
 		late := *m
 		w.after(randomDuration(w.netRand, lateRemovalDelayMax), func() { n.deliver(late, to, from) })
@@ -130,8 +130,8 @@ func (n *network) reportUnreachable(from *host, m *raft.Message) {
 	})
 }
 
-// receive queues a message for its group, like a transport and Server.Receive. It drops a message for another store,
-// which this host may have had when the message was sent.
+// receive queues a message for its group, like a transport and Server.Receive. It drops a message addressed to a
+// different store, which happens if the host was reformatted after the message was sent.
 func (h *host) receive(m raft.Message) {
 	if m.Group < 1 || int(m.Group) > len(h.replicas) || !m.ToStore.IsZero() && m.ToStore != h.identity.Store {
 		return
@@ -171,8 +171,8 @@ func (n *network) misroute(m raft.Message, meant *host) {
 	if to.id == m.To && group == m.Group {
 		group = raft.GroupID(1 + int(m.Group)%w.plan.Groups)
 	}
-	// Corrupt a misdelivered notice, so that a replica that reads it reports an error. A valid one seldom does visible
-	// harm.
+	// Corrupt a misdelivered notice, so that a replica that reads it reports an error. Wrongly reading a valid notice would
+	// usually go undetected.
 	if m.Type == raft.MessageNotice && len(m.Notice) > 0 && (to.id != m.To || group != m.Group) && w.plan.Seed%2 == 0 {
 		m.Notice = []byte{m.Notice[0], invalidMessagePack}
 	}

@@ -18,11 +18,12 @@ type syncMode uint8
 
 const (
 	syncNever  syncMode = iota
-	syncAlways          // every process run
-	syncMostly          // each process run decides anew, which mixes the servers and turns the option on and off
+	syncAlways          // every server opts in at every start
+	syncMostly          // each server decides at random at every start whether to opt in
 )
 
-// addSyncs makes half of the durable plans opt in, and adds the loss of their storage to the faults.
+// addSyncs enables snapshots on demand in half of the plans with durable state machines, and adds FaultLostState faults
+// to those plans.
 func (p *Plan) addSyncs(r *rand.Rand) {
 	if p.Durable && r.IntN(2) == 0 {
 		p.optIn(r)
@@ -36,12 +37,13 @@ func (p *Plan) optIn(r *rand.Rand) {
 	}
 }
 
-// syncingMachine is a durable machine that has opted in.
+// syncingMachine is a durable machine that has opted in to snapshots on demand.
 type syncingMachine struct{ durableMachine }
 
 var _ statemachine.DurableSyncer = syncingMachine{}
 
-// durableMachineFor returns the state machine of a process run in a durable plan.
+// durableMachineFor returns the durable state machine for a starting replica. The plan determines whether it uses
+// snapshots on demand.
 func (r *replica) durableMachineFor(store *machineStore) statemachine.StateMachine {
 	w, m := r.host.world, durableMachine{r.machine, store}
 	if store.syncPointAtStart = 0; r.log.durable.snapshot.IsSyncPoint() {
@@ -91,7 +93,7 @@ func (h *host) loseState(f *Fault) bool {
 	if w.plan.syncs == syncNever || !h.up || h.restartPending || !w.hasSettledMemberships() {
 		return false
 	}
-	h.snapshotCorrupted = true // Treat it like a server with a corrupt snapshot: it may need the leader's.
+	h.snapshotCorrupted = true // As with a corrupt snapshot, the server may now need the leader's snapshot.
 	if f.N%2 == 0 {
 		h.replaceMachineStores(nil, f.For)
 		return true
@@ -115,7 +117,8 @@ func (w *world) hasSettledMemberships() bool {
 	})
 }
 
-// replaceMachineStores stops the server and replaces the storage of its state machines. Nil copies delete it.
+// replaceMachineStores stops the server and replaces the storage of its state machines. If copies is nil, the new storage
+// is empty.
 func (h *host) replaceMachineStores(copies []*machineStore, downFor time.Duration) {
 	h.crash(downFor)
 	h.world.traceBoth("the storage of the state machines of server %v is lost (replaced by an old copy: %t)", h, copies != nil)
@@ -152,7 +155,7 @@ func (o *groupOracle) checkRecoverable(r *replica, j replicacore.Job) {
 	}
 	pointer := r.log.durable.snapshot
 	if pointer.IsZero() || pointer.IsSyncPoint() {
-		return // checkSyncPoint has compared it with the storage
+		return // no file is needed; checkSyncPoint has already verified any sync point
 	}
 	list, err := h.store.files.List(o.group)
 	if err == nil && !slices.ContainsFunc(list, pointer.Same) {
@@ -160,7 +163,7 @@ func (o *groupOracle) checkRecoverable(r *replica, j replicacore.Job) {
 	}
 }
 
-// checkMissingState fails the run if a replica misses a state that no fault has taken away.
+// checkMissingState fails the run if a replica reports ErrStateMissing although no fault has removed its state.
 func (o *groupOracle) checkMissingState(r *replica, err error) {
 	if !errors.Is(err, apply.ErrStateMissing) {
 		return
@@ -179,7 +182,8 @@ func (m durableMachine) Query(q []byte) ([]byte, error) {
 	return m.machine.Query(q)
 }
 
-// checkSnapshotsOnDemand runs the calm scenarios of a plan in which every server has opted in.
+// checkSnapshotsOnDemand runs the scenarios for snapshots on demand, after the faults have ended. It does nothing unless
+// every server uses such snapshots.
 func (w *world) checkSnapshotsOnDemand() {
 	if w.failure != nil || w.plan.syncs != syncAlways {
 		return
@@ -212,7 +216,8 @@ func (w *world) writeToAllGroups(count int) {
 	}
 }
 
-// checkCommandsCauseNoSnapshot writes more than the smallest SnapshotLogBytes while no server needs a snapshot.
+// checkCommandsCauseNoSnapshot checks that log growth alone triggers no snapshot. It writes more than the smallest
+// SnapshotLogBytes while no server needs one.
 func (w *world) checkCommandsCauseNoSnapshot() {
 	taken := func() (sum int) {
 		for _, h := range w.hosts {
@@ -230,8 +235,8 @@ func (w *world) checkCommandsCauseNoSnapshot() {
 	}
 }
 
-// checkMemberCatchesUpAfterFullDisks lets a member fall behind, and return while all other disks are full. Once they
-// have space, it must get its snapshot sooner than the minute that a leader waits after a failed attempt.
+// checkMemberCatchesUpAfterFullDisks stops a member until it is behind, and restarts it while all other disks are full. Once they
+// have space, the member must get its snapshot sooner than the minute that a leader waits after a failed attempt.
 func (w *world) checkMemberCatchesUpAfterFullDisks() {
 	if w.failure != nil || slices.ContainsFunc(w.oracle.groups, func(o *groupOracle) bool {
 		return len(o.committedMembership().Membership.Voters) < 3
@@ -260,7 +265,8 @@ func (w *world) checkMemberCatchesUpAfterFullDisks() {
 	w.waitForPreferredLeaders()
 }
 
-// checkAllButOneLoseState restarts all servers. All but one voter lose their state, and that voter has the shortest log.
+// checkAllButOneLoseState checks that the groups recover from a restart in which every server loses its state machines'
+// storage, except the voter with the shortest log.
 func (w *world) checkAllButOneLoseState() {
 	if w.failure != nil {
 		return
@@ -292,8 +298,8 @@ func (w *world) checkAllButOneLoseState() {
 	w.waitForPreferredLeaders()
 }
 
-// hasEntriesAfter reports whether the server's logs overlap with those of the other server. If not, only a lost state
-// machine had the entries between them.
+// hasEntriesAfter reports whether h's logs overlap with those of other. If not, the entries in the gap survive only in a
+// state machine, and would be lost with it.
 func (h *host) hasEntriesAfter(other *host) bool {
 	for _, o := range h.world.oracle.groups {
 		state, err := h.store.log().Load(o.group)

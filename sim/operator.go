@@ -122,7 +122,7 @@ func (q *adminCall) requestChange(r *replica) {
 	anyCorrupted := slices.ContainsFunc(q.world.hosts, func(h *host) bool { return h.snapshotCorrupted })
 	c.Forced, c.Cancel = q.Forced && !anyCorrupted, q.Kind == AdminCancel
 	if q.N%3 == 0 && q.tries == 1 { // Make the change conditional on the current membership, also for all retries.
-		// The initial membership has index 0, which From cannot express.
+		// Use FromBootstrap for the initial membership, because From cannot express index 0.
 		q.change.From = max(r.seen.membershipIndex, raft.FromBootstrap)
 		c.From = q.change.From
 	}

@@ -52,9 +52,9 @@ type groupOracle struct {
 	acknowledged     uint64            // the highest change count in any answer to a caller
 	acknowledgements []acknowledgement // each increase of acknowledged, with its time
 
-	upload    wire.Upload // the upload that the committed entries leave open
+	upload    wire.Upload // the rollback upload that is open as of the latest committed entry
 	rollbacks []*rollback // the rollbacks whose last entry is committed, in order
-	// sessionsFirstUsed holds the first committed command of each session.
+	// sessionsFirstUsed holds the index of the first committed command of each session.
 	sessionsFirstUsed map[uint64]raft.Index
 
 	rules           []rulesAt // the committed upgrade entries, in order

@@ -57,7 +57,7 @@ type op struct {
 	returned            time.Duration
 	acknowledgedAtStart uint64 // the highest change count that any caller had seen when the call started
 	clientSeenAtStart   uint64 // the highest change count that this call's client had seen when the call started
-	changeNumber        uint64 // the change that executed this command; 0 if it has not been executed
+	changeNumber        uint64 // the number of the state change that this command made; 0 if it has not been executed
 	executedAt          time.Duration
 	ended               bool
 	refused             bool
@@ -290,8 +290,8 @@ func (o *groupOracle) acknowledgedBefore(at time.Duration) uint64 {
 	return o.acknowledgements[k-1].count
 }
 
-// mustBeLinearizable reports whether a call belongs in the linearizability check. A lease read does only if the clocks
-// stay within the drift bound.
+// mustBeLinearizable reports whether a call belongs in the linearizability check. A lease read is included only if the
+// clocks stay within the drift bound.
 func (k *op) mustBeLinearizable() bool {
 	switch k.consistency.Level {
 	case raft.Linearizable:

@@ -16,17 +16,17 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// feedReader reads the feed of one replica after each of its turns. It starts at the first entry in every process run,
-// so it also reads what the server knows only from its record.
+// feedReader reads the feed of one replica after each of its turns. It starts at the first entry in every process run, so
+// it also reads entries from before the restart, for which the server depends on its stored feed record.
 type feedReader struct{ from, chain uint64 }
 
 // feedRecordModel is what the oracle knows about the feed's records on one store.
 type feedRecordModel struct {
 	store raft.StoreID
-	// incomplete is set once a write or a read of a record may have failed, or a release has used the store.
+	// incomplete is set once a write or a read of a record may have failed, or a simulated earlier release has used the store.
 	incomplete bool
-	// logFirst is the highest first index that each log has had. An offered snapshot counts as a cut of the log, because
-	// the server may keep the entries that it covers, but does not execute them.
+	// logFirst is the highest first index that each log has had. An offered snapshot counts as a compaction, because even
+	// if the server keeps the entries that the snapshot covers, it does not execute them.
 	logFirst map[raft.GroupID]raft.Index
 }
 
@@ -43,13 +43,14 @@ func (h *host) feedRecords() *feedRecordModel {
 	return m
 }
 
-// mayFailReads reports whether a fault may be waiting for a read. The oracle must leave such a fault to the server.
+// mayFailReads reports whether an injected fault may make the next read fail. The oracle must not read then, so that the
+// server is the one to hit the fault.
 func (h *host) mayFailReads() bool {
 	return h.expectedDiskError != nil || h.logCorrupted || h.damageExpected
 }
 
-// lacksFeed reports whether this process run treats the store as a release does: it neither writes the feed's record nor
-// stamps the transactions of a durable machine.
+// lacksFeed reports whether this process run simulates an earlier release, which has no feed. Such a run neither writes
+// the feed's record nor stamps the transactions of a durable machine.
 func (h *host) lacksFeed() bool {
 	return mixHash(h.world.plan.Seed, uint64(h.number)<<32+uint64(h.incarnation))%8 == 0
 }
@@ -72,7 +73,7 @@ func (f filesWithoutFeed) WriteRecord(group raft.GroupID, name string, value []b
 	return f.Files.WriteRecord(group, name, value)
 }
 
-// removeFeedStamp changes the records of a transaction to those that a release writes.
+// removeFeedStamp clears the field Sessions in a transaction's applied record, to match what a release without a feed writes.
 func removeFeedStamp(records []statemachine.Record) {
 	for i, r := range records {
 		if at, err := wire.DecodeApplied(r.Value); string(r.Key) == "a" && err == nil {
@@ -82,7 +83,7 @@ func removeFeedStamp(records []statemachine.Record) {
 	}
 }
 
-// checkFeed reads the entries that the replica has executed since its last turn.
+// checkFeed checks the feed's items for the entries that the replica has executed since its last turn.
 func (o *groupOracle) checkFeed(r *replica, st *replicaState, work *replicacore.Work) {
 	h, w := r.host, o.world
 	records := h.feedRecords()

@@ -221,7 +221,7 @@ func (w *world) wrongRemovalStatus() string {
 				continue
 			}
 			switch st.Refused.Reason {
-			// A removed server is unrecognized if its id now has another store.
+			// Also accept RefusalUnrecognizedStore, which a removed server gets if its id now belongs to another store.
 			case raft.RefusalRemoved, raft.RefusalUnrecognizedStore:
 			default:
 				return sprintf("group %d: server %v was removed, but uses the membership %s and reports %q", o.group, h, describeMembership(st.Status.Membership), st.Refusal)

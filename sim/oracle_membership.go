@@ -138,9 +138,9 @@ func (o *groupOracle) recordCommittedMemberships(r *replica, commit raft.Index) 
 	}
 }
 
-// validateSuccessor returns an error if membership now must not follow membership was in a log. Their majorities must
-// overlap. Therefore either the voters are unchanged, or now is a joint membership whose outgoing set is the previous
-// voters. The joint phase must end with its incoming set.
+// validateSuccessor returns an error if the second membership may not directly follow the first in a log. Their
+// majorities must overlap. Therefore either the voters are unchanged, or the second is a joint membership whose outgoing
+// set is the previous voters. The joint phase must end with its incoming set.
 func validateSuccessor(was, now raft.Membership) error {
 	same := func(a, b []raft.Member) bool {
 		return slices.EqualFunc(a, b, func(x, y raft.Member) bool { return x.ID == y.ID && x.Store == y.Store })

@@ -11,7 +11,7 @@ import (
 	"github.com/oarlock/oarlock/transport"
 )
 
-// checkSentMessage checks, at the moment of sending, that the sender's disk supports everything that a message claims.
+// checkSentMessage checks, at the moment of sending, that the sender has durably saved all the state that a message reports.
 func (o *groupOracle) checkSentMessage(r *replica, m *raft.Message) {
 	w, hard := o.world, r.log.durable.hard
 	o.messages++
@@ -169,7 +169,8 @@ func (o *groupOracle) observeEvent(r *replica, e *server.Event) {
 }
 
 // checkDroppedMessage handles a message that was dropped as malformed. Unless a fault has corrupted or misrouted
-// messages, the sender is at fault and the run fails. Only notices for another replica are corrupted, so none is read.
+// messages, the sender is at fault and the run fails. A malformed notice always fails the run: the simulator corrupts
+// only misrouted notices, which a replica must not decode.
 func (o *groupOracle) checkDroppedMessage(r *replica, from raft.ServerID, why string) {
 	if strings.HasPrefix(why, "notice with topic") {
 		o.world.fail(checkWellFormed, "server %v group %d reads a notice that is invalid or meant for another replica: %s", r.host, o.group, why)

@@ -16,8 +16,8 @@ const backupMarkBytes = 4
 // errUnrestorable is the error with which the state machine refuses the backup of courseUnrestorable.
 var errUnrestorable = errors.New("sim: the state machine cannot restore this backup")
 
-// modelUpload advances the model of the group's upload by one committed entry, and notes the entry that must replace
-// the state.
+// modelUpload applies one committed entry to the oracle's model of the group's rollback upload. If the entry finishes an
+// upload, it records that the rollback must happen there.
 func (o *groupOracle) modelUpload(i raft.Index, e *entryInfo) {
 	w, u := o.world, &o.upload
 	if u.ID != 0 && e.time >= u.Time+int64(wire.UploadIdle) {
@@ -45,7 +45,7 @@ func (o *groupOracle) modelUpload(i raft.Index, e *entryInfo) {
 	}
 }
 
-// restoreBackup is called after the machine has read a backup; before is its previous state. In a trial, the machine
+// restoreBackup is called after the machine has read a backup; before is its previous state. In a trial restore, the machine
 // keeps the backup's state, and must not be used. Otherwise restoreBackup records the rollback as the next change.
 func (m *machine) restoreBackup(b *rollback, before *machineState) error {
 	o, w := m.oracle, m.oracle.world
@@ -71,7 +71,7 @@ func (m *machine) restoreBackup(b *rollback, before *machineState) error {
 	return nil
 }
 
-// recordRollback gives every key the value that the oracle has recorded for the index of the backup.
+// recordRollback resets each key's expected value to its value at the backup's index.
 func (o *groupOracle) recordRollback(b *rollback, count uint64) {
 	o.world.countSituation(sawRollback)
 	b.changeNumber, b.executedAt = count, o.world.now

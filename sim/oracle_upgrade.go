@@ -10,13 +10,13 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// rulesAt is a committed upgrade entry.
+// rulesAt holds the rules (such as version and schema) that a committed upgrade entry sets, and the entry's index.
 type rulesAt struct {
 	wire.Rules
 	index raft.Index
 }
 
-// rulesAfter returns the rules that are active after a committed entry.
+// rulesAfter returns the group's version, schema and upgrade state after the committed entry at index.
 func (o *groupOracle) rulesAfter(index raft.Index) wire.Rules {
 	for _, at := range slices.Backward(o.rules) {
 		if at.index <= index {
@@ -28,15 +28,15 @@ func (o *groupOracle) rulesAfter(index raft.Index) wire.Rules {
 
 func (o *groupOracle) activeRules() wire.Rules { return o.rulesAfter(o.commitMax) }
 
-// contact is what a replica has received from one program on one host.
+// contact records that a replica has received messages from a host while that host ran a given release (program).
 type contact struct {
 	host    *host
 	program *program
-	noticed bool          // a notice has arrived, which may have been the report
+	noticed bool          // a MessageNotice has arrived; it may have reported the supported versions
 	lastAt  time.Duration // the local time of the latest message
 }
 
-// recordContact records a message of the coming turn.
+// recordContact updates the replica's contact with the sender of m, a message that its next turn will handle.
 func (r *replica) recordContact(m *raft.Message) {
 	from := r.host.world.hostOf(raft.Member{ID: m.From, Store: m.FromStore})
 	if from == nil || from.programByRun[m.FromRun] == nil {
@@ -74,7 +74,8 @@ func (o *groupOracle) checkNewEntry(r *replica, st *replicaState, e *entryInfo) 
 	}
 	for _, m := range st.membership.Members() {
 		h := w.hostOf(m)
-		// A new group may use the reports from its bootstrap, however old they are.
+		// A member's report of its supported versions must be recent, unless the group is not finalized: a new group may use
+		// the reports from its bootstrap.
 		reported := func(c contact) bool {
 			recent := r.host.localTime()-c.lastAt <= w.plan.ElectionTimeoutMax
 			return c.host == h && c.noticed && (recent || !was.Finalized) && c.program.supports(was, next)
@@ -86,7 +87,8 @@ func (o *groupOracle) checkNewEntry(r *replica, st *replicaState, e *entryInfo) 
 	}
 }
 
-// modelRules advances the model of the group's rules by one committed entry.
+// modelRules checks a committed entry against the group's upgrade state. If it is an upgrade entry, modelRules also
+// records the rules that it sets.
 func (o *groupOracle) modelRules(i raft.Index, e *entryInfo) {
 	w, was := o.world, o.rulesAfter(i)
 	if e.kind == raft.KindCommand && !was.Finalized && w.mustHaveFinalized() {
@@ -104,7 +106,8 @@ func (o *groupOracle) modelRules(i raft.Index, e *entryInfo) {
 		w.fail(checkActivation, "group %d goes from %+v to %+v at entry %d", o.group, was, next, i)
 	case was.Held && next.Held && activates, was.Held && !next.Held && !sent[server.UpgradeRelease]:
 		w.fail(checkHold, "group %d is held, but goes from %+v to %+v at entry %d", o.group, was, next, i)
-	// A program without version 1 cannot run in a group that is not finalized, so it does not wait for the operator.
+	// Require an operator's request only for version 1. A program without version 1 cannot run in an unfinalized group, so
+	// it finalizes without being asked.
 	case !was.Finalized && next.Version == 1 && w.plan.upgrade.manualFinalize && !sent[server.UpgradeFinalize] && !sent[server.UpgradeFinalizeHeld]:
 		w.fail(checkHold, "group %d is finalized at entry %d, although no operator has asked for that", o.group, i)
 	case !was.Finalized && len(o.changes) > 0:
@@ -116,14 +119,16 @@ func (o *groupOracle) modelRules(i raft.Index, e *entryInfo) {
 	}
 }
 
-// mustHaveFinalized reports whether nothing so far can have kept a new group from finalizing by itself.
+// mustHaveFinalized reports whether a new group must have finalized automatically: finalization is not manual, no server
+// is old, and there has been no fault, restart or change of program.
 func (w *world) mustHaveFinalized() bool {
 	return w.faults == 0 && !w.plan.upgrade.manualFinalize && !slices.ContainsFunc(w.hosts, func(h *host) bool {
 		return h.incarnation > 1 || h.incarnation == 1 && !h.up || h.program.oldServer || h.program != w.plan.upgrade.initialProgram(h.number)
 	})
 }
 
-// checkAdmitted checks the first execution of a command against the verdict of the leader that appended it.
+// checkAdmitted checks, at a command's first execution, that the leader's admission check accepted it under the version
+// and schema that are active at its entry.
 func (o *groupOracle) checkAdmitted(at entryID) {
 	e := o.entries[at]
 	if a := e.admission; a.program != nil && (a.rejected || a.rules != a.program.view(o.rulesAfter(at.index))) {
@@ -132,7 +137,8 @@ func (o *groupOracle) checkAdmitted(at entryID) {
 	}
 }
 
-// unfitVoter checks that a leader starts no joint phase for a new voter that has never had a program for the active rules.
+// unfitVoter returns an error if a leader starts a joint membership change that adds a voter, although no program that
+// the leader has seen on that server can run the active version and schema.
 func unfitVoter(r *replica, st *replicaState) error {
 	if st.role != raft.RoleLeader || !st.membership.Joint() || r.seen.membership.Joint() || r.seen.role != raft.RoleLeader {
 		return nil

@@ -23,7 +23,7 @@ type Plan struct {
 	Groups  int
 	Shape   Shape
 	Batches bool // the application takes its commands in batches
-	Durable bool // the application has storage of its own
+	Durable bool // the application stores its state durably itself
 	// Segments stores logs as segments on simulated disks. Otherwise they are in memory.
 	Segments bool
 
@@ -90,7 +90,7 @@ const (
 	CallSet    CallKind = 1
 	CallSwap   CallKind = 2
 	CallAppend CallKind = 3
-	CallLarge  CallKind = 4 // its result is over the limit
+	CallLarge  CallKind = 4 // a command whose result exceeds the size limit
 	CallDue    CallKind = 5 // sets a timer in cluster time
 	CallRead   CallKind = 6
 	CallLocal  CallKind = 7
@@ -109,15 +109,15 @@ var callNames = [...]string{
 // String returns the kind's name.
 func (k CallKind) String() string { return callNames[k] }
 
-// Call is one call of a client.
+// Call is a request that a client is planned to make.
 type Call struct {
-	At          time.Duration // since the run began
+	At          time.Duration // start time, measured from the beginning of the run
 	Client      int           // index into Plan.Clients
 	Kind        CallKind
 	Key         uint8
 	Size        int              // size of the command in bytes; servers must refuse a size above CommandBytesMax
 	Cancel      time.Duration    // time after which the call is cancelled; zero: never
-	Consistency raft.Consistency // of a read
+	Consistency raft.Consistency // the consistency level, if the call is a read
 	Input       []byte           // the command or query, if the run tests a user's state machine
 }
 
@@ -219,8 +219,8 @@ func (p *Plan) chooseReadConsistency(r *rand.Rand) {
 // readOwnWrites is a bounded read with no age limit. The read only has to include what its client has seen.
 var readOwnWrites = raft.Consistency{Level: raft.Bounded, MinIndex: 1}
 
-// addReadsAfterErrors makes each client that reads from any server read right after a CallLarge. That command is
-// executed although the client receives an error, so the read must include it.
+// addReadsAfterErrors turns the call after each CallLarge into a read, for clients with ReadAny. A CallLarge is executed
+// although the client receives an error, so the read must see its effect.
 func (p *Plan) addReadsAfterErrors() {
 	large := make([]bool, len(p.Clients))
 	for i := range p.Calls {

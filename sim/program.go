@@ -13,7 +13,7 @@ import (
 // program is one release of the simulated application.
 type program struct {
 	number          int    // its position in upgradePlan.programs
-	lowest, highest uint64 // zero if it declares no versions
+	lowest, highest uint64 // range of supported versions; zero if it declares none
 	schema          []string
 	admits          bool
 	// oldServer stands for oarlock 0.2.0: the server exchanges no notices, and cannot execute an upgrade entry.
@@ -24,7 +24,7 @@ func (p *program) implements(version uint64) bool {
 	return max(p.lowest, 1) <= version && version <= max(p.highest, 1)
 }
 
-// machineRules are the version and the schema that a machine was told, or that its state follows.
+// machineRules is a version and a schema: either those last set on a machine, or those that its state conforms to.
 type machineRules struct {
 	version uint64 // 0 if the program declares no versions
 	schema  uint64 // a hash of the items; 0 if there are none
@@ -112,14 +112,14 @@ func (m *machine) failRules(format string, args ...any) {
 	m.oracle.world.fail(checkRules, "server %d group %d %s", m.server, m.oracle.group, fmt.Sprintf(format, args...))
 }
 
-// checkTold checks that the machine was told the rules that its state follows.
+// checkTold checks that the version and schema from SetVersion and SetSchema match those of the machine's state.
 func (m *machine) checkTold(what string) {
 	if m.told != m.rules {
 		m.failRules("%s with a state of the rules %+v, but was told %+v", what, m.rules, m.told)
 	}
 }
 
-// checkRulesAt checks that the machine executes an entry under the rules of the committed log.
+// checkRulesAt checks that the machine has the version and schema that the committed log prescribes at index.
 func (m *machine) checkRulesAt(index uint64) {
 	m.checkTold("executes an entry")
 	want := m.oracle.rulesAfter(raft.Index(index))
@@ -128,7 +128,7 @@ func (m *machine) checkRulesAt(index uint64) {
 	}
 }
 
-// admission is the verdict of a leader's state machine on a command.
+// admission is the result of the leader's admission check for one command.
 type admission struct {
 	program  *program
 	rules    machineRules
@@ -137,11 +137,11 @@ type admission struct {
 
 var errNotAdmitted = errors.New("sim: the program rejects this command")
 
-// AdmitsCommands implements apply.BatchAdmitter, with which each program can decide whether it has an admission check.
+// AdmitsCommands implements apply.BatchAdmitter. It reports whether the running program has an admission check.
 func (m *machine) AdmitsCommands() bool { return m.program.admits }
 
-// AdmitBatch implements apply.BatchAdmitter. Each release rejects other commands. Probes always pass, because the checks
-// of the recovery phase need their log entries.
+// AdmitBatch implements apply.BatchAdmitter. Which commands it rejects depends on the release. It accepts probes (the
+// simulator's own commands), because the checks of the recovery phase need their log entries.
 func (m *machine) AdmitBatch(commands [][]byte, refusals []error) {
 	w := m.oracle.world
 	m.checkNotOnTrial("admits a command")
@@ -162,7 +162,7 @@ func (m *machine) AdmitBatch(commands [][]byte, refusals []error) {
 // Application implements statemachine.Identified.
 func (m *machine) Application() (name, version string) { return m.oracle.world.plan.application, "" }
 
-// supports reports whether a server with this program would let a group go from one set of rules to the next.
+// supports reports whether a server running p allows its group to change from the version and schema in was to those in next.
 func (p *program) supports(was, next wire.Rules) bool {
 	has := func(item string) bool { return slices.Contains(p.schema, item) }
 	lacksAdded := slices.ContainsFunc(next.Schema, func(item string) bool { return !has(item) && !slices.Contains(was.Schema, item) })

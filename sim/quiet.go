@@ -20,10 +20,11 @@ var (
 	checkQuietDisk     = &check{116, "a quiet leader whose server's disk hangs transfers leadership", nil}
 )
 
-// manyGroups is the number of groups in the runs that have the most.
+// manyGroups is the largest number of groups in a run.
 const manyGroups = 6
 
-// chooseManyGroups gives some small clusters more groups than slots. It must run before clients are added.
+// chooseManyGroups raises the number of groups in some small clusters, so that they can run out of election slots. It
+// must run before clients are added.
 func (p *Plan) chooseManyGroups(r *rand.Rand) {
 	if p.Groups == 3 && p.Servers <= 4 && r.IntN(2) == 0 {
 		p.Groups = manyGroups
@@ -41,8 +42,8 @@ type beatLoop struct {
 
 // quietWatch is the oracle's record of a quiet replica.
 type quietWatch struct {
-	orphanedBeats int           // for how many of its server's beats it has been quiet without a reason
-	oldAnswerAt   time.Duration // the local time at which a member without beats last answered its heartbeat
+	orphanedBeats int           // consecutive beats of its server at which hasReasonToBeQuiet was false
+	oldAnswerAt   time.Duration // local time of the last heartbeat response from a member too old for beats
 }
 
 // useLinks enables links and beats, unless the process is an old server. It runs before the first turn of a process.
@@ -117,11 +118,12 @@ func (r *replica) recordBeat(m *raft.Message) {
 	}
 }
 
-// checkWakeUps checks that no wake-up is lost. It counts this server's beats and not time, so it holds during pauses,
-// clock faults and every fault of the network.
+// checkWakeUps checks that no replica stays quiet for long when it should wake up. It measures in this server's beats
+// instead of time, so the check is valid during pauses, clock faults and network faults.
 func (h *host) checkWakeUps() {
 	w, p := h.world, h.world.plan
-	// A beat that was sent before the wake-up is good for less than one timeout, and keeps the link up for another.
+	// Allow two election timeouts: a beat sent before the wake-up is accepted for less than one timeout, and then keeps the
+	// link up for a second timeout.
 	limit := int(2*p.ElectionTimeoutMin/p.HeartbeatInterval) + 3
 	for _, r := range h.replicas {
 		if !r.seen.quiet || r.seen.stopped || r.hasReasonToBeQuiet() {
@@ -168,7 +170,7 @@ func (r *replica) hasReasonToBeQuiet() bool {
 	return leader != nil && leader.seen.role == raft.RoleLeader && leader.seen.quiet
 }
 
-// recordOldAnswer records a heartbeat response from a running member whose version has no beats.
+// recordOldAnswer records the time of a heartbeat response from a running member whose release is too old to send beats.
 func (r *replica) recordOldAnswer(m *raft.Message) {
 	w := r.host.world
 	if m.Type != raft.MessageHeartbeatResponse || m.Term != r.seen.term || w.counts.faults[FaultGarbage]+w.counts.faults[FaultMisroute] > 0 {
@@ -182,7 +184,7 @@ func (r *replica) recordOldAnswer(m *raft.Message) {
 func senderOf(m *raft.Message) raft.Member { return raft.Member{ID: m.From, Store: m.FromStore} }
 
 // observeQuiet records, after each turn, whether the replica has gone quiet or woken up. It fails the run if a leader
-// goes quiet although a member without beats has just answered.
+// goes quiet although a member that is too old to send beats has just answered a heartbeat.
 func (r *replica) observeQuiet(st *replicaState) {
 	w := r.host.world
 	if st.term != r.seen.term || st.membershipIndex != r.seen.membershipIndex {
@@ -234,7 +236,7 @@ func (w *world) checkQuietGroups() {
 		w.checkQuietLeaderStops, w.checkQuietLeaderDiskHangs, w.checkQuietLeaderCrashes, w.checkQuietFollowerRestarts,
 		w.checkQuietFollowerIsCutOff,
 	} {
-		// Run only one of the last three, because other faults cause similar situations.
+		// Run only one of the last three scenarios, because other faults cause similar situations.
 		if k >= 2 && uint64(k-2) != w.plan.Seed/2%3 {
 			continue
 		}
@@ -258,7 +260,7 @@ func (w *world) checkQuietLeaderCrashes(leader *replica, _ *host) {
 	w.checkQuietLeaderFails(leader, func() { leader.host.crash(time.Hour) })
 }
 
-// checkQuietLeaderStops stops only the leader's replica, and loses the first beat that reports it.
+// checkQuietLeaderStops stops the leader's replica but not its server, and drops the first beat that reports the stop.
 func (w *world) checkQuietLeaderStops(leader *replica, _ *host) {
 	w.checkQuietLeaderFails(leader, func() {
 		leader.host.restartPending = true // Do not restart the process yet, so that its beats continue.
@@ -280,7 +282,8 @@ func (w *world) waitForQuiet(g int) {
 	})
 }
 
-// checkQuietLeaderFails lets a group rest, and then ends its leader.
+// checkQuietLeaderFails leaves a quiet group idle, and then calls fail to stop its leader. A new leader must be elected,
+// and its cluster time must include the idle period.
 func (w *world) checkQuietLeaderFails(leader *replica, fail func()) {
 	g, timeout := int(leader.group-1), w.plan.ElectionTimeoutMax
 	began, term, clusterTime := w.now, leader.seen.term, leader.seen.time
@@ -329,13 +332,13 @@ func (w *world) checkQuietFollowerRestarts(leader *replica, follower *host) {
 	w.checkSameLeader(leader, term)
 }
 
-// planResult is the Completion of a dry run.
+// planResult is the Completion for the dry run of a membership change.
 type planResult struct{ unsafe string }
 
 // Complete implements server.Completion.
 func (p *planResult) Complete(result []byte, err error) {
 	if err != nil {
-		return // Ignore the error: the rules about leaders and answers cover it.
+		return // Ignore the error: other checks detect a missing leader or answer.
 	}
 	if plan, err := server.ParsePlan(result); err != nil {
 		p.unsafe = err.Error()
@@ -344,7 +347,8 @@ func (p *planResult) Complete(result []byte, err error) {
 	}
 }
 
-// planRemovalOf returns why the leader would refuse to remove a server as unsafe, or "".
+// planRemovalOf asks the leader for a dry run of removing h. It returns the reason if the removal is refused as unsafe,
+// and otherwise "".
 func (r *replica) planRemovalOf(h *host) string {
 	var plan planResult
 	r.inputs.PlanMembership(raft.MembershipChange{Changes: []raft.Change{{Kind: raft.ChangeRemove, Member: raft.Member{ID: h.id}}}}, &plan)
@@ -370,7 +374,8 @@ func (w *world) checkSameLeader(leader *replica, term raft.Term) {
 	}
 }
 
-// checkQuietLeaderDiskHangs lets a write of the first group hang on the server of another group's quiet leader.
+// checkQuietLeaderDiskHangs makes a log write of the first group hang on the leader's server. The quiet leader, which
+// belongs to another group, must then give up leadership.
 func (w *world) checkQuietLeaderDiskHangs(leader *replica, _ *host) {
 	h, timeout := leader.host, w.plan.ElectionTimeoutMax
 	if !w.isMember(0, h) || w.leaderOf(0) == nil {

@@ -8,8 +8,8 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// Timeouts of the recovery phase. They are long because a client may first have to notice a dead connection, and
-// because a leader takes a snapshot at most once a minute for a follower that cannot restore its own.
+// Timeouts of the recovery phase. They are long because a client may first have to notice a dead connection, and because
+// a leader takes a snapshot at most once a minute for a follower that cannot restore its own snapshot.
 const (
 	baseAnswerTimeout       = 20 * time.Second
 	pendingCallTimeout      = 5 * time.Second
@@ -79,7 +79,8 @@ func (w *world) runRecoveryPhase() {
 	w.checkLogBudgets()
 	w.checkUnfitServerIsRefused()
 	w.checkDefectIsFound()
-	// The final states can be compared only if no write is under way. The last raced command must reach the log first.
+	// Stop injecting racing commands, and let the last one reach the log. The final states can be compared only if no write
+	// is in progress.
 	w.racesEnded = true
 	w.runUntil(w.now + timeout)
 	// Wait again, because messages that arrived out of order are resent only after a few heartbeats.
@@ -177,7 +178,7 @@ func (w *world) waitForSince(began, within time.Duration, c *check, missing func
 	}
 }
 
-// missingLeader names a group without a leader that a majority follows, or returns "".
+// missingLeader returns "" if every group has a leader that a majority follows. Otherwise it names a group that does not.
 func (w *world) missingLeader() string {
 	for g, o := range w.oracle.groups {
 		if w.leaderOf(g) == nil {
@@ -205,11 +206,12 @@ func (w *world) pendingChange() string {
 	return ""
 }
 
-// priorityDelayTimeoutsMax is the longest delay of a transfer to a server with a higher priority, in election timeouts.
+// priorityDelayTimeoutsMax is the longest time for which a leader delays transferring leadership to a server with a
+// higher priority, in election timeouts.
 const priorityDelayTimeoutsMax = 5 << 4
 
-// waitForPreferredLeaders waits for the transfers that priorities cause after a scenario. Scenarios move leadership
-// back and forth, and each quick return doubles a leader's delay.
+// waitForPreferredLeaders waits until every group's leader has the highest priority. That can take long: scenarios move
+// leadership back and forth, and a leader doubles its delay before a transfer each time leadership quickly returns to it.
 func (w *world) waitForPreferredLeaders() {
 	w.waitFor(convergenceTimeout+priorityDelayTimeoutsMax*w.plan.ElectionTimeoutMax, checkPriority, w.wrongLeaderPriority)
 }
@@ -382,9 +384,9 @@ func (r *replica) countOverdue() (count int) {
 	return count
 }
 
-// convergenceCondition returns a condition for waitFor that describes how the members of a group still differ. A group
-// is never completely idle, because clients keep their sessions alive. The members therefore count as converged once
-// each has executed the log that the leader had when the condition first saw it.
+// convergenceCondition returns a condition for waitFor that describes how the members of a group still differ. A group is
+// never completely idle, because clients keep their sessions alive. So the condition records the leader's last index
+// once, and only requires each member to execute the log up to there.
 func (w *world) convergenceCondition() func() string {
 	targets := make([]raft.Index, len(w.oracle.groups))
 	return func() string {

@@ -106,8 +106,8 @@ func (w *world) checkAllDisksFull(leader *replica, voters []*host) {
 	}
 	kept := new(keepAliveCompletion)
 	leader.inputs.Propose(server.Proposal{Group: leader.group, Kind: raft.KindSession, Session: 1, Keep: true}, kept)
-	// A quiet leader may still wait for a slot. The command then wakes it, and it hands over to a follower that has not
-	// reported its full disk yet.
+	// Tolerate a leader change if the leader is still quiet, waiting for a slot. The command then wakes it, and it
+	// transfers leadership to a follower that has not reported its full disk yet.
 	wasQuiet := leader.core.Status().Quiet
 	k := w.tryCommand(timeout)
 	if wasQuiet && leader != w.leaderOf(0) {

@@ -12,7 +12,7 @@ import (
 // idleCommands is the number of commands that each group receives during checkIdlePeriod.
 const idleCommands = 8
 
-// recordDelay records a step that starts now and takes d, if a fault has made it longer than the normal maximum.
+// recordDelay extends delayedUntil to the end of a step that starts now and takes d, if d exceeds normalMax because of a fault.
 func (w *world) recordDelay(d, normalMax time.Duration) {
 	if d > normalMax {
 		w.delayedUntil = max(w.delayedUntil, w.now+d)

@@ -32,7 +32,7 @@ func (w *world) checkSingleFault() {
 }
 
 // checkCutOffFollower temporarily drops all messages from the leader to one follower. The follower keeps requesting
-// votes, but the other servers still follow the leader, so the leader must stay in office.
+// votes, but the other servers still follow the leader, so the leader must keep its leadership.
 func (w *world) checkCutOffFollower() {
 	o, leader := w.oracle.groups[0], w.leaderOf(0)
 	term := leader.seen.term

@@ -12,7 +12,8 @@ var checkTimerFires = &check{71, "restarts of all servers do not postpone a time
 // commandDueLate is like commandDue, with a delay of restartedTimer.
 const commandDueLate commandKind = 71
 
-// The timer of checkTimerAcrossRestarts is longer than any process run. Each run must keep half of its time.
+// The timer that checkTimerAcrossRestarts sets is longer than the time between two restarts. It fires within
+// restartedRunCount runs if at least half of each run's cluster time survives the restart.
 const (
 	restartedTimer    = 1800 * time.Millisecond
 	restartedRun      = 600 * time.Millisecond

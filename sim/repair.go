@@ -8,8 +8,8 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// repair is a server that replaces its own damaged store. A real server does the same with files and a client, and
-// raft.Repair makes the decisions for both. A server with several groups needs the consent of each group.
+// repair simulates a server that replaces its own damaged store. As in a real server, raft.Repair makes the decisions. If
+// the server has several groups, each group's leader must allow the replacement.
 type repair struct {
 	raft.Repair
 	world        *world
@@ -17,7 +17,7 @@ type repair struct {
 	replacement  *host  // the host with the new store; nil until the old store has been moved away
 	done         []bool // by group: the repair has nothing left to do
 	abandoned    []bool // by group: the repair has stopped, and neither the old nor the new store is a member
-	requestCount []int  // by group: numbers the requests, so that only the answer to the latest one is used
+	requestCount []int  // by group: a counter that identifies the latest request; older answers are ignored
 	// firstAnswerDropped is set once the answer to the first change has been dropped. That makes the repair retry while
 	// its change is still in progress.
 	firstAnswerDropped bool
@@ -53,7 +53,7 @@ func (h *host) startRepair() {
 		w.after(5*w.plan.ElectionTimeoutMax, func() { p.requestMembers(0) })
 		return
 	}
-	p.retryLater(0) // The server may be in the middle of its start, so do not begin at once.
+	p.retryLater(0) // Begin after a delay, because the server may still be starting.
 }
 
 // requestMembers asks the leader of group g for the membership, and continues the repair with the answer.
@@ -125,7 +125,7 @@ func (p *repair) switchToNewStore() {
 		return
 	}
 	p.replacement = w.addHost(p.old.id)
-	p.replacement.program = p.old.program // It is the same process.
+	p.replacement.program = p.old.program // The process, and so its release, stays the same.
 	p.New = p.replacement.identity.Store
 	p.Address = address(p.replacement.number)
 	p.replacement.joinsLater, p.replacement.startScheduled = true, true
@@ -227,8 +227,8 @@ func (w *world) pendingRepair() string {
 	return ""
 }
 
-// replacementWasDamaged reports whether the new store was damaged in its turn. Such a store cannot finish joining. A real
-// server also needs an operator then, because it does not repair itself twice.
+// replacementWasDamaged reports whether the new store was damaged too. Such a store cannot finish joining. A real server
+// needs an operator in that case, because it does not repair itself twice.
 func (p *repair) replacementWasDamaged() bool {
 	return slices.ContainsFunc(p.world.repairs, func(later *repair) bool { return later.old == p.replacement })
 }

@@ -20,7 +20,7 @@ type replica struct {
 	previousMembership raft.Membership // the membership before the last turn
 	noticeSent         bool
 	syncs              bool // its state machine has opted in to snapshots on demand
-	snapshotFailed     bool // it has reported a problem with a snapshot, and may wait long before the next one
+	snapshotFailed     bool // it has reported a snapshot problem, so its next snapshot may be long delayed
 	contacts           []contact
 	feed               feedReader
 	quiet              quietWatch
@@ -29,14 +29,14 @@ type replica struct {
 	pendingWrites int                  // number of unanswered requests that wait for a log entry
 
 	waits         []heldWait
-	directWaits   int       // waiting queries that are not in waits
+	directWaits   int       // number of waiting queries that the waits field does not track
 	commitNotices []entryID // the entries that notices have reported as committed
 
 	inputs            replicacore.Inputs
 	machineStoreIndex raft.Index // the index that the state machine's own storage had reached at the start
 	queuedBytes       int64      // total size of the requests that have arrived since the last turn
 	turnScheduled     bool
-	alarmAt           time.Duration // the true time of the earliest timer; 0 if none is set
+	alarmAt           time.Duration // simulator time (not the host's clock) of the earliest timer; 0 if unset
 	jobQueues         [5][]replicacore.Job
 	fetch             *replicacore.FetchJob
 	nextFetch         *replicacore.FetchJob // a transfer that waits for the previous one to close its file
@@ -70,7 +70,7 @@ func (r *replica) runTurn() {
 	r.turnScheduled = false
 	h, w := r.host, r.host.world
 	r.oracle.recordIncomingMessages(r)
-	// Report a busy server half of the time. That has an effect only with several groups.
+	// Tell the replica half of the time that its server is busy. This input matters only with several groups.
 	if h.localTime()/time.Second%2 == 0 {
 		r.inputs.Busy()
 	}
@@ -129,7 +129,8 @@ func (r *replica) setAlarm(deadline time.Duration) {
 	})
 }
 
-// startJob adds a job to its queue. Each queue runs one job at a time, except that fills run concurrently.
+// startJob adds a job to its queue. Each queue runs one job at a time, except that fill jobs, which read log entries for
+// followers, run concurrently.
 func (r *replica) startJob(j replicacore.Job) {
 	switch lane := j.Lane(); lane {
 	case replicacore.LaneSave: // runTurn has already passed the job to the logWriter.
@@ -159,7 +160,7 @@ func (r *replica) runJobQueue(lane replicacore.Lane) {
 	})
 }
 
-// stepTime draws the duration of a job's next step, and reports it to the job, as a real server does.
+// stepTime chooses a random duration for a job's next step, and reports it to the job, as a real server does.
 func (r *replica) stepTime(j replicacore.Job) time.Duration {
 	d := r.stepDelay(j)
 	if timed, ok := j.(interface{ Took(time.Duration) }); ok {
@@ -221,8 +222,8 @@ func (r *replica) runJobStep(j replicacore.Job, next func()) {
 		_, r.machine.executing = j.(*replicacore.ApplyJob)
 		done := j.Step()
 		if h.store.lostPower() { // The power failed during the step.
-			// Allow incomplete feed records: unlike a real machine, the simulated one has committed after the power
-			// failed.
+			// Mark the feed records as possibly incomplete. Unlike a real state machine, the simulated one ran on after the
+			// power failed, and committed its changes.
 			if j.Lane() == replicacore.LaneApply {
 				h.feedRecords().incomplete = true
 			}

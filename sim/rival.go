@@ -7,33 +7,36 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// rivalKind says how a second cluster differs from the simulated one. Both have the same cluster id and server ids, and
-// the rival's messages reach the simulated servers as if an operator had added them to it.
+// rivalKind is how the rival, a second cluster, differs from the cluster under test. Both have the same cluster id and
+// server ids. The rival's messages reach the servers under test as if an operator had added those servers to the rival.
 type rivalKind uint8
 
 const (
 	rivalNone        rivalKind = iota
-	rivalHistory               // it was created separately
-	rivalApplication           // it runs another application; its messages carry no history, so only the name stops them
+	rivalHistory               // the rival was created separately, so its history id differs
+	rivalApplication           // only the application name reveals the rival; its messages have no history id
 )
 
 var rivalNames = [...]string{rivalHistory: "history", rivalApplication: "application"}
 
-// rivalTerms is added to the terms of the rival's messages, which makes every effect of such a message visible.
+// rivalTerms is added to the term of every message from the rival cluster, so that a server that accepts one can be
+// recognized by its term.
 const rivalTerms = 1 << 20
 
-// addRival names the application in half of the plans, and gives a tenth of the plans a rival.
+// addRival adds a rival (a second cluster with the same ids) to a tenth of the plans. It also sets an application name in
+// half of the plans.
 func (p *Plan) addRival(r *rand.Rand) {
 	if r.IntN(10) == 0 {
 		p.rival = pick(r, rivalHistory, rivalApplication)
 	}
-	// Against a rival application, always set a name, because an unnamed application would accept the rival.
+	// Always set a name if the rival cluster runs a different application, because servers without an application name
+	// would accept its messages.
 	if r.IntN(2) == 0 || p.rival == rivalApplication {
 		p.application = "simulated"
 	}
 }
 
-// startRival runs the rival as a world of its own, in step with this one, until the faults end.
+// startRival runs the rival cluster in a separate world, whose clock follows w's, until the faults end.
 func (w *world) startRival() {
 	if w.plan.rival == rivalNone {
 		return
@@ -64,8 +67,8 @@ func (w *world) startRival() {
 	advance()
 }
 
-// receiveFromRival delivers a copy of one of the rival's messages to the server with the same id. A server without a
-// history, or without a recorded name, may rightly follow the rival, and receives nothing.
+// receiveFromRival delivers a copy of a message from the rival cluster to the server with the same id. It skips a server
+// that has not recorded the history id or application name that it needs to reject the message.
 func (w *world) receiveFromRival(m raft.Message) {
 	to := w.findHost(m.To, raft.StoreID{})
 	if to == nil || !to.up || w.faultsEnded || m.Term == 0 || to.replicas[0].machine.program.oldServer {

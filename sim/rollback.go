@@ -20,23 +20,23 @@ import (
 // the replicas, in the order in which client.Client.Rollback sends them.
 type rollbackPlan struct {
 	backupAt, at time.Duration // when the backup is taken, and when the rollback starts
-	group        int           // from 0
+	group        int           // zero-based index of the group
 	server       int           // selects the member that runs the trial restore, and whether the backup has entries
 	course       rollbackCourse
 	// fault is injected after the first answer to the step faultAfter. If its Server is not leaderServer, it hits the
-	// server that runs the trial.
+	// server that runs the trial restore.
 	faultAfter wire.RollbackOp
 	fault      Fault
 }
 
-// rollbackCourse is what the operator does, or what goes wrong, in a rollback.
+// rollbackCourse selects how a rollback proceeds: normally, or with a particular mistake or failure.
 type rollbackCourse uint8
 
 const (
 	courseComplete     rollbackCourse = iota
-	courseUntried                     // a finish step is sent before the trial, and must be refused
-	courseCancelled                   // the upload is cancelled after the trial; a late finish step must be refused
-	courseUnrestorable                // the state machine refuses the backup, which stops the trial's server
+	courseUntried                     // a finish step is sent before the trial restore, and must be refused
+	courseCancelled                   // cancelled after the trial restore; a late finish step must be refused
+	courseUnrestorable                // the state machine refuses the backup, so the trial restore stops its server
 	courseAbandoned                   // the operator leaves during the upload, which must then expire
 )
 
@@ -85,22 +85,22 @@ type rollback struct {
 	*rollbackPlan
 	world  *world
 	oracle *groupOracle
-	number uint32 // from 1; it marks the backup, and is the token of the upload
+	number uint32 // id, starting at 1; written into the backup, and used as the upload's token
 
-	meta                raft.SnapshotMeta // of the backup
+	meta                raft.SnapshotMeta // the backup's snapshot metadata
 	stream, description []byte
-	unmarked            []byte // the snapshot as the server has written it
+	unmarked            []byte // the snapshot before markStream wrote the rollback's number into it
 	trialHost           *host
 	steppedAt           time.Duration // when a request last succeeded
 	upload              uint64
-	attempts            int // numbers the attempts, so that only the answer to the latest one is used
+	attempts            int // a counter that identifies the latest attempt; older answers are ignored
 	faultInjected       bool
 	ended               bool
 	lastErr             error
 
-	finishSentAt, acknowledgedAt time.Duration // 0 if that has not happened
+	finishSentAt, acknowledgedAt time.Duration // when the finish step was first sent and acknowledged; 0 until then
 	index                        raft.Index    // the committed entry that replaces the state; 0 if there is none
-	changeNumber                 uint64        // 0 until a server has executed that entry
+	changeNumber                 uint64        // the rollback's position among the group's changes; 0 until it is executed
 	executedAt                   time.Duration
 	keys                         [keysMax]keyVersion // the values in the backup
 }
@@ -108,7 +108,7 @@ type rollback struct {
 // rollbackTriesMax is the number of attempts after which the operator gives up a step.
 const rollbackTriesMax = 12
 
-// untriedHash stands in for the hash that a trial would have returned.
+// untriedHash stands in for the hash that a trial restore would have returned.
 const untriedHash = 1
 
 // scheduleRollbacks schedules the backups and rollbacks of the plan.
@@ -157,7 +157,7 @@ func (b *rollback) copySnapshot(r *replica) bool {
 	return b.markStream()
 }
 
-// markStream writes the rollback's number into the state that b.meta describes.
+// markStream writes the rollback's number into the end of b.stream, and updates b.description. It reports whether it succeeded.
 func (b *rollback) markStream() bool {
 	var err error
 	binary.BigEndian.PutUint32(b.stream[len(b.stream)-backupMarkBytes:], b.number)
@@ -178,7 +178,8 @@ func (b *rollback) trialReplica() *replica {
 	return b.trialHost.replicas[b.group]
 }
 
-// prepareTrial chooses the server for the trial, and makes it take the snapshot to which it returns afterwards.
+// prepareTrial chooses the server for the trial restore, and has it take a snapshot to return to afterwards. It then
+// begins the upload.
 func (b *rollback) prepareTrial() {
 	members := b.oracle.committedMembership().Membership.Members()
 	b.trialHost = b.world.hostOf(members[b.server%len(members)])
@@ -208,7 +209,7 @@ func (b *rollback) sendPart(offset uint64) {
 			w.fail(checkRollback, "group %d reports %d bytes of upload %d, but %d were sent", b.oracle.group, received, b.upload, end)
 		case b.course == courseAbandoned:
 			b.ended = true
-		case end < size && chance(w.clientRand, 0.1): // The answer was lost, so the part is repeated.
+		case end < size && chance(w.clientRand, 0.1): // Repeat the part, as if the answer had been lost.
 			b.sendPart(offset)
 		case end < size:
 			b.sendPart(end)
@@ -237,7 +238,7 @@ func (b *rollback) try() {
 	})
 }
 
-// finish sends the last step. Sometimes it repeats the step after its success, as a client does that lost the answer.
+// finish sends the finish step. Sometimes it repeats the step after it has succeeded, like a client that lost the answer.
 func (b *rollback) finish(hash uint64) {
 	w := b.world
 	b.step(wire.Rollback{Op: wire.RollbackFinish, Upload: b.upload, Hash: hash}, func(index uint64) {
@@ -363,8 +364,8 @@ func (w *world) completeLater(then func(result []byte, err error)) server.Comple
 	})
 }
 
-// waitForRollbacks waits for all rollbacks to end. A large state in small parts takes long, so the time limit counts
-// from the latest successful step, up to a bound.
+// waitForRollbacks waits for all rollbacks to end. Uploading a large state in small parts is slow, so it extends the
+// timeout while steps keep succeeding, by at most 10 times within.
 func (w *world) waitForRollbacks(within time.Duration) {
 	began := w.now
 	isAdvancing := func(b *rollback) bool { return w.now < max(began, b.steppedAt)+within/2 }
@@ -394,7 +395,7 @@ func (w *world) checkCalmRollback() {
 	if w.failure != nil || len(w.plan.rollbacks) == 0 || !w.allMembersHealthy(0) {
 		return
 	}
-	// A begin step with an unknown outcome may have been committed after the faults. Its upload must expire first.
+	// Wait for any open upload to expire. A begin step with an unknown outcome may have been committed after the faults ended.
 	w.waitForRollbacks(convergenceTimeout + 2*wire.UploadIdle)
 	b := w.newRollback(&rollbackPlan{server: int(w.plan.Seed % 8)})
 	b.takeBackup()

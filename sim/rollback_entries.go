@@ -57,7 +57,7 @@ func (b *rollback) addEntries() []byte {
 	return file.Bytes()
 }
 
-// store sends the backup to the trial's server, from an offset on.
+// store sends the backup file, starting at offset, to the server that runs the trial restore.
 func (b *rollback) store(file []byte, offset uint64) {
 	end := min(uint64(len(file)), offset+uint64(b.world.plan.CommandBytesMax-wire.RollbackOverhead))
 	b.step(wire.Rollback{Op: wire.RollbackStore, Upload: b.upload, Offset: offset, Data: file[offset:end]}, func(received uint64) {
@@ -80,7 +80,7 @@ func (b *rollback) replay(size uint64) {
 		if raft.Index(state.Index) != b.meta.Index {
 			b.world.fail(checkRollback, "group %d: a backup that ends at entry %d gives the state of entry %d", b.oracle.group, b.meta.Index, state.Index)
 		}
-		if b.number%2 == 0 { // A fault that is planned for the trial hits the replay instead.
+		if b.number%2 == 0 { // Inject the fault planned for the trial restore now, after the replay.
 			b.injectFaultAfter(wire.RollbackTry)
 		}
 		b.stream = nil
@@ -88,7 +88,7 @@ func (b *rollback) replay(size uint64) {
 	})
 }
 
-// readResult fetches the state that the entries have produced, and uploads it.
+// readResult downloads the state that results from replaying the backup's entries, and uploads it to the leader.
 func (b *rollback) readResult(size uint64) {
 	b.send(wire.Rollback{Op: wire.RollbackRead, Upload: b.upload, Offset: uint64(len(b.stream))}, func(raw []byte, err error) {
 		var part []byte

@@ -11,7 +11,7 @@ import (
 type RunOptions struct {
 	// Story records everything that happens in Result.Story. That makes the run slower.
 	Story bool
-	// SkipHistories skips the check that the clients' histories are linearizable. The time of that check varies.
+	// SkipHistories skips the check that the clients' histories are linearizable. That check takes an unpredictable amount of time.
 	SkipHistories bool
 }
 

@@ -71,8 +71,8 @@ type staleHeartbeatScenario struct {
 	world  *world
 	leader *host
 	group  int
-	// If skipsPause is set, the leader keeps running. It then receives the responses right after the election, while
-	// they could still extend its lease.
+	// If skipsPause is set, the old leader is not paused. It receives the held responses right after the new leader's
+	// election, while they could still extend its lease.
 	skipsPause    bool
 	heldResponses []raft.Message
 }

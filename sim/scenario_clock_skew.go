@@ -8,9 +8,9 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// startClockSkewScenario makes the leader's clock as slow as the fault allows and all other clocks as fast, and then
-// cuts the leader off. This gives the longest possible lease and the shortest possible promises of the followers not to
-// vote.
+// startClockSkewScenario slows the leader's clock and speeds up all other clocks, each by the fault's drift, and then
+// cuts the leader off. The leader's lease then lasts as long as possible, and the followers' promises not to vote expire
+// as early as possible.
 func (w *world) startClockSkewScenario(f *Fault) bool {
 	leader := w.faultTarget(&Fault{Server: leaderServer, N: f.N})
 	if leader == nil || w.plan.ClockDriftPPM == 0 {
@@ -26,8 +26,8 @@ func (w *world) startClockSkewScenario(f *Fault) bool {
 			h.setClockRate(1)
 		}
 	})
-	// A lease starts when the previous heartbeat round was confirmed. Reads trigger several rounds just before the cut,
-	// so that the lease ends as late as possible.
+	// Trigger several heartbeat rounds with reads just before cutting the leader off, so that its lease ends as late as
+	// possible. A lease starts when the previous round was confirmed.
 	cut := w.plan.HeartbeatInterval + randomDuration(w.netRand, 2*w.plan.HeartbeatInterval)
 	roundInterval := 2*w.plan.DelayMax + 6*w.plan.StepMax
 	for k := range time.Duration(4) {

@@ -7,7 +7,7 @@ import (
 )
 
 // duplicateIDScenario tests the joint phase of a replacement, in which two voters have the same id: one with the old
-// store and one with the new store. The leader's messages and the responses to it are dropped. Only the pair may
+// store and one with the new store. The leader's messages and the responses to it are dropped. Only these two voters may
 // request votes, and not from each other. When both are candidates in the same term, every other voter receives the
 // request of one and then that of the other.
 type duplicateIDScenario struct {

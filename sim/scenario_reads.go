@@ -9,7 +9,7 @@ import (
 // lateReadIndexScenario tests reads on a follower. The follower receives no entries for a while, the response to its
 // first read index request is held back, and the rest of the group continues.
 //
-// The held response arrives in one of two situations. Either the first request has been answered again and a second
+// The held response arrives in one of two situations. Either a retry of the first request has been answered and a second
 // request is in flight. Or the first request is still open, and a bounded read with a very small maximum age follows.
 type lateReadIndexScenario struct {
 	world               *world
@@ -99,7 +99,7 @@ func (p *lateReadIndexScenario) poll() {
 	switch {
 	case !passed:
 	case p.answersOwnRequest:
-		// Wait until the newer change is older than the read's maximum age.
+		// Delay the read until the write that the follower has missed is older than the read's MaxAge.
 		w.after(8*w.plan.StepMax, p.deliverResponse)
 		w.after(9*w.plan.StepMax, func() {
 			if !w.faultsEnded && p.follower.up {

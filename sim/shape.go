@@ -12,11 +12,11 @@ type Shape uint8
 // The shapes.
 const (
 	ShapeNone Shape = iota
-	// ShapeInstall: a server whose log must be truncated saves slowly, while the others compact the entries that it
-	// needs.
+	// ShapeInstall slows the saves of a server whose log must be truncated, while the other servers compact the entries
+	// that it needs.
 	ShapeInstall
-	// ShapeFill: a leader with a hanging disk reads old entries for a follower that has returned, and loses its
-	// leadership meanwhile.
+	// ShapeFill makes a leader's disk hang while it reads old entries for a reconnected follower. The leader loses
+	// leadership during the read.
 	ShapeFill
 	// ShapeForget: stores lose acknowledged data while the leader stays the same.
 	ShapeForget
@@ -37,7 +37,8 @@ func (p *Plan) chooseShape(r *rand.Rand) {
 	switch p.Shape {
 	case ShapeInstall:
 		p.Servers, p.Groups = pick(r, 3, 5, 5), 1
-		// The log grows by about this much while a server is cut off, and by twice as much while its saves hang.
+		// Set the snapshot threshold to about the log's growth while a server is cut off. The log grows by twice as much
+		// while that server's saves hang.
 		p.SnapshotLogBytes = int64(float64(pick(r, 4000, 8000, 12000)) * p.ElectionTimeoutMax.Seconds())
 		p.SnapshotKeepBytes, p.StateBytes = 1, 0
 		p.InflightMessagesMax = pick(r, 4, 256)

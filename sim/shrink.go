@@ -81,7 +81,7 @@ func (s *shrinker) removeFaults() {
 	removeElements(s, func(p *Plan) *[]Fault { return &p.Faults })
 }
 
-// removeAdminRequests tries to remove admin requests, and then the stage faults of the remaining ones.
+// removeAdminRequests tries to remove admin requests, and then the faults attached to the remaining requests (Ambush).
 func (s *shrinker) removeAdminRequests() {
 	removeElements(s, func(p *Plan) *[]AdminRequest { return &p.Orders })
 	for i := range s.plan.Orders {

@@ -12,23 +12,23 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// The servers' own state checks run in every plan, and must never report anything by mistake. At the end of some runs,
-// one server of the first group gets a defect, which they must find. The defect changes only what the servers compare,
-// so all other rules still apply.
+// The servers run their state checks in every plan, and must never report a false difference. At the end of some runs,
+// the simulator injects a defect into one server of the first group, and the state checks must find it. The defect
+// changes only the values that they compare, so the simulator's other rules still apply.
 
 // defect makes the state machine of one host differ from the others.
 type defect struct {
 	kind  server.DifferenceKind
 	host  *host
-	call  uint32     // the command that triggers a defect of the state or of a result
-	index raft.Index // the entry of that command, or of the restored snapshot; 0 until it has had its effect
+	call  uint32     // number of the command at which the state or the result becomes wrong
+	index raft.Index // index of that command or of the restored snapshot; 0 until the defect occurs
 	cured bool
 	// quarantines is true if a majority of the voters can outvote the defective server.
 	quarantines bool
 }
 
-// StateHash implements statemachine.Hasher. A program that declares neither versions nor a schema may change its hash
-// function, and every release does.
+// StateHash implements statemachine.Hasher. A program that declares neither versions nor a schema is allowed to change
+// its hash function, so each such release returns a different hash.
 func (m *machine) StateHash() uint64 {
 	h := mixHash(m.hash(), m.flaw)
 	if m.program.highest == 0 && len(m.program.schema) == 0 {
@@ -48,7 +48,8 @@ func (m *machine) activeDefect(kind server.DifferenceKind) *defect {
 	return nil
 }
 
-// applyDefect returns the result that the server gets for a command.
+// applyDefect corrupts the machine's state hash or the command's result if c triggers a defect. It returns the result to
+// pass to the server.
 func (m *machine) applyDefect(c command, index uint64, result []byte) []byte {
 	if d := m.activeDefect(server.DifferenceState); d != nil && d.call == c.number {
 		d.index, m.flaw = raft.Index(index), 1
@@ -64,7 +65,7 @@ func (m *machine) applyDefect(c command, index uint64, result []byte) []byte {
 func (o *groupOracle) checkFinding(r *replica, e *server.Event) {
 	switch d := o.defect; {
 	case e.Err == nil:
-	case d == nil && e.Kind == server.EventQuarantine && r.host.snapshotCorrupted: // The record of the findings is damaged.
+	case d == nil && e.Kind == server.EventQuarantine && r.host.snapshotCorrupted: // Allowed: a fault may have damaged the stored results of state checks.
 	case d == nil:
 		o.world.fail(checkNoFalseReport, "server %v group %d reports, although all replicas agree: %s", r.host, o.group, firstLine(e.Err))
 	case e.Kind == server.EventQuarantine && (r.host != d.host || !d.quarantines):
@@ -72,7 +73,8 @@ func (o *groupOracle) checkFinding(r *replica, e *server.Event) {
 	}
 }
 
-// checkDefectIsFound gives one voter of the first group a defect, in half of the runs whose members are all healthy.
+// checkDefectIsFound makes one voter of the first group diverge, and checks that the servers report it. It does so in
+// half of the runs whose members are all healthy.
 func (w *world) checkDefectIsFound() {
 	o, choice := w.oracle.groups[0], mixHash(w.plan.Seed, 33)
 	if w.failure != nil || w.userOracle != nil || choice%2 == 0 || !w.allMembersHealthy(0) || w.leaderOf(0) == nil {
@@ -103,7 +105,7 @@ func (w *world) checkDefectIsFound() {
 	case 1:
 		d.kind = server.DifferenceRestore
 		w.checkLossyRestore(d)
-	case 2: // Only a bare majority runs, so the servers that agree are no majority.
+	case 2: // Keep only a bare majority running, so that the defective server cannot be outvoted.
 		for _, h := range followers[len(membership.Voters)/2:] {
 			h.kill(time.Hour)
 		}
@@ -122,8 +124,8 @@ func (w *world) checkDefectIsFound() {
 	}
 }
 
-// endHashPauses restarts the first group's members if a fault has recently made a state hash slow. A server cannot tell
-// that from a large state, so its time budget may rightly suspend the group's hashes for many minutes.
+// endHashPauses restarts the first group's members if a fault has recently slowed the computation of a state hash. A server
+// cannot distinguish such a fault from a large state, so it may stop hashing for many minutes to stay within its time budget.
 func (w *world) endHashPauses() {
 	if w.now >= w.hashesPausedUntil {
 		return
@@ -137,7 +139,8 @@ func (w *world) endHashPauses() {
 	w.waitForPreferredLeaders()
 }
 
-// hashPauseMax is the longest pause after a hash, in steps: 125 times its duration for each of three groups.
+// hashPauseMax is the longest time that a server waits between two state hashes, in units of Plan.StepMax: 125 times the
+// duration of a hash, for each of three groups.
 const hashPauseMax = 3 * 125
 
 // defectTimeout is the time in which a difference must be reported.
@@ -152,15 +155,16 @@ func (p *Plan) checkInterval() time.Duration {
 
 // triggerDefect executes the command that makes the defective server differ, and waits for the reports.
 func (w *world) triggerDefect(d *defect) {
-	// Results are compared only between two checks in which the same processes took part.
+	// Let a state check run first. Servers compare command results only between two checks in which the same processes took part.
 	w.probeGroup(0, CallAppend)
 	w.runUntil(w.now + w.plan.checkInterval() + 3*w.plan.ElectionTimeoutMax)
-	// Wait only for this group's leader: the servers that were stopped for this check may be the majority of another.
+	// Wait only for the first group's leader. Another group may have lost its majority when servers were stopped for this check.
 	w.waitFor(convergenceTimeout, checkLeaderElected, func() string { return w.missingWorkingLeader() })
 	if w.failure != nil {
 		return
 	}
-	// Choose another server if this one has become leader, because the caller must get the right result.
+	// Move the defect to another voter if its server has become leader, because the leader must return the correct result
+	// to the caller.
 	if leader := w.leaderOf(0); d.kind == server.DifferenceResults && leader.host == d.host {
 		voters := leader.seen.membership.Voters
 		d.host = w.hostOf(voters[slices.IndexFunc(voters, func(v raft.Member) bool { return w.hostOf(v) != d.host })])
@@ -184,7 +188,8 @@ func (h *host) reports(d *defect) bool {
 	})
 }
 
-// checkLossyRestore restarts a server from a snapshot, from which it restores another state than it has captured.
+// checkLossyRestore restarts a server whose Restore produces a state that differs from the snapshot. The server must
+// report the difference.
 func (w *world) checkLossyRestore(d *defect) {
 	if w.plan.Durable { // Skip a durable machine, which starts from its own storage instead of a snapshot.
 		w.oracle.groups[0].defect = nil
@@ -208,8 +213,8 @@ func (w *world) checkLossyRestore(d *defect) {
 // snapshotHashPauseMax is like hashPauseMax, for the hashes of snapshots.
 const snapshotHashPauseMax = 3 * 500
 
-// takeHashedSnapshot takes snapshots until the newest one has a stored state hash. Only such a snapshot is compared
-// after a restart, and the time budget of StateHash lets a server skip the hash for a limited time.
+// takeHashedSnapshot takes snapshots until the newest one has a stored state hash, without which the restored state cannot be
+// verified. Several may be needed, because a server can skip hashes for a while to stay within the time budget for StateHash.
 func (w *world) takeHashedSnapshot(r *replica) {
 	old, timeout := r.log.durable.snapshot.Index, w.plan.ElectionTimeoutMax
 	within := 2*snapshotHashPauseMax*w.plan.StepMax + reactionTimeouts*timeout
@@ -246,7 +251,7 @@ func (r *replica) hasSnapshotHash(index raft.Index) bool {
 	return slices.ContainsFunc(hashes, func(h wire.SnapshotHash) bool { return h.Index == index })
 }
 
-// awaitRequest submits a request to a replica, and returns its error. The rule c is broken if no answer arrives.
+// awaitRequest submits a request to a replica, and returns its error. The run fails check c if no answer arrives.
 func (w *world) awaitRequest(r *replica, c *check, submit func(done server.Completion)) (err error) {
 	missing := sprintf("server %v does not answer a request", r.host)
 	submit(w.completeLater(func(_ []byte, failed error) { missing, err = "", failed }))
@@ -296,7 +301,7 @@ func (w *world) checkQuarantine(d *defect) {
 	w.checkCure(d)
 }
 
-// checkServesNothing asks a quarantined server for a read, a snapshot and a chunk of a snapshot.
+// checkServesNothing checks that a quarantined server refuses to serve reads, take a snapshot or send a snapshot chunk.
 func (w *world) checkServesNothing(h *host) {
 	if w.failure != nil {
 		return
@@ -323,7 +328,8 @@ func (w *world) checkServesNothing(h *host) {
 	}
 }
 
-// checkCure replaces the state of the defective server. After the next check, no server may report anything.
+// checkCure replaces the state of the defective server. After the next state check, no server may report the difference
+// or a quarantine.
 func (w *world) checkCure(d *defect) {
 	d.cured = true
 	err := errors.New("not tried")
@@ -333,9 +339,9 @@ func (w *world) checkCure(d *defect) {
 		}
 		w.runUntil(w.now + w.plan.ElectionTimeoutMax)
 		w.waitFor(convergenceTimeout, checkConverges, w.convergenceCondition())
-		// Run a check before each retry, because a restarted server must first take part in one.
+		// Run a state check before each retry: a restarted server must take part in one before its state can be replaced.
 		if leader := w.leaderOf(0); leader != nil && try > 0 {
-			_ = w.awaitRequest(leader, checkQuarantined, func(done server.Completion) { leader.inputs.Check(server.CheckNow, done) }) // The next try repeats it.
+			_ = w.awaitRequest(leader, checkQuarantined, func(done server.Completion) { leader.inputs.Check(server.CheckNow, done) }) // Ignore errors: the next try checks again.
 		}
 		r := d.host.replicas[0]
 		err = w.awaitRequest(r, checkQuarantined, func(done server.Completion) { r.inputs.ReplaceState(false, done) })

@@ -23,7 +23,7 @@ type store struct {
 	disk          *disk
 	memoryLog     *memlog.Log // nil if the log is on the disk
 	salts         *rand.ChaCha8
-	machineStores []*machineStore // the own storage of each group's state machine; empty unless the plan is durable
+	machineStores []*machineStore // each state machine's own storage, by group; empty unless Plan.Durable is set
 
 	segmentLog *seglog.Log // the log on the disk, as opened by the current process
 	files      *persistentlog.Files
@@ -216,8 +216,8 @@ func (s *store) setFull(is bool) {
 	}
 }
 
-// injectStartError schedules a disk error for the coming start, if call is not zero. It returns the error with which
-// the start or the process may fail, or nil.
+// injectStartError makes the disk call with the given number fail once the server starts; 0 injects nothing. It returns
+// the disk error that the server may then fail with, or nil.
 func (s *store) injectStartError(call int, once bool) error {
 	switch {
 	case call > 0 && call%2 == 1:

@@ -156,8 +156,8 @@ func (h *host) durableImages() []logImage {
 
 // canLoseWritesSafely reports whether this server can silently lose all writes that it made after the images in since,
 // without making Raft unsafe. Two conditions must hold. Every lost entry is on so many other disks that each majority
-// includes one of them. Every lost term is over for so many other servers that neither an older leader nor a second
-// candidate can win a majority with this server's help.
+// includes one of them. So many other servers have voted in or moved past every lost term that neither an older leader
+// nor a second candidate can win a majority with this server's help.
 //
 // A run must not inject more than that. If one of three servers silently loses an entry, the next majority may have no
 // copy of an acknowledged command, and no correct implementation could prevent the loss.
@@ -173,11 +173,11 @@ func (h *host) canLoseWritesSafely(since []logImage) bool {
 func (o *groupOracle) canLoseWritesSafely(h *host, since *logImage) bool {
 	live := o.liveMemberships()
 	if len(live) > 1 || len(o.requestedMemberships()) > 0 || live[0].Changing() || !h.isAmong(live[0].Voters) {
-		return false // That is unsafe, because a future voter may be counted for its earlier acknowledgements.
+		return false // Unsafe: the lost acknowledgements may count once the server is a voter.
 	}
 	list := append(live, since.latestMembership().Membership)
 	for _, m := range o.logs {
-		// A lagging server counts votes by the membership in its own log.
+		// Include each server's latest saved membership, because a lagging server uses it to count votes.
 		list = append(list, m.durable.latestMembership().Membership)
 	}
 	for _, m := range list {
@@ -253,11 +253,11 @@ func (h *host) cutPowerAfterFakeSyncs(disk *disk) {
 // detect the loss.
 func (h *host) rollBackSegments(old *inode, since, acknowledged []logEnd) {
 	if h.world.faultsEnded || h.damage != nil || !h.up {
-		return // A power cut came first, and may have removed the last second of updates from the sync marker.
+		return // Skip the fault: a power cut may have cost the sync marker its last second of updates.
 	}
 	before := h.store.disk
-	// The sync marker records only completed saves. The copy may contain one more save, which may truncate the log, and
-	// a crash may leave part of another. The server must detect the rollback only if the log has certainly advanced.
+	// Require the server to detect the rollback only if the log has certainly advanced since the copy. The sync marker records only
+	// completed saves. The copy may contain one more save, which may truncate the log, and a crash may leave part of another.
 	h.segmentsRolledBack = false
 	for g, now := range h.durableLogEnds() {
 		was := since[g]
@@ -308,7 +308,8 @@ func (h *host) handlePowerLoss(before *disk) {
 	}
 }
 
-// invalidateLogModels makes the oracle drop its expectations of this store until the next start reloads them.
+// invalidateLogModels marks the oracle's models of this server's logs as outdated. They are reloaded from the store when
+// the server next starts.
 func (h *host) invalidateLogModels() {
 	h.damageExpected = true
 	for _, o := range h.world.oracle.groups {
@@ -318,8 +319,8 @@ func (h *host) invalidateLogModels() {
 	}
 }
 
-// reloadLogModel makes the store's current contents the oracle's new expectation. Every entry in the store must be one
-// that a server really wrote earlier.
+// reloadLogModel replaces the oracle's model of h's log with the store's current contents. Every entry in the store must
+// be one that a server really wrote earlier.
 func (o *groupOracle) reloadLogModel(h *host) error {
 	m := o.logs[h.number-1]
 	found, err := o.readLogImage(h.store.log())

@@ -38,7 +38,7 @@ type Many struct {
 	FailuresMax int
 	// Progress, if it is not nil, is called about once a second, by one goroutine at a time.
 	Progress func(done int, t *Totals)
-	// Now returns the real time, which is needed for the rates. Required.
+	// Now returns the real time, which is used to compute the speed of the runs. Required.
 	Now func() time.Time
 }
 
@@ -176,7 +176,7 @@ func (r *Result) Verdict(p *Plan) string {
 		fmt.Sprintf("%v of virtual time, %d events; %d calls planned, %d made including those of servers and other clients; %d faults planned, of which %s; digest %016x", r.Virtual, r.Steps, len(p.Calls), r.Calls, len(p.Faults), passed, r.Digest)
 }
 
-// Report writes the totals with their tables: faults by kind, situations, aims.
+// Report writes the totals, with tables of the faults by kind, the situations that occurred and the coverage targets.
 func (t *Totals) Report(w io.Writer) {
 	fmt.Fprintln(w, "faults that occurred:")
 	for k, n := range t.counts.faults {

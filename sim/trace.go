@@ -69,7 +69,7 @@ func (c *simClient) traceUserCall(k *op, p *Call) {
 func (k *op) traceUserEnd() {
 	w, how := k.group.world, "is answered"
 	switch {
-	// The user trace does not show the start of these calls either.
+	// Skip the calls whose start is not in the user trace.
 	case w.userTrace == nil || k.client == nil || k.kind >= CallBarrier:
 		return
 	case k.err != nil:

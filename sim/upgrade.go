@@ -15,8 +15,8 @@ import (
 // upgradePlan lists the releases of the application, and when the operator installs them.
 type upgradePlan struct {
 	programs       []program // oldest first; empty if all servers run plainProgram
-	initial        []int     // the first program of each server; further servers repeat the list
-	complete       int       // the program with which the recovery phase completes the upgrade
+	initial        []int     // by server: its initial index into programs; repeats for additional servers
+	complete       int       // index of the program that the recovery phase installs to finish the upgrade
 	manualFinalize bool
 	steps          []upgradeStep // sorted by time
 }
@@ -27,9 +27,9 @@ var plainProgram = program{}
 // upgradeStep restarts a server with another program or, if action is set, sends that action to a group.
 type upgradeStep struct {
 	at, downFor     time.Duration
-	server, program int // from 0
+	server, program int // zero-based indexes of the server and of the program to install
 	action          server.UpgradeAction
-	group           int // from 0
+	group           int // zero-based index of the group
 }
 
 var actionNames = [...]string{
@@ -65,7 +65,7 @@ func (p *Plan) addUpgrades(r *rand.Rand) {
 	for next := first + 1; next <= last; next++ {
 		order := r.Perm(len(u.initial))
 		for k, server := range order {
-			if install(server, next); r.IntN(5) == 0 { // One server goes back, before or after the activation.
+			if install(server, next); r.IntN(5) == 0 { // Downgrade one server, before or after the new version is activated.
 				install(order[r.IntN(k+1)], next-1)
 			}
 		}
@@ -77,7 +77,8 @@ func (p *Plan) addUpgrades(r *rand.Rand) {
 	sortBy(u.steps, func(s *upgradeStep) time.Duration { return s.at })
 }
 
-// newReleases returns five releases. The first runs on an old server, and the last no longer implements version 1.
+// newReleases returns five releases of the application. The first simulates oarlock 0.2.0, and the last no longer
+// implements version 1.
 func newReleases(r *rand.Rand) []program {
 	list := []program{
 		{lowest: 1, highest: 1, schema: []string{"a", "b"}, oldServer: true},
@@ -167,8 +168,8 @@ func (w *world) sendUpgradeAction(g int, action server.UpgradeAction, tries int)
 	r.scheduleTurn()
 }
 
-// raceFirstReport gives the leader a command while the first notice of a restarted server is on its way. The report in
-// that notice may then make an activation due during the command's admission.
+// raceFirstReport proposes a command at the leader if m is a restarted server's first notice. That notice reports the
+// server's versions, so the leader may activate a new version while the command is in the admission check.
 func (r *replica) raceFirstReport(m *raft.Message) {
 	if m.Type != raft.MessageNotice || r.noticeSent || r.host.world.racesEnded {
 		return
@@ -181,8 +182,8 @@ func (r *replica) raceFirstReport(m *raft.Message) {
 
 var neededVersionPattern = regexp.MustCompile(`start a program that implements version (\d+)`)
 
-// handleVersionStop reports whether a replica has rightly stopped because its program lacks a version. The operator then
-// installs a program that has it.
+// handleVersionStop reports whether a replica has stopped for a valid reason: its program lacks a version that the group
+// has activated. If so, it installs a program with that version, as an operator would.
 func (h *host) handleVersionStop(r *replica, why error) bool {
 	w, u := h.world, &h.world.plan.upgrade
 	found := neededVersionPattern.FindStringSubmatch(firstLine(why))
@@ -200,7 +201,8 @@ func (h *host) handleVersionStop(r *replica, why error) bool {
 	return true
 }
 
-// stopOldServer ends an old server that has reached an upgrade entry. It runs today's code, which does not stop by itself.
+// stopOldServer kills and upgrades a simulated 0.2.0 server that has reached an upgrade entry. A real one would stop
+// there by itself, but the simulated one runs the current code.
 func (r *replica) stopOldServer() (stopped bool) {
 	if !r.machine.program.oldServer || !r.core.Status().Upgrade.Finalized {
 		return false
@@ -209,7 +211,8 @@ func (r *replica) stopOldServer() (stopped bool) {
 	return true
 }
 
-// replaceUnfitPrograms starts the recovery phase. It replaces every program that may be unable to execute its log.
+// replaceUnfitPrograms replaces every server's program that may be unable to execute the log. It runs at the start of the
+// recovery phase.
 func (w *world) replaceUnfitPrograms() {
 	u := &w.plan.upgrade
 	for _, h := range w.hosts {
@@ -226,7 +229,7 @@ func (w *world) replaceUnfitPrograms() {
 	}
 }
 
-// pendingActivation names a group that lacks a version or a schema item that all its members have, or returns "".
+// pendingActivation names a group that has not activated a version or schema that all its members support, or returns "".
 func (w *world) pendingActivation() string {
 	for g, o := range w.oracle.groups {
 		active := o.activeRules()
@@ -280,7 +283,7 @@ func (w *world) checkCalmUpgrade() {
 	if leftOut != nil && w.changeCalmly(raft.Change{Kind: raft.ChangeRemove, Member: leftOut.member()}) != nil {
 		return
 	}
-	if r := w.leaderOf(0); holds && r != nil { // The hold ends while a follower is down, whose report is then too old.
+	if r := w.leaderOf(0); holds && r != nil { // Stop a follower, so that its version report is outdated when the hold is released.
 		w.hostOf(voters[slices.IndexFunc(voters, func(v raft.Member) bool { return !r.host.isMember(v) })]).kill(4 * timeout)
 		w.runUntil(w.now + 2*timeout)
 	}
@@ -293,7 +296,7 @@ func (w *world) checkCalmUpgrade() {
 	w.waitFor(convergenceTimeout, checkConverges, w.convergenceCondition())
 }
 
-// repeatAction sends an action to the first group until it has had its effect.
+// repeatAction resends an upgrade action to the first group until done returns true.
 func (w *world) repeatAction(action server.UpgradeAction, done func() bool) {
 	retryAt, timeout := w.now, w.plan.ElectionTimeoutMax
 	w.waitFor(2*leaderWaitTimeouts*timeout, checkActivates, func() string {
@@ -324,7 +327,7 @@ func (w *world) changeCalmly(c raft.Change) error {
 	return err
 }
 
-// checkUnfitServerIsRefused tries to add a voter to the first group whose program lacks the active version.
+// checkUnfitServerIsRefused checks that the first group refuses a new voter whose program lacks the active version.
 func (w *world) checkUnfitServerIsRefused() {
 	u, o := &w.plan.upgrade, w.oracle.groups[0]
 	if w.failure != nil || w.userOracle != nil || o.activeRules().Version == 1 || len(w.hosts) >= hostsMax || !w.allMembersHealthy(0) {

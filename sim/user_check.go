@@ -343,9 +343,9 @@ func (c *machineChecker) buildPlan(seed uint64) *Plan {
 		longest = max(longest, len(call.Input))
 	}
 	p.Calls = limitInputBytes(p.Calls)
-	// Most state machine bugs involve snapshots, so every cluster must take some.
+	// Lower the snapshot thresholds so that every cluster takes snapshots, which most state machine bugs involve.
 	p.SnapshotLogBytes, p.SnapshotKeepBytes, p.StateBytes = min(p.SnapshotLogBytes, 4000), min(p.SnapshotKeepBytes, 500), 0
-	// A plan has small size limits, so that runs reach them. The limits must be raised to fit the user's commands.
+	// Raise the plan's deliberately small size limits to fit the user's commands.
 	p.CommandBytesMax = max(p.CommandBytesMax, longest+2*commandBytes)
 	p.BlockBytesMax = max(p.BlockBytesMax, p.CommandBytesMax+200)
 	p.InflightBytesMax = max(p.InflightBytesMax, p.frameBytesMax())
@@ -483,7 +483,7 @@ func (c *machineChecker) shrink(p *Plan, r *Result) (_ *Plan, _ *Result, ok bool
 		p, r := shrink(p, r, c.clusters.ShrinkRuns, stop)
 		done <- smaller{p, r}
 	})
-	for range 2 { // The second wait lets the run finish that is in progress when the first wait times out.
+	for range 2 { // After the first timeout, wait once more for the current run to finish.
 		timer := time.NewTimer(c.timeout)
 		select {
 		case s := <-done:

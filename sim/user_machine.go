@@ -28,8 +28,8 @@ type userMachine struct {
 	readErr          error // the error that the reader returned during the last Restore
 }
 
-// refusedSnapshotsMax is the number of snapshots in a row whose refusal fails the run. Each snapshot is attempted
-// several times, and commands are executed between the snapshots.
+// refusedSnapshotsMax is how many snapshots in a row the state machine must refuse for the run to fail. Each snapshot is
+// attempted several times, and commands are executed between the snapshots.
 const refusedSnapshotsMax = 3
 
 // cloneEntry returns a copy of the entry for the user's state machine, which may wrongly keep or modify the command.
@@ -45,8 +45,8 @@ func toUserEntry(e statemachine.Entry) userEntry {
 	return userEntry{Entry: e}
 }
 
-// poisonByte overwrites a command after the call that borrowed it has returned. This exposes a state machine that keeps
-// the slice.
+// poisonByte is written over a command's bytes after the state machine's method has returned. This exposes a state
+// machine that keeps the slice.
 const poisonByte = 0xdb
 
 func poisonBytes(b []byte) {
@@ -104,8 +104,8 @@ func (g *userMachine) applyBatch(first uint64, entries []statemachine.Entry) {
 // isScheduled reports whether the user's state machine implements statemachine.Scheduled.
 func (g *userMachine) isScheduled() bool { return g != nil && g.scheduled != nil }
 
-// nextDue returns the earlier of own and the user's next timer. own is the timer of the simulator's state machine, or
-// zero for none.
+// nextDue returns the earlier of two timers: that of the user's state machine, and that of the simulator's. The caller
+// passes the simulator's timer as own, or 0 if it is not set.
 func (g *userMachine) nextDue(own int64) (nanos int64, ok bool) {
 	if g.scheduled == nil {
 		return own, own != 0
@@ -165,7 +165,8 @@ func (g *userMachine) query(count uint64, q []byte) {
 	g.oracle.recordAnswer(g, count, q, answer)
 }
 
-// snapshot captures the user's state. The snapshot stores it after own, the state of the simulator's state machine.
+// snapshot captures the state of the user's state machine. The argument own is the encoded state of the simulator's state
+// machine, which comes first in the snapshot.
 func (g *userMachine) snapshot(count uint64, own []byte) (statemachine.Snapshot, error) {
 	s := &userSnapshot{machine: g, count: count, rules: g.rules, simPart: own}
 	s.state = g.oracle.fingerprint(g)
@@ -316,7 +317,7 @@ func (g *userMachine) restore(r io.Reader) error {
 		g.oracle.fail(checkUserSnapshot, g, 0, nil, nil, "server %d cannot restore a snapshot: %v", g.server, err)
 		return errUserMachine
 	}
-	// Announce the rules now, because the server does so only after checkState has read the state.
+	// Set the version and schema now, because the server sets them only after checkState has read the state.
 	if err := g.tell(g.rules); err != nil {
 		return err
 	}

@@ -31,11 +31,12 @@ type userPlan struct {
 	snapshotsVary bool // equal states may have different snapshots
 	watchdog      *callWatchdog
 
-	command, query  []byte            // the inputs of the probes in the recovery phase
+	command, query  []byte            // the command and query that the simulator itself sends in the recovery phase
 	damageByCommand map[string]string // the kind of damage of each deliberately damaged command
 }
 
-// probeInput returns the input of a probe for the user's state machine, or nil if the run has no such machine.
+// probeInput returns the user's command or query for a probe (a call by the simulator itself). It returns nil if the run
+// tests no user's state machine.
 func (p *userPlan) probeInput(kind CallKind) []byte {
 	switch {
 	case p == nil:
@@ -98,7 +99,7 @@ type userChange struct {
 	state  userState // the state after the change
 }
 
-// firstState is a state as recorded on the first server that showed it.
+// firstState is the first state that was recorded for a statePoint, and the server that had it.
 type firstState struct {
 	userState
 	server raft.ServerID

@@ -12,14 +12,15 @@ import (
 	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
 
-// userRules are the version and the schema that a user's state machine was told.
+// userRules are the version and the schema that were last set on a user's state machine.
 type userRules struct {
 	version uint64
 	schema  statemachine.Schema
 }
 
-// statePoint identifies the instances that must have equal states. Different programs may encode and hash the same state
-// differently, and an activation changes the state between two changes.
+// statePoint is a point of execution at which all instances of the state machine must have equal states. The change count
+// is not enough: programs may encode and hash a state differently, and activating a version or schema modifies the state
+// without counting as a change.
 type statePoint struct {
 	count   uint64
 	program int
@@ -31,7 +32,7 @@ func (g *userMachine) pointAt(count uint64) statePoint {
 	return statePoint{count, g.program.number, machineRules{g.rules.version, hashSchema(g.rules.schema.Items)}, g.rules.schema.Legacy}
 }
 
-// describeProgram returns the program of a user's state machine.
+// describeProgram returns a program with the versions, schema and admission check that m declares.
 func describeProgram(number int, m statemachine.StateMachine) program {
 	p := program{number: number, schema: parts.Schema(m)}
 	if lowest, highest, declared := parts.Versions(m); declared {
@@ -41,11 +42,11 @@ func describeProgram(number int, m statemachine.StateMachine) program {
 	return p
 }
 
-// newUserUpgrade starts all servers with the first program, and replaces it with the second one, if there is one.
+// newUserUpgrade returns a plan that starts all servers with programs[0], and then upgrades them to programs[1], if that exists.
 func newUserUpgrade(p *Plan, programs []program, r *rand.Rand) upgradePlan {
 	u := upgradePlan{programs: programs, initial: []int{0}, complete: len(programs) - 1}
 	at := p.Trouble / 8
-	// A fault may have kept the new group from finalizing by itself.
+	// Finalize explicitly, because a fault may have kept the new group from finalizing automatically.
 	u.steps = []upgradeStep{{at: at, action: server.UpgradeFinalize}}
 	for _, k := range r.Perm(p.Servers * u.complete) {
 		at += randomDuration(r, p.Trouble/time.Duration(p.Servers+1))
@@ -71,7 +72,7 @@ func (g *userMachine) setSchema(active statemachine.Schema) error {
 	return g.callUnderRules(0, "SetSchema", func() error { return g.machine.(statemachine.Typed).SetSchema(active) })
 }
 
-// tell gives the instance the rules of another one.
+// tell sets the instance's schema and version, each only if its program declares one.
 func (g *userMachine) tell(rules userRules) (err error) {
 	if len(g.program.schema) > 0 {
 		err = g.setSchema(rules.schema)
@@ -92,7 +93,8 @@ func (g *userMachine) migrate(count, to uint64, e statemachine.Entry) error {
 	return g.callUnderRules(count, fmt.Sprintf("Migrate to version %d", to), func() error { return g.machine.(statemachine.Versioned).Migrate(to, e) })
 }
 
-// callUnderRules makes a call whose error would stop a replica.
+// callUnderRules runs call, which calls SetSchema, ChangeSchema or Migrate. An error fails the run, because it would stop
+// a real replica.
 func (g *userMachine) callUnderRules(count uint64, what string, call func() error) error {
 	var err error
 	if !g.oracle.callMachine(g, count, nil, what, func() { err = call() }) {
@@ -104,8 +106,8 @@ func (g *userMachine) callUnderRules(count uint64, what string, call func() erro
 	return err
 }
 
-// admit returns the machine's reason to reject the command of call k. A probe must enter the log, so a rejected probe is
-// admitted, and later skips the user's state machine.
+// admit runs the user's admission check on the command of call k. The simulator's own commands (probes) must enter the
+// log. If the check rejects one, admit returns nil and marks it to bypass the user's state machine.
 func (g *userMachine) admit(count uint64, k *op, command []byte) (refusal error) {
 	lent := bytes.Clone(command)
 	g.oracle.callMachine(g, count, nil, "Admit of "+formatBytes(command), func() { refusal = parts.Admitter(g.machine)(lent) })
@@ -116,7 +118,8 @@ func (g *userMachine) admit(count uint64, k *op, command []byte) (refusal error)
 	return refusal
 }
 
-// skips reports whether an entry is a probe that the user's state machine has rejected.
+// skips reports whether e must bypass the user's state machine: e is one of the simulator's own commands, and the user's
+// admission check rejected it.
 func (g *userMachine) skips(e statemachine.Entry) bool {
 	return g.oracle.world.oracle.ops[decodeCommand(e.Command).number-1].skipsUser
 }

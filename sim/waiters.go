@@ -17,9 +17,10 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// In half of the runs, some reads of the plan are joined by a query that waits until their key changes.
+// In half of the runs, some planned reads also start a query that waits until the same key changes.
 
-// waitCondition is true once a key's value differs from the given one. It is also true for older values.
+// waitCondition is what a waiting query waits for: that the key's register or list length differs from the one stored
+// here. An older value of the key satisfies it too.
 type waitCondition struct {
 	key      uint8
 	anyTopic bool // the query names no topic
@@ -50,7 +51,7 @@ func (c waitCondition) holdsOn(m *machine) bool {
 	return c.holds(m.cells[c.key].register, m.cells[c.key].list)
 }
 
-// nextChangeOf returns the condition that the latest value of a key does not fulfil.
+// nextChangeOf returns a condition that waits for the key to differ from its latest value.
 func (o *groupOracle) nextChangeOf(key uint8) waitCondition {
 	v := o.keys[key].versionAt(uint64(len(o.changes)))
 	return waitCondition{key: key, register: v.register, length: uint32(len(v.list))}
@@ -66,7 +67,7 @@ func (m *machine) MarkedTopics() *statemachine.Topics {
 	return &m.topics
 }
 
-// notYet returns the error of a waiting query, or nil if the query has an answer.
+// notYet returns statemachine.NotYet if a query must keep waiting for c, and nil if c holds.
 func (m *machine) notYet(c waitCondition) error {
 	switch {
 	case c.holdsOn(m):
@@ -81,10 +82,10 @@ func (m *machine) notYet(c waitCondition) error {
 type waiter struct {
 	op          *op
 	condition   waitCondition
-	changesRead uint64 // the newest state that the client knows to have had no answer
+	changesRead uint64 // highest change count at which the client has received "not yet"
 }
 
-// maybeStartWaiter starts a waiting query with the key and the consistency of a read.
+// maybeStartWaiter sometimes starts a waiting query, with the same key and consistency as the read p.
 func (c *simClient) maybeStartWaiter(p *Call) {
 	w := c.world
 	if w.plan.Seed%2 == 0 || w.waitersEnded || w.plan.user != nil || p.Kind != CallRead && p.Kind != CallLocal || !chance(w.waitRand, 0.3) {
@@ -128,7 +129,7 @@ func (c *conn) submitWait(rep *replica, r *wire.ClientRequest, call *serverCall)
 	k := c.world.oracle.ops[binary.BigEndian.Uint32(r.Body[waitQueryBytes:])-1]
 	read := sort.Search(len(o.changes), func(i int) bool { return o.changes[i].index > uint64(r.Consistency.MinIndex) })
 	k.waiter.changesRead = max(k.waiter.changesRead, uint64(read))
-	call.method = wire.MethodQuery // the response is the same
+	call.method = wire.MethodQuery // A wait request has the same response format as a query.
 	cancel := rep.core.Wait(&rep.inputs, r.Body, r.Consistency, !r.Any, call)
 	rep.waits = append(rep.waits, heldWait{call, k.waiter.condition, cancel})
 }
@@ -154,7 +155,8 @@ func (r *replica) endAbandonedWaits() {
 	r.waits = slices.DeleteFunc(r.waits, func(held heldWait) bool { return held.call.ended })
 }
 
-// checkWaits runs after a turn's jobs were queued. If the state machine has nothing to do, no query may be due.
+// checkWaits checks, after a turn's jobs were queued, that the replica holds no waiting query that it could answer, and
+// none at all without a leader. It skips these checks while the apply queue has jobs.
 func (r *replica) checkWaits() {
 	if r.endAbandonedWaits(); len(r.waits) == 0 || r.seen.stopped {
 		return
@@ -179,7 +181,7 @@ func (r *replica) checkWaits() {
 	}
 }
 
-// checkAnswer checks the outcome of a waiting query. The checks of every read apply too.
+// checkAnswer checks the outcome of a waiting query. The usual checks for reads run in addition.
 func (x *waiter) checkAnswer(result []byte, err error) {
 	k := x.op
 	w := k.group.world
@@ -198,8 +200,8 @@ func (x *waiter) checkAnswer(result []byte, err error) {
 	}
 }
 
-// finishWaiters waits until every waiting query has ended that has an answer, and cancels the others. The servers must
-// then drop them.
+// finishWaiters waits for the waiting queries whose condition holds to end, and cancels the rest. The servers must then
+// drop the cancelled queries.
 func (w *world) finishWaiters() {
 	w.waitFor(w.answerTimeout(), checkWaiterLeaves, func() string {
 		for _, x := range w.waiters {
@@ -238,8 +240,8 @@ type directWait struct {
 // Complete implements server.Completion.
 func (d *directWait) Complete(_ []byte, err error) { d.ended, d.err = true, err }
 
-// checkWaiterOnMutedFollower drops all messages from one member. It still has a leader, but may never learn that
-// an entry is committed. It must then give its waiter back.
+// checkWaiterOnMutedFollower drops all messages from a follower that holds a waiting query. The follower still has a leader, but
+// may never learn that the awaited write is committed. It must end the query anyway, so that a client could retry elsewhere.
 func (w *world) checkWaiterOnMutedFollower() {
 	if w.failure != nil || w.plan.Seed%4 != 1 || w.plan.user != nil || w.leaderOf(0) == nil {
 		return
@@ -273,7 +275,7 @@ func (w *world) checkWaiterOnMutedFollower() {
 	w.waitFor(convergenceTimeout, checkConverges, w.convergenceCondition())
 }
 
-// recordCommitNotice keeps the entry that a notice reports as committed.
+// recordCommitNotice records the index and term that m reports as committed, if m is a commit notice.
 func (r *replica) recordCommitNotice(m *raft.Message) {
 	const topicCommit = 35 // docs/dev/internal-formats.md
 	var notice struct {
@@ -285,7 +287,7 @@ func (r *replica) recordCommitNotice(m *raft.Message) {
 	}
 }
 
-// hasCommitNotice reports whether a notice has named this replica's entry at index.
+// hasCommitNotice reports whether the replica has received a commit notice for its entry at index.
 func (r *replica) hasCommitNotice(index raft.Index) bool {
 	term, _, ok := r.log.requested.entryAt(index)
 	return ok && slices.Contains(r.commitNotices, entryID{index, term})

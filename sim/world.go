@@ -28,19 +28,19 @@ type world struct {
 	operator     operator
 	adminCounts  [adminKinds]int // number of admin requests sent, by kind
 	faultsEnded  bool            // the recovery phase has begun
-	racesEnded   bool            // true once a restart no longer causes a command; see raceFirstReport
+	racesEnded   bool            // set to stop raceFirstReport from proposing commands
 
-	hashesPausedUntil time.Duration // the latest time at which the pause after a slow state hash can end
+	hashesPausedUntil time.Duration // until this time, servers may skip state hashes because one was slow
 
 	faults     int // number of faults that were injected
 	counts     eventCounts
-	fullTrace  *strings.Builder // nil if the run is not traced
-	userTrace  *strings.Builder // nil unless a run of a user's state machine is traced
+	fullTrace  *strings.Builder // the trace of all events; nil if the run is not traced
+	userTrace  *strings.Builder // the shorter trace for a user's state machine; nil if it is not recorded
 	failure    *Failure
-	onSend     func(raft.Message) // receives a copy of every message if this world is a rival; otherwise nil
-	userOracle *userOracle        // nil unless the run tests a user's state machine
+	onSend     func(raft.Message) // gets a copy of each sent message; set only in a rival cluster (rival.go)
+	userOracle *userOracle        // checks the user's state machine; nil if the run tests none
 
-	// delayedUntil is the time at which the last save, apply or query that a fault has delayed completes.
+	// delayedUntil is the time by which all saves, applies and queries that faults have delayed will be complete.
 	delayedUntil time.Duration
 
 	// Each part of the simulation has its own random stream, so that removing a fault from one part changes the other

@@ -83,7 +83,7 @@ func Open(o Options) (*Server, error) {
 }
 
 func (o Options) open() (*node.Server, error) {
-	// Without a configuration, only the store says which server this is.
+	// Read the cluster and server ids from the store, because there is no configuration file.
 	store, err := datadir.Dir(o.Dir).Store()
 	if err != nil {
 		return nil, err

@@ -1,8 +1,8 @@
 package statemachine
 
-// Built is an optional interface for a state machine whose code is not in the program's executable or libraries, such
-// as one written in an interpreted language. The state checks use the build to tell whether two replicas run the same
-// code. Without this interface, the build is a hash of the machine code of the process.
+// Built is an optional interface for a state machine whose code is not in the program's executable or libraries, such as
+// one written in an interpreted language. The state checks compare a build hash to tell whether two replicas run the same
+// code. Without this interface, that is a hash of the machine code of the process.
 type Built interface {
 	// Build returns a hash of the state machine's code. It must be equal on servers that run the same code, so it must
 	// not depend on paths or times. It should change with the code. 0 selects the default. The server calls Build
@@ -13,6 +13,6 @@ type Built interface {
 // VaryingResults is an optional interface for a state machine whose results may differ between replicas of the same
 // build, although their states are equal.
 type VaryingResults interface {
-	// ResultsVary reports whether the state checks must not compare results. The server calls it once.
+	// ResultsVary returns true to exclude command results from the state checks. The server calls it once.
 	ResultsVary() bool
 }

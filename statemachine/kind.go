@@ -3,12 +3,12 @@ package statemachine
 // Kind creates the state machines of shards. A server is given only shards of the kinds that it has registered. The
 // functions may be called concurrently for different groups. See docs/shards.md.
 type Kind struct {
-	// New returns a new state machine for this server's replica of a shard: after every start, and when a shard moves to
-	// this server. If New fails, the server reports a problem and calls it again later. If the state machine is an
-	// io.Closer, the server closes it after its last call.
+	// New returns a new state machine for this server's replica of a shard. The server calls it after every start, and when
+	// a shard moves here. If New fails, the server reports a problem and retries later. If the state machine is an
+	// io.Closer, the server closes it when it is no longer used.
 	New func(GroupInfo) (StateMachine, error)
 	// Drop deletes storage that a state machine keeps outside GroupInfo.Dir, after the shard has left this server. It may
-	// be called again, and for a shard that has no storage. It may be nil.
+	// be called more than once, or for a shard that has no storage. Drop may be nil.
 	Drop func(GroupInfo) error
 }
 
@@ -17,7 +17,7 @@ type GroupInfo struct {
 	ID    uint64 // the id of the shard's Raft group, which the cluster never uses again
 	Set   string // the name of the shard set
 	Kind  string
-	Shard int // from 0 to Count - 1
+	Shard int // the shard's number within its set, from 0 to Count - 1
 	Count int
 	// Dir is a path in the server's data directory for this replica's own storage. The server does not create the
 	// directory, but deletes it when the shard leaves. It is empty if the server has no data directory.

@@ -18,7 +18,7 @@ import (
 // concurrently with other methods, unless the state machine implements ConcurrentQuerier.
 //
 // A method must not call its own node, server or cluster and wait for the result, for example with Propose, Query, Read
-// or Close. Such a call waits for the state machine, and so for itself. The server reports it in its log and status.
+// or Close. Such a call deadlocks, because it waits for the state machine. The server reports it in its log and status.
 //
 // When the server closes, the reader of Restore and the writer of Snapshot.WriteTo return an error. Return that error
 // promptly. It does not count as a failure.
@@ -31,23 +31,23 @@ type StateMachine interface {
 	// entries cannot be skipped.
 	Apply(entry Entry) (result []byte)
 
-	// Query reads from the state and must not change it. The query argument is valid until Query returns. The caller
-	// owns the result. An error is returned to the client and has no other effect. So is a panic, which the server also
-	// logs and counts; release locks with defer. Only a panic with a *Broken stops the replica. To make the caller
-	// wait until there is an answer, return NotYet.
+	// Query reads from the state and must not change it. The query argument is valid until Query returns. The caller owns
+	// the result. An error is returned to the client and has no other effect. The server recovers from a panic, logs and
+	// counts it, and returns it as an error, so release locks with defer. Only a panic with a *Broken stops the replica. To
+	// make the caller wait until there is an answer, return NotYet.
 	Query(query []byte) (result []byte, err error)
 
 	// Snapshot captures the current state. It blocks commands while it runs, so it should return quickly: use
-	// copy-on-write, a persistent data structure, a database snapshot or, if the state is small, a full copy. If
-	// Snapshot returns an error, the server retries later. At the first start of a store, the server also takes a
-	// snapshot of the empty state, which a rollback to a backup with all log entries needs. It logs a failure or a panic
-	// of that snapshot, and continues; release locks with defer.
+	// copy-on-write, a persistent data structure, a database snapshot or, if the state is small, a full copy. If Snapshot
+	// returns an error, the server retries later. At the first start of a store, the server also takes a snapshot of the
+	// empty state. It needs that snapshot to roll back to a backup that contains the whole log. If this first call fails or
+	// panics, the server logs that and continues, so release locks with defer.
 	Snapshot() (Snapshot, error)
 
 	// Restore replaces the state with the contents of a snapshot. It may be the first call on a new state machine. The
 	// snapshot may be older than the current state, as happens when a cluster is rolled back to a backup. Commands that
-	// follow the snapshot may be delivered again, as they are after a restart. During a rollback, they may also be
-	// those of the backup; the server then restores the current state.
+	// follow the snapshot may be delivered again, as they are after a restart. During a rollback, the server may also
+	// replay the backup's commands, and restores the current state afterwards.
 	//
 	// If Restore returns an error, the replica stops and no longer uses the state machine. If the error leaves the
 	// state partly restored, all later calls to Snapshot must fail.
@@ -109,7 +109,7 @@ type ConcurrentQuerier interface {
 
 // Identified is an optional interface for a state machine that has a name and a version. Every application should have a
 // name. The store, the messages between servers and backups carry it, and a server with another name neither opens the
-// store nor is admitted by its peers. An application without a name may take one; to change a name, see Renamed.
+// store nor is admitted by its peers. You may add a name to an unnamed application; to change a name, see Renamed.
 //
 // Backups also record the version. If a backup contains log entries, a server that is restored from it rejects a
 // different version, because that version might execute the entries differently. A state machine without a name is not

@@ -8,9 +8,9 @@ package statemachine
 // The state machine's storage is then this server's only copy of the state. If it is lost, the server fetches the state
 // from another member. The interface has no effect on a state machine that is not Durable.
 type DurableSyncer interface {
-	// SyncDurable makes all transactions of ApplyDurable and RestoreDurable that have returned durable, including those
-	// of earlier process runs that Load has reported. through is the index that the last of them has stored. After a
-	// nil result, Load must return at least that state, even after a power failure.
+	// SyncDurable syncs all completed ApplyDurable and RestoreDurable transactions to disk, including those from earlier
+	// process runs that Load has reported. The argument is the index that the last transaction stored. Once SyncDurable has
+	// succeeded, Load must return at least that state, even after a power failure.
 	//
 	// Like the other methods, SyncDurable is never called concurrently with ApplyDurable, so commands wait for it. The
 	// server calls it after about 16 MiB of commands, which keeps each call short. No snapshot is open during the

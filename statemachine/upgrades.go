@@ -4,20 +4,20 @@ package statemachine
 // application.
 //
 // A group has one active version. The leader raises it by one, with a log entry, once every member implements the next
-// version. So all replicas change their behaviour at the same entry, whenever their programs were replaced. Apply,
+// version. So all replicas change their behaviour at the same entry, no matter when each server was upgraded. Apply,
 // Query and Snapshot must behave as the active version, whichever other versions the program implements.
 //
 // A replica stops before it would execute an entry, or restore a snapshot, of a version that it does not implement. A
 // state machine without this interface implements only version 1.
 type Versioned interface {
-	// Versions returns the lowest and the highest version that the program implements. Versions begin at 1. The method
-	// must always return the same numbers. Two zeros mean that the state machine has no versions after all.
+	// Versions returns the lowest and the highest version that the program implements. Versions begin at 1. The method must
+	// always return the same numbers. Returning 0, 0 is the same as not implementing Versioned.
 	//
 	// A new, empty state machine is in its lowest version. Its state must equal the empty state of earlier programs
 	// after their migrations to that version.
 	Versions() (lowest, highest uint64)
-	// SetVersion reports the active version, and must not change the state. It is called before the first entry, before
-	// and after each Restore, after Load, and after each Migrate. So snapshots need not contain the version.
+	// SetVersion notifies the state machine of the active version. It must not change the state. It is called before the first
+	// entry, before and after each Restore, after Load, and after each Migrate. So snapshots need not contain the version.
 	SetVersion(active uint64)
 	// Migrate converts the state from the previous version to the version `to`. The entry has no Command. Migrate must be
 	// as deterministic as Apply. It also runs after a rollback to a backup of an earlier version. An error stops the
@@ -47,10 +47,10 @@ type Admitter interface {
 // no member has it. A Typed state machine must use only the items of the active schema.
 type Typed interface {
 	// Schema returns the items that the program has. It must always return the same items, with at most SchemaBytesMax
-	// bytes in total. No items mean that the state machine is not typed after all.
+	// bytes in total. Returning no items is the same as not implementing Typed.
 	Schema() []string
-	// SetSchema reports the active schema, and must not change the state. It is called whenever Versioned.SetVersion
-	// would be. Return an error if the program contradicts the schema; the replica then stops.
+	// SetSchema notifies the state machine of the active schema. It must not change the state. It is called whenever
+	// Versioned.SetVersion would be. Return an error if the program is incompatible with the schema; the replica then stops.
 	SetSchema(active Schema) error
 	// ChangeSchema is called at the entry that activates the schema `next`, before any Migrate of that entry. It must set
 	// every added field to its initial value, unless this is the group's first schema. An error stops the replica. For

@@ -27,8 +27,8 @@ type TopicMarker interface {
 }
 
 // Topics collects the topics that a state machine has changed. A topic is any name for a part of the state, such as a
-// key. Topics are local to a server and no part of the state: leave them out of snapshots and hashes. The zero value is
-// ready to use, and costs nothing while no query waits.
+// key. Topics are local to a server and are not part of the state: leave them out of snapshots and hashes. The zero value
+// is ready to use, and costs nothing while no query waits.
 type Topics topics.Set
 
 // Changed makes the queries that wait for topic run again after the current batch. Call it from the methods that

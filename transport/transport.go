@@ -24,9 +24,9 @@ type Transport interface {
 	// missing from the peer list, because it is new or the list is out of date, may still connect to this one. Send
 	// must then reach that server too, at the Local.Address that it sent when it connected.
 	//
-	// Send copies the messages but not the bytes of their blocks, which are immutable. It may be called from any
-	// goroutine. Messages from one goroutine are sent in order within each lane (traffic class): append requests use
-	// one lane, and all other messages use another.
+	// Send copies the messages but not the bytes of their blocks, which are immutable. It may be called from any goroutine.
+	// Messages from one goroutine are sent in order within each stream (traffic class): append requests use one stream, and
+	// all other messages use another.
 	Send(messages []raft.Message)
 
 	// SetPeers replaces the list of servers that Send and FetchChunk can reach. It closes connections to servers that are
@@ -74,8 +74,8 @@ type Handler interface {
 // ProblemHandler is an optional interface that a Handler implements to be notified of persistent network problems.
 type ProblemHandler interface {
 	// PeerTrouble is called when a persistent problem with the connections to or from a peer begins, changes or is
-	// resolved. The trouble argument describes the problem and what to check, or is nil once the problem is resolved.
-	// The same text appears in PeerStatus.Trouble. PeerTrouble does not block.
+	// resolved. The error describes the problem and what to check, or is nil once the problem is resolved. The same text
+	// appears in PeerStatus.Trouble. PeerTrouble does not block.
 	PeerTrouble(peer raft.ServerID, store raft.StoreID, problem error)
 }
 
@@ -153,7 +153,7 @@ type PeerStatus struct {
 	Store     raft.StoreID // the store passed to SetPeers or, if that was zero, the last store to respond
 	Address   string       // the peer's address; if SetPeers listed several, the most recently used
 	Connected bool         // the connection for votes and heartbeats is open
-	Visitor   bool         // the server is not a peer, but has connected to this one
+	Visitor   bool         // the server is not in the peer list, but has connected to this one
 	Error     string       // why the peer is not connected; empty if it is connected
 	Trouble   string       // description of a persistent network problem and what to check; empty if none
 }

@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 )
 
-// answerBytes is the size of a backup's response: a kind and a number. The response to a batch means that the batch and
+// answerBytes is the size of a follower's response: a kind and a number. The response to a batch means that the batch and
 // all earlier batches are durable.
 const answerBytes = 1 + 8
 
@@ -19,7 +19,7 @@ type backup struct {
 	syncs       *atomic.Uint64
 	machine     machine
 	uncommitted [][]byte // batches that are durable here, but not known to be committed
-	first       uint64   // batch number of waiting[0]
+	first       uint64   // batch number of uncommitted[0]
 	spare       [][]byte
 	frames      [][]byte
 	answers     []byte

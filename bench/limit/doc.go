@@ -3,7 +3,7 @@
 // batch is applied once two have stored it. There are no elections, terms, repair or restart, so the package is useful
 // only for comparison.
 //
-// It is fast because it pools requests and their wake-ups, takes the whole queue as one batch, encodes each entry once,
-// and reuses a preallocated file. The primary sends a batch before syncing it. The goroutine that completes the
-// majority also applies the batch and wakes the clients, which saves a goroutine switch.
+// It is fast because it pools requests and their completion channels, takes the whole queue as one batch, encodes each
+// entry once, and reuses a preallocated file. The primary sends a batch before syncing it. The goroutine that completes
+// the majority also applies the batch and wakes the clients, which saves a goroutine switch.
 package limit

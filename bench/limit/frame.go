@@ -18,7 +18,7 @@ const (
 
 const (
 	kindBatch   = 1 // carries the batch number and the newest committed batch number
-	kindConfirm = 2 // carries the number of a read round; a backup responds without a sync
+	kindConfirm = 2 // carries the number of a read round; a follower responds without a sync
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)

@@ -17,8 +17,8 @@ type journal interface {
 	close() error
 }
 
-// ringJournal is a fixed-size file that is zero-filled once and then overwritten in a circle. A sync therefore never
-// has to record a new file length or extent.
+// ringJournal is a fixed-size file that is zero-filled once and then reused as a ring buffer. A sync therefore never has
+// to record a new file length or extent.
 type ringJournal struct {
 	file   *os.File
 	size   int64

@@ -144,7 +144,7 @@ func (c *Cluster) connect(i int, listener net.Listener) error {
 // Syncs returns how many syncs the three logs have made together.
 func (c *Cluster) Syncs() uint64 { return c.syncs.Load() }
 
-// Propose replicates a command and returns when two members have it and the primary has applied it.
+// Propose replicates a command and returns when two members have saved it and the primary has applied it.
 func (c *Cluster) Propose(command []byte) error {
 	r := c.requests.Get().(*request)
 	r.command = command

@@ -33,7 +33,7 @@ type Cluster interface {
 	Close() error
 }
 
-// Options are the same for all libraries.
+// Options holds the settings that all libraries support.
 type Options struct {
 	// KeepLog disables automatic snapshots, so that a restart replays the whole log.
 	KeepLog bool

@@ -19,7 +19,7 @@ type DragonboatHost struct {
 	quiesce bool
 }
 
-// groupRequestTimeout ends a request that a failed leader has taken with it. It is two election timeouts.
+// groupRequestTimeout limits the wait for a request that was lost when the leader failed. It equals two election timeouts.
 const groupRequestTimeout = 2 * time.Second
 
 // StartDragonboatHost starts or restarts the server with the given id. Server 1 has the first address.
@@ -51,8 +51,8 @@ func (h *DragonboatHost) Leads(group uint64) bool {
 	return err == nil && known && id == h.id
 }
 
-// Write executes a command, which a follower forwards. Only a read ends the quiescence of a follower, so a failed write
-// starts one. Otherwise a quiescent group would never replace a dead leader.
+// Write executes a command. A follower forwards it to the leader. If the write fails with quiescence enabled, Write
+// starts a read, because only a read wakes a quiescent follower. Otherwise the group would never replace a dead leader.
 func (h *DragonboatHost) Write(group uint64, command []byte) error {
 	r, err := h.host.Propose(h.host.GetNoOPSession(group), command, groupRequestTimeout)
 	if err != nil {

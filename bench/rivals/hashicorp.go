@@ -149,7 +149,7 @@ func (c *hashicorpRaft) Applied() (all []uint64) {
 	return all
 }
 
-// Snapshot also compacts the log, except for the last TrailingLogs entries.
+// Snapshot takes a snapshot on each member. It first sets TrailingLogs to 0, so that the log is compacted up to the snapshot.
 func (c *hashicorpRaft) Snapshot() error {
 	for _, m := range c.members {
 		settings := m.raft.ReloadableConfig()

@@ -82,10 +82,10 @@ func (i Image) WriteTo(w io.Writer) (written int64, err error) {
 
 var restored atomic.Uint64
 
-// Restored returns how many images were restored in this process.
+// Restored returns how many snapshots were restored in this process.
 func Restored() uint64 { return restored.Load() }
 
-// Restore replaces the state by an image.
+// Restore replaces the state with the snapshot read from r.
 func (t *Tally) Restore(r io.Reader) error {
 	var header [imageHeaderBytes]byte
 	if _, err := io.ReadFull(r, header[:]); err != nil {

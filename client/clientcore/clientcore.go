@@ -6,7 +6,7 @@
 // The types are aliases of unexported types in package client. To read about their fields and methods, run
 // `go doc -u -all client.core`, for example.
 //
-// This package is public only for oarlock's own use. Its names stay available, but it gets no new ones.
+// This package is public only for oarlock's own use. Its existing API stays available, but will not be extended.
 package clientcore
 
 import "github.com/oarlock/oarlock/client"

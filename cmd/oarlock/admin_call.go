@@ -22,12 +22,12 @@ type adminCall struct {
 	cluster inspect.Cluster
 	client  *client.Client
 	ctx     context.Context
-	group   raft.GroupID // never 0
+	group   raft.GroupID // the group that the command works on; never 0
 	// sharded is set by prepareChange if the change concerns a catalog.
 	sharded bool
 }
 
-// targetArgs returns the arguments with which another command works on the same cluster and group.
+// targetArgs returns the command-line arguments that select this cluster and group, for use in suggested commands.
 func (g *adminCall) targetArgs() string {
 	return g.cluster.TargetArgs(g.group, g.flags.group.id != 0)
 }
@@ -88,8 +88,8 @@ func (g *adminCall) awaitLeader() error {
 	return g.avoidServers(o.Strays)
 }
 
-// avoidServers replaces the command's client with one that does not start at the given servers. A stray server would
-// accept a change as the leader of its own history.
+// avoidServers replaces the command's client with one that does not start at the given servers. A server that was
+// bootstrapped separately could otherwise accept the change as leader of its own, separate cluster.
 func (g *adminCall) avoidServers(ids []raft.ServerID) error {
 	if len(ids) == 0 {
 		return nil

@@ -85,8 +85,8 @@ func refuseOtherApplication(ctx context.Context, conf *config.Config, c *client.
 		"If that application understands the commands of the key-value store, add --any-application", appname.Describe(name)))
 }
 
-// confirmedApplication returns the name of the cluster's application, or "" for a server that is too old to report it.
-// known is false if neither the server's store nor a leader has confirmed the name: the server may run the wrong program.
+// confirmedApplication returns the name of the cluster's application, or "" for a server that is too old to report it. known is
+// false if neither the server's store nor a leader has confirmed the name: the server might be running the wrong program.
 func confirmedApplication(status client.Status) (name string, known bool) {
 	g, ok := inspect.FindGroup(status, raft.DefaultGroup)
 	if !ok || len(g.Applications) == 0 {
@@ -112,10 +112,10 @@ func (g *adminCall) refuseIncompatible(status client.Status) error {
 		}
 		search = g.cluster.SearchLeaderOtherThan(g.group, status.Server)
 	}
-	// If this command cannot ask the leader, another member's history and application are just as good.
+	// Compare with the leader. If it is unreachable, use another member, which has the same history and application.
 	current, _ := search.MostCurrent()
 	if current = cmp.Or(search.Leader, current); current == nil {
-		return nil // The file lists no other running member.
+		return nil // The configuration lists no other running member to compare with.
 	}
 	leader, _ := current.Group(g.group)
 	if _, member := leader.Membership.Membership.Find(status.Server, status.Store); member {

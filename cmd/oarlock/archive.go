@@ -59,7 +59,7 @@ func newArchive() *cobra.Command {
 	return c
 }
 
-// durationFlag accepts the durations of the configuration file, which include days.
+// durationFlag is a flag that parses durations as the configuration file does, so it also accepts days.
 type durationFlag time.Duration
 
 func (d *durationFlag) Type() string { return "duration" }
@@ -77,7 +77,7 @@ func (d *durationFlag) Set(text string) error {
 	return err
 }
 
-// applyArchiveDefaults takes the values of the flags that were not given from the configuration.
+// applyArchiveDefaults uses the configuration's value for each duration flag that the user omitted.
 func applyArchiveDefaults(c *cobra.Command, conf *config.Config, o *archive.Options) error {
 	for _, f := range []struct {
 		name       string
@@ -98,7 +98,7 @@ func applyArchiveDefaults(c *cobra.Command, conf *config.Config, o *archive.Opti
 }
 
 func runArchive(ctx context.Context, conf *config.Config, destination string, group groupFlag, o archive.Options) (err error) {
-	if _, err := openStore(destination); err != nil { // report a mistake before waiting for the cluster
+	if _, err := openStore(destination); err != nil { // report an invalid destination before waiting for the cluster
 		return err
 	}
 	log, err := openLog(conf, stderr)

@@ -22,7 +22,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// isArchive reports whether an argument that can name a backup file names an archive instead.
+// isArchive reports whether location names an archive rather than a backup file.
 func isArchive(location string) bool {
 	return strings.Contains(location, "://") || location != stdioName && archive.IsDirectory(location) || hasPlaceholder(location)
 }
@@ -37,7 +37,8 @@ func hasPlaceholder(location string) bool {
 	return err != nil
 }
 
-// placeholderError asks for the id. The configuration cannot supply it, because a restored cluster has a new one.
+// placeholderError tells the user to replace {cluster} with the archived cluster's id. The configuration cannot supply
+// that id, because a restored cluster has a new id.
 func placeholderError(location string) error {
 	advice := "replace " + clusterPlaceholder + " by the id of the cluster that was archived"
 	if found, _ := filepath.Glob(strings.ReplaceAll(location, clusterPlaceholder, "*")); len(found) > 0 {
@@ -46,14 +47,14 @@ func placeholderError(location string) error {
 	return withCode(exitUsage, errors.New(advice))
 }
 
-// openStore returns the store at a location. It contacts nothing.
+// openStore returns the archive store at a location. It makes no network request.
 func openStore(location string) (archive.Store, error) {
 	switch {
 	case strings.HasPrefix(location, s3store.Scheme):
 		store, err := s3store.Open(location, os.Getenv)
 		return store, withCode(exitUsage, err)
 	case strings.Contains(location, "://") || location == stdioName || location == "":
-		// The location is not quoted: a URL can contain a password.
+		// Leave the location out of the message: a URL can contain a password.
 		return nil, withCode(exitUsage, errors.New("an archive is a directory or s3://BUCKET/PREFIX"))
 	case isFile(location):
 		return nil, withCode(exitUsage, fmt.Errorf("%s is a file, but an archive is a directory or s3://BUCKET/PREFIX", location))
@@ -85,11 +86,11 @@ func restoreFromArchive(conf *config.Config, id raft.ServerID, location string, 
 	return info, err
 }
 
-// rollbackFunc rolls a cluster back to a backup that was chosen before.
+// rollbackFunc rolls a cluster back to a backup that prepareRollback has selected.
 type rollbackFunc func(context.Context, *offline.Rolling) (raft.Index, error)
 
-// prepareRollback returns the rollback to a backup file or to one state of an archive. It reports a wrong location
-// before the command waits for the cluster.
+// prepareRollback returns a function that rolls back to a backup file or to one state of an archive. It reports a wrong
+// location before the command waits for the cluster.
 func prepareRollback(location string, until config.RestoreOptions) (rollbackFunc, error) {
 	if !isArchive(location) {
 		err := backup.WithFile(location, func(from io.Reader) error {
@@ -168,7 +169,7 @@ func describeArchive(ctx context.Context, location string, f backupFlags) error 
 	err = errors.Join(printArchive(info, verified), err)
 	for _, other := range info.Others {
 		fmt.Fprintln(stdout)
-		other.Cluster = info.Cluster // a group without objects does not name it
+		other.Cluster = info.Cluster // the cluster id is unset for a group that has no archived objects
 		err = errors.Join(err, printArchive(other, verified))
 	}
 	return err
@@ -212,7 +213,8 @@ func printArchive(info archive.Info, verified bool) error {
 	return w.Flush()
 }
 
-// formatExactTime formats a time with milliseconds, so that --until accepts the ends of a range.
+// formatExactTime formats a time with milliseconds, so that the printed start and end of a restorable range are valid
+// values for --until.
 func formatExactTime(t time.Time) string { return t.UTC().Format("2006-01-02T15:04:05.999Z07:00") }
 
 func timeInParentheses(t time.Time) string {

@@ -63,13 +63,14 @@ func configAndFile(given []string) (path, file string) {
 // serverWord matches an argument that names a server, such as 4 or 4@10.0.0.4:4501.
 var serverWord = regexp.MustCompile(`^[0-9]+(@|$)`)
 
-// splitConfig returns the configuration file and the arguments after it. A first argument that looks like a server or a
-// change is not CONFIG, unless a file has that name or there are more arguments than the command takes without CONFIG.
+// splitConfig returns the configuration file and the arguments after it. A first argument that looks like a server id or
+// a membership verb (such as "add") is not CONFIG, unless a file has that name or there are more arguments than the
+// command takes without CONFIG.
 func splitConfig(c *cobra.Command, given []string) (path string, rest []string, err error) {
 	names := strings.Fields(c.Use)[2:]
 	many := slices.ContainsFunc(names, func(name string) bool { return strings.Contains(name, "...") })
 	optional := slices.ContainsFunc(names, func(name string) bool { return strings.HasPrefix(name, "[") })
-	named := len(names) > 0 && (names[0] == "SET" || names[0] == "SHARD") // Such an argument can look like a path.
+	named := len(names) > 0 && (names[0] == "SET" || names[0] == "SHARD") // The name of a set or shard can look like a path.
 	if right := suggestArgumentOrder(c, given); right != "" && !named {
 		return "", nil, fmt.Errorf("CONFIG must come first: %s", right)
 	}
@@ -138,8 +139,8 @@ func checkEmptyFlags(c *cobra.Command, _ []string) error {
 			fmt.Fprintf(stderr, "warning: --%s is empty, so %s\n", e.name, e.warning)
 		}
 	}
-	// Without quotes, an unset variable vanishes. A flag that accepts any path then takes the next flag, such as
-	// --dry-run, for its value.
+	// Reject a path flag whose value is another flag, such as --dry-run. That happens if a script passes an unset variable
+	// without quotes.
 	for _, name := range []string{"scratch", "to", "dir", "data"} {
 		if flag := c.Flags().Lookup(name); flag != nil {
 			word, _, _ := strings.Cut(flag.Value.String(), "=")
@@ -158,7 +159,7 @@ var negativeNumber = regexp.MustCompile(`^-[.,]?[0-9]`)
 // otherwise be taken for a flag.
 func protectNegativeNumbers(root *cobra.Command, words []string) []string {
 	c, rest, err := root.Find(words)
-	if err != nil || c.HasSubCommands() || strings.Contains(c.Use, " -- ") { // there, the position of -- matters
+	if err != nil || c.HasSubCommands() || strings.Contains(c.Use, " -- ") { // do not move -- if it is part of the command's own syntax
 		return words
 	}
 	var flags, arguments []string
@@ -192,7 +193,7 @@ func takesValue(c *cobra.Command, word string) bool {
 	return flag != nil && flag.NoOptDefVal == ""
 }
 
-// explainDash adds to the error for an unknown flag how to pass the word as a key or value.
+// explainDash extends an unknown-flag error with advice on how to pass a key or value that begins with a dash.
 func explainDash(c *cobra.Command, err error) error {
 	if strings.HasPrefix(err.Error(), "unknown ") || strings.HasPrefix(err.Error(), "bad flag syntax") {
 		err = fmt.Errorf("%w; if it is a key or value, write the flags first and then --: %s [flags] -- ARGUMENTS", err, c.CommandPath())

@@ -114,7 +114,7 @@ func takeBackup(ctx context.Context, configPath, path string, f backupFlags) (er
 	defer func() { err = errors.Join(err, c.Close()) }()
 	ctx, stop := signalContext(ctx)
 	defer stop()
-	if !signal.Ignored(syscall.SIGHUP) { // nohup ignores it
+	if !signal.Ignored(syscall.SIGHUP) { // under nohup, SIGHUP must stay ignored
 		var stopHangups context.CancelFunc
 		ctx, stopHangups = signal.NotifyContext(ctx, syscall.SIGHUP)
 		defer stopHangups()
@@ -165,7 +165,7 @@ func backupToOutput(ctx context.Context, c *client.Client, o client.BackupOption
 
 const forceBackupHelp = "overwrite the file even if it is not an older backup of the same cluster and group"
 
-// createBackupFile writes a backup file for a command that has the flag --force.
+// createBackupFile writes a backup file. force is the command's --force flag, which allows overwriting any existing file.
 func createBackupFile(path string, force bool, write func(to io.Writer) error) error {
 	if force {
 		return backup.ReplaceFile(path, write)
@@ -200,7 +200,7 @@ func describeBackup(path string, whole bool) error {
 		if err != nil {
 			return err
 		}
-		for err == nil && (whole || set.IsSet()) { // a stream reaches the closing list only through all groups
+		for err == nil && (whole || set.IsSet()) { // read through all groups, because a set's list of groups is at its end
 			_, err = set.Next()
 		}
 		if info = set.Info(); errors.Is(err, io.EOF) {
@@ -226,7 +226,7 @@ func describeBackup(path string, whole bool) error {
 	return printBackup(info, whole)
 }
 
-// printBackup prints the metadata of a backup. whole says that all of it was verified.
+// printBackup prints the metadata of a backup. whole is true if the entire backup was verified.
 func printBackup(info backup.Info, whole bool) error {
 	if len(info.Parts) > 0 {
 		return printBackupSet(info, whole)

@@ -18,7 +18,7 @@ import (
 // countGroups says how many groups a backup set holds.
 func countGroups(info backup.Info) string {
 	if slices.ContainsFunc(info.Missing, func(m backup.Missing) bool { return m.Set != "" }) {
-		info.Missing = nil // The number of their groups is not known.
+		info.Missing = nil // Print no total: the number of groups in a missing shard set is unknown.
 	}
 	if len(info.Missing) > 0 {
 		return fmt.Sprintf("%d of %d groups", len(info.Parts), len(info.Parts)+len(info.Missing))
@@ -26,7 +26,8 @@ func countGroups(info backup.Info) string {
 	return fmt.Sprintf("%d groups", len(info.Parts))
 }
 
-// oldestMoment returns the time up to which every group of a set has all acknowledged writes.
+// oldestMoment returns the earliest backup time among the groups of a backup set. The set contains every write
+// acknowledged before that time.
 func oldestMoment(info backup.Info) time.Time {
 	return slices.MinFunc(info.Parts, func(a, b backup.Info) int { return a.Taken.Compare(b.Taken) }).Taken
 }

@@ -20,8 +20,8 @@ func hasStore(conf *config.Config, m config.Member) bool {
 	return formatted
 }
 
-// hasAddedMembers reports whether the file lists a member that was added after bootstrap, which shows that the cluster
-// has run.
+// hasAddedMembers reports whether the configuration lists a member that was added after bootstrap, which shows that the
+// cluster has run.
 func hasAddedMembers(conf *config.Config) bool {
 	return slices.ContainsFunc(conf.Members, func(m config.Member) bool { return !m.Founder })
 }
@@ -72,10 +72,10 @@ func checkPodFormat(conf *config.Config, m config.Member, restores bool) error {
 	return nil
 }
 
-// refuseSecondBootstrap refuses to format an initial member of a cluster that has already run, because that member must
-// have lost its disk. force overrides the evidence in the file, but never the answer of a running server.
+// refuseSecondBootstrap refuses to format an initial member of a cluster that has already run, because that member must have lost
+// its disk. force skips the checks of the configuration's founder settings, but not the check for a running cluster.
 func refuseSecondBootstrap(conf *config.Config, members []config.Member, force bool) error {
-	// Format reports the existing stores.
+	// Skip members that already have a store; Format reports the error for those.
 	members = slices.DeleteFunc(slices.Clone(members), func(m config.Member) bool { return hasStore(conf, m) })
 	if len(members) == 0 || conf.Log.Kind == config.LogMemory {
 		return nil
@@ -102,7 +102,7 @@ func refuseSecondBootstrap(conf *config.Config, members []config.Member, force b
 	if err != nil {
 		return err
 	}
-	// With TLS, the probe uses the client certificate of the flags, or else the member's own.
+	// With TLS, the probe uses the client certificate given on the command line, or else the member's certificate.
 	dial, _ := newDialer(conf)
 	if err := node.RefuseRunningCluster(context.Background(), spec, dial); errors.Is(err, node.ErrClusterExists) {
 		return fmt.Errorf("%w; %s", err, advice)

@@ -8,7 +8,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// confirmWithClusterID asks for the id of a running cluster, unless --confirm has given it.
+// confirmWithClusterID makes the user confirm an action by typing the cluster's id, unless --confirm has supplied the id.
 func confirmWithClusterID(action string, cluster raft.ClusterID, given string) error {
 	return confirmID(action, "the cluster", "nothing was changed", cluster, given)
 }

@@ -91,8 +91,8 @@ func newDemoShards(o *demo.Options) *cobra.Command {
 	return c
 }
 
-// addStrictFlag adds --strict, which turns a long pause into an error. By default, the exit status does not depend on
-// timing, so that tests also pass on slow machines.
+// addStrictFlag adds --strict, which turns a long pause in writes into an error. By default, the exit status does not
+// depend on timing, so that tests also pass on slow machines.
 func addStrictFlag(o *demo.Options, c *cobra.Command) *cobra.Command {
 	c.Flags().BoolVar(&o.Strict, "strict", false, "fail if writes pause for over two election timeouts (ignores stalls of this machine)")
 	return c

@@ -19,7 +19,8 @@ const (
 	exitLost     = 4 // the demo found a lost write
 	exitNoResult = 5 // kv, rollback, verify: the cluster gave no result, or only a part of it
 
-	// The lock command exits with the status of the command that it runs, so its own are those of timeout(1) and shells.
+	// The lock command passes on the exit status of the program that it runs. For its own failures it therefore uses the
+	// same statuses as timeout(1) and shells.
 	exitLockBusy  = 124
 	exitLockLost  = 125
 	exitCannotRun = 126

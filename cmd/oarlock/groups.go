@@ -62,7 +62,7 @@ func (f groupFlag) isSet() bool { return f.id != 0 || f.shard != "" }
 
 func (f groupFlag) orDefault() raft.GroupID { return cmp.Or(f.id, raft.DefaultGroup) }
 
-// statusBytesMax bounds the responses that the admin commands accept. A status has some hundred bytes for each group.
+// statusBytesMax bounds the responses that the admin commands accept. A status has a few hundred bytes for each group.
 const statusBytesMax = 64 << 20
 
 // newAdminClient returns a client for admin requests. group is 0 unless the user has chosen one.
@@ -95,8 +95,8 @@ func (f groupFlag) requireSingleStoredGroup(stopped []*offline.Stopped) error {
 		"repeat it for each group, and name the group with --group N", client.ErrSeveralGroups, raft.DefaultGroup, missed)
 }
 
-// mentionOtherGroups tells the user of a command that shows one group that the cluster has more. The note goes to
-// standard error, so that scripts read the same output as with a single group.
+// mentionOtherGroups prints a note if the cluster has other groups besides the one that the command shows. The note goes
+// to standard error, so that scripts read the same output as with a single group.
 func (g *adminCall) mentionOtherGroups() {
 	if g.flags.group.id != 0 {
 		return

@@ -39,8 +39,8 @@ func (f *restoreFlags) restore(path string, conf *config.Config, fresh bool, onl
 		}
 	}
 	if !fresh {
-		// Restoring a second server would create a second cluster with the same id. The file's founder settings are not
-		// checked, because they may come from the old cluster.
+		// Refuse if the cluster is already running: restoring a second server would create a second cluster with the same id.
+		// Ignore the configuration's founder settings, because they may come from the old cluster.
 		if err := refuseSecondBootstrap(conf, []config.Member{m}, true); err != nil {
 			return err
 		}
@@ -64,7 +64,7 @@ func (f *restoreFlags) restore(path string, conf *config.Config, fresh bool, onl
 			return err
 		})
 	default:
-		err = backup.WithFile(f.from, restoreFrom) // Root opens the file, which the service's user may be unable to read.
+		err = backup.WithFile(f.from, restoreFrom) // Open the file before dropping root: the service's user may be unable to read it.
 	}
 	if err != nil {
 		if fresh {

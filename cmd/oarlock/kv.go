@@ -138,7 +138,8 @@ func (f *kvFlags) runWithTimeout(call func(context.Context, *client.Client, []st
 	})
 }
 
-// runWithClient returns a command function that runs call with the client for the key in its first argument.
+// runWithClient returns a command function that runs call with the client of the shard that owns the key, which is the
+// command's first argument.
 func (f *kvFlags) runWithClient(call func(context.Context, *client.Client, []string) error) func(*cobra.Command, []string) error {
 	return f.runWithKeyspace(func(ctx context.Context, k keyspace.Space, a []string) error {
 		return withClientOf(k, a[0], func(c *client.Client) error { return call(ctx, c, a) })

@@ -32,7 +32,8 @@ func (f *kvFlags) openKeyspace(ctx context.Context, c *client.Client) (keyspace.
 	return keyspace.Space{Set: set, Timeout: f.timeout}, err
 }
 
-// withClientOf runs call with the client of a key's shard, and names the shard if the cluster gives no answer.
+// withClientOf runs call with the client of the shard that owns key. It adds the shard's name to any error that has no
+// exit status yet.
 func withClientOf(k keyspace.Space, key string, call func(*client.Client) error) error {
 	shard := k.ShardOf([]byte(key))
 	err := call(k.Client(shard))

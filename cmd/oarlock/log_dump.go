@@ -61,7 +61,7 @@ func entryMembers(members []raft.Member) (list []entryMember) {
 	return list
 }
 
-// viewEntries decodes the entries of a block and passes them to each.
+// viewEntries decodes the entries of a block and calls the callback for every entry.
 func viewEntries(b raft.Block, each func(entryView) error) error {
 	index, chain := b.First(), b.Chain()
 	for body := range b.Entries() {

@@ -140,13 +140,13 @@ func (t *tailer) run(ctx context.Context, from uint64) error {
 func (t *tailer) printFeed(ctx context.Context, from, end uint64, o feed.Options) (next uint64, err error) {
 	r := t.client.OpenFeed(from, o)
 	defer r.Close()
-	// An index beyond the end gets one read, which reports it.
+	// If the start index is past the end of the log, still read once, so that the feed returns its error.
 	for next = from; !t.noFollow || next < end || next == from && from > end; next, _ = r.Position() {
 		items, err := t.nextBatch(ctx, r)
 		for i := 0; err == nil && i < len(items) && (!t.noFollow || items[i].Index < end); i++ {
 			err = t.print(&items[i])
 		}
-		if failure := t.out.Flush(); failure != nil { // It also repeats the error of an earlier write.
+		if failure := t.out.Flush(); failure != nil { // Flush also returns the error of any earlier write.
 			return next, withCode(exitFailed, failure)
 		}
 		if err != nil {

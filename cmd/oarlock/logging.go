@@ -47,11 +47,11 @@ func openLog(conf *config.Config, to io.Writer) (*serverLog, error) {
 	return l, nil
 }
 
-// fileLevels returns the levels of a configuration file.
+// fileLevels returns the log levels set in a configuration file.
 func fileLevels(conf *config.Config) (config.Levels, error) {
 	levels, err := config.ParseLevels(conf.Logging.Levels)
 	if err == nil {
-		// Check's outer error names the environment variable, which is not the source here.
+		// Unwrap the error: its outer message names the environment variable, but these levels come from the file.
 		err = errors.Unwrap(levels.Check(logComponents...))
 	}
 	if err != nil {

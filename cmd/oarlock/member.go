@@ -28,7 +28,7 @@ type memberFlags struct {
 }
 
 // newAdminCommand returns a subcommand of `member` or `leader`. The subcommand connects to the cluster and then calls
-// run. Without groupHelp, it has no --group.
+// run. If groupHelp is empty, the subcommand has no --group flag.
 func (f *memberFlags) newAdminCommand(use, short, groupHelp string, run func(g *adminCall, words []string) error) *cobra.Command {
 	c := withConfigArg(&cobra.Command{Use: use, Short: short}, func(c *cobra.Command, path string, words []string) error {
 		if err := checkDurationFlags(c); err != nil {
@@ -237,7 +237,7 @@ func (g *adminCall) mentionUnknownServer(id raft.ServerID) {
 	if _, err := g.conf.Member(id); err == nil {
 		return
 	}
-	at, err := g.client.Members(g.ctx) // If this fails, the change reports the cause.
+	at, err := g.client.Members(g.ctx) // An error only skips the warning; the membership change will report the cause.
 	if err == nil && !slices.ContainsFunc(at.Membership.Members(), func(m raft.Member) bool { return m.ID == id }) {
 		fmt.Fprintf(stderr, "server %d is not a member of group %d: the id is wrong, or the server was removed earlier\n", id, g.group)
 	}

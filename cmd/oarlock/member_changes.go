@@ -95,7 +95,7 @@ func parseChangeArgs(words []string) (list []changeArg, err error) {
 	if len(list) == 0 {
 		return nil, errors.New("specify at least one server")
 	}
-	for _, word := range verbs { // A script's unset variable leaves a verb without a server.
+	for _, word := range verbs { // Warn about a verb without a server id, which an unset variable in a script can cause.
 		if !slices.ContainsFunc(list, func(n changeArg) bool { return n.verb.word == word }) {
 			fmt.Fprintf(stderr, "warning: no server follows %q, so only the other changes are made\n", word)
 		}
@@ -228,7 +228,7 @@ func (g *adminCall) checkNewAddress(n changeArg) error {
 			return fmt.Errorf("%s is already the address of server %d; give server %d a different address", n.address, m.ID, n.id)
 		}
 	}
-	// The leader reports an unknown member, and accepts an unchanged address.
+	// Also skip the probe for an unknown member, which the leader will reject, and for an unchanged address, which it will accept.
 	if g.flags.force || !known || own.Address == n.address {
 		return nil
 	}

@@ -24,7 +24,7 @@ func (g *adminCall) allGroupsOptions() client.AllGroupsOptions {
 	}}
 }
 
-// withGroupFlag adds the flag to an error that tells the user to name a group.
+// withGroupFlag adds a hint about --group to an error that tells the user to name a group.
 func withGroupFlag(err error) error {
 	if errors.Is(err, client.ErrSeveralGroups) {
 		return fmt.Errorf("%w (--group N names a group)", err)
@@ -68,7 +68,7 @@ func (g *adminCall) printGroups(what string, groups []raft.GroupID) error {
 func (g *adminCall) changeAllGroups(c raft.MembershipChange, several bool) error {
 	o := g.allGroupsOptions()
 	if c.Cancel && !several {
-		// Do not repeat a cancellation that comes too late: it would succeed as soon as the change is complete.
+		// Disable retries. If it is too late to cancel, a retry would wrongly report success once the change has completed.
 		o.RetryTime = -1
 	}
 	parts, err := g.client.ChangeAllGroups(g.ctx, c, o)

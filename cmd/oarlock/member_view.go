@@ -133,7 +133,7 @@ func (g *adminCall) printMembership(at raft.MembershipAt, leader raft.ServerID, 
 	return w.Flush()
 }
 
-// describeWithQuarantine is like DescribeMember, but also asks the members that follow whether they are quarantined.
+// describeWithQuarantine is like DescribeMember, but also asks the followers whether they are quarantined.
 func (g *adminCall) describeWithQuarantine(at *inspect.LeaderReport) func(raft.Member) string {
 	following := make(map[raft.ServerID]string)
 	for _, m := range at.Members.Membership.Members() {

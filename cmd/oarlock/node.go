@@ -126,7 +126,7 @@ func startMember(ctx context.Context, conf *config.Config, m config.Member, logg
 	}
 	o.Logger, o.Context = logger, ctx
 	o.Started = func(s *server.Server) {
-		cluster := s.Status().Identity.Cluster // A pod may have learned it only now.
+		cluster := s.Status().Identity.Cluster // In a pod, conf may lack the cluster id, so ask the server.
 		printWithin(stdout, startMessageWait, fmt.Sprintf("server %d of cluster %s at %s, data in %s", m.ID, cluster, m.Address, conf.DataDir(m)))
 	}
 	n, err := launch.Open(conf, m.ID, o)
@@ -193,7 +193,7 @@ func runMembers(ctx context.Context, conf *config.Config, members []config.Membe
 			return stopError(n)
 		case <-hangups:
 			for _, n := range nodes {
-				go n.CheckCertificates() // The file system of the TLS files may hang.
+				go n.CheckCertificates() // Use a goroutine, because reading the TLS files may hang.
 			}
 			log.reload()
 		}

@@ -27,7 +27,8 @@ func storeOptions(conf *config.Config, m config.Member, logger *slog.Logger) (no
 		}
 		return o, nil
 	}
-	// The database may be the only copy of the state, so it must not be ignored because a line of the file is missing.
+	// Refuse to run in memory if a database exists on disk. It may be the only copy of the state, and kv.storage may be
+	// missing by mistake.
 	if state, onDisk := diskStore(conf, m); onDisk {
 		return o, withCode(exitServerConfig, fmt.Errorf("server %d keeps its keys on disk, in %s: set kv.storage = %q. To keep "+
 			"them in memory instead, move that directory away, on one server at a time; the server then gets the keys "+
@@ -37,7 +38,8 @@ func storeOptions(conf *config.Config, m config.Member, logger *slog.Logger) (no
 	return o, nil
 }
 
-// openShard returns the key-value store of one shard. The shards of a set share the memory of one store on disk.
+// openShard returns the key-value store of one shard. With disk storage, the shards of a set divide one store's memory
+// budget among them.
 func openShard(settings config.KV, info statemachine.GroupInfo, logger *slog.Logger) (statemachine.StateMachine, error) {
 	if settings.Storage == config.KVDisk {
 		if err := checkFileLimit(info.Dir, 2*descriptors.Reserve(math.MaxInt)); err != nil {
@@ -56,12 +58,13 @@ func openShard(settings config.KV, info statemachine.GroupInfo, logger *slog.Log
 // for the database's tables and the rest of the server.
 const filesPerShard = 32
 
-// checkFileLimit refuses a new shard on disk if it could take the descriptors that the log needs. A limit of 0 means none.
+// checkFileLimit refuses a new on-disk shard if it could use up the file descriptors that the log needs. A limit of 0
+// means unlimited.
 func checkFileLimit(dir string, limit int) error {
 	if _, err := os.Stat(dir); err == nil || limit == 0 {
 		return nil
 	}
-	others, _ := os.ReadDir(filepath.Dir(dir)) // Opening the database reports a directory that cannot be used.
+	others, _ := os.ReadDir(filepath.Dir(dir)) // Ignore the error: opening the database will report it.
 	if need := filesPerShard * (len(others) + 1); need > limit {
 		return fmt.Errorf("%d shards on disk need a limit of %d open files, but it is %d: raise it (LimitNOFILE, or ulimit -n) "+
 			"and restart the server, or add servers", len(others)+1, need, limit)
@@ -69,8 +72,8 @@ func checkFileLimit(dir string, limit int) error {
 	return nil
 }
 
-// diskStore returns the directory for a member's keys on disk, and whether it exists. Opening or formatting the store
-// reports a data directory that cannot be read.
+// diskStore returns the directory for a member's keys on disk, and whether it exists. It ignores read errors, because
+// opening or formatting the store will report them.
 func diskStore(conf *config.Config, m config.Member) (path string, exists bool) {
 	dir := datadir.Dir(conf.DataDir(m))
 	exists, _ = dir.HasState()

@@ -2,5 +2,5 @@
 
 package main
 
-// hasLostReader reports false, because on this system only a write notices a closed pipe.
+// hasLostReader always returns false, because on this system only a write can detect a closed pipe.
 func hasLostReader(uintptr) bool { return false }

@@ -27,7 +27,7 @@ type recoverFlags struct {
 	partial    bool
 	group      groupFlag
 
-	// These are for one shard of a running cluster.
+	// These flags apply only to recovering one shard of a running cluster.
 	fromBackup                   string
 	empty, discard, otherCluster bool
 }

@@ -42,7 +42,7 @@ func writeRecoveryServers(w io.Writer, r *offline.Recovery) (remarks string) {
 		case s.Quarantined:
 			note = "quarantined: its state may be wrong"
 		case c.Best == nil || s.Dir != c.Best.Dir:
-		case c.Source != nil || s.NeedsSnapshot: // The command's error explains a missing snapshot.
+		case c.Source != nil || s.NeedsSnapshot: // A missing snapshot needs no note: the command's error explains it.
 			note = "selected for recovery"
 		default:
 			note = "no usable copy: " + c.Note

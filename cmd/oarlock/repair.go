@@ -51,7 +51,7 @@ func newRepair() *cobra.Command {
 			return fmt.Errorf("server %d: %w", m.ID, err)
 		}
 		fmt.Fprintf(stdout, "moved the damaged store of server %d to %s/damaged, and formatted a new one\n", m.ID, conf.DataDir(m))
-		if conf.KV.Storage != config.KVDisk { // The repair has moved that database.
+		if conf.KV.Storage != config.KVDisk { // The key-value store on disk needs no such advice: Repair has moved its database.
 			fmt.Fprintln(stdout, "if the state machine has its own storage, clear that storage before you start the server")
 		}
 		fmt.Fprintln(stdout, startAdvice("the server", path, m.ID))

@@ -23,7 +23,7 @@ type rollbackFlags struct {
 	until   string
 	confirm string
 	group   groupFlag
-	// doneVerb is the verb of the final message. Scripts that call the alias `restore` expect its own wording.
+	// doneVerb is the verb of the final message. Scripts that call the alias `restore` expect "set back".
 	doneVerb string
 }
 
@@ -126,7 +126,7 @@ func runRollback(ctx context.Context, configPath, path string, f rollbackFlags) 
 }
 
 // machineForBackup returns a state machine that can apply the backup's entries, or nil if the backup belongs to another
-// application. A server executes them then.
+// application. In that case, one of the cluster's servers executes the entries.
 func machineForBackup(info backup.Info) statemachine.StateMachine {
 	store := kv.New()
 	if name, _ := store.Application(); info.Application == name {
@@ -135,7 +135,7 @@ func machineForBackup(info backup.Info) statemachine.StateMachine {
 	return nil
 }
 
-// describeRollback says what the rollback restores, and what it needs.
+// describeRollback prints what the rollback will restore, and how much disk space it needs.
 func describeRollback(info backup.Info) {
 	if len(info.Parts) > 0 {
 		for _, part := range info.Parts {

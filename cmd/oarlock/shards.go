@@ -147,7 +147,7 @@ func (g *adminCall) findSet(name string) (client.ShardSetInfo, error) {
 	return sets[at], nil
 }
 
-// findShard returns the shard that a word names, as SET/NUMBER or by the id of its group.
+// findShard looks up a shard by a command-line argument: either SET/NUMBER or the id of the shard's group.
 func (g *adminCall) findShard(word string) (client.ShardInfo, error) {
 	name, digits, named := strings.Cut(word, "/")
 	if !named {

@@ -24,11 +24,11 @@ func newMovingCommand(use, short string, run func(g *adminCall, words []string) 
 	return c
 }
 
-// progressSilenceMax is how long a command that waits for moves stays silent if it gets no report of their progress.
+// progressSilenceMax is how long a command waits for a progress report on shard moves before it prints a warning.
 const progressSilenceMax = 10 * time.Second
 
-// printMoveProgress returns a function that prints the progress when it has changed, but not too often. Without a
-// leader of the catalog, nothing calls that function, so a timer reports the wait until stop is called.
+// printMoveProgress returns a function that prints the progress when it has changed, but not too often. While the catalog
+// has no leader, nothing calls that function, so a timer prints a warning instead. stop cancels the timer.
 func printMoveProgress(to io.Writer) (report func(client.MoveProgress), stop func() bool) {
 	printed, last := time.Now(), ""
 	silence := time.AfterFunc(progressSilenceMax, func() {

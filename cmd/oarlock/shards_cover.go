@@ -23,7 +23,7 @@ func (g *adminCall) chooseShard() (err error) {
 	return old.Close()
 }
 
-// refuseShardChange fails if the user has chosen a group whose members the catalog decides.
+// refuseShardChange fails if --group names a shard or the catalog, because their membership is managed automatically.
 func (g *adminCall) refuseShardChange() error {
 	switch {
 	case g.group < catalog.Group || !g.cluster.HasCatalog():
@@ -50,7 +50,7 @@ func (t *tally) add(line string) {
 	}
 }
 
-// printShards prints each line once, as a statement about a number of shards.
+// printShards prints each distinct line once, prefixed with the number of shards that it applies to.
 func (t *tally) printShards() {
 	for _, line := range t.lines {
 		fmt.Fprintf(stdout, "%d shards of %s\n", t.counts[line], line)

@@ -16,7 +16,7 @@ import (
 	"github.com/oarlock/oarlock/internal/apply"
 )
 
-// extractState writes the files that an operator compares, next to a saved state. Two backups always differ, because
+// extractState unpacks NAME.backup into files that an operator can compare. The backups themselves always differ, because
 // each names its server. NAME.state gets the bytes that the state machine wrote. NAME.txt gets them as text if they are
 // one MessagePack value, as with Model and @replicated.
 func extractState(path string) error {
@@ -49,7 +49,7 @@ func convertFile(source, target string, convert func(from *bufio.Reader, to io.W
 		return err
 	}
 	defer func() { err = errors.Join(err, from.Close()) }()
-	// Truncating would follow a link at target.
+	// Remove target instead of truncating it, because truncating would follow a link.
 	if err := os.Remove(target); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
@@ -74,7 +74,7 @@ var errOtherFormat = errors.New("the state is not one MessagePack value")
 const valueDepthMax = 10_000
 
 // writeValues writes a line "PATH = VALUE" for each value in a MessagePack document, so that diff shows where two
-// documents differ. An error that does not come from a file matches errOtherFormat.
+// documents differ. It returns errOtherFormat for any failure other than file I/O.
 func writeValues(from *bufio.Reader, to io.Writer) error {
 	w := valueWriter{from: from, decoder: msgpack.NewDecoder(from)}
 	err := w.walk(0, []byte("state"), func(path []byte, value string) error {
@@ -93,11 +93,11 @@ func writeValues(from *bufio.Reader, to io.Writer) error {
 }
 
 type valueWriter struct {
-	from    *bufio.Reader // The decoder reads from it without a buffer of its own.
+	from    *bufio.Reader // The decoder's input; safe to read directly, as the decoder adds no buffer.
 	decoder *msgpack.Decoder
 }
 
-// walk reads one value, and calls visit for each of its parts that has no parts itself.
+// walk reads one value, and calls visit for each leaf in it: a scalar, an empty array or an empty map.
 func (w valueWriter) walk(depth int, path []byte, visit func(path []byte, value string) error) error {
 	code, err := w.decoder.PeekCode()
 	isMap := msgpcode.IsFixedMap(code) || code == msgpcode.Map16 || code == msgpcode.Map32

@@ -53,7 +53,8 @@ func newStatus() *cobra.Command {
 	return c
 }
 
-// reportUnasked names the members that cannot be asked, because TLS needs their client addresses.
+// reportUnasked warns about members that the configuration file does not list, if TLS is on. They cannot be queried
+// without their client addresses.
 func reportUnasked(conf *config.Config, listed []inspect.Answer) {
 	if conf.TLS.Enabled() {
 		for _, m := range inspect.UnlistedMembers(listed) {
@@ -127,7 +128,7 @@ func printStatus(conf *config.Config, group raft.GroupID, timeout time.Duration,
 	if denied := slices.IndexFunc(o.Listed, func(a inspect.Answer) bool { return errors.Is(a.Err, client.ErrDenied) }); denied >= 0 {
 		return o.Listed[denied].Err
 	}
-	if len(o.Conflicts) == 0 { // Print no verdict for two histories, because it would count the servers of only one.
+	if len(o.Conflicts) == 0 { // Skip the verdict if the servers have diverged: it would count only one side.
 		printVerdict(o.All, o.Shards, conf.Timing.ElectionTimeoutMax)
 		printLastBackups(stderr, o.All, time.Now())
 	}
@@ -142,7 +143,7 @@ func printStatus(conf *config.Config, group raft.GroupID, timeout time.Duration,
 // probeTimeout is how long a command waits for a server that may not be running.
 const probeTimeout = 2 * time.Second
 
-// replicaNotes returns the NOTE column of a replica: its problems, then the states that it is passing through.
+// replicaNotes returns the NOTE column of a replica: its problems, then temporary states such as a leadership transfer.
 func replicaNotes(g client.GroupStatus) []string {
 	replica := inspect.ReplicaHealth(g)
 	notes := append([]string{}, replica.Problems()...)

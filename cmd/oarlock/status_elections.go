@@ -46,7 +46,7 @@ func printElections(answers []inspect.Answer, group raft.GroupID) error {
 // electionNote returns a server's election state. It adds the voters that will refuse their vote because their log is
 // newer, which only a comparison of the answers shows.
 func electionNote(a *inspect.Answer, g client.GroupStatus, answers []inspect.Answer) string {
-	if g.Fenced != "" { // It reports no election state if it knew a leader when it stopped.
+	if g.Fenced != "" { // A stopped replica reports no election state if it knew a leader when it stopped.
 		return "starts no election: it has stopped after a failure"
 	}
 	text := cmp.Or(g.Election, "not reported by this version")

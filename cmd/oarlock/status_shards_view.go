@@ -126,12 +126,14 @@ func commaList(ids []raft.ServerID) string {
 	return cmp.Or(strings.ReplaceAll(strings.Trim(fmt.Sprint(ids), "[]"), " ", ","), "-")
 }
 
-// printShardNotes prints what belongs below the verdict. answers are those for the other groups.
+// printShardNotes prints notes about the shards, below the verdict of `oarlock status`. answers holds the status of the
+// groups that are not shards.
 func printShardNotes(v *inspect.Shards, answers []inspect.Answer, now time.Time) {
 	if v == nil || v.Failure != nil {
 		return
 	}
-	// Normally one backup covers all groups, and the line for the default group says it all.
+	// Mention the shards' oldest backup only if it is much older than the default group's, which is already printed.
+	// Normally one backup covers all groups.
 	if !v.OldestBackup.IsZero() && slices.ContainsFunc(answers, func(a inspect.Answer) bool {
 		first, _ := a.Group(raft.DefaultGroup)
 		return first.LastBackup.Sub(v.OldestBackup) > time.Hour

@@ -13,8 +13,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// printVerdict prints the judgement of the cluster on standard error, because scripts read the table. It prints nothing
-// if no server has reported a group.
+// printVerdict prints a summary of the cluster's health. It uses standard error, because scripts parse the table on
+// standard output. It prints nothing if no server has reported a group.
 func printVerdict(answers []inspect.Answer, shards *inspect.Shards, electionTimeout time.Duration) {
 	v := inspect.Judge(answers, shards, electionTimeout)
 	if len(v.Groups) == 0 {
@@ -37,7 +37,7 @@ func printLastBackups(to io.Writer, answers []inspect.Answer, now time.Time) {
 		}
 	}
 	groups := slices.Sorted(maps.Keys(newest))
-	if len(groups) > health.GroupsListedMax { // The oldest backup stands for all.
+	if len(groups) > health.GroupsListedMax { // With too many groups to list, show only the group with the oldest backup.
 		groups = []raft.GroupID{slices.MinFunc(groups, func(a, b raft.GroupID) int { return newest[a].Compare(newest[b]) })}
 	}
 	for _, group := range groups {

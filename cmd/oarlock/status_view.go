@@ -42,7 +42,7 @@ const statusJSONHelp = "--json prints an object with the list \"servers\". Each 
 // statusView is the output of `oarlock status`. Scripts rely on the JSON names, so they must keep their meaning.
 type statusView struct {
 	Servers []serverView    `json:"servers"`
-	Shards  *inspect.Shards `json:"shards,omitempty"` // nil without a catalog
+	Shards  *inspect.Shards `json:"shards,omitempty"` // the status of the shards; nil if the cluster has no catalog
 }
 
 // serverView is the status of one member in the configuration file.
@@ -58,7 +58,8 @@ type serverView struct {
 	Groups   []groupView `json:"groups"`
 	// Unopened lists the groups that the server should run, but has not opened.
 	Unopened []raft.GroupID `json:"unopened,omitempty"`
-	// Notes holds the server's problems only if Groups is empty. Scripts expect them in the notes of the first group.
+	// Notes holds the server's problems only if Groups is empty. Otherwise they go in the notes of the first group, where
+	// scripts expect them.
 	Notes []string `json:"notes,omitempty"`
 }
 
@@ -79,7 +80,7 @@ type groupView struct {
 	// LastTerm is the term of the last log entry. Old servers report neither LastTerm nor Election.
 	LastTerm raft.Term `json:"last_term,omitempty"`
 	Election string    `json:"election,omitempty"`
-	// Upgrade is nil for an old server.
+	// Upgrade is the group's upgrade status. It is nil if the server is too old to report it, or is waiting for a snapshot.
 	Upgrade     *upgradeView `json:"upgrade,omitempty"`
 	Quarantined bool         `json:"quarantined,omitempty"`
 	LastBackup  time.Time    `json:"last_backup,omitzero"`

@@ -18,13 +18,15 @@ import (
 	"github.com/oarlock/oarlock/internal/text/smallfile"
 )
 
-// All output of the commands passes through these writers. Keys, values, names and errors come from clients and
-// applications, and a control character in them could clear the screen or overwrite the line before.
+// All output of the commands passes through these writers, which escape control characters. Keys, values, names and errors come
+// from clients and applications, and a control character in them could clear the screen or overwrite the line before.
 var (
-	// stdout and stderr take text for people. They escape even in a pipe or a file, whose text ends up in a terminal too.
+	// stdout and stderr are for human-readable text. They escape control characters even when writing to a pipe or a file,
+	// because that text may reach a terminal later.
 	stdout io.Writer = &escapingWriter{to: func() io.Writer { return os.Stdout }}
 	stderr io.Writer = &escapingWriter{to: func() io.Writer { return os.Stderr }}
-	// dataOut takes what programs read: values, JSON and backups. It escapes only in a terminal.
+	// dataOut is for output that programs read: values, JSON and backups. It escapes control characters only when writing
+	// to a terminal.
 	dataOut io.Writer = dataWriter{}
 )
 
@@ -41,13 +43,13 @@ func (dataWriter) Write(p []byte) (int, error) {
 // isTerminal reports whether f is a terminal. Other devices, such as a tape that receives a backup, do not count.
 func isTerminal(f *os.File) bool { return term.IsTerminal(int(f.Fd())) }
 
-// shareStreams gives a child process the standard streams. Its output is its own, so nothing is escaped.
+// shareStreams gives a child process the standard streams. The child writes to them directly, so its output is not escaped.
 func shareStreams(child *exec.Cmd) (outputIsTerminal bool) {
 	child.Stdin, child.Stdout, child.Stderr = os.Stdin, os.Stdout, os.Stderr
 	return isTerminal(os.Stdout)
 }
 
-// outputCheckInterval is how often a command that waits looks whether its output still has a reader.
+// outputCheckInterval is how often a waiting command checks whether its output still has a reader.
 const outputCheckInterval = 200 * time.Millisecond
 
 // untilOutputCloses returns a context that also ends when standard output is a pipe whose reader has gone. Otherwise
@@ -67,16 +69,17 @@ func untilOutputCloses(ctx context.Context) (context.Context, context.CancelFunc
 	return ctx, func() { cancel(nil) }
 }
 
-// readAnswer returns the line with which the user answers a prompt. It reads little, because the input may be a file.
+// readAnswer returns the line with which the user answers a prompt. It limits how much it reads, because the input may be
+// a large file.
 func readAnswer(from io.Reader) (string, error) {
 	return bufio.NewReader(io.LimitReader(from, smallfile.ExcerptBytesMax)).ReadString('\n')
 }
 
-// escapingWriter replaces the characters that a terminal would execute, and the bytes that are not UTF-8.
+// escapingWriter escapes terminal control characters and bytes that are not valid UTF-8.
 type escapingWriter struct {
-	to      func() io.Writer // a function, because tests replace os.Stdout
+	to      func() io.Writer // returns the destination; a function, because tests replace os.Stdout
 	mu      sync.Mutex
-	pending []byte // the start of a character that the next Write completes; all output ends with a line break
+	pending []byte // an incomplete UTF-8 character; needs no flush, as all output ends with a newline
 }
 
 // Write implements io.Writer.
@@ -91,7 +94,7 @@ func (w *escapingWriter) Write(p []byte) (int, error) {
 		case r == utf8.RuneError && size == 1, r < ' ' && r != '\n' && r != '\t':
 			text = fmt.Appendf(text, `\x%02x`, rest[0])
 		case r >= 0x7f && unicode.In(r, unicode.Cc, unicode.Bidi_Control, unicode.Zl, unicode.Zp):
-			text = fmt.Appendf(text, `\u%04x`, r) // JSON can contain these unescaped, and keeps its meaning in this form.
+			text = fmt.Appendf(text, `\u%04x`, r) // JSON output can contain these characters, and \u escapes keep its meaning.
 		default:
 			text = append(text, rest[:size]...)
 		}

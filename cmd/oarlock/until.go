@@ -14,12 +14,12 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// untilTime matches a date and a time of day, with optional seconds and an optional zone. Other names of zones than UTC
-// are ambiguous.
+// untilTime matches a date and a time of day, with optional seconds and an optional zone. The only accepted zone name is
+// UTC, because other names are ambiguous.
 var untilTime = regexp.MustCompile(`^(\d{4}-\d\d-\d\d)[T ](\d?\d:\d\d)(:\d\d(?:[.,]\d+)?)? ?(Z|UTC|[+-]\d\d(?::?\d\d)?)?$`)
 
-// parseUntil parses --until, which is a log index or a time. It says how it has read a time without a zone, because the
-// user may have meant the zone of another machine.
+// parseUntil parses --until, which is a log index or a time. If it interprets a time as local time, it prints the result,
+// because the user may have meant the zone of another machine.
 func parseUntil(text string) (o config.RestoreOptions, err error) {
 	if text == "" {
 		return o, nil
@@ -38,8 +38,8 @@ func parseUntil(text string) (o config.RestoreOptions, err error) {
 	return o, nil
 }
 
-// parseTime reads a time. local reports that the text has no zone, so that the time is in the given one. The error
-// completes a sentence about the text.
+// parseTime parses a time. If the text has no zone, it uses the given location and sets local. An error's message has no
+// subject: the caller must prefix it with the text.
 func parseTime(text string, in *time.Location) (t time.Time, local bool, err error) {
 	const form = "2006-01-02T15:04:05"
 	unreadable := errors.New("is neither an entry index nor a time such as 2026-01-31T14:05:00Z")
@@ -51,7 +51,7 @@ func parseTime(text string, in *time.Location) (t time.Time, local bool, err err
 	switch len(zone) {
 	case 0, len("Z"):
 		zone = "Z"
-	case len("UTC"): // also the length of +01
+	case len("UTC"): // also matches an offset such as +01, which has the same length
 		zone = strings.Replace(zone+"00", "UTC00", "Z", 1)
 	}
 	if t, err = time.Parse(form+"Z0700", clock+zone); err != nil {

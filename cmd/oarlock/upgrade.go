@@ -65,13 +65,14 @@ func (g *adminCall) confirmCluster(given string) error {
 	return g.confirmWord("the id of the cluster", g.conf.Cluster.String(), given)
 }
 
-// confirmWord fails unless the user confirms with word. If given is empty, it prompts for the word, described as what.
+// confirmWord fails unless the user confirms with word. If given is empty, it prompts for the word. The what argument
+// describes the word in the prompt.
 func (g *adminCall) confirmWord(what, word, given string) error {
 	if given == "" {
 		fmt.Fprintf(stderr, "To confirm, type %s, %s: ", what, word)
 		typed := make(chan string, 1)
 		go func() {
-			line, _ := readAnswer(os.Stdin) // After an error, the line is compared like any other.
+			line, _ := readAnswer(os.Stdin) // Ignore the error: whatever was read must still match the expected word.
 			typed <- strings.TrimSpace(line)
 		}()
 		select {
@@ -79,7 +80,7 @@ func (g *adminCall) confirmWord(what, word, given string) error {
 		case <-g.ctx.Done():
 		}
 		if given == "" {
-			fmt.Fprintln(stderr) // The error must begin a line.
+			fmt.Fprintln(stderr) // End the prompt's line, so that the error starts on a new line.
 		}
 	}
 	switch given {
@@ -127,7 +128,7 @@ func knownUpgrade(g client.GroupStatus) *upgradeView {
 	return newUpgradeView(g.Group, g.Upgrade)
 }
 
-// String describes the status in one line, and one more for each server that holds the group back.
+// String describes the status in one line, plus one line for each server that blocks the upgrade.
 func (v *upgradeView) String() string { return fmt.Sprintf("group %d: %s", v.Group, v.describe()) }
 
 func (v *upgradeView) describe() string {
@@ -171,8 +172,8 @@ func (g *adminCall) upgradeGroups(action client.UpgradeAction) error {
 	return err
 }
 
-// printUpgradeNotes adds to `oarlock status` what the leaders report, unless the group has never seen an upgrade. The
-// notes go to standard error, because scripts read the table.
+// printUpgradeNotes prints each leader's upgrade status for `oarlock status`. It skips finalized groups that are at
+// version 1 and neither held nor blocked. The notes go to standard error, because scripts read the table.
 func printUpgradeNotes(view statusView) {
 	for _, s := range view.Servers {
 		for _, g := range s.Groups {

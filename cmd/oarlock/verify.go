@@ -243,7 +243,7 @@ func (g *adminCall) saveReplacedState(dir string, id raft.ServerID) error {
 	return extractState(path)
 }
 
-// chosenReplica returns the server that a command on one replica names. CONFIG need not list it.
+// chosenReplica parses the server id argument of a command that works on one replica. CONFIG need not list the server.
 func (g *adminCall) chosenReplica(word string) (id raft.ServerID, err error) {
 	if _, err := fmt.Sscan(word, &id); err != nil || id == 0 || fmt.Sprint(uint64(id)) != word {
 		return 0, withCode(exitUsage, fmt.Errorf("%q is not the id of a server", word))
@@ -293,7 +293,7 @@ func (g *adminCall) replicaStatus(id raft.ServerID) (client.GroupStatus, bool) {
 	return group, ok && err == nil && status.Server == id
 }
 
-// replaceState replaces a state, and then runs the check that ends the quarantine.
+// replaceState replaces a server's state with the leader's, and then runs the check that ends the quarantine.
 func (g *adminCall) replaceState(word string, force bool) error {
 	id, err := g.chosenReplica(word)
 	if err != nil {

@@ -35,7 +35,7 @@ func (r *Raffle) Apply(e statemachine.Entry) []byte {
 	}
 	names := slices.Sorted(maps.Keys(r.Tickets)) // the same order on every server
 	if string(e.Command) != "draw" || len(names) == 0 {
-		return []byte("no") // a refusal is a result, too
+		return []byte("no") // report an invalid command as an ordinary result
 	}
 	// The winner must be derived from the entry, because the entry is the only input that all servers share.
 	return r.wins(names[e.Index*2654435761%uint64(len(names))])

@@ -54,7 +54,8 @@ func awaitLock(ctx context.Context, node *oarlock.Node, l lease) (lock, error) {
 	}
 }
 
-// deliver posts the oldest change of the outbox. The next leader may repeat it, so the receiver must check its number.
+// deliver posts the oldest change of the outbox. The next leader may post it again, so the receiver must detect
+// duplicates by the change's Number.
 func deliver(ctx context.Context, node *oarlock.Node, url string) error {
 	var next change
 	if err := service.Wait(ctx, node, func(s *state) bool {
@@ -65,7 +66,7 @@ func deliver(ctx context.Context, node *oarlock.Node, url string) error {
 	}, "outbox"); err != nil {
 		return err
 	}
-	body, _ := json.Marshal(next) // Strings and numbers cannot fail.
+	body, _ := json.Marshal(next) // Encoding strings and numbers cannot fail.
 	response, err := (&http.Client{Timeout: 10 * time.Second}).Post(url, "application/json", bytes.NewReader(body))
 	if err != nil {
 		return err
@@ -85,7 +86,7 @@ func handle[A, R any](mux *http.ServeMux, name string, call func(context.Context
 			http.Error(w, err.Error(), http.StatusBadRequest)
 		} else if result, err := call(r.Context(), argument); errors.Is(err, errLost) {
 			http.Error(w, err.Error(), http.StatusConflict)
-		} else if err != nil { // A command may have been executed.
+		} else if err != nil { // The outcome is unknown: the command may have been executed.
 			http.Error(w, err.Error(), http.StatusServiceUnavailable)
 		} else if err := json.NewEncoder(w).Encode(result); err != nil {
 			log.Print(err)

@@ -13,14 +13,14 @@ type (
 	state struct {
 		oarlock.Topics
 		Locks   map[string]lock
-		Leases  oarlock.Timers    // by the name of the lock
+		Leases  oarlock.Timers    // the expiry timer of each lock, by lock name
 		Values  map[string]change // the latest change of each key
 		Outbox  []change          // the changes that the leader has yet to deliver
 		Changes uint64
 	}
 	lock struct {
 		Name, Owner string
-		Token       uint64 // higher than that of every earlier holder
+		Token       uint64 // the fencing token; higher than that of every earlier holder
 	}
 	lease struct {
 		Name, Owner string
@@ -29,7 +29,7 @@ type (
 	change struct {
 		Key, Value string
 		Lock       lock   // if set, the change is made only while this lock is held
-		Number     uint64 // set by put: 1, 2, 3 and so on
+		Number     uint64 // the sequence number, assigned by put: 1, 2, 3 and so on
 	}
 	cursor struct {
 		Key   string
@@ -93,7 +93,7 @@ func (s *state) delivered(_ oarlock.Entry, number uint64) (int, error) {
 	return len(s.Outbox), nil
 }
 
-// watch returns the latest change of a key, as soon as there is one after the cursor.
+// watch waits until a key has a change numbered higher than c.After, and returns the key's latest change.
 func (s *state) watch(c cursor) (change, error) {
 	if latest := s.Values[c.Key]; latest.Number > c.After {
 		return latest, nil

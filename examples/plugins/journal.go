@@ -26,19 +26,19 @@ import (
 type Journal struct {
 	persistentlog.PersistentLog // the copy in memory
 
-	mu     sync.Mutex // Save has one caller, but Compact and Destroy may run at the same time
+	mu     sync.Mutex // serializes changes: Compact and Destroy may run concurrently with Save
 	file   *os.File
 	lines  uint64
-	failed error // the first failed write. No later one counts
+	failed error // the error of the first failed write; all later changes are refused
 }
 
 // line is one change. Every line has its number, so that a missing one is noticed.
 type line struct {
 	Number   uint64
-	Identity *persistentlog.Identity `json:",omitempty"` // the first line
-	Updates  []update                `json:",omitempty"` // Save
-	Group    raft.GroupID            `json:",omitempty"` // Compact and Destroy
-	Through  raft.Index              `json:",omitempty"` // Compact
+	Identity *persistentlog.Identity `json:",omitempty"` // set only on the first line
+	Updates  []update                `json:",omitempty"` // set by Save
+	Group    raft.GroupID            `json:",omitempty"` // set by Compact and Destroy
+	Through  raft.Index              `json:",omitempty"` // set by Compact
 }
 
 // update is a persistentlog.Update whose blocks are bytes.
@@ -47,7 +47,7 @@ type update struct {
 	Blocks [][]byte
 }
 
-// FormatJournal creates an empty journal. It never replaces one.
+// FormatJournal creates an empty journal. It fails if the file exists.
 func FormatJournal(path string, identity persistentlog.Identity) error {
 	if _, err := os.Lstat(path); err == nil {
 		return fmt.Errorf("journal: %s: %w", path, persistentlog.ErrFormatted)
@@ -71,7 +71,7 @@ func OpenJournal(path string) (*Journal, error) {
 		return nil, fmt.Errorf("journal: %w", err)
 	}
 	j := &Journal{}
-	whole := 0 // bytes of the file up to the last line that is whole
+	whole := 0 // the offset at which the last intact line ends
 	damaged := false
 	for end, text := range ends(content) {
 		l, ok := decode(text)
@@ -91,8 +91,8 @@ func OpenJournal(path string) (*Journal, error) {
 	if j.lines == 0 {
 		return nil, fmt.Errorf("journal: %s: no readable line: %w", path, persistentlog.ErrDamaged)
 	}
-	// Written again and synced, because the last process may have stopped after a failed sync. Then the lines that were
-	// just read may exist only in the system's memory.
+	// Rewrite and sync the file, because the previous process may have stopped after a failed sync. The lines just read
+	// might then exist only in the page cache.
 	if err := replace(path, append(content[:whole:whole], '\n')); err != nil {
 		return nil, err
 	}
@@ -191,7 +191,8 @@ func (j *Journal) change(l line, inMemory func() error) error {
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// encode returns a checksum and JSON, between two line ends: one damaged line end joins no two lines.
+// encode returns a line as a checksum and JSON. It puts a newline both before and after, so that one damaged newline
+// cannot merge two lines.
 func encode(l line) ([]byte, error) {
 	content, err := json.Marshal(l)
 	if err != nil {
@@ -200,7 +201,7 @@ func encode(l line) ([]byte, error) {
 	return fmt.Appendf(nil, "\n%08x %s\n", crc32.Checksum(content, castagnoli), content), nil
 }
 
-// ends returns the lines that are not empty, each with the place in the file where it ends.
+// ends yields each non-empty line, with the offset at which it ends.
 func ends(content []byte) iter.Seq2[int, []byte] {
 	return func(yield func(int, []byte) bool) {
 		end := 0

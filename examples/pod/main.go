@@ -1,4 +1,4 @@
-// Command pod counts words that it receives over HTTP. It runs in the manifests of deploy/kubernetes.
+// Command pod counts words that it receives over HTTP. You can deploy it with the manifests in deploy/kubernetes.
 package main
 
 import (

@@ -8,7 +8,7 @@ import (
 
 // hall is the replicated state.
 type hall struct {
-	Guests map[string]string // by seat
+	Guests map[string]string // maps each booked seat to its guest
 }
 
 // booking is a command.

@@ -18,24 +18,25 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Cluster is a client, as far as administration needs it. It works on one group. All methods are safe for concurrent use.
+// Cluster is the part of client.Client that this package needs. It works on one group. All methods are safe for concurrent use.
 type Cluster interface {
 	Calls
-	// ChosenGroup returns 0 unless the user has limited the client to its group.
+	// ChosenGroup returns the group that the user has limited the client to, or 0.
 	ChosenGroup() raft.GroupID
-	// Servers returns the way to the group's servers.
+	// Servers returns a remote.Group, for contacting the group's servers individually.
 	Servers() remote.Group
 	// Addresses returns all addresses that the client knows, and those that the user has configured for server ids. It
 	// fails if the client is closed.
 	Addresses() (known []string, configured map[raft.ServerID]string, err error)
-	// Shared returns the client of a group. It shares its connections, and lives as long as this client.
+	// Shared returns the client of a group. Such clients share their connections with each other, and work until this
+	// client is closed.
 	Shared(group raft.GroupID) Cluster
 	// WithSeparate calls use with a new client of a group, which has its own connections, and then closes that client.
 	WithSeparate(group raft.GroupID, use func(Cluster) error) error
 	// CatalogStage returns a status whose fields Catalog and CatalogStarting are current.
 	CatalogStage(ctx context.Context) (wire.UpgradeStatus, error)
-	// DoubtShard is called when no server has the group. It reports whether the group is a shard that may have moved,
-	// or why the shard has ended.
+	// DoubtShard is called when no server has the group. It reports whether the group is a shard that may have moved. ended
+	// is set if the shard was deleted or its group was replaced.
 	DoubtShard() (mayHaveMoved bool, ended error)
 }
 

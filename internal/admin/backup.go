@@ -40,7 +40,7 @@ const (
 	backupLeaderMax = 10 * time.Second
 	// backupRetryPause is the pause between two attempts.
 	backupRetryPause = 200 * time.Millisecond
-	// backupRateMin is the lowest rate limit, in bytes per second. At this rate, a part is read every 16 s.
+	// backupRateMin is the lowest rate limit, in bytes per second. At this rate, one chunk is read every 16 s.
 	backupRateMin = 64 << 10
 )
 
@@ -78,7 +78,7 @@ var errHasShards = errors.New("client: the cluster has shards")
 type groupBackup struct {
 	servers remote.Group
 	options BackupOptions
-	// wholeCluster is set if the backup stands for the whole cluster. It then fails with errHasShards if there are shards.
+	// wholeCluster is set if the backup is meant to cover the whole cluster. It then fails with errHasShards if there are shards.
 	wholeCluster bool
 	// accept, if not nil, can refuse the planned backup before any server does work for it.
 	accept func(backup.Info) error

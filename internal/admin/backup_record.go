@@ -44,15 +44,15 @@ func (a *Admin) RecordBackup(ctx context.Context, info backup.Info) error {
 	return nil
 }
 
-// recorder is a server, and the parts of a backup that it is to record.
+// recorder pairs a server with the group backups that it should record as its last good backups.
 type recorder struct {
 	remote.Answer
 	parts []backup.Info
 }
 
-// planRecords returns one part for each group of a backup, and the servers that should record them. A part of a set
-// goes to the servers with the same history. A single backup may name no history, so it goes to the servers that have
-// the majority's history.
+// planRecords returns one Info for each group in a backup, and the servers that should record them. For a backup set,
+// these are the servers whose replica has the same history as the group's backup. A single-group backup might not name
+// its history, so the servers with the majority's history record it.
 func (a *Admin) planRecords(ctx context.Context, info backup.Info) (parts []backup.Info, servers []recorder, err error) {
 	if len(info.Parts) > 0 {
 		for _, s := range a.askReachable(ctx, remote.Question{Dialer: a.Servers().Dialer}) {
@@ -102,13 +102,14 @@ func partsHostedBy(server remote.Status, parts []backup.Info) (hosted []backup.I
 	return hosted
 }
 
-// recordAt sends a server its parts on one connection. It returns the groups that were recorded, and the last failure.
+// recordAt asks a server to record each backup in to.parts, over one connection. It returns the groups that were
+// recorded, and the last failure.
 func (a *Admin) recordAt(ctx context.Context, to recorder, cluster raft.ClusterID) (recorded map[raft.GroupID]bool, failure error) {
 	server := remote.Stream{Dialer: a.Servers().Dialer, Address: to.Address, Cluster: cluster}
 	defer server.Close()
 	recorded, failure = make(map[raft.GroupID]bool), to.Err
 	for _, part := range to.parts {
-		// Limit the call, because a server with a hung disk still answers pings.
+		// Set a timeout, because a server with a hung disk still answers pings.
 		limited, cancel := context.WithTimeout(ctx, a.Servers().Timeout()+remote.DefaultSilenceMax)
 		_, err := server.Call(limited, wire.ClientRequest{
 			Method: wire.MethodBackupRecord, Group: part.Snapshot.Group, BackupIndex: part.Last, BackupTime: part.Taken.UnixNano(),

@@ -22,7 +22,8 @@ const (
 	setGroupsAtOnce = 3
 	// setBufferBytes is the size up to which a group's backup is collected in memory, while other groups are written.
 	setBufferBytes = 2 << 20
-	// setOutputWaitMax is how long a larger group waits for the output. A server keeps an unread backup for a minute.
+	// setOutputWaitMax is how long a backup larger than setBufferBytes waits for its turn to write to the backup set. A
+	// server keeps an unread backup for only a minute.
 	setOutputWaitMax = 40 * time.Second
 )
 
@@ -64,21 +65,21 @@ func plannedSet(cluster raft.ClusterID, groups []raft.GroupID) (planned backup.I
 	return planned
 }
 
-// setDownload is one backup of several groups.
+// setDownload is the state of one running backup of several groups.
 type setDownload struct {
 	admin   *Admin
 	options BackupOptions
-	catalog *catalog.State // nil if the cluster has none
+	catalog *catalog.State // the catalog of shards; nil if the cluster has no catalog
 	deleted sync.Map       // has the names of the shard sets that were deleted during the backup
 	// silent holds the addresses that did not answer at the start. They are skipped, which saves seconds per group.
 	silent map[string]error
 
-	output chan struct{} // has room for one token, which is held while set is used
+	output chan struct{} // a semaphore of capacity 1 that guards set
 	set    *backup.SetWriter
 
 	reportMu          sync.Mutex // held while Progress or Notice runs
 	bytes             int64
-	finished, planned int64 // numbers of groups
+	finished, planned int64 // number of groups backed up so far, and in total
 }
 
 func (a *Admin) backupSet(
@@ -106,7 +107,7 @@ func (a *Admin) backupSet(
 	return d.set.Close()
 }
 
-// survey finds the servers that do not answer, and returns the cluster of the others.
+// survey records the servers that did not answer in d.silent, and returns the cluster id that the other servers report.
 func (d *setDownload) survey(found []remote.Answer, mayMissGroups bool) (raft.ClusterID, error) {
 	for _, s := range found {
 		if s.Server != 0 {
@@ -173,7 +174,7 @@ func (d *setDownload) addGroup(ctx context.Context, group raft.GroupID) (written
 	began := time.Now()
 	info, err := d.download(ctx, group, part, d.silent)
 	if err != nil && !part.written && ctx.Err() == nil && !errors.Is(err, wire.ErrNoLeader) {
-		// Try once more, and now also ask the servers that were silent at the start.
+		// Try once more, and now also ask the servers that did not answer at the start.
 		if part.buffer = nil; errors.Is(err, errOutputBusy) {
 			if err := part.takeOutput(nil); err != nil {
 				return false, err
@@ -194,7 +195,7 @@ func (d *setDownload) addGroup(ctx context.Context, group raft.GroupID) (written
 		return false, err
 	}
 	d.report(func() { d.finished++ })
-	if rate := d.options.BytesPerSecondMax; rate != 0 { // a download pauses only between its own requests
+	if rate := d.options.BytesPerSecondMax; rate != 0 { // Pause between groups too, to keep within the rate limit.
 		remote.Sleep(ctx, time.Until(began.Add(time.Duration(float64(info.Bytes)/float64(rate)*float64(time.Second)))))
 	}
 	return true, nil
@@ -248,7 +249,7 @@ func (p *setPart) flush(timeout <-chan time.Time) error {
 	d := p.download
 	n, err := d.set.Write(p.buffer)
 	if p.written, p.buffer = true, p.buffer[:0]; d.options.Progress != nil {
-		d.report(func() { // the groups so far give the estimate of the total
+		d.report(func() { // Estimate the total size from the average of the groups so far.
 			d.bytes += int64(n)
 			d.options.Progress(d.bytes, max(d.bytes, d.bytes/(d.finished+1)*d.planned))
 		})

@@ -13,7 +13,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// catalogBackup is the catalog's part of a backup set, and a state that has the same sets with the same groups.
+// catalogBackup holds a backup of the catalog, and a catalog state whose shard sets and groups match that backup.
 type catalogBackup struct {
 	state *catalog.State
 	info  backup.Info
@@ -82,7 +82,7 @@ func (d *setDownload) shardOf(group raft.GroupID) *catalog.Record {
 	return d.catalog.Record(group)
 }
 
-// addShard is like addGroup. A shard whose set has been deleted meanwhile needs no part.
+// addShard is like addGroup, but leaves the shard out if its shard set was deleted during the backup.
 func (d *setDownload) addShard(ctx context.Context, r *catalog.Record) (written bool, err error) {
 	switch _, deleted := d.deleted.Load(r.Set); {
 	case deleted:

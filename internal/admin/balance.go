@@ -15,7 +15,7 @@ type BalanceOptions struct {
 	Progress func(MoveProgress)
 }
 
-// ShardMove is one shard's part of the result of PlanBalance.
+// ShardMove describes how PlanBalance expects one shard to move.
 type ShardMove struct {
 	// From describes the shard now, and To after all moves.
 	From, To ShardInfo
@@ -60,7 +60,8 @@ func (a *Admin) Balance(ctx context.Context, o BalanceOptions) error {
 	return nil
 }
 
-// pendingServers says which change of the servers the catalog has yet to see.
+// pendingServers describes a membership change or server registration that the catalog has not recorded yet. It returns
+// "" if the catalog is up to date.
 func (a *Admin) pendingServers(ctx context.Context, state *catalog.State) (pending string, err error) {
 	if at, err := a.group(raft.DefaultGroup).Members(ctx); err != nil || state.ServersIndex < at.Index {
 		return "the catalog has yet to learn the cluster's members", err

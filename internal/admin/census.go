@@ -15,7 +15,7 @@ import (
 const (
 	// groupsWaitMax is how long Groups keeps trying while no server answers.
 	groupsWaitMax = 10 * time.Second
-	// groupsRetryPause is the pause between those attempts.
+	// groupsRetryPause is the pause between two attempts to list the groups.
 	groupsRetryPause = 100 * time.Millisecond
 )
 
@@ -23,7 +23,7 @@ const (
 type groupCensus struct {
 	groups  []raft.GroupID // in ascending order
 	opened  map[raft.StoreID]map[raft.GroupID]bool
-	leaders map[raft.GroupID]termLeader // of the highest term that a server has reported
+	leaders map[raft.GroupID]termLeader // each group's leader in the highest reported term
 	catalog bool                        // set by groupsToCover if the cluster has a catalog
 }
 

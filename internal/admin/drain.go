@@ -17,7 +17,8 @@ type DrainOptions struct {
 	Progress func(MoveProgress)
 }
 
-// votersMin is how many voters a drain leaves in the default group, unless a learner takes the drained server's place.
+// votersMin is the fewest voters to which a drain reduces the default group. At this limit, the drained server is demoted
+// only if a learner can replace it.
 const votersMin = 3
 
 // Drain implements client.Client.Drain.
@@ -93,8 +94,8 @@ func (a *Admin) retireVoter(ctx context.Context, state *catalog.State, id raft.S
 	return pendingAfter("the server is still a voter", err)
 }
 
-// pendingAfter turns a temporary error into part of the pending text, so that the caller tries again. It returns any
-// other error unchanged.
+// pendingAfter appends a temporary error to the text pending and returns a nil error, so that the caller tries again. It
+// returns any other error unchanged.
 func pendingAfter(pending string, err error) (string, error) {
 	passing := []error{wire.ErrUnknown, wire.ErrBusy, wire.ErrChangeUnsafe, wire.ErrChangeOpen, wire.ErrChangeMoved, wire.ErrChangeAborted, wire.ErrTransferOpen, wire.ErrTransferFailed}
 	if slices.ContainsFunc(passing, func(e error) bool { return errors.Is(err, e) }) {

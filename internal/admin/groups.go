@@ -50,13 +50,13 @@ func (a *Admin) ApplicationGroups(ctx context.Context) (groups []raft.GroupID, h
 	switch status, err := a.CatalogStage(ctx); {
 	case err != nil:
 		return nil, false, fmt.Errorf("client: cannot learn whether the cluster has shards: %w", err)
-	case status.Catalog, status.CatalogStarting: // A catalog is empty while it starts.
+	case status.Catalog, status.CatalogStarting: // A catalog that is still starting is empty, so hasCatalog is false.
 		return groups[:reserved], status.Catalog, nil
 	}
 	return groups, false, nil
 }
 
-// groupsToCover returns the group that the caller has chosen, or else all groups that no catalog owns.
+// groupsToCover returns the group that the caller has chosen, or else all groups except the catalog and its shards.
 func (a *Admin) groupsToCover(ctx context.Context) (census groupCensus, err error) {
 	if a.ChosenGroup() == 0 {
 		if census, err = a.takeCensus(ctx); err != nil {
@@ -84,8 +84,8 @@ func (a *Admin) leaveToCatalog(ctx context.Context, census *groupCensus) error {
 	return err
 }
 
-// stageForChange is like CatalogStage, but lets the caller repair a chosen group while the default group serves no reads.
-// The cluster then counts as having no catalog if the chosen group has a leader, and no server that answers stores one.
+// stageForChange is like CatalogStage, but lets the caller repair a chosen group while the default group serves no reads. In that
+// case it reports no catalog if the chosen group has a leader and no reachable server has a replica of the catalog.
 func (a *Admin) stageForChange(ctx context.Context) (none wire.UpgradeStatus, _ error) {
 	if chosen := a.ChosenGroup(); chosen != 0 {
 		brief, cancel := context.WithTimeout(ctx, remote.SlowServerWait(ctx))
@@ -98,13 +98,13 @@ func (a *Admin) stageForChange(ctx context.Context) (none wire.UpgradeStatus, _ 
 			return none, nil
 		}
 	}
-	return a.CatalogStage(ctx) // If an attempt above has failed for a lasting reason, this one reports it.
+	return a.CatalogStage(ctx) // Try again, which also reports any persistent error that was ignored above.
 }
 
 // GroupList has the groups that an operation visits one by one.
 type GroupList struct {
 	IDs    []raft.GroupID // in ascending order
-	Shards ShardsByGroup  // nil if the caller has chosen the group
+	Shards ShardsByGroup  // the cluster's shards; nil if the caller has chosen a group
 }
 
 // ListGroups returns the group that the caller has chosen, or else every group, including the catalog and the shards.
@@ -124,12 +124,12 @@ func (a *Admin) ListGroups(ctx context.Context) (list GroupList, err error) {
 	return list, err
 }
 
-// ShardsByGroup has a cluster's shards. It is nil if the cluster has no catalog.
+// ShardsByGroup maps group ids to the cluster's shards. It is nil if the cluster has no catalog.
 type ShardsByGroup map[raft.GroupID]ShardInfo
 
-// WithShards corrects the groups that the servers have reported with the catalog's. The servers miss a shard whose
-// replicas are all down, and may still have one that was deleted. It waits for the catalog until the deadline of ctx, or
-// for stepRetryMax if there is none.
+// WithShards replaces the shards in reported with the shards that the catalog lists. The servers' reports omit a shard
+// whose replicas are all down, and may include a deleted shard. WithShards waits for the catalog until the deadline of
+// ctx, or for stepRetryMax if ctx has no deadline.
 func (a *Admin) WithShards(ctx context.Context, reported []raft.GroupID) (groups []raft.GroupID, shards ShardsByGroup, err error) {
 	if !slices.Contains(reported, catalog.Group) {
 		return reported, nil, nil
@@ -159,7 +159,7 @@ func (a *Admin) WithShards(ctx context.Context, reported []raft.GroupID) (groups
 	return groups, shards, nil
 }
 
-// Name returns how messages name a group.
+// Name returns the name of a group for use in messages.
 func (s ShardsByGroup) Name(group raft.GroupID) string {
 	if shard, ok := s[group]; ok {
 		return fmt.Sprintf("group %d (%s)", group, shard)

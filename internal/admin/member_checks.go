@@ -37,7 +37,7 @@ func losesStore(c raft.Change) bool {
 	return c.Kind == raft.ChangeRemove || c.Kind == raft.ChangeReplace
 }
 
-// shardsRefusal returns why a change of the default group would harm the shards, or nil. err is a failure to find out.
+// shardsRefusal returns why a change of the default group would harm the shards, or nil. err is set if the check itself failed.
 func (a *Admin) shardsRefusal(ctx context.Context, change raft.MembershipChange, o AllGroupsOptions) (refusal, err error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*groupsWaitMax+o.RetryTime)
 	defer cancel()

@@ -35,7 +35,7 @@ func (a *Admin) ChangeAllGroups(ctx context.Context, change raft.MembershipChang
 	err = a.changeGroups(ctx, groups, o, func(ctx context.Context, one *Admin, i int) error {
 		return o.repeat(ctx, func() (err error) {
 			if parts[i].Members, err = one.ChangeMembership(ctx, parts[i].Change); err == nil {
-				parts[i].Plan.Refused = nil // Drop a refusal that has passed since the plan.
+				parts[i].Plan.Refused = nil // The change succeeded, so clear any refusal in the earlier plan.
 			}
 			return err
 		})
@@ -80,7 +80,8 @@ func (a *Admin) planParts(
 	ctx context.Context, census groupCensus, change raft.MembershipChange, o AllGroupsOptions, mustPass bool,
 ) ([]GroupChange, error) {
 	if a.isOnlyOwn(census.groups) && !census.catalog {
-		// Wait for the leader as long as ctx allows, and leave a refusal to the change itself: no other group depends on it.
+		// Wait for the leader as long as ctx allows. No other group is involved, so do not fail on a refusal here: the actual
+		// change will report it.
 		plan, err := a.planPart(ctx, change, o, false)
 		if err != nil {
 			return nil, err
@@ -132,8 +133,7 @@ func (a *Admin) planPart(ctx context.Context, part raft.MembershipChange, o AllG
 	return plan, err
 }
 
-// checkNothingLeftOut fails if one of the changes applies to no group. Such a removal is allowed: the server is already
-// gone.
+// checkNothingLeftOut fails if one of the changes applies to no group. Removals are exempt: the server is already gone.
 func checkNothingLeftOut(whole raft.MembershipChange, parts []GroupChange) error {
 	for _, c := range whole.Changes {
 		if c.Kind != raft.ChangeRemove && !slices.ContainsFunc(parts, func(p GroupChange) bool {
@@ -150,7 +150,7 @@ func checkNothingLeftOut(whole raft.MembershipChange, parts []GroupChange) error
 type divider struct {
 	whole  raft.MembershipChange
 	single bool // there is only one group, which gets the whole change
-	// opened has the groups of each new store.
+	// opened maps each store, including the new ones, to the groups that it has opened.
 	opened map[raft.StoreID]map[raft.GroupID]bool
 	// core are the voters of the default group that the change does not name.
 	core []raft.Member
@@ -200,7 +200,7 @@ func (d *divider) partOf(group raft.GroupID, m raft.Membership) (part raft.Membe
 		return d.whole, d.single || m.Changing(), nil
 	}
 	isMember := func(id raft.ServerID) bool { _, ok := m.Member(id); return ok }
-	// A group needs the added servers if it runs on all others, or if it loses a member in exchange for them.
+	// A group needs the added servers if it has all of d.core as members, or if the same change removes one of its members.
 	needsAdded := !slices.ContainsFunc(d.core, func(v raft.Member) bool { return !isMember(v.ID) }) ||
 		slices.ContainsFunc(d.whole.Changes, func(c raft.Change) bool { return c.Kind == raft.ChangeRemove && isMember(c.Member.ID) })
 	part.Forced = d.whole.Forced
@@ -218,7 +218,7 @@ func (d *divider) partOf(group raft.GroupID, m raft.Membership) (part raft.Membe
 			part.Changes = append(part.Changes, c)
 		}
 	}
-	if len(part.Changes) == 0 { // A leader accepts a change that is already made only if all others are made too.
+	if len(part.Changes) == 0 { // Send completed changes only if no others remain: a leader refuses a mix.
 		part.Changes = made
 	}
 	return part, len(part.Changes) > 0, nil

@@ -14,7 +14,7 @@ import (
 // learners. Learners hold shards too, and more voters would only slow down the default group and the catalog.
 const votersMax = 5
 
-// guardOf returns the value of MembershipChange.From that names a membership.
+// guardOf returns the value of MembershipChange.From that makes a change conditional on the given membership.
 func guardOf(at raft.MembershipAt) raft.Index { return cmp.Or(at.Index, raft.FromBootstrap) }
 
 // limitVoters turns the additions of voters beyond votersMax into additions of learners.
@@ -36,7 +36,7 @@ func limitVoters(change raft.MembershipChange, at raft.MembershipAt) raft.Member
 		case c.Kind != raft.ChangeAddVoter || voters[c.Member.ID]:
 		case len(voters) >= votersMax:
 			change.Changes[i].Kind = raft.ChangeAddLearner
-		default: // The guard keeps two concurrent additions from both taking the last place.
+		default: // Set From, so that two concurrent additions cannot exceed votersMax.
 			voters[c.Member.ID], change.From = true, cmp.Or(change.From, guardOf(at))
 		}
 	}
@@ -52,7 +52,7 @@ func (a *Admin) awaitCatalog(ctx context.Context, changes []raft.Change, index r
 			if pending, err := a.pendingMirror(ctx, state, index, change.Member.ID); pending != "" || err != nil {
 				return pending, err
 			}
-			// Do not wait for an added learner to register, because it need not run yet.
+			// Do not wait for an added learner to register, because it may not be running yet.
 			s := state.Server(change.Member.ID)
 			if s != nil && !s.Registered && (change.Kind == raft.ChangeAddVoter || change.Kind == raft.ChangeReplace) {
 				return fmt.Sprintf("server %d has not registered with the catalog; check that it runs", change.Member.ID), nil

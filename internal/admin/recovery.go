@@ -31,9 +31,9 @@ type RecoverOptions struct {
 type Recovery struct {
 	Set      string
 	Shard    int
-	Old, New raft.GroupID    // New is 0 for RecoverOptions.Confirm
+	Old, New raft.GroupID    // the shard's old and new group; New is still 0 when Confirm is called
 	Server   raft.ServerID   // the first member of the new group
-	Last     raft.Index      // the last entry of that server's copy or of the backup; 0 if it is not known
+	Last     raft.Index      // last index in Server's copy or in the backup; 0 if unknown
 	Lost     []raft.ServerID // the old group's members that have no working replica
 }
 
@@ -73,19 +73,19 @@ func (a *Admin) DiscardGroup(ctx context.Context, group raft.GroupID) error {
 	return catalog.Do(ctx, a.limitedCatalog(), catalog.Command{Discard: group})
 }
 
-// recovery is one call of RecoverShard.
+// recovery holds the state of one call of RecoverShard.
 type recovery struct {
 	Recovery
 	admin     *Admin
 	catalog   catalog.Caller
 	options   RecoverOptions
 	command   catalog.Recover
-	source    *shardCopy        // nil unless a running replica is copied
-	part      *io.SectionReader // nil without a backup
+	source    *shardCopy        // the replica to copy; nil unless a running replica is copied
+	part      *io.SectionReader // the shard's part of the backup; nil if no backup is used
 	addresses map[raft.ServerID]string
 }
 
-// shardCopy is what a running server has of a group. Its GroupStatus is zero if the replica is not open.
+// shardCopy describes a running server's replica of a group. Its GroupStatus is zero if the replica is not open.
 type shardCopy struct {
 	remote.GroupStatus
 	store    catalog.Store
@@ -159,7 +159,7 @@ func recoveryOf(state *catalog.State, group raft.GroupID) *catalog.Record {
 	return nil
 }
 
-// survey returns what each server that answers has of the old group, the newest log first.
+// survey asks the servers about their replicas of the old group. It returns the answers, with the most up-to-date log first.
 func (r *recovery) survey(ctx context.Context) (copies []shardCopy) {
 	r.addresses = make(map[raft.ServerID]string)
 	servers := r.admin.group(catalog.Group).Servers()
@@ -169,7 +169,7 @@ func (r *recovery) survey(ctx context.Context) (copies []shardCopy) {
 	}
 	for s := range survey.Answers(ctx) {
 		if s.Err != nil || r.addresses[s.Server] != "" {
-			continue // Skip a silent server, because the catalog records whether it is down.
+			continue // Skip a server that does not answer: the catalog records whether it is down.
 		}
 		r.addresses[s.Server] = s.Address
 		copies = append(copies, shardCopy{
@@ -305,7 +305,7 @@ func (r *recovery) readBackup(state *catalog.State, record *catalog.Record) erro
 	return err
 }
 
-// finish waits for the new group, gives it the backup, and then makes it known to clients.
+// finish waits until the new group has a leader, restores the backup into it, if any, and publishes the group to clients.
 func (r *recovery) finish(ctx context.Context) error {
 	state, err := catalog.Load(ctx, r.catalog)
 	if err != nil {
@@ -331,7 +331,7 @@ func (r *recovery) finish(ctx context.Context) error {
 	return catalog.Do(ctx, r.catalog, catalog.Command{Publish: r.New})
 }
 
-// recoveryPause is the time between two looks at a server that copies a shard.
+// recoveryPause is the interval for polling the server that copies a shard.
 const recoveryPause = 100 * time.Millisecond
 
 func (r *recovery) awaitLeader(ctx context.Context) error {

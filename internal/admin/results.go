@@ -9,8 +9,8 @@ import (
 // Result is the outcome of a call for one group.
 type Result[T any] struct {
 	Group raft.GroupID
-	Name  string // how messages name the group
-	Set   string // the set of a shard, unless the caller has chosen the group
+	Name  string // the group's name for use in messages
+	Set   string // name of the group's shard set, if any; empty if the caller has chosen the group
 	Value T
 	Err   error
 }

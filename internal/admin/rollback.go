@@ -105,7 +105,7 @@ func peekVersion(state io.Reader) (uint64, io.Reader) {
 	return wire.SnapshotRules(head).Version, io.MultiReader(bytes.NewReader(head), failedReader{err})
 }
 
-// failedReader repeats the error with which a stream has ended.
+// failedReader is an io.Reader that always returns err.
 type failedReader struct{ err error }
 
 // Read implements io.Reader.
@@ -129,12 +129,12 @@ type rollback struct {
 	options  RollbackOptions
 	leader   *remote.Stream
 	wanted   wire.RollbackState
-	state    io.Reader      // the snapshot stream that wanted describes; nil until a server has executed the entries
-	entries  *backupEntries // nil if the backup has none to execute
+	state    io.Reader      // the state to upload, as a snapshot stream; nil until entries have been replayed
+	entries  *backupEntries // the backup's log entries to execute; nil if there are none
 	uploadID uint64
 }
 
-// describedStep sends a step whose data is the description of the state.
+// describedStep is like runStep, but sends s.wanted, which describes the state to restore, as the step's data.
 func (s *rollback) describedStep(ctx context.Context, to *remote.Stream, retryFor time.Duration, step wire.Rollback) (_ uint64, err error) {
 	if step.Data, err = wire.EncodeClientValue(s.wanted); err != nil {
 		return 0, err
@@ -166,7 +166,7 @@ func (s *rollback) uploadAndTry(ctx context.Context, trier remote.Answer) (hash 
 	if err := s.sendParts(ctx, s.leader, wire.RollbackPart, s.state, int64(s.wanted.Bytes)); err != nil {
 		return 0, err
 	}
-	// The trial may stop a server. Check again that no other server has failed during the upload.
+	// The trial restore may stop a server. Check again that no other server has failed during the upload.
 	if err := s.checkWithLeader(ctx); err != nil {
 		return 0, err
 	}
@@ -192,10 +192,11 @@ func (s *rollback) chooseTrialServer(ctx context.Context) (remote.Answer, error)
 	return servers[0], nil
 }
 
-// prepareTrialServer makes a server take the snapshot from which it returns to the current state after the trial.
+// prepareTrialServer makes the server that will run the trial restore take a snapshot. The server needs the snapshot to
+// return to its current state afterwards.
 func (s *rollback) prepareTrialServer(ctx context.Context, trier remote.Answer) error {
-	// The snapshot is retried for a second, because a follower refuses it until it has executed the end of an earlier
-	// upload.
+	// Retry for up to a second: a follower refuses to take a snapshot until it has executed the entry that closes an
+	// earlier upload.
 	for began := time.Now(); ; {
 		_, err := s.admin.TakeSnapshot(ctx, trier.Address)
 		if !errors.Is(err, wire.ErrSnapshot) || time.Since(began) >= time.Second || !remote.Sleep(ctx, stepPause) {
@@ -204,7 +205,7 @@ func (s *rollback) prepareTrialServer(ctx context.Context, trier remote.Answer) 
 	}
 }
 
-// sendParts sends total bytes in steps of the given kind.
+// sendParts reads total bytes and sends them in parts, each as a rollback step of kind op.
 func (s *rollback) sendParts(ctx context.Context, to *remote.Stream, op wire.RollbackOp, from io.Reader, total int64) error {
 	buf := make([]byte, max(1, min(rollbackPartBytes, s.leader.Hello.CommandBytesMax-wire.RollbackOverhead)))
 	for sent := int64(0); sent < total; {
@@ -226,8 +227,8 @@ func (s *rollback) sendParts(ctx context.Context, to *remote.Stream, op wire.Rol
 	return nil
 }
 
-// keepUploadOpen sends empty parts until stop is called, so that the upload does not expire. It waits only briefly for
-// each response, because a leader that runs the trial itself appends the part at once but responds after the trial.
+// keepUploadOpen sends empty parts until stop is called, so that the upload does not expire. It waits only briefly for each
+// response, because a leader that runs the trial restore itself appends the part at once but responds only after the restore.
 func (s *rollback) keepUploadOpen(ctx context.Context) (stop func()) {
 	const every = wire.UploadIdle / 6
 	ctx, cancel := context.WithCancel(ctx)

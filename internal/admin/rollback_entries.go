@@ -50,7 +50,8 @@ func (e *backupEntries) open() (*backup.Reader, error) {
 	return backup.NewReader(bufio.NewReader(io.NewSectionReader(e.file, 0, math.MaxInt64)))
 }
 
-// scan sets e.needs and e.bytes, and describes the state after the entries. The size of that state is an estimate.
+// scan reads the backup, sets e.needs and e.bytes, and returns a description of the state after entry e.until. The size
+// in that description is an estimate.
 func (e *backupEntries) scan(ctx context.Context) (state wire.RollbackState, err error) {
 	r, err := e.open()
 	if err != nil {
@@ -128,7 +129,7 @@ func (s *rollback) replayOn(ctx context.Context, link *remote.Stream, server raf
 	if err := s.storeBackup(ctx, link); err != nil {
 		return fmt.Errorf("sending the backup to server %d: %w", server, err)
 	}
-	// The entries may stop that server. Check that no other server has failed since the upload began.
+	// Executing the entries may stop the chosen server. Check that no other server has failed since the upload began.
 	if err := s.checkWithLeader(ctx); err != nil {
 		return err
 	}

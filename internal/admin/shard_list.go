@@ -28,7 +28,7 @@ type ShardInfo struct {
 	Group raft.GroupID
 	// State is creating, active, moving, recovering or deleted.
 	State string
-	// Servers are the members of the group. Wanted differs from it while the shard moves.
+	// Servers are the group's current members, and Wanted are its intended members. They differ while the shard moves.
 	Servers, Wanted []raft.ServerID
 	// PreferredLeader leads the group whenever it can.
 	PreferredLeader raft.ServerID
@@ -63,7 +63,7 @@ func shardInfoOf(state *catalog.State, r *catalog.Record) ShardInfo {
 		PreferredLeader: r.Leader, Problem: cmp.Or(obstacleOf(state, r), weaknessOf(state, r)),
 	}
 	if r.Phase == catalog.Creating || r.Phase == catalog.Recovering {
-		info.Group = 0 // The catalog may still give this group up, so nobody may write to it.
+		info.Group = 0 // Hide the id, so that no client writes to a group that the catalog may abandon.
 	} else if state.IsMoving(r) {
 		info.State = "moving"
 	}
@@ -119,11 +119,11 @@ func weaknessOf(state *catalog.State, r *catalog.Record) string {
 	return ""
 }
 
-// MoveProgress says how far a drain or a balancing has come.
+// MoveProgress reports the progress of Drain or Balance.
 type MoveProgress struct {
 	// Left counts the shards that have yet to move, or to get their preferred leader.
 	Left int
-	// Stuck lists those among them that have a Problem.
+	// Stuck lists the shards counted in Left that cannot move. Their Problem field gives the reason.
 	Stuck []ShardInfo
 }
 
@@ -133,7 +133,7 @@ func (p *MoveProgress) add(state *catalog.State, r *catalog.Record) {
 	}
 }
 
-// shardsNamedMax is how many shards a message names.
+// shardsNamedMax is the maximum number of shards that one message lists by name.
 const shardsNamedMax = 5
 
 // String describes the progress in one line, with the reasons of the stuck shards.
@@ -152,7 +152,7 @@ func (p MoveProgress) String() string {
 	return text
 }
 
-// report passes the progress to a function that may be nil, and returns what is pending.
+// report calls to with p, unless to is nil. It returns a description of the remaining work, or "" if no shard is left.
 func (p MoveProgress) report(to func(MoveProgress)) (pending string) {
 	if to != nil {
 		to(p)

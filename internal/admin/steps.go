@@ -47,7 +47,8 @@ func forEach(groups []raft.GroupID, atOnce int, do func(i int, group raft.GroupI
 	running.Wait()
 }
 
-// withGroup calls use with the Admin of a group. Any group but the client's own gets a separate client for that time.
+// withGroup calls use with the Admin of a group. If the group is not the client's own, that Admin uses a temporary,
+// separate client.
 func (a *Admin) withGroup(group raft.GroupID, use func(one *Admin) error) error {
 	if group == a.Servers().ID {
 		return use(a)
@@ -55,16 +56,17 @@ func (a *Admin) withGroup(group raft.GroupID, use func(one *Admin) error) error 
 	return a.WithSeparate(group, func(one Cluster) error { return use(&Admin{one}) })
 }
 
-// isOnlyOwn reports whether a request covers only the client's own group. Its errors then name no group.
+// isOnlyOwn reports whether a request covers only the client's own group. The errors of such a request omit the group id.
 func (a *Admin) isOnlyOwn(groups []raft.GroupID) bool {
 	return len(groups) == 1 && groups[0] == a.Servers().ID
 }
 
-// groupStep is one group's part of a request. one works on that group, and i is the group's position in the list.
+// groupStep performs a request for a single group. The parameter one is that group's Admin, and i is the group's position
+// in the list.
 type groupStep func(ctx context.Context, one *Admin, i int) error
 
 // stepGroups runs step for the groups, which are in ascending order. It starts no further group after a failure. The
-// default group comes after all others have succeeded, so a caller that sees its step done knows that all are done.
+// default group runs last, and only if all others have succeeded. So if the default group is done, all groups are done.
 func (a *Admin) stepGroups(ctx context.Context, groups []raft.GroupID, progress func(int, int), step groupStep) (done []bool, err error) {
 	done = make([]bool, len(groups))
 	var mu sync.Mutex
@@ -116,7 +118,7 @@ func (a *Admin) prepareGroups(ctx context.Context, groups []raft.GroupID, o AllG
 	return nil
 }
 
-// changeGroups runs a step that changes the groups. Its error names the groups that are left.
+// changeGroups runs a step that changes the groups. Its error names the groups that are not done yet.
 func (a *Admin) changeGroups(ctx context.Context, groups []raft.GroupID, o AllGroupsOptions, change groupStep) error {
 	done, err := a.stepGroups(ctx, groups, o.Progress, change)
 	if err == nil || a.isOnlyOwn(groups) {
@@ -135,12 +137,12 @@ func (a *Admin) changeGroups(ctx context.Context, groups []raft.GroupID, o AllGr
 	return fmt.Errorf("%w; %d of %d groups are done; repeat the request for groups %s", err, len(groups)-len(left), len(groups), wire.NameGroups(left))
 }
 
-// partlyDoneError is the error of a request that has changed some groups.
+// partlyDoneError is the error of a request that failed after it had changed some groups. It matches wire.ErrUnknown.
 type partlyDoneError struct{ error }
 
 func (e partlyDoneError) Unwrap() []error { return []error{wire.ErrUnknown, e.error} }
 
-// repeat calls request until it succeeds, fails for a lasting reason, or RetryTime has passed.
+// repeat calls request until it succeeds, fails with a permanent error, or RetryTime has passed.
 func (o AllGroupsOptions) repeat(ctx context.Context, request func() error) error {
 	mayPass := func(err error) bool {
 		return !errors.Is(err, wire.ErrUnknown) && slices.ContainsFunc(

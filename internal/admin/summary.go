@@ -71,7 +71,7 @@ func SummarizeChecks(results []Result[wire.CheckResult]) (sum wire.CheckResult, 
 		}
 	}
 	for id, replica := range worst {
-		if err != nil && severity(replica) == 0 { // Report no agreement, because the server may differ in a group that has failed.
+		if err != nil && severity(replica) == 0 { // Report "not compared": the server may differ in a group whose check failed.
 			replica.Outcome, replica.Reason = wire.OutcomeNotCompared, "some groups could not be checked"
 			worst[id] = replica
 		}
@@ -94,7 +94,7 @@ func severity(r wire.ReplicaCheck) int {
 	return 0
 }
 
-// splitResults returns the results without an error, and one error that names the other groups.
+// splitResults returns the successful results, and one error that names the groups that failed.
 func splitResults[T any](results []Result[T]) (good []Result[T], err error) {
 	var further []raft.GroupID
 	for i, r := range results {

@@ -80,7 +80,7 @@ func (a *Applier) Admit(commands []wire.Command, refusals []error) (err error) {
 		case a.hasResult(commands[i]):
 			refusals[i] = nil // Admit the retry of an executed command, so that it gets the cached result.
 		default:
-			// The reason is not wrapped: an error that matched ErrUnknown or ErrBusy would change the outcome.
+			// Do not wrap the reason: if it matched ErrUnknown or ErrBusy, the caller would misread the command's outcome.
 			refusals[i] = fmt.Errorf("%w: %s", wire.ErrRejected, why.Error())
 		}
 	}

@@ -49,7 +49,7 @@ type Applier struct {
 	upload            uploadState
 	replay            replayFiles
 	emptyStateErr     atomic.Pointer[error] // why this process run could not save the empty state
-	emptyStateWarning atomic.Pointer[error] // the machine's failure to snapshot its empty state, until it is logged
+	emptyStateWarning atomic.Pointer[error] // why the snapshot of the empty state failed; cleared when it is logged
 	survived          atomic.Pointer[survivedPanic]
 	checks            checkState
 	termStart         termStart
@@ -66,7 +66,7 @@ type Applier struct {
 	// stateMu keeps concurrent queries out while the state is replaced. Queries hold it shared, and a restore holds it
 	// exclusively.
 	stateMu        sync.RWMutex
-	syncedBefore   raft.Index     // the sync point that a machine with lost storage must reach before it is read; guarded by stateMu
+	syncedBefore   raft.Index     // after lost storage, queries fail until this index is applied; guarded by stateMu
 	queriesEnded   bool           // set by EndQueries; guarded by stateMu
 	restoreErr     error          // set if a restore failed and left the machine unusable; guarded by stateMu
 	publishedIndex atomic.Uint64  // a copy of executed for other goroutines
@@ -83,7 +83,8 @@ type pendingCommand struct {
 	sequence uint64
 	done     *Waiter
 
-	// These fields describe the session when it admitted the command. The size excludes results of the pending batch.
+	// floor and cachedBytes are the session's lowest pending sequence number and the size of its cached results when the
+	// command was admitted. cachedBytes excludes the results of the pending batch.
 	floor       uint64
 	cachedBytes int
 }
@@ -91,15 +92,15 @@ type pendingCommand struct {
 // batchCommandsMax is the maximum number of commands in one call to ApplyBatch or ApplyDurable.
 const batchCommandsMax = 4096
 
-// Config contains the parts that an Applier works with.
+// Config contains the dependencies of an Applier.
 type Config struct {
 	Group     raft.GroupID
 	Machine   statemachine.StateMachine
 	Log       persistentlog.PersistentLog // the Applier only reads the log
 	Snapshots persistentlog.Snapshots     // the Applier only reads the group's snapshots, and writes the feed's record
-	Store     raft.StoreID                // the store to which that record belongs
-	Waiters   *WaiterLimit                // needed only for RunWaiting
-	Commands  *atomic.Uint64              // if not nil, it also counts the executed commands
+	Store     raft.StoreID                // id of the local store, which is saved in the feed's record
+	Waiters   *WaiterLimit                // limits the waiting queries; needed only for RunWaiting
+	Commands  *atomic.Uint64              // an optional extra counter of executed commands
 }
 
 // New returns an Applier that has executed nothing. It calls no method that reads or changes the machine's state.
@@ -125,8 +126,8 @@ func New(ctx context.Context, c Config) *Applier {
 		a.sessions.changes, a.transaction.collect = &a.recordChanges, a.collectRecords
 		return a
 	}
-	// A durable machine returns above, so its declared bound is ignored. Such a machine would commit a batch before the
-	// Applier could notice that a result exceeds the bound.
+	// Use the declared maximum result size only for a machine that is not durable. A durable machine would commit a batch
+	// before the Applier could notice that a result is too large.
 	if bounded, ok := m.(statemachine.BoundedResults); ok {
 		a.sessions.declaredResultBytesMax = uint32(min(uint64(max(bounded.ResultBytesMax(), 0)), math.MaxUint32))
 	}

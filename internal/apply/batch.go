@@ -26,11 +26,11 @@ type Batch struct {
 	ExecutedBytes int64
 	// Superseded is set by Execute if an installed snapshot has replaced the entries. Restore must follow.
 	Superseded bool
-	// Retired is set with Superseded if the machine is empty and no longer implements the version of an entry. Only a
-	// later snapshot from another server lets it continue.
+	// Retired is the error for an entry whose version the program no longer implements. It is set together with Superseded,
+	// and only if the machine is still empty. The replica then needs a later snapshot from another server.
 	Retired error
 
-	next       raft.Index // the first entry of the next step
+	next       raft.Index // the entry at which the next call to Execute continues
 	nextWaiter int        // the first element of Waiters that Execute has not reached
 }
 
@@ -43,7 +43,7 @@ func (a *Applier) Execute(batch *Batch) (done bool, err error) {
 	defer func() {
 		if err != nil {
 			done = true
-			a.failPending(StoppedError(err)) // no command stays pending between two calls
+			a.failPending(StoppedError(err)) // Leave no command pending after Execute returns.
 			batch.FailWaiters(StoppedError(err))
 		}
 	}()
@@ -67,14 +67,14 @@ func (a *Applier) Execute(batch *Batch) (done bool, err error) {
 		a.wakeMarked()
 	}
 	if done && err == nil {
-		batch.FailWaiters(nil) // any remaining waiter's entry was covered by a snapshot that was restored meanwhile
+		batch.FailWaiters(nil) // Fail any remaining waiters: a snapshot restored meanwhile covers their entries.
 	}
 	return done, err
 }
 
 func (a *Applier) executeStep(batch *Batch) (done bool, err error) {
 	if len(batch.Blocks) > 0 && a.awaitsRestore && batch.Blocks[0].Block.First() > a.index+1 {
-		// The entries before these blocks were replaced by a snapshot. The restore that follows covers both.
+		// Skip these blocks: a snapshot has replaced the entries before them, and the restore that follows covers the blocks too.
 		batch.Superseded = true
 		batch.FailWaiters(nil)
 		return true, nil

@@ -17,14 +17,14 @@ import (
 )
 
 // ProcessBuild returns a hash of the code of this process: its executable and, on Linux, its libraries except the C and
-// C++ runtimes. It is computed once. If a file cannot be read, the error says so and the hash is random, which makes this
-// process a build of its own.
+// C++ runtimes. It is computed once. If a file cannot be read, the error says so and the hash is random, so that it
+// matches no other process.
 var ProcessBuild = sync.OnceValues(func() (uint64, error) {
 	files, err := codeFiles()
 	var build uint64
 	for _, path := range files {
 		sum, fileErr := hashCode(path)
-		build, err = build+sum, errors.Join(err, fileErr) // the order of the files depends on their addresses
+		build, err = build+sum, errors.Join(err, fileErr) // Add the hashes, because the order of the files varies with load addresses.
 	}
 	if err != nil {
 		return rand.Uint64() | 1, fmt.Errorf("cannot hash the code of this program: %w", err)
@@ -39,7 +39,7 @@ var runtimeLibraries = []string{
 	"libstdc++", "libc++",
 }
 
-// codeFiles returns the paths of the executable and of the libraries that count towards the build.
+// codeFiles returns the paths of the executable and of the libraries that ProcessBuild hashes.
 func codeFiles() ([]string, error) {
 	executable, err := os.Executable()
 	mapped, mapsErr := os.ReadFile("/proc/self/maps")
@@ -76,14 +76,14 @@ func hashCode(path string) (sum uint64, err error) {
 	return uint64(high.Sum32())<<32 | uint64(low.Sum32()), err
 }
 
-// codeSections returns the sections .text and .rodata of a 64-bit little-endian ELF file, or nil. Package debug/elf
-// would add decompressors and a DWARF reader to every program.
+// codeSections returns the sections .text and .rodata of a 64-bit little-endian ELF file, or nil. It avoids package
+// debug/elf, which would add decompressors and a DWARF reader to every program.
 func codeSections(file io.ReaderAt) (parts []io.Reader) {
 	const headerBytes, sectionBytes, namesBytesMax = 64, 64, 64 << 10
 	read := func(offset, size uint64) []byte {
 		b := make([]byte, size)
 		if _, err := file.ReadAt(b, int64(offset&math.MaxInt64)); err != nil {
-			return nil // the caller reads the whole file instead, and reports an error that lasts
+			return nil // The caller then reads the whole file, and reports the error if it recurs.
 		}
 		return b
 	}

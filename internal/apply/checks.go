@@ -39,7 +39,7 @@ func (a *Applier) sumResult(index raft.Index, result []byte) {
 
 // Observation describes the state after one entry.
 type Observation struct {
-	Index      raft.Index // zero if the state machine is unusable
+	Index      raft.Index // the last executed entry; zero if the state machine is unusable
 	Membership raft.Membership
 	ResultSum  uint64
 
@@ -49,8 +49,9 @@ type Observation struct {
 	HashErr  error // StateHash has panicked
 }
 
-// Observe describes the current state, with its hash if hash is true and the machine is a statemachine.Hasher. A panic
-// in StateHash does not stop the replica: the state is unchanged, and the program worked before servers called it.
+// Observe describes the current state, with its hash if hash is true and the machine is a statemachine.Hasher. A panic in
+// StateHash does not stop the replica: the state is unchanged, and a program that worked before servers began to call
+// StateHash must keep working.
 func (a *Applier) Observe(hash bool) (o Observation) {
 	if a.restoreErr != nil || a.awaitsRestore {
 		return o
@@ -86,7 +87,7 @@ func (a *Applier) declaresHash() bool {
 	})
 }
 
-// Refuse makes Query fail with why, or serve again if why is nil. It is safe for concurrent use.
+// Refuse makes Query fail with the error why. If why is nil, Query works again. It is safe for concurrent use.
 func (a *Applier) Refuse(why error) {
 	if why == nil {
 		a.checks.refusal.Store(nil)

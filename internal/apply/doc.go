@@ -15,7 +15,7 @@
 //	Applier.Sync                     make a Durable machine's state durable sync.go
 //	SalvageSnapshots                 find the state of a stopped server     recovery.go
 //	Applier.AnswerRollback, Replay   roll back to a backup                  rollback.go, upload.go, replay.go
-//	EmptyState                       execute a backup's entries for that    replay_steps.go, empty_state.go
+//	EmptyState                       execute a backup's entries first    replay_steps.go, empty_state.go
 //	ResultCheck                      compare the results of a replay        result_check.go
 //
 // The server calls the methods of an Applier one at a time, from the replica's apply queue. A method that may be

@@ -33,7 +33,7 @@ func (a *Applier) commitDurable() error {
 		return nil
 	}
 	if a.awaitsFirstVersion() {
-		// Skip the transaction: no command has run, and the changed records can wait for the first one.
+		// Skip the transaction: no command has run, and the changed records will be stored by the first transaction.
 		a.publishApplied()
 		return nil
 	}

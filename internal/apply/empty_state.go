@@ -15,7 +15,7 @@ import (
 )
 
 // The entries of a backup may begin at the empty state. A running server cannot create an empty state machine, so it
-// keeps a snapshot of the one with which it has started (decision 68).
+// keeps a snapshot of the empty state machine that it started with (decision 68).
 
 // emptyStateRecord names the record that holds the snapshot of the empty state. Its value is the emptyStateKey, a byte
 // that is 1 if the state fits into a record, and the state machine's bytes.
@@ -87,8 +87,8 @@ func (a *Applier) readEmptyState() ([]byte, error) {
 
 // EmptyState is a captured empty state. Call either Store or Close. Both may run while the Applier executes commands.
 //
-// A failure stops nothing, because few servers ever need the record. The server logs it, and a rollback that needs the
-// record reports it.
+// A failure to save the empty state does not stop the replica, because few servers ever need it. The server logs the
+// failure, and a rollback that needs the empty state reports it.
 type EmptyState struct {
 	a     *Applier
 	state statemachine.Snapshot
@@ -123,7 +123,7 @@ func (s *startup) captureEmptyState() *EmptyState {
 	return e
 }
 
-// Store writes the record. It does nothing on a nil EmptyState.
+// Store saves the empty state as a record in the snapshot store. It does nothing on a nil EmptyState.
 func (e *EmptyState) Store() {
 	if e == nil {
 		return
@@ -134,7 +134,7 @@ func (e *EmptyState) Store() {
 		if _, err := e.state.WriteTo(cancellableWriter{e.a.ctx, &value}); !value.exceeded {
 			return err
 		}
-		value.bytes = append(key, 0) //nolint:gocritic // The same.
+		value.bytes = append(key, 0) //nolint:gocritic // The key has no spare capacity.
 		return nil
 	})
 	e.Close()
@@ -180,7 +180,7 @@ func (e *EmptyState) runMachine(step func() error) bool {
 	return err == nil
 }
 
-// TakeEmptyStateFailure returns, once, why the state machine has failed to take the snapshot of its empty state. It is
+// TakeEmptyStateFailure returns and clears the error from the state machine's snapshot of its empty state, if any. It is
 // safe for concurrent use.
 func (a *Applier) TakeEmptyStateFailure() error {
 	if err := a.emptyStateWarning.Swap(nil); err != nil {

@@ -16,11 +16,11 @@ import (
 )
 
 // The log does not show which commands the session table dropped, or which step of a rollback replaced the state. The
-// Applier marks those entries, and stores the marks in a local record (decision 73). Executing an entry again makes its
-// mark again, so the record is needed only for the entries before the state from which a replica starts.
+// Applier marks those entries, and stores the marks in a local record (decision 73). Re-executing an entry recreates its
+// mark, so the record is needed only for entries that a restarted replica does not execute again.
 
 const (
-	// feedRecordName is the name of the local record.
+	// feedRecordName is the name of the local record that stores the feed's marks.
 	feedRecordName    = "feed"
 	feedRecordVersion = 1
 	// feedMarksMax limits the marks of a replica to 800 KB of memory. At the limit, the oldest mark is dropped, and the
@@ -28,13 +28,14 @@ const (
 	feedMarksMax = 100_000
 )
 
-// feedCoverage says which entries are marked. All marks from first on are known.
+// feedCoverage holds the feed's marks: the indexes of dropped commands, and of rollback steps that replaced the state.
+// The list is complete starting at index first.
 type feedCoverage struct {
 	store  raft.StoreID
-	origin raft.Index   // where the coverage began; unlike first, it does not follow the compaction of the log
-	first  raft.Index   // the first covered entry
-	latest raft.Index   // the latest mark, even if it is before first
-	marks  []raft.Index // ascending; elements never change, so readers share them
+	origin raft.Index   // the initial value of first; log compaction does not advance it
+	first  raft.Index   // the index from which marks is complete
+	latest raft.Index   // the highest marked index, even if it has been trimmed from marks
+	marks  []raft.Index // marked indexes, ascending; never modified in place, so readers can share them
 }
 
 // stamp returns a checksum of the store, the origin and the latest mark. A durable machine saves it with each
@@ -45,7 +46,7 @@ func (c *feedCoverage) stamp() uint32 {
 	return crc32.Checksum(b, castagnoli) | 1<<31
 }
 
-// restart forgets everything, and covers the entries after index.
+// restart drops all marks, and makes the coverage begin after index.
 func (c *feedCoverage) restart(index raft.Index) {
 	*c = feedCoverage{store: c.store, origin: index + 1, first: index + 1}
 }
@@ -98,18 +99,18 @@ func decodeFeedRecord(b []byte) (c feedCoverage, through raft.Index, err error) 
 
 // feedState holds the Applier's marks for the feed, and what is needed to store them.
 type feedState struct {
-	records persistentlog.Records // nil if the marks are not stored
+	records persistentlog.Records // where the marks are stored; nil if the snapshot store has no records
 	saveMu  sync.Mutex            // held while the record is written
 
 	// Only the apply queue uses these fields.
-	marking bool   // set by Start; an Applier for a replay marks nothing
-	stamp   uint32 // the stamp of the coverage
-	offered uint32 // the stamp that the record has, or would have if the latest attempt had not failed
+	marking bool   // whether entries are marked; set by Start, and so false in a backup replay
+	stamp   uint32 // the cached result of coverage.stamp()
+	offered uint32 // the stamp at the last attempt to save the record, even if the attempt failed
 
-	mu       sync.Mutex // never held during I/O
+	mu       sync.Mutex // guards coverage; never held during I/O
 	coverage feedCoverage
 
-	problem atomic.Pointer[error] // why the record could not be read or written, until TakeFeedProblem
+	problem atomic.Pointer[error] // the last error from reading or writing the record; cleared by TakeFeedProblem
 }
 
 func (f *feedState) change(change func(*feedCoverage)) {
@@ -194,8 +195,9 @@ func (a *Applier) stampedRecord() wire.Applied {
 	return at
 }
 
-// SaveFeedRecord stores the marks of all executed entries. Call it before the log points to a new snapshot. A failure
-// costs only coverage, and TakeFeedProblem reports it. It is safe for concurrent use.
+// SaveFeedRecord stores the marks of all executed entries. Call it before the log points to a new snapshot. If it fails,
+// the only effect is that the feed may begin at a later entry after a restart; TakeFeedProblem reports the error. It is
+// safe for concurrent use.
 func (a *Applier) SaveFeedRecord() {
 	f := &a.feed
 	if f.records == nil {
@@ -203,7 +205,7 @@ func (a *Applier) SaveFeedRecord() {
 	}
 	f.saveMu.Lock()
 	defer f.saveMu.Unlock()
-	through := a.Applied() // read first, so that the coverage has all marks up to it
+	through := a.Applied() // Read this before f.coverage, so that the copy has all marks up to this index.
 	f.mu.Lock()
 	c := f.coverage
 	f.mu.Unlock()
@@ -212,7 +214,7 @@ func (a *Applier) SaveFeedRecord() {
 	}
 }
 
-// TakeFeedProblem returns a failure to read or write the record, once. It is safe for concurrent use.
+// TakeFeedProblem returns and clears the last error from reading or writing the feed's record. It is safe for concurrent use.
 func (a *Applier) TakeFeedProblem() error {
 	if err := a.feed.problem.Load(); err != nil && a.feed.problem.CompareAndSwap(err, nil) {
 		return *err
@@ -227,7 +229,7 @@ func (a *Applier) TrimFeed(first raft.Index) {
 	a.feed.coverage.trim(first)
 }
 
-// FeedView can turn the entries from First up to, but not including, Next into items.
+// FeedView converts the log entries in the range [First, Next) into feed items.
 type FeedView struct {
 	First, Next raft.Index
 	marks       []raft.Index
@@ -235,14 +237,14 @@ type FeedView struct {
 
 // FeedView returns the view of the executed entries. Call it only after Start. It is safe for concurrent use.
 func (a *Applier) FeedView() FeedView {
-	next := a.Applied() + 1 // read first, so that the coverage has all marks before it
+	next := a.Applied() + 1 // Read this before the marks, so that the view has all marks below next.
 	a.feed.mu.Lock()
 	defer a.feed.mu.Unlock()
 	return FeedView{First: a.feed.coverage.first, Next: next, marks: a.feed.coverage.marks}
 }
 
-// Batch returns the items of consecutive blocks, which must be in the view. It ends after about bytesMax bytes of
-// encoded items. The commands refer to the blocks.
+// Batch returns the items of consecutive blocks, which must be in the view. It ends after about bytesMax bytes of encoded
+// items. The items' commands share memory with the blocks.
 func (v FeedView) Batch(blocks []raft.Block, bytesMax int) (batch wire.FeedBatch, err error) {
 	i, chain := blocks[0].First(), blocks[0].Chain()
 	k, _ := slices.BinarySearch(v.marks, i)

@@ -17,7 +17,7 @@ func (a *Applier) CaptureAtJump(jump raft.Index, members raft.Membership) (*Imag
 	meta, at := &image.Meta, &image.applied
 	meta.Index, meta.Term, meta.Membership, meta.MembershipIndex = jump, raft.Term(jump), members, 0
 	at.Index, at.Term, at.Membership, at.MembershipIndex = uint64(jump), uint64(jump), wire.AppendMembership(nil, members), 0
-	// Clear the mark's cluster id, because a later restore may use that id again.
+	// Clear the cluster id that is recorded for the catalog, because a later restore may use that id again.
 	at.Rules.Catalog.Cluster = raft.ClusterID{}
 	return image, nil
 }

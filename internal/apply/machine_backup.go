@@ -23,7 +23,7 @@ func BackupMachine(ctx context.Context, path string, machine statemachine.StateM
 	if err != nil {
 		return info, err
 	}
-	// A snapshot needs a membership, which a restore replaces. No server has this store.
+	// Make up a membership with a random store id: a snapshot needs a membership, and a restore replaces it.
 	members := raft.Membership{Voters: []raft.Member{{ID: 1}}}
 	_, _ = rand.Read(members.Voters[0].Store[:]) // rand.Read never returns an error.
 	_, _ = rand.Read(info.Cluster[:])
@@ -47,8 +47,8 @@ func BackupMachine(ctx context.Context, path string, machine statemachine.StateM
 	})
 }
 
-// describeMachine returns the first record of a snapshot of a machine that no server uses, without its membership. It
-// announces the record's rules to the machine.
+// describeMachine builds the first snapshot record, without a membership, for a machine that no server uses. It also
+// announces the record's rules (version and schema) to the machine.
 func describeMachine(machine statemachine.StateMachine, index, version uint64) (wire.Applied, error) {
 	program := ProgramOf(machine)
 	if err := program.Validate(); err != nil {

@@ -9,8 +9,9 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// PartialApplier is a statemachine.BatchApplier that can end a batch early. Its batches need not be split for fear of
-// long results (decision 39). It is ignored for a machine that is durable or declares a maximum result size.
+// PartialApplier is a statemachine.BatchApplier that can end a batch early. The Applier therefore need not split batches
+// in advance in case results are large (decision 39). The interface is ignored for a machine that is durable or declares
+// a maximum result size.
 type PartialApplier interface {
 	// PartialResultBytes returns the limit for ApplyPartial, or 0 if that method must not be called. It never changes.
 	PartialResultBytes() int
@@ -27,8 +28,8 @@ func (a *Applier) usePartialBatches(m PartialApplier) {
 	}
 }
 
-// flushPartial executes the pending batch. Each call of the machine gets only commands that their sessions would admit
-// whatever the results of that call are.
+// flushPartial executes the pending batch through ApplyPartial. It limits each call to commands that their sessions would
+// admit however large the earlier results of that call turn out to be.
 func (a *Applier) flushPartial() error {
 	calls, limit := a.pending, int(a.sessions.limits.SessionResultBytes)
 	total := 0 // the size of the results so far

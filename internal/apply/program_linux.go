@@ -16,7 +16,7 @@ import (
 var programVersion = sync.OnceValue(func() uint64 {
 	mapped, err := os.ReadFile("/proc/self/maps")
 	if err != nil {
-		return uint64(time.Now().UnixNano()) // a unique version, so that no results are compared
+		return uint64(time.Now().UnixNano()) // Return a unique version, so that results are not compared across restarts.
 	}
 	var files []string
 	for line := range strings.Lines(string(mapped)) {

@@ -4,5 +4,5 @@ package apply
 
 import "time"
 
-// programVersion returns a unique version, so that no results are compared. Only Linux lists a program's files.
+// programVersion returns a unique version, so that results are not compared across restarts. Only Linux lists a program's files.
 func programVersion() uint64 { return uint64(time.Now().UnixNano()) }

@@ -15,7 +15,7 @@ func (q *queue[T]) insert(at int, element T) {
 			q.storage = make([]T, 2*n+1)
 		}
 		copy(q.storage, q.all)
-		clear(q.all) // The two do not overlap, because all ends where the old array does and fills less than half of it.
+		clear(q.all) // The copy is safe: q.all is in another array, or in the second half of q.storage.
 		q.all = q.storage[:n]
 	}
 	if at == len(q.all) {

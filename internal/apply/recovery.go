@@ -9,9 +9,9 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// A store with a sync point can be recovered only from a snapshot that its program takes for that purpose. If the
-// majority was lost during the upload of a rollback, that upload never ends, and no regular snapshot is possible. The
-// server then saves its state without the upload. Only an offline backup reads such a file.
+// If a store has a sync point instead of a snapshot file, the application must take a snapshot before the store can be
+// recovered. If the majority was lost during the upload of a rollback, that upload never ends, and no regular snapshot is
+// possible. The server then saves its state without the upload. Only an offline backup reads such a file.
 
 // RecoveryGroup returns the id under which the snapshot store keeps a state that was saved without its open upload.
 func RecoveryGroup(group raft.GroupID) raft.GroupID { return ^group ^ 1<<60 }
@@ -25,8 +25,8 @@ func (a *Applier) CaptureWithoutUpload() (*Image, error) {
 	return a.Capture()
 }
 
-// SalvageSnapshots returns the files from which a stored log continues, best first. The error describes files that are
-// unusable.
+// SalvageSnapshots returns the snapshot files that the stored log's entries can be applied to, best first. The error
+// describes files that are unusable.
 func SalvageSnapshots(
 	log persistentlog.PersistentLog, snapshots persistentlog.Snapshots, group raft.GroupID, loaded persistentlog.State,
 ) (usable []raft.SnapshotMeta, err error) {

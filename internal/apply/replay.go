@@ -53,12 +53,14 @@ func Replay(from io.ReaderAt, until raft.Index, machine statemachine.StateMachin
 	return info, err
 }
 
-// errNoStateYet is the error for an entry before the first version of a group whose program lacks version 1.
+// errNoStateYet returns the error for an entry that precedes the activation of the group's first version. If the program
+// does not implement version 1, the group has no state at such an entry.
 func errNoStateYet(index raft.Index) error {
 	return fmt.Errorf("the group had no state yet at entry %d: choose a later entry", index)
 }
 
-// checkReplayApplication returns an error if the machine may execute the entries of an application differently.
+// checkReplayApplication returns an error if the machine does not match a backup's application name and version, and so
+// may execute its entries differently.
 func checkReplayApplication(machine statemachine.StateMachine, application, applicationVersion string) error {
 	name, version := Application(machine)
 	if application != "" && (!appname.Of(machine).Accepts(application) || version != applicationVersion) {

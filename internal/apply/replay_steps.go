@@ -21,7 +21,7 @@ import (
 // id hides them from restores, transfers and compactions.
 func replayGroup(group raft.GroupID) raft.GroupID { return ^group ^ 1<<61 }
 
-// The indexes under which the two files are stored.
+// The snapshot indexes under which a replay stores the uploaded backup and the resulting state.
 const (
 	replayInputIndex  = 1
 	replayResultIndex = 2
@@ -30,10 +30,10 @@ const (
 // replayReadBytes is the length of the parts in which a client reads the resulting state.
 const replayReadBytes = 256 << 10
 
-// replayFiles is the progress of a replay.
+// replayFiles tracks the temporary files that a server uses to execute a backup's entries.
 type replayFiles struct {
-	used        bool                         // the snapshot store may have files
-	input       persistentlog.SnapshotWriter // open while the backup arrives
+	used        bool                         // the snapshot store may contain temporary files of a replay
+	input       persistentlog.SnapshotWriter // writes the uploaded backup; non-nil only while the backup is being received
 	result      raft.SnapshotMeta
 	description []byte // the encoded wire.RollbackState of result; nil until the entries have been executed
 }
@@ -44,7 +44,7 @@ func (a *Applier) DiscardReplay() {
 	if a.replay = (replayFiles{}); !f.used {
 		return
 	}
-	// A file that cannot be removed only takes space. The next replay or the next start tries again.
+	// Ignore errors: a leftover file only wastes space. The next replay or the next start tries again.
 	var ignored error
 	defer panics.Recover(func() string { return "remove the files of a replay" }, &ignored)
 	if f.input != nil {
@@ -56,7 +56,7 @@ func (a *Applier) DiscardReplay() {
 	}
 }
 
-// runReplayStep performs one of the steps from RollbackCanReplay on, and returns its encoded result.
+// runReplayStep performs RollbackCanReplay, RollbackStore, RollbackReplay or RollbackRead, and returns its encoded result.
 func (a *Applier) runReplayStep(r RollbackRequest, failure *error) (result []byte, refused error) {
 	defer panics.Recover(func() string { return "execute a backup's entries" }, failure)
 	switch {
@@ -165,8 +165,8 @@ func (a *Applier) readReplayResult(offset uint64) ([]byte, error) {
 	return wire.EncodeClientValue(part)
 }
 
-// replayStoredBackup executes the stored backup, and returns to the current state. If it sets *failure, the state
-// machine is unusable.
+// replayStoredBackup executes the stored backup, and then restores the machine's previous state. If it sets *failure, the
+// state machine is unusable.
 func (a *Applier) replayStoredBackup(r RollbackRequest, failure *error) (refused error) {
 	input := a.replay.input
 	if input == nil || uint64(input.Offset()) != r.Step.Offset {
@@ -177,7 +177,7 @@ func (a *Applier) replayStoredBackup(r RollbackRequest, failure *error) (refused
 	if err != nil {
 		return fmt.Errorf("cannot store the backup: %w", err)
 	}
-	defer func() { _ = a.snapshots.Remove(meta) }() // DiscardReplay tries again
+	defer func() { _ = a.snapshots.Remove(meta) }() // If this fails, DiscardReplay tries again.
 	source := storedFile{a.snapshots, meta}
 	needs, err := a.scanBackup(source)
 	if err != nil {
@@ -195,7 +195,7 @@ func (a *Applier) replayStoredBackup(r RollbackRequest, failure *error) (refused
 		replayer, err := a.executeBackup(source, empty)
 		switch {
 		case errors.Is(err, errVersionRetired):
-			// Refuse instead of failing, because the entry has not reached the machine.
+			// Refuse the request but keep the replica running, because the unsupported entry has not reached the machine.
 			refused = err
 		case err != nil:
 			return err
@@ -308,8 +308,8 @@ func (f storedFile) ReadAt(p []byte, offset int64) (int, error) {
 	return n, err
 }
 
-// markedDurable is a durable machine that holds the state of a backup. Its only record is the trial marker, in every
-// transaction. After a crash, the server therefore restores its own snapshot instead of using that state.
+// markedDurable wraps a durable machine while it temporarily holds the state of a backup. It stores no server record except
+// keyTrial. After a crash, the server sees that marker and restores its own snapshot instead of using the backup's state.
 type markedDurable struct{ statemachine.Durable }
 
 // RestoreDurable implements statemachine.Durable.

@@ -18,7 +18,7 @@ import (
 
 // Stored describes what a server's log contains for a group when the replica starts.
 type Stored struct {
-	Bootstrap   *raft.Birth       // nil if the group is not bootstrapped yet
+	Bootstrap   *raft.Birth       // the group's bootstrap record; nil if it is not bootstrapped yet
 	Snapshot    raft.SnapshotMeta // the newest snapshot that the log refers to; zero if there is none
 	First, Next raft.Index        // the range of entries in the log, which excludes Next
 	// PrepareReplay makes Start capture the empty state if needed, and remove the files of an interrupted replay.
@@ -29,9 +29,9 @@ type Stored struct {
 type Recovery struct {
 	Damaged error // why the newest snapshot could not be used
 	Lost    error // why no older state could be used either; only a snapshot from the leader can help
-	Behind  error // the machine had lost the state at the log's sync point
-	// Empty is set at the first start of a store, even if Start fails. The caller must store or close it, and take no
-	// snapshot until then.
+	Behind  error // set if the machine has lost state that it had reported as durable
+	// Empty is a snapshot of the empty state machine. It is set at the first start of a store, even if Start fails. The
+	// caller must call its Store or Close method before taking another snapshot.
 	Empty *EmptyState
 }
 
@@ -184,7 +184,7 @@ func (a *Applier) restoreStream(file io.Reader, meta raft.SnapshotMeta) error {
 	if err := a.restoreMachine(r, at.ActiveRules(), meta.Index, a.durableRecords(at, images)); err != nil {
 		return fmt.Errorf("cannot restore at %d: %w", meta.Index, err)
 	}
-	// Drop the changes that waited for the first version: the restore has replaced their records.
+	// Drop any record changes that were deferred until the group's first version: the restore has replaced those records.
 	a.recordChanges.records = nil
 	a.setRules(at.ActiveRules())
 	a.setUpload(wire.Upload{})
@@ -294,8 +294,8 @@ func (s *startup) adoptStoredState(stored *storedState) error {
 	return nil
 }
 
-// membershipAt returns the membership at a durable machine's index. The log's own record wins over the machine's copy:
-// after a restore, the machine's storage can match all entries of the log, but list the members of the old cluster.
+// membershipAt returns the membership at a durable machine's index. It prefers the membership stored in the log to the machine's
+// copy: after a restore, the machine's storage can match all entries of the log, but list the members of the old cluster.
 func (s *startup) membershipAt(stored *storedState) raft.MembershipAt {
 	at := raft.Index(stored.applied.MembershipIndex)
 	switch {

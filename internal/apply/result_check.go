@@ -23,17 +23,17 @@ type ResultCheck struct {
 
 	mu       sync.Mutex
 	previous map[uint64]uint32 // the checksums of the previous run, by log index
-	saved    savedResults      // the content of the next save
-	timer    *time.Timer       // not nil while a save is pending
+	saved    savedResults      // what the next save writes to the file
+	timer    *time.Timer       // triggers the next save; nil if no save is pending
 	stopped  bool              // no further saves happen
 	used     bool              // the state machine has executed an entry or restored a state since Load
 }
 
-// savedResults is the content of the file.
+// savedResults is the content of the file in which a ResultCheck keeps its checksums.
 type savedResults struct {
 	Store   uint32           `json:"store"`   // the CRC-32 of the store's identity
 	Program uint64           `json:"program"` // the version of the program that had these results
-	Results []resultChecksum `json:"results"` // by index, at most savedResultsMax
+	Results []resultChecksum `json:"results"` // sorted by index; at most savedResultsMax elements
 }
 
 // resultChecksum is an entry's index and the CRC-32 (Castagnoli) of its result.
@@ -44,7 +44,7 @@ type resultChecksum struct {
 
 const (
 	savedResultsMax = 256
-	// resultsFileBytesMax limits the files that Load reads. They have a few kilobytes.
+	// resultsFileBytesMax is the maximum size of a file that Load reads. The files are normally a few kilobytes long.
 	resultsFileBytesMax = 1 << 20
 	saveDelay           = time.Second // the longest time before a new checksum is written to the file
 )
@@ -89,8 +89,8 @@ func (c *ResultCheck) Load() {
 
 func (c *ResultCheck) path() string { return filepath.Join(c.logDir, c.file) }
 
-// Restoring must be called before each restore. Any restore but that of the start ends the comparisons, because a
-// rollback may then execute another cluster's entries, which have the same indexes.
+// Restoring must be called before each restore. Every restore except the one at startup disables the comparison of
+// results, because a rollback may then execute another cluster's entries at the same indexes.
 func (c *ResultCheck) Restoring() {
 	c.mu.Lock()
 	defer c.mu.Unlock()

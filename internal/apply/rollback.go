@@ -73,7 +73,7 @@ func (a *Applier) answerClosedUpload(s wire.Rollback) (uint64, error) {
 
 // decodeAndFinishUpload decodes a rollback step. If the step finishes the open upload, it also replaces the state.
 func (a *Applier) decodeAndFinishUpload(b raft.Block, i raft.Index, body []byte) (s wire.Rollback, err error) {
-	defer panics.Recover(func() string { return "roll back" }, &err) // the caller must still complete the entry's waiter
+	defer panics.Recover(func() string { return "roll back" }, &err) // Recover here, so that the caller can still complete the entry's waiter.
 	if s, err = wire.DecodeRollback(body); err != nil {
 		return s, err
 	}
@@ -177,8 +177,8 @@ func takeUploadRecords(all []statemachine.Record) (rest []statemachine.Record, u
 type RollbackRequest struct {
 	Step     wire.Rollback
 	State    wire.RollbackState // the client's description of the uploaded state
-	Snapshot raft.Index         // this server's newest snapshot, from which a trial returns to the current state
-	Needs    wire.ReplayNeeds   // the client's description of a backup with entries
+	Snapshot raft.Index         // index of the newest local snapshot, which is used to undo a trial restore
+	Needs    wire.ReplayNeeds   // what a server needs to execute the backup's entries, according to the client
 	// Limit wraps the writers of temporary files, so that they fail before the disk is full.
 	Limit func(io.Writer) io.Writer
 }
@@ -307,8 +307,8 @@ func (a *Applier) rebuildCurrentState(own raft.SnapshotMeta) error {
 	return nil
 }
 
-// runTrialMigration migrates the state of a trial restore. A durable machine ends its transaction at the trial's index,
-// and keeps the record that marks the trial.
+// runTrialMigration migrates the state of a trial restore to the group's rules. A durable machine commits the migration
+// at the given index, and keeps its keyTrial marker.
 func (a *Applier) runTrialMigration(from wire.Rules, index raft.Index) error {
 	if from.Equal(a.Rules()) {
 		return nil

@@ -14,13 +14,13 @@ import (
 // Program describes the versions and the schema that a state machine implements.
 type Program struct {
 	VersionMin, VersionMax uint64
-	Schema                 []string // sorted; nil if the machine is not typed
+	Schema                 []string // the schema's items, sorted; nil if the machine is not typed
 
-	versioned statemachine.Versioned // nil unless the machine declares versions
-	typed     statemachine.Typed     // nil unless the machine has a schema
+	versioned statemachine.Versioned // the machine, if it declares versions; otherwise nil
+	typed     statemachine.Typed     // the machine, if it has a schema; otherwise nil
 }
 
-// ProgramOf asks a state machine what it implements.
+// ProgramOf returns the versions and the schema that a state machine declares.
 func ProgramOf(m statemachine.StateMachine) Program {
 	p := Program{VersionMin: 1, VersionMax: 1}
 	if v, ok := m.(statemachine.Versioned); ok {
@@ -70,7 +70,7 @@ func (p *Program) checkVersion(version uint64) error {
 		"start a program that implements version %d", version, DescribeVersions(p.VersionMin, p.VersionMax), version)
 }
 
-// announce tells the state machine which rules its state follows.
+// announce passes the schema and the version in r to the state machine, through SetSchema and SetVersion.
 func (p *Program) announce(r wire.Rules) error {
 	if p.typed != nil {
 		if err := p.typed.SetSchema(statemachine.Schema{Legacy: !r.Finalized, Items: r.Schema}); err != nil {
@@ -123,7 +123,7 @@ func (p *Program) callMigrate(to uint64, at statemachine.Entry) (err error) {
 // Program returns what the state machine implements. It is safe for concurrent use.
 func (a *Applier) Program() *Program { return &a.program }
 
-// Rules returns the rules of the next entry. It is safe for concurrent use.
+// Rules returns the rules (version and schema) under which the next entry is executed. It is safe for concurrent use.
 func (a *Applier) Rules() wire.Rules { return *a.rules.Load() }
 
 func (a *Applier) setRules(r wire.Rules) {
@@ -149,12 +149,12 @@ func (a *Applier) stateRules() wire.Rules {
 	return r
 }
 
-// awaitsFirstVersion reports whether the machine's empty state is in a later version than the group. Such a state must
-// not be stored, because it would be taken for a state of the group's version.
+// awaitsFirstVersion reports whether the group's active version is still below the lowest version that the program implements.
+// The machine's empty state must not be stored then, because it would be labeled with the group's older version.
 func (a *Applier) awaitsFirstVersion() bool { return a.Rules().Version < a.program.VersionMin }
 
-// errVersionRetired marks an entry from before the lowest version that the program implements. A snapshot of a later
-// version lets the replica continue.
+// errVersionRetired means that an entry needs an older version than the program still implements. The replica can
+// continue from a snapshot of a later version.
 var errVersionRetired = errors.New("the entry is too old for this program")
 
 // retiredError returns the error for an entry whose version the program no longer implements.

@@ -25,11 +25,12 @@ type sessionTable struct {
 	// changes collects the records for a durable machine. It is nil for other machines.
 	changes *recordChanges
 	tokens  sessionTokens
-	// finalized is set if new results are stored with their index.
+	// finalized reports whether the group is finalized. If so, new results are stored with their log index.
 	finalized bool
 }
 
-// session is the state of one client. It caches the results from its floor upwards, sorted by sequence number.
+// session is the state of one client. It caches results in order of sequence number, starting at Floor, the client's
+// lowest pending sequence number.
 type session struct {
 	wire.Session
 	results queue[wire.Result]
@@ -37,7 +38,7 @@ type session struct {
 	// pendingSequences lists the session's commands in the pending batch whose results will be cached, in ascending
 	// order.
 	pendingSequences queue[uint64]
-	ended            bool // the session has left the table
+	ended            bool // the session has been removed from the table
 	prev, next       *session
 }
 
@@ -63,7 +64,7 @@ func (t *sessionTable) admit(c wire.Command, index raft.Index, time int64) (*ses
 		return nil, nil, fmt.Errorf("%w: session %d", wire.ErrSessionExpired, c.Session)
 	}
 	t.raiseFloor(s, c.Floor)
-	t.markUsed(s, index, time) // must come second, because it writes the new floor to the durable record
+	t.markUsed(s, index, time) // Must follow raiseFloor, because it writes the new Floor to the durable record.
 	if c.Sequence < s.Floor {
 		return nil, nil, fmt.Errorf("%w: sequence %d of session %d is below its floor (lowest pending sequence number) of %d", wire.ErrSequence, c.Sequence, c.Session, s.Floor)
 	}
@@ -86,8 +87,8 @@ func (t *sessionTable) admit(c wire.Command, index raft.Index, time int64) (*ses
 // mustFlushBefore reports whether the decision of admit for c depends on results of the pending batch. The batch must
 // then be executed first. Batch boundaries differ between servers and versions, so no outcome may depend on them.
 //
-// Only pending commands of the same session matter, and only those at or above the floor of c, because lower results
-// are not cached. A client that waits for each result therefore never ends a batch.
+// Only pending commands of the same session matter, and only those at or above c.Floor (the client's lowest pending sequence
+// number), because lower results are not cached. A client that waits for each result therefore never forces a flush.
 func (t *sessionTable) mustFlushBefore(c wire.Command) bool {
 	s := t.find(c.Session)
 	if s == nil {
@@ -137,7 +138,8 @@ func (t *sessionTable) storeResult(s *session, sequence uint64, index raft.Index
 	if err != nil {
 		r.Code, r.Result = wire.CodeOf(err), nil
 	}
-	// The result is not needed if a later command of the batch has raised the floor, or if the session has ended.
+	// Do not cache the result if the session has ended, or if a later command of the batch has raised s.Floor above this
+	// sequence number.
 	if sequence < s.Floor || s.ended {
 		return
 	}
@@ -176,8 +178,8 @@ func (t *sessionTable) raiseFloor(s *session, floor uint64) {
 	s.pendingSequences.dropFirst(k)
 }
 
-// open creates a session under the id that the leader has drawn, or under the entry's index if drawn is 0. If the table
-// is full, open evicts the least recently used session.
+// open creates a session with the random id that the leader has chosen (drawn). If drawn is 0, the id is the entry's
+// index. If the table is full, open evicts the least recently used session.
 func (t *sessionTable) open(drawn uint64, index raft.Index, time int64) uint64 {
 	for len(t.byID) > 0 && len(t.byID) >= int(t.limits.SessionsMax) {
 		t.remove(t.oldest)

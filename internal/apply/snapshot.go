@@ -15,7 +15,7 @@ import (
 
 // Image is a captured state that has not been written yet. Its methods may run while the Applier executes commands.
 type Image struct {
-	Meta raft.SnapshotMeta // the size and the checksum are not set yet
+	Meta raft.SnapshotMeta // the snapshot's metadata, still without Size and Checksum
 
 	applied  wire.Applied
 	sessions []SessionImage

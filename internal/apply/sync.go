@@ -21,9 +21,9 @@ func syncerOf(m statemachine.StateMachine) statemachine.DurableSyncer {
 // Syncs reports whether a state machine has opted in to snapshots on demand.
 func Syncs(m statemachine.StateMachine) bool { return syncerOf(m) != nil }
 
-// Sync makes the state of such a machine durable, and returns the sync point up to which the log may be compacted. It
-// returns zero while an upload is open, because the upload's parts exist only in the log. After an error the replica
-// must stop: a later sync that succeeds would not prove that the data was written.
+// Sync makes the state of a statemachine.DurableSyncer durable, and returns the sync point up to which the log may be
+// compacted. It returns zero while an upload is open, because the upload's parts exist only in the log. After an error
+// the replica must stop: a later sync that succeeds would not prove that the data was written.
 func (a *Applier) Sync() (point raft.SnapshotMeta, err error) {
 	if a.restoreErr != nil {
 		return point, a.restoreErr
@@ -37,11 +37,12 @@ func (a *Applier) Sync() (point raft.SnapshotMeta, err error) {
 	return a.position().AsSyncPoint(), nil
 }
 
-// ErrStateMissing means that the log begins after the state that the machine has loaded, and that no snapshot closes the
-// gap. The store itself is intact.
+// ErrStateMissing means that entries are missing between the state that the machine has loaded and the start of the log,
+// and that no snapshot covers them. The store itself is intact.
 var ErrStateMissing = errors.New("the state machine's storage is missing or too old")
 
-// ErrRebuildingState refuses the reads of a machine that has lost its storage and has not reached the sync point again.
+// ErrRebuildingState is returned for reads while a machine that has lost its storage re-executes the log up to the last
+// synced index.
 var ErrRebuildingState = fmt.Errorf("%w: it rebuilds the storage of its state machine from the log", wire.ErrBehind)
 
 // recoverBehindSyncPoint looks for an older state from which the log continues, and refuses queries until the machine

@@ -6,13 +6,13 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Cluster time survives a restart of all servers only as far as it is in the log. While a timer is pending, the leader
-// therefore appends clock entries before the timer is due. Their distance starts small in each term and doubles, so
-// that even a short term keeps half of its time. It then grows in proportion, so that a distant timer costs few writes.
+// When all servers restart, cluster time resumes from the last log entry. So while a timer is pending, the leader periodically
+// appends clock entries to save the elapsed time. The interval starts small in each term and doubles, so that even a short term
+// saves half of its duration. Later it grows with the age of the term, so that a distant timer costs few writes.
 const (
 	clockStepFirst    = int64(25 * time.Millisecond)
 	clockStepSteady   = int64(500 * time.Millisecond)
-	clockStepFraction = 8 // of the age of the term or of the time until the timer is due, whichever is less
+	clockStepFraction = 8 // a long interval is min(age of the term, time until due) divided by this
 )
 
 // termStart is the cluster time at which this Applier first saw a term. It is not replicated: it decides only when this
@@ -22,9 +22,9 @@ type termStart struct {
 	time int64
 }
 
-// NextDue returns the cluster time at which the group needs its next entry: when a session, an upload or a timer of the
-// machine expires, or when the time counted towards one of the last two must be saved. Sessions do not need that, because
-// a late expiry costs only memory.
+// NextDue returns the cluster time at which the group needs its next entry. That is when a session, an upload or a timer
+// of the machine expires. For uploads and timers it may be earlier, to save the elapsed time in the log. Sessions do not
+// need that, because a late expiry costs only memory.
 func (a *Applier) NextDue() (int64, bool) {
 	if a.termStart.term != a.term {
 		a.termStart = termStart{a.term, a.clusterTime}

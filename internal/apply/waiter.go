@@ -20,7 +20,8 @@ type indexCompletion interface {
 	CompleteAt(index raft.Index, result []byte, err error)
 }
 
-// CompleteAt passes an outcome to done. If the call was executed and done wants the log index, done receives that too.
+// CompleteAt passes an outcome to done. If the call was executed and done implements indexCompletion, done also receives
+// the log index.
 func CompleteAt(done Completion, index raft.Index, result []byte, err error) {
 	if at, ok := done.(indexCompletion); ok && (err == nil || wire.ClassOf(err) == wire.ClassResult) {
 		at.CompleteAt(index, result, err)

@@ -13,8 +13,8 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// A query that may wait always runs in the apply queue, even on a ConcurrentQuerier. No batch can therefore run between
-// its answer "not yet" and its registration (decision 72).
+// A query that may wait always runs in the apply queue, even on a ConcurrentQuerier. So no batch can run after the
+// machine answers "not yet" and before the query is added to the WaitList (decision 72).
 
 // WaiterLimit bounds the waiting queries of all groups of a server. It is safe for concurrent use.
 type WaiterLimit struct {
@@ -32,7 +32,8 @@ func (l *WaiterLimit) take(weight int64) error {
 		"or raise the limit", wire.ErrTooManyWaiters, l.Max)
 }
 
-// WaitingQuery is a query that waits until the state machine has an answer. It is the Completion of its own first run.
+// WaitingQuery is a query that waits until the state machine has an answer. It also implements Completion, so that a
+// failure before its first run ends it.
 type WaitingQuery struct {
 	owner *WaitList
 	query []byte
@@ -40,9 +41,9 @@ type WaitingQuery struct {
 
 	// owner.mu guards these fields.
 	ended  bool
-	index  raft.Index    // the newest state that has answered "not yet"
-	weight int64         // its share of the WaiterLimit; 0 until it waits for the first time
-	queue  *list.List    // owner.parked, owner.due or nil
+	index  raft.Index    // the applied index at which the machine last answered "not yet"
+	weight int64         // how much the query counts against the WaiterLimit; 0 until it first waits
+	queue  *list.List    // the list that holds the query: owner.parked, owner.due or nil
 	place  *list.Element // its element in queue
 	links  []topicLink   // its elements in owner.byTopic, while it is parked
 }
@@ -58,7 +59,7 @@ const everyBatch topics.Key = 0
 // WaitList holds the waiting queries of one Applier. Its methods are safe for concurrent use.
 type WaitList struct {
 	limit *WaiterLimit
-	count atomic.Int64 // the queries that have had to wait, and have not ended
+	count atomic.Int64 // the number of queries that have begun to wait and have not ended
 
 	mu      sync.Mutex
 	parked  list.List // queries that wait for a change, oldest first
@@ -120,7 +121,7 @@ func (l *WaitList) endLocked(w *WaitingQuery) bool {
 	return true
 }
 
-// move takes a query off its topics and its queue, and appends it to another queue unless that is nil.
+// move removes a query from l.byTopic and from its current queue. If to is not nil, it appends the query there.
 func (l *WaitList) move(w *WaitingQuery, to *list.List) {
 	for _, link := range w.links {
 		others := l.byTopic[link.key]
@@ -137,7 +138,8 @@ func (l *WaitList) move(w *WaitingQuery, to *list.List) {
 	}
 }
 
-// park registers a query that has read the state at index. After an error, the caller must end the query.
+// park makes a query wait for a change to the named topics. index is the applied index at which the query last ran. After
+// an error, the caller must end the query.
 func (l *WaitList) park(w *WaitingQuery, index raft.Index, names []string) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -220,12 +222,12 @@ func (l *WaitList) NextDue() *WaitingQuery {
 	}
 	w := l.due.Front().Value.(*WaitingQuery)
 	l.move(w, nil)
-	l.running = w // GiveBack must find the query if the state machine hangs in it
+	l.running = w // Let GiveBack find the query even if the machine hangs while running it.
 	return w
 }
 
-// GiveBack ends one waiting query for the reason why. The caller must complete done with err. If no query waits, done
-// is nil.
+// GiveBack removes one waiting query, and returns its Completion and an error whose cause is why. The caller must
+// complete done with err. If no query waits, done is nil.
 func (l *WaitList) GiveBack(why error) (done Completion, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -243,7 +245,7 @@ func (l *WaitList) GiveBack(why error) (done Completion, err error) {
 	return w.done, &wire.ReturnedError{Cause: why, Index: w.index}
 }
 
-// Close makes every query fail with why that would have to wait from now on.
+// Close stops further queries from waiting. A query that would have to wait fails instead, with why as the cause.
 func (l *WaitList) Close(why error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -1,5 +1,6 @@
-// Package appname decides which application may use a store, a backup or a group (decision 59). The empty name means
-// "has no name", and is a name like any other. "Not recorded" is a nil *Record, and matches everything.
+// Package appname decides which application may use a store, a backup or a group (decision 59). An unnamed application
+// has the empty name, which is compared like any other name. A nil *Record means that no name was recorded, and matches
+// every application.
 package appname
 
 import (
@@ -16,7 +17,7 @@ import (
 // KeyValue is the name of the built-in key-value store.
 const KeyValue = "oarlock kv"
 
-// formerNamesMax keeps a Claim small enough for the head of a message.
+// formerNamesMax limits a program's former names, so that a Claim fits into a message header.
 const formerNamesMax = 8
 
 // Program is what a state machine declares about itself.
@@ -40,7 +41,7 @@ func Of(m statemachine.StateMachine) (p Program) {
 func (p Program) Names() []string {
 	names := append([]string{p.Name}, p.Former...)
 	if p.Name != KeyValue && !slices.Contains(names, "") {
-		names = append(names, "") // Also admit the empty name, so that an unnamed application can take a name.
+		names = append(names, "") // Accept the empty name too, so that an unnamed application can be given a name.
 	}
 	return names
 }
@@ -60,7 +61,7 @@ func (p Program) Check(r *Record) error {
 		Describe(r.Name), Describe(p.Name), Advice(p.Name, r.Name))
 }
 
-// Describe returns the words for an application in a message.
+// Describe returns a description of the named application for use in messages.
 func Describe(name string) string {
 	switch name {
 	case "":
@@ -84,8 +85,8 @@ type Record struct {
 	Name string `msgpack:"name"`
 	// Version is the version of the program that ran last. A backup of the stopped server carries it.
 	Version string `msgpack:"version"`
-	// FromBackup is true from a restore until a program has run on the store. A program without a name may open such a
-	// store, as the releases have promised, and then records that it has no name.
+	// FromBackup is true if the store was restored from a backup and no program has run on it yet. For compatibility with
+	// earlier releases, an unnamed program may open such a store. The store then records the empty name.
 	FromBackup bool `msgpack:"from_backup,omitempty"`
 }
 

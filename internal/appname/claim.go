@@ -28,8 +28,8 @@ func (p Program) Claim(r *Record) Claim {
 	return c
 }
 
-// RecordedBy returns the name that a peer's store has recorded. ok is false if there is none, or if the program does not
-// accept it.
+// RecordedBy returns the name that a peer's store has recorded. ok is false if the peer has no record, or if the program
+// does not accept the name.
 func (p Program) RecordedBy(peer Claim) (name string, ok bool) {
 	if !peer.Recorded {
 		return "", false
@@ -61,7 +61,7 @@ func shorten(name string) string {
 	return fmt.Sprintf("%s...%x", strings.ToValidUTF8(name[:nameBytesMax-32], ""), sum[:12])
 }
 
-// An encoded claim has one of these bytes, followed by each name with one byte for its length.
+// An encoded claim begins with one of these bytes. The names follow, each with a one-byte length prefix.
 const (
 	claimUnrecorded = 1
 	claimRecorded   = 2

@@ -26,7 +26,8 @@ func (s *State) After(c Command) (*State, error) {
 	return &e.State, nil
 }
 
-// edit is the next state while a command builds it. It owns its three lists, but not the sets and records in them.
+// edit is the next state while a command builds it. Its Servers, Sets and Groups slices are copies, but the sets and
+// records that they point to are shared with the old state.
 type edit struct {
 	State
 	changed bool
@@ -255,7 +256,8 @@ func (e *edit) setServers(c Servers) {
 	}
 }
 
-// holdersOf returns the current stores among a record's holders, members and wanted servers.
+// holdersOf computes a record's holders from its existing holders, its members and its wanted servers. It omits stores
+// that no longer belong to the cluster.
 func (e *edit) holdersOf(r *Record) []Store {
 	holders := slices.Concat(r.Holders, r.Members)
 	for _, id := range r.Wanted {

@@ -9,8 +9,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Command changes the catalog. Repeating a command is harmless. It has one field for an operator's request, or any of the
-// fields that servers write.
+// Command changes the catalog. Repeating a command is harmless. An operator's command sets one of the fields Create to
+// Discard. A server's command sets any of the other fields.
 type Command struct {
 	Create *Create `msgpack:"create,omitempty"`
 	Delete *Delete `msgpack:"delete,omitempty"`
@@ -22,7 +22,8 @@ type Command struct {
 	Publish raft.GroupID `msgpack:"publish,omitempty"` // makes a Recovering group Active
 	Discard raft.GroupID `msgpack:"discard,omitempty"` // deletes a Retired group
 
-	// A part that is out of date is skipped. Its writer sees that in the state, and decides again.
+	// Servers set the following fields. The catalog skips any update that is out of date. The sender then sees that the
+	// state has not changed, and decides again.
 	Servers  *Servers    `msgpack:"servers,omitempty"`
 	Register *Register   `msgpack:"register,omitempty"`
 	Reach    *Reach      `msgpack:"reach,omitempty"`
@@ -39,7 +40,7 @@ type Create struct {
 	Replicas int    `msgpack:"replicas"`
 }
 
-// Delete deletes a set with all its data. The id protects a later set that has the same name.
+// Delete deletes a set with all its data. ID must match too, so that a newer set with the same name is not deleted.
 type Delete struct {
 	Name string       `msgpack:"name"`
 	ID   raft.GroupID `msgpack:"id"`
@@ -51,8 +52,8 @@ type Drain struct {
 	Cancel bool          `msgpack:"cancel"`
 }
 
-// Move is an operator's wish for one group: to replace the replica on From by one on To. If From is 0, To must have a
-// replica, and becomes the preferred leader.
+// Move is an operator's request to move a group's replica from server From to server To. If From is 0, To must already
+// have a replica, and becomes the preferred leader.
 type Move struct {
 	Group raft.GroupID  `msgpack:"group"`
 	From  raft.ServerID `msgpack:"from"`
@@ -63,10 +64,10 @@ type Move struct {
 type Servers struct {
 	Cluster raft.ClusterID `msgpack:"cluster"`
 	Index   raft.Index     `msgpack:"index"`
-	Members []Server       `msgpack:"members"` // with Store, Address and Voter
+	Members []Server       `msgpack:"members"` // only the fields Store, Address and Voter are used
 }
 
-// Register is a server's report of its zone and its kinds.
+// Register is a server's report of its zone and the kinds of state machine that it can run.
 type Register struct {
 	Store Store    `msgpack:"store"`
 	Zone  string   `msgpack:"zone"`
@@ -78,8 +79,8 @@ type Reach struct {
 	Down []raft.ServerID `msgpack:"down"`
 }
 
-// Placement is the controller's wish for a group. It applies only to the revision of the record that the controller read.
-// If the group is Creating and already has stores, it is deleted, and the shard gets a new group.
+// Placement sets the wanted servers and the preferred leader of a group. It is ignored if the group's record has changed
+// since Revision. If the group is Creating and already has members, it is deleted, and the shard gets a new group.
 type Placement struct {
 	_msgpack struct{} `msgpack:",as_array"` //nolint:unused // The encoder reads the tag.
 
@@ -100,8 +101,8 @@ type Report struct {
 	At           wire.Position
 }
 
-// Release is a leaver's confirmation that it has erased its replica. It applies only to the revision that the store
-// read. Revision 0 confirms that a deleted group was destroyed, which no later revision can undo.
+// Release is a leaver's confirmation that it has erased its replica. It is ignored if the group's record has changed
+// since Revision. For a deleted group, Revision 0 always matches, because a deletion is final.
 type Release struct {
 	_msgpack struct{} `msgpack:",as_array"` //nolint:unused // The encoder reads the tag.
 
@@ -125,7 +126,7 @@ var (
 	ErrEarly = fmt.Errorf("%w yet", ErrPlacement)
 )
 
-// codes lists the errors of a Result. The first match counts.
+// codes maps the values of Result.Code to errors. If an error matches several elements, the first is used.
 var codes = []struct {
 	name string
 	err  error
@@ -153,7 +154,8 @@ func (r Result) Err() error {
 	return nil
 }
 
-// CheckName returns an error unless name is valid for a set or a kind. what says which of the two it is.
+// CheckName returns an error unless name is valid for a set or a kind. The argument what, "shard set" or "kind", appears
+// in the error.
 func CheckName(what, name string) error {
 	const allowed = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-"
 	if name == "" || len(name) > NameBytesMax || strings.Trim(name, allowed) != "" || name[0] == '.' || name[0] == '-' {

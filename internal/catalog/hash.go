@@ -17,7 +17,7 @@ func (m *Machine) StateHash() uint64 {
 		}
 	}
 	add(s.Revision, uint64(s.LastID), uint64(s.ServersIndex), s.ServersRevision, uint64(len(s.Servers)), uint64(len(s.Sets)))
-	_, _ = hash.Write(b) // A hash never fails.
+	_, _ = hash.Write(b) // Writing to a hash never fails.
 	for _, r := range s.Groups {
 		b = append(b[:0], r.Set...)
 		add(uint64(r.ID), uint64(r.Shard), uint64(r.Phase), r.Revision, uint64(r.Leader), uint64(r.MembersIndex), uint64(len(r.Wanted)))

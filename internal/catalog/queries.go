@@ -14,16 +14,16 @@ import (
 // Request is a query: for the Map of one set, or else for a page of the State.
 type Request struct {
 	Map string `msgpack:"map,omitempty"`
-	// From is the lowest group id of the page. Only the first page, for which it is 0, has the servers.
+	// From is the lowest group id of the page, or 0 for the first page. Only the first page includes the servers.
 	From raft.GroupID `msgpack:"from,omitempty"`
 }
 
 // Answer is the result of a Request.
 type Answer struct {
 	Revision uint64       `msgpack:"revision"`
-	Map      *Map         `msgpack:"map,omitempty"` // nil if there is no such set
+	Map      *Map         `msgpack:"map,omitempty"` // the requested set's map; nil if there is no such set
 	State    *State       `msgpack:"state,omitempty"`
-	Next     raft.GroupID `msgpack:"next,omitempty"` // From for the next page, or 0 after the last one
+	Next     raft.GroupID `msgpack:"next,omitempty"` // Request.From for the next page, or 0 on the last page
 }
 
 // Map is what a client needs to route keys.
@@ -32,7 +32,7 @@ type Map struct {
 	Kind     string       `msgpack:"kind"`
 	Count    int          `msgpack:"count"`
 	Replicas int          `msgpack:"replicas"`
-	// Creating counts the shards that are not active yet. Shards is empty until it is 0.
+	// Creating counts the shards that are not active yet. Shards is empty until all shards are active.
 	Creating int     `msgpack:"creating"`
 	Shards   []Route `msgpack:"shards"`
 }
@@ -84,7 +84,7 @@ func (s *State) Map(name string) *Map {
 	m := &Map{ID: set.ID, Kind: set.Kind, Count: len(set.Groups), Replicas: set.Replicas}
 	for _, id := range set.Groups {
 		r, route := s.Record(id), Route{Group: id}
-		// List the old group without servers, so that the map still works for the other shards.
+		// For a shard that is being recovered, list its old group without servers, so that the map still works for the other shards.
 		if r.Phase == Recovering {
 			m.Shards = append(m.Shards, Route{Group: r.Seed.From})
 			continue
@@ -107,7 +107,7 @@ func (s *State) Map(name string) *Map {
 	return m
 }
 
-// Caller calls the catalog's group. A client for that group is one.
+// Caller sends commands and queries to the catalog's group. A client for that group implements it.
 type Caller interface {
 	Propose(ctx context.Context, command []byte) ([]byte, error)
 	Query(ctx context.Context, query []byte, consistency ...raft.Consistency) ([]byte, error)
@@ -161,7 +161,8 @@ func Ask(ctx context.Context, to Caller, r Request, consistency ...raft.Consiste
 	return a, err
 }
 
-// Load reads the whole state. Its pages may show different revisions, but every record belongs to its set.
+// Load reads the whole state, page by page. The pages may come from different revisions, but Load retries until the sets
+// and the group records are consistent.
 func Load(ctx context.Context, to Caller, consistency ...raft.Consistency) (*State, error) {
 	for {
 		state, err := loadPages(ctx, to, consistency)
@@ -190,7 +191,7 @@ func loadPages(ctx context.Context, to Caller, consistency []raft.Consistency) (
 	return state, nil
 }
 
-// isWhole reports whether the sets and the records of their current groups name each other.
+// isWhole reports whether every current group is listed by its set, and every group that a set lists has a record.
 func (s *State) isWhole() bool {
 	shards := 0
 	for _, set := range s.Sets {

@@ -8,14 +8,15 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Recover gives a shard that has lost its majority a new group on one server, and retires its old group (decision 89).
-// If Group is Recovering already, that attempt is given up.
+// Recover gives a shard that has lost its majority a new group on one server, and retires its old group (decision 89). If
+// Group is Recovering already, the earlier recovery is abandoned.
 type Recover struct {
 	Group  raft.GroupID  `msgpack:"group"`
 	Server raft.ServerID `msgpack:"server"`
 	Copy   bool          `msgpack:"copy"`
 	Time   int64         `msgpack:"time"`
-	// Again says that the caller saw Group as Recovering. If it was published since, it may have writes, and must stay.
+	// Again is true if the caller saw Group as Recovering. The command then fails if Group has become Active since, because
+	// it may have accepted writes.
 	Again bool `msgpack:"again,omitempty"`
 }
 
@@ -28,7 +29,7 @@ type Seed struct {
 	Time int64        // the cluster time at which an empty group begins
 }
 
-// IsCurrent reports whether the group is the one that its set names for the shard.
+// IsCurrent reports whether the group is still its shard's group: it is neither deleted nor retired.
 func (r *Record) IsCurrent() bool { return r.Phase != Deleted && r.Phase != Retired }
 
 // HasEnded reports whether a group was deleted or replaced, so that it must never run again. Its record may be gone. An old
@@ -116,8 +117,8 @@ func (s *State) BackupSets() []backup.ShardSet {
 	return sets
 }
 
-// PartFor returns the group under which a backup has a shard. The ids differ after a recovery, and if the set was created
-// again.
+// PartFor returns the group id that r's shard has in a backup. It differs from r.ID if the shard was recovered, or its
+// set was created again, after the backup.
 func (s *State) PartFor(info backup.Info, r *Record) (raft.GroupID, error) {
 	if len(info.Parts) == 0 {
 		if held := s.Record(info.Snapshot.Group); held == nil || held.Set != r.Set || held.Shard != r.Shard || held.Phase == Deleted {
@@ -136,7 +137,8 @@ func (s *State) PartFor(info backup.Info, r *Record) (raft.GroupID, error) {
 	return set.Groups[r.Shard], nil
 }
 
-// RecoveryAdvice returns what an operator must do for a shard that has no group with members, or "".
+// RecoveryAdvice returns instructions for the operator if the shard is being recovered, or was missing from a restored
+// backup. Otherwise it returns "".
 func (r *Record) RecoveryAdvice() string {
 	switch {
 	case r.Phase == Recovering:
@@ -147,12 +149,13 @@ func (r *Record) RecoveryAdvice() string {
 	return ""
 }
 
-// Name returns the shard in words.
+// Name returns the shard's name for use in messages.
 func (r *Record) Name() string { return fmt.Sprintf("shard %d of %q", r.Shard, r.Set) }
 
-// Restored returns the catalog of a new cluster, whose only store has received the groups for which has is true. A group
-// for which served is true may have had writes, so it is active even if the catalog is too old to know that. An active
-// group that the store lacks stays lost until it is recovered. The sets named in deleted are deleted.
+// Restored returns the catalog for a new cluster that is restored from a backup onto the single store self. has(id)
+// reports whether the store has received a group. served(id) reports whether a group may have accepted writes; such a
+// group becomes Active even if s lists it as Creating. An active group that the store lacks stays lost until it is
+// recovered. The sets named in deleted are removed.
 func (s *State) Restored(self Store, has, served func(raft.GroupID) bool, deleted []string) *State {
 	next := &State{Revision: s.Revision + 1, LastID: s.LastID, Paused: s.Paused}
 	next.Sets = slices.DeleteFunc(slices.Clone(s.Sets), func(set *Set) bool { return slices.Contains(deleted, set.Name) })

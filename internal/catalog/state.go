@@ -1,5 +1,6 @@
-// Package catalog is the replicated record of a cluster's shard sets, and of the servers that hold each shard
-// (decision 86). It decides nothing: package placement writes the wishes, and the leaders of the shards report the facts.
+// Package catalog is the replicated record of a cluster's shard sets, and of the servers that hold each shard (decision
+// 86). It decides nothing: package placement chooses the servers that each shard should have, and each shard's leader
+// reports the actual members.
 //
 // The encodings of State and Command are stored in logs and snapshots, and Request and Answer are part of the client
 // protocol. A change to what a command does needs a new version of the Machine.
@@ -23,7 +24,7 @@ const Group = wire.CatalogGroup
 // The defaults and limits of a set.
 const (
 	CountDefault    = 256
-	CountMax        = 16384 // keeps a Map below the limit for results
+	CountMax        = 16384 // keeps an encoded Map below the size limit for query results
 	ReplicasDefault = 3
 	NameBytesMax    = 64
 )
@@ -38,13 +39,13 @@ func ShardOf(key []byte, count int) int {
 type State struct {
 	Revision uint64       `msgpack:"revision"` // counts the commands that have changed something
 	LastID   raft.GroupID `msgpack:"last_id"`  // the highest id that was given to a group
-	Paused   bool         `msgpack:"paused"`   // nothing moves merely for balance
+	Paused   bool         `msgpack:"paused"`   // balancing is paused; shards still move for other reasons
 
 	// Servers are the members of the default group of Cluster, as of the entry ServersIndex. They are sorted by id.
 	Servers         []Server       `msgpack:"servers"`
 	Cluster         raft.ClusterID `msgpack:"cluster"`
 	ServersIndex    raft.Index     `msgpack:"servers_index"`
-	ServersRevision uint64         `msgpack:"servers_revision"` // the last change to any field of Servers
+	ServersRevision uint64         `msgpack:"servers_revision"` // the revision at which Servers last changed
 
 	Sets   []*Set    `msgpack:"sets"`   // sorted by name
 	Groups []*Record `msgpack:"groups"` // sorted by id
@@ -65,7 +66,7 @@ func StoreOf(m raft.Member) Store { return Store{Server: m.ID, ID: m.Store} }
 type Server struct {
 	Store   Store  `msgpack:"store"`
 	Address string `msgpack:"address"`
-	Voter   bool   `msgpack:"voter"` // in the default group, and therefore in the catalog
+	Voter   bool   `msgpack:"voter"` // the server votes in the default group, and therefore in the catalog
 
 	Registered bool     `msgpack:"registered"` // the server has reported its zone and kinds
 	Zone       string   `msgpack:"zone"`       // a server without a zone counts as a zone of its own
@@ -85,7 +86,7 @@ func (s *Server) Accepts(kind string) bool { return !s.Draining && slices.Contai
 
 // Set is a shard set.
 type Set struct {
-	ID       raft.GroupID   `msgpack:"id"` // distinguishes it from other sets that have had its name
+	ID       raft.GroupID   `msgpack:"id"` // distinguishes this set from earlier sets with the same name
 	Name     string         `msgpack:"name"`
 	Kind     string         `msgpack:"kind"`
 	Replicas int            `msgpack:"replicas"`
@@ -98,13 +99,13 @@ type Phase uint8
 // The phases.
 const (
 	// Creating means that only the stores in Members may bootstrap the group. No client learns its id, so the controller
-	// may give the group up and take a new id.
+	// may abandon the group and create another for the shard.
 	Creating Phase = 1
 	Active   Phase = 2
 	Deleted  Phase = 3 // the record remains until no store holds the group
 	// Recovering means that the group's only member is receiving the data of a lost group. No client learns its id.
 	Recovering Phase = 4
-	Retired    Phase = 5 // a recovery has replaced the group; its replicas are stopped and kept until it is discarded
+	Retired    Phase = 5 // replaced by a recovery; the stopped replicas are kept until the group is discarded
 )
 
 // String returns the phase in one word.
@@ -125,25 +126,26 @@ type Record struct {
 	Shard    int
 	Count    int
 	Phase    Phase
-	Revision uint64 // the last change to this record
+	Revision uint64 // the catalog revision at which this record last changed
 
 	// Wanted and Leader are the wish: the servers that should be the voters, and the one that should lead.
 	Wanted []raft.ServerID
 	Leader raft.ServerID
 
-	// Members is the fact: the group's committed membership at the position At. It was written by the entry MembersIndex.
+	// Members is the group's actual, committed membership as of the log position At. MembersIndex is the index of the entry
+	// that set this membership.
 	Members      []Store
 	MembersIndex raft.Index
 	At           wire.Position
 
-	// Holders lists every store that may have data of the group. One that is neither wanted nor a member is a *leaver*:
-	// it must erase its replica and confirm that, and is not given the group until then.
+	// Holders lists every store that may have data of the group. A store that is neither wanted nor a member is a *leaver*:
+	// it must erase its replica and confirm that, before it can get a replica of the group again.
 	Holders []Store
 
-	Seed *Seed // nil unless the group is Recovering
+	Seed *Seed // how the first replica is created; nil unless the group is Recovering
 }
 
-// Info returns what a state machine may know of the group.
+// Info returns the description of the group that is passed to its state machine.
 func (r *Record) Info() statemachine.GroupInfo {
 	return statemachine.GroupInfo{ID: uint64(r.ID), Set: r.Set, Kind: r.Kind, Shard: r.Shard, Count: r.Count}
 }

@@ -20,5 +20,5 @@ func Releases() (versions []string) {
 	return versions
 }
 
-// Finalizes reports whether a release has finalized groups, state checks and shards.
+// Finalizes reports whether a release supports finalized groups, state checks and shards.
 func Finalizes(version string) bool { return version != "0.1.0" && version != "0.2.0" }

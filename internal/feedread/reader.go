@@ -21,37 +21,37 @@ type Source interface {
 	Read(ctx context.Context, r wire.FeedRequest) (wire.FeedBatch, error)
 	// Snapshot opens a snapshot at or after an index, which may be feed.Now. It releases the previous one.
 	Snapshot(ctx context.Context, indexMin uint64) (feed.Item, error)
-	// Close is the last call.
+	// Close releases the source. The Reader calls no method after it.
 	Close()
 }
 
-// Temporary marks an error that may end by itself.
+// Temporary wraps a transient error, after which the Reader retries.
 type Temporary struct{ Err error }
 
 // Error returns the text of Err.
 func (t Temporary) Error() string { return t.Err.Error() }
 
-// The bounds of the delay after a Temporary.
+// The bounds of the delay before a retry after a Temporary error.
 const (
 	retryDelayMin = 5 * time.Millisecond
 	retryDelayMax = 250 * time.Millisecond
 )
 
-// position is what a reader needs next.
+// position is the place in the feed at which a reader continues.
 type position struct {
 	from, chain uint64
 	snapshotMin uint64 // if not 0, the next item is a snapshot at or after this index
 }
 
-// outcome is the result of one attempt.
+// outcome is the result of one attempt to fetch items from the Source.
 type outcome struct {
 	items []feed.Item
 	next  position
 	err   error
 }
 
-// Reader implements feed.Reader. Each attempt runs on a goroutine of its own and outlives the call of Next that began
-// it, so that a short timeout neither drops the connection nor keeps a slow attempt from ever finishing.
+// Reader implements feed.Reader. Each fetch from the Source runs on its own goroutine, and continues even if the call to
+// Next times out. A short timeout therefore neither drops the connection nor keeps a slow fetch from finishing.
 type Reader struct {
 	source    Source
 	snapshots bool
@@ -60,7 +60,7 @@ type Reader struct {
 	sourceMu  sync.Mutex // held during each use of the source
 
 	position position
-	state    *stateReader // the State of the latest batch, or nil
+	state    *stateReader // reads the snapshot that Next last returned; nil if that was not a snapshot
 	attempt  chan outcome // receives the outcome of the running attempt; nil if there is none
 	delay    time.Duration
 	failure  error // the latest Temporary since the last success
@@ -193,7 +193,7 @@ func (r *Reader) batchOutcome(batch wire.FeedBatch, err error) outcome {
 
 var errStateExpired = errors.New("oarlock: the state of a feed's snapshot must be read before the next item")
 
-// stateReader is the State of a snapshot. It remembers a failure, after which the snapshot must be repeated.
+// stateReader implements feed.Item.State for a snapshot. It records a read error, so that the Reader delivers a snapshot again.
 type stateReader struct {
 	reader *Reader
 	from   io.Reader

@@ -50,13 +50,13 @@ func (o Options) start(c *config.Config, addresses ...string) (*node.Node, error
 	}
 	n, err := node.Start(spec, o.Node, addresses...)
 	if err == nil && c.Log.Kind != config.LogMemory {
-		n.Server().SetProblem("profile", o.saveProfile(profile)) // A server with a full disk must be able to start.
+		n.Server().SetProblem("profile", o.saveProfile(profile)) // Only report a failure, so that a server with a full disk can still start.
 	}
 	return n, err
 }
 
-// Create formats and starts an initial member of a new cluster. After a failure, either Create can be repeated or the
-// store is complete, and the error says to call Start.
+// Create formats and starts an initial member of a new cluster. After a failure, Create can be repeated, unless the store
+// is already complete. In that case the error says to call Start.
 func Create(o Options, members ...raft.Member) (*node.Node, error) {
 	if err := errors.Join(o.validate(true), o.checkInitialMembers(members)); err != nil {
 		return nil, err
@@ -79,7 +79,7 @@ func Create(o Options, members ...raft.Member) (*node.Node, error) {
 	} else if err != nil {
 		return nil, err
 	}
-	// The file comes first: a store without it could be neither created again nor started.
+	// Save the configuration file before formatting: both Create and Start would refuse a store without that file.
 	if err := o.saveConfig(c); err != nil {
 		return nil, err
 	}
@@ -112,8 +112,8 @@ func Restore(o Options, file string) (*node.Node, error) {
 	return n, nil
 }
 
-// Join starts a server, formatting it if necessary, and returns when it is a member of the cluster that has servers at
-// the given client addresses.
+// Join starts a server, formatting its store if necessary, and waits until the server is a member of the cluster. The
+// addresses are client addresses of the cluster's servers.
 func Join(ctx context.Context, o Options, addresses ...string) (*node.Node, error) {
 	if o.inPod() {
 		return joinAsPod(ctx, o)

@@ -40,7 +40,7 @@ type Options struct {
 	// Base supplies all other settings. If it is nil, they come from the defaults or from the data directory.
 	Base *config.Config
 	Node node.Options
-	// ReuseMachine makes a node without Node.Renew empty its state machine for a repair; see node.RenewFromSnapshot.
+	// ReuseMachine lets a repair reset and reuse the existing state machine if Node.Renew is nil. See node.RenewFromSnapshot.
 	ReuseMachine bool
 	// Prepare receives the final configuration just before the node starts, and may adjust Node. It may be nil.
 	Prepare func(*config.Config, *node.Options)
@@ -94,7 +94,7 @@ func (o Options) validate(creates bool) error {
 	return o.checkProfile()
 }
 
-// checkInitialMembers requires that the list includes this server, because it must be the same on all initial members.
+// checkInitialMembers requires that the list includes this server, because the list must be the same on all initial members.
 func (o Options) checkInitialMembers(members []raft.Member) error {
 	for _, m := range members {
 		if m.ID == o.ID && m.Address == o.Address {
@@ -182,7 +182,7 @@ func (o Options) apply(c *config.Config) error {
 			return fmt.Errorf("oarlock: Options.Settings: %w", err)
 		}
 	}
-	// Set may have moved the members.
+	// Take the member's pointer again, because c.Set may have reallocated c.Members.
 	if m := &c.Members[at]; o.Listener != nil && c.TLS.Enabled() && m.ClientAddress == "" {
 		m.ClientAddress = m.Address
 	}

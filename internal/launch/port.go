@@ -10,7 +10,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// spec describes this server, with the program's listener and dial function.
+// spec returns this server's node.Spec, set up to use o.Listener and o.Dial.
 func (o Options) spec(c *config.Config) (*node.Spec, error) {
 	spec, err := c.InternalSpec(o.ID)
 	if err != nil {
@@ -42,8 +42,8 @@ func (o Options) checkProfile() error {
 	return nil
 }
 
-// profile returns the profile for this start. Name and Tags override the configuration. A server that was created in
-// code keeps them in a file of their own, because the releases would refuse them in its configuration file.
+// profile returns the server's name and tags for this start. o.Name and o.Tags override the configuration. A server that was
+// created in code stores them in a separate file, because earlier releases would reject them in the configuration file.
 func (o Options) profile(c *config.Config, id raft.ServerID) (p config.Profile, err error) {
 	p = c.Profile(id)
 	var stored config.Profile
@@ -64,7 +64,7 @@ func (o Options) profile(c *config.Config, id raft.ServerID) (p config.Profile, 
 	return p.Clone(), nil
 }
 
-// saveProfile stores the profile of a server that has started, so that later starts need not repeat it.
+// saveProfile stores the name and tags of a server that has started, so that later starts need not pass them again.
 func (o Options) saveProfile(p config.Profile) error {
 	if o.Base != nil || o.Name == "" && o.Tags == nil {
 		return nil

@@ -24,8 +24,8 @@ func RecordedApplication(dir datadir.Dir, group raft.GroupID) (*appname.Record, 
 	return record, errors.Join(err, files.Close())
 }
 
-// checkApplication refuses a wrong program before anything is opened. The server checks again, but by then the log may
-// have been recovered or repaired.
+// checkApplication fails if the store belongs to a different application. It runs before the store is opened. The server
+// checks again, but by then the log may have been recovered or repaired.
 func (s *Spec) checkApplication(machine statemachine.StateMachine) error {
 	group := s.Server.Group.ID
 	if s.Log.Kind == LogMemory || machine == nil || group == 0 {

@@ -23,7 +23,7 @@ const (
 	archiveStopTimeout = 5 * time.Second
 )
 
-// startArchiver runs the archiver until ctx is done. A failure is a problem of the server, but does not stop it.
+// startArchiver runs the archiver until ctx is done. A failure is reported through SetProblem, and does not stop the server.
 func (s *Server) startArchiver(ctx context.Context, o Options, logger *slog.Logger) {
 	if s.spec.Archive == nil {
 		return

@@ -17,8 +17,8 @@ func (n *Node) Propose(ctx context.Context, command []byte) ([]byte, error) {
 	return n.client.Propose(ctx, command)
 }
 
-// Query reads from this node's own state machine. It waits for an election, a repair, and a state machine that is behind.
-// If the replica cannot answer, the error matches wire.ErrBehind.
+// Query reads from this node's own state machine. If necessary, it waits for an election or a repair to finish, and for
+// the state machine to catch up. If the replica cannot answer, the error matches wire.ErrBehind.
 //
 // The query is never forwarded: callers may rely on the local state machine being up to date when Query returns.
 func (n *Node) Query(ctx context.Context, query []byte, consistency ...raft.Consistency) (result []byte, err error) {
@@ -55,9 +55,9 @@ func (r *serverRun) hasCaughtUp() bool {
 	}
 }
 
-// awaitCatchUp waits until the server has caught up with the leader once. The server's own commit index cannot show
-// that: while the server waits for a snapshot, the index is still the one from before its downtime. The barrier runs in
-// the background, so that it also completes for a caller that waits in steps shorter than a round trip.
+// awaitCatchUp waits until the server has caught up with the leader once. It uses a barrier, because the local commit
+// index is stale while the server waits for a snapshot. The barrier runs in the background, so that it completes even if
+// the caller's timeouts are shorter than a round trip.
 func (r *serverRun) awaitCatchUp(ctx context.Context) error {
 	if r.hasCaughtUp() {
 		return nil
@@ -83,7 +83,8 @@ func (r *serverRun) awaitCatchUp(ctx context.Context) error {
 // confirmCatchUp repeats a barrier until it succeeds or the server stops.
 func (r *serverRun) confirmCatchUp() {
 	for delay := retryDelayMin; ; delay = min(2*delay, retryDelayMax) {
-		// A quarantined server refuses barriers. Its application must keep running, because the group needs its vote.
+		// Treat a quarantined server as caught up, although it refuses barriers. Its application must keep running, because
+		// the group needs its vote.
 		if err := r.Barrier(context.Background(), raft.DefaultGroup); err == nil || errors.Is(err, wire.ErrQuarantined) {
 			break
 		}
@@ -96,8 +97,8 @@ func (r *serverRun) confirmCatchUp() {
 	r.markCaughtUp()
 }
 
-// lastingRefusal returns health.ErrRefused if the default group has refused this server for health.RefusalGrace. It
-// remembers the refusal across calls, because a caller that waits in short steps would never see the grace period end.
+// lastingRefusal returns health.ErrRefused if the default group has refused this server for health.RefusalGrace. It remembers the
+// refusal across calls, because a caller that polls with short timeouts would never see the grace period end.
 func (r *serverRun) lastingRefusal(group raft.GroupID) error {
 	status, _ := r.GroupStatus(raft.DefaultGroup)
 	if status.Refusal == "" || status.Fenced != nil {

@@ -20,7 +20,8 @@ const (
 	repairTimeout = 30 * time.Second
 	// damageCheckInterval is how often a running server checks whether it should stop for a repair.
 	damageCheckInterval = time.Second
-	// damageCheckPerGroup lengthens that interval on a server with many groups, because a check visits each.
+	// damageCheckPerGroup is the minimum time per group between two damage checks. A check visits every group, so a server
+	// with many groups checks less often.
 	damageCheckPerGroup = 5 * time.Millisecond
 	// damageRetryInterval replaces damageCheckInterval after a start at which no leader allowed the repair.
 	damageRetryInterval = 10 * time.Minute
@@ -62,18 +63,19 @@ func (s *Server) openOrRepairStore(
 	_, _, pending, err := dir.PendingRepair()
 	switch {
 	case pending || err != nil || ctx.Err() != nil:
-		// Either a part of the store may have been moved, or the start was cancelled. The next start continues.
+		// Fail this start: either a part of the store may have been moved, or the start was cancelled. The next start
+		// continues the repair.
 		return nil, nil, errors.Join(failed, err)
 	case errors.Is(damage, errPartialDamage):
-		// The server can run on this store. If entries are missing, it follows the leader but counts towards no majority.
-		// Other damage may have been corrected by hand; if not, the scrubber finds it again.
+		// Keep the damaged store, because the server can still run on it. If entries are missing, the server follows the leader but
+		// counts towards no majority. Other damage may have been corrected by hand; if not, the scrubber finds it again.
 		s.logger.Error("the damaged store was not replaced", "error", failed)
 		if err := dir.ForgetDamage(); err != nil {
 			return nil, nil, err
 		}
 		s.damageInterval = damageRetryInterval
 		if !errors.Is(failed, ErrNotRepaired) {
-			s.damageInterval = math.MaxInt64 // Another attempt would fail for the same reason.
+			s.damageInterval = math.MaxInt64 // Never retry: another attempt would fail for the same reason.
 		}
 		return s.openStore(false, logger)
 	case errors.Is(failed, ErrNotRepaired):
@@ -130,8 +132,8 @@ func (s *Server) startRepairTasks(ctx context.Context, log persistentlog.Persist
 	}
 }
 
-// reportKeptStore sets or clears the problem that an earlier repair's store is still in the directory. It reports
-// whether the problem is set.
+// reportKeptStore sets a problem in the server's status if the damaged store from an earlier repair is still in the data
+// directory, and clears it otherwise. It reports whether the problem is set.
 func (s *Server) reportKeptStore() bool {
 	dir := s.spec.Self.Dir
 	kept, problem := dir.KeepsDamagedStore()
@@ -177,7 +179,8 @@ func (s *Server) recordDamage(damage error) {
 	}
 }
 
-// damageProblem begins the problem of a server whose scrubber has found damage. Other servers look for it.
+// damageProblem is the prefix of the problem that a server reports when its scrubber has found damage. Other servers look
+// for this text in its status.
 const damageProblem = "the store is damaged; the server replaces it at its next start"
 
 // reportScrubDamage handles damage in an old entry, which has not stopped the server. A nil error means that the log no
@@ -190,7 +193,7 @@ func (s *Server) reportScrubDamage(damage error) {
 		return
 	}
 	if s.Err() != nil {
-		return // The marker may describe the failure that has stopped the server.
+		return // Keep the damage marker: it may describe the failure that stopped the server.
 	}
 	s.scrubFoundDamage.Store(false)
 	err := s.spec.Self.Dir.ForgetDamage()

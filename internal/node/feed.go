@@ -12,8 +12,8 @@ func (n *Node) ProposeIndexed(ctx context.Context, command []byte) (result []byt
 	return n.client.ProposeIndexed(ctx, command)
 }
 
-// Feed returns the executed commands from an index on. The node's client asks this server first, and the others while
-// this one is being repaired, is cut off, or does not reach back to the index.
+// Feed returns the executed commands, starting at the index from. It reads from this server first. It uses the other
+// servers if this server is being repaired, is cut off, or no longer has that index.
 func (n *Node) Feed(ctx context.Context, from uint64, o feed.Options) iter.Seq2[feed.Item, error] {
 	return n.client.Feed(ctx, from, o)
 }

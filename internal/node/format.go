@@ -27,7 +27,7 @@ func FormatJoining(s *Spec) error {
 		if formatted, err := dir.HasStore(); err != nil {
 			return err
 		} else if formatted {
-			return FormatStore(s, raft.StoreID{}) // FormatStore reports the existing store, which must not be marked.
+			return FormatStore(s, raft.StoreID{}) // Let FormatStore report the existing store. Do not mark that store as joined.
 		}
 	}
 	if err := dir.Create(); err != nil {

@@ -23,8 +23,8 @@ type Group struct {
 func GroupOptions(s *Spec, g Group) (server.GroupOptions, error) {
 	o := s.Server.Group
 	o.ID, o.StateMachine, o.Founders = g.ID, g.StateMachine, nil
-	// A joined store may replace a lost disk, so it bootstraps only groups that are declared to be new.
-	// During a repair it bootstraps none: the program may declare a group to be new at every start.
+	// A store that has joined the cluster may be replacing a lost disk, so it bootstraps a group only if g.New is set.
+	// During a repair it never does, because the program may set g.New at every start.
 	joined, err := s.Self.Dir.Joined()
 	_, _, repairing, repairErr := s.Self.Dir.PendingRepair()
 	if err := cmp.Or(err, repairErr); err != nil {
@@ -82,7 +82,8 @@ func hasAdditionalGroups(s *Server) bool {
 	})
 }
 
-// OpenGroup opens an additional group. A node with several groups stops for a repair, so the server is never replaced.
+// OpenGroup opens an additional group. The node never has to reopen the group: if a node with several groups needs a
+// repair, it stops instead of replacing its server.
 func (n *Node) OpenGroup(g Group) error {
 	if n.spec == nil {
 		return fmt.Errorf("group %d: a server that was not opened from a configuration has only the default group", g.ID)

@@ -13,9 +13,9 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// A program without OpenGroups can open its additional groups only after Join has returned. A server that became their
-// voter before that could cost them their majority, so Join leaves them alone. The server reports them as a problem until
-// it is their member (decision 101).
+// If a program does not set Options.OpenGroups, it can open its additional groups only after Join has returned. Join
+// skips those groups, because a voter that has not opened a group could cost the group its majority. The server reports
+// these "missed" groups as a problem until it is a member of them (decision 101).
 
 // joinGroups applies c, the change that adds this server, to the cluster's groups. Without Options.OpenGroups it
 // changes only the default group, and records the application's other groups as missed unless DefaultGroupOnly is set.
@@ -28,7 +28,8 @@ func (n *Node) joinGroups(ctx context.Context, c raft.Change) error {
 		}
 		missed = slices.DeleteFunc(groups, func(id raft.GroupID) bool { return id == raft.DefaultGroup })
 	}
-	// The list comes first, because a repeated Join does nothing once the server is a member of the default group.
+	// Save the missed groups before changing the membership, because a repeated Join does nothing once the server is a
+	// member of the default group.
 	if err := n.current.Load().opened.setMissedGroups(missed); err != nil {
 		return err
 	}
@@ -42,7 +43,7 @@ func (n *Node) joinGroups(ctx context.Context, c raft.Change) error {
 	return errors.Join(n.changeAllGroups(ctx, first, c), first.Close())
 }
 
-// missedGroups lists the groups that Join has left out, and that do not have the server yet.
+// missedGroups lists the groups that Join has skipped, and that the server is not a member of yet.
 type missedGroups struct {
 	mu      sync.Mutex
 	ids     []raft.GroupID
@@ -112,7 +113,7 @@ func (s *Server) startMissedGroupsWatch(ctx context.Context) {
 	})
 }
 
-// dropJoinedGroups removes the groups that have this server from the list, and returns how many are left.
+// dropJoinedGroups removes from s.missed the groups that this server is now a member of, and returns how many are left.
 func (s *Server) dropJoinedGroups() int {
 	s.missed.mu.Lock()
 	defer s.missed.mu.Unlock()

@@ -9,13 +9,13 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// knowsCatalog reports whether the server knows that its cluster has a catalog. It also looks for the catalog's label
-// in the store, because first, the status of the default group, may not show the catalog just after a start.
+// knowsCatalog reports whether the server knows that its cluster has a catalog. The argument first is the default group's status.
+// That status may not show the catalog just after a start, so the function also looks for the catalog's label in the store.
 func knowsCatalog(s *server.Server, first server.GroupStatus) bool {
 	if first.Upgrade.Catalog {
 		return true
 	}
-	label, _ := s.InternalPlacement().Label(catalog.Group) // The host of the shards reports an unreadable label.
+	label, _ := s.InternalPlacement().Label(catalog.Group) // Ignore the error: package shardhost reports an unreadable label.
 	return label != nil
 }
 
@@ -36,7 +36,7 @@ func (n *Node) finishJoin(ctx context.Context, self raft.Member) error {
 	if err := n.requireMembership(ctx, self, raft.Membership{}); err != nil {
 		return err
 	}
-	// The default group has this store already, so the request only waits.
+	// This store is already a member of the default group, so the request only waits for the catalog and the shards.
 	if err := retry(ctx, func() error { return n.joinGroups(ctx, raft.Change{Kind: raft.ChangeReplace, Member: self}) }); err != nil {
 		return err
 	}

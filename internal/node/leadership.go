@@ -21,7 +21,7 @@ func (n *Node) Changes(ctx context.Context) <-chan struct{} {
 	changes := make(chan struct{}, 1)
 	go func() {
 		defer close(changes)
-		for n.signalChanges(ctx, n.current.Load(), changes) { //nolint:revive // Each iteration follows one server.
+		for n.signalChanges(ctx, n.current.Load(), changes) { //nolint:revive // The condition does all the work.
 		}
 	}()
 	return changes
@@ -73,8 +73,8 @@ func (n *Node) WaitLeading(ctx context.Context) (raft.Term, error) {
 		if term == 0 {
 			continue
 		}
-		// A new leader may not have applied its predecessor's entries yet. A barrier fails for good only if the server
-		// stops, and then the loop either ends or continues with the next server.
+		// Run a barrier, because a new leader may not have applied its predecessor's entries yet. The barrier fails
+		// permanently only if the server stops. The loop then ends, or continues with the server that a repair has opened.
 		if retry(ctx, func() error { return s.Barrier(ctx, raft.DefaultGroup) }) == nil && n.leaderTerm() == term {
 			return term, nil
 		}

@@ -21,7 +21,7 @@ const (
 
 // LogSpec selects a member's log.
 type LogSpec struct {
-	// Kind is the configured kind. If KindNamed is false, it is only a default, and existing stores decide.
+	// Kind is the configured kind. If KindNamed is false, it is only a default, and the kind of an existing store takes precedence.
 	Kind      string
 	KindNamed bool
 	// Repair lets the server replace a damaged store by itself.
@@ -33,9 +33,9 @@ type LogSpec struct {
 
 // LogDriver creates and opens one kind of durable log.
 type LogDriver struct {
-	Component string // names the log in log lines
+	Component string // the component name for this driver's diagnostic messages
 	Format    func(dir string, identity persistentlog.Identity) error
-	// Open may return a non-nil interface together with an error.
+	// Open opens the log in dir. If it fails, the returned interface may still be non-nil, and must not be used.
 	Open func(dir string, logger *slog.Logger) (persistentlog.PersistentLog, error)
 }
 

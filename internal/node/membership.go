@@ -22,8 +22,8 @@ var (
 	ErrRemoved = errors.New("oarlock: the server was removed from the cluster")
 )
 
-// FetchMembers asks the servers at the given client addresses for the members that the server in spec would join. It
-// returns the other members. Unless replaceDisk is set, it fails if the server's id is taken.
+// FetchMembers asks the servers at the given client addresses for the cluster's members, and returns all except the
+// server in spec. Unless replaceDisk is set, it fails if the server's id is taken.
 func FetchMembers(ctx context.Context, spec *Spec, addresses []string, replaceDisk bool) (others []raft.Member, err error) {
 	dial, err := spec.clientDial()
 	if err != nil {
@@ -50,11 +50,12 @@ func FetchMembers(ctx context.Context, spec *Spec, addresses []string, replaceDi
 	return others, nil
 }
 
-// refuseOtherHistory returns an error if the servers at the addresses have another history than this server, for example
-// after a second Create. Such a server is a voter already, so no leader would be asked to add it. One stray server among
-// the addresses does not matter if another one has this server's history.
+// refuseOtherHistory returns an error if the servers at the addresses were bootstrapped separately from this server (have a
+// different history), for example after a second Create. This server is then already a voter of its own cluster, so Join would
+// wrongly report success. One stray server among the addresses does not matter if another one has this server's history.
 //
-// An empty history stands for an initial member whose bootstrap is not complete. Its cluster must list its store.
+// If local.History is empty, this server is an initial member whose bootstrap is not complete. The cluster must then list
+// this server's store.
 func (n *Node) refuseOtherHistory(ctx context.Context, self raft.Member, local server.GroupStatus, addresses []string) (err error) {
 	for _, a := range probe(ctx, n.clientOptions.Dial, addresses, n.spec.Cluster) {
 		for _, g := range a.Status.Groups {
@@ -113,10 +114,10 @@ func RefuseOtherVersion(ctx context.Context, c *client.Client, id raft.ServerID,
 	return nil
 }
 
-// Join makes a new server a voter of all its groups, and returns then. In a cluster with a catalog, the server may become
-// a learner of the default group instead. For a server that has joined before, Join changes nothing: adding it again
-// would undo an operator's decision to remove or demote it. With replaceDisk, the server's store replaces that of a
-// member with the same id.
+// Join makes a new server a voter of all its groups, and waits until that change is complete. In a cluster with a
+// catalog, the server may become a learner of the default group instead. For a server that has joined before, Join
+// changes nothing: adding it again would undo an operator's decision to remove or demote it. With replaceDisk, the
+// server's store replaces that of a member with the same id.
 func (n *Node) Join(ctx context.Context, addresses []string, replaceDisk bool) error {
 	dir, s := n.spec.Self.Dir, n.Server()
 	self := raft.Member{ID: n.id, Store: s.Status().Identity.Store, Address: n.spec.Self.Address}
@@ -146,7 +147,8 @@ func (n *Node) Join(ctx context.Context, addresses []string, replaceDisk bool) e
 		return n.requireMembership(ctx, self, local.Membership)
 	}
 	if n.spec.Log.Kind != LogMemory {
-		// The marker must be durable before the leader sends entries, because they make the store look like an old member's.
+		// Write the join marker before the leader sends entries. Without the marker, the entries would make the store look
+		// like an old member's.
 		if err := dir.BeginJoin(); err != nil {
 			return err
 		}
@@ -196,7 +198,8 @@ func (n *Node) requestVoterRole(ctx context.Context, self raft.Member, replaceDi
 	}
 	err = n.joinGroups(ctx, change)
 	if errors.Is(err, wire.ErrChangeOpen) || errors.Is(err, wire.ErrChangeUnsafe) || errors.Is(err, wire.ErrChangeMoved) {
-		// These are temporary here: another server is joining, or this server has only just connected to the leader.
+		// Wrap these errors in ErrBusy, so that the caller retries: another server is joining, or this server has only just
+		// connected to the leader.
 		return fmt.Errorf("%w: %w", wire.ErrBusy, err)
 	}
 	return err
@@ -205,8 +208,8 @@ func (n *Node) requestVoterRole(ctx context.Context, self raft.Member, replaceDi
 // joinCheckInterval is how often a server with an unfinished join checks whether it has joined.
 const joinCheckInterval = 100 * time.Millisecond
 
-// watchJoin ends an interrupted join once the server has joined. The leader may complete the change even if the
-// program never calls Join again, and a leftover marker would let a later Join undo a removal.
+// watchJoin removes the marker file of an interrupted join once the server is a member. The leader may complete the
+// change even if the program never calls Join again, and a leftover marker would let a later Join undo a removal.
 func (s *Server) watchJoin(ctx context.Context) {
 	self := s.spec.Self
 	joining, err := self.Dir.Joining()

@@ -38,7 +38,7 @@ const defaultCloseTimeout = 10 * time.Second
 // called from any goroutine.
 type Node struct {
 	id      raft.ServerID
-	spec    *Spec // nil for an adopted server
+	spec    *Spec // the member's configuration; nil if the node came from Adopt
 	options Options
 
 	current       atomic.Pointer[serverRun]
@@ -50,7 +50,7 @@ type Node struct {
 	// switching is a lock in the form of a channel with capacity 1. It is held while a server is replaced or closed.
 	switching chan struct{}
 	done      chan struct{}
-	stopErr   error // set before done is closed
+	stopErr   error // why the node has stopped; set before done is closed
 
 	pod podTasks
 
@@ -62,7 +62,7 @@ type Node struct {
 // serverRun is one of the servers that a node runs in its lifetime.
 type serverRun struct {
 	*server.Server
-	opened *Server // nil for an adopted server
+	opened *Server // the result of OpenServer; nil if the node came from Adopt
 	close  func() error
 
 	caughtUp     chan struct{} // closed once the server has answered a linearizable read
@@ -183,7 +183,8 @@ func (n *Node) begin(first *serverRun, o client.Options) (err error) {
 		n.options.Started(first.Server)
 	}
 	go func() {
-		// A server reports no error if its state machine has ended the replica with ErrClosed, as the C library does.
+		// Default to ErrClosed: a server reports no error if its state machine has stopped the replica with ErrClosed, as the
+		// C library does.
 		n.stopErr = cmp.Or(n.supervise(), server.ErrClosed)
 		close(n.done)
 	}()
@@ -221,8 +222,8 @@ func (n *Node) supervise() error {
 	}
 }
 
-// repairs reports whether the node will replace a server that has failed with err, instead of stopping. After
-// a repair that was refused, it stops: the same store would fail again at every start.
+// repairs reports whether the node will replace a server that has failed with err, instead of stopping. If an earlier
+// repair was refused, the node stops, because the same store would fail again at every start.
 func (n *Node) repairs(run *serverRun, err error) bool {
 	return errors.Is(err, persistentlog.ErrDamaged) && n.options.Renew != nil && run.opened != nil && run.opened.Damaged() != nil &&
 		!run.unrepaired
@@ -336,7 +337,7 @@ func (n *Node) WaitReady(ctx context.Context, group raft.GroupID) error {
 		if err == nil {
 			err = health.WaitReady(ctx, run.Server, group)
 		}
-		// A caller whose context is already done only polls, and gets the answer that needs no round trip.
+		// If ctx is already done, the caller is only polling, so skip the round trip to the leader.
 		if err == nil && group <= raft.DefaultGroup && ctx.Err() == nil {
 			err = run.awaitCatchUp(ctx)
 		}

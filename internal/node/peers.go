@@ -11,8 +11,8 @@ import (
 	"github.com/oarlock/oarlock/transport"
 )
 
-// clientAddress returns where the configuration says that a member accepts clients, or "" if it does not say. With TLS,
-// the peer address accepts only servers.
+// clientAddress returns the configured address at which a member accepts clients, or "" if there is none. Without TLS it
+// defaults to the peer address. With TLS, the peer address accepts only servers.
 func (s *Spec) clientAddress(m Member) string {
 	if s.ServerTLS != nil {
 		return m.ClientAddress
@@ -31,7 +31,7 @@ func (s *Spec) otherClientAddresses() (addresses []string) {
 	if s.Pod != nil {
 		addresses = append(addresses, s.Pod.Join)
 	}
-	// The saved addresses are only hints. If the file is unreadable, recordPeers replaces it.
+	// Ignore the error, because the saved addresses are only hints. If the file is unreadable, recordPeers replaces it.
 	saved, _ := s.Self.Dir.Peers()
 	addresses = slices.AppendSeq(addresses, maps.Values(saved))
 	slices.Sort(addresses)
@@ -41,14 +41,15 @@ func (s *Spec) otherClientAddresses() (addresses []string) {
 // peersInterval is how often recordPeers compares the membership with the saved addresses.
 const peersInterval = 250 * time.Millisecond
 
-// recordPeers saves the client addresses of members that the configuration does not list. A repair must reach the
-// leader without reading the damaged log, and a server that was created in code knows only the members of that moment.
+// recordPeers saves the client addresses of members that the configuration does not list. A repair must reach the leader without
+// reading the damaged log, and the configuration of a server that was created in code lists only the members at its creation.
 func (s *Server) recordPeers(ctx context.Context, t transport.ClientAddresser) {
 	dir := s.spec.Self.Dir
 	saved, err := dir.Peers()
 	for failing := false; ; {
 		status, _ := s.GroupStatus(raft.DefaultGroup)
-		// A new store learns old memberships first, which must not replace the saved addresses.
+		// Save nothing until the membership includes this server: a new store first replays old memberships, which must not
+		// replace the saved addresses.
 		if _, member := status.Membership.Member(s.spec.Self.ID); member {
 			if current := s.unlistedPeers(status.Membership, t, saved); err != nil || !maps.Equal(current, saved) {
 				if err = dir.SavePeers(current); err == nil {

@@ -17,14 +17,15 @@ import (
 // leader continues a change that it has begun, and the next attempt waits for the same change.
 const joinAttemptTimeout = time.Minute
 
-// podTasks is what a pod's node does in the background. It is unused in other nodes.
+// podTasks tracks the background tasks of a node that runs in a Kubernetes pod. Other nodes do not use it.
 type podTasks struct {
 	running sync.WaitGroup
 	joined  chan struct{}         // closed when the server is a member; nil if it had no join to finish
 	joinErr atomic.Pointer[error] // the error of the last failed attempt to join
 }
 
-// startPodTasks starts the tasks, which end when the node closes or stops.
+// startPodTasks starts the pod's background tasks, which join the cluster and maintain the volume. They end when the node
+// closes or stops.
 func (n *Node) startPodTasks() error {
 	joining, err := n.spec.Self.Dir.Joining()
 	if err != nil {
@@ -99,7 +100,8 @@ func (n *Node) maintainVolume(ctx context.Context) {
 		run := n.current.Load()
 		status, _ := run.GroupStatus(raft.DefaultGroup)
 		err := n.spec.expireDamagedStore(run.opened.logger)
-		// A new store learns old memberships first, which must not replace the saved members.
+		// Save nothing until the membership includes this store: a new store first replays old memberships, which must not
+		// replace the saved members.
 		_, member := status.Membership.Find(n.id, run.Status().Identity.Store)
 		if members := status.Membership.Members(); member && !slices.Equal(members, saved) {
 			saveErr := n.spec.Pod.Save(n.spec.Cluster, members, len(n.spec.Server.Group.Founders) > 0)

@@ -45,12 +45,12 @@ const (
 // commands in it.
 type waitError struct {
 	reason string
-	cause  error // may be nil
+	cause  error // the underlying error; may be nil
 }
 
 func (e *waitError) Error() string { return e.reason }
 
-// awaitStore returns when the pod's volume has a store of the right cluster. It returns the Spec for that store.
+// awaitStore waits until the pod's volume has a store of the right cluster. It returns the Spec for that store.
 func (s *Spec) awaitStore(ctx context.Context, logger *slog.Logger) (_ *Spec, err error) {
 	logger = s.componentLogger(logger, "server")
 	var reported string
@@ -83,8 +83,9 @@ func (s *Spec) awaitStore(ctx context.Context, logger *slog.Logger) (_ *Spec, er
 // attempt may succeed.
 func (s *Spec) prepareVolume(ctx context.Context, logger *slog.Logger) error {
 	dir := s.Self.Dir
-	// `oarlock init --from-backup` may be running. It sets its marker before it formats and removes it last, so a store
-	// that exists before and after the marker was found missing is complete.
+	// Check for the store both before and after checking the restore marker, because `oarlock init --from-backup` may be
+	// running. That command sets the marker before it formats, and removes it last. So the store is complete if both checks
+	// find it and the marker is absent.
 	formatted, err := dir.HasStore()
 	restoring, restoringErr := dir.Restoring()
 	stillFormatted, againErr := dir.HasStore()
@@ -103,10 +104,11 @@ func (s *Spec) prepareVolume(ctx context.Context, logger *slog.Logger) error {
 	return s.formatToJoin(ctx, logger)
 }
 
-// adoptStore prepares the start on an existing store.
+// adoptStore checks the volume's existing store and updates the cluster file, so that the server can start.
 func (s *Spec) adoptStore(ctx context.Context, logger *slog.Logger) error {
 	pod := s.Pod
-	// A server never runs while the request to bootstrap exists, so the request cannot outlive the store.
+	// Remove any bootstrap request before the server starts. A leftover request could bootstrap a new cluster if the store
+	// were lost later.
 	if err := pod.Volume.EndFounding(); err != nil {
 		return err
 	}
@@ -128,7 +130,7 @@ func (s *Spec) adoptStore(ctx context.Context, logger *slog.Logger) error {
 	if err := errors.Join(pod.Volume.AdoptJoin(), s.expireDamagedStore(logger)); err != nil {
 		return err
 	}
-	if s.Cluster.IsZero() { // Both files that name the cluster are damaged.
+	if s.Cluster.IsZero() { // The cluster file and the store's identity are both damaged, so ask the leader.
 		cluster, members, err := s.askLeader(ctx)
 		if err != nil {
 			return err
@@ -251,8 +253,8 @@ func (s *Spec) askLeader(ctx context.Context) (cluster raft.ClusterID, members [
 	return found.Cluster, at.Membership.Members(), nil
 }
 
-// findClusters returns the bootstrapped clusters whose servers answer. If the Spec names a cluster, it finds no other.
-// unreachable has the errors of the connections that failed.
+// findClusters returns the bootstrapped clusters whose servers answer. If the Spec names a cluster, only that cluster is
+// returned. unreachable has the errors of the connections that failed.
 func (s *Spec) findClusters(ctx context.Context) (clusters []raft.ClusterID, unreachable, err error) {
 	dial, err := s.clientDial()
 	if err != nil {

@@ -31,13 +31,15 @@ func RefuseRunningCluster(ctx context.Context, s *Spec, dial certs.Dial) (err er
 		}
 	}
 	addresses := s.otherClientAddresses()
-	// The member itself may be running on another data directory, unless this program holds its port.
+	// Also probe the member's own address, because the member may be running on another data directory. Skip that if this
+	// program already holds the port.
 	if own := s.clientAddress(s.Self); own != "" && s.lent == nil {
 		addresses = append(addresses, own)
 	}
 	for _, a := range probe(ctx, dial, addresses, s.Cluster) {
 		for _, g := range a.Status.Groups {
-			// Another member on this server's own address is a port conflict, which listening reports.
+			// Ignore a different member on this server's own address. That is a port conflict, which is reported when the
+			// server tries to listen.
 			if !g.Born || a.Address == s.clientAddress(s.Self) && a.Status.Server != s.Self.ID {
 				continue
 			}

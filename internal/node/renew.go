@@ -23,7 +23,7 @@ type Renew func(executed bool) (statemachine.StateMachine, error)
 // snapshot now, so the machine must not have been used yet. The returned function restores that snapshot. The result is
 // nil for a machine with its own storage, which only the application can empty.
 func RenewFromSnapshot(machine statemachine.StateMachine) Renew {
-	renew, _ := renewFromSnapshot(machine) // renew returns the error too
+	renew, _ := renewFromSnapshot(machine) // Ignore the error here: renew returns it when it is called.
 	return renew
 }
 
@@ -52,8 +52,8 @@ func renewFromSnapshot(machine statemachine.StateMachine) (Renew, error) {
 		if initialErr != nil {
 			return nil, fmt.Errorf("cannot take a snapshot of the initial state: %w", initialErr)
 		}
-		// If the state survived Restore, the log would execute every command a second time. Comparing snapshots reveals
-		// that, but only if the machine's snapshots reflect its commands.
+		// Check that the executed commands have changed the fingerprint. Otherwise the comparison below could not detect a
+		// Restore that keeps the old state, after which every command would be executed twice.
 		if executed {
 			if before, err := fingerprint(machine, io.Discard); err != nil {
 				return nil, fmt.Errorf("cannot take a snapshot: %w", err)

@@ -19,7 +19,7 @@ var (
 	ErrNotRepaired = errors.New("config: the damaged store was not replaced")
 	// ErrNotDamaged reports that there is nothing to repair.
 	ErrNotDamaged = errors.New("the store is not damaged")
-	// ErrUnknownStore reports that the membership does not list the damaged store, so a repair would replace another one.
+	// ErrUnknownStore reports that the membership does not list the damaged store, so a repair would replace the wrong store.
 	ErrUnknownStore = errors.New("the cluster has a different store recorded for this server")
 
 	// errPartialDamage reports damage that does not prevent the store from being opened.
@@ -58,7 +58,7 @@ func (s *Spec) findDamage() error {
 	}
 	damage := s.findPartialDamage(log)
 	if err := log.Close(); err != nil {
-		return fmt.Errorf("cannot close the log after checking it: %v", err) //nolint:errorlint // An open log must not be moved.
+		return fmt.Errorf("cannot close the log after checking it: %v", err) //nolint:errorlint // Matching ErrDamaged would make the caller move an open log.
 	}
 	return damage
 }
@@ -116,7 +116,7 @@ func (s *Spec) replaceStore(ctx context.Context) error {
 	if err := s.awaitRepairPermission(ctx, &r, stores, groups); err != nil {
 		return err
 	}
-	if err := dir.RecordGroups(groups...); err != nil { // The new store joins the recorded groups.
+	if err := dir.RecordGroups(groups...); err != nil { // Record the groups, so that the new store knows which to join.
 		return err
 	}
 	if err := dir.BeginRepair(r.Old, r.New); err != nil {
@@ -167,15 +167,16 @@ func (s *Spec) clientOfOthers() (*client.Client, error) {
 	return client.New(client.Options{Servers: addresses, Addresses: byID, Cluster: s.Cluster, Dial: dial, Sessionless: true})
 }
 
-// awaitRepairPermission asks the leaders of the default group and of the given ones until all allow the repair in one
-// round, and sets r.Old. The damaged store has one of the ids in stores.
+// awaitRepairPermission asks the leaders of the default group and of groups for permission to repair. It repeats that
+// until all agree in the same round. stores lists the possible ids of the damaged store, and r.Old is set to the id that
+// the membership lists.
 func (s *Spec) awaitRepairPermission(ctx context.Context, r *raft.Repair, stores []raft.StoreID, groups []raft.GroupID) error {
 	c, err := s.clientOfOthers()
 	if err != nil {
 		return err
 	}
 	defer c.Close()   //nolint:errcheck // The client has no session to close.
-	var refusal error // by an additional group, in the latest round that was not cut short
+	var refusal error // why a non-default group refused the repair in the last complete round
 	for {
 		err := askRepairPermission(ctx, c, r, stores)
 		if err == nil {

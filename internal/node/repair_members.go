@@ -9,9 +9,9 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// finishRepair asks the leaders to replace the old store by the one that this server runs on. The default group comes
-// after the application's other groups, so that a store which is its member is a member of them all. The catalog and the
-// shards follow the default group by themselves.
+// finishRepair asks the leaders to replace the old store with this server's new store. It changes the default group after
+// the application's other groups, so membership of the default group implies membership of them all. The catalog and the
+// shards follow the default group automatically.
 func (s *Server) finishRepair(ctx context.Context, r raft.Repair) {
 	c, err := s.spec.clientOfOthers()
 	if err != nil {
@@ -41,7 +41,8 @@ func (s *Server) replaceInAdditionalGroups(ctx context.Context, c *client.Client
 		return err
 	}) && s.repeatRepairStep(ctx, func() (err error) {
 		pending, err = failedGroups(pending, forEachGroup(c, pending, func(group raft.GroupID, c *client.Client) error {
-			// Limit the attempt, so that a slow group does not delay the others. Its leader continues the change.
+			// Limit the attempt, so that a slow group does not delay the others. The group's leader continues the change after
+			// the timeout.
 			ctx, cancel := context.WithTimeout(ctx, repairRequestTimeout)
 			defer cancel()
 			_, err := s.replaceInGroup(ctx, c, group, r)

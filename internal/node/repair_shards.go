@@ -11,8 +11,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// A repair asks the shards for their permission like any other group. But it replaces the store only in the default
-// group, and the catalog then does that in its own group and in the shards.
+// A repair asks each shard for permission, as it does any other group. But it does not replace the store in the shards.
+// Once the default group has the new store, the catalog replaces the store in its own group and in the shards.
 
 // loadCatalog returns the cluster's catalog, or nil if there is none. It also returns nil, without sending a request,
 // if all ids in groups are below catalog.Group.
@@ -48,8 +48,8 @@ func groupsThatNeed(ctx context.Context, c *client.Client, groups []raft.GroupID
 	return needed, nil
 }
 
-// releaseShards deletes what the old store's shards have left outside the data directory, and returns the recorded groups
-// in which the repair must replace the store itself.
+// releaseShards deletes the storage that the old store's shards kept outside the data directory. It returns the recorded
+// groups other than the catalog and the shards; the caller must replace the store in those.
 func (s *Server) releaseShards(ctx context.Context, c *client.Client, r raft.Repair) (own []raft.GroupID, hasCatalog bool, err error) {
 	dir := s.spec.Self.Dir
 	groups, err := dir.RecordedGroups()
@@ -65,7 +65,7 @@ func (s *Server) releaseShards(ctx context.Context, c *client.Client, r raft.Rep
 	defer cancel()
 	members, err := c.Members(limited)
 	if _, begun := members.Membership.Find(r.Server, r.New); err != nil || begun {
-		return groups[:at], true, err // An earlier process run has done the rest, and the new store may get shards at any time.
+		return groups[:at], true, err // Delete nothing: an earlier run has cleaned up, and the new store may have shards.
 	}
 	old := catalog.Store{Server: r.Server, ID: r.Old}
 	for _, record := range state.Groups {

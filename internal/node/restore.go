@@ -68,7 +68,7 @@ func Restore(s *Spec, from io.Reader, o RestoreOptions) (backup.Info, error) {
 	return r.finish(info)
 }
 
-// restoration is one call of Restore.
+// restoration holds the state of one call of Restore.
 type restoration struct {
 	spec       *Spec
 	options    RestoreOptions
@@ -76,10 +76,10 @@ type restoration struct {
 	hasCatalog bool
 }
 
-// prepare returns the last entry to restore of one group.
+// prepare returns the index up to which one group is restored, or 0 for all its entries.
 func (r *restoration) prepare(part *backup.Reader) (until raft.Index, err error) {
 	info := part.Info()
-	if r.hasCatalog && info.Snapshot.Group == catalog.Group { // shardedParts has chosen its state.
+	if r.hasCatalog && info.Snapshot.Group == catalog.Group { // Restore the whole part: shardedParts has already selected the catalog's state.
 		r.until[catalog.Group] = info.Last
 		return 0, nil
 	}

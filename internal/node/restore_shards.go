@@ -30,9 +30,9 @@ type shardedParts struct {
 	self        catalog.Store
 
 	file     bytes.Buffer   // the catalog's backup
-	state    *catalog.State // nil if the cluster had no catalog yet at the chosen time
+	state    *catalog.State // the catalog at the chosen time; nil if the cluster had none yet
 	until    raft.Index
-	restored *catalog.State // nil until the set has ended
+	restored *catalog.State // the new cluster's catalog; nil until all other parts have been read
 }
 
 // readCatalog reads the backup's first part, which is the catalog, and sets p.state to its state at the chosen time.
@@ -101,7 +101,7 @@ func (p *shardedParts) isServing(id raft.GroupID) bool {
 func (p *shardedParts) newCatalog() (*backup.Reader, error) {
 	listed, deleted := p.Groups(), p.Info().Deleted
 	if !p.restoration.options.UntilTime.IsZero() {
-		deleted = nil // The sets existed at that time, so their shards are needed.
+		deleted = nil // Keep the sets that were deleted during the backup: they existed at the chosen time.
 	}
 	has := func(id raft.GroupID) bool { return p.restoration.until[id] != 0 }
 	served := func(id raft.GroupID) bool {
@@ -127,7 +127,8 @@ func (p *shardedParts) newCatalog() (*backup.Reader, error) {
 	return backup.NewReader(&file)
 }
 
-// replacedCatalog is a catalog machine whose Snapshot returns the field state, whatever the machine has executed.
+// replacedCatalog is a catalog machine whose Snapshot returns the contents of its state field, regardless of the commands
+// that it has executed.
 type replacedCatalog struct {
 	*catalog.Machine
 	state *catalog.State

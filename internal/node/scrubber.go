@@ -31,8 +31,8 @@ type scrubber struct {
 	cleanPasses atomic.Int64 // passes that found no damage
 }
 
-// startScrubber starts a scrubber, which calls report if it finds damage. It then reads the log again whenever the
-// result of first has changed, and reports nil once a compaction has removed the damage.
+// startScrubber starts a scrubber, which calls report if it finds damage. After finding damage, it rereads the log
+// whenever first() changes, which signals a compaction. It calls report(nil) once a compaction has removed the damage.
 func startScrubber(log persistentlog.PersistentLog, first func() raft.Index, report func(damage error)) *scrubber {
 	ctx, cancel := context.WithCancel(context.Background())
 	s := &scrubber{cancel: cancel, done: make(chan struct{})}
@@ -65,7 +65,7 @@ func readWholeLog(ctx context.Context, log persistentlog.PersistentLog) error {
 		if errors.Is(err, persistentlog.ErrDamaged) || ctx.Err() != nil {
 			return cmp.Or(err, ctx.Err())
 		}
-		failure = cmp.Or(failure, err) // A leader may have replaced the end of one group's log. That must not hide the others.
+		failure = cmp.Or(failure, err) // Check the other groups too: a leader may just have truncated this group's log.
 	}
 	return failure
 }

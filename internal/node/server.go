@@ -26,11 +26,11 @@ import (
 // Options holds the parts of a member that the program supplies.
 type Options struct {
 	Machine statemachine.StateMachine
-	Logger  *slog.Logger // nil discards the log
+	Logger  *slog.Logger // receives diagnostic messages; nil discards them
 	// Profile replaces the name and the tags in the Spec. It may be nil.
 	Profile *server.Profile
-	// OpenMachine opens a state machine whose storage is a part of the store, so that a repair replaces both. The server
-	// closes it. Machine then only names the application. It may be nil.
+	// OpenMachine, if not nil, opens a state machine whose storage is part of the store, so that a repair replaces both.
+	// The server closes that machine. Machine is then used only for the application's name.
 	OpenMachine func(dir string, logger *slog.Logger) (StoredMachine, error)
 	// Kinds names the state machines that the member can run as shards.
 	Kinds map[string]statemachine.Kind
@@ -39,7 +39,7 @@ type Options struct {
 
 	// The remaining fields apply only to a Node.
 
-	// Context ends the waits of Start: for a cluster to join, and for the permission to repair. It may be nil.
+	// Context cancels Start while it waits for a cluster to join, or for permission to repair. It may be nil.
 	Context context.Context
 	// Started is called after every start, including the restart after a repair. It may be nil.
 	Started func(*server.Server)
@@ -53,7 +53,8 @@ type Options struct {
 	// DefaultGroupOnly lets Join, Remove and Leave change only the default group of a cluster that has several groups.
 	DefaultGroupOnly bool
 
-	// beforeOpen, if not nil, runs when the store is open and the machine is unused. It returns a panic of the machine.
+	// beforeOpen, if not nil, runs after the store is opened and before the server uses the state machine. If the machine
+	// panics during the call, beforeOpen returns the panic as an error.
 	beforeOpen func(persistentlog.Snapshots) error
 }
 
@@ -70,7 +71,7 @@ type Server struct {
 	logger *slog.Logger
 
 	opened         chan struct{} // closed when OpenServer returns; Server is nil if it failed
-	clientListener net.Listener  // nil if clients use the peer address
+	clientListener net.Listener  // accepts client connections; nil if clients use the peer address
 	certificates   *certs.Watcher
 	shards         *shardhost.Host
 	tasks          sync.WaitGroup // background tasks that end when the server stops
@@ -87,7 +88,7 @@ type Server struct {
 	closeErr error
 
 	damaged          chan struct{} // see Damaged
-	scrubber         *scrubber     // nil without log.repair
+	scrubber         *scrubber     // checks the log for damage; nil unless log.repair is set
 	scrubFoundDamage atomic.Bool
 	damageInterval   time.Duration // how often watchDamage checks whether the server should stop for a repair
 }
@@ -117,7 +118,7 @@ func OpenServer(ctx context.Context, spec *Spec, o Options) (_ *Server, err erro
 	}
 	logger, lines := logqueue.Wrap(o.Logger, slog.String(componentKey, "server"), slog.Uint64(serverKey, uint64(spec.Self.ID)))
 	s := &Server{spec: spec, logger: spec.componentLogger(logger, "server"), opened: make(chan struct{}), damageInterval: damageCheckInterval}
-	// The queue is released last, because the other resources log while they close.
+	// Register the queue of log lines first, so that it is closed last. The other resources log while they close.
 	s.resources = append(s.resources, func() error { lines.Close(logFlushTimeout); return nil })
 	defer func() {
 		if err != nil {
@@ -164,7 +165,7 @@ func OpenServer(ctx context.Context, spec *Spec, o Options) (_ *Server, err erro
 		s.InternalSurvivedPanic(panicked)
 	}
 	close(s.opened)
-	s.startShards(options, o, logger) // first, because the tasks read the catalog
+	s.startShards(options, o, logger) // Start the shards first, because the other tasks read the catalog.
 	s.startArchiver(s.startTasks(options, o.Machine), o, logger)
 	s.notifyIfRequested()
 	return s, nil
@@ -269,7 +270,7 @@ func (s *Server) startTasks(options server.Options, machine statemachine.StateMa
 		s.spec.lent.reportFailure(func(err error) { s.SetProblem("listener", err) })
 	}
 	if s.spec.Monitor != nil {
-		// A monitoring port that cannot be opened is a problem, but no reason to stop the server.
+		// If the monitoring port cannot be opened, report a problem but keep the server running.
 		if port, err := s.spec.Monitor(s.Server, s.logger); err != nil {
 			s.SetProblem("metrics.listen", err)
 		} else {

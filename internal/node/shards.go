@@ -11,7 +11,7 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// startShards makes the server follow the catalog. Every member needs that, even if its program has no kinds.
+// startShards makes the server follow the catalog. Every member needs that, even if its program has registered no kinds of shard.
 func (s *Server) startShards(options server.Options, o Options, logger *slog.Logger) {
 	host := shardhost.Options{
 		Server: s.Server, Kinds: o.Kinds, Zone: options.Profile.Tags[shardhost.ZoneTag], Group: options.Group,
@@ -26,7 +26,7 @@ func (s *Server) startShards(options server.Options, o Options, logger *slog.Log
 		},
 	}
 	if dir := s.spec.Self.Dir; s.spec.Log.Kind != LogMemory {
-		// The name of the store keeps a new store away from the state machines of the one that it has replaced.
+		// Include the store's id in the path, so that a replacement store does not reuse the old store's state machine files.
 		host.Dir = filepath.Join(dir.Path(datadir.ShardsName), s.StatusFrom(0, 0).Identity.Store.String())
 		host.Forget = dir.ForgetGroup
 	}

@@ -25,13 +25,14 @@ type lentListener struct {
 	listener net.Listener
 
 	mu      sync.Mutex
-	inbox   *sharedport.Inbox // nil while no server uses the listener
+	inbox   *sharedport.Inbox // receives the connections for the current server; nil if there is no server
 	failed  error             // why the listener accepts nothing any more
 	onError func(error)       // notifies the current server when failed is set
 }
 
-// UsePort makes the member accept on a listener of the program, and connect with its dial function. Either may be nil.
-// The listener is never closed. From now on, connections that arrive while no server uses it are closed.
+// UsePort makes the member accept connections on the program's listener, and connect with the program's dial function.
+// Either may be nil. The member never closes the listener. From this call on, connections that arrive while no server
+// uses the listener are closed.
 func (s *Spec) UsePort(listener net.Listener, dial certs.Dial) error {
 	if dial != nil {
 		s.Network = dialingNetwork{s.network(), dial}
@@ -63,7 +64,7 @@ func (l *lentListener) acceptAll() {
 		l.mu.Lock()
 		inbox := l.inbox
 		l.mu.Unlock()
-		// A closed connection makes its sender try again, or try another server.
+		// If no server uses the listener, close the connection, so that the peer retries or tries another server.
 		if inbox == nil {
 			_ = conn.Close()
 		} else {
@@ -104,7 +105,7 @@ func (l *lentListener) reportFailure(report func(error)) {
 	}
 }
 
-// borrowedListener is one server's use of a lentListener.
+// borrowedListener is the net.Listener through which one server receives the connections of a lentListener.
 type borrowedListener struct {
 	*sharedport.Inbox
 	lender *lentListener

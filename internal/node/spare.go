@@ -35,7 +35,8 @@ func (s *Server) canBeSpared(ctx context.Context, groups []server.GroupStatus) b
 				others = append(others, p.ID)
 			}
 		}
-		// A server that has lost data counts towards no majority, so closing it costs nothing.
+		// Count only the voters that are healthy and up to date. Skip that check if this server has lost data: it counts
+		// towards no majority, so closing it costs nothing.
 		if !own.LostData && len(others) > len(m.Voters)/2 {
 			others = slices.DeleteFunc(others, func(id raft.ServerID) bool {
 				return !slices.ContainsFunc(probe()[own.Group], func(o standIn) bool { return o.server == id && o.next > own.Commit })

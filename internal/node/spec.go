@@ -28,11 +28,12 @@ type Spec struct {
 	// Members lists the members that the configuration knows, including Self. The cluster's membership may differ. If the
 	// list is empty, the server connects only to the members of its groups.
 	Members []Member
-	// Server holds the limits and timeouts. Opening sets the components, the state machine and the loggers.
+	// Server holds the limits and timeouts. OpenServer fills in the log, the snapshots, the transport, the state machine
+	// and the loggers.
 	Server server.Options
 	Log    LogSpec
 
-	Network Network       // nil means TCP
+	Network Network       // opens listeners and connections; nil means TCP
 	lent    *lentListener // replaces the Network's listener for the peer address; see UsePort
 	// ServerTLS and ClientTLS read the member's TLS files for use as a server and as a client. Both are nil without TLS.
 	ServerTLS, ClientTLS func() (*certs.Files, error)
@@ -40,14 +41,14 @@ type Spec struct {
 	Monitor func(*server.Server, *slog.Logger) (io.Closer, error)
 	Archive Archiver // runs alongside the server; it may be nil
 
-	// Pod is nil unless the member prepares its own volume and joins by itself.
+	// Pod has the settings of a member that prepares its own volume and joins by itself. It is nil for other members.
 	Pod *Pod
 
 	// File is the path of the configuration file, for advice in errors. It may be empty.
 	File string
 	// UsualDir is where `oarlock init` would have put the member's data directory. It may be empty.
 	UsualDir datadir.Dir
-	// Invalid returns an error that blames a key of the configuration.
+	// Invalid returns an error that reports the given configuration key as invalid.
 	Invalid func(key, format string, args ...any) error
 }
 
@@ -55,9 +56,9 @@ type Spec struct {
 type Member struct {
 	ID            raft.ServerID
 	Address       string // where other servers reach this one
-	Listen        string // empty means Address
-	ClientAddress string // empty means that clients use Address, which TLS allows only if both are equal
-	ClientListen  string // empty means ClientAddress
+	Listen        string // the address to listen on for other servers; empty means Address
+	ClientAddress string // where clients connect; if empty, they use Address (only without TLS)
+	ClientListen  string // the address to listen on for clients; empty means ClientAddress
 	Dir           datadir.Dir
 }
 
@@ -81,7 +82,7 @@ func (TCP) Dial(ctx context.Context, address string) (net.Conn, error) {
 // Listening is the Network of a program that has opened its listener itself.
 type Listening struct {
 	Listener net.Listener
-	DialFunc certs.Dial // nil means TCP
+	DialFunc certs.Dial // connects to other servers; nil means TCP
 }
 
 // Listen implements Network.
@@ -114,7 +115,7 @@ func (s *Spec) clientDial() (certs.Dial, error) {
 	return files.Over(s.network().Dial), nil
 }
 
-// invalidDir returns an error that blames the setting for the member's data directory.
+// invalidDir returns an error that reports the member's data directory setting as invalid.
 func (s *Spec) invalidDir(format string, args ...any) error {
 	return s.Invalid("member."+strconv.FormatUint(uint64(s.Self.ID), 10)+".data", format, args...)
 }

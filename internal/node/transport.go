@@ -60,7 +60,7 @@ func (s *Server) openTransport(log persistentlog.PersistentLog, logger *slog.Log
 		s.certificates = &certs.Watcher{Files: files, Logger: s.logger}
 	}
 	settings, onePort := files.ForServers(), spec.Self.ClientAddress == spec.Self.Address
-	if files != nil && onePort { // The handshake then accepts every client, so the transport must check for a server.
+	if files != nil && onePort { // TLS accepts client certificates here too, so AdmitServer must verify servers.
 		settings, options.Clients, options.AdmitServer = files.ForClients(), s.serveClient, files.RequireServer
 	}
 	if files != nil || spec.Network != nil {
@@ -95,7 +95,8 @@ func (s *Server) openTransport(log persistentlog.PersistentLog, logger *slog.Log
 	return book, nil
 }
 
-// listen opens a listener on address, unless the program has lent one.
+// listen returns a listener, with TLS if files is not nil. It uses the program's listener if lent is not nil, and
+// otherwise listens on address.
 func (s *Server) listen(lent *lentListener, address string, files *certs.Files, settings *tls.Config) (listener net.Listener, err error) {
 	if lent != nil {
 		listener, err = lent.borrow()

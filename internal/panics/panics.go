@@ -69,8 +69,8 @@ func formatFrame(f runtime.Frame) string {
 	return fmt.Sprintf("%s at %s:%d", f.Function, f.File, f.Line)
 }
 
-// Recover must be deferred directly. It stores a panic in *err, prefixed with the description that the function what
-// returns. A statemachine.Broken carries its own reason, so it gets no stack.
+// Recover recovers a panic and stores it in *err, prefixed with the result of what(). It must be deferred directly. A
+// *statemachine.Broken carries its own reason, so no stack trace is added to it.
 func Recover(what func() string, err *error) {
 	switch r := recover().(type) {
 	case nil:

@@ -10,9 +10,11 @@ import (
 
 // The controller's delays, in election timeouts.
 const (
-	// downAfter is how long a server must be silent to count as down. A new leader waits as long for the first answers.
+	// downAfter is how long a server must be unreachable to count as down. A new leader also waits this long before it
+	// marks any server as down.
 	downAfter = 5
-	// registerWithin is how long planning waits for a new server to report its kinds, so that it gets its share at once.
+	// registerWithin is how long planning waits for a new server to report its kinds, so that it gets its share of shards
+	// in the first plan.
 	registerWithin = 10
 )
 
@@ -43,8 +45,8 @@ func (r *Reconciler) control(state *catalog.State) {
 	if c.serversIndex != state.ServersIndex || c.serversSince == 0 {
 		c.serversIndex, c.serversSince = state.ServersIndex, r.now
 	}
-	// Transfer leadership if the catalog does not list this server: it was removed, or the list is still that of a
-	// backup.
+	// Transfer leadership if the catalog does not list this server: it was removed, or the catalog was restored from a
+	// backup and still lists the old servers.
 	if !state.Knows(r.config.Self) {
 		r.startIn(&c.mirror, Step{Action: Transfer, Group: catalog.Group, To: r.remainingVoter(state, &own.Status)})
 		return
@@ -104,7 +106,7 @@ func (r *Reconciler) mirrorServers(state *catalog.State, status *raft.Status) {
 	if !isStable(status) || len(change.Changes) == 0 {
 		return
 	}
-	// One server that is down must not hold up the others, so after a failure each part is tried alone.
+	// After a failure, also try each server's change on its own, so that one server that is down does not block the others.
 	if turn := l.retry.attempts - 1; turn > 0 && turn%(len(change.Changes)+1) > 0 {
 		at := turn%(len(change.Changes)+1) - 1
 		change.Changes = change.Changes[at : at+1]

@@ -7,11 +7,11 @@ import (
 	"github.com/oarlock/oarlock/internal/catalog"
 )
 
-// Forecast returns the state in which nothing is left to plan, if every move completes and no server comes or goes. The
-// controller makes fewer moves at a time, so it may choose other shards for the same counts.
+// Forecast returns the catalog's state after all balancing is done, assuming that every move completes and the servers do not
+// change. The controller makes fewer moves at a time, so it may move different shards to reach the same counts per server.
 func Forecast(state *catalog.State) *catalog.State {
 	for {
-		next, _ := state.After(catalog.Command{Place: Plan(state, math.MaxInt)}) // Only an operator's request can fail.
+		next, _ := state.After(catalog.Command{Place: Plan(state, math.MaxInt)}) // Ignore the error: a Place command never fails.
 		if next = afterMoves(next); next == state {
 			return state
 		}

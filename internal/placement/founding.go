@@ -9,7 +9,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// lane runs one step at a time, with growing pauses after failures.
+// lane lets only one step of some kind run at a time, with exponential backoff after failures.
 type lane struct {
 	busy  bool
 	retry retry
@@ -22,7 +22,7 @@ func (l *lane) end(now, timeout time.Duration, err error) {
 	l.retry.postpone(now, timeout) // Wait even after a success, because the server needs a moment to see the outcome.
 }
 
-// startIn starts a step if its lane is free.
+// startIn starts a step, unless l is already running a step or is backing off.
 func (r *Reconciler) startIn(l *lane, step Step) {
 	switch {
 	case l.busy:
@@ -39,10 +39,10 @@ func (r *Reconciler) checkSoon() { r.checkAt = min(r.checkAt, r.now+r.config.Tim
 // founding tracks this server's progress in bootstrapping or joining the catalog's group.
 type founding struct {
 	lane
-	markCurrent bool         // a Confirm of group 1 has succeeded, so its catalog mark is not from a replay
+	markCurrent bool         // group 1 has caught up (Confirm succeeded), so its CatalogMark is current
 	isFounder   bool         // this process run has opened the catalog as its initial member
-	doubted     raft.StoreID // the local catalog's initial member, if the mark named another before a Confirm
-	disproved   raft.StoreID // a copy of doubted, made when that Confirm has succeeded
+	doubted     raft.StoreID // the local catalog's initial member, if group 1's CatalogMark names a different one
+	disproved   raft.StoreID // the value of doubted when the last Confirm of group 1 succeeded
 }
 
 func (r *Reconciler) endFoundingStep(step Step, err error) {
@@ -64,7 +64,7 @@ func (r *Reconciler) endFoundingStep(step Step, err error) {
 // reconcileCatalog starts the next step that opens this server's replica of the catalog, or registers the server in it.
 // It returns the catalog's state, or nil until the replica has caught up once.
 func (r *Reconciler) reconcileCatalog() *catalog.State {
-	// Read group 1 last, so that its mark is at least as new as the one under which this server got its catalog.
+	// Read group 1 after the catalog, so that group 1's CatalogMark is at least as new as this server's replica of the catalog.
 	own, first := r.server.Replica(catalog.Group), r.server.Replica(raft.DefaultGroup)
 	mark, f := first.Mark, &r.founding
 	if removed := first.Status.Refused.Reason == raft.RefusalRemoved; removed != r.removed {
@@ -83,7 +83,7 @@ func (r *Reconciler) reconcileCatalog() *catalog.State {
 	case !own.Open:
 		r.openCatalog(&own, &first)
 		return nil
-	case !mark.Active && r.removed: // Do not lead this catalog: another may have replaced it, and needs the same servers.
+	case !mark.Active && r.removed: // Give up leadership: a new catalog may have replaced this one on the same servers.
 		if isLeader(&own) {
 			r.startIn(&r.controller.mirror, Step{Action: Transfer, Group: catalog.Group})
 		}
@@ -96,7 +96,7 @@ func (r *Reconciler) reconcileCatalog() *catalog.State {
 		return nil
 	}
 	state := r.server.Catalog()
-	// A removed server registers only while it leads, because its catalog would otherwise never show the outcome.
+	// A removed server registers only while it leads the catalog. Otherwise its replica would never receive the result.
 	if !r.removed || isLeader(&own) {
 		r.register(state, &first)
 	}

@@ -13,7 +13,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// MovesMax is how many moves a server takes part in at a time. It has as many slots for snapshot downloads.
+// MovesMax is how many shard moves a server takes part in at a time. It equals the server's limit on concurrent snapshot
+// downloads.
 const MovesMax = 4
 
 // batchMax limits the number of placements, or of reports and releases, in one command to the catalog.
@@ -21,8 +22,9 @@ const batchMax = 2048
 
 // Plan returns the next changes of the wishes, with at most movesMax moves for each server.
 //
-// Shards get all their replicas first. After that, a replica or a leader moves only if that lowers the first of these
-// that it changes: a shard's replicas in one zone, a set's share of one server, and all sets' share. So the moves end.
+// Shards get all their replicas first. After that, a replica or a leader moves only if that improves the balance. The
+// criteria, in order of priority, are: fewer of a shard's replicas in the same zone, a more even spread of its set over
+// the servers, and a more even spread of all sets. Every move is a strict improvement, so balancing terminates.
 func Plan(state *catalog.State, movesMax int) []catalog.Placement {
 	p := newPlanner(state, movesMax)
 	for _, pass := range []func(*wish){p.complete, p.balanceReplicas, p.chooseLeader} {
@@ -77,11 +79,11 @@ func (s share) gain(set *catalog.Set, from, to raft.ServerID) (inSet, total int)
 
 type planner struct {
 	state             *catalog.State
-	wishes            []wish // the group that has changed least recently comes first
+	wishes            []wish // the plan for each group, least recently changed group first
 	replicas, leaders share
 	moves             map[raft.ServerID]int
 	movesMax          int
-	sorted            map[*catalog.Set][]*catalog.Server // the results of emptiestFirst since the last change
+	sorted            map[*catalog.Set][]*catalog.Server // caches the results of emptiestFirst; cleared by setWanted
 }
 
 func newPlanner(state *catalog.State, movesMax int) *planner {
@@ -193,13 +195,13 @@ func (p *planner) bestAddition(w *wish, wanted []raft.ServerID) (best *catalog.S
 	return best
 }
 
-// complete gives a group all its replicas, on servers that can keep them.
+// complete plans a group's missing replicas, and replacements for replicas on draining or removed servers.
 func (p *planner) complete(w *wish) {
 	if w.record.Phase == catalog.Creating {
 		p.chooseInitialMembers(w)
 		return
 	}
-	// A member that is down keeps its replica, and so does a new store of that server. Only a command replaces them.
+	// A member keeps its replica even if it is down or has a new store. Only an operator's command replaces such a member.
 	keeps := func(id raft.ServerID) bool {
 		s, had := p.state.Server(id), slices.ContainsFunc(w.record.Members, func(m catalog.Store) bool { return m.Server == id })
 		return s != nil && !s.Draining && (had || p.canTake(w, s))
@@ -217,8 +219,8 @@ func (p *planner) complete(w *wish) {
 		}
 		wanted = append(wanted, s.Store.Server)
 	}
-	// Keep a draining server in the wish until another can take its replica, but never enlarge the wish for it. Its
-	// removal may be under way, and the wish and the members would then follow each other for ever.
+	// Keep a draining server in the wish until another can take its replica, but never enlarge the wish for it. Its removal
+	// may be under way, and the wish and the members would then keep changing to match each other.
 	for _, m := range w.record.Members {
 		if len(wanted) < min(w.set.Replicas, len(w.wanted)) && p.state.Knows(m) && !slices.Contains(wanted, m.Server) {
 			wanted = append(wanted, m.Server)
@@ -253,7 +255,8 @@ func (p *planner) chooseInitialMembers(w *wish) {
 	}
 }
 
-// isSettled reports whether a group may be changed for balance.
+// isSettled reports whether a group may be moved for balancing: balancing is not paused, the group is active and not
+// moving, and its servers are up.
 func (p *planner) isSettled(w *wish) bool {
 	return !p.state.Paused && w.record.Phase == catalog.Active && !w.moving &&
 		!slices.ContainsFunc(w.wanted, func(id raft.ServerID) bool { return !p.isUp(id) })
@@ -286,7 +289,7 @@ func (p *planner) balanceReplicas(w *wish) {
 		for _, s := range p.emptiestFirst(w.set) {
 			to, gain := s.Store.Server, [4]int{neighbours}
 			if gain[1], gain[2] = p.replicas.gain(w.set, from, to); slices.Compare(gain[:3], []int{0, 0, 0}) <= 0 {
-				break // This server would gain nothing even in the best zone, and the others are fuller.
+				break // A move to this server cannot help in any zone, and the later servers are fuller.
 			}
 			if slices.Contains(w.wanted, to) || !p.canTake(w, s) {
 				continue
@@ -309,8 +312,8 @@ func (p *planner) balanceReplicas(w *wish) {
 	}
 }
 
-// chooseLeader replaces a preferred leader that is leaving, or that leads too many groups. One that is down stays
-// preferred, so that it gets its groups back.
+// chooseLeader replaces a preferred leader that is leaving, or that leads too many groups. A preferred leader that is
+// merely down is kept, so that it leads its groups again when it returns.
 func (p *planner) chooseLeader(w *wish) {
 	current := p.state.Server(w.leader)
 	leaving := current == nil || current.Draining || !slices.Contains(w.wanted, w.leader)

@@ -14,7 +14,7 @@ type Config struct {
 	Cluster raft.ClusterID
 	Self    catalog.Store
 	Zone    string
-	Kinds   []string // sorted
+	Kinds   []string // the kinds of state machine that the server can run, sorted
 	// Timeout is the maximum election timeout. All delays are multiples of it.
 	Timeout time.Duration
 }
@@ -27,15 +27,15 @@ type Server interface {
 }
 
 const (
-	stepsMax   = 32 // the steps for shards that run at a time
-	changesMax = 8  // the groups that this server leads through a membership change at a time
+	stepsMax   = 32 // the maximum number of concurrent steps for shards
+	changesMax = 8  // the maximum number of concurrent membership changes that this server leads
 )
 
 // Reconciler decides the steps that make one server's replicas match the catalog. None of its state needs to survive a
 // restart. It is not safe for concurrent use.
 //
-// The caller reports events with Touch and Done. After those, after a change of the catalog, and at the Deadline, it
-// calls Steps and starts what that returns.
+// The caller reports events with Touch and Done. It must call Steps after each event, after each change of the catalog,
+// and at the Deadline, and start the returned steps.
 type Reconciler struct {
 	config Config
 	server Server
@@ -45,12 +45,12 @@ type Reconciler struct {
 	checkAt    time.Duration // when Steps must check the catalog's own group again
 	founding   founding
 	controller controller
-	// current is true once this process run has seen everything that the catalog had committed at some moment. Before
-	// that, its copy may be replaying old entries.
+	// current is true once the local replica of the catalog has caught up with its leader in this process run. Before that,
+	// the replica may be replaying old entries.
 	current      bool
 	seenRevision uint64
 	// removed is true while this server knows that it has left the cluster. Its copy of the catalog then gets no more
-	// wishes, so it must not lead a shard.
+	// updates, so the server must not lead a shard.
 	removed bool
 
 	tasks    map[raft.GroupID]*task // the shards whose replicas may not match the catalog
@@ -59,13 +59,13 @@ type Reconciler struct {
 	wakeAt   time.Duration // when the first delayed task is due
 	running  int
 	changing map[raft.GroupID]bool
-	blocked  []*task // they wait until fewer than changesMax groups are changing
+	blocked  []*task // tasks that wait until fewer than changesMax groups are changing
 
 	outbox    catalog.Command // reports and releases that wait for the next command
 	proposing bool
 }
 
-// task is the work on one shard.
+// task tracks the reconciliation of one shard.
 type task struct {
 	id      raft.GroupID
 	state   taskState
@@ -73,7 +73,7 @@ type task struct {
 	retry   retry
 
 	eraseRefused bool
-	transferAt   time.Duration // when this leader may give the group to another; zero if that is not planned
+	transferAt   time.Duration // the earliest time to transfer leadership; zero if no transfer is planned
 }
 
 type taskState uint8
@@ -85,7 +85,7 @@ const (
 	taskBusy
 )
 
-// retry holds the exponential backoff of one task or lane.
+// retry holds the state of an exponential backoff.
 type retry struct {
 	at       time.Duration
 	attempts int
@@ -104,7 +104,7 @@ func NewReconciler(c Config, s Server) *Reconciler {
 // Touch reports that the role or the membership of one of this server's replicas has changed.
 func (r *Reconciler) Touch(id raft.GroupID) {
 	if id <= catalog.Group {
-		return // Steps looks at these groups every time.
+		return // Queue only shards: Steps checks the catalog and group 1 on every call.
 	}
 	t := r.tasks[id]
 	if t == nil {
@@ -141,7 +141,7 @@ func (r *Reconciler) Steps(now time.Duration) []Step {
 	state := r.reconcileCatalog()
 	r.control(state)
 	if state == nil && r.removed {
-		state = new(catalog.State) // The tasks are still there, because none has run.
+		state = new(catalog.State) // Use an empty catalog, so that the queued tasks run and give up leadership.
 	} else if state == nil {
 		r.wakeAt = raft.Never
 		return r.steps
@@ -232,7 +232,7 @@ func (r *Reconciler) Done(now time.Duration, step Step, err error) {
 	case step.batch != nil:
 		r.proposing = false
 		for _, id := range step.batch {
-			r.resume(r.tasks[id], false) // This server's copy of the catalog shows the outcome soon.
+			r.resume(r.tasks[id], false) // Delay the task, so that the local catalog has time to show the outcome.
 		}
 	case step.Group > catalog.Group:
 		r.running--

@@ -22,8 +22,8 @@ func (r *Reconciler) reconcileShard(state *catalog.State, t *task) {
 	case record != nil && record.Phase == catalog.Deleted && record.IsLeaver(self):
 		r.start(t, Step{Action: Destroy, Info: record.Info()})
 	case replica.Open && state.HasEnded(t.id):
-		// Stop the replica of an ended group even if the store is not its holder, as after it left the cluster and was
-		// added back.
+		// Stop the replica of a deleted or replaced group, even if the catalog does not list this store as a holder. That
+		// happens if the server left the cluster and was added back.
 		r.start(t, Step{Action: Retire})
 	case record == nil, record.Phase == catalog.Deleted: // Data that the catalog does not list for this store is kept.
 	case record.Phase == catalog.Retired:
@@ -35,13 +35,14 @@ func (r *Reconciler) reconcileShard(state *catalog.State, t *task) {
 			r.seed(state, record, t)
 		}
 	case isLeader(&replica):
-		// Lead even as a leaver. An old wish may have made this store a voter, and only the leader can report that.
+		// Do the leader's work even if the catalog says that this store must erase its replica. An old wish may have made
+		// this store a voter, and only the leader can report that.
 		r.lead(state, record, &replica, t)
 	case record.IsLeaver(self) && !(t.eraseRefused && replica.Stored):
 		r.start(t, Step{Action: Erase, Info: record.Info(), At: record.At, revision: record.Revision})
 	case !replica.Open:
-		// Also open a stored replica that has refused an erasure, because it may be a voter, and a restored one that
-		// the catalog does not list yet.
+		// Open the replica if the record needs it. Also open a stored replica that has refused an erasure, because it may be
+		// a voter, and a restored replica that the catalog does not list yet.
 		if record.Needs(self) || replica.Stored && (t.eraseRefused || state.IsLost(record)) {
 			r.start(t, Step{Action: Open, Info: record.Info(), Founders: foundersOf(state, record, self)})
 		}
@@ -81,7 +82,8 @@ func foundersOf(state *catalog.State, record *catalog.Record, self catalog.Store
 	return founders
 }
 
-// lead reports the group's members, then changes them to the wish, and then gives the group to its preferred leader.
+// lead takes the next step for a shard that this server leads. In order, it reports the members to the catalog, changes
+// them to the wanted servers, and transfers leadership to the preferred leader.
 func (r *Reconciler) lead(state *catalog.State, record *catalog.Record, replica *wire.PlacedReplica, t *task) {
 	status := &replica.Status
 	wanted, complete := wantedMembers(state, record)
@@ -97,7 +99,7 @@ func (r *Reconciler) lead(state *catalog.State, record *catalog.Record, replica 
 		r.outbox.Reports, t.state = append(r.outbox.Reports, reportOf(replica)), taskBusy
 	case !complete: // Wait until the controller has replaced the wanted server that has left.
 	default:
-		// The change names the membership that the record has. So a wish from an old record cannot undo a later move.
+		// The change is conditional on the membership that the record lists, so an outdated record cannot undo a later move.
 		switch change := changeTowards(status, wanted); {
 		case len(change.Changes) == 0:
 			r.yield(state, record, status, t)
@@ -140,7 +142,7 @@ func reportOf(replica *wire.PlacedReplica) catalog.Report {
 	return report
 }
 
-// yield transfers leadership to the preferred leader when that is ready.
+// yield transfers leadership to the preferred leader once that server is ready.
 func (r *Reconciler) yield(state *catalog.State, record *catalog.Record, status *raft.Status, t *task) {
 	preferred := state.Server(record.Leader)
 	if preferred == nil || preferred.Down || preferred.Store == r.config.Self {

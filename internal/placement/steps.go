@@ -12,16 +12,16 @@ import (
 // Action says what a Step does. Every action may be interrupted and repeated.
 type Action uint8
 
-// The actions, each with the fields of Step that it uses besides Group.
+// The actions. Each comment lists, in parentheses, the fields of Step that the action uses besides Group.
 const (
-	Open     Action = iota + 1 // Info, Founders, Seed, Address: opens the replica
-	Erase                      // Info, At: erases it, unless its log has a membership that is newer than At
-	Destroy                    // Info: deletes everything of a group that nobody will use again
-	Change                     // Change: starts a membership change. It need not wait for the end
-	Transfer                   // To: transfers leadership
+	Open     Action = iota + 1 // opens the replica (Info, Founders, Seed, Address)
+	Erase                      // erases the replica, unless its log has a membership newer than At (Info, At)
+	Destroy                    // deletes all data of a group that will never be used again (Info)
+	Change                     // starts a membership change, and may return before it completes (Change)
+	Transfer                   // transfers leadership (To)
 	Confirm                    // waits until the replica has executed everything that is committed
-	Propose                    // Command: has the catalog's leader execute it
-	Activate                   // Mark: sets the default group's mark of the catalog
+	Propose                    // proposes a command to the catalog's leader (Command)
+	Activate                   // records in the default group that the catalog is active (Mark)
 	Retire                     // closes the replica for good, and keeps its data
 )
 
@@ -41,14 +41,14 @@ type Step struct {
 	To       raft.ServerID
 	Command  catalog.Command
 	Mark     wire.CatalogMark
-	Seed     *catalog.Seed // if not nil, the replica is first written as it says, with this server at Address as its member
+	Seed     *catalog.Seed // if not nil, how to create the replica; this server, at Address, is the only member
 	Address  string
 
 	revision uint64         // the revision of the catalog's record that an Erase is based on
-	batch    []raft.GroupID // the groups that wait for the Command
+	batch    []raft.GroupID // the groups whose reports or releases are in Command
 }
 
-// isStable reports whether a replica's newest membership is committed, and no change is open.
+// isStable reports whether a replica's newest membership is committed, and no change is in progress.
 func isStable(s *raft.Status) bool {
 	return s.Born && s.MembershipIndex <= s.Commit && !s.Membership.Changing()
 }
@@ -94,7 +94,7 @@ func changeTowards(s *raft.Status, wanted raft.Membership) raft.MembershipChange
 	return c
 }
 
-// addsUnwanted reports whether an open change waits for a store that is no longer wanted.
+// addsUnwanted reports whether a membership change in progress is waiting to add a store that is no longer wanted.
 func addsUnwanted(m raft.Membership, wanted raft.Membership) bool {
 	return slices.ContainsFunc(m.WantedVoters, func(v raft.Member) bool {
 		_, ok := wanted.Find(v.ID, v.Store)

@@ -17,7 +17,7 @@ const (
 	partWaitMax = 2 * time.Minute
 	// backupResumeMax is how long a download tries to reconnect. The server keeps an unread backup open for a minute.
 	backupResumeMax = 45 * time.Second
-	// resumePause is the pause between two attempts.
+	// resumePause is the pause between two attempts to resume a download.
 	resumePause = 200 * time.Millisecond
 )
 
@@ -27,10 +27,10 @@ type Download struct {
 	Stream  *Stream
 	Group   raft.GroupID
 	ID      uint64 // the server's id for the backup or snapshot
-	ForFeed bool   // this is the snapshot of a feed, which another server can replace
+	ForFeed bool   // the download is a feed's snapshot, which another server could supply instead
 
 	BytesPerSecondMax int64                   // 0 means no limit
-	Progress          func(done, total int64) // may be nil
+	Progress          func(done, total int64) // called after each part with the byte counts; may be nil
 
 	offset     int64     // bytes received so far
 	total      int64     // the estimated size of the backup
@@ -55,7 +55,7 @@ func (d *Download) CopyBackup(to io.Writer) (backup.Info, error) {
 		return r.Info(), nil
 	case output.err != nil:
 		return backup.Info{}, output.err
-	case d.err != nil: // if d.err matches io.EOF, the backup reader has replaced it with "ends too early"
+	case d.err != nil: // Prefer d.err: the backup reader reports a wrapped io.EOF as "ends too early".
 		err = d.err
 	}
 	return backup.Info{}, fmt.Errorf("client: backup from %s: %w", d.Stream.Address, err)

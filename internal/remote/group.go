@@ -17,7 +17,7 @@ type Group struct {
 	ID raft.GroupID
 	// Addresses returns the servers at which each survey begins.
 	Addresses func() []string
-	// Skip is Survey.Skip.
+	// Skip maps addresses that are known not to answer to their errors. See Survey.Skip.
 	Skip map[string]error
 }
 
@@ -80,8 +80,8 @@ func (g Group) Sources(ctx context.Context, wanted raft.ServerID) ([]Answer, err
 	return fit, checkSameCluster(fit)
 }
 
-// markStrays marks the servers that run another history than the cluster. It fails if it cannot tell
-// which history is the cluster's.
+// markStrays sets Answer.stray for the servers that were bootstrapped separately from the cluster, and so report a
+// different history. It fails if it cannot tell which history is the cluster's.
 func markStrays(found []Answer) error {
 	running := slices.DeleteFunc(slices.Clone(found), func(s Answer) bool { return s.history() == "" })
 	if err := checkSameCluster(running); err != nil {
@@ -165,7 +165,8 @@ func (a *Answer) unfitReason() string {
 	return ""
 }
 
-// history returns the history that the server runs, or "" if it has none or was removed.
+// history returns the server's GroupStatus.History, which identifies its bootstrap record. It returns "" if the server
+// has no history or was removed.
 func (a *Answer) history() string {
 	if g := a.Replica(); !g.Removed {
 		return g.History

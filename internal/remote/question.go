@@ -25,8 +25,8 @@ type Question struct {
 	Dialer Dialer
 	// Group limits the status to one group. If it is 0, the status has all groups.
 	Group raft.GroupID
-	// NeedsGroup makes ErrNoGroup the answer of a server that has not opened Group. Otherwise a second request fetches
-	// the rest of that server's status.
+	// NeedsGroup makes the request fail with ErrNoGroup if the server has not opened Group. If it is false, a second
+	// request fetches that server's status without the group.
 	NeedsGroup bool
 	// Timeout limits the wait for one server. If the server sends its groups in pages, each page extends it. 0 means no
 	// limit.
@@ -38,17 +38,17 @@ type Question struct {
 // Answer is a server's status, or the reason why it has sent none.
 type Answer struct {
 	Address string
-	Status  Status // zero if Err is set
+	Status  Status // the server's status; zero if Err is set
 	Err     error
 	Dialed  bool // the dial has succeeded
 
 	// These fields are set if the server has responded to hello, even if the request has then failed.
 	Server  raft.ServerID
 	Cluster raft.ClusterID
-	Members []wire.ClientAddress // the other servers that it knows, and itself
-	Paged   bool                 // it has so many groups that it sends them in pages
+	Members []wire.ClientAddress // the servers that this server knows, including itself
+	Paged   bool                 // the server has so many groups that it sends them in pages
 
-	stray bool // set by markStrays if the server runs another history than the cluster
+	stray bool // set by markStrays if the server was bootstrapped separately from the cluster
 }
 
 // Replica returns the status of the group that the question has named. It is zero if the server has reported none.

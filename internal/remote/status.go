@@ -32,8 +32,8 @@ type Status struct {
 	Stopping bool
 	// Version is the oarlock version that the server runs, or empty if that version is too old to report it.
 	Version string
-	// Profiles has the names and tags of the server and of the members of Groups; that of the leader is
-	// Profiles[Groups[0].Leader]. Members that have announced none are left out. Servers older than 0.3.0 report none.
+	// Profiles has the names and tags of the server and of the members of Groups; the leader's profile is
+	// Profiles[Groups[0].Leader]. Members that have announced no profile are left out. Servers older than 0.3.0 report no profiles.
 	Profiles map[raft.ServerID]wire.Profile `json:",omitempty" msgpack:",omitempty"`
 }
 
@@ -94,17 +94,18 @@ type GroupStatus struct {
 	// this server is not starting an election. It is empty if there is a leader or if the server's version is too old
 	// to report it.
 	Election string
-	// Upgrade is the server's view of the active version. Only the leader reports what prevents the next step. Its
-	// Version is 0 if the server's version of oarlock is too old to report it.
+	// Upgrade is the server's view of the active version. Only the leader reports what prevents the next step of an
+	// upgrade. Upgrade.Version is 0 if the server's version of oarlock is too old to report it.
 	Upgrade wire.UpgradeStatus
-	// Checks is what the server knows from the state checks. It is zero if the server's version is too old to make them.
+	// Checks has the server's results of the state checks, which compare replicas. It is zero if the server's version is
+	// too old to run them.
 	Checks wire.CheckStatus
 	// History identifies the group's bootstrap record. Servers with different histories exchange no messages. It is
 	// empty until the bootstrap is complete, and if the server's version is too old to report it.
 	History string
-	// Applications has the name of the server's application, followed by the other names that the server admits while a
-	// change of the name is possible. An empty name means "has no name". The list is empty if the server's version is
-	// too old to report it. ApplicationRecorded is true once the server's store has recorded the first name.
+	// Applications has the name of the server's application, followed by the other names that the server accepts while the
+	// application can still be renamed. An empty name stands for an unnamed application. The list is empty if the server's
+	// version is too old to report it. ApplicationRecorded is true once the server's store has recorded the first name.
 	Applications        []string
 	ApplicationRecorded bool
 	// LastBackup is the time of the last good backup (see Client.RecordBackup). It is zero if none was reported, and if

@@ -20,7 +20,8 @@ const (
 	// DefaultSilenceMax is how long a stream waits for a silent server before it sends a ping. If the server stays
 	// silent for the same time again, the call fails.
 	DefaultSilenceMax = 5 * time.Second
-	// streamPingID is the request id of those pings. Calls count up from 1, so they do not use it.
+	// streamPingID is the request id of the pings that a Stream sends to a silent server. Calls count up from 1, so they do
+	// not use it.
 	streamPingID = 1 << 31
 )
 
@@ -42,16 +43,16 @@ func (d Dialer) Timeout() time.Duration { return cmp.Or(d.DialTimeout, DefaultDi
 type Stream struct {
 	Dialer     Dialer
 	Address    string         // the server's address, unless the stream follows the leader
-	Cluster    raft.ClusterID // the cluster of every connection; if zero, the first connection sets it
+	Cluster    raft.ClusterID // the cluster that the server must belong to; if zero, the first connection sets it
 	SilenceMax time.Duration  // replaces DefaultSilenceMax for reads if it is not 0
 
 	Hello wire.ClientHello // the server's response to hello on the latest connection
-	// MaybeExecuted is set when a request was sent and the server did not refuse it. Only the owner clears it.
+	// MaybeExecuted is set when a request was sent and the server did not refuse it. The Stream never clears it; the caller may.
 	MaybeExecuted bool
 
 	leaderOf  *Group               // if not nil, each new connection goes to this group's current leader
-	conn      net.Conn             // nil while the stream is not connected
-	responses *wire.ResponseReader // nil until a dial has succeeded
+	conn      net.Conn             // the current connection; nil while the stream is not connected
+	responses *wire.ResponseReader // reads responses from conn; nil until a dial has succeeded
 	lastID    uint32
 }
 
@@ -75,7 +76,7 @@ func (s *Stream) Call(ctx context.Context, request wire.ClientRequest) (response
 	response, err = s.exchange(ctx, request)
 	refused := response.Err != nil && !response.Notification && wire.ClassOf(response.Err) != wire.ClassUnknown
 	s.MaybeExecuted = s.MaybeExecuted || !refused
-	// Rejecting the result of a rollback step would hide that the step was executed.
+	// Check the result's size, except for a rollback step: rejecting that result would hide that the step was executed.
 	if err == nil && request.Method != wire.MethodRollback {
 		err = CheckResultSize(&response, s.Dialer.ResponseBytesMax, false)
 	}
@@ -237,8 +238,8 @@ func RecoverAsError(err *error) {
 	}
 }
 
-// CheckResultSize returns an error if the result of a successful response exceeds limit (0 means none) or was dropped.
-// A retry would get the same result, so the error is final. If hasEffect is set, it says that the request was executed.
+// CheckResultSize returns an error if the result of a successful response exceeds limit (0 means no limit) or was dropped. A
+// retry would get the same result, so the error is final. If hasEffect is set, the error says that the request was executed.
 func CheckResultSize(r *wire.ClientResponse, limit int, hasEffect bool) error {
 	if r.DroppedBytes == 0 && (limit == 0 || r.ResultBytes() <= int64(limit)) {
 		return nil

@@ -35,7 +35,7 @@ type Survey struct {
 	Skip map[string]error
 
 	asked map[string]int   // the position of each address in the order of asking
-	end   <-chan time.Time // nil until EndWithin is called
+	end   <-chan time.Time // fires when the survey must stop waiting; nil until EndWithin is called
 }
 
 // EveryMember is the Survey.Discover that asks all members.
@@ -49,7 +49,8 @@ func (s *Survey) EndWithin(wait time.Duration) {
 	}
 }
 
-// Answers yields each answer as it arrives. Leaving the loop cancels the remaining requests. If ctx ends, they fail.
+// Answers yields each answer as it arrives. Leaving the loop cancels the remaining requests. If ctx ends, the remaining
+// requests yield errors.
 func (s *Survey) Answers(ctx context.Context) iter.Seq[Answer] {
 	return func(yield func(Answer) bool) {
 		ctx, cancel := context.WithCancel(ctx)
@@ -87,7 +88,7 @@ type requests struct {
 	answers   chan Answer
 	abandoned chan struct{} // closed when the survey reads no further answer
 	pending   int
-	paging    atomic.Int32 // the pending servers that are sending pages
+	paging    atomic.Int32 // the number of pending servers that are sending their status in pages
 }
 
 // start asks a server in the background, unless the survey has already asked it.

@@ -8,21 +8,21 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Terms and indexes serve as fencing tokens outside the cluster, and the old cluster has handed out unknown ones since
-// its backup. A restored group therefore jumps: its term and its index both continue at the number of microseconds since
+// Terms and indexes serve as fencing tokens outside the cluster, and the old cluster may have issued higher ones since
+// the backup. A restored group therefore jumps: its term and its index both continue at the number of microseconds since
 // 1970. A cluster that writes less than one entry per microsecond never overtakes that clock.
 //
 // A Writer has no state machine, so it only saves that number as the term. The first start executes the backup's entries
 // and installs a snapshot of the result at that index. Until then the store is recognizable by its term (PendingJump).
 const (
-	jumpMin = 1 << 48 // the year 1978; no group gets there by elections
-	jumpMax = 1 << 52 // the year 2112; leaves room below 2^53, which a double still holds exactly
+	jumpMin = 1 << 48 // the year 1978 in microseconds; elections never raise a term this high
+	jumpMax = 1 << 52 // the year 2112 in microseconds; safely below 2^53, up to which a double is exact
 )
 
 // chooseJump returns the new term and index for a backup whose highest term is given.
 func chooseJump(now time.Time, info backup.Info, term raft.Term) (uint64, error) {
 	jump := max(uint64(max(now.UnixMicro(), jumpMin)), uint64(info.Last)+1, uint64(term)+1)
-	if taken := info.Taken.UnixMicro(); taken > 0 && taken < jumpMax { // this machine's clock may be behind
+	if taken := info.Taken.UnixMicro(); taken > 0 && taken < jumpMax { // Also use the backup's time, in case this machine's clock is behind.
 		jump = max(jump, uint64(taken))
 	}
 	if jump >= jumpMax || max(uint64(info.Last), uint64(term)) >= jumpMax {
@@ -32,7 +32,8 @@ func chooseJump(now time.Time, info backup.Info, term raft.Term) (uint64, error)
 	return jump, nil
 }
 
-// PendingJump returns the new index of a store that a Writer has written and that has never had a leader, or 0.
+// PendingJump returns the index to which a restored group must still jump. It returns 0 unless a Writer has written the
+// group and the group has had no leader since.
 func PendingJump(s raft.State) raft.Index {
 	term := uint64(s.Hard.Term)
 	if term < jumpMin || term < uint64(s.Next) || s.Hard.Vote != 0 || len(s.Memberships) > 0 || s.Snapshot.MembershipIndex != 0 {

@@ -20,10 +20,11 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// RecordName is the name of an empty record. It exists from a restore until the group has a second member.
+// RecordName is the name of an empty record that marks a group as restored. The record is removed when the group gets a
+// second member.
 const RecordName = "restored"
 
-// Group writes a backup into an empty store, up to the entry until if that is not 0.
+// Group writes a backup into an empty store. If until is not 0, it is the last entry to restore.
 func Group(
 	log persistentlog.PersistentLog, snapshots persistentlog.Snapshots, address string, from *backup.Reader, until raft.Index,
 ) error {
@@ -107,7 +108,7 @@ type Writer struct {
 	until      raft.Index
 
 	meta        raft.SnapshotMeta
-	highestTerm raft.Term // includes the entries after until
+	highestTerm raft.Term // the highest term in the backup, even among entries that are not restored
 	next        raft.Index
 	term        raft.Term
 	time        int64
@@ -127,7 +128,7 @@ func (w *Writer) WriteEmpty(limits raft.GroupLimits, clusterTime int64) error {
 	return w.finish(backup.Info{})
 }
 
-// WriteCopy writes everything that the same store has of the closed group from.
+// WriteCopy fills the new group with a copy of another group, whose id is from. That group must be closed, and in the same store.
 func (w *Writer) WriteCopy(ctx context.Context, log persistentlog.PersistentLog, from raft.GroupID) error {
 	stream, into := io.Pipe()
 	defer context.AfterFunc(ctx, func() { stream.CloseWithError(context.Cause(ctx)) })()
@@ -256,7 +257,7 @@ func (w *Writer) writeLog(from *backup.Reader) error {
 
 // finish writes the remaining entries, the new term and the bootstrap record.
 func (w *Writer) finish(from backup.Info) error {
-	if w.next == 1 { // a state can be captured only after an entry
+	if w.next == 1 { // Add a no-op to an empty log, because a snapshot needs at least one entry.
 		w.term = 1
 		if err := w.appendNoOp(); err != nil {
 			return err

@@ -19,7 +19,7 @@ import (
 // logReadBytes is how much of the log Salvage reads at a time.
 const logReadBytes = 1 << 20
 
-// Salvage writes a backup of everything that a store has of a group, including entries not known to be committed.
+// Salvage writes a backup of all of a group's data in a store, including entries not known to be committed.
 func Salvage(
 	log persistentlog.PersistentLog, snapshots persistentlog.Snapshots, group raft.GroupID, to io.Writer,
 ) (info backup.Info, err error) {

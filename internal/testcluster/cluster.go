@@ -1,5 +1,6 @@
-// Package testcluster has what tests on real sockets share: reserved ports, certificates, waits for conditions, and a
-// cluster of servers in the test's process. It knows no front end, so the tests of each can import it.
+// Package testcluster provides helpers for tests that use real sockets: reserved ports, certificates, polling for
+// conditions, and an in-process cluster of servers. It imports no front end (such as oarlock or slim), so the tests of
+// every front end can import it.
 package testcluster
 
 import (
@@ -40,7 +41,7 @@ func Retry(t testing.TB, what string, try func() error) {
 	}
 }
 
-// Wait is Retry for a condition that has no error to report.
+// Wait polls done until it returns true. After Timeout, the test fails.
 func Wait(t testing.TB, what string, done func() bool) {
 	t.Helper()
 	Retry(t, what, func() error {
@@ -51,8 +52,8 @@ func Wait(t testing.TB, what string, done func() bool) {
 	})
 }
 
-// Cluster holds the addresses, directories and running servers of one test. N is the server type of a front end, whose
-// Close may be called twice. The test starts a server with that front end, and passes the results to Add. Only the
+// Cluster holds the addresses, directories and running servers of one test. N is the server type, such as *oarlock.Node;
+// it must be safe to call its Close method twice. The test starts each server itself, and registers it with Add. Only the
 // test's goroutine may change a Cluster.
 type Cluster[N io.Closer] struct {
 	Nodes map[raft.ServerID]N // the running servers
@@ -63,7 +64,8 @@ type Cluster[N io.Closer] struct {
 	added     []N
 }
 
-// New returns a cluster without servers. Its servers are closed when the test ends, after the clients made since.
+// New returns an empty cluster. It registers a test cleanup that closes all servers. Cleanups registered later, such as
+// those of clients, run first.
 func New[N io.Closer](t testing.TB) *Cluster[N] {
 	c := &Cluster[N]{Nodes: map[raft.ServerID]N{}, t: t, dir: t.TempDir(), addresses: map[raft.ServerID]string{}}
 	t.Cleanup(func() {
@@ -76,7 +78,7 @@ func New[N io.Closer](t testing.TB) *Cluster[N] {
 	return c
 }
 
-// Address returns the address of a server, which is reserved at the first call.
+// Address returns the address of a server. The first call for an id reserves the port.
 func (c *Cluster[N]) Address(id raft.ServerID) string {
 	if c.addresses[id] == "" {
 		c.addresses[id] = Address(c.t)
@@ -87,7 +89,7 @@ func (c *Cluster[N]) Address(id raft.ServerID) string {
 // Dir returns the data directory of a server, without creating it.
 func (c *Cluster[N]) Dir(id raft.ServerID) string { return filepath.Join(c.dir, strconv.Itoa(int(id))) }
 
-// Members returns the servers 1 to n.
+// Members returns the member list, with ids and addresses, for servers 1 to n.
 func (c *Cluster[N]) Members(n int) (members []raft.Member) {
 	for id := range raft.ServerID(n) {
 		members = append(members, raft.Member{ID: id + 1, Address: c.Address(id + 1)})
@@ -95,8 +97,8 @@ func (c *Cluster[N]) Members(n int) (members []raft.Member) {
 	return members
 }
 
-// Add returns a function that takes the results of starting a server: c.Add(id)(oarlock.Start(options)). The start must
-// have succeeded.
+// Add returns a function that registers a newly started server under id, or fails the test if the start failed. Use it as
+// c.Add(id)(oarlock.Start(options)).
 func (c *Cluster[N]) Add(id raft.ServerID) func(N, error) N {
 	return func(n N, err error) N {
 		c.t.Helper()

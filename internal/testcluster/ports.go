@@ -62,9 +62,9 @@ func Ports(t testing.TB, n int) (first int) {
 	return first
 }
 
-// reserve binds a socket that never listens to a port, which the system chooses if it is 0. The socket gets
-// SO_REUSEADDR only after the bind. So the bind fails if the port is in use or reserved, but a server, which sets that
-// option before its own bind, can listen there.
+// reserve binds a socket to the port want, or to any free port if want is 0, but does not listen. It sets SO_REUSEADDR
+// only after the bind. So the bind fails if the port is in use or reserved, but a server, which sets that option before
+// its own bind, can listen there.
 func reserve(want int) (port int, closeSocket func() error, err error) {
 	syscall.ForkLock.RLock() // A child process must not inherit the socket.
 	defer syscall.ForkLock.RUnlock()

@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Seed returns and prints the seed of a randomized test: the value of OARLOCK_SEED, or else a new one.
+// Seed returns and prints the seed of a randomized test: the value of OARLOCK_SEED, or a random seed if that is not set.
 func Seed(t testing.TB) uint64 {
 	t.Helper()
 	seed := 1 + rand.Uint64N(1<<48)

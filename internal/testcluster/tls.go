@@ -27,8 +27,9 @@ type Pair struct {
 	key             *ecdsa.PrivateKey
 }
 
-// Sign makes a certificate for a server or client at 127.0.0.1 that is valid for a year. If by is nil, it makes a
-// self-signed authority for ten years. The changes modify the certificate before it is signed.
+// Sign creates a server or client certificate for 127.0.0.1 that is valid for a year. by is the issuing CA. If by is nil,
+// Sign creates a self-signed CA certificate that is valid for ten years. Each function in changes may modify the
+// certificate before it is signed.
 func Sign(t testing.TB, by *Pair, changes ...func(*x509.Certificate)) *Pair {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -58,7 +59,7 @@ func Sign(t testing.TB, by *Pair, changes ...func(*x509.Certificate)) *Pair {
 	}
 }
 
-// WithURI returns a change that gives a certificate a URI, unless uri is empty.
+// WithURI returns an option for Sign that sets the certificate's URI. The option does nothing if uri is empty.
 func WithURI(t testing.TB, uri string) func(*x509.Certificate) {
 	parsed, err := url.Parse(uri)
 	require.NoError(t, err)
@@ -69,7 +70,8 @@ func WithURI(t testing.TB, uri string) func(*x509.Certificate) {
 	}
 }
 
-// Config returns settings for both sides of a connection, which present p and require a certificate of an authority.
+// Config returns a TLS configuration for a client or a server. It presents p, and requires the peer's certificate to be
+// signed by one of the authorities.
 func (p *Pair) Config(authorities ...*Pair) *tls.Config {
 	pool := x509.NewCertPool()
 	for _, a := range authorities {
@@ -81,7 +83,7 @@ func (p *Pair) Config(authorities ...*Pair) *tls.Config {
 	}
 }
 
-// Files are the paths of one side's TLS files. They can be assigned to a config.TLS.
+// Files holds the paths of a client's or server's TLS files. It is assignable to config.TLS.
 type Files = struct{ Certificate, Key, Authorities string }
 
 // Authority signs certificates and writes them into Dir. Its own certificate is ca.crt.
@@ -91,7 +93,7 @@ type Authority struct {
 	pair *Pair
 }
 
-// NewAuthority makes an authority in a new directory.
+// NewAuthority creates a certificate authority in a new temporary directory.
 func NewAuthority(t testing.TB) *Authority {
 	a := &Authority{Dir: t.TempDir(), t: t, pair: Sign(t, nil)}
 	Replace(t, a.Files("").Authorities, a.pair.CertPEM)
@@ -104,8 +106,8 @@ func (a *Authority) Files(name string) Files {
 	return Files{Certificate: base + ".crt", Key: base + ".key", Authorities: filepath.Join(a.Dir, "ca.crt")}
 }
 
-// Issue writes or renews the files of a certificate with the given common name. A server needs a URI, and so does a
-// client that has rights.
+// Issue signs a certificate with the given common name, and writes or replaces its files. uri is required for a server,
+// and for a client that needs access rights.
 func (a *Authority) Issue(name, uri string, changes ...func(*x509.Certificate)) Files {
 	a.t.Helper()
 	named := func(cert *x509.Certificate) { cert.Subject.CommonName = name }
@@ -122,8 +124,8 @@ func Replace(t testing.TB, path string, parts ...[]byte) {
 	require.NoError(t, os.Rename(path+".new", path))
 }
 
-// Handshake connects two sides and returns the error of each. It uses TCP: a net.Pipe has no buffer, so two sides that
-// send a refusal at the same time would block for ever.
+// Handshake runs a TLS handshake, and returns the server's error and the client's error. It uses TCP because a net.Pipe
+// has no buffer: if both sides sent a TLS alert at the same time, they would block forever.
 func Handshake(t testing.TB, accepting, calling *tls.Config) (accepted, called error) {
 	t.Helper()
 	listener := Listen(t)
@@ -138,7 +140,7 @@ func Handshake(t testing.TB, accepting, calling *tls.Config) (accepted, called e
 	}()
 	calling = calling.Clone()
 	calling.ServerName = "127.0.0.1"
-	_, called = tls.Client(outside, calling).Read(make([]byte, 1)) // A client learns of a refusal only when it reads.
+	_, called = tls.Client(outside, calling).Read(make([]byte, 1)) // Read, because only then does a client see that the server rejected it.
 	require.NoError(t, outside.Close())
 	return <-done, called
 }

@@ -16,17 +16,17 @@ type Call int
 // Unnamed is the command whose types were passed to NewCodec.
 const Unnamed Call = 0
 
-// namedCode begins a named command or query; the name and the argument follow. No MessagePack value begins with this
-// byte, so a program that does not know named calls refuses them.
+// namedCode is the first byte of an encoded named command or query; the name and the argument follow. No MessagePack
+// value begins with this byte, so a program that does not know named calls refuses them.
 const namedCode = 0xc1
 
-// signature describes a call.
+// signature holds the name, argument type and result type of a command or query.
 type signature struct {
 	kind, name       string // kind is commandRoot or queryRoot
 	argument, result reflect.Type
 }
 
-// root returns the path in the schema at which one of the call's types begins.
+// root returns the schema path of the call's argument or result: base, followed by the call's name if it has one.
 func (s signature) root(base string) string {
 	if s.name == "" {
 		return base
@@ -34,7 +34,7 @@ func (s signature) root(base string) string {
 	return base + rootSeparator + s.name
 }
 
-// callTrees holds the trees of a call under one schema.
+// callTrees holds the type trees of a call's argument and result for one schema.
 type callTrees struct {
 	argument, result *tree
 	active           bool
@@ -68,7 +68,7 @@ func (c *Codec) add(s signature) (Call, error) {
 	return Call(len(c.calls) - 1), nil
 }
 
-// find returns a named call.
+// find looks up a named command or query by its kind and name.
 func (c *Codec) find(kind string, name []byte) (_ Call, ok bool) {
 	i := slices.IndexFunc(c.calls, func(s signature) bool { return s.name == string(name) && s.kind == kind })
 	return Call(i), i > 0
@@ -87,7 +87,7 @@ func cutName(data []byte) (name, argument []byte, ok bool) {
 	return name, data[r.at:], true
 }
 
-// argumentOf returns the argument in the bytes of a call.
+// argumentOf returns the encoded argument of a call: data without the name prefix, if there is one.
 func argumentOf(call Call, data []byte) []byte {
 	if call != Unnamed {
 		_, data, _ = cutName(data)
@@ -95,7 +95,7 @@ func argumentOf(call Call, data []byte) []byte {
 	return data
 }
 
-// Encode encodes a call with the argument to which its second parameter points.
+// Encode encodes a command or query. argument must be a pointer to the call's argument.
 func (c *Codec) Encode(call Call, argument any) ([]byte, error) {
 	e := encoder{format: commandFormat, out: make([]byte, 0, 64)}
 	if call != Unnamed {
@@ -105,7 +105,8 @@ func (c *Codec) Encode(call Call, argument any) ([]byte, error) {
 	return e.out, err
 }
 
-// Decode decodes a command outside a replica, if it belongs to the call. It ignores fields that the program lacks.
+// Decode decodes a command's argument for code outside a replica. If command is not an instance of call, it decodes
+// nothing and returns false. It ignores fields that the program lacks.
 func (c *Codec) Decode(call Call, command []byte, into any) (belongs bool, err error) {
 	name, argument, _ := cutName(command)
 	if string(name) != c.calls[call].name {
@@ -115,9 +116,8 @@ func (c *Codec) Decode(call Call, command []byte, into any) (belongs bool, err e
 	return true, d.explain(d.decode(c.whole().calls[call].argument.root, reflect.ValueOf(into).Elem()))
 }
 
-// CommandOf returns the call that a committed command makes. A name counts only once it is in the active schema. Until
-// then its bytes are a malformed value for the unnamed command, as they are for a program that lacks the name. The only
-// error is a *LackError.
+// CommandOf returns the Call that a committed command invokes. If the command's name is not in the active schema, it returns
+// Unnamed, so the command fails to decode just as in a program that lacks the name. The only error is a *LackError.
 func (s *State) CommandOf(command []byte) (Call, error) {
 	name, _, named := cutName(command)
 	if !named || s.items == nil {
@@ -133,7 +133,7 @@ func (s *State) CommandOf(command []byte) (Call, error) {
 	return Unnamed, nil
 }
 
-// AdmitName is like CommandOf, but returns an error for every name that is not active.
+// AdmitName is like CommandOf, but returns an error if the command has a name that is not in the active schema.
 func (s *State) AdmitName(command []byte) (Call, error) {
 	call, err := s.CommandOf(command)
 	name, _, named := cutName(command)
@@ -148,33 +148,35 @@ func (s *State) AdmitName(command []byte) (Call, error) {
 	return call, fmt.Errorf("the command %q is not in the group's active schema; a new command becomes active when every member has it", name)
 }
 
-// QueryOf returns the call that a query makes. name is empty unless the query has the form of a named one.
+// QueryOf returns the Call that an encoded query invokes, and whether the model declares it. name is empty unless the
+// query begins with a name prefix.
 func (c *Codec) QueryOf(query []byte) (_ Call, name []byte, known bool) {
 	name, _, _ = cutName(query)
 	call, known := c.find(queryRoot, name)
 	return call, name, known
 }
 
-// DecodeQuery decodes the argument of a named query. It refuses unknown fields, so that an older server does not
-// answer another question than the caller's.
+// DecodeQuery decodes the argument of a named query. It refuses unknown fields, because an older server that ignored them
+// would answer a different query from the one that was sent.
 func (c *Codec) DecodeQuery(call Call, query []byte, into any) error {
 	d := decoder{reader: reader{data: argumentOf(call, query)}, depthMax: commandDepthMax, checked: true, closed: true, query: true}
 	d.budget = memoryBudget(query)
 	return d.explain(d.decode(c.whole().calls[call].argument.root, reflect.ValueOf(into).Elem()))
 }
 
-// answerCode begins an answer, which is an array of the reason for a refusal and the result.
+// answerCode is the first byte of an encoded answer: the MessagePack header of the array [refusal reason, result].
 const answerCode = 0x92
 
 // A Refusal is the error of a command or query.
 type Refusal struct {
-	Reason string // empty unless the call was refused
-	// Matches holds the texts of the declared errors that the error matches. They follow the array of the answer, whose
-	// result is then nil. A third element would make the answer unreadable for 0.2.0.
+	Reason string // the error text; empty unless the call was refused
+	// Matches holds the texts of the model's declared errors that this error matches. They are encoded after the answer's
+	// array, which is then [Reason, nil]. They are not inside the array, because 0.2.0 cannot decode a third element.
 	Matches []string
 }
 
-// EncodeAnswer encodes a refusal, which may be empty, and the result to which its last argument points.
+// EncodeAnswer encodes the answer to a call. refusal is empty if the call succeeded. result must be a pointer to the
+// call's result.
 func (s *State) EncodeAnswer(call Call, refusal Refusal, result any) ([]byte, error) {
 	e := encoder{format: resultFormat, out: appendString(append(make([]byte, 0, 32), answerCode), refusal.Reason)}
 	if len(refusal.Matches) > 0 {
@@ -191,7 +193,8 @@ func (s *State) EncodeAnswer(call Call, refusal Refusal, result any) ([]byte, er
 	return e.out, err
 }
 
-// DecodeAnswer decodes an answer into the result to which its last argument points, unless it is a refusal.
+// DecodeAnswer decodes the answer to a call. If the call was refused, it returns the refusal. Otherwise it decodes into
+// result, which must be a pointer.
 func (c *Codec) DecodeAnswer(call Call, answer []byte, result any) (refusal Refusal, err error) {
 	d := decoder{reader: reader{data: answer}, depthMax: stackDepthMax, checked: true}
 	if refusal.Reason, err = d.reason(); err != nil {
@@ -203,14 +206,14 @@ func (c *Codec) DecodeAnswer(call Call, answer []byte, result any) (refusal Refu
 	}
 	for more := d.skipNil(); more && d.remaining() > 0; {
 		text, err := d.bytes()
-		if more = err == nil; more { // Stop at any other value: it is the rest of a result that encodes itself.
+		if more = err == nil; more { // Stop at a non-string: it was written by the result's own encoding method.
 			refusal.Matches = append(refusal.Matches, string(text))
 		}
 	}
 	return refusal, nil
 }
 
-// Reason returns the reason for which an answer refuses its command, or "".
+// Reason returns the refusal reason in an encoded answer, or "" if the command was not refused.
 func Reason(answer []byte) (string, error) { return (&reader{data: answer}).reason() }
 
 func (r *reader) reason() (string, error) {

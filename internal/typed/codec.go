@@ -13,19 +13,19 @@ import (
 // concurrent use.
 type Codec struct {
 	state  reflect.Type
-	empty  reflect.Value // a copy of the empty state, without the pointer to it
-	calls  []signature   // by Call
+	empty  reflect.Value // a copy of the empty state, dereferenced if the state is a pointer
+	calls  []signature   // indexed by Call
 	timers []timersField
-	// whole returns the trees in which every field is active. They are built at the first call, because a model in a
-	// package variable is created before the program can register encoders with the library.
+	// whole returns the type trees with every field active. It builds them on first use, because a model in a package
+	// variable is created before the program can register encoders with the msgpack library.
 	whole func() *trees
-	inUse atomic.Bool // whole has been called
+	inUse atomic.Bool // true once the type trees have been built; no call may be declared after that
 }
 
-// trees holds the trees of a model under one schema.
+// trees holds the type trees of a model's state and calls for one schema.
 type trees struct {
 	state   *tree
-	calls   []callTrees     // by Call
+	calls   []callTrees     // indexed by Call
 	foreign map[string]bool // the commands that the active schema has and the program lacks
 	items   []string        // the program's own schema, sorted; nil if it is too large
 }
@@ -54,7 +54,7 @@ func NewCodec(empty reflect.Value, command, result reflect.Type) (*Codec, error)
 	return c, nil
 }
 
-// InUse reports whether it is too late to declare calls.
+// InUse reports whether the codec has been used. After that, AddCommand and AddQuery fail.
 func (c *Codec) InUse() bool { return c.inUse.Load() }
 
 func (c *Codec) newTrees() *trees {
@@ -76,14 +76,14 @@ func (c *Codec) newTrees() *trees {
 
 var errTooManyPaths = fmt.Errorf("the types of this program have more than %d paths to fields, which is too many for a schema; use fewer", itemsMax)
 
-// treesUnder returns the trees in which exactly the given items are active.
+// treesUnder builds type trees in which exactly the given schema items are active.
 func (c *Codec) treesUnder(items []string) (*trees, error) {
 	t, active := c.newTrees(), parseItems(items)
 	if t.items == nil {
 		return nil, errTooManyPaths
 	}
-	// Count a command only if both its argument and its result are active. Members that add it with different types may
-	// agree on just one of them.
+	// Treat a command as active only if both its argument and its result are active. Members that add it with different
+	// types may agree on just one of them.
 	t.foreign = map[string]bool{}
 	for root := range active[""] {
 		if name, ok := strings.CutPrefix(root, commandRoot+rootSeparator); ok && active[""][resultRoot+rootSeparator+name] != "" {

@@ -25,27 +25,27 @@ var (
 	errTooLarge = errors.New("its values would take too much memory; split it into several commands")
 )
 
-// A LackError means that a command uses a field that the active schema has and the program lacks. Other replicas
-// execute that command, so this one must not refuse it.
+// A LackError means that a command uses a field that the active schema has and the program lacks. Other replicas execute
+// that command, so this replica would diverge if it refused the command.
 type LackError struct{ error }
 
-// decoder decodes one value. With all options off, it does what the library does.
+// decoder decodes one value. With all options off, it behaves like the msgpack library.
 type decoder struct {
 	reader
 	depthMax int
-	checked  bool  // refuse numbers that do not fit
-	closed   bool  // refuse fields that are not active, and bytes after the value
+	checked  bool  // refuse numbers that are out of range for their Go type
+	closed   bool  // refuse fields outside the active schema, and trailing bytes
 	snapshot bool  // the input is a state, and was written by a server
-	typed    bool  // the snapshot was written under a schema, so only paired methods were used
-	query    bool  // the input is a query, so the program's fields take the place of the schema
-	budget   int64 // bytes that elements may still take; 0 means no limit
+	typed    bool  // the snapshot has a schema, so use a type's own decoding method only if node.paired
+	query    bool  // the input is a query, whose fields are checked against the program, not the schema
+	budget   int64 // bytes of memory that decoded values may still allocate; 0 means no limit
 
 	depth     int
-	seen      []bool // for each open struct of a snapshot, which of its stored fields have been read
-	failedAt  string // the path of the innermost value that has failed, unless the error names it
+	seen      []bool // for each snapshot struct being decoded, which of its stored fields have been read
+	failedAt  string // the path of the innermost value that failed to decode, or namedInError
 	library   *msgpack.Decoder
 	safe      *bytes.Reader // the input of d.library; a pointer, so that the decoder does not escape to the heap
-	safeBytes int           // the result of safeLength, once it is needed
+	safeBytes int           // the cached result of safeLength; 0 until computed
 	scanned   bool          // whether the rest of the input is known to be complete
 }
 
@@ -59,7 +59,7 @@ func (d *decoder) decode(n *node, v reflect.Value) error {
 	return nil
 }
 
-// explain adds the path of the failure to an error.
+// explain prefixes err with the path of the value that failed to decode.
 func (d *decoder) explain(err error) error {
 	if err == nil || d.failedAt == "" || d.failedAt == namedInError {
 		return err
@@ -274,7 +274,7 @@ func (d *decoder) sequence(n *node, v reflect.Value) error {
 			return tooLongError(n, length)
 		}
 	case length == nilLength:
-		if n.elem.typ != stringType { // Keep the earlier value of a repeated []string, as the library does.
+		if n.elem.typ != stringType { // For a repeated []string field, keep the earlier value, as the msgpack library does.
 			v.SetZero()
 		}
 	case v.IsNil():
@@ -297,7 +297,8 @@ func (d *decoder) sequence(n *node, v reflect.Value) error {
 	return nil
 }
 
-// mapHeader reads the length of a map. The library accepts the header of an extension in front of it.
+// mapHeader reads the length of a map. Unless d.checked is set, it skips an extension header before the map, as the
+// msgpack library does.
 func (d *decoder) mapHeader() (int64, error) {
 	code, err := d.code()
 	if err == nil && msgpcode.IsExt(code) && !d.checked {
@@ -371,7 +372,7 @@ func (d *decoder) structure(n *node, v reflect.Value) error {
 	return nil
 }
 
-// positional decodes a struct from an array of its fields. notMap is the error for a header that is cut off.
+// positional decodes a struct from an array of its fields. It returns notMap if the array's header is truncated.
 func (d *decoder) positional(n *node, v reflect.Value, code byte, notMap error) error {
 	switch length, err := d.arrayLength(code); {
 	case err != nil:
@@ -380,7 +381,8 @@ func (d *decoder) positional(n *node, v reflect.Value, code byte, notMap error) 
 		v.SetZero()
 		return nil
 	case d.closed && n.path != "":
-		// Use the schema's order, because programs with the same schema may have other fields, in another order.
+		// Use the schema's order, because programs with the same schema may have different fields, or declare them in a
+		// different order.
 		return d.inActiveOrder(n, v, length)
 	case length != int64(len(n.flat)):
 		return errors.New("msgpack: number of fields in array-encoded struct has changed")
@@ -439,7 +441,7 @@ func (d *decoder) fieldNamed(n *node, name []byte) (*field, error) {
 	case foreign:
 		return nil, d.named(&LackError{n.missingFieldError("the command uses", string(name))})
 	}
-	// The text must not depend on whether this program has the field.
+	// Return the same error text whether or not this program has the field, so that all replicas produce the same result.
 	return nil, d.named(fmt.Errorf("%s has no field %.100q in the group's active schema; a new field becomes active when every member has it",
 		n.place(), name))
 }
@@ -458,8 +460,8 @@ func (d *decoder) storedFields(n *node, v reflect.Value, length int64) error {
 			return err
 		}
 	}
-	// Initialize the missing fields, unless position 0 was seen. Then 0.2.0 has written a struct with a shadowed field,
-	// whose names do not match the stored ones.
+	// Initialize the fields that the snapshot lacks. Skip this if a field outside n.stored was read (position 0): 0.2.0
+	// wrote such fields for a struct with a shadowed field, so the names do not show which fields are missing.
 	if !d.seen[base] {
 		for _, f := range n.listed {
 			if !d.seen[base+f.position] {
@@ -471,11 +473,11 @@ func (d *decoder) storedFields(n *node, v reflect.Value, length int64) error {
 	return nil
 }
 
-// callLibrary uses the library to decode a value whose type has its own decoding method.
+// callLibrary uses the msgpack library to decode a value whose type has its own decoding method.
 func (d *decoder) callLibrary(n *node, v reflect.Value) (err error) {
 	end := len(d.data)
 	if ahead := d.reader; !d.snapshot {
-		// Check the lengths first, because the library allocates what a header announces even if the input is shorter.
+		// Check the lengths first, because the msgpack library allocates what a header announces even if the input is shorter.
 		switch n.decoder {
 		case streamMethod:
 			end = d.safeEnd()
@@ -499,7 +501,7 @@ func (d *decoder) callLibrary(n *node, v reflect.Value) (err error) {
 	d.library.Reset(d.safe)
 	defer func() {
 		d.at += len(input) - d.safe.Len()
-		if p := recover(); p != nil { // Return an error, or every replica would stop at this command at every start.
+		if p := recover(); p != nil { // Return an error: a panic would stop every replica here, even after a restart.
 			err = fmt.Errorf("the decoding method of %s panicked: %v", n.typ, p)
 		}
 	}()

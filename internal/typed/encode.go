@@ -22,11 +22,13 @@ const (
 	// commandFormat omits zero fields, so that a command names only the fields that it uses. It avoids an encoding
 	// method that has no decoding method.
 	commandFormat
-	// resultFormat has the active fields.
+	// resultFormat is the format of results. It includes all fields of the active schema.
 	resultFormat
-	// untypedState is a snapshot without a schema. It avoids an encoding method that has no decoding method.
+	// untypedState is the format of a snapshot without a schema. It uses a type's own encoding method only if the type also
+	// has a decoding method.
 	untypedState
-	// typedState has the active fields, and uses only paired methods.
+	// typedState is the format of a snapshot with a schema. It includes the schema's active fields, and uses a type's own
+	// encoding method only if the type has a matching decoding method (see methods.paired).
 	typedState
 )
 
@@ -36,7 +38,7 @@ type encoder struct {
 	out         []byte
 	depth       int
 	library     *msgpack.Encoder
-	requiresUTC bool // refuse a time that decoding would change
+	requiresUTC bool // refuse a time.Time that is not in UTC or has a monotonic reading
 }
 
 func encode(f format, n *node, v reflect.Value) ([]byte, error) {
@@ -49,10 +51,10 @@ func (e *encoder) callLibrary(v reflect.Value) (err error) {
 	if e.library == nil {
 		e.library = msgpack.NewEncoder(nil)
 	}
-	out := bytes.NewBuffer(e.out) // Use a separate buffer: passing e to the library would move every encoder to the heap.
+	out := bytes.NewBuffer(e.out) // Use a separate buffer: passing e to msgpack would move every encoder to the heap.
 	defer func() { e.out = out.Bytes() }()
 	e.library.Reset(out)
-	e.library.SetSortMapKeys(true) // This affects only Go maps that a method passes to the library.
+	e.library.SetSortMapKeys(true) // This affects only maps that a type's own encoding method passes to msgpack.
 	defer func() {
 		if p := recover(); p != nil {
 			err = fmt.Errorf("the encoding method of %s panicked: %v", v.Type(), p)
@@ -119,7 +121,8 @@ func (e *encoder) structure(n *node, v reflect.Value) error {
 	case releaseFormat:
 		fields = n.flat
 	case commandFormat:
-		// A field behind an embedded pointer stays, as nil: it makes the receiver allocate the pointer, as in 0.2.0.
+		// Omit zero fields, except those reached through an embedded pointer. Those are written as nil, so that the receiver
+		// allocates the pointer, as in 0.2.0.
 		fields = slices.DeleteFunc(slices.Clone(fields), func(f *field) bool { return !f.behindPointer && isZero(f.of(v)) })
 	}
 	e.out = appendLength(e.out, len(fields), mapCodes)
@@ -135,7 +138,7 @@ func (e *encoder) structure(n *node, v reflect.Value) error {
 	return nil
 }
 
-// isZero is like Value.IsZero, but a negative zero is not zero.
+// isZero is like Value.IsZero, but returns false for a floating-point negative zero.
 func isZero(v reflect.Value) bool {
 	switch v.Kind() {
 	case reflect.Float32, reflect.Float64:
@@ -198,7 +201,7 @@ func (e *encoder) key(n *node, key reflect.Value) error {
 	return err
 }
 
-// sortEntries sorts the encoded entries of a map, which end the output, by their bytes.
+// sortEntries sorts the encoded map entries at the end of e.out in byte order. starts holds the offset of each entry.
 func (e *encoder) sortEntries(starts []int) {
 	entries := make([][]byte, len(starts))
 	end := len(e.out)
@@ -209,10 +212,10 @@ func (e *encoder) sortEntries(starts []int) {
 	copy(e.out[starts[0]:], bytes.Join(entries, nil))
 }
 
-// lengthCodes holds the codes for the headers of one kind of value.
+// lengthCodes holds the MessagePack header codes for one variable-length type: string, bin, array or map.
 type lengthCodes struct {
 	fixedLimit                 int
-	fixed, size1, size2, size4 byte // size1 is 0 if there is no such header
+	fixed, size1, size2, size4 byte // size1 is 0 if the type has no header with a one-byte length
 }
 
 var (
@@ -238,14 +241,15 @@ func appendString(out []byte, s string) []byte {
 	return append(appendLength(out, len(s), stringCodes), s...)
 }
 
-// appendInteger appends an integer of 1<<width bytes. first is the code for one byte.
+// appendInteger appends an integer of 1<<width bytes. first is the MessagePack code of the one-byte form: Int8 or Uint8.
 func appendInteger(out []byte, first, width byte, bits uint64) []byte {
 	var digits [8]byte
 	binary.BigEndian.PutUint64(digits[:], bits)
 	return append(append(out, first+width), digits[8-1<<width:]...)
 }
 
-// appendScalar writes int and uint in their shortest form and other integers in their own size, as the library does.
+// appendScalar appends a bool, string or number. Like the msgpack library, it writes int and uint in their shortest form,
+// and sized integers at their full width.
 func appendScalar(out []byte, v reflect.Value) []byte {
 	switch kind := v.Kind(); kind {
 	case reflect.Bool:

@@ -7,15 +7,15 @@ import (
 	"github.com/cespare/xxhash/v2"
 )
 
-// hasher computes the hash of a state. Servers that run different builds compare their hashes, so a change of the
-// function makes every rolling upgrade report a difference.
+// hasher computes the hash of a state. Servers that run different builds compare their hashes, so changing the hash
+// function would make every rolling upgrade report a difference.
 //
 // The hash covers the active fields by their stored names. It ignores the order of fields and of map entries, the
 // difference between nil and empty, and the payload of a NaN, which depends on the processor.
 type hasher struct {
 	encoder encoder
 	decoder decoder
-	// normalized is true inside a value that has been through its own encoding.
+	// normalized is true while hashing a value that normalForm has already encoded and decoded.
 	normalized bool
 }
 
@@ -58,7 +58,7 @@ func (h *hasher) value(n *node, v reflect.Value) uint64 {
 	case reflect.Struct:
 		var sum uint64
 		for _, f := range n.stored {
-			// An empty field adds nothing, so a program that has dropped it agrees with one that still has it.
+			// Skip empty fields, so that a program that has dropped such a field computes the same hash as a program that still has it.
 			if part := h.value(f.node, f.of(v)); part != 0 {
 				sum += combine(f.nameHash, part)
 			}
@@ -96,8 +96,8 @@ func (h *hasher) mapping(n *node, v reflect.Value) (sum uint64) {
 // let equal values differ, for example by the order of a map.
 func (h *hasher) normalForm(n *node, v reflect.Value) uint64 {
 	h.encoder.out = h.encoder.out[:0]
-	// If the value cannot be encoded, hash it as it is. No replica has restored it then, and Snapshot reports the
-	// error.
+	// If encoding fails, hash the original value. No replica can have restored such a value from a snapshot, and Snapshot
+	// reports the error.
 	if h.encoder.callLibrary(v) == nil {
 		restored := reflect.New(n.typ).Elem()
 		if h.decoder.reader = (reader{data: h.encoder.out}); h.decoder.callLibrary(n, restored) == nil {

@@ -15,13 +15,13 @@ type method string
 
 const (
 	noMethod     method = ""
-	streamMethod method = "msgpack-stream" // EncodeMsgpack and DecodeMsgpack, or functions registered with the library
+	streamMethod method = "msgpack-stream" // EncodeMsgpack and DecodeMsgpack, or functions registered with msgpack
 	valueMethod  method = "msgpack-value"  // MarshalMsgpack and UnmarshalMsgpack
 	binaryMethod method = "binary"
 	textMethod   method = "text"
 )
 
-// methodOrder lists the methods in the order in which the library looks for them.
+// methodOrder lists the methods in the order in which the msgpack library looks for them.
 var methodOrder = []struct {
 	method           method
 	encoder, decoder reflect.Type
@@ -197,8 +197,8 @@ func emptyValue(t reflect.Type) reflect.Value {
 	return v
 }
 
-// isRegistered reports whether the program has registered an encoder for t with the library. The library does not
-// list its registrations, so isRegistered looks at the first byte that it writes for an empty value.
+// isRegistered reports whether the program has registered an encoder for t with the msgpack library. The library does not list
+// its registrations, so isRegistered encodes an empty value and checks whether the first byte differs from the default encoding.
 func isRegistered(t reflect.Type) bool {
 	if t.PkgPath() == "" {
 		return false
@@ -206,7 +206,7 @@ func isRegistered(t reflect.Type) bool {
 	v := emptyValue(t)
 	theirs, err := encodeByMethod(v)
 	if err != nil || len(theirs) == 0 {
-		return false // A method of one of the fields does not accept a zero value.
+		return false // The encoding method of one of t's fields rejected the zero value.
 	}
 	switch code := theirs[0]; {
 	case t.Kind() == reflect.Struct || t.Kind() == reflect.Map:

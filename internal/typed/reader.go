@@ -8,8 +8,8 @@ import (
 	"github.com/vmihailenco/msgpack/v5/msgpcode"
 )
 
-// reader reads the parts of MessagePack values without allocating. Its errors have the library's texts, which are part
-// of the results of old entries.
+// reader reads MessagePack tokens without allocating. Its error texts must match the msgpack library's, because they
+// appear in the results of old log entries.
 type reader struct {
 	data []byte
 	at   int
@@ -65,7 +65,7 @@ func invalidCodeError(code byte, what string) error {
 	return fmt.Errorf("msgpack: invalid code=%x decoding %s", code, what)
 }
 
-// integer returns an integer in two's complement. nil counts as 0.
+// integer reads an integer whose first byte was code, and returns its bits in two's complement. It reads nil as 0.
 func (r *reader) integer(code byte, what string) (bits uint64, negative bool, err error) {
 	switch {
 	case code == msgpcode.Nil:
@@ -98,7 +98,7 @@ func (r *reader) bytesLength(code byte) (int64, error) {
 	return 0, invalidCodeError(code, "string/bytes length")
 }
 
-// bytes returns a string or binary value as a part of the input, or nil for nil.
+// bytes reads a string or binary value without copying it. It returns nil for a MessagePack nil.
 func (r *reader) bytes() ([]byte, error) {
 	code, err := r.code()
 	if err != nil {
@@ -143,7 +143,7 @@ func (r *reader) mapLength(code byte) (int64, error) {
 	return 0, fmt.Errorf("msgpack: unexpected code=%x decoding map length", code)
 }
 
-// extLengthSize returns the number of bytes in which an extension states its length.
+// extLengthSize returns the size in bytes of a MessagePack extension's length field, or 0 if it has no such field.
 func extLengthSize(code byte) int64 {
 	if code >= msgpcode.Ext8 && code <= msgpcode.Ext32 {
 		return 1 << (code - msgpcode.Ext8)
@@ -183,12 +183,12 @@ func (r *reader) skipToken() (children int64, err error) {
 	return 0, err
 }
 
-// anyDepth makes skip accept any nesting, for which it then needs no memory.
+// anyDepth disables the depth limit of skip, which then allocates no memory to track the depth.
 const anyDepth = math.MaxInt
 
-// nesting follows the structure of a value from token to token.
+// nesting tracks the depth of arrays and maps while a value is read token by token.
 type nesting struct {
-	pending int64   // values that have been announced and have not begun
+	pending int64   // the number of values that headers have announced but that are not read yet
 	ends    []int64 // for each open array or map, the value of pending at its end
 }
 
@@ -219,9 +219,9 @@ func (r *reader) skip(depthMax int) error {
 	return nil
 }
 
-// safeLength returns how much of data may be shown to a DecodeMsgpack method. Such a method reads any number of values
-// through the library, which allocates whatever a header announces and recurses without a limit. The input therefore
-// ends before the first header that is too deep, or announces far more than follows.
+// safeLength returns the length of the prefix of data that is safe to pass to a DecodeMsgpack method. Such a method reads
+// any number of values through the msgpack library, which allocates whatever a header announces and recurses without a
+// limit. So the prefix ends before the first header that is nested too deeply, or announces far more data than remains.
 func safeLength(data []byte, depthMax int) int {
 	const harmless = math.MaxUint16
 	r, s := reader{data: data}, nesting{}

@@ -11,25 +11,26 @@ import (
 	"github.com/cespare/xxhash/v2"
 )
 
-// The roots of the schema's paths.
+// Every schema path begins with one of these roots.
 const (
 	stateRoot   = "state"
 	commandRoot = "command"
 	resultRoot  = "result"
-	queryRoot   = "query" // only in errors
+	queryRoot   = "query" // used only in error messages; queries are not in the schema
 
 	rootSeparator = ":" // between a root and the name of a call: "command:acquire.Owner string"
 )
 
-// itemsMax limits the schema. It has one item for each path, and a few types that refer to each other can have millions
-// of paths. A model with more items has no schema.
+// itemsMax limits the number of schema items. There is one item for each path to a field, and a few types that refer to
+// each other can have millions of paths. A model with more items has no schema.
 const itemsMax = 10_000
 
-// noSchemaItem is the only item that a model without a schema reports. If it reported none, the server would not tell
-// it whether its group is finalized, and old entries would get new results.
+// noSchemaItem is the placeholder item that a model without a schema reports. With an empty list, the server would not
+// tell the model whether its group is finalized, and replaying old entries could give different results.
 const noSchemaItem = "too many paths"
 
-// positionMark begins the name in an item that gives a field of a command its position in an array: "command.#0 From".
+// positionMark marks a schema item that records a field's position, for commands sent as arrays. For example, "command.#0
+// From" means that From is the first element.
 const positionMark = "#"
 
 func positionName(i int) string { return positionMark + strconv.Itoa(i) }
@@ -37,8 +38,8 @@ func positionName(i int) string { return positionMark + strconv.Itoa(i) }
 // A node describes the values at one path, such as state.Accounts[].Balance. One Go type has a node for each path at
 // which it occurs, because a field may be active at one path and not at another.
 //
-// The schema does not look into map keys and types with their own encoding. Their nodes have no path, and all their
-// fields are active.
+// The schema has no items for the fields of map keys, or of types with their own encoding. Their nodes have no path, and
+// all their fields are active.
 type node struct {
 	methods
 	layout
@@ -62,14 +63,14 @@ type field struct {
 	name          string
 	nameHash      uint64
 	index         []int
-	behindPointer bool // index leads through an embedded pointer
-	timers        bool // the field holds Timers, and typ is the type of their map
+	behindPointer bool // the field is reached through an embedded pointer
+	timers        bool // the field is a Timers; typ is then the map type that it is encoded as
 	typ           reflect.Type
 	node          *node
 	description   string // the type, as the schema names it
 	active        bool
-	position      int           // in node.stored, counted from 1; 0 if it is not there
-	initial       reflect.Value // the field in the empty state; invalid inside a map, slice or array
+	position      int           // the field's position in node.stored, counted from 1; 0 if it is not there
+	initial       reflect.Value // the field's value in the empty state; invalid inside a map, slice or array
 }
 
 // of returns the field in the struct v. The result is invalid if an embedded pointer is nil.
@@ -83,7 +84,7 @@ func (f *field) of(v reflect.Value) reflect.Value {
 	return f.storedPart(v)
 }
 
-// storedPart returns what the codec encodes of the field's value.
+// storedPart returns the value to encode for the field: the map of due times for Timers, and otherwise v itself.
 func (f *field) storedPart(v reflect.Value) reflect.Value {
 	if f.timers {
 		return reflect.ValueOf(&timersIn(v).content().due).Elem()
@@ -102,7 +103,7 @@ func (f *field) allocateIn(v reflect.Value) reflect.Value {
 	return f.storedPart(v)
 }
 
-// initialize gives the field, which is zero in the struct v, its initial value.
+// initialize sets this field of the struct v to its initial value. The field must be zero.
 func (f *field) initialize(v reflect.Value) {
 	if f.initial.IsValid() {
 		f.of(v).Set(clone(f.initial))
@@ -111,8 +112,8 @@ func (f *field) initialize(v reflect.Value) {
 	}
 }
 
-// makeMaps replaces the nil maps of a zero value with empty ones. A program that makes a new map field together with
-// its struct would otherwise panic, on every server, at the first write to a struct that is older than the field.
+// makeMaps replaces the nil maps in a zero value with empty ones. When a program adds a map field, structs stored earlier
+// lack the map, so the first write to it would otherwise panic on every server.
 func makeMaps(v reflect.Value) {
 	switch v.Kind() {
 	case reflect.Map:
@@ -130,7 +131,7 @@ func makeMaps(v reflect.Value) {
 	}
 }
 
-// A tree holds the nodes of the state, or of a call's argument or result.
+// A tree describes the type of the state, or of a call's argument or result, with one node for each path.
 type tree struct {
 	name        string
 	role        string // stateRoot, commandRoot or resultRoot
@@ -144,7 +145,7 @@ type tree struct {
 	pathless  map[reflect.Type]*node
 }
 
-// newTree builds the tree of a type. empty is the empty state, or invalid for other trees.
+// newTree builds the tree of a type. For the state's tree, empty is the empty state; otherwise it is the zero reflect.Value.
 func newTree(name string, t reflect.Type, empty reflect.Value) *tree {
 	r := &tree{name: name, pathless: map[reflect.Type]*node{}}
 	if r.role, _, _ = strings.Cut(name, rootSeparator); r.role == queryRoot {
@@ -177,7 +178,8 @@ func (r *tree) withLikelyCause(err error) error {
 		"if you have just added MarshalText for JSON, replace it with MarshalJSON)", err, r.writeOnly)
 }
 
-// ownEncoding returns the method that defines a node's encoding under a schema.
+// ownEncoding returns the kind of custom encoding that the schema records for n's type, or noMethod if the type's own
+// methods are not used.
 func (r *tree) ownEncoding(n *node) method {
 	switch {
 	case r.role == resultRoot:
@@ -198,7 +200,8 @@ func (r *tree) build(t reflect.Type, path string, initial reflect.Value) (n *nod
 	if ancestor := r.ancestor(t); ancestor != nil {
 		return ancestor, "^" + ancestor.path
 	}
-	// Let a recursive type reuse this node only if it has no initial values, which nested values must not get.
+	// Let a recursive type reuse this node only if the node has no initial values. Those apply only at this path, not to
+	// nested values of the same type.
 	if !initial.IsValid() {
 		r.ancestors = append(r.ancestors, n)
 		defer func() { r.ancestors = r.ancestors[:len(r.ancestors)-1] }()
@@ -220,8 +223,8 @@ func (r *tree) build(t reflect.Type, path string, initial reflect.Value) (n *nod
 	return n, r.describe(n, nil) + description
 }
 
-// ancestor returns the enclosing node of type t, at which a recursive type begins, or nil. If t is not a struct, the
-// search ends at the nearest struct, so that giving a slice type a name changes no path in the schema.
+// ancestor detects a recursive type: it returns the enclosing node that also has type t, or nil. If t is not a struct,
+// the search ends at the nearest struct, so that giving a slice type a name changes no path in the schema.
 func (r *tree) ancestor(t reflect.Type) *node {
 	for _, n := range slices.Backward(r.ancestors) {
 		if n.typ == t {
@@ -262,7 +265,7 @@ func (r *tree) buildFields(n *node, initial reflect.Value) {
 	switch {
 	case n.path == "":
 	case r.role == commandRoot:
-		// List every name that the library accepts, because callers in other languages may use any.
+		// List every field name that the msgpack library accepts, because callers in other languages may use any of them.
 		for _, name := range slices.Sorted(maps.Keys(n.byName)) {
 			n.listed = append(n.listed, n.byName[name])
 		}
@@ -276,7 +279,7 @@ func (r *tree) buildFields(n *node, initial reflect.Value) {
 		}
 		path := n.path + "." + f.name
 		f.node, f.description = r.build(f.typ, path, f.initial)
-		if f.timers { // Give timers their own type, so that no program takes them for an ordinary map.
+		if f.timers { // Give timers their own schema type, so no program mistakes them for a map.
 			f.description = "timers"
 		}
 		r.items = append(r.items, path+" "+f.description)
@@ -289,7 +292,8 @@ func (r *tree) buildFields(n *node, initial reflect.Value) {
 	}
 }
 
-// listPositions adds the order of a struct's fields to the schema, unless a name does not identify its field.
+// listPositions adds the order of a struct's fields to the schema. It does nothing if one field shadows another, because
+// their name is then ambiguous.
 func (r *tree) listPositions(n *node) {
 	if n.hasShadowedField() {
 		return
@@ -310,7 +314,7 @@ func (n *node) selectStored() {
 	}
 }
 
-// describe describes the outermost layer of a type.
+// describe returns the schema's text for a type without its element type, such as "[]" or "map[string]".
 func (r *tree) describe(n *node, outer []*node) string {
 	element := ""
 	if n.bytes {
@@ -331,8 +335,8 @@ func (r *tree) describe(n *node, outer []*node) string {
 	return n.kind.String()
 }
 
-// describeKey describes a key type as a whole. A new field in a key is a change of the map's type: resetting that field
-// would merge entries.
+// describeKey returns the schema's text for a map key type, including all of its fields. Adding a field to a key thus
+// changes the map's type. It cannot be treated like other new fields, because resetting it would merge map entries.
 func (r *tree) describeKey(n *node, outer []*node) string {
 	if own := r.ownEncoding(n); own != noMethod {
 		return string(own)
@@ -423,7 +427,8 @@ func (r *tree) activateNode(n *node, active activeItems, seen map[*node]bool) er
 			return fmt.Errorf("field %s.%s has type %s in the group, but %s in this program; restore the type, add a field with the new type, "+
 				"and fill it in a migration", n.path, name, theirs[name], f.description)
 		case r.role == stateRoot:
-			// Fail now, and not at the first snapshot with the field, because a replay of the log would lose it too.
+			// Fail now instead of waiting for a snapshot that contains the field, because replaying the log would lose the
+			// field's data too.
 			return n.missingFieldError("the group's state has", name)
 		default:
 			n.foreign[name] = false
@@ -438,7 +443,7 @@ func (n *node) missingFieldError(subject, name string) error {
 		subject, n.place(), name, n.typ, name, droppedField(name))
 }
 
-// place names a node in errors. The name is the same in all programs that share a schema.
+// place returns the node's name for error messages. The name is the same in all programs that share a schema.
 func (n *node) place() string {
 	if n.path == "" {
 		return "(" + n.kind.String() + ")"

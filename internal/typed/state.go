@@ -12,32 +12,34 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// A State is one replica's state, with the rules of its group. It is not safe for concurrent use.
+// A State is one replica's state, together with its group's active schema and whether the group is finalized. It is not
+// safe for concurrent use.
 type State struct {
 	codec  *Codec
 	legacy bool     // the group is not finalized
 	items  []string // the active schema; nil if there is none
 	trees  *trees
 
-	root  reflect.Value // addressable
+	root  reflect.Value // the state's value; always addressable
 	value any           // root as the application's type
 	used  bool          // root may differ from the empty state
 
 	timers []*Timers            // the Timers fields of root, in the order of Codec.timers
-	topics *statemachine.Topics // in root, or nil
+	topics *statemachine.Topics // the Topics field of root, or nil if it has none
 }
 
 // NewState returns an empty state. Until SetSchema is called, its group counts as finalized, and every field as active.
 func (c *Codec) NewState() (*State, error) {
 	s := &State{codec: c, trees: c.whole(), items: c.whole().items}
 	if s.items == nil && slices.ContainsFunc(c.calls[1:], func(s signature) bool { return s.kind == commandRoot }) {
-		return nil, errTooManyPaths // A named command would never become active.
+		return nil, errTooManyPaths // Without a schema, a named command would never become active.
 	}
 	return s, s.makeEmpty()
 }
 
 // makeEmpty sets the state to the result of encoding and restoring the empty state. A group without a schema uses the
-// encoding of 0.2.0, even if that loses a part of the empty state, because the group's entries may depend on the loss.
+// encoding of 0.2.0, even if that loses a part of the empty state, because the group's log entries were executed on the
+// state without that part.
 func (s *State) makeEmpty() error {
 	whole := &State{codec: s.codec, trees: s.codec.whole(), items: []string{}}
 	empty := clone(s.codec.empty)
@@ -46,7 +48,7 @@ func (s *State) makeEmpty() error {
 		if data, err := encode(releaseFormat, whole.trees.state.root, empty); err == nil && old.Restore(data) == nil {
 			s.setRoot(old.root)
 			return nil
-		} // After a failure, use the current format: 0.2.0 could not start with this state.
+		} // Fall back to the current format: 0.2.0 could not have started with this state.
 	}
 	whole.root = empty
 	if err := whole.reload(); err != nil {
@@ -91,8 +93,8 @@ func (s *State) Modify() any {
 	return s.value
 }
 
-// SetSchema sets the rules under which the state, or the next snapshot, was written. It fails, and changes nothing, if
-// the program would lose or misread a part of the state.
+// SetSchema sets the schema under which the current state, or the next snapshot to be restored, was written. legacy is true if
+// the group is not finalized. SetSchema fails, and changes nothing, if the program would lose or misread a part of the state.
 func (s *State) SetSchema(legacy bool, items []string) error {
 	items = activeSchema(items)
 	t, err := s.treesFor(items)
@@ -136,8 +138,9 @@ func (s *State) ChangeSchema(next []string) error {
 		}
 	}
 	if s.items == nil && s.used {
-		// The first schema gives an empty state the values that 0.2.0's encoding has lost. Whether the state is empty must
-		// follow from its content, because only some replicas may have restored it from a snapshot.
+		// Check whether the state is still empty. If so, activating the first schema restores the initial values that 0.2.0's
+		// encoding lost. Compare contents instead of trusting s.used, which Restore sets and which can therefore differ
+		// between replicas.
 		empty, err := s.codec.NewState()
 		if err = cmp.Or(err, empty.SetSchema(true, nil)); err != nil {
 			return err
@@ -192,7 +195,7 @@ func (s *State) commandDecoder(call Call, command []byte) decoder {
 	return decoder{reader: reader{data: argumentOf(call, command)}, depthMax: commandDepthMax, checked: true, closed: s.items != nil}
 }
 
-// A decoded command may take memoryBytesBase, plus memoryBytesPerByte for each byte of its encoding.
+// Decoding a command may allocate memoryBytesBase bytes, plus memoryBytesPerByte for each byte of input.
 const (
 	memoryBytesBase    = 64 << 20
 	memoryBytesPerByte = 64
@@ -200,16 +203,16 @@ const (
 
 func memoryBudget(data []byte) int64 { return memoryBytesBase + memoryBytesPerByte*int64(len(data)) }
 
-// Admit returns an error if a command, whose call AdmitName has returned, should not enter the log.
+// Admit returns an error if a command should not enter the log. call must be the result of AdmitName for that command.
 func (s *State) Admit(call Call, command []byte) error {
 	d := s.commandDecoder(call, command)
-	// The sizes of types differ between builds, so only admission may depend on them.
+	// Limit memory here, but not when executing a command: the sizes of types differ between builds, so replicas could disagree.
 	d.budget = memoryBudget(command)
 	return d.explain(d.decode(s.trees.calls[call].argument.root, reflect.New(s.codec.calls[call].argument).Elem()))
 }
 
-// DecodeCommand decodes a committed command into the zero value to which its last argument points. Every replica
-// gets the same error, unless it is a *LackError.
+// DecodeCommand decodes a committed command. into must point to a zero value of the argument's type. Every replica gets
+// the same error, except for a *LackError.
 func (s *State) DecodeCommand(call Call, command []byte, into any) error {
 	d := s.commandDecoder(call, command)
 	if s.legacy {

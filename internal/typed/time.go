@@ -10,7 +10,7 @@ import (
 	"github.com/vmihailenco/msgpack/v5/msgpcode"
 )
 
-// A time.Time is encoded as a MessagePack timestamp, which is an instant. It is always decoded in UTC and without a
+// A time.Time is encoded as a MessagePack timestamp, which has no time zone. It is always decoded in UTC and without a
 // monotonic reading, because the local zone and the monotonic clock differ between servers.
 
 var timeType = reflect.TypeFor[time.Time]()
@@ -19,8 +19,8 @@ var timeType = reflect.TypeFor[time.Time]()
 const timeKind = reflect.UnsafePointer + 1
 
 const (
-	timestampExtension = 0xff // -1
-	secondsBits        = 34   // in a timestamp of 8 bytes
+	timestampExtension = 0xff // MessagePack extension type -1
+	secondsBits        = 34   // the width of the seconds field in an 8-byte timestamp
 )
 
 var errNotUTC = errors.New("a time is not in UTC, and a snapshot would lose its zone; store t.UTC()")
@@ -47,7 +47,7 @@ func (e *encoder) time(n *node, v reflect.Value) error {
 	return nil
 }
 
-// inPlace adds the node's path to an error, if it has one.
+// inPlace prefixes err with the node's path, unless the path is empty.
 func (n *node) inPlace(err error) error {
 	if n.path == "" {
 		return err
@@ -92,7 +92,7 @@ func (d *decoder) time(v reflect.Value) error {
 	return nil
 }
 
-// hashTime hashes the instant, which is all that a snapshot keeps.
+// hashTime hashes t without its time zone and monotonic reading, which a snapshot does not keep.
 func hashTime(t time.Time) uint64 {
 	if t.IsZero() {
 		return 0

@@ -9,8 +9,8 @@ import (
 	"strings"
 )
 
-// Timers is the underlying type of oarlock.Timers. The codec stores it as a map from keys to cluster times. Copies
-// share their content, as those of a map do.
+// Timers is the underlying type of oarlock.Timers. The codec stores it as a map from keys to cluster times. As with a
+// map, copies refer to the same data.
 type Timers struct{ queue *timerQueue }
 
 var timersType = reflect.TypeFor[Timers]()
@@ -32,7 +32,7 @@ type timerQueue struct {
 type timer struct {
 	due int64
 	key string
-	set int // the position in State.timers
+	set int // the index in State.timers of the Timers that holds this timer
 }
 
 func compareTimers(a, b timer) int {
@@ -67,14 +67,15 @@ func (t *Timers) clone() Timers {
 	return Timers{&timerQueue{due: maps.Clone(t.queue.due)}}
 }
 
-// Set starts a timer, or moves it.
+// Set starts a timer, or changes its due time if it exists.
 func (t *Timers) Set(key string, due int64) {
 	q := t.content()
 	if q.due == nil {
 		q.due = map[string]int64{}
 	}
 	q.due[key] = due
-	// Drop a mostly obsolete index, or it would grow with every renewal of a long lease.
+	// Discard the heap if most of its entries are stale; earliest rebuilds it. Otherwise it would grow with every renewal
+	// of a long lease.
 	if len(q.order) > 2*len(q.due)+16 {
 		q.order = nil
 	} else if q.order != nil {
@@ -85,7 +86,7 @@ func (t *Timers) Set(key string, due int64) {
 // Stop removes a timer, if it exists.
 func (t *Timers) Stop(key string) { delete(t.content().due, key) }
 
-// Due returns the cluster time of a timer.
+// Due returns the cluster time at which a timer fires, and whether the timer exists.
 func (t *Timers) Due(key string) (due int64, ok bool) {
 	due, ok = t.content().due[key]
 	return due, ok
@@ -121,7 +122,8 @@ type timersField struct {
 	index        int
 }
 
-// timersFields returns the timers of a state. Their order is the same in programs that reorder or rename fields.
+// timersFields returns the Timers fields of a state type. It sorts them by stored name, so reordering or renaming fields
+// does not change the order.
 func timersFields(root reflect.Type) (fields []timersField) {
 	if root.Kind() != reflect.Struct {
 		return nil
@@ -153,7 +155,7 @@ func (s *State) activeTimers(yield func(int, *Timers) bool) {
 	}
 }
 
-// NextDue returns the cluster time of the next timer.
+// NextDue returns the cluster time at which the next timer fires. ok is false if there is no timer.
 func (s *State) NextDue() (due int64, ok bool) {
 	for _, t := range s.activeTimers {
 		if first, has := t.earliest(); has && (!ok || first.due < due) {
@@ -164,7 +166,7 @@ func (s *State) NextDue() (due int64, ok bool) {
 }
 
 // Expire removes the timers that are due, and calls fire for each. The first argument of fire is a position in
-// TimersFields. A timer that fire sets waits for a later time, so Expire always ends.
+// TimersFields. If fire sets a timer that is already due, the timer is postponed to now+1, so Expire always terminates.
 func (s *State) Expire(now int64, fire func(field int, key string)) {
 	var due []timer
 	for i, t := range s.activeTimers {
@@ -173,7 +175,7 @@ func (s *State) Expire(now int64, fire func(field int, key string)) {
 			t.Stop(first.key)
 		}
 	}
-	for _, x := range due { // Put the timers back, so that the functions of earlier ones can see, move or stop them.
+	for _, x := range due { // Put the timers back, so that fire can see, reschedule or stop the later ones.
 		s.timers[x.set].Set(x.key, x.due)
 	}
 	slices.SortFunc(due, compareTimers)

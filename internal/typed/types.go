@@ -12,7 +12,7 @@ import (
 
 // typeChecker rejects types that MessagePack would silently encode only in part.
 type typeChecker struct {
-	allowsPointers bool // Whether nested pointers are allowed. They are in commands, but not in the state.
+	allowsPointers bool // Whether nested pointers are allowed: true for commands, false for the state.
 	seen           map[reflect.Type]bool
 	root           reflect.Type
 }
@@ -113,7 +113,7 @@ const tagKey = "oarlock"
 
 func isNoName(name string) bool { return !token.IsIdentifier(name) }
 
-// storedName returns a field's name in encodings and in the schema. A renamed field keeps its first name there, so
+// storedName returns a field's name in encodings and in the schema. A renamed field keeps its original name there, so
 // programs from before and after the renaming exchange the same bytes.
 func storedName(f reflect.StructField) string {
 	if name, ok := strings.CutPrefix(f.Tag.Get(tagKey), "was="); ok {
@@ -139,12 +139,12 @@ func isBytes(t reflect.Type) bool {
 	return (t.Kind() == reflect.Slice || t.Kind() == reflect.Array) && t.Elem().Kind() == reflect.Uint8
 }
 
-// layout holds the fields of a struct as the library sees them. It writes the fields of an embedded struct as if they
-// belonged to the outer one.
+// layout holds the fields of a struct as the msgpack library sees them. The library writes the fields of an embedded
+// struct as if they belonged to the outer one.
 type layout struct {
-	direct  []*field          // as declared
-	flat    []*field          // as the library writes them
-	byName  map[string]*field // as the library reads them: the flat fields, and embedded structs under their own names
+	direct  []*field          // the fields as declared in Go
+	flat    []*field          // the fields that msgpack writes, with embedded structs inlined
+	byName  map[string]*field // the names that msgpack accepts: those in flat, and those of embedded structs
 	dropped []string
 }
 
@@ -172,7 +172,8 @@ func layoutOf(t reflect.Type, outer ...reflect.Type) layout {
 	return l
 }
 
-// inline adds the fields of an embedded struct, unless one of their names is taken.
+// inline adds the fields of an embedded struct to l, unless one of their names is already in use. It reports whether it
+// added them.
 func (l *layout) inline(embedded *field, outer []reflect.Type) bool {
 	t := embedded.typ
 	if t.Kind() == reflect.Pointer {
@@ -194,8 +195,9 @@ func (l *layout) inline(embedded *field, outer []reflect.Type) bool {
 	return true
 }
 
-// lossless returns the fields to write so that each one is read back. If a later field shadows a flat one, the library
-// would read both values into the later field. Embedded structs are then written under their own names.
+// lossless returns the fields to encode so that decoding restores all of them. That is normally l.flat. But if a later
+// field shadows an inlined one, msgpack would decode both values into the later field, so lossless returns l.direct,
+// which keeps embedded structs nested.
 func (l layout) lossless() []*field {
 	if l.hasShadowedField() {
 		return l.direct

@@ -6,10 +6,10 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Beat is the notice that two servers with several groups exchange in every heartbeat interval (decision 82). Its times
-// are running times: each server counts them from its start, and leaves out its pauses.
+// Beat is the notice that two servers with several groups exchange in every heartbeat interval (decision 82). Its
+// timestamps use a server's running time: the time since the server started, excluding periods when it was paused.
 type Beat struct {
-	Run     uint64        `msgpack:"run"`     // a random number for the sender's process run
+	Run     uint64        `msgpack:"run"`     // a random id that changes each time the sender restarts
 	Epoch   uint64        `msgpack:"epoch"`   // changes when the sender resets the link
 	Time    time.Duration `msgpack:"time"`    // the sender's running time
 	Timeout time.Duration `msgpack:"timeout"` // the sender's shortest election timeout
@@ -20,15 +20,16 @@ type Beat struct {
 	AckTime  time.Duration `msgpack:"ack_time"`
 	AckItems uint64        `msgpack:"ack_items,omitempty"`
 
-	// Items holds the oldest items that are not acknowledged, and First is the number of items before them.
+	// Items holds the oldest unacknowledged BeatItems, encoded. First is the number of items that were sent before them.
 	First uint64 `msgpack:"first,omitempty"`
 	Items []byte `msgpack:"items,omitempty"`
 }
 
-// BeatItem is a sleep item, which creates a bond between two replicas of a group, or a wake item, which ends one.
+// BeatItem is a per-group record in a Beat. A sleep item creates a bond, which lets a leader and a follower rely on beats
+// instead of heartbeats. A wake item ends the bond.
 type BeatItem struct {
 	Group raft.GroupID
-	Bond  uint64    // the leader's number for the bond
+	Bond  uint64    // the id that the leader assigned to the bond
 	Term  raft.Term // zero in a wake item, which has none of the following fields
 
 	Round       raft.Round
@@ -36,7 +37,7 @@ type BeatItem struct {
 	Full        bool
 	Priority    uint8
 	ClusterTime int64
-	Time        time.Duration // the sender's running time at that cluster time
+	Time        time.Duration // the sender's running time (see Beat) that corresponds to ClusterTime
 }
 
 const (

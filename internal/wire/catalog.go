@@ -2,14 +2,14 @@ package wire
 
 import "github.com/oarlock/oarlock/raft"
 
-// CatalogGroup is the id of the catalog's group. Once a cluster has a catalog, all ids from here on belong to it.
+// CatalogGroup is the id of the catalog's group. Once a cluster has a catalog, all higher group ids are reserved for its shards.
 const CatalogGroup raft.GroupID = 1 << 40
 
 // CatalogMark is the part of the default group's Rules that says which catalog the cluster has (decision 86).
 type CatalogMark struct {
-	Cluster raft.ClusterID // differs from the server's cluster after a restore
+	Cluster raft.ClusterID // the cluster that the catalog belongs to; after a restore, still the old cluster
 	Founder raft.StoreID   // the one store that bootstraps the catalog
-	Active  bool           // the catalog has reached all voters; until then it is empty, and another may replace it
+	Active  bool           // the catalog has reached all voters; until then it is empty and can be replaced
 }
 
 // IsZero reports whether no catalog was ever requested.
@@ -28,10 +28,10 @@ func (p Position) Before(o Position) bool {
 	return p.Term < o.Term || p.Term == o.Term && p.Index < o.Index
 }
 
-// PlacedReplica is what the placement of shards knows of this server's replica of a group.
+// PlacedReplica describes this server's replica of a group to the code that places shards.
 type PlacedReplica struct {
 	Stored bool // the replica is not open, and its log says that this server is a member
-	Open   bool // the remaining fields are set only if this one is
+	Open   bool // the replica is open; if false, the remaining fields are unset
 
 	Stopped    bool
 	Status     raft.Status

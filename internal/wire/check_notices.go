@@ -7,14 +7,14 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// CheckNotice is a notice of the state checks. Exactly one field is set.
+// CheckNotice is a message that replicas exchange to compare their states. Exactly one field is set.
 type CheckNotice struct {
 	Request *CheckRequest `msgpack:"request,omitempty"` // from the leader
 	Reply   *CheckReply   `msgpack:"reply,omitempty"`   // to the leader
 	Wanted  *CheckWanted  `msgpack:"wanted,omitempty"`  // to the leader
 }
 
-// CheckID identifies one check of a group, and orders it among the others.
+// CheckID identifies one state check of a group. Later checks have higher ids.
 type CheckID struct {
 	Term     raft.Term `msgpack:"term"`
 	Sequence uint64    `msgpack:"sequence"`
@@ -25,12 +25,13 @@ func (id CheckID) Compare(other CheckID) int {
 	return cmp.Or(cmp.Compare(id.Term, other.Term), cmp.Compare(id.Sequence, other.Sequence))
 }
 
-// CheckRequest names the index of a check. The leader repeats it with the reports that it has collected.
+// CheckRequest asks a replica to report on its state at a log index. The leader resends the request with the reports that
+// it has collected so far.
 type CheckRequest struct {
 	ID    CheckID    `msgpack:"id"`
 	Index raft.Index `msgpack:"index"`
 	Hash  bool       `msgpack:"hash,omitempty"` // the reports should contain state hashes
-	// Action is set if an operator has requested the check. Hashing then has no time budget.
+	// Action is set if an operator has requested the check. Hashing then is not limited by the time budget.
 	Action  CheckAction   `msgpack:"action,omitempty"`
 	Reports []CheckReport `msgpack:"reports,omitempty"`
 }
@@ -38,8 +39,8 @@ type CheckRequest struct {
 // CheckReply answers a CheckRequest.
 type CheckReply struct {
 	ID     CheckID      `msgpack:"id"`
-	Report *CheckReport `msgpack:"report,omitempty"` // nil if it is not ready, or if the leader already has it
-	Seen   int          `msgpack:"seen,omitempty"`   // the number of reports in the request
+	Report *CheckReport `msgpack:"report,omitempty"` // nil if the report is not ready, or if the leader already has it
+	Seen   int          `msgpack:"seen,omitempty"`   // the number of reports in the request that this reply answers
 }
 
 // CheckWanted asks the leader for a check. If Snapshot is not zero, it asks instead for a snapshot that covers that
@@ -63,25 +64,27 @@ func (r CheckReplica) Compare(other CheckReplica) int {
 type CheckReport struct {
 	Replica CheckReplica `msgpack:"replica"`
 	Build   uint64       `msgpack:"build"`
-	// Missed says why the replica has not examined its state at the index. Retry means that another check is likely to
-	// succeed where this one, or its saving of the state, has failed.
+	// Missed is the reason why the replica did not examine its state at the index. Retry is true if examining or saving the
+	// state failed, but is likely to succeed in another check.
 	Missed string `msgpack:"missed,omitempty"`
 	Retry  bool   `msgpack:"retry,omitempty"`
 
 	Hashed    bool   `msgpack:"hashed,omitempty"`
 	StateHash uint64 `msgpack:"state_hash,omitempty"`
-	// Declared means that a schema or a declared version defines the state hash, so other builds compute the same one.
+	// Declared means that a schema or a declared version defines the state hash, so other builds compute the same hash.
 	Declared      bool  `msgpack:"declared,omitempty"`
-	HashDeferred  bool  `msgpack:"hash_deferred,omitempty"` // the time budget did not allow the requested hash
-	HashWaitNanos int64 `msgpack:"hash_wait,omitempty"`     // how long until the budget allows the next one
+	HashDeferred  bool  `msgpack:"hash_deferred,omitempty"` // the requested hash was skipped, because the time budget for hashing is used up
+	HashWaitNanos int64 `msgpack:"hash_wait,omitempty"`     // how long until the time budget allows the next state hash
 
-	// Marks are running sums of results, sorted by index. The replica has executed all entries between them.
+	// Marks are running sums of the hashes of command results, sorted by index. The replica has executed all entries
+	// between the first and the last mark.
 	Marks []CheckMark `msgpack:"marks,omitempty"`
-	// Results are the differences of results that the replica knows. No later check could find them again.
+	// Results lists the pairs of replicas that this replica knows to have returned different results. They are passed on
+	// because a later check cannot detect these past differences.
 	Results   []CheckPair `msgpack:"results,omitempty"`
-	Dismissed raft.Index  `msgpack:"dismissed,omitempty"` // differences of results up to here were dismissed
-	Replaced  raft.Index  `msgpack:"replaced,omitempty"`  // the index of the state that last replaced this replica's
-	Restore   raft.Index  `msgpack:"restore,omitempty"`   // a snapshot that the replica restored with another hash
+	Dismissed raft.Index  `msgpack:"dismissed,omitempty"` // the index up to which an operator has dismissed differences in results
+	Replaced  raft.Index  `msgpack:"replaced,omitempty"`  // the index of the snapshot that last replaced this replica's state
+	Restore   raft.Index  `msgpack:"restore,omitempty"`   // the index of a snapshot whose state hash changed when the replica restored it
 
 	Quarantined bool   `msgpack:"quarantined,omitempty"`
 	Released    bool   `msgpack:"released,omitempty"`
@@ -96,11 +99,11 @@ type CheckMark struct {
 	Sum   uint64     `msgpack:"sum"`
 }
 
-// CheckRange locates a difference. It is zero if there is none.
+// CheckRange is the range of log entries in which two replicas differed. It is zero if they did not differ.
 type CheckRange struct {
 	After   raft.Index `msgpack:"after"`   // the replicas agreed at this entry
-	Through raft.Index `msgpack:"through"` // they first differed at this one
-	Latest  raft.Index `msgpack:"latest"`  // they last differed at this one
+	Through raft.Index `msgpack:"through"` // the first index at which the replicas were found to differ
+	Latest  raft.Index `msgpack:"latest"`  // the latest index at which the replicas were found to differ
 }
 
 // CheckPair is what the checks have shown about two replicas. A is ordered before B.
@@ -110,14 +113,14 @@ type CheckPair struct {
 	State   CheckRange   `msgpack:"state"`
 	Results CheckRange   `msgpack:"results"`
 
-	StateCheck      CheckID    `msgpack:"state_check"`      // the latest check that compared their states
-	StateAgreed     raft.Index `msgpack:"state_agreed"`     // the latest index at which their states were equal
+	StateCheck      CheckID    `msgpack:"state_check"`      // the latest check that compared the states of A and B
+	StateAgreed     raft.Index `msgpack:"state_agreed"`     // the latest index at which the states of A and B were equal
 	ResultsCompared raft.Index `msgpack:"results_compared"` // the end of the latest range of results that was compared
 }
 
 // CheckRecord is the local record in which a replica keeps the findings of the checks across restarts.
 type CheckRecord struct {
-	Store raft.StoreID `msgpack:"store"` // a record of another store is ignored
+	Store raft.StoreID `msgpack:"store"` // the store that wrote the record; any other store ignores it
 	// Quarantine is the index of the check that caused the quarantine, or zero.
 	Quarantine raft.Index  `msgpack:"quarantine"`
 	Released   bool        `msgpack:"released"`
@@ -127,7 +130,8 @@ type CheckRecord struct {
 	Restore    raft.Index  `msgpack:"restore"`
 }
 
-// SnapshotHash is the state hash that a replica had when it captured a snapshot. A local record lists the latest ones.
+// SnapshotHash is the state hash that a replica had when it captured a snapshot. The replica keeps the hashes of its
+// latest snapshots in a local record.
 type SnapshotHash struct {
 	Index    raft.Index `msgpack:"index"`
 	Size     int64      `msgpack:"size"`

@@ -8,7 +8,7 @@ import (
 )
 
 // ErrQuarantined means that a replica refuses a request because its state differs from that of the majority. It has no
-// code of its own. It always comes with an error that makes every client, old ones included, try another server.
+// wire code, so it is always combined with a second error that makes every client, old ones included, try another server.
 var ErrQuarantined = errors.New("this server is quarantined")
 
 // CheckAction selects what a requested state check does besides comparing the replicas.
@@ -16,12 +16,12 @@ type CheckAction string
 
 // The values of CheckAction.
 const (
-	// CheckNow only compares.
+	// CheckNow compares the replicas and does nothing else.
 	CheckNow CheckAction = "now"
 	// CheckSave also makes every replica save its state at the checked index.
 	CheckSave CheckAction = "save"
-	// CheckDismiss first ends the reports of all differences of results and of restored snapshots. Such differences
-	// lie in the past, so no later check can end them.
+	// CheckDismiss clears all reported DifferenceResults and DifferenceRestore findings before comparing. These describe
+	// past events, so a later successful check cannot clear them.
 	CheckDismiss CheckAction = "dismiss"
 )
 
@@ -33,7 +33,7 @@ func (a CheckAction) Validate() error {
 	return nil
 }
 
-// DifferenceKind says what differs.
+// DifferenceKind is the kind of mismatch that a state check has found.
 type DifferenceKind string
 
 // The values of DifferenceKind.
@@ -42,19 +42,19 @@ const (
 	DifferenceState DifferenceKind = "state"
 	// DifferenceResults means that replicas have returned different results for the same commands.
 	DifferenceResults DifferenceKind = "results"
-	// DifferenceRestore means that a restored snapshot had another state hash than the state that was captured.
+	// DifferenceRestore means that the state hash after restoring a snapshot differed from the hash when the snapshot was taken.
 	DifferenceRestore DifferenceKind = "restore"
 )
 
 // Difference is a difference that the state checks have found.
 type Difference struct {
 	Kind DifferenceKind `msgpack:"kind"`
-	// Servers differ from Others. If no server stands out, for example because all differ from each other, Servers
-	// lists all of them and Others is empty.
+	// Servers lists the servers that deviate, and Others the servers that they differ from. If the deviating servers cannot
+	// be identified, for example because all differ from each other, Servers lists all of them and Others is empty.
 	Servers []raft.ServerID `msgpack:"servers"`
 	Others  []raft.ServerID `msgpack:"others"`
-	// The difference first arose in one of the entries from First to Last, both included, or outside the log in that
-	// time. For DifferenceRestore, both are the index of the snapshot.
+	// First and Last bound, inclusively, the log entries during which the difference arose. The cause is one of these
+	// entries, or a change that bypassed the log in that period. For DifferenceRestore, both are the index of the snapshot.
 	First raft.Index `msgpack:"first"`
 	Last  raft.Index `msgpack:"last"`
 	Text  string     `msgpack:"text"` // a description for the operator, with the next step
@@ -63,17 +63,17 @@ type Difference struct {
 // CheckStatus is what one replica knows from the state checks of its group.
 type CheckStatus struct {
 	Index      raft.Index `msgpack:"index"`       // the latest index at which this replica took part in a check
-	StateIndex raft.Index `msgpack:"state_index"` // the latest index at which its state hash was compared with another
+	StateIndex raft.Index `msgpack:"state_index"` // the latest index at which this replica's state hash was compared with a peer's
 	Checks     uint64     `msgpack:"checks"`      // checks that this replica has taken part in since it started
-	Found      uint64     `msgpack:"found"`       // differences that it has reported since it started
-	HashNanos  int64      `msgpack:"hash_nanos"`  // time that it has spent in StateHash since it started
+	Found      uint64     `msgpack:"found"`       // the number of differences that this replica has reported since it started
+	HashNanos  int64      `msgpack:"hash_nanos"`  // time that this replica has spent in StateHash since it started
 	Build      uint64     `msgpack:"build"`       // the hash of this server's program
 
 	// Differences lists the current differences between any replicas of the group, at most one of each kind.
 	Differences []Difference `msgpack:"differences"`
 
 	Quarantined bool `msgpack:"quarantined"`
-	Released    bool `msgpack:"released"`  // an operator has ended the quarantine, and no check has agreed since
+	Released    bool `msgpack:"released"`  // an operator ended the quarantine, and the replica has not passed a check since
 	Replacing   bool `msgpack:"replacing"` // the state is being replaced with the leader's
 }
 
@@ -82,11 +82,10 @@ type CheckOutcome string
 
 // The values of CheckOutcome.
 const (
-	// OutcomeAgrees means that no difference names the replica, and that its state hash equals that of another
-	// replica. For a state machine without a state hash, its results were compared instead. The only member of a group
-	// also agrees.
+	// OutcomeAgrees means that the replica is not listed as differing, and that its state hash equals that of another replica. For
+	// a state machine without a state hash, its results were compared instead. The only member of a group also agrees.
 	OutcomeAgrees CheckOutcome = "agrees"
-	// OutcomeDiffers means that a difference names the replica.
+	// OutcomeDiffers means that a Difference lists the replica as differing.
 	OutcomeDiffers CheckOutcome = "differs"
 	// OutcomeNotCompared means that the replica answered, but could not be compared with any other.
 	OutcomeNotCompared CheckOutcome = "not_compared"
@@ -94,7 +93,7 @@ const (
 	OutcomeNoAnswer CheckOutcome = "no_answer"
 )
 
-// ReplicaCheck is one replica's part in a CheckResult.
+// ReplicaCheck is the result of a state check for one replica.
 type ReplicaCheck struct {
 	Server  raft.ServerID `msgpack:"server"`
 	Voter   bool          `msgpack:"voter"`
@@ -104,7 +103,7 @@ type ReplicaCheck struct {
 	Build       uint64 `msgpack:"build"`
 	Hashed      bool   `msgpack:"hashed"` // StateHash is set
 	StateHash   uint64 `msgpack:"state_hash"`
-	Quarantined bool   `msgpack:"quarantined"` // it is quarantined after this check
+	Quarantined bool   `msgpack:"quarantined"` // the replica is quarantined after this check
 
 	Saved     bool   `msgpack:"saved"`      // with CheckSave: the server holds its state at the checked index
 	SaveError string `msgpack:"save_error"` // with CheckSave: why a server that answered has not saved its state
@@ -131,7 +130,7 @@ func (r CheckResult) Agrees() bool {
 // Replacement is the result of replacing a replica's state.
 type Replacement struct {
 	From      raft.ServerID `msgpack:"from"`       // the server whose state was copied
-	Index     raft.Index    `msgpack:"index"`      // the index of that state
+	Index     raft.Index    `msgpack:"index"`      // the log index of the copied state
 	KeptIndex raft.Index    `msgpack:"kept_index"` // the index of the old state, which the server keeps
 }
 

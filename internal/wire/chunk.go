@@ -39,7 +39,7 @@ func AppendChunkRequest(dst []byte, r ChunkRequest) []byte {
 	return endFrame(dst, at, FrameChunkRequest, 0)
 }
 
-// DecodeChunkRequest reads a frame of that type. Errors match ErrMalformed.
+// DecodeChunkRequest reads a FrameChunkRequest frame. Errors match ErrMalformed.
 func DecodeChunkRequest(f Frame) (ChunkRequest, error) {
 	c := cursor{b: f.Head}
 	c.array(4)
@@ -54,7 +54,7 @@ func DecodeChunkRequest(f Frame) (ChunkRequest, error) {
 }
 
 // AppendChunk appends a chunk's frame without its body: [id, offset, last, CRC32C of the body]. The caller sends the
-// body, c.Bytes, next.
+// body, chunk.Bytes, next.
 func AppendChunk(dst []byte, chunk Chunk) []byte {
 	at := len(dst)
 	dst = appendUint(appendArray(beginFrame(dst), 4), chunk.ID)
@@ -80,7 +80,7 @@ func DecodeChunk(f Frame) (Chunk, error) {
 	return chunk, nil
 }
 
-// AppendChunkRefusal appends a whole frame: [id, reason]. A long reason is cut.
+// AppendChunkRefusal appends a whole frame: [id, reason]. A long reason is truncated.
 func AppendChunkRefusal(dst []byte, r ChunkRefusal) []byte {
 	at := len(dst)
 	dst = appendUint(appendArray(beginFrame(dst), 2), r.ID)
@@ -88,7 +88,7 @@ func AppendChunkRefusal(dst []byte, r ChunkRefusal) []byte {
 	return endFrame(dst, at, FrameChunkRefusal, 0)
 }
 
-// DecodeChunkRefusal reads a frame of that type. Errors match ErrMalformed.
+// DecodeChunkRefusal reads a FrameChunkRefusal frame. Errors match ErrMalformed.
 func DecodeChunkRefusal(f Frame) (ChunkRefusal, error) {
 	c := cursor{b: f.Head}
 	c.array(2)

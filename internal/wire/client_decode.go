@@ -162,7 +162,7 @@ func (c *rpcCursor) uint() uint64 {
 		}
 		return rpcReadUint(c.take(t))
 	}
-	// Some libraries write small positive numbers in the signed forms.
+	// Accept a signed encoding of a non-negative value: some libraries write small positive numbers that way.
 	if t.kind == rpcNegative && t.headerBytes == 1 && c.b[1] < 0x80 {
 		return rpcReadUint(c.take(t))
 	}
@@ -179,7 +179,7 @@ func (c *rpcCursor) uint32() uint32 {
 	return uint32(v)
 }
 
-// bytes reads a bin or str value. Old MessagePack libraries have no bin type.
+// bytes reads a bin or str value. It accepts str because old MessagePack libraries have no bin type.
 func (c *rpcCursor) bytes() []byte {
 	t := c.peekToken()
 	if t.kind != rpcString {

@@ -15,7 +15,7 @@ type ClientMember struct {
 	Address string `msgpack:"address"`
 }
 
-// ClientMembership is the result of members and change_membership: a membership and the index of its log entry.
+// ClientMembership is the result of the members and change_membership methods: a membership and the index of its log entry.
 type ClientMembership struct {
 	Index          uint64         `msgpack:"index"`
 	Voters         []ClientMember `msgpack:"voters"`
@@ -29,7 +29,7 @@ type ClientMembership struct {
 type ClientPlan struct {
 	From      ClientMembership   `msgpack:"from"`
 	Committed bool               `msgpack:"committed"`
-	Stages    []ClientMembership `msgpack:"stages"` // without an index
+	Stages    []ClientMembership `msgpack:"stages"` // the memberships that the change passes through; their Index is 0
 	Members   []ClientPlanMember `msgpack:"members"`
 	Before    int64              `msgpack:"before"`
 	During    int64              `msgpack:"during"`
@@ -47,7 +47,7 @@ type ClientPlanMember struct {
 	WillVote  bool         `msgpack:"will_vote"`
 	WillLearn bool         `msgpack:"will_learn"`
 	Heard     bool         `msgpack:"heard"`
-	Silent    int64        `msgpack:"silent"` // nanoseconds since its last response; negative if there was none
+	Silent    int64        `msgpack:"silent"` // nanoseconds since the server last responded; negative if it never has
 	Behind    uint64       `msgpack:"behind"`
 }
 
@@ -74,7 +74,7 @@ func ClientMembershipOf(at raft.MembershipAt) ClientMembership {
 	}
 }
 
-// MembershipAt reads what ClientMembershipOf made. Errors match ErrMalformed.
+// MembershipAt converts a membership back from its wire form. Errors match ErrMalformed.
 func (m ClientMembership) MembershipAt() (at raft.MembershipAt, err error) {
 	at.Index = raft.Index(m.Index)
 	for _, part := range []struct {
@@ -132,7 +132,7 @@ func ClientPlanOf(p raft.MembershipPlan, refused error) ClientPlan {
 	return c
 }
 
-// Plan reads what ClientPlanOf made. Errors match ErrMalformed.
+// Plan converts a plan back from its wire form. Errors match ErrMalformed.
 func (c ClientPlan) Plan() (p raft.MembershipPlan, err error) {
 	p = raft.MembershipPlan{Committed: c.Committed, Before: int(c.Before), During: int(c.During), After: int(c.After)}
 	if p.From, err = c.From.MembershipAt(); err != nil {
@@ -195,7 +195,7 @@ func AppendClientChange(buf []byte, c raft.MembershipChange) []byte {
 		}
 		if address := change.Member.Address; utf8.ValidString(address) {
 			buf = rpcAppendText(buf, address)
-		} else { // a repaired address would be a different address
+		} else { // Send raw bytes, because replacing the invalid UTF-8 would change the address.
 			buf = rpcAppendBytes(buf, []byte(address))
 		}
 	}

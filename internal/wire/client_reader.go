@@ -16,7 +16,8 @@ const (
 	clientShareMax = clientChunkMax / 4
 	// clientReuseMax is the largest buffer that is reused. A longer message gets a buffer of its own.
 	clientReuseMax = 2 * clientChunkMax
-	// clientReadBytesMin is the least free space in a buffer that is worth another read.
+	// clientReadBytesMin is the free space that a buffer should have before a read. With less, Fill compacts or replaces
+	// the buffer.
 	clientReadBytesMin = 512
 	// clientEmptyReadsMax is how many consecutive reads may return no data and no error before Fill gives up.
 	clientEmptyReadsMax = 100
@@ -91,7 +92,7 @@ func (s *messageScanner) minLength() int {
 //	}
 type ClientReader struct {
 	r          io.Reader
-	buf        []byte // buf[start:end] was read and not returned
+	buf        []byte // buf[start:end] has been read, but not yet returned by Buffered
 	start      int
 	end        int
 	bytesMax   int
@@ -139,13 +140,13 @@ func (r *ClientReader) Keep(part []byte) []byte {
 	return part
 }
 
-// Partial returns how many bytes of an unfinished message are held.
+// Partial returns how many bytes of an unfinished message are buffered.
 func (r *ClientReader) Partial() int { return r.end - r.start }
 
 // Rest returns the buffered bytes of an unfinished message. They are valid until the next Fill.
 func (r *ClientReader) Rest() []byte { return r.buf[r.start:r.end] }
 
-// Fill reads once from the connection. Its error is the connection's; io.EOF in the middle of a message is
+// Fill reads once from the connection, and returns any read error. It turns io.EOF in the middle of a message into
 // io.ErrUnexpectedEOF.
 func (r *ClientReader) Fill() error {
 	r.ensureCapacity()

@@ -17,22 +17,22 @@ type Method uint8
 // The methods, each with its parameters.
 const (
 	MethodHello        Method = 1  // version, cluster id or nil
-	MethodPropose      Method = 2  // group, session, sequence, floor, command, and true or nothing
+	MethodPropose      Method = 2  // group, session, sequence, floor, command, optional true to request the index
 	MethodQuery        Method = 3  // group, query, consistency: an integer or an array
 	MethodSessionOpen  Method = 4  // group
 	MethodSessionClose Method = 5  // group, session
 	MethodSessionKeep  Method = 6  // group, session
-	MethodBarrier      Method = 7  // group, and the fields of Seen or nothing
+	MethodBarrier      Method = 7  // group, optionally followed by the fields of Seen
 	MethodStatus       Method = 8  // group, or nil for all
 	MethodMembers      Method = 9  // group
-	MethodPing         Method = 10 // none
+	MethodPing         Method = 10 // no parameters
 
 	MethodChangeMembership   Method = 11 // group, changes, from, forced, cancel
 	MethodPlanMembership     Method = 12 // as MethodChangeMembership
 	MethodTransferLeadership Method = 13 // group, server
 	MethodStepDown           Method = 14 // group
 
-	MethodBackupOpen Method = 15 // group, whether with history
+	MethodBackupOpen Method = 15 // group, history: a boolean
 	MethodBackupRead Method = 16 // group, backup, offset
 
 	MethodSnapshot Method = 17 // group
@@ -56,10 +56,10 @@ const (
 	MethodFeedSnapshot     Method = 31 // group, lowest index
 	MethodFeedSnapshotRead Method = 32 // as MethodBackupRead
 
-	MethodStatusPage Method = 40 // the lowest group id
+	MethodStatusPage Method = 40 // the lowest group id to include in the page
 )
 
-// MethodLast is the highest method.
+// MethodLast is the highest method number.
 const MethodLast = MethodStatusPage
 
 var methodNames = [...]string{
@@ -109,7 +109,8 @@ func methodOf(name []byte) (Method, bool) {
 	return 0, false
 }
 
-// consistencyParams is the length of a consistency array: level, maximum age in nanoseconds, minimum index, and any.
+// consistencyParams is the length of a consistency array: level, maximum age in nanoseconds, minimum index, and the flag
+// ClientRequest.Any.
 const consistencyParams = 4
 
 // ClientRequest is one request of a client: [0, id, method, params]. The Method constants list each method's fields.
@@ -118,8 +119,8 @@ type ClientRequest struct {
 	Notification bool   // sent as [2, method, params]: wants no response
 	Method       Method
 
-	Group    raft.GroupID // zero in status: all groups
-	Session  uint64       // zero in propose: no session
+	Group    raft.GroupID // in a status request, zero means all groups
+	Session  uint64       // in a propose request, zero means no session
 	Sequence uint64
 	Floor    uint64
 	// Body is the command, the query, or the output of AppendClientChange. In a parsed request, it shares memory with
@@ -127,20 +128,20 @@ type ClientRequest struct {
 	Body   []byte
 	Change *raft.MembershipChange // parsed from Body
 	To     raft.ServerID          // target of a leadership transfer; zero: the leader chooses
-	// Consistency is what the answer of a query has to reflect.
+	// Consistency says how up to date the answer to a query must be.
 	Consistency raft.Consistency
 	// Any lets any server answer a query. Without it, servers other than the leader answer only Stale queries.
 	Any bool
 	// Indexed asks for the log index along with the result of propose or query. It also selects the array form of a
 	// query's consistency. The integer form can express only Linearizable and Stale, and cannot express Any.
 	Indexed bool
-	Seen    Seen   // for a barrier
+	Seen    Seen   // for a barrier: what the client has already seen of the group's history
 	WaitID  uint32 // the wait request to cancel
 	Version uint64
-	Cluster raft.ClusterID // zero: the client does not care
+	Cluster raft.ClusterID // for hello: the expected cluster id; zero accepts any cluster
 	// History asks for a backup from which earlier states can be restored as well.
 	History bool
-	Backup  uint64 // the number of an open backup
+	Backup  uint64 // the id of an open backup, as returned by backup_open
 	Offset  uint64 // offset in the backup of the part to read
 	// BackupIndex is the last entry of a stored backup, and BackupTime is its time in nanoseconds since 1970.
 	BackupIndex raft.Index
@@ -150,8 +151,8 @@ type ClientRequest struct {
 
 	Upgrade UpgradeAction
 	Check   CheckAction
-	Saved   raft.Index // the index of a saved state; zero: the state that the latest replacement has kept
-	Force   bool       // replace a state even if no check has shown that the leader has the majority's
+	Saved   raft.Index // the index of a saved state; zero: the old state that the last replace_state kept
+	Force   bool       // replace the state even if no check has shown that the leader agrees with the majority
 }
 
 // AppendClientRequest appends the request in its encoded form. A caller that reuses buf allocates nothing.
@@ -374,7 +375,7 @@ func (r *ClientRequest) parseHello(c *rpcCursor) error {
 	return nil
 }
 
-// parseConsistency reads the consistency of a query in either form.
+// parseConsistency reads the consistency of a query as either an integer or an array.
 func (r *ClientRequest) parseConsistency(c *rpcCursor) error {
 	if c.peekToken().kind != rpcArray {
 		level := c.uint()

@@ -15,15 +15,15 @@ type ClientResponse struct {
 	Notification bool
 	// Err is nil, a *NotLeaderError, a *NotYetError, a *feed.GoneError or a *RemoteError.
 	Err error
-	// Index is the log index that an error of ClassResult reflects, or 0 if the server did not report one.
+	// Index is the log index of the state that produced an error of ClassResult, or 0 if the server did not report it.
 	Index raft.Index
 	// Result is the encoded result, one MessagePack value. It shares memory with the message.
 	Result []byte
 	// DroppedBytes is the size of a successful response whose result ResponseReader discarded, and otherwise 0. Result
 	// is then empty. If the request asked for an index, Index holds it.
 	DroppedBytes int64
-	// IsLocal marks the response to a LocalProposal. Result is then the command's result itself, and Index and
-	// LocalInexact are what ClientIndexed and ClientInexact return.
+	// IsLocal is true for the response to a LocalProposal. Result then holds the command's result unencoded, ClientIndexed
+	// returns Index, and ClientInexact returns LocalInexact.
 	IsLocal, LocalInexact bool
 }
 
@@ -39,7 +39,8 @@ func AppendClientBytes(buf []byte, id uint32, result []byte) []byte {
 	return rpcAppendBytes(appendResponseHead(buf, id), result)
 }
 
-// AppendClientBytesHead appends what AppendClientBytes puts in front of a result of size bytes, which is to follow.
+// AppendClientBytesHead is like AppendClientBytes, but omits the result. The caller must send the result, of the given
+// size, next.
 func AppendClientBytesHead(buf []byte, id uint32, size int) []byte {
 	return raft.AppendEntryHeader(appendResponseHead(buf, id), size)
 }
@@ -49,12 +50,14 @@ func AppendClientIndexed(buf []byte, id uint32, index raft.Index, result []byte)
 	return append(AppendClientIndexedHead(buf, id, index, len(result)), result...)
 }
 
-// AppendClientIndexedHead appends what AppendClientIndexed puts in front of a result of size bytes, which is to follow.
+// AppendClientIndexedHead is like AppendClientIndexed, but omits the result. The caller must send the result, of the
+// given size, next.
 func AppendClientIndexedHead(buf []byte, id uint32, index raft.Index, size int) []byte {
 	return raft.AppendEntryHeader(appendUint(appendArray(appendResponseHead(buf, id), 2), uint64(index)), size)
 }
 
-// AppendClientInexact is like AppendClientIndexed, for a retry whose execution was at an unknown earlier index.
+// AppendClientInexact is like AppendClientIndexed, but marks index as inexact: the command is a retry, and was executed
+// at an unknown earlier index.
 func AppendClientInexact(buf []byte, id uint32, index raft.Index, result []byte) []byte {
 	return appendBool(rpcAppendBytes(appendUint(appendArray(appendResponseHead(buf, id), 3), uint64(index)), result), false)
 }
@@ -81,12 +84,14 @@ func AppendClientTrue(buf []byte, id uint32) []byte {
 // ClientSession is the result of session_open, an array.
 type ClientSession struct {
 	Session uint64
-	// ExpiryNanos is the cluster time after which the session ends if it is not used. Zero: the server does not say.
+	// ExpiryNanos is how long the session may stay unused before it expires, in cluster time. It is zero if the server does
+	// not report it.
 	ExpiryNanos int64
 	// Window limits sequence numbers: they must be below the session's floor (Command.Floor) plus Window. If the server
 	// does not report it, Window is zero and SequenceWindow applies.
 	Window uint64
-	// Token tells the session from one that has the same id in another history (see Seen). It is omitted if it is zero.
+	// Token distinguishes this session from one that gets the same id after the cluster has lost entries (see Seen). It is
+	// not encoded if it is zero.
 	Token uint64
 }
 
@@ -109,7 +114,7 @@ func AppendClientError(buf []byte, id uint32, err error) []byte {
 	return append(appendError(buf, err), rpcNil)
 }
 
-// AppendClientErrorAt appends a response with an error of ClassResult and the log index that the error reflects.
+// AppendClientErrorAt appends a response with an error of ClassResult and the log index of the state that produced the error.
 func AppendClientErrorAt(buf []byte, id uint32, index raft.Index, err error) []byte {
 	buf = appendUint(append(buf, 0x94, 0x01), uint64(id))
 	buf = rpcAppendText(appendUint(appendArray(buf, 3), uint64(CodeOf(err))), err.Error())
@@ -224,14 +229,14 @@ func (c *rpcCursor) error() (index raft.Index, err error) {
 	return index, &RemoteError{Code: Code(code), Text: text}
 }
 
-// ClientBytes reads the result of propose and query. The bytes refer to the message.
+// ClientBytes reads the result of propose and query. The bytes share memory with the message.
 func (r *ClientResponse) ClientBytes() ([]byte, error) {
 	c := rpcCursor{b: r.Result}
 	b := c.bytes()
 	return b, c.checkResult("a byte string")
 }
 
-// ClientIndexed reads the result of a propose or query that asked for an index. The bytes refer to the message.
+// ClientIndexed reads the result of a propose or query that asked for an index. The bytes share memory with the message.
 func (r *ClientResponse) ClientIndexed() (index raft.Index, b []byte, err error) {
 	if r.IsLocal {
 		return r.Index, r.Result, nil

@@ -21,11 +21,11 @@ const (
 // concurrent use.
 type ResponseReader struct {
 	messages *ClientReader
-	bytesMax int // the limit for messages after the first
+	bytesMax int // the size limit for every message but the first, which helloBytesMax limits
 
 	dropped     ClientResponse // the response that is being discarded
-	valuesLeft  uint64         // values of that response whose headers have not been read yet
-	payloadLeft uint64         // bytes of its current value that have not been discarded yet
+	valuesLeft  uint64         // the number of values in the discarded response whose headers are still unread
+	payloadLeft uint64         // the number of bytes left to discard in the current value
 }
 
 // NewResponseReader returns a reader that keeps every result of up to bytesMax bytes. If bytesMax is 0, it keeps
@@ -63,7 +63,8 @@ func (r *ResponseReader) Next() (response ClientResponse, ok bool, err error) {
 	return response, err == nil, err
 }
 
-// discard consumes the buffered part of the response that is being dropped, and returns the response at its end.
+// discard consumes the buffered bytes of an oversized response. After the last byte, it returns the response without its
+// result, and ok is true.
 func (r *ResponseReader) discard() (response ClientResponse, ok bool, err error) {
 	for {
 		n := min(r.payloadLeft, uint64(r.messages.Partial()))

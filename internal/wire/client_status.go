@@ -15,8 +15,8 @@ type ClientHello struct {
 	Version uint64 `msgpack:"version"` // the protocol version for this connection
 	Cluster []byte `msgpack:"cluster"` // 16 bytes
 	Server  uint64 `msgpack:"server"`
-	// RequestBytesMax is the longest request that the server reads; CommandBytesMax the longest command or query in
-	// one.
+	// RequestBytesMax is the size of the largest request that the server reads. CommandBytesMax is the size of the largest
+	// command or query that a request may contain.
 	RequestBytesMax int `msgpack:"request_bytes_max"`
 	CommandBytesMax int `msgpack:"command_bytes_max"`
 	// OutstandingMax is how many requests the server processes concurrently per connection. At this limit, it stops
@@ -27,7 +27,7 @@ type ClientHello struct {
 	Indexes bool `msgpack:"indexes"`
 	// History is true if a barrier may carry the fields of Seen.
 	History bool `msgpack:"history,omitempty"`
-	// Feed is true if the server has feeds, and answers a retried command with the index of its execution.
+	// Feed is true if the server supports feeds, and answers a retried command with the index of its original execution.
 	Feed bool `msgpack:"feed,omitempty"`
 	// StatusPages is true if the server has more groups than one answer to status_page holds.
 	StatusPages bool `msgpack:"status_pages,omitempty"`
@@ -42,7 +42,7 @@ type ClientAddress struct {
 	Address string `msgpack:"address"`
 }
 
-// ClientStatus is the result of status: what one server knows of itself.
+// ClientStatus is the result of the status method: one server's report on itself and its replicas.
 type ClientStatus struct {
 	Server  uint64        `msgpack:"server"`
 	Cluster []byte        `msgpack:"cluster"` // 16 bytes
@@ -57,7 +57,7 @@ type ClientStatus struct {
 	Unopened []uint64 `msgpack:"unopened,omitempty"`
 	// Profiles has the names and tags of this server and of the members of Groups; omitted if empty, and by old servers.
 	Profiles []ClientProfile `msgpack:"profiles,omitempty"`
-	// Next is the group with which the next page begins; omitted on the last page, and by status.
+	// Next is the first group id of the next page. It is set only in answers to status_page, and not on the last page.
 	Next uint64 `msgpack:"next,omitempty"`
 }
 
@@ -74,18 +74,18 @@ type ClientGroup struct {
 	Applied       uint64   `msgpack:"applied"`
 	Born          bool     `msgpack:"born"`
 	Missing       []uint64 `msgpack:"missing"`     // initial members that bootstrap is waiting for
-	Fenced        string   `msgpack:"fenced"`      // why the replica stopped; empty: it runs
+	Fenced        string   `msgpack:"fenced"`      // why the replica stopped, or empty if it is running
 	Refusal       string   `msgpack:"refusal"`     // why a peer ignores this server's messages, or empty
 	NoSnapshot    string   `msgpack:"no_snapshot"` // why this server cannot restore its state, or empty
-	// Membership is the one in force at this server, committed or not.
+	// Membership is the membership that this server currently uses, which may not be committed yet.
 	Membership   ClientMembership `msgpack:"membership"`
 	Removed      bool             `msgpack:"removed"`      // the server does not belong to the group any more
-	StorageHung  bool             `msgpack:"storage_hung"` // its disk has completed nothing for an election timeout
+	StorageHung  bool             `msgpack:"storage_hung"` // the server's disk has completed no operation for an election timeout
 	Transferring bool             `msgpack:"transferring"` // this leader is transferring leadership
 	Successor    uint64           `msgpack:"successor"`    // target of the transfer; 0: not chosen yet
 	Priority     uint64           `msgpack:"priority"`
-	LostData     bool             `msgpack:"lost_data,omitempty"` // its store has lost acknowledged or saved data
-	Progress     []ClientProgress `msgpack:"progress"`            // a leader's view of the others
+	LostData     bool             `msgpack:"lost_data,omitempty"` // the server's store has lost acknowledged or saved data
+	Progress     []ClientProgress `msgpack:"progress"`            // on a leader: the replication progress of the other members
 	LastTerm     uint64           `msgpack:"last_term,omitempty"` // the term of the log's last entry
 	Election     string           `msgpack:"election,omitempty"`  // election state; empty if there is a leader
 	DiskFull     bool             `msgpack:"disk_full,omitempty"`
@@ -132,7 +132,7 @@ type ClientBackup struct {
 	Backup uint64 `msgpack:"backup"` // the id to pass to backup_read
 }
 
-// AppendClientValue appends a response whose result is one of the values above, or a slice of them.
+// AppendClientValue appends a response whose result is a struct such as ClientStatus, or a slice of such structs.
 func AppendClientValue(buf []byte, id uint32, result any) ([]byte, error) {
 	b, err := EncodeClientValue(result)
 	if err != nil {
@@ -166,5 +166,5 @@ func DecodeClientValue(b []byte, into any) error {
 	return nil
 }
 
-// ClientValue reads a result into one of the values above.
+// ClientValue decodes the response's result into a struct such as ClientStatus.
 func (r *ClientResponse) ClientValue(into any) error { return DecodeClientValue(r.Result, into) }

@@ -21,8 +21,7 @@ func (c *cursor) fail(why string) {
 	c.b = nil
 }
 
-// finish returns an error if a read has failed or input is left over. The what argument names the value for the
-// message.
+// finish returns an error if a read has failed or input is left over. The error message uses what as the name of the value.
 func (c *cursor) finish(what string) error {
 	if c.failure == "" && len(c.b) > 0 {
 		c.failure = "unexpected bytes after the end"

@@ -6,13 +6,13 @@ import (
 	"math"
 )
 
-// Command is the body of an entry of kind command: what the application proposed, in its session envelope. On disk it
-// is a MessagePack array of four: session, sequence, floor, command (bin). A command outside of any session has session
-// 0, and its sequence and floor are 0.
+// Command is the body of an entry of kind command: the application's command, with the session fields that identify a
+// retry. On disk it is a MessagePack array of four: session, sequence, floor, command (bin). A command outside of any
+// session has session 0, and its sequence and floor are 0.
 type Command struct {
 	Session  uint64
 	Sequence uint64
-	Floor    uint64 // the lowest sequence that the client still waits for
+	Floor    uint64 // the lowest sequence number whose result the client still waits for
 	Command  []byte
 }
 
@@ -38,7 +38,7 @@ func AppendCommand(dst []byte, c Command) []byte {
 	return appendBin(dst, c.Command)
 }
 
-// DecodeCommand reads the body of a command entry. Command refers to b. An error matches ErrMalformed.
+// DecodeCommand reads the body of a command entry. The Command field shares memory with b. An error matches ErrMalformed.
 func DecodeCommand(b []byte) (Command, error) {
 	c := cursor{b: b}
 	c.array(4)
@@ -53,7 +53,7 @@ func DecodeCommand(b []byte) (Command, error) {
 type SessionOp uint8
 
 const (
-	// SessionOpen opens a session. Its id is the given one, or the entry's index if that is 0.
+	// SessionOpen opens a session. The session's id is SessionEntry.Session, or the entry's log index if that field is 0.
 	SessionOpen SessionOp = 1
 	// SessionClose ends the given session. It is not an error if the session has already ended.
 	SessionClose SessionOp = 2
@@ -75,8 +75,8 @@ func AppendSessionEntry(dst []byte, e SessionEntry) []byte {
 	return appendUint(dst, e.Session)
 }
 
-// DecodeSessionEntry reads the body of a session entry. An error matches ErrMalformed; an operation that this version
-// does not know is such an error, because an entry is never skipped.
+// DecodeSessionEntry reads the body of a session entry. Errors match ErrMalformed. An unknown operation is an error too,
+// because a replica must never skip an entry.
 func DecodeSessionEntry(b []byte) (SessionEntry, error) {
 	c := cursor{b: b}
 	c.array(2)
@@ -165,7 +165,8 @@ func (c *cursor) bin() []byte {
 	return c.take(int(n))
 }
 
-// AppliedVersion is the version of the records below. An Applied record with rules has appliedVersionRules instead.
+// AppliedVersion is the format version of the Applied, Session and Result records. An Applied record that includes Rules
+// has the version appliedVersionRules instead.
 const (
 	AppliedVersion      = 1
 	appliedVersionRules = 2
@@ -181,8 +182,8 @@ type Applied struct {
 	MembershipIndex uint64
 	Membership      []byte // encoded by AppendMembership
 	Sessions        uint32
-	// Rules is encoded only if the group is finalized, so that releases can read all other snapshots. A durable machine
-	// has a separate record for the rules.
+	// Rules is encoded only if the group is finalized, so that releases 0.1.0 and 0.2.0 can read its snapshots until then.
+	// A durable state machine stores the rules in a separate record.
 	Rules Rules
 }
 
@@ -194,7 +195,7 @@ func (a *Applied) ActiveRules() Rules {
 	return a.Rules
 }
 
-// AppendApplied appends the record of a.
+// AppendApplied appends the encoding of an Applied record.
 func AppendApplied(dst []byte, a Applied) []byte {
 	if a.Rules.Finalized {
 		dst = appendUint(appendArray(dst, 9), appliedVersionRules)
@@ -214,7 +215,7 @@ func AppendApplied(dst []byte, a Applied) []byte {
 	return dst
 }
 
-// DecodeApplied reads what AppendApplied wrote. Membership refers to b. An error matches ErrMalformed.
+// DecodeApplied reads what AppendApplied wrote. The Membership field shares memory with b. An error matches ErrMalformed.
 func DecodeApplied(b []byte) (Applied, error) {
 	c := cursor{b: b}
 	values, version := c.arrayUpTo(math.MaxInt32), c.uint()
@@ -239,12 +240,12 @@ func DecodeApplied(b []byte) (Applied, error) {
 	return a, nil
 }
 
-// Session is one open session, without its results. Results says how many result records follow it in a stream.
+// Session is one open session, without its results. Results says how many result records follow it in a snapshot stream.
 type Session struct {
 	ID        uint64
 	Floor     uint64
-	UsedIndex uint64 // the entry that used it last
-	UsedTime  int64  // the cluster time of that entry
+	UsedIndex uint64 // the index of the last entry that used the session
+	UsedTime  int64  // the cluster time of the entry at UsedIndex
 	Results   uint32
 }
 
@@ -275,10 +276,11 @@ type Result struct {
 	Sequence uint64
 	Code     Code
 	Result   []byte
-	// Index is the entry that executed the command, if the group was finalized then. Otherwise it is 0, because releases
-	// cannot read it, and a server that has executed the entry in this process run has it in LocalIndex.
+	// Index is the log index at which the command was executed. It is 0 if the group was not finalized then, because
+	// releases 0.1.0 and 0.2.0 cannot read the field. In that case LocalIndex holds the index, if this server has executed
+	// the entry since it started.
 	Index      uint64
-	LocalIndex uint64 // not encoded
+	LocalIndex uint64 // the in-memory substitute for Index; not encoded
 }
 
 // AppendResult appends the record of r.
@@ -292,7 +294,7 @@ func AppendResult(dst []byte, r Result) []byte {
 	return dst
 }
 
-// DecodeResult reads what AppendResult wrote. Result refers to b. An error matches ErrMalformed.
+// DecodeResult reads what AppendResult wrote. The Result field shares memory with b. An error matches ErrMalformed.
 func DecodeResult(b []byte) (Result, error) {
 	c := cursor{b: b}
 	values := c.arrayUpTo(4)

@@ -9,8 +9,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// The errors that a server and a client share. Packages server and client export these same values under the same
-// names, so that errors.Is means the same on both sides of a connection and of a process.
+// The errors that a server and a client share. Packages server and client export these same values under the same names,
+// so that errors.Is works the same for local and remote calls.
 //
 // If a proposal fails, check errors.Is(err, ErrUnknown) first. If it matches, the command may have been applied, or may
 // be applied later. This holds even if the error also matches a cause, such as ErrFenced. For other errors, ClassOf
@@ -81,21 +81,22 @@ var (
 	ErrMalformed = errors.New("oarlock: malformed")
 	// ErrVersion: the two sides share no version of the protocol.
 	ErrVersion = errors.New("oarlock: unsupported protocol version")
-	// ErrCluster: the server belongs to another cluster than the caller named.
+	// ErrCluster: the server does not belong to the cluster that the caller specified.
 	ErrCluster = errors.New("oarlock: server belongs to a different cluster")
 
-	// ErrHistoryLost: the group no longer has entries that this client has seen. The client continues in the new history.
+	// ErrHistoryLost: the group no longer has entries that this client has seen. The client remains usable, and later calls
+	// use the group's current state.
 	ErrHistoryLost = errors.New("oarlock: the cluster has lost acknowledged entries")
 
-	// ErrDenied: the client lacks the right that the request needs; the text names it.
+	// ErrDenied: the client lacks a permission that the request needs. The text names the permission.
 	ErrDenied = errors.New("oarlock: permission denied")
 
 	// ErrRollback: the group refused a step of the rollback to a backup; the text says why.
 	ErrRollback = errors.New("oarlock: cannot set back")
 
-	// ErrRejected: the state machine did not admit the command to the log; its reason follows.
+	// ErrRejected: the state machine did not admit the command to the log; the text includes its reason.
 	ErrRejected = errors.New("oarlock: command rejected")
-	// ErrUpgrade: the group cannot be finalized or held; the text says why.
+	// ErrUpgrade: the group cannot be finalized, or its upgrade cannot be put on hold; the text says why.
 	ErrUpgrade = errors.New("oarlock: cannot upgrade")
 
 	// ErrChangeImpossible: the change cannot be applied to the current membership; the text says why.
@@ -111,7 +112,7 @@ var (
 	ErrResultTooLarge = errors.New("oarlock: executed, but the result is too large")
 	// ErrAnswerTooLarge: a query's result is too large. It has the code of ErrResultTooLarge, but nothing was applied.
 	ErrAnswerTooLarge error = answerTooLarge{}
-	// ErrQuery: the state machine answered the query with an error; its text follows.
+	// ErrQuery: the state machine answered the query with an error; the text includes that error's message.
 	ErrQuery = errors.New("oarlock: query failed")
 )
 
@@ -123,7 +124,8 @@ const SequenceWindow = 256
 type Class uint8
 
 const (
-	// ClassUnknown: may have been applied, may yet be. Also the class of every error that this version does not know.
+	// ClassUnknown: the command may have been applied, or may be applied later. Errors that this version does not know also
+	// have this class.
 	ClassUnknown Class = 0
 	// ClassRefused: this attempt was not applied and never will be. A retry may succeed.
 	ClassRefused Class = 1
@@ -308,13 +310,13 @@ func (e *NotLeaderError) Error() string {
 // Is reports whether target is ErrNotLeader.
 func (e *NotLeaderError) Is(target error) bool { return target == ErrNotLeader }
 
-// RemoteError is an error that came over a connection. It matches the error above that has its code.
+// RemoteError is an error that came over a connection. With errors.Is, it matches this package's error for its Code.
 type RemoteError struct {
 	Code Code
 	Text string
 }
 
-// Error returns the text of the side that sent it.
+// Error returns the sender's error text, prefixed with the code's standard text if that is missing.
 func (e *RemoteError) Error() string {
 	s := e.sentinel()
 	switch {

@@ -8,14 +8,14 @@ import (
 type FeedRequest struct {
 	// From is the first index, or feed.Now. For feed_snapshot, it is the lowest index that the snapshot may have.
 	From  uint64
-	Chain uint64 // the chain hash after the entry before From, or 0 if that is unknown
+	Chain uint64 // the chain hash of the log through entry From-1, or 0 if unknown
 	Wait  bool   // wait until there is an entry at From
 }
 
 // FeedBatch is the result of feed_read: [next, chain, members, items]. Each item is
 // [kind, index, term, time, chain, command].
 type FeedBatch struct {
-	Next, Chain uint64 // From and Chain of the following request
+	Next, Chain uint64 // the values of From and Chain to pass in the next FeedRequest
 	Members     bool   // the membership has changed in the entries that the batch covers
 	Items       []feed.Item
 }
@@ -45,11 +45,11 @@ func EncodeFeedBatch(b *FeedBatch) []byte {
 	return buf
 }
 
-// AppendClientFeedHead appends what precedes the output of EncodeFeedBatch in a response.
+// AppendClientFeedHead appends the header of a feed_read response. The output of EncodeFeedBatch must follow it.
 func AppendClientFeedHead(buf []byte, id uint32) []byte { return appendResponseHead(buf, id) }
 
-// DecodeFeedBatch decodes the result of a feed_read from the given index. The commands refer to encoded. An error
-// matches ErrMalformed.
+// DecodeFeedBatch decodes the result of a feed_read request that started at index from. The returned commands share
+// memory with encoded. Errors match ErrMalformed.
 func DecodeFeedBatch(encoded []byte, from uint64) (b FeedBatch, err error) {
 	c := rpcCursor{b: encoded}
 	values := c.array()

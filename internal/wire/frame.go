@@ -33,7 +33,7 @@ const (
 	FrameHello FrameType = 1
 	// FrameWelcome accepts a connection, and identifies the accepting server (Welcome).
 	FrameWelcome FrameType = 2
-	// FrameRefusal declines it with a reason (Refused); the connection is closed after it.
+	// FrameRefusal rejects a connection with a reason (Refused). The connection is then closed.
 	FrameRefusal FrameType = 3
 	// FrameMessage carries one raft.Message, its blocks as the body.
 	FrameMessage FrameType = 4
@@ -100,7 +100,7 @@ const (
 	headKeepBytes       = 64 << 10 // a head buffer that grew beyond this is not kept
 )
 
-// NewFrameReader reads frames of at most bytesMax bytes from r, header and all.
+// NewFrameReader returns a FrameReader that reads from r. bytesMax limits the size of a frame, including its header.
 func NewFrameReader(r io.Reader, bytesMax int) *FrameReader {
 	return &FrameReader{
 		r: bufio.NewReaderSize(r, readBufferBytes), bytesMax: bytesMax, head: make([]byte, 0, headFirstBytes),

@@ -11,8 +11,8 @@ import (
 // for the start of a client request. HTTP and TLS do not start with that byte either.
 const PeerMagic = "\xc1oarlock"
 
-// ALPN is the application protocol that servers and clients offer in a TLS handshake, so that a shared port can
-// recognize them. No server selects it.
+// ALPN is the application protocol that servers and clients offer in a TLS handshake, so that a shared port can recognize
+// them. The accepting server never selects it as the negotiated protocol.
 const ALPN = "oarlock"
 
 // PeerVersionMin and PeerVersionMax bound the supported versions of the protocol between servers. A connection uses the
@@ -58,8 +58,8 @@ type PeerIdentity struct {
 	Server        raft.ServerID
 	Store         raft.StoreID
 	Run           raft.RunID
-	FrameBytesMax int // the largest frame that it reads
-	BlockBytesMax int // the largest block that it sends
+	FrameBytesMax int // the largest frame that the server accepts
+	BlockBytesMax int // the largest block that the server sends
 }
 
 // Hello is the dialling server's first message. Its layout is the same in all protocol versions, except that newer
@@ -86,7 +86,7 @@ type RefusalCode uint8
 const (
 	// RefusedMalformed: the handshake is invalid.
 	RefusedMalformed RefusalCode = 1
-	// RefusedVersion: the two share no version of the protocol.
+	// RefusedVersion: the two servers have no protocol version in common.
 	RefusedVersion RefusalCode = 2
 	// RefusedCluster: the acceptor belongs to another cluster.
 	RefusedCluster RefusalCode = 3
@@ -176,7 +176,7 @@ func AppendWelcome(dst []byte, w Welcome) []byte {
 	return endFrame(dst, at, FrameWelcome, 0)
 }
 
-// AppendRefused appends the frame that declines a connection: [code, reason]. A long reason is cut.
+// AppendRefused appends the frame that declines a connection: [code, reason]. A long reason is truncated.
 func AppendRefused(dst []byte, r *Refused) []byte {
 	at := len(dst)
 	dst = appendUint(appendArray(beginFrame(dst), 2), uint64(r.Code))

@@ -9,9 +9,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// ChooseHistory decides which history of a group is the cluster, given the history that each server reports. A server
-// without one does not count. The result is the history of more than half of the servers, or "" if no server has one.
-// If there is no such majority, the error matches ErrCluster.
+// ChooseHistory returns the history id (see HistoryOf) that more than half of the servers report for a group. Servers
+// that report "" are not counted; if all do, it returns "". If no id has a majority, the error matches ErrCluster.
 func ChooseHistory(histories map[raft.ServerID]string) (string, error) {
 	servers, total := make(map[string][]raft.ServerID), 0
 	for _, id := range slices.Sorted(maps.Keys(histories)) {
@@ -36,8 +35,8 @@ func ChooseHistory(histories map[raft.ServerID]string) (string, error) {
 		"one, stop the servers of the others, and let them join it with empty data directories (`oarlock join`)", strings.Join(sets, " and "))
 }
 
-// Reword returns an error that matches class, but has only the given text. It must not be sent over a connection, where
-// the text of class would be added again.
+// Reword returns an error that matches class with errors.Is, but whose message is only the formatted text. Do not send it
+// over a connection: the receiver would prepend the message of class.
 func Reword(class error, format string, args ...any) error {
 	return &rewordedError{class, fmt.Sprintf(format, args...)}
 }

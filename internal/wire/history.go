@@ -8,7 +8,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// HistoryOf returns the hash that identifies a group's history, or 0 if there is no bootstrap record. It covers what
+// HistoryOf returns a group's history id: the hash of its bootstrap record, or 0 if b is zero. The hash covers the fields that
 // raft.Birth.Same compares. Servers of all versions compare the result, so it must never change (docs/dev/internal-formats.md).
 func HistoryOf(b raft.Birth) uint64 {
 	if b.IsZero() {
@@ -31,5 +31,6 @@ func HistoryOf(b raft.Birth) uint64 {
 	return max(1, binary.BigEndian.Uint64(sum[:]))
 }
 
-// HistoryText returns a history as statuses show it. A string survives every JSON parser, and a 64-bit number does not.
+// HistoryText formats a history id in hexadecimal for status output. Statuses use a string because some JSON parsers
+// round 64-bit numbers.
 func HistoryText(history uint64) string { return fmt.Sprintf("%016x", history) }

@@ -5,11 +5,11 @@ import "github.com/oarlock/oarlock/raft"
 // LocalServer is implemented by a connection to a server in the same process. A client passes its proposals to the
 // server as values, and sends all other requests over the connection (decision 94).
 type LocalServer interface {
-	// Enqueue queues a proposal as a request on the connection would. Call it only after the server has answered a
-	// request. It never blocks, and calls done exactly once, possibly before it returns. If the result is not nil, the
-	// caller must call one of its methods.
+	// Enqueue queues a proposal as if it had arrived over the connection. Call it only after the server has answered a
+	// request on that connection. It never blocks, and calls done exactly once, possibly before it returns. If the returned
+	// LocalTurn is not nil, the caller must call one of its methods.
 	Enqueue(p LocalProposal, done LocalCompletion) LocalTurn
-	// Hint adds the leader's client address to an error that done has received.
+	// Hint adds the leader's client address to an error that a LocalCompletion has received.
 	Hint(err error) error
 }
 
@@ -27,10 +27,11 @@ type LocalCompletion interface {
 	MarkIndexInexact()
 }
 
-// LocalTurn starts the turn that an enqueued proposal needs.
+// LocalTurn starts the turn (one iteration of the replica's event loop) that processes an enqueued proposal.
 type LocalTurn interface {
-	// Schedule leaves the turn to another goroutine. It never blocks.
+	// Schedule arranges for another goroutine to run the turn. It never blocks.
 	Schedule()
-	// RunForBlockedCaller may run the turn itself. The caller must hold no lock, and must not be in a Completion.
+	// RunForBlockedCaller is like Schedule, but may run the turn on the calling goroutine. The caller must hold no lock,
+	// and must not be inside a Completion callback.
 	RunForBlockedCaller()
 }

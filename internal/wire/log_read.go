@@ -12,10 +12,11 @@ func AppendWallTime(buf []byte, nanos int64) []byte {
 	return binary.BigEndian.AppendUint64(append(buf, 0xd3), uint64(nanos))
 }
 
-// WallTimeBytes is the length of such a body.
+// WallTimeBytes is the number of bytes that AppendWallTime appends.
 const WallTimeBytes = 9
 
-// WallTimeOf returns the wall time that a block records. It ignores any bytes after it, which later versions may use.
+// WallTimeOf returns the wall time in a block's no-op or clock entry. It ignores any bytes after the timestamp, which
+// later versions may use.
 func WallTimeOf(b raft.Block) (nanos int64, ok bool) {
 	if b.Kind() != raft.KindNoOp && b.Kind() != raft.KindClock {
 		return 0, false
@@ -33,18 +34,21 @@ type LogCursor struct {
 	Index raft.Index
 	Term  raft.Term
 	Chain uint64 // the chain hash after the entry
-	// Epoch is ClientLog.Epoch from the response that ended at this entry, or 0. It saves the server a search.
+	// Epoch is ClientLog.Epoch from the response that ended at this entry, or 0. With it, the server need not search the
+	// log for an earlier wall time.
 	Epoch uint64
 }
 
 // ClientLog is the result of log_read.
 type ClientLog struct {
-	// First is the first entry of the server's log. It is set only if the log does not reach back to the cursor.
+	// First is the first index in the server's log. It is set only if the entries right after the request's LogCursor have
+	// been compacted.
 	First  uint64   `msgpack:"first,omitempty"`
 	Blocks [][]byte `msgpack:"blocks,omitempty"`
 	// Moments is the output of backup.EncodeMoments.
 	Moments []byte `msgpack:"moments,omitempty"`
-	// Through is set if no write after Blocks was acknowledged before this time, in nanoseconds since 1970.
+	// Through is the time up to which the log is complete, in nanoseconds since 1970: no write after Blocks was
+	// acknowledged earlier. It is 0 if unknown.
 	Through int64 `msgpack:"through,omitempty"`
 	// Epoch is the wall time of the last entry minus its cluster time, modulo 2^64. It is 0 if that is unknown.
 	Epoch       uint64 `msgpack:"epoch,omitempty"`

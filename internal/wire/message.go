@@ -111,7 +111,7 @@ func AppendMessage(dst []byte, m *raft.Message, version uint32) []byte {
 	return endFrame(dst, at, FrameMessage, body)
 }
 
-// CanSend reports whether a protocol version has the message's type. A peer would close the connection otherwise.
+// CanSend reports whether a protocol version supports m's type. A peer closes the connection if it receives an unsupported type.
 func CanSend(m *raft.Message, version uint32) bool {
 	return m.Type != raft.MessageNotice || version >= 4
 }
@@ -304,7 +304,7 @@ func DecodeMessage(head, body []byte, m *raft.Message) error {
 		c.scalar(m, rest&-rest)
 	}
 	if fields&fieldNotice != 0 {
-		m.Notice = slices.Clone(c.bin()) // the head's buffer is reused
+		m.Notice = slices.Clone(c.bin()) // Copy the notice, because the frame head's buffer is reused.
 	}
 	c.senderIdentity(m, fields)
 	if c.failure == "" {
@@ -316,13 +316,13 @@ func DecodeMessage(head, body []byte, m *raft.Message) error {
 	return decodeBlocks(body, blocks, m)
 }
 
-// senderIdentity reads the history and the application of a message's sender.
+// senderIdentity reads the fields History and Application, which describe the sender, into m.
 func (c *cursor) senderIdentity(m *raft.Message, fields uint32) {
 	if fields&fieldHistory != 0 {
 		m.History = c.uint()
 	}
 	if fields&fieldApplication != 0 {
-		m.Application = unique.Make(string(c.bin())).Value() // A peer repeats the value, so it is not allocated each time.
+		m.Application = unique.Make(string(c.bin())).Value() // Intern the string to avoid allocating, because a peer always sends the same value.
 	}
 	if fields&fieldHistory != 0 && m.History == 0 || fields&fieldApplication != 0 && m.Application == "" {
 		c.fail("a field has the value 0, but such fields must be omitted")
@@ -423,8 +423,8 @@ func decodeBlocks(body []byte, count int, m *raft.Message) error {
 	return err
 }
 
-// DecodeMemberships returns the membership entries among blocks, decoded, with their indexes; nil where there are none.
-// An error matches ErrMalformed.
+// DecodeMemberships decodes the membership entries in blocks, and returns them with their indexes. It returns nil if
+// there are none. Errors match ErrMalformed.
 func DecodeMemberships(blocks []raft.Block) (list []raft.MembershipAt, err error) {
 	for i := range blocks {
 		if blocks[i].Kind() != raft.KindMembership {

@@ -17,7 +17,7 @@ type Profile struct {
 
 // The limits of a Profile.
 const (
-	ProfileBytesMax = 1024 // the name, the keys and the values together
+	ProfileBytesMax = 1024 // the maximum total size of the name, tag keys and tag values
 	profileTagsMax  = 32
 	tagKeyBytesMax  = 64
 )
@@ -67,7 +67,7 @@ func isNotForKeys(r rune) bool {
 	return r >= utf8.RuneSelf || !unicode.IsLetter(r) && !unicode.IsDigit(r) && !strings.ContainsRune("._-", r)
 }
 
-// CompareProfiles orders valid profiles. It returns 0 only for equal ones.
+// CompareProfiles is a comparison function for sorting valid profiles. It returns 0 only if a and b are equal.
 func CompareProfiles(a, b Profile) int {
 	if a.Name == b.Name && maps.Equal(a.Tags, b.Tags) {
 		return 0

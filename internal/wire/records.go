@@ -25,7 +25,7 @@ func AppendHardState(dst []byte, h raft.HardState) []byte {
 	return appendID16(appendBool(dst, h.Lost), h.VoteStore)
 }
 
-// DecodeHardState reads what AppendHardState wrote. All of b must be the record; errors match ErrMalformed.
+// DecodeHardState reads what AppendHardState wrote. b must contain exactly one record; errors match ErrMalformed.
 func DecodeHardState(b []byte) (raft.HardState, error) {
 	c := cursor{b: b}
 	c.recordHeader(5)
@@ -44,7 +44,7 @@ func AppendBootstrap(dst []byte, birth raft.Birth) []byte {
 	return appendBool(dst, birth.Complete)
 }
 
-// DecodeBootstrap reads what AppendBootstrap wrote. All of b must be the record; errors match ErrMalformed.
+// DecodeBootstrap reads what AppendBootstrap wrote. b must contain exactly one record; errors match ErrMalformed.
 func DecodeBootstrap(b []byte) (raft.Birth, error) {
 	c := cursor{b: b}
 	birth := c.bootstrapRecord()
@@ -61,7 +61,7 @@ func AppendMembership(dst []byte, m raft.Membership) []byte {
 	return appendMembers(dst, m)
 }
 
-// DecodeMembership reads what AppendMembership wrote. All of b must be the record, and the membership must pass
+// DecodeMembership reads what AppendMembership wrote. b must contain exactly one record, and the membership must pass
 // raft.Membership.Validate; errors match ErrMalformed.
 func DecodeMembership(b []byte) (raft.Membership, error) {
 	c := cursor{b: b}
@@ -92,7 +92,7 @@ func AppendSnapshotMeta(dst []byte, m raft.SnapshotMeta) []byte {
 	return appendUint(dst, uint64(m.Checksum))
 }
 
-// DecodeSnapshotMeta reads what AppendSnapshotMeta wrote. All of b must be the record; errors match ErrMalformed.
+// DecodeSnapshotMeta reads what AppendSnapshotMeta wrote. b must contain exactly one record; errors match ErrMalformed.
 func DecodeSnapshotMeta(b []byte) (raft.SnapshotMeta, error) {
 	c := cursor{b: b}
 	m := c.snapshotMeta()
@@ -158,7 +158,7 @@ func (c *cursor) snapshotMeta() raft.SnapshotMeta {
 	return m
 }
 
-// checkMembers rejects an invalid membership. An empty membership is allowed, and means that there is none.
+// checkMembers rejects an invalid membership. An empty membership is allowed, and means that it is unset.
 func (c *cursor) checkMembers(m raft.Membership) {
 	if len(m.Voters)+len(m.Outgoing)+len(m.Learners)+len(m.WantedVoters)+len(m.WantedLearners) == 0 {
 		return

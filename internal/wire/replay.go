@@ -6,24 +6,24 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// ReplayNeeds describes what a program needs in order to execute a backup's entries. It is the Data of the step
-// RollbackCanReplay. Call Start for the backup's state, and then Add for each block.
+// ReplayNeeds describes the application and versions that a program must implement to execute a backup's entries. It is
+// the Data of the step RollbackCanReplay. Call Start for the backup's state, and then Add for each block.
 type ReplayNeeds struct {
 	Application        string `msgpack:"application"`
 	ApplicationVersion string `msgpack:"application_version"`
 	// Empty is true if the entries begin at the empty state instead of a snapshot.
 	Empty bool `msgpack:"empty"`
-	// VersionMin and VersionMax are the range of versions under which a state is restored or an entry is executed. Both
-	// are 0 if nothing reaches the state machine.
+	// VersionMin and VersionMax are the lowest and highest application version that the replay needs, to restore a state or
+	// to execute an entry. Both are 0 if the replay never calls the state machine.
 	VersionMin uint64 `msgpack:"version_min"`
 	VersionMax uint64 `msgpack:"version_max"`
 
-	active  uint64            // 0 while the group is not finalized
+	active  uint64            // the active application version so far; 0 while the group is not finalized
 	uploads map[uint64]uint64 // the versions of the states that earlier rollbacks have uploaded, by upload id
 }
 
-// Start notes the state at which the entries begin. The argument is the beginning of its snapshot stream, as for
-// SnapshotRules, and is empty for the empty state.
+// Start records the version needed for the backup's initial state. head is the beginning of that state's snapshot stream
+// (see SnapshotRules), or empty if the backup starts from the empty state.
 func (n *ReplayNeeds) Start(head []byte) {
 	if n.Empty = len(head) == 0; !n.Empty {
 		n.active = SnapshotRules(head).Version
@@ -31,7 +31,7 @@ func (n *ReplayNeeds) Start(head []byte) {
 	}
 }
 
-// Add notes the next block of entries.
+// Add records the application versions needed to execute the next block of entries.
 func (n *ReplayNeeds) Add(b raft.Block) error {
 	for body := range b.Entries() {
 		var err error
@@ -88,5 +88,6 @@ func (n *ReplayNeeds) need(version uint64) {
 	n.VersionMax = max(n.VersionMax, version)
 }
 
-// ActiveVersion returns the version after the last block, in the form of RollbackState.Version.
+// ActiveVersion returns the application version that is active after the last added block, or 0 if the group is not
+// finalized. RollbackState.Version uses the same convention.
 func (n *ReplayNeeds) ActiveVersion() uint64 { return n.active }

@@ -2,13 +2,13 @@ package wire
 
 import "fmt"
 
-// Right is what a client may do. Each right includes those before it.
+// Right is a client's permission level. Each level includes the lower ones.
 type Right uint8
 
 // The rights of clients.
 const (
 	RightNone  Right = 1 // only connect: MethodHello and MethodPing
-	RightRead  Right = 2 // queries, status, the list of members, and feeds unless they are withheld
+	RightRead  Right = 2 // queries, status, the list of members, and feeds unless access to them is denied
 	RightWrite Right = 3 // commands
 	RightAdmin Right = 4 // members, leadership, snapshots, backups, upgrades and state checks
 )
@@ -51,12 +51,12 @@ func (m Method) Right() Right {
 	return RightAdmin
 }
 
-// ReadsFeed reports whether the method needs the right to the feed, in addition to its Right.
+// ReadsFeed reports whether the method reads the feed. Such a method needs a separate permission, in addition to its Right.
 func (m Method) ReadsFeed() bool {
 	return m == MethodFeedRead || m == MethodFeedSnapshot || m == MethodFeedSnapshotRead
 }
 
-// ClientSnapshot is the result of snapshot.
+// ClientSnapshot is the result of the snapshot method.
 type ClientSnapshot struct {
 	Index uint64 `msgpack:"index"` // the last entry that the newest snapshot includes
 }

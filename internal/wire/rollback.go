@@ -13,16 +13,16 @@ const (
 	RollbackBegin  RollbackOp = 1 // Hash: a random number, the same in each attempt; Data: a RollbackState
 	RollbackPart   RollbackOp = 2 // Upload, Offset, Data
 	RollbackFinish RollbackOp = 3 // Upload; Hash: the result of RollbackTry
-	RollbackCancel RollbackOp = 4 // Upload; in a log entry, 0 means the upload that is open
-	RollbackCheck  RollbackOp = 5 // Upload: the caller's, or 0; Data: a RollbackState
+	RollbackCancel RollbackOp = 4 // Upload; in a log entry, 0 means the currently open upload
+	RollbackCheck  RollbackOp = 5 // Upload: the id of the caller's upload, or 0; Data: a RollbackState
 	RollbackTry    RollbackOp = 6 // Upload; Data: a RollbackState
 
-	// With the remaining steps, one server turns a backup with entries into a state (decision 68).
+	// The remaining steps make one server replay a backup's log entries, to produce the state to roll back to (decision 68).
 
 	RollbackCanReplay RollbackOp = 7  // Data: a ReplayNeeds
 	RollbackStore     RollbackOp = 8  // Upload, Offset, Data: a part of the backup
 	RollbackReplay    RollbackOp = 9  // Upload; Offset: the size of the backup. The result is a RollbackState
-	RollbackRead      RollbackOp = 10 // Upload, Offset. The result is a part of that state
+	RollbackRead      RollbackOp = 10 // Upload, Offset. The result is a part of the state that RollbackReplay produced
 )
 
 // String returns the step's name.
@@ -34,17 +34,17 @@ func (o RollbackOp) String() string {
 }
 
 const (
-	// UploadIdle is the cluster time after which an upload without new parts is closed. It is part of the format:
-	// replicas with different values would diverge.
+	// UploadIdle is how long a rollback's upload stays open without new parts, in cluster time. It must never change,
+	// because replicas with different values would diverge.
 	UploadIdle = time.Minute
-	// UploadLifetime is the cluster time after which every upload is closed. It is part of the format, too.
+	// UploadLifetime is the longest that a rollback's upload stays open, in cluster time. Like UploadIdle, it must never change.
 	UploadLifetime = time.Hour
-	// RollbackOverhead is the most that the encoding of a step adds to its Data, in bytes.
+	// RollbackOverhead is the most that the encoding of a Rollback adds to its Data, in bytes.
 	RollbackOverhead = 34
 )
 
-// Rollback is one step: the parameter of the method set_back, and the body of an entry of kind set-back. It is a
-// MessagePack array of its five fields.
+// Rollback is one step of a rollback to a backup. It is the parameter of the method set_back, and the body of an entry of
+// kind set-back. It is a MessagePack array of its five fields.
 type Rollback struct {
 	Op     RollbackOp
 	Upload uint64
@@ -60,7 +60,7 @@ func AppendRollback(dst []byte, s Rollback) []byte {
 	return appendBin(dst, s.Data)
 }
 
-// DecodeRollback reads what AppendRollback wrote. Data refers to b. An error matches ErrMalformed.
+// DecodeRollback reads what AppendRollback wrote. The Data field shares memory with b. An error matches ErrMalformed.
 func DecodeRollback(b []byte) (Rollback, error) {
 	c := cursor{b: b}
 	c.array(5)
@@ -74,7 +74,8 @@ func DecodeRollback(b []byte) (Rollback, error) {
 	return s, nil
 }
 
-// RollbackState describes the snapshot stream to which a group is rolled back. No replicated state depends on it.
+// RollbackState describes the snapshot stream to which a group is rolled back. This description does not affect the
+// replicated state.
 type RollbackState struct {
 	Application string `msgpack:"application"`
 	Index       uint64 `msgpack:"index"`
@@ -82,23 +83,26 @@ type RollbackState struct {
 	Time        int64  `msgpack:"time"`
 	Bytes       uint64 `msgpack:"bytes"`
 	Checksum    uint32 `msgpack:"checksum"` // CRC32C
-	// Version is the application's version in a state of a finalized group. It is 0 for other states and old clients.
+	// Version is the application version of the state. It is 0 if the state comes from a group that was not finalized, or
+	// if an old client sent the request.
 	Version uint64 `msgpack:"version,omitempty"`
-	// Replayed is true in the check after a replay, which is the first one that knows the size of the state.
+	// Replayed is true in the RollbackCheck that follows a replay of the backup's entries. Before the replay, the size of
+	// the state is unknown.
 	Replayed bool `msgpack:"replayed,omitempty"`
 }
 
 // AppendRollbackResult appends the result of a step, which is one integer.
 func AppendRollbackResult(dst []byte, result uint64) []byte { return appendUint(dst, result) }
 
-// Upload is an open upload, as a durable machine stores it: a MessagePack array of its six fields.
+// Upload is the record in which a durable state machine stores a rollback's unfinished upload. It is a MessagePack array
+// of its six fields.
 type Upload struct {
 	ID    uint64 // the index of the entry that began the upload; 0 if none is open
-	Token uint64 // the random number of that entry
+	Token uint64 // the client's random number from the RollbackBegin entry
 	Bytes uint64 // the total size of the parts so far
-	Hash  uint64 // the hash of those parts
-	Time  int64  // cluster time of its latest entry
-	Began int64  // cluster time of its first entry
+	Hash  uint64 // the hash of the parts so far
+	Time  int64  // cluster time of the upload's latest entry
+	Began int64  // cluster time of the upload's first entry
 }
 
 // AppendUpload appends the record of u.

@@ -11,10 +11,10 @@ type Rules struct {
 	// Finalized is false until the group's first upgrade entry. Until then, everything that the group stores or sends
 	// must be readable by release 0.2.0.
 	Finalized bool
-	Held      bool     // the leader activates no version and no schema
+	Held      bool     // upgrades are on hold: the leader activates no new version or schema
 	Version   uint64   // the active version of the application
 	Schema    []string // the active schema, sorted; nil if there is none. The items are never modified
-	// Catalog is zero except in the default group of a cluster with shards.
+	// Catalog identifies the cluster's catalog. It is zero except in the default group of a cluster with shards.
 	Catalog CatalogMark
 }
 
@@ -27,7 +27,7 @@ func (r Rules) Equal(o Rules) bool {
 }
 
 // AppendRules appends the record of r: [record version, finalized, held, version, [item...]]. The items are bin values.
-// A mark of the catalog is a sixth element: [cluster, founder, active].
+// If r.Catalog is set, it is a sixth element: [cluster, founder, active].
 func AppendRules(dst []byte, r Rules) []byte {
 	fields := 5
 	if !r.Catalog.IsZero() {
@@ -82,13 +82,14 @@ func (c *cursor) rules() Rules {
 	return r
 }
 
-// AppliedBytesMax is enough of a snapshot stream to contain its first record, even with the largest schema.
+// AppliedBytesMax is an upper bound for the size of the first record (Applied) of a snapshot stream, even with the
+// largest schema.
 const AppliedBytesMax = 4 << 20
 
 // SnapshotRules returns the rules in the first record of a snapshot stream. The result is zero if the group was not
 // finalized, or if the record is invalid.
 func SnapshotRules(head []byte) Rules {
 	c := cursor{b: head}
-	at, _ := DecodeApplied(c.bin()) // the zero value is the documented result of an error
+	at, _ := DecodeApplied(c.bin()) // Ignore the error: an invalid record yields zero Rules, as documented.
 	return at.Rules
 }

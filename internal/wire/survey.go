@@ -4,7 +4,7 @@ import "github.com/oarlock/oarlock/raft"
 
 // SurveyRequest is the notice that asks a server for the report of one replica.
 type SurveyRequest struct {
-	Survey uint64 `msgpack:"survey"`         // repeated in the response
+	Survey uint64 `msgpack:"survey"`         // the id of the survey, which the response repeats
 	Host   bool   `msgpack:"host,omitempty"` // asks for ReplicaReport.Host too
 }
 
@@ -15,10 +15,10 @@ type SurveyResponse struct {
 	Membership *ClientMembership `msgpack:"membership,omitempty"` // only from a leader
 }
 
-// ReplicaReport holds the facts about one replica from which package health judges its group. A server may leave out
-// any fact, so the zero value always means "healthy, or not known".
+// ReplicaReport holds the status of one replica, which package health uses to assess the group. A server may omit any
+// field, so a zero value always means "healthy, or not known".
 type ReplicaReport struct {
-	// These fields come from the message and from SurveyResponse.Membership.
+	// These fields are not encoded. The receiver fills them in from the enclosing message and from SurveyResponse.Membership.
 	Group      raft.GroupID      `msgpack:"-"`
 	Server     raft.ServerID     `msgpack:"-"`
 	Store      raft.StoreID      `msgpack:"-"`
@@ -44,17 +44,17 @@ type ReplicaReport struct {
 type FollowerReport struct {
 	Server   uint64   `msgpack:"server"`
 	Store    [16]byte `msgpack:"store"`
-	Silent   bool     `msgpack:"silent,omitempty"`   // it has not responded for an election timeout
-	Fetching bool     `msgpack:"fetching,omitempty"` // it needs the leader's snapshot before it can store entries
+	Silent   bool     `msgpack:"silent,omitempty"`   // the member has not responded for an election timeout
+	Fetching bool     `msgpack:"fetching,omitempty"` // the member needs the leader's snapshot before it can store entries
 	LostData bool     `msgpack:"lost_data,omitempty"`
 	DiskFull bool     `msgpack:"disk_full,omitempty"`
-	Old      bool     `msgpack:"old,omitempty"`    // it runs release 0.2.0 or earlier, which answers no survey
-	Behind   uint64   `msgpack:"behind,omitempty"` // entries of the leader's log that it has not acknowledged
+	Old      bool     `msgpack:"old,omitempty"`    // the member runs release 0.2.0 or earlier, which does not answer a SurveyRequest
+	Behind   uint64   `msgpack:"behind,omitempty"` // the number of the leader's entries that the member has not acknowledged
 }
 
 // HostReport holds the facts about a server that do not depend on a group.
 type HostReport struct {
 	Version  string `msgpack:"version"`
-	Page     string `msgpack:"page,omitempty"`     // the address on which its monitoring port listens
-	Problems int    `msgpack:"problems,omitempty"` // the length of its list of problems
+	Page     string `msgpack:"page,omitempty"`     // the listen address of the server's monitoring page
+	Problems int    `msgpack:"problems,omitempty"` // the number of problems that the server reports
 }

@@ -31,7 +31,7 @@ func appendWithValidTexts(dst, value []byte) []byte {
 	for len(value) > 0 {
 		t, ok := rpcReadToken(value)
 		if !ok || t.size == 0 || t.size > uint64(len(value)) {
-			return append(dst, value...) // the receiver reports the malformed value
+			return append(dst, value...) // Copy a malformed value unchanged; the receiver reports the error.
 		}
 		token := value[:t.size]
 		value = value[t.size:]
@@ -46,10 +46,10 @@ func appendWithValidTexts(dst, value []byte) []byte {
 	return dst
 }
 
-// groupsNamedMax limits the groups that a message names.
+// groupsNamedMax is the most group ids that NameGroups lists.
 const groupsNamedMax = 20
 
-// NameGroups lists groups for a message. It counts those that would make the message too long.
+// NameGroups formats group ids for a message. It lists at most groupsNamedMax of them, followed by "and N more".
 func NameGroups(groups []raft.GroupID) string {
 	if len(groups) > groupsNamedMax {
 		return fmt.Sprintf("%v and %d more", groups[:groupsNamedMax], len(groups)-groupsNamedMax)

@@ -12,7 +12,7 @@ const (
 	UpgradeFinalizeHeld UpgradeAction = 2
 	UpgradeHold         UpgradeAction = 3
 	UpgradeRelease      UpgradeAction = 4
-	// UpgradeStartCatalog has the cluster create its catalog of shards. Repeat it until UpgradeStatus.Catalog is true.
+	// UpgradeStartCatalog asks the cluster to create its catalog of shards. Repeat it until UpgradeStatus.Catalog is true.
 	UpgradeStartCatalog UpgradeAction = 5
 )
 

@@ -13,9 +13,9 @@ import (
 // The first byte of a key is the kind of the record. docs/format.md specifies the layouts.
 const (
 	kindHead  = 1 // the single record that describes the store
-	kindEnd   = 2 // a group's next index and commit index, which most saves change
+	kindEnd   = 2 // a group's next index and commit index, which change with most saves
 	kindState = 3 // the rest of a group's metadata
-	kindBlock = 4 // a block, keyed by its last index, so that a read from an index finds the block that contains it
+	kindBlock = 4 // a block, keyed by its last index, so seeking to an index finds the block containing it
 )
 
 const (

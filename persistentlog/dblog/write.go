@@ -44,7 +44,7 @@ func (l *Log) Save(updates []persistentlog.Update) error {
 			edits = append(edits, byGroup[u.Group])
 		}
 		if err := l.applyUpdate(byGroup[u.Group], u); err != nil {
-			l.fence.Fail("replace entries in", l.dir, err) // The in-memory metadata is now ahead of the database.
+			l.fence.Fail("replace entries in", l.dir, err) // Stop the log, because the in-memory metadata is now ahead of the database.
 			return l.fence.Check()
 		}
 	}

@@ -274,7 +274,7 @@ func testEveryRange(s *harness) error {
 	if err := s.save(addMixedBlocks(s.builderAtEnd(id)).Update()); err != nil {
 		return err
 	}
-	// Replace from the middle of a block, so that one stored block has an obsolete end.
+	// Replace from the middle of a block, so that one stored block ends with entries that were replaced.
 	if err := s.save(s.builderAt(id, 18).Commands(8, 64, 64, 64).Update()); err != nil {
 		return err
 	}

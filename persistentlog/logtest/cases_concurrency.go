@@ -10,8 +10,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// chainHistory records every chain hash that has ever preceded an index of a group. A reader that runs concurrently
-// with Save may see any of them.
+// chainHistory records every chain hash that was ever saved for each group and index, including those of replaced
+// entries. A reader that runs concurrently with Save may see any of them.
 type chainHistory struct {
 	mu     sync.Mutex
 	chains map[chainKey]bool

@@ -191,7 +191,7 @@ func (s *harness) checkOneDamage(kind Damage, seed uint64) (bool, error) {
 		if errors.Is(err, persistentlog.ErrDamaged) {
 			return true, nil
 		}
-		return true, fmt.Errorf("want an error that matches %q, got: %w", persistentlog.ErrDamaged, err) //nolint:errorlint // a report of what came, not a cause
+		return true, fmt.Errorf("want an error that matches %q, got: %w", persistentlog.ErrDamaged, err) //nolint:errorlint // Do not wrap: ErrDamaged is only the expected error.
 	}
 	if s.reportsLostTail() {
 		return true, s.log.Close()

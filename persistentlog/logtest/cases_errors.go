@@ -33,7 +33,7 @@ func testBadUpdates(s *harness) error {
 		for _, updates := range [][]persistentlog.Update{bad.updates, append([]persistentlog.Update{good}, bad.updates...)} {
 			err := s.log.Save(updates)
 			if !errors.Is(err, persistentlog.ErrBadUpdate) {
-				return fmt.Errorf("%s: got error %v, want one that matches %q", bad.name, err, persistentlog.ErrBadUpdate) //nolint:errorlint // a report of what came, not a cause
+				return fmt.Errorf("%s: got error %v, want one that matches %q", bad.name, err, persistentlog.ErrBadUpdate) //nolint:errorlint // Do not wrap: these are the actual and expected errors.
 			}
 			if err := s.verify(); err != nil {
 				return fmt.Errorf("after a refused save (%s): %w", bad.name, err)
@@ -153,7 +153,7 @@ func (s *harness) checkOneFailedSave(round int) error {
 	updates := []persistentlog.Update{s.builderAt(1, 18).Commands(9, 5).Update(), s.builderAtEnd(2).Commands(9, 5, 5).Update()}
 	err := s.log.Save(updates)
 	if err == nil || errors.Is(err, persistentlog.ErrBadUpdate) {
-		return fmt.Errorf("a save on a failing disk returned %v, want a write error", err) //nolint:errorlint // a report of what came, not a cause
+		return fmt.Errorf("a save on a failing disk returned %v, want a write error", err) //nolint:errorlint // Do not wrap: the error is only quoted.
 	}
 	again := s.builderAtEnd(2).Commands(10, 6).Update()
 	for call, err := range map[string]error{
@@ -162,7 +162,7 @@ func (s *harness) checkOneFailedSave(round int) error {
 		"destroy":                s.log.Destroy(1),
 	} {
 		if !errors.Is(err, persistentlog.ErrFenced) {
-			return fmt.Errorf("%s after a failed save returned %v, want an error that matches %q", call, err, persistentlog.ErrFenced) //nolint:errorlint // a report of what came, not a cause
+			return fmt.Errorf("%s after a failed save returned %v, want an error that matches %q", call, err, persistentlog.ErrFenced) //nolint:errorlint // Do not wrap: these are the actual and expected errors.
 		}
 	}
 	// The log has stopped, so Close is allowed to fail.

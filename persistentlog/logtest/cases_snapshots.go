@@ -232,7 +232,8 @@ func testDestroy(s *harness) error {
 	return s.verifyAcrossRestarts()
 }
 
-// testBlockBytesAreImmutable keeps blocks across every operation that could make a log reuse their memory.
+// testBlockBytesAreImmutable checks that the bytes of a block never change. It retains blocks across every operation that
+// could make a log reuse their memory.
 func testBlockBytesAreImmutable(s *harness) error {
 	const id = raft.DefaultGroup
 	if err := s.save(addMixedBlocks(s.builderAtEnd(id)).Update()); err != nil {

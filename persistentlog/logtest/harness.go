@@ -130,7 +130,8 @@ func (s *harness) localSnapshot(id raft.GroupID, index raft.Index) *raft.Snapsho
 	m := s.modelOf(id)
 	meta := snapshotMeta(id, index, m.termAt(index))
 	meta.Chain, meta.Time = m.chainBefore(index+1), m.entryAt(index).time
-	// A sync point and a snapshot replace each other at the same index.
+	// Sometimes return a sync point, which is a snapshot without a file. At the current snapshot's index, switch to the
+	// other kind, to test that each can replace the other.
 	if index == m.snapshot.Index && !m.snapshot.IsSyncPoint() || index != m.snapshot.Index && index%3 == 0 {
 		meta = meta.AsSyncPoint()
 	}
@@ -217,7 +218,7 @@ func (s *harness) destroy(id raft.GroupID) error {
 func (s *harness) verify() error {
 	identity, err := s.log.Identity()
 	if err != nil || identity != s.store.Identity() {
-		return fmt.Errorf("identity is %+v (error %v), want %+v", identity, err, s.store.Identity()) //nolint:errorlint // a report of what came, not a cause
+		return fmt.Errorf("identity is %+v (error %v), want %+v", identity, err, s.store.Identity()) //nolint:errorlint // Do not wrap: the error is only quoted.
 	}
 	ids, err := s.log.Groups()
 	if err != nil {
@@ -278,9 +279,9 @@ func (s *harness) expectReadError(id raft.GroupID, from, to raft.Index, want err
 	case errors.Is(err, want):
 		return nil
 	case err == nil:
-		return fmt.Errorf("reading group %d from %d returned %d blocks, want error %q", id, from, len(blocks), want) //nolint:errorlint // the wanted one is no cause
+		return fmt.Errorf("reading group %d from %d returned %d blocks, want error %q", id, from, len(blocks), want) //nolint:errorlint // Do not wrap: want is only the expected error.
 	}
-	return fmt.Errorf("reading blocks of group %d from index %d: want error %q, got: %w", id, from, want, err) //nolint:errorlint // the wanted one is no cause
+	return fmt.Errorf("reading blocks of group %d from index %d: want error %q, got: %w", id, from, want, err) //nolint:errorlint // Do not wrap: want is only the expected error.
 }
 
 // readAndCheck calls Blocks and verifies the result.

@@ -23,8 +23,8 @@ type groupModel struct {
 	baseIndex raft.Index // the index of entries[0]: 1, or the index after an installed snapshot
 	baseChain uint64     // the chain hash before that index
 	entries   []modelEntry
-	// The log's first index must be at least firstMin, the highest value that it has reported since it was opened. It
-	// must be at most firstMax, the highest value that Compact has allowed.
+	// firstMin and firstMax bound the first index that the log may report. firstMin is the highest first index reported
+	// since the log was opened. firstMax is the highest that the calls to Compact allow.
 	firstMin, firstMax raft.Index
 }
 

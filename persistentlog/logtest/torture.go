@@ -39,7 +39,7 @@ type TortureStore interface {
 	// HoldsSaves reports whether Save writes to the named file. After a power failure, the log is not required to
 	// detect that the end of such a file is missing. It must detect missing data in all other files.
 	HoldsSaves(name string) bool
-	// Edit replaces the content of a file durably. If edit is nil, Edit removes the file.
+	// Edit durably replaces the content of a file with the result of edit. If that result is nil, Edit removes the file.
 	Edit(name string, edit func(content []byte) []byte) error
 }
 
@@ -50,9 +50,9 @@ type TortureStats struct {
 	Failed                               int // calls with an injected failure
 	Unfinished, Kept                     int // saves that did not complete, and how many of them were durable
 	Damages                              int // damaged copies of the disk that were checked
-	Refused, Read                        int // damage reported by Open, and by a later call
+	Refused, Read                        int // damaged copies detected by Open (Refused), and by a later call (Read)
 	Lost                                 int // damage that Load reported with Hard.Lost
-	Harmless, Healed                     int // damage that had no effect, and damage that passed for a write cut short by a power failure
+	Harmless, Healed                     int // damage with no effect (Harmless), or treated as a torn write after power loss (Healed)
 }
 
 // Add adds the counters in o to t.
@@ -132,12 +132,12 @@ type tortureRun struct {
 	disk       TortureStore
 	rng        *rand.Rand
 	stats      TortureStats
-	largeSaves bool // if true, some saves are large enough to fill files
+	largeSaves bool // if true, some saves are large enough to fill the log's files
 
 	powerCutScheduled bool // true if a power failure is scheduled for this process run
 
-	// pastStates holds the state of the groups after each save since the sync marker was last known to be durable. A
-	// power failure combined with damage may bring back any of these states.
+	// pastStates holds the groups' state after each save, going back to when the sync marker was last known to be durable.
+	// After a power failure combined with damage, the log may revert to any of these states.
 	pastStates []map[raft.GroupID]*groupModel
 	// powerLost is true from a power failure until the log is opened again. Unsynced updates of the sync marker are
 	// then lost.
@@ -258,7 +258,8 @@ func (t *tortureRun) randomCall() (alive bool, err error) {
 		}
 		through := raft.Index(t.rng.Uint64N(uint64(m.snapshot.Index) + 1))
 		m.markCompacted(through)
-		// A log may record the compaction on disk before the next save, and then lose only that save.
+		// Allow the compaction in the latest past state too: a log may write the compaction to disk before the next save, and
+		// then lose only that save.
 		t.pastStates[len(t.pastStates)-1][id].markCompacted(through)
 		if err := t.log.Compact(id, through); err != nil {
 			return false, t.checkExpectedError("compact", err)
@@ -294,7 +295,8 @@ func (t *tortureRun) callSave() (alive bool, err error) {
 		t.trackBlocks(u.Blocks)
 	}
 	err = t.log.Save(updates)
-	// If the power failed during the save, the caller never saw the result, even if Save returned nil.
+	// Count the save as acknowledged only if the power did not fail during it. A real caller would not have seen the result
+	// then, even if Save returned nil.
 	if err == nil && !(t.powerCutScheduled && t.disk.Tripped()) {
 		t.applyToModels(updates)
 		t.recordState()
@@ -423,8 +425,8 @@ func exactlyStates(groups map[raft.GroupID]*groupModel) map[raft.GroupID][]*grou
 	return all
 }
 
-// matchStates determines which of the possible states each group has. A group that reports damage matches any state,
-// and its error is returned as noticed.
+// matchStates determines which of the possible states each group has. A group that reports damage matches any state, and
+// its error is returned in the result named noticed.
 func (s *harness) matchStates(options map[raft.GroupID][]*groupModel) (chosen map[raft.GroupID]*groupModel, noticed, err error) {
 	ids, err := s.log.Groups()
 	if errors.Is(err, persistentlog.ErrDamaged) {

@@ -127,7 +127,7 @@ func (t *tortureRun) checkDamagedDisk(disk TortureStore, name string, back int) 
 			t.stats.Refused++
 			return nil
 		}
-		return fmt.Errorf("open: want an error that matches %q, got: %w", persistentlog.ErrDamaged, err) //nolint:errorlint // a report of what came, not a cause
+		return fmt.Errorf("open: want an error that matches %q, got: %w", persistentlog.ErrDamaged, err) //nolint:errorlint // Do not wrap: ErrDamaged is only the expected error.
 	}
 	s.log = log
 	if s.reportsLostTail() {
@@ -237,7 +237,8 @@ func (t *tortureRun) checkStillWritable(s *harness, disk TortureStore, name stri
 	return nil
 }
 
-// checkLateError checks an error from a log that found no damage when it was opened.
+// checkLateError handles an error from a damaged log that opened successfully. It closes the log, and returns nil if err
+// is an acceptable report of the damage.
 func (t *tortureRun) checkLateError(s *harness, what string, err error) error {
 	if s.log != nil {
 		_ = s.log.Close() // Close may fail on a damaged store.
@@ -246,7 +247,7 @@ func (t *tortureRun) checkLateError(s *harness, what string, err error) error {
 	// Close may return any error on a damaged store, because that does not undo a save.
 	closing := what == "close"
 	if !closing && !errors.Is(err, persistentlog.ErrDamaged) && !errors.Is(err, persistentlog.ErrFenced) {
-		return fmt.Errorf("%s: want an error that matches %q, got: %w", what, persistentlog.ErrDamaged, err) //nolint:errorlint // a report of what came, not a cause
+		return fmt.Errorf("%s: want an error that matches %q, got: %w", what, persistentlog.ErrDamaged, err) //nolint:errorlint // Do not wrap: ErrDamaged is only the expected error.
 	}
 	t.stats.Read++
 	return nil

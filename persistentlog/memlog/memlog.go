@@ -21,8 +21,8 @@ type Log struct {
 	mu sync.RWMutex
 	// current is the state that Load and Blocks see.
 	current map[raft.GroupID]*groupState
-	// synced is the state that survives a crash. It is nil unless syncs are held, because current is then always
-	// durable.
+	// synced is the state that survives a crash while syncs are held (see HoldSyncs). Otherwise it is nil, and all of
+	// current is durable.
 	synced map[raft.GroupID]*groupState
 	// unsynced lists the changes that are in current but not in synced, in order.
 	unsynced []change
@@ -49,7 +49,7 @@ type groupState struct {
 // change is an update or a compaction. Each change becomes durable atomically.
 type change struct {
 	update  persistentlog.Update
-	compact bool // if true, compact update.Group up to and including through
+	compact bool // if true, this change is the call Compact(update.Group, through)
 	through raft.Index
 }
 
@@ -173,7 +173,8 @@ func (l *Log) findBlocks(id raft.GroupID, from, to raft.Index, maxBytes int) ([]
 		}
 		found = append(found, b)
 		if b.First() >= from {
-			// A block that begins before from does not count, because its clipped size is not known yet.
+			// Count only blocks that begin at or after the requested index. An earlier block will be clipped, so its size is
+			// not known yet.
 			size += b.Size()
 		}
 	}
@@ -314,8 +315,8 @@ func (g *groupState) truncate(from raft.Index) {
 	g.blocks = g.blocks[:keep]
 }
 
-// compact removes the entries up to and including through. It ignores an invalid compaction, which Log.Compact has
-// already reported.
+// compact removes the entries up to and including the given index. It ignores an invalid compaction, which Log.Compact
+// has already reported.
 func (g *groupState) compact(through raft.Index) {
 	if g.meta.Compact(through) != nil {
 		return

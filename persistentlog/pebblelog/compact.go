@@ -126,7 +126,7 @@ func (l *Log) Destroy(id raft.GroupID) error {
 	err := l.beginBatch(batch, number)
 	if err == nil {
 		from, end := makeKey(id, 0, 0), groupEndKey(id)
-		if end == nil { // The highest group id has no next group, so use a key after all of its kinds.
+		if end == nil { // The highest group id has no successor, so end the range after its last record kind.
 			last := makeKey(id, 0xff, 0)
 			end = last[:]
 		}

@@ -50,8 +50,8 @@ func Format(dir string, identity persistentlog.Identity, options Options) (err e
 	return nil
 }
 
-// writeNewStore creates the files of an empty store. The identity file gets its name last, because a directory without
-// that file is not a store.
+// writeNewStore creates the files of an empty store. The identity file is renamed into place last, because a directory
+// without that file is not a store.
 func writeNewStore(f vfs.FS, fence *pebblefence.Fence, dir string, identity persistentlog.Identity, options Options) error {
 	text := storeKind.EncodeIdentity(identity)
 	if err := storedir.WriteFile(f, dir, storedir.IdentityTempName, text); err != nil {
@@ -61,9 +61,8 @@ func writeNewStore(f vfs.FS, fence *pebblefence.Fence, dir string, identity pers
 	if err := f.RemoveAll(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	// Pebble creates a database in its oldest format and then upgrades it. The first write-ahead log keeps the old
-	// format, in which damage looks like the end of the log. Opening the database a second time starts a new
-	// write-ahead log.
+	// Open the database twice, to get a write-ahead log in the current format. Pebble creates a database in its oldest format and
+	// then upgrades it, but the first write-ahead log keeps the old format, in which damage looks like the end of the log.
 	db, err := openPebble(&damageLocator{fs: f, dir: path}, options.pebbleOptions(f, fence))
 	if err != nil {
 		return err

@@ -13,7 +13,7 @@ import (
 
 // Groups implements persistentlog.PersistentLog.
 func (l *Log) Groups() (groups []raft.GroupID, err error) {
-	l.writeMu.Lock() // Pebble shows a batch to readers before it is durable, so wait for it.
+	l.writeMu.Lock() // Wait for a running write: Pebble shows a batch to readers before it is durable.
 	defer l.writeMu.Unlock()
 	if err := l.checkUsable(); err != nil {
 		return nil, err
@@ -44,7 +44,7 @@ func (l *Log) Groups() (groups []raft.GroupID, err error) {
 
 // Load implements persistentlog.PersistentLog.
 func (l *Log) Load(id raft.GroupID) (persistentlog.State, error) {
-	l.writeMu.Lock() // Pebble shows a batch to readers before it is durable, so wait for it.
+	l.writeMu.Lock() // Wait for a running write: Pebble shows a batch to readers before it is durable.
 	defer l.writeMu.Unlock()
 	if err := l.checkUsable(); err != nil {
 		return persistentlog.State{}, err
@@ -210,8 +210,8 @@ func (l *Log) readGroup(id raft.GroupID) (stored storedGroup, err error) {
 	return stored, err
 }
 
-// readOptionalRecords reads the hard state, the bootstrap record and the snapshot pointer. Each must exist if and only
-// if its bit is set in has.
+// readOptionalRecords reads the hard state, the bootstrap record and the snapshot pointer. Each must exist if and only if
+// its bit is set in the bit mask has.
 func (r *groupReader) readOptionalRecords(state *persistentlog.State, has uint64) error {
 	for _, one := range []struct {
 		kind   recordKind

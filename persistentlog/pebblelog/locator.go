@@ -27,8 +27,8 @@ const (
 	tableSuffix    = ".sst"
 )
 
-// damageLocator finds the damaged file behind a Pebble error that names no file, or only a consequence of the damage.
-// For example, Pebble treats a partly unreadable manifest as a shorter one, and then reports missing tables.
+// damageLocator finds out which damaged file caused a Pebble error. The error may name no file, or describe only a consequence of
+// the damage. For example, Pebble treats a partly unreadable manifest as a shorter one, and then reports missing tables.
 type damageLocator struct {
 	fs  vfs.FS
 	dir string // the database directory
@@ -37,8 +37,8 @@ type damageLocator struct {
 	badManifest string
 }
 
-// checkManifest reads the current manifest before Pebble replaces it. An unreadable end is not damage by itself,
-// because a power failure may have torn an unsynced write.
+// checkManifest reads the current manifest before Pebble replaces it, and records any unreadable position in
+// s.badManifest. It returns no error for that, because a power failure may just have torn an unsynced write.
 func (s *damageLocator) checkManifest() error {
 	names, err := s.fs.List(s.dir)
 	if err != nil {
@@ -118,7 +118,7 @@ func (s *damageLocator) locateFile(err error) string {
 	}
 	names, listErr := s.fs.List(s.dir)
 	if listErr != nil {
-		return s.dir // The original error is more useful than this one.
+		return s.dir // Ignore listErr, because the original error is more useful.
 	}
 	has := func(prefix string) bool {
 		return slices.ContainsFunc(names, func(name string) bool { return strings.HasPrefix(name, prefix) })

@@ -25,13 +25,13 @@ type Log struct {
 	identity persistentlog.Identity
 	fence    *pebblefence.Fence
 	wal      *walFS
-	fs       vfs.FS            // wal, guarded by the fence
+	fs       vfs.FS            // wraps the wal file system, and blocks all writes after the first failure
 	reserve  *storedir.Reserve // nil if the file system does not report free space
 	db       *pebble.DB
 	lock     io.Closer
 	locator  *damageLocator
 	marker   *storedir.SyncMarker // guarded by writeMu
-	salt     uint32               // marks every batch written since Open; never 0
+	salt     uint32               // a random nonzero value, chosen by Open and stored in every batch
 	tailLost bool                 // true if this or an earlier Open found that acknowledged saves were missing
 
 	lastSaveNumber atomic.Uint64 // the number of the newest durable save
@@ -54,7 +54,7 @@ var _ persistentlog.PersistentLog = (*Log)(nil)
 
 // groupState is the in-memory state of a group that was loaded or saved.
 type groupState struct {
-	meta           *persistentlog.GroupMetadata // includes the batch that is being written
+	meta           *persistentlog.GroupMetadata // the group's metadata, including the changes of the batch being written
 	presentRecords uint64                       // a bit set of hasHardState, hasBootstrap and hasSnapshot
 }
 
@@ -174,7 +174,7 @@ func (l *Log) checkStore(identity []byte) error {
 func (l *Log) writeFirstSave() error {
 	l.writeMu.Lock()
 	defer l.writeMu.Unlock()
-	seen, _ := l.marker.Newest() // This exceeds the log's number only if saves were lost.
+	seen, _ := l.marker.Newest() // seen exceeds lastSaveNumber only if saves were lost.
 	number := max(l.lastSaveNumber.Load(), seen) + 2
 	if err := l.writeBatch(number, nil); err != nil {
 		return err
@@ -285,7 +285,7 @@ func (l *Log) closeFiles() error {
 	defer l.writeMu.Unlock()
 	healthy := l.fence.Check() == nil
 	if l.opened && healthy {
-		// The fence records any error, and is checked below.
+		// Write any pending compactions. Ignore the error here: the fence records it, and is checked below.
 		_ = l.writeBatch(l.lastSaveNumber.Load()+1, nil)
 	}
 	l.wal.preparer.close()

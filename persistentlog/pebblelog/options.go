@@ -42,7 +42,7 @@ const (
 	memtableBytesMax     = 1 << 30
 	cacheBytesDefault    = 8 << 20
 	cacheBytesMin        = 1 << 20
-	cacheBytesMax        = min(1<<40, math.MaxInt/2) // The second limit applies on 32-bit systems.
+	cacheBytesMax        = min(1<<40, math.MaxInt/2) // MaxInt/2 is the limit on 32-bit systems.
 	walPrepareBytesMax   = min(2*memtableBytesMax, math.MaxInt)
 	openFilesDefault     = 256
 	openFilesMin         = 16

@@ -83,7 +83,7 @@ func (l *Log) finishBatch(number uint64, buildErr error) error {
 	} else if err := commitBatch(l.batch); err != nil {
 		l.fence.Fail("commit to", l.dir, err)
 	}
-	// Check the fence, because Pebble reports success even after a failed sync.
+	// Check whether the store has stopped, because Pebble reports success even after a failed sync.
 	if err := l.fence.Check(); err != nil {
 		return err
 	}
@@ -157,7 +157,7 @@ func appendUpdate(batch *pebble.Batch, g *groupState, u persistentlog.Update) er
 	}
 	g.meta.Apply(u)
 	if len(u.Blocks) > 0 {
-		// The term runs from this index onwards are new, because appendTruncation deleted the old ones.
+		// Write the term runs that begin at or after this index. appendTruncation has deleted the old ones.
 		from := u.Blocks[0].First()
 		termRuns := g.meta.TermRuns()
 		for i := len(termRuns) - 1; i >= 0 && termRuns[i].First >= from; i-- {

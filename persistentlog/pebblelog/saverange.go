@@ -12,7 +12,7 @@ import (
 // Every batch adds its own range as a merge operand, and Pebble merges the ranges when it flushes, compacts or reads.
 // In an intact store, the merged range covers every save.
 //
-// A lost batch leaves two ranges that do not meet. This reveals damage that no single file shows. For example, a
+// A lost batch leaves two ranges that are not adjacent. This reveals damage that no single file shows. For example, a
 // manifest that has lost its last edit still looks valid, but Pebble drops the table that only this edit referred to.
 type saveRange struct {
 	before, last uint64

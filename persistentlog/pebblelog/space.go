@@ -25,8 +25,8 @@ func (l *Log) Room() persistentlog.SpaceManager {
 	return space
 }
 
-// reserveSizer grows the reserve along with the database. Pebble's background writes are proportional to the stored
-// data, so a small store needs only a small reserve.
+// reserveSizer increases the reserved disk space as the database grows. Pebble's background writes are proportional to
+// the stored data, so a small store needs only a small reserve.
 type reserveSizer struct {
 	reserve     *storedir.Reserve
 	bytesMax    int64

@@ -14,17 +14,17 @@ import (
 // walCategory is the category that Pebble passes when it creates a write-ahead log file.
 const walCategory vfs.DiskWriteCategory = "pebble-wal"
 
-// walFS is the file system layer that gives Pebble prepared write-ahead log files, delays the removal of old ones, and
-// counts writes and syncs. The fence's file system wraps walFS, and stops the store if a modification fails.
+// walFS is the file system layer that gives Pebble prepared write-ahead log files, delays the removal of old ones, and counts
+// writes and syncs. The file system of package pebblefence wraps walFS, and stops the store if a modification fails.
 type walFS struct {
 	vfs.FS
 	fence           *pebblefence.Fence
-	preparer        *walPreparer // nil if write-ahead log files are not prepared in advance
+	preparer        *walPreparer // prepares write-ahead log files in advance; nil if that is disabled
 	guard           *walGuard
-	sizer           *reserveSizer // nil if the reserve has its full size from the start
+	sizer           *reserveSizer // grows the reserved disk space; nil if all of it is reserved from the start
 	syncs           atomic.Uint64
 	walBytesWritten atomic.Int64                               // the bytes written to the newest write-ahead log file
-	space           atomic.Pointer[persistentlog.SpaceManager] // is notified of every write; nil until Log.Room is called
+	space           atomic.Pointer[persistentlog.SpaceManager] // accounts for the disk space of every write; nil until Log.Room is called
 }
 
 // Unwrap returns the underlying file system, as vfs.FS requires.

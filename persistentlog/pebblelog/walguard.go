@@ -23,10 +23,10 @@ const walSuffix = ".log"
 // A nil walGuard allows every operation.
 type walGuard struct {
 	mu       sync.Mutex
-	marker   *storedir.SyncMarker // nil until Open has recorded its first save
+	marker   *storedir.SyncMarker // the store's sync marker; nil until Open has recorded its first save
 	deferred []string             // files whose removal is deferred, although Pebble assumes they are gone
 
-	fileChanges       atomic.Uint64 // counts the files that were started or released
+	fileChanges       atomic.Uint64 // counts the WAL files that were started, deleted or reused
 	changesAtLastSave uint64        // the value of fileChanges at the newest save; guarded by Log.writeMu
 }
 

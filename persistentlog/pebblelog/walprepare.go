@@ -41,7 +41,8 @@ type walPreparer struct {
 // to Options.MemtableBytes, and has its own write-ahead log file.
 const firstMemtableBytes = 256 << 10
 
-// unpacedBytesMax is the size up to which a file is prepared at full speed, rather than at the pace of the log.
+// unpacedBytesMax is the size up to which a file is prepared at full speed. Larger files are prepared gradually, as the
+// log is written.
 const unpacedBytesMax = 1 << 20
 
 // startWALPreparer adopts a prepared file that an earlier process left in dir, and starts the goroutine that prepares
@@ -91,12 +92,13 @@ func (s *walPreparer) prepareInBackground() {
 	}
 }
 
-// prepareFile writes a spare file. It deliberately bypasses the fence: the file is not part of the store until takeFile
+// prepareFile writes a spare file. It deliberately bypasses pebblefence: the file is not part of the store until takeFile
 // renames it, so a failure here must not stop the store.
 func (s *walPreparer) prepareFile(size int64) (err error) {
 	inner := storedir.WithoutReserve(s.fs.FS)
 	path := inner.PathJoin(s.dir, spareTempName)
-	// The current file is at least half this size, so the spare is ready by the time that file is half full.
+	// Spread the work over the next size/4 bytes of log writes. The current write-ahead log file holds at least size/2, so
+	// the spare is ready when that file is half full.
 	during := size / 4
 	if size <= unpacedBytesMax {
 		during = 0
@@ -142,9 +144,9 @@ func (s *walPreparer) requestFile() {
 	}
 }
 
-// growNextSize doubles the size of the next prepared file, up to bytesMax, because Pebble doubles its memtable with
-// each write-ahead log file. It is called before a new file is started. written is the number of bytes in the previous
-// file. If a large batch made that exceed nextSize, written is doubled instead.
+// growNextSize doubles the size of the next prepared file, up to bytesMax, because Pebble doubles its memtable with each
+// write-ahead log file. It is called before a new file is started. written is the number of bytes in the previous file.
+// If written exceeds nextSize, as after a large batch, the new size is twice written.
 func (s *walPreparer) growNextSize(written int64) {
 	if s == nil {
 		return

@@ -60,8 +60,8 @@ func parseSalt(payload []byte) uint32 {
 //
 // Pebble treats an unreadable record as the end of the log and drops everything after it, unless a chunk in a later 32
 // KiB block reports a synced length beyond that record. That length also leaves out data that was written in whole
-// blocks. This package can be stricter, because it writes a record only after all earlier records are synced. If one of
-// its records follows an unreadable spot, the data at that spot had been acknowledged.
+// blocks. This package can be stricter, because it writes a record only after all earlier records are synced. So
+// unreadable data that is followed by a valid record must have been acknowledged.
 //
 // Records are recognized by their salt, which is taken from the preceding records or else from the sync marker. A salt
 // of 0 means unknown, and then any record counts. Damage to the very last record cannot be detected this way (see
@@ -120,7 +120,7 @@ func newestWAL(f vfs.FS, dir string) (name string, number uint64, err error) {
 // walScanner scans the blocks of one write-ahead log file.
 type walScanner struct {
 	logNumber    uint32
-	salt         uint32 // 0 if unknown
+	salt         uint32 // the random value that identifies this store's records; 0 if unknown
 	damageOffset int64  // the offset of the first unreadable chunk, or -1
 	sawEndMarker bool   // true once the end-of-log marker was found
 
@@ -161,8 +161,8 @@ func (s *walScanner) scanBlock(b []byte, offset int64) (begin int64, found bool)
 	return s.searchAfterDamage(b, at, offset)
 }
 
-// consumeChunk processes the chunk at position at of the block that starts at offset. It reports whether the chunk
-// proves that one of the store's records, starting at recordOffset, follows the unreadable chunk.
+// consumeChunk processes chunk c, which begins at byte offset+at of the file; offset is the start of its block. It reports
+// whether c proves that one of the store's records follows an unreadable chunk. That record begins at s.recordOffset.
 func (s *walScanner) consumeChunk(c walChunk, at int, offset int64) bool {
 	switch {
 	case c.startsRecord:
@@ -174,7 +174,7 @@ func (s *walScanner) consumeChunk(c walChunk, at int, offset int64) bool {
 	}
 	salt := parseSalt(s.recordPrefix)
 	if len(s.recordPrefix) < saltEnd && at+c.size == walBlockSize {
-		s.recordPrefix = bytes.Clone(s.recordPrefix) // The salt continues in the next block, which reuses this buffer.
+		s.recordPrefix = bytes.Clone(s.recordPrefix) // Copy: the salt continues in the next block, which overwrites this buffer.
 	} else {
 		s.recordPrefix = nil
 	}
@@ -209,7 +209,7 @@ func (s *walScanner) searchAfterDamage(b []byte, from int, offset int64) (begin 
 type walChunk struct {
 	size         int    // the size including the header
 	startsRecord bool   // true if the chunk starts a record
-	payload      []byte // points into the block's buffer
+	payload      []byte // the chunk's data, which shares memory with the block's buffer
 }
 
 // parseChunk decodes and verifies the chunk at the start of b.

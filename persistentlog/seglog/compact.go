@@ -131,8 +131,8 @@ func (c *cleaner) chooseVictim(l *Log) {
 	slices.Sort(c.remainingGroups)
 }
 
-// addMovedBlocks copies some of the victim's live blocks into the current batch. They must precede the updates, because
-// an update may replace them.
+// addMovedBlocks copies some live blocks from the segment being emptied into the current batch. The copies must precede
+// the updates, because an update may replace those blocks.
 func (l *Log) addMovedBlocks(updates []persistentlog.Update) {
 	c, o := &l.cleaner, &l.batch
 	if c.victim == nil {
@@ -181,8 +181,8 @@ type blockToMove struct {
 	group *groupState
 }
 
-// selectBlocks selects about budget bytes of live blocks from the victim, one group after another. The caller must hold
-// mu.
+// selectBlocks selects about budget bytes of live blocks from the segment being emptied, one group after another. The
+// caller must hold mu.
 func (c *cleaner) selectBlocks(l *Log, budget int) (wanted []blockToMove) {
 	for len(c.remainingGroups) > 0 && budget > 0 {
 		id := c.remainingGroups[0]
@@ -194,7 +194,7 @@ func (c *cleaner) selectBlocks(l *Log, budget int) (wanted []blockToMove) {
 					return true // The block was compacted, and the current batch records that.
 				}
 				if f.first <= c.unreadable[id].Last {
-					return true // The group must be compacted past this block anyway.
+					return true // Skip it: the group must be compacted past its last unreadable block anyway.
 				}
 				if budget <= 0 {
 					more = true

@@ -15,13 +15,13 @@ import (
 // Log.writeMu guards the appender.
 type directAppender struct {
 	seg      *segment            // the segment that the other fields describe
-	file     storedir.DirectFile // nil if that segment is written through the page cache
+	file     storedir.DirectFile // seg, opened for direct I/O; nil if seg is written through the page cache
 	fileSize int64
 	end      int64                      // the file offset at which the next batch must begin
 	partial  [storedir.DirectBlock]byte // the bytes from the last disk block boundary up to end
 	memory   []byte                     // an aligned buffer, in which a batch is built if it fits
 
-	reported, reportedDirect bool // whether reportDirect has logged a mode, and which; kept across segments
+	reported, reportedDirect bool // whether reportDirect has ever logged, and the last value that it logged
 }
 
 // reportDirect logs whether the disk accepts direct writes, on the first call and whenever that changes. It is not
@@ -55,7 +55,7 @@ func (l *Log) appendDirect(head *segment, b []byte) (written bool, err error) {
 	begin := int(at % storedir.DirectBlock)
 	size := (begin + len(b) + storedir.DirectBlock - 1) &^ (storedir.DirectBlock - 1)
 	if d.file == nil || at != d.end || at-int64(begin)+int64(size) > d.fileSize {
-		return false, d.close() // A growing file needs the reserve, so the rest of this segment is buffered.
+		return false, d.close() // Use buffered writes for this segment: growing it may need reserved space.
 	}
 	if size > len(d.memory) {
 		d.memory = storedir.AlignedBytes((size + size/4) &^ (storedir.DirectBlock - 1))
@@ -81,8 +81,8 @@ func (l *Log) appendDirect(head *segment, b []byte) (written bool, err error) {
 	return true, nil
 }
 
-// openDirect closes the appender's file and opens segment head for direct writes. If those are not available, the
-// appender's file stays nil.
+// openDirect closes the appender's file and opens the given segment for direct writes. If direct I/O is unavailable,
+// l.direct.file stays nil.
 func (l *Log) openDirect(head *segment) error {
 	d := &l.direct
 	if err := d.close(); err != nil {

@@ -30,7 +30,7 @@ func (p *blockRun) firstIndexOf(i int) raft.Index {
 	return p.baseIndex + raft.Index(p.blocks[i].indexDelta)
 }
 
-// findBlock returns the number of the last block that begins at or before the given index, or -1 if there is none.
+// findBlock returns the position in p.blocks of the last block that begins at or before the given index, or -1 if there is none.
 func (p *blockRun) findBlock(at raft.Index) int {
 	return sort.Search(len(p.blocks), func(i int) bool { return p.firstIndexOf(i) > at }) - 1
 }
@@ -123,7 +123,7 @@ func (x *blockIndex) restrictTo(first, next raft.Index) {
 	x.dropBefore(first)
 }
 
-// findRun returns the number of the last run that begins at or before the given index, or -1 if there is none.
+// findRun returns the position in x.runs of the last run that begins at or before the given index, or -1 if there is none.
 func (x *blockIndex) findRun(at raft.Index) int {
 	return sort.Search(len(x.runs), func(i int) bool { return x.runs[i].firstIndexOf(0) > at }) - 1
 }
@@ -223,7 +223,8 @@ func (x *blockIndex) findGap(first, next raft.Index) (at raft.Index, err error) 
 	return at, err
 }
 
-// appendTo appends the run as it is encoded in a seal: the base index, followed by the block positions.
+// appendTo appends the run as it is encoded in a segment's closing record (seal): the base index, followed by the block
+// positions.
 func (p *blockRun) appendTo(buf []byte) []byte {
 	buf = binary.BigEndian.AppendUint64(buf, uint64(p.baseIndex))
 	for _, at := range p.blocks {
@@ -235,7 +236,7 @@ func (p *blockRun) appendTo(buf []byte) []byte {
 	return buf
 }
 
-// addSealedRun decodes a run from a seal and adds its blocks to the index.
+// addSealedRun decodes a run from a segment's closing record (seal) and adds its blocks to the index.
 func (x *blockIndex) addSealedRun(seg *segment, it batchItem) error {
 	if len(it.data) < 8 || len(it.data)%16 != 8 {
 		return fmt.Errorf("%w: a list of block positions has invalid length %d, want 8 plus a multiple of 16 bytes", errBadBatch, len(it.data))

@@ -28,10 +28,11 @@ const (
 
 // segmentHeader is the first page of a segment.
 type segmentHeader struct {
-	number uint64 // the segment's number; two segments that held data never have the same one
+	number uint64 // the segment's number, unique among all segments that have ever held data
 	salt   uint64 // a random value that every batch of the segment repeats
 	store  raft.StoreID
-	// These fields identify the previous segment and locate its seal. They are zero in the first segment of a store.
+	// These fields identify the previous segment and locate its closing record (seal). They are zero in the first segment
+	// of a store.
 	prevNumber uint64
 	sealOffset uint64
 	sealSize   uint32
@@ -74,7 +75,7 @@ type batchKind uint8
 
 const (
 	batchSave       batchKind = 1 // the updates of one save; may be empty
-	batchCheckpoint batchKind = 2 // the metadata of every group; always and only the first batch of a segment
+	batchCheckpoint batchKind = 2 // the metadata of every group; each segment has exactly one, as its first batch
 	batchSeal       batchKind = 3 // the last batch of a segment that has a successor
 )
 
@@ -200,7 +201,7 @@ func appendItem(buf []byte, kind itemKind, group raft.GroupID) []byte {
 	return binary.BigEndian.AppendUint64(buf, uint64(group))
 }
 
-// endItem fills in the length of the item whose header begins at offset at.
+// endItem fills in the length of the item whose header begins at buf[at].
 func endItem(buf []byte, at int) []byte {
 	binary.BigEndian.PutUint32(buf[at+4:], uint32(len(buf)-at-itemHeaderSize))
 	return buf

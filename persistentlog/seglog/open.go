@@ -26,7 +26,7 @@ type Log struct {
 	identity        persistentlog.Identity
 	fence           *storedir.Fence
 	fs              vfs.FS
-	reserve         *storedir.Reserve // nil if the file system does not report free space
+	reserve         *storedir.Reserve // disk space held back for a full disk; nil if free space cannot be measured
 	lock            io.Closer
 	marker          *storedir.SyncMarker
 	tailLost        bool // true if this or an earlier Open found that acknowledged saves were missing
@@ -39,7 +39,7 @@ type Log struct {
 	savedBytes     atomic.Uint64
 	movedBytes     atomic.Uint64
 	readBytes      atomic.Uint64
-	unreadable     atomic.Pointer[[]persistentlog.Unreadable] // the blocks that the cleaner could not read; one per group
+	unreadable     atomic.Pointer[[]persistentlog.Unreadable] // blocks that could not be read for copying to a new segment; one per group
 	closed         atomic.Bool
 	opened         bool // true once Open has succeeded
 
@@ -89,8 +89,8 @@ func Format(dir string, identity persistentlog.Identity, options Options) (err e
 	return nil
 }
 
-// writeNewStore creates the files of an empty store. The identity file gets its name last, because a directory without
-// that file is not a store.
+// writeNewStore creates the files of an empty store. The identity file is renamed into place last, because a directory
+// without that file is not a store.
 func writeNewStore(dir string, identity persistentlog.Identity, options Options) (err error) {
 	f := options.FS
 	if err := storedir.WriteFile(f, dir, storedir.IdentityTempName, storeKind.EncodeIdentity(identity)); err != nil {
@@ -187,8 +187,8 @@ func Open(dir string, options Options) (_ *Log, err error) {
 	return l, nil
 }
 
-// openLocked performs the steps of Open that require the directory lock. If it fails, the caller closes whatever it has
-// opened.
+// openLocked performs the steps of Open that require the directory lock. If it fails, the caller closes whatever
+// openLocked has opened.
 func (l *Log) openLocked() (err error) {
 	if l.identity, _, err = storeKind.ReadIdentity(l.fs, l.dir); err != nil {
 		return err
@@ -226,7 +226,7 @@ func (l *Log) closeFiles() error {
 	defer l.writeMu.Unlock()
 	healthy := l.opened && !l.fence.Failed()
 	if healthy && len(l.pendingCompactions) > 0 {
-		// The fence records any error, and is checked below.
+		// Ignore the error here: l.fence records it, and l.fence.Check returns it below.
 		_ = l.writeBatch(nil)
 	}
 	l.spares.close()

@@ -19,7 +19,7 @@ const skippedSaveNumbers = 3
 type recovery struct {
 	log           *Log
 	headers       map[*segment]segmentHeader
-	seals         map[*segment][]byte // the encoded seal of every segment except the newest
+	seals         map[*segment][]byte // the encoded closing record (seal) of every segment except the newest
 	obsoletePaths []string            // the paths of files that are not part of the log
 
 	lastBatch       []byte // the encoded bytes of the newest batch
@@ -82,8 +82,9 @@ func (l *Log) listFiles() (numbers []uint64, spare []string, err error) {
 	return numbers, spare, nil
 }
 
-// findSegments sets Log.segments to the newest segment and its unbroken chain of predecessors, in which each seal names
-// the next segment. If no seal names the newest file, a crash interrupted its creation and the file is ignored.
+// findSegments sets Log.segments to the newest segment and its unbroken chain of predecessors. Each predecessor ends with
+// a seal, a record that identifies the next segment. If no seal identifies the newest file, a crash interrupted its
+// creation, and the file is ignored.
 func (r *recovery) findSegments(numbers []uint64) error {
 	l := r.log
 	n := len(numbers)
@@ -168,9 +169,9 @@ func (r *recovery) markObsolete(seg *segment) error {
 	return seg.close()
 }
 
-// checkUnsealedPredecessor decides what to do with the newest file when the segment before it has no readable seal. If
-// the file contains saves, the seal must once have been durable, so the function returns sealErr. Otherwise the
-// creation of the file was interrupted, and the file is marked as obsolete.
+// checkUnsealedPredecessor decides what to do with the newest file when the segment before it has no readable closing
+// record (seal). If the file contains saves, the seal must once have been durable, so the function returns sealErr.
+// Otherwise the creation of the file was interrupted, and the file is marked as obsolete.
 func (r *recovery) checkUnsealedPredecessor(top *segment, sealErr error) error {
 	file, err := top.openForRead(r.log.fs)
 	if err != nil {
@@ -197,7 +198,7 @@ func (r *recovery) checkUnsealedPredecessor(top *segment, sealErr error) error {
 	return r.markObsolete(top)
 }
 
-// readSeal reads and verifies the seal of seg. The header of the next segment records the seal's position.
+// readSeal reads and verifies the closing record (seal) of seg. The header of the next segment records the seal's position.
 func (r *recovery) readSeal(seg, next *segment) error {
 	l, h := r.log, r.headers[next]
 	wrong := func(err error) error {
@@ -229,7 +230,8 @@ func (r *recovery) readSeal(seg, next *segment) error {
 	return nil
 }
 
-// readLog reads the seals of the older segments, and then every batch of the newest segment. The caller must hold mu.
+// readLog reads the closing records (seals) of the older segments, and then every batch of the newest segment. The caller
+// must hold mu.
 func (r *recovery) readLog() error {
 	l := r.log
 	for _, seg := range l.segments[:len(l.segments)-1] {
@@ -267,7 +269,7 @@ func (r *recovery) readLog() error {
 	}
 }
 
-// indexSealedBlocks adds the blocks listed in a segment's seal to the block indexes of their groups.
+// indexSealedBlocks adds the blocks listed in a segment's closing record (seal) to the block indexes of their groups.
 func (r *recovery) indexSealedBlocks(seg *segment) error {
 	raw := r.seals[seg]
 	b, err := parseBatch(raw, seg.salt, seg.usedBytes-int64(len(raw)))
@@ -345,7 +347,7 @@ func (r *recovery) checkGroups() error {
 	l := r.log
 	for id, g := range l.groups {
 		if g.meta == nil {
-			g.index.removeAll() // A seal lists blocks of this group, but the group was destroyed later.
+			g.index.removeAll() // An older segment lists blocks of this group, which was destroyed later.
 			delete(l.groups, id)
 			continue
 		}
@@ -423,8 +425,8 @@ func (r *recovery) checkSyncMarker() error {
 	return nil
 }
 
-// missingSuccessorError returns the error for a newest segment that ends with a seal. The segment named in the seal
-// must be missing or have an unreadable header.
+// missingSuccessorError returns the error for a newest segment that ends with a closing record (seal). The segment named
+// in the seal must be missing or have an unreadable header.
 func (r *recovery) missingSuccessorError(seal parsedBatch) error {
 	head := r.log.newestSegment()
 	number := head.number + 1

@@ -55,8 +55,8 @@ func (l *Log) rotate() error {
 	return err
 }
 
-// buildSeal returns the seal of segment old, which names the next segment and lists the positions of old's live blocks.
-// The caller must hold mu.
+// buildSeal returns the closing record (seal) for the old segment. The seal identifies the next segment and lists the
+// positions of the old segment's live blocks. The caller must hold mu.
 func (l *Log) buildSeal(old, next *segment, number uint64) []byte {
 	o := batchBuilder{buf: beginBatch(nil)}
 	var data [16]byte

@@ -36,7 +36,7 @@ type movedBlock struct {
 	pos   blockPos
 }
 
-// reset begins a new batch, in the given buffer unless that is nil.
+// reset begins a new batch. If buffer is not nil, the batch is built in it.
 func (o *batchBuilder) reset(buffer []byte) {
 	if buffer != nil || cap(o.buf) > batchBufferBytesMax {
 		o.buf = buffer
@@ -103,9 +103,9 @@ func (l *Log) validateUpdates(updates []persistentlog.Update) error {
 	return persistentlog.Validate(updates, l.metadataOf)
 }
 
-// writeBatch writes one batch that contains the pending compactions, any blocks that the cleaner copies, and the
-// updates. Once the batch is durable, writeBatch applies it to the in-memory state. The caller must hold writeMu and
-// must have validated the updates.
+// writeBatch writes one batch that contains the pending compactions, any blocks that are being moved out of the oldest
+// segment, and the updates. Once the batch is durable, writeBatch applies it to the in-memory state. The caller must hold
+// writeMu and must have validated the updates.
 func (l *Log) writeBatch(updates []persistentlog.Update) error {
 	o := &l.batch
 	o.reset(l.direct.batchBuffer())

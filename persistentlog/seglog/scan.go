@@ -34,7 +34,7 @@ func newBatchScanner(file vfs.File, salt uint64, at int64) (*batchScanner, error
 	return &batchScanner{file: file, salt: salt, fileSize: info.Size(), offset: at}, nil
 }
 
-// readRange returns n bytes from offset at, or fewer at the end of the file. The bytes are valid until the next call.
+// readRange returns n bytes from the given file offset, or fewer at the end of the file. The bytes are valid until the next call.
 func (s *batchScanner) readRange(at int64, n int) ([]byte, error) {
 	n = int(max(min(int64(n), s.fileSize-at), 0))
 	if at < s.bufOffset || at+int64(n) > s.bufOffset+int64(len(s.buf)) {

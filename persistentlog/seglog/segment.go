@@ -29,7 +29,7 @@ type segment struct {
 
 	// Log.mu guards the next three fields.
 	liveBytes  int64 // the total size of the blocks that the index refers to
-	liveBlocks int   // the number of those blocks
+	liveBlocks int   // the number of blocks that the index refers to
 	readers    int   // the number of reads in progress; the file is not recycled until they finish
 
 	fileMu sync.Mutex

@@ -17,8 +17,9 @@ import (
 // sparesMax limits how many old segment files are kept for reuse, unless Options.PrepareSegments is larger.
 const sparesMax = 2
 
-// sparePool manages the files that will become future segments: recycled segment files and, if Options.PrepareSegments
-// is set, new zero-filled ones. Their old contents do not matter, because every new segment gets a new salt.
+// sparePool manages the files that will become future segments: recycled segment files and, if Options.PrepareSegments is
+// set, new zero-filled ones. Their old contents do not matter, because a batch is valid only if it contains the new
+// segment's random salt.
 type sparePool struct {
 	log         *Log
 	wantedCount int
@@ -132,7 +133,7 @@ func (s *sparePool) removeInBackground() {
 		s.surplus = nil
 		s.mu.Unlock()
 		for _, path := range paths {
-			// A failure stops the store, and its next save reports that.
+			// Ignore the error: a failure stops the store, and the next Save reports it.
 			_ = s.log.fence.Do("remove", path, func() error { return s.log.fs.Remove(path) })
 		}
 	}
@@ -203,12 +204,13 @@ func (s *sparePool) recycle(seg *segment) error {
 	useless := len(s.files) >= max(sparesMax, s.wantedCount) || s.wantedCount > 0 && size <= s.nextCapacity/2
 	s.mu.Unlock()
 	path := s.newSparePath()
-	// Keep no spare while space is low. It does not count as free space, so it could keep the server refusing commands.
+	// Keep no spare file while disk space is low. A spare does not count as free space, so it could prevent the server from
+	// accepting commands again.
 	if useless = useless || seg.usedBytes > 2*int64(l.options.SegmentBytes) || l.reserve.IsLow(); useless {
 		if s.wantedCount == 0 {
 			return l.fence.Do("remove", seg.path, func() error { return l.fs.Remove(seg.path) })
 		}
-		path += tempSuffix // Open removes such a file
+		path += tempSuffix // If the process crashes first, Open removes files with this suffix.
 	}
 	if err := l.fence.Do("rename", seg.path, func() error { return l.fs.Rename(seg.path, path) }); err != nil {
 		return err
@@ -227,9 +229,8 @@ func (s *sparePool) recycle(seg *segment) error {
 	return nil
 }
 
-// requestSpare asks the background goroutine to prepare a file if too few are ready. The log calls it only once the
-// newest segment is partly full: an idle store needs no spare, and a starting store should not compete with itself for
-// the disk.
+// requestSpare asks the background goroutine to prepare a file if too few are ready. The log calls it only once the newest
+// segment is partly full: an idle store needs no spare, and preparing one at startup would slow down the store's other disk I/O.
 func (s *sparePool) requestSpare() {
 	select {
 	case s.requests <- struct{}{}:

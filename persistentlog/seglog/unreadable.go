@@ -10,8 +10,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// A block that the cleaner cannot read stays where it is, so that its readers get an error. It keeps its segment and all
-// later ones from being recycled, until the server compacts the group's log past it.
+// If a block cannot be read for copying to a new segment, it stays in its old segment, so that its readers get an error.
+// That segment and all later ones cannot be recycled until the server compacts the group's log past the block.
 
 var _ persistentlog.DamageReporter = (*Log)(nil)
 

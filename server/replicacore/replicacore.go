@@ -7,7 +7,7 @@
 // The types stand for unexported types in package server. To read about their fields and methods, run
 // `go doc -u -all server.replica`, for example.
 //
-// This package is public only for oarlock's own use. Its names stay available, but it gets no new ones.
+// This package is public only for oarlock's own use. Its existing API stays available, but will not grow.
 package replicacore
 
 import (

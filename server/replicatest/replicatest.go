@@ -3,7 +3,7 @@
 // which messages are lost. The same seed reproduces a run exactly. For simulated disks and more kinds of faults, use
 // package sim.
 //
-// This package is public only for oarlock's own use. Its names stay available, but it gets no new ones.
+// This package is public only for oarlock's own use. Its existing API stays available, but will not grow.
 package replicatest
 
 import (

@@ -102,7 +102,7 @@ func (c *Cluster) recordFailure(stopped *stoppedError) (reported bool) {
 	return c.reporter.report(stopped)
 }
 
-// checkFailure reports whether the group has lost its majority to failures, and then cancels the cluster's pending
+// checkFailure reports whether the group has lost its majority to failures, and if so cancels the cluster's pending
 // calls. Once the test has stopped a failed server, which can then be restarted, checkFailure allows new calls again.
 func (c *Cluster) checkFailure() (lost bool) {
 	c.failureMu.Lock()
@@ -117,8 +117,8 @@ func (c *Cluster) checkFailure() (lost bool) {
 	return why != nil
 }
 
-// majorityLostError returns an error if the voters that have not failed are no majority. A server that is merely down
-// does not count as failed, because the test can start it.
+// majorityLostError returns an error if the voters that have not failed do not form a majority. A server that is merely
+// down does not count as failed, because the test can start it.
 func (c *Cluster) majorityLostError() error {
 	all := c.allMembers()
 	var failed []*member
@@ -166,7 +166,7 @@ func (c *Cluster) withClusterContext(ctx context.Context, call func(ctx context.
 	defer cancel(nil)
 	defer context.AfterFunc(able, func() { cancel(context.Cause(able)) })()
 	err := call(ctx)
-	// for example, the call failed because its client was closed
+	// Add the loss of the majority to an error that does not mention it, such as one from a closed client.
 	if err != nil && able.Err() != nil && !errors.Is(err, ErrStopped) {
 		return fmt.Errorf("%w (%w)", context.Cause(able), err)
 	}

@@ -245,7 +245,7 @@ func (c *Cluster) NewClient(o client.Options) (*client.Client, error) {
 	return fresh, nil
 }
 
-// closeClients keeps the calls of a test that has failed from retrying until go test times out.
+// closeClients closes all clients, so that a failed test's calls do not retry until go test times out.
 func (c *Cluster) closeClients() {
 	c.mu.Lock()
 	clients := slices.Clone(c.clients)

@@ -24,7 +24,7 @@ const (
 	shardEventsMax     = 1024
 )
 
-// kinds returns the kinds for the server's next start.
+// kinds returns the shard kinds for the server's next start.
 func (m *member) kinds() (map[string]statemachine.Kind, error) {
 	if m.cluster.options.Kinds == nil {
 		return nil, nil
@@ -33,7 +33,8 @@ func (m *member) kinds() (map[string]statemachine.Kind, error) {
 	return kinds, shardhost.CheckKinds(kinds)
 }
 
-// startShards makes a server follow the catalog. It returns nil if the cluster has no Options.Kinds.
+// startShards starts the host that runs the catalog and the shards on a server. It returns nil if the cluster has no
+// Options.Kinds.
 func (m *member) startShards(s *server.Server, o server.Options, kinds map[string]statemachine.Kind) *shardhost.Host {
 	c := m.cluster
 	if c.options.Kinds == nil {
@@ -88,12 +89,12 @@ func (m *member) stoppedShard(s *server.Server) error {
 	return nil
 }
 
-// isFailure reports whether a replica has stopped for another reason than that the test stopped or crashed its server.
+// isFailure reports whether err is a real failure of a replica, and not the result of the test stopping or crashing its server.
 func isFailure(err error) bool {
 	return err != nil && !errors.Is(err, server.ErrClosed) && !errors.Is(err, errPowerLoss)
 }
 
-// describeShards returns an error for the first thing that the cluster still has to do for its shards, or nil.
+// describeShards returns an error that describes the first unfinished work on the cluster's shards, or nil if they have settled.
 func (c *Cluster) describeShards(leader raft.ServerID) error {
 	s := c.Server(leader)
 	if s == nil {
@@ -118,7 +119,8 @@ func (c *Cluster) describeShards(leader raft.ServerID) error {
 	return nil
 }
 
-// settledCatalog returns the catalog if all running members have the same copy, and that knows which servers run.
+// settledCatalog returns the catalog if all running members have the same copy, and it correctly records which servers
+// are running. Otherwise it returns an error.
 func (c *Cluster) settledCatalog(first *server.GroupStatus) (*catalog.State, error) {
 	m, err := c.member(c.leaderOf(catalog.Group))
 	if err != nil {

@@ -11,7 +11,8 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// How often a waiting method checks the cluster. A check of the shards reads every replica.
+// The polling intervals of methods that wait for the cluster. Shards are polled less often, because each check reads
+// every replica.
 const (
 	pollInterval       = 2 * time.Millisecond
 	shardsPollInterval = 50 * time.Millisecond
@@ -27,7 +28,7 @@ func poll(ctx context.Context, interval time.Duration, ready func() error) error
 		switch {
 		case now == nil:
 			return nil
-		case missing == nil || ctx.Err() == nil: // after ctx is done, ready may report only the cancellation
+		case missing == nil || ctx.Err() == nil: // keep the earlier error once ctx is done: ready may then report only the cancellation
 			missing = now
 		}
 		select {
@@ -83,7 +84,8 @@ func (c *Cluster) findLeader(ctx context.Context) raft.ServerID {
 // network is partitioned or commands are still being proposed. It fails immediately if a replica has stopped after a
 // failure.
 //
-// In a cluster with shards, that holds for every shard, and Settle also waits until no shard or leader is left to move.
+// In a cluster with shards, Settle waits for every shard in the same way, and also until all moves of shards and leaders
+// have finished.
 func (c *Cluster) Settle(ctx context.Context) error {
 	var stopped error
 	interval := pollInterval

@@ -22,8 +22,8 @@ type detection struct {
 // seedTimeout is the time limit for one seed. A bug can make a run endless, which counts as a detection.
 const seedTimeout = 2 * time.Minute
 
-// runSeeds runs the seeds in [from, to) with a test binary until one fails, and returns nil if none does. It calls seed
-// at the start of each seed.
+// runSeeds runs the seeds in [from, to) with a test binary until one fails, and returns nil if none does. It calls the
+// seed callback before each run.
 func runSeeds(binary, dir string, from, to uint64, seed func()) (*detection, error) {
 	c := exec.Command(binary, "-test.run", "^TestSearchForTheFirstFailingSeed$", "-test.timeout", "0",
 		"-sim.seek", strconv.FormatUint(from, 10), "-sim.runs", strconv.FormatUint(to-from, 10))

@@ -160,8 +160,8 @@ func (s *target) foundFromAllStarts() bool { return !slices.Contains(s.detection
 // baselineBatchSeeds is the number of seeds that one process runs on the unchanged code.
 const baselineBatchSeeds = 25
 
-// checkBaseline runs all seeds that the searches have used with a simulator on the unchanged code, which must pass.
-// It returns their number.
+// checkBaseline runs the given simulator on the unchanged code, with all seeds that the searches have used. Every run
+// must pass. It returns the number of seeds.
 func (h *search) checkBaseline(simulator string) (total uint64) {
 	targets := slices.DeleteFunc(slices.Clone(h.targets), func(s *target) bool { return s.simulator() != simulator })
 	if len(targets) == 0 {

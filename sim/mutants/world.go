@@ -10,10 +10,11 @@ import (
 
 const worldBugsDir = "sim/mutants/world"
 
-// wrongState matches the report of a state that contradicts the ledger. Any other failure has not found the bug.
+// wrongState matches the failure that test/world prints when a state contradicts its ledger of writes. Other failures do
+// not count as finding the bug.
 var wrongState = regexp.MustCompile(`(?m)^seed \d+ FAILED: [a-z-]+: ledger: .*`)
 
-// searchInWorld builds the test of the whole product with each bug, and lets it try new seeds until one fails.
+// searchInWorld builds test/world with each bug, and lets it try new seeds until one fails.
 func searchInWorld(o options, b builder, bugs []bug) (all error) {
 	for i := range bugs {
 		overlay, err := b.writeOverlay(&bugs[i])

@@ -38,7 +38,7 @@ const (
 type command struct {
 	op       int64
 	key      []byte
-	expected []byte // nil means that the key must not exist
+	expected []byte // the value to compare with; nil means that the key must not exist
 	value    []byte
 	ttl      int64 // the key's lifetime in nanoseconds; 0 means no expiry
 }

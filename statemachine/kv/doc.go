@@ -1,5 +1,5 @@
 // Package kv implements a key-value state machine with optional key expiry. It is the state machine that the oarlock
-// command serves. It also demonstrates all optional interfaces of package statemachine except Durable.
+// command serves. It also demonstrates many of the optional interfaces of package statemachine.
 //
 // Commands and queries are MessagePack arrays. The functions of this package (Put, Get, ...) encode them; from other
 // languages, use any MessagePack library. Encode keys and values as bin (str is accepted too), and integers in any

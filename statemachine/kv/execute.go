@@ -8,7 +8,7 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// View is storage from which Answer reads, such as a *pebblestate.View. That type describes the methods.
+// View is the storage that Answer reads. *pebblestate.View implements it, and documents the methods.
 type View interface {
 	Get(key []byte) (value []byte, found bool)
 	Due(key []byte) int64
@@ -24,8 +24,8 @@ type Transaction interface {
 	Delete(key []byte) (existed bool)
 }
 
-// Execute executes a command on other storage than a Machine. The storage must have deleted the keys that expire at or
-// before the entry's time.
+// Execute is like Machine.Apply, but executes the command on tx. The keys that expire at or before the entry's time must
+// already be deleted from tx.
 func Execute(tx Transaction, entry statemachine.Entry) (result []byte) {
 	code, number := execute(tx, entry)
 	return appendResult(make([]byte, 0, 4), code, number)

@@ -131,8 +131,8 @@ func (m *Machine) Apply(entry statemachine.Entry) []byte {
 	return appendResult(make([]byte, 0, 4), code, number)
 }
 
-// lockedEntriesMax is the number of commands after which ApplyBatch releases the lock for waiting queries. Without
-// that, a query that met a batch of 256 commands waited 60 µs instead of 5 µs.
+// lockedEntriesMax is the number of commands after which ApplyBatch releases the lock for waiting queries. Without that,
+// a query that arrived during a batch of 256 commands waited 60 µs instead of 5 µs.
 const lockedEntriesMax = 32
 
 // ApplyBatch executes a batch of commands. The results share one allocation.

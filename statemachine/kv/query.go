@@ -7,7 +7,7 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// Answer is like Machine.Query, but reads from other storage.
+// Answer is like Machine.Query, but reads from view.
 func Answer(view View, encoded []byte) ([]byte, error) {
 	q, err := parseQuery(encoded)
 	if err != nil {

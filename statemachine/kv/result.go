@@ -114,8 +114,7 @@ func DecodeScan(result []byte) (pairs []Pair, more bool, err error) {
 	n, code := r.readArrayLen(), r.readInt()
 	more = r.readBool()
 	size := r.readArrayLen()
-	// Each key and each value takes at least two bytes. Checking that first prevents a large allocation for a false
-	// count.
+	// Each key and each value takes at least two bytes. Checking that first prevents a large allocation for a corrupt count.
 	if n == 3 && code == 0 && !r.failed && size%2 == 0 && size <= len(r.rest)/2 {
 		pairs = make([]Pair, 0, size/2)
 		for range size / 2 {

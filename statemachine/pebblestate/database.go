@@ -35,7 +35,7 @@ const (
 	damageName = "damage"
 	// databaseName is the directory of Pebble's files.
 	databaseName = "pebble"
-	// diskFormat is pinned, so that a newer Pebble does not convert a database that the previous program must open.
+	// diskFormat is pinned, so that a newer Pebble does not convert the database to a format that the previous release cannot open.
 	diskFormat = pebble.FormatValueSeparation
 
 	cacheBytesDefault    = 64 << 20
@@ -81,7 +81,7 @@ func openDatabase(dir string, o Options) (*database, error) {
 	if d.DB, err = pebblefence.Open(disk.PathJoin(dir, databaseName), options); err != nil {
 		return nil, errors.Join(d.fail(err), d.lock.Close())
 	}
-	// Sync the parent, because Pebble does not always make the name of its own directory durable.
+	// Sync dir, because Pebble does not always sync the directory entry of its own subdirectory.
 	if err := storedir.SyncDir(disk, dir); err != nil {
 		return nil, errors.Join(d.fail(err), d.close())
 	}
@@ -117,7 +117,7 @@ func claimDir(disk vfs.FS, dir string) (io.Closer, error) {
 	return lock, nil
 }
 
-// createDir creates a directory and its parents, and makes their names durable.
+// createDir creates a directory and its parents, and syncs their directory entries.
 func createDir(disk vfs.FS, dir string) error {
 	exists, err := storedir.Exists(disk, dir)
 	parent := disk.PathDir(dir)
@@ -139,21 +139,22 @@ func (d *database) pebbleOptions(disk vfs.FS, cacheBytes, tableBytes int) *pebbl
 	p := &pebble.Options{
 		FS:                          disk,
 		FormatMajorVersion:          diskFormat,
-		CacheSize:                   int64(cacheBytes) + 2*int64(d.memtableBytes), // Pebble takes memtables out of the cache.
+		CacheSize:                   int64(cacheBytes) + 2*int64(d.memtableBytes), // Pebble counts its memtables against CacheSize.
 		MemTableSize:                uint64(d.memtableBytes),
 		MemTableStopWritesThreshold: 2,
 		MaxOpenFiles:                openFilesMax,
 		L0CompactionThreshold:       4,
-		// Pebble would wait for ever if the disk failed while it stalls a write. awaitCompactions waits instead.
+		// Effectively disable Pebble's level 0 write stall, which would never end if the disk failed during it.
+		// awaitCompactions throttles writes instead.
 		L0StopWritesThreshold:      1 << 20,
 		LBaseMaxBytes:              4 * int64(d.memtableBytes),
 		CompactionConcurrencyRange: func() (int, int) { return 1, 2 },
-		WALBytesPerSync:            1 << 20,     // leaves little to write for SyncDurable, which delays commands
+		WALBytesPerSync:            1 << 20,     // Sync in the background, so that SyncDurable blocks commands only briefly.
 		FlushDelayDeleteRange:      time.Second, // frees the space of a replaced state, even if no command follows
 	}
 	d.fence.Attach(p)
-	// Split tables where the items and the meta begin. Every transaction changes the meta and some records, so tables
-	// that reached them would overlap all items.
+	// Split tables at the start of spaceItems and of spaceMeta. Every transaction changes the meta key and some server
+	// records, so a table that mixed those with other keys would overlap all items.
 	p.Experimental.SpanPolicyFunc = func(start []byte) (pebble.SpanPolicy, []byte, error) {
 		for _, space := range []byte{spaceItems, spaceMeta} {
 			if len(start) == 0 || start[0] < space {
@@ -165,7 +166,7 @@ func (d *database) pebbleOptions(disk vfs.FS, cacheBytes, tableBytes int) *pebbl
 	for i := range p.Levels {
 		p.TargetFileSizes[i] = int64(tableBytes)
 		p.Levels[i].BlockSize, p.Levels[i].IndexBlockSize = 8<<10, 64<<10
-		p.Levels[i].FilterPolicy = bloom.FilterPolicy(10) // Every write looks its key up first, also a new key.
+		p.Levels[i].FilterPolicy = bloom.FilterPolicy(10) // Speeds up writes of new keys, because every write first reads its key.
 	}
 	return p
 }
@@ -202,7 +203,7 @@ func (d *database) recordDamage() error {
 	return nil
 }
 
-// commit writes a batch with the given meta, without waiting for the disk.
+// commit adds m to the batch and commits it, without syncing.
 func (d *database) commit(batch *pebble.Batch, m meta) error {
 	encoded, err := binary.Append(nil, binary.BigEndian, m)
 	if err == nil {

@@ -15,8 +15,8 @@ const (
 	spaceRecords   = 'r' // generation, key of one of the server's records
 )
 
-// generation numbers the states that a database has held. A restore fills the next generation, and then switches to it
-// in one transaction.
+// generation is a number in each database key that tells which state the key belongs to. A restore writes its keys with
+// the next generation, and then switches to that generation in one transaction.
 type generation uint32
 
 // prefixBytes is the length of a database key's prefix: one byte for the key space and four for the generation.
@@ -59,7 +59,7 @@ type meta struct {
 	Index      uint64 // the last entry that the state includes
 	Count      uint64 // the number of keys
 	Hash       uint64
-	Version    uint64 // the active version of the application, so that a query sees the one that fits its state
+	Version    uint64 // the active application version, stored so that queries read it with the state
 	// Filled is true if the state was changed outside of a server. Other servers would not have such changes.
 	Filled bool
 }

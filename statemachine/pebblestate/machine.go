@@ -24,29 +24,30 @@ type Options struct {
 	// deleted or expires, return statemachine.NotYet(string(key)): every key is a topic.
 	Query func(view *View, query []byte) (result []byte, err error)
 	// Migrations lets a later release of the application change its data or its behaviour (docs/upgrades.md). The first
-	// function converts version 1 to version 2, and so on. Each runs once, as one transaction, after all servers have
-	// it. An error stops the replica. Never remove a function from the list.
+	// function converts version 1 to version 2, and so on. Each runs once, as one transaction, once every server runs a
+	// release that includes it. An error stops the replica. Never remove a function from the list.
 	Migrations []func(tx *Tx) error
 
 	// CacheBytes is the memory for caching the database's files. The machine needs about 100 MiB more for recent
 	// writes. Default: 64 MiB. Minimum: 1 MiB.
 	CacheBytes int
-	// Share makes the machine use only 1/Share of that memory, but at least 256 KiB of cache and up to 2 MiB for recent
-	// writes. In a shard, set it to GroupInfo.Count. It may change between runs. Default: 1.
+	// Share divides the memory for the cache and for recent writes, so that several machines can share one budget. The
+	// limits never fall below 256 KiB for the cache and 2 MiB for recent writes. In a shard, set Share to GroupInfo.Count.
+	// It may change between runs. Default: 1.
 	Share int
 	// Logger receives the database's log lines. Default: nothing is logged.
 	Logger *slog.Logger
 	// FS overrides the file system, for tests. Default: the operating system's file system.
 	FS vfs.FS
 
-	memtableBytes int // tests use a small size, to reach flushes and compactions
+	memtableBytes int // overrides the memtable size, so that tests trigger flushes and compactions
 }
 
 // Machine is a state machine with its own database. Pass it to one node; the node calls its methods.
 type Machine struct {
 	options Options
 	db      *database
-	tx      Tx // used only by the methods that the server calls one at a time
+	tx      Tx // the open transaction; used only by methods that never run concurrently
 	topics  statemachine.Topics
 
 	// inUse is read-locked by every method that uses the database, and write-locked by Close.
@@ -141,7 +142,7 @@ func (m *Machine) use(work func() error) (err error) {
 	}
 	defer func() {
 		if failure := m.db.err(); failure != nil {
-			_ = recover() // The panic of View.check reports the same failure.
+			_ = recover() // Discard the panic from View.check, which reports the same failure.
 			err = failure
 		}
 	}()
@@ -162,10 +163,9 @@ func (m *Machine) execute(entry statemachine.Entry) []byte {
 	return m.options.Apply(&m.tx, entry)
 }
 
-// Fill changes the state without a server, in one transaction. Use it to load existing data, a few MiB a call, and then
-// write a backup from the machine (docs/moving-in.md). A server refuses a database that was changed in this way, because
-// the other servers would lack the changes. If fill returns an error, nothing is changed. Fill fails if a node has loaded
-// the machine.
+// Fill changes the state without a server, in one transaction. Use it to load existing data, a few MiB per call, and then write a
+// backup from the machine (docs/moving-in.md). A server refuses a database that was changed in this way, because the other
+// servers would lack the changes. If fill returns an error, nothing is changed. Fill fails if a node has loaded the machine.
 //
 // A new database first runs all of Options.Migrations, so write the data in the highest version. For data in version 1,
 // call SetVersion(1) before Fill, and pass that version to BackupMachine.
@@ -229,8 +229,8 @@ func (m *Machine) Load() (index uint64, records []statemachine.Record, err error
 	m.loading.Lock()
 	defer m.loading.Unlock()
 	err = m.use(func() error {
-		// Read the meta again: an earlier node may have stopped within a transaction, which the next one executes
-		// again.
+		// Discard uncommitted changes by reloading the stored meta. An earlier node may have stopped in the middle of a
+		// transaction, whose entries the new node executes again.
 		stored, err := m.db.readMeta(m.db)
 		if err != nil {
 			return err
@@ -282,8 +282,8 @@ func writeRecords(batch *pebble.Batch, g generation, records []statemachine.Reco
 	return nil
 }
 
-// SyncDurable implements statemachine.DurableSyncer. Opening the database has made the transactions of earlier runs
-// durable.
+// SyncDurable implements statemachine.DurableSyncer. Transactions from earlier process runs need no sync, because Open
+// has already made them durable.
 func (m *Machine) SyncDurable(uint64) error {
 	return m.use(func() error {
 		m.tx.check(m.db.LogData(nil, pebble.Sync))

@@ -37,7 +37,7 @@ type snapshot struct {
 }
 
 // WriteTo implements statemachine.Snapshot. It also compares the items with the stored hash, so that a replica never
-// passes on a state that has changed on its disk.
+// sends a state that was corrupted on disk.
 func (s *snapshot) WriteTo(w io.Writer) (written int64, err error) {
 	if s.state == nil {
 		return 0, errors.New("pebblestate: WriteTo was called on a closed snapshot")
@@ -54,8 +54,8 @@ func (s *snapshot) WriteTo(w io.Writer) (written int64, err error) {
 
 func (s *snapshot) checkedItems(yield func(items.Item) bool) {
 	var hash uint64
-	// An open iterator keeps every table that compactions replace meanwhile, which would double the database's size.
-	// So each iterator reads only a part.
+	// Read the items in parts, each with a new iterator. An open iterator pins the tables that compactions replace, which
+	// could double the database's size.
 	for from, more := []byte(nil), true; more; {
 		more = false
 		partBytes := 0
@@ -99,13 +99,13 @@ func (m *Machine) Restore(snapshot io.Reader) error {
 	})
 }
 
-// RestoreDurable implements statemachine.Durable. The database holds both states until it returns. After an error the
-// state is unchanged.
+// RestoreDurable implements statemachine.Durable. While it runs, the database holds both the old and the new state. After
+// an error the state is unchanged.
 func (m *Machine) RestoreDurable(snapshot io.Reader, index uint64, records []statemachine.Record) error {
 	return m.use(func() error { return m.restore(snapshot, meta{Index: index}, records) })
 }
 
-// restoreBatchBytes is the size of the transactions that fill the next generation.
+// restoreBatchBytes is the size of the batches in which a restore writes the new state.
 const restoreBatchBytes = 512 << 10
 
 func (m *Machine) restore(snapshot io.Reader, next meta, records []statemachine.Record) error {

@@ -21,7 +21,7 @@ type Tx struct {
 	undo      []replaced
 	undoBytes []byte
 
-	// No key expires before dueFloor. Seeking from there skips the deletion marks of the keys that have expired.
+	// dueFloor is a lower bound on all expiry times. Scans of the deadlines start there, to skip the tombstones of expired keys.
 	dueFloor   int64
 	floorIsDue bool // a key expires at dueFloor
 	noneIsDue  bool // no key expires at all
@@ -39,7 +39,7 @@ type replaced struct {
 func (tx *Tx) Set(key, value []byte) (existed bool) { return tx.SetExpiring(key, value, 0) }
 
 // SetExpiring is like Set, but the key is deleted at the cluster time due, such as entry.Time plus a lifetime in
-// nanoseconds. 0 means never. No command sees a key whose time has come. A query can, until the leader's timer has fired.
+// nanoseconds. 0 means never. Commands never see an expired key. Queries may see it until the leader's timer has fired.
 func (tx *Tx) SetExpiring(key, value []byte, due int64) (existed bool) {
 	if due < 0 {
 		due = 1 // the earliest time that does not mean "never"
@@ -60,7 +60,7 @@ func (tx *Tx) Delete(key []byte) (existed bool) {
 	return existed
 }
 
-// Rollback undoes the writes that the command has made so far. Use it before you return a refusal.
+// Rollback undoes the writes that the command has made so far. Call it before you return a result that rejects the command.
 func (tx *Tx) Rollback() {
 	for _, before := range slices.Backward(tx.undo) {
 		current, exists := tx.lookUp(before.Key)
@@ -145,7 +145,8 @@ func (tx *Tx) expire(now int64) {
 	tx.dueFloor, tx.floorIsDue = now, false
 }
 
-// scanDeadlines calls each for the keys that expire at or before last, earliest first, until it returns false.
+// scanDeadlines calls the callback for every key that expires at or before the time last, earliest first. It stops if the
+// callback returns false.
 func (tx *Tx) scanDeadlines(last int64, each func(due int64, key []byte) bool) {
 	g := tx.meta.Generation
 	tx.scanStored(g.deadlineKey(nil, tx.dueFloor, nil), g.end(spaceDeadlines), func(stored, _ []byte) bool {

@@ -36,8 +36,8 @@ func (v *View) Due(key []byte) int64 {
 }
 
 // Scan iterates over the keys in the range [from, to) and their values, in bytewise order. A nil upper bound means that
-// the range is unbounded. Do not modify the key and the value; they are valid only during their round of the loop. A
-// transaction may write during the loop, which does not see those writes.
+// the range is unbounded. Do not modify the key and the value; they are valid only until the next iteration. A
+// transaction may write during the scan, but the scan does not see those writes.
 func (v *View) Scan(from, to []byte) iter.Seq2[[]byte, []byte] {
 	return func(yield func(key, value []byte) bool) {
 		for it := range v.scanItems(from, to) {
@@ -87,7 +87,7 @@ func (v *View) scanItems(from, to []byte) iter.Seq[items.Item] {
 	}
 }
 
-// scanStored calls each for the database keys in the range [lower, upper), until it returns false.
+// scanStored calls the callback for every database key in the range [lower, upper). It stops if the callback returns false.
 func (v *View) scanStored(lower, upper []byte, each func(key, value []byte) bool) {
 	if bytes.Compare(lower, upper) >= 0 {
 		return

@@ -51,7 +51,7 @@ func (m *subject) joinGroup(first *groupRules) error {
 	return m.activate(own, firstActivation)
 }
 
-// tell notifies the state machine of the active rules.
+// tell passes the active schema and version to the state machine's SetSchema and SetVersion, if it uses them.
 func (m *subject) tell(rules groupRules) error {
 	m.rules = rules
 	if t, ok := m.machine.(statemachine.Typed); ok && m.typed {
@@ -66,7 +66,7 @@ func (m *subject) tell(rules groupRules) error {
 	return nil
 }
 
-// activate executes an entry that raises the rules, with the same calls as a server.
+// activate moves the state machine to the version and schema in next at entry e. It makes the same calls as a server would.
 func (m *subject) activate(next groupRules, e statemachine.Entry) error {
 	if !m.followsRules() {
 		return nil
@@ -104,8 +104,8 @@ func (m *subject) callUnderRules(what string, call func() error) error {
 	return withRule(ruleActivation, fmt.Errorf("%s returned an error, which would stop the replica: %w", what, failed))
 }
 
-// resume gives a reopened state machine its active rules again. index is the result of Load. resume returns the index
-// of the last script entry that the storage holds, or 0 if the storage holds no such entry.
+// resume sets the active version and schema on a reopened state machine, given the index that Load returned. It returns
+// the index of the last script entry in the storage, or 0 if there is no such entry.
 func (m *subject) resume(index uint64) (uint64, error) {
 	if _, _, err := m.declaredRules(); err != nil {
 		return 0, err
@@ -148,7 +148,8 @@ func (m *subject) execute(st step) ([]byte, error) {
 	return result, st.wrapError(err)
 }
 
-// checkAdmission calls Admit before each command. Only the leader does that, so the calls must have no effect.
+// checkAdmission checks that calling Admit before each command changes no result or state. That is required because only
+// the leader calls Admit.
 func (s *suite) checkAdmission() error {
 	m, err := s.newSubject()
 	if err != nil {

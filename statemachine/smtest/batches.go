@@ -23,8 +23,8 @@ func (s *suite) checkBatch() error {
 // duplicateInterval sets how often a command is duplicated: one in this many.
 const duplicateInterval = 3
 
-// runDuplicatesInBatches executes a script in which some commands appear twice in a row, as they do when a client
-// retries, so that both copies land in one batch. If that fails, the longer script replaces the suite's script.
+// runDuplicatesInBatches executes a script in which some commands appear twice in a row, as they do when a client retries, so
+// that both copies land in one batch. After a failure, it stores that script in s.script, so that the finding shows it.
 func (s *suite) runDuplicatesInBatches() error {
 	m, err := s.newSubject()
 	if err != nil {
@@ -118,8 +118,8 @@ func newBatchArgs(batch []step) ([]statemachine.Entry, [][]byte) {
 	return entries, results
 }
 
-// checkBatchResults compares the results of a batch with the reference run. It then overwrites everything that the
-// state machine was only allowed to borrow.
+// checkBatchResults compares the results of a batch with the reference run. It then overwrites the arguments, to expose a
+// state machine that keeps them.
 func (m *subject) checkBatchResults(what string, batch []step, entries []statemachine.Entry, results [][]byte, want *recording) error {
 	for i, st := range batch {
 		if w := want.results[st.number]; string(results[i]) != string(w) {

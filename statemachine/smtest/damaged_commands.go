@@ -12,9 +12,9 @@ import (
 	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
 
-// One command in ten of a script is damaged at random, which may miss the input that makes a state machine panic. One
-// run therefore appends systematic damage to the script: prefixes of a few commands of each kind, and those commands
-// with single bytes changed.
+// Limits on the damaged commands that are appended to a script. The script itself damages one command in ten at random,
+// which may miss the input that makes a state machine panic. The appended commands are systematic: prefixes of a few
+// commands of each kind, and copies of those commands with one byte changed.
 const (
 	damagedCommandsMax    = 400 // total number of appended commands
 	damagedPerKindMax     = 3   // number of commands of each kind that are damaged
@@ -30,8 +30,7 @@ func (s step) undamagedCommand() []byte {
 	return s.entry.Command
 }
 
-// commandKind classifies a command by its first byte and its approximate length, which distinguish the kinds in most
-// formats.
+// commandKind guesses a command's type from its first byte and its approximate length. That is enough for most encodings.
 func commandKind(command []byte) [2]int {
 	if len(command) == 0 {
 		return [2]int{}

@@ -138,7 +138,7 @@ func (s *suite) checkDurable() error {
 	return s.reference.final.compare(line[len(line)-1].state, "the final state differs after five crashes")
 }
 
-// syncDurable calls SyncDurable at a boundary, and checks that the call leaves the state unchanged.
+// syncDurable calls SyncDurable between two transactions, and checks that the call leaves the state unchanged.
 func (m *subject) syncDurable(at transactionBoundary) error {
 	what := fmt.Sprintf("SyncDurable through index %d", at.through)
 	m.suite.recordCall(what)
@@ -157,7 +157,7 @@ func (m *subject) syncDurable(at transactionBoundary) error {
 	return at.state.compare(got, "%s has changed the state", what)
 }
 
-// clockPending reports whether the next entry after a boundary is a clock entry in the reference run.
+// clockPending reports whether the next entry after the given transaction boundary is a clock entry in the reference run.
 func (s *suite) clockPending(here transactionBoundary) bool {
 	n := here.steps
 	return n > 0 && s.reference.expired[n-1] && here.through < s.script[n-1].clockIndex()
@@ -349,7 +349,7 @@ func (s *suite) restoreAndCrash(stream []byte, to transactionBoundary, good, syn
 	if good != (failed == nil) {
 		return fmt.Errorf("RestoreDurable returned %v, but must succeed for a complete snapshot and fail for a truncated one", failed) //nolint:errorlint // The error is quoted, not wrapped.
 	}
-	// The latest transactions need not be durable yet, but the storage must be exactly at one of these boundaries.
+	// List the states that the storage may have after the crash. It may lose the latest transactions, but never a part of one.
 	line := []transactionBoundary{{records: map[string]string{}, state: empty}, old}
 	if good {
 		line = append(line, to)

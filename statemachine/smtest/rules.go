@@ -8,8 +8,8 @@ import (
 	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
 
-// Rules that several checks can find broken. An error carries its rule, so the finding has the right name whichever
-// check produced it.
+// Names of the rules whose violation more than one check can detect. Errors carry the rule's name, so that a finding
+// names the right rule whichever check produced it.
 const (
 	ruleDeterministic = "the same commands give the same results and state"
 	ruleExecutesAll   = "every command is executed"

@@ -18,17 +18,17 @@ type shrinker struct {
 	check    check
 	runsLeft int
 
-	// comparesEveryStep makes reruns compare the states after every command, which locates the first difference. The
-	// extra snapshots can hide some bugs. If they hide this one, the setting is turned off.
+	// comparesEveryStep makes reruns compare the states after every command, which locates the first difference. The extra
+	// snapshots can hide some bugs. shrink turns the setting off if the failure does not recur with it.
 	comparesEveryStep bool
 
 	deadline time.Time
 	err      error
 }
 
-// failurePoint records where in the script a part of a check failed. at and other are positions, given as numbers of
-// preceding commands. Shrinking adjusts them when it removes commands. Without that, a check that derives its positions
-// from the script's length would test a different point.
+// failurePoint records where in the script a part of a check failed. The fields at and other are positions, given as
+// numbers of preceding commands. Shrinking adjusts them when it removes commands. Otherwise a check that derives its
+// positions from the script's length would test a different point.
 type failurePoint struct {
 	part      string
 	at, other int
@@ -42,7 +42,8 @@ func (s *suite) recordFailurePoint(part string, at, other int, err error) error 
 	return err
 }
 
-// failurePointOr returns the position at which the named part failed before shrinking, or else usual.
+// failurePointOr returns the script position at which the named part of a check has failed. If no such failure is
+// recorded, it returns the default position, usual.
 func (s *suite) failurePointOr(part string, usual int) int {
 	if s.failedAt.part == part {
 		return s.failedAt.at
@@ -66,8 +67,8 @@ func (s *suite) shrink(c check, err error) Finding {
 	k := &shrinker{suite: s, check: c, runsLeft: shrinkRunsMax, deadline: time.Now().Add(s.options.Timeout / 4), err: err}
 	k.comparesEveryStep = true
 	k.comparesEveryStep = k.try(s.script, s.failedAt)
-	// The removal of single commands gets a second pass, because a nondeterministic state machine may have passed by
-	// chance.
+	// Remove ever smaller chunks of commands. Try single commands twice, because a nondeterministic state machine may have
+	// passed by chance.
 	for size, looks := len(s.script)/2, 0; size > 0; {
 		before := len(k.suite.script)
 		k.removeCommands(size)
@@ -82,7 +83,7 @@ func (s *suite) shrink(c check, err error) Finding {
 	return k.suite.buildFinding(c, k.err)
 }
 
-// undoDamage restores each damaged command to its original, if the script still fails that way.
+// undoDamage replaces each damaged command with its original, and keeps the replacement if the script still fails.
 func (k *shrinker) undoDamage() {
 	for i := range k.suite.script {
 		if k.suite.script[i].damage == "" {

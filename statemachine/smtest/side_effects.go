@@ -7,8 +7,9 @@ import "fmt"
 // machine fails at random. The suite therefore repeats the run with and without the condition.
 const confirmationRuns = 3
 
-// attributeFailure runs the script with a condition. If the runs with it always fail and the runs without it always
-// pass, attributeFailure returns the error wrapped by blamed. Any other failure is reported as nondeterminism.
+// attributeFailure finds out whether some condition causes a failure. Its first two arguments run the script with and
+// without that condition. If the first always fails and the second always passes, it returns blamed(err). It reports
+// inconsistent outcomes as nondeterminism.
 func (s *suite) attributeFailure(with func() error, without func() error, blamed func(error) error) error {
 	err := with()
 	if err == nil || hasRule(err) {
@@ -38,7 +39,7 @@ func (s *suite) replay(set func(*subject)) error {
 	defer m.close()
 	set(m)
 	if m.capturesEveryState {
-		if _, err := m.captureState(); err != nil { // The reference run also captures the state of the new machine.
+		if _, err := m.captureState(); err != nil { // Capture the initial state, as the reference run does.
 			return err
 		}
 	}

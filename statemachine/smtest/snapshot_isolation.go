@@ -87,7 +87,7 @@ func (m *subject) playWithoutSnapshots(steps []step) (state, error) {
 	return m.captureState()
 }
 
-// compareCaptured checks that a snapshot restores to the state after the first at steps.
+// compareCaptured checks that restoring stream gives the same state as executing script[:at].
 func (s *suite) compareCaptured(stream []byte, at int) error {
 	quiet, err := s.newSubjectAfter(at)
 	if err != nil {

@@ -74,8 +74,8 @@ func (s *suite) checkStorable() error {
 	return nil
 }
 
-// restoreOver restores the state after at commands into several state machines. over lists how many commands each of
-// them has executed before.
+// restoreOver takes a snapshot after script[:at]. For each n in over, it restores that snapshot into a state machine that
+// has already executed n commands.
 func (s *suite) restoreOver(at int, over ...int) error {
 	from, err := s.newSubjectAfter(at)
 	if err != nil {
@@ -132,8 +132,8 @@ func (s *suite) restoreAndContinue(stream []byte, at, used int) error {
 	return m.playRest(at)
 }
 
-// restoreTwice restores a state machine from the snapshot after at commands, and runs the rest of the script on it. It
-// then restores another state machine from that one's final snapshot.
+// restoreTwice restores a state machine from a snapshot taken after script[:at], and runs the rest of the script on it.
+// It then takes a snapshot of the result, and restores that into another state machine.
 func (s *suite) restoreTwice(at int) error {
 	first, err := s.newSubjectAfter(at)
 	if err != nil {
@@ -298,7 +298,7 @@ func (s *suite) checkDamagedSnapshots() error {
 		broken := io.MultiReader(bytes.NewReader(stream[:cut]), failingReader{})
 		advice := adviceReturnReadError
 		if cut == len(stream) {
-			advice = "" // A state machine that knows where its snapshot ends need not read further.
+			advice = "" // Allow success: Restore may stop reading at the end of the snapshot.
 		}
 		if err := s.checkBadRestore(what, broken, advice); err != nil {
 			return err
@@ -319,8 +319,8 @@ func (s *suite) checkDamagedSnapshots() error {
 	return nil
 }
 
-// Advice for a state machine that restores a bad stream without an error. Only the last case can be allowed by an
-// option.
+// Advice for a state machine that restores a bad stream without an error. Only a missing checksum can be allowed, with
+// Options.SnapshotsUnchecked.
 const (
 	adviceDetectTruncation = "Restore must return an error if the stream ends too early, even if it is empty: for example, write the length of the snapshot first"
 	adviceReturnReadError  = "Restore must return the error of its reader"

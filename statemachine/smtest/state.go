@@ -41,7 +41,8 @@ func (m *subject) captureState() (state, error) {
 	return s, err
 }
 
-// finalState is like captureState, but a refused snapshot is an error, because no later command offers another chance.
+// finalState is like captureState, but treats a refused snapshot as an error, because the snapshot cannot be retried
+// after a later command.
 func (m *subject) finalState() (state, error) {
 	s, err := m.captureState()
 	if err == nil {

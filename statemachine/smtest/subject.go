@@ -22,7 +22,7 @@ type subject struct {
 	retainsResults      bool                 // keep results in retained instead of overwriting them
 	retained            []retainedResult
 	now                 int64
-	versioned, typed    bool       // the machine has declared versions, or a schema
+	versioned, typed    bool       // whether the machine declares versions, and whether it declares a schema
 	rules               groupRules // the active version and schema
 	synced              uint64     // the index that SyncDurable has made durable
 }
@@ -56,7 +56,7 @@ func (m *subject) checkRetainedResults() error {
 
 func (s *suite) newSubject() (*subject, error) { return s.newSubjectOf(s.factory, nil) }
 
-// newSubjectOf returns a state machine of the given program that has joined a new group (see joinGroup).
+// newSubjectOf creates a state machine by calling program, and activates its first version and schema (see joinGroup).
 func (s *suite) newSubjectOf(program func() statemachine.StateMachine, first *groupRules) (*subject, error) {
 	s.recordCall(factoryCallName)
 	machine, err := parts.Made(program)
@@ -98,7 +98,7 @@ func (m *subject) close() {
 	}
 }
 
-// poisonByte overwrites bytes that the state machine may no longer use.
+// poisonByte is written over buffers that the state machine must no longer use.
 const poisonByte = 0xdb
 
 func (m *subject) poisonBytes(b []byte) {
@@ -254,8 +254,8 @@ func (m *subject) snapshot() ([]byte, error) {
 	return buf.Bytes(), err
 }
 
-// restore restores a snapshot that covers the log through index, and was taken under m.rules. failed is the error that
-// Restore returned, and broken reports any other failure.
+// restore restores a snapshot that covers the log through index, and has the version and schema in m.rules. It returns
+// Restore's own error as failed, and any other failure, such as a panic, as broken.
 func (m *subject) restore(stream io.Reader, index uint64, records []statemachine.Record) (failed, broken error) {
 	if broken = m.tell(m.rules); broken != nil {
 		return nil, broken

@@ -31,8 +31,8 @@ type topicCheck struct {
 	next    int // the next query to try
 }
 
-// checkTopics looks for a query that gets an answer although none of its topics was marked. On a server, its caller
-// would keep waiting.
+// checkTopics looks for a waiting query that becomes answerable although the state machine marked none of its topics as
+// changed. On a server, its caller would keep waiting.
 func (s *suite) checkTopics() error {
 	m, err := s.newSubject()
 	if err != nil {
@@ -41,7 +41,7 @@ func (s *suite) checkTopics() error {
 	defer m.close()
 	c := &topicCheck{m: m}
 	if marks, err := c.marks(); marks == nil {
-		return err // Without marks there is nothing to check: every waiting query runs after every batch.
+		return err // Skip a machine that marks no topics: its waiting queries rerun after every batch.
 	}
 	if err := c.addWaiters(len(s.queries)); err != nil {
 		return err
@@ -58,7 +58,8 @@ func (s *suite) checkTopics() error {
 	return nil
 }
 
-// expireBeforeNext fires a timer that is due before the next command. That command could otherwise do the work of Expire.
+// expireBeforeNext calls Expire if a timer is due before the next command. Otherwise that command might expire the data
+// itself, and Expire would go untested.
 func (c *topicCheck) expireBeforeNext(st step) error {
 	script := c.m.suite.script
 	due, ok, err := c.m.nextDue()

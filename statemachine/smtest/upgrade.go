@@ -10,27 +10,27 @@ import (
 	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
 
-// upgrade takes a group from the previous program to the new one. The first half of the script runs under the rules of
-// the previous program, on both programs. Then the new rules are activated, and the second half runs.
+// upgrade simulates a group's upgrade from the previous program (release) to the new one. The first half of the script runs on
+// both programs, with the previous version and schema. Then the new version and schema are activated, and the second half runs.
 //
-// Without Options.Previous, a Versioned program is its own predecessor, and the group starts in its lowest version.
+// Without Options.Previous, a Versioned program also acts as the previous program, and the group starts in its lowest version.
 type upgrade struct {
 	suite       *suite
 	previous    func() statemachine.StateMachine
 	first, last groupRules
 	log         []upgradeEntry
 	subjects    []*subject // all machines, for closing
-	// older and newer have executed the whole log, with the previous and the new program.
+	// older runs the previous program, and newer the new one. Both execute the log from its start.
 	older, newer *subject
-	// followers run the new program, but have reached their state in other ways than newer.
+	// followers run the new program, but got their state from a snapshot or from reopened storage. They are compared with newer.
 	followers []follower
 }
 
-// upgradeEntry is a command or an activation in the log of an upgrade.
+// upgradeEntry is a log entry of the simulated upgrade: a command, or the activation of a version and schema.
 type upgradeEntry struct {
 	step
 	activates bool
-	rules     groupRules // the rules after the entry
+	rules     groupRules // the version and schema that are active after the entry
 }
 
 // follower is a state machine, with a description of how it reached its state.
@@ -53,7 +53,7 @@ func (s *suite) checkUpgrade() error {
 	return s.recordFailurePoint("upgrade", half, half, u.run(half))
 }
 
-// start determines the rules before and after the upgrade, and starts one machine of each program.
+// start determines the version and schema before and after the upgrade, and starts one machine of each program.
 func (u *upgrade) start() (applies bool, err error) {
 	next, err := u.keep(u.suite.newSubject())
 	if err != nil {
@@ -125,7 +125,7 @@ func (u *upgrade) run(half int) error {
 	return u.compareFollowers("at the end")
 }
 
-// executeOnBothPrograms executes a command before the activation, if a leader of either program would admit it.
+// executeOnBothPrograms executes a command before the new version is activated, if a leader of either program would admit it.
 func (u *upgrade) executeOnBothPrograms(st step) error {
 	byOlder, olderErr := u.older.admits(st)
 	byNewer, newerErr := u.newer.admits(st)
@@ -160,7 +160,8 @@ func (u *upgrade) executeOnBothPrograms(st step) error {
 
 const adviceKeepOldBehavior = " (a change of behavior needs a new version, and may take effect only once that version is active)"
 
-// exchangeStates gives each program the state of the other one, as a rolling upgrade or a downgrade does.
+// exchangeStates checks that the previous and the new program can restore each other's snapshots, as a rolling upgrade or
+// a downgrade requires.
 func (u *upgrade) exchangeStates() error {
 	const crossed = "was restored from a snapshot of the previous program"
 	if err := u.addRestored(u.older, crossed); err != nil {
@@ -181,7 +182,7 @@ func (u *upgrade) exchangeStates() error {
 	return u.compareFollowers("before the activation")
 }
 
-// activate appends the entries that take the group to the rules of the new program, one version at a time.
+// activate appends and executes the entries that activate the new program's schema and versions, one version at a time.
 func (u *upgrade) activate() error {
 	for rules := u.first; rules.version < u.last.version || !slices.Equal(rules.schema.Items, u.last.schema.Items); {
 		rules = groupRules{min(rules.version+1, u.last.version), u.last.schema}

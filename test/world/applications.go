@@ -16,27 +16,27 @@ import (
 	"github.com/oarlock/oarlock/test/world/internal/virtual"
 )
 
-// caller is a client of one group, or a node.
+// caller sends commands and queries to one group. Both a client and a node implement it.
 type caller interface {
 	ProposeIndexed(ctx context.Context, command []byte) ([]byte, uint64, error)
 	Query(ctx context.Context, query []byte, consistency ...oarlock.Consistency) ([]byte, error)
 }
 
-// application is the calls that both applications have.
+// application is the client interface that the two test applications share: the key-value store and the Model.
 type application interface {
-	// add appends a word to the value, and returns its new length.
+	// add appends a word to the group's test value, and returns the value's new length in bytes.
 	add(ctx context.Context, to caller, word string) (length int, index uint64, err error)
 	read(ctx context.Context, of caller, consistency ...oarlock.Consistency) (value string, err error)
-	// awaitChange waits until the value is not the known one.
+	// awaitChange waits until the value differs from known, and returns the new value.
 	awaitChange(ctx context.Context, of caller, known string) (value string, err error)
-	// lease starts a timer, and awaitExpiry waits until it has fired. The name may be large.
+	// lease starts a named timer, and awaitExpiry waits until it has fired. A long name can be used to make a large write.
 	lease(ctx context.Context, to caller, name string, ttl time.Duration) error
 	awaitExpiry(ctx context.Context, of caller, name string) error
-	// wordOf returns the word of a command from add, and "" for any other.
+	// wordOf returns the word that a command appends, or "" if the command did not come from add.
 	wordOf(command []byte) string
 }
 
-// keyValue is the key-value store.
+// keyValue implements application with the key-value store.
 type keyValue struct{}
 
 var valueKey = []byte("value")
@@ -61,7 +61,7 @@ func (keyValue) read(ctx context.Context, of caller, consistency ...oarlock.Cons
 }
 
 func (keyValue) awaitChange(ctx context.Context, of caller, known string) (string, error) {
-	var bytes []byte // nil stands for a missing key
+	var bytes []byte // If known is empty, pass nil, which means that the key is missing.
 	return decodeValue(of.Query(ctx, kv.GetChanged(valueKey, append(bytes, known...))))
 }
 

@@ -17,8 +17,9 @@ import (
 	"github.com/oarlock/oarlock/archive"
 )
 
-// disturbArchive excuses the times until its result is called, in clusters for which docs/archive.md allows that: a
-// short log makes gaps, and a group without a majority has no times.
+// disturbArchive starts a period whose times the archive may refuse to restore. Call end to close the period. It has an
+// effect only where docs/archive.md allows such refusals: with a short log, which causes gaps, or with several groups, of
+// which one may lose its majority.
 func (w *world) disturbArchive() (end func()) {
 	began := w.Elapsed()
 	return func() {
@@ -28,7 +29,7 @@ func (w *world) disturbArchive() (end func()) {
 	}
 }
 
-// objects returns the names in the archive.
+// objects returns the names of the archive's objects.
 func (w *world) objects() (names []string) {
 	entries, err := os.ReadDir(w.cluster.archive)
 	w.own(err)
@@ -51,7 +52,7 @@ func (w *world) lastFullBackup() (last time.Time) {
 	return last
 }
 
-// archivedTime returns a time within the retention, mostly that of a write.
+// archivedTime picks a random time within the archive's retention period, usually close to a write.
 func (w *world) archivedTime() (at moment, ok bool) {
 	oldest := max(w.cluster.began, w.Elapsed()-retention+time.Hour)
 	for range 20 {
@@ -66,7 +67,8 @@ func (w *world) archivedTime() (at moment, ok bool) {
 	return 0, false
 }
 
-// requireTime requires that the archive restores a time, once the archiver has caught up.
+// requireTime requires that the archive can restore the state at the given time, once the archiver has caught up. A time
+// in w.excused may be refused.
 func (w *world) requireTime(at moment) {
 	if within(w.excused, at) {
 		_ = w.verifyTime(w.cluster.archive, at)
@@ -81,7 +83,7 @@ func (w *world) restoreArchivedTime() {
 	}
 }
 
-// requireCatchUp requires that the archive's newest state gets all writes until now.
+// requireCatchUp waits until the archive contains all writes acknowledged so far. It returns an error on a timeout.
 func (w *world) requireCatchUp() error {
 	w.requireServed(w.service.writer, "the service")
 	due := w.Elapsed()
@@ -96,7 +98,8 @@ func (w *world) requireCatchUp() error {
 	})
 }
 
-// checkArchiverFollows runs when none of the servers is left that the archiver knew at its start.
+// checkArchiverFollows checks that the archiver still works after all servers that it knew at its start have left. It
+// then restarts the archiver.
 func (w *world) checkArchiverFollows() {
 	if err := w.requireCatchUp(); err != nil {
 		w.report(ruleProgress, "the archiver has lost the cluster", err)
@@ -106,7 +109,8 @@ func (w *world) checkArchiverFollows() {
 	w.startArchiver()
 }
 
-// restoreArchiveEnd restores the newest state, and a time that has not come yet, as after the loss of a cluster.
+// restoreArchiveEnd restores the archive's newest state, and then tries a time in the future, as an operator might after
+// losing a cluster.
 func (w *world) restoreArchiveEnd() {
 	w.injectFault()
 	began := w.Elapsed()
@@ -118,7 +122,8 @@ func (w *world) restoreArchiveEnd() {
 	}
 }
 
-// loseObject damages a copy of the archive. The check must fail if the newest state is lost, and no state may be wrong.
+// loseObject damages one object in a copy of the archive. If the copy can no longer be restored, `backup --check` must
+// fail. Otherwise the restore must give a state that the cluster once had.
 func (w *world) loseObject() {
 	w.require(w.requireCatchUp(), ruleProgress, "the archive does not catch up")
 	copied, names := filepath.Join(w.operator.Dir, w.newName("archive")), w.objects()
@@ -134,7 +139,8 @@ func (w *world) loseObject() {
 	w.own(os.RemoveAll(copied))
 }
 
-// failDestination lets the destination fail in part. The last good backup must stay true, and the archiver must go on.
+// failDestination makes some reads or writes of the archive's storage fail. The reported last good backup must stay
+// restorable, and the archiver must keep working.
 func (w *world) failDestination() {
 	w.require(w.requireCatchUp(), ruleProgress, "the archive does not catch up")
 	began := w.Elapsed()
@@ -176,7 +182,7 @@ func (w *world) refuseLargeObjects() {
 	}), ruleProgress, "a large write")
 	w.requireServed(w.service.writer, "the service")
 	time.Sleep(2 * time.Minute)
-	// An idle shard is archived only every 30 seconds.
+	// Go back 40 seconds, because an idle shard is archived only every 30 seconds.
 	if at := w.lastGoodBackup() - 40*time.Second; at > began && !within(w.dubious, at) && len(w.alarms(w.cluster.servers)) == 0 {
 		if err := w.verifyTime(w.cluster.archive, at); err != nil {
 			w.report(ruleTruth, "the last good backup is too new", err)
@@ -186,7 +192,8 @@ func (w *world) refuseLargeObjects() {
 	w.require(w.requireCatchUp(), ruleProgress, "the archive does not catch up")
 }
 
-// startSecondArchiver starts an archiver by hand, and forgets the flag for the retention.
+// startSecondArchiver simulates an operator who starts a second archiver and forgets --retention. A time that could be
+// restored before must still be restorable.
 func (w *world) startSecondArchiver() {
 	time.Sleep(w.between(0, 3*time.Minute))
 	at, ok := w.archivedTime()

@@ -17,9 +17,9 @@ import (
 	"github.com/oarlock/oarlock/test/world/internal/virtual"
 )
 
-// backup is a source that a restore has verified.
+// backup is a backup file or archive that the test has restored, with the state that it contained.
 type backup struct {
-	args    []string // the file or the archive, and its flags
+	args    []string // command arguments: the path of the file or archive, then flags such as --until
 	state   state
 	cluster *cluster
 }
@@ -38,7 +38,7 @@ func (w *world) restoreOn(m *virtual.Machine, args ...string) (*cluster, error) 
 	return c, nil
 }
 
-// restore returns the state that a backup has, from a cluster that runs only for that.
+// restore restores a backup into a temporary cluster, and returns that cluster's state.
 func (w *world) restore(args ...string) (state, error) {
 	c, err := w.restoreOn(w.spare, args...)
 	if err != nil {
@@ -65,12 +65,12 @@ func (w *world) verify(from, to moment, args ...string) backup {
 
 func (w *world) newBackupFile() string { return filepath.Join(w.operator.Dir, w.newName("backup")) }
 
-// takeBackup writes a backup with the command, mostly during a fault, and verifies it.
+// takeBackup runs `oarlock backup`, usually during a fault, and verifies the backup.
 func (w *world) takeBackup(flags ...string) backup {
 	file, began := w.newBackupFile(), w.Elapsed()
 	args := append([]string{"backup", w.cluster.file, file}, flags...)
 	if w.attempt(args...) != nil {
-		if _, err := os.Stat(file); err == nil { // The command was interrupted at its end.
+		if _, err := os.Stat(file); err == nil { // The command was interrupted after it had written the file.
 			w.verify(began, w.Elapsed(), file)
 			w.backups = w.backups[:len(w.backups)-1]
 		}
@@ -88,7 +88,7 @@ func (w *world) backUp() {
 		return
 	}
 	file, began := w.newBackupFile(), w.Elapsed()
-	o := client.BackupOptions{AllGroups: w.groups > 1 || w.oneIn(2)} // With shards, the zero value must cover them.
+	o := client.BackupOptions{AllGroups: w.groups > 1 || w.oneIn(2)} // Shards must be included even if AllGroups is false.
 	w.require(w.eventually(func() error {
 		return w.program("Client.BackupFile", func(ctx context.Context, k *connection) error {
 			_, err := k.root.BackupFile(ctx, file, o)
@@ -100,10 +100,12 @@ func (w *world) backUp() {
 
 func (w *world) until(at moment) string { return "--until=" + w.Time(at).Format(time.RFC3339Nano) }
 
-// accuracy is how much earlier than a time a write must have been acknowledged to be in the state at that time.
+// accuracy is the tolerance of a point-in-time restore. The state must include every write that was acknowledged at least
+// this long before the requested time.
 const accuracy = time.Second
 
-// historyOf takes a backup with history, from the given server if the cluster has one group.
+// historyOf takes a backup with --history, verifies it, and returns its file. The backup comes from server s, unless the
+// cluster has shards.
 func (w *world) historyOf(s *server) (file string) {
 	file, began := w.newBackupFile(), w.Elapsed()
 	args := []string{"backup", w.cluster.file, file, "--history"}
@@ -115,7 +117,8 @@ func (w *world) historyOf(s *server) (file string) {
 	return file
 }
 
-// backUpHistory restores times around a fault, from the server that it has hit. A history may refuse any time.
+// backUpHistory injects a fault into a server, takes a backup with history from it, and restores points in time around
+// the fault. A restore may be refused, but must not give a wrong state.
 func (w *world) backUpHistory() {
 	s, began := pick(w, w.cluster.servers...), w.Elapsed()
 	w.hit(s)
@@ -128,7 +131,8 @@ func (w *world) backUpHistory() {
 	}
 }
 
-// verifyTime returns the error of a refused restore.
+// verifyTime restores source to the given time, and fails the run if the state is wrong. If the restore is refused, it
+// returns that error.
 func (w *world) verifyTime(source string, at moment) error {
 	s, err := w.restore(source, w.until(at))
 	if err != nil {
@@ -158,7 +162,7 @@ func (w *world) backUpDeposedLeader() {
 	reconnect := separate(old.machine, w.machinesBut(old)...)
 	var writers sync.WaitGroup
 	for range 50 {
-		writers.Go(func() { _ = k.writeOnce(0, 200*time.Millisecond) }) // The ledger has the outcome.
+		writers.Go(func() { _ = k.writeOnce(0, 200*time.Millisecond) }) // Ignore the error: writeOnce records the outcome in the ledger.
 	}
 	writers.Wait()
 	for range 1 + w.random.IntN(5) {
@@ -173,7 +177,7 @@ func (w *world) backUpDeposedLeader() {
 	w.service.resume()
 }
 
-// earlierState returns a new backup, an old one, or a time of the archive.
+// earlierState picks a backup to go back to: a new file, an earlier one, or a point in time in the archive.
 func (w *world) earlierState() backup {
 	switch {
 	case hasArchive(w.shape) && w.oneIn(2):
@@ -182,7 +186,7 @@ func (w *world) earlierState() backup {
 		w.takeBackup(pick(w, nil, []string{"--history"})...)
 		time.Sleep(w.upTo(10 * time.Second))
 	}
-	// The archive deletes old times.
+	// Drop the archived points in time that may have outlived the retention period.
 	w.backups = slices.DeleteFunc(w.backups, func(b backup) bool {
 		return b.args[0] == b.cluster.archive && w.Elapsed()-b.cluster.began > retention/2
 	})
@@ -192,7 +196,8 @@ func (w *world) earlierState() backup {
 	return pick(w, w.backups[len(w.backups)-1], pick(w, w.backups...))
 }
 
-// replaceState suspends the service while change replaces values. change returns the new ones.
+// replaceState suspends the client workload and calls change, which replaces the state of some groups, for example by a
+// rollback. It records the values that change returns in the ledgers.
 func (w *world) replaceState(change func() state) {
 	w.service.suspend()
 	began := w.Elapsed()
@@ -215,7 +220,7 @@ func (w *world) rollBack() {
 	case choice == 0:
 		w.must(append(args, "--dry-run")...)
 		return
-	case choice == 1 && hasShards(w.shape): // a script whose variable is not set
+	case choice == 1 && hasShards(w.shape): // Pass an empty --shards, as a script with an unset variable would.
 		w.service.suspend()
 		w.refused(append(args, "--shards", "")...)
 		w.service.resume()
@@ -236,7 +241,8 @@ func (w *world) rollBack() {
 	})
 }
 
-// requireWholeOrNothing checks the state after a failed rollback. Unless its outcome is unknown, it has changed nothing.
+// requireWholeOrNothing checks the state after a failed rollback. After exit status 1, no group may have changed.
+// Otherwise the outcome is unknown, and each group may also be completely rolled back.
 func (w *world) requireWholeOrNothing(failure error, replaced state) {
 	began := w.Elapsed()
 	s := w.readCluster(w.cluster)
@@ -276,7 +282,8 @@ func (w *world) continueFrom(b backup) {
 	w.growTo(1 + w.random.IntN(4))
 }
 
-// recoverCluster loses disks for good, and continues from the others. They have every acknowledged write.
+// recoverCluster cuts all power, discards some servers' disks, and rebuilds the cluster with `oarlock recover`. It keeps
+// enough disks that every acknowledged write must survive.
 func (w *world) recoverCluster() {
 	w.injectFault()
 	w.service.stir()
@@ -285,7 +292,7 @@ func (w *world) recoverCluster() {
 	if hasShards(w.shape) || len(w.cluster.servers)%2 == 0 {
 		lost = min(1, (len(w.cluster.servers)-1)/2)
 	}
-	if w.onDisk { // The command cannot read a database.
+	if w.onDisk { // Take snapshots: `oarlock recover` cannot read the state machine's database.
 		w.must("snapshot", w.cluster.file)
 	}
 	w.cutPower(w.cluster.servers...)

@@ -18,7 +18,7 @@ import (
 	"github.com/oarlock/oarlock/config"
 )
 
-// The clients' names. The configuration gives them their rights.
+// The names in the clients' certificates. The cluster's configuration grants rights by these names.
 const (
 	operatorName = "operator" // may administer
 	serviceName  = "service"  // may write
@@ -58,7 +58,8 @@ func (w *world) certify(s *server) {
 	})
 }
 
-// issue writes a key and its certificate, which is valid whatever a wrong clock shows. The first one signs itself.
+// issue writes a new key and certificate. The validity period is long enough to cover any injected clock error. The first
+// certificate, that of the authority, is self-signed.
 func (w *world) issue(name string, template *x509.Certificate) (*x509.Certificate, ed25519.PrivateKey) {
 	public, private, err := ed25519.GenerateKey(rand.Reader)
 	w.own(err)

@@ -15,7 +15,8 @@ import (
 	"github.com/oarlock/oarlock"
 )
 
-// check runs after every step, when the faults have ended.
+// check verifies that the cluster serves all clients and has the expected state. It runs after every step, when the
+// faults have ended.
 func (w *world) check() {
 	w.requireArchiver()
 	if w.cluster.hasLeft(w.service.writer.knew) {
@@ -44,7 +45,7 @@ func (w *world) check() {
 	w.requireRunning(w.cluster.servers...)
 }
 
-// callNode writes and reads in the process of a program that embeds a server.
+// callNode writes and reads through the oarlock.Node of server s, from within that server's process.
 func (w *world) callNode(s *server) (err error) {
 	w.requireRunning(s)
 	s.process.Do(func() {
@@ -62,7 +63,8 @@ func (w *world) callNode(s *server) (err error) {
 	return err
 }
 
-// checkServiceFollows runs when none of the servers is left that the service's clients knew at their start.
+// checkServiceFollows checks that the long-lived clients still reach the cluster after all servers that they knew at
+// their start have left. It then replaces those clients.
 func (w *world) checkServiceFollows() {
 	w.readCluster(w.cluster)
 	for _, k := range []*connection{w.service.writer, w.service.reader} {
@@ -94,13 +96,13 @@ func (w *world) checkHealth() {
 
 var verdictLine = regexp.MustCompile(`(?m)(\d+) of (\d+) (?:server|voter)s? (?:up|reachable)(.*)`)
 
-// verdictOf reads the output of `oarlock status`. Without a verdict, the cluster counts as stopped.
+// verdictOf parses the "N of M servers up" line of `oarlock status`. If that line is missing, it reports the cluster as stopped.
 func verdictOf(status string) (up, voters int, stopped bool) {
 	m := verdictLine.FindStringSubmatch(status)
 	if m == nil {
 		return 0, 0, true
 	}
-	up, _ = strconv.Atoi(m[1]) // The pattern has only digits.
+	up, _ = strconv.Atoi(m[1]) // This cannot fail: the pattern matches only digits.
 	voters, _ = strconv.Atoi(m[2])
 	return up, voters, strings.Contains(m[3], "is stopped")
 }
@@ -122,7 +124,7 @@ func (w *world) voters() (voters []*server) {
 	return voters
 }
 
-// decode reads the JSON in a command's output, which also has its standard error.
+// decode decodes the JSON in a command's output. It skips any lines of standard error before the JSON.
 func (w *world) decode(output string, into any) {
 	at := regexp.MustCompile(`(?m)^[\[{]`).FindStringIndex(output)
 	if at == nil {
@@ -131,7 +133,8 @@ func (w *world) decode(output string, into any) {
 	w.require(json.NewDecoder(strings.NewReader(output[at[0]:])).Decode(into), ruleTruth, "a command's JSON")
 }
 
-// stopSomeServers compares the status and the metrics with what clients find.
+// stopSomeServers stops random servers, and checks that the status and the metrics correctly report whether clients can
+// still write.
 func (w *world) stopSomeServers() {
 	w.checkHealth()
 	defer w.disturbArchive()()
@@ -149,7 +152,8 @@ func (w *world) stopSomeServers() {
 	w.start(down...)
 }
 
-// checkSignals requires that the status and the metrics of the running servers show whether all groups can be written.
+// checkSignals tries a write to every group. If one fails, `oarlock status` must fail too, and the metrics of the running
+// servers must trigger an alert.
 func (w *world) checkSignals(running []*server) {
 	var failed error
 	for group := range w.ledgers {
@@ -159,7 +163,8 @@ func (w *world) checkSignals(running []*server) {
 	if failed != nil && err == nil {
 		w.report(ruleTruth, "the status succeeds although a group is stopped", fmt.Errorf("%w\n%s", failed, output))
 	}
-	// A shard whose servers are all down shows only as their failed scrapes.
+	// With shards, require an alert only if all servers run. If all servers of a shard are down, their failed scrapes are
+	// the only sign of it.
 	if failed != nil && (!hasShards(w.shape) || len(running) == len(w.cluster.servers)) && len(w.alarms(running)) == 0 {
 		w.report(ruleTruth, "no alert fires although a group is stopped", fmt.Errorf("%w\n%s", failed, output))
 	}

@@ -23,17 +23,17 @@ const callMax = 20 * time.Second
 type connection struct {
 	w      *world
 	root   *client.Client
-	groups []*client.Client // one for each ledger
-	knew   []string         // the cluster's addresses when the client began
+	groups []*client.Client // a client for each group, in the order of world.ledgers
+	knew   []string         // the servers' addresses when the client was created
 }
 
-// state has the value of each ledger.
+// state holds the test value of each group, in the order of world.ledgers.
 type state []string
 
-// unknown stands for a value that a state does not have.
+// unknown is the placeholder in a state for a group whose value is not known or must not be checked.
 const unknown = "?"
 
-// asClient calls f in the clients' process, with a limit for its time.
+// asClient calls f in the clients' virtual process, with a context that times out after limit.
 func (w *world) asClient(limit time.Duration, f func(context.Context) error) (err error) {
 	w.service.process.Do(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), limit)
@@ -43,7 +43,8 @@ func (w *world) asClient(limit time.Duration, f func(context.Context) error) (er
 	return err
 }
 
-// connect returns a new client, which knows the servers of the configuration, and has the rights of the name.
+// connect returns a new client for the servers in c's configuration. With TLS, name selects the client's certificate, and
+// so its rights.
 func (w *world) connect(c *cluster, name string, adjust ...func(*client.Options)) (*connection, error) {
 	o := client.Options{Cluster: c.id, Addresses: map[raft.ServerID]string{}}
 	for _, s := range c.servers {
@@ -88,11 +89,11 @@ func (w *world) mustConnect(c *cluster, name string, adjust ...func(*client.Opti
 }
 
 func (k *connection) close() {
-	// A client that cannot close its sessions leaves them to expire.
+	// Ignore the error: sessions that the client cannot close will expire.
 	_ = k.w.asClient(callMax, func(context.Context) error { return k.root.Close() })
 }
 
-// read returns the state. After an error, it has the values of the groups that have answered.
+// read returns the value of every group. If it returns an error, the groups that failed have the value unknown.
 func (k *connection) read(limit time.Duration) (s state, failed error) {
 	for i, group := range k.groups {
 		s = append(s, unknown)
@@ -121,7 +122,7 @@ func (w *world) readCluster(c *cluster) (s state) {
 	return s
 }
 
-// observe requires that the cluster had the state at some moment between from and to.
+// observe requires that each group had its value in s at some time between from and to, and records those values in the ledgers.
 func (w *world) observe(s state, from, to moment, what string) {
 	w.require(w.explain(s, from, to), ruleLedger, what)
 	for i, value := range s {
@@ -140,7 +141,7 @@ func (w *world) explain(s state, from, to moment) error {
 	return nil
 }
 
-// requirePastState requires that each group had its value at some time.
+// requirePastState requires that each value in s is one that its group had at some time during the run.
 func (w *world) requirePastState(s state, what string) {
 	for i, value := range s {
 		if !slices.ContainsFunc(w.ledgers[i].eras, func(e *era) bool { return e.explain(value, 0, w.Elapsed()) == nil }) {
@@ -149,7 +150,8 @@ func (w *world) requirePastState(s state, what string) {
 	}
 }
 
-// beginEras records that the known values of the state have replaced those of the cluster.
+// beginEras records that the groups' values were replaced by those in s, by starting a new era in each ledger. It skips
+// unknown values.
 func (w *world) beginEras(s state) {
 	for i, value := range s {
 		if value != unknown {
@@ -160,7 +162,8 @@ func (w *world) beginEras(s state) {
 
 func wordNumber(n int) string { return fmt.Sprintf("%*d", wordBytes, n) }
 
-// write appends a new word, and checks the outcome. It returns the error of the call.
+// write appends a unique word to a group's value, and checks the outcome against the history in l. It returns the error
+// of the call.
 func (w *world) write(ctx context.Context, l *ledger, to caller) (*write, error) {
 	w.words++
 	e := l.current()

@@ -22,17 +22,17 @@ const (
 	retention   = 72 * time.Hour
 )
 
-// cluster is the servers that have one cluster id.
+// cluster is the set of servers that share a cluster id.
 type cluster struct {
 	id       raft.ClusterID
-	file     string // the configuration
-	oldFile  string // the configuration as it was at the start
+	file     string // path of the configuration file
+	oldFile  string // path of a copy of the initial configuration
 	servers  []*server
 	founders []oarlock.ServerID
 	lastID   oarlock.ServerID
-	began    moment // when its history begins
+	began    moment // when the client workload started on this cluster
 
-	archive       string // the directory, or empty
+	archive       string // the archive's directory; empty if there is no archive
 	archiver      *virtual.Process
 	archiverKnows []string // the addresses in the configuration when the archiver started
 }
@@ -43,11 +43,11 @@ type server struct {
 	cluster *cluster
 	machine *virtual.Machine
 	zone    string
-	file    string           // the configuration that it reads
-	process *virtual.Process // nil while it is stopped
-	node    *oarlock.Node    // of a program that embeds the server, while it runs
+	file    string           // path of the configuration file that the server reads
+	process *virtual.Process // the server's process; nil while the server is stopped
+	node    *oarlock.Node    // the running node if the server is embedded in a program; otherwise nil
 	faulty  bool             // a fault is under way
-	mayEnd  bool             // the fault may end this process
+	mayEnd  bool             // the current fault may legitimately make the process exit
 
 	release int
 	defects
@@ -75,12 +75,12 @@ func (c *cluster) addresses() (all []string) {
 	return all
 }
 
-// hasLeft reports whether no server has one of the addresses any longer.
+// hasLeft reports whether none of the addresses belongs to a current server of the cluster.
 func (c *cluster) hasLeft(addresses []string) bool {
 	return len(without(addresses, c.addresses()...)) == len(addresses)
 }
 
-// newCluster writes the configuration of a cluster whose first servers are on the machines.
+// newCluster writes the configuration of a new cluster, with one initial member on each of the given machines.
 func (w *world) newCluster(archived bool, machines ...*virtual.Machine) *cluster {
 	c := &cluster{file: filepath.Join(w.operator.Dir, w.newName("cluster")+".toml")}
 	c.oldFile = c.file + ".old.toml"
@@ -122,7 +122,7 @@ func (w *world) retire(servers ...*server) {
 	}
 }
 
-// fullInterval is short for an archiver that takes many full backups in a run.
+// fullInterval returns the time between the archiver's full backups. It is short in some runs, so that they take many.
 func (s shape) fullInterval() time.Duration {
 	if s.shortLog || s.zones {
 		return time.Minute
@@ -146,7 +146,7 @@ func (w *world) writeConfig(c *cluster, file string) {
 	put(w.onDisk, "[kv]\nstorage = \"disk\"\ncache_bytes = \"1 MiB\"")
 	put(c.archive != "", "[archive]\nfull_interval = %q", w.fullInterval())
 	put(c.archive != "" && w.archive == archiveInServers, "directory = %q\nretention = %q", c.archive, retention)
-	put(c.archive != "" && w.archive == archiveByCommand, "retention = %q", w.fullInterval()) // The service has a flag for it.
+	put(c.archive != "" && w.archive == archiveByCommand, "retention = %q", w.fullInterval()) // startArchiver overrides this short retention with a flag.
 	if w.tls {
 		files := w.authority.files(c.id.String() + "-{id}")
 		put(true, "[tls]\ncertificate = %q\nkey = %q\nauthorities = %q", files.Certificate, files.Key, files.Authorities)
@@ -162,7 +162,7 @@ func (w *world) writeConfig(c *cluster, file string) {
 
 func (w *world) newServerMachine() *virtual.Machine { return w.newMachine(w.newName("machine")) }
 
-// createCluster follows the manual from empty machines to a cluster with clients and an archive.
+// createCluster sets up a cluster on empty machines as the manual describes, and starts its clients and archiver.
 func (w *world) createCluster() {
 	if w.tls {
 		w.createAuthority()
@@ -185,12 +185,12 @@ func (w *world) createCluster() {
 	if hasShards(w.shape) {
 		w.must(w.createSet(setName, w.shards)...)
 		w.mark("shards")
-		w.dubious = append(w.dubious, period{0, w.Elapsed() + accuracy}) // Restore no time whose state may lack the set.
+		w.dubious = append(w.dubious, period{0, w.Elapsed() + accuracy}) // Never restore a time before the shard set existed.
 	}
 	w.takeOver(make(state, len(w.ledgers)))
 }
 
-// takeOver gives a new cluster, which has the state, its archive and its clients.
+// takeOver starts the archiver and the client workload for a new cluster, and records first as its initial state.
 func (w *world) takeOver(first state) {
 	w.startArchiver()
 	w.service.connect()
@@ -216,7 +216,7 @@ func (w *world) start(servers ...*server) {
 	}
 }
 
-// requireRunning fails if a server has ended by itself.
+// requireRunning fails the run if one of the servers has exited unexpectedly.
 func (w *world) requireRunning(servers ...*server) {
 	for _, s := range servers {
 		if s.process != nil && !s.process.Alive() && !s.mayEnd {
@@ -236,7 +236,8 @@ func (w *world) cutPower(servers ...*server) {
 	w.end(servers, func(s *server) { s.machine.CutPower() })
 }
 
-// end ends those of the servers that run, all at the same moment.
+// end stops the given servers at the same moment by calling how, and waits for them to exit. It skips servers that are
+// already stopped.
 func (w *world) end(servers []*server, how func(*server)) {
 	servers = slices.DeleteFunc(slices.Clone(servers), func(s *server) bool { return s.process == nil })
 	w.requireRunning(servers...)

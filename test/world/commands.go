@@ -14,8 +14,8 @@ import (
 	"github.com/oarlock/oarlock/test/world/internal/virtual"
 )
 
-// launch starts the oarlock command. All commands get the operator's certificate, because the command keeps its TLS
-// flags in one variable, which its runs share here.
+// launch starts the oarlock command on m. With TLS, every invocation gets the operator's certificate, because all
+// invocations in this test share the global variable that holds the TLS flags.
 func (w *world) launch(m *virtual.Machine, name string, args ...string) *virtual.Process {
 	if w.tls {
 		files := w.authority.files(operatorName)
@@ -30,7 +30,7 @@ func (w *world) begin(args ...string) *virtual.Process {
 	return w.launch(w.operator, args[0], args...)
 }
 
-// await returns an error with the end of the process's output, unless its status is 0.
+// await waits for p to exit. If the exit status is not 0, it returns an error with the last lines of p's output.
 func (w *world) await(p *virtual.Process) error {
 	limit := time.NewTimer(90 * time.Minute) // The upload of a rollback may take an hour.
 	defer limit.Stop()
@@ -64,13 +64,13 @@ func taskOf(args []string) string {
 	return "oarlock " + strings.Join(args[:slices.IndexFunc(args, func(a string) bool { return strings.ContainsAny(a, "/-") })], " ")
 }
 
-// doneRefusals has the errors with which commands report that an interrupted run has done their work.
+// doneRefusals maps a command to the error that it prints if an earlier, interrupted invocation has already done the work.
 var doneRefusals = map[string]string{
 	"oarlock shards delete": "no such shard set",
 	"oarlock member remove": "is not a member",
 }
 
-// repeat runs a command until it succeeds or finds its work done, for at most calmMax.
+// repeat retries a command for up to calmMax, until it succeeds or reports that its work was already done.
 func (w *world) repeat(args ...string) (output string, err error) {
 	err = w.eventually(func() (err error) {
 		w.requireRunning(w.cluster.servers...)
@@ -83,14 +83,14 @@ func (w *world) repeat(args ...string) (output string, err error) {
 	return output, err
 }
 
-// must is repeat for a command that has to succeed.
+// must retries a command as repeat does, and fails the run if the command never succeeds.
 func (w *world) must(args ...string) (output string) {
 	output, err := w.repeat(args...)
 	w.require(err, ruleProgress, taskOf(args))
 	return output
 }
 
-// attempt runs a command once, mostly during a fault, and sometimes interrupts it.
+// attempt runs a command once, usually during a fault, and sometimes interrupts it.
 func (w *world) attempt(args ...string) error {
 	calm := make(chan struct{})
 	go func() {
@@ -115,16 +115,17 @@ func (w *world) attempt(args ...string) error {
 	return err
 }
 
-// perform is attempt, followed by repetitions until the command has worked. Sometimes it runs once too often.
+// perform runs a command, usually during a fault, and retries it until it succeeds. Sometimes it runs a successful
+// command a second time.
 func (w *world) perform(args ...string) {
 	if w.attempt(args...) != nil {
 		w.must(args...)
 	} else if w.oneIn(8) {
-		_, _ = w.try(args...) // It may be refused. The checks that follow find any harm.
+		_, _ = w.try(args...) // The second run may be refused. Later checks detect any harm that it does.
 	}
 }
 
-// refused runs a command that is a mistake, and must fail.
+// refused runs a command that is an operator's mistake, and fails the run if the command succeeds.
 func (w *world) refused(args ...string) {
 	if output, err := w.try(args...); err == nil {
 		w.fail(rulePolicy, taskOf(args)+" accepts a mistake", errors.New(output))

@@ -7,11 +7,11 @@ import (
 	"slices"
 )
 
-// expectedFailure is a fault of the product that is known and not fixed yet. Delete its line together with the fault.
+// expectedFailure is a known bug in the product. When you fix the bug, delete its entry from expectedFailures.
 type expectedFailure struct {
 	name    string
-	pattern string // for the beginning of "move: rule: what: detail"
-	mark    string // what must have happened in the run, or empty
+	pattern string // regular expression for the start of "move: rule: what: detail"
+	mark    string // an event that mark or markStep must have recorded; empty if none is needed
 }
 
 var expectedFailures = []expectedFailure{

@@ -12,7 +12,8 @@ import (
 	"github.com/oarlock/oarlock/test/world/internal/virtual"
 )
 
-// A fault hits one server, or the cluster's surroundings. begin returns the function that ends it.
+// A fault is a failure that can be injected into one server, the archiver or the archive's storage. Its begin function
+// starts it, and returns a function that ends it.
 type fault struct {
 	name  string
 	begin func(w *world, s *server, length time.Duration) (end func())
@@ -95,7 +96,8 @@ func separate(m *virtual.Machine, others ...*virtual.Machine) (end func()) {
 	return func() { out(); in() }
 }
 
-// failFiles makes the calls fail that the function selects, but not those of the operator's commands.
+// failFiles injects EIO into the file operations for which fails returns true, until end is called. The operator's
+// commands are not affected.
 func (w *world) failFiles(fails func(op, path string, end int64) bool) (end func()) {
 	w.FileFault = func(op, path string, end int64) error {
 		if virtual.Current().Machine != w.operator && fails(op, path, end) {
@@ -106,7 +108,8 @@ func (w *world) failFiles(fails func(op, path string, end int64) bool) (end func
 	return func() { w.FileFault = nil }
 }
 
-// fillDisk must stop no server, unless its state machine has a database on that disk.
+// fillDisk fills the disk of s until end is called. The server must keep running, unless its state machine has a database
+// on that disk.
 func (w *world) fillDisk(s *server, _ time.Duration) (end func()) {
 	empty := s.machine.FillDisk(w.random.Int64N(pick[int64](w, 1, 1<<16)))
 	s.mayEnd = w.onDisk
@@ -119,7 +122,8 @@ func (w *world) fillDisk(s *server, _ time.Duration) (end func()) {
 	}
 }
 
-// setClockWrong also makes the times dubious that the wrong clock shows.
+// setClockWrong shifts the wall clock of s until end is called. It excludes the fault's period from point-in-time
+// restores, both in true and in shifted time.
 func (w *world) setClockWrong(s *server, length time.Duration) (end func()) {
 	by, now := pick(w, -8*time.Hour, -time.Minute, time.Minute, 8*time.Hour), w.Elapsed()
 	const margin = 5 * time.Second
@@ -129,7 +133,7 @@ func (w *world) setClockWrong(s *server, length time.Duration) (end func()) {
 	return func() { s.machine.SetClockError(0) }
 }
 
-// injectFault returns when the fault is over.
+// injectFault injects a random fault into a random server, and returns when the fault is over.
 func (w *world) injectFault() { w.hit(pick(w, w.cluster.servers...)) }
 
 func (w *world) hit(s *server) {
@@ -159,7 +163,8 @@ func (w *world) overlapFaults() {
 	injecting.Wait()
 }
 
-// cutAllPower boots the servers in a random order. A read in between need not get an answer, but any must be current.
+// cutAllPower cuts the power of all servers, and boots them in random order. A read while some are still down may fail,
+// but must not return stale data.
 func (w *world) cutAllPower() {
 	defer w.disturbArchive()()
 	w.service.stir()
@@ -190,7 +195,8 @@ func (w *world) readWhatAnswers() {
 	}
 }
 
-// standStill stops everything for up to four days, which costs no processor time.
+// standStill stops all servers, clients and the archiver for up to four days of virtual time, and then restarts them. The
+// wait costs no processor time.
 func (w *world) standStill() {
 	defer w.disturbArchive()()
 	w.service.suspend()

@@ -9,11 +9,12 @@ import (
 	"time"
 )
 
-// Every write appends a new word to one value, and returns the value's length. So a result names the write's position,
-// a read shows all positions, and one pass decides whether the history is linearizable.
+// wordBytes is the length of a word. Every write appends a unique word to its group's value, and returns the value's
+// length. So each result gives the write's position, each read shows the order of all writes, and linearizability can be
+// checked in one pass.
 const wordBytes = 6
 
-// moment is the time since the system began, by a correct clock.
+// moment is a point in time, measured from the start of the virtual system. Clock faults do not affect it.
 type moment = time.Duration
 
 // write is one call that appends a word.
@@ -21,19 +22,19 @@ type write struct {
 	word     string
 	began    moment
 	refused  bool   // the call has reported that it had no effect
-	position int    // counted from 1; 0 until a result or a read shows it
-	index    uint64 // of its log entry; 0 if the call has not reported it
+	position int    // the word's position in the value, from 1; 0 until a result or read reveals it
+	index    uint64 // the write's log index; 0 if the call has not returned it
 }
 
 // era is the history of one value between two replacements of the state, such as rollbacks.
 type era struct {
 	began  moment
-	words  []string // by position; empty where no call has shown the word yet
+	words  []string // the value's words in order; "" where the word is not known yet
 	writes map[string]*write
-	known  []knownLength // in ascending order
+	known  []knownLength // the observed lengths of the value, in ascending order
 }
 
-// knownLength says that a call which ended at a moment has shown so many words.
+// knownLength records that the value had at least this many words at the given time.
 type knownLength struct {
 	at    moment
 	words int
@@ -52,7 +53,7 @@ func split(value string) (words []string) {
 	return words
 }
 
-// lengthAt returns the number of words that the value had at least, at a moment.
+// lengthAt returns the number of words that the value was known to have before the given time.
 func (e *era) lengthAt(at moment) int {
 	return e.known[max(0, sort.Search(len(e.known), func(i int) bool { return e.known[i].at >= at })-1)].words
 }
@@ -64,7 +65,7 @@ func (e *era) begin(word string, now moment) *write {
 	return e.writes[word]
 }
 
-// refuse records that a write has reported that it had no effect.
+// refuse records that w was reported as not applied. It returns an error if w's word has already been seen in the value.
 func (e *era) refuse(w *write) error {
 	if w.refused = true; w.position != 0 {
 		return fmt.Errorf("write %q was refused, but is at position %d", w.word, w.position)
@@ -85,7 +86,7 @@ func (e *era) acknowledge(w *write, length int, now moment) error {
 	return nil
 }
 
-// admits returns an error unless the word can have been at the position by the given moment.
+// admits returns an error if the recorded history rules out that word was at position by the given time.
 func (e *era) admits(word string, position int, by moment) error {
 	w, other := e.writes[word], ""
 	if position <= len(e.words) {
@@ -96,7 +97,7 @@ func (e *era) admits(word string, position int, by moment) error {
 		return fmt.Errorf("position %d has the word %q, but it had %q", position, word, other)
 	case w == nil && other == "":
 		return fmt.Errorf("position %d has the word %q, which no write of this era has", position, word)
-	case w == nil: // The era began with it.
+	case w == nil: // The word is part of the era's initial value.
 	case w.refused:
 		return fmt.Errorf("position %d has the refused write %q", position, word)
 	case w.position != 0 && w.position != position:
@@ -122,7 +123,8 @@ func (e *era) learn(words int, now moment) {
 	}
 }
 
-// explain returns an error unless the value can have been this one at some moment between from and to.
+// explain checks value against the recorded history. It returns an error if the group cannot have had that value at any
+// time between from and to.
 func (e *era) explain(value string, from, to moment) error {
 	words, fresh := split(value), map[string]bool{}
 	for i, word := range words {
@@ -142,7 +144,7 @@ func (e *era) explain(value string, from, to moment) error {
 	return nil
 }
 
-// observe is explain for a committed value, with which all later ones must agree.
+// observe checks a committed value as explain does, and then records it, so that all later values must agree with it.
 func (e *era) observe(value string, from, to, now moment) error {
 	if err := e.explain(value, from, to); err != nil {
 		return err
@@ -155,7 +157,7 @@ func (e *era) observe(value string, from, to, now moment) error {
 	return nil
 }
 
-// ledger is the history of the value in one group.
+// ledger records the writes to one group's test value, so that results and reads can be checked against them.
 type ledger struct {
 	name string
 	eras []*era
@@ -167,7 +169,8 @@ func (l *ledger) eraAt(at moment) *era {
 	return l.eras[max(0, sort.Search(len(l.eras), func(i int) bool { return l.eras[i].began > at })-1)]
 }
 
-// observeRead checks a read that may show any moment since from, even one of an earlier era.
+// observeRead checks the result of a read. It accepts the value of any time between from and now, even from before a
+// rollback in that period.
 func (l *ledger) observeRead(value string, from, now moment) error {
 	err := l.current().observe(value, from, now, now)
 	for i := len(l.eras) - 1; err != nil && i > 0 && from < l.eras[i].began; i-- {
@@ -178,8 +181,8 @@ func (l *ledger) observeRead(value string, from, now moment) error {
 	return err
 }
 
-// hadPrefix reports whether a replica that executes its log again can pass through the value. Such a replica may not
-// have reached the beginning of any era.
+// hadPrefix reports whether value is a prefix of the value in any era. A replica that is replaying its log can return
+// such a prefix, even one shorter than the era's initial value.
 func (l *ledger) hadPrefix(value string) bool {
 	words := split(value)
 	return slices.ContainsFunc(l.eras, func(e *era) bool { return len(words) <= len(e.words) && slices.Equal(words, e.words[:len(words)]) })

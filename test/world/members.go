@@ -14,12 +14,12 @@ import (
 
 const serversMax = 7
 
-// member returns the words of a `member` command for some servers.
+// member returns the arguments of `oarlock member <verb>` for the given servers.
 func (w *world) member(verb string, servers ...*server) []string {
 	return slices.Concat([]string{"member", verb, w.cluster.file}, ids(servers))
 }
 
-// prepare formats and starts new servers, which are no members yet.
+// prepare adds count new servers to the configuration, and formats their stores. It does not start them or make them members.
 func (w *world) prepare(count int) (added []*server) {
 	for range count {
 		s := w.list(w.cluster, w.newServerMachine())
@@ -70,7 +70,7 @@ func (w *world) shrink() {
 	w.remove(pick(w, w.cluster.servers...))
 }
 
-// relocate moves the cluster to new machines. Its clients must follow, however little they call meanwhile.
+// relocate moves the cluster to new machines. Existing clients must find the new servers, even if they are idle during the move.
 func (w *world) relocate() {
 	idle, partial := w.mustConnect(w.cluster, serviceName), w.mustConnect(w.cluster, serviceName)
 	defer idle.close()
@@ -86,12 +86,12 @@ func (w *world) relocate() {
 	if forced && w.removeByForce(old) {
 		w.retire(old...)
 		old = nil
-		for _, s := range w.cluster.servers { // Promote them: servers after the fifth are learners, and no drain has done it.
+		for _, s := range w.cluster.servers { // Promote the new servers: those after the fifth are learners, and no drain has run.
 			w.must(w.member("promote", s)...)
 		}
 	}
 	for _, s := range old {
-		_ = partial.writeOnce(len(w.ledgers)-1, callMax) // It calls only one group, and may fail meanwhile.
+		_ = partial.writeOnce(len(w.ledgers)-1, callMax) // Keep this client active in only one group. The write may fail.
 		w.remove(s)
 	}
 	w.checkServiceFollows()
@@ -103,7 +103,8 @@ func (w *world) relocate() {
 	}
 }
 
-// removeByForce reports whether the servers were removed. The command may refuse, but must finish what it has begun.
+// removeByForce runs `member remove --force`, and reports whether the servers were removed. The command may refuse, but
+// once it has changed group 1, it must complete.
 func (w *world) removeByForce(servers []*server) bool {
 	args := append(w.member("remove", servers...), "--force")
 	err := w.attempt(args...)
@@ -118,12 +119,12 @@ func (w *world) removeByForce(servers []*server) bool {
 	return true
 }
 
-// moveWithDisks gives one server, or all at once, a new machine and address.
+// moveWithDisks moves the data directory of one server, or of all servers at once, to a new machine with a new address.
 func (w *world) moveWithDisks() {
 	defer w.disturbArchive()()
 	moved := pick(w, w.cluster.servers, []*server{pick(w, w.cluster.servers...)})
 	all := len(moved) == len(w.cluster.servers)
-	if w.stop(moved...); all { // Nothing can tell the clients where to go, so they get the new configuration.
+	if w.stop(moved...); all { // Restart the clients: no server is left to give them the new addresses.
 		w.service.suspend()
 		w.killArchiver()
 	}
@@ -165,7 +166,7 @@ func (w *world) joinFromServer() {
 	w.must(args...)
 	w.start(s)
 	w.must(w.member("add", s)...)
-	if _, err := w.try("leader", "transfer", w.cluster.file, s.String()); err == nil && w.tls { // A learner cannot lead.
+	if _, err := w.try("leader", "transfer", w.cluster.file, s.String()); err == nil && w.tls { // The transfer fails if s has joined as a learner.
 		time.Sleep(5 * time.Second)
 		if output, _ := w.try("status", w.cluster.file); !strings.Contains(output, "rights differ") {
 			reader := w.mustConnect(w.cluster, readerName, only(s))
@@ -174,14 +175,15 @@ func (w *world) joinFromServer() {
 		}
 	}
 	w.requireServed(w.service.writer, "the service")
-	w.checkHealthAfter(func() { // The other moves expect the same settings on all servers.
+	w.checkHealthAfter(func() { // Rejoin s with the shared configuration file, which later steps expect.
 		w.stop(s)
 		s.file = w.cluster.file
 		w.replaceDisk(s)
 	})
 }
 
-// checkHealthAfter makes a change that needs a majority without one server.
+// checkHealthAfter grows the cluster so that it tolerates the loss of one server, calls change, and then checks the
+// cluster's health.
 func (w *world) checkHealthAfter(change func()) {
 	w.growTo(3)
 	w.must("member", "wait", w.cluster.file)
@@ -222,7 +224,7 @@ func (w *world) damageStore() {
 		time.Sleep(30 * time.Second)
 		damaged := filepath.Join(s.dir(), "damaged")
 		if _, err := w.try("member", "wait", w.cluster.file, "--timeout", "20s"); err == nil {
-			w.own(os.RemoveAll(damaged)) // The server may have repaired itself.
+			w.own(os.RemoveAll(damaged)) // Remove the damaged files that an automatic repair may have set aside.
 			if time.Sleep(time.Minute); len(w.alarms(w.cluster.servers)) == 0 {
 				return
 			}
@@ -243,7 +245,7 @@ func (w *world) damageStore() {
 	})
 }
 
-// filesIn returns the files below some subdirectories that have content.
+// filesIn returns the non-empty files under the given subdirectories of dir, except for lock and reserve files.
 func (w *world) filesIn(dir string, subdirectories ...string) (files []string) {
 	for _, sub := range subdirectories {
 		w.own(filepath.WalkDir(filepath.Join(dir, sub), func(path string, entry os.DirEntry, err error) error {
@@ -279,7 +281,7 @@ func (w *world) damage(path string) {
 	}
 }
 
-// unmountStates starts some servers without the directory that has their keys.
+// unmountStates restarts one or all servers without their key-value database, as if its volume were not mounted.
 func (w *world) unmountStates() {
 	w.checkHealthAfter(func() {
 		some := pick(w, w.cluster.servers, []*server{pick(w, w.cluster.servers...)})
@@ -302,7 +304,7 @@ func (w *world) unmountStates() {
 	})
 }
 
-// restartInTurn restarts all servers as the manual says.
+// restartInTurn performs a rolling restart, as the manual describes.
 func (w *world) restartInTurn() { w.restartEach(w.cluster.servers, func(*server) {}) }
 
 func (w *world) restartEach(servers []*server, change func(*server)) {
@@ -317,7 +319,8 @@ func (w *world) restartEach(servers []*server, change func(*server)) {
 	}
 }
 
-// doChores runs commands that must change no state, also with a configuration that is out of date.
+// doChores runs routine admin commands, sometimes with an outdated configuration file. They must not change the
+// application's state.
 func (w *world) doChores() {
 	file, s := w.cluster.file, pick(w, w.voters()...)
 	switch w.random.IntN(6) {
@@ -334,7 +337,7 @@ func (w *world) doChores() {
 		}
 	case 4:
 		for _, args := range [][]string{{"status"}, {"snapshot"}, {"verify"}, {"leader", "step-down"}, {"init"}} {
-			_, _ = w.try(append(args, w.cluster.oldFile)...) // Its servers may be gone.
+			_, _ = w.try(append(args, w.cluster.oldFile)...) // Ignore errors: the servers in the old file may be gone.
 		}
 	default:
 		w.injectFault()
@@ -342,7 +345,7 @@ func (w *world) doChores() {
 	}
 }
 
-// program runs a Go program of the operator that uses a client.
+// program simulates an admin program in Go: it calls main with a new client that has the operator's rights.
 func (w *world) program(name string, main func(context.Context, *connection) error) error {
 	w.logf("  a program calls %s", name)
 	k := w.mustConnect(w.cluster, operatorName)

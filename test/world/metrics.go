@@ -45,7 +45,8 @@ func (w *world) scrape(s *server) (map[string][]gauge, error) {
 	})
 }
 
-// alarmGauges fire a rule of deploy/prometheus/alerts.yml if they are not 0, and have no state or one of alarmStates.
+// alarmGauges are the gauges that trigger an alert in deploy/prometheus/alerts.yml. A series does so if it is not 0, and
+// its "state" label is missing or in alarmStates.
 var (
 	alarmGauges = []string{
 		"stopped", "differences", "quarantined", "read_only", "disk_low", "disk_full", "storage_hung", "troubles", "shards", "shard_replicas",
@@ -53,7 +54,7 @@ var (
 	alarmStates = []string{"", "unavailable", "no_leader", "problem", "stopped"}
 )
 
-// alarms returns the reasons for which the shipped alerts would fire.
+// alarms scrapes the servers, and returns the conditions that would trigger an alert in deploy/prometheus/alerts.yml.
 func (w *world) alarms(servers []*server) (reasons []string) {
 	led := map[string]bool{}
 	for _, s := range servers {
@@ -81,7 +82,7 @@ func (w *world) alarms(servers []*server) (reasons []string) {
 	return reasons
 }
 
-// lastGoodBackup returns the oldest time of a last good backup that the alerts see.
+// lastGoodBackup reads the time of each group's last good backup from the metrics, and returns the earliest.
 func (w *world) lastGoodBackup() moment {
 	newest := map[string]float64{}
 	for _, s := range w.cluster.servers {

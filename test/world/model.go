@@ -22,8 +22,8 @@ const (
 // defects are the ways in which the Model's program fails on one server.
 type defects struct {
 	refusesShards bool   // it cannot create a shard's state machine
-	failsInShards bool   // a shard's state machine panics at each word
-	flawedWord    string // at this word, its state diverges
+	failsInShards bool   // a shard's state machine panics on every append
+	flawedWord    string // appending this word makes the server's state diverge
 }
 
 type firstState struct {
@@ -43,7 +43,7 @@ type secondState struct {
 	LastWord string
 }
 
-// fields lets both releases share their functions.
+// fields points to the fields of a firstState or a secondState, so that both releases can share their code.
 type fields struct {
 	value, lastWord *string
 	bytesMax, flaws *int
@@ -64,13 +64,13 @@ type leaseCommand struct {
 	TTL  time.Duration
 }
 
-// extras is the part of the state that the ledger does not have.
+// extras holds the fields of the Model's state that the ledger does not track.
 type extras struct {
 	Flaws    int
 	LastWord string
 }
 
-// release is one program of the Model. A client uses that of the first release.
+// release is one release of the Model application, with its commands and queries. Clients always use the first release.
 type release[S interface{ fields() fields }] struct {
 	model    *oarlock.Model[S, struct{}, struct{}]
 	appended *oarlock.Command[S, string, int]
@@ -96,7 +96,7 @@ func newRelease(number int, e edit, d *defects, inShard bool) interface{ machine
 	}
 	empty := &firstState{BytesMax: bytesMax, Leases: map[string]bool{}}
 	if e == editInitialValue {
-		empty.BytesMax = wordBytes // for a new cluster, until its migration
+		empty.BytesMax = wordBytes // This low limit is meant only for a new cluster, until it migrates.
 	}
 	r := declare(empty, d, inShard)
 	r.model.Version(2, func(s *firstState, _ oarlock.Entry) error {
@@ -172,7 +172,7 @@ func (r *release[S]) awaitExpiry(ctx context.Context, of caller, name string) er
 func (r *release[S]) wordOf(command []byte) string {
 	word, _, err := r.appended.Decode(command)
 	if err != nil {
-		return "?" // No write has this word.
+		return "?" // Return a word that matches no write, so that the caller's check fails.
 	}
 	return word
 }

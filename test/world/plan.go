@@ -9,9 +9,9 @@ import (
 	"strings"
 )
 
-// shape is what stays the same during a run.
+// shape is the configuration of a run: the cluster's layout, its features and the kinds of faults.
 type shape struct {
-	servers, groups, shards int // at the start; groups counts group 1
+	servers, groups, shards int // initial counts; groups includes group 1
 	zones, tls              bool
 	model                   bool // the application is a Model, not the key-value store
 	edit                    edit
@@ -31,11 +31,11 @@ const (
 	archiveInServers
 )
 
-// A move is one thing that an operator does, with the checks that belong to it. It begins and ends without a fault.
+// A move is an operator's procedure, together with its checks. No fault is active when it begins or ends.
 type move struct {
 	name   string
 	weight int
-	fits   func(shape) bool // nil means always
+	fits   func(shape) bool // reports whether the move applies to a cluster; nil means always
 	run    func(*world)
 }
 
@@ -84,7 +84,7 @@ var moves = []move{
 
 const stepsPerRun = 10
 
-// step has its own seed, so that it makes the same choices if other steps are left out.
+// step is one move in a plan. It has its own seed, so that it makes the same choices if other steps are left out.
 type step struct {
 	move
 	seed uint64
@@ -95,7 +95,8 @@ type plan struct {
 	steps []step
 }
 
-// newPlan chooses a shape, and the steps from some of the moves that fit it. Unless only is empty, it names the moves.
+// newPlan chooses a cluster configuration, and draws the steps from a random subset of the moves that apply to it. If the
+// list only is not empty, it uses the moves named there instead.
 func newPlan(seed uint64, only []string) (plan, error) {
 	random := rand.New(rand.NewPCG(seed, 0))
 	for range 10_000 {

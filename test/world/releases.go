@@ -14,7 +14,7 @@ type upgradeStage int
 
 const (
 	upgradeAhead upgradeStage = iota
-	upgradeHeld               // all servers run the second release, and can still go back
+	upgradeHeld               // all servers run the second release, but the hold still allows a downgrade
 	upgradeDone
 )
 
@@ -91,7 +91,8 @@ func (w *world) readExtras(c *cluster) (e extras) {
 	return e
 }
 
-// resolveDivergence lets one server's state diverge, and gives all servers the majority's state or that server's.
+// resolveDivergence makes one server's state diverge. It then either replaces that state with the majority's, or copies
+// it to all other servers.
 func (w *world) resolveDivergence() {
 	w.growTo(3)
 	w.checkHealth()

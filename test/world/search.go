@@ -40,7 +40,7 @@ var (
 // shortSeeds is the number of seeds in the short run.
 const shortSeeds = 12
 
-// Test is the whole test. Each run has a process of its own, which is this program again.
+// Test is the entry point of the test. It starts the test binary as a subprocess for each run.
 func Test(t *testing.T, command Command) {
 	p, err := newPlan(*seedFlag, list(*onlyFlag))
 	switch {
@@ -72,7 +72,7 @@ func Test(t *testing.T, command Command) {
 	}
 }
 
-// trulyRandom differs between two starts of this program, unlike the numbers of math/rand.
+// trulyRandom returns a number from crypto/rand. In this build, math/rand gives the same numbers at every start.
 func trulyRandom() uint64 {
 	var b [8]byte
 	_, _ = rand.Read(b[:]) // It never fails.
@@ -94,9 +94,9 @@ func (r result) unexpected() *failure {
 // them. Package virtual ends a busy loop sooner.
 const runMax = time.Hour
 
-// runProcess performs one run, and returns what it has printed.
+// runProcess runs one seed in a subprocess, and returns its result and output.
 func runProcess(t *testing.T, seed uint64, steps string) (r result, output string) {
-	parent := "/dev/shm" // Files in memory are faster. The length of a path shows in errors, so it must not vary.
+	parent := "/dev/shm" // Memory is faster. Errors include paths, so the path length must not vary.
 	if info, err := os.Stat(parent); err != nil || !info.IsDir() {
 		parent = "/tmp"
 	}
@@ -119,8 +119,8 @@ func runProcess(t *testing.T, seed uint64, steps string) (r result, output strin
 	return r, string(printed)
 }
 
-// search runs seeds on all processors while more accepts them. It runs the first seed twice, and then one of
-// every repeatEvery.
+// search runs consecutive seeds on all processors, until more returns false or a seed fails. To check determinism, it
+// runs one seed in every repeatEvery twice, starting with the first.
 func search(t *testing.T, first, repeatEvery uint64, more func(seed uint64) bool) {
 	var mu sync.Mutex
 	var total result
@@ -169,7 +169,7 @@ func (r *result) add(other result) {
 	r.Restores, r.Writes = r.Restores+other.Restores, r.Writes+other.Writes
 }
 
-// requireRepeat runs a seed again. The output ends with the digest of all writes.
+// requireRepeat runs a seed again, and requires the same output as in first. That output includes a digest of all writes.
 func requireRepeat(t *testing.T, seed uint64, first string) {
 	_, second := runProcess(t, seed, "")
 	a, b := strings.Split(first, "\n"), strings.Split(second, "\n")
@@ -181,7 +181,7 @@ func requireRepeat(t *testing.T, seed uint64, first string) {
 	}
 }
 
-// shrink leaves out steps until the run needs each remaining one to fail in the same way, and prints that run.
+// shrink removes steps from a failed run for as long as it still fails in the same way, and prints the shortest run.
 func shrink(t *testing.T, seed uint64, f failure, output string) {
 	var steps []string
 	for n := 1; n <= stepsPerRun && strings.Contains(output, fmt.Sprintf(" step %d: ", n)); n++ {

@@ -17,16 +17,17 @@ import (
 	"github.com/oarlock/oarlock/test/world/internal/virtual"
 )
 
-// service is the application's users. Its two clients live as long as the cluster, and its workers check every answer.
+// service is the client workload, which simulates the application's users. It has two long-lived clients, and worker
+// goroutines that check every answer.
 type service struct {
 	application
 	w                *world
 	process          *virtual.Process
 	writer, reader   *connection
-	ctx              context.Context // of the workers; nil while they are suspended
+	ctx              context.Context // the workers' context; nil while they are suspended
 	cancel           context.CancelFunc
 	workers          sync.WaitGroup
-	outstanding      []func() error // each returns an error while a worker lacks an answer that is due
+	outstanding      []func() error // progress checks; each returns an error until its worker has caught up
 	stirredAt        moment
 	stirred          chan struct{}
 	earlyTimers      int
@@ -52,7 +53,7 @@ func (v *service) connect() {
 	v.reader = v.w.mustConnect(v.w.cluster, readerName, func(o *client.Options) { o.ReadFrom = client.ReadAny })
 }
 
-// resume starts a writer for each group, and some of the other workers.
+// resume starts the workers: for each group, one writer and a random selection of the others.
 func (v *service) resume() {
 	v.process.Do(func() {
 		v.ctx, v.cancel = context.WithCancel(context.Background())
@@ -78,7 +79,8 @@ func (v *service) resume() {
 	v.stir()
 }
 
-// callThrough starts workers in the process of a program that embeds a server.
+// callThrough starts a worker that calls the node of s from within the server's process. It does nothing unless s is
+// embedded in a program.
 func (v *service) callThrough(s *server) {
 	if v.ctx == nil || s.node == nil || s.cluster != v.w.cluster {
 		return
@@ -107,7 +109,8 @@ func (v *service) suspend() {
 	}
 }
 
-// stir makes the workers busy. They slow down afterwards, so that long waits are cheap and groups become quiet.
+// stir wakes the workers and resets them to their highest call rate. The rate then decays, so that long waits are cheap
+// and groups become quiet.
 func (v *service) stir() {
 	close(v.stirred)
 	v.stirredAt, v.stirred = v.w.Elapsed(), make(chan struct{})
@@ -125,7 +128,7 @@ func (v *service) think(ctx context.Context) bool {
 	return ctx.Err() == nil
 }
 
-// limited returns a context for one call. Some calls give up at once.
+// limited returns a context with a timeout for one call. One timeout in ten is shorter than 10 ms.
 func limited(ctx context.Context) (context.Context, context.CancelFunc) {
 	if rand.N(10) == 0 {
 		return context.WithTimeout(ctx, rand.N(10*time.Millisecond))
@@ -174,7 +177,8 @@ func (v *service) keepReading(ctx context.Context, l *ledger, of caller) {
 	}
 }
 
-// expect registers a worker's progress. check asks for the length that is due, and later whether the worker has it.
+// expect registers a progress check for a worker, which world.check polls. The check notes the value's current number of
+// words, and fails until reached returns nil for that number.
 func (v *service) expect(what string, l *ledger, reached func(length int) error) {
 	var due int
 	v.outstanding = append(v.outstanding, func() error {
@@ -251,7 +255,7 @@ func (v *service) keepLeasing(ctx context.Context, l *ledger, to caller) {
 	}
 }
 
-// follow reads a feed. Its words must be those of the value, without a gap or a repeat.
+// follow reads a group's feed, and checks that it delivers the appended words in order, without gaps or duplicates.
 func (v *service) follow(ctx context.Context, group int) {
 	l, of := v.w.ledgers[group], v.writer.groups[group]
 	e := l.current()
@@ -266,7 +270,7 @@ func (v *service) follow(ctx context.Context, group int) {
 				last = shown
 			}
 		}
-		if last == 0 { // The feed may have begun after the last write.
+		if last == 0 { // Write once more, because the feed may have begun after the last write.
 			return errors.Join(errors.New("it has no item"), lastErr, v.writer.writeOnce(group, callMax))
 		}
 		return lacking(last, due, lastErr)

@@ -20,7 +20,7 @@ func (w *world) deleteSet(name string) []string {
 	return []string{"shards", "delete", w.cluster.file, name, "--confirm", name}
 }
 
-// shardServers returns the servers of each shard of the main set, once no shard moves.
+// shardServers waits until no shard is moving, and returns the servers of each shard in the main set.
 func (w *world) shardServers() (servers [][]*server) {
 	w.must("balance", w.cluster.file)
 	var list struct {
@@ -36,7 +36,7 @@ func (w *world) shardServers() (servers [][]*server) {
 	return servers
 }
 
-// backUpDuring takes a backup while a second operator works.
+// backUpDuring takes a backup while work runs concurrently.
 func (w *world) backUpDuring(work func()) {
 	var operator sync.WaitGroup
 	operator.Go(func() {
@@ -47,7 +47,7 @@ func (w *world) backUpDuring(work func()) {
 	operator.Wait()
 }
 
-// createAndDeleteSet has a second set for a short time.
+// createAndDeleteSet creates a second shard set and deletes it again, sometimes during a backup.
 func (w *world) createAndDeleteSet() {
 	began, kept := w.Elapsed(), len(w.backups)
 	if w.oneIn(2) {
@@ -59,7 +59,8 @@ func (w *world) createAndDeleteSet() {
 			w.must(w.deleteSet("other")...)
 		})
 	}
-	// A rollback refuses a backup that has the set, and docs/archive.md lists the times around it.
+	// Exclude this period's backups and times from later restores. A rollback refuses a backup that contains the deleted
+	// set, and docs/archive.md lists such times as exceptions.
 	w.backups, w.dubious = w.backups[:kept], append(w.dubious, period{began - 31*time.Second, w.Elapsed() + time.Minute})
 }
 
@@ -83,7 +84,7 @@ func (w *world) moveShards() {
 	w.perform("balance", w.cluster.file)
 }
 
-// deleteSetByMistake brings a deleted set back from its backup.
+// deleteSetByMistake deletes the main shard set, and restores it from a backup.
 func (w *world) deleteSetByMistake() {
 	b := w.takeBackup()
 	w.replaceState(func() state {
@@ -99,7 +100,8 @@ func (w *world) deleteSetByMistake() {
 	})
 }
 
-// recoverShards loses the majority of a shard, and recovers every such shard from its last replica.
+// recoverShards stops or pauses two servers of a shard. It then recovers each shard that has lost its majority from the
+// remaining replica.
 func (w *world) recoverShards() {
 	w.growTo(5)
 	holders := w.shardServers()
@@ -112,11 +114,11 @@ func (w *world) recoverShards() {
 	others := without(w.cluster.servers, lost...)
 	const hang = 5 * time.Minute
 	hanging, wakeAt := w.oneIn(3), w.Elapsed()+hang
-	w.service.suspend() // A paused program cannot end its calls.
+	w.service.suspend() // Suspend first: workers in a paused process could not finish their calls.
 	if w.logf("  losing %v", lost); hanging {
 		lost[0].process.Pause(hang)
 		lost[1].process.Pause(hang)
-		w.restartAtOnce(others) // Their sockets must not keep the news of the recovery.
+		w.restartAtOnce(others) // Break the connections, so that no news of the recovery queues up for paused servers.
 	} else {
 		w.cutPower(lost...)
 	}
@@ -152,7 +154,8 @@ func (w *world) restartAtOnce(servers []*server) {
 	w.start(servers...)
 }
 
-// recoverEach returns the values of the recovered shards. They may lack the last writes, but nothing else.
+// recoverEach recovers every shard that has only one replica left, and returns those shards' values. A value may lack the
+// latest writes, but must otherwise be correct.
 func (w *world) recoverEach(holders [][]*server, lost []*server) state {
 	time.Sleep(10 * time.Second)
 	for shard, servers := range holders {
@@ -168,11 +171,11 @@ func (w *world) recoverEach(holders [][]*server, lost []*server) state {
 	}
 	w.require(w.explain(s, w.cluster.began, w.Elapsed()), ruleLedger, "the state of a recovered shard")
 	w.markStep("recovered shard")
-	w.service.connect() // A feed does not follow a recovery.
+	w.service.connect() // Replace the clients, because a feed does not continue across a recovery.
 	return s
 }
 
-// discardOldGroups runs the commands that the status names for the groups that a recovery has replaced.
+// discardOldGroups discards the groups that a recovery has replaced, by running the commands that `oarlock status` suggests.
 func (w *world) discardOldGroups() {
 	w.must("member", "wait", w.cluster.file)
 	output, _ := w.try("status", w.cluster.file)
@@ -184,7 +187,8 @@ func (w *world) discardOldGroups() {
 	}
 }
 
-// loseZone stops one of three zones. Unless the status has warned of that, every group must go on.
+// loseZone cuts the power in one of three zones, and requires every group to stay writable. It skips that if `oarlock
+// status` warns about the loss of a zone.
 func (w *world) loseZone() {
 	w.grow()
 	w.grow()
@@ -207,7 +211,7 @@ func (w *world) loseZone() {
 	w.start(lost...)
 }
 
-// addUnfitServers adds servers on which no shard works. The shards must keep their working replicas.
+// addUnfitServers adds servers whose shard state machines fail. The shards must keep their working replicas.
 func (w *world) addUnfitServers() {
 	w.growTo(pick(w, 3, 4))
 	if len(w.cluster.servers) > 4 {
@@ -226,7 +230,7 @@ func (w *world) addUnfitServers() {
 	down := pick(w, old...)
 	w.kill(down)
 	w.require(w.serves(w.service.writer), ruleProgress, "shards have moved to replicas that cannot work")
-	// The default timeout of an hour would cost minutes of processor time.
+	// Shorten the drain's timeout: the default of one hour would cost minutes of processor time.
 	if _, err := w.repeat(append(w.member("drain", down), "--timeout", calmMax.String())...); refusing && err != nil {
 		w.report(ruleProgress, "a drain waits for a server that takes no shards", err)
 	}

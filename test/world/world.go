@@ -1,8 +1,9 @@
 //go:build linux
 
 // Package world tests the whole product in virtual time: servers, clients, archivers and the oarlock command, on the
-// machines of package virtual. An operator makes random moves, also wrong ones and during faults. docs/dev/world.md
-// describes the rules, and how to run the test. The package is only for oarlock's own tests, and may change at any time.
+// machines of package virtual. A simulated operator performs random procedures (moves), including mistakes, often during
+// faults. docs/dev/world.md describes the rules, and how to run the test. The package is only for oarlock's own tests,
+// and may change at any time.
 //
 // Start reading at plan.go, which lists the moves, and at checks.go, which runs after each of them.
 package world
@@ -23,7 +24,7 @@ import (
 // Command runs the oarlock command, and returns its exit status.
 type Command func(args []string) int
 
-// Output is where the command must print. It gives the text to the virtual process that writes it.
+// Output is the writer that the command must print to. It collects the text separately for each virtual process.
 type Output = virtual.Output
 
 // world is the state of one run.
@@ -34,20 +35,21 @@ type world struct {
 	random  *rand.Rand
 	result  result
 	move    string
-	// marks and stepMarks name what has happened in the run and in this step, for the expected failures.
+	// marks lists notable events of the run, and stepMarks those of the current step. An expectedFailure can require one of them.
 	marks, stepMarks []string
 
-	operator, storage, spare *virtual.Machine // spare runs the restores that only test a backup
+	operator, storage, spare *virtual.Machine // spare hosts the temporary clusters that verify backups
 	authority                *authority
 	cluster                  *cluster
 	serial                   int
 
 	service *service
-	ledgers []*ledger // for group 1, the other groups, and the shards
+	ledgers []*ledger // each group's write history: group 1, then the other groups, then the shards
 	words   int
 
-	backups []backup // of the running cluster, or the one from which it was restored
-	// No time in a dubious period is restored. A time in an excused period may be refused.
+	backups []backup // verified backups of this cluster, and the one that it was restored from
+	// The test never tries a point-in-time restore within a dubious period. Within an excused period it does, but accepts a
+	// refusal.
 	dubious, excused []period
 	upgrade          upgradeStage
 }
@@ -63,15 +65,15 @@ const (
 	ruleLedger   = "ledger"   // a result, a read, a feed or a restored state contradicts the history
 	ruleProgress = "progress" // without faults, a documented task does not end, or a client is not served
 	ruleTruth    = "truth"    // the product reports something that the test knows to be false
-	rulePolicy   = "policy"   // a right or a hold does not apply
-	ruleCrash    = "crash"    // a process has ended by itself, or the run has
+	rulePolicy   = "policy"   // an access right or upgrade hold is not enforced, or a mistake is accepted
+	ruleCrash    = "crash"    // a virtual process, or the test process itself, has exited unexpectedly
 	ruleHarness  = "harness"  // the test itself has failed
 )
 
 // failure is a broken rule.
 type failure struct {
 	Move, Rule string
-	What       string // the same for failures of one kind
+	What       string // a short description, identical for all failures of one kind
 	Detail     string
 	Expected   string // the name in the list of expected failures, or empty
 }
@@ -88,10 +90,10 @@ type result struct {
 	Failures                          []failure
 }
 
-// resultPrefix begins the last line of a run.
+// resultPrefix starts the last line of a run's output, which holds the result as JSON.
 const resultPrefix = "result: "
 
-// run performs the plan's steps whose numbers keep accepts, and ends the process.
+// run executes the plan, skipping the steps for which keep returns false, and then exits the process.
 func run(s *virtual.System, command Command, p plan, seed uint64, keep func(number int) bool) {
 	w := &world{shape: p.shape, System: s, command: command, random: rand.New(rand.NewPCG(seed, 1)), move: "start"}
 	w.VaryingPort = metricsPort
@@ -113,7 +115,8 @@ func run(s *virtual.System, command Command, p plan, seed uint64, keep func(numb
 	w.exit()
 }
 
-// exit ends the process, because a bubble cannot be left while its servers run.
+// exit prints the run's result and exits the process. The test cannot simply return, because synctest would wait for the
+// servers' goroutines.
 func (w *world) exit() {
 	w.result.Elapsed, w.result.Digest = w.Elapsed(), w.Digest
 	line, err := json.Marshal(w.result)
@@ -160,7 +163,7 @@ func (w *world) require(err error, rule, what string) {
 	}
 }
 
-// own checks the result of the test's own work.
+// own fails the run if err is not nil. Use it for errors of the test harness, as opposed to those of the product.
 func (w *world) own(err error) { w.require(err, ruleHarness, "the test's own call") }
 
 func (w *world) mark(what string) { w.marks = append(w.marks, what) }
@@ -169,7 +172,8 @@ func (w *world) markStep(what string) { w.stepMarks = append(w.stepMarks, what) 
 
 func (w *world) oneIn(n int) bool { return w.random.IntN(n) == 0 }
 
-// upTo returns a random duration. Short ones are as likely as long ones, down to a thousandth.
+// upTo returns a random duration up to the given maximum. The distribution is roughly logarithmic, down to a thousandth
+// of that maximum.
 func (w *world) upTo(most time.Duration) time.Duration {
 	return time.Duration(w.random.Int64N(int64(most>>w.random.IntN(10)) + 1))
 }
@@ -201,7 +205,7 @@ func (w *world) newMachine(name string) *virtual.Machine {
 	return m
 }
 
-// calmMax is how long anything may take once the faults have ended.
+// calmMax is the timeout for any operation once the faults have ended.
 const calmMax = 3 * time.Minute
 
 // eventually repeats try until it succeeds. It returns the last error if calmMax has passed.

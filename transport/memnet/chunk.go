@@ -105,8 +105,8 @@ type chunkResult struct {
 	err   error
 }
 
-// requestChunk calls the other side's handler. The caller has taken the link's serving token. The token is released
-// when the handler returns, even if the caller has stopped waiting.
+// requestChunk calls the other side's handler. The caller has acquired the semaphore l.serving. It is released when the
+// handler returns, even if the caller has stopped waiting.
 func (e *Endpoint) requestChunk(ctx context.Context, to *Endpoint, l *link, request transport.ChunkRequest) (transport.Chunk, error) {
 	n := e.network
 	n.mu.Lock()

@@ -9,13 +9,14 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// link carries one lane from one server to another. It has a goroutine only while messages are in flight.
+// link carries one stream (control, entries or chunks) from one server to another. It has a goroutine only while messages
+// are in flight.
 type link struct {
 	from, to  *Endpoint
 	direction direction
 	random    *rand.Rand
 	wake      chan struct{}
-	serving   chan struct{} // serving holds a token while a chunk is being served.
+	serving   chan struct{} // serving is a semaphore that lets one chunk be served at a time.
 
 	// The network's mu guards the fields below.
 	packets     packetHeap

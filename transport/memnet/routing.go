@@ -11,7 +11,7 @@ import (
 	"github.com/oarlock/oarlock/transport"
 )
 
-// peerKey identifies a server by id and store. In a peer list, a zero store is not known yet.
+// peerKey identifies a server by id and store. In a peer list, a zero store means that the store id is not known yet.
 type peerKey struct {
 	id    raft.ServerID
 	store raft.StoreID

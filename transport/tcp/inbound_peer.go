@@ -13,13 +13,13 @@ import (
 // for as long as those connections do.
 type inboundPeer struct {
 	address       string // address is the address from the server's latest handshake, or empty.
-	clientAddress string // clientAddress is the client address from that handshake.
-	handshakeSeq  uint64 // handshakeSeq is the number of that handshake.
+	clientAddress string // clientAddress is the client address from the latest handshake.
+	handshakeSeq  uint64 // handshakeSeq is the value of Transport.handshakeSeq at the latest handshake.
 	conns         int
 	controlConns  int // controlConns counts the connections that carry heartbeats.
 	entriesConns  int // entriesConns counts the connections that carry entries.
-	// entriesTimeouts counts consecutive entries connections that timed out while heartbeats kept arriving
-	// (problems.go).
+	// entriesTimeouts counts how many times in a row the connection that carries entries has timed out while heartbeats
+	// kept arriving (problems.go).
 	entriesTimeouts int
 	// replyPeer carries replies to a server that is not in the peer list. It is nil before the first reply, after
 	// VisitorTimeout without replies, and for a listed server.
@@ -62,9 +62,9 @@ func (t *Transport) advertisedAddress(w peerKey) (address string) {
 	return address
 }
 
-// updateAdvertised passes the address from server w's handshake to the matching peers, because their configured address
-// may be out of date: a server that has moved and was then removed is listed only in the configuration file. The caller
-// holds mu.
+// updateAdvertised gives the peers that match w the address from w's handshake, because their configured address may be
+// outdated. For example, if a server has moved and was then removed from the cluster, only the configuration file still
+// lists it. The caller holds mu.
 func (t *Transport) updateAdvertised(w peerKey) {
 	for _, e := range (*t.peers.Load())[w.id] {
 		if e.store.IsZero() || e.store == w.store {
@@ -97,7 +97,7 @@ func (t *Transport) VisitedBy(server raft.ServerID, store raft.StoreID) bool {
 	return t.inboundPeers[peerKey{server, store}] != nil
 }
 
-// addConn records a new connection on the given lane.
+// addConn counts a new connection for the control or the entries stream.
 func (v *inboundPeer) addConn(lane wire.Lane) {
 	switch lane {
 	case wire.LaneControl:
@@ -133,7 +133,8 @@ func isTimeout(err error) bool {
 	return errors.As(err, &t) && t.Timeout()
 }
 
-// removeInbound records that an inbound connection has ended with the error why, and frees its slot.
+// removeInbound records that an inbound connection has ended with the given error, so that it no longer counts toward
+// PeerConnectionsMax.
 func (t *Transport) removeInbound(from wire.PeerIdentity, lane wire.Lane, began time.Time, why error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -158,8 +159,8 @@ func (t *Transport) closeReplyPeer(v *inboundPeer) {
 	}
 }
 
-// findReplyPeer returns the peer that carries replies to the unlisted server w, and creates it if necessary. It returns
-// nil unless w is connected to this server and has advertised an address.
+// findReplyPeer returns the peer that carries replies to server w, which is not in the peer list. It creates that peer if
+// necessary. It returns nil unless w is connected to this server and has advertised an address.
 func (t *Transport) findReplyPeer(w peerKey) *peer {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -202,7 +203,7 @@ func (t *Transport) findReplyPeer(w peerKey) *peer {
 // markUsed records the time of a send.
 func (p *peer) markUsed() { p.lastSentAt.Store(int64(time.Since(p.transport.createdAt))) }
 
-// closeIfIdle closes an unlisted peer if nothing was sent to it for VisitorTimeout.
+// closeIfIdle closes p if it is not in the peer list and nothing was sent to it for VisitorTimeout.
 func (p *peer) closeIfIdle() {
 	if !p.unlisted.Load() {
 		return

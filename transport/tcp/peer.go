@@ -31,7 +31,7 @@ type peer struct {
 	// lastSentAt is when a message was last sent to an unlisted peer, relative to Transport.createdAt.
 	lastSentAt atomic.Int64
 
-	mu         sync.Mutex // mu must be locked after a stream's mu.
+	mu         sync.Mutex // To hold both, lock a stream's mu first, and then this one.
 	store      raft.StoreID
 	addresses  []string // addresses are the configured addresses. The first one that responds is used.
 	advertised string   // advertised is the address from the peer's own handshake, or empty.

@@ -9,7 +9,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// peerKey identifies a server by id and store. A zero store is not known yet, or stands for all stores with that id.
+// peerKey identifies a server by id and store. A zero store means either that the store is not known yet, or any store of
+// that server.
 type peerKey struct {
 	id    raft.ServerID
 	store raft.StoreID
@@ -109,8 +110,8 @@ func (t *Transport) SetPeers(members []raft.Member) {
 	}
 }
 
-// findReusablePeer returns an existing peer that can become w and keep its connections, or nil. That is either the peer
-// with the same id and an unknown store, or the unlisted peer for w. The caller holds mu.
+// findReusablePeer returns an existing peer whose connections can be kept for the new list entry w, or nil. That is
+// either the peer with the same id and an unknown store, or w's replyPeer. The caller holds mu.
 func (t *Transport) findReusablePeer(old peerTable, w peerKey, wanted map[peerKey][]string, kept map[*peer]bool) *peer {
 	anyStore := peerKey{id: w.id}
 	if p := old.findExact(anyStore); p != nil && !kept[p] && wanted[anyStore] == nil && !p.isConnectedToOtherStore(w.store) {
@@ -126,7 +127,7 @@ func (t *Transport) findReusablePeer(old peerTable, w peerKey, wanted map[peerKe
 	return nil
 }
 
-// allPeers returns the listed and the unlisted peers, by id and store.
+// allPeers returns all peers by id and store, including those that are not in the peer list and only receive replies.
 func (t *Transport) allPeers() map[peerKey]*peer {
 	list := make(map[peerKey]*peer)
 	t.mu.Lock()

@@ -20,11 +20,11 @@ import (
 const (
 	// problemDelay is how long a peer must be disconnected before a problem is reported.
 	problemDelay = 10 * time.Second
-	// earlyFailuresMin is the number of consecutive outbound connections that must fail early, while the control stream
-	// stays up, before a problem is reported.
+	// earlyFailuresMin is the number of consecutive outbound connections that must fail soon after they are dialled, while
+	// the control stream stays up, before a problem is reported.
 	earlyFailuresMin = 3
-	// entriesTimeoutsMin is the same threshold for inbound connections that time out. It is lower, because the peer
-	// sends keepalives, so each timeout is strong evidence.
+	// entriesTimeoutsMin is the number of consecutive timeouts of the inbound entries connection after which a problem is
+	// reported. It is lower than earlyFailuresMin, because the peer sends keepalives, so each timeout is strong evidence.
 	entriesTimeoutsMin = 2
 )
 
@@ -41,8 +41,8 @@ const (
 
 // peerHistory tracks a peer's connectivity over time. Only the goroutine of problemLoop uses it.
 type peerHistory struct {
-	outboundDownSince time.Time // outboundDownSince is zero while this server is connected to the peer.
-	inboundDownSince  time.Time // inboundDownSince is zero while the peer is connected to this server, or if it never was.
+	outboundDownSince time.Time // when the outbound connection was first seen down; zero while it is up
+	inboundDownSince  time.Time // when the inbound connection was lost; zero if it is up or never existed
 	hadInbound        bool      // hadInbound is true if the peer has ever connected to this server.
 	problem           problemKind
 	stillListed       bool
@@ -55,7 +55,8 @@ type peerObservation struct {
 	address    string
 	outboundUp bool  // outboundUp is true if the control stream is connected.
 	err        error // err is the reason why the control stream is not connected.
-	// bulkErr is set if connections for entries or chunks keep failing early. It is the latest of their errors.
+	// bulkErr is the latest error of the entries or chunks stream, if its connections keep failing soon after they are
+	// dialled. Otherwise it is nil.
 	bulkErr               error
 	inboundUp             bool // inboundUp is true if the peer has a control connection to this server.
 	inboundEntriesStalled bool // inboundEntriesStalled is true if the peer's entries connections keep timing out.
@@ -152,7 +153,8 @@ func (w *peerHistory) diagnose(v *peerObservation, now time.Time) problemKind {
 	var refused *wire.Refused
 	switch {
 	case cut && (errors.Is(v.err, syscall.ECONNREFUSED) || errors.As(v.err, &refused)):
-		// The network works. The server is either not running, or has refused the handshake with its own explanation.
+		// Report no problem, because the network works: the server is either not running, or has refused the handshake and
+		// given a reason.
 		return problemNone
 	case cut && v.inboundUp:
 		return problemNoOutbound
@@ -223,9 +225,9 @@ func (t *Transport) reportProblem(p *peer, v *peerObservation, kind problemKind)
 	}
 }
 
-// recordFailure updates earlyFailures after a connection or dial attempt has ended. began is its start time, and lasted
-// is how long it was usable. A failure counts only if it came early and the control stream stayed up throughout: the
-// peer was then running, so the likely cause is this stream's kind of traffic. Any other failure resets the count.
+// recordFailure updates earlyFailures after a connection or dial attempt has ended. began is its start time, and lasted is how
+// long it was usable. A failure counts only if lasted is less than twice IdleTimeout and the control stream stayed up throughout:
+// the peer was then running, so the likely cause is this stream's kind of traffic. Any other failure resets the count.
 func (l *stream) recordFailure(began time.Time, lasted time.Duration, why error) {
 	c := l.peer.control
 	c.mu.Lock()

@@ -33,16 +33,16 @@ type stream struct {
 	state   streamState
 	err     error             // err is the reason why the stream is not connected.
 	remote  wire.PeerIdentity // remote is the identity from the latest successful handshake.
-	address string            // address is the address of that connection.
+	address string            // address is the address dialled for the latest successful handshake.
 	// version is the protocol version of the current connection. Without a connection, it is the oldest version, which
 	// every peer understands.
 	version     uint32
 	stop        func()    // stop closes the current connection.
 	connectedAt time.Time // connectedAt is when the current connection was established.
-	// earlyFailures counts consecutive connections that failed early although the peer's control stream stayed up
-	// (problems.go).
+	// earlyFailures counts consecutive connections that failed within twice IdleTimeout, although the peer's control stream
+	// stayed up (problems.go).
 	earlyFailures int
-	lastFailure   error                    // lastFailure is the error of the latest of those connections.
+	lastFailure   error                    // lastFailure is the latest error that earlyFailures has counted.
 	queue         batch                    // queue holds the frames to send. The writer swaps it for an empty batch.
 	queuedBytes   int                      // queuedBytes is the size of queue plus that of the batch being written.
 	fetches       map[uint64]*pendingFetch // fetches holds the pending chunk requests by id. Only the chunks stream uses it.
@@ -54,22 +54,22 @@ type stream struct {
 	conn            net.Conn
 	direct          *directWriter // direct is nil if the connection does not support non-blocking writes.
 	writing         batch
-	writingMessages uint64 // writingMessages is the number of messages in unwritten.
+	writingMessages uint64 // writingMessages is the number of messages being sent from the current batch.
 	buffers         net.Buffers
-	unwritten       net.Buffers // unwritten is the part of writing that the connection has not accepted yet.
+	unwritten       net.Buffers // unwritten is the part of the current batch that is still to be written.
 }
 
 func newStream(p *peer, kind wire.Lane, bytesMax int) *stream {
 	return &stream{peer: p, kind: kind, bytesMax: bytesMax, version: wire.PeerVersionMin, wake: make(chan struct{}, 1), fetches: make(map[uint64]*pendingFetch)}
 }
 
-// enqueue queues a message, and returns false if the message was dropped. The caller must then call tryFlush or
-// wakeWriter.
+// enqueue queues a message, and returns false if the message was dropped. After a true result, the caller must call
+// tryFlush or wakeWriter.
 func (l *stream) enqueue(m *raft.Message) bool {
 	l.mu.Lock()
 	if !wire.CanSend(m, l.version) {
 		l.mu.Unlock()
-		return true // Report success: notices may be lost, and this loss does not make the peer unreachable.
+		return true // Drop a notice that this protocol version lacks, but do not report the peer unreachable.
 	}
 	// A message that is larger than the whole limit is accepted if the queue is empty. Otherwise it could never be
 	// sent.

@@ -5,8 +5,8 @@ import (
 	"net"
 )
 
-// directBytesMax is the most that a caller of Send writes itself. Larger batches go to the writer goroutine, so that
-// the server's event loop never copies a large append into a socket.
+// directBytesMax is the size of the largest batch that Send writes on the caller's goroutine. Larger batches go to the
+// writer goroutine, so that the server's event loop never copies a large append into a socket.
 const directBytesMax = 64 << 10
 
 // flush writes the remainder that tryFlush left, then the queue, and then extra if that is not nil. It may block. Only

@@ -22,7 +22,7 @@ func sampleMessages(a, b *server) []raft.Message {
 	}}
 	limits := raft.GroupLimits{SessionsMax: 10, SessionResultsMax: 20, SessionResultBytes: 30, SessionExpiryNanos: 40, ResultBytesMax: 50}
 	list := []raft.Message{
-		// This is kept apart from the second BootstrapRequest, so that a late duplicate is not mistaken for that one.
+		// Send this BootstrapRequest long before the second one, so that a late duplicate of it is not mistaken for the second.
 		{Type: raft.MessageBootstrapRequest},
 		{Type: raft.MessagePreVoteRequest, Term: 4, LastIndex: 300, LastTerm: 3},
 		{Type: raft.MessagePreVoteResponse, Term: 4, Reject: true},
@@ -104,7 +104,7 @@ func checkOrderWithinStream(c *fixture) error {
 			}
 		}
 		for i := 1; i < len(appends); i++ {
-			// An empty append is left over from connectEntries.
+			// Do not compare with an empty append, which is left over from connectEntries.
 			if appends[i].First < appends[i-1].First && len(appends[i-1].Blocks) > 0 {
 				panic(fmt.Sprintf("the append from index %d arrived after the one from index %d", appends[i].First, appends[i-1].First))
 			}
@@ -324,7 +324,8 @@ func checkRemovedPeerGetsNothing(c *fixture) error {
 	if err != nil {
 		return err
 	}
-	// Only a gets a peer list. If the others connected to a, it could reply to them although they are not its peers.
+	// Give a peer list only to server a. Otherwise the others would connect to it, and it could still reach them after they
+	// are removed from its list.
 	a.SetPeers(c.members)
 	if err := errors.Join(connect(a, b), connect(a, third)); err != nil {
 		return err

@@ -129,7 +129,7 @@ func connect(a, b *server) error {
 		func() bool { return b.count(raft.MessageHeartbeatRequest) > 0 })
 }
 
-// connectEntries is like connect, but for the lane that carries append requests.
+// connectEntries is like connect, but for the stream that carries append requests.
 func connectEntries(a, b *server) error {
 	return retryUntil(fmt.Sprintf("an append from server %d to reach server %d", a.local.Server, b.local.Server),
 		func() { a.Send([]raft.Message{emptyAppend(a, b)}) },

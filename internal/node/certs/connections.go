@@ -14,8 +14,8 @@ import (
 // Dial opens a connection to an address. It returns when ctx is done.
 type Dial = func(ctx context.Context, address string) (net.Conn, error)
 
-// ForServers returns the settings for a listener that accepts other servers. They follow renewals of all files. If f
-// is nil, the result is nil.
+// ForServers returns the settings for a listener that accepts other servers. The settings pick up renewed certificates,
+// keys and authorities. If f is nil, the result is nil.
 func (f *Files) ForServers() *tls.Config {
 	return f.listenerConfig(func(c *credentials) *tls.Config { return c.acceptServers })
 }
@@ -59,11 +59,11 @@ func (f *Files) Configs() (acceptServers, dial, acceptClients *tls.Config) {
 // withRenewals returns a copy of settings that presents the latest certificate in each handshake.
 func (f *Files) withRenewals(settings *tls.Config) *tls.Config {
 	settings = settings.Clone()
-	// crypto/tls prefers Certificates to GetCertificate if the peer sends no server name.
+	// Clear Certificates, because crypto/tls prefers it to GetCertificate if the peer sends no server name.
 	settings.Certificates = nil
 	verify := settings.VerifyConnection
 	settings.VerifyConnection = func(state tls.ConnectionState) error {
-		f.revoked.tryReload() // A client verifies the server before it is asked for its own certificate.
+		f.revoked.tryReload() // Reload here too: on a client, this callback runs before GetClientCertificate.
 		return verify(state)
 	}
 	settings.GetCertificate = func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
@@ -138,7 +138,7 @@ func PresentsServerCertificate(ctx context.Context, dial Dial, address string, c
 	return presented
 }
 
-// RequireServer returns an error unless a connection of Listen comes from one of the cluster's servers.
+// RequireServer returns an error unless conn, which a listener from Listen has accepted, comes from one of the cluster's servers.
 func (f *Files) RequireServer(conn net.Conn) error {
 	secure := findTLS(conn)
 	if secure == nil {
@@ -147,7 +147,8 @@ func (f *Files) RequireServer(conn net.Conn) error {
 	return verifyPeer(secure.ConnectionState(), f.owner.Cluster)
 }
 
-// findTLS returns the outermost TLS layer of a connection, or nil. The transport wraps the connections of clients.
+// findTLS returns the outermost TLS layer of a connection, or nil. It looks through wrappers, such as those that the
+// transport adds to client connections.
 func findTLS(conn net.Conn) *tls.Conn {
 	for {
 		switch c := conn.(type) {

@@ -1,5 +1,5 @@
-// Package certs keeps the TLS files of a server or a client in use while they are renewed, reports what is wrong with
-// them, and derives a client's rights from its certificate.
+// Package certs loads the TLS files of a server or a client, reloads them when they are renewed, reports their problems,
+// and derives a client's rights from its certificate.
 package certs
 
 import (
@@ -81,7 +81,7 @@ func Open(paths Paths, owner Owner, wrap func(key string, err error) error) (*Fi
 			failed = errors.Join(failed, wrap(set.configKey, set.fault))
 		}
 	}
-	// Starting without the list would let a leaked certificate in again.
+	// Fail if the revocation list is unreadable: starting without it would accept a leaked certificate again.
 	if err := f.revoked.reload(); err != nil && failed == nil {
 		failed = wrap(f.trustFiles.configKey, err)
 	}
@@ -195,8 +195,8 @@ func (f *Files) activate(pair *keyPair, trust *authorities) {
 type fileSet struct {
 	configKey string // the configuration key of the first file
 	paths     []string
-	contents  [][]byte // from the last read
-	readError string   // from the last read; empty if it succeeded
+	contents  [][]byte // each file's contents at the last read
+	readError string   // the error of the last read; empty if it succeeded
 	fault     error    // why the contents cannot be used, or nil
 	changedAt time.Time
 }
@@ -237,7 +237,7 @@ func parseAuthorities(path string, content []byte) (*authorities, error) {
 		}
 		cert, err := x509.ParseCertificate(block.Bytes)
 		if err != nil {
-			invalid = errors.New(smallfile.Excerpt(err.Error())) // The error may quote the file.
+			invalid = errors.New(smallfile.Excerpt(err.Error())) // Shorten the error, because it may quote the file.
 			continue
 		}
 		a.certs = append(a.certs, cert)

@@ -47,7 +47,7 @@ func verifyServerURI(certificate *x509.Certificate, cluster raft.ClusterID) erro
 func (o Owner) parsePair(paths Paths, contents [][]byte) (*keyPair, error) {
 	certificate, err := tls.X509KeyPair(contents[0], contents[1])
 	if err != nil {
-		// The error may list the type of every block in the files.
+		// Shorten the error, because it may list the type of every PEM block in the files.
 		return nil, fmt.Errorf("certificate %s with key %s: %s", paths.Certificate, paths.Key,
 			smallfile.FirstLine(err.Error(), 2*smallfile.ExcerptBytesMax))
 	}
@@ -84,7 +84,7 @@ func (o Owner) faults(pair *keyPair, trust *authorities, now time.Time) (found [
 		}
 	}
 	if !o.isServer() {
-		return found // A client's certificate may come from a different authority than those of the servers.
+		return found // Skip the other checks: a client's authority may differ from the servers'.
 	}
 	if err := verifyChain(pair, trust, now, x509.ExtKeyUsageAny); err != nil {
 		return append(found, fmt.Errorf("%s is not signed by an authority in tls.authorities: %w; add the "+

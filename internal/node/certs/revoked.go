@@ -24,11 +24,11 @@ const (
 	// RevokedSuffix is appended to the path of the authorities file to name the file of revoked names. That path is not
 	// a setting, so that an operator can revoke a leaked certificate without preparation or a restart (decision 69).
 	RevokedSuffix = ".revoked"
-	// revokedInterval is how often the file is read while there are open connections.
+	// revokedInterval is how often the file of revoked names is read while there are open connections.
 	revokedInterval = time.Second
 )
 
-// revocations follows the file of revoked names, and closes the connections whose peer it lists.
+// revocations watches the file of revoked names, and closes the connections to the peers that it lists.
 type revocations struct {
 	path     string
 	interval time.Duration
@@ -37,12 +37,12 @@ type revocations struct {
 	content []byte
 
 	mu         sync.Mutex
-	names      map[string]bool // in the form of canonicalName
+	names      map[string]bool // the revoked names, normalized by canonicalName
 	unreadable error           // why the last read failed; the earlier names stay in force
 	badLine    error           // describes the first invalid line; the valid lines still apply
 	conns      map[*revocableConn][]*x509.Certificate
-	timer      *time.Timer  // runs while conns is not empty
-	logger     *slog.Logger // nil until report is called
+	timer      *time.Timer  // triggers the next read of the file; nil while conns is empty
+	logger     *slog.Logger // logs changes of the file; nil until report is called
 }
 
 func newRevocations(path string) *revocations {
@@ -53,7 +53,7 @@ func newRevocations(path string) *revocations {
 func (r *revocations) tryReload() {
 	if r.readMu.TryLock() {
 		defer r.readMu.Unlock()
-		_ = r.reloadLocked() // The error is kept for report.
+		_ = r.reloadLocked() // The error is kept in r.unreadable.
 	}
 }
 
@@ -110,7 +110,7 @@ func (r *revocations) check(chain []*x509.Certificate) error {
 
 func (r *revocations) checkLocked(chain []*x509.Certificate) error {
 	for _, c := range chain {
-		// The common name always counts: it may be the only name in which two servers differ.
+		// Always check the common name too: it may be the only name that distinguishes two servers.
 		for _, name := range append(clientNames(c), c.Subject.CommonName, serialPrefix+c.SerialNumber.Text(16)) {
 			if r.names[strings.ToLower(name)] {
 				return fmt.Errorf("%s is revoked: %s lists %q", describe(c), r.path, name)

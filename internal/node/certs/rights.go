@@ -17,11 +17,12 @@ const AnyClient = "*"
 type Authorizer struct {
 	Cluster            raft.ClusterID
 	Read, Write, Admin []string
-	// Feed lists who may use the right to read for the feed, besides Admin. If it is nil, everyone may.
+	// Feed lists the clients that may read the feed, provided that they have the read right. Admin clients always may. If
+	// Feed is nil, the read right is enough.
 	Feed []string
 }
 
-// Notes returns remarks about the lists for the server's status.
+// Notes returns warnings about the configured rights, to be shown in the server's status.
 func (a *Authorizer) Notes() []string {
 	if a.Feed != nil || len(a.Read)+len(a.Write) == 0 {
 		return nil
@@ -42,7 +43,7 @@ func (a *Authorizer) Authorize(conn net.Conn) server.Client {
 		return server.Client{Right: server.RightNone}
 	}
 	if verifyServerURI(chain[0], a.Cluster) == nil {
-		// Restricting a server would protect nothing: as leader, it can write anything to the log.
+		// Give servers full access. Restricting a server would protect nothing: as leader, it can write anything to the log.
 		return server.Client{Name: describe(chain[0]), Right: server.RightAdmin}
 	}
 	names := clientNames(chain[0])

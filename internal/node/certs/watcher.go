@@ -27,7 +27,7 @@ type Watcher struct {
 	SetProblem func(name string, problem error)
 	// SetExpiry receives the expiry times of the certificate and of the authorities.
 	SetExpiry func(name string, at time.Time)
-	// SetLifetime receives their periods of validity. It may be nil.
+	// SetLifetime receives the total validity periods of the certificate and of the authorities. It may be nil.
 	SetLifetime func(name string, lifetime time.Duration)
 	Logger      *slog.Logger
 
@@ -93,9 +93,9 @@ func (w *Watcher) reportValidity(name string, c *x509.Certificate) {
 	w.SetExpiry(name, c.NotAfter)
 }
 
-// expiryThresholds are the remaining times at which an expiry is reported. A threshold is the shorter of before and the
-// certificate's lifetime divided by divisor. Short-lived certificates are usually renewed when a third or half of their
-// lifetime is left, so they cause no warning while automatic renewal works.
+// expiryThresholds are the remaining times at which an expiry is reported. A threshold is min(before, certificate
+// lifetime / divisor). Short-lived certificates are usually renewed when a third or half of their lifetime is left, so
+// they cause no warning while automatic renewal works.
 var expiryThresholds = []struct {
 	before  time.Duration
 	divisor time.Duration

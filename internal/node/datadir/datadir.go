@@ -18,7 +18,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// The names in a data directory.
+// The names of the files and subdirectories in a data directory.
 const (
 	LogName         = "log"
 	SnapshotsName   = "snapshots"
@@ -27,24 +27,24 @@ const (
 	TimesName       = "times"        // see CommitTimes
 	PeersName       = "peers"        // client addresses of members that the configuration does not list
 	ProfileName     = "profile"      // the name and the tags of a server that was created in code
-	JoinedName      = "joined"       // the store must never bootstrap a group
-	JoiningName     = "joining"      // the server has asked to be added in code, and has not been a voter yet
-	GroupsName      = "groups"       // the store has several groups
-	HostedName      = "hosted"       // a directory with an empty file for each of those groups
-	MissedName      = "missed"       // the groups that a join has left out, and that do not have the server yet
+	JoinedName      = "joined"       // marker: the store must never bootstrap a group
+	JoiningName     = "joining"      // marker: the program has called Join, and the server is not a voter yet
+	GroupsName      = "groups"       // marker: the store has several groups
+	HostedName      = "hosted"       // a directory with one empty file for each group except the default group
+	MissedName      = "missed"       // the groups that Join has skipped, and that the server is not a member of yet
 	ShardsName      = "shards"       // the storage of the shards' state machines, by store and group
 	DamageName      = "damage"       // the damage that a running server found in its store
-	RepairName      = "repair"       // a repair has begun, and the new store is not a member yet
+	RepairName      = "repair"       // marker: a repair has begun, and the new store is not a member yet
 	DamagedName     = "damaged"      // the store that a repair replaced, laid out like a data directory
-	RestoringName   = "restoring"    // a restore has not finished, so the store is unusable
-	RestoredName    = "restored"     // the restored server has not started yet
+	RestoringName   = "restoring"    // marker: a restore has not finished, so the store is unusable
+	RestoredName    = "restored"     // marker: the restored server has not started yet
 	ReplacedName    = "replaced"     // the cluster whose backup this server was restored from
 )
 
 const (
 	// markerBytesMax limits the size of the files that are read as a whole. The largest lists the members' addresses.
 	markerBytesMax = 1 << 20
-	// damageBytesMax is how much of a recorded damage is reported.
+	// damageBytesMax limits the length of the description that RecordedDamage returns.
 	damageBytesMax = 1000
 )
 
@@ -63,7 +63,7 @@ func (d Dir) Snapshots() string { return d.Path(SnapshotsName) }
 // State returns the path of the state machine's database.
 func (d Dir) State() string { return d.Path(StateName) }
 
-// HasState reports whether that database exists.
+// HasState reports whether the state machine's database exists.
 func (d Dir) HasState() (bool, error) { return exists(d.State()) }
 
 // ClusterFile returns the path of the configuration file that a server created in code keeps in its directory.
@@ -160,7 +160,7 @@ func (d Dir) readJSON(name string, value any) (found bool, err error) {
 		return false, ignoreMissing(err)
 	}
 	if err := json.Unmarshal(text, value); err != nil {
-		return false, fmt.Errorf("%s: %s", d.Path(name), smallfile.Excerpt(err.Error())) // The error may quote the file.
+		return false, fmt.Errorf("%s: %s", d.Path(name), smallfile.Excerpt(err.Error())) // Shorten the error, because it may quote the file.
 	}
 	return true, nil
 }

@@ -14,11 +14,11 @@ import (
 // A repair must know the groups of a store whose log cannot be opened, so they are recorded outside the log. Each has a
 // file of its own, so that recording one group does not rewrite the others.
 
-// HasSeveralGroups reports whether the store has had a group other than the default group. Release 0.2.0 has the same
-// marker, and refuses to repair such a store.
+// HasSeveralGroups reports whether the store has had a group other than the default group. Release 0.2.0 reads the same
+// marker file, and refuses to repair such a store.
 func (d Dir) HasSeveralGroups() (bool, error) { return exists(d.Path(GroupsName)) }
 
-// groupsMu prevents groups that are opened concurrently from writing the marker at the same time.
+// groupsMu prevents groups that are opened concurrently from writing the marker file GroupsName at the same time.
 var groupsMu sync.Mutex
 
 // RecordGroups durably records that the store contains the given groups. It ignores the default group.

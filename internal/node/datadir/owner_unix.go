@@ -74,12 +74,12 @@ func (o Owner) Run(write func() error, inputs ...string) error {
 	switch {
 	case err != nil:
 		return err
-	case !switched: // This root lacks root's powers, as in a restricted container.
+	case !switched: // The process may not change its ids, as in a restricted container.
 		return write()
 	case needsRoot:
 		return o.RunAsRoot(write)
 	}
-	// An earlier version may have left files of root, which the owner could not open.
+	// First transfer any root-owned files that an earlier version has left, because the owner could not open them.
 	if err := o.giveData(ownNames); err != nil {
 		return err
 	}
@@ -102,7 +102,7 @@ func (o Owner) reachedAs() string {
 }
 
 // barredFrom reports whether the permissions of another user's file keep the owner from reading path. The owner's own
-// files do not count, or the owner could force root to write with all its powers.
+// files do not count, or the owner could force root to write with full privileges.
 func (o Owner) barredFrom(path string) bool {
 	if path == "" {
 		return false
@@ -140,8 +140,8 @@ func (o Owner) asUser(f func() error) (switched bool, err error) {
 	return switched, err
 }
 
-// RunAsRoot calls write with root's powers, and then gives the data directory's new files to the owner. It refuses a
-// data directory that contains a link which root did not make.
+// RunAsRoot calls write as root, and then changes the ownership of the data directory's new files to o. It refuses a data
+// directory that contains a link which root did not create.
 func (o Owner) RunAsRoot(write func() error) error {
 	switch {
 	case o.byLink && o.Other():
@@ -168,7 +168,7 @@ func (o Owner) RunAsRoot(write func() error) error {
 			names = append(names, entry.Name())
 		}
 	}
-	// The parents come last, so that the owner cannot change the tree while root walks it.
+	// Change the ownership of the parent directories last, so that the owner cannot modify the tree while root walks it.
 	err = errors.Join(err, o.giveData(names))
 	for _, dir := range slices.Backward(missing) {
 		err = errors.Join(err, ignoreMissing(o.Give(dir)))
@@ -204,7 +204,8 @@ func (o Owner) checkLinks() (names []string, err error) {
 	return names, err
 }
 
-// giveData gives root's files at and below the given names of the data directory to the owner.
+// giveData changes the ownership of root's files to o's user and group. It covers the named entries of the data
+// directory, recursively.
 func (o Owner) giveData(names []string) error {
 	if o.data == "" || o.byLink {
 		return nil
@@ -230,7 +231,7 @@ func (o Owner) giveData(names []string) error {
 
 const openForChown = os.O_RDONLY | syscall.O_NOFOLLOW | syscall.O_NONBLOCK
 
-// Give gives the owner a file or directory that root has just created.
+// Give changes the ownership of a file or directory that root has just created to o's user and group.
 func (o Owner) Give(path string) error {
 	if !o.Other() {
 		return nil
@@ -238,8 +239,9 @@ func (o Owner) Give(path string) error {
 	return o.giveOpened(os.OpenFile(path, openForChown, 0))
 }
 
-// giveOpened examines and changes a file through one descriptor, so the file cannot be replaced in between. It leaves a
-// file with several names alone, because another name could be /etc/shadow.
+// giveOpened changes the ownership of an open, root-owned file to o, and closes it. Using one descriptor keeps the file
+// from being replaced between the check and the change. It skips a file with several hard links, because another link
+// could be /etc/shadow.
 func (o Owner) giveOpened(file *os.File, err error) error {
 	if err != nil {
 		return err

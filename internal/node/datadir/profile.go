@@ -6,7 +6,7 @@ import (
 	"github.com/oarlock/oarlock/internal/text/smallfile"
 )
 
-// Profile decodes what SaveProfile has stored. If there is nothing, it leaves into unchanged.
+// Profile decodes the profile saved by SaveProfile into its argument. If no profile was saved, the argument is unchanged.
 func (d Dir) Profile(into any) error {
 	_, err := d.readJSON(ProfileName, into)
 	return err

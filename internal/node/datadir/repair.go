@@ -19,7 +19,8 @@ type repairRecord struct {
 
 // BeginRepair records that the damaged store is to be replaced. From then on, every start continues the repair.
 func (d Dir) BeginRepair(damaged, replacement raft.StoreID) error {
-	// The new store must not bootstrap an empty cluster, even if an older version opens it after a crash.
+	// Mark the directory as joined first: the new store must not bootstrap an empty cluster, even if an older version opens
+	// it after a crash.
 	if err := d.MarkJoined(); err != nil {
 		return err
 	}

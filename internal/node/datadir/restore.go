@@ -72,7 +72,8 @@ func (d Dir) BeginRestore() error {
 	if err := errors.Join(d.deleteStoreFiles(), d.forgetGroups()); err != nil {
 		return err
 	}
-	// A store that lacks its data must not bootstrap an empty cluster, even if an older version opens it.
+	// Mark the directory as joined: a store that lacks its data must not bootstrap an empty cluster, even if an older
+	// version opens it.
 	return d.MarkJoined()
 }
 
@@ -119,9 +120,9 @@ func (d Dir) deleteStoreFiles() error {
 	return nil
 }
 
-// EndRestore allows the server to start.
+// EndRestore marks the restore as complete, so that the server can start.
 func (d Dir) EndRestore(origin Origin, old OldCluster) error {
-	// Commit times of an earlier log would make a point-in-time restore select the wrong entries.
+	// Remove the commit times of any earlier log: they would make a point-in-time restore select the wrong entries.
 	if err := d.remove(TimesName); err != nil {
 		return err
 	}

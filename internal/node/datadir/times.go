@@ -10,17 +10,17 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// timeRecordBytes is the size of a record: an index, nanoseconds since 1970, and the CRC-32C of both.
+// timeRecordBytes is the size of a record in the file of commit times: an index, nanoseconds since 1970, and the CRC-32C of both.
 const timeRecordBytes = 20
 
-// timesBytesMax limits the file, which that release kept below 60,000 records.
+// timesBytesMax limits the size of the file of commit times. Release 0.2.0, which wrote the file, kept it below 60,000 records.
 const timesBytesMax = 4 << 20
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// CommitTimes returns the records of release 0.2.0 for the indexes from first to last, both included. That release
-// wrote the commit index of the default group and the wall time into a file every ten seconds. The log now has the
-// times, so the file is only read.
+// CommitTimes returns the commit times that release 0.2.0 recorded for the indexes from first to last, both included.
+// That release wrote the commit index of the default group and the wall time into a file every ten seconds. The log now
+// has the times, so the file is only read.
 func (d Dir) CommitTimes(first, last raft.Index) (found []backup.Moment, err error) {
 	content, err := smallfile.Read(d.Path(TimesName), timesBytesMax)
 	for ; len(content) >= timeRecordBytes; content = content[timeRecordBytes:] {

@@ -10,12 +10,12 @@ import (
 	"github.com/oarlock/oarlock/internal/text/smallfile"
 )
 
-// The names on a pod's volume. The container images of releases 0.1.0 and 0.2.0 use the same layout.
+// The names of the files and directories on a pod's volume. The container images of releases 0.1.0 and 0.2.0 use the same layout.
 const (
-	FoundName  = "found"  // an operator has asked this pod to bootstrap a cluster
+	FoundName  = "found"  // marker: an operator has asked this pod to bootstrap a cluster
 	serverName = "server" // holds ClusterFileName, storeName and joinsName
 	storeName  = "store"  // the data directory
-	joinsName  = "joins"  // what the released images write instead of JoiningName
+	joinsName  = "joins"  // the marker that the images of 0.1.0 and 0.2.0 write instead of JoiningName
 )
 
 // Volume is the path of a pod's volume. The application may keep other files on it.
@@ -43,7 +43,7 @@ func (v Volume) Founding() (bool, error) { return exists(Dir(v).Path(FoundName))
 // EndFounding durably removes the file FoundName, if it exists.
 func (v Volume) EndFounding() error { return Dir(v).remove(FoundName) }
 
-// AdoptJoin continues a join that a released image has begun.
+// AdoptJoin converts the join marker written by the container image of release 0.1.0 or 0.2.0, so that the join continues.
 func (v Volume) AdoptJoin() error {
 	if joins, err := exists(v.server().Path(joinsName)); !joins {
 		return err

@@ -12,7 +12,7 @@ import (
 type evidence struct {
 	reports    []wire.ReplicaReport
 	membership raft.Membership
-	leader     raft.ServerID // 0 if no report shows a working leader
+	leader     raft.ServerID // the working leader; 0 if no report shows one
 	term       uint64
 	view       *wire.ReplicaReport // the leader's own report; nil if only its followers have reported
 }
@@ -22,19 +22,20 @@ type evidence struct {
 func gatherEvidence(reports []wire.ReplicaReport) evidence {
 	e := evidence{reports: reports}
 	e.membership = slices.MaxFunc(reports, func(a, b wire.ReplicaReport) int {
-		// The initial membership has index 0, like none at all.
+		// Break ties by the number of voters, because both the initial membership and an empty one have index 0.
 		return cmp.Or(cmp.Compare(a.Membership.Index, b.Membership.Index),
 			cmp.Compare(len(a.Membership.Membership.Voters), len(b.Membership.Membership.Voters)))
 	}).Membership.Membership
 	for i := range reports {
 		r := &reports[i]
 		leader := raft.ServerID(r.Leader)
-		// Such a replica starts no election, so it never forgets a leader.
+		// Ignore the leader that a stopped, damaged or hung replica reports. Such a replica starts no election, so it never
+		// forgets an old leader.
 		remembers := r.Stopped || r.LostData || r.StorageHung && leader != r.Server
 		if leader == 0 || remembers || r.Term < e.term {
 			continue
 		}
-		// If the leader has reported too, its followers add nothing.
+		// Use a follower's report only if the leader itself has not reported.
 		reported := slices.ContainsFunc(reports, func(o wire.ReplicaReport) bool { return o.Server == leader && o.Term >= r.Term })
 		switch {
 		case leader == r.Server && hasMajority(r):
@@ -71,8 +72,8 @@ func followerOf(leader *wire.ReplicaReport, m raft.Member) *wire.FollowerReport 
 	return nil
 }
 
-// isLeader reports whether m is known to lead. Followers name only the id of their leader, which is not enough while
-// that id has two stores.
+// isLeader reports whether m is known to lead. Followers name only the id of their leader, which is not enough while the
+// membership lists two stores for that id.
 func (e *evidence) isLeader(m raft.Member) bool {
 	if e.view != nil {
 		return describes(e.view, m)
@@ -123,7 +124,7 @@ func (e *evidence) judgeMember(member raft.Member) Member {
 	return m
 }
 
-// outage returns why a server that runs is of no use to the group, or "".
+// outage returns why a running server does not count as up for the group, or "".
 func outage(own *wire.ReplicaReport, seen *wire.FollowerReport) string {
 	switch {
 	case own.NotOpen:
@@ -138,7 +139,7 @@ func outage(own *wire.ReplicaReport, seen *wire.FollowerReport) string {
 	return ""
 }
 
-// judgeRunning completes the judgement of a member that is up.
+// judgeRunning marks m as up, and records its defect, if any, and whether it can store writes and serve clients.
 func (m *Member) judgeRunning(own *wire.ReplicaReport, seen *wire.FollowerReport, answered bool) {
 	full := own.DiskFull || seen.DiskFull
 	m.Up, m.stores = true, !full && !seen.Fetching

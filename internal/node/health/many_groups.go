@@ -20,10 +20,10 @@ func OwnGroupCount(s *server.Server) int {
 	return len(ownStatus(s).Groups)
 }
 
-// State is what a replica is doing, as far as totals tell replicas apart.
+// State is a coarse classification of a replica, used to count replicas in summaries.
 type State string
 
-// The states of a replica. It is in the first one that applies.
+// The states of a replica. If several apply, the first in this list is used.
 const (
 	StateStopped  State = "stopped"
 	StateRemoved  State = "removed"
@@ -57,13 +57,13 @@ func stateOf(g *server.GroupStatus, self raft.ServerID) State {
 	return ReplicaOf(*g).State(self, g.Checks.Quarantined || len(g.Checks.Differences) > 0 || g.ApplyHung > 0 || g.ReadOnly)
 }
 
-// NeedsAttention reports whether an operator should see a replica in this state, however many there are.
+// NeedsAttention reports whether a replica in this state should be shown to an operator even on a server with many groups.
 func (s State) NeedsAttention() bool {
 	return s == StateStopped || s == StateProblem || s == StateNoLeader
 }
 
-// Summarize counts a server's replicas by state. It also returns the replicas to show: the first ones by id, as many
-// again that need attention, and the chosen one.
+// Summarize counts a server's replicas by state. It also returns the replicas to show: the first GroupsListedMax by id,
+// up to GroupsListedMax more that need attention, and the replica of the chosen group.
 func Summarize(st *server.Status, chosen raft.GroupID) (totals map[State]int, shown []server.GroupStatus) {
 	totals, troubled := make(map[State]int), 0
 	for i := range st.Groups {
@@ -89,9 +89,9 @@ type Probe struct {
 	started  bool // every replica has caught up once
 }
 
-// Check is Confirm for a server with few groups. With many, a barrier in each would wake them all, and one group without
-// a leader would take every server out of service. Check then confirms only the default group. The other replicas must
-// be open, and must have caught up once since the server started. Shards are always treated that way.
+// Check returns nil if the server is ready. With few groups, it calls Confirm. With many, it confirms only the default group: a
+// barrier in each group would wake them all, and one leaderless group would take every server out of service. The other groups
+// need only be open and have caught up once since the server started. Shards always get this weaker check.
 func (p *Probe) Check(ctx context.Context, s *server.Server) error {
 	check := p.checkMany
 	if OwnGroupCount(s) <= GroupsListedMax {

@@ -80,8 +80,8 @@ func (r Replica) Waiting() string {
 	return ""
 }
 
-// Problems returns every problem of a server and of its groups that needs an operator. The result is empty, but not
-// nil, if the server is healthy. Normal states that pass, such as an election or a shutdown, are not listed.
+// Problems returns every problem of a server and of its groups that needs an operator. The result is empty, but not nil,
+// if the server is healthy. Normal, transient states, such as an election or a shutdown, are not listed.
 func Problems(st server.Status) []string {
 	problems := []string{}
 	var shards []server.GroupStatus

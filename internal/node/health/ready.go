@@ -59,13 +59,13 @@ const RefusalGrace = time.Second
 // WaitReady waits until the server knows the group's leader, and has applied all entries that were committed when it
 // learned of that leader. If group is 0, WaitReady waits for all groups, including those that are in the server's store
 // but not open yet. As in Confirm, groups that have removed the server do not count. It checks once even if ctx is done.
-// Shards count only until the stored ones have caught up once after the start.
+// For shards, it requires only that the stored replicas have caught up once since the server started.
 //
 // The error matches ErrRefused, server.ErrFenced, server.ErrClosed, server.ErrNoGroup (the given group is not open),
 // ErrTimeout, or the cause with which ctx was cancelled. In the last two cases, it says why the server is not ready.
 func WaitReady(ctx context.Context, s *server.Server, group raft.GroupID) error {
 	ticker := time.NewTicker(pollInterval)
-	if group == 0 { // Each check reads every group.
+	if group == 0 { // Poll less often with many groups, because each check reads them all.
 		ticker.Reset(pollInterval * time.Duration(1+OwnGroupCount(s)/GroupsListedMax))
 	}
 	defer ticker.Stop()
@@ -148,7 +148,7 @@ func unopenedReason(st server.Status) string {
 // groupWait remembers the index that one replica must apply. The index is fixed for each leader and term, because a
 // replica under load might never catch up with a commit index that keeps moving.
 type groupWait struct {
-	refusedSince time.Time // zero while no peer refuses this server
+	refusedSince time.Time // when a peer's current refusal of this server was first seen; zero if there is none
 	leader       raft.ServerID
 	term         raft.Term
 	target       raft.Index

@@ -17,8 +17,8 @@ func Catalog(s *server.Server) *catalog.State {
 	return nil
 }
 
-// StatusBelow returns the status of a server without the groups from an id on, and without reading those. The limit
-// applies only if the server has a catalog.
+// StatusBelow returns a server's status with only the groups whose ids are below end, and avoids reading the other
+// groups. If the server has no catalog, it returns all groups.
 func StatusBelow(s *server.Server, end raft.GroupID) server.Status {
 	if s.InternalPlacement().Host() == nil {
 		return s.Status()
@@ -88,7 +88,7 @@ func ShardState(g *server.GroupStatus, self catalog.Store, r *catalog.Record) St
 	return state
 }
 
-// Stage is what the catalog shows of a shard. The first stage that applies counts.
+// Stage is a shard's condition according to the catalog. If several stages apply, the first in the list of constants is used.
 type Stage string
 
 // The stages.
@@ -96,7 +96,7 @@ const (
 	StageDeleting    Stage = "deleting"
 	StageRetired     Stage = "retired" // a recovery has replaced the group, and its data is kept
 	StageCreating    Stage = "creating"
-	StageUnavailable Stage = "unavailable" // no majority of its members is on servers that are up, or it is being recovered
+	StageUnavailable Stage = "unavailable" // too few members are up for a majority, or the shard is being recovered
 	StageMoving      Stage = "moving"
 	StageDegraded    Stage = "degraded" // a member is on a server that is down
 	StageErasing     Stage = "erasing"  // a former member has yet to erase its replica
@@ -147,7 +147,7 @@ type ServerShards struct {
 	Replicas int           `json:"replicas"`
 	Leaders  int           `json:"leaders"`
 	Arriving int           `json:"arriving"`
-	Leaving  int           `json:"leaving"` // they are no longer wanted there, and not erased yet
+	Leaving  int           `json:"leaving"` // replicas that are no longer wanted on the server, but not erased yet
 }
 
 // CountShards returns the totals of each server, sorted by id. leader returns the leader of an active shard, or 0.
@@ -182,11 +182,11 @@ func CountShards(state *catalog.State, leader func(*catalog.Record) raft.ServerI
 	return servers
 }
 
-// ShardCounts counts shards by what they can do.
+// ShardCounts counts shards by their health.
 type ShardCounts struct {
 	Active   int
-	Stopped  int // they accept no writes
-	Degraded int // they accept writes, but a member is down or has a defect
+	Stopped  int // shards that accept no writes
+	Degraded int // shards that accept writes, but have a member that is down or has a defect
 	members  int // the lowest number of members of any counted shard
 }
 
@@ -197,7 +197,7 @@ func (c *ShardCounts) Add(r *catalog.Record) {
 	}
 }
 
-// WithShards returns the verdict on a cluster whose other groups have the verdict v.
+// WithShards combines v, the verdict on a cluster's other groups, with the health of its shards.
 func (v Verdict) WithShards(c ShardCounts) Verdict {
 	level, text := LevelOK, ""
 	switch {

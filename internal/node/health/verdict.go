@@ -24,7 +24,7 @@ const (
 // String returns the name that JSON uses.
 func (l Level) String() string { return [...]string{"ok", "degraded", "unknown", "down"}[l] }
 
-// Verdict is the judgement of a cluster, which is that of its worst group.
+// Verdict is the health assessment of a cluster. The cluster's worst group determines it.
 type Verdict struct {
 	Level  Level
 	Text   string   // such as "2 of 3 servers up; one more failure stops the cluster"
@@ -32,36 +32,36 @@ type Verdict struct {
 	Groups []GroupVerdict
 }
 
-// GroupVerdict is the judgement of one group.
+// GroupVerdict is the health assessment of one group.
 type GroupVerdict struct {
 	Group  raft.GroupID
 	Level  Level
 	Text   string
-	Leader raft.ServerID // 0 if none is known
-	// Voters is the number of voting servers, old and new ones during a change, and Up is the number of those that are
-	// known to be up.
+	Leader raft.ServerID // the group's leader; 0 if none is known
+	// Voters is the number of voting servers. During a membership change, it includes both old and new voters. Up is the
+	// number of voters that are known to be up.
 	Voters, Up int
 	// Tolerates is the number of further failures, of any servers, after which writes are still possible. It is -1 if
-	// they are not known to be possible now. At LevelUnknown, the true number may be higher.
+	// writes are not known to be possible now. At LevelUnknown, the true number may be higher.
 	Tolerates int
 	Members   []Member
 }
 
-// Member is the judgement of one member. A server whose store is being replaced appears once for each store.
+// Member is the health assessment of one member. A server whose store is being replaced appears once for each store.
 type Member struct {
 	ID      raft.ServerID
 	Address string
 	Role    string  // leader, voter, learner or joining
-	Up      bool    // it runs, and is in contact with the leader if there is one
-	Unknown bool    // neither it nor a leader has reported its state
-	Old     bool    // the leader reports that it runs release 0.2.0 or earlier
-	Defect  string  // why it is down, or what it cannot do, as the predicate of a sentence; empty if it is healthy
-	Behind  *uint64 // entries of the leader's log that it lacks; nil if no leader has reported that
+	Up      bool    // the member runs, and is in contact with the leader, if any
+	Unknown bool    // neither the member nor a leader has reported the member's state
+	Old     bool    // the member runs release 0.2.0 or earlier, according to the leader
+	Defect  string  // what is wrong with the member, such as "has stopped"; empty if it is healthy
+	Behind  *uint64 // how many of the leader's entries the member lacks; nil if unknown
 
 	store  raft.StoreID
 	voter  bool
-	stores bool // it counts towards the majority for a new write
-	serves bool // it could lead and return results
+	stores bool // the member counts towards the majority for a new write
+	serves bool // the member could lead and return results
 }
 
 // Note returns the member's defect as a sentence without a full stop.

@@ -13,7 +13,8 @@ import (
 
 // ToArchive rolls back to one state of an archive. It ignores Until and UntilTime.
 func (r *Rolling) ToArchive(ctx context.Context, from archive.Store, at archive.Point) (raft.Index, error) {
-	// Copy the state first, because a rollback reads it several times, and the retention could delete it in between.
+	// Copy the state first, because a rollback reads it several times, and the archive's retention policy could delete it
+	// in between.
 	file, err := newScratchFile(r.Scratch)
 	if err != nil {
 		return 0, err

@@ -10,7 +10,7 @@ import (
 // Difference is the result of CompareLogs.
 type Difference struct {
 	From, Last raft.Index // the first and the last entry that both logs have
-	At         raft.Index // the first of those entries that differs; 0 if none does, or if Before is set
+	At         raft.Index // the first differing index from From to Last; 0 if there is none, or if Before is set
 	Before     bool       // the logs already differ before From
 	Committed  bool       // both servers have committed an entry that differs
 }
@@ -41,9 +41,8 @@ func CompareLogs(a, b *Stopped) (d Difference, err error) {
 	return d, err
 }
 
-// firstDifference returns the first index in the range from to last, inclusive, at which the logs differ, or 0. before
-// is true if they already differ below from. A binary search works because an entry's chain hash covers all earlier
-// entries.
+// firstDifference returns the first index in [from, last] at which the logs differ, or 0. The result before is true if
+// they already differ below that range. A binary search works because an entry's chain hash covers all earlier entries.
 func firstDifference(a, b *Stopped, from, last raft.Index) (at raft.Index, before bool, err error) {
 	chain := func(s *Stopped, through raft.Index) (chain uint64, err error) {
 		err = s.Blocks(max(through, from), max(through, from)+1, func(b raft.Block) error {

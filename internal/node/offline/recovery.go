@@ -21,8 +21,9 @@ import (
 type RecoveryOptions struct {
 	// Group limits the recovery to one group. 0 recovers all groups.
 	Group raft.GroupID
-	// Use names a server whose copy the operator accepts, even if writes are lost. With a single group, it overrides the
-	// choice. With several, it decides only for the groups that have no usable copy: no server need be the newest in all.
+	// Use names a server whose copy the operator accepts, even if writes are lost. With a single group, that copy is always
+	// used. With several groups, it is only a fallback for groups without a usable copy, because the newest copies may be
+	// on different servers.
 	Use raft.ServerID
 	// Partial leaves out the groups that have no usable copy.
 	Partial bool
@@ -39,7 +40,7 @@ type Recovery struct {
 	Unreadable, Skipped []string
 	// Choices has the source of each group, in ascending order of the groups. There is at least one.
 	Choices []Choice
-	// Catalog is nil unless the recovery covers a catalog of shards.
+	// Catalog is the recovered catalog of shards, or nil if the recovery does not include a catalog.
 	Catalog *catalog.State
 
 	options      RecoveryOptions
@@ -122,7 +123,8 @@ func (r *Recovery) IsShard() bool {
 	return r.options.Group > catalog.Group && r.Choices[0].Source.hasCatalog()
 }
 
-// Members returns the id and each address of every server that a copy lists as a member, in ascending order of the ids.
+// Members returns every server that any copy lists as a member, sorted by id. Only ID and Address are set, and a server
+// appears once for each of its addresses.
 func (r *Recovery) Members() (members []raft.Member) {
 	for _, c := range r.Choices {
 		copies := c.Copies
@@ -151,8 +153,8 @@ func (r *Recovery) Absent() (absent []raft.ServerID) {
 	return slices.Compact(absent)
 }
 
-// CheckSources returns the errors that fail even a dry run. The dry run of a set only lists its groups without a source,
-// because Partial can leave them out.
+// CheckSources runs the checks that apply even to a dry run. With several groups, a group without a usable copy is not an
+// error here, because Partial can leave it out.
 func (r *Recovery) CheckSources() error {
 	switch use, first := r.options.Use, r.Choices[0]; {
 	case use != 0 && ofServer(r.Stores, use) == nil:
@@ -234,7 +236,7 @@ func (r *Recovery) Planned() (info backup.Info) {
 	return info
 }
 
-// Backup writes the sources. Call it after CheckLosses.
+// Backup writes a backup from the chosen copy of each group. Call it after CheckLosses.
 func (r *Recovery) Backup(to io.Writer) (_ backup.Info, err error) {
 	if !r.IsSet() {
 		return r.Choices[0].Source.Backup(to)

@@ -17,7 +17,7 @@ import (
 type Choice struct {
 	Group  raft.GroupID
 	Copies []*Stopped // the group's logs that have entries
-	Source *Stopped   // nil if the group has no usable copy
+	Source *Stopped   // the chosen copy; nil if the group has no usable copy
 	Best   *Stopped   // Source, or else the copy that came closest to being chosen; may be nil
 	Note   string     // why there is no source, or what the operator must know about it
 }
@@ -82,7 +82,8 @@ func (r *Recovery) chooseShards() error {
 	own.Note = joinNotes("the catalog", own.Note)
 	r.Choices = append(r.Choices, own)
 	for _, shard := range r.Catalog.Groups {
-		// Include a shard that is still being created: it may have served, because the catalog's copy may be older.
+		// Skip only deleted and retired groups. A shard listed as being created may already have accepted writes, because
+		// this copy of the catalog may be out of date.
 		if !shard.IsCurrent() {
 			continue
 		}

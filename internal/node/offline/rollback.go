@@ -36,11 +36,12 @@ func Rollback(ctx context.Context, c *client.Client, path string, o RollbackOpti
 	return (&Rolling{RollbackOptions: o, Client: c}).ToPath(ctx, path)
 }
 
-// Rolling is one rollback.
+// Rolling holds the options and the client for one rollback.
 type Rolling struct {
 	RollbackOptions
 	Client *client.Client
-	// WholeCluster also requires the backup of a single group to cover the cluster, unless Client has chosen a group.
+	// WholeCluster makes the rollback fail if the backup has a single group but the cluster has more, unless Client has
+	// chosen a group.
 	WholeCluster bool
 	// MachineFor, if not nil, replaces Machine. It returns an empty state machine for a group's backup, or nil.
 	MachineFor func(backup.Info) statemachine.StateMachine
@@ -81,7 +82,7 @@ func (r *Rolling) toParts(ctx context.Context, parts *backup.Parts, path string)
 		if _, err := s.run(ctx, true); err != nil {
 			return 0, plan.checkError(i, err)
 		}
-		if len(steps) > 1 { // Prepare the state again later, so that the scratch directory holds only one at a time.
+		if len(steps) > 1 { // Release the state now and prepare it again later, to keep only one scratch file.
 			s.release()
 		}
 	}
@@ -148,7 +149,8 @@ func (e *partlyRolledBackError) Error() string {
 		"others back one by one; it stopped at %s", e.last, e.done, e.total, cause)
 }
 
-// Is matches ErrUnknown and the reasons for which a context ends. The cause itself would report an unchanged state.
+// Is matches ErrUnknown, and context.Canceled or context.DeadlineExceeded if the cause does. It hides the cause's other
+// errors, because they would imply that nothing was changed.
 func (e *partlyRolledBackError) Is(target error) bool {
 	ended := errors.Is(target, context.Canceled) || errors.Is(target, context.DeadlineExceeded)
 	return errors.Is(target, client.ErrUnknown) || ended && errors.Is(e.cause, target)

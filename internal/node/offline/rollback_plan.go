@@ -16,8 +16,9 @@ import (
 // only the backup or only the cluster has.
 type rollbackPlan struct {
 	backup.Info
-	targets map[raft.GroupID]raft.GroupID // the cluster's group for each part
-	// isSet is false for the backup of one group, and for one group that is taken out of a set.
+	targets map[raft.GroupID]raft.GroupID // maps each group of the backup to the cluster's group that receives it
+	// isSet reports whether a backup set is being rolled back. It is false for a single-group backup, and if only one group
+	// of a set was chosen.
 	isSet bool
 }
 

@@ -9,8 +9,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// matchShards pairs the shards of a backup with those of the cluster, by the name of the set and their number. The
-// catalog itself is never rolled back. state is empty if the cluster has no catalog.
+// matchShards pairs the shards of a backup with those of the cluster, by set name and shard number. The catalog itself is
+// never rolled back. state is empty if the cluster has no catalog.
 func (r *Rolling) matchShards(plan *rollbackPlan, info backup.Info, state *catalog.State) {
 	leaveOut := func(set, reason string) {
 		if r.Shards == "" || r.Shards == set {
@@ -53,7 +53,7 @@ func (r *Rolling) matchShards(plan *rollbackPlan, info backup.Info, state *catal
 	}
 }
 
-// partFor returns the group of a backup that has the data of the client's group.
+// partFor returns the id under which a backup stores the given group of the cluster.
 func (r *Rolling) partFor(ctx context.Context, info backup.Info, group raft.GroupID) (raft.GroupID, error) {
 	if group <= catalog.Group || info.Snapshot.Group == group {
 		return group, nil

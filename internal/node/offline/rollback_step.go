@@ -26,8 +26,8 @@ type rollbackStep struct {
 	path    string
 
 	// prepare sets these fields.
-	chosen  backup.Info       // the selected state
-	file    *io.SectionReader // the part; nil while the step is not prepared
+	chosen  backup.Info       // describes the state to roll back to
+	file    *io.SectionReader // reads the group's part of the backup; nil while the step is not prepared
 	state   *bufio.Reader     // reads scratch; nil unless this process has executed the part's entries
 	scratch scratchFile
 }
@@ -54,7 +54,7 @@ func (s *rollbackStep) run(ctx context.Context, dryRun bool) (_ raft.Index, err 
 	return c.RollbackToEntry(ctx, s.file, s.chosen.Last, o)
 }
 
-// prepare selects the state. If there is a state machine for the part, it executes the entries up to that state.
+// prepare selects the state to roll back to. If there is a state machine for the part, it executes the entries up to that state.
 func (s *rollbackStep) prepare() (err error) {
 	r := s.rolling
 	s.file, s.chosen = s.parts.Open(s.part)

@@ -41,8 +41,8 @@ type Stopped struct {
 	// Quarantined reports whether the replica was quarantined when the server stopped. Its log is right, but its
 	// snapshots may contain a wrong state.
 	Quarantined bool
-	// SyncPoint is not zero if the state up to that entry is in the state machine's own storage instead of a snapshot.
-	// NeedsSnapshot reports whether Backup is then impossible until the application has taken a snapshot.
+	// SyncPoint, if not zero, is the index up to which the state is in the state machine's own storage instead of a
+	// snapshot. NeedsSnapshot is true if the application must therefore take a snapshot before Backup can work.
 	SyncPoint     raft.Index
 	NeedsSnapshot bool
 	// Members are the cluster's members, as known to the server when it stopped.

@@ -33,7 +33,7 @@ type Options struct {
 	Zone   string
 	// Group has the settings of the default group. The catalog and the shards use its timeouts and limits.
 	Group server.GroupOptions
-	// Dir holds the directories that are offered to state machines. It may be empty.
+	// Dir is the parent of the storage directories of the shards' state machines. If it is "", they get no directory.
 	Dir string
 	// Connect returns a client of the cluster. The Host calls it when it first needs one, and closes the client.
 	Connect func() (*client.Client, error)
@@ -68,12 +68,12 @@ type Host struct {
 	mu       sync.Mutex
 	touched  map[raft.GroupID]bool
 	finished []outcome
-	catalog  *catalog.Machine                           // nil unless the catalog is open
+	catalog  *catalog.Machine                           // the catalog's state machine; nil unless the catalog is open
 	machines map[raft.GroupID]statemachine.StateMachine // the state machines of the open shards
-	inUse    map[uintptr]bool                           // the memory addresses of those machines
+	inUse    map[uintptr]bool                           // the addresses of the shards' state machines, to detect one that is used twice
 	failures map[raft.GroupID]error
-	client   *client.Client // nil until it is needed
-	starting string         // what the start still waits for, or ""
+	client   *client.Client // the client from Options.Connect; nil until it is first needed
+	starting string         // why the stored shards are not ready since the server started, or ""
 }
 
 type outcome struct {

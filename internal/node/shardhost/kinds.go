@@ -15,7 +15,7 @@ import (
 // the machine is, or only wraps, a map or a pointer to a value of non-zero size.
 func addressOf(m statemachine.StateMachine) uintptr {
 	v := reflect.ValueOf(m)
-	for v.Kind() == reflect.Struct && v.NumField() == 1 { // a wrapper that adds methods, as for a model with timers
+	for v.Kind() == reflect.Struct && v.NumField() == 1 { // Unwrap a struct that only adds methods, such as that of a model with timers.
 		v = v.Field(0)
 	}
 	if v.Kind() == reflect.Map || v.Kind() == reflect.Pointer && v.Type().Elem().Size() > 0 {
@@ -54,7 +54,7 @@ func (h *Host) missingKind(state *catalog.State, self raft.ServerID) error {
 				able++
 			}
 		}
-		// A server that should already run one of the shards reports that it cannot open it.
+		// Skip the set if one of its shards already wants this server: opening that shard fails and reports the missing kind.
 		if able < set.Replicas && !slices.ContainsFunc(set.Groups, func(id raft.GroupID) bool {
 			r := state.Record(id)
 			return r != nil && slices.Contains(r.Wanted, self)

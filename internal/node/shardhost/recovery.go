@@ -12,12 +12,12 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// catchUpSteps limits how long a starting server waits for its copy of the catalog to catch up with a leader. The unit
-// is the timeout of one step.
+// catchUpSteps limits how long a starting server waits for its copy of the catalog to catch up with a leader. The unit is
+// the timeout of one placement step (stepTimeouts election timeouts).
 const catchUpSteps = 20
 
-// awaitCatalog waits until this server's copy of the catalog is current, so that it does not start a group that a recovery
-// has replaced. It gives up if the catalog has no leader, because the shards must work without one.
+// awaitCatalog waits until this server's copy of the catalog is current, so that it does not start a group that a
+// recovery has replaced. It gives up if the catalog has no leader, because the shards must work even then.
 func (h *Host) awaitCatalog(ctx context.Context) {
 	step, hadLeader := stepTimeouts*h.timeout, time.Now()
 	for began := time.Now(); h.Catalog() != nil && ctx.Err() == nil && time.Since(began) < catchUpSteps*step; {

@@ -12,19 +12,19 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// leaderlessTimeouts is how many election timeouts a start waits for replicas that know no leader. The wait begins
-// again whenever a replica catches up. It is limited so that a shard without a majority does not keep its remaining
-// servers out of service.
+// leaderlessTimeouts is how many election timeouts a starting server waits for replicas that know no leader. The wait
+// begins again whenever a replica catches up. It is limited so that a shard without a majority does not keep its
+// remaining servers out of service.
 const leaderlessTimeouts = 10
 
-// Starting returns why the stored shards have not caught up since the start. Once it is "", it stays so.
+// Starting returns why the stored shards have not caught up since the server started. Once they have, it always returns "".
 func (h *Host) Starting() string {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.starting
 }
 
-// start is the state of the wait for the stored replicas.
+// start tracks the stored replicas of shards while they catch up after the server has started.
 type start struct {
 	*Host
 	self     catalog.Store
@@ -67,10 +67,10 @@ func (h *Host) pause(ctx context.Context, d time.Duration) bool {
 	return false
 }
 
-// check returns what the start still waits for, or "".
+// check drops the replicas that need no more waiting from s.pending. It describes the rest, or returns "" if none is left.
 func (s *start) check(now time.Time) (reason string) {
 	if first, _ := s.options.Server.GroupStatus(raft.DefaultGroup); first.Leader == 0 {
-		s.progress = now // This server may be cut off, so a missing leader says nothing about a shard.
+		s.progress = now // Restart the timeout: this server may be cut off from shards that do have leaders.
 	}
 	patient := now.Sub(s.progress) < leaderlessTimeouts*s.timeout
 	_, replaying := s.pending[catalog.Group]
@@ -100,7 +100,8 @@ func (s *start) isNeeded(state *catalog.State, id raft.GroupID) bool {
 	return r != nil && r.Phase == catalog.Active && (r.Needs(s.self) || state.IsLost(r))
 }
 
-// checkReplica returns why the start must wait for a replica, or "". It does not wait for one that may never catch up.
+// checkReplica returns why the starting server must wait for a replica, or "". It also returns "" for a replica that may
+// never catch up.
 func (s *start) checkReplica(id raft.GroupID, patient bool) (why string, caughtUp bool) {
 	g, open := s.options.Server.GroupStatus(id)
 	switch {
@@ -112,7 +113,7 @@ func (s *start) checkReplica(id raft.GroupID, patient bool) (why string, caughtU
 		return "knows no leader", false
 	case g.NoSnapshot != nil:
 		return "waits for the leader's snapshot", false
-	case s.pending[id] == 0: // A replica under load might never reach a commit index that keeps moving.
+	case s.pending[id] == 0: // Set the target only once: a busy replica might never reach a moving commit index.
 		s.pending[id] = g.Commit
 	}
 	if g.Applied < s.pending[id] {
@@ -136,7 +137,7 @@ func (h *Host) reportUnknown(ctx context.Context, stored []raft.GroupID) {
 	}
 	for len(unknown()) > 0 {
 		confirm, cancel := context.WithTimeout(ctx, stepTimeouts*h.timeout)
-		err := h.options.Server.Barrier(confirm, catalog.Group) // The local copy may lack the newest sets.
+		err := h.options.Server.Barrier(confirm, catalog.Group) // Update the local catalog, which may lack the newest sets.
 		cancel()
 		if ids := unknown(); err == nil && len(ids) > 0 {
 			h.options.Server.SetProblem("unknown shards", fmt.Errorf("this store has data of groups %s, which the catalog does not know, so "+

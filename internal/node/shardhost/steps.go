@@ -19,7 +19,8 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// stepTimeouts limits, in election timeouts, how long a step waits. A membership change continues after that.
+// stepTimeouts is the timeout of a placement step, in election timeouts. A membership change continues even after its
+// step has timed out.
 const stepTimeouts = 5
 
 func (h *Host) perform(ctx context.Context, step placement.Step) (err error) {
@@ -97,8 +98,9 @@ func (h *Host) propose(ctx context.Context, c catalog.Command) (err error) {
 // openersMax is how many stored shards are opened at a time.
 const openersMax = 8
 
-// openStored opens the replicas that this store has. That needs no catalog, so the shards work while it has no leader. A
-// group without a readable label is left to the reconciler, or else belongs to the application.
+// openStored opens the replicas that this store has, using the label (an encoded GroupInfo) stored with each. The shards
+// therefore work even while the catalog has no leader. It skips a group without a readable label: either the reconciler
+// opens it later, or it belongs to the application.
 func (h *Host) openStored(ctx context.Context) {
 	p := h.options.Server.InternalPlacement()
 	ids := make(chan raft.GroupID)
@@ -113,7 +115,8 @@ func (h *Host) openStored(ctx context.Context) {
 		return ok
 	}
 	stored := p.Stored()
-	// Any label proves that the group is a catalog. If its own is lost, the shards must wait for it all the same.
+	// Open the catalog first, and let it catch up before opening the shards. A label on any stored group proves that
+	// catalog.Group is a catalog, even if the catalog's own label is lost.
 	if len(stored) > 1 && stored[0] == catalog.Group && slices.ContainsFunc(stored, hasLabel) {
 		h.noteFailure(catalog.Group, placement.Open, h.open(catalog.Group, statemachine.GroupInfo{}, nil, !hasLabel(catalog.Group)))
 		h.awaitCatalog(ctx)
@@ -174,7 +177,7 @@ func (h *Host) newMachine(id raft.GroupID, info statemachine.GroupInfo) (m state
 	if !ok {
 		return nil, fmt.Errorf("the set %q has the kind %q, which this program has not registered: start a program that has it", info.Set, info.Kind)
 	}
-	// A refused erasure has closed the replica, but not its state machine.
+	// Close any previous state machine of the group. A refused erasure closes the replica, but leaves its machine open.
 	if err := h.closeMachine(id); err != nil {
 		return nil, err
 	}

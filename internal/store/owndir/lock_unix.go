@@ -21,7 +21,7 @@ func lockFile(path string) (unlock func() error, err error) {
 	}
 	unlock, err = lockOpenFile(file)
 	if isLockingUnsupported(err) || errors.Is(err, unix.EINVAL) {
-		// Only a POSIX lock is left to try. The process loses such a lock when it closes any descriptor of the file.
+		// Fall back to a POSIX lock. It is the last resort, because the process loses it on closing any descriptor of the file.
 		unlock, err = file.Close, setLock(file, unix.F_SETLK, unix.F_WRLCK, 0, toEndOfFile)
 	}
 	switch {

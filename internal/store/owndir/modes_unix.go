@@ -48,8 +48,7 @@ func MakePrivate(dir string) (changed bool, err error) {
 		return false, newUnsafeDirError("%s has mode %#o and belongs to user %d, but this process runs as user %d: "+
 			"run it as user %d, or run chown -R %d %s", dir, info.Mode().Perm(), owner, self, owner, self, dir)
 	}
-	// WalkDir restricts each directory before it lists the contents, so no other user can add a file that the walk
-	// would miss.
+	// The walk makes each directory private before listing its contents, so no other user can add a file that the walk would miss.
 	err = fs.WalkDir(root.FS(), ".", func(path string, entry fs.DirEntry, err error) error {
 		if err != nil {
 			return err

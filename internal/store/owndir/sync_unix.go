@@ -8,7 +8,7 @@ import (
 	"github.com/oarlock/oarlock/internal/system/eintr"
 )
 
-// SyncUnreadable stands in for a sync of ancestor, a directory above dir that this process has no permission to open.
+// SyncUnreadable is the fallback for syncing ancestor, a directory above dir that this process has no permission to open.
 // If the process cannot write to ancestor either, it has created nothing there, and no sync is needed. Otherwise
 // SyncUnreadable syncs the whole file system of dir.
 func SyncUnreadable(ancestor, dir string) error {

@@ -32,7 +32,7 @@ type Fence struct {
 	once    sync.Once
 }
 
-// New returns the fence of one store.
+// New returns a Fence for one store, with no recorded failure.
 func New(kind storedir.Kind, logger *slog.Logger) *Fence {
 	return &Fence{Fence: kind.NewFence(logger), logger: logger, closing: make(chan struct{})}
 }
@@ -40,8 +40,8 @@ func New(kind storedir.Kind, logger *slog.Logger) *Fence {
 // Logger returns the store's logger.
 func (f *Fence) Logger() *slog.Logger { return f.logger }
 
-// Attach sets the options through which the fence learns of failures and stops compactions. The caller sets the file
-// system, which must come from Guard.
+// Attach sets Pebble's options so that Pebble reports failures to f, and starts no compaction after a failure. The caller
+// must set options.FS to the result of Guard.
 func (f *Fence) Attach(options *pebble.Options) {
 	options.Logger = &pebbleLogger{fence: f, logger: f.logger}
 	options.EventListener = &pebble.EventListener{BackgroundError: f.onBackgroundError, DataCorruption: f.onCorruption}

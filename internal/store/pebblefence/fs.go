@@ -32,7 +32,7 @@ func (f *Fence) Guard(inner vfs.FS) vfs.FS { return &fenceFS{FS: inner, fence: f
 // Unwrap returns the underlying file system, as vfs.FS requires.
 func (f *fenceFS) Unwrap() vfs.FS { return f.FS }
 
-// Lock takes Pebble's own lock on its directory in the same way as the lock on the store.
+// Lock locks Pebble's directory with storedir.LockDir, which is also used to lock the store's directory.
 func (f *fenceFS) Lock(name string) (io.Closer, error) {
 	return storedir.LockDir(f.FS, f.PathDir(name))
 }
@@ -55,7 +55,7 @@ func (f *fenceFS) modify(op, path string, do func() error) error {
 
 const opRemove = "remove"
 
-// openForWrite runs a modification that returns a file. After a failure, it returns a discardFile.
+// openForWrite calls do to create or open a file. If do fails, or the store has already failed, it returns a discardFile.
 func (f *fenceFS) openForWrite(op, path string, do func() (vfs.File, error)) (vfs.File, error) {
 	var file vfs.File
 	err := f.modify(op, path, func() (err error) {

@@ -20,7 +20,7 @@ type compactionScheduler struct {
 	enabled bool
 	stopped bool
 	running int  // running compactions, plus the slot that startWaiting has reserved
-	waiting bool // true if Pebble was refused a compaction and may still be waiting
+	waiting bool // true if Pebble may have a compaction that is waiting for permission to start
 }
 
 var _ pebble.CompactionScheduler = (*compactionScheduler)(nil)
@@ -68,7 +68,8 @@ func (s *compactionScheduler) hasFreeSlot() bool {
 	return s.enabled && !s.stopped && !s.fence.Failed() && s.running < s.db.GetAllowedWithoutPermission()
 }
 
-// reserveSlot reserves a slot if Pebble may be waiting for one.
+// reserveSlot counts one more compaction as running if Pebble may have one waiting and the limit allows it. It reports
+// whether it did so.
 func (s *compactionScheduler) reserveSlot() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -76,12 +77,12 @@ func (s *compactionScheduler) reserveSlot() bool {
 		return false
 	}
 	s.running++
-	s.waiting = false // The flag is set again if Pebble is refused or starts a compaction.
+	s.waiting = false // Set again when TrySchedule refuses a compaction or startWaiting starts one.
 	return true
 }
 
-// startWaiting starts waiting compactions while slots are free. While it holds a reserved slot, another Pebble
-// goroutine may be refused because of that reservation. The refusal sets waiting, so the loop runs once more.
+// startWaiting starts waiting compactions until the limit is reached. A concurrent TrySchedule may be refused only because this
+// loop has reserved a slot. That request is not lost: the refusal sets s.waiting, so the loop runs once more.
 func (s *compactionScheduler) startWaiting() {
 	s.startMu.Lock()
 	defer s.startMu.Unlock()
@@ -90,7 +91,7 @@ func (s *compactionScheduler) startWaiting() {
 		started := waiting && s.db.Schedule(compactionGrant{s})
 		s.mu.Lock()
 		if started {
-			s.waiting = true // Pebble may have more compactions queued, and does not ask for them.
+			s.waiting = true // Check again: Pebble may have more compactions, and will not request them itself.
 		} else {
 			s.running--
 		}

@@ -69,7 +69,7 @@ var ErrStopped = errors.New("the log was closed during the operation")
 // overwriting existing blocks flushes only data, whereas a growing file, even a preallocated one, must also record its
 // new length and blocks.
 //
-// If direct is set, the zeros bypass the page cache where possible. Set it if the file will be overwritten in that way.
+// If direct is set, the zeros bypass the page cache where possible. Set it if the file will be overwritten with direct I/O.
 //
 // The file is synced in pieces so that a concurrent Save never waits for the whole file. If next is not nil, it is
 // called before each piece with the number of bytes written so far; an error from next aborts the write and is
@@ -107,7 +107,7 @@ func WriteZeros(f vfs.FS, path string, size int64, direct bool, next func(done i
 		if _, err = file.WriteAt(piece, done); err == nil {
 			err = file.SyncData()
 		}
-		clear(piece) // Clear it each time, because a vfs.File may modify what it writes.
+		clear(piece) // Zero the buffer again, because a vfs.File may modify its argument.
 	}
 	if err == nil {
 		err = file.Sync()

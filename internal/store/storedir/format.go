@@ -28,7 +28,7 @@ func (k Kind) Claim(f vfs.FS, dir string, own ...string) (io.Closer, error) {
 	if err := k.checkEmpty(dir, names, own); err != nil {
 		return nil, err
 	}
-	// An existing directory needs this sync too: an interrupted Format or the user may have created it a moment ago.
+	// Sync the parents even if dir already existed: an interrupted Format or the user may have created it a moment ago.
 	if err := k.syncParents(f, dir); err != nil {
 		return nil, err
 	}

@@ -23,8 +23,8 @@ const (
 )
 
 // privateFS is the operating system's file system as the logs use it. New files and directories are accessible only to
-// their owner, regardless of the umask, because a log contains the application's data. Calls that Pebble's vfs makes
-// without package os are repeated if a signal interrupts them.
+// their owner, regardless of the umask, because a log contains the application's data. It also retries system calls after
+// EINTR where Pebble's vfs bypasses package os, which would retry them.
 type privateFS struct{ vfs.FS }
 
 // PrivateFS wraps inner so that new files and directories are accessible only to their owner, and so that no call fails
@@ -69,8 +69,8 @@ func makePrivate(name string, file vfs.File, err error) (vfs.File, error) {
 	return retryingFile{file}, nil
 }
 
-// retryingFile repeats calls that a signal has interrupted. The other methods of vfs.File use package os, which does so
-// itself.
+// retryingFile retries SyncData, SyncTo and Preallocate after EINTR. The other methods of vfs.File use package os, which
+// already retries.
 type retryingFile struct{ vfs.File }
 
 func (f retryingFile) SyncData() error { return eintr.Retry(f.File.SyncData) }

@@ -33,10 +33,10 @@ func (p *Pacer) RecordWrite(bytes int64) {
 	}
 }
 
-// Prepare creates a zero-filled spare file, which is an optimization only. Writing is paced to finish by the time the
-// log has grown by the number of bytes given in during. That can take days, and other processes may fill the disk in
-// the meantime, so Prepare checks the free space before writing each piece. Only one goroutine may call Prepare. The
-// error matches ErrStopped if stop is closed. For direct, see WriteZeros.
+// Prepare creates a zero-filled spare file, which is an optimization only. Writing is paced to finish by the time the log
+// has grown by `during` bytes. That can take days, and other processes may fill the disk in the meantime, so Prepare
+// checks the free space before writing each piece. Only one goroutine may call Prepare. The error matches ErrStopped if
+// stop is closed. For direct, see WriteZeros.
 func (p *Pacer) Prepare(f vfs.FS, path string, size, during int64, direct bool, stop <-chan struct{}) error {
 	began := p.writtenBytes.Load()
 	return WriteZeros(f, path, size, direct, func(done int64) error {

@@ -26,8 +26,8 @@ const (
 	// reserveShareDivisor limits the reserve to a quarter of the file system. A new reserve is also limited to a
 	// quarter of the free space.
 	reserveShareDivisor = 4
-	// marginDivisor sets the margin to a quarter of the reserve's size. The margin is the free space that must remain
-	// next to the reserve, to absorb the writes between two checks.
+	// marginDivisor sets the margin to a quarter of the reserve's size. The margin is the free space that must remain in
+	// addition to the reserve, to absorb the writes between two free space checks.
 	marginDivisor = 4
 	// reservePieces is the number of files in the reserve. They are released one at a time.
 	reservePieces  = 8
@@ -65,9 +65,9 @@ type Reserve struct {
 	recordedTarget int64                // the target size that is recorded in the reserve's file
 	pieceBytes     [reservePieces]int64 // the current size of each piece
 	full           bool
-	hitFullDisk    bool      // true from a log write that hit a full disk until the reserve is complete again
+	hitFullDisk    bool      // set when a log write hits a full disk; cleared when the reserve is complete again
 	freeAtFailure  int64     // the free bytes when an allocation last failed; retries wait for more than this
-	failedAt       time.Time // the time of that failure
+	failedAt       time.Time // when an allocation last failed
 }
 
 // NewReserve returns the reserve for the store in dir, or nil if the file system does not report free space.
@@ -112,8 +112,8 @@ func (r *Reserve) IsLow() bool { return r != nil && r.low.Load() }
 // Alarm implements persistentlog.SpaceAlarm.
 func (r *Reserve) Alarm() <-chan struct{} { return r.alarm }
 
-// recordDiskFull records that a log write hit a full disk, and raises the alarm. It logs only the first such write
-// until the reserve is complete again.
+// recordDiskFull records that a log write hit a full disk, and signals the Alarm channel. It logs one warning, and then
+// no more until the reserve is complete again.
 func (r *Reserve) recordDiskFull(fence *Fence, path string, err error) {
 	r.fullWrites.Add(1)
 	r.mu.Lock()
@@ -136,7 +136,7 @@ func (r *Reserve) releasePiece() bool {
 	defer r.mu.Unlock()
 	for k := reservePieces - 1; k >= 0; k-- {
 		there := r.pieceBytes[k] > 0
-		if !r.loaded { // Before the first check, pieceBytes does not include the files of an earlier process.
+		if !r.loaded { // Ask the file system: pieceBytes does not yet include an earlier process's files.
 			there, _ = Exists(r.fs, r.piecePath(k))
 		}
 		if there && r.fs.Remove(r.piecePath(k)) == nil {
@@ -152,7 +152,8 @@ func (r *Reserve) Look(extraBytes int64) (s persistentlog.SpaceState, err error)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.extraBytes = extraBytes
-	// Only Look retries. If Spend did, a failed allocation would abort a snapshot.
+	// Allow a failed allocation to be retried after the delay. Spend does not do this, because another failure there would
+	// abort a snapshot.
 	if r.freeAtFailure != 0 && time.Since(r.failedAt) >= allocateRetryDelay {
 		r.freeAtFailure = 0
 	}
@@ -198,9 +199,9 @@ func (r *Reserve) checkFreeSpace() (s persistentlog.SpaceState, err error) {
 		r.targetBytes = affordable
 	}
 	margin := max(r.targetBytes/marginDivisor, marginBytesMin)
-	end := r.targetBytes + 2*margin // The disk counts as full until this much space is available.
-	// A write that hit a full disk proves that the disk was full, even if the log has freed a file since. If a quota is
-	// exhausted, the disk still reports free space, but recreating the reserve fails.
+	end := r.targetBytes + 2*margin // Once full, the disk counts as full until this much space is available.
+	// Consider hitFullDisk as well as the reported free space, which can mislead: the log may have freed a file since the
+	// failed write, and a disk with an exhausted quota still reports free space although recreating the reserve fails.
 	r.full = available < r.targetBytes+margin || (r.full || r.hitFullDisk) && available < end || r.hitFullDisk && r.freeAtFailure != 0
 	err = r.resize(free, margin)
 	r.hitFullDisk = r.hitFullDisk && r.totalBytes() < r.targetBytes
@@ -311,7 +312,8 @@ func (r *Reserve) createPiece(k int, size int64) (err error) {
 	return err
 }
 
-// tryAllocate tries to give file size bytes of disk blocks without writing them, and reports whether the file has them.
+// tryAllocate tries to allocate size bytes of disk blocks for file without writing them. It reports whether the blocks
+// were really allocated.
 func tryAllocate(file vfs.File, size int64) bool {
 	if allocate(file, size) != nil {
 		return false

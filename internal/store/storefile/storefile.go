@@ -76,7 +76,7 @@ func EncodeIdentity(title string, version int, cluster raft.ClusterID, server ra
 	return append(text, ChecksumLine(text)...)
 }
 
-// ChecksumLine returns the last line of an identity file whose other lines are text.
+// ChecksumLine returns the last line of an identity file, which holds the checksum of text, the preceding lines.
 func ChecksumLine(text []byte) string {
 	return fmt.Sprintf("%s %08x\n", KeyChecksum, crc32.Checksum(text, castagnoli))
 }

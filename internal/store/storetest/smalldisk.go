@@ -202,7 +202,7 @@ func RunOnFullDisk(mem *vfs.MemFS, seed uint64, open, plain Opener) error {
 	return h.Check(func() (persistentlog.PersistentLog, error) { return plain(mem) })
 }
 
-// inFlightEntryBytes is the space for incoming entries that a server would pass to Look.
+// inFlightEntryBytes is the disk space that a server would ask SpaceManager.Look to reserve for incoming entries.
 const inFlightEntryBytes = 8 << 20
 
 // runUntilFull continues the workload while simulated processes fill the disk, and then checks the store.
@@ -230,11 +230,11 @@ func (h *Workload) runUntilFull(l persistentlog.PersistentLog, d *SmallDisk, pla
 		}
 	}
 	select {
-	case <-alarm: // The alarm can be late if the write came from a background goroutine.
+	case <-alarm: // Wait, because the failed write may come from a background goroutine.
 	case <-time.After(time.Minute):
 		return errors.New("a write ran out of space, but the store raised no alarm")
 	}
-	// The log may have freed a file in the meantime, in which case the reserve is complete again.
+	// Accept a complete reserve instead of state.Full: the log may have freed a file in the meantime.
 	if state, err = space.Look(inFlightEntryBytes); err != nil || !state.Full && state.Reserve < state.ReserveMax {
 		return fmt.Errorf("the disk is full, but the store does not report it: %+v, %w", state, err)
 	}

@@ -77,8 +77,8 @@ func (h *Workload) runUntilPowerFails(mem *vfs.MemFS, seed uint64, run int, open
 	return left, cfg, nil
 }
 
-// RunWithFailure runs a store and injects one failure into the mutating file system call whose number is given by at.
-// A negative value injects no failure. Later calls succeed on the disk, but the store must not acknowledge any more
+// RunWithFailure runs a store and makes one mutating file system call fail. at is the number of that call, counted from
+// 0; if at is negative, no call fails. Later calls succeed on the disk, but the store must not acknowledge any more
 // saves. If the run succeeds, end is called before Close. RunWithFailure returns the number of mutating calls.
 func RunWithFailure(mem *vfs.MemFS, at int, open, plain Opener, end func(persistentlog.PersistentLog) error) (calls int, err error) {
 	f := errorfs.Wrap(mem, SerializedInjector(func(op errorfs.Op) error {

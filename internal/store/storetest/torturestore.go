@@ -206,7 +206,7 @@ func (v *TortureStore) HoldsSaves(name string) bool {
 	return false
 }
 
-// Edit replaces a file's contents with the result of edit. If edit is nil, the file is removed.
+// Edit replaces a file's contents with the result of edit. If that result is nil, the file is removed.
 func (v *TortureStore) Edit(name string, edit func([]byte) []byte) error {
 	path := v.mem.PathJoin(Dir, name)
 	file, err := v.mem.Open(path)

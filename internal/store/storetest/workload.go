@@ -144,7 +144,7 @@ func (h *Workload) checkGroup(l persistentlog.PersistentLog, id raft.GroupID) er
 	}
 	got := expectedState{hard: state.Hard, first: state.First, next: state.Next, chain: state.Chain}
 	want, tried := h.acknowledged[id], h.attempted[id]
-	// Compaction need not be durable.
+	// The log may begin earlier than expected, because a crash may undo a compaction. It must not begin later.
 	if want.next > 0 && got.first > want.first {
 		return fmt.Errorf("the log begins at %d, but only entries before %d were compacted", got.first, want.first)
 	}
@@ -166,7 +166,7 @@ func (h *Workload) checkGroup(l persistentlog.PersistentLog, id raft.GroupID) er
 	return nil
 }
 
-// AdoptState adopts the state of l after a crash as the expected state for the next process run.
+// AdoptState makes the state that l recovered after a crash the expected state for the next process run, and closes l.
 func (h *Workload) AdoptState(l persistentlog.PersistentLog) error {
 	for id := raft.GroupID(1); id <= 3; id++ {
 		state, err := l.Load(id)

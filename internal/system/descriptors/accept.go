@@ -12,9 +12,9 @@ import (
 // fatalAcceptErrors are the errors of accept(2) that mean that the listener itself is unusable.
 var fatalAcceptErrors = []error{syscall.EBADF, syscall.EINVAL, syscall.ENOTSOCK, syscall.EFAULT}
 
-// IsTemporary reports whether a later Accept may succeed: for example, the connection was already gone, a firewall
-// rejected it, or a resource ran out. Linux also passes arbitrary network errors through accept(2), so every system
-// error counts as temporary unless it is in fatalAcceptErrors. Any other error is temporary only if it declares so.
+// IsTemporary reports whether a later Accept may succeed: for example, the connection was already gone, a firewall rejected it,
+// or a resource ran out. Linux also passes arbitrary network errors through accept(2), so every system error counts as temporary
+// unless it is in fatalAcceptErrors. Any other error is temporary only if it is a timeout or its Temporary method returns true.
 func IsTemporary(err error) bool {
 	var number syscall.Errno
 	if errors.As(err, &number) {
@@ -26,8 +26,8 @@ func IsTemporary(err error) bool {
 		errors.As(err, &temporary) && temporary.Temporary()
 }
 
-// AcceptAll passes each connection of a listener to handle. It waits out temporary errors, such as a lack of
-// descriptors, and returns the first other error.
+// AcceptAll accepts connections from listener and passes each to handle. After a temporary error, such as a lack of
+// descriptors, it pauses and retries. It returns the first error that is not temporary.
 func AcceptAll(listener net.Listener, handle func(net.Conn)) error {
 	const pauseMin, pauseMax = 5 * time.Millisecond, time.Second
 	for pause := pauseMin; ; {

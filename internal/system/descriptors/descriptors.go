@@ -30,8 +30,8 @@ func Reserved(conn net.Conn, want int) bool {
 	return ok && n >= most-min(want, most/2)
 }
 
-// Exhausted reports whether err means that the process or the system has run out of descriptors. Such an error says
-// nothing about the file.
+// Exhausted reports whether err means that the process or the system has run out of descriptors. Such an error does not
+// indicate a problem with the file being opened.
 func Exhausted(err error) bool {
 	return errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE)
 }

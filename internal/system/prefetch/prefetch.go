@@ -6,7 +6,7 @@ package prefetch
 
 import "unsafe"
 
-// sliceBytesMax is how much of a slice is worth loading.
+// sliceBytesMax limits how many bytes of a slice are prefetched, unless a single element is larger.
 const sliceBytesMax = 256
 
 // Value prefetches what p points to. p may be nil.
@@ -16,7 +16,7 @@ func Value[T any](p *T) {
 	}
 }
 
-// Start prefetches the first elements of s, including those that append will write.
+// Start prefetches the first elements of s. For a short slice, this includes the element that the next append will write.
 func Start[T any](s []T) {
 	if cap(s) > 0 {
 		p := unsafe.SliceData(s)

@@ -37,7 +37,7 @@ type Handler struct {
 	next  slog.Handler
 }
 
-// Queue holds the lines that are waiting to be written. It runs a goroutine only while there are any.
+// Queue holds the lines that are waiting to be written. It runs a goroutine only while there is something to write.
 type Queue struct {
 	noticeHandler slog.Handler // receives the notices about lost lines
 
@@ -72,8 +72,8 @@ type lossReport struct {
 	cause        error // the reason for the most recent loss
 }
 
-// Wrap returns a non-blocking logger that forwards to logger through a queue. attrs are added to warnings about lost
-// lines. The caller must close the queue. The queue is nil if logger is nil, discards everything, or already uses one.
+// Wrap returns a non-blocking logger that forwards to logger through a queue. attrs are added to warnings about lost lines. The
+// caller must close the queue. The queue is nil if logger is nil, discards everything, or already uses a queue.
 func Wrap(logger *slog.Logger, attrs ...slog.Attr) (*slog.Logger, *Queue) {
 	if logger == nil || logger.Handler() == slog.DiscardHandler {
 		return logger, nil
@@ -89,7 +89,8 @@ func Wrap(logger *slog.Logger, attrs ...slog.Attr) (*slog.Logger, *Queue) {
 	return slog.New(&Handler{queue: q, next: next}), q
 }
 
-// Wrap returns another logger that uses the same queue, so that the lines of both stay in order.
+// Wrap returns a non-blocking logger that forwards to logger through q, so that its lines stay in order with those of q's
+// other loggers.
 func (q *Queue) Wrap(logger *slog.Logger) *slog.Logger {
 	if q == nil || logger == nil || logger.Handler() == slog.DiscardHandler || Of(logger) != nil {
 		return logger

@@ -14,7 +14,7 @@ import (
 	"github.com/oarlock/oarlock/internal/text/units"
 )
 
-// ErrTooLarge reports that a file exceeds the limit of its reader.
+// ErrTooLarge reports that a file exceeds the size limit passed to Read.
 var ErrTooLarge = errors.New("the file is too large")
 
 // Read returns the contents of a file of at most bytesMax bytes. For a larger file, it returns the first bytesMax+1

@@ -86,7 +86,7 @@ func ParseDuration(text string) (time.Duration, error) {
 	return d, nil
 }
 
-// daysToHours rewrites a leading number of days, for which package time has no unit.
+// daysToHours converts a leading number of days to hours ("2d" becomes "48h"), because time.ParseDuration has no unit for days.
 func daysToHours(text string) string {
 	number, rest, found := strings.Cut(text, "d")
 	days, err := strconv.ParseUint(number, 10, 32)

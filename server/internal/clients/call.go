@@ -17,9 +17,9 @@ type Call struct {
 	method         wire.Method
 	isNotification bool // the client expects no response
 	wantsIndex     bool // the response must include the log index
-	waits          bool // the request is a wait, which is answered as a query is
+	waits          bool // true for a wait request, whose response has the format of a query's
 	index          raft.Index
-	inexact        bool // index is that of a retry
+	inexact        bool // true if index is the retry's log index, not that of the first execution
 	requestBytes   int
 	limits         raft.GroupLimits // the group's limits, for session_open; zero if unknown
 	sessionToken   uint64
@@ -83,8 +83,8 @@ func (c *Call) queueResponse(result []byte, err error) {
 
 // writeResponse encodes the response into the outbox. The caller holds the connection's mutex.
 func (c *Call) writeResponse(o *outbox, result []byte, err error) {
-	// A result of any size may follow a few unread bytes. Otherwise the response to a ping could displace a result that
-	// is larger than the limit, on every attempt.
+	// Drop a result that would exceed the limit, unless only a few bytes are unread. Without that exception, an unread ping
+	// response could cause a result larger than the limit to be dropped on every attempt.
 	limit, unread := c.conn.service.options.UnreadBytesMax, c.conn.unreadBytes()
 	if err == nil && len(result) > shortResultBytes && unread > min(progressBytes, limit/2) && unread+len(result) > limit {
 		err = droppedResponseError(c.method, limit)

@@ -50,7 +50,7 @@ type connection struct {
 	serverClosing         bool // Service.Close has been called
 	closed                bool // the connection is closed, and further responses are discarded
 
-	waits       map[uint32]pendingWait // by request id
+	waits       map[uint32]pendingWait // the pending wait requests, by request id
 	waitsWeight int
 
 	// Only the reader goroutine uses the following fields.
@@ -182,8 +182,8 @@ func (k *connection) rejectStream(r *wire.ClientReader, why error) error {
 	return why
 }
 
-// waitForCapacity blocks until the connection may have one more pending request. It returns false if the connection
-// ends first. Not reading is the backpressure on a client that sends requests faster than it reads responses.
+// waitForCapacity blocks until the connection may have one more pending request. It returns false if the connection ends
+// first. Pausing the reader applies backpressure to a client that sends requests faster than it reads responses.
 func (k *connection) waitForCapacity() bool {
 	o := &k.service.options
 	k.mu.Lock()

@@ -72,8 +72,8 @@ func (o *outbox) addWithoutCopy(b []byte) {
 	o.bytes += len(b)
 }
 
-// seal turns the bytes appended since the last piece into a piece. The piece stays valid even if a later append
-// reallocates the buffer.
+// seal appends the buffer's new bytes to o.pieces as one slice. That slice stays valid even if a later append reallocates
+// the buffer.
 func (o *outbox) seal() {
 	if n := len(o.buffer); n > o.sealedBytes {
 		o.pieces = append(o.pieces, o.buffer[o.sealedBytes:n:n])

@@ -73,7 +73,7 @@ func (k *connection) logDenied(m wire.Method, need string) {
 // deniedClientsMax is how many clients' denied requests are logged in a minute.
 const deniedClientsMax = 100
 
-// denialLimiter allows one log line per client and minute, so that a client that keeps retrying cannot hide another.
+// denialLimiter allows one log line per client per minute, so that a client that keeps retrying cannot hide another.
 type denialLimiter struct {
 	mu          sync.Mutex
 	windowStart time.Time

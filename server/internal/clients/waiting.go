@@ -7,8 +7,8 @@ import (
 	"github.com/oarlock/oarlock/internal/wire"
 )
 
-// A waiting query does not count as an outstanding request, because the server must keep reading its cancellation and
-// the client's pings. It has a limit of its own, and ends with its connection.
+// A query that waits for a change does not count towards OutstandingMax, because the server must still read the client's
+// pings and cancellations. Such queries are limited by WaitersMax instead, and end when their connection does.
 
 // waiterSilenceMax is how long a client with waiting queries may send nothing before it counts as gone.
 const waiterSilenceMax = 30 * time.Second
@@ -16,13 +16,13 @@ const waiterSilenceMax = 30 * time.Second
 // pendingWait is a wait request that has no response yet.
 type pendingWait struct {
 	weight int
-	cancel func(why error) // nil until the Backend has set it
+	cancel func(why error) // ends the wait early; nil until the Backend calls SetCancel
 }
 
 var errWaitCancelled = fmt.Errorf("%w: the wait was cancelled", wire.ErrNotSent)
 
-// SetCancel tells the connection how to end a wait request early. cancel must complete the Call with its argument,
-// unless the Call is complete. Call SetCancel within Backend.Do, before the Call can complete.
+// SetCancel tells the connection how to end a wait request early. cancel must fail the Call with the error that it is
+// given, unless the Call has already completed. Call SetCancel within Backend.Do, before the Call can complete.
 func (c *Call) SetCancel(cancel func(why error)) {
 	k := c.conn
 	k.mu.Lock()

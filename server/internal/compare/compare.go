@@ -65,7 +65,8 @@ func (f *Findings) Compare(check *wire.CheckRequest) {
 	}
 }
 
-// widen adds a difference to a range. The range keeps the first difference, because the later ones may follow from it.
+// widen merges a newly found difference into r. r.After and r.Through keep describing the earliest difference, because it
+// may have caused the later ones.
 func widen(r *wire.CheckRange, found wire.CheckRange) {
 	if r.Through == 0 || found.Through != 0 && found.Through < r.Through {
 		r.After, r.Through = found.After, found.Through
@@ -95,8 +96,8 @@ func compareStates(p *wire.CheckPair, check *wire.CheckRequest, a, b *wire.Check
 	}
 }
 
-// resultRanges calls visit for each range of entries that both replicas have executed, between two marks that they
-// share. Only replicas of one build are compared, because a new build may word an error differently.
+// resultRanges calls visit for each range of entries that both replicas have executed, bounded by two indexes at which both have
+// a result checksum (mark). Only replicas of the same build are compared, because a new build may word an error differently.
 func resultRanges(a, b *wire.CheckReport, visit func(after, through raft.Index, equal bool)) {
 	if a.Build != b.Build {
 		return
@@ -122,7 +123,7 @@ func compareResults(p *wire.CheckPair, dismissed raft.Index, a, b *wire.CheckRep
 			return
 		}
 		p.ResultsCompared = through
-		if !equal && after >= dismissed { // an earlier start could include the difference that was dismissed
+		if !equal && after >= dismissed { // ignore a range that could include an already dismissed difference
 			widen(&p.Results, wire.CheckRange{After: after, Through: through, Latest: through})
 		}
 	})
@@ -145,11 +146,11 @@ type Verdict uint8
 // The verdicts.
 const (
 	VerdictNone     Verdict = iota // the check changes nothing
-	VerdictAgrees                  // a majority of the voters has this state, and it was compared with another
+	VerdictAgrees                  // this state matches another replica's, and a majority of the voters has it
 	VerdictMinority                // a majority of the voters runs this build and agrees on another state
 )
 
-// VerdictFor returns what a check means for the replica whose report is own.
+// VerdictFor returns what a check means for the replica whose report is the first argument.
 func VerdictFor(own *wire.CheckReport, reports []wire.CheckReport, m raft.Membership) Verdict {
 	if !own.Hashed {
 		return VerdictNone
@@ -283,7 +284,7 @@ func ServersText(ids []raft.ServerID) string {
 	return "servers " + strings.Join(numbers, ", ")
 }
 
-// Result describes a check for the operator who requested it. The findings must include the check.
+// Result describes a check for the operator who requested it. Call Compare with the check first.
 func (f *Findings) Result(check *wire.CheckRequest, m raft.Membership) wire.CheckResult {
 	result := wire.CheckResult{Index: check.Index}
 	result.Differences = slices.DeleteFunc(f.Differences(0), func(d wire.Difference) bool { return d.Kind == wire.DifferenceRestore })

@@ -38,7 +38,7 @@ type Download struct {
 	Source Source
 	// Check is called before each read. An error ends the download.
 	Check func() error
-	// Pace may pause, and must then call produce. It is nil at full speed.
+	// Pace throttles the download: it may pause, and must then call produce. If Pace is nil, the download runs at full speed.
 	Pace func(produce func())
 
 	// busy is a lock that is held while a part is produced, including any pause. Requests acquire it in order, so a
@@ -155,11 +155,11 @@ func (r *Registry) IsReading(group raft.GroupID) bool {
 	return false
 }
 
-// Read passes the part at offset to use. It does its slow work in a function that it passes to background. An empty part
-// marks the end.
+// Read reads the part of a download at the given offset, and passes it to the use callback. It runs the slow work through
+// the background callback. An empty part marks the end.
 //
-// The part is valid only until use returns. Allocating each part would create as much garbage as the state is large, and
-// with a large heap the collector would let all of it accumulate.
+// The part is valid only until the use callback returns. Allocating each part would create as much garbage as the state
+// is large, and with a large heap the collector would let all of it accumulate.
 func (r *Registry) Read(group raft.GroupID, number, offset uint64, background func(func()), use func(part []byte, err error)) {
 	d := r.lookup(number)
 	if d == nil || d.Group != group {

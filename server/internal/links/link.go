@@ -18,22 +18,22 @@ type link struct {
 	epoch     uint64
 	newest    wire.Beat // the newest beat of the peer, without its items; zero if there is none
 	up, wasUp bool
-	goodAt    time.Duration // the running time at which the last good beat arrived
-	goodTime  time.Duration // the peer's running time in that beat
-	callAt    time.Duration // the running time for callLeaders; zero if it has run since the link came up
+	goodAt    time.Duration // Table.running when the peer last acknowledged a recent beat of this server
+	goodTime  time.Duration // the peer's Table.running in the beat that arrived at goodAt
+	callAt    time.Duration // the Table.running value at which callLeaders is due; zero once it has run
 
 	// A reset clears these fields.
-	items    []wire.BeatItem // the items that the peer has not acknowledged
+	items    []wire.BeatItem // the sleep and wake notifications that the peer has not acknowledged
 	acked    uint64          // the number of items that the peer has acknowledged
-	received uint64          // the number of items from the peer
+	received uint64          // the number of items received from the peer
 	bonds    map[raft.GroupID]*bond
 }
 
-// bond exists while a leader and one follower may both be quiet.
+// bond records that a group's leader and one follower may both be quiet, and rely on beats instead of heartbeats.
 type bond struct {
 	seat *Seat
 	link *link
-	item wire.BeatItem // the sleep item
+	item wire.BeatItem // the leader's notification that it has gone quiet
 
 	ended bool
 	// goodAt and goodTime are the link's values when the bond ended.
@@ -65,16 +65,16 @@ func (t *Table) newEpoch() uint64 {
 	return t.config.Run + t.serial
 }
 
-// A link's timeout grows by patienceStep for every groupsPerPatience groups on the server, by at most patienceMax. A
-// link that goes down wakes all its groups. With thousands of groups, that work delays the next beats, and lasts longer
-// than the stall that took the link down.
+// A link's timeout grows by patienceStep for every groupsPerPatience groups on the server, by at most patienceMax. This
+// avoids taking a link down after a brief stall, which would wake all its groups. Waking thousands of groups delays the
+// next beats, and takes longer than the stall itself.
 const (
 	groupsPerPatience = 256
 	patienceStep      = 50 * time.Millisecond
 	patienceMax       = time.Second
 )
 
-// ownTimeout is the timeout that this server asks for.
+// ownTimeout returns the link timeout that this server announces in its beats.
 func (t *Table) ownTimeout() time.Duration {
 	return t.timing.Timeout + min(patienceMax, time.Duration(len(t.seats)/groupsPerPatience)*patienceStep)
 }
@@ -84,13 +84,15 @@ func (t *Table) timeout(l *link) time.Duration { return max(t.ownTimeout(), l.ne
 
 func (t *Table) expiry(l *link) time.Duration { return l.goodAt + t.timeout(l) }
 
-// takeDown resets a link. The new epoch makes the peer reset it too, and invalidates the beats that are under way.
+// takeDown marks a link as down, resets it and gives it a new epoch number. The new number makes the peer reset the link
+// too, and invalidates beats that are in flight.
 func (t *Table) takeDown(l *link) {
 	l.up, l.epoch = false, t.newEpoch()
 	t.reset(l)
 }
 
-// returnTimeouts is how many election timeouts a reconnected peer gets to wake its leaders, before callLeaders does.
+// returnTimeouts is how many election timeouts this server waits for a reconnected peer to wake this server's quiet
+// leaders. After that, callLeaders wakes them.
 const returnTimeouts = 10
 
 // callLeaders wakes this server's quiet leaders that still have no bond with a reconnected peer. The peer may be unable
@@ -105,7 +107,7 @@ func (t *Table) callLeaders(l *link) {
 	}
 }
 
-// reset ends all bonds of a link. It sends no wake items, because the peer resets its side of the link too.
+// reset ends all bonds of a link. It does not notify the peer, because the peer resets its side of the link too.
 func (t *Table) reset(l *link) {
 	for _, b := range l.bonds {
 		b.end()
@@ -180,7 +182,7 @@ func (t *Table) Receive(now time.Duration, from Peer, b wire.Beat) error {
 	return t.exchangeItems(l, &b, items)
 }
 
-// exchangeItems handles the acknowledgement and the new items of a good beat.
+// exchangeItems drops the queued items that a beat acknowledges, and handles the beat's new sleep and wake notifications.
 func (t *Table) exchangeItems(l *link, b *wire.Beat, items []wire.BeatItem) error {
 	if b.First > l.received || b.AckItems < l.acked || b.AckItems-l.acked > uint64(len(l.items)) {
 		t.takeDown(l)

@@ -10,7 +10,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Seat is one replica's place in a Table.
+// Seat is one replica's entry in a Table. It holds the replica's links to the other members, and its state while it is quiet.
 type Seat struct {
 	table    *Table
 	group    raft.GroupID
@@ -18,20 +18,20 @@ type Seat struct {
 	lossSeen atomic.Uint64
 
 	// Table.mu guards the other fields.
-	links    []*link // to the group's other members
+	links    []*link // the links to the group's other members
 	bonds    []*bond // the bonds of the replica's current quiet period
-	offer    *bond   // from a sleep item that the replica has not seen yet
+	offer    *bond   // a bond that a quiet leader has offered, and the replica has not seen yet
 	leads    bool    // the replica is a quiet leader
-	called   bool    // one of its followers has woken or returned
+	called   bool    // true if a follower of this quiet leader has woken or reconnected
 	polledAt time.Duration
-	// A quiet leader's cluster time was clusterTime at the running time sleptAt.
+	// clusterTime is the leader's cluster time when it went quiet, and sleptAt is Table.running at that moment.
 	clusterTime int64
 	sleptAt     time.Duration
 
 	slot slotRequest
 }
 
-// Join adds a replica. An earlier seat of its group must have left.
+// Join adds a replica to the table. If the group had an earlier Seat, Leave must have been called on it.
 func (t *Table) Join(group raft.GroupID, timing Timing) *Seat {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -59,7 +59,7 @@ func (s *Seat) Leave() {
 	t.updateActive()
 }
 
-// SetMembers names the group's members. The list may include this server.
+// SetMembers sets the group's members. The list may include this server.
 func (s *Seat) SetMembers(members []raft.Member) {
 	s.table.mu.Lock()
 	defer s.table.mu.Unlock()
@@ -79,8 +79,8 @@ func (s *Seat) setMembers(members []raft.Member) {
 	}
 }
 
-// Link returns the state of the link to a member. A link whose items would not fit into one beat counts as none, because
-// the follower's timer would expire before its sleep item arrives.
+// Link returns the state of the link to a member. It returns LinkNone if the next beat is already full, because the
+// follower's election timer would expire before it learned that its leader had gone quiet.
 func (s *Seat) Link(m raft.Member) raft.LinkState {
 	t := s.table
 	t.mu.Lock()
@@ -112,15 +112,15 @@ func (s *Seat) Sleep(now time.Duration, clusterTime int64, sleeps []raft.Sleep) 
 		s.bonds = append(s.bonds, b)
 		if b.link.up {
 			b.link.bonds[s.group], b.link.items = b, append(b.link.items, b.item)
-		} else { // The link has gone down since the leader asked.
+		} else { // The link has gone down since the leader called Link.
 			b.end()
 			t.markDue(s)
 		}
 	}
 }
 
-// TakeOffer returns the sleep item that has arrived, if any. Its bond replaces the earlier ones, so the replica must go
-// quiet or call Wake.
+// TakeOffer returns a leader's pending notification that it has gone quiet, if any. The bond with that leader replaces
+// all earlier bonds, so the replica must then either go quiet or call Wake.
 func (s *Seat) TakeOffer() (_ raft.Sleep, ok bool) {
 	if !s.hasOffer.Load() {
 		return raft.Sleep{}, false
@@ -149,7 +149,7 @@ func (s *Seat) Wake() {
 	s.bonds, s.leads, s.called = s.bonds[:0], false, false
 }
 
-// endBonds ends all bonds, including the one on offer. The replica finds that out in its next turn.
+// endBonds ends all bonds, including one that TakeOffer has not returned yet. The replica learns of this in its next turn.
 func (s *Seat) endBonds() {
 	s.offer.endAndTell()
 	for _, b := range s.bonds {
@@ -157,8 +157,8 @@ func (s *Seat) endBonds() {
 	}
 }
 
-// Poll returns the arguments for raft.Node.KeepQuiet. It appends to contacts. called reports that a follower of this
-// leader has woken, and will soon need heartbeats.
+// Poll returns the arguments for raft.Node.KeepQuiet. It appends to contacts. The last result is true if a follower of
+// this leader has woken, and will soon need heartbeats.
 func (s *Seat) Poll(now time.Duration, contacts []raft.Contact) (clusterTime int64, _ []raft.Contact, called bool) {
 	t := s.table
 	t.mu.Lock()
@@ -182,7 +182,8 @@ func (s *Seat) Poll(now time.Duration, contacts []raft.Contact) (clusterTime int
 	return clusterTime, contacts, s.called
 }
 
-// Silence returns how long a member of a quiet leader has been silent, given its silence at the last turn.
+// Silence returns how long ago a quiet leader last had contact with member m. atTurn is that duration as of the replica's
+// last turn.
 func (s *Seat) Silence(m raft.Member, atTurn time.Duration) time.Duration {
 	t := s.table
 	t.mu.Lock()

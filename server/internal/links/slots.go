@@ -1,15 +1,15 @@
 package links
 
-// Class is a group's place in the queue for slots. Lower values go first.
+// Class is a group's priority in the queue for slots (permits to campaign, bootstrap or wake). Lower values go first.
 type Class uint8
 
 // The classes.
 const (
 	ClassUrgent Class = iota // a caller waits for the group
-	ClassRanked              // this server is the group's first choice
+	ClassRanked              // this server is the group's preferred candidate
 	ClassNormal
-	// ClassHopeless is for a group whose links reach no quorum. It must still try, because a peer may vote without
-	// beats. The class has a few slots of its own, so it neither delays the others nor waits for them.
+	// ClassHopeless is for a group that has too few working links for a quorum. The group must still campaign, because a peer that
+	// sends no beats may still vote. This class has a few slots of its own, so it neither delays other classes nor waits for them.
 	ClassHopeless
 	classCount
 )
@@ -21,7 +21,7 @@ func (c Class) pool() int { return int(c / ClassHopeless) }
 
 // slots limits the groups that campaign, bootstrap or wake at a time.
 type slots struct {
-	free    [2]int // by pool
+	free    [2]int // the number of free slots, indexed by Class.pool
 	queues  [classCount][]ticket
 	tickets uint64
 }
@@ -34,13 +34,13 @@ type ticket struct {
 
 // slotRequest is a seat's request for a slot. The zero value means that there is no request.
 type slotRequest struct {
-	ticket  uint64 // zero unless the seat waits
+	ticket  uint64 // the number of the queued request; zero if the seat is not waiting
 	class   Class
 	granted bool
 }
 
-// AcquireSlot reports whether the replica has a slot. If not, the replica gets a turn when it has one. Repeating the call
-// keeps the place in the queue, unless the class is lower.
+// AcquireSlot requests a slot for the replica, and reports whether it was granted. If not, the request is queued, and the replica
+// gets a turn once it is granted. A repeated call keeps its place in the queue, unless it passes a more urgent class.
 func (s *Seat) AcquireSlot(class Class) bool {
 	t := s.table
 	t.mu.Lock()

@@ -31,16 +31,16 @@ func (p Peer) Member() raft.Member { return raft.Member{ID: p.ID, Store: p.Store
 type Config struct {
 	Self     Peer
 	Run      uint64 // a random number for this process run
-	Slots    int    // the number of groups that may campaign, or wake without a caller, at a time
-	ItemsMax int    // the number of items in a beat
+	Slots    int    // how many groups at a time may campaign, or wake for background work
+	ItemsMax int    // the maximum number of items in a beat
 }
 
-// Timing has the times of a group. A Table uses the shortest interval and timeout, and the longest disk timeout, of all
-// groups that it has had.
+// Timing holds a group's beat interval and timeouts. A Table uses the shortest Interval, the shortest Timeout and the
+// longest DiskTimeout of all groups that have ever joined it.
 type Timing struct {
-	Interval    time.Duration // between two beats
-	Timeout     time.Duration // after which a link is down
-	DiskTimeout time.Duration // after which a write to the log counts as hung
+	Interval    time.Duration // the time between two beats
+	Timeout     time.Duration // the time without a beat after which a link is down
+	DiskTimeout time.Duration // the time after which a write to the log counts as hung
 }
 
 // Table holds the links of one server. Its methods, and those of its seats, may be called from any goroutine.
@@ -55,17 +55,17 @@ type Table struct {
 	timing  Timing
 	seats   map[raft.GroupID]*Seat
 	links   map[Peer]*link
-	ordered []*link // in the order of their creation, so that a simulation is repeatable
+	ordered []*link // the links in order of creation, so that a simulation is repeatable
 	due     []raft.GroupID
-	serial  uint64 // the latest number of an epoch or a bond
+	serial  uint64 // the counter from which link epochs and bonds get their numbers
 	slots   slots
 
 	now     time.Duration // the latest time of the server's clock
-	running time.Duration // the time since the start, without pauses
-	beatAt  time.Duration // the running time of the next beats
+	running time.Duration // the time since the start, excluding pauses of the process
+	beatAt  time.Duration // the Table.running value at which the next beats are due
 
 	write   uint64        // the write to the log that was running at the last tick
-	writeAt time.Duration // the running time at which a tick first saw it
+	writeAt time.Duration // Table.running when Tick first saw the current write
 }
 
 // New returns a Table without seats.
@@ -140,15 +140,15 @@ func (t *Table) watchDisk(write uint64) {
 // DiskHung reports whether a write to the log has not returned in time.
 func (t *Table) DiskHung() bool { return t.diskHung.Load() }
 
-// Timeout returns the time after which a link is down.
+// Timeout returns the time without a beat after which a link is down.
 func (t *Table) Timeout() time.Duration {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.timing.Timeout
 }
 
-// Lost records that messages to a peer were lost. A zero store matches every store. No group needs a turn for that: an
-// awake leader has one in every heartbeat interval, and a quiet one has no messages to lose.
+// Lost records that messages to a peer were lost. A zero store matches every store. Lost schedules no turns: an awake
+// leader runs a turn in every heartbeat interval anyway, and a quiet leader has no messages to lose.
 func (t *Table) Lost(peer Peer) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -185,7 +185,7 @@ func (t *Table) TakeDue() []raft.GroupID {
 	return slices.Compact(due)
 }
 
-// Abandon ends the bonds of a replica whose turn does not end, so that the other members run their timers.
+// Abandon ends the bonds of a replica that is stuck in a turn, so that the other members resume their election timers.
 func (t *Table) Abandon(group raft.GroupID) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -21,22 +21,22 @@ import (
 // record is stored under the default group, even if the server does not have that group.
 const recordName = "profiles"
 
-// Host is the server of an Exchange. Its methods are called from any goroutine, and must not block.
+// Host is the interface through which an Exchange uses its server. Its methods are called from any goroutine, and must not block.
 type Host interface {
 	// Now returns the time of a monotonic clock.
 	Now() time.Duration
 	// Reply sends notices to the sender of a message. They may be lost.
 	Reply(to *raft.Message, notices []Notice)
-	// Go runs a function that may wait for the disk on another goroutine.
+	// Go runs f on another goroutine, where it may wait for the disk.
 	Go(f func())
-	// Report tells the operator of a failure that stops nothing.
+	// Report notifies the operator of a non-fatal error.
 	Report(err error)
 }
 
 // Exchange holds the profiles that one server knows. After Start, it is safe for concurrent use.
 type Exchange struct {
 	host    Host
-	records persistentlog.Records // nil if nothing can be stored
+	records persistentlog.Records // where the profiles are stored; nil if they are kept only in memory
 	table   table
 	unsaved atomic.Int64 // the changes since the running write began; 0 if no write is running
 }
@@ -72,15 +72,15 @@ func (e *Exchange) Collect(m raft.Membership, into map[raft.ServerID]wire.Profil
 	e.table.collect(m, into)
 }
 
-// Offer sends the sender of a message the entries that it has not confirmed. Messages trigger it, so the exchange needs
-// no timer.
+// Offer replies to m with the profiles that m's sender has not confirmed yet. It is called for incoming messages, so the
+// exchange needs no timer.
 func (e *Exchange) Offer(m *raft.Message) {
 	if e.Any() {
 		e.host.Reply(m, e.table.offers(e.host.Now(), storeKey{m.From, m.FromStore}, m.FromRun))
 	}
 }
 
-// Receive handles the encoded Notice that a message has carried. The error is for a malformed one.
+// Receive handles the encoded Notice that a message has carried. It returns an error if the Notice is malformed.
 func (e *Exchange) Receive(m *raft.Message, body []byte) error {
 	var notice Notice
 	if err := wire.DecodeClientValue(body, &notice); err != nil {

@@ -41,7 +41,8 @@ func (e entry) compare(other entry) int {
 	return cmp.Or(cmp.Compare(e.Revision, other.Revision), wire.CompareProfiles(e.Profile, other.Profile))
 }
 
-// Notice offers an entry, or confirms an offer with the entry that the receiver has afterwards.
+// Notice offers a profile entry to another server. If Reply is true, it instead confirms an offer, and carries the entry
+// that the confirming server now has.
 type Notice struct {
 	Entry entry `msgpack:"entry"`
 	Reply bool  `msgpack:"reply,omitempty"`
@@ -51,8 +52,8 @@ type Notice struct {
 type peer struct {
 	run        raft.RunID
 	has        map[storeKey]entry
-	generation uint64 // the table's generation at the latest comparison
-	complete   bool   // that comparison found nothing to offer
+	generation uint64 // the table's generation when offers last looked for entries that the peer lacks
+	complete   bool   // true if the peer lacked no entries at that generation
 	retryAt    time.Duration
 	retryDelay time.Duration
 }
@@ -152,7 +153,7 @@ func (t *table) receive(from storeKey, run raft.RunID, n Notice) (replies []Noti
 	}
 	if changed = e.compare(known) > 0; changed {
 		if key == t.self && wire.CompareProfiles(e.Profile, known.Profile) != 0 {
-			e.Revision, e.Profile = e.Revision+1, known.Profile // The entry is from an earlier run, whose record was lost.
+			e.Revision, e.Profile = e.Revision+1, known.Profile // Supersede this server's old profile, from a run whose record was lost.
 		}
 		t.put(e)
 	}

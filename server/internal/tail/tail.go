@@ -10,8 +10,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Budget is the memory limit that the tails of all replicas of a server share. While the limit is exceeded, each
-// replica evicts the blocks above its equal share. Unsaved blocks are never evicted.
+// Budget is the memory limit that the log caches (tails) of all replicas of a server share. While the limit is exceeded,
+// each replica evicts the blocks above its equal share. Unsaved blocks are never evicted.
 type Budget struct {
 	Max      int64
 	Bytes    atomic.Int64 // the size of all tails
@@ -27,7 +27,7 @@ func (b *Budget) Exceeded() bool { return b.Bytes.Load() > b.Max }
 // Tail caches a replica's most recent blocks, without gaps up to the end of the log. Replication and execution both
 // read from it. Unsaved entries are always in the tail, so any entry that it lacks can be read from the log.
 type Tail struct {
-	blocks []apply.ChainedBlock // the cached blocks start at head
+	blocks []apply.ChainedBlock // the cached blocks are blocks[head:]
 	head   int
 
 	Next     raft.Index // the index after the last log entry, even if the cache is empty
@@ -81,7 +81,7 @@ func (t *Tail) Append(b raft.Block) bool {
 	return true
 }
 
-// truncate removes all entries at or after the index from. It returns false if chain differs from the hash of the
+// truncate removes all entries at or after the given index. It returns false if chain differs from the hash of the
 // remaining log. If no cached block remains, truncate accepts chain unchecked.
 func (t *Tail) truncate(from raft.Index, chain uint64) bool {
 	for len(t.blocks) > t.head {
@@ -128,8 +128,8 @@ func (t *Tail) From(index raft.Index) []apply.ChainedBlock {
 	return nil
 }
 
-// Slice appends the blocks that hold the entries from index from up to, not including, index to, clipped at both ends.
-// It appends nothing and reports false when part of the range is not held.
+// Slice appends to dst the blocks that hold the entries [from, to), clipped to that range. If part of the range is not
+// cached, it appends nothing and returns false.
 func (t *Tail) Slice(dst []raft.Block, from, to raft.Index) ([]raft.Block, bool) {
 	k := t.find(from)
 	if k < 0 || to > t.Next {
@@ -179,8 +179,8 @@ func (t *Tail) evictFor(bytes int64) {
 // that are slightly behind. With a smaller value, a small program collects garbage so often that writes slow down.
 const bytesKept = 4 << 20
 
-// DropUnneeded drops saved blocks before the index needed, as long as bytesKept remain. If the tails of a server
-// hold more than that together, a tail keeps only its equal share.
+// DropUnneeded drops the oldest saved blocks that lie before the given index. It stops before this tail falls below its
+// equal share of bytesKept, or all tails of the server together fall below bytesKept.
 func (t *Tail) DropUnneeded(needed raft.Index) {
 	share := bytesKept / max(1, t.Budget.Replicas.Load())
 	for t.head < len(t.blocks) && t.Bytes >= share {
@@ -211,8 +211,8 @@ func (t *Tail) dropFront(before raft.Index) bool {
 	return true
 }
 
-// ReleaseMemory drops all saved blocks before the index needed. If none remain, it also frees the list of blocks, unless
-// that takes at most listBytesMax.
+// ReleaseMemory drops all saved blocks before the given index. If no blocks remain, it also frees the slice that held
+// them, if that slice takes more than listBytesMax.
 func (t *Tail) ReleaseMemory(needed raft.Index, listBytesMax uintptr) {
 	for t.head < len(t.blocks) {
 		if !t.dropFront(min(needed, t.SavedEnd)) {

@@ -18,20 +18,20 @@ import (
 	"github.com/oarlock/oarlock/transport"
 )
 
-// host is one store of one server. A new disk makes a new host.
+// host is a simulated server with one particular store. Replacing the disk creates a new host.
 type host struct {
 	world    *world
 	self     catalog.Store
 	zone     string
 	kinds    []string
-	founders []raft.Member // of the default group
+	founders []raft.Member // the initial members of the default group
 	store    *store
 	labels   map[raft.GroupID]statemachine.GroupInfo // what package shardhost stores with each group
 	process  *process                                // nil while the server is down
 	lost     bool                                    // the server never starts again
-	stumbles bool                                    // it crashes after its first answer in the default group
-	releases map[raft.GroupID]catalog.Release        // its latest confirmations
-	removed  bool                                    // the operator has begun to remove it from the cluster
+	stumbles bool                                    // the server crashes soon after it sends its first bootstrap response
+	releases map[raft.GroupID]catalog.Release        // the server's latest confirmation that it has erased its replica, by group
+	removed  bool                                    // the operator has begun to remove the server from the cluster
 }
 
 func (w *world) addHost(id raft.ServerID) *host {
@@ -48,7 +48,7 @@ func (w *world) addHost(id raft.ServerID) *host {
 	return h
 }
 
-// findHost returns the host with a store, or the newest host of a server if the store is zero. It may return nil.
+// findHost returns the host with the given server id and store, or nil. If store is zero, it returns that server's newest host.
 func (w *world) findHost(id raft.ServerID, store raft.StoreID) *host {
 	for _, h := range slices.Backward(w.hosts) {
 		if h.self.Server == id && (store.IsZero() || h.self.ID == store) {
@@ -100,9 +100,9 @@ type process struct {
 	stored    map[raft.GroupID]bool // see wire.PlacedReplica.Stored
 	saves     []save
 	writes    uint64 // counts the writes to the log
-	writing   uint64 // the number of the running one, or 0
+	writing   uint64 // the sequence number of the log write in progress, or 0
 	beating   bool
-	countdown int // the power fails at this effect from now; 0 for never
+	countdown int // calls of effect left until the power fails; 0 if no failure is scheduled
 
 	reconciler       *placement.Reconciler
 	catalog          *catalog.Machine
@@ -158,7 +158,7 @@ func (p *process) openStore() (err error) {
 
 func (p *process) after(d time.Duration, do func()) { p.world.schedule(d, p, do) }
 
-// riskCrash may let the power fail soon, in the middle of whatever the process does then.
+// riskCrash randomly decides whether to schedule a power cut during one of the process's next few actions.
 func (p *process) riskCrash() {
 	if p.countdown == 0 && p.world.misfortune(p.world.fragile) {
 		p.countdown = 1 + p.world.random.IntN(pick(p.world, 4, 20))
@@ -289,7 +289,7 @@ func (p *process) receive(m raft.Message) {
 // Status implements transport.Transport.
 func (*process) Status() transport.Status { return transport.Status{} }
 
-// FetchChunk implements transport.Transport. The step of the job that calls it has already taken its time.
+// FetchChunk implements transport.Transport. It returns immediately; the calling job step simulates the delay.
 func (p *process) FetchChunk(_ context.Context, from raft.Member, request transport.ChunkRequest) (transport.Chunk, error) {
 	meta, peer := request.Snapshot, p.world.findHost(from.ID, from.Store)
 	if peer.process == nil || p.world.isCut(peer, p.host, meta.Group) {

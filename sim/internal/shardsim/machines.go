@@ -12,13 +12,13 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// The kinds of shards. Some servers lack the first.
+// The kinds of shards. Some servers cannot run kindDurable.
 const (
 	kindDurable = "durable"
 	kindMemory  = "memory"
 )
 
-// listMachine keeps its commands, each of which is the number of a write.
+// listMachine is a state machine that appends each command to a list. A command is the number of a write.
 type listMachine struct {
 	process *process
 	group   raft.GroupID
@@ -107,7 +107,7 @@ func (m durableMachine) commit(index uint64, records map[string][]byte, changes 
 	m.process.store.machines[m.group] = &ownStorage{writes: slices.Clone(m.writes), index: index, records: records}
 }
 
-// catalogMachine shows the oracle each state of a catalog.
+// catalogMachine wraps the catalog's state machine, and passes its state to the oracle after each command.
 type catalogMachine struct {
 	*catalog.Machine
 	replica *replica
@@ -118,7 +118,7 @@ func (m catalogMachine) Apply(e statemachine.Entry) []byte {
 	result := m.Machine.Apply(e)
 	p := m.replica.process
 	p.world.oracle.catalogExecuted(m.replica, m.State())
-	if p.eager { // A real reconciler runs beside the state machine, and so may see any state of a batch.
+	if p.eager { // Reconcile in mid-batch, because a real reconciler runs concurrently and may see any state.
 		p.reconcile()
 	}
 	return result

@@ -15,8 +15,8 @@ import (
 
 const serversMax = 6
 
-// operator creates sets and changes the cluster. It makes one change of the default group at a time, and completes that
-// even after the faults have ended.
+// operator simulates an administrator who creates shard sets and changes the cluster. It makes one membership change of
+// the default group at a time, and completes a started change even after the faults have ended.
 type operator struct {
 	*world
 	lastID raft.ServerID
@@ -51,7 +51,7 @@ func (o *operator) upgrade(action server.UpgradeAction) {
 	o.call(o.leader(raft.DefaultGroup, nil), ignore, func(in *replicacore.Inputs, done server.Completion) { in.Upgrade(action, done) })
 }
 
-// startCatalog asks for a catalog until there is one. The requests overlap, and may reach deposed leaders.
+// startCatalog repeats the request to start a catalog until one is active. The requests overlap, and may reach deposed leaders.
 func (o *operator) startCatalog() {
 	if o.oracle.founder.IsZero() {
 		o.upgrade(wire.UpgradeStartCatalog)
@@ -75,7 +75,7 @@ func (o *operator) loseFounder() {
 	}
 }
 
-// request sends one of the commands of an operator to the catalog.
+// request sends a random admin command to the catalog.
 func (o *operator) request() {
 	w, state := o.world, o.oracle.state
 	if len(state.Servers) == 0 {
@@ -107,8 +107,8 @@ func (o *operator) request() {
 	w.command(nil, c, ignore)
 }
 
-// changeMind sometimes drains the server that a leader is about to add, which withdraws the wish for that server. It
-// returns the delay of the leader's step.
+// changeMind sometimes drains the server that a leader is about to add to a shard, so that the catalog no longer wants
+// that server there. It returns how long to delay the leader's step.
 func (o *operator) changeMind(leader *process, step placement.Step) time.Duration {
 	at := slices.IndexFunc(step.Change.Changes, func(c raft.Change) bool { return c.Kind == raft.ChangeAddVoter })
 	if at < 0 || step.Group <= catalog.Group || !o.restless || !o.misfortune(0.4) {
@@ -163,7 +163,7 @@ func (o *operator) changeCluster() {
 		}
 		h.stumbles = o.chance(0.4)
 		o.change(sawJoined, raft.Change{Kind: pick(o.world, raft.ChangeAddVoter, raft.ChangeAddLearner), Member: h.member()})
-	case n == 2 && o.removal(h) != nil && o.oracle.survivesLoss(h) && o.chance(0.4): // The server keeps running, with all its shards.
+	case n == 2 && o.removal(h) != nil && o.oracle.survivesLoss(h) && o.chance(0.4): // Remove the server without draining it. It keeps running, with all its shards.
 		h.removed = true
 		o.change(sawRemoved, o.removal(h)...)
 	case n == 2 && o.removal(h) != nil && !o.oracle.founder.IsZero():
@@ -174,7 +174,7 @@ func (o *operator) changeCluster() {
 	}
 }
 
-// removal returns the changes that remove a server and leave three voters, or nil if the cluster is too small.
+// removal returns the changes that remove a server and leave at least three voters, or nil if the cluster is too small.
 func (o *operator) removal(h *host) []raft.Change {
 	m, changes := o.members(), []raft.Change{{Kind: raft.ChangeRemove, Member: raft.Member{ID: h.self.Server}}}
 	switch {
@@ -186,7 +186,7 @@ func (o *operator) removal(h *host) []raft.Change {
 	return changes
 }
 
-// drainAndRemove removes a server when it holds nothing. The server keeps running.
+// drainAndRemove drains a server, and removes it from the cluster once it holds no shard. The server keeps running.
 func (o *operator) drainAndRemove(h *host, giveUpAt time.Duration) {
 	state := o.oracle.state
 	switch s := state.Server(h.self.Server); {
@@ -223,7 +223,7 @@ func (o *operator) lose(h *host) {
 	})
 }
 
-// change repeats a change of the default group until it is committed.
+// change retries a membership change of the default group until it is committed.
 func (o *operator) change(situation string, changes ...raft.Change) {
 	c := raft.MembershipChange{Changes: changes}
 	if m := o.members(); !m.Changing() && m.Holds(changes) {
@@ -237,7 +237,7 @@ func (o *operator) change(situation string, changes ...raft.Change) {
 	o.call(o.leader(raft.DefaultGroup, nil), again, func(in *replicacore.Inputs, done server.Completion) { in.ChangeMembership(c, done) })
 }
 
-// write writes to a shard that a server's copy of the catalog names.
+// write sends a write to a random shard, which it looks up in the given server's copy of the catalog.
 func (w *world) write(through *host) {
 	if through.process == nil || through.process.catalog == nil || len(through.process.Catalog().Sets) == 0 {
 		return

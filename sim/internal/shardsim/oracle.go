@@ -36,7 +36,7 @@ var (
 	checkRests        = check{215, "in the end, all groups serve and go quiet, and no server takes further steps"}
 )
 
-// The situations that runs must reach.
+// The situations that the simulation must exercise. Result.Seen counts them.
 const (
 	sawWrite          = "a write was acknowledged"
 	sawMove           = "a shard's members changed"
@@ -60,12 +60,12 @@ var Situations = []string{
 	sawJoined, sawReplaced, sawRemoved, sawReturn,
 }
 
-// history is what is known of one group.
+// history is the oracle's record of one group.
 type history struct {
 	founders  raft.Membership
 	leaders   map[raft.Term]*host
 	committed raft.MembershipAt
-	// proposed has the memberships that any log has had since the committed one.
+	// proposed holds the memberships, seen in any log, that are newer than the committed one.
 	proposed []raft.MembershipAt
 	members  map[raft.Index]raft.Membership // every membership that was seen as committed
 	writes   []int
@@ -89,10 +89,10 @@ type oracle struct {
 	world *world
 	// state is the newest state that any replica of the catalog has had.
 	state      *catalog.State
-	founder    raft.StoreID // of the catalog that is active or has executed a command
+	founder    raft.StoreID // the store that bootstrapped the catalog that is active or has executed a command
 	groups     map[raft.GroupID]*history
-	catalogs   map[raft.StoreID]*history // by founder
-	ids        map[raft.GroupID]bool     // all that the catalog has given out
+	catalogs   map[raft.StoreID]*history // each catalog's history, by the store that bootstrapped it
+	ids        map[raft.GroupID]bool     // all group ids that the catalog has assigned
 	names      map[string]raft.GroupID   // the latest set with each name
 	erasedOn   map[placed]bool           // the replica was erased, and has not been opened since
 	writes     []*write
@@ -183,8 +183,8 @@ func (o *oracle) bootstrapping(r *replica, birth *raft.Birth) {
 }
 
 func (o *oracle) observeMembers(r *replica, h *history, newest raft.MembershipAt) {
-	// Forget the erasure here too. It leaves no mark if nothing was committed, and the next start then opens the
-	// replica without a step.
+	// Mark the replica as no longer erased, as oracle.opened does. If nothing was committed, an erasure leaves no trace in
+	// the log, and the next start reopens the replica without a placement.Open step.
 	delete(o.erasedOn, placed{r.process.host, r.id})
 	if newest.Index > h.committed.Index && !slices.ContainsFunc(h.proposed, func(at raft.MembershipAt) bool {
 		return at.Membership.Equal(newest.Membership) && at.Index == newest.Index
@@ -324,8 +324,8 @@ func (o *oracle) erased(p *process, step placement.Step) {
 	}
 }
 
-// survivesLoss reports whether every group that matters keeps a majority without a store, whichever of its proposed
-// memberships is committed.
+// survivesLoss reports whether every group in use would keep a majority if the given host were lost, whichever of the
+// group's proposed memberships is committed.
 func (o *oracle) survivesLoss(lose *host) bool {
 	keepsMajority := func(voters []raft.Member) bool {
 		lost := 0

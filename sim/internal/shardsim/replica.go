@@ -22,7 +22,7 @@ type replica struct {
 	scheduled bool
 	alarmAt   time.Duration // 0 if no timer is set
 	queues    [5][]replicacore.Job
-	jobs      int // those that have not been returned
+	jobs      int // the number of jobs that have started and not yet been returned to the replica
 	closing   bool
 
 	leads    bool
@@ -212,7 +212,8 @@ func (w *world) call(r *replica, done completion, queue func(*replicacore.Inputs
 	w.after(stepTimeout, func() { end(nil, server.ErrUnknown) })
 }
 
-// leader returns a replica that believes that it leads a group, or nil. If from is not nil, it must reach that replica.
+// leader returns a replica that reports itself as the group's leader, or nil. If from is not nil, only replicas reachable
+// from that host count.
 func (w *world) leader(id raft.GroupID, from *host) *replica {
 	var leaders []*replica
 	for _, h := range w.hosts {
@@ -226,7 +227,7 @@ func (w *world) leader(id raft.GroupID, from *host) *replica {
 	return pick(w, leaders...)
 }
 
-// propose sends a command to a leader. No caller reaches an abandoned catalog that a removed founder still runs.
+// propose sends a command to a leader. It never uses an abandoned catalog that is still running on a removed server.
 func (w *world) propose(id raft.GroupID, from *host, command []byte, done completion) {
 	r := w.leader(id, from)
 	if id == catalog.Group && r != nil && r.process.removed && r.core.Placed().Founder != w.oracle.founder {
@@ -237,7 +238,7 @@ func (w *world) propose(id raft.GroupID, from *host, command []byte, done comple
 	})
 }
 
-// command sends a command to the catalog. It may arrive late, also after its sender has crashed, and twice.
+// command sends a command to the catalog. The command may arrive twice or late, even after its sender has crashed.
 func (w *world) command(from *host, c catalog.Command, done completion) {
 	encoded := catalog.Encode(c)
 	w.after(w.lateness(), func() { w.propose(catalog.Group, from, encoded, done) })

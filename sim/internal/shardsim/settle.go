@@ -52,8 +52,8 @@ func (w *world) settle() {
 	}
 }
 
-// checkReturnToOtherMembers stops a member of an idle shard, and moves the other two away. The member must catch up when
-// it returns, although it knows nobody whom it could call.
+// checkReturnToOtherMembers stops one member of an idle shard, and replaces the other two. The stopped member must catch
+// up when it restarts, although it knows neither of the new members.
 func (w *world) checkReturnToOtherMembers() {
 	state := w.oracle.state
 	at := slices.IndexFunc(state.Groups, func(r *catalog.Record) bool { return r.Phase == catalog.Active && len(r.Members) == 3 })
@@ -69,7 +69,7 @@ func (w *world) checkReturnToOtherMembers() {
 	}
 	absent, paused := w.findHost(before.Members[0].Server, before.Members[0].ID), true
 	record := func() *catalog.Record { return w.oracle.state.Record(before.ID) }
-	// repeatUntil sends a command until it has had its effect. The catalog may lose one during an election.
+	// repeatUntil sends a command until it has had its effect. The catalog may lose a command during an election.
 	repeatUntil := func(c catalog.Command, done func() bool) {
 		w.waitFor(checkSettles, func() string {
 			if done() {
@@ -97,7 +97,7 @@ func (w *world) checkReturnToOtherMembers() {
 	})
 }
 
-// waitFor runs until problem returns "".
+// waitFor runs the simulation until problem returns "". After settleTimeout, it fails check c.
 func (w *world) waitFor(c check, problem func() string) {
 	for end := w.now + settleTimeout; !w.failed(); w.runFor(timeout) {
 		text := problem()
@@ -232,8 +232,8 @@ func (w *world) checkSpread() {
 	}
 }
 
-// checkLeftovers looks at a store as the next start would find it after a power cut. Of a group that has moved away, it
-// may keep the position and the entries that it did not know to be committed.
+// checkLeftovers restarts a host after a power cut, and checks that it has no data of groups that have moved away. Only
+// their log positions, and entries not known to be committed, may remain.
 func (w *world) checkLeftovers(h *host) {
 	h.crash(0)
 	h.start()

@@ -90,7 +90,7 @@ func (p *process) perform(step placement.Step, done completion) {
 		} else if err := r.core.CheckAbsent(step.At); err != nil && step.Action == placement.Erase {
 			w.saw(sawErasureRefused)
 			done(nil, err)
-		} else { // The replica runs for a moment after the check.
+		} else { // Let the replica run briefly between the check and the erasure.
 			p.after(w.upTo(pick(w, w.delay, 30*w.delay)), func() { r.close(func() { done(nil, p.erase(step)) }) })
 		}
 	case placement.Propose:

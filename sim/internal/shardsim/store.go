@@ -12,16 +12,17 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// store is what outlives a server's processes. It implements persistentlog.FS.
+// store holds a server's data that survives restarts. It implements persistentlog.FS.
 type store struct {
 	log      *memlog.Log
 	dirs     map[string]*dir
 	machines map[raft.GroupID]*ownStorage
-	// changing is called before each change, and may cut the power. The dead process then goes on with the old store.
+	// changing is called before each change, and may cut the power. The crashed process then finishes its current call on
+	// the old store, which is discarded.
 	changing func()
 }
 
-// dir is a directory. It is durable at once, but its entries are not.
+// dir is a simulated directory. Its creation is durable at once, but its entries are durable only after SyncDir.
 type dir struct{ files, durable map[string]*file }
 
 // file implements persistentlog.File.

@@ -55,15 +55,15 @@ type Result struct {
 
 // shape holds the settings that a seed chooses for a whole run.
 type shape struct {
-	trouble  time.Duration // the length of the first phase
-	delay    time.Duration // the usual maximum for a message or a job
+	trouble  time.Duration // the length of the phase in which faults are injected
+	delay    time.Duration // the usual maximum delay of a message or a job
 	late     float64       // the chance that a step or a command is late
 	fragile  float64       // the chance that a step or a start is followed by a crash
 	zones    int
 	slots    int
 	logBytes int64
 	manual   bool // an operator must finalize the default group
-	restless bool // the operator mostly moves replicas, and changes its mind
+	restless bool // the operator mostly moves replicas, and often reverses moves in progress
 }
 
 type world struct {
@@ -109,7 +109,7 @@ func Run(seed uint64, trace io.Writer) (result *Result) {
 type event struct {
 	at      time.Duration
 	number  uint64   // orders events with the same time
-	process *process // if it is not nil, the event ends with it
+	process *process // if not nil, the event is dropped when this process has ended
 	do      func()
 }
 
@@ -193,7 +193,7 @@ func (w *world) misfortune(p float64) bool { return !w.calm && p > 0 && w.chance
 
 func (w *world) upTo(d time.Duration) time.Duration { return time.Duration(w.random.Int64N(int64(d))) }
 
-// lateness returns the delay of a step or a command.
+// lateness returns a random delay for a placement step or a catalog command.
 func (w *world) lateness() time.Duration {
 	if w.misfortune(w.late) {
 		return w.upTo(lateMax)

@@ -44,7 +44,7 @@ func AppendUint(b []byte, v uint64) []byte {
 	return binary.BigEndian.AppendUint64(append(b, 0xcf), v)
 }
 
-// AppendBinHeader appends the MessagePack header of n bytes.
+// AppendBinHeader appends the header of a MessagePack bin value of length n.
 func AppendBinHeader(b []byte, n int) []byte {
 	switch {
 	case n < 1<<8:

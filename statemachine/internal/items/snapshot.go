@@ -46,7 +46,7 @@ func WriteSnapshot(w io.Writer, count int, all iter.Seq[Item]) (int64, error) {
 	for it := range all {
 		buf = AppendBinHeader(append(buf[:0], 0x93), len(it.Key))
 		buf = AppendBinHeader(append(buf, it.Key...), len(it.Value))
-		buf = AppendUint(append(buf, it.Value...), uint64(it.Due)) // a copy, because some files modify what they write
+		buf = AppendUint(append(buf, it.Value...), uint64(it.Due)) // Copy the value, because some writers modify the buffer that they are given.
 		if _, err := out.Write(buf); err != nil {
 			break
 		}
@@ -85,8 +85,8 @@ func (s *checksumWriter) Write(b []byte) (int, error) {
 // Limits are the largest key and value that ReadSnapshot accepts.
 type Limits struct{ KeyBytesMax, ValueBytesMax uint64 }
 
-// ReadSnapshot passes each item to add, which must copy what it keeps. The items are valid only if the result is nil.
-// An error is that of add, wraps the reader's error, or matches ErrBadSnapshot.
+// ReadSnapshot passes each item to add, which must copy any bytes that it keeps. Discard the items if ReadSnapshot fails.
+// It then returns add's error, a wrapped read error, or an error that matches ErrBadSnapshot.
 func ReadSnapshot(stream io.Reader, limits Limits, add func(Item) error) error {
 	s := &snapshotReader{in: bufio.NewReaderSize(stream, bufferBytes)}
 	head := s.readBytes(12)

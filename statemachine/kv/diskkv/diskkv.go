@@ -9,7 +9,7 @@ import (
 	"github.com/oarlock/oarlock/statemachine/pebblestate"
 )
 
-// Machine is the key-value store on disk. Close it after its node.
+// Machine is the key-value store on disk. Close the node that uses it before you close the Machine.
 type Machine struct {
 	*pebblestate.Machine
 }

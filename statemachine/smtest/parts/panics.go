@@ -21,8 +21,8 @@ func PanicText(p any) string {
 	return fmt.Sprint(p)
 }
 
-// PanicEffect returns what a panic in the named call does on a server: it fails a query or an admission, and otherwise
-// has the effect stop.
+// PanicEffect describes, for an error message, what a panic in the named call would do on a server. It returns "fail the
+// call" for Query and Admit, and the text in stop for all other calls.
 func PanicEffect(call, stop string) string {
 	if strings.HasPrefix(call, "Query") || strings.HasPrefix(call, "Admit") {
 		return "fail the call"
@@ -54,7 +54,7 @@ func panicLocation() string {
 			if place != "" {
 				return place
 			}
-			place = formatFrame(f) // The state machine belongs to the suite's own tests.
+			place = formatFrame(f) // The panic is in smtest or sim itself, such as in a machine of their tests.
 		case standard != "" && strings.HasPrefix(f.File, standard):
 			if place == "" {
 				place = formatFrame(f)

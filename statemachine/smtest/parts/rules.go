@@ -26,7 +26,7 @@ func Schema(machine statemachine.StateMachine) []string {
 	return nil
 }
 
-// Admitter returns the admission check of a state machine, or nil if it has none. Like a server, it also knows the
+// Admitter returns the admission check of a state machine, or nil if it has none. Like a server, it also supports the
 // batched form that the C library uses.
 func Admitter(machine statemachine.StateMachine) func(command []byte) error {
 	batches, ok := machine.(interface {
@@ -46,7 +46,8 @@ func Admitter(machine statemachine.StateMachine) func(command []byte) error {
 	return nil
 }
 
-// CheckSuccessor returns an error unless a group can go from the previous program to the next in a rolling upgrade.
+// CheckSuccessor returns an error if a rolling upgrade from previous to next is impossible, because next does not
+// implement the highest version of previous.
 func CheckSuccessor(previous, next statemachine.StateMachine) error {
 	_, active, _ := Versions(previous)
 	if lowest, highest, _ := Versions(next); active < lowest || active > highest {

@@ -16,9 +16,9 @@ import (
 type Options struct {
 	Keys    int    // write at least this many keys; must be positive
 	Writers int    // the number of concurrent writers; must be positive
-	Shards  int    // the number of shards of the demo Shards
+	Shards  int    // the number of shards that the Shards demo creates
 	Dir     string // the directory for the servers' data; empty means a new temporary one
-	Keep    bool   // keep a temporary directory
+	Keep    bool   // do not delete the temporary directory at the end
 	Strict  bool   // fail if writes pause for too long; only Grow and Restart measure pauses
 	Output  *os.File
 	// Format formats the stores of all members.

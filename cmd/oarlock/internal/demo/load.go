@@ -16,8 +16,8 @@ import (
 // Load runs writers that put unique keys, and records which writes were acknowledged.
 type Load struct {
 	client      *client.Client // used by Probe and ReadBack
-	shards      *client.Shards // if set, it has the keys
-	pause       time.Duration  // between two writes of a writer
+	shards      *client.Shards // if not nil, the keys are written to this shard set
+	pause       time.Duration  // how long each writer sleeps between two writes
 	view        *view
 	pauses      *pauseTracker // nil if pauses are not measured
 	suspendLock sync.RWMutex  // each write holds the read lock; suspend takes the write lock
@@ -95,8 +95,8 @@ func (l *Load) suspend() (resume func()) {
 	return l.suspendLock.Unlock
 }
 
-// write creates one new key, and records whether the write was acknowledged. It appends, so that the value shows a
-// second execution.
+// write creates one new key, and records whether the write was acknowledged. It uses Append, so that a write executed
+// twice leaves a doubled value.
 func (l *Load) write(ctx context.Context, c *client.Client) {
 	n, began := l.lastKey.Add(1), time.Now()
 	result, err := l.clientFor(c, n).Propose(ctx, kv.Append(demoKey(n), demoValue(n)))
@@ -155,7 +155,7 @@ func (l *Load) WaitFor(ctx context.Context, keys int) error {
 // Written returns the number of acknowledged keys.
 func (l *Load) Written() int { return int(l.acked.Load()) }
 
-// Probe writes one key, and returns the time from since to its acknowledgement.
+// Probe writes one key, and returns time.Since(since) as of the write's acknowledgement.
 func (l *Load) Probe(ctx context.Context, since time.Time) (time.Duration, error) {
 	n := l.lastKey.Add(1)
 	if _, err := l.client.Propose(ctx, kv.Put(demoKey(n), demoValue(n))); err != nil {

@@ -244,8 +244,8 @@ func (d *demo) stopMeasurement() (err error) {
 	return err
 }
 
-// settleKeys is the number of keys that must be written after a step, so that a pause caused by the step is counted for
-// it.
+// settleKeys is the number of keys that must be written after a step, so that a pause caused by the step is attributed to
+// that step.
 const settleKeys = 100
 
 // finishStep lets some more writes succeed, and prints the longest pause of the current step.

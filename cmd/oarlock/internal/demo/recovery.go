@@ -17,7 +17,8 @@ import (
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
-// Recover deletes two of three disks. It then restores one cluster from the third disk, and one from a backup.
+// Recover deletes the data of two of three servers. It then restores one new cluster from the third server's data, and
+// another from a backup.
 func Recover(ctx context.Context, o Options) error {
 	return run(ctx, o, demoTimeout, (*demo).recoverCluster)
 }
@@ -69,8 +70,8 @@ func (d *demo) recoverCluster(ctx context.Context) error {
 type restoration struct {
 	file         string
 	until        raft.Index           // the last entry to restore; 0 means all
-	port         int                  // the position of its port among the demo's ports, starting at 1
-	description  string               // a description of keys, for display
+	port         int                  // which of the demo's ports the new server uses, counting from 1
+	description  string               // describes the expected keys, for display
 	keys         []int64              // the keys that the restored state must contain
 	whileRunning func(*cluster) error // if not nil, is called while the new cluster runs
 }

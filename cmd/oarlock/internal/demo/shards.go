@@ -17,9 +17,10 @@ import (
 const (
 	demoSet      = "demo"
 	demoReplicas = 3
-	// demoShardsTimeout replaces demoTimeout. A normal run takes about a minute.
+	// demoShardsTimeout limits the Shards demo, in place of demoTimeout. A normal run takes about a minute.
 	demoShardsTimeout = 5 * time.Minute
-	// demoWritePause lies between two writes of a writer, because five servers may have to share two cores.
+	// demoWritePause is how long a writer sleeps between writes. It limits the load, because five servers may have to share
+	// two cores.
 	demoWritePause = 10 * time.Millisecond
 )
 
@@ -34,7 +35,7 @@ func Shards(ctx context.Context, o Options) error {
 type shardsDemo struct {
 	*demo
 	count   int
-	shares  []serverShare // after the latest step
+	shares  []serverShare // each server's shard counts after the latest step
 	slowest time.Duration // the slowest write of all steps
 }
 
@@ -86,7 +87,7 @@ func (d *shardsDemo) createSet(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	d.load = &Load{client: d.cluster.client, shards: set, pause: demoWritePause, view: &view{}} // Give it a silent view: showShares prints the count.
+	d.load = &Load{client: d.cluster.client, shards: set, pause: demoWritePause, view: &view{}} // The view is silent, because showShares prints the key count.
 	d.load.start(ctx, []*client.Client{d.cluster.client}, d.options.Writers)
 	return nil
 }

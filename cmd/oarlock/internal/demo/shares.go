@@ -15,13 +15,15 @@ import (
 
 const (
 	demoUnevenMax = 0.1
-	// demoLeadersWait is how long leaders may need to return, if a stall of the machine has caused elections.
+	// demoLeadersWait is how long to wait for the leaders to be balanced again, in case a stall of the machine has caused
+	// elections.
 	demoLeadersWait = time.Minute
 	sharesTimeout   = 2 * time.Second
 	shareBarWidth   = 48
 )
 
-// serverShare counts the shards that a server itself reports, so the counts do not depend on the catalog.
+// serverShare holds the number of shards that a server hosts and leads. The counts come from the server itself, not from
+// the catalog.
 type serverShare struct {
 	server            raft.ServerID
 	replicas, leaders int
@@ -48,7 +50,7 @@ func (c *cluster) countShares(ctx context.Context, servers []raft.ServerID) []se
 	return shares
 }
 
-// bar draws the shards that the server leads, and then those in which it follows.
+// bar returns a line of a bar chart: the shards that the server leads, followed by its other replicas.
 func (s serverShare) bar(shards int) string {
 	if s.down {
 		return fmt.Sprintf("server %d   not running", s.server)
@@ -60,7 +62,7 @@ func (s serverShare) bar(shards int) string {
 }
 
 // unevenness returns the largest deviation of any server from an even share, as a fraction of that share. An even share
-// need not be a whole number, so both of its neighbours count as even.
+// need not be a whole number, so rounding it up or down counts as no deviation.
 func unevenness(shares []serverShare, shards int) (replicas, leaders float64) {
 	deviation := func(n, total int) float64 {
 		even := float64(total) / float64(len(shares))
@@ -72,7 +74,7 @@ func unevenness(shares []serverShare, shards int) (replicas, leaders float64) {
 	return replicas, leaders
 }
 
-// checkShares prints each server's share, and fails unless they are even.
+// checkShares prints each server's replica and leader counts, and fails unless they are balanced.
 func (d *shardsDemo) checkShares(ctx context.Context) error {
 	var servers []raft.ServerID
 	for _, p := range d.cluster.processes {

@@ -18,7 +18,7 @@ type view struct {
 	tty             bool
 	began           time.Time
 	progressDrawnAt time.Time
-	progressLines   int // the cursor is at the end of that many lines, which the next print erases
+	progressLines   int // the number of progress lines on the screen; the next print erases them
 }
 
 func newView(f *os.File) *view {

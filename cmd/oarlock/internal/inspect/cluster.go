@@ -19,16 +19,16 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Cluster is the way to the servers of a configuration.
+// Cluster holds what is needed to connect to the servers of a configuration.
 type Cluster struct {
 	Config *config.Config
 	Dialer remote.Dialer
-	// StartAdvice returns how to start the servers that do not answer, for error messages.
+	// StartAdvice returns advice on how to start the servers that do not answer, for error messages.
 	StartAdvice func() string
 }
 
-// TargetArgs returns the arguments with which a suggested command works on a group. chosen reports whether the user has
-// named that group.
+// TargetArgs returns the command-line arguments that select this cluster and a group, for use in suggested commands.
+// chosen reports whether the user has named that group.
 func (c Cluster) TargetArgs(group raft.GroupID, chosen bool) string {
 	if !chosen && group == raft.DefaultGroup {
 		return c.Config.Path()
@@ -79,7 +79,7 @@ type memberSurvey struct {
 	members map[raft.ServerID]string
 }
 
-// newMemberSurvey prepares to ask the members at the addresses for one group, or for all groups if group is 0.
+// newMemberSurvey prepares a status request to the given members. It covers one group, or all groups if group is 0.
 func (c Cluster) newMemberSurvey(addresses map[raft.ServerID]string, group raft.GroupID, timeout time.Duration) *memberSurvey {
 	s := &memberSurvey{members: addresses}
 	s.Question, s.Addresses = c.question(group, timeout), slices.Sorted(maps.Values(addresses))
@@ -112,8 +112,8 @@ func (c Cluster) AskEach(addresses map[raft.ServerID]string, group raft.GroupID,
 	return c.newMemberSurvey(addresses, group, timeout).each
 }
 
-// askAllMembers asks all members in the configuration file for one group, or for all groups if group is 0. The answers
-// are sorted by server id.
+// askAllMembers asks all members in the configuration file for the status of one group, or of all groups if group is 0.
+// The answers are sorted by server id.
 func (c Cluster) askAllMembers(group raft.GroupID, timeout time.Duration) []Answer {
 	return sortAnswers(slices.Collect(c.AskEach(c.Config.ClientAddresses(), group, timeout)))
 }

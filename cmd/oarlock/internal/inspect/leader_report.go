@@ -18,8 +18,8 @@ type LeaderReport struct {
 	Members raft.MembershipAt
 	Status  client.Status
 	Group   client.GroupStatus
-	// recentSilence is the time from the since argument of AskLeader to the report. A member that has been silent for
-	// longer has not answered the leader after that moment.
+	// recentSilence is the time between AskLeader's since argument and this report. A member that has been silent for
+	// longer counts as unreachable.
 	recentSilence time.Duration
 }
 
@@ -50,8 +50,8 @@ func (c Cluster) queryLeader(ctx context.Context, group raft.GroupID, address st
 	ctx, cancel := context.WithTimeout(ctx, c.Config.Timing.ElectionTimeoutMax+StatusTimeout)
 	defer cancel()
 	for began := time.Now(); ; remote.Sleep(ctx, c.Config.Timing.HeartbeatInterval/2) {
-		// The status reflects the leader's last turn. The Members request forces a new turn, so the status that follows
-		// is newer than asked.
+		// Request the members before the status. The status reflects the leader's last turn, and Members forces a new turn,
+		// so the status is newer than the time recorded here.
 		asked := time.Now()
 		if at.Members, err = cl.Members(ctx); err != nil {
 			return at, err
@@ -103,7 +103,7 @@ func (at *LeaderReport) DescribeMember(m raft.Member) string {
 		return fmt.Sprintf("unreachable for %v", units.RoundDuration(p.Silent))
 	case p.State == raft.ProgressSnapshot.String():
 		return "receives a snapshot"
-	case p.Match == 0: // The indexes of a restored group do not begin at 1, so the distance would mean nothing.
+	case p.Match == 0: // Show no lag: it would be meaningless in a restored group, whose log does not begin at 1.
 		return "follows, has not acknowledged an entry yet"
 	case behind > 0:
 		return fmt.Sprintf("follows, %d entries behind", behind)

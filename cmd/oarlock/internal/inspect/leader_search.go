@@ -20,9 +20,10 @@ import (
 type LeaderSearch struct {
 	Group   raft.GroupID
 	Answers []Answer
-	Leader  *Answer // nil if none was found
-	// Strays are the servers that run another history than the cluster. They are not in Answers. If it is unclear which
-	// history is the cluster's, all servers with a history are strays, and conflict says so.
+	Leader  *Answer // the leader's answer; nil if no leader was found
+	// Strays are the servers that were bootstrapped or restored separately, and so have a different history than the
+	// cluster. They are not in Answers. If the cluster's history cannot be determined, Strays lists all servers that have a
+	// history, and the conflict field holds the error.
 	Strays   []raft.ServerID
 	conflict error
 }
@@ -36,8 +37,8 @@ func (o *LeaderSearch) collectAnswers(c Cluster, addresses map[raft.ServerID]str
 	for a := range survey.each {
 		o.Answers = append(o.Answers, a)
 		delete(pending, a.ID)
-		// Do not wait for the members of a leader that has most of the servers and reports no problem, because one of them
-		// may hang. Assume that they have the leader's history.
+		// If a leader reports no problem and its membership covers most of the servers, stop waiting for its members, because
+		// one of them may hang. Assume that they have the leader's history.
 		g, _ := a.Group(o.Group)
 		if members := g.Membership.Membership.Members(); a.isLeader(o.Group) && len(members) > len(addresses)/2 &&
 			g.Refusal == "" && len(a.Status.Troubles) == 0 {
@@ -75,14 +76,14 @@ func (o *LeaderSearch) dropStrays(histories map[raft.ServerID]string) {
 	o.Answers = slices.DeleteFunc(o.Answers, func(a Answer) bool { return slices.Contains(o.Strays, a.ID) })
 }
 
-// SearchLeader asks the members in the configuration file. If none of them is leader, it also asks the members that
-// they know but the file does not list.
+// SearchLeader looks for a group's leader among the members in the configuration file. If none of them is leader, it also
+// asks any unlisted members that they report.
 func (c Cluster) SearchLeader(group raft.GroupID) *LeaderSearch {
 	o := &LeaderSearch{Group: group}
 	o.collectAnswers(c, c.Config.ClientAddresses())
 	others := make(map[raft.ServerID]string)
 	known, _ := o.MostCurrent()
-	if o.Leader == nil && known == nil && group > wire.CatalogGroup { // A shard may have moved to servers that the file lacks.
+	if o.Leader == nil && known == nil && group > wire.CatalogGroup { // Try the default group's members: the shard may have moved to unlisted servers.
 		known, _ = c.SearchLeader(raft.DefaultGroup).MostCurrent()
 		group = raft.DefaultGroup
 	}
@@ -140,7 +141,8 @@ func (o *LeaderSearch) refusesAll() bool {
 	return o.Refusal() != nil && !slices.ContainsFunc(o.Answers, func(a Answer) bool { return a.Err == nil })
 }
 
-// IsHopeless reports whether a repeated search would fail too, because the servers conflict or refuse this client.
+// IsHopeless reports whether a repeated search would fail too, because the servers have conflicting histories or refuse
+// this client.
 func (o *LeaderSearch) IsHopeless() bool { return o.conflict != nil || o.refusesAll() }
 
 // refusesClient reports whether err means that a running server denies a request, or rejects the client's certificate.
@@ -197,8 +199,8 @@ func (o *LeaderSearch) explainNoLeader(c Cluster) error {
 	return newError("a majority is available, so an election may be under way")
 }
 
-// AvailableVoters returns the voters that can take part in an election, and the total number of voters. It uses the
-// membership in the answer current.
+// AvailableVoters returns the voters that can take part in an election, and the total number of voters. The argument
+// supplies the membership.
 func (o *LeaderSearch) AvailableVoters(current *Answer) (alive []raft.ServerID, voters int) {
 	g, _ := current.Group(o.Group)
 	for _, v := range g.Membership.Membership.Voters {
@@ -227,7 +229,8 @@ func (c Cluster) FindLeader(ctx context.Context, group raft.GroupID, waitMax tim
 	}
 }
 
-// ExplainTimeout adds to a timeout error that there is no leader, if that is the case.
+// ExplainTimeout checks whether a timeout error coincides with the group having no leader, and if so adds an explanation
+// to the error.
 func (c Cluster) ExplainTimeout(group raft.GroupID, err error) error {
 	var noLeader *noLeaderError
 	if err == nil || !errors.Is(err, context.DeadlineExceeded) || errors.As(err, &noLeader) {
@@ -258,7 +261,8 @@ func (o *LeaderSearch) DescribeMember(m raft.Member) string {
 	return "not asked"
 }
 
-// SearchLeaderOtherThan leaves out a new server, because with a history of its own it reports itself as leader.
+// SearchLeaderOtherThan looks for the leader among all configured servers except id. This excludes a joining server,
+// which would report itself as leader if it was bootstrapped separately.
 func (c Cluster) SearchLeaderOtherThan(group raft.GroupID, id raft.ServerID) *LeaderSearch {
 	addresses := c.Config.ClientAddresses()
 	delete(addresses, id)

@@ -16,16 +16,16 @@ import (
 
 // Observation is the state of the whole cluster.
 type Observation struct {
-	Listed    []Answer // the servers in the configuration file, without the catalog and the shards
-	All       []Answer // the same, and the other members that were asked
+	Listed    []Answer // answers of the configured servers, excluding the catalog and the shards
+	All       []Answer // Listed, plus the answers of any unlisted members that were asked
 	Conflicts map[ReplicaKey][]string
 
-	Shards       *Shards  // nil without a catalog
-	ShardAnswers []Answer // all members, with all groups
+	Shards       *Shards  // the status of the shards; nil if the cluster has no catalog
+	ShardAnswers []Answer // answers of all members, including the catalog and the shards
 }
 
-// Observe asks for one group, or for all groups if group is 0. It asks the members that the configuration file lacks if
-// unlisted is set, or if they may have shards.
+// Observe asks the configured servers for the status of one group, or of all groups if group is 0. If unlisted is true or
+// the cluster may have shards, it also asks the members that the configuration file does not list.
 func (c Cluster) Observe(group raft.GroupID, timeout time.Duration, unlisted bool) Observation {
 	o := c.observeOnce(group, timeout)
 	if len(o.Conflicts) > 0 {
@@ -62,8 +62,8 @@ func (c Cluster) observeOnce(group raft.GroupID, timeout time.Duration) (o Obser
 	return o
 }
 
-// Failure returns the most important reason why a cluster that has answered does not work, or nil. group is the argument
-// of Observe.
+// Failure returns the most serious problem in o that keeps the cluster from working, or nil. It assumes that some server
+// has answered. group is the value that was passed to Observe.
 func (c Cluster) Failure(o Observation, group raft.GroupID) error {
 	groups, leaderless := LeaderlessGroups(o.Listed)
 	onlyDefault := slices.Equal(groups, []raft.GroupID{raft.DefaultGroup}) && o.Shards == nil
@@ -84,11 +84,12 @@ func (c Cluster) Failure(o Observation, group raft.GroupID) error {
 	return o.Shards.check()
 }
 
-// showsCatalog reports whether the cluster has a catalog. With starting, one that is still being created counts too.
+// showsCatalog reports whether the cluster has a catalog. If starting is true, a catalog that is still being created counts too.
 func showsCatalog(answers []Answer, starting bool) bool {
 	return slices.ContainsFunc(answers, func(a Answer) bool {
 		first, _ := a.Group(raft.DefaultGroup)
-		// Also look at the catalog's own group, because a default group that is restoring or has stopped may not show its mark.
+		// Also look at the catalog's own group, because a default group that is restoring or has stopped may not report
+		// Upgrade.Catalog.
 		if own, _ := a.Group(catalog.Group); slices.Contains(own.Applications, catalog.Application) {
 			return starting || first.Upgrade.Catalog || a.Status.Groups[len(a.Status.Groups)-1].Group > catalog.Group
 		}

@@ -20,22 +20,22 @@ import (
 // Readiness decides whether servers are ready, so that the next server can be restarted.
 type Readiness struct {
 	Cluster
-	// Client lists the groups. If it has chosen a group, only that group is checked.
+	// Client is used to list the groups. If its Options.Group is set, only that group is checked.
 	Client *client.Client
-	// Servers must be ready in every group of which they are members. If it is empty, all members must be.
+	// Servers lists the servers that must be ready in all their groups. An empty list means all members.
 	Servers []raft.ServerID
-	// Timeout is the time that the caller has given to Wait. It limits the requests that take no context.
+	// Timeout is the caller's time limit for Wait. It limits the requests that take no context.
 	Timeout time.Duration
-	// Waiting receives each new reason, once Wait has taken a while.
+	// Waiting is called with each new reason why the servers are not ready, once Wait has run for waitQuietTime.
 	Waiting func(reason error)
 }
 
 // notReadyError says why a server is not ready yet.
 type notReadyError struct {
 	server    raft.ServerID // 0 if the reason concerns the whole cluster
-	group     string        // empty if the message need not name the group
+	group     string        // the group's name; empty if the message need not include it
 	reason    string
-	detail    string // may change between checks; a change alone is not printed again
+	detail    string // appended to reason; if only detail changes, Wait does not report it again
 	permanent bool   // waiting does not help
 }
 
@@ -114,7 +114,7 @@ func (r Readiness) checkAllGroups(ctx context.Context) ([]ReadyMember, *notReady
 	}
 	nameGroups := !slices.Equal(groups, []raft.GroupID{raft.DefaultGroup})
 	results, reasons := make([][]ReadyMember, len(groups)), make([]*notReadyError, len(groups))
-	var failed atomic.Bool // Stop at the first reason, because each further group could take an election timeout.
+	var failed atomic.Bool // Stop at the first group that is not ready: each further one could take an election timeout.
 	var proven map[raft.GroupID][]ReadyMember
 	if len(groups) > health.GroupsListedMax || shards != nil {
 		proven = r.readyByStatus(ctx, required)
@@ -174,7 +174,7 @@ func (r Readiness) groupsToCheck(ctx context.Context) ([]raft.GroupID, *notReady
 	if err == nil && len(groups) > 0 {
 		return groups, nil
 	}
-	// Search for a leader, because that error names the servers that do not answer.
+	// Listing the groups failed. Search for a leader to get a better error, which names the unreachable servers.
 	if _, search, noLeader := r.AskLeader(ctx, raft.DefaultGroup, 0, time.Time{}); noLeader != nil {
 		return nil, &notReadyError{reason: noLeader.Error(), permanent: search.refusesAll()}
 	}

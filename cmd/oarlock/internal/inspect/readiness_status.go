@@ -16,7 +16,7 @@ const manyGroupsStatusTimeout = 20 * time.Second
 // requiredServers returns the servers that must be ready in a group, or nil if all its members must be.
 type requiredServers func(raft.GroupID) []raft.ServerID
 
-// replicaStates has the replicas of the servers that answer and are not stopping, by store.
+// replicaStates holds the status of each replica, by store and group. It omits servers that did not answer or are stopping.
 type replicaStates map[raft.StoreID]map[raft.GroupID]*client.GroupStatus
 
 func indexReplicas(answers []Answer) replicaStates {
@@ -33,8 +33,8 @@ func indexReplicas(answers []Answer) replicaStates {
 	return states
 }
 
-// readyByStatus judges all groups from two statuses of each server, because asking each group's leader takes about ten
-// connections and wakes the group. It returns the groups that are certainly ready. The others need checkGroup.
+// readyByStatus checks all groups with just two status requests per server, because asking each group's leader takes
+// about ten connections and wakes the group. It returns the groups that are certainly ready. The others need checkGroup.
 func (r Readiness) readyByStatus(ctx context.Context, required requiredServers) map[raft.GroupID][]ReadyMember {
 	timeout := min(manyGroupsStatusTimeout, r.Timeout)
 	earlier := indexReplicas(r.askAllMembers(0, timeout))
@@ -79,7 +79,8 @@ func judgeReady(earlier, later replicaStates, required requiredServers, silenceM
 	return ready
 }
 
-// isSteadyLeader reports whether a replica was the leader of the same term at both times, and is changing no members now.
+// isSteadyLeader reports whether a replica was the leader of the same term at both times, and has no membership change in
+// progress.
 func isSteadyLeader(then, now *client.GroupStatus) bool {
 	return then.Role == raft.RoleLeader.String() && now != nil && now.Role == then.Role && now.Term == then.Term &&
 		!now.Membership.Membership.Changing() && now.Membership.Index <= now.Commit

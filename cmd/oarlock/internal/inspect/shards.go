@@ -17,7 +17,7 @@ import (
 
 // Shards is the status of the shards. Scripts rely on the JSON names.
 type Shards struct {
-	CatalogLeader raft.ServerID         `json:"catalog_leader"` // 0 if there is none
+	CatalogLeader raft.ServerID         `json:"catalog_leader"` // 0 if the catalog has no leader
 	Paused        bool                  `json:"paused"`
 	Sets          []SetStatus           `json:"sets"`
 	Servers       []health.ServerShards `json:"servers"`
@@ -33,7 +33,7 @@ type Shards struct {
 
 	state      *catalog.State
 	counts     health.ShardCounts
-	leaderless []string // the names of the shards
+	leaderless []string // the names of the shards that have no leader
 	findings   map[raft.GroupID]shardFinding
 }
 
@@ -74,12 +74,12 @@ type ShardMove struct {
 // ShardProblem says what is wrong with a shard, or with the catalog.
 type ShardProblem struct {
 	ShardKey
-	Leader raft.ServerID `json:"leader"` // 0 if there is none
+	Leader raft.ServerID `json:"leader"` // 0 if the group has no working leader
 	Notes  []string      `json:"notes"`
 }
 
-// observeShards judges the shards. It reports only problems that it sees twice: the servers' answers and the catalog show
-// different moments, and leaders change during moves. It returns the answers that it has judged.
+// observeShards returns the status of the shards, and the server answers that it is based on. It reports only problems that
+// persist in a second check, because the answers and the catalog are read at different times, and leaders change during moves.
 func observeShards(answers []Answer, ask func() []Answer, load func([]Answer) (*catalog.State, error),
 	electionTimeout time.Duration,
 ) (*Shards, []Answer) {
@@ -98,7 +98,7 @@ func observeShards(answers []Answer, ask func() []Answer, load func([]Answer) (*
 	}
 }
 
-// shardJudge holds the answers by group.
+// shardJudge evaluates the health of shards. It holds the servers' answers, indexed by group.
 type shardJudge struct {
 	timeout  time.Duration
 	answered map[raft.ServerID]raft.StoreID
@@ -112,14 +112,15 @@ type shardReplica struct {
 	*client.GroupStatus
 }
 
-// shardFinding is the judgement of one group.
+// shardFinding is the result of one group's health check.
 type shardFinding struct {
 	leader   raft.ServerID // 0 if the group accepts no writes
 	degraded bool
 	notes    []string
 }
 
-// judgeShards compares the answers with a catalog that was read after them. earlier is the previous result, or nil.
+// judgeShards computes the status of the shards from the servers' answers and a catalog that was read after them. earlier
+// is the previous result, or nil.
 func judgeShards(earlier *Shards, state *catalog.State, answers []Answer, electionTimeout time.Duration) *Shards {
 	v := &Shards{Paused: state.Paused, Sets: []SetStatus{}, Moves: []ShardMove{}, Problems: []ShardProblem{}, Retired: []raft.GroupID{}}
 	v.state, v.Conflicts, v.findings = state, FindConflicts(answers), make(map[raft.GroupID]shardFinding)
@@ -181,7 +182,8 @@ func (j *shardJudge) judgeShard(before, r *catalog.Record, totals *SetStatus) ra
 	if advice := r.RecoveryAdvice(); advice != "" {
 		v.Problems = append(v.Problems, ShardProblem{key, 0, []string{advice}})
 	} else {
-		// A replica that arrives or leaves passes through states that would be problems of one that stays.
+		// Check only the replicas that stay in the shard. A replica that is being added or removed normally looks unhealthy
+		// for a while.
 		leader, degraded = j.judge(key, slices.DeleteFunc(slices.Clone(r.Members), func(m catalog.Store) bool {
 			return !slices.Contains(before.Members, m) || !slices.Contains(before.Wanted, m.Server) || !slices.Contains(r.Wanted, m.Server)
 		}))
@@ -222,8 +224,9 @@ func moveOf(state *catalog.State, key ShardKey, r *catalog.Record) ShardMove {
 	return move
 }
 
-// judge returns a group's leader, or 0 if it accepts no writes, and lists its problems. A member whose server does not
-// answer makes the group degraded, but is not listed: that server's own row stands for thousands of shards.
+// judge records a group's problems and returns its leader, or 0 if the group accepts no writes. An unreachable member
+// makes the group degraded, but gets no note while there is a leader: the output shows that server once, not for each of
+// thousands of shards.
 func (j *shardJudge) judge(key ShardKey, staying []catalog.Store) (leader raft.ServerID, degraded bool) {
 	var reports []wire.ReplicaReport
 	var notes []string
@@ -248,7 +251,7 @@ func (j *shardJudge) judge(key ShardKey, staying []catalog.Store) (leader raft.S
 		if answered && store == m.ID {
 			defect = j.describeReplica(key.Group, m.Server, defect)
 		} else if leader != 0 && !slices.ContainsFunc(verdict.Members, func(o health.Member) bool { return o.ID == m.Server && !o.Up }) {
-			defect = "" // It answers the leader, or is no longer a member.
+			defect = "" // The leader can reach this server, or the server is no longer a member.
 		}
 		if degraded = degraded || defect != ""; defect != "" && (answered || leader == 0) {
 			notes = append(notes, fmt.Sprintf("server %d %s", m.Server, defect))

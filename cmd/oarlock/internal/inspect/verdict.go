@@ -11,7 +11,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Judge returns the verdict on the groups in the answers. shards is nil without a catalog.
+// Judge evaluates the health of the groups in the servers' answers. shards is nil if the cluster has no catalog.
 func Judge(answers []Answer, shards *Shards, electionTimeout time.Duration) health.Verdict {
 	v := health.Judge(replicaReports(answers, electionTimeout))
 	if len(v.Groups) > 0 && shards != nil {
@@ -32,7 +32,7 @@ func StatelessGroups(answers []Answer) (groups []raft.GroupID) {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(hasState)), func(id raft.GroupID) bool { return hasState[id] })
 }
 
-// replicaReports translates the answers into the reports that package health judges.
+// replicaReports translates the answers into the reports that health.Judge takes.
 func replicaReports(answers []Answer, electionTimeout time.Duration) (reports []wire.ReplicaReport) {
 	memberOf := GroupsByMember(answers)
 	for _, a := range answers {
@@ -63,7 +63,7 @@ func replicaReport(s client.Status, g client.GroupStatus, electionTimeout time.D
 	return r
 }
 
-// ReplicaHealth returns the facts by which package health judges a remote replica.
+// ReplicaHealth converts a remote replica's status to a health.Replica.
 func ReplicaHealth(g client.GroupStatus) health.Replica {
 	return health.Replica{
 		Leader: g.Leader, Applied: g.Applied, Bootstrapped: g.Born, Missing: g.Missing, Removed: g.Removed,
@@ -110,7 +110,7 @@ func LeaderlessGroups(answers []Answer) (all, leaderless []raft.GroupID) {
 		all = append(all, UnopenedGroups(a.Status, memberOf[a.ID])...)
 		for _, g := range a.Status.Groups {
 			all = append(all, g.Group)
-			// Ignore a stopped replica, because an older server keeps reporting the leader that it knew then.
+			// Ignore a stopped replica, because in older versions it keeps reporting the last leader that it knew.
 			led[g.Group] = led[g.Group] || g.Leader != 0 && g.Fenced == ""
 		}
 	}

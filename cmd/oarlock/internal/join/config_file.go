@@ -110,7 +110,7 @@ func (r *Request) checkListedMember(conf *config.Config, m config.Member) error 
 		}
 	}
 	if formatted, _ := datadir.Dir(conf.DataDir(m)).HasStore(); formatted { // FormatJoining reports an unreadable directory.
-		return nil // FormatJoining reports the existing store.
+		return nil // Skip the check: FormatJoining will fail on the existing store.
 	}
 	return r.refuseRunning(conf, conf.ClientAddresses()[m.ID])
 }

@@ -96,11 +96,11 @@ func formatJoining(conf *config.Config, m config.Member) error {
 	return nil
 }
 
-// refuseLeftoverKeys fails if the keys of a former store are still in a data directory that is about to be formatted.
-// The server could not start with them. An empty directory may be a mount point.
+// refuseLeftoverKeys fails if the keys of a former store are still in a data directory that is about to be formatted. The
+// server could not start with them. An empty directory is allowed, because it may be a mount point.
 func refuseLeftoverKeys(conf *config.Config, m config.Member) error {
 	dir := datadir.Dir(conf.DataDir(m))
-	names, _ := os.ReadDir(dir.State()) // The server reports a directory that cannot be read.
+	names, _ := os.ReadDir(dir.State()) // Ignore the error: the server will report it when it starts.
 	if formatted, _ := dir.HasStore(); formatted || !slices.ContainsFunc(names, func(e os.DirEntry) bool { return e.Name() != "lost+found" }) {
 		return nil
 	}

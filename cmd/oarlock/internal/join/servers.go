@@ -61,7 +61,7 @@ func (r *Request) fetchConfig() (*config.Config, error) {
 }
 
 // addClientAddresses records the members' client addresses, because with TLS a client cannot connect to a peer address.
-// known holds the addresses that the asked server has reported.
+// known holds the addresses reported by the server that was queried.
 func addClientAddresses(conf *config.Config, asked raft.ServerID, from string, known map[raft.ServerID]string) {
 	for i := range conf.Members {
 		m := &conf.Members[i]

@@ -34,7 +34,7 @@ type Line struct {
 	ValueBase64 []byte  `json:"value_base64,omitempty"`
 }
 
-// NewLine returns the line of a pair.
+// NewLine converts a key-value pair to a line of an export.
 func NewLine(pair kv.Pair) (l Line) {
 	if utf8.Valid(pair.Key) {
 		text := string(pair.Key)
@@ -51,8 +51,8 @@ func NewLine(pair kv.Pair) (l Line) {
 	return l
 }
 
-// ReadPairs passes each key and value of an import file to each, with the number of the line on which it begins. The
-// file is a sequence of objects, which may span lines and may be enclosed in a list.
+// ReadPairs calls the callback for every key-value pair in an import file, with the line number at which the pair begins.
+// The file is a sequence of objects, which may span lines and may be enclosed in a list.
 func ReadPairs(file io.Reader, each func(line int, pair kv.Pair) error) error {
 	text, err := decodeText(bufio.NewReader(file))
 	if err != nil {
@@ -95,7 +95,7 @@ func decodeText(file *bufio.Reader) (io.RuneReader, error) {
 	return file, nil
 }
 
-// utf16Reader fails on invalid text. A decoder that substitutes U+FFFD would import a wrong value.
+// utf16Reader decodes UTF-16, and fails on invalid text. A decoder that substitutes U+FFFD would import a wrong value.
 type utf16Reader struct {
 	from  io.Reader
 	order binary.ByteOrder
@@ -156,7 +156,7 @@ func (s *objectScanner) next() (line int, object []byte, err error) {
 			s.listLine = s.line
 		case r == ']' && s.listLine != 0:
 			s.listLine = 0
-		case unicode.IsSpace(r), r == ',', r == '\ufeff', r == '\x1a': // Windows' copy ends joined files with Ctrl-Z.
+		case unicode.IsSpace(r), r == ',', r == '\ufeff', r == '\x1a': // The Windows copy command appends Ctrl-Z (\x1a) when it concatenates files.
 		default:
 			return s.line, nil, fmt.Errorf("found %q where an object should begin; write each key as %s", r, objectExample)
 		}
@@ -260,15 +260,16 @@ func addField(fields map[string]string, written string, raw []byte) error {
 	return nil
 }
 
-// jsonEscape matches a surrogate pair, a lone surrogate (as its group), or the start of any other escape sequence.
+// jsonEscape matches a surrogate pair, a lone surrogate (capture group 1), or the start of any other escape sequence.
 var jsonEscape = regexp.MustCompile(`(?i)\\ud[89ab]..\\ud[c-f]..|(\\ud[89a-f])|\\.`)
 
-// hasLoneSurrogate reports whether package json has replaced a part of a quoted text with U+FFFD.
+// hasLoneSurrogate reports whether a JSON string contains an unpaired surrogate escape, which encoding/json silently
+// replaces with U+FFFD.
 func hasLoneSurrogate(raw []byte) bool {
 	return slices.ContainsFunc(jsonEscape.FindAllSubmatch(raw, -1), func(match [][]byte) bool { return match[1] != nil })
 }
 
-// takeField returns the bytes of the key or of the value.
+// takeField returns the content of the named field ("key" or "value"), from either its text or its base64 form.
 func takeField(fields map[string]string, name string, bytesMax int) (content []byte, err error) {
 	text, isText := fields[name]
 	encoded, isEncoded := fields[name+"_base64"]

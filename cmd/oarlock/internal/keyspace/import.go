@@ -11,8 +11,8 @@ import (
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
-// Import writes the pairs of a file, and returns their number. The keys expire after ttl, unless that is 0. Check the
-// file with ReadPairs first, because Import writes the lines that come before an invalid one.
+// Import writes the key-value pairs in a file to the cluster, and returns their number. The keys expire after ttl, unless
+// that is 0. Check the file with ReadPairs first, because Import writes the lines that come before an invalid one.
 func (s Space) Import(ctx context.Context, file io.Reader, ttl time.Duration) (written int, err error) {
 	im := &importer{keys: s, ttl: ttl}
 	if err = ReadPairs(file, func(line int, pair kv.Pair) error { return im.add(ctx, line, pair) }); err == nil {

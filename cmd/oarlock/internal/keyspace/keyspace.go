@@ -13,7 +13,7 @@ import (
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
-// Space is where the keys are: in a shard set, or in group 1, which then counts as the only shard.
+// Space gives access to the keys of a shard set, or to those of group 1, which it treats as a single shard.
 type Space struct {
 	First   *client.Client // the client of group 1; unused if there is a Set
 	Set     *client.Shards
@@ -27,7 +27,7 @@ func (s Space) count() int {
 	return s.Set.Count()
 }
 
-// ShardOf returns the number of the shard that has a key.
+// ShardOf returns the number of the shard that owns key.
 func (s Space) ShardOf(key []byte) int { return client.ShardOf(key, s.count()) }
 
 // Client returns the client of a shard.

@@ -18,7 +18,7 @@ type Range struct {
 	Limit  int    // 0 means no limit
 }
 
-// Scan passes the pairs to each, in the order of their keys. more reports whether keys remain beyond the limit.
+// Scan calls the callback for every pair in the range, in key order. more reports whether keys remain beyond the limit.
 func (s Space) Scan(ctx context.Context, r Range, each func(kv.Pair) error) (more bool, err error) {
 	from, to := kv.PrefixRange([]byte(r.Prefix))
 	p := &keyScanner{keys: s, from: string(from), to: to, limit: r.Limit}
@@ -29,7 +29,7 @@ func (s Space) Scan(ctx context.Context, r Range, each func(kv.Pair) error) (mor
 	return p.hasMore, err
 }
 
-// keyScanner merges the shards, and holds one page of each.
+// keyScanner merges the keys of all shards in order. It buffers one page of keys per shard.
 type keyScanner struct {
 	keys    Space
 	from    string
@@ -43,7 +43,7 @@ const (
 	scanReadersMax = 32      // shards that are asked for their first page at a time
 )
 
-// shardPage is the part of a shard's keys that was fetched and not yet passed on.
+// shardPage holds the pairs that were fetched from a shard but not yet passed to Scan's callback.
 type shardPage struct {
 	shard int
 	pairs []kv.Pair
@@ -108,11 +108,12 @@ func (p *keyScanner) fetchFirstPages(ctx context.Context) ([]*shardPage, error) 
 	return pages, first
 }
 
-// fetchPage fills a page with the shard's keys that begin at from. done is the number of keys that were passed on.
+// fetchPage fills a page with the shard's keys, starting at the key `from`. done is the number of keys that the scan has
+// already delivered.
 func (p *keyScanner) fetchPage(ctx context.Context, page *shardPage, from string, done int) error {
 	size := min(kv.ScanLimitMax, scanKeysMax/p.keys.count())
 	if left := min(p.limit-done, scanKeysMax); p.limit > 0 {
-		size = min(size, left, 1+4*left/p.keys.count()) // four times its share is nearly always enough
+		size = min(size, left, 1+4*left/p.keys.count()) // four times the average per shard is nearly always enough
 	}
 	ctx, cancel := context.WithTimeout(ctx, p.keys.Timeout)
 	defer cancel()

@@ -1,7 +1,7 @@
 // Package lock runs a command while it holds a cluster-wide lock, for `oarlock lock`.
 //
-// A lock is a key with a lifetime, whose value names its holder. Cluster time runs no faster than real time, so the key
-// cannot expire earlier than its lifetime after the holder has sent the last successful renewal.
+// A lock is a key with a TTL, and the key's value names the holder. After the holder sends a renewal that succeeds, the
+// key lasts for at least the TTL, because cluster time runs no faster than real time.
 package lock
 
 import (
@@ -26,8 +26,8 @@ const (
 	// TTLMin is the shortest lifetime that leaves time for a renewal.
 	TTLMin = time.Second
 
-	// These are percentages of the lifetime, counted from when the last successful renewal was sent. The rest allows for
-	// clock drift, and for the time that the kernel needs to end the processes.
+	// When to renew the lock, send SIGTERM and send SIGKILL, as percentages of the TTL, counted from when the last successful
+	// renewal was sent. The remaining time allows for clock drift, and for the time that the kernel needs to end the processes.
 	renewAt     = 20
 	terminateAt = 70
 	killAt      = 90
@@ -64,7 +64,7 @@ type lock struct {
 	client    *client.Client
 	key       []byte
 	holder    []byte
-	mayHold   bool      // the key may have this holder's value
+	mayHold   bool      // this process may hold the lock, so it must try to release it
 	renewedAt time.Time // when the last successful renewal was sent
 }
 
@@ -127,7 +127,7 @@ func (l *lock) try(ctx context.Context) (token uint64, err error) {
 		if err != nil || !bytes.Equal(value, l.holder) {
 			return 0, err
 		}
-		if time.Now().Before(l.at(renewAt)) { // after a slow answer, the command would have too little time
+		if time.Now().Before(l.at(renewAt)) { // otherwise renew first: a slow response has used up too much of the TTL
 			return uint64(l.client.Seen()), nil
 		}
 	}
@@ -135,8 +135,8 @@ func (l *lock) try(ctx context.Context) (token uint64, err error) {
 
 var errTaken = errors.New("its key was deleted, has expired or has another holder")
 
-// set writes the holder with a new lifetime if the key has the expected value. It returns the time at which it sent the
-// request.
+// set stores l.holder in the lock's key with a fresh TTL, if the key has the expected value. It returns the time at which
+// it sent the request.
 func (l *lock) set(ctx context.Context, expected []byte) (sent time.Time, err error) {
 	sent = time.Now()
 	result, err := l.client.Propose(ctx, kv.CompareAndSetExpiring(l.key, expected, l.holder, int64(l.TTL)))
@@ -150,13 +150,14 @@ func (l *lock) set(ctx context.Context, expected []byte) (sent time.Time, err er
 	return sent, err
 }
 
-// renewal is the outcome of an attempt to renew the lock, or the news that it is lost.
+// renewal is the outcome of an attempt to renew the lock, or a notification that the lock is lost.
 type renewal struct {
 	sent time.Time
 	err  error
 }
 
-// keepRenewing reports each renewal until ctx is done. A renewal that fails may be repeated, because it is idempotent.
+// keepRenewing renews the lock periodically until ctx is done, and reports each outcome. A renewal that fails may be
+// repeated, because it is idempotent.
 func (l *lock) keepRenewing(ctx context.Context, next time.Time, report func(renewal)) {
 	for {
 		select {
@@ -182,7 +183,7 @@ func (l *lock) watchKey(ctx context.Context, report func(renewal)) {
 	}
 }
 
-// release deletes the key if it is still this holder's. The command's processes have ended.
+// release deletes the lock's key if this process still holds the lock. Call it only after the command's processes have ended.
 func (l *lock) release() {
 	if !l.mayHold {
 		return

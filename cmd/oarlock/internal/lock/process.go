@@ -47,11 +47,11 @@ func RunGuard(output io.Writer) error {
 	suspended := make(chan os.Signal, 1)
 	signal.Notify(suspended, syscall.SIGTSTP)
 	go func() {
-		for range suspended { // no shell knows this group, so nobody else would continue it after Ctrl-Z
+		for range suspended { // undo Ctrl-Z: no shell knows this process group, so nothing else would resume it
 			_ = syscall.Kill(0, syscall.SIGCONT)
 		}
 	}()
-	kill := func() { _ = syscall.Kill(0, syscall.SIGKILL) } // it cannot fail, because this process is in the group
+	kill := func() { _ = syscall.Kill(0, syscall.SIGKILL) } // Kill cannot fail, because this process is in the process group
 	defer kill()
 	timer := time.AfterFunc(time.Minute, kill)
 	for ready := false; ; ready = true {
@@ -69,13 +69,13 @@ func RunGuard(output io.Writer) error {
 	}
 }
 
-// guard is the first process's handle on the guard.
+// guard is a handle on the guard process, which kills the user's command if the lock is not renewed in time.
 type guard struct {
 	process   *exec.Cmd
 	deadlines io.Writer
 }
 
-// startGuard returns when a guard with the given deadline is ready.
+// startGuard starts a guard process with the given deadline, and waits until it is ready.
 func startGuard(deadline time.Time) (*guard, error) {
 	self, err := os.Executable()
 	if err != nil {
@@ -116,13 +116,13 @@ func (g *guard) postpone(deadline time.Time) error {
 // error only means that no process is left.
 func (g *guard) signal(s syscall.Signal) { _ = syscall.Kill(-g.process.Process.Pid, s) }
 
-// close kills the group.
+// close kills the guard's process group.
 func (g *guard) close() {
 	g.signal(syscall.SIGKILL)
-	_ = g.process.Wait() // it reports that signal
+	_ = g.process.Wait() // the error only reports the SIGKILL
 }
 
-// start starts the command in the guard's group. An interactive command gets the terminal until restore is called.
+// start starts the command in the guard's process group. An interactive command gets the terminal until restore is called.
 func (g *guard) start(r Request, token uint64) (_ *exec.Cmd, restore func(), _ error) {
 	command := exec.Command(r.Command[0], r.Command[1:]...)
 	outputIsTerminal := r.ShareStreams(command)
@@ -187,7 +187,7 @@ func (l *lock) supervise(g *guard, command *exec.Cmd, signals <-chan os.Signal) 
 	tasks.Go(func() { _ = command.Wait(); cancel() }) // the caller reads the status from ProcessState
 	kill := func() {
 		g.signal(syscall.SIGKILL)
-		_ = command.Process.Kill() // it may have left the group; an error means that it has exited
+		_ = command.Process.Kill() // the command may have left the process group; an error means it has exited
 	}
 	overdue := time.NewTimer(time.Until(l.at(terminateAt)))
 	defer overdue.Stop()
@@ -198,7 +198,7 @@ func (l *lock) supervise(g *guard, command *exec.Cmd, signals <-chan os.Signal) 
 			if time.Now().Before(l.at(killAt)) {
 				return nil
 			}
-			return cause // this process was paused, and the guard has acted
+			return cause // this process was paused past the deadline, so the guard killed the command
 		case s := <-signals:
 			g.signal(s.(syscall.Signal))
 		case <-overdue.C:

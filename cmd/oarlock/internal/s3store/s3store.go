@@ -27,7 +27,7 @@ import (
 	"github.com/oarlock/oarlock/archive"
 )
 
-// Scheme begins the location of an archive in a bucket.
+// Scheme is the URL prefix of an archive in a bucket.
 const Scheme = "s3://"
 
 const (
@@ -47,12 +47,12 @@ type store struct {
 	bucket, prefix string // prefix is empty or ends with a slash
 }
 
-// Open returns the store at s3://BUCKET/PREFIX. getenv supplies the usual AWS variables. Open contacts nothing, and the
-// store contacts only the endpoint: it never asks an instance-metadata service for credentials.
+// Open returns the store at s3://BUCKET/PREFIX. getenv supplies the usual AWS variables. Open makes no network request,
+// and the store contacts only the endpoint: it never asks an instance-metadata service for credentials.
 func Open(location string, getenv func(string) string) (archive.Store, error) {
 	bucket, prefix, _ := strings.Cut(strings.TrimPrefix(location, Scheme), "/")
 	if bucket == "" || strings.ContainsAny(location, "@?") || strings.Contains(bucket, ":") {
-		// The location is not quoted: it may contain a password.
+		// Leave the location out of the message: it may contain a password.
 		return nil, errors.New("write the location of a bucket as s3://BUCKET/PREFIX; set AWS_ENDPOINT_URL for its server, " +
 			"and AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY for the credentials")
 	}
@@ -138,7 +138,7 @@ func (p *fileProvider) RetrieveWithCredContext(c *credentials.CredContext) (cred
 		p.SetExpiration(time.Now().Add(time.Minute), 0)
 		return keys, nil
 	}
-	// The parser's errors quote lines of the file, which hold secrets.
+	// Do not report the parser's error: it quotes lines of the file, which hold secrets.
 	reason := fmt.Sprintf("%s has no usable keys for the profile %q", p.file.path, p.file.profile)
 	if opening := (*fs.PathError)(nil); errors.As(err, &opening) {
 		reason = opening.Error()
@@ -149,8 +149,8 @@ func (p *fileProvider) RetrieveWithCredContext(c *credentials.CredContext) (cred
 
 type dialFunc = func(ctx context.Context, network, address string) (net.Conn, error)
 
-// withSilenceLimit makes a transfer fail if the server stops in the middle of it. A limit on the whole request would
-// also end large objects.
+// withSilenceLimit makes a transfer fail if the server stops in the middle of it. A limit on the whole request would also
+// abort healthy transfers of large objects.
 func withSilenceLimit(dial dialFunc) dialFunc {
 	return func(ctx context.Context, network, address string) (net.Conn, error) {
 		conn, err := dial(ctx, network, address)
@@ -180,7 +180,8 @@ func (c limitedConn) Write(p []byte) (int, error) {
 
 func (s *store) String() string { return strings.TrimSuffix(Scheme+s.bucket+"/"+s.prefix, "/") }
 
-// Put reads whole parts itself. The library would take io.ErrUnexpectedEOF from the reader for the end of the object.
+// Put uploads an object. It buffers each part itself, because the S3 library would mistake io.ErrUnexpectedEOF from the
+// reader for the end of the object.
 func (s *store) Put(ctx context.Context, name string, from io.Reader, sizeHint int64) (err error) {
 	key, partBytes := s.prefix+name, max(partBytesMin, sizeHint/partsMax+1)
 	var part bytes.Buffer
@@ -280,7 +281,7 @@ func (s *store) sweep(ctx context.Context, before time.Time) error {
 		}
 		for _, u := range page.Uploads {
 			began, ours := archive.NameTime(strings.TrimPrefix(u.Key, s.prefix))
-			if !u.Initiated.IsZero() { // some servers do not report it
+			if !u.Initiated.IsZero() { // some servers do not report an upload's start time
 				began = u.Initiated
 			}
 			if ours && began.Before(before) {
@@ -295,8 +296,8 @@ func (s *store) sweep(ctx context.Context, before time.Time) error {
 	}
 }
 
-// describe turns a refusal into its code and advice. The server's own text is left out, because it can quote the
-// request's signature and token.
+// describe turns an S3 error response into an error with the response's code and advice. The server's own text is left
+// out, because it can quote the request's signature and token.
 func describe(err error) error {
 	var refusal minio.ErrorResponse
 	if !errors.As(err, &refusal) || refusal.StatusCode == 0 {

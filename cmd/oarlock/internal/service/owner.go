@@ -102,7 +102,7 @@ func CreateAs(owner datadir.Owner, path string, create func() error, inputs ...s
 	if err := owner.Run(create, append(inputs, path)...); err != nil {
 		return err
 	}
-	return owner.Give(path) // Only root could read the file that was replaced.
+	return owner.Give(path) // Needed if create ran as root, because only root could read the old file.
 }
 
 // WriteConfig creates a configuration file that the server of member m can read.

@@ -26,21 +26,22 @@ var hookCall func(trap, fd, mode, size uintptr) (err syscall.Errno, done bool)
 
 const (
 	diskBytes = 64 << 20
-	// syncDelayMax lets faults fall between the steps of a change on disk.
+	// syncDelayMax is the maximum normal duration of a sync. Syncs take time so that faults can occur between the steps of
+	// a change on disk.
 	syncDelayMax = 4 * time.Millisecond
 )
 
-// disk counts the sizes of a machine's files, and remembers what its processes have not synced.
+// disk tracks the space that a machine's files use, and the writes that its processes have not synced.
 type disk struct {
 	capacity int64
-	used     int64 // -1 if the files must be counted again
+	used     int64 // bytes in use; -1 if they must be counted again
 	written  []*writtenFile
 }
 
-// writtenFile can undo the writes since a file's last sync.
+// writtenFile records the writes to a file since its last sync, so that a power cut can undo them.
 type writtenFile struct {
 	inode    uint64
-	fd       int // keeps the inode from being used again
+	fd       int // an open descriptor, which also keeps the inode number from being reused
 	unsynced []*overwrite
 }
 
@@ -50,7 +51,7 @@ type overwrite struct {
 	size   int64 // the file's size before the write, or -1 if it did not grow
 }
 
-// FillDisk leaves so many free bytes on the machine's disk, until the result is called.
+// FillDisk leaves only the given number of bytes free on the machine's disk, until the returned function is called.
 func (m *Machine) FillDisk(free int64) (empty func()) {
 	m.capacity = m.usedBytes() + free
 	return func() { m.capacity = diskBytes }
@@ -73,7 +74,7 @@ func (m *Machine) usedBytes() int64 {
 	return m.used
 }
 
-// must ends the test if the real machine fails. The program under test is not to blame for that.
+// must panics on an error from the real operating system. Such an error is not a bug in the program under test.
 func must(err error) {
 	if err != nil {
 		panic(fmt.Errorf("package virtual: %w", err))
@@ -90,7 +91,7 @@ func (s *System) machineOf(path string) *Machine {
 	return nil
 }
 
-// grow takes space for a file. It reports false if the disk is full.
+// grow accounts for a file that grows by the given number of bytes. It returns false if the disk is full.
 func (m *Machine) grow(bytes int64) bool {
 	if m == nil || bytes <= 0 {
 		return true
@@ -104,7 +105,7 @@ func (m *Machine) grow(bytes int64) bool {
 	return true
 }
 
-// usageFS reports the virtual disks to Pebble and to the logs.
+// usageFS is a vfs.FS that reports the free space of the virtual disks to Pebble and to the logs.
 type usageFS struct {
 	vfs.FS
 	system *System
@@ -126,14 +127,14 @@ func (s *System) hookDisks() {
 			return nil
 		}
 		err := s.beforeFileCall(op, path, f, offset, n)
-		if err != nil && op != "write" { // Package os wraps the error of a write.
+		if err != nil && op != "write" { // Package os wraps write errors itself, so wrap only the others.
 			return &fs.PathError{Op: op, Path: path, Err: err}
 		}
 		return err
 	}
 }
 
-// beforeFileCall decides whether a call may go on. For "open", n has the flags.
+// beforeFileCall runs before each file operation, and returns an error to make it fail. For "open", n holds the open flags.
 func (s *System) beforeFileCall(op, path string, f *os.File, offset, n int64) error {
 	p, m := Current(), s.machineOf(path)
 	changes := op != "open" || n&int64(os.O_CREATE|os.O_TRUNC) != 0
@@ -142,7 +143,7 @@ func (s *System) beforeFileCall(op, path string, f *os.File, offset, n int64) er
 		switch {
 		case p.dead && changes:
 			return syscall.EIO
-		case op == "open" && n&syscall.O_DIRECT != 0: // Otherwise a seed would depend on the real file system.
+		case op == "open" && n&syscall.O_DIRECT != 0: // Refuse O_DIRECT, so that runs do not depend on the real file system's support.
 			return syscall.EINVAL
 		case op == "write":
 			return s.beforeWrite(p, m, f, offset, n)
@@ -221,7 +222,7 @@ func (d *disk) keepWritesTo(path string) {
 	}
 }
 
-// systemCall performs fsync, fdatasync and fallocate.
+// systemCall simulates fsync, fdatasync and fallocate.
 func (s *System) systemCall(trap, fd, mode, size uintptr) (err syscall.Errno, done bool) {
 	p := Current()
 	if p == nil {
@@ -249,7 +250,7 @@ func (s *System) systemCall(trap, fd, mode, size uintptr) (err syscall.Errno, do
 	return 0, true
 }
 
-// allocate makes a sparse file, which costs no memory.
+// allocate simulates fallocate by extending the file sparsely, which uses no memory.
 func (s *System) allocate(fd int, size int64, mode uintptr, wanted int64) syscall.Errno {
 	if mode != 0 || wanted <= size {
 		return 0
@@ -263,7 +264,7 @@ func (s *System) allocate(fd int, size int64, mode uintptr, wanted int64) syscal
 	return 0
 }
 
-// loseUnsynced undoes the last few unsynced writes of each file: none, some or all.
+// loseUnsynced undoes a random number of each file's unsynced writes, newest first.
 func (m *Machine) loseUnsynced() {
 	for _, file := range m.written {
 		for _, undo := range slices.Backward(file.unsynced[rand.N(len(file.unsynced)+1):]) {

@@ -24,13 +24,13 @@ var hookDial func(ctx context.Context, network, address string) (net.Conn, error
 var hookListen func(network, address string) (net.Listener, error)
 
 const (
-	wireDelay   = 100 * time.Microsecond // the least; each connection has its own
-	windowBytes = 1 << 20                // A write waits while its peer has not read so much.
+	wireDelay   = 100 * time.Microsecond // minimum one-way latency; each connection adds a random amount
+	windowBytes = 1 << 20                // A write blocks while the peer has at least this many unread bytes.
 	backlog     = 4096
 	never       = time.Duration(math.MaxInt64)
 )
 
-// Block holds everything that m sends to the other machines, until the result is called. What they send still arrives.
+// Block holds back all traffic from m to the given machines, until unblock is called. The opposite direction is not affected.
 func (m *Machine) Block(others ...*Machine) (unblock func()) {
 	add := func(n int) {
 		for _, other := range others {
@@ -46,7 +46,7 @@ func (m *Machine) reaches(other *Machine) bool {
 	return m == other || !m.off && !other.off && m.blocked[other] == 0
 }
 
-// ResetConnections breaks the machine's connections, and loses what is on its way.
+// ResetConnections resets all of the machine's connections, and drops the data in flight.
 func (m *Machine) ResetConnections() {
 	for _, c := range m.system.conns {
 		if c.owner.Machine == m || c.peer.owner.Machine == m {
@@ -80,7 +80,7 @@ func socketError(op string, address net.Addr, err error) error {
 	return &net.OpError{Op: op, Net: "tcp", Addr: address, Err: err}
 }
 
-// resolve accepts only numeric addresses. 127.0.0.1 and 0.0.0.0 mean the process's own machine.
+// resolve parses an address, which must be numeric. 127.0.0.1 and 0.0.0.0 mean the process's own machine.
 func resolve(p *Process, address string) (*net.TCPAddr, error) {
 	parsed, err := netip.ParseAddrPort(address)
 	resolved := net.TCPAddrFromAddrPort(parsed)
@@ -148,7 +148,7 @@ func (s *System) dial(ctx context.Context, _, address string) (net.Conn, error) 
 		return nil, socketError("dial", nil, err)
 	}
 	i := slices.IndexFunc(s.machines, func(m *Machine) bool { return m.IP.Equal(at.IP) })
-	for delay := 2 * wireDelay; ; delay = time.Second { // TCP repeats its first packet.
+	for delay := 2 * wireDelay; ; delay = time.Second { // Retry every second, as TCP retransmits its SYN.
 		select {
 		case <-ctx.Done():
 			return nil, socketError("dial", at, ctx.Err())
@@ -185,7 +185,7 @@ type conn struct {
 
 type packet struct {
 	due  time.Duration
-	data []byte // nil ends the stream
+	data []byte // the payload; nil marks the end of the stream
 }
 
 // waiter blocks the reader or the writer of a connection.
@@ -221,11 +221,12 @@ func (c *conn) wake() {
 	signal(c.write.woken)
 }
 
-// failure returns the reason why a call of the waiter cannot go on.
+// failure returns an error if the connection is closed or reset, or if w's deadline has passed. It first blocks while the
+// process is paused.
 func (c *conn) failure(op string, w *waiter) error {
 	switch c.owner.awaitResume(); {
 	case c.closed:
-		signal(w.woken) // Another goroutine may wait too.
+		signal(w.woken) // Wake any other goroutine that is blocked on w.
 		return socketError(op, c.peer.address, net.ErrClosed)
 	case c.reset:
 		return socketError(op, c.peer.address, syscall.ECONNRESET)
@@ -235,7 +236,7 @@ func (c *conn) failure(op string, w *waiter) error {
 	return nil
 }
 
-// nextArrival returns when the first packet can be read.
+// nextArrival returns the time at which the next packet can be read, or the constant never if no packet can arrive.
 func (c *conn) nextArrival() time.Duration {
 	if len(c.inbox) == 0 || !c.peer.owner.Machine.reaches(c.owner.Machine) {
 		return never
@@ -260,7 +261,7 @@ func (c *conn) Read(b []byte) (n int, err error) {
 	return n, nil
 }
 
-// take copies the packets that have arrived.
+// take moves the data that has arrived by now into b, and returns the number of bytes.
 func (c *conn) take(b []byte, now time.Duration) (n int) {
 	for n < len(b) && c.nextArrival() <= now && c.inbox[0].data != nil {
 		first := &c.inbox[0]
@@ -292,7 +293,7 @@ func (c *conn) Write(b []byte) (int, error) {
 			c.send(slices.Clone(b))
 			return len(b), nil
 		}
-		c.write.wait(now, now+time.Second) // The peer may close instead of reading.
+		c.write.wait(now, now+time.Second) // Check again every second, because the peer may close instead of reading.
 	}
 }
 

@@ -16,13 +16,14 @@ import (
 //go:linkname hookNotify os/signal.virtualNotify
 var hookNotify func(chan<- os.Signal, []os.Signal)
 
-// Process is a function's goroutine, with all goroutines and timers that descend from it.
+// Process is a virtual process: the goroutine that runs its main function, and all goroutines and timers that descend
+// from that goroutine.
 type Process struct {
-	pausedUntil, clockError int64 // The runtime reads these two.
+	pausedUntil, clockError int64 // The patched Go runtime (overlay.sh) reads these two fields.
 
 	Name    string
 	Machine *Machine
-	// Done is closed when the function has returned. Status is then its result, or Killed.
+	// Done is closed when the process's main function has returned. Status then holds the exit status, or Killed.
 	Done   chan struct{}
 	Status int
 
@@ -39,7 +40,7 @@ type handler struct {
 	signals []os.Signal
 }
 
-// Current returns the process of the calling goroutine. The test's own goroutines have none, and meet no faults.
+// Current returns the process of the calling goroutine. It returns nil for the test's own goroutines, which faults do not affect.
 func Current() *Process { return (*Process)(*currentProcess()) }
 
 // Start runs main as a new process.
@@ -61,7 +62,7 @@ func (m *Machine) Start(name string, main func() (status int)) *Process {
 	return p
 }
 
-// Do calls f as a part of the process.
+// Do calls f on the current goroutine, which belongs to process p during the call.
 func (p *Process) Do(f func()) {
 	current := currentProcess()
 	defer func(before unsafe.Pointer) { *current = before }(*current)
@@ -75,8 +76,8 @@ func (p *Process) Go(f func()) { p.Do(func() { go f() }) }
 // Alive is false once the process has returned or was killed.
 func (p *Process) Alive() bool { return !p.dead }
 
-// Kill is kill -9: from now on, the process cannot change a file or use the network. Its goroutines cannot be removed,
-// so it also gets SIGTERM. Wait for Done before another process needs its file locks.
+// Kill simulates kill -9: the process can no longer change files or use the network. Goroutines cannot be killed, so Kill
+// also sends SIGTERM to make them exit. Wait for Done before starting a process that needs the same file locks.
 func (p *Process) Kill() {
 	if !p.dead {
 		p.Status = Killed
@@ -91,7 +92,7 @@ func (p *Process) end() {
 	p.Machine.system.closeSockets(p)
 }
 
-// Signal sends a signal. It kills a process that has not asked for it.
+// Signal sends a signal to the process. If the process has not registered for it with signal.Notify, the process is killed.
 func (p *Process) Signal(s os.Signal) {
 	if !p.deliver(s) {
 		p.Kill()
@@ -111,7 +112,7 @@ func (p *Process) deliver(s os.Signal) (handled bool) {
 	return handled
 }
 
-// notify implements signal.Notify, and signal.Stop if there are no signals.
+// notify implements signal.Notify. With an empty list of signals, it implements signal.Stop.
 func notify(channel chan<- os.Signal, signals []os.Signal) {
 	p := Current()
 	if len(signals) == 0 {
@@ -121,7 +122,7 @@ func notify(channel chan<- os.Signal, signals []os.Signal) {
 	}
 }
 
-// Pause is SIGSTOP, with SIGCONT after d.
+// Pause suspends the process for d, like SIGSTOP followed by SIGCONT.
 func (p *Process) Pause(d time.Duration) {
 	s := p.Machine.system
 	p.pausedUntil = s.Time(s.Elapsed() + d).UnixNano()
@@ -130,11 +131,11 @@ func (p *Process) Pause(d time.Duration) {
 // awaitResume blocks while the calling process is paused.
 func (p *Process) awaitResume() {
 	if s := p.Machine.system; p.pausedUntil != 0 && p.pausedUntil > s.began.UnixNano()+int64(s.Elapsed()) {
-		time.Sleep(time.Nanosecond) // The runtime postpones the timer.
+		time.Sleep(time.Nanosecond) // The patched runtime delays this timer until the pause ends.
 	}
 }
 
-// Output collects what each process prints.
+// Output is an io.Writer that appends to the output of the calling goroutine's process.
 type Output struct{}
 
 const outputBytesMax = 1 << 18

@@ -1,13 +1,13 @@
 //go:build linux
 
 // Package virtual is an operating system for a test: machines with processes, disks, clocks and a network, all in one
-// synctest bubble. Programs run on it unchanged, because overlay.sh makes Go's standard library ask this package.
+// synctest bubble. Programs run on it unchanged, because overlay.sh makes Go's standard library call into this package.
 //
-// One seed decides everything, also the order of goroutines. Only one goroutine runs at a time, and none is preempted,
-// so this package and its callers need no locks.
+// One seed determines everything, including the order of goroutines. Only one goroutine runs at a time, and none is
+// preempted, so this package and its callers need no locks.
 //
-// Files are real. A power cut loses unsynced contents of files, but no change of a directory. The times of files are
-// real too, so a program takes them for the future.
+// Files are real. A power cut loses unsynced contents of files, but never changes to directories. File timestamps come
+// from the real clock, so they appear to be in the future.
 package virtual
 
 import (
@@ -33,22 +33,24 @@ var startRuntime func(seed uint64)
 //go:linkname currentProcess runtime.virtualCurrent
 var currentProcess func() *unsafe.Pointer
 
-// Environment is what the process that calls Run must be started with. GOGC keeps a server from enabling the collector.
+// Environment lists the environment variables that a program must be started with to call Run. Setting GOGC keeps a
+// server from enabling the garbage collector.
 var Environment = []string{"GOMAXPROCS=1", "GODEBUG=asyncpreemptoff=1", "GOGC=off"}
 
-// Available reports whether the program was built with the overlay.
+// Available reports whether the program was built with the patched standard library from overlay.sh.
 func Available() bool { return startRuntime != nil }
 
 // System holds all machines.
 type System struct {
 	// Log receives the output of all processes, unless it is nil.
 	Log io.Writer
-	// FileFault may fail a process's call on a file: open, write, truncate, mkdir, rename, link or remove. For a write,
-	// end is the offset after its last byte. FileFault may be nil.
+	// FileFault, if not nil, is called before a process's file operation, and can return an error to make it fail. The operations
+	// are open, write, truncate, mkdir, rename, link and remove. For a write, end is the offset after its last byte.
 	FileFault func(op, path string, end int64) error
 	// Digest is a hash of the time, the machine and the size of every write to a connection or a file.
 	Digest uint32
-	// VaryingPort is left out of the digest, because its answers describe the real process.
+	// VaryingPort is a port whose responses are left out of Digest, because they describe the real process and so differ
+	// between runs.
 	VaryingPort int
 
 	dir       string
@@ -64,19 +66,20 @@ type System struct {
 type Machine struct {
 	Name string
 	IP   net.IP
-	Dir  string // the machine's disk; every machine can use it
+	Dir  string // the directory that acts as the machine's disk; other machines can access it too
 	// SyncDelay is added to the syncs of the machine's processes, and NetworkDelay to what they send.
 	SyncDelay, NetworkDelay time.Duration
 
 	system     *System
 	processes  []*Process
 	clockError time.Duration
-	blocked    map[*Machine]int // counts the faults that hold the traffic to a machine
+	blocked    map[*Machine]int // by destination: the number of Block calls in effect
 	off        bool
 	disk
 }
 
-// These limits end a busy loop. No garbage is collected during one, so it could fill the machine's memory.
+// Resource limits that kill the test process if it enters a busy loop. No garbage is collected during such a loop, so it
+// could exhaust the real machine's memory.
 const (
 	memoryBytesMax      = 4 << 30
 	processorSecondsMax = 600
@@ -86,7 +89,7 @@ func limit(resource int, most uint64) error {
 	return syscall.Setrlimit(resource, &syscall.Rlimit{Cur: most, Max: most})
 }
 
-// Run calls test in a new system whose files are in dir. It works once in a process, which should exit when test ends.
+// Run calls test in a new system whose files are in dir. A program may call Run only once, and should exit when test ends.
 func Run(t *testing.T, seed uint64, dir string, test func(*System)) {
 	if !Available() || runtime.GOMAXPROCS(0) != 1 {
 		t.Fatalf("package virtual needs its overlay, and the environment %v", Environment)
@@ -104,7 +107,7 @@ func Run(t *testing.T, seed uint64, dir string, test func(*System)) {
 	runtime.GC()
 	startRuntime(seed)
 	synctest.Test(t, func(*testing.T) {
-		time.Sleep(time.Until(time.Date(2025, 1, 1, 0, 0, 0, 0, time.UTC))) // A bubble begins in the year 2000.
+		time.Sleep(time.Until(time.Date(2025, 1, 1, 0, 0, 0, 0, time.UTC))) // Skip ahead, because synctest's clock starts in the year 2000.
 		s.began, s.collect = time.Now(), make(chan struct{}, 1)
 		hookDial, hookListen, hookNotify = s.dial, s.listen, notify
 		s.hookDisks()
@@ -124,7 +127,8 @@ func (s *System) collectGarbage() {
 	}
 }
 
-// eventsPerCollection keeps the heap at a few hundred MiB. The heap's own size does not repeat exactly.
+// eventsPerCollection is the number of events between two garbage collections. It keeps the heap at a few hundred MiB.
+// The heap size cannot be the trigger, because it is not deterministic.
 const eventsPerCollection = 100_000
 
 // record adds a write to the digest.
@@ -135,7 +139,7 @@ func (s *System) record(m *Machine, size int) {
 	s.spend(1)
 }
 
-// spend counts work that allocates memory.
+// spend counts events that allocate memory, and triggers a garbage collection after eventsPerCollection of them.
 func (s *System) spend(events int) {
 	if s.events += events; s.events >= eventsPerCollection {
 		s.events = 0
@@ -170,8 +174,8 @@ func (m *Machine) SetClockError(d time.Duration) {
 	}
 }
 
-// CutPower kills the machine's processes, and loses a random part of what they have not synced. Other machines do
-// not learn of it until a process starts here again.
+// CutPower kills the machine's processes, and loses a random part of what they have not synced. Other machines do not see
+// its connections close until a process starts here again.
 func (m *Machine) CutPower() {
 	m.off = true
 	for len(m.processes) > 0 {
