@@ -140,6 +140,25 @@ static void calls_complete_once_at_their_timeout(void) {
     CHECK(p.called == 2 && q.called == 2 && c.called == 1);
 }
 
+static void count_timed_out_call(void *user_data, const oar_completion *c) {
+    struct note *n = user_data;
+    CHECK(c->status == OAR_OK || c->status == OAR_ERR_UNKNOWN);
+    ADD(n->called);
+}
+
+/* The timeout frees a call, possibly while the server is still accepting it. */
+static void timeouts_can_precede_the_acceptance(void) {
+    static struct note n;
+    oar_propose_options o;
+    set_up();
+    OAR_INIT(&o);
+    o.timeout = 1;
+    for (int i = 0; i < 500; i++) OK(oar_propose_async(server, &o, "+1", 2, count_timed_out_call, &n));
+    EVENTUALLY(GET(n.called) == 500);
+    tear_down();
+    CHECK(n.called == 500);
+}
+
 static void errors_reach_the_callback(void) {
     static struct note n;
     set_up();
@@ -320,6 +339,7 @@ const struct test async_tests[] = {
     TEST(async, callbacks_can_propose),
     TEST(async, rejections_between_two_servers_do_not_deadlock),
     TEST(async, calls_complete_once_at_their_timeout),
+    TEST(async, timeouts_can_precede_the_acceptance),
     TEST(async, errors_reach_the_callback),
     TEST(async, queue_delivers_each_result_once),
     TEST(async, queue_can_be_freed_with_pending_calls),
