@@ -57,8 +57,7 @@ func (c *modelCore[S]) requireUnused(declaration string) {
 // proposer receives a *Refused.
 //
 // NewModel panics if S, C or R contains anything that a snapshot would lose: unexported fields, interfaces, functions
-// or channels. It also panics if there is a pointer inside S. A time.Time is allowed, and is decoded in UTC. A
-// struct with its own encoding and decoding methods, such as big.Int, may have unexported fields (see docs/models.md).
+// or channels. It also panics if there is a pointer inside S. A time.Time is allowed, and is decoded in UTC.
 func NewModel[S, C, R any](empty S, apply func(state S, entry Entry, command C) (R, error)) *Model[S, C, R] {
 	codec, err := typed.NewCodec(reflect.ValueOf(&empty).Elem(), reflect.TypeFor[C](), reflect.TypeFor[R]())
 	if err != nil {

@@ -201,8 +201,7 @@ func (c *Codec) DecodeAnswer(call Call, answer []byte, result any) (refusal Refu
 		return refusal, err
 	}
 	if refusal.Reason == "" {
-		r := c.whole().calls[call].result
-		return refusal, r.withLikelyCause(d.explain(d.decode(r.root, reflect.ValueOf(result).Elem())))
+		return refusal, d.explain(d.decode(c.whole().calls[call].result.root, reflect.ValueOf(result).Elem()))
 	}
 	for more := d.skipNil(); more && d.remaining() > 0; {
 		text, err := d.bytes()

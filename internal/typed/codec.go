@@ -101,7 +101,7 @@ func (c *Codec) treesUnder(items []string) (*trees, error) {
 	}
 	for _, r := range activated {
 		if err := r.activate(active); err != nil {
-			return nil, r.withLikelyCause(err)
+			return nil, err
 		}
 	}
 	return t, nil

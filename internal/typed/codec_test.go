@@ -178,14 +178,11 @@ func asArrays(t *testing.T, v any) []byte {
 }
 
 func TestArraysFillTheFieldsOfTheActiveSchema(t *testing.T) {
-	for seed := range uint64(300) {
+	for seed := range uint64(200) {
 		r := rand.New(rand.NewPCG(seed, 1))
 		before, after := randomTypes(r, 1+r.IntN(3)) // The new fields come first.
-		if strings.Contains(before.String(), "octet") || strings.Contains(before.String(), "big.Int") {
+		if strings.Contains(before.String(), "octet") {
 			continue // The library cannot encode it inside a map.
-		}
-		if strings.Contains(before.String(), "letters") {
-			continue // Equal values have different bytes.
 		}
 		old := newState(t, reflect.ValueOf(map[int]int{}), before)
 		upgraded := newState(t, reflect.ValueOf(map[int]int{}), after, old.items...)

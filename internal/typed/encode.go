@@ -19,8 +19,7 @@ type format int
 const (
 	// releaseFormat is the format that 0.2.0 wrote. That release wrote the entries of a map in any order.
 	releaseFormat format = iota
-	// commandFormat omits zero fields, so that a command names only the fields that it uses. It avoids an encoding
-	// method that has no decoding method.
+	// commandFormat omits zero fields, so that a command names only the fields that it uses.
 	commandFormat
 	// resultFormat is the format of results. It includes all fields of the active schema.
 	resultFormat
@@ -67,7 +66,7 @@ func (e *encoder) usesMethod(n *node) bool {
 	switch e.format {
 	case typedState:
 		return n.paired
-	case untypedState, commandFormat:
+	case untypedState:
 		return n.encoder != noMethod && n.decoder != noMethod
 	}
 	return n.encoder != noMethod
@@ -77,11 +76,6 @@ func (e *encoder) usesMethod(n *node) bool {
 func (e *encoder) value(n *node, v reflect.Value) (err error) {
 	switch {
 	case e.usesMethod(n):
-		if e.format == commandFormat && !n.paired {
-			if err := checkPromoted(n, v); err != nil {
-				return err
-			}
-		}
 		return e.callLibrary(v)
 	case (n.kind == reflect.Pointer || n.kind == reflect.Map || n.kind == reflect.Slice) && v.IsNil():
 		e.out = append(e.out, msgpcode.Nil)

@@ -25,9 +25,6 @@ func hashOf(n *node, v reflect.Value) uint64 {
 }
 
 func (h *hasher) value(n *node, v reflect.Value) uint64 {
-	if n.opaque != nil {
-		return n.opaque.of(&h.encoder, v)
-	}
 	if n.paired && !h.normalized {
 		return h.normalForm(n, v)
 	}
@@ -108,33 +105,6 @@ func (h *hasher) normalForm(n *node, v reflect.Value) uint64 {
 	sum := h.value(n, v)
 	h.normalized = false
 	return sum
-}
-
-// opaqueHash hashes the values of an opaque type by their encoding, because its fields may differ between builds.
-type opaqueHash struct {
-	unordered bool   // ignore the order of the bytes, because the method may write a map in any order
-	zero      uint64 // subtracted from each hash, so that the zero value has the hash 0, like any empty field
-}
-
-func newOpaqueHash(t reflect.Type) *opaqueHash {
-	mayBeMap := func(t reflect.Type) bool { return t.Kind() == reflect.Map || t.Kind() == reflect.Interface }
-	o := &opaqueHash{unordered: containsType(t, mayBeMap, map[reflect.Type]bool{})}
-	o.zero = o.of(new(encoder), reflect.New(t).Elem())
-	return o
-}
-
-// of returns the hash of v. It overwrites the output of e.
-func (o *opaqueHash) of(e *encoder, v reflect.Value) (sum uint64) {
-	if e.out = e.out[:0]; e.callLibrary(v) != nil {
-		return 0 // Snapshot reports the error.
-	}
-	if !o.unordered {
-		return xxhash.Sum64(e.out) - o.zero
-	}
-	for _, b := range e.out {
-		sum += mix(uint64(b))
-	}
-	return sum - o.zero
 }
 
 // combine combines two hashes. The result depends on their order.

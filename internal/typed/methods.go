@@ -1,9 +1,7 @@
 package typed
 
 import (
-	"bytes"
 	"encoding"
-	"fmt"
 	"reflect"
 
 	"github.com/vmihailenco/msgpack/v5"
@@ -15,13 +13,13 @@ type method string
 
 const (
 	noMethod     method = ""
-	streamMethod method = "msgpack-stream" // EncodeMsgpack and DecodeMsgpack, or functions registered with msgpack
+	streamMethod method = "msgpack-stream" // EncodeMsgpack and DecodeMsgpack, or functions registered with the library
 	valueMethod  method = "msgpack-value"  // MarshalMsgpack and UnmarshalMsgpack
 	binaryMethod method = "binary"
 	textMethod   method = "text"
 )
 
-// methodOrder lists the methods in the order in which the msgpack library looks for them.
+// methodOrder lists the methods in the order in which the library looks for them.
 var methodOrder = []struct {
 	method           method
 	encoder, decoder reflect.Type
@@ -42,21 +40,10 @@ type methods struct {
 
 func (m methods) any() bool { return m.encoder != noMethod || m.decoder != noMethod }
 
-func methodsOf(t reflect.Type) methods {
+func methodsOf(t reflect.Type) (m methods) {
 	if t.Kind() == reflect.Pointer {
-		return methods{}
+		return m
 	}
-	m := methodSetOf(t)
-	if !m.any() && isRegistered(t) {
-		return methods{streamMethod, streamMethod, true}
-	}
-	m.paired = m.paired && (!embedsMethods(t) || isOpaque(t))
-	return m
-}
-
-// methodSetOf is like methodsOf, but ignores registrations, and counts promoted methods as the type's own. It does not
-// call the library, so it may run before the program has registered its encoders.
-func methodSetOf(t reflect.Type) (m methods) {
 	decodesInPlace := false
 	for _, receiver := range []reflect.Type{t, reflect.PointerTo(t)} {
 		for _, o := range methodOrder {
@@ -68,8 +55,14 @@ func methodSetOf(t reflect.Type) (m methods) {
 			}
 		}
 	}
+	if !m.any() {
+		if isRegistered(t) {
+			return methods{streamMethod, streamMethod, true}
+		}
+		return m
+	}
 	isMsgpack := func(m method) bool { return m == streamMethod || m == valueMethod }
-	m.paired = decodesInPlace && (m.encoder == m.decoder || isMsgpack(m.encoder) && isMsgpack(m.decoder))
+	m.paired = decodesInPlace && (m.encoder == m.decoder || isMsgpack(m.encoder) && isMsgpack(m.decoder)) && !embedsMethods(t)
 	return m
 }
 
@@ -85,108 +78,12 @@ func embedsMethods(t reflect.Type) bool {
 	return false
 }
 
-// isOpaque reports whether only the methods of t can store it, as with big.Int: t is a struct that has a pair of
-// methods of its own, and unexported fields at some depth. The codec never looks at the fields of such a struct.
-func isOpaque(t reflect.Type) bool {
-	if t.Kind() != reflect.Struct || !methodSetOf(t).paired {
+// isRegistered reports whether the program has registered an encoder for t with the library. The library does not
+// list its registrations, so isRegistered looks at the first byte that it writes for an empty value.
+func isRegistered(t reflect.Type) bool {
+	if t.PkgPath() == "" {
 		return false
 	}
-	for f := range t.Fields() {
-		if f.Anonymous && methodSetOf(f.Type).any() {
-			return false // The methods may be promoted.
-		}
-	}
-	return containsType(t, hasUnexportedField, map[reflect.Type]bool{})
-}
-
-func hasUnexportedField(t reflect.Type) bool {
-	if t.Kind() == reflect.Struct {
-		for f := range t.Fields() {
-			if !f.IsExported() && droppedNames(f) == nil {
-				return true
-			}
-		}
-	}
-	return false
-}
-
-// containsType reports whether t or a type inside it matches. It skips the types that the codec handles itself.
-func containsType(t reflect.Type, matches func(reflect.Type) bool, seen map[reflect.Type]bool) bool {
-	if seen[t] || t == timeType || t == topicsType || isTimers(t) {
-		return false
-	}
-	if seen[t] = true; matches(t) {
-		return true
-	}
-	switch t.Kind() {
-	case reflect.Map:
-		return containsType(t.Key(), matches, seen) || containsType(t.Elem(), matches, seen)
-	case reflect.Pointer, reflect.Slice, reflect.Array:
-		return containsType(t.Elem(), matches, seen)
-	case reflect.Struct:
-		for f := range t.Fields() {
-			if droppedNames(f) == nil && containsType(f.Type, matches, seen) {
-				return true
-			}
-		}
-	}
-	return false
-}
-
-// encodeByMethod returns what the encoding method of v writes. v is addressable.
-func encodeByMethod(v reflect.Value) ([]byte, error) {
-	var e encoder
-	err := e.callLibrary(v)
-	return e.out, err
-}
-
-// roundTrip passes v, which is addressable, through its encoding and decoding methods.
-func roundTrip(v reflect.Value) (encoded []byte, decoded reflect.Value, err error) {
-	if encoded, err = encodeByMethod(v); err != nil {
-		return nil, decoded, err
-	}
-	decoded = reflect.New(v.Type()).Elem()
-	d := decoder{reader: reader{data: encoded}, snapshot: true}
-	return encoded, decoded, d.callLibrary(&node{typ: v.Type()}, decoded)
-}
-
-// checkPromoted returns an error if the methods of an embedded field would encode v without one of its other fields.
-// Reflection cannot tell a promoted method from one that overrides it, so checkPromoted compares what they write.
-func checkPromoted(n *node, v reflect.Value) error {
-	for _, embedded := range n.direct {
-		if embedded.node.encoder == noMethod || !n.typ.Field(embedded.index[0]).Anonymous {
-			continue
-		}
-		whole, received, err := roundTrip(v)
-		if err != nil {
-			return nil //nolint:nilerr // The encoder or the leader meets the same error, and reports it.
-		}
-		if !methodWrites(embedded.of(v), whole) {
-			continue
-		}
-		for _, f := range n.direct {
-			if f != embedded && !isZero(f.of(v)) && isZero(f.of(received)) {
-				return fmt.Errorf("%s embeds %s, whose methods would encode the struct without its field %s; "+
-					"give the embedded field a name, or give the struct its own methods", n.typ, embedded.typ, f.name)
-			}
-		}
-		return checkPromoted(embedded.node, embedded.of(v))
-	}
-	return nil
-}
-
-// methodWrites reports whether the encoding method of v writes the given bytes.
-func methodWrites(v reflect.Value, want []byte) bool {
-	writes := func(v reflect.Value) bool {
-		got, err := encodeByMethod(v)
-		return err == nil && bytes.Equal(got, want)
-	}
-	// Also try an empty value in place of nil, for which the library does not call the method.
-	return writes(v) || v.IsZero() && writes(emptyValue(v.Type()))
-}
-
-// emptyValue returns an addressable zero value, except that a map or slice is not nil.
-func emptyValue(t reflect.Type) reflect.Value {
 	v := reflect.New(t).Elem()
 	switch t.Kind() {
 	case reflect.Map:
@@ -194,21 +91,11 @@ func emptyValue(t reflect.Type) reflect.Value {
 	case reflect.Slice:
 		v.Set(reflect.MakeSlice(t, 0, 0))
 	}
-	return v
-}
-
-// isRegistered reports whether the program has registered an encoder for t with the msgpack library. The library does not list
-// its registrations, so isRegistered encodes an empty value and checks whether the first byte differs from the default encoding.
-func isRegistered(t reflect.Type) bool {
-	if t.PkgPath() == "" {
-		return false
+	var theirs encoder
+	if err := theirs.callLibrary(v); err != nil || len(theirs.out) == 0 {
+		return false // A method of one of the fields does not accept a zero value.
 	}
-	v := emptyValue(t)
-	theirs, err := encodeByMethod(v)
-	if err != nil || len(theirs) == 0 {
-		return false // The encoding method of one of t's fields rejected the zero value.
-	}
-	switch code := theirs[0]; {
+	switch code := theirs.out[0]; {
 	case t.Kind() == reflect.Struct || t.Kind() == reflect.Map:
 		return !msgpcode.IsFixedMap(code) && code != msgpcode.Map16
 	case isBytes(t):

@@ -48,7 +48,6 @@ type node struct {
 	bytes     bool // a slice or array of bytes
 	path      string
 	key, elem *node
-	opaque    *opaqueHash // nil unless the type is opaque (see isOpaque); the node then has no fields
 
 	stored []*field // the active fields of layout.lossless
 	listed []*field // the fields that have an item in the program's schema
@@ -136,7 +135,6 @@ type tree struct {
 	name        string
 	role        string // stateRoot, commandRoot or resultRoot
 	hasTime     bool
-	writeOnly   reflect.Type // in a result, a type that has an encoding method but no decoding method; or nil
 	root        *node
 	description string
 	items       []string
@@ -161,21 +159,7 @@ func (r *tree) newNode(t reflect.Type, path string) *node {
 		r.hasTime = true
 		return &node{typ: t, kind: timeKind, path: path}
 	}
-	n := &node{methods: methodsOf(t), typ: t, kind: t.Kind(), bytes: isBytes(t), path: path}
-	if r.role == resultRoot && n.encoder != noMethod && n.decoder == noMethod {
-		r.writeOnly = t
-	}
-	return n
-}
-
-// withLikelyCause adds r.writeOnly to an error about a result's type. Programmers rarely expect a method that they
-// wrote for JSON to change that type.
-func (r *tree) withLikelyCause(err error) error {
-	if err == nil || r.writeOnly == nil {
-		return err
-	}
-	return fmt.Errorf("%w (results use the encoding method of %s, which has no decoding method; "+
-		"if you have just added MarshalText for JSON, replace it with MarshalJSON)", err, r.writeOnly)
+	return &node{methods: methodsOf(t), typ: t, kind: t.Kind(), bytes: isBytes(t), path: path}
 }
 
 // ownEncoding returns the kind of custom encoding that the schema records for n's type, or noMethod if the type's own
@@ -243,10 +227,6 @@ func (r *tree) buildPathless(t reflect.Type) *node {
 	}
 	n := r.newNode(t, "")
 	r.pathless[t] = n
-	if isOpaque(t) {
-		n.opaque = newOpaqueHash(t)
-		return n
-	}
 	switch n.kind {
 	case reflect.Struct:
 		r.buildFields(n, reflect.Value{})

@@ -4,10 +4,8 @@ import (
 	"bytes"
 	"fmt"
 	"math"
-	"math/big"
 	"math/rand/v2"
 	"net"
-	"net/netip"
 	"reflect"
 	"slices"
 	"testing"
@@ -33,10 +31,7 @@ type (
 
 func (writeOnly) MarshalText() ([]byte, error) { return []byte("word"), nil }
 
-var leaves = []any{
-	false, 0, int8(0), int64(0), uint(0), uint16(0), float32(0), 0.0, "", []byte{}, [2]octet{}, net.IP{}, shadowed{}, inherits{}, writeOnly(0), branch{},
-	secret(""), big.Int{}, netip.Addr{}, letters{},
-}
+var leaves = []any{false, 0, int8(0), int64(0), uint(0), uint16(0), float32(0), 0.0, "", []byte{}, [2]octet{}, net.IP{}, shadowed{}, inherits{}, writeOnly(0), branch{}}
 
 // randomTypes returns a type, and the same type with more fields at any depth.
 func randomTypes(r *rand.Rand, depth int) (before, after reflect.Type) {
@@ -62,12 +57,6 @@ func fill(r *rand.Rand, v reflect.Value) reflect.Value {
 	switch kind := v.Kind(); {
 	case v.Type() == reflect.TypeFor[net.IP]():
 		v.SetBytes(net.IPv4(10, 0, 0, byte(r.Int())))
-	case v.Type() == reflect.TypeFor[big.Int]():
-		v.Addr().Interface().(*big.Int).Lsh(big.NewInt(int64(r.Uint64())|1), r.UintN(100))
-	case v.Type() == reflect.TypeFor[netip.Addr]():
-		v.Set(reflect.ValueOf([]netip.Addr{{}, netip.AddrFrom4([4]byte{10, byte(r.Int())}), netip.MustParseAddr("fe80::1%a")}[r.IntN(3)]))
-	case v.Type() == reflect.TypeFor[letters]():
-		v.Set(reflect.ValueOf(lettersOf(fmt.Sprint(r.Uint32()))))
 	case kind == reflect.Bool:
 		v.SetBool(r.IntN(2) == 0)
 	case v.CanInt():

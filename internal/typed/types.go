@@ -22,7 +22,7 @@ func checkType(t reflect.Type, allowsPointers bool) error {
 }
 
 func (s typeChecker) check(t reflect.Type, path string) error {
-	if s.seen[t] || t == timeType || isOpaque(t) {
+	if s.seen[t] || t == timeType {
 		return nil
 	}
 	if t == topicsType || isTimers(t) {
@@ -34,8 +34,7 @@ func (s typeChecker) check(t reflect.Type, path string) error {
 		return fmt.Errorf("%s is a %s, which a snapshot cannot store; use a concrete type", path, t.Kind())
 	case reflect.Pointer:
 		if !s.allowsPointers {
-			return fmt.Errorf("%s is a pointer inside the state, and snapshots do not preserve shared pointers; "+
-				"store a %s instead, and in a map assign it again after each change", path, t.Elem())
+			return fmt.Errorf("%s is a pointer inside the state, and snapshots do not preserve shared pointers; store the value itself", path)
 		}
 		return s.check(t.Elem(), path)
 	case reflect.Slice, reflect.Array:
@@ -63,12 +62,11 @@ func (s typeChecker) checkFields(t reflect.Type, path string) error {
 			return fmt.Errorf("%s.%s has the tag %s:%q; use `oarlock:\"was=OldName\"` on a renamed field, and %s for removed fields",
 				path, f.Name, tagKey, tag, droppedField("A,B"))
 		case !f.IsExported():
-			return fmt.Errorf("%s.%s is not exported, so a snapshot would lose it; export it, or give %s its own MarshalBinary "+
-				"and UnmarshalBinary; if you cannot change that type, keep its data in a type of your own", path, f.Name, t)
+			return fmt.Errorf("%s.%s is not exported, so a snapshot would lose it; export it, or use a type with only exported fields", path, f.Name)
 		case f.Tag.Get("msgpack") != "":
 			return fmt.Errorf("%s.%s has a msgpack tag, which could leave it out of snapshots; remove the tag", path, f.Name)
-		case f.Anonymous && needsFieldName(f.Type):
-			return fmt.Errorf("%s embeds %s, whose methods would encode the struct without its other fields; give the field a name", path, f.Type)
+		case f.Anonymous && (f.Type == timeType || f.Type == reflect.PointerTo(timeType)):
+			return fmt.Errorf("%s embeds time.Time, whose methods would encode the struct without its other fields; give the field a name", path)
 		case f.Type == topicsType && topicsField(t) != f.Index[0]:
 			return fmt.Errorf("%s has two fields of type Topics; remove %s", path, f.Name)
 		case owners[name] != "":
@@ -83,15 +81,6 @@ func (s typeChecker) checkFields(t reflect.Type, path string) error {
 		}
 	}
 	return nil
-}
-
-// needsFieldName reports whether a struct must not embed t. Other types with encoding methods may be embedded, because
-// 0.2.0 accepted them.
-func needsFieldName(t reflect.Type) bool {
-	if t.Kind() == reflect.Pointer {
-		t = t.Elem()
-	}
-	return t == timeType || isOpaque(t)
 }
 
 // Topics are local to a replica, so the codec leaves them out.
@@ -228,12 +217,6 @@ func clone(v reflect.Value) reflect.Value {
 	case isTimers(v.Type()):
 		c.Set(v)
 		*timersIn(c) = timersIn(c).clone()
-	case isOpaque(v.Type()):
-		c.Set(v)
-		// Keep the shallow copy if a method fails. NewState then meets the same error, and reports it.
-		if _, decoded, err := roundTrip(c); err == nil {
-			return decoded
-		}
 	case kind == reflect.Struct && v.Type() != timeType:
 		for i := range v.NumField() {
 			if c.Field(i).CanSet() {
