@@ -65,7 +65,9 @@ s/^\tf\(arg, seq, delay\)$/getg().process = t.process; &; getg().process = nil/'
 s/^func \(lc \*ListenConfig\) Listen\(.*/& if virtualListen != nil { return virtualListen(network, address) }/'
 
 	hook os/signal virtualNotify 'func(chan<- os.Signal, []os.Signal)' '"os"'
-	change os/signal/signal.go 2 's/^func Notify\(.*/& if virtualNotify != nil { virtualNotify(c, sig); return }/
+	# A process inherits no ignored signal. Otherwise a seed would give another run under nohup.
+	change os/signal/signal.go 3 's/^func Ignored\(.*/& if virtualNotify != nil { return false }/
+s/^func Notify\(.*/& if virtualNotify != nil { virtualNotify(c, sig); return }/
 s/^func Stop\(.*/& if virtualNotify != nil { virtualNotify(c, nil); return }/'
 
 	# Libraries make these calls without package os. They have no pointers, so the hook may grow the stack.
