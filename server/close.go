@@ -81,8 +81,8 @@ type shutdownStep struct {
 // got stuck.
 const closeGraceMax = time.Second
 
-// shutdownWaiter tracks the time limit of one call to Close. Close stops the components one after another, and waits
-// for each until timeout fires. If one is stuck, the later ones get the time until finalTimeout. Without that grace
+// shutdownWaiter tracks the time limit of one call to Close. Close stops the components in order, under one shared
+// timeout. After it fires, Close stops the rest, and waits for all of them until finalTimeout. Without that grace
 // period, Close would report components as stuck that have only just been asked to stop.
 type shutdownWaiter struct {
 	timeout      <-chan time.Time

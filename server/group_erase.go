@@ -112,8 +112,8 @@ type logFailure struct{ error }
 
 func (f *logFailure) Unwrap() error { return f.error }
 
-// EraseStored erases a group that has no running replica. If removed is false, the stored log must show that this server
-// was removed from the group.
+// EraseStored erases a group that has no running replica. It returns errStillMember if the group is bootstrapped and its
+// log does not prove that this server was removed. Set removed to skip that check.
 //
 // The first step is one atomic save. From then on, a replica that starts uses none of the remaining data, so the later
 // steps may be interrupted, lost in a crash, and repeated.

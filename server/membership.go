@@ -43,7 +43,8 @@ func (c *membershipChanges) start(now time.Duration, o adminRequest) {
 }
 
 // refusal checks a membership change or its dry run against the server's own rules, and returns the first violation as an
-// error. Every change goes through this check, including automatic shard moves.
+// error. Every change goes through this check, including automatic shard moves. It also runs on a follower that receives
+// the request. A rule about removals must consider that a replacement removes a store too.
 func (c *membershipChanges) refusal(change raft.MembershipChange) error {
 	return c.r.checkChangeAddresses(change)
 }

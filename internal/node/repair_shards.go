@@ -15,7 +15,7 @@ import (
 // Once the default group has the new store, the catalog replaces the store in its own group and in the shards.
 
 // loadCatalog returns the cluster's catalog, or nil if there is none. It also returns nil, without sending a request,
-// if all ids in groups are below catalog.Group.
+// if groups contains neither the catalog's group nor a shard.
 func loadCatalog(ctx context.Context, c *client.Client, groups []raft.GroupID) (*catalog.State, error) {
 	if !slices.ContainsFunc(groups, func(id raft.GroupID) bool { return id >= catalog.Group }) {
 		return nil, nil
