@@ -74,7 +74,7 @@ func (w *world) checkHungSuccessor(leader *replica, successor *host) {
 	leader.inputs.StepDown(ignoredResult{})
 	leader.scheduleTurn()
 	w.runUntil(w.now + timeout)
-	// Check who won the next term rather than who leads now, because the winner may have stepped down again.
+	// Check the winner of the next term rather than the current leader, because the winner may have stepped down again.
 	if w.failure == nil && w.oracle.groups[0].leaders[term+1] == successor.number {
 		w.fail(checkLeaderExecutes, "group 1: leadership was transferred to server %v, whose state machine hangs, although others work", successor)
 		return

@@ -3,7 +3,6 @@ package main
 import (
 	"os"
 	"reflect"
-	"slices"
 	"strings"
 	"testing"
 
@@ -29,23 +28,39 @@ func TestNewStatusFieldsAreInGroupDetails(t *testing.T) {
 	}
 }
 
-func TestGroupDetailsAreVisibleAndDocumented(t *testing.T) {
-	protocol, err := os.ReadFile("../../docs/client-protocol.md")
-	require.NoError(t, err)
+// adviceForDetail says how to correct a field of wire.GroupDetails. It returns "" if the field is correct.
+func adviceForDetail(detail reflect.StructField, help, protocol string) string {
 	keyOf := func(f reflect.StructField, codec string) string { return strings.Split(f.Tag.Get(codec), ",")[0] }
-	for detail := range reflect.TypeFor[wire.GroupDetails]().Fields() {
-		key := keyOf(detail, "msgpack")
-		require.NotEmpty(t, key, "%s needs a msgpack key", detail.Name)
-		require.Equal(t, key, keyOf(detail, "json"), "%s needs the same key in JSON", detail.Name)
-		for outer := range groupStatusTypes {
-			visible, _ := outer.FieldByName(detail.Name)
-			require.Len(t, visible.Index, 2, "%s already has a field %s", outer, detail.Name)
-			for f := range outer.Fields() {
-				require.NotContains(t, []string{keyOf(f, "json"), keyOf(f, "msgpack")}, key, "%s already uses this key", outer)
+	key := keyOf(detail, "msgpack")
+	if key == "" || key != keyOf(detail, "json") {
+		return "give it the same key for msgpack and JSON"
+	}
+	for outer := range groupStatusTypes {
+		for f := range outer.Fields() {
+			if f.Name == detail.Name || keyOf(f, "json") == key || keyOf(f, "msgpack") == key {
+				return "rename it, because " + outer.String() + " already uses its name or key"
 			}
 		}
-		require.Contains(t, statusJSONHelp, " "+key, "describe the field in statusJSONHelp")
-		described := slices.Contains(strings.Split(string(protocol), "`"), key)
-		require.True(t, described, "describe %s in docs/client-protocol.md", key)
+	}
+	if !strings.Contains(help, " "+key) || !strings.Contains(protocol, "`"+key+"`") {
+		return "describe it in statusJSONHelp and in docs/client-protocol.md"
+	}
+	return ""
+}
+
+func TestGroupDetailsAreVisibleAndDocumented(t *testing.T) {
+	advice := func(name string, tag reflect.StructTag) string {
+		return adviceForDetail(reflect.StructField{Name: name, Tag: tag}, " scrub", "`scrub`")
+	}
+	require.Empty(t, advice("Scrub", `json:"scrub" msgpack:"scrub"`))
+	require.Contains(t, advice("Scrub", `msgpack:"scrub"`), "the same key")
+	require.Contains(t, advice("Term", `json:"scrub" msgpack:"scrub"`), "rename")
+	require.Contains(t, advice("Scrub", `json:"term" msgpack:"term"`), "rename")
+	require.Contains(t, advice("Other", `json:"other" msgpack:"other"`), "describe")
+
+	protocol, err := os.ReadFile("../../docs/client-protocol.md")
+	require.NoError(t, err)
+	for detail := range reflect.TypeFor[wire.GroupDetails]().Fields() {
+		require.Empty(t, adviceForDetail(detail, statusJSONHelp, string(protocol)), detail.Name)
 	}
 }

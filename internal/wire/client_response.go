@@ -90,7 +90,7 @@ type ClientSession struct {
 	// Window limits sequence numbers: they must be below the session's floor (Command.Floor) plus Window. If the server
 	// does not report it, Window is zero and SequenceWindow applies.
 	Window uint64
-	// Token distinguishes this session from one that gets the same id after the cluster has lost entries (see Seen). It is
+	// Token distinguishes the session from one that gets the same id after the cluster has lost entries (see Seen). It is
 	// not encoded if it is zero.
 	Token uint64
 }
