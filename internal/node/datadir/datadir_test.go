@@ -1,6 +1,8 @@
 package datadir
 
 import (
+	"os"
+	"path/filepath"
 	"sync"
 	"testing"
 
@@ -31,4 +33,17 @@ func TestMarkerFileIsNeverSeenHalfWritten(t *testing.T) {
 	for i := range byte(20) {
 		require.NoError(t, d.BeginRepair(raft.StoreID{1}, raft.StoreID{2, i}))
 	}
+}
+
+func TestRecordingAGroupAgainWritesTheMarkerThatFailed(t *testing.T) {
+	d := Dir(t.TempDir())
+	obstacle := d.Path(GroupsName + ".tmp")
+	require.NoError(t, os.MkdirAll(filepath.Join(obstacle, "content"), 0o700))
+	require.Error(t, d.RecordGroups(2))
+
+	require.NoError(t, os.RemoveAll(obstacle))
+	require.NoError(t, d.RecordGroups(2))
+	marker, err := os.ReadFile(d.Path(GroupsName))
+	require.NoError(t, err)
+	require.Empty(t, marker, "a full disk would refuse the content")
 }

@@ -25,6 +25,10 @@ var groupsMu sync.Mutex
 func (d Dir) RecordGroups(groups ...raft.GroupID) error {
 	groupsMu.Lock()
 	defer groupsMu.Unlock()
+	marked, err := d.HasSeveralGroups()
+	if err != nil {
+		return err
+	}
 	hosted, added := Dir(d.Path(HostedName)), false
 	for _, group := range groups {
 		if group == raft.DefaultGroup {
@@ -33,7 +37,7 @@ func (d Dir) RecordGroups(groups ...raft.GroupID) error {
 		path := hosted.Path(strconv.FormatUint(uint64(group), 10))
 		if recorded, err := exists(path); err != nil {
 			return err
-		} else if recorded {
+		} else if recorded && marked { // Without the marker, repeat the work of an interrupted call.
 			continue
 		}
 		if err := hosted.Create(); err != nil {
@@ -50,10 +54,10 @@ func (d Dir) RecordGroups(groups ...raft.GroupID) error {
 	if err := hosted.Sync(); err != nil {
 		return err
 	}
-	if marked, err := d.HasSeveralGroups(); marked || err != nil {
-		return errors.Join(err, d.Sync())
+	if marked {
+		return d.Sync()
 	}
-	return d.write(GroupsName, "This store has several groups. The directory `hosted` lists them.\n")
+	return d.write(GroupsName, "") // The marker is empty, so that it needs no space on a full disk.
 }
 
 // HasGroup reports whether the group was passed to RecordGroups.
