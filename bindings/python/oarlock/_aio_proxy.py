@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Coroutine
+from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
-from typing import Any, Optional, TypeVar, Union
+from typing import Any, Optional, Union
 
 from . import _client
 from ._aio_client import Client, Node
@@ -13,30 +13,41 @@ from ._blocking import start_thread
 from ._config import Config, NodeOptions, Path
 from ._connection import Connection
 from ._consistency import Consistency
+from ._errands import finish
 from ._kinds import Kinds
-from ._links import Job, Link
+from ._links import Deadline, Link, Signal, call_soon
 from ._proxy import check_node, node_factory, report_versions, root_proxy, target_of
 from ._replicated import Model, get_model
 from ._server import Server
 from ._shards import Shards
 
-T = TypeVar("T")
-
 
 class AsyncLink(Link):
-    """Waits in the running event loop, and runs jobs as tasks."""
+    """Waits in the running event loop."""
 
     is_async = True
 
-    def start(self, steps: Coroutine[Any, Any, T]) -> Job[T]:
-        return asyncio.ensure_future(steps)
+    def running_loop(self) -> asyncio.AbstractEventLoop:
+        return asyncio.get_running_loop()
 
-    def new_signal(self) -> Job[None]:
-        return asyncio.get_running_loop().create_future()
+    async def wait(self, signal: Signal, timeout: Optional[float]) -> bool:
+        loop = self.running_loop()
+        woken = loop.create_future()
+        signal.wakers.append(lambda: call_soon(loop, woken.cancel))  # Unlike set_result, cancel may be repeated.
+        if not signal.is_set:
+            await asyncio.wait([woken], timeout=timeout)
+        return signal.is_set
 
-    async def wait(self, job: Any, timeout: Optional[float]) -> bool:
-        await asyncio.wait([job], timeout=timeout)
-        return bool(job.done())
+
+async def _finish(link: Link, timeout: Optional[float], closing: bool) -> None:
+    """Like ``finish``, but outlasts one cancellation, because the end of ``asyncio.run`` cancels every task."""
+    deadline = Deadline(timeout)
+    try:
+        await asyncio.sleep(0)  # Let the tasks that were just cancelled end their errands.
+        await finish(link, deadline.left(), closing)
+    except asyncio.CancelledError:
+        await finish(link, deadline.left(), closing)
+        raise
 
 
 class AsyncRequests:
@@ -69,7 +80,7 @@ def connect(
         raise TypeError("oarlock.aio.connect needs an oarlock.aio.Client or a configuration, not an oarlock.Client")
     if isinstance(to, Shards):
         return _shard_connections(get_model(kind), to, timeout)
-    return _connection(get_model(kind), to, timeout)
+    return _connection(get_model(kind), to, timeout, closing=not isinstance(to, Client))
 
 
 @asynccontextmanager
@@ -78,14 +89,14 @@ async def _shard_connections(model: Model, to: Shards[Client], timeout: Optional
     try:
         yield to._wrapped(lambda shard: root_proxy(Connection(model, AsyncRequests(shard, link), timeout)))
     finally:
-        await link.finish(timeout)
+        await _finish(link, timeout, closing=False)
 
 
 @asynccontextmanager
-async def _connection(model: Model, to: Union[Client, Config, Path], timeout: Optional[float]) -> AsyncIterator[Any]:
+async def _connection(model: Model, to: Union[Client, Config, Path], timeout: Optional[float], closing: bool) -> AsyncIterator[Any]:
     async with AsyncExitStack() as stack:
         requests = AsyncRequests(to if isinstance(to, Client) else await stack.enter_async_context(Client(to)))
-        stack.push_async_callback(requests.link.finish, timeout)
+        stack.push_async_callback(_finish, requests.link, timeout, closing)
         yield root_proxy(Connection(model, requests, timeout))
 
 
@@ -118,7 +129,7 @@ async def _serving(model: Model, get_node: Callable[[], Node], timeout: Optional
     async with node, AsyncExitStack() as stack:
         close = report_versions(model, node._client, timeout)
         stack.push_async_callback(lambda: asyncio.wrap_future(start_thread(close)))
-        yield await stack.enter_async_context(_connection(model, node, timeout))
+        yield await stack.enter_async_context(_connection(model, node, timeout, closing=True))
 
 
 def node_of(served: object) -> Node:

@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Optional
 
 from ._connection import Target
+from ._errands import take
 from ._errors import TimeoutError
 from ._hold import RETRY_SECONDS, Hold
 from ._links import Deadline
@@ -167,17 +168,17 @@ async def _get(target: Target, *arguments: Any, timeout: Optional[float] = NO_WA
     if timeout is NO_WAIT:
         return await target.call("get")
 
-    async def put_back(entry: Optional[tuple[Any, ...]]) -> None:
+    def put_back(entry: Optional[tuple[Any, ...]]) -> None:
         if entry is not None and len(entry) == 1:
-            await target.call_within(None, "put", entry[0])
+            target.call_blocking(None, "put", entry[0])
         elif entry is not None:
-            await target.call_within(None, "_put_back", entry)
+            target.call_blocking(None, "_put_back", entry)
 
     # Waiting is a query, which takes nothing, so it can end at any moment. Only the command needs to be undone.
     deadline = Deadline(timeout)
     filled = await target.call_within(deadline.at_least(target.timeout), "__len__") > 0
     while filled or await _wait_for_item(target, deadline):
-        entry = await target.link.take("an item of a queue", _take(target), put_back, deadline.at_least(target.timeout))
+        entry = await take(target.link, "an item of a queue", lambda: _take(target), put_back, deadline.at_least(target.timeout))
         if entry is not None:
             return entry[-1]
         filled = False
@@ -198,15 +199,15 @@ async def _wait_for_item(target: Target, deadline: Deadline) -> bool:
     return False
 
 
-async def _take(target: Target) -> Optional[tuple[Any, ...]]:
+def _take(target: Target) -> Optional[tuple[Any, ...]]:
     """Removes the first item. Returns it after its position, or alone if the group cannot tell the position."""
     # Use _take_entry only if no subclass has replaced get.
     if target.connection.model.newest_commands[target.part.prefix + "get"].version == 1:
         with contextlib.suppress(AttributeError):  # Fall back to get if the group is not finalized.
-            entry: Optional[tuple[Any, ...]] = await target.call_within(None, "_take_entry")
+            entry: Optional[tuple[Any, ...]] = target.call_blocking(None, "_take_entry")
             return entry
     try:
-        return (await target.call_within(None, "get"),)
+        return (target.call_blocking(None, "get"),)
     except IndexError:
         return None
 

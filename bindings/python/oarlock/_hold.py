@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import logging
 import math
 import os
@@ -9,10 +10,13 @@ import socket
 import threading
 import time
 import uuid
-from typing import TYPE_CHECKING, Any, Optional, Protocol
+import weakref
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Optional, Protocol, TypeVar, cast
 
+from ._errands import POLL_SECONDS_MAX, Errand
 from ._errors import NotSentTimeout, TimeoutError, UsageError
-from ._links import BlockingLink, Deadline, Job, Link, run
+from ._links import BlockingLink, Deadline, Link, Signal, call_soon, run
 from ._topics import NotYet
 from ._types import SentAsInt
 
@@ -20,6 +24,7 @@ if TYPE_CHECKING:
     import asyncio
 
 log = logging.getLogger("oarlock")
+F = TypeVar("F", bound=Callable[..., Any])
 
 RENEW_AFTER = 1 / 3  # The holder renews after this share of the lease.
 TRUSTED = 0.9  # It relies on this share only, because the leader's clock may run faster than its own.
@@ -41,13 +46,13 @@ class Token(SentAsInt):
     _expires: float  # The time of _clock until which the lock is certainly held.
     _reason: Optional[str]  # Why the lock was lost.
     _mutex: threading.RLock
-    _ended: threading.Event  # The lock was lost, or the block has ended.
+    _ended: Signal  # The lock was lost, or the block has ended.
 
     @classmethod
     def _new(cls, number: int, name: str, expires: float) -> Token:
         token = cls(number)
         token._name, token._expires, token._reason = name, expires, None
-        token._mutex, token._ended = threading.RLock(), threading.Event()
+        token._mutex, token._ended = threading.RLock(), Signal()
         return token
 
     @property
@@ -75,9 +80,13 @@ class Token(SentAsInt):
 
     def _end(self, reason: Optional[str]) -> None:
         with self._mutex:
-            if not self._ended.is_set():
+            if not self._ended.is_set:
                 self._reason = reason
-                self._ended.set()
+            self._ended.set()
+
+    def _end_block(self) -> None:
+        if not self.lost:
+            self._end(None)
 
     def _taken_away(self) -> None:
         """Records the group's report that the holder does not have the lock. After the block has ended, the report
@@ -99,6 +108,7 @@ class LockCalls(Protocol):
     @property
     def timeout(self) -> Optional[float]: ...
     async def call_within(self, timeout: Optional[float], attribute: str, /, *arguments: Any) -> Any: ...
+    def call_blocking(self, timeout: Optional[float], attribute: str, /, *arguments: Any) -> Any: ...
 
 
 class LocalCalls:
@@ -111,6 +121,9 @@ class LocalCalls:
         self._lock, self.link = lock, BlockingLink()
 
     async def call_within(self, timeout: Optional[float], attribute: str, /, *arguments: Any) -> Any:
+        return self.call_blocking(timeout, attribute, *arguments)
+
+    def call_blocking(self, timeout: Optional[float], attribute: str, /, *arguments: Any) -> Any:
         try:
             with self._mutex:
                 return getattr(self._lock, attribute)(*arguments)
@@ -118,12 +131,29 @@ class LocalCalls:
             raise AttributeError("outside a cluster, queries cannot wait") from None
 
 
+def _anchors_block(method: F) -> F:
+    """Lets a Hold notice the end of its block even if an interrupt arrives before the first line of its exit method.
+
+    A ``with`` statement looks that method up before it enters, and drops it when the block ends, however it ends. So
+    each lookup returns a new object, the anchor, to which the Hold has only a weak reference.
+    """
+
+    class Lookup:
+        def __get__(self, hold: Optional[Hold], _: object = None) -> Any:
+            if hold is None:
+                return method
+            anchor = functools.partial(method, hold)
+            if not hold._entered:
+                hold._anchor = weakref.ref(anchor)
+            return anchor
+
+    return cast(F, Lookup())
+
+
 class Hold:
     """The context manager that ``Lock.hold`` returns. It can be entered once."""
 
-    _token: Token
-    _stop: Job[None]
-    _renewing: Job[None]
+    _errand: Errand  # The latest attempt to acquire the lock. If it succeeds, it also renews and releases the lock.
 
     def __init__(self, calls: LockCalls, name: str, seconds: float, timeout: Optional[float]) -> None:
         if not 0 < seconds < math.inf:
@@ -131,6 +161,8 @@ class Hold:
         self._calls, self._link, self._name, self._seconds, self._timeout = calls, calls.link, name, seconds, timeout
         self._owner = f"{socket.gethostname()} {os.getpid()} {uuid.uuid4().hex}"
         self._entered = False
+        self._anchor: Callable[[], object] = lambda: None  # It returns None unless a ``with`` statement uses this Hold.
+        self._token: Optional[Token] = None
         self._task: Optional[asyncio.Task[Any]] = None  # In asyncio, the task that is inside the block.
         self._cancelled = False  # The loss has cancelled that task.
         self._cancelling = 0  # The number of its pending cancellations when it entered the block.
@@ -140,6 +172,7 @@ class Hold:
             raise TypeError("this lock is for asyncio: use `async with`")
         return run(self._enter())
 
+    @_anchors_block
     def __exit__(self, kind: object, *_: object) -> None:
         run(self._exit(report=kind is None))
 
@@ -153,6 +186,7 @@ class Hold:
         self._cancelling = getattr(self._task, "cancelling", int)()  # Python 3.11 has added cancelling and uncancel.
         return token
 
+    @_anchors_block
     async def __aexit__(self, kind: object, *_: object) -> None:
         import asyncio
 
@@ -164,32 +198,24 @@ class Hold:
         if self._entered:
             raise UsageError(f"this hold of the lock {self._name!r} was used already: call hold again")
         self._entered = True
-        deadline, was_late = Deadline(self._timeout), False
-        while True:
-            sent, limit = _clock(), deadline.at_least(self._calls.timeout)
-            number = await self._link.take(f"the lock {self._name!r}", self._acquire(None), self._give_back, limit)
-            if number == 0:
-                was_late = False
-                await self._wait_until_free(deadline)
-            elif not was_late and _clock() > sent + self._seconds * RENEW_AFTER:
-                was_late = True  # Much of the lease may be over, for example after an election. Renew it first.
-            else:
-                break
-        self._token = Token._new(number, self._name, sent + self._seconds * TRUSTED)
-        if self._token.lost:
-            await self._link.wait(self._link.clean_up(self._release()), None)
-            raise LockLost(f"the lease of the lock {self._name!r} ended before it was confirmed: pass more than {self._seconds} seconds")
-        self._stop = self._link.new_signal()
-        self._renewing = self._link.start(self._renew(sent))
-        return self._token
+        deadline = Deadline(self._timeout)
+        while (token := await self._attempt(deadline)) is None:
+            await self._wait_until_free(deadline)
+        return token
 
-    async def _acquire(self, timeout: Optional[float]) -> int:
-        number: int = await self._calls.call_within(timeout, "acquire", self._name, self._owner, self._seconds)
-        return number
-
-    async def _give_back(self, number: int) -> None:
-        if number != 0:
-            await self._release()
+    async def _attempt(self, deadline: Deadline) -> Optional[Token]:
+        """Returns None if another owner has the lock."""
+        errand = self._errand = Errand(self._link, f"the lock {self._name!r}", revocable=False)
+        errand.end_with(self._anchor())
+        try:
+            await errand.start(self._keep, deadline.at_least(self._calls.timeout))
+            if self._token is not None and self._token.lost:
+                await self._exit(report=False)
+                raise LockLost(f"the lease of the lock {self._name!r} ended before it was confirmed: pass more than {self._seconds} seconds")
+            return self._token
+        except BaseException:
+            errand.end()
+            raise
 
     async def _wait_until_free(self, deadline: Deadline) -> None:
         """Returns when the lock was released, or when its lease may have ended. Only a command can tell that: queries
@@ -210,44 +236,66 @@ class Hold:
             expiry, remaining = lease
         raise NotSentTimeout(f"another owner still held the lock {self._name!r} after {self._timeout} s")
 
-    async def _renew(self, sent: float) -> None:
-        token, due = self._token, sent + self._seconds * RENEW_AFTER
-        while not await self._link.wait(self._stop, max(0.0, min(due, token._expires) - _clock())) and not token.lost:
+    async def _exit(self, report: bool) -> None:
+        assert self._token is not None
+        self._errand.end()
+        self._token._end_block()
+        if not self._errand.loop_closed:
+            await self._link.wait(self._errand.done, None)
+        if report:
+            self._token.check()
+
+    def _cancel_block(self) -> None:
+        if self._task is not None and not self._errand.ended:
+            self._cancelled = self._task.cancel()
+
+    # ---- On the thread of the errand ----
+
+    def _keep(self) -> None:
+        """Acquires, renews and releases the lock. One thread does all three, so no renewal follows the release."""
+        errand, sent, number = self._errand, _clock(), self._acquire(None)
+        if number != 0 and _clock() > sent + self._seconds * RENEW_AFTER and not errand.ended:
+            # Renew at once: much of the lease may be over, for example after an election.
+            sent, number = _clock(), self._acquire(None)
+        if number == 0:
+            return
+        token = self._token = Token._new(number, self._name, sent + self._seconds * TRUSTED)
+        errand.answered.set()
+        self._renew(token, sent)
+        if errand.loop is not None and not errand.ended:
+            call_soon(errand.loop, self._cancel_block)
+        while not errand.wait_ended(POLL_SECONDS_MAX):
+            pass  # Do not release even a lost lock while its block runs.
+        token._end_block()
+        self._release(token)
+
+    def _acquire(self, timeout: Optional[float]) -> int:
+        number: int = self._calls.call_blocking(timeout, "acquire", self._name, self._owner, self._seconds)
+        return number
+
+    def _renew(self, token: Token, sent: float) -> None:
+        """Returns when the block has ended, or the lock is lost."""
+        errand, due = self._errand, sent + self._seconds * RENEW_AFTER
+        while not errand.wait_ended(min(due, token._expires) - _clock()) and not token.lost:
+            if not errand.wait_for_loop(token._expires - _clock()):
+                continue  # Let the lease run out while the event loop is stopped or stuck.
             sent = _clock()
             try:
-                number = await self._acquire(max(0.0, token._expires - sent))
+                number = self._acquire(max(0.0, token._expires - sent))
             except Exception as error:
                 log.warning("could not renew the lock %r: %s", self._name, error)
                 due = _clock() + RETRY_SECONDS
                 continue
             if number != token:
                 token._taken_away()
-                break
+                return
             token._extend(sent + self._seconds * TRUSTED)
             due = sent + self._seconds * RENEW_AFTER
-        if self._task is not None:
-            self._cancelled = self._task.cancel()
 
-    async def _exit(self, report: bool) -> None:
-        token = self._token
-        if not token.lost:
-            token._end(None)
-        self._stop.set_result(None)
-        releasing = self._link.clean_up(self._release(after=self._renewing))
-        await self._link.wait(releasing, None)
-        if releasing.result() is False:
-            token._taken_away()
-        if report:
-            token.check()
-
-    async def _release(self, after: Optional[Job[None]] = None) -> Optional[bool]:
-        """Returns whether the lock was still held, or None if that is unknown."""
-        if after is not None:
-            # Let a renewal finish first. After the release, it would acquire the lock again.
-            await self._link.wait(after, None)
+    def _release(self, token: Token) -> None:
+        timeout = Deadline(self._calls.timeout).left(self._seconds)
         try:
-            timeout = Deadline(self._calls.timeout).left(self._seconds)
-            return bool(await self._calls.call_within(timeout, "release", self._name, self._owner))
+            if not self._calls.call_blocking(timeout, "release", self._name, self._owner):
+                token._taken_away()
         except Exception as error:
             log.warning("could not release the lock %r, which stays held until its lease ends: %s", self._name, error)
-            return None

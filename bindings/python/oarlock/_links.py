@@ -6,26 +6,22 @@ execute them without an event loop.
 
 from __future__ import annotations
 
-import concurrent.futures
-import logging
 import math
+import queue
 import threading
 import time
-from collections.abc import Awaitable, Callable, Coroutine
-from typing import TYPE_CHECKING, Any, ClassVar, Optional, Protocol, TypeVar, Union
+from collections.abc import Callable, Coroutine
+from typing import TYPE_CHECKING, Any, ClassVar, Optional, Protocol, TypeVar
 
-from ._blocking import forbid_on_machine_thread, start_thread, to_nanoseconds
+from ._blocking import to_nanoseconds
 from ._client import Client
 from ._consistency import Consistency
-from ._errors import ProposalTimeout
 from ._server import Server
 
 if TYPE_CHECKING:
     import asyncio  # It is slow to import, and most programs do not need it.
 
-log = logging.getLogger("oarlock")
 T = TypeVar("T")
-Job = Union["concurrent.futures.Future[T]", "asyncio.Future[T]"]
 
 
 class StopIterationResult(RuntimeError):
@@ -62,84 +58,73 @@ class Deadline:
         return None if left is None or timeout is None else max(left, timeout)
 
 
-class Link:
-    """Starts jobs and waits for them."""
+def wait_for_wakeup(wakeups: queue.SimpleQueue[object], timeout: Optional[float]) -> bool:
+    """Removes one item from the queue. Returns False if none arrives in time."""
+    try:
+        wakeups.get(timeout=None if timeout is None else max(0.0, min(timeout, threading.TIMEOUT_MAX / 2)))
+    except queue.Empty:
+        return False
+    return True
 
-    is_async: ClassVar[bool]
+
+def call_soon(loop: asyncio.AbstractEventLoop, function: Callable[[], object]) -> None:
+    """Has an event loop call a function, unless the loop is closed. Any thread may call this."""
+    try:
+        loop.call_soon_threadsafe(function)
+    except RuntimeError:
+        if not loop.is_closed():
+            raise
+
+
+class Signal:
+    """Like threading.Event, but without a lock that a KeyboardInterrupt could leave locked."""
 
     def __init__(self) -> None:
-        self._cleanups: set[Job[Any]] = set()
+        self.is_set = False
+        self.wakers: list[Callable[[], object]] = []  # A waiter adds its function before it reads is_set.
 
-    def start(self, steps: Coroutine[Any, Any, T]) -> Job[T]:
-        """Runs a coroutine in the background."""
-        raise NotImplementedError
+    def set(self) -> None:
+        """Wakes all waiters."""
+        self.is_set = True
+        for wake in self.wakers.copy():
+            wake()
 
-    def new_signal(self) -> Job[None]:
-        """Returns a job that ends when its ``set_result`` is called."""
-        raise NotImplementedError
+    def wait(self, timeout: Optional[float]) -> bool:
+        """Blocks until the signal is set or the timeout expires. Returns ``is_set``."""
+        wakeups: queue.SimpleQueue[object] = queue.SimpleQueue()
+        self.wakers.append(wake := lambda: wakeups.put(None))
+        try:
+            return self.is_set or wait_for_wakeup(wakeups, timeout)
+        finally:
+            self.wakers.remove(wake)
 
-    async def wait(self, job: Job[Any], timeout: Optional[float]) -> bool:
-        """Returns whether the job has ended. Neither a timeout nor a cancellation stops the job."""
+
+class Link:
+    """How the callers of one ``serve`` or ``connect`` wait."""
+
+    is_async: ClassVar[bool]
+    closed = False  # The client is closed, or is about to be.
+
+    def running_loop(self) -> Optional[asyncio.AbstractEventLoop]:
+        """Returns the event loop in which the caller waits, if any."""
+        return None
+
+    async def wait(self, signal: Signal, timeout: Optional[float]) -> bool:
+        """Waits for a signal, and returns whether it is set."""
         raise NotImplementedError
 
     async def sleep(self, seconds: Optional[float]) -> None:
         """Waits for a time."""
-        await self.wait(self.new_signal(), seconds)
-
-    def clean_up(self, steps: Coroutine[Any, Any, T]) -> Job[T]:
-        """Starts a job that ``finish`` waits for."""
-        job = self.start(steps)
-        self._cleanups.add(job)
-        job.add_done_callback(self._cleanups.discard)
-        return job
-
-    async def finish(self, timeout: Optional[float]) -> None:
-        """Waits for the jobs of ``clean_up``. Call it before the client is closed."""
-        deadline = Deadline(timeout)
-        for job in list(self._cleanups):
-            await self.wait(job, deadline.left())
-
-    async def take(
-        self, what: str, attempt: Coroutine[Any, Any, T], undo: Callable[[T], Awaitable[object]], timeout: Optional[float]
-    ) -> T:
-        """Runs a command that gives something to its caller. A command cannot be withdrawn, so if the caller stops
-        waiting, ``undo`` receives the result in the background. ``attempt`` must have no timeout of its own."""
-
-        async def give_back() -> None:
-            try:
-                await self.wait(job, None)
-                await undo(job.result())
-            except Exception as error:
-                log.warning("could not give back %s, whose caller had stopped waiting: %s", what, error)
-
-        job = self.start(attempt)
-        try:
-            if not await self.wait(job, timeout):
-                raise ProposalTimeout(f"no result within {timeout:.3g} s; if the call still gets {what}, that is given back")
-        except BaseException:
-            self.clean_up(give_back())
-            raise
-        return job.result()
+        await self.wait(Signal(), seconds)
 
 
 class BlockingLink(Link):
-    """Waits by blocking the calling thread, and runs jobs on threads of their own."""
+    """Waits by blocking the calling thread."""
 
     is_async = False
 
-    def start(self, steps: Coroutine[Any, Any, T]) -> Job[T]:
-        try:
-            forbid_on_machine_thread("waiting for a command")
-        except BaseException:
-            steps.close()
-            raise
-        return start_thread(lambda: run(steps))
-
-    def new_signal(self) -> Job[None]:
-        return concurrent.futures.Future()
-
-    async def wait(self, job: Any, timeout: Optional[float]) -> bool:
-        return bool(concurrent.futures.wait([job], None if timeout is None else min(timeout, threading.TIMEOUT_MAX)).done)
+    async def wait(self, signal: Signal, timeout: Optional[float]) -> bool:
+        return signal.wait(timeout)
 
 
 class Requests(Protocol):

@@ -18,6 +18,7 @@ from ._client import Client
 from ._config import Config, NodeOptions, Path, as_config
 from ._connection import Connection, Target
 from ._consistency import Consistency
+from ._errands import finish
 from ._errors import Error, UsageError
 from ._kinds import Kinds
 from ._links import BlockingLink, BlockingRequests, run
@@ -227,7 +228,7 @@ def _connection(model: Model, to: Union[Client, Config, Path], timeout: Optional
         try:
             yield root_proxy(connection)
         finally:
-            run(connection.requests.link.finish(timeout))
+            run(finish(connection.requests.link, timeout, closing=client is not to))
 
 
 @contextmanager
@@ -236,7 +237,7 @@ def _shard_connections(model: Model, to: Shards[Client], timeout: Optional[float
     try:
         yield to._wrapped(lambda shard: root_proxy(Connection(model, BlockingRequests(shard, link), timeout)))
     finally:
-        run(link.finish(timeout))
+        run(finish(link, timeout, closing=False))
 
 
 def serve(
@@ -315,7 +316,7 @@ def _serving(model: Model, get_node: Callable[[], Node], timeout: Optional[float
             yield root_proxy(connection)
         finally:
             try:
-                run(connection.requests.link.finish(timeout))
+                run(finish(connection.requests.link, timeout, closing=True))
             finally:
                 close()
 

@@ -1,0 +1,210 @@
+"""Wherever get or hold is stopped, each item is received once or stays in its queue, and no lock stays held.
+OARLOCK_PYTHON_SEEDS sets the number of seeds for a longer run."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import gc
+import itertools
+import random
+import threading
+
+import pytest
+from conftest import STABLE_LEADER, TIMEOUT, wait_until
+from one_replica import OneReplica
+from test_collections_waiting import LONG, SEEDS, Office
+from test_interrupts import interrupt_at
+
+import oarlock
+import oarlock.aio
+from oarlock import _errands
+from oarlock.collections import LockLost
+
+pytestmark = [
+    # An interrupt can arrive between the creation of a coroutine and its start, or while Python closes a generator.
+    pytest.mark.filterwarnings("ignore:coroutine .* was never awaited"),
+    pytest.mark.filterwarnings("ignore:Exception ignored (in.|while closing generator) <(generator|coroutine)"),
+]
+
+
+@pytest.fixture(autouse=True)
+def collect_garbage():
+    yield
+    gc.collect()  # Free the interrupted coroutines while the filters above apply.
+
+
+class Worker:
+    """Makes one kind of call, and knows which items must exist."""
+
+    def __init__(self, call, seed):
+        self.call, self.rng, self.sent, self.received = call, random.Random(seed), [], []
+        self.errors = []  # Keep the tracebacks, as an interactive interpreter does.
+
+    def prepare(self, office):
+        self.queue = self.rng.choice(["jobs", "urgent"])
+        while len(getattr(office, self.queue)) < 2:
+            self.sent.append(len(self.sent))
+            office.jobs.put(self.sent[-1]) if self.queue == "jobs" else office.urgent.put(self.sent[-1], self.rng.random())
+
+    def work(self, office):
+        try:
+            if self.call == "get":
+                self.received.append(getattr(office, self.queue).get(timeout=0))
+            else:
+                with office.locks.hold("door", LONG, timeout=0) as token:
+                    token.check()
+        except BaseException as error:
+            self.errors.append(error)
+            if not isinstance(error, oarlock.ProposalTimeout):
+                raise
+
+    async def work_async(self, office):
+        if self.call == "get":
+            self.received.append(await getattr(office, self.queue).get(timeout=0))
+        else:
+            async with office.locks.hold("door", LONG, timeout=0):
+                await asyncio.sleep(0)
+
+    def check(self, office):
+        assert sorted([*self.received, *office.jobs, *office.urgent]) == self.sent
+        assert office.locks.owner("door") is None
+
+
+def every_point(stop_at):
+    """Calls stop_at(0), stop_at(1) and so on, and returns the number of stops. Threads make the number of points vary,
+    so it goes on until several calls have run to their end."""
+    completed = 0
+    for point in itertools.count():
+        completed += not stop_at(point)
+        if completed == 5:
+            return point + 1 - completed
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("call", ["get", "hold"])
+@pytest.mark.parametrize(("rules", "times_out"), [("finalized", False), ("finalized", True), ("legacy", False)])
+def test_an_interrupt_at_any_point_loses_nothing(call, rules, times_out, seed):
+    worker, client, gate = Worker(call, seed), OneReplica(Office, rules), threading.Event()
+    client.before_command = lambda call: gate.wait(TIMEOUT)
+    gate.set()
+
+    def stop_at(point):
+        with client.connect(TIMEOUT) as office:
+            worker.prepare(office)
+            if times_out:
+                gate.clear()
+            caller = oarlock.using(office, timeout=0 if times_out else TIMEOUT)
+            stopped = interrupt_at(point, lambda: worker.work(caller))
+            gate.set()
+        worker.check(client.replica.state)
+        return stopped
+
+    assert every_point(stop_at) > 30
+    wait_until(lambda: not _errands._running)
+    worker.check(client.replica.state)
+
+
+class Stepped:
+    """Awaits a coroutine, and calls ``stop`` just before or just after one of its waits."""
+
+    def __init__(self, steps, point, stop):
+        self.steps, self.points_left, self.stop = steps, point, stop
+
+    def pass_point(self, *_):
+        self.points_left -= 1
+        if self.points_left == -1:
+            self.stop()
+
+    def __await__(self):
+        error = None
+        while True:
+            try:
+                future = self.steps.send(None) if error is None else self.steps.throw(error)
+            except StopIteration:
+                return
+            self.pass_point()
+            if future is not None:
+                future.add_done_callback(self.pass_point)  # This runs before the callback that resumes the task.
+            try:
+                error = yield future
+            except BaseException as thrown:
+                error = thrown
+
+
+@pytest.fixture
+def served(make_config):
+    config = make_config(**STABLE_LEADER)
+    with oarlock.serve(Office, config, 1, timeout=TIMEOUT) as office:
+        yield config, office
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize(("call", "how"), [*itertools.product(["get", "hold"], ["cancel", "cancel all", "close the loop"]), ("get", "leave")])
+def test_a_task_that_is_stopped_at_any_point_loses_nothing(served, call, how, seed):
+    (config, observer), worker = served, Worker(call, seed)
+
+    async def main(to, point, stops):
+        def stop():
+            stops.append(point)
+            if how == "close the loop":
+                asyncio.get_running_loop().stop()
+            elif how == "leave":
+                leave.set()
+            else:
+                tasks = [task] if how == "cancel" else list(asyncio.all_tasks())
+                for victim in worker.rng.sample(tasks, len(tasks)):
+                    victim.cancel()
+
+        async def work(office):
+            with contextlib.suppress(*[oarlock.Closed, oarlock.NotSent] * (how == "leave")):
+                await Stepped(worker.work_async(office), point, stop)
+
+        leave = asyncio.Event()
+        async with oarlock.aio.connect(Office, to, timeout=TIMEOUT) as office:
+            if how != "close the loop":
+                task = asyncio.ensure_future(work(office))
+                task.add_done_callback(lambda _: leave.set())
+                await leave.wait()
+        await (work(office) if how == "close the loop" else task)
+
+    def stop_at(point):
+        worker.prepare(observer)
+        stops = []
+        if how == "close the loop":
+            client = oarlock.aio.Client(config)
+            with contextlib.closing(asyncio.new_event_loop()) as loop:
+                task = loop.create_task(main(client, point, stops))
+                task.add_done_callback(lambda _: loop.stop())
+                loop.run_forever()
+            assert not task.done() or task.result() is None
+            _errands._finish_at_exit()
+            asyncio.run(client.close())
+        else:
+            with contextlib.suppress(asyncio.CancelledError):
+                asyncio.run(main(config, point, stops))
+        worker.check(observer)
+        return bool(stops)
+
+    assert every_point(stop_at) >= 2
+
+
+def test_a_lock_is_not_renewed_while_its_event_loop_is_blocked(served):
+    async def main():
+        async with oarlock.aio.connect(Office, served[0], timeout=TIMEOUT) as office, office.locks.hold("door", 0.3) as token:
+            assert token.wait_lost(TIMEOUT)
+
+    with pytest.raises(LockLost):
+        asyncio.run(main())
+
+
+def test_a_hold_without_a_with_statement_lasts_until_its_exit():
+    client = OneReplica(Office)
+    with contextlib.ExitStack() as stack:
+        with client.connect(TIMEOUT) as office:
+            hold = office.locks.hold("door", LONG)
+            assert hasattr(hold, "__exit__")
+            stack.enter_context(hold)
+            assert hasattr(hold, "__exit__")
+        assert office.locks.owner("door") is not None
+    assert office.locks.owner("door") is None
