@@ -15,17 +15,44 @@ from typing import Any, Optional
 
 from ._connection import Target
 from ._errands import take
-from ._errors import TimeoutError
+from ._errors import Error, NotSentTimeout, TimeoutError
 from ._hold import RETRY_SECONDS, Hold
 from ._links import Deadline
+from ._replicated import Part
 
 Procedures = dict[str, Callable[..., Any]]
 
 NO_WAIT: Any = object()  # The default timeout of a queue's get.
+CONFIRM_SECONDS = 2.0  # After its timeout, get waits this long at most to learn whether the cluster is available.
+REPR_SECONDS, REPR_ITEMS_MAX = 1.0, 100  # The limits of a repr, which debuggers and loggers call at any time.
 
 
 class Empty(IndexError, queue.Empty):
     """The timeout of a queue's ``get`` expired before there was an item."""
+
+
+class EmptyTimeout(NotSentTimeout, Empty):
+    """The cluster became unavailable while ``get`` was waiting, so the queue may have items."""
+
+
+async def describe_contents(target: Target) -> str:
+    """Returns the contents of a collection for the repr of its proxy, or only their number if there are many."""
+    timeout = Deadline(target.timeout).left(REPR_SECONDS)
+    try:
+        count = await target.call_within(timeout, "__len__")
+        return f"with {count} items" if count > REPR_ITEMS_MAX else repr(await target.call_within(timeout, "copy"))
+    except (Error, AttributeError, TypeError) as error:
+        return f"with unknown contents ({type(error).__name__})"
+
+
+def inherits(part: Part, name: str) -> bool:
+    """Reports whether a method is that of a collection, and not one of the application."""
+    return name in part.methods and bool(part.methods[name].function.__module__ == "oarlock.collections")
+
+
+def _may_be_key(key: object) -> bool:
+    hash(key)  # Raise TypeError for a list, as a dict does.
+    return isinstance(key, str)
 
 
 def _on_copy(convert: Callable[[Any], Any], names: str) -> Procedures:
@@ -61,6 +88,14 @@ def _in_place(procedure: Callable[..., Any]) -> Callable[..., Any]:
 # ---- Dict ----
 
 
+async def _has_key(target: Target, key: object) -> Any:
+    return _may_be_key(key) and await target.call("__contains__", key)
+
+
+async def _get_value(target: Target, key: object, default: Any = None) -> Any:
+    return await target.call("get", key, default) if _may_be_key(key) else default
+
+
 async def _keys(target: Target) -> Any:
     try:
         return dict.fromkeys(await target.call("_list_keys")).keys()
@@ -82,11 +117,21 @@ async def _update_dict(target: Target, /, other: Any = (), **more: Any) -> None:
 
 DICT: Procedures = {
     **_on_copy(_as_dict, "values items __reversed__ __eq__ __or__ __ror__"),
+    "__contains__": _has_key, "get": _get_value,
     "keys": _keys, "__iter__": _iterate_keys, "update": _update_dict, "__ior__": _in_place(_update_dict),
 }  # fmt: skip
 
 
 # ---- Set ----
+
+
+async def _has_member(target: Target, member: object) -> Any:
+    return await _has_key(target, member)
+
+
+def _in_order(members: Iterable[str]) -> list[str]:
+    """Sorts a built-in set, whose order differs between processes. Other iterables keep their order."""
+    return sorted(members, key=str) if isinstance(members, (set, frozenset)) else list(members)
 
 
 async def _remove_member(target: Target, value: str) -> None:
@@ -96,7 +141,7 @@ async def _remove_member(target: Target, value: str) -> None:
 
 def _with_members(name: str) -> Callable[..., Any]:
     async def call(target: Target, *others: Iterable[str]) -> None:
-        await target.call(name, list(itertools.chain(*others)))
+        await target.call(name, list(itertools.chain(*map(_in_order, others))))
 
     return call
 
@@ -106,14 +151,14 @@ async def _intersect(target: Target, other: Iterable[str], *others: Iterable[str
 
 
 async def _toggle(target: Target, other: Iterable[str]) -> None:
-    await target.call("symmetric_difference_update", list(other))
+    await target.call("symmetric_difference_update", _in_order(other))
 
 
 SET: Procedures = {
     **_on_copy(set, "__eq__ __le__ __lt__ __ge__ __gt__ __and__ __or__ __sub__ __xor__ __rand__ __ror__ __rsub__ __rxor__"),
     **_on_copy(set, "isdisjoint issubset issuperset union intersection difference symmetric_difference"),
     **_on_copy(list, "__iter__"),
-    "remove": _remove_member,
+    "__contains__": _has_member, "remove": _remove_member,
     "update": _with_members("update"), "__ior__": _in_place(_with_members("update")),
     "difference_update": _with_members("difference_update"), "__isub__": _in_place(_with_members("difference_update")),
     "intersection_update": _intersect, "__iand__": _in_place(_intersect),
@@ -178,6 +223,7 @@ async def _get(target: Target, *arguments: Any, timeout: Optional[float] = NO_WA
     deadline = Deadline(timeout)
     filled = await target.call_within(deadline.at_least(target.timeout), "__len__") > 0
     while filled or await _wait_for_item(target, deadline):
+        await _require_sendable(target, deadline.at_least(target.timeout))
         entry = await take(target.link, "an item of a queue", lambda: _take(target), put_back, deadline.at_least(target.timeout))
         if entry is not None:
             return entry[-1]
@@ -195,14 +241,36 @@ async def _wait_for_item(target: Target, deadline: Deadline) -> bool:
                     return True
                 await target.link.sleep(deadline.left(RETRY_SECONDS))
         except TimeoutError:
+            await _require_available(target)
             break
     return False
 
 
+async def _require_available(target: Target) -> None:
+    try:
+        await target.call_within(Deadline(target.timeout).left(CONFIRM_SECONDS), "__len__")
+    except TimeoutError as error:
+        raise EmptyTimeout(f"the cluster became unavailable while get was waiting for an item: {error}") from error
+
+
+async def _require_sendable(target: Target, timeout: Optional[float]) -> None:
+    """Raises TypeError if the first item cannot be encoded. The command would remove the item, and only then fail."""
+    if _has_own_get(target) or not inherits(target.part, "peek"):
+        return
+    try:
+        await target.call_within(timeout, "peek")
+    except TypeError as error:
+        raise TypeError(f"the first item stays in the queue, because it cannot be sent ({error}): convert or remove it in a command") from None
+
+
+def _has_own_get(target: Target) -> bool:
+    """Reports whether a subclass has replaced get with a new version."""
+    return target.connection.model.newest_commands[target.part.prefix + "get"].version > 1
+
+
 def _take(target: Target) -> Optional[tuple[Any, ...]]:
     """Removes the first item. Returns it after its position, or alone if the group cannot tell the position."""
-    # Use _take_entry only if no subclass has replaced get.
-    if target.connection.model.newest_commands[target.part.prefix + "get"].version == 1:
+    if not _has_own_get(target):
         with contextlib.suppress(AttributeError):  # Fall back to get if the group is not finalized.
             entry: Optional[tuple[Any, ...]] = target.call_blocking(None, "_take_entry")
             return entry

@@ -39,6 +39,8 @@ class RejectedNumber(RejectedError, OverflowError):
 # A caller gets the same built-in exception whether the leader rejects a call or the replicas refuse it.
 _REJECTIONS = {"AttributeError": RejectedMethod, "TypeError": RejectedArguments, "OverflowError": RejectedNumber}
 _REJECTION = re.compile(f"({'|'.join(_REJECTIONS)}): (.*)", re.DOTALL)
+# The replicas give these answers without calling the method.
+_NOT_EXECUTED = re.compile("|".join([NOTHING_ACTIVE, NOT_ACTIVE.format(".*"), r".* in this cluster, which has no argument .*"]))
 
 
 class Options(NamedTuple):
@@ -56,6 +58,22 @@ def _decode(answer: bytes) -> Any:
         raise StopIterationResult(f"the method raised {error!r}") from error
 
 
+def _mark_applied(error: BaseException) -> None:
+    """Records that the command was executed, in the attribute that an Error has for this."""
+    vars(error)["applied"] = True
+
+
+def _decode_command(answer: bytes) -> Any:
+    try:
+        return _decode(answer)
+    except Exception as error:
+        if _NOT_EXECUTED.fullmatch(str(error)) is None:
+            _mark_applied(error)
+        if error.__cause__ is not None:  # A blocking caller gets the cause of a StopIterationResult.
+            _mark_applied(error.__cause__)
+        raise
+
+
 class Connection:
     """What all proxies of one ``connect`` or ``serve`` share."""
 
@@ -67,15 +85,23 @@ class Connection:
 
     async def call(self, method: Method, arguments: tuple[Any, ...], named: dict[str, Any], options: Options) -> Any:
         """Executes a command or a query, and returns its result."""
+        result = await self._send(method, arguments, named, options)
+        try:
+            return method.decode_result(result)
+        except Exception as error:
+            if method.kind == "command":
+                _mark_applied(error)
+            raise
+
+    async def _send(self, method: Method, arguments: tuple[Any, ...], named: dict[str, Any], options: Options) -> Any:
         if self._schema is not None and time.monotonic() >= self._schema_expires:
             self._schema = None
         sent = self._encode(method, arguments, named, self._schema)
         while True:
             try:
                 if method.kind == "query":
-                    result = await self._query({"Method": method.name, "Args": sent}, options)
-                else:
-                    result = await self._command(method, method.pack_call(sent), options)
+                    return await self._query({"Method": method.name, "Args": sent}, options)
+                return await self._command(method, method.pack_call(sent), options)
             except TypeError as error:
                 # The call may contain a default that is not active yet. It can be repeated only if it had no effect.
                 if method.kind == "command" and not isinstance(error, RejectedError):
@@ -84,8 +110,6 @@ class Connection:
                 sent = self._encode(method, arguments, named, await self._query_schema(options))
                 if len(pack(sent)) >= refused_bytes:
                     raise
-            else:
-                return method.decode_result(result)
 
     @staticmethod
     def _encode(method: Method, arguments: tuple[Any, ...], named: dict[str, Any], schema: Optional[Schema]) -> dict[str, Any]:
@@ -122,7 +146,7 @@ class Connection:
 
     async def _propose(self, command: bytes, options: Options) -> Any:
         try:
-            return _decode(await self.requests.propose(command, options.timeout))
+            return _decode_command(await self.requests.propose(command, options.timeout))
         except RejectedError as error:
             found = _REJECTION.search(str(error))
             if found is None:

@@ -37,7 +37,7 @@ def _status_or_number(number: int) -> int:
 
 
 class Error(Exception):
-    """The base class of all exceptions of this package.
+    """The base class of the exceptions that report a failure of the library or the cluster.
 
     After a failed proposal, check ``maybe_committed`` first. If it is true, the command may have been executed or may
     be executed later, so proposing it again without a session could execute it twice. If both ``maybe_committed`` and

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dis
+import errno
 import os
 import sysconfig
 from typing import Optional
@@ -14,9 +15,11 @@ _RAISE = dis.opmap["RAISE_VARARGS"]
 
 
 def is_local_failure(error: BaseException, packages: frozenset[str]) -> bool:
-    """Reports whether an exception must stop the replica. An OSError need not, if a ``raise`` statement of the
-    application created it: every replica reaches that statement. ``packages`` holds the top-level packages that define
-    the replicated class; they count as the application even if they are installed among the libraries."""
+    """Reports whether an exception must stop the replica. An OSError need not, if every replica gets it: a ``raise``
+    statement of the application created it, or it reports a value that is too large, such as a timestamp.
+
+    ``packages`` holds the top-level packages that define the replicated class; they count as the application even if
+    they are installed among the libraries."""
     if not isinstance(error, OSError):
         return isinstance(error, LOCAL_FAILURES)
     # Search the chained exceptions too: the application may have raised its own error while it handled a system error.
@@ -26,7 +29,8 @@ def is_local_failure(error: BaseException, packages: frozenset[str]) -> bool:
         link = pending.pop()
         if link is None or id(link) in seen:
             continue
-        if isinstance(link, LOCAL_FAILURES) and not (isinstance(link, OSError) and _raised_by_application(link, packages)):
+        everywhere = isinstance(link, OSError) and (link.errno == errno.EOVERFLOW or _raised_by_application(link, packages))
+        if isinstance(link, LOCAL_FAILURES) and not everywhere:
             return True
         seen.add(id(link))
         pending += link.__cause__, link.__context__

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ast
 import builtins
 import dataclasses
 import functools
@@ -10,6 +11,7 @@ import operator
 import threading
 import time
 import typing
+import warnings
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple, Optional, TypeVar, Union, overload
 
@@ -247,6 +249,12 @@ class Method:
         return self._encode_result(self.function(self.owner.find(state), **arguments))
 
 
+def _warn_if_async(function: Any, mark: _MethodMark) -> None:
+    if inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function):
+        text = f"the {mark.kind} {function.__qualname__} is async, so servers never run its body: remove `async`, even for callers in asyncio"
+        warnings.warn_explicit(text, RuntimeWarning, function.__code__.co_filename, function.__code__.co_firstlineno, function.__module__)
+
+
 def _default_of(parameter: inspect.Parameter) -> Optional[Callable[[], Any]]:
     return None if parameter.default is parameter.empty else lambda: parameter.default
 
@@ -323,6 +331,8 @@ class Model:
         self.parts.append(owner)
         for attribute, function in inspect.getmembers(owner.kind, inspect.isfunction):
             mark = getattr(function, "__oarlock__", None)
+            if mark is not None and not owner.prefix:  # A part has warned when its own class was defined.
+                _warn_if_async(function, mark)
             if mark is not None and mark.kind == "migration":
                 self._add_migration(mark.version, function)
             elif mark is not None:
@@ -481,6 +491,8 @@ def decode_answer(data: bytes) -> Any:
         return result
     name, _, text = refused.partition(": ")
     kind = getattr(builtins, name, None)
+    if kind is KeyError:
+        raise KeyError(_key_of(text))
     if isinstance(kind, type) and issubclass(kind, Exception):
         try:
             error = kind(text)
@@ -488,3 +500,18 @@ def decode_answer(data: bytes) -> Any:
             error = CommandError(refused)
         raise error
     raise CommandError(refused)
+
+
+class _Unquoted(str):
+    """A text that a KeyError shows without quotes."""
+
+    def __repr__(self) -> str:
+        return str(self)
+
+
+def _key_of(text: str) -> object:
+    """Returns the key whose repr is the text of a KeyError, or that text if the key is not a literal."""
+    try:
+        return ast.literal_eval(text)
+    except (SyntaxError, ValueError, TypeError, MemoryError, RecursionError):
+        return _Unquoted(text)

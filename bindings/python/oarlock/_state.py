@@ -184,12 +184,15 @@ class Writer:
             if base is not None or dataclasses.is_dataclass(cls):
                 contents = None if base is None else self._contents(t, value, base, where, depth + 1)
                 return self._tag("instance", name, contents, self._attributes(value, where, depth))
+        if cls in (datetime.datetime, datetime.time):
+            detail = "fold=1" if value.fold else f"a time zone of type {type(value.tzinfo).__name__}"
+            return self._refuse(value, f"{where} holds a {cls.__name__} with {detail}", "convert it to datetime.timezone.utc, with fold=0")
         return self._refuse(value, f"{where} holds a value of type {cls.__name__}")
 
-    def _refuse(self, value: Any, problem: str) -> Tagged:
+    def _refuse(self, value: Any, problem: str, advice: str = "replace it with a value of the declared type") -> Tagged:
         if self._copying:
             return self._tag("is", value)
-        raise Unstorable(f"{problem}, which a snapshot cannot store: replace it with a value of the declared type")
+        raise Unstorable(f"{problem}, which a snapshot cannot store: {advice}")
 
     def _sequence(self, t: Type, value: Any, cls: Any, where: str, depth: int) -> Any:
         declared = (cls is t.cls and (not t.fixed or len(value) == len(t.children))) or (cls is list and t.kind == "any")

@@ -27,6 +27,10 @@ def key(rng):
     return rng.choice("abcdefgh")
 
 
+def any_key(rng):
+    return rng.choice([key(rng), 1, None, b"a", ("a",), ["a"]])
+
+
 def keys(rng):
     return [key(rng) for _ in range(rng.randrange(6))]
 
@@ -108,12 +112,13 @@ OPERATIONS = {
         (method("get"), key), (method("pop"), key, value), (method("setdefault"), key, value), (method("popitem"),),
         (method("update"), mapping), (method("update", b=1), lambda rng: list(mapping(rng).items())), (method("update", a=2),),
         (operator.or_, mapping), (lambda d, other: other | d, mapping), (in_place(operator.ior), mapping),
+        (operator.contains, any_key), (method("get"), any_key), (method("get"), any_key, value),
         (equal, mapping), (lambda d: equal(d, d.copy()) and d == d,), (method("clear"),),
     ],
     set: [
         *[(without_result("add"), key)] * 3, (without_result("discard"), key), (method("remove"), key), (pop_member,),
         (operator.contains, key), (len,), (sorted,), (method("clear"),), (lambda s: equal(s, set(s)) and s <= s,),
-        (equal, members), *[(getattr(operator, name), members) for name in "le lt ge gt".split()],
+        (operator.contains, any_key), (equal, members), *[(getattr(operator, name), members) for name in "le lt ge gt".split()],
         *[(lambda s, other, name=name: set(getattr(operator, name)(s, other)), members) for name in "and_ or_ sub xor".split()],
         *[(lambda s, other, name=name: set(getattr(operator, name)(other, s)), members) for name in "and_ or_ sub xor".split()],
         *[(in_place(getattr(operator, name)), members) for name in "iand ior isub ixor".split()],
@@ -137,7 +142,7 @@ def outcome(function, target, arguments):
         result = function(target, *copy.deepcopy(arguments))
         return set(result) if type(result) is Set else result
     except (LookupError, ValueError, TypeError) as error:
-        return type(error)
+        return (KeyError, error.args) if type(error) is KeyError and arguments else type(error)
 
 
 @pytest.mark.parametrize("seed", SEEDS)
@@ -356,3 +361,25 @@ def test_commands_compare_a_dict_and_a_set_as_in_the_release():
     assert Dict({"a": 1}) == Dict({"a": 1})
     assert Dict({"a": 1}) != {"a": 1}
     assert Set({"a": None}) != {"a"}
+
+
+def test_a_caller_sends_a_builtin_set_in_sorted_order():
+    with OneReplica(Set).connect() as names:
+        names |= set("hgfedcba")
+        names ^= frozenset("ponmlkji")
+        names.update("zy")
+        assert "".join(names) == "abcdefghijklmnopzy"
+
+
+def test_a_repr_shows_small_contents_and_survives_a_failure():
+    def fail(call):
+        raise oarlock.Closed("closed")
+
+    client = OneReplica(Dict)
+    with client.connect() as words:
+        words["a"] = 1
+        assert repr(words) == "<ReplicatedDict {'a': 1}>"
+        words.update({str(n): n for n in range(100)})
+        assert repr(words) == "<ReplicatedDict with 101 items>"
+        client.before_query = fail
+        assert repr(words) == "<ReplicatedDict with unknown contents (Closed)>"

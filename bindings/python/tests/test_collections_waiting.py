@@ -68,7 +68,8 @@ def test_get_waits_without_polling_and_only_for_its_own_queue(threads):
         office.submit(7)
         assert job.result(TIMEOUT) == 7 and [woken.is_set() for _, woken in client.waiters] == [False]
         office.urgent.put("fire", 1)
-        assert urgent.result(TIMEOUT) == "fire" and len(queries) == 4 and len(client.commands) == 4
+        assert urgent.result(TIMEOUT) == "fire" and len(client.commands) == 4
+        assert [query["Method"] for query in queries[4:]] == ["jobs.peek", "urgent.peek"]
 
 
 @pytest.mark.parametrize("rules", ["finalized", "legacy", "released"])

@@ -1,0 +1,142 @@
+"""A call that fails reports its cause, and whether it had an effect."""
+
+from __future__ import annotations
+
+import datetime
+import os
+import pickle
+import random
+import uuid
+from dataclasses import dataclass
+from typing import Optional
+
+import pytest
+from conftest import TIMEOUT
+from one_replica import OneReplica
+from test_collections import SEEDS
+
+import oarlock
+from oarlock.collections import Empty, PriorityQueue, Queue
+
+KEYS = ["a", "it's", "'a'", "", 1, None, b"a", ("a", 1), uuid.UUID(int=1)]
+RESULTS = {
+    "right": lambda: 1,
+    "wrong type": lambda: 1.5,
+    "exception": lambda: 1 // 0,
+    "foreign exception": lambda: pickle.loads(b"?"),
+    "stop": lambda: next(iter(())),
+    "nanoseconds": lambda: datetime.datetime.fromtimestamp(1_700_000_000 * 10**9, datetime.timezone.utc),
+}
+
+
+@oarlock.replicated
+@dataclass
+class Faulty:
+    calls: int = 0
+    when: Optional[datetime.datetime] = None
+    jobs: Queue = oarlock.part(Queue)
+    urgent: PriorityQueue = oarlock.part(PriorityQueue)
+
+    @oarlock.command
+    def count(self, result: str) -> int:
+        self.calls += 1
+        return RESULTS[result]()
+
+    @oarlock.command
+    def submit(self, job: uuid.UUID) -> None:
+        self.jobs.put(job)
+        self.urgent.put([job], 1.0)
+
+    @oarlock.command
+    def read_file(self) -> None:
+        os.stat("")
+
+    @oarlock.query
+    def look_up(self, number: int) -> None:
+        raise KeyError(KEYS[number])
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("rules", ["finalized", "legacy"])
+def test_an_exception_has_applied_exactly_if_the_state_has_changed(rules, seed):
+    rng, client = random.Random(seed), OneReplica(Faulty, rules)
+    with client.connect() as faulty:
+        calls = [
+            lambda: faulty.count(rng.choice([*RESULTS, "unknown", 1.5, None])), faulty.count, faulty.jobs.clear,
+            lambda: faulty.look_up(0), lambda: rng.choice([faulty.jobs, faulty.urgent]).get(timeout=0), faulty.jobs.get,
+        ]  # fmt: skip
+        for _ in range(150):
+            faulty.submit(uuid.UUID(int=1))
+            before = repr(client.replica.state)
+            try:
+                rng.choice(calls)()
+            except Exception as error:
+                assert getattr(error, "applied", False) == (repr(client.replica.state) != before), repr(error)
+
+
+def test_an_overflow_is_a_result_but_another_system_error_stops_the_replica():
+    replica = oarlock.Replica(Faulty)
+
+    def apply(name, *arguments):
+        return replica.apply(oarlock.Entry(1, 1, 0, replica.model.methods[name].encode_call(arguments, {})))
+
+    assert b"OSError" in apply("count", "nanoseconds")
+    with pytest.raises(FileNotFoundError):
+        apply("read_file")
+
+
+def test_get_keeps_an_item_that_cannot_be_sent():
+    with OneReplica(Faulty).connect() as faulty:
+        faulty.submit(uuid.UUID(int=1))
+        for jobs in (faulty.jobs, faulty.urgent):
+            with pytest.raises(TypeError, match="stays in the queue.*UUID"):
+                jobs.get(timeout=0)
+            assert len(jobs) == 1
+
+
+def test_get_reports_a_cluster_that_fails_during_the_wait():
+    client, queries = OneReplica(Queue), []
+
+    def answer_once(call):
+        queries.append(call)
+        if len(queries) > 1:
+            raise oarlock.NotSentTimeout("no server answered")
+
+    with client.connect() as jobs:
+        with pytest.raises(Empty) as empty:
+            jobs.get(timeout=0.01)
+        client.before_query = answer_once
+        with pytest.raises(Empty) as down:
+            jobs.get(timeout=TIMEOUT)
+    assert isinstance(down.value, oarlock.TimeoutError) and not isinstance(empty.value, oarlock.TimeoutError)
+
+
+@pytest.mark.parametrize("key", KEYS)
+def test_a_key_error_reads_as_on_the_server(key):
+    with OneReplica(Faulty).connect() as faulty, pytest.raises(KeyError) as raised:
+        faulty.look_up(KEYS.index(key))
+    assert str(raised.value) == repr(key) and (isinstance(key, uuid.UUID) or raised.value.args == (key,))
+
+
+def test_the_refusal_of_a_time_zone_names_one_that_works():
+    class Zone(datetime.tzinfo):
+        pass
+
+    client = OneReplica(Faulty)
+    client.replica.state.when = datetime.datetime(2030, 1, 1, tzinfo=Zone())
+    with pytest.raises(TypeError, match=r"Faulty\.when .* time zone of type Zone.*timezone\.utc"):
+        client.snapshot()
+
+
+@pytest.mark.parametrize("mark", [oarlock.command, oarlock.query])
+def test_an_async_method_gives_a_warning_in_its_own_file(mark):
+    with pytest.warns(RuntimeWarning, match="Eager.fetch is async") as warned:
+
+        @oarlock.replicated
+        @dataclass
+        class Eager:
+            @mark
+            async def fetch(self) -> None:
+                pass
+
+    assert [warning.filename for warning in warned] == [__file__]
