@@ -206,7 +206,9 @@ func newFailure(err error, otherwise C.oar_status) failure {
 		case C.OAR_ERR_FENCED, C.OAR_ERR_STATE_MACHINE:
 			f.status, f.cause = C.OAR_ERR_CLOSED, C.OAR_ERR_CLOSED
 		case C.OAR_ERR_UNKNOWN, C.OAR_ERR_NOT_SENT, C.OAR_ERR_PENDING:
-			f.cause = C.OAR_ERR_CLOSED
+			if f.cause != C.OAR_ERR_TIMEOUT { // Keep a timeout: then only an earlier attempt has met a closed server.
+				f.cause = C.OAR_ERR_CLOSED
+			}
 		}
 	}
 	var other *server.NotLeaderError

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import collections
 import concurrent.futures
+import contextlib
 import json
 import random
 import signal
@@ -229,3 +230,15 @@ def test_the_checks_find_a_forgotten_mark():
 
     with pytest.raises(oarlock.testing.CheckFailed, match="topic"):
         oarlock.testing.check_state_machine(Forgets, [b"a"], [b"a 3", b"a 9"], commands=50, snapshots_unchecked=True)
+
+
+def test_a_query_whose_server_has_closed_ends_with_a_timeout_error(make_config):
+    config = make_config()
+    with contextlib.ExitStack() as stack:
+        clients = [stack.enter_context(oarlock.Client(config)) for _ in range(6)]
+        with oarlock.Server(config, 1, Tally()) as server:
+            server.wait_ready(TIMEOUT)
+            futures = [client.query_future(b"a 1", 2) for client in clients]
+            for client in clients:
+                client.query(b"a 0", TIMEOUT)  # The earlier query has reached the server by now.
+        assert {type(future.exception(TIMEOUT)) for future in futures} == {oarlock.NotSentTimeout}
