@@ -221,9 +221,10 @@ async def _get(target: Target, *arguments: Any, timeout: Optional[float] = NO_WA
 
     # Waiting is a query, which takes nothing, so it can end at any moment. Only the command needs to be undone.
     deadline = Deadline(timeout)
-    filled = await target.call_within(deadline.at_least(target.timeout), "__len__") > 0
+    filled = await _has_item(target, deadline)
     while filled or await _wait_for_item(target, deadline):
-        await _require_sendable(target, deadline.at_least(target.timeout))
+        if not filled and not await _has_item(target, deadline):
+            continue  # Another consumer was faster.
         entry = await take(target.link, "an item of a queue", lambda: _take(target), put_back, deadline.at_least(target.timeout))
         if entry is not None:
             return entry[-1]
@@ -253,14 +254,15 @@ async def _require_available(target: Target) -> None:
         raise EmptyTimeout(f"the cluster became unavailable while get was waiting for an item: {error}") from error
 
 
-async def _require_sendable(target: Target, timeout: Optional[float]) -> None:
+async def _has_item(target: Target, deadline: Deadline) -> bool:
     """Raises TypeError if the first item cannot be encoded. The command would remove the item, and only then fail."""
-    if _has_own_get(target) or not inherits(target.part, "peek"):
-        return
+    can_peek = inherits(target.part, "peek") and not _has_own_get(target)
     try:
-        await target.call_within(timeout, "peek")
+        if can_peek and await target.call_within(deadline.at_least(target.timeout), "peek") is not None:
+            return True
     except TypeError as error:
         raise TypeError(f"the first item stays in the queue, because it cannot be sent ({error}): convert or remove it in a command") from None
+    return bool(await target.call_within(deadline.at_least(target.timeout), "__len__") > 0)  # An item can be None.
 
 
 def _has_own_get(target: Target) -> bool:

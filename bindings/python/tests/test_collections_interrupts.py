@@ -9,6 +9,7 @@ import gc
 import itertools
 import random
 import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from conftest import STABLE_LEADER, TIMEOUT, wait_until
@@ -187,6 +188,27 @@ def test_a_task_that_is_stopped_at_any_point_loses_nothing(served, call, how, se
         return bool(stops)
 
     assert every_point(stop_at) >= 2
+
+
+def test_closing_a_connection_waits_for_an_item_that_is_on_its_way(served, monkeypatch):
+    (config, observer), worker = served, Worker("get", 0)
+    worker.prepare(observer)
+    propose, taken = oarlock.Client.propose, threading.Event()
+
+    def delay_result(client, command, timeout):
+        result = propose(client, command, timeout)
+        taken.set()
+        wait_until(lambda: client._handle.closed or any(errand.ended for errand in _errands._running.copy()))
+        assert not client._handle.closed
+        return result
+
+    monkeypatch.setattr(oarlock.Client, "propose", delay_result)
+    with ThreadPoolExecutor(1) as threads, oarlock.connect(Office, config, timeout=TIMEOUT) as office:
+        consumer = threads.submit(worker.work, office)
+        assert taken.wait(TIMEOUT)
+    with contextlib.suppress(oarlock.Closed):
+        consumer.result()
+    worker.check(observer)
 
 
 def test_a_lock_is_not_renewed_while_its_event_loop_is_blocked(served):

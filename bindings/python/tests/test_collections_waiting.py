@@ -64,12 +64,12 @@ def test_get_waits_without_polling_and_only_for_its_own_queue(threads):
     with client.connect() as office:
         job, urgent = (threads.submit(part.get, timeout=TIMEOUT) for part in (office.jobs, office.urgent))
         wait_until(lambda: len(client.waiters) == 2)
-        assert len(queries) == 4 and not client.commands
+        assert len(queries) == 6 and not client.commands
         office.submit(7)
         assert job.result(TIMEOUT) == 7 and [woken.is_set() for _, woken in client.waiters] == [False]
         office.urgent.put("fire", 1)
         assert urgent.result(TIMEOUT) == "fire" and len(client.commands) == 4
-        assert [query["Method"] for query in queries[4:]] == ["jobs.peek", "urgent.peek"]
+        assert [query["Method"] for query in queries[6:]] == ["jobs.peek", "urgent.peek"]
 
 
 @pytest.mark.parametrize("rules", ["finalized", "legacy", "released"])
@@ -81,7 +81,7 @@ def test_get_times_out_or_receives_a_later_item(threads, rules):
         assert isinstance(raised.value, (IndexError, queue.Empty)) and not client.commands
         client.before_query = queries.append
         job = threads.submit(jobs.get, timeout=TIMEOUT)
-        wait_until(lambda: len(queries) >= 2)
+        wait_until(lambda: len(queries) >= 3)
         jobs.put(None)
         assert job.result(TIMEOUT) is None and len(jobs) == 0
         with pytest.raises(oarlock.UsageError):

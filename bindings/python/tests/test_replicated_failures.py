@@ -97,15 +97,15 @@ def test_get_keeps_an_item_that_cannot_be_sent():
 def test_get_reports_a_cluster_that_fails_during_the_wait():
     client, queries = OneReplica(Queue), []
 
-    def answer_once(call):
-        queries.append(call)
-        if len(queries) > 1:
+    def fail_from_the_wait(call):
+        queries.append(call["Method"])
+        if "_wait_for_item" in queries:
             raise oarlock.NotSentTimeout("no server answered")
 
     with client.connect() as jobs:
         with pytest.raises(Empty) as empty:
             jobs.get(timeout=0.01)
-        client.before_query = answer_once
+        client.before_query = fail_from_the_wait
         with pytest.raises(Empty) as down:
             jobs.get(timeout=TIMEOUT)
     assert isinstance(down.value, oarlock.TimeoutError) and not isinstance(empty.value, oarlock.TimeoutError)
