@@ -98,12 +98,13 @@ def test_an_interrupt_at_any_point_loses_nothing(call, rules, times_out, seed):
             caller = oarlock.using(office, timeout=0 if times_out else TIMEOUT)
             stopped = interrupt_at(point, lambda: worker.work(caller))
             gate.set()
-        worker.check(client.replica.state)
+        worker.check(office)
         return stopped
 
     assert every_point(stop_at) > 30
     wait_until(lambda: not _errands._running)
-    worker.check(client.replica.state)
+    with client.connect(TIMEOUT) as office:
+        worker.check(office)
 
 
 class Stepped:
