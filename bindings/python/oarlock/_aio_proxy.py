@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import _thread
 import asyncio
+import functools
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from typing import Any, Optional, Union
@@ -15,11 +17,27 @@ from ._connection import Connection
 from ._consistency import Consistency
 from ._errands import finish
 from ._kinds import Kinds
-from ._links import Deadline, Link, Signal, call_soon
+from ._lifecycle import forbid_after_fork
+from ._links import Deadline, Link, Signal, Work, call_soon
 from ._proxy import check_node, node_factory, report_versions, root_proxy, target_of
 from ._replicated import Model, get_model
 from ._server import Server
 from ._shards import Shards
+
+
+class _ErrandLoop(asyncio.SelectorEventLoop):
+    """Runs the errands of all tasks. With a thread for each, a few thousand errands would stall the process."""
+
+
+@functools.cache
+def _errand_loop() -> _ErrandLoop:
+    loop = _ErrandLoop()
+    _thread.start_new_thread(loop.run_forever, ())  # An interrupt inside Thread.start can block the new thread.
+    return loop
+
+
+def _in_errand() -> bool:
+    return isinstance(asyncio.get_running_loop(), _ErrandLoop)
 
 
 class AsyncLink(Link):
@@ -30,13 +48,20 @@ class AsyncLink(Link):
     def running_loop(self) -> asyncio.AbstractEventLoop:
         return asyncio.get_running_loop()
 
+    def start(self, work: Work) -> None:
+        forbid_after_fork()  # A child does not have the loop's thread.
+        call_soon(_errand_loop(), lambda: asyncio.create_task(work()))
+
     async def wait(self, signal: Signal, timeout: Optional[float]) -> bool:
         loop = self.running_loop()
         woken = loop.create_future()
-        signal.wakers.append(lambda: call_soon(loop, woken.cancel))  # Unlike set_result, cancel may be repeated.
-        if not signal.is_set:
-            await asyncio.wait([woken], timeout=timeout)
-        return signal.is_set
+        signal.wakers.append(wake := lambda: call_soon(loop, woken.cancel))  # Unlike set_result, cancel may be repeated.
+        try:
+            if not signal.is_set:
+                await asyncio.wait([woken], timeout=timeout)
+            return signal.is_set
+        finally:
+            signal.wakers.remove(wake)
 
 
 async def _finish(link: Link, timeout: Optional[float], closing: bool) -> None:
@@ -51,16 +76,21 @@ async def _finish(link: Link, timeout: Optional[float], closing: bool) -> None:
 
 
 class AsyncRequests:
-    """Sends requests through a client of oarlock.aio."""
+    """Sends requests through a client of oarlock.aio. Errands use futures, because that client serves only one loop."""
 
     def __init__(self, client: Client, link: Optional[AsyncLink] = None) -> None:
         self.aio_client, self.client, self.link = client, client._client, link or AsyncLink()
-        self.propose = client.propose
+
+    async def propose(self, command: bytes, timeout: Optional[float]) -> bytes:
+        if not _in_errand():
+            return await self.aio_client.propose(command, timeout)
+        result: bytes = await asyncio.wrap_future(self.client.propose_future(command, timeout))
+        return result
 
     async def query(self, server: Optional[Server], request: bytes, timeout: Optional[float], consistency: Consistency) -> bytes:
-        if server is None:
+        if server is None and not _in_errand():
             return await self.aio_client.query(request, timeout, consistency)
-        answer: bytes = await asyncio.wrap_future(server.query_future(request, timeout, consistency))
+        answer: bytes = await asyncio.wrap_future((server or self.client).query_future(request, timeout, consistency))
         return answer
 
 

@@ -213,11 +213,11 @@ async def _get(target: Target, *arguments: Any, timeout: Optional[float] = NO_WA
     if timeout is NO_WAIT:
         return await target.call("get")
 
-    def put_back(entry: Optional[tuple[Any, ...]]) -> None:
+    async def put_back(entry: Optional[tuple[Any, ...]]) -> None:
         if entry is not None and len(entry) == 1:
-            target.call_blocking(None, "put", entry[0])
+            await target.call_within(None, "put", entry[0])
         elif entry is not None:
-            target.call_blocking(None, "_put_back", entry)
+            await target.call_within(None, "_put_back", entry)
 
     # Waiting is a query, which takes nothing, so it can end at any moment. Only the command needs to be undone.
     deadline = Deadline(timeout)
@@ -270,14 +270,14 @@ def _has_own_get(target: Target) -> bool:
     return target.connection.model.newest_commands[target.part.prefix + "get"].version > 1
 
 
-def _take(target: Target) -> Optional[tuple[Any, ...]]:
+async def _take(target: Target) -> Optional[tuple[Any, ...]]:
     """Removes the first item. Returns it after its position, or alone if the group cannot tell the position."""
     if not _has_own_get(target):
         with contextlib.suppress(AttributeError):  # Fall back to get if the group is not finalized.
-            entry: Optional[tuple[Any, ...]] = target.call_blocking(None, "_take_entry")
+            entry: Optional[tuple[Any, ...]] = await target.call_within(None, "_take_entry")
             return entry
     try:
-        return (target.call_blocking(None, "get"),)
+        return (await target.call_within(None, "get"),)
     except IndexError:
         return None
 

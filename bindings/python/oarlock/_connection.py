@@ -9,7 +9,7 @@ from typing import Any, NamedTuple, Optional
 
 from ._consistency import Consistency
 from ._errors import AnswerTooLarge, Busy, Error, NotSentTimeout, RejectedError, TimeoutError
-from ._links import BlockingRequests, Deadline, Link, Requests, StopIterationResult, run
+from ._links import Deadline, Link, Requests, StopIterationResult
 from ._machine import CommandError
 from ._msgpack import pack
 from ._node import Node
@@ -270,10 +270,3 @@ class Target(NamedTuple):
     async def call_within(self, timeout: Optional[float], attribute: str, /, *arguments: Any) -> Any:
         """Like ``call``, but with another timeout, and always linearizable."""
         return await self._replace(options=Options(timeout, local=self.options.local)).call(attribute, *arguments)
-
-    def call_blocking(self, timeout: Optional[float], attribute: str, /, *arguments: Any) -> Any:
-        """Like ``call_within``, but blocks its thread and needs no event loop."""
-        connection = self.connection
-        if self.link.is_async:
-            connection = Connection(connection.model, BlockingRequests(connection.client), timeout)
-        return run(self._replace(connection=connection).call_within(timeout, attribute, *arguments))

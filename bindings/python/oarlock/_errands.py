@@ -1,28 +1,27 @@
 """Commands that take something for a caller: an item of a queue, or a lock.
 
-A command cannot be withdrawn, but its caller can be interrupted or cancelled at any moment. So one thread sends the
+A command cannot be withdrawn, but its caller can be interrupted or cancelled at any moment. So one errand sends the
 command, and also gives back what the caller has not received. Neither Ctrl-C nor the end of an event loop reaches it.
 """
 
 from __future__ import annotations
 
-import _thread
 import atexit
 import logging
 import os
 import queue
 import weakref
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Any, Optional, TypeVar
 
 from ._blocking import forbid_on_machine_thread
 from ._errors import Closed, ProposalTimeout
-from ._links import Deadline, Link, Signal, call_soon, wait_for_wakeup
+from ._links import Deadline, Link, Signal, Work, call_soon, wait_for_wakeup
 
 log = logging.getLogger("oarlock")
 T = TypeVar("T")
 
-POLL_SECONDS_MIN, POLL_SECONDS_MAX = 0.002, 1.0  # The pauses of a thread that waits for its caller.
+POLL_SECONDS_MIN, POLL_SECONDS_MAX = 0.002, 1.0  # The pauses of an errand that waits for its caller.
 EXIT_SECONDS = 5.0  # The exit of the interpreter waits this long for errands.
 
 _running: set[Errand] = set()
@@ -30,38 +29,40 @@ os.register_at_fork(after_in_child=_running.clear)
 
 
 class Errand:
-    """A thread that takes ``what`` for a caller. Closing the connection ends a ``revocable`` errand."""
+    """Takes ``what`` for a caller, on another thread. Closing the connection ends a ``revocable`` errand."""
 
     def __init__(self, link: Link, what: str, revocable: bool) -> None:
         self.link, self.loop, self.what, self.revocable = link, link.running_loop(), what, revocable
         self.abandoned = False  # Unlike a call of ``end``, an assignment to this cannot be interrupted.
-        self.answered, self.done = Signal(), Signal()
+        self.answered, self.done, self._stop = Signal(), Signal(), Signal()
         self._error: Optional[Exception] = None
-        self._wakeups: queue.SimpleQueue[object] = queue.SimpleQueue()
+        self._wakeups: queue.SimpleQueue[object] = queue.SimpleQueue()  # Outside asyncio, the errand waits for this instead of _stop.
         self._anchor: Optional[weakref.ref[Any]] = None
 
     # ---- For the caller ----
 
-    async def start(self, work: Callable[[], None], timeout: Optional[float]) -> None:
-        """Runs ``work`` on the thread, and waits until it sets ``answered`` or returns. Call this inside the ``try``
+    async def start(self, work: Work, timeout: Optional[float]) -> None:
+        """Runs ``work``, and waits until it sets ``answered`` or returns. Call this inside the ``try``
         that ends the errand."""
         forbid_on_machine_thread("waiting for a command")
-        _thread.start_new_thread(self._run, (work,))  # An interrupt inside Thread.start can block the new thread.
+        self.link.start(lambda: self._run(work))
         if not await self.link.wait(self.answered, timeout):
             raise ProposalTimeout(f"no result within {timeout:.3g} s; if the call still gets {self.what}, that is given back")
         if self._error is not None:
             raise self._error
 
     def end(self) -> None:
-        """Makes the thread give back what it has."""
+        """Makes the errand give back what it has."""
         self.abandoned = True
         self._wakeups.put(None)
+        self._stop.set()
 
     def end_with(self, anchor: object) -> None:
-        """Ends the errand when ``anchor`` is freed. That runs no Python code, so it cannot be interrupted."""
+        """Ends the errand when ``anchor`` is freed. That runs no Python code, so it cannot be interrupted. In
+        asyncio, the errand notices it only when its current wait ends."""
         self._anchor = None if anchor is None else weakref.ref(anchor, self._wakeups.put)
 
-    # ---- For the thread ----
+    # ---- For the work ----
 
     @property
     def loop_closed(self) -> bool:
@@ -70,29 +71,38 @@ class Errand:
 
     @property
     def ended(self) -> bool:
-        """Whether the thread must give back what it has."""
+        """Whether the errand must give back what it has."""
         return self.abandoned or self.loop_closed or (self._anchor is not None and self._anchor() is None)
 
-    def wait_ended(self, seconds: float) -> bool:
+    async def wait_ended(self, seconds: float) -> bool:
         """Waits for at most ``seconds``, and returns ``ended``."""
-        if not self.ended:
+        if self.ended:
+            return True
+        if self.loop is None:
             wait_for_wakeup(self._wakeups, seconds)
+        else:
+            await self.link.wait(self._stop, seconds)
         return self.ended
 
-    def wait_for_loop(self, seconds: float) -> bool:
-        """Returns False if the caller's event loop does not run within ``seconds``."""
+    async def wait_for_loop(self, seconds: float) -> bool:
+        """Returns False if the errand ends, or the caller's event loop does not run within ``seconds``."""
         if self.loop is None:
             return True
-        call_soon(self.loop, lambda: self._wakeups.put(None))
-        return wait_for_wakeup(self._wakeups, seconds)
+        woken = Signal()
+        self._stop.wakers.append(woken.set)
+        call_soon(self.loop, woken.set)
+        try:
+            return not self.ended and await self.link.wait(woken, seconds) and not self.ended
+        finally:
+            self._stop.wakers.remove(woken.set)
 
-    def _run(self, work: Callable[[], None]) -> None:
+    async def _run(self, work: Work) -> None:
         _running.add(self)  # Register before the check, so that ``finish`` misses no errand that sends a command.
         try:
             if self.ended or self.link.closed:
                 self._error = Closed("this connection was closed")
             else:
-                work()
+                await work()
         except Exception as error:
             self._error = error
             if self.ended:
@@ -103,25 +113,27 @@ class Errand:
             self.done.set()
 
 
-async def take(link: Link, what: str, attempt: Callable[[], T], undo: Callable[[T], object], timeout: Optional[float]) -> T:
-    """Returns the result of ``attempt``, or else passes it to ``undo``. Both block, and must have no timeout.
+async def take(
+    link: Link, what: str, attempt: Callable[[], Awaitable[T]], undo: Callable[[T], Awaitable[object]], timeout: Optional[float]
+) -> T:
+    """Returns the result of ``attempt``, or else passes it to ``undo``. Both must have no timeout.
 
     Return the result to the application without calling a function: Python handles signals at calls.
     """
     errand = Errand(link, what, revocable=True)
     offer: list[T] = []  # The result belongs to the thread that removes it from this list.
 
-    def work() -> None:
-        offer.append(attempt())
+    async def work() -> None:
+        offer.append(await attempt())
         errand.answered.set()
-        pause = POLL_SECONDS_MIN  # Poll, because the caller would need a call to wake this thread.
-        while offer and not errand.wait_ended(pause):
+        pause = POLL_SECONDS_MIN  # Poll, because the caller would need a call to wake this errand.
+        while offer and not await errand.wait_ended(pause):
             pause = min(2 * pause, POLL_SECONDS_MAX)
         try:
             unwanted = offer.pop()
         except IndexError:
             return  # The caller has the result.
-        undo(unwanted)
+        await undo(unwanted)
 
     try:
         await errand.start(work, timeout)

@@ -108,7 +108,6 @@ class LockCalls(Protocol):
     @property
     def timeout(self) -> Optional[float]: ...
     async def call_within(self, timeout: Optional[float], attribute: str, /, *arguments: Any) -> Any: ...
-    def call_blocking(self, timeout: Optional[float], attribute: str, /, *arguments: Any) -> Any: ...
 
 
 class LocalCalls:
@@ -121,9 +120,6 @@ class LocalCalls:
         self._lock, self.link = lock, BlockingLink()
 
     async def call_within(self, timeout: Optional[float], attribute: str, /, *arguments: Any) -> Any:
-        return self.call_blocking(timeout, attribute, *arguments)
-
-    def call_blocking(self, timeout: Optional[float], attribute: str, /, *arguments: Any) -> Any:
         try:
             with self._mutex:
                 return getattr(self._lock, attribute)(*arguments)
@@ -249,39 +245,39 @@ class Hold:
         if self._task is not None and not self._errand.ended:
             self._cancelled = self._task.cancel()
 
-    # ---- On the thread of the errand ----
+    # ---- In the errand ----
 
-    def _keep(self) -> None:
-        """Acquires, renews and releases the lock. One thread does all three, so no renewal follows the release."""
-        errand, sent, number = self._errand, _clock(), self._acquire(None)
+    async def _keep(self) -> None:
+        """Acquires, renews and releases the lock. One errand does all three, so no renewal follows the release."""
+        errand, sent, number = self._errand, _clock(), await self._acquire(None)
         if number != 0 and _clock() > sent + self._seconds * RENEW_AFTER and not errand.ended:
             # Renew at once: much of the lease may be over, for example after an election.
-            sent, number = _clock(), self._acquire(None)
+            sent, number = _clock(), await self._acquire(None)
         if number == 0:
             return
         token = self._token = Token._new(number, self._name, sent + self._seconds * TRUSTED)
         errand.answered.set()
-        self._renew(token, sent)
+        await self._renew(token, sent)
         if errand.loop is not None and not errand.ended:
             call_soon(errand.loop, self._cancel_block)
-        while not errand.wait_ended(POLL_SECONDS_MAX):
+        while not await errand.wait_ended(POLL_SECONDS_MAX):
             pass  # Do not release even a lost lock while its block runs.
         token._end_block()
-        self._release(token)
+        await self._release(token)
 
-    def _acquire(self, timeout: Optional[float]) -> int:
-        number: int = self._calls.call_blocking(timeout, "acquire", self._name, self._owner, self._seconds)
+    async def _acquire(self, timeout: Optional[float]) -> int:
+        number: int = await self._calls.call_within(timeout, "acquire", self._name, self._owner, self._seconds)
         return number
 
-    def _renew(self, token: Token, sent: float) -> None:
+    async def _renew(self, token: Token, sent: float) -> None:
         """Returns when the block has ended, or the lock is lost."""
         errand, due = self._errand, sent + self._seconds * RENEW_AFTER
-        while not errand.wait_ended(min(due, token._expires) - _clock()) and not token.lost:
-            if not errand.wait_for_loop(token._expires - _clock()):
+        while not await errand.wait_ended(min(due, token._expires) - _clock()) and not token.lost:
+            if not await errand.wait_for_loop(token._expires - _clock()):
                 continue  # Let the lease run out while the event loop is stopped or stuck.
             sent = _clock()
             try:
-                number = self._acquire(max(0.0, token._expires - sent))
+                number = await self._acquire(max(0.0, token._expires - sent))
             except Exception as error:
                 log.warning("could not renew the lock %r: %s", self._name, error)
                 due = _clock() + RETRY_SECONDS
@@ -292,10 +288,10 @@ class Hold:
             token._extend(sent + self._seconds * TRUSTED)
             due = sent + self._seconds * RENEW_AFTER
 
-    def _release(self, token: Token) -> None:
+    async def _release(self, token: Token) -> None:
         timeout = Deadline(self._calls.timeout).left(self._seconds)
         try:
-            if not self._calls.call_blocking(timeout, "release", self._name, self._owner):
+            if not await self._calls.call_within(timeout, "release", self._name, self._owner):
                 token._taken_away()
         except Exception as error:
             log.warning("could not release the lock %r, which stays held until its lease ends: %s", self._name, error)

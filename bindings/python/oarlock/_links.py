@@ -6,6 +6,7 @@ execute them without an event loop.
 
 from __future__ import annotations
 
+import _thread
 import math
 import queue
 import threading
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
     import asyncio  # It is slow to import, and most programs do not need it.
 
 T = TypeVar("T")
+Work = Callable[[], Coroutine[Any, Any, None]]
 
 
 class StopIterationResult(RuntimeError):
@@ -109,6 +111,10 @@ class Link:
         """Returns the event loop in which the caller waits, if any."""
         return None
 
+    def start(self, work: Work) -> None:
+        """Runs ``work`` where neither Ctrl-C nor the end of the caller's event loop reaches it."""
+        raise NotImplementedError
+
     async def wait(self, signal: Signal, timeout: Optional[float]) -> bool:
         """Waits for a signal, and returns whether it is set."""
         raise NotImplementedError
@@ -122,6 +128,9 @@ class BlockingLink(Link):
     """Waits by blocking the calling thread."""
 
     is_async = False
+
+    def start(self, work: Work) -> None:
+        _thread.start_new_thread(lambda: run(work()), ())  # An interrupt inside Thread.start can block the new thread.
 
     async def wait(self, signal: Signal, timeout: Optional[float]) -> bool:
         return signal.wait(timeout)

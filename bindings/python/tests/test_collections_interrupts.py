@@ -8,6 +8,7 @@ import contextlib
 import gc
 import itertools
 import random
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
@@ -143,7 +144,8 @@ def served(make_config):
 
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize(("call", "how"), [*itertools.product(["get", "hold"], ["cancel", "cancel all", "close the loop"]), ("get", "leave")])
-def test_a_task_that_is_stopped_at_any_point_loses_nothing(served, call, how, seed):
+def test_a_task_that_is_stopped_at_any_point_loses_nothing(served, call, how, seed, monkeypatch):
+    monkeypatch.setattr(_errands, "EXIT_SECONDS", TIMEOUT)
     (config, observer), worker = served, Worker(call, seed)
 
     async def main(to, point, stops):
@@ -231,3 +233,13 @@ def test_a_hold_without_a_with_statement_lasts_until_its_exit():
             assert hasattr(hold, "__exit__")
         assert office.locks.owner("door") is not None
     assert office.locks.owner("door") is None
+
+
+def test_tasks_that_hold_locks_need_no_thread_each(served):
+    async def main():
+        async with oarlock.aio.connect(Office, served[0], timeout=TIMEOUT) as office, contextlib.AsyncExitStack() as stack:
+            before = len(sys._current_frames())
+            await asyncio.gather(*[stack.enter_async_context(office.locks.hold(str(n), LONG)) for n in range(50)])
+            assert len(sys._current_frames()) < before + 10
+
+    asyncio.run(main())
