@@ -10,6 +10,7 @@ import atexit
 import logging
 import os
 import queue
+import sys
 import weakref
 from collections.abc import Awaitable, Callable
 from typing import Any, Optional, TypeVar
@@ -61,6 +62,11 @@ class Errand:
         """Ends the errand when ``anchor`` is freed. That runs no Python code, so it cannot be interrupted. In
         asyncio, the errand notices it only when its current wait ends."""
         self._anchor = None if anchor is None else weakref.ref(anchor, self._wakeups.put)
+
+    async def join(self) -> None:
+        """Waits for an errand that has answered, unless a fork or the exit of the interpreter has stopped its thread."""
+        if not sys.is_finalizing() and self in _running and not self.loop_closed:
+            await self.link.wait(self.done, None)
 
     # ---- For the work ----
 

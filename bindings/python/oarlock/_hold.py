@@ -236,8 +236,7 @@ class Hold:
         assert self._token is not None
         self._errand.end()
         self._token._end_block()
-        if not self._errand.loop_closed:
-            await self._link.wait(self._errand.done, None)
+        await self._errand.join()
         if report:
             self._token.check()
 
@@ -262,6 +261,8 @@ class Hold:
             call_soon(errand.loop, self._cancel_block)
         while not await errand.wait_ended(POLL_SECONDS_MAX):
             pass  # Do not release even a lost lock while its block runs.
+        if errand.loop_closed:
+            token._end("its event loop was closed")  # Report the loss, because a thread may still use the token.
         token._end_block()
         await self._release(token)
 

@@ -243,3 +243,39 @@ def test_tasks_that_hold_locks_need_no_thread_each(served):
             assert len(sys._current_frames()) < before + 10
 
     asyncio.run(main())
+
+
+def test_a_token_is_lost_when_the_end_of_its_event_loop_releases_the_lock(served):
+    client = oarlock.aio.Client(served[0])
+
+    async def enter():
+        async with oarlock.aio.connect(Office, client, timeout=TIMEOUT) as office:
+            return await office.locks.hold("door", LONG).__aenter__()
+
+    token = asyncio.run(enter())
+    _errands._finish_at_exit()
+    wait_until(lambda: served[1].locks.owner("door") is None)
+    asyncio.run(client.close())
+    assert token.lost
+
+
+SUSPENDED_BLOCK = """
+import os
+from oarlock.collections import Lock
+
+def block():
+    with Lock().hold("door", 3600):
+        yield
+
+suspended = block()
+next(suspended)
+if os.fork() == 0:
+    suspended.close()
+    os._exit(0)
+assert os.wait()[1] == 0
+"""
+
+
+def test_a_block_can_end_in_a_forked_child_and_during_the_exit(script):
+    process = script(SUSPENDED_BLOCK)
+    assert "Traceback" not in process.communicate(timeout=TIMEOUT)[1] and process.returncode == 0
