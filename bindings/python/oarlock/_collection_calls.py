@@ -15,7 +15,7 @@ from typing import Any, Optional
 
 from ._connection import Target
 from ._errands import take
-from ._errors import Error, NotSentTimeout, TimeoutError
+from ._errors import NotSentTimeout, TimeoutError
 from ._hold import RETRY_SECONDS, Hold
 from ._links import Deadline
 from ._replicated import Part
@@ -24,7 +24,6 @@ Procedures = dict[str, Callable[..., Any]]
 
 NO_WAIT: Any = object()  # The default timeout of a queue's get.
 CONFIRM_SECONDS = 2.0  # After its timeout, get waits this long at most to learn whether the cluster is available.
-REPR_SECONDS, REPR_ITEMS_MAX = 1.0, 100  # The limits of a repr, which debuggers and loggers call at any time.
 
 
 class Empty(IndexError, queue.Empty):
@@ -35,17 +34,7 @@ class EmptyTimeout(NotSentTimeout, Empty):
     """The cluster became unavailable while ``get`` was waiting, so the queue may have items."""
 
 
-async def describe_contents(target: Target) -> str:
-    """Returns the contents of a collection for the repr of its proxy, or only their number if there are many."""
-    timeout = Deadline(target.timeout).left(REPR_SECONDS)
-    try:
-        count = await target.call_within(timeout, "__len__")
-        return f"with {count} items" if count > REPR_ITEMS_MAX else repr(await target.call_within(timeout, "copy"))
-    except (Error, AttributeError, TypeError) as error:
-        return f"with unknown contents ({type(error).__name__})"
-
-
-def inherits(part: Part, name: str) -> bool:
+def _inherits(part: Part, name: str) -> bool:
     """Reports whether a method is that of a collection, and not one of the application."""
     return name in part.methods and bool(part.methods[name].function.__module__ == "oarlock.collections")
 
@@ -131,7 +120,7 @@ async def _has_member(target: Target, member: object) -> Any:
 
 def _in_order(members: Iterable[str]) -> list[str]:
     """Sorts a built-in set, whose order differs between processes. Other iterables keep their order."""
-    return sorted(members, key=str) if isinstance(members, (set, frozenset)) else list(members)
+    return sorted(members, key=str) if type(members) in (set, frozenset) else list(members)
 
 
 async def _remove_member(target: Target, value: str) -> None:
@@ -256,12 +245,12 @@ async def _require_available(target: Target) -> None:
 
 async def _has_item(target: Target, deadline: Deadline) -> bool:
     """Raises TypeError if the first item cannot be encoded. The command would remove the item, and only then fail."""
-    can_peek = inherits(target.part, "peek") and not _has_own_get(target)
+    can_peek = _inherits(target.part, "peek") and _inherits(target.part, "__len__") and not _has_own_get(target)
     try:
         if can_peek and await target.call_within(deadline.at_least(target.timeout), "peek") is not None:
             return True
     except TypeError as error:
-        raise TypeError(f"the first item stays in the queue, because it cannot be sent ({error}): convert or remove it in a command") from None
+        raise TypeError(f"the first item stays in the queue, because it cannot be sent ({error}): a get() without timeout discards it") from None
     return bool(await target.call_within(deadline.at_least(target.timeout), "__len__") > 0)  # An item can be None.
 
 

@@ -60,7 +60,7 @@ def _decode(answer: bytes) -> Any:
 
 def _mark_applied(error: BaseException) -> None:
     """Records that the command was executed, in the attribute that an Error has for this."""
-    vars(error)["applied"] = True
+    vars(error).setdefault("applied", True)  # Keep a value that the application has set.
 
 
 def _decode_command(answer: bytes) -> Any:

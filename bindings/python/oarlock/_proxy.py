@@ -15,7 +15,6 @@ from typing import Any, NoReturn, Optional, TypeVar, Union, cast, overload
 from ._blocking import to_nanoseconds
 from ._calls import query_options
 from ._client import Client
-from ._collection_calls import describe_contents, inherits
 from ._config import Config, NodeOptions, Path, as_config
 from ._connection import Connection, Target
 from ._consistency import Consistency
@@ -57,8 +56,6 @@ def _proxy_class(owner: Part, is_async: bool) -> type:
         members[name].__name__, members[name].__doc__ = name, getattr(owner.kind, name).__doc__
     if is_async:
         _replace_syntax(members)
-    elif inherits(owner, "__len__") and inherits(owner, "copy"):
-        members.setdefault("__repr__", lambda self: f"<{type(self).__name__} {run(describe_contents(self.__oarlock__))}>")
     members.update((name, _part_property(name, inner)) for name, inner in owner.parts.items())
     _explain_missing(owner, members)
     members.setdefault("__hash__", object.__hash__)

@@ -371,15 +371,18 @@ def test_a_caller_sends_a_builtin_set_in_sorted_order():
         assert "".join(names) == "abcdefghijklmnopzy"
 
 
-def test_a_repr_shows_small_contents_and_survives_a_failure():
-    def fail(call):
-        raise oarlock.Closed("closed")
+def test_a_subclass_of_set_keeps_its_own_order():
+    class Descending(set):
+        def __iter__(self):
+            return iter(sorted(super().__iter__(), reverse=True))
 
-    client = OneReplica(Dict)
+    with OneReplica(Set).connect() as names:
+        names.update(Descending("abc"))
+        assert "".join(names) == "cba"
+
+
+def test_a_repr_makes_no_request():
+    client, queries = OneReplica(Dict), []
+    client.before_query = queries.append
     with client.connect() as words:
-        words["a"] = 1
-        assert repr(words) == "<ReplicatedDict {'a': 1}>"
-        words.update({str(n): n for n in range(100)})
-        assert repr(words) == "<ReplicatedDict with 101 items>"
-        client.before_query = fail
-        assert repr(words) == "<ReplicatedDict with unknown contents (Closed)>"
+        assert "ReplicatedDict" in repr(words) and not queries

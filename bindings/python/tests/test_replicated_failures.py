@@ -140,3 +140,43 @@ def test_an_async_method_gives_a_warning_in_its_own_file(mark):
                 pass
 
     assert [warning.filename for warning in warned] == [__file__]
+
+
+def test_get_takes_nothing_while_a_subclass_reports_no_items():
+    @oarlock.replicated
+    @dataclass
+    class Paused(Queue):
+        @oarlock.query
+        def __len__(self) -> int:
+            return 0
+
+    with OneReplica(Paused).connect() as jobs:
+        jobs.put(1)
+        with pytest.raises(Empty):
+            jobs.get(timeout=0)
+
+
+@dataclass
+class Discount:
+    percent: int
+
+    def __post_init__(self):
+        if self.percent > 100:
+            error = ValueError("the discount is too high")
+            error.applied = self.percent
+            raise error
+
+
+def test_an_exception_of_the_application_keeps_its_own_applied():
+    @oarlock.replicated
+    @dataclass
+    class Shop:
+        @oarlock.command
+        def offer(self) -> Discount:
+            discount = Discount(0)
+            discount.percent = 200
+            return discount
+
+    with OneReplica(Shop).connect() as shop, pytest.raises(ValueError) as raised:
+        shop.offer()
+    assert raised.value.applied == 200
