@@ -46,6 +46,7 @@ type server struct {
 	file    string           // path of the configuration file that the server reads
 	process *virtual.Process // the server's process; nil while the server is stopped
 	node    *oarlock.Node    // the running node if the server is embedded in a program; otherwise nil
+	started time.Duration    // when the process was started
 	faulty  bool             // a fault is under way
 	mayEnd  bool             // the current fault may legitimately make the process exit
 
@@ -208,6 +209,7 @@ func (w *world) start(servers ...*server) {
 		if s.cluster != w.cluster {
 			name = "restored " + name
 		}
+		s.started = w.Elapsed()
 		if w.model || w.groups > 1 {
 			s.process = s.machine.Start(name, func() int { return w.embed(s) })
 		} else {

@@ -3,6 +3,8 @@
 package world
 
 import (
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -109,10 +111,10 @@ func (w *world) failFiles(fails func(op, path string, end int64) bool) (end func
 }
 
 // fillDisk fills the disk of s until end is called. The server must keep running, unless its state machine has a database
-// on that disk.
+// on that disk, or it is just starting and has not created its reserve yet.
 func (w *world) fillDisk(s *server, _ time.Duration) (end func()) {
 	empty := s.machine.FillDisk(w.random.Int64N(pick[int64](w, 1, 1<<16)))
-	s.mayEnd = w.onDisk
+	s.mayEnd = w.onDisk || w.Elapsed()-s.started < time.Second && !s.hasReserve()
 	return func() {
 		if empty(); s.mayEnd {
 			time.Sleep(15 * time.Second) // longer than timing.close_timeout
@@ -120,6 +122,11 @@ func (w *world) fillDisk(s *server, _ time.Duration) (end func()) {
 			w.start(s)
 		}
 	}
+}
+
+func (s *server) hasReserve() bool {
+	info, err := os.Stat(filepath.Join(s.dir(), "log", "reserve.1"))
+	return err == nil && info.Size() > 0
 }
 
 // setClockWrong shifts the wall clock of s until end is called. It excludes the fault's period from point-in-time
