@@ -248,6 +248,7 @@ func TestRecoverUsesTheServerWithTheNewestLog(t *testing.T) {
 			})
 			cl, p := old.connect(), ackedWrites{}
 			old.write(cl, p, "all", 20, 10<<10)
+			oarlock(t, "member", "wait", old.path).succeeds(t) // The follower that is killed next must have entries.
 			followers, lost := old.followers(), old.leader()
 			old.nodes[followers[0]].kill()
 			old.write(cl, p, "two", 20, 10<<10)
