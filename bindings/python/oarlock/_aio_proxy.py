@@ -10,12 +10,12 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontext
 from typing import Any, Optional, Union
 
 from . import _client
+from ._acquisitions import finish
 from ._aio_client import Client, Node
 from ._blocking import start_thread
 from ._config import Config, NodeOptions, Path
 from ._connection import Connection
 from ._consistency import Consistency
-from ._errands import finish
 from ._kinds import Kinds
 from ._lifecycle import forbid_after_fork
 from ._links import Deadline, Link, Signal, Work, call_soon
@@ -25,19 +25,19 @@ from ._server import Server
 from ._shards import Shards
 
 
-class _ErrandLoop(asyncio.SelectorEventLoop):
-    """Runs the errands of all tasks. With a thread for each, a few thousand errands would stall the process."""
+class _AcquisitionLoop(asyncio.SelectorEventLoop):
+    """Runs the acquisitions of all tasks. With a thread for each, a few thousand acquisitions would stall the process."""
 
 
 @functools.cache
-def _errand_loop() -> _ErrandLoop:
-    loop = _ErrandLoop()
+def _acquisition_loop() -> _AcquisitionLoop:
+    loop = _AcquisitionLoop()
     _thread.start_new_thread(loop.run_forever, ())  # An interrupt inside Thread.start can block the new thread.
     return loop
 
 
-def _in_errand() -> bool:
-    return isinstance(asyncio.get_running_loop(), _ErrandLoop)
+def _in_acquisition() -> bool:
+    return isinstance(asyncio.get_running_loop(), _AcquisitionLoop)
 
 
 class AsyncLink(Link):
@@ -50,7 +50,7 @@ class AsyncLink(Link):
 
     def start(self, work: Work) -> None:
         forbid_after_fork()  # A child does not have the loop's thread.
-        call_soon(_errand_loop(), lambda: asyncio.create_task(work()))
+        call_soon(_acquisition_loop(), lambda: asyncio.create_task(work()))
 
     async def wait(self, signal: Signal, timeout: Optional[float]) -> bool:
         loop = self.running_loop()
@@ -68,7 +68,7 @@ async def _finish(link: Link, timeout: Optional[float], closing: bool) -> None:
     """Like ``finish``, but outlasts one cancellation, because the end of ``asyncio.run`` cancels every task."""
     deadline = Deadline(timeout)
     try:
-        await asyncio.sleep(0)  # Let the tasks that were just cancelled end their errands.
+        await asyncio.sleep(0)  # Let the tasks that were just cancelled end their acquisitions.
         await finish(link, deadline.left(), closing)
     except asyncio.CancelledError:
         await finish(link, deadline.left(), closing)
@@ -76,19 +76,19 @@ async def _finish(link: Link, timeout: Optional[float], closing: bool) -> None:
 
 
 class AsyncRequests:
-    """Sends requests through a client of oarlock.aio. Errands use futures, because that client serves only one loop."""
+    """Sends requests through a client of oarlock.aio. Acquisitions use futures, because that client serves only one loop."""
 
     def __init__(self, client: Client, link: Optional[AsyncLink] = None) -> None:
         self.aio_client, self.client, self.link = client, client._client, link or AsyncLink()
 
     async def propose(self, command: bytes, timeout: Optional[float]) -> bytes:
-        if not _in_errand():
+        if not _in_acquisition():
             return await self.aio_client.propose(command, timeout)
         result: bytes = await asyncio.wrap_future(self.client.propose_future(command, timeout))
         return result
 
     async def query(self, server: Optional[Server], request: bytes, timeout: Optional[float], consistency: Consistency) -> bytes:
-        if server is None and not _in_errand():
+        if server is None and not _in_acquisition():
             return await self.aio_client.query(request, timeout, consistency)
         answer: bytes = await asyncio.wrap_future((server or self.client).query_future(request, timeout, consistency))
         return answer

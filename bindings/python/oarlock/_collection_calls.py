@@ -13,8 +13,8 @@ import queue
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Optional
 
+from ._acquisitions import take
 from ._connection import Target
-from ._errands import take
 from ._errors import NotSentTimeout, TimeoutError
 from ._hold import RETRY_SECONDS, Hold
 from ._links import Deadline

@@ -14,7 +14,7 @@ import weakref
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Optional, Protocol, TypeVar, cast
 
-from ._errands import POLL_SECONDS_MAX, Errand
+from ._acquisitions import POLL_SECONDS_MAX, Acquisition
 from ._errors import NotSentTimeout, TimeoutError, UsageError
 from ._links import BlockingLink, Deadline, Link, Signal, call_soon, run
 from ._topics import NotYet
@@ -149,7 +149,7 @@ def _anchors_block(method: F) -> F:
 class Hold:
     """The context manager that ``Lock.hold`` returns. It can be entered once."""
 
-    _errand: Errand  # The latest attempt to acquire the lock. If it succeeds, it also renews and releases the lock.
+    _acquisition: Acquisition  # The latest attempt to acquire the lock. If it succeeds, it also renews and releases the lock.
 
     def __init__(self, calls: LockCalls, name: str, seconds: float, timeout: Optional[float]) -> None:
         if not 0 < seconds < math.inf:
@@ -201,16 +201,16 @@ class Hold:
 
     async def _attempt(self, deadline: Deadline) -> Optional[Token]:
         """Returns None if another owner has the lock."""
-        errand = self._errand = Errand(self._link, f"the lock {self._name!r}", revocable=False)
-        errand.end_with(self._anchor())
+        acquisition = self._acquisition = Acquisition(self._link, f"the lock {self._name!r}", revocable=False)
+        acquisition.end_with(self._anchor())
         try:
-            await errand.start(self._keep, deadline.at_least(self._calls.timeout))
+            await acquisition.start(self._keep, deadline.at_least(self._calls.timeout))
             if self._token is not None and self._token.lost:
                 await self._exit(report=False)
                 raise LockLost(f"the lease of the lock {self._name!r} ended before it was confirmed: pass more than {self._seconds} seconds")
             return self._token
         except BaseException:
-            errand.end()
+            acquisition.end()
             raise
 
     async def _wait_until_free(self, deadline: Deadline) -> None:
@@ -234,34 +234,34 @@ class Hold:
 
     async def _exit(self, report: bool) -> None:
         assert self._token is not None
-        self._errand.end()
+        self._acquisition.end()
         self._token._end_block()
-        await self._errand.join()
+        await self._acquisition.join()
         if report:
             self._token.check()
 
     def _cancel_block(self) -> None:
-        if self._task is not None and not self._errand.ended:
+        if self._task is not None and not self._acquisition.ended:
             self._cancelled = self._task.cancel()
 
-    # ---- In the errand ----
+    # ---- In the acquisition ----
 
     async def _keep(self) -> None:
-        """Acquires, renews and releases the lock. One errand does all three, so no renewal follows the release."""
-        errand, sent, number = self._errand, _clock(), await self._acquire(None)
-        if number != 0 and _clock() > sent + self._seconds * RENEW_AFTER and not errand.ended:
+        """Acquires, renews and releases the lock. One acquisition does all three, so no renewal follows the release."""
+        acquisition, sent, number = self._acquisition, _clock(), await self._acquire(None)
+        if number != 0 and _clock() > sent + self._seconds * RENEW_AFTER and not acquisition.ended:
             # Renew at once: much of the lease may be over, for example after an election.
             sent, number = _clock(), await self._acquire(None)
         if number == 0:
             return
         token = self._token = Token._new(number, self._name, sent + self._seconds * TRUSTED)
-        errand.answered.set()
+        acquisition.answered.set()
         await self._renew(token, sent)
-        if errand.loop is not None and not errand.ended:
-            call_soon(errand.loop, self._cancel_block)
-        while not await errand.wait_ended(POLL_SECONDS_MAX):
+        if acquisition.loop is not None and not acquisition.ended:
+            call_soon(acquisition.loop, self._cancel_block)
+        while not await acquisition.wait_ended(POLL_SECONDS_MAX):
             pass  # Do not release even a lost lock while its block runs.
-        if errand.loop_closed:
+        if acquisition.loop_closed:
             token._end("its event loop was closed")  # Report the loss, because a thread may still use the token.
         token._end_block()
         await self._release(token)
@@ -272,9 +272,9 @@ class Hold:
 
     async def _renew(self, token: Token, sent: float) -> None:
         """Returns when the block has ended, or the lock is lost."""
-        errand, due = self._errand, sent + self._seconds * RENEW_AFTER
-        while not await errand.wait_ended(min(due, token._expires) - _clock()) and not token.lost:
-            if not await errand.wait_for_loop(token._expires - _clock()):
+        acquisition, due = self._acquisition, sent + self._seconds * RENEW_AFTER
+        while not await acquisition.wait_ended(min(due, token._expires) - _clock()) and not token.lost:
+            if not await acquisition.wait_for_loop(token._expires - _clock()):
                 continue  # Let the lease run out while the event loop is stopped or stuck.
             sent = _clock()
             try:

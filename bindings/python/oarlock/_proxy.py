@@ -12,13 +12,13 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from typing import Any, NoReturn, Optional, TypeVar, Union, cast, overload
 
+from ._acquisitions import finish
 from ._blocking import to_nanoseconds
 from ._calls import query_options
 from ._client import Client
 from ._config import Config, NodeOptions, Path, as_config
 from ._connection import Connection, Target
 from ._consistency import Consistency
-from ._errands import finish
 from ._errors import Error, UsageError
 from ._kinds import Kinds
 from ._links import BlockingLink, BlockingRequests, run

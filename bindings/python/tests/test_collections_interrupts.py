@@ -20,7 +20,7 @@ from test_interrupts import interrupt_at
 
 import oarlock
 import oarlock.aio
-from oarlock import _errands
+from oarlock import _acquisitions
 from oarlock.collections import LockLost
 
 pytestmark = [
@@ -103,7 +103,7 @@ def test_an_interrupt_at_any_point_loses_nothing(call, rules, times_out, seed):
         return stopped
 
     assert every_point(stop_at) > 30
-    wait_until(lambda: not _errands._running)
+    wait_until(lambda: not _acquisitions._running)
     with client.connect(TIMEOUT) as office:
         worker.check(office)
 
@@ -145,7 +145,7 @@ def served(make_config):
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize(("call", "how"), [*itertools.product(["get", "hold"], ["cancel", "cancel all", "close the loop"]), ("get", "leave")])
 def test_a_task_that_is_stopped_at_any_point_loses_nothing(served, call, how, seed, monkeypatch):
-    monkeypatch.setattr(_errands, "EXIT_SECONDS", TIMEOUT)
+    monkeypatch.setattr(_acquisitions, "EXIT_SECONDS", TIMEOUT)
     (config, observer), worker = served, Worker(call, seed)
 
     async def main(to, point, stops):
@@ -182,7 +182,7 @@ def test_a_task_that_is_stopped_at_any_point_loses_nothing(served, call, how, se
                 task.add_done_callback(lambda _: loop.stop())
                 loop.run_forever()
             assert not task.done() or task.result() is None
-            _errands._finish_at_exit()
+            _acquisitions._finish_at_exit()
             asyncio.run(client.close())
         else:
             with contextlib.suppress(asyncio.CancelledError):
@@ -201,7 +201,7 @@ def test_closing_a_connection_waits_for_an_item_that_is_on_its_way(served, monke
     def delay_result(client, command, timeout):
         result = propose(client, command, timeout)
         taken.set()
-        wait_until(lambda: client._handle.closed or any(errand.ended for errand in _errands._running.copy()))
+        wait_until(lambda: client._handle.closed or any(acquisition.ended for acquisition in _acquisitions._running.copy()))
         assert not client._handle.closed
         return result
 
@@ -253,7 +253,7 @@ def test_a_token_is_lost_when_the_end_of_its_event_loop_releases_the_lock(served
             return await office.locks.hold("door", LONG).__aenter__()
 
     token = asyncio.run(enter())
-    _errands._finish_at_exit()
+    _acquisitions._finish_at_exit()
     wait_until(lambda: served[1].locks.owner("door") is None)
     asyncio.run(client.close())
     assert token.lost

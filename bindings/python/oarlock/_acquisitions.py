@@ -1,6 +1,6 @@
 """Commands that take something for a caller: an item of a queue, or a lock.
 
-A command cannot be withdrawn, but its caller can be interrupted or cancelled at any moment. So one errand sends the
+A command cannot be withdrawn, but its caller can be interrupted or cancelled at any moment. So one acquisition sends the
 command, and also gives back what the caller has not received. Neither Ctrl-C nor the end of an event loop reaches it.
 """
 
@@ -22,29 +22,29 @@ from ._links import Deadline, Link, Signal, Work, call_soon, wait_for_wakeup
 log = logging.getLogger("oarlock")
 T = TypeVar("T")
 
-POLL_SECONDS_MIN, POLL_SECONDS_MAX = 0.002, 1.0  # The pauses of an errand that waits for its caller.
-EXIT_SECONDS = 5.0  # The exit of the interpreter waits this long for errands.
+POLL_SECONDS_MIN, POLL_SECONDS_MAX = 0.002, 1.0  # The pauses of an acquisition that waits for its caller.
+EXIT_SECONDS = 5.0  # The exit of the interpreter waits this long for acquisitions.
 
-_running: set[Errand] = set()
+_running: set[Acquisition] = set()
 os.register_at_fork(after_in_child=_running.clear)
 
 
-class Errand:
-    """Takes ``what`` for a caller, on another thread. Closing the connection ends a ``revocable`` errand."""
+class Acquisition:
+    """Takes ``what`` for a caller, on another thread. Closing the connection ends a ``revocable`` acquisition."""
 
     def __init__(self, link: Link, what: str, revocable: bool) -> None:
         self.link, self.loop, self.what, self.revocable = link, link.running_loop(), what, revocable
         self.abandoned = False  # Unlike a call of ``end``, an assignment to this cannot be interrupted.
         self.answered, self.done, self._stop = Signal(), Signal(), Signal()
         self._error: Optional[Exception] = None
-        self._wakeups: queue.SimpleQueue[object] = queue.SimpleQueue()  # Outside asyncio, the errand waits for this instead of _stop.
+        self._wakeups: queue.SimpleQueue[object] = queue.SimpleQueue()  # Outside asyncio, the acquisition waits for this instead of _stop.
         self._anchor: Optional[weakref.ref[Any]] = None
 
     # ---- For the caller ----
 
     async def start(self, work: Work, timeout: Optional[float]) -> None:
         """Runs ``work``, and waits until it sets ``answered`` or returns. Call this inside the ``try``
-        that ends the errand."""
+        that ends the acquisition."""
         forbid_on_machine_thread("waiting for a command")
         self.link.start(lambda: self._run(work))
         if not await self.link.wait(self.answered, timeout):
@@ -53,18 +53,18 @@ class Errand:
             raise self._error
 
     def end(self) -> None:
-        """Makes the errand give back what it has."""
+        """Makes the acquisition give back what it has."""
         self.abandoned = True
         self._wakeups.put(None)
         self._stop.set()
 
     def end_with(self, anchor: object) -> None:
-        """Ends the errand when ``anchor`` is freed. That runs no Python code, so it cannot be interrupted. In
-        asyncio, the errand notices it only when its current wait ends."""
+        """Ends the acquisition when ``anchor`` is freed. That runs no Python code, so it cannot be interrupted. In
+        asyncio, the acquisition notices it only when its current wait ends."""
         self._anchor = None if anchor is None else weakref.ref(anchor, self._wakeups.put)
 
     async def join(self) -> None:
-        """Waits for an errand that has answered, unless a fork or the exit of the interpreter has stopped its thread."""
+        """Waits for an acquisition that has answered, unless a fork or the exit of the interpreter has stopped its thread."""
         if not sys.is_finalizing() and self in _running and not self.loop_closed:
             await self.link.wait(self.done, None)
 
@@ -77,7 +77,7 @@ class Errand:
 
     @property
     def ended(self) -> bool:
-        """Whether the errand must give back what it has."""
+        """Whether the acquisition must give back what it has."""
         return self.abandoned or self.loop_closed or (self._anchor is not None and self._anchor() is None)
 
     async def wait_ended(self, seconds: float) -> bool:
@@ -91,7 +91,7 @@ class Errand:
         return self.ended
 
     async def wait_for_loop(self, seconds: float) -> bool:
-        """Returns False if the errand ends, or the caller's event loop does not run within ``seconds``."""
+        """Returns False if the acquisition ends, or the caller's event loop does not run within ``seconds``."""
         if self.loop is None:
             return True
         woken = Signal()
@@ -103,7 +103,7 @@ class Errand:
             self._stop.wakers.remove(woken.set)
 
     async def _run(self, work: Work) -> None:
-        _running.add(self)  # Register before the check, so that ``finish`` misses no errand that sends a command.
+        _running.add(self)  # Register before the check, so that ``finish`` misses no acquisition that sends a command.
         try:
             if self.ended or self.link.closed:
                 self._error = Closed("this connection was closed")
@@ -126,14 +126,14 @@ async def take(
 
     Return the result to the application without calling a function: Python handles signals at calls.
     """
-    errand = Errand(link, what, revocable=True)
+    acquisition = Acquisition(link, what, revocable=True)
     offer: list[T] = []  # The result belongs to the thread that removes it from this list.
 
     async def work() -> None:
         offer.append(await attempt())
-        errand.answered.set()
-        pause = POLL_SECONDS_MIN  # Poll, because the caller would need a call to wake this errand.
-        while offer and not await errand.wait_ended(pause):
+        acquisition.answered.set()
+        pause = POLL_SECONDS_MIN  # Poll, because the caller would need a call to wake this acquisition.
+        while offer and not await acquisition.wait_ended(pause):
             pause = min(2 * pause, POLL_SECONDS_MAX)
         try:
             unwanted = offer.pop()
@@ -142,7 +142,7 @@ async def take(
         await undo(unwanted)
 
     try:
-        await errand.start(work, timeout)
+        await acquisition.start(work, timeout)
         try:
             result = offer[0]
             del offer[0]
@@ -150,28 +150,28 @@ async def take(
             raise Closed(f"this connection was closed, so {what} is given back") from None
         return result
     except BaseException:
-        errand.abandoned = True  # Assign first: after a timeout, an interrupt can still prevent the next call.
-        errand.end()
+        acquisition.abandoned = True  # Assign first: after a timeout, an interrupt can still prevent the next call.
+        acquisition.end()
         raise
 
 
 async def finish(link: Link, timeout: Optional[float], closing: bool) -> None:
-    """Waits until the errands without a caller have given back what they took. If the client is ``closing``, it first
-    ends the revocable errands, and lets no new one start."""
+    """Waits until the acquisitions without a caller have given back what they took. If the client is ``closing``, it first
+    ends the revocable acquisitions, and lets no new one start."""
     link.closed, deadline = closing, Deadline(timeout)
-    for errand in _ended([errand for errand in _running.copy() if errand.link is link], revoke=closing):
-        await link.wait(errand.done, deadline.left())
+    for acquisition in _ended([acquisition for acquisition in _running.copy() if acquisition.link is link], revoke=closing):
+        await link.wait(acquisition.done, deadline.left())
 
 
 @atexit.register  # This runs before _lifecycle closes the clients, because it is registered later.
 def _finish_at_exit() -> None:
     deadline = Deadline(EXIT_SECONDS)
-    for errand in _ended(list(_running.copy()), revoke=True):
-        errand.done.wait(deadline.left())
+    for acquisition in _ended(list(_running.copy()), revoke=True):
+        acquisition.done.wait(deadline.left())
 
 
-def _ended(errands: list[Errand], revoke: bool) -> list[Errand]:
-    ended = [errand for errand in errands if errand.ended or (revoke and errand.revocable)]
-    for errand in ended:
-        errand.end()
+def _ended(acquisitions: list[Acquisition], revoke: bool) -> list[Acquisition]:
+    ended = [acquisition for acquisition in acquisitions if acquisition.ended or (revoke and acquisition.revocable)]
+    for acquisition in ended:
+        acquisition.end()
     return ended
