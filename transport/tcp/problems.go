@@ -1,9 +1,12 @@
 package tcp
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -96,8 +99,9 @@ func (t *Transport) checkPeers(known map[*peer]*peerHistory, now time.Time) {
 			}
 		}
 	}
-	for p, w := range known {
-		if !w.stillListed { // The server has been removed from the peer list.
+	// Sort the peers, so that the reports have a repeatable order.
+	for _, p := range slices.SortedFunc(maps.Keys(known), func(a, b *peer) int { return cmp.Compare(a.id, b.id) }) {
+		if w := known[p]; !w.stillListed { // The server has been removed from the peer list.
 			delete(known, p)
 			if w.problem != problemNone {
 				t.reportProblem(p, &peerObservation{id: p.id}, problemNone)

@@ -50,6 +50,13 @@ s/^\tif (pp.schedtick%61 == 0 && !sched.runq.empty\(\))/if !virtual.started \&\&
 s/^\t\tnewg.bubble = callergp.bubble/&; newg.process = callergp.process/'
 	change internal/sync/mutex.go 1 's/starvationThresholdNs = 1e6/starvationThresholdNs = 1e18/'
 
+	# A context cancels its children in the order of their creation. The order of its map depends on their addresses.
+	change context/context.go 5 's/^\t"errors"$/&; "maps"; "slices"/
+s/^\tchildren map\[canceler\]struct\{\}/children map[canceler]int; created int/
+s/make\(map\[canceler\]struct\{\}\)/make(map[canceler]int)/
+s/p.children\[child\] = struct\{\}\{\}/p.created++; p.children[child] = p.created/
+s/for child := range c.children/for _, child := range slices.SortedFunc(maps.Keys(c.children), func(a, b canceler) int { return c.children[a] - c.children[b] })/'
+
 	# Goroutines and timers belong to a process, which has its own wall clock and can be paused.
 	change runtime/runtime2.go 1 's/^\tvalgrindStackID uintptr/&; process *virtualProcess/'
 	change runtime/time.go 6 's/t.rand = cheaprand\(\)/t.rand = virtualRandn(1<<32 - 1)/
