@@ -39,16 +39,17 @@ type cluster struct {
 
 // server is one member, with the program that it runs.
 type server struct {
-	id      oarlock.ServerID
-	cluster *cluster
-	machine *virtual.Machine
-	zone    string
-	file    string           // path of the configuration file that the server reads
-	process *virtual.Process // the server's process; nil while the server is stopped
-	node    *oarlock.Node    // the running node if the server is embedded in a program; otherwise nil
-	started time.Duration    // when the process was started
-	faulty  bool             // a fault is under way
-	mayEnd  bool             // the current fault may legitimately make the process exit
+	id       oarlock.ServerID
+	cluster  *cluster
+	machine  *virtual.Machine
+	zone     string
+	file     string           // path of the configuration file that the server reads
+	process  *virtual.Process // the server's process; nil while the server is stopped
+	node     *oarlock.Node    // the running node if the server is embedded in a program; otherwise nil
+	started  time.Duration    // when the process was started
+	faulty   bool             // a fault is under way
+	mayEnd   bool             // the current fault may legitimately make the process exit
+	stopping bool             // world.end is stopping the process, while another goroutine may check the servers
 
 	release int
 	defects
@@ -221,7 +222,7 @@ func (w *world) start(servers ...*server) {
 // requireRunning fails the run if one of the servers has exited unexpectedly.
 func (w *world) requireRunning(servers ...*server) {
 	for _, s := range servers {
-		if s.process != nil && !s.process.Alive() && !s.mayEnd {
+		if s.process != nil && !s.process.Alive() && !s.mayEnd && !s.stopping {
 			w.fail(ruleCrash, "a server has ended", fmt.Errorf("%s: %w", s.process.Name, w.await(s.process)))
 		}
 	}
@@ -244,13 +245,14 @@ func (w *world) end(servers []*server, how func(*server)) {
 	servers = slices.DeleteFunc(slices.Clone(servers), func(s *server) bool { return s.process == nil })
 	w.requireRunning(servers...)
 	for _, s := range servers {
+		s.stopping = true
 		how(s)
 	}
 	for _, s := range servers {
 		if err := w.await(s.process); s.process.Status != virtual.Killed && !s.mayEnd {
 			w.require(err, ruleProgress, "a server's shutdown")
 		}
-		s.process, s.mayEnd = nil, false
+		s.process, s.mayEnd, s.stopping = nil, false, false
 	}
 }
 
