@@ -35,6 +35,9 @@ const (
 	UpgradeHold = client.UpgradeHold
 	// UpgradeRelease undoes UpgradeHold.
 	UpgradeRelease = client.UpgradeRelease
+	// UpgradeLevel2 finalizes if necessary, and raises the level of oarlock's rules to 2. Afterwards, no server can go back
+	// to oarlock 0.3.0. A hold stays.
+	UpgradeLevel2 = client.UpgradeLevel2
 )
 
 // Upgrade performs an action in all groups and shards, and returns the cluster's resulting status. It works on every

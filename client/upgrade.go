@@ -30,6 +30,9 @@ const (
 	UpgradeHold = wire.UpgradeHold
 	// UpgradeRelease undoes UpgradeHold.
 	UpgradeRelease = wire.UpgradeRelease
+	// UpgradeLevel2 finalizes if necessary, and raises the level of oarlock's rules to 2. Afterwards, no server can go back
+	// to oarlock 0.3.0. A hold stays.
+	UpgradeLevel2 = wire.UpgradeLevel2
 )
 
 // Upgrade has the leader perform an action, and returns the group's status after the action and the activations that

@@ -44,7 +44,7 @@ const (
 // onDemand reports whether the replica makes sync points instead of regular snapshots. The group must be finalized,
 // because releases 0.1.0 and 0.2.0 cannot read sync points.
 func (s *snapshotter) onDemand() bool {
-	return s.demand.syncs && s.r.applier.Rules().Finalized
+	return s.demand.syncs && s.r.applier.Rules().Finalized()
 }
 
 // schedulesOnDemand reports whether startOnDemand replaces the regular snapshot schedule. If the state machine stops

@@ -252,7 +252,7 @@ func (u *upgrades) nextMark(rules wire.Rules, activate *wire.CatalogMark) (wire.
 	switch {
 	case r.group.ID != raft.DefaultGroup:
 		return mark, fmt.Errorf("%w: only the default group starts a catalog", ErrMalformed)
-	case !rules.Finalized:
+	case !rules.Finalized():
 		return mark, fmt.Errorf("%w: shards need a finalized cluster: upgrade all servers, and run `oarlock upgrade finalize`", ErrUpgrade)
 	case activate != nil && (restored || activate.Founder == mark.Founder):
 		return *activate, nil

@@ -116,7 +116,7 @@ func (q *proposalQueue) appendOrHold(now time.Duration, in *inputs) {
 // drawSessionID chooses a random id for the session that a proposal opens, if the group is finalized. If the id were
 // the entry's index, a group restored from an old disk image could give a lost session's id to another client.
 func (q *proposalQueue) drawSessionID(now time.Duration, p *proposal) {
-	if p.Kind != raft.KindSession || p.Session != 0 || !q.r.applier.Rules().Finalized {
+	if p.Kind != raft.KindSession || p.Session != 0 || !q.r.applier.Rules().Finalized() {
 		return
 	}
 	q.sessionDraws++

@@ -169,7 +169,7 @@ func (b *rollbacks) checkBackupFits(state wire.RollbackState) error {
 // checkBackupVersion returns an error if the group or one of its members cannot migrate the backup's state. The trial
 // restore makes the same check on each member, but only after the upload.
 func (b *rollbacks) checkBackupVersion(state wire.RollbackState) error {
-	backup := wire.Rules{Finalized: state.Version != 0, Version: max(state.Version, 1)}
+	backup := wire.UnpackVersion(state.Version, b.r.upgrades.own.VersionMax)
 	if err := apply.CheckBackupRules(backup, b.r.upgrades.newestRules()); err != nil {
 		return err
 	}

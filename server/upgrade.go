@@ -25,6 +25,9 @@ const (
 	UpgradeHold = wire.UpgradeHold
 	// UpgradeRelease undoes UpgradeHold.
 	UpgradeRelease = wire.UpgradeRelease
+	// UpgradeLevel2 raises the group to level 2 of oarlock's rules, and finalizes it first if necessary. Afterwards, no
+	// member can go back to oarlock 0.3.0. Every member must be reachable and upgraded. A hold stays.
+	UpgradeLevel2 = wire.UpgradeLevel2
 )
 
 // UpgradeStatus describes the active version of a group, and what prevents the next step of an upgrade. Its fields are:
@@ -37,6 +40,9 @@ const (
 //	SchemaItems int              // the size of the active schema
 //	CanFinalize bool             // only on the leader: the group is not finalized, and every member is ready for that
 //	Blockers    []UpgradeBlocker // only on the leader: the members that prevent finalizing or the next activation
+//	Level       uint64           // the level of oarlock's rules: 0 until the group is finalized (see UpgradeLevel2)
+//	LevelMax    uint64           // the highest level that this server implements
+//	LevelDue    uint64           // only on the leader of a finalized group: a higher level that every member has, or 0
 //
 // In the default group, Catalog is true if the cluster has a catalog of shards, and CatalogStarting while it creates one.
 type UpgradeStatus = wire.UpgradeStatus

@@ -80,7 +80,7 @@ func (u *upgrades) awaitsRules() bool {
 // isNewGroup reports whether the group may still finalize by itself. A program without version 1 cannot have run in a
 // group that is not finalized, so its empty state shows that the group is new.
 func (u *upgrades) isNewGroup() bool {
-	return !u.r.applier.Rules().Finalized && (u.own.Initial || u.own.VersionMin > 1 && u.r.applier.Untouched())
+	return !u.r.applier.Rules().Finalized() && (u.own.Initial || u.own.VersionMin > 1 && u.r.applier.Untouched())
 }
 
 // updateRole fails the pending upgrade requests and resets the leader's state, after every change of the role or term.
@@ -133,7 +133,7 @@ func (u *upgrades) plan(now time.Duration) {
 	}
 	// Finalize the catalog or a shard automatically, even if a restart or a new member prevented that at bootstrap. No
 	// operator is needed, because releases 0.1.0 and 0.2.0 cannot run such groups.
-	if !active.Finalized && complete && u.r.shared.catalogOwns(u.r.group.ID) {
+	if !active.Finalized() && complete && u.r.shared.catalogOwns(u.r.group.ID) {
 		if rules, ok := firstRules(programs, false); ok {
 			l.due = &rules
 			return
@@ -144,7 +144,7 @@ func (u *upgrades) plan(now time.Duration) {
 			return
 		}
 	}
-	if active.Finalized && complete {
+	if active.Finalized() && complete {
 		if next := nextRules(active, programs); !next.Equal(active) {
 			l.due = &next
 			return
@@ -184,7 +184,7 @@ func (u *upgrades) planAction(now time.Duration, active wire.Rules, programs []m
 	case action == wire.UpgradeStartCatalog:
 		u.planMark(active)
 		return
-	case active.Finalized:
+	case active.Finalized():
 	case action == UpgradeRelease:
 		u.answerRequest(nil)
 		return
@@ -251,7 +251,7 @@ func (u *upgrades) deadline() time.Duration {
 // later programs drop the previous version.
 func (u *upgrades) announceRules() {
 	r := u.r
-	if rules := r.applier.Rules(); rules.Finalized && !isSameRules(rules, u.announced) {
+	if rules := r.applier.Rules(); rules.Finalized() && !isSameRules(rules, u.announced) {
 		u.announced = rules
 		r.emitEvent(Event{Kind: EventUpgrade, Version: rules.Version})
 	}
@@ -274,8 +274,8 @@ func isSameRules(a, b wire.Rules) bool {
 func (u *upgrades) status() UpgradeStatus {
 	rules, own := u.r.applier.Rules(), &u.own
 	s := UpgradeStatus{
-		Finalized: rules.Finalized, Held: rules.Held, Version: rules.Version, VersionMin: own.VersionMin, VersionMax: own.VersionMax,
-		SchemaItems: len(rules.Schema),
+		Finalized: rules.Finalized(), Held: rules.Held, Version: rules.Version, VersionMin: own.VersionMin, VersionMax: own.VersionMax,
+		SchemaItems: len(rules.Schema), Level: rules.Level, LevelMax: u.r.applier.Program().LevelMax,
 	}
 	if mark := rules.Catalog; mark.Cluster == u.r.shared.identity.Cluster && !mark.IsZero() {
 		s.Catalog, s.CatalogStarting = mark.Active, !mark.Active
@@ -285,7 +285,7 @@ func (u *upgrades) status() UpgradeStatus {
 	if u.isCaughtUpLeader() {
 		programs, _ := u.memberPrograms()
 		s.Blockers = upgradeBlockers(rules, programs)
-		s.CanFinalize = !rules.Finalized && len(s.Blockers) == 0
+		s.CanFinalize = !rules.Finalized() && len(s.Blockers) == 0
 	}
 	return s
 }

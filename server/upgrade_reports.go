@@ -216,7 +216,7 @@ func (u *upgrades) isUnfitNewMember(now time.Duration, p *peerProgram) bool {
 	if why == "" {
 		// In a finalized group, wait for the new member's report. Limit the wait, because a transport written for an earlier
 		// release may drop every report.
-		return u.newestRules().Finalized && p.report == nil && (!p.answered || now-p.firstAt < r.group.ElectionTimeoutMax)
+		return u.newestRules().Finalized() && p.report == nil && (!p.answered || now-p.firstAt < r.group.ElectionTimeoutMax)
 	}
 	if r.node.ChangeMembership(now, raft.MembershipChange{Cancel: true}) == nil { // if this fails, the member's next response triggers a retry
 		u.abortErr = fmt.Errorf("%w because of server %d: %s; the cluster keeps its old members", ErrChangeAborted, p.id, why)
@@ -234,7 +234,7 @@ func (u *upgrades) takeAbortError() (why error) {
 // unfitReason returns why the server cannot execute entries under the given rules, or "" if it may be able to.
 func (p *peerProgram) unfitReason(rules wire.Rules) string {
 	switch {
-	case p.old && rules.Finalized:
+	case p.old && rules.Finalized():
 		return "it runs oarlock 0.2.0 or earlier, but the group is finalized: upgrade it"
 	case p.report != nil && !p.report.implements(rules.Version):
 		return fmt.Sprintf("its program implements %s, but the active version is %d: start a program that implements version %d",

@@ -27,7 +27,7 @@ func firstRules(programs []memberProgram, empty bool) (_ wire.Rules, ok bool) {
 	if !empty {
 		version = 1
 	}
-	return wire.Rules{Finalized: true, Version: version, Schema: nextSchema(nil, programs)}, lowest <= version
+	return wire.Rules{Level: 1, Version: version, Schema: nextSchema(nil, programs)}, lowest <= version
 }
 
 // nextRules returns the rules that follow the active ones, or the active ones if nothing can be activated.
@@ -77,7 +77,7 @@ func hasItem(schema []string, item string) bool {
 func upgradeBlockers(active wire.Rules, programs []memberProgram) (blockers []UpgradeBlocker) {
 	wantedVersion, wantedItems := active.Version, []string(nil)
 	for _, p := range programs {
-		if p.report == nil || !active.Finalized {
+		if p.report == nil || !active.Finalized() {
 			continue
 		}
 		if p.report.VersionMax > active.Version {
@@ -89,7 +89,7 @@ func upgradeBlockers(active wire.Rules, programs []memberProgram) (blockers []Up
 			}
 		}
 	}
-	pending := !active.Finalized || wantedVersion > active.Version || len(wantedItems) > 0
+	pending := !active.Finalized() || wantedVersion > active.Version || len(wantedItems) > 0
 	for _, p := range programs {
 		var reason string
 		switch {

@@ -168,7 +168,7 @@ func (k *op) checkIndex(index uint64) {
 	}
 	o := k.group
 	executed := o.changes[k.changeNumber-1].index
-	if index != executed && (index != 0 || o.rulesAfter(raft.Index(executed)).Finalized) {
+	if index != executed && (index != 0 || o.rulesAfter(raft.Index(executed)).Finalized()) {
 		o.world.fail(checkProposalIndex, "call %d was answered with the index %d, but was executed at entry %d", k.number, index, executed)
 	}
 }

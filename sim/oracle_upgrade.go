@@ -62,14 +62,14 @@ func (o *groupOracle) checkNewEntry(r *replica, st *replicaState, e *entryInfo) 
 	if e.kind != raft.KindUpgrade {
 		return
 	}
-	next, err := wire.DecodeRules(e.body)
+	next, _, err := wire.DecodeUpgrade(e.body)
 	if err != nil {
 		w.fail(checkActivation, "server %v group %d appends a malformed upgrade entry: %v", r.host, o.group, err)
 		return
 	}
 	o.versionAppended = max(o.versionAppended, next.Version)
 	was := o.rulesAfter(st.commit)
-	if was.Finalized && next.Version == was.Version && slices.Equal(next.Schema, was.Schema) {
+	if was.Finalized() && next.Version == was.Version && slices.Equal(next.Schema, was.Schema) {
 		return
 	}
 	for _, m := range st.membership.Members() {
@@ -78,7 +78,7 @@ func (o *groupOracle) checkNewEntry(r *replica, st *replicaState, e *entryInfo) 
 		// the reports from its bootstrap.
 		reported := func(c contact) bool {
 			recent := r.host.localTime()-c.lastAt <= w.plan.ElectionTimeoutMax
-			return c.host == h && c.noticed && (recent || !was.Finalized) && c.program.supports(was, next)
+			return c.host == h && c.noticed && (recent || !was.Finalized()) && c.program.supports(was, next)
 		}
 		supported := h == r.host && r.machine.program.supports(was, next) || slices.ContainsFunc(r.contacts, reported)
 		if !supported && h.isAmong(r.seen.membership.Members()) {
@@ -91,10 +91,10 @@ func (o *groupOracle) checkNewEntry(r *replica, st *replicaState, e *entryInfo) 
 // records the rules that it sets.
 func (o *groupOracle) modelRules(i raft.Index, e *entryInfo) {
 	w, was := o.world, o.rulesAfter(i)
-	if e.kind == raft.KindCommand && !was.Finalized && w.mustHaveFinalized() {
+	if e.kind == raft.KindCommand && !was.Finalized() && w.mustHaveFinalized() {
 		w.fail(checkActivates, "group %d is new and nothing has failed, but it commits the command at entry %d before it is finalized", o.group, i)
 	}
-	next, err := wire.DecodeRules(e.body)
+	next, _, err := wire.DecodeUpgrade(e.body)
 	if e.kind != raft.KindUpgrade || err != nil {
 		return
 	}
@@ -102,17 +102,17 @@ func (o *groupOracle) modelRules(i raft.Index, e *entryInfo) {
 	sent := &o.actionsSent
 	activates := next.Version != was.Version || !slices.Equal(next.Schema, was.Schema)
 	switch {
-	case !next.Finalized || next.Version < was.Version || was.Finalized && next.Version > was.Version+1:
+	case !next.Finalized() || next.Version < was.Version || was.Finalized() && next.Version > was.Version+1:
 		w.fail(checkActivation, "group %d goes from %+v to %+v at entry %d", o.group, was, next, i)
 	case was.Held && next.Held && activates, was.Held && !next.Held && !sent[server.UpgradeRelease]:
 		w.fail(checkHold, "group %d is held, but goes from %+v to %+v at entry %d", o.group, was, next, i)
 	// Require an operator's request only for version 1. A program without version 1 cannot run in an unfinalized group, so
 	// it finalizes without being asked.
-	case !was.Finalized && next.Version == 1 && w.plan.upgrade.manualFinalize && !sent[server.UpgradeFinalize] && !sent[server.UpgradeFinalizeHeld]:
+	case !was.Finalized() && next.Version == 1 && w.plan.upgrade.manualFinalize && !sent[server.UpgradeFinalize] && !sent[server.UpgradeFinalizeHeld]:
 		w.fail(checkHold, "group %d is finalized at entry %d, although no operator has asked for that", o.group, i)
-	case !was.Finalized && len(o.changes) > 0:
+	case !was.Finalized() && len(o.changes) > 0:
 		w.countSituation(sawFinalizedLater)
-	case was.Finalized && !slices.Equal(next.Schema, was.Schema):
+	case was.Finalized() && !slices.Equal(next.Schema, was.Schema):
 		w.countSituation(sawSchemaChanged)
 	case was.Held && !next.Held:
 		w.countSituation(sawHoldReleased)
@@ -149,7 +149,7 @@ func unfitVoter(r *replica, st *replicaState) error {
 		fit := func(c contact) bool {
 			return c.host == h && (!c.noticed && !c.program.oldServer || c.program.supports(active, active))
 		}
-		if active.Finalized && !h.isAmong(st.membership.Outgoing) && !slices.ContainsFunc(r.contacts, fit) {
+		if active.Finalized() && !h.isAmong(st.membership.Outgoing) && !slices.ContainsFunc(r.contacts, fit) {
 			return fmt.Errorf("server %v becomes a voter, although it has reported that it cannot run %+v", h, active)
 		}
 	}

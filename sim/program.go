@@ -123,7 +123,7 @@ func (m *machine) checkTold(what string) {
 func (m *machine) checkRulesAt(index uint64) {
 	m.checkTold("executes an entry")
 	want := m.oracle.rulesAfter(raft.Index(index))
-	if m.rules != m.program.view(want) || len(m.program.schema) > 0 && m.toldLegacy == want.Finalized {
+	if m.rules != m.program.view(want) || len(m.program.schema) > 0 && m.toldLegacy == want.Finalized() {
 		m.failRules("executes entry %d under the rules %+v (legacy: %t), but the log has %+v", index, m.rules, m.toldLegacy, want)
 	}
 }

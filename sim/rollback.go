@@ -163,7 +163,7 @@ func (b *rollback) markStream() bool {
 	binary.BigEndian.PutUint32(b.stream[len(b.stream)-backupMarkBytes:], b.number)
 	b.description, err = wire.EncodeClientValue(wire.RollbackState{
 		Index: uint64(b.meta.Index), Term: uint64(b.meta.Term), Time: b.meta.Time, Bytes: uint64(len(b.stream)),
-		Version:  wire.SnapshotRules(b.stream).Version,
+		Version:  wire.SnapshotRules(b.stream).PackedVersion(),
 		Checksum: crc32.Checksum(b.stream, crc32.MakeTable(crc32.Castagnoli)),
 	})
 	return err == nil

@@ -233,7 +233,7 @@ func (w *world) replaceUnfitPrograms() {
 func (w *world) pendingActivation() string {
 	for g, o := range w.oracle.groups {
 		active := o.activeRules()
-		if !active.Finalized || active.Held || !w.allMembersHealthy(g) {
+		if !active.Finalized() || active.Held || !w.allMembersHealthy(g) {
 			continue
 		}
 		members := o.committedMembership().Membership.Members()
@@ -265,7 +265,7 @@ func (w *world) checkCalmUpgrade() {
 	}
 	membership := o.committedMembership().Membership
 	voters, variant := membership.Voters, mixHash(w.plan.Seed, 34)%3
-	holds := variant == 0 && len(voters) > 2 && o.activeRules().Finalized
+	holds := variant == 0 && len(voters) > 2 && o.activeRules().Finalized()
 	if holds {
 		w.repeatAction(server.UpgradeHold, func() bool { return o.activeRules().Held })
 	}
@@ -288,7 +288,7 @@ func (w *world) checkCalmUpgrade() {
 		w.runUntil(w.now + 2*timeout)
 	}
 	w.waitFor(leaderWaitTimeouts*timeout, checkActivates, w.pendingActivation)
-	w.repeatAction(server.UpgradeFinalize, func() bool { return o.activeRules().Finalized })
+	w.repeatAction(server.UpgradeFinalize, func() bool { return o.activeRules().Finalized() })
 	w.repeatAction(server.UpgradeRelease, func() bool { return !o.activeRules().Held })
 	w.waitFor(convergenceTimeout, checkConverges, w.convergenceCondition())
 	w.waitFor(leaderWaitTimeouts*timeout, checkActivates, w.pendingActivation)

@@ -65,6 +65,29 @@ type Schema struct {
 	Legacy bool
 	// Items is sorted and must not be modified. It is nil if the group has no schema yet.
 	Items []string
+	// Level is the level of oarlock's own rules that the state follows (docs/upgrades.md). It is 0 if Legacy is true.
+	// Otherwise, 0 means 1. A server announces level 0 at its start, and then the level of each state that it loads or
+	// restores, and of each upgrade entry.
+	Level uint64 `json:",omitempty" msgpack:",omitempty"`
+}
+
+// Inspector is an optional interface for a Typed state machine that is not Durable. With it, the server keeps a new
+// release from changing the results of old entries: it logs the initial state, and takes additional snapshots.
+type Inspector interface {
+	// Inspect returns what the state machine has found so far. It must neither change nor walk the state. It never overlaps
+	// with Apply, but may overlap with the writing of a snapshot. The server keeps the slices, so do not modify them later.
+	Inspect() Inspection
+}
+
+// Inspection is the result of Inspector.Inspect.
+type Inspection struct {
+	// Problems describes what the state machine cannot keep. Each text names a field and a remedy.
+	Problems []string
+	// Dropped names the state fields that the active schema has, but the program drops.
+	Dropped []string
+	// AttributeHash covers the data that the latest StateHash has left out. A difference between replicas is only
+	// reported. Zero is not compared.
+	AttributeHash uint64
 }
 
 // SchemaBytesMax is the maximum total length of the items of a schema.

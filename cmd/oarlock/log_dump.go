@@ -105,8 +105,8 @@ func (e *entryView) decodeBody(kind raft.Kind, index raft.Index, body []byte) er
 		e.Operation, e.Upload, e.Offset = s.Op.String(), s.Upload, s.Offset
 		return err
 	case raft.KindUpgrade:
-		rules, err := wire.DecodeRules(body)
-		e.Rules = &rulesView{Finalized: rules.Finalized, Held: rules.Held, Version: rules.Version, Schema: rules.Schema}
+		rules, _, err := wire.DecodeUpgrade(body)
+		e.Rules = &rulesView{Finalized: rules.Finalized(), Held: rules.Held, Version: rules.Version, Schema: rules.Schema}
 		if rules.Catalog.Active {
 			e.Rules.Catalog = "active"
 		} else if !rules.Catalog.IsZero() {

@@ -100,9 +100,9 @@ func peekVersion(state io.Reader) (uint64, io.Reader) {
 	buffered := bufio.NewReaderSize(state, wire.AppliedBytesMax)
 	head, err := buffered.Peek(wire.AppliedBytesMax)
 	if err == nil {
-		return wire.SnapshotRules(head).Version, buffered
+		return wire.SnapshotRules(head).PackedVersion(), buffered
 	}
-	return wire.SnapshotRules(head).Version, io.MultiReader(bytes.NewReader(head), failedReader{err})
+	return wire.SnapshotRules(head).PackedVersion(), io.MultiReader(bytes.NewReader(head), failedReader{err})
 }
 
 // failedReader is an io.Reader that always returns err.

@@ -33,9 +33,11 @@ type Applier struct {
 	partial      PartialApplier // if not nil, it executes batches instead of batcher
 	partialBytes int
 
-	rules         atomic.Pointer[wire.Rules] // never nil
-	touched       atomic.Bool                // the machine has executed an entry or restored a state
-	lastMigration atomic.Uint64
+	rules           atomic.Pointer[wire.Rules] // never nil
+	touched         atomic.Bool                // the machine has executed an entry or restored a state
+	lastMigration   atomic.Uint64
+	lastRulesChange atomic.Uint64
+	inspection      atomic.Pointer[statemachine.Inspection]
 
 	sessions          *sessionTable
 	index             raft.Index // the last accepted entry, which may still be pending
@@ -413,7 +415,7 @@ func (a *Applier) applyClockEntry(b raft.Block, i raft.Index) error {
 	if err := a.flushBatch(); err != nil {
 		return err
 	}
-	if a.scheduled == nil {
+	if a.scheduled == nil || a.AwaitsInitialState() {
 		a.advanceTo(b, i)
 		return nil
 	}

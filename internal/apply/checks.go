@@ -66,6 +66,7 @@ func (a *Applier) Observe(hash bool) (o Observation) {
 		defer panics.Recover(func() string { return fmt.Sprintf("hash the state after entry %d", a.executed) }, &o.HashErr)
 		o.Declared = a.declaresHash()
 		o.Hash = hasher.StateHash()
+		a.Inspect()
 		o.Hashed = true
 	}
 	return o
@@ -76,7 +77,7 @@ func (a *Applier) Observe(hash bool) (o Observation) {
 func (a *Applier) declaresHash() bool {
 	rules, p := a.Rules(), &a.program
 	switch {
-	case !rules.Finalized || rules.Version < p.VersionMin || rules.Version > p.VersionMax:
+	case !rules.Finalized() || rules.Version < p.VersionMin || rules.Version > p.VersionMax:
 		return false
 	case p.typed == nil:
 		return p.versioned != nil

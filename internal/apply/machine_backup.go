@@ -56,7 +56,7 @@ func describeMachine(machine statemachine.StateMachine, index, version uint64) (
 	}
 	at := wire.Applied{
 		Index: max(index, 1), Term: 1,
-		Rules: wire.Rules{Finalized: true, Version: cmp.Or(version, program.VersionMax), Schema: program.Schema},
+		Rules: wire.Rules{Level: 1, Version: cmp.Or(version, program.VersionMax), Schema: program.Schema},
 	}
 	if durable, ok := machine.(statemachine.Durable); ok {
 		if err := adoptStoredPosition(durable, &at); err != nil {
@@ -66,10 +66,10 @@ func describeMachine(machine statemachine.StateMachine, index, version uint64) (
 	if version != 0 && version != at.Rules.Version {
 		return at, fmt.Errorf("the state machine's storage records version %d, not version %d: leave the version unset", at.Rules.Version, version)
 	}
-	if err := program.checkVersion(at.Rules.Version); err != nil {
+	if err := program.checkRules(at.Rules); err != nil {
 		return at, fmt.Errorf("cannot back up the state: %w", err)
 	}
-	if size := len(wire.AppendRules(nil, at.Rules)); size > statemachine.SchemaBytesMax {
+	if size := len(wire.AppendRules(nil, wire.Rules{Version: at.Rules.Version, Schema: at.Rules.Schema})); size > statemachine.SchemaBytesMax {
 		return at, fmt.Errorf("the schema has %d bytes, but the maximum is %d: use fewer types", size, statemachine.SchemaBytesMax)
 	}
 	return at, program.announce(at.Rules)

@@ -121,7 +121,7 @@ func decodeRecords(records []statemachine.Record) (at wire.Applied, images []Ses
 // decodeRecords.
 func encodeRecords(at wire.Applied, images []SessionImage) []statemachine.Record {
 	var c recordChanges
-	if at.Rules.Finalized {
+	if at.Rules.Finalized() {
 		c.put([]byte{keyRules}, wire.AppendRules(nil, at.Rules))
 		at.Rules = wire.Rules{}
 	}

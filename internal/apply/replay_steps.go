@@ -113,10 +113,10 @@ func (a *Applier) checkReplay(needs *wire.ReplayNeeds) (empty []byte, err error)
 	return empty, nil
 }
 
-// checkReplay returns an error if the program lacks a version that a backup needs.
+// checkReplay returns an error if the program lacks a level or a version that a backup needs.
 func (p *Program) checkReplay(needs *wire.ReplayNeeds) error {
-	for _, version := range [...]uint64{needs.VersionMin, needs.VersionMax} {
-		if err := p.checkVersion(version); version != 0 && err != nil {
+	for _, version := range [...]uint64{needs.VersionMin, needs.VersionMax, needs.ActiveVersion()} {
+		if err := p.checkRules(wire.UnpackVersion(version, p.VersionMax)); version != 0 && err != nil {
 			return fmt.Errorf("the backup cannot be executed: %w", err)
 		}
 	}
@@ -279,8 +279,8 @@ func (a *Applier) saveReplayResult(replayer *Applier, limit func(io.Writer) io.W
 		Index: uint64(replayer.index), Term: uint64(replayer.term), Time: replayer.clusterTime,
 		Bytes: uint64(a.replay.result.Size), Checksum: a.replay.result.Checksum,
 	}
-	if rules := replayer.Rules(); rules.Finalized {
-		state.Version = rules.Version
+	if rules := replayer.Rules(); rules.Finalized() {
+		state.Version = rules.PackedVersion()
 	}
 	a.replay.description, err = wire.EncodeClientValue(state)
 	return err

@@ -270,7 +270,7 @@ func (s *startup) checkMatchesLog(index raft.Index, at wire.Applied) error {
 // adoptStoredState continues from the state that a durable machine has loaded, without a restore.
 func (s *startup) adoptStoredState(stored *storedState) error {
 	a := s.a
-	if err := a.program.checkVersion(stored.rules.Version); err != nil {
+	if err := a.program.checkRules(stored.rules); err != nil {
 		return fmt.Errorf("cannot use the stored state at entry %d: %w", stored.index, err)
 	}
 	if err := a.program.announce(stored.rules); err != nil {
@@ -316,13 +316,16 @@ func (a *Applier) replaceState(action string, replace func() error) (err error) 
 	defer a.stateMu.Unlock()
 	defer func() { a.restoreErr = cmp.Or(a.restoreErr, err) }()
 	defer panics.Recover(func() string { return action }, &err)
-	return replace()
+	if err = replace(); err == nil {
+		a.Inspect()
+	}
+	return err
 }
 
 // restoreMachine replaces the machine's state with one that follows the given rules. Only a durable machine receives
 // the index and the records.
 func (a *Applier) restoreMachine(state io.Reader, rules wire.Rules, index raft.Index, records []statemachine.Record) error {
-	if err := a.program.checkVersion(rules.Version); err != nil {
+	if err := a.program.checkRules(rules); err != nil {
 		return err
 	}
 	err := a.program.announce(rules)

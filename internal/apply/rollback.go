@@ -100,6 +100,7 @@ func (a *Applier) decodeAndFinishUpload(b raft.Block, i raft.Index, body []byte)
 		return s, err
 	}
 	to := a.Rules()
+	to.Initial = wire.InitialAbsent
 	from, err := restoreRules(backup.ActiveRules(), to)
 	if err != nil {
 		return s, err
@@ -127,6 +128,7 @@ func (a *Applier) decodeAndFinishUpload(b raft.Block, i raft.Index, body []byte)
 		if !from.Equal(to) {
 			return a.finishMigration(from, to)
 		}
+		a.setRules(to)
 		a.publishApplied()
 		return nil
 	})
@@ -268,7 +270,7 @@ func (a *Applier) openVerifiedUpload(want wire.RollbackState) (_ io.Reader, rule
 		return nil, rules, fmt.Errorf("the uploaded state (entry %d) does not match the backup's metadata: verify the backup", at.Index)
 	}
 	rules = at.ActiveRules()
-	if err := a.program.checkVersion(rules.Version); err != nil {
+	if err := a.program.checkRules(rules); err != nil {
 		return nil, rules, fmt.Errorf("this server cannot restore the backup: %w", err)
 	}
 	rules, err = restoreRules(rules, a.Rules())

@@ -14,10 +14,21 @@ import (
 // Program describes the versions and the schema that a state machine implements.
 type Program struct {
 	VersionMin, VersionMax uint64
+	LevelMax               uint64   // the highest level of rules
 	Schema                 []string // the schema's items, sorted; nil if the machine is not typed
 
 	versioned statemachine.Versioned // the machine, if it declares versions; otherwise nil
 	typed     statemachine.Typed     // the machine, if it has a schema; otherwise nil
+	inspector statemachine.Inspector // the machine, if it is a layer; otherwise nil
+}
+
+// Binding is a state machine that forwards to another language, whose code may be older than this library. Its methods
+// must always return the same values.
+type Binding interface {
+	// LevelMax returns the highest level that the machine implements. Zero means 1 with a schema, and any level without.
+	LevelMax() uint64
+	// Inspects reports whether statemachine.Inspector may be used.
+	Inspects() bool
 }
 
 // ProgramOf returns the versions and the schema that a state machine declares.
@@ -33,8 +44,22 @@ func ProgramOf(m statemachine.StateMachine) Program {
 			p.Schema, p.typed = slices.Compact(slices.Sorted(slices.Values(items))), t
 		}
 	}
+	p.LevelMax = wire.LevelMax
+	binding, bound := m.(Binding)
+	if bound && (p.typed != nil || binding.LevelMax() != 0) {
+		p.LevelMax = min(p.LevelMax, max(binding.LevelMax(), 1))
+	}
+	if p.VersionMax >= wire.LevelUnit {
+		p.LevelMax = 1
+	}
+	if _, durable := m.(statemachine.Durable); p.typed != nil && !durable && (!bound || binding.Inspects()) {
+		p.inspector, _ = m.(statemachine.Inspector)
+	}
 	return p
 }
+
+// IsLayer reports whether the machine is typed, is an Inspector and is not Durable, so that decision 108 covers it.
+func (p *Program) IsLayer() bool { return p.inspector != nil }
 
 // Validate returns an error if the state machine has declared an impossible range of versions.
 func (p *Program) Validate() error {
@@ -70,10 +95,19 @@ func (p *Program) checkVersion(version uint64) error {
 		"start a program that implements version %d", version, DescribeVersions(p.VersionMin, p.VersionMax), version)
 }
 
-// announce passes the schema and the version in r to the state machine, through SetSchema and SetVersion.
+// checkRules returns an error if the program lacks the level or the version of r.
+func (p *Program) checkRules(r wire.Rules) error {
+	if r.Level > p.LevelMax {
+		return fmt.Errorf("it needs level %d of oarlock's rules, but this program implements only level %d: "+
+			"start a program with a newer release of oarlock", r.Level, p.LevelMax)
+	}
+	return p.checkVersion(r.Version)
+}
+
+// announce passes the level, the schema and the version in r to the state machine, through SetSchema and SetVersion.
 func (p *Program) announce(r wire.Rules) error {
 	if p.typed != nil {
-		if err := p.typed.SetSchema(statemachine.Schema{Legacy: !r.Finalized, Items: r.Schema}); err != nil {
+		if err := p.typed.SetSchema(statemachine.Schema{Legacy: !r.Finalized(), Items: r.Schema, Level: r.Level}); err != nil {
 			return err
 		}
 	}
@@ -89,11 +123,11 @@ func (p *Program) AnnounceEmpty() error { return p.announce(wire.Rules{Version: 
 // migrate converts the machine's state from one set of rules to another. The schema changes first, so that migrations
 // can use the added fields.
 func (p *Program) migrate(from, to wire.Rules, at statemachine.Entry) error {
-	if err := p.checkVersion(to.Version); err != nil {
+	if err := p.checkRules(to); err != nil {
 		return err
 	}
 	current := from
-	current.Finalized = to.Finalized
+	current.Level = to.Level
 	if p.typed != nil && to.Schema != nil && !slices.Equal(from.Schema, to.Schema) {
 		if err := p.announce(current); err != nil {
 			return err
@@ -128,7 +162,7 @@ func (a *Applier) Rules() wire.Rules { return *a.rules.Load() }
 
 func (a *Applier) setRules(r wire.Rules) {
 	a.rules.Store(&r)
-	a.sessions.finalized = r.Finalized
+	a.sessions.finalized = r.Finalized()
 }
 
 // Untouched reports whether the state machine still has the state with which the program created it. It is safe for
@@ -138,6 +172,10 @@ func (a *Applier) Untouched() bool { return !a.touched.Load() }
 // LastMigration returns the latest entry that has raised the version of an existing state since New, or 0. It is safe
 // for concurrent use.
 func (a *Applier) LastMigration() raft.Index { return raft.Index(a.lastMigration.Load()) }
+
+// LastRulesChange returns the latest entry since New that has changed the level, version or schema of an existing state,
+// or has left the initial state out of the log. It returns 0 if there is none. It is safe for concurrent use.
+func (a *Applier) LastRulesChange() raft.Index { return raft.Index(a.lastRulesChange.Load()) }
 
 // stateRules returns the rules that the machine's state follows. They differ from the group's rules only if the program
 // no longer implements version 1, and the group's first version has not been activated yet.
@@ -177,31 +215,47 @@ func (a *Applier) touch(i raft.Index) error {
 
 // applyUpgradeEntry replaces the group's rules, and migrates the state to them.
 func (a *Applier) applyUpgradeEntry(b raft.Block, i raft.Index, body []byte) error {
-	to, err := wire.DecodeRules(body)
+	to, initialState, err := wire.DecodeUpgrade(body)
 	if err != nil {
 		return fmt.Errorf("entry %d: %w", i, err)
 	}
-	if active := a.Rules().Version; !to.Finalized || to.Version < active {
-		return fmt.Errorf("%w: entry %d would undo an upgrade of the group, whose version is %d", wire.ErrMalformed, i, active)
+	if active := a.Rules(); to.Level < max(active.Level, 1) || to.Version < active.Version {
+		return fmt.Errorf("%w: entry %d would undo an upgrade of the group, whose version is %d at level %d",
+			wire.ErrMalformed, i, active.Version, active.Level)
 	}
 	if to.Version < a.program.VersionMin {
 		return a.retiredError(i, to.Version)
 	}
-	if err := a.program.checkVersion(to.Version); err != nil {
+	if err := a.program.checkRules(to); err != nil {
 		return fmt.Errorf("entry %d: %w", i, err)
 	}
 	if err := a.flushBatch(); err != nil {
 		return err
 	}
 	from := a.stateRules()
+	to.Initial = nextInitial(from, to)
 	return a.replaceState(fmt.Sprintf("upgrade at entry %d", i), func() error {
 		a.advanceTo(b, i)
-		if from.Version < to.Version && (from.Finalized || a.touched.Load()) {
-			a.lastMigration.Store(uint64(i))
+		if a.touched.Swap(true) || from.Finalized() {
+			a.noteRulesChange(from, to)
 		}
-		a.touched.Store(true)
+		if from.Initial == wire.InitialDue && to.Initial == wire.InitialLogged {
+			if err := a.restoreInitialState(initialState, to); err != nil {
+				return err
+			}
+		}
 		return a.finishMigration(from, to)
 	})
+}
+
+// noteRulesChange updates LastMigration and LastRulesChange at an upgrade entry for an existing state.
+func (a *Applier) noteRulesChange(from, to wire.Rules) {
+	if from.Version < to.Version {
+		a.lastMigration.Store(uint64(a.index))
+	}
+	if !from.ExecutesLike(to) || from.Initial == wire.InitialDue && to.Initial == wire.InitialAbsent {
+		a.lastRulesChange.Store(uint64(a.index))
+	}
 }
 
 // finishMigration migrates the state at the last accepted entry. A durable machine commits the result together with
@@ -238,7 +292,7 @@ func takeRuleRecords(all []statemachine.Record) (rest []statemachine.Record, rul
 			return nil, rules, target, err
 		}
 	}
-	if !target.Finalized {
+	if !target.Finalized() {
 		target = rules
 	}
 	return rest, rules, target, nil
@@ -247,7 +301,10 @@ func takeRuleRecords(all []statemachine.Record) (rest []statemachine.Record, rul
 // CheckBackupRules returns an error if a group with the given rules cannot be rolled back to a backup's state.
 func CheckBackupRules(backup, group wire.Rules) error {
 	switch {
-	case backup.Finalized && !group.Finalized:
+	case backup.Level > max(group.Level, 1):
+		return fmt.Errorf("the backup has level %d of oarlock's rules, but the group has level %d: run `oarlock upgrade finalize --level %d` first",
+			backup.Level, group.Level, backup.Level)
+	case backup.Level > group.Level:
 		return errors.New("the backup comes from a finalized group, but this group is not finalized: run `oarlock upgrade finalize` first")
 	case backup.Version > group.Version:
 		return fmt.Errorf("the backup has version %d of the application, but the group's active version is %d: upgrade the application first",
@@ -256,10 +313,11 @@ func CheckBackupRules(backup, group wire.Rules) error {
 	return nil
 }
 
-// restoreRules returns the rules under which a rollback restores a backup's state. The version and the schema come from
-// the backup. Finalized, Held and Catalog come from the group, because a rollback must not change them.
+// restoreRules returns the rules under which a rollback restores a backup's state. The level, version and schema come
+// from the backup, but a finalized group reads level 0 as level 1. Held and Catalog come from the group.
 func restoreRules(backup, group wire.Rules) (wire.Rules, error) {
 	err := CheckBackupRules(backup, group)
-	backup.Finalized, backup.Held, backup.Catalog = group.Finalized, group.Held, group.Catalog
+	backup.Level, backup.Initial = max(backup.Level, min(group.Level, 1)), wire.InitialAbsent
+	backup.Held, backup.Catalog = group.Held, group.Catalog
 	return backup, err
 }

@@ -46,6 +46,7 @@ func (a *Applier) Capture() (*Image, error) {
 	}
 	image := &Image{applied: a.snapshotRecord(), sessions: a.sessions.capture(), state: state}
 	image.Meta = a.position()
+	a.Inspect()
 	return image, nil
 }
 

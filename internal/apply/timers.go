@@ -43,7 +43,7 @@ func (a *Applier) NextDue() (int64, bool) {
 
 // nextTimer returns the earliest cluster time at which an upload or a timer of the machine expires.
 func (a *Applier) nextTimer() (due int64, ok bool) {
-	if a.scheduled != nil && !a.awaitsFirstVersion() {
+	if a.scheduled != nil && !a.awaitsFirstVersion() && !a.AwaitsInitialState() {
 		due, ok = a.scheduled.NextDue()
 	}
 	if d := a.upload.expiryTime(); a.upload.ID != 0 && (!ok || d < due) {

@@ -189,7 +189,7 @@ type Applied struct {
 
 // ActiveRules returns the rules that the recorded state follows.
 func (a *Applied) ActiveRules() Rules {
-	if !a.Rules.Finalized {
+	if !a.Rules.Finalized() {
 		return LegacyRules()
 	}
 	return a.Rules
@@ -197,7 +197,7 @@ func (a *Applied) ActiveRules() Rules {
 
 // AppendApplied appends the encoding of an Applied record.
 func AppendApplied(dst []byte, a Applied) []byte {
-	if a.Rules.Finalized {
+	if a.Rules.Finalized() {
 		dst = appendUint(appendArray(dst, 9), appliedVersionRules)
 	} else {
 		dst = appendUint(appendArray(dst, 8), AppliedVersion)
@@ -209,7 +209,7 @@ func AppendApplied(dst []byte, a Applied) []byte {
 	dst = appendUint(dst, a.MembershipIndex)
 	dst = appendBin(dst, a.Membership)
 	dst = appendUint(dst, uint64(a.Sessions))
-	if a.Rules.Finalized {
+	if a.Rules.Finalized() {
 		dst = AppendRules(dst, a.Rules)
 	}
 	return dst
@@ -230,7 +230,7 @@ func DecodeApplied(b []byte) (Applied, error) {
 	a.Membership = c.bin()
 	a.Sessions = c.uint32()
 	if version == appliedVersionRules {
-		if a.Rules = c.rules(); !a.Rules.Finalized {
+		if a.Rules = c.rules(); !a.Rules.Finalized() {
 			c.fail("the record has rules, but its group is not finalized")
 		}
 	}

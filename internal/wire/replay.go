@@ -14,11 +14,11 @@ type ReplayNeeds struct {
 	// Empty is true if the entries begin at the empty state instead of a snapshot.
 	Empty bool `msgpack:"empty"`
 	// VersionMin and VersionMax are the lowest and highest application version that the replay needs, to restore a state or
-	// to execute an entry. Both are 0 if the replay never calls the state machine.
+	// to execute an entry. Both are 0 if the replay never calls the state machine. Clients of 0.3.0 send packed versions.
 	VersionMin uint64 `msgpack:"version_min"`
 	VersionMax uint64 `msgpack:"version_max"`
 
-	active  uint64            // the active application version so far; 0 while the group is not finalized
+	active  Rules             // the active rules so far; zero while the group is not finalized
 	uploads map[uint64]uint64 // the versions of the states that earlier rollbacks have uploaded, by upload id
 }
 
@@ -26,8 +26,8 @@ type ReplayNeeds struct {
 // (see SnapshotRules), or empty if the backup starts from the empty state.
 func (n *ReplayNeeds) Start(head []byte) {
 	if n.Empty = len(head) == 0; !n.Empty {
-		n.active = SnapshotRules(head).Version
-		n.need(n.active)
+		n.active = SnapshotRules(head)
+		n.need(n.active.Version)
 	}
 }
 
@@ -37,7 +37,7 @@ func (n *ReplayNeeds) Add(b raft.Block) error {
 		var err error
 		switch b.Kind() {
 		case raft.KindCommand:
-			n.need(n.active)
+			n.need(n.active.Version)
 			return nil
 		case raft.KindUpgrade:
 			err = n.addUpgrade(body)
@@ -53,10 +53,10 @@ func (n *ReplayNeeds) Add(b raft.Block) error {
 }
 
 func (n *ReplayNeeds) addUpgrade(body []byte) error {
-	rules, err := DecodeRules(body)
+	rules, _, err := DecodeUpgrade(body)
 	if err == nil {
-		n.active = rules.Version
-		n.need(n.active)
+		n.active = rules
+		n.need(n.active.Version)
 	}
 	return err
 }
@@ -76,7 +76,7 @@ func (n *ReplayNeeds) addRollbackStep(index uint64, body []byte) error {
 	if n.uploads == nil {
 		n.uploads = make(map[uint64]uint64)
 	}
-	n.uploads[index] = state.Version
+	n.uploads[index] = UnpackVersion(state.Version, n.active.Version).Version
 	return nil
 }
 
@@ -88,6 +88,6 @@ func (n *ReplayNeeds) need(version uint64) {
 	n.VersionMax = max(n.VersionMax, version)
 }
 
-// ActiveVersion returns the application version that is active after the last added block, or 0 if the group is not
+// ActiveVersion returns the packed version that is active after the last added block, or 0 if the group is not
 // finalized. RollbackState.Version uses the same convention.
-func (n *ReplayNeeds) ActiveVersion() uint64 { return n.active }
+func (n *ReplayNeeds) ActiveVersion() uint64 { return n.active.PackedVersion() }

@@ -8,35 +8,58 @@ import (
 // Rules are the part of a group's replicated state that decides how later entries are executed (decision 57). The body
 // of an upgrade entry is the group's new Rules.
 type Rules struct {
-	// Finalized is false until the group's first upgrade entry. Until then, everything that the group stores or sends
-	// must be readable by release 0.2.0.
-	Finalized bool
-	Held      bool     // upgrades are on hold: the leader activates no new version or schema
-	Version   uint64   // the active version of the application
-	Schema    []string // the active schema, sorted; nil if there is none. The items are never modified
+	// Level selects oarlock's own behaviour (decision 107). It is 0 until the group's first upgrade entry.
+	Level   uint64
+	Initial Initial  // always InitialAbsent below level 2
+	Held    bool     // upgrades are on hold: the leader activates no new version or schema
+	Version uint64   // the active version of the application
+	Schema  []string // the active schema, sorted; nil if there is none. The items are never modified
 	// Catalog identifies the cluster's catalog. It is zero except in the default group of a cluster with shards.
 	Catalog CatalogMark
 }
+
+// Initial tells whether the log holds the group's initial state (decision 108). The numbers are stored.
+type Initial uint8
+
+// The values of Rules.Initial.
+const (
+	InitialAbsent Initial = 0 // it does not, or there has since been a rollback or a change of level, version or schema
+	InitialDue    Initial = 1 // the next upgrade entry decides
+	InitialLogged Initial = 2
+)
+
+// Finalized reports whether the group has had an upgrade entry. Until then, everything that the group stores or sends
+// must be readable by release 0.2.0.
+func (r Rules) Finalized() bool { return r.Level > 0 }
 
 // LegacyRules returns the rules of a group that is not finalized.
 func LegacyRules() Rules { return Rules{Version: 1} }
 
 // Equal reports whether both rules are the same.
 func (r Rules) Equal(o Rules) bool {
-	return r.Finalized == o.Finalized && r.Held == o.Held && r.Version == o.Version && r.Catalog == o.Catalog && slices.Equal(r.Schema, o.Schema)
+	return r.Initial == o.Initial && r.Held == o.Held && r.Catalog == o.Catalog && r.ExecutesLike(o)
+}
+
+// ExecutesLike reports whether both rules have the same level, version and schema.
+func (r Rules) ExecutesLike(o Rules) bool {
+	return r.Level == o.Level && r.Version == o.Version && slices.Equal(r.Schema, o.Schema)
 }
 
 // AppendRules appends the record of r: [record version, finalized, held, version, [item...]]. The items are bin values.
 // If r.Catalog is set, it is a sixth element: [cluster, founder, active].
-func AppendRules(dst []byte, r Rules) []byte {
-	fields := 5
+func AppendRules(dst []byte, r Rules) []byte { return AppendUpgrade(dst, r, nil) }
+
+// AppendUpgrade appends the body of an upgrade entry. That is the record of r, which includes the initial state in the
+// entry that changes r.Initial from InitialDue to InitialLogged.
+func AppendUpgrade(dst []byte, r Rules, initialState []byte) []byte {
+	fields, items := 5, r.packedItems(initialState)
 	if !r.Catalog.IsZero() {
 		fields++
 	}
 	dst = append(appendArray(dst, fields), recordVersion)
-	dst = appendBool(appendBool(dst, r.Finalized), r.Held)
-	dst = appendArray(appendUint(dst, r.Version), len(r.Schema))
-	for _, item := range r.Schema {
+	dst = appendBool(appendBool(dst, r.Finalized()), r.Held)
+	dst = appendArray(appendUint(dst, r.PackedVersion()), len(items))
+	for _, item := range items {
 		dst = appendBin(dst, []byte(item))
 	}
 	if m := &r.Catalog; !m.IsZero() {
@@ -55,17 +78,33 @@ func DecodeRules(b []byte) (Rules, error) {
 	return r, nil
 }
 
+// DecodeUpgrade reads what AppendUpgrade wrote. An error matches ErrMalformed.
+func DecodeUpgrade(b []byte) (r Rules, initialState []byte, err error) {
+	c := cursor{b: b}
+	r, initialState = c.upgrade()
+	if err := c.finish("upgrade record"); err != nil {
+		return Rules{}, nil, err
+	}
+	return r, initialState, nil
+}
+
 func (c *cursor) rules() Rules {
+	r, initialState := c.upgrade()
+	if len(initialState) > 0 {
+		c.fail("only an upgrade entry can hold an initial state")
+	}
+	return r
+}
+
+func (c *cursor) upgrade() (r Rules, initialState []byte) {
 	fields := c.arrayUpTo(6)
 	if fields < 5 {
 		c.fail("array has the wrong length")
 	} else if c.uint() != recordVersion {
 		c.fail("unsupported record version")
 	}
-	r := Rules{Finalized: c.bool(), Held: c.bool(), Version: c.uint()}
-	if r.Version == 0 {
-		c.fail("the version of the application is 0")
-	}
+	finalized := c.bool()
+	r = Rules{Held: c.bool(), Version: c.uint()}
 	for n := c.arrayUpTo(math.MaxInt32); n > 0 && c.failure == ""; n-- {
 		item := string(c.bin())
 		if last := len(r.Schema) - 1; last >= 0 && r.Schema[last] >= item {
@@ -73,13 +112,20 @@ func (c *cursor) rules() Rules {
 		}
 		r.Schema = append(r.Schema, item)
 	}
+	if finalized {
+		r.Level = 1
+		initialState = c.unpackLevel(&r)
+	}
+	if r.Version == 0 {
+		c.fail("the version of the application is 0")
+	}
 	if fields == 6 {
 		c.array(3)
 		if r.Catalog = (CatalogMark{Cluster: c.id16(), Founder: c.id16(), Active: c.bool()}); r.Catalog.IsZero() {
 			c.fail("the mark of the catalog is empty")
 		}
 	}
-	return r
+	return r, initialState
 }
 
 // AppliedBytesMax is an upper bound for the size of the first record (Applied) of a snapshot stream, even with the

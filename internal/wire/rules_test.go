@@ -9,7 +9,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-var exampleRules = Rules{Finalized: true, Held: true, Version: 3, Schema: []string{"a", "bc"}}
+var exampleRules = Rules{Level: 1, Held: true, Version: 3, Schema: []string{"a", "bc"}}
 
 func TestRulesKeepTheirEncoding(t *testing.T) {
 	const rules = "9501c3c30392c40161c4026263"

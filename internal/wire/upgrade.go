@@ -14,6 +14,9 @@ const (
 	UpgradeRelease      UpgradeAction = 4
 	// UpgradeStartCatalog asks the cluster to create its catalog of shards. Repeat it until UpgradeStatus.Catalog is true.
 	UpgradeStartCatalog UpgradeAction = 5
+	UpgradeLevel2       UpgradeAction = 6
+
+	UpgradeActionMax = UpgradeLevel2
 )
 
 // UpgradeStatus is the result of an upgrade request. Package server documents its fields.
@@ -29,6 +32,10 @@ type UpgradeStatus struct {
 
 	Catalog         bool `json:",omitempty" msgpack:"catalog,omitempty"`
 	CatalogStarting bool `json:",omitempty" msgpack:"catalog_starting,omitempty"`
+
+	Level    uint64 `json:",omitempty" msgpack:"level,omitempty"`
+	LevelMax uint64 `json:",omitempty" msgpack:"level_max,omitempty"`
+	LevelDue uint64 `json:",omitempty" msgpack:"level_due,omitempty"`
 }
 
 // UpgradeBlocker is a member that prevents the next step of an upgrade.
