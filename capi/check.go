@@ -174,7 +174,7 @@ func (r *checkRun) adopt(program *C.struct_oar_check, m *C.struct_oar_machine) s
 	return newStateMachine(h, machineFeatures{
 		durable: durable, syncs: durable && v.sync != nil,
 		scheduled: v.next_due != nil, hashed: v.state_hash != nil, concurrent: v.flags&C.OAR_MACHINE_CONCURRENT_QUERIES != 0,
-		admits: v.admit != nil, resultsRepeat: v.flags&C.OAR_MACHINE_RESULTS_VARY == 0,
+		admits: v.admit != nil, inspects: v.inspect != nil, resultsRepeat: v.flags&C.OAR_MACHINE_RESULTS_VARY == 0,
 		machineMetadata: machineMetadata{declaration: declarationFromC(v.declaration)},
 	})
 }

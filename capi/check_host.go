@@ -146,6 +146,11 @@ func (h *checkHost) hash() (hash uint64, err error) {
 	return hash, err
 }
 
+func (h *checkHost) inspect() (report []byte, err error) {
+	err = h.callHost(func() (err error) { report, err = h.push.inspect(); return err })
+	return report, err
+}
+
 func (h *checkHost) setVersion(active uint64) error {
 	return h.callHost(func() error { return h.push.setVersion(active) })
 }

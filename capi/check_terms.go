@@ -26,6 +26,7 @@ func (w *verbatimError) Unwrap() error { return w.err }
 var cNames = map[string]string{
 	"Apply": "apply", "ApplyBatch": "apply", "Query": "query", "Restore": "restore", "Expire": "expire",
 	"SetVersion": "set_version", "Migrate": "migrate", "SetSchema": "set_schema", "ChangeSchema": "change_schema", "Admit": "admit",
+	"Inspect": "inspect",
 	"NextDue": "next_due", "StateHash": "state_hash", "Hash": "state_hash", "Entry.Command": "a command",
 	"Snapshot": "capturing a snapshot", "Snapshot.WriteTo": "writing a snapshot", "Snapshot.Close": "releasing a snapshot",
 	"Load": "load", "ApplyDurable": "apply and commit", "RestoreDurable": "restore and commit", "SyncDurable": "sync",

@@ -13,6 +13,7 @@ type machineFeatures struct {
 	snapshots, scheduled, hashed, concurrent, durable bool
 	syncs                                             bool // the application makes its commits durable on request
 	admits                                            bool // the application checks commands before they enter the log
+	inspects                                          bool // the application reports the problems of its types
 	partial                                           bool // the application may apply only the first part of a batch
 	resultsRepeat                                     bool // a replayed command must return the same result
 	machineMetadata
@@ -86,7 +87,8 @@ func (s withStateHash) StateHash() uint64 {
 func (withConcurrentQuery) ConcurrentQuery() {}
 
 func newStateMachine(h host, has machineFeatures) statemachine.StateMachine {
-	m, x, c := hostMachine{h, has.scheduled, has.admits, has.partial, !has.resultsRepeat, has.machineMetadata}, withStateHash{h}, withConcurrentQuery{}
+	m := hostMachine{h, has.scheduled, has.admits, has.inspects, has.partial, !has.resultsRepeat, has.machineMetadata}
+	x, c := withStateHash{h}, withConcurrentQuery{}
 	d := durableMachine{m}
 	switch {
 	case has.syncs:

@@ -441,6 +441,7 @@ oar_status oar_machine_restore(struct oar_machine *m, uintptr_t go, char **text)
 int oar_machine_next_due(struct oar_machine *m, int64_t *time);
 oar_status oar_machine_expire(struct oar_machine *m, uint64_t index, int64_t time, char **text);
 uint64_t oar_machine_hash(struct oar_machine *m);
+oar_status oar_machine_inspect(struct oar_machine *m, struct oar_buf *report, char **text);
 oar_status oar_machine_load(struct oar_machine *m, uint64_t *index, struct oar_records *records, char **text);
 oar_status oar_machine_commit(struct oar_machine *m, uint64_t index, uint32_t flags, const oar_record *records, size_t count, char **text);
 oar_status oar_machine_sync(struct oar_machine *m, uint64_t index, char **text);
@@ -488,7 +489,7 @@ void oar_work_begin_free(struct oar_work_queue *q);
 
 #define OAR_PULL_ALL                                                                                                   \
     (OAR_PULL_CONCURRENT_QUERIES | OAR_PULL_NO_SNAPSHOTS | OAR_PULL_STATE_HASH | OAR_PULL_SCHEDULED | OAR_PULL_DURABLE | \
-     OAR_PULL_RESULTS_REPEAT | OAR_PULL_ADMIT | OAR_PULL_SYNC | OAR_PULL_PARTIAL)
+     OAR_PULL_RESULTS_REPEAT | OAR_PULL_ADMIT | OAR_PULL_SYNC | OAR_PULL_PARTIAL | OAR_PULL_INSPECT)
 
 /* Checks that each of the OAR_PULL_ flags has the others that it requires. */
 oar_status oar_check_pull_flags(uint32_t flags);

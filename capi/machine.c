@@ -203,6 +203,10 @@ uint64_t oar_machine_hash(struct oar_machine *m) {
     return hash;
 }
 
+oar_status oar_machine_inspect(struct oar_machine *m, struct oar_buf *report, char **text) {
+    return CALL_WITH_TOPICS("inspect", NULL, NULL, m->vtable.inspect(m->user_data, report));
+}
+
 oar_status oar_machine_load(struct oar_machine *m, uint64_t *index, struct oar_records *records, char **text) {
     oar_callback_enter();
     oar_status status = m->vtable.load(m->user_data, index, records);

@@ -27,6 +27,7 @@ type host interface {
 	nextDue() (int64, bool, error)
 	expire(index uint64, nanos int64) error
 	hash() (uint64, error)
+	inspect() (report []byte, err error)
 	load() (index uint64, records []statemachine.Record, err error)
 	commit(index uint64, records []statemachine.Record, all bool) error
 	sync(index uint64) error
@@ -46,6 +47,7 @@ type hostMachine struct {
 	host        host
 	scheduled   bool // the state machine has timers
 	admits      bool // the application checks commands before they enter the log
+	inspects    bool // the application reports the problems of its types
 	partial     bool // the application may apply only the first part of a batch
 	resultsVary bool // the application does not promise that a replayed command returns the same result
 

@@ -4,7 +4,7 @@
 #include "_cgo_export.h"
 
 static oar_status copy_info_out(oar_upgrade_info *to, const oar_upgrade_info *from) {
-    return to == NULL ? OAR_OK : oar_struct_copy_out(to, from, sizeof *from, "oar_upgrade_info", sizeof *from);
+    return to == NULL ? OAR_OK : oar_struct_copy_out(to, from, sizeof *from, "oar_upgrade_info", OAR_SIZE_BEFORE(oar_upgrade_info, level));
 }
 
 oar_status oar_client_upgrade(oar_client *client, uint32_t action, int64_t timeout, oar_upgrade_info *info, char **report) {
@@ -13,7 +13,8 @@ oar_status oar_client_upgrade(oar_client *client, uint32_t action, int64_t timeo
     oar_upgrade_info after = {.struct_size = sizeof after};
     if (report != NULL) *report = NULL;
     OAR_TRY(copy_info_out(info, &after)); /* rejects an invalid struct before anything has been done */
-    if (action > OAR_UPGRADE_RELEASE) return oar_failed(OAR_ERR_ARGUMENT, "action is %u, which is not an OAR_UPGRADE_ value", action);
+    if (action > OAR_UPGRADE_RELEASE && action != OAR_UPGRADE_LEVEL_2)
+        return oar_failed(OAR_ERR_ARGUMENT, "action is %u, which is not an OAR_UPGRADE_ value", action);
     OAR_TRY(oar_client_enter(client, timeout, &c));
     oar_status status = OAR_IN_BACKGROUND(oargo_client_upgrade(c->go, action, timeout, &after, report, &task));
     oar_handle_leave(client);

@@ -85,6 +85,7 @@ func oargo_client_upgrade(
 		info.flags = boolToC(st.Finalized)*C.OAR_GROUP_FINALIZED | boolToC(st.Held)*C.OAR_GROUP_HELD
 		info.version, info.version_min, info.version_max = C.uint64_t(st.Version), C.uint64_t(st.VersionMin), C.uint64_t(st.VersionMax)
 		info.can_finalize, info.blockers = boolToC(st.CanFinalize), C.uint32_t(len(st.Blockers))
+		info.level, info.level_max, info.level_due = C.uint64_t(st.Level), C.uint64_t(st.LevelMax), C.uint64_t(st.LevelDue)
 		blockers := []jsonObject{}
 		for _, b := range st.Blockers {
 			blockers = append(blockers, jsonObject{"server": b.Server, "reason": b.Reason})

@@ -35,7 +35,7 @@ func newPullHost(q *C.struct_oar_work_queue, group C.uint64_t, entries *entryBuf
 		snapshots: flags&C.OAR_PULL_NO_SNAPSHOTS == 0, scheduled: flags&C.OAR_PULL_SCHEDULED != 0, hashed: flags&C.OAR_PULL_STATE_HASH != 0,
 		concurrent: flags&C.OAR_PULL_CONCURRENT_QUERIES != 0, durable: flags&C.OAR_PULL_DURABLE != 0,
 		resultsRepeat: flags&C.OAR_PULL_RESULTS_REPEAT != 0, admits: flags&C.OAR_PULL_ADMIT != 0, syncs: flags&C.OAR_PULL_SYNC != 0,
-		partial: flags&C.OAR_PULL_PARTIAL != 0,
+		partial: flags&C.OAR_PULL_PARTIAL != 0, inspects: flags&C.OAR_PULL_INSPECT != 0,
 	}
 	p := &pullHost{queue: q, group: group, entries: entries, noSnapshots: !features.snapshots}
 	if features.partial {
@@ -239,6 +239,11 @@ func (p *pullHost) expire(index uint64, nanos int64) error {
 func (p *pullHost) hash() (hash uint64, err error) {
 	_, err = p.submitAndWait(p.newItem(C.OAR_WORK_STATE_HASH), func(data []byte) { hash = binary.NativeEndian.Uint64(data) })
 	return hash, err
+}
+
+func (p *pullHost) inspect() (report []byte, err error) {
+	_, err = p.submitAndWait(p.newItem(C.OAR_WORK_INSPECT), func(data []byte) { report = slices.Clone(data) })
+	return report, err
 }
 
 func (p *pullHost) load() (index uint64, records []statemachine.Record, err error) {

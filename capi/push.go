@@ -26,7 +26,7 @@ func newPushHost(m *C.struct_oar_machine, entries *entryBuffer) (host, machineFe
 	return &pushHost{m: m, entries: entries}, machineFeatures{
 		snapshots: v.snapshot_write != nil, scheduled: v.next_due != nil, hashed: v.state_hash != nil, durable: v.load != nil,
 		concurrent: v.flags&C.OAR_MACHINE_CONCURRENT_QUERIES != 0, resultsRepeat: v.flags&C.OAR_MACHINE_RESULTS_VARY == 0,
-		admits: v.admit != nil, syncs: v.sync != nil,
+		admits: v.admit != nil, syncs: v.sync != nil, inspects: v.inspect != nil,
 	}
 }
 
@@ -155,6 +155,16 @@ func (p *pushHost) expire(index uint64, nanos int64) error {
 }
 
 func (p *pushHost) hash() (uint64, error) { return uint64(C.oar_machine_hash(p.m)), nil }
+
+func (p *pushHost) inspect() ([]byte, error) {
+	var text *C.char
+	var report C.struct_oar_buf
+	defer C.oar_bytes_free(&report.bytes)
+	if err := takeCallbackError(C.oar_machine_inspect(p.m, &report, &text), text); err != nil {
+		return nil, err
+	}
+	return append([]byte(nil), unsafe.Slice((*byte)(report.bytes.at), int(report.bytes.len))...), nil
+}
 
 func (p *pushHost) load() (uint64, []statemachine.Record, error) {
 	var text *C.char

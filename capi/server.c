@@ -8,7 +8,7 @@
 oar_status oar_check_declaration(const oar_declaration *declaration) {
     if (declaration == NULL) return OAR_OK;
     oar_declaration d;
-    OAR_TRY(oar_struct_copy_in(&d, sizeof d, declaration, "oar_declaration", sizeof d));
+    OAR_TRY(oar_struct_copy_in(&d, sizeof d, declaration, "oar_declaration", OAR_SIZE_BEFORE(oar_declaration, level_max)));
     if (d.reserved != 0) return oar_failed(OAR_ERR_FLAGS, "oar_declaration.reserved must be 0");
     if (d.version_min > d.version_max || (d.version_min == 0 && d.version_max != 0))
         return oar_failed(OAR_ERR_ARGUMENT, "oar_declaration has versions %llu to %llu: version_min must be from 1 to version_max",

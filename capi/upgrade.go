@@ -6,6 +6,7 @@ package main
 import "C"
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
 	"strings"
@@ -20,6 +21,7 @@ import (
 type declaration struct {
 	versionMin, versionMax uint64
 	schema                 []string
+	levelMax               uint64
 }
 
 // declarationFromC copies a declaration that C has validated. d may be nil.
@@ -27,7 +29,11 @@ func declarationFromC(d *C.oar_declaration) declaration {
 	if d == nil {
 		return declaration{}
 	}
-	return declaration{uint64(d.version_min), uint64(d.version_max), stringsFromC(d.schema, d.schema_count)}
+	copied := declaration{versionMin: uint64(d.version_min), versionMax: uint64(d.version_max), schema: stringsFromC(d.schema, d.schema_count)}
+	if uintptr(d.struct_size) >= unsafe.Offsetof(d.level_max)+unsafe.Sizeof(d.level_max) { // The struct of ABI 1.4 is shorter.
+		copied.levelMax = uint64(d.level_max)
+	}
+	return copied
 }
 
 func stringsFromC(array **C.char, count C.size_t) (copied []string) {
@@ -68,7 +74,37 @@ func (m hostMachine) SetSchema(active statemachine.Schema) error {
 	if len(m.schema) == 0 {
 		return nil
 	}
+	switch {
+	case m.levelMax == 0:
+		active.Level = 0 // A program for ABI 1.4 may compare the flags with 0.
+	case !active.Legacy:
+		active.Level = max(active.Level, 1)
+	}
 	return asBroken(m.host.setSchema(active))
+}
+
+// LevelMax implements apply.Binding.
+func (m hostMachine) LevelMax() uint64 { return m.levelMax }
+
+// Inspects implements apply.Binding.
+func (m hostMachine) Inspects() bool { return m.inspects }
+
+// Inspect implements statemachine.Inspector.
+func (m hostMachine) Inspect() statemachine.Inspection {
+	if !m.inspects {
+		return statemachine.Inspection{}
+	}
+	text, err := m.host.inspect()
+	panicIfFailed(err)
+	var report struct {
+		Problems      []string `json:"problems"`
+		Dropped       []string `json:"dropped"`
+		AttributeHash uint64   `json:"attribute_hash"`
+	}
+	if err := json.Unmarshal(text, &report); err != nil {
+		panicIfFailed(fmt.Errorf("the report of inspect is invalid: %w", err))
+	}
+	return statemachine.Inspection(report)
 }
 
 // ChangeSchema implements statemachine.Typed.
@@ -105,7 +141,7 @@ func schemaFlags(s statemachine.Schema) C.uint32_t {
 	if s.Legacy {
 		return C.OAR_SCHEMA_LEGACY
 	}
-	return 0
+	return C.uint32_t(s.Level) << C.OAR_SCHEMA_LEVEL_SHIFT
 }
 
 // withSchemaInC calls f with a copy of the items in C memory. The array is NULL only if items is nil.

@@ -67,7 +67,7 @@ extern "C" {
 /* The ABI version that this header describes. A library is compatible with a header if their major versions are equal
  * and the library's minor version is at least the header's. */
 #define OAR_ABI_MAJOR 1
-#define OAR_ABI_MINOR 4
+#define OAR_ABI_MINOR 5
 
 /* ---- Statuses ---------------------------------------------------------------------------------------------------- */
 
@@ -361,6 +361,8 @@ typedef struct oar_declaration {
     uint64_t version_max;
     const char *const *schema; /* the items, in any order; the library does not interpret them */
     size_t schema_count;       /* 0 if the state machine has no schema */
+    uint64_t level_max;        /* since ABI 1.5: the highest level of oarlock's rules that a state machine with a schema
+                                * implements (see docs/upgrades.md). 0 means 1, and leaves OAR_SCHEMA_LEVEL at 0 */
 } oar_declaration;
 
 /* The callbacks that implement the application's state machine.
@@ -474,7 +476,7 @@ typedef struct oar_state_machine {
      * callback returns.
      *
      * set_schema reports the active schema, whenever set_version would be called. It must not change the replicated
-     * state. `items` is NULL if the group has no schema yet. `flags` is OAR_SCHEMA_LEGACY or 0.
+     * state. `items` is NULL if the group has no schema yet. For `flags`, see OAR_SCHEMA_LEGACY.
      *
      * change_schema runs at the entry that activates a schema, before migrate. It must set each added field to its
      * initial value. The group's first schema must reset nothing. */
@@ -492,9 +494,22 @@ typedef struct oar_state_machine {
      * and takes a snapshot only when a member or a backup needs one (see docs/large-states.md). If it fails, the
      * replica stops. */
     oar_status (*sync)(void *user_data, uint64_t index);
+
+    /* Since ABI 1.5. Optional; for libraries that derive a schema from types. Appends a JSON object to `report`, in
+     * which every key is optional:
+     *   - "problems": texts for the server's status. Each names a field that a snapshot cannot keep, and a remedy.
+     *   - "dropped": the names of the active schema's state fields that this program does not store.
+     *   - "attribute_hash": a 64-bit hash of data that the last state_hash left out. A difference is only reported.
+     *
+     * inspect must be quick, and must not change the state. A failure can stop the replica. With this callback and a
+     * schema, but without load, the server takes the additional snapshots that docs/state-checks.md describes. */
+    oar_status (*inspect)(void *user_data, oar_buf *report);
 } oar_state_machine;
 
 #define OAR_SCHEMA_LEGACY 1u /* the group is not finalized: execute commands as the program did before ABI 1.4 */
+/* Since ABI 1.5. The group's level of rules, if oar_declaration.level_max is set. */
+#define OAR_SCHEMA_LEVEL(flags) (((flags) >> OAR_SCHEMA_LEVEL_SHIFT) & 255u)
+#define OAR_SCHEMA_LEVEL_SHIFT 8u
 
 #define OAR_COMMIT_ALL 1u /* the given records replace all previously stored records */
 
@@ -1011,7 +1026,8 @@ OAR_API oar_status oar_queue_free(oar_queue *queue);
 #define OAR_WORK_CREATE 131072u       /* since ABI 1.4, like the next two. Create the state machine of `shard` */
 #define OAR_WORK_DESTROY 262144u      /* release the state machine of the shard whose id is `group` */
 #define OAR_WORK_DROP 524288u         /* delete the storage of `shard`. For all three, see oar_server_register_kind */
-#define OAR_WORK_ALL 1048575u
+#define OAR_WORK_INSPECT 1048576u     /* since ABI 1.5: return the report of oar_state_machine.inspect */
+#define OAR_WORK_ALL 2097151u
 #define OAR_WORK_CLOSED 0x80000000u   /* there is no more work; do not call oar_work_done for this item */
 
 #define OAR_PULL_CONCURRENT_QUERIES 1u /* queries may run on several threads while other work is in progress */
@@ -1025,6 +1041,7 @@ OAR_API oar_status oar_queue_free(oar_queue *queue);
 #define OAR_PULL_SYNC 128u             /* since ABI 1.4: enables SYNC work; see oar_state_machine.sync */
 #define OAR_PULL_PARTIAL 256u          /* since ABI 1.4: APPLY items have OAR_APPLY_PARTIAL. Cannot be combined with
                                         * OAR_PULL_DURABLE */
+#define OAR_PULL_INSPECT 512u          /* since ABI 1.5: enables INSPECT work */
 
 /* Since ABI 1.4. You may end an APPLY item with this flag after any entry; the other entries come again in a later
  * item. You must not begin another entry once the item's results total OAR_PARTIAL_RESULT_BYTES, or the replica stops.
@@ -1056,7 +1073,7 @@ typedef struct oar_work {
     int64_t time;              /* EXPIRE: cluster time */
     const oar_record *records; /* COMMIT: the records to store. This and the following fields require ABI 1.2 */
     size_t record_count;
-    uint32_t flags;            /* COMMIT: OAR_COMMIT_ALL or 0. SET_SCHEMA: OAR_SCHEMA_LEGACY or 0.
+    uint32_t flags;            /* COMMIT: OAR_COMMIT_ALL or 0. SET_SCHEMA: OAR_SCHEMA_LEGACY and OAR_SCHEMA_LEVEL.
                                 * APPLY: OAR_APPLY_PARTIAL or 0 */
     uint32_t reserved;
     uint64_t version;          /* SET_VERSION, MIGRATE: the version. This and the following fields require ABI 1.4 */
@@ -1468,6 +1485,8 @@ OAR_API oar_status oar_client_backup_with(oar_client *client, const oar_backup_o
 #define OAR_UPGRADE_FINALIZE_HELD 2u /* FINALIZE and HOLD in one step */
 #define OAR_UPGRADE_HOLD 3u          /* stop the activation of new versions and schemas */
 #define OAR_UPGRADE_RELEASE 4u       /* end a hold */
+#define OAR_UPGRADE_LEVEL_2 6u       /* since ABI 1.5: finalize, and raise the level of rules to 2. Afterwards, no member
+                                      * can go back to oarlock 0.3.0 */
 
 /* The state of a group's upgrade, as the leader sees it. */
 typedef struct oar_upgrade_info {
@@ -1478,6 +1497,9 @@ typedef struct oar_upgrade_info {
     uint64_t version_max;
     uint32_t can_finalize; /* 1 if the group is not finalized, and every member is ready for that */
     uint32_t blockers;     /* the number of entries in the report's "blockers" */
+    uint64_t level;        /* since ABI 1.5, like the next two: the active level of rules */
+    uint64_t level_max;    /* the highest level that the leader implements */
+    uint64_t level_due;    /* a higher level that every member implements, or 0 */
 } oar_upgrade_info;
 
 /* Since ABI 1.4, like the next three functions. They wait up to 15 s for a group's leader, even if the timeout is longer.

@@ -14,7 +14,10 @@ VERDICT_INCOMPLETE = 3
 
 
 class UpgradeInfoStruct(SizedStruct):
-    _fields_ = struct_fields("struct_size u32, flags u32, version u64, version_min u64, version_max u64, can_finalize u32, blockers u32")
+    _fields_ = struct_fields(
+        "struct_size u32, flags u32, version u64, version_min u64, version_max u64, can_finalize u32, blockers u32, "
+        "level u64, level_max u64, level_due u64"
+    )
 
 
 def new_verdict() -> tuple[Any, Any]:

@@ -56,6 +56,7 @@ CALLBACKS: dict[str, Any] = {
     "change_schema": CFUNCTYPE(c_int32, c_void_p, POINTER(c_char_p), c_size_t),
     "admit": CFUNCTYPE(c_int32, c_void_p, c_void_p, c_size_t),
     "sync": CFUNCTYPE(c_int32, c_void_p, c_uint64),
+    "inspect": CFUNCTYPE(c_int32, c_void_p, c_void_p),
 }
 
 

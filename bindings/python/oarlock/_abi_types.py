@@ -66,16 +66,17 @@ class ClientOptions(SizedStruct):
 
 
 class DeclarationStruct(SizedStruct):
-    _fields_ = struct_fields("struct_size u32, reserved u32, version_min u64, version_max u64, schema texts, schema_count size")
+    _fields_ = struct_fields("struct_size u32, reserved u32, version_min u64, version_max u64, schema texts, schema_count size, level_max u64")
 
 
 C_TYPES["declaration"] = POINTER(DeclarationStruct)
 
 
-def declaration_pointer(version_min: int, version_max: int, schema: list[bytes]) -> Any:
+def declaration_pointer(version_min: int, version_max: int, schema: list[bytes], level_max: int = 0) -> Any:
     """Returns a pointer to a new oar_declaration. The pointer keeps the struct and its strings alive."""
     items = (c_char_p * len(schema))(*schema)
-    return ctypes.pointer(DeclarationStruct(version_min=version_min, version_max=version_max, schema=items, schema_count=len(schema)))
+    declared = DeclarationStruct(version_min=version_min, version_max=version_max, schema=items, schema_count=len(schema), level_max=level_max)
+    return ctypes.pointer(declared)
 
 
 def decode_schema(items: Any, count: int) -> Optional[list[str]]:

@@ -24,6 +24,8 @@ class UpgradeAction(enum.IntEnum):
     """Stops the activation of new versions and schemas, so that servers can go back to the previous program."""
     RELEASE = 4
     """Ends a hold."""
+    LEVEL_2 = 6
+    """Finalizes, and raises the level of rules to 2. Afterwards, no server can go back to oarlock 0.3.0."""
 
 
 class UpgradeBlocker(NamedTuple):
