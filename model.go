@@ -22,6 +22,7 @@ type Model[S, C, R any] struct {
 	core        *modelCore[S]
 	unnamed     *Command[S, C, R]
 	onlyNamed   bool // the model was created by ModelOf, so it accepts only named commands
+	strict      bool
 	name        string
 	formerNames []string
 	onTimer     []func(S, Entry, string) // the callback of each Timers field, in the order of Codec.TimersFields
@@ -57,7 +58,8 @@ func (c *modelCore[S]) requireUnused(declaration string) {
 // proposer receives a *Refused.
 //
 // NewModel panics if S, C or R contains anything that a snapshot would lose: unexported fields, interfaces, functions
-// or channels. It also panics if there is a pointer inside S. A time.Time is allowed, and is decoded in UTC.
+// or channels. It also panics if there is a pointer inside S. A time.Time is allowed, and is decoded in UTC. A type
+// with its own encoding and decoding methods, such as big.Int, may have unexported fields; see docs/models.md.
 func NewModel[S, C, R any](empty S, apply func(state S, entry Entry, command C) (R, error)) *Model[S, C, R] {
 	codec, err := typed.NewCodec(reflect.ValueOf(&empty).Elem(), reflect.TypeFor[C](), reflect.TypeFor[R]())
 	if err != nil {
@@ -106,6 +108,13 @@ func (m *Model[S, C, R]) Named(name string, formerNames ...string) *Model[S, C, 
 	return m
 }
 
+// Strict makes New panic if the encoding method of a type could lose data in a command, a query or a result. Without it,
+// such a loss is found only when a value suffers it: the call fails, or the node lists a problem. Strict returns m.
+func (m *Model[S, C, R]) Strict() *Model[S, C, R] {
+	m.strict = true
+	return m
+}
+
 // Version declares the next version of the application; the state and function passed to NewModel are version 1. Once
 // every member supports the version, all replicas call migrate at the same log entry, and execute later commands with
 // apply. A nil migrate leaves the state as it is, and a nil apply keeps the previous function. An error from migrate
@@ -148,6 +157,9 @@ func (m *Model[S, C, R]) NewWith(fill func(state S)) StateMachine {
 		panic(fmt.Sprintf("oarlock: Model.New: no function fires the timers in the field %s; call OnTimer", m.core.codec.TimersFields()[i]))
 	}
 	state, err := m.core.codec.NewState()
+	if err == nil && m.strict {
+		err = m.core.codec.CheckRisks()
+	}
 	if err != nil {
 		panic("oarlock: Model.New: " + err.Error())
 	}

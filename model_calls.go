@@ -106,7 +106,7 @@ func (c *Command[S, C, R]) resultOf(answer []byte) (R, error) {
 }
 
 // Encode returns the bytes that Propose sends, for example for smtest.Options.Command. It panics if an encoding method
-// of the argument fails.
+// of the argument fails, or would lose data.
 func (c *Command[S, C, R]) Encode(command C) []byte {
 	encoded, err := c.encode(&command)
 	if err != nil {
@@ -206,7 +206,7 @@ func (q *Query[Q, A]) Ask(ctx context.Context, of interface {
 }
 
 // Encode returns the bytes that Ask sends, for example for smtest.Options.Query. It panics if an encoding method of the
-// argument fails.
+// argument fails, or would lose data.
 func (q *Query[Q, A]) Encode(query Q) []byte {
 	encoded, err := q.model.codec.Encode(q.call, &query)
 	if err != nil {

@@ -64,13 +64,7 @@ func (m *modelMachine[S, C, R]) Query(query []byte) ([]byte, error) {
 func (m *modelMachine[S, C, R]) MarkedTopics() *Topics { return m.state.Topics() }
 
 // Snapshot implements StateMachine.
-func (m *modelMachine[S, C, R]) Snapshot() (Snapshot, error) {
-	state, err := m.ready().Snapshot()
-	if err != nil {
-		return nil, err
-	}
-	return Encoded(state), nil
-}
+func (m *modelMachine[S, C, R]) Snapshot() (Snapshot, error) { return m.ready().Capture() }
 
 // Restore implements StateMachine.
 func (m *modelMachine[S, C, R]) Restore(snapshot io.Reader) error {
@@ -86,6 +80,11 @@ func (m *modelMachine[S, C, R]) Restore(snapshot io.Reader) error {
 
 // StateHash implements statemachine.Hasher.
 func (m *modelMachine[S, C, R]) StateHash() uint64 { return m.ready().Hash() }
+
+// Inspect implements statemachine.Inspector.
+func (m *modelMachine[S, C, R]) Inspect() statemachine.Inspection {
+	return statemachine.Inspection{Problems: m.state.Problems(), Dropped: m.state.Dropped()}
+}
 
 // Application implements statemachine.Identified. The version string is empty, because a model reports its versions
 // through Versions.
@@ -119,7 +118,10 @@ func (m *modelMachine[S, C, R]) Schema() []string { return m.model.core.codec.Sc
 
 // SetSchema implements statemachine.Typed.
 func (m *modelMachine[S, C, R]) SetSchema(active statemachine.Schema) error {
-	return m.state.SetSchema(active.Legacy, active.Items)
+	if active.Legacy {
+		return m.state.SetSchema(0, active.Items)
+	}
+	return m.state.SetSchema(max(active.Level, 1), active.Items)
 }
 
 // ChangeSchema implements statemachine.Typed.

@@ -9,7 +9,7 @@
 //	words := oarlock.NewModel(&state{map[string]int{}}, func(s *state, _ oarlock.Entry, a add) (total, error) {
 //		s.Counts[a.Word]++
 //		return total{s.Counts[a.Word]}, nil
-//	}).Named("words")
+//	}).Named("words").Strict()
 //	node, err := oarlock.Open("cluster.toml", 1, words.New())
 //	result, err := words.Propose(ctx, node, add{"hello"})
 //

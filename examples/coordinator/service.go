@@ -42,7 +42,7 @@ var (
 	errLost = errors.New("the lock is no longer held")
 
 	service = oarlock.ModelOf(&state{Locks: map[string]lock{}, Values: map[string]change{}}).
-		Named("coordinator").Errors(errHeld, errLost).OnTimer("Leases", (*state).unlock)
+		Named("coordinator").Strict().Errors(errHeld, errLost).OnTimer("Leases", (*state).unlock)
 	acquire   = oarlock.NewCommand(service, "acquire", (*state).acquire)
 	release   = oarlock.NewCommand(service, "release", (*state).release)
 	put       = oarlock.NewCommand(service, "put", (*state).put)

@@ -19,7 +19,7 @@ import (
 var words = oarlock.NewModel(map[string]int{}, func(counts map[string]int, _ oarlock.Entry, word string) (int, error) {
 	counts[word]++
 	return counts[word], nil
-}).Named("words")
+}).Named("words").Strict()
 
 func main() {
 	file := flag.String("config", "/etc/oarlock/cluster.toml", "the cluster's configuration file")

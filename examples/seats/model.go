@@ -23,4 +23,4 @@ func book(h *hall, _ oarlock.Entry, b booking) (int, error) {
 	return len(h.Guests), nil
 }
 
-var seats = oarlock.NewModel(&hall{Guests: map[string]string{}}, book).Named("seats")
+var seats = oarlock.NewModel(&hall{Guests: map[string]string{}}, book).Named("seats").Strict()

@@ -16,7 +16,7 @@ import (
 var words = oarlock.NewModel(map[string]int{}, func(counts map[string]int, _ oarlock.Entry, word string) (int, error) {
 	counts[word]++
 	return counts[word], nil
-}).Named("words")
+}).Named("words").Strict()
 
 var distinct = oarlock.NewQuery(words, "distinct", func(counts map[string]int, _ struct{}) (int, error) {
 	return len(counts), nil

@@ -19,7 +19,7 @@ type (
 var words = oarlock.NewModel(&state{Counts: map[string]int{}}, func(s *state, _ oarlock.Entry, c command) (result, error) {
 	s.Counts[c.Word]++
 	return result{Count: s.Counts[c.Word]}, nil
-}).Named("words")
+}).Named("words").Strict()
 
 func main() {
 	id := flag.Uint64("id", 1, "this server's id in cluster.toml")

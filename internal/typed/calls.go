@@ -101,7 +101,11 @@ func (c *Codec) Encode(call Call, argument any) ([]byte, error) {
 	if call != Unnamed {
 		e.out = appendString(append(e.out, namedCode), c.calls[call].name)
 	}
-	err := e.value(c.whole().calls[call].argument.root, reflect.ValueOf(argument).Elem())
+	r := c.whole().calls[call].argument
+	err := e.value(r.root, reflect.ValueOf(argument).Elem())
+	if err == nil {
+		c.recordLosses(r, &e)
+	}
 	return e.out, err
 }
 
@@ -142,7 +146,7 @@ func (s *State) AdmitName(command []byte) (Call, error) {
 		return call, err
 	case !known:
 		return call, fmt.Errorf("the leader's program has no command %.100q; check the name, or upgrade the servers", name)
-	case s.legacy:
+	case s.isLegacy():
 		return call, fmt.Errorf("the command %q needs a finalized group: run `oarlock upgrade finalize`", name)
 	}
 	return call, fmt.Errorf("the command %q is not in the group's active schema; a new command becomes active when every member has it", name)
@@ -189,7 +193,15 @@ func (s *State) EncodeAnswer(call Call, refusal Refusal, result any) ([]byte, er
 	if s.items == nil && call == Unnamed {
 		e.format = releaseFormat
 	}
-	err := e.value(s.trees.calls[call].result.root, reflect.ValueOf(result).Elem())
+	e.enumsAsText = s.writesEnumsAsText()
+	r := s.trees.calls[call].result
+	start := len(e.out)
+	err := e.value(r.root, reflect.ValueOf(result).Elem())
+	if refusal.Reason == "" {
+		s.codec.recordLosses(r, &e)
+	} else if err != nil { // Write nil if a method rejects the zero result. Callers ignore the result of a refusal.
+		return append(e.out[:start], msgpcode.Nil), nil
+	}
 	return e.out, err
 }
 

@@ -64,7 +64,7 @@ func TestRegisteredFunctionsAreUsedEverywhere(t *testing.T) {
 	for _, items := range [][]string{nil, c.Schema()} {
 		s, err := c.NewState()
 		require.NoError(t, err)
-		require.NoError(t, s.SetSchema(items == nil, items))
+		require.NoError(t, s.SetSchema(uint64(min(len(items), 1)), items))
 		command, err := c.Encode(Unnamed, &value)
 		require.NoError(t, err)
 		require.Equal(t, encoded, string(command))
@@ -93,7 +93,7 @@ func TestTypeWithStreamMethodsKeepsItsEncoding(t *testing.T) {
 	for _, legacy := range []bool{true, false} {
 		s, restored := newState(t, reflect.ValueOf(&booking{}), reflect.TypeFor[booking]()), newState(t, reflect.ValueOf(&booking{}), stringType)
 		if legacy {
-			require.NoError(t, s.SetSchema(true, nil))
+			require.NoError(t, s.SetSchema(0, nil))
 		}
 		require.NoError(t, s.Admit(Unnamed, released))
 		require.NoError(t, s.DecodeCommand(Unnamed, released, s.Modify()))
@@ -118,7 +118,7 @@ func TestMapsInResultsAreSortedUnlessTheyEncodeThemselves(t *testing.T) {
 	const want = "\x92\xa0\x82\xa5Plain\x83\xd0\x01\x83\xa1a\xc2\xa1b\xc3\xa1c\xc3\xd0\x02\x80\xd0\x03\xc0\xa3Own\x83\xa1z\x03\xa1y\x02\xa1x\x01"
 	s := newState(t, reflect.ValueOf(map[int]int{}), reflect.TypeFor[result]())
 	for _, items := range [][]string{nil, s.codec.Schema()} {
-		require.NoError(t, s.SetSchema(items == nil, items))
+		require.NoError(t, s.SetSchema(uint64(min(len(items), 1)), items))
 		for range 50 {
 			answer, err := s.EncodeAnswer(Unnamed, Refusal{}, &value)
 			require.NoError(t, err)
@@ -178,11 +178,14 @@ func asArrays(t *testing.T, v any) []byte {
 }
 
 func TestArraysFillTheFieldsOfTheActiveSchema(t *testing.T) {
-	for seed := range uint64(200) {
+	for seed := range uint64(300) {
 		r := rand.New(rand.NewPCG(seed, 1))
 		before, after := randomTypes(r, 1+r.IntN(3)) // The new fields come first.
 		if strings.Contains(before.String(), "octet") {
 			continue // The library cannot encode it inside a map.
+		}
+		if strings.Contains(before.String(), "letters") {
+			continue // Equal values have different bytes.
 		}
 		old := newState(t, reflect.ValueOf(map[int]int{}), before)
 		upgraded := newState(t, reflect.ValueOf(map[int]int{}), after, old.items...)
@@ -223,7 +226,7 @@ func TestArraysThatCouldBeMisreadAreRefused(t *testing.T) {
 	var command map[pair]int
 	require.NoError(t, keyed.DecodeCommand(Unnamed, []byte{0x81, 0x92, 1, 2, 3}, &command))
 	require.Equal(t, map[pair]int{{1, 2}: 3}, command)
-	require.ErrorContains(t, stateOf(map[struct{ B, A int }]int{}).SetSchema(false, keyed.items), "the command has type")
+	require.ErrorContains(t, stateOf(map[struct{ B, A int }]int{}).SetSchema(1, keyed.items), "the command has type")
 }
 
 func TestModelWithTooManyPathsStillFollowsTheRulesOfItsGroup(t *testing.T) {
@@ -236,16 +239,16 @@ func TestModelWithTooManyPathsStillFollowsTheRulesOfItsGroup(t *testing.T) {
 	s := newState(t, reflect.ValueOf(&level4{}), reflect.TypeFor[int8]())
 	schema, wraps := s.codec.Schema(), []byte{0xcc, 200}
 	require.Len(t, schema, 1, "a server calls SetSchema only if there is an item")
-	require.NoError(t, s.SetSchema(true, nil))
+	require.NoError(t, s.SetSchema(0, nil))
 	require.NoError(t, s.DecodeCommand(Unnamed, wraps, new(int8)))
-	require.NoError(t, s.SetSchema(false, nil))
+	require.NoError(t, s.SetSchema(1, nil))
 	require.NoError(t, s.ChangeSchema(schema))
-	require.NoError(t, s.SetSchema(false, schema))
+	require.NoError(t, s.SetSchema(1, schema))
 	require.ErrorContains(t, s.DecodeCommand(Unnamed, wraps, new(int8)), "out of range")
 
 	small := newState(t, reflect.ValueOf(&level1{}), reflect.TypeFor[int8]())
-	require.ErrorContains(t, s.SetSchema(false, small.items), "more than 10000 paths")
-	require.NoError(t, small.SetSchema(false, schema))
+	require.ErrorContains(t, s.SetSchema(1, small.items), "more than 10000 paths")
+	require.NoError(t, small.SetSchema(1, schema))
 }
 
 // BenchmarkHash hashes states whose snapshots have about 100 MiB.

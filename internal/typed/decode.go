@@ -454,7 +454,9 @@ func (d *decoder) storedFields(n *node, v reflect.Value, length int64) error {
 		f, err := d.nextField(n)
 		if f != nil {
 			d.seen[base+f.position] = true
-			err = d.value(f.node, f.of(v))
+			if err = d.value(f.node, f.of(v)); err != nil && d.failedAt == "" && n.path != "" {
+				d.failedAt = n.path + "." + f.name // The node of a type with its own encoding has no path.
+			}
 		}
 		if err != nil {
 			return err

@@ -37,11 +37,15 @@ type encoder struct {
 	out         []byte
 	depth       int
 	library     *msgpack.Encoder
-	requiresUTC bool // refuse a time.Time that is not in UTC or has a monotonic reading
+	requiresUTC bool    // refuse a time.Time that is not in UTC or has a monotonic reading
+	enumsAsText bool    // use the lone encoding method of an enum
+	losses      []*node // the types of which the receiver will get another value
+	// unplaced is true after an encoding method has failed in a snapshot, until the error has the path of the field.
+	unplaced bool
 }
 
 func encode(f format, n *node, v reflect.Value) ([]byte, error) {
-	e := encoder{format: f}
+	e := encoder{format: f, enumsAsText: f == releaseFormat}
 	err := e.value(n, v)
 	return e.out, err
 }
@@ -69,14 +73,25 @@ func (e *encoder) usesMethod(n *node) bool {
 	case untypedState:
 		return n.encoder != noMethod && n.decoder != noMethod
 	}
-	return n.encoder != noMethod
+	return n.encoder != noMethod && (e.enumsAsText || !n.isEnum())
 }
 
 // value appends v, which is addressable.
-func (e *encoder) value(n *node, v reflect.Value) (err error) {
+func (e *encoder) value(n *node, v reflect.Value) error {
 	switch {
-	case e.usesMethod(n):
-		return e.callLibrary(v)
+	case !e.usesMethod(n):
+		return e.plain(n, v)
+	case n.risk != "":
+		return e.risky(n, v)
+	}
+	err := e.callLibrary(v)
+	e.unplaced = err != nil && e.format == typedState
+	return err
+}
+
+// plain appends v without calling the encoding method of its type.
+func (e *encoder) plain(n *node, v reflect.Value) (err error) {
+	switch {
 	case (n.kind == reflect.Pointer || n.kind == reflect.Map || n.kind == reflect.Slice) && v.IsNil():
 		e.out = append(e.out, msgpcode.Nil)
 		return nil
@@ -126,6 +141,9 @@ func (e *encoder) structure(n *node, v reflect.Value) error {
 		if !value.IsValid() || e.format == commandFormat && f.behindPointer && isZero(value) {
 			e.out = append(e.out, msgpcode.Nil)
 		} else if err := e.value(f.node, value); err != nil {
+			if e.unplaced && n.path != "" {
+				e.unplaced, err = false, fmt.Errorf("%s.%s: %w", n.path, f.name, err)
+			}
 			return err
 		}
 	}

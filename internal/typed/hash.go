@@ -1,6 +1,7 @@
 package typed
 
 import (
+	"bytes"
 	"math"
 	"reflect"
 
@@ -11,20 +12,27 @@ import (
 // function would make every rolling upgrade report a difference.
 //
 // The hash covers the active fields by their stored names. It ignores the order of fields and of map entries, the
-// difference between nil and empty, and the payload of a NaN, which depends on the processor.
+// difference between nil and empty, and the payload of a NaN, which depends on the processor. Inside an opaque type, it
+// covers unexported fields too, but ignores pointers and interfaces: they may lead to data that is local to a server.
 type hasher struct {
 	encoder encoder
 	decoder decoder
 	// normalized is true while hashing a value that normalForm has already encoded and decoded.
 	normalized bool
+	inKey      bool // true while hashing a map's key
+	unstorable bool // the hasher has met a value that may make a snapshot fail
 }
 
-func hashOf(n *node, v reflect.Value) uint64 {
-	h := hasher{encoder: encoder{format: typedState}, decoder: decoder{snapshot: true}}
-	return h.value(n, v)
+func newHasher() *hasher {
+	return &hasher{encoder: encoder{format: typedState}, decoder: decoder{snapshot: true}}
 }
+
+func hashOf(n *node, v reflect.Value) uint64 { return newHasher().value(n, v) }
 
 func (h *hasher) value(n *node, v reflect.Value) uint64 {
+	if n.zeroEncoding != nil {
+		return h.fixedEncoding(n, v)
+	}
 	if n.paired && !h.normalized {
 		return h.normalForm(n, v)
 	}
@@ -47,22 +55,36 @@ func (h *hasher) value(n *node, v reflect.Value) uint64 {
 		}
 		return xxhash.Sum64String(v.String())
 	case timeKind:
-		return hashTime(timeOf(v))
+		t := timeOf(v)
+		h.unstorable = h.unstorable || h.inKey && !isUTC(t)
+		return hashTime(t)
 	case reflect.Slice, reflect.Array:
 		return h.sequence(n, v)
 	case reflect.Map:
 		return h.mapping(n, v)
 	case reflect.Struct:
-		var sum uint64
-		for _, f := range n.stored {
-			// Skip empty fields, so that a program that has dropped such a field computes the same hash as a program that still has it.
-			if part := h.value(f.node, f.of(v)); part != 0 {
-				sum += combine(f.nameHash, part)
-			}
-		}
-		return sum
+		return h.structure(n, v)
+	case reflect.Uint, reflect.Uint8, reflect.Uint16, reflect.Uint32, reflect.Uint64:
+		return v.Uint()
 	}
-	return v.Uint()
+	return 0
+}
+
+func (h *hasher) structure(n *node, v reflect.Value) (sum uint64) {
+	for _, f := range n.stored {
+		if f.behindPointer {
+			continue
+		}
+		value := f.of(v)
+		if !value.CanInterface() { // Package reflect restricts an unexported field, but not a new pointer to it.
+			value = reflect.NewAt(f.typ, value.Addr().UnsafePointer()).Elem()
+		}
+		// Skip empty fields, so that a program that has dropped such a field computes the same hash as a program that still has it.
+		if part := h.value(f.node, value); part != 0 {
+			sum += combine(f.nameHash, part)
+		}
+	}
+	return sum
 }
 
 func (h *hasher) sequence(n *node, v reflect.Value) (sum uint64) {
@@ -83,7 +105,10 @@ func (h *hasher) mapping(n *node, v reflect.Value) (sum uint64) {
 	for entries := v.MapRange(); entries.Next(); {
 		key.SetIterKey(entries)
 		value.SetIterValue(entries)
-		sum += combine(h.value(n.key, key), h.value(n.elem, value))
+		h.inKey = true
+		keyHash := h.value(n.key, key)
+		h.inKey = false
+		sum += combine(keyHash, h.value(n.elem, value))
 	}
 	return sum
 }
@@ -95,16 +120,29 @@ func (h *hasher) normalForm(n *node, v reflect.Value) uint64 {
 	h.encoder.out = h.encoder.out[:0]
 	// If encoding fails, hash the original value. No replica can have restored such a value from a snapshot, and Snapshot
 	// reports the error.
+	survives := false
 	if h.encoder.callLibrary(v) == nil {
 		restored := reflect.New(n.typ).Elem()
 		if h.decoder.reader = (reader{data: h.encoder.out}); h.decoder.callLibrary(n, restored) == nil {
-			v = restored
+			v, survives = restored, true
 		}
 	}
-	h.normalized = true
+	h.normalized, h.unstorable = true, h.unstorable || !survives
 	sum := h.value(n, v)
 	h.normalized = false
 	return sum
+}
+
+// fixedEncoding hashes the encoding of a value such as a big.Int, or of a pointer to one.
+func (h *hasher) fixedEncoding(n *node, v reflect.Value) uint64 {
+	if v.IsZero() {
+		return 0
+	}
+	h.encoder.out = h.encoder.out[:0]
+	if h.encoder.callLibrary(v) != nil || bytes.Equal(h.encoder.out, n.zeroEncoding) {
+		return 0
+	}
+	return xxhash.Sum64(h.encoder.out)
 }
 
 // combine combines two hashes. The result depends on their order.

@@ -49,6 +49,11 @@ type node struct {
 	path      string
 	key, elem *node
 
+	zeroEncoding    []byte  // in the state: see zeroEncodingOf
+	reachesInactive bool    // a value may contain a field that is not active
+	risk            string  // in a call: why the encoding method may lose data, and the remedy; or ""
+	omitted         [][]int // in a call: see omittedFields
+
 	stored []*field // the active fields of layout.lossless
 	listed []*field // the fields that have an item in the program's schema
 	order  []string // for a command's struct that is sent as an array: the name of the field at each position
@@ -134,10 +139,14 @@ func makeMaps(v reflect.Value) {
 type tree struct {
 	name        string
 	role        string // stateRoot, commandRoot or resultRoot
-	hasTime     bool
 	root        *node
 	description string
 	items       []string
+
+	hasTime, hasDecoder, hasOpaque bool // whether any type in the tree is a time, has a decoding method, or is opaque
+
+	risky   []*node  // the nodes that have a risk
+	dropped []string // the paths of the active fields that the program declares as dropped
 
 	ancestors []*node // the nodes that enclose the node being built, outermost first
 	pathless  map[reflect.Type]*node
@@ -151,6 +160,9 @@ func newTree(name string, t reflect.Type, empty reflect.Value) *tree {
 	}
 	r.root, r.description = r.build(t, name, empty)
 	r.items = append(r.items, name+" "+r.description)
+	if r.role != stateRoot {
+		r.assessRisks(r.root, map[*node]bool{})
+	}
 	return r
 }
 
@@ -159,7 +171,10 @@ func (r *tree) newNode(t reflect.Type, path string) *node {
 		r.hasTime = true
 		return &node{typ: t, kind: timeKind, path: path}
 	}
-	return &node{methods: methodsOf(t), typ: t, kind: t.Kind(), bytes: isBytes(t), path: path}
+	n := &node{methods: methodsOf(t), typ: t, kind: t.Kind(), bytes: isBytes(t), path: path, zeroEncoding: zeroEncodingOf(t)}
+	r.hasDecoder = r.hasDecoder || n.decoder != noMethod
+	r.hasOpaque = r.hasOpaque || n.paired && isOpaque(t)
+	return n
 }
 
 // ownEncoding returns the kind of custom encoding that the schema records for n's type, or noMethod if the type's own
@@ -226,7 +241,13 @@ func (r *tree) buildPathless(t reflect.Type) *node {
 		return n
 	}
 	n := r.newNode(t, "")
-	r.pathless[t] = n
+	if !n.hasLoneEncoder() { // Do not share such a node, because node.adopt changes it for one path.
+		r.pathless[t] = n
+	}
+	// Only the hash looks inside an opaque type, and it follows no pointers.
+	if r.role == stateRoot && n.kind == reflect.Pointer || r.role != stateRoot && n.paired && isOpaque(t) {
+		return n
+	}
 	switch n.kind {
 	case reflect.Struct:
 		r.buildFields(n, reflect.Value{})
@@ -366,11 +387,24 @@ func (r *tree) activate(active activeItems) error {
 	case !ok:
 		return fmt.Errorf("the group's schema has no type for the %s, because its members run programs with different types; "+
 			"run the same program on all of them", r.name)
-	case description != r.description:
-		return fmt.Errorf("the %s has type %s in the group, but %s in this program; restore the type, because only fields of structs can change",
-			r.name, description, r.description)
+	case !r.root.adopt(r.description, description):
+		return fmt.Errorf("the %s has type %s in the group, but %s in this program; restore the type, because only fields of structs can change%s",
+			r.name, description, r.description, methodHint(description, r.description))
 	}
-	return r.activateNode(r.root, active, map[*node]bool{})
+	seen := map[*node]bool{}
+	err := r.activateNode(r.root, active, seen)
+	markInactive(seen)
+	slices.Sort(r.dropped)
+	return err
+}
+
+// methodHint explains a difference between two descriptions that comes from MarshalText. Programmers rarely expect that
+// method to change a type.
+func methodHint(theirs, ours string) string {
+	if strings.Count(theirs, string(textMethod)) == strings.Count(ours, string(textMethod)) {
+		return ""
+	}
+	return " (MarshalText and UnmarshalText make the type text; for JSON, write MarshalJSON and UnmarshalJSON)"
 }
 
 func (r *tree) activateNode(n *node, active activeItems, seen map[*node]bool) error {
@@ -386,7 +420,7 @@ func (r *tree) activateNode(n *node, active activeItems, seen map[*node]bool) er
 	}
 	theirs := active[n.path]
 	for _, f := range n.listed {
-		if f.active = theirs[f.name] == f.description; !f.active {
+		if f.active = f.node.adopt(f.description, theirs[f.name]); !f.active {
 			continue
 		}
 		if err := r.activateNode(f.node, active, seen); err != nil {
@@ -402,10 +436,10 @@ func (r *tree) activateNode(n *node, active activeItems, seen map[*node]bool) er
 		switch f := n.byName[name]; {
 		case f != nil && f.active, strings.HasPrefix(name, positionMark):
 		case slices.Contains(n.dropped, name):
-			n.foreign[name] = true
+			n.foreign[name], r.dropped = true, append(r.dropped, n.path+"."+name)
 		case f != nil && f.description != "":
 			return fmt.Errorf("field %s.%s has type %s in the group, but %s in this program; restore the type, add a field with the new type, "+
-				"and fill it in a migration", n.path, name, theirs[name], f.description)
+				"and fill it in a migration%s", n.path, name, theirs[name], f.description, methodHint(theirs[name], f.description))
 		case r.role == stateRoot:
 			// Fail now instead of waiting for a snapshot that contains the field, because replaying the log would lose the
 			// field's data too.
@@ -419,8 +453,8 @@ func (r *tree) activateNode(n *node, active activeItems, seen map[*node]bool) er
 
 func (n *node) missingFieldError(subject, name string) error {
 	return fmt.Errorf("%s the field %s.%s, which %s lacks; this is probably an older program: start the newer one, which has the field. "+
-		"If you renamed the field, tag it `oarlock:\"was=%s\"`. Only to discard the field's data for good, add the field %s",
-		subject, n.place(), name, n.typ, name, droppedField(name))
+		"If you renamed the field, tag it `oarlock:\"was=%s\"`. \"Change a model\" in docs/go.md covers other edits",
+		subject, n.place(), name, n.typ, name)
 }
 
 // place returns the node's name for error messages. The name is the same in all programs that share a schema.

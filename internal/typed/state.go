@@ -1,56 +1,54 @@
 package typed
 
 import (
-	"cmp"
-	"errors"
 	"fmt"
+	"math"
 	"reflect"
 	"slices"
-
-	"github.com/vmihailenco/msgpack/v5/msgpcode"
 
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// A State is one replica's state, together with its group's active schema and whether the group is finalized. It is not
-// safe for concurrent use.
+// A State is one replica's state, together with its group's active schema and level of rules. It is not safe for concurrent
+// use.
 type State struct {
-	codec  *Codec
-	legacy bool     // the group is not finalized
-	items  []string // the active schema; nil if there is none
-	trees  *trees
+	codec *Codec
+	level uint64
+	items []string // the active schema; nil if there is none
+	trees *trees
 
 	root  reflect.Value // the state's value; always addressable
 	value any           // root as the application's type
+	view  any           // the cached result of Read if the state has inactive fields; nil after any change
 	used  bool          // root may differ from the empty state
+
+	unstorable error // why snapshots fail, if Hash or ChangeSchema has found that they do
 
 	timers []*Timers            // the Timers fields of root, in the order of Codec.timers
 	topics *statemachine.Topics // the Topics field of root, or nil if it has none
 }
 
-// NewState returns an empty state. Until SetSchema is called, its group counts as finalized, and every field as active.
+// highestLevel is the level of a state that belongs to no group.
+const highestLevel = math.MaxUint64
+
+// NewState returns an empty state. Until SetSchema is called, it has the highest level, and every field is active.
 func (c *Codec) NewState() (*State, error) {
-	s := &State{codec: c, trees: c.whole(), items: c.whole().items}
+	s := &State{codec: c, level: highestLevel, trees: c.whole(), items: c.whole().items}
 	if s.items == nil && slices.ContainsFunc(c.calls[1:], func(s signature) bool { return s.kind == commandRoot }) {
 		return nil, errTooManyPaths // Without a schema, a named command would never become active.
 	}
 	return s, s.makeEmpty()
 }
 
-// makeEmpty sets the state to the result of encoding and restoring the empty state. A group without a schema uses the
-// encoding of 0.2.0, even if that loses a part of the empty state, because the group's log entries were executed on the
-// state without that part.
+// makeEmpty sets the state to the result of encoding and restoring the empty state.
 func (s *State) makeEmpty() error {
-	whole := &State{codec: s.codec, trees: s.codec.whole(), items: []string{}}
-	empty := clone(s.codec.empty)
 	if s.items == nil {
-		old := &State{codec: s.codec, trees: whole.trees, legacy: true}
-		if data, err := encode(releaseFormat, whole.trees.state.root, empty); err == nil && old.Restore(data) == nil {
-			s.setRoot(old.root)
+		if root, ok := s.codec.legacyEmpty(); ok {
+			s.setRoot(root)
 			return nil
-		} // Fall back to the current format: 0.2.0 could not have started with this state.
+		}
 	}
-	whole.root = empty
+	whole := &State{codec: s.codec, level: highestLevel, trees: s.codec.whole(), items: []string{}, root: clone(s.codec.empty)}
 	if err := whole.reload(); err != nil {
 		return fmt.Errorf("the empty state does not survive a snapshot: %w", err)
 	}
@@ -59,49 +57,41 @@ func (s *State) makeEmpty() error {
 }
 
 func (s *State) setRoot(root reflect.Value) {
-	s.root, s.timers = root, nil
+	s.root, s.value, s.view, s.timers = root, s.codec.valueOf(root), nil, nil
 	for _, f := range s.codec.timers {
 		s.timers = append(s.timers, timersIn(root.Field(f.index)))
 	}
 	if i := topicsField(root.Type()); i >= 0 {
 		s.topics = root.Field(i).Addr().Interface().(*statemachine.Topics)
 	}
-	if s.codec.state.Kind() == reflect.Pointer {
-		root = root.Addr().Convert(s.codec.state)
-	}
-	s.value = root.Interface()
 }
 
-// reload takes a snapshot and restores it, so that the state equals that of a replica which starts from the snapshot.
-func (s *State) reload() error {
-	data, err := s.Snapshot()
-	if err != nil {
-		return err
+// valueOf converts an addressable root to the model's state type.
+func (c *Codec) valueOf(root reflect.Value) any {
+	if c.state.Kind() == reflect.Pointer {
+		root = root.Addr().Convert(c.state)
 	}
-	return s.Restore(data)
+	return root.Interface()
 }
-
-// Read returns the state as a value of the model's state type. The caller must not change it.
-func (s *State) Read() any { return s.value }
 
 // Topics returns the topics that the state holds, or nil.
 func (s *State) Topics() *statemachine.Topics { return s.topics }
 
-// Modify is like Read, but the caller may change the state.
+// Modify returns the state as a value of the model's state type. The caller may change it, until the next call of Read.
 func (s *State) Modify() any {
-	s.used = true
+	s.used, s.view = true, nil
 	return s.value
 }
 
-// SetSchema sets the schema under which the current state, or the next snapshot to be restored, was written. legacy is true if
-// the group is not finalized. SetSchema fails, and changes nothing, if the program would lose or misread a part of the state.
-func (s *State) SetSchema(legacy bool, items []string) error {
+// SetSchema sets the level and schema under which the current state, or the next snapshot to be restored, was written.
+// It fails, and changes nothing, if the program would lose or misread a part of the state.
+func (s *State) SetSchema(level uint64, items []string) error {
 	items = activeSchema(items)
 	t, err := s.treesFor(items)
 	if err != nil {
 		return err
 	}
-	return s.setRules(legacy, items, t)
+	return s.setRules(level, items, t)
 }
 
 func (s *State) treesFor(items []string) (*trees, error) {
@@ -114,9 +104,9 @@ func (s *State) treesFor(items []string) (*trees, error) {
 	return s.codec.treesUnder(items)
 }
 
-func (s *State) setRules(legacy bool, items []string, t *trees) error {
+func (s *State) setRules(level uint64, items []string, t *trees) error {
 	hadSchema := s.items != nil
-	s.legacy, s.items, s.trees = legacy, append([]string(nil), items...), t
+	s.level, s.items, s.trees, s.view = level, append([]string(nil), items...), t, nil
 	if !s.used && hadSchema != (s.items != nil) {
 		return s.makeEmpty()
 	}
@@ -133,21 +123,16 @@ func (s *State) ChangeSchema(next []string) error {
 	if s.items != nil && slices.ContainsFunc(t.state.items, func(item string) bool { return has(next, item) && !has(s.items, item) }) {
 		// Reload the state to reset the new fields. Some replicas have written to them, while others have restored a
 		// snapshot without them.
-		if err := s.reload(); err != nil {
-			return fmt.Errorf("cannot give the new fields their initial values: %w", err)
+		if s.unstorable = s.reload(); s.unstorable != nil {
+			// Reset the fields directly. Returning the error would stop every replica, and again after each restart.
+			resetInactive(s.trees.state.root, s.root)
+			s.setRoot(s.root)
 		}
 	}
-	if s.items == nil && s.used {
-		// Check whether the state is still empty. If so, activating the first schema restores the initial values that 0.2.0's
-		// encoding lost. Compare contents instead of trusting s.used, which Restore sets and which can therefore differ
-		// between replicas.
-		empty, err := s.codec.NewState()
-		if err = cmp.Or(err, empty.SetSchema(true, nil)); err != nil {
-			return err
-		}
-		s.used = hashOf(t.state.root, s.root) != hashOf(t.state.root, empty.root)
+	if err := s.detectLegacyEmpty(t.state); err != nil {
+		return err
 	}
-	return s.setRules(false, next, t)
+	return s.setRules(max(s.level, 1), next, t)
 }
 
 func has(sorted []string, item string) bool {
@@ -155,41 +140,15 @@ func has(sorted []string, item string) bool {
 	return found
 }
 
-// Snapshot encodes the active fields of the state.
-func (s *State) Snapshot() ([]byte, error) {
-	n := s.trees.state.root
-	if s.items != nil {
-		return encode(typedState, n, s.root)
+// Hash returns a hash of the active fields of the state. It also finds out, for Problems, whether snapshots would fail.
+func (s *State) Hash() uint64 {
+	h := newHasher()
+	sum := h.value(s.trees.state.root, s.root)
+	if s.unstorable = nil; h.unstorable {
+		s.unstorable = s.trySnapshot()
 	}
-	root := s.root
-	switch { // Write nil as an empty value, because 0.2.0 does not restore nil.
-	case n.kind == reflect.Slice && root.IsNil():
-		root = clone(reflect.MakeSlice(n.typ, 0, 0))
-	case n.kind == reflect.Map && root.IsNil():
-		root = clone(reflect.MakeMap(n.typ))
-	}
-	return encode(untypedState, n, root)
+	return sum
 }
-
-// Restore replaces the state with a snapshot. After an error, the state is unchanged.
-func (s *State) Restore(snapshot []byte) error {
-	n := s.trees.state.root
-	canBeNil := s.codec.state.Kind() == reflect.Pointer && (n.kind == reflect.Slice || n.kind == reflect.Map || n.paired)
-	if len(snapshot) > 0 && snapshot[0] == msgpcode.Nil && !canBeNil {
-		return errors.New("it contains no state")
-	}
-	d := decoder{reader: reader{data: snapshot}, depthMax: stackDepthMax, snapshot: true, checked: !s.legacy, closed: !s.legacy, typed: s.items != nil}
-	root := reflect.New(n.typ).Elem()
-	if err := d.decode(n, root); err != nil {
-		return d.explain(err)
-	}
-	s.setRoot(root)
-	s.used = true
-	return nil
-}
-
-// Hash returns a hash of the active fields of the state.
-func (s *State) Hash() uint64 { return hashOf(s.trees.state.root, s.root) }
 
 func (s *State) commandDecoder(call Call, command []byte) decoder {
 	return decoder{reader: reader{data: argumentOf(call, command)}, depthMax: commandDepthMax, checked: true, closed: s.items != nil}
@@ -215,7 +174,7 @@ func (s *State) Admit(call Call, command []byte) error {
 // the same error, except for a *LackError.
 func (s *State) DecodeCommand(call Call, command []byte, into any) error {
 	d := s.commandDecoder(call, command)
-	if s.legacy {
+	if s.isLegacy() {
 		d.depthMax, d.checked = stackDepthMax, false
 	}
 	return d.decode(s.trees.calls[call].argument.root, reflect.ValueOf(into).Elem())

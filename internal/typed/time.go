@@ -30,9 +30,14 @@ func timeOf(v reflect.Value) time.Time {
 	return t
 }
 
+// isUTC reports whether t is in UTC and has no monotonic reading.
+func isUTC(t time.Time) bool {
+	return t == t.UTC() //nolint:staticcheck // A map compares its keys with ==, not with Equal.
+}
+
 func (e *encoder) time(n *node, v reflect.Value) error {
 	t := timeOf(v)
-	if e.requiresUTC && t != t.UTC() { //nolint:staticcheck // A map compares its keys with ==, not with Equal.
+	if e.requiresUTC && !isUTC(t) {
 		return n.inPlace(errNotUTC)
 	}
 	switch seconds, nanos := uint64(t.Unix()), uint64(t.Nanosecond()); {

@@ -69,12 +69,25 @@ func TestTimeIsAnInstantInUTC(t *testing.T) {
 		require.NotEqual(t, original.Hash(), restored.Hash())
 
 		*original.Modify().(*diary) = sent
+		original.Hash()
 		if _, err := original.Snapshot(); reflect.DeepEqual(sent.Notes, want.Notes) {
 			require.NoError(t, err)
+			require.Empty(t, original.Problems())
 		} else {
 			require.ErrorContains(t, err, "a key of state.Notes: a time is not in UTC")
+			require.Equal(t, []string{"snapshots fail: " + err.Error()}, original.Problems())
 		}
 	}
+}
+
+func TestZonedKeyDoesNotStopAnActivation(t *testing.T) {
+	old := newState(t, reflect.ValueOf(&struct{ Notes map[time.Time]int }{}), stringType)
+	s := newState(t, reflect.ValueOf(&diary{}), stringType, old.items...)
+	notes := map[time.Time]int{time.Unix(1, 0).In(time.FixedZone("", 3600)): 1}
+	*s.Modify().(*diary) = diary{At: time.Unix(2, 0), Notes: notes}
+	require.NoError(t, s.ChangeSchema(s.codec.Schema()))
+	require.Equal(t, &diary{Notes: notes}, s.Read())
+	require.Len(t, s.Problems(), 1)
 }
 
 func TestOnlyATimestampIsATime(t *testing.T) {

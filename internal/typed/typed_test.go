@@ -4,8 +4,10 @@ import (
 	"bytes"
 	"fmt"
 	"math"
+	"math/big"
 	"math/rand/v2"
 	"net"
+	"net/netip"
 	"reflect"
 	"slices"
 	"testing"
@@ -31,7 +33,10 @@ type (
 
 func (writeOnly) MarshalText() ([]byte, error) { return []byte("word"), nil }
 
-var leaves = []any{false, 0, int8(0), int64(0), uint(0), uint16(0), float32(0), 0.0, "", []byte{}, [2]octet{}, net.IP{}, shadowed{}, inherits{}, writeOnly(0), branch{}}
+var leaves = []any{
+	false, 0, int8(0), int64(0), uint(0), uint16(0), float32(0), 0.0, "", []byte{}, [2]octet{}, net.IP{}, shadowed{}, inherits{}, writeOnly(0), branch{},
+	secret(""), []big.Int{}, netip.Addr{}, letters{},
+}
 
 // randomTypes returns a type, and the same type with more fields at any depth.
 func randomTypes(r *rand.Rand, depth int) (before, after reflect.Type) {
@@ -57,6 +62,12 @@ func fill(r *rand.Rand, v reflect.Value) reflect.Value {
 	switch kind := v.Kind(); {
 	case v.Type() == reflect.TypeFor[net.IP]():
 		v.SetBytes(net.IPv4(10, 0, 0, byte(r.Int())))
+	case v.Type() == bigIntType:
+		v.Addr().Interface().(*big.Int).Lsh(big.NewInt(int64(r.Uint64())|1), r.UintN(100))
+	case v.Type() == addressType:
+		v.Set(reflect.ValueOf([]netip.Addr{{}, netip.AddrFrom4([4]byte{10, byte(r.Int())}), netip.MustParseAddr("fe80::1%a")}[r.IntN(3)]))
+	case v.Type() == reflect.TypeFor[letters]():
+		v.Set(reflect.ValueOf(lettersOf(fmt.Sprint(r.Uint32()))))
 	case kind == reflect.Bool:
 		v.SetBool(r.IntN(2) == 0)
 	case v.CanInt():
@@ -93,7 +104,7 @@ func newState(t testing.TB, empty reflect.Value, command reflect.Type, items ...
 	s, err := c.NewState()
 	require.NoError(t, err)
 	if items != nil {
-		require.NoError(t, s.SetSchema(false, items))
+		require.NoError(t, s.SetSchema(2, items))
 	}
 	return s
 }
@@ -116,12 +127,15 @@ func TestRestoredStateEqualsReplayedStateAcrossSchemaChanges(t *testing.T) {
 			fill(r, reflect.ValueOf(replayed.Modify()).Elem())
 			transfer(t, replayed, old)
 			transfer(t, old, restored)
+			written := clone(replayed.root).Addr().Interface()
+			require.Equal(t, restored.Modify(), replayed.Read(), "a read shows no inactive field")
+			require.Equal(t, written, replayed.Modify(), "a read changes nothing")
 			next := replayed.codec.Schema()
 			require.NoError(t, replayed.ChangeSchema(next))
 			require.NoError(t, restored.ChangeSchema(next))
 			require.Equal(t, replayed.Read(), restored.Read())
 			require.Equal(t, empty.Elem().Field(0).Interface(), restored.root.Field(0).Interface())
-			require.ErrorContains(t, old.SetSchema(false, next), ".New")
+			require.ErrorContains(t, old.SetSchema(1, next), ".New")
 
 			fill(r, reflect.ValueOf(replayed.Modify()).Elem())
 			transfer(t, replayed, restored)
@@ -161,7 +175,7 @@ func compareWithLibrary(t *testing.T, s *State, data []byte) {
 
 func legacyState(t testing.TB) *State {
 	s := newState(t, reflect.ValueOf(map[int]int{}), reflect.TypeFor[request]())
-	require.NoError(t, s.SetSchema(true, nil))
+	require.NoError(t, s.SetSchema(0, nil))
 	return s
 }
 
@@ -212,6 +226,9 @@ func TestOnlyDeclaredChangesOfFieldsAreAccepted(t *testing.T) {
 	renamed := newState(t, reflect.ValueOf(&declared{}), stringType, old.items...)
 	transfer(t, old, renamed)
 	require.Equal(t, &declared{Total: 7}, renamed.Read())
+	require.Equal(t, []string{"state.Unused"}, renamed.Dropped())
+	require.NoError(t, renamed.ChangeSchema(renamed.codec.Schema()))
+	require.Empty(t, renamed.Dropped())
 	retyped := newState(t, reflect.ValueOf(&struct{ Sum, Unused string }{}), stringType)
-	require.ErrorContains(t, retyped.SetSchema(false, old.items), "state.Sum has type int")
+	require.ErrorContains(t, retyped.SetSchema(1, old.items), "state.Sum has type int")
 }

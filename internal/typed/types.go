@@ -22,19 +22,22 @@ func checkType(t reflect.Type, allowsPointers bool) error {
 }
 
 func (s typeChecker) check(t reflect.Type, path string) error {
-	if s.seen[t] || t == timeType {
+	switch {
+	case t == bigFloatType:
+		return fmt.Errorf("%s is a big.Float, whose encoding loses its precision; use a big.Rat or a big.Int", path)
+	case s.seen[t] || t == timeType || isOpaque(t):
 		return nil
-	}
-	if t == topicsType || isTimers(t) {
+	case t == topicsType || isTimers(t):
 		return fmt.Errorf("%s has the type %s, which works only as a field of the state's outermost struct; move it there", path, t)
+	case !isStorable(t.Kind()):
+		return fmt.Errorf("%s is a %s, which a snapshot cannot store; use a concrete type", path, t.Kind())
 	}
 	s.seen[t] = true
 	switch t.Kind() {
-	case reflect.Interface, reflect.Func, reflect.Chan, reflect.UnsafePointer, reflect.Complex64, reflect.Complex128, reflect.Uintptr:
-		return fmt.Errorf("%s is a %s, which a snapshot cannot store; use a concrete type", path, t.Kind())
 	case reflect.Pointer:
 		if !s.allowsPointers {
-			return fmt.Errorf("%s is a pointer inside the state, and snapshots do not preserve shared pointers; store the value itself", path)
+			return fmt.Errorf("%s is a pointer inside the state, and snapshots do not preserve shared pointers; "+
+				"store the value itself, and in a map assign it again after each change", path)
 		}
 		return s.check(t.Elem(), path)
 	case reflect.Slice, reflect.Array:
@@ -43,11 +46,29 @@ func (s typeChecker) check(t reflect.Type, path string) error {
 		if err := s.check(t.Key(), path+"'s key"); err != nil {
 			return err
 		}
-		return s.check(t.Elem(), path+"'s value")
+		if err := s.check(t.Elem(), path+"'s value"); err != nil || s.allowsPointers {
+			return err
+		}
+		return checkStateMap(t, path)
 	case reflect.Struct:
 		return s.checkFields(t, path)
 	}
 	return nil
+}
+
+func isStorable(kind reflect.Kind) bool {
+	switch kind {
+	case reflect.Interface, reflect.Func, reflect.Chan, reflect.UnsafePointer, reflect.Complex64, reflect.Complex128, reflect.Uintptr:
+		return false
+	}
+	return true
+}
+
+func withoutPointer(t reflect.Type) reflect.Type {
+	if t.Kind() == reflect.Pointer {
+		return t.Elem()
+	}
+	return t
 }
 
 func (s typeChecker) checkFields(t reflect.Type, path string) error {
@@ -59,14 +80,16 @@ func (s typeChecker) checkFields(t reflect.Type, path string) error {
 		name := storedName(f)
 		switch tag := f.Tag.Get(tagKey); {
 		case tag != "" && (!f.IsExported() || tag != "was="+name || isNoName(name)):
-			return fmt.Errorf("%s.%s has the tag %s:%q; use `oarlock:\"was=OldName\"` on a renamed field, and %s for removed fields",
-				path, f.Name, tagKey, tag, droppedField("A,B"))
+			return fmt.Errorf("%s.%s has the tag %s:%q; use `oarlock:\"was=OldName\"` on a renamed field, "+
+				"and _ struct{} `oarlock:\"dropped=A,B\"` for removed fields", path, f.Name, tagKey, tag)
 		case !f.IsExported():
-			return fmt.Errorf("%s.%s is not exported, so a snapshot would lose it; export it, or use a type with only exported fields", path, f.Name)
+			return fmt.Errorf("%s.%s is not exported, so a snapshot would lose it; export it, or give %s its own MarshalBinary "+
+				"and UnmarshalBinary; if you cannot change that type, keep its data in a type of your own", path, f.Name, t)
 		case f.Tag.Get("msgpack") != "":
 			return fmt.Errorf("%s.%s has a msgpack tag, which could leave it out of snapshots; remove the tag", path, f.Name)
-		case f.Anonymous && (f.Type == timeType || f.Type == reflect.PointerTo(timeType)):
-			return fmt.Errorf("%s embeds time.Time, whose methods would encode the struct without its other fields; give the field a name", path)
+		case f.Anonymous && (withoutPointer(f.Type) == timeType || isOpaque(withoutPointer(f.Type))):
+			return fmt.Errorf("%s embeds %s, whose methods would encode the struct without its other fields; give the field a name",
+				path, withoutPointer(f.Type))
 		case f.Type == topicsType && topicsField(t) != f.Index[0]:
 			return fmt.Errorf("%s has two fields of type Topics; remove %s", path, f.Name)
 		case owners[name] != "":
@@ -90,7 +113,7 @@ var topicsType = reflect.TypeFor[statemachine.Topics]()
 func topicsField(root reflect.Type) int {
 	if root.Kind() == reflect.Struct {
 		for f := range root.Fields() {
-			if f.Type == topicsType {
+			if f.Type == topicsType && f.IsExported() {
 				return f.Index[0]
 			}
 		}
@@ -117,11 +140,6 @@ func droppedNames(f reflect.StructField) []string {
 		return strings.Split(names, ",")
 	}
 	return nil
-}
-
-// droppedField returns the Go source of a blank field that declares the given names as dropped.
-func droppedField(names string) string {
-	return "_ struct{} `oarlock:\"dropped=" + names + "\"`"
 }
 
 func isBytes(t reflect.Type) bool {
@@ -164,10 +182,7 @@ func layoutOf(t reflect.Type, outer ...reflect.Type) layout {
 // inline adds the fields of an embedded struct to l, unless one of their names is already in use. It reports whether it
 // added them.
 func (l *layout) inline(embedded *field, outer []reflect.Type) bool {
-	t := embedded.typ
-	if t.Kind() == reflect.Pointer {
-		t = t.Elem()
-	}
+	t := withoutPointer(embedded.typ)
 	if t.Kind() != reflect.Struct || slices.Contains(outer, t) || methodsOf(t).any() {
 		return false
 	}
@@ -202,6 +217,12 @@ func (l layout) hasShadowedField() bool {
 func clone(v reflect.Value) reflect.Value {
 	c := reflect.New(v.Type()).Elem()
 	switch kind := v.Kind(); {
+	case v.Type().PkgPath() != "" && isOpaque(v.Type()):
+		c.Set(v)
+		// Keep the shallow copy if a method fails. NewState then meets the same error, and reports it.
+		if restored, err := roundTrip(c); err == nil {
+			return restored
+		}
 	case kind == reflect.Map && !v.IsNil():
 		c.Set(reflect.MakeMapWithSize(v.Type(), v.Len()))
 		for key, value := range v.Seq2() {

@@ -258,7 +258,10 @@ func TestMistakesInADeclarationPanic(t *testing.T) {
 		"call OnTimer":            func() { oarlock.ModelOf(&timed{}).New() },
 		`no field "Lease"`:        func() { oarlock.ModelOf(&timed{}).OnTimer("Lease", nil) },
 		"outermost struct":        func() { oarlock.ModelOf(&nested{}) },
-		"embeds time.Time":        func() { oarlock.ModelOf(&dated{}) },
+		"omits the field Port": func() {
+			oarlock.NewModel(map[int]int{}, func(map[int]int, oarlock.Entry, int) (e endpoint, _ error) { return e, nil }).Strict().New()
+		},
+		"embeds time.Time": func() { oarlock.ModelOf(&dated{}) },
 	} {
 		func() {
 			defer func() { require.Contains(t, recover(), want) }()

@@ -213,7 +213,8 @@ func TestReplicaStopsAtACommandThatUsesAFieldItLacks(t *testing.T) {
 		time.Sleep(10 * time.Second) // virtual
 		require.Len(t, cluster.Failures(), 1)
 		require.ErrorContains(t, cluster.Failures()[0], "the command uses the field command.Times")
-		require.Regexp(t, "older program: start the newer one.*for good, add the field .*dropped=Times", cluster.Failures()[0].Error())
+		require.ErrorContains(t, cluster.Failures()[0], "older program: start the newer one")
+		require.NotContains(t, cluster.Failures()[0].Error(), "dropped=")
 		sum, err = current.Propose(t.Context(), cluster, command{Add: 1})
 		require.NoError(t, err)
 		require.Equal(t, 8, sum)

@@ -23,6 +23,7 @@ type modelMachine interface {
 	statemachine.Typed
 	statemachine.Versioned
 	statemachine.Admitter
+	statemachine.Inspector
 }
 
 type journaledMachine struct {

@@ -3,6 +3,7 @@ package oarlock_test
 import (
 	"errors"
 	"fmt"
+	"net"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -70,4 +71,21 @@ func TestSuiteReportsARefusalThatChangesTheModel(t *testing.T) {
 	report, err := smtest.Check(m.New, smtest.Options{Examples: [][]byte{{1}}, SnapshotsUnchecked: true})
 	require.NoError(t, err)
 	require.ErrorContains(t, report.Err(), "but changed the state")
+}
+
+// endpoint inherits encoding methods that omit Port.
+type endpoint struct {
+	net.IP
+	Port int
+}
+
+func TestSuiteReportsAProblemWithoutFailing(t *testing.T) {
+	m := oarlock.NewModel(map[int]int{}, func(s map[int]int, _ oarlock.Entry, n int) (endpoint, error) {
+		s[n]++
+		return endpoint{net.IPv6loopback, n}, nil
+	})
+	report, err := smtest.Check(m.New, smtest.Options{Examples: [][]byte{{1}}, SnapshotsUnchecked: true, SnapshotsVary: true})
+	require.NoError(t, err)
+	require.NoError(t, report.Err())
+	require.Regexp(t, "result: .*endpoint .* omits the field Port", report.Unchecked)
 }

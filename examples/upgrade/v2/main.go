@@ -41,7 +41,7 @@ func applyV2(b *bank, _ oarlock.Entry, c command) (int64, error) {
 	return b.Balance, nil
 }
 
-var model = oarlock.NewModel(&bank{}, applyV1).Named("bank").Version(2, toCents, applyV2)
+var model = oarlock.NewModel(&bank{}, applyV1).Named("bank").Strict().Version(2, toCents, applyV2)
 
 func main() {
 	model.Query = func(b *bank, _ []byte) ([]byte, error) {
