@@ -25,11 +25,11 @@ type statePoint struct {
 	count   uint64
 	program int
 	rules   machineRules
-	legacy  bool
+	level   uint64
 }
 
 func (g *userMachine) pointAt(count uint64) statePoint {
-	return statePoint{count, g.program.number, machineRules{g.rules.version, hashSchema(g.rules.schema.Items)}, g.rules.schema.Legacy}
+	return statePoint{count, g.program.number, machineRules{g.rules.version, hashSchema(g.rules.schema.Items)}, g.rules.schema.Level}
 }
 
 // describeProgram returns a program with the versions, schema and admission check that m declares.

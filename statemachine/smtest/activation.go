@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
@@ -24,7 +25,7 @@ func (m *subject) declaredRules() (empty, own groupRules, err error) {
 	err = catchPanic("Versions or Schema", func() {
 		empty.version, own.version, m.versioned = parts.Versions(m.machine)
 		empty.schema.Legacy, own.schema.Items = true, parts.Schema(m.machine)
-		m.typed = own.schema.Items != nil
+		m.typed, own.schema.Level = own.schema.Items != nil, apply.ProgramOf(m.machine).LevelMax
 	})
 	if err == nil && (empty.version == 0 || empty.version > own.version) {
 		err = withRule(ruleActivation, fmt.Errorf("Versions returned %d and %d, but the lowest version must be at least 1, and not above the highest", empty.version, own.version))
@@ -55,7 +56,8 @@ func (m *subject) joinGroup(first *groupRules) error {
 func (m *subject) tell(rules groupRules) error {
 	m.rules = rules
 	if t, ok := m.machine.(statemachine.Typed); ok && m.typed {
-		schema := statemachine.Schema{Legacy: rules.schema.Legacy, Items: slices.Clone(rules.schema.Items)}
+		schema := rules.schema
+		schema.Items = slices.Clone(schema.Items)
 		if err := m.callUnderRules("SetSchema", func() error { return t.SetSchema(schema) }); err != nil {
 			return err
 		}
@@ -72,7 +74,7 @@ func (m *subject) activate(next groupRules, e statemachine.Entry) error {
 		return nil
 	}
 	if t, ok := m.machine.(statemachine.Typed); ok && m.typed && next.schema.Items != nil && !slices.Equal(next.schema.Items, m.rules.schema.Items) {
-		err := m.tell(groupRules{m.rules.version, statemachine.Schema{Items: m.rules.schema.Items}})
+		err := m.tell(groupRules{m.rules.version, statemachine.Schema{Items: m.rules.schema.Items, Level: next.schema.Level}})
 		if err == nil {
 			err = m.callUnderRules("ChangeSchema", func() error { return t.ChangeSchema(slices.Clone(next.schema.Items)) })
 		}
@@ -120,6 +122,19 @@ func (m *subject) resume(index uint64) (uint64, error) {
 	default:
 		return index, m.tell(active)
 	}
+}
+
+// problems returns the problems that a server would list for the state machine after a state check and a snapshot.
+func (m *subject) problems() (problems []string, err error) {
+	if program := apply.ProgramOf(m.machine); !program.IsLayer() {
+		return nil, nil
+	}
+	if _, err := m.snapshot(); err != nil && !isSnapshotRefused(err) {
+		return nil, err
+	}
+	m.suite.recordCall("Inspect")
+	err = catchPanic("Inspect", func() { problems = m.machine.(statemachine.Inspector).Inspect().Problems })
+	return problems, err
 }
 
 // admits reports whether a leader with this state machine would append the command.

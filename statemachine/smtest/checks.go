@@ -23,7 +23,10 @@ func (s *suite) checkReferenceRun() error {
 	if s.emptyState, err = m.captureState(); err != nil {
 		return err
 	}
-	if s.reference, err = m.play(s.script, nil); err != nil || len(s.damagedSteps) == 0 {
+	if s.reference, err = m.play(s.script, nil); err != nil {
+		return err
+	}
+	if s.problems, err = m.problems(); err != nil || len(s.damagedSteps) == 0 {
 		return err
 	}
 	return s.executeDamagedCommands()

@@ -18,6 +18,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -222,6 +223,7 @@ type suite struct {
 	emptyState        state        // the state of a new state machine
 	reference         recording    // the first run, with which all other runs are compared
 	hashBlindSpot     string       // describes a change that StateHash did not reflect, if one was found
+	problems          []string     // the problems that a server would list after the first run
 	failedAt          failurePoint // the position of the latest failure, if it has one
 	queryStats        queryStats
 	watchdog          *callWatchdog
@@ -240,6 +242,9 @@ func (s *suite) listUnchecked() (list []string) {
 	}
 	if o.Previous != nil && o.Reopen != nil && o.ReopenPrevious == nil {
 		list = append(list, "the new program on the storage of the previous one: provide Options.ReopenPrevious")
+	}
+	if len(s.problems) > 0 {
+		list = append(list, "data that the state machine cannot keep, which a server lists as a problem: "+strings.Join(s.problems, "; "))
 	}
 	if s.hashBlindSpot != "" {
 		list = append(list, s.hashBlindSpot)

@@ -74,7 +74,10 @@ func (u *upgrade) start() (applies bool, err error) {
 		if err := parts.CheckSuccessor(previous.machine, next.machine); err != nil {
 			return false, err
 		}
+		// Keep one level throughout, because a release of the application does not raise it.
+		level := min(previous.rules.schema.Level, last.schema.Level)
 		u.first = previous.rules
+		u.first.schema.Level, u.last.schema.Level = level, level
 	}
 	if u.older, err = u.keep(u.suite.newSubjectOf(u.previous, &u.first)); err != nil {
 		return false, err
