@@ -12,7 +12,7 @@ type (
 	// UpgradeAction selects what Node.Upgrade does.
 	UpgradeAction = client.UpgradeAction
 	// UpgradeStatus describes the active version, and what prevents the next step of an upgrade. Its main fields are
-	// Finalized, Held, Version, CanFinalize and Blockers.
+	// Finalized, Level, Held, Version, CanFinalize and Blockers.
 	UpgradeStatus = client.UpgradeStatus
 	// CheckResult is the result of Node.Verify. Its fields are Index, Replicas and Differences. Its method Agrees reports
 	// whether every member was compared and nothing differs.
@@ -44,16 +44,12 @@ const (
 // node, and is safe to repeat. If it fails in some groups, the error names them. The error matches ErrUnknown if the
 // action has changed other groups.
 //
+// Level is the lowest of any group, and LevelDue is set if every group can reach a higher one.
 // Finalized and Held are true if they are true of every group. The versions are those of the first group that has a
 // blocker or a version left to activate, or else of group 1. With several groups, each blocker's Reason names the first
 // group that it blocks. For one group, use client.Client.Upgrade.
 func (n *Node) Upgrade(ctx context.Context, action UpgradeAction) (UpgradeStatus, error) {
-	a := admin.Of(n.Client())
-	groups, err := a.ListGroups(ctx)
-	if err != nil {
-		return UpgradeStatus{}, err
-	}
-	return admin.SummarizeUpgrades(action, a.UpgradeGroups(ctx, groups, action))
+	return admin.Of(n.Client()).UpgradeCluster(ctx, action)
 }
 
 // Verify compares the states of all members now, in all groups and shards. Neither a difference nor an unreachable member

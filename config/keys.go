@@ -71,7 +71,7 @@ var settings = []setting{
 
 	{name: "checks.interval", kind: Duration, allowsZero: true, doc: "Time between two state checks, which compare the replicas while commands arrive. The servers wait longer if hashing the state would take over 1% of the time. `\"0s\"` turns the automatic checks off; `oarlock verify` still works. Set the same value on all servers.", field: func(c *Config) any { return &c.Checks.Interval }},
 
-	{name: "upgrade.manual_finalize", kind: Flag, doc: "If `true`, a new cluster stays readable by oarlock 0.2.0 until you [finalize](upgrades.md#finalize-the-upgrade) it. Otherwise a new cluster finalizes itself if all its initial members support that. An existing cluster never finalizes itself.", field: func(c *Config) any { return &c.Upgrade.ManualFinalize }},
+	{name: "upgrade.manual_finalize", kind: Flag, doc: "If `true`, a new cluster stays readable by oarlock 0.2.0 until you [finalize](upgrades.md#finalize-the-upgrade) it. Otherwise a new cluster finalizes itself if all its initial members support that, at the highest [level](upgrades.md#raise-the-level) that they have. An existing cluster never finalizes itself.", field: func(c *Config) any { return &c.Upgrade.ManualFinalize }},
 
 	{name: "metrics.listen", kind: Text, doc: "Address for [metrics, health checks and the status page](monitoring.md). Specify either a port, which is then reachable only from this machine, or a full address such as `\"0.0.0.0:7190\"`. If empty, no port is opened. `{id}` is replaced with the member id.", field: func(c *Config) any { return &c.Metrics.Listen }},
 	{name: "metrics.profiles", kind: Flag, doc: "Serves Go profiles at `/debug/pprof/` on the monitoring port.", field: func(c *Config) any { return &c.Metrics.Profiles }},

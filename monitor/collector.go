@@ -225,6 +225,7 @@ func (s metricSink) collectApplication(g *server.GroupStatus, id string) {
 	s.send(queryPanics, float64(g.QueryPanics), id)
 	s.send(activeVersion, float64(g.Upgrade.Version), id)
 	s.sendFlag(finalized, g.Upgrade.Finalized, id)
+	s.send(rulesLevel, float64(g.Upgrade.Level), id)
 	s.sendFlag(finalizeDue, g.Upgrade.CanFinalize, id)
 	s.sendFlag(upgradeHeld, g.Upgrade.Held, id)
 	s.send(stateChecks, float64(g.Checks.Checks), id)

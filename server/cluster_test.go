@@ -329,6 +329,8 @@ func ledgerOf(m statemachine.StateMachine) *ledger {
 	switch m := m.(type) {
 	case *hookedRestore:
 		return &m.ledger
+	case *levelLedger:
+		return &m.ledger
 	case *versionedLedger:
 		return &m.ledger
 	case *durableVersionedLedger:

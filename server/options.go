@@ -119,8 +119,8 @@ type GroupOptions struct {
 	// caches up to 256 results totalling 32 MiB, and expires after 1 h without use.
 	Limits raft.GroupLimits
 	// ManualFinalize keeps a new group readable by oarlock 0.2.0 until Server.Upgrade finalizes it. Otherwise a new group
-	// finalizes by itself if all its initial members support that. The field has no effect if the state machine does not
-	// support version 1, because a group that is not finalized runs only that version.
+	// finalizes by itself if all its initial members support that. It then takes the highest level that they and the
+	// default group have. If the state machine lacks version 1, the group always finalizes, but the field keeps it at level 1.
 	ManualFinalize bool
 
 	// ElectionTimeoutMin is the lower bound of the randomized election timeout. Default: 300 ms.

@@ -150,7 +150,7 @@ func (s *snapshotter) isHeld() bool { return s.r.quarantine.refusal != nil || s.
 func (s *snapshotter) needsQueue() bool {
 	r := s.r
 	return s.wanted || !allPaced(s.nextCalls) || s.logBytes/2 >= r.group.logBytesPerSnapshot() || r.space.Low || r.space.Full ||
-		r.fetcher.job != nil || !r.restoring.IsZero() || r.isUploading() || s.isHeld() ||
+		r.fetcher.job != nil || !r.restoring.IsZero() || r.isUploading() || s.isHeld() || r.upgrades.leader.polling ||
 		r.node.SnapshotDemand(r.now, r.memberTimeout()) != raft.SnapshotDemand{} && s.onDemand()
 }
 

@@ -9,7 +9,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// upgrades is the part of a replica that manages the group's rules: its active version and schema (decision 57).
+// upgrades is the part of a replica that manages the group's rules: its level, version and schema (decision 57).
 //
 // An upgrade entry contains the complete new rules, so a leader must know the current ones to write it. The leader
 // therefore decides only after it has executed the first entry of its term, and has at most one upgrade entry pending.
@@ -21,6 +21,7 @@ type upgrades struct {
 	changed       bool       // reports, members or rules have changed since the leader last compared them
 	announced     wire.Rules // the rules for which EventUpgrade was last emitted
 	lastMigration raft.Index // the latest migration that has caused a snapshot
+	storedCommit  raft.Index // the commit index when the replica started
 	abortErr      error      // why this leader has cancelled the pending membership change, or nil
 	leader        upgradeLeaderState
 
@@ -29,19 +30,33 @@ type upgrades struct {
 
 // upgradeLeaderState is reset when a leader's term ends.
 type upgradeLeaderState struct {
-	term      raft.Term
-	waitUntil time.Duration // missing reports are awaited until this time
-	waiting   bool          // the leader is waiting for members' reports before it decides
-	awaited   raft.Index    // the entry that must be executed before the leader knows the current rules
-	appended  *wire.Rules   // the rules in this leader's latest upgrade entry, or nil
-	due       *wire.Rules   // rules that must be appended before any further command is admitted, or nil
-	dueAction bool          // the rules in due were requested by requests[0]
-	requests  []adminRequest
-	performed bool // the entry for the first request has been appended
+	term       raft.Term
+	waitUntil  time.Duration // missing reports are awaited until this time
+	waiting    bool          // the leader is waiting for members' reports before it decides
+	polling    bool          // the leader is waiting for something on this server, and plans again in every turn
+	pausing    bool          // commands wait while the leader is polling
+	awaited    raft.Index    // the entry that must be executed before the leader knows the current rules
+	appended   *wire.Rules   // the rules in this leader's latest upgrade entry, or nil
+	due        *wire.Rules   // rules that must be appended before any further command is admitted, or nil
+	dueAction  bool          // the rules in due were requested by requests[0]
+	dueState   []byte        // the initial state that belongs to the rules in due
+	requests   []adminRequest
+	performed  bool             // the entry for the first request has been appended
+	snapshot   *upgradeSnapshot // the latest one since this leader's last upgrade entry, or nil
+	trial      trialFailure
+	pauseUntil time.Duration // see mayPause
 }
+
+// isBusy reports whether the leader has scheduled an entry, or waits before it decides.
+func (l *upgradeLeaderState) isBusy() bool { return l.due != nil || l.waiting || l.polling }
+
+// pollsPerHeartbeat is how often a polling leader plans in one heartbeat interval, if no input arrives.
+const pollsPerHeartbeat = 4
 
 func (u *upgrades) load(stored *raft.State) error {
 	u.own = u.ownReport(len(u.r.group.Founders) > 0 && !stored.Birth.Complete && !u.r.group.ManualFinalize)
+	u.storedCommit = u.r.commit
+	u.publishLevel()
 	return nil
 }
 
@@ -71,16 +86,28 @@ func (u *upgrades) awaitsRules() bool {
 	switch {
 	case r.node.Role() != raft.RoleLeader: // r.role is not updated yet in the turn that wins an election
 		return false
+	case l.due != nil || l.pausing:
+		return true
 	case u.isNewGroup():
-		return l.due != nil || l.waiting || !u.isCaughtUpLeader()
+		return l.waiting || !u.isCaughtUpLeader()
 	}
-	return l.due != nil || !u.isCaughtUpLeader() && (r.applier.Admits() || r.applier.Program().Declared())
+	return !u.isCaughtUpLeader() && (r.applier.Admits() || r.applier.Program().Declared())
 }
 
 // isNewGroup reports whether the group may still finalize by itself. A program without version 1 cannot have run in a
 // group that is not finalized, so its empty state shows that the group is new.
 func (u *upgrades) isNewGroup() bool {
 	return !u.r.applier.Rules().Finalized() && (u.own.Initial || u.own.VersionMin > 1 && u.r.applier.Untouched())
+}
+
+// hasAdmitted reports whether proposals that were admitted under the current rules have yet to be appended.
+func (u *upgrades) hasAdmitted() bool {
+	return u.r.admission.hasAdmitted() || len(u.r.proposals.parked) > 0
+}
+
+// isUnused reports whether the state is empty, and no proposal can precede the leader's next upgrade entry.
+func (u *upgrades) isUnused() bool {
+	return u.r.applier.Untouched() && u.r.inflight.end == 0 && !u.hasAdmitted()
 }
 
 // updateRole fails the pending upgrade requests and resets the leader's state, after every change of the role or term.
@@ -93,6 +120,7 @@ func (u *upgrades) updateRole() {
 			r.answer(o.done, nil, r.notLeaderError())
 		}
 	}
+	u.setTrialFailure(trialFailure{})
 	*l, u.abortErr = upgradeLeaderState{}, nil
 	if r.role == raft.RoleLeader {
 		*l = upgradeLeaderState{term: r.term, awaited: r.tail.Next - 1, waitUntil: r.now + r.group.ElectionTimeoutMax}
@@ -104,7 +132,7 @@ func (u *upgrades) updateRole() {
 func (u *upgrades) startRequest(o adminRequest) {
 	r, l := u.r, &u.leader
 	switch {
-	case o.action > wire.UpgradeStartCatalog:
+	case o.action > wire.UpgradeActionMax:
 		r.answer(o.done, nil, fmt.Errorf("%w: unknown upgrade action %d", ErrMalformed, o.action))
 	case r.role != raft.RoleLeader:
 		r.answer(o.done, nil, r.notLeaderError())
@@ -113,42 +141,26 @@ func (u *upgrades) startRequest(o adminRequest) {
 	default:
 		o.deadline = r.now + r.group.ElectionTimeoutMax
 		l.requests = append(l.requests, o)
+		if o.action != UpgradeShow {
+			l.trial.retryAt = 0
+		}
 	}
 }
 
 // plan decides whether an upgrade entry is due, and answers the requests that need none.
 func (u *upgrades) plan(now time.Duration) {
 	u.announceRules()
+	u.publishLevel()
 	l := &u.leader
-	if !u.isCaughtUpLeader() || !u.changed && !l.waiting && l.due == nil && len(l.requests) == 0 {
+	retriesTrial := l.trial.err != nil && now >= l.trial.retryAt
+	if !u.isCaughtUpLeader() || !u.changed && !l.isBusy() && len(l.requests) == 0 && !retriesTrial {
 		return
 	}
-	u.changed, l.waiting, l.due, l.dueAction = false, false, nil, false
-	active := u.r.applier.Rules()
+	u.changed, l.waiting, l.polling, l.pausing = false, false, false, false
+	l.due, l.dueAction, l.dueState = nil, false, nil
 	programs, complete := u.memberPrograms()
-	if u.isNewGroup() {
-		if u.planFirstRules(now, programs, complete); l.due != nil || l.waiting {
-			return
-		}
-	}
-	// Finalize the catalog or a shard automatically, even if a restart or a new member prevented that at bootstrap. No
-	// operator is needed, because releases 0.1.0 and 0.2.0 cannot run such groups.
-	if !active.Finalized() && complete && u.r.shared.catalogOwns(u.r.group.ID) {
-		if rules, ok := firstRules(programs, false); ok {
-			l.due = &rules
-			return
-		}
-	}
-	for len(l.requests) > 0 && !l.performed && l.requests[0].action != UpgradeShow {
-		if u.planAction(now, active, programs, complete); l.due != nil || l.waiting {
-			return
-		}
-	}
-	if active.Finalized() && complete {
-		if next := nextRules(active, programs); !next.Equal(active) {
-			l.due = &next
-			return
-		}
+	if u.planEntry(now, programs, complete); l.isBusy() {
+		return
 	}
 	for len(l.requests) > 0 && (l.performed || l.requests[0].action == UpgradeShow) {
 		if l.waiting = !complete && now < l.waitUntil; l.waiting {
@@ -156,6 +168,38 @@ func (u *upgrades) plan(now time.Duration) {
 		}
 		u.answerRequest(nil)
 	}
+}
+
+// planEntry schedules the most urgent upgrade entry, if any, or notes what the leader waits for.
+func (u *upgrades) planEntry(now time.Duration, programs []memberProgram, complete bool) {
+	l, active := &u.leader, u.r.applier.Rules()
+	if active.Initial == wire.InitialDue {
+		u.planInitialState(now, active)
+		return
+	}
+	if u.isNewGroup() {
+		if u.planFirstRules(now, programs, complete); l.isBusy() {
+			return
+		}
+	}
+	// Finalize the catalog or a shard automatically, even if a restart or a new member prevented that at bootstrap. No
+	// operator is needed, because releases 0.1.0 and 0.2.0 cannot run such groups.
+	if !active.Finalized() && complete && u.r.shared.catalogOwns(u.r.group.ID) {
+		if rules, ok := firstRules(programs, false); ok {
+			u.planFirstLevel(now, rules, programs)
+			return
+		}
+	}
+	for len(l.requests) > 0 && !l.performed && l.requests[0].action != UpgradeShow {
+		if u.planAction(now, active, programs, complete); l.isBusy() {
+			return
+		}
+	}
+	next := active
+	if active.Finalized() && complete {
+		next = nextRules(active, programs)
+	}
+	u.planActivation(now, active, next)
 }
 
 // planFirstRules finalizes a new group if all its initial members support that.
@@ -171,7 +215,7 @@ func (u *upgrades) planFirstRules(now time.Duration, programs []memberProgram, c
 		return
 	}
 	if rules, ok := firstRules(programs, u.r.applier.Untouched() && u.r.inflight.end == 0); ok {
-		l.due = &rules
+		u.planFirstLevel(now, rules, programs)
 	}
 }
 
@@ -180,11 +224,15 @@ func (u *upgrades) planFirstRules(now time.Duration, programs []memberProgram, c
 func (u *upgrades) planAction(now time.Duration, active wire.Rules, programs []memberProgram, complete bool) {
 	l := &u.leader
 	action, deadline, next := l.requests[0].action, l.requests[0].deadline, active
+	level := uint64(1)
+	if action == UpgradeLevel2 {
+		level = 2
+	}
 	switch {
 	case action == wire.UpgradeStartCatalog:
 		u.planMark(active)
 		return
-	case active.Finalized():
+	case active.Level >= level:
 	case action == UpgradeRelease:
 		u.answerRequest(nil)
 		return
@@ -196,18 +244,22 @@ func (u *upgrades) planAction(now time.Duration, active wire.Rules, programs []m
 		l.waiting = true
 		return
 	case now <= deadline && !u.allRespondedSince(deadline-u.r.group.ElectionTimeoutMax):
-		// Wait for a fresh response from every member. Finalizing cannot be undone, and a member that was stopped a moment
+		// Wait for a fresh response from every member. A level never falls, and a member that was stopped a moment
 		// ago still counts as reachable.
 		l.waiting, l.waitUntil = true, max(l.waitUntil, deadline+1)
 		return
-	default:
+	case !active.Finalized():
 		if blockers := upgradeBlockers(active, programs); len(blockers) > 0 {
 			u.answerRequest(fmt.Errorf("%w: group %d cannot be finalized: %s", ErrUpgrade, u.r.group.ID, describeBlockers(blockers)))
 			return
 		}
 		next, _ = firstRules(programs, false) // every member implements version 1, or it would be a blocker
 	}
-	if action != UpgradeFinalize {
+	if next.Level < level {
+		u.planLevel(now, level, next, programs)
+		return
+	}
+	if action != UpgradeFinalize && action != UpgradeLevel2 {
 		next.Held = action != UpgradeRelease
 	}
 	l.due, l.dueAction = &next, true
@@ -224,25 +276,29 @@ func (u *upgrades) answerRequest(err error) {
 // appendDueRules appends the due upgrade entry, once all commands that were admitted under the old rules are in the log.
 func (u *upgrades) appendDueRules(now time.Duration) {
 	l := &u.leader
-	if l.due == nil || u.r.admission.hasAdmitted() || len(u.r.proposals.parked) > 0 {
+	if l.due == nil || u.hasAdmitted() {
 		return
 	}
-	index, err := u.r.proposals.appendEntry(now, raft.KindUpgrade, wire.AppendRules(nil, *l.due))
+	index, err := u.r.proposals.appendEntry(now, raft.KindUpgrade, wire.AppendUpgrade(nil, *l.due, l.dueState))
 	if err != nil {
 		return // the log is full or leadership is being transferred; a later turn retries
 	}
 	l.appended, l.due, l.awaited, l.performed = l.due, nil, index, l.performed || l.dueAction
-	u.changed = true
+	l.snapshot, l.pauseUntil, u.changed = nil, 0, true
 }
 
 // deadline returns when upgrades.plan must run again without any input.
 func (u *upgrades) deadline() time.Duration {
 	switch l := &u.leader; {
 	case !u.isCaughtUpLeader():
+	case l.polling:
+		return u.r.now + max(u.r.group.HeartbeatInterval/pollsPerHeartbeat, 1)
 	case l.waiting:
 		return l.waitUntil
 	case l.due == nil && (len(l.requests) > 0 || u.changed):
 		return u.r.now
+	case l.due == nil && l.trial.err != nil:
+		return l.trial.retryAt
 	}
 	return raft.Never
 }
@@ -251,7 +307,9 @@ func (u *upgrades) deadline() time.Duration {
 // later programs drop the previous version.
 func (u *upgrades) announceRules() {
 	r := u.r
-	if rules := r.applier.Rules(); rules.Finalized() && !isSameRules(rules, u.announced) {
+	rules := r.applier.Rules()
+	rules.Initial = wire.InitialAbsent // Logging the initial state needs no event.
+	if rules.Finalized() && !isSameRules(rules, u.announced) {
 		u.announced = rules
 		r.emitEvent(Event{Kind: EventUpgrade, Version: rules.Version})
 	}
@@ -275,7 +333,7 @@ func (u *upgrades) status() UpgradeStatus {
 	rules, own := u.r.applier.Rules(), &u.own
 	s := UpgradeStatus{
 		Finalized: rules.Finalized(), Held: rules.Held, Version: rules.Version, VersionMin: own.VersionMin, VersionMax: own.VersionMax,
-		SchemaItems: len(rules.Schema), Level: rules.Level, LevelMax: u.r.applier.Program().LevelMax,
+		SchemaItems: len(rules.Schema), Level: rules.Level, LevelMax: own.LevelMax,
 	}
 	if mark := rules.Catalog; mark.Cluster == u.r.shared.identity.Cluster && !mark.IsZero() {
 		s.Catalog, s.CatalogStarting = mark.Active, !mark.Active
@@ -283,9 +341,15 @@ func (u *upgrades) status() UpgradeStatus {
 		s.Catalog = u.r.shared.storedCatalog.Load()
 	}
 	if u.isCaughtUpLeader() {
-		programs, _ := u.memberPrograms()
+		programs, complete := u.memberPrograms()
 		s.Blockers = upgradeBlockers(rules, programs)
 		s.CanFinalize = !rules.Finalized() && len(s.Blockers) == 0
+		if err := u.leader.trial.err; err != nil {
+			s.Blockers = append(s.Blockers, UpgradeBlocker{Server: u.r.shared.identity.Server, Reason: err.Error()})
+		}
+		if complete && rules.Finalized() && commonLevel(programs) > rules.Level {
+			s.LevelDue = commonLevel(programs)
+		}
 	}
 	return s
 }
@@ -294,7 +358,7 @@ func (u *upgrades) addStatus(st *GroupStatus) { st.Upgrade = u.status() }
 
 func (u *upgrades) hasOpenWork() bool {
 	l := &u.leader
-	return u.r.role == raft.RoleLeader && (l.waiting || l.due != nil || len(l.requests) > 0 || u.awaitsReport())
+	return u.r.role == raft.RoleLeader && (l.isBusy() || len(l.requests) > 0 || u.awaitsReport())
 }
 
 // stop fails the pending requests when the replica stops.

@@ -17,6 +17,7 @@ type programReport struct {
 	VersionMin uint64   `msgpack:"version_min"`
 	VersionMax uint64   `msgpack:"version_max"`
 	Schema     []string `msgpack:"schema,omitempty"` // sorted
+	LevelMax   uint64   `msgpack:"level_max"`        // release 0.3.0 sends none, and has level 1
 	// Initial is true if this process run took part in the group's bootstrap and allows the group to finalize automatically.
 	Initial bool `msgpack:"initial,omitempty"`
 }
@@ -49,7 +50,7 @@ type peerProgram struct {
 func (u *upgrades) ownReport(initial bool) programReport {
 	r := u.r
 	p := r.applier.Program()
-	report := programReport{VersionMin: p.VersionMin, VersionMax: p.VersionMax, Schema: p.Schema, Initial: initial}
+	report := programReport{VersionMin: p.VersionMin, VersionMax: p.VersionMax, Schema: p.Schema, LevelMax: p.LevelMax, Initial: initial}
 	size := len(wire.AppendRules(nil, wire.Rules{Schema: p.Schema}))
 	if limit := min(statemachine.SchemaBytesMax, r.shared.options.CommandBytesMax); p.Schema != nil && size > limit {
 		report.Schema = nil
@@ -142,6 +143,7 @@ func (u *upgrades) receiveReport(now time.Duration, m *raft.Message, body []byte
 	if slices.Equal(report.Schema, u.own.Schema) {
 		report.Schema = u.own.Schema // share the slice to save memory; most members run the same program
 	}
+	report.LevelMax = max(report.LevelMax, 1)
 	p.report, u.changed = report, true
 	if report.Initial {
 		p.initial = report
@@ -236,6 +238,8 @@ func (p *peerProgram) unfitReason(rules wire.Rules) string {
 	switch {
 	case p.old && rules.Finalized():
 		return "it runs oarlock 0.2.0 or earlier, but the group is finalized: upgrade it"
+	case p.report != nil && p.report.LevelMax < rules.Level:
+		return lacksLevelReason(rules.Level)
 	case p.report != nil && !p.report.implements(rules.Version):
 		return fmt.Sprintf("its program implements %s, but the active version is %d: start a program that implements version %d",
 			p.report.describeVersions(), rules.Version, rules.Version)

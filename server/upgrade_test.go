@@ -254,7 +254,7 @@ func TestDurableMachineFinishesTheMigrationOfARollbackAfterACrash(t *testing.T) 
 // upgradeOracle predicts the ledger of a cluster in which each step is followed by a pause.
 type upgradeOracle struct {
 	finalized, held bool
-	version         uint64
+	level, version  uint64
 	schema          []string
 	ledger          []string
 }
@@ -340,9 +340,15 @@ func runRandomUpgrades(t *testing.T, seed uint64, durable bool) {
 			version, schema := o.version, o.schema
 			o.version, o.schema, o.ledger = atBackup.version, atBackup.schema, slices.Clone(atBackup.ledger)
 			o.moveTo(version, schema)
+		case choice == 10:
+			c.mustUpgrade(server.UpgradeLevel2)
+			if !o.finalized {
+				o.moveTo(1, o.schemaOf(installed))
+			}
+			o.finalized, o.level = true, 2
 		case !o.finalized:
 			c.mustUpgrade(server.UpgradeFinalize)
-			o.finalized = true
+			o.finalized, o.level = true, 1
 			o.moveTo(1, o.schemaOf(installed))
 		case o.held || choice == 9:
 			o.held = !o.held
@@ -350,7 +356,7 @@ func runRandomUpgrades(t *testing.T, seed uint64, durable bool) {
 		}
 		o.activate(installed)
 		status := c.mustUpgrade(server.UpgradeShow)
-		require.Equal(t, []any{o.finalized, o.held, o.version}, []any{status.Finalized, status.Held, status.Version})
+		require.Equal(t, []any{o.finalized, o.held, o.level, o.version}, []any{status.Finalized, status.Held, status.Level, status.Version})
 	}
 	require.Equal(t, o.ledger, c.agreedCommands())
 }

@@ -118,6 +118,8 @@ const (
 	sawMigration
 	sawSchemaChanged
 	sawFinalizedLater
+	sawLevelRaised
+	sawInitialState
 	sawHoldReleased
 	sawVersionStop
 	sawRejected
@@ -197,6 +199,8 @@ var situationNames = [situationCount]string{
 	sawMigration:         "a state was migrated",
 	sawSchemaChanged:     "a schema was changed",
 	sawFinalizedLater:    "a group with a state was finalized",
+	sawLevelRaised:       "a finalized group rose to a higher level",
+	sawInitialState:      "an initial state was logged",
 	sawHoldReleased:      "a hold was released",
 	sawVersionStop:       "a replica stopped because its program lacked a version",
 	sawRejected:          "a leader rejected a command",

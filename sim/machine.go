@@ -87,10 +87,10 @@ type machine struct {
 	executing bool
 	topics    statemachine.Topics
 
-	program    *program
-	told       machineRules
-	toldLegacy bool
-	admitted   map[uint32]admission // the latest admission result for each command, by command number
+	program   *program
+	told      machineRules
+	toldLevel uint64
+	admitted  map[uint32]admission // the latest admission result for each command, by command number
 }
 
 // machineState is the part of a machine that is saved in snapshots and in the machine's own storage. A rollback replaces

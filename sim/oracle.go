@@ -59,6 +59,7 @@ type groupOracle struct {
 
 	rules           []rulesAt // the committed upgrade entries, in order
 	versionAppended uint64    // the highest version in any upgrade entry, committed or not
+	levelAppended   uint64    // likewise, the highest level
 	actionsSent     [len(actionNames)]bool
 
 	defect *defect // nil until a defect is injected

@@ -68,8 +68,9 @@ func (o *groupOracle) checkNewEntry(r *replica, st *replicaState, e *entryInfo) 
 		return
 	}
 	o.versionAppended = max(o.versionAppended, next.Version)
+	o.levelAppended = max(o.levelAppended, next.Level)
 	was := o.rulesAfter(st.commit)
-	if was.Finalized() && next.Version == was.Version && slices.Equal(next.Schema, was.Schema) {
+	if next.Level == was.Level && next.Version == was.Version && slices.Equal(next.Schema, was.Schema) {
 		return
 	}
 	for _, m := range st.membership.Members() {
@@ -94,11 +95,15 @@ func (o *groupOracle) modelRules(i raft.Index, e *entryInfo) {
 	if e.kind == raft.KindCommand && !was.Finalized() && w.mustHaveFinalized() {
 		w.fail(checkActivates, "group %d is new and nothing has failed, but it commits the command at entry %d before it is finalized", o.group, i)
 	}
+	if was.Initial == wire.InitialDue && (e.kind == raft.KindCommand || e.kind == raft.KindRollback) {
+		w.fail(checkActivation, "group %d commits a %s entry at %d, before its initial state", o.group, e.kind, i)
+	}
 	next, _, err := wire.DecodeUpgrade(e.body)
 	if e.kind != raft.KindUpgrade || err != nil {
 		return
 	}
 	o.rules = append(o.rules, rulesAt{next, i})
+	o.checkLevel(i, was, next)
 	sent := &o.actionsSent
 	activates := next.Version != was.Version || !slices.Equal(next.Schema, was.Schema)
 	switch {
@@ -108,7 +113,8 @@ func (o *groupOracle) modelRules(i raft.Index, e *entryInfo) {
 		w.fail(checkHold, "group %d is held, but goes from %+v to %+v at entry %d", o.group, was, next, i)
 	// Require an operator's request only for version 1. A program without version 1 cannot run in an unfinalized group, so
 	// it finalizes without being asked.
-	case !was.Finalized() && next.Version == 1 && w.plan.upgrade.manualFinalize && !sent[server.UpgradeFinalize] && !sent[server.UpgradeFinalizeHeld]:
+	case !was.Finalized() && next.Version == 1 && w.plan.upgrade.manualFinalize && !sent[server.UpgradeFinalize] && !sent[server.UpgradeFinalizeHeld] &&
+		!sent[server.UpgradeLevel2]:
 		w.fail(checkHold, "group %d is finalized at entry %d, although no operator has asked for that", o.group, i)
 	case !was.Finalized() && len(o.changes) > 0:
 		w.countSituation(sawFinalizedLater)
@@ -116,6 +122,25 @@ func (o *groupOracle) modelRules(i raft.Index, e *entryInfo) {
 		w.countSituation(sawSchemaChanged)
 	case was.Held && !next.Held:
 		w.countSituation(sawHoldReleased)
+	}
+}
+
+// checkLevel checks the level and the initial state in a committed upgrade entry.
+func (o *groupOracle) checkLevel(i raft.Index, was, next wire.Rules) {
+	w := o.world
+	rises := next.Level > max(was.Level, 1)
+	unasked := rises && !o.actionsSent[server.UpgradeLevel2]
+	switch {
+	case next.Level < was.Level, next.Initial == wire.InitialDue && was.Finalized():
+		w.fail(checkActivation, "group %d goes from %+v to %+v at entry %d", o.group, was, next, i)
+	case unasked && (was.Finalized() || w.plan.upgrade.manualFinalize):
+		w.fail(checkHold, "group %d rises to level %d at entry %d, although no operator has asked for that", o.group, next.Level, i)
+	case unasked && next.Level > w.oracle.groups[0].levelAppended:
+		w.fail(checkHold, "group %d starts at level %d, which group 1 does not have", o.group, next.Level)
+	case rises && was.Finalized():
+		w.countSituation(sawLevelRaised)
+	case was.Initial == wire.InitialDue && next.Initial == wire.InitialLogged:
+		w.countSituation(sawInitialState)
 	}
 }
 

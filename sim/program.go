@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -16,6 +17,8 @@ type program struct {
 	lowest, highest uint64 // range of supported versions; zero if it declares none
 	schema          []string
 	admits          bool
+	level           uint64 // the highest level of rules; 0 stands for wire.LevelMax
+	layer           bool   // the machine is a statemachine.Inspector
 	// oldServer stands for oarlock 0.2.0: the server exchanges no notices, and cannot execute an upgrade entry.
 	oldServer bool
 }
@@ -23,6 +26,8 @@ type program struct {
 func (p *program) implements(version uint64) bool {
 	return max(p.lowest, 1) <= version && version <= max(p.highest, 1)
 }
+
+func (p *program) levelMax() uint64 { return cmp.Or(p.level, wire.LevelMax) }
 
 // machineRules is a version and a schema: either those last set on a machine, or those that its state conforms to.
 type machineRules struct {
@@ -88,12 +93,24 @@ func (m *machine) Migrate(to uint64, e statemachine.Entry) error {
 	return nil
 }
 
+// LevelMax implements apply.Binding.
+func (m *machine) LevelMax() uint64 { return m.program.levelMax() }
+
+// Inspects implements apply.Binding.
+func (m *machine) Inspects() bool { return m.program.layer }
+
+// Inspect implements statemachine.Inspector.
+func (m *machine) Inspect() statemachine.Inspection { return statemachine.Inspection{} }
+
 // Schema implements statemachine.Typed.
 func (m *machine) Schema() []string { return m.program.schema }
 
 // SetSchema implements statemachine.Typed.
 func (m *machine) SetSchema(active statemachine.Schema) error {
-	m.told.schema, m.toldLegacy = hashSchema(active.Items), active.Legacy
+	m.told.schema, m.toldLevel = hashSchema(active.Items), active.Level
+	if active.Legacy != (active.Level == 0) || active.Level > m.program.levelMax() {
+		m.failRules("is told level %d (legacy: %t), and its program has level %d", active.Level, active.Legacy, m.program.levelMax())
+	}
 	if m.user != nil {
 		return m.user.setSchema(active)
 	}
@@ -123,8 +140,8 @@ func (m *machine) checkTold(what string) {
 func (m *machine) checkRulesAt(index uint64) {
 	m.checkTold("executes an entry")
 	want := m.oracle.rulesAfter(raft.Index(index))
-	if m.rules != m.program.view(want) || len(m.program.schema) > 0 && m.toldLegacy == want.Finalized() {
-		m.failRules("executes entry %d under the rules %+v (legacy: %t), but the log has %+v", index, m.rules, m.toldLegacy, want)
+	if m.rules != m.program.view(want) || len(m.program.schema) > 0 && m.toldLevel != want.Level || want.Initial == wire.InitialDue {
+		m.failRules("executes entry %d under the rules %+v at level %d, but the log has %+v", index, m.rules, m.toldLevel, want)
 	}
 }
 
@@ -167,5 +184,5 @@ func (p *program) supports(was, next wire.Rules) bool {
 	has := func(item string) bool { return slices.Contains(p.schema, item) }
 	lacksAdded := slices.ContainsFunc(next.Schema, func(item string) bool { return !has(item) && !slices.Contains(was.Schema, item) })
 	hasRemoved := slices.ContainsFunc(was.Schema, func(item string) bool { return has(item) && !slices.Contains(next.Schema, item) })
-	return !p.oldServer && p.implements(next.Version) && !lacksAdded && !hasRemoved
+	return !p.oldServer && p.levelMax() >= next.Level && p.implements(next.Version) && !lacksAdded && !hasRemoved
 }

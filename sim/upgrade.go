@@ -34,6 +34,7 @@ type upgradeStep struct {
 
 var actionNames = [...]string{
 	server.UpgradeFinalize: "finalize", server.UpgradeFinalizeHeld: "finalize and hold", server.UpgradeHold: "hold", server.UpgradeRelease: "release",
+	server.UpgradeLevel2: "raise the level",
 }
 
 // String describes the step in one line.
@@ -74,7 +75,24 @@ func (p *Plan) addUpgrades(r *rand.Rand) {
 		action := pick(r, server.UpgradeFinalize, server.UpgradeFinalize, server.UpgradeFinalizeHeld, server.UpgradeHold, server.UpgradeRelease)
 		u.steps = append(u.steps, upgradeStep{at: randomDuration(r, p.Trouble), action: action, group: r.IntN(p.Groups)})
 	}
+	p.addLevels(r)
 	sortBy(u.steps, func(s *upgradeStep) time.Duration { return s.at })
+}
+
+// addLevels limits the first releases to level 1, may make the later ones layers, and asks for level 2.
+func (p *Plan) addLevels(r *rand.Rand) {
+	u := &p.upgrade
+	firstWithLevel2, layer := 1+r.IntN(u.complete), r.IntN(4) > 0
+	for i := range u.programs {
+		if i < firstWithLevel2 {
+			u.programs[i].level = 1
+		} else {
+			u.programs[i].layer = layer
+		}
+	}
+	for range r.IntN(3) {
+		u.steps = append(u.steps, upgradeStep{at: randomDuration(r, p.Trouble), action: server.UpgradeLevel2, group: r.IntN(p.Groups)})
+	}
 }
 
 // newReleases returns five releases of the application. The first simulates oarlock 0.2.0, and the last no longer
@@ -159,6 +177,9 @@ func (w *world) sendUpgradeAction(g int, action server.UpgradeAction, tries int)
 			return
 		}
 		done := func(at rulesAt) bool {
+			if action == server.UpgradeLevel2 {
+				return at.Level >= 2
+			}
 			return action == server.UpgradeFinalize || at.Held == (action != server.UpgradeRelease)
 		}
 		if !slices.ContainsFunc(o.rules[known:], done) && (known > 0 || action != server.UpgradeRelease) {
@@ -180,18 +201,23 @@ func (r *replica) raceFirstReport(m *raft.Message) {
 	}
 }
 
-var neededVersionPattern = regexp.MustCompile(`start a program that implements version (\d+)`)
+var neededVersionPattern = regexp.MustCompile(`start a program that implements version (\d+)|it needs level (\d+)`)
 
-// handleVersionStop reports whether a replica has stopped for a valid reason: its program lacks a version that the group
-// has activated. If so, it installs a program with that version, as an operator would.
+// handleVersionStop reports whether a replica has stopped for a valid reason: its program lacks a version or a level that
+// the group has activated. If so, it installs a program that has it, as an operator would.
 func (h *host) handleVersionStop(r *replica, why error) bool {
 	w, u := h.world, &h.world.plan.upgrade
 	found := neededVersionPattern.FindStringSubmatch(firstLine(why))
 	if found == nil {
 		return false
 	}
-	needed, err := strconv.ParseUint(found[1], 10, 64)
-	if err != nil || r.machine.program.implements(needed) || needed > r.oracle.activeRules().Version {
+	needed, err := strconv.ParseUint(found[1]+found[2], 10, 64)
+	p, active := r.machine.program, r.oracle.activeRules()
+	lacks := !p.implements(needed) && needed <= active.Version
+	if found[2] != "" {
+		lacks = p.levelMax() < needed && needed <= active.Level
+	}
+	if err != nil || !lacks {
 		return false
 	}
 	w.countSituation(sawVersionStop)
@@ -221,7 +247,8 @@ func (w *world) replaceUnfitPrograms() {
 			if p.lowest > 1 && (!h.up || h.replicas[o.group-1].seen.needsSnapshot || h.replicas[o.group-1].machine.count == 0) {
 				return true
 			}
-			return !p.implements(active.Version) || !p.implements(max(o.versionAppended, 1)) || p.oldServer && o.versionAppended > 0
+			return !p.implements(active.Version) || !p.implements(max(o.versionAppended, 1)) || p.oldServer && o.versionAppended > 0 ||
+				p.levelMax() < o.levelAppended
 		}
 		if len(u.programs) > 0 && h.program.number != u.complete && slices.ContainsFunc(w.oracle.groups, unfit) {
 			h.install(&u.programs[u.complete], 0)
@@ -289,6 +316,7 @@ func (w *world) checkCalmUpgrade() {
 	}
 	w.waitFor(leaderWaitTimeouts*timeout, checkActivates, w.pendingActivation)
 	w.repeatAction(server.UpgradeFinalize, func() bool { return o.activeRules().Finalized() })
+	w.repeatAction(server.UpgradeLevel2, func() bool { return o.activeRules().Level >= u.programs[u.complete].levelMax() })
 	w.repeatAction(server.UpgradeRelease, func() bool { return !o.activeRules().Held })
 	w.waitFor(convergenceTimeout, checkConverges, w.convergenceCondition())
 	w.waitFor(leaderWaitTimeouts*timeout, checkActivates, w.pendingActivation)

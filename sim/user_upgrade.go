@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/statemachine/smtest/parts"
@@ -32,9 +33,9 @@ func (g *userMachine) pointAt(count uint64) statePoint {
 	return statePoint{count, g.program.number, machineRules{g.rules.version, hashSchema(g.rules.schema.Items)}, g.rules.schema.Level}
 }
 
-// describeProgram returns a program with the versions, schema and admission check that m declares.
+// describeProgram returns a program with the level, versions, schema and admission check that m declares.
 func describeProgram(number int, m statemachine.StateMachine) program {
-	p := program{number: number, schema: parts.Schema(m)}
+	p := program{number: number, schema: parts.Schema(m), level: apply.ProgramOf(m).LevelMax}
 	if lowest, highest, declared := parts.Versions(m); declared {
 		p.lowest, p.highest = lowest, highest
 	}

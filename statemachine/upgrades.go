@@ -73,6 +73,8 @@ type Schema struct {
 
 // Inspector is an optional interface for a Typed state machine that is not Durable. With it, the server keeps a new
 // release from changing the results of old entries: it logs the initial state, and takes additional snapshots.
+//
+// Every replica restores the logged state, so a snapshot that Restore could not read must fail when it is written.
 type Inspector interface {
 	// Inspect returns what the state machine has found so far. It must neither change nor walk the state. It never overlaps
 	// with Apply, but may overlap with the writing of a snapshot. The server keeps the slices, so do not modify them later.

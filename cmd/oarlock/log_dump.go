@@ -41,11 +41,13 @@ type entryView struct {
 }
 
 type rulesView struct {
-	Finalized bool     `json:"finalized"`
-	Held      bool     `json:"held"`
-	Version   uint64   `json:"version"`
-	Schema    []string `json:"schema"`
-	Catalog   string   `json:"catalog,omitempty"` // "starting" or "active"
+	Finalized    bool     `json:"finalized"`
+	Held         bool     `json:"held"`
+	Version      uint64   `json:"version"`
+	Schema       []string `json:"schema"`
+	Catalog      string   `json:"catalog,omitempty"` // "starting" or "active"
+	Level        uint64   `json:"level"`
+	InitialState []byte   `json:"initial_state,omitempty"`
 }
 
 type entryMember struct {
@@ -105,8 +107,9 @@ func (e *entryView) decodeBody(kind raft.Kind, index raft.Index, body []byte) er
 		e.Operation, e.Upload, e.Offset = s.Op.String(), s.Upload, s.Offset
 		return err
 	case raft.KindUpgrade:
-		rules, _, err := wire.DecodeUpgrade(body)
+		rules, initialState, err := wire.DecodeUpgrade(body)
 		e.Rules = &rulesView{Finalized: rules.Finalized(), Held: rules.Held, Version: rules.Version, Schema: rules.Schema}
+		e.Rules.Level, e.Rules.InitialState = rules.Level, initialState
 		if rules.Catalog.Active {
 			e.Rules.Catalog = "active"
 		} else if !rules.Catalog.IsZero() {

@@ -37,22 +37,46 @@ func newUpgrade() *cobra.Command {
 func newFinalize() *cobra.Command {
 	var confirm string
 	var hold bool
-	c := new(memberFlags).newAdminCommand("finalize [CONFIG]", "End the upgrade from oarlock 0.2.0 or 0.1.0", groupFilterHelp,
-		func(g *adminCall, _ []string) error {
-			fmt.Fprintln(stderr, "after finalizing, no server can go back to oarlock 0.2.0 or 0.1.0; this cannot be undone")
-			if err := g.confirmCluster(confirm); err != nil {
-				return err
-			}
-			if hold {
-				return g.upgradeGroups(client.UpgradeFinalizeHeld)
-			}
-			return g.upgradeGroups(client.UpgradeFinalize)
-		})
+	var level uint64
+	c := new(memberFlags).newAdminCommand("finalize [CONFIG]", "End the upgrade from an older release of oarlock", groupFilterHelp,
+		func(g *adminCall, _ []string) error { return g.finalize(level, hold, confirm) })
 	c.Long = "Lets the groups use application versions and schemas. Afterwards, no server can go back to oarlock 0.2.0\n" +
-		"or 0.1.0, so the command asks for the cluster's id. Every member must be reachable and upgraded."
+		"or 0.1.0, so the command asks for the cluster's id. Every member must be reachable and upgraded.\n\n" +
+		"With --level 2, the groups also take the rules of oarlock 0.4.0, and no server can go back to 0.3.0."
+	c.Flags().Uint64Var(&level, "level", 1, "level of oarlock's rules to reach: 1 or 2")
 	c.Flags().StringVar(&confirm, "confirm", "", confirmHelp)
 	c.Flags().BoolVar(&hold, "hold", false, "also hold, so that no new version of the application is activated yet")
 	return c
+}
+
+// releasesBelow names the releases that cannot run a level.
+var releasesBelow = map[uint64]string{1: "0.2.0 or 0.1.0", 2: "0.3.0 or earlier"}
+
+func (g *adminCall) finalize(level uint64, hold bool, confirm string) error {
+	releases, known := releasesBelow[level]
+	if !known {
+		return withCode(exitUsage, fmt.Errorf("--level is %d, but this release has the levels 1 and 2", level))
+	}
+	fmt.Fprintf(stderr, "after finalizing, no server can go back to oarlock %s; this cannot be undone\n", releases)
+	if err := g.confirmCluster(confirm); err != nil {
+		return err
+	}
+	switch {
+	case level == 1 && hold:
+		return g.upgradeGroups(client.UpgradeFinalizeHeld)
+	case level == 1:
+		return g.upgradeGroups(client.UpgradeFinalize)
+	case hold:
+		if _, err := admin.Of(g.client).UpgradeCluster(g.ctx, client.UpgradeFinalizeHeld); err != nil {
+			return err
+		}
+		fmt.Fprintln(stderr, "activation is held")
+	}
+	if err := g.upgradeGroups(client.UpgradeLevel2); err != nil {
+		return err
+	}
+	fmt.Fprintf(stderr, "level %d is active\n", level)
+	return nil
 }
 
 const confirmHelp = "the cluster's id (cluster.id in CONFIG); skips the confirmation prompt"
@@ -100,6 +124,9 @@ type upgradeView struct {
 	Held        bool          `json:"held"`
 	Version     uint64        `json:"version"`
 	Blockers    []blockerView `json:"blockers"`
+	Level       uint64        `json:"level"`
+	LevelMax    uint64        `json:"level_max"`
+	LevelDue    uint64        `json:"level_due"`
 }
 
 type blockerView struct {
@@ -113,6 +140,7 @@ func newUpgradeView(group raft.GroupID, s client.UpgradeStatus) *upgradeView {
 		return nil
 	}
 	v := &upgradeView{Group: group, Finalized: s.Finalized, CanFinalize: s.CanFinalize, Held: s.Held, Version: s.Version, Blockers: []blockerView{}}
+	v.Level, v.LevelMax, v.LevelDue = s.Level, s.LevelMax, s.LevelDue
 	for _, b := range s.Blockers {
 		v.Blockers = append(v.Blockers, blockerView(b))
 	}
@@ -153,7 +181,9 @@ func (g *adminCall) upgradeGroups(action client.UpgradeAction) error {
 	groups, err := a.ListGroups(g.ctx) // After an error, continue with no groups, so that --json prints an empty list.
 	views := []*upgradeView{}
 	var shards tally
+	var due uint64
 	for _, r := range a.UpgradeGroups(g.ctx, groups, action) {
+		due = max(due, r.Value.LevelDue)
 		switch err = errors.Join(err, r.Failure()); {
 		case r.Err != nil:
 		case r.Set != "" && !g.flags.json:
@@ -169,17 +199,31 @@ func (g *adminCall) upgradeGroups(action client.UpgradeAction) error {
 		fmt.Fprintln(stdout, v)
 	}
 	shards.printShards()
+	printLevelNote(due)
 	return err
 }
 
 // printUpgradeNotes prints each leader's upgrade status for `oarlock status`. It skips finalized groups that are at
 // version 1 and neither held nor blocked. The notes go to standard error, because scripts read the table.
 func printUpgradeNotes(view statusView) {
+	var due uint64
 	for _, s := range view.Servers {
 		for _, g := range s.Groups {
-			if u := g.Upgrade; u != nil && g.Leader == s.ID && (!u.Finalized || u.Held || u.Version > 1 || len(u.Blockers) > 0) {
+			u := g.Upgrade
+			if u == nil || g.Leader != s.ID {
+				continue
+			}
+			if due = max(due, u.LevelDue); !u.Finalized || u.Held || u.Version > 1 || len(u.Blockers) > 0 {
 				fmt.Fprintln(stderr, u)
 			}
 		}
+	}
+	printLevelNote(due)
+}
+
+// printLevelNote advises raising the level, if one is due that this release knows.
+func printLevelNote(due uint64) {
+	if releases, known := releasesBelow[due]; known {
+		fmt.Fprintf(stderr, "level %d is due: run `oarlock upgrade finalize --level %d` once no server has to go back to oarlock %s\n", due, due, releases)
 	}
 }

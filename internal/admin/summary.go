@@ -30,9 +30,12 @@ func SummarizeUpgrades(action wire.UpgradeAction, results []Result[wire.UpgradeS
 		sum.Version, sum.VersionMin, sum.VersionMax, sum.SchemaItems = s.Version, s.VersionMin, s.VersionMax, s.SchemaItems
 	}
 	sum.Blockers = nil
+	reachable := max(sum.Level, sum.LevelDue) // the level that every group has or can take
 	ready, listed := true, make(map[wire.UpgradeBlocker]bool)
 	for _, r := range results {
 		sum.Finalized, sum.Held = sum.Finalized && r.Value.Finalized, sum.Held && r.Value.Held
+		sum.Level, sum.LevelMax = min(sum.Level, r.Value.Level), min(sum.LevelMax, r.Value.LevelMax)
+		reachable = min(reachable, max(r.Value.Level, r.Value.LevelDue))
 		ready = ready && (r.Value.Finalized || r.Value.CanFinalize)
 		for _, b := range r.Value.Blockers {
 			if !listed[b] {
@@ -42,6 +45,9 @@ func SummarizeUpgrades(action wire.UpgradeAction, results []Result[wire.UpgradeS
 		}
 	}
 	sum.CanFinalize = ready && !sum.Finalized
+	if sum.LevelDue = 0; reachable > sum.Level {
+		sum.LevelDue = reachable
+	}
 	return sum, nil
 }
 

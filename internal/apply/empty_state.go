@@ -129,7 +129,7 @@ func (e *EmptyState) Store() {
 		return
 	}
 	key := e.a.emptyStateKey()
-	value := recordBuffer{bytes: append(key, 1)} //nolint:gocritic // The key has no spare capacity.
+	value := boundedBuffer{bytes: append(key, 1), limit: persistentlog.RecordBytesMax} //nolint:gocritic // The key has no spare capacity.
 	written := e.runMachine(func() error {
 		if _, err := e.state.WriteTo(cancellableWriter{e.a.ctx, &value}); !value.exceeded {
 			return err
@@ -189,16 +189,17 @@ func (a *Applier) TakeEmptyStateFailure() error {
 	return nil
 }
 
-// recordBuffer collects the value of a record.
-type recordBuffer struct {
+// boundedBuffer collects a snapshot of at most limit bytes.
+type boundedBuffer struct {
+	limit    int
 	bytes    []byte
 	exceeded bool
 }
 
 // Write implements io.Writer.
-func (b *recordBuffer) Write(p []byte) (int, error) {
-	if b.exceeded = b.exceeded || len(b.bytes)+len(p) > persistentlog.RecordBytesMax; b.exceeded {
-		return 0, errEmptyStateTooLarge
+func (b *boundedBuffer) Write(p []byte) (int, error) {
+	if b.exceeded = b.exceeded || len(b.bytes)+len(p) > b.limit; b.exceeded {
+		return 0, fmt.Errorf("the snapshot exceeds %d bytes", b.limit)
 	}
 	b.bytes = append(b.bytes, p...)
 	return len(p), nil

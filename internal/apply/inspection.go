@@ -1,14 +1,26 @@
 package apply
 
-import "github.com/oarlock/oarlock/statemachine"
+import (
+	"github.com/oarlock/oarlock/internal/panics"
+	"github.com/oarlock/oarlock/statemachine"
+)
 
-// Inspect refreshes the result of Inspection. It does nothing unless the machine is a layer. The caller handles a panic
-// of the machine.
+// Inspect refreshes the result of Inspection. It does nothing unless the machine is a layer. A panic of the machine
+// becomes a problem, because the state is unchanged.
 func (a *Applier) Inspect() {
-	if a.program.IsLayer() {
-		inspection := a.program.inspector.Inspect()
-		a.inspection.Store(&inspection)
+	if !a.program.IsLayer() {
+		return
 	}
+	inspection, err := a.inspectMachine()
+	if err != nil {
+		inspection = statemachine.Inspection{Problems: []string{err.Error()}, Dropped: a.Inspection().Dropped}
+	}
+	a.inspection.Store(&inspection)
+}
+
+func (a *Applier) inspectMachine() (_ statemachine.Inspection, err error) {
+	defer panics.Recover(func() string { return "inspect the state machine" }, &err)
+	return a.program.inspector.Inspect(), nil
 }
 
 // Inspection returns the machine's latest inspection, which must not be modified. The Applier refreshes it whenever it

@@ -126,6 +126,14 @@ func (p *Program) migrate(from, to wire.Rules, at statemachine.Entry) error {
 	if err := p.checkRules(to); err != nil {
 		return err
 	}
+	// Pass through each level, unless the state is still unused.
+	if step := to; to.Level > from.Level+1 && to.Initial != wire.InitialDue {
+		step.Level--
+		if err := p.migrate(from, step, at); err != nil {
+			return err
+		}
+		from = step
+	}
 	current := from
 	current.Level = to.Level
 	if p.typed != nil && to.Schema != nil && !slices.Equal(from.Schema, to.Schema) {

@@ -92,7 +92,7 @@ func sharesNoMember(local raft.Membership, other client.Status, g client.GroupSt
 	})
 }
 
-// RefuseOtherVersion returns an error if a server's program cannot run the active version of the group that c addresses.
+// RefuseOtherVersion returns an error if a server's program cannot run the level or the version of the group that c addresses.
 // program is that server's own upgrade status, which is zero for releases 0.1.0 and 0.2.0.
 func RefuseOtherVersion(ctx context.Context, c *client.Client, id raft.ServerID, program client.UpgradeStatus) error {
 	group, err := c.Upgrade(ctx, client.UpgradeShow)
@@ -105,6 +105,9 @@ func RefuseOtherVersion(ctx context.Context, c *client.Client, id raft.ServerID,
 	switch {
 	case program.VersionMax == 0 && group.Finalized:
 		return fmt.Errorf("server %d runs oarlock 0.2.0 or earlier, but the group is finalized; nothing was changed: upgrade the server", id)
+	case program.LevelMax < group.Level:
+		return fmt.Errorf("the program of server %d lacks level %d of oarlock's rules, which the group has; nothing was changed: "+
+			"upgrade it to a newer release of oarlock", id, group.Level)
 	case !group.Finalized && group.VersionMin > group.Version:
 		return nil // A new group has yet to choose its first version.
 	case group.Version < lowest || group.Version > highest:

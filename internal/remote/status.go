@@ -180,7 +180,7 @@ func groupStatus(g wire.ClientGroup) (s GroupStatus, err error) {
 		History: g.History, Applications: g.Applications, ApplicationRecorded: g.ApplicationRecorded, GroupDetails: g.GroupDetails,
 	}
 	if g.Upgrade != nil {
-		s.Upgrade = *g.Upgrade
+		s.Upgrade = wire.WithLevels(*g.Upgrade)
 	}
 	if g.LastBackup != 0 {
 		s.LastBackup = time.Unix(0, g.LastBackup).UTC()

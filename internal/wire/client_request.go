@@ -339,7 +339,7 @@ func (r *ClientRequest) parseParams(c *rpcCursor) error {
 		r.Cursor = LogCursor{Index: raft.Index(c.uint()), Term: raft.Term(c.uint()), Chain: c.uint(), Epoch: c.uint()}
 	case MethodUpgrade:
 		action := c.uint()
-		if action > uint64(UpgradeStartCatalog) {
+		if action > uint64(UpgradeActionMax) {
 			return fmt.Errorf("%w: unknown upgrade action %d", ErrMalformed, action)
 		}
 		r.Upgrade = UpgradeAction(action)

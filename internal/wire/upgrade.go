@@ -38,6 +38,17 @@ type UpgradeStatus struct {
 	LevelDue uint64 `json:",omitempty" msgpack:"level_due,omitempty"`
 }
 
+// WithLevels fills in the levels of a status from release 0.3.0, which has level 1 but does not report it.
+func WithLevels(s UpgradeStatus) UpgradeStatus {
+	if s.Finalized {
+		s.Level = max(s.Level, 1)
+	}
+	if s.VersionMax != 0 {
+		s.LevelMax = max(s.LevelMax, 1)
+	}
+	return s
+}
+
 // UpgradeBlocker is a member that prevents the next step of an upgrade.
 type UpgradeBlocker struct {
 	Server raft.ServerID `msgpack:"server"`

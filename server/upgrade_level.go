@@ -1,0 +1,99 @@
+package server
+
+import (
+	"fmt"
+	"sync/atomic"
+	"time"
+
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// levelLimit is the highest level at which a server starts a new group. It follows the default group, so that creating
+// a group never keeps a server from going back to an older release (decision 107).
+type levelLimit struct {
+	level   atomic.Uint64 // 0 if there is no limit
+	mayRise atomic.Bool   // the default group is new, or is replaying its log
+}
+
+// publishLevel updates the server's levelLimit if this is the default group.
+func (u *upgrades) publishLevel() {
+	r := u.r
+	if r.group.ID != raft.DefaultGroup {
+		return
+	}
+	active := r.applier.Rules().Level
+	isNew := active == 0 && !r.group.ManualFinalize && (u.own.Initial || r.applier.Untouched())
+	mayRise := isNew || !r.hasState() || r.applied < u.storedCommit
+	// Load before storing, because this runs in every turn, and other groups read the same memory.
+	if limit, level := &r.shared.levelLimit, max(active, 1); limit.level.Load() != level || limit.mayRise.Load() != mayRise {
+		limit.level.Store(level)
+		limit.mayRise.Store(mayRise)
+	}
+}
+
+// commonLevel returns the highest level that all programs implement.
+func commonLevel(programs []memberProgram) uint64 {
+	level := uint64(wire.LevelMax)
+	for _, p := range programs {
+		level = min(level, p.report.LevelMax)
+	}
+	return level
+}
+
+// levelBlockers returns the members that keep a group from rising to a level.
+func levelBlockers(level uint64, programs []memberProgram) (blockers []UpgradeBlocker) {
+	for _, p := range programs {
+		if p.report == nil {
+			blockers = append(blockers, UpgradeBlocker{Server: p.id, Reason: p.missing})
+		} else if p.report.LevelMax < level {
+			blockers = append(blockers, UpgradeBlocker{Server: p.id, Reason: lacksLevelReason(level)})
+		}
+	}
+	return blockers
+}
+
+func lacksLevelReason(level uint64) string {
+	return fmt.Sprintf("its program lacks level %d of oarlock's rules: upgrade it to a newer release of oarlock", level)
+}
+
+// planFirstLevel chooses the level of a group that finalizes by itself, and schedules its first upgrade entry. It may wait
+// for the level of the default group instead.
+func (u *upgrades) planFirstLevel(now time.Duration, rules wire.Rules, programs []memberProgram) {
+	r, l := u.r, &u.leader
+	if !r.group.ManualFinalize {
+		rules.Level = commonLevel(programs)
+	}
+	mayRise := r.shared.levelLimit.mayRise.Load()
+	if limit := r.shared.levelLimit.level.Load(); r.group.ID != raft.DefaultGroup && limit != 0 && limit < rules.Level {
+		if mayRise && now < l.waitUntil {
+			l.polling, l.pausing = true, true
+			return
+		}
+		rules.Level = limit
+	}
+	if rules.Level > 1 && r.applier.Program().IsLayer() && u.isUnused() {
+		rules.Initial = wire.InitialDue
+	}
+	l.due = &rules
+}
+
+// planLevel handles a request to raise the group to a level. next holds the group's other rules.
+func (u *upgrades) planLevel(now time.Duration, level uint64, next wire.Rules, programs []memberProgram) {
+	r, l := u.r, &u.leader
+	refuse := func(why string) {
+		u.answerRequest(fmt.Errorf("%w: group %d cannot rise to level %d: %s", ErrUpgrade, r.group.ID, level, why))
+	}
+	switch blockers := levelBlockers(level, programs); {
+	case len(blockers) > 0:
+		refuse(describeBlockers(blockers))
+	// Keep shards at or below the level of the default group, because they may move to any of its members.
+	case !r.shared.catalogOwns(r.group.ID) || r.shared.levelLimit.level.Load() >= level:
+		next.Level = level
+		l.due, l.dueAction = &next, true
+	case now <= l.requests[0].deadline:
+		l.polling = true
+	default:
+		refuse(fmt.Sprintf("group 1 has not reached that level on server %d: raise group 1 first", r.shared.identity.Server))
+	}
+}

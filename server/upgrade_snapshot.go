@@ -1,0 +1,197 @@
+package server
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"time"
+
+	"github.com/oarlock/oarlock/internal/apply"
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// upgradeSnapshot is a snapshot that the leader of a layer takes before an upgrade entry, and does not store (decision
+// 108). It provides the initial state for the log, or is a trial that shows that the state can survive a change of the
+// schema.
+type upgradeSnapshot struct {
+	end      raft.Index // inflight.end when the snapshot began
+	complete bool       // all proposals before end had been executed
+	done     bool
+	state    []byte // the initial state
+	err      error
+}
+
+// trialFailure describes the failed trial snapshots since the last successful one. It is zero if there are none.
+type trialFailure struct {
+	err     error
+	pause   time.Duration
+	retryAt time.Duration
+}
+
+// The pause after a failed trial doubles within these limits.
+const (
+	trialPauseMin = time.Second
+	trialPauseMax = time.Minute
+)
+
+// snapshotWaitMax is how long commands wait for an upgradeSnapshot. A state machine that hangs in it is found only by
+// the commands that follow.
+const snapshotWaitMax = 30 * time.Second
+
+// mayPause reports whether commands may still wait for the leader's snapshot. The first call starts the time limit.
+func (l *upgradeLeaderState) mayPause(now time.Duration) bool {
+	l.pauseUntil = cmp.Or(l.pauseUntil, now+snapshotWaitMax)
+	return now < l.pauseUntil
+}
+
+// planInitialState schedules the entry that logs the initial state, or that records its absence.
+func (u *upgrades) planInitialState(now time.Duration, next wire.Rules) {
+	l := &u.leader
+	switch current := u.hasCurrentSnapshot(); {
+	case current && l.snapshot.err == nil:
+		next.Initial = wire.InitialLogged
+		l.due, l.dueState = &next, l.snapshot.state
+	case current || !u.r.applier.Program().IsLayer() || !l.mayPause(now):
+		next.Initial = wire.InitialAbsent
+		l.due = &next
+	default:
+		l.polling, l.pausing = true, true
+		if u.isDrained() && u.r.snapshots.isIdle() {
+			u.captureInitialState()
+		}
+	}
+}
+
+// planActivation schedules the entry that activates the rules next, unless they are active. A layer's schema changes only
+// after a trial snapshot. Commands wait for it, so that it sees the same state as the entry, unless a trial has failed.
+func (u *upgrades) planActivation(now time.Duration, active, next wire.Rules) {
+	l := &u.leader
+	passed := l.snapshot != nil && l.snapshot.done && l.snapshot.err == nil
+	switch {
+	case !u.r.applier.Program().IsLayer() || active.Schema == nil || slices.Equal(active.Schema, next.Schema):
+		l.snapshot, l.pauseUntil = nil, 0
+		u.setTrialFailure(trialFailure{})
+		if !next.Equal(active) {
+			l.due = &next
+		}
+	case passed && (u.hasCurrentSnapshot() || !l.mayPause(now)):
+		l.due = &next
+	case now >= l.trial.retryAt:
+		l.polling, l.pausing = true, l.trial.err == nil && l.mayPause(now)
+		if (!l.pausing || u.isDrained()) && u.r.snapshots.isIdle() {
+			u.startTrial(now)
+		}
+	}
+}
+
+// isDrained reports whether every admitted proposal has been executed.
+func (u *upgrades) isDrained() bool {
+	return !u.hasAdmitted() && u.r.applied+1 >= min(u.r.inflight.end, u.r.tail.Next)
+}
+
+// hasCurrentSnapshot reports whether the leader's snapshot has ended, and covers every admitted proposal.
+func (u *upgrades) hasCurrentSnapshot() bool {
+	s := u.leader.snapshot
+	return s != nil && s.done && s.complete && s.end == u.r.inflight.end && !u.hasAdmitted()
+}
+
+// isIdle reports whether the state machine has a state, and no open snapshot.
+func (s *snapshotter) isIdle() bool { return !s.running && !s.savingState && s.r.hasState() }
+
+// setBorrowed blocks or allows other snapshots, because a state machine never has two open ones.
+func (s *snapshotter) setBorrowed(borrowed bool) { s.savingState = borrowed }
+
+func (u *upgrades) beginSnapshot() *upgradeSnapshot {
+	u.r.snapshots.setBorrowed(true)
+	u.leader.snapshot = &upgradeSnapshot{end: u.r.inflight.end, complete: u.isDrained()}
+	return u.leader.snapshot
+}
+
+func (u *upgrades) endSnapshot(s *upgradeSnapshot, err error) {
+	u.r.snapshots.setBorrowed(false)
+	s.done, s.err = true, err
+}
+
+// pausesForSnapshot reports whether commands wait for this leader's running snapshot. That must not count as a hang,
+// because the next leader would take as long.
+func (u *upgrades) pausesForSnapshot() bool {
+	l := &u.leader
+	return l.pausing && l.snapshot != nil && !l.snapshot.done
+}
+
+func (u *upgrades) captureInitialState() {
+	r, s := u.r, u.beginSnapshot()
+	applier, entryBytesMax := r.applier, r.shared.options.CommandBytesMax
+	r.addJob(&funcJob{
+		what: "capture the initial state", lane: queueApply,
+		run: func() (err error) {
+			s.state, err = applier.CaptureInitialState(entryBytesMax)
+			return err
+		},
+		then: func(_ time.Duration, j *funcJob) {
+			if u.endSnapshot(s, j.failure); j.failure != nil {
+				r.emitEvent(Event{Kind: EventProblem, Err: fmt.Errorf("the log does not hold the initial state, so do not change the "+
+					"program's initial value before every server has a snapshot: %w", j.failure)})
+			}
+		},
+	})
+}
+
+// startTrial captures the state, and writes it to nowhere outside the apply queue.
+func (u *upgrades) startTrial(began time.Duration) {
+	r, s := u.r, u.beginSnapshot()
+	ctx, applier := r.ctx, r.applier
+	var image *apply.Image
+	abandon := func() { (&writeJob{image: image}).Drop(ErrClosed) }
+	finish := func(now time.Duration, j *funcJob) {
+		if u.endSnapshot(s, j.failure); u.leader.snapshot == s {
+			u.finishTrial(now, now-began, j.failure)
+		}
+	}
+	writing := &funcJob{
+		what: "write a trial snapshot", lane: queueSnapshot, smallWrite: true, abandon: abandon, then: finish,
+		run: func() (err error) {
+			defer func() { err = errors.Join(err, image.Close()) }()
+			return image.Write(ctx, io.Discard)
+		},
+	}
+	r.addJob(&funcJob{
+		what: "take a trial snapshot", lane: queueApply, abandon: abandon,
+		run: func() (err error) {
+			image, err = applier.CaptureWithoutUpload()
+			return err
+		},
+		then: func(now time.Duration, j *funcJob) {
+			if j.failure != nil {
+				finish(now, j)
+				return
+			}
+			r.addJob(writing)
+		},
+	})
+}
+
+func (u *upgrades) finishTrial(now, took time.Duration, err error) {
+	var f trialFailure
+	if err != nil {
+		f.err = fmt.Errorf("group %d activates no new schema until its state machine can take a snapshot: %w", u.r.group.ID, err)
+		f.pause = min(max(2*u.leader.trial.pause, trialPauseMin), trialPauseMax)
+		f.retryAt = now + max(f.pause, snapshotIntervalFactor*took)
+		u.leader.pauseUntil = 0
+	}
+	u.setTrialFailure(f)
+}
+
+// setTrialFailure records a failure, and lists it in the server's status. The zero value removes it.
+func (u *upgrades) setTrialFailure(f trialFailure) {
+	if f.err == nil && u.leader.trial.err == nil {
+		return
+	}
+	u.leader.trial = f
+	if u.r.setProblem(fmt.Sprintf("activation in group %d", u.r.group.ID), f.err) && f.pause == trialPauseMin {
+		u.r.emitEvent(Event{Kind: EventProblem, Err: f.err})
+	}
+}
