@@ -471,6 +471,7 @@ struct oar_work_queue {
     uint64_t last_id;
     int shards;       /* the shards for which a DESTROY item may still come. They delay OAR_WORK_CLOSED */
     bool closed;    /* OAR_WORK_CLOSED follows the remaining items */
+    bool inspected; /* a thread has fetched an INSPECT item */
     bool abandoned; /* every item fails at once */
     bool freeing;   /* the server's handle is about to end, so no thread may wait for another one's item */
 };
@@ -483,6 +484,9 @@ uint64_t oar_work_push(struct oar_work_queue *q, const struct oar_work_item *ite
 /* Fails all items that have not been fetched, except SNAPSHOT_RELEASE and DESTROY. Once those are gone too,
  * oar_work_next returns OAR_WORK_CLOSED. */
 void oar_work_close(struct oar_work_queue *q);
+/* Like oar_work_close, but leaves the queue open for a state machine that is inspected, because closing the server takes
+ * a snapshot of it. */
+void oar_work_begin_close(struct oar_work_queue *q);
 /* These functions change the fields `shards` and `freeing`, and wake the threads that depend on them. */
 void oar_work_add_shards(struct oar_work_queue *q, int count);
 void oar_work_begin_free(struct oar_work_queue *q);

@@ -256,18 +256,10 @@ func (s *serverBinding) close() error {
 		return nil
 	}
 	C.oar_server_set_state(s.object, C.OAR_STATE_CLOSED)
-	if s.object.work != nil {
-		C.oar_work_close(s.object.work)
-	}
-	if s.abandoned != nil {
-		return s.abandoned
-	}
 	expired := time.After(s.closeTimeout)
-	var closeErr error
-	if n := s.node.Load(); n != nil {
-		if closeErr = n.Close(); errors.Is(closeErr, server.ErrStuck) || errors.Is(closeErr, client.ErrStuck) {
-			return closeErr
-		}
+	closeErr := s.closeNode()
+	if s.abandoned != nil || errors.Is(closeErr, server.ErrStuck) || errors.Is(closeErr, client.ErrStuck) {
+		return closeErr
 	}
 	s.port.close()
 	s.forwarders.Wait()
@@ -281,6 +273,18 @@ func (s *serverBinding) close() error {
 	}
 	s.closed = true // Everything has stopped. Later calls return nil, so closeErr is reported once.
 	return closeErr
+}
+
+// closeNode closes the node and, in pull mode, the work queue.
+func (s *serverBinding) closeNode() error {
+	if work := s.object.work; work != nil {
+		C.oar_work_begin_close(work)
+		defer C.oar_work_close(work)
+	}
+	if n := s.node.Load(); n != nil && s.abandoned == nil {
+		return n.Close()
+	}
+	return s.abandoned
 }
 
 func (s *serverBinding) closeResultChecks() {

@@ -115,6 +115,13 @@ void oar_work_close(struct oar_work_queue *q) {
     fail_rejected_items(q, false);
 }
 
+void oar_work_begin_close(struct oar_work_queue *q) {
+    pthread_mutex_lock(&q->mutex);
+    bool inspected = q->inspected;
+    pthread_mutex_unlock(&q->mutex);
+    if (!inspected) oar_work_close(q);
+}
+
 void oar_work_add_shards(struct oar_work_queue *q, int count) {
     pthread_mutex_lock(&q->mutex);
     if ((q->shards += count) == 0) wake_workers(q, OAR_WORK_ALL);
@@ -182,6 +189,7 @@ static oar_status wait_for_item(struct oar_work_queue *q, uint32_t kinds, int64_
     *link = self.next;
     if (item != NULL) {
         item->taken = true;
+        q->inspected |= item->work.kind == OAR_WORK_INSPECT;
         item->worker = pthread_self();
         *work = item->work;
     }

@@ -23,6 +23,7 @@ run:
 	InstallFailed  a snapshot could not be fetched
 	Fetched        another member has fetched a snapshot chunk
 	NeedSnapshot   the state machine cannot be restored from the local disk, or that condition has cleared
+	SnapshotFirst  members with an empty log get the snapshot, although the log is complete
 	CacheFrom      reports the first log index that the server has cached in memory
 	Unreachable    messages to another server were lost
 

@@ -26,6 +26,8 @@ type Node struct {
 	snapshot    SnapshotMeta
 	saves       saveTracker
 	cacheFirst  Index // cacheFirst is the first index that the server has cached in memory.
+	// snapshotFirst is true if a member with an empty log gets the snapshot, although the log is complete.
+	snapshotFirst bool
 
 	clock      clock
 	election   electionState

@@ -176,7 +176,7 @@ func (n *Node) replicate(p *progress) {
 			return
 		}
 		prevTerm, ok := n.terms.termAt(p.next - 1)
-		if !ok || p.next < n.terms.first {
+		if !ok || p.next < n.terms.first || p.next == 1 && n.snapshotFirst {
 			n.switchToSnapshot(p)
 			return
 		}

@@ -42,6 +42,20 @@ func (n *Node) dropOldMemberships() {
 	n.memberships = append(n.memberships[:0], n.memberships[k:]...)
 }
 
+// SnapshotFirst sets whether a leader offers its snapshot to a member that needs entry 1, although the log still has that
+// entry. It has no effect while there is no snapshot. When it is turned off, members that wait for the snapshot get the log.
+func (n *Node) SnapshotFirst(on bool) {
+	on = on && !n.snapshot.IsZero()
+	if n.snapshotFirst && !on && n.terms.first == 1 {
+		for _, p := range n.leadership.progress {
+			if p.state == ProgressSnapshot && p.match == 0 {
+				n.startProbing(p, 1)
+			}
+		}
+	}
+	n.snapshotFirst = on
+}
+
 // switchToSnapshot offers a snapshot to a member whose next entry is no longer in the log.
 func (n *Node) switchToSnapshot(p *progress) {
 	if n.snapshot.IsZero() {

@@ -145,6 +145,7 @@ const (
 	adminTransfer adminKind = 3
 	adminStepDown adminKind = 4
 	adminShutdown adminKind = 5 // a transfer to the most suitable voter, requested by Close
+	adminClose    adminKind = 7 // the last snapshot or state hash, requested by Close
 
 	adminCheck   adminKind = 16
 	adminRelease adminKind = 17
@@ -207,6 +208,8 @@ func (r *replica) startAdminRequests(now time.Duration, in *inputs) {
 			r.upgrades.startRequest(o)
 		case adminShutdown:
 			r.transfers.startForShutdown(now, o)
+		case adminClose:
+			r.closing.start(now, o)
 		case adminCheck:
 			r.checkLeader.queueCall(o)
 		case adminRelease:

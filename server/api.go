@@ -346,6 +346,9 @@ func (s *Server) CloseSession(ctx context.Context, group raft.GroupID, session u
 // TakeSnapshot takes a snapshot of this server's state, and returns when the snapshot is durable. If the newest snapshot
 // is up to date, the call does nothing. For a statemachine.DurableSyncer, the snapshot file is removed after at most ten
 // minutes, unless the group has no leader.
+//
+// While the program drops an active field, or executes old entries differently from the previous program, backups and
+// feeds use the snapshot, but a restart does not (docs/state-checks.md).
 func (s *Server) TakeSnapshot(ctx context.Context, group raft.GroupID) error {
 	_, err := s.await(ctx, nil, func(w *blockingCall) {
 		g, err := s.findGroup(group)

@@ -13,8 +13,8 @@ import (
 // The leader starts a state check at the index of its last log entry. No replica can have executed a later one, so each can pause
 // at that index and report its state. The leader collects the reports and sends all of them to every member (decision 58).
 //
-// Checks need their own timers only while the group is quiet. Otherwise every heartbeat causes a turn on the leader and
-// on its followers.
+// Checks need their own timers only while the group is quiet or has one member. Otherwise every heartbeat causes a turn on
+// the leader and on its followers.
 
 // checkLeader coordinates the state checks while this replica is the leader. It is reset when the term ends.
 type checkLeader struct {
@@ -131,6 +131,13 @@ func (l *checkLeader) deadline() time.Duration {
 	if len(l.calls) > 0 {
 		at = l.calls[0].startAt
 	}
+	if r.inspection.isLayer && l.isAlone() { // No heartbeats cause turns.
+		for _, due := range [...]time.Duration{l.dueAt, l.hashAt} {
+			if due > r.now {
+				at = min(at, due)
+			}
+		}
+	}
 	if !r.node.Quiet() {
 		return at
 	}
@@ -161,11 +168,17 @@ func (l *checkLeader) forgetComplete() {
 	})
 }
 
+func (l *checkLeader) isAlone() bool {
+	m := &l.r.membership
+	return len(m.Voters) == 1 && len(m.Learners) == 0 && !m.Changing()
+}
+
 func (l *checkLeader) startDueRound(now time.Duration) {
 	r := l.r
-	last, m := r.tail.Next-1, &r.membership
+	last := r.tail.Next - 1
 	hash := r.checks.hasHasher && (last > l.hashedIndex || l.hashWanted) && now >= l.hashAt
-	alone := len(m.Voters) == 1 && len(m.Learners) == 0 && !m.Changing()
+	// A layer is checked even without other members, because its next start compares the hashes.
+	alone := l.isAlone() && !r.inspection.isLayer
 	switch {
 	case alone || r.group.CheckInterval < 0 || !hash && !l.wanted && last <= l.checkedIndex:
 		l.dueAt = 0

@@ -186,6 +186,7 @@ func (c *stateChecks) join(now time.Duration, request *wire.CheckRequest) {
 	c.own = append(c.own, own)
 	if request.Action == CheckDismiss {
 		c.r.quarantine.changeFindings(func(f *compare.Findings) { f.Dismissed, f.Restore = max(f.Dismissed, request.Index), 0 })
+		c.r.replay.dismiss()
 	}
 	c.dispatch(now)
 }
@@ -237,9 +238,19 @@ func (c *stateChecks) observe(now time.Duration, own *ownCheck) {
 	}
 	own.jobs++
 	c.r.hashes.addObserveJob(hash, purpose, func(now time.Duration, o apply.Observation) {
-		own.jobs--
 		c.recordObservation(own, o)
-		c.sendReportIfReady(now, own)
+		c.r.replay.add(now, o)
+		finish := func(now time.Duration) {
+			own.jobs--
+			c.sendReportIfReady(now, own)
+		}
+		// Store the hash before `verify` returns, so that it protects against the next release. With very many groups, that
+		// would take too long.
+		if requested && c.cycle() == 0 {
+			c.r.replay.flush(now, finish)
+		} else {
+			finish(now)
+		}
 	})
 	if own.request.Action == CheckSave {
 		c.saveForComparison(own)
@@ -275,6 +286,7 @@ func (c *stateChecks) recordObservation(own *ownCheck, o apply.Observation) {
 	}
 	own.membership = o.Membership
 	report.Hashed, report.StateHash, report.Declared = o.Hashed, o.Hash, o.Declared
+	report.AttributeHash = o.AttributeHash
 	if !c.sumsResults {
 		return
 	}
@@ -336,6 +348,9 @@ func (c *stateChecks) conclude(check *wire.CheckRequest) {
 	if len(compare.ComparedWith(report, check.Reports)) > 1 {
 		c.stateIndex = check.Index
 	}
+	if c.r.inspection.isLayer {
+		c.r.inspection.compareAttributes(report, check.Reports)
+	}
 	c.r.quarantine.applyVerdict(compare.VerdictFor(report, check.Reports, own.membership), check.Index)
 }
 
@@ -384,6 +399,8 @@ func (c *stateChecks) restart(now time.Duration, j *restoreJob) {
 	c.marks = []wire.CheckMark{{Index: j.restoredIndex, Sum: c.r.applier.ResultSum()}}
 	c.own = slices.DeleteFunc(c.own, func(own *ownCheck) bool { return own.dispatched && own.jobs == 0 })
 	c.unchecked, c.askAt, c.askDelay, c.lastHashed = true, 0, 0, hashedCheck{}
+	c.r.hashes.noteRestore()
+	c.r.replay.restart(j)
 	if j.atStartup {
 		c.r.hashes.compareRestoredSnapshot(j)
 	} else {
@@ -397,6 +414,13 @@ func (c *stateChecks) setProblem(topic string, problem error) bool {
 		problem = fmt.Errorf("group %d: %w", c.r.group.ID, problem)
 	}
 	return c.r.setProblem(fmt.Sprintf("checks of group %d: %s", c.r.group.ID, topic), problem)
+}
+
+// reportProblem is like setProblem, but also logs a new problem.
+func (c *stateChecks) reportProblem(topic string, problem error) {
+	if c.setProblem(topic, problem) {
+		c.r.emitEvent(Event{Kind: EventProblem, Err: problem})
+	}
 }
 
 // reportFailure sets a problem and logs its cause, or removes the problem if cause is nil. The status omits the

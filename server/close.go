@@ -16,7 +16,8 @@ var ErrStuck = errors.New("server: close: shutdown did not complete in time")
 // Close shuts the server down within Options.CloseTimeout. A leader first transfers leadership to the most suitable
 // other voter, so that clients with sessions see no errors. The time limit for the transfer is twice the maximum
 // election timeout, but at most half of CloseTimeout. If all other voters are still catching up after a restart, the
-// limit is three quarters of CloseTimeout instead.
+// limit is three quarters of CloseTimeout instead. Close then spends up to a second on snapshots of state machines that
+// implement statemachine.Inspector.
 //
 // Proposals in progress then fail with ErrUnknown, and calls that have not started are rejected. Close cancels long
 // jobs, such as writing, fetching, verifying or restoring a snapshot, a backup and a rollback. The state machine gets an
@@ -29,8 +30,8 @@ var ErrStuck = errors.New("server: close: shutdown did not complete in time")
 // return the result of the first call.
 func (s *Server) Close() error { return s.close(true, true) }
 
-// CloseNow is like Close but does not transfer leadership. If this server is the leader, clients must wait for an
-// election, as they would after a crash.
+// CloseNow is like Close but neither transfers leadership nor takes snapshots. If this server is the leader, clients must
+// wait for an election, as they would after a crash.
 func (s *Server) CloseNow() error { return s.close(true, false) }
 
 func (s *Server) close(closeParts, transfer bool) error {
@@ -51,6 +52,7 @@ func (s *Server) close(closeParts, transfer bool) error {
 	} else {
 		if transfer {
 			s.transferBeforeClose(c)
+			s.snapshotBeforeClose(c)
 		}
 		s.closeErr = s.shutDown(c, closeParts)
 	}

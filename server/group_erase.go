@@ -156,7 +156,7 @@ func (s *shared) removeGroupFiles(id raft.GroupID, names ...string) error {
 		}
 	}
 	if records, ok := snapshots.(persistentlog.Records); ok {
-		for _, name := range slices.Concat(apply.StateRecords(), []string{wire.CheckRecordName, snapshotHashesRecord, lastBackupRecord}, names) {
+		for _, name := range slices.Concat(apply.StateRecords(), []string{wire.CheckRecordName, snapshotHashesRecord, checkHashesRecord, lastBackupRecord}, names) {
 			if err := records.DeleteRecord(id, name); err != nil {
 				return err
 			}

@@ -98,7 +98,8 @@ func (e *execution) dispatchCommitted() {
 		if behind = len(e.jobs) > 0 && e.unappliedFull(e.nextApplyBytes()); behind {
 			break
 		}
-		e.startJob(r.checks.applyLimit(limit))
+		e.startJob(r.replay.applyLimit(r.checks.applyLimit(limit)))
+		r.replay.dispatch()
 		r.checks.dispatch(r.now)
 	}
 	r.bounds.applyBlocked.Store(behind)
@@ -194,6 +195,7 @@ func (e *execution) finishJob(now time.Duration, j *applyJob) {
 	default:
 		r.applied = max(r.applied, j.batch.To-1)
 		r.snapshots.noteExecuted(j.batch.ExecutedBytes, j.elapsed-j.sharedTime)
+		r.hashes.noteExecuted(j.elapsed - j.sharedTime)
 		r.batching.applyTime.add(float64(j.elapsed))
 		r.node.Applied(now, r.applied, j.nextTimer, j.hasTimer)
 	}

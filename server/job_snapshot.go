@@ -13,12 +13,20 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
+// snapshotOrigin describes a capture, for the decision whether the log points to its file.
+type snapshotOrigin struct {
+	optional bool     // see snapshotter.suggest
+	dropped  []string // the active fields that the captured state lacks
+	logBytes int64    // snapshotter.logBytes at the capture
+}
+
 // captureJob calls the state machine's Snapshot method. No commands are executed while the job runs.
 type captureJob struct {
 	jobResult
 	stepTimer
 	applier      *apply.Applier
 	syncFirst    bool // sync the state machine first, so that a restart after compaction needs no snapshot file
+	origin       snapshotOrigin
 	image        *apply.Image
 	retryableErr error // why no image was captured; the replica keeps running
 }
@@ -36,6 +44,7 @@ func (j *captureJob) Step() (done bool) {
 		}
 	}
 	j.image, j.retryableErr = j.applier.Capture()
+	j.origin.dropped = j.applier.Inspection().Dropped
 	return done
 }
 
@@ -58,6 +67,7 @@ type writeJob struct {
 	newestIndex  raft.Index        // the newest snapshot that the log points to
 	newestBytes  int64             // the size of the snapshot at newestIndex
 	space        *diskSpace
+	origin       snapshotOrigin
 	retryableErr error
 }
 
@@ -229,6 +239,7 @@ func (s *snapshotter) finishCapture(j *captureJob) {
 		s.answerCalls(j.retryableErr)
 		return
 	}
+	j.origin.logBytes = s.logBytes
 	// Reset the counters for the next snapshot. The captured state includes everything executed so far, and later apply
 	// jobs finish after this job.
 	s.logBytes, s.replayTime, s.duration = 0, 0, j.elapsed
@@ -238,7 +249,7 @@ func (s *snapshotter) finishCapture(j *captureJob) {
 	}
 	r.addJob(&writeJob{
 		ctx: r.ctx, snapshots: r.shared.options.Snapshots, image: j.image, applier: r.applier, newestIndex: s.newestIndex, newestBytes: s.bytes,
-		space: r.shared.space, jobPace: jobPace{paced: s.paced, routine: s.routine},
+		space: r.shared.space, jobPace: jobPace{paced: s.paced, routine: s.routine}, origin: j.origin,
 	})
 }
 
@@ -252,11 +263,30 @@ func (s *snapshotter) finishWrite(j *writeJob) {
 		s.r.fail(j.err)
 	case j.retryableErr != nil:
 		s.fail(j.retryableErr)
-	default:
-		meta := j.meta
-		s.written = &meta
-		s.r.hashes.storeSnapshotHash(meta)
+	default: // Inspect again, because a layer may find a problem only while it writes.
+		s.r.inspection.refresh(func() { s.useWritten(j.meta, j.origin) })
 	}
+}
+
+// useWritten lets the log point to a written snapshot, or detaches the snapshot if a restart from it could lose data.
+func (s *snapshotter) useWritten(meta raft.SnapshotMeta, origin snapshotOrigin) {
+	r := s.r
+	if (!origin.optional || r.inspection.trustsSnapshots()) && r.wayBack.admits(meta.Index, origin.dropped) {
+		s.written = &meta
+		r.hashes.storeSnapshotHash(meta)
+		return
+	}
+	s.logBytes += origin.logBytes
+	if origin.optional {
+		s.suggested = max(s.suggested, meta.Index)
+	} else {
+		s.request()
+	}
+	r.wayBack.detach(meta.Index, func() {
+		s.running, s.failures, s.paced, s.routine = false, 0, false, false
+		s.setProblem(nil)
+		s.answerCalls(nil)
+	})
 }
 
 // makeSpace removes the older of two snapshots if the disk has no space for a third one. The newest snapshot is then

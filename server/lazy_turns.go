@@ -70,7 +70,7 @@ func (r *replica) inputsThatMayWait(at time.Duration) (kinds uint32, settled raf
 
 // isOnlyExecuting reports whether this leader can postpone handling its finished apply jobs, because no call depends on them.
 func (r *replica) isOnlyExecuting() bool {
-	return !r.Holds() && !r.wantsCommits() && !r.snapshots.wanted && r.upgrades.isCaughtUpLeader() &&
+	return !r.Holds() && !r.wantsCommits() && !r.snapshots.isWanted() && r.upgrades.isCaughtUpLeader() &&
 		len(r.reads.confirmed)+len(r.admission.waiting)+len(r.admission.checking)+len(r.upgrades.leader.requests) == 0
 }
 

@@ -141,7 +141,7 @@ func (s *snapshotter) requestNewer() {
 	if s.onDemand() && s.hasFile() {
 		s.demand.stale = s.demand.stale || !s.running
 	} else {
-		s.wanted = true
+		s.require()
 	}
 }
 

@@ -54,7 +54,11 @@ func (r *replica) listParts() []part {
 		&r.space,         // reacts to a full disk
 		&r.lastBackup,    // shares the time of the last backup with other members
 		&r.oversized,     // entries above the size limit
+		&r.inspection,    // the problems and the additional snapshots of a typed layer
+		&r.replay,        // compares replayed entries with the checks of earlier process runs
+		&r.wayBack,       // keeps the data that the previous program needs; follows the two parts that it reads
 		&r.snapshots,     // follows execution, so that a snapshot includes this turn's entries
+		&r.closing,       // follows snapshots, to see whether the snapshot for Close has started
 		&r.retention,     // compacts the log
 		&r.identity,      // refuses peers with a different history or application
 		&r.feed,          // the readers of the feed
@@ -87,7 +91,11 @@ type namedParts struct {
 	space         spaceWatch
 	lastBackup    lastBackup
 	oversized     oversizedEntries
+	inspection    inspection
+	replay        replayChecks
+	wayBack       wayBack
 	snapshots     snapshotter
+	closing       closeSnapshot
 	retention     logRetention
 	identity      identityCheck
 	feed          feedReaders

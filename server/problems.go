@@ -49,6 +49,18 @@ func (t *problemSet) setForGroup(group raft.GroupID, name string, problem error)
 	return true
 }
 
+// hasMessage reports whether any recorded problem has the given message.
+func (t *problemSet) hasMessage(message string) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, p := range t.byName {
+		if p.err.Error() == message {
+			return true
+		}
+	}
+	return false
+}
+
 // clearGroup removes the problems of a group that was closed.
 func (t *problemSet) clearGroup(id raft.GroupID) {
 	t.mu.Lock()
@@ -59,18 +71,20 @@ func (t *problemSet) clearGroup(id raft.GroupID) {
 // problemsListedMax limits the problems listed in a status, in case thousands of groups have one each.
 const problemsListedMax = 200
 
-// messages returns the recorded problems, sorted by name, followed by the detected ones.
+// messages returns the recorded problems, sorted by name, followed by the detected ones. Equal messages appear once.
 func (t *problemSet) messages() (all []string) {
 	if t.detect != nil {
 		defer func() { all = append(all, t.detect()...) }()
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for _, name := range slices.Sorted(maps.Keys(t.byName)) {
+	for i, name := range slices.Sorted(maps.Keys(t.byName)) {
 		if len(all) == problemsListedMax {
-			return append(all, fmt.Sprintf("%d more problems are not listed", len(t.byName)-len(all)))
+			return append(all, fmt.Sprintf("%d more problems are not listed", len(t.byName)-i))
 		}
-		all = append(all, t.byName[name].err.Error())
+		if message := t.byName[name].err.Error(); !slices.Contains(all, message) {
+			all = append(all, message)
+		}
 	}
 	return all
 }

@@ -224,7 +224,7 @@ func (q *quarantine) distrustSnapshotsBefore(index raft.Index) {
 	q.trustedFrom.Store(uint64(index))
 	q.purging = true
 	if q.r.snapshots.newestIndex < index {
-		q.r.snapshots.request()
+		q.r.snapshots.require()
 	}
 }
 
@@ -319,7 +319,5 @@ func (q *quarantine) reportWithheldSnapshot(now time.Duration) {
 		problem = fmt.Errorf("the snapshot of this quarantined leader is needed by %s: start another voter that has the log, "+
 			"or run `oarlock state release %d` to continue with this server's state", compare.ServersText(waiting), r.checks.self.Server)
 	}
-	if r.checks.setProblem("snapshot", problem) {
-		r.emitEvent(Event{Kind: EventProblem, Err: problem})
-	}
+	r.checks.reportProblem("snapshot", problem)
 }

@@ -138,9 +138,10 @@ func (l *logRetention) reclaim(now time.Duration) {
 	case through <= l.fallback:
 		l.fallback = 0 // if the fallback snapshot is damaged or gone, the next call takes a new one
 		l.startCompaction(now, r.snapshots.newestIndex, jobPace{})
+	case r.wayBack.isFrozen() && l.lastUnreadable() <= r.snapshots.newestIndex: // the previous program needs the log
 	case r.applied > r.snapshots.newestIndex:
 		if r.snapshots.failures == 0 { // a failed snapshot is retried on its own timer
-			r.snapshots.request()
+			r.snapshots.require()
 		}
 	case !r.isOnlyVoter() && l.damaged != r.snapshots.newestIndex && r.CheckServable(r.snapshots.newestIndex) == nil:
 		l.compactToNewest(now, through)

@@ -32,6 +32,7 @@ type shared struct {
 	storedCatalog atomic.Bool   // the log contained group wire.CatalogGroup when the server started
 	commands      atomic.Uint64 // the number of commands executed by all groups
 	hashWeight    atomic.Int64  // divides the time for state hashes among the groups; see stateHashes.charge
+	hashRecordAt  atomic.Int64  // see reserveHashRecord
 	// prepareReplay is passed on as apply.Stored.PrepareReplay. Only Open sets it, so that state machines in simulators get
 	// no unexpected Snapshot call.
 	prepareReplay bool
@@ -101,7 +102,7 @@ type replica struct {
 	anchors   anchorState
 
 	parts     []part   // see listParts
-	partSpace [30]part // the backing array of parts; inline for cache locality
+	partSpace [34]part // the backing array of parts; inline for cache locality
 	namedParts
 
 	redirects        int                            // the number of calls to nextRedirectTarget

@@ -67,6 +67,7 @@ func (r *replica) feedNode(now time.Duration, in *inputs) {
 	r.reads.handle(now, in.queries)
 	r.startAdminRequests(now, in)
 	r.snapshots.queueCalls(in)
+	r.node.SnapshotFirst(r.inspection.sendsSnapshotFirst())
 	r.node.CacheFrom(r.oversized.cacheStart())
 }
 
@@ -109,6 +110,7 @@ func (r *replica) stepMessage(now time.Duration, m *raft.Message) {
 		return
 	}
 	r.quarantine.noteMessage(now, m)
+	r.inspection.noteMessage(m)
 	if r.replacement.noteMessage(now, m) {
 		return
 	}

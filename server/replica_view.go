@@ -130,6 +130,13 @@ func (v *replicaView) holdLog() *logHold {
 	return v.core.retention.holdLog()
 }
 
+// replayBytes returns the size of the entries that a restart would execute again.
+func (v *replicaView) replayBytes() int64 {
+	v.turnMu.Lock()
+	defer v.turnMu.Unlock()
+	return v.core.snapshots.logBytes
+}
+
 func (v *replicaView) needsSnapshotQueue() bool {
 	v.turnMu.Lock()
 	defer v.turnMu.Unlock()

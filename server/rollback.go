@@ -48,7 +48,8 @@ func (b *rollbacks) admitStep(in *inputs) bool {
 			b.runningTrials++
 		}
 		space := r.shared.space
-		request.Snapshot, request.Limit = r.snapshots.newestIndex, func(w io.Writer) io.Writer { return spaceLimitedWriter{w, space} }
+		request.Snapshot = max(r.snapshots.newestIndex, r.wayBack.detached)
+		request.Limit = func(w io.Writer) io.Writer { return spaceLimitedWriter{w, space} }
 		if r.snapshots.pointer.IsSyncPoint() {
 			request.Snapshot = 0 // use no snapshot file: any file at the sync point's index is about to be removed
 		}

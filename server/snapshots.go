@@ -25,6 +25,8 @@ type snapshotter struct {
 	startedAt            time.Duration     // when the last snapshot was started
 	duration             time.Duration     // how long capturing and writing the last snapshot took
 	wanted               bool
+	required             bool       // the wanted or running snapshot must move even a frozen pointer; see wayBack
+	suggested            raft.Index // an entry that an optional snapshot should cover
 	running              bool
 	paced                bool // the running snapshot was requested only by backups that are throttled
 	routine              bool // nobody has asked for the running snapshot, so it yields to commands
@@ -72,8 +74,32 @@ func (s *snapshotter) refuseNextCalls(why error) {
 	s.nextCalls = nil
 }
 
-// request makes a snapshot or sync point due at once.
+// request makes a snapshot or sync point due at once, or as soon as the pointer is not frozen.
 func (s *snapshotter) request() { s.wanted = true }
+
+// require is like request, for a snapshot without which this server or another cannot continue. It moves a frozen pointer.
+func (s *snapshotter) require() { s.wanted, s.required = true, true }
+
+// suggest requests an optional snapshot, so that a restart need not execute the entries up to index. It is left out while
+// a snapshot may lose data.
+func (s *snapshotter) suggest(index raft.Index) { s.suggested = index }
+
+// isPostponed reports whether only a caller can start a snapshot, because the pointer is frozen.
+func (s *snapshotter) isPostponed() bool { return !s.required && s.r.wayBack.isFrozen() }
+
+func (s *snapshotter) isWanted() bool { return s.wanted && !s.isPostponed() }
+
+// isSuggested reports whether an optional snapshot is due.
+func (s *snapshotter) isSuggested() bool {
+	r := s.r
+	return s.newestIndex < s.suggested && s.suggested <= r.applied && s.maySchedule() && r.inspection.trustsSnapshots()
+}
+
+// maySchedule reports whether the replica may take a snapshot that no caller has asked for.
+func (s *snapshotter) maySchedule() bool {
+	r := s.r
+	return r.applied > s.newestIndex && !r.isUploading() && !r.identity.mayBeWrongProgram() && !s.isPostponed()
+}
 
 // noteExecuted adds executed entries to the size and the time that a restart would replay.
 func (s *snapshotter) noteExecuted(bytes int64, took time.Duration) {
@@ -96,8 +122,13 @@ func (s *snapshotter) requestForFollower(now time.Duration) {
 	// Ignore the interval after a membership change: a server that was erased and is added back cannot use a snapshot from
 	// before its removal.
 	if members := s.r.committed.Load(); s.r.role == raft.RoleLeader && (due || members != nil && members.Index > s.lastForFollowerIndex) {
+		// Move a frozen pointer only if the follower keeps asking, because the existing snapshot or the log may serve it.
+		if s.r.wayBack.isFrozen() && (s.lastForFollowerAt == 0 || now-s.lastForFollowerAt >= 2*followerSnapshotInterval) {
+			s.request()
+		} else {
+			s.requestNewer()
+		}
 		s.lastForFollowerAt, s.lastForFollowerIndex = now, s.r.commit
-		s.requestNewer()
 	}
 }
 
@@ -117,7 +148,9 @@ func (s *snapshotter) turn(now time.Duration) {
 		s.startOnDemand(now)
 		return
 	}
-	if now < s.nextSnapshotTime() && len(s.nextCalls) == 0 {
+	optional := now < s.nextSnapshotTime() && len(s.nextCalls) == 0
+	urgent := s.isWanted() || s.isSuggested()
+	if optional && !s.isSuggested() {
 		return
 	}
 	if !s.wanted && r.applied <= s.newestIndex && r.nextToApply == r.applied+1 {
@@ -126,16 +159,19 @@ func (s *snapshotter) turn(now time.Duration) {
 		s.answerCalls(nil) // the newest snapshot is up to date
 		return
 	}
-	if s.routine = !s.wanted && len(s.nextCalls) == 0; s.routine && s.postpone(now) {
+	if s.routine = !urgent && len(s.nextCalls) == 0; s.routine && s.postpone(now) {
 		return
 	}
-	s.paced = !s.wanted && now < s.nextSnapshotTime() && allPaced(s.nextCalls)
+	s.paced = !urgent && now < s.nextSnapshotTime() && allPaced(s.nextCalls)
 	s.currentCalls, s.nextCalls = s.nextCalls, nil
 	s.running, s.wanted, s.startedAt = true, false, now
 	s.demand.running = false
+	if s.isSuggested() {
+		s.suggested = 0
+	}
 	r.retention.measureLog()
 	r.hashes.hashCapturedState(now)
-	r.addJob(&captureJob{applier: r.applier})
+	r.addJob(&captureJob{applier: r.applier, origin: snapshotOrigin{optional: optional}})
 }
 
 // canStart reports whether a snapshot could start now.
@@ -149,7 +185,7 @@ func (s *snapshotter) isHeld() bool { return s.r.quarantine.refusal != nil || s.
 // backup depends on it. The log's growth counts as such a reason once it would have forced two regular snapshots.
 func (s *snapshotter) needsQueue() bool {
 	r := s.r
-	return s.wanted || !allPaced(s.nextCalls) || s.logBytes/2 >= r.group.logBytesPerSnapshot() || r.space.Low || r.space.Full ||
+	return s.isWanted() || !allPaced(s.nextCalls) || s.logBytes/2 >= r.group.logBytesPerSnapshot() || r.space.Low || r.space.Full ||
 		r.fetcher.job != nil || !r.restoring.IsZero() || r.isUploading() || s.isHeld() || r.upgrades.leader.polling ||
 		r.node.SnapshotDemand(r.now, r.memberTimeout()) != raft.SnapshotDemand{} && s.onDemand()
 }
@@ -170,7 +206,7 @@ func (s *snapshotter) nextSnapshotTime() time.Duration {
 	r := s.r
 	rested := max(s.startedAt+snapshotIntervalFactor*s.duration, s.stagger.until)
 	switch {
-	case r.applied <= s.newestIndex, r.isUploading(), r.identity.mayBeWrongProgram():
+	case !s.maySchedule():
 		return raft.Never
 	case s.wanted, s.logBytes >= r.group.logBytesPerSnapshot():
 		return 0 // start at once, because the log must not grow without limit
@@ -304,6 +340,7 @@ func (s *snapshotter) finishSnapshot(now time.Duration, meta raft.SnapshotMeta) 
 	r.emitEvent(Event{Kind: EventSnapshot, Index: meta.Index})
 	pace := jobPace{paced: s.paced, routine: s.routine}
 	s.running, s.failures, s.paced, s.routine = false, 0, false, false
+	s.required = s.required && s.wanted
 	s.answerCalls(nil)
 	if !r.restored {
 		// The initial restore may still need an older snapshot, so compaction waits for the next snapshot.
@@ -312,7 +349,9 @@ func (s *snapshotter) finishSnapshot(now time.Duration, meta raft.SnapshotMeta) 
 	if r.quarantine.refusal != nil {
 		return // a quarantined replica keeps its whole log
 	}
-	r.retention.startCompaction(now, meta.Index, pace)
+	if !r.closing.begun {
+		r.retention.startCompaction(now, meta.Index, pace)
+	}
 }
 
 // SubmitSnapshot is the asynchronous form of TakeSnapshot. If the snapshot itself fails, the error matches ErrSnapshot.

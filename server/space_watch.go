@@ -32,7 +32,7 @@ func (w *spaceWatch) update(now time.Duration, update *persistentlog.SpaceState)
 	}
 	if now >= w.deadline() {
 		w.snapshotDue, w.snapshotTriedAt = false, now
-		w.r.snapshots.request()
+		w.r.snapshots.require()
 	}
 }
 

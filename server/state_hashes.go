@@ -33,6 +33,9 @@ type stateHashes struct {
 	cost    time.Duration // the duration of the latest hash
 	weight  int64         // this replica's part of shared.hashWeight
 
+	lastTook      time.Duration // like cost, but without a cap; zero if the state has not been hashed since its restore
+	executedSince time.Duration // the time spent on entries since that hash
+
 	totalNanos  int64               // the duration of all hashes
 	ofSnapshots []wire.SnapshotHash // the hashes of the latest snapshots
 	captured    apply.Observation   // the hash for the running snapshot
@@ -54,6 +57,7 @@ func (h *stateHashes) allows(now time.Duration, purpose hashPurpose) bool {
 // small groups would leave a large one almost nothing. With shares by cost, one large group would starve the small ones.
 func (h *stateHashes) charge(now time.Duration, purpose hashPurpose, took time.Duration) {
 	h.totalNanos += int64(took)
+	h.lastTook, h.executedSince = max(took, 1), 0
 	if h.cost > 0 {
 		took = min(took, 4*h.cost+10*time.Millisecond) // cap outliers, so that a process pause cannot suspend the checks for an hour
 	}
@@ -62,6 +66,10 @@ func (h *stateHashes) charge(now time.Duration, purpose hashPurpose, took time.D
 	h.cost, h.weight = max(took, 1), weight
 	h.readyAt[purpose] = now + time.Duration(hashPauseFactors[purpose]*float64(weight)*float64(all))
 }
+
+func (h *stateHashes) noteExecuted(took time.Duration) { h.executedSince += took }
+
+func (h *stateHashes) noteRestore() { h.lastTook = 0 }
 
 func (h *stateHashes) addStatus(st *GroupStatus) { st.Checks.HashNanos = h.totalNanos }
 

@@ -96,3 +96,29 @@ func TestMemberAddAndRecoverRefuseAnotherHistory(t *testing.T) {
 	require.NoFileExists(t, file)
 	oarlock(t, "recover", other.dataDir(2), "--to", file, "--confirm", c.conf.Cluster.String()).succeeds(t)
 }
+
+// editedMachine is a key-value store whose builds all reach different states, in the same version.
+type editedMachine struct {
+	futureMachine
+	build uint64
+}
+
+func (m editedMachine) Build() uint64     { return m.build }
+func (m editedMachine) StateHash() uint64 { return m.build }
+
+func TestMemberWaitFailsWhileAProgramExecutesOldEntriesDifferently(t *testing.T) {
+	t.Parallel()
+	c := newTestCluster(t, 1)
+	oarlock(t, "init", c.path).succeeds(t)
+	for _, build := range []uint64{1, 2, 1} {
+		s, err := c.conf.OpenServer(1, editedMachine{futureMachine{kv.New()}, build}, nil)
+		require.NoError(t, err)
+		if wait := oarlock(t, "member", "wait", c.path); build == 2 {
+			wait.fails(t, exitFailed, "do not restart another server", "executes entries 1 to", "start the previous program")
+		} else {
+			wait.succeeds(t)
+			oarlock(t, "verify", c.path).succeeds(t)
+		}
+		require.NoError(t, s.Close())
+	}
+}

@@ -35,7 +35,8 @@ func newMemberWait() *cobra.Command {
 		"With shards, every replica of every shard must be ready, on whichever server, so that each shard can spare\n" +
 		"the next server. The command therefore also waits for shards that are moving.\n\n" +
 		"Exit status 1: a server was not ready within --timeout, or there is no leader. If so, do not restart\n" +
-		"another server. The error shows which server is not ready; see that server's log for the reason.\n\n" +
+		"another server. The error shows which server is not ready; see that server's log for the reason.\n" +
+		"The command fails at once if a new program executes old entries differently from the previous one.\n\n" +
 		"When you restart a server, stop its old process before you run this command. Otherwise the command\n" +
 		"reports the old process as ready."
 	return c

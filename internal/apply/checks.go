@@ -47,6 +47,8 @@ type Observation struct {
 	Hash     uint64
 	Declared bool  // a schema or a declared version defines Hash, so other builds must compute the same value
 	HashErr  error // StateHash has panicked
+
+	AttributeHash uint64 // see statemachine.Inspection; zero below level 2
 }
 
 // Observe describes the current state, with its hash if hash is true and the machine is a statemachine.Hasher. A panic in
@@ -67,6 +69,9 @@ func (a *Applier) Observe(hash bool) (o Observation) {
 		o.Declared = a.declaresHash()
 		o.Hash = hasher.StateHash()
 		a.Inspect()
+		if a.Rules().Level >= 2 {
+			o.AttributeHash = a.Inspection().AttributeHash
+		}
 		o.Hashed = true
 	}
 	return o

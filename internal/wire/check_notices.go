@@ -76,6 +76,9 @@ type CheckReport struct {
 	HashDeferred  bool  `msgpack:"hash_deferred,omitempty"` // the requested hash was skipped, because the time budget for hashing is used up
 	HashWaitNanos int64 `msgpack:"hash_wait,omitempty"`     // how long until the time budget allows the next state hash
 
+	// AttributeHash is that of statemachine.Inspection. It never decides a verdict.
+	AttributeHash uint64 `msgpack:"attribute_hash,omitempty"`
+
 	// Marks are running sums of the hashes of command results, sorted by index. The replica has executed all entries
 	// between the first and the last mark.
 	Marks []CheckMark `msgpack:"marks,omitempty"`
@@ -138,4 +141,28 @@ type SnapshotHash struct {
 	Checksum uint32     `msgpack:"checksum"`
 	Build    uint64     `msgpack:"build"`
 	Hash     uint64     `msgpack:"hash"`
+}
+
+// ReplayRecord is the local record with which a replica checks the entries that it executes again after a restart.
+type ReplayRecord struct {
+	Store      raft.StoreID     `msgpack:"store"`      // the store that wrote the record; any other store ignores it
+	Hashes     []CheckHash      `msgpack:"hashes"`     // sorted by index
+	Difference ReplayDifference `msgpack:"difference"` // zero if there is none
+}
+
+// CheckHash describes a replica's state at one check. CheckReport explains the fields.
+type CheckHash struct {
+	Index      raft.Index `msgpack:"index"`
+	Build      uint64     `msgpack:"build"`
+	Declared   bool       `msgpack:"declared"`
+	State      uint64     `msgpack:"state"`
+	Attributes uint64     `msgpack:"attributes"`
+}
+
+// ReplayDifference means that Build has executed one of the entries First to Last differently from PreviousBuild.
+type ReplayDifference struct {
+	First         raft.Index `msgpack:"first"`
+	Last          raft.Index `msgpack:"last"`
+	Build         uint64     `msgpack:"build"`
+	PreviousBuild uint64     `msgpack:"previous_build"`
 }

@@ -75,6 +75,11 @@ type CheckStatus struct {
 	Quarantined bool `msgpack:"quarantined"`
 	Released    bool `msgpack:"released"`  // an operator ended the quarantine, and the replica has not passed a check since
 	Replacing   bool `msgpack:"replacing"` // the state is being replaced with the leader's
+
+	// ReplayPending is true until the replica has compared the entries that it executes again with its earlier checks.
+	ReplayPending bool `json:",omitempty" msgpack:"replay_pending,omitempty"`
+	// ReplayDiffers describes the entries that the running program executes differently from the previous one, if any.
+	ReplayDiffers string `json:",omitempty" msgpack:"replay_differs,omitempty"`
 }
 
 // CheckOutcome is the outcome of a state check for one replica.

@@ -1041,7 +1041,8 @@ OAR_API oar_status oar_queue_free(oar_queue *queue);
 #define OAR_PULL_SYNC 128u             /* since ABI 1.4: enables SYNC work; see oar_state_machine.sync */
 #define OAR_PULL_PARTIAL 256u          /* since ABI 1.4: APPLY items have OAR_APPLY_PARTIAL. Cannot be combined with
                                         * OAR_PULL_DURABLE */
-#define OAR_PULL_INSPECT 512u          /* since ABI 1.5: enables INSPECT work */
+#define OAR_PULL_INSPECT 512u          /* since ABI 1.5: enables INSPECT work. Another thread must then keep fetching work
+                                        * during oar_server_close, which takes a snapshot */
 
 /* Since ABI 1.4. You may end an APPLY item with this flag after any entry; the other entries come again in a later
  * item. You must not begin another entry once the item's results total OAR_PARTIAL_RESULT_BYTES, or the replica stops.

@@ -3,7 +3,8 @@
 
 static oar_server *server;
 static long sum;
-static int seen[512 + 1], released;
+static int seen[OAR_WORK_INSPECT + 1], released;
+static uint32_t schema_flags;
 
 /* Performs a work item and completes it. */
 static void perform_work(const oar_work *w) {
@@ -53,6 +54,9 @@ static void perform_work(const oar_work *w) {
         CHECK(got == 0);
         break;
     case OAR_WORK_STATE_HASH: OK(oar_work_done(server, w->id, OAR_OK, &sum, 8)); return;
+    case OAR_WORK_SET_SCHEMA: PUT(schema_flags, w->flags); break;
+    case OAR_WORK_INSPECT: OK(oar_work_done(server, w->id, OAR_OK, "{}", 2)); return;
+    case OAR_WORK_CHANGE_SCHEMA:
     case OAR_WORK_NEXT_DUE: break;
     default: CHECK(w->kind == OAR_WORK_SNAPSHOT_PREPARE || w->kind == OAR_WORK_EXPIRE);
     }
@@ -337,6 +341,25 @@ static void server_closes_without_any_fetched_item(void) {
     OK(oar_server_free(server));
 }
 
+static void close_takes_a_snapshot_of_an_inspected_machine(void) {
+    const char *const schema[] = {"sum"};
+    const oar_declaration declaration = {.struct_size = sizeof declaration, .schema = schema, .schema_count = 1, .level_max = 2};
+    const oar_server_options o = {
+        .struct_size = sizeof o, .flags = OAR_SERVER_PULL, .pull_flags = OAR_PULL_INSPECT, .pull_declaration = &declaration};
+    oar_config *config = cluster_config(1, false);
+    OK(oar_server_open(config, 1, &o, &server));
+    const pthread_t t = spawn(worker, (void *)(uintptr_t)OAR_WORK_ALL);
+    OK(oar_server_start(server));
+    OK(oar_server_wait_ready(server, WAIT_MAX));
+    add(server, 1, 1);
+    const int before = seen[OAR_WORK_SNAPSHOT_PREPARE];
+    OK(oar_server_close(server));
+    join(t);
+    CHECK(OAR_SCHEMA_LEVEL(schema_flags) == 2 && seen[OAR_WORK_SNAPSHOT_PREPARE] == before + 1);
+    OK(oar_server_free(server));
+    OK(oar_config_free(config));
+}
+
 const struct test pull_tests[] = {
     TEST(pull, one_worker_does_all_work),
     TEST(pull, second_worker_writes_snapshots),
@@ -347,6 +370,7 @@ const struct test pull_tests[] = {
     TEST(pull, close_discards_unfetched_items),
     TEST(pull, server_closes_without_any_fetched_item),
     TEST(pull, close_waits_for_fetched_items),
+    TEST(pull, close_takes_a_snapshot_of_an_inspected_machine),
     TEST(pull, abandon_fails_fetched_items),
     TEST(pull, release_can_be_completed_after_free),
     TEST(pull, incomplete_restore_stops_the_replica),

@@ -66,6 +66,51 @@ static void each_group_has_its_own_version(void) {
     OK(oar_config_free(config));
 }
 
+static uint32_t schema_flags;
+
+static oar_status set_schema(void *m, const char *const *items, size_t count, uint32_t flags) {
+    PUT(schema_flags, flags);
+    return (void)m, (void)items, (void)count, OAR_OK;
+}
+
+static oar_status change_schema(void *m, const char *const *items, size_t count) { return (void)m, (void)items, (void)count, OAR_OK; }
+
+static oar_status inspect(void *m, oar_buf *report) {
+    const char text[] = "{\"problems\": [\"the carry is not stored\"], \"attribute_hash\": 18446744073709551615}";
+    return (void)m, oar_buf_append(report, text, sizeof text - 1);
+}
+
+/* The first run has the structs of ABI 1.4, so the library must neither read nor write their later fields. */
+static void only_a_machine_that_declares_a_level_gets_it(void) {
+    const char *const schema[] = {"sum"};
+    oar_config *config = cluster_config(1, false);
+    for (int old = 1; old >= 0; old--) {
+        struct machine m;
+        oar_client *client;
+        char *status;
+        oar_declaration declaration = {.schema = schema, .schema_count = 1, .level_max = 2};
+        oar_upgrade_info info = {.struct_size = old ? offsetof(oar_upgrade_info, level) : sizeof info, .level = 77};
+        oar_state_machine callbacks = machine_full;
+        declaration.struct_size = old ? offsetof(oar_declaration, level_max) : sizeof declaration;
+        callbacks.struct_size = old ? offsetof(oar_state_machine, inspect) : sizeof callbacks;
+        callbacks.declaration = &declaration, callbacks.set_schema = set_schema, callbacks.change_schema = change_schema;
+        callbacks.inspect = inspect;
+        machine_init(&m);
+        oar_server *server = start_server(config, 1, &callbacks, &m);
+        OK(oar_client_open(config, NULL, &client));
+        OK(oar_client_upgrade(client, OAR_UPGRADE_FINALIZE, WAIT_MAX, &info, NULL));
+        CHECK(old ? info.level == 77 : info.level == 1 && info.level_max == 2 && info.level_due == 2);
+        IS(oar_client_upgrade(client, OAR_UPGRADE_LEVEL_2, WAIT_MAX, NULL, NULL), old ? OAR_ERR_UPGRADE : OAR_OK);
+        OK(oar_server_status_json(server, &status));
+        CHECK((strstr(status, "the carry is not stored") == NULL) == old);
+        oar_free(status);
+        OK(oar_client_free(client));
+        OK(oar_server_free(server));
+        CHECK(old ? schema_flags == 0 : OAR_SCHEMA_LEVEL(schema_flags) == 2);
+    }
+    OK(oar_config_free(config));
+}
+
 static void invalid_arguments_change_nothing(void) {
     struct machine m;
     oar_client *client;
@@ -79,6 +124,7 @@ static void invalid_arguments_change_nothing(void) {
     IS(oar_client_upgrade(client, OAR_UPGRADE_HOLD, WAIT_MAX, &info, &report), OAR_ERR_STRUCT_SIZE);
     CHECK(report == NULL);
     IS(oar_client_upgrade(client, 256 + OAR_UPGRADE_HOLD, WAIT_MAX, NULL, NULL), OAR_ERR_ARGUMENT);
+    IS(oar_client_upgrade(client, OAR_UPGRADE_RELEASE + 1, WAIT_MAX, NULL, NULL), OAR_ERR_ARGUMENT);
     IS(oar_client_upgrade(NULL, OAR_UPGRADE_HOLD, WAIT_MAX, NULL, NULL), OAR_ERR_HANDLE);
     IS(oar_client_verify(client, 2, WAIT_MAX, &verdict, NULL), OAR_ERR_FLAGS);
     IS(oar_client_verify(client, 0, WAIT_MAX, NULL, NULL), OAR_ERR_ARGUMENT);
@@ -121,6 +167,7 @@ static void a_timeout_or_close_ends_the_wait(void) {
 
 const struct test upgrades_tests[] = {
     TEST(upgrades, each_group_has_its_own_version),
+    TEST(upgrades, only_a_machine_that_declares_a_level_gets_it),
     TEST(upgrades, invalid_arguments_change_nothing),
     TEST(upgrades, a_timeout_or_close_ends_the_wait),
     {NULL, NULL},

@@ -269,7 +269,9 @@ func (r Readiness) checkMember(ctx context.Context, at *LeaderReport, m raft.Mem
 		case !open:
 			return notReady("has not opened the group", ": its application must open the group after every start")
 		case reason != "":
-			return notReady(reason, "%s", detail)
+			_, why := notReady(reason, "%s", detail)
+			why.permanent = group.Checks.ReplayDiffers != ""
+			return one, why
 		case ReplicaHealth(group).NotReady(at.Group.Commit) == "":
 			return ReadyMember{ID: m.ID, Role: group.Role, Applied: group.Applied}, nil
 		case time.Since(began) > r.Config.Timing.ElectionTimeoutMax || ctx.Err() != nil:
@@ -282,12 +284,16 @@ func (r Readiness) checkMember(ctx context.Context, at *LeaderReport, m raft.Mem
 // are that command's arguments.
 func obstacle(g client.GroupStatus, targetArgs string) (reason, detail string) {
 	switch problem := ReplicaHealth(g).NotReady(0); {
+	case g.Checks.ReplayDiffers != "":
+		return "has changed its state", "; do not restart another server: " + g.Checks.ReplayDiffers
 	case g.Checks.Quarantined:
 		return "is quarantined", fmt.Sprintf(": its state differs from the majority's; see `oarlock verify %s`", targetArgs)
 	case !g.Born:
 		return "has not joined the cluster yet", ""
 	case problem != "":
 		return "is not ready", ": " + problem
+	case g.Checks.ReplayPending:
+		return "is still executing its log", ": it has not compared its state with its last check yet"
 	}
 	return "", ""
 }

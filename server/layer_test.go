@@ -1,0 +1,254 @@
+package server_test
+
+import (
+	"math/rand/v2"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/internal/testcluster"
+	"github.com/oarlock/oarlock/persistentlog"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server"
+)
+
+const shortLog, longLog = 1 << 10, 1 << 30
+
+func TestNewMemberReplaysOnlyALogWithTheInitialStateAndTheActiveSchema(t *testing.T) {
+	atBothLevels(t, func(t *testing.T, level uint64) {
+		c := startTills(t, 1, level, longLog)
+		c.sell(3)
+		require.NoError(t, c.members[0].server.TakeSnapshot(t.Context(), group))
+		require.Equal(t, level == 2, c.addServer(2).executedSales() == 3)
+
+		c.sell(2)
+		c.programs[3] = tillProgram{extra: "refunds"}
+		for _, m := range c.members {
+			c.restart(m, byKill, c.programs[3])
+		}
+		added := c.addServer(3)
+		require.Zero(t, added.executedSales(), "a snapshot follows the new schema")
+		require.EqualValues(t, 1, c.members[0].status().First)
+		c.requireAllSales(added)
+	})
+}
+
+func TestNewMemberJoinsAlthoughTheLeadersSnapshotIsDamaged(t *testing.T) {
+	for _, program := range []tillProgram{{}, {dropsTips: true}} {
+		inBubble(t, func(t *testing.T) {
+			c := startTills(t, 1, 1, longLog)
+			m := c.members[0]
+			c.mustUpgrade(server.UpgradeHold)
+			c.sell(3)
+			require.NoError(t, m.server.TakeSnapshot(t.Context(), group))
+			c.restart(m, byKill, program)
+			damageSnapshot(t, m.dir, m.status().Snapshot)
+			c.requireAllSales(c.addServer(2))
+		})
+	}
+}
+
+func TestCloseTakesASnapshotAtLevelTwoAndTheNextStartCompacts(t *testing.T) {
+	atBothLevels(t, func(t *testing.T, level uint64) {
+		c := startTills(t, 1, level, 2*shortLog)
+		m := c.members[0]
+		c.sell(2)
+		c.restart(m, byKill, tillProgram{})
+		require.Equal(t, 2, m.executedSales())
+		c.restart(m, byClose, tillProgram{})
+		require.Equal(t, level == 2, m.executedSales() == 0)
+		for range 20 {
+			c.sell(10)
+			c.restart(m, byClose, tillProgram{})
+		}
+		c.requireAllSales(m)
+		require.Greater(t, m.status().First, raft.Index(1))
+		require.Less(t, len(m.snapshotIndexes()), 12, "some are kept for backups with history, but not one for each restart")
+	})
+}
+
+func TestCloseDoesNotWaitForASlowStateMachine(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := startTills(t, 1, 2, longLog)
+		c.restart(c.members[0], byKill, tillProgram{slowness: 3 * time.Second})
+		c.sell(1)
+		c.check(server.CheckNow)
+		c.sell(1)
+		began := time.Now()
+		c.members[0].stop()
+		require.Less(t, time.Since(began), time.Second)
+	})
+}
+
+func TestOptionalSnapshotThatRevealsAProblemIsNotUsed(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := startTills(t, 1, 2, longLog)
+		m, program := c.members[0], tillProgram{unstorable: true}
+		c.sell(2)
+		c.restart(m, byKill, program)
+		c.restart(m, byClose, program)
+		require.Equal(t, 2, m.executedSales())
+		require.Empty(t, m.snapshotIndexes())
+
+		require.NoError(t, m.server.TakeSnapshot(t.Context(), group))
+		require.NotZero(t, m.status().Snapshot)
+		require.Equal(t, "the drawer cannot be stored", m.problems())
+	})
+}
+
+func TestChangedCommandIsReportedUntilItIsDismissed(t *testing.T) {
+	atBothLevels(t, func(t *testing.T, level uint64) {
+		c := startTills(t, 1, level, longLog)
+		m, changed := c.members[0], tillProgram{surcharge: 1}
+		c.sell(2)
+		if level == 1 {
+			c.restart(m, byClose, changed) // Close records a hash.
+		} else {
+			time.Sleep(5 * time.Second) // The only member checks its state.
+			c.restart(m, byKill, changed)
+		}
+		require.Contains(t, m.checks().ReplayDiffers, "this program executes entries 1 to")
+		require.Contains(t, m.problems(), m.checks().ReplayDiffers)
+		m.takeBackup(false)
+
+		c.restart(m, byClose, tillProgram{})
+		c.requireAllSales(m)
+		require.Empty(t, m.checks().ReplayDiffers)
+		require.Contains(t, m.problems(), "a program that ran on this server")
+
+		c.restart(m, byKill, changed)
+		c.check(server.CheckDismiss)
+		require.Empty(t, m.problems())
+		c.restart(m, byKill, changed)
+		require.Empty(t, m.problems())
+	})
+}
+
+func TestReplayIsPendingUntilItsHashIsCompared(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := startTills(t, 3, 1, longLog)
+		c.sell(1)
+		c.check(server.CheckNow)
+		m := c.others(c.leader())[0]
+		c.restart(m, byKill, tillProgram{slowness: 2 * time.Second})
+		require.True(t, m.checks().ReplayPending)
+		time.Sleep(5 * time.Second)
+		require.False(t, m.checks().ReplayPending)
+		require.Empty(t, m.problems())
+	})
+}
+
+func TestDifferentAttributesAreOnlyReported(t *testing.T) {
+	atBothLevels(t, func(t *testing.T, level uint64) {
+		c := startTills(t, 2, level, longLog)
+		for _, m := range c.members {
+			c.restart(m, byClose, tillProgram{attributes: uint64(m.id)})
+		}
+		require.True(t, c.check(server.CheckNow).Agrees())
+		require.Equal(t, level == 2, c.members[0].problems() != "")
+		c.restart(c.members[1], byKill, c.programs[1])
+		require.Equal(t, level == 2, c.members[1].problems() != "", "the replay has other attributes")
+		require.Empty(t, c.members[1].checks().ReplayDiffers)
+		c.check(server.CheckDismiss)
+		require.Empty(t, c.members[0].problems()+c.members[1].problems())
+	})
+}
+
+// startDropping returns a held cluster whose only server drops the tips, and has outgrown the limit of its log.
+func startDropping(t *testing.T) (*tills, *member) {
+	c := startTills(t, 1, 2, shortLog)
+	m := c.members[0]
+	c.mustUpgrade(server.UpgradeHold)
+	c.restart(m, byKill, tillProgram{dropsTips: true})
+	c.sell(40)
+	require.Contains(t, m.problems(), "the log grows, because this program drops tips")
+	return c, m
+}
+
+func TestProgramThatDropsAFieldServesBackupsAndRollbacks(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c, m := startDropping(t)
+		taken := m.takeBackup(false)
+		c.propose("mistake")
+		for range 2 {
+			index, err := m.requestSnapshot()
+			require.NoError(t, err)
+			require.Equal(t, []raft.Index{index}, m.snapshotIndexes())
+		}
+		_, err := c.rollBack(taken, func() {})
+		require.NoError(t, err)
+		c.requireAllSales(m)
+		require.Zero(t, m.status().Snapshot)
+
+		c.mustUpgrade(server.UpgradeRelease)
+		time.Sleep(time.Second)
+		require.NotZero(t, m.status().Snapshot)
+		require.Empty(t, m.problems())
+	})
+}
+
+func TestLowDiskSpaceGivesUpADroppedFieldAndNamesIt(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c, m := startDropping(t)
+		c.disks[1].setAndWait(persistentlog.SpaceState{Low: true, Free: 1 << 30})
+		require.NotZero(t, m.status().Snapshot)
+		require.Contains(t, m.problems(), "this server has lost tips")
+	})
+}
+
+func TestProgramThatDropsAFieldReplacesTheStateOfAnother(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c, m := startDropping(t)
+		c.programs[2] = c.programs[1]
+		_, err := c.addServer(2).server.ReplaceState(t.Context(), group, true)
+		require.NoError(t, err)
+		require.Contains(t, m.problems(), "this server has lost tips")
+	})
+}
+
+// Servers switch between three programs under a hold: the original, one that drops a field, and a faulty one.
+func TestPreviousProgramAlwaysFindsItsData(t *testing.T) {
+	seed := testcluster.Seed(t)
+	atBothLevels(t, func(t *testing.T, level uint64) {
+		random := rand.New(rand.NewPCG(seed, level))
+		c := startTills(t, 1+2*random.IntN(2), level, shortLog<<(4*random.IntN(2)))
+		c.mustUpgrade(server.UpgradeHold)
+		for range 30 {
+			m := c.members[random.IntN(len(c.members))]
+			end := []func(*server.Server) error{byClose, byKill}[random.IntN(2)]
+			c.sell(random.IntN(8))
+			switch step := random.IntN(8); {
+			case step < 3:
+				c.restart(m, end, tillProgram{dropsTips: step > 0})
+			case step == 3:
+				m.takeBackup(random.IntN(2) == 0)
+			case step == 4:
+				require.NoError(t, m.server.TakeSnapshot(t.Context(), group))
+			case step == 5 && len(c.members) < 4:
+				m = c.addServer(raft.ServerID(len(c.members) + 1))
+			case step == 6 && !c.programs[m.id].dropsTips:
+				c.tryFaultyProgram(m, end)
+			default:
+				time.Sleep(5 * time.Second)
+			}
+			c.requireAllSales(m)
+			require.NotContains(t, m.problems(), "differ")
+		}
+		for _, m := range c.members {
+			c.restart(m, byClose, tillProgram{})
+			c.requireAllSales(m)
+			require.Empty(t, m.problems())
+		}
+	})
+}
+
+// tryFaultyProgram starts a program whose command has changed, and goes back. Any command that it replays must be reported.
+func (c *tills) tryFaultyProgram(m *member, end func(*server.Server) error) {
+	c.check(server.CheckNow)
+	c.restart(m, end, tillProgram{surcharge: 1})
+	require.Equal(c.t, m.executedSales() > 0, m.checks().ReplayDiffers != "")
+	require.NoError(c.t, m.server.TakeSnapshot(c.t.Context(), group))
+	c.restart(m, end, tillProgram{})
+	c.check(server.CheckDismiss)
+}

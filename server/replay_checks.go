@@ -1,0 +1,237 @@
+package server
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/oarlock/oarlock/internal/apply"
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// replayChecks stores the state hashes of the latest checks, and compares them when a later process run executes the same
+// entries. Comparing replicas is not enough: after a rolling restart, all of them have the same wrong state (decision 108).
+type replayChecks struct {
+	basePart
+	enabled bool
+	record  wire.ReplayRecord
+
+	pending   []wire.CheckHash // the stored hashes that this run has yet to compare, oldest first
+	queued    int              // how many of the pending hashes have a job
+	agreed    raft.Index       // the restored snapshot, or the latest hash that was equal
+	writing   bool
+	writeAt   time.Duration             // when to write the changed record; raft.Never if it is unchanged
+	onWritten []func(now time.Duration) // called after the next write
+}
+
+const (
+	// checkHashesRecord is the name of the local record that holds a wire.ReplayRecord.
+	checkHashesRecord = "check_hashes"
+	// The record has up to checkHashesMax hashes, which narrow down the entries that differ. It has fewer if computing them
+	// would delay a start by more than replayHashTimeMax.
+	checkHashesMax    = 8
+	replayHashTimeMax = 100 * time.Millisecond
+	// hashRecordGap is the time between two automatic writes of such records, in all groups of a server.
+	hashRecordGap = 100 * time.Millisecond
+)
+
+func (c *replayChecks) load(*raft.State) error {
+	r := c.r
+	c.writeAt = raft.Never
+	c.enabled = r.checks.hasHasher && r.applier.Program().Declared() && !r.applier.Durable() &&
+		r.group.CheckInterval >= 0 && r.shared.records() != nil
+	if !c.enabled {
+		return nil
+	}
+	err := r.readRecord(checkHashesRecord, &c.record)
+	if err != nil {
+		r.emitEvent(Event{Kind: EventProblem, Err: fmt.Errorf("the replayed entries are not compared with earlier checks: %w", err)})
+	}
+	if err != nil || c.record.Store != r.checks.self.Store {
+		c.record = wire.ReplayRecord{Store: r.checks.self.Store}
+	}
+	r.checks.reportProblem("replay", c.problem())
+	return nil
+}
+
+// restart selects the hashes to compare after a restore. The hashes do not describe a state from another server.
+func (c *replayChecks) restart(j *restoreJob) {
+	c.pending, c.queued, c.agreed = nil, 0, j.restoredIndex
+	if !j.atStartup {
+		c.forget(func(wire.CheckHash) bool { return true })
+	}
+	for _, h := range c.record.Hashes {
+		if h.Index > j.restoredIndex && (h.Declared || h.Build == c.r.checks.build) {
+			c.pending = append(c.pending, h)
+		}
+	}
+}
+
+// applyLimit lowers the end of the next apply job, so that the job ends at the next stored hash.
+func (c *replayChecks) applyLimit(limit raft.Index) raft.Index {
+	if c.queued < len(c.pending) {
+		return min(limit, c.pending[c.queued].Index+1)
+	}
+	return limit
+}
+
+// dispatch queues a comparison if a stored hash belongs to the last entry that was passed to the apply queue.
+func (c *replayChecks) dispatch() {
+	if c.queued < len(c.pending) && c.pending[c.queued].Index+1 == c.r.nextToApply {
+		c.queued++
+		c.r.hashes.addObserveJob(true, hashOnRequest, c.compare)
+	}
+}
+
+func (c *replayChecks) compare(_ time.Duration, o apply.Observation) {
+	if c.queued == 0 {
+		return // An earlier hash has differed.
+	}
+	want, got := c.pending[0], c.hashOf(o)
+	c.pending, c.queued = c.pending[1:], c.queued-1
+	switch {
+	case !o.Hashed || got.Index != want.Index || got.Build != want.Build && !got.Declared:
+	case got.State != want.State:
+		c.record.Difference = wire.ReplayDifference{First: c.agreed + 1, Last: want.Index, Build: got.Build, PreviousBuild: want.Build}
+		c.pending, c.queued, c.writeAt = nil, 0, 0
+		c.r.checks.reportProblem("replay", c.problem())
+	case attributesDiffer(got.Attributes, want.Attributes):
+		c.r.checks.reportProblem("replayed attributes", fmt.Errorf("this server differs from its previous run: %s; %s",
+			attributesAdvice, dismissAdvice))
+	default:
+		c.agreed = want.Index
+	}
+}
+
+func (c *replayChecks) hashOf(o apply.Observation) wire.CheckHash {
+	return wire.CheckHash{Index: o.Index, Build: c.r.checks.build, Declared: o.Declared, State: o.Hash, Attributes: o.AttributeHash}
+}
+
+// rejectsProgram reports whether the running build executes entries differently from an earlier build.
+func (c *replayChecks) rejectsProgram() bool {
+	d := &c.record.Difference
+	return d.Build != d.PreviousBuild && d.Build == c.r.checks.build
+}
+
+// doubtsProgram reports whether the running build differs from an earlier one, or has yet to be compared with it.
+func (c *replayChecks) doubtsProgram() bool {
+	return c.rejectsProgram() || slices.ContainsFunc(c.pending, func(h wire.CheckHash) bool { return h.Build != c.r.checks.build })
+}
+
+const dismissAdvice = "`oarlock verify --dismiss` accepts the current state and ends this report"
+
+// problem describes the stored difference, or returns nil if there is none.
+func (c *replayChecks) problem() error {
+	d := c.record.Difference
+	switch {
+	case d.Last == 0:
+		return nil
+	case d.Build == d.PreviousBuild:
+		return fmt.Errorf("after a restart, the same program executed entries %d to %d differently: its commands or its initial state "+
+			"depend on something outside the log, or its snapshot is incomplete; %s", d.First, d.Last, dismissAdvice)
+	case c.rejectsProgram():
+		return fmt.Errorf("this program executes entries %d to %d differently from the previous program: a command or an initial value "+
+			"has changed; start the previous program again, and make the change in a new version; if that program can no longer "+
+			"run, restore a backup; %s", d.First, d.Last, dismissAdvice)
+	}
+	return fmt.Errorf("a program that ran on this server executed entries %d to %d differently from its predecessor, so it may have "+
+		"returned wrong results; %s", d.First, d.Last, dismissAdvice)
+}
+
+// dismiss ends the reports. It forgets the hashes that have differed, or the next start would report them again.
+func (c *replayChecks) dismiss() {
+	c.r.checks.setProblem("replayed attributes", nil)
+	if c.record.Difference.Last != 0 {
+		c.record, c.writeAt = wire.ReplayRecord{Store: c.record.Store}, 0
+		c.r.checks.setProblem("replay", nil)
+	}
+}
+
+// add records the hash of a check. After a difference it records nothing, so that a corrected program is compared with
+// the original hashes.
+func (c *replayChecks) add(now time.Duration, o apply.Observation) {
+	hashes, h := c.record.Hashes, c.hashOf(o)
+	if !c.enabled || !o.Hashed || c.rejectsProgram() || len(hashes) > 0 && hashes[len(hashes)-1].Index >= h.Index {
+		return
+	}
+	keep := min(len(hashes), checkHashesMax-1, int(replayHashTimeMax/c.r.hashes.cost))
+	c.record.Hashes = append(slices.Delete(hashes, 0, len(hashes)-keep), h)
+	if c.writeAt == raft.Never {
+		c.writeAt = c.r.shared.reserveHashRecord(now)
+	}
+}
+
+// reserveHashRecord returns the next time at which a group may write its hashes. Thousands of groups would otherwise keep
+// the disk busy with syncs.
+func (s *shared) reserveHashRecord(now time.Duration) time.Duration {
+	for {
+		free := s.hashRecordAt.Load()
+		if at := max(now, time.Duration(free)); s.hashRecordAt.CompareAndSwap(free, int64(at+hashRecordGap)) {
+			return at
+		}
+	}
+}
+
+func (c *replayChecks) forget(obsolete func(wire.CheckHash) bool) {
+	if slices.ContainsFunc(c.record.Hashes, obsolete) {
+		c.record.Hashes, c.writeAt = slices.DeleteFunc(c.record.Hashes, obsolete), 0
+	}
+}
+
+// flush writes the record without delay if it has changed, and calls finish when no change is left to write.
+func (c *replayChecks) flush(now time.Duration, finish func(now time.Duration)) {
+	if c.writeAt == raft.Never && !c.writing {
+		finish(now)
+		return
+	}
+	c.writeAt, c.onWritten = 0, append(c.onWritten, finish)
+}
+
+// forgetDiverged forgets the hashes of a state that differs from other replicas of the same build, because a restart
+// that repairs this state is no fault. With several builds, the hashes stay: the majority may run a faulty release.
+func (c *replayChecks) forgetDiverged() {
+	build := c.r.checks.build
+	for _, d := range c.r.quarantine.differences {
+		reports := c.r.checks.lastHashed.reports
+		oneBuild := len(reports) > 0 && !slices.ContainsFunc(reports, func(one wire.CheckReport) bool { return one.Build != build })
+		if oneBuild && d.Kind == DifferenceState && slices.Contains(d.Servers, c.r.checks.self.Server) {
+			c.forget(func(h wire.CheckHash) bool { return h.Build == build && h.Index >= d.First })
+		}
+	}
+}
+
+// turn writes the record when that is due.
+func (c *replayChecks) turn(now time.Duration) {
+	r := c.r
+	c.forgetDiverged()
+	if now < c.deadline() {
+		return
+	}
+	waiting := c.onWritten
+	c.writing, c.writeAt, c.onWritten = true, raft.Never, nil
+	r.addRecordJob(queueFill, checkHashesRecord, c.record, func(now time.Duration, err error) {
+		c.writing = false
+		r.checks.reportFailure("hashes", "the state hashes cannot be stored, so a restart would not compare the latest entries", err)
+		if err != nil {
+			c.writeAt = min(c.writeAt, now+checkResendMax)
+		}
+		for _, finish := range waiting {
+			finish(now)
+		}
+	})
+}
+
+func (c *replayChecks) deadline() time.Duration {
+	if c.writing {
+		return raft.Never
+	}
+	return c.writeAt
+}
+
+func (c *replayChecks) addStatus(st *GroupStatus) {
+	st.Checks.ReplayPending = len(c.pending) > 0
+	if c.rejectsProgram() {
+		st.Checks.ReplayDiffers = c.problem().Error()
+	}
+}

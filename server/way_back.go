@@ -1,0 +1,106 @@
+package server
+
+import (
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/oarlock/oarlock/raft"
+)
+
+// wayBack keeps the data that the previous program needs, while this program drops an active field or may execute old
+// entries differently. It does so by *freezing* the log's snapshot pointer, which also stops compaction there.
+//
+// Callers still get their snapshots. The file is then *detached*: the log does not point to it, as after a crash just
+// before the pointer is saved. Backups and feeds read the newest file, but restarts and followers use the pointer.
+type wayBack struct {
+	basePart
+	detached raft.Index // the newest detached snapshot
+	warned   bool       // the status lists the size of the log
+	lost     bool       // the status lists a lost field
+}
+
+// load removes the detached snapshots of the previous process run, so that no feed or fallback uses one later. It also
+// schedules the compaction that a snapshot at Close has left out.
+func (w *wayBack) load(stored *raft.State) error {
+	r := w.r
+	if !r.inspection.isLayer && !r.replay.enabled {
+		return nil
+	}
+	older := 0
+	err := removeSnapshots(r.shared.options.Snapshots, r.group.ID, func(meta raft.SnapshotMeta) bool {
+		if meta.Index < stored.Snapshot.Index {
+			older++
+		}
+		return meta.Index > stored.Snapshot.Index && meta.Index < stored.Next
+	})
+	if err != nil {
+		r.emitEvent(Event{Kind: EventProblem, Err: fmt.Errorf("cannot remove the unused snapshots: %w", err)})
+	}
+	if r.inspection.isLayer && older >= snapshotsKept {
+		r.closing.compactAfterStart()
+	}
+	return nil
+}
+
+// isFrozen reports whether the snapshot pointer must stay, unless a snapshot is required.
+func (w *wayBack) isFrozen() bool {
+	return len(w.r.inspection.dropped) > 0 || w.r.replay.doubtsProgram()
+}
+
+// turn limits the log of a frozen replica. It may outgrow its limit for as long as the disk is known to have space.
+func (w *wayBack) turn(time.Duration) {
+	r := w.r
+	dropped := r.inspection.dropped
+	tooLong := w.isFrozen() && r.snapshots.logBytes >= r.group.logBytesPerSnapshot()
+	switch {
+	case len(dropped) == 0 && (w.warned || w.lost):
+		w.warned, w.lost = false, false
+		r.checks.setProblem("dropped", nil)
+	case !tooLong || r.snapshots.running:
+	case w.lost || r.shared.space == nil || r.space.Low || r.space.Full:
+		r.snapshots.require()
+	case len(dropped) > 0 && !w.warned:
+		w.warned = true
+		r.checks.reportProblem("dropped", fmt.Errorf("the log grows, because this program drops %s, which the previous program can "+
+			"rebuild only from the log; install this program on all members and end any hold, or go back", strings.Join(dropped, ", ")))
+	}
+}
+
+// admits reports whether the log may point to a written snapshot. dropped names the active fields that the snapshot lacks.
+func (w *wayBack) admits(index raft.Index, dropped []string) bool {
+	r, fields := w.r, strings.Join(dropped, ", ")
+	switch {
+	case len(dropped) == 0:
+		return r.snapshots.required || !r.replay.doubtsProgram()
+	case r.snapshots.required:
+		w.lost = true
+		r.checks.reportProblem("dropped", fmt.Errorf("this server has lost %s, which its program drops, because the log's size or a "+
+			"repair required a snapshot; finish the release: the previous program would need a backup from before it", fields))
+		return true
+	}
+	r.emitEvent(Event{Kind: EventProblem, Err: fmt.Errorf("the snapshot at %d lacks %s, which this program drops, so no restart "+
+		"uses it; a backup has that data only if it is taken with history", index, fields)})
+	return false
+}
+
+// detach records a snapshot that the log will not point to, removes the previous such file, and then calls finish.
+func (w *wayBack) detach(index raft.Index, finish func()) {
+	r, previous := w.r, w.detached
+	store, group, pointer := r.shared.options.Snapshots, r.group.ID, r.snapshots.newestIndex
+	w.detached = index
+	r.addJob(&funcJob{
+		what: "remove a snapshot", lane: queueSnapshot, smallWrite: true,
+		run: func() error {
+			return removeSnapshots(store, group, func(meta raft.SnapshotMeta) bool {
+				return meta.Index == previous && pointer < previous && previous < index
+			})
+		},
+		then: func(_ time.Duration, j *funcJob) {
+			if j.failure != nil {
+				r.emitEvent(Event{Kind: EventProblem, Err: fmt.Errorf("cannot remove the snapshot at %d: %w", previous, j.failure)})
+			}
+			finish()
+		},
+	})
+}
