@@ -15,8 +15,8 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// unpack copies the files that 0.3.0 wrote with one kind of log into a new directory.
-func unpack(t *testing.T, kind string) (dir string, r recording) {
+// unpack copies one kind of store that 0.3.0 wrote into a new directory.
+func unpack[R any](t *testing.T, kind string) (dir string, r R) {
 	t.Parallel()
 	files, err := zip.OpenReader(filepath.Join("testdata", "0.3.0", kind+".zip"))
 	require.NoError(t, err)
@@ -59,7 +59,7 @@ func TestStoresOfTheReleaseReplayToTheSameResultsAndContinue(t *testing.T) {
 	for _, kind := range []string{"segments", "pebble"} {
 		for _, from := range []string{"the snapshots", "the first entry"} {
 			t.Run(kind+" from "+from, func(t *testing.T) {
-				dir, r := unpack(t, kind)
+				dir, r := unpack[recording](t, kind)
 				if from == "the first entry" {
 					removeStates(t, dir)
 				}
@@ -83,7 +83,7 @@ func TestBackupsAndTheArchiveOfTheReleaseAreRestored(t *testing.T) {
 	t.Parallel()
 	for _, name := range []string{"set.backup", "history.backup", "archive"} {
 		t.Run(name, func(t *testing.T) {
-			old, r := unpack(t, "segments")
+			old, r := unpack[recording](t, "segments")
 			dir := t.TempDir()
 			requireContinued(startDepot(t, dir, func(o oarlock.Options) (*oarlock.Node, error) {
 				o.Cluster = "restored"
@@ -94,7 +94,7 @@ func TestBackupsAndTheArchiveOfTheReleaseAreRestored(t *testing.T) {
 }
 
 func TestStoreOfTheReleaseIsRolledBackToItsArchiveAndItsBackup(t *testing.T) {
-	dir, r := unpack(t, "segments")
+	dir, r := unpack[recording](t, "segments")
 	_, err := archive.Check(t.Context(), archive.Directory(filepath.Join(dir, "archive")))
 	require.NoError(t, err)
 	s := startDepot(t, dir, oarlock.Start)
@@ -102,4 +102,26 @@ func TestStoreOfTheReleaseIsRolledBackToItsArchiveAndItsBackup(t *testing.T) {
 	require.Equal(t, r.First, s.state(true))
 	require.NoError(t, s.Rollback(s.ctx, filepath.Join(dir, "set.backup"), oarlock.RollbackOptions{}))
 	requireContinued(s, dir, r)
+}
+
+func TestFaultyModelOfTheReleaseKeepsItsResultsAndRisesALevel(t *testing.T) {
+	t.Parallel()
+	for _, kind := range []string{"bank-log", "bank-snapshot"} {
+		t.Run(kind, func(t *testing.T) {
+			dir, want := unpack[bankRecording](t, kind)
+			s, got := continueBank(t, dir, want.Sessions)
+			state := s.state()
+			status, err := s.Upgrade(s.ctx, oarlock.UpgradeLevel2)
+			require.NoError(t, err)
+			require.EqualValues(t, 2, status.Level)
+			require.NoError(t, s.Close())
+			s = startBank(t, dir, newBank(), oarlock.Start)
+			require.Equal(t, state, s.state())
+			for _, c := range want.Sessions {
+				require.Equal(t, c, s.execute(c))
+			}
+			got.RolledBack = s.rollBack(dir)
+			require.Equal(t, want, got)
+		})
+	}
 }

@@ -1,0 +1,61 @@
+package compat
+
+import (
+	"encoding/json"
+	"net"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock"
+)
+
+type firstBank struct {
+	Books
+	Bonus    int
+	Deposits []struct{ Amount int }
+}
+
+func TestRecordBank(t *testing.T) {
+	first := oarlock.NewModel(&firstBank{Books: Books{Limit: 1000}}, func(b *firstBank, _ oarlock.Entry, amount int) (grade, error) {
+		b.Bonus, b.Deposits = b.Bonus+1, append(b.Deposits, struct{ Amount int }{amount})
+		return b.add(amount)
+	})
+	pay, login, greet := newEcho(first, "pay", payment{net.IPv6loopback, 5}), newEcho(first, "login", secret("abc")), newEcho(first, "greet", "hello")
+	commands := [][]byte{first.Encode(500), first.Encode(7), pay.Encode(payment{net.IPv6zero, 9}), login.Encode("secret"), greet.Encode("hi")}
+	for _, name := range []string{"bank-log", "bank-snapshot"} {
+		dir := t.TempDir()
+		s := startBank(t, dir, first.New(), func(o oarlock.Options) (*oarlock.Node, error) {
+			o.Cluster, o.Settings = name, map[string]string{"log.segment_bytes": "1 MiB", "limits.session_expiry": "1000h"}
+			return oarlock.Create(o)
+		})
+		session, err := s.Server().OpenSession(s.ctx, 1)
+		require.NoError(t, err)
+		var calls []sessionCall
+		run := func() {
+			for _, command := range commands {
+				calls = append(calls, s.execute(sessionCall{call: call{1, command}, Session: session, Sequence: uint64(len(calls) + 1)}))
+			}
+		}
+		if run(); name == "bank-snapshot" {
+			require.NoError(t, s.Server().TakeSnapshot(s.ctx, 1))
+		}
+		_, err = s.Upgrade(s.ctx, oarlock.UpgradeHold)
+		require.NoError(t, err)
+		require.NoError(t, s.Close())
+		s = startBank(t, dir, newBank(), oarlock.Start)
+		run()
+		_, err = s.BackupFile(s.ctx, filepath.Join(dir, "history.backup"), oarlock.BackupOptions{History: true})
+		require.NoError(t, err)
+		require.NoError(t, s.Close())
+		writeZip(t, dir, filepath.Join(*to, name+".zip"))
+
+		s, r := continueBank(t, dir, calls)
+		r.RolledBack = s.rollBack(dir)
+		text, err := json.MarshalIndent(r, "", "\t")
+		require.NoError(t, err)
+		require.NoError(t, os.WriteFile(filepath.Join(*to, name+".json"), append(text, '\n'), 0o644))
+	}
+}
