@@ -63,13 +63,19 @@ func TestReleaseWithSeveralGroupsIsUpgradedServerByServerAndThenGetsShards(t *te
 	require.Contains(t, oarlock(t, "backup", c.path, file).stderr, "backed up 8 groups")
 	load.stop()
 	load.check()
+	c.raiseLevel("--group", "users/0").fails(t, exitFailed, "raise group 1 first")
+	c.requireLevel(1)
+	c.raiseLevel().succeeds(t)
 	require.Contains(t, oarlock(t, "rollback", c.path, file, "--confirm", c.conf.Cluster.String()).succeeds(t), "7 groups were rolled back")
+	_, err = cl.CreateShards(ctx, "later", options)
+	require.NoError(t, err)
+	c.requireLevel(2)
 }
 
 // At each stage, servers of both versions compare their states. At the end, the release rolls back to a backup set that the
 // current command has written.
 func TestReleaseWithShardsIsUpgradedAndDowngradedServerByServer(t *testing.T) {
-	forReleasesSince(t, "0.3.0", func(t *testing.T, version string) {
+	forReleasesSince(t, release030, func(t *testing.T, version string) {
 		old, command := releasedProgram(t, version, "shards-release"), releasedBinary(t, version)
 		c := releasedCluster(t, command, 3)
 		startOld := func(id raft.ServerID) { c.startWith(id, exec.Command(old, "node", c.path, formatID(id))) }
@@ -109,6 +115,9 @@ func TestReleaseWithShardsIsUpgradedAndDowngradedServerByServer(t *testing.T) {
 				addShards("mixed")
 			}
 		}
+		addShards("upgraded")
+		awaitHealthy()
+		c.requireLevel(1)
 		oarlock(t, "snapshot", c.path, "1", "2").succeeds(t) // Server 3 replays the entries of new leaders instead.
 		for _, m := range c.conf.Members {
 			require.NoError(t, nodes[m.ID].Close())

@@ -25,6 +25,7 @@ import (
 const (
 	release010 = "0.1.0"
 	release020 = "0.2.0"
+	release030 = "0.3.0"
 )
 
 // releaseBuilds maps a version to the function that builds its command, at most once for all tests.

@@ -18,6 +18,15 @@ func resultsOf[T any](values ...T) (results []Result[T]) {
 	return results
 }
 
+func TestLevelIsDueOnlyIfEveryGroupCanReachIt(t *testing.T) {
+	raised, due, blocked := wire.UpgradeStatus{Level: 2}, wire.UpgradeStatus{Level: 1, LevelDue: 2}, wire.UpgradeStatus{Level: 1}
+	for want, groups := range map[[2]uint64][]wire.UpgradeStatus{{2, 0}: {raised, raised}, {1, 2}: {raised, due}, {1, 0}: {due, blocked}} {
+		sum, err := SummarizeUpgrades(wire.UpgradeShow, resultsOf(groups...))
+		require.NoError(t, err)
+		require.Equal(t, want, [2]uint64{sum.Level, sum.LevelDue})
+	}
+}
+
 func TestUpgradeSummaryShowsTheGroupThatIsBehind(t *testing.T) {
 	done := wire.UpgradeStatus{Finalized: true, Held: true, Version: 2, VersionMax: 2}
 	blocked := wire.UpgradeStatus{Finalized: true, Version: 1, VersionMax: 1, Blockers: []wire.UpgradeBlocker{{Server: 3, Reason: "is old"}}}
