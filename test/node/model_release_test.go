@@ -33,6 +33,11 @@ type journaledMachine struct {
 
 func (m journaledMachine) Apply(e oarlock.Entry) []byte { return m.journal.apply(m.modelMachine, e) }
 
+// Inspect reports a problem, so that no snapshot follows finalizing, and the next start executes the entries again.
+func (journaledMachine) Inspect() statemachine.Inspection {
+	return statemachine.Inspection{Problems: []string{"a snapshot does not keep the journal"}}
+}
+
 // releasedData holds a store that 0.2.0 wrote, and the result and state that it had at each entry.
 const releasedData = "testdata/model-0.2.0"
 
