@@ -138,11 +138,8 @@ func (l *logRetention) reclaim(now time.Duration) {
 	case through <= l.fallback:
 		l.fallback = 0 // if the fallback snapshot is damaged or gone, the next call takes a new one
 		l.startCompaction(now, r.snapshots.newestIndex, jobPace{})
-	case r.wayBack.isFrozen() && l.lastUnreadable() <= r.snapshots.newestIndex: // the previous program needs the log
 	case r.applied > r.snapshots.newestIndex:
-		if r.snapshots.failures == 0 { // a failed snapshot is retried on its own timer
-			r.snapshots.require()
-		}
+		l.requestSnapshot()
 	case !r.isOnlyVoter() && l.damaged != r.snapshots.newestIndex && r.CheckServable(r.snapshots.newestIndex) == nil:
 		l.compactToNewest(now, through)
 	case r.node.Role() == raft.RoleLeader && r.tail.Next == r.applied+1:
@@ -152,6 +149,17 @@ func (l *logRetention) reclaim(now time.Duration) {
 		if err == nil {
 			r.snapshots.request()
 		}
+	}
+}
+
+// requestSnapshot requests the snapshot that reclaim needs. Only unreadable entries justify moving a frozen pointer.
+func (l *logRetention) requestSnapshot() {
+	switch r := l.r; {
+	case r.snapshots.failures > 0: // a failed snapshot is retried on its own timer
+	case l.lastUnreadable() > r.snapshots.newestIndex:
+		r.snapshots.require()
+	default:
+		r.snapshots.request()
 	}
 }
 
