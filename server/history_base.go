@@ -96,7 +96,15 @@ func (l *logRetention) isLogHeld() bool {
 // if this program can execute the entries after it, up to the given last index.
 func (g *group) openHistoryBase(h *logHold, last raft.Index) (meta raft.SnapshotMeta, file io.ReadCloser, err error) {
 	o := &g.s.options
-	if h.first == 1 && g.replica.applier.CheckHistory(raft.SnapshotMeta{}, last) == nil {
+	newest := g.status().Snapshot
+	checkBase := func(base raft.SnapshotMeta) error {
+		if err := g.replica.applier.CheckHistory(base, last); err != nil {
+			return err
+		}
+		// Check only up to the newest snapshot, so that some base always passes.
+		return g.replica.applier.CheckNoRetiredItems(base, min(last, newest))
+	}
+	if h.first == 1 && checkBase(raft.SnapshotMeta{}) == nil {
 		loaded, err := o.Log.Load(g.id)
 		return restore.EmptyState(g.id, loaded.Birth), nil, err
 	}
@@ -110,7 +118,7 @@ func (g *group) openHistoryBase(h *logHold, last raft.Index) (meta raft.Snapshot
 		}
 		err := g.replica.checkServable(meta.Index)
 		if err == nil {
-			err = g.replica.applier.CheckHistory(meta, last)
+			err = checkBase(meta)
 		}
 		if err == nil && k >= snapshotsKept { // verify an older snapshot: nothing else reads it, so damage could go unnoticed
 			err = apply.VerifySnapshot(g.replica.ctx, o.Snapshots, meta)

@@ -1,16 +1,20 @@
 package server_test
 
 import (
+	"bytes"
+	"context"
 	"math/rand/v2"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
+	"github.com/oarlock/oarlock/statemachine"
 )
 
 const shortLog, longLog = 1 << 10, 1 << 30
@@ -204,6 +208,62 @@ func TestProgramThatDropsAFieldReplacesTheStateOfAnother(t *testing.T) {
 		_, err := c.addServer(2).server.ReplaceState(t.Context(), group, true)
 		require.NoError(t, err)
 		require.Contains(t, m.problems(), "this server has lost tips")
+	})
+}
+
+func TestHistoryBeginsAfterAFieldHasLeftTheSchema(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := startTills(t, 1, 2, longLog)
+		m := c.members[0]
+		base := func() raft.Index {
+			c.sell(2)
+			r, err := backup.NewReader(bytes.NewReader(m.takeBackup(true)))
+			require.NoError(t, err)
+			return r.Info().Snapshot.Index
+		}
+		c.restart(m, byClose, tillProgram{extra: "refunds"})
+		c.mustUpgrade(server.UpgradeHold)
+		c.restart(m, byClose, tillProgram{extra: "refunds", dropsTips: true})
+		require.Zero(t, base())
+		c.mustUpgrade(server.UpgradeRelease)
+		time.Sleep(time.Second)
+		require.Equal(t, m.status().Snapshot, base())
+	})
+}
+
+func TestManyGroupsKeepADroppedFieldBeyondTheirBudget(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		const groups, sales = 10, 20
+		c := newGroupCluster(t, 1, groups, server.GroupOptions{SnapshotLogBytes: 64 << 10, SnapshotKeepBytes: 64 << 10})
+		m := c.members[0]
+		run := func(program tillProgram, inGroup func(id raft.GroupID)) {
+			m.stop()
+			c.machineOf = func(*member, raft.GroupID) statemachine.StateMachine { return &till{tillProgram: program} }
+			c.startMember(m)
+			time.Sleep(5 * time.Second)
+			for id := range raft.GroupID(groups) {
+				inGroup(id + 1)
+			}
+		}
+		run(tillProgram{}, func(id raft.GroupID) {
+			c.atLeader(func(ctx context.Context, s *server.Server) error {
+				_, err := s.Upgrade(ctx, id, server.UpgradeHold)
+				return err
+			})
+		})
+		run(tillProgram{dropsTips: true}, func(id raft.GroupID) {
+			st, _ := m.server.GroupStatus(id)
+			require.NotZero(t, st.Snapshot, "Close takes a snapshot of every group")
+			c.write(id, sales, 2<<10)
+		})
+		run(tillProgram{dropsTips: true}, func(raft.GroupID) {})
+		run(tillProgram{unstorable: true}, func(id raft.GroupID) {
+			state, err := m.server.Query(t.Context(), id, nil)
+			require.NoError(t, err)
+			require.JSONEq(t, `{"Sales": 20, "Tips": 20}`, string(state))
+			require.NoError(t, m.server.TakeSnapshot(t.Context(), id))
+		})
+		require.Equal(t, "the drawer cannot be stored", m.problems(), "a problem of all groups is listed once")
 	})
 }
 
