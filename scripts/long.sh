@@ -42,9 +42,10 @@ round() {
 		# shellcheck disable=SC2046
 		check $(echo "$found" | sed 's|[^/]*=.*||; s|^|./|' | sort -u) -run "$tests" && (cd hashicorp && check ./...)
 		;;
+	edits) OARLOCK_SEED=$seed check ./test/edits -edits.series=24 -edits.rollouts=6 ;;
 	soak) OARLOCK_SEED=$seed check ./cmd/oarlock -run TestHistoryIsLinearizable -v -exec "sh '$PWD/scripts/alone.sh'" ;;
 	race) check -race ./... || exit 1 ;;
-	*) wrong "RUN must be world, bugs, sim, shards, torture, random, soak, fuzz or race: \"$RUN\"" ;;
+	*) wrong "RUN must be world, bugs, sim, shards, torture, random, edits, soak, fuzz or race: \"$RUN\"" ;;
 	esac
 }
 

@@ -81,9 +81,11 @@ func TestEveryBugStillAppliesAndCompiles(t *testing.T) {
 	bugs, err := readBugs(filepath.Join(root, bugsDir))
 	require.NoError(t, err)
 	require.GreaterOrEqual(t, len(bugs), 45)
-	ofWorld, err := readBugs(filepath.Join(root, worldBugsDir))
-	require.NoError(t, err)
-	bugs = append(bugs, ofWorld...)
+	for _, dir := range []string{worldBugsDir, editsBugsDir} {
+		more, err := readBugs(filepath.Join(root, dir))
+		require.NoError(t, err)
+		bugs = append(bugs, more...)
+	}
 	byDir, byPath := listPackages(t, root)
 	for i := range bugs {
 		b := &bugs[i]

@@ -1,7 +1,7 @@
 // Command mutants tests the simulator by inserting known bugs into oarlock, one at a time. It searches for each bug
 // several times, from different starting seeds, and every search must find the bug within a limited number of seeds.
 // The unchanged code must then pass with the same seeds. `make mutants` runs the command, and docs/dev/mutants.md describes
-// it. With -world, it tests package test/world instead, with other bugs.
+// it. With -world, it tests package test/world instead, and with -edits package test/edits, each with its own bugs.
 package main
 
 import (
@@ -33,6 +33,7 @@ type options struct {
 	workers int
 	goTool  string
 	keep    bool
+	edits   bool
 	world   time.Duration
 }
 
@@ -45,6 +46,7 @@ func main() {
 	flag.StringVar(&o.goTool, "go", "go", "the go command")
 	flag.BoolVar(&o.keep, "keep", false, "keep the test programs in "+buildDir)
 	flag.DurationVar(&o.world, "world", 0, "search for each bug of "+worldBugsDir+" with the test of the whole product, for at most this long")
+	flag.BoolVar(&o.edits, "edits", false, "search for each bug of "+editsBugsDir+" with the test of edited programs")
 	flag.Parse()
 	if err := run(o); err != nil {
 		fmt.Fprintln(os.Stderr, err)
@@ -63,6 +65,8 @@ func run(o options) error {
 	from := bugsDir
 	if o.world > 0 {
 		from = worldBugsDir
+	} else if o.edits {
+		from = editsBugsDir
 	}
 	bugs, err := readBugs(filepath.Join(root, from))
 	if err != nil {
@@ -82,6 +86,9 @@ func run(o options) error {
 	b := builder{goTool: o.goTool, root: root, dir: dir}
 	if o.world > 0 {
 		return errors.Join(searchInWorld(o, b, bugs), os.RemoveAll(dir))
+	}
+	if o.edits {
+		return errors.Join(searchInEdits(b, bugs), os.RemoveAll(dir))
 	}
 	h := newSearch(o, b, bugs)
 	err = h.run()

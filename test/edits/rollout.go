@@ -1,0 +1,265 @@
+package edits
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"regexp"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server"
+	"github.com/oarlock/oarlock/server/servertest"
+	"github.com/oarlock/oarlock/statemachine"
+)
+
+// pause is enough virtual time for an election, an activation with its snapshot, and a state check.
+const pause = 6 * time.Second
+
+// A rollout takes one cluster through a series of releases.
+type rollout struct {
+	t        *testing.T
+	ctx      context.Context
+	r        *rand.Rand
+	series   []*program
+	releases []Release // the compiled form of each program
+	cluster  *servertest.Cluster
+	runs     map[raft.ServerID]int // the position in series of each server's program
+	plain    plain
+	// replays avoids clean stops, backups and requested snapshots, because they hide the faults of a replay.
+	replays bool
+}
+
+// Run rolls the series of a seed out on several clusters. The file from Source calls it with the compiled programs.
+func Run(t *testing.T, seed uint64, rollouts int, compiled ...func() Release) {
+	for i := range uint64(rollouts) {
+		t.Run(fmt.Sprint("rollout ", i), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				ctx, cancel := context.WithTimeout(t.Context(), 15*time.Minute)
+				defer cancel()
+				o := &rollout{t: t, ctx: ctx, r: rand.New(rand.NewPCG(seed, i+1)), series: newSeries(seed), runs: map[raft.ServerID]int{}, replays: i%2 == 0}
+				for _, release := range compiled {
+					o.releases = append(o.releases, release())
+				}
+				o.run()
+			})
+		})
+	}
+}
+
+func (o *rollout) run() {
+	first := o.series[0]
+	o.cluster = servertest.Start(o.t, servertest.Options{
+		Servers: pick(o.r, 1, 3, 3, 3), Seed: o.r.Uint64(), FailuresExpected: true,
+		Configure: func(_ raft.ServerID, options *server.Options) { options.Group.ManualFinalize = first.level == 1 },
+		Machine: func(id raft.ServerID) statemachine.StateMachine {
+			return builtMachine{o.releases[o.runs[id]].New().(modelMachine), uint64(o.runs[id] + 1)}
+		},
+	})
+	o.plain = plain{first, o.plain.view(first)}
+	time.Sleep(pause)
+	require.Equal(o.t, first.level, o.upgrade(client.UpgradeFinalize).Level)
+	for next := 1; next < len(o.series); next++ {
+		o.call()
+		p, rollBack := o.series[next], o.backUp(o.series[next])
+		if p.level > o.plain.active.level {
+			require.Equal(o.t, p.level, o.upgrade(client.UpgradeLevel2).Level)
+		}
+		o.call()
+		switch o.t.Logf("release %d, at level %d: %s", next, p.level, p.edit); {
+		case p.withdrawn:
+			o.withdraw(next)
+		case p.cause != "":
+			o.tryForbidden(next)
+		default:
+			o.deploy(next)
+			rollBack()
+		}
+	}
+}
+
+// deploy rolls out an allowed edit, with calls and faults between the steps.
+func (o *rollout) deploy(next int) {
+	held, order := o.r.IntN(2) == 0, o.shuffled()
+	step := func(id raft.ServerID, release int) {
+		require.NoError(o.t, o.restart(id, release), "violation: server %d does not start", id)
+		if !held && !slices.ContainsFunc(order, func(id raft.ServerID) bool { return o.runs[id] != next }) {
+			time.Sleep(pause)
+			o.plain.activate(o.series[next])
+		}
+		o.exercise()
+	}
+	if held {
+		o.upgrade(client.UpgradeHold)
+	}
+	for i, id := range order {
+		step(id, next)
+		if back := order[o.r.IntN(i+1)]; o.plain.active != o.series[next] && o.r.IntN(3) == 0 {
+			step(back, next-1)
+			step(back, next)
+		}
+	}
+	if held {
+		o.upgrade(client.UpgradeRelease)
+		o.plain.activate(o.series[next])
+		o.exercise()
+	}
+}
+
+// tryForbidden rolls out a forbidden edit until a server names the cause. It makes no calls, because their results are
+// undefined.
+func (o *rollout) tryForbidden(next int) {
+	time.Sleep(pause) // Entries after the last state check are unprotected.
+	cause := regexp.MustCompile(o.series[next].cause)
+	for _, id := range append(o.shuffled(), 1) { // The last restart follows the activation.
+		err := o.restart(id, next)
+		time.Sleep(pause)
+		if report := fmt.Sprint(err, o.reports()); cause.MatchString(report) {
+			o.t.Log("reported:", report)
+			return
+		}
+		require.NoError(o.t, err, "violation: server %d does not name the cause", id)
+		o.compare()
+	}
+}
+
+// withdraw runs a release on every server under a hold, and goes back. The release must not have destroyed any data.
+func (o *rollout) withdraw(next int) {
+	o.upgrade(client.UpgradeHold)
+	for _, release := range []int{next, next - 1} {
+		for _, id := range o.shuffled() {
+			require.NoError(o.t, o.restart(id, release))
+			require.NoError(o.t, o.cluster.Settle(o.ctx))
+			require.NoError(o.t, o.cluster.Server(id).TakeSnapshot(o.ctx, raft.DefaultGroup))
+		}
+	}
+	o.compareStates()
+}
+
+// exercise makes some calls, may cause a fault, and compares every replica with the plain value.
+func (o *rollout) exercise() {
+	o.call()
+	switch id, fault := pick(o.r, o.cluster.IDs()...), o.r.IntN(8); {
+	case fault == 0:
+		require.NoError(o.t, o.restart(id, o.runs[id]), "violation: server %d does not start", id)
+	case fault == 1 && !o.replays:
+		o.t.Logf("server %d takes a snapshot", id)
+		o.compare()
+		require.NoError(o.t, o.cluster.Server(id).TakeSnapshot(o.ctx, raft.DefaultGroup))
+	case fault == 2:
+		time.Sleep(pause)
+	case fault >= 6 && len(o.cluster.IDs()) > 1:
+		o.compare()
+		o.replaceDisk(id)
+	}
+	o.compare()
+}
+
+// call executes commands through the program of any server.
+func (o *rollout) call() {
+	for range 1 + o.r.IntN(3) {
+		name, row, n := pick(o.r, o.plain.active.callable()...), o.r.IntN(rows), o.r.IntN(100)
+		got, err := o.releases[o.runs[pick(o.r, o.cluster.IDs()...)]].Commands[name](o.ctx, o.cluster, row, n)
+		require.NoError(o.t, err, "%q", o.reports())
+		require.Equal(o.t, o.plain.run(o.plain.active.latest().bodies[name], row, n), got, "violation: the result of %s", name)
+	}
+}
+
+func (o *rollout) compare() {
+	o.compareStates()
+	require.Empty(o.t, o.reports(), "violation: a false report")
+}
+
+func (o *rollout) compareStates() {
+	for _, id := range o.cluster.IDs() {
+		got, err := o.read(id)
+		require.NoError(o.t, err, "violation: server %d serves no read: %q", id, o.reports())
+		require.Equal(o.t, fmt.Sprint(o.plain.view(o.series[o.runs[id]])), string(got), "violation: the state of server %d: %q", id, o.reports())
+	}
+}
+
+func (o *rollout) read(id raft.ServerID) ([]byte, error) {
+	if err := o.cluster.Settle(o.ctx); err != nil {
+		return nil, err
+	}
+	return o.cluster.Server(id).QueryLocal(o.ctx, raft.DefaultGroup, nil)
+}
+
+// reports returns the failures and problems of all servers.
+func (o *rollout) reports() (all []string) {
+	for _, err := range o.cluster.Failures() {
+		all = append(all, err.Error())
+	}
+	for _, id := range o.cluster.IDs() {
+		if s := o.cluster.Server(id); s != nil {
+			all = append(all, s.Status().Troubles...)
+		}
+	}
+	return all
+}
+
+func (o *rollout) shuffled() []raft.ServerID {
+	ids := o.cluster.IDs()
+	o.r.Shuffle(len(ids), func(i, j int) { ids[i], ids[j] = ids[j], ids[i] })
+	return ids
+}
+
+func (o *rollout) upgrade(action client.UpgradeAction) client.UpgradeStatus {
+	o.t.Log("upgrade action", action)
+	status, err := o.cluster.Client().Upgrade(o.ctx, action)
+	require.NoError(o.t, err)
+	time.Sleep(pause)
+	return status
+}
+
+func (o *rollout) restart(id raft.ServerID, release int) error {
+	stop, how := o.cluster.Crash, "crashes"
+	if !o.replays && o.r.IntN(2) == 0 {
+		stop, how = o.cluster.Stop, "stops"
+	}
+	o.t.Logf("server %d %s, and starts release %d", id, how, release)
+	require.NoError(o.t, stop(id))
+	o.runs[id] = release
+	return o.cluster.Start(id)
+}
+
+func (o *rollout) replaceDisk(id raft.ServerID) {
+	o.t.Logf("server %d loses its disk", id)
+	require.NoError(o.t, o.cluster.Crash(id))
+	time.Sleep(pause) // The leader refuses to replace a store that it has just seen.
+	member, err := o.cluster.Replace(id)
+	require.NoError(o.t, err)
+	require.NoError(o.t, o.cluster.Start(id))
+	_, err = o.cluster.Client().ChangeMembership(o.ctx, raft.MembershipChange{Changes: []raft.Change{{Kind: raft.ChangeReplace, Member: member}}})
+	require.NoError(o.t, err, "violation: server %d cannot join: %q", id, o.reports())
+}
+
+// backUp may take a backup that the next program can restore. It returns a function that then rolls the cluster and the
+// plain value back to it.
+func (o *rollout) backUp(next *program) (rollBack func()) {
+	if o.replays || o.r.IntN(2) == 0 {
+		return func() {}
+	}
+	var file bytes.Buffer
+	options := client.BackupOptions{History: !next.forgets && o.r.IntN(2) == 0}
+	_, err := o.cluster.Client().Backup(o.ctx, &file, options)
+	require.NoError(o.t, err)
+	saved := plain{o.plain.active, maps.Clone(o.plain.cells)}
+	return func() {
+		o.t.Log("the cluster rolls back to a backup of the previous release; with history:", options.History)
+		_, err := o.cluster.Client().RollbackToEntry(o.ctx, bytes.NewReader(file.Bytes()), 0, client.RollbackOptions{})
+		require.NoError(o.t, err)
+		time.Sleep(pause)
+		saved.activate(o.plain.active)
+		o.plain = saved
+		o.exercise()
+	}
+}

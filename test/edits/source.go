@@ -1,0 +1,141 @@
+package edits
+
+import (
+	"fmt"
+	"strings"
+)
+
+const sourceHeader = `package generated
+
+import (
+	"errors"
+	"fmt"
+	"math/big"
+	"net/netip"
+	"testing"
+	"time"
+
+	"github.com/oarlock/oarlock"
+	"github.com/oarlock/oarlock/test/edits"
+)
+
+var _ = []any{errors.New, big.Int{}, netip.Addr{}, time.Time{}}
+`
+
+// Source returns a Go test file with the programs of count series, from a seed on. It rolls each series out several times.
+func Source(seed uint64, count, rollouts int) string {
+	var s source
+	s.line("%s", sourceHeader)
+	for i := range uint64(count) {
+		s.line("func TestSeries%d(t *testing.T) { edits.Run(t, %[1]d, %d,", seed+i, rollouts)
+		for _, s.program = range newSeries(seed + i) {
+			s.model()
+		}
+		s.line(")}")
+	}
+	return s.String()
+}
+
+// source writes the Go source of programs.
+type source struct {
+	strings.Builder
+	*program
+}
+
+func (s *source) line(format string, args ...any) { fmt.Fprintf(s, format+"\n", args...) }
+
+// model writes a function that returns the program's Release.
+func (s *source) model() {
+	s.line("func() edits.Release { // %s", s.edit)
+	s.line("type row struct {")
+	s.declareFields(true)
+	s.line("}\ntype state struct {\nRows %srow", s.container)
+	s.declareFields(false)
+	s.line("}\nempty := &state{Rows: %srow{}}", s.container)
+	if s.container == "[]" {
+		s.line("empty.Rows = make([]row, %d)", rows)
+	}
+	for _, f := range s.fields {
+		if !f.inRow {
+			s.line("empty.%s = edits.%s.Put(%d)", f.name, f.kind, f.initial)
+		}
+	}
+	s.line("m := oarlock.ModelOf(empty).Strict()")
+	if s.lowest > 1 {
+		s.line("m.Since(%d)", s.lowest)
+	}
+	for i, v := range s.versions[s.lowest:] {
+		s.line("m.Version(%d, func(s *state, _ oarlock.Entry) error {\nfor i := range %d {", s.lowest+i+1, rows)
+		s.steps(v.migration, "0", "_ =")
+		s.line("}\nreturn nil\n}, nil)")
+	}
+	s.line("m.Query = func(s *state, _ []byte) ([]byte, error) {\ncells := map[edits.Cell]int{}\nfor i := range %d {\nr := s.Rows[i]\n_ = r", rows)
+	for _, f := range s.fields {
+		row := "i"
+		if !f.inRow {
+			row = fmt.Sprint(noRow)
+		}
+		s.line("cells[edits.Cell{Field: %q, Row: %s}] = %s", f.stored, row, f.get())
+	}
+	s.line("}\nreturn fmt.Append(nil, cells), nil\n}")
+	s.line("return edits.Release{New: m.New, Commands: map[string]edits.Caller{")
+	for _, name := range s.commands {
+		s.command(name)
+	}
+	s.line("}}},")
+}
+
+func (s *source) declareFields(inRow bool) {
+	for _, f := range s.fields {
+		if f.inRow == inRow && f.name == f.stored {
+			s.line("%s %s", f.name, typeOf[f.kind])
+		} else if f.inRow == inRow {
+			s.line("%s %s `oarlock:\"was=%s\"`", f.name, typeOf[f.kind], f.stored)
+		}
+	}
+	for _, f := range s.dropped {
+		if f.inRow == inRow {
+			s.line("_ struct{} `oarlock:\"dropped=%s\"`", f.stored)
+		}
+	}
+}
+
+func (s *source) command(name string) {
+	s.line("%q: edits.CallerOf(oarlock.NewCommand(m, %[1]q,", name)
+	for i, v := range s.versions[s.lowest-1:] {
+		if i > 0 {
+			s.line("}).Version(%d,", s.lowest+i)
+		}
+		s.line("func(s *state, _ oarlock.Entry, c edits.Message[%s]) (edits.Message[%[1]s], error) {", s.number)
+		if v.bodies[name] == nil {
+			s.line(`return c, errors.New("not in this version")`)
+			continue
+		}
+		s.line("i := c.Row")
+		s.steps(v.bodies[name], "int(c.Number)", "result :=")
+		s.line("c.Number = %s(result)\nreturn c, nil", s.number)
+	}
+	s.line("}).Propose),")
+}
+
+// steps writes statements that change the state s and its row i. The value of the first step follows the text assignment.
+func (s *source) steps(steps []step, number, assignment string) {
+	s.line("r := s.Rows[i]")
+	for i, st := range steps {
+		target := s.field(st.target)
+		s.line("%s = edits.%s.Put((%s*%d + %s + %s) %% %d)", target.place(), target.kind, target.get(), st.factor, s.field(st.source).get(), number, modulus)
+		if i == 0 {
+			s.line("%s %s", assignment, target.get())
+		}
+	}
+	s.line("s.Rows[i] = r")
+}
+
+func (f *field) place() string {
+	if f.inRow {
+		return "r." + f.name
+	}
+	return "s." + f.name
+}
+
+func (f *field) get() string { return fmt.Sprintf("edits.%s.Get(%s)", f.kind, f.place()) }
