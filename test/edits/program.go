@@ -25,8 +25,9 @@ type program struct {
 	cause     string
 	withdrawn bool   // the release is deployed under a hold, and then taken back
 	level     uint64 // the group's level while the release is rolled out
-	// forgets is true once an edit has removed something that old entries need. A backup with history then needs an older program.
-	forgets bool
+	// removes is true if the edit removes something that entries in earlier backups need. forgets is true once that holds
+	// for later backups too.
+	removes, forgets bool
 
 	container       string // the Go type that holds the rows, without its element type
 	number          string // the Go type of the numbers in commands and results

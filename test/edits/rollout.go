@@ -249,7 +249,7 @@ func (o *rollout) backUp(next *program) (rollBack func()) {
 		return func() {}
 	}
 	var file bytes.Buffer
-	options := client.BackupOptions{History: !next.forgets && o.r.IntN(2) == 0}
+	options := client.BackupOptions{History: !next.removes && !next.forgets && o.r.IntN(2) == 0}
 	_, err := o.cluster.Client().Backup(o.ctx, &file, options)
 	require.NoError(o.t, err)
 	saved := plain{o.plain.active, maps.Clone(o.plain.cells)}

@@ -46,6 +46,7 @@ func pick[T any](r *rand.Rand, from ...T) T { return from[r.IntN(len(from))] }
 // release begins the next program.
 func (e *editor) release(edit string) {
 	e.program = e.clone()
+	e.removes, e.forgets = false, e.forgets || e.removes && e.level == 1
 	if e.edit, e.series = edit, append(e.series, e.program); e.r.IntN(6) == 0 {
 		e.level = 2
 	}
@@ -101,7 +102,7 @@ func (v *version) replaceUses(old, other string) {
 
 // drop replaces a field with its tag. Code that still uses the field must compile, so it uses another one.
 func (e *editor) drop(f field) {
-	e.forgets = true
+	e.removes = true
 	e.fields, e.dropped = slices.DeleteFunc(e.fields, func(other field) bool { return other == f }), append(e.dropped, f)
 	for i := range e.versions {
 		e.versions[i].replaceUses(f.stored, e.fields[0].stored)
@@ -168,13 +169,13 @@ func (e *editor) removeCommand() {
 	delete(e.latest().bodies, e.commands[0])
 	e.newCommand()
 	e.release("delete the refused command")
-	e.commands, e.forgets = e.commands[1:], true
+	e.commands, e.removes = e.commands[1:], true
 }
 
 func (e *editor) removeVersions() {
 	e.changeCommand()
 	e.release("remove the older versions")
-	e.lowest, e.forgets = len(e.versions), true
+	e.lowest, e.removes = len(e.versions), true
 }
 
 func (e *editor) addMarshalText() {
