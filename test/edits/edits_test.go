@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/internal/testcluster"
+	"github.com/oarlock/oarlock/test/edits/internal/series"
 )
 
 var (
@@ -21,9 +22,13 @@ func TestEditsOfAModelKeepItsPast(t *testing.T) {
 	if testing.Short() {
 		t.Skip("compiles programs")
 	}
-	file := filepath.Join(t.ArtifactDir(), "generated_test.go")
-	require.NoError(t, os.WriteFile(file, []byte(Source(testcluster.Seed(t), *seriesCount, *rollouts)), 0o600))
-	out, err := exec.CommandContext(t.Context(), "go", "test", "-count=1", "-vet=off", file).CombinedOutput()
+	// Compile the programs in a copy of the package, because a file outside the module cannot import it.
+	dir, source := t.ArtifactDir(), series.Source(testcluster.Seed(t), *seriesCount, *rollouts)
+	require.NoError(t, os.CopyFS(dir, os.DirFS("internal/series")))
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "generated_test.go"), []byte(source), 0o600))
+	files, err := filepath.Glob(filepath.Join(dir, "*.go"))
+	require.NoError(t, err)
+	out, err := exec.CommandContext(t.Context(), "go", append([]string{"test", "-count=1", "-vet=off"}, files...)...).CombinedOutput()
 	if t.Logf("%s", out); err != nil {
 		t.Fatal(err)
 	}

@@ -1,10 +1,5 @@
-// Package edits tests that new releases of an application keep its past. It generates a series of programs, each an edit
-// of the one before, and rolls them out on a cluster under faults. A plain value, which never restarts, executes the same
-// calls.
-//
-// After an edit that docs/go.md allows, every replica must equal the plain value, and no server may list a problem. After
-// any other edit, a replica must either equal the plain value or name the cause.
-package edits
+// Package series generates the programs for the test of edits, and rolls them out.
+package series
 
 import (
 	"maps"

@@ -1,4 +1,4 @@
-package edits
+package series
 
 import (
 	"errors"
@@ -32,7 +32,7 @@ var (
 
 // typeOf holds the Go type of each kind.
 var typeOf = map[string]string{
-	"Int": "int", "Text": "string", "Map": "map[bool]int", "Time": "time.Time", "Big": "big.Int", "Port": "netip.AddrPort", "Picky": "edits.Nonzero",
+	"Int": "int", "Text": "string", "Map": "map[bool]int", "Time": "time.Time", "Big": "big.Int", "Port": "netip.AddrPort", "Picky": "Nonzero",
 }
 
 // Enum is a number that has gained MarshalText for a JSON API.

@@ -1,11 +1,11 @@
-package edits
+package series
 
 import (
 	"fmt"
 	"strings"
 )
 
-const sourceHeader = `package generated
+const sourceHeader = `package series
 
 import (
 	"errors"
@@ -16,18 +16,18 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock"
-	"github.com/oarlock/oarlock/test/edits"
 )
 
 var _ = []any{errors.New, big.Int{}, netip.Addr{}, time.Time{}}
 `
 
-// Source returns a Go test file with the programs of count series, from a seed on. It rolls each series out several times.
+// Source returns a test file for this package, with the programs of count series, from a seed on. It rolls each series
+// out several times.
 func Source(seed uint64, count, rollouts int) string {
 	var s source
 	s.line("%s", sourceHeader)
 	for i := range uint64(count) {
-		s.line("func TestSeries%d(t *testing.T) { edits.Run(t, %[1]d, %d,", seed+i, rollouts)
+		s.line("func TestSeries%d(t *testing.T) { Run(t, %[1]d, %d,", seed+i, rollouts)
 		for _, s.program = range newSeries(seed + i) {
 			s.model()
 		}
@@ -46,7 +46,7 @@ func (s *source) line(format string, args ...any) { fmt.Fprintf(s, format+"\n", 
 
 // model writes a function that returns the program's Release.
 func (s *source) model() {
-	s.line("func() edits.Release { // %s", s.edit)
+	s.line("func() Release { // %s", s.edit)
 	s.line("type row struct {")
 	s.declareFields(true)
 	s.line("}\ntype state struct {\nRows %srow", s.container)
@@ -57,7 +57,7 @@ func (s *source) model() {
 	}
 	for _, f := range s.fields {
 		if !f.inRow {
-			s.line("empty.%s = edits.%s.Put(%d)", f.name, f.kind, f.initial)
+			s.line("empty.%s = %s.Put(%d)", f.name, f.kind, f.initial)
 		}
 	}
 	s.line("m := oarlock.ModelOf(empty).Strict()")
@@ -69,16 +69,16 @@ func (s *source) model() {
 		s.steps(v.migration, "0", "_ =")
 		s.line("}\nreturn nil\n}, nil)")
 	}
-	s.line("m.Query = func(s *state, _ []byte) ([]byte, error) {\ncells := map[edits.Cell]int{}\nfor i := range %d {\nr := s.Rows[i]\n_ = r", rows)
+	s.line("m.Query = func(s *state, _ []byte) ([]byte, error) {\ncells := map[Cell]int{}\nfor i := range %d {\nr := s.Rows[i]\n_ = r", rows)
 	for _, f := range s.fields {
 		row := "i"
 		if !f.inRow {
 			row = fmt.Sprint(noRow)
 		}
-		s.line("cells[edits.Cell{Field: %q, Row: %s}] = %s", f.stored, row, f.get())
+		s.line("cells[Cell{Field: %q, Row: %s}] = %s", f.stored, row, f.get())
 	}
 	s.line("}\nreturn fmt.Append(nil, cells), nil\n}")
-	s.line("return edits.Release{New: m.New, Commands: map[string]edits.Caller{")
+	s.line("return Release{New: m.New, Commands: map[string]Caller{")
 	for _, name := range s.commands {
 		s.command(name)
 	}
@@ -101,12 +101,12 @@ func (s *source) declareFields(inRow bool) {
 }
 
 func (s *source) command(name string) {
-	s.line("%q: edits.CallerOf(oarlock.NewCommand(m, %[1]q,", name)
+	s.line("%q: CallerOf(oarlock.NewCommand(m, %[1]q,", name)
 	for i, v := range s.versions[s.lowest-1:] {
 		if i > 0 {
 			s.line("}).Version(%d,", s.lowest+i)
 		}
-		s.line("func(s *state, _ oarlock.Entry, c edits.Message[%s]) (edits.Message[%[1]s], error) {", s.number)
+		s.line("func(s *state, _ oarlock.Entry, c Message[%s]) (Message[%[1]s], error) {", s.number)
 		if v.bodies[name] == nil {
 			s.line(`return c, errors.New("not in this version")`)
 			continue
@@ -123,7 +123,7 @@ func (s *source) steps(steps []step, number, assignment string) {
 	s.line("r := s.Rows[i]")
 	for i, st := range steps {
 		target := s.field(st.target)
-		s.line("%s = edits.%s.Put((%s*%d + %s + %s) %% %d)", target.place(), target.kind, target.get(), st.factor, s.field(st.source).get(), number, modulus)
+		s.line("%s = %s.Put((%s*%d + %s + %s) %% %d)", target.place(), target.kind, target.get(), st.factor, s.field(st.source).get(), number, modulus)
 		if i == 0 {
 			s.line("%s %s", assignment, target.get())
 		}
@@ -138,4 +138,4 @@ func (f *field) place() string {
 	return "s." + f.name
 }
 
-func (f *field) get() string { return fmt.Sprintf("edits.%s.Get(%s)", f.kind, f.place()) }
+func (f *field) get() string { return fmt.Sprintf("%s.Get(%s)", f.kind, f.place()) }

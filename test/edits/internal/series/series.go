@@ -1,4 +1,4 @@
-package edits
+package series
 
 import (
 	"fmt"
@@ -180,7 +180,7 @@ func (e *editor) removeVersions() {
 
 func (e *editor) addMarshalText() {
 	e.release("give the enum of commands and results a MarshalText")
-	e.level, e.number = 2, "edits.Enum"
+	e.level, e.number = 2, "Enum"
 }
 
 func (e *editor) forgetVersion() {
