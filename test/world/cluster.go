@@ -145,6 +145,7 @@ func (w *world) writeConfig(c *cluster, file string) {
 	put(true, "[log]\nrepair = %t\nsegment_bytes = \"1 MiB\"\nmemtable_bytes = \"1 MiB\"", w.autoRepair)
 	put(w.pebbleLog && len(c.servers) > 0 && c.servers[0].machine != w.spare, "kind = \"pebble\"")
 	put(w.shortLog, "[snapshots]\nlog_bytes = \"4 KiB\"\nkeep_bytes = \"8 KiB\"")
+	put(w.startsAtLevel1, "[upgrade]\nmanual_finalize = true")
 	put(w.onDisk, "[kv]\nstorage = \"disk\"\ncache_bytes = \"1 MiB\"")
 	put(c.archive != "", "[archive]\nfull_interval = %q", w.fullInterval())
 	put(c.archive != "" && w.archive == archiveInServers, "directory = %q\nretention = %q", c.archive, retention)
@@ -178,6 +179,9 @@ func (w *world) createCluster() {
 	w.must("init", w.cluster.file)
 	w.start(w.cluster.servers...)
 	w.must("member", "wait", w.cluster.file)
+	if w.startsAtLevel1 {
+		w.must("upgrade", "finalize", w.cluster.file, "--confirm", w.cluster.id.String())
+	}
 	for group := 1; group <= w.groups; group++ {
 		w.ledgers = append(w.ledgers, &ledger{name: fmt.Sprint("group ", group)})
 	}

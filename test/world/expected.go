@@ -29,8 +29,6 @@ var expectedFailures = []expectedFailure{
 	{"forced-removal-strands-shards", `relocate: progress: (a new client cannot read|a forced removal does not end: .*stuck): main/`, "forced removal"},
 	{"idle-client-after-a-move", `[a-z-]+: progress: an idle client has lost the cluster`, ""},
 	{"joined-server-ignores-rights", `join-from: policy: a client with the right to read can`, ""},
-	{"model-initial-value-undoes-writes", `.*(words that were known before|it lacks position|has the word|the value is full|is quarantined|state differs)`, string(editInitialValue)},
-	{"model-release-erases-new-field", `upgrade: ledger: a value that a read has shown is erased`, string(editNewField)},
 	{"old-group-starts-after-recovery", `lost-shard: ledger: [^:]+: main/`, "lost servers boot first"},
 	{"recovered-shard-has-two-groups", `lost-shard: ledger: [^:]+: main/`, "hanging majority"},
 	{"recovery-ends-upgrade-hold", `lost-shard: policy: a group has left the hold`, "recovered shard"},

@@ -15,6 +15,7 @@ type shape struct {
 	zones, tls              bool
 	model                   bool // the application is a Model, not the key-value store
 	edit                    edit
+	startsAtLevel1          bool
 	onDisk                  bool // the key-value store keeps its keys on disk
 	pebbleLog, autoRepair   bool
 	shortLog                bool // the servers take many snapshots, and keep little log
@@ -78,6 +79,7 @@ var moves = []move{
 	{"lost-zone", 2, func(s shape) bool { return s.zones && hasShards(s) }, (*world).loseZone},
 	{"unfit-server", 2, func(s shape) bool { return s.model && hasShards(s) }, (*world).addUnfitServers},
 	{"upgrade", 5, hasModel, (*world).advanceUpgrade},
+	{"level", 3, func(s shape) bool { return s.startsAtLevel1 }, (*world).raiseLevel},
 	{"divergence", 2, func(s shape) bool { return s.model && !hasShards(s) && s.groups == 1 }, (*world).resolveDivergence},
 	{"certificates", 2, hasTLS, (*world).changeCertificates},
 }
@@ -143,6 +145,7 @@ func newShape(random *rand.Rand) shape {
 	for len(s.faults) == 0 {
 		s.faults = slices.DeleteFunc(slices.Clone(faults), func(fault) bool { return oneIn(2) })
 	}
+	s.startsAtLevel1 = s.edit != editInitialValue && oneIn(3) // Only level 2 logs the initial state.
 	return s
 }
 
@@ -155,6 +158,7 @@ func (s shape) String() string {
 		{s.model, "a Model whose second release has " + string(s.edit)},
 		{!s.model, "the key-value store"},
 		{s.onDisk, "keys on disk"},
+		{s.startsAtLevel1, "level 1"},
 		{s.zones, "zones"},
 		{s.tls, "TLS"},
 		{s.pebbleLog, "the Pebble log"},

@@ -27,7 +27,6 @@ func (w *world) deploy(release int, servers ...*server) {
 func (w *world) advanceUpgrade() {
 	switch {
 	case w.upgrade == upgradeAhead:
-		w.mark(string(w.edit))
 		w.upgrade = upgradeDone
 		if !w.oneIn(4) {
 			w.perform("upgrade", "hold", w.cluster.file)
@@ -58,6 +57,18 @@ func (w *world) advanceUpgrade() {
 			}
 			return nil
 		}), ruleProgress, "the new version is not activated")
+	}
+}
+
+// raiseLevel raises the cluster to level 2, and requires that no group stays behind.
+func (w *world) raiseLevel() {
+	w.perform("upgrade", "finalize", w.cluster.file, "--level", "2", "--confirm", w.cluster.id.String())
+	var groups []struct{ Group, Level uint64 }
+	w.decode(w.must("upgrade", "status", w.cluster.file, "--json"), &groups)
+	for _, g := range groups {
+		if g.Level != 2 {
+			w.fail(ruleTruth, "a group has not reached the level", fmt.Sprintf("group %d has level %d", g.Group, g.Level))
+		}
 	}
 }
 
