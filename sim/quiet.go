@@ -32,7 +32,12 @@ func (p *Plan) chooseManyGroups(r *rand.Rand) {
 }
 
 // slots returns the number of groups that may campaign at a time on one server.
-func (p *Plan) slots() int { return [...]int{2, 256}[p.Seed/7%2] }
+func (p *Plan) slots() int {
+	if p.Groups == manyGroups || p.Seed/7%2 == 0 {
+		return 2
+	}
+	return 256
+}
 
 // beatLoop takes the place of the goroutine that sends a real server's beats.
 type beatLoop struct {

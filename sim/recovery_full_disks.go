@@ -52,7 +52,8 @@ func (w *world) checkFullDisks() {
 			h.setDiskFull(false)
 		}
 	}
-	w.runUntil(w.now + w.plan.ElectionTimeoutMax)
+	// Let the leader hear of the free space. A quiet leader needs a slot for that, which other groups may hold for one timeout each.
+	w.runUntil(w.now + time.Duration(1+(w.plan.Groups-1)/w.plan.slots())*w.plan.ElectionTimeoutMax)
 	w.checkCommandsResume()
 }
 
