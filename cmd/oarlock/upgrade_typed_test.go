@@ -20,7 +20,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// typedApplication is a program in testdata/ledger, built on a release and on the current code.
+// typedApplication is a program in testdata, built on a release and on the current code.
 type typedApplication struct {
 	release      string
 	old, current string
@@ -89,12 +89,16 @@ type typedCluster struct {
 	running           map[raft.ServerID]string // the program of each server
 }
 
-func (app typedApplication) upgradeAndDowngrade(t *testing.T) {
+// startWithOracle starts three servers of the release, and the single server that is their oracle.
+func (app typedApplication) startWithOracle(t *testing.T) (c, single *typedCluster) {
 	seed := testcluster.Seed(t)
-	single := app.startReleased(t, 1)
-	c := app.startReleased(t, 3)
+	single, c = app.startReleased(t, 1), app.startReleased(t, 3)
 	c.random, c.oracle = rand.New(rand.NewPCG(seed, 0)), single.toCluster
+	return c, single
+}
 
+func (app typedApplication) upgradeAndDowngrade(t *testing.T) {
+	c, _ := app.startWithOracle(t)
 	c.runUnderEachLeader()
 	c.restartAs(app.current, 1) // It replays the old log.
 	c.runUnderEachLeader()
