@@ -82,9 +82,7 @@ func (m *modelMachine[S, C, R]) Restore(snapshot io.Reader) error {
 func (m *modelMachine[S, C, R]) StateHash() uint64 { return m.ready().Hash() }
 
 // Inspect implements statemachine.Inspector.
-func (m *modelMachine[S, C, R]) Inspect() statemachine.Inspection {
-	return statemachine.Inspection{Problems: m.state.Problems(), Dropped: m.state.Dropped()}
-}
+func (m *modelMachine[S, C, R]) Inspect() statemachine.Inspection { return m.state.Inspect() }
 
 // Application implements statemachine.Identified. The version string is empty, because a model reports its versions
 // through Versions.

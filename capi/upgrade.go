@@ -104,7 +104,7 @@ func (m hostMachine) Inspect() statemachine.Inspection {
 	if err := json.Unmarshal(text, &report); err != nil {
 		panicIfFailed(fmt.Errorf("the report of inspect is invalid: %w", err))
 	}
-	return statemachine.Inspection(report)
+	return statemachine.Inspection{Problems: report.Problems, Dropped: report.Dropped, AttributeHash: report.AttributeHash}
 }
 
 // ChangeSchema implements statemachine.Typed.

@@ -16,6 +16,7 @@ import (
 type inspection struct {
 	basePart
 	isLayer  bool
+	isLossy  bool     // the machine reports that a snapshot cannot keep its state
 	problems []string // the machine's problems that the status lists
 	dropped  []string // the active fields that the program drops
 
@@ -36,9 +37,9 @@ func (p *inspection) turn(time.Duration) {
 	}
 	r := p.r
 	found := r.applier.Inspection()
-	p.dropped = found.Dropped
-	if !slices.Equal(p.problems, found.Problems) {
-		p.listProblems(found.Problems)
+	p.dropped, p.isLossy = found.Dropped, len(found.Problems) > 0
+	if all := slices.Concat(found.Problems, found.CallProblems); !slices.Equal(p.problems, all) {
+		p.listProblems(all)
 	}
 	if at := r.applier.LastRulesChange(); at > p.rulesChange && at <= r.applied {
 		p.rulesChange = at
@@ -86,7 +87,7 @@ func (p *inspection) refresh(finish func()) {
 
 // trustsSnapshots reports whether a snapshot is as good as the log. With a problem, it may lose what the log keeps.
 func (p *inspection) trustsSnapshots() bool {
-	return len(p.problems) == 0 && len(p.r.quarantine.differences) == 0
+	return !p.isLossy && len(p.r.quarantine.differences) == 0
 }
 
 // noteMessage records a snapshot that a member could not fetch.

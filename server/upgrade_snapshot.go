@@ -140,15 +140,23 @@ func (u *upgrades) captureInitialState() {
 	})
 }
 
-// startTrial captures the state, and writes it to nowhere outside the apply queue.
+// startTrial captures the state, and writes it to nowhere outside the apply queue. The trial fails at once if the machine
+// reports a SchemaBlocker.
 func (u *upgrades) startTrial(began time.Duration) {
 	r, s := u.r, u.beginSnapshot()
 	ctx, applier := r.ctx, r.applier
 	var image *apply.Image
+	var blocker string
 	abandon := func() { (&writeJob{image: image}).Drop(ErrClosed) }
 	finish := func(now time.Duration, j *funcJob) {
-		if u.endSnapshot(s, j.failure); u.leader.snapshot == s {
-			u.finishTrial(now, now-began, j.failure)
+		err := j.failure
+		if blocker != "" {
+			err = fmt.Errorf("group %d activates no new schema yet: %w", r.group.ID, err)
+		} else if err != nil {
+			err = fmt.Errorf("group %d activates no new schema until its state machine can take a snapshot: %w", r.group.ID, err)
+		}
+		if u.endSnapshot(s, err); u.leader.snapshot == s {
+			u.finishTrial(now, now-began, err)
 		}
 	}
 	writing := &funcJob{
@@ -161,6 +169,10 @@ func (u *upgrades) startTrial(began time.Duration) {
 	r.addJob(&funcJob{
 		what: "take a trial snapshot", lane: queueApply, abandon: abandon,
 		run: func() (err error) {
+			applier.Inspect()
+			if blocker = applier.Inspection().SchemaBlocker; blocker != "" {
+				return errors.New(blocker)
+			}
 			image, err = applier.CaptureWithoutUpload()
 			return err
 		},
@@ -175,9 +187,8 @@ func (u *upgrades) startTrial(began time.Duration) {
 }
 
 func (u *upgrades) finishTrial(now, took time.Duration, err error) {
-	var f trialFailure
+	f := trialFailure{err: err}
 	if err != nil {
-		f.err = fmt.Errorf("group %d activates no new schema until its state machine can take a snapshot: %w", u.r.group.ID, err)
 		f.pause = min(max(2*u.leader.trial.pause, trialPauseMin), trialPauseMax)
 		f.retryAt = now + max(f.pause, snapshotIntervalFactor*took)
 		u.leader.pauseUntil = 0

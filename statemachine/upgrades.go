@@ -83,8 +83,13 @@ type Inspector interface {
 
 // Inspection is the result of Inspector.Inspect.
 type Inspection struct {
-	// Problems describes what the state machine cannot keep. Each text names a field and a remedy.
+	// Problems describes what a snapshot cannot keep. Each text names a field and a remedy. The server lists them, and
+	// takes no additional snapshots meanwhile.
 	Problems []string
+	// CallProblems describes what commands, queries or results cannot carry. The server only lists them.
+	CallProblems []string
+	// SchemaBlocker says why the program's schema must not replace the active one yet, or is empty.
+	SchemaBlocker string
 	// Dropped names the state fields that the active schema has, but the program drops.
 	Dropped []string
 	// AttributeHash covers the data that the latest StateHash has left out. A difference between replicas is only

@@ -213,7 +213,8 @@ func (c *Codec) DecodeAnswer(call Call, answer []byte, result any) (refusal Refu
 		return refusal, err
 	}
 	if refusal.Reason == "" {
-		return refusal, d.explain(d.decode(c.whole().calls[call].result.root, reflect.ValueOf(result).Elem()))
+		r := c.whole().calls[call].result
+		return refusal, r.explainEnum(d.explain(d.decode(r.root, reflect.ValueOf(result).Elem())))
 	}
 	for more := d.skipNil(); more && d.remaining() > 0; {
 		text, err := d.bytes()

@@ -20,7 +20,7 @@ type Codec struct {
 	// variable is created before the program can register encoders with the msgpack library.
 	whole func() *trees
 	inUse atomic.Bool // true once the type trees have been built; no call may be declared after that
-	// losses maps the text of a problem to the *node of a type whose encoding method has changed a value in a call.
+	// losses has the text of a problem as a key, for each type whose encoding method has changed a value in a call.
 	losses sync.Map
 }
 

@@ -39,11 +39,11 @@ func (n *node) assessRisk() {
 		n.risk = fmt.Sprintf("%s inherits an encoding method from an embedded field, and that method omits the field %s; "+
 			"give the struct its own pair of methods, or use a struct that embeds nothing", n.typ, n.typ.FieldByIndex(n.omitted[0]).Name)
 	case n.isEnum():
-		n.risk = fmt.Sprintf("%s has a %s encoding method but no decoding method, so callers in Go cannot read it in a result; "+
+		n.risk = fmt.Sprintf("%s has a %s encoding method but no decoding method, so below level 2 Go cannot read it in a result; "+
 			"run `oarlock upgrade finalize --level 2`", n.typ, n.encoder)
 	case n.encoder.writesBytes() && !methodSetOf(n.typ).paired:
 		n.risk = fmt.Sprintf("%s has a %s encoding method but no matching decoding method, so the receiver gets the method's output; "+
-			"use a type without that method (for JSON, write MarshalJSON)", n.typ, n.encoder)
+			"if you want that, send the output itself, and otherwise use a type without that method (for JSON, write MarshalJSON)", n.typ, n.encoder)
 	}
 }
 
@@ -76,7 +76,7 @@ func (e *encoder) risky(n *node, v reflect.Value) error {
 	start, isArgument := len(e.out), e.format == commandFormat
 	if err := e.callLibrary(v); err != nil && !isArgument && n.hasLoneEncoder() {
 		return e.plain(n, v) // Ignore the method, because a result that cannot be encoded stops every replica.
-	} else if err != nil {
+	} else if err != nil || n.isEnum() { // List no enum: a caller either reads its text, or gets an error.
 		return err
 	}
 	received := reflect.New(n.typ).Elem()

@@ -96,11 +96,11 @@ func send(t *testing.T, command any) (any, []string, error) {
 	encoded, err := s.codec.Encode(Unnamed, sent.Interface())
 	if err != nil {
 		require.Error(t, s.codec.CheckRisks())
-		return nil, s.Problems(), err
+		return nil, s.Inspect().CallProblems, err
 	}
 	require.NoError(t, s.Admit(Unnamed, encoded))
 	require.NoError(t, s.DecodeCommand(Unnamed, encoded, received.Interface()))
-	return received.Elem().Interface(), s.Problems(), nil
+	return received.Elem().Interface(), s.Inspect().CallProblems, nil
 }
 
 // answer returns what a caller makes of a result.
@@ -120,7 +120,7 @@ func TestCallsLoseNoDataInSilence(t *testing.T) {
 		result, err := answer(t, s, sent)
 		require.NoError(t, err, "seed %d", seed)
 		survives := reflect.DeepEqual(sent.Interface(), result)
-		require.Equal(t, survives, s.Problems() == nil, "seed %d", seed)
+		require.Equal(t, survives, s.Inspect().CallProblems == nil, "seed %d", seed)
 
 		received, problems, err := send(t, sent.Interface())
 		if require.Empty(t, problems, "seed %d", seed); survives {
@@ -184,7 +184,7 @@ func TestEnumGainsMarshalText(t *testing.T) {
 		old, upgraded := newState(t, reflect.ValueOf(&before{}), reflect.TypeFor[before]()), newState(t, reflect.ValueOf(&after{}), value.Type())
 		require.NoError(t, old.SetSchema(level, old.items))
 		require.NoError(t, upgraded.SetSchema(level, old.items))
-		require.Equal(t, level == 1, upgraded.Problems() != nil, "the problem precedes the activation")
+		require.Equal(t, level == 1, upgraded.Inspect().SchemaBlocker != "")
 		command, err := upgraded.codec.Encode(Unnamed, value.Addr().Interface())
 		require.NoError(t, err)
 		require.NoError(t, old.DecodeCommand(Unnamed, command, old.Modify()))
@@ -197,15 +197,14 @@ func TestEnumGainsMarshalText(t *testing.T) {
 
 		require.NoError(t, upgraded.ChangeSchema(upgraded.codec.Schema()))
 		if _, err := answer(t, upgraded, value); level == 1 {
-			require.Error(t, err)
-			require.Regexp(t, "typed.writeOnly .* --level 2", upgraded.Problems())
+			require.Regexp(t, "typed.writeOnly .* --level 2", err)
 			require.NoError(t, upgraded.SetSchema(2, upgraded.items))
 		}
 		upgraded.Modify().(*after).Labels[0] = ""
 		received, err := answer(t, upgraded, upgraded.root)
 		require.NoError(t, err)
 		require.Equal(t, upgraded.root.Interface(), received)
-		require.Empty(t, upgraded.Problems())
+		require.Zero(t, upgraded.Inspect())
 		require.ErrorContains(t, old.SetSchema(level, upgraded.items), "MarshalText")
 	}
 }

@@ -3,6 +3,8 @@ package typed
 import (
 	"errors"
 	"slices"
+
+	"github.com/oarlock/oarlock/statemachine"
 )
 
 // CheckRisks returns an error if the encoding method of a type could lose data in a call.
@@ -20,25 +22,20 @@ func (c *Codec) CheckRisks() error {
 // recordLosses lists the types whose values e has changed, in the argument or result that r describes.
 func (c *Codec) recordLosses(r *tree, e *encoder) {
 	for _, n := range e.losses {
-		c.losses.Store(r.name+": "+n.risk, n)
+		c.losses.Store(r.name+": "+n.risk, nil)
 	}
 }
 
-// Problems returns what the model cannot keep: the state, if the last Hash has found that snapshots fail, and the types
+// Inspect returns what the model cannot keep: the state, if the last Hash has found that snapshots fail, and the types
 // of which a value has changed in a call of this process.
-func (s *State) Problems() (problems []string) {
+func (s *State) Inspect() statemachine.Inspection {
+	found := statemachine.Inspection{Dropped: s.trees.state.dropped, SchemaBlocker: s.pendingEnum()}
 	if s.unstorable != nil {
-		problems = append(problems, "snapshots fail: "+s.unstorable.Error())
+		found.Problems = []string{"snapshots fail: " + s.unstorable.Error()}
 	}
-	for text, n := range s.codec.losses.Range {
-		if !n.(*node).isEnum() || s.writesEnumsAsText() {
-			problems = append(problems, text.(string))
-		}
+	for text := range s.codec.losses.Range {
+		found.CallProblems = append(found.CallProblems, text.(string))
 	}
-	problems = append(problems, s.pendingEnums()...)
-	slices.Sort(problems)
-	return slices.Compact(problems)
+	slices.Sort(found.CallProblems)
+	return found
 }
-
-// Dropped returns the paths of the active state fields that the program declares as dropped.
-func (s *State) Dropped() []string { return slices.Clone(s.trees.state.dropped) }

@@ -38,10 +38,10 @@ func TestSnapshotFailsIfItCannotBeRestored(t *testing.T) {
 		}
 		if require.Empty(t, s.Read()); g%2 == 0 {
 			require.ErrorContains(t, err, "state[].Grades: no grade")
-			require.Equal(t, []string{"snapshots fail: " + err.Error()}, s.Problems())
+			require.Equal(t, []string{"snapshots fail: " + err.Error()}, s.Inspect().Problems)
 		} else {
 			require.NoError(t, err)
-			require.Empty(t, s.Problems())
+			require.Empty(t, s.Inspect().Problems)
 		}
 	}
 }

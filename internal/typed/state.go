@@ -140,7 +140,7 @@ func has(sorted []string, item string) bool {
 	return found
 }
 
-// Hash returns a hash of the active fields of the state. It also finds out, for Problems, whether snapshots would fail.
+// Hash returns a hash of the active fields of the state. It also finds out, for Inspect, whether snapshots would fail.
 func (s *State) Hash() uint64 {
 	h := newHasher()
 	sum := h.value(s.trees.state.root, s.root)

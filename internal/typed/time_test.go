@@ -72,10 +72,10 @@ func TestTimeIsAnInstantInUTC(t *testing.T) {
 		original.Hash()
 		if _, err := original.Snapshot(); reflect.DeepEqual(sent.Notes, want.Notes) {
 			require.NoError(t, err)
-			require.Empty(t, original.Problems())
+			require.Empty(t, original.Inspect().Problems)
 		} else {
 			require.ErrorContains(t, err, "a key of state.Notes: a time is not in UTC")
-			require.Equal(t, []string{"snapshots fail: " + err.Error()}, original.Problems())
+			require.Equal(t, []string{"snapshots fail: " + err.Error()}, original.Inspect().Problems)
 		}
 	}
 }
@@ -87,7 +87,7 @@ func TestZonedKeyDoesNotStopAnActivation(t *testing.T) {
 	*s.Modify().(*diary) = diary{At: time.Unix(2, 0), Notes: notes}
 	require.NoError(t, s.ChangeSchema(s.codec.Schema()))
 	require.Equal(t, &diary{Notes: notes}, s.Read())
-	require.Len(t, s.Problems(), 1)
+	require.Len(t, s.Inspect().Problems, 1)
 }
 
 func TestOnlyATimestampIsATime(t *testing.T) {

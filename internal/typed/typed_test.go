@@ -226,9 +226,9 @@ func TestOnlyDeclaredChangesOfFieldsAreAccepted(t *testing.T) {
 	renamed := newState(t, reflect.ValueOf(&declared{}), stringType, old.items...)
 	transfer(t, old, renamed)
 	require.Equal(t, &declared{Total: 7}, renamed.Read())
-	require.Equal(t, []string{"state.Unused"}, renamed.Dropped())
+	require.Equal(t, []string{"state.Unused"}, renamed.Inspect().Dropped)
 	require.NoError(t, renamed.ChangeSchema(renamed.codec.Schema()))
-	require.Empty(t, renamed.Dropped())
+	require.Empty(t, renamed.Inspect().Dropped)
 	retyped := newState(t, reflect.ValueOf(&struct{ Sum, Unused string }{}), stringType)
 	require.ErrorContains(t, retyped.SetSchema(1, old.items), "state.Sum has type int")
 }

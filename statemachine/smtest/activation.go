@@ -133,7 +133,10 @@ func (m *subject) problems() (problems []string, err error) {
 		return nil, err
 	}
 	m.suite.recordCall("Inspect")
-	err = catchPanic("Inspect", func() { problems = m.machine.(statemachine.Inspector).Inspect().Problems })
+	err = catchPanic("Inspect", func() {
+		found := m.machine.(statemachine.Inspector).Inspect()
+		problems = slices.Concat(found.Problems, found.CallProblems)
+	})
 	return problems, err
 }
 

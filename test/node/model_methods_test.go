@@ -1,0 +1,109 @@
+package oarlock_test
+
+import (
+	"fmt"
+	"hash/crc32"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock"
+	"github.com/oarlock/oarlock/server"
+	"github.com/oarlock/oarlock/server/servertest"
+)
+
+// rank is an enum that has gained MarshalText for a JSON API.
+type rank int
+
+func (r rank) MarshalText() ([]byte, error) { return fmt.Append(nil, "rank ", int(r)), nil }
+
+// password reaches the log only as a checksum.
+type password string
+
+func (p password) MarshalText() ([]byte, error) {
+	return fmt.Append(nil, crc32.ChecksumIEEE([]byte(p))), nil
+}
+
+// countingModel counts its commands, from an initial value on.
+func countingModel[C any, R ~int](initial int) *oarlock.Model[*int, C, R] {
+	return oarlock.NewModel(&initial, func(count *int, _ oarlock.Entry, _ C) (R, error) { *count++; return R(*count), nil })
+}
+
+// startAtLevel starts one server, which calls the current value of program at each start. Use it in a synctest bubble.
+func startAtLevel(t *testing.T, level uint64, program *func() oarlock.StateMachine) *servertest.Cluster {
+	cluster := servertest.Start(t, servertest.Options{
+		Servers:   1,
+		Configure: func(_ oarlock.ServerID, o *server.Options) { o.Group.ManualFinalize = level == 1 },
+		Machine:   func(oarlock.ServerID) oarlock.StateMachine { return (*program)() },
+	})
+	status, err := cluster.Client().Upgrade(t.Context(), oarlock.UpgradeFinalize)
+	require.NoError(t, err)
+	require.Equal(t, level, status.Level)
+	return cluster
+}
+
+func crashAndSettle(t *testing.T, cluster *servertest.Cluster) {
+	require.NoError(t, cluster.Crash(1))
+	require.NoError(t, cluster.Start(1))
+	time.Sleep(10 * time.Second) // virtual
+}
+
+func TestProblemOfACallLeavesThePastProtected(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		before, after := countingModel[password, int](500), countingModel[password, int](0)
+		command, program := before.Encode("secret"), before.New
+		cluster := startAtLevel(t, 2, &program)
+		_, err := cluster.Propose(t.Context(), command)
+		require.NoError(t, err)
+		checkStates(t, cluster)
+		require.Regexp(t, "command: .*password has a text encoding method", cluster.Server(1).Status().Troubles)
+		program = after.New
+		crashAndSettle(t, cluster)
+		count, err := after.Propose(t.Context(), cluster, "secret")
+		require.NoError(t, err)
+		require.Equal(t, 502, count)
+	})
+}
+
+func TestEnumThatGainsMarshalTextWaitsForLevel2(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		before, after := countingModel[bool, int](0), countingModel[bool, rank](0)
+		program := before.New
+		cluster := startAtLevel(t, 1, &program)
+		requireReadable := func() {
+			first, err := before.Propose(t.Context(), cluster, true)
+			require.NoError(t, err)
+			second, err := after.Propose(t.Context(), cluster, true)
+			require.NoError(t, err)
+			require.Equal(t, rank(first+1), second)
+		}
+		for _, program = range []func() oarlock.StateMachine{after.New, before.New, after.New} {
+			crashAndSettle(t, cluster)
+			requireReadable()
+		}
+		require.Regexp(t, "activates no new schema.*rank.*--level 2", cluster.Server(1).Status().Troubles)
+		status, err := cluster.Client().Upgrade(t.Context(), oarlock.UpgradeLevel2)
+		require.NoError(t, err)
+		require.Empty(t, status.Blockers)
+		requireReadable()
+		require.Empty(t, cluster.Server(1).Status().Troubles)
+	})
+}
+
+// With 0.3.0, such a model worked for callers that read the text.
+func TestEnumThatWasAlwaysTextIsNoProblemAtLevel1(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m := countingModel[bool, rank](0)
+		program := m.New
+		cluster := startAtLevel(t, 1, &program)
+		result, err := cluster.Propose(t.Context(), m.Encode(true))
+		require.NoError(t, err)
+		require.Contains(t, string(result), "rank 1")
+		checkStates(t, cluster)
+		require.Empty(t, cluster.Server(1).Status().Troubles)
+		_, err = m.Propose(t.Context(), cluster, true)
+		require.ErrorContains(t, err, "--level 2")
+	})
+}
