@@ -41,6 +41,12 @@ type Enum int
 // MarshalText implements encoding.TextMarshaler.
 func (e Enum) MarshalText() ([]byte, error) { return fmt.Append(nil, "number ", int(e)), nil }
 
+// Shouted is a text that arrives changed.
+type Shouted string
+
+// MarshalText implements encoding.TextMarshaler.
+func (s Shouted) MarshalText() ([]byte, error) { return []byte(s + "!"), nil }
+
 // Nonzero is a number that cannot parse its zero value.
 type Nonzero int
 

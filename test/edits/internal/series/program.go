@@ -24,6 +24,7 @@ type program struct {
 	// for later backups too.
 	removes, forgets bool
 
+	lossy           bool   // an encoding method has changed the argument of a query, which must not weaken any protection
 	container       string // the Go type that holds the rows, without its element type
 	number          string // the Go type of the numbers in commands and results
 	fields, dropped []field

@@ -1,13 +1,12 @@
 package series
 
 import (
-	"bytes"
 	"context"
 	"fmt"
-	"maps"
 	"math/rand/v2"
 	"regexp"
 	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -60,16 +59,14 @@ func (o *rollout) run() {
 	o.cluster = servertest.Start(o.t, servertest.Options{
 		Servers: pick(o.r, 1, 3, 3, 3), Seed: o.r.Uint64(), FailuresExpected: true,
 		Configure: func(_ raft.ServerID, options *server.Options) { options.Group.ManualFinalize = first.level == 1 },
-		Machine: func(id raft.ServerID) statemachine.StateMachine {
-			return builtMachine{o.releases[o.runs[id]].New().(modelMachine), uint64(o.runs[id] + 1)}
-		},
+		Machine:   func(id raft.ServerID) statemachine.StateMachine { return o.newMachine(o.runs[id]) },
 	})
 	o.plain = plain{first, o.plain.view(first)}
 	time.Sleep(pause)
 	require.Equal(o.t, first.level, o.upgrade(client.UpgradeFinalize).Level)
 	for next := 1; next < len(o.series); next++ {
 		o.call()
-		p, rollBack := o.series[next], o.backUp(o.series[next])
+		p, restore := o.series[next], o.backUp(next)
 		if p.level > o.plain.active.level {
 			require.Equal(o.t, p.level, o.upgrade(client.UpgradeLevel2).Level)
 		}
@@ -81,9 +78,13 @@ func (o *rollout) run() {
 			o.tryForbidden(next)
 		default:
 			o.deploy(next)
-			rollBack()
+			restore()
 		}
 	}
+}
+
+func (o *rollout) newMachine(release int) statemachine.StateMachine {
+	return builtMachine{o.releases[release].New().(modelMachine), uint64(release + 1)}
 }
 
 // deploy rolls out an allowed edit, with calls and faults between the steps.
@@ -166,11 +167,15 @@ func (o *rollout) exercise() {
 // call executes commands through the program of any server.
 func (o *rollout) call() {
 	for range 1 + o.r.IntN(3) {
-		name, row, n := pick(o.r, o.plain.active.callable()...), o.r.IntN(rows), o.r.IntN(100)
-		got, err := o.releases[o.runs[pick(o.r, o.cluster.IDs()...)]].Commands[name](o.ctx, o.cluster, row, n)
-		require.NoError(o.t, err, "%q", o.reports())
-		require.Equal(o.t, o.plain.run(o.plain.active.latest().bodies[name], row, n), got, "violation: the result of %s", name)
+		o.callOnce(o.cluster, o.runs[pick(o.r, o.cluster.IDs()...)], &o.plain)
 	}
+}
+
+func (o *rollout) callOnce(to proposer, release int, want *plain) {
+	name, row, n := pick(o.r, want.active.callable()...), o.r.IntN(rows), o.r.IntN(100)
+	got, err := o.releases[release].Commands[name](o.ctx, to, row, n)
+	require.NoError(o.t, err, "%q", o.reports())
+	require.Equal(o.t, want.run(want.active.latest().bodies[name], row, n), got, "violation: the result of %s", name)
 }
 
 func (o *rollout) compare() {
@@ -200,10 +205,15 @@ func (o *rollout) reports() (all []string) {
 	}
 	for _, id := range o.cluster.IDs() {
 		if s := o.cluster.Server(id); s != nil {
-			all = append(all, s.Status().Troubles...)
+			all = append(all, problemsOf(s)...)
 		}
 	}
 	return all
+}
+
+// problemsOf returns a server's problems, except the one that program.lossy causes.
+func problemsOf(s *server.Server) []string {
+	return slices.DeleteFunc(s.Status().Troubles, func(text string) bool { return strings.HasPrefix(text, "query:lossy: ") })
 }
 
 func (o *rollout) shuffled() []raft.ServerID {
@@ -240,26 +250,4 @@ func (o *rollout) replaceDisk(id raft.ServerID) {
 	require.NoError(o.t, o.cluster.Start(id))
 	_, err = o.cluster.Client().ChangeMembership(o.ctx, raft.MembershipChange{Changes: []raft.Change{{Kind: raft.ChangeReplace, Member: member}}})
 	require.NoError(o.t, err, "violation: server %d cannot join: %q", id, o.reports())
-}
-
-// backUp may take a backup that the next program can restore. It returns a function that then rolls the cluster and the
-// plain value back to it.
-func (o *rollout) backUp(next *program) (rollBack func()) {
-	if o.replays || o.r.IntN(2) == 0 {
-		return func() {}
-	}
-	var file bytes.Buffer
-	options := client.BackupOptions{History: !next.removes && !next.forgets && o.r.IntN(2) == 0}
-	_, err := o.cluster.Client().Backup(o.ctx, &file, options)
-	require.NoError(o.t, err)
-	saved := plain{o.plain.active, maps.Clone(o.plain.cells)}
-	return func() {
-		o.t.Log("the cluster rolls back to a backup of the previous release; with history:", options.History)
-		_, err := o.cluster.Client().RollbackToEntry(o.ctx, bytes.NewReader(file.Bytes()), 0, client.RollbackOptions{})
-		require.NoError(o.t, err)
-		time.Sleep(pause)
-		saved.activate(o.plain.active)
-		o.plain = saved
-		o.exercise()
-	}
 }

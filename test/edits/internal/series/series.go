@@ -23,7 +23,7 @@ func newSeries(seed uint64) []*program {
 	r := rand.New(rand.NewPCG(seed, 0))
 	e := &editor{r: r, program: &program{
 		level: pick[uint64](r, 1, 2, 2), container: pick(r, "map[int]", "map[int]", "[]", fmt.Sprintf("[%d]", rows)), number: "int",
-		lowest: 1, versions: []version{{bodies: map[string][]step{}}},
+		lossy: seed%4 == 0, lowest: 1, versions: []version{{bodies: map[string][]step{}}},
 	}}
 	e.release("first release")
 	e.newField(false)

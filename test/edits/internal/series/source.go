@@ -60,7 +60,12 @@ func (s *source) model() {
 			s.line("empty.%s = %s.Put(%d)", f.name, f.kind, f.initial)
 		}
 	}
-	s.line("m := oarlock.ModelOf(empty).Strict()")
+	s.line("m := oarlock.ModelOf(empty)")
+	if s.lossy { // Defer the encoding, because nothing can be declared after it.
+		s.line(`defer oarlock.NewQuery(m, "lossy", func(*state, Shouted) (int, error) { return 0, nil }).Encode("a")`)
+	} else {
+		s.line("m.Strict()")
+	}
 	if s.lowest > 1 {
 		s.line("m.Since(%d)", s.lowest)
 	}

@@ -1,0 +1,95 @@
+package series
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"maps"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/persistentlog"
+	"github.com/oarlock/oarlock/persistentlog/memlog"
+	"github.com/oarlock/oarlock/persistentlog/vfsdir"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server"
+	"github.com/oarlock/oarlock/transport"
+	"github.com/oarlock/oarlock/transport/memnet"
+)
+
+// backUp may take a backup that the next release can restore. It returns a function for when that release is active, which
+// restores the backup into a new cluster, and rolls the old cluster and the plain value back to it.
+func (o *rollout) backUp(next int) (restore func()) {
+	if o.replays || o.r.IntN(2) == 0 {
+		return func() {}
+	}
+	var file bytes.Buffer
+	p := o.series[next]
+	options := client.BackupOptions{History: !p.removes && !p.forgets && o.r.IntN(2) == 0}
+	_, err := o.cluster.Client().Backup(o.ctx, &file, options)
+	require.NoError(o.t, err)
+	saved := o.plain.clone()
+	return func() {
+		o.t.Log("a new cluster starts from a backup of the previous release; with history:", options.History)
+		saved.activate(p)
+		o.restoreElsewhere(file.Bytes(), next, saved.clone())
+		o.t.Log("the cluster rolls back to that backup")
+		_, err := o.cluster.Client().RollbackToEntry(o.ctx, bytes.NewReader(file.Bytes()), 0, client.RollbackOptions{})
+		require.NoError(o.t, err)
+		time.Sleep(pause)
+		o.plain = saved
+		o.exercise()
+	}
+}
+
+func (v *plain) clone() plain { return plain{v.active, maps.Clone(v.cells)} }
+
+// restoreElsewhere restores a backup into a new cluster of one server. That server must follow the plain value, also after
+// a restart.
+func (o *rollout) restoreElsewhere(file []byte, release int, want plain) {
+	id := persistentlog.Identity{Cluster: raft.ClusterID{2}, Server: 1, Store: raft.StoreID{1}}
+	log := memlog.New(id)
+	dir, err := vfsdir.New(vfs.NewMem(), "snapshots")
+	require.NoError(o.t, err)
+	snapshots, err := persistentlog.OpenFiles("", persistentlog.FilesOptions{FS: dir})
+	require.NoError(o.t, err)
+	defer func() { require.NoError(o.t, snapshots.Close()) }()
+	from, err := backup.NewReader(bytes.NewReader(file))
+	require.NoError(o.t, err)
+	require.NoError(o.t, server.Restore(log, snapshots, memnet.Address(id.Server), from, 0))
+	for run := range raft.RunID(2) {
+		s, err := server.Open(server.Options{
+			Log: log, Snapshots: snapshots, Group: server.GroupOptions{ID: raft.DefaultGroup, StateMachine: o.newMachine(release)},
+			Transport: memnet.New(1).Transport(transport.Local{Cluster: id.Cluster, Server: id.Server, Store: id.Store, Run: run + 1}),
+		})
+		require.NoError(o.t, err, "violation: the restored server does not start")
+		o.exerciseRestored(s, release, &want)
+		log = log.CrashCopy(0)
+	}
+}
+
+// exerciseRestored compares a server with the plain value, makes a call, and closes the server without a snapshot.
+func (o *rollout) exerciseRestored(s *server.Server, release int, want *plain) {
+	defer func() { require.NoError(o.t, s.CloseNow()) }()
+	time.Sleep(pause)
+	if want.active.level > s.Status().Groups[0].Upgrade.Level { // A restore keeps the level of its backup.
+		_, err := s.Upgrade(o.ctx, raft.DefaultGroup, server.UpgradeLevel2)
+		require.NoError(o.t, err)
+	}
+	got, err := s.Query(o.ctx, raft.DefaultGroup, nil)
+	require.NoError(o.t, err, "violation: the restored server serves no read")
+	require.Equal(o.t, fmt.Sprint(want.view(want.active)), string(got), "violation: the state of the restored server")
+	o.callOnce(defaultGroup{s}, release, want)
+	require.Empty(o.t, problemsOf(s), "violation: a false report of the restored server")
+}
+
+type defaultGroup struct{ server *server.Server }
+
+// Propose executes a command in the server's default group.
+func (g defaultGroup) Propose(ctx context.Context, command []byte) ([]byte, error) {
+	return g.server.Propose(ctx, raft.DefaultGroup, command)
+}
