@@ -27,7 +27,7 @@ class Job:
     leased_until: float = 0  # The cluster time, in seconds, at which another worker may take the job.
 
 
-@oarlock.replicated(application="jobs")
+@oarlock.replicated(application="jobs", strict=True)
 @dataclass
 class Jobs:
     last_id: int = 0

@@ -6,7 +6,7 @@ import bankcli
 import oarlock
 
 
-@oarlock.replicated(application="bank", version=2)
+@oarlock.replicated(application="bank", version=2, strict=True)
 @dataclass
 class Bank:
     balance: int = 0

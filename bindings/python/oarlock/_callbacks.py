@@ -13,12 +13,13 @@ from typing import Any, BinaryIO, Optional, cast
 from . import _abi, _abi_testing
 from ._check_threads import MACHINE_FAILURES
 from ._errors import Error, StateMachineError
-from ._machine import Admitter, Declaration, Durable, DurableSyncer, Entry, StateMachine, Typed, Versioned
+from ._machine import Admitter, Declaration, Durable, DurableSyncer, Entry, StateMachine, Typed, Versioned, announce_schema
 from ._status import Status
 from ._topics import NotYet, collecting
 from ._worker import (
     SnapshotWriter,
     as_result,
+    call_inspection,
     call_next_due,
     call_state_hash,
     decode_records,
@@ -67,6 +68,8 @@ class Callbacks:
             callbacks["state_hash"] = self._state_hash
         if flags & _abi.PULL_ADMIT:
             callbacks["admit"] = self._admit
+        if flags & _abi.PULL_INSPECT:
+            callbacks["inspect"] = self._inspect
         if declared.version_max:
             callbacks.update(set_version=self._set_version, migrate=self._migrate)
         if declared.schema:
@@ -200,8 +203,14 @@ class Callbacks:
         return self._run_guarded(lambda: cast(Versioned, self._machines[machine]).migrate(to, _entries_at(entry, 1)[0]))
 
     def _set_schema(self, machine: int, items: Any, count: int, flags: int) -> int:
-        legacy = bool(flags & _abi.SCHEMA_LEGACY)
-        return self._run_guarded(lambda: cast(Typed, self._machines[machine]).set_schema(_abi.decode_schema(items, count), legacy))
+        return self._run_guarded(lambda: announce_schema(cast(Typed, self._machines[machine]), _abi.decode_schema(items, count), flags))
+
+    def _inspect(self, machine: int, report: int) -> int:
+        def run() -> None:
+            data = call_inspection(self._machines[machine])
+            _abi.check(self.lib.buf_append(report, data, len(data)))
+
+        return self._run_guarded(run)
 
     def _change_schema(self, machine: int, items: Any, count: int) -> int:
         return self._run_guarded(lambda: cast(Typed, self._machines[machine]).change_schema(_abi.decode_schema(items, count) or []))

@@ -14,8 +14,9 @@ from typing import Any, NamedTuple, Optional
 
 from . import _abi
 from ._blocking import machine_threads
-from ._machine import Admitter, Entry, StateMachine, Typed, Versioned, _SnapshotBuffer, declaration, make_machine, pull_flags
+from ._machine import Admitter, Entry, StateMachine, Typed, Versioned, _SnapshotBuffer, announce_schema, declaration, make_machine, pull_flags
 from ._report import CheckFailed, Finding, Report
+from ._running import LEVEL_MAX
 from ._worker import as_result, format_traceback
 
 RULE = "a state machine works on the threads of a server"
@@ -89,6 +90,7 @@ def _activate(machine: StateMachine, step: Callable[[str, Call], None]) -> None:
         step("set_version", partial(machine.set_version, declared.version_min))
     if isinstance(machine, Typed) and (items := sorted({item.decode() for item in declared.schema})):
         step("set_schema", partial(machine.set_schema, None, True))
+        step("set_schema", partial(announce_schema, machine, None, LEVEL_MAX << _abi.SCHEMA_LEVEL_SHIFT))
         step("change_schema", partial(machine.change_schema, items))
         step("set_schema", partial(machine.set_schema, items, False))
     if isinstance(machine, Versioned):

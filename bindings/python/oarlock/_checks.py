@@ -13,7 +13,7 @@ from . import _abi, _abi_testing, _lifecycle
 from ._blocking import as_bytes, forbid_on_machine_thread, machine_threads
 from ._callbacks import Callbacks
 from ._check_threads import Generate, check_threads
-from ._machine import StateMachine, declaration, make_machine, pull_flags
+from ._machine import Layer, StateMachine, declaration, make_machine, pull_flags
 from ._report import CheckFailed, Report, decode_report, translate_option_names
 from ._status import Status
 
@@ -52,6 +52,8 @@ class _CheckRun(Callbacks):
                 raise TypeError(f"this {type(fresh).__name__} and an earlier state machine from the same factory have different versions or schemas")
             if pull_flags(fresh) != flags:
                 raise TypeError(f"this {type(fresh).__name__} and an earlier state machine from the same factory have different optional methods")
+            if isinstance(fresh, Layer):
+                fresh._pinned_hash = True
             machine[0] = self.add(fresh)
 
         if self._reopen is None:

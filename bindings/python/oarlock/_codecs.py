@@ -3,10 +3,11 @@ TypeError for a value of the wrong type."""
 
 from __future__ import annotations
 
+import collections
 import decimal
 import enum
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Optional
 
 from ._forms import Form
 from ._objects import Undo, set_attribute
@@ -35,26 +36,56 @@ def unknown_field(owner: str, keys: set[Any]) -> TypeError:
     return TypeError(f"{owner} has no {sorted(map(str, keys))[0]}")
 
 
-def encoder(t: Type) -> Convert:
-    """Returns a function that converts values of type ``t`` to plain values."""
+def encoder(t: Type, literals: bool = False) -> Convert:
+    """Returns a function that converts values of type ``t`` to plain values. With ``literals``, it refuses a value that
+    its Literal does not list."""
     if t.kind == "any":
         return _encode_any
     if t.kind == "object":
-        return _or_none(t, _object_encoder(t))
+        return _or_none(t, _object_encoder(t, literals))
     if t.form is not None:
-        return _or_none(t, _form_encoder(t.cls, t.form))
-    return _or_none(t, _converter(t, [encoder(child) for child in t.children], decoding=False))
+        convert = _form_encoder(t.cls, t.form)
+    else:
+        convert = _converter(t, [encoder(child, literals) for child in t.children], decoding=False)
+    return _or_none(t, _literal_checker(t, convert) if literals and (t.choices or t.key_choices) else convert)
 
 
-def decoder(t: Type, rules: Rules) -> Convert:
-    """Returns a function that converts plain values to values of type ``t``."""
+def decoder(t: Type, rules: Rules, default: Optional[Callable[[], Any]] = None) -> Convert:
+    """Returns a function that converts plain values to values of type ``t``. ``default`` is that of their field."""
     if t.kind == "any":
         return lambda value: value
     if t.kind == "object":
         return _or_none(t, _object_decoder(t, rules))
     if t.form is not None:
         return _or_none(t, form_decoder(t.cls.__name__, t.form))
-    return _or_none(t, _converter(t, [decoder(child, rules) for child in t.children], decoding=True))
+    convert = _converter(t, [decoder(child, rules) for child in t.children], decoding=True)
+    if t.container is not None:
+        return _or_none(t, lambda value: new_container(t, convert(value), default and default()))
+    return _or_none(t, convert)
+
+
+def new_container(t: Type, contents: Any, like: Any) -> Any:
+    """Returns a Counter, defaultdict or deque. Plain values lack its factory or maximum length, so ``like`` supplies
+    that, unless items would be lost."""
+    if t.container is collections.deque:
+        maxlen = getattr(like, "maxlen", None)
+        return collections.deque(contents, maxlen if maxlen is not None and len(contents) <= maxlen else None)
+    if t.container is collections.defaultdict:
+        return collections.defaultdict(getattr(like, "default_factory", t.children[0].container or t.children[0].cls), contents)
+    return t.container(contents)
+
+
+def _literal_checker(t: Type, convert: Convert) -> Convert:
+    choices = t.choices or t.key_choices
+
+    def check(value: Any) -> Any:
+        plain = convert(value)
+        for item in value if t.key_choices else [value]:
+            if item not in choices:
+                raise type_mismatch(item, f"one of {', '.join(map(repr, choices))}")
+        return plain
+
+    return check
 
 
 def initial_value(field: Field) -> Any:
@@ -67,6 +98,10 @@ def _empty_value(t: Type) -> Any:
         return None
     if t.kind == "object":
         return decoder(t, Rules.CALL)({})
+    if t.choices:
+        return t.choices[0]
+    if t.container is not None:
+        return new_container(t, (), None)
     if t.form is not None:
         return t.form.empty
     return tuple(map(_empty_value, t.children)) if t.fixed else t.cls()
@@ -126,7 +161,8 @@ def _converter(t: Type, children: list[Convert], decoding: bool) -> Convert:
     if t.fixed:
         return tuple_converter(children, tuple if decoding else list)
     if t.children:
-        return sequence_converter(children[0], t.cls.__name__, *((list, t.cls) if decoding else (t.cls, list)))
+        cls = t.container or t.cls
+        return sequence_converter(children[0], cls.__name__, *((list, t.cls) if decoding else (cls, list)))
     return scalar_converter(t.cls)
 
 
@@ -179,8 +215,8 @@ def dict_converter(key: Convert, element: Convert) -> Convert:
     return convert
 
 
-def _object_encoder(t: Type) -> Convert:
-    cls, fields = t.cls, [(field.name, field.key, encoder(field.type)) for field in t.fields]
+def _object_encoder(t: Type, literals: bool) -> Convert:
+    cls, fields = t.cls, [(field.name, field.key, encoder(field.type, literals)) for field in t.fields]
 
     def encode(value: Any) -> Any:
         if type(value) is not cls:
@@ -191,7 +227,7 @@ def _object_encoder(t: Type) -> Convert:
 
 
 def _object_decoder(t: Type, rules: Rules) -> Convert:
-    cls, fields = t.cls, [(field.name, field.key, decoder(field.type, rules)) for field in t.fields]
+    cls, fields = t.cls, [(field.name, field.key, decoder(field.type, rules, field.default)) for field in t.fields]
     known = t.dropped | {field.key for field in t.fields}
     required = [field for field in t.fields if field.init and field.default is None]
     late = {field.name for field in t.fields if not field.init}

@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Optional
 
 from ._acquisitions import take
+from ._collection_values import ITEM_STAYS, in_order
 from ._connection import Target
 from ._errors import NotSentTimeout, TimeoutError
 from ._hold import RETRY_SECONDS, Hold
@@ -118,11 +119,6 @@ async def _has_member(target: Target, member: object) -> Any:
     return await _has_key(target, member)
 
 
-def _in_order(members: Iterable[str]) -> list[str]:
-    """Sorts a built-in set, whose order differs between processes. Other iterables keep their order."""
-    return sorted(members, key=str) if type(members) in (set, frozenset) else list(members)
-
-
 async def _remove_member(target: Target, value: str) -> None:
     if not await target.call("discard", value):
         raise KeyError(value)
@@ -130,7 +126,7 @@ async def _remove_member(target: Target, value: str) -> None:
 
 def _with_members(name: str) -> Callable[..., Any]:
     async def call(target: Target, *others: Iterable[str]) -> None:
-        await target.call(name, list(itertools.chain(*map(_in_order, others))))
+        await target.call(name, list(itertools.chain(*map(in_order, others))))
 
     return call
 
@@ -140,7 +136,7 @@ async def _intersect(target: Target, other: Iterable[str], *others: Iterable[str
 
 
 async def _toggle(target: Target, other: Iterable[str]) -> None:
-    await target.call("symmetric_difference_update", _in_order(other))
+    await target.call("symmetric_difference_update", in_order(other))
 
 
 SET: Procedures = {
@@ -244,13 +240,13 @@ async def _require_available(target: Target) -> None:
 
 
 async def _has_item(target: Target, deadline: Deadline) -> bool:
-    """Raises TypeError if the first item cannot be encoded. The command would remove the item, and only then fail."""
+    """Raises TypeError if the first item cannot be encoded. Below level 2, the command would remove it and then fail."""
     can_peek = _inherits(target.part, "peek") and _inherits(target.part, "__len__") and not _has_own_get(target)
     try:
         if can_peek and await target.call_within(deadline.at_least(target.timeout), "peek") is not None:
             return True
     except TypeError as error:
-        raise TypeError(f"the first item stays in the queue, because it cannot be sent ({error}): a get() without timeout discards it") from None
+        raise TypeError(ITEM_STAYS.format(error)) from None
     return bool(await target.call_within(deadline.at_least(target.timeout), "__len__") > 0)  # An item can be None.
 
 

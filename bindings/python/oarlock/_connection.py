@@ -7,6 +7,7 @@ import re
 import time
 from typing import Any, NamedTuple, Optional
 
+from ._collection_values import ITEM_STAYS
 from ._consistency import Consistency
 from ._errors import AnswerTooLarge, Busy, Error, NotSentTimeout, RejectedError, TimeoutError
 from ._links import Deadline, Link, Requests, StopIterationResult
@@ -39,8 +40,10 @@ class RejectedNumber(RejectedError, OverflowError):
 # A caller gets the same built-in exception whether the leader rejects a call or the replicas refuse it.
 _REJECTIONS = {"AttributeError": RejectedMethod, "TypeError": RejectedArguments, "OverflowError": RejectedNumber}
 _REJECTION = re.compile(f"({'|'.join(_REJECTIONS)}): (.*)", re.DOTALL)
-# The replicas give these answers without calling the method.
-_NOT_EXECUTED = re.compile("|".join([NOTHING_ACTIVE, NOT_ACTIVE.format(".*"), r".* in this cluster, which has no argument .*"]))
+# The replicas give these answers before the method has any effect.
+_NOT_EXECUTED = re.compile(
+    "|".join([NOTHING_ACTIVE, NOT_ACTIVE.format(".*"), r".* in this cluster, which has no argument .*", ITEM_STAYS.partition("(")[0] + ".*"])
+)
 
 
 class Options(NamedTuple):

@@ -131,6 +131,15 @@ def enum_form(cls: type[enum.Enum]) -> Form:
     return Form(str, write, read, cls(0) if is_flag else next(iter(members.values())))
 
 
+def zone_name(value: Any) -> Optional[str]:
+    """Returns the name that the ``datetime.timezone`` of a time was given, if any. Written values lack it."""
+    if not isinstance(value, (datetime.datetime, datetime.time)) or type(value.tzinfo) is not datetime.timezone:
+        return None
+    zone: Any = value.tzinfo
+    _, *name = zone.__getinitargs__()
+    return name[0] if name else None
+
+
 def write_exactly(form: Form, value: Any) -> Optional[Any]:
     """Returns the written value, or None if reading it would not give the same value back."""
     if isinstance(value, (datetime.datetime, datetime.time)):

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, BinaryIO, ClassVar, NamedTuple, Optional, Union
 
 from . import _abi, _abi_types
+from ._running import LEVEL_MAX
 
 
 class Entry(NamedTuple):
@@ -231,6 +232,28 @@ class Typed(StateMachine):
         raise NotImplementedError(f"{type(self).__name__} does not implement change_schema")
 
 
+class Layer(Typed):
+    """What only Replica implements: levels of rules, and inspection. The names are private, so that they cannot clash
+    with those of an application's subclass."""
+
+    _pinned_hash = False  # The checks set this to get the hash of oarlock 0.3.0, because tests pin Report.final.
+
+    def _set_level(self, level: int) -> None:
+        """Gives the level for the following calls of ``set_schema``."""
+        raise NotImplementedError
+
+    def _inspection(self) -> dict[str, Any]:
+        """Returns the report for the library's callback ``inspect``. It never walks the state."""
+        raise NotImplementedError
+
+
+def announce_schema(machine: Typed, items: Optional[list[str]], flags: int) -> None:
+    """Passes the arguments of the library's callback ``set_schema`` to a state machine."""
+    if isinstance(machine, Layer):
+        machine._set_level(flags >> _abi.SCHEMA_LEVEL_SHIFT & 255)
+    machine.set_schema(items, bool(flags & _abi.SCHEMA_LEGACY))
+
+
 class Admitter(StateMachine):
     """A state machine that checks commands on the leader, before they enter the log."""
 
@@ -308,6 +331,8 @@ def pull_flags(machine: StateMachine) -> int:
         flags |= _abi.PULL_SCHEDULED
     if isinstance(machine, Admitter):
         flags |= _abi.PULL_ADMIT
+    if isinstance(machine, Layer):
+        flags |= _abi.PULL_INSPECT
     return flags
 
 
@@ -332,7 +357,7 @@ class Declaration(NamedTuple):
 
     def pointer(self) -> Any:
         """Returns a pointer to a new oar_declaration."""
-        return _abi_types.declaration_pointer(*self)
+        return _abi_types.declaration_pointer(*self, level_max=LEVEL_MAX if self.schema else 0)
 
 
 def declaration(machine: StateMachine) -> Declaration:

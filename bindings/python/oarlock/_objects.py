@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import dataclasses
 import functools
+import logging
+import threading
 import types
 from collections import deque
 from collections.abc import Iterable
@@ -12,6 +14,11 @@ from typing import Any
 from ._types import SCALARS
 
 set_attribute = object.__setattr__  # It also works for frozen dataclasses.
+
+# An attribute of these classes holds no data, so it needs no mark as local.
+RESOURCES = (
+    logging.Logger, logging.LoggerAdapter, type(threading.Lock()), type(threading.RLock()), threading.Condition, threading.Semaphore,
+)  # fmt: skip
 
 
 @functools.lru_cache(maxsize=1024)

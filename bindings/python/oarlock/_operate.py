@@ -35,9 +35,7 @@ class UpgradeBlocker(NamedTuple):
     reason: str
 
 
-class UpgradeStatus(NamedTuple):
-    """The state of a group's upgrade, as the leader sees it. docs/shards.md says how several groups are combined."""
-
+class _UpgradeItems(NamedTuple):
     finalized: bool
     held: bool
     version: int
@@ -48,6 +46,18 @@ class UpgradeStatus(NamedTuple):
     can_finalize: bool
     """Whether the group is not finalized, and every member is ready for that."""
     blockers: tuple[UpgradeBlocker, ...]
+
+
+class UpgradeStatus(_UpgradeItems):
+    """The state of a group's upgrade, as the leader sees it. docs/shards.md says how several groups are combined. The
+    levels are not items of the tuple, because programs may unpack it."""
+
+    level: int = 0
+    """The active level of rules."""
+    level_max: int = 0
+    """The highest level that the leader implements."""
+    level_due: int = 0
+    """A higher level that every member implements, or 0."""
 
 
 class ReplicaCheck(NamedTuple):
@@ -101,7 +111,9 @@ def upgrade(client: int, action: UpgradeAction, nanos: int) -> UpgradeStatus:
     report = json.loads(_abi.call_for_text(_abi.library().client_upgrade, client, action, nanos, _abi.byref(i)))
     blockers = tuple(UpgradeBlocker(b["server"], b["reason"]) for b in report["blockers"])
     finalized, held = bool(i.flags & _abi.GROUP_FINALIZED), bool(i.flags & _abi.GROUP_HELD)
-    return UpgradeStatus(finalized, held, i.version, i.version_min, i.version_max, bool(i.can_finalize), blockers)
+    status = UpgradeStatus(finalized, held, i.version, i.version_min, i.version_max, bool(i.can_finalize), blockers)
+    status.level, status.level_max, status.level_due = i.level, i.level_max, i.level_due
+    return status
 
 
 def verify(client: int, dismiss: bool, nanos: int) -> CheckResult:

@@ -58,6 +58,9 @@ def _proxy_class(owner: Part, is_async: bool) -> type:
         _replace_syntax(members)
     members.update((name, _part_property(name, inner)) for name, inner in owner.parts.items())
     _explain_missing(owner, members)
+    # A repr makes no request, because debuggers and log calls must neither block nor fail.
+    hint = ": call copy() for its contents" if "copy" in owner.methods else ""
+    members.setdefault("__repr__", lambda self: f"<{type(self).__name__} at {id(self):#x}{hint}>")
     members.setdefault("__hash__", object.__hash__)
     cls = type(f"Replicated{owner.kind.__name__}", (), members)
     protocol: Any

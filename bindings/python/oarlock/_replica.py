@@ -8,17 +8,19 @@ import time
 from collections.abc import Callable
 from typing import Any, BinaryIO, Optional
 
-from . import _state
+from . import _lower_levels, _state
 from ._codecs import Rules, decoder, encoder, initial_value
 from ._errors import RejectedError
 from ._failures import is_local_failure
-from ._machine import Admitter, CommandError, Entry, Typed, Versioned
+from ._inactive import watching
+from ._machine import Admitter, CommandError, Entry, Layer, Versioned
 from ._msgpack import pack, pack_header, unpack, unpack_at
 from ._pages import HeldAnswers
-from ._replicated import SUCCESS_HEAD, Method, Model, get_model, running
-from ._schema import ProgramMismatch, Schema, items_of
+from ._replicated import SUCCESS_HEAD, Method, Model, get_model
+from ._running import LEVEL_MAX, Group, following, running
+from ._schema import STRICT_ITEM, ProgramMismatch, Schema, items_of, lacks_version
 from ._snapshots import decode_snapshot, encode_legacy_snapshot, encode_snapshot, require_legacy_types
-from ._state_hash import hash_state
+from ._state_hash import Hasher
 from ._topics import NotYet
 from ._types import SCALARS, Field, Type
 
@@ -71,7 +73,7 @@ class _ActiveMethod:
         """Raises ProgramMismatch unless this program can execute a call that ``check`` has returned."""
         method = self._method
         if method is None:
-            raise _lacks_version(self._model, self._name, self._version)
+            raise lacks_version(self._model.kind, self._name, self._version)
         if not self._complete:
             self._schema.require_value(method.call, checked)
         if len(checked) < len(self._decoders):
@@ -146,19 +148,12 @@ def _copy_default(field: Field) -> Any:
         return default
 
 
-def _lacks_version(model: Model, name: str, version: int) -> ProgramMismatch:
-    return ProgramMismatch(
-        f"the group uses version {version} of {name}, but {model.kind.__name__} on this server lacks that version: start "
-        "the server with a program that has it"
-    )
-
-
-class Replica(Versioned, Typed, Admitter):
+class Replica(Versioned, Layer, Admitter):
     """The state machine that runs a ``replicated`` class; ``state`` holds the instance of that class. ``serve`` creates
     a Replica for you. Create one yourself for ``oarlock.testing``: ``Cluster(lambda: oarlock.Replica(Stock))``.
 
-    Without a server, a Replica behaves as in a finalized group, with the whole schema and the highest version of its
-    class.
+    Without a server, a Replica behaves as in a new group: it has the highest level of rules, and the whole schema and the
+    highest version of its class.
     """
 
     results_vary = True  # The messages of built-in exceptions differ between Python versions.
@@ -166,8 +161,16 @@ class Replica(Versioned, Typed, Admitter):
     def __init__(self, kind: type) -> None:
         self.model = get_model(kind)
         self._replicated_name = self.model.options.application
-        self.state: Any = self.model.initial_state()
-        self._initial = _state.initial_attributes(self.model.state, self.state)
+        self._group = Group(LEVEL_MAX)
+        # A state machine that wraps a Replica passes on schemas but no level, so that Replica keeps the rules of level 1.
+        self._next_level = 1
+        self.state: Any = self.model.initial.create(LEVEL_MAX)
+        self._created = self.state  # It differs from ``state`` if the program has assigned its own object.
+        self._initial = _state.fingerprints(self.model.state, self.state)
+        self._untouched = True  # No command has run, and no snapshot has replaced the state.
+        self._readable: Any = None  # A copy of the state whose inactive fields have their initial values.
+        self._problems: dict[str, list[str]] = {}  # The keys are the steps that find them.
+        self._attribute_hash = 0
         self._time, self._version = 0, self.model.versions[1]
         # Until a group is finalized, commands without a method name maintain these two tables.
         self.active: dict[str, int] = {}  # The version of each command that the group executes.
@@ -176,7 +179,9 @@ class Replica(Versioned, Typed, Admitter):
         self._probe_at = 0.0  # The first command after this time also tests whether a snapshot would work.
         self._awaits_first_schema = False
         self._answers = HeldAnswers()
-        self._use_schema(_schema_of(tuple(self.model.items)))
+        self._use_rules(LEVEL_MAX, _schema_of(tuple(self.model.items)))
+        if self.model.options.strict:
+            self._write_state()
 
     # ---- Versions and schemas ----
 
@@ -190,10 +195,11 @@ class Replica(Versioned, Typed, Admitter):
 
     def migrate(self, to: int, entry: Entry) -> None:
         """Runs the class's migration to a version."""
-        self._time, self._version = entry.time, to
+        self._time, self._version, self._readable = entry.time, to, None
         running.now, running.root = (entry.time, entry.index, to), (self.model, self.state)
         try:
-            self.model.migrations[to](self.state)
+            with following(self._group):
+                self.model.migrations[to](self.state)
         finally:
             running.now = running.root = None
 
@@ -201,9 +207,12 @@ class Replica(Versioned, Typed, Admitter):
         """Returns the items that describe the fields and methods of the class."""
         return list(self.model.items)
 
+    def _set_level(self, level: int) -> None:
+        self._next_level = max(level, 1)
+
     def set_schema(self, items: Optional[list[str]], legacy: bool) -> None:
         """Selects the rules. Raises an exception if the class cannot hold the state of a group with this schema."""
-        self._use_schema(None if legacy else _schema_of(tuple(items or self.model.items)))
+        self._use_rules(0 if legacy else self._next_level, None if legacy else _schema_of(tuple(items or self.model.items)))
         self._awaits_first_schema = legacy or not items
 
     def change_schema(self, items: list[str]) -> None:
@@ -211,17 +220,46 @@ class Replica(Versioned, Typed, Admitter):
         first, before = self._awaits_first_schema, self._fields
         self.set_schema(items, legacy=False)
         if not first and {t.path: t.inactive for t in before.walk()} != {t.path: t.inactive for t in self._fields.walk()}:
-            # This is what a replica gets that restores a snapshot just before this entry. Changing the objects in place
-            # would also change constants of the program that a command has stored.
-            self._set_state(_state.Writer(before, self._initial, copying=True).write(self.state), legacy=False)
+            # Use a copy, because changing the objects in place would also change constants that a command has stored.
+            self._set_state(self._copy_fields(before), legacy=False)
 
-    def _use_schema(self, schema: Optional[Schema]) -> None:
+    def _use_rules(self, level: int, schema: Optional[Schema]) -> None:
+        root = self.model.state if level >= 2 else self.model.lower_state
+        renames = []
         if schema is not None:
-            schema.require_state(self.model.state)
+            schema.require_state(root)
+            renames = list(schema.undeclared_renames(root))
+            if renames and (level >= 2 or self.model.options.strict):
+                raise ProgramMismatch(renames[0])
+            if level >= 2:
+                self._require_replacements(schema)
+        self._adapt_initial_state(level)
         self._schema = schema  # It is None while the group is not finalized.
-        self._fields: Type = self.model.state if schema is None else schema.restrict(self.model.state)
+        self._root, self._group = root, Group(level, {} if schema is None else schema.versions)
+        self._fields: Type = root if schema is None else schema.restrict(root)
+        self._partly_active, self._readable = [t for t in self._fields.walk() if t.inactive], None
+        self._dropped = [] if schema is None else schema.dropped(root)
+        self._report("schema", renames)
         self._methods: dict[tuple[str, str], _ActiveMethod] = {}
         self._plain: dict[bytes, _PlainCommand] = {}  # The keys are the heads of calls.
+
+    def _require_replacements(self, schema: Schema) -> None:
+        """Refuses a program that has only older versions of a command, because its inner calls would run one of them."""
+        for name, method in self.model.newest_commands.items():
+            if (active := schema.versions.get(("command", name), 0)) > method.version:
+                raise lacks_version(self.model.kind, name, active)
+
+    def _adapt_initial_state(self, level: int) -> None:
+        """Switches to the initial state of another level. Only an empty state moves between levels 0 and 2 without a
+        restore: at the start of a server, and at the first entry of a new group."""
+        before = self._group.level
+        if (before < 2) == (level < 2) or not self.model.initial.depend_on_level:
+            return
+        if 0 in (before, level) and not self.active and self.state is self._created:
+            self.state, self._initial = self.model.initial.recreate(level, self.state, self._initial)
+            self._created = self.state
+        else:
+            self._initial.update(self.model.initial.stable_fingerprints(level))
 
     def _active_method(self, schema: Schema, kind: str, name: str) -> _ActiveMethod:
         method = self._methods.get((kind, name))
@@ -277,7 +315,7 @@ class Replica(Versioned, Typed, Admitter):
             return pack(["", None])
         self._time = entry.time
         if self._schema is not None:
-            result = self._execute(entry.index, self._call_active, self._schema, "command", name, sent)
+            result = self._execute(entry.index, self._call_active, self.state, self._schema, "command", name, sent)
         elif name == "":
             return self._apply_versions(sent)
         elif not self.active:
@@ -310,17 +348,37 @@ class Replica(Versioned, Typed, Admitter):
         if method is None or method.kind != "query":
             return pack([f"AttributeError: {self.model.kind.__name__} on this server has no query {name}", None])
         if self._schema is not None:
-            return self._execute(None, self._call_active, self._schema, "query", name, call["Args"])
+            return self._read(self._schema, "query", name, call["Args"])
         return self._execute(None, method.execute, self.state, call["Args"])
 
-    def _call_active(self, schema: Schema, kind: str, name: str, sent: dict[str, Any]) -> Any:
-        return self._active_method(schema, kind, name).execute(self.state, sent)
+    def _read(self, *call: Any) -> bytes:
+        """Runs a query. If it reads a value that the next schema will reset, runs it again on a copy without those."""
+        if not self._partly_active:
+            return self._execute(None, self._call_active, self.state, *call)
+        with watching(self._partly_active) as inactive:
+            try:
+                answer = self._execute(None, self._call_active, self.state, *call)
+                if not inactive:
+                    return answer
+            except NotYet:
+                if not inactive:
+                    raise
+        if self._readable is None:
+            with following(self._group):
+                self._readable = self._reader(self.model.initial.create(self._group.level)).read(self._copy_fields(self._fields))
+        return self._execute(None, self._call_active, self._readable, *call)
 
-    def _execute(self, index: Optional[int], function: Callable[..., Any], *arguments: Any) -> bytes:
+    def _call_active(self, state: Any, schema: Schema, kind: str, name: str, sent: dict[str, Any]) -> Any:
+        return self._active_method(schema, kind, name).execute(state, sent)
+
+    def _execute(self, index: Optional[int], function: Callable[..., Any], state: Any, *arguments: Any) -> bytes:
         """Runs a command, or a query if ``index`` is None."""
-        running.now, running.root = (self._time, index or 0, self._version), (self.model, self.state)
+        if index is not None:
+            self._untouched, self._readable = False, None
+        outer, running.group = running.group, self._group
+        running.now, running.root = (self._time, index or 0, self._version), (self.model, state)
         try:
-            return SUCCESS_HEAD + pack(function(*arguments), -1)
+            return SUCCESS_HEAD + pack(function(state, *arguments), -1)
         except Exception as error:
             if isinstance(error, ProgramMismatch) or is_local_failure(error, self.model.packages):
                 raise
@@ -328,7 +386,7 @@ class Replica(Versioned, Typed, Admitter):
                 raise
             return pack([_refusal_text(error), None])
         finally:
-            running.now = running.root = None
+            running.now, running.root, running.group = None, None, outer
 
     # ---- Method versions in a group that is not finalized ----
 
@@ -365,28 +423,44 @@ class Replica(Versioned, Typed, Admitter):
         for name, version in active.items():
             method = self.model.commands.get((name, version))
             if method is None or not method.legacy:
-                raise _lacks_version(self.model, name, version)
+                raise lacks_version(self.model.kind, name, version)
 
     # ---- Snapshots ----
 
     def state_hash(self) -> int:
         """Returns a hash of the fields of the active schema. Raises TypeError, which names the field, if a snapshot
         would fail. The state checks then show a problem in the status, long before the next snapshot is due."""
-        self._require_storable()
-        return hash_state(self._fields, self.state, [self._time, self.active, self.has] if self._schema is None else self._time)
+        self._attribute_hash, level = 0, self._group.level
+        attributes = self._require_storable().attributes
+        hasher = (_lower_levels.Hasher if level < 2 or self._pinned_hash else Hasher)(self._fields)
+        if level >= 2 and not self._dropped:
+            self._attribute_hash = hasher.hash_attributes(self.state, attributes)
+        return hasher.hash_fields(self.state, [self._time, self.active, self.has] if self._schema is None else self._time)
 
     def snapshot(self, writer: BinaryIO) -> None:
-        """Writes the fields of the active schema. Raises TypeError, which names the field, if a value cannot be stored."""
-        written, tagged = self._write_state()
-        if self._schema is not None:
-            writer.write(encode_snapshot(written, self._time))
-        else:
-            writer.write(encode_legacy_snapshot(self.model, self.state, written, tagged, self.active, self.has, self._time))
+        """Writes the fields of the active schema. Raises TypeError, which names the field, if a value cannot be stored
+        or could not be restored."""
+        written, converter = self._write_state()
+        if self._schema is None or written is None:
+            writer.write(encode_legacy_snapshot(self.model, self.state, written, converter.tagged, self.active, self.has, self._time))
+            return
+        self._require_restorable(written, converter)
+        writer.write(encode_snapshot(written, self._time))
 
-    def _require_storable(self) -> None:
-        written, tagged = self._write_state()
-        if self._schema is None and tagged:
+    def _require_restorable(self, written: _state.Written, converter: _state.Writer) -> None:
+        try:
+            if converter.tagged:  # Without tags, every value has its declared type, and reading it cannot fail.
+                _state.Reader(self._fields, self.state, self._group.level, self.model.initial.factories).check(written)
+        except _state.Unstorable as error:
+            self._report("snapshot", [str(error)])
+            raise
+        self._report("snapshot", [])
+
+    def _require_storable(self) -> _state.Writer:
+        written, converter = self._write_state()
+        if self._schema is None and (written is None or converter.tagged):
             require_legacy_types(self.model, self.state, written)
+        return converter
 
     def _probe_snapshot(self, index: int) -> None:
         """Logs a value that cannot be stored. A single server makes no state checks, and that is where programs are
@@ -400,47 +474,95 @@ class Replica(Versioned, Typed, Admitter):
         self._probe_at = time.monotonic() + took * (100 if took < 0.01 else 10_000)
         self._answers.drop_abandoned()
 
-    def _write_state(self) -> tuple[Any, bool]:
-        """Returns the state as plain values, and whether they contain tags. In a group that is not finalized, the
-        state is None if it cannot be written exactly."""
+    def _writer(self, fields: Type, copying: bool = False) -> _state.Writer:
+        level, initial = self._group.level, self._initial
+        if level >= 2 and self._schema is not None and STRICT_ITEM in self._schema.items:
+            initial = dict.fromkeys(initial, b"")  # No attribute counts as unchanged.
+        return _state.Writer(fields, initial, level, self.model.initial.factories, copying)
+
+    def _copy_fields(self, fields: Type) -> _state.Written:
+        """Returns what a snapshot with these fields would hold, even if it could not be stored."""
+        return self._writer(fields, copying=True).write(self.state)
+
+    def _write_state(self) -> tuple[Optional[_state.Written], _state.Writer]:
+        """Returns the state as plain values, and the Writer that has converted it. In a group that is not finalized,
+        the state is None if it cannot be written exactly."""
+        converter = self._writer(self._fields)
         try:
-            return self._write_exact_state()
+            return self._write_exact_state(converter), converter
         except _state.Unstorable as error:
+            self._problems["state"] = [str(error)]
             if self._schema is not None:
                 raise
             # Only warn. Earlier releases may take this snapshot and lose the value, and their programs must keep
             # working.
             self._warn_once(f"a restart from a snapshot cannot bring back the exact state: {error}")
-            return None, True
+            return None, converter
 
-    def _write_exact_state(self) -> tuple[_state.Written, bool]:
+    def _write_exact_state(self, converter: _state.Writer) -> _state.Written:
         changed = self.model.changed_class_attribute()
         if changed is not None:
             raise _state.Unstorable(
                 f"{changed} has changed, but it has no annotation and so belongs to the class: annotate it as a field, "
                 "or as a ClassVar if it is not part of the state"
             )
-        writer = _state.Writer(self._fields, self._initial)
-        written = writer.write(self.state)
-        for where in sorted(writer.recreated):
-            self._warn_once(f"a snapshot cannot store {where}, which is not a field: a restore runs the constructor to create it")
-        return written, writer.tagged
+        written = converter.write(self.state)
+        lost = [
+            f"a snapshot cannot store {where}, so a restore resets it: keep its data in a field, or pass "
+            f'local=["{name}"] to @oarlock.replicated if it is not part of the state'
+            for where, name in sorted(converter.recreated.items())
+        ]
+        if lost and self.model.options.strict:
+            raise _state.Unstorable(lost[0])
+        self._report("state", lost)
+        return written
+
+    def restore(self, reader: BinaryIO) -> None:
+        """Restores a snapshot. Raises TypeError, which names the field, if the class cannot hold its state."""
+        data = reader.read()
+        snapshot = decode_snapshot(data)
+        if self._schema is None:
+            self._require_versions(snapshot.active)
+        if not self._is_initial_state(data, snapshot.time):
+            self._set_state(snapshot.written, snapshot.legacy)
+        self.active, self.has, self._time = snapshot.active, snapshot.has, snapshot.time
+
+    def _is_initial_state(self, data: bytes, time: int) -> bool:
+        """Reports whether a snapshot holds the state with which this replica began. A new group restores such a snapshot
+        from its log. The replica then keeps its object, to which the program may have attached something."""
+        if self._group.level < 2 or not self._untouched:
+            return False
+        try:
+            return encode_snapshot(self._writer(self._fields).write(self.state), time) == data
+        except _state.Unstorable:
+            return False
+
+    def _reader(self, initial: Any, legacy: bool = False) -> _state.Reader:
+        return _state.Reader(self._root, initial, self._group.level, self.model.initial.factories, legacy)
+
+    def _set_state(self, written: _state.Written, legacy: bool) -> None:
+        initial = self.model.initial.create(self._group.level)
+        fingerprints, reader = _state.fingerprints(self.model.state, initial), self._reader(initial, legacy)
+        with following(self._group):
+            state = reader.read(written)
+        if self._group.level >= 2 and reader.has_used_defaults():
+            state = self.model.initial.without_constants(state)
+        self.state = self._created = state
+        self._initial, self._untouched, self._readable = fingerprints, False, None
+        self._report("restore", sorted({*self._problems.get("restore", []), *reader.undeclared_renames()}))
+
+    # ---- Problems ----
+
+    def _inspection(self) -> dict[str, Any]:
+        problems = [text for texts in self._problems.values() for text in texts]
+        return {"problems": problems[:WARNINGS_MAX], "dropped": self._dropped, "attribute_hash": self._attribute_hash}
+
+    def _report(self, step: str, problems: list[str]) -> None:
+        self._problems[step] = problems
+        for text in problems:
+            self._warn_once(text)
 
     def _warn_once(self, text: str, detail: str = "") -> None:
         if text not in self._warned and len(self._warned) < WARNINGS_MAX:
             self._warned.add(text)
             log.warning("%s%s", text, detail)
-
-    def restore(self, reader: BinaryIO) -> None:
-        """Restores a snapshot. Raises TypeError, which names the field, if the class cannot hold its state."""
-        snapshot = decode_snapshot(reader.read())
-        if self._schema is None:
-            self._require_versions(snapshot.active)
-        self._set_state(snapshot.written, snapshot.legacy)
-        self.active, self.has, self._time = snapshot.active, snapshot.has, snapshot.time
-
-    def _set_state(self, written: _state.Written, legacy: bool) -> None:
-        initial = self.model.initial_state()
-        fingerprints = _state.initial_attributes(self.model.state, initial)
-        self.state = _state.Reader(self.model.state, initial, legacy).read(written)
-        self._initial = fingerprints

@@ -8,17 +8,20 @@ import dataclasses
 import functools
 import inspect
 import operator
-import threading
 import time
 import typing
 import warnings
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple, Optional, TypeVar, Union, overload
 
+from . import _lower_levels
 from ._codecs import Convert, Rules, decoder, encoder, initial_value
+from ._initial import InitialStates
+from ._inner_calls import dispatch_versions
 from ._machine import CommandError
 from ._msgpack import pack, pack_header, unpack, unpack_at
-from ._schema import items_of, unknown_argument
+from ._running import prefix_of, running
+from ._schema import STRICT_ITEM, items_of, unknown_argument
 from ._state import Writer
 from ._types import ANY, Describer, Field, Type, go_name, unannotated
 
@@ -47,7 +50,7 @@ def command(method: Optional[F] = None, *, replaces: Optional[str] = None, versi
 
     ``@command(replaces="add", version=2)`` marks a new version of the method ``add``. Once every member runs a program
     that includes the new version, all servers switch to it at the same log entry. The new version must accept every
-    call that the previous version accepts.
+    call that the previous version accepts. ``self.add()`` runs the active version too, except inside that version.
     """
     if isinstance(version, bool) or not isinstance(version, int) or version < 1 or (replaces is None) != (version == 1):
         raise TypeError(f"command(replaces={replaces!r}, version={version!r}): version must be 2 or more, and replaces must name a method")
@@ -183,7 +186,7 @@ class Method:
         result_path = f"result {self.kind} {self.name}/{self.version}"
         self.result = types.describe(hints["return"], result_path, f"the return value of {where}")
         self.decode_result, self._encode_result = decoder(self.result, Rules.RESULT), encoder(self.result)
-        self._encoders = {name: (field.key, encoder(field.type)) for name, field in self.arguments.items()}
+        self._encoders = {name: (field.key, encoder(field.type, literals=True)) for name, field in self.arguments.items()}
         self._decoders = {field.key: (field.name, decoder(field.type, Rules.LEGACY)) for field in self.call.fields}
         parameters = list(self.signature.parameters.values())[1:]
         self._positional = [p.name for p in parameters if p.kind is p.POSITIONAL_OR_KEYWORD]
@@ -266,6 +269,8 @@ class _Options(NamedTuple):
     version: int = 1
     dropped: Iterable[str] = ()
     renamed: Mapping[str, str] = {}
+    local: Iterable[str] = ()
+    strict: bool = False
 
 
 class Model:
@@ -277,11 +282,13 @@ class Model:
     def __init__(self, kind: type, options: _Options) -> None:
         if not dataclasses.is_dataclass(kind):
             raise TypeError(f"{kind.__name__} must be a dataclass, whose fields are its state: put @dataclass below @oarlock.replicated")
-        types = Describer(kind, options.dropped, options.renamed)
+        dispatch_versions(kind)
+        types = Describer(kind, options.dropped, options.renamed, options.local)
         pending = [kind]
         while pending:
             for inner in _parts_of(pending.pop()).values():
-                types.declare(inner, get_model(inner).options.dropped, get_model(inner).options.renamed)
+                theirs = get_model(inner).options
+                types.declare(inner, theirs.dropped, theirs.renamed, theirs.local)
                 pending.append(inner)
         self.kind, self.options, self.state = kind, options, types.describe(kind, "state", kind.__name__)
         self.methods: dict[str, Method] = {}  # The keys are attribute names, after the prefix of a part.
@@ -298,30 +305,22 @@ class Model:
             if version > 1:
                 self._check_successor(name, version)
         roots = [self.state, *(t for method in self.methods.values() for t in (method.call, method.result))]
-        self.items = sorted({item for root in roots for item in items_of(root)})
+        self.items = sorted({item for root in roots for item in items_of(root)} | ({STRICT_ITEM} if options.strict else set()))
         self.labels = {t.path: t.cls.__name__ if t.cls else t.where for root in roots for t in root.walk() if t.kind == "object" or t.members}
-        classes = {t.cls for t in self.state.walk() if t.kind == "object"}
+        classes = {t.cls: t.local for t in self.state.walk() if t.kind == "object"}
         self.packages = frozenset(base.__module__.partition(".")[0] for cls in classes for base in cls.__mro__[:-1])
         self._class_containers = [
             (f"{cls.__name__}.{name}", value, Writer(ANY, {}).fingerprint(value))
-            for cls in classes
+            for cls, local in classes.items()
             for name, value in unannotated(cls).items()
-            if isinstance(value, (list, dict, set))
+            if isinstance(value, (list, dict, set)) and name not in local
         ]
         self.encode_state = encoder(self.state)
+        self.initial, self.lower_state = InitialStates(self.state), _lower_levels.state_type(self.state)
         try:
-            self.initial_state()
+            self.initial.create(0)
         except TypeError as error:
             raise TypeError(f"{kind.__name__}() must create the initial state when called without arguments: {error}") from error
-
-    def initial_state(self) -> Any:
-        """Returns the initial state after an encoding and a decoding: 0 in a float field becomes 0.0. The results of
-        old log entries depend on this."""
-        plain = self.encode_state(self.kind())
-        try:
-            return decoder(self.state, Rules.LEGACY)(plain)
-        except TypeError:  # Use the current rules: a field has init=False, so no old log can exist.
-            return decoder(self.state, Rules.CALL)(plain)
 
     def changed_class_attribute(self) -> Optional[str]:
         """Returns the name of a container that has changed although it belongs to a class, and not to the state."""
@@ -390,12 +389,13 @@ def get_model(kind: Any) -> Model:
 def replicated(kind: type[T]) -> type[T]: ...
 @overload
 def replicated(
-    *, application: str = ..., version: int = ..., dropped: Iterable[str] = ..., renamed: Mapping[str, str] = ...
-) -> Callable[[type[T]], type[T]]: ...
+    *, application: str = ..., version: int = ..., dropped: Iterable[str] = ..., renamed: Mapping[str, str] = ...,
+    local: Iterable[str] = ..., strict: bool = ...,
+) -> Callable[[type[T]], type[T]]: ...  # fmt: skip
 def replicated(kind: Optional[type[T]] = None, **options: Any) -> Union[type[T], Callable[[type[T]], type[T]]]:
     """Allows ``serve`` to replicate a dataclass. The class can still be used without a cluster, for example in tests::
 
-        @oarlock.replicated(application="stock")
+        @oarlock.replicated(application="stock", strict=True)
         @dataclass
         class Stock:
             items: dict[str, int] = field(default_factory=dict)
@@ -410,10 +410,14 @@ def replicated(kind: Optional[type[T]] = None, **options: Any) -> Union[type[T],
     - ``application`` is the name that stores, peers and backups compare, so that another program cannot take the place
       of this one. A server uses it unless it is given a name itself.
     - ``version`` is the highest version that the class implements. Its ``migration`` methods determine the lowest.
-    - ``dropped`` lists former fields whose data is discarded for good, even while upgrades are held:
-      ``["total", "Shelf.colour"]``. First release a version whose migration resets the field.
-    - ``renamed`` maps the first name of a field to its present one: ``{"total": "sum", "Shelf.room": "number"}``. The
-      field is still stored and sent under the first name.
+    - ``dropped`` lists former fields and attributes: ``["total", "Shelf.colour"]``. Their data is discarded for good
+      when the release becomes active.
+    - ``renamed`` maps the first name of a field or an attribute to its present one:
+      ``{"total": "sum", "Shelf.room": "number"}``. It is still stored and sent under the first name.
+    - ``local`` lists attributes that belong to one server, such as caches and connections. A restore runs the
+      constructor to create them. Loggers and locks need no entry.
+    - ``strict`` makes all other attributes part of the state. One that a snapshot cannot store is then an error, and
+      not only a problem in the status.
 
     A subclass that is decorated too inherits the arguments that it does not give.
     """
@@ -422,10 +426,10 @@ def replicated(kind: Optional[type[T]] = None, **options: Any) -> Union[type[T],
         raise TypeError(f"replicated has no argument {min(unknown)}")
     if type(options.get("version", 1)) is not int or not 0 < options.get("version", 1) < 1 << 63:
         raise TypeError(f"replicated(version={options['version']!r}): the version must be a positive int")
-    if not isinstance(options.get("application", ""), str) or isinstance(options.get("dropped"), str):
-        raise TypeError("replicated: application must be a str, and dropped a list of names")
-    if "dropped" in options:
-        options["dropped"] = tuple(options["dropped"])
+    lists = options.keys() & {"dropped", "local"}
+    if not isinstance(options.get("application", ""), str) or any(isinstance(options[name], str) for name in lists):
+        raise TypeError("replicated: application must be a str, and dropped and local must be lists of names")
+    options.update({name: tuple(options[name]) for name in lists})
 
     def decorate(marked: type[T]) -> type[T]:
         if not isinstance(marked, type):
@@ -438,22 +442,10 @@ def replicated(kind: Optional[type[T]] = None, **options: Any) -> Union[type[T],
     return decorate if kind is None else decorate(kind)
 
 
-class _Running(threading.local):
-    """``now`` holds the cluster time, the log index and the active version while this thread executes a method."""
-
-    now: Optional[tuple[int, int, int]] = None
-    root: Optional[tuple[Model, Any]] = None  # The model and the state, while this thread executes a method.
-
-
-running = _Running()
-
-
 def topic_of(instance: object, name: str) -> str:
     """Returns a topic that other parts of the running object do not share."""
-    if running.root is None:
-        return name
-    model, state = running.root
-    return next((f"oarlock {owner.prefix}{name}" for owner in model.parts if owner.find(state) is instance), name)
+    prefix = prefix_of(instance)
+    return name if prefix is None else f"oarlock {prefix}{name}"
 
 
 def cluster_time() -> float:

@@ -10,6 +10,7 @@ An item is a path, a space and a fact. Snapshots and logs contain the items, so 
     state.Colour member=RED               one of its members
     state.Owners[key] UUID                the keys of a dict, unless they are str, int or bytes
     state attribute=cache                 an attribute that is not a field
+    state attributes=stored               the class is strict, so snapshots also hold its unchanged attributes
     command add/1 object                  version 1 of the command add, whose arguments are described like fields
     command add/1.Count default=01        the default as MessagePack; "own" if each program supplies it
     query count/1 object
@@ -35,8 +36,9 @@ from ._codecs import (
 )
 from ._forms import FORMS, member_names
 from ._msgpack import pack, unpack
-from ._types import SCALARS, Field, Type
+from ._types import SCALARS, Field, Type, assigned_names, go_name
 
+STRICT_ITEM = "state attributes=stored"
 DEFAULT_BYTES_MAX = 64  # A longer default is not copied into the schema.
 _CLASSES = {cls.__name__: cls for cls in SCALARS}
 _FORMS = {cls.__name__: form for cls, form in FORMS.items()}
@@ -55,7 +57,7 @@ def items_of(t: Type) -> Iterator[str]:
             yield f"{inner.path} optional"
         yield from (f"{inner.path} member={name}" for name in inner.members)
         if root == "state":
-            yield from (f"{inner.path} attribute={name}" for name in inner.attributes)
+            yield from (f"{inner.path} attribute={inner.first_name(name)}" for name in inner.attributes)
         for field in inner.fields:
             yield f"{inner.path} field={field.stored}"
             if root in ("command", "query") and field.default is not None:
@@ -98,6 +100,31 @@ class Schema:
     def _values(self, path: str, name: str) -> list[str]:
         return [fact[len(name) + 1 :] for fact in self._facts.get(path, ()) if fact.startswith(name + "=")]
 
+    def _attributes(self, t: Type) -> set[str]:
+        """Returns the present names of the active attributes."""
+        return set(map(t.present_name, self._values(t.path, "attribute")))
+
+    def _lacking_attributes(self, t: Type) -> set[str]:
+        names = self._attributes(t) - t.attributes - t.local - {field.name for field in t.fields}
+        return names and names - assigned_names(t.cls)
+
+    def dropped(self, root: Type) -> list[str]:
+        """Returns the active fields and attributes that a program no longer keeps."""
+        found = []
+        for t in root.walk():
+            fields = map(_python_name, t.dropped.intersection(self._values(t.path, "field")))
+            found += [f"{t.where}.{name}" for name in (*fields, *self._lacking_attributes(t), *(t.local & self._attributes(t)))]
+        return sorted(found)
+
+    def undeclared_renames(self, root: Type) -> Iterator[str]:
+        """Yields an explanation for each active attribute that a class lacks while it has a new one."""
+        for t in root.walk():
+            for old in sorted(self._lacking_attributes(t)):
+                added = [field.name for field in t.fields if field.key == go_name(old) and field.stored not in self._values(t.path, "field")]
+                added += sorted(t.attributes - self._attributes(t))
+                if added and go_name(old) not in t.dropped:
+                    yield lacks_attribute("the group's state", t, old, added[0])
+
     def below(self, path: str) -> set[str]:
         """Returns the items of a path and of all paths inside it."""
         return {item for item in self.items if item.startswith((path + " ", path + ".", path + "["))}
@@ -106,7 +133,7 @@ class Schema:
         """Returns a type without the fields that are outside this schema."""
         if self._kind(t.path) != t.kind:
             return t
-        keys, attributes = self._values(t.path, "field"), self._values(t.path, "attribute")
+        keys, attributes = self._values(t.path, "field"), self._attributes(t)
         # A field is also active if the schema has it as an attribute without an annotation, because it already holds
         # data.
         active = [field for field in t.fields if field.stored in keys or field.name in attributes]
@@ -154,12 +181,13 @@ class Schema:
             convert = _member_checker(kind, labels.get(path, "an enum"), set(self._values(path, "member")))
         elif kind == "object":
             convert = self._object_checker(path, labels)
-        elif kind in ("list", "tuple[...]"):
+        elif kind in ("list", "tuple[...]", "deque"):
             convert = sequence_converter(self.checker(path + "[]", labels), kind.partition("[")[0], list, list)
         elif kind is not None and kind.startswith("tuple["):
             convert = tuple_converter([self.checker(f"{path}[{i}]", labels) for i in range(int(kind[6:-1]))], list)
-        elif kind is not None and kind.startswith("dict["):
-            key = scalar_converter(_CLASSES[kind[5:-1]]) if kind[5:-1] in _CLASSES else self.checker(path + "[key]", labels)
+        elif kind is not None and kind.startswith(("dict[", "Counter[", "defaultdict[")):
+            cls = _CLASSES.get(kind.partition("[")[2][:-1])
+            key = self.checker(path + "[key]", labels) if cls is None else scalar_converter(cls)
             convert = dict_converter(key, self.checker(path + "[]", labels))
         return (lambda value: None if value is None else convert(value)) if self._optional(path) else convert
 
@@ -275,15 +303,34 @@ def lacks_member(source: str, t: Type, name: str) -> str:
     )
 
 
+def lacks_version(kind: type, name: str, version: int) -> ProgramMismatch:
+    """Returns the error for an active version of a method that the program lacks."""
+    return ProgramMismatch(
+        f"the group uses version {version} of {name}, but {kind.__name__} on this server lacks that version: start "
+        "the server with a program that has it"
+    )
+
+
 def lacks_field(source: str, t: Type, key: str) -> str:
     """Explains that ``source`` has a field or an argument that the program lacks."""
-    name = "".join("_" + letter.lower() if letter.isupper() else letter for letter in key).lstrip("_")
-    advice = "this is probably an older program: start the newer one, which has it"
+    name, advice = _python_name(key), "this is probably an older program: start the newer one, which has it"
     if t.cls is None:
         return f"{source} has the argument {name}, which {t.where} lacks; {advice}"
-    declared = name if t.path == "state" else f"{t.cls.__name__}.{name}"
+    return f"{source} has the field {name}, which {t.where} lacks; {advice}. {_rename_advice(t, name, 'new_name')}"
+
+
+def lacks_attribute(source: str, t: Type, old: str, new: str) -> str:
+    """Explains that the program seems to have renamed an attribute, or a field of a class that is not in the schema."""
+    text = f"{source} has {t.where}.{old}, but this program has {new} instead, which starts without that data: start the program that has {old}"
+    return f"{text}. {_rename_advice(t, old, new)}" if t.path else text
+
+
+def _rename_advice(t: Type, old: str, new: str) -> str:
     return (
-        f"{source} has the field {name}, which {t.where} lacks; {advice}. If you renamed the field, pass "
-        f'renamed={{"{declared}": "new_name"}} to @oarlock.replicated. '
-        f'Only to discard its data for good, pass dropped=["{declared}"]'
+        f'If you renamed it, pass renamed={{"{t.option_name(old)}": "{new}"}} to @oarlock.replicated. For other changes, see '
+        '"Upgrade a class" in docs/python-classes.md'
     )
+
+
+def _python_name(key: str) -> str:
+    return "".join("_" + letter.lower() if letter.isupper() else letter for letter in key).lstrip("_")

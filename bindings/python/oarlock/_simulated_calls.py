@@ -9,6 +9,7 @@ import uuid
 from collections.abc import Callable, Iterable
 from typing import Any, NoReturn, Optional, cast
 
+from ._codecs import encoder
 from ._connection import Connection, Options, Target
 from ._decoded_calls import decode_call
 from ._links import BlockingRequests
@@ -42,6 +43,8 @@ def _random_plain(t: Type, rng: random.Random) -> Any:
         return rng.choice([None, 0, 1, 1.5, "a", "b", [1, "a"], {"a": 1}])
     if t.kind == "object":
         return {field.key: _random_plain(field.type, rng) for field in t.fields}
+    if t.choices:
+        return encoder(t)(rng.choice(t.choices))
     if t.members:
         return rng.choice(sorted(t.members))
     if t.form is not None:
@@ -53,7 +56,7 @@ def _random_plain(t: Type, rng: random.Random) -> Any:
     items = [_random_plain(t.children[0], rng) for _ in range(rng.randrange(4))]
     if t.cls is not dict:
         return items
-    return {_random_plain(t.key_type, rng) if t.key_type else rng.choice(_VALUES[t.key]): item for item in items}
+    return {_random_plain(t.key_type, rng) if t.key_type else rng.choice(t.key_choices or _VALUES[t.key]): item for item in items}
 
 
 class _Recorded(BaseException):

@@ -15,6 +15,9 @@ written as a Tagged list:
     initial                       an attribute that still has its value from the initial state
     unset                         a field without a value
 
+From level 2, long strings and tuples can be shared too, and two tags can end with one more item, which oarlock 0.3.0
+ignores: a time has the name of its zone, and a defaultdict has the positions of a factory that is not a built-in type.
+
 Reading calls no function that a snapshot names. It only creates instances of classes that are already imported.
 """
 
@@ -32,21 +35,28 @@ import random
 import sys
 import uuid
 from collections.abc import Callable, Iterable
+from operator import length_hint
 from typing import Any, NamedTuple, Optional
 
-from ._codecs import form_decoder, initial_value, type_mismatch
+from ._codecs import form_decoder, initial_value, new_container, type_mismatch
+from ._factories import Factories
 from ._failures import LOCAL_FAILURES
-from ._forms import FORMS, member_names, write_exactly
+from ._forms import FORMS, member_names, write_exactly, zone_name
 from ._msgpack import DEPTH_MAX, Tagged, pack
-from ._objects import Undo, attributes_of, set_attribute
-from ._schema import lacks_field, lacks_member
-from ._types import ANY, KEYS, SCALARS, Field, Type, go_name
+from ._objects import RESOURCES, Undo, attributes_of, set_attribute
+from ._schema import lacks_attribute, lacks_field, lacks_member
+from ._subclasses import Subclasses
+from ._types import ANY, KEYS, SCALARS, Field, Type, assigned_names, go_name
 
 log = logging.getLogger("oarlock")
 
 # A state may nest this many levels deeper than a call, because it stores arguments inside its own containers.
 EXTRA_DEPTH = 50
 PACK_DEPTH = EXTRA_DEPTH + 10  # This leaves space for the framing, and for the tag of a value at the greatest depth.
+
+# Strings and tuples up to these lengths are written at each reference.
+COPIED_STRING_MAX = 1024
+COPIED_TUPLE_MAX = 32
 
 
 def _new_random(state: list[Any]) -> random.Random:
@@ -90,6 +100,14 @@ class Written(NamedTuple):
     shared: dict[int, Any]
 
 
+class Attribute(NamedTuple):
+    """An attribute that is not a field."""
+
+    owner: Any
+    name: str  # The first name.
+    value: Any
+
+
 def classes_in(root: Type) -> dict[type, Type]:
     """Returns the first position of each dataclass and enum in a type."""
     return {t.cls: t for t in reversed(list(root.walk())) if t.kind == "object" or t.members}
@@ -114,26 +132,54 @@ def _base_of(cls: type) -> Any:
     return next((base for base in cls.__mro__ if base in _BASES), None)
 
 
-class Writer:
-    """Converts one state. ``initial`` is the result of ``initial_attributes``. With ``copying``, the result is only for
-    a Reader in this process, and so may contain values that cannot be stored."""
+def _is_tag(plain: Any, tag: str) -> bool:
+    return type(plain) is Tagged and plain == [tag]
 
-    def __init__(self, root: Type, initial: dict[str, bytes], copying: bool = False) -> None:
+
+def _is_long(value: tuple[Any, ...]) -> bool:
+    """Reports whether a tuple and the tuples inside it have too many items to copy."""
+    count, tuples = 0, [value]
+    for inner in tuples:
+        count += len(inner)
+        if count > COPIED_TUPLE_MAX:
+            return True
+        tuples += [item for item in inner if type(item) is tuple]
+    return False
+
+
+def _is_used(root: Type, t: Type, name: str) -> bool:
+    """Reports whether the program is known to assign an attribute. Others may be left over from an earlier program."""
+    return name in t.attributes or name in assigned_names(t.cls) or name in assigned_names(root.cls)
+
+
+class Writer:
+    """Converts one state. ``initial`` holds the ``fingerprints`` of a new state. With ``copying``, the result is only
+    for a Reader in this process, and so may contain values that cannot be stored."""
+
+    def __init__(
+        self, root: Type, initial: dict[str, bytes], level: int = 1, factories: Optional[Factories] = None, copying: bool = False
+    ) -> None:
         self._root, self._classes, self._initial, self._copying = root, classes_in(root), initial, copying
+        self._level, self._subclasses = level, Subclasses(self._classes)
+        self._string_max = COPIED_STRING_MAX if level >= 2 else sys.maxsize
+        # Below level 2, name factories only for a class that oarlock 0.3.0 cannot run.
+        self._factories = factories if level >= 2 or any(t.container is collections.defaultdict for t in root.walk()) else None
+        self._strings: dict[tuple[type, Any], Any] = {}
         self._paths = {cls: [t.path for t in root.walk() if t.cls is cls] for cls in self._classes}
         self._seen: dict[int, Any] = {}  # It holds the objects, so that their ids are not reused.
         self._numbers: dict[int, int] = {}  # The ids of values with several references.
         self._shared: dict[int, Any] = {}
         self._top: Any = None
         self.tagged = False  # The result contains a Tagged.
-        self.recreated: set[str] = set()  # The attributes that were left to their constructors.
+        self.recreated: dict[str, str] = {}  # The attributes whose data was left out: their names for ``local``, by position.
+        self.attributes: list[Attribute] = []  # Those that were written, and that the program uses.
 
     def write(self, state: Any, t: Optional[Type] = None) -> Written:
         """Raises Unstorable, which names the field."""
         self._top, t = state if t is None else None, t or self._root
         while True:
             known = len(self._numbers)
-            self._seen, self._shared = {}, {}
+            self._seen, self._shared, self.attributes = {}, {}, []
             plain = self._value(t, state, t.where, 0)
             if len(self._numbers) == known:  # Write again if a value has turned out to be shared after it was written.
                 return Written(plain, self._shared)
@@ -147,22 +193,35 @@ class Writer:
         if depth >= DEPTH_MAX + EXTRA_DEPTH:
             return self._refuse(value, f"{where} has more than {depth - 1} levels of nesting")
         if cls in SCALARS:
-            return value if cls is t.cls or t.kind == "any" or (value is None and t.optional) else self._tag("is", value)
-        if cls is t.cls and t.form is not None and (plain := write_exactly(t.form, value)) is not None:
+            if length_hint(value) <= self._string_max:
+                return value if cls is t.cls or t.kind == "any" or (value is None and t.optional) else self._tag("is", value)
+            value = self._strings.setdefault((cls, value), value)  # Share equal strings, so that all replicas share the same.
+        if cls is t.cls and (plain := self._in_form(t, value)) is not None:
             return plain
-        if cls is tuple:  # Write a shared tuple as a copy, because it cannot change.
+        if cls is tuple and (self._level < 2 or not _is_long(value)):
             return self._contents(t, value, cls, where, depth)
         identity = id(value)
         if identity in self._seen:
             return self._tag("shared", self._numbers.setdefault(identity, len(self._numbers)))
-        self._seen[identity] = value
+        if cls is not tuple:  # A Reader creates a tuple after its items, so a cycle must close at another container.
+            self._seen[identity] = value
         number = self._numbers.get(identity)
+        plain = self._contents(t if number is None else ANY, value, cls, where, depth)
+        self._seen[identity] = value
         if number is None:
-            return self._contents(t, value, cls, where, depth)
-        self._shared[number] = self._contents(ANY, value, cls, where, depth)
+            return plain
+        self._shared[number] = plain
         return self._tag("shared", number)
 
+    def _in_form(self, t: Type, value: Any) -> Any:
+        return None if t.form is None or self._zone(value) else write_exactly(t.form, value)
+
+    def _zone(self, value: Any) -> list[str]:
+        return [name] if self._level >= 2 and (name := zone_name(value)) is not None else []
+
     def _contents(self, t: Type, value: Any, cls: Any, where: str, depth: int) -> Any:
+        if cls in SCALARS:
+            return value if cls is t.cls or t.kind == "any" else self._tag("is", value)
         if cls is t.cls and t.kind == "object":
             return self._object(t, value, where, depth)
         if cls in _SEQUENCES:
@@ -170,7 +229,7 @@ class Writer:
         if cls in _MAPPINGS:
             return self._mapping(t, value, cls, where, depth)
         if cls in VALUES and (plain := VALUES[cls][0](value)) is not None:
-            return self._tag(cls.__name__, plain)
+            return self._tag(cls.__name__, plain, *self._zone(value))
         if (declared := self._classes.get(cls)) is not None:
             plain = write_exactly(declared.form, value) if declared.form else self._object(declared, value, where, depth + 1)
             if plain is not None:
@@ -181,6 +240,8 @@ class Writer:
                 return self._tag("enum", name, self._value(ANY, value.value, where, depth + 1))
             if base in SCALARS:
                 return self._tag("instance", name, base.__getnewargs__(value)[0], self._attributes(value, where, depth))
+            if base is None and dataclasses.is_dataclass(value) and self._level >= 2:
+                return self._tag("instance", name, None, self._undeclared(value, where, depth))
             if base is not None or dataclasses.is_dataclass(cls):
                 contents = None if base is None else self._contents(t, value, base, where, depth + 1)
                 return self._tag("instance", name, contents, self._attributes(value, where, depth))
@@ -198,9 +259,10 @@ class Writer:
         declared = (cls is t.cls and (not t.fixed or len(value) == len(t.children))) or (cls is list and t.kind == "any")
         types = element_types(t, False, len(value))
         items = [
-            item if type(item) is inner.cls and inner.cls in SCALARS else self._value(inner, item, where, depth + 1)
+            item if type(item) is inner.cls and inner.cls in SCALARS and length_hint(item) <= self._string_max
+            else self._value(inner, item, where, depth + 1)
             for inner, item in zip(types, value)
-        ]
+        ]  # fmt: skip
         if declared:
             return items
         if cls in (set, frozenset) and not self._copying:
@@ -211,33 +273,43 @@ class Writer:
         inner = t.children[0] if t.cls is dict else ANY
         keys = (t.key,) if t.cls is dict else KEYS if t.kind == "any" else None
         if cls is dict and t.key_type is not None:
-            form = t.key_type.form
-            written = [write_exactly(form, key) if form and type(key) is t.key else None for key in value]
+            written = [self._in_form(t.key_type, key) if type(key) is t.key else None for key in value]
             if None not in written:
                 return {key: self._value(inner, item, where, depth + 1) for key, item in zip(written, value.values())}
         elif cls is dict and keys is not None and set(map(type, value)).issubset(keys):
             if inner.cls in SCALARS and set(map(type, value.values())) <= {inner.cls}:
-                return dict(value)
+                if max(map(length_hint, value.values()), default=0) <= self._string_max:
+                    return dict(value)
             return {key: self._value(inner, item, where, depth + 1) for key, item in value.items()}
-        plain = self._tag(cls.__name__)
+        plain, paths = self._tag(cls.__name__), []
         if cls is collections.defaultdict:
             factory = value.default_factory
             if factory is not None and _CLASSES.get(getattr(factory, "__name__", "")) is not factory:
-                return self._refuse(value, f"{where} holds a defaultdict whose factory is not a built-in type")
+                factory, paths = None, self._factories.paths_of(factory) if self._factories else []
+                if not paths:
+                    problem = f"{where} holds a defaultdict whose factory is not a built-in type"
+                    return self._refuse(value, problem, "use the factory from the default of a field that is declared as defaultdict")
             plain.append(factory and factory.__name__)
         for key, item in value.items():
             plain += self._value(ANY, key, where, depth + 1), self._value(inner, item, where, depth + 1)
+        if paths:
+            plain.append(paths)
         return plain
+
+    def _undeclared(self, value: Any, where: str, depth: int) -> dict[str, Any]:
+        plain = self._object(self._subclasses[type(value)], value, where, depth + 1)
+        values = {**plain[2], **plain[1]} if type(plain) is Tagged else plain
+        return {name: item for name, item in values.items() if not _is_tag(item, "unset")}
 
     def _object(self, t: Type, value: Any, where: str, depth: int) -> Any:
         own = attributes_of(value)
-        others = own.keys() - t.inactive
+        others = own.keys() - t.inactive - t.local
         others.difference_update([field.name for field in t.fields])
         depth += 2 if others else 1
         fields: dict[str, Any] = {}
         for name, key, stored, inner, *_ in t.fields:
             item = getattr(value, name, fields)
-            if type(item) is inner.cls and inner.cls in SCALARS:
+            if type(item) is inner.cls and inner.cls in SCALARS and length_hint(item) <= self._string_max:
                 fields[stored] = item
             else:
                 fields[stored] = self._tag("unset") if item is fields else self._value(inner, item, inner.where, depth)
@@ -245,29 +317,36 @@ class Writer:
                 self.tagged = True
         attributes = {}
         for name in sorted(others):
-            if not isinstance(getattr(t.cls, name, None), functools.cached_property):
-                attributes.update(self._attribute(t, value is self._top, name, own[name], f"{where}.{name}", depth))
+            if isinstance(getattr(t.cls, name, None), functools.cached_property):
+                continue
+            plain = self._attribute(t, value is self._top, name, own[name], f"{where}.{name}", depth)
+            if not _is_tag(plain, "unset"):
+                attributes[t.first_name(name)] = plain
+                if not _is_tag(plain, "initial") and _is_used(self._root, t, name):
+                    self.attributes.append(Attribute(value, t.first_name(name), own[name]))
         return self._tag("object", fields, attributes) if attributes else fields
 
-    def _attribute(self, t: Type, top: bool, name: str, value: Any, where: str, depth: int) -> dict[str, Any]:
-        """Returns an attribute that is not a field, or nothing if the constructor has to create it again."""
+    def _attribute(self, t: Type, top: bool, name: str, value: Any, where: str, depth: int) -> Any:
+        """Returns an attribute that is not a field. It is "unset" if the constructor has to create it again."""
         if top and self._initial.get(name):
             # Leave out the value if no command has changed it. It may be local to this server, such as a setting or a
             # path.
             probe = Writer(self._root, {})
             if probe.fingerprint(value) == self._initial[name] and probe._seen.keys().isdisjoint(self._seen):
-                return {name: self._tag("initial")}
+                return self._tag("initial")
         if not t.constructed or (top and name not in self._initial):
-            return {name: self._value(ANY, value, where, depth)}
+            return self._value(ANY, value, where, depth)
         seen, shared, copying, self._copying = len(self._seen), len(self._shared), self._copying, False
         try:
-            return {name: self._value(ANY, value, where, depth)}
+            return self._value(ANY, value, where, depth)
         except Unstorable:
             for table, size in ((self._seen, seen), (self._shared, shared)):
                 while len(table) > size:
                     table.popitem()
-            self.recreated.add(where)
-            return {}
+            if not isinstance(value, RESOURCES):
+                declared = next(self._classes[base] for base in t.cls.__mro__ if base in self._classes)
+                self.recreated[where] = declared.option_name(name)
+            return Tagged(["unset"])
         finally:
             self._copying = copying
 
@@ -282,24 +361,55 @@ class Writer:
         except Unstorable:
             return b""
 
+    def mutable_values(self, state: Any) -> dict[int, Any]:
+        """Returns the containers and dataclass instances that a snapshot of a state would hold, by id."""
+        self.write(state)
+        mutable = (list, dict, set, collections.deque)
+        return {key: value for key, value in self._seen.items() if isinstance(value, mutable) or dataclasses.is_dataclass(value)}
 
-def initial_attributes(root: Type, state: Any) -> dict[str, bytes]:
-    """Returns a fingerprint of each attribute of a new state that is not a field."""
-    fields = {field.name for field in root.fields}
-    return {name: Writer(root, {}).fingerprint(value) for name, value in attributes_of(state).items() if name not in fields}
+
+def fingerprints(root: Type, state: Any) -> dict[str, bytes]:
+    """Returns a fingerprint of each field and attribute of a state. They do not depend on the level."""
+    return {name: Writer(root, {}).fingerprint(value) for name, value in attributes_of(state).items()}
 
 
 class Reader:
     """Builds one state. ``initial`` is a new state, which supplies what the snapshot lacks. A ``legacy`` snapshot is
     one that oarlock 0.2.0 could have written."""
 
-    def __init__(self, root: Type, initial: Any, legacy: bool) -> None:
-        self._root, self._initial, self._legacy = root, initial, legacy
+    def __init__(self, root: Type, initial: Any, level: int, factories: Factories, legacy: bool = False) -> None:
+        self._root, self._initial, self._level, self._factories, self._legacy = root, initial, level, factories, legacy
+        self._subclasses = Subclasses(classes_in(root))
+        self._where = root.where  # The field that is being read.
+        self._unused: list[tuple[Type, Any, str, set[str]]] = []  # Objects with an unused attribute, and their stored names.
         self._paths = {t.path: t for t in root.walk() if t.kind == "object" or t.members}
         self._names = {cls.__name__: t for cls, t in classes_in(root).items()}
         self._shared: dict[int, Any] = {}
         self._built: dict[int, Any] = {}
         self._unconstructed: list[tuple[Type, Any, dict[str, Any], list[Field]]] = []
+
+    def check(self, written: Written) -> None:
+        """Raises Unstorable, which names the field, if ``read`` would fail. It runs no constructor, and changes nothing."""
+        self._shared = written.shared
+        try:
+            self._value(self._root, written.state, self._initial)
+        except Exception as error:
+            raise Unstorable(f"{self._where} holds a value that cannot be restored from a snapshot ({error!r:.200}): replace the value") from error
+
+    def has_used_defaults(self) -> bool:
+        """Reports whether ``read`` has left a field to a constructor."""
+        return any(missing for *_, missing in self._unconstructed)
+
+    def undeclared_renames(self) -> list[str]:
+        """Explains each stored attribute that the program does not use, if ``read`` has given its object a new one. This
+        covers the names that are not in the schema."""
+        found = set()
+        for t, instance, old, stored in self._unused:
+            known = stored | t.attributes | t.local | {field.name for field in t.fields if field.type.path}
+            added = [name for name, value in attributes_of(instance).items() if name not in known and not isinstance(value, RESOURCES)]
+            if added:
+                found.add(lacks_attribute("the snapshot", t, old, added[0]))
+        return sorted(found)
 
     def read(self, written: Written) -> Any:
         """Raises TypeError, which names the field, if the values do not fit the program."""
@@ -331,6 +441,8 @@ class Reader:
                     if name not in t.members:
                         raise TypeError(lacks_member("the snapshot", t, name))
                 return self._keep(form_decoder(t.where, t.form)(plain), number)
+        elif self._legacy and t.container is not None:
+            return new_container(t, self._value(dataclasses.replace(t, container=None), plain), initial)
         elif cls is list and (t.cls is list or t.kind == "any"):
             return self._sequence(t, list, list, plain, number)
         elif cls is list and t.cls is tuple and (not t.fixed or len(plain) == len(t.children)):
@@ -377,7 +489,8 @@ class Reader:
             return self._instance(t, tag, items, number)
         cls = _CLASSES.get(tag)
         if cls in VALUES:
-            return self._keep(VALUES[cls][1](items[0]), number)
+            value = VALUES[cls][1](items[0])
+            return self._keep(value.replace(tzinfo=datetime.timezone(value.utcoffset(), items[1])) if items[1:] else value, number)
         if cls in _SEQUENCES or cls in _MAPPINGS:
             return self._container(t, cls, cls, items, number)
         raise TypeError(f"the snapshot has a value for {t.where} that this program cannot read ({tag!r:.20})")
@@ -388,6 +501,8 @@ class Reader:
         mapping = self._keep(base.__new__(cls), number)
         if base is collections.defaultdict:
             mapping.default_factory, items = items[0] and _CLASSES[items[0]], items[1:]
+            if len(items) % 2:
+                mapping.default_factory = self._factories.find(items[-1])
         inner = t.children[0] if t.cls is dict else ANY
         for key, item in zip(items[0::2], items[1::2]):
             base.__setitem__(mapping, self._value(ANY, key), self._value(inner, item))
@@ -421,6 +536,8 @@ class Reader:
                 contents = list(itertools.chain.from_iterable(contents.items()))
             instance = self._container(t, cls, base, contents[1:] if type(contents) is Tagged else contents, number)
         elif hasattr(cls, "__dataclass_fields__"):
+            if self._level >= 2:
+                return self._undeclared(self._subclasses[cls], dict(items[2]), number)
             instance = self._keep(object.__new__(cls), number)
         else:
             raise TypeError(f"the snapshot has a value of class {items[0]}, which is not a dataclass or a container")
@@ -428,8 +545,13 @@ class Reader:
             set_attribute(instance, name, self._value(ANY, item))
         return instance
 
+    def _undeclared(self, t: Type, values: dict[str, Any], number: Optional[int]) -> Any:
+        fields = {f.stored: values.pop(f.stored, Tagged(["unset"])) for f in t.fields if f.stored in values or not (f.init or f.default)}
+        return self._object(t, fields, values, None, number)
+
     def _object(self, t: Type, stored: dict[Any, Any], attributes: dict[str, Any], initial: Any, number: Optional[int]) -> Any:
-        instance = self._keep(t.cls.__new__(t.cls), number)
+        instance, where = self._keep((t.cls if t.path else object).__new__(t.cls), number), self._where
+        attributes = attributes and self._present_attributes(t, stored, attributes)
         if type(initial) is not t.cls or (self._legacy and initial is not self._initial):
             initial = None
         values, missing, unknown = {}, [], stored.keys() - t.dropped
@@ -441,18 +563,22 @@ class Reader:
                     missing.append(field)
             elif type(item := stored[key]) is field.type.cls and type(item) in SCALARS:
                 values[field.name] = item
-            elif type(item) is not Tagged or item != ["unset"]:
+            elif not _is_tag(item, "unset"):
+                self._where = field.type.where
                 values[field.name] = self._value(field.type, item, getattr(initial, field.name, None))
         for key in sorted(unknown, key=str):
             # Restore an unknown field into the attribute of that name, which a newer program may have turned into a
             # field.
-            name = next((name for name in sorted(t.attributes) if go_name(name) == key), None)
+            name = next((name for name in sorted(t.attributes) if go_name(t.first_name(name)) == key), None)
             if name is None:
                 raise TypeError(lacks_field("the snapshot", t, str(key)))
             values[name] = self._value(ANY, stored[key])
         for name, item in attributes.items():
-            if type(item) is not Tagged or item != ["initial"]:
+            if not _is_tag(item, "initial"):
+                self._where = f"{t.where}.{name}"
                 values[name] = self._value(ANY, item)
+                if not _is_used(self._root, t, name) and not hasattr(initial, name):
+                    self._unused.append((t, instance, name, {*values, *attributes}))
             elif hasattr(initial, name):
                 values[name] = getattr(initial, name)
         if t.constructed:
@@ -461,7 +587,15 @@ class Reader:
             values.update((f.name, initial_value(f) if initial is None else getattr(initial, f.name)) for f in missing)
         for name, item in values.items():
             set_attribute(instance, name, item)
+        self._where = where
         return instance
+
+    @staticmethod
+    def _present_attributes(t: Type, stored: dict[Any, Any], attributes: dict[str, Any]) -> dict[str, Any]:
+        """Applies ``renamed``, ``dropped`` and ``local``. No attribute takes the place of a stored field."""
+        taken = {field.name for field in t.fields if field.stored in stored} if t.renamed else ()
+        names = {first: first if t.present_name(first) in taken else t.present_name(first) for first in attributes}
+        return {name: attributes[first] for first, name in names.items() if name not in t.local and first not in t.discarded}
 
     @staticmethod
     def _construct(t: Type, instance: Any, values: dict[str, Any], missing: list[Field]) -> Optional[Exception]:

@@ -2,9 +2,10 @@
 
 A hash that differs can quarantine a replica, so it ignores differences that programs usually do not notice: the order
 of dicts and sets, an int for a float, a tuple for a list, subclasses of containers, and which values are shared.
-Replicas that restored a snapshot of oarlock 0.2.0 have such differences. It also ignores attributes that are not
-fields, which are often caches, and each top-level field that contains a cycle: without regard to sharing, the number
-of paths through such a field can be exponential.
+Replicas that restored a snapshot of oarlock 0.2.0 have such differences. It also ignores each top-level field that
+contains a cycle: without regard to sharing, the number of paths through such a field can be exponential.
+
+Attributes that are not fields are often caches. They have a hash of their own, whose differences are only reported.
 """
 
 from __future__ import annotations
@@ -15,11 +16,14 @@ import decimal
 import enum
 import hashlib
 import marshal
+from collections.abc import Iterable
+from operator import length_hint
 from typing import Any
 
 from ._forms import write_exactly
 from ._msgpack import DEPTH_MAX
-from ._state import EXTRA_DEPTH, VALUES, classes_in, element_types
+from ._state import EXTRA_DEPTH, VALUES, Attribute, classes_in, element_types
+from ._subclasses import Subclasses
 from ._types import ANY, KEYS, SCALARS, Type
 
 
@@ -28,45 +32,79 @@ def _encode(value: Any) -> bytes:
     return marshal.dumps(value, 2)
 
 
-def hash_state(root: Type, state: Any, rest: Any) -> int:
-    """Returns a 64-bit hash of the fields in ``root``, and of the plain value ``rest``. It accepts every state."""
-    hasher = _Hasher(root)
-    data = _encode([hasher.normalize_state(root, state), hasher.normalize(ANY, rest, 0)])
-    return int.from_bytes(hashlib.sha256(data).digest()[:8], "big")
+def _hash(normal: Any) -> int:
+    return int.from_bytes(hashlib.sha256(_encode(normal)).digest()[:8], "big")
 
 
 class _Cycle(Exception):
     """A value contains itself, or is nested too deeply to tell."""
 
 
-class _Hasher:
+class Hasher:
+    """Computes the 64-bit hashes of one state. It accepts every state."""
+
+    bytes_max = 256  # A longer value is replaced with its digest, so each further reference to it costs little.
+
     def __init__(self, root: Type) -> None:
-        self._classes = classes_in(root)
+        self._root, self._classes = root, classes_in(root)
+        self._subclasses = Subclasses(self._classes)
         # Fields are sorted, because two programs may declare the same schema in different orders.
         self._fields = {t: [(f.name, f.type) for f in sorted(t.fields, key=lambda f: f.stored)] for t in root.walk()}
         self._open: set[int] = set()
+        # Each entry has a digest, the levels of nesting below it, and the value, whose id must not be reused.
+        self._digests: dict[tuple[int, Type], tuple[Any, int, Any]] = {}
+        self._deepest = 0
 
-    def normalize_state(self, root: Type, state: Any) -> list[Any]:
+    def hash_fields(self, state: Any, rest: Any) -> int:
+        """Returns a hash of the fields, and of the plain value ``rest``."""
         fields = []
-        for name, t in self._fields[root]:
+        for name, t in self._fields[self._root]:
             self._open = {id(state)}
             try:
                 fields.append(self.normalize(t, getattr(state, name, None), 1))
             except _Cycle:
                 fields.append(...)
-        return fields
+        return _hash([fields, self.normalize(ANY, rest, 0)])
+
+    def hash_attributes(self, state: Any, attributes: Iterable[Attribute]) -> int:
+        """Returns a hash that is never 0. The fields of an attribute's owner stand for its position."""
+        hashes, cyclic = set(), set()
+        for owner, name, value in attributes:
+            self._open = set()
+            try:
+                if name not in cyclic:
+                    hashes.add((name, _hash([self.normalize(ANY, item, 1) for item in (None if owner is state else owner, value)])))
+            except _Cycle:
+                cyclic.add(name)
+        return _hash(sorted(pair for pair in hashes if pair[0] not in cyclic)) or 1
 
     def normalize(self, t: Type, value: Any, depth: int) -> Any:
         cls = type(value)
         if cls is int and t.cls is decimal.Decimal:
             cls, value = decimal.Decimal, decimal.Decimal(value)
-        if cls in SCALARS:
+        if cls in SCALARS and length_hint(value) <= self.bytes_max:
             return float(value) if cls is int and t.cls is float and value.bit_length() < 1024 else value
         if depth > DEPTH_MAX + EXTRA_DEPTH or id(value) in self._open:
             raise _Cycle
         self._open.add(id(value))
-        normal = self._contents(t, value, cls, depth + 1)
+        normal = self._condensed(t, value, depth)
         self._open.remove(id(value))
+        return normal
+
+    def _condensed(self, t: Type, value: Any, depth: int) -> Any:
+        outer, known = self._deepest, self._digests.get((id(value), t))
+        if known is not None:
+            normal, self._deepest = known[0], depth + known[1]
+            if self._deepest > DEPTH_MAX + EXTRA_DEPTH:  # Fail as for a copy of the value.
+                raise _Cycle
+        else:
+            self._deepest = depth
+            normal = self._contents(t, value, type(value), depth + 1)
+            if len(data := _encode(normal)) > self.bytes_max:
+                normal = "digest", hashlib.sha256(data).digest()
+                self._digests[id(value), t] = normal, self._deepest - depth, value
+        if outer > self._deepest:
+            self._deepest = outer
         return normal
 
     def _contents(self, t: Type, value: Any, cls: Any, depth: int) -> Any:
@@ -75,7 +113,7 @@ class _Hasher:
             return "member", write_exactly(declared.form, value) or self.normalize(ANY, value.value, depth)
         if declared is not None:
             return [
-                item if type(item := getattr(value, name, None)) is inner.cls and inner.cls in SCALARS
+                item if type(item := getattr(value, name, None)) is inner.cls and inner.cls in SCALARS and length_hint(item) <= self.bytes_max
                 else self.normalize(inner, item, depth)
                 for name, inner in self._fields[t if cls is t.cls else declared]
             ]  # fmt: skip
@@ -97,12 +135,21 @@ class _Hasher:
         if isinstance(value, enum.Enum):
             return "enum", self.normalize(ANY, value.value, depth)
         if dataclasses.is_dataclass(cls):
-            return [self.normalize(ANY, getattr(value, field.name, None), depth) for field in dataclasses.fields(cls)]
+            return self._undeclared(value, depth)
         base: Any = next((base for base in (int, float, str, bytes) if isinstance(value, base)), None)
         return ... if base is None else base.__getnewargs__(value)[0]
 
+    def _undeclared(self, value: Any, depth: int) -> Any:
+        """Leaves out the class's own fields while they have their defaults, because no schema activates a new one."""
+        fields = {}
+        for field in self._subclasses[type(value)].fields:
+            normal = self.normalize(ANY, getattr(value, field.name, None), depth)
+            if not field.constant or field.default is None or _encode(normal) != _encode(self.normalize(ANY, field.default(), depth)):
+                fields[field.stored] = normal
+        return sorted(fields.items())
+
     def _items(self, t: Type, items: list[Any], depth: int) -> list[Any]:
         kinds = set(map(type, items))
-        if kinds <= SCALARS and not (t.cls is float and int in kinds):
+        if kinds <= SCALARS and not (t.cls is float and int in kinds) and max(map(length_hint, items), default=0) <= self.bytes_max:
             return items
         return [self.normalize(t, item, depth) for item in items]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import json
 import logging
 import os
 import struct
@@ -20,7 +21,7 @@ from ._abi_queue import length_array
 from ._blocking import machine_threads
 from ._errors import Error, QueryError, RejectedError
 from ._kinds import Machines
-from ._machine import Admitter, CommandError, Durable, DurableSyncer, Entry, StateMachine, Typed, Versioned, applies_singly
+from ._machine import Admitter, CommandError, Durable, DurableSyncer, Entry, Layer, StateMachine, Typed, Versioned, announce_schema, applies_singly
 from ._status import Status
 from ._topics import NotYet, collecting
 
@@ -156,6 +157,11 @@ def call_state_hash(machine: StateMachine) -> int:
     return found & (2**64 - 1)
 
 
+def call_inspection(machine: StateMachine) -> bytes:
+    """Returns the report of a Layer as JSON."""
+    return json.dumps(cast(Layer, machine)._inspection()).encode()
+
+
 def rejection_reason(error: BaseException) -> bytes:
     """Returns the text that the caller receives for an exception from ``admit``. It is never empty."""
     text = str(error) if isinstance(error, RejectedError) else format_error_line(error)
@@ -251,6 +257,7 @@ class Worker(threading.Thread):
             _abi.WORK_CHANGE_SCHEMA: self._change_schema,
             _abi.WORK_ADMIT: self._admit,
             _abi.WORK_SYNC: self._sync,
+            _abi.WORK_INSPECT: lambda work: call_inspection(self._machines[work.group]),
             _abi.WORK_CREATE: machines.create,
             _abi.WORK_DESTROY: machines.destroy,
             _abi.WORK_DROP: machines.drop,
@@ -384,7 +391,7 @@ class Worker(threading.Thread):
 
     def _set_schema(self, work: _abi.Work) -> bytes:
         items = _abi.decode_schema(work.schema, work.schema_count)
-        cast(Typed, self._machines[work.group]).set_schema(items, bool(work.flags & _abi.SCHEMA_LEGACY))
+        announce_schema(cast(Typed, self._machines[work.group]), items, work.flags)
         return b""
 
     def _change_schema(self, work: _abi.Work) -> bytes:

@@ -21,9 +21,11 @@ from typing import Any, Optional, TypeVar, Union
 
 from . import _collection_calls
 from ._collection_calls import NO_WAIT, Empty
+from ._collection_values import equal_as_sent, require_sendable, sorted_if_set
 from ._errors import UsageError
 from ._hold import Hold, LocalCalls, LockLost, Token
-from ._replicated import after_finalizing, cluster_time, command, log_index, query, replicated, running, sent_as, topic_of
+from ._replicated import after_finalizing, cluster_time, command, log_index, query, replicated, sent_as, topic_of
+from ._running import running
 from ._topics import NotYet, changed
 
 __all__ = ["Counter", "Dict", "Empty", "List", "Lock", "LockLost", "PriorityQueue", "Queue", "Set", "Token"]
@@ -81,8 +83,9 @@ class Dict(MutableMapping[str, Any]):
     @command
     def replace(self, key: str, expected: Any, value: Any) -> bool:
         """Sets ``key`` to ``value`` if its current value equals ``expected``, and returns True if it was set. A missing
-        key is treated as having the value None."""
-        same: bool = self.entries.get(key) == expected
+        key is treated as having the value None, and a tuple equals a list with the same items."""
+        current = self.entries.get(key)
+        same: bool = current == expected or (running.group.level >= 2 and equal_as_sent(current, expected))
         if same:
             self.entries[key] = value
         return same
@@ -112,7 +115,7 @@ class Dict(MutableMapping[str, Any]):
     @query
     def copy(self) -> dict[str, Any]:
         """Returns a dict with all keys and values."""
-        return self.entries
+        return self.entries.copy() if running.group.level >= 2 else self.entries
 
     @query
     def _list_keys(self) -> list[str]:
@@ -144,13 +147,26 @@ def _sent_as_members(method: _F) -> _F:
     return sent_as(with_list)(after_finalizing(command(method)))
 
 
+def _ordering(name: str) -> Callable[[Any, Any], Any]:
+    """Returns an inherited operator of Set that sorts a built-in set first."""
+    return lambda self, other: getattr(super(Set, self), name)(sorted_if_set(other))
+
+
 @replicated
 @dataclass
 class Set(MutableSet[str]):
-    """A set of strings, in the order in which they were added."""
+    """A set of strings, in the order in which they were added. It adds a built-in set in sorted order."""
 
     members: dict[str, None] = field(default_factory=dict)
     __oarlock_remote__ = _collection_calls.SET
+
+    __or__, __ror__, __ior__ = _ordering("__or__"), _ordering("__ror__"), _ordering("__ior__")
+    __and__, __rand__ = _ordering("__and__"), _ordering("__rand__")
+    __rsub__, __ixor__ = _ordering("__rsub__"), _ordering("__ixor__")  # The inherited ^ uses - and |.
+
+    def __setattr__(self, name: str, value: Any) -> None:
+        ordered = sorted_if_set(value) if name == "members" else value  # This covers Set({"a", "b"}).
+        super().__setattr__(name, value if ordered is value else dict.fromkeys(ordered))
 
     @command
     def add(self, member: str) -> bool:  # type: ignore[override]
@@ -177,7 +193,7 @@ class Set(MutableSet[str]):
     @_sent_as_members
     def update(self, *others: Iterable[str]) -> None:
         """Adds the members of the others."""
-        self.members.update(dict.fromkeys(itertools.chain(*others)))
+        self.members.update(dict.fromkeys(itertools.chain(*map(sorted_if_set, others))))
 
     @_sent_as_members
     def difference_update(self, *others: Iterable[str]) -> None:
@@ -193,7 +209,7 @@ class Set(MutableSet[str]):
     @_sent_as_members
     def symmetric_difference_update(self, other: Iterable[str]) -> None:
         """Removes the members that ``other`` has too, and adds its remaining ones."""
-        for member in dict.fromkeys(other):
+        for member in dict.fromkeys(sorted_if_set(other)):
             if not self.discard(member):
                 self.add(member)
 
@@ -386,7 +402,10 @@ class List(MutableSequence[Any]):
 
 
 def _get_first(self: Any) -> Any:
-    entry = self._take_entry()
+    return _item_of(self._take_entry())
+
+
+def _item_of(entry: Optional[tuple[Any, ...]]) -> Any:
     if entry is None:
         # This text can be part of a replicated result: do not reword it.
         raise IndexError("the queue is empty")
@@ -409,13 +428,16 @@ class _QueueMethods:
         """
         if timeout is not NO_WAIT and len(self) == 0:
             raise Empty("the queue is empty")
-        return _get_first(self)
+        return _item_of(self._remove_entry())
 
     @query
     def _wait_for_item(self) -> bool:
         if len(self) == 0:
             raise NotYet(topic_of(self, "items"))
         return True
+
+    def _remove_entry(self) -> Optional[tuple[Any, ...]]:
+        raise NotImplementedError
 
     def __len__(self) -> int:
         raise NotImplementedError
@@ -460,6 +482,10 @@ class Queue(_QueueMethods):
     @after_finalizing
     @command
     def _take_entry(self) -> Optional[tuple[int, Any]]:
+        require_sendable(Queue.peek(self))
+        return self._remove_entry()
+
+    def _remove_entry(self) -> Optional[tuple[int, Any]]:
         if not self.items:
             return None
         # The order of the dict decides, and not that of the numbers: a subclass may have moved items.
@@ -527,6 +553,10 @@ class PriorityQueue(_QueueMethods):
 
     @command
     def _take_entry(self) -> Optional[tuple[float, int, Any]]:
+        require_sendable(PriorityQueue.peek(self))
+        return self._remove_entry()
+
+    def _remove_entry(self) -> Optional[tuple[float, int, Any]]:
         return heapq.heappop(self.heap) if self.heap else None
 
     @command

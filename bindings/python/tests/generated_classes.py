@@ -79,6 +79,12 @@ def cycle(inner):
     return value
 
 
+def long_cycle(inner):
+    value = ([inner], *range(40))
+    value[0].append(value)
+    return [value, value]
+
+
 # Each function wraps or ignores another value.
 RARE = [
     lambda v: None, lambda v: 7, lambda v: True, lambda v: "\ud800", lambda v: (v,), lambda v: [v, v], cycle,
@@ -90,6 +96,7 @@ RARE = [
     lambda v: datetime.timedelta(-1, 2, 3), lambda v: decimal.Decimal("-1.50"), lambda v: uuid.UUID(int=5),
     lambda v: random.Random(3), lambda v: Colour.PAIR, lambda v: Access.READ | Access.WRITE, lambda v: Point(1, v),
     lambda v: labelled(Label("x"), v), lambda v: labelled(Bag([v]), 1), lambda v: Table(k=v), Stranger,
+    lambda v: ["x" * 1100, b"x" * 1100, (v, *range(40))] * 2, long_cycle,
 ]  # fmt: skip
 
 

@@ -19,9 +19,29 @@ RELEASED = {
 }
 
 
+def snapshot_of(replica):
+    data = io.BytesIO()
+    replica.snapshot(data)
+    return data.getvalue()
+
+
+def announce(replica, items, level):
+    replica._set_level(level)
+    replica.set_schema(items if level else None, legacy=level == 0)
+
+
+def start(replica, items, level=2, source=None):
+    """Announces the empty state and then a group's rules, as a server does. Restores a snapshot of ``source``."""
+    announce(replica, None, 0)
+    announce(replica, items, level)
+    if source is not None:
+        replica.restore(io.BytesIO(snapshot_of(source)))
+    return replica
+
+
 class OneReplica(oarlock.Client):
-    """``rules`` is "finalized", "legacy", or "released" for a server that has only the queries of oarlock 0.2.0. A
-    waiting query runs again only after one of its topics was marked, so a missing mark blocks it."""
+    """``rules`` is "finalized", "level 1", "legacy", or "released" for a server that has only the queries of oarlock
+    0.2.0. A waiting query runs again only after one of its topics was marked, so a missing mark blocks it."""
 
     def __init__(self, kind, rules="finalized", answer_bytes_max=1 << 21):
         self.kind, self.rules, self.answer_bytes_max = kind, rules, answer_bytes_max
@@ -32,13 +52,10 @@ class OneReplica(oarlock.Client):
 
     def _new_replica(self):
         replica = oarlock.Replica(self.kind)
-        replica.set_schema(replica.schema() if self.rules == "finalized" else None, self.rules != "finalized")
-        return replica
+        return start(replica, replica.schema(), {"finalized": 2, "level 1": 1}.get(self.rules, 0))
 
     def snapshot(self):
-        data = io.BytesIO()
-        self.replica.snapshot(data)
-        return data.getvalue()
+        return snapshot_of(self.replica)
 
     def restart(self, snapshot=None):
         """Replaces the replica with one that has restored a snapshot."""

@@ -385,4 +385,4 @@ def test_a_repr_makes_no_request():
     client, queries = OneReplica(Dict), []
     client.before_query = queries.append
     with client.connect() as words:
-        assert "ReplicatedDict" in repr(words) and not queries
+        assert "ReplicatedDict" in repr(words) and "copy()" in repr(words) and not queries

@@ -9,6 +9,7 @@ from typing import Any, Optional
 
 import pytest
 from conftest import TIMEOUT, new_config
+from one_replica import start
 
 import oarlock
 from oarlock import _msgpack
@@ -160,9 +161,10 @@ def test_the_deepest_value_that_can_be_sent_fits_into_a_snapshot():
     assert copy_by_snapshot(replica).state.entries == {"a": deepest}
 
 
-def test_an_empty_state_is_the_same_after_a_snapshot():
-    replica = oarlock.Replica(Notes)
-    assert repr(replica.state) == repr(copy_by_snapshot(replica).state) == "Notes(entries={}, rate=0.0)"
+@pytest.mark.parametrize(("level", "rate"), [(0, "0.0"), (1, "0.0"), (2, "0")])
+def test_an_empty_state_is_the_same_after_a_snapshot(level, rate):
+    replica = start(oarlock.Replica(Notes), None, level)
+    assert repr(replica.state) == repr(start(oarlock.Replica(Notes), None, level, replica).state) == f"Notes(entries={{}}, rate={rate})"
 
 
 def test_a_new_version_becomes_active_when_every_member_has_it(tmp_path):
@@ -186,7 +188,7 @@ def test_a_new_version_becomes_active_when_every_member_has_it(tmp_path):
         assert first.add("bolt") == 5 and second.add_limited("bolt", limit=3) == 3
         second.clear()
         assert first.count("bolt") == 0
-    with pytest.raises(oarlock.Error), oarlock.Server(config, 1, oarlock.Replica(Stock)) as old, oarlock.Server(config, 2, oarlock.Replica(new)):
+    with pytest.raises(oarlock.Error, match="version 2 of add"), oarlock.Server(config, 1, oarlock.Replica(Stock)) as old, oarlock.Server(config, 2, oarlock.Replica(new)):
         old.wait_stopped(TIMEOUT)  # The old program lacks the active version, so its server stops.
 
 

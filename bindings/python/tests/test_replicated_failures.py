@@ -57,7 +57,7 @@ class Faulty:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-@pytest.mark.parametrize("rules", ["finalized", "legacy"])
+@pytest.mark.parametrize("rules", ["finalized", "level 1", "legacy"])
 def test_an_exception_has_applied_exactly_if_the_state_has_changed(rules, seed):
     rng, client = random.Random(seed), OneReplica(Faulty, rules)
     with client.connect() as faulty:
@@ -85,13 +85,16 @@ def test_an_overflow_is_a_result_but_another_system_error_stops_the_replica():
         apply("read_file")
 
 
-def test_get_keeps_an_item_that_cannot_be_sent():
-    with OneReplica(Faulty).connect() as faulty:
+@pytest.mark.parametrize(("rules", "options"), [("finalized", {}), ("finalized", {"timeout": 0}), ("level 1", {"timeout": 0})])
+def test_get_keeps_an_item_that_cannot_be_sent(rules, options):
+    client = OneReplica(Faulty, rules)
+    with client.connect() as faulty:
         faulty.submit(uuid.UUID(int=1))
         for jobs in (faulty.jobs, faulty.urgent):
             with pytest.raises(TypeError, match="stays in the queue.*UUID"):
-                jobs.get(timeout=0)
+                jobs.get(**options)
             assert len(jobs) == 1
+    assert client.replica.state.jobs.get() == uuid.UUID(int=1)
 
 
 def test_get_reports_a_cluster_that_fails_during_the_wait():

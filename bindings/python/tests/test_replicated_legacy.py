@@ -11,6 +11,7 @@ import sys
 import pytest
 from conftest import HERE
 from legacy_history import CLASSES
+from one_replica import snapshot_of
 
 import oarlock
 from oarlock._msgpack import pack, unpack
@@ -24,12 +25,6 @@ def legacy_replica(name, snapshot=None):
     if snapshot is not None:
         replica.restore(io.BytesIO(snapshot))
     return replica
-
-
-def snapshot_of(replica):
-    data = io.BytesIO()
-    replica.snapshot(data)
-    return data.getvalue()
 
 
 def recorded_result(step):

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import io
 import os
 import random
 import tracemalloc
 
 import legacy_history
+import one_replica
 import pytest
 from generated_classes import RARE, Program, random_root
 
@@ -19,15 +19,9 @@ SEEDS = range(int(os.environ.get("OARLOCK_PYTHON_SEEDS", "5")))
 GENERATIONS = 3
 
 
-def start(kind, items, source=None):
+def start(kind, items, source=None, level=2):
     """Returns a replica under a schema, or under legacy rules for None. It restores a snapshot of ``source``."""
-    replica = oarlock.Replica(kind)
-    replica.set_schema(items, legacy=items is None)
-    if source is not None:
-        data = io.BytesIO()
-        source.snapshot(data)
-        replica.restore(io.BytesIO(data.getvalue()))
-    return replica
+    return one_replica.start(oarlock.Replica(kind), items, 0 if items is None else level, source)
 
 
 def apply(replica, name, **sent):
@@ -40,19 +34,19 @@ def change(rng, *replicas):
         assert apply(replica, "change", Seed=seed) == ["", None]
 
 
-@pytest.mark.parametrize("legacy", [False, True])
+@pytest.mark.parametrize("level", [0, 1, 2])
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_restored_replica_equals_one_that_replayed(seed, legacy):
-    rng = random.Random(seed)
+def test_a_restored_replica_equals_one_that_replayed(seed, level):
+    rng, legacy = random.Random(seed), level == 0
     program = Program(random_root(rng, GENERATIONS), 0, rng.choice([0, 0.02] if legacy else [0.1, 0.4]))
     items = None if legacy else oarlock.Replica(program.kind).schema()
-    replayed, restored = start(program.kind, items), start(program.kind, items)
+    replayed, restored = start(program.kind, items, level=level), start(program.kind, items, level=level)
     for replica in (replayed, restored):
         apply(replica, "", Versions={"change": 1})
     for _ in range(8):
         change(rng, replayed, restored)
         try:
-            restored = start(program.kind, items, restored)
+            restored = start(program.kind, items, restored, level)
         except TypeError as error:
             assert legacy and "cannot be stored" in str(error)
             with pytest.raises((TypeError, ValueError, RecursionError)):  # 0.2.0 could not take this snapshot either.
@@ -63,25 +57,26 @@ def test_a_restored_replica_equals_one_that_replayed(seed, legacy):
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_replicas_agree_through_rolling_upgrades(seed):
+@pytest.mark.parametrize("level", [1, 2])
+def test_replicas_agree_through_rolling_upgrades(seed, level):
     rng = random.Random(seed)
     root, rare = random_root(rng, GENERATIONS), rng.choice([0, 0.1])
     programs = [Program(root, generation, rare) for generation in range(GENERATIONS)]
     items = oarlock.Replica(programs[0].kind).schema()
-    current = start(programs[0].kind, items)
+    current = start(programs[0].kind, items, level=level)
     for old, new in zip(programs, programs[1:]):
 
         def common(member, old=old, new=new):
             return member.added <= old.generation and member.dropped > new.generation
 
         # One member keeps the old program. Another is upgraded at once, and a third restores again and again.
-        upgraded, restored = start(new.kind, items, current), start(new.kind, items, current)
+        upgraded, restored = start(new.kind, items, current, level), start(new.kind, items, current, level)
         for _ in range(4):
             change(rng, current, upgraded, restored)
-            restored = start(new.kind, items, rng.choice([current, upgraded, restored]))
+            restored = start(new.kind, items, rng.choice([current, upgraded, restored]), level)
             expected = old.describe(current.state, common)
             assert new.describe(upgraded.state, common) == new.describe(restored.state, common) == expected
-            assert old.describe(start(old.kind, items, upgraded).state, common) == expected
+            assert old.describe(start(old.kind, items, upgraded, level).state, common) == expected
             assert restored.state_hash() == upgraded.state_hash()
             if set(items) <= set(upgraded.schema()):  # Otherwise servers do not compare the hashes of the two programs.
                 assert upgraded.state_hash() == current.state_hash()
@@ -91,13 +86,14 @@ def test_replicas_agree_through_rolling_upgrades(seed):
             assert new.describe(replica.state, common) == expected
         assert new.describe(restored.state) == new.describe(upgraded.state)
         assert restored.state_hash() == upgraded.state_hash()
-        fresh = oarlock.Replica(new.kind).state
+        fresh = start(new.kind, items, level=level).state
 
         def added(member, new=new):
             return member.added == new.generation or member not in root.members
 
         assert new.describe(upgraded.state, added)[2] == new.describe(fresh, added)[2]
-        current = upgraded
+        current, level = upgraded, rng.choice([level, 2])
+        one_replica.announce(current, items, level)
 
 
 @pytest.mark.parametrize("seed", SEEDS)
@@ -111,22 +107,24 @@ def test_the_hash_changes_with_the_values_of_fields(seed):
         assert states.setdefault(replica.state_hash(), contents) == contents
 
 
-def test_every_rare_value_survives_a_snapshot_inside_every_other():
+@pytest.mark.parametrize("level", [1, 2])
+def test_every_rare_value_survives_a_snapshot_inside_every_other(level):
     program = Program(random_root(random.Random(0), GENERATIONS), 0, 0)
-    replica = oarlock.Replica(program.kind)
+    replica = start(program.kind, oarlock.Replica(program.kind).schema(), level=level)
     for outer in RARE:
         replica.state.pool = [outer(inner([1])) for inner in RARE]
-        restored = start(program.kind, replica.schema(), replica)
+        restored = start(program.kind, replica.schema(), replica, level)
         assert program.describe(restored.state) == program.describe(replica.state)
         assert restored.state_hash() == replica.state_hash()
 
 
-def test_a_state_with_many_cycles_can_be_hashed():
-    replica = oarlock.Replica(oarlock.collections.Dict)
+@pytest.mark.parametrize("level", [1, 2])
+def test_a_state_with_many_cycles_can_be_hashed(level):
+    replica = one_replica.start(oarlock.Replica(oarlock.collections.Dict), None, level)
     nodes = replica.state.entries = {str(number): [] for number in range(30)}
     for node in nodes.values():
         node.extend(nodes.values())
-    assert start(oarlock.collections.Dict, replica.schema(), replica).state_hash() == replica.state_hash()
+    assert start(oarlock.collections.Dict, replica.schema(), replica, level).state_hash() == replica.state_hash()
 
 
 def mutate(rng, data):

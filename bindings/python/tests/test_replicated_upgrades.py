@@ -79,7 +79,7 @@ def test_a_restored_replica_equals_one_that_replayed_across_an_upgrade(seed):
         replica.change_schema(replica.schema())
         replica.migrate(2, oarlock.Entry(9, 1, 0, b""))
         assert replica.state.calls == 100 + len(replayed.state.items)
-    with pytest.raises(RuntimeError, match=r'older program: start the newer one.*for good, pass dropped=\["calls"\]'):
+    with pytest.raises(RuntimeError, match="field calls.*older program: start the newer one(?!.*dropped)"):
         replica_of(Old, replayed.schema())
 
 

@@ -5,6 +5,7 @@ import logging
 import os
 import signal
 import sys
+from collections import Counter
 from dataclasses import dataclass, field
 
 import oarlock
@@ -16,6 +17,7 @@ class Ledger:
     balances: dict[str, int] = field(default_factory=dict)
     rate: float = 0.0
     attempts: int = 0
+    added: dict[str, int] = field(default_factory=Counter)  # The releases make it a dict, whose update overwrites.
 
     @oarlock.command
     def nothing(self) -> None:
@@ -26,6 +28,7 @@ class Ledger:
         self.attempts += 1
         self.balances[account] = (self.balances.get(account, 0) + amount * weight) % 1000
         self.rate += rate
+        self.added.update({account: amount})
         return self.balances[account]
 
     @oarlock.command
@@ -38,7 +41,7 @@ class Ledger:
 
     @oarlock.query
     def show(self) -> str:
-        return repr((self.balances, self.rate, self.attempts))
+        return repr((self.balances, self.rate, self.attempts, self.added))
 
 
 class ExitOnError(logging.StreamHandler):

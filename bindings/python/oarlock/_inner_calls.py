@@ -1,0 +1,68 @@
+"""Makes a plain Python call of a command run the same version as a call through a proxy."""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import weakref
+from collections.abc import Callable
+from typing import Any
+
+from ._running import prefix_of, running
+from ._schema import lacks_version
+
+_dispatchers: weakref.WeakSet[Callable[..., Any]] = weakref.WeakSet()
+
+
+def dispatch_versions(kind: type) -> None:
+    """Wraps each command of a class that has several versions."""
+    for name, attributes in _versions_of(kind).items():
+        for version, attribute in attributes.items():
+            # Wrap the method in the class that defines it, so that super() finds the wrapper too.
+            owner = next(base for base in kind.__mro__ if attribute in vars(base))
+            function = vars(owner)[attribute]
+            if inspect.isfunction(function) and function not in _dispatchers:
+                setattr(owner, attribute, _dispatcher(function, name, version))
+
+
+@functools.lru_cache(maxsize=1024)
+def _versions_of(kind: type) -> dict[str, dict[int, str]]:
+    """Returns the attribute of each version, for the commands that have several."""
+    found: dict[str, dict[int, str]] = {}
+    for attribute, function in inspect.getmembers(kind, inspect.isfunction):
+        mark = getattr(function, "__oarlock__", None)
+        if mark is not None and mark.kind == "command":
+            found.setdefault(mark.name or attribute, {})[mark.version] = attribute
+    return {name: attributes for name, attributes in found.items() if len(attributes) > 1}
+
+
+def _dispatcher(function: Callable[..., Any], name: str, version: int) -> Callable[..., Any]:
+    signature = inspect.signature(getattr(function, "__oarlock_sent_as__", function))
+
+    def run_active(self: Any, arguments: tuple[Any, ...], named: dict[str, Any]) -> Any:
+        attributes, prefix = _versions_of(self.__class__).get(name, {}), prefix_of(self)
+        active = max(attributes, default=0) if prefix is None else running.group.versions.get(("command", prefix + name), 0)
+        if active <= version:
+            return function(self, *arguments, **named)
+        if active not in attributes:
+            raise lacks_version(type(self), name, active)
+        try:
+            bound = signature.bind(self, *arguments, **named)
+        except TypeError:  # No proxy could send these arguments, so only the method itself can accept or refuse them.
+            return function(self, *arguments, **named)
+        bound.apply_defaults()  # A proxy also sends these defaults, and all arguments by name.
+        return getattr(self, attributes[active])(**dict(list(bound.arguments.items())[1:]))
+
+    @functools.wraps(function)
+    def dispatch(self: Any, /, *arguments: Any, **named: Any) -> Any:
+        outer = running.entered
+        if running.group.level < 2 or (id(self), name) in outer:  # A new version may call the one that it replaces.
+            return function(self, *arguments, **named)
+        try:
+            running.entered = (*outer, (id(self), name))
+            return run_active(self, arguments, named)
+        finally:
+            running.entered = outer
+
+    _dispatchers.add(dispatch)
+    return dispatch
