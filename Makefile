@@ -16,7 +16,7 @@
 ##               parts: test-c test-python test-parity test-s3
 ##               not included: test-slow test-wheel test-arm64 test-kubernetes test-systemd
 ## make long     run a randomized test with new seeds for LONG (5m); SEED=n repeats a failure
-##               RUN=world (default), bugs, sim, shards, torture, random, edits, soak, fuzz or race
+##               RUN=world (default) bugs sim shards torture random edits python soak fuzz race
 ## make mutants  check that the simulator finds each known bug; ONLY=pattern selects bugs
 ## make bench    compare with etcd and other libraries (over 30 min); rewrites docs/performance.md
 ##               bench-bindings compares only the languages; bench-micro runs Go's benchmarks

@@ -8,7 +8,7 @@ cd "$(dirname "$0")/.." || exit 1
 python=${PYTHON:-python3}
 library=$PWD/build/lib/liboarlock.so.1
 venv=$PWD/build/venv
-wanted="pytest==8.4.2 pytest-xdist==3.8.0 mypy==1.18.2 setuptools==80.9.0 gunicorn==23.0.0" # the last versions for Python 3.9
+wanted="pytest==8.4.2 pytest-xdist==3.8.0 hypothesis==6.141.1 mypy==1.18.2 setuptools==80.9.0 gunicorn==23.0.0" # the last versions for Python 3.9
 wanted="$wanted pysyncobj==0.3.17" # only for bench/bindings
 missing=0
 
@@ -39,7 +39,7 @@ fi
 # The tests start a hundred interpreters, and without cached bytecode each would compile all its imports. The caches of
 # bytecode and types are kept outside the source tree.
 unset PYTHONDONTWRITEBYTECODE
-export PYTHONPYCACHEPREFIX="$venv/bytecode"
+export PYTHONPYCACHEPREFIX="$venv/bytecode" HYPOTHESIS_STORAGE_DIRECTORY="$venv/hypothesis"
 export OARLOCK_LIBRARY="$library" PYTHONPATH="$PWD/bindings/python" MYPYPATH="$PWD/bindings/python"
 types() {
 	cd bindings/python && "$venv/bin/mypy" --cache-dir "$venv/mypy" oarlock tests/test_typed.py \

@@ -1,0 +1,243 @@
+"""Generates the source of an application, and the edits that lead from one release to the next.
+
+Each release exists twice: as a replicated class, and as a plain class that uses nothing of oarlock.
+"""
+
+from __future__ import annotations
+
+import functools
+import sys
+import threading
+import types
+from typing import NamedTuple, Optional
+
+from hypothesis import strategies as st
+
+import oarlock
+
+MODULE = "edited_application"
+
+
+class Shape(NamedTuple):
+    """Source code, in which X stands for the value and N for a number that an edit can change."""
+
+    hint: str
+    default: str
+    change: str
+    show: str = "X"
+    post_init: str = "pass"
+
+
+SHAPES = {
+    "int": Shape("int", "N", "X += n"),
+    "float": Shape("float", "N", "X += n"),
+    "seats": Shape("list[int]", "[]", "X.append(X.pop(0) + n)", post_init="X += [N, 2]"),
+    "constant": Shape("dict[str, list[int]]", "dict(CONSTANT)", "X['a'].append(n)"),
+    "counter": Shape("dict[str, int]", "Counter(a=N)", "X.update({'a': n})"),
+    "Counter": Shape("Counter[str]", "Counter(a=N)", "X.update('ab' * n)"),
+    "lambda": Shape("dict[int, int]", "defaultdict(lambda: 7, {0: N})", "X[len(X)] += n", "dict(X)"),
+    "defaultdict": Shape(
+        "defaultdict[int, dict[int, int]]", "defaultdict(lambda: defaultdict(lambda: 7))", "X[n][len(X[n])] += n", "[dict(d) for d in X.values()]"
+    ),
+    "deque": Shape("deque[int]", "deque([N], 2)", "X.append(n)"),
+    "Dict": Shape("Dict", "Dict()", "X['before'], X['n'] = X.copy(), n; X['before'].pop('before', 0)", "dict(X)"),
+    "Set": Shape("Set", "Set()", "X |= {f'{n}{c}' for c in 'abcde'}", "list(X)"),
+    "set": Shape("", "{N}", "X.add(n)", "sorted(X)"),
+    "iterator": Shape("", "itertools.count(N)", "next(X)"),
+}
+FIELD_SHAPES = [name for name, shape in SHAPES.items() if shape.hint]
+# Each place has its class, whether its values are fields, and their shapes.
+PLACES = {
+    "field": ("State", True, FIELD_SHAPES),
+    "attribute": ("State", False, ["int", "set", "counter", "lambda", "deque"]),
+    "inner field": ("Item", True, [name for name in FIELD_SHAPES if name != "constant"]),
+    "inner attribute": ("Item", False, ["int", "set"]),
+    "subclass field": ("Special", True, ["int", "counter", "deque"]),
+}
+
+
+class Slot(NamedTuple):
+    """A field or an attribute."""
+
+    first: str
+    name: str
+    place: str
+    shape: str
+    number: int = 1
+    declared: bool = True  # A new name is listed in ``renamed``.
+
+    @property
+    def owner(self):
+        return PLACES[self.place][0]
+
+    def source(self, part, plain=False):
+        text = getattr(SHAPES[self.shape], part).replace("CONSTANT", "{'a': []}" if plain else f"constants[{self.first!r}]")
+        return text.replace("X", f"self.{self.name}").replace("N", str(self.number))
+
+
+class Release(NamedTuple):
+    slots: tuple[Slot, ...]
+    strict: bool
+    dropped: tuple[str, ...] = ()
+    factors: tuple[int, ...] = (1,)  # What each version of the command add does.
+    commands: tuple[str, ...] = ("change",)  # Callers use the last one.
+    unused: int = 0  # The number of further fields in the subclass, which no command changes.
+    cause: Optional[str] = None  # The manual forbids this release. Its refusal or problem must match this pattern.
+
+
+@st.composite
+def slots(draw, name, places):
+    place = draw(st.sampled_from(places))
+    return Slot(name, name, place, draw(st.sampled_from(PLACES[place][2])))
+
+
+@st.composite
+def first_releases(draw):
+    places = [*PLACES, *draw(st.lists(st.sampled_from(["field", "inner field"]), max_size=3))]
+    return Release(tuple(draw(slots(f"first{i}", [place])) for i, place in enumerate(places)), draw(st.booleans()))
+
+
+def _replaced(release, slot, *new, **changes):
+    return release._replace(slots=(*(other for other in release.slots if other != slot), *new), **changes)
+
+
+@st.composite
+def allowed_edits(draw, release, name):
+    slot = draw(st.sampled_from([slot for slot in release.slots if slot.owner != "Special"]))
+    edits = [
+        release._replace(slots=(*release.slots, draw(slots(name, list(PLACES)[:-1])))),
+        _replaced(release, slot, slot._replace(name=name)),
+        _replaced(release, slot, dropped=(*release.dropped, f"{slot.owner}.{slot.first}")),
+        release._replace(factors=(*release.factors, 10 * release.factors[-1])),
+        release._replace(commands=(release.commands[-1], f"change_{name}")),  # It also removes a command that nobody calls.
+        release._replace(unused=release.unused + 1),
+        release._replace(strict=True),
+    ]
+    if slot.place == "field" or (slot.place == "attribute" and release.strict):
+        edits += [_replaced(release, slot, slot._replace(number=slot.number + 100))] * 2
+    return draw(st.sampled_from(edits))
+
+
+@st.composite
+def forbidden_edits(draw, release, replays_checked):
+    slot = draw(st.sampled_from(release.slots))
+    edits = [
+        _replaced(release, slot, slot._replace(name="wrong", declared=False), cause=slot.first),
+        release._replace(slots=(*release.slots, Slot("wrong", "wrong", "attribute", "iterator")), cause="wrong"),
+    ]
+    if slot.place in ("field", "inner field"):
+        edits.append(_replaced(release, slot, cause=slot.first))
+        edits.append(_replaced(release, slot, slot._replace(shape="deque" if slot.shape == "int" else "int"), cause=slot.name))
+    if replays_checked:
+        edits += [release._replace(factors=(*release.factors[:-1], -1), cause="entr(y|ies) .* differently")] * 2
+    return draw(st.sampled_from(edits))
+
+
+HEAD = """
+import itertools, logging, threading
+from collections import Counter, defaultdict, deque
+from dataclasses import dataclass, field
+constants = defaultdict(lambda: {'a': []})
+"""
+REPLICATED = "from oarlock import command, query\nfrom oarlock.collections import Dict, Set"
+PLAIN = """
+command = query = lambda method: method
+Dict = dict
+class Set(dict):
+    def __ior__(self, other):
+        return Set.fromkeys([*self, *sorted(other)])
+"""
+STATE = """
+    total: int = 0
+    items: list[Item] = field(default_factory=list)
+
+    @query
+    def show(self) -> list[dict[str, str]]:
+        return [{'total': repr(self.total), **self.values()}, *(item.values() for item in self.items)]
+
+    def change_all(self, n):
+        self.items = [*self.items[-3:], Item(), Special()]
+        for owner in (self, *self.items):
+            owner.change_values(n)
+        return self.add(n)
+"""
+
+
+def _class_source(release, owner, plain):
+    own, is_subclass = [slot for slot in release.slots if slot.owner == owner], owner == "Special"
+    lines, constructor = [], ["super().__post_init__()" if is_subclass else "self.log, self.lock = logging.getLogger(), threading.Lock()"]
+    for slot in own:
+        if PLACES[slot.place][1]:
+            lines.append(f"{slot.name}: {slot.source('hint')} = field(default_factory=lambda: {slot.source('default', plain)})")
+        else:
+            constructor.append(f"self.{slot.name} = {slot.source('default', plain)}")
+        constructor.append(slot.source("post_init"))
+    values = [f"{slot.first!r}: repr({slot.source('show')})" for slot in own]
+    changes = [slot.source("change") for slot in own]
+    if is_subclass:
+        lines += [f"unused{i}: list[int] = field(default_factory=list)" for i in range(release.unused)]
+        changes += ["super().change_values(n)", *(f"assert self.unused{i} == []" for i in range(release.unused))]
+        values.append("**super().values()")
+    lines.append(f"def __post_init__(self): {'; '.join(constructor)}")
+    lines.append(f"def change_values(self, n): {'; '.join(changes) or 'pass'}")
+    lines.append(f"def values(self): return {{{', '.join(values)}}}")
+    return f"@dataclass\nclass {owner}{'(Item)' * is_subclass}:" + "".join(f"\n    {line}" for line in lines)
+
+
+def _module(release, plain):
+    parts = [HEAD, PLAIN if plain else REPLICATED, *(_class_source(release, owner, plain) for owner in ("Item", "Special", "State")), STATE]
+    for version, factor in enumerate(release.factors, 1):
+        mark, name = ("command", "add") if plain or version == 1 else (f"command(replaces='add', version={version})", f"add{version}")
+        parts.append(f"    @{mark}\n    def {name}(self, n: int) -> int: self.total += n * {factor}; return self.total")
+    parts += [f"    @command\n    def {name}(self, n: int) -> int: return self.change_all(n)" for name in release.commands]
+    module = types.ModuleType(MODULE)
+    sys.modules.setdefault(MODULE, module)  # Python 3.9 looks for the module of a class.
+    exec(compile("\n".join(parts), MODULE, "exec", dont_inherit=True), vars(module))
+    return module
+
+
+class Application:
+    """The classes of one release."""
+
+    def __init__(self, release):
+        self.release, self.module, self.plain = release, _module(release, False), _module(release, True)
+        renamed = {f"{slot.owner}.{slot.first}": slot.name for slot in release.slots if slot.name != slot.first and slot.declared}
+        self.kind = oarlock.replicated(strict=release.strict, dropped=release.dropped, renamed=renamed)(self.module.State)
+
+    def replica(self):
+        return _Replica(self)
+
+    def adopt(self, old, release):
+        """Returns a plain object with the values of one from another release. What that lacks has its initial value."""
+        new, names = getattr(self.plain, type(old).__name__)(), {slot.first: slot.name for slot in release.slots}
+        for slot in self.release.slots:
+            if hasattr(old, names.get(slot.first, "")):
+                setattr(new, slot.name, getattr(old, names[slot.first]))
+        if hasattr(old, "items"):
+            new.total, new.items = old.total, [self.adopt(item, release) for item in old.items]
+        return new
+
+
+_module_lock = threading.RLock()
+
+
+def _in_own_module(method):
+    @functools.wraps(method)
+    def call(self, *arguments):
+        with _module_lock:
+            sys.modules[MODULE] = self.module
+            return method(self, *arguments)
+
+    return call
+
+
+class _Replica(oarlock.Replica):
+    """Finds the subclasses of its own release, as it would in a process of its own."""
+
+    def __init__(self, application):
+        self.module = application.module
+        super().__init__(application.kind)
+
+    apply, query, snapshot, restore, state_hash, change_schema = (
+        _in_own_module(getattr(oarlock.Replica, name)) for name in "apply query snapshot restore state_hash change_schema".split()
+    )

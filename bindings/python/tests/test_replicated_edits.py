@@ -1,0 +1,236 @@
+"""A series of releases is rolled out with holds, ways back, kills, snapshots and joins. After an allowed edit, every replica
+equals a plain object that never restarts. Any other edit is refused or reported with its cause.
+
+With OARLOCK_SEED, the tests run more and other examples.
+"""
+
+from __future__ import annotations
+
+import io
+import os
+import re
+
+import hypothesis
+import pytest
+from conftest import TIMEOUT, wait_until
+from edited_classes import Application, allowed_edits, first_releases, forbidden_edits
+from hypothesis import strategies as st
+from one_replica import snapshot_of, start
+
+import oarlock
+from oarlock import _initial, _lower_levels, _replicated, _schema, _state
+from oarlock._msgpack import pack
+from oarlock._replicated import decode_answer
+from oarlock.testing import Cluster
+
+SEED = int(os.environ.get("OARLOCK_SEED", "0"))
+SERVERS = (1, 2, 3)
+SHOW = pack({"Method": "show", "Args": {}})
+
+
+class BareGroup:
+    """Replicas without servers. The test takes the snapshots that servers would."""
+
+    replays_checked = False
+
+    def __init__(self, application):
+        first = application.replica()
+        self.items, self.log, self.replicas = first.schema(), [], {}
+        self.stored = dict.fromkeys(SERVERS, (0, snapshot_of(start(first, self.items))))
+        for server in SERVERS:
+            self.restart(server, application, "kill")
+
+    def restart(self, server, application, how):
+        if how == "stop":
+            self.snapshot(server)
+        elif how == "join":
+            self.stored[server] = self.stored[server % 3 + 1]
+        replica = self.replicas[server] = start(application.replica(), self.items)
+        index, data = self.stored[server]
+        replica.restore(io.BytesIO(data))
+        for entry in self.log[index:]:
+            replica.apply(entry)
+
+    def snapshot(self, server):
+        if not self.replicas[server]._inspection()["dropped"]:
+            self.stored[server] = len(self.log), snapshot_of(self.replicas[server])
+
+    def propose(self, command):
+        self.log.append(oarlock.Entry(len(self.log) + 1, 1, len(self.log), command))
+        (result,) = {replica.apply(self.log[-1]) for replica in self.replicas.values()}
+        return result
+
+    def query(self, server, request):
+        return self.replicas[server].query(request)
+
+    def activate(self, items):
+        if items != self.items:
+            self.items = items
+            for server, replica in self.replicas.items():
+                replica.change_schema(items)
+                self.snapshot(server)
+
+    def verify(self):
+        hashes = {(r.state_hash(), r._inspection()["attribute_hash"]) for r in self.replicas.values() if not r._inspection()["dropped"]}
+        assert len(hashes) <= 1
+        assert not [problem for replica in self.replicas.values() for problem in replica._inspection()["problems"]]
+
+    def expect(self, application):
+        try:
+            self.restart(1, application, "kill")
+            self.replicas[1].change_schema(self.replicas[1].schema())
+            snapshot_of(self.replicas[1])
+            found = self.replicas[1]._inspection()["problems"]
+        except (TypeError, RuntimeError) as error:
+            found = [error]
+        assert re.search(application.release.cause, str(found))
+
+    def close(self):
+        pass
+
+
+class RealGroup:
+    """Servers with disks and a network in memory. Upgrades are held except in ``activate``."""
+
+    replays_checked = True
+
+    def __init__(self, application):
+        self.cluster = Cluster(application.replica)
+        self.cluster.start()
+        self.client = self.cluster.client()
+        wait_until(lambda: self.client.upgrade(timeout=TIMEOUT).level == 2)
+        self.client.upgrade(oarlock.UpgradeAction.HOLD, TIMEOUT)
+
+    def restart(self, server, application, how):
+        self.cluster.stop(server) if how == "stop" else self.cluster.crash(server)
+        self.cluster.set_machine(application.replica)
+        if how == "join":
+            member = self.cluster.replace(server)
+            wait_until(lambda: self._replace(member))
+        else:
+            self.cluster.start(server)
+        self.cluster.settle(TIMEOUT)
+
+    def _replace(self, member):
+        try:
+            self.client.replace(member, timeout=TIMEOUT)
+        except oarlock.ChangeUnsafe:  # The leader has not noticed yet that the old store is gone.
+            return False
+        return True
+
+    def snapshot(self, server):
+        self.cluster.server(server).snapshot(TIMEOUT)
+
+    def propose(self, command):
+        result = self.client.propose(command, TIMEOUT)
+        self.cluster.settle(TIMEOUT)
+        return result
+
+    def query(self, server, request):
+        return self.cluster.server(server).query(request, TIMEOUT, consistency=oarlock.Consistency.STALE)
+
+    def activate(self, items):
+        self.client.upgrade(oarlock.UpgradeAction.RELEASE, TIMEOUT)
+        wait_until(lambda: decode_answer(self.client.query(pack({"Method": "", "Schema": True}), TIMEOUT))["Schema"] == items)
+        self.client.upgrade(oarlock.UpgradeAction.HOLD, TIMEOUT)
+        self.cluster.settle(TIMEOUT)
+
+    def verify(self):
+        assert not self.client.verify(timeout=TIMEOUT).differences
+        wait_until(lambda: not any(self.cluster.server(server).problems() for server in SERVERS))
+
+    def expect(self, application):
+        cause = application.release.cause
+        try:
+            for server in SERVERS:
+                self.restart(server, application, "kill")
+            self.client.upgrade(oarlock.UpgradeAction.RELEASE, TIMEOUT)
+            wait_until(lambda: any(re.search(cause, str(self.cluster.server(server).problems())) for server in SERVERS))
+        except (TypeError, oarlock.Error) as error:
+            assert re.search(cause, str(error))
+
+    def close(self):
+        self.cluster.close()
+
+
+class Rollouts:
+    def __init__(self, draw, new_group):
+        self.draw, self.active = draw, Application(draw(first_releases()))
+        self.plain, self.group = self.active.plain.State(), new_group(self.active)
+        self.running = dict.fromkeys(SERVERS, self.active)
+
+    def run(self):
+        self.call()
+        for number in range(self.draw(st.integers(1, 3))):
+            self.roll_out(Application(self.draw(allowed_edits(self.active.release, f"edit{number}"))))
+        for server in SERVERS:  # The last release meets both a snapshot and later entries.
+            self.group.snapshot(server)
+        self.call()
+        self.group.verify()
+        self.group.expect(Application(self.draw(forbidden_edits(self.active.release, self.group.replays_checked))))
+
+    def roll_out(self, new):
+        there_and_back = self.draw(st.lists(st.tuples(st.sampled_from(SERVERS), st.booleans()), max_size=3))
+        for server, back in (*there_and_back, *((server, False) for server in self.draw(st.permutations(SERVERS)))):
+            self.running[server] = self.active if back else new
+            self.group.restart(server, self.running[server], self.draw(st.sampled_from(["kill", "stop", "kill", "join"])))
+            self.call()
+            if self.draw(st.booleans()):
+                self.group.verify()
+        self.group.activate(new.replica().schema())
+        self.plain, self.active = new.adopt(self.plain, self.active.release), new
+        self.call()
+
+    def call(self):
+        name, n = self.active.release.commands[-1], self.draw(st.integers(1, 3))
+        assert decode_answer(self.group.propose(pack({"Method": name, "Args": {"N": n}}))) == getattr(self.plain, name)(n)
+        for server, application in self.running.items():
+            assert decode_answer(self.group.query(server, SHOW)) == application.adopt(self.plain, self.active.release).show()
+
+
+def search(new_group, examples, shrink=False):
+    phases = [hypothesis.Phase.generate, *[hypothesis.Phase.shrink] * shrink]
+
+    @hypothesis.seed(SEED)
+    @hypothesis.settings(
+        max_examples=examples, phases=phases, deadline=None, database=None, report_multiple_bugs=False,
+        suppress_health_check=list(hypothesis.HealthCheck),
+    )  # fmt: skip
+    @hypothesis.given(st.data())
+    def example(data):
+        rollouts = Rollouts(data.draw, new_group)
+        try:
+            rollouts.run()
+        finally:
+            rollouts.group.close()
+
+    example()
+
+
+def test_replicas_equal_a_plain_object_through_releases():
+    search(BareGroup, 300 if SEED else 15, shrink=True)
+
+
+@pytest.mark.long
+def test_servers_equal_a_plain_object_through_releases():
+    search(RealGroup, 15 if SEED else 2)
+
+
+BUGS = {
+    "the constructor acts twice": (_initial.InitialStates, "create", lambda self, level: _lower_levels.initial_state(self._root)),
+    "an inner call runs version 1": (_replicated, "dispatch_versions", lambda kind: None),
+    "copy returns the live dict": (oarlock.collections.Dict, "copy", lambda self: self.entries),
+    "a Set keeps the order of a set": (oarlock.collections, "sorted_if_set", lambda members: members),
+    "a renamed attribute is accepted": (_schema.Schema, "undeclared_renames", lambda self, root: []),
+    "a reset attribute is not listed": (_state, "RESOURCES", object),
+    "a renamed field of a subclass is not listed": (_state.Reader, "undeclared_renames", lambda self: []),
+    "a read shows an inactive field": (oarlock._inactive, "_is_initial", lambda *_: True),
+}
+
+
+@pytest.mark.skipif(not SEED, reason="only for `make long RUN=python`")
+@pytest.mark.parametrize("bug", BUGS)
+def test_the_search_finds_a_known_bug(bug, monkeypatch):
+    monkeypatch.setattr(*BUGS[bug])
+    with pytest.raises((AssertionError, KeyError)):
+        search(BareGroup, 1000)
