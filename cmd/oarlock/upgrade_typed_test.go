@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -8,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"sync"
 	"testing"
 
@@ -37,14 +39,54 @@ func TestModelGivesTheResultsOfTheReleaseInAMixedCluster(t *testing.T) {
 	forReleasesSince(t, release020, func(t *testing.T, version string) {
 		out, err := build()
 		require.NoError(t, err, "%s", out)
-		typedApplication{
-			release: version, old: releasedProgram(t, version, "ledger"), current: current, readyResult: []any{"", int8(0)},
-			encode: func(operation string, arguments map[string]any) any {
-				arguments["Op"] = operation
-				return arguments
-			},
-		}.upgradeAndDowngrade(t)
+		modelLedger(t, version, current).upgradeAndDowngrade(t)
 	})
+}
+
+func TestReleaseRebuildsAFieldThatANewProgramHasDropped(t *testing.T) {
+	t.Parallel()
+	skipIfShort(t)
+	source, err := os.ReadFile(filepath.Join("testdata", "ledger", "main.go"))
+	require.NoError(t, err)
+	source = regexp.MustCompile(`Attempts +int`).ReplaceAll(source, []byte("_ struct{} `oarlock:\"dropped=Attempts\"`"))
+	dropping := filepath.Join(t.TempDir(), "dropping")
+	require.NoError(t, os.WriteFile(dropping+".go", bytes.ReplaceAll(source, []byte("l.Attempts++"), nil), 0o600))
+	goBuild(t, ".", "-o", dropping, dropping+".go")
+
+	app := modelLedger(t, release030, dropping)
+	c := app.startReleased(t, 3)
+	c.random, c.oracle = rand.New(rand.NewPCG(testcluster.Seed(t), 0)), app.startReleased(t, 1).toCluster
+	c.runUnderEachLeader()
+	oarlock(t, "snapshot", c.path, "1", "2").succeeds(t)
+	oarlock(t, "upgrade", "hold", c.path).succeeds(t)
+	for _, program := range []string{dropping, app.old} {
+		for _, m := range c.conf.Members {
+			if m.ID == 1 {
+				c.nodes[m.ID].kill()
+			} else {
+				require.Zero(t, c.nodes[m.ID].terminate())
+			}
+			c.startAs(program, m.ID)
+			for _, to := range []*client.Client{c.toCluster, c.oracle} {
+				_, err := c.propose(to, c.marshal(app.encode("add", map[string]any{"Account": "a", "Amount": 1})))
+				require.NoError(t, err)
+			}
+			c.awaitCaughtUp(m.ID, c.leader())
+			oarlock(t, "snapshot", c.path, formatID(m.ID)).succeeds(t)
+		}
+	}
+	c.restartAs(app.old, 1, 2, 3)
+	oarlock(t, "verify", c.path).succeeds(t)
+}
+
+func modelLedger(t *testing.T, release, current string) typedApplication {
+	return typedApplication{
+		release: release, old: releasedProgram(t, release, "ledger"), current: current, readyResult: []any{"", int8(0)},
+		encode: func(operation string, arguments map[string]any) any {
+			arguments["Op"] = operation
+			return arguments
+		},
+	}
 }
 
 // The test needs the current C library, so scripts/released.sh runs it.
