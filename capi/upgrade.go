@@ -22,6 +22,7 @@ type declaration struct {
 	versionMin, versionMax uint64
 	schema                 []string
 	levelMax               uint64
+	predatesLevels         bool // the struct is that of ABI 1.4
 }
 
 // declarationFromC copies a declaration that C has validated. d may be nil.
@@ -30,7 +31,8 @@ func declarationFromC(d *C.oar_declaration) declaration {
 		return declaration{}
 	}
 	copied := declaration{versionMin: uint64(d.version_min), versionMax: uint64(d.version_max), schema: stringsFromC(d.schema, d.schema_count)}
-	if uintptr(d.struct_size) >= unsafe.Offsetof(d.level_max)+unsafe.Sizeof(d.level_max) { // The struct of ABI 1.4 is shorter.
+	copied.predatesLevels = uintptr(d.struct_size) < unsafe.Offsetof(d.level_max)+unsafe.Sizeof(d.level_max)
+	if !copied.predatesLevels {
 		copied.levelMax = uint64(d.level_max)
 	}
 	return copied
@@ -84,7 +86,12 @@ func (m hostMachine) SetSchema(active statemachine.Schema) error {
 }
 
 // LevelMax implements apply.Binding.
-func (m hostMachine) LevelMax() uint64 { return m.levelMax }
+func (m hostMachine) LevelMax() uint64 {
+	if m.predatesLevels && len(m.schema) > 0 {
+		return 1 // It may be a class of the Python package 0.3.0, which lacks the rules of level 2.
+	}
+	return m.levelMax
+}
 
 // Inspects implements apply.Binding.
 func (m hostMachine) Inspects() bool { return m.inspects }

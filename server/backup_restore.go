@@ -46,6 +46,8 @@ func RestoreSet(
 // the log entries up to and including the index `until`. The state machine must be new, empty and not in use by a
 // server. Replay then writes the resulting state to the given writer and returns the state's metadata. To roll a group
 // back to that state, pass the state and its metadata to client.Client.Rollback.
+//
+// Use the program that wrote the entries: Replay does not notice a changed initial value or a dropped field.
 func Replay(from io.ReaderAt, until raft.Index, machine statemachine.StateMachine, to io.Writer) (info backup.Info, err error) {
 	return apply.Replay(from, until, machine, to)
 }

@@ -117,7 +117,13 @@ func (c *closeSnapshot) turn(now time.Duration) {
 // finish answers Close once the hashes and findings of the replay checks are stored.
 func (c *closeSnapshot) finish(now time.Duration) {
 	c.ending = true
-	c.r.replay.flush(now, func(time.Duration) { c.stop(nil) })
+	c.r.replay.flush(now, func(time.Duration) {
+		if c.r.wayBack.detached > c.r.snapshots.newestIndex {
+			c.r.wayBack.detach(0, func() { c.stop(nil) }) // Remove the file, because release 0.3.0 would give it to the readers of a feed.
+		} else {
+			c.stop(nil)
+		}
+	})
 }
 
 func (c *closeSnapshot) stop(why error) {

@@ -103,6 +103,9 @@ func (p *inspection) sendsSnapshotFirst() bool {
 	if !p.isLayer || r.retention.compacted > 0 || !r.snapshots.hasFile() || !p.trustsSnapshots() || r.CheckServable(newest) != nil {
 		return false
 	}
+	if r.wayBack.isLost() {
+		return false
+	}
 	if p.refused == newest && !r.snapshots.running && r.snapshots.deadline() > r.now {
 		return false // The snapshot is damaged, and no new one is coming.
 	}

@@ -272,8 +272,12 @@ func (s *snapshotter) finishWrite(j *writeJob) {
 func (s *snapshotter) useWritten(meta raft.SnapshotMeta, origin snapshotOrigin) {
 	r := s.r
 	if (!origin.optional || r.inspection.trustsSnapshots()) && r.wayBack.admits(meta.Index, origin.dropped) {
-		s.written = &meta
 		r.hashes.storeSnapshotHash(meta)
+		if r.wayBack.isLost() { // Store the report first, so that a crash cannot hide the loss.
+			r.replay.flush(r.now, func(time.Duration) { s.written = &meta })
+		} else {
+			s.written = &meta
+		}
 		return
 	}
 	s.logBytes += origin.logBytes

@@ -25,6 +25,7 @@ type jumpWork struct {
 
 	snapshot   raft.SnapshotMeta // the durable snapshot at the new index
 	machineErr error             // why the state machine could not produce that snapshot
+	gaps       apply.Gaps
 }
 
 // newJumpWork returns the work that prepares a restored store's jump, or nil if no jump is due.
@@ -51,6 +52,7 @@ func (w *jumpWork) run(a *apply.Applier, stored apply.Stored) (err error) {
 	if batch.Retired != nil { // fail: as the only voter, this server cannot fetch a later snapshot
 		return batch.Retired
 	}
+	w.gaps = a.Gaps()
 	image, err := a.CaptureAtJump(w.index, stored.Bootstrap.Membership)
 	if err != nil {
 		w.machineErr = err
@@ -129,6 +131,7 @@ func (w *errorKeepingWriter) Write(p []byte) (int, error) {
 // If the state machine cannot take a snapshot, the group continues at the backup's index and installJump reports a problem and
 // returns false. The backup may be the only copy of the data, and a command may be needed to make its state encodable again.
 func (r *replica) installJump(now time.Duration, w *jumpWork) bool {
+	r.replay.reportBackup(w.gaps)
 	if w.machineErr != nil {
 		err := fmt.Errorf("group %d continues at the index of its backup, because its state machine cannot take a snapshot: "+
 			"do not use indexes as fencing tokens until you have restored the group again from a new backup: %w", w.group, w.machineErr)

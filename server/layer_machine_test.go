@@ -23,8 +23,13 @@ type tillProgram struct {
 	surcharge  int    // changes the command, without a new version
 	extra      string // an additional schema item
 	unstorable bool   // the till finds a problem when it writes its state after a sale
+	garbles    bool   // the till has a problem with a call
 	attributes uint64
 	slowness   time.Duration // how long a hash or a capture takes
+}
+
+func (p tillProgram) runOn(c *cluster) {
+	c.machine = func(*member) statemachine.StateMachine { return &till{tillProgram: p} }
 }
 
 type tillState struct{ Sales, Tips int }
@@ -96,6 +101,9 @@ func (m *till) Inspect() statemachine.Inspection {
 	found := statemachine.Inspection{AttributeHash: m.attributes}
 	if m.dropsTips && slices.Contains(m.active, "tips") {
 		found.Dropped = []string{"tips"}
+	}
+	if m.garbles {
+		found.CallProblems = []string{"a receipt arrives changed"}
 	}
 	if m.failed.Load() {
 		found.Problems = []string{"the drawer cannot be stored"}

@@ -3,13 +3,17 @@ package server_test
 import (
 	"bytes"
 	"context"
+	"errors"
+	"log/slog"
 	"math/rand/v2"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
@@ -198,6 +202,130 @@ func TestLowDiskSpaceGivesUpADroppedFieldAndNamesIt(t *testing.T) {
 		c.disks[1].setAndWait(persistentlog.SpaceState{Low: true, Free: 1 << 30})
 		require.NotZero(t, m.status().Snapshot)
 		require.Contains(t, m.problems(), "this server has lost tips")
+
+		c.disks[1].setAndWait(persistentlog.SpaceState{Free: 1 << 30})
+		for _, program := range []tillProgram{{}, {dropsTips: true}} {
+			c.restart(m, byKill, program)
+			require.Contains(t, m.problems(), "this server has lost tips")
+		}
+		c.mustUpgrade(server.UpgradeRelease)
+		time.Sleep(time.Second)
+		c.restart(m, byKill, c.programs[1])
+		require.Empty(t, m.problems())
+	})
+}
+
+func TestNewMemberGetsTheLogOfALeaderThatHasLostAField(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c, m := startDropping(t)
+		c.disks[1].setAndWait(persistentlog.SpaceState{Low: true, Free: 1 << 30})
+		require.NotZero(t, m.status().Snapshot)
+		c.requireAllSales(c.addServer(2))
+	})
+}
+
+func TestLowDiskSpaceGivesUpTheOriginalResultsAndSaysSo(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := startTills(t, 1, 1, longLog)
+		m := c.members[0]
+		c.sell(2)
+		c.restart(m, byClose, tillProgram{surcharge: 1})
+		c.disks[1].setAndWait(persistentlog.SpaceState{Low: true, Free: 1 << 30})
+		require.Contains(t, m.checks().ReplayDiffers, "going back does not repair it")
+		c.requireAllSales(c.addServer(2))
+		c.restart(m, byKill, tillProgram{})
+		require.Contains(t, m.problems(), "going back does not repair it")
+	})
+}
+
+// Release 0.3.0 would give such a snapshot to the readers of its feed.
+func TestCloseRemovesASnapshotThatLacksAField(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		_, m := startDropping(t)
+		m.takeBackup(false)
+		m.stop()
+		files, err := persistentlog.OpenFiles(m.dir, persistentlog.FilesOptions{})
+		require.NoError(t, err)
+		list, err := files.List(group)
+		require.NoError(t, errors.Join(err, files.Close()))
+		require.Empty(t, list)
+	})
+}
+
+func TestProgramThatDropsAFieldKeepsAFetchedSnapshotAsItsNewest(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := startTills(t, 3, 2, longLog)
+		c.sell(2)
+		m := c.others(c.leader())[0]
+		c.restart(m, byKill, tillProgram{dropsTips: true})
+		m.takeBackup(false)
+		c.sell(2)
+		_, err := m.server.ReplaceState(t.Context(), group, true)
+		require.NoError(t, err)
+		time.Sleep(time.Second)
+		require.Equal(t, m.status().Applied, m.status().Snapshot)
+		fetched := m.snapshotIndexes()
+		require.Contains(t, string(m.takeBackup(false)), `"Tips":4`)
+		require.Equal(t, fetched, m.snapshotIndexes())
+	})
+}
+
+func TestProblemOfACallKeepsTheSnapshotAtClose(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := startTills(t, 1, 2, longLog)
+		m := c.members[0]
+		c.restart(m, byKill, tillProgram{garbles: true})
+		c.sell(2)
+		require.NotEmpty(t, m.problems())
+		c.restart(m, byClose, tillProgram{surcharge: 1})
+		c.requireAllSales(m)
+	})
+}
+
+func TestBackupWhoseEntriesHadARemovedFieldIsReported(t *testing.T) {
+	atBothLevels(t, func(t *testing.T, level uint64) {
+		c := startTills(t, 1, level, longLog)
+		m, later := c.members[0], tillProgram{dropsTips: true}
+		c.sell(2)
+		history, plain := m.takeBackup(true), m.takeBackup(false)
+		c.restart(m, byClose, later)
+		restore := func(taken []byte, program tillProgram) string {
+			return restoreCluster(t, taken, 0, program.runOn).members[0].problems()
+		}
+		const report = `a program that lacks "tips"`
+		require.Contains(t, restore(history, later), report)
+		require.Empty(t, restore(history, tillProgram{})+restore(plain, later))
+
+		require.NoError(t, c.rollBackTo(plain, 0, client.RollbackOptions{}))
+		require.Empty(t, m.problems())
+		require.NoError(t, c.rollBackTo(history, 0, client.RollbackOptions{}))
+		c.restart(m, byKill, later)
+		require.Contains(t, m.problems(), report)
+		c.check(server.CheckDismiss)
+		c.restart(m, byKill, later)
+		require.Empty(t, m.problems())
+	})
+}
+
+func TestBackupThatMayDependOnItsProgramCausesAWarning(t *testing.T) {
+	atBothLevels(t, func(t *testing.T, level uint64) {
+		c := startTills(t, 1, level, longLog)
+		logOfRestore := func(history bool, program tillProgram) string {
+			c.sell(1)
+			var log bytes.Buffer
+			m := restoreCluster(t, c.members[0].takeBackup(history), 0, program.runOn, func(c *cluster) {
+				c.options = func(o *server.Options) { o.Logger = slog.New(slog.NewTextHandler(&log, nil)) }
+			}).members[0]
+			require.Empty(t, m.problems())
+			m.stop()
+			return log.String()
+		}
+		const initial, lacks = "initial values from this program", "a program that lacks"
+		require.Equal(t, level == 1, strings.Contains(logOfRestore(true, tillProgram{}), initial))
+		c.restart(c.members[0], byClose, tillProgram{extra: "refunds"})
+		require.Contains(t, logOfRestore(true, c.programs[1]), initial)
+		require.Contains(t, logOfRestore(true, tillProgram{}), lacks)
+		require.NotRegexp(t, initial+"|"+lacks, logOfRestore(false, tillProgram{}))
 	})
 }
 

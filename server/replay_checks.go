@@ -1,8 +1,10 @@
 package server
 
 import (
+	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/oarlock/oarlock/internal/apply"
@@ -41,7 +43,7 @@ func (c *replayChecks) load(*raft.State) error {
 	c.writeAt = raft.Never
 	c.enabled = r.checks.hasHasher && r.applier.Program().Declared() && !r.applier.Durable() &&
 		r.group.CheckInterval >= 0 && r.shared.records() != nil
-	if !c.enabled {
+	if !c.enabled && !r.inspection.isLayer {
 		return nil
 	}
 	err := r.readRecord(checkHashesRecord, &c.record)
@@ -51,8 +53,49 @@ func (c *replayChecks) load(*raft.State) error {
 	if err != nil || c.record.Store != r.checks.self.Store {
 		c.record = wire.ReplayRecord{Store: r.checks.self.Store}
 	}
-	r.checks.reportProblem("replay", c.problem())
+	c.listFindings()
 	return nil
+}
+
+// listFindings updates the problems that the record holds.
+func (c *replayChecks) listFindings() {
+	var lost, lacked error
+	if fields := c.record.LostFields; fields != "" {
+		lost = fmt.Errorf("this server has lost %s, which a program dropped, because the log's size or a repair required a snapshot; "+
+			"finish that release, or %s; %s", fields, repairAdvice, dismissAdvice)
+	}
+	if fields := c.record.BackupFields; fields != "" {
+		lacked = fmt.Errorf("%w; %s", lackedByProgramError(fields), dismissAdvice)
+	}
+	c.r.checks.reportProblem("replay", c.problem())
+	c.r.checks.reportProblem("lost", lost)
+	c.r.checks.reportProblem("backup", lacked)
+}
+
+// changeFindings changes the record, lists its problems, and schedules its write.
+func (c *replayChecks) changeFindings(change func(*wire.ReplayRecord)) {
+	change(&c.record)
+	c.writeAt = 0
+	c.listFindings()
+}
+
+// reportBackup reports where the state after a backup's entries depends on this program. Only a dropped field is a listed
+// problem, because the other gaps are common and usually harmless.
+func (c *replayChecks) reportBackup(gaps apply.Gaps) {
+	if len(gaps.Dropped) > 0 {
+		c.changeFindings(func(f *wire.ReplayRecord) { f.BackupFields = strings.Join(gaps.Dropped, ", ") })
+	} else if gaps.LackedItem != "" {
+		c.r.emitEvent(Event{Kind: EventProblem, Err: lackedByProgramError(gaps.LackedItem)})
+	}
+	if gaps.InitialValues {
+		c.r.emitEvent(Event{Kind: EventProblem, Err: errors.New("the backup's entries take initial values from this program, so the " +
+			"restored state is wrong if those values have changed; " + restoreAdvice)})
+	}
+}
+
+func lackedByProgramError(what string) error {
+	return fmt.Errorf("a backup's entries were executed by a program that lacks %q, so the restored state is wrong if it "+
+		"depended on that; %s", what, restoreAdvice)
 }
 
 // restart selects the hashes to compare after a restore. The hashes do not describe a state from another server.
@@ -62,7 +105,7 @@ func (c *replayChecks) restart(j *restoreJob) {
 		c.forget(func(wire.CheckHash) bool { return true })
 	}
 	for _, h := range c.record.Hashes {
-		if h.Index > j.restoredIndex && (h.Declared || h.Build == c.r.checks.build) {
+		if c.enabled && h.Index > j.restoredIndex && (h.Declared || h.Build == c.r.checks.build) {
 			c.pending = append(c.pending, h)
 		}
 	}
@@ -93,9 +136,11 @@ func (c *replayChecks) compare(_ time.Duration, o apply.Observation) {
 	switch {
 	case !o.Hashed || got.Index != want.Index || got.Build != want.Build && !got.Declared:
 	case got.State != want.State:
-		c.record.Difference = wire.ReplayDifference{First: c.agreed + 1, Last: want.Index, Build: got.Build, PreviousBuild: want.Build}
-		c.pending, c.queued, c.writeAt = nil, 0, 0
-		c.r.checks.reportProblem("replay", c.problem())
+		c.pending, c.queued = nil, 0
+		c.changeFindings(func(f *wire.ReplayRecord) {
+			d := &f.Difference
+			d.First, d.Last, d.Build, d.PreviousBuild = c.agreed+1, want.Index, got.Build, want.Build
+		})
 	case attributesDiffer(got.Attributes, want.Attributes):
 		c.r.checks.reportProblem("replayed attributes", fmt.Errorf("this server differs from its previous run: %s; %s",
 			attributesAdvice, dismissAdvice))
@@ -119,7 +164,11 @@ func (c *replayChecks) doubtsProgram() bool {
 	return c.rejectsProgram() || slices.ContainsFunc(c.pending, func(h wire.CheckHash) bool { return h.Build != c.r.checks.build })
 }
 
-const dismissAdvice = "`oarlock verify --dismiss` accepts the current state and ends this report"
+const (
+	dismissAdvice = "`oarlock verify --dismiss` accepts the current state and ends this report"
+	repairAdvice  = "start the previous program and get the state from an intact leader (`oarlock state replace`) or an earlier backup"
+	restoreAdvice = "in that case, restore the backup to a new cluster with the program that wrote the entries"
+)
 
 // problem describes the stored difference, or returns nil if there is none.
 func (c *replayChecks) problem() error {
@@ -127,6 +176,9 @@ func (c *replayChecks) problem() error {
 	switch {
 	case d.Last == 0:
 		return nil
+	case d.Saved:
+		return fmt.Errorf("a new program has executed entries %d to %d differently, and the log's size or a repair required a "+
+			"snapshot of that state, so going back does not repair it; %s; %s", d.First, d.Last, repairAdvice, dismissAdvice)
 	case d.Build == d.PreviousBuild:
 		return fmt.Errorf("after a restart, the same program executed entries %d to %d differently: its commands or its initial state "+
 			"depend on something outside the log, or its snapshot is incomplete; %s", d.First, d.Last, dismissAdvice)
@@ -142,9 +194,11 @@ func (c *replayChecks) problem() error {
 // dismiss ends the reports. It forgets the hashes that have differed, or the next start would report them again.
 func (c *replayChecks) dismiss() {
 	c.r.checks.setProblem("replayed attributes", nil)
-	if c.record.Difference.Last != 0 {
-		c.record, c.writeAt = wire.ReplayRecord{Store: c.record.Store}, 0
-		c.r.checks.setProblem("replay", nil)
+	switch {
+	case c.record.Difference.Last != 0:
+		c.changeFindings(func(f *wire.ReplayRecord) { *f = wire.ReplayRecord{Store: f.Store} })
+	case c.record.LostFields != "" || c.record.BackupFields != "":
+		c.changeFindings(func(f *wire.ReplayRecord) { f.LostFields, f.BackupFields = "", "" })
 	}
 }
 

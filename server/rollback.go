@@ -199,6 +199,7 @@ type rollbackJob struct {
 	applier *apply.Applier
 	request apply.RollbackRequest
 	done    Completion
+	gaps    apply.Gaps
 }
 
 // Lane implements job.
@@ -207,6 +208,9 @@ func (j *rollbackJob) Lane() laneID { return queueApply }
 // Step implements job.
 func (j *rollbackJob) Step() (done bool) {
 	j.err = j.applier.AnswerRollback(j.request, j.done)
+	if j.request.Step.Op == wire.RollbackReplay {
+		j.gaps = j.applier.ReplayGaps()
+	}
 	return true
 }
 
@@ -224,5 +228,7 @@ func (b *rollbacks) finishJob(j *rollbackJob) {
 	}
 	if j.err != nil {
 		b.r.failRead(j.err)
+	} else if b.r.stopErr == nil {
+		b.r.replay.reportBackup(j.gaps)
 	}
 }

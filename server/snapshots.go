@@ -153,7 +153,7 @@ func (s *snapshotter) turn(now time.Duration) {
 	if optional && !s.isSuggested() {
 		return
 	}
-	if !s.wanted && r.applied <= s.newestIndex && r.nextToApply == r.applied+1 {
+	if !s.isWanted() && r.applied <= s.newestIndex && r.nextToApply == r.applied+1 {
 		s.currentCalls, s.nextCalls = append(s.currentCalls, s.nextCalls...), s.nextCalls[:0]
 		s.logBytes, s.replayTime = 0, 0
 		s.answerCalls(nil) // the newest snapshot is up to date

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -17,7 +18,7 @@ type wayBack struct {
 	basePart
 	detached raft.Index // the newest detached snapshot
 	warned   bool       // the status lists the size of the log
-	lost     bool       // the status lists a lost field
+	dropping bool       // the program dropped an active field in the previous turn
 }
 
 // load removes the detached snapshots of the previous process run, so that no feed or fallback uses one later. It also
@@ -48,36 +49,55 @@ func (w *wayBack) isFrozen() bool {
 	return len(w.r.inspection.dropped) > 0 || w.r.replay.doubtsProgram()
 }
 
+// isLost reports whether the log points to a snapshot from which the previous program cannot rebuild its state.
+func (w *wayBack) isLost() bool {
+	record := w.r.replay.record
+	return record.LostFields != "" || record.Difference.Saved
+}
+
 // turn limits the log of a frozen replica. It may outgrow its limit for as long as the disk is known to have space.
 func (w *wayBack) turn(time.Duration) {
 	r := w.r
-	dropped := r.inspection.dropped
+	dropped, wasDropping := r.inspection.dropped, w.dropping
+	w.dropping = len(dropped) > 0
 	tooLong := w.isFrozen() && r.snapshots.logBytes >= r.group.logBytesPerSnapshot()
 	switch {
-	case len(dropped) == 0 && (w.warned || w.lost):
-		w.warned, w.lost = false, false
-		r.checks.setProblem("dropped", nil)
+	case wasDropping && !w.dropping: // The fields have left the schema.
+		w.setLostFields("")
 	case !tooLong || r.snapshots.running:
-	case w.lost || r.shared.space == nil || r.space.Low || r.space.Full:
+	case w.isLost() || r.shared.space == nil || r.space.Low || r.space.Full:
 		r.snapshots.require()
-	case len(dropped) > 0 && !w.warned:
+	case w.dropping && !w.warned:
 		w.warned = true
 		r.checks.reportProblem("dropped", fmt.Errorf("the log grows, because this program drops %s, which the previous program can "+
 			"rebuild only from the log; install this program on all members and end any hold, or go back", strings.Join(dropped, ", ")))
 	}
 }
 
-// admits reports whether the log may point to a written snapshot. dropped names the active fields that the snapshot lacks.
+// setLostFields replaces the warning about the log's size with the report of a loss, or with nothing.
+func (w *wayBack) setLostFields(fields string) {
+	w.warned = false
+	w.r.checks.setProblem("dropped", nil)
+	if w.r.replay.record.LostFields != fields {
+		w.r.replay.changeFindings(func(f *wire.ReplayRecord) { f.LostFields = fields })
+	}
+}
+
+// admits reports whether the log may point to a written snapshot, and records what is lost by that. dropped names the
+// active fields that the snapshot lacks.
 func (w *wayBack) admits(index raft.Index, dropped []string) bool {
 	r, fields := w.r, strings.Join(dropped, ", ")
 	switch {
-	case len(dropped) == 0:
-		return r.snapshots.required || !r.replay.doubtsProgram()
 	case r.snapshots.required:
-		w.lost = true
-		r.checks.reportProblem("dropped", fmt.Errorf("this server has lost %s, which its program drops, because the log's size or a "+
-			"repair required a snapshot; finish the release: the previous program would need a backup from before it", fields))
+		if fields != "" && len(r.inspection.dropped) > 0 {
+			w.setLostFields(fields)
+		}
+		if r.replay.rejectsProgram() {
+			r.replay.changeFindings(func(f *wire.ReplayRecord) { f.Difference.Saved = true })
+		}
 		return true
+	case fields == "":
+		return !r.replay.doubtsProgram()
 	}
 	r.emitEvent(Event{Kind: EventProblem, Err: fmt.Errorf("the snapshot at %d lacks %s, which this program drops, so no restart "+
 		"uses it; a backup has that data only if it is taken with history", index, fields)})
@@ -85,6 +105,7 @@ func (w *wayBack) admits(index raft.Index, dropped []string) bool {
 }
 
 // detach records a snapshot that the log will not point to, removes the previous such file, and then calls finish.
+// With index 0, it only removes that file.
 func (w *wayBack) detach(index raft.Index, finish func()) {
 	r, previous := w.r, w.detached
 	store, group, pointer := r.shared.options.Snapshots, r.group.ID, r.snapshots.newestIndex
@@ -93,7 +114,7 @@ func (w *wayBack) detach(index raft.Index, finish func()) {
 		what: "remove a snapshot", lane: queueSnapshot, smallWrite: true,
 		run: func() error {
 			return removeSnapshots(store, group, func(meta raft.SnapshotMeta) bool {
-				return meta.Index == previous && pointer < previous && previous < index
+				return meta.Index == previous && pointer < previous && previous != index
 			})
 		},
 		then: func(_ time.Duration, j *funcJob) {

@@ -38,6 +38,8 @@ type Applier struct {
 	lastMigration   atomic.Uint64
 	lastRulesChange atomic.Uint64
 	inspection      atomic.Pointer[statemachine.Inspection]
+	lackedItem      string // an item of the active schema that the program lacks, or ""
+	gaps            Gaps
 
 	sessions          *sessionTable
 	index             raft.Index // the last accepted entry, which may still be pending

@@ -113,6 +113,7 @@ func (a *Applier) executeBackupUntil(r *backup.Reader, until raft.Index) error {
 	} else if err := a.restoreStream(r, meta); err != nil {
 		return err
 	}
+	a.Inspect()
 	for pending := 0; a.index < until; {
 		b, err := r.Next()
 		if err != nil {

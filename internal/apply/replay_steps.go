@@ -35,6 +35,7 @@ type replayFiles struct {
 	used        bool                         // the snapshot store may contain temporary files of a replay
 	input       persistentlog.SnapshotWriter // writes the uploaded backup; non-nil only while the backup is being received
 	result      raft.SnapshotMeta
+	gaps        Gaps
 	description []byte // the encoded wire.RollbackState of result; nil until the entries have been executed
 }
 
@@ -282,6 +283,7 @@ func (a *Applier) saveReplayResult(replayer *Applier, limit func(io.Writer) io.W
 	if rules := replayer.Rules(); rules.Finalized() {
 		state.Version = rules.PackedVersion()
 	}
+	a.replay.gaps = replayer.Gaps()
 	a.replay.description, err = wire.EncodeClientValue(state)
 	return err
 }

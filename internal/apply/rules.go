@@ -25,7 +25,7 @@ type Program struct {
 // Binding is a state machine that forwards to another language, whose code may be older than this library. Its methods
 // must always return the same values.
 type Binding interface {
-	// LevelMax returns the highest level that the machine implements. Zero means 1 with a schema, and any level without.
+	// LevelMax returns the highest level that the machine implements. Zero means any level.
 	LevelMax() uint64
 	// Inspects reports whether statemachine.Inspector may be used.
 	Inspects() bool
@@ -46,8 +46,8 @@ func ProgramOf(m statemachine.StateMachine) Program {
 	}
 	p.LevelMax = wire.LevelMax
 	binding, bound := m.(Binding)
-	if bound && (p.typed != nil || binding.LevelMax() != 0) {
-		p.LevelMax = min(p.LevelMax, max(binding.LevelMax(), 1))
+	if bound && binding.LevelMax() != 0 {
+		p.LevelMax = min(p.LevelMax, binding.LevelMax())
 	}
 	if p.VersionMax >= wire.LevelUnit {
 		p.LevelMax = 1
@@ -170,6 +170,7 @@ func (a *Applier) Rules() wire.Rules { return *a.rules.Load() }
 
 func (a *Applier) setRules(r wire.Rules) {
 	a.rules.Store(&r)
+	a.lackedItem = firstMissing(r.Schema, a.program.Schema)
 	a.sessions.finalized = r.Finalized()
 }
 
@@ -212,12 +213,14 @@ func (a *Applier) retiredError(i raft.Index, version uint64) error {
 // the program no longer implements the version of that entry.
 func (a *Applier) touch(i raft.Index) error {
 	if a.touched.Load() {
+		a.noteExecution()
 		return nil
 	}
 	if a.awaitsFirstVersion() {
 		return a.retiredError(i, a.Rules().Version)
 	}
 	a.touched.Store(true)
+	a.gaps.InitialValues = true
 	return nil
 }
 
@@ -242,6 +245,7 @@ func (a *Applier) applyUpgradeEntry(b raft.Block, i raft.Index, body []byte) err
 	}
 	from := a.stateRules()
 	to.Initial = nextInitial(from, to)
+	a.gaps.InitialValues = a.gaps.InitialValues || a.takesInitialValues(from, to)
 	return a.replaceState(fmt.Sprintf("upgrade at entry %d", i), func() error {
 		a.advanceTo(b, i)
 		if a.touched.Swap(true) || from.Finalized() {
@@ -260,6 +264,7 @@ func (a *Applier) applyUpgradeEntry(b raft.Block, i raft.Index, body []byte) err
 func (a *Applier) noteRulesChange(from, to wire.Rules) {
 	if from.Version < to.Version {
 		a.lastMigration.Store(uint64(a.index))
+		a.noteExecution()
 	}
 	if !from.ExecutesLike(to) || from.Initial == wire.InitialDue && to.Initial == wire.InitialAbsent {
 		a.lastRulesChange.Store(uint64(a.index))

@@ -144,10 +144,13 @@ type SnapshotHash struct {
 }
 
 // ReplayRecord is the local record with which a replica checks the entries that it executes again after a restart.
+// It also keeps the reports of changed or lost data.
 type ReplayRecord struct {
-	Store      raft.StoreID     `msgpack:"store"`      // the store that wrote the record; any other store ignores it
-	Hashes     []CheckHash      `msgpack:"hashes"`     // sorted by index
-	Difference ReplayDifference `msgpack:"difference"` // zero if there is none
+	Store        raft.StoreID     `msgpack:"store"`         // the store that wrote the record; any other store ignores it
+	Hashes       []CheckHash      `msgpack:"hashes"`        // sorted by index
+	Difference   ReplayDifference `msgpack:"difference"`    // zero if there is none
+	LostFields   string           `msgpack:"lost_fields"`   // the active fields that a required snapshot has left out
+	BackupFields string           `msgpack:"backup_fields"` // the fields without which a program has executed a backup's entries
 }
 
 // CheckHash describes a replica's state at one check. CheckReport explains the fields.
@@ -165,4 +168,5 @@ type ReplayDifference struct {
 	Last          raft.Index `msgpack:"last"`
 	Build         uint64     `msgpack:"build"`
 	PreviousBuild uint64     `msgpack:"previous_build"`
+	Saved         bool       `msgpack:"saved"` // restarts use a snapshot of the changed state
 }

@@ -362,7 +362,7 @@ typedef struct oar_declaration {
     const char *const *schema; /* the items, in any order; the library does not interpret them */
     size_t schema_count;       /* 0 if the state machine has no schema */
     uint64_t level_max;        /* since ABI 1.5: the highest level of oarlock's rules that a state machine with a schema
-                                * implements (see docs/upgrades.md). 0 means 1, and leaves OAR_SCHEMA_LEVEL at 0 */
+                                * implements (see docs/upgrades.md). 0 means any, and leaves OAR_SCHEMA_LEVEL at 0 */
 } oar_declaration;
 
 /* The callbacks that implement the application's state machine.

@@ -111,6 +111,26 @@ static void only_a_machine_that_declares_a_level_gets_it(void) {
     OK(oar_config_free(config));
 }
 
+static void a_later_release_adds_a_schema_without_declaring_a_level(void) {
+    const char *const schema[] = {"sum"};
+    const oar_declaration declaration = {.struct_size = sizeof declaration, .schema = schema, .schema_count = 1};
+    oar_config *config = cluster_config(1, false);
+    oar_state_machine callbacks = machine_full;
+    for (int release = 1; release <= 2; release++) {
+        struct machine m;
+        oar_client *client;
+        machine_init(&m);
+        oar_server *server = start_server(config, 1, &callbacks, &m);
+        OK(oar_client_open(config, NULL, &client));
+        OK(oar_client_upgrade(client, OAR_UPGRADE_LEVEL_2, WAIT_MAX, NULL, NULL));
+        OK(oar_client_free(client));
+        OK(oar_server_free(server));
+        callbacks.declaration = &declaration, callbacks.set_schema = set_schema, callbacks.change_schema = change_schema;
+    }
+    CHECK(schema_flags == 0);
+    OK(oar_config_free(config));
+}
+
 static void invalid_arguments_change_nothing(void) {
     struct machine m;
     oar_client *client;
@@ -168,6 +188,7 @@ static void a_timeout_or_close_ends_the_wait(void) {
 const struct test upgrades_tests[] = {
     TEST(upgrades, each_group_has_its_own_version),
     TEST(upgrades, only_a_machine_that_declares_a_level_gets_it),
+    TEST(upgrades, a_later_release_adds_a_schema_without_declaring_a_level),
     TEST(upgrades, invalid_arguments_change_nothing),
     TEST(upgrades, a_timeout_or_close_ends_the_wait),
     {NULL, NULL},
