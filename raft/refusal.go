@@ -48,6 +48,8 @@ func (n *Node) refusalStatus() Refused {
 		return Refused{By: n.config.ID, Reason: RefusalLostLog}
 	case n.refusal.Reason.yieldsToRemoval() && (n.isRemovedByOwnLog() && !n.isJoining() || n.hasRemovalNotice()):
 		return Refused{By: n.config.ID, Reason: RefusalRemoved}
+	case n.role == RoleLeader && n.refusal.Reason == RefusalNotBootstrapped:
+		return Refused{} // Hide it, because every new server answers so at first, and may then be lost.
 	}
 	return n.refusal
 }
@@ -56,6 +58,11 @@ func (n *Node) refusalStatus() Refused {
 // matter once the server has been removed.
 func (r Refusal) yieldsToRemoval() bool {
 	return r == RefusalNone || r == RefusalNotBootstrapped || r == RefusalLostLog
+}
+
+// yieldsToLeader reports whether a leader's heartbeat makes r obsolete.
+func (r Refusal) yieldsToLeader() bool {
+	return r == RefusalUnrecognizedStore || r == RefusalNotBootstrapped
 }
 
 // isJoining reports whether this server is being added to the group. Either it has only a bootstrap record that does

@@ -56,6 +56,15 @@ func TestServerStartsNoElectionAfterARemovalNotice(t *testing.T) {
 	require.True(t, p.grantsVote(3, 2, false), "4.2.3: the others may need its vote to bring the change to its end")
 }
 
+// The new server that has refused may never send another message: followers do not talk to each other.
+func TestRefusalByANewServerEndsWithALeader(t *testing.T) {
+	p := followerWithoutLeader(t, 1, 1, commandEntry(1, "a"))
+	p.receive(3, Message{Type: MessageRefusal, Refusal: RefusalNotBootstrapped})
+	require.Equal(t, RefusalNotBootstrapped, p.h.node.Status().Refused.Reason)
+	p.receive(2, Message{Type: MessageHeartbeatRequest, Term: 2, Round: 1})
+	require.Zero(t, p.h.node.Status().Refused)
+}
+
 // Marks are compared by term first. A notice is ignored if it has a higher index but an older term, as with entries
 // that were never committed. It is also ignored if the peer has not seen the entry that added this server.
 func TestRemovalNoticeMustBeNewerThanTheLocalMembership(t *testing.T) {

@@ -55,7 +55,7 @@ func (n *Node) Step(now time.Duration, m *Message) {
 	if n.refusal.By == m.From && n.refusal.Reason != RefusalLostLog {
 		n.refusal = Refused{} // The peer accepts this server's messages again. Only a lost log is permanent.
 	}
-	if n.refusal.Reason == RefusalUnrecognizedStore && m.Type == MessageHeartbeatRequest && m.Term >= n.hardState.Term {
+	if n.refusal.Reason.yieldsToLeader() && m.Type == MessageHeartbeatRequest && m.Term >= n.hardState.Term {
 		// Clear the refusal, because a leader now recognizes this store. Do not wait for a message from the server that
 		// refused: it may be a follower by now, and send none.
 		n.refusal = Refused{}
