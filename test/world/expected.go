@@ -22,6 +22,7 @@ var expectedFailures = []expectedFailure{
 	{"client-of-shards-loses-cluster", `relocate: progress: a client of one group has lost the others: group 1`, ""},
 	{"clock-ahead-leaves-gap", `[a-z-]+: ledger: a time within the retention is refused: .*(it has a gap there|the latest time)`, "clock ahead"},
 	{"clock-ahead-restores-old-state", `archive-end: ledger: the state after the archive's end: .*it lacks`, "clock ahead"},
+	{"clock-behind-restores-later-state", `history: ledger: the state at a time: .*which began .* later`, "clock behind"},
 	{"clock-behind-voids-archive", `.*archive\d+ (\(group \d+\) )?cannot restore 20\d\d-`, "clock behind"},
 	{"cluster-time-jumps-ahead", `[a-z-]+: ledger: a timer fires early: case [12] of the run, by [01]\.`, ""},
 	{"deleted-set-cannot-be-restored", `deleted-set: progress: a deleted set cannot be restored: .*ahead`, ""},
