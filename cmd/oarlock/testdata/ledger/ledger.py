@@ -5,6 +5,7 @@ import logging
 import os
 import signal
 import sys
+import time
 from collections import Counter
 from dataclasses import dataclass, field
 
@@ -57,4 +58,4 @@ logging.basicConfig(level=logging.INFO, handlers=[ExitOnError()])
 signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
 with oarlock.serve(Ledger, sys.argv[2], int(sys.argv[3])):
     while True:
-        signal.pause()
+        time.sleep(0.05)  # Wake up to run the handler: signal.pause() misses a signal that another thread receives.
