@@ -11,13 +11,14 @@ import (
 	"github.com/oarlock/oarlock/internal/panics"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/statemachine"
 )
 
 // snapshotOrigin describes a capture, for the decision whether the log points to its file.
 type snapshotOrigin struct {
-	optional bool     // see snapshotter.suggest
-	dropped  []string // the active fields that the captured state lacks
-	logBytes int64    // snapshotter.logBytes at the capture
+	optional bool                     // see snapshotter.suggest
+	found    *statemachine.Inspection // of the captured state; a pointer, because released programs may compare jobs
+	logBytes int64                    // snapshotter.logBytes at the capture
 }
 
 // captureJob calls the state machine's Snapshot method. No commands are executed while the job runs.
@@ -44,7 +45,7 @@ func (j *captureJob) Step() (done bool) {
 		}
 	}
 	j.image, j.retryableErr = j.applier.Capture()
-	j.origin.dropped = j.applier.Inspection().Dropped
+	j.origin.found = new(j.applier.Inspection())
 	return done
 }
 
@@ -271,7 +272,7 @@ func (s *snapshotter) finishWrite(j *writeJob) {
 // useWritten lets the log point to a written snapshot, or detaches the snapshot if a restart from it could lose data.
 func (s *snapshotter) useWritten(meta raft.SnapshotMeta, origin snapshotOrigin) {
 	r := s.r
-	if (!origin.optional || r.inspection.trustsSnapshots()) && r.wayBack.admits(meta.Index, origin.dropped) {
+	if (!origin.optional || r.inspection.trustsSnapshots()) && r.wayBack.admits(meta.Index, origin.found.Dropped) {
 		r.hashes.storeSnapshotHash(meta)
 		if r.wayBack.isLost() { // Store the report first, so that a crash cannot hide the loss.
 			r.replay.flush(r.now, func(time.Duration) { s.written = &meta })
