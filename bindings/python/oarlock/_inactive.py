@@ -19,23 +19,24 @@ _lock = threading.RLock()  # The servers of one process share their classes.
 
 
 @contextmanager
-def watching(types: list[Type]) -> Iterator[set[str]]:
-    """Yields a set that receives each inactive name that this thread reads, unless it has its default."""
+def watching(types: list[Type], initial: dict[str, Any]) -> Iterator[set[str]]:
+    """Yields a set that receives each inactive name that this thread reads, unless it has its default. ``initial``
+    holds the fields and attributes of a new state."""
     read: set[str] = set()
     with _lock, ExitStack() as stack:
         for t in types:
-            stack.enter_context(_watching_class(t, read))
+            stack.enter_context(_watching_class(t, initial if t.path == "state" else {}, read))
         yield read
 
 
 @contextmanager
-def _watching_class(t: Type, read: set[str]) -> Iterator[None]:
+def _watching_class(t: Type, initial: dict[str, Any], read: set[str]) -> Iterator[None]:
     own, get, thread = vars(t.cls).get("__getattribute__"), t.cls.__getattribute__, threading.get_ident()
     names = t.inactive | {"__dict__"}
 
     def watch(instance: Any, name: str) -> Any:
         value = get(instance, name)
-        if name in names and threading.get_ident() == thread and not _is_initial(t.cls, name, value):
+        if name in names and threading.get_ident() == thread and not _is_initial(t.cls, initial, name, value):
             read.add(name)
         return value
 
@@ -49,9 +50,18 @@ def _watching_class(t: Type, read: set[str]) -> Iterator[None]:
             t.cls.__getattribute__ = own
 
 
-def _is_initial(cls: Any, name: str, value: Any) -> bool:
+def _is_initial(cls: Any, initial: dict[str, Any], name: str, value: Any) -> bool:
+    if name in initial and _is_equal(value, initial[name]):
+        return True
     field = cls.__dataclass_fields__.get(name)
     if field is None:
         return isinstance(value, RESOURCES) or value is getattr(cls, name, dataclasses.MISSING)
     default, constant = default_of(field)
     return default is not None and constant and type(value) is type(default()) and value == default()
+
+
+def _is_equal(first: Any, second: Any) -> bool:
+    try:
+        return type(first) is type(second) and bool(first == second)
+    except Exception:  # Count values as different if they refuse a comparison, as arrays do.
+        return False

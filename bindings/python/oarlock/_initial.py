@@ -4,28 +4,51 @@ from __future__ import annotations
 
 import dataclasses
 import functools
+import logging
+import sys
+import weakref
 from typing import Any
 
 from . import _lower_levels
+from ._codecs import Rules, decoder, encoder
 from ._factories import Factories
 from ._objects import attributes_of, set_attribute
 from ._running import LEVEL_MAX, Group, following
 from ._state import Reader, Writer, fingerprints
-from ._types import Type
+from ._types import Field, Type
+
+log = logging.getLogger("oarlock")
 
 
 class InitialStates:
     """The initial states of one class."""
 
-    def __init__(self, root: Type) -> None:
-        self._root, self.factories = root, Factories(root)
+    def __init__(self, root: Type, strict: bool) -> None:
+        self._root, self._strict, self.factories = root, strict, Factories(root)
 
     def create(self, level: int) -> Any:
         """Returns a new state."""
         if level < 2:
             return _lower_levels.initial_state(self._root)
         with following(Group(level)):
-            return self.without_constants(self._root.cls())
+            state = self.without_constants(self._root.cls())
+            for field in self._converted_fields:
+                set_attribute(state, field.name, decoder(field.type, Rules.CALL)(encoder(field.type)(getattr(state, field.name))))
+        return state
+
+    @functools.cached_property
+    def _converted_fields(self) -> list[Field]:
+        """The fields whose initial values a snapshot can store only as level 1 converts them, such as a time with a ZoneInfo."""
+        state, fields = self._root.cls(), []
+        for field in () if self._strict else self._root.fields:
+            if not self._stored(getattr(state, field.name)) and self._stored(getattr(self.create(1), field.name)):
+                log.warning("a snapshot cannot store the initial value of %s, so a replica converts it like an argument", field.type.where)
+                fields.append(field)
+        return fields
+
+    def _stored(self, value: Any) -> bytes:
+        """Returns a fingerprint that also covers the values which only level 2 can store."""
+        return Writer(self._root, {}, LEVEL_MAX, self.factories).fingerprint(value)
 
     def without_constants(self, state: Any) -> Any:
         """Returns a state, or a copy of it if the defaults of its fields refer to mutable constants of the program."""
@@ -50,15 +73,22 @@ class InitialStates:
         old, new = (Writer(root, {}, LEVEL_MAX).fingerprint([self.create(level), self.create(level)]) for level in (1, 2))
         return not old or old != new
 
-    def recreate(self, level: int, state: Any, initial: dict[str, bytes]) -> tuple[Any, dict[str, bytes]]:
+    def recreate(self, before: int, level: int, state: Any, initial: dict[str, bytes]) -> tuple[Any, dict[str, bytes]]:
         """Returns a new state and its fingerprints. It keeps what the program has put into ``state`` before starting
         the server; ``initial`` holds the fingerprints from before that."""
-        new = self.create(level)
+
+        def outline(value: Any) -> Any:
+            return self._stored(value) or getattr(value, "__code__", type(value))
+
+        unchanged, new = attributes_of(self.create(before)), self.create(level)
         result = fingerprints(self._root, new)
         for name, fingerprint in fingerprints(self._root, state).items():
-            if fingerprint != initial.get(name):
-                set_attribute(new, name, attributes_of(state)[name])
-        if self._root.constructed:  # Its attributes may refer to the new object.
+            value = attributes_of(state)[name]
+            if fingerprint != initial.get(name) or (not fingerprint and outline(value) != outline(unchanged.get(name))):
+                set_attribute(new, name, value)
+        # Use the new object if anything depends on its identity, such as an attribute that holds a bound method.
+        unshared = object()
+        if sys.getrefcount(new) > sys.getrefcount(unshared) or weakref.getweakrefcount(new) or hasattr(new, "__del__"):
             return new, result
         for name, value in attributes_of(new).items():  # Keep the object, because the program may refer to it.
             set_attribute(state, name, value)

@@ -22,7 +22,8 @@ def dispatch_versions(kind: type) -> None:
             owner = next(base for base in kind.__mro__ if attribute in vars(base))
             function = vars(owner)[attribute]
             if inspect.isfunction(function) and function not in _dispatchers:
-                setattr(owner, attribute, _dispatcher(function, name, version))
+                inherited = {v for v, other in attributes.items() if v > version and hasattr(owner, other) and other not in vars(owner)}
+                setattr(owner, attribute, _dispatcher(function, name, version, inherited))
 
 
 @functools.lru_cache(maxsize=1024)
@@ -36,12 +37,24 @@ def _versions_of(kind: type) -> dict[str, dict[int, str]]:
     return {name: attributes for name, attributes in found.items() if len(attributes) > 1}
 
 
-def _dispatcher(function: Callable[..., Any], name: str, version: int) -> Callable[..., Any]:
+def _active_version(instance: Any, name: str) -> int:
+    """Another instance of a part's class, such as a copy, follows that part. An object of any other class is not in the
+    schema, and runs its newest version."""
+    if running.root is not None and running.group is not None:
+        prefix = prefix_of(instance)
+        prefixes = [p.prefix for p in running.root[0].parts if p.kind is type(instance)] if prefix is None else [prefix]
+        active = max((running.group.versions.get(("command", p + name), 0) for p in prefixes), default=0)
+        if active or prefix is not None:  # Ignore an inactive part for other instances, because older programs lack it.
+            return active
+    return max(_versions_of(instance.__class__).get(name, {}), default=0)
+
+
+def _dispatcher(function: Callable[..., Any], name: str, version: int, inherited: set[int]) -> Callable[..., Any]:
+    """``inherited`` holds the newer versions in base classes. The function overrides them, and reaches them by super()."""
     signature = inspect.signature(getattr(function, "__oarlock_sent_as__", function))
 
-    def run_active(self: Any, arguments: tuple[Any, ...], named: dict[str, Any]) -> Any:
-        attributes, prefix = _versions_of(self.__class__).get(name, {}), prefix_of(self)
-        active = max(attributes, default=0) if prefix is None else running.group.versions.get(("command", prefix + name), 0)
+    def run_active(self: Any, active: int, arguments: tuple[Any, ...], named: dict[str, Any]) -> Any:
+        attributes = _versions_of(self.__class__).get(name, {})
         if active <= version:
             return function(self, *arguments, **named)
         if active not in attributes:
@@ -56,11 +69,13 @@ def _dispatcher(function: Callable[..., Any], name: str, version: int) -> Callab
     @functools.wraps(function)
     def dispatch(self: Any, /, *arguments: Any, **named: Any) -> Any:
         outer = running.entered
-        if running.group.level < 2 or (id(self), name) in outer:  # A new version may call the one that it replaces.
+        if running.level < 2 or (id(self), name) in outer:  # A new version may call the one that it replaces.
+            return function(self, *arguments, **named)
+        if (active := _active_version(self, name)) in inherited:
             return function(self, *arguments, **named)
         try:
             running.entered = (*outer, (id(self), name))
-            return run_active(self, arguments, named)
+            return run_active(self, active, arguments, named)
         finally:
             running.entered = outer
 

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import dataclasses
+import datetime
 import functools
 import logging
+import pathlib
+import re
 import threading
 import types
-from collections import deque
-from collections.abc import Iterable
+from collections import defaultdict, deque
+from collections.abc import Iterable, Iterator
 from typing import Any
 
-from ._types import SCALARS
+from ._types import SCALARS, Type
 
 set_attribute = object.__setattr__  # It also works for frozen dataclasses.
 
@@ -34,6 +37,21 @@ def attributes_of(instance: Any) -> dict[str, Any]:
     if not slots:
         return own
     return {**own, **{name: getattr(instance, name) for name in slots if hasattr(instance, name)}}
+
+
+def settings_of(instance: Any) -> dict[str, Any]:
+    """Returns the attributes that a snapshot cannot store, but that only an assignment can change."""
+    return {name: value for name, value in attributes_of(instance).items() if isinstance(value, (re.Pattern, pathlib.PurePath, datetime.tzinfo))}
+
+
+def defaultdicts_in(t: Type, instance: Any) -> Iterator[defaultdict[Any, Any]]:
+    """Yields the fields that hold a defaultdict, also those of nested dataclasses. It does not look into containers."""
+    for field in t.fields:
+        value = getattr(instance, field.name, None)
+        if isinstance(value, defaultdict):
+            yield value
+        elif field.type.fields:
+            yield from defaultdicts_in(field.type, value)
 
 
 class Undo:

@@ -9,12 +9,14 @@ from collections.abc import Callable
 from typing import Any, BinaryIO, Optional
 
 from . import _lower_levels, _state
+from ._blocking import on_machine_thread
 from ._codecs import Rules, decoder, encoder, initial_value
 from ._errors import RejectedError
 from ._failures import is_local_failure
 from ._inactive import watching
 from ._machine import Admitter, CommandError, Entry, Layer, Versioned
 from ._msgpack import pack, pack_header, unpack, unpack_at
+from ._objects import RESOURCES, attributes_of, defaultdicts_in, settings_of
 from ._pages import HeldAnswers
 from ._replicated import SUCCESS_HEAD, Method, Model, get_model
 from ._running import LEVEL_MAX, Group, following, running
@@ -162,11 +164,12 @@ class Replica(Versioned, Layer, Admitter):
         self.model = get_model(kind)
         self._replicated_name = self.model.options.application
         self._group = Group(LEVEL_MAX)
-        # A state machine that wraps a Replica passes on schemas but no level, so that Replica keeps the rules of level 1.
-        self._next_level = 1
+        # A state machine that wraps a Replica passes on no level, so that Replica keeps the rules of level 1.
+        self._next_level, self._has_rules = 1, False
         self.state: Any = self.model.initial.create(LEVEL_MAX)
         self._created = self.state  # It differs from ``state`` if the program has assigned its own object.
         self._initial = _state.fingerprints(self.model.state, self.state)
+        self._settings = settings_of(self.state)  # A restore loses none of them while they are unchanged.
         self._untouched = True  # No command has run, and no snapshot has replaced the state.
         self._readable: Any = None  # A copy of the state whose inactive fields have their initial values.
         self._problems: dict[str, list[str]] = {}  # The keys are the steps that find them.
@@ -195,6 +198,7 @@ class Replica(Versioned, Layer, Admitter):
 
     def migrate(self, to: int, entry: Entry) -> None:
         """Runs the class's migration to a version."""
+        self._follow_wrapper()
         self._time, self._version, self._readable = entry.time, to, None
         running.now, running.root = (entry.time, entry.index, to), (self.model, self.state)
         try:
@@ -213,7 +217,14 @@ class Replica(Versioned, Layer, Admitter):
     def set_schema(self, items: Optional[list[str]], legacy: bool) -> None:
         """Selects the rules. Raises an exception if the class cannot hold the state of a group with this schema."""
         self._use_rules(0 if legacy else self._next_level, None if legacy else _schema_of(tuple(items or self.model.items)))
-        self._awaits_first_schema = legacy or not items
+        self._awaits_first_schema, self._has_rules = legacy or not items, True
+
+    def _follow_wrapper(self) -> None:
+        """Switches to level 1 inside a state machine that passes on no schema, because its log may come from 0.3.0."""
+        if not self._has_rules and on_machine_thread():
+            self._has_rules, schema = True, self._schema
+            self._use_rules(0, None)
+            self._use_rules(1, schema)
 
     def change_schema(self, items: list[str]) -> None:
         """Activates a schema. Each field that it adds gets its initial value, unless it is the group's first schema."""
@@ -228,7 +239,8 @@ class Replica(Versioned, Layer, Admitter):
         renames = []
         if schema is not None:
             schema.require_state(root)
-            renames = list(schema.undeclared_renames(root))
+            resources = {name for name, value in attributes_of(self.state).items() if isinstance(value, RESOURCES)}
+            renames = list(schema.undeclared_renames(root, resources))
             if renames and (level >= 2 or self.model.options.strict):
                 raise ProgramMismatch(renames[0])
             if level >= 2:
@@ -238,6 +250,7 @@ class Replica(Versioned, Layer, Admitter):
         self._root, self._group = root, Group(level, {} if schema is None else schema.versions)
         self._fields: Type = root if schema is None else schema.restrict(root)
         self._partly_active, self._readable = [t for t in self._fields.walk() if t.inactive], None
+        self._initial_values = attributes_of(self.model.initial.create(level)) if self._fields.inactive else {}
         self._dropped = [] if schema is None else schema.dropped(root)
         self._report("schema", renames)
         self._methods: dict[tuple[str, str], _ActiveMethod] = {}
@@ -256,7 +269,7 @@ class Replica(Versioned, Layer, Admitter):
         if (before < 2) == (level < 2) or not self.model.initial.depend_on_level:
             return
         if 0 in (before, level) and not self.active and self.state is self._created:
-            self.state, self._initial = self.model.initial.recreate(level, self.state, self._initial)
+            self.state, self._initial = self.model.initial.recreate(before, level, self.state, self._initial)
             self._created = self.state
         else:
             self._initial.update(self.model.initial.stable_fingerprints(level))
@@ -296,6 +309,8 @@ class Replica(Versioned, Layer, Admitter):
 
     def apply(self, entry: Entry) -> bytes:
         """Executes a method call. If the method raises an exception, the exception is encoded as the result."""
+        if not self._has_rules:
+            self._follow_wrapper()
         command = entry.command
         plain = self._plain.get(command[: command.find(_ARGUMENTS_KEY) + 5])
         if plain is None or (arguments := plain.parse(command)) is None:
@@ -330,10 +345,17 @@ class Replica(Versioned, Layer, Admitter):
 
     def query(self, request: bytes) -> bytes:
         """Executes a query method. If the method name is empty, returns what callers need to know about the group."""
+        self._follow_wrapper()
         call = unpack(request)
         if "Answer" in call:
             return self._answers.next_page(call)
-        return self._answers.first_page(self._answer(call), call)
+        lengths = [(mapping, len(mapping)) for mapping in defaultdicts_in(self._fields, self.state)]
+        try:
+            return self._answers.first_page(self._answer(call), call)
+        finally:
+            for mapping, length in lengths:  # Remove the keys that reading has inserted, because other replicas lack them.
+                while len(mapping) > length:
+                    mapping.popitem()
 
     def _answer(self, call: dict[str, Any]) -> bytes:
         name = call["Method"]
@@ -355,7 +377,7 @@ class Replica(Versioned, Layer, Admitter):
         """Runs a query. If it reads a value that the next schema will reset, runs it again on a copy without those."""
         if not self._partly_active:
             return self._execute(None, self._call_active, self.state, *call)
-        with watching(self._partly_active) as inactive:
+        with watching(self._partly_active, self._initial_values) as inactive:
             try:
                 answer = self._execute(None, self._call_active, self.state, *call)
                 if not inactive:
@@ -430,6 +452,7 @@ class Replica(Versioned, Layer, Admitter):
     def state_hash(self) -> int:
         """Returns a hash of the fields of the active schema. Raises TypeError, which names the field, if a snapshot
         would fail. The state checks then show a problem in the status, long before the next snapshot is due."""
+        self._follow_wrapper()
         self._attribute_hash, level = 0, self._group.level
         attributes = self._require_storable().attributes
         hasher = (_lower_levels.Hasher if level < 2 or self._pinned_hash else Hasher)(self._fields)
@@ -440,6 +463,7 @@ class Replica(Versioned, Layer, Admitter):
     def snapshot(self, writer: BinaryIO) -> None:
         """Writes the fields of the active schema. Raises TypeError, which names the field, if a value cannot be stored
         or could not be restored."""
+        self._follow_wrapper()
         written, converter = self._write_state()
         if self._schema is None or written is None:
             writer.write(encode_legacy_snapshot(self.model, self.state, written, converter.tagged, self.active, self.has, self._time))
@@ -507,10 +531,12 @@ class Replica(Versioned, Layer, Admitter):
                 "or as a ClassVar if it is not part of the state"
             )
         written = converter.write(self.state)
+        unchanged = {name for name, value in settings_of(self.state).items() if value == self._settings.get(name)}
         lost = [
             f"a snapshot cannot store {where}, so a restore resets it: keep its data in a field, or pass "
             f'local=["{name}"] to @oarlock.replicated if it is not part of the state'
             for where, name in sorted(converter.recreated.items())
+            if name not in unchanged or self.model.options.strict
         ]
         if lost and self.model.options.strict:
             raise _state.Unstorable(lost[0])
@@ -519,6 +545,7 @@ class Replica(Versioned, Layer, Admitter):
 
     def restore(self, reader: BinaryIO) -> None:
         """Restores a snapshot. Raises TypeError, which names the field, if the class cannot hold its state."""
+        self._follow_wrapper()
         data = reader.read()
         snapshot = decode_snapshot(data)
         if self._schema is None:
@@ -548,6 +575,7 @@ class Replica(Versioned, Layer, Admitter):
         if self._group.level >= 2 and reader.has_used_defaults():
             state = self.model.initial.without_constants(state)
         self.state = self._created = state
+        self._settings = settings_of(state)
         self._initial, self._untouched, self._readable = fingerprints, False, None
         self._report("restore", sorted({*self._problems.get("restore", []), *reader.undeclared_renames()}))
 

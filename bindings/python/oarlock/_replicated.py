@@ -316,7 +316,7 @@ class Model:
             if isinstance(value, (list, dict, set)) and name not in local
         ]
         self.encode_state = encoder(self.state)
-        self.initial, self.lower_state = InitialStates(self.state), _lower_levels.state_type(self.state)
+        self.initial, self.lower_state = InitialStates(self.state, options.strict), _lower_levels.state_type(self.state)
         try:
             self.initial.create(0)
         except TypeError as error:

@@ -8,6 +8,8 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, NamedTuple, Optional
 
+from ._blocking import on_machine_thread
+
 LEVEL_MAX = 2  # The highest level of rules that this package implements (decision 107).
 
 
@@ -23,8 +25,15 @@ class _Running(threading.local):
 
     now: Optional[tuple[int, int, int]] = None
     root: Optional[tuple[Any, Any]] = None  # The Model and the state, while this thread executes a method.
-    group = Group(LEVEL_MAX)
+    group: Optional[Group] = None
     entered: tuple[tuple[int, str], ...] = ()  # The object's id and the name of each running command that has versions.
+
+    @property
+    def level(self) -> int:
+        """The level of rules for this thread. Any state machine but a Replica learns no level, so it keeps level 1."""
+        if self.group is not None:
+            return self.group.level
+        return 1 if on_machine_thread() else LEVEL_MAX
 
 
 running = _Running()

@@ -116,12 +116,13 @@ class Schema:
             found += [f"{t.where}.{name}" for name in (*fields, *self._lacking_attributes(t), *(t.local & self._attributes(t)))]
         return sorted(found)
 
-    def undeclared_renames(self, root: Type) -> Iterator[str]:
-        """Yields an explanation for each active attribute that a class lacks while it has a new one."""
+    def undeclared_renames(self, root: Type, resources: set[str]) -> Iterator[str]:
+        """Yields an explanation for each active attribute that a class lacks while it has a new one. ``resources``
+        names the loggers and locks of the outermost object, which cannot replace data."""
         for t in root.walk():
             for old in sorted(self._lacking_attributes(t)):
                 added = [field.name for field in t.fields if field.key == go_name(old) and field.stored not in self._values(t.path, "field")]
-                added += sorted(t.attributes - self._attributes(t))
+                added += sorted(t.attributes - self._attributes(t) - (resources if t is root else set()))
                 if added and go_name(old) not in t.dropped:
                     yield lacks_attribute("the group's state", t, old, added[0])
 

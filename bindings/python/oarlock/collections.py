@@ -85,7 +85,7 @@ class Dict(MutableMapping[str, Any]):
         """Sets ``key`` to ``value`` if its current value equals ``expected``, and returns True if it was set. A missing
         key is treated as having the value None, and a tuple equals a list with the same items."""
         current = self.entries.get(key)
-        same: bool = current == expected or (running.group.level >= 2 and equal_as_sent(current, expected))
+        same: bool = current == expected or (running.level >= 2 and equal_as_sent(current, expected))
         if same:
             self.entries[key] = value
         return same
@@ -115,7 +115,7 @@ class Dict(MutableMapping[str, Any]):
     @query
     def copy(self) -> dict[str, Any]:
         """Returns a dict with all keys and values."""
-        return self.entries.copy() if running.group.level >= 2 else self.entries
+        return self.entries.copy() if running.level >= 2 else self.entries
 
     @query
     def _list_keys(self) -> list[str]:

@@ -221,7 +221,7 @@ BUGS = {
     "an inner call runs version 1": (_replicated, "dispatch_versions", lambda kind: None),
     "copy returns the live dict": (oarlock.collections.Dict, "copy", lambda self: self.entries),
     "a Set keeps the order of a set": (oarlock.collections, "sorted_if_set", lambda members: members),
-    "a renamed attribute is accepted": (_schema.Schema, "undeclared_renames", lambda self, root: []),
+    "a renamed attribute is accepted": (_schema.Schema, "undeclared_renames", lambda *_: []),
     "a reset attribute is not listed": (_state, "RESOURCES", object),
     "a renamed field of a subclass is not listed": (_state.Reader, "undeclared_renames", lambda self: []),
     "a read shows an inactive field": (oarlock._inactive, "_is_initial", lambda *_: True),
