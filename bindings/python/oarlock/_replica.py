@@ -232,7 +232,7 @@ class Replica(Versioned, Layer, Admitter):
         self.set_schema(items, legacy=False)
         if not first and {t.path: t.inactive for t in before.walk()} != {t.path: t.inactive for t in self._fields.walk()}:
             # Use a copy, because changing the objects in place would also change constants that a command has stored.
-            self._set_state(self._copy_fields(before), legacy=False)
+            self._set_state(self._copy_fields(before), legacy=False, active=before)
 
     def _use_rules(self, level: int, schema: Optional[Schema]) -> None:
         root = self.model.state if level >= 2 else self.model.lower_state
@@ -551,7 +551,7 @@ class Replica(Versioned, Layer, Admitter):
         if self._schema is None:
             self._require_versions(snapshot.active)
         if not self._is_initial_state(data, snapshot.time):
-            self._set_state(snapshot.written, snapshot.legacy)
+            self._set_state(snapshot.written, snapshot.legacy, self._fields)
         self.active, self.has, self._time = snapshot.active, snapshot.has, snapshot.time
 
     def _is_initial_state(self, data: bytes, time: int) -> bool:
@@ -567,11 +567,12 @@ class Replica(Versioned, Layer, Admitter):
     def _reader(self, initial: Any, legacy: bool = False) -> _state.Reader:
         return _state.Reader(self._root, initial, self._group.level, self.model.initial.factories, legacy)
 
-    def _set_state(self, written: _state.Written, legacy: bool) -> None:
+    def _set_state(self, written: _state.Written, legacy: bool, active: Type) -> None:
         initial = self.model.initial.create(self._group.level)
         fingerprints, reader = _state.fingerprints(self.model.state, initial), self._reader(initial, legacy)
         with following(self._group):
             state = reader.read(written)
+        reader.require_active(active)
         if self._group.level >= 2 and reader.has_used_defaults():
             state = self.model.initial.without_constants(state)
         self.state = self._created = state

@@ -380,6 +380,7 @@ class Reader:
     def __init__(self, root: Type, initial: Any, level: int, factories: Factories, legacy: bool = False) -> None:
         self._root, self._initial, self._level, self._factories, self._legacy = root, initial, level, factories, legacy
         self._subclasses = Subclasses(classes_in(root))
+        self._subclass_names: dict[type, set[str]] = collections.defaultdict(set)  # The stored fields and attributes.
         self._where = root.where  # The field that is being read.
         self._unused: list[tuple[Type, Any, str, set[str]]] = []  # Objects with an unused attribute, and their stored names.
         self._paths = {t.path: t for t in root.walk() if t.kind == "object" or t.members}
@@ -395,6 +396,16 @@ class Reader:
             self._value(self._root, written.state, self._initial)
         except Exception as error:
             raise Unstorable(f"{self._where} holds a value that cannot be restored from a snapshot ({error!r:.200}): replace the value") from error
+
+    def require_active(self, active: Type) -> None:
+        """Raises TypeError if ``read`` has given a subclass a value that is not active, and that would therefore be reset."""
+        subclasses = Subclasses(classes_in(active))
+        for cls, names in self._subclass_names.items():
+            if moved := names & subclasses[cls].inactive:
+                raise TypeError(
+                    f"the snapshot has {cls.__name__}.{min(moved)}, which this program would reset because it is new in a base class: "
+                    "keep it in the subclass, give the base class a field with another name, and fill that in a migration"
+                )
 
     def has_used_defaults(self) -> bool:
         """Reports whether ``read`` has left a field to a constructor."""
@@ -546,6 +557,7 @@ class Reader:
         return instance
 
     def _undeclared(self, t: Type, values: dict[str, Any], number: Optional[int]) -> Any:
+        self._subclass_names[t.cls].update(values)
         fields = {f.stored: values.pop(f.stored, Tagged(["unset"])) for f in t.fields if f.stored in values or not (f.init or f.default)}
         return self._object(t, fields, values, None, number)
 

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import copy
 import datetime
+import io
 import logging
 import re
 from collections import defaultdict
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, make_dataclass
 from pathlib import Path
 
 import pytest
@@ -210,3 +211,19 @@ def test_a_pattern_or_a_path_is_a_problem_only_once_it_has_changed():
     snapshot_of(replica)
     (problem,) = replica._inspection()["problems"]
     assert "Files.pattern" in problem
+
+
+def test_a_field_that_moves_into_a_declared_base_class_is_not_reset(monkeypatch):
+    def release(base_fields, own_fields):
+        base = make_dataclass("Guest", base_fields)
+        member = make_dataclass("Member", own_fields, bases=(base,))
+        member.__module__ = __name__
+        monkeypatch.setitem(globals(), "Member", member)
+        return oarlock.Replica(oarlock.replicated(make_dataclass("Club", [("guests", list[base], field(default_factory=list))]))), member
+
+    old, member = release([], [("points", int, 0)])
+    old.state.guests.append(member(5))
+    snapshot = snapshot_of(old)
+    new, _ = release([("points", int, 0)], [])
+    with pytest.raises(TypeError, match=r"Member\.points.*base class"):
+        start(new, old.schema()).restore(io.BytesIO(snapshot))
