@@ -48,8 +48,6 @@ func (n *Node) refusalStatus() Refused {
 		return Refused{By: n.config.ID, Reason: RefusalLostLog}
 	case n.refusal.Reason.yieldsToRemoval() && (n.isRemovedByOwnLog() && !n.isJoining() || n.hasRemovalNotice()):
 		return Refused{By: n.config.ID, Reason: RefusalRemoved}
-	case n.role == RoleLeader && n.refusal.Reason == RefusalNotBootstrapped:
-		return Refused{} // Hide it, because every new server answers so at first, and may then be lost.
 	}
 	return n.refusal
 }

@@ -76,6 +76,7 @@ func TestAbortedChangeExplainsWhyTheNewMemberIsUnreachable(t *testing.T) {
 		require.Contains(t, text, "If its store was formatted by `oarlock init`")
 		require.Contains(t, text, "run `oarlock join`")
 		fresh.stop()
+		require.Empty(t, c.leader().status().Refusal, "the leader itself has no problem")
 
 		require.Equal(t, []raft.ServerID{1, 2, 3, 4}, memberIDs(c.mustChange(addVoter(join)).Voters))
 	})

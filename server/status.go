@@ -170,9 +170,9 @@ func (r *replica) Status() GroupStatus {
 	// Do not report a leader as removed yet: it must first commit the change and transfer leadership.
 	leaving := st.Refused.Reason == raft.RefusalRemoved && st.Role == raft.RoleLeader
 	st.Removed = st.Refused.Reason == raft.RefusalRemoved && !leaving
-	// Do not report refusals from a shard's new replica. They are normal until it has the bootstrap record.
-	moving := st.Refused.Reason == raft.RefusalNotBootstrapped && r.shared.catalogOwns(r.group.ID)
-	if by := st.Refused.By; by != 0 && !leaving && !moving {
+	// Do not report a new member's refusal on a leader or in a shard. It is normal until that member has the bootstrap record.
+	adding := st.Refused.Reason == raft.RefusalNotBootstrapped && (st.Role == raft.RoleLeader || r.shared.catalogOwns(r.group.ID))
+	if by := st.Refused.By; by != 0 && !leaving && !adding {
 		st.Refusal = refusalText(r.shared.identity.Server, by, st.Refused.Reason)
 	}
 	st.LostData = st.LostLog || st.Refused.Reason == raft.RefusalLostBootstrap

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -209,7 +210,8 @@ func (w *world) wrongRemovalStatus() string {
 			if h.up && h.damage == nil && w.isMember(g, h) && h.replicas[g].core.Status().Removed {
 				return sprintf("group %d: server %v is a member, but reports that it was removed", o.group, h)
 			}
-			if h.up && h.hasIntactStore() && w.isMember(g, h) && h.replicas[g].core.Status().Refused.Reason == raft.RefusalNotBootstrapped {
+			if h.up && h.hasIntactStore() && w.isMember(g, h) &&
+				strings.HasSuffix(h.replicas[g].core.Status().Refusal, raft.RefusalNotBootstrapped.String()) {
 				return sprintf("group %d: server %v is a member, but still reports that a new server has refused it", o.group, h)
 			}
 			if !h.up || h.damage != nil || h.formatCount > 1 || w.isMember(g, h) || !o.wasMember(h) || o.logs[h.number-1].requested.hard.Lost {
