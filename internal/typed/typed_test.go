@@ -34,8 +34,18 @@ type (
 func (writeOnly) MarshalText() ([]byte, error) { return []byte("word"), nil }
 
 var leaves = []any{
-	false, 0, int8(0), int64(0), uint(0), uint16(0), float32(0), 0.0, "", []byte{}, [2]octet{}, net.IP{}, shadowed{}, inherits{}, writeOnly(0), branch{},
-	secret(""), []big.Int{}, netip.Addr{}, letters{},
+	false, 0, int8(0), int64(0), uint(0), uint16(0), float32(0), 0.0, "",
+	[]byte{},
+	[2]octet{},
+	net.IP{},
+	shadowed{},
+	inherits{},
+	writeOnly(0),
+	branch{},
+	secret(""),
+	[]big.Int{},
+	netip.Addr{},
+	letters{},
 }
 
 // randomTypes returns a type, and the same type with more fields at any depth.
