@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import functools
 import logging
 import time
@@ -228,9 +229,14 @@ class Replica(Versioned, Layer, Admitter):
 
     def change_schema(self, items: list[str]) -> None:
         """Activates a schema. Each field that it adds gets its initial value, unless it is the group's first schema."""
-        first, before = self._awaits_first_schema, self._fields
+        first, before, level = self._awaits_first_schema, self._fields, self._group.level
+        if level >= 2 and self._problems["schema"]:  # Keep listing a replaced attribute, which the new schema lacks.
+            self._report("activation", self._problems["schema"])
         self.set_schema(items, legacy=False)
         if not first and {t.path: t.inactive for t in before.walk()} != {t.path: t.inactive for t in self._fields.walk()}:
+            if level >= 2:  # Write each respelled attribute under the name that the new schema has.
+                renamed = {t.path: t.renamed for t in self._root.walk()}
+                before = before.map(lambda t: dataclasses.replace(t, renamed=renamed[t.path]))
             # Use a copy, because changing the objects in place would also change constants that a command has stored.
             self._set_state(self._copy_fields(before), legacy=False, active=before)
 
@@ -239,9 +245,11 @@ class Replica(Versioned, Layer, Admitter):
         renames = []
         if schema is not None:
             schema.require_state(root)
+            if level >= 2 and not self.model.options.strict and schema.dropped(root):
+                root = root.map(schema.with_respellings)
             resources = {name for name, value in attributes_of(self.state).items() if isinstance(value, RESOURCES)}
             renames = list(schema.undeclared_renames(root, resources))
-            if renames and (level >= 2 or self.model.options.strict):
+            if renames and self.model.options.strict:
                 raise ProgramMismatch(renames[0])
             if level >= 2:
                 self._require_replacements(schema)

@@ -116,6 +116,15 @@ class Schema:
             found += [f"{t.where}.{name}" for name in (*fields, *self._lacking_attributes(t), *(t.local & self._attributes(t)))]
         return sorted(found)
 
+    def with_respellings(self, t: Type) -> Type:
+        """Treats an attribute as renamed if only its leading underscores have changed."""
+        renamed = dict(t.renamed)
+        for old in sorted(self._lacking_attributes(t) - t.discarded):
+            added = [name for name in t.attributes - self._attributes(t) - set(renamed) if name.lstrip("_") == old.lstrip("_")]
+            if len(added) == 1:
+                renamed[added[0]] = old
+        return dataclasses.replace(t, renamed=renamed)
+
     def undeclared_renames(self, root: Type, resources: set[str]) -> Iterator[str]:
         """Yields an explanation for each active attribute that a class lacks while it has a new one. ``resources``
         names the loggers and locks of the outermost object, which cannot replace data."""

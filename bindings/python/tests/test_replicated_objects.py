@@ -210,7 +210,7 @@ def test_only_the_hash_of_attributes_covers_an_attribute():
     assert [len(set(column)) for column in zip(*hashes)] == [1, 3]
 
 
-def test_a_renamed_attribute_must_be_declared():
+def test_a_strict_class_must_declare_a_renamed_attribute():
     def first(self):
         self._used = []
 
@@ -221,7 +221,7 @@ def test_a_renamed_attribute_must_be_declared():
     old.state._used.append(1)
     for arguments in ([second], [lambda self: None, [("used", list[int], field(default_factory=list))]]):
         with pytest.raises(RuntimeError, match='renamed={"_used": "used"}'):
-            restored(old, with_constructor(*arguments))
+            restored(old, with_constructor(*arguments, strict=True))
         assert "Shop._used" in restored(old, with_constructor(*arguments), 1)._inspection()["problems"][0]
         new = restored(old, with_constructor(*arguments, renamed={"_used": "used"}))
         assert vars(start(oarlock.Replica(old.model.kind), old.schema(), 2, new).state) == {"_used": [1]}

@@ -227,3 +227,32 @@ def test_a_field_that_moves_into_a_declared_base_class_is_not_reset(monkeypatch)
     new, _ = release([("points", int, 0)], [])
     with pytest.raises(TypeError, match=r"Member\.points.*base class"):
         start(new, old.schema()).restore(io.BytesIO(snapshot))
+
+
+def vouchers(name, fields=(), **options):
+    namespace = {}
+    exec(f"def __post_init__(self): self.{name} = set()", {}, namespace)  # With setattr, the schema would lack the name.
+    kind = make_dataclass("Vouchers", fields, namespace=namespace)
+    return oarlock.Replica(oarlock.replicated(**options)(kind))
+
+
+def test_a_replaced_attribute_is_a_problem_that_only_strict_refuses():
+    old = vouchers("used")
+    old.state.used.add("A")
+    new = start(vouchers("spent"), old.schema(), source=old)
+    assert re.search("used.*spent", new._inspection()["problems"][0])
+    assert new._inspection()["dropped"] == ["Vouchers.used"]
+    assert start(vouchers("used"), old.schema(), source=new).state.used == {"A"}
+    with pytest.raises(RuntimeError, match="used.*spent"):
+        start(vouchers("spent", strict=True), old.schema())
+
+
+@pytest.mark.parametrize("fields", [[], [("count", int, 0)]])
+def test_an_attribute_keeps_its_data_if_only_its_underscores_change(fields):
+    old = vouchers("_used")
+    old.state._used.add("A")
+    new = start(vouchers("used", fields), old.schema(), source=old)
+    new.state.used.add("B")
+    assert start(vouchers("_used"), old.schema(), source=new).state._used == {"A", "B"}
+    new.change_schema(new.schema())
+    assert start(vouchers("used", fields), new.schema(), source=new).state.used == {"A", "B"}
