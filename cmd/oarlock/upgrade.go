@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -70,7 +71,7 @@ func (g *adminCall) finalize(level uint64, hold bool, confirm string) error {
 		if _, err := admin.Of(g.client).UpgradeCluster(g.ctx, client.UpgradeFinalizeHeld); err != nil {
 			return err
 		}
-		fmt.Fprintln(stderr, "activation is held")
+		fmt.Fprintln(stderr, "activation is held until `oarlock upgrade release`, even if the level cannot be raised")
 	}
 	if err := g.upgradeGroups(client.UpgradeLevel2); err != nil {
 		return err
@@ -181,9 +182,9 @@ func (g *adminCall) upgradeGroups(action client.UpgradeAction) error {
 	groups, err := a.ListGroups(g.ctx) // After an error, continue with no groups, so that --json prints an empty list.
 	views := []*upgradeView{}
 	var shards tally
-	var due uint64
+	var levels levelSummary
 	for _, r := range a.UpgradeGroups(g.ctx, groups, action) {
-		due = max(due, r.Value.LevelDue)
+		levels.add(r.Value.Level, r.Value.LevelDue)
 		switch err = errors.Join(err, r.Failure()); {
 		case r.Err != nil:
 		case r.Set != "" && !g.flags.json:
@@ -199,31 +200,51 @@ func (g *adminCall) upgradeGroups(action client.UpgradeAction) error {
 		fmt.Fprintln(stdout, v)
 	}
 	shards.printShards()
-	printLevelNote(due)
+	fmt.Fprint(stderr, levels.note())
 	return err
 }
 
 // printUpgradeNotes prints each leader's upgrade status for `oarlock status`. It skips finalized groups that are at
 // version 1 and neither held nor blocked. The notes go to standard error, because scripts read the table.
 func printUpgradeNotes(view statusView) {
-	var due uint64
+	var levels levelSummary
 	for _, s := range view.Servers {
 		for _, g := range s.Groups {
 			u := g.Upgrade
 			if u == nil || g.Leader != s.ID {
 				continue
 			}
-			if due = max(due, u.LevelDue); !u.Finalized || u.Held || u.Version > 1 || len(u.Blockers) > 0 {
+			if levels.add(u.Level, u.LevelDue); !u.Finalized || u.Held || u.Version > 1 || len(u.Blockers) > 0 {
 				fmt.Fprintln(stderr, u)
 			}
 		}
 	}
-	printLevelNote(due)
+	fmt.Fprint(stderr, levels.note())
 }
 
-// printLevelNote advises raising the level, if one is due that this release knows.
-func printLevelNote(due uint64) {
-	if releases, known := releasesBelow[due]; known {
-		fmt.Fprintf(stderr, "level %d is due: run `oarlock upgrade finalize --level %d` once no server has to go back to oarlock %s\n", due, due, releases)
+// levelSummary combines the levels of several groups.
+type levelSummary struct {
+	active    []uint64
+	reachable []uint64 // the level that each group has or can take
+}
+
+func (s *levelSummary) add(active, due uint64) {
+	s.active, s.reachable = append(s.active, active), append(s.reachable, max(active, due))
+}
+
+// note advises raising the level if all groups can reach a higher one that this release knows. Otherwise it is empty.
+func (s *levelSummary) note() string {
+	if len(s.active) == 0 {
+		return ""
+	}
+	due := slices.Min(s.reachable)
+	switch releases, known := releasesBelow[due]; {
+	case !known || due == slices.Min(s.active):
+		return ""
+	case due <= slices.Max(s.active):
+		return fmt.Sprintf("only some groups have level %d, and their servers cannot go back to oarlock %s: "+
+			"run `oarlock upgrade finalize --level %[1]d` for the others\n", due, releases)
+	default:
+		return fmt.Sprintf("level %d is due: run `oarlock upgrade finalize --level %[1]d` once no server has to go back to oarlock %s\n", due, releases)
 	}
 }

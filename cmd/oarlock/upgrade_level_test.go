@@ -143,3 +143,15 @@ func TestCommandOfAReleaseHandlesTheBackupsOfLevel2(t *testing.T) {
 		}
 	}
 }
+
+func TestLevelIsDueOnlyIfEveryGroupCanReachIt(t *testing.T) {
+	besideDueGroup := func(active, due uint64) string {
+		var s levelSummary
+		s.add(1, 2)
+		s.add(active, due)
+		return s.note()
+	}
+	require.Contains(t, besideDueGroup(1, 2), "level 2 is due: run `oarlock upgrade finalize --level 2` once no server has to go back to oarlock 0.3.0")
+	require.Empty(t, besideDueGroup(1, 0), "a member of the other group runs 0.3.0")
+	require.Contains(t, besideDueGroup(2, 0), "only some groups have level 2")
+}
