@@ -54,6 +54,7 @@ type transfer struct {
 // take over.
 //
 // If an error is returned, nothing was begun: ErrNotLeader, ErrTransferOpen, ErrTransferTarget or ErrFault.
+// ErrTransferTarget also matches ErrChangeEarly if this leader is so new that the successor may still answer; retry soon.
 func (n *Node) TransferLeadership(now time.Duration, to ServerID) error {
 	switch {
 	case !n.beginInput(now):
@@ -76,11 +77,11 @@ func (n *Node) TransferLeadership(now time.Duration, to ServerID) error {
 		case p == nil:
 			return withReason(ErrTransferTarget, "server %d is not a voter", to)
 		case !n.isReachable(p.member):
-			return withReason(ErrTransferTarget, "server %d is unreachable", to)
+			return n.unreachableSuccessorError(to)
 		}
 		t.target, t.targetFixed = peer{p.member.ID, p.member.Store}, true
 	} else if n.bestSuccessor(nil) == nil {
-		return withReason(ErrTransferTarget, "no other voter is reachable")
+		return n.unreachableSuccessorError(0)
 	}
 	if n.leadership.transfer != nil { // A requested transfer replaces an automatic one.
 		t.mustStepDown = n.leadership.transfer.mustStepDown
@@ -88,6 +89,19 @@ func (n *Node) TransferLeadership(now time.Duration, to ServerID) error {
 	}
 	n.beginTransfer(t)
 	return nil
+}
+
+// unreachableSuccessorError explains that the chosen voter does not answer or, if to is zero, that no voter does.
+func (n *Node) unreachableSuccessorError(to ServerID) error {
+	for _, p := range n.leadership.progress {
+		if (to == 0 || p.member.ID == to) && n.isEligibleSuccessor(p) && !p.responded && n.wasJustElected() {
+			return withReason(ErrTransferTarget, "server %d has not answered yet (%w)", p.member.ID, ErrChangeEarly)
+		}
+	}
+	if to == 0 {
+		return withReason(ErrTransferTarget, "no other voter is reachable")
+	}
+	return withReason(ErrTransferTarget, "server %d is unreachable", to)
 }
 
 // StepDown ends this server's leadership at once, without a successor. The server starts no election for at least two election

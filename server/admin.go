@@ -40,8 +40,9 @@ func (s *Server) Members(ctx context.Context, group raft.GroupID) (raft.Membersh
 // voter. The call returns once this server has stepped down. Proposals are delayed during the transfer but are not
 // lost. If the target is already the leader, the call does nothing.
 //
-// The transfer takes at most one election timeout. If the error matches ErrTransferFailed, ErrTransferTarget or
-// ErrTransferOpen, this server is still the leader. If it matches ErrUnknown, leadership may have been transferred.
+// The leader waits at most one election timeout for the target to be ready, and the transfer takes at most another.
+// If the error matches ErrTransferFailed, ErrTransferTarget or ErrTransferOpen, this server is still the leader.
+// If it matches ErrUnknown, leadership may have been transferred.
 // ErrUnknown occurs if ctx was done before the transfer finished, if the replica stopped, or if this server has lost
 // leadership and does not know the new leader yet.
 func (s *Server) TransferLeadership(ctx context.Context, group raft.GroupID, to raft.ServerID) error {

@@ -41,6 +41,8 @@ func (t *leadershipTransfers) start(now time.Duration, o adminRequest) {
 			r.answer(o.done, nil, nil)
 			return
 		}
+	case errors.Is(err, raft.ErrChangeEarly) && len(t.awaitingSuccessor) < adminRequestsMax && t.deferRequest(now, o):
+		return // a new leader waits for the successor's first answer
 	case errors.Is(err, raft.ErrTransferTarget) && o.target == self:
 		r.answer(o.done, nil, nil) // this server is the target and already leads, so the request is a retry
 		return
@@ -131,13 +133,14 @@ func (t *leadershipTransfers) runStepDowns(now time.Duration) {
 	}
 }
 
-// deferUntilSuccessorReady defers a request if the successor cannot serve clients yet, but this server can. Each turn
-// retries the request. After successorTimeout it is no longer deferred, even if the successor is still not ready.
+// deferUntilSuccessorReady defers a request if the successor cannot serve clients yet, but this server can.
 func (t *leadershipTransfers) deferUntilSuccessorReady(now time.Duration, o adminRequest) bool {
 	id, ready := t.r.node.Successor(o.target)
-	if id == 0 || ready || !t.r.node.CanServe() {
-		return false
-	}
+	return id != 0 && !ready && t.r.node.CanServe() && t.deferRequest(now, o)
+}
+
+// deferRequest lets the next turn retry a request. It returns false if the request has waited for its successorTimeout.
+func (t *leadershipTransfers) deferRequest(now time.Duration, o adminRequest) bool {
 	if o.deadline == 0 {
 		if o.successorTimeout == 0 {
 			o.successorTimeout = t.r.group.ElectionTimeoutMax

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -11,8 +12,10 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
+	"github.com/oarlock/oarlock/transport/memnet"
 )
 
 func TestProposalsDuringATransferAreHeldAndNotLost(t *testing.T) {
@@ -63,6 +66,35 @@ func TestTransferToAnInvalidTargetIsRefused(t *testing.T) {
 		require.ErrorIs(t, leader.server.StepDown(t.Context(), 9), server.ErrNoGroup)
 		require.Same(t, leader, c.leader())
 		c.propose("as before")
+	})
+}
+
+// Each new leader gets a request at a random moment, often before any follower has answered it.
+func TestNewLeaderRefusesATransferOnlyToAServerThatIsDown(t *testing.T) {
+	random := rand.New(rand.NewPCG(testcluster.Seed(t), 0))
+	inBubble(t, func(t *testing.T) {
+		c := newCluster(t, 5).start()
+		c.propose("first")
+		leader := c.leader()
+		down := c.others(leader)[0]
+		down.crash(1)
+		c.propose("second")
+		require.NoError(t, c.net.SetFaults(memnet.Faults{DelayMin: time.Millisecond, DelayMax: 5 * time.Millisecond}))
+		for to, rounds := c.others(leader)[1].id, 0; rounds < 60; to, rounds = raft.ServerID(random.IntN(6)), rounds+1 {
+			err := leader.server.TransferLeadership(t.Context(), group, to)
+			if to == down.id {
+				require.ErrorIs(t, err, server.ErrTransferTarget)
+				require.ErrorContains(t, err, "is unreachable")
+				continue
+			}
+			require.NoError(t, err, "from %d to %d", leader.id, to)
+			synctest.Wait()
+			require.Eventually(t, func() bool {
+				return c.countGroups(func(_ *member, st server.GroupStatus) bool { return st.Role == raft.RoleLeader }) == 1
+			}, time.Second, time.Duration(1+random.IntN(15))*time.Millisecond)
+			leader = c.leaderOf(group)
+			require.Contains(t, []raft.ServerID{0, leader.id}, to)
+		}
 	})
 }
 
