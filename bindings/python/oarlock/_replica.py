@@ -22,8 +22,9 @@ from ._pages import HeldAnswers
 from ._replicated import SUCCESS_HEAD, Method, Model, get_model
 from ._running import LEVEL_MAX, Group, following, running
 from ._schema import STRICT_ITEM, ProgramMismatch, Schema, items_of, lacks_version
-from ._snapshots import decode_snapshot, encode_legacy_snapshot, encode_snapshot, require_legacy_types
+from ._snapshots import Snapshot, decode_snapshot, encode_legacy_snapshot, encode_snapshot, require_legacy_types
 from ._state_hash import Hasher
+from ._subclasses import own_names, with_moved
 from ._topics import NotYet
 from ._types import SCALARS, Field, Type
 
@@ -183,6 +184,7 @@ class Replica(Versioned, Layer, Admitter):
         self._probe_at = 0.0  # The first command after this time also tests whether a snapshot would work.
         self._awaits_first_schema = False
         self._answers = HeldAnswers()
+        self._fields = self.model.state  # The type of the state, without what is outside the active schema.
         self._use_rules(LEVEL_MAX, _schema_of(tuple(self.model.items)))
         if self.model.options.strict:
             self._write_state()
@@ -238,7 +240,7 @@ class Replica(Versioned, Layer, Admitter):
                 renamed = {t.path: t.renamed for t in self._root.walk()}
                 before = before.map(lambda t: dataclasses.replace(t, renamed=renamed[t.path]))
             # Use a copy, because changing the objects in place would also change constants that a command has stored.
-            self._set_state(self._copy_fields(before), legacy=False, active=before)
+            self._set_state(self._copy_fields(before), legacy=False)
 
     def _use_rules(self, level: int, schema: Optional[Schema]) -> None:
         root = self.model.state if level >= 2 else self.model.lower_state
@@ -256,7 +258,7 @@ class Replica(Versioned, Layer, Admitter):
         self._adapt_initial_state(level)
         self._schema = schema  # It is None while the group is not finalized.
         self._root, self._group = root, Group(level, {} if schema is None else schema.versions)
-        self._fields: Type = root if schema is None else schema.restrict(root)
+        self._fields = root if schema is None else with_moved(schema.restrict(root), self._fields.moved)
         self._partly_active, self._readable = [t for t in self._fields.walk() if t.inactive], None
         self._initial_values = attributes_of(self.model.initial.create(level)) if self._fields.inactive else {}
         self._dropped = [] if schema is None else schema.dropped(root)
@@ -477,7 +479,7 @@ class Replica(Versioned, Layer, Admitter):
             writer.write(encode_legacy_snapshot(self.model, self.state, written, converter.tagged, self.active, self.has, self._time))
             return
         self._require_restorable(written, converter)
-        writer.write(encode_snapshot(written, self._time))
+        writer.write(encode_snapshot(written, self._time, own_names(self._fields) if self._group.level >= 2 else {}))
 
     def _require_restorable(self, written: _state.Written, converter: _state.Writer) -> None:
         try:
@@ -558,35 +560,38 @@ class Replica(Versioned, Layer, Admitter):
         snapshot = decode_snapshot(data)
         if self._schema is None:
             self._require_versions(snapshot.active)
-        if not self._is_initial_state(data, snapshot.time):
-            self._set_state(snapshot.written, snapshot.legacy, self._fields)
+        stored = {} if self._is_initial_state(data, snapshot) else self._set_state(snapshot.written, snapshot.legacy)
+        for cls, names in snapshot.subclasses.items():
+            stored.setdefault(cls, set()).update(names)
+        self._fields = with_moved(self._fields, stored)
         self.active, self.has, self._time = snapshot.active, snapshot.has, snapshot.time
 
-    def _is_initial_state(self, data: bytes, time: int) -> bool:
+    def _is_initial_state(self, data: bytes, snapshot: Snapshot) -> bool:
         """Reports whether a snapshot holds the state with which this replica began. A new group restores such a snapshot
         from its log. The replica then keeps its object, to which the program may have attached something."""
         if self._group.level < 2 or not self._untouched:
             return False
         try:
-            return encode_snapshot(self._writer(self._fields).write(self.state), time) == data
+            return encode_snapshot(self._writer(self._fields).write(self.state), snapshot.time, snapshot.subclasses) == data
         except _state.Unstorable:
             return False
 
     def _reader(self, initial: Any, legacy: bool = False) -> _state.Reader:
         return _state.Reader(self._root, initial, self._group.level, self.model.initial.factories, legacy)
 
-    def _set_state(self, written: _state.Written, legacy: bool, active: Type) -> None:
+    def _set_state(self, written: _state.Written, legacy: bool) -> dict[str, set[str]]:
+        """Replaces the state. Returns the names that were stored for each subclass."""
         initial = self.model.initial.create(self._group.level)
         fingerprints, reader = _state.fingerprints(self.model.state, initial), self._reader(initial, legacy)
         with following(self._group):
             state = reader.read(written)
-        reader.require_active(active)
         if self._group.level >= 2 and reader.has_used_defaults():
             state = self.model.initial.without_constants(state)
         self.state = self._created = state
         self._settings = settings_of(state)
         self._initial, self._untouched, self._readable = fingerprints, False, None
         self._report("restore", sorted({*self._problems.get("restore", []), *reader.undeclared_renames()}))
+        return reader.subclass_names
 
     # ---- Problems ----
 

@@ -3,6 +3,8 @@
     [2, [STATE, SHARED], TIME]      in a finalized group; the module _state describes STATE and SHARED
     [STATE, ACTIVE, HAS, TIME]      before that; oarlock 0.2.0 reads and writes this format
 
+From level 2, SHARED can have the key -1. It maps the names of subclasses to those of their own fields and attributes.
+
 The older format has only values of the declared types. If it would change the state, the map ACTIVE begins with a
 duplicate of its first key, whose value is [STATE, SHARED] as bytes. oarlock 0.2.0 keeps the later value of a key, and so
 discards that one.
@@ -19,6 +21,7 @@ from ._state import EXTRA_DEPTH, PACK_DEPTH, Unstorable, Written
 from ._types import Type
 
 FORMAT = 2
+_SUBCLASSES = -1
 _ENCODING_ERRORS = (TypeError, ValueError, AttributeError, OverflowError, RecursionError)
 
 
@@ -31,10 +34,16 @@ class Snapshot(NamedTuple):
     has: dict[int, dict[str, int]]
     time: int
 
+    @property
+    def subclasses(self) -> dict[str, list[str]]:
+        """The ``own_names`` of the program that has written the snapshot."""
+        return dict(self.written.shared.get(_SUBCLASSES, {}))
 
-def encode_snapshot(written: Written, time: int) -> bytes:
+
+def encode_snapshot(written: Written, time: int, subclasses: dict[str, list[str]]) -> bytes:
     """Encodes the snapshot of a finalized group."""
-    return pack([FORMAT, tuple(written), time], PACK_DEPTH, extended=True)
+    shared = {**written.shared, _SUBCLASSES: subclasses} if subclasses else written.shared
+    return pack([FORMAT, (written.state, shared), time], PACK_DEPTH, extended=True)
 
 
 def encode_legacy_snapshot(

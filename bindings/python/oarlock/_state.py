@@ -45,7 +45,7 @@ from ._forms import FORMS, member_names, write_exactly, zone_name
 from ._msgpack import DEPTH_MAX, Tagged, pack
 from ._objects import RESOURCES, Undo, attributes_of, set_attribute
 from ._schema import lacks_attribute, lacks_field, lacks_member
-from ._subclasses import Subclasses
+from ._subclasses import Subclasses, class_name, find_class
 from ._types import ANY, KEYS, SCALARS, Field, Type, assigned_names, go_name
 
 log = logging.getLogger("oarlock")
@@ -118,14 +118,6 @@ def element_types(t: Type, mapping: bool, count: int) -> Iterable[Type]:
     if not t.children or (t.cls is dict) != mapping or (t.fixed and count != len(t.children)):
         return itertools.repeat(ANY)
     return t.children if t.fixed else itertools.repeat(t.children[0])
-
-
-def _find_class(name: str) -> Any:
-    module, _, qualified = name.partition(":")
-    found: Any = sys.modules.get(module)
-    for part in qualified.split("."):
-        found = getattr(found, "__dict__", {}).get(part)
-    return found if isinstance(found, type) else None
 
 
 def _base_of(cls: type) -> Any:
@@ -234,8 +226,8 @@ class Writer:
             plain = write_exactly(declared.form, value) if declared.form else self._object(declared, value, where, depth + 1)
             if plain is not None:
                 return self._tag("at", self._paths[cls], cls.__name__, plain)
-        name, base = f"{cls.__module__}:{cls.__qualname__}", _base_of(cls)
-        if _find_class(name) is cls:
+        name, base = class_name(cls), _base_of(cls)
+        if find_class(name) is cls:
             if isinstance(value, enum.Enum):
                 return self._tag("enum", name, self._value(ANY, value.value, where, depth + 1))
             if base in SCALARS:
@@ -380,7 +372,7 @@ class Reader:
     def __init__(self, root: Type, initial: Any, level: int, factories: Factories, legacy: bool = False) -> None:
         self._root, self._initial, self._level, self._factories, self._legacy = root, initial, level, factories, legacy
         self._subclasses = Subclasses(classes_in(root))
-        self._subclass_names: dict[type, set[str]] = collections.defaultdict(set)  # The stored fields and attributes.
+        self.subclass_names: dict[str, set[str]] = collections.defaultdict(set)  # The stored fields and attributes.
         self._where = root.where  # The field that is being read.
         self._unused: list[tuple[Type, Any, str, set[str]]] = []  # Objects with an unused attribute, and their stored names.
         self._paths = {t.path: t for t in root.walk() if t.kind == "object" or t.members}
@@ -396,16 +388,6 @@ class Reader:
             self._value(self._root, written.state, self._initial)
         except Exception as error:
             raise Unstorable(f"{self._where} holds a value that cannot be restored from a snapshot ({error!r:.200}): replace the value") from error
-
-    def require_active(self, active: Type) -> None:
-        """Raises TypeError if ``read`` has given a subclass a value that is not active, and that would therefore be reset."""
-        subclasses = Subclasses(classes_in(active))
-        for cls, names in self._subclass_names.items():
-            if moved := names & subclasses[cls].inactive:
-                raise TypeError(
-                    f"the snapshot has {cls.__name__}.{min(moved)}, which this program would reset because it is new in a base class: "
-                    "keep it in the subclass, give the base class a field with another name, and fill that in a migration"
-                )
 
     def has_used_defaults(self) -> bool:
         """Reports whether ``read`` has left a field to a constructor."""
@@ -534,7 +516,7 @@ class Reader:
         return sequence
 
     def _instance(self, t: Type, tag: str, items: list[Any], number: Optional[int]) -> Any:
-        cls = _find_class(items[0])
+        cls = find_class(items[0])
         if cls is None:
             raise TypeError(f"the snapshot has a value of class {items[0]}: import that class before the server starts")
         if tag == "enum" and issubclass(cls, enum.Enum):
@@ -557,7 +539,7 @@ class Reader:
         return instance
 
     def _undeclared(self, t: Type, values: dict[str, Any], number: Optional[int]) -> Any:
-        self._subclass_names[t.cls].update(values)
+        self.subclass_names[class_name(t.cls)].update(values)
         fields = {f.stored: values.pop(f.stored, Tagged(["unset"])) for f in t.fields if f.stored in values or not (f.init or f.default)}
         return self._object(t, fields, values, None, number)
 

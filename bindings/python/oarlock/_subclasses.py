@@ -5,9 +5,48 @@ from __future__ import annotations
 import collections
 import dataclasses
 import functools
+import sys
+from collections.abc import Mapping
+from typing import Any
 
 from ._codecs import initial_value
-from ._types import Field, Type, default_of
+from ._types import Field, Type, default_of, set_by_post_init
+
+
+def class_name(cls: type) -> str:
+    """Returns the name under which snapshots have a class."""
+    return f"{cls.__module__}:{cls.__qualname__}"
+
+
+def find_class(name: str) -> Any:
+    """The inverse of ``class_name``. It imports nothing, and returns None for an unknown name."""
+    module, _, qualified = name.partition(":")
+    found: Any = sys.modules.get(module)
+    for part in qualified.split("."):
+        found = getattr(found, "__dict__", {}).get(part)
+    return found if isinstance(found, type) else None
+
+
+def own_names(root: Type) -> dict[str, list[str]]:
+    """Returns the fields and attributes that each imported subclass adds to a declared class. Snapshots list them, so
+    that a later program can distinguish a new field of the base class from one that has moved there."""
+    found = dict(root.moved)
+    declared = {t.cls: t for t in root.walk() if t.kind == "object" and t is not root}
+    pending = [(t, cls) for t in declared.values() for cls in t.cls.__subclasses__()]
+    for base, cls in pending:
+        if cls not in declared:
+            pending += [(base, child) for child in cls.__subclasses__()]
+            if find_class(name := class_name(cls)) is cls:
+                names = {*cls.__dataclass_fields__, *set_by_post_init(cls)}.difference(base.cls.__dataclass_fields__, base.attributes)
+                found[name] = names.union(found.get(name, ()))
+    return {name: sorted(found[name]) for name in sorted(found) if found[name]}
+
+
+def with_moved(root: Type, own: Mapping[str, set[str]]) -> Type:
+    """Returns a type in which subclasses keep the inactive fields and attributes that were their ``own``."""
+    inactive = {t.first_name(name) for t in root.walk() for name in t.inactive}
+    moved = {cls: names & inactive for cls, names in own.items() if names & inactive}
+    return root if moved == root.moved else root.map(lambda t: dataclasses.replace(t, moved=moved))
 
 
 class Subclasses(dict[type, Type]):
@@ -21,9 +60,10 @@ class Subclasses(dict[type, Type]):
         base = next((self._declared[base] for base in cls.__mro__ if base in self._declared), Type("object", "", ""))
         inherited, fields = {field.name: field for field in base.fields}, []
         own = {field.name for field in dataclasses.fields(cls)} - inherited.keys()
+        inactive = frozenset(name for name in base.inactive if base.first_name(name) not in base.moved.get(class_name(cls), ()))
         for field in dataclasses.fields(cls):
             name, (default, constant) = field.name, default_of(field)
-            if name in base.inactive:
+            if name in inactive:
                 continue
             if default is None and field.init and name in inherited:
                 default = functools.partial(initial_value, inherited[name])
@@ -31,5 +71,5 @@ class Subclasses(dict[type, Type]):
             constant = name in own and (constant or default in (set, collections.deque, collections.Counter))
             t = Type("any", inherited[name].type.path if name in inherited else "", f"{cls.__name__}.{name}")
             fields.append(Field(name, stored, stored, t, default, constant, field.init))
-        self[cls] = dataclasses.replace(base, path="", where=cls.__name__, cls=cls, fields=tuple(fields))
+        self[cls] = dataclasses.replace(base, path="", where=cls.__name__, cls=cls, fields=tuple(fields), inactive=inactive)
         return self[cls]

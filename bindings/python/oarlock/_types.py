@@ -66,6 +66,7 @@ class Type:
     discarded: frozenset[str] = frozenset()  # The dropped names, which a restore also removes from the attributes.
     renamed: Mapping[str, str] = dataclasses.field(default_factory=dict)  # The first names, by present name.
     inactive: frozenset[str] = frozenset()  # Fields and attributes that are outside the active schema.
+    moved: Mapping[str, set[str]] = dataclasses.field(default_factory=dict)  # The inactive names that each subclass keeps.
     constructed: bool = False  # The constructor runs code of the application.
 
     @property
@@ -219,7 +220,7 @@ class Describer:
         owner, fields = t.cls.__name__, {field.name for field in t.fields}
         local, dropped = (frozenset(name for cls, name in names if cls == owner) for names in (self._local, self._dropped))
         renamed = {name: first for (cls, name), first in self._former.items() if cls == owner}
-        declared = frozenset({name for name in unannotated(t.cls) if not name.isupper()} | _set_by_post_init(t.cls)) - fields
+        declared = frozenset({name for name in unannotated(t.cls) if not name.isupper()} | set_by_post_init(t.cls)) - fields
         used = declared | (assigned_names(t.cls) - fields) if dropped or renamed else declared
         self._classes[owner] = fields | used
         if local & fields:
@@ -261,7 +262,8 @@ def unannotated(cls: type) -> dict[str, Any]:
     }
 
 
-def _set_by_post_init(cls: type) -> set[str]:
+def set_by_post_init(cls: type) -> set[str]:
+    """Returns the names of the attributes that ``__post_init__`` assigns."""
     function = getattr(cls, "__post_init__", None)
     if not inspect.isfunction(function):
         return set()

@@ -115,6 +115,7 @@ def allowed_edits(draw, release, name):
     ]
     if slot.place == "field" or (slot.place == "attribute" and release.strict):
         edits += [_replaced(release, slot, slot._replace(number=slot.number + 100))] * 2
+    edits += [_replaced(release, own, own._replace(place="inner field")) for own in release.slots if own.owner == "Special"] * 2
     return draw(st.sampled_from(edits))
 
 

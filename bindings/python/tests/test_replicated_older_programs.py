@@ -213,20 +213,32 @@ def test_a_pattern_or_a_path_is_a_problem_only_once_it_has_changed():
     assert "Files.pattern" in problem
 
 
-def test_a_field_that_moves_into_a_declared_base_class_is_not_reset(monkeypatch):
+@pytest.mark.parametrize("in_snapshot", [True, False])
+def test_a_field_that_moves_into_a_declared_base_class_is_not_reset(monkeypatch, in_snapshot):
     def release(base_fields, own_fields):
         base = make_dataclass("Guest", base_fields)
         member = make_dataclass("Member", own_fields, bases=(base,))
         member.__module__ = __name__
         monkeypatch.setitem(globals(), "Member", member)
-        return oarlock.Replica(oarlock.replicated(make_dataclass("Club", [("guests", list[base], field(default_factory=list))]))), member
+        return oarlock.replicated(make_dataclass("Club", [("guests", list[base], field(default_factory=list))])), member
 
-    old, member = release([], [("points", int, 0)])
-    old.state.guests.append(member(5))
-    snapshot = snapshot_of(old)
-    new, _ = release([("points", int, 0)], [])
-    with pytest.raises(TypeError, match=r"Member\.points.*base class"):
-        start(new, old.schema()).restore(io.BytesIO(snapshot))
+    club, member = release([], [("points", int, 0)])
+    old = oarlock.Replica(club)
+    empty = snapshot_of(old)
+    old.state.guests += member(5), member(0)
+    snapshot, state_hash = snapshot_of(old) if in_snapshot else empty, old.state_hash()
+
+    club, member = release([("points", int, 0), ("visits", int, 0)], [])
+    for _ in range(2):  # The second replica restores a snapshot of the new program.
+        new = start(oarlock.Replica(club), old.schema())
+        new.restore(io.BytesIO(snapshot))
+        snapshot = snapshot_of(new)
+    if not in_snapshot:
+        new.state.guests += member(5), member(0)
+    new.state.guests[0].visits = 1
+    assert new.state_hash() == state_hash
+    new.change_schema(new.schema())
+    assert new.state.guests == [member(5, 0), member(0, 0)]
 
 
 def vouchers(name, fields=(), **options):
