@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import inspect
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from typing import Any
 
 from ._running import prefix_of, running
@@ -14,9 +14,11 @@ from ._schema import lacks_version
 _dispatchers: weakref.WeakSet[Callable[..., Any]] = weakref.WeakSet()
 
 
-def dispatch_versions(kind: type) -> None:
-    """Wraps each command of a class that has several versions."""
+def dispatch_versions(kind: type, outdated: Container[str] = ()) -> None:
+    """Wraps each command of a class that has several versions, or whose active version is newer than the class's."""
     for name, attributes in _versions_of(kind).items():
+        if len(attributes) == 1 and name not in outdated:
+            continue
         for version, attribute in attributes.items():
             # Wrap the method in the class that defines it, so that super() finds the wrapper too.
             owner = next(base for base in kind.__mro__ if attribute in vars(base))
@@ -28,13 +30,13 @@ def dispatch_versions(kind: type) -> None:
 
 @functools.lru_cache(maxsize=1024)
 def _versions_of(kind: type) -> dict[str, dict[int, str]]:
-    """Returns the attribute of each version, for the commands that have several."""
+    """Returns the attribute of each version of each command."""
     found: dict[str, dict[int, str]] = {}
     for attribute, function in inspect.getmembers(kind, inspect.isfunction):
         mark = getattr(function, "__oarlock__", None)
         if mark is not None and mark.kind == "command":
             found.setdefault(mark.name or attribute, {})[mark.version] = attribute
-    return {name: attributes for name, attributes in found.items() if len(attributes) > 1}
+    return found
 
 
 def _active_version(instance: Any, name: str) -> int:
@@ -58,7 +60,8 @@ def _dispatcher(function: Callable[..., Any], name: str, version: int, inherited
         if active <= version:
             return function(self, *arguments, **named)
         if active not in attributes:
-            raise lacks_version(type(self), name, active)
+            running.mismatch = lacks_version(type(self), name, active)
+            raise running.mismatch
         try:
             bound = signature.bind(self, *arguments, **named)
         except TypeError:  # No proxy could send these arguments, so only the method itself can accept or refuse them.

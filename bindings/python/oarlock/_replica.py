@@ -15,6 +15,7 @@ from ._codecs import Rules, decoder, encoder, initial_value
 from ._errors import RejectedError
 from ._failures import is_local_failure
 from ._inactive import watching
+from ._inner_calls import dispatch_versions
 from ._machine import Admitter, CommandError, Entry, Layer, Versioned
 from ._msgpack import pack, pack_header, unpack, unpack_at
 from ._objects import RESOURCES, attributes_of, defaultdicts_in, settings_of
@@ -208,7 +209,7 @@ class Replica(Versioned, Layer, Admitter):
             with following(self._group):
                 self.model.migrations[to](self.state)
         finally:
-            running.now = running.root = None
+            running.end_method()
 
     def schema(self) -> list[str]:
         """Returns the items that describe the fields and methods of the class."""
@@ -254,7 +255,7 @@ class Replica(Versioned, Layer, Admitter):
             if renames and self.model.options.strict:
                 raise ProgramMismatch(renames[0])
             if level >= 2:
-                self._require_replacements(schema)
+                self._guard_outdated_commands(schema)
         self._adapt_initial_state(level)
         self._schema = schema  # It is None while the group is not finalized.
         self._root, self._group = root, Group(level, {} if schema is None else schema.versions)
@@ -266,11 +267,11 @@ class Replica(Versioned, Layer, Admitter):
         self._methods: dict[tuple[str, str], _ActiveMethod] = {}
         self._plain: dict[bytes, _PlainCommand] = {}  # The keys are the heads of calls.
 
-    def _require_replacements(self, schema: Schema) -> None:
-        """Refuses a program that has only older versions of a command, because its inner calls would run one of them."""
+    def _guard_outdated_commands(self, schema: Schema) -> None:
+        """Makes an inner call stop the replica if this program has only older versions than the active one."""
         for name, method in self.model.newest_commands.items():
-            if (active := schema.versions.get(("command", name), 0)) > method.version:
-                raise lacks_version(self.model.kind, name, active)
+            if schema.versions.get(("command", name), 0) > method.version:
+                dispatch_versions(method.owner.kind, [name.removeprefix(method.owner.prefix)])
 
     def _adapt_initial_state(self, level: int) -> None:
         """Switches to the initial state of another level. Only an empty state moves between levels 0 and 2 without a
@@ -418,7 +419,8 @@ class Replica(Versioned, Layer, Admitter):
                 raise
             return pack([_refusal_text(error), None])
         finally:
-            running.now, running.root, running.group = None, None, outer
+            running.group = outer
+            running.end_method()
 
     # ---- Method versions in a group that is not finalized ----
 

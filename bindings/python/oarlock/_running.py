@@ -27,6 +27,14 @@ class _Running(threading.local):
     root: Optional[tuple[Any, Any]] = None  # The Model and the state, while this thread executes a method.
     group: Optional[Group] = None
     entered: tuple[tuple[int, str], ...] = ()  # The object's id and the name of each running command that has versions.
+    mismatch: Optional[Exception] = None  # The error of an inner call whose active version this program lacks.
+
+    def end_method(self) -> None:
+        """Raises ``mismatch`` even if the method has caught it, because other replicas have executed that call."""
+        self.now = self.root = None
+        if (error := self.mismatch) is not None:
+            self.mismatch = None
+            raise error
 
     @property
     def level(self) -> int:

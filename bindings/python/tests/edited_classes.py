@@ -129,6 +129,8 @@ def forbidden_edits(draw, release, replays_checked):
     if slot.place in ("field", "inner field"):
         edits.append(_replaced(release, slot, cause=slot.first))
         edits.append(_replaced(release, slot, slot._replace(shape="deque" if slot.shape == "int" else "int"), cause=slot.name))
+    if len(release.factors) > 1:
+        edits += [release._replace(factors=release.factors[:-1], cause=f"version {len(release.factors)} of add")] * 2
     if replays_checked:
         edits += [release._replace(factors=(*release.factors[:-1], -1), cause="entr(y|ies) .* differently")] * 2
     return draw(st.sampled_from(edits))

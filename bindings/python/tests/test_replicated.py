@@ -188,8 +188,20 @@ def test_a_new_version_becomes_active_when_every_member_has_it(tmp_path):
         assert first.add("bolt") == 5 and second.add_limited("bolt", limit=3) == 3
         second.clear()
         assert first.count("bolt") == 0
-    with pytest.raises(oarlock.Error, match="version 2 of add"), oarlock.Server(config, 1, oarlock.Replica(Stock)) as old, oarlock.Server(config, 2, oarlock.Replica(new)):
-        old.wait_stopped(TIMEOUT)  # The old program lacks the active version, so its server stops.
+
+
+def test_a_server_stops_at_a_call_of_a_version_that_it_lacks():
+    new = upgraded_stock()
+    with Cluster(lambda: oarlock.Replica(new)) as cluster, oarlock.connect(new, cluster.client(), timeout=TIMEOUT) as stock:
+        stock.add("nut")
+        cluster.settle(TIMEOUT)
+        cluster.stop(1)
+        stock.add("bolt")
+        cluster.set_machine(lambda: oarlock.Replica(Stock))
+        cluster.start(1)
+        with pytest.raises(oarlock.Error, match="(?s)apply entr.*version 2 of add"):
+            cluster.server(1).wait_stopped(TIMEOUT)
+        assert cluster.failures()
 
 
 def test_serve_activates_new_method_versions_automatically(tmp_path):

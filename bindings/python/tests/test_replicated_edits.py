@@ -178,6 +178,10 @@ class Rollouts:
             if self.draw(st.booleans()):
                 self.group.verify()
         self.group.activate(new.replica().schema())
+        if new.release.factors != self.active.release.factors:  # The older program works until the new version is called.
+            self.group.restart(1, self.active, "kill")
+            assert decode_answer(self.group.query(1, SHOW)) == self.plain.show()
+            self.group.restart(1, new, "kill")
         self.plain, self.active = new.adopt(self.plain, self.active.release), new
         self.call()
 
@@ -219,6 +223,7 @@ def test_servers_equal_a_plain_object_through_releases():
 BUGS = {
     "the constructor acts twice": (_initial.InitialStates, "create", lambda self, level: _lower_levels.initial_state(self._root)),
     "an inner call runs version 1": (_replicated, "dispatch_versions", lambda kind: None),
+    "an older program runs its own version": (oarlock.Replica, "_guard_outdated_commands", lambda *_: None),
     "copy returns the live dict": (oarlock.collections.Dict, "copy", lambda self: self.entries),
     "a Set keeps the order of a set": (oarlock.collections, "sorted_if_set", lambda members: members),
     "a renamed attribute is accepted": (_schema.Schema, "undeclared_renames", lambda *_: []),

@@ -17,6 +17,7 @@ from typing import Any, Literal, NewType
 import pytest
 from conftest import TIMEOUT, wait_until
 from one_replica import OneReplica, snapshot_of, start
+from released_faults import execute
 
 import oarlock
 from oarlock.collections import Dict, List, Lock, Set
@@ -154,8 +155,9 @@ def test_an_inner_call_runs_the_active_version_except_from_its_replacement():
         assert till.order() == till.price(3) == Till().order() == 6
     with pytest.raises(TypeError, match=r"price\(\) missing"):
         TaxedTill().price()
+    older = restored(oarlock.Replica(TaxedTill), Till)
     with pytest.raises(RuntimeError, match="version 2 of price"):
-        restored(oarlock.Replica(TaxedTill), Till)
+        execute(older, 1, "order")
 
 
 def test_an_inner_acquire_gives_a_new_token_after_a_rollback():

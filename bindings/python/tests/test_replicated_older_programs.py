@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import copy
 import datetime
 import io
@@ -125,6 +126,32 @@ def test_another_instance_of_a_part_runs_no_version_before_it_is_active():
     assert execute(replica, 1, "fees") == ["", [1, 1, 1]]
     replica.change_schema(replica.schema())
     assert execute(replica, 2, "fees") == ["", [2, 2, 2]]
+
+
+@pytest.mark.parametrize("name", ["till.fee", "till.pay", "till.try_to_pay"])
+def test_a_program_with_an_older_version_stops_only_at_a_call_of_it(name):
+    @oarlock.replicated
+    @dataclass
+    class Till(Dict):
+        @oarlock.command
+        def fee(self) -> int:
+            return 1
+
+        @oarlock.command
+        def pay(self) -> int:
+            return self.fee()
+
+        @oarlock.command
+        def try_to_pay(self) -> None:
+            with contextlib.suppress(Exception):
+                self.fee()
+
+    replica = oarlock.Replica(oarlock.replicated(make_dataclass("Shop", [("till", Till, oarlock.part(Till))])))
+    start(replica, [item.replace("fee/1", "fee/2") for item in replica.schema()])
+    assert execute(replica, 1, "till.setdefault", "a", 1) == ["", 1]
+    with pytest.raises(RuntimeError, match=r"version 2 of (till\.)?fee"):
+        execute(replica, 2, name)
+    assert Till().pay() == execute(oarlock.Replica(Till), 1, "pay")[1] == 1
 
 
 def test_an_inherited_version_does_not_bypass_an_override():
