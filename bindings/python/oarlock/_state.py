@@ -46,7 +46,7 @@ from ._msgpack import DEPTH_MAX, Tagged, pack
 from ._objects import RESOURCES, Undo, attributes_of, set_attribute
 from ._schema import lacks_attribute, lacks_field, lacks_member
 from ._subclasses import Subclasses, class_name, find_class
-from ._types import ANY, KEYS, SCALARS, Field, Type, assigned_names, go_name
+from ._types import ANY, KEYS, SCALARS, Field, Type, assigned_names, go_name, mentions
 
 log = logging.getLogger("oarlock")
 
@@ -375,6 +375,7 @@ class Reader:
         self.subclass_names: dict[str, set[str]] = collections.defaultdict(set)  # The stored fields and attributes.
         self._where = root.where  # The field that is being read.
         self._unused: list[tuple[Type, Any, str, set[str]]] = []  # Objects with an unused attribute, and their stored names.
+        self._attribute_names: set[str] = set()  # Those of all stored objects.
         self._paths = {t.path: t for t in root.walk() if t.kind == "object" or t.members}
         self._names = {cls.__name__: t for cls, t in classes_in(root).items()}
         self._shared: dict[int, Any] = {}
@@ -394,15 +395,25 @@ class Reader:
         return any(missing for *_, missing in self._unconstructed)
 
     def undeclared_renames(self) -> list[str]:
-        """Explains each stored attribute that the program does not use, if ``read`` has given its object a new one. This
-        covers the names that are not in the schema."""
-        found = set()
+        """Explains each stored attribute that the program does not use, if a constructor or a command sets a new one.
+        This covers the names that are not in the schema."""
+        found, set_later = set(), functools.cache(self._set_by_commands)
         for t, instance, old, stored in self._unused:
-            known = stored | t.attributes | t.local | {field.name for field in t.fields if field.type.path}
-            added = [name for name, value in attributes_of(instance).items() if name not in known and not isinstance(value, RESOURCES)]
+            known, own = stored | t.attributes | t.local | {field.name for field in t.fields if field.type.path}, attributes_of(instance)
+            added = [name for name, value in own.items() if name not in known and not isinstance(value, RESOURCES)]
+            added += [name for name in set_later(t, old) if name not in own]
             if added:
                 found.add(lacks_attribute("the snapshot", t, old, added[0]))
         return sorted(found)
+
+    def _set_by_commands(self, t: Type, old: str) -> list[str]:
+        """Returns the attributes that may replace ``old``: methods assign them, but no class or stored object has them."""
+        if go_name(old) in t.dropped or mentions(t.cls, old) or mentions(self._root.cls, old):
+            return []
+        types = (*self._root.walk(), *self._subclasses.values())
+        declared = (name for other in types for name in (*other.attributes, *other.local, *(field.name for field in other.fields)))
+        assigned = (assigned_names(t.cls) | assigned_names(self._root.cls)).difference(declared, self._attribute_names, attributes_of(self._initial))
+        return sorted(filter(str.isidentifier, assigned))
 
     def read(self, written: Written) -> Any:
         """Raises TypeError, which names the field, if the values do not fit the program."""
@@ -568,6 +579,7 @@ class Reader:
                 raise TypeError(lacks_field("the snapshot", t, str(key)))
             values[name] = self._value(ANY, stored[key])
         for name, item in attributes.items():
+            self._attribute_names.add(name)
             if not _is_tag(item, "initial"):
                 self._where = f"{t.where}.{name}"
                 values[name] = self._value(ANY, item)

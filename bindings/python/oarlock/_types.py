@@ -113,6 +113,7 @@ class Describer:
 
     def __init__(self, root: type, dropped: Iterable[str], renamed: Mapping[str, str], local: Iterable[str] = ()) -> None:
         self._root = root.__name__
+        self._assigned = assigned_names(root) - {field.name for field in dataclasses.fields(root)}  # Maybe on nested objects.
         self._dropped: set[tuple[str, str]] = set()
         self._local: set[tuple[str, str]] = set()
         self._former: dict[tuple[str, str], str] = {}
@@ -222,7 +223,7 @@ class Describer:
         renamed = {name: first for (cls, name), first in self._former.items() if cls == owner}
         declared = frozenset({name for name in unannotated(t.cls) if not name.isupper()} | set_by_post_init(t.cls)) - fields
         used = declared | (assigned_names(t.cls) - fields) if dropped or renamed else declared
-        self._classes[owner] = fields | used
+        self._classes[owner] = fields | used | self._assigned
         if local & fields:
             raise TypeError(f"{t.where}.{min(local & fields)} is a field, so it cannot be local: remove its annotation")
         for name in renamed.keys() & used:
@@ -270,13 +271,25 @@ def set_by_post_init(cls: type) -> set[str]:
     return {step.argval for step in dis.get_instructions(function) if step.opname == "STORE_ATTR"}
 
 
+def _code_of(cls: type) -> list[Any]:
+    """Returns the code objects of the methods of a class, and of the functions inside them."""
+    members = (inspect.unwrap(member) for base in cls.__mro__ for member in vars(base).values() if inspect.isfunction(member))
+    codes = [member.__code__ for member in members if inspect.isfunction(member)]
+    for code in codes:
+        codes += filter(inspect.iscode, code.co_consts)
+    return codes
+
+
+def mentions(cls: type, name: str) -> bool:
+    """Reports whether any method of a class has a name, also as a string."""
+    return any(name in code.co_names or name in code.co_consts for code in _code_of(cls))
+
+
 @functools.lru_cache(maxsize=1024)
 def assigned_names(cls: type) -> frozenset[str]:
     """Returns the names of the attributes that any method of a class may assign, on any object."""
-    members = (inspect.unwrap(member) for base in cls.__mro__ for member in vars(base).values() if inspect.isfunction(member))
-    codes, names = [member.__code__ for member in members if inspect.isfunction(member)], set[str]()
-    for code in codes:
-        codes += filter(inspect.iscode, code.co_consts)
+    names: set[str] = set()
+    for code in _code_of(cls):
         names.update(step.argval for step in dis.get_instructions(code) if step.opname == "STORE_ATTR")
         if "setattr" in code.co_names or "__setattr__" in code.co_names:
             names.update(constant for constant in code.co_consts if isinstance(constant, str))

@@ -82,6 +82,7 @@ class Release(NamedTuple):
     factors: tuple[int, ...] = (1,)  # What each version of the command add does.
     commands: tuple[str, ...] = ("change",)  # Callers use the last one.
     unused: int = 0  # The number of further fields in the subclass, which no command changes.
+    late: str = "last"  # The name of an attribute that only a command sets.
     cause: Optional[str] = None  # The manual forbids this release. Its refusal or problem must match this pattern.
 
 
@@ -125,6 +126,7 @@ def forbidden_edits(draw, release, replays_checked):
     edits = [
         _replaced(release, slot, slot._replace(name="wrong", declared=False), cause=slot.first),
         release._replace(slots=(*release.slots, Slot("wrong", "wrong", "attribute", "iterator")), cause="wrong"),
+        release._replace(late="latest", cause="last.*latest"),
     ]
     if slot.place in ("field", "inner field"):
         edits.append(_replaced(release, slot, cause=slot.first))
@@ -192,7 +194,7 @@ def _module(release, plain):
     for version, factor in enumerate(release.factors, 1):
         mark, name = ("command", "add") if plain or version == 1 else (f"command(replaces='add', version={version})", f"add{version}")
         parts.append(f"    @{mark}\n    def {name}(self, n: int) -> int: self.total += n * {factor}; return self.total")
-    parts += [f"    @command\n    def {name}(self, n: int) -> int: return self.change_all(n)" for name in release.commands]
+    parts += [f"    @command\n    def {name}(self, n: int) -> int: self.{release.late} = n; return self.change_all(n)" for name in release.commands]
     module = types.ModuleType(MODULE)
     sys.modules.setdefault(MODULE, module)  # Python 3.9 looks for the module of a class.
     exec(compile("\n".join(parts), MODULE, "exec", dont_inherit=True), vars(module))

@@ -229,6 +229,7 @@ BUGS = {
     "a renamed attribute is accepted": (_schema.Schema, "undeclared_renames", lambda *_: []),
     "a reset attribute is not listed": (_state, "RESOURCES", object),
     "a renamed field of a subclass is not listed": (_state.Reader, "undeclared_renames", lambda self: []),
+    "a renamed attribute of a command is not listed": (_state, "mentions", lambda *_: True),
     "a field that moves into a base class is reset": (oarlock._replica, "own_names", lambda root: {}),
     "a read shows an inactive field": (oarlock._inactive, "_is_initial", lambda *_: True),
 }

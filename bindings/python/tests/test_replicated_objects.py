@@ -233,6 +233,24 @@ def test_a_strict_class_must_declare_a_renamed_attribute():
     assert vars(dropping.state) == {"used": []} and dropping._inspection()["dropped"] == ["Shop._used"]
 
 
+@pytest.mark.parametrize(("owner", "key"), [("self", "last"), ("self.basket", "Basket.last")])
+def test_a_renamed_attribute_that_only_a_command_sets_is_listed(owner, key):
+    def release(body, **options):
+        namespace = {}
+        exec(f"def sell(self): {body}", {}, namespace)
+        return oarlock.replicated(**options)(make_dataclass("Shop", [("basket", Basket, field(default_factory=Basket))], namespace=namespace))
+
+    def problems(body, **options):
+        return restored(old, release(body, **options))._inspection()["problems"]
+
+    old, edited = oarlock.Replica(release(f"{owner}.last = 7")), f"{owner}.latest = 0"
+    old.state.sell()
+    assert f'renamed={{"{key}": "latest"}}' in problems(edited)[0]
+    assert not problems("pass") + problems(f"{owner}.latest = {owner}.last") + problems(edited, dropped=[key])
+    new = restored(old, release(edited, renamed={key: "latest"}))
+    assert eval(owner, {"self": new.state}).latest == 7 and not new._inspection()["problems"]
+
+
 @pytest.mark.parametrize(("local", "text"), [("seen", "lists of names"), (["count"], "is a field"), (["Other.seen"], "no class Other")])
 def test_a_wrong_list_of_local_attributes_is_refused(local, text):
     with pytest.raises(TypeError, match=text):
