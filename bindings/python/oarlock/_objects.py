@@ -44,14 +44,15 @@ def settings_of(instance: Any) -> dict[str, Any]:
     return {name: value for name, value in attributes_of(instance).items() if isinstance(value, (re.Pattern, pathlib.PurePath, datetime.tzinfo))}
 
 
-def defaultdicts_in(t: Type, instance: Any) -> Iterator[defaultdict[Any, Any]]:
-    """Yields the fields that hold a defaultdict, also those of nested dataclasses. It does not look into containers."""
-    for field in t.fields:
-        value = getattr(instance, field.name, None)
-        if isinstance(value, defaultdict):
+def defaultdicts_in(t: Type, instance: Any, attributes: bool) -> Iterator[defaultdict[Any, Any]]:
+    """Yields the defaultdicts in fields and perhaps in attributes, also those of nested dataclasses. It does not look
+    into containers, because every query would then take as long as the state is large."""
+    for name in attributes_of(instance).keys() - t.local if attributes else (field.name for field in t.fields):
+        if isinstance(value := getattr(instance, name, None), defaultdict):
             yield value
-        elif field.type.fields:
-            yield from defaultdicts_in(field.type, value)
+    for field in t.fields:
+        if field.type.kind == "object":
+            yield from defaultdicts_in(field.type, getattr(instance, field.name, None), attributes)
 
 
 class Undo:

@@ -360,11 +360,15 @@ class Replica(Versioned, Layer, Admitter):
         call = unpack(request)
         if "Answer" in call:
             return self._answers.next_page(call)
-        lengths = [(mapping, len(mapping)) for mapping in defaultdicts_in(self._fields, self.state)]
+        return self._answers.first_page(self._keeping_keys(self.state, lambda: self._answer(call)), call)
+
+    def _keeping_keys(self, state: Any, read: Callable[[], bytes]) -> bytes:
+        """Runs a query, and removes the keys that it has inserted into defaultdicts, because other replicas lack them."""
+        lengths = [(mapping, len(mapping)) for mapping in defaultdicts_in(self._root, state, attributes=self._group.level >= 2)]
         try:
-            return self._answers.first_page(self._answer(call), call)
+            return read()
         finally:
-            for mapping, length in lengths:  # Remove the keys that reading has inserted, because other replicas lack them.
+            for mapping, length in lengths:
                 while len(mapping) > length:
                     mapping.popitem()
 
@@ -399,7 +403,7 @@ class Replica(Versioned, Layer, Admitter):
         if self._readable is None:
             with following(self._group):
                 self._readable = self._reader(self.model.initial.create(self._group.level)).read(self._copy_fields(self._fields))
-        return self._execute(None, self._call_active, self._readable, *call)
+        return self._keeping_keys(self._readable, lambda: self._execute(None, self._call_active, self._readable, *call))
 
     def _call_active(self, state: Any, schema: Schema, kind: str, name: str, sent: dict[str, Any]) -> Any:
         return self._active_method(schema, kind, name).execute(state, sent)

@@ -82,6 +82,41 @@ def test_declared_containers_pass_the_checks():
     simulate_calls(Sales, clusters=0, commands=20)
 
 
+def test_a_query_leaves_a_key_only_in_a_local_attribute():
+    @oarlock.replicated(local=["cache"])
+    @dataclass
+    class Index:
+        def __post_init__(self):
+            self.words, self.cache = defaultdict(list), defaultdict(list)
+
+        @oarlock.query
+        def find(self, word: str) -> list[int]:
+            return self.cache[word] or self.words[word]
+
+    client = OneReplica(Index)
+    with client.connect() as index:
+        assert index.find("a") == []
+    assert vars(client.replica.state) == {"words": {}, "cache": {"a": []}}
+
+
+def test_the_checks_find_a_query_that_leaves_a_key_inside_a_container():
+    @oarlock.replicated
+    @dataclass
+    class Table:
+        rows: list[defaultdict[int, int]] = field(default_factory=lambda: [defaultdict(int)])
+
+        @oarlock.command
+        def clear(self) -> None:
+            self.rows[0].clear()
+
+        @oarlock.query
+        def cell(self, column: int) -> int:
+            return self.rows[0][column]
+
+    with pytest.raises(oarlock.testing.CheckFailed, match="quer"):
+        simulate_calls(Table, clusters=0, commands=20, seed=1)
+
+
 def test_a_factory_that_depends_on_a_command_is_not_taken_for_the_initial_one():
     def table(value):
         return defaultdict(lambda: value)
