@@ -11,7 +11,7 @@ from ._running import running
 from ._types import ANY
 
 # This text can be part of a replicated result: do not reword it.
-ITEM_STAYS = "the first item stays in the queue, because it cannot be sent ({}): remove it with get() inside a command, or with clear()"
+ITEM_STAYS = "the first item stays in the queue, because it cannot be sent ({}): add a command that removes it with get(), or discard all items with clear()"
 
 
 def equal_as_sent(first: Any, second: Any) -> bool:
