@@ -467,7 +467,7 @@ class Fenced(Error):
 
 
 class StateMachineError(Fenced):
-    """The state machine failed, so its replica stopped. The error message includes the traceback."""
+    """The state machine failed, so its replica stopped. The message has the cause or the traceback."""
 
     status = Status.ERR_STATE_MACHINE
 
@@ -487,7 +487,7 @@ class RejectedError(Error):
 
 
 class SnapshotError(Error):
-    """The state machine failed to take a snapshot. The replica keeps running. The message includes the traceback."""
+    """The state machine failed to take a snapshot. The replica keeps running. The message has the cause or the traceback."""
 
     status = Status.ERR_SNAPSHOT
 

@@ -27,11 +27,8 @@ class Factories:
         return [path for path, other in self._by_path.items() if _identity(other) == wanted]
 
     def find(self, paths: list[str]) -> Any:
-        """Raises TypeError if the program has a factory at none of the positions."""
-        for path in paths:
-            if path in self._by_path:
-                return self._by_path[path]
-        raise TypeError(f"the snapshot has a defaultdict with the factory of {paths[0]}: keep a defaultdict as the initial value there")
+        """Returns None if the program has a factory at none of the positions."""
+        return next((self._by_path[path] for path in paths if path in self._by_path), None)
 
     @functools.cached_property
     def _by_path(self) -> dict[str, Any]:

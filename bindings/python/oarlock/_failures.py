@@ -14,6 +14,10 @@ LOCAL_FAILURES = (MemoryError, RecursionError, OSError, ImportError)
 _RAISE = dis.opmap["RAISE_VARARGS"]
 
 
+class Explained(Exception):
+    """A failure whose message names its cause, so it is reported without a traceback."""
+
+
 def is_local_failure(error: BaseException, packages: frozenset[str]) -> bool:
     """Reports whether an exception must stop the replica. An OSError need not, if every replica gets it: a ``raise``
     statement of the application created it, or it reports a value that is too large, such as a timestamp.

@@ -34,6 +34,7 @@ from ._codecs import (
     type_mismatch,
     unknown_field,
 )
+from ._failures import Explained
 from ._forms import FORMS, member_names
 from ._msgpack import pack, unpack
 from ._types import SCALARS, Field, Type, assigned_names, go_name
@@ -44,7 +45,7 @@ _CLASSES = {cls.__name__: cls for cls in SCALARS}
 _FORMS = {cls.__name__: form for cls, form in FORMS.items()}
 
 
-class ProgramMismatch(RuntimeError):
+class ProgramMismatch(Explained, RuntimeError):
     """This program lacks a part of the group's schema, and its replica must stop."""
 
 

@@ -40,7 +40,7 @@ from typing import Any, NamedTuple, Optional
 
 from ._codecs import form_decoder, initial_value, new_container, type_mismatch
 from ._factories import Factories
-from ._failures import LOCAL_FAILURES
+from ._failures import LOCAL_FAILURES, Explained
 from ._forms import FORMS, member_names, write_exactly, zone_name
 from ._msgpack import DEPTH_MAX, Tagged, pack
 from ._objects import RESOURCES, Undo, attributes_of, set_attribute
@@ -88,8 +88,12 @@ _CLASSES: dict[str, Any] = {cls.__name__: cls for cls in (*_SEQUENCES, *_MAPPING
 _BASES = (*_SEQUENCES, *_MAPPINGS, int, float, str, bytes)
 
 
-class Unstorable(TypeError):
+class Unstorable(Explained, TypeError):
     """A snapshot cannot hold a value of the state."""
+
+
+class Unreadable(Explained, TypeError):
+    """The program cannot hold a value of a snapshot."""
 
 
 class Written(NamedTuple):
@@ -416,11 +420,11 @@ class Reader:
         return sorted(filter(str.isidentifier, assigned))
 
     def read(self, written: Written) -> Any:
-        """Raises TypeError, which names the field, if the values do not fit the program."""
+        """Raises Unreadable, which names the field, if the values do not fit the program."""
         self._shared = written.shared
         state = self._value(self._root, written.state, self._initial)
         if type(state) is not self._root.cls:
-            raise TypeError(f"the snapshot does not hold a {self._root.where}")
+            raise Unreadable(f"the snapshot does not hold a {self._root.where}")
         if self._unconstructed:
             undo, failed = Undo([state]), {}
             for t, instance, values, missing in self._unconstructed:
@@ -443,7 +447,7 @@ class Reader:
             if t.form is not None and cls is t.form.plain:
                 for name in member_names(t.kind, plain) if t.members else ():
                     if name not in t.members:
-                        raise TypeError(lacks_member("the snapshot", t, name))
+                        raise Unreadable(lacks_member("the snapshot", t, name))
                 return self._keep(form_decoder(t.where, t.form)(plain), number)
         elif self._legacy and t.container is not None:
             return new_container(t, self._value(dataclasses.replace(t, container=None), plain), initial)
@@ -464,7 +468,7 @@ class Reader:
             else:
                 mapping.update([(key, self._value(inner, item)) for key, item in plain.items()])
             return mapping
-        raise TypeError(
+        raise Unreadable(
             f"the type of {t.where} has changed: the snapshot has {type_mismatch(plain, t.kind)}; keep the old type, "
             "or add a field with a new name and fill it in a migration"
         )
@@ -487,7 +491,7 @@ class Reader:
         if tag == "at":
             declared = next((self._paths[path] for path in items[0] if path in self._paths), self._names.get(items[1]))
             if declared is None:
-                raise TypeError(f"the snapshot has an instance of {items[1]}: keep a field that declares this class")
+                raise Unreadable(f"the snapshot has an instance of {items[1]}: keep a field that declares this class")
             return self._value(declared, items[2], initial, number)
         if tag in ("enum", "instance"):
             return self._instance(t, tag, items, number)
@@ -497,7 +501,7 @@ class Reader:
             return self._keep(value.replace(tzinfo=datetime.timezone(value.utcoffset(), items[1])) if items[1:] else value, number)
         if cls in _SEQUENCES or cls in _MAPPINGS:
             return self._container(t, cls, cls, items, number)
-        raise TypeError(f"the snapshot has a value for {t.where} that this program cannot read ({tag!r:.20})")
+        raise Unreadable(f"the snapshot has a value for {t.where} that this program cannot read ({tag!r:.20})")
 
     def _container(self, t: Type, cls: Any, base: Any, items: list[Any], number: Optional[int]) -> Any:
         if base in _SEQUENCES:
@@ -507,6 +511,8 @@ class Reader:
             mapping.default_factory, items = items[0] and _CLASSES[items[0]], items[1:]
             if len(items) % 2:
                 mapping.default_factory = self._factories.find(items[-1])
+                if mapping.default_factory is None:
+                    raise Unreadable(f"the snapshot has a defaultdict with the factory of {items[-1][0]}: keep a defaultdict as the initial value there")
         inner = t.children[0] if t.cls is dict else ANY
         for key, item in zip(items[0::2], items[1::2]):
             base.__setitem__(mapping, self._value(ANY, key), self._value(inner, item))
@@ -529,7 +535,7 @@ class Reader:
     def _instance(self, t: Type, tag: str, items: list[Any], number: Optional[int]) -> Any:
         cls = find_class(items[0])
         if cls is None:
-            raise TypeError(f"the snapshot has a value of class {items[0]}: import that class before the server starts")
+            raise Unreadable(f"the snapshot has a value of class {items[0]}: import that class before the server starts")
         if tag == "enum" and issubclass(cls, enum.Enum):
             return self._keep(cls(self._value(ANY, items[1])), number)
         base, contents = _base_of(cls), items[1]
@@ -544,7 +550,7 @@ class Reader:
                 return self._undeclared(self._subclasses[cls], dict(items[2]), number)
             instance = self._keep(object.__new__(cls), number)
         else:
-            raise TypeError(f"the snapshot has a value of class {items[0]}, which is not a dataclass or a container")
+            raise Unreadable(f"the snapshot has a value of class {items[0]}, which is not a dataclass or a container")
         for name, item in items[2].items():
             set_attribute(instance, name, self._value(ANY, item))
         return instance
@@ -576,7 +582,7 @@ class Reader:
             # field.
             name = next((name for name in sorted(t.attributes) if go_name(t.first_name(name)) == key), None)
             if name is None:
-                raise TypeError(lacks_field("the snapshot", t, str(key)))
+                raise Unreadable(lacks_field("the snapshot", t, str(key)))
             values[name] = self._value(ANY, stored[key])
         for name, item in attributes.items():
             self._attribute_names.add(name)

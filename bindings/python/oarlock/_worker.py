@@ -20,6 +20,7 @@ from . import _abi
 from ._abi_queue import length_array
 from ._blocking import machine_threads
 from ._errors import Error, QueryError, RejectedError
+from ._failures import Explained
 from ._kinds import Machines
 from ._machine import Admitter, CommandError, Durable, DurableSyncer, Entry, Layer, StateMachine, Typed, Versioned, announce_schema, applies_singly
 from ._status import Status
@@ -414,6 +415,8 @@ PACKAGE_DIR = os.path.dirname(os.path.abspath(__file__))
 
 def format_traceback(error: BaseException) -> str:
     """Returns the traceback starting at the state machine's method, omitting this package's frames."""
+    if isinstance(error, Explained):
+        return str(error)
     at = error.__traceback__
     while at is not None and at.tb_next is not None and os.path.dirname(at.tb_frame.f_code.co_filename) == PACKAGE_DIR:
         at = at.tb_next
@@ -422,6 +425,8 @@ def format_traceback(error: BaseException) -> str:
 
 def format_error_line(error: BaseException) -> str:
     """Formats the exception and its source location on one line."""
+    if isinstance(error, Explained):
+        return str(error)
     what = traceback.format_exception_only(type(error), error)[-1].strip()
     # walk_tb avoids the reading of source files that extract_tb would do.
     frames = list(traceback.walk_tb(error.__traceback__))

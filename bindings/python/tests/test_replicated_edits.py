@@ -147,7 +147,7 @@ class RealGroup:
             self.client.upgrade(oarlock.UpgradeAction.RELEASE, TIMEOUT)
             wait_until(lambda: any(re.search(cause, str(self.cluster.server(server).problems())) for server in SERVERS))
         except (TypeError, oarlock.Error) as error:
-            assert re.search(cause, str(error))
+            assert re.search(cause, str(error)) and "Traceback" not in str(error)
 
     def close(self):
         self.cluster.close()

@@ -20,6 +20,7 @@ from one_replica import OneReplica, snapshot_of, start
 from released_faults import execute
 
 import oarlock
+from oarlock._worker import format_traceback
 from oarlock.collections import Dict, List, Lock, Set
 from oarlock.testing import simulate_calls
 
@@ -313,6 +314,14 @@ def test_a_snapshot_that_could_not_be_restored_fails():
     assert not output.getvalue() and replica._inspection()["problems"]
     friend.friends = [friend]
     assert restored(replica).state[0].name == "ada" and not replica._inspection()["problems"]
+
+
+def test_a_refusal_has_no_traceback():
+    replica = oarlock.Replica(List)
+    for refused in (lambda: restored(replica, Dict), lambda: oarlock.Replica(Dict).restore(io.BytesIO(snapshot_of(replica)))):
+        with pytest.raises((RuntimeError, TypeError), match="has the field items") as caught:
+            refused()
+        assert format_traceback(caught.value) == str(caught.value)
 
 
 @pytest.mark.parametrize("pair", [lambda v: [v, v], lambda v: (v, v), lambda v: {"a": v, "b": v}, lambda v: Friend(v, v)])
