@@ -43,7 +43,7 @@ round() {
 		check $(echo "$found" | sed 's|[^/]*=.*||; s|^|./|' | sort -u) -run "$tests" && (cd hashicorp && check ./...)
 		;;
 	edits) OARLOCK_SEED=$seed check ./test/edits -edits.series=24 -edits.rollouts=6 ;;
-	python) "${MAKE:-make}" -s lib && OARLOCK_SEED=$seed TEST_JOBS=2 sh scripts/python.sh -o faulthandler_timeout=0 -k test_replicated_edits ;;
+	python) "${MAKE:-make}" -s lib && OARLOCK_SEED=$seed TEST_JOBS=${TEST_JOBS:-2} sh scripts/python.sh -o faulthandler_timeout=0 -k test_replicated_edits ;;
 	soak) OARLOCK_SEED=$seed check ./cmd/oarlock -run TestHistoryIsLinearizable -v -exec "sh '$PWD/scripts/alone.sh'" ;;
 	race) check -race ./... || exit 1 ;;
 	*) wrong "RUN must be world, bugs, sim, shards, torture, random, edits, python, soak, fuzz or race: \"$RUN\"" ;;
