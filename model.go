@@ -22,7 +22,6 @@ type Model[S, C, R any] struct {
 	core        *modelCore[S]
 	unnamed     *Command[S, C, R]
 	onlyNamed   bool // the model was created by ModelOf, so it accepts only named commands
-	strict      bool
 	name        string
 	formerNames []string
 	onTimer     []func(S, Entry, string) // the callback of each Timers field, in the order of Codec.TimersFields
@@ -109,9 +108,13 @@ func (m *Model[S, C, R]) Named(name string, formerNames ...string) *Model[S, C, 
 }
 
 // Strict makes New panic if the encoding method of a type could lose data in a command, a query or a result. Without it,
-// such a loss is found only when a value suffers it: the call fails, or the node lists a problem. Strict returns m.
+// such a loss is found only when a value suffers it: the call fails, or the node shows a note.
+//
+// In the results of a strict model, an enum that has only MarshalText is a number instead of text, so Go can read it.
+// Call Strict before the model's first use. It returns m.
 func (m *Model[S, C, R]) Strict() *Model[S, C, R] {
-	m.strict = true
+	m.core.requireUnused("Model.Strict")
+	m.core.codec.Strict = true
 	return m
 }
 
@@ -157,7 +160,7 @@ func (m *Model[S, C, R]) NewWith(fill func(state S)) StateMachine {
 		panic(fmt.Sprintf("oarlock: Model.New: no function fires the timers in the field %s; call OnTimer", m.core.codec.TimersFields()[i]))
 	}
 	state, err := m.core.codec.NewState()
-	if err == nil && m.strict {
+	if err == nil && m.core.codec.Strict {
 		err = m.core.codec.CheckRisks()
 	}
 	if err != nil {

@@ -193,7 +193,6 @@ func (s *State) EncodeAnswer(call Call, refusal Refusal, result any) ([]byte, er
 	if s.items == nil && call == Unnamed {
 		e.format = releaseFormat
 	}
-	e.enumsAsText = s.writesEnumsAsText()
 	r := s.trees.calls[call].result
 	start := len(e.out)
 	err := e.value(r.root, reflect.ValueOf(result).Elem())

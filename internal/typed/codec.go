@@ -12,6 +12,9 @@ import (
 // A Codec describes the types of a model: its state, commands and queries. Once all calls are declared, it is safe for
 // concurrent use.
 type Codec struct {
+	// Strict makes results ignore the lone encoding method of an enum. Set it before the first use.
+	Strict bool
+
 	state  reflect.Type
 	empty  reflect.Value // a copy of the empty state, dereferenced if the state is a pointer
 	calls  []signature   // indexed by Call
@@ -61,10 +64,10 @@ func (c *Codec) InUse() bool { return c.inUse.Load() }
 
 func (c *Codec) newTrees() *trees {
 	c.inUse.Store(true)
-	t := &trees{state: newTree(stateRoot, c.empty.Type(), c.empty)}
+	t := &trees{state: c.newTree(stateRoot, c.empty.Type(), c.empty)}
 	items := slices.Clone(t.state.items)
 	for _, s := range c.calls {
-		call := callTrees{newTree(s.root(s.kind), s.argument, reflect.Value{}), newTree(s.root(resultRoot), s.result, reflect.Value{}), true}
+		call := callTrees{c.newTree(s.root(s.kind), s.argument, reflect.Value{}), c.newTree(s.root(resultRoot), s.result, reflect.Value{}), true}
 		if t.calls = append(t.calls, call); s.kind == commandRoot {
 			items = slices.Concat(items, call.argument.items, call.result.items)
 		}

@@ -38,14 +38,13 @@ type encoder struct {
 	depth       int
 	library     *msgpack.Encoder
 	requiresUTC bool    // refuse a time.Time that is not in UTC or has a monotonic reading
-	enumsAsText bool    // use the lone encoding method of an enum
 	losses      []*node // the types of which the receiver will get another value
 	// unplaced is true after an encoding method has failed in a snapshot, until the error has the path of the field.
 	unplaced bool
 }
 
 func encode(f format, n *node, v reflect.Value) ([]byte, error) {
-	e := encoder{format: f, enumsAsText: f == releaseFormat}
+	e := encoder{format: f}
 	err := e.value(n, v)
 	return e.out, err
 }
@@ -73,7 +72,7 @@ func (e *encoder) usesMethod(n *node) bool {
 	case untypedState:
 		return n.encoder != noMethod && n.decoder != noMethod
 	}
-	return n.encoder != noMethod && (e.enumsAsText || !n.isEnum())
+	return n.encoder != noMethod && !n.ignoresEncoder && (e.format != commandFormat || !n.isEnum())
 }
 
 // value appends v, which is addressable.

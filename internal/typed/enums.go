@@ -1,12 +1,14 @@
 package typed
 
 import (
+	"fmt"
 	"reflect"
+	"slices"
 	"strings"
 )
 
-// Programs add MarshalText to an enum for JSON or for logs. Snapshots and the schema of commands ignore that method, but
-// the released schema of a result records it.
+// Programs add MarshalText to an enum for JSON or for logs. Snapshots and commands ignore that method. Results ignore it
+// only in a strict model, because released programs send the text to callers in other languages.
 
 // hasLoneEncoder reports whether n is a bool, number or string that has MarshalText or MarshalBinary, and no decoding
 // method.
@@ -18,7 +20,7 @@ func (n *node) hasLoneEncoder() bool {
 func (n *node) isEnum() bool { return n.hasLoneEncoder() && n.kind != reflect.String }
 
 // adopt reports whether n, which the program describes as ours, can have the active description theirs. If the two differ
-// only because the program has added lone encoding methods, adopt disables those, so results equal the older program's.
+// only in their use of lone encoding methods, adopt follows theirs, so that all programs return the same results.
 func (n *node) adopt(ours, theirs string) bool {
 	switch {
 	case ours == theirs:
@@ -26,7 +28,10 @@ func (n *node) adopt(ours, theirs string) bool {
 	case n == nil || strings.HasPrefix(ours, "^"):
 		return false
 	case n.hasLoneEncoder() && theirs == n.kind.String():
-		n.encoder = noMethod
+		n.ignoresEncoder = true
+		return true
+	case n.ignoresEncoder && theirs == string(n.encoder):
+		n.ignoresEncoder = false
 		return true
 	case n.kind == reflect.Pointer:
 		return n.elem.adopt(ours, theirs)
@@ -35,4 +40,25 @@ func (n *node) adopt(ours, theirs string) bool {
 	theirKey, theirElement, _ := strings.Cut(theirs, "]")
 	return isContainer && n.key.adopt(strings.TrimPrefix(ourKey, "map["), strings.TrimPrefix(theirKey, "map[")) &&
 		n.elem.adopt(ourElement, theirElement)
+}
+
+// pendingEnum describes an enum in a result that the program's schema would turn from a number into text, which no caller
+// expects. It returns "" if there is none.
+func (s *State) pendingEnum() string {
+	for _, call := range s.trees.calls {
+		for _, n := range call.result.risky {
+			if n.isEnum() && n.ignoresEncoder && !s.codec.Strict {
+				return call.result.name + ": " + n.risk
+			}
+		}
+	}
+	return ""
+}
+
+// explainEnum adds the likely cause to the error of decoding a result that has an enum.
+func (r *tree) explainEnum(err error) error {
+	if i := slices.IndexFunc(r.risky, (*node).isEnum); i >= 0 && err != nil {
+		return fmt.Errorf("%w (%s)", err, r.risky[i].risk)
+	}
+	return err
 }

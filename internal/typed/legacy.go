@@ -2,42 +2,13 @@ package typed
 
 import (
 	"cmp"
-	"fmt"
 	"reflect"
-	"slices"
 )
 
 // This file holds the behaviour of the lower levels of rules. Level 0 is that of 0.2.0, and level 1 that of 0.3.0.
 
 // isLegacy reports whether the group is not finalized.
 func (s *State) isLegacy() bool { return s.level == 0 }
-
-// writesEnumsAsText reports whether results use the lone encoding method of an enum.
-func (s *State) writesEnumsAsText() bool { return s.level < 2 }
-
-// pendingEnum describes an enum in a result that the program's schema would turn from a number into text, which no caller
-// expects. It returns "" if there is none.
-func (s *State) pendingEnum() string {
-	if !s.writesEnumsAsText() {
-		return ""
-	}
-	for _, call := range s.trees.calls {
-		for _, n := range call.result.risky {
-			if n.encoder == noMethod && n.kind != reflect.String { // node.adopt has disabled the method.
-				return call.result.name + ": " + n.risk
-			}
-		}
-	}
-	return ""
-}
-
-// explainEnum adds the likely cause to the error of decoding a result that has an enum.
-func (r *tree) explainEnum(err error) error {
-	if i := slices.IndexFunc(r.risky, (*node).isEnum); i >= 0 && err != nil {
-		return fmt.Errorf("%w (%s)", err, r.risky[i].risk)
-	}
-	return err
-}
 
 // legacyEmpty returns the empty state of a group without a schema. It passes through the encoding of 0.2.0, even if that
 // loses a part of it, because the group's entries were executed without that part. ok is false if 0.2.0 could not have

@@ -39,8 +39,8 @@ func (n *node) assessRisk() {
 		n.risk = fmt.Sprintf("%s inherits an encoding method from an embedded field, and that method omits the field %s; "+
 			"give the struct its own pair of methods, or use a struct that embeds nothing", n.typ, n.typ.FieldByIndex(n.omitted[0]).Name)
 	case n.isEnum():
-		n.risk = fmt.Sprintf("%s has a %s encoding method but no decoding method, so below level 2 Go cannot read it in a result; "+
-			"run `oarlock upgrade finalize --level 2`", n.typ, n.encoder)
+		n.risk = fmt.Sprintf("%s has a %s encoding method but no decoding method, so Go cannot read it in a result; "+
+			"call Strict on the servers' model, which sends the number, or write MarshalJSON instead", n.typ, n.encoder)
 	case n.encoder.writesBytes() && !methodSetOf(n.typ).paired:
 		n.risk = fmt.Sprintf("%s has a %s encoding method but no matching decoding method, so the receiver gets the method's output; "+
 			"if you want that, send the output itself, and otherwise use a type without that method (for JSON, write MarshalJSON)", n.typ, n.encoder)

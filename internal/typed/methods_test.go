@@ -103,6 +103,16 @@ func send(t *testing.T, command any) (any, []string, error) {
 	return received.Elem().Interface(), s.Inspect().CallProblems, nil
 }
 
+// newStateWith is like newState, but sets Codec.Strict.
+func newStateWith(t *testing.T, empty reflect.Value, command reflect.Type, strict bool) *State {
+	c, err := NewCodec(empty, command, command)
+	require.NoError(t, err)
+	c.Strict = strict
+	s, err := c.NewState()
+	require.NoError(t, err)
+	return s
+}
+
 // answer returns what a caller makes of a result.
 func answer(t *testing.T, s *State, result reflect.Value) (any, error) {
 	encoded, err := s.EncodeAnswer(Unnamed, Refusal{}, result.Addr().Interface())
@@ -116,7 +126,7 @@ func TestCallsLoseNoDataInSilence(t *testing.T) {
 	for seed := range uint64(500) {
 		r := rand.New(rand.NewPCG(seed, 2))
 		_, typ := randomTypes(r, r.IntN(4))
-		sent, s := fill(r, reflect.New(typ).Elem()), newState(t, reflect.ValueOf(map[int]int{}), typ)
+		sent, s := fill(r, reflect.New(typ).Elem()), newStateWith(t, reflect.ValueOf(map[int]int{}), typ, true)
 		result, err := answer(t, s, sent)
 		require.NoError(t, err, "seed %d", seed)
 		survives := reflect.DeepEqual(sent.Interface(), result)
@@ -180,11 +190,13 @@ func TestEnumGainsMarshalText(t *testing.T) {
 		}
 	)
 	value := reflect.ValueOf(&after{map[writeOnly][]writeOnly{1: {2}}, []label{"a"}, 3}).Elem()
-	for _, level := range []uint64{1, 2} {
-		old, upgraded := newState(t, reflect.ValueOf(&before{}), reflect.TypeFor[before]()), newState(t, reflect.ValueOf(&after{}), value.Type())
+	for i := range uint64(4) {
+		level, strict := 1+i%2, i >= 2
+		old := newState(t, reflect.ValueOf(&before{}), reflect.TypeFor[before]())
+		upgraded := newStateWith(t, reflect.ValueOf(&after{}), value.Type(), strict)
 		require.NoError(t, old.SetSchema(level, old.items))
 		require.NoError(t, upgraded.SetSchema(level, old.items))
-		require.Equal(t, level == 1, upgraded.Inspect().SchemaBlocker != "")
+		require.Equal(t, !strict, upgraded.Inspect().SchemaBlocker != "")
 		command, err := upgraded.codec.Encode(Unnamed, value.Addr().Interface())
 		require.NoError(t, err)
 		require.NoError(t, old.DecodeCommand(Unnamed, command, old.Modify()))
@@ -196,9 +208,9 @@ func TestEnumGainsMarshalText(t *testing.T) {
 		require.Equal(t, want, got)
 
 		require.NoError(t, upgraded.ChangeSchema(upgraded.codec.Schema()))
-		if _, err := answer(t, upgraded, value); level == 1 {
-			require.Regexp(t, "typed.writeOnly .* --level 2", err)
-			require.NoError(t, upgraded.SetSchema(2, upgraded.items))
+		if _, err := answer(t, upgraded, value); !strict {
+			require.Regexp(t, "typed.writeOnly .* call Strict", err)
+			continue
 		}
 		upgraded.Modify().(*after).Labels[0] = ""
 		received, err := answer(t, upgraded, upgraded.root)

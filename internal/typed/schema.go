@@ -50,6 +50,7 @@ type node struct {
 	key, elem *node
 
 	zeroEncoding    []byte  // in the state: see zeroEncodingOf
+	ignoresEncoder  bool    // in a result: the lone encoding method is not used
 	reachesInactive bool    // a value may contain a field that is not active
 	risk            string  // in a call: why the encoding method may lose data, and the remedy; or ""
 	omitted         [][]int // in a call: see omittedFields
@@ -142,6 +143,7 @@ type tree struct {
 	root        *node
 	description string
 	items       []string
+	strict      bool // see Codec.Strict
 
 	hasTime, hasDecoder, hasOpaque bool // whether any type in the tree is a time, has a decoding method, or is opaque
 
@@ -153,8 +155,8 @@ type tree struct {
 }
 
 // newTree builds the tree of a type. For the state's tree, empty is the empty state; otherwise it is the zero reflect.Value.
-func newTree(name string, t reflect.Type, empty reflect.Value) *tree {
-	r := &tree{name: name, pathless: map[reflect.Type]*node{}}
+func (c *Codec) newTree(name string, t reflect.Type, empty reflect.Value) *tree {
+	r := &tree{name: name, strict: c.Strict, pathless: map[reflect.Type]*node{}}
 	if r.role, _, _ = strings.Cut(name, rootSeparator); r.role == queryRoot {
 		r.role = commandRoot
 	}
@@ -172,6 +174,7 @@ func (r *tree) newNode(t reflect.Type, path string) *node {
 		return &node{typ: t, kind: timeKind, path: path}
 	}
 	n := &node{methods: methodsOf(t), typ: t, kind: t.Kind(), bytes: isBytes(t), path: path, zeroEncoding: zeroEncodingOf(t)}
+	n.ignoresEncoder = r.strict && r.role == resultRoot && n.isEnum()
 	r.hasDecoder = r.hasDecoder || n.decoder != noMethod
 	r.hasOpaque = r.hasOpaque || n.paired && isOpaque(t)
 	return n
@@ -181,7 +184,7 @@ func (r *tree) newNode(t reflect.Type, path string) *node {
 // methods are not used.
 func (r *tree) ownEncoding(n *node) method {
 	switch {
-	case r.role == resultRoot:
+	case r.role == resultRoot && !n.ignoresEncoder:
 		return n.encoder
 	case r.role == commandRoot || n.paired:
 		return n.decoder

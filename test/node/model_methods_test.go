@@ -12,6 +12,7 @@ import (
 	"github.com/oarlock/oarlock"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/server/servertest"
+	"github.com/oarlock/oarlock/statemachine"
 )
 
 // rank is an enum that has gained MarshalText for a JSON API.
@@ -67,7 +68,7 @@ func TestProblemOfACallLeavesThePastProtected(t *testing.T) {
 	})
 }
 
-func TestEnumThatGainsMarshalTextWaitsForLevel2(t *testing.T) {
+func TestEnumThatGainsMarshalTextStaysANumber(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		before, after := countingModel[bool, int](0), countingModel[bool, rank](0)
 		program := before.New
@@ -83,7 +84,10 @@ func TestEnumThatGainsMarshalTextWaitsForLevel2(t *testing.T) {
 			crashAndSettle(t, cluster)
 			requireReadable()
 		}
-		require.Regexp(t, "activates no new schema.*rank.*--level 2", cluster.Server(1).Status().Troubles)
+		require.Regexp(t, "activates no new schema.*rank.*call Strict", cluster.Server(1).Status().Troubles)
+		program = countingModel[bool, rank](0).Strict().New
+		crashAndSettle(t, cluster)
+		requireReadable()
 		status, err := cluster.Client().Upgrade(t.Context(), oarlock.UpgradeLevel2)
 		require.NoError(t, err)
 		require.Empty(t, status.Blockers)
@@ -93,17 +97,41 @@ func TestEnumThatGainsMarshalTextWaitsForLevel2(t *testing.T) {
 }
 
 // With 0.3.0, such a model worked for callers that read the text.
-func TestEnumThatWasAlwaysTextIsNoProblemAtLevel1(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		m := countingModel[bool, rank](0)
-		program := m.New
-		cluster := startAtLevel(t, 1, &program)
-		result, err := cluster.Propose(t.Context(), m.Encode(true))
-		require.NoError(t, err)
-		require.Contains(t, string(result), "rank 1")
-		checkStates(t, cluster)
-		require.Empty(t, cluster.Server(1).Status().Troubles)
-		_, err = m.Propose(t.Context(), cluster, true)
-		require.ErrorContains(t, err, "--level 2")
-	})
+func TestEnumThatWasAlwaysTextStaysTextUntilTheModelIsStrict(t *testing.T) {
+	for _, level := range []uint64{1, 2} {
+		synctest.Test(t, func(t *testing.T) {
+			m := countingModel[bool, rank](0)
+			program := m.New
+			cluster := startAtLevel(t, level, &program)
+			result, err := cluster.Propose(t.Context(), m.Encode(true))
+			require.NoError(t, err)
+			require.Contains(t, string(result), "rank 1")
+			checkStates(t, cluster)
+			require.Empty(t, cluster.Server(1).Status().Troubles)
+			_, err = m.Propose(t.Context(), cluster, true)
+			require.ErrorContains(t, err, "call Strict")
+
+			program = countingModel[bool, rank](0).Strict().New
+			crashAndSettle(t, cluster)
+			third, err := m.Propose(t.Context(), cluster, true)
+			require.NoError(t, err)
+			require.Equal(t, rank(3), third)
+		})
+	}
+}
+
+// parsedRank is rank after it has also gained UnmarshalText.
+type parsedRank int
+
+func (r parsedRank) MarshalText() ([]byte, error) { return rank(r).MarshalText() }
+
+func (r *parsedRank) UnmarshalText(text []byte) error {
+	_, err := fmt.Sscanf(string(text), "rank %d", r)
+	return err
+}
+
+func TestResultThatIsANumberCannotGainUnmarshalText(t *testing.T) {
+	before := countingModel[bool, rank](0).Strict().New().(statemachine.Typed)
+	after := countingModel[bool, parsedRank](0).Strict().New().(statemachine.Typed)
+	require.ErrorContains(t, after.SetSchema(statemachine.Schema{Items: before.Schema(), Level: 2}), "UnmarshalJSON")
 }

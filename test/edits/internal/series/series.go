@@ -180,7 +180,7 @@ func (e *editor) removeVersions() {
 
 func (e *editor) addMarshalText() {
 	e.release("give the enum of commands and results a MarshalText")
-	e.level, e.number = 2, "Enum"
+	e.lossy, e.number = false, "Enum" // The edit needs a strict model.
 }
 
 func (e *editor) forgetVersion() {
