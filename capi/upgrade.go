@@ -9,6 +9,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"unsafe"
 
@@ -87,8 +88,9 @@ func (m hostMachine) SetSchema(active statemachine.Schema) error {
 
 // LevelMax implements apply.Binding.
 func (m hostMachine) LevelMax() uint64 {
-	if m.predatesLevels && len(m.schema) > 0 {
-		return 1 // It may be a class of the Python package 0.3.0, which lacks the rules of level 2.
+	// Limit a class of the Python package 0.3.0, which lacks the rules of level 2. Every class has this schema item.
+	if m.predatesLevels && slices.Contains(m.schema, "state object") {
+		return 1
 	}
 	return m.levelMax
 }

@@ -82,7 +82,7 @@ static oar_status inspect(void *m, oar_buf *report) {
 
 /* The first run has the structs of ABI 1.4, so the library must neither read nor write their later fields. */
 static void only_a_machine_that_declares_a_level_gets_it(void) {
-    const char *const schema[] = {"sum"};
+    const char *const schema[] = {"state object"}; /* like a Python class */
     oar_config *config = cluster_config(1, false);
     for (int old = 1; old >= 0; old--) {
         struct machine m;
@@ -113,12 +113,13 @@ static void only_a_machine_that_declares_a_level_gets_it(void) {
 
 static void a_later_release_adds_a_schema_without_declaring_a_level(void) {
     const char *const schema[] = {"sum"};
-    const oar_declaration declaration = {.struct_size = sizeof declaration, .schema = schema, .schema_count = 1};
+    oar_declaration declaration = {.schema = schema, .schema_count = 1};
     oar_config *config = cluster_config(1, false);
     oar_state_machine callbacks = machine_full;
-    for (int release = 1; release <= 2; release++) {
+    for (int release = 1; release <= 3; release++) {
         struct machine m;
         oar_client *client;
+        declaration.struct_size = release == 2 ? offsetof(oar_declaration, level_max) : sizeof declaration;
         machine_init(&m);
         oar_server *server = start_server(config, 1, &callbacks, &m);
         OK(oar_client_open(config, NULL, &client));
