@@ -324,12 +324,13 @@ type Authorizer = clients.Authorizer
 // may be empty. If its NoFeed field is true, the client may not read the feed, which shows every command in the log.
 type Client = clients.Client
 
-// notes returns the Authorizer's remarks about its settings, for Status.Notes.
+// notes returns the remarks of the state machines and of the Authorizer, for Status.Notes.
 func (s *Server) notes() []string {
+	notes := s.shared.notes.messages()
 	if a, ok := s.options.Clients.Authorizer.(interface{ Notes() []string }); ok {
-		return a.Notes()
+		notes = append(notes, a.Notes()...)
 	}
-	return nil
+	return notes
 }
 
 // Right is a client's access level.

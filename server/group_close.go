@@ -88,6 +88,7 @@ func (s *Server) closeGroup(ctx context.Context, g *group) (last GroupStatus, er
 	s.groups.remove(g)
 	s.setPeers(g, nil)
 	s.shared.problems.clearGroup(g.id)
+	s.shared.notes.clearGroup(g.id)
 	return last, nil
 }
 

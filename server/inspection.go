@@ -16,8 +16,8 @@ import (
 type inspection struct {
 	basePart
 	isLayer  bool
-	isLossy  bool     // the machine reports that a snapshot cannot keep its state
 	problems []string // the machine's problems that the status lists
+	notes    []string // the machine's CallProblems, which the status shows as notes
 	dropped  []string // the active fields that the program drops
 
 	rulesChange raft.Index // the latest change of the rules for which a snapshot was requested
@@ -37,34 +37,35 @@ func (p *inspection) turn(time.Duration) {
 	}
 	r := p.r
 	found := r.applier.Inspection()
-	p.dropped, p.isLossy = found.Dropped, len(found.Problems) > 0
-	if all := slices.Concat(found.Problems, found.CallProblems); !slices.Equal(p.problems, all) {
-		p.listProblems(all)
-	}
+	p.relist(&r.shared.problems, p.problems, found.Problems)
+	p.relist(&r.shared.notes, p.notes, found.CallProblems)
+	p.dropped, p.problems, p.notes = found.Dropped, found.Problems, found.CallProblems
 	if at := r.applier.LastRulesChange(); at > p.rulesChange && at <= r.applied {
 		p.rulesChange = at
 		r.snapshots.suggest(at)
 	}
 }
 
-// listProblems replaces the machine's problems in the status. They name no group, so that the status and the log show a
+// relist replaces the machine's texts in a list of the status. They name no group, so that the status and the log show a
 // problem of all shards once.
-func (p *inspection) listProblems(problems []string) {
-	r := p.r
-	name := func(text string) string { return fmt.Sprintf("state machine %d: %s", r.group.ID, text) }
-	for _, text := range problems {
+func (p *inspection) relist(list *problemSet, before, after []string) {
+	if slices.Equal(before, after) {
+		return
+	}
+	group := p.r.group.ID
+	name := func(text string) string { return fmt.Sprintf("state machine %d: %s", group, text) }
+	for _, text := range after {
 		problem := errors.New(text)
-		if !r.shared.problems.hasMessage(text) {
-			r.emitEvent(Event{Kind: EventProblem, Err: problem})
+		if !list.hasMessage(text) {
+			p.r.emitEvent(Event{Kind: EventProblem, Err: problem})
 		}
-		r.setProblem(name(text), problem)
+		list.setForGroup(group, name(text), problem)
 	}
-	for _, text := range p.problems {
-		if !slices.Contains(problems, text) {
-			r.setProblem(name(text), nil)
+	for _, text := range before {
+		if !slices.Contains(after, text) {
+			list.set(name(text), nil)
 		}
 	}
-	p.problems = problems
 }
 
 // refresh inspects a layer again, and then calls finish. For any other machine, it calls finish at once.
@@ -87,7 +88,7 @@ func (p *inspection) refresh(finish func()) {
 
 // trustsSnapshots reports whether a snapshot is as good as the log. With a problem, it may lose what the log keeps.
 func (p *inspection) trustsSnapshots() bool {
-	return !p.isLossy && len(p.r.quarantine.differences) == 0
+	return len(p.problems) == 0 && len(p.r.quarantine.differences) == 0
 }
 
 // noteMessage records a snapshot that a member could not fetch.

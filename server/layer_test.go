@@ -276,7 +276,8 @@ func TestProblemOfACallKeepsTheSnapshotAtClose(t *testing.T) {
 		m := c.members[0]
 		c.restart(m, byKill, tillProgram{garbles: true})
 		c.sell(2)
-		require.NotEmpty(t, m.problems())
+		require.Empty(t, m.problems())
+		require.NotEmpty(t, m.server.Status().Notes)
 		c.restart(m, byClose, tillProgram{surcharge: 1})
 		c.requireAllSales(m)
 	})

@@ -24,6 +24,7 @@ type shared struct {
 	space         *diskSpace // nil if the log does not report its free space
 	bounds        queueLimits
 	problems      problemSet
+	notes         problemSet   // the state machines' part of Status.Notes
 	links         *links.Table // nil if the replicas never go quiet
 	latency       stageLatencies
 	waiters       apply.WaiterLimit

@@ -36,7 +36,7 @@ type Status struct {
 	LogLinesLost  uint64   // lines that Options.Logger did not write, because it was too slow or failed
 	Troubles      []string // problems that an operator must solve (see SetProblem), ordered by name
 	Stopping      bool     // whether the server is shutting down
-	// Notes has remarks about the server's settings. They are not problems.
+	// Notes has remarks about the server's settings and program. They are not problems.
 	Notes []string `json:",omitempty"`
 
 	Latency   latencyStatus

@@ -86,7 +86,8 @@ type Inspection struct {
 	// Problems describes what a snapshot cannot keep. Each text names a field and a remedy. The server lists them, and
 	// takes no additional snapshots meanwhile.
 	Problems []string
-	// CallProblems describes what commands, queries or results cannot carry. The server only lists them.
+	// CallProblems describes what commands, queries or results cannot carry. They may be intended, so the server
+	// only logs them and shows them as notes.
 	CallProblems []string
 	// SchemaBlocker says why the program's schema must not replace the active one yet, or is empty.
 	SchemaBlocker string

@@ -133,7 +133,7 @@ func printStatus(conf *config.Config, group raft.GroupID, timeout time.Duration,
 		printLastBackups(stderr, o.All, time.Now())
 	}
 	printShardNotes(o.Shards, o.All, time.Now())
-	printSettingNotes(stderr, o.All)
+	printServerNotes(stderr, o.All)
 	if !slices.ContainsFunc(o.Listed, func(a inspect.Answer) bool { return a.Err == nil }) {
 		return noAnswerError(conf, o.Listed)
 	}

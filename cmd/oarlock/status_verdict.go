@@ -52,9 +52,9 @@ func printLastBackups(to io.Writer, answers []inspect.Answer, now time.Time) {
 	}
 }
 
-// printSettingNotes prints each note about settings once, with the servers that report it. These notes stay out of the
+// printServerNotes prints each of Status.Notes once, with the servers that report it. These notes stay out of the
 // NOTE column, because scripts treat any text there as a problem.
-func printSettingNotes(to io.Writer, answers []inspect.Answer) {
+func printServerNotes(to io.Writer, answers []inspect.Answer) {
 	servers := make(map[string][]raft.ServerID)
 	for _, a := range answers {
 		for _, note := range a.Status.Notes {

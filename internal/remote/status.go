@@ -25,7 +25,7 @@ type Status struct {
 	// Troubles lists server-wide problems that need an operator's attention, such as an expiring certificate. Each
 	// message says what to do.
 	Troubles []string
-	// Notes has remarks about the server's settings. They are not problems. Servers older than 0.4.0 report none.
+	// Notes has remarks about the server's settings and program. They are not problems. Servers older than 0.4.0 report none.
 	Notes []string `json:",omitempty" msgpack:",omitempty"`
 	// Stopping is true if the server is shutting down. If it is the leader, it keeps serving until another server can
 	// take over.

@@ -304,3 +304,15 @@ func TestHashOfAnOpaqueTypeCoversItsDataAndNotItsCaches(t *testing.T) {
 	require.Equal(t, hash(map[int]amount{1: {"5"}}), cached.Hash())
 	require.NotEqual(t, hash(map[int]decimal{1: {big.NewInt(12)}}), hash(map[int]decimal{1: {big.NewInt(21)}}))
 }
+
+func TestRemovedCommandAndRenamedResultAreNotedUntilTheyAreActive(t *testing.T) {
+	empty, before := reflect.ValueOf(map[int]int{}), reflect.TypeFor[struct{ Sum int }]()
+	old, err := NewCodec(empty, before, before)
+	require.NoError(t, err)
+	_, err = old.AddCommand("reset", stringType, stringType)
+	require.NoError(t, err)
+	s := newState(t, empty, reflect.TypeFor[struct{ Amount int }](), old.Schema()...)
+	require.Regexp(t, `in place of result.Sum.*lacks the active command "reset"`, s.Inspect().CallProblems)
+	require.NoError(t, s.ChangeSchema(s.codec.Schema()))
+	require.Empty(t, s.Inspect().CallProblems)
+}

@@ -2,6 +2,7 @@ package typed
 
 import (
 	"errors"
+	"fmt"
 	"slices"
 
 	"github.com/oarlock/oarlock/statemachine"
@@ -26,10 +27,10 @@ func (c *Codec) recordLosses(r *tree, e *encoder) {
 	}
 }
 
-// Inspect returns what the model cannot keep: the state, if the last Hash has found that snapshots fail, and the types
-// of which a value has changed in a call of this process.
+// Inspect returns what the model cannot keep: the state, if the last Hash has found that snapshots fail, the types
+// of which a value has changed in a call of this process, and the parts of active calls that the program lacks.
 func (s *State) Inspect() statemachine.Inspection {
-	found := statemachine.Inspection{Dropped: s.trees.state.dropped, SchemaBlocker: s.pendingEnum()}
+	found := statemachine.Inspection{Dropped: s.trees.state.dropped, SchemaBlocker: s.pendingEnum(), CallProblems: s.trees.callGaps()}
 	if s.unstorable != nil {
 		found.Problems = []string{"snapshots fail: " + s.unstorable.Error()}
 	}
@@ -38,4 +39,19 @@ func (s *State) Inspect() statemachine.Inspection {
 	}
 	slices.Sort(found.CallProblems)
 	return found
+}
+
+// callGaps describes the active commands that the program lacks, and the fields of results that it seems to have renamed.
+func (t *trees) callGaps() (gaps []string) {
+	for name := range t.foreign {
+		gaps = append(gaps, fmt.Sprintf("this program lacks the active command %q, so a call of it through an older leader stops this server; "+
+			"if any caller still uses it, start the previous program", name))
+	}
+	for _, call := range t.calls {
+		for _, path := range call.result.replaced {
+			gaps = append(gaps, fmt.Sprintf("this program has a new field in place of %s, so callers may get zero for both; "+
+				"if you renamed the field, tag it `oarlock:\"was=OldName\"`", path))
+		}
+	}
+	return gaps
 }

@@ -147,8 +147,9 @@ type tree struct {
 
 	hasTime, hasDecoder, hasOpaque bool // whether any type in the tree is a time, has a decoding method, or is opaque
 
-	risky   []*node  // the nodes that have a risk
-	dropped []string // the paths of the active fields that the program declares as dropped
+	risky    []*node  // the nodes that have a risk
+	dropped  []string // the paths of the active fields that the program declares as dropped
+	replaced []string // the paths of the active fields that the program lacks without a tag, beside a new field
 
 	ancestors []*node // the nodes that enclose the node being built, outermost first
 	pathless  map[reflect.Type]*node
@@ -449,6 +450,9 @@ func (r *tree) activateNode(n *node, active activeItems, seen map[*node]bool) er
 			return n.missingFieldError("the group's state has", name)
 		default:
 			n.foreign[name] = false
+			if slices.ContainsFunc(n.listed, func(f *field) bool { return !f.active }) {
+				r.replaced = append(r.replaced, n.path+"."+name)
+			}
 		}
 	}
 	return nil

@@ -50,7 +50,7 @@ type ClientStatus struct {
 	Groups  []ClientGroup `msgpack:"groups"`
 	// Troubles describes problems on this server that an operator must fix; omitted if empty.
 	Troubles []string `msgpack:"troubles,omitempty"`
-	Notes    []string `msgpack:"notes,omitempty"`    // remarks about the settings, which are not problems
+	Notes    []string `msgpack:"notes,omitempty"`    // remarks about the settings and the program, which are not problems
 	Version  string   `msgpack:"version,omitempty"`  // omitted by old servers
 	Stopping bool     `msgpack:"stopping,omitempty"` // shutting down, but serving until another server can lead
 	// Unopened lists the groups that are in the server's store but not open; omitted if empty, and by old servers.

@@ -59,7 +59,8 @@ func TestProblemOfACallLeavesThePastProtected(t *testing.T) {
 		_, err := cluster.Propose(t.Context(), command)
 		require.NoError(t, err)
 		checkStates(t, cluster)
-		require.Regexp(t, "command: .*password has a text encoding method", cluster.Server(1).Status().Troubles)
+		require.Regexp(t, "command: .*password has a text encoding method", cluster.Server(1).Status().Notes)
+		require.Empty(t, cluster.Server(1).Status().Troubles)
 		program = after.New
 		crashAndSettle(t, cluster)
 		count, err := after.Propose(t.Context(), cluster, "secret")

@@ -84,7 +84,7 @@ func (o *rollout) exerciseRestored(s *server.Server, release int, want *plain) {
 	require.NoError(o.t, err, "violation: the restored server serves no read")
 	require.Equal(o.t, fmt.Sprint(want.view(want.active)), string(got), "violation: the state of the restored server")
 	o.callOnce(defaultGroup{s}, release, want)
-	require.Empty(o.t, problemsOf(s), "violation: a false report of the restored server")
+	require.Empty(o.t, s.Status().Troubles, "violation: a false report of the restored server")
 }
 
 type defaultGroup struct{ server *server.Server }

@@ -6,7 +6,6 @@ import (
 	"math/rand/v2"
 	"regexp"
 	"slices"
-	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -205,15 +204,10 @@ func (o *rollout) reports() (all []string) {
 	}
 	for _, id := range o.cluster.IDs() {
 		if s := o.cluster.Server(id); s != nil {
-			all = append(all, problemsOf(s)...)
+			all = append(all, s.Status().Troubles...)
 		}
 	}
 	return all
-}
-
-// problemsOf returns a server's problems, except the one that program.lossy causes.
-func problemsOf(s *server.Server) []string {
-	return slices.DeleteFunc(s.Status().Troubles, func(text string) bool { return strings.HasPrefix(text, "query:lossy: ") })
 }
 
 func (o *rollout) shuffled() []raft.ServerID {
