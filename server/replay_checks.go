@@ -133,8 +133,9 @@ func (c *replayChecks) compare(_ time.Duration, o apply.Observation) {
 	}
 	want, got := c.pending[0], c.hashOf(o)
 	c.pending, c.queued = c.pending[1:], c.queued-1
+	onlyFields := got.Build != want.Build && !got.Declared
 	switch {
-	case !o.Hashed || got.Index != want.Index || got.Build != want.Build && !got.Declared:
+	case !o.Hashed || got.Index != want.Index || onlyFields && !fieldsDiffer(got.Fields, want.Fields):
 	case got.State != want.State:
 		c.pending, c.queued = nil, 0
 		c.changeFindings(func(f *wire.ReplayRecord) {
@@ -149,8 +150,20 @@ func (c *replayChecks) compare(_ time.Duration, o apply.Observation) {
 	}
 }
 
+// fieldsDiffer reports whether a field that both programs have hashed has different values.
+func fieldsDiffer(a, b map[string]uint64) bool {
+	for name, hash := range a {
+		if other, ok := b[name]; ok && other != hash {
+			return true
+		}
+	}
+	return false
+}
+
 func (c *replayChecks) hashOf(o apply.Observation) wire.CheckHash {
-	return wire.CheckHash{Index: o.Index, Build: c.r.checks.build, Declared: o.Declared, State: o.Hash, Attributes: o.AttributeHash}
+	return wire.CheckHash{
+		Index: o.Index, Build: c.r.checks.build, Declared: o.Declared, State: o.Hash, Attributes: o.AttributeHash, Fields: o.FieldHashes,
+	}
 }
 
 // rejectsProgram reports whether the running build executes entries differently from an earlier build.
@@ -184,8 +197,8 @@ func (c *replayChecks) problem() error {
 			"depend on something outside the log, or its snapshot is incomplete; %s", d.First, d.Last, dismissAdvice)
 	case c.rejectsProgram():
 		return fmt.Errorf("this program executes entries %d to %d differently from the previous program: a command or an initial value "+
-			"has changed; start the previous program again, and make the change in a new version; if that program can no longer "+
-			"run, restore a backup; %s", d.First, d.Last, dismissAdvice)
+			"has changed, or a dropped field was in use; start the previous program again, and make the change in a new version; "+
+			"if that program can no longer run, restore a backup; %s", d.First, d.Last, dismissAdvice)
 	}
 	return fmt.Errorf("a program that ran on this server executed entries %d to %d differently from its predecessor, so it may have "+
 		"returned wrong results; %s", d.First, d.Last, dismissAdvice)

@@ -77,7 +77,7 @@ type Schema struct {
 // Every replica restores the logged state, so a snapshot that Restore could not read must fail when it is written.
 type Inspector interface {
 	// Inspect returns what the state machine has found so far. It must neither change nor walk the state. It never overlaps
-	// with Apply, but may overlap with the writing of a snapshot. The server keeps the slices, so do not modify them later.
+	// with Apply, but may overlap with the writing of a snapshot. The server keeps the slices and maps, so do not modify them later.
 	Inspect() Inspection
 }
 
@@ -96,6 +96,9 @@ type Inspection struct {
 	// AttributeHash covers the data that the latest StateHash has left out. A difference between replicas is only
 	// reported. Zero is not compared.
 	AttributeHash uint64
+	// FieldHashes has hashes of single fields, as of the latest StateHash. If a new program lacks a part of the active
+	// schema, a replay compares the fields that both programs have hashed.
+	FieldHashes map[string]uint64
 }
 
 // SchemaBytesMax is the maximum total length of the items of a schema.

@@ -48,7 +48,8 @@ type Observation struct {
 	Declared bool  // a schema or a declared version defines Hash, so other builds must compute the same value
 	HashErr  error // StateHash has panicked
 
-	AttributeHash uint64 // see statemachine.Inspection; zero below level 2
+	AttributeHash uint64            // see statemachine.Inspection; zero below level 2
+	FieldHashes   map[string]uint64 // see statemachine.Inspection
 }
 
 // Observe describes the current state, with its hash if hash is true and the machine is a statemachine.Hasher. A panic in
@@ -72,7 +73,7 @@ func (a *Applier) Observe(hash bool) (o Observation) {
 		if a.Rules().Level >= 2 {
 			o.AttributeHash = a.Inspection().AttributeHash
 		}
-		o.Hashed = true
+		o.Hashed, o.FieldHashes = true, a.Inspection().FieldHashes
 	}
 	return o
 }

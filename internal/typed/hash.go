@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"math"
 	"reflect"
+	"strings"
 
 	"github.com/cespare/xxhash/v2"
 )
@@ -19,8 +20,20 @@ type hasher struct {
 	decoder decoder
 	// normalized is true while hashing a value that normalForm has already encoded and decoded.
 	normalized bool
-	inKey      bool // true while hashing a map's key
-	unstorable bool // the hasher has met a value that may make a snapshot fail
+	inKey      bool     // true while hashing a map's key
+	unstorable bool     // the hasher has met a value that may make a snapshot fail
+	leafSums   []uint64 // the hash of each of tree.leaves; nil if they are not wanted
+}
+
+// leavesMax limits the fields that have their own hash, because a server stores those hashes at every check.
+const leavesMax = 128
+
+// addLeaf gives a field its own hash, unless it contains fields. Dropping another field thus never changes that hash.
+func (r *tree) addLeaf(f *field, item string) {
+	if len(r.leaves) < leavesMax && !strings.HasSuffix(item, "struct") && !strings.Contains(item, "^") {
+		r.leaves = append(r.leaves, item)
+		f.leaf = len(r.leaves)
+	}
 }
 
 func newHasher() *hasher {
@@ -81,7 +94,11 @@ func (h *hasher) structure(n *node, v reflect.Value) (sum uint64) {
 		}
 		// Skip empty fields, so that a program that has dropped such a field computes the same hash as a program that still has it.
 		if part := h.value(f.node, value); part != 0 {
-			sum += combine(f.nameHash, part)
+			part = combine(f.nameHash, part)
+			sum += part
+			if f.leaf > 0 && h.leafSums != nil {
+				h.leafSums[f.leaf-1] += part
+			}
 		}
 	}
 	return sum

@@ -216,7 +216,9 @@ func TestEnumGainsMarshalText(t *testing.T) {
 		received, err := answer(t, upgraded, upgraded.root)
 		require.NoError(t, err)
 		require.Equal(t, upgraded.root.Interface(), received)
-		require.Zero(t, upgraded.Inspect())
+		found := upgraded.Inspect()
+		found.FieldHashes = nil
+		require.Zero(t, found)
 		require.ErrorContains(t, old.SetSchema(level, upgraded.items), "MarshalText")
 	}
 }

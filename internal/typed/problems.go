@@ -30,7 +30,9 @@ func (c *Codec) recordLosses(r *tree, e *encoder) {
 // Inspect returns what the model cannot keep: the state, if the last Hash has found that snapshots fail, the types
 // of which a value has changed in a call of this process, and the parts of active calls that the program lacks.
 func (s *State) Inspect() statemachine.Inspection {
-	found := statemachine.Inspection{Dropped: s.trees.state.dropped, SchemaBlocker: s.pendingEnum(), CallProblems: s.trees.callGaps()}
+	found := statemachine.Inspection{
+		Dropped: s.trees.state.dropped, SchemaBlocker: s.pendingEnum(), CallProblems: s.trees.callGaps(), FieldHashes: s.fieldHashes,
+	}
 	if s.unstorable != nil {
 		found.Problems = []string{"snapshots fail: " + s.unstorable.Error()}
 	}

@@ -75,6 +75,7 @@ type field struct {
 	description   string // the type, as the schema names it
 	active        bool
 	position      int           // the field's position in node.stored, counted from 1; 0 if it is not there
+	leaf          int           // the field's position in tree.leaves, counted from 1; 0 if it is not there
 	initial       reflect.Value // the field's value in the empty state; invalid inside a map, slice or array
 }
 
@@ -150,6 +151,7 @@ type tree struct {
 	risky    []*node  // the nodes that have a risk
 	dropped  []string // the paths of the active fields that the program declares as dropped
 	replaced []string // the paths of the active fields that the program lacks without a tag, beside a new field
+	leaves   []string // see addLeaf
 
 	ancestors []*node // the nodes that enclose the node being built, outermost first
 	pathless  map[reflect.Type]*node
@@ -288,6 +290,7 @@ func (r *tree) buildFields(n *node, initial reflect.Value) {
 			f.description = "timers"
 		}
 		r.items = append(r.items, path+" "+f.description)
+		r.addLeaf(f, path+" "+f.description)
 	}
 	for _, f := range slices.Concat(n.flat, n.direct) {
 		f.nameHash = xxhash.Sum64String(f.name)

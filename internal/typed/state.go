@@ -22,7 +22,8 @@ type State struct {
 	view  any           // the cached result of Read if the state has inactive fields; nil after any change
 	used  bool          // root may differ from the empty state
 
-	unstorable error // why snapshots fail, if Hash or ChangeSchema has found that they do
+	unstorable  error             // why snapshots fail, if Hash or ChangeSchema has found that they do
+	fieldHashes map[string]uint64 // from the last Hash, by schema item
 
 	timers []*Timers            // the Timers fields of root, in the order of Codec.timers
 	topics *statemachine.Topics // the Topics field of root, or nil if it has none
@@ -143,7 +144,12 @@ func has(sorted []string, item string) bool {
 // Hash returns a hash of the active fields of the state. It also finds out, for Inspect, whether snapshots would fail.
 func (s *State) Hash() uint64 {
 	h := newHasher()
+	leaves := s.trees.state.leaves
+	h.leafSums, s.fieldHashes = make([]uint64, len(leaves)), make(map[string]uint64, len(leaves))
 	sum := h.value(s.trees.state.root, s.root)
+	for i, item := range leaves {
+		s.fieldHashes[item] = h.leafSums[i]
+	}
 	if s.unstorable = nil; h.unstorable {
 		s.unstorable = s.trySnapshot()
 	}

@@ -160,6 +160,8 @@ type CheckHash struct {
 	Declared   bool       `msgpack:"declared"`
 	State      uint64     `msgpack:"state"`
 	Attributes uint64     `msgpack:"attributes"`
+
+	Fields map[string]uint64 `msgpack:"fields,omitempty"` // statemachine.Inspection.FieldHashes
 }
 
 // ReplayDifference means that Build has executed one of the entries First to Last differently from PreviousBuild.

@@ -136,3 +136,42 @@ func TestResultThatIsANumberCannotGainUnmarshalText(t *testing.T) {
 	after := countingModel[bool, parsedRank](0).Strict().New().(statemachine.Typed)
 	require.ErrorContains(t, after.SetSchema(statemachine.Schema{Items: before.Schema(), Level: 2}), "UnmarshalJSON")
 }
+
+// rebuiltMachine gives a model's machine another build, although the test has only one executable.
+type rebuiltMachine struct {
+	statemachine.StateMachine
+	statemachine.Typed
+	statemachine.Inspector
+}
+
+func (rebuiltMachine) Build() uint64       { return 1 }
+func (m rebuiltMachine) StateHash() uint64 { return m.StateMachine.(statemachine.Hasher).StateHash() }
+
+func TestReplayWithoutADroppedFieldIsComparedByTheOtherFields(t *testing.T) {
+	type (
+		before struct{ Fee, Total int }
+		after  struct {
+			_     struct{} `oarlock:"dropped=Fee"`
+			Total int
+		}
+	)
+	for fees := range 2 {
+		synctest.Test(t, func(t *testing.T) {
+			old := oarlock.NewModel(&[]before{{Fee: 1}}, func(s *[]before, _ oarlock.Entry, n int) (int, error) {
+				(*s)[0].Total += n + fees*(*s)[0].Fee
+				return 0, nil
+			})
+			program := old.New
+			cluster := startAtLevel(t, 2, &program)
+			_, err := old.Propose(t.Context(), cluster, 10)
+			require.NoError(t, err)
+			checkStates(t, cluster)
+			program = func() oarlock.StateMachine {
+				m := oarlock.NewModel(&[]after{{}}, func(s *[]after, _ oarlock.Entry, n int) (int, error) { (*s)[0].Total += n; return 0, nil }).New()
+				return rebuiltMachine{m, m.(statemachine.Typed), m.(statemachine.Inspector)}
+			}
+			crashAndSettle(t, cluster)
+			require.Regexp(t, []string{`^\[\]$`, "a dropped field was in use"}[fees], cluster.Server(1).Status().Troubles)
+		})
+	}
+}

@@ -221,8 +221,8 @@ func (e *editor) renameCommand() {
 
 func (e *editor) dropUsedField() {
 	e.release("drop a field that is in use")
-	e.withdrawn = true
 	e.drop(*e.anyField())
+	e.withdrawn, e.cause = e.r.IntN(2) == 0, replaysDifferently
 }
 
 func (e *editor) addPickyField() {
