@@ -42,7 +42,7 @@ const LogReadBytes = 1 << 20
 func (a *Applier) Execute(batch *Batch) (done bool, err error) {
 	defer func() {
 		if err != nil {
-			done = true
+			done, err = true, a.explainNilMap(err)
 			a.failPending(StoppedError(err)) // Leave no command pending after Execute returns.
 			batch.FailWaiters(StoppedError(err))
 		}

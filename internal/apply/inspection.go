@@ -1,6 +1,9 @@
 package apply
 
 import (
+	"fmt"
+	"strings"
+
 	"github.com/oarlock/oarlock/internal/panics"
 	"github.com/oarlock/oarlock/statemachine"
 )
@@ -30,4 +33,12 @@ func (a *Applier) Inspection() statemachine.Inspection {
 		return *inspection
 	}
 	return statemachine.Inspection{}
+}
+
+// explainNilMap adds the remedy to the error of a layer that has written to a nil map.
+func (a *Applier) explainNilMap(err error) error {
+	if !a.program.IsLayer() || !strings.Contains(err.Error(), "assignment to entry in nil map") {
+		return err
+	}
+	return fmt.Errorf("%w; create the map there if it is nil, because an existing group may ignore a change of the empty state", err)
 }

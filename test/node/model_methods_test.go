@@ -1,6 +1,7 @@
 package oarlock_test
 
 import (
+	"context"
 	"fmt"
 	"hash/crc32"
 	"testing"
@@ -174,4 +175,20 @@ func TestReplayWithoutADroppedFieldIsComparedByTheOtherFields(t *testing.T) {
 			require.Regexp(t, []string{`^\[\]$`, "a dropped field was in use"}[fees], cluster.Server(1).Status().Troubles)
 		})
 	}
+}
+
+func TestWriteToANilMapNamesTheRemedy(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		type state struct{ Seen map[int]bool }
+		m := oarlock.NewModel(&state{}, func(s *state, _ oarlock.Entry, n int) (int, error) { s.Seen[n] = true; return n, nil })
+		cluster := servertest.Start(t, servertest.Options{
+			Servers: 1, FailuresExpected: true, Machine: func(oarlock.ServerID) oarlock.StateMachine { return m.New() },
+		})
+		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+		defer cancel()
+		_, err := m.Propose(ctx, cluster, 1)
+		require.Error(t, err)
+		synctest.Wait()
+		require.Regexp(t, "nil map.*create the map there", cluster.Failures())
+	})
 }
