@@ -124,19 +124,9 @@ const attributesAdvice = "an attribute that is not a field of the state has diff
 
 // compareAttributes lists a problem while another replica has the same state, but different attributes.
 func (p *inspection) compareAttributes(own *wire.CheckReport, reports []wire.CheckReport) {
-	var others []raft.ServerID
-	for i := range reports {
-		other := &reports[i]
-		canCompare := own.Build == other.Build || own.Declared && other.Declared
-		if canCompare && compare.SameState(own, other) && attributesDiffer(own.AttributeHash, other.AttributeHash) {
-			others = append(others, other.Replica.Server)
-		}
-	}
 	var problem error
-	if slices.Sort(others); len(others) > 0 {
+	if others := compare.WithOtherAttributes(own, reports); len(others) > 0 {
 		problem = fmt.Errorf("this server differs from %s: %s", compare.ServersText(others), attributesAdvice)
 	}
 	p.r.checks.reportProblem("attributes", problem)
 }
-
-func attributesDiffer(a, b uint64) bool { return a != 0 && b != 0 && a != b }

@@ -153,7 +153,9 @@ func TestDifferentAttributesAreOnlyReported(t *testing.T) {
 		for _, m := range c.members {
 			c.restart(m, byClose, tillProgram{attributes: uint64(m.id)})
 		}
-		require.True(t, c.check(server.CheckNow).Agrees())
+		result := c.check(server.CheckNow)
+		require.True(t, result.Agrees())
+		require.Equal(t, level == 2, strings.Contains(result.Replicas[0].Reason, "an attribute differs from server 2"))
 		require.Equal(t, level == 2, c.members[0].problems() != "")
 		c.restart(c.members[1], byKill, c.programs[1])
 		require.Equal(t, level == 2, c.members[1].problems() != "", "the replay has other attributes")

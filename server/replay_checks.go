@@ -10,6 +10,7 @@ import (
 	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server/internal/compare"
 )
 
 // replayChecks stores the state hashes of the latest checks, and compares them when a later process run executes the same
@@ -142,7 +143,7 @@ func (c *replayChecks) compare(_ time.Duration, o apply.Observation) {
 			d := &f.Difference
 			d.First, d.Last, d.Build, d.PreviousBuild = c.agreed+1, want.Index, got.Build, want.Build
 		})
-	case attributesDiffer(got.Attributes, want.Attributes):
+	case compare.AttributesDiffer(got.Attributes, want.Attributes):
 		c.r.checks.reportProblem("replayed attributes", fmt.Errorf("this server differs from its previous run: %s; %s",
 			attributesAdvice, dismissAdvice))
 	default:

@@ -265,7 +265,7 @@ func (u *upgrades) memberPrograms() (all []memberProgram, complete bool) {
 		case r.isSelf(m):
 			entry.report = &u.own
 		case p == nil || r.now-p.lastAt > r.group.ElectionTimeoutMax:
-			entry.missing = "it is unreachable: start it, or remove it from the group"
+			entry.missing = "it is unreachable or has stopped: start it, or remove it from the group"
 		case p.old:
 			entry.missing = "it runs oarlock 0.2.0 or earlier: upgrade it"
 		case p.report == nil:

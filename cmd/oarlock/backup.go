@@ -19,6 +19,7 @@ import (
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/cmd/oarlock/internal/service"
 	"github.com/oarlock/oarlock/internal/text/units"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -223,7 +224,39 @@ func describeBackup(path string, whole bool) error {
 	if err != nil {
 		return err
 	}
+	if path != stdioName && isRegular(path) {
+		defer printBackupLevel(path)
+	}
 	return printBackup(info, whole)
+}
+
+// printBackupLevel prints the level of a backup's first group. It reads only the start of a large file, so it may find only
+// a lower bound. It uses standard error, because scripts parse the table.
+func printBackupLevel(path string) {
+	var needs wire.ReplayNeeds
+	err := backup.WithFile(path, func(from io.Reader) error {
+		set, err := backup.NewSetReader(io.LimitReader(from, 4*wire.AppliedBytesMax))
+		if err != nil {
+			return err
+		}
+		r, err := set.Next()
+		if err != nil {
+			return err
+		}
+		head, err := io.ReadAll(io.LimitReader(r, wire.AppliedBytesMax))
+		for needs.Start(head); err == nil && r.Info().Last > r.Info().Snapshot.Index; {
+			var block raft.Block
+			if block, err = r.Next(); err == nil {
+				err = needs.Add(block)
+			}
+		}
+		return err
+	})
+	bound := ""
+	if err != nil && !errors.Is(err, io.EOF) {
+		bound = "at least "
+	}
+	fmt.Fprintf(stderr, "the backup has %slevel %d of oarlock's rules\n", bound, needs.ActiveLevel())
 }
 
 // printBackup prints the metadata of a backup. whole is true if the entire backup was verified.

@@ -240,3 +240,17 @@ func (g *adminCall) checkNewAddress(n changeArg) error {
 	}
 	return err
 }
+
+// withStoppedMembers adds to the error of an unfinished change why a new member has stopped, if that server still answers.
+func (g *adminCall) withStoppedMembers(failure error, changes []raft.Change) error {
+	for _, c := range changes {
+		if c.Member.Address == "" {
+			continue
+		}
+		status, err := g.cluster.Ask(cmp.Or(g.conf.ClientAddresses()[c.Member.ID], c.Member.Address), g.group, probeTimeout)
+		if group, _ := inspect.FindGroup(status, g.group); err == nil && group.Fenced != "" {
+			return fmt.Errorf("%w (server %d has stopped: %s)", failure, status.Server, tableCell(group.Fenced))
+		}
+	}
+	return failure
+}

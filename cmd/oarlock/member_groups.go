@@ -72,6 +72,9 @@ func (g *adminCall) changeAllGroups(c raft.MembershipChange, several bool) error
 		o.RetryTime = -1
 	}
 	parts, err := g.client.ChangeAllGroups(g.ctx, c, o)
+	if errors.Is(err, client.ErrUnknown) {
+		err = g.withStoppedMembers(err, c.Changes)
+	}
 	if errors.Is(err, client.ErrUnknown) && (!several || g.sharded) {
 		return fmt.Errorf("%w; the change may have begun, in which case it continues: see `oarlock member list %s`", err, g.targetArgs())
 	}

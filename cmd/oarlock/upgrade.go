@@ -44,6 +44,14 @@ func newFinalize() *cobra.Command {
 	c.Long = "Lets the groups use application versions and schemas. Afterwards, no server can go back to oarlock 0.2.0\n" +
 		"or 0.1.0, so the command asks for the cluster's id. Every member must be reachable and upgraded.\n\n" +
 		"With --level 2, the groups also take the rules of oarlock 0.4.0, and no server can go back to 0.3.0."
+	c.Args = func(_ *cobra.Command, given []string) error {
+		for _, word := range given {
+			if _, err := os.Stat(word); err != nil && serverWord.MatchString(word) {
+				return withCode(exitUsage, fmt.Errorf("unexpected argument %q; to choose a level, write --level %[1]s", word))
+			}
+		}
+		return nil
+	}
 	c.Flags().Uint64Var(&level, "level", 1, "level of oarlock's rules to reach: 1 or 2")
 	c.Flags().StringVar(&confirm, "confirm", "", confirmHelp)
 	c.Flags().BoolVar(&hold, "hold", false, "also hold, so that no new version of the application is activated yet")
@@ -73,11 +81,7 @@ func (g *adminCall) finalize(level uint64, hold bool, confirm string) error {
 		}
 		fmt.Fprintln(stderr, "activation is held until `oarlock upgrade release`, even if the level cannot be raised")
 	}
-	if err := g.upgradeGroups(client.UpgradeLevel2); err != nil {
-		return err
-	}
-	fmt.Fprintf(stderr, "level %d is active\n", level)
-	return nil
+	return g.upgradeGroups(client.UpgradeLevel2)
 }
 
 const confirmHelp = "the cluster's id (cluster.id in CONFIG); skips the confirmation prompt"
@@ -200,7 +204,7 @@ func (g *adminCall) upgradeGroups(action client.UpgradeAction) error {
 		fmt.Fprintln(stdout, v)
 	}
 	shards.printShards()
-	fmt.Fprint(stderr, levels.note())
+	fmt.Fprint(stderr, levels.describe(), levels.note())
 	return err
 }
 
@@ -230,6 +234,19 @@ type levelSummary struct {
 
 func (s *levelSummary) add(active, due uint64) {
 	s.active, s.reachable = append(s.active, active), append(s.reachable, max(active, due))
+}
+
+// describe names the lowest active level, and what the next one needs. It is empty unless all groups are finalized.
+func (s *levelSummary) describe() string {
+	if len(s.active) == 0 || slices.Min(s.active) == 0 {
+		return ""
+	}
+	level := slices.Min(s.active)
+	if releases, known := releasesBelow[level+1]; known && slices.Min(s.reachable) == level {
+		return fmt.Sprintf("level %d is active; level %d waits for members that are down, or that use oarlock %s: see `oarlock status`\n",
+			level, level+1, releases)
+	}
+	return fmt.Sprintf("level %d is active; a level never falls\n", level)
 }
 
 // note advises raising the level if all groups can reach a higher one that this release knows. Otherwise it is empty.

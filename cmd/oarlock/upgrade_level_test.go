@@ -49,6 +49,7 @@ func TestClusterCanGoBackToLevel1ReleaseUntilItsLevelIsRaised(t *testing.T) {
 	m.raiseLevel().fails(t, exitFailed, "the leader runs oarlock 0.3.0")
 	oarlock(t, "leader", "transfer", m.path, "1").succeeds(t)
 	m.raiseLevel().fails(t, exitFailed, "server 3: its program lacks level 2")
+	require.Contains(t, oarlock(t, "upgrade", "status", m.path).stderr, "level 1 is active; level 2 waits for members")
 	m.raiseLevel("--level", "3").fails(t, exitUsage, "levels 1 and 2")
 
 	m.restartAs(3, binary)
@@ -154,4 +155,18 @@ func TestLevelIsDueOnlyIfEveryGroupCanReachIt(t *testing.T) {
 	require.Contains(t, besideDueGroup(1, 2), "level 2 is due: run `oarlock upgrade finalize --level 2` once no server has to go back to oarlock 0.3.0")
 	require.Empty(t, besideDueGroup(1, 0), "a member of the other group runs 0.3.0")
 	require.Contains(t, besideDueGroup(2, 0), "only some groups have level 2")
+}
+
+func TestCommandsNameTheLevel(t *testing.T) {
+	t.Parallel()
+	c := startedCluster(t, 1)
+	c.raiseLevel().succeeds(t)
+	require.Contains(t, oarlock(t, "upgrade", "status", c.path).stderr, "level 2 is active")
+	require.Contains(t, c.raiseLevel("--level", "1").stderr, "level 2 is active; a level never falls")
+	oarlock(t, "upgrade", "finalize", "2").fails(t, exitUsage, "write --level 2")
+	for _, history := range []string{"--history=true", "--history=false"} {
+		file := filepath.Join(t.TempDir(), "backup")
+		oarlock(t, "backup", c.path, file, history).succeeds(t)
+		require.Contains(t, oarlock(t, "backup", "--info", file).stderr, "has level 2")
+	}
 }

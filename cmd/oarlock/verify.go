@@ -121,7 +121,9 @@ func (v checkView) print() {
 		if r.Quarantined {
 			line += ", quarantined"
 		}
-		if r.Reason != "" {
+		if r.Reason != "" && r.Outcome == client.OutcomeAgrees { // Use a separate line, because scripts match this one.
+			line += "\n    note: " + tableCell(r.Reason)
+		} else if r.Reason != "" {
 			line += ": " + tableCell(r.Reason)
 		}
 		fmt.Fprintln(stdout, line)
@@ -133,6 +135,8 @@ func (v checkView) print() {
 		fmt.Fprintln(stdout, "  "+tableCell(d.Text))
 	}
 }
+
+func hasRemark(r client.ReplicaCheck) bool { return r.Reason != "" }
 
 // reportChecks prints the results, and returns an error unless every replica of every group agrees.
 func (g *adminCall) reportChecks(results []admin.Result[client.CheckResult]) (err error) {
@@ -147,7 +151,7 @@ func (g *adminCall) reportChecks(results []admin.Result[client.CheckResult]) (er
 			code, err = exitFailed, errors.Join(err, fmt.Errorf("%s: replicas differ", r.Name))
 		case !r.Value.Agrees():
 			err = errors.Join(err, fmt.Errorf("%s: not every member was compared", r.Name))
-		case r.Set != "" && !g.flags.json:
+		case r.Set != "" && !g.flags.json && !slices.ContainsFunc(r.Value.Replicas, hasRemark):
 			shards.add(r.Set + ": all replicas agree (" + comparisonTexts[comparisonOf(r.Value)] + ")")
 			continue
 		}

@@ -103,7 +103,7 @@ type ReplicaCheck struct {
 	Server  raft.ServerID `msgpack:"server"`
 	Voter   bool          `msgpack:"voter"`
 	Outcome CheckOutcome  `msgpack:"outcome"`
-	Reason  string        `msgpack:"reason"` // why the replica was not compared or did not answer
+	Reason  string        `msgpack:"reason"` // why the replica was not compared or did not answer, or a remark if it agrees
 
 	Build       uint64 `msgpack:"build"`
 	Hashed      bool   `msgpack:"hashed"` // StateHash is set

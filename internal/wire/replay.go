@@ -88,6 +88,9 @@ func (n *ReplayNeeds) need(version uint64) {
 	n.VersionMax = max(n.VersionMax, version)
 }
 
+// ActiveLevel returns the level of rules after the last added block.
+func (n *ReplayNeeds) ActiveLevel() uint64 { return n.active.Level }
+
 // ActiveVersion returns the packed version that is active after the last added block, or 0 if the group is not
 // finalized. RollbackState.Version uses the same convention.
 func (n *ReplayNeeds) ActiveVersion() uint64 { return n.active.PackedVersion() }

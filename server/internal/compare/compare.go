@@ -85,6 +85,22 @@ func differentState(a, b *wire.CheckReport) bool {
 	return a.Hashed && b.Hashed && a.StateHash != b.StateHash && (a.Build == b.Build || a.Declared && b.Declared)
 }
 
+// AttributesDiffer compares two values of statemachine.Inspection.AttributeHash.
+func AttributesDiffer(a, b uint64) bool { return a != 0 && b != 0 && a != b }
+
+// WithOtherAttributes returns the sorted servers that have the state of own, but different attributes.
+func WithOtherAttributes(own *wire.CheckReport, reports []wire.CheckReport) (others []raft.ServerID) {
+	for i := range reports {
+		other := &reports[i]
+		canCompare := own.Build == other.Build || own.Declared && other.Declared
+		if canCompare && SameState(own, other) && AttributesDiffer(own.AttributeHash, other.AttributeHash) {
+			others = append(others, other.Replica.Server)
+		}
+	}
+	slices.Sort(others)
+	return others
+}
+
 func compareStates(p *wire.CheckPair, check *wire.CheckRequest, a, b *wire.CheckReport) {
 	switch {
 	case check.ID.Compare(p.StateCheck) < 0: // a delayed report must not undo a later check
@@ -262,8 +278,12 @@ func differenceText(d wire.Difference) string {
 		return fmt.Sprintf("results differ %s, first in entries %d to %d: look for a clock, random numbers or map order in "+
 			"those commands; afterwards, `oarlock verify --dismiss` ends this report", who, d.First, d.Last)
 	}
-	return fmt.Sprintf("the state differs %s, first in entries %d to %d: compare the states with `oarlock state save`, "+
-		"then correct the wrong one with `oarlock state replace ID`", who, d.First, d.Last)
+	entries := fmt.Sprintf("entries %d to %d", d.First, d.Last)
+	if d.First > 1 {
+		entries += ", or in earlier ones that a restart executed again"
+	}
+	return fmt.Sprintf("the state differs %s, first in %s: compare the states with `oarlock state save`, "+
+		"then correct the wrong one with `oarlock state replace ID`", who, entries)
 }
 
 func restoreDifference(servers []raft.ServerID, index raft.Index) wire.Difference {
@@ -297,7 +317,7 @@ func (f *Findings) Result(check *wire.CheckRequest, m raft.Membership) wire.Chec
 	for _, member := range members {
 		one := wire.ReplicaCheck{Server: member.ID, Voter: m.IsVoter(member.ID, member.Store)}
 		if r := ReportOf(check.Reports, ReplicaOf(member)); r == nil {
-			one.Outcome, one.Reason = wire.OutcomeNoAnswer, "it is unreachable or far behind, or its version of oarlock has no state checks"
+			one.Outcome, one.Reason = wire.OutcomeNoAnswer, "it has stopped, is unreachable or far behind, or its version of oarlock has no state checks"
 		} else {
 			one.Build, one.Hashed, one.StateHash, one.Saved, one.SaveError = r.Build, r.Hashed, r.StateHash, r.Saved, r.SaveError
 			v := VerdictFor(r, check.Reports, m)
@@ -334,6 +354,9 @@ func outcomeOf(own *wire.CheckReport, reports []wire.CheckReport, differences []
 	}
 	switch {
 	case len(largest) > 1 && slices.Contains(largest, own):
+		if others := WithOtherAttributes(own, reports); len(others) > 0 {
+			return wire.OutcomeAgrees, "its fields are equal, but an attribute differs from " + ServersText(others) + "; see `oarlock status`"
+		}
 		return wire.OutcomeAgrees, ""
 	case examined == 1:
 		return wire.OutcomeNotCompared, "no other replica has reported its state"
