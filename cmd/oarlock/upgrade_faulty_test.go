@@ -12,18 +12,26 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// buildFaulty builds testdata/faulty with the module in a directory. edits maps parts of the source to their replacements.
-func buildFaulty(t *testing.T, module, name string, edits map[string]string) string {
-	original, err := os.ReadFile(filepath.Join("testdata", "faulty", "main.go"))
+// buildModel builds a program in testdata, together with serve.go, with the module in a directory. edits maps parts of the
+// source to their replacements.
+func buildModel(t *testing.T, module, program, name string, edits map[string]string) string {
+	original, err := os.ReadFile(filepath.Join("testdata", program, "main.go"))
 	require.NoError(t, err)
-	source, path := string(original), filepath.Join(t.TempDir(), name)
+	source, dir := string(original), t.TempDir()
 	for from, to := range edits {
 		require.Equal(t, 1, strings.Count(source, from), from)
 		source = strings.Replace(source, from, to, 1)
 	}
+	path := filepath.Join(dir, name)
 	require.NoError(t, os.WriteFile(path+".go", []byte(source), 0o600))
-	goBuild(t, module, "-o", path, path+".go")
+	require.NoError(t, os.CopyFS(dir, os.DirFS(filepath.Join("testdata", "serve"))))
+	goBuild(t, module, "-o", path, path+".go", filepath.Join(dir, "serve.go"))
 	return path
+}
+
+// releasedModel is like buildModel, but uses the code of a release.
+func releasedModel(t *testing.T, release, program string, edits map[string]string) string {
+	return buildModel(t, filepath.Dir(releasedBinary(t, release)), program, program+"-"+release, edits)
 }
 
 func faultyCommand(operation string, arguments map[string]any) any {
@@ -35,7 +43,7 @@ func TestFaultyModelGivesTheResultsOfTheReleaseInAMixedCluster(t *testing.T) {
 	t.Parallel()
 	skipIfShort(t)
 	app := typedApplication{
-		release: release030, old: releasedProgram(t, release030, "faulty"), current: buildFaulty(t, ".", "faulty", nil),
+		release: release030, old: releasedModel(t, release030, "faulty", nil), current: buildModel(t, ".", "faulty", "faulty", nil),
 		encode: faultyCommand, readyResult: []any{"", nil},
 	}
 	t.Run("one release of the model", app.upgradeAndDowngrade)
@@ -50,8 +58,8 @@ func (app typedApplication) changeSchemaInAMixedCluster(t *testing.T) {
 		"b.Accounts[c.Account] = a": "a.Calls++; b.Accounts[c.Account] = a",
 		"model.Query = show":        "model.Version(2, nil, nil).Query = show",
 	}
-	old := buildFaulty(t, filepath.Dir(releasedBinary(t, app.release)), "second-"+app.release, edits)
-	current := buildFaulty(t, ".", "second", edits)
+	old := releasedModel(t, app.release, "faulty", edits)
+	current := buildModel(t, ".", "faulty", "second", edits)
 	c, single := app.startWithOracle(t)
 	compare := func() {
 		c.runUnderEachLeader()
@@ -83,9 +91,9 @@ func (app typedApplication) changeSchemaInAMixedCluster(t *testing.T) {
 func TestBuildThatForgetsAVersionIsReportedAndCanGoBack(t *testing.T) {
 	t.Parallel()
 	skipIfShort(t)
-	first := buildFaulty(t, ".", "first", nil)
-	harmless := buildFaulty(t, ".", "harmless", map[string]string{"log.Fatal(node.Err())": "log.Panic(node.Err())"})
-	changed := buildFaulty(t, ".", "changed", map[string]string{"+= c.Amount": "+= 2 * c.Amount"})
+	first := buildModel(t, ".", "faulty", "first", nil)
+	harmless := buildModel(t, ".", "faulty", "harmless", map[string]string{"serve(model.New())": "defer serve(model.New())"})
+	changed := buildModel(t, ".", "faulty", "changed", map[string]string{"+= c.Amount": "+= 2 * c.Amount"})
 	c := &typedCluster{testCluster: newTestCluster(t, 1), running: map[raft.ServerID]string{}}
 	oarlock(t, "init", c.path).succeeds(t)
 	c.startAs(first, 1)

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -9,8 +8,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
-	"sync"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -34,24 +31,17 @@ type typedApplication struct {
 
 func TestModelGivesTheResultsOfTheReleaseInAMixedCluster(t *testing.T) {
 	skipIfShort(t)
-	current := filepath.Join(t.TempDir(), "ledger")
-	build := sync.OnceValues(exec.Command("go", "build", "-o", current, "./testdata/ledger").CombinedOutput)
 	forReleasesSince(t, release020, func(t *testing.T, version string) {
-		out, err := build()
-		require.NoError(t, err, "%s", out)
-		modelLedger(t, version, current).upgradeAndDowngrade(t)
+		modelLedger(t, version, buildModel(t, ".", "ledger", "ledger", nil)).upgradeAndDowngrade(t)
 	})
 }
 
 func TestReleaseRebuildsAFieldThatANewProgramHasDropped(t *testing.T) {
 	t.Parallel()
 	skipIfShort(t)
-	source, err := os.ReadFile(filepath.Join("testdata", "ledger", "main.go"))
-	require.NoError(t, err)
-	source = regexp.MustCompile(`Attempts +int`).ReplaceAll(source, []byte("_ struct{} `oarlock:\"dropped=Attempts\"`"))
-	dropping := filepath.Join(t.TempDir(), "dropping")
-	require.NoError(t, os.WriteFile(dropping+".go", bytes.ReplaceAll(source, []byte("l.Attempts++"), nil), 0o600))
-	goBuild(t, ".", "-o", dropping, dropping+".go")
+	dropping := buildModel(t, ".", "ledger", "dropping", map[string]string{
+		"Attempts int": "_ struct{} `oarlock:\"dropped=Attempts\"`", "l.Attempts++": "",
+	})
 
 	app := modelLedger(t, release030, dropping)
 	c := app.startReleased(t, 3)
@@ -81,7 +71,7 @@ func TestReleaseRebuildsAFieldThatANewProgramHasDropped(t *testing.T) {
 
 func modelLedger(t *testing.T, release, current string) typedApplication {
 	return typedApplication{
-		release: release, old: releasedProgram(t, release, "ledger"), current: current, readyResult: []any{"", int8(0)},
+		release: release, old: releasedModel(t, release, "ledger", nil), current: current, readyResult: []any{"", int8(0)},
 		encode: func(operation string, arguments map[string]any) any {
 			arguments["Op"] = operation
 			return arguments

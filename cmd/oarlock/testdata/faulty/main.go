@@ -5,15 +5,9 @@
 package main
 
 import (
-	"context"
 	"errors"
 	"fmt"
-	"log"
 	"net"
-	"os"
-	"os/signal"
-	"strconv"
-	"syscall"
 
 	"github.com/oarlock/oarlock"
 )
@@ -79,22 +73,5 @@ func show(b *bank, _ []byte) ([]byte, error) {
 func main() {
 	model := oarlock.NewModel(&bank{Accounts: map[secret]account{"a": {Owner: "a", Last: payment{net.IPv6loopback, 5}}}}, apply)
 	model.Query = show
-	id, err := strconv.ParseUint(os.Args[3], 10, 64)
-	if err != nil {
-		log.Fatal(err)
-	}
-	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
-	defer stop()
-	node, err := oarlock.Open(os.Args[2], oarlock.ServerID(id), model.New())
-	if err != nil {
-		log.Fatal(err)
-	}
-	select {
-	case <-node.Done():
-		log.Fatal(node.Err())
-	case <-ctx.Done():
-	}
-	if err := node.Close(); err != nil {
-		log.Fatal(err)
-	}
+	serve(model.New())
 }

@@ -5,14 +5,8 @@
 package main
 
 import (
-	"context"
 	"encoding/json"
 	"fmt"
-	"log"
-	"os"
-	"os/signal"
-	"strconv"
-	"syscall"
 
 	"github.com/oarlock/oarlock"
 )
@@ -56,22 +50,5 @@ func apply(l *ledger, _ oarlock.Entry, c command) (int8, error) {
 func main() {
 	model := oarlock.NewModel(&ledger{Balances: map[string]int8{}}, apply)
 	model.Query = func(l *ledger, _ []byte) ([]byte, error) { return json.Marshal(l) }
-	id, err := strconv.ParseUint(os.Args[3], 10, 64)
-	if err != nil {
-		log.Fatal(err)
-	}
-	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
-	defer stop()
-	node, err := oarlock.Open(os.Args[2], oarlock.ServerID(id), model.New())
-	if err != nil {
-		log.Fatal(err)
-	}
-	select {
-	case <-node.Done():
-		log.Fatal(node.Err())
-	case <-ctx.Done():
-	}
-	if err := node.Close(); err != nil {
-		log.Fatal(err)
-	}
+	serve(model.New())
 }
