@@ -3,6 +3,7 @@ package main
 import (
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -117,4 +118,29 @@ func TestBuildThatForgetsAVersionIsReportedAndCanGoBack(t *testing.T) {
 	require.Zero(t, c.nodes[1].terminate())
 	c.startAs(first, 1)
 	requireBalance()
+}
+
+func TestAdditionThatTimesOutSaysWhyTheNewMemberHasStopped(t *testing.T) {
+	t.Parallel()
+	skipIfShort(t)
+	older := buildModel(t, ".", "faulty", "older", map[string]string{ // It keeps running after its replica has stopped.
+		"Unused   int": "", `"net"`: `"net"; "os"`, "serve(model.New())": "fmt.Println(oarlock.Open(os.Args[2], 2, model.New())); select {}",
+	})
+	c := &typedCluster{testCluster: newTestCluster(t, 1), running: map[raft.ServerID]string{}}
+	oarlock(t, "init", c.path).succeeds(t)
+	c.startAs(buildModel(t, ".", "faulty", "newer", nil), 1)
+	c.raiseLevel().succeeds(t)
+	oarlock(t, "snapshot", c.path).succeeds(t)
+	oarlock(t, "join", c.path, "2", "--address", fmt.Sprintf("127.0.0.1:%d", testPorts(t, 1))).succeeds(t)
+	c.reloadConfig()
+	c.startWith(2, exec.Command(older, "node", c.path, "2"))
+	eventually(t, "the error names the cause", func() error {
+		// Add the server again each time, because it may stop only after the first timeout.
+		if added := oarlock(t, "member", "add", c.path, "2", "--timeout", "2s"); !strings.Contains(added.stderr, "state.Unused") {
+			return fmt.Errorf("%+v", added)
+		}
+		return nil
+	})
+	c.nodes[2].kill()
+	delete(c.nodes, 2)
 }
