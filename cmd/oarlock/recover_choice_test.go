@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/node/offline"
 	"github.com/oarlock/oarlock/raft"
@@ -68,6 +69,20 @@ func TestRecoverWithUseOverridesOnlyASingleGroupAndAcceptsUnreadableDirectories(
 	require.Equal(t, []raft.ServerID{2}, c.recoveredFrom(c.dataDir(3), newer, "--group=1"))
 }
 
+// writeUntilCompacted writes until server 1 has removed the start of its log from the disk.
+func (c *testCluster) writeUntilCompacted(cl *client.Client, acked ackedWrites) {
+	c.t.Helper()
+	eventually(c.t, "server 1 has compacted its log", func() error {
+		c.write(cl, acked, "key", 10, 10_000)
+		if g, err := c.group(1); err != nil || g.First <= 1 {
+			return errors.Join(err, errors.New("it has not"))
+		}
+		return nil
+	})
+	c.write(cl, acked, "tail", 1, 10) // A compaction reaches the disk only with the next save.
+	c.awaitCaughtUp(1, c.leader())
+}
+
 func TestRecoverReplacesADamagedCopyOnlyByOneThatIsAsNew(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 1, func(c *config.Config) {
@@ -83,13 +98,7 @@ func TestRecoverReplacesADamagedCopyOnlyByOneThatIsAsNew(t *testing.T) {
 	c.write(cl, acked, "early", 1, 10)
 	older := stopAndCopy()
 	c.start(1)
-	eventually(t, "the server has compacted its log", func() error {
-		c.write(cl, acked, "key", 10, 10_000)
-		if g, err := c.group(1); err != nil || g.First <= 1 {
-			return errors.Join(err, errors.New("it has not"))
-		}
-		return nil
-	})
+	c.writeUntilCompacted(cl, acked)
 	intact, damaged := stopAndCopy(), c.dataDir(1)
 	for _, file := range c.snapshotFiles(1) {
 		require.NoError(t, os.Remove(file))

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"errors"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -18,14 +17,7 @@ func TestRecoverOfAStoreWithoutSnapshotsGoesThroughTheApplication(t *testing.T) 
 		c.Snapshots.LogBytes, c.Snapshots.KeepBytes, c.Log.SegmentBytes = 16<<10, 16<<10, 64<<10
 	})
 	cl, acked := c.connect(), ackedWrites{}
-	c.write(cl, acked, "key", 40, 10_000)
-	eventually(t, "server 1 has compacted its log", func() error {
-		if g, err := c.group(1); err != nil || g.First < 30 {
-			return errors.Join(err, errors.New("it has not"))
-		}
-		return nil
-	})
-	c.awaitCaughtUp(1, c.leader())
+	c.writeUntilCompacted(cl, acked)
 	c.stop()
 	require.Empty(t, c.snapshotFiles(1))
 	require.Contains(t, oarlock(t, "log", "verify", c.dataDir(1)).succeeds(t), "in the state machine's own storage")
@@ -60,7 +52,7 @@ func TestReleaseDoesNotStartOnAStoreWithASyncPoint(t *testing.T) {
 	require.NoError(t, c.conf.Write(c.path))
 	c.start(1)
 	cl, acked := c.connect(), ackedWrites{}
-	c.write(cl, acked, "key", 40, 10_000)
+	c.writeUntilCompacted(cl, acked)
 	c.stop()
 	require.Empty(t, c.snapshotFiles(1))
 
