@@ -234,8 +234,10 @@ func describeBackup(path string, whole bool) error {
 // a lower bound. It uses standard error, because scripts parse the table.
 func printBackupLevel(path string) {
 	var needs wire.ReplayNeeds
+	start := io.LimitedReader{N: 4 * wire.AppliedBytesMax}
 	err := backup.WithFile(path, func(from io.Reader) error {
-		set, err := backup.NewSetReader(io.LimitReader(from, 4*wire.AppliedBytesMax))
+		start.R = from
+		set, err := backup.NewSetReader(&start)
 		if err != nil {
 			return err
 		}
@@ -252,11 +254,14 @@ func printBackupLevel(path string) {
 		}
 		return err
 	})
-	bound := ""
-	if err != nil && !errors.Is(err, io.EOF) {
-		bound = "at least "
+	switch {
+	case err == nil || errors.Is(err, io.EOF):
+		fmt.Fprintf(stderr, "the backup has level %d of oarlock's rules\n", needs.ActiveLevel())
+	case start.N == 0:
+		fmt.Fprintf(stderr, "the backup has at least level %d of oarlock's rules\n", needs.ActiveLevel())
+	default:
+		fmt.Fprintf(stderr, "warning: cannot read the backup's level of rules: %v\n", err)
 	}
-	fmt.Fprintf(stderr, "the backup has %slevel %d of oarlock's rules\n", bound, needs.ActiveLevel())
 }
 
 // printBackup prints the metadata of a backup. whole is true if the entire backup was verified.

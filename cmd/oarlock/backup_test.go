@@ -69,6 +69,22 @@ func TestClusterIsRestoredFromABackupAfterAllDisksAreLost(t *testing.T) {
 	c.requireKept(cl, p)
 }
 
+func TestBackupInfoPrintsNoLevelThatItCannotRead(t *testing.T) {
+	t.Parallel()
+	c, file := startedCluster(t, 1), filepath.Join(t.TempDir(), "x.backup")
+	c.write(c.connect(), ackedWrites{}, "k", 4, 10<<10)
+	oarlock(t, "backup", c.path, file).succeeds(t)
+	require.Contains(t, oarlock(t, "backup", "--info", file).stderr, "the backup has level 2 ")
+
+	data, err := os.ReadFile(file)
+	require.NoError(t, err)
+	data[len(data)/2]++
+	require.NoError(t, os.WriteFile(file, data, 0o600))
+	e := oarlock(t, "backup", "--info", file)
+	e.succeeds(t) // Only --check fails for a damaged state.
+	require.Regexp(t, "^warning: cannot read the backup's level of rules: .*damaged.*\n$", e.stderr)
+}
+
 func TestBackupToStdoutUsesTheChosenServer(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 3)
