@@ -46,7 +46,14 @@ func (c *membershipChanges) start(now time.Duration, o adminRequest) {
 // error. Every change goes through this check, including automatic shard moves. It also runs on a follower that receives
 // the request. A rule about removals must consider that a replacement removes a store too.
 func (c *membershipChanges) refusal(change raft.MembershipChange) error {
-	return c.r.checkChangeAddresses(change)
+	if err := c.r.checkChangeAddresses(change); err != nil {
+		return err
+	}
+	// A new group finalizes by itself only while it has its initial members.
+	if c.r.upgrades.awaitsFirstLevel() {
+		return c.translateError(fmt.Errorf("%w: the new group waits for the level of group 1", raft.ErrChangeEarly))
+	}
+	return nil
 }
 
 // plan answers a dry run of a change.

@@ -41,13 +41,17 @@ func commonLevel(programs []memberProgram) uint64 {
 	return level
 }
 
-// levelBlockers returns the members that keep a group from rising to a level.
-func levelBlockers(level uint64, programs []memberProgram) (blockers []UpgradeBlocker) {
+// levelBlockers returns the members that keep a group from rising to a level. That includes a member that lacks the
+// active version: its program must be replaced, and the next one may lack the level.
+func levelBlockers(level, version uint64, programs []memberProgram) (blockers []UpgradeBlocker) {
 	for _, p := range programs {
 		if p.report == nil {
 			blockers = append(blockers, UpgradeBlocker{Server: p.id, Reason: p.missing})
 		} else if p.report.LevelMax < level {
 			blockers = append(blockers, UpgradeBlocker{Server: p.id, Reason: lacksLevelReason(level)})
+		} else if !p.report.implements(version) {
+			reason := fmt.Sprintf("its program implements %s, but the active version is %d", p.report.describeVersions(), version)
+			blockers = append(blockers, UpgradeBlocker{Server: p.id, Reason: reason})
 		}
 	}
 	return blockers
@@ -78,13 +82,16 @@ func (u *upgrades) planFirstLevel(now time.Duration, rules wire.Rules, programs 
 	l.due = &rules
 }
 
+// awaitsFirstLevel reports whether this leader of a new group is waiting for the level of the default group.
+func (u *upgrades) awaitsFirstLevel() bool { return u.leader.pausing && u.isNewGroup() }
+
 // planLevel handles a request to raise the group to a level. next holds the group's other rules.
 func (u *upgrades) planLevel(now time.Duration, level uint64, next wire.Rules, programs []memberProgram) {
 	r, l := u.r, &u.leader
 	refuse := func(why string) {
 		u.answerRequest(fmt.Errorf("%w: group %d cannot rise to level %d: %s", ErrUpgrade, r.group.ID, level, why))
 	}
-	switch blockers := levelBlockers(level, programs); {
+	switch blockers := levelBlockers(level, next.Version, programs); {
 	case len(blockers) > 0:
 		refuse(describeBlockers(blockers))
 	// Keep shards at or below the level of the default group, because they may move to any of its members.

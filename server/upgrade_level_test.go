@@ -162,6 +162,23 @@ func TestNewGroupIsLimitedByTheDefaultGroup(t *testing.T) {
 	}
 }
 
+func TestMembersStayWhileANewGroupWaitsForItsLevel(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		m := newCluster(t, 2).members[0]
+		m.start() // Group 1 gets no level without its second member.
+		require.NoError(t, m.server.OpenGroup(server.GroupOptions{ID: 2, StateMachine: new(ledger), Founders: []raft.Member{{ID: 1}}}))
+		require.Eventually(t, func() bool {
+			status, _ := m.server.GroupStatus(2)
+			return status.Applied > 0
+		}, time.Minute, 10*time.Millisecond)
+		change := raft.MembershipChange{Changes: []raft.Change{addVoter(m.cluster.join(3, raft.StoreID{3}))}}
+		_, err := m.server.ChangeMembership(t.Context(), 2, change)
+		require.ErrorIs(t, err, server.ErrBusy)
+		require.ErrorIs(t, err, raft.ErrChangeEarly)
+		awaitFinalized(t, m.server, 2)
+	})
+}
+
 func TestReplayStartsFromTheLoggedInitialState(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		p := &levelProgram{release: releaseTwo, initial: "ten", timer: int64(2 * time.Second)}

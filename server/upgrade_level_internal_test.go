@@ -1,0 +1,13 @@
+package server
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestMemberWithoutTheActiveVersionBlocksTheLevel(t *testing.T) {
+	programs := []memberProgram{{id: 1, report: &programReport{VersionMin: 1, VersionMax: 2, LevelMax: 2}}}
+	require.Empty(t, levelBlockers(2, 2, programs))
+	require.Contains(t, describeBlockers(levelBlockers(2, 3, programs)), "the active version is 3")
+}
