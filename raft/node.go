@@ -278,8 +278,13 @@ func (n *Node) checkRestoreFinished(index Index) {
 		return
 	}
 	n.election.restoring = false
-	if n.election.timeoutAt <= n.clock.now && len(n.membership().Voters) > 1 {
-		// Other servers may finish restoring at the same moment, so wait a random time.
+	voters := n.membership().Voters
+	if n.election.timeoutAt > n.clock.now || len(voters) <= 1 {
+		return
+	}
+	// Other servers may finish restoring at the same moment, so wait a random time. Only the first leader of a new group
+	// starts at once, as it would have at the end of the bootstrap.
+	if n.hardState.Term > 0 || n.firstLeader(voters) != n.config.ID {
 		n.restartElectionTimer(n.clock.now)
 	}
 }

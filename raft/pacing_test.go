@@ -79,3 +79,18 @@ func TestOnlyABusyLeaderWaitsLongerForAnUnansweredRound(t *testing.T) {
 		require.EqualValues(t, want, n.leadership.round-before, "busy: %v", busy)
 	}
 }
+
+// The bootstrap of a new group can end before the server has loaded its empty state.
+func TestFirstLeaderCampaignsAsSoonAsItsStateIsLoaded(t *testing.T) {
+	p := startScripted(t, 3, nil, func(d *disk) { d.bootstrap.Complete = false })
+	n := p.h.node
+	n.Restoring()
+	record := n.Bootstrap()
+	record.Complete = true
+	p.receive(2, Message{Type: MessageBootstrapResponse, Birth: record})
+	require.Equal(t, CandidacyRestoring, n.Status().Candidacy)
+
+	n.Applied(n.clock.now, 0, 0, false)
+	n.Tick(n.clock.now)
+	require.Equal(t, RolePreCandidate, n.role)
+}

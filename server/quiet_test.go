@@ -175,7 +175,7 @@ func TestLeadersAreSpreadAtTheBootstrapAndAtClose(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		const groups = 60
 		c := startQuiet(t, groups)
-		require.Equal(t, c.members[0], c.leaderOf(group))
+		require.Equal(t, c.members[0].id, c.leaderOf(group).id)
 		before := make(map[*member]int)
 		for _, m := range c.members {
 			before[m] = c.countLedBy(m)
