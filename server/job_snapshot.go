@@ -237,6 +237,7 @@ func (s *snapshotter) finishCapture(j *captureJob) {
 	}
 	if errors.Is(j.retryableErr, apply.ErrUploading) {
 		s.running, s.wanted = false, true
+		s.demand.retryAt = 0 // nothing was written, so try again as soon as the upload has ended
 		s.answerCalls(j.retryableErr)
 		return
 	}
