@@ -188,7 +188,9 @@ func (w *waitingQueries) noteHeartbeat(now time.Duration, m *raft.Message) {
 		return
 	}
 	r.lag.noteLeaderProgress(now, m.Applied)
-	if m.Commit != w.confirmed || r.commit != w.commit || m.Commit == r.tail.Next-1 {
+	// The leader limits m.Commit to what this server has acknowledged, so only m.Applied shows entries that the log lacks.
+	upToDate := m.Commit == r.tail.Next-1 && m.Applied <= m.Commit
+	if m.Commit != w.confirmed || r.commit != w.commit || upToDate {
 		w.soundAt = now
 	}
 	w.heardAt, w.confirmed, w.commit = now, m.Commit, r.commit
