@@ -18,12 +18,13 @@ import (
 type membershipChanges struct {
 	basePart
 	requests    []adminRequest // requests that wait for the change's final membership to be committed
+	deferred    []adminRequest // requests that wait for a new group's level, and have not started
 	abortDetail string         // why the new member of the last aborted change was unreachable
 }
 
 func (c *membershipChanges) start(now time.Duration, o adminRequest) {
 	r := c.r
-	if len(c.requests) >= adminRequestsMax {
+	if len(c.requests)+len(c.deferred) >= adminRequestsMax {
 		r.answer(o.done, nil, fmt.Errorf("%w: too many callers (%d) are already waiting for a membership change in this group", ErrBusy, adminRequestsMax))
 		return
 	}
@@ -35,6 +36,11 @@ func (c *membershipChanges) start(now time.Duration, o adminRequest) {
 		r.answer(o.done, nil, err)
 		return
 	}
+	// Defer the change, because a new group finalizes by itself only while it has its initial members.
+	if r.upgrades.awaitsFirstLevel() {
+		c.deferred = append(c.deferred, o)
+		return
+	}
 	if err := r.node.ChangeMembership(now, o.change); err != nil {
 		r.answer(o.done, nil, r.identity.withConflicts(c.translateError(err)))
 		return
@@ -42,18 +48,30 @@ func (c *membershipChanges) start(now time.Duration, o adminRequest) {
 	c.requests = append(c.requests, o)
 }
 
+// startDeferred starts the deferred requests once their wait has ended.
+func (c *membershipChanges) startDeferred(now time.Duration) {
+	if c.deadline() > now {
+		return
+	}
+	deferred := c.deferred
+	c.deferred = nil
+	for _, o := range deferred {
+		c.start(now, o)
+	}
+}
+
+func (c *membershipChanges) deadline() time.Duration {
+	if len(c.deferred) == 0 || c.r.upgrades.awaitsFirstLevel() {
+		return raft.Never
+	}
+	return c.r.now
+}
+
 // refusal checks a membership change or its dry run against the server's own rules, and returns the first violation as an
 // error. Every change goes through this check, including automatic shard moves. It also runs on a follower that receives
 // the request. A rule about removals must consider that a replacement removes a store too.
 func (c *membershipChanges) refusal(change raft.MembershipChange) error {
-	if err := c.r.checkChangeAddresses(change); err != nil {
-		return err
-	}
-	// A new group finalizes by itself only while it has its initial members.
-	if c.r.upgrades.awaitsFirstLevel() {
-		return c.translateError(fmt.Errorf("%w: the new group waits for the level of group 1", raft.ErrChangeEarly))
-	}
-	return nil
+	return c.r.checkChangeAddresses(change)
 }
 
 // plan answers a dry run of a change.
@@ -99,9 +117,15 @@ func (c *membershipChanges) failAll(why error) {
 	c.requests = nil
 }
 
-func (c *membershipChanges) hasOpenWork() bool { return len(c.requests) > 0 }
+func (c *membershipChanges) hasOpenWork() bool { return len(c.requests)+len(c.deferred) > 0 }
 
-func (c *membershipChanges) stop(why error) { c.failAll(apply.UnknownError(why)) }
+func (c *membershipChanges) stop(why error) {
+	c.failAll(apply.UnknownError(why))
+	for _, o := range c.deferred {
+		c.r.answer(o.done, nil, why)
+	}
+	c.deferred = nil
+}
 
 // changeAbortedError explains why a membership change was aborted. The second argument adds detail and may be empty.
 func changeAbortedError(g *raft.GaveUp, detail string) error {

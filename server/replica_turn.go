@@ -65,6 +65,7 @@ func (r *replica) feedNode(now time.Duration, in *inputs) {
 	r.retention.reclaim(now)
 	in.queriesHandled = true
 	r.reads.handle(now, in.queries)
+	r.changes.startDeferred(now)
 	r.startAdminRequests(now, in)
 	r.snapshots.queueCalls(in)
 	r.node.SnapshotFirst(r.inspection.sendsSnapshotFirst())

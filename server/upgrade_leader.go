@@ -347,8 +347,8 @@ func (u *upgrades) status() UpgradeStatus {
 		if err := u.leader.trial.err; err != nil {
 			s.Blockers = append(s.Blockers, UpgradeBlocker{Server: u.r.shared.identity.Server, Reason: err.Error()})
 		}
-		if complete && rules.Finalized() && commonLevel(programs) > rules.Level {
-			s.LevelDue = commonLevel(programs)
+		if complete && rules.Finalized() {
+			s.LevelDue = dueLevel(rules, programs)
 		}
 	}
 	return s

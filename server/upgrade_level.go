@@ -41,6 +41,15 @@ func commonLevel(programs []memberProgram) uint64 {
 	return level
 }
 
+// dueLevel returns the highest level to which the group can rise, or 0.
+func dueLevel(active wire.Rules, programs []memberProgram) uint64 {
+	level := commonLevel(programs)
+	if level <= active.Level || len(levelBlockers(level, active.Version, programs)) > 0 {
+		return 0
+	}
+	return level
+}
+
 // levelBlockers returns the members that keep a group from rising to a level. That includes a member that lacks the
 // active version: its program must be replaced, and the next one may lack the level.
 func levelBlockers(level, version uint64, programs []memberProgram) (blockers []UpgradeBlocker) {

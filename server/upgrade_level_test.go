@@ -6,6 +6,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -162,20 +163,39 @@ func TestNewGroupIsLimitedByTheDefaultGroup(t *testing.T) {
 	}
 }
 
-func TestMembersStayWhileANewGroupWaitsForItsLevel(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
+func TestMembershipChangeWaitsForTheLevelOfANewGroup(t *testing.T) {
+	// start returns the group's leader, and a channel for the result of a change that is waiting.
+	start := func(t *testing.T) (*member, <-chan error) {
 		m := newCluster(t, 2).members[0]
 		m.start() // Group 1 gets no level without its second member.
-		require.NoError(t, m.server.OpenGroup(server.GroupOptions{ID: 2, StateMachine: new(ledger), Founders: []raft.Member{{ID: 1}}}))
+		founders := []raft.Member{{ID: 1, Address: m.asMember().Address}}
+		require.NoError(t, m.server.OpenGroup(server.GroupOptions{ID: 2, StateMachine: new(ledger), Founders: founders}))
+		joiner := m.cluster.join(3, raft.StoreID{3})
+		require.NoError(t, joiner.server.OpenGroup(server.GroupOptions{ID: 2, StateMachine: new(ledger)}))
 		require.Eventually(t, func() bool {
 			status, _ := m.server.GroupStatus(2)
 			return status.Applied > 0
 		}, time.Minute, 10*time.Millisecond)
-		change := raft.MembershipChange{Changes: []raft.Change{addVoter(m.cluster.join(3, raft.StoreID{3}))}}
-		_, err := m.server.ChangeMembership(t.Context(), 2, change)
-		require.ErrorIs(t, err, server.ErrBusy)
-		require.ErrorIs(t, err, raft.ErrChangeEarly)
+		result := make(chan error, 1)
+		go func() {
+			_, err := m.server.ChangeMembership(t.Context(), 2, raft.MembershipChange{Changes: []raft.Change{addVoter(joiner)}})
+			result <- err
+		}()
+		synctest.Wait()
+		require.Empty(t, result)
+		return m, result
+	}
+	inBubble(t, func(t *testing.T) {
+		m, result := start(t)
+		require.NoError(t, <-result)
 		awaitFinalized(t, m.server, 2)
+	})
+	inBubble(t, func(t *testing.T) {
+		m, result := start(t)
+		m.stop()
+		err := <-result
+		require.ErrorIs(t, err, server.ErrClosed)
+		require.NotErrorIs(t, err, server.ErrUnknown)
 	})
 }
 
