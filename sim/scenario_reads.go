@@ -135,7 +135,8 @@ func (p *lateReadIndexScenario) deliverResponse() {
 
 // lostPromiseScenario tests a lease that depends on a single follower, which has promised not to vote for a while. The
 // third server is cut off from the leader. As soon as it requests a vote, the follower restarts, which erases the
-// promise from memory, and then receives only that request.
+// promise from memory, and then receives only that request. The follower receives no new entries meanwhile, so that the
+// promise is its only reason to refuse the vote.
 type lostPromiseScenario struct {
 	world                   *world
 	leader, follower, rival *host
@@ -182,8 +183,13 @@ func (p *lostPromiseScenario) cutLink(a, b *host) {
 
 func (p *lostPromiseScenario) intercept(from *host, m *raft.Message) bool {
 	w := p.world
-	if p.triggered || from != p.rival || m.Type != raft.MessagePreVoteRequest || int(m.Group) != p.group+1 ||
-		w.findHost(m.To, m.ToStore) != p.follower || !p.leader.up || !p.leader.replicas[p.group].seen.lease {
+	if p.triggered || int(m.Group) != p.group+1 || w.findHost(m.To, m.ToStore) != p.follower {
+		return false
+	}
+	if from == p.leader && m.Type == raft.MessageAppendRequest {
+		return true
+	}
+	if from != p.rival || m.Type != raft.MessagePreVoteRequest || !p.leader.up || !p.leader.replicas[p.group].seen.lease {
 		return false
 	}
 	p.triggered = true
@@ -192,10 +198,21 @@ func (p *lostPromiseScenario) intercept(from *host, m *raft.Message) bool {
 		w.countSituation(sawLeasePromiseLost)
 		p.cutLink(p.leader, p.follower)
 		p.follower.crash(w.plan.StepMax / 2)
+		p.deliverAfterRestart(late)
 	})
-	w.after(w.plan.StepMax, func() { w.net.deliver(late, p.follower, p.rival) })
 	w.after(w.plan.ElectionTimeoutMin, p.finish)
 	return true
+}
+
+// deliverAfterRestart delivers the rival's request as soon as the follower is up, unless the scenario ends first.
+func (p *lostPromiseScenario) deliverAfterRestart(m raft.Message) {
+	switch w := p.world; {
+	case w.faultsEnded || len(p.removeCuts) == 0:
+	case p.follower.up:
+		w.net.deliver(m, p.follower, p.rival)
+	default:
+		w.after(w.plan.StepMax, func() { p.deliverAfterRestart(m) })
+	}
 }
 
 // poll ends the scenario if it has not been triggered in time.
