@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -132,6 +133,17 @@ func leaseHolds(r *replica, st *replicaState) error {
 	}
 	if o.termMax > st.term {
 		return fmt.Errorf("the server is leader of term %d with a lease, but server %v is leader of term %d", st.term, o.world.hosts[o.leaders[o.termMax]-1], o.termMax)
+	}
+	return leaseEndsBeforePromises(r, st)
+}
+
+// leaseEndsBeforePromises checks that a lease would also hold if the voters' clocks ran as fast as the drift bound
+// allows. Their promises have already begun, and last for ElectionTimeoutMin on those clocks.
+func leaseEndsBeforePromises(r *replica, st *replicaState) error {
+	p := r.host.world.plan
+	promised := time.Duration(float64(p.ElectionTimeoutMin) / (1 + float64(p.ClockDriftPPM)/1e6))
+	if left := st.leaseEnd - r.host.localTime(); left > promised && len(st.membership.Voters) > 1 {
+		return fmt.Errorf("the server has a lease for another %v, but voters with faster clocks may elect another leader after %v", left, promised)
 	}
 	return nil
 }
