@@ -16,22 +16,15 @@ type builder struct {
 	dir    string // the directory for build output
 }
 
-// build compiles a test binary of a simulator with the given bug, or with no bug if with is nil, and returns its path.
-// The bug is applied through a build overlay, so the module's files stay unchanged.
-func (b *builder) build(simulator string, with *bug) (string, error) {
-	name := "sound-" + filepath.Base(simulator)
-	var overlay []string
-	if with != nil {
-		name = with.name
-		file, err := b.writeOverlay(with)
-		if err != nil {
-			return "", err
-		}
-		overlay = []string{"-overlay", file}
+// build compiles a test binary of a simulator with the changed files, and returns its path. It uses a build overlay, so
+// the module's files stay unchanged.
+func (b *builder) build(simulator, name string, changed map[string]string) (string, error) {
+	overlay, err := b.writeOverlay(name, changed)
+	if err != nil {
+		return "", err
 	}
 	binary := filepath.Join(b.dir, name+".test")
-	args := append([]string{"test", "-c", "-vet=off", "-p", "1", "-ldflags", "-s -w", "-o", binary}, overlay...)
-	c := exec.Command(b.goTool, append(args, "./"+simulator)...)
+	c := exec.Command(b.goTool, "test", "-c", "-vet=off", "-p", "1", "-ldflags", "-s -w", "-o", binary, "-overlay", overlay, "./"+simulator)
 	// Trade memory for compile time.
 	c.Dir, c.Env = b.root, append(os.Environ(), "GOMAXPROCS=1", "GOGC=off", "GOMEMLIMIT=1GiB")
 	if out, err := c.CombinedOutput(); err != nil {
@@ -40,14 +33,19 @@ func (b *builder) build(simulator string, with *bug) (string, error) {
 	return binary, nil
 }
 
-// writeOverlay writes the patched files and the overlay file that maps to them, and returns the path of the overlay
-// file.
-func (b *builder) writeOverlay(with *bug) (string, error) {
+// writeBugOverlay calls writeOverlay with the files that a bug changes.
+func (b *builder) writeBugOverlay(with *bug) (string, error) {
 	changed, err := with.apply(b.root)
 	if err != nil {
 		return "", err
 	}
-	dir := filepath.Join(b.dir, "_"+with.name) // The underscore makes `./...` skip the directory if it is left behind.
+	return b.writeOverlay(with.name, changed)
+}
+
+// writeOverlay writes the changed files and the overlay file that maps to them, and returns the path of the overlay
+// file.
+func (b *builder) writeOverlay(name string, changed map[string]string) (string, error) {
+	dir := filepath.Join(b.dir, "_"+name) // The underscore makes `./...` skip the directory if it is left behind.
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return "", err
 	}

@@ -16,7 +16,7 @@ var editViolation = regexp.MustCompile(`violation: .{1,100}`)
 // searchInEdits runs one round of test/edits with each bug.
 func searchInEdits(b builder, bugs []bug) (all error) {
 	for i := range bugs {
-		overlay, err := b.writeOverlay(&bugs[i])
+		overlay, err := b.writeBugOverlay(&bugs[i])
 		if err != nil {
 			return err
 		}

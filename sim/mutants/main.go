@@ -44,7 +44,7 @@ func main() {
 	flag.IntVar(&o.starts, "starts", 5, "number of searches for each bug, each from a different starting seed")
 	flag.IntVar(&o.workers, "workers", runtime.NumCPU(), "simulations that run at the same time")
 	flag.StringVar(&o.goTool, "go", "go", "the go command")
-	flag.BoolVar(&o.keep, "keep", false, "keep the test programs in "+buildDir)
+	flag.BoolVar(&o.keep, "keep", false, "build one test program for each bug, and keep them in "+buildDir)
 	flag.DurationVar(&o.world, "world", 0, "search for each bug of "+worldBugsDir+" with the test of the whole product, for at most this long")
 	flag.BoolVar(&o.edits, "edits", false, "search for each bug of "+editsBugsDir+" with the test of edited programs")
 	flag.Parse()

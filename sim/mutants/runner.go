@@ -23,12 +23,12 @@ type detection struct {
 const seedTimeout = 2 * time.Minute
 
 // runSeeds runs the seeds in [from, to) with a test binary until one fails, and returns nil if none does. It calls the
-// seed callback before each run.
-func runSeeds(binary, dir string, from, to uint64, seed func()) (*detection, error) {
+// seed callback before each run. If the binary is a combination, bugName selects its active bug.
+func runSeeds(binary, bugName, dir string, from, to uint64, seed func()) (*detection, error) {
 	c := exec.Command(binary, "-test.run", "^TestSearchForTheFirstFailingSeed$", "-test.timeout", "0",
 		"-sim.seek", strconv.FormatUint(from, 10), "-sim.runs", strconv.FormatUint(to-from, 10))
 	c.Dir = dir
-	c.Env = append(os.Environ(), "GOMAXPROCS=1")
+	c.Env = append(os.Environ(), "GOMAXPROCS=1", bugVariable+"="+bugName)
 	c.Stderr = os.Stderr
 	out, err := c.StdoutPipe()
 	if err != nil {

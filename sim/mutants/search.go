@@ -31,6 +31,7 @@ type search struct {
 type target struct {
 	bug
 	binary     string
+	combined   bool         // the binary contains other bugs too
 	detections []*detection // the result for each starting seed; nil until the bug is found
 	seedsTried []uint64
 	failed     bool
@@ -56,6 +57,16 @@ func (h *search) firstSeed(k int) uint64 { return uint64(k)*startGap + 1 }
 // bugs that were not found.
 func (h *search) run() error {
 	h.printProgress("searching for %d known bugs from %d starting seeds, with up to %d seeds per search and %d workers", len(h.targets), h.options.starts, h.options.runs, h.options.workers)
+	if !h.options.keep {
+		h.runParallel([]func() error{
+			func() error { return h.buildCombination(groupsSimulator) },
+			func() error { return h.buildCombination(shardsSimulator) },
+		})
+		if len(h.errs) > 0 {
+			h.baselineResult = "no search has run"
+			return errors.Join(h.errs...)
+		}
+	}
 	for _, depth := range append(slices.Clone(roundSeedLimits), h.options.runs) {
 		h.runRound(min(depth, h.options.runs))
 	}
@@ -114,9 +125,40 @@ func (h *search) runParallel(work []func() error) {
 	group.Wait()
 }
 
+// buildCombination compiles one binary for all bugs of a simulator that can share one.
+func (h *search) buildCombination(simulator string) (err error) {
+	all := combination{root: h.builder.root, files: map[string]*sourceFile{}}
+	var added []*target
+	for _, s := range h.targetsOf(simulator) {
+		if s.combined, err = all.add(&s.bug); err != nil {
+			return err
+		}
+		if s.combined {
+			added = append(added, s)
+		}
+	}
+	if len(added) == 0 {
+		return nil
+	}
+	h.printProgress("building %s with %d bugs", simulator, len(added))
+	binary, err := h.builder.build(simulator, "combined-"+filepath.Base(simulator), all.changedFiles())
+	for _, s := range added {
+		s.binary = binary
+	}
+	return err
+}
+
+func (h *search) targetsOf(simulator string) []*target {
+	return slices.DeleteFunc(slices.Clone(h.targets), func(s *target) bool { return s.simulator() != simulator })
+}
+
 // buildAndSearch compiles a bug and runs the first round from each starting seed.
-func (h *search) buildAndSearch(s *target, depth uint64) (err error) {
-	if s.binary, err = h.builder.build(s.simulator(), &s.bug); err != nil {
+func (h *search) buildAndSearch(s *target, depth uint64) error {
+	changed, err := s.apply(h.builder.root)
+	if err == nil {
+		s.binary, err = h.builder.build(s.simulator(), s.name, changed)
+	}
+	if err != nil {
 		s.failed = true
 		return err
 	}
@@ -136,7 +178,7 @@ func (h *search) searchFromStart(s *target, k int, depth uint64) error {
 	if skip {
 		return nil
 	}
-	f, err := runSeeds(s.binary, filepath.Join(h.builder.root, s.simulator()), h.firstSeed(k)+s.seedsTried[k], h.firstSeed(k)+depth, h.countSeed)
+	f, err := runSeeds(s.binary, s.name, filepath.Join(h.builder.root, s.simulator()), h.firstSeed(k)+s.seedsTried[k], h.firstSeed(k)+depth, h.countSeed)
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if err != nil {
@@ -149,7 +191,7 @@ func (h *search) searchFromStart(s *target, k int, depth uint64) error {
 	}
 	h.found++
 	h.printProgressLocked("%3d of %d  %-40s %-22s seed %s", h.found, len(h.targets), s.name, s.formatRules(), s.formatSeedsNeeded(h))
-	if h.options.keep {
+	if h.options.keep || s.combined {
 		return nil
 	}
 	return os.Remove(s.binary)
@@ -163,11 +205,11 @@ const baselineBatchSeeds = 25
 // checkBaseline runs the given simulator on the unchanged code, with all seeds that the searches have used. Every run
 // must pass. It returns the number of seeds.
 func (h *search) checkBaseline(simulator string) (total uint64) {
-	targets := slices.DeleteFunc(slices.Clone(h.targets), func(s *target) bool { return s.simulator() != simulator })
+	targets := h.targetsOf(simulator)
 	if len(targets) == 0 {
 		return 0
 	}
-	binary, err := h.builder.build(simulator, nil)
+	binary, err := h.builder.build(simulator, "sound-"+filepath.Base(simulator), nil)
 	if err != nil {
 		h.errs = append(h.errs, err)
 		return 0
@@ -185,7 +227,7 @@ func (h *search) checkBaseline(simulator string) (total uint64) {
 		total += most
 		for from := uint64(0); from < most; from += baselineBatchSeeds {
 			work = append(work, func() error {
-				f, err := runSeeds(binary, filepath.Join(h.builder.root, simulator), h.firstSeed(k)+from, h.firstSeed(k)+min(from+baselineBatchSeeds, most), h.countSeed)
+				f, err := runSeeds(binary, "", filepath.Join(h.builder.root, simulator), h.firstSeed(k)+from, h.firstSeed(k)+min(from+baselineBatchSeeds, most), h.countSeed)
 				if err == nil && f != nil {
 					err = fmt.Errorf("with no bug injected, seed %d fails check %d, %s: %s", f.Seed, f.Check, f.Name, f.Text)
 				}

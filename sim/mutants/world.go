@@ -17,7 +17,7 @@ var wrongState = regexp.MustCompile(`(?m)^seed \d+ FAILED: [a-z-]+: ledger: .*`)
 // searchInWorld builds test/world with each bug, and lets it try new seeds until one fails.
 func searchInWorld(o options, b builder, bugs []bug) (all error) {
 	for i := range bugs {
-		overlay, err := b.writeOverlay(&bugs[i])
+		overlay, err := b.writeBugOverlay(&bugs[i])
 		if err != nil {
 			return err
 		}
