@@ -52,12 +52,14 @@ const (
 	sawReplaced       = "a disk was replaced"
 	sawRemoved        = "a server was removed"
 	sawReturn         = "a member returned after all others had been replaced"
+	sawLeaverLeads    = "a leaver became the leader"
+	sawErasedVoter    = "a replica that had missed its removal was erased and opened again"
 )
 
 // Situations lists the keys of Result.Seen.
 var Situations = []string{
 	sawWrite, sawMove, sawErased, sawErasureRefused, sawAddedBack, sawDestroyed, sawRecreated, sawGivenUp, sawFounderLost, sawCrashInStep,
-	sawJoined, sawReplaced, sawRemoved, sawReturn,
+	sawJoined, sawReplaced, sawRemoved, sawReturn, sawLeaverLeads, sawErasedVoter,
 }
 
 // history is the oracle's record of one group.

@@ -48,53 +48,8 @@ func (w *world) settle() {
 				w.checkLeftovers(h)
 			}
 		}
-		w.checkReturnToOtherMembers()
+		w.runScenario()
 	}
-}
-
-// checkReturnToOtherMembers stops one member of an idle shard, and replaces the other two. The stopped member must catch
-// up when it restarts, although it knows neither of the new members.
-func (w *world) checkReturnToOtherMembers() {
-	state := w.oracle.state
-	at := slices.IndexFunc(state.Groups, func(r *catalog.Record) bool { return r.Phase == catalog.Active && len(r.Members) == 3 })
-	if w.failed() || at < 0 || len(w.operator.members().Voters) < 3 {
-		return
-	}
-	before := state.Groups[at]
-	others := slices.DeleteFunc(slices.Clone(state.Servers), func(s catalog.Server) bool {
-		return !s.Accepts(before.Kind) || slices.Contains(before.Members, s.Store)
-	})
-	if len(others) < 2 || !w.chance(0.3) {
-		return
-	}
-	absent, paused := w.findHost(before.Members[0].Server, before.Members[0].ID), true
-	record := func() *catalog.Record { return w.oracle.state.Record(before.ID) }
-	// repeatUntil sends a command until it has had its effect. The catalog may lose a command during an election.
-	repeatUntil := func(c catalog.Command, done func() bool) {
-		w.waitFor(checkSettles, func() string {
-			if done() {
-				return ""
-			}
-			w.command(nil, c, ignore)
-			return "a command of the operator has no effect: " + describeRecord(record())
-		})
-	}
-	repeatUntil(catalog.Command{Pause: &paused}, func() bool { return w.oracle.state.Paused })
-	absent.crash(time.Hour)
-	for k, from := range before.Members[1:] {
-		repeatUntil(catalog.Command{Move: &catalog.Move{Group: before.ID, From: from.Server, To: others[k].Store.Server}}, func() bool {
-			return !slices.Contains(record().Holders, from)
-		})
-	}
-	w.runFor(restTime)
-	absent.start()
-	w.saw(sawReturn)
-	w.waitFor(checkSettles, func() string {
-		if r := absent.replica(before.ID); r == nil || r.core.Status().Commit < record().MembersIndex {
-			return fmt.Sprintf("server %v has not caught up: %s", absent, describeRecord(record()))
-		}
-		return ""
-	})
 }
 
 // waitFor runs the simulation until problem returns "". After settleTimeout, it fails check c.

@@ -2,6 +2,7 @@ package shardsim
 
 import (
 	"errors"
+	"slices"
 
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/placement"
@@ -96,6 +97,10 @@ func (p *process) perform(step placement.Step, done completion) {
 	case placement.Propose:
 		for _, release := range step.Command.Releases {
 			p.releases[release.Group] = release
+		}
+		if slices.ContainsFunc(step.Command.Reports, func(r catalog.Report) bool { return r.Group == w.unreported }) {
+			done(nil, server.ErrUnknown)
+			return
 		}
 		w.command(p.host, step.Command, done)
 	default:

@@ -3,7 +3,7 @@
 //
 // In the first phase of a run, an operator creates and deletes sets and changes the cluster, clients write, and faults
 // are injected. The rules in oracle.go are checked as things happen. Then the faults end, and the cluster must reach the
-// state that settle.go describes.
+// state that settle.go describes. Some runs end with a scenario from scenario.go.
 //
 // The goroutines of packages server and shardhost are not simulated: host.go, replica.go and steps.go take their place.
 // Package sim tests a fixed number of groups against many more faults.
@@ -76,11 +76,12 @@ type world struct {
 	result Result
 	calm   bool // the faults have ended
 
-	hosts    []*host // all stores that have ever existed
-	cuts     []*cut
-	loss     float64
-	oracle   oracle
-	operator operator
+	hosts      []*host // all stores that have ever existed
+	cuts       []*cut
+	loss       float64
+	unreported raft.GroupID // if not zero, commands that report the members of this shard are lost
+	oracle     oracle
+	operator   operator
 }
 
 // Run runs one seed. If trace is not nil, it receives a line for everything but messages and jobs.

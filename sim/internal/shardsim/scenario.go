@@ -1,0 +1,140 @@
+package shardsim
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server"
+	"github.com/oarlock/oarlock/server/replicacore"
+)
+
+// scenario moves one shard of a settled cluster into a situation that random faults rarely cause.
+type scenario struct {
+	*world
+	group   raft.GroupID
+	members []*host // the shard's three members when the scenario begins
+	others  []*host // the other servers that accept the shard
+}
+
+// runScenario sometimes pauses balancing and runs one scenario. The cluster must then settle again.
+func (w *world) runScenario() {
+	state := w.oracle.state
+	at := slices.IndexFunc(state.Groups, func(r *catalog.Record) bool { return r.Phase == catalog.Active && len(r.Members) == 3 })
+	if w.failed() || at < 0 || len(w.operator.members().Voters) < 3 {
+		return
+	}
+	record := state.Groups[at]
+	s := &scenario{world: w, group: record.ID}
+	for _, v := range state.Servers {
+		if h := w.findHost(v.Store.Server, v.Store.ID); slices.Contains(record.Members, v.Store) {
+			s.members = append(s.members, h)
+		} else if v.Accepts(record.Kind) {
+			s.others = append(s.others, h)
+		}
+	}
+	var run func()
+	switch {
+	case len(s.others) >= 2 && w.chance(0.3):
+		run = s.returnToOtherMembers
+	case len(s.others) >= 1 && w.chance(0.2):
+		run = pick(w, s.electLeaver, s.reopenErasedVoter)
+	default:
+		return
+	}
+	paused := true
+	s.repeatUntil(catalog.Command{Pause: &paused}, func() bool { return w.oracle.state.Paused })
+	run()
+	w.waitFor(checkSettles, w.unsettled)
+}
+
+// returnToOtherMembers stops one member, and replaces the other two. The stopped member must catch up when it restarts,
+// although it knows neither of the new members.
+func (s *scenario) returnToOtherMembers() {
+	absent := s.members[0]
+	absent.crash(time.Hour)
+	for k, from := range s.members[1:] {
+		s.moveUntil(from, s.others[k], func() bool { return !slices.Contains(s.record().Holders, from.self) })
+	}
+	s.runFor(restTime)
+	absent.start()
+	s.saw(sawReturn)
+	s.await(fmt.Sprintf("server %v has not caught up", absent), func() bool {
+		r := absent.replica(s.group)
+		return r != nil && r.core.Status().Commit >= s.record().MembersIndex
+	})
+}
+
+// electLeaver moves a replica while the leader's reports are lost. The new voter then stays down until the controller
+// withdraws the wish, and becomes the leader after its restart. Only this leaver can now report that it is a member.
+func (s *scenario) electLeaver() {
+	from, added := s.settledFollower(), s.others[0]
+	s.unreported = s.group
+	s.moveUntil(from, added, func() bool {
+		m := s.oracle.groups[s.group].committed.Membership
+		return !m.Changing() && m.IsVoter(added.self.Server, added.self.ID)
+	})
+	added.crash(time.Hour)
+	s.await(fmt.Sprintf("server %v is down, but still wanted", added), func() bool { return s.record().IsLeaver(added.self) })
+	added.start()
+	s.await(fmt.Sprintf("server %v does not become the leader", added), func() bool {
+		leader := s.leader(s.group, nil)
+		if leader != nil && leader.process.host == added {
+			return true
+		}
+		s.call(leader, ignore, func(in *replicacore.Inputs, done server.Completion) { in.TransferLeadership(added.self.Server, done) })
+		return false
+	})
+	s.saw(sawLeaverLeads)
+	s.unreported = 0
+}
+
+// reopenErasedVoter moves a replica away and back while it is cut off from its group. The erased replica still lists
+// itself as a voter and knows no leader, but must not start an election.
+func (s *scenario) reopenErasedVoter() {
+	isolated, other := s.settledFollower(), s.others[0]
+	s.note("%v is cut off from %s", isolated, groupName(s.group))
+	s.cutFor(time.Hour, func(from, to *host, id raft.GroupID) bool {
+		return id == s.group && (from == isolated || to == isolated)
+	})
+	s.moveUntil(isolated, other, func() bool { return !slices.Contains(s.record().Holders, isolated.self) })
+	s.moveUntil(other, isolated, func() bool { return isolated.replica(s.group) != nil })
+	s.saw(sawErasedVoter)
+	s.runFor(2 * timeout)
+	s.cuts = nil
+}
+
+func (s *scenario) record() *catalog.Record { return s.oracle.state.Record(s.group) }
+
+// settledFollower waits until the preferred leader leads the shard, and returns another member.
+func (s *scenario) settledFollower() *host {
+	s.waitFor(checkSettles, s.unsettled)
+	return s.members[slices.IndexFunc(s.members, func(h *host) bool { return h.self.Server != s.record().Leader })]
+}
+
+func (s *scenario) moveUntil(from, to *host, done func() bool) {
+	s.repeatUntil(catalog.Command{Move: &catalog.Move{Group: s.group, From: from.self.Server, To: to.self.Server}}, done)
+}
+
+// repeatUntil sends a command until it has had its effect. The catalog may lose a command during an election.
+func (s *scenario) repeatUntil(c catalog.Command, done func() bool) {
+	s.await("a command of the operator has no effect", func() bool {
+		if done() {
+			return true
+		}
+		s.command(nil, c, ignore)
+		return false
+	})
+}
+
+// await runs the simulation until done returns true. After settleTimeout, it fails the run with the given problem.
+func (s *scenario) await(problem string, done func() bool) {
+	s.waitFor(checkSettles, func() string {
+		if done() {
+			return ""
+		}
+		return problem + ": " + describeRecord(s.record())
+	})
+}
