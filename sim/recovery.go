@@ -77,6 +77,7 @@ func (w *world) runRecoveryPhase() {
 	w.checkSnapshotsOnDemand()
 	w.waitFor(within, checkConverges, w.convergenceCondition())
 	w.checkLogBudgets()
+	w.checkLateRepair()
 	w.checkUnfitServerIsRefused()
 	w.checkDefectIsFound()
 	// Stop injecting racing commands, and let the last one reach the log. The final states can be compared only if no write

@@ -44,8 +44,7 @@ func (h *host) startRepair() {
 	if !w.plan.Repairs || h.replacement != nil || running {
 		return
 	}
-	p := &repair{world: w, old: h, done: make([]bool, w.plan.Groups), abandoned: make([]bool, w.plan.Groups), requestCount: make([]int, w.plan.Groups)}
-	p.Server, p.Address, p.Old = h.id, address(h.number), h.identity.Store
+	p := h.newRepair()
 	w.repairs = append(w.repairs, p)
 	if w.plan.Seed%3 == 0 && !w.faultsEnded && len(w.hosts) < hostsMax && w.isMember(0, h) {
 		// Let the operator replace the store first. The repair must then leave the new store alone.
@@ -54,6 +53,53 @@ func (h *host) startRepair() {
 		return
 	}
 	p.retryLater(0) // Begin after a delay, because the server may still be starting.
+}
+
+func (h *host) newRepair() *repair {
+	w := h.world
+	p := &repair{world: w, old: h, done: make([]bool, w.plan.Groups), abandoned: make([]bool, w.plan.Groups), requestCount: make([]int, w.plan.Groups)}
+	p.Server, p.Address, p.Old = h.id, address(h.number), h.identity.Store
+	return p
+}
+
+// checkLateRepair starts the repair of a store that has already been replaced. The repair must leave its store in place.
+// The replacement is cut off meanwhile, because the leader itself refuses to replace a voter that it can reach.
+func (w *world) checkLateRepair() {
+	k := slices.IndexFunc(w.hosts, (*host).isReplacedByFollower)
+	if w.failure != nil || !w.plan.Repairs || k < 0 || !w.allMembersHealthy(0) {
+		return
+	}
+	old, timeout := w.hosts[k], w.plan.ElectionTimeoutMax
+	w.traceBoth("server %v starts a repair while its replacement, server %v, is cut off", old, old.replacement)
+	end := w.net.addCut(func(from, _ int) bool { return from == old.replacement.number })
+	w.runUntil(w.now + timeout + w.plan.HeartbeatInterval)
+	p := old.newRepair()
+	p.requestMembers(0)
+	w.runUntil(w.now + timeout/2)
+	p.stop()
+	end()
+	if w.failure == nil && p.replacement != nil {
+		w.fail(checkRepaired, "server %v has begun to replace its store, although server %v has already taken its place", old, old.replacement)
+	}
+	w.runUntil(w.now + settleTimeouts*timeout)
+	w.waitFor(convergenceTimeout, checkConverges, w.convergenceCondition())
+}
+
+// isReplacedByFollower reports whether h's replacement has taken its place as a follower in every group, and each group
+// has a majority without that follower.
+func (h *host) isReplacedByFollower() bool {
+	w := h.world
+	if h.replacement == nil {
+		return false
+	}
+	otherIntact := func(v raft.Member) bool { return v.ID != h.id && w.hostOf(v).hasIntactStore() }
+	for g := range w.oracle.groups {
+		r := w.leaderOf(g)
+		if r == nil || r.host == h.replacement || w.isMember(g, h) || !w.isMember(g, h.replacement) || !hasQuorum(r.seen.membership, otherIntact) {
+			return false
+		}
+	}
+	return true
 }
 
 // requestMembers asks the leader of group g for the membership, and continues the repair with the answer.
