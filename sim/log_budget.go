@@ -2,6 +2,7 @@ package sim
 
 import (
 	"math"
+	"math/rand/v2"
 	"slices"
 
 	"github.com/oarlock/oarlock/raft"
@@ -9,6 +10,14 @@ import (
 
 // logSlackBytes is how much each log may hold beyond the budget. It is needed because the budget never compacts small logs.
 const logSlackBytes = 1024
+
+// chooseTightBudget gives a small log budget to most servers that run several groups alone. The budget then asks idle
+// groups to delete their whole log, although no other server has the state. It must run after chooseOperator.
+func (p *Plan) chooseTightBudget(r *rand.Rand) {
+	if p.Servers == 1 && p.Spares == 0 && p.Groups > 1 && r.IntN(4) > 0 {
+		p.SnapshotLogBytes, p.SnapshotKeepBytes = 1200, 1
+	}
+}
 
 // checkCompaction checks that a replica has not compacted its log further than its newest snapshot allows.
 func (o *groupOracle) checkCompaction(r *replica, through raft.Index) {

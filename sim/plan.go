@@ -143,6 +143,7 @@ func NewPlan(seed uint64) *Plan {
 	p.chooseManyGroups(rand.New(rand.NewPCG(seed, 110)))
 	orders := rand.New(rand.NewPCG(seed, 4))
 	p.chooseOperator(orders)
+	p.chooseTightBudget(rand.New(rand.NewPCG(seed, 120)))
 	p.Trouble = 18*time.Second + randomDuration(r, 14*time.Second)
 	p.addCalls(r)
 	p.addFaults(rand.New(rand.NewPCG(seed, 2)))
