@@ -131,7 +131,7 @@ var allChecks = []*check{
 	checkFeed, checkFeedCoverage, checkProposalIndex,
 	checkSynced, checkOnDemand, checkFilesRemoved, checkStateRegained,
 	checkLogBudget,
-	checkFollowerWakes, checkLeaderWakes, checkGoesQuiet, checkQuietTime, checkQuietStays, checkQuietStatus, checkQuietDisk,
+	checkFollowerWakes, checkLeaderWakes, checkGoesQuiet, checkQuietTime, checkQuietStays, checkQuietStatus, checkQuietDisk, checkSlotsRotate,
 	checkWakeUp, checkWaiterForward, checkWaiterLeaves,
 }
 

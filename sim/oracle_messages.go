@@ -15,6 +15,9 @@ import (
 func (o *groupOracle) checkSentMessage(r *replica, m *raft.Message) {
 	w, hard := o.world, r.log.durable.hard
 	o.messages++
+	if m.Type == raft.MessagePreVoteRequest {
+		r.preVotesSent++
+	}
 	if w.faultsEnded && m.Type == raft.MessageSnapshotOffer {
 		o.offers[snapshotOffer{storeRef{m.To, m.ToStore}, m.Snapshot.Index}] = true
 	}

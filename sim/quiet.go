@@ -18,6 +18,7 @@ var (
 	checkQuietStays    = &check{114, "a quiet leader stays leader when a follower restarts or loses contact with it", nil}
 	checkQuietStatus   = &check{115, "a quiet leader reports which members are reachable", nil}
 	checkQuietDisk     = &check{116, "a quiet leader whose server's disk hangs transfers leadership", nil}
+	checkSlotsRotate   = &check{117, "a voter without a leader keeps campaigning, even if it must wait for a slot each time", nil}
 )
 
 // manyGroups is the largest number of groups in a run.
@@ -257,6 +258,9 @@ func (w *world) checkQuietGroups() {
 		inject(leader, follower)
 		w.waitFor(convergenceTimeout, checkConverges, w.convergenceCondition())
 	}
+	if w.failure == nil && w.plan.Seed%2 == 0 {
+		w.checkIsolatedVoterCampaigns(w.hostOf(voters[0]).replicas[g])
+	}
 	w.waitForPreferredLeaders()
 	w.waitFor(convergenceTimeout, checkConverges, w.convergenceCondition())
 }
@@ -371,6 +375,28 @@ func (w *world) checkQuietFollowerIsCutOff(leader *replica, follower *host) {
 	end()
 	w.waitForQuiet(int(leader.group - 1))
 	w.checkSameLeader(leader, term)
+}
+
+// checkIsolatedVoterCampaigns isolates r's server. Its groups cannot reach a quorum, so they take turns with the few slots
+// for such groups. No message causes a turn, so r depends on being scheduled when it gets a slot.
+func (w *world) checkIsolatedVoterCampaigns(r *replica) {
+	h := r.host
+	w.traceBoth("server %v is isolated", h)
+	end := w.net.addCut(func(from, to int) bool { return from == h.number || to == h.number })
+	// Each group may hold a slot for one timeout. Before its first campaign, r may also have to wake and to step down.
+	round := w.plan.Groups + 2
+	for _, timeouts := range []int{leaderWaitTimeouts + 2*round, round, round} {
+		sent := r.preVotesSent
+		w.waitFor(time.Duration(timeouts)*w.plan.ElectionTimeoutMax, checkSlotsRotate, func() string {
+			if r.preVotesSent == sent {
+				return sprintf("server %v is isolated, but does not campaign in group %d", h, r.group)
+			}
+			return ""
+		})
+	}
+	end()
+	w.runUntil(w.now + settleTimeouts*w.plan.ElectionTimeoutMax)
+	w.waitFor(convergenceTimeout, checkConverges, w.convergenceCondition())
 }
 
 func (w *world) checkSameLeader(leader *replica, term raft.Term) {

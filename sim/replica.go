@@ -18,6 +18,7 @@ type replica struct {
 	log                *logModel
 	seen               observedState
 	previousMembership raft.Membership // the membership before the last turn
+	preVotesSent       int             // number of pre-vote requests
 	noticeSent         bool
 	syncs              bool // its state machine has opted in to snapshots on demand
 	snapshotFailed     bool // it has reported a snapshot problem, so its next snapshot may be long delayed
