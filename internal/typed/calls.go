@@ -103,7 +103,7 @@ func (c *Codec) Encode(call Call, argument any) ([]byte, error) {
 	}
 	r := c.whole().calls[call].argument
 	err := e.value(r.root, reflect.ValueOf(argument).Elem())
-	if err == nil {
+	if err == nil && e.losses != nil {
 		c.recordLosses(r, &e)
 	}
 	return e.out, err
@@ -196,9 +196,10 @@ func (s *State) EncodeAnswer(call Call, refusal Refusal, result any) ([]byte, er
 	r := s.trees.calls[call].result
 	start := len(e.out)
 	err := e.value(r.root, reflect.ValueOf(result).Elem())
-	if refusal.Reason == "" {
+	if refusal.Reason == "" && e.losses != nil {
 		s.codec.recordLosses(r, &e)
-	} else if err != nil { // Write nil if a method rejects the zero result. Callers ignore the result of a refusal.
+	}
+	if refusal.Reason != "" && err != nil { // Write nil if a method rejects the zero result. Callers ignore the result of a refusal.
 		return append(e.out[:start], msgpcode.Nil), nil
 	}
 	return e.out, err

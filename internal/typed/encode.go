@@ -76,21 +76,21 @@ func (e *encoder) usesMethod(n *node) bool {
 }
 
 // value appends v, which is addressable.
-func (e *encoder) value(n *node, v reflect.Value) error {
-	switch {
-	case !e.usesMethod(n):
-		return e.plain(n, v)
-	case n.risk != "":
-		return e.risky(n, v)
-	}
-	err := e.callLibrary(v)
-	e.unplaced = err != nil && e.format == typedState
-	return err
-}
+func (e *encoder) value(n *node, v reflect.Value) error { return e.write(n, v, false) }
 
 // plain appends v without calling the encoding method of its type.
-func (e *encoder) plain(n *node, v reflect.Value) (err error) {
+func (e *encoder) plain(n *node, v reflect.Value) error { return e.write(n, v, true) }
+
+// write implements both value and plain, so that each value costs only one call.
+func (e *encoder) write(n *node, v reflect.Value, plain bool) (err error) {
 	switch {
+	case !plain && e.usesMethod(n):
+		if n.risk != "" {
+			return e.risky(n, v)
+		}
+		err = e.callLibrary(v)
+		e.unplaced = err != nil && e.format == typedState
+		return err
 	case (n.kind == reflect.Pointer || n.kind == reflect.Map || n.kind == reflect.Slice) && v.IsNil():
 		e.out = append(e.out, msgpcode.Nil)
 		return nil
@@ -131,7 +131,12 @@ func (e *encoder) structure(n *node, v reflect.Value) error {
 	case commandFormat:
 		// Omit zero fields, except those reached through an embedded pointer. Those are written as nil, so that the receiver
 		// allocates the pointer, as in 0.2.0.
-		fields = slices.DeleteFunc(slices.Clone(fields), func(f *field) bool { return !f.behindPointer && isZero(f.of(v)) })
+		fields = make([]*field, 0, 8) // A constant capacity keeps the slice on the stack.
+		for _, f := range n.stored {
+			if f.behindPointer || !isZero(f.of(v)) {
+				fields = append(fields, f)
+			}
+		}
 	}
 	e.out = appendLength(e.out, len(fields), mapCodes)
 	for _, f := range fields {
@@ -230,13 +235,13 @@ type lengthCodes struct {
 }
 
 var (
-	stringCodes = lengthCodes{32, msgpcode.FixedStrLow, msgpcode.Str8, msgpcode.Str16, msgpcode.Str32}
-	binCodes    = lengthCodes{0, 0, msgpcode.Bin8, msgpcode.Bin16, msgpcode.Bin32}
-	arrayCodes  = lengthCodes{16, msgpcode.FixedArrayLow, 0, msgpcode.Array16, msgpcode.Array32}
-	mapCodes    = lengthCodes{16, msgpcode.FixedMapLow, 0, msgpcode.Map16, msgpcode.Map32}
+	stringCodes = &lengthCodes{32, msgpcode.FixedStrLow, msgpcode.Str8, msgpcode.Str16, msgpcode.Str32}
+	binCodes    = &lengthCodes{0, 0, msgpcode.Bin8, msgpcode.Bin16, msgpcode.Bin32}
+	arrayCodes  = &lengthCodes{16, msgpcode.FixedArrayLow, 0, msgpcode.Array16, msgpcode.Array32}
+	mapCodes    = &lengthCodes{16, msgpcode.FixedMapLow, 0, msgpcode.Map16, msgpcode.Map32}
 )
 
-func appendLength(out []byte, n int, codes lengthCodes) []byte {
+func appendLength(out []byte, n int, codes *lengthCodes) []byte {
 	switch {
 	case n < codes.fixedLimit:
 		return append(out, codes.fixed|byte(n))
@@ -254,9 +259,11 @@ func appendString(out []byte, s string) []byte {
 
 // appendInteger appends an integer of 1<<width bytes. first is the MessagePack code of the one-byte form: Int8 or Uint8.
 func appendInteger(out []byte, first, width byte, bits uint64) []byte {
-	var digits [8]byte
-	binary.BigEndian.PutUint64(digits[:], bits)
-	return append(append(out, first+width), digits[8-1<<width:]...)
+	out = append(out, first+width)
+	for i := 1<<width - 1; i >= 0; i-- {
+		out = append(out, byte(bits>>(8*i)))
+	}
+	return out
 }
 
 // appendScalar appends a bool, string or number. Like the msgpack library, it writes int and uint in their shortest form,

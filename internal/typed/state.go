@@ -80,7 +80,9 @@ func (s *State) Topics() *statemachine.Topics { return s.topics }
 
 // Modify returns the state as a value of the model's state type. The caller may change it, until the next call of Read.
 func (s *State) Modify() any {
-	s.used, s.view = true, nil
+	if !s.used || s.view != nil { // Avoid a store for each command.
+		s.used, s.view = true, nil
+	}
 	return s.value
 }
 
