@@ -38,6 +38,8 @@ NOTHING_ACTIVE = "no command is active yet"  # A group returns this refusal unti
 NOT_A_CALL = "this is not a call of a method"
 NOT_ACTIVE = "{} is not active: it becomes so when every member of the group has it"
 
+_ActiveCall = tuple[Schema, str, str, dict[str, Any]]  # The active schema, and the kind, name and arguments of a call.
+
 _schema_of = functools.lru_cache(maxsize=16)(Schema)  # The replicas of one class share their schemas.
 
 
@@ -341,7 +343,7 @@ class Replica(Versioned, Layer, Admitter):
             return pack(["", None])
         self._time = entry.time
         if self._schema is not None:
-            result = self._execute(entry.index, self._call_active, self.state, self._schema, "command", name, sent)
+            result = self._execute(entry.index, self._call_active, self.state, (self._schema, "command", name, sent))
         elif name == "":
             return self._apply_versions(sent)
         elif not self.active:
@@ -385,16 +387,16 @@ class Replica(Versioned, Layer, Admitter):
         if method is None or method.kind != "query":
             return pack([f"AttributeError: {self.model.kind.__name__} on this server has no query {name}", None])
         if self._schema is not None:
-            return self._read(self._schema, "query", name, call["Args"])
+            return self._read((self._schema, "query", name, call["Args"]))
         return self._execute(None, method.execute, self.state, call["Args"])
 
-    def _read(self, *call: Any) -> bytes:
+    def _read(self, call: _ActiveCall) -> bytes:
         """Runs a query. If it reads a value that the next schema will reset, runs it again on a copy without those."""
         if not self._partly_active:
-            return self._execute(None, self._call_active, self.state, *call)
+            return self._execute(None, self._call_active, self.state, call)
         with watching(self._partly_active, self._initial_values) as inactive:
             try:
-                answer = self._execute(None, self._call_active, self.state, *call)
+                answer = self._execute(None, self._call_active, self.state, call)
                 if not inactive:
                     return answer
             except NotYet:
@@ -403,19 +405,20 @@ class Replica(Versioned, Layer, Admitter):
         if self._readable is None:
             with following(self._group):
                 self._readable = self._reader(self.model.initial.create(self._group.level)).read(self._copy_fields(self._fields))
-        return self._keeping_keys(self._readable, lambda: self._execute(None, self._call_active, self._readable, *call))
+        return self._keeping_keys(self._readable, lambda: self._execute(None, self._call_active, self._readable, call))
 
-    def _call_active(self, state: Any, schema: Schema, kind: str, name: str, sent: dict[str, Any]) -> Any:
+    def _call_active(self, state: Any, call: _ActiveCall) -> Any:
+        schema, kind, name, sent = call
         return self._active_method(schema, kind, name).execute(state, sent)
 
-    def _execute(self, index: Optional[int], function: Callable[..., Any], state: Any, *arguments: Any) -> bytes:
+    def _execute(self, index: Optional[int], function: Callable[[Any, Any], Any], state: Any, call: Any) -> bytes:
         """Runs a command, or a query if ``index`` is None."""
         if index is not None:
             self._untouched, self._readable = False, None
         outer, running.group = running.group, self._group
         running.now, running.root = (self._time, index or 0, self._version), (self.model, state)
         try:
-            return SUCCESS_HEAD + pack(function(state, *arguments), -1)
+            return SUCCESS_HEAD + pack(function(state, call), -1)
         except Exception as error:
             if isinstance(error, ProgramMismatch) or is_local_failure(error, self.model.packages):
                 raise
