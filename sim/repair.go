@@ -65,8 +65,11 @@ func (h *host) newRepair() *repair {
 // checkLateRepair starts the repair of a store that has already been replaced. The repair must leave its store in place.
 // The replacement is cut off meanwhile, because the leader itself refuses to replace a voter that it can reach.
 func (w *world) checkLateRepair() {
+	if w.failure != nil || !w.plan.Repairs {
+		return
+	}
 	k := slices.IndexFunc(w.hosts, (*host).isReplacedByFollower)
-	if w.failure != nil || !w.plan.Repairs || k < 0 || !w.allMembersHealthy(0) {
+	if k < 0 || !w.allMembersHealthy(0) {
 		return
 	}
 	old, timeout := w.hosts[k], w.plan.ElectionTimeoutMax

@@ -209,7 +209,7 @@ func (h *search) checkBaseline(simulator string) (total uint64) {
 	if len(targets) == 0 {
 		return 0
 	}
-	binary, err := h.builder.build(simulator, "sound-"+filepath.Base(simulator), nil)
+	binary, err := h.baselineBinary(simulator)
 	if err != nil {
 		h.errs = append(h.errs, err)
 		return 0
@@ -238,6 +238,17 @@ func (h *search) checkBaseline(simulator string) (total uint64) {
 	h.printProgress("running the same %d seeds on the unchanged code", total)
 	h.runParallel(work)
 	return total
+}
+
+// baselineBinary returns a binary that runs without a bug. It prefers the combination, because a fault in that binary would
+// otherwise count as finding every bug.
+func (h *search) baselineBinary(simulator string) (string, error) {
+	for _, s := range h.targetsOf(simulator) {
+		if s.combined {
+			return s.binary, nil
+		}
+	}
+	return h.builder.build(simulator, "sound-"+filepath.Base(simulator), nil)
 }
 
 // countSeed counts a seed, and updates the progress line if the output is a terminal.
