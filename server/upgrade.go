@@ -42,7 +42,7 @@ const (
 //	Blockers    []UpgradeBlocker // only on the leader: the members that prevent finalizing or the next activation
 //	Level       uint64           // the level of oarlock's rules: 0 until the group is finalized (see UpgradeLevel2)
 //	LevelMax    uint64           // the highest level that this server implements
-//	LevelDue    uint64           // only on the leader of a finalized group: a higher level that every member has, or 0
+//	LevelDue    uint64           // only on the leader of a finalized group: a higher level to which the group can rise, or 0
 //
 // In the default group, Catalog is true if the cluster has a catalog of shards, and CatalogStarting while it creates one.
 type UpgradeStatus = wire.UpgradeStatus

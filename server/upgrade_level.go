@@ -91,8 +91,11 @@ func (u *upgrades) planFirstLevel(now time.Duration, rules wire.Rules, programs 
 	l.due = &rules
 }
 
-// awaitsFirstLevel reports whether this leader of a new group is waiting for the level of the default group.
-func (u *upgrades) awaitsFirstLevel() bool { return u.leader.pausing && u.isNewGroup() }
+// awaitsFirstLevel reports whether this leader of a new group is waiting for the level of the default group, or has yet to
+// append its own.
+func (u *upgrades) awaitsFirstLevel() bool {
+	return (u.leader.pausing || u.leader.due != nil) && u.isNewGroup()
+}
 
 // planLevel handles a request to raise the group to a level. next holds the group's other rules.
 func (u *upgrades) planLevel(now time.Duration, level uint64, next wire.Rules, programs []memberProgram) {

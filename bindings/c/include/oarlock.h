@@ -1500,7 +1500,7 @@ typedef struct oar_upgrade_info {
     uint32_t blockers;     /* the number of entries in the report's "blockers" */
     uint64_t level;        /* since ABI 1.5, like the next two: the active level of rules */
     uint64_t level_max;    /* the highest level that the leader implements */
-    uint64_t level_due;    /* a higher level that every member implements, or 0 */
+    uint64_t level_due;    /* a higher level to which the group can rise, or 0 */
 } oar_upgrade_info;
 
 /* Since ABI 1.4, like the next three functions. They wait up to 15 s for a group's leader, even if the timeout is longer.

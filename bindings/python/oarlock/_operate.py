@@ -57,7 +57,7 @@ class UpgradeStatus(_UpgradeItems):
     level_max: int = 0
     """The highest level that the leader implements."""
     level_due: int = 0
-    """A higher level that every member implements, or 0."""
+    """A higher level to which the group can rise, or 0."""
 
 
 class ReplicaCheck(NamedTuple):
