@@ -119,8 +119,9 @@ func (p *inspection) sendsSnapshotFirst() bool {
 }
 
 // attributesAdvice ends the text of a difference in statemachine.Inspection.AttributeHash.
-const attributesAdvice = "an attribute that is not a field of the state has different values; if it is a cache or belongs " +
-	"to one server, name it in local=[...]; otherwise change it only in deterministic commands"
+const attributesAdvice = "an attribute that is not a field of the state has different values; if a new program has changed its " +
+	"initial value, start the previous program; if it is a cache or belongs to one server, name it in local=[...]; " +
+	"otherwise change it only in deterministic commands"
 
 // compareAttributes lists a problem while another replica has the same state, but different attributes.
 func (p *inspection) compareAttributes(own *wire.CheckReport, reports []wire.CheckReport) {
