@@ -135,6 +135,8 @@ def forbidden_edits(draw, release, replays_checked):
         edits += [release._replace(factors=release.factors[:-1], cause=f"version {len(release.factors)} of add")] * 2
     if replays_checked:
         edits += [release._replace(factors=(*release.factors[:-1], -1), cause="entr(y|ies) .* differently")] * 2
+        if slot.owner != "State" and "N" in SHAPES[slot.shape].default:
+            edits += [_replaced(release, slot, slot._replace(number=slot.number + 100), cause="initial (value|state)")] * 2
     return draw(st.sampled_from(edits))
 
 

@@ -1,19 +1,22 @@
-"""A series of releases is rolled out with holds, ways back, kills, snapshots and joins. After an allowed edit, every replica
-equals a plain object that never restarts. Any other edit is refused or reported with its cause.
+"""A series of releases is rolled out with holds, ways back, kills, snapshots, joins and restores. After an allowed edit, every
+replica equals a plain object that never restarts. Any other edit is refused or reported with its cause.
 
 With OARLOCK_SEED, the tests run more and other examples.
 """
 
 from __future__ import annotations
 
+import contextlib
 import io
 import os
 import re
+import tempfile
+from pathlib import Path
 
 import hypothesis
 import pytest
-from conftest import TIMEOUT, wait_until
-from edited_classes import Application, allowed_edits, first_releases, forbidden_edits
+from conftest import TIMEOUT, free_ports, wait_until
+from edited_classes import Application, Release, Slot, allowed_edits, first_releases, forbidden_edits
 from hypothesis import strategies as st
 from one_replica import snapshot_of, start
 
@@ -63,6 +66,16 @@ class BareGroup:
     def query(self, server, request):
         return self.replicas[server].query(request)
 
+    def backup(self):
+        return self.items, snapshot_of(self.replicas[1])
+
+    def show_restored(self, backup, application):
+        items, data = backup
+        replica = start(application.replica(), items)
+        replica.restore(io.BytesIO(data))
+        replica.change_schema(replica.schema())
+        return replica.query(SHOW)
+
     def activate(self, items):
         if items != self.items:
             self.items = items
@@ -95,7 +108,7 @@ class RealGroup:
     replays_checked = True
 
     def __init__(self, application):
-        self.cluster = Cluster(application.replica)
+        self.cluster, self.files = Cluster(application.replica), tempfile.TemporaryDirectory()
         self.cluster.start()
         self.client = self.cluster.client()
         wait_until(lambda: self.client.upgrade(timeout=TIMEOUT).level == 2)
@@ -129,6 +142,18 @@ class RealGroup:
     def query(self, server, request):
         return self.cluster.server(server).query(request, TIMEOUT, consistency=oarlock.Consistency.STALE)
 
+    def backup(self):
+        path = Path(tempfile.mkdtemp(dir=self.files.name), "backup")
+        self.client.backup(path, TIMEOUT, full_speed=True)
+        return path
+
+    def show_restored(self, backup, application):
+        config = oarlock.Config.generate(1, backup.parent / "data", free_ports(1))
+        oarlock.restore(config, 1, backup)
+        with oarlock.Server(config, 1, application.replica()) as server:
+            server.wait_ready(TIMEOUT)
+            return server.query(SHOW, TIMEOUT)
+
     def activate(self, items):
         self.client.upgrade(oarlock.UpgradeAction.RELEASE, TIMEOUT)
         wait_until(lambda: decode_answer(self.client.query(pack({"Method": "", "Schema": True}), TIMEOUT))["Schema"] == items)
@@ -151,6 +176,7 @@ class RealGroup:
 
     def close(self):
         self.cluster.close()
+        self.files.cleanup()
 
 
 class Rollouts:
@@ -170,6 +196,9 @@ class Rollouts:
         self.group.expect(Application(self.draw(forbidden_edits(self.active.release, self.group.replays_checked))))
 
     def roll_out(self, new):
+        if self.draw(st.booleans()):
+            restored = self.group.show_restored(self.group.backup(), new)
+            assert decode_answer(restored) == new.adopt(self.plain, self.active.release).show()
         there_and_back = self.draw(st.lists(st.tuples(st.sampled_from(SERVERS), st.booleans()), max_size=3))
         for server, back in (*there_and_back, *((server, False) for server in self.draw(st.permutations(SERVERS)))):
             self.running[server] = self.active if back else new
@@ -218,6 +247,15 @@ def test_replicas_equal_a_plain_object_through_releases():
 @pytest.mark.long
 def test_servers_equal_a_plain_object_through_releases():
     search(RealGroup, 15 if SEED else 2)
+
+
+@pytest.mark.parametrize("place", ["attribute", "inner field", "inner attribute"])
+def test_a_replay_on_another_initial_value_is_reported(place):
+    slot = Slot("n", "n", place, "int")
+    with contextlib.closing(RealGroup(Application(Release((slot,), strict=False)))) as group:
+        group.propose(pack({"Method": "change", "Args": {"N": 1}}))
+        group.verify()
+        group.expect(Application(Release((slot._replace(number=100),), strict=False, cause="initial (value|state)")))
 
 
 BUGS = {
