@@ -27,6 +27,8 @@ type typedApplication struct {
 	query        any
 	// readyResult is the result of the operation "nothing" once the application accepts commands.
 	readyResult []any
+	// extraOperations take no arguments. Each leader executes all of them after its random commands.
+	extraOperations []string
 }
 
 func TestModelGivesTheResultsOfTheReleaseInAMixedCluster(t *testing.T) {
@@ -97,17 +99,21 @@ func TestReplicatedClassGivesTheResultsOfTheReleaseInAMixedCluster(t *testing.T)
 		launcher := func(name, root, library string) string {
 			path := filepath.Join(t.TempDir(), name)
 			// Without cached bytecode, each start would compile the package.
-			script := fmt.Sprintf("#!/bin/sh\nunset PYTHONDONTWRITEBYTECODE\n"+
+			script := fmt.Sprintf("#!/bin/sh\nunset PYTHONDONTWRITEBYTECODE\nexport LEDGER_RELEASE='%s'\n"+
 				"OARLOCK_LIBRARY='%s' PYTHONPATH='%s/bindings/python' PYTHONPYCACHEPREFIX='%s' exec python3 '%s' \"$@\"\n",
-				library, root, t.TempDir(), filepath.Join(here, "testdata", "ledger", "ledger.py"))
+				version, library, root, t.TempDir(), filepath.Join(here, "testdata", "ledger", "ledger.py"))
 			require.NoError(t, os.WriteFile(path, []byte(script), 0o700))
 			return path
 		}
-		typedApplication{
+		app := typedApplication{
 			release: version, old: launcher("ledger-"+version, source, oldLibrary),
 			current: launcher("ledger", filepath.Join(here, "..", ".."), library),
 			encode:  call, query: call("show", map[string]any{}), readyResult: []any{"", nil},
-		}.upgradeAndDowngrade(t)
+		}
+		if version != release020 {
+			app.extraOperations = []string{"rotate_seats", "visit", "close_day", "fee", "charge"}
+		}
+		app.upgradeAndDowngrade(t)
 	})
 }
 
@@ -263,12 +269,32 @@ func (c *typedCluster) runUnderEachLeader() {
 				continue
 			}
 			require.NoError(c.t, err, "command %q", command)
-			want, err := c.propose(c.oracle, command)
-			require.NoError(c.t, err)
-			require.Equal(c.t, string(want), string(got), "command %q, leader %s", command, c.running[m.ID])
+			c.requireResultOfOracle(m.ID, command, got)
+		}
+		for _, operation := range c.app.extraOperations {
+			command := c.marshal(c.app.encode(operation, map[string]any{}))
+			got, err := c.propose(c.toCluster, command)
+			require.NoError(c.t, err, "command %q", command)
+			c.requireNotRefused(got)
+			c.requireResultOfOracle(m.ID, command, got)
 		}
 		c.requireStateOfOracle()
 	}
+}
+
+// requireNotRefused detects a mistake in the application, for which the oracle would return the same refusal.
+func (c *typedCluster) requireNotRefused(raw []byte) {
+	c.t.Helper()
+	var result []any
+	require.NoError(c.t, msgpack.Unmarshal(raw, &result))
+	require.Empty(c.t, result[0])
+}
+
+func (c *typedCluster) requireResultOfOracle(leader raft.ServerID, command, got []byte) {
+	c.t.Helper()
+	want, err := c.propose(c.oracle, command)
+	require.NoError(c.t, err)
+	require.Equal(c.t, string(want), string(got), "command %q, leader %s", command, c.running[leader])
 }
 
 func (c *typedCluster) requireStateOfOracle() {

@@ -1,6 +1,8 @@
 """An application that runs on the Python package of 0.2.0 and on every later one. One command changes the state before
-it raises an exception, which 0.2.0 tolerated. Usage: ledger.py node CONFIG ID"""
+it raises an exception, which 0.2.0 tolerated. LEDGER_RELEASE names the oldest release in the cluster.
+Usage: ledger.py node CONFIG ID"""
 
+import itertools
 import logging
 import os
 import signal
@@ -10,6 +12,7 @@ from collections import Counter
 from dataclasses import dataclass, field
 
 import oarlock
+from oarlock.collections import Dict
 
 
 @oarlock.replicated
@@ -45,6 +48,59 @@ class Ledger:
         return repr((self.balances, self.rate, self.attempts, self.added))
 
 
+def box_office() -> type:
+    """Returns a ledger that meets more faults of 0.3.0. It needs parts and stored attributes, which 0.2.0 lacks."""
+
+    @oarlock.replicated
+    @dataclass
+    class BoxOffice(Ledger):
+        seats: list[int] = field(default_factory=list)
+        stock: Dict = oarlock.part(Dict)
+        days: list[dict[str, int]] = field(default_factory=list)
+        fees: int = 0
+
+        def __post_init__(self) -> None:
+            self.seats += [1, 2, 3]  # Level 1 adds them twice.
+            self.visitors = set()  # Level 1 stores it, but leaves it out of the schema and the hash.
+            self.numbers = itertools.count(1)
+
+        @oarlock.command
+        def rotate_seats(self) -> list[int]:
+            self.seats.append(self.seats.pop(0))
+            return self.seats
+
+        @oarlock.command
+        def visit(self) -> int:
+            next(self.numbers)  # A restore resets it, also in 0.3.0, so no result may depend on it.
+            self.visitors.add(self.attempts)
+            return len(self.visitors)
+
+        @oarlock.command
+        def close_day(self) -> str:
+            self.stock["day"] = len(self.days)
+            self.days.append(self.stock.copy())  # At level 1, this is the live dict.
+            return repr(self.days)
+
+        @oarlock.command
+        def fee(self) -> int:
+            return 1
+
+        @oarlock.command(replaces="fee", version=2)
+        def higher_fee(self) -> int:
+            return 100
+
+        @oarlock.command
+        def charge(self) -> int:
+            self.fees += self.fee()  # At level 1, an inner call runs version 1.
+            return self.fees
+
+        @oarlock.query
+        def show(self) -> str:
+            return repr((super().show(), self.seats, sorted(self.visitors), self.days, self.fees))
+
+    return BoxOffice
+
+
 class ExitOnError(logging.StreamHandler):
     """Ends the process at the first error. In 0.2.0, ``serve`` reports a stopped replica only in the log."""
 
@@ -56,6 +112,7 @@ class ExitOnError(logging.StreamHandler):
 
 logging.basicConfig(level=logging.INFO, handlers=[ExitOnError()])
 signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
-with oarlock.serve(Ledger, sys.argv[2], int(sys.argv[3])):
+kind = Ledger if os.environ["LEDGER_RELEASE"] == "0.2.0" else box_office()
+with oarlock.serve(kind, sys.argv[2], int(sys.argv[3])):
     while True:
         time.sleep(0.05)  # Wake up to run the handler: signal.pause() misses a signal that another thread receives.
