@@ -86,9 +86,9 @@ class Cinema:
 CALLS = [("sell",), ("spend",), ("close_day",), ("stock.replace", "pair", [1, 2], 3), ("lock",), ("draw",), ("admit",), ("jobs.get",), ("jobs.get",)]
 
 
-def started():
+def started(kind=Cinema):
     """Returns a replica of a group that oarlock 0.3.0 has created."""
-    replica = oarlock.Replica(Cinema)
+    replica = oarlock.Replica(kind)
     replica.set_schema(None, True)
     replica.set_schema(None, False)
     replica.change_schema(replica.schema())

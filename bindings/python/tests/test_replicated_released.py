@@ -13,6 +13,7 @@ import sys
 import pytest
 from conftest import HERE, TIMEOUT, free_ports
 from one_replica import announce, snapshot_of, start
+from released_edits import EDITS, history_of_edit
 from released_faults import CALLS, Cinema, execute, history, started
 from released_shop import run, serving
 
@@ -21,6 +22,7 @@ import oarlock
 DATA = HERE.parents[2] / "internal" / "compat" / "testdata" / "0.3.0"
 RECORDED = json.loads((DATA / "shop.json").read_text())
 FAULTS = json.loads(gzip.decompress((DATA / "cinema.json.gz").read_bytes()))
+EDITED = json.loads(gzip.decompress((DATA / "wallet.json.gz").read_bytes()))
 
 
 @pytest.fixture
@@ -67,6 +69,11 @@ def test_level_1_keeps_the_faults_of_the_release():
     if sys.version_info < (3, 11):  # These versions make an argument with the default None optional.
         replayed["schema"] = [item for item in replayed["schema"] if not item.endswith(".Default optional")]
     assert replayed == FAULTS
+
+
+@pytest.mark.parametrize("edit", EDITS)
+def test_an_edited_class_replays_and_restores_as_in_the_release_at_level_1(edit):
+    assert history_of_edit(edit) == EDITED[edit]
 
 
 def test_raising_the_level_keeps_the_state_and_ends_the_faults():

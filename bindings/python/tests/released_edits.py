@@ -1,0 +1,78 @@
+"""Edits of a class that change its past with oarlock 0.3.0. Level 1 must give the same states and results. With a file
+as its argument, it records the histories there; internal/compat/testdata/0.3.0/README.md has the command."""
+
+from __future__ import annotations
+
+import gzip
+import io
+import json
+import sys
+from dataclasses import dataclass
+from pathlib import Path
+
+from released_faults import execute, started
+
+import oarlock
+
+
+def wallet(initial=10, attribute="_redeemed"):
+    @oarlock.replicated
+    @dataclass
+    class Wallet:
+        credit: int = initial
+        limit: int = initial  # No command changes it.
+
+        def __post_init__(self):
+            setattr(self, attribute, set())
+
+        @oarlock.command
+        def spend(self, amount: int) -> int:
+            self.credit -= amount
+            return self.credit
+
+        @oarlock.command
+        def redeem(self, voucher: int) -> bool:
+            redeemed = getattr(self, attribute)
+            unused = voucher not in redeemed
+            redeemed.add(voucher)
+            return unused
+
+    return Wallet
+
+
+EDITS = {"changed default": {"initial": 100}, "renamed attribute": {"attribute": "redeemed"}}
+
+# The log has three entries from the first program, three from the edited one, and three after going back.
+LOG = [call for voucher in (1, 2, 2) for call in (("spend", 3), ("redeem", 1), ("redeem", voucher))]
+
+
+def run(kind, last_index, restored=None):
+    """Executes the log up to an index, from its start or from the snapshot with which an earlier run has ended."""
+    replica, steps, applied = started(kind), [], 0
+    if restored is not None:
+        applied = restored["steps"][-1]["index"]
+        replica.restore(io.BytesIO(bytes.fromhex(restored["steps"][-1]["snapshot"])))
+    for index, call in enumerate(LOG[applied:last_index], applied + 1):
+        result, snapshot = execute(replica, index, *call), io.BytesIO()
+        replica.snapshot(snapshot)
+        state = {name: repr(value) for name, value in vars(replica.state).items()}
+        steps.append({"index": index, "result": result, "state": state, "hash": replica.state_hash(), "snapshot": snapshot.getvalue().hex()})
+    return {"schema": replica.schema(), "steps": steps}
+
+
+def history_of_edit(edit):
+    """Returns the runs of both programs. A replay and a restore give different states, so it has both."""
+    original, edited = wallet(), wallet(**EDITS[edit])
+    first = run(original, 3)
+    replayed, restored = run(edited, 6), run(edited, 6, first)
+    return {
+        "first": first,
+        "replayed": replayed,
+        "restored": restored,
+        "back from replayed": run(original, 9, replayed),
+        "back from restored": run(original, 9, restored),
+    }
+
+
+if __name__ == "__main__":
+    Path(sys.argv[1]).write_bytes(gzip.compress(json.dumps({edit: history_of_edit(edit) for edit in EDITS}).encode(), mtime=0))
