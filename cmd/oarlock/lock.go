@@ -33,8 +33,9 @@ func newLock() *cobra.Command {
 			"OARLOCK_TOKEN in the command's environment is a fencing token: a number that is higher for each later holder.\n" +
 			"Pass it to other systems, so that they can reject a former holder.\n\n" +
 			"The command runs in a process group of its own, which receives the signals sent to oarlock. If the lock\n" +
-			"cannot be renewed, the group gets SIGTERM after 70% of --ttl and SIGKILL after 90%, before anybody else can\n" +
-			"get the lock. It gets SIGKILL at once if the key is deleted or changed, and when the command exits.\n\n" +
+			"cannot be renewed, all its processes get SIGTERM after 70% of --ttl and SIGKILL after 90%, before anybody\n" +
+			"else can get the lock. They get SIGKILL at once if the key is deleted or changed. When the command exits\n" +
+			"by itself, only its process group is killed.\n\n" +
 			"The exit status is that of the command, or 128 plus the signal that ended it. Otherwise it is:\n" +
 			"  124  the lock was not free within --wait\n" +
 			"  125  the lock was lost, and the command was stopped\n" +
@@ -55,7 +56,7 @@ func newLock() *cobra.Command {
 			return withCode(exitUsage, errors.New("this command needs a Unix system, where it can stop the command's process group"))
 		}
 		if f.guard {
-			return withLockCode(lock.RunGuard(dataOut))
+			return withLockCode(lock.RunGuard(dataOut, warnOfLock))
 		}
 		f.waitsFor = cmd.Flags().Changed("wait")
 		if err := f.check(cmd, a); err != nil {
@@ -89,8 +90,7 @@ func (f *lockFlags) check(cmd *cobra.Command, a []string) error {
 func (f *lockFlags) runLocked(ctx context.Context, c *client.Client, a []string) error {
 	status, err := lock.Run(ctx, c, lock.Request{
 		Name: a[0], Command: a[1:], TTL: f.ttl, Timeout: f.timeout, Wait: f.wait, WaitIsLimited: f.waitsFor,
-		ShareStreams: shareStreams,
-		Warn:         func(err error) { printWithin(stderr, exitMessageWait, "oarlock: "+err.Error()) },
+		ShareStreams: shareStreams, Warn: warnOfLock,
 	})
 	if status != 0 {
 		return withCode(status, errReported)
@@ -104,6 +104,8 @@ func (f *lockFlags) runLocked(ctx context.Context, c *client.Client, a []string)
 	}
 	return withLockCode(err)
 }
+
+func warnOfLock(err error) { printWithin(stderr, exitMessageWait, "oarlock: "+err.Error()) }
 
 // withLockCode attaches the exit status to an error of package lock.
 func withLockCode(err error) error {

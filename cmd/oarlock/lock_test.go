@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"strconv"
 	"strings"
 	"sync"
@@ -187,4 +188,48 @@ func TestCommandIsStoppedIfOarlockIsPausedOrKilled(t *testing.T) {
 
 	require.NoError(t, next.cmd.Process.Kill())
 	require.Empty(t, next.rest())
+}
+
+func TestLockEndsProcessesThatHaveLeftItsGroup(t *testing.T) {
+	if runtime.GOOS != "linux" {
+		t.Skip("needs /proc")
+	}
+	t.Parallel()
+	c := startedCluster(t, 1)
+	const job = `sh -c 'echo started; exec sleep 300'`
+	for i, script := range []string{
+		"exec env -i timeout 300 " + job,
+		"timeout 300 env -i setsid " + job + "; true",
+		"(setsid " + job + " &); sleep 300",
+	} {
+		for _, end := range []string{"stopped", "killed", "lost"} {
+			name := fmt.Sprint(end, i)
+			holder := startStreamed(t, "lock", "-c", c.path, "--ttl", "1h", name, "--", "sh", "-c", script)
+			require.Equal(t, "started", holder.line())
+			oarlock(t, "lock", "-c", c.path, name, "--wait", "0s", "--", "true").fails(t, exitLockBusy)
+			switch end {
+			case "stopped":
+				holder.terminate()
+			case "killed":
+				require.NoError(t, holder.cmd.Process.Kill())
+			case "lost":
+				oarlock(t, "kv", "-c", c.path, "delete", "locks/"+name).succeeds(t)
+			}
+			require.Empty(t, holder.rest(), name)
+		}
+	}
+	// A command that ends normally may leave a daemon behind. This one waits until oarlock has exited.
+	const daemon = `exec 3>&1; (setsid sh -c 'echo; while [ -e /proc/$0/fd/0 ]; do sleep 0.05; done; echo alive >&3' $PPID &) | read line`
+	require.Equal(t, "alive\n", holdLock(t, c, "1h", "echo started; "+daemon).rest())
+}
+
+func TestLockKeepsSignalsIgnoredAndRunsPlainScripts(t *testing.T) {
+	t.Parallel()
+	c := startedCluster(t, 1)
+	script := filepath.Join(t.TempDir(), "no interpreter")
+	// The shell writes the script: a file that this process has just written can be busy in a child that it is starting.
+	const start = `echo 'kill -HUP $PPID $$; kill -INT $PPID $$; echo "$1"' >"$0"; chmod +x "$0"; trap '' HUP INT; exec "$@" "$0" 'a  b'`
+	output, err := exec.Command("sh", "-c", start, script, binary, "lock", "-c", c.path, "x", "--").CombinedOutput()
+	require.NoError(t, err, string(output))
+	require.Equal(t, "a  b\n", string(output))
 }

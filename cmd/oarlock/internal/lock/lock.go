@@ -12,6 +12,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"os/signal"
 	"time"
 
 	"github.com/oarlock/oarlock/client"
@@ -71,6 +72,9 @@ type lock struct {
 // Run waits for the lock, runs the command, and releases the lock. c is the client of the group that has the lock's key.
 // status is the command's exit status, or 128 plus the signal that ended it.
 func Run(ctx context.Context, c *client.Client, r Request) (status int, err error) {
+	for _, s := range ignoredSignals {
+		signal.Ignore(s) // the caller may have installed a handler, and then the command would not ignore the signal
+	}
 	host, _ := os.Hostname() // the name only helps a person who reads the key
 	l := &lock{
 		Request: r, client: c, key: []byte(Prefix + r.Name),

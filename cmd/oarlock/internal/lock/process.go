@@ -4,6 +4,7 @@ package lock
 
 import (
 	"context"
+	"crypto/rand"
 	bytecodec "encoding/binary"
 	"errors"
 	"fmt"
@@ -11,8 +12,10 @@ import (
 	"os"
 	"os/exec"
 	"os/signal"
+	"slices"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -21,7 +24,7 @@ import (
 	"github.com/oarlock/oarlock/internal/wire"
 )
 
-// The command of `oarlock lock` runs in the process group of a guard: a second oarlock process that kills the group at
+// The command of `oarlock lock` runs in the process group of a guard: a second oarlock process that kills the command at
 // a deadline, which each renewal postpones. So the command stops in time even if the first process is paused or killed.
 
 // Supported reports whether this system has process groups.
@@ -30,6 +33,15 @@ const Supported = true
 // forwardedSignals are passed on to the command. The guard receives them too, and ignores them.
 var forwardedSignals = []os.Signal{syscall.SIGHUP, syscall.SIGINT, syscall.SIGQUIT, syscall.SIGTERM, syscall.SIGUSR1, syscall.SIGUSR2}
 
+// ignoredSignals were ignored when the process started, as under nohup. Go reveals that only for SIGHUP and SIGINT.
+var ignoredSignals = slices.DeleteFunc(slices.Clone(forwardedSignals), func(s os.Signal) bool { return !signal.Ignored(s) })
+
+// order is what the guard reads from its standard input.
+type order struct {
+	Deadline time.Duration // by sharedClock
+	Command  int64         // as in tree
+}
+
 // sharedClock returns the time of a monotonic clock that all processes of this machine share.
 func sharedClock() (time.Duration, error) {
 	var now unix.Timespec
@@ -37,10 +49,11 @@ func sharedClock() (time.Duration, error) {
 	return time.Duration(now.Nano()), err
 }
 
-// RunGuard reads deadlines from standard input. It kills its process group when one passes, or when the input ends.
+// RunGuard reads deadlines from standard input. It kills the command and itself when one passes, or when the input ends.
 // It writes a line to output once the first deadline is set.
-func RunGuard(output io.Writer) error {
-	if os.Getenv("OARLOCK_GUARD") != strconv.Itoa(os.Getppid()) || unix.Getpgrp() != os.Getpid() {
+func RunGuard(output io.Writer, warn func(error)) error {
+	mark := os.Getenv("OARLOCK_GUARD_MARK")
+	if mark == "" || os.Getenv("OARLOCK_GUARD") != strconv.Itoa(os.Getppid()) || unix.Getpgrp() != os.Getpid() {
 		return ErrNotGuard
 	}
 	signal.Ignore(append(forwardedSignals, syscall.SIGTTIN, syscall.SIGTTOU)...)
@@ -51,16 +64,18 @@ func RunGuard(output io.Writer) error {
 			_ = syscall.Kill(0, syscall.SIGCONT)
 		}
 	}()
-	kill := func() { _ = syscall.Kill(0, syscall.SIGKILL) } // Kill cannot fail, because this process is in the process group
+	var command atomic.Int64
+	kill := sync.OnceFunc(func() { tree{guard: os.Getpid(), command: int(command.Load()), mark: mark}.kill(warn) })
 	defer kill()
 	timer := time.AfterFunc(time.Minute, kill)
 	for ready := false; ; ready = true {
-		var deadline time.Duration
-		if err := bytecodec.Read(os.Stdin, bytecodec.BigEndian, &deadline); err != nil {
+		var o order
+		if err := bytecodec.Read(os.Stdin, bytecodec.BigEndian, &o); err != nil {
 			return err
 		}
+		command.Store(o.Command)
 		now, err := sharedClock()
-		if timer.Reset(deadline - now); err == nil && !ready {
+		if timer.Reset(o.Deadline - now); err == nil && !ready {
 			_, err = fmt.Fprintln(output)
 		}
 		if err != nil {
@@ -73,16 +88,22 @@ func RunGuard(output io.Writer) error {
 type guard struct {
 	process   *exec.Cmd
 	deadlines io.Writer
+	tree      tree
+	killTree  func() // only the first call has an effect
 }
 
 // startGuard starts a guard process with the given deadline, and waits until it is ready.
-func startGuard(deadline time.Time) (*guard, error) {
+func startGuard(r Request, deadline time.Time) (*guard, error) {
 	self, err := os.Executable()
 	if err != nil {
 		return nil, err
 	}
 	g := &guard{process: exec.Command(self, "lock", "--"+GuardFlag)}
-	g.process.Env = append(os.Environ(), "OARLOCK_GUARD="+strconv.Itoa(os.Getpid()))
+	g.tree.mark = "OARLOCK_HOLDER_" + rand.Text() + "=1" // a lock within the command adds its own mark, and keeps this one
+	g.killTree = sync.OnceFunc(func() { g.tree.kill(r.Warn) })
+	g.process.Env = append(os.Environ(), "OARLOCK_GUARD="+strconv.Itoa(os.Getpid()), "OARLOCK_GUARD_MARK="+g.tree.mark)
+	r.ShareStreams(g.process)
+	g.process.Stdin, g.process.Stdout = nil, nil // the guard shares only standard error
 	g.process.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	if g.deadlines, err = g.process.StdinPipe(); err != nil {
 		return nil, err
@@ -94,6 +115,7 @@ func startGuard(deadline time.Time) (*guard, error) {
 	if err != nil {
 		return nil, err
 	}
+	g.tree.guard = g.process.Process.Pid
 	if err = g.postpone(deadline); err == nil {
 		_, err = ready.Read(make([]byte, 1))
 	}
@@ -109,41 +131,48 @@ func (g *guard) postpone(deadline time.Time) error {
 	if err != nil {
 		return err
 	}
-	return bytecodec.Write(g.deadlines, bytecodec.BigEndian, now+time.Until(deadline))
+	return bytecodec.Write(g.deadlines, bytecodec.BigEndian, order{now + time.Until(deadline), int64(g.tree.command)})
 }
-
-// signal sends a signal to the process group, and ignores errors. The group's id cannot be reused before close, so an
-// error only means that no process is left.
-func (g *guard) signal(s syscall.Signal) { _ = syscall.Kill(-g.process.Process.Pid, s) }
 
 // close kills the guard's process group.
 func (g *guard) close() {
-	g.signal(syscall.SIGKILL)
-	_ = g.process.Wait() // the error only reports the SIGKILL
+	_ = syscall.Kill(-g.tree.guard, syscall.SIGKILL) // an error only means that no process is left
+	_ = g.process.Wait()                             // the error only reports the SIGKILL
 }
 
 // start starts the command in the guard's process group. An interactive command gets the terminal until restore is called.
-func (g *guard) start(r Request, token uint64) (_ *exec.Cmd, restore func(), _ error) {
-	command := exec.Command(r.Command[0], r.Command[1:]...)
-	outputIsTerminal := r.ShareStreams(command)
-	command.Env = append(os.Environ(), "OARLOCK_TOKEN="+strconv.FormatUint(token, 10))
+func (g *guard) start(r Request, token uint64) (command *exec.Cmd, restore func(), err error) {
 	foreground, err := unix.IoctlGetInt(unix.Stdin, unix.TIOCGPGRP)
-	interactive := err == nil && foreground == unix.Getpgrp() && outputIsTerminal
-	command.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pgid: g.process.Process.Pid, Foreground: interactive, Ctty: unix.Stdin}
+	interactive := err == nil && foreground == unix.Getpgrp()
+	start := func(words []string) error {
+		command = exec.Command(words[0], words[1:]...)
+		interactive = r.ShareStreams(command) && interactive
+		command.Env = append(os.Environ(), "OARLOCK_TOKEN="+strconv.FormatUint(token, 10), g.tree.mark)
+		command.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pgid: g.tree.guard, Foreground: interactive, Ctty: unix.Stdin}
+		return command.Start()
+	}
+	if err = start(r.Command); errors.Is(err, syscall.ENOEXEC) { // the shell runs a script that has no #! line
+		err = start(append([]string{"/bin/sh", "-c", `exec "$0" "$@"`}, r.Command...))
+	}
 	return command, func() {
 		if interactive {
 			signal.Ignore(syscall.SIGTTOU)
 			_ = unix.IoctlSetPointerInt(unix.Stdin, unix.TIOCSPGRP, foreground) // it fails only if the terminal is gone
 		}
-	}, command.Start()
+	}, err
 }
 
-// run runs the command while the lock is held. When it returns, the whole process group has been killed.
+// run runs the command while the lock is held. When it returns, the guard's process group has been killed. So has the
+// whole tree, unless the command has ended by itself.
 func (l *lock) run(interrupt context.Context, token uint64) (int, error) {
 	signals := make(chan os.Signal, len(forwardedSignals))
-	signal.Notify(signals, forwardedSignals...)
+	for _, s := range forwardedSignals {
+		if !slices.Contains(ignoredSignals, s) {
+			signal.Notify(signals, s)
+		}
+	}
 	defer signal.Stop(signals)
-	g, err := startGuard(l.at(killAt))
+	g, err := startGuard(l.Request, l.at(killAt))
 	if err != nil {
 		return 0, wire.Reword(ErrCannotRun, "cannot start the process that guards the command: %v", err)
 	}
@@ -159,10 +188,16 @@ func (l *lock) run(interrupt context.Context, token uint64) (int, error) {
 	if err != nil {
 		return 0, wire.Reword(ErrCannotRun, "%v", err)
 	}
-	if lost := l.supervise(g, command, signals); lost != nil {
+	g.tree.command = command.Process.Pid
+	_ = g.postpone(l.at(killAt)) // passes the process id; if this fails, so does the next renewal
+	lost := l.supervise(g, command, signals)
+	status, _ := command.ProcessState.Sys().(syscall.WaitStatus)
+	if lost != nil || status.Signaled() || interrupt.Err() != nil {
+		g.killTree()
+	}
+	if lost != nil {
 		return 0, wire.Reword(ErrLost, "the lock %q was lost, so the command was stopped: %v", l.Name, lost)
 	}
-	status, _ := command.ProcessState.Sys().(syscall.WaitStatus)
 	if status.Signaled() {
 		return 128 + int(status.Signal()), nil
 	}
@@ -186,7 +221,7 @@ func (l *lock) supervise(g *guard, command *exec.Cmd, signals <-chan os.Signal) 
 	tasks.Go(func() { l.watchKey(ctx, report) })
 	tasks.Go(func() { _ = command.Wait(); cancel() }) // the caller reads the status from ProcessState
 	kill := func() {
-		g.signal(syscall.SIGKILL)
+		g.killTree()
 		_ = command.Process.Kill() // the command may have left the process group; an error means it has exited
 	}
 	overdue := time.NewTimer(time.Until(l.at(terminateAt)))
@@ -200,9 +235,9 @@ func (l *lock) supervise(g *guard, command *exec.Cmd, signals <-chan os.Signal) 
 			}
 			return cause // this process was paused past the deadline, so the guard killed the command
 		case s := <-signals:
-			g.signal(s.(syscall.Signal))
+			g.tree.signalGroups(s.(syscall.Signal))
 		case <-overdue.C:
-			g.signal(syscall.SIGTERM)
+			g.tree.terminate()
 			stop := time.AfterFunc(time.Until(l.at(killAt)), kill)
 			<-ctx.Done()
 			stop.Stop()
