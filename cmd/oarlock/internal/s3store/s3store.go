@@ -23,6 +23,7 @@ import (
 
 	"github.com/minio/minio-go/v7"
 	"github.com/minio/minio-go/v7/pkg/credentials"
+	"github.com/minio/minio-go/v7/pkg/s3utils"
 
 	"github.com/oarlock/oarlock/archive"
 )
@@ -50,6 +51,16 @@ type store struct {
 // Open returns the store at s3://BUCKET/PREFIX. getenv supplies the usual AWS variables. Open makes no network request,
 // and the store contacts only the endpoint: it never asks an instance-metadata service for credentials.
 func Open(location string, getenv func(string) string) (archive.Store, error) {
+	transport, err := minio.DefaultTransport(true) // it also serves http
+	if err != nil {
+		return nil, err
+	}
+	transport.DialContext = withSilenceLimit(transport.DialContext)
+	transport.IdleConnTimeout = silenceMax / 2
+	return openOn(transport, location, getenv)
+}
+
+func openOn(transport http.RoundTripper, location string, getenv func(string) string) (archive.Store, error) {
 	bucket, prefix, _ := strings.Cut(strings.TrimPrefix(location, Scheme), "/")
 	if bucket == "" || strings.ContainsAny(location, "@?") || strings.Contains(bucket, ":") {
 		// Leave the location out of the message: it may contain a password.
@@ -60,7 +71,7 @@ func Open(location string, getenv func(string) string) (archive.Store, error) {
 		prefix += "/"
 	}
 	region := cmp.Or(getenv("AWS_REGION"), getenv("AWS_DEFAULT_REGION"))
-	endpoint, err := findEndpoint(getenv, region)
+	named, err := findEndpoint(getenv, region)
 	if err != nil {
 		return nil, err
 	}
@@ -68,12 +79,10 @@ func Open(location string, getenv func(string) string) (archive.Store, error) {
 	if err != nil {
 		return nil, err
 	}
-	transport, err := minio.DefaultTransport(endpoint.Scheme == "https")
-	if err != nil {
-		return nil, err
+	endpoint := cmp.Or(named, &url.URL{Scheme: "https", Host: regionalHost(region)})
+	if s3utils.IsAmazonEndpoint(*endpoint) {
+		transport = amazonTransport{next: transport, named: named, bucket: bucket, keys: keys}
 	}
-	transport.DialContext = withSilenceLimit(transport.DialContext)
-	transport.IdleConnTimeout = silenceMax / 2
 	client, err := minio.NewCore(endpoint.Host, &minio.Options{
 		Creds: keys, Secure: endpoint.Scheme == "https", Region: region, Transport: transport,
 		MaxRetries: 3, // the archiver has its own retries, which it reports
@@ -84,7 +93,7 @@ func Open(location string, getenv func(string) string) (archive.Store, error) {
 	return &store{client: *client, bucket: bucket, prefix: prefix}, nil
 }
 
-// findEndpoint returns the S3 server's URL from the environment, or else Amazon's URL for the region. It fails if
+// findEndpoint returns the S3 server's URL from the environment, or nil if only the region is set. It fails if
 // neither is set, because a default could send the keys of one provider's account to another provider.
 func findEndpoint(getenv func(string) string, region string) (*url.URL, error) {
 	text := cmp.Or(getenv("AWS_ENDPOINT_URL_S3"), getenv("AWS_ENDPOINT_URL"))
@@ -92,7 +101,7 @@ func findEndpoint(getenv func(string) string, region string) (*url.URL, error) {
 		return nil, errors.New("the S3 server is unknown: set AWS_ENDPOINT_URL, or AWS_REGION for a bucket at Amazon")
 	}
 	if text == "" {
-		return &url.URL{Scheme: "https", Host: "s3." + region + ".amazonaws.com"}, nil
+		return nil, nil
 	}
 	u, err := url.Parse(text)
 	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" || u.User != nil || strings.Trim(u.Path, "/") != "" {
