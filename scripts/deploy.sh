@@ -28,10 +28,10 @@ tested() {
 
 # The unit's command need not be installed here. systemd rates an exposure below 2 as OK.
 unit() {
-	sed 's,/usr/local/bin/oarlock,/bin/true,' deploy/systemd/oarlock@.service >"$scratch/oarlock@.service"
-	systemd-analyze verify --man=no "$scratch/oarlock@.service" 2>"$scratch/complaints" || { cat "$scratch/complaints"; return 1; }
-	if grep -F "oarlock@" "$scratch/complaints"; then return 1; fi
-	systemd-analyze security --offline=true --threshold=20 "$scratch/oarlock@.service"
+	sed 's,/usr/local/bin/oarlock,/bin/true,' "deploy/systemd/$1" >"$scratch/$1"
+	systemd-analyze verify --man=no "$scratch/$1" 2>"$scratch/complaints" || { cat "$scratch/complaints"; return 1; }
+	if grep -F "${1%.service}" "$scratch/complaints"; then return 1; fi
+	systemd-analyze security --offline=true --threshold=20 "$scratch/$1"
 }
 
 # The validator runs in the venv of the Python tests. It is installed elsewhere, so that those tests cannot import its
@@ -51,7 +51,8 @@ else
 	skip "alerts: no promtool (Debian: apt install prometheus)"
 fi
 if command -v systemd-analyze >/dev/null 2>&1; then
-	part "systemd: the unit is valid and hardened" unit
+	part "systemd: the server's unit is valid and hardened" unit oarlock@.service
+	part "systemd: the archiver's unit is valid and hardened" unit oarlock-archive.service
 else
 	skip "systemd: no systemd-analyze (Debian: apt install systemd)"
 fi

@@ -136,9 +136,12 @@ spec:
             capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: data, mountPath: /data}
+            - {name: scratch, mountPath: /tmp}
             - {name: settings, mountPath: /etc/oarlock, readOnly: true}
             - {name: tls, mountPath: /etc/oarlock-tls, readOnly: true}
       volumes:
+        - name: scratch
+          emptyDir: {}
         - name: settings
           configMap: {name: oarlock}
         - name: tls

@@ -22,6 +22,7 @@ stand_in() {
 	chmod 1777 "$root/tmp"
 	echo root:x:0:0::/root:/bin/sh >"$root/etc/passwd"
 	cp /bin/busybox "$root/bin/"
+	case $name in */golang:*) cp --parents /etc/ssl/certs/ca-certificates.crt "$root" ;; esac
 	chroot "$root" /bin/busybox --install -s /bin
 	buildah config --env PATH=/usr/local/go/bin:/bin "$@" "$container"
 	buildah commit --quiet --rm "$container" "$name"

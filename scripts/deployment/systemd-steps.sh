@@ -50,6 +50,14 @@ soon 60 shows 2 NRestarts 1
 healthy
 ok "a killed server is restarted"
 
+mkdir -p /mnt/archive
+commands=$(documented deployment.md "An archiver under systemd")
+bash -euxc "$commands"
+archived() { oarlock backup --check /mnt/archive/*; }
+soon 120 archived
+systemctl stop oarlock-archive
+ok "the commands of the page start an archiver, whose archive passes the check"
+
 systemctl stop oarlock@3
 for segment in /var/lib/oarlock/3/log/segments/*; do printf damage | dd of="$segment" bs=1 seek=16 conv=notrunc; done
 start_fails 3 3
