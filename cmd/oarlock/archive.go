@@ -41,7 +41,10 @@ func newArchive() *cobra.Command {
 			return configAndFileArgs(c, given)
 		},
 		RunE: func(c *cobra.Command, a []string) error {
-			path, destination := configAndFile(a)
+			path, destination := configAndFile(c, a)
+			if err := prepareTarget(c, path); err != nil {
+				return err
+			}
 			conf, err := loadConfig(path)
 			if err != nil {
 				return err

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"regexp"
@@ -10,10 +11,10 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// defaultConfig is the configuration file that a command uses if CONFIG is omitted.
+// defaultConfig is the configuration file that a command uses if the user names none.
 const defaultConfig = "cluster.toml"
 
-const configHelp = "CONFIG is the cluster's configuration file. If it is omitted, the command uses " + defaultConfig + "."
+const configHelp = "CONFIG is the cluster's configuration file. If it is omitted, the command uses --config,\n$OARLOCK_CONFIG or " + defaultConfig + "."
 
 // describeConfig appends an explanation of CONFIG to the help of every command that accepts it.
 func describeConfig(c *cobra.Command) {
@@ -36,15 +37,42 @@ func withConfigArg(c *cobra.Command, run func(c *cobra.Command, path string, res
 		if err != nil {
 			return withCode(exitUsage, err)
 		}
+		if err := prepareTarget(c, path); err != nil {
+			return err
+		}
 		return run(c, path, rest)
 	}
 	return c
+}
+
+// prepareTarget checks the choice of the cluster, and finds the group of `--group SET/NUMBER` in it.
+func prepareTarget(c *cobra.Command, path string) error {
+	if err := refuseSecondConfig(c, path); err != nil || c.Flag("group") == nil {
+		return err
+	}
+	return c.Flag("group").Value.(*groupFlag).findInCluster(c, path)
+}
+
+// strayVerbs are subcommands of similar tools, which a user may type where oarlock expects a file.
+var strayVerbs = []string{"check", "create", "delete", "help", "info", "list", "ls", "restore", "save", "show", "start", "status", "stop", "verify"}
+
+// isStrayVerb reports whether a word is one of strayVerbs, and no file has that name.
+func isStrayVerb(word string) bool {
+	if !slices.Contains(strayVerbs, word) {
+		return false
+	}
+	_, err := os.Lstat(word)
+	return errors.Is(err, os.ErrNotExist)
 }
 
 // configAndFileArgs checks the arguments [CONFIG] FILE.
 func configAndFileArgs(c *cobra.Command, given []string) error {
 	if len(given) == 0 || len(given) == 1 && strings.HasSuffix(given[0], ".toml") {
 		return exactArgs("FILE")(c, nil)
+	}
+	if len(given) == 1 && isTerminal(os.Stdin) && isTerminal(os.Stdout) && isStrayVerb(given[0]) {
+		return withCode(exitUsage, fmt.Errorf("%s has no subcommand %q; see `%[1]s --help`, or write ./%[2]s for a file of that name",
+			c.CommandPath(), given[0]))
 	}
 	if len(given) == 2 && !isFile(given[0]) && isFile(given[1]) && strings.HasSuffix(given[1], ".toml") {
 		return withCode(exitUsage, fmt.Errorf("CONFIG must come first: %s %s %s", c.CommandPath(), given[1], given[0]))
@@ -53,9 +81,9 @@ func configAndFileArgs(c *cobra.Command, given []string) error {
 }
 
 // configAndFile returns the arguments that configAndFileArgs has checked.
-func configAndFile(given []string) (path, file string) {
+func configAndFile(c *cobra.Command, given []string) (path, file string) {
 	if len(given) == 1 {
-		return defaultConfig, given[0]
+		return configFlag(c), given[0]
 	}
 	return given[0], given[1]
 }
@@ -75,7 +103,7 @@ func splitConfig(c *cobra.Command, given []string) (path string, rest []string, 
 		return "", nil, fmt.Errorf("CONFIG must come first: %s", right)
 	}
 	complete := !many && !optional && len(given) > len(names)
-	path, rest = defaultConfig, given
+	path, rest = configFlag(c), given
 	if len(given) > 0 && (complete || named && strings.HasSuffix(given[0], ".toml") || !named && (!isServerOrChange(given[0]) || isFile(given[0]))) {
 		path, rest = given[0], given[1:]
 	}
@@ -119,6 +147,7 @@ func isFile(path string) bool {
 var emptyFlags = []struct{ command, name, refusal, warning string }{
 	// These are refused, because the command would replace data that the script has not named.
 	{name: "shards", refusal: "name a set"},
+	{name: "config", refusal: "name a file"},
 	{command: "recover", name: "from-backup", refusal: "name a backup"},
 	// These only cause a warning: scripts may leave them empty on purpose, and that destroys no additional data.
 	{command: "init", name: "from-backup", warning: "nothing is restored, and the new cluster has no data"},

@@ -66,7 +66,7 @@ func newBackup() *cobra.Command {
 			return configAndFileArgs(c, given)
 		},
 		RunE: func(c *cobra.Command, a []string) error {
-			path, file := configAndFile(a)
+			path, file := configAndFile(c, a)
 			switch {
 			case !f.check && !f.info && strings.Contains(file, "://"):
 				return withCode(exitUsage, errors.New("a backup is written to a local file, or to standard output with -; "+
@@ -79,6 +79,9 @@ func newBackup() *cobra.Command {
 				return withCode(exitUsage, errors.New("--until needs --from-archive, or --info or --check with an archive"))
 			case f.check || f.info:
 				return describeBackup(file, f.check)
+			}
+			if err := prepareTarget(c, path); err != nil {
+				return err
 			}
 			return takeBackup(c.Context(), path, file, f)
 		},

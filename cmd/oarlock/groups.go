@@ -8,9 +8,11 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
+	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/node/offline"
@@ -21,17 +23,15 @@ import (
 // refuse to run if there are several.
 type groupFlag struct {
 	id raft.GroupID
-	// shard holds a value of the form SET/NUMBER, which is accepted only if resolves is true. The command must then look up
-	// the shard's group itself.
-	shard    string
-	resolves bool
+	// shard holds a value of the form SET/NUMBER. The command must then set id with one of the find methods.
+	shard string
 }
 
 // The help texts of --group.
 const (
-	groupFilterHelp   = "limit the command to group `N` (default: all groups)"
-	groupRequiredHelp = "work on group `N`; required if there are several groups"
-	groupShownHelp    = "show group `N` (default: group 1)"
+	groupFilterHelp   = "limit the command to group `N`, or to the shard SET/NUMBER (default: all groups)"
+	groupRequiredHelp = "work on group `N`, or on the shard SET/NUMBER; required if there are several groups"
+	groupShownHelp    = "show group `N`, or the shard SET/NUMBER (default: group 1)"
 )
 
 func (f *groupFlag) addTo(c *cobra.Command, help string) { c.PersistentFlags().Var(f, "group", help) }
@@ -39,12 +39,10 @@ func (f *groupFlag) addTo(c *cobra.Command, help string) { c.PersistentFlags().V
 // Set implements pflag.Value.
 func (f *groupFlag) Set(word string) error {
 	id, err := strconv.ParseUint(word, 10, 64)
-	switch named := strings.Contains(word, "/"); {
-	case named && f.resolves:
+	switch {
+	case strings.Contains(word, "/"):
 		f.id, f.shard = 0, word
 		return nil
-	case named:
-		return fmt.Errorf("this command needs the id of the group, which `oarlock group show %s` prints", word)
 	case err != nil || id == 0:
 		return errors.New("a group id is a positive whole number")
 	}
@@ -61,6 +59,55 @@ func (f *groupFlag) Type() string { return "group" }
 func (f groupFlag) isSet() bool { return f.id != 0 || f.shard != "" }
 
 func (f groupFlag) orDefault() raft.GroupID { return cmp.Or(f.id, raft.DefaultGroup) }
+
+// findInCluster asks the cluster of a configuration file for the shard's group.
+func (f *groupFlag) findInCluster(c *cobra.Command, path string) error {
+	if f.shard == "" {
+		return nil
+	}
+	conf, err := loadConfig(path)
+	if err != nil {
+		return err
+	}
+	timeout, _ := c.Flags().GetDuration("timeout") // 0 if the command has no such flag
+	ctx, stop := signalContext(c.Context())
+	defer stop()
+	ctx, cancel := context.WithTimeout(ctx, cmp.Or(max(timeout, 0), time.Minute))
+	defer cancel()
+	g := &adminCall{conf: conf, ctx: ctx}
+	if g.client, err = newAdminClient(conf, 0); err != nil {
+		return err
+	}
+	f.id, err = g.findShardGroup(f.shard)
+	return errors.Join(inspectCluster(conf).ExplainTimeout(raft.DefaultGroup, err), g.client.Close())
+}
+
+// findInStores takes the shard's group from the newest catalog in the data directories of stopped servers.
+func (f *groupFlag) findInStores(dirs []string, scratch string) error {
+	if f.shard == "" {
+		return nil
+	}
+	state, err := offline.ReadCatalog(dirs, storesOpener(scratch))
+	if err != nil {
+		return fmt.Errorf("find the shard %s: %w; pass the id of its group instead", f.shard, err)
+	}
+	return f.findIn(state.BackupSets())
+}
+
+// findIn takes the shard's group from a list of sets.
+func (f *groupFlag) findIn(sets []backup.ShardSet) error {
+	name, digits, _ := strings.Cut(f.shard, "/")
+	number, err := strconv.ParseUint(digits, 10, 64)
+	var known []string
+	for _, set := range sets {
+		if set.Name == name && err == nil && number < uint64(len(set.Groups)) {
+			f.id = set.Groups[number]
+			return nil
+		}
+		known = append(known, fmt.Sprintf("%s/0 to %[1]s/%d", set.Name, len(set.Groups)-1))
+	}
+	return fmt.Errorf("there is no shard %s; the shards are: %s", f.shard, cmp.Or(strings.Join(known, ", "), "none"))
+}
 
 // statusBytesMax bounds the responses that the admin commands accept. A status has a few hundred bytes for each group.
 const statusBytesMax = 64 << 20

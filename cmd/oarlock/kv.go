@@ -16,7 +16,6 @@ import (
 
 // kvFlags are the flags of every kv command.
 type kvFlags struct {
-	config   string
 	shards   string
 	timeout  time.Duration
 	ttl      time.Duration
@@ -43,7 +42,6 @@ func newKV() *cobra.Command {
 		Args: rejectUnknownSubcommand, RunE: showHelp,
 	}
 	c.SetFlagErrorFunc(explainDash)
-	c.PersistentFlags().StringVarP(&f.config, "config", "c", defaultConfig, "the cluster's configuration file")
 	c.PersistentFlags().StringVar(&f.shards, "shards", "", shardsFlagHelp)
 	c.PersistentFlags().DurationVar(&f.timeout, "timeout", 10*time.Second, "how long to keep retrying each request")
 	c.PersistentFlags().BoolVar(&f.anyApplication, "any-application", false, "continue even if the cluster runs another application")
@@ -75,7 +73,11 @@ func newKV() *cobra.Command {
 
 func newDelete(f *kvFlags) *cobra.Command {
 	c := &cobra.Command{Use: "delete KEY", Short: "Remove a key; fails if it does not exist", Args: exactArgs("KEY")}
+	dryRun := c.Flags().Bool("dry-run", false, "print the value that would be deleted, but change nothing")
 	c.RunE = f.runWithTimeout(func(ctx context.Context, c *client.Client, a []string) error {
+		if *dryRun {
+			return new(getFlags).printValue(ctx, c, a[0], client.Consistency{})
+		}
 		result, err := c.Propose(ctx, kv.Delete([]byte(a[0])))
 		if err != nil {
 			return err
@@ -153,7 +155,7 @@ func (f *kvFlags) runWithKeyspace(call func(context.Context, keyspace.Space, []s
 		if err := checkDurationFlags(cmd); err != nil {
 			return err
 		}
-		conf, err := loadConfig(f.config)
+		conf, err := loadConfig(configFlag(cmd))
 		if err != nil {
 			return err
 		}

@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/cmd/oarlock/internal/keyspace"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
@@ -20,6 +21,7 @@ type getFlags struct {
 	minIndex      uint64
 	fromAnyServer bool
 	showIndex     bool
+	json          bool
 }
 
 func newGet(f *kvFlags) *cobra.Command {
@@ -39,6 +41,7 @@ func newGet(f *kvFlags) *cobra.Command {
 	get.Flags().Uint64Var(&g.minIndex, "min-index", 0, "minimum log index that the value must reflect (with --consistency bounded)")
 	get.Flags().BoolVar(&g.fromAnyServer, "any", false, "read from any server, not only from the leader")
 	get.Flags().BoolVar(&g.showIndex, "show-index", false, "also print the log index that the value reflects, for use with --min-index")
+	get.Flags().BoolVar(&g.json, "json", false, "print JSON")
 	get.RunE = func(cmd *cobra.Command, a []string) error {
 		consistency, err := g.parseConsistency()
 		if err != nil {
@@ -83,6 +86,8 @@ func (g *getFlags) printValue(ctx context.Context, c *client.Client, key string,
 		return err
 	case !found:
 		return errNoKey(key)
+	case g.json:
+		return printJSON(watchLine{keyspace.NewLine(kv.Pair{Key: []byte(key), Value: value}), true, uint64(c.Seen())})
 	}
 	if _, err = fmt.Fprintf(dataOut, "%s\n", value); err == nil && g.showIndex {
 		_, err = fmt.Fprintf(dataOut, "%d\n", c.Seen())

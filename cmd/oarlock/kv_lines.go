@@ -32,13 +32,17 @@ func newExport(f *kvFlags) *cobra.Command {
 		out := bufio.NewWriter(dataOut)
 		lines := json.NewEncoder(out)
 		lines.SetEscapeHTML(false)
-		count := 0
+		count, hadLifetimes := 0, k.MayHaveLifetimes(ctx)
 		_, err := k.Scan(ctx, keyspace.Range{Prefix: cmp.Or(a...)}, func(pair kv.Pair) error {
 			count++
 			return lines.Encode(keyspace.NewLine(pair))
 		})
 		if err = errors.Join(err, out.Flush()); err != nil {
 			return fmt.Errorf("the export is incomplete: it ends after %d keys: %w", count, err)
+		}
+		if count > 0 && (hadLifetimes || k.MayHaveLifetimes(ctx)) {
+			fmt.Fprintln(stderr, "warning: the export drops lifetimes, so keys that were set with --ttl, and held locks, "+
+				"never expire after an import; `oarlock backup` keeps them")
 		}
 		return nil
 	})
@@ -55,6 +59,7 @@ func newImport(f *kvFlags) *cobra.Command {
 			"The import is not atomic: readers see the keys appear in any order.",
 	}
 	c.Flags().DurationVar(&f.ttl, "ttl", 0, "remove the keys after this long (0: never); the timer pauses while there is no leader")
+	dryRun := c.Flags().Bool("dry-run", false, "check FILE, but change nothing")
 	c.RunE = func(cmd *cobra.Command, a []string) (err error) {
 		file, done, err := openImport(a[0])
 		if err != nil {
@@ -62,6 +67,10 @@ func newImport(f *kvFlags) *cobra.Command {
 		}
 		defer func() { err = errors.Join(err, done()) }()
 		return f.runWithKeyspace(func(ctx context.Context, k keyspace.Space, _ []string) error {
+			if *dryRun {
+				fmt.Fprintln(stdout, dryRunOutcome)
+				return nil
+			}
 			if _, err := file.Seek(0, io.SeekStart); err != nil {
 				return err
 			}

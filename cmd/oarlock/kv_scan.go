@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"strconv"
@@ -22,6 +23,7 @@ type scanFlags struct {
 	after  string
 	limit  int
 	values bool
+	json   bool
 }
 
 func newScan(f *kvFlags) *cobra.Command {
@@ -39,6 +41,7 @@ func newScan(f *kvFlags) *cobra.Command {
 	c.Flags().IntVar(&s.limit, "limit", 1000, "maximum number of keys (0: all)")
 	c.Flags().StringVar(&s.after, "after", "", "list only the keys after this one")
 	c.Flags().BoolVar(&s.values, "values", false, "print the values too, after a tab")
+	c.Flags().BoolVar(&s.json, "json", false, "print one JSON object for each key")
 	c.RunE = func(cmd *cobra.Command, a []string) error {
 		after, err := unquoteKey(s.after)
 		switch {
@@ -68,6 +71,13 @@ func (s *scanFlags) printKeys(ctx context.Context, k keyspace.Space, a []string,
 	last := ""
 	more, err := k.Scan(ctx, keyspace.Range{Prefix: cmp.Or(a...), After: after, Limit: s.limit}, func(pair kv.Pair) error {
 		last = quoteKey(pair.Key)
+		if s.json {
+			line := keyspace.NewLine(pair)
+			if !s.values {
+				line.Value, line.ValueBase64 = nil, nil
+			}
+			return json.NewEncoder(out).Encode(line)
+		}
 		line := last
 		if s.values {
 			line += "\t" + quoteKey(pair.Value)

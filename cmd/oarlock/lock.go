@@ -43,7 +43,6 @@ func newLock() *cobra.Command {
 			"  127  the command was not found\n" +
 			"  2, 5 as for `oarlock kv`; the command has not run",
 	}
-	c.Flags().StringVarP(&f.config, "config", "c", defaultConfig, "the cluster's configuration file")
 	c.Flags().StringVar(&f.shards, "shards", "", shardsFlagHelp)
 	c.Flags().DurationVar(&f.timeout, "timeout", 10*time.Second, "how long to keep retrying each request")
 	c.Flags().BoolVar(&f.anyApplication, "any-application", false, "continue even if the cluster runs another application")

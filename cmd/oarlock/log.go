@@ -54,7 +54,7 @@ func newLog() *cobra.Command {
 		Long: "Reads the whole log and all snapshots of a server, and verifies their checksums.\n\n" + serverMustBeStoppedHelp +
 			"\n\nExit status 1: data is damaged or missing. The output shows which data.",
 		RunE: func(_ *cobra.Command, a []string) error {
-			return f.withStopped(a, func(s []*offline.Stopped) error { return verifyStopped(s[0]) })
+			return f.withStopped(a, func(s []*offline.Stopped) error { return verifyStopped(s[0], f.asJSON) })
 		},
 	}
 	diff := &cobra.Command{
@@ -62,9 +62,11 @@ func newLog() *cobra.Command {
 		Long: "Compares the logs of two servers of a cluster, and prints the first entry at which they differ. It is\n" +
 			"normal for uncommitted entries to differ. Committed entries must never differ.\n\n" + serverMustBeStoppedHelp + "\n\nExit status 1: the logs differ.",
 		RunE: func(_ *cobra.Command, a []string) error {
-			return f.withStopped(a, func(s []*offline.Stopped) error { return diffLogs(s[0], s[1]) })
+			return f.withStopped(a, func(s []*offline.Stopped) error { return diffLogs(s[0], s[1], f.asJSON) })
 		},
 	}
+	verify.Flags().BoolVar(&f.asJSON, "json", false, "print JSON")
+	diff.Flags().BoolVar(&f.asJSON, "json", false, "print JSON")
 	c.AddCommand(dump, verify, diff, newTail(&f.group))
 	return c
 }
@@ -75,8 +77,17 @@ func openStopped(dir, scratch string, group raft.GroupID) (*offline.Stopped, err
 	return (*offline.Stopped)(s), err
 }
 
+func storesOpener(scratch string) func(string, raft.GroupID) (*offline.Stopped, error) {
+	return func(dir string, group raft.GroupID) (*offline.Stopped, error) {
+		return openStopped(dir, scratch, group)
+	}
+}
+
 // withStopped opens the chosen group in each data directory, calls run, and closes the directories again.
 func (f *logFlags) withStopped(dirs []string, run func([]*offline.Stopped) error) (err error) {
+	if err := f.group.findInStores(dirs, f.scratch); err != nil {
+		return err
+	}
 	var open []*offline.Stopped
 	defer func() {
 		for _, s := range slices.Backward(open) {
@@ -97,15 +108,18 @@ func (f *logFlags) withStopped(dirs []string, run func([]*offline.Stopped) error
 }
 
 // verifyStopped reads the group's whole log and all its snapshots, and prints the result of each check.
-func verifyStopped(s *offline.Stopped) error {
+func verifyStopped(s *offline.Stopped, asJSON bool) error {
 	var wrong []error
+	var checks []object
+	text := textOutput(asJSON)
 	report := func(what string, err error) {
 		result := "all checksums match"
 		if err != nil {
 			result = err.Error()
 			wrong = append(wrong, err)
 		}
-		fmt.Fprintf(stdout, "%s: %s\n", what, result)
+		checks = append(checks, object{"what": what, "ok": err == nil, "result": result})
+		fmt.Fprintf(text, "%s: %s\n", what, result)
 	}
 	first, err := s.First()
 	if err != nil {
@@ -130,10 +144,13 @@ func verifyStopped(s *offline.Stopped) error {
 		usable = usable || err == nil && meta.Index+1 >= first
 	}
 	if s.SyncPoint != 0 {
-		fmt.Fprintf(stdout, "the state up to entry %d: not checked, because it is in the state machine's own storage\n", s.SyncPoint)
+		fmt.Fprintf(text, "the state up to entry %d: not checked, because it is in the state machine's own storage\n", s.SyncPoint)
 	} else if !usable {
 		report("the state", fmt.Errorf("the log begins with entry %d, but no usable snapshot covers the earlier "+
 			"entries; the server needs a snapshot from another server", first))
+	}
+	if err := printJSONIf(asJSON, object{"ok": len(wrong) == 0, "checks": checks, "unchecked_up_to": s.SyncPoint}); err != nil {
+		return err
 	}
 	if len(wrong) > 0 {
 		return withCode(exitFailed, fmt.Errorf("%s: the store is damaged (failed checks: %d); keep the directory for diagnosis, and replace the store", s.Dir, len(wrong)))

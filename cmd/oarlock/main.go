@@ -7,6 +7,7 @@ import (
 	"os"
 	"regexp"
 	"slices"
+	"strings"
 
 	"github.com/agnivade/levenshtein"
 	"github.com/spf13/cobra"
@@ -47,10 +48,22 @@ func newRoot() *cobra.Command {
 		Args: rejectUnknownSubcommand, PersistentPreRunE: checkEmptyFlags, RunE: showHelp,
 	}
 	root.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return withCode(exitUsage, err) })
-	addTLSFlags(root)
-	root.AddCommand(newInit(), newJoin(), newNode(), newCluster(), newStatus(), newBackup(), newRecover(), newMember(), newLeader(), newKV(), newLock(), newDemo())
-	root.AddCommand(newArchive(), newSnapshot(), newLog(), newRepair(), newRollback(), newUpgrade(), newVerify(), newState())
-	root.AddCommand(newShards(), newGroup(), newBalance())
+	addGlobalFlags(root)
+	addTask := func(title string, commands ...*cobra.Command) {
+		root.AddGroup(&cobra.Group{ID: title, Title: title + ":"})
+		for _, c := range commands {
+			c.GroupID = title
+			root.AddCommand(c)
+		}
+	}
+	addTask("Start servers", newInit(), newJoin(), newNode(), newCluster(), newDemo())
+	addTask("Use the key-value store", newKV(), newLock())
+	addTask("Check a cluster", newStatus(), newVerify(), newLog())
+	addTask("Maintain a cluster", newMember(), newLeader(), newUpgrade(), newSnapshot())
+	addTask("Manage shards", newShards(), newGroup(), newBalance())
+	addTask("Keep copies of the data", withTimeout(newBackup()), newArchive())
+	addTask("Get data back", withTimeout(newRollback()), withTimeout(newRecover()), newRepair(), newState())
+	acceptDays(root)
 	describeConfig(root)
 	return root
 }
@@ -77,7 +90,11 @@ func rejectUnknownSubcommand(c *cobra.Command, given []string) error {
 	if c.SuggestionsMinimumDistance == 0 {
 		c.SuggestionsMinimumDistance = 2
 	}
-	if near := c.SuggestionsFor(given[0]); len(near) > 0 {
+	near := c.SuggestionsFor(given[0])
+	if longer := slices.DeleteFunc(slices.Clone(near), func(name string) bool { return !strings.HasPrefix(name, given[0]) }); len(longer) > 0 {
+		near = longer // an abbreviation is more likely than a mistake
+	}
+	if len(near) > 0 {
 		hint = fmt.Sprintf("did you mean %q?", slices.MinFunc(near, func(a, b string) int {
 			return levenshtein.ComputeDistance(given[0], a) - levenshtein.ComputeDistance(given[0], b)
 		}))
@@ -90,7 +107,9 @@ func showHelp(c *cobra.Command, _ []string) error { return c.Help() }
 // loadConfig reads the configuration file of a command.
 func loadConfig(path string) (*config.Config, error) {
 	c, err := config.Load(path)
-	if errors.Is(err, os.ErrNotExist) {
+	if isStrayVerb(path) {
+		err = fmt.Errorf("%q is neither a subcommand nor a configuration file; --help shows the usage: %w", path, err)
+	} else if errors.Is(err, os.ErrNotExist) {
 		err = fmt.Errorf("%w; specify the cluster's configuration file, or create a new cluster with `oarlock init %s`", err, path)
 	}
 	return c, withCode(exitUsage, err)

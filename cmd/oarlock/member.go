@@ -48,16 +48,13 @@ func (f *memberFlags) newAdminCommand(use, short, groupHelp string, run func(g *
 		defer cancel()
 		g := &adminCall{flags: f, conf: conf, cluster: inspectCluster(conf), client: cl, ctx: ctx, group: f.group.orDefault()}
 		defer func() { _ = g.client.Close() }() // The client has no session to close.
-		if err := g.chooseShard(); err != nil {
-			return g.cluster.ExplainTimeout(g.group, err)
-		}
 		err = run(g, words)
 		return g.cluster.ExplainTimeout(g.group, err)
 	})
 	f.isSet = func(flag string) bool { return c.Flags().Changed(flag) }
 	c.Flags().DurationVar(&f.timeout, "timeout", time.Minute, "how long to wait for the result")
 	c.Flags().BoolVar(&f.json, "json", false, "print JSON")
-	if f.group.resolves = true; groupHelp != "" {
+	if groupHelp != "" {
 		f.group.addTo(c, groupHelp)
 	}
 	return c
@@ -156,13 +153,19 @@ const severalChangesHelp = "To make several changes atomically, list them in one
 
 func newMemberChange(v memberVerb) *cobra.Command {
 	f := &memberFlags{}
+	var dryRun bool
 	c := f.newAdminCommand(v.use, v.short, groupFilterHelp, func(g *adminCall, words []string) error {
 		changes, err := g.resolveChanges(append([]string{v.word}, words...))
 		if err != nil {
 			return err
 		}
-		return g.changeMembership(raft.MembershipChange{Changes: changes, From: f.expectedIndex(), Forced: f.force})
+		change := raft.MembershipChange{Changes: changes, From: f.expectedIndex(), Forced: f.force}
+		if dryRun {
+			return g.planChange(change)
+		}
+		return g.changeMembership(change)
 	})
+	c.Flags().BoolVar(&dryRun, "dry-run", false, "show what would happen, as \"member plan\" does, but change nothing")
 	c.Long = cmp.Or(v.long, v.short+".")
 	if strings.HasSuffix(v.use, "...") {
 		c.Long += "\n\n" + severalChangesHelp

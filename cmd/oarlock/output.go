@@ -39,3 +39,21 @@ func printWithin(to io.Writer, wait time.Duration, line string) {
 	case <-timer.C:
 	}
 }
+
+// object is a JSON object. Scripts rely on its keys.
+type object = map[string]any
+
+// textOutput returns the destination of a command's sentences and tables, which --json replaces.
+func textOutput(asJSON bool) io.Writer {
+	if asJSON {
+		return io.Discard
+	}
+	return stdout
+}
+
+func printJSONIf(asJSON bool, value any) error {
+	if !asJSON {
+		return nil
+	}
+	return printJSON(value)
+}

@@ -25,6 +25,8 @@ type recoverFlags struct {
 	confirm    string
 	force      bool
 	partial    bool
+	dryRun     bool
+	json       bool
 	group      groupFlag
 
 	// These flags apply only to recovering one shard of a running cluster.
@@ -62,20 +64,7 @@ func newRecover() *cobra.Command {
 			}
 			return nil
 		},
-		RunE: func(c *cobra.Command, dirs []string) error {
-			if f.group.shard != "" && (f.discard || !f.isRunningRecovery(dirs)) {
-				return withCode(exitUsage, errors.New("with --discard or data directories, --group needs the id of a group, which "+
-					"`oarlock status` prints"))
-			}
-			if f.isRunningRecovery(dirs) {
-				return recoverShard(c.Context(), dirs, f)
-			}
-			if f.fromBackup != "" || f.empty || f.discard || f.otherCluster {
-				return withCode(exitUsage, errors.New("--from-backup, --other-cluster, --empty and --discard are for a shard of a running "+
-					"cluster: pass CONFIG instead of data directories"))
-			}
-			return recoverCluster(c.Context(), dirs, f)
-		},
+		RunE: func(c *cobra.Command, given []string) error { return f.run(c, given) },
 	}
 	c.Flags().StringVar(&f.outputFile, "to", "", "write a backup to this file")
 	c.Flags().StringVar(&f.scratch, "scratch", "",
@@ -90,9 +79,34 @@ func newRecover() *cobra.Command {
 	c.Flags().BoolVar(&f.empty, "empty", false, "with CONFIG: give up the shard's data, and start it empty")
 	c.Flags().BoolVar(&f.discard, "discard", false, "with CONFIG: delete the replicas of a group that was recovered")
 	c.MarkFlagsMutuallyExclusive("from-backup", "empty", "discard")
-	f.group.resolves = true
+	c.Flags().BoolVar(&f.dryRun, "dry-run", false, "show which data would be used, but change nothing")
+	c.Flags().BoolVar(&f.json, "json", false, "with data directories and without --to: print JSON")
 	f.group.addTo(c, groupFilterHelp)
 	return c
+}
+
+func (f recoverFlags) run(c *cobra.Command, given []string) error {
+	switch running := f.isRunningRecovery(given); {
+	case f.group.shard != "" && f.discard:
+		return withCode(exitUsage, errors.New("with --discard, --group needs the id of a group, which `oarlock status` prints: "+
+			"the shard's name now stands for its new group"))
+	case f.json && (running || f.outputFile != ""):
+		return withCode(exitUsage, errors.New("--json needs data directories, and does not work with --to"))
+	case running:
+		path := append(given, configFlag(c))[0]
+		if err := refuseSecondConfig(c, path); err != nil {
+			return err
+		}
+		if err := recoverShard(c.Context(), path, f); !errors.Is(err, errDryRun) {
+			return err
+		}
+		fmt.Fprintln(stdout, dryRunOutcome)
+		return nil
+	case f.fromBackup != "" || f.empty || f.discard || f.otherCluster:
+		return withCode(exitUsage, errors.New("--from-backup, --other-cluster, --empty and --discard are for a shard of a running "+
+			"cluster: pass CONFIG instead of data directories"))
+	}
+	return recoverCluster(c.Context(), given, f)
 }
 
 func recoverCluster(ctx context.Context, dirs []string, f recoverFlags) (err error) {
@@ -105,16 +119,19 @@ func recoverCluster(ctx context.Context, dirs []string, f recoverFlags) (err err
 		}
 		f.scratch = cmp.Or(f.scratch, filepath.Dir(f.outputFile))
 	}
+	if err := f.group.findInStores(dirs, f.scratch); err != nil {
+		return err
+	}
 	r, err := offline.OpenRecovery(dirs, offline.RecoveryOptions{
-		Group: f.group.id, Use: raft.ServerID(f.useServer), Partial: f.partial,
-		Open: func(dir string, group raft.GroupID) (*offline.Stopped, error) {
-			return openStopped(dir, f.scratch, group)
-		},
+		Group: f.group.id, Use: raft.ServerID(f.useServer), Partial: f.partial, Open: storesOpener(f.scratch),
 	})
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, r.Close()) }()
+	if f.json {
+		return errors.Join(r.CheckSources(), printJSON(recoveryObject(r)))
+	}
 	if err := errors.Join(r.CheckSources(), printRecovery(r)); err != nil {
 		return err
 	}
@@ -128,6 +145,10 @@ func recoverCluster(ctx context.Context, dirs []string, f recoverFlags) (err err
 	}
 	if err := f.approve(ctx, r); err != nil {
 		return err
+	}
+	if f.dryRun {
+		fmt.Fprintln(stdout, dryRunOutcome)
+		return nil
 	}
 	var info backup.Info
 	if err := createBackupFile(f.outputFile, f.force, func(to io.Writer) (err error) {
@@ -156,7 +177,7 @@ func (f recoverFlags) approve(ctx context.Context, r *offline.Recovery) error {
 	if r.IsShard() {
 		return nil
 	}
-	if err := r.CheckStopped(ctx); err != nil {
+	if err := r.CheckStopped(ctx); err != nil || f.dryRun {
 		return err
 	}
 	fmt.Fprintln(stdout, "These servers must never start again. If they did, there would be two clusters with different data:")

@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strconv"
-	"strings"
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
@@ -19,12 +17,12 @@ func (f recoverFlags) isRunningRecovery(given []string) bool {
 }
 
 // recoverShard recovers one shard of a running cluster, or deletes the group that such a recovery has replaced.
-func recoverShard(ctx context.Context, given []string, f recoverFlags) (err error) {
+func recoverShard(ctx context.Context, path string, f recoverFlags) (err error) {
 	if !f.group.isSet() || f.outputFile != "" || f.partial {
 		return withCode(exitUsage, errors.New("with CONFIG, the command recovers one shard of a running cluster: it needs --group N, "+
 			"and takes neither --to nor --partial; to recover a stopped cluster, pass its data directories"))
 	}
-	conf, err := loadConfig(append(given, defaultConfig)[0])
+	conf, err := loadConfig(path)
 	if err != nil {
 		return err
 	}
@@ -36,10 +34,8 @@ func recoverShard(ctx context.Context, given []string, f recoverFlags) (err erro
 	if err := learnClusterID(ctx, conf, c); err != nil {
 		return err
 	}
-	if f.group.shard != "" {
-		if f.group.id, err = groupToRecover(ctx, c, f.group.shard); err != nil {
-			return err
-		}
+	if err := f.findGroup(ctx, c); err != nil {
+		return err
 	}
 	if f.discard {
 		fmt.Fprintf(stdout, "all replicas of group %d will be deleted, with the writes that its successor lacks\n", f.group.id)
@@ -83,18 +79,22 @@ func recoverShard(ctx context.Context, given []string, f recoverFlags) (err erro
 	return nil
 }
 
-// groupToRecover resolves SET/NUMBER. Unlike findShardGroup, it also finds a shard whose recovery was interrupted.
-func groupToRecover(ctx context.Context, c *client.Client, word string) (raft.GroupID, error) {
+// findGroup looks --group up in the catalog. Unlike findInCluster, it also finds a shard whose recovery was interrupted.
+func (f *recoverFlags) findGroup(ctx context.Context, c *client.Client) error {
+	if f.group.shard == "" && !(f.discard && f.dryRun) {
+		return nil
+	}
 	state, err := catalog.Load(ctx, catalog.Limited{Caller: c.Group(catalog.Group)})
 	if err != nil {
-		return 0, fmt.Errorf("find the shard %s: %w", word, err)
+		return fmt.Errorf("read the catalog: %w", err)
 	}
-	name, digits, _ := strings.Cut(word, "/")
-	number, err := strconv.ParseUint(digits, 10, 64)
-	if set := state.Set(name); err == nil && set != nil && number < uint64(len(set.Groups)) {
-		return set.Groups[number], nil
+	if f.group.shard != "" {
+		return f.group.findIn(state.BackupSets())
 	}
-	return 0, fmt.Errorf("there is no shard %s; `oarlock group list --problems` shows the shards without a majority", word)
+	if r := state.Record(f.group.id); r == nil || r.Phase != catalog.Retired {
+		return fmt.Errorf("no recovery has replaced group %d, or it is already deleted", f.group.id)
+	}
+	return nil
 }
 
 func (f recoverFlags) describeRecovery(r client.Recovery) {
@@ -115,6 +115,12 @@ func (f recoverFlags) describeRecovery(r client.Recovery) {
 	}
 }
 
+// errDryRun ends a dry run where the user would confirm.
+var errDryRun = errors.New(dryRunOutcome)
+
 func (f recoverFlags) confirmCluster(cluster raft.ClusterID) error {
+	if f.dryRun {
+		return errDryRun
+	}
 	return confirmWithClusterID("To confirm", cluster, f.confirm)
 }

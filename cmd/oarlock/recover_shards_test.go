@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
+	"slices"
 	"testing"
 	"time"
 
@@ -136,6 +137,7 @@ func TestShardWithoutAnyCopyIsRecoveredEmptyOrFromABackup(t *testing.T) {
 	c := restorePartly(t, "shard ", file)
 	for i, source := range [][]string{{"--empty"}, {"--from-backup", earlier, "--other-cluster"}} {
 		args := []string{"recover", c.path, "--group", fmt.Sprint(lost[i])}
+		require.Contains(t, c.runConfirmed(slices.Concat(args, source, []string{"--dry-run"})...).succeeds(t), dryRunOutcome)
 		oarlock(t, "backup", c.path, filepath.Join(t.TempDir(), "refused")).fails(t, exitFailed, "cannot be backed up", "shard ")
 		status := oarlock(t, "status", c.path)
 		require.Equal(t, exitFailed, status.code)

@@ -31,6 +31,18 @@ func printRecovery(r *offline.Recovery) error {
 	return nil
 }
 
+func recoveryObject(r *offline.Recovery) object {
+	var groups []object
+	for _, c := range r.Choices {
+		group := object{"group": c.Group, "copies": len(c.Copies), "note": c.Note}
+		if s := c.Source; s != nil {
+			group["source"] = object{"server": s.Server, "directory": s.Dir, "term": s.LastTerm, "last": s.Last, "commit": c.Commit()}
+		}
+		groups = append(groups, group)
+	}
+	return object{"cluster": r.Cluster.String(), "groups": groups, "unreadable": append([]string{}, r.Unreadable...)}
+}
+
 func writeRecoveryServers(w io.Writer, r *offline.Recovery) (remarks string) {
 	fmt.Fprintln(w, "SERVER\tLAST TERM\tLAST ENTRY\tCOMMITTED\tDIRECTORY\tNOTE")
 	c := r.Choices[0]

@@ -47,7 +47,10 @@ func newRollback() *cobra.Command {
 			"If the cluster is no longer running, create a new one: `oarlock init CONFIG --from-backup FILE`.",
 		Args: configAndFileArgs,
 		RunE: func(c *cobra.Command, a []string) error {
-			path, file := configAndFile(a)
+			path, file := configAndFile(c, a)
+			if err := prepareTarget(c, path); err != nil {
+				return err
+			}
 			f.doneVerb = "rolled back"
 			if c.CalledAs() == "restore" {
 				f.doneVerb = "set back"
@@ -55,7 +58,7 @@ func newRollback() *cobra.Command {
 			return runRollback(c.Context(), path, file, f)
 		},
 	}
-	c.Flags().StringVar(&f.until, "until", "", "restore the state as of this log index or time, such as 2026-01-31T14:05:00Z")
+	c.Flags().StringVar(&f.until, "until", "", "restore the state as of this log index or time, such as 2026-01-31T14:05:00Z or \"10m ago\"")
 	c.Flags().BoolVar(&f.options.DryRun, "dry-run", false, "verify FILE and check that the leader would accept it, but change nothing")
 	c.Flags().StringVar(&f.confirm, "confirm", "", "the cluster's id (cluster.id in CONFIG); skips the confirmation prompt")
 	c.Flags().BoolVar(&f.options.OtherCluster, "other-cluster", false, "accept a backup from a different cluster")
@@ -114,7 +117,7 @@ func runRollback(ctx context.Context, configPath, path string, f rollbackFlags) 
 	case err != nil:
 		return withPartialAdvice(err)
 	case o.DryRun:
-		fmt.Fprintln(stdout, "dry run: nothing was changed")
+		fmt.Fprintln(stdout, dryRunOutcome)
 	case len(confirmed.Parts) > 0:
 		fmt.Fprintf(stdout, "%s were %s\n", countGroups(confirmed), f.doneVerb)
 	case f.group.id != 0:

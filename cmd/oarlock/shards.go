@@ -66,12 +66,16 @@ func newShardsCreate() *cobra.Command {
 
 func newShardsDelete() *cobra.Command {
 	var confirm string
+	var dryRun bool
 	c := new(memberFlags).newAdminCommand("delete [CONFIG] SET", "Delete a shard set with all its data", "", func(g *adminCall, words []string) error {
 		set, err := g.findSet(words[0])
 		if err != nil {
 			return err
 		}
 		fmt.Fprintf(stderr, "all data in the %d shards of %s will be lost; this cannot be undone\n", set.Count, set.Name)
+		if dryRun {
+			return g.printOutcome(newSetView(set), dryRunOutcome)
+		}
 		if err := g.confirmWord("the name of the set", set.Name, confirm); err != nil {
 			return err
 		}
@@ -84,6 +88,7 @@ func newShardsDelete() *cobra.Command {
 		return nil
 	})
 	c.Long = "Deletes a shard set on all servers. This cannot be undone, so the command asks for the name again."
+	c.Flags().BoolVar(&dryRun, "dry-run", false, "show what would be deleted, but change nothing")
 	c.Flags().StringVar(&confirm, "confirm", "", "the name of the set; skips the confirmation prompt")
 	return c
 }

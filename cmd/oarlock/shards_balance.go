@@ -44,7 +44,7 @@ func printMoveProgress(to io.Writer) (report func(client.MoveProgress), stop fun
 }
 
 // printOutcome prints the one-line result of a command, or its JSON.
-func (g *adminCall) printOutcome(view map[string]any, format string, args ...any) error {
+func (g *adminCall) printOutcome(view any, format string, args ...any) error {
 	if g.flags.json {
 		return printJSON(view)
 	}

@@ -6,23 +6,6 @@ import (
 	"github.com/oarlock/oarlock/internal/catalog"
 )
 
-// chooseShard resolves `--group SET/NUMBER`.
-func (g *adminCall) chooseShard() (err error) {
-	if g.flags.group.shard == "" {
-		return nil
-	}
-	if g.group, err = g.findShardGroup(g.flags.group.shard); err != nil {
-		return err
-	}
-	c, err := newAdminClient(g.conf, g.group)
-	if err != nil {
-		return err
-	}
-	old := g.client
-	g.flags.group.id, g.client = g.group, c
-	return old.Close()
-}
-
 // refuseShardChange fails if --group names a shard or the catalog, because their membership is managed automatically.
 func (g *adminCall) refuseShardChange() error {
 	switch {

@@ -56,8 +56,6 @@ func TestShardSetsAreCreatedListedAndDeletedByCommand(t *testing.T) {
 	oarlock(t, "recover", c.path, "--group", "users/1").fails(t, exitFailed, `shard 1 of "users" has not lost its majority`)
 	oarlock(t, "recover", c.path, "--group", "users/5").fails(t, exitFailed, "no shard users/5")
 	oarlock(t, "recover", c.path, "--group", "users/1", "--discard").fails(t, exitUsage, "id of a group")
-	oarlock(t, "recover", c.dataDir(1), "--group", "users/1").fails(t, exitUsage, "id of a group")
-	c.admin("status", "--group", "users/1").fails(t, exitUsage, "group show users/1")
 
 	require.Contains(t, c.admin("upgrade hold").succeeds(t), "5 shards of users: version 1 is active; held")
 	c.admin("upgrade release", "--group", "users/2").succeeds(t)

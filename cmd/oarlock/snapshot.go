@@ -17,6 +17,7 @@ import (
 func newSnapshot() *cobra.Command {
 	var timeout time.Duration
 	var group groupFlag
+	var asJSON bool
 	c := withConfigArg(&cobra.Command{
 		Use: "snapshot [CONFIG] [ID...]", Short: "Take a snapshot now",
 		Long: "Makes the servers take a snapshot of each of their groups now. This is useful before a planned restart,\n" +
@@ -39,9 +40,10 @@ func newSnapshot() *cobra.Command {
 		defer stop()
 		ctx, cancel := context.WithTimeout(ctx, timeout)
 		defer cancel()
-		return takeSnapshots(ctx, conf, servers, group.id, len(rest) > 0)
+		return takeSnapshots(ctx, conf, servers, group.id, len(rest) > 0, asJSON)
 	})
 	c.Flags().DurationVar(&timeout, "timeout", 10*time.Minute, "how long to wait until the snapshots are complete")
+	c.Flags().BoolVar(&asJSON, "json", false, "print JSON")
 	group.addTo(c, groupFilterHelp)
 	return c
 }
@@ -68,19 +70,25 @@ func chosenServers(conf *config.Config, words []string) (map[raft.ServerID]strin
 	return chosen, nil
 }
 
-func takeSnapshots(ctx context.Context, conf *config.Config, servers map[raft.ServerID]string, group raft.GroupID, named bool) error {
+func takeSnapshots(ctx context.Context, conf *config.Config, servers map[raft.ServerID]string, group raft.GroupID, named, asJSON bool) error {
 	c, err := newAdminClient(conf, group)
 	if err != nil {
 		return err
 	}
 	results, missed, err := admin.Of(c).SnapshotServers(ctx, servers, named)
+	taken := []object{}
 	for _, r := range results {
-		printSnapshots(r.Server, r.Taken)
+		for _, s := range r.Taken {
+			taken = append(taken, object{"server": r.Server, "group": s.Group, "index": s.Index})
+		}
+		if !asJSON {
+			printSnapshots(r.Server, r.Taken)
+		}
 	}
 	if len(missed) > 0 {
 		err = errors.Join(err, fmt.Errorf("the shards on servers %v were missed, because %s does not list those servers; add them", missed, conf.Path()))
 	}
-	return errors.Join(err, c.Close())
+	return errors.Join(err, printJSONIf(asJSON, taken), c.Close())
 }
 
 func printSnapshots(id raft.ServerID, taken []admin.TakenSnapshot) {

@@ -31,6 +31,7 @@ const statusJSONHelp = "--json prints an object with the list \"servers\". Each 
 	"                leader, follower, pre-candidate, candidate or stopped\n" +
 	"  bootstrapped  false: the server is waiting for other initial members, or to be added\n" +
 	"  removed       true: the server is no longer a member\n" +
+	"  timers        true: the state machine has a timer that has not fired yet; otherwise absent\n" +
 	"  stopped       why the server's replica has stopped after a failure; empty if it is running\n" +
 	"  notes         the messages in the NOTE column, as human-readable text\n" +
 	"  upgrade       finalized, can_finalize, held, version and blockers, as in `oarlock upgrade status --json`\n" +

@@ -77,3 +77,20 @@ func TestLockedCommandCanReadTheTerminalAndGivesItBack(t *testing.T) {
 	}
 	require.NoError(t, shell.Wait())
 }
+
+func TestVerbIsAFileNameOnlyOutsideATerminalOrIfTheFileExists(t *testing.T) {
+	t.Parallel()
+	c, dir := startedCluster(t, 1), t.TempDir()
+	_, terminal := openTerminal(t)
+	backUp := func(typed bool) error {
+		command := exec.CommandContext(t.Context(), binary, "backup", "-c", c.path, "list")
+		if command.Dir = dir; typed {
+			command.Stdin, command.Stdout = terminal, terminal
+		}
+		return command.Run()
+	}
+	require.EqualError(t, backUp(true), "exit status 2")
+	require.NoFileExists(t, dir+"/list")
+	require.NoError(t, backUp(false))
+	require.NoError(t, backUp(true))
+}

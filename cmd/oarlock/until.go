@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/text/units"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -18,7 +19,8 @@ import (
 // UTC, because other names are ambiguous.
 var untilTime = regexp.MustCompile(`^(\d{4}-\d\d-\d\d)[T ](\d?\d:\d\d)(:\d\d(?:[.,]\d+)?)? ?(Z|UTC|[+-]\d\d(?::?\d\d)?)?$`)
 
-// parseUntil parses --until, which is a log index or a time. If it interprets a time as local time, it prints the result,
+// parseUntil parses --until, which is a log index, a time, or an age such as "10m ago".
+// If it interprets a time as local time, it prints the result,
 // because the user may have meant the zone of another machine.
 func parseUntil(text string) (o config.RestoreOptions, err error) {
 	if text == "" {
@@ -26,6 +28,15 @@ func parseUntil(text string) (o config.RestoreOptions, err error) {
 	}
 	if index, err := strconv.ParseUint(text, 10, 64); err == nil && index > 0 {
 		o.Until = raft.Index(index)
+		return o, nil
+	}
+	if age, ok := strings.CutSuffix(text, " ago"); ok {
+		d, err := units.ParseDuration(age)
+		if err != nil {
+			return o, withCode(exitUsage, fmt.Errorf("--until: %w", err))
+		}
+		o.UntilTime = time.Now().Add(-d).Truncate(time.Millisecond)
+		fmt.Fprintf(stderr, "--until is %s by this machine's clock; pass that time if you repeat the command\n", formatExactTime(o.UntilTime))
 		return o, nil
 	}
 	var local bool

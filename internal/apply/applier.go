@@ -70,11 +70,12 @@ type Applier struct {
 	// stateMu keeps concurrent queries out while the state is replaced. Queries hold it shared, and a restore holds it
 	// exclusively.
 	stateMu        sync.RWMutex
-	syncedBefore   raft.Index     // after lost storage, queries fail until this index is applied; guarded by stateMu
-	queriesEnded   bool           // set by EndQueries; guarded by stateMu
-	restoreErr     error          // set if a restore failed and left the machine unusable; guarded by stateMu
-	publishedIndex atomic.Uint64  // a copy of executed for other goroutines
-	sessionCount   atomic.Int64   // the number of open sessions
+	syncedBefore   raft.Index    // after lost storage, queries fail until this index is applied; guarded by stateMu
+	queriesEnded   bool          // set by EndQueries; guarded by stateMu
+	restoreErr     error         // set if a restore failed and left the machine unusable; guarded by stateMu
+	publishedIndex atomic.Uint64 // a copy of executed for other goroutines
+	sessionCount   atomic.Int64  // the number of open sessions
+	hasTimers      atomic.Bool
 	commandCount   atomic.Uint64  // the number of executed commands
 	allCommands    *atomic.Uint64 // an additional counter of executed commands; may be nil
 	queryPanics    atomic.Uint64

@@ -45,9 +45,13 @@ func (a *Applier) NextDue() (int64, bool) {
 func (a *Applier) nextTimer() (due int64, ok bool) {
 	if a.scheduled != nil && !a.awaitsFirstVersion() && !a.AwaitsInitialState() {
 		due, ok = a.scheduled.NextDue()
+		a.hasTimers.Store(ok)
 	}
 	if d := a.upload.expiryTime(); a.upload.ID != 0 && (!ok || d < due) {
 		return d, true
 	}
 	return due, ok
 }
+
+// HasTimers reports whether the machine had a timer at the last call of NextDue. It is safe for concurrent use.
+func (a *Applier) HasTimers() bool { return a.hasTimers.Load() }

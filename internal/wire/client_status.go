@@ -104,13 +104,14 @@ type ClientGroup struct {
 }
 
 // GroupDetails is the place for new fields of a group's status. ClientGroup, server.GroupStatus, client.GroupStatus and
-// the JSON of `oarlock status` embed it, so a field reaches all of them without further code. Declare one like this:
+// the JSON of `oarlock status` embed it, so a field reaches all of them without further code.
 //
-//	LastScrub raft.Index `json:"last_scrub,omitempty" msgpack:"last_scrub,omitempty"`
-//
-// Its zero value must mean "not reported", because older servers omit it. Do not move a released field here: a composite
+// A field's zero value must mean "not reported", because older servers omit it. Do not move a released field here: a composite
 // literal that names it would no longer compile.
-type GroupDetails struct{}
+type GroupDetails struct {
+	// Timers is true if the state machine has a timer that has not fired yet, such as the lifetime of a key.
+	Timers bool `json:"timers,omitempty" msgpack:"timers,omitempty"`
+}
 
 // ClientProgress is a leader's view of one other server.
 type ClientProgress struct {

@@ -214,3 +214,16 @@ func joinNotes(first, second string) string { return strings.TrimSuffix(first+":
 func hasMovedAway(s *Stopped, r *catalog.Record) bool {
 	return r != nil && s.Last < r.At.Index && !slices.Contains(r.Members, catalog.Store{Server: s.Server, ID: s.Store})
 }
+
+// ReadCatalog returns the newest catalog of shards in the directories. open is as in RecoveryOptions.
+func ReadCatalog(dirs []string, open func(string, raft.GroupID) (*Stopped, error)) (_ *catalog.State, err error) {
+	r, err := OpenRecovery(dirs, RecoveryOptions{Group: catalog.Group, Open: open})
+	if err != nil {
+		return nil, err
+	}
+	defer func() { err = errors.Join(err, r.Close()) }()
+	if c := r.Choices[0]; c.Source == nil {
+		return nil, fmt.Errorf("there is no usable copy of the catalog: %s", c.Note)
+	}
+	return r.Choices[0].Source.readCatalog()
+}

@@ -101,7 +101,10 @@ func (d *demo) runCommand(ctx context.Context, words ...string) error {
 	if err != nil {
 		return err
 	}
-	if out, err := exec.CommandContext(ctx, self, words...).CombinedOutput(); err != nil {
+	command := exec.CommandContext(ctx, self, words...)
+	// The user's TLS files are for another cluster.
+	command.Env = slices.DeleteFunc(os.Environ(), func(entry string) bool { return strings.HasPrefix(entry, "OARLOCK_TLS_") })
+	if out, err := command.CombinedOutput(); err != nil {
 		return fmt.Errorf("oarlock %s: %w: %s", strings.Join(words, " "), err, strings.TrimSpace(string(out)))
 	}
 	return nil

@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -48,6 +49,20 @@ func (s Space) WithShard(shard int, err error) error {
 
 func (s Space) use(shard int, call func(*client.Client) error) error {
 	return s.WithShard(shard, call(s.Client(shard)))
+}
+
+// MayHaveLifetimes reports whether any key has a lifetime, or a shard could not be asked within s.Timeout. Servers of
+// release 0.3.0 report no lifetimes.
+func (s Space) MayHaveLifetimes(ctx context.Context) bool {
+	for shard := range s.count() {
+		ctx, cancel := context.WithTimeout(ctx, s.Timeout)
+		status, err := s.Client(shard).Status(ctx)
+		cancel()
+		if err != nil || slices.ContainsFunc(status.Groups, func(g client.GroupStatus) bool { return g.Timers }) {
+			return true
+		}
+	}
+	return false
 }
 
 // QueryValue runs a query whose result is that of kv.Get. The value is nil if the key does not exist.

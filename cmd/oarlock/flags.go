@@ -1,0 +1,95 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"github.com/oarlock/oarlock/internal/text/units"
+)
+
+// flagsFromEnvironment are the flags of the root command that take their default from an environment variable.
+var flagsFromEnvironment = []string{"config", "tls-certificate", "tls-key", "tls-authorities"}
+
+func variableOf(flag string) string {
+	return "OARLOCK_" + strings.ToUpper(strings.ReplaceAll(flag, "-", "_"))
+}
+
+// addGlobalFlags adds the flags that say how to reach the cluster.
+func addGlobalFlags(root *cobra.Command) {
+	root.PersistentFlags().StringP("config", "c", defaultConfig, "the cluster's configuration file")
+	addTLSFlags(root)
+	for _, name := range flagsFromEnvironment {
+		flag := root.PersistentFlags().Lookup(name)
+		flag.Usage += "; also $" + variableOf(name)
+		flag.DefValue = cmp.Or(os.Getenv(variableOf(name)), flag.DefValue)
+		_ = flag.Value.Set(flag.DefValue) // any text is valid
+	}
+}
+
+// configFlag returns the configuration file of a command that was given no argument CONFIG.
+func configFlag(c *cobra.Command) string { return c.Flag("config").Value.String() }
+
+// refuseSecondConfig fails if --config names another file than the argument CONFIG.
+func refuseSecondConfig(c *cobra.Command, path string) error {
+	if c.Flag("config").Changed && path != configFlag(c) {
+		return withCode(exitUsage, fmt.Errorf("unexpected argument %q: --config already names the configuration file", path))
+	}
+	return nil
+}
+
+// withDays is the value of a duration flag that also accepts what the configuration file does, such as 7d.
+type withDays struct{ pflag.Value }
+
+// Set implements pflag.Value.
+func (v withDays) Set(text string) error {
+	if d, err := units.ParseDuration(text); err == nil {
+		text = d.String()
+	}
+	return v.Value.Set(text)
+}
+
+// acceptDays extends all duration flags of a command and its subcommands.
+func acceptDays(c *cobra.Command) {
+	for _, flags := range []*pflag.FlagSet{c.Flags(), c.PersistentFlags()} {
+		flags.VisitAll(func(flag *pflag.Flag) {
+			if flag.Value.Type() != "duration" {
+				return
+			}
+			if flag.Value = (withDays{flag.Value}); flag.DefValue == "0s" {
+				flag.DefValue = "" // the help would otherwise show this default
+			}
+		})
+	}
+	for _, sub := range c.Commands() {
+		acceptDays(sub)
+	}
+}
+
+// withTimeout adds --timeout to a command that waits without a limit by default.
+func withTimeout(c *cobra.Command) *cobra.Command {
+	var timeout time.Duration
+	c.Flags().DurationVar(&timeout, "timeout", 0, "stop waiting for servers or an archive after this long (default: no limit)")
+	run := c.RunE
+	c.RunE = func(c *cobra.Command, given []string) error {
+		if c.Flags().Changed("timeout") {
+			if err := checkDurationFlags(c); err != nil {
+				return err
+			}
+			ctx, cancel := context.WithTimeout(c.Context(), timeout)
+			defer cancel()
+			c.SetContext(ctx)
+		}
+		return run(c, given)
+	}
+	return c
+}
+
+// dryRunOutcome is the last line of a command with --dry-run.
+const dryRunOutcome = "dry run: nothing was changed"

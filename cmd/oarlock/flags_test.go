@@ -1,0 +1,123 @@
+package main
+
+import (
+	"encoding/json"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/internal/text/units"
+)
+
+func TestFlagsOfAllCommandsAreRegular(t *testing.T) {
+	durations := 0
+	var check func(c *cobra.Command)
+	check = func(c *cobra.Command) {
+		require.NoError(t, c.ParseFlags([]string{"-c", c.Name()}))
+		require.Equal(t, c.Name(), configFlag(c))
+		c.Flags().VisitAll(func(flag *pflag.Flag) {
+			if flag.Value.Type() == "duration" {
+				durations++
+				require.NoError(t, flag.Value.Set("1d2h"))
+				d, err := units.ParseDuration(flag.Value.String())
+				require.NoError(t, err)
+				require.Equal(t, 26*time.Hour, d, "%s --%s", c.CommandPath(), flag.Name)
+			}
+		})
+		for _, sub := range c.Commands() {
+			require.True(t, c.HasParent() || sub.GroupID != "", "%s belongs to no task", sub.Name())
+			check(sub)
+		}
+	}
+	check(newRoot())
+	require.Greater(t, durations, 40)
+}
+
+func TestUntilTakesAnAge(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		o, err := parseUntil("1d10m ago")
+		require.NoError(t, err)
+		require.Equal(t, 24*time.Hour+10*time.Minute, time.Since(o.UntilTime))
+		for _, wrong := range []string{"10 ago", "-1m ago", " ago"} {
+			_, err = parseUntil(wrong)
+			require.Error(t, err, wrong)
+		}
+	})
+}
+
+func TestCommandLineOverridesTheEnvironment(t *testing.T) {
+	t.Parallel()
+	c := startedCluster(t, 1)
+	file := filepath.Join(t.TempDir(), "file")
+	for _, words := range [][]string{{"status"}, {"member", "wait", "1"}, {"kv", "scan"}, {"backup", file}, {"rollback", file, "--dry-run"}} {
+		oarlockWith(t, []string{"OARLOCK_CONFIG=" + c.path}, words...).succeeds(t)
+		oarlockWith(t, []string{"OARLOCK_CONFIG=none", "OARLOCK_TLS_KEY=none"}, append([]string{"-c", c.path, "--tls-key="}, words...)...).succeeds(t)
+	}
+	oarlockWith(t, []string{"OARLOCK_CONFIG=none"}, "status", c.path).succeeds(t)
+	files := []string{"OARLOCK_TLS_CERTIFICATE=absent.pem", "OARLOCK_TLS_KEY=absent.pem", "OARLOCK_TLS_AUTHORITIES=absent.pem"}
+	oarlockWith(t, files, "member", "list", c.path).fails(t, exitUsage, "absent.pem")
+	oarlock(t, "rollback", "-c", "other.toml", c.path, file).fails(t, exitUsage, "--config already names")
+	oarlock(t, "init", "-c", "").fails(t, exitUsage, "--config is empty")
+	oarlock(t, "snapshot", "save", "x").fails(t, exitUsage, "neither a subcommand nor")
+	oarlock(t, "kv", "del", "k").fails(t, exitUsage, `did you mean "delete"?`)
+	c.stop()
+	oarlock(t, "backup", c.path, file, "--timeout", "1ms").fails(t, exitFailed, "deadline")
+}
+
+func decoded[T any](t *testing.T, result commandResult) (value T) {
+	t.Helper()
+	require.NoError(t, json.Unmarshal([]byte(result.succeeds(t)), &value))
+	return value
+}
+
+func TestCommandsTakeAShardByNameAndDryRunsChangeNothing(t *testing.T) {
+	t.Parallel()
+	c := startedCluster(t, 1)
+	run := func(line string, more ...string) commandResult {
+		return oarlockWith(t, []string{"OARLOCK_CONFIG=" + c.path}, append(strings.Fields(line), more...)...)
+	}
+	run("shards create users --count 3").succeeds(t)
+	run("kv --shards users put k before").succeeds(t)
+	row := decoded[shardRow](t, run("shards locate users k --json"))
+	shard, file := fmt.Sprint("--group=users/", row.Shard), filepath.Join(t.TempDir(), "file")
+	require.Contains(t, run("status --json", shard).succeeds(t), fmt.Sprint(row.Group))
+	require.Contains(t, run("log tail --from first --no-follow", shard).succeeds(t), "before")
+	taken := decoded[[]object](t, run("snapshot --json", shard))
+	require.Len(t, taken, 1)
+	require.EqualValues(t, row.Group, taken[0]["group"])
+	run("backup", file, shard).succeeds(t)
+
+	require.Empty(t, run("kv --shards users export").stderr)
+	run("kv --shards users put k after --ttl 1d").succeeds(t)
+	require.Contains(t, run("kv --shards users export").stderr, "drops lifetimes")
+	cluster := strings.Fields(run("backup --info", file).succeeds(t))[1]
+	run("rollback", file, shard, "--confirm", cluster).succeeds(t)
+
+	require.NoError(t, os.WriteFile(file, []byte(`{"key":"k","value":"imported"}`), 0o600))
+	run("kv --shards users import --dry-run", file).succeeds(t)
+	require.Equal(t, "before\n", run("kv --shards users delete k --dry-run").succeeds(t))
+	require.Contains(t, run("shards delete users --dry-run --confirm users").succeeds(t), dryRunOutcome)
+	require.Equal(t, run("member plan address 1 127.0.0.1:1"), run("member address 1 127.0.0.1:1 --dry-run"))
+	run("recover --discard --dry-run --group", fmt.Sprint(row.Group)).fails(t, exitFailed, "no recovery has replaced")
+	require.Equal(t, "before", decoded[object](t, run("kv --shards users get k --json"))["value"])
+	require.Equal(t, object{"key": "k"}, decoded[object](t, run("kv --shards users scan --json")))
+
+	c.stop()
+	dir, twin := c.dataDir(1), filepath.Join(t.TempDir(), "twin")
+	require.NoError(t, os.CopyFS(twin, os.DirFS(dir)))
+	require.Equal(t, run("log dump", dir, fmt.Sprint("--group=", row.Group)).succeeds(t), run("log dump", dir, shard).succeeds(t))
+	require.Equal(t, true, decoded[object](t, run("log verify --json", dir, shard))["ok"])
+	require.Equal(t, true, decoded[object](t, run("log diff --json", dir, twin, shard))["equal"])
+	require.Len(t, decoded[object](t, run("recover --json", dir, shard))["groups"], 1)
+	run("log dump --group users/3", dir).fails(t, exitFailed, "users/0 to users/2")
+	require.Contains(t, run("recover --dry-run", dir, "--to", file+"2").succeeds(t), dryRunOutcome)
+	require.NoFileExists(t, file+"2")
+}
