@@ -118,9 +118,9 @@ func (t *Totals) Progress(of int) string {
 			rarest = s
 		}
 	}
-	return fmt.Sprintf("%d of %d, %.0f a second, %.0f times real time; %d faults covering %d of %d kinds; %d of %d situations, rarest (%d): %s; %d failures",
-		t.Runs, of, float64(t.Runs)/max(t.Elapsed.Seconds(), 1e-9), t.speedup(), t.Faults, kinds, int(faultKinds), met, int(situationCount),
-		t.counts.situations[rarest], situationNames[rarest], len(t.Failures))
+	return fmt.Sprintf("%d of %d, %d failures, %.0f a second, %.0f times real time; %d faults covering %d of %d kinds; %d of %d situations, rarest (%d): %s",
+		t.Runs, of, len(t.Failures), float64(t.Runs)/max(t.Elapsed.Seconds(), 1e-9), t.speedup(), t.Faults, kinds, int(faultKinds), met, int(situationCount),
+		t.counts.situations[rarest], situationNames[rarest])
 }
 
 func (t *Totals) speedup() float64 { return t.Virtual.Seconds() / max(t.Real.Seconds(), 1e-9) }
