@@ -163,16 +163,13 @@ func (a *clusterArchiver) addGroups(ctx context.Context, known map[raft.GroupID]
 		if err := store.Put(ctx, marker, strings.NewReader(""), 0); err != nil {
 			return err
 		}
-		c, err := a.client.ForGroup(group)
-		if err != nil {
-			return err
-		}
+		c := a.client.Group(group)
 		known[group] = true
 		one := newArchiver(clientSource{c, a.fulls}, store, a.optionsOf(group))
 		if marker == catalogMarker {
 			one.extraTask = func(ctx context.Context, s *shift) error { return a.followShards(ctx, s, c) }
 		}
-		a.start(func() error { return errors.Join(one.run(ctx), c.Close()) })
+		a.start(func() error { return one.run(ctx) })
 	}
 	return nil
 }

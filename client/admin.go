@@ -18,7 +18,10 @@ func (c adminCluster) Servers() remote.Group { return c.servers() }
 
 func (c adminCluster) Addresses() ([]string, map[raft.ServerID]string, error) {
 	known, err := c.knownAddresses()
-	return known, c.options.Addresses, err
+	if err != nil {
+		return nil, nil, err
+	}
+	return appendNew(known, c.directory.all()...), c.options.Addresses, nil
 }
 
 func (c adminCluster) Shared(group raft.GroupID) admin.Cluster { return adminCluster{c.Group(group)} }

@@ -136,10 +136,11 @@ func (o Options) checkAddresses() error {
 // executed in any order, but if proposal A returns before proposal B is made, B is executed after A.
 type Client struct {
 	adminHandle
-	options Options
-	start   time.Time
-	open    context.Context // cancelled by Close, which ends the client's feeds
-	endOpen context.CancelCauseFunc
+	options   Options
+	directory *directory
+	start     time.Time
+	open      context.Context // cancelled by Close, which ends the client's feeds
+	endOpen   context.CancelCauseFunc
 
 	mu          sync.Mutex
 	engine      engine
@@ -178,7 +179,9 @@ type engine interface {
 }
 
 // New returns a client. It connects on the first call, and opens a session on the first Propose.
-func New(o Options) (*Client, error) {
+func New(o Options) (*Client, error) { return newWithDirectory(o, newDirectory(o.toCoreOptions())) }
+
+func newWithDirectory(o Options, d *directory) (*Client, error) {
 	if err := o.Validate(); err != nil {
 		return nil, err
 	}
@@ -200,14 +203,14 @@ func New(o Options) (*Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := newClient(o, core)
-	c.core = core
+	c := newClient(o, d, core)
+	c.core, core.directory = core, d
 	c.open, c.endOpen = context.WithCancelCause(context.Background())
 	return c, nil
 }
 
-func newClient(o Options, e engine) *Client {
-	c := &Client{options: o, start: time.Now(), engine: e, conns: make(map[connID]*conn), timerAt: never}
+func newClient(o Options, d *directory, e engine) *Client {
+	c := &Client{options: o, directory: d, start: time.Now(), engine: e, conns: make(map[connID]*conn), timerAt: never}
 	c.adminHandle = admin.NewHandle(adminCluster{c})
 	c.waiters = &sync.Pool{New: func() any { return &waiter{wakeup: make(chan struct{}, 1)} }}
 	c.timer = time.AfterFunc(time.Hour, c.tick)

@@ -40,16 +40,19 @@ type core struct {
 	noRenewalBefore time.Duration // no session needs a keep-alive before this time; see keepAliveAt
 	extraSessionAt  time.Duration // before this time, the client opens a session only if it has none
 
-	addresses         []string // all known server addresses, in the order in which they were added
-	configuredCount   int      // how many entries at the start of addresses come from the options
-	usesAllMembers    bool     // the client also uses addresses that servers report; see enableDiscoveryFor
-	deferredAddresses []string // reported addresses that are held back until usesAllMembers is set
+	directory         *directory // the list of the Client that runs this core directly, or nil
+	directoryVersion  uint64     // directory.version when followDirectory last read it
+	addresses         []string   // all known server addresses, in the order in which they were added
+	configuredCount   int        // how many entries at the start of addresses come from the options
+	usesAllMembers    bool       // the client also uses addresses that servers report; see enableDiscoveryFor
+	deferredAddresses []string   // reported addresses that are held back until usesAllMembers is set
 	addressByID       map[raft.ServerID]string
 	// maps a configured address to the different address that the cluster reports for that server
 	movedAddresses  map[string]string
 	failedAt        map[string]time.Duration // when each unreachable address last failed
 	refreshDue      time.Duration            // when to request the member list again
 	refreshInterval time.Duration            // the delay that scheduleRefresh uses next
+	searchDials     int                      // how many more failed dials are followed by another at once; see searchMember
 	refreshPending  bool                     // a request for the member list is in flight
 	cluster         raft.ClusterID
 	seenIndex       raft.Index // the highest log index reported in any response
@@ -195,6 +198,7 @@ func (c *core) Start(now time.Duration, op Op, body []byte, tag any, consistency
 	var err error
 	k.consistency, err = checkConsistency(op, consistency)
 	c.enableDiscoveryFor(k)
+	c.followDirectory()
 	c.shortenRefreshInterval()
 	switch {
 	case c.closed:

@@ -37,6 +37,25 @@ func (c *core) addAddress(address string) {
 	c.addresses = append(c.addresses, address)
 }
 
+// recordHello stores what a server has reported in a response to hello.
+func (c *core) recordHello(l *link, hello *wire.ClientHello) {
+	if !isOutsider(hello) {
+		c.searchDials = 0
+	}
+	if c.directory != nil {
+		c.directory.noteHello(l.address, hello)
+	}
+	c.recordMembers(hello.Members)
+}
+
+// followDirectory takes over the addresses that the client has learned on its other connections.
+func (c *core) followDirectory() {
+	if d := c.directory; d != nil && c.directoryVersion != d.version.Load() {
+		c.directoryVersion = d.version.Load()
+		c.recordMembers(d.recent(addressesMax / 2))
+	}
+}
+
 // recordMembers stores the member addresses that a server has reported. The client uses them only once discovery is
 // enabled. If the options give an address for a member, the client uses the reported one only after the configured one
 // has failed.
@@ -60,7 +79,7 @@ func (c *core) recordMembers(members []wire.ClientAddress) {
 // enableDiscoveryFor enables discovery unless the call asks only for one server's own view. A client that only requests
 // a status or stale reads must keep to its configured servers, or it would report on the wrong server.
 func (c *core) enableDiscoveryFor(k *call) {
-	if k.op != OpStatus && k.consistency.Level != Stale {
+	if k.op != OpStatus && k.consistency.Level != Stale || c.directory != nil && c.directory.usesAllMembers.Load() {
 		c.enableDiscovery()
 	}
 }
@@ -110,14 +129,23 @@ func (c *core) shortenRefreshInterval() {
 	c.refreshDue = min(c.refreshDue, c.now+refreshIntervalMin)
 }
 
-// scheduleRefreshAfterLoss makes an idle client contact the other servers soon after it loses a long-lived connection,
-// before those are replaced too. After a short-lived connection it keeps backing off, because the servers may be
-// rejecting this client.
+// searchMember makes an idle client try each address once, until a member answers. The client must not wait for the next
+// refresh, because the servers that it knows may be replaced by then.
+func (c *core) searchMember() { c.searchDials, c.refreshDue = len(c.addresses), c.now }
+
+// scheduleRefreshAfterLoss starts or continues the search for a member. A short-lived connection starts none, so that
+// servers that accept and then drop this client are not dialed in a loop.
 func (c *core) scheduleRefreshAfterLoss(l *link) {
-	if l.ready && c.now-l.openedAt > refreshIntervalMax {
+	c.followDirectory()
+	switch {
+	case l.ready && c.now-l.openedAt >= refreshIntervalMin:
 		c.refreshInterval = refreshIntervalMin
+		c.searchMember()
+	case c.searchDials > 0:
+		c.searchDials, c.refreshDue = c.searchDials-1, c.now
+	default:
+		c.scheduleRefresh()
 	}
-	c.scheduleRefresh()
 }
 
 // resolveHint returns the address to try for the leader that a redirect names, or "" if none is known. It prefers the
@@ -127,7 +155,7 @@ func (c *core) scheduleRefreshAfterLoss(l *link) {
 func (c *core) resolveHint(hint *wire.NotLeaderError) (address string) {
 	known := [...]string{c.options.ByID[hint.Leader], c.addressByID[hint.Leader], hint.Address}
 	if c.shared != nil && c.shared.failedRounds%8 < 4 { // only in some rounds: a replaced server may still answer at its old address
-		known[1] = c.shared.mux.directory.reached[hint.Leader]
+		known[1] = c.shared.mux.directory.reachedAt(hint.Leader)
 	}
 	for _, one := range known {
 		if one != "" && !c.isUnreachable(one) {

@@ -397,3 +397,24 @@ func TestSwitchFromABusyFollowerDoesNotLoseACommandWithoutASession(t *testing.T)
 	s.succeed(two, s.takeRequest(two, wire.MethodPropose))
 	require.NoError(t, s.completed["a"].Err)
 }
+
+func TestIdleClientTriesEveryServerAtOnceButOnlyOnceAfterALoss(t *testing.T) {
+	s := newCoreDriver(t, coreOptions{Addresses: threeAddresses})
+	s.enableMemberRefresh()
+	s.start(OpPropose, "first")
+	id := s.connectAndOpenSession(s.dials[0].Address)
+	s.succeed(id, s.takeRequest(id, wire.MethodPropose))
+	s.now += refreshIntervalMin
+	tried := map[string]bool{}
+	for end := s.now + refreshIntervalMin/2; s.now < end; {
+		if d := s.dials[len(s.dials)-1]; s.core.findLink(d.Conn) != nil {
+			tried[d.Address] = true
+			s.core.Disconnected(s.now, d.Conn, errors.New("refused"))
+			s.collectActions()
+		} else {
+			s.advanceToDeadline()
+		}
+		require.LessOrEqual(t, len(s.dials), 6)
+	}
+	require.Len(t, tried, 3)
+}

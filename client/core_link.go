@@ -251,6 +251,7 @@ func (c *core) startDraining(l *link) {
 // reached at this address. The server may have been replaced by one with the same id at another address, and the next
 // redirect must lead to the replacement.
 func (c *core) leaveServer(l *link) {
+	c.followDirectory()
 	if !l.route.anyServer { // a refused read does not suggest that the server was replaced
 		c.forgetAddress(l.address)
 	}

@@ -257,7 +257,7 @@ func (c *core) handleInternalResponse(l *link, k *call, r *wire.ClientResponse) 
 	switch op {
 	case opHello:
 		if l.ready {
-			c.handleMemberRefresh(r)
+			c.handleMemberRefresh(l, r)
 			return
 		}
 		l.roundTrip = c.now - sent
@@ -295,11 +295,16 @@ func (c *core) clearPendingFlag(k *call) {
 }
 
 // handleMemberRefresh handles the response to a hello that was sent to refresh the member list.
-func (c *core) handleMemberRefresh(r *wire.ClientResponse) {
+func (c *core) handleMemberRefresh(l *link, r *wire.ClientResponse) {
 	c.scheduleRefresh()
 	var hello wire.ClientHello
-	if r.Err == nil && r.ClientValue(&hello) == nil {
-		c.recordMembers(hello.Members)
+	if r.Err != nil || r.ClientValue(&hello) != nil {
+		return
+	}
+	c.recordHello(l, &hello)
+	if isOutsider(&hello) && l.route.active == l && l.inFlight.length == 0 {
+		c.leaveServer(l)
+		c.searchMember()
 	}
 }
 
@@ -317,7 +322,7 @@ func (c *core) handleHello(l *link, r *wire.ClientResponse) {
 	l.setReady(&hello)
 	delete(c.failedAt, l.address)
 	c.rememberAddress(l.server, l.address)
-	c.recordMembers(hello.Members)
+	c.recordHello(l, &hello)
 	c.scheduleRefresh()
 	c.assignReadyLink(l)
 }

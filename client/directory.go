@@ -3,6 +3,8 @@ package client
 import (
 	"maps"
 	"slices"
+	"sync"
+	"sync/atomic"
 
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
@@ -11,29 +13,35 @@ import (
 // directoryMax limits the servers that a directory remembers beyond those that the cluster reports.
 const directoryMax = 1024
 
-// directory knows the addresses of the servers, for all groups of a multiplexer. It prefers one address for each server, so
-// that a server with several names gets one connection.
+// directory is a client's one list of servers. Its core, its multiplexer and the calls that open their own connection all
+// record here what servers report. It prefers one address for each server, so that a server with several names gets one
+// connection. It is safe for concurrent use, and takes no other lock.
 type directory struct {
-	version    uint64 // incremented whenever the addresses that the methods return may change
 	configured []string
-	learned    []string                   // the parent client's addresses; used until a server reports the members
-	byID       map[raft.ServerID]string   // Options.Addresses
+	byID       map[raft.ServerID]string // Options.Addresses
+	version    atomic.Uint64            // incremented whenever the addresses that the methods return may change
+	// usesAllMembers is set once a call of Client.Group's clients has enabled discovery. See core.enableDiscoveryFor.
+	usesAllMembers atomic.Bool
+
+	mu         sync.Mutex
+	cluster    raft.ClusterID
+	members    []wire.ClientAddress       // the latest member list
 	reached    map[raft.ServerID]string   // the address at which each server has responded
 	reported   map[raft.ServerID][]string // each server's addresses according to the cluster's member list
 	identified map[string]bool            // addresses whose server is known
 	failed     map[string]bool            // addresses whose latest connection attempt has failed
 	cached     []string                   // the cached result of directory.all, or nil
-	tried      int
 }
 
-func newDirectory(o coreOptions) directory {
-	d := directory{
-		version: 1, configured: appendNew(nil, o.Addresses...), byID: o.ByID, reached: make(map[raft.ServerID]string),
+func newDirectory(o coreOptions) *directory {
+	d := &directory{
+		cluster: o.Cluster, configured: appendNew(nil, o.Addresses...), byID: o.ByID, reached: make(map[raft.ServerID]string),
 		reported: make(map[raft.ServerID][]string), identified: make(map[string]bool), failed: make(map[string]bool),
 	}
 	for _, id := range slices.Sorted(maps.Keys(o.ByID)) {
 		d.configured, d.identified[o.ByID[id]] = appendNew(d.configured, o.ByID[id]), true
 	}
+	d.noteChange()
 	return d
 }
 
@@ -47,25 +55,55 @@ func appendNew(list []string, addresses ...string) []string {
 	return list
 }
 
-func (d *directory) noteChange() { d.version, d.cached = d.version+1, nil }
+func (d *directory) noteChange() {
+	d.cached = nil
+	d.version.Add(1)
+}
 
-// noteHello records the addresses in a response to hello. It keeps servers that the response omits, because the response
-// may be out of date.
+// isOutsider reports whether a server omits itself from its member list. It was removed, so its list no longer changes.
+func isOutsider(hello *wire.ClientHello) bool {
+	return hello.Server != 0 && len(hello.Members) > 0 &&
+		!slices.ContainsFunc(hello.Members, func(m wire.ClientAddress) bool { return m.ID == hello.Server })
+}
+
+// noteHello records a response to hello that checkHello has accepted.
 func (d *directory) noteHello(address string, hello *wire.ClientHello) {
-	if len(d.identified) > directoryMax+len(hello.Members) {
-		clear(d.reached)
-		clear(d.reported)
-		clear(d.identified)
-		clear(d.failed)
-	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	copy(d.cluster[:], hello.Cluster)
 	id := raft.ServerID(hello.Server)
 	if old := d.reached[id]; old == "" || d.failed[old] || d.failed[address] || !d.identified[address] {
 		d.reached[id], d.identified[address] = address, true
 		delete(d.failed, address)
 		d.noteChange()
 	}
+	d.addMembers(hello.Members)
+}
+
+// noteMembers records a member list that has arrived on a separate connection, unless it is from a different cluster.
+func (d *directory) noteMembers(cluster raft.ClusterID, members []wire.ClientAddress) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.cluster.IsZero() || d.cluster == cluster {
+		d.cluster = cluster
+		d.addMembers(members)
+	}
+}
+
+// addMembers records a member list. It keeps the servers that the list omits, because the list may be out of date.
+func (d *directory) addMembers(members []wire.ClientAddress) {
+	if len(d.identified) > directoryMax+len(members) {
+		clear(d.reached)
+		clear(d.reported)
+		clear(d.identified)
+		clear(d.failed)
+	}
+	if len(members) > 0 && !slices.Equal(d.members, members) {
+		d.members = members
+		d.noteChange()
+	}
 	reported := make(map[raft.ServerID][]string)
-	for _, m := range hello.Members {
+	for _, m := range members {
 		reported[raft.ServerID(m.ID)] = appendNew(reported[raft.ServerID(m.ID)], m.Address)
 	}
 	for id, addresses := range reported {
@@ -80,6 +118,8 @@ func (d *directory) noteHello(address string, hello *wire.ClientHello) {
 }
 
 func (d *directory) noteFailure(address string) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
 	if !d.failed[address] {
 		d.failed[address] = true
 		d.noteChange()
@@ -99,6 +139,8 @@ func (d *directory) appendServer(list []string, id raft.ServerID) []string {
 // candidates returns the addresses at which the given servers may be, or nil if none is known. It includes configured
 // addresses whose server id is unknown, because the client may be unable to reach the addresses in the member list.
 func (d *directory) candidates(servers []raft.ServerID) (list []string) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
 	for _, id := range servers {
 		list = d.appendServer(list, id)
 	}
@@ -112,30 +154,51 @@ func (d *directory) candidates(servers []raft.ServerID) (list []string) {
 
 // all returns the addresses of all servers, the configured ones first. The caller must not change the list.
 func (d *directory) all() []string {
+	d.mu.Lock()
+	defer d.mu.Unlock()
 	if d.cached == nil {
 		list := slices.Clone(d.configured)
 		for _, id := range slices.Sorted(maps.Keys(d.reported)) {
 			list = d.appendServer(list, id)
 		}
-		if len(d.reported) == 0 {
-			list = appendNew(list, d.learned...)
+		for _, id := range slices.Sorted(maps.Keys(d.reached)) {
+			list = d.appendServer(list, id)
 		}
 		d.cached = slices.Clip(list)
 	}
 	return d.cached
 }
 
-// nextUntried returns the next address, cycling through all of them.
-func (d *directory) nextUntried() string {
-	d.tried++
-	return d.all()[d.tried%len(d.all())]
+// reachedAt returns the address at which a server has responded, or "".
+func (d *directory) reachedAt(id raft.ServerID) string {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.reached[id]
 }
 
-// learn copies the addresses that the parent client's core knows, because the configured servers may be gone by now.
-func (d *directory) learn(c *core) {
-	maps.Copy(d.reached, c.addressByID)
-	for _, address := range c.addressByID {
-		d.identified[address] = true
+// withMembers appends the configured addresses, and then those of the latest member list.
+func (d *directory) withMembers(list []string) []string {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	list = appendNew(list, d.configured...)
+	for _, m := range d.members {
+		list = appendNew(list, m.Address)
 	}
-	d.learned = slices.Clone(c.addresses)
+	return list
+}
+
+// recent returns the latest member list. Because that may be out of date, it fills the result up to count entries with
+// other servers, the highest ids first.
+func (d *directory) recent(count int) []wire.ClientAddress {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	list := slices.Clone(d.members)
+	for _, id := range slices.Backward(slices.Sorted(maps.Keys(d.reported))) {
+		for _, address := range d.reported[id] {
+			if m := (wire.ClientAddress{ID: uint64(id), Address: address}); len(list) < count && !slices.Contains(list, m) {
+				list = append(list, m)
+			}
+		}
+	}
+	return list
 }

@@ -32,7 +32,6 @@ func (c *Client) OpenFeed(from uint64, o feed.Options) feed.Reader { return c.ne
 
 func (c *Client) newFeedReader(from uint64, o feed.Options) *feedread.Reader {
 	source := &remoteFeed{client: c, stream: remote.Stream{Dialer: c.dialer(), SilenceMax: cmp.Or(c.options.SilenceMax, defaultSilenceMax) / 2}}
-	source.learn(c.firstAddresses()...)
 	return feedread.New(c.open, source, from, o)
 }
 
@@ -49,14 +48,13 @@ type remoteFeed struct {
 const feedAddressesMax = 256
 
 func (f *remoteFeed) learn(addresses ...string) {
-	for _, address := range addresses {
-		if address != "" && !slices.Contains(f.addresses, address) {
-			f.addresses = append(f.addresses, address)
-		}
-	}
+	f.addresses = appendNew(f.addresses, addresses...)
 }
 
 func (f *remoteFeed) learnMembers() {
+	if len(f.stream.Hello.Members) > 0 {
+		f.client.directory.noteMembers(f.stream.Cluster, f.stream.Hello.Members)
+	}
 	for _, m := range f.stream.Hello.Members {
 		f.learn(m.Address)
 	}
@@ -116,8 +114,9 @@ func (f *remoteFeed) leaveServer() {
 
 // callAny makes a call on each server in turn, until one succeeds.
 func (f *remoteFeed) callAny(ctx context.Context, call func() error) error {
-	if excess := len(f.addresses) - feedAddressesMax; excess > 0 && !f.stream.IsConnected() {
-		f.addresses = slices.Delete(f.addresses, 0, excess)
+	if !f.stream.IsConnected() {
+		f.addresses = f.addresses[max(0, len(f.addresses)-feedAddressesMax):]
+		f.learn(f.client.firstAddresses()...)
 	}
 	var failures feedFailures
 	for asked := make(map[string]bool); len(asked) < len(f.addresses) && ctx.Err() == nil; f.leaveServer() {
@@ -144,8 +143,10 @@ func (f *remoteFeed) callAny(ctx context.Context, call func() error) error {
 	if mayHaveMoved, ended := f.client.doubtShard(); ended != nil {
 		return ended
 	} else if mayHaveMoved && failures.gone == nil && !slices.ContainsFunc(failures.lasting, func(err error) bool { return !errors.Is(err, ErrNoGroup) }) {
-		f.learn(f.client.firstAddresses()...)
 		failures.temporary, failures.lasting = append(failures.temporary, failures.lasting...), nil
+	}
+	if failures.gone == nil && len(failures.lasting) == 0 {
+		f.learn(f.client.directory.all()...) // The latest member list may have been out of date.
 	}
 	if failures.gone != nil && f.goneSince.IsZero() {
 		f.goneSince = time.Now()

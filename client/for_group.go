@@ -14,8 +14,9 @@ import (
 // ChosenGroup returns Options.Group. It is 0 unless the creator of the client has chosen a group.
 func (c *Client) ChosenGroup() raft.GroupID { return c.options.Group }
 
-// ForGroup returns a new client for a group of the same cluster. It has the options of c and the addresses that c has
-// learned, but its own connections and its own sessions. The caller must close it. For many groups, use Group.
+// ForGroup returns a new client for a group of the same cluster. It has the options of c and shares its list of
+// servers, but has its own connections and its own sessions. The caller must close it.
+// For many groups, use Group.
 func (c *Client) ForGroup(group raft.GroupID) (*Client, error) {
 	known, err := c.knownAddresses()
 	if err != nil {
@@ -23,7 +24,7 @@ func (c *Client) ForGroup(group raft.GroupID) (*Client, error) {
 	}
 	o := c.options
 	o.Group, o.Servers, o.Addresses, o.Seed = group, known, maps.Clone(o.Addresses), 0
-	return New(o)
+	return newWithDirectory(o, c.directory)
 }
 
 // Group returns the client for a group of the same cluster; 0 means the default group. The group's client works until its
@@ -60,9 +61,8 @@ func (c *Client) groupHub() *hub {
 	if c.hub.Load() == nil {
 		o := c.options.toCoreOptions()
 		o.Cluster = c.core.cluster
-		h := &hub{parent: c, mux: newMultiplexer(o), verifying: make(map[*groupCore]bool)}
-		h.mux.directory.learn(c.core)
-		h.Client = newClient(c.options, h.mux)
+		h := &hub{parent: c, mux: newMultiplexer(o, c.directory), verifying: make(map[*groupCore]bool)}
+		h.Client = newClient(c.options, c.directory, h.mux)
 		h.open, h.endOpen, h.closed, h.mux.closed, h.mux.lookUp = c.open, c.endOpen, c.closed, c.closed, h.lookUp
 		h.Client.hub.Store(h)
 		c.hub.Store(h)
@@ -73,7 +73,7 @@ func (c *Client) groupHub() *hub {
 // clientOf returns the client of a group. The caller holds mu.
 func (h *hub) clientOf(g *groupCore) *Client {
 	if g.client == nil {
-		g.client = &Client{options: h.options, open: h.open, waiters: h.waiters, shared: g}
+		g.client = &Client{options: h.options, directory: h.directory, open: h.open, waiters: h.waiters, shared: g}
 		g.client.options.Group = g.id
 		g.client.adminHandle = admin.NewHandle(adminCluster{g.client})
 		g.client.hub.Store(h)
@@ -98,10 +98,25 @@ func (c *Client) dialer() remote.Dialer {
 
 // servers returns a remote.Group for the client's group. It serves the calls that open their own connection.
 func (c *Client) servers() remote.Group {
-	return remote.Group{Dialer: c.dialer(), ID: c.group(), Addresses: c.firstAddresses}
+	return remote.Group{Dialer: c.dialer(), ID: c.group(), Addresses: c.firstAddresses, Fallback: c.directory.all, OnLeader: c.followMembers}
 }
 
-// knownAddresses returns the addresses from the options, and those that the client has learned since.
+// followMembers records the members that a survey has found. It makes sure that the list is refreshed from now on, because
+// a client that only takes backups has no connection between them.
+func (c *Client) followMembers(leader *remote.Answer) {
+	c.directory.noteMembers(leader.Cluster, leader.Members)
+	h := c.groupHub()
+	h.parent.mu.Lock()
+	refreshes := h.parent.core.usesAllMembers
+	h.parent.mu.Unlock()
+	h.change(func() {
+		if m := h.mux; !refreshes && m.refreshAt == never {
+			m.searchDials, m.refreshAt = len(m.directory.all()), m.now+refreshIntervalMin
+		}
+	})
+}
+
+// knownAddresses returns the addresses to which the client may send its ordinary calls.
 func (c *Client) knownAddresses() ([]string, error) {
 	d := c.driver()
 	d.mu.Lock()
@@ -110,7 +125,7 @@ func (c *Client) knownAddresses() ([]string, error) {
 	case d.closed:
 		return nil, ErrClosed
 	case c.core == nil:
-		return slices.Clone(c.hub.Load().mux.directory.all()), nil
+		return slices.Clone(c.directory.all()), nil
 	}
 	return slices.Clone(c.core.addresses), nil
 }
@@ -118,16 +133,12 @@ func (c *Client) knownAddresses() ([]string, error) {
 // firstAddresses returns the initial server addresses for calls that open their own connection, such as feeds.
 func (c *Client) firstAddresses() []string {
 	if c.shared == nil {
-		addresses := slices.Clone(c.options.Servers)
-		for _, id := range slices.Sorted(maps.Keys(c.options.Addresses)) {
-			addresses = append(addresses, c.options.Addresses[id])
-		}
-		return addresses
+		return c.directory.withMembers(nil)
 	}
 	h := c.hub.Load()
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return appendNew(h.mux.directory.candidates(c.shared.servers), h.mux.directory.all()...)
+	return c.directory.withMembers(c.directory.candidates(c.shared.servers))
 }
 
 // doubtShard is called when a call that uses its own connection has failed on every server. If the group is a shard, it

@@ -15,7 +15,7 @@ func (c *Client) Identity(ctx context.Context) (raft.ClusterID, raft.GroupID, er
 	if !c.options.Cluster.IsZero() {
 		return c.options.Cluster, c.group(), nil
 	}
-	addresses, failures := c.knownAddresses()
+	addresses, _, failures := adminCluster{c}.Addresses()
 	for _, address := range addresses {
 		server := remote.Stream{Dialer: c.dialer(), Address: address}
 		err := server.Connect(ctx)

@@ -29,7 +29,7 @@ type multiplexer struct {
 	dirty  []*groupCore // groups whose cores have handled events and may have actions to collect
 	dials  []dial       // a buffer for collect
 
-	directory  directory
+	directory  *directory
 	sockets    map[string]*socket
 	byConn     map[connID]*socket
 	lastConnID connID
@@ -37,6 +37,8 @@ type multiplexer struct {
 	checkAt    time.Duration // when checkSockets must run
 
 	refreshAt, refreshedAt, refreshInterval time.Duration // the schedule for refreshing the member list
+	refreshDials                            int           // counts the dials for the member list, which take the addresses in turn
+	searchDials                             int           // see core.searchDials
 
 	actions      actions
 	actionsTaken bool
@@ -65,11 +67,11 @@ type groupCore struct {
 	successor *groupCore // the group that replaces this one after the shard was recovered
 }
 
-func newMultiplexer(o coreOptions) *multiplexer {
+func newMultiplexer(o coreOptions, d *directory) *multiplexer {
 	o = o.withDefaults()
 	o.noMemberRefresh = true
 	return &multiplexer{
-		options: o, random: rand.New(rand.NewPCG(o.Seed, 0x67726f757073)), cluster: o.Cluster, directory: newDirectory(o),
+		options: o, random: rand.New(rand.NewPCG(o.Seed, 0x67726f757073)), cluster: o.Cluster, directory: d,
 		groups: make(map[raft.GroupID]*groupCore), sets: make(map[raft.GroupID]*Shards), shards: make(map[raft.GroupID]shardAt),
 		sockets: make(map[string]*socket), byConn: make(map[connID]*socket), checkAt: never, refreshAt: never,
 	}
@@ -143,6 +145,9 @@ func (g *groupCore) Start(now time.Duration, op Op, body []byte, tag any, consis
 	}
 	h := c.Start(m.now, op, body, tag, consistency...)
 	h.group = g
+	if c.usesAllMembers && !m.directory.usesAllMembers.Load() {
+		m.directory.usesAllMembers.Store(true)
+	}
 	return h
 }
 
@@ -278,7 +283,7 @@ func (g *groupCore) followRoutes() {
 	if (g.failedRounds > 0 || g.searchesAll) && c.leaderRoute.failures+c.readRoute.failures == 0 {
 		g.failedRounds, g.searchesAll, g.directoryVersion = 0, false, 0
 	}
-	if g.directoryVersion != m.directory.version {
+	if g.directoryVersion != m.directory.version.Load() {
 		g.updateAddresses()
 	}
 	if g.doubted {
@@ -320,8 +325,8 @@ func (g *groupCore) noteRefusal(why error, all bool, calls uint64) bool {
 // client does not try a hundred servers during an election. After each failed round it includes one other server, because
 // the map may be stale.
 func (g *groupCore) updateAddresses() {
-	d := &g.mux.directory
-	g.directoryVersion = d.version
+	d := g.mux.directory
+	g.directoryVersion = d.version.Load()
 	all := d.all()
 	addresses := d.candidates(g.servers)
 	if len(addresses) == 0 || g.searchesAll {

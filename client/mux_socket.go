@@ -24,13 +24,14 @@ const (
 
 // socket is the connection to a server that all groups share. It sends hello and pings on their behalf.
 type socket struct {
-	mux      *multiplexer
-	id       connID
-	address  string
-	openedAt time.Duration
-	hello    *wire.ClientHello // the server's response to hello; nil until it arrives
-	output   []byte
-	isLocal  bool // see link.isLocal
+	mux        *multiplexer
+	id         connID
+	address    string
+	openedAt   time.Duration
+	hello      *wire.ClientHello // the server's response to hello; nil until it arrives
+	output     []byte
+	isLocal    bool // see link.isLocal
+	isOutsider bool // the server was not a member at its latest response to hello
 
 	lost    error // why the connection has ended
 	refused bool  // the server refused hello, and the lost field holds the reason
@@ -354,6 +355,12 @@ func (s *socket) handleHello(r *wire.ClientResponse) {
 		return
 	}
 	m.directory.noteHello(s.address, hello)
+	wasOutsider := s.isOutsider
+	if s.isOutsider = isOutsider(hello); !s.isOutsider {
+		m.searchDials = 0
+	} else if s.hello != nil && !wasOutsider {
+		m.searchMember()
+	}
 	if s.hello == nil {
 		// Stay one request below the server's limit, because at the limit the server stops reading, even pings.
 		s.hello, s.heardAt, s.requestsMax = hello, m.now, max(1, cmp.Or(hello.OutstandingMax, outstandingDefault)-1)
@@ -369,9 +376,8 @@ func (s *socket) lose(why error) {
 	m.actions.Hangups = append(m.actions.Hangups, s.id)
 	if m.scheduleCheck(); s.hello == nil {
 		m.directory.noteFailure(s.address)
-	} else if delete(m.sockets, s.address); m.now-s.openedAt > refreshIntervalMax {
-		m.refreshInterval = refreshIntervalMin // refresh often: more servers may be about to be replaced
-		m.refreshSoon()
+	} else if delete(m.sockets, s.address); m.now-s.openedAt >= refreshIntervalMin {
+		m.searchMember()
 	}
 	for _, use := range s.shares {
 		for _, ch := range slices.Clone(use.group.channels) {
@@ -430,14 +436,31 @@ func (m *multiplexer) refreshSoon() {
 	m.refreshAt = min(m.refreshAt, max(m.now, m.refreshedAt+dialStagger))
 }
 
+// searchMember is like core.searchMember.
+func (m *multiplexer) searchMember() {
+	m.searchDials, m.refreshInterval = len(m.directory.all()), 0
+	m.refreshSoon()
+}
+
 // refreshMembers requests the member list from one server, as a core does for its one group.
 func (m *multiplexer) refreshMembers() {
 	m.refreshInterval = min(max(2*m.refreshInterval, refreshIntervalMin), refreshIntervalMax)
 	m.refreshedAt, m.refreshAt = m.now, m.now+m.refreshInterval/2+time.Duration(m.random.Int64N(int64(m.refreshInterval/2)))
-	open := slices.DeleteFunc(slices.Sorted(maps.Keys(m.sockets)), func(address string) bool { return m.sockets[address].hello == nil })
+	open := slices.DeleteFunc(slices.Sorted(maps.Keys(m.sockets)), func(address string) bool {
+		return m.sockets[address].hello == nil || m.sockets[address].isOutsider
+	})
 	if len(open) == 0 {
-		m.socketTo(m.directory.nextUntried())
-		return
+		if m.searchDials > 0 {
+			m.searchDials, m.refreshInterval = m.searchDials-1, 0
+			m.refreshSoon()
+		}
+		all := m.directory.all()
+		m.refreshDials++
+		next := m.socketTo(all[m.refreshDials%len(all)])
+		if next.hello == nil {
+			return
+		}
+		open = append(open, next.address) // Ask the outsider, which may have been added again.
 	}
 	s := m.sockets[open[m.random.IntN(len(open))]]
 	s.sendHello()

@@ -17,6 +17,11 @@ type Group struct {
 	ID raft.GroupID
 	// Addresses returns the servers at which each survey begins.
 	Addresses func() []string
+	// Fallback returns further servers, such as former members. A survey asks them only if it has found no leader, because
+	// each one that is gone can cost a timeout.
+	Fallback func() []string
+	// OnLeader is called with the leader's answer after each survey that has found one.
+	OnLeader func(*Answer)
 	// Skip maps addresses that are known not to answer to their errors. See Survey.Skip.
 	Skip map[string]error
 }
@@ -26,11 +31,19 @@ func (g Group) Leader() *Stream { return &Stream{Dialer: g.Dialer, leaderOf: &g}
 
 // Survey asks every server that it knows or learns of for the status of the group.
 func (g Group) Survey(ctx context.Context) []Answer {
-	s := Survey{
-		Question:  Question{Dialer: g.Dialer, Group: g.ID, NeedsGroup: true, Timeout: g.Timeout()},
-		Addresses: g.Addresses(), Skip: g.Skip, Discover: EveryMember,
+	var found []Answer
+	for _, addresses := range []func() []string{g.Addresses, g.Fallback} {
+		s := Survey{
+			Question:  Question{Dialer: g.Dialer, Group: g.ID, NeedsGroup: true, Timeout: g.Timeout()},
+			Addresses: addresses(), Skip: g.Skip, Discover: EveryMember, earlier: found,
+		}
+		found = append(found, s.All(ctx)...)
+		if at := slices.IndexFunc(found, func(a Answer) bool { return a.IsLeader() }); at >= 0 {
+			g.OnLeader(&found[at])
+			break
+		}
 	}
-	return s.All(ctx)
+	return found
 }
 
 // FindServer returns the address at which the server with the given id answers.

@@ -34,8 +34,9 @@ type Survey struct {
 	// Skip has addresses that are known not to answer. Each gets its error as the answer, without a wait.
 	Skip map[string]error
 
-	asked map[string]int   // the position of each address in the order of asking
-	end   <-chan time.Time // fires when the survey must stop waiting; nil until EndWithin is called
+	earlier []Answer         // the answers of a survey that this one continues; their servers are not asked again
+	asked   map[string]int   // the position of each address in the order of asking
+	end     <-chan time.Time // fires when the survey must stop waiting; nil until EndWithin is called
 }
 
 // EveryMember is the Survey.Discover that asks all members.
@@ -58,6 +59,9 @@ func (s *Survey) Answers(ctx context.Context) iter.Seq[Answer] {
 		r := &requests{answers: make(chan Answer), abandoned: make(chan struct{})}
 		defer close(r.abandoned)
 		s.asked = make(map[string]int)
+		for i := range s.earlier {
+			s.asked[s.earlier[i].Address] = i
+		}
 		for _, address := range s.Addresses {
 			s.start(ctx, r, address)
 		}

@@ -101,10 +101,7 @@ func (w *world) requireCatchUp() error {
 // checkArchiverFollows checks that the archiver still works after all servers that it knew at its start have left. It
 // then restarts the archiver.
 func (w *world) checkArchiverFollows() {
-	if err := w.requireCatchUp(); err != nil {
-		w.report(ruleProgress, "the archiver has lost the cluster", err)
-		w.excused = append(w.excused, period{w.cluster.began, w.Elapsed() + time.Minute})
-	}
+	w.require(w.requireCatchUp(), ruleProgress, "the archiver has lost the cluster")
 	w.killArchiver()
 	w.startArchiver()
 }

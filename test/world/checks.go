@@ -68,10 +68,8 @@ func (w *world) callNode(s *server) (err error) {
 func (w *world) checkServiceFollows() {
 	w.readCluster(w.cluster)
 	for _, k := range []*connection{w.service.writer, w.service.reader} {
-		if err := w.eventually(func() error { _, err := k.read(callMax); return err }); err != nil {
-			w.report(ruleProgress, "an idle client has lost the cluster", err)
-			break
-		}
+		err := w.eventually(func() error { _, err := k.read(callMax); return err })
+		w.require(err, ruleProgress, "an idle client has lost the cluster")
 	}
 	w.service.suspend()
 	w.service.connect()

@@ -17,9 +17,7 @@ type expectedFailure struct {
 var expectedFailures = []expectedFailure{
 	{"archive-check-passes-with-lost-objects", `lost-object: truth: the check passes although`, "deleted file"},
 	{"archive-undoes-state-replace", `divergence: ledger: a restore undoes a replaced state`, ""},
-	{"archiver-loses-cluster", `[a-z-]+: progress: the archiver has lost the cluster`, ""},
 	{"archiver-stuck-on-old-object", `destination: progress: an unreadable old object`, ""},
-	{"client-of-shards-loses-cluster", `relocate: progress: a client of one group has lost the others: group 1`, ""},
 	{"clock-ahead-leaves-gap", `[a-z-]+: ledger: a time within the retention is refused: .*(it has a gap there|the latest time)`, "clock ahead"},
 	{"clock-ahead-restores-old-state", `archive-end: ledger: the state after the archive's end: .*it lacks`, "clock ahead"},
 	{"clock-behind-restores-later-state", `history: ledger: the state at a time: .*which began .* later`, "clock behind"},
@@ -28,7 +26,6 @@ var expectedFailures = []expectedFailure{
 	{"deleted-set-cannot-be-restored", `deleted-set: progress: a deleted set cannot be restored: .*ahead`, ""},
 	{"drain-waits-for-full-server", `unfit-server: progress: a drain waits for`, ""},
 	{"forced-removal-strands-shards", `relocate: progress: (a new client cannot read|a forced removal does not end: .*stuck): main/`, "forced removal"},
-	{"idle-client-after-a-move", `[a-z-]+: progress: an idle client has lost the cluster`, ""},
 	{"joined-server-ignores-rights", `join-from: policy: a client with the right to read can`, ""},
 	{"old-group-starts-after-recovery", `lost-shard: ledger: [^:]+: main/`, "lost servers boot first"},
 	{"recovered-shard-has-two-groups", `lost-shard: ledger: [^:]+: main/`, "hanging majority"},

@@ -83,6 +83,7 @@ func (w *world) relocate() {
 		defer w.must("balance", w.cluster.file, "--resume")
 	}
 	w.add(w.prepare(3)...)
+	time.Sleep(10 * time.Second) // The manual gives idle clients this long to learn the new addresses.
 	if forced && w.removeByForce(old) {
 		w.retire(old...)
 		old = nil
@@ -95,12 +96,8 @@ func (w *world) relocate() {
 		w.remove(s)
 	}
 	w.checkServiceFollows()
-	if err := w.serves(idle); err != nil {
-		w.report(ruleProgress, "an idle client has lost the cluster", err)
-	}
-	if err := w.serves(partial); err != nil {
-		w.report(ruleProgress, "a client of one group has lost the others", err)
-	}
+	w.require(w.serves(idle), ruleProgress, "an idle client has lost the cluster")
+	w.require(w.serves(partial), ruleProgress, "a client of one group has lost the others")
 }
 
 // removeByForce runs `member remove --force`, and reports whether the servers were removed. The command may refuse, but

@@ -51,6 +51,9 @@ func (v *service) connect() {
 	}
 	v.writer = v.w.mustConnect(v.w.cluster, serviceName)
 	v.reader = v.w.mustConnect(v.w.cluster, readerName, func(o *client.Options) { o.ReadFrom = client.ReadAny })
+	// A client follows the cluster only after its first call, and resume may give the reader no worker.
+	read := func(ctx context.Context) error { _, err := v.read(ctx, v.reader.root); return err }
+	v.w.require(v.w.eventually(func() error { return v.w.asClient(callMax, read) }), ruleProgress, "a new client cannot read")
 }
 
 // resume starts the workers: for each group, one writer and a random selection of the others.
