@@ -47,6 +47,9 @@ type Info struct {
 	Catalog bool       `json:",omitempty" msgpack:",omitempty"`
 	Shards  []ShardSet `json:",omitempty" msgpack:",omitempty"`
 	Deleted []string   `json:",omitempty" msgpack:",omitempty"`
+	// LacksShards is true if the backup holds only the default group of a cluster that has a catalog of shards. The metadata
+	// does not show that, so only a restore sets it, and a SetReader once it has read far enough.
+	LacksShards bool `json:",omitempty" msgpack:",omitempty"`
 }
 
 // Groups describes each group that the backup holds: Parts for a set, and otherwise the backup itself.

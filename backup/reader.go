@@ -37,6 +37,8 @@ type Reader struct {
 	pendingBody []byte
 	ended       bool
 	inSet       bool // the backup is part of a set, so more data follows its last frame
+
+	catalog *catalogSearch // nil unless a SetReader reads a backup of only the default group
 }
 
 // NewReader reads a backup's metadata and returns a Reader for its contents. For a backup set, the error is ErrSet.
@@ -90,6 +92,7 @@ func (r *Reader) Read(p []byte) (int, error) {
 			return 0, r.finishState(kind, body)
 		}
 		r.unread, r.stateBytes, r.stateChecksum = body, r.stateBytes+int64(len(body)), crc32.Update(r.stateChecksum, castagnoli, body)
+		r.catalog.addState(body)
 		if r.stateBytes > r.info.Snapshot.Size {
 			return 0, fmt.Errorf("%w: the snapshot is longer than the backup's metadata specifies", ErrDamaged)
 		}
@@ -145,6 +148,7 @@ func (r *Reader) parseBlock(body []byte) (raft.Block, error) {
 			ErrDamaged, b.First(), r.lastIndex)
 	}
 	r.lastIndex, r.chain = b.Next()-1, b.ChainAfter()
+	r.catalog.addBlock(b)
 	return b, nil
 }
 

@@ -16,6 +16,7 @@ import (
 // SetReader reads a backup set from a stream, one group after the other. It reads the backup of a single group as a set
 // with one part. The set is known to be complete only when Next has returned io.EOF.
 type SetReader struct {
+	search  catalogSearch
 	frames  Reader // reads the set's own frames, and counts the bytes of the finished parts too
 	single  bool
 	ledger  setLedger
@@ -86,13 +87,20 @@ func (s *SetReader) Cluster() raft.ClusterID { return s.ledger.cluster }
 func (s *SetReader) Groups() []raft.GroupID { return slices.Clone(s.ledger.groups) }
 
 // Info describes the whole input. For a set, it is zero until Next has returned io.EOF.
-func (s *SetReader) Info() Info { return s.info }
+func (s *SetReader) Info() Info {
+	info := s.info
+	info.LacksShards = s.search.found(info.Cluster)
+	return info
+}
 
 // Next returns the reader of the next group, or io.EOF after the last one. It first verifies the unread rest of the
 // previous group.
 func (s *SetReader) Next() (*Reader, error) {
 	if s.single && !s.started {
 		s.started = true
+		if s.current.info.Snapshot.Group == raft.DefaultGroup {
+			s.current.catalog = &s.search
+		}
 		return s.current, nil
 	}
 	if err := s.finishPart(); err != nil {

@@ -78,3 +78,35 @@ func (i Info) successors(old Info) map[raft.GroupID]raft.GroupID {
 	}
 	return next
 }
+
+// catalogSearch finds the record of a catalog in the default group's state and log. A nil search ignores its input.
+type catalogSearch struct {
+	head []byte           // the start of the state, which has the group's rules
+	mark wire.CatalogMark // from the latest entry that has changed the rules
+}
+
+func (c *catalogSearch) addState(piece []byte) {
+	if c != nil {
+		c.head = append(c.head, piece[:min(len(piece), wire.AppliedBytesMax-len(c.head))]...)
+	}
+}
+
+func (c *catalogSearch) addBlock(b raft.Block) {
+	if c == nil || b.Kind() != raft.KindUpgrade {
+		return
+	}
+	for body := range b.Entries() {
+		if rules, _, err := wire.DecodeUpgrade(body); err == nil { // The server that executes an invalid entry reports it.
+			c.mark = rules.Catalog
+		}
+	}
+}
+
+// found reports whether the cluster has a catalog. A cluster that was restored without one keeps the old cluster's mark.
+func (c *catalogSearch) found(cluster raft.ClusterID) bool {
+	mark := c.mark
+	if mark.IsZero() {
+		mark = wire.SnapshotRules(c.head).Catalog
+	}
+	return mark.Active && mark.Cluster == cluster
+}

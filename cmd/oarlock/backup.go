@@ -228,14 +228,23 @@ func describeBackup(path string, whole bool) error {
 		return err
 	}
 	if path != stdioName && isRegular(path) {
-		defer printBackupLevel(path)
+		defer func() { warnOfShards(printBackupLevel(path) || info.LacksShards) }()
+	} else {
+		defer warnOfShards(info.LacksShards)
 	}
 	return printBackup(info, whole)
 }
 
+func warnOfShards(lacksShards bool) {
+	if lacksShards {
+		fmt.Fprintln(stderr, "warning: the backup holds only group 1, and lacks the shards of its cluster; "+
+			"to include them, run `oarlock backup` of version 0.3.0 or later, without --group")
+	}
+}
+
 // printBackupLevel prints the level of a backup's first group. It reads only the start of a large file, so it may find only
-// a lower bound. It uses standard error, because scripts parse the table.
-func printBackupLevel(path string) {
+// a lower bound. It uses standard error, because scripts parse the table. It returns Info.LacksShards for that start.
+func printBackupLevel(path string) (lacksShards bool) {
 	var needs wire.ReplayNeeds
 	start := io.LimitedReader{N: 4 * wire.AppliedBytesMax}
 	err := backup.WithFile(path, func(from io.Reader) error {
@@ -255,6 +264,7 @@ func printBackupLevel(path string) {
 				err = needs.Add(block)
 			}
 		}
+		lacksShards = set.Info().LacksShards
 		return err
 	})
 	switch {
@@ -265,6 +275,7 @@ func printBackupLevel(path string) {
 	default:
 		fmt.Fprintf(stderr, "warning: cannot read the backup's level of rules: %v\n", err)
 	}
+	return lacksShards
 }
 
 // printBackup prints the metadata of a backup. whole is true if the entire backup was verified.

@@ -87,6 +87,7 @@ func (f *restoreFlags) restore(path string, conf *config.Config, fresh bool, onl
 		fmt.Fprintf(stdout, "restored server %d in %s: the state of cluster %s after entry %d\n",
 			m.ID, conf.DataDir(m), info.Cluster, info.Last)
 	}
+	warnOfShards(info.LacksShards)
 	if info.Application != "" {
 		fmt.Fprintf(stdout, "application: %s\n", describeApplication(info.Application, info.Version))
 	}

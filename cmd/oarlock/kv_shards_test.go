@@ -156,3 +156,25 @@ func TestShardsOnDiskSurviveACrashAndAShardThatFailsFailsTheCommand(t *testing.T
 	require.NoError(t, checkFileLimit(dirs[0]+"0", 5*filesPerShard))
 	require.ErrorContains(t, checkFileLimit(dirs[0]+"0", 5*filesPerShard-1), "5 shards on disk need a limit of 160 open files")
 }
+
+func TestBackupOfOnlyGroupOneWarnsThatItLacksTheShards(t *testing.T) {
+	t.Parallel()
+	c := startedCluster(t, 1)
+	check := func(warns bool, flags ...string) {
+		dir := t.TempDir()
+		file := filepath.Join(dir, "backup")
+		oarlock(t, append([]string{"backup", c.path, file}, flags...)...).succeeds(t)
+		for _, args := range [][]string{
+			{"backup", "--info"}, {"backup", "--check"}, {"init", filepath.Join(dir, "new.toml"), "--members", "1", "--from-backup"},
+		} {
+			result := oarlock(t, append(args, file)...)
+			result.succeeds(t)
+			require.Equal(t, warns, strings.Contains(result.stderr, "lacks the shards"), "%v, %v", flags, args)
+		}
+	}
+	check(false)
+	c.createKeyValueShards("users", 2)
+	check(true, "--group", "1", "--history") // Only the entries show the catalog.
+	check(true, "--group", "1")
+	check(false)
+}

@@ -102,8 +102,12 @@ func Restore(o Options, file string) (*node.Node, error) {
 	if err != nil {
 		return nil, err
 	}
-	if _, err := c.RestoreFile(o.ID, file, config.RestoreOptions{File: o.dir().ClusterFile()}); err != nil {
+	info, err := c.RestoreFile(o.ID, file, config.RestoreOptions{File: o.dir().ClusterFile()})
+	if err != nil {
 		return nil, err
+	}
+	if info.LacksShards && o.Node.Logger != nil {
+		o.Node.Logger.Warn("the restored backup holds only group 1, and lacks the shards of its cluster", "file", file)
 	}
 	n, err := o.start(c)
 	if err != nil {
