@@ -47,7 +47,7 @@ func (d *deliverer) beginHold() {
 }
 
 // submitHeld drains the inbox if proposals are held in it. Draining counts as a delivery, so stop waits for it. If
-// closing is true, submitHeld also keeps later proposals from being held back.
+// closing is true, submitHeld also keeps later proposals from being held back, and marks the inbox as closing.
 func (d *deliverer) submitHeld(closing bool) {
 	d.mu.Lock()
 	// Do not read the inbox's flag once hold.ended is set, because the C object may have been freed.
@@ -55,7 +55,10 @@ func (d *deliverer) submitHeld(closing bool) {
 	if held {
 		d.delivering++
 	}
-	d.hold.ended = d.hold.ended || closing
+	if closing && !d.hold.ended {
+		d.hold.ended = true
+		atomic.StoreUint32((*uint32)(unsafe.Pointer(&d.inbox.closing)), 1)
+	}
 	d.mu.Unlock()
 	if held {
 		d.hold.drain()

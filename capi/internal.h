@@ -250,6 +250,7 @@ struct oar_call_object;
 struct oar_inbox {
     _Atomic(struct oar_call_object *) pending; /* newest first */
     atomic_uint held; /* 1 if a proposal with OAR_PROPOSE_MORE has left the draining to a timer or a later call */
+    atomic_uint closing; /* 1 once the server or client has begun to close */
 };
 
 /* ---- Calls (call.c) ---- */

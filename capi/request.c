@@ -88,6 +88,14 @@ static oar_status count_waiting_bytes(struct oar_client_object *c, struct oar_ca
                                     "when some have completed", before, (unsigned long long)c->waiting_bytes_max);
 }
 
+/* A closed client completes each call at once. If a callback could submit its call again, that would never end. */
+static bool renews_after_close(struct oar_client_object *c, const struct oar_call_object *call) {
+    if (c->parent != NULL) c = c->parent;
+    if (call->mode != OAR_CALLED_BACK || !atomic_load(&c->inbox.closing)) return false;
+    const struct oar_thread *t = oar_current_thread();
+    return t == NULL || t->callbacks > 0;
+}
+
 oar_status oar_request_submit(void *object, enum oar_type type, const struct oar_request *request,
                               struct oar_call_object *call, bool waits) {
     call->request = *request;
@@ -98,6 +106,7 @@ oar_status oar_request_submit(void *object, enum oar_type type, const struct oar
     if (call->mode == OAR_QUEUED && request->op == OAR_OP_QUERY) oar_queue_allow_cancel(call);
     if (type == OAR_CLIENT) {
         struct oar_client_object *c = object;
+        if (renews_after_close(c, call)) return oar_failed(OAR_ERR_CLOSED, "the client is closed");
         if (c->parent != NULL) call->request.more = false; /* the inbox of a shard's client has no timer */
         if (!waits) OAR_TRY(count_waiting_bytes(c, call));
         enqueue_call(&c->inbox, type, c->go, call);

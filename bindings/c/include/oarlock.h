@@ -1543,7 +1543,8 @@ OAR_API oar_status oar_client_replace_state(oar_client *client, uint64_t server_
 OAR_API oar_status oar_client_release_quarantine(oar_client *client, uint64_t server_id, int64_t timeout);
 
 /* Closes the client. Pending calls fail with OAR_ERR_CLOSED, except that a proposal or a change of members or leader
- * fails with OAR_ERR_UNKNOWN if it was already sent. Does nothing if the client is already closed. */
+ * fails with OAR_ERR_UNKNOWN if it was already sent. From then on, the client's _async functions return OAR_ERR_CLOSED
+ * inside a callback. Does nothing if the client is already closed. */
 OAR_API oar_status oar_client_close(oar_client *client);
 
 /* Closes the client if necessary, and releases the handle. NULL is allowed. */

@@ -218,10 +218,32 @@ static void freeing_under_load_completes_each_call_once(void) {
     }
 }
 
+static int renewals, refusals;
+static void renew(void *unused, const oar_completion *completion) {
+    (void)completion;
+    ADD(renewals);
+    if (oar_client_query_async(client, NULL, NULL, 0, renew, unused) == OAR_ERR_CLOSED) ADD(refusals);
+}
+
+static void closing_a_client_ends_calls_that_renew_themselves(void) {
+    machine_init(&machine);
+    oar_config *config = cluster_config(1, true);
+    server = start_server(config, 1, &machine_plain, &machine);
+    OK(oar_client_open(config, NULL, &client));
+    for (int i = 0; i < EACH; i++) OK(oar_client_query_async(client, NULL, NULL, 0, renew, NULL));
+    EVENTUALLY(GET(renewals) > EACH);
+    OK(oar_client_close(client));
+    EVENTUALLY(GET(refusals) == EACH);
+    OK(oar_client_free(client));
+    OK(oar_server_free(server));
+    OK(oar_config_free(config));
+}
+
 const struct test closing_tests[] = {
     TEST(closing, freeing_ends_all_waits),
     TEST(closing, shutdown_ends_all_waits),
     TEST(closing, freeing_a_queue_or_subscription_wakes_its_waiter),
     TEST(closing, freeing_under_load_completes_each_call_once),
+    TEST(closing, closing_a_client_ends_calls_that_renew_themselves),
     {NULL, NULL},
 };
