@@ -34,8 +34,9 @@ type fakeBackupServer struct {
 	bootstrapReports       int   // how often the status reports that the cluster is not bootstrapped
 	restartsAfterFirstPart bool
 	stopsAfterFirstPart    bool
-	hangsAfterFirstPart    bool // the server answers only pings
-	replaysCatalog         bool // the status shows a catalog only after backup_open
+	hangsAfterFirstPart    bool      // the server answers only pings
+	replaysCatalog         bool      // the status shows a catalog only after backup_open
+	shardOpensAt           time.Time // if not zero, the server has a shard, which is unopened until then
 
 	mu          sync.Mutex
 	partsServed int
@@ -61,7 +62,15 @@ func (s *fakeBackupServer) answer(r wire.ClientRequest) ([]byte, error) {
 			group.Upgrade = &wire.UpgradeStatus{Catalog: s.opened}
 		}
 		s.bootstrapReports--
-		return value(wire.ClientStatus{Server: s.id, Groups: []wire.ClientGroup{group}}), nil
+		status := wire.ClientStatus{Server: s.id, Groups: []wire.ClientGroup{group}}
+		if shard := uint64(wire.CatalogGroup + 1); time.Now().Before(s.shardOpensAt) {
+			status.Unopened = []uint64{shard}
+		} else if !s.shardOpensAt.IsZero() {
+			status.Groups = append(status.Groups, wire.ClientGroup{Group: shard})
+		}
+		return value(status), nil
+	case wire.MethodSnapshot:
+		return value(wire.ClientSnapshot{Index: 1}), nil
 	case wire.MethodBackupOpenPaced, wire.MethodBackupRecord: // as in release 0.2.0
 		return wire.AppendClientError(nil, r.ID, fmt.Errorf("%w: no method %q in version 1", client.ErrMalformed, r.Method)), nil
 	case wire.MethodBackupOpen:
@@ -290,5 +299,16 @@ func TestBackupNoticesShardsOfAServerThatWasStillReplayingItsLog(t *testing.T) {
 		_, err := admin.Of(c).BackupAsWholeCluster(t.Context(), &written)
 		require.ErrorIs(t, err, admin.ErrHasShards)
 		require.Zero(t, written.Len())
+	})
+}
+
+func TestSnapshotWaitsForShardsThatAreBeingOpenedButNotForever(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		for delay, groups := range map[time.Duration]int{3 * time.Second: 2, time.Hour: 1} {
+			c := backupClient(t, &fakeBackupServer{id: 1, shardOpensAt: time.Now().Add(delay)})
+			results, _, err := admin.Of(c).SnapshotServers(t.Context(), map[raft.ServerID]string{1: "a"}, true)
+			require.Len(t, results[0].Taken, groups)
+			require.Equal(t, groups == 2, err == nil, err)
+		}
 	})
 }

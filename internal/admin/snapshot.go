@@ -5,8 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"math"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/internal/wire"
@@ -80,10 +82,31 @@ func (a *Admin) SnapshotServers(ctx context.Context, servers map[raft.ServerID]s
 	return results, missed, err
 }
 
+// awaitOpenShards returns a server's status once it has opened its stored shards, which it does after its start. Some may
+// never open, so the wait also ends after groupsWaitMax without progress.
+func (a *Admin) awaitOpenShards(ctx context.Context, address string) remote.Answer {
+	for fewest, progress := math.MaxInt, time.Now(); ; {
+		began := time.Now()
+		answer := remote.Question{Dialer: a.Servers().Dialer, Group: a.ChosenGroup()}.Ask(ctx, address)
+		unopened := answer.Status.UnopenedGroups
+		if len(unopened) < fewest {
+			fewest, progress = len(unopened), time.Now()
+		}
+		if len(unopened) == 0 || slices.Max(unopened) < wire.CatalogGroup || time.Since(progress) >= groupsWaitMax {
+			return answer
+		}
+		// Pause longer after a large status, and leave time for the snapshots of the open groups.
+		pause := max(groupsRetryPause, 4*time.Since(began))
+		if end, ok := ctx.Deadline(); ok && time.Until(end) < time.Since(progress)+pause || !remote.Sleep(ctx, pause) {
+			return answer
+		}
+	}
+}
+
 // snapshotServer makes one server take its snapshots. It takes them one at a time, so that they do not compete for the
 // disk, and continues after a failure.
 func (a *Admin) snapshotServer(ctx context.Context, id raft.ServerID, address string) ServerSnapshots {
-	answer := remote.Question{Dialer: a.Servers().Dialer, Group: a.ChosenGroup()}.Ask(ctx, address)
+	answer := a.awaitOpenShards(ctx, address)
 	r, status := ServerSnapshots{Server: id}, answer.Status
 	switch {
 	case answer.Err != nil:
