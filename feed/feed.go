@@ -18,6 +18,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"math"
 
 	"github.com/oarlock/oarlock/statemachine"
@@ -75,6 +76,9 @@ type Options struct {
 	// Snapshot makes the feed deliver an item of KindSnapshot, and continue after its index, wherever commands alone cannot
 	// rebuild the state: in place of ErrGone, after a rollback, and as the first item if the feed starts from Now.
 	Snapshot bool
+	// Log receives a warning if no server has served the feed for 5 s, and a note when the feed continues. Default: the
+	// node's logger for the feed of a node, and otherwise none.
+	Log slog.Handler `json:"-" msgpack:"-"`
 }
 
 // Reader reads a feed in batches. Use it in place of Feed if you handle many items at once, or need a timeout for each

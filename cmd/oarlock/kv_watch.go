@@ -3,12 +3,16 @@ package main
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
+	"sync"
+	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/cmd/oarlock/internal/keyspace"
+	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
@@ -36,7 +40,7 @@ func newWatch(f *kvFlags) *cobra.Command {
 			"older value. Of several changes in quick succession, it may print only the last.\n\n" +
 			"With --json, each line is an object with \"key\", \"exists\", \"index\" and, if the key exists, \"value\". Keys\n" +
 			"and values that are not UTF-8 are base64-encoded in \"key_base64\" and \"value_base64\".\n\n" +
-			"--timeout applies only to the first value.",
+			"--timeout applies only to the first value. If no server answers later, a warning goes to standard error.",
 	}
 	c.Flags().UintVar(&w.count, "count", 0, "exit after this many changes (0: never)")
 	c.Flags().BoolVar(&w.json, "json", false, "print one JSON object for each value")
@@ -57,6 +61,11 @@ func (w *watchFlags) watch(ctx context.Context, c *client.Client, a []string) er
 	first, cancel := context.WithTimeout(ctx, w.timeout)
 	defer cancel()
 	value, err := keyspace.QueryValue(first, c, kv.Get(key))
+	var probing sync.WaitGroup
+	defer probing.Wait()
+	probeCtx, stopProbing := context.WithCancel(ctx)
+	defer stopProbing()
+	probing.Go(func() { reportOutages(probeCtx, c) })
 	for changes := uint(0); err == nil; changes++ {
 		if err = w.print(key, value, uint64(c.Seen())); err != nil || w.count > 0 && changes == w.count {
 			return withCode(exitFailed, err)
@@ -69,6 +78,27 @@ func (w *watchFlags) watch(ctx context.Context, c *client.Client, a []string) er
 		}
 	}
 	return err
+}
+
+// outageProbe is the pause between two requests of reportOutages, and the timeout of each.
+const outageProbe = 3 * time.Second
+
+// reportOutages prints when the servers stop and resume answering, until ctx is done. A waiting query does not show that.
+func reportOutages(ctx context.Context, c *client.Client) {
+	for wasDown := false; remote.Sleep(ctx, outageProbe); {
+		limited, cancel := context.WithTimeout(ctx, outageProbe)
+		_, err := c.Status(limited)
+		cancel()
+		down := errors.Is(err, context.DeadlineExceeded) // Any other error is an answer.
+		switch {
+		case ctx.Err() != nil || down == wasDown:
+		case down:
+			fmt.Fprintf(stderr, "warning: no server answers, so the value may be out of date; still trying: %v\n", err)
+		default:
+			fmt.Fprintln(stderr, "a server answers again")
+		}
+		wasDown = down
+	}
 }
 
 func (w *watchFlags) print(key, value []byte, index uint64) (err error) {

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"log/slog"
 	"strconv"
 	"time"
 
@@ -114,7 +115,7 @@ func (t *tailer) run(ctx context.Context, from uint64) error {
 	if err != nil {
 		return err
 	}
-	var o feed.Options
+	o := feed.Options{Log: slog.NewTextHandler(stderr, nil)}
 	if from == feed.Now {
 		from, o.Chain = end, chain
 		fmt.Fprintf(stderr, "waiting for commands from entry %d on\n", from)

@@ -65,3 +65,24 @@ func TestTailPrintsEachCommandOnceAcrossAFailover(t *testing.T) {
 	c.stop()
 	oarlock(t, "log", "tail", c.path, "--timeout=100ms").fails(t, exitNoResult)
 }
+
+func TestTailAndWatchReportAnOutageAndContinue(t *testing.T) {
+	t.Parallel()
+	c := startedCluster(t, 1)
+	c.kvIn("", "put", "k", "before").succeeds(t)
+	tailCmd, watchCmd := exec.Command(binary, "log", "tail", c.path, "--from", "first"), exec.Command(binary, "kv", "-c", c.path, "watch", "k")
+	tail, watch := runInBackground(t, tailCmd, tailCmd.Start), runInBackground(t, watchCmd, watchCmd.Start)
+	defer tail.kill()
+	defer watch.kill()
+	await := func(ofTail, ofWatch string) {
+		tail.awaitLog(ofTail)
+		watch.awaitLog(ofWatch)
+	}
+	await("before", "before")
+	c.nodes[1].kill()
+	await("no server can serve the feed", "no server answers")
+	c.start(1)
+	c.kvIn("", "put", "k", "afterwards").succeeds(t)
+	await("afterwards", "afterwards")
+	await("the feed continues", "a server answers again")
+}

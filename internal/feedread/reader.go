@@ -2,11 +2,13 @@
 package feedread
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"iter"
+	"log/slog"
 	"sync"
 	"time"
 
@@ -37,6 +39,9 @@ const (
 	retryDelayMax = 250 * time.Millisecond
 )
 
+// warnAfter is how long a feed fails before it logs a warning. An election takes less.
+const warnAfter = 5 * time.Second
+
 // position is the place in the feed at which a reader continues.
 type position struct {
 	from, chain uint64
@@ -64,6 +69,10 @@ type Reader struct {
 	attempt  chan outcome // receives the outcome of the running attempt; nil if there is none
 	delay    time.Duration
 	failure  error // the latest Temporary since the last success
+
+	logger   *slog.Logger
+	failedAt time.Time // the time of the first Temporary since the last success
+	warned   bool
 }
 
 var errClosed = fmt.Errorf("%w: the feed was closed", wire.ErrClosed)
@@ -71,6 +80,7 @@ var errClosed = fmt.Errorf("%w: the feed was closed", wire.ErrClosed)
 // New returns a Reader that also ends when owner is done, with that context's cause.
 func New(owner context.Context, source Source, from uint64, o feed.Options) *Reader {
 	r := &Reader{source: source, snapshots: o.Snapshot, position: position{from: max(from, 1), chain: o.Chain}}
+	r.logger = slog.New(cmp.Or(o.Log, slog.DiscardHandler))
 	if from == feed.Now && o.Snapshot {
 		r.position.snapshotMin = feed.Now
 	}
@@ -113,7 +123,7 @@ func (r *Reader) Next(ctx context.Context) ([]feed.Item, error) {
 			r.attempt = nil
 			var temporary Temporary
 			if errors.As(o.err, &temporary) {
-				r.failure, r.delay = temporary.Err, min(max(2*r.delay, retryDelayMin), retryDelayMax)
+				r.noteFailure(temporary.Err)
 			} else if r.ctx.Err() == nil {
 				return r.accept(o)
 			}
@@ -125,6 +135,17 @@ func (r *Reader) Next(ctx context.Context) ([]feed.Item, error) {
 	return nil, context.Cause(r.ctx)
 }
 
+func (r *Reader) noteFailure(err error) {
+	if r.failure == nil {
+		r.failedAt = time.Now()
+	}
+	r.failure, r.delay = err, min(max(2*r.delay, retryDelayMin), retryDelayMax)
+	if !r.warned && r.ctx.Err() == nil && time.Since(r.failedAt) >= warnAfter {
+		r.warned = true
+		r.logger.Warn("no server can serve the feed; still trying", "error", err)
+	}
+}
+
 func (r *Reader) cancellationError(ctx context.Context) error {
 	if r.failure != nil {
 		return fmt.Errorf("%w: %w (the feed's last failure: %s)", wire.ErrNotSent, context.Cause(ctx), r.failure.Error())
@@ -133,7 +154,10 @@ func (r *Reader) cancellationError(ctx context.Context) error {
 }
 
 func (r *Reader) accept(o outcome) ([]feed.Item, error) {
-	r.failure, r.delay = nil, 0
+	if r.warned && o.err == nil {
+		r.logger.Info("the feed continues")
+	}
+	r.failure, r.delay, r.warned = nil, 0, false
 	if o.err != nil {
 		return nil, o.err
 	}

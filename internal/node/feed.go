@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"iter"
 
@@ -15,8 +16,12 @@ func (n *Node) ProposeIndexed(ctx context.Context, command []byte) (result []byt
 // Feed returns the executed commands, starting at the index from. It reads from this server first. It uses the other
 // servers if this server is being repaired, is cut off, or no longer has that index.
 func (n *Node) Feed(ctx context.Context, from uint64, o feed.Options) iter.Seq2[feed.Item, error] {
+	o.Log = cmp.Or(o.Log, cmp.Or(n.options.Logger, discardLogger).Handler())
 	return n.client.Feed(ctx, from, o)
 }
 
 // OpenFeed is like Feed, but returns a reader of batches.
-func (n *Node) OpenFeed(from uint64, o feed.Options) feed.Reader { return n.client.OpenFeed(from, o) }
+func (n *Node) OpenFeed(from uint64, o feed.Options) feed.Reader {
+	o.Log = cmp.Or(o.Log, cmp.Or(n.options.Logger, discardLogger).Handler())
+	return n.client.OpenFeed(from, o)
+}
