@@ -289,12 +289,38 @@ func (n *Node) advanceCatchUp(m Membership) {
 	if n.leadership.caughtUpAt == 0 {
 		n.leadership.caughtUpAt = now
 	}
-	switch {
+	switch p := n.unprovenVoter(m); {
+	case p != nil:
+		if now-max(p.appliedAt, n.leadership.caughtUpAt) > catchUpStallTimeouts*n.config.JoinTimeout {
+			n.abortChange(m, p.member, "its state machine does not execute the log")
+		}
 	case n.leadership.changeForced || n.hasMajority(m.WantedVoters, n.canReplicate):
 		n.appendMembership(m.jointStage())
 	case now-n.leadership.caughtUpAt > n.config.JoinTimeout:
 		n.abortChange(m, Member{}, n.describeMissingMajority(m.WantedVoters, n.canReplicate))
 	}
+}
+
+// unprovenVoter returns a new voter that must execute the change's first entry before the change may give up an old voter,
+// or nil. Having the log proves nothing about the state machine, which may stop at an entry that the old voter has
+// executed. Replacing a lost store gives up nothing.
+func (n *Node) unprovenVoter(m Membership) *progress {
+	givesUp := slices.ContainsFunc(m.Voters, func(old Member) bool {
+		at := indexOf(m.WantedVoters, old.ID)
+		return at < 0 || m.WantedVoters[at].Store != old.Store && n.isReachable(old)
+	})
+	if !givesUp {
+		return nil
+	}
+	// A member that reports no executed index for a whole election timeout runs a version that never does.
+	mayReport := n.clock.now-n.leadership.caughtUpAt < n.config.ElectionTimeoutMax
+	for _, v := range m.newVoters() {
+		p := n.leadership.progressOf(v.ID, v.Store)
+		if p != nil && p.applied < n.memberships[len(n.memberships)-1].Index && (p.applied != 0 || mayReport) {
+			return p
+		}
+	}
+	return nil
 }
 
 func (n *Node) abortChange(m Membership, v Member, reason string) {

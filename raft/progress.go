@@ -37,8 +37,9 @@ type progress struct {
 	confirmedRound Round // confirmedRound is the latest round that the member has answered.
 	priority       uint8
 	// applied is the last executed entry that the member reported, or zero if its version does not report one.
-	applied  Index
-	diskFull bool // diskFull is true if the member last reported that only its disk reserve is left.
+	applied   Index
+	appliedAt time.Duration // appliedAt is when applied last changed.
+	diskFull  bool          // diskFull is true if the member last reported that only its disk reserve is left.
 	// kindMax is the highest entry kind that the member can execute, according to its last report.
 	kindMax Kind
 	run     RunID         // run identifies the member's process run that sent its latest response.

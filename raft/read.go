@@ -140,6 +140,9 @@ func (n *Node) handleHeartbeatResponse(now time.Duration, m *Message) {
 	}
 	p.priority, p.promise = m.Priority, max(m.Promise, 0)
 	if m.Round >= p.confirmedRound { // Ignore a delayed response, which may come from before a restart.
+		if m.Applied != p.applied {
+			p.appliedAt = now
+		}
 		p.applied, p.diskFull = m.Applied, m.Full
 		p.kindMax = m.KindMax
 	}

@@ -236,6 +236,8 @@ func (g *group) handleStop(work *work) {
 	close(g.stopped)
 	if work.StoreFailed {
 		g.s.stopAfterStoreFailure(cause)
+	} else {
+		g.s.send(g.replica.stopNotice())
 	}
 	g.s.closeDoneIfAllStopped()
 }

@@ -258,3 +258,26 @@ func (c *membershipChanges) markConnectedServers(plan *raft.MembershipPlan) {
 		}
 	}
 }
+
+// stopNotice returns the notice with which a failed replica that does not vote reports its error to the leader, or nil.
+// If the notice is lost, the leader gives up on a new member after JoinTimeout. Call it after the turn's messages were sent.
+func (c *membershipChanges) stopNotice() []raft.Message {
+	r, self := c.r, c.r.shared.identity
+	if errors.Is(r.stopErr, ErrClosed) || r.upgrades.reportedTo.ID == 0 || r.membership.IsVoter(self.Server, self.Store) {
+		return nil
+	}
+	r.work.Sends = nil
+	r.sendNotice(r.upgrades.reportedTo, topicStopped, wire.Cause(r.stopErr))
+	r.identity.stampSends()
+	return r.work.Sends
+}
+
+// receiveStop aborts the change that waits for the sender, if there is one.
+func (c *membershipChanges) receiveStop(m *raft.Message, body []byte) error {
+	var cause string
+	err := wire.DecodeClientValue(body, &cause)
+	if err == nil {
+		c.r.node.Incompatible(c.r.now, m.From, m.FromStore, "its replica has stopped: "+cause)
+	}
+	return err
+}

@@ -16,6 +16,7 @@ type noticeTopic byte
 const (
 	topicProgramRequest noticeTopic = 1  // no value; asks for topicProgram
 	topicProgram        noticeTopic = 2  // a programReport
+	topicStopped        noticeTopic = 3  // a string: why the replica of a new member has stopped
 	topicCheck          noticeTopic = 8  // a wire.CheckNotice
 	topicProbe          noticeTopic = 16 // no value and no handler; sent only to convey the sender's history and application
 	topicLastBackup     noticeTopic = 24 // a backupMark
@@ -31,6 +32,7 @@ const (
 var replicaNotices = map[noticeTopic]func(r *replica, m *raft.Message, body []byte) error{
 	topicProgramRequest: func(r *replica, m *raft.Message, _ []byte) error { r.upgrades.sendReport(senderOf(m)); return nil },
 	topicProgram:        func(r *replica, m *raft.Message, b []byte) error { return r.upgrades.receiveReport(r.now, m, b) },
+	topicStopped:        func(r *replica, m *raft.Message, b []byte) error { return r.changes.receiveStop(m, b) },
 	topicCheck:          func(r *replica, m *raft.Message, b []byte) error { return r.checks.receiveNotice(r.now, m, b) },
 	topicLastBackup:     func(r *replica, m *raft.Message, b []byte) error { return r.lastBackup.receive(m, b) },
 	topicCommitRequest: func(r *replica, m *raft.Message, _ []byte) error {

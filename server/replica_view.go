@@ -73,6 +73,9 @@ func (v *replicaView) turn(now time.Duration, in *inputs) (*work, turnSummary) {
 // returnBuffers gives back the buffers of a turn, once its messages have been sent. The caller holds turnMu.
 func (v *replicaView) returnBuffers() { v.core.returnBuffers() }
 
+// stopNotice returns the last message of a replica that has stopped, if any. The caller holds turnMu.
+func (v *replicaView) stopNotice() []raft.Message { return v.core.changes.stopNotice() }
+
 // The following methods wait for the running turn, so neither a turn nor a Completion may call them.
 
 // logState describes a replica's log between two turns.

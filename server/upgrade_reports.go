@@ -161,7 +161,7 @@ func (u *upgrades) exchangeReports(now time.Duration, m *raft.Message) (deliver 
 		}
 	case raft.MessageAppendRequest, raft.MessageHeartbeatRequest:
 		if m.Term > u.reportedTerm {
-			u.reportedTerm = m.Term
+			u.reportedTerm, u.reportedTo = m.Term, senderOf(m)
 			u.sendReport(senderOf(m))
 		}
 	case raft.MessageAppendResponse, raft.MessageHeartbeatResponse:

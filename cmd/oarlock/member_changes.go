@@ -241,7 +241,8 @@ func (g *adminCall) checkNewAddress(n changeArg) error {
 	return err
 }
 
-// withStoppedMembers adds to the error of an unfinished change why a new member has stopped, if that server still answers.
+// withStoppedMembers adds to the error of a change why a new member has stopped, if that server still answers. If the change
+// has succeeded, it prints a warning instead.
 func (g *adminCall) withStoppedMembers(failure error, changes []raft.Change) error {
 	for _, c := range changes {
 		if c.Member.Address == "" {
@@ -249,7 +250,11 @@ func (g *adminCall) withStoppedMembers(failure error, changes []raft.Change) err
 		}
 		status, err := g.cluster.Ask(cmp.Or(g.conf.ClientAddresses()[c.Member.ID], c.Member.Address), g.group, probeTimeout)
 		if group, _ := inspect.FindGroup(status, g.group); err == nil && group.Fenced != "" {
-			return fmt.Errorf("%w (server %d has stopped: %s)", failure, status.Server, tableCell(group.Fenced))
+			stopped := fmt.Sprintf("server %d has stopped: %s", status.Server, tableCell(group.Fenced))
+			if failure != nil {
+				return fmt.Errorf("%w (%s)", failure, stopped)
+			}
+			fmt.Fprintln(stderr, "warning:", stopped)
 		}
 	}
 	return failure

@@ -72,7 +72,7 @@ func (g *adminCall) changeAllGroups(c raft.MembershipChange, several bool) error
 		o.RetryTime = -1
 	}
 	parts, err := g.client.ChangeAllGroups(g.ctx, c, o)
-	if errors.Is(err, client.ErrUnknown) {
+	if err == nil || errors.Is(err, client.ErrUnknown) {
 		err = g.withStoppedMembers(err, c.Changes)
 	}
 	if errors.Is(err, client.ErrUnknown) && (!several || g.sharded) {

@@ -156,14 +156,34 @@ func (n *Node) Join(ctx context.Context, addresses []string, replaceDisk bool) e
 			return err
 		}
 	}
-	if err := retry(ctx, func() error { return n.requestVoterRole(ctx, self, replaceDisk) }); err != nil {
-		if ctx.Err() != nil {
-			return fmt.Errorf("%w; check that the other servers can reach this one at %s (it listens on %s)",
-				err, self.Address, cmp.Or(n.spec.Self.Listen, self.Address))
-		}
+	if err := n.awaitAddition(ctx, self, replaceDisk); err != nil {
 		return err
 	}
 	return dir.EndJoin()
+}
+
+// awaitAddition asks the cluster to add this server, until that succeeds, fails for good, or the server stops.
+func (n *Node) awaitAddition(ctx context.Context, self raft.Member, replaceDisk bool) error {
+	s := n.Server()
+	running, cancel := context.WithCancel(ctx)
+	defer cancel()
+	go func() {
+		select {
+		case <-s.Done():
+			cancel()
+		case <-running.Done():
+		}
+	}()
+	err := retry(running, func() error { return n.requestVoterRole(running, self, replaceDisk) })
+	switch stopped := s.GroupErr(raft.DefaultGroup); {
+	case err == nil:
+	case stopped != nil:
+		return fmt.Errorf("server %d has stopped: %w; the request to add it ended with: %w", self.ID, stopped, err)
+	case ctx.Err() != nil:
+		return fmt.Errorf("%w; check that the other servers can reach this one at %s (it listens on %s)",
+			err, self.Address, cmp.Or(n.spec.Self.Listen, self.Address))
+	}
+	return err
 }
 
 // requireMembership returns ErrRemoved unless the server is a member. The local membership may predate the server's

@@ -1,6 +1,11 @@
 package wire
 
-import "github.com/oarlock/oarlock/raft"
+import (
+	"fmt"
+	"strings"
+
+	"github.com/oarlock/oarlock/raft"
+)
 
 // CatalogGroup is the id of the catalog's group. Once a cluster has a catalog, all higher group ids are reserved for its shards.
 const CatalogGroup raft.GroupID = 1 << 40
@@ -38,4 +43,10 @@ type PlacedReplica struct {
 	CommitTerm raft.Term    // the term of the entry Status.Commit
 	Founder    raft.StoreID // the store of the first initial member; zero until the bootstrap is complete
 	Mark       CatalogMark
+}
+
+// Cause shortens the error of a replica for other servers: one line of limited length, without the stack of a panic.
+func Cause(err error) string {
+	line, _, _ := strings.Cut(err.Error(), "\n")
+	return fmt.Sprintf("%.300s", line)
 }
