@@ -1,7 +1,6 @@
 package server
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -20,6 +19,7 @@ type membershipChanges struct {
 	requests    []adminRequest // requests that wait for the change's final membership to be committed
 	deferred    []adminRequest // requests that wait for a new group's level, and have not started
 	abortDetail string         // why the new member of the last aborted change was unreachable
+	aborted     *wire.AbortedChange
 }
 
 func (c *membershipChanges) start(now time.Duration, o adminRequest) {
@@ -89,8 +89,14 @@ func (c *membershipChanges) plan(now time.Duration, o adminRequest) {
 func (c *membershipChanges) finish(e *raft.ChangeEnded) {
 	r := c.r
 	var why error
-	if e.GaveUp != nil {
-		why = cmp.Or(r.upgrades.takeAbortError(), changeAbortedError(e.GaveUp, c.abortDetail))
+	if g := e.GaveUp; g != nil {
+		why = changeAbortedError(g, c.abortDetail)
+		if unfit := r.upgrades.takeUnfit(); unfit != nil {
+			g, why = unfit, fmt.Errorf("%w because of server %d: %s; the cluster keeps its old members", ErrChangeAborted, unfit.Member.ID, unfit.Reason)
+		}
+		if g.Member.ID != 0 {
+			c.aborted = &wire.AbortedChange{Index: e.At.Index, Server: g.Member.ID, Reason: errors.New(g.Reason)}
+		}
 		r.emitEvent(Event{Kind: EventChangeAborted, Index: e.At.Index, Server: e.GaveUp.Member.ID, Err: why})
 	} else {
 		r.emitEvent(Event{Kind: EventChangeEnded, Index: e.At.Index})

@@ -49,6 +49,9 @@ func (p placement) Replica(id raft.GroupID) wire.PlacedReplica {
 func (r *replica) Placed() wire.PlacedReplica {
 	status := r.Status()
 	view := wire.PlacedReplica{Open: true, Stopped: status.Fenced != nil, Status: status.Status, Mark: r.applier.Rules().Catalog}
+	if view.Aborted = r.changes.aborted; !errors.Is(r.stopErr, ErrClosed) {
+		view.Failure = r.stopErr
+	}
 	view.CommitTerm, _ = r.node.TermAt(status.Commit)
 	if status.Born && r.bootstrap != nil && len(r.bootstrap.Membership.Voters) > 0 {
 		view.Founder = r.bootstrap.Membership.Voters[0].Store

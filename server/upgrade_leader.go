@@ -17,13 +17,13 @@ type upgrades struct {
 	basePart
 	own           programReport
 	peers         []peerProgram
-	reportedTerm  raft.Term   // the latest term whose leader was sent this server's report
-	reportedTo    raft.Member // the leader of that term
-	changed       bool        // reports, members or rules have changed since the leader last compared them
-	announced     wire.Rules  // the rules for which EventUpgrade was last emitted
-	lastMigration raft.Index  // the latest migration that has caused a snapshot
-	storedCommit  raft.Index  // the commit index when the replica started
-	abortErr      error       // why this leader has cancelled the pending membership change, or nil
+	reportedTerm  raft.Term    // the latest term whose leader was sent this server's report
+	reportedTo    raft.Member  // the leader of that term
+	changed       bool         // reports, members or rules have changed since the leader last compared them
+	announced     wire.Rules   // the rules for which EventUpgrade was last emitted
+	lastMigration raft.Index   // the latest migration that has caused a snapshot
+	storedCommit  raft.Index   // the commit index when the replica started
+	unfit         *raft.GaveUp // why this leader has cancelled the pending membership change, or nil
 	leader        upgradeLeaderState
 
 	initialReportAt time.Duration // the earliest time for the next reports during the bootstrap
@@ -122,7 +122,7 @@ func (u *upgrades) updateRole() {
 		}
 	}
 	u.setTrialFailure(trialFailure{})
-	*l, u.abortErr = upgradeLeaderState{}, nil
+	*l, u.unfit = upgradeLeaderState{}, nil
 	if r.role == raft.RoleLeader {
 		*l = upgradeLeaderState{term: r.term, awaited: r.tail.Next - 1, waitUntil: r.now + r.group.ElectionTimeoutMax}
 		u.changed = true

@@ -221,15 +221,15 @@ func (u *upgrades) isUnfitNewMember(now time.Duration, p *peerProgram) bool {
 		return u.newestRules().Finalized() && p.report == nil && (!p.answered || now-p.firstAt < r.group.ElectionTimeoutMax)
 	}
 	if r.node.ChangeMembership(now, raft.MembershipChange{Cancel: true}) == nil { // if this fails, the member's next response triggers a retry
-		u.abortErr = fmt.Errorf("%w because of server %d: %s; the cluster keeps its old members", ErrChangeAborted, p.id, why)
+		u.unfit = &raft.GaveUp{Member: raft.Member{ID: p.id}, Reason: why}
 	}
 	return true
 }
 
-// takeAbortError returns and clears the reason why this leader cancelled the membership change. It returns nil if no
+// takeUnfit returns and clears the reason why this leader cancelled the membership change. It returns nil if no
 // change was cancelled.
-func (u *upgrades) takeAbortError() (why error) {
-	why, u.abortErr = u.abortErr, nil
+func (u *upgrades) takeUnfit() (why *raft.GaveUp) {
+	why, u.unfit = u.unfit, nil
 	return why
 }
 

@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -34,7 +35,7 @@ func (a *Admin) Balance(ctx context.Context, o BalanceOptions) error {
 		final := placement.Forecast(state)
 		for _, r := range state.Groups {
 			if willMove(state, final, r) || len(placement.ReachableLeavers(state, r)) > 0 {
-				p.add(state, r)
+				p.add(state, r, cmp.Or(final.Record(r.ID), r).Wanted...)
 			}
 		}
 		if p.Left > 0 {
@@ -141,7 +142,11 @@ func (a *Admin) MoveShard(ctx context.Context, group raft.GroupID, from, to raft
 		var p MoveProgress
 		r := state.Record(group)
 		if !isWished(r) {
-			return "", fmt.Errorf("%w: the catalog has placed it elsewhere meanwhile", catalog.ErrPlacement)
+			why := "the catalog has placed it elsewhere meanwhile"
+			if r != nil {
+				why = cmp.Or(failureOn(state, r, to), why)
+			}
+			return "", fmt.Errorf("%w: %s", catalog.ErrPlacement, why)
 		}
 		if p.add(state, r); state.IsMoving(r) || len(placement.ReachableLeavers(state, r)) > 0 {
 			return p.String(), nil

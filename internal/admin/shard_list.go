@@ -80,7 +80,7 @@ func serversOf(stores []catalog.Store) (ids []raft.ServerID) {
 // obstacleOf returns why a shard cannot work or move until an operator acts, or "".
 func obstacleOf(state *catalog.State, r *catalog.Record) string {
 	if advice := r.RecoveryAdvice(); advice != "" || r.Phase != catalog.Active {
-		return advice
+		return cmp.Or(advice, failureOn(state, r, r.Wanted...))
 	}
 	gone := slices.DeleteFunc(slices.Clone(r.Members), func(m catalog.Store) bool { return state.Knows(m) && !state.Server(m.Server).Down })
 	if 2*len(gone) >= len(r.Members) {
@@ -96,6 +96,19 @@ func obstacleOf(state *catalog.State, r *catalog.Record) string {
 			return !other.Down && other.Accepts(r.Kind) && !slices.Contains(r.Wanted, other.Store.Server)
 		}):
 			return fmt.Sprintf("no reachable server with the kind %q can take over from server %d; start or add one", r.Kind, id)
+		}
+	}
+	return failureOn(state, r, r.Wanted...)
+}
+
+// failureOn returns why one of the servers cannot take a new replica of a shard, or "".
+func failureOn(state *catalog.State, r *catalog.Record, servers ...raft.ServerID) string {
+	for _, id := range servers {
+		if s := state.Server(id); s == nil || r.Phase == catalog.Active && slices.Contains(r.Members, s.Store) {
+			continue
+		}
+		if cause, found := state.Hinted(catalog.Hint{Server: id, Kind: r.Kind}); found {
+			return fmt.Sprintf("server %d cannot take a replica: %s", id, cause)
 		}
 	}
 	return ""
@@ -127,9 +140,13 @@ type MoveProgress struct {
 	Stuck []ShardInfo
 }
 
-func (p *MoveProgress) add(state *catalog.State, r *catalog.Record) {
-	if p.Left++; obstacleOf(state, r) != "" {
-		p.Stuck = append(p.Stuck, shardInfoOf(state, r))
+// add counts a shard. later lists the servers to which it should move, but which the catalog may not want yet.
+func (p *MoveProgress) add(state *catalog.State, r *catalog.Record, later ...raft.ServerID) {
+	p.Left++
+	if problem := cmp.Or(obstacleOf(state, r), failureOn(state, r, later...)); problem != "" {
+		info := shardInfoOf(state, r)
+		info.Problem = problem
+		p.Stuck = append(p.Stuck, info)
 	}
 }
 

@@ -164,9 +164,10 @@ func (r *Reconciler) register(state *catalog.State, first *wire.PlacedReplica) {
 			r.checkSoon()
 		}
 	}
+	kinds := r.kindsAndHints(state)
 	if s := state.Server(r.config.Self.Server); state.Knows(r.config.Self) &&
-		(!s.Registered || s.Zone != r.config.Zone || !slices.Equal(s.Kinds, r.config.Kinds)) {
-		c.Register = &catalog.Register{Store: r.config.Self, Zone: r.config.Zone, Kinds: r.config.Kinds}
+		(!s.Registered || s.Zone != r.config.Zone || !slices.Equal(s.Kinds, kinds)) {
+		c.Register = &catalog.Register{Store: r.config.Self, Zone: r.config.Zone, Kinds: kinds}
 	}
 	if c.Servers != nil || c.Register != nil {
 		r.startIn(&r.founding.lane, Step{Action: Propose, Group: catalog.Group, Command: c})

@@ -25,8 +25,15 @@ const batchMax = 2048
 // Shards get all their replicas first. After that, a replica or a leader moves only if that improves the balance. The
 // criteria, in order of priority, are: fewer of a shard's replicas in the same zone, a more even spread of its set over
 // the servers, and a more even spread of all sets. Every move is a strict improvement, so balancing terminates.
+//
+// A server on which new replicas fail gets one only if a shard needs it and has no other server.
 func Plan(state *catalog.State, movesMax int) []catalog.Placement {
+	return plan(state, movesMax, hintsOf(state))
+}
+
+func plan(state *catalog.State, movesMax int, hints map[catalog.Hint]bool) []catalog.Placement {
 	p := newPlanner(state, movesMax)
+	p.hints = hints
 	for _, pass := range []func(*wish){p.complete, p.balanceReplicas, p.chooseLeader} {
 		for i := range p.wishes {
 			pass(&p.wishes[i])
@@ -83,6 +90,7 @@ type planner struct {
 	replicas, leaders share
 	moves             map[raft.ServerID]int
 	movesMax          int
+	hints             map[catalog.Hint]bool
 	sorted            map[*catalog.Set][]*catalog.Server // caches the results of emptiestFirst; cleared by setWanted
 }
 
@@ -164,6 +172,20 @@ func (p *planner) canTake(w *wish, s *catalog.Server) bool {
 	return !s.Down && s.Accepts(w.record.Kind) && !w.record.IsLeaver(s.Store)
 }
 
+// fails reports whether a new replica of the group is expected to fail on a server.
+func (p *planner) fails(w *wish, id raft.ServerID) bool {
+	return p.hints[catalog.Hint{Server: id, Kind: w.record.Kind}] && (w.record.Phase != catalog.Active || !p.isMember(w, id))
+}
+
+// hasBetter reports whether a wanted server fails, and one that does not could take its place.
+func (p *planner) hasBetter(w *wish, id raft.ServerID) bool {
+	if !p.fails(w, id) {
+		return false
+	}
+	other := p.bestAddition(w, w.wanted)
+	return other != nil && !p.fails(w, other.Store.Server)
+}
+
 // inZone counts the servers that share a zone with s, apart from the server `except`.
 func (p *planner) inZone(servers []raft.ServerID, s *catalog.Server, except raft.ServerID) (n int) {
 	for _, id := range servers {
@@ -175,7 +197,8 @@ func (p *planner) inZone(servers []raft.ServerID, s *catalog.Server, except raft
 }
 
 // bestAddition returns the best server to add to wanted, or nil. It prefers a current member, which needs no copy of
-// the data, then the zone with the fewest of the group's replicas, and then the server with the fewest replicas.
+// the data, then a server that does not fail, then the zone with the fewest of the group's replicas, and then the server
+// with the fewest replicas.
 func (p *planner) bestAddition(w *wish, wanted []raft.ServerID) (best *catalog.Server) {
 	var bestCost [4]int
 	for i := range p.state.Servers {
@@ -187,6 +210,8 @@ func (p *planner) bestAddition(w *wish, wanted []raft.ServerID) (best *catalog.S
 		cost := [4]int{1, p.inZone(wanted, s, 0), p.replicas.of(w.set, id), p.replicas.total[id]}
 		if stays {
 			cost[0] = 0
+		} else if p.fails(w, id) {
+			cost[0] = 2
 		}
 		if best == nil || slices.Compare(cost[:], bestCost[:]) < 0 {
 			best, bestCost = s, cost
@@ -195,18 +220,20 @@ func (p *planner) bestAddition(w *wish, wanted []raft.ServerID) (best *catalog.S
 	return best
 }
 
+// keeps reports whether a wanted server stays in the wish. A member keeps its replica even if it is down or has a new store
+// that works. Only an operator's command replaces such a member.
+func (p *planner) keeps(w *wish, id raft.ServerID) bool {
+	s, had := p.state.Server(id), slices.ContainsFunc(w.record.Members, func(m catalog.Store) bool { return m.Server == id })
+	return s != nil && !s.Draining && (had || p.canTake(w, s)) && (had && s.Down || !p.hasBetter(w, id))
+}
+
 // complete plans a group's missing replicas, and replacements for replicas on draining or removed servers.
 func (p *planner) complete(w *wish) {
 	if w.record.Phase == catalog.Creating {
 		p.chooseInitialMembers(w)
 		return
 	}
-	// A member keeps its replica even if it is down or has a new store. Only an operator's command replaces such a member.
-	keeps := func(id raft.ServerID) bool {
-		s, had := p.state.Server(id), slices.ContainsFunc(w.record.Members, func(m catalog.Store) bool { return m.Server == id })
-		return s != nil && !s.Draining && (had || p.canTake(w, s))
-	}
-	wanted := slices.DeleteFunc(slices.Clone(w.wanted), func(id raft.ServerID) bool { return !keeps(id) })
+	wanted := slices.DeleteFunc(slices.Clone(w.wanted), func(id raft.ServerID) bool { return !p.keeps(w, id) })
 	postponed := false
 	for len(wanted) < w.set.Replicas {
 		s := p.bestAddition(w, wanted)
@@ -235,7 +262,9 @@ func (p *planner) complete(w *wish) {
 // chooseInitialMembers places a new group on reachable servers, unless its chosen members are all still usable. It
 // changes nothing until it finds servers for a majority of the replicas that the group can have in this cluster.
 func (p *planner) chooseInitialMembers(w *wish) {
-	unusable := func(m catalog.Store) bool { return !p.state.Knows(m) || !p.canTake(w, p.state.Server(m.Server)) }
+	unusable := func(m catalog.Store) bool {
+		return !p.state.Knows(m) || !p.canTake(w, p.state.Server(m.Server)) || p.hasBetter(w, m.Server)
+	}
 	if len(w.record.Members) > 0 && !slices.ContainsFunc(w.record.Members, unusable) {
 		return
 	}
@@ -291,7 +320,7 @@ func (p *planner) balanceReplicas(w *wish) {
 			if gain[1], gain[2] = p.replicas.gain(w.set, from, to); slices.Compare(gain[:3], []int{0, 0, 0}) <= 0 {
 				break // A move to this server cannot help in any zone, and the later servers are fuller.
 			}
-			if slices.Contains(w.wanted, to) || !p.canTake(w, s) {
+			if slices.Contains(w.wanted, to) || !p.canTake(w, s) || p.fails(w, to) {
 				continue
 			}
 			if gain[0] -= p.inZone(w.wanted, s, from); slices.Compare(gain[:3], []int{0, 0, 0}) <= 0 {

@@ -61,6 +61,8 @@ type Reconciler struct {
 	changing map[raft.GroupID]bool
 	blocked  []*task // tasks that wait until fewer than changesMax groups are changing
 
+	hints map[catalog.Hint]hint
+
 	outbox    catalog.Command // reports and releases that wait for the next command
 	proposing bool
 }
@@ -74,6 +76,11 @@ type task struct {
 
 	eraseRefused bool
 	transferAt   time.Duration // the earliest time to transfer leadership; zero if no transfer is planned
+
+	openErr      error // the error of the latest step, if that was an Open
+	failingSince time.Duration
+	aborted      raft.Index    // the latest aborted change that was noted
+	changeAt     time.Duration // the earliest time to repeat that change
 }
 
 type taskState uint8
@@ -98,7 +105,10 @@ func (t *retry) postpone(now, timeout time.Duration) {
 
 // NewReconciler returns a reconciler for a server whose stored replicas are open, or have failed to open.
 func NewReconciler(c Config, s Server) *Reconciler {
-	return &Reconciler{config: c, server: s, tasks: make(map[raft.GroupID]*task), changing: make(map[raft.GroupID]bool), wakeAt: raft.Never}
+	return &Reconciler{
+		config: c, server: s, tasks: make(map[raft.GroupID]*task), changing: make(map[raft.GroupID]bool), wakeAt: raft.Never,
+		hints: make(map[catalog.Hint]hint),
+	}
 }
 
 // Touch reports that the role or the membership of one of this server's replicas has changed.
@@ -237,6 +247,12 @@ func (r *Reconciler) Done(now time.Duration, step Step, err error) {
 	case step.Group > catalog.Group:
 		r.running--
 		t := r.tasks[step.Group]
+		if t.openErr == nil {
+			t.failingSince = now
+		}
+		if t.openErr = nil; step.Action == Open {
+			t.openErr = err
+		}
 		t.eraseRefused = step.Action == Erase && err != nil
 		if err == nil && (step.Action == Erase || step.Action == Destroy) {
 			r.outbox.Releases = append(r.outbox.Releases, catalog.Release{Group: t.id, Revision: step.revision, Store: r.config.Self})

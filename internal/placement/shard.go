@@ -14,6 +14,7 @@ func (r *Reconciler) reconcileShard(state *catalog.State, t *task) {
 	record, replica, self := state.Record(t.id), r.server.Replica(t.id), r.config.Self
 	delete(r.changing, t.id)
 	t.state = 0
+	failing := r.noteOwnFailure(record, &replica, t)
 	switch {
 	case r.removed:
 		if isLeader(&replica) {
@@ -46,6 +47,8 @@ func (r *Reconciler) reconcileShard(state *catalog.State, t *task) {
 		if record.Needs(self) || replica.Stored && (t.eraseRefused || state.IsLost(record)) {
 			r.start(t, Step{Action: Open, Info: record.Info(), Founders: foundersOf(state, record, self)})
 		}
+	case failing:
+		r.delay(t) // Keep the hint alive while the stopped replica is wanted.
 	}
 	if t.state == 0 {
 		delete(r.tasks, t.id)
@@ -87,6 +90,7 @@ func foundersOf(state *catalog.State, record *catalog.Record, self catalog.Store
 func (r *Reconciler) lead(state *catalog.State, record *catalog.Record, replica *wire.PlacedReplica, t *task) {
 	status := &replica.Status
 	wanted, complete := wantedMembers(state, record)
+	r.noteAbort(record, replica, t)
 	if status.Membership.Changing() {
 		r.changing[t.id] = true
 	}
@@ -103,6 +107,8 @@ func (r *Reconciler) lead(state *catalog.State, record *catalog.Record, replica 
 		switch change := changeTowards(status, wanted); {
 		case len(change.Changes) == 0:
 			r.yield(state, record, status, t)
+		case r.now < t.changeAt:
+			r.delay(t)
 		case len(r.changing) >= changesMax:
 			t.state, r.blocked = taskBlocked, append(r.blocked, t)
 		default:

@@ -39,10 +39,19 @@ type PlacedReplica struct {
 	Open   bool // the replica is open; if false, the remaining fields are unset
 
 	Stopped    bool
+	Failure    error          // why the replica has stopped, unless it was closed
+	Aborted    *AbortedChange // the latest one that this replica has led, or nil
 	Status     raft.Status
 	CommitTerm raft.Term    // the term of the entry Status.Commit
 	Founder    raft.StoreID // the store of the first initial member; zero until the bootstrap is complete
 	Mark       CatalogMark
+}
+
+// AbortedChange describes a membership change that has failed because of a new member.
+type AbortedChange struct {
+	Index  raft.Index // the entry that has ended the change
+	Server raft.ServerID
+	Reason error
 }
 
 // Cause shortens the error of a replica for other servers: one line of limited length, without the stack of a panic.

@@ -24,7 +24,6 @@ var expectedFailures = []expectedFailure{
 	{"clock-behind-voids-archive", `.*archive\d+ (\(group \d+\) )?cannot restore 20\d\d-`, "clock behind"},
 	{"cluster-time-jumps-ahead", `[a-z-]+: ledger: a timer fires early: case [12] of the run, by [01]\.`, ""},
 	{"deleted-set-cannot-be-restored", `deleted-set: progress: a deleted set cannot be restored: .*ahead`, ""},
-	{"drain-waits-for-full-server", `unfit-server: progress: a drain waits for`, ""},
 	{"forced-removal-strands-shards", `relocate: progress: (a new client cannot read|a forced removal does not end: .*stuck): main/`, "forced removal"},
 	{"joined-server-ignores-rights", `join-from: policy: a client with the right to read can`, ""},
 	{"old-group-starts-after-recovery", `lost-shard: ledger: [^:]+: main/`, "lost servers boot first"},
@@ -32,7 +31,6 @@ var expectedFailures = []expectedFailure{
 	{"recovery-ends-upgrade-hold", `lost-shard: policy: a group has left the hold`, "recovered shard"},
 	{"second-archiver-deletes-history", `.*the earliest time that it can restore`, "second archiver"},
 	{"shard-without-backup-no-alert", `destination: truth: the last good backup is too new`, "shards"},
-	{"shards-move-to-stopped-replicas", `unfit-server: progress: shards have moved to replicas that cannot work`, ""},
 	{"stopped-cluster-fires-no-alert", `lost-state: truth: no alert fires although a group is stopped`, ""},
 	{"zone-holds-most-voters", `lost-zone: progress: the loss of one zone stops a group: group 1`, ""},
 }

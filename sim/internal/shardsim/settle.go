@@ -93,7 +93,7 @@ func (w *world) unsettled() string {
 		return fmt.Sprintf("the catalog has the members %s, not %s", describeMembership(o.catalogs[o.founder].committed.Membership), describeMembership(members))
 	case len(state.Servers) != len(members.Members()), slices.ContainsFunc(state.Servers, func(s catalog.Server) bool {
 		_, member := members.Find(s.Store.Server, s.Store.ID)
-		return !member || !s.Registered || s.Down
+		return !member || !s.Registered || s.Down || !slices.Equal(s.Kinds, w.findHost(s.Store.Server, s.Store.ID).kinds) // Hints must end.
 	}):
 		return fmt.Sprintf("the catalog lists the servers %s for %s", describeAll(state.Servers, describeServer), describeMembership(members))
 	}
