@@ -36,6 +36,10 @@ func (c *membershipChanges) start(now time.Duration, o adminRequest) {
 		r.answer(o.done, nil, err)
 		return
 	}
+	if err := c.vacate(o.change); err != nil {
+		r.answer(o.done, nil, err)
+		return
+	}
 	// Defer the change, because a new group finalizes by itself only while it has its initial members.
 	if r.upgrades.awaitsFirstLevel() {
 		c.deferred = append(c.deferred, o)
@@ -71,7 +75,10 @@ func (c *membershipChanges) deadline() time.Duration {
 // error. Every change goes through this check, including automatic shard moves. It also runs on a follower that receives
 // the request. A rule about removals must consider that a replacement removes a store too.
 func (c *membershipChanges) refusal(change raft.MembershipChange) error {
-	return c.r.checkChangeAddresses(change)
+	if err := c.r.checkChangeAddresses(change); err != nil {
+		return err
+	}
+	return c.removalOf(change).refusal()
 }
 
 // plan answers a dry run of a change.

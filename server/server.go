@@ -66,7 +66,6 @@ type Server struct {
 	hub           eventHub
 	expiries      expiries
 	surveys       surveyState
-	shardHost     atomic.Pointer[shardHost]
 	profiles      profiles.Exchange
 	stacks        stackSampler
 	callPool      sync.Pool

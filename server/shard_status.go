@@ -12,20 +12,23 @@ import (
 // A server can have thousands of shards, which are added and removed while it runs. So no single shard determines whether
 // the server is ready or has failed, and routine events of shards are not logged (decision 93).
 
-// shardHost is the part of package shardhost that health checks and monitoring read.
+// shardHost is the part of package shardhost that replicas, health checks and monitoring use. A turn may call Catalog and
+// Vacate, so they must not block.
 type shardHost interface {
 	// Catalog returns this server's copy of the catalog, which may be out of date, or nil.
 	Catalog() *catalog.State
+	// Vacate makes the shards leave some servers. The request expires unless it is repeated.
+	Vacate([]raft.ServerID)
 	// Starting returns why the stored shards have not yet caught up after startup. Once they have, it always returns "".
 	Starting() string
 }
 
 // SetHost sets the shardHost that Host returns.
-func (p placement) SetHost(h shardHost) { p.s.shardHost.Store(&h) }
+func (p placement) SetHost(h shardHost) { p.s.shared.shardHost.Store(&h) }
 
 // Host returns the host of the shards, or nil if the server has no catalog.
 func (p placement) Host() shardHost { //nolint:revive // Other programs must not name the type.
-	if h := p.s.shardHost.Load(); h != nil && p.s.shared.hasCatalog.Load() {
+	if h := p.s.shared.shardHost.Load(); h != nil && p.s.shared.hasCatalog.Load() {
 		return *h
 	}
 	return nil
@@ -37,6 +40,14 @@ func (p placement) Events(size int) *Subscription {
 	sub.skipsRoutineOf = p.s
 	p.s.hub.add(sub)
 	return sub
+}
+
+// catalogCopy returns this server's copy of the catalog, or nil.
+func (s *shared) catalogCopy() *catalog.State {
+	if h := s.shardHost.Load(); h != nil {
+		return (*h).Catalog()
+	}
+	return nil
 }
 
 // catalogOwns reports whether a group is the catalog or a shard.

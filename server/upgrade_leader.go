@@ -32,6 +32,7 @@ type upgrades struct {
 // upgradeLeaderState is reset when a leader's term ends.
 type upgradeLeaderState struct {
 	term       raft.Term
+	electedAt  time.Duration
 	waitUntil  time.Duration // missing reports are awaited until this time
 	waiting    bool          // the leader is waiting for members' reports before it decides
 	polling    bool          // the leader is waiting for something on this server, and plans again in every turn
@@ -124,7 +125,7 @@ func (u *upgrades) updateRole() {
 	u.setTrialFailure(trialFailure{})
 	*l, u.unfit = upgradeLeaderState{}, nil
 	if r.role == raft.RoleLeader {
-		*l = upgradeLeaderState{term: r.term, awaited: r.tail.Next - 1, waitUntil: r.now + r.group.ElectionTimeoutMax}
+		*l = upgradeLeaderState{term: r.term, electedAt: r.now, awaited: r.tail.Next - 1, waitUntil: r.now + r.group.ElectionTimeoutMax}
 		u.changed = true
 	}
 }

@@ -42,6 +42,9 @@ func (a *Admin) ChangeAllGroups(ctx context.Context, change raft.MembershipChang
 	})
 	if err == nil && hasCatalog && len(parts) > 0 && parts[0].Group == raft.DefaultGroup {
 		err = a.awaitCatalog(ctx, change.Changes, parts[0].Members.Index, o)
+		if err == nil && change.Forced {
+			err = a.refillVoters(ctx, &parts[0], o)
+		}
 	}
 	if err != nil {
 		return nil, err

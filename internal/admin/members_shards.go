@@ -78,6 +78,36 @@ func (a *Admin) awaitCatalog(ctx context.Context, changes []raft.Change, index r
 	return nil
 }
 
+// refillVoters promotes learners in place of the voters that a forced removal has taken, up to votersMin. Without force, the
+// drain has done that. It updates first.Members.
+func (a *Admin) refillVoters(ctx context.Context, first *GroupChange, o AllGroupsOptions) error {
+	wanted := min(votersMin, len(first.Plan.From.Membership.Voters))
+	if len(first.Members.Membership.Voters) >= wanted ||
+		slices.ContainsFunc(first.Change.Changes, func(c raft.Change) bool { return c.Kind != raft.ChangeRemove }) {
+		return nil
+	}
+	var promoted []raft.Change
+	group := a.group(raft.DefaultGroup)
+	err := a.watchCatalog(ctx, func(state *catalog.State) (_ string, err error) {
+		const pending = "a learner has yet to become a voter"
+		if first.Members, err = group.Members(ctx); err != nil || state.ServersIndex < first.Members.Index {
+			return pending, err
+		}
+		c := raft.Change{Kind: raft.ChangePromote, Member: raft.Member{ID: successorOf(state, 0)}}
+		if c.Member.ID == 0 || len(first.Members.Membership.Voters) >= wanted {
+			return "", nil
+		}
+		if _, err = group.ChangeMembership(ctx, raft.MembershipChange{From: guardOf(first.Members), Changes: []raft.Change{c}}); err == nil {
+			promoted = append(promoted, c)
+		}
+		return pendingAfter(pending, err)
+	})
+	if err != nil {
+		return partlyDoneError{fmt.Errorf("the servers were removed, but too few voters remain: %w; use `oarlock member promote`", err)}
+	}
+	return a.awaitCatalog(ctx, promoted, first.Members.Index, o)
+}
+
 // pendingMirror returns "" once the catalog gives server id the same role as the default group's membership at index,
 // or a later one. Until then, it returns a text that describes the wait.
 func (a *Admin) pendingMirror(ctx context.Context, state *catalog.State, index raft.Index, id raft.ServerID) (pending string, err error) {

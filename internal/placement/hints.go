@@ -24,6 +24,13 @@ type hint struct {
 	length, until time.Duration
 }
 
+// Vacate reports that the removal of some servers waits for their shards to leave.
+func (r *Reconciler) Vacate(now time.Duration, servers []raft.ServerID) {
+	for _, id := range servers {
+		r.hints[catalog.Hint{Server: id}] = hint{until: now + hintMax*r.config.Timeout}
+	}
+}
+
 // noteFailure records that a server could not take a replica. A hint keeps its first cause, so that a lasting failure
 // does not write to the catalog again and again.
 func (r *Reconciler) noteFailure(server raft.ServerID, kind string, why error) {

@@ -32,7 +32,13 @@ func Plan(state *catalog.State, movesMax int) []catalog.Placement {
 }
 
 func plan(state *catalog.State, movesMax int, hints map[catalog.Hint]bool) []catalog.Placement {
-	p := newPlanner(state, movesMax)
+	view := *state
+	view.Servers = slices.Clone(state.Servers)
+	for i := range view.Servers {
+		s := &view.Servers[i]
+		s.Draining = s.Draining || hints[catalog.Hint{Server: s.Store.Server}]
+	}
+	p := newPlanner(&view, movesMax)
 	p.hints = hints
 	for _, pass := range []func(*wish){p.complete, p.balanceReplicas, p.chooseLeader} {
 		for i := range p.wishes {
@@ -246,17 +252,29 @@ func (p *planner) complete(w *wish) {
 		}
 		wanted = append(wanted, s.Store.Server)
 	}
-	// Keep a draining server in the wish until another can take its replica, but never enlarge the wish for it. Its removal
-	// may be under way, and the wish and the members would then keep changing to match each other.
-	for _, m := range w.record.Members {
-		if len(wanted) < min(w.set.Replicas, len(w.wanted)) && p.state.Knows(m) && !slices.Contains(wanted, m.Server) {
-			wanted = append(wanted, m.Server)
-		}
-	}
+	wanted = p.withUnreplaced(w, wanted, postponed)
 	if slices.Sort(wanted); postponed && !w.moving && len(wanted) < len(w.wanted) || slices.Equal(wanted, w.wanted) {
 		return
 	}
 	p.setWanted(w, wanted)
+}
+
+// withUnreplaced keeps a draining server in the wish until another can take its replica, but never enlarges the wish for it.
+// Its removal may be under way, and the wish and the members would then keep changing to match each other.
+//
+// If a server's removal waits, and no other will take the replica, the shard does without it, unless no running one remains.
+func (p *planner) withUnreplaced(w *wish, wanted []raft.ServerID, postponed bool) []raft.ServerID {
+	remains := slices.ContainsFunc(wanted, p.isUp)
+	for _, m := range w.record.Members {
+		stays := len(wanted) < len(w.wanted)
+		if !postponed && p.hints[catalog.Hint{Server: m.Server}] {
+			stays = !remains
+		}
+		if stays && len(wanted) < w.set.Replicas && p.state.Knows(m) && !slices.Contains(wanted, m.Server) {
+			wanted = append(wanted, m.Server)
+		}
+	}
+	return wanted
 }
 
 // chooseInitialMembers places a new group on reachable servers, unless its chosen members are all still usable. It

@@ -281,3 +281,56 @@ func TestJoinCoversOpenedGroupsBesideShards(t *testing.T) {
 		require.Len(t, c.members(c.Any().Client(), group).Voters, voters, "group %d", group)
 	}
 }
+
+func removalOf(servers ...raft.ServerID) raft.MembershipChange {
+	change := raft.MembershipChange{Forced: true}
+	for _, id := range servers {
+		change.Changes = append(change.Changes, raft.Change{Kind: raft.ChangeRemove, Member: raft.Member{ID: id}})
+	}
+	return change
+}
+
+func TestForcedRemovalMovesTheShardsFirstAndPromotesALearner(t *testing.T) {
+	t.Parallel()
+	c, counts := newShardCluster(t, 3, nil), make([]int, 4)
+	c.load(c.create("users", 2), counts)()
+	cluster := c.operator(6)
+	require.NoError(t, cluster.PauseBalancing(c.ctx, true))
+	c.join(4)
+	c.join(5)
+	c.join(6)
+	parts, err := cluster.ChangeAllGroups(c.ctx, removalOf(1, 2, 3), client.AllGroupsOptions{})
+	require.NoError(t, err)
+	require.Len(t, parts[0].Members.Membership.Voters, 3)
+	c.Stop(1, 2, 3)
+	c.load(c.create("users", 2), counts)()
+}
+
+func TestLeaderKeepsTheShardsWhenASingleServerMoves(t *testing.T) {
+	t.Parallel()
+	c, counts := newShardCluster(t, 1, nil), make([]int, 4)
+	c.load(c.create("users", 2), counts)()
+	cluster, swap := c.operator(2), removalOf(1)
+	swap.Changes = append(swap.Changes, raft.Change{Kind: raft.ChangeAddVoter, Member: raft.Member{ID: 2, Address: c.Address(2), Store: raft.StoreID{2}}})
+	_, err := cluster.ChangeMembership(c.ctx, swap)
+	require.ErrorContains(t, err, "no other member can take it")
+
+	c.join(2)
+	_, err = cluster.ChangeMembership(c.ctx, removalOf(1)) // This call makes no checks of its own.
+	require.NoError(t, err)
+	require.Equal(t, []raft.ServerID{2}, c.firstShard().Servers)
+	_, err = cluster.ChangeAllGroups(c.ctx, removalOf(1), client.AllGroupsOptions{})
+	require.NoError(t, err)
+	c.Stop(1)
+	c.load(c.create("users", 2), counts)()
+}
+
+func TestRemovalOfDeadServersDoesNotWaitForTheirShard(t *testing.T) {
+	t.Parallel()
+	c := newShardCluster(t, 5, nil)
+	c.create("users", 1)
+	dead := c.firstShard().Servers[:2]
+	c.Stop(dead...)
+	_, err := c.operator(5).ChangeMembership(c.ctx, removalOf(dead...))
+	require.NoError(t, err)
+}

@@ -24,7 +24,6 @@ var expectedFailures = []expectedFailure{
 	{"clock-behind-voids-archive", `.*archive\d+ (\(group \d+\) )?cannot restore 20\d\d-`, "clock behind"},
 	{"cluster-time-jumps-ahead", `[a-z-]+: ledger: a timer fires early: case [12] of the run, by [01]\.`, ""},
 	{"deleted-set-cannot-be-restored", `deleted-set: progress: a deleted set cannot be restored: .*ahead`, ""},
-	{"forced-removal-strands-shards", `relocate: progress: (a new client cannot read|a forced removal does not end: .*stuck): main/`, "forced removal"},
 	{"joined-server-ignores-rights", `join-from: policy: a client with the right to read can`, ""},
 	{"old-group-starts-after-recovery", `lost-shard: ledger: [^:]+: main/`, "lost servers boot first"},
 	{"recovered-shard-has-two-groups", `lost-shard: ledger: [^:]+: main/`, "hanging majority"},

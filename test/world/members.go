@@ -111,7 +111,6 @@ func (w *world) removeByForce(servers []*server) bool {
 	if err != nil && !strings.Contains(err.Error(), "group 1 has changed") {
 		return false
 	}
-	w.markStep("forced removal")
 	w.require(err, ruleProgress, "a forced removal does not end")
 	return true
 }

@@ -64,11 +64,12 @@ type Host struct {
 	wake    chan struct{} // has capacity 1
 
 	dirExists atomic.Bool
+	catalog   atomic.Pointer[catalog.Machine] // nil unless the catalog is open
+	vacate    atomic.Pointer[[]raft.ServerID] // the latest argument of Vacate, until the reconciler gets it
 
 	mu       sync.Mutex
 	touched  map[raft.GroupID]bool
 	finished []outcome
-	catalog  *catalog.Machine                           // the catalog's state machine; nil unless the catalog is open
 	machines map[raft.GroupID]statemachine.StateMachine // the state machines of the open shards
 	inUse    map[uintptr]bool                           // the addresses of the shards' state machines, to detect one that is used twice
 	failures map[raft.GroupID]error
@@ -132,12 +133,16 @@ func (h *Host) Replica(id raft.GroupID) wire.PlacedReplica {
 
 // Catalog returns this server's copy of the catalog, which may be out of date, or nil if the server has none.
 func (h *Host) Catalog() *catalog.State {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if h.catalog == nil {
-		return nil
+	if m := h.catalog.Load(); m != nil {
+		return m.State()
 	}
-	return h.catalog.State()
+	return nil
+}
+
+// Vacate passes a request to placement.Reconciler.Vacate. It does not block.
+func (h *Host) Vacate(servers []raft.ServerID) {
+	h.vacate.Store(&servers)
+	h.wakeUp()
 }
 
 func (h *Host) run(ctx context.Context) {
@@ -185,6 +190,9 @@ func (h *Host) report(to *placement.Reconciler, now time.Duration) {
 	defer h.mu.Unlock()
 	for _, o := range h.finished {
 		to.Done(now, o.step, o.err)
+	}
+	if servers := h.vacate.Swap(nil); servers != nil {
+		to.Vacate(now, *servers)
 	}
 	for id := range h.touched {
 		to.Touch(id)

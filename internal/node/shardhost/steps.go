@@ -165,9 +165,7 @@ func (h *Host) open(id raft.GroupID, info statemachine.GroupInfo, founders []raf
 	if err := h.options.Server.InternalPlacement().Open(o, label); err != nil {
 		return err
 	}
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.catalog = machine
+	h.catalog.Store(machine)
 	return nil
 }
 
