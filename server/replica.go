@@ -29,6 +29,7 @@ type shared struct {
 	latency       stageLatencies
 	waiters       apply.WaiterLimit
 	levelLimit    levelLimit
+	held          heldGroups
 	shardHost     atomic.Pointer[shardHost]
 	hasCatalog    atomic.Bool   // group ids from wire.CatalogGroup upwards are reserved for the catalog and shards
 	storedCatalog atomic.Bool   // the log contained group wire.CatalogGroup when the server started

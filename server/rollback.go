@@ -113,6 +113,9 @@ func (b *rollbacks) checkStep(s wire.Rollback, state wire.RollbackState) error {
 	if err := b.checkNoMemberNeedsSnapshot(); err != nil {
 		return err
 	}
+	if r.upgrades.raisesForBackup(wire.UnpackVersion(state.Version, r.upgrades.own.VersionMax).Version) {
+		return fmt.Errorf("%w: the shard is activating the backup's version", ErrBusy)
+	}
 	if err := b.checkBackupFits(state); err != nil {
 		return fmt.Errorf("%w: %w", ErrRollback, err)
 	}

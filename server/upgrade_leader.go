@@ -47,6 +47,8 @@ type upgradeLeaderState struct {
 	snapshot   *upgradeSnapshot // the latest one since this leader's last upgrade entry, or nil
 	trial      trialFailure
 	pauseUntil time.Duration // see mayPause
+
+	backupVersion uint64 // see raisesForBackup
 }
 
 // isBusy reports whether the leader has scheduled an entry, or waits before it decides.
@@ -199,7 +201,7 @@ func (u *upgrades) planEntry(now time.Duration, programs []memberProgram, comple
 	}
 	next := active
 	if active.Finalized() && complete {
-		next = nextRules(active, programs)
+		next = u.forRecovery(active, nextRules(active, programs))
 	}
 	u.planActivation(now, active, next)
 }
@@ -313,6 +315,7 @@ func (u *upgrades) announceRules() {
 	rules.Initial = wire.InitialAbsent // Logging the initial state needs no event.
 	if rules.Finalized() && !isSameRules(rules, u.announced) {
 		u.announced = rules
+		u.publishHold(rules)
 		r.emitEvent(Event{Kind: EventUpgrade, Version: rules.Version})
 	}
 	if at := r.applier.LastMigration(); at > u.lastMigration && at <= r.applied {
@@ -369,4 +372,5 @@ func (u *upgrades) stop(why error) {
 		u.r.answer(o.done, nil, apply.UnknownError(why))
 	}
 	u.leader = upgradeLeaderState{}
+	u.publishHold(wire.Rules{})
 }

@@ -85,6 +85,9 @@ func (u *upgrades) planFirstLevel(now time.Duration, rules wire.Rules, programs 
 		}
 		rules.Level = limit
 	}
+	if u.inheritsHold() {
+		rules = u.withHold(rules, programs)
+	}
 	if rules.Level > 1 && r.applier.Program().IsLayer() && u.isUnused() {
 		rules.Initial = wire.InitialDue
 	}

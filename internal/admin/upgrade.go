@@ -37,21 +37,23 @@ func (a *Admin) UpgradeCluster(ctx context.Context, action wire.UpgradeAction) (
 	return SummarizeUpgrades(action, a.UpgradeGroups(ctx, groups, action))
 }
 
-// UpgradeGroups performs an action in each group. A level rises in the default group first. If that fails, it is the
-// only result.
+// UpgradeGroups performs an action in each group. New shards inherit the level and the hold of the default group, so
+// those change there first. If the level fails to rise there, that is the only result.
 func (a *Admin) UpgradeGroups(ctx context.Context, groups GroupList, action wire.UpgradeAction) []Result[wire.UpgradeStatus] {
 	upgrade := func(one *Admin) (wire.UpgradeStatus, error) { return one.Upgrade(ctx, action) }
-	if action != wire.UpgradeLevel2 || a.ChosenGroup() != 0 || !slices.Contains(groups.IDs, raft.DefaultGroup) {
+	inherited := action == wire.UpgradeLevel2 ||
+		action != wire.UpgradeShow && action != wire.UpgradeFinalize && slices.Contains(groups.IDs, wire.CatalogGroup)
+	if !inherited || a.ChosenGroup() != 0 || !slices.Contains(groups.IDs, raft.DefaultGroup) {
 		return callEach(a, groups, upgrade)
 	}
 	first := callEach(a, GroupList{IDs: []raft.GroupID{raft.DefaultGroup}}, upgrade)
-	if first[0].Err != nil {
+	if first[0].Err != nil && action == wire.UpgradeLevel2 {
 		return first
 	}
-	// List the groups again, because one that was created meanwhile has the old level.
+	// List the groups again, because one that was created meanwhile has the old level or hold.
 	groups, err := a.ListGroups(ctx)
 	if err != nil {
-		first[0].Err = partlyDoneError{fmt.Errorf("the level has risen only in group 1, so repeat the request: %w", err)}
+		first[0].Err = errors.Join(first[0].Err, partlyDoneError{fmt.Errorf("the request has reached only group 1, so repeat it: %w", err)})
 		return first
 	}
 	groups.IDs = slices.DeleteFunc(groups.IDs, func(id raft.GroupID) bool { return id == raft.DefaultGroup })

@@ -51,7 +51,9 @@ func (w *world) backUpDuring(work func()) {
 func (w *world) createAndDeleteSet() {
 	began, kept := w.Elapsed(), len(w.backups)
 	if w.oneIn(2) {
-		w.perform(w.createSet("other", 3)...)
+		if w.perform(w.createSet("other", 3)...); w.upgrade == upgradeHeld {
+			w.checkHold()
+		}
 		w.perform(w.deleteSet("other")...)
 	} else {
 		w.backUpDuring(func() {
@@ -170,7 +172,6 @@ func (w *world) recoverEach(holders [][]*server, lost []*server) state {
 		}
 	}
 	w.require(w.explain(s, w.cluster.began, w.Elapsed()), ruleLedger, "the state of a recovered shard")
-	w.markStep("recovered shard")
 	w.service.connect() // Replace the clients, because a feed does not continue across a recovery.
 	return s
 }

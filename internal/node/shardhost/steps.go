@@ -30,6 +30,9 @@ func (h *Host) perform(ctx context.Context, step placement.Step) (err error) {
 	s := h.options.Server
 	switch step.Action {
 	case placement.Open:
+		if step.Seed != nil || step.Founders != nil {
+			h.refreshHold(ctx)
+		}
 		if step.Seed != nil {
 			err = h.seed(stopping, step)
 		}
@@ -61,6 +64,16 @@ func (h *Host) perform(ctx context.Context, step placement.Step) (err error) {
 		h.noteFailure(step.Group, step.Action, err)
 	}
 	return err
+}
+
+// refreshHold lets the default group catch up, because a new group inherits its hold. It waits only briefly: shards must
+// be recoverable while that group has no leader.
+func (h *Host) refreshHold(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, 2*h.timeout)
+	defer cancel()
+	if err := h.options.Server.Barrier(ctx, raft.DefaultGroup); err != nil {
+		h.options.Logger.Debug("a new shard follows the last known hold of group 1", "error", err)
+	}
 }
 
 // noteFailure records that an action on a group has failed, or clears the group's failure if err is nil. The server

@@ -1,0 +1,105 @@
+package server
+
+import (
+	"slices"
+	"sync"
+
+	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// heldGroups lists a server's groups whose upgrades are on hold, so that new shards can follow them (decision 111).
+type heldGroups struct {
+	mu     sync.Mutex
+	groups map[raft.GroupID]heldGroup
+}
+
+type heldGroup struct {
+	application string
+	program     *programReport
+	rules       wire.Rules
+}
+
+// publishHold adds this group to the server's heldGroups, or removes it.
+func (u *upgrades) publishHold(rules wire.Rules) {
+	h := &u.r.shared.held
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if delete(h.groups, u.r.group.ID); !rules.Held {
+		return
+	}
+	if h.groups == nil {
+		h.groups = make(map[raft.GroupID]heldGroup)
+	}
+	h.groups[u.r.group.ID] = heldGroup{u.r.identity.program.Name, &u.own, rules}
+}
+
+// inheritsHold reports whether this is a shard or the catalog, and the default group is held.
+func (u *upgrades) inheritsHold() bool {
+	h := &u.r.shared.held
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.groups[raft.DefaultGroup].rules.Held && u.r.shared.catalogOwns(u.r.group.ID)
+}
+
+// heldSibling returns the rules of the oldest held group that runs the same program, or zero.
+func (u *upgrades) heldSibling() (rules wire.Rules) {
+	h := &u.r.shared.held
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	var oldest raft.GroupID
+	for id, g := range h.groups {
+		if p := g.program; (oldest == 0 || id < oldest) && g.application == u.r.identity.program.Name &&
+			p.VersionMin == u.own.VersionMin && p.VersionMax == u.own.VersionMax && slices.Equal(p.Schema, u.own.Schema) {
+			oldest, rules = id, g.rules
+		}
+	}
+	return rules
+}
+
+// withHold changes a shard's first rules, so that the previous release of the application can still run it.
+func (u *upgrades) withHold(rules wire.Rules, programs []memberProgram) wire.Rules {
+	sibling := u.heldSibling()
+	if rules.Held = true; len(sibling.Schema) > 0 {
+		rules.Schema = sibling.Schema
+	}
+	if lowest, highest := commonVersions(programs); rules.Version > 1 || u.isUnused() {
+		rules.Version = min(max(lowest, sibling.Version), highest)
+	}
+	return rules
+}
+
+func (u *upgrades) isRecovering() bool {
+	state := u.r.shared.catalogCopy()
+	if state == nil {
+		return false
+	}
+	record := state.Record(u.r.group.ID)
+	return record != nil && record.Phase == catalog.Recovering
+}
+
+// raisesForBackup reports whether a held shard must first activate the version of the backup that it is recovered from,
+// and starts that. The shard has had that version before, so this ends no way back.
+func (u *upgrades) raisesForBackup(version uint64) bool {
+	if rules := u.newestRules(); !rules.Held || version <= rules.Version || !u.own.implements(version) || !u.isRecovering() {
+		return false
+	}
+	u.leader.backupVersion, u.changed = version, true
+	return true
+}
+
+// forRecovery returns the rules that follow the active ones in a shard that is being recovered. Any other group gets next.
+func (u *upgrades) forRecovery(active, next wire.Rules) wire.Rules {
+	switch {
+	case !u.isRecovering():
+		return next
+	case !active.Held && u.inheritsHold(): // The copy was down when the hold began.
+		active.Held = true
+	case active.Version < u.leader.backupVersion:
+		active.Version++
+	default:
+		return next
+	}
+	return active
+}
