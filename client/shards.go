@@ -109,8 +109,8 @@ func (s *Shards) All() iter.Seq2[int, *Client] {
 const catalogPause = 25 * time.Millisecond
 
 // CreateShards creates a shard set, and waits until all its shards are ready. It is safe to repeat, also at every start
-// and from several programs. It needs the right to administer. Creating the cluster's first set needs every voter of the
-// cluster to be running. If the error matches ErrUnknown, the set may exist.
+// and from several programs. Unless the set exists, it needs the right to administer. Creating the cluster's first set
+// needs every voter to be running. If the error matches ErrUnknown, the set may exist.
 func (c *Client) CreateShards(ctx context.Context, name string, o ShardOptions) (*Shards, error) {
 	o.Count, o.Replicas = cmp.Or(o.Count, catalog.CountDefault), cmp.Or(o.Replicas, catalog.ReplicasDefault)
 	create := catalog.Create{Name: name, Kind: o.Kind, Count: o.Count, Replicas: o.Replicas}
@@ -128,6 +128,11 @@ func (c *Client) CreateShards(ctx context.Context, name string, o ShardOptions) 
 		}
 		if lookErr != nil && !errors.Is(lookErr, ErrNoShards) { // Retry on ErrNoShards: another program has just deleted the set.
 			err = withUnknownOutcome(lookErr)
+		}
+	}
+	if errors.Is(err, ErrDenied) { // Report the denial unless there was nothing to create.
+		if s, lookErr := c.Shards(ctx, name); lookErr == nil && s.options == o {
+			return s, nil
 		}
 	}
 	return nil, fmt.Errorf("create the shard set %q: %w", name, err)
