@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -52,6 +53,18 @@ func (g *adminCall) printOutcome(view any, format string, args ...any) error {
 	return nil
 }
 
+// noteLearner says how to give a server back the vote that its drain may have taken.
+func (g *adminCall) noteLearner(id raft.ServerID) {
+	ctx, cancel := context.WithTimeout(g.ctx, probeTimeout)
+	defer cancel()
+	at, err := g.client.Members(ctx)
+	if err != nil {
+		fmt.Fprintf(stderr, "warning: cannot check whether server %d still votes: %v\n", id, err)
+	} else if m, _ := at.Membership.Member(id); !at.Membership.IsVoter(id, m.Store) {
+		fmt.Fprintf(stderr, "note: server %d does not vote; to make it a voter, run `oarlock member promote %s %d`\n", id, g.conf.Path(), id)
+	}
+}
+
 func newMemberDrain() *cobra.Command {
 	var cancel bool
 	c := newMovingCommand("drain [CONFIG] ID", "Move all shards away from a server", func(g *adminCall, words []string) error {
@@ -64,6 +77,7 @@ func newMemberDrain() *cobra.Command {
 			if err := g.client.CancelDrain(g.ctx, id); err != nil {
 				return err
 			}
+			g.noteLearner(id)
 			return g.printOutcome(view, "server %d takes shards again", id)
 		}
 		report, stop := printMoveProgress(stderr)
