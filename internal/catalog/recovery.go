@@ -177,3 +177,9 @@ func (s *State) Restored(self Store, has, served func(raft.GroupID) bool, delete
 	}
 	return next
 }
+
+// HasDeletedSet reports whether a group belongs to a set that was deleted. The group's record may be gone.
+func (s *State) HasDeletedSet(id raft.GroupID, name string) bool {
+	set := s.Set(name)
+	return s.HasEnded(id) && (set == nil || set.ID > id)
+}

@@ -7,6 +7,7 @@ import (
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/statemachine"
 )
 
 // Config describes the server of a Reconciler.
@@ -17,6 +18,8 @@ type Config struct {
 	Kinds   []string // the kinds of state machine that the server can run, sorted
 	// Timeout is the maximum election timeout. All delays are multiples of it.
 	Timeout time.Duration
+	// Stored has the shards that the store had when the server started. The Reconciler owns the map.
+	Stored map[raft.GroupID]statemachine.GroupInfo
 }
 
 // Server is what a Reconciler can observe. Its methods do not block.
@@ -61,7 +64,8 @@ type Reconciler struct {
 	changing map[raft.GroupID]bool
 	blocked  []*task // tasks that wait until fewer than changesMax groups are changing
 
-	hints map[catalog.Hint]hint
+	storedTouched bool
+	hints         map[catalog.Hint]hint
 
 	outbox    catalog.Command // reports and releases that wait for the next command
 	proposing bool
@@ -157,6 +161,7 @@ func (r *Reconciler) Steps(now time.Duration) []Step {
 		return r.steps
 	}
 	r.touchChanged(state)
+	r.touchStored(state)
 	r.enqueueDue()
 	for r.running < stepsMax {
 		if len(r.queue) == 0 && !r.unblock() {
@@ -255,6 +260,7 @@ func (r *Reconciler) Done(now time.Duration, step Step, err error) {
 		}
 		t.eraseRefused = step.Action == Erase && err != nil
 		if err == nil && (step.Action == Erase || step.Action == Destroy) {
+			delete(r.config.Stored, t.id)
 			r.outbox.Releases = append(r.outbox.Releases, catalog.Release{Group: t.id, Revision: step.revision, Store: r.config.Self})
 			return
 		}

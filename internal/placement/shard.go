@@ -20,6 +20,7 @@ func (r *Reconciler) reconcileShard(state *catalog.State, t *task) {
 		if isLeader(&replica) {
 			r.transferAfterPause(t, r.remainingVoter(state, &replica.Status), true)
 		}
+	case r.dropLeftover(state, record, t):
 	case record != nil && record.Phase == catalog.Deleted && record.IsLeaver(self):
 		r.start(t, Step{Action: Destroy, Info: record.Info()})
 	case replica.Open && state.HasEnded(t.id):

@@ -334,3 +334,29 @@ func TestRemovalOfDeadServersDoesNotWaitForTheirShard(t *testing.T) {
 	_, err := c.operator(5).ChangeMembership(c.ctx, removalOf(dead...))
 	require.NoError(t, err)
 }
+
+func TestServerThatIsAddedBackErasesItsObsoleteReplicas(t *testing.T) {
+	t.Parallel()
+	c := newShardCluster(t, 3, nil)
+	c.create("users", 1)
+	c.create("deleted", 1)
+	c.settle()
+	cluster := c.operator(4)
+	require.NoError(t, cluster.PauseBalancing(c.ctx, true))
+	c.join(4)
+	old, _ := c.members(cluster, raft.DefaultGroup).Member(3)
+	c.Stop(3)
+	_, err := cluster.ChangeAllGroups(c.ctx, removalOf(3), client.AllGroupsOptions{})
+	require.NoError(t, err)
+	require.NoError(t, cluster.DeleteShards(c.ctx, "deleted"))
+	c.settle()
+
+	c.start(3)
+	_, err = cluster.ChangeAllGroups(c.ctx, raft.MembershipChange{Changes: []raft.Change{{Kind: raft.ChangeAddVoter, Member: old}}}, client.AllGroupsOptions{})
+	require.NoError(t, err)
+	require.Zero(t, c.settle()[3])
+	c.Stop(3)
+	c.start(3)
+	require.NoError(t, c.Nodes[3].WaitReady(c.ctx))
+	require.Empty(t, c.Nodes[3].Server().Status().UnopenedGroups)
+}

@@ -103,7 +103,7 @@ func Start(o Options) *Host {
 		if len(stored) > 0 {
 			h.running.Go(func() { h.watchStart(ctx, stored) })
 		}
-		h.run(ctx)
+		h.run(ctx, stored)
 	})
 	return h
 }
@@ -145,12 +145,12 @@ func (h *Host) Vacate(servers []raft.ServerID) {
 	h.wakeUp()
 }
 
-func (h *Host) run(ctx context.Context) {
+func (h *Host) run(ctx context.Context, stored []raft.GroupID) {
 	s, began := h.options.Server, time.Now()
 	identity := s.StatusFrom(0, 0).Identity
 	reconciler := placement.NewReconciler(placement.Config{
 		Cluster: identity.Cluster, Self: catalog.Store{Server: identity.Server, ID: identity.Store},
-		Zone: h.options.Zone, Kinds: slices.Sorted(maps.Keys(h.options.Kinds)), Timeout: h.timeout,
+		Zone: h.options.Zone, Kinds: slices.Sorted(maps.Keys(h.options.Kinds)), Timeout: h.timeout, Stored: h.shardLabels(stored),
 	}, h)
 	timer := time.NewTimer(0)
 	defer timer.Stop()

@@ -131,6 +131,9 @@ func (h *Host) reportUnknown(ctx context.Context, stored []raft.GroupID) {
 			if id == catalog.Group || state == nil || state.Record(id) != nil {
 				return true
 			}
+			if info, ok := h.readLabel(id); ok && state.HasDeletedSet(id, info.Set) {
+				return true // The reconciler destroys it.
+			}
 			replica := h.Replica(id)
 			return !replica.Open && !replica.Stored
 		})

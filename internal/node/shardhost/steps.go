@@ -149,6 +149,17 @@ func (h *Host) openStored(ctx context.Context) {
 	openers.Wait()
 }
 
+// shardLabels returns the readable labels of the shards among some groups.
+func (h *Host) shardLabels(ids []raft.GroupID) map[raft.GroupID]statemachine.GroupInfo {
+	labels := make(map[raft.GroupID]statemachine.GroupInfo)
+	for _, id := range ids {
+		if info, ok := h.readLabel(id); ok && info.Set != "" {
+			labels[id] = info
+		}
+	}
+	return labels
+}
+
 func (h *Host) readLabel(id raft.GroupID) (info statemachine.GroupInfo, ok bool) {
 	label, err := h.options.Server.InternalPlacement().Label(id)
 	ok = err == nil && label != nil && msgpack.Unmarshal(label, &info) == nil
