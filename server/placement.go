@@ -24,11 +24,12 @@ const placementRecord = "placement"
 // InternalPlacement returns the calls that manage this server's shards. It is public only for oarlock's own use.
 func (s *Server) InternalPlacement() placement { return placement{s} } //nolint:revive // Other programs must not name the type.
 
-// Watch sets a function that is called when a replica's role, membership or rules change. The function must not block.
+// Watch sets a function that is called when a replica's role, membership or rules change, or when it stops. The
+// function must not block.
 func (p placement) Watch(changed func(raft.GroupID)) { p.s.hub.watcher.Store(&changed) }
 
 func concernsPlacement(k EventKind) bool {
-	return k == EventRole || k == EventMembership || k == EventChangeEnded || k == EventChangeAborted || k == EventUpgrade || k == EventRemoved
+	return k == EventRole || k == EventMembership || k == EventChangeEnded || k == EventChangeAborted || k == EventUpgrade || k == EventRemoved || k == EventFenced
 }
 
 // ConcernsPlacement reports whether a Server would call the callback set by placement.Watch after this turn.

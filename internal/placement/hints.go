@@ -45,13 +45,20 @@ func (r *Reconciler) noteFailure(server raft.ServerID, kind string, why error) {
 }
 
 // noteOwnFailure records it if a replica that is new on this server has stopped, or keeps failing to open. It reports
-// whether it did.
+// whether it did. A replica stays new after its move: if it began with a snapshot, its first command comes later.
 func (r *Reconciler) noteOwnFailure(record *catalog.Record, replica *wire.PlacedReplica, t *task) bool {
 	why, self := replica.Failure, r.config.Self
 	if t.openErr != nil && r.now >= t.failingSince+failingAfter*r.config.Timeout {
 		why = t.openErr
 	}
-	if why == nil || record == nil || !record.Needs(self) || record.Phase != catalog.Creating && slices.Contains(record.Members, self) {
+	if record == nil || !record.Needs(self) {
+		delete(r.arrived, t.id)
+		return false
+	}
+	if !slices.Contains(record.Members, self) {
+		r.arrived[t.id] = true
+	}
+	if why == nil || record.Phase != catalog.Creating && !r.arrived[t.id] {
 		return false
 	}
 	r.noteFailure(self.Server, record.Kind, why)

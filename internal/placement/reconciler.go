@@ -65,6 +65,7 @@ type Reconciler struct {
 	blocked  []*task // tasks that wait until fewer than changesMax groups are changing
 
 	storedTouched bool
+	arrived       map[raft.GroupID]bool // the shards that have moved here in this process run, or are moving here
 	hints         map[catalog.Hint]hint
 
 	outbox    catalog.Command // reports and releases that wait for the next command
@@ -111,7 +112,7 @@ func (t *retry) postpone(now, timeout time.Duration) {
 func NewReconciler(c Config, s Server) *Reconciler {
 	return &Reconciler{
 		config: c, server: s, tasks: make(map[raft.GroupID]*task), changing: make(map[raft.GroupID]bool), wakeAt: raft.Never,
-		hints: make(map[catalog.Hint]hint),
+		hints: make(map[catalog.Hint]hint), arrived: make(map[raft.GroupID]bool),
 	}
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"github.com/oarlock/oarlock"
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -120,4 +121,27 @@ func TestDrainNamesTheVersionThatTheOnlyOtherServerLacks(t *testing.T) {
 	}})
 	require.ErrorIs(t, err, context.Canceled)
 	require.Contains(t, c.firstShard().Problem, "server 4 cannot take a replica")
+}
+
+func TestServerGetsNoMoreShardsAfterAMovedReplicaHasStopped(t *testing.T) {
+	t.Parallel()
+	c := newShardCluster(t, 3, func(o *oarlock.Options) {
+		o.Kinds["words"] = kindOf(func() oarlock.StateMachine {
+			if o.ID == 4 {
+				return &brokenCounter{wait: func() {}}
+			}
+			return &counter{}
+		})
+	})
+	shard, cluster := c.create("users", 1).Shard(0), c.operator(4)
+	c.join(4)
+	require.NoError(t, cluster.MoveShard(c.ctx, shard.ChosenGroup(), 1, 4))
+	_, err := shard.Propose(c.ctx, []byte("add"))
+	require.NoError(t, err)
+	testcluster.Wait(t, "the catalog has the failure", func() bool {
+		_, found := c.catalog().Hinted(catalog.Hint{Server: 4, Kind: "words"})
+		return found
+	})
+	c.create("later", 1)
+	require.Equal(t, []raft.ServerID{1, 2, 3}, c.firstShard().Servers)
 }
