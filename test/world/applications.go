@@ -121,23 +121,26 @@ func (w *world) openNode(s *server) (*oarlock.Node, error) {
 	if err != nil {
 		return nil, err
 	}
-	machine := func(bool) oarlock.StateMachine { return kv.New() }
+	machine := func() oarlock.StateMachine { return kv.New() }
 	if w.model {
-		machine = func(inShard bool) oarlock.StateMachine {
-			return newRelease(s.release, w.edit, &s.defects, inShard).machine()
+		machine = func() oarlock.StateMachine {
+			return newRelease(s.release, w.edit, &s.defects).machine()
 		}
 	}
-	o.Machine, o.Logger = machine(false), slog.New(slog.NewTextHandler(virtual.Output{}, nil))
+	o.Machine, o.Logger = machine(), slog.New(slog.NewTextHandler(virtual.Output{}, nil))
 	o.Kinds = map[string]oarlock.Kind{w.kind(): {New: func(oarlock.GroupInfo) (oarlock.StateMachine, error) {
 		if s.refusesShards {
 			return nil, errors.New("too many open files")
 		}
-		return machine(true), nil
+		if s.failsInShards {
+			return failingMachine{machine()}, nil
+		}
+		return machine(), nil
 	}}}
 	if w.groups > 1 {
 		o.OpenGroups = func(open func(uint64, oarlock.StateMachine, ...oarlock.ServerID) error) (err error) {
 			for group := 2; group <= w.groups; group++ {
-				err = errors.Join(err, open(uint64(group), machine(false), s.cluster.founders...))
+				err = errors.Join(err, open(uint64(group), machine(), s.cluster.founders...))
 			}
 			return err
 		}

@@ -5,6 +5,7 @@ package world
 import (
 	"context"
 	"errors"
+	"io"
 	"time"
 
 	"github.com/oarlock/oarlock"
@@ -22,8 +23,24 @@ const (
 // defects are the ways in which the Model's program fails on one server.
 type defects struct {
 	refusesShards bool   // it cannot create a shard's state machine
-	failsInShards bool   // a shard's state machine panics on every append
+	failsInShards bool   // a shard's state machine is a failingMachine
 	flawedWord    string // appending this word makes the server's state diverge
+}
+
+// failingMachine works for a while on its first command or snapshot, and then panics. No move could detect a machine that
+// restores a snapshot, and fails only at a later command.
+type failingMachine struct{ oarlock.StateMachine }
+
+func (failingMachine) Application() (name, version string) { return "world", "" }
+func (failingMachine) Versions() (lowest, highest uint64)  { return 1, 2 }
+func (failingMachine) SetVersion(uint64)                   {}
+func (failingMachine) Migrate(uint64, oarlock.Entry) error { return nil }
+func (failingMachine) Apply(oarlock.Entry) []byte          { panic(slowFailure()) }
+func (failingMachine) Restore(io.Reader) error             { panic(slowFailure()) }
+
+func slowFailure() string {
+	time.Sleep(3 * time.Second)
+	return "a file is missing on this server"
 }
 
 type firstState struct {
@@ -83,22 +100,22 @@ type release[S interface{ fields() fields }] struct {
 
 const bytesMax = 1 << 20
 
-func firstRelease(d *defects, inShard bool) *release[*firstState] {
-	return declare(&firstState{BytesMax: bytesMax, Leases: map[string]bool{}}, d, inShard)
+func firstRelease(d *defects) *release[*firstState] {
+	return declare(&firstState{BytesMax: bytesMax, Leases: map[string]bool{}}, d)
 }
 
-func newRelease(number int, e edit, d *defects, inShard bool) interface{ machine() oarlock.StateMachine } {
+func newRelease(number int, e edit, d *defects) interface{ machine() oarlock.StateMachine } {
 	if number == 1 {
-		return firstRelease(d, inShard)
+		return firstRelease(d)
 	}
 	if e == editNewField {
-		return declare(&secondState{BytesMax: bytesMax, Leases: map[string]bool{}}, d, inShard)
+		return declare(&secondState{BytesMax: bytesMax, Leases: map[string]bool{}}, d)
 	}
 	empty := &firstState{BytesMax: bytesMax, Leases: map[string]bool{}}
 	if e == editInitialValue {
 		empty.BytesMax = wordBytes // This low limit is meant only for a new cluster, until it migrates.
 	}
-	r := declare(empty, d, inShard)
+	r := declare(empty, d)
 	r.model.Version(2, func(s *firstState, _ oarlock.Entry) error {
 		s.BytesMax = 2 * bytesMax
 		return nil
@@ -106,14 +123,12 @@ func newRelease(number int, e edit, d *defects, inShard bool) interface{ machine
 	return r
 }
 
-func declare[S interface{ fields() fields }](empty S, d *defects, inShard bool) *release[S] {
+func declare[S interface{ fields() fields }](empty S, d *defects) *release[S] {
 	m := oarlock.ModelOf(empty).Named("world").OnTimer("Timers", func(s S, _ oarlock.Entry, name string) { delete(s.fields().leases, name) })
 	r := &release[S]{model: m}
 	r.appended = oarlock.NewCommand(m, "append", func(s S, _ oarlock.Entry, word string) (int, error) {
 		f := s.fields()
 		switch {
-		case inShard && d.failsInShards:
-			panic("a file is missing on this server")
 		case len(*f.value) >= *f.bytesMax:
 			return 0, errors.New("the value is full")
 		case word == d.flawedWord:

@@ -96,7 +96,7 @@ func (w *world) readExtras(c *cluster) (e extras) {
 	k := w.mustConnect(c, serviceName)
 	defer k.close()
 	w.require(w.asClient(calmMax, func(ctx context.Context) (err error) {
-		e, err = firstRelease(&defects{}, false).extras.Ask(ctx, k.root, struct{}{})
+		e, err = firstRelease(&defects{}).extras.Ask(ctx, k.root, struct{}{})
 		return err
 	}), ruleProgress, "a new client cannot read")
 	return e

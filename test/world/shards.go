@@ -220,6 +220,7 @@ func (w *world) addUnfitServers() {
 	}
 	old, refusing := slices.Clone(w.cluster.servers), len(w.cluster.servers) == 4
 	w.shardServers()
+	w.requireServed(w.service.writer, "the service") // Give every shard a command to fail at.
 	unfit := w.prepare(serversMax - len(old) - w.random.IntN(2))
 	for _, s := range unfit {
 		s.defects = defects{refusesShards: refusing, failsInShards: !refusing}
