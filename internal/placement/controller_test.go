@@ -1,6 +1,7 @@
 package placement
 
 import (
+	"errors"
 	"testing"
 	"time"
 
@@ -61,4 +62,17 @@ func TestRemovedLeaderGivesTheCatalogToAVoterThatStays(t *testing.T) {
 	r, state := removedLeader()
 	r.control(state)
 	require.Equal(t, []Step{{Action: Transfer, Group: catalog.Group, To: sound}}, r.steps)
+}
+
+func TestOnlyTheHintAboutAStoppedReplicaNeverExpires(t *testing.T) {
+	r, state := removedLeader()
+	r.config.Self.Server = sound
+	record := &catalog.Record{Kind: "kv", Phase: catalog.Active, Wanted: []raft.ServerID{sound}, Holders: []catalog.Store{r.config.Self}}
+	r.noteOwnFailure(record, &wire.PlacedReplica{Failure: errors.New("panic\nstack")}, new(task))
+	r.noteFailure(silent, "kv", errors.New("it is unreachable"))
+	r.Vacate(r.now, []raft.ServerID{learner})
+	hints := []string{"!3::", "!4:kv:it is unreachable", "!5:kv:panic; fix that, and restart the server"}
+	require.Equal(t, hints, r.kindsAndHints(state))
+	r.now += time.Hour
+	require.Equal(t, hints[2:], r.kindsAndHints(state))
 }

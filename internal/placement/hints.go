@@ -44,25 +44,27 @@ func (r *Reconciler) noteFailure(server raft.ServerID, kind string, why error) {
 	r.hints[key] = h
 }
 
-// noteOwnFailure records it if a replica that is new on this server has stopped, or keeps failing to open. It reports
-// whether it did. A replica stays new after its move: if it began with a snapshot, its first command comes later.
-func (r *Reconciler) noteOwnFailure(record *catalog.Record, replica *wire.PlacedReplica, t *task) bool {
-	why, self := replica.Failure, r.config.Self
-	if t.openErr != nil && r.now >= t.failingSince+failingAfter*r.config.Timeout {
-		why = t.openErr
-	}
+// noteOwnFailure records it if a replica that is new on this server has stopped, or keeps failing to open. A replica stays
+// new after its move: if it began with a snapshot, its first command comes later.
+func (r *Reconciler) noteOwnFailure(record *catalog.Record, replica *wire.PlacedReplica, t *task) {
+	self := r.config.Self
 	if record == nil || !record.Needs(self) {
-		delete(r.arrived, t.id)
-		return false
-	}
-	if !slices.Contains(record.Members, self) {
+		defer delete(r.arrived, t.id)
+	} else if !slices.Contains(record.Members, self) {
 		r.arrived[t.id] = true
 	}
-	if why == nil || record.Phase != catalog.Creating && !r.arrived[t.id] {
-		return false
+	if record == nil || record.Phase != catalog.Creating && !r.arrived[t.id] {
+		return
 	}
-	r.noteFailure(self.Server, record.Kind, why)
-	return true
+	switch key := (catalog.Hint{Server: self.Server, Kind: record.Kind}); {
+	case r.hints[key].until == raft.Never:
+	case replica.Failure != nil:
+		// Never try again in this process run. The next replica might start from a snapshot, and fail only after its move.
+		r.hints[key] = hint{cause: wire.Cause(replica.Failure) + "; fix that, and restart the server", until: raft.Never}
+		r.checkSoon()
+	case t.openErr != nil && r.now >= t.failingSince+failingAfter*r.config.Timeout:
+		r.noteFailure(self.Server, record.Kind, t.openErr)
+	}
 }
 
 // noteAbort records it if this leader's latest change has failed because of a server that is still wanted.
@@ -78,7 +80,7 @@ func (r *Reconciler) noteAbort(record *catalog.Record, replica *wire.PlacedRepli
 func (r *Reconciler) kindsAndHints(state *catalog.State) []string {
 	var hints []string
 	for key, h := range r.hints {
-		if state.Server(key.Server) == nil || r.now >= h.until+hintMax*r.config.Timeout {
+		if state.Server(key.Server) == nil || r.now-h.until >= hintMax*r.config.Timeout {
 			delete(r.hints, key)
 		} else if r.now < h.until {
 			hints, r.checkAt = append(hints, key.Encode(h.cause)), min(r.checkAt, h.until)

@@ -14,7 +14,7 @@ func (r *Reconciler) reconcileShard(state *catalog.State, t *task) {
 	record, replica, self := state.Record(t.id), r.server.Replica(t.id), r.config.Self
 	delete(r.changing, t.id)
 	t.state = 0
-	failing := r.noteOwnFailure(record, &replica, t)
+	r.noteOwnFailure(record, &replica, t)
 	switch {
 	case r.removed:
 		if isLeader(&replica) {
@@ -48,8 +48,6 @@ func (r *Reconciler) reconcileShard(state *catalog.State, t *task) {
 		if record.Needs(self) || replica.Stored && (t.eraseRefused || state.IsLost(record)) {
 			r.start(t, Step{Action: Open, Info: record.Info(), Founders: foundersOf(state, record, self)})
 		}
-	case failing:
-		r.delay(t) // Keep the hint alive while the stopped replica is wanted.
 	}
 	if t.state == 0 {
 		delete(r.tasks, t.id)
