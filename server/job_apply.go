@@ -76,6 +76,10 @@ func (e *execution) reportProgress(now time.Duration) {
 	if len(e.jobs) > 0 && !e.r.hashes.isHashing(now) && !e.r.upgrades.pausesForSnapshot() {
 		until = e.jobs[0].batch.To - 1
 	}
+	if e.r.applier.TakeQueryEnd() && until != 0 {
+		// The state machine is busy, not hung. It was idle after that query, which restarts the Node's timeout.
+		e.r.node.Executing(now, e.r.applier.Applied(), 0)
+	}
 	e.r.node.Executing(now, e.r.applier.Applied(), until)
 }
 

@@ -31,7 +31,11 @@ type queryJob struct {
 
 	panicked error // the first panic of a query that did not stop the replica
 
-	started atomic.Bool // the job has left the apply queue
+	started atomic.Bool // the job is not waiting in the apply queue
+
+	// If clock is set, a step ends with the first query that returns at or after pauseAt.
+	clock   Clock
+	pauseAt time.Duration
 }
 
 // Lane implements job.
@@ -45,10 +49,11 @@ func (j *queryJob) Step() (done bool) {
 		j.answering(true)
 		defer j.answering(false)
 	}
-	defer j.releaseBytes()
 	defer func() {
 		if j.err != nil {
 			j.Drop(j.err)
+		} else if done {
+			j.releaseBytes()
 		}
 	}()
 	defer panics.Recover(func() string { return fmt.Sprintf("query after entry %d", j.applier.Applied()) }, &j.err)
@@ -80,6 +85,11 @@ func (j *queryJob) Step() (done bool) {
 		}
 		if j.err != nil {
 			return done
+		}
+		j.applier.NoteQueryEnd()
+		if len(j.queries) > 0 && j.clock != nil && j.clock.Now() >= j.pauseAt {
+			j.started.Store(false)
+			return false
 		}
 	}
 	j.queries = nil

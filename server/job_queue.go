@@ -9,8 +9,11 @@ import (
 	"github.com/oarlock/oarlock/internal/apply"
 )
 
+// querySliceTime is how long queries run before the other jobs in the queue pass them.
+const querySliceTime = 10 * time.Millisecond
+
 // jobQueue runs one group's apply jobs or snapshot jobs, one at a time and in order. It borrows a goroutine from the
-// worker pool while it has jobs.
+// worker pool while it has jobs. Only queries can be passed by later jobs, because a query may always read a newer state.
 type jobQueue struct {
 	g       *group
 	mu      sync.Mutex
@@ -21,6 +24,10 @@ type jobQueue struct {
 	runFunc func()
 
 	wait *slotWait // the first job's pending request for a slot, or nil; no goroutine runs meanwhile
+
+	// queryTimeLeft is the rest of the queries' slice. The time of other jobs extends the slice, so that slow commands do not
+	// starve queries. Only the queue's goroutine uses the field.
+	queryTimeLeft time.Duration
 
 	steps    uint64    // the number of steps that have begun
 	watchdog *watchdog // detects blocked state machine calls; nil unless this is the apply queue
@@ -90,9 +97,10 @@ func (l *jobQueue) run() {
 	}
 }
 
-// runJobs runs jobs in order, until one must wait for a slot. held is a slot that was granted for the first job, or nil.
-// turn reports whether the replica must handle a result.
+// runJobs runs jobs in order, until one must wait for a slot or the queries' slice ends. held is a slot that was granted
+// for the first job, or nil. turn reports whether the replica must handle a result. finished is false if a job waits for a slot.
 func (l *jobQueue) runJobs(jobs []job, held *slots) (turn, finished bool) {
+	l.queryTimeLeft = querySliceTime
 	for i, j := range jobs {
 		if held == nil {
 			var ok bool
@@ -100,7 +108,10 @@ func (l *jobQueue) runJobs(jobs []job, held *slots) (turn, finished bool) {
 				return turn, false
 			}
 		}
-		l.runJob(j)
+		if isQuery(j) && l.queryTimeLeft <= 0 || !l.runJob(j) {
+			l.postponeQueries(jobs[i:])
+			return true, true
+		}
 		if held != nil {
 			held.release()
 			held = nil
@@ -116,6 +127,28 @@ func (l *jobQueue) runJobs(jobs []job, held *slots) (turn, finished bool) {
 		jobs[i] = nil
 	}
 	return turn, true
+}
+
+func isQuery(j job) bool {
+	_, ok := j.(*queryJob)
+	return ok
+}
+
+// postponeQueries puts unfinished jobs back, and moves all queries to the end of the queue.
+func (l *jobQueue) postponeQueries(unfinished []job) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	all := append(unfinished, l.jobs...)
+	l.jobs = l.jobs[:0]
+	for _, queries := range [...]bool{false, true} {
+		for _, j := range all {
+			if isQuery(j) == queries {
+				l.jobs = append(l.jobs, j)
+			}
+		}
+	}
+	clear(all)
+	clear(unfinished)
 }
 
 // takeSlot takes the slot that the first of the jobs needs, if any. If none is free, it puts the jobs back and returns
@@ -150,8 +183,9 @@ func (l *jobQueue) step(j job) (done bool, executing int32) {
 	return j.Step(), executing
 }
 
-// runJob runs a job to its end, or drops it if the queue is closed.
-func (l *jobQueue) runJob(j job) {
+// runJob runs a job to its end, or drops it if the queue is closed. It returns false if the job has queries left at the
+// end of their slice.
+func (l *jobQueue) runJob(j job) bool {
 	for {
 		l.mu.Lock()
 		why := l.closed
@@ -159,9 +193,12 @@ func (l *jobQueue) runJob(j job) {
 		l.mu.Unlock()
 		if why != nil {
 			j.Drop(why)
-			break
+			return true
 		}
 		began := l.g.s.clock.Now()
+		if q, ok := j.(*queryJob); ok {
+			q.clock, q.pauseAt = l.g.s.clock, began+l.queryTimeLeft
+		}
 		done, executing := l.step(j)
 		ended := l.g.s.clock.Now()
 		took := ended - began
@@ -184,11 +221,13 @@ func (l *jobQueue) runJob(j job) {
 			l.closeOnError(j.err)
 		case *queryJob:
 			l.closeOnError(j.err)
+			l.queryTimeLeft -= took
+			return done
 		case *admitJob:
 			l.closeOnError(j.err)
 		}
-		if done {
-			break
+		if l.queryTimeLeft += took; done {
+			return true
 		}
 	}
 }

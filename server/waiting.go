@@ -320,5 +320,6 @@ func (j *queryJob) runDue() {
 			return
 		}
 		j.notePanic(j.applier.RunWaiting(w))
+		j.applier.NoteQueryEnd()
 	}
 }

@@ -79,6 +79,7 @@ type Applier struct {
 	commandCount   atomic.Uint64  // the number of executed commands
 	allCommands    *atomic.Uint64 // an additional counter of executed commands; may be nil
 	queryPanics    atomic.Uint64
+	queryEnded     atomic.Bool // see NoteQueryEnd
 }
 
 // pendingCommand is a command in the pending batch, with its waiter and the session that will cache its result.

@@ -47,3 +47,14 @@ func (a *Applier) queryMachine(q []byte) (result []byte, err error) {
 
 // QueryPanics returns the number of queries that have panicked since New. It is safe for concurrent use.
 func (a *Applier) QueryPanics() uint64 { return a.queryPanics.Load() }
+
+// NoteQueryEnd records that a query has ended on the goroutine that executes entries. Do not call it for a concurrent
+// query, which can end while a command hangs.
+func (a *Applier) NoteQueryEnd() {
+	if !a.queryEnded.Load() {
+		a.queryEnded.Store(true)
+	}
+}
+
+// TakeQueryEnd reports whether NoteQueryEnd was called since the previous call. It is safe for concurrent use.
+func (a *Applier) TakeQueryEnd() bool { return a.queryEnded.Load() && a.queryEnded.Swap(false) }
