@@ -153,6 +153,7 @@ func TestDamagedInputChangesNothing(t *testing.T) {
 	d.do(t, story()[:8]...)
 	before, saved := d.State(), snapshotOf(t, d.Machine)
 	bad := [][]byte{{0xc1}, {0xdd, 0xff, 0xff, 0xff, 0xff}, []byte("\x81\xa5later\x01"), []byte("\x81\xa5place\xdd\xff\xff\xff\xff")}
+	bad = append(bad, append(bytes.Repeat([]byte{0x91}, 8<<20), 0)) // deep enough to overflow a stack
 	for _, c := range story() {
 		for whole, n := Encode(c), 0; n < len(whole); n++ {
 			bad = append(bad, whole[:n])

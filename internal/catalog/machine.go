@@ -15,7 +15,7 @@ import (
 // Application is the name under which the catalog's group runs.
 const Application = "oarlock.catalog"
 
-// requestBytesMax limits the size of a query, and thus how deeply a client can make the decoder recurse.
+// requestBytesMax limits the size of a query.
 const requestBytesMax = 1 << 10
 
 // Machine is the catalog's state machine.
@@ -108,11 +108,11 @@ func Encode[T Command | Result | Request | Answer | *State](v T) []byte {
 // decode reads what Encode wrote. With strict, an unknown field is an error. Servers set it, because they must not skip
 // a part of a command. Clients do not, so that newer servers can add fields to their answers.
 func decode(b []byte, into any, strict bool) error {
-	d := msgpack.NewDecoder(bytes.NewReader(b))
-	if err := d.Skip(); err != nil { // Check the lengths before the decoder allocates memory for them.
+	b, err := wire.PruneValue(b)
+	if err != nil {
 		return fmt.Errorf("%w: catalog: %w", wire.ErrMalformed, err)
 	}
-	d.Reset(bytes.NewReader(b))
+	d := msgpack.NewDecoder(bytes.NewReader(b))
 	d.DisallowUnknownFields(strict)
 	if err := d.Decode(into); err != nil {
 		return fmt.Errorf("%w: catalog: %w", wire.ErrMalformed, err)

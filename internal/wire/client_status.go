@@ -161,7 +161,11 @@ func EncodeClientValue(value any) ([]byte, error) {
 
 // DecodeClientValue reads what EncodeClientValue wrote. Errors match ErrMalformed.
 func DecodeClientValue(b []byte, into any) error {
-	if err := msgpack.Unmarshal(b, into); err != nil {
+	b, err := PruneValue(b)
+	if err == nil {
+		err = msgpack.Unmarshal(b, into)
+	}
+	if err != nil {
 		return fmt.Errorf("%w: reading %T: %w", ErrMalformed, into, err)
 	}
 	return nil
