@@ -85,10 +85,15 @@ func readPiece(from io.Reader) (*piece, error) {
 	}
 	var body bytes.Buffer // the length may be corrupt, so the buffer grows only as data arrives
 	size := int64(binary.BigEndian.Uint32(head[8:]))
-	if n, err := io.Copy(&body, io.LimitReader(from, size)); err != nil {
-		return nil, err
-	} else if n < size {
-		return nil, io.ErrUnexpectedEOF
+	for left := size; left > 0; left = size - int64(body.Len()) {
+		if _, err := wire.PruneValue(body.Bytes()); err == nil { // The body is complete, so the rest belongs to other pieces.
+			return nil, fmt.Errorf("a piece has an impossible length, %d", size)
+		}
+		if _, err := io.CopyN(&body, from, min(left, int64(max(body.Len(), windowBytes)))); errors.Is(err, io.EOF) {
+			return nil, io.ErrUnexpectedEOF
+		} else if err != nil {
+			return nil, err
+		}
 	}
 	if got, want := crc32.Checksum(body.Bytes(), castagnoli), binary.BigEndian.Uint32(head[12:]); got != want {
 		return nil, fmt.Errorf("a piece has checksum %08x, want %08x", got, want)

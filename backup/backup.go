@@ -85,6 +85,8 @@ const (
 	stateFrameBytesMax = 256 << 10
 	// frameBytesMax is the longest frame that Reader accepts. It is the largest possible size of a log block.
 	frameBytesMax = 1<<31 - 1
+	// otherFrameBytesMax limits the frames that are not log blocks. The longest is a description with many moments.
+	otherFrameBytesMax = 64 << 20
 )
 
 // frameKind says what a frame contains.

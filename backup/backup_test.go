@@ -2,6 +2,7 @@ package backup
 
 import (
 	"bytes"
+	"encoding/binary"
 	"encoding/hex"
 	"errors"
 	"flag"
@@ -231,6 +232,18 @@ func TestErrorsIncludeThePathAndAdvice(t *testing.T) {
 	}
 	_, err := CheckFile(filepath.Join(t.TempDir(), "none"))
 	require.ErrorIs(t, err, os.ErrNotExist)
+}
+
+func TestDamagedLengthDoesNotLoadTheRestOfTheFile(t *testing.T) {
+	whole := encodeBackup(t, []byte("state"))
+	for at := len(magic) + 1; at < len(whole); at += frameHeaderBytes + int(binary.BigEndian.Uint32(whole[at+8:])) {
+		damaged := append(bytes.Clone(whole), make([]byte, 4*stateFrameBytesMax)...)
+		damaged[at+8] ^= 0x40
+		file := bytes.NewReader(damaged)
+		_, err := Check(file)
+		require.ErrorIs(t, err, ErrDamaged)
+		require.Positive(t, file.Len(), "the frame at byte %d", at)
+	}
 }
 
 func FuzzReader(f *testing.F) {

@@ -199,9 +199,12 @@ func (r *Reader) readFrame() (frameKind, []byte, error) {
 		return 0, nil, err
 	}
 	size := int(binary.BigEndian.Uint32(head[8:]))
-	if size > frameBytesMax || size < 0 {
-		return 0, nil, fmt.Errorf("%w: the section at byte %d has an impossible length, %d",
-			ErrDamaged, r.bytes-frameHeaderBytes, uint32(size))
+	start, isBlock := r.bytes-frameHeaderBytes, frameKind(head[4]) == kindEntries
+	impossible := func() error {
+		return fmt.Errorf("%w: the section at byte %d has an impossible length, %d", ErrDamaged, start, uint32(size))
+	}
+	if size > frameBytesMax || size < 0 || !isBlock && size > otherFrameBytesMax {
+		return 0, nil, impossible()
 	}
 	r.buf = append(r.buf[:0], head[4:]...)
 	// The length may be corrupt, so the buffer grows only as data arrives.
@@ -211,11 +214,15 @@ func (r *Reader) readFrame() (frameKind, []byte, error) {
 		if err := r.readFull(r.buf[at:]); err != nil {
 			return 0, nil, err
 		}
-		left -= step
+		if left -= step; left > 0 && isBlock { // A block repeats its length in its own header.
+			if _, entries, err := raft.ParseBlockHeader(r.buf[8:]); err != nil || raft.BlockHeaderSize+entries != size {
+				return 0, nil, impossible()
+			}
+		}
 	}
 	if got, want := frameChecksum(r.frames, r.buf), binary.BigEndian.Uint32(head[:]); got != want {
 		return 0, nil, fmt.Errorf("%w: bytes %d to %d have checksum %08x, want %08x",
-			ErrDamaged, r.bytes-frameHeaderBytes-int64(size), r.bytes, got, want)
+			ErrDamaged, start, r.bytes, got, want)
 	}
 	r.frames++
 	r.previousFramesChecksum, r.framesChecksum = r.framesChecksum, crc32.Update(r.framesChecksum, castagnoli, head[:4])
