@@ -61,6 +61,7 @@ type database struct {
 	fence   *pebblefence.Fence
 	lock    io.Closer
 	closing atomic.Bool
+	gaps    gapSet // the gaps between the committed items
 
 	memtableBytes  int
 	uncheckedBytes int // the bytes committed since the last check for too many tables in level 0
@@ -73,6 +74,7 @@ func openDatabase(dir string, o Options) (*database, error) {
 	}
 	share, wholeBytes := max(o.Share, 1), cmp.Or(o.memtableBytes, memtableBytesDefault)
 	d := &database{dir: dir, disk: disk, fence: pebblefence.New(kind, logger), memtableBytes: max(wholeBytes/share, min(wholeBytes, memtableShareMin))}
+	d.gaps.bytesMax = d.memtableBytes / 32
 	var err error
 	if d.lock, err = claimDir(disk, dir); err != nil {
 		return nil, err
@@ -212,7 +214,11 @@ func (d *database) commit(batch *pebble.Batch, m meta) error {
 	if err != nil {
 		return d.fail(err)
 	}
-	return d.write(batch)
+	if err := d.write(batch); err != nil {
+		return err
+	}
+	d.gaps.publish()
+	return nil
 }
 
 // write commits a batch, and empties it.

@@ -111,6 +111,11 @@ func Open(dir string, o Options) (*Machine, error) {
 func (m *Machine) resetTx(stored meta) {
 	batch := m.db.NewIndexedBatch()
 	m.tx = Tx{View: View{db: m.db, reader: batch, meta: stored}, batch: batch, topics: &m.topics}
+	m.tx.ownGaps = &gapSet{bytesMax: m.db.gaps.bytesMax}
+	m.tx.gaps = func() gapView {
+		m.tx.ownGaps.publish() // A transaction sees its own writes.
+		return m.tx.ownGaps.view(func() {})
+	}
 }
 
 // Close closes the database. Close the node first. A second Close does nothing.
@@ -238,7 +243,7 @@ func (m *Machine) Load() (index uint64, records []statemachine.Record, err error
 		stored.Version = m.tx.meta.Version
 		m.resetTx(stored)
 		g := m.tx.meta.Generation
-		m.tx.scanStored(g.key(nil, spaceRecords, nil), g.end(spaceRecords), func(key, value []byte) bool {
+		m.tx.scanStored(gapView{}, g.key(nil, spaceRecords, nil), g.end(spaceRecords), func(key, value []byte) bool {
 			records = append(records, statemachine.Record{Key: bytes.Clone(key[prefixBytes:]), Value: append([]byte{}, value...)})
 			return true
 		})
@@ -303,8 +308,9 @@ func (m *Machine) Query(query []byte) (result []byte, err error) {
 
 // capture returns a view of the committed state, which is valid until the snapshot is closed.
 func (m *Machine) capture() (*pebble.Snapshot, *View) {
-	snapshot := m.db.NewSnapshot()
-	view := &View{db: m.db, reader: snapshot}
+	var snapshot *pebble.Snapshot
+	gaps := m.db.gaps.view(func() { snapshot = m.db.NewSnapshot() })
+	view := &View{db: m.db, reader: snapshot, gaps: func() gapView { return gaps }}
 	var err error
 	if view.meta, err = m.db.readMeta(snapshot); err != nil {
 		view.check(errors.Join(err, snapshot.Close()))

@@ -227,7 +227,7 @@ func TestDatabaseHasFormat1(t *testing.T) {
 		return []statemachine.Record{{Key: []byte{0xaa}, Value: []byte{0xbb}}}
 	}))
 	var stored []string
-	m.tx.scanStored([]byte{0}, []byte{0xff}, func(key, value []byte) bool {
+	m.tx.scanStored(gapView{}, []byte{0}, []byte{0xff}, func(key, value []byte) bool {
 		stored = append(stored, fmt.Sprintf("%c %x = %x", key[0], key[1:], value))
 		return true
 	})

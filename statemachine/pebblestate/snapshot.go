@@ -158,7 +158,7 @@ func deleteGeneration(batch *pebble.Batch, g generation) error {
 func (m *Machine) dropUnfinishedRestore() error {
 	next, found := m.tx.meta.Generation+1, false
 	for _, space := range generationSpaces {
-		m.tx.scanStored(next.key(nil, space, nil), next.end(space), func(_, _ []byte) bool {
+		m.tx.scanStored(gapView{}, next.key(nil, space, nil), next.end(space), func(_, _ []byte) bool {
 			found = true
 			return false
 		})

@@ -16,6 +16,7 @@ type Tx struct {
 	View
 	batch   *pebble.Batch // the changes of all commands since the last commit
 	scratch []byte
+	ownGaps *gapSet // the gaps of the state that includes batch
 
 	// undo lists the items that the current command has replaced. They share the memory of undoBytes.
 	undo      []replaced
@@ -93,6 +94,10 @@ func (tx *Tx) replace(old items.Item, existed bool, next items.Item, exists bool
 	if existed {
 		tx.meta.Count--
 		tx.meta.Hash -= old.Hash()
+	} else {
+		key := string(tx.lastKey)
+		tx.ownGaps.insert(key)
+		tx.db.gaps.insert(key)
 	}
 	if old.Due != 0 && old.Due != next.Due {
 		tx.scratch = g.deadlineKey(tx.scratch[:0], old.Due, next.Key)
@@ -101,6 +106,7 @@ func (tx *Tx) replace(old items.Item, existed bool, next items.Item, exists bool
 	}
 	if next.Due != 0 && old.Due != next.Due {
 		tx.scratch = g.deadlineKey(tx.scratch[:0], next.Due, next.Key)
+		tx.ownGaps.insert(string(tx.scratch))
 		tx.check(tx.batch.Set(tx.scratch, nil, nil))
 		if tx.noneIsDue || next.Due <= tx.dueFloor {
 			tx.dueFloor, tx.floorIsDue, tx.noneIsDue = next.Due, true, false
@@ -149,7 +155,7 @@ func (tx *Tx) expire(now int64) {
 // callback returns false.
 func (tx *Tx) scanDeadlines(last int64, each func(due int64, key []byte) bool) {
 	g := tx.meta.Generation
-	tx.scanStored(g.deadlineKey(nil, tx.dueFloor, nil), g.end(spaceDeadlines), func(stored, _ []byte) bool {
+	tx.scanStored(tx.gaps(), g.deadlineKey(nil, tx.dueFloor, nil), g.end(spaceDeadlines), func(stored, _ []byte) bool {
 		due, key := parseDeadlineKey(stored)
 		return due <= last && each(due, key)
 	})

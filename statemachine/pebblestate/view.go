@@ -16,6 +16,7 @@ type View struct {
 	db     *database
 	reader pebble.Reader
 	meta   meta
+	gaps   func() gapView // returns the gaps of the state that a new iterator sees
 
 	// These fields cache the latest lookup. A command usually reads a key and then writes it, and the write needs the
 	// old item again.
@@ -83,27 +84,26 @@ func (v *View) scanItems(from, to []byte) iter.Seq[items.Item] {
 		upper = g.key(nil, spaceItems, to)
 	}
 	return func(yield func(items.Item) bool) {
-		v.scanStored(lower, upper, func(key, stored []byte) bool { return yield(parseStored(key[prefixBytes:], stored)) })
+		v.scanStored(v.gaps(), lower, upper, func(key, stored []byte) bool { return yield(parseStored(key[prefixBytes:], stored)) })
 	}
 }
 
 // scanStored calls the callback for every database key in the range [lower, upper). It stops if the callback returns false.
-func (v *View) scanStored(lower, upper []byte, each func(key, value []byte) bool) {
+// gaps must be the zero value unless the range holds items or deadlines of the view's generation.
+func (v *View) scanStored(gaps gapView, lower, upper []byte, each func(key, value []byte) bool) {
 	if bytes.Compare(lower, upper) >= 0 {
 		return
 	}
 	cursor, err := v.reader.NewIter(&pebble.IterOptions{LowerBound: lower, UpperBound: upper})
 	v.check(err)
 	defer func() { v.check(cursor.Close()) }() // Close returns the error that ended the loop, if any.
-	for valid := cursor.First(); valid; valid = cursor.Next() {
+	gaps.walk(cursor, lower, upper, func() bool {
 		value, err := cursor.ValueAndErr()
 		v.check(err)
 		key := cursor.Key()
 		// Clip the slices, so that an append cannot write into Pebble's cache.
-		if !each(key[:len(key):len(key)], value[:len(value):len(value)]) {
-			return
-		}
-	}
+		return each(key[:len(key):len(key)], value[:len(value):len(value)])
+	})
 }
 
 // check panics if err is not nil, which stops the replica. It first marks the database as failed, so that the replica
