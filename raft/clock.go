@@ -15,8 +15,11 @@ type clock struct {
 	// expectedWakeAt is the Deadline at the end of the last turn, or zero before the first turn.
 	expectedWakeAt time.Duration
 
-	// clusterTime is the highest cluster time that this server has seen in the log, received or assigned.
+	// clusterTime is the highest known cluster time of the leader of term, which is the term of the log's last entry.
+	// The times of other leaders do not count. A leader without a majority keeps counting, so it gets ahead of its
+	// successor, and the successor's timers would fire early by its time (decision 113).
 	clusterTime int64
+	term        Term
 	// On a leader, cluster time was baseClusterTime at the monotonic time baseAt, and has advanced with the monotonic
 	// clock since.
 	baseClusterTime int64
@@ -32,10 +35,19 @@ type clock struct {
 	previousCommit Index
 }
 
-func (c *clock) initialize(now time.Duration, cluster int64) { c.now, c.clusterTime = now, cluster }
+// observeClusterTime records a cluster time from the leader of the given term.
+func (c *clock) observeClusterTime(term Term, cluster int64) {
+	if term == c.term {
+		c.clusterTime = max(c.clusterTime, cluster)
+	}
+}
 
-// observeClusterTime records a cluster time from the log or from a leader. Cluster time never decreases.
-func (c *clock) observeClusterTime(cluster int64) { c.clusterTime = max(c.clusterTime, cluster) }
+// observeLastEntry records the term and the cluster time of the log's new last entry.
+func (c *clock) observeLastEntry(term Term, cluster int64) {
+	if term != c.term || cluster > c.clusterTime {
+		c.term, c.clusterTime = term, cluster
+	}
+}
 
 // startClusterTime lets cluster time advance from its current value.
 func (c *clock) startClusterTime(now time.Duration) {
@@ -124,7 +136,7 @@ func (l *leaderState) discountPause(late time.Duration) {
 }
 
 // ClusterTime returns the group's time as this server knows it, in nanoseconds since the bootstrap. It advances on the
-// leader. On other servers it is the latest time received.
+// leader. On other servers it is the latest time received from the leader that wrote the log's last entry.
 func (n *Node) ClusterTime(now time.Duration) int64 { return n.clock.clusterTimeAt(now) }
 
 // Deadline returns when the Node needs its next Tick, or Never.

@@ -29,9 +29,7 @@ func (n *Node) acceptLeaderMessage(now time.Duration, m *Message) bool {
 		n.election.leaderConfirmed, n.election.leaderConfirmedAt = true, now
 		n.election.promised, n.election.promisedAt = true, now
 	}
-	if m.Time > 0 {
-		n.clock.observeClusterTime(m.Time)
-	}
+	n.clock.observeClusterTime(m.Term, m.Time)
 	return !n.hardState.Lost
 }
 
@@ -104,6 +102,7 @@ func (n *Node) handleAppendRequest(now time.Duration, m *Message) {
 			return
 		}
 	}
+	n.clock.observeClusterTime(m.Term, m.Time) // The log may have had no entry of this leader before.
 	verified := max(m.Next-1, n.commit)
 	// Commit only entries that this message has verified, even if the leader's commit index is higher. Later local entries
 	// could come from another leader (copycat#265).

@@ -51,6 +51,7 @@ func newHistory(c *cluster) *history {
 
 // observedState is a host's state at the previous invariant check in the same process run.
 type observedState struct {
+	lastTerm Term
 	role     Role
 	term     Term
 	commit   Index
@@ -100,7 +101,8 @@ func (c *cluster) checkInvariants(h *host) {
 	n := h.node
 	h.observed = observedState{
 		role: n.role, term: n.hardState.Term, commit: n.commit, applied: n.applied, snapshot: n.snapshot.Index,
-		first: n.terms.first, time: n.clock.clusterTime, logEnd: n.terms.last(), members: n.memberships[len(n.memberships)-1],
+		first: n.terms.first, time: n.clock.clusterTime, lastTerm: n.terms.lastTerm(),
+		logEnd: n.terms.last(), members: n.memberships[len(n.memberships)-1],
 	}
 	h.observed.logChain, _ = h.log.chainAfter(h.observed.logEnd)
 	h.verifiedCommitMax = 0
@@ -265,6 +267,9 @@ func checkFollowerCommitBound(_ *cluster, h *host) error {
 
 func checkMonotonicValues(_ *cluster, h *host) error {
 	n, s := h.node, &h.observed
+	if s.term != n.hardState.Term || s.lastTerm != n.terms.lastTerm() {
+		s.time = 0 // The server may have taken over the time of another leader.
+	}
 	for _, x := range []struct {
 		name     string
 		was, now uint64

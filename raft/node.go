@@ -88,7 +88,8 @@ func NewNode(c Config, s State, now time.Duration) (*Node, error) {
 	n.saves.durableEnd = n.terms.next
 	n.sizes.next = n.terms.next
 	n.cacheFirst = n.terms.next
-	n.clock.initialize(now, max(s.Time, s.Snapshot.Time))
+	n.clock.now = now
+	n.clock.observeLastEntry(n.terms.lastTerm(), max(s.Time, s.Snapshot.Time))
 	n.election.randomState = mix64(c.Seed ^ uint64(c.ID)*0x9e3779b97f4a7c15 ^ uint64(c.Group))
 	n.restartElectionTimer(now)
 	n.bootstrap.retryAt = now
@@ -330,7 +331,7 @@ func (n *Node) appendBlock(b Block, bytes int) {
 	n.saves.recordAppend(b.First(), b.Next())
 	n.sizes.add(b.First(), b.Next(), bytes)
 	n.terms.append(b.Next(), b.Term())
-	n.clock.observeClusterTime(b.Time())
+	n.clock.observeLastEntry(b.Term(), b.Time())
 	n.openSave.Blocks = append(n.openSave.Blocks, b)
 }
 

@@ -227,7 +227,7 @@ func (n *Node) KeepQuiet(now time.Duration, clusterTime int64, contacts []Contac
 		return
 	}
 	c.now, c.expectedWakeAt = max(c.now, now), 0 // Skip pause detection: clusterTime already excludes any pause.
-	c.observeClusterTime(clusterTime)
+	c.observeClusterTime(n.hardState.Term, clusterTime)
 	if n.role == RoleLeader {
 		c.startClusterTime(c.now)
 		n.recordContacts(contacts)

@@ -157,13 +157,13 @@ func (n *Node) Installed(now time.Duration, meta SnapshotMeta) bool {
 		n.terms.reset(meta.Index, meta.Term)
 		n.sizes = sizeIndex{next: n.terms.next}
 		n.cacheFirst = n.terms.next
+		n.clock.observeLastEntry(meta.Term, meta.Time)
 		n.memberships = append(n.memberships[:0], MembershipAt{Index: meta.MembershipIndex, Membership: meta.Membership})
 		n.reportMembershipChange()
 	}
 	if n.election.needSnapshot {
 		n.election.installedIndex = meta.Index
 	}
-	n.clock.observeClusterTime(meta.Time)
 	n.commit, n.applied = max(n.commit, meta.Index), max(n.applied, meta.Index)
 	n.pendingActions().Restore, n.election.restoring = meta, true
 	n.trace(Trace{Kind: TraceInstalled, Index: meta.Index})

@@ -260,7 +260,10 @@ func followerCommitBounded(r *replica, st *replicaState) error {
 }
 
 func countersMonotonic(r *replica, st *replicaState) error {
-	s := &r.seen
+	s, timeMin := &r.seen, r.seen.time
+	if s.term != st.term || s.lastTerm != st.lastTerm {
+		timeMin = 0 // The server may have taken over the time of another leader.
+	}
 	for _, x := range [...]struct {
 		name     string
 		was, now uint64
@@ -270,7 +273,7 @@ func countersMonotonic(r *replica, st *replicaState) error {
 		{"applied", uint64(s.applied), uint64(st.applied)},
 		{"snapshot", uint64(s.snapshot), uint64(st.snapshot)},
 		{"first log index", uint64(s.first), uint64(st.first)},
-		{"cluster time", uint64(s.time), uint64(st.time)},
+		{"cluster time", uint64(timeMin), uint64(st.time)},
 	} {
 		if x.now < x.was {
 			return fmt.Errorf("%s decreased from %d to %d", x.name, x.was, x.now)

@@ -107,7 +107,7 @@ type entryInfo struct {
 // replicaState is the part of a replica's status that the checks use.
 type replicaState struct {
 	role                raft.Role
-	term                raft.Term
+	term, lastTerm      raft.Term
 	leader              raft.ServerID
 	commit, applied     raft.Index
 	first, next         raft.Index
@@ -129,7 +129,7 @@ func (r *replica) currentState() replicaState {
 		role: st.Role, term: st.Term, leader: st.Leader, commit: st.Commit, applied: st.Status.Applied, first: st.First, next: st.Next,
 		snapshot: st.Snapshot, time: st.ClusterTime, uncommitted: st.Uncommitted.Bytes, unapplied: st.Unapplied.Bytes,
 		born: st.Born, needsSnapshot: st.NoSnapshot != nil, tail: st.TailBytes, membership: st.Status.Membership, membershipIndex: st.Status.MembershipIndex, lease: st.Lease,
-		leaseEnd: st.LeaseEnd, quiet: st.Quiet,
+		leaseEnd: st.LeaseEnd, quiet: st.Quiet, lastTerm: st.LastTerm,
 	}
 	for k := range st.Progress {
 		l.inflight = max(l.inflight, int64(st.Progress[k].InflightBytes))
@@ -329,6 +329,9 @@ func (o *groupOracle) checkAppendedBlock(r *replica, st *replicaState, b *raft.B
 	if b.Term() > st.term || ok && before > b.Term() {
 		w.fail(checkTerms, "server %d group %d: entry %d has term %d after an entry of term %d, and the server is in term %d",
 			r.host.id, o.group, b.First(), b.Term(), before, st.term)
+	}
+	if previous := o.entries[entryID{b.First() - 1, before}]; ok && b.Time() < previous.time {
+		o.world.fail(checkMonotonic, "server %v group %d: cluster time decreases at entry %d", r.host, o.group, b.First())
 	}
 	at := entryID{b.First(), b.Term()}
 	var bodies []entryInfo

@@ -22,7 +22,6 @@ var expectedFailures = []expectedFailure{
 	{"clock-ahead-restores-old-state", `archive-end: ledger: the state after the archive's end: .*it lacks`, "clock ahead"},
 	{"clock-behind-restores-later-state", `history: ledger: the state at a time: .*which began .* later`, "clock behind"},
 	{"clock-behind-voids-archive", `.*archive\d+ (\(group \d+\) )?cannot restore 20\d\d-`, "clock behind"},
-	{"cluster-time-jumps-ahead", `[a-z-]+: ledger: a timer fires early: case [12] of the run, by [01]\.`, ""},
 	{"deleted-set-cannot-be-restored", `deleted-set: progress: a deleted set cannot be restored: .*ahead`, ""},
 	{"joined-server-ignores-rights", `join-from: policy: a client with the right to read can`, ""},
 	{"old-group-starts-after-recovery", `lost-shard: ledger: [^:]+: main/`, "lost servers boot first"},

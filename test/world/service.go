@@ -30,7 +30,6 @@ type service struct {
 	outstanding      []func() error // progress checks; each returns an error until its worker has caught up
 	stirredAt        moment
 	stirred          chan struct{}
-	earlyTimers      int
 	lastAcknowledged map[*era]*write
 }
 
@@ -252,8 +251,7 @@ func (v *service) keepLeasing(ctx context.Context, l *ledger, to caller) {
 		awaited = name
 		err = v.awaitExpiry(ctx, to, name)
 		if awaited = ""; err == nil && v.w.Elapsed()-began < ttl {
-			v.earlyTimers++
-			v.w.report(ruleLedger, "a timer fires early", fmt.Errorf("case %d of the run, by %.3f s, in %s", v.earlyTimers, (began+ttl-v.w.Elapsed()).Seconds(), l.name))
+			v.w.report(ruleLedger, "a timer fires early", fmt.Errorf("by %.3f s, in %s", (began+ttl-v.w.Elapsed()).Seconds(), l.name))
 		}
 	}
 }
