@@ -1,7 +1,9 @@
 package server
 
 import (
+	"context"
 	"errors"
+	"runtime/pprof"
 	"slices"
 	"sync"
 	"time"
@@ -60,6 +62,10 @@ func (l *jobQueue) push(j job) {
 }
 
 func (l *jobQueue) run() {
+	if l.watchdog != nil {
+		pprof.SetGoroutineLabels(l.watchdog.labels)
+		defer pprof.SetGoroutineLabels(context.Background())
+	}
 	l.mu.Lock()
 	var held *slots // the slot already granted to the first job, or nil
 	if l.wait != nil {

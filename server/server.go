@@ -165,7 +165,7 @@ func (s *Server) openGroup(g GroupOptions) error {
 	opened.inbox.now = s.clock.Now
 	opened.applyQueue.init(opened)
 	opened.snapshotQueue.init(opened)
-	opened.applyQueue.watchdog = new(watchdog)
+	opened.applyQueue.watchdog = newWatchdog(&opened.applyQueue)
 	if err := s.registerGroup(opened); err != nil {
 		opened.replica.discard()
 		return err

@@ -1,10 +1,13 @@
 package server
 
 import (
+	"context"
 	"fmt"
 	"path"
 	"runtime"
+	"runtime/pprof"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -15,19 +18,22 @@ import (
 const (
 	// watchdogInterval is how often the watchdog checks a busy apply queue.
 	watchdogInterval = time.Second
-	// stackSampleInterval is the shortest time between two samples of the goroutine stacks, because each one pauses the
-	// whole process.
-	stackSampleInterval = 10 * time.Second
-	// stackSampleBytesMax limits the memory for a sample. Goroutines beyond the limit are not examined.
-	stackSampleBytesMax = 64 << 20
+	// The time between two samples of the goroutine stacks is at least stackSampleInterval, and at least
+	// stackSampleIntervalEach for each goroutine. Samples thus take a small part of one processor in a process of any size.
+	stackSampleInterval     = 10 * time.Second
+	stackSampleIntervalEach = time.Millisecond
+	// queueLabel is the profiler label of a goroutine that runs an apply queue. Its value is the queue's address.
+	queueLabel = "oarlock.queue"
 	// lockedAfterPanicTimeout is how long a state machine waits for a lock after a panic before that is reported.
 	lockedAfterPanicTimeout = 3 * time.Second
 )
 
 // watchdog reports a state machine that calls into oarlock and waits, which usually means that it waits for itself
 // (decision 52). It also reports a state machine that waits for a lock after a panic (decision 101). The timer runs only
-// while the apply queue is busy. The queue's mutex guards all fields.
+// while the apply queue is busy. The queue's mutex guards all fields but labels.
 type watchdog struct {
+	labels context.Context // identifies the queue's goroutine in a sample
+
 	timer *time.Timer
 	armed bool
 
@@ -35,6 +41,10 @@ type watchdog struct {
 	applied  raft.Index // the last executed entry at that time
 	since    time.Time  // when progress was last seen
 	reported bool       // the server's status lists the problem
+}
+
+func newWatchdog(l *jobQueue) *watchdog {
+	return &watchdog{labels: pprof.WithLabels(context.Background(), pprof.Labels(queueLabel, l.address()))}
 }
 
 // armWatchdog schedules the next check. The caller holds l.mu.
@@ -116,7 +126,7 @@ func (l *jobQueue) setBlocked(err error) {
 	}
 }
 
-// address returns the queue's address in the form in which stack traces print it.
+// address identifies the queue among those of all servers in the process.
 func (l *jobQueue) address() string { return fmt.Sprintf("%p", l) }
 
 func selfWaitError(group raft.GroupID, call string) error {
@@ -143,7 +153,7 @@ type blockedQueue struct {
 func (s *stackSampler) sampleAfter(since time.Time) (calls map[string]blockedQueue, fresh bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if time.Since(s.taken) >= stackSampleInterval {
+	if time.Since(s.taken) >= max(stackSampleInterval, time.Duration(runtime.NumGoroutine())*stackSampleIntervalEach) {
 		s.taken, s.calls = time.Now(), findBlockedCalls()
 	}
 	if !s.taken.After(since) {
@@ -153,53 +163,64 @@ func (s *stackSampler) sampleAfter(since time.Time) (calls map[string]blockedQue
 }
 
 // findBlockedCalls returns what the goroutine of each blocked job queue waits for, keyed by the queue's address.
+// It reads the goroutine profile, because runtime.Stack stops the whole process until it has printed every stack.
 func findBlockedCalls() map[string]blockedQueue {
-	stacks := make([]byte, 1<<20)
-	n := runtime.Stack(stacks, true)
-	for n == len(stacks) && n < stackSampleBytesMax {
-		stacks = make([]byte, 4*n)
-		n = runtime.Stack(stacks, true)
-	}
+	var profile strings.Builder
+	_ = pprof.Lookup("goroutine").WriteTo(&profile, 1) // A strings.Builder never fails.
 	calls := make(map[string]blockedQueue)
-	for stack := range strings.SplitSeq(string(stacks[:n]), "\n\n") {
-		if queue, blocked := parseBlockedCall(stack); blocked != (blockedQueue{}) {
-			calls[strings.Clone(queue)] = blocked
+	// A record begins with the lines `1 @ 0x47d3ae 0x41538f` and `# labels: {"key":"value"}`.
+	previous := ""
+	for line := range strings.Lines(profile.String()) {
+		if _, rest, ok := strings.Cut(line, `"`+queueLabel+`":"`); ok {
+			queue, _, _ := strings.Cut(rest, `"`)
+			if blocked := parseBlockedCall(previous); blocked != (blockedQueue{}) {
+				calls[strings.Clone(queue)] = blocked
+			}
 		}
+		previous = line
 	}
 	return calls
 }
 
-// parseBlockedCall parses the stack trace of one goroutine. The trace has a header, and then two lines for each frame,
-// innermost first: the function with its arguments, and the source position. The result describes the outermost public
-// method above jobQueue.run, which is the one that the application called.
-func parseBlockedCall(stack string) (queue string, blocked blockedQueue) {
-	header, rest, _ := strings.Cut(stack, "\n")
-	inner, outer, ok := strings.Cut(rest, modulePath+"/server.(*jobQueue).run(")
-	if !ok || strings.Contains(header, "[runnable") { // not blocked; a dump shows active goroutines, except its caller, as "runnable"
-		return "", blocked
-	}
-	queue, _, _ = strings.Cut(outer, ")")
-	blocked.lock = strings.Contains(header, "Mutex.") || strings.Contains(header, "[chan send")
-	lines := strings.Split(inner, "\n")
-	for i := len(lines) - 4; i >= 0; i-- {
-		if method, ok := publicMethod(lines[i]); ok {
-			caller, _, _ := strings.Cut(strings.TrimSpace(lines[i+3]), " +0x")
-			blocked.call = fmt.Sprintf("%s, called at %s", method, caller)
-			break
+// parseBlockedCall examines the program counters of one goroutine, innermost first. The result describes the outermost
+// public method above jobQueue.run, which is the one that the application called.
+func parseBlockedCall(line string) (blocked blockedQueue) {
+	var stack []uintptr
+	_, counters, _ := strings.Cut(line, "@")
+	for field := range strings.FieldsSeq(counters) {
+		if counter, err := strconv.ParseUint(field, 0, 64); err == nil {
+			stack = append(stack, uintptr(counter))
 		}
 	}
-	return strings.TrimSuffix(queue, "?"), blocked
+	frames := runtime.CallersFrames(stack)
+	frame, more := frames.Next()
+	waits := frame.Function == "runtime.gopark"
+	for more {
+		method, public := publicMethod(frame.Function)
+		if frame, more = frames.Next(); public {
+			blocked.call = fmt.Sprintf("%s, called at %s:%d", method, frame.File, frame.Line)
+		}
+		switch frame.Function {
+		case "runtime.chansend", "sync.(*Mutex).Lock", "sync.(*RWMutex).Lock", "sync.(*RWMutex).RLock":
+			blocked.lock = true
+		case modulePath + "/server.findBlockedCalls": // Close was called from the queue, and has given up waiting for it.
+			waits = true
+		case modulePath + "/server.(*jobQueue).run":
+			if waits {
+				return blocked
+			}
+		}
+	}
+	return blockedQueue{} // The goroutine is running, or has only inherited the label.
 }
 
-// publicMethod returns a name such as "server.Server.Propose" if a line of a stack trace is the call of an exported
-// method of an exported type in one of the packages through which an application reaches a group.
-func publicMethod(line string) (string, bool) {
-	name, ok := strings.CutPrefix(line, modulePath)
-	arguments := strings.LastIndexByte(name, '(')
-	if !ok || arguments < 0 {
+// publicMethod returns a name such as "server.Server.Propose" if a function is an exported method of an exported type in
+// one of the packages through which an application reaches a group.
+func publicMethod(function string) (string, bool) {
+	if !strings.HasPrefix(function, modulePath) {
 		return "", false
 	}
-	name = path.Base(modulePath + strings.NewReplacer("(*", "", ")", "", "[...]", "").Replace(name[:arguments]))
+	name := path.Base(strings.NewReplacer("(*", "", ")", "", "[...]", "").Replace(function))
 	parts := strings.Split(name, ".")
 	exported := func(s string) bool { return s != "" && 'A' <= s[0] && s[0] <= 'Z' }
 	return name, len(parts) == 3 && exported(parts[1]) && exported(parts[2]) &&

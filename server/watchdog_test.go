@@ -52,6 +52,10 @@ func TestStateMachineThatWaitsForItselfIsReported(t *testing.T) {
 		{"a client in Query", "client.Client.Propose", true, func(ctx context.Context, _ *server.Server, c *client.Client) {
 			c.Propose(ctx, nil)
 		}},
+		{"a call on another goroutine", "", false, func(ctx context.Context, s *server.Server, _ *client.Client) {
+			go s.Barrier(ctx, group)
+			<-ctx.Done()
+		}},
 		{"a slow Apply", "", false, func(ctx context.Context, _ *server.Server, _ *client.Client) { <-ctx.Done() }},
 	} {
 		t.Run(test.name, func(t *testing.T) {
