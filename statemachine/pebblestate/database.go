@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"math"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -25,6 +26,9 @@ var ErrDamaged = errors.New("the database is damaged")
 
 var errHashDiffers = fmt.Errorf("%w: the keys do not have the hash that was stored with them", persistentlog.ErrDamaged)
 
+var errBatchFull = errors.New("one transaction writes more than Pebble's limit of 4 GiB; the database is intact: " +
+	"make the migration or command write less, and spread the rest over later commands")
+
 var kind = storedir.Kind{Name: "pebblestate"}
 
 const (
@@ -42,6 +46,9 @@ const (
 	cacheBytesMin        = 1 << 20
 	memtableBytesDefault = 32 << 20
 	openFilesMax         = 256
+
+	// batchBytesMax is Pebble's limit for a batch, less the space for the meta record that ends each transaction.
+	batchBytesMax = min(math.MaxUint32, math.MaxInt) - 48
 
 	// The minimum sizes of a machine's cache and memtable, however large Options.Share is.
 	cacheShareMin    = 256 << 10
@@ -64,6 +71,7 @@ type database struct {
 	gaps    gapSet // the gaps between the committed items
 
 	memtableBytes  int
+	batchBytesMax  int // tests lower it
 	uncheckedBytes int // the bytes committed since the last check for too many tables in level 0
 }
 
@@ -74,7 +82,7 @@ func openDatabase(dir string, o Options) (*database, error) {
 	}
 	share, wholeBytes := max(o.Share, 1), cmp.Or(o.memtableBytes, memtableBytesDefault)
 	d := &database{dir: dir, disk: disk, fence: pebblefence.New(kind, logger), memtableBytes: max(wholeBytes/share, min(wholeBytes, memtableShareMin))}
-	d.gaps.bytesMax = d.memtableBytes / 32
+	d.gaps.bytesMax, d.batchBytesMax = d.memtableBytes/32, batchBytesMax
 	var err error
 	if d.lock, err = claimDir(disk, dir); err != nil {
 		return nil, err
@@ -186,6 +194,8 @@ func (d *database) err() error {
 	switch {
 	case cause == nil:
 		return nil
+	case errors.Is(cause, errBatchFull):
+		return fmt.Errorf("pebblestate: %s: %w", d.dir, errBatchFull)
 	case errors.Is(cause, persistentlog.ErrDamaged):
 		return fmt.Errorf("pebblestate: %w: %s; %s", ErrDamaged, cause.Error(), damageAdvice(d.dir))
 	}

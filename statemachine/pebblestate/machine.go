@@ -25,7 +25,8 @@ type Options struct {
 	Query func(view *View, query []byte) (result []byte, err error)
 	// Migrations lets a later release of the application change its data or its behaviour (docs/upgrades.md). The first
 	// function converts version 1 to version 2, and so on. Each runs once, as one transaction, once every server runs a
-	// release that includes it. An error stops the replica. Never remove a function from the list.
+	// release that includes it. An error stops the replica. So do writes of more than 4 GiB. Never remove a function
+	// from the list.
 	Migrations []func(tx *Tx) error
 
 	// CacheBytes is the memory for caching the database's files. The machine needs about 100 MiB more for recent

@@ -166,6 +166,26 @@ func TestQueriesSeeAMigrationAndItsVersionTogether(t *testing.T) {
 	require.NoError(t, m.Close())
 }
 
+func TestMigrationBeyondTheBatchLimitNamesItAndChangesNothing(t *testing.T) {
+	options := testOptions(vfs.NewMem())
+	options.Migrations = []func(*Tx) error{func(tx *Tx) error {
+		for key := range byte(9) {
+			tx.Set([]byte{key}, make([]byte, 1000))
+		}
+		return nil
+	}}
+	m := mustOpen(t, options)
+	m.db.batchBytesMax = 5000
+	err := m.Migrate(2, statemachine.Entry{Index: 1})
+	require.ErrorContains(t, err, "limit of 4 GiB")
+	require.NotContains(t, err.Error(), "disk")
+	m.Close()
+
+	m = mustOpen(t, options)
+	newOracle().requireHeldBy(t, m)
+	require.NoError(t, m.Close())
+}
+
 func TestLoadDiscardsAnUnfinishedTransaction(t *testing.T) {
 	options := testOptions(vfs.NewMem())
 	options.Migrations = []func(*Tx) error{func(tx *Tx) error {

@@ -101,13 +101,13 @@ func (tx *Tx) replace(old items.Item, existed bool, next items.Item, exists bool
 	}
 	if old.Due != 0 && old.Due != next.Due {
 		tx.scratch = g.deadlineKey(tx.scratch[:0], old.Due, next.Key)
-		tx.check(tx.batch.Delete(tx.scratch, nil))
+		tx.deleteStored(tx.scratch)
 		tx.floorIsDue = tx.floorIsDue && old.Due != tx.dueFloor
 	}
 	if next.Due != 0 && old.Due != next.Due {
 		tx.scratch = g.deadlineKey(tx.scratch[:0], next.Due, next.Key)
 		tx.ownGaps.insert(string(tx.scratch))
-		tx.check(tx.batch.Set(tx.scratch, nil, nil))
+		tx.setStored(tx.scratch, nil)
 		if tx.noneIsDue || next.Due <= tx.dueFloor {
 			tx.dueFloor, tx.floorIsDue, tx.noneIsDue = next.Due, true, false
 		}
@@ -116,11 +116,28 @@ func (tx *Tx) replace(old items.Item, existed bool, next items.Item, exists bool
 		tx.meta.Count++
 		tx.meta.Hash += next.Hash()
 		tx.lastStored = appendStored(tx.lastStored[:0], next)
-		tx.check(tx.batch.Set(tx.lastKey, tx.lastStored, nil))
+		tx.setStored(tx.lastKey, tx.lastStored)
 	} else {
-		tx.check(tx.batch.Delete(tx.lastKey, nil))
+		tx.deleteStored(tx.lastKey)
 	}
 	tx.topics.ChangedBytes(next.Key)
+}
+
+func (tx *Tx) setStored(key, value []byte) {
+	tx.checkSpace(len(key) + len(value))
+	tx.check(tx.batch.Set(key, value, nil))
+}
+
+func (tx *Tx) deleteStored(key []byte) {
+	tx.checkSpace(len(key))
+	tx.check(tx.batch.Delete(key, nil))
+}
+
+// checkSpace stops the replica if the batch cannot take size more bytes. Pebble would panic with a corruption error.
+func (tx *Tx) checkSpace(size int) {
+	if size > tx.db.batchBytesMax-tx.batch.Len() {
+		tx.check(errBatchFull)
+	}
 }
 
 // nextDue returns the time at which the next key expires.
