@@ -58,6 +58,9 @@ func (w *watchFlags) watch(ctx context.Context, c *client.Client, a []string) er
 	ctx, stop := untilOutputCloses(ctx)
 	defer stop()
 	key := []byte(a[0])
+	if len(key) > kv.KeyBytesMax {
+		fmt.Fprintf(stderr, "warning: this key can never exist: it has %d bytes, and the limit is %d\n", len(key), kv.KeyBytesMax)
+	}
 	first, cancel := context.WithTimeout(ctx, w.timeout)
 	defer cancel()
 	value, err := keyspace.QueryValue(first, c, kv.Get(key))

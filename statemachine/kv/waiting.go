@@ -7,7 +7,8 @@ import (
 )
 
 // GetChanged encodes a query that waits until the value of key differs from known. Pass nil as known to wait until the
-// key exists. Decode the result with DecodeGet. A change that is undone at once may go unnoticed.
+// key exists. Decode the result with DecodeGet. A change that is undone at once may go unnoticed. A key that is
+// longer than KeyBytesMax never exists, so a wait for it ends only with its context.
 func GetChanged(key, known []byte) []byte {
 	return appendBinOrNil(appendBin(appendUint(appendArray(nil, 3), queryGetChanged), key), known)
 }
