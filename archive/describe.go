@@ -100,7 +100,7 @@ func (r *reader) tryDescribe(ctx context.Context) (Info, error) {
 
 // Check is like Describe, but first verifies every byte of every object, and that all objects belong to one history. If
 // objects are unreadable, it returns an error, and an Info that says what can still be restored. It also fails if
-// nothing can be restored. A gap is not an error.
+// the newest state of a group cannot be restored. A gap before the newest full backup is not an error.
 func Check(ctx context.Context, from Store) (Info, error) {
 	return describeGroups(ctx, from, checkGroup)
 }
@@ -123,7 +123,7 @@ func checkGroup(ctx context.Context, from Store) (Info, error) {
 		return info, err
 	case len(info.Unreadable) > 0:
 		return info, fmt.Errorf("archive: %d of %d objects are unreadable, such as %w", len(info.Unreadable), info.Objects, info.Unreadable[0])
-	case len(info.Ranges) == 0:
+	case len(info.Ranges) == 0 || info.Ranges[len(info.Ranges)-1].Last < info.Last:
 		return info, r.unreachableIndex(info.Last)
 	}
 	return info, nil

@@ -190,7 +190,10 @@ func describeGroups(ctx context.Context, from Store, describe func(context.Conte
 	for _, group := range slices.Compact(slices.Sorted(slices.Values(slices.Concat(stored, needed)))) {
 		other, err := describe(ctx, groupStore{from, group})
 		if group > shards.Group && lacksState(err) && !slices.Contains(needed, group) {
-			continue // The shard was deleted before its first full backup, or its objects are expiring.
+			if len(other.Ranges) == 0 {
+				continue // The shard was deleted before its first full backup, or its objects are expiring.
+			}
+			err = nil // The cluster's newest state does not include a deleted shard.
 		}
 		other.Group = group
 		info.Others, failure = append(info.Others, other), cmp.Or(failure, err)

@@ -60,3 +60,21 @@ func TestDirectoryOfDirectoriesIsNoArchiveButAnEmptyFileSystemIs(t *testing.T) {
 	require.ErrorContains(t, err, `but it contains "inner/"`)
 	require.ErrorIs(t, run(t.Context(), newFakeCluster(), Directory(dir), Options{}), ErrForeign)
 }
+
+func TestCheckFailsExactlyIfALostObjectPreventsTheRestore(t *testing.T) {
+	play(t, func(s scene) {
+		s.archive(Options{FullInterval: 8 * time.Second}, 14*time.Second)
+		intact, failed := s.store.objects, 0
+		for name := range intact {
+			s.store.objects = maps.Clone(intact)
+			delete(s.store.objects, name)
+			_, checkErr := Check(s.Context(), s.store)
+			_, err := s.cluster.restore(s.T, s.store, Point{})
+			require.Equal(s, err == nil, checkErr == nil, "without %s: %v, %v", name, err, checkErr)
+			if err != nil {
+				failed++
+			}
+		}
+		require.NotZero(s, failed)
+	})
+}

@@ -28,7 +28,8 @@ type listedPackage struct {
 // listPackages compiles the dependencies of the simulators, usually from the cache, and returns them by directory and by
 // import path.
 func listPackages(t *testing.T, root string) (byDir, byPath map[string]listedPackage) {
-	c := exec.Command("go", "list", "-deps", "-export", "-json=ImportPath,Dir,Export,GoFiles", "./"+groupsSimulator, "./"+shardsSimulator)
+	c := exec.Command("go", "list", "-deps", "-export", "-json=ImportPath,Dir,Export,GoFiles", "./"+groupsSimulator, "./"+shardsSimulator,
+		"./archive")
 	c.Dir, c.Stderr = root, os.Stderr
 	out, err := c.Output()
 	require.NoError(t, err)

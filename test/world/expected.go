@@ -15,7 +15,6 @@ type expectedFailure struct {
 }
 
 var expectedFailures = []expectedFailure{
-	{"archive-check-passes-with-lost-objects", `lost-object: truth: the check passes although`, "deleted file"},
 	{"archive-undoes-state-replace", `divergence: ledger: a restore undoes a replaced state`, ""},
 	{"archiver-stuck-on-old-object", `destination: progress: an unreadable old object`, ""},
 	{"clock-ahead-leaves-gap", `[a-z-]+: ledger: a time within the retention is refused: .*(it has a gap there|the latest time)`, "clock ahead"},

@@ -265,7 +265,6 @@ func (w *world) damage(path string) {
 	switch at := w.random.IntN(max(1, used)); w.random.IntN(3) {
 	case 0:
 		w.logf("  deleting %s", path)
-		w.markStep("deleted file")
 		w.own(os.Remove(path))
 	case 1:
 		w.logf("  cutting %s at byte %d of %d", path, at, used)
