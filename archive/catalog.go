@@ -47,16 +47,23 @@ func readCatalog(ctx context.Context, store Store, unusable map[string]error) (*
 		c.owner, c.all = o.owner, append(c.all, o)
 	}
 	slices.SortFunc(c.all, compareObjects)
+	return c.without(unusable), nil
+}
+
+// without returns a copy of the catalog in which exactly the named objects are unusable.
+func (c *catalog) without(unusable map[string]error) *catalog {
+	usable := *c
+	usable.fulls, usable.segments, usable.runs = nil, nil, nil
 	for _, o := range c.all {
 		switch {
 		case len(unusable) > 0 && unusable[o.name()] != nil:
 		case o.kind == kindFull:
-			c.fulls = append(c.fulls, o)
+			usable.fulls = append(usable.fulls, o)
 		default:
-			c.addSegment(o)
+			usable.addSegment(o)
 		}
 	}
-	return c, nil
+	return &usable
 }
 
 func compareObjects(a, b object) int {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"time"
 
 	"github.com/oarlock/oarlock/backup"
@@ -27,7 +28,7 @@ type Info struct {
 	Objects int
 	Bytes   int64
 	// Unreadable has an error for each object that could not be read. The other fields except Last, Objects and Bytes
-	// leave these objects out.
+	// leave out those that are damaged. An object that the store failed to deliver causes no gap.
 	Unreadable []error
 	// Others describes the additional groups, if the archive has several. The fields above do not include them.
 	Others []Info
@@ -73,7 +74,9 @@ func (r *reader) describe(ctx context.Context) (Info, error) {
 }
 
 func (r *reader) tryDescribe(ctx context.Context) (Info, error) {
-	c := r.catalog
+	lost := maps.Clone(r.unusable)
+	maps.DeleteFunc(lost, func(_ string, err error) bool { return isUnavailable(err) })
+	c := r.catalog.without(lost)
 	info := Info{Cluster: c.owner.cluster, Group: c.owner.group, Last: c.end(), Objects: len(c.all), Unreadable: r.failures}
 	for _, o := range c.all {
 		info.Bytes += o.bytes
@@ -81,8 +84,8 @@ func (r *reader) tryDescribe(ctx context.Context) (Info, error) {
 	for _, o := range c.fulls {
 		info.Fulls = append(info.Fulls, Full{Index: o.last, Taken: o.to, Bytes: o.bytes})
 	}
-	if n := len(c.fulls); n > 0 {
-		newest, err := r.describeFull(ctx, c.fulls[n-1])
+	if n := len(r.catalog.fulls); n > 0 {
+		newest, err := r.describeFull(ctx, r.catalog.fulls[n-1])
 		if err != nil {
 			return info, err
 		}
@@ -111,7 +114,7 @@ func checkGroup(ctx context.Context, from Store) (Info, error) {
 		return Info{}, err
 	}
 	c := checker{reader: r, chains: map[raft.Index]uint64{}, verified: map[string]bool{}}
-	for listed := (*catalog)(nil); listed != r.catalog; { // each unusable object causes a new listing
+	for listed := (*catalog)(nil); listed != r.catalog; { // each unusable object causes a new catalog
 		listed = r.catalog
 		if err := c.verifyAll(ctx, listed); err != nil {
 			return Info{}, err

@@ -35,7 +35,8 @@ type Point struct {
 // damaged, it uses an older one from which the log continues. An archiver may be running meanwhile.
 //
 // If the requested state cannot be restored, the error matches ErrUnreachable. Export never substitutes another state.
-// After an error, discard the output.
+// If the store keeps failing to deliver a necessary object, the error does not match ErrUnreachable, and Point.Partial
+// does not apply. After an error, discard the output.
 func Export(ctx context.Context, from Store, at Point, to io.Writer) (backup.Info, error) {
 	groups, err := additionalGroups(ctx, from)
 	switch {
@@ -140,8 +141,8 @@ func openReader(ctx context.Context, from Store) (r *reader, err error) {
 	return r, nil
 }
 
-// skip marks the object that err names as unusable, and lists the archive again to find a replacement. It returns err
-// itself if err names no object or reports a newer format.
+// skip marks the object that err names as unusable. If it is gone, skip lists the archive again to find a replacement.
+// It returns err itself if err names no object or reports a newer format.
 func (r *reader) skip(ctx context.Context, err error) error {
 	var failure *objectError
 	if ctx.Err() != nil {
@@ -152,7 +153,8 @@ func (r *reader) skip(ctx context.Context, err error) error {
 	}
 	r.unusable[failure.name] = failure
 	if !isMissing(failure) {
-		r.failures = append(r.failures, failure)
+		r.failures, r.catalog = append(r.failures, failure), r.catalog.without(r.unusable)
+		return nil
 	}
 	listed, err := readCatalog(ctx, r.store, r.unusable)
 	if err == nil {
@@ -294,8 +296,8 @@ func (w passingWriter) Write(p []byte) (int, error) {
 	return n, pass(err)
 }
 
-// unreachableError matches ErrUnreachable and its causes. Errors of single objects are hidden from errors.As, so that
-// reader.skip does not act on them again.
+// unreachableError matches its causes, and ErrUnreachable unless an object is only unavailable. Errors of single objects are
+// hidden from errors.As, so that reader.skip does not act on them again.
 type unreachableError struct {
 	text     string
 	time     *backup.TimeError
@@ -303,6 +305,9 @@ type unreachableError struct {
 }
 
 func (e *unreachableError) Error() string {
+	if i := slices.IndexFunc(e.failures, isUnavailable); i >= 0 {
+		return fmt.Sprintf("archive: cannot read %v; the object may be intact: keep it, and try again when it can be read", e.failures[i])
+	}
 	text := ErrUnreachable.Error() + ": " + e.text
 	if len(e.failures) > 0 {
 		text += fmt.Sprintf("; unreadable objects: %d, such as %v", len(e.failures), e.failures[0])
@@ -311,11 +316,11 @@ func (e *unreachableError) Error() string {
 }
 
 func (e *unreachableError) Is(target error) bool {
-	return target == ErrUnreachable || errors.Is(errors.Join(e.failures...), target)
+	return target == ErrUnreachable && !slices.ContainsFunc(e.failures, isUnavailable) || errors.Is(errors.Join(e.failures...), target)
 }
 
 func (e *unreachableError) Unwrap() error {
-	if e.time == nil {
+	if e.time == nil || !e.Is(ErrUnreachable) {
 		return nil
 	}
 	return e.time

@@ -224,12 +224,13 @@ type memoryStore struct {
 	mu      sync.Mutex
 	random  *rand.Rand
 	objects map[string][]byte
-	latency time.Duration // the most that one call takes
-	deleted func()        // called after each deletion, with mu held
+	cold    map[string]bool // these objects cannot be opened
+	latency time.Duration   // the most that one call takes
+	deleted func()          // called after each deletion, with mu held
 }
 
 func newMemoryStore(seed uint64) *memoryStore {
-	return &memoryStore{random: rand.New(rand.NewPCG(seed, 1)), objects: map[string][]byte{}}
+	return &memoryStore{random: rand.New(rand.NewPCG(seed, 1)), objects: map[string][]byte{}, cold: map[string]bool{}}
 }
 
 func (s *memoryStore) with(do func()) {
@@ -259,7 +260,9 @@ func (s *memoryStore) Put(_ context.Context, name string, from io.Reader, _ int6
 func (s *memoryStore) Get(_ context.Context, name string) (file io.ReadCloser, err error) {
 	s.wait()
 	s.with(func() {
-		if contents, ok := s.objects[name]; ok {
+		if s.cold[name] {
+			err = errInjected
+		} else if contents, ok := s.objects[name]; ok {
 			file = io.NopCloser(bytes.NewReader(contents))
 		} else {
 			err = fs.ErrNotExist

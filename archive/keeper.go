@@ -24,6 +24,9 @@ type keeper struct {
 	objects  objectReader
 	damaged  map[string]error // the error of each damaged object, by object name
 	lastFull time.Time        // when this keeper last stored a full backup, by the local monotonic clock
+	// unverified is set from storing a full backup until one is verified. If the store delivers nothing, more full
+	// backups would only fill it.
+	unverified bool
 
 	rereading rereading
 	lost      object // a full backup that has vanished; zero if there is no such problem
@@ -31,7 +34,7 @@ type keeper struct {
 }
 
 func (s *shift) keep(ctx context.Context, damaged map[string]error) error {
-	k := &keeper{shift: s, objects: objectReader{store: s.store}, damaged: damaged}
+	k := &keeper{shift: s, objects: s.newObjectReader(), damaged: damaged}
 	for pause := s.Interval; ; {
 		again, err := k.round(ctx)
 		if isFinal(err) {
@@ -88,7 +91,7 @@ func (k *keeper) round(ctx context.Context) (again bool, err error) {
 		return true, verifyErr
 	}
 	var fullErr error
-	if again = k.isFullDue(c); again {
+	if again = k.isFullDue(c) || isUnavailable(verifyErr) && !k.unverified; again {
 		fullErr = k.takeFull(ctx, c)
 	}
 	fullErr = step("take a full backup", fullErr)
@@ -113,11 +116,15 @@ func (k *keeper) verifyNewest(ctx context.Context, c *catalog) error {
 	if n := len(c.fulls); n > 0 {
 		newest = c.fulls[n-1]
 	}
-	if newest.name() == k.load().base.name() {
+	base := k.load().base
+	if base.last == newest.last && slices.ContainsFunc(c.fulls, func(o object) bool { return o.name() == base.name() }) {
+		newest = base // The order of full backups at one index depends on clocks.
+	}
+	if newest.name() == base.name() {
 		if newest.last == 0 {
 			return nil
 		}
-		if _, err := k.objects.describeFull(ctx, newest); !isDamaged(err) {
+		if _, err := k.objects.describeFull(ctx, newest); !isDamaged(err) && !isUnavailable(err) {
 			return ignoreMissing(err)
 		}
 	}
@@ -133,6 +140,7 @@ func (k *keeper) verifyNewest(ctx context.Context, c *catalog) error {
 		return ignoreMissing(err)
 	}
 	k.noteFull(info)
+	k.unverified = false
 	k.change(func(state *shiftState) { state.base = newest })
 	return nil
 }
@@ -181,12 +189,13 @@ func (k *keeper) takeFull(ctx context.Context, c *catalog) error {
 	if <-received; err != nil {
 		return err
 	}
+	k.unverified = true
 	if _, err := k.objects.verifyFull(ctx, full); isDamaged(err) {
 		return errors.Join(err, k.store.Delete(ctx, full.name()))
 	} else if err != nil {
 		return err
 	}
-	k.lastFull = time.Now()
+	k.lastFull, k.unverified = time.Now(), false
 	k.change(func(state *shiftState) { state.base = full })
 	k.Logger.Info("stored a full backup", "entry", uint64(full.last), "state_bytes", info.Snapshot.Size)
 	if err := k.record(ctx, full.last, info.Taken); err != nil {

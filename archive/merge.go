@@ -22,13 +22,28 @@ func (k *keeper) merge(ctx context.Context, c *catalog) error {
 		return nil
 	}
 	slices.SortFunc(tails, func(a, b object) int { return cmp.Or(cmp.Compare(a.writer, b.writer), cmp.Compare(a.number, b.number)) })
+	return k.mergeTails(ctx, tails)
+}
+
+// mergeTails merges tails that are sorted by writer and number. It leaves out those that are unavailable.
+func (k *keeper) mergeTails(ctx context.Context, tails []object) error {
 	for len(tails) > 0 {
 		merged, n := tails[0], 1
 		for ; n < len(tails) && merged.extend(tails[n]); n++ {
 		}
 		merged.kind = kindLog
+		err := k.mergeInto(ctx, merged, tails[:n])
+		// If no full backup can be read either, another one would not help.
+		if failure := (*objectError)(nil); errors.As(err, &failure) && isUnavailable(err) && k.load().base.last != 0 {
+			if i := slices.IndexFunc(tails[:n], func(o object) bool { return o.name() == failure.name }); i >= 0 {
+				if tails[i].last > k.load().base.last {
+					k.bypass(tails[i], err)
+				}
+				n, err = i+1, k.mergeTails(ctx, tails[:i])
+			}
+		}
 		// Ignore a missing tail: it has expired, or another archiver has deleted it. The next round lists the archive again.
-		if err := k.mergeInto(ctx, merged, tails[:n]); !isMissing(err) && !k.noteDamage(k.damaged, err) && err != nil {
+		if !isMissing(err) && !k.noteDamage(k.damaged, err) && err != nil {
 			return err
 		}
 		tails = tails[n:]

@@ -1,11 +1,13 @@
 package archive
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"io/fs"
+	"time"
 
 	"github.com/klauspost/compress/zstd"
 
@@ -17,6 +19,9 @@ const (
 	windowBytes = 1 << 20
 	// windowBytesMax limits the decoder's window, so that a damaged frame header cannot cause a large allocation.
 	windowBytesMax = 16 << 20
+	// readRetries is how often a read is repeated without progress. The pause doubles each time.
+	readRetries = 3
+	readPause   = 500 * time.Millisecond
 )
 
 // newEncoder returns a compressor that starts no goroutines. Its level is the fastest, because it may run in a server.
@@ -44,23 +49,79 @@ type objectReader struct {
 	decoder *zstd.Decoder // starts no goroutines, so it needs no Close
 	// copyTo, if set, receives the stored bytes of the objects that are read.
 	copyTo io.Writer
+	// pause is the time before the first retry. Zero means readPause.
+	pause time.Duration
+	// failing is set while no byte has arrived since retries last failed. Retries then do not pause, because a store may
+	// refuse thousands of objects.
+	failing bool
 }
 
-// storedStream reads an object and records read errors from the store, so that they are not mistaken for damaged data.
+// storedStream reads an object, and resumes after a failure. It records the store's final error, so that it is not mistaken
+// for damaged data.
 type storedStream struct {
-	ctx  context.Context
-	from io.Reader
-	err  error
+	ctx    context.Context
+	reader *objectReader
+	name   string
+	file   io.ReadCloser // nil before the first read, and after a failure
+	offset int64
+	err    error
 }
 
-func (s *storedStream) Read(p []byte) (n int, err error) {
-	if err = context.Cause(s.ctx); err == nil {
-		n, err = s.from.Read(p)
+func (s *storedStream) Read(p []byte) (int, error) {
+	r := s.reader
+	for retries := 0; s.err == nil; retries++ {
+		n, err := s.readOnce(p)
+		s.offset, r.failing = s.offset+int64(n), r.failing && n == 0
+		if err == nil || err == io.EOF { //nolint:errorlint // Only io.EOF itself is the regular end.
+			return n, err
+		}
+		switch s.close(); {
+		case n > 0:
+			return n, nil
+		case isMissing(err) || s.ctx.Err() != nil:
+			s.err = err
+		case retries == readRetries:
+			s.err, r.failing = err, true
+		case !r.failing:
+			sleep(s.ctx, cmp.Or(r.pause, readPause)<<retries)
+		}
 	}
-	if err != nil && err != io.EOF { //nolint:errorlint // Only io.EOF itself is the regular end.
-		s.err = err
+	return 0, s.err
+}
+
+func (s *storedStream) readOnce(p []byte) (int, error) {
+	if err := context.Cause(s.ctx); err != nil {
+		return 0, err
 	}
-	return n, err
+	if s.file == nil {
+		if err := s.open(); err == io.EOF { //nolint:errorlint // The caller would take only io.EOF itself for the end.
+			return 0, io.ErrUnexpectedEOF
+		} else if err != nil {
+			return 0, err
+		}
+	}
+	return s.file.Read(p)
+}
+
+func (s *storedStream) open() error {
+	file, err := s.reader.store.Get(s.ctx, s.name)
+	if err != nil {
+		return err
+	}
+	s.file = file
+	if seeker, ok := file.(io.Seeker); ok && s.offset > 0 {
+		_, err = seeker.Seek(s.offset, io.SeekStart)
+	} else {
+		_, err = io.CopyN(io.Discard, file, s.offset)
+	}
+	return err
+}
+
+func (s *storedStream) close() {
+	if s.file != nil {
+		_ = s.file.Close() // The object was only read.
+		s.file = nil
+	}
 }
 
 // passedError wraps a callback's own error, so that objectReader.read returns it without blaming the object.
@@ -82,16 +143,13 @@ func (r *objectReader) read(ctx context.Context, o object, use func(io.Reader) e
 			return err
 		}
 	}
-	file, err := r.store.Get(ctx, o.name())
-	if err != nil {
-		return &objectError{r.store, o.name(), err}
-	}
-	defer file.Close() //nolint:errcheck // The object was only read.
-	stored := &storedStream{ctx: ctx, from: file}
+	stored := &storedStream{ctx: ctx, reader: r, name: o.name()}
+	defer stored.close()
+	var from io.Reader = stored
 	if r.copyTo != nil {
-		stored.from = io.TeeReader(file, r.copyTo)
+		from = io.TeeReader(stored, r.copyTo)
 	}
-	if err = r.decoder.Reset(stored); err == nil {
+	if err = r.decoder.Reset(from); err == nil {
 		err = use(r.decoder)
 	}
 	var passed passedError
@@ -184,3 +242,9 @@ func readToEnd(full *backup.Reader) error {
 func isMissing(err error) bool { return errors.Is(err, fs.ErrNotExist) }
 
 func isDamaged(err error) bool { return errors.Is(err, backup.ErrDamaged) }
+
+// isUnavailable reports whether the store has failed to deliver an object. Unlike a missing or damaged one, it is not lost.
+func isUnavailable(err error) bool {
+	var failure *objectError
+	return errors.As(err, &failure) && !isMissing(err) && !isDamaged(err) && !isFinal(err) && !errors.Is(err, context.Canceled)
+}

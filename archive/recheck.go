@@ -58,7 +58,13 @@ func (k *keeper) reread(ctx context.Context, c *catalog) error {
 		} else {
 			err = k.objects.verifySegment(ctx, o)
 		}
-		if !k.noteDamage(k.damaged, err) && ignoreMissing(err) != nil {
+		switch {
+		case isUnavailable(err) && o.kind == kindFull: // The next round verifies it again, or replaces it.
+			k.change(func(state *shiftState) { state.base = object{} })
+			signal(k.wakeKeeper)
+		case isUnavailable(err):
+			k.bypass(o, err)
+		case !k.noteDamage(k.damaged, err) && ignoreMissing(err) != nil:
 			return err
 		}
 		if isDamaged(err) && o.kind == kindFull {

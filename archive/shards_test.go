@@ -256,6 +256,11 @@ func TestDeletedShardsExpireAndALostShardFailsTheRestore(t *testing.T) {
 		listed, err := h.store.List(ctx, groupPrefix(lost))
 		require.NoError(t, err)
 		for _, o := range listed {
+			h.store.cold[o.Name] = true
+		}
+		_, _, err = h.restore(Point{Partial: true})
+		require.ErrorIs(t, err, errInjected, "a shard that is only unavailable must not be left out")
+		for _, o := range listed {
 			require.NoError(t, h.store.Delete(ctx, o.Name))
 		}
 		_, err = Check(ctx, h.store)

@@ -22,6 +22,8 @@ type shift struct {
 	wakeKeeper chan struct{} // signalled when a full backup may be due
 	fullBegun  chan struct{} // signalled when newestStart changes
 
+	unavailableSince time.Time // when resume first found an object unavailable
+
 	mu    sync.Mutex
 	state shiftState
 }
@@ -33,6 +35,8 @@ type shiftState struct {
 	fullDue raft.Index
 	// runStart is an entry from which the archived log has no gap.
 	runStart raft.Index
+	// baseMin is the lowest index of a full backup from which the newest state can be restored, although the log has no gap.
+	baseMin raft.Index
 	// newestStart is the position of the newest full backup that was stored or has begun.
 	newestStart client.LogPosition
 	// history is the backup.Info.History of the archive's full backups. It is empty until a full backup with a History is seen.
@@ -70,6 +74,22 @@ func (s *shift) requireFull(index raft.Index) {
 	signal(s.wakeKeeper)
 }
 
+// requireBase is like requireFull, but the last good backup does not advance until that full backup is stored.
+func (s *shift) requireBase(index raft.Index) {
+	s.change(func(state *shiftState) { state.baseMin = max(state.baseMin, index) })
+	s.requireFull(index)
+}
+
+// bypass asks for a full backup that makes an unavailable segment unnecessary for the newest state.
+func (s *shift) bypass(segment object, err error) {
+	s.Logger.Warn("an object of the archive cannot be read; the archive continues from a later full backup", "error", err)
+	s.requireBase(segment.last)
+}
+
+func (s *shift) newObjectReader() objectReader {
+	return objectReader{store: s.store, pause: s.Interval}
+}
+
 // noteFull records a full backup's position and history, and wakes followLog. After a gap, followLog resumes from that position.
 func (s *shift) noteFull(full backup.Info) {
 	s.change(func(state *shiftState) {
@@ -96,7 +116,7 @@ type resumption struct {
 
 // resume finds the end of the archive. If the last segment is damaged, the archiver fetches those entries from the cluster again.
 func (s *shift) resume(ctx context.Context) (resumption, error) {
-	objects := objectReader{store: s.store}
+	objects := s.newObjectReader()
 	for start := (resumption{damaged: map[string]error{}, tails: tailSet{}}); ; {
 		c, err := s.list(ctx, start.damaged)
 		if err != nil {
@@ -116,10 +136,11 @@ func (s *shift) resume(ctx context.Context) (resumption, error) {
 func (s *shift) readEnd(ctx context.Context, c *catalog, objects *objectReader, start *resumption) error {
 	if n := len(c.fulls); n > 0 {
 		info, err := objects.describeFull(ctx, c.fulls[n-1])
-		if err != nil {
+		if err == nil {
+			s.noteFull(info)
+		} else if !s.staysUnavailable(err) { // otherwise the keeper replaces it
 			return err
 		}
-		s.noteFull(info)
 	}
 	newest, ok := c.newestSegment()
 	if !ok {
@@ -130,11 +151,27 @@ func (s *shift) readEnd(ctx context.Context, c *catalog, objects *objectReader, 
 		last = p
 		return nil
 	})
+	if s.staysUnavailable(err) {
+		s.bypass(newest, err)
+		return nil
+	}
 	if err == nil {
 		start.position, start.reach, start.application, start.version = last.end, last.reach, last.application, last.version
 		s.change(func(state *shiftState) { state.fullDue, state.runStart = last.fullDue, c.runs[len(c.runs)-1].first })
 	}
 	return err
+}
+
+// staysUnavailable reports whether resume should continue without the object that err names. It waits for some time first,
+// because the archive's last objects prevent a gap, and show whether the cluster has another history.
+func (s *shift) staysUnavailable(err error) bool {
+	if !isUnavailable(err) {
+		return false
+	}
+	if s.unavailableSince.IsZero() {
+		s.unavailableSince = time.Now()
+	}
+	return time.Since(s.unavailableSince) >= problemIntervals*s.Interval
 }
 
 // noteDamage reports whether err is about a damaged object. If so, it adds the object to damaged.
@@ -150,7 +187,7 @@ func (s *shift) noteDamage(damaged map[string]error, err error) bool {
 
 // watch looks for an older archiver, and reports the archive's progress to the cluster.
 func (s *shift) watch(ctx context.Context, seen tailSet) error {
-	objects := objectReader{store: s.store}
+	objects := s.newObjectReader()
 	var reported time.Time
 	for sleep(ctx, s.period(shardWatchIntervals, watchIntervals)) {
 		var writers []string
@@ -177,7 +214,7 @@ func (s *shift) watch(ctx context.Context, seen tailSet) error {
 // reportProgress tells the cluster how far the log is archived. It does so only if state.stored is readable, and the log
 // has no gap between the verified full backup and that object.
 func (s *shift) reportProgress(ctx context.Context, objects *objectReader, state shiftState) (done bool, err error) {
-	if state.base.last == 0 || state.base.last < state.runStart || state.base.last > state.stored.last {
+	if state.base.last == 0 || state.base.last < max(state.runStart, state.baseMin) || state.base.last > state.stored.last {
 		return false, nil
 	}
 	_, err = objects.describeFull(ctx, state.base)
@@ -186,10 +223,8 @@ func (s *shift) reportProgress(ctx context.Context, objects *objectReader, state
 			return false, nil // the object has just been merged into a larger one
 		}
 	}
-	if isMissing(err) || isDamaged(err) {
-		signal(s.wakeKeeper)
-	}
 	if err != nil {
+		signal(s.wakeKeeper)
 		return false, err
 	}
 	return true, s.record(ctx, state.stored.last, state.through)

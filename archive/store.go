@@ -25,7 +25,8 @@ type Store interface {
 	// or not at all, and be durable when Put returns nil. If reading fails, Put returns that error and stores nothing.
 	// sizeHint is an estimated upper bound on the object's size.
 	Put(ctx context.Context, name string, from io.Reader, sizeHint int64) error
-	// Get opens an object. If there is none, the error matches fs.ErrNotExist.
+	// Get opens an object. If there is none, the error matches fs.ErrNotExist. After any other failure, the archive opens
+	// the object again and skips what it has read. It uses io.Seeker for that, if the result implements it.
 	Get(ctx context.Context, name string) (io.ReadCloser, error)
 	// List returns, in any order, the objects whose names begin with prefix. It includes every object that exists during
 	// the whole call. If the archive's location, such as its directory, does not exist, the error matches fs.ErrNotExist.

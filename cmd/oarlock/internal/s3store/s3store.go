@@ -252,11 +252,42 @@ func (s *store) abort(ctx context.Context, key, upload string) error {
 }
 
 func (s *store) Get(ctx context.Context, name string) (io.ReadCloser, error) {
-	body, _, _, err := s.client.GetObject(ctx, s.bucket, s.prefix+name, minio.GetObjectOptions{})
-	if minio.ToErrorResponse(err).Code == "NoSuchKey" {
-		return nil, fs.ErrNotExist
+	d := &download{get: func(o minio.GetObjectOptions) (io.ReadCloser, http.Header, error) {
+		body, _, header, err := s.client.GetObject(ctx, s.bucket, s.prefix+name, o)
+		if minio.ToErrorResponse(err).Code == "NoSuchKey" {
+			return nil, nil, fs.ErrNotExist
+		}
+		return body, header, describe(err)
+	}}
+	var err error
+	if d.ReadCloser, _, err = d.get(minio.GetObjectOptions{}); err != nil {
+		return nil, err
 	}
-	return body, describe(err)
+	return d, nil
+}
+
+// download is the body of an object.
+type download struct {
+	io.ReadCloser
+	get func(minio.GetObjectOptions) (io.ReadCloser, http.Header, error)
+}
+
+// Seek resumes a broken download. It supports only a positive offset from the start.
+func (d *download) Seek(offset int64, whence int) (int64, error) {
+	if whence != io.SeekStart || offset <= 0 {
+		return 0, errors.ErrUnsupported
+	}
+	var o minio.GetObjectOptions
+	o.Set("Range", fmt.Sprintf("bytes=%d-", offset))
+	body, header, err := d.get(o)
+	if err != nil {
+		return 0, err
+	}
+	err = d.Close()
+	if d.ReadCloser = body; err == nil && header.Get("Content-Range") == "" { // the server has ignored the range
+		_, err = io.CopyN(io.Discard, body, offset)
+	}
+	return offset, err
 }
 
 func (s *store) List(ctx context.Context, prefix string) (objects []archive.Object, err error) {
@@ -316,6 +347,8 @@ func describe(err error) error {
 	switch {
 	case refusal.Code == "NoSuchBucket":
 		advice = "; create the bucket first"
+	case refusal.Code == "InvalidObjectState":
+		advice = "; restore the object from its cold storage class"
 	case refusal.Code == "RequestTimeTooSkewed":
 		advice = "; correct this machine's clock"
 	case refusal.StatusCode == http.StatusForbidden:

@@ -1,0 +1,81 @@
+package archive
+
+import (
+	"context"
+	"io"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+// breakingStore breaks every download, each time a little later.
+type breakingStore struct {
+	*memoryStore
+	bytes map[string]int
+}
+
+func (s breakingStore) Get(ctx context.Context, name string) (io.ReadCloser, error) {
+	file, err := s.memoryStore.Get(ctx, name)
+	if s.bytes[name] += 20; s.bytes[name] < len(s.objects[name]) {
+		file = io.NopCloser(io.MultiReader(io.LimitReader(file, int64(s.bytes[name])), failingReader{io.ErrUnexpectedEOF}))
+	}
+	return file, err
+}
+
+func (s *memoryStore) freeze(objects ...object) {
+	s.with(func() {
+		for _, o := range objects {
+			s.cold[o.name()] = true
+		}
+	})
+}
+
+func TestBrokenDownloadsAreResumed(t *testing.T) {
+	play(t, func(s scene) {
+		s.archive(Options{}, 6*time.Second)
+		info, err := s.cluster.restore(s.T, breakingStore{s.store, map[string]int{}}, Point{})
+		require.NoError(s, err)
+		require.Equal(s, s.cluster.end(), info.Last)
+	})
+}
+
+func TestUnavailableObjectIsBypassedButIsNoGap(t *testing.T) {
+	play(t, func(s scene) {
+		s.archive(shortOptions, 90*time.Second)
+		fulls := s.store.named(kindFull)
+		s.store.freeze(fulls[1])
+		require.Equal(s, s.cluster.end(), s.mustRestore(Point{}).Last)
+		s.store.freeze(fulls[0])
+		_, err := s.cluster.restore(s.T, s.store, Point{})
+		require.ErrorIs(s, err, errInjected)
+		require.NotErrorIs(s, err, ErrUnreachable)
+		info, err := Describe(s.Context(), s.store)
+		require.NoError(s, err)
+		require.Len(s, info.Ranges, 1)
+		_, err = Check(s.Context(), s.store)
+		require.ErrorIs(s, err, errInjected)
+	})
+}
+
+func TestArchiverContinuesAfterUnavailableObjects(t *testing.T) {
+	for _, kind := range []string{kindFull, kindLog, kindTail, ""} {
+		for _, restart := range []bool{false, true} {
+			play(t, func(s scene) {
+				p := s.start(Options{})
+				defer func() { p.stop() }()
+				s.cluster.write(10*time.Second, 6*time.Minute)
+				if restart {
+					require.NoError(s, p.stop())
+				}
+				if s.store.freeze(s.store.named(kind)...); restart {
+					p = s.start(Options{})
+				}
+				s.cluster.write(10*time.Second, 7*time.Minute)
+				require.NoError(s, p.currentProblem())
+				require.Equal(s, s.cluster.end(), s.mustRestore(Point{}).Last)
+				require.Len(s, s.store.named(kindFull), 2, "kind %q, restart %v", kind, restart)
+			})
+		}
+	}
+}
