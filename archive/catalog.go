@@ -17,6 +17,8 @@ type catalog struct {
 	fulls, segments, all []object
 	runs                 []span // the parts of the log that have no gap, in ascending order
 	otherFile            string // the name of some object that is not part of an archive, if there is one
+	// replaced has the first entry after each forced replacement of the state. No restore executes such an entry.
+	replaced []raft.Index
 }
 
 // span is an inclusive range of log indexes. Each index stands for the state after that entry.
@@ -36,6 +38,11 @@ func readCatalog(ctx context.Context, store Store, unusable map[string]error) (*
 		_, ofOtherGroup := groupOfName(stored.Name)
 		switch {
 		case ofOtherGroup:
+			continue
+		case isNote(stored.Name):
+			if index := parseNote(noteReplaced, stored.Name); index != 0 {
+				c.replaced = append(c.replaced, raft.Index(index))
+			}
 			continue
 		case !ok:
 			c.otherFile = stored.Name
@@ -115,15 +122,21 @@ func (c *catalog) end() (end raft.Index) {
 	return end
 }
 
-// reach returns the last entry up to which the archived log has no gap after index. If no entry follows, it returns
-// index.
+// reach returns the last state that the archived log leads to from the state at index, without a gap or a replacement of
+// the state. If no entry follows, it returns index.
 func (c *catalog) reach(index raft.Index) raft.Index {
+	last := index
 	for _, run := range c.runs {
 		if run.contains(index) {
-			return run.last
+			last = run.last
 		}
 	}
-	return index
+	for _, first := range c.replaced {
+		if index < first {
+			last = min(last, first-1)
+		}
+	}
+	return last
 }
 
 // restorable returns the states that can be restored, in ascending order.

@@ -37,6 +37,8 @@ type logWriter struct {
 	// must write the same bytes under the same name.
 	sealed     []byte
 	sealedName object
+	// replaced is the highest LogBatch.ReplayFrom within the entries read, and noted is the highest that was stored.
+	replaced, noted raft.Index
 }
 
 // followLog keeps copying the cluster's log to the store, starting where the archive ends.
@@ -173,6 +175,10 @@ func (w *logWriter) add(batch client.LogBatch) {
 	if changed {
 		w.requireFull(batch.End.Index)
 	}
+	if from := batch.ReplayFrom; from > w.replaced && from <= batch.End.Index {
+		w.replaced = from
+		w.requireBase(from)
+	}
 	for _, m := range batch.Moments {
 		if m.Index > p.start.Index || w.from.IsZero() {
 			w.cover(m.Time)
@@ -205,12 +211,18 @@ func (w *logWriter) isDue() bool {
 	if len(w.pending.blocks) == 0 {
 		period = w.period(shardIdleIntervals, idleIntervals)
 	}
-	return w.bytes >= pieceBytes || w.flushed.IsZero() || time.Since(w.flushed) >= period
+	return w.bytes >= pieceBytes || w.flushed.IsZero() || w.noted < w.replaced || time.Since(w.flushed) >= period
 }
 
 // flush stores the pending piece as a tail.
 func (w *logWriter) flush(ctx context.Context) error {
 	p, began := &w.pending, time.Now()
+	if w.noted < w.replaced {
+		if err := putNote(ctx, w.store, noteReplaced, uint64(w.replaced)); err != nil {
+			return err
+		}
+		w.noted = w.replaced
+	}
 	if w.sealed == nil {
 		p.fullDue = w.load().fullDue
 		encoded, err := p.encode()

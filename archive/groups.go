@@ -91,7 +91,7 @@ func groupOfName(name string) (raft.GroupID, bool) {
 	}
 	id, err := strconv.ParseUint(m[1], 10, 64)
 	rest := name[len(m[0]):]
-	return raft.GroupID(id), err == nil && (isMarker(rest) || nameRegexp.MatchString(rest))
+	return raft.GroupID(id), err == nil && (isMarker(rest) || isNote(rest) || nameRegexp.MatchString(rest))
 }
 
 // clusterArchiver runs an archiver for each group of a cluster.

@@ -1,9 +1,11 @@
 package archive
 
 import (
+	"context"
 	"fmt"
 	"regexp"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/oarlock/oarlock/raft"
@@ -84,3 +86,30 @@ func parseName(stored Object) (object, bool) {
 
 // formatTime formats a time so that `--until` accepts it.
 func formatTime(t time.Time) string { return t.UTC().Format("2006-01-02T15:04:05.999Z07:00") }
+
+// A note is an empty object whose name is one of these prefixes and a number. Release 0.3.0 ignores notes, unless the store
+// has nothing else.
+const (
+	noteReplaced = "replaced." // a client.LogBatch.ReplayFrom
+)
+
+func noteName(prefix string, value uint64) string { return prefix + strconv.FormatUint(value, 10) }
+
+// parseNote returns the number of a note with the given prefix, or 0 for any other name.
+func parseNote(prefix, name string) uint64 {
+	if digits, ok := strings.CutPrefix(name, prefix); ok {
+		if value, err := strconv.ParseUint(digits, 10, 64); err == nil && noteName(prefix, value) == name {
+			return value
+		}
+	}
+	return 0
+}
+
+func isNote(name string) bool { return parseNote(noteReplaced, name) != 0 }
+
+func putNote(ctx context.Context, store Store, prefix string, value uint64) error {
+	if err := store.Put(ctx, noteName(prefix, value), strings.NewReader(""), 0); err != nil {
+		return fmt.Errorf("%s: %w", store, err)
+	}
+	return nil
+}

@@ -153,10 +153,23 @@ func (a *clusterArchiver) pruneShards(ctx context.Context, state *shards.State) 
 		if slices.ContainsFunc(shard.all, isNeeded) {
 			continue
 		}
-		for _, o := range slices.Concat(shard.fulls, shard.segments) {
-			if err := store.Delete(ctx, o.name()); err != nil {
-				return err
-			}
+		if err := deleteAll(ctx, store, shard); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// deleteAll deletes the archive of one group.
+func deleteAll(ctx context.Context, store Store, c *catalog) error {
+	for _, o := range slices.Concat(c.fulls, c.segments) {
+		if err := store.Delete(ctx, o.name()); err != nil {
+			return err
+		}
+	}
+	for _, index := range c.replaced {
+		if err := store.Delete(ctx, noteName(noteReplaced, uint64(index))); err != nil {
+			return err
 		}
 	}
 	return nil

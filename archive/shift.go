@@ -122,6 +122,9 @@ func (s *shift) resume(ctx context.Context) (resumption, error) {
 		if err != nil {
 			return start, err
 		}
+		for _, index := range c.replaced {
+			s.requireBase(index)
+		}
 		for _, o := range c.all {
 			if o.kind == kindTail {
 				start.tails[o.name()] = true
@@ -157,7 +160,9 @@ func (s *shift) readEnd(ctx context.Context, c *catalog, objects *objectReader, 
 	}
 	if err == nil {
 		start.position, start.reach, start.application, start.version = last.end, last.reach, last.application, last.version
-		s.change(func(state *shiftState) { state.fullDue, state.runStart = last.fullDue, c.runs[len(c.runs)-1].first })
+		s.change(func(state *shiftState) {
+			state.fullDue, state.runStart = max(state.fullDue, last.fullDue), c.runs[len(c.runs)-1].first
+		})
 	}
 	return err
 }

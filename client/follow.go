@@ -56,6 +56,9 @@ type LogBatch struct {
 	// Through is a time by the server's clock: the log up to End contains every write acknowledged before that time. It is
 	// zero while the LogFollower is catching up.
 	Through time.Time
+	// ReplayFrom is the first entry after the latest forced ReplaceState, or zero. The states from that entry on must not be
+	// computed from a backup with a lower index. A server may report it some seconds after it has served the entry.
+	ReplayFrom raft.Index `json:",omitempty" msgpack:",omitempty"`
 }
 
 // LogFollower reads a group's committed log. It is not safe for concurrent use.
@@ -177,7 +180,7 @@ func (f *LogFollower) read(ctx context.Context) (LogBatch, error) {
 // parseBatch verifies that a response continues the log.
 func (f *LogFollower) parseBatch(result *wire.ClientLog) (batch LogBatch, err error) {
 	batch = LogBatch{
-		Cluster: f.stream.Cluster, Application: result.Application, Version: result.Version,
+		Cluster: f.stream.Cluster, Application: result.Application, Version: result.Version, ReplayFrom: raft.Index(result.ReplayFrom),
 		End: LogPosition{Index: f.cursor.Index, Term: f.cursor.Term, Chain: f.cursor.Chain},
 	}
 	for _, encoded := range result.Blocks {

@@ -149,12 +149,12 @@ func (s *Server) beginBackup(group raft.GroupID, history, paced bool, watch *bac
 	last := max(status.Applied, barrier.index) // the status may be older than what the state machine has executed
 	defer g.pinSnapshot()()
 	if history {
-		// With snapshots on demand, there may be no snapshot for the history to start from. In that case, continue below and
-		// take a new one.
+		// With snapshots on demand, or after a forced replacement of the state, there may be no snapshot for the history to
+		// start from. In that case, continue below and take a new one.
 		b, err = s.beginHistoryBackup(g, last, began)
 		if err == nil {
 			return b, nil
-		} else if !errors.Is(err, errNoBackupSnapshot) || !g.replica.snapshotsOnDemand() {
+		} else if !errors.Is(err, errNoBackupSnapshot) || !g.replica.snapshotsOnDemand() && g.replica.replayFrom() == 0 {
 			return nil, fmt.Errorf("%w: %w", ErrBackup, err)
 		}
 	}
@@ -253,7 +253,10 @@ func (s *Server) openBackupSnapshot(group raft.GroupID, applied raft.Index) (met
 	return meta, nil, err
 }
 
-var errNoBackupSnapshot = errors.New("this server has no snapshot on which to base the backup")
+var (
+	errNoBackupSnapshot = errors.New("this server has no snapshot on which to base the backup")
+	errStateReplaced    = errors.New("the state was replaced after the snapshot")
+)
 
 // Close implements downloads.Source. It closes the snapshot file and allows the backup's log entries to be compacted. b
 // may be nil.

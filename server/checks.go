@@ -307,7 +307,7 @@ func (c *stateChecks) sendReportIfReady(now time.Duration, own *ownCheck) {
 	}
 	report.Replica, report.Build, report.HashWaitNanos = c.self, c.build, int64(max(0, r.hashes.readyAt[hashForCheck]-now))
 	report.Dismissed, report.Replaced, report.Restore = f.Dismissed, f.Replaced, f.Restore
-	report.Quarantined, report.Released = f.Quarantine != 0, f.Released
+	report.Quarantined, report.Released, report.ReplayFrom = f.Quarantine != 0, f.Released, f.ReplayFrom
 	for _, p := range f.Pairs {
 		if p.Results.Through != 0 {
 			report.Results = append(report.Results, wire.CheckPair{A: p.A, B: p.B, Results: p.Results})

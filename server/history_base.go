@@ -98,6 +98,9 @@ func (g *group) openHistoryBase(h *logHold, last raft.Index) (meta raft.Snapshot
 	o := &g.s.options
 	newest := g.status().Snapshot
 	checkBase := func(base raft.SnapshotMeta) error {
+		if base.Index < g.replica.replayFrom() {
+			return errStateReplaced
+		}
 		if err := g.replica.applier.CheckHistory(base, last); err != nil {
 			return err
 		}

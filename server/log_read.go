@@ -72,6 +72,7 @@ func (l *logRead) respond() (answer []byte, err error) {
 		return nil, err
 	}
 	result.Application, result.Version = apply.Application(l.g.replica.options.StateMachine)
+	result.ReplayFrom = uint64(l.g.replica.replayFrom())
 	return wire.EncodeClientValue(result)
 }
 

@@ -26,6 +26,7 @@ type quarantine struct {
 	found       uint64       // the number of differences detected so far
 
 	trustedFrom    atomic.Uint64 // the index below which snapshots may contain a wrong state
+	replayFrom     atomic.Uint64 // a copy of findings.ReplayFrom for other goroutines
 	refusal        error         // why the replica serves nothing; nil while it serves
 	purging        bool          // snapshots from before trustedFrom still have to be removed
 	snapshotAsker  raft.ServerID // the last server that asked this leader for a snapshot
@@ -101,7 +102,8 @@ func (q *quarantine) changeFindings(change func(*compare.Findings)) {
 	q.differences = all
 	changed := !slices.EqualFunc(old, all, func(a, b Difference) bool { return a.Text == b.Text })
 	q.record.dirty = q.record.dirty || changed || before.Quarantine != f.Quarantine || before.Released != f.Released ||
-		before.Dismissed != f.Dismissed || before.Replaced != f.Replaced
+		before.Dismissed != f.Dismissed || before.Replaced != f.Replaced || before.ReplayFrom != f.ReplayFrom
+	q.replayFrom.Store(uint64(f.ReplayFrom))
 	if !changed {
 		return
 	}
@@ -130,6 +132,9 @@ func (q *quarantine) applyVerdict(v compare.Verdict, index raft.Index) {
 	case v == compare.VerdictMinority && f.Quarantine == 0 && !f.Released:
 		q.set(index, false)
 	case v == compare.VerdictAgrees && (f.Quarantine != 0 || f.Released):
+		if f.Released { // This replica's state may have spread through snapshots.
+			q.changeFindings(func(f *compare.Findings) { f.ReplayFrom = max(f.ReplayFrom, index+1) })
+		}
 		q.distrustSnapshotsBefore(index)
 		q.set(0, false)
 	}
@@ -277,10 +282,23 @@ func (q *quarantine) turn(now time.Duration) {
 	q.purgeSnapshots()
 }
 
+// appendAfterReplacement makes the leader of an idle group append the entry at ReplayFrom. Until then, the discarded state and
+// the new one have the same index, so an archive cannot tell them apart.
+func (q *quarantine) appendAfterReplacement(now time.Duration) {
+	r := q.r
+	if from := q.findings.ReplayFrom; r.role == raft.RoleLeader && from == r.commit+1 && r.node.Status().Next == from {
+		// After a refusal, a later turn tries again, or a new leader appends its own entry.
+		_, _ = r.node.Propose(now, raft.KindNoOp, 1, raft.BlockHeaderSize+entrySize(wire.WallTimeBytes))
+	}
+}
+
 func (q *quarantine) deadline() time.Duration { return q.r.quiet.whileQuiet(q.record.retryAt) }
 
-// hasOpenWork keeps a quarantined leader awake, so that it can transfer leadership.
-func (q *quarantine) hasOpenWork() bool { return q.refusal != nil && q.r.role == raft.RoleLeader }
+// hasOpenWork keeps a quarantined leader awake, so that it can transfer leadership. It also wakes a leader for
+// appendAfterReplacement.
+func (q *quarantine) hasOpenWork() bool {
+	return q.r.role == raft.RoleLeader && (q.refusal != nil || q.findings.ReplayFrom == q.r.commit+1)
+}
 
 func (q *quarantine) addStatus(st *GroupStatus) {
 	st.Checks.Differences, st.Checks.Found = slices.Clone(q.differences), q.found

@@ -63,6 +63,7 @@ func (r *replica) feedNode(now time.Duration, in *inputs) {
 	r.admission.takeProposals(now, in)
 	r.upgrades.appendDueRules(now)
 	r.retention.reclaim(now)
+	r.quarantine.appendAfterReplacement(now)
 	in.queriesHandled = true
 	r.reads.handle(now, in.queries)
 	r.changes.startDeferred(now)

@@ -186,6 +186,8 @@ func (v *replicaView) tailBytes() int64 { return v.core.tail.PublishedBytes.Load
 
 func (v *replicaView) snapshotsOnDemand() bool { return v.core.snapshots.onDemand() }
 
+func (v *replicaView) replayFrom() raft.Index { return raft.Index(v.core.quarantine.replayFrom.Load()) }
+
 func (v *replicaView) checkServable(index raft.Index) error { return v.core.CheckServable(index) }
 
 func (v *replicaView) membersAfter(done Completion) Completion { return v.core.MembersAfter(done) }

@@ -24,6 +24,7 @@ type stateReplacement struct {
 // replacement is a running call of ReplaceState.
 type replacement struct {
 	done      Completion
+	force     bool
 	from      raft.ServerID // the leader
 	term      raft.Term
 	executed  raft.Index // the last entry that the old state includes
@@ -50,7 +51,7 @@ func (s *stateReplacement) start(now time.Duration, o adminRequest) {
 		r.answer(o.done, nil, err)
 		return
 	}
-	s.call = &replacement{done: o.done, from: r.leader, term: r.term, executed: r.nextToApply - 1, startedAt: now, heardAt: now}
+	s.call = &replacement{done: o.done, force: o.force, from: r.leader, term: r.term, executed: r.nextToApply - 1, startedAt: now, heardAt: now}
 	s.keeping = keptState{}
 	r.quarantine.updateRefusal()
 	r.node.NeedSnapshot(now, true)
@@ -177,7 +178,13 @@ func (s *stateReplacement) finishInstall(now time.Duration, index raft.Index) {
 		return
 	}
 	r.quarantine.distrustSnapshotsBefore(index)
-	r.quarantine.changeFindings(func(f *compare.Findings) { f.Replaced, f.Restore = index, 0 })
+	r.quarantine.changeFindings(func(f *compare.Findings) {
+		// The last replicas with the discarded state are a minority, so their replacement needs no force.
+		if s.call != nil && s.call.force || f.ReplayFrom > f.Replaced+1 {
+			f.ReplayFrom = max(f.ReplayFrom, index+1)
+		}
+		f.Replaced, f.Restore = index, 0
+	})
 	if p := s.call; p != nil {
 		result, err := wire.EncodeClientValue(Replacement{From: p.from, Index: index, KeptIndex: kept.index})
 		r.answer(s.end(now), result, err)

@@ -88,6 +88,8 @@ type CheckReport struct {
 	Dismissed raft.Index  `msgpack:"dismissed,omitempty"` // the index up to which an operator has dismissed differences in results
 	Replaced  raft.Index  `msgpack:"replaced,omitempty"`  // the index of the snapshot that last replaced this replica's state
 	Restore   raft.Index  `msgpack:"restore,omitempty"`   // the index of a snapshot whose state hash changed when the replica restored it
+	// ReplayFrom passes on CheckRecord.ReplayFrom.
+	ReplayFrom raft.Index `msgpack:"replay_from,omitempty"`
 
 	Quarantined bool   `msgpack:"quarantined,omitempty"`
 	Released    bool   `msgpack:"released,omitempty"`
@@ -131,6 +133,9 @@ type CheckRecord struct {
 	Dismissed  raft.Index  `msgpack:"dismissed"`
 	Replaced   raft.Index  `msgpack:"replaced"`
 	Restore    raft.Index  `msgpack:"restore"`
+	// ReplayFrom is the first entry after an operator last overruled the majority's state, or zero. Executing the log from
+	// an earlier state may give the discarded state (decision 109).
+	ReplayFrom raft.Index `msgpack:"replay_from,omitempty"`
 }
 
 // SnapshotHash is the state hash that a replica had when it captured a snapshot. The replica keeps the hashes of its

@@ -54,4 +54,6 @@ type ClientLog struct {
 	Epoch       uint64 `msgpack:"epoch,omitempty"`
 	Application string `msgpack:"application,omitempty"`
 	Version     string `msgpack:"version,omitempty"`
+	// ReplayFrom is the server's CheckRecord.ReplayFrom.
+	ReplayFrom uint64 `msgpack:"replay_from,omitempty"`
 }

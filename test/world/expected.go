@@ -15,7 +15,6 @@ type expectedFailure struct {
 }
 
 var expectedFailures = []expectedFailure{
-	{"archive-undoes-state-replace", `divergence: ledger: a restore undoes a replaced state`, ""},
 	{"clock-ahead-leaves-gap", `[a-z-]+: ledger: a time within the retention is refused: .*(it has a gap there|the latest time)`, "clock ahead"},
 	{"clock-ahead-restores-old-state", `archive-end: ledger: the state after the archive's end: .*it lacks`, "clock ahead"},
 	{"clock-behind-restores-later-state", `history: ledger: the state at a time: .*which began .* later`, "clock behind"},

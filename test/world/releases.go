@@ -122,6 +122,7 @@ func (w *world) resolveDivergence() {
 		w.checkHealth()
 		return
 	}
+	released := w.Elapsed()
 	w.must("state", "release", file, odd.String(), "--confirm", w.cluster.id.String())
 	w.must("leader", "transfer", file, odd.String())
 	for _, s := range without(w.cluster.servers, odd) {
@@ -130,6 +131,7 @@ func (w *world) resolveDivergence() {
 		}
 	}
 	w.checkHealth()
+	w.excused = append(w.excused, period{released, w.Elapsed() + 10*time.Second}) // until the next full backup
 	source := w.cluster.archive
 	if source == "" {
 		source = w.historyOf(odd)

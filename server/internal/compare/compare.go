@@ -34,6 +34,7 @@ func (f *Findings) pair(a, b wire.CheckReplica) *wire.CheckPair {
 func (f *Findings) Compare(check *wire.CheckRequest) {
 	for i := range check.Reports {
 		f.Dismissed = max(f.Dismissed, check.Reports[i].Dismissed)
+		f.ReplayFrom = max(f.ReplayFrom, check.Reports[i].ReplayFrom)
 	}
 	for i := range check.Reports {
 		a := &check.Reports[i]
