@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/oarlock/oarlock/raft"
 )
@@ -26,18 +25,22 @@ type span struct{ first, last raft.Index }
 
 func (s span) contains(index raft.Index) bool { return s.first <= index && index <= s.last }
 
-// readCatalog lists an archive. unusable holds the names of the objects that must not be relied on.
+// readCatalog lists the archive of one group. unusable holds the names of the objects that must not be relied on.
 func readCatalog(ctx context.Context, store Store, unusable map[string]error) (*catalog, error) {
-	listed, err := listConsistently(ctx, store)
-	if ignoreMissing(err) != nil {
-		return nil, fmt.Errorf("archive: cannot list %s: %w", store, err)
+	l, err := listConsistently(ctx, store, kindTail)
+	if err != nil {
+		return nil, err
 	}
+	return l.catalog(0, unusable)
+}
+
+// catalog returns the objects of an additional group, or those without a group's prefix for group 0.
+func (l *listing) catalog(group raft.GroupID, unusable map[string]error) (*catalog, error) {
 	c := &catalog{}
-	for _, stored := range listed {
+	for _, stored := range l.groups[group] {
 		o, ok := parseName(stored)
-		_, ofOtherGroup := groupOfName(stored.Name)
 		switch {
-		case ofOtherGroup:
+		case group != 0 && isMarker(stored.Name):
 			continue
 		case isNote(stored.Name):
 			if index := parseNote(noteReplaced, stored.Name); index != 0 {
@@ -49,7 +52,7 @@ func readCatalog(ctx context.Context, store Store, unusable map[string]error) (*
 			continue
 		case len(c.all) > 0 && o.owner != c.owner:
 			return nil, fmt.Errorf("%w: %s has objects of %s and of %s; their names end with the cluster id and the group: "+
-				"move those of one group elsewhere", ErrForeign, store, c.owner, o.owner)
+				"move those of one group elsewhere", ErrForeign, l.storeOf(group), c.owner, o.owner)
 		}
 		c.owner, c.all = o.owner, append(c.all, o)
 	}
@@ -85,33 +88,6 @@ func (c *catalog) addSegment(o object) {
 	} else {
 		c.runs = append(c.runs, span{o.after, o.last})
 	}
-}
-
-// listConsistently lists a store without reporting false gaps while an archiver is writing. A single listing may miss a new tail
-// (a small log object) but show the next, or miss both a tail and the merged object that replaced it. So it lists three times: to
-// choose the end index, to find all tails up to that index, and to find the merged objects that replaced deleted tails.
-func listConsistently(ctx context.Context, store Store) ([]Object, error) {
-	listed, err := store.List(ctx, kindTail)
-	if err != nil {
-		return nil, err
-	}
-	var end raft.Index
-	for _, stored := range listed {
-		if o, ok := parseName(stored); ok {
-			end = max(end, o.last)
-		}
-	}
-	tails, err := store.List(ctx, kindTail)
-	if err != nil {
-		return nil, err
-	}
-	tails = slices.DeleteFunc(tails, func(stored Object) bool {
-		o, ok := parseName(stored)
-		return ok && o.last > end
-	})
-	others, err := store.List(ctx, "")
-	others = slices.DeleteFunc(others, func(stored Object) bool { return strings.HasPrefix(stored.Name, kindTail) })
-	return append(others, tails...), err
 }
 
 // end returns the highest index that any object has, usable or not.

@@ -50,15 +50,7 @@ type Full struct {
 
 // Describe returns what an archive can restore. It reads only a few objects, so it does not notice most damage.
 func Describe(ctx context.Context, from Store) (Info, error) {
-	return describeGroups(ctx, from, describeGroup)
-}
-
-func describeGroup(ctx context.Context, from Store) (Info, error) {
-	r, err := openReader(ctx, from)
-	if err != nil {
-		return Info{}, err
-	}
-	return r.describe(ctx)
+	return describeGroups(ctx, from, (*reader).describe)
 }
 
 func (r *reader) describe(ctx context.Context) (Info, error) {
@@ -105,14 +97,10 @@ func (r *reader) tryDescribe(ctx context.Context) (Info, error) {
 // objects are unreadable, it returns an error, and an Info that says what can still be restored. It also fails if
 // the newest state of a group cannot be restored. A gap before the newest full backup is not an error.
 func Check(ctx context.Context, from Store) (Info, error) {
-	return describeGroups(ctx, from, checkGroup)
+	return describeGroups(ctx, from, (*reader).check)
 }
 
-func checkGroup(ctx context.Context, from Store) (Info, error) {
-	r, err := openReader(ctx, from)
-	if err != nil {
-		return Info{}, err
-	}
+func (r *reader) check(ctx context.Context) (Info, error) {
 	c := checker{reader: r, chains: map[raft.Index]uint64{}, verified: map[string]bool{}}
 	for listed := (*catalog)(nil); listed != r.catalog; { // each unusable object causes a new catalog
 		listed = r.catalog

@@ -38,16 +38,18 @@ type Point struct {
 // If the store keeps failing to deliver a necessary object, the error does not match ErrUnreachable, and Point.Partial
 // does not apply. After an error, discard the output.
 func Export(ctx context.Context, from Store, at Point, to io.Writer) (backup.Info, error) {
-	groups, err := additionalGroups(ctx, from)
-	switch {
-	case err != nil:
+	l, err := listAll(ctx, from)
+	if err != nil {
 		return backup.Info{}, err
-	case at.Group == 0 && len(groups) > 0:
-		return exportSet(ctx, from, groups, at, to)
-	case slices.Contains(groups, at.Group):
-		from = groupStore{from, at.Group}
 	}
-	e, err := prepareExport(ctx, from, at)
+	var group raft.GroupID
+	switch groups := l.additionalGroups(); {
+	case at.Group == 0 && len(groups) > 0:
+		return exportSet(ctx, l, at, to)
+	case slices.Contains(groups, at.Group):
+		group = at.Group
+	}
+	e, err := prepareExport(ctx, l, group, at)
 	if err != nil {
 		return backup.Info{}, err
 	}
@@ -62,13 +64,13 @@ type export struct {
 	info   backup.Info
 }
 
-func prepareExport(ctx context.Context, from Store, at Point) (e *export, err error) {
+func prepareExport(ctx context.Context, l *listing, group raft.GroupID, at Point) (e *export, err error) {
 	e = &export{at: at}
-	if e.reader, err = openReader(ctx, from); err != nil {
+	if e.reader, err = openReader(l, group); err != nil {
 		return nil, err
 	}
 	if held := e.reader.catalog.owner.group; at.Group != 0 && at.Group != held {
-		return nil, fmt.Errorf("%w: %s does not hold group %d; it belongs to group %d", ErrUnreachable, from, at.Group, held)
+		return nil, fmt.Errorf("%w: %s does not hold group %d; it belongs to group %d", ErrUnreachable, l.store, at.Group, held)
 	}
 	e.base, e.info, err = e.reader.prepare(ctx, at)
 	return e, err
@@ -125,9 +127,10 @@ type reader struct {
 	failures []error          // why objects that still exist are unusable
 }
 
-func openReader(ctx context.Context, from Store) (r *reader, err error) {
+func openReader(l *listing, group raft.GroupID) (r *reader, err error) {
+	from := l.storeOf(group)
 	r = &reader{objectReader: objectReader{store: from}, unusable: map[string]error{}}
-	if r.catalog, err = readCatalog(ctx, from, nil); err != nil {
+	if r.catalog, err = l.catalog(group, nil); err != nil {
 		return nil, err
 	}
 	if len(r.catalog.all) == 0 {

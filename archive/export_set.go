@@ -30,21 +30,19 @@ type selection struct {
 
 // selectGroups chooses the additional groups to export. If the archive has a catalog of shards, the catalog's state at
 // the given point determines the shards, including those without stored objects.
-func selectGroups(ctx context.Context, from Store, stored []raft.GroupID, at Point) (*selection, error) {
+func selectGroups(ctx context.Context, l *listing, at Point) (*selection, error) {
+	stored := l.additionalGroups()
 	s := &selection{groups: stored}
 	first, _ := slices.BinarySearch(stored, shards.Group)
 	if first == len(stored) {
 		return s, nil
 	}
-	marker, err := from.List(ctx, groupPrefix(shards.Group)+catalogMarker)
-	if err != nil {
-		return nil, fmt.Errorf("archive: cannot list %s: %w", from, err)
-	}
-	e, err := prepareExport(ctx, groupStore{from, shards.Group}, at)
+	marked := slices.ContainsFunc(l.groups[shards.Group], func(o Object) bool { return o.Name == catalogMarker })
+	e, err := prepareExport(ctx, l, shards.Group, at)
 	if err != nil && !lacksState(err) {
 		return nil, err
 	}
-	if len(marker) == 0 && (err != nil || e.info.Application != shards.Application) {
+	if !marked && (err != nil || e.info.Application != shards.Application) {
 		return s, nil // Without a catalog, these ids are application groups, not shards.
 	}
 	if s.groups = slices.Clone(stored[:first]); err != nil {
@@ -55,7 +53,7 @@ func selectGroups(ctx context.Context, from Store, stored []raft.GroupID, at Poi
 	}
 	machine := shards.NewMachine(func() {})
 	if _, err := apply.Replay(bytes.NewReader(s.file.Bytes()), s.info.Last, machine, io.Discard); err != nil {
-		return nil, fmt.Errorf("archive: cannot read the catalog of shards in %s: %w", from, err)
+		return nil, fmt.Errorf("archive: cannot read the catalog of shards in %s: %w", l.store, err)
 	}
 	s.state = machine.State()
 	return s, s.selectShards(stored[first:], at)
@@ -124,24 +122,23 @@ func (s *selection) begin(to io.Writer, exports []*export) (*backup.SetWriter, e
 	return set, set.EndPart(s.info)
 }
 
-// exportSet writes a backup set of the default group and the additional groups. stored lists the additional groups found
-// in the store.
-func exportSet(ctx context.Context, from Store, stored []raft.GroupID, at Point, to io.Writer) (backup.Info, error) {
+// exportSet writes a backup set of the default group and the additional groups.
+func exportSet(ctx context.Context, l *listing, at Point, to io.Writer) (backup.Info, error) {
 	if at.Index != 0 {
 		return backup.Info{}, fmt.Errorf("%w: %s holds several groups, and each has its own indexes: choose the state by its time, "+
-			"or name one group", ErrUnreachable, from)
+			"or name one group", ErrUnreachable, l.store)
 	}
-	first, err := prepareExport(ctx, from, at)
+	first, err := prepareExport(ctx, l, 0, at)
 	if err != nil {
 		return backup.Info{}, err
 	}
-	s, err := selectGroups(ctx, from, stored, at)
+	s, err := selectGroups(ctx, l, at)
 	if err != nil {
 		return backup.Info{}, err
 	}
 	exports := []*export{first}
 	for _, group := range s.groups {
-		e, err := prepareExport(ctx, groupStore{from, group}, at)
+		e, err := prepareExport(ctx, l, group, at)
 		if err == nil {
 			e.reader.decoder = nil // Release the decoder: there may be hundreds of shards.
 			exports = append(exports, e)
@@ -174,21 +171,31 @@ func exportSet(ctx context.Context, from Store, stored []raft.GroupID, at Point,
 }
 
 // describeGroups calls describe for the archive of each group in a store, and for each shard that should have one.
-func describeGroups(ctx context.Context, from Store, describe func(context.Context, Store) (Info, error)) (Info, error) {
-	info, failure := describe(ctx, from)
+func describeGroups(ctx context.Context, from Store, describe func(*reader, context.Context) (Info, error)) (Info, error) {
+	l, err := listAll(ctx, from)
+	if err != nil {
+		return Info{}, err
+	}
+	describeGroup := func(group raft.GroupID) (Info, error) {
+		r, err := openReader(l, group)
+		if err != nil {
+			return Info{}, err
+		}
+		return describe(r, ctx)
+	}
+	info, failure := describeGroup(0)
 	if info.Objects == 0 {
 		return info, failure
 	}
-	stored, err := additionalGroups(ctx, from)
-	failure = cmp.Or(failure, err)
+	stored := l.additionalGroups()
 	needed := stored
-	if s, err := selectGroups(ctx, from, stored, Point{}); err == nil {
+	if s, err := selectGroups(ctx, l, Point{}); err == nil {
 		needed = s.groups
 	} else {
 		failure = cmp.Or(failure, err)
 	}
 	for _, group := range slices.Compact(slices.Sorted(slices.Values(slices.Concat(stored, needed)))) {
-		other, err := describe(ctx, groupStore{from, group})
+		other, err := describeGroup(group)
 		if group > shards.Group && lacksState(err) && !slices.Contains(needed, group) {
 			if len(other.Ranges) == 0 {
 				continue // The shard was deleted before its first full backup, or its objects are expiring.

@@ -226,6 +226,7 @@ type memoryStore struct {
 	objects map[string][]byte
 	cold    map[string]bool // these objects cannot be opened
 	latency time.Duration   // the most that one call takes
+	lists   int             // the number of calls of List
 	deleted func()          // called after each deletion, with mu held
 }
 
@@ -283,7 +284,7 @@ func (s *memoryStore) Delete(_ context.Context, name string) error {
 
 func (s *memoryStore) List(_ context.Context, prefix string) (listed []Object, err error) {
 	var before map[string][]byte
-	s.with(func() { before = maps.Clone(s.objects) })
+	s.with(func() { before, s.lists = maps.Clone(s.objects), s.lists+1 })
 	for range 5 {
 		s.wait()
 	}

@@ -138,7 +138,7 @@ func (w *logWriter) follow(ctx context.Context) error {
 		if err := w.checkHistory(ctx, readErr); err != nil {
 			return err
 		}
-		idleShard := w.isShard && w.caughtUp && len(batch.Blocks) == 0
+		idleShard := w.isShard() && w.caughtUp && len(batch.Blocks) == 0
 		if w.problems.note(task, readErr); (readErr != nil || idleShard) && !sleep(ctx, w.Interval) {
 			return errStopped
 		}

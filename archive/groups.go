@@ -68,30 +68,16 @@ func (s groupStore) Sweep(context.Context) error { return nil }
 
 func (s groupStore) String() string { return fmt.Sprintf("%s (group %d)", s.whole, s.group) }
 
-// additionalGroups returns the groups that have a marker or any other object in the store, in ascending order.
-func additionalGroups(ctx context.Context, store Store) (groups []raft.GroupID, err error) {
-	listed, err := store.List(ctx, "g")
-	if ignoreMissing(err) != nil {
-		return nil, fmt.Errorf("archive: cannot list %s: %w", store, err)
-	}
-	for _, o := range listed {
-		if group, ok := groupOfName(o.Name); ok {
-			groups = append(groups, group)
+// splitName returns the additional group to which an object belongs, and its name within that group. For any other object
+// it returns 0 and the whole name.
+func splitName(name string) (raft.GroupID, string) {
+	if m := groupPrefixRegexp.FindStringSubmatch(name); m != nil {
+		id, err := strconv.ParseUint(m[1], 10, 64)
+		if rest := name[len(m[0]):]; err == nil && (isMarker(rest) || isNote(rest) || nameRegexp.MatchString(rest)) {
+			return raft.GroupID(id), rest
 		}
 	}
-	slices.Sort(groups)
-	return slices.Compact(groups), nil
-}
-
-// groupOfName returns the additional group to which an object belongs.
-func groupOfName(name string) (raft.GroupID, bool) {
-	m := groupPrefixRegexp.FindStringSubmatch(name)
-	if m == nil {
-		return 0, false
-	}
-	id, err := strconv.ParseUint(m[1], 10, 64)
-	rest := name[len(m[0]):]
-	return raft.GroupID(id), err == nil && (isMarker(rest) || isNote(rest) || nameRegexp.MatchString(rest))
+	return 0, name
 }
 
 // clusterArchiver runs an archiver for each group of a cluster.

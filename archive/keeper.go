@@ -35,8 +35,13 @@ type keeper struct {
 
 func (s *shift) keep(ctx context.Context, damaged map[string]error) error {
 	k := &keeper{shift: s, objects: s.newObjectReader(), damaged: damaged}
+	s.listedRound = 0 // The listing with which the archiver has resumed also serves the first round.
 	for pause := s.Interval; ; {
 		again, err := k.round(ctx)
+		wait := s.upkeepPeriod(upkeepIntervals)
+		if s.isShard() {
+			s.listedRound, wait = s.rounds.current(), s.rounds.untilNext()
+		}
 		if isFinal(err) {
 			return err
 		}
@@ -53,7 +58,7 @@ func (s *shift) keep(ctx context.Context, damaged map[string]error) error {
 		if pause = s.Interval; again {
 			continue
 		}
-		timer := time.NewTimer(min(s.period(shardUpkeepIntervals, upkeepIntervals), max(s.FullInterval/4, s.Interval)))
+		timer := time.NewTimer(wait)
 		select {
 		case <-timer.C:
 		case <-s.wakeKeeper:
@@ -63,6 +68,10 @@ func (s *shift) keep(ctx context.Context, damaged map[string]error) error {
 			return errStopped
 		}
 	}
+}
+
+func (a *archiver) upkeepPeriod(intervals time.Duration) time.Duration {
+	return min(intervals*a.Interval, max(a.FullInterval/4, a.Interval))
 }
 
 // round performs the maintenance that is due. again means that the archive has changed in a way that needs another round at once.

@@ -130,7 +130,10 @@ type archiver struct {
 	// tails and fulls count the log objects and full backups started so far. Each is used by only one goroutine at a time.
 	tails, fulls uint64
 
-	isShard   bool
+	// rounds is set for a shard. The shard has used the listing of listedRound, or has changed its objects in that round.
+	rounds      *shardRounds
+	listedRound int64
+
 	extraTask func(context.Context, *shift) error // optional; runs whenever the archiver is active rather than on standby
 }
 
@@ -207,7 +210,7 @@ func sleep(ctx context.Context, d time.Duration) bool {
 
 // list lists the archive, and checks that the store is empty or belongs to this archiver's cluster and group.
 func (a *archiver) list(ctx context.Context, unusable map[string]error) (*catalog, error) {
-	c, err := readCatalog(ctx, a.store, unusable)
+	c, err := a.readCatalog(ctx, unusable)
 	switch {
 	case err != nil:
 		return nil, err
@@ -217,6 +220,18 @@ func (a *archiver) list(ctx context.Context, unusable map[string]error) (*catalo
 		return c, a.checkOwner(c.owner, a.owner)
 	}
 	return c, nil
+}
+
+func (a *archiver) readCatalog(ctx context.Context, unusable map[string]error) (*catalog, error) {
+	if !a.isShard() || a.listedRound == a.rounds.current() {
+		return readCatalog(ctx, a.store, unusable)
+	}
+	a.listedRound = a.rounds.current()
+	l, err := a.rounds.list(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return l.catalog(a.owner.group, unusable)
 }
 
 func (a *archiver) checkOwner(stored, running owner) error {

@@ -23,9 +23,11 @@ const (
 	shardUpkeepIntervals = 4 * upkeepIntervals // replaces upkeepIntervals
 )
 
+func (a *archiver) isShard() bool { return a.rounds != nil }
+
 // period returns shard*Interval for a shard's archiver, and other*Interval for any other archiver.
 func (a *archiver) period(shard, other time.Duration) time.Duration {
-	if a.isShard {
+	if a.isShard() {
 		return shard * a.Interval
 	}
 	return other * a.Interval
@@ -52,7 +54,8 @@ func (a *clusterArchiver) followShards(ctx context.Context, s *shift, c *client.
 			err = errStopped
 		}
 	}()
-	for pruned := time.Now(); ctx.Err() == nil; sleep(ctx, catalogIntervals*s.Interval) {
+	rounds := &shardRounds{store: a.store, began: time.Now(), period: s.upkeepPeriod(shardUpkeepIntervals), turn: make(chan struct{}, 1)}
+	for pruned := rounds.current(); ctx.Err() == nil; sleep(ctx, catalogIntervals*s.Interval) {
 		state, err := shards.Load(ctx, shards.Limited{Caller: c.Group(shards.Group)})
 		if ctx.Err() != nil {
 			break
@@ -62,24 +65,24 @@ func (a *clusterArchiver) followShards(ctx context.Context, s *shift, c *client.
 		}
 		for _, r := range state.Groups {
 			if r.Phase == shards.Active && running[r.ID] == nil {
-				running[r.ID] = a.startShard(ctx, c.Group(r.ID), cancel)
+				running[r.ID] = a.startShard(ctx, c.Group(r.ID), rounds, cancel)
 			}
 		}
 		if err := a.endFormerShards(state, running); err != nil {
 			return err
 		}
-		if time.Since(pruned) >= min(shardUpkeepIntervals*s.Interval, s.FullInterval/4) {
-			if err := a.pruneShards(ctx, state); ctx.Err() == nil {
+		if pruned < rounds.current() {
+			if err := a.pruneShards(ctx, state, rounds); ctx.Err() == nil {
 				s.problems.note("delete the objects of deleted shards", err)
 			}
-			pruned = time.Now()
+			pruned = rounds.current()
 		}
 	}
 	return nil
 }
 
 // startShard starts the archiver of a shard. It calls fail if the archiver ends with an error that needs an operator.
-func (a *clusterArchiver) startShard(ctx context.Context, c *client.Client, fail func()) *shardArchiver {
+func (a *clusterArchiver) startShard(ctx context.Context, c *client.Client, rounds *shardRounds, fail func()) *shardArchiver {
 	ctx, stop := context.WithCancel(ctx)
 	shard, group := &shardArchiver{stop: stop, done: make(chan struct{})}, c.ChosenGroup()
 	go func() {
@@ -89,7 +92,7 @@ func (a *clusterArchiver) startShard(ctx context.Context, c *client.Client, fail
 			return
 		}
 		one := newArchiver(clientSource{c, a.fulls}, groupStore{a.store, group}, a.optionsOf(group))
-		one.isShard = true
+		one.rounds = rounds
 		if shard.err = one.run(ctx); isFinal(shard.err) {
 			fail()
 		}
@@ -127,8 +130,12 @@ func (a *clusterArchiver) endFormerShards(state *shards.State, running map[raft.
 
 // pruneShards deletes a deleted shard's objects once all of them are older than the retention period. It takes the cutoff
 // from the catalog's archive, so that keeper.prune's protection against wrong clocks applies here too.
-func (a *clusterArchiver) pruneShards(ctx context.Context, state *shards.State) error {
-	c, err := readCatalog(ctx, groupStore{a.store, shards.Group}, nil)
+func (a *clusterArchiver) pruneShards(ctx context.Context, state *shards.State, rounds *shardRounds) error {
+	l, err := rounds.list(ctx)
+	if err != nil {
+		return err
+	}
+	c, err := l.catalog(shards.Group, nil)
 	if err != nil {
 		return err
 	}
@@ -137,23 +144,18 @@ func (a *clusterArchiver) pruneShards(ctx context.Context, state *shards.State) 
 		return nil
 	}
 	isNeeded := func(o object) bool { return !o.to.Before(at.time) || !o.to.Before(c.fulls[0].to) }
-	groups, err := additionalGroups(ctx, a.store)
-	if err != nil {
-		return err
-	}
-	for _, group := range groups {
+	for _, group := range l.additionalGroups() {
 		if r := state.Record(group); group <= shards.Group || group > state.LastID || r != nil && r.Phase != shards.Deleted {
 			continue
 		}
-		store := groupStore{a.store, group}
-		shard, err := readCatalog(ctx, store, nil)
+		shard, err := l.catalog(group, nil)
 		if err != nil {
 			return err
 		}
 		if slices.ContainsFunc(shard.all, isNeeded) {
 			continue
 		}
-		if err := deleteAll(ctx, store, shard); err != nil {
+		if err := deleteAll(ctx, l.storeOf(group), shard); err != nil {
 			return err
 		}
 	}

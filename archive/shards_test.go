@@ -248,10 +248,10 @@ func TestDeletedShardsExpireAndALostShardFailsTheRestore(t *testing.T) {
 		h.checkAt(before)
 		time.Sleep(35 * time.Second)
 		stop()
-		groups, err := additionalGroups(ctx, h.store)
+		l, err := listAll(ctx, h.store)
 		require.NoError(t, err)
 		lost := h.sets["users"].Shard(1).ChosenGroup()
-		require.Equal(t, []raft.GroupID{shards.Group, h.sets["users"].Shard(0).ChosenGroup(), lost}, groups)
+		require.Equal(t, []raft.GroupID{shards.Group, h.sets["users"].Shard(0).ChosenGroup(), lost}, l.additionalGroups())
 
 		listed, err := h.store.List(ctx, groupPrefix(lost))
 		require.NoError(t, err)
@@ -310,4 +310,30 @@ func TestShardsAreArchivedAcrossARecovery(t *testing.T) {
 		_, err = Check(ctx, h.store)
 		require.NoError(t, err)
 	})
+}
+
+func TestListingsDoNotGrowWithTheShards(t *testing.T) {
+	count := func(sets int) (upkeep, reading int) {
+		synctest.Test(t, func(t *testing.T) {
+			h := newShardHistory(t, 1, 3)
+			for i := range sets {
+				h.create(fmt.Sprint("set", i))
+			}
+			stop := h.archive(Options{FullInterval: 40 * time.Second})
+			time.Sleep(5 * time.Second)
+			h.store.with(func() { h.store.lists = 0 })
+			time.Sleep(20 * time.Second)
+			stop()
+			upkeep, h.store.lists = h.store.lists, 0
+			_, _, err := h.restore(Point{})
+			require.NoError(t, err)
+			_, err = Check(t.Context(), h.store)
+			require.NoError(t, err)
+			reading = h.store.lists
+		})
+		return upkeep, reading
+	}
+	upkeep, reading := count(1)
+	moreUpkeep, moreReading := count(3)
+	require.Equal(t, []int{upkeep, reading}, []int{moreUpkeep, moreReading})
 }

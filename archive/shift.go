@@ -197,7 +197,7 @@ func (s *shift) watch(ctx context.Context, seen tailSet) error {
 	for sleep(ctx, s.period(shardWatchIntervals, watchIntervals)) {
 		var writers []string
 		var err error
-		if !s.isShard {
+		if !s.isShard() {
 			writers, err = seen.update(ctx, s.store)
 		}
 		if slices.ContainsFunc(writers, func(writer string) bool { return writer < s.writer }) {
