@@ -17,7 +17,8 @@ type catalog struct {
 	runs                 []span // the parts of the log that have no gap, in ascending order
 	otherFile            string // the name of some object that is not part of an archive, if there is one
 	// replaced has the first entry after each forced replacement of the state. No restore executes such an entry.
-	replaced []raft.Index
+	replaced   []raft.Index
+	retentions []Object // the notes of the retention
 }
 
 // span is an inclusive range of log indexes. Each index stands for the state after that entry.
@@ -45,6 +46,8 @@ func (l *listing) catalog(group raft.GroupID, unusable map[string]error) (*catal
 		case isNote(stored.Name):
 			if index := parseNote(noteReplaced, stored.Name); index != 0 {
 				c.replaced = append(c.replaced, raft.Index(index))
+			} else {
+				c.retentions = append(c.retentions, stored)
 			}
 			continue
 		case !ok:

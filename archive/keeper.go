@@ -27,6 +27,7 @@ type keeper struct {
 	// unverified is set from storing a full backup until one is verified. If the store delivers nothing, more full
 	// backups would only fill it.
 	unverified bool
+	retention  time.Duration // the result of findRetention in this round
 
 	rereading rereading
 	lost      object // a full backup that has vanished; zero if there is no such problem
@@ -95,7 +96,8 @@ func (k *keeper) round(ctx context.Context) (again bool, err error) {
 	verifyErr := step("verify the newest full backup", k.verifyNewest(ctx, c))
 	// Delete first, because that may free space for the other steps. A failure to delete or merge needs no early retry:
 	// step reports it, and the next round tries again.
-	_ = step("delete old objects", errors.Join(k.prune(ctx, c), k.store.Sweep(ctx)))
+	k.retention, err = k.findRetention(ctx, c)
+	_ = step("delete old objects", errors.Join(err, k.prune(ctx, c), k.store.Sweep(ctx)))
 	if len(k.damaged) > known {
 		return true, verifyErr
 	}

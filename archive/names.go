@@ -90,7 +90,8 @@ func formatTime(t time.Time) string { return t.UTC().Format("2006-01-02T15:04:05
 // A note is an empty object whose name is one of these prefixes and a number. Release 0.3.0 ignores notes, unless the store
 // has nothing else.
 const (
-	noteReplaced = "replaced." // a client.LogBatch.ReplayFrom
+	noteReplaced  = "replaced."  // a client.LogBatch.ReplayFrom
+	noteRetention = "retention." // in milliseconds; it applies to all groups, and has no group's prefix
 )
 
 func noteName(prefix string, value uint64) string { return prefix + strconv.FormatUint(value, 10) }
@@ -105,7 +106,9 @@ func parseNote(prefix, name string) uint64 {
 	return 0
 }
 
-func isNote(name string) bool { return parseNote(noteReplaced, name) != 0 }
+func isNote(name string) bool {
+	return parseNote(noteReplaced, name) != 0 || parseNote(noteRetention, name) != 0
+}
 
 func putNote(ctx context.Context, store Store, prefix string, value uint64) error {
 	if err := store.Put(ctx, noteName(prefix, value), strings.NewReader(""), 0); err != nil {

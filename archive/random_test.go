@@ -181,7 +181,7 @@ func (w *world) reachable() []bool {
 			o, _ = parseName(Object{Name: name})
 			w.parsed[name] = o
 		}
-		if w.broken[name] {
+		if w.broken[name] || isNote(name) {
 			continue
 		}
 		states[o.last] = states[o.last] || o.kind == kindFull

@@ -78,3 +78,29 @@ func TestCheckFailsExactlyIfALostObjectPreventsTheRestore(t *testing.T) {
 		require.NotZero(s, failed)
 	})
 }
+
+func TestOnlyAWorkingArchiverWithAnExplicitRetentionShortensIt(t *testing.T) {
+	play(t, func(s scene) {
+		const day = 24 * time.Hour
+		first, long, short := Point{Time: s.cluster.now().Add(2 * time.Second)}, Options{Retention: 30 * day}, Options{Retention: day}
+		for range 12 {
+			s.archive(long, 4*time.Second)
+			time.Sleep(day)
+		}
+		s.archive(Options{}, time.Minute)
+		s.mustRestore(first)
+
+		service := s.start(long)
+		time.Sleep(time.Second)
+		s.archive(short, time.Minute)
+		require.NoError(s, service.stop())
+		s.mustRestore(first)
+
+		p := s.start(short)
+		defer p.stop()
+		p.with(func() { p.full = true }) // This is how an operator frees a full destination.
+		time.Sleep(time.Minute)
+		_, err := s.cluster.restore(s.T, s.store, first)
+		require.ErrorIs(s, err, ErrUnreachable)
+	})
+}

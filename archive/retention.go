@@ -1,7 +1,9 @@
 package archive
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"math"
 	"slices"
 	"time"
@@ -50,14 +52,71 @@ func (c *catalog) obsolete(base object, at cut) []object {
 	return append(fulls, segments...)
 }
 
+// retentionOf returns the longest retention among the options and the notes in listed.
+func retentionOf(o Options, listed []Object) time.Duration {
+	longest := cmp.Or(o.Retention, DefaultRetention)
+	for _, note := range listed {
+		longest = max(longest, time.Duration(parseNote(noteRetention, note.Name))*time.Millisecond)
+	}
+	return longest
+}
+
+// findRetention returns the retention that applies, or zero if that is unknown. The keeper of the first group also records it.
+func (k *keeper) findRetention(ctx context.Context, c *catalog) (time.Duration, error) {
+	if k.isShard() {
+		l, err := k.rounds.list(ctx)
+		if err != nil {
+			return 0, err
+		}
+		return retentionOf(k.Options, l.groups[0]), nil
+	}
+	if group, ok := k.store.(groupStore); ok {
+		notes, err := group.whole.List(ctx, noteRetention)
+		if err != nil {
+			return 0, err
+		}
+		return retentionOf(k.Options, notes), nil
+	}
+	return k.recordRetention(ctx, c.retentions)
+}
+
+// recordRetention leaves one note, and returns its retention. That is valid even after an error, because deleting objects
+// may be the only way to make a full store accept the note.
+func (k *keeper) recordRetention(ctx context.Context, notes []Object) (_ time.Duration, err error) {
+	retention, own, state := retentionOf(k.Options, notes), retentionOf(k.Options, nil), k.load()
+	shorten := retention > own && k.Retention != 0 && state.alone
+	if shorten {
+		k.Logger.Warn("shortening the archive's retention; older states will be deleted", "recorded", retention, "retention", own)
+		retention = own
+	} else if retention > own && retention != k.retention {
+		k.Logger.Info("the archive records a longer retention, which applies", "recorded", retention, "retention", own)
+	}
+	if !shorten && state.through.IsZero() { // The cluster has not yet confirmed that the archive has its history.
+		return retention, nil
+	}
+	milliseconds := uint64(max(retention.Milliseconds(), 1))
+	isCurrent := func(o Object) bool { return o.Name == noteName(noteRetention, milliseconds) }
+	if !slices.ContainsFunc(notes, isCurrent) {
+		if err = putNote(ctx, k.store, noteRetention, milliseconds); err != nil && !shorten {
+			return retention, err
+		}
+	}
+	for _, o := range notes {
+		if !isCurrent(o) {
+			err = errors.Join(err, k.store.Delete(ctx, o.Name))
+		}
+	}
+	return retention, err
+}
+
 // prune deletes the objects that are not needed to restore any state in the retention period.
 func (k *keeper) prune(ctx context.Context, c *catalog) error {
-	at, ok := c.findCut(time.Now(), k.Retention)
-	if !ok {
+	at, ok := c.findCut(time.Now(), k.retention)
+	if !ok || k.retention == 0 {
 		return nil
 	}
 	// Keep a minimum number of full backups regardless of their age. If all clocks jump ahead together, every object looks old.
-	kept := max(int64(k.Retention/k.FullInterval), 1)
+	kept := max(int64(k.retention/k.FullInterval), 1)
 	for i := int64(len(c.fulls)) - kept; i >= 0; i-- {
 		base := c.fulls[i]
 		if base.last > at.index {
@@ -72,6 +131,11 @@ func (k *keeper) prune(ctx context.Context, c *catalog) error {
 				return ignoreMissing(err)
 			}
 		}
+		// Do not log the expiry of a shard's idle times, which happens in every round.
+		if len(obsolete) > 0 && (!k.isShard() || obsolete[0].kind == kindFull || obsolete[0].after < base.last) {
+			k.Logger.Info("deleting objects that are older than the retention", "objects", len(obsolete),
+				"before", formatTime(at.time), "retention", k.retention)
+		}
 		return k.delete(ctx, obsolete)
 	}
 	return nil
@@ -83,7 +147,7 @@ func (k *keeper) delete(ctx context.Context, objects []object) error {
 			return err
 		}
 		if o.kind == kindFull {
-			k.Logger.Info("deleted a full backup", "entry", uint64(o.last), "retention", k.Retention)
+			k.Logger.Info("deleted a full backup", "entry", uint64(o.last), "retention", k.retention)
 		}
 	}
 	return nil

@@ -27,6 +27,9 @@ const (
 type Options struct {
 	// Retention is how far back every state can be restored. Older objects are deleted, except those that such a
 	// restore needs, and except the newest good full backup.
+	//
+	// The archive records its retention. Zero means DefaultRetention or the recorded one, whichever is longer. Any other
+	// value shortens the recorded one only after 30 Intervals, and only if the archiver is not standing by.
 	Retention time.Duration
 	// FullInterval is the time between two full backups. A restore may have to replay this much of the log.
 	FullInterval time.Duration
@@ -72,12 +75,12 @@ func Run(ctx context.Context, c *client.Client, to Store, o Options) error {
 	return runCluster(ctx, c, to, o)
 }
 
-// complete checks the options and fills in the defaults.
+// complete checks the options and fills in the defaults, except that of Retention.
 func (o *Options) complete() error {
 	if o.Retention < 0 || o.FullInterval < 0 || o.Interval < 0 {
 		return errors.New("archive: Options.Retention, FullInterval and Interval must not be negative")
 	}
-	o.Retention, o.FullInterval = cmp.Or(o.Retention, DefaultRetention), cmp.Or(o.FullInterval, DefaultFullInterval)
+	o.FullInterval = cmp.Or(o.FullInterval, DefaultFullInterval)
 	o.Interval, o.Logger = cmp.Or(o.Interval, DefaultInterval), cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
 	return nil
 }

@@ -139,7 +139,7 @@ func (a *clusterArchiver) pruneShards(ctx context.Context, state *shards.State, 
 	if err != nil {
 		return err
 	}
-	at, ok := c.findCut(time.Now(), a.options.Retention)
+	at, ok := c.findCut(time.Now(), retentionOf(a.options, l.groups[0]))
 	if !ok || len(c.fulls) == 0 {
 		return nil
 	}
@@ -155,6 +155,8 @@ func (a *clusterArchiver) pruneShards(ctx context.Context, state *shards.State, 
 		if slices.ContainsFunc(shard.all, isNeeded) {
 			continue
 		}
+		a.options.Logger.Info("deleting the objects of a former shard, which are older than the retention", "group", uint64(group),
+			"objects", len(shard.all), "before", formatTime(at.time))
 		if err := deleteAll(ctx, l.storeOf(group), shard); err != nil {
 			return err
 		}

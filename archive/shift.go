@@ -47,6 +47,8 @@ type shiftState struct {
 	// acknowledged before the time in through.
 	stored  object
 	through time.Time
+	// alone is set once watch has found no older archiver. An archiver that is about to stand by must not shorten the retention.
+	alone bool
 }
 
 func (s *shift) load() shiftState {
@@ -190,10 +192,14 @@ func (s *shift) noteDamage(damaged map[string]error, err error) bool {
 	return true
 }
 
+// aloneChecks is how many checks in a row must find no older archiver. One can miss it, if its tails have just been merged.
+const aloneChecks = 3
+
 // watch looks for an older archiver, and reports the archive's progress to the cluster.
 func (s *shift) watch(ctx context.Context, seen tailSet) error {
 	objects := s.newObjectReader()
 	var reported time.Time
+	var checks int
 	for sleep(ctx, s.period(shardWatchIntervals, watchIntervals)) {
 		var writers []string
 		var err error
@@ -202,6 +208,13 @@ func (s *shift) watch(ctx context.Context, seen tailSet) error {
 		}
 		if slices.ContainsFunc(writers, func(writer string) bool { return writer < s.writer }) {
 			return errStandBy
+		}
+		if checks++; err != nil {
+			checks = 0
+		}
+		if checks == aloneChecks && !s.isShard() && s.Retention != 0 {
+			s.change(func(state *shiftState) { state.alone = true })
+			signal(s.wakeKeeper)
 		}
 		if state := s.load(); err == nil && !state.through.Equal(reported) {
 			var done bool

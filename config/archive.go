@@ -20,17 +20,27 @@ type Archive struct {
 	Retention, FullInterval, Interval time.Duration
 }
 
+// ArchiveOptions returns the durations of the [archive] table. Retention is zero if it was left at its default, so that it
+// does not shorten the retention that an archive has recorded.
+func (c *Config) ArchiveOptions() archive.Options {
+	o := archive.Options{Retention: c.Archive.Retention, FullInterval: c.Archive.FullInterval, Interval: c.Archive.Interval}
+	if _, set := c.lines["archive.retention"]; !set && o.Retention == archive.DefaultRetention {
+		o.Retention = 0
+	}
+	return o
+}
+
 // archiver returns the function that runs a server's archiver, or nil if no archive directory is configured.
 func (c *Config) archiver() node.Archiver {
-	a := c.Archive
+	a, options := c.Archive, c.ArchiveOptions()
 	if a.Directory == "" {
 		return nil
 	}
 	store := archive.Directory(c.resolvePath(archive.Expand(a.Directory, c.Cluster)))
 	return func(ctx context.Context, from *client.Client, logger *slog.Logger, problem func(error)) error {
-		return archive.Run(ctx, from, store, archive.Options{
-			Retention: a.Retention, FullInterval: a.FullInterval, Interval: a.Interval, Logger: logger, Problem: problem,
-		})
+		o := options
+		o.Logger, o.Problem = logger, problem
+		return archive.Run(ctx, from, store, o)
 	}
 }
 

@@ -87,7 +87,7 @@ func applyArchiveDefaults(c *cobra.Command, conf *config.Config, o *archive.Opti
 		value      *time.Duration
 		configured time.Duration
 	}{
-		{"retention", &o.Retention, conf.Archive.Retention},
+		{"retention", &o.Retention, conf.ArchiveOptions().Retention},
 		{"full-interval", &o.FullInterval, conf.Archive.FullInterval},
 		{"interval", &o.Interval, conf.Archive.Interval},
 	} {

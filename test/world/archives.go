@@ -197,7 +197,6 @@ func (w *world) startSecondArchiver() {
 	if !ok || w.verifyTime(w.cluster.archive, at) != nil {
 		return
 	}
-	w.mark("second archiver")
 	p := w.begin("archive", w.cluster.file, w.cluster.archive)
 	time.Sleep(w.between(time.Second, time.Minute))
 	p.Signal(os.Interrupt)
