@@ -1,6 +1,7 @@
 package archive
 
 import (
+	"context"
 	"maps"
 	"math/rand/v2"
 	"os"
@@ -102,5 +103,20 @@ func TestOnlyAWorkingArchiverWithAnExplicitRetentionShortensIt(t *testing.T) {
 		time.Sleep(time.Minute)
 		_, err := s.cluster.restore(s.T, s.store, first)
 		require.ErrorIs(s, err, ErrUnreachable)
+	})
+}
+
+func TestObjectsBelowAFormerMountPointAreNoGoodBackup(t *testing.T) {
+	play(t, func(s scene) {
+		var problem error
+		o := Options{Problem: func(err error) { problem = err }}
+		require.NoError(s, o.complete())
+		a := newArchiver(s.cluster, s.store, o)
+		a.mount = s.TempDir()
+		ctx, cancel := context.WithTimeout(s.Context(), time.Minute)
+		defer cancel()
+		require.NoError(s, a.run(ctx))
+		require.ErrorContains(s, problem, "is no longer mounted")
+		require.Zero(s, s.cluster.recorded)
 	})
 }

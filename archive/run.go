@@ -130,6 +130,7 @@ type archiver struct {
 	owner    owner
 	writer   string
 	problems *problems
+	mount    string // the store's mount point when the archiver started, if it has one
 	// tails and fulls count the log objects and full backups started so far. Each is used by only one goroutine at a time.
 	tails, fulls uint64
 
@@ -152,7 +153,7 @@ func newArchiver(from source, to Store, o Options) *archiver {
 	var random [4]byte
 	_, _ = rand.Read(random[:]) // rand.Read never returns an error.
 	return &archiver{
-		Options: o, source: from, store: to, problems: newProblems(o),
+		Options: o, source: from, store: to, problems: newProblems(o), mount: mountPointOf(to),
 		writer: fmt.Sprintf("%012x%x", uint64(max(time.Now().UnixMilli(), 0))%(1<<48), random),
 	}
 }

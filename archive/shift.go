@@ -250,6 +250,9 @@ func (s *shift) reportProgress(ctx context.Context, objects *objectReader, state
 
 // record tells the cluster that all writes up to a time are archived.
 func (s *shift) record(ctx context.Context, last raft.Index, through time.Time) error {
+	if s.mount != "" && !isMountPoint(s.mount) {
+		return fmt.Errorf("%s is no longer mounted, so new objects are on the disk below it; mount it again", s.mount)
+	}
 	info := backup.Info{Cluster: s.owner.cluster, Snapshot: raft.SnapshotMeta{Group: s.owner.group}, Last: last, Taken: through}
 	if err := s.source.RecordBackup(ctx, info); err != nil {
 		return fmt.Errorf("entry %d is archived, but the cluster does not show that: %w", last, err)

@@ -202,3 +202,22 @@ func ignoreMissing(err error) error {
 	}
 	return err
 }
+
+// mountPointOf returns where the file system of a Directory is mounted. It returns "" for the root file system, and for any
+// other Store.
+func mountPointOf(store Store) string {
+	if group, ok := store.(groupStore); ok {
+		store = group.whole
+	}
+	d, ok := store.(directory)
+	path, err := filepath.Abs(string(d))
+	for ; ok && err == nil && path != filepath.Dir(path); path = filepath.Dir(path) {
+		if resolved, err := filepath.EvalSymlinks(path); err == nil { // the directory may not exist yet
+			path = resolved
+		}
+		if isMountPoint(path) {
+			return path
+		}
+	}
+	return ""
+}

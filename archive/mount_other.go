@@ -1,0 +1,5 @@
+//go:build !unix
+
+package archive
+
+func isMountPoint(string) bool { return false }
