@@ -133,6 +133,10 @@ func openReader(l *listing, group raft.GroupID) (r *reader, err error) {
 	if r.catalog, err = l.catalog(group, nil); err != nil {
 		return nil, err
 	}
+	if len(r.catalog.all) == 0 && group != 0 {
+		return nil, fmt.Errorf("%w: %s has no objects of group %d: the group was not archived in time, or its objects were deleted",
+			ErrEmpty, l.store, group)
+	}
 	if len(r.catalog.all) == 0 {
 		var other string
 		if name := r.catalog.otherFile; name != "" {

@@ -268,6 +268,7 @@ func TestDeletedShardsExpireAndALostShardFailsTheRestore(t *testing.T) {
 		_, _, err = h.restore(Point{})
 		require.ErrorIs(t, err, backup.ErrMissing)
 		require.ErrorContains(t, err, `shard 1 of "users"`)
+		require.ErrorContains(t, err, "has no objects of group")
 		values, info, err := h.restore(Point{Partial: true})
 		require.NoError(t, err)
 		require.Len(t, values, 1)

@@ -83,7 +83,7 @@ func restoreFromArchive(conf *config.Config, id raft.ServerID, location string, 
 		info, err = conf.Restore(id, from, config.RestoreOptions{Partial: until.Partial})
 		return err
 	})
-	return info, err
+	return info, withPartialAdvice(err)
 }
 
 // rollbackFunc rolls a cluster back to a backup that prepareRollback has selected.
@@ -153,7 +153,7 @@ func describeArchive(ctx context.Context, location string, f backupFlags) error 
 	if at.Group, at.Partial = f.group.id, f.partial; f.until != "" {
 		info, err := archive.Export(ctx, store, at, io.Discard)
 		if err != nil {
-			return err
+			return withPartialAdvice(err)
 		}
 		return printBackup(info, f.check)
 	}
@@ -163,7 +163,7 @@ func describeArchive(ctx context.Context, location string, f backupFlags) error 
 	}
 	info, err := describe(ctx, store)
 	if info.Objects == 0 {
-		return err
+		return withFolders(ctx, store, err)
 	}
 	verified := f.check && err == nil
 	err = errors.Join(printArchive(info, verified), err)
@@ -173,6 +173,19 @@ func describeArchive(ctx context.Context, location string, f backupFlags) error 
 		err = errors.Join(err, printArchive(other, verified))
 	}
 	return err
+}
+
+// withFolders adds the folders of a bucket to the error for a location without an archive. With {cluster} in the
+// destination, they show the cluster ids.
+func withFolders(ctx context.Context, store archive.Store, err error) error {
+	if !errors.Is(err, archive.ErrEmpty) {
+		return err
+	}
+	found, listErr := s3store.Folders(ctx, store)
+	if len(found) > 0 {
+		return fmt.Errorf("%w; found: %s", err, strings.Join(found, ", "))
+	}
+	return errors.Join(err, listErr)
 }
 
 func printArchive(info archive.Info, verified bool) error {

@@ -58,6 +58,9 @@ func TestArchiveSurvivesKillsAndEveryCommandReadsIt(t *testing.T) {
 	oarlock(t, "backup", "--from-archive", destination, "--until", strconv.FormatUint(uint64(end.Last), 10), file).succeeds(t)
 	require.Contains(t, oarlock(t, "backup", "--check", file).succeeds(t), fmt.Sprint(end.Last))
 
+	copied := oarlock(t, "init", filepath.Join(t.TempDir(), "copy.toml"), "--from-backup", destination, "--until", until)
+	require.Contains(t, copied.stderr, "the state is as of "+until)
+
 	restored := restoredCluster(t, destination, "--until", until)
 	c.awaitCaughtUp(leader, c.leader())
 	oarlock(t, "rollback", c.path, destination, "--until", until, "--confirm", c.conf.Cluster.String()).succeeds(t)

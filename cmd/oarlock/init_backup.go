@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -86,6 +87,9 @@ func (f *restoreFlags) restore(path string, conf *config.Config, fresh bool, onl
 	} else {
 		fmt.Fprintf(stdout, "restored server %d in %s: the state of cluster %s after entry %d\n",
 			m.ID, conf.DataDir(m), info.Cluster, info.Last)
+		if at := restoredTime(info, o, isArchive(f.from)); !at.IsZero() {
+			fmt.Fprintf(stderr, "the state is as of %s\n", formatExactTime(at)) // Scripts parse standard output.
+		}
 	}
 	warnOfShards(info.LacksShards)
 	if info.Application != "" {
@@ -95,4 +99,20 @@ func (f *restoreFlags) restore(path string, conf *config.Config, fresh bool, onl
 	fmt.Fprintf(stdout, "then, for each other server: oarlock join %s ID\n", path)
 	fmt.Fprintln(stdout, "unless this is only a test copy, never start a server of the old cluster again")
 	return nil
+}
+
+// restoredTime returns the time of a restored state, or zero if the backup does not record it.
+func restoredTime(info backup.Info, o config.RestoreOptions, fromArchive bool) (at time.Time) {
+	switch {
+	case !o.UntilTime.IsZero():
+		return o.UntilTime
+	case o.Until == 0 || fromArchive:
+		return info.Taken
+	}
+	for _, m := range info.Moments {
+		if m.Index >= info.Last {
+			return m.Time
+		}
+	}
+	return at
 }

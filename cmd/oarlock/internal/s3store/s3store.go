@@ -302,6 +302,23 @@ func (s *store) List(ctx context.Context, prefix string) (objects []archive.Obje
 	return objects, context.Cause(ctx) // the library ends a cancelled listing without an error
 }
 
+// Folders returns the locations directly below a store. It returns none unless the store is from Open.
+func Folders(ctx context.Context, of archive.Store) (locations []string, err error) {
+	s, ok := of.(*store)
+	if !ok {
+		return nil, nil
+	}
+	for listed := range s.client.ListObjectsIter(ctx, s.bucket, minio.ListObjectsOptions{Prefix: s.prefix}) {
+		if listed.Err != nil {
+			return nil, describe(listed.Err)
+		}
+		if key, ok := strings.CutSuffix(listed.Key, "/"); ok && listed.Key != s.prefix {
+			locations = append(locations, Scheme+s.bucket+"/"+key)
+		}
+	}
+	return locations, context.Cause(ctx)
+}
+
 func (s *store) Delete(ctx context.Context, name string) error {
 	err := s.client.RemoveObject(ctx, s.bucket, s.prefix+name, minio.RemoveObjectOptions{})
 	if minio.ToErrorResponse(err).Code == "NoSuchKey" {
