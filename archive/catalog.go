@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 
 	"github.com/oarlock/oarlock/raft"
@@ -166,7 +167,19 @@ func (c *catalog) newestSegment() (object, bool) {
 	if len(c.segments) == 0 {
 		return object{}, false
 	}
-	return slices.MaxFunc(c.segments, compareEnds), true
+	return newestOf(c.segments), true
+}
+
+// newestOf returns the last of at least one segment. Times decide only between writers, because a clock may have been wrong.
+func newestOf(segments []object) object {
+	byWriter := map[string]object{}
+	for _, o := range segments {
+		known, ok := byWriter[o.writer]
+		if !ok || cmp.Or(cmp.Compare(o.last, known.last), cmp.Compare(o.number+o.count, known.number+known.count)) > 0 {
+			byWriter[o.writer] = o
+		}
+	}
+	return slices.MaxFunc(slices.SortedFunc(maps.Values(byWriter), compareObjects), compareEnds)
 }
 
 func compareEnds(a, b object) int { return cmp.Or(cmp.Compare(a.last, b.last), a.to.Compare(b.to)) }

@@ -19,6 +19,9 @@ type Info struct {
 	Application, Version string
 	// Ranges are the states that can be restored, in ascending order. Between two Ranges is a gap.
 	Ranges []Range
+	// Untimed lists periods within Ranges that can be restored only by index, for example because a clock was wrong. The
+	// ends of each period can be restored by time. The list may lack brief periods.
+	Untimed []backup.Period `json:",omitempty" msgpack:",omitempty"`
 	// Last is the highest index in the archive. If it is after the last Range, the newest entries follow a gap, and cannot
 	// be restored from any full backup.
 	Last raft.Index
@@ -88,7 +91,15 @@ func (r *reader) tryDescribe(ctx context.Context) (Info, error) {
 		if err != nil {
 			return info, err
 		}
-		info.Ranges = append(info.Ranges, Range{First: states.first, Last: states.last, From: from, To: to})
+		one := Range{First: states.first, Last: states.last, From: from, To: to}
+		if info.Ranges = append(info.Ranges, one); len(lost) < len(r.unusable) {
+			continue // The times of an unavailable object would look unknown.
+		}
+		untimed, err := r.untimedIn(ctx, one)
+		if err != nil {
+			return info, err
+		}
+		info.Untimed = append(info.Untimed, untimed...)
 	}
 	return info, nil
 }

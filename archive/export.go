@@ -219,7 +219,7 @@ func (r *reader) tryPrepare(ctx context.Context, at Point) (base object, info ba
 	// Add the times from the latest segment at this index. An idle group keeps one state through many segments, and the
 	// latest shows how long that state lasted.
 	if segments := r.catalog.segmentsOf(span{index, index}); at.Time.IsZero() && len(segments) > 0 {
-		if err := r.addTimes(ctx, &times, slices.MaxFunc(segments, compareEnds)); err != nil {
+		if err := r.addTimes(ctx, &times, newestOf(segments)); err != nil {
 			return base, info, err
 		}
 	}

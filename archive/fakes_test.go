@@ -34,6 +34,8 @@ type fakeCluster struct {
 	chains     []uint64    // after each entry
 	first      raft.Index  // earlier entries were compacted
 	offset     time.Duration
+	readError  time.Duration // the error of the clock of the server that serves the log
+	untimed    span          // these entries have no times
 	version    string
 	padding    []byte // the end of every state
 	down       bool
@@ -163,6 +165,9 @@ func (f *fakeFollower) Next(ctx context.Context) (client.LogBatch, error) {
 	batch := client.LogBatch{Cluster: c.id, Application: "fake", Version: c.version}
 	const tolerance = 50 * time.Millisecond
 	lastedUntil := func(next time.Time) {
+		if c.untimed.contains(f.at.Index) {
+			return
+		}
 		batch.Moments = backup.MergeMoments(batch.Moments, backup.Moment{
 			Index: f.at.Index, Time: c.times[f.at.Index-1].Add(tolerance), Until: next.Add(backup.Accuracy - tolerance),
 		})
@@ -173,7 +178,7 @@ func (f *fakeFollower) Next(ctx context.Context) (client.LogBatch, error) {
 		batch.Blocks, f.at = append(batch.Blocks, b), client.LogPosition{Index: b.Next() - 1, Term: 1, Chain: b.ChainAfter()}
 	}
 	if f.pause = 100 * time.Millisecond; f.at.Index == last {
-		batch.Through, f.pause = c.now(), 250*time.Millisecond
+		batch.Through, f.pause = c.now().Add(c.readError), 250*time.Millisecond
 		lastedUntil(batch.Through)
 	}
 	batch.End = f.at

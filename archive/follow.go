@@ -33,6 +33,9 @@ type logWriter struct {
 	caughtUp bool      // the latest batch had all acknowledged writes
 	from, to time.Time // the earliest and latest time that pending covers
 	flushed  time.Time // when the latest tail was stored, by this machine's monotonic clock
+	// interrupted is set if pending covers a period in which the log was not read, so that its times may be unknown. Its
+	// tail then skips a number, which shows that in the names even after merging.
+	interrupted bool
 	// sealed is the encoded form of pending, once a Put has been tried. A failed Put may have stored it, so a retry
 	// must write the same bytes under the same name.
 	sealed     []byte
@@ -189,6 +192,7 @@ func (w *logWriter) add(batch client.LogBatch) {
 		reach = batch.Moments[n-1].Until.Add(-backup.Accuracy)
 	}
 	if !reach.IsZero() {
+		w.interrupted = w.interrupted || !p.reach.IsZero() && reach.Sub(p.reach) > timeMargin+idleIntervals*w.Interval
 		p.reach = reach
 		w.cover(reach)
 	}
@@ -229,7 +233,9 @@ func (w *logWriter) flush(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		w.tails++
+		if w.tails++; w.interrupted {
+			w.tails, w.interrupted = w.tails+1, false
+		}
 		w.sealed, w.sealedName = w.encoder.EncodeAll(encoded, nil), object{
 			kind: kindTail, after: p.start.Index, last: p.end.Index, from: w.from, to: w.to,
 			writer: w.writer, number: w.tails, count: 1, owner: w.owner,

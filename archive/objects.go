@@ -185,6 +185,7 @@ func (r *objectReader) readSegment(ctx context.Context, o object, use func(*piec
 			case p.owner != o.owner || previous == nil && p.start.Index != o.after || previous != nil && p.start != previous.end:
 				return errNotAsNamed
 			}
+			p.writer, p.number = o.writer, o.number+count
 			if err := use(p); err != nil {
 				return pass(err)
 			}

@@ -26,6 +26,10 @@ type piece struct {
 	// fullDue is the lowest index that the newest full backup should have. It is carried from piece to piece, so that
 	// it survives a restart.
 	fullDue raft.Index
+
+	// writer and number identify a piece that was read. They come from the name of its object.
+	writer string
+	number uint64
 }
 
 const (

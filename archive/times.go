@@ -23,42 +23,85 @@ const (
 
 // timeTable collects the Moments from pieces of the archived log. The pieces can be added in any order.
 type timeTable struct {
-	moments []backup.Moment
+	moments []reading
 	reach   time.Time
+	read    map[string]bool // the names of the segments that addTimes has added
+}
+
+// reading is a Moment with the piece that holds it.
+type reading struct {
+	backup.Moment
+	writer string
+	number uint64
 }
 
 func (t *timeTable) add(p *piece) {
-	t.moments = append(t.moments, p.moments...)
+	for _, m := range p.moments {
+		t.moments = append(t.moments, reading{m, p.writer, p.number})
+	}
 	if p.reach.After(t.reach) {
 		t.reach = p.reach
 	}
 }
 
-// within returns one Moment for each recorded state in the given ranges, in log order. Moments with the same index are
-// all valid, so they are merged using the earliest Time and the latest Until.
+// within returns one Moment for each recorded state in the given ranges, in log order.
 func (t *timeTable) within(states ...span) (all []backup.Moment) {
-	slices.SortStableFunc(t.moments, func(a, b backup.Moment) int { return cmp.Compare(a.Index, b.Index) })
-	for _, m := range t.moments {
-		n := len(all)
-		switch {
-		case !slices.ContainsFunc(states, func(s span) bool { return s.contains(m.Index) }):
-		case n == 0 || all[n-1].Index != m.Index:
-			all = append(all, m)
-		default:
-			all[n-1].Time = slices.MinFunc([]time.Time{all[n-1].Time, m.Time}, time.Time.Compare)
-			all[n-1].Until = slices.MaxFunc([]time.Time{all[n-1].Until, m.Until}, time.Time.Compare)
+	slices.SortStableFunc(t.moments, func(a, b reading) int {
+		return cmp.Or(cmp.Compare(a.Index, b.Index), cmp.Compare(a.writer, b.writer), cmp.Compare(a.number, b.number))
+	})
+	for first, next := 0, 0; first < len(t.moments); first = next {
+		index := t.moments[first].Index
+		for next < len(t.moments) && t.moments[next].Index == index {
+			next++
+		}
+		if slices.ContainsFunc(states, func(s span) bool { return s.contains(index) }) {
+			all = append(all, mergeReadings(t.moments[first:next]))
 		}
 	}
 	return all
 }
 
+// mergeReadings combines the sorted readings of one state. A writer's later Until corrects its earlier ones, which may be from a
+// clock that was ahead. An Until before the state began is from a clock that was behind, and corrects nothing.
+func mergeReadings(all []reading) backup.Moment {
+	merged := slices.MinFunc(all, func(a, b reading) int { return a.Time.Compare(b.Time) }).Moment
+	merged.Until = time.Time{}
+	var settled string
+	for _, m := range slices.Backward(all) {
+		if m.writer == settled {
+			continue
+		}
+		if m.Until.After(merged.Until) {
+			merged.Until = m.Until
+		}
+		if m.Until.After(merged.Time) {
+			settled = m.writer
+		}
+	}
+	return merged
+}
+
 // info returns a backup.Info that maps times to the states in the given ranges.
 func (t *timeTable) info(group raft.GroupID, states ...span) backup.Info {
-	return backup.Info{Snapshot: raft.SnapshotMeta{Group: group}, Last: math.MaxUint64, Taken: t.reach, Moments: t.within(states...)}
+	info := backup.Info{Snapshot: raft.SnapshotMeta{Group: group}, Last: math.MaxUint64, Taken: t.reach, Moments: t.within(states...)}
+	if n := len(info.Moments); n > 0 { // t.reach may be from a clock that was ahead
+		last := info.Moments[n-1]
+		if end := slices.MaxFunc([]time.Time{last.Time, last.Until}, time.Time.Compare); end.Before(info.Taken) {
+			info.Taken = end
+		}
+	}
+	return info
 }
 
 func (r *reader) addTimes(ctx context.Context, to *timeTable, segments ...object) error {
+	if to.read == nil {
+		to.read = map[string]bool{}
+	}
 	for _, o := range segments {
+		if to.read[o.name()] {
+			continue
+		}
+		to.read[o.name()] = true
 		err := r.readSegment(ctx, o, func(p *piece) error {
 			to.add(p)
 			return nil
@@ -70,12 +113,23 @@ func (r *reader) addTimes(ctx context.Context, to *timeTable, segments ...object
 	return nil
 }
 
-// indexAt returns the last entry of the state at a time. It reads only the segments near that time. If a clock was set
-// back and showed the time twice, those segments cover both occurrences, and backup.Info.IndexAt refuses the time.
+// indexAt returns the last entry of the state at a time.
 func (r *reader) indexAt(ctx context.Context, t time.Time) (index raft.Index, times timeTable, err error) {
+	index, err = r.resolve(ctx, &times, t)
+	var refusal *backup.TimeError
+	if errors.As(err, &refusal) {
+		err = r.unreachableTime(refusal)
+	}
+	return index, times, err
+}
+
+// resolve is like backup.Info.IndexAt, but first adds the segments near t to the table. If a clock was wrong, those
+// include every place where it showed or crossed that time.
+func (r *reader) resolve(ctx context.Context, times *timeTable, t time.Time) (raft.Index, error) {
 	states := r.catalog.restorable()
+	segments := r.catalog.segmentsOf(states...)
 	var before, near, after []object
-	for _, o := range r.catalog.segmentsOf(states...) {
+	for _, o := range segments {
 		switch {
 		case o.to.Add(timeMargin).Before(t):
 			before = append(before, o)
@@ -85,23 +139,31 @@ func (r *reader) indexAt(ctx context.Context, t time.Time) (index raft.Index, ti
 			near = append(near, o)
 		}
 	}
-	if err := r.addTimes(ctx, &times, near...); err != nil {
-		return 0, times, err
+	if err := r.addTimes(ctx, times, r.withSuccessors(near)...); err != nil {
+		return 0, err
 	}
-	if index, err = times.info(r.catalog.owner.group, states...).IndexAt(t); err == nil {
-		return index, times, nil
+	if index, err := times.info(r.catalog.owner.group, states...).IndexAt(t); err == nil {
+		return index, nil
 	}
 	slices.SortFunc(before, func(a, b object) int { return b.to.Compare(a.to) })
 	slices.SortFunc(after, func(a, b object) int { return a.from.Compare(b.from) })
-	if err := r.addTimes(ctx, &times, slices.Concat(firstFew(before), firstFew(after))...); err != nil {
-		return 0, times, err
+	if err := r.addTimes(ctx, times, r.withSuccessors(slices.Concat(firstFew(before), firstFew(after)))...); err != nil {
+		return 0, err
 	}
-	index, err = times.info(r.catalog.owner.group, states...).IndexAt(t)
-	var refusal *backup.TimeError
-	if errors.As(err, &refusal) {
-		err = r.unreachableTime(refusal)
+	return times.info(r.catalog.owner.group, states...).IndexAt(t)
+}
+
+// withSuccessors adds the segments that show when the last state of each segment really ended.
+func (r *reader) withSuccessors(segments []object) []object {
+	all := slices.Clone(segments)
+	for _, o := range segments {
+		next, ok := r.catalog.segmentAfter(o.last)
+		if !ok {
+			next = newestOf(r.catalog.segmentsOf(span{o.last, o.last}))
+		}
+		all = append(all, next)
 	}
-	return index, times, err
+	return all
 }
 
 func firstFew(segments []object) []object { return segments[:min(len(segments), edgeSegments)] }
@@ -122,23 +184,59 @@ func (r *reader) unreachableTime(refusal *backup.TimeError) error {
 // times for that range.
 func (r *reader) periodOf(ctx context.Context, states span) (from, to time.Time, err error) {
 	segments := r.catalog.segmentsOf(states)
-	var first, last timeTable
-	if err := r.addTimes(ctx, &first, firstFew(segments)...); err != nil {
-		return from, to, err
+	if len(segments) == 0 {
+		return from, to, nil
 	}
+	edges := append(slices.Clone(firstFew(segments)), newestOf(segments))
 	slices.SortFunc(segments, func(a, b object) int { return compareEnds(b, a) })
-	if err := r.addTimes(ctx, &last, firstFew(segments)...); err != nil {
+	var times timeTable
+	if err := r.addTimes(ctx, &times, append(edges, firstFew(segments)...)...); err != nil {
 		return from, to, err
 	}
-	from, _, hasFrom := first.info(r.catalog.owner.group, states).Reach()
-	_, to, hasTo := last.info(r.catalog.owner.group, states).Reach()
-	switch {
-	case !hasFrom && !hasTo:
-		return time.Time{}, time.Time{}, nil
-	case !hasFrom:
-		from, _, _ = last.info(r.catalog.owner.group, states).Reach()
-	case !hasTo:
-		_, to, _ = first.info(r.catalog.owner.group, states).Reach()
-	}
+	from, to, _ = times.info(r.catalog.owner.group, states).Reach()
 	return from.Add(time.Millisecond - 1).Truncate(time.Millisecond), to.Truncate(time.Millisecond), nil
+}
+
+// untimedIn returns the periods within a Range that resolve refuses. Reading the whole log would take too long, so it looks
+// only at the segments whose names show an interruption, or times that go back.
+func (r *reader) untimedIn(ctx context.Context, within Range) (found []backup.Period, err error) {
+	states := span{within.First, within.Last}
+	for _, o := range irregular(r.catalog.segmentsOf(states)) {
+		var times timeTable
+		if err := r.addTimes(ctx, &times, o); err != nil {
+			return nil, err
+		}
+		probes := []time.Time{o.from.Add(timeMargin)}
+		for _, p := range times.info(r.catalog.owner.group, states).Periods() {
+			probes = append(probes, p.To.Add(time.Millisecond))
+		}
+		for _, t := range probes {
+			known := slices.ContainsFunc(found, func(p backup.Period) bool { return t.After(p.From) && t.Before(p.To) })
+			if known || t.Before(within.From) || t.After(within.To) || t.After(o.to) {
+				continue
+			}
+			var refusal *backup.TimeError
+			if _, err := r.resolve(ctx, &times, t); errors.As(err, &refusal) {
+				found = append(found, backup.Period{From: cmp.Or(refusal.Before, within.From), To: cmp.Or(refusal.After, within.To)})
+			} else if err != nil {
+				return nil, err
+			}
+		}
+	}
+	slices.SortFunc(found, func(a, b backup.Period) int { return a.From.Compare(b.From) })
+	return found, nil
+}
+
+// irregular returns the segments that do not simply continue the one before.
+func irregular(segments []object) (found []object) {
+	for i := 1; i < len(segments); i++ {
+		previous, o := segments[i-1], segments[i]
+		switch {
+		case previous.to.Sub(o.to) > timeMargin, previous.from.Sub(o.from) > timeMargin:
+			found = append(found, previous, o)
+		case o.writer != previous.writer, o.number != previous.number+previous.count:
+			found = append(found, o)
+		}
+	}
+	return found
 }

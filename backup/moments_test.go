@@ -114,3 +114,24 @@ func TestDecodeMomentsReturnsWhatWasEncodedAndSurvivesGarbage(t *testing.T) {
 		}
 	}
 }
+
+func TestWrongClockCostsOnlyItsOwnMoments(t *testing.T) {
+	for _, wrong := range []float64{-3e8, -30000, -30, 30, 30000, 3e8} {
+		// Entry 40+n is written at second n. The clock is wrong from second 50 to 52.
+		shown := func(n float64) float64 {
+			if 50 <= n && n <= 52 {
+				return n + wrong
+			}
+			return n
+		}
+		info, want := timedInfo(), map[float64]raft.Index{-1: 0, -29949: 0, 101: 0, 30051: 0}
+		for n := 0.0; n < 100; n++ {
+			info.Last = raft.Index(40 + n)
+			info.Moments = MergeMoments(info.Moments, Moment{info.Last, atSecond(shown(n)), atSecond(shown(n+1) + 0.95)})
+			if (n < 49 || n > 53) && (n < 49+wrong || n > 53+wrong) {
+				want[n+0.5] = info.Last
+			}
+		}
+		requireIndexes(t, info, want)
+	}
+}

@@ -23,25 +23,48 @@ type statePeriod struct {
 	index raft.Index
 }
 
-// statePeriods returns the states that can be restored by time, each with its Period. Their indexes and both ends of
-// their Periods ascend.
-//
-// A state includes all earlier entries and lacks all later ones, so the other Moments limit its Period as well. That
-// matters only if a clock was set back. The times that the clock showed twice then cannot be restored.
+// statePeriods returns the states that can be restored by time, each with its Period. Both ends of the Periods ascend.
 func (i Info) statePeriods() []statePeriod {
-	all := make([]statePeriod, len(i.Moments))
-	var from time.Time
-	for k, m := range i.Moments {
+	runs := i.clockRuns()
+	if len(runs) == 1 {
+		return i.statesOf(runs[0], Period{To: i.Taken})
+	}
+	// The first and the last reading limit all others, unless they contradict each other.
+	limit := Period{i.Moments[0].Time, i.Taken}
+	if limit.To.Before(limit.From) {
+		limit = Period{To: endOfTime}
+	}
+	var all []statePeriod
+	var shown []Period
+	for _, run := range runs {
+		states := i.statesOf(run, limit)
+		all, shown = append(all, states...), append(shown, joinPeriods(states)...)
+	}
+	return without(all, overlaps(shown))
+}
+
+// statesOf returns the states of one run, within a limit. A state includes all earlier entries and lacks all later ones, so the
+// other Moments of the run limit its Period as well. That matters only if a clock was set back a little.
+func (i Info) statesOf(run clockRun, limit Period) []statePeriod {
+	moments := i.Moments[run.first:run.next]
+	all := make([]statePeriod, len(moments))
+	from := limit.From
+	for k, m := range moments {
 		if m.Time.After(from) {
 			from = m.Time
 		}
-		all[k].From = from
+		if all[k].From = from; run.begin.mayBeJump(m, run.begin.from) && run.begin.from.After(from) {
+			all[k].From, from = run.begin.from, run.begin.from
+		}
 	}
-	to := i.Taken
-	for k, m := range slices.Backward(i.Moments) {
-		until := i.until(k)
+	to := limit.To
+	for k, m := range slices.Backward(moments) {
+		until := i.until(run.first + k)
 		if until.IsZero() {
 			continue // To stays zero, which empties the Period
+		}
+		if run.end.mayBeJump(m, run.end.to) && run.end.to.Before(until) {
+			until = run.end.to
 		}
 		if last := until.Add(-1); last.Before(to) {
 			to = last

@@ -204,6 +204,12 @@ func printArchive(info archive.Info, verified bool) error {
 				previous.Last, timeInParentheses(previous.To), r.First, timeInParentheses(r.From))
 		}
 		fmt.Fprintf(w, "entries\t%d to %d: the state at any of them can be restored\n", r.First, r.Last)
+		for _, hole := range info.Untimed {
+			if !hole.From.Before(r.From) && !hole.To.After(r.To) {
+				fmt.Fprintf(w, "times\t%s to %s\n", formatExactTime(r.From), formatExactTime(hole.From))
+				r.From = hole.To
+			}
+		}
 		if previous = r; !r.To.IsZero() {
 			fmt.Fprintf(w, "times\t%s to %s\n", formatExactTime(r.From), formatExactTime(r.To))
 		}

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/archive"
+	backupfile "github.com/oarlock/oarlock/backup"
 )
 
 // disturbArchive starts a period whose times the archive may refuse to restore. Call end to close the period. It has an
@@ -65,6 +66,18 @@ func (w *world) archivedTime() (at moment, ok bool) {
 		}
 	}
 	return 0, false
+}
+
+// beginsBehind reports whether the history in a file begins while a clock was behind. No earlier entry then contradicts that
+// clock: docs/backup.md states this limit.
+func (w *world) beginsBehind(file string) (behind bool) {
+	w.own(backupfile.WithParts(file, func(parts *backupfile.Parts) error {
+		behind = slices.ContainsFunc(parts.Info.Groups(), func(info backupfile.Info) bool {
+			return len(info.Moments) > 0 && within(w.behind, info.Moments[0].Time.Sub(w.Time(0)))
+		})
+		return nil
+	}))
+	return behind
 }
 
 // requireTime requires that the archive can restore the state at the given time, once the archiver has caught up. A time

@@ -125,7 +125,7 @@ func (w *world) backUpHistory() {
 	ended := w.Elapsed()
 	file := w.historyOf(s)
 	for _, at := range []moment{w.between(began, ended), ended, w.between(w.cluster.began, ended)} {
-		if !within(w.dubious, at) {
+		if !within(w.dubious, at) && !w.beginsBehind(file) {
 			_ = w.verifyTime(file, at)
 		}
 	}

@@ -135,7 +135,9 @@ func (w *world) setClockWrong(s *server, length time.Duration) (end func()) {
 	by, now := pick(w, -8*time.Hour, -time.Minute, time.Minute, 8*time.Hour), w.Elapsed()
 	const margin = 5 * time.Second
 	w.dubious = append(w.dubious, period{now - margin, now + length + margin}, period{now + by - margin, now + by + length + margin})
-	w.mark(map[bool]string{true: "clock ahead", false: "clock behind"}[by > 0])
+	if by < 0 {
+		w.behind = append(w.behind, w.dubious[len(w.dubious)-1])
+	}
 	s.machine.SetClockError(by)
 	return func() { s.machine.SetClockError(0) }
 }

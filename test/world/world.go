@@ -51,6 +51,7 @@ type world struct {
 	// The test never tries a point-in-time restore within a dubious period. Within an excused period it does, but accepts a
 	// refusal.
 	dubious, excused []period
+	behind           []period // the times that clocks have shown while they were behind
 	upgrade          upgradeStage
 }
 
