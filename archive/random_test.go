@@ -207,7 +207,12 @@ func (w *world) checkPromises() {
 	w.promised = append(w.promised, make([]bool, len(now)-len(w.promised))...)
 	w.cluster.with(func() {
 		for index, ok := range now {
-			if w.promised[index] && !ok && w.isRetained(index) && w.lost == nil {
+			// The archive cannot know how long the last state before a gap lasted. It knows only when that state began.
+			known := index
+			if w.compacts && index+1 < len(now) && !w.promised[index+1] {
+				known--
+			}
+			if w.promised[index] && !ok && w.isRetained(known) && w.lost == nil {
 				w.lost = fmt.Errorf("a deletion at %v has lost the state after entry %d", w.cluster.now(), index)
 			}
 			w.promised[index] = w.promised[index] || ok
