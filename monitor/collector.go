@@ -18,18 +18,22 @@ import (
 // Collector returns a collector of the server's metrics for your own Prometheus registry. It is safe to use while the
 // server is running. Collectors for several servers can share a registry, because every metric has a "server" label.
 // Collection never blocks on disk or network I/O. Shards are counted by kind and state, and have no "group" label.
-func Collector(s *server.Server) prometheus.Collector { return newCollector(s, true) }
+// For the verdict, the server asks the other members for their state every few seconds from now on.
+func Collector(s *server.Server) prometheus.Collector { return newCollector(sharedJudge(s), true) }
 
 // BriefCollector is like Collector, for a server with many groups. The metrics with a "group" label cover only the first
 // 100 groups by id, and up to 100 more that need attention.
-func BriefCollector(s *server.Server) prometheus.Collector { return newCollector(s, false) }
+func BriefCollector(s *server.Server) prometheus.Collector {
+	return newCollector(sharedJudge(s), false)
+}
 
-func newCollector(s *server.Server, allGroups bool) *collector {
-	return &collector{server: s, id: strconv.FormatUint(uint64(s.StatusFrom(0, 0).Identity.Server), 10), allGroups: allGroups}
+func newCollector(j *judge, allGroups bool) *collector {
+	return &collector{server: j.server, judge: j, id: strconv.FormatUint(uint64(j.self), 10), allGroups: allGroups}
 }
 
 type collector struct {
 	server    *server.Server
+	judge     *judge
 	id        string
 	allGroups bool
 	allShards bool
@@ -56,10 +60,12 @@ func (c *collector) Collect(out chan<- prometheus.Metric) {
 	}
 	done := maps.Clone(c.shardWork.byKind)
 	c.shardWork.mu.Unlock()
-	s := metricSink{out: out, id: c.id}
+	s, verdict := metricSink{out: out, id: c.id}, c.judge.lastVerdict()
 	if state != nil {
 		s.collectShards(state, storeOf(&st), shards, done)
+		verdict = verdict.WithShards(countShards(state, storeOf(&st), shards))
 	}
+	s.send(verdictLevel, float64(verdict.Level))
 	s.collectServer(&st)
 	s.collectLatency(&st)
 	totals, labelled := health.Summarize(&st, 0)

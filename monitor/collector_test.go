@@ -115,3 +115,15 @@ func TestStatusJSONUsesReadableNames(t *testing.T) {
 		require.Contains(t, status.Events, "snapshot_fetch")
 	})
 }
+
+func TestMetricsWithoutAHandlerShowOnlyACurrentVerdict(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := startCluster(t)
+		s := c.Server(1)
+		require.Contains(t, metricLines(t, s), `oarlock_verdict{server="1"} 2`)
+		time.Sleep(calmTime)
+		require.Contains(t, metricLines(t, s), `oarlock_verdict{server="1"} 0`)
+		require.NoError(t, c.Stop(1))
+		require.Contains(t, metricLines(t, s), `oarlock_verdict{server="1"} 2`)
+	})
+}

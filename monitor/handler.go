@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"net/http"
 	"slices"
 	"strconv"
@@ -39,9 +40,9 @@ func Handler(s *server.Server, o Options) http.Handler {
 	for route, file := range pageRoutes {
 		routes.Handle(route, file)
 	}
-	routes.Handle("/metrics", metricsHandler(Collector(s)))
-	routes.Handle("/metrics/brief", metricsHandler(BriefCollector(s)))
-	eachShard := newCollector(s, true)
+	routes.Handle("/metrics", metricsHandler(newCollector(h.judge, true)))
+	routes.Handle("/metrics/brief", metricsHandler(newCollector(h.judge, false)))
+	eachShard := newCollector(h.judge, true)
 	eachShard.allShards = true
 	routes.Handle("/metrics/shards", metricsHandler(eachShard))
 	routes.HandleFunc("/shards", h.serveShards)
@@ -106,27 +107,12 @@ const surveysPerSample = 2
 // observe periodically checks the cluster's health and takes samples until the server stops, so that a newly opened page
 // can show recent history.
 func (h *handler) observe() {
-	ctx, cancel := context.WithCancel(context.Background())
-	go func() {
-		<-h.server.Done()
-		cancel()
-	}()
-	ticker := time.NewTicker(sampleInterval / surveysPerSample)
-	defer ticker.Stop()
-	for surveys := 1; ; surveys++ {
-		select {
-		case <-ticker.C:
-		case <-ctx.Done():
-			return
+	surveys := 0
+	h.judge.run(func(v health.Verdict) {
+		if surveys++; surveys%surveysPerSample == 0 {
+			h.samples.add(time.Now(), h.server.StatusFrom(0, health.GroupsListedMax), v)
 		}
-		view, err := h.judge.view(ctx)
-		if err != nil {
-			return // The server has stopped.
-		}
-		if surveys%surveysPerSample == 0 {
-			h.samples.add(time.Now(), h.server.StatusFrom(0, health.GroupsListedMax), view.Verdict)
-		}
-	}
+	})
 }
 
 func (h *handler) serveVerdict(w http.ResponseWriter, r *http.Request) {
@@ -134,6 +120,10 @@ func (h *handler) serveVerdict(w http.ResponseWriter, r *http.Request) {
 	if err != nil {
 		http.Error(w, "no verdict: "+err.Error(), http.StatusServiceUnavailable)
 		return
+	}
+	if state := health.Catalog(h.server); state != nil {
+		st := h.server.StatusFrom(catalog.Group+1, math.MaxInt)
+		view.Verdict = view.WithShards(countShards(state, storeOf(&st), st.Groups))
 	}
 	if r.URL.Query().Has("brief") && len(view.Groups) > health.GroupsListedMax {
 		chosen, all := chosenGroup(r), view.Groups

@@ -15,8 +15,15 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// countShards counts the shards by health. It uses only the catalog, not the status of any replica.
-func countShards(state *catalog.State) (c health.ShardCounts) {
+// countShards counts the shards by health, according to the catalog and to this server's replicas.
+func countShards(state *catalog.State, self catalog.Store, local []server.GroupStatus) (c health.ShardCounts) {
+	defective := make(map[raft.GroupID]bool)
+	for i := range local {
+		g := &local[i]
+		if is := health.ShardState(g, self, state.Record(g.Group)); is == health.StateStopped || is == health.StateProblem {
+			defective[g.Group] = true
+		}
+	}
 	for _, r := range state.Groups {
 		if r.Phase != catalog.Active && r.Phase != catalog.Recovering {
 			continue
@@ -24,7 +31,7 @@ func countShards(state *catalog.State) (c health.ShardCounts) {
 		c.Add(r)
 		if health.StageOf(state, r) == health.StageUnavailable {
 			c.Stopped++
-		} else if slices.ContainsFunc(r.Members, func(m catalog.Store) bool { return !health.IsUp(state, m) }) {
+		} else if defective[r.ID] || slices.ContainsFunc(r.Members, func(m catalog.Store) bool { return !health.IsUp(state, m) }) {
 			c.Degraded++
 		}
 	}

@@ -211,6 +211,7 @@ func TestOneStoppedShardTakesNoServerOutOfService(t *testing.T) {
 				require.Len(t, problems, 1)
 				require.Regexp(t, "restart this server.*broken", problems[0])
 				require.Contains(t, c.get(all[id], "/metrics", http.StatusOK), fmt.Sprintf(`server="%d",state="stopped"} 1`, id))
+				require.Equal(t, "degraded", getJSON[verdict](t, all[id], "/verdict").Level)
 			}
 		}
 		require.Equal(t, 2, stopped)

@@ -8,9 +8,10 @@ import (
 	"net/netip"
 	"net/url"
 	"slices"
+	"sync"
+	"sync/atomic"
 	"time"
 
-	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/node/health"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
@@ -46,11 +47,10 @@ type judge struct {
 	server *server.Server
 	self   raft.ServerID
 	events *eventHistory
+	last   atomic.Pointer[health.Verdict] // the result of the last survey, without the shards; nil before the first
 
 	turn    chan struct{} // a semaphore that guards the fields below; not a mutex, so that waiting can be cancelled
 	latest  clusterView
-	counted *catalog.State // the catalog state from which the shards field was computed
-	shards  health.ShardCounts
 	servers map[raft.ServerID]serverView
 	wasUp   map[raft.ServerID]bool // whether each server was up at the last survey; no key if it was never seen up
 }
@@ -62,7 +62,57 @@ func newJudge(s *server.Server, events *eventHistory) *judge {
 	}
 }
 
-// view returns a current verdict. It fails only if ctx ends.
+// run surveys the cluster until the server stops, and passes each verdict to use.
+func (j *judge) run(use func(health.Verdict)) {
+	ctx, cancel := context.WithCancel(context.Background())
+	go func() {
+		<-j.server.Done()
+		cancel()
+	}()
+	ticker := time.NewTicker(sampleInterval / surveysPerSample)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-ticker.C:
+		case <-ctx.Done():
+			return
+		}
+		view, err := j.view(ctx)
+		if err != nil {
+			return // The server has stopped.
+		}
+		use(view.Verdict)
+	}
+}
+
+// sharedJudges maps a running server to the judge of its collectors outside a Handler. Text makes a collector for each call.
+var sharedJudges sync.Map
+
+func sharedJudge(s *server.Server) *judge {
+	stored, running := sharedJudges.LoadOrStore(s, newJudge(s, new(eventHistory)))
+	j := stored.(*judge)
+	if !running {
+		go func() {
+			defer sharedJudges.Delete(s)
+			j.run(func(health.Verdict) {})
+		}()
+	}
+	return j
+}
+
+// lastVerdict is like view, but never waits. A server that has stopped surveys no more, so its verdict is unknown.
+func (j *judge) lastVerdict() health.Verdict {
+	select {
+	case <-j.server.Done():
+	default:
+		if v := j.last.Load(); v != nil {
+			return *v
+		}
+	}
+	return health.Verdict{Level: health.LevelUnknown}
+}
+
+// view returns a current verdict, without the shards. It fails only if ctx ends.
 func (j *judge) view(ctx context.Context) (clusterView, error) {
 	select {
 	case j.turn <- struct{}{}:
@@ -81,12 +131,7 @@ func (j *judge) view(ctx context.Context) (clusterView, error) {
 	members := membersByID(verdict)
 	j.updateServers(members, reports)
 	j.recordChanges(members)
-	if state := health.Catalog(j.server); state != nil {
-		if state != j.counted {
-			j.counted, j.shards = state, countShards(state)
-		}
-		verdict = verdict.WithShards(j.shards)
-	}
+	j.last.Store(&verdict)
 	j.latest = clusterView{Verdict: verdict, Time: time.Now(), Servers: slices.SortedFunc(maps.Values(j.servers),
 		func(a, b serverView) int { return cmp.Compare(a.ID, b.ID) })}
 	return j.latest, nil

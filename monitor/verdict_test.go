@@ -140,6 +140,9 @@ func TestEveryPageJudgesRandomCrashesAndPartitions(t *testing.T) {
 					v := getJSON[verdict](t, pages[id], "/verdict")
 					require.Equal(t, []any{level, up, max(-1, up-majority)}, []any{v.Level, v.Groups[0].Up, v.Groups[0].Tolerates},
 						"server %d of %d, sides %v: %s", id, n, sides, v.Text)
+					_, text := sendRequest(pages[id], "GET", "/metrics")
+					number := slices.Index([]string{"ok", "degraded", "unknown", "down"}, level)
+					require.Contains(t, text, fmt.Sprintf(`oarlock_verdict{server="%d"} %d`, id, number))
 				}
 			}
 		}

@@ -16,6 +16,19 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} does not answer. Another failure can stop the cluster."
+      - alert: OarlockClusterStopped
+        expr: max by (job) (oarlock_verdict) == 3
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The cluster, a group or a shard accepts no writes. `oarlock status` says why."
+      # One server's "unknown" does not count: it may be waiting to be added.
+      - alert: OarlockClusterDegraded
+        expr: max by (job) (oarlock_verdict == 1) or min by (job) (oarlock_verdict) == 2
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "A member is down or has a defect, or no server can judge the cluster. See `oarlock status`."
       - alert: OarlockNoLeader
         expr: max by (job, group) (oarlock_leader) == 0
         for: 30s

@@ -16,6 +16,35 @@ tests:
             exp_annotations: {summary: "No server of oarlock answers: the cluster is down, or Prometheus cannot reach it."}
       - {eval_time: 11m, alertname: OarlockClusterDown, exp_alerts: *cluster-down}
       - {eval_time: 30m, alertname: OarlockClusterDown, exp_alerts: *cluster-down}
+  - name: OarlockClusterStopped
+    interval: 1m
+    input_series:
+      - {series: 'oarlock_verdict{job="oarlock", server="1"}', values: '1x20 3x20'}
+      - {series: 'oarlock_verdict{job="oarlock", server="2"}', values: '2x62'}
+    alert_rule_test:
+      - {eval_time: 20m, alertname: OarlockClusterStopped, exp_alerts: []}
+      - eval_time: 35m
+        alertname: OarlockClusterStopped
+        exp_alerts:
+          - exp_labels: {job: "oarlock", severity: "critical"}
+            exp_annotations: {summary: "The cluster, a group or a shard accepts no writes. `oarlock status` says why."}
+  - name: OarlockClusterDegraded
+    interval: 1m
+    input_series:
+      - {series: 'oarlock_verdict{job="oarlock", server="1"}', values: '0x20 1x20 2x20'}
+      - {series: 'oarlock_verdict{job="oarlock", server="2"}', values: '2x62'}
+    alert_rule_test:
+      - {eval_time: 20m, alertname: OarlockClusterDegraded, exp_alerts: []}
+      - eval_time: 35m
+        alertname: OarlockClusterDegraded
+        exp_alerts:
+          - exp_labels: {job: "oarlock", severity: "warning"}
+            exp_annotations: {summary: "A member is down or has a defect, or no server can judge the cluster. See `oarlock status`."}
+      - eval_time: 60m
+        alertname: OarlockClusterDegraded
+        exp_alerts:
+          - exp_labels: {job: "oarlock", severity: "warning"}
+            exp_annotations: {summary: "A member is down or has a defect, or no server can judge the cluster. See `oarlock status`."}
   - name: OarlockServerDown
     interval: 1m
     input_series:

@@ -20,7 +20,6 @@ var expectedFailures = []expectedFailure{
 	{"old-group-starts-after-recovery", `lost-shard: ledger: [^:]+: main/`, "lost servers boot first"},
 	{"recovered-shard-has-two-groups", `lost-shard: ledger: [^:]+: main/`, "hanging majority"},
 	{"shard-without-backup-no-alert", `destination: truth: the last good backup is too new`, "shards"},
-	{"stopped-cluster-fires-no-alert", `lost-state: truth: no alert fires although a group is stopped`, ""},
 	{"zone-holds-most-voters", `lost-zone: progress: the loss of one zone stops a group: group 1`, ""},
 }
 

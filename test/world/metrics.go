@@ -50,6 +50,7 @@ func (w *world) scrape(s *server) (map[string][]gauge, error) {
 var (
 	alarmGauges = []string{
 		"stopped", "differences", "quarantined", "read_only", "disk_low", "disk_full", "storage_hung", "troubles", "shards", "shard_replicas",
+		"verdict",
 	}
 	alarmStates = []string{"", "unavailable", "no_leader", "problem", "stopped"}
 )

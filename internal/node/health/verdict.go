@@ -13,7 +13,7 @@ import (
 // Level is the summary of a verdict. A higher level is worse.
 type Level uint8
 
-// The levels.
+// The levels. Their numbers are the values of the metric oarlock_verdict.
 const (
 	LevelOK       Level = iota // every member is up and has no defect
 	LevelDegraded              // writes are possible, but a member is down or has a defect
