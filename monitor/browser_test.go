@@ -68,7 +68,7 @@ func recordResponses(t *testing.T) (responses map[string]*httptest.ResponseRecor
 		responses = make(map[string]*httptest.ResponseRecorder)
 		for _, path := range []string{"/", "/page.js", "/plot.js", "/shards.js", "/page.css", "/verdict", "/status", "/events", "/samples"} {
 			responses[path] = httptest.NewRecorder()
-			h.ServeHTTP(responses[path], httptest.NewRequest("GET", path+"?group=1", nil))
+			h.ServeHTTP(responses[path], httptest.NewRequest("GET", path+"?group=1&brief", nil))
 		}
 	})
 	return responses

@@ -51,6 +51,7 @@ func (c *collector) Describe(out chan<- *prometheus.Desc) {
 func (c *collector) Collect(out chan<- prometheus.Metric) {
 	c.shardWork.mu.Lock()
 	st, state := c.server.Status(), health.Catalog(c.server)
+	backup := oldestBackup(&st, state)
 	var catalogs, shards []server.GroupStatus
 	if state != nil {
 		from, to := firstFrom(st.Groups, catalog.Group), firstFrom(st.Groups, catalog.Group+1)
@@ -66,6 +67,9 @@ func (c *collector) Collect(out chan<- prometheus.Metric) {
 		verdict = verdict.WithShards(countShards(state, storeOf(&st), shards))
 	}
 	s.send(verdictLevel, float64(verdict.Level))
+	if backup != nil {
+		s.send(oldestBackupTime, float64(max(backup.Time.Unix(), 0)))
+	}
 	s.collectServer(&st)
 	s.collectLatency(&st)
 	totals, labelled := health.Summarize(&st, 0)

@@ -183,15 +183,16 @@ func (h *handler) serveReadiness(w http.ResponseWriter, r *http.Request) {
 }
 
 func (h *handler) serveStatus(w http.ResponseWriter, r *http.Request) {
-	st, shards := h.server.Status(), health.Catalog(h.server) != nil
+	st, state := h.server.Status(), health.Catalog(h.server)
 	problems := health.Problems(st)
-	if !r.URL.Query().Has("brief") || !shards && len(st.Groups) <= health.GroupsListedMax {
+	if !r.URL.Query().Has("brief") {
 		writeJSON(w, struct {
 			server.Status
 			Problems []string
 		}{st, problems})
 		return
 	}
+	backup, shards := oldestBackup(&st, state), state != nil
 	if shards { // Leave out the shards, which the page gets from /shards.
 		st.Groups, st.UnopenedGroups = st.Groups[:firstFrom(st.Groups, catalog.Group)], nil
 	}
@@ -205,7 +206,8 @@ func (h *handler) serveStatus(w http.ResponseWriter, r *http.Request) {
 		Totals   any
 		Time     time.Time
 		Shards   bool
-	}{st, problems, totals, time.Now(), shards})
+		Backup   *backupView
+	}{st, problems, totals, time.Now(), shards, backup})
 }
 
 func (h *handler) serveEvents(w http.ResponseWriter, _ *http.Request) { writeJSON(w, h.history.list()) }

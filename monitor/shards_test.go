@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"math/rand/v2"
 	"net/http"
@@ -293,5 +294,32 @@ func TestMapAndLogOfManyShardsStayBounded(t *testing.T) {
 			require.Zero(t, g.Reads)
 		}
 		require.Less(t, strings.Count(c.logged(), "\n"), 50)
+	})
+}
+
+func TestOldestBackupCoversEveryShardAndSurvivesAMove(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := startShardCluster(t, 4, 1)
+		c.create("users", 1)
+		require.NoError(t, c.Settle(c.ctx))
+		r := health.Catalog(c.Server(1)).Groups[0]
+		serversWithoutBackup := func() (count int) {
+			require.NoError(t, c.Settle(c.ctx))
+			time.Sleep(time.Second)
+			for _, id := range c.IDs() {
+				text := strings.Join(metricLines(t, c.Server(id)), "\n")
+				count += strings.Count(text, fmt.Sprintf(`oarlock_oldest_backup_timestamp_seconds{server="%d"} 0`, id))
+			}
+			return count
+		}
+		for i, group := range []raft.GroupID{raft.DefaultGroup, catalog.Group, r.ID} {
+			info, err := c.Client().Group(group).Backup(c.ctx, io.Discard, client.BackupOptions{})
+			require.NoError(t, err)
+			require.NoError(t, c.Client().Group(group).RecordBackup(c.ctx, info))
+			require.Equal(t, []int{4, 3, 0}[i], serversWithoutBackup())
+		}
+		move := catalog.Move{Group: r.ID, From: r.Wanted[1], To: 10 - r.Wanted[0] - r.Wanted[1] - r.Wanted[2]}
+		require.NoError(t, catalog.Do(c.ctx, c.Client().Group(catalog.Group), catalog.Command{Move: &move}))
+		require.Zero(t, serversWithoutBackup())
 	})
 }

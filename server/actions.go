@@ -48,6 +48,7 @@ func (r *replica) performActions(a *raft.Actions) {
 	if a.Membership != nil {
 		r.membership = a.Membership.Membership
 		r.upgrades.forgetFormerMembers()
+		r.lastBackup.sendAgain()
 		r.emitEvent(Event{Kind: EventMembership, Index: a.Membership.Index})
 	}
 	membershipChanged := a.Membership != nil || moved && len(r.memberships) > 1

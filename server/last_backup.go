@@ -107,7 +107,7 @@ func (l *lastBackup) turn(now time.Duration) {
 	}
 }
 
-// sendAgain flags the backupMark as unsent. It is called when a member that may lack the mark becomes reachable again.
+// sendAgain flags the backupMark as unsent. It is called when a member may lack the mark: it is new, or reachable again.
 func (l *lastBackup) sendAgain() { l.sent = nil }
 
 func (l *lastBackup) receive(from *raft.Message, body []byte) error {

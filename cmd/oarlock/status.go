@@ -130,9 +130,9 @@ func printStatus(conf *config.Config, group raft.GroupID, timeout time.Duration,
 	}
 	if len(o.Conflicts) == 0 { // Skip the verdict if the servers have diverged: it would count only one side.
 		printVerdict(o.All, o.Shards, conf.Timing.ElectionTimeoutMax)
-		printLastBackups(stderr, o.All, time.Now())
+		printLastBackups(stderr, o.All, o.Shards, time.Now())
 	}
-	printShardNotes(o.Shards, o.All, time.Now())
+	printShardNotes(o.Shards)
 	printServerNotes(stderr, o.All)
 	if !slices.ContainsFunc(o.Listed, func(a inspect.Answer) bool { return a.Err == nil }) {
 		return noAnswerError(conf, o.Listed)

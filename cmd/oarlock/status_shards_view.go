@@ -6,12 +6,10 @@ import (
 	"slices"
 	"strings"
 	"text/tabwriter"
-	"time"
 
 	"github.com/oarlock/oarlock/cmd/oarlock/internal/inspect"
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/node/health"
-	"github.com/oarlock/oarlock/internal/text/units"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -126,19 +124,10 @@ func commaList(ids []raft.ServerID) string {
 	return cmp.Or(strings.ReplaceAll(strings.Trim(fmt.Sprint(ids), "[]"), " ", ","), "-")
 }
 
-// printShardNotes prints notes about the shards, below the verdict of `oarlock status`. answers holds the status of the
-// groups that are not shards.
-func printShardNotes(v *inspect.Shards, answers []inspect.Answer, now time.Time) {
+// printShardNotes prints notes about the shards, below the verdict of `oarlock status`.
+func printShardNotes(v *inspect.Shards) {
 	if v == nil || v.Failure != nil {
 		return
-	}
-	// Mention the shards' oldest backup only if it is much older than the default group's, which is already printed.
-	// Normally one backup covers all groups.
-	if !v.OldestBackup.IsZero() && slices.ContainsFunc(answers, func(a inspect.Answer) bool {
-		first, _ := a.Group(raft.DefaultGroup)
-		return first.LastBackup.Sub(v.OldestBackup) > time.Hour
-	}) {
-		fmt.Fprintf(stderr, "the last good backup of some shards is %s old\n", units.FormatDuration(now.Sub(v.OldestBackup).Round(time.Second)))
 	}
 	if v.CatalogLeader == 0 {
 		fmt.Fprintln(stderr, "the catalog has no leader, so the sets, the moves and the states of the servers may be out of date")

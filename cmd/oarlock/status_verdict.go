@@ -26,8 +26,9 @@ func printVerdict(answers []inspect.Answer, shards *inspect.Shards, electionTime
 	}
 }
 
-// printLastBackups prints the newest backup time that any server knows, for each group that has one.
-func printLastBackups(to io.Writer, answers []inspect.Answer, now time.Time) {
+// printLastBackups prints the newest backup time that any server knows, for each group that has one. With several groups
+// or shards, the cluster's last good backup follows: that of the worst group. It prints nothing if no group has a backup.
+func printLastBackups(to io.Writer, answers []inspect.Answer, shards *inspect.Shards, now time.Time) {
 	newest := make(map[raft.GroupID]time.Time)
 	for _, a := range answers {
 		for _, g := range a.Status.Groups {
@@ -36,20 +37,39 @@ func printLastBackups(to io.Writer, answers []inspect.Answer, now time.Time) {
 			}
 		}
 	}
-	groups := slices.Sorted(maps.Keys(newest))
-	if len(groups) > health.GroupsListedMax { // With too many groups to list, show only the group with the oldest backup.
-		groups = []raft.GroupID{slices.MinFunc(groups, func(a, b raft.GroupID) int { return newest[a].Compare(newest[b]) })}
-	}
-	for _, group := range groups {
-		at, of := newest[group], ""
-		if len(newest) > 1 || group != raft.DefaultGroup {
-			of = fmt.Sprintf(" of group %d", group)
-		}
-		if !at.IsZero() {
-			age := max(now.Sub(at), 0).Round(time.Second)
-			fmt.Fprintf(to, "last good backup%s: %s, %s ago\n", of, at.UTC().Format(time.RFC3339), units.FormatDuration(age))
+	var all []inspect.Backup
+	_, hasDefault := newest[raft.DefaultGroup]
+	onlyDefault := hasDefault && len(newest) == 1
+	for _, group := range slices.Sorted(maps.Keys(newest)) {
+		b := inspect.Backup{Of: fmt.Sprintf("group %d", group), Time: newest[group]}
+		if all = append(all, b); !onlyDefault && !b.Time.IsZero() && len(newest) <= health.GroupsListedMax {
+			fmt.Fprintf(to, "last good backup of %s: %s\n", b.Of, describeBackupTime(b.Time, now))
 		}
 	}
+	if shards != nil && shards.Failure != nil {
+		all = append(all, inspect.Backup{Of: "the shards"})
+	} else if shards != nil {
+		all = append(all, shards.Backups...)
+	}
+	if !slices.ContainsFunc(all, func(b inspect.Backup) bool { return !b.Time.IsZero() }) {
+		return
+	}
+	switch worst := slices.MinFunc(all, func(a, b inspect.Backup) int { return a.Time.Compare(b.Time) }); {
+	case worst.Time.IsZero():
+		fmt.Fprintf(to, "the cluster has no complete backup: none is known for %s\n", worst.Of)
+	case len(all) > 1:
+		fmt.Fprintf(to, "last good backup: %s\n  %s has the oldest backup\n", describeBackupTime(worst.Time, now), worst.Of)
+	case onlyDefault:
+		fmt.Fprintf(to, "last good backup: %s\n", describeBackupTime(worst.Time, now))
+	}
+}
+
+func describeBackupTime(at, now time.Time) string {
+	age, when := now.Sub(at).Round(time.Second), "ago"
+	if age < 0 {
+		age, when = -age, "in the future; check the clocks"
+	}
+	return fmt.Sprintf("%s, %s %s", at.UTC().Format(time.RFC3339), units.FormatDuration(age), when)
 }
 
 // printServerNotes prints each of Status.Notes once, with the servers that report it. These notes stay out of the

@@ -33,6 +33,22 @@ func TestLastBackupOfAGroupIsTheNewestThatAnyServerKnows(t *testing.T) {
 		return inspect.Answer{Status: client.Status{Groups: []client.GroupStatus{{Group: 1, LastBackup: at}, {Group: 2}}}}
 	}
 	var out strings.Builder
-	printLastBackups(&out, []inspect.Answer{knows(now.Add(-time.Hour)), knows(now.Add(-time.Minute)), knows(time.Time{})}, now)
-	require.Equal(t, "last good backup of group 1: 2026-01-31T14:04:00Z, 1m ago\n", out.String())
+	printLastBackups(&out, []inspect.Answer{knows(now.Add(-time.Hour)), knows(now.Add(-time.Minute)), knows(time.Time{})}, nil, now)
+	require.Equal(t, "last good backup of group 1: 2026-01-31T14:04:00Z, 1m ago\nthe cluster has no complete backup: none is known for group 2\n", out.String())
+}
+
+func TestLastBackupOfAClusterIsThatOfItsWorstShard(t *testing.T) {
+	t.Parallel()
+	now := time.Date(2026, 1, 31, 14, 5, 0, 0, time.UTC)
+	answers := []inspect.Answer{{Status: client.Status{Groups: []client.GroupStatus{{Group: 1, LastBackup: now.Add(time.Hour)}}}}}
+	for want, shards := range map[string]*inspect.Shards{
+		"15:05:00Z, 1h in the future":  nil,
+		"14:04:00Z, 1m ago\n  b has":   {Backups: []inspect.Backup{{Of: "a", Time: now}, {Of: "b", Time: now.Add(-time.Minute)}}},
+		"none is known for b":          {Backups: []inspect.Backup{{Of: "a", Time: now}, {Of: "b"}}},
+		"none is known for the shards": {Failure: client.ErrDenied},
+	} {
+		var out strings.Builder
+		printLastBackups(&out, answers, shards, now)
+		require.Contains(t, out.String(), want)
+	}
 }

@@ -127,19 +127,23 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.name }} of server {{ $labels.server }} expires in {{ $value | humanizeDuration }}."
-      # These two fit a daily backup. With an archive, lower both limits to the loss that you accept.
+      # These two fit a daily backup. With an archive, lower all three limits to the loss that you accept.
       - alert: OarlockBackupOld
-        expr: time() - max by (job, group) (oarlock_last_backup_timestamp_seconds > 0) > 26 * 3600
+        expr: >-
+          time() - max by (job, group) (oarlock_last_backup_timestamp_seconds > 0) > 26 * 3600
+          or on (job) time() - min by (job) (oarlock_oldest_backup_timestamp_seconds > 0) > 26 * 3600
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The last good backup of group {{ $labels.group }} is {{ $value | humanizeDuration }} old."
+          summary: "The last good backup of {{ with $labels.group }}group {{ . }}{{ else }}a shard or group{{ end }} is {{ $value | humanizeDuration }} old."
       - alert: OarlockNoBackup
-        expr: max by (job, group) (oarlock_last_backup_timestamp_seconds) == 0
+        expr: >-
+          max by (job, group) (oarlock_last_backup_timestamp_seconds) == 0
+          or on (job) min by (job) (oarlock_oldest_backup_timestamp_seconds) == 0
         for: 26h
         labels: {severity: warning}
         annotations:
-          summary: "Group {{ $labels.group }} has no backup. Run `oarlock backup` or `oarlock archive`."
+          summary: "{{ with $labels.group }}Group {{ . }}{{ else }}A shard or group{{ end }} has no backup. Run `oarlock backup` or `oarlock archive`."
       - alert: OarlockLogLinesLost
         expr: increase(oarlock_log_lines_lost_total[10m]) > 0
         labels: {severity: warning}

@@ -276,6 +276,24 @@ tests:
         exp_alerts:
           - exp_labels: {job: "oarlock", group: "1", severity: "warning"}
             exp_annotations: {summary: "Group 1 has no backup. Run `oarlock backup` or `oarlock archive`."}
+  - name: the backup of a shard is old or missing, and that of group 1 is fresh
+    interval: 5m
+    input_series:
+      - {series: 'oarlock_last_backup_timestamp_seconds{job="oarlock", group="1", server="1"}', values: '1+300x340'}
+      - {series: 'oarlock_oldest_backup_timestamp_seconds{job="oarlock", server="1"}', values: '1+300x340'}
+      - {series: 'oarlock_oldest_backup_timestamp_seconds{job="oarlock", server="2"}', values: '3600x340'}
+      - {series: 'oarlock_oldest_backup_timestamp_seconds{job="oarlock", server="3"}', values: '0x340'}
+    alert_rule_test:
+      - eval_time: 28h
+        alertname: OarlockBackupOld
+        exp_alerts:
+          - exp_labels: {job: "oarlock", severity: "warning"}
+            exp_annotations: {summary: "The last good backup of a shard or group is 1d 3h 0m 0s old."}
+      - eval_time: 28h
+        alertname: OarlockNoBackup
+        exp_alerts:
+          - exp_labels: {job: "oarlock", severity: "warning"}
+            exp_annotations: {summary: "A shard or group has no backup. Run `oarlock backup` or `oarlock archive`."}
   - name: OarlockLogLinesLost
     interval: 1m
     input_series:

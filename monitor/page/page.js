@@ -19,6 +19,9 @@ function duration(seconds) {
   return `${Math.round(seconds / 86400)} days`;
 }
 
+// period is like duration, in whole units.
+const period = (seconds) => duration(seconds).replace(/\.\d+/, "");
+
 function bytes(n) {
   const unit = Math.min(4, Math.floor(Math.log2(Math.max(1, n)) / 10));
   return `${Number((n / 1024 ** unit).toPrecision(3))} ${["B", "KiB", "MiB", "GiB", "TiB"][unit]}`;
@@ -70,11 +73,11 @@ function showVerdict(status, cluster, shards) {
 }
 
 // showBackup shows the oldest of the groups' last backups. now is the server's time, because the browser's may be wrong.
-function showBackup(groups, now) {
-  const oldest = groups.reduce((a, b) => new Date(b.last_backup) < new Date(a.last_backup) ? b : a);
-  const at = new Date(oldest.last_backup), of = groups.length > 1 ? ` of group ${oldest.group}` : "";
+function showBackup(oldest, several, now) {
+  const at = new Date(oldest?.time ?? 0), of = oldest && several ? ` of ${oldest.of}` : "", age = Math.round((now - at) / 1000);
+  const when = age < -1 ? `${period(-age)} in the future (check the clocks)` : `${period(Math.max(1, age))} ago`;
   byId("backup").textContent = at > 0 ?
-    `Last good backup${of}: ${duration(Math.max(1, Math.round((now - at) / 1000)))} ago, ${at.toLocaleString("en-GB", { dateStyle: "medium", timeStyle: "medium" })}.` :
+    `Last good backup${of && `${of}, the oldest on this server`}: ${when}, ${at.toLocaleString("en-GB", { dateStyle: "medium", timeStyle: "medium" })}.` :
     `No backup${of} is recorded.`;
 }
 
@@ -118,7 +121,7 @@ function showFacts(status, group) {
   for (const b of upgrade.blockers ?? []) facts.push([`Upgrade waits for server ${b.server}`, b.reason]);
   facts.push(["State check", checks.quarantined ? "quarantined" : checks.differences?.length ? "replicas differ" : checks.index ? `entry ${checks.index}` : "none yet"]);
   if (status.room) facts.push(["Free disk space", `${bytes(status.room.free)}, and a reserve of ${bytes(status.room.reserve)}`]);
-  for (const [name, at] of Object.entries(status.expiries ?? {})) facts.push([`${name} expires`, `in ${duration(Math.max(0, (new Date(at) - Date.now()) / 1000))}`]);
+  for (const [name, at] of Object.entries(status.expiries ?? {})) facts.push([`${name} expires`, `in ${period(Math.max(0, (new Date(at) - Date.now()) / 1000))}`]);
   if (status.log_lines_lost) facts.push(["Lost log lines", number(status.log_lines_lost)]);
   byId("facts").replaceChildren(...facts.map(([name, value]) => {
     const item = element("div");
@@ -181,7 +184,7 @@ async function refresh() {
     const cluster = await get(`verdict${brief}`); // first, because it can add an event
     const [status, events] = await Promise.all([get(`status${brief}`), get("events")]);
     const shards = status.shards ? await get(`shards?part=${byId("part").value}`) : null;
-    const now = new Date(status.time ?? cluster.time); // with many groups, the verdict is older
+    const now = new Date(status.time); // with many groups, the verdict is older
     byId("name").textContent = document.title = `Server ${status.identity.server}`;
     byId("about").textContent = `oarlock ${status.version}, cluster ${status.identity.cluster}`;
     document.body.classList.remove("stale");
@@ -194,7 +197,7 @@ async function refresh() {
     byId("role").textContent = role;
     byId("role").className = `role ${role}`;
     byId("stages").hidden = role === "leader";
-    showBackup(status.totals ? [group] : status.groups, now);
+    showBackup(status.backup, status.groups.length > 1 || status.shards, now);
     showMembers(status, cluster, group);
     showFacts(status, group);
     await showPlots(group.group, now);

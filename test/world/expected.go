@@ -19,7 +19,6 @@ var expectedFailures = []expectedFailure{
 	{"joined-server-ignores-rights", `join-from: policy: a client with the right to read can`, ""},
 	{"old-group-starts-after-recovery", `lost-shard: ledger: [^:]+: main/`, "lost servers boot first"},
 	{"recovered-shard-has-two-groups", `lost-shard: ledger: [^:]+: main/`, "hanging majority"},
-	{"shard-without-backup-no-alert", `destination: truth: the last good backup is too new`, "shards"},
 	{"zone-holds-most-voters", `lost-zone: progress: the loss of one zone stops a group: group 1`, ""},
 }
 

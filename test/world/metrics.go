@@ -83,19 +83,15 @@ func (w *world) alarms(servers []*server) (reasons []string) {
 	return reasons
 }
 
-// lastGoodBackup reads the time of each group's last good backup from the metrics, and returns the earliest.
+// lastGoodBackup reads the time of the cluster's last good backup from the metrics.
 func (w *world) lastGoodBackup() moment {
-	newest := map[string]float64{}
+	oldest := w.Elapsed() + 24*time.Hour
 	for _, s := range w.cluster.servers {
 		gauges, err := w.scrape(s)
 		w.require(err, ruleProgress, "a scrape")
-		for _, m := range gauges["oarlock_last_backup_timestamp_seconds"] {
-			newest[m.labels["group"]] = max(newest[m.labels["group"]], m.value)
+		for _, m := range gauges["oarlock_oldest_backup_timestamp_seconds"] {
+			oldest = min(oldest, time.Unix(int64(m.value), 0).Sub(w.Time(0)))
 		}
-	}
-	oldest := w.Elapsed() + 24*time.Hour
-	for _, seconds := range newest {
-		oldest = min(oldest, time.Unix(int64(seconds), 0).Sub(w.Time(0)))
 	}
 	return oldest
 }

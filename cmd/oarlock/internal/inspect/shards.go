@@ -26,15 +26,21 @@ type Shards struct {
 	Deleting      int                   `json:"deleting"` // shards of deleted sets that a server has yet to erase
 	Retired       []raft.GroupID        `json:"retired"`  // the groups that a recovery has replaced, and whose data is kept
 
-	Silent       map[raft.ServerID]bool  `json:"-"` // the servers that did not answer
-	Conflicts    map[ReplicaKey][]string `json:"-"`
-	OldestBackup time.Time               `json:"-"`
-	Failure      error                   `json:"-"` // why the catalog could not be read; the other fields are then empty
+	Silent    map[raft.ServerID]bool  `json:"-"` // the servers that did not answer
+	Conflicts map[ReplicaKey][]string `json:"-"`
+	Backups   []Backup                `json:"-"` // of the catalog and of each shard
+	Failure   error                   `json:"-"` // why the catalog could not be read; the other fields are then empty
 
 	state      *catalog.State
 	counts     health.ShardCounts
 	leaderless []string // the names of the shards that have no leader
 	findings   map[raft.GroupID]shardFinding
+}
+
+// Backup is the newest last good backup that any server knows for a group.
+type Backup struct {
+	Of   string    // such as "group 2" or "shard users/7"
+	Time time.Time // zero if none is known
 }
 
 // SetStatus has the totals of a shard set.
@@ -147,6 +153,7 @@ func judgeShards(earlier *Shards, state *catalog.State, answers []Answer, electi
 		}
 	}
 	v.CatalogLeader, _ = j.judge(ShardKey{Group: catalog.Group}, voters)
+	j.addBackup("the catalog", catalog.Group)
 	leaders := make(map[raft.GroupID]raft.ServerID)
 	for _, set := range state.Sets {
 		totals := SetStatus{Name: set.Name, Kind: set.Kind, Shards: len(set.Groups), Replicas: set.Replicas}
@@ -197,16 +204,18 @@ func (j *shardJudge) judgeShard(before, r *catalog.Record, totals *SetStatus) ra
 		totals.Degraded++
 		v.counts.Degraded++
 	}
-	var backup time.Time
-	for _, g := range j.replicas[r.ID] {
-		if g.LastBackup.After(backup) {
-			backup = g.LastBackup
+	j.addBackup("shard "+key.String(), r.ID)
+	return leader
+}
+
+func (j *shardJudge) addBackup(name string, group raft.GroupID) {
+	b := Backup{Of: name}
+	for _, g := range j.replicas[group] {
+		if g.LastBackup.After(b.Time) {
+			b.Time = g.LastBackup
 		}
 	}
-	if !backup.IsZero() && (v.OldestBackup.IsZero() || backup.Before(v.OldestBackup)) {
-		v.OldestBackup = backup
-	}
-	return leader
+	j.view.Backups = append(j.view.Backups, b)
 }
 
 func moveOf(state *catalog.State, key ShardKey, r *catalog.Record) ShardMove {
