@@ -7,7 +7,9 @@ import (
 	"log/slog"
 	"net"
 	"path/filepath"
+	"slices"
 	"strconv"
+	"strings"
 
 	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/internal/node/certs"
@@ -94,6 +96,7 @@ func (c *Config) spec(m Member) *node.Spec {
 	for _, other := range c.Members {
 		s.Members = append(s.Members, describe(other))
 	}
+	s.Server.SharedSettings = c.sharedSettings()
 	s.Archive = c.archiver()
 	c.describePod(s)
 	if c.TLS.Enabled() {
@@ -110,6 +113,27 @@ func (c *Config) spec(m Member) *node.Spec {
 		}
 	}
 	return s
+}
+
+// sharedSettings returns the settings that servers compare, and that `oarlock join` takes over. Of a path or a port it
+// shows only that it is set, so that it never differs, and a join can name it.
+func (c *Config) sharedSettings() map[string]string {
+	shared := make(map[string]string)
+	for _, s := range settings {
+		if s.field == nil {
+			continue
+		}
+		value := formatValue(s.kind, s.field(c))
+		if s.kind == List {
+			value = strings.Join(slices.Compact(slices.Sorted(strings.SplitSeq(value, ", "))), ", ")
+		}
+		if node.IsSharedSetting(s.name) {
+			shared[s.name] = value
+		} else if value != "" && (s.name == "archive.directory" || s.name == "metrics.listen") {
+			shared[s.name] = "set"
+		}
+	}
+	return shared
 }
 
 func (c *Config) logSpec() node.LogSpec {

@@ -240,3 +240,36 @@ func TestPageOpensWithTheLastFifteenMinutes(t *testing.T) {
 		require.Empty(t, getJSON[[]point](t, h, "/samples?group=2"))
 	})
 }
+
+func TestDifferentSettingsAreReportedUntilARollingChangeEnds(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		name, interval := "ada", "1s"
+		c := servertest.Start(t, servertest.Options{
+			Machine: func(raft.ServerID) statemachine.StateMachine { return kv.New() },
+			Configure: func(id raft.ServerID, o *server.Options) {
+				o.SharedSettings = map[string]string{"rights.read": name, "checks.interval": interval, fmt.Sprint("only.", id): "set"}
+			},
+		})
+		require.NoError(t, c.Settle(t.Context()))
+		name, interval = "grace", "2s"
+		for _, changed := range c.IDs() {
+			require.NoError(t, c.Stop(changed))
+			require.NoError(t, c.Start(changed))
+			time.Sleep(calmTime)
+			var problems, notes []string
+			for id, h := range handlers(c) {
+				st := c.Server(id).Status()
+				problems, notes = append(problems, st.Troubles...), append(notes, st.Notes...)
+				code, body := sendRequest(h, "GET", "/readyz")
+				require.Equal(t, http.StatusOK, code, body)
+			}
+			if changed == 3 {
+				require.Empty(t, append(problems, notes...))
+				continue
+			}
+			require.Regexp(t, `rights differ .*\(rights.read\)`, problems)
+			require.Regexp(t, "checks.interval is .s instead of .s", notes)
+			require.NotRegexp(t, "ada|grace", append(problems, notes...))
+		}
+	})
+}

@@ -206,7 +206,11 @@ func (b clientBackend) Status(id raft.GroupID) (wire.ClientStatus, error) {
 		return b.clientStatus(unopened, b.sortedGroups()), nil
 	}
 	if g := b.group(id); g != nil {
-		return b.clientStatus(unopened, []*group{g}), nil
+		st := b.clientStatus(unopened, []*group{g})
+		if id == raft.DefaultGroup {
+			st.Settings = b.options.SharedSettings
+		}
+		return st, nil
 	}
 	return wire.ClientStatus{}, fmt.Errorf("%w: %d", ErrNoGroup, id)
 }

@@ -49,6 +49,10 @@ type Options struct {
 	// that executes the batch. Use it to collect a batch's results and forward them together. Some calls, such as
 	// rejected requests, complete outside any batch.
 	Answering func(group raft.GroupID, begins bool)
+	// SharedSettings has the settings that should be the same on all servers, by their keys in package config. The server
+	// compares them with those that the default group's leader has too. A difference is a problem if the key begins with
+	// "rights.", and otherwise a note in the Status. Clients with RightAdmin can read all values.
+	SharedSettings map[string]string
 	// Clock, if not nil, replaces the system's monotonic clock. It is intended for tests.
 	Clock Clock
 	// WallClock, if not nil, replaces time.Now as the source of the timestamps for point-in-time restores. It is intended

@@ -133,6 +133,9 @@ func Open(o Options) (*Server, error) {
 			return nil, errors.Join(err, s.close(false, false))
 		}
 	}
+	if len(o.SharedSettings) > 0 {
+		go s.watchSettings()
+	}
 	return s, nil
 }
 

@@ -61,12 +61,13 @@ func (s *Server) InternalSurvey(ctx context.Context) ([]wire.ReplicaReport, erro
 	return v.reports, nil
 }
 
-// survey is the state of one call of InternalSurvey.
+// survey is the state of one round of requests.
 type survey struct {
 	s         *Server
 	skipped   map[storeKey]bool // servers that are not connected, or have not answered about earlier groups
 	hostAsked map[storeKey]bool
 	reports   []wire.ReplicaReport
+	settings  []uint32 // see wire.SurveyRequest
 }
 
 // ask collects the reports about some groups.
@@ -75,7 +76,7 @@ func (v *survey) ask(ctx context.Context, groups []*group) error {
 	var requests []raft.Message
 	for _, g := range groups {
 		own := g.replica.report()
-		if len(v.reports) == 0 {
+		if len(v.reports) == 0 && v.settings == nil {
 			own.Host = v.s.hostReport()
 		}
 		v.reports = append(v.reports, own)
@@ -84,7 +85,7 @@ func (v *survey) ask(ctx context.Context, groups []*group) error {
 		}
 		for _, m := range own.Membership.Membership.Members() {
 			if to := (storeKey{m.ID, m.Store}); m.ID != own.Server && !v.skipped[to] {
-				request := wire.SurveyRequest{Survey: id, Host: !v.hostAsked[to]}
+				request := wire.SurveyRequest{Survey: id, Host: !v.hostAsked[to], Settings: v.settings}
 				requests, v.hostAsked[to] = v.s.appendNotice(requests, g.id, m, topicSurvey, &request), true
 			}
 		}
@@ -138,6 +139,9 @@ func (s *Server) answerSurvey(m *raft.Message) error {
 	}
 	if raft.ServerID(response.Report.Leader) == m.To {
 		response.Membership = new(wire.ClientMembershipOf(response.Report.Membership))
+	}
+	if len(request.Settings) > 0 {
+		response.Report.Settings = s.settingsExcept(request.Settings)
 	}
 	if request.Host {
 		response.Report.Host = s.hostReport()

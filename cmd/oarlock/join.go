@@ -23,7 +23,7 @@ func newJoin() *cobra.Command {
 			"  oarlock member replace  if the server is a member and has lost its disk\n\n" +
 			"If CONFIG does not list the server, pass --address, and the command adds the server to CONFIG. If CONFIG\n" +
 			"does not exist, pass the address of a running server with --from. The command then fetches the cluster\n" +
-			"id and the members from that server and creates CONFIG, whose directory must exist.\n\n" +
+			"id, the members and the shared settings, such as [rights], and creates CONFIG, whose directory must exist.\n\n" +
 			"If your program creates the cluster in code, call its Join function instead of this command.\n\n" +
 			"With TLS, --from must be the client_address of a running server. --server-certificate, --server-key and\n" +
 			"--server-authorities specify the new server's TLS files. The command also uses these files to connect to\n" +
@@ -63,6 +63,9 @@ func runJoin(path, word string, r join.Request) error {
 		if conf.Insecure {
 			fmt.Fprintln(stdout, "the file has cluster.insecure = true: without TLS, anyone who can reach a server can read and write all data")
 		}
+	}
+	for _, note := range joined.Notes {
+		fmt.Fprintln(stderr, note)
 	}
 	fmt.Fprintf(stdout, "formatted server %d in %s; it is not a member yet\n", m.ID, conf.DataDir(m))
 	fmt.Fprintln(stdout, startAdvice("the server", path, m.ID))

@@ -2,11 +2,15 @@ package main
 
 import (
 	"fmt"
+	"path/filepath"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/wire"
 )
 
 func TestJoinAcceptsAClientCertificateWithAnExistingConfig(t *testing.T) {
@@ -27,4 +31,36 @@ func TestJoinAcceptsAClientCertificateWithAnExistingConfig(t *testing.T) {
 	oarlock(t, join...).succeeds(t)
 	c.reloadConfig()
 	require.Equal(t, config.TLS(s.Files("server")), c.conf.TLS)
+}
+
+func TestJoinTakesOverTheSharedSettingsWhichAReaderCannotSee(t *testing.T) {
+	t.Parallel()
+	port, s := testPorts(t, 4), newSigner(t)
+	at := func(n int) string { return fmt.Sprintf("127.0.0.1:%d", port+n) }
+	c := newTestCluster(t, 1, func(conf *config.Config) {
+		conf.TLS, conf.Members[0].ClientAddress = s.sign("one", config.ServerURI(conf.Cluster)), at(0)
+		conf.Rights, conf.Metrics.Listen = config.Rights{Read: []string{"*"}, Admin: []string{"b", "a"}, Feed: []string{}}, at(3)
+	})
+	reader, own := s.sign("reader", ""), s.sign("two", config.ServerURI(c.conf.Cluster))
+	asReader := func(args ...string) commandResult { return oarlock(t, append(args, clientFlags(reader)...)...) }
+	oarlock(t, "init", c.path).succeeds(t)
+	c.start(1)
+	require.Eventually(t, func() bool { return asReader("status", c.path).code == 0 }, time.Minute, 50*time.Millisecond)
+
+	path := filepath.Join(t.TempDir(), "two.toml")
+	joined := asReader("join", path, "2", "--from", at(0), "--address", at(1), "--client-address", at(2),
+		"--server-certificate", own.Certificate, "--server-key", own.Key)
+	joined.succeeds(t)
+	require.Contains(t, joined.stderr, "also sets metrics.listen")
+	conf, err := config.Load(path)
+	require.NoError(t, err)
+	require.Equal(t, config.Rights{Read: []string{"*"}, Admin: []string{"a", "b"}, Feed: []string{}}, conf.Rights)
+	require.Equal(t, c.conf.Timing, conf.Timing)
+	require.Empty(t, conf.Metrics.Listen)
+
+	server := remote.Stream{Dialer: adminDialer(c.conf, reader), Address: at(0)}
+	defer server.Close()
+	var status wire.ClientStatus
+	require.NoError(t, server.CallAndDecode(t.Context(), wire.ClientRequest{Method: wire.MethodStatus, Group: 1}, &status))
+	require.Empty(t, status.Settings)
 }

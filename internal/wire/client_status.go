@@ -55,6 +55,8 @@ type ClientStatus struct {
 	Stopping bool     `msgpack:"stopping,omitempty"` // shutting down, but serving until another server can lead
 	// Unopened lists the groups that are in the server's store but not open; omitted if empty, and by old servers.
 	Unopened []uint64 `msgpack:"unopened,omitempty"`
+	// Settings is server.Options.SharedSettings. Only an administrator gets it, in the status of the default group.
+	Settings map[string]string `msgpack:"settings,omitempty"`
 	// Profiles has the names and tags of this server and of the members of Groups; omitted if empty, and by old servers.
 	Profiles []ClientProfile `msgpack:"profiles,omitempty"`
 	// Next is the first group id of the next page. It is set only in answers to status_page, and not on the last page.

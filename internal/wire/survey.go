@@ -6,6 +6,8 @@ import "github.com/oarlock/oarlock/raft"
 type SurveyRequest struct {
 	Survey uint64 `msgpack:"survey"`         // the id of the survey, which the response repeats
 	Host   bool   `msgpack:"host,omitempty"` // asks for ReplicaReport.Host too
+	// Settings asks for ReplicaReport.Settings. It has the CRC-32 (IEEE) of "KEY=VALUE" for each of the sender's settings.
+	Settings []uint32 `msgpack:"settings,omitempty"`
 }
 
 // SurveyResponse is the notice that answers a SurveyRequest.
@@ -38,6 +40,8 @@ type ReplicaReport struct {
 	Quarantined bool `msgpack:"quarantined,omitempty"`
 
 	Host *HostReport `msgpack:"host,omitempty"`
+	// Settings has the server.Options.SharedSettings that the request lacks. Releases before 0.4.0 omit it.
+	Settings map[string]string `msgpack:"settings,omitempty"`
 }
 
 // FollowerReport is a leader's view of another member.

@@ -16,7 +16,6 @@ type expectedFailure struct {
 
 var expectedFailures = []expectedFailure{
 	{"deleted-set-cannot-be-restored", `deleted-set: progress: a deleted set cannot be restored: .*ahead`, ""},
-	{"joined-server-ignores-rights", `join-from: policy: a client with the right to read can`, ""},
 	{"old-group-starts-after-recovery", `lost-shard: ledger: [^:]+: main/`, "lost servers boot first"},
 	{"recovered-shard-has-two-groups", `lost-shard: ledger: [^:]+: main/`, "hanging majority"},
 	{"zone-holds-most-voters", `lost-zone: progress: the loss of one zone stops a group: group 1`, ""},

@@ -164,11 +164,9 @@ func (w *world) joinFromServer() {
 	w.must(w.member("add", s)...)
 	if _, err := w.try("leader", "transfer", w.cluster.file, s.String()); err == nil && w.tls { // The transfer fails if s has joined as a learner.
 		time.Sleep(5 * time.Second)
-		if output, _ := w.try("status", w.cluster.file); !strings.Contains(output, "rights differ") {
-			reader := w.mustConnect(w.cluster, readerName, only(s))
-			w.requireReadOnly(reader)
-			reader.close()
-		}
+		reader := w.mustConnect(w.cluster, readerName, only(s))
+		w.requireReadOnly(reader)
+		reader.close()
 	}
 	w.requireServed(w.service.writer, "the service")
 	w.checkHealthAfter(func() { // Rejoin s with the shared configuration file, which later steps expect.

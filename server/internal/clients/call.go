@@ -237,7 +237,11 @@ func (k *connection) handleLocalRequest(r *wire.ClientRequest) error {
 		}
 		value = hello
 	case wire.MethodStatus:
-		value, refused = k.service.backend.Status(r.Group)
+		status, err := k.service.backend.Status(r.Group)
+		if k.client.Right < wire.RightAdmin { // The settings name the clients that have more rights.
+			status.Settings = nil
+		}
+		value, refused = status, err
 	case wire.MethodStatusPage:
 		value = k.service.backend.StatusPage(r.Group)
 	case wire.MethodPing:

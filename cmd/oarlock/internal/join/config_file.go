@@ -20,6 +20,7 @@ type configEdit struct {
 	path          string
 	alreadyListed bool // the file or the cluster already listed this server
 	kind          Edit
+	notes         []string // see Result.Notes
 	// sizeBefore and sizeAfter are the file's sizes before and after the edit.
 	sizeBefore, sizeAfter int64
 }
@@ -123,7 +124,7 @@ func fileSize(path string) (int64, error) {
 	return info.Size(), nil
 }
 
-// createConfig writes a new configuration file with the cluster id and the members that a running server reports.
+// createConfig writes a new configuration file with the cluster id, the members and the settings that a running server reports.
 func (r *Request) createConfig() (*config.Config, configEdit, error) {
 	path, id := r.Path, r.ID
 	file := configEdit{path: path, kind: CreatedFile}
@@ -155,6 +156,7 @@ func (r *Request) createConfig() (*config.Config, configEdit, error) {
 	if err := conf.Validate(); err != nil {
 		return nil, file, usage(err)
 	}
+	conf, file.notes = r.withSharedSettings(conf)
 	if err := service.WriteConfig(conf, m, path); err != nil {
 		return nil, file, err
 	}

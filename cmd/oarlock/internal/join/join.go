@@ -48,7 +48,8 @@ type Result struct {
 	Config        *config.Config
 	Member        config.Member
 	Edit          Edit
-	AlreadyListed bool // the file or the cluster already listed this server
+	AlreadyListed bool     // the file or the cluster already listed this server
+	Notes         []string // which settings a created file has taken over, and which are left to set
 }
 
 // UsageError is a mistake in the request or in the configuration file, which the user must correct.
@@ -77,7 +78,7 @@ func Run(r Request) (Result, error) {
 		}
 		return Result{}, err
 	}
-	return Result{Config: conf, Member: m, Edit: file.kind, AlreadyListed: file.alreadyListed}, nil
+	return Result{Config: conf, Member: m, Edit: file.kind, AlreadyListed: file.alreadyListed, Notes: file.notes}, nil
 }
 
 // formatJoining formats the store of a joining server, and adds advice if the directory already has a store.

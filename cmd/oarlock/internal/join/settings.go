@@ -1,0 +1,58 @@
+package join
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/node"
+	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// withSharedSettings returns conf with the shared settings of the server at --from, and notes for the user. If it cannot
+// get them, it only warns, because a server of any release can be joined.
+func (r *Request) withSharedSettings(conf *config.Config) (_ *config.Config, notes []string) {
+	settings, err := r.fetchSettings()
+	shared := conf.Clone()
+	var taken, left []string
+	for _, key := range slices.Sorted(maps.Keys(settings)) {
+		switch value, unknown := shared.Value(key); {
+		case unknown != nil: // The key belongs to a later release.
+		case !node.IsSharedSetting(key):
+			left = append(left, key)
+		case value != settings[key]:
+			taken, err = append(taken, key), errors.Join(err, shared.Set(key, settings[key]))
+		}
+	}
+	if err = errors.Join(err, shared.Validate()); err != nil {
+		return conf, []string{fmt.Sprintf("warning: cannot take over the settings of %s: %v; before you start the server, copy "+
+			"[rights] and the other settings of the cluster to %s", r.From, err, r.Path)}
+	}
+	if len(taken) > 0 {
+		notes = append(notes, fmt.Sprintf("took over these settings from %s: %s", r.From, strings.Join(taken, ", ")))
+	}
+	for _, key := range left {
+		notes = append(notes, fmt.Sprintf("%s also sets %s, which depends on the machine; set it in %s", r.From, key, r.Path))
+	}
+	return shared, notes
+}
+
+// fetchSettings connects with the new server's certificate, because the user's may lack the right to read the settings.
+func (r *Request) fetchSettings() (map[string]string, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), r.Timeout)
+	defer cancel()
+	server := remote.Stream{Dialer: r.Dialer(config.Default(), completeTLS(r.ServerTLS, r.ClientTLS)), Address: r.From}
+	defer server.Close()
+	var status wire.ClientStatus
+	err := server.CallAndDecode(ctx, wire.ClientRequest{Method: wire.MethodStatus, Group: raft.DefaultGroup}, &status)
+	if err == nil && len(status.Settings) == 0 {
+		err = errors.New("it reports none, like all releases before 0.4.0")
+	}
+	return status.Settings, err
+}
