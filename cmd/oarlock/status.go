@@ -134,6 +134,9 @@ func printStatus(conf *config.Config, group raft.GroupID, timeout time.Duration,
 	}
 	printShardNotes(o.Shards)
 	printServerNotes(stderr, o.All)
+	if note := cluster.ZoneNote(o); note != "" {
+		fmt.Fprintln(stderr, note)
+	}
 	if !slices.ContainsFunc(o.Listed, func(a inspect.Answer) bool { return a.Err == nil }) {
 		return noAnswerError(conf, o.Listed)
 	}

@@ -199,8 +199,13 @@ func (w *world) loseZone() {
 	}
 	w.shardServers()
 	w.checkHealth()
-	if output := w.must("status", w.cluster.file); len(zones) < 3 || strings.Contains(output, "zone can") {
+	if len(zones) < 3 {
 		return
+	}
+	for line := range strings.Lines(w.must("status", w.cluster.file)) {
+		if strings.HasPrefix(line, "  oarlock member ") { // Follow the advice on a zone with too many voters.
+			w.must(strings.Fields(line)[1:]...)
+		}
 	}
 	defer w.disturbArchive()()
 	lost := zones[pick(w, "a", "a", "b", "c")]
