@@ -40,7 +40,7 @@ func (b clientBackend) Hello() wire.ClientHello {
 	id := b.shared.identity
 	return wire.ClientHello{
 		Cluster: id.Cluster[:], Server: uint64(id.Server), CommandBytesMax: b.options.CommandBytesMax, Members: b.memberAddresses(),
-		History: true, Feed: true, StatusPages: b.GroupCount() > statusPageGroups,
+		History: true, Feed: true, StatusPages: b.GroupCount() > statusPageGroups, Time: b.wallTime(),
 	}
 }
 

@@ -77,11 +77,25 @@ func describeBackupTime(at, now time.Time) string {
 func printServerNotes(to io.Writer, answers []inspect.Answer) {
 	servers := make(map[string][]raft.ServerID)
 	for _, a := range answers {
-		for _, note := range a.Status.Notes {
+		for _, note := range append(clockNotes(a.ClockAhead), a.Status.Notes...) {
 			servers[note] = append(servers[note], a.ID)
 		}
 	}
 	for _, note := range slices.Sorted(maps.Keys(servers)) {
 		fmt.Fprintf(to, "note for servers %v: %s\n", servers[note], tableCell(note))
 	}
+}
+
+// clockNotes reports a clock that is off by half a second or more. Two clocks without a note thus differ by less than
+// the accuracy of a restore to a time.
+func clockNotes(ahead time.Duration) []string {
+	by, direction := ahead.Abs().Round(time.Second), "ahead of"
+	if by == 0 {
+		return nil
+	}
+	if ahead < 0 {
+		direction = "behind"
+	}
+	return []string{fmt.Sprintf("the clock is %s %s this machine's; synchronize the clocks, because the times of backups depend on them",
+		units.FormatDuration(by), direction)}
 }

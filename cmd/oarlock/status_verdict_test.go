@@ -1,15 +1,25 @@
 package main
 
 import (
+	"context"
+	"net"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/cmd/oarlock/internal/inspect"
+	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server"
+	"github.com/oarlock/oarlock/server/servertest"
+	"github.com/oarlock/oarlock/statemachine"
+	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
 func TestStatusShowsTheLastGoodBackup(t *testing.T) {
@@ -51,4 +61,24 @@ func TestLastBackupOfAClusterIsThatOfItsWorstShard(t *testing.T) {
 		printLastBackups(&out, answers, shards, now)
 		require.Contains(t, out.String(), want)
 	}
+}
+
+func TestStatusNamesWrongClocksButNotSlowConnections(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := servertest.Start(t, servertest.Options{
+			Machine: func(raft.ServerID) statemachine.StateMachine { return kv.New() },
+			Configure: func(id raft.ServerID, o *server.Options) {
+				o.WallClock = func() time.Time { return time.Now().Add((time.Duration(id) - 2) * time.Minute) }
+			},
+		})
+		cluster := inspect.Cluster{Dialer: remote.Dialer{Dial: func(_ context.Context, address string) (net.Conn, error) {
+			time.Sleep(time.Second)
+			near, far := net.Pipe()
+			go c.Server(raft.ServerID(address[0] - '0')).ServeConn(far)
+			return near, nil
+		}}}
+		var out strings.Builder
+		printServerNotes(&out, slices.Collect(cluster.AskEach(map[raft.ServerID]string{1: "1", 2: "2", 3: "3"}, 1, time.Minute)))
+		require.Regexp(t, `^note for servers \[3\]: the clock is 1m ahead .*\nnote for servers \[1\]: the clock is 59s behind .*\n$`, out.String())
+	})
 }

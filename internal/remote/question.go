@@ -47,6 +47,8 @@ type Answer struct {
 	Cluster raft.ClusterID
 	Members []wire.ClientAddress // the servers that this server knows, including itself
 	Paged   bool                 // the server has so many groups that it sends them in pages
+	// ClockAhead is the least by which the server's clock is ahead of the local one, or behind it if negative.
+	ClockAhead time.Duration
 
 	stray bool // set by markStrays if the server was bootstrapped separately from the cluster
 }
@@ -78,7 +80,11 @@ func (q Question) ask(ctx context.Context, address string, onPaged func()) Answe
 	defer cancel()
 	for {
 		server := &Stream{Dialer: q.Dialer, Address: address}
+		began := time.Now()
 		a := Answer{Address: address, Err: server.Connect(limited)}
+		if at := time.Unix(0, server.Hello.Time); server.Hello.Time != 0 { // The server has read its clock between began and now.
+			a.ClockAhead = max(time.Until(at), 0) + min(at.Sub(began), 0)
+		}
 		a.Dialed = server.responses != nil
 		a.Server, a.Cluster, a.Members = raft.ServerID(server.Hello.Server), server.Cluster, server.Hello.Members
 		if a.Paged = q.Group == 0 && server.Hello.StatusPages; a.Paged {

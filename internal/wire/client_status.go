@@ -25,6 +25,8 @@ type ClientHello struct {
 	// Indexes is true if the server can return a log index with the result of propose and query, and accepts the array
 	// form of a query's consistency parameter.
 	Indexes bool `msgpack:"indexes"`
+	// Time is the server's wall clock, in nanoseconds since 1970. Releases before 0.4.0 omit it.
+	Time int64 `msgpack:"time,omitempty"`
 	// History is true if a barrier may carry the fields of Seen.
 	History bool `msgpack:"history,omitempty"`
 	// Feed is true if the server supports feeds, and answers a retried command with the index of its original execution.

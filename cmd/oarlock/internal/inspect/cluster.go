@@ -48,6 +48,8 @@ type Answer struct {
 	Address string
 	Status  client.Status
 	Err     error
+
+	ClockAhead time.Duration // as in remote.Answer
 }
 
 // Group returns the status of one group. ok is false if the server has not reported it.
@@ -90,7 +92,7 @@ func (c Cluster) newMemberSurvey(addresses map[raft.ServerID]string, group raft.
 func (s *memberSurvey) each(yield func(Answer) bool) {
 	for a := range s.Answers(context.Background()) {
 		for id, address := range s.members {
-			if address == a.Address && !yield(Answer{ID: id, Address: address, Status: a.Status, Err: a.Err}) {
+			if address == a.Address && !yield(Answer{ID: id, Address: address, Status: a.Status, Err: a.Err, ClockAhead: a.ClockAhead}) {
 				return
 			}
 		}
