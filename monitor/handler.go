@@ -34,7 +34,7 @@ type Options struct {
 func Handler(s *server.Server, o Options) http.Handler {
 	h := &handler{server: s, history: recordEvents(s), readiness: readinessChecker{server: s}}
 	h.judge = newJudge(s, h.history)
-	h.samples.before, h.samples.beforeAt = s.StatusFrom(0, health.GroupsListedMax), time.Now()
+	h.samples.before, h.samples.beforeAt = h.samples.status(s), time.Now()
 	go h.observe()
 	routes := http.NewServeMux()
 	for route, file := range pageRoutes {
@@ -110,7 +110,7 @@ func (h *handler) observe() {
 	surveys := 0
 	h.judge.run(func(v health.Verdict) {
 		if surveys++; surveys%surveysPerSample == 0 {
-			h.samples.add(time.Now(), h.server.StatusFrom(0, health.GroupsListedMax), v)
+			h.samples.add(time.Now(), h.samples.status(h.server), v)
 		}
 	})
 }

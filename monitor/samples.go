@@ -2,10 +2,12 @@ package monitor
 
 import (
 	"fmt"
+	"math"
 	"slices"
 	"sync"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/node/health"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -19,8 +21,9 @@ const (
 
 // sampleHistory holds the recent samples that the monitoring page plots.
 type sampleHistory struct {
-	before   server.Status // the status at the previous sample; only the goroutine calling add uses it and beforeAt
+	before   server.Status // the status at the previous sample; only the goroutine calling add uses it, beforeAt and shards
 	beforeAt time.Time
+	shards   shardWork
 
 	mu      sync.Mutex
 	samples []sample
@@ -45,6 +48,20 @@ type groupSample struct {
 type followerSample struct {
 	id     raft.ServerID
 	behind float32
+}
+
+// status returns the status for a sample. The page cannot select a shard, so the shards' work counts for the default group.
+func (h *sampleHistory) status(s *server.Server) server.Status {
+	st, state := s.StatusFrom(0, health.GroupsListedMax), health.Catalog(s)
+	if state == nil || len(st.Groups) == 0 {
+		return st
+	}
+	h.shards.add(state, s.StatusFrom(catalog.Group+1, math.MaxInt).Groups)
+	for _, done := range h.shards.byKind {
+		st.Groups[0].Commands += done.commands
+		st.Groups[0].Reads.Stale += done.reads // A sample has only the sum of all levels.
+	}
+	return st
 }
 
 // add appends a sample computed from the difference between st and the previous status, and drops samples older than sampleSpan.

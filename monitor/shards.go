@@ -154,6 +154,8 @@ type shardMap struct {
 	Part     int
 	Shards   []string // the names of the shards in the part being shown
 	Problems []string // the shard problems that this server knows of, including those in other parts
+
+	UnknownLeaders int // the active shards whose leader this server does not know, and which no row counts
 }
 
 type mapRow struct {
@@ -189,6 +191,9 @@ func (m mapper) draw(part int) shardMap {
 	view := shardMap{Sets: len(m.state.Sets), Paused: m.state.Paused, Stages: make(map[health.Stage]int)}
 	for _, r := range m.state.Groups {
 		view.Stages[health.StageOf(m.state, r)]++
+		if r.Phase == catalog.Active && m.leader(r) == 0 {
+			view.UnknownLeaders++
+		}
 	}
 	var all []*catalog.Record
 	for _, set := range m.state.Sets {

@@ -113,6 +113,7 @@ type shardMap struct {
 		Marks             string
 	}
 	Parts, Shards, Problems []string
+	UnknownLeaders          int `json:"unknown_leaders"`
 }
 
 // No server fails in this test, so every alarm is false. At the end, the replicas themselves say what the totals must be.
@@ -321,5 +322,35 @@ func TestOldestBackupCoversEveryShardAndSurvivesAMove(t *testing.T) {
 		move := catalog.Move{Group: r.ID, From: r.Wanted[1], To: 10 - r.Wanted[0] - r.Wanted[1] - r.Wanted[2]}
 		require.NoError(t, catalog.Do(c.ctx, c.Client().Group(catalog.Group), catalog.Command{Move: &move}))
 		require.Zero(t, serversWithoutBackup())
+	})
+}
+
+func TestPageAccountsForTheWorkAndTheLeaderOfEveryShard(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := startShardCluster(t, 4, 1)
+		users := c.create("users", 12)
+		require.NoError(t, c.Settle(c.ctx))
+		all := handlers(c.Cluster)
+		for i := range 10 {
+			_, err := users.Shard(i).Propose(c.ctx, kv.Put([]byte("key"), nil))
+			require.NoError(t, err)
+		}
+		time.Sleep(calmTime)
+		rate := 0.0
+		for _, h := range all {
+			rate += getJSON[[]struct{ Throughput map[string]float64 }](t, h, "/samples?group=1")[0].Throughput["commands"]
+		}
+		require.InDelta(t, 6, rate, 0.1, "three replicas execute ten commands in five seconds")
+
+		require.NoError(t, c.Crash(4))
+		time.Sleep(30 * time.Second)
+		for id := raft.ServerID(1); id < 4; id++ {
+			view := getJSON[shardMap](t, all[id], "/shards")
+			leaders := view.UnknownLeaders
+			for _, row := range view.Servers {
+				leaders += row.Leaders
+			}
+			require.Equal(t, 12, leaders)
+		}
 	})
 }

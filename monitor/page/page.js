@@ -3,7 +3,7 @@
 import { Plot } from "./plot.js";
 import { showShards } from "./shards.js";
 
-const interval = 2000, span = 900000;
+const interval = 2000, span = 900000, catalogGroup = 2 ** 40;
 const byId = (id) => document.getElementById(id);
 
 const count = new Intl.NumberFormat("en", { maximumFractionDigits: 1, notation: "compact" });
@@ -166,7 +166,7 @@ function showEvents(events, now, severalGroups) {
     const day = at.toDateString() === now.toDateString() ? "" : `${at.toLocaleDateString("en-GB", { day: "numeric", month: "short" })} `;
     const time = element("time", day + at.toLocaleTimeString("en-GB"));
     time.dateTime = e.time;
-    item.append(time, element("span", (severalGroups && e.group ? `Group ${e.group}: ` : "") + e.sentence, e.kind === "server down" ? "bad-text" : ""));
+    item.append(time, element("span", (severalGroups && e.group ? `${e.group === catalogGroup ? "Catalog" : `Group ${e.group}`}: ` : "") + e.sentence, e.kind === "server down" ? "bad-text" : ""));
     return item;
   }));
   if (!events.length) byId("events").append(element("li", "None yet."));

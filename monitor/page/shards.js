@@ -37,6 +37,7 @@ export function showShards(map, self) {
   drawn = JSON.stringify(map);
   const stages = Object.entries(map.stages).map(([stage, n]) => `${whole(n)} ${stage}`).join(", ");
   byId("stock").textContent = `${whole(map.sets)} ${map.sets === 1 ? "set" : "sets"}${stages ? `; shards: ${stages}` : ""}.${map.paused ? " Balancing is paused." : ""}`;
+  if (map.unknown_leaders) byId("stock").append(` Shards whose leader this server does not know: ${whole(map.unknown_leaders)}; see oarlock status.`);
   byId("parts").hidden = map.parts.length < 2;
   if ([...byId("part").options].map((o) => o.text).join() !== map.parts.join()) byId("part").replaceChildren(...map.parts.map((name, i) => new Option(name, i)));
   byId("part").value = map.part;
