@@ -194,6 +194,10 @@ func (j *shardJudge) judgeShard(before, r *catalog.Record, totals *SetStatus) ra
 		leader, degraded = j.judge(key, slices.DeleteFunc(slices.Clone(r.Members), func(m catalog.Store) bool {
 			return !slices.Contains(before.Members, m) || !slices.Contains(before.Wanted, m.Server) || !slices.Contains(r.Wanted, m.Server)
 		}))
+		// A member that is leaving still counts for the majority.
+		degraded = degraded || slices.ContainsFunc(r.Members, func(m catalog.Store) bool {
+			return !slices.Contains(r.Wanted, m.Server) && !health.IsUp(v.state, m)
+		})
 	}
 	switch v.counts.Add(r); {
 	case leader == 0:

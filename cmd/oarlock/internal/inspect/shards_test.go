@@ -99,3 +99,28 @@ func judgeRandomShards(t *testing.T, seed uint64) {
 		require.Equal(t, len(leaderless) > 0 || view.CatalogLeader == 0, view.check() != nil)
 	}
 }
+
+func TestShardThatMovesAwayFromADeadServerIsDegraded(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := servertest.Start(t, servertest.Options{
+			Machine: func(raft.ServerID) statemachine.StateMachine { return kv.New() },
+			Kinds: func(raft.ServerID) map[string]statemachine.Kind {
+				return map[string]statemachine.Kind{"kv": {New: func(statemachine.GroupInfo) (statemachine.StateMachine, error) { return kv.New(), nil }}}
+			},
+		})
+		_, err := c.Client().CreateShards(t.Context(), "users", client.ShardOptions{Kind: "kv", Count: 1})
+		require.NoError(t, err)
+		require.NoError(t, c.Settle(t.Context()))
+		require.NoError(t, c.Crash(3))
+		time.Sleep(time.Minute)
+		answers := []Answer{{ID: 1}, {ID: 2}}
+		for i, a := range answers {
+			answers[i].Status, answers[i].Err = c.Client().ServerStatus(t.Context(), memnet.Address(a.ID))
+		}
+		state, err := catalog.Load(t.Context(), c.Client().Group(catalog.Group), client.Consistency{})
+		require.NoError(t, err)
+		state.Groups[0].Wanted = []raft.ServerID{1, 2}
+		set := judgeShards(nil, state, answers, time.Second).Sets[0]
+		require.Equal(t, []int{1, 1}, []int{set.Moving, set.Degraded})
+	})
+}
