@@ -38,6 +38,8 @@ type fakeBackupServer struct {
 	replaysCatalog         bool      // the status shows a catalog only after backup_open
 	shardOpensAt           time.Time // if not zero, the server has a shard, which is unopened until then
 
+	editStatus func(*wire.ClientGroup) // may be nil
+
 	mu          sync.Mutex
 	partsServed int
 	opened      bool
@@ -61,6 +63,9 @@ func (s *fakeBackupServer) answer(r wire.ClientRequest) ([]byte, error) {
 		if s.replaysCatalog {
 			group.Upgrade = &wire.UpgradeStatus{Catalog: s.opened}
 		}
+		if s.editStatus != nil {
+			s.editStatus(&group)
+		}
 		s.bootstrapReports--
 		status := wire.ClientStatus{Server: s.id, Groups: []wire.ClientGroup{group}}
 		if shard := uint64(wire.CatalogGroup + 1); time.Now().Before(s.shardOpensAt) {
@@ -71,7 +76,7 @@ func (s *fakeBackupServer) answer(r wire.ClientRequest) ([]byte, error) {
 		return value(status), nil
 	case wire.MethodSnapshot:
 		return value(wire.ClientSnapshot{Index: 1}), nil
-	case wire.MethodBackupOpenPaced, wire.MethodBackupRecord: // as in release 0.2.0
+	case wire.MethodBackupOpenPaced, wire.MethodBackupRecord, wire.MethodUpgradeStatus: // as in release 0.2.0
 		return wire.AppendClientError(nil, r.ID, fmt.Errorf("%w: no method %q in version 1", client.ErrMalformed, r.Method)), nil
 	case wire.MethodBackupOpen:
 		if s.lacksBackups {

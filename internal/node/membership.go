@@ -96,9 +96,7 @@ func sharesNoMember(local raft.Membership, other client.Status, g client.GroupSt
 // program is that server's own upgrade status, which is zero for releases 0.1.0 and 0.2.0.
 func RefuseOtherVersion(ctx context.Context, c *client.Client, id raft.ServerID, program client.UpgradeStatus) error {
 	group, err := c.Upgrade(ctx, client.UpgradeShow)
-	if errors.Is(err, client.ErrMalformed) { // A leader that lacks the method cannot have activated a version.
-		group = client.UpgradeStatus{Version: 1}
-	} else if err != nil {
+	if err != nil {
 		return fmt.Errorf("asking for the active version: %w", err)
 	}
 	lowest, highest := max(program.VersionMin, 1), max(program.VersionMax, 1)
