@@ -81,6 +81,7 @@ func TestEachErrorHasItsLineAndAdvice(t *testing.T) {
 		{"two members with one id", `id = 3`, `id = 1`, `c.toml:23: member.id: member 1 is already defined on line 13`},
 		{"member without id", "id = 2\n", "\n", `c.toml:17: member: has no id`},
 		{"id that is no number", `id = 2`, `id = "two"`, `c.toml:20: member.id: an id must be a positive whole number`},
+		{"id in quotes", `id = 2`, `id = "2"`, `c.toml:20: member.id: an id must be a positive whole number, without quotes: write id = 2`},
 		{"id 0", `id = 2`, `id = 0`, `c.toml:20: member.id: an id must be a positive whole number`},
 		{"one pair of brackets before two", "[[member]]\nid = 1", "[member]\nid = 1", `c.toml:17: key member already exists as a table`},
 		{"other double brackets", "[timing]", "[[timing]]", `c.toml:5: timing: only [[member]] may use double brackets`},

@@ -199,6 +199,10 @@ func (c *Config) readMember(m memberTable) []error {
 			continue
 		}
 		n, err := strconv.ParseUint(p.plainValue(), 10, 64)
+		if p.kind == unstable.String && err == nil && n > 0 {
+			fail(p.line, p.key, fmt.Sprintf("an id must be a positive whole number, without quotes: write id = %d", n))
+			return wrong
+		}
 		if p.kind != unstable.Integer || err != nil || n == 0 {
 			fail(p.line, p.key, "an id must be a positive whole number")
 			return wrong
@@ -251,7 +255,11 @@ func (c *Config) setFromFile(key string, p keyValue) (wrong string) {
 		ok = p.kind == unstable.Array
 	}
 	if !ok {
-		return fmt.Sprintf("must be written as %s", exampleValues[s.kind])
+		wrong = "must be written as " + exampleValues[s.kind]
+		if p.kind == unstable.String && (s.kind == Count || s.kind == Flag) {
+			wrong += ", without quotes"
+		}
+		return wrong
 	}
 	// Reject a duplicate key. The TOML parser misses it if it is quoted, as in "timing.close_timeout", because TOML treats
 	// that as a different key.
