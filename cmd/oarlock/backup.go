@@ -71,6 +71,8 @@ func newBackup() *cobra.Command {
 			case !f.check && !f.info && strings.Contains(file, "://"):
 				return withCode(exitUsage, errors.New("a backup is written to a local file, or to standard output with -; "+
 					"to keep backups in a bucket, use `oarlock archive`"))
+			case f.group.shard != "" && (f.archive != "" || f.check || f.info):
+				return withCode(exitUsage, fmt.Errorf("without a cluster, --group needs an id, which `oarlock group show %s` prints", f.group.shard))
 			case f.archive != "":
 				return exportArchive(c.Context(), file, f)
 			case (f.check || f.info) && isArchive(file):
