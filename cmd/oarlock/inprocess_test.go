@@ -23,6 +23,7 @@ func captureOutput(t *testing.T, c *cobra.Command, words ...string) (string, err
 	before := os.Stdout
 	os.Stdout = out
 	defer func() { os.Stdout = before }()
+	addGlobalFlags(c)
 	c.SilenceErrors, c.SilenceUsage = true, true
 	c.SetArgs(words)
 	ended := c.ExecuteContext(t.Context())
