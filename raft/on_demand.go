@@ -28,7 +28,7 @@ type snapshotNeed struct {
 	// index is the lowest snapshot index that the member is sure to accept, or zero if it has not asked for a snapshot.
 	index Index
 	// snapshot is the snapshot that the member last read from, and offset is the highest offset that it has reached
-	// there.
+	// there, or the snapshot's size if the download cannot succeed.
 	snapshot   SnapshotMeta
 	offset     int64
 	advancedAt time.Duration
@@ -101,6 +101,14 @@ func (n *Node) recordDownload(p *progress, meta SnapshotMeta, offset int64) {
 	}
 	if !p.need.snapshot.Same(meta) || offset > p.need.offset {
 		p.need.snapshot, p.need.offset, p.need.advancedAt = meta, offset, n.clock.now
+	}
+}
+
+// recordFailedDownload ends the download of an older snapshot if a rejection reports that its file is gone or damaged,
+// so that the latest is offered. It moves the offset to the end, where a late chunk cannot revive the download.
+func (n *Node) recordFailedDownload(p *progress, m *Message) {
+	if m.WantSnapshot && m.PrevIndex == p.need.snapshot.Index && m.PrevIndex < n.snapshot.Index {
+		p.need.offset = p.need.snapshot.Size
 	}
 }
 

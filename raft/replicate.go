@@ -304,6 +304,7 @@ func (n *Node) handleAppendResponse(now time.Duration, m *Message) {
 	}
 	n.recordRoundResponse(p, m.Round)
 	if m.Reject {
+		n.recordFailedDownload(p, m)
 		n.handleReject(p, m)
 		return
 	}

@@ -211,3 +211,32 @@ func TestLearnerReceivesOnlyCommittedEntries(t *testing.T) {
 	clear(c.net.cutLinks)
 	c.runUntil(time.Second, "the learner has the rest", func() bool { return learner.node.commit == committed+1 })
 }
+
+// A leader can remove a snapshot just after a member without a state has read its first chunk (simulator seed 7496).
+func TestLeaderStopsOfferingAnOlderSnapshotThatItCannotDeliver(t *testing.T) {
+	entries := logOf(1, 1, 1, 1)
+	older := SnapshotMeta{Group: DefaultGroup, Index: 2, Term: 1, Chain: entries[1].chain, Size: 100}
+	p := startScripted(t, 3, func(c *Config) { c.SnapshotsOnDemand = true }, func(d *disk) {
+		d.hardState, d.commit = HardState{Term: 1}, 4
+		d.log.replaceFrom(1, entries)
+		d.snapshot = SnapshotMeta{Group: DefaultGroup, Index: 4, Term: 1, Chain: entries[3].chain, Membership: d.bootstrap.Membership}
+	})
+	term := p.becomeLeader(2)
+	nextOffer := func() Index {
+		p.receive(2, Message{Type: MessageHeartbeatResponse, Term: term, Round: p.h.node.leadership.round, WantSnapshot: true})
+		offers := p.takeSentTo(2, MessageSnapshotOffer)
+		require.Len(t, offers, 1)
+		return offers[0].Snapshot.Index
+	}
+	require.EqualValues(t, 4, nextOffer())
+	p.h.node.Fetched(p.now, 2, storeOf(2, 1), older, 10)
+	failure := Message{Type: MessageAppendResponse, Term: term, Reject: true, PrevIndex: older.Index, LastIndex: 5}
+	p.receive(2, failure)
+	require.EqualValues(t, 2, nextOffer(), "an interrupted download is resumed")
+
+	failure.WantSnapshot = true
+	p.receive(2, failure)
+	require.EqualValues(t, 4, nextOffer(), "a refused download is not")
+	p.h.node.Fetched(p.now, 2, storeOf(2, 1), older, 20)
+	require.EqualValues(t, 4, nextOffer(), "a late chunk does not revive it")
+}
