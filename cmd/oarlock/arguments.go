@@ -70,7 +70,7 @@ func configAndFileArgs(c *cobra.Command, given []string) error {
 	if len(given) == 0 || len(given) == 1 && strings.HasSuffix(given[0], ".toml") {
 		return exactArgs("FILE")(c, nil)
 	}
-	if len(given) == 1 && isTerminal(os.Stdin) && isTerminal(os.Stdout) && isStrayVerb(given[0]) {
+	if len(given) == 1 && isStrayVerb(given[0]) && isInteractive() {
 		return withCode(exitUsage, fmt.Errorf("%s has no subcommand %q; see `%[1]s --help`, or write ./%[2]s for a file of that name",
 			c.CommandPath(), given[0]))
 	}
