@@ -105,7 +105,7 @@ func (c *membershipChanges) vacate(change raft.MembershipChange) error {
 	if len(v.endangered) == 0 {
 		return nil
 	}
-	(*c.r.shared.shardHost.Load()).Vacate(v.removed)
+	(*c.r.shared.shardHost.Load()).(vacater).Vacate(v.removed)
 	return fmt.Errorf("%w: %w: %d shards would lose their majority, so they first move away from servers %v; keep those servers running, "+
 		"and repeat the request; if the shards do not move, see `oarlock group list --problems`", ErrBusy, raft.ErrChangeEarly, len(v.endangered), v.removed)
 }

@@ -12,15 +12,19 @@ import (
 // A server can have thousands of shards, which are added and removed while it runs. So no single shard determines whether
 // the server is ready or has failed, and routine events of shards are not logged (decision 93).
 
-// shardHost is the part of package shardhost that replicas, health checks and monitoring use. A turn may call Catalog and
-// Vacate, so they must not block.
+// shardHost is the part of package shardhost that replicas, health checks and monitoring use. A turn may call Catalog,
+// so it must not block.
 type shardHost interface {
 	// Catalog returns this server's copy of the catalog, which may be out of date, or nil.
 	Catalog() *catalog.State
-	// Vacate makes the shards leave some servers. The request expires unless it is repeated.
-	Vacate([]raft.ServerID)
 	// Starting returns why the stored shards have not yet caught up after startup. Once they have, it always returns "".
 	Starting() string
+}
+
+// vacater is a further method of the shardHost, whose released interface must not grow.
+type vacater interface {
+	// Vacate makes the shards leave some servers. The request expires unless it is repeated. Vacate must not block.
+	Vacate([]raft.ServerID)
 }
 
 // SetHost sets the shardHost that Host returns.
