@@ -4,11 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
 )
 
 func (a *Admin) limitedCatalog() catalog.Caller {
@@ -29,6 +31,40 @@ func (a *Admin) currentCatalog(ctx context.Context) (state *catalog.State, err e
 		return "", nil
 	})
 	return state, err
+}
+
+// registrationWait is how long registeredCatalog waits for servers to report their kinds.
+const registrationWait = 10 * time.Second
+
+// registeredCatalog is like currentCatalog, but gives new servers time to report their kinds. Until then they cannot be
+// given a shard. Right after a restore, the catalog still lists the servers of the lost cluster.
+func (a *Admin) registeredCatalog(ctx context.Context) (*catalog.State, error) {
+	cluster := a.clusterID(ctx)
+	silent := func(s catalog.Server) bool { return !s.Registered && !s.Down }
+	for end := time.Now().Add(registrationWait); ; {
+		state, err := catalog.Load(ctx, a.limitedCatalog())
+		if errors.Is(err, wire.ErrNoGroup) {
+			state, err = a.currentCatalog(ctx)
+		}
+		if err != nil || state.Cluster == cluster && !slices.ContainsFunc(state.Servers, silent) || time.Now().After(end) {
+			return state, err
+		}
+		if !remote.Sleep(ctx, watchPauseMin) {
+			return nil, context.Cause(ctx)
+		}
+	}
+}
+
+// clusterID returns the cluster of the first server that answers, or the zero id.
+func (a *Admin) clusterID(ctx context.Context) raft.ClusterID {
+	servers := a.Servers()
+	question := remote.Question{Dialer: servers.Dialer, Group: catalog.Group, Timeout: servers.Timeout()}
+	for s := range (&remote.Survey{Question: question, Addresses: servers.Addresses()}).Answers(ctx) {
+		if s.Err == nil {
+			return s.Cluster
+		}
+	}
+	return raft.ClusterID{}
 }
 
 // watchPauseMin and watchPauseMax bound the pause between two reads of the catalog.

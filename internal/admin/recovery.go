@@ -99,8 +99,8 @@ func (r *recovery) plan(ctx context.Context, group raft.GroupID) (*catalog.State
 	if r.options.Backup != nil && r.options.Empty {
 		return nil, fmt.Errorf("%w: choose either a backup or an empty shard", wire.ErrMalformed)
 	}
-	state, err := catalog.Load(ctx, r.catalog)
-	if err != nil && !errors.Is(err, wire.ErrNoGroup) {
+	state, err := r.admin.registeredCatalog(ctx)
+	if err != nil && !errors.Is(err, errNeverSharded) {
 		return nil, err
 	}
 	if err != nil || state.Record(group) == nil || state.Record(group).Phase == catalog.Deleted || state.Record(group).Phase == catalog.Creating {
