@@ -52,6 +52,7 @@ func newArchive() *cobra.Command {
 			if err := applyArchiveDefaults(c, conf, &o); err != nil {
 				return withCode(exitUsage, err)
 			}
+			warnOfVerb(c, destination)
 			return runArchive(c.Context(), conf, destination, group, o)
 		},
 	}

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -53,12 +54,26 @@ func prepareTarget(c *cobra.Command, path string) error {
 	return c.Flag("group").Value.(*groupFlag).findInCluster(c, path)
 }
 
-// strayVerbs are subcommands of similar tools, which a user may type where oarlock expects a file.
-var strayVerbs = []string{"check", "create", "delete", "help", "info", "list", "ls", "restore", "save", "show", "start", "status", "stop", "verify"}
+// strayVerbs are subcommands of similar tools, which a user may type where oarlock expects a file. Each has the command
+// that was probably meant after `oarlock backup` or `oarlock archive`, or "" for the help.
+var strayVerbs = map[string]string{
+	"info": "backup --info PATH", "list": "backup --info PATH", "ls": "backup --info PATH", "show": "backup --info PATH",
+	"check": "backup --check PATH", "verify": "backup --check PATH", "restore": "rollback --help", "status": "status",
+	"create": "", "delete": "", "help": "", "save": "", "start": "", "stop": "",
+}
+
+// warnOfVerb warns if a command is about to write to a path that looks like a subcommand. It must not refuse, because
+// the releases accept such a path. A script gets the warning only until the path exists.
+func warnOfVerb(c *cobra.Command, path string) {
+	if meant, isVerb := strayVerbs[path]; isVerb && (outputIsTerminal() || isStrayVerb(path)) {
+		fmt.Fprintf(stderr, "warning: %q is not a subcommand, so the cluster's data is copied to ./%[1]s, unencrypted\n"+
+			"  did you mean `oarlock %s`? If you meant the path, write ./%[1]s\n", path, cmp.Or(meant, c.Name()+" --help"))
+	}
+}
 
 // isStrayVerb reports whether a word is one of strayVerbs, and no file has that name.
 func isStrayVerb(word string) bool {
-	if !slices.Contains(strayVerbs, word) {
+	if _, isVerb := strayVerbs[word]; !isVerb {
 		return false
 	}
 	_, err := os.Lstat(word)
@@ -69,10 +84,6 @@ func isStrayVerb(word string) bool {
 func configAndFileArgs(c *cobra.Command, given []string) error {
 	if len(given) == 0 || len(given) == 1 && strings.HasSuffix(given[0], ".toml") {
 		return exactArgs("FILE")(c, nil)
-	}
-	if len(given) == 1 && isStrayVerb(given[0]) && isInteractive() {
-		return withCode(exitUsage, fmt.Errorf("%s has no subcommand %q; see `%[1]s --help`, or write ./%[2]s for a file of that name",
-			c.CommandPath(), given[0]))
 	}
 	if len(given) == 2 && !isFile(given[0]) && isFile(given[1]) && strings.HasSuffix(given[1], ".toml") {
 		return withCode(exitUsage, fmt.Errorf("CONFIG must come first: %s %s %s", c.CommandPath(), given[1], given[0]))

@@ -74,6 +74,7 @@ func newBackup() *cobra.Command {
 			case f.group.shard != "" && (f.archive != "" || f.check || f.info):
 				return withCode(exitUsage, fmt.Errorf("without a cluster, --group needs an id, which `oarlock group show %s` prints", f.group.shard))
 			case f.archive != "":
+				warnOfVerb(c, file)
 				return exportArchive(c.Context(), file, f)
 			case (f.check || f.info) && isArchive(file):
 				return describeArchive(c.Context(), file, f)
@@ -85,6 +86,7 @@ func newBackup() *cobra.Command {
 			if err := prepareTarget(c, path); err != nil {
 				return err
 			}
+			warnOfVerb(c, file)
 			return takeBackup(c.Context(), path, file, f)
 		},
 	}

@@ -43,7 +43,7 @@ func (dataWriter) Write(p []byte) (int, error) {
 // isTerminal reports whether f is a terminal. Other devices, such as a tape that receives a backup, do not count.
 func isTerminal(f *os.File) bool { return term.IsTerminal(int(f.Fd())) }
 
-func isInteractive() bool { return isTerminal(os.Stdin) && isTerminal(os.Stdout) }
+func outputIsTerminal() bool { return isTerminal(os.Stdout) }
 
 // shareStreams gives a child process the standard streams. The child writes to them directly, so its output is not escaped.
 func shareStreams(child *exec.Cmd) (outputIsTerminal bool) {

@@ -3,8 +3,10 @@ package main
 import (
 	"bufio"
 	"context"
+	"io"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"strconv"
 	"strings"
 	"syscall"
@@ -78,19 +80,30 @@ func TestLockedCommandCanReadTheTerminalAndGivesItBack(t *testing.T) {
 	require.NoError(t, shell.Wait())
 }
 
-func TestVerbIsAFileNameOnlyOutsideATerminalOrIfTheFileExists(t *testing.T) {
+// inTerminal runs a command in the directory of a cluster's file. It returns what a terminal shows, and the exit status.
+func inTerminal(t *testing.T, c *testCluster, line string, more ...string) (shown string, status int) {
+	screen, terminal := openTerminal(t)
+	ctx, cancel := context.WithTimeout(t.Context(), commandTimeout)
+	defer cancel()
+	command := exec.CommandContext(ctx, binary, append(strings.Fields(line), append(more, "-c", c.path)...)...)
+	command.Dir, command.Stdin, command.Stdout, command.Stderr = filepath.Dir(c.path), terminal, terminal, terminal
+	require.NoError(t, command.Start())
+	require.NoError(t, terminal.Close())
+	text, err := io.ReadAll(screen)
+	require.ErrorIs(t, err, syscall.EIO) // the command has closed the terminal
+	_ = command.Wait()                   // The caller checks the status.
+	return string(text), command.ProcessState.ExitCode()
+}
+
+func TestVerbAsAFileNameWorksWithAWarning(t *testing.T) {
 	t.Parallel()
-	c, dir := startedCluster(t, 1), t.TempDir()
-	_, terminal := openTerminal(t)
-	backUp := func(typed bool) error {
-		command := exec.CommandContext(t.Context(), binary, "backup", "-c", c.path, "list")
-		if command.Dir = dir; typed {
-			command.Stdin, command.Stdout = terminal, terminal
+	c := startedCluster(t, 1)
+	for _, file := range []string{"list", "list", "./list"} {
+		shown, status := inTerminal(t, c, "backup", file)
+		require.Zero(t, status, shown)
+		require.FileExists(t, filepath.Join(filepath.Dir(c.path), file))
+		for _, text := range []string{"copied to ./list", "did you mean `oarlock backup --info PATH`?"} {
+			require.Equal(t, file == "list", strings.Contains(shown, text), shown)
 		}
-		return command.Run()
 	}
-	require.EqualError(t, backUp(true), "exit status 2")
-	require.NoFileExists(t, dir+"/list")
-	require.NoError(t, backUp(false))
-	require.NoError(t, backUp(true))
 }
