@@ -91,6 +91,7 @@ func (f *groupFlag) findInStores(dirs []string, scratch string) error {
 	if err != nil {
 		return fmt.Errorf("find the shard %s: %w; pass the id of its group instead", f.shard, err)
 	}
+	nameShardsOf(state.BackupSets())
 	return f.findIn(state.BackupSets())
 }
 

@@ -188,7 +188,7 @@ func dumpLog(s *offline.Stopped, f logFlags) (err error) {
 	if f.to != 0 && f.to < f.from {
 		return withCode(exitUsage, fmt.Errorf("--to %d is before --from %d", f.to, f.from))
 	}
-	out := bufio.NewWriter(stdout)
+	out := bufio.NewWriter(verbatim(stdout))
 	if f.asJSON {
 		out.Reset(dataOut)
 	}

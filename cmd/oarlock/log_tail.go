@@ -66,7 +66,7 @@ func newTail(group *groupFlag) *cobra.Command {
 		defer stop()
 		ctx, stopWatching := untilOutputCloses(ctx)
 		defer stopWatching()
-		if t.out = bufio.NewWriter(stdout); t.asJSON {
+		if t.out = bufio.NewWriter(verbatim(stdout)); t.asJSON {
 			t.out.Reset(dataOut)
 		}
 		if err = t.run(ctx, from); ctx.Err() != nil && !t.noFollow {

@@ -27,6 +27,9 @@ func execute(args []string) int {
 		return 0
 	}
 	if !errors.Is(err, errReported) {
+		if _, names := stderr.(*namingWriter); names {
+			namesIn(err.Error()) // This may ask servers, which must not use up the time for printing.
+		}
 		printWithin(stderr, exitMessageWait, "oarlock: "+withoutPrefixes(err.Error()))
 	}
 	return exitStatus(c.CommandPath(), err)

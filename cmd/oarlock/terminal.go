@@ -23,8 +23,11 @@ import (
 var (
 	// stdout and stderr are for human-readable text. They escape control characters even when writing to a pipe or a file,
 	// because that text may reach a terminal later.
-	stdout io.Writer = &escapingWriter{to: func() io.Writer { return os.Stdout }}
-	stderr io.Writer = &escapingWriter{to: func() io.Writer { return os.Stderr }}
+	stdout io.Writer = &namingWriter{to: &escapingWriter{to: func() io.Writer { return os.Stdout }}, isTerminal: outputIsTerminal}
+	stderr io.Writer = &namingWriter{
+		to: &escapingWriter{to: func() io.Writer { return os.Stderr }}, explains: true,
+		isTerminal: func() bool { return isTerminal(os.Stderr) },
+	}
 	// dataOut is for output that programs read: values, JSON and backups. It escapes control characters only when writing
 	// to a terminal.
 	dataOut io.Writer = dataWriter{}
@@ -35,7 +38,7 @@ type dataWriter struct{}
 // Write implements io.Writer.
 func (dataWriter) Write(p []byte) (int, error) {
 	if isTerminal(os.Stdout) {
-		return stdout.Write(p)
+		return verbatim(stdout).Write(p)
 	}
 	return os.Stdout.Write(p)
 }

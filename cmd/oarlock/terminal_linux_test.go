@@ -3,6 +3,7 @@ package main
 import (
 	"bufio"
 	"context"
+	"fmt"
 	"io"
 	"os"
 	"os/exec"
@@ -106,4 +107,24 @@ func TestVerbAsAFileNameWorksWithAWarning(t *testing.T) {
 			require.Equal(t, file == "list", strings.Contains(shown, text), shown)
 		}
 	}
+}
+
+func TestShardHasItsNameInATerminalAndItsIDInAPipe(t *testing.T) {
+	t.Parallel()
+	c := startedCluster(t, 1)
+	oarlock(t, "shards", "create", c.path, "users", "--count", "1").succeeds(t)
+	id := fmt.Sprint(decoded[shardRow](t, oarlock(t, "group", "show", c.path, "users/0", "--json")).Group)
+	for _, line := range []string{"snapshot", "verify", "backup file", "rollback file --dry-run", "leader step-down"} {
+		shown, _ := inTerminal(t, c, line, "--group", id)
+		require.Contains(t, shown, "users", line)
+		require.NotContains(t, shown, id, line)
+	}
+	oarlock(t, "kv", "-c", c.path, "put", "k", "group "+id).succeeds(t)
+	for _, line := range []string{"kv get k", "log tail --group 1 --from first --no-follow", "group show users/0"} {
+		shown, _ := inTerminal(t, c, line)
+		require.Contains(t, shown, "group "+id, line)
+	}
+	file := filepath.Join(t.TempDir(), "file")
+	require.Contains(t, oarlock(t, "backup", c.path, file, "--group", id).stderr, "note: users/0 has the id "+id+"\nbacked up group "+id)
+	require.Contains(t, oarlock(t, "rollback", c.path, file, "--group", id, "--dry-run").succeeds(t), "all writes to group "+id)
 }

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"encoding/json"
 	"io"
 	"regexp"
@@ -61,4 +62,23 @@ func TestEscapingChangesNeitherPrintableTextNorTheMeaningOfJSON(t *testing.T) {
 		require.NoError(t, json.Unmarshal([]byte(escapeInPieces(t, string(encoded))), &decoded))
 		require.Equal(t, value, decoded)
 	})
+}
+
+func TestOnlyMentionsOfCurrentShardsAreRenamed(t *testing.T) {
+	ids := strings.NewReplacer("CAT", "1099511627776", "ID", "1099511627777", "OLD", "1099511627778")
+	names := shardNames{ids.Replace("CAT"): catalogName, ids.Replace("ID"): "users/0"}
+	for text, want := range map[string]string{
+		"move group ID: group CAT has no leader":  "move shard users/0: the catalog has no leader",
+		"group ID (users/0): replicas differ":     "shard users/0: replicas differ",
+		"groups [1 CAT ID OLD] and 3 more":        "groups [1 catalog users/0 OLD] and 3 more",
+		"group ID is a shard; pass --group ID":    "users/0 is a shard; pass --group ID",
+		"shard users/0 is group ID":               "",
+		`shard 0 of "users" is now group ID`:      "shard users/0 is now group ID",
+		"group CAT is the catalog":                "",
+		"group 1, group OLD, group ID0, entry ID": "",
+		`key "a \" group ID" in group-ID.backup`:  "",
+		"the archive of group ID of cluster 7":    "",
+	} {
+		require.Equal(t, ids.Replace(cmp.Or(want, text)), names.rewrite(ids.Replace(text)))
+	}
 }

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/wire"
@@ -108,6 +109,16 @@ func withoutShards(answers []Answer) []Answer {
 		s.UnopenedGroups = slices.DeleteFunc(slices.Clone(s.UnopenedGroups), func(id raft.GroupID) bool { return id >= catalog.Group })
 	}
 	return answers
+}
+
+// ShardSets returns the sets in the newest copy of the catalog, or nil if no server delivers one promptly.
+func (c Cluster) ShardSets() []backup.ShardSet {
+	if answers := c.askAllMembers(catalog.Group, StatusTimeout); showsCatalog(answers, true) {
+		if state, err := c.loadNewestCatalog(answers, StatusTimeout); err == nil {
+			return state.BackupSets()
+		}
+	}
+	return nil
 }
 
 // loadNewestCatalog reads the newest copy of the catalog that a server has. That needs no leader.
