@@ -9,7 +9,6 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"text/tabwriter"
 	"time"
 
 	"github.com/oarlock/oarlock/archive"
@@ -105,17 +104,12 @@ func prepareRollback(location string, until config.RestoreOptions) (rollbackFunc
 
 // exportArchive writes one state of an archive to a backup file, or to standard output.
 func exportArchive(ctx context.Context, path string, f backupFlags) error {
-	until, err := parseUntil(f.until)
-	if err != nil {
-		return err
-	}
-	store, at, err := openPoint(f.archive, until)
-	if err != nil {
-		return err
-	}
-	at.Group, at.Partial = f.group.id, f.partial
 	ctx, stop := signalContext(ctx)
 	defer stop()
+	store, at, _, err := f.openArchive(ctx, f.archive)
+	if err != nil {
+		return err
+	}
 	var info backup.Info
 	write := func(to io.Writer) (err error) {
 		info, err = archive.Export(ctx, store, at, to)
@@ -134,28 +128,24 @@ func exportArchive(ctx context.Context, path string, f backupFlags) error {
 	if len(info.Parts) > 0 {
 		printMissing(stderr, info.Missing)
 		fmt.Fprintf(stderr, "wrote %s, the oldest as of %s: %s\n", countGroups(info), formatExactTime(oldestMoment(info)), units.FormatRoundedSize(info.Bytes))
-		return nil
+		return printJSONIf(f.json, backupObject(info, false))
 	}
 	fmt.Fprintf(stderr, "wrote the state after entry %d, as of %s: %s\n", info.Last, formatExactTime(info.Taken), units.FormatRoundedSize(info.Bytes))
-	return nil
+	return printJSONIf(f.json, backupObject(info, false))
 }
 
 // describeArchive prints what an archive can restore. With --until, it describes that one state as a backup.
 func describeArchive(ctx context.Context, location string, f backupFlags) error {
-	until, err := parseUntil(f.until)
+	store, at, loadSets, err := f.openArchive(ctx, location)
 	if err != nil {
 		return err
 	}
-	store, at, err := openPoint(location, until)
-	if err != nil {
-		return err
-	}
-	if at.Group, at.Partial = f.group.id, f.partial; f.until != "" {
+	if f.until != "" {
 		info, err := archive.Export(ctx, store, at, io.Discard)
 		if err != nil {
 			return withPartialAdvice(err)
 		}
-		return printBackup(info, f.check)
+		return f.print(info)
 	}
 	describe := archive.Describe
 	if f.check {
@@ -165,14 +155,7 @@ func describeArchive(ctx context.Context, location string, f backupFlags) error 
 	if info.Objects == 0 {
 		return withFolders(ctx, store, err)
 	}
-	verified := f.check && err == nil
-	err = errors.Join(printArchive(info, verified), err)
-	for _, other := range info.Others {
-		fmt.Fprintln(stdout)
-		other.Cluster = info.Cluster // the cluster id is unset for a group that has no archived objects
-		err = errors.Join(err, printArchive(other, verified))
-	}
-	return err
+	return errors.Join(f.showArchive(info, loadSets, f.check && err == nil), err)
 }
 
 // withFolders adds the folders of a bucket to the error for a location without an archive. With {cluster} in the
@@ -186,50 +169,6 @@ func withFolders(ctx context.Context, store archive.Store, err error) error {
 		return fmt.Errorf("%w; found: %s", err, strings.Join(found, ", "))
 	}
 	return errors.Join(err, listErr)
-}
-
-func printArchive(info archive.Info, verified bool) error {
-	w := tabwriter.NewWriter(stdout, 0, 0, 2, ' ', 0)
-	fmt.Fprintf(w, "cluster\t%s\n", info.Cluster)
-	if info.Group != raft.DefaultGroup || len(info.Others) > 0 {
-		fmt.Fprintf(w, "group\t%d\n", info.Group)
-	}
-	if info.Application != "" {
-		fmt.Fprintf(w, "application\t%s\n", describeApplication(info.Application, info.Version))
-	}
-	var previous archive.Range
-	for i, r := range info.Ranges {
-		if i > 0 {
-			fmt.Fprintf(w, "gap\tnothing can be restored between entry %d%s and entry %d%s\n",
-				previous.Last, timeInParentheses(previous.To), r.First, timeInParentheses(r.From))
-		}
-		fmt.Fprintf(w, "entries\t%d to %d: the state at any of them can be restored\n", r.First, r.Last)
-		for _, hole := range info.Untimed {
-			if !hole.From.Before(r.From) && !hole.To.After(r.To) {
-				fmt.Fprintf(w, "times\t%s to %s\n", formatExactTime(r.From), formatExactTime(hole.From))
-				r.From = hole.To
-			}
-		}
-		if previous = r; !r.To.IsZero() {
-			fmt.Fprintf(w, "times\t%s to %s\n", formatExactTime(r.From), formatExactTime(r.To))
-		}
-	}
-	if previous.Last < info.Last {
-		fmt.Fprintf(w, "gap\tthe entries after %d%s cannot be restored: no full backup leads to them\n",
-			previous.Last, timeInParentheses(previous.To))
-	}
-	if n := len(info.Fulls); n > 0 {
-		newest := info.Fulls[n-1]
-		fmt.Fprintf(w, "full backups\t%d, the newest at entry %d%s\n", n, newest.Index, timeInParentheses(newest.Taken))
-	}
-	fmt.Fprintf(w, "stored\t%s in %d objects\n", units.FormatRoundedSize(info.Bytes), info.Objects)
-	for _, err := range info.Unreadable {
-		fmt.Fprintf(w, "unreadable\t%v\n", err)
-	}
-	if verified {
-		fmt.Fprintln(w, "verified\tall checksums match")
-	}
-	return w.Flush()
 }
 
 // formatExactTime formats a time with milliseconds, so that the printed start and end of a restorable range are valid

@@ -36,6 +36,7 @@ type backupFlags struct {
 	partial   bool
 	check     bool
 	info      bool
+	json      bool
 	archive   string
 	until     string
 	group     groupFlag
@@ -57,7 +58,8 @@ func newBackup() *cobra.Command {
 			"backed up fails the command, unless you pass --partial.\n\n" +
 			"A backup contains all of the cluster's data, unencrypted. Encrypt it with a tool of your choice:\n" +
 			"  oarlock backup CONFIG - | age -r RECIPIENT >FILE\n\n" +
-			"With --info and --check, FILE can also be an archive: a directory or s3://BUCKET/PREFIX.\n\n" +
+			"With --info and --check, FILE can also be an archive: a directory or s3://BUCKET/PREFIX. A terminal\n" +
+			"shows one line for each of its shard sets, and --group SET/NUMBER shows one shard.\n\n" +
 			"`oarlock init CONFIG --from-backup FILE` creates the first server of a new cluster from the backup.",
 		Args: func(c *cobra.Command, given []string) error {
 			if (f.check || f.info || f.archive != "") && len(given) > 1 {
@@ -65,30 +67,7 @@ func newBackup() *cobra.Command {
 			}
 			return configAndFileArgs(c, given)
 		},
-		RunE: func(c *cobra.Command, a []string) error {
-			path, file := configAndFile(c, a)
-			switch {
-			case !f.check && !f.info && strings.Contains(file, "://"):
-				return withCode(exitUsage, errors.New("a backup is written to a local file, or to standard output with -; "+
-					"to keep backups in a bucket, use `oarlock archive`"))
-			case f.group.shard != "" && (f.archive != "" || f.check || f.info):
-				return withCode(exitUsage, fmt.Errorf("without a cluster, --group needs an id, which `oarlock group show %s` prints", f.group.shard))
-			case f.archive != "":
-				warnOfVerb(c, file)
-				return exportArchive(c.Context(), file, f)
-			case (f.check || f.info) && isArchive(file):
-				return describeArchive(c.Context(), file, f)
-			case f.until != "":
-				return withCode(exitUsage, errors.New("--until needs --from-archive, or --info or --check with an archive"))
-			case f.check || f.info:
-				return describeBackup(file, f.check)
-			}
-			if err := prepareTarget(c, path); err != nil {
-				return err
-			}
-			warnOfVerb(c, file)
-			return takeBackup(c.Context(), path, file, f)
-		},
+		RunE: func(c *cobra.Command, given []string) error { return f.run(c, given) },
 	}
 	c.Flags().Uint64Var(&f.server, "server", 0, "id of the server to take the backup from (default: a follower)")
 	c.Flags().BoolVar(&f.history, "history", false, "include the log, so that earlier states can be restored")
@@ -101,6 +80,7 @@ func newBackup() *cobra.Command {
 	c.Flags().StringVar(&f.archive, "from-archive", "", "write FILE from this `ARCHIVE` instead of from a cluster")
 	c.Flags().StringVar(&f.until, "until", "", "choose the archive's state as of this log index or time (default: the newest)")
 	c.Flags().BoolVar(&f.partial, "partial", false, "leave out groups that cannot be backed up, instead of failing")
+	c.Flags().BoolVar(&f.json, "json", false, "describe the backup or archive as JSON")
 	f.group.addTo(c, groupFilterHelp)
 	c.MarkFlagsMutuallyExclusive("check", "info", "from-archive")
 	for _, name := range []string{"server", "history", "max-rate", "full-speed", "record"} {
@@ -108,6 +88,34 @@ func newBackup() *cobra.Command {
 	}
 	return c
 }
+
+func (f *backupFlags) run(c *cobra.Command, given []string) error {
+	path, file := configAndFile(c, given)
+	switch reads := f.check || f.info; {
+	case !reads && strings.Contains(file, "://"):
+		return withCode(exitUsage, errors.New("a backup is written to a local file, or to standard output with -; "+
+			"to keep backups in a bucket, use `oarlock archive`"))
+	case !reads && f.json && file == stdioName:
+		return withCode(exitUsage, errors.New("--json and the backup cannot share standard output; name a file"))
+	case f.archive != "":
+		warnOfVerb(c, file)
+		return exportArchive(c.Context(), file, *f)
+	case reads && isArchive(file):
+		return describeArchive(c.Context(), file, *f)
+	case f.until != "":
+		return withCode(exitUsage, errors.New("--until needs --from-archive, or --info or --check with an archive"))
+	case reads:
+		return describeBackup(file, *f)
+	}
+	if err := prepareTarget(c, path); err != nil {
+		return err
+	}
+	warnOfVerb(c, file)
+	return takeBackup(c.Context(), path, file, *f)
+}
+
+// showsOneGroup reports whether --group limits a description. With an id, piped text has all groups, as in 0.3.0.
+func (f *backupFlags) showsOneGroup() bool { return f.group.shard != "" || f.group.isSet() && f.json }
 
 // takeBackup writes a backup to a file, or to standard output.
 func takeBackup(ctx context.Context, configPath, path string, f backupFlags) (err error) {
@@ -148,7 +156,7 @@ func takeBackup(ctx context.Context, configPath, path string, f backupFlags) (er
 	if len(info.Parts) > 0 {
 		printMissing(stderr, info.Missing)
 		fmt.Fprintf(stderr, "backed up %s: %s\n", countGroups(info), units.FormatRoundedSize(info.Bytes))
-		return nil
+		return printJSONIf(f.json, backupObject(info, false))
 	}
 	what := "everything"
 	if f.group.id != 0 {
@@ -156,7 +164,7 @@ func takeBackup(ctx context.Context, configPath, path string, f backupFlags) (er
 	}
 	fmt.Fprintf(stderr, "backed up %s up to entry %d, from server %d: %s\n",
 		what, info.Last, info.Server, units.FormatRoundedSize(info.Bytes))
-	return nil
+	return printJSONIf(f.json, backupObject(info, false))
 }
 
 func backupToOutput(ctx context.Context, c *client.Client, o client.BackupOptions, record bool) (backup.Info, error) {
@@ -200,15 +208,15 @@ func (p *backupProgress) show(done, total int64) {
 	}
 }
 
-// describeBackup prints the metadata of a backup. If whole is true, it first verifies the whole file.
-func describeBackup(path string, whole bool) error {
+// describeBackup prints the metadata of a backup. With --check, it first verifies the whole file.
+func describeBackup(path string, f backupFlags) error {
 	var info backup.Info
 	read := func(from io.Reader) error {
 		set, err := backup.NewSetReader(from)
 		if err != nil {
 			return err
 		}
-		for err == nil && (whole || set.IsSet()) { // read through all groups, because a set's list of groups is at its end
+		for err == nil && (f.check || set.IsSet()) { // read through all groups, because a set's list of groups is at its end
 			_, err = set.Next()
 		}
 		if info = set.Info(); errors.Is(err, io.EOF) {
@@ -220,7 +228,7 @@ func describeBackup(path string, whole bool) error {
 	switch {
 	case path == stdioName:
 		err = read(bufio.NewReader(os.Stdin))
-	case whole || !isRegular(path):
+	case f.check || !isRegular(path):
 		err = backup.WithFile(path, read)
 	default:
 		err = backup.WithParts(path, func(parts *backup.Parts) error {
@@ -236,7 +244,28 @@ func describeBackup(path string, whole bool) error {
 	} else {
 		defer warnOfShards(info.LacksShards)
 	}
-	return printBackup(info, whole)
+	nameShardsOf(info.Shards)
+	if !f.showsOneGroup() {
+		return f.print(info)
+	}
+	if f.group.shard != "" {
+		if err := f.group.findIn(info.Shards); err != nil {
+			return fmt.Errorf("%w; for a backup of one group, leave out --group", err)
+		}
+	}
+	for _, part := range info.Groups() {
+		if part.Snapshot.Group == f.group.id {
+			return f.print(part)
+		}
+	}
+	return fmt.Errorf("%s does not hold group %d", path, f.group.id)
+}
+
+func (f *backupFlags) print(info backup.Info) error {
+	if f.json {
+		return printJSON(backupObject(info, f.check))
+	}
+	return printBackup(info, f.check)
 }
 
 func warnOfShards(lacksShards bool) {

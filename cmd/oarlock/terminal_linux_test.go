@@ -8,13 +8,20 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strconv"
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
+
+	"github.com/oarlock/oarlock/archive"
+	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/raft"
 )
 
 // firstLineInTerminal runs a command whose output is a pseudo-terminal.
@@ -127,4 +134,79 @@ func TestShardHasItsNameInATerminalAndItsIDInAPipe(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "file")
 	require.Contains(t, oarlock(t, "backup", c.path, file, "--group", id).stderr, "note: users/0 has the id "+id+"\nbacked up group "+id)
 	require.Contains(t, oarlock(t, "rollback", c.path, file, "--group", id, "--dry-run").succeeds(t), "all writes to group "+id)
+}
+
+func TestArchivedShardsAreSummedUpAndChosenByName(t *testing.T) {
+	t.Parallel()
+	const archiverID = 99
+	type description struct {
+		Verified bool
+		Sets     []backup.ShardSet
+		Groups   []struct{ Group raft.GroupID }
+	}
+	c, dir, file := startedCluster(t, 1), t.TempDir(), filepath.Join(t.TempDir(), "file")
+	describe := func(words ...string) description {
+		return decoded[description](t, oarlock(t, append([]string{"backup", "--json"}, words...)...))
+	}
+	awaitArchive := func(at time.Time) {
+		eventually(t, "the archive has the state", func() error {
+			_, err := archive.Export(t.Context(), archive.Directory(dir), archive.Point{Time: at, Group: catalog.Group}, io.Discard)
+			if err == nil {
+				_, err = archive.Export(t.Context(), archive.Directory(dir), archive.Point{Time: at}, io.Discard)
+			}
+			return err
+		})
+	}
+	archiver := c.startWith(archiverID, exec.Command(binary, "archive", c.path, dir, "--interval", "50ms"))
+	createSet := func(groups int) (time.Time, []raft.GroupID) {
+		oarlock(t, "shards", "create", c.path, "users", "--count", "3").succeeds(t)
+		eventually(t, "every shard has a full backup", func() error {
+			info, err := archive.Check(t.Context(), archive.Directory(dir))
+			if err == nil && len(info.Others) < groups {
+				err = fmt.Errorf("only %d groups", len(info.Others))
+			}
+			return err
+		})
+		at := time.Now().Add(time.Second).Truncate(time.Millisecond)
+		awaitArchive(at)
+		return at, describe(c.path, file, "--force").Sets[0].Groups
+	}
+	before, former := createSet(4)
+	oarlock(t, "shards", "delete", c.path, "users", "--confirm", "users").succeeds(t)
+	_, current := createSet(7)
+	require.Zero(t, archiver.terminate(), "%s", archiver.log)
+	delete(c.nodes, archiverID)
+	c.stop()
+
+	for _, source := range []string{dir, file} {
+		require.False(t, describe("--info", source).Verified)
+		one := describe("--check", source, "--group", "users/2")
+		require.True(t, one.Verified)
+		require.Len(t, one.Groups, 1)
+		require.Equal(t, current[2], one.Groups[0].Group)
+		oarlock(t, "backup", "--check", source, "--group", "users/3").fails(t, exitFailed, "users/0 to users/2")
+		oarlock(t, "backup", "--check", source, "--group", "7", "--json").fails(t, exitFailed, "does not hold group 7")
+		require.Equal(t, oarlock(t, "backup", "--info", source), oarlock(t, "backup", "--info", source, "--group", "7"))
+	}
+	require.Equal(t, former[2], describe("--from-archive", dir, file+"2", "--group", "users/2", "--until", formatExactTime(before)).Groups[0].Group)
+	require.Equal(t, 8, strings.Count(oarlock(t, "backup", "--info", dir).succeeds(t), "\nstored "))
+	shown, _ := inTerminal(t, c, "backup --info", dir)
+	common := regexp.MustCompile(`\nusers +3 .* (\S+) to (\S+)`).FindStringSubmatch(shown)
+	require.Len(t, common, 3, shown)
+	for _, at := range common[1:] {
+		require.Len(t, describe("--info", dir, "--until", at).Groups, 5)
+	}
+	require.Less(t, strings.Count(shown, "\n"), 20, shown)
+
+	lost, err := filepath.Glob(filepath.Join(dir, fmt.Sprintf("*%d*full*", current[1])))
+	require.NoError(t, err)
+	for _, full := range lost {
+		require.NoError(t, os.Remove(full))
+	}
+	shown, status := inTerminal(t, c, "backup --check", dir)
+	require.Equal(t, exitFailed, status, shown)
+	require.Regexp(t, `(?s)\nusers +3 [^\n]* none.*\[users/1\]: nothing can be restored.*oarlock: .*shard users/1`, shown)
+	failed := oarlock(t, "backup", "--check", dir, "--json")
+	failed.fails(t, exitFailed, "note: users/1 has the id")
+	require.Contains(t, failed.stdout, `"verified": false`)
 }
