@@ -19,9 +19,9 @@ import (
 // extractState unpacks NAME.backup into files that an operator can compare. The backups themselves always differ, because
 // each names its server. NAME.state gets the bytes that the state machine wrote. NAME.txt gets them as text if they are
 // one MessagePack value, as with Model and @replicated.
-func extractState(path string) error {
+func extractState(path string, report io.Writer) error {
 	name := strings.TrimSuffix(path, ".backup")
-	err := convertFile(path, name+".state", func(from *bufio.Reader, to io.Writer) error {
+	err := convertFile(path, name+".state", report, func(from *bufio.Reader, to io.Writer) error {
 		r, err := backup.NewReader(from)
 		if err != nil {
 			return err
@@ -36,14 +36,14 @@ func extractState(path string) error {
 	if err != nil {
 		return err
 	}
-	if err := convertFile(name+".state", name+".txt", writeValues); !errors.Is(err, errOtherFormat) {
+	if err := convertFile(name+".state", name+".txt", report, writeValues); !errors.Is(err, errOtherFormat) {
 		return err
 	}
 	return nil
 }
 
-// convertFile writes a file that only its owner can read, and prints its name. After an error, it removes the file.
-func convertFile(source, target string, convert func(from *bufio.Reader, to io.Writer) error) (err error) {
+// convertFile writes a file that only its owner can read, and reports its name. After an error, it removes the file.
+func convertFile(source, target string, report io.Writer, convert func(from *bufio.Reader, to io.Writer) error) (err error) {
 	from, err := os.Open(source)
 	if err != nil {
 		return err
@@ -64,7 +64,7 @@ func convertFile(source, target string, convert func(from *bufio.Reader, to io.W
 	if err = errors.Join(err, to.Close()); err != nil {
 		return errors.Join(fmt.Errorf("writing %s: %w", target, err), os.Remove(target))
 	}
-	fmt.Fprintln(stdout, "wrote "+target)
+	fmt.Fprintln(report, "wrote "+target)
 	return nil
 }
 

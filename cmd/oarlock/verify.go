@@ -194,16 +194,7 @@ func newState() *cobra.Command {
 	replace := newStateCommand("replace [CONFIG] ID", "Replace a server's state with the majority's, and keep the old one", groupRequiredHelp,
 		func(g *adminCall, words []string) error { return g.replaceState(words[0], force) })
 	replace.Flags().BoolVar(&force, "force", false, "copy the leader's state even if no majority shares it")
-	for _, sub := range []*cobra.Command{save, release, replace} {
-		sub.Flags().Lookup("json").Hidden = true
-		sub.PreRunE = func(c *cobra.Command, _ []string) error {
-			if c.Flags().Changed("json") {
-				return withCode(exitUsage, fmt.Errorf("%s has no JSON output", c.CommandPath()))
-			}
-			return nil
-		}
-		c.AddCommand(sub)
-	}
+	c.AddCommand(save, release, replace)
 	return c
 }
 
@@ -219,16 +210,18 @@ func (g *adminCall) saveStates(dir string, replaced raft.ServerID) error {
 	if err != nil {
 		return err
 	}
+	saved := []object{}
 	for _, r := range a.SaveGroupStates(g.ctx, groups, dir) {
 		err = errors.Join(err, r.Failure())
 		for _, one := range r.Value.Check.Replicas {
 			if path, ok := r.Value.Files[one.Server]; ok {
-				fmt.Fprintf(stdout, "wrote %s (%s)\n", path, one.Outcome)
-				err = errors.Join(err, extractState(path))
+				fmt.Fprintf(textOutput(g.flags.json), "wrote %s (%s)\n", path, one.Outcome)
+				err = errors.Join(err, extractState(path, textOutput(g.flags.json)))
+				saved = append(saved, object{"group": r.Group, "server": one.Server, "file": path, "outcome": one.Outcome})
 			}
 		}
 	}
-	return err
+	return errors.Join(err, printJSONIf(g.flags.json, saved))
 }
 
 func (g *adminCall) saveReplacedState(dir string, id raft.ServerID) error {
@@ -243,8 +236,9 @@ func (g *adminCall) saveReplacedState(dir string, id raft.ServerID) error {
 	if err != nil {
 		return err
 	}
-	fmt.Fprintln(stdout, "wrote "+path)
-	return extractState(path)
+	fmt.Fprintln(textOutput(g.flags.json), "wrote "+path)
+	err = extractState(path, textOutput(g.flags.json))
+	return errors.Join(err, printJSONIf(g.flags.json, []object{{"group": g.group, "server": id, "file": path}}))
 }
 
 // chosenReplica parses the server id argument of a command that works on one replica. CONFIG need not list the server.
@@ -268,15 +262,14 @@ func (g *adminCall) releaseQuarantine(word, confirm string) error {
 	if err := g.client.ReleaseQuarantine(g.ctx, id); err != nil {
 		return err
 	}
-	switch {
-	case !known:
-		fmt.Fprintf(stdout, "server %d is not quarantined now; this command could not ask whether it was before\n", id)
-	case before.Checks.Quarantined:
-		fmt.Fprintf(stdout, "server %d was released from quarantine, and serves its own state again\n", id)
-	default:
-		fmt.Fprintf(stdout, "server %d was not quarantined\n", id)
+	view := object{"group": g.group, "server": id}
+	if !known {
+		return g.printOutcome(view, "server %d is not quarantined now; this command could not ask whether it was before", id)
 	}
-	return nil
+	if view["was_quarantined"] = before.Checks.Quarantined; before.Checks.Quarantined {
+		return g.printOutcome(view, "server %d was released from quarantine, and serves its own state again", id)
+	}
+	return g.printOutcome(view, "server %d was not quarantined", id)
 }
 
 // replicaStatus asks a server for the status of its replica. CONFIG need not list the server.
@@ -298,7 +291,7 @@ func (g *adminCall) replicaStatus(id raft.ServerID) (client.GroupStatus, bool) {
 }
 
 // replaceState replaces a server's state with the leader's, and then runs the check that ends the quarantine.
-func (g *adminCall) replaceState(word string, force bool) error {
+func (g *adminCall) replaceState(word string, force bool) (err error) {
 	id, err := g.chosenReplica(word)
 	if err != nil {
 		return err
@@ -307,13 +300,18 @@ func (g *adminCall) replaceState(word string, force bool) error {
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(stdout, "server %d now has the state of server %d; `oarlock state save %s --replaced %d` fetches its old state\n",
+	view := object{"group": g.group, "server": id, "from": done.From}
+	defer func() { err = errors.Join(err, printJSONIf(g.flags.json, view)) }()
+	fmt.Fprintf(textOutput(g.flags.json), "server %d now has the state of server %d; `oarlock state save %s --replaced %d` fetches its old state\n",
 		id, done.From, g.targetArgs(), id)
 	result, err := g.client.Check(g.ctx, client.CheckNow)
 	if err != nil {
 		return withCode(exitNoResult, fmt.Errorf("the new state was not verified; run `oarlock verify`: %w", err))
 	}
-	newCheckView(g.group, result).print()
+	check := newCheckView(g.group, result)
+	if view["check"] = check; !g.flags.json {
+		check.print()
+	}
 	for _, r := range result.Replicas {
 		if r.Server == id && r.Quarantined {
 			return fmt.Errorf("server %d is still quarantined; run `oarlock verify` once every member is running", id)
