@@ -17,6 +17,7 @@ struct oar_feed_object {
     oar_status ended;     /* the error that follows the last batch, or OAR_OK */
     char *ended_text;
     uint64_t first;       /* for OAR_ERR_FEED_GONE */
+    char *outage;         /* why no server serves the feed, or NULL */
     bool closed;
     int fd;               /* -1 until oar_feed_fd is called */
     bool fd_readable;
@@ -35,6 +36,13 @@ void oar_feed_put(struct oar_feed_object *f, oar_feed_item *items, size_t count,
     f->ready = (oar_feed_batch){.items = items, .count = count, .bytes = bytes, .from = from, .chain = chain};
     f->has_ready = true;
     notify(f);
+    pthread_mutex_unlock(&f->mutex);
+}
+
+void oar_feed_outage(struct oar_feed_object *f, char *text) {
+    pthread_mutex_lock(&f->mutex);
+    free(f->outage);
+    f->outage = text;
     pthread_mutex_unlock(&f->mutex);
 }
 
@@ -58,6 +66,7 @@ static void destroy_feed(struct oar_feed_object *f) {
     if (f->fd >= 0) (void)close(f->fd);
     free(f->lent);
     free(f->ended_text);
+    free(f->outage);
     (void)pthread_cond_destroy(&f->changed);
     (void)pthread_mutex_destroy(&f->mutex);
     oar_release(f, sizeof *f);
@@ -126,6 +135,8 @@ static oar_status take_batch(struct oar_feed_object *f, int64_t timeout, oar_fee
     } else if (f->ended != OAR_OK) {
         batch->first = f->first;
         status = oar_failed_because(f->ended, f->ended, f->ended_text);
+    } else if (f->outage != NULL) { /* Python logs the text after the colon. */
+        status = oar_failed(OAR_ERR_TIMEOUT, "timed out waiting for the feed's next batch: %s", f->outage);
     } else {
         status = oar_failed(OAR_ERR_TIMEOUT, "timed out waiting for the feed's next batch");
     }

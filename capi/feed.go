@@ -9,6 +9,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"runtime/cgo"
 	"unsafe"
 
@@ -38,15 +39,27 @@ var (
 
 func feedOf(h C.uintptr_t) *feedBinding { return cgo.Handle(h).Value().(*feedBinding) }
 
-func feedOptions(o *C.oar_feed_options) feed.Options {
-	return feed.Options{Chain: uint64(o.chain), Snapshot: o.flags&C.OAR_FEED_WITH_SNAPSHOTS != 0}
+func feedOptions(o *C.oar_feed_options, log slog.Handler) feed.Options {
+	return feed.Options{Chain: uint64(o.chain), Snapshot: o.flags&C.OAR_FEED_WITH_SNAPSHOTS != 0, Log: log}
+}
+
+// outageLog keeps a feed's warning for the message of its timeouts, because a client has no log. Only the feed's
+// goroutine logs, so object is still valid.
+func outageLog(object *C.struct_oar_feed_object) slog.Handler {
+	return newLineHandler(func(l *logLine) {
+		var text *C.char
+		if l.level >= slog.LevelWarn {
+			text = C.CString(l.text)
+		}
+		C.oar_feed_outage(object, text)
+	}, func(string, slog.Level) bool { return true })
 }
 
 //export oargo_client_feed
 func oargo_client_feed(h C.uintptr_t, o *C.oar_feed_options, object *C.struct_oar_feed_object, out *C.uintptr_t) (status C.oar_status) {
 	defer recoverAsStatus(&status)
 	b := clientOf(h)
-	return startFeed(b.tasks, b.client().OpenFeed(uint64(o.from), feedOptions(o)), object, out)
+	return startFeed(b.tasks, b.client().OpenFeed(uint64(o.from), feedOptions(o, outageLog(object))), object, out)
 }
 
 //export oargo_server_feed
@@ -59,9 +72,9 @@ func oargo_server_feed(h C.uintptr_t, o *C.oar_feed_options, object *C.struct_oa
 		return fail(err, C.OAR_ERR_ORDER)
 	case raft.GroupID(o.group) == raft.DefaultGroup:
 		// Use Node.OpenFeed, because its feed continues after a log repair. Other groups can only use Server.OpenFeed.
-		return startFeed(s.tasks, n.OpenFeed(uint64(o.from), feedOptions(o)), object, out)
+		return startFeed(s.tasks, n.OpenFeed(uint64(o.from), feedOptions(o, s.logHandler())), object, out)
 	}
-	return startFeed(s.tasks, n.Server().OpenFeed(raft.GroupID(o.group), uint64(o.from), feedOptions(o)), object, out)
+	return startFeed(s.tasks, n.Server().OpenFeed(raft.GroupID(o.group), uint64(o.from), feedOptions(o, s.logHandler())), object, out)
 }
 
 // startFeed starts a feed's goroutine in the task group of its server or client. The goroutine therefore ends before the

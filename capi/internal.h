@@ -372,6 +372,8 @@ struct oar_feed_object;
 
 /* Go offers a batch, once the previous one was taken. The feed takes ownership of `items`. */
 void oar_feed_put(struct oar_feed_object *f, oar_feed_item *items, size_t count, size_t bytes, uint64_t from, uint64_t chain);
+/* Go reports why no server serves the feed, or NULL once one does. The feed takes ownership of `text`. */
+void oar_feed_outage(struct oar_feed_object *f, char *text);
 /* Go reports the error that follows the last batch. The feed takes ownership of `text`. */
 void oar_feed_end(struct oar_feed_object *f, oar_status status, char *text, uint64_t first);
 

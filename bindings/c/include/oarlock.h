@@ -1610,7 +1610,8 @@ OAR_API oar_status oar_client_feed(oar_client *client, const oar_feed_options *o
 
 /* Waits for the next batch, which is valid until the next oar_feed_next or oar_feed_free call on this feed. Only one
  * thread at a time may read a feed. After an error, the batch has no items, and its `from` and `chain` still resume the
- * feed; a misused call leaves those two as they were. After OAR_ERR_TIMEOUT, nothing is lost: call it again. These
+ * feed; a misused call leaves those two as they were. After OAR_ERR_TIMEOUT, nothing is lost: call it again. If no
+ * server has served a client's feed for 5 seconds, that error's message says why; a server logs it instead. These
  * errors end the feed, and every later call repeats them:
  *   - OAR_ERR_FEED_GONE: the reader is too late. Open a feed at batch->first, or with OAR_FEED_WITH_SNAPSHOTS.
  *   - OAR_ERR_FEED_AHEAD, OAR_ERR_FEED_HISTORY: the position does not come from this group's history.

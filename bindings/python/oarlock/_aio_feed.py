@@ -9,6 +9,8 @@ from ._blocking import to_nanoseconds
 from ._errors import Closed, UsageError
 from ._feed import BaseFeed, FeedItem
 
+_OUTAGE_SECONDS = 1.0  # How often a waiting feed checks for an outage, which does not make its descriptor readable.
+
 
 async def wait_readable(fd: int, timeout: Optional[float]) -> None:
     """Returns when a file descriptor is readable, or the timeout has expired."""
@@ -59,7 +61,7 @@ class Feed(BaseFeed):
             while not self._reader.fill(0):
                 if deadline is not None and now() >= deadline:
                     raise self._timeout_error(timeout)
-                await wait_readable(self._reader.fd(), None if deadline is None else deadline - now())
+                await wait_readable(self._reader.fd(), _OUTAGE_SECONDS if deadline is None else min(_OUTAGE_SECONDS, deadline - now()))
         finally:
             self._waiting = False
 

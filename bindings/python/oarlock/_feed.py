@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import enum
 import io
+import logging
 import math
 import os
 import tempfile
@@ -16,6 +17,8 @@ from . import _abi, _abi_feed, _lifecycle
 from ._blocking import INTERVAL_SECONDS, forbid_on_machine_thread, to_nanoseconds
 from ._errors import Closed, Error, FeedGone, TimeoutError
 from ._status import Status
+
+log = logging.getLogger("oarlock")
 
 
 class FeedKind(enum.IntEnum):
@@ -78,6 +81,7 @@ class FeedReader:
         self.items: deque[FeedItem] = deque()
         self.position = self._position_after_items = start, chain
         self.closed = False
+        self.outage = ""  # Why no server serves the feed.
 
     def fill(self, nanos: int) -> bool:
         """Waits for one batch, which may be empty, unless there are items. Reports whether there are items now."""
@@ -90,12 +94,22 @@ class FeedReader:
                 status = Status.OK if self._batch.count else self._lib.feed_next(self._number, nanos, self._batch)
                 if status == Status.OK:
                     self._decode_batch()
-                elif status not in (Status.ERR_TIMEOUT, Status.ERR_INTERRUPTED):
+                    self._note_outage("")
+                elif status == Status.ERR_TIMEOUT:
+                    self._note_outage(self._lib.last_error().partition(b"next batch: ")[2].decode(errors="replace"))
+                elif status != Status.ERR_INTERRUPTED:
                     error = _abi.last_failure(status, self._lib)
                     if isinstance(error, FeedGone):
                         error.first = self._batch.first
                     raise error
             return bool(self.items)
+
+    def _note_outage(self, outage: str) -> None:
+        before, self.outage = self.outage, outage
+        if outage and not before:
+            log.warning("%s", outage)
+        elif before and not outage:
+            log.info("the feed continues")
 
     def _decode_batch(self) -> None:
         batch, snapshot, items = self._batch, self._snapshot, deque[FeedItem]()
@@ -172,9 +186,9 @@ class BaseFeed:
         """Ends the feed, and any loop that waits for it. A feed that is no longer referenced closes itself."""
         self._reader.close()
 
-    @staticmethod
-    def _timeout_error(timeout: Optional[float]) -> TimeoutError:
-        return TimeoutError(f"the feed had no item within {timeout} seconds; you may read it again")
+    def _timeout_error(self, timeout: Optional[float]) -> TimeoutError:
+        why = f" ({self._reader.outage})" if self._reader.outage else ""
+        return TimeoutError(f"the feed had no item within {timeout} seconds; you may read it again{why}")
 
     def __reduce__(self) -> Any:
         raise _lifecycle.pickling_error(self, "pickle its position instead")

@@ -241,3 +241,26 @@ def test_asyncio_reads_every_command_although_reads_are_cancelled(make_config):
             await failing
 
     asyncio.run(asyncio.wait_for(run(), TIMEOUT))
+
+
+def test_a_clients_feed_reports_an_outage_once_and_then_its_end(make_config, caplog):
+    caplog.set_level("INFO", "oarlock")
+    config = make_config()
+
+    async def run() -> None:
+        async with oarlock.aio.Client(config) as client, client.feed(1) as feed:
+            reading = asyncio.ensure_future(feed.read())
+            while "no server can serve the feed" not in caplog.text:
+                await asyncio.sleep(0.05)
+            reading.cancel()
+            await asyncio.wait([reading])
+            with pytest.raises(oarlock.TimeoutError, match="no server can serve the feed"):
+                await feed.read(0.01)
+            async with oarlock.aio.Node(config, 1, Counter()) as node:
+                await node.propose(b"1")
+                assert [item.command for item in await feed.read()] == [b"1"]
+                with pytest.raises(oarlock.TimeoutError, match="read it again$"):
+                    await feed.read(0.01)
+
+    asyncio.run(asyncio.wait_for(run(), 2 * TIMEOUT))
+    assert caplog.text.count("no server can serve the feed") == caplog.text.count("the feed continues") == 1
