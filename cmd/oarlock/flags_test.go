@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -17,28 +18,64 @@ import (
 	"github.com/oarlock/oarlock/internal/text/units"
 )
 
+// commandKinds lists every command under the flags that it needs: json if it prints facts, timeout if it waits for a result,
+// dry-run if it destroys data, and group if it can work on one group.
+var commandKinds = map[string]string{
+	// These format new directories, or run until they are stopped.
+	"":      "init, node, cluster, demo grow, demo recover, demo restart, demo shards",
+	"group": "archive",
+	// repair keeps the old store, and kv export prints nothing but JSON.
+	"timeout":               "join, lock, repair, kv put, kv append, kv cas, kv export",
+	"timeout dry-run":       "kv delete, kv import",
+	"timeout dry-run group": "rollback",
+	"json group":            "log dump, log verify, log diff",
+	"json timeout":          "kv get, kv scan, kv watch, shards create, shards list, shards locate, group list, group show, group move, member drain",
+	"json timeout dry-run":  "shards delete, balance",
+	// state replace keeps the old state.
+	"json timeout group": "status, verify, snapshot, backup, log tail, leader show, leader transfer, leader step-down, " +
+		"member list, member wait, member plan, member cancel, state save, state release, state replace, " +
+		"upgrade status, upgrade finalize, upgrade hold, upgrade release",
+	"json timeout dry-run group": "recover, member add, member remove, member promote, member demote, member replace, member address",
+}
+
 func TestFlagsOfAllCommandsAreRegular(t *testing.T) {
-	durations := 0
+	needs := map[string][]string{}
+	for flags, commands := range commandKinds {
+		for name := range strings.SplitSeq(commands, ", ") {
+			needs["oarlock "+name] = strings.Fields(flags)
+		}
+	}
 	var check func(c *cobra.Command)
 	check = func(c *cobra.Command) {
+		path := c.CommandPath()
 		require.NoError(t, c.ParseFlags([]string{"-c", c.Name()}))
 		require.Equal(t, c.Name(), configFlag(c))
+		needed, listed := needs[path]
+		require.True(t, listed || c.HasSubCommands(), "add %s to commandKinds", path)
+		delete(needs, path)
+		for _, name := range needed {
+			require.Contains(t, c.Flags().FlagUsages(), "  --"+name+" ", path)
+		}
 		c.Flags().VisitAll(func(flag *pflag.Flag) {
-			if flag.Value.Type() == "duration" {
-				durations++
+			if flag.Name == "group" {
+				require.NoError(t, flag.Value.Set("users/3"), path)
+			} else if flag.Value.Type() == "duration" || flag.Name == "timeout" {
 				require.NoError(t, flag.Value.Set("1d2h"))
 				d, err := units.ParseDuration(flag.Value.String())
 				require.NoError(t, err)
-				require.Equal(t, 26*time.Hour, d, "%s --%s", c.CommandPath(), flag.Name)
+				require.Equal(t, 26*time.Hour, d, "%s --%s", path, flag.Name)
 			}
 		})
+		if slices.Contains([]string{"backup", "rollback", "recover"}, c.Name()) && c.Parent() == c.Root() {
+			require.Empty(t, c.Flag("timeout").DefValue, "%s was released without a time limit", path)
+		}
 		for _, sub := range c.Commands() {
 			require.True(t, c.HasParent() || sub.GroupID != "", "%s belongs to no task", sub.Name())
 			check(sub)
 		}
 	}
 	check(newRoot())
-	require.Greater(t, durations, 40)
+	require.Empty(t, needs, "these commands do not exist")
 }
 
 func TestUntilTakesAnAge(t *testing.T) {
