@@ -47,6 +47,7 @@ func (s *Server) wakeDueGroups() {
 func (s *Server) runBeats() {
 	for {
 		now := s.clock.Now()
+		s.tendGate(now)
 		s.abandonStalledGroups(now)
 		sends, next, err := s.shared.TickLinks(now, s.writer.running.Load())
 		if err != nil {

@@ -174,6 +174,8 @@ func (b clientBackend) dispatch(r *wire.ClientRequest, c *clients.Call) {
 		b.SubmitRelease(r.Group, c)
 	case wire.MethodReplaceState:
 		b.SubmitReplace(r.Group, r.Force, c)
+	case wire.MethodForceStart:
+		c.Complete(nil, b.forceGate(r.Group))
 	default:
 		c.Complete(nil, fmt.Errorf("%w: %s", ErrMalformed, r.Method))
 	}
@@ -265,6 +267,9 @@ func (b clientBackend) clientGroup(of *group, connected map[raft.ServerID]string
 	g.History, g.Applications, g.ApplicationRecorded = st.History, st.Applications, st.ApplicationRecorded
 	g.DiskFull, g.ApplyHung = st.Full, st.ApplyHung > 0
 	g.LastTerm, g.Election = uint64(st.LastTerm), electionText(st)
+	if id > wire.CatalogGroup && st.Leader == 0 && st.Fenced == nil && b.shared.gate.isStuck() {
+		g.Election = "starts no election: it has not read the catalog since its start or a pause"
+	}
 	for _, p := range st.Progress {
 		g.Progress = append(g.Progress, clientProgress(p))
 	}
@@ -328,9 +333,9 @@ type Authorizer = clients.Authorizer
 // may be empty. If its NoFeed field is true, the client may not read the feed, which shows every command in the log.
 type Client = clients.Client
 
-// notes returns the remarks of the state machines and of the Authorizer, for Status.Notes.
+// notes returns the remarks of the state machines, of replaced shards and of the Authorizer, for Status.Notes.
 func (s *Server) notes() []string {
-	notes := s.shared.notes.messages()
+	notes := append(s.shared.notes.messages(), s.lateWriteNotes()...)
 	if a, ok := s.options.Clients.Authorizer.(interface{ Notes() []string }); ok {
 		notes = append(notes, a.Notes()...)
 	}

@@ -37,6 +37,7 @@ type part interface {
 func (r *replica) listParts() []part {
 	return []part{
 		&r.quiet,         // stops the heartbeats of an idle group
+		&r.gate,          // keeps a shard from leading until the server has read the catalog
 		&r.inflight,      // the proposals that are in the log
 		&r.hang,          // reports a state machine that does not return
 		&r.changes,       // membership changes
@@ -74,6 +75,7 @@ func (r *replica) listParts() []part {
 // namedParts holds the parts that other code calls by name.
 type namedParts struct {
 	quiet         quietMode
+	gate          gateCheck
 	inflight      inflightProposals
 	hang          hangWatch
 	changes       membershipChanges

@@ -92,6 +92,7 @@ func (p placement) Open(g GroupOptions, label []byte) error {
 		return err
 	}
 	p.s.shared.hasCatalog.Store(true)
+	p.s.shared.gate.enable(p.s.clock.Now(), g.withDefaults().ElectionTimeoutMax)
 	return p.s.openGroup(g)
 }
 

@@ -134,6 +134,9 @@ func (s *Server) detectProblems() (all []string) {
 	if stopped := s.stoppedShardsProblem(); stopped != "" {
 		all = append(all, stopped)
 	}
+	if s.shared.gate.isStuck() {
+		all = append(all, errGateClosed.Error())
+	}
 	// Leave out shards: package shardhost reports the ones that it cannot open.
 	if unopened := slices.DeleteFunc(s.unopenedGroups(), s.shared.catalogOwns); len(unopened) > 0 {
 		all = append(all, fmt.Sprintf("groups %s are in this server's store, but not open, so this server does not count "+

@@ -92,6 +92,9 @@ func (q *quietMode) pace(now time.Duration, in *inputs) {
 	}
 	r.node.HoldCampaign(false)
 	switch born := q.born || r.node.Bootstrap().Complete; {
+	case r.gate.barred && born && r.node.CampaignDue(now):
+		q.releaseSlot()
+		r.node.HoldCampaign(true)
 	case !q.hasLinks():
 		q.releaseSlot()
 	case r.node.Quiet() && (q.called || r.node.Restless()):

@@ -2,6 +2,7 @@ package server
 
 import (
 	"context"
+	"fmt"
 
 	"github.com/oarlock/oarlock/internal/panics"
 	"github.com/oarlock/oarlock/internal/restore"
@@ -24,6 +25,9 @@ func (p placement) Retire(ctx context.Context, id raft.GroupID) error {
 			if err := records.DeleteRecord(id, placementRecord); err != nil {
 				return err
 			}
+		}
+		if err := s.recordLastWrite(ctx, id); err != nil { // Retire the group anyway: damage may be why it was replaced.
+			s.hub.publish([]Event{{Kind: EventProblem, Group: id, Err: fmt.Errorf("cannot check group %d for writes from after its recovery: %w", id, err)}})
 		}
 		s.unopened.set(id, false)
 		return nil

@@ -30,6 +30,7 @@ type shared struct {
 	waiters       apply.WaiterLimit
 	levelLimit    levelLimit
 	held          heldGroups
+	gate          catalogGate
 	shardHost     atomic.Pointer[shardHost]
 	hasCatalog    atomic.Bool   // group ids from wire.CatalogGroup upwards are reserved for the catalog and shards
 	storedCatalog atomic.Bool   // the log contained group wire.CatalogGroup when the server started

@@ -15,6 +15,7 @@ func (r *replica) Turn(now time.Duration, in *inputs) *work {
 	}
 	r.started, r.now, r.anchors.wall = true, now, in.wall
 	r.quiet.beginTurn(now, in)
+	r.gate.beginTurn(now)
 	r.execution.reportProgress(now)
 	for i := range in.Messages {
 		r.stepMessage(now, &in.Messages[i])
@@ -46,6 +47,7 @@ func (r *replica) Turn(now time.Duration, in *inputs) *work {
 
 // feedNode passes the timers and requests of a turn to the Node, so that one set of actions covers all of them.
 func (r *replica) feedNode(now time.Duration, in *inputs) {
+	r.gate.stepDownIfBarred(now) // An election from before a pause may have ended in this turn.
 	r.commitNotices.passLatest(now)
 	r.identity.runTimers(now)
 	r.fetcher.retryPostponed(now)
@@ -64,6 +66,7 @@ func (r *replica) feedNode(now time.Duration, in *inputs) {
 	r.upgrades.appendDueRules(now)
 	r.retention.reclaim(now)
 	r.quarantine.appendAfterReplacement(now)
+	r.gate.recordCommit(now)
 	in.queriesHandled = true
 	r.reads.handle(now, in.queries)
 	r.changes.startDeferred(now)
@@ -101,7 +104,7 @@ func (r *replica) reportPeerUpdates(now time.Duration, in *inputs) {
 // stepMessage passes a message to the Node. The Node never sees the contents of entries, so stepMessage first decodes
 // membership entries and checks the chain hashes of the received blocks against the tail.
 func (r *replica) stepMessage(now time.Duration, m *raft.Message) {
-	if r.stopErr != nil || !r.identity.admitMessage(now, m) {
+	if r.stopErr != nil || !r.identity.admitMessage(now, m) || r.gate.barred && m.Type == raft.MessageTransferRequest {
 		return
 	}
 	if m.Type == raft.MessageNotice {

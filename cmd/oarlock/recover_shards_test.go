@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -197,6 +198,30 @@ func TestShardIsRecoveredFromItsLastServerAndTheOldGroupStaysClosed(t *testing.T
 			return err
 		})
 	}
+	c.nodes[old.Wanted[1]].kill()
+	c.runConfirmed("recover", c.dataDir(old.Wanted[1]), "--group", fmt.Sprint(old.ID), "--to", filepath.Join(t.TempDir(), "old")).succeeds(t)
 	c.runConfirmed("recover", c.path, "--group", fmt.Sprint(old.ID), "--discard").succeeds(t)
 	require.Equal(t, []string{"abc"}, c.appendToShards("users", "c"))
+}
+
+func TestStatusNamesTheCommandThatStartsShardsWithoutTheCatalog(t *testing.T) {
+	t.Parallel()
+	c := startedCluster(t, 3)
+	c.createKeyValueShards("users", 1)
+	oarlock(t, "member", "wait", c.path).succeeds(t)
+	for _, m := range c.conf.Members {
+		c.nodes[m.ID].kill()
+	}
+	c.runConfirmed("shards", "force-start", c.path).fails(t, exitFailed, "no server with a catalog")
+	c.start(1)
+	named := func() bool {
+		status := oarlock(t, "status", c.path)
+		return strings.Contains(status.stdout+status.stderr, "oarlock shards force-start")
+	}
+	testcluster.Wait(t, "the status names the command", named)
+	c.admin("shards force-start", "--confirm", "yes").fails(t, exitUsage, "the id of the cluster")
+	require.JSONEq(t, `{"servers": [1]}`, c.admin("shards force-start", "--dry-run", "--json").succeeds(t))
+	require.True(t, named())
+	c.runConfirmed("shards", "force-start", c.path).succeeds(t)
+	require.False(t, named())
 }

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"strconv"
@@ -10,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/admin"
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -22,7 +24,7 @@ func newShards() *cobra.Command {
 		Args: rejectUnknownSubcommand, RunE: showHelp,
 	}
 	c.AddCommand(
-		newShardsCreate(), newShardsDelete(),
+		newShardsCreate(), newShardsDelete(), newShardsForceStart(),
 		new(memberFlags).newAdminCommand("list [CONFIG]", "Show the shard sets", "", (*adminCall).listSets),
 		new(memberFlags).newAdminCommand("locate [CONFIG] SET KEY", "Show the shard that has a key", "", func(g *adminCall, words []string) error {
 			set, err := g.findSet(words[0])
@@ -90,6 +92,37 @@ func newShardsDelete() *cobra.Command {
 	c.Long = "Deletes a shard set on all servers. This cannot be undone, so the command asks for the name again."
 	c.Flags().BoolVar(&dryRun, "dry-run", false, "show what would be deleted, but change nothing")
 	c.Flags().StringVar(&confirm, "confirm", "", "the name of the set; skips the confirmation prompt")
+	return c
+}
+
+func newShardsForceStart() *cobra.Command {
+	const risk = "if a shard was recovered while its servers were absent, they will serve its old data, and its new writes will be lost"
+	var confirm string
+	var dryRun bool
+	c := new(memberFlags).newAdminCommand("force-start [CONFIG]", "Let the shards elect leaders without the catalog", "", func(g *adminCall, _ []string) error {
+		fmt.Fprintln(stderr, risk)
+		outcome := "the servers %v would lead their shards without the catalog; " + dryRunOutcome
+		if !dryRun {
+			if err := learnClusterID(g.ctx, g.conf, g.client); err != nil {
+				return err
+			}
+			if err := g.confirmWord("the id of the cluster", g.conf.Cluster.String(), confirm); err != nil {
+				return err
+			}
+			outcome = "the servers %v may lead their shards without the catalog, until their next start or pause"
+		}
+		servers, err := admin.Of(g.client).ForceStartShards(g.ctx, dryRun)
+		if len(servers) > 0 {
+			err = errors.Join(err, g.printOutcome(map[string][]raft.ServerID{"servers": servers}, outcome, servers))
+		}
+		return err
+	})
+	c.Long = "After a start or a long pause, a server leads no shard until it has read the catalog. That needs a majority\n" +
+		"of the voters of group 1. This command ends the wait on every server that answers.\n\n" +
+		"Do not use it if `oarlock recover --group` may have run while these servers were absent. They would serve\n" +
+		"the old data of the recovered shard, and acknowledge writes that the shard never gets."
+	c.Flags().BoolVar(&dryRun, "dry-run", false, "show the servers that answer, but change nothing")
+	c.Flags().StringVar(&confirm, "confirm", "", "the id of the cluster; skips the confirmation prompt")
 	return c
 }
 

@@ -156,6 +156,8 @@ func (r *Reconciler) yield(state *catalog.State, record *catalog.Record, status 
 	ready := slices.ContainsFunc(status.Progress, func(p raft.ProgressStatus) bool {
 		return p.ID == record.Leader && r.canLead(p)
 	})
+	// A server that has restarted cannot lead without the catalog, and each failed transfer delays the shard's writes.
+	ready = ready && r.server.Replica(catalog.Group).Status.Leader != 0
 	r.transferAfterPause(t, record.Leader, ready)
 }
 

@@ -57,10 +57,11 @@ const (
 	MethodFeedSnapshotRead Method = 32 // as MethodBackupRead
 
 	MethodStatusPage Method = 40 // the lowest group id to include in the page
+	MethodForceStart Method = 41 // the group of the catalog
 )
 
 // MethodLast is the highest method number.
-const MethodLast = MethodStatusPage
+const MethodLast = MethodForceStart
 
 var methodNames = [...]string{
 	MethodHello: "hello", MethodPropose: "propose", MethodQuery: "query", MethodSessionOpen: "session_open",
@@ -75,7 +76,7 @@ var methodNames = [...]string{
 	MethodLogRead:  "log_read",
 	MethodFeedRead: "feed_read", MethodFeedSnapshot: "feed_snapshot", MethodFeedSnapshotRead: "feed_snapshot_read",
 	MethodWait: "wait", MethodWaitCancel: "wait_cancel",
-	MethodStatusPage: "status_page",
+	MethodStatusPage: "status_page", MethodForceStart: "force_start",
 }
 
 // methodParams is how many parameters each method takes.
@@ -89,7 +90,7 @@ var methodParams = [...]int{
 	MethodLogRead:  5,
 	MethodFeedRead: 4, MethodFeedSnapshot: 2, MethodFeedSnapshotRead: 3,
 	MethodWait: 3, MethodWaitCancel: 1,
-	MethodStatusPage: 1,
+	MethodStatusPage: 1, MethodForceStart: 1,
 }
 
 // String returns the method's name on the wire.
@@ -215,7 +216,7 @@ func (r *ClientRequest) appendParams(buf []byte) []byte {
 	case MethodTransferLeadership:
 		return appendUint(appendUint(buf, uint64(r.Group)), uint64(r.To))
 	case MethodSessionOpen, MethodBarrier, MethodMembers, MethodStepDown, MethodSnapshot, MethodUpgradeStatus, MethodReleaseQuarantine,
-		MethodStatusPage:
+		MethodStatusPage, MethodForceStart:
 		return appendUint(buf, uint64(r.Group))
 	case MethodRollback:
 		return rpcAppendBytes(appendUint(buf, uint64(r.Group)), r.Body)

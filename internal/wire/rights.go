@@ -37,7 +37,7 @@ var methodRights = [MethodLast + 1]Right{
 	MethodChangeMembership: RightAdmin, MethodTransferLeadership: RightAdmin, MethodStepDown: RightAdmin,
 	MethodBackupOpen: RightAdmin, MethodBackupRead: RightAdmin, MethodSnapshot: RightAdmin, MethodRollback: RightAdmin,
 	MethodUpgrade: RightAdmin, MethodCheck: RightAdmin, MethodSavedStateOpen: RightAdmin, MethodReleaseQuarantine: RightAdmin,
-	MethodReplaceState: RightAdmin, MethodBackupOpenPaced: RightAdmin, MethodBackupRecord: RightAdmin,
+	MethodReplaceState: RightAdmin, MethodBackupOpenPaced: RightAdmin, MethodBackupRecord: RightAdmin, MethodForceStart: RightAdmin,
 	MethodLogRead:    RightAdmin,
 	MethodStatusPage: RightRead,
 	MethodFeedRead:   RightRead, MethodFeedSnapshot: RightRead, MethodFeedSnapshotRead: RightRead,

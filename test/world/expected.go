@@ -16,8 +16,6 @@ type expectedFailure struct {
 
 var expectedFailures = []expectedFailure{
 	{"deleted-set-cannot-be-restored", `deleted-set: progress: a deleted set cannot be restored: .*ahead`, ""},
-	{"old-group-starts-after-recovery", `lost-shard: ledger: [^:]+: main/`, "lost servers boot first"},
-	{"recovered-shard-has-two-groups", `lost-shard: ledger: [^:]+: main/`, "hanging majority"},
 }
 
 // expectedName returns the name of the first expected failure that matches, or "".

@@ -17,7 +17,8 @@ import (
 const catchUpSteps = 20
 
 // awaitCatalog waits until this server's copy of the catalog is current, so that it does not start a group that a
-// recovery has replaced. It gives up if the catalog has no leader, because the shards must work even then.
+// recovery has replaced. It gives up if the catalog has no leader, because the replicas must vote and serve stale reads
+// even then. The server keeps them from leading.
 func (h *Host) awaitCatalog(ctx context.Context) {
 	step, hadLeader := stepTimeouts*h.timeout, time.Now()
 	for began := time.Now(); h.Catalog() != nil && ctx.Err() == nil && time.Since(began) < catchUpSteps*step; {

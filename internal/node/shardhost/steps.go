@@ -112,7 +112,7 @@ func (h *Host) propose(ctx context.Context, c catalog.Command) (err error) {
 const openersMax = 8
 
 // openStored opens the replicas that this store has, using the label (an encoded GroupInfo) stored with each. The shards
-// therefore work even while the catalog has no leader. It skips a group without a readable label: either the reconciler
+// therefore open even while the catalog has no leader. It skips a group without a readable label: either the reconciler
 // opens it later, or it belongs to the application.
 func (h *Host) openStored(ctx context.Context) {
 	p := h.options.Server.InternalPlacement()
