@@ -23,8 +23,17 @@ await_pods() {
 	done
 }
 
+pod_ids() { kubectl "$@" get pod --selector app=oarlock --no-headers -o custom-columns=:metadata.uid; }
+
+# restart_pods waits by itself, because kubectl can wait for ever if a pod returns at once under the same name.
 restart_pods() {
-	kubectl "$@" delete pod --selector app=oarlock
+	old=$(pod_ids "$@")
+	kubectl "$@" delete pod --selector app=oarlock --wait=false
+	left=$old
+	while [ -n "$old" ] && echo "$left" | grep -qF "$old"; do
+		sleep 1
+		left=$(pod_ids "$@")
+	done
 	await_pods "$@"
 }
 

@@ -165,7 +165,9 @@ stop_old_cluster() {
 	for pod in oarlock-{0,1,2}; do soon 300 is_waiting $pod; done
 }
 
-is_waiting() { kubectl logs "$1" | grep 'the pod is waiting'; }
+is_waiting() {
+	[ -z "$(kubectl get pod "$1" -o 'jsonpath={.metadata.deletionTimestamp}')" ] && kubectl logs "$1" | grep 'the pod is waiting'
+}
 
 step_recover() {
 	local old
@@ -175,7 +177,7 @@ step_recover() {
 	stop_writer
 	oarlock member wait $config
 	kubectl delete pvc data-oarlock-0 data-oarlock-1 --wait=false
-	kubectl delete pod oarlock-0 oarlock-1
+	kubectl delete pod oarlock-0 oarlock-1 --wait=false # kubectl can wait for ever if a pod returns at once.
 	for pod in oarlock-{0,1}; do soon 300 is_waiting $pod; done
 	stop_old_cluster
 	echo "$old" | follow "Recover after the loss of a majority"
