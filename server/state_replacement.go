@@ -180,7 +180,7 @@ func (s *stateReplacement) finishInstall(now time.Duration, index raft.Index) {
 	r.quarantine.distrustSnapshotsBefore(index)
 	r.quarantine.changeFindings(func(f *compare.Findings) {
 		// The last replicas with the discarded state are a minority, so their replacement needs no force.
-		if s.call != nil && s.call.force || f.ReplayFrom > f.Replaced+1 {
+		if s.call != nil && s.call.force || f.MayHaveDiscardedState(r.checks.self, r.membership) {
 			f.ReplayFrom = max(f.ReplayFrom, index+1)
 		}
 		f.Replaced, f.Restore = index, 0

@@ -151,6 +151,18 @@ func (f *Findings) DropFormerMembers(m raft.Membership) {
 	f.Pairs = slices.DeleteFunc(f.Pairs, func(p wire.CheckPair) bool { return !IsMember(m, p.A) || !IsMember(m, p.B) })
 }
 
+// MayHaveDiscardedState reports whether this replica may still have a state that an operator has overruled: since
+// ReplayFrom, it was neither replaced, nor has it agreed with every other member.
+func (f *Findings) MayHaveDiscardedState(self wire.CheckReplica, m raft.Membership) bool {
+	agreed := map[wire.CheckReplica]bool{self: true}
+	for _, p := range f.Pairs {
+		if (p.A == self || p.B == self) && p.StateAgreed >= f.ReplayFrom {
+			agreed[p.A], agreed[p.B] = true, true
+		}
+	}
+	return f.ReplayFrom > f.Replaced+1 && slices.ContainsFunc(m.Members(), func(other raft.Member) bool { return !agreed[ReplicaOf(other)] })
+}
+
 // IsMember reports whether a membership lists the replica with its store.
 func IsMember(m raft.Membership, r wire.CheckReplica) bool {
 	_, is := m.Find(r.Server, r.Store)
