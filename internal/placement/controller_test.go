@@ -10,6 +10,7 @@ import (
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/statemachine"
 )
 
 // catalogLeader is a server that leads the catalog and every shard.
@@ -75,4 +76,19 @@ func TestOnlyTheHintAboutAStoppedReplicaNeverExpires(t *testing.T) {
 	require.Equal(t, hints, r.kindsAndHints(state))
 	r.now += time.Hour
 	require.Equal(t, hints[2:], r.kindsAndHints(state))
+}
+
+func TestLeftoverIsErasedAlthoughAnEarlierCatalogListedIt(t *testing.T) {
+	r, state := removedLeader()
+	r.config.Self.Server = sound
+	others := []catalog.Store{{Server: learner}}
+	record := &catalog.Record{ID: catalog.Group + 1, Phase: catalog.Active, Members: others, Holders: []catalog.Store{r.config.Self}}
+	state.Groups, r.config.Stored = []*catalog.Record{record}, map[raft.GroupID]statemachine.GroupInfo{record.ID: {}}
+	require.False(t, r.dropLeftover(state, record, &task{id: record.ID}))
+
+	record.Holders, state.Revision = others, 1
+	r.touchChanged(state)
+	require.Len(t, r.queue, 1)
+	r.reconcileShard(state, r.queue[0])
+	require.Equal(t, []Step{{Action: Erase, Group: record.ID}}, r.steps)
 }

@@ -64,9 +64,8 @@ type Reconciler struct {
 	changing map[raft.GroupID]bool
 	blocked  []*task // tasks that wait until fewer than changesMax groups are changing
 
-	storedTouched bool
-	arrived       map[raft.GroupID]bool // the shards that have moved here in this process run, or are moving here
-	hints         map[catalog.Hint]hint
+	arrived map[raft.GroupID]bool // the shards that have moved here in this process run, or are moving here
+	hints   map[catalog.Hint]hint
 
 	outbox    catalog.Command // reports and releases that wait for the next command
 	proposing bool
@@ -162,7 +161,6 @@ func (r *Reconciler) Steps(now time.Duration) []Step {
 		return r.steps
 	}
 	r.touchChanged(state)
-	r.touchStored(state)
 	r.enqueueDue()
 	for r.running < stepsMax {
 		if len(r.queue) == 0 && !r.unblock() {
@@ -190,6 +188,7 @@ func (r *Reconciler) touchChanged(state *catalog.State) {
 			r.Touch(record.ID)
 		}
 	}
+	r.touchStored(state)
 	r.seenRevision = state.Revision
 }
 
