@@ -115,8 +115,8 @@ func (c *Config) spec(m Member) *node.Spec {
 	return s
 }
 
-// sharedSettings returns the settings that servers compare, and that `oarlock join` takes over. Of a path or a port it
-// shows only that it is set, so that it never differs, and a join can name it.
+// sharedSettings returns the settings that servers compare, and that `oarlock join` takes over. Of a path, a port or keys
+// on disk it shows only that it is set, so that it never differs, and a join can name it.
 func (c *Config) sharedSettings() map[string]string {
 	shared := make(map[string]string)
 	for _, s := range settings {
@@ -129,7 +129,7 @@ func (c *Config) sharedSettings() map[string]string {
 		}
 		if node.IsSharedSetting(s.name) {
 			shared[s.name] = value
-		} else if value != "" && (s.name == "archive.directory" || s.name == "metrics.listen") {
+		} else if value != "" && (s.name == "archive.directory" || s.name == "metrics.listen") || s.name == "kv.storage" && value == KVDisk {
 			shared[s.name] = "set"
 		}
 	}

@@ -9,5 +9,5 @@ import (
 func IsSharedSetting(key string) bool {
 	table, _, _ := strings.Cut(key, ".")
 	tables := []string{"timing", "checks", "upgrade", "limits", "sizes", "archive", "rights"}
-	return key == "kv.storage" || key != "archive.directory" && slices.Contains(tables, table)
+	return key != "archive.directory" && slices.Contains(tables, table)
 }
