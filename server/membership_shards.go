@@ -14,10 +14,11 @@ const deadAfterTimeouts = 5
 // removal describes what a change of the default group would do to the shards, by this server's copy of the catalog
 // (decision 111).
 type removal struct {
-	state      *catalog.State
-	removed    []raft.ServerID
-	running    map[raft.ServerID]bool
-	endangered []*catalog.Record // the running shards that would lose their majority
+	state             *catalog.State
+	removed, replaced []raft.ServerID
+	running           map[raft.ServerID]bool
+	mixed             bool              // a server of 0.3.0 may lead the catalog, and would move no shard for the removal
+	endangered        []*catalog.Record // the running shards that must move before the removal
 }
 
 // removalOf examines a change. The result is zero unless this replica leads the default group, and could start the change.
@@ -25,11 +26,13 @@ func (c *membershipChanges) removalOf(change raft.MembershipChange) removal {
 	r := c.r
 	v := removal{state: r.shared.catalogCopy()}
 	for _, one := range change.Changes {
-		if one.Kind == raft.ChangeRemove {
+		if _, has := r.membership.Find(one.Member.ID, one.Member.Store); one.Kind == raft.ChangeReplace && !has {
+			v.replaced = append(v.replaced, one.Member.ID)
+		} else if one.Kind == raft.ChangeRemove {
 			v.removed = append(v.removed, one.Member.ID)
 		}
 	}
-	if r.group.ID != raft.DefaultGroup || v.state == nil || len(v.removed) == 0 {
+	if r.group.ID != raft.DefaultGroup || v.state == nil || len(v.removed)+len(v.replaced) == 0 {
 		return removal{}
 	}
 	plan, err := r.node.PlanMembership(r.now, change)
@@ -38,10 +41,15 @@ func (c *membershipChanges) removalOf(change raft.MembershipChange) removal {
 	}
 	v.running = map[raft.ServerID]bool{r.shared.identity.Server: true}
 	for _, p := range r.node.Status().Progress {
-		if p.Left == 0 && min(p.Silent, r.now-r.upgrades.leader.electedAt) < deadAfterTimeouts*r.group.ElectionTimeoutMax {
+		// Skip the new store of a replacement that has begun, which has the id of the old one.
+		isNew := slices.Contains(v.replaced, p.ID) && !v.state.Knows(catalog.Store{Server: p.ID, ID: p.Store})
+		if p.Left == 0 && !isNew && min(p.Silent, r.now-r.upgrades.leader.electedAt) < deadAfterTimeouts*r.group.ElectionTimeoutMax {
 			v.running[p.ID] = true
 		}
 	}
+	v.mixed = slices.ContainsFunc(r.upgrades.peers, func(p peerProgram) bool {
+		return v.running[p.id] && r.membership.IsVoter(p.id, p.store) && p.report != nil && p.report.LevelMax < 2
+	})
 	for _, record := range v.state.Groups {
 		if v.endangers(record) {
 			v.endangered = append(v.endangered, record)
@@ -54,8 +62,24 @@ func (v removal) stays(id raft.ServerID) bool {
 	return v.running[id] && !slices.Contains(v.removed, id)
 }
 
-// endangers also considers the wanted servers, because a move to them may complete at any moment.
+// endangers reports whether the removal takes the majority of a running shard. In a mixed cluster, one remaining replica is
+// enough, as in 0.3.0: the shard shrinks to it, provided that the removed servers keep running.
 func (v removal) endangers(r *catalog.Record) bool {
+	return v.breaks(r, func(servers []raft.ServerID) bool {
+		return isMajority(servers, v.stays) || v.mixed && slices.ContainsFunc(servers, v.stays)
+	})
+}
+
+// strands reports whether the removals and replacements together take all running replicas of a running shard.
+func (v removal) strands(r *catalog.Record) bool {
+	return v.breaks(r, func(servers []raft.ServerID) bool {
+		return slices.ContainsFunc(servers, func(id raft.ServerID) bool { return v.stays(id) && !slices.Contains(v.replaced, id) })
+	})
+}
+
+// breaks reports whether a shard runs, and its servers fail a test. It also considers the wanted servers, because a move to
+// them may complete at any moment.
+func (v removal) breaks(r *catalog.Record, survives func([]raft.ServerID) bool) bool {
 	members := make([]raft.ServerID, len(r.Members)) // 0 stands for a store that has left the cluster
 	for i, m := range r.Members {
 		if v.state.Knows(m) {
@@ -63,8 +87,7 @@ func (v removal) endangers(r *catalog.Record) bool {
 		}
 	}
 	runs := func(id raft.ServerID) bool { return v.running[id] }
-	return r.Phase == catalog.Active && isMajority(members, runs) &&
-		(!isMajority(members, v.stays) || isMajority(r.Wanted, runs) && !isMajority(r.Wanted, v.stays))
+	return r.Phase == catalog.Active && isMajority(members, runs) && (!survives(members) || isMajority(r.Wanted, runs) && !survives(r.Wanted))
 }
 
 func isMajority(servers []raft.ServerID, counts func(raft.ServerID) bool) bool {
@@ -80,11 +103,11 @@ func isMajority(servers []raft.ServerID, counts func(raft.ServerID) bool) bool {
 // hasServerFor reports whether a remaining server has the shard, or may be able to take it.
 func (v removal) hasServerFor(r *catalog.Record) bool {
 	for id := range v.running {
-		if s := v.state.Server(id); v.stays(id) && (s == nil || !s.Registered || s.Accepts(r.Kind) || slices.Contains(r.Members, s.Store)) {
+		if s := v.state.Server(id); v.stays(id) && (s == nil || !s.Registered || s.Accepts(r.Kind)) {
 			return true
 		}
 	}
-	return false
+	return slices.ContainsFunc(r.Members, func(m catalog.Store) bool { return v.state.Knows(m) && !slices.Contains(v.removed, m.Server) })
 }
 
 // refusal returns an error if waiting cannot save a shard.
@@ -98,12 +121,22 @@ func (v removal) refusal() error {
 	return nil
 }
 
+// delayReplacement returns ErrBusy while a replacement would strand a shard. It neither refuses nor moves shards, because the
+// old store has usually just died, and will soon count as dead.
+func (v removal) delayReplacement() error {
+	if len(v.replaced) == 0 || !slices.ContainsFunc(v.state.Groups, v.strands) {
+		return nil
+	}
+	return fmt.Errorf("%w: %w: the old stores of servers %v seem to run, and a shard would lose all its running replicas; drain those "+
+		"servers first, or stop them to give up the shard", ErrBusy, raft.ErrChangeEarly, v.replaced)
+}
+
 // vacate returns ErrBusy while a change would take the majority of a running shard, and makes the shards leave the removed
 // servers. Clients repeat the request until it succeeds.
 func (c *membershipChanges) vacate(change raft.MembershipChange) error {
 	v := c.removalOf(change)
 	if len(v.endangered) == 0 {
-		return nil
+		return v.delayReplacement()
 	}
 	(*c.r.shared.shardHost.Load()).(vacater).Vacate(v.removed)
 	return fmt.Errorf("%w: %w: %d shards would lose their majority, so they first move away from servers %v; keep those servers running, "+

@@ -175,7 +175,15 @@ func (p *planner) setWanted(w *wish, wanted []raft.ServerID) {
 
 // canTake reports whether a server can become a member of the group now.
 func (p *planner) canTake(w *wish, s *catalog.Server) bool {
-	return !s.Down && s.Accepts(w.record.Kind) && !w.record.IsLeaver(s.Store)
+	return !s.Down && s.Accepts(w.record.Kind) && !w.record.IsLeaver(s.Store) && (!p.fails(w, s.Store.Server) || !p.mayShrink(w))
+}
+
+// mayShrink reports whether a removal waits for the group, and a running member remains. The group then does without a
+// server that fails, which would delay the removal for ever.
+func (p *planner) mayShrink(w *wish) bool {
+	leaves := func(m catalog.Store) bool { return p.hints[catalog.Hint{Server: m.Server}] }
+	remains := func(m catalog.Store) bool { return !leaves(m) && p.state.Knows(m) && p.isUp(m.Server) }
+	return slices.ContainsFunc(w.record.Members, leaves) && slices.ContainsFunc(w.record.Members, remains)
 }
 
 // fails reports whether a new replica of the group is expected to fail on a server.

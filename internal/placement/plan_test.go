@@ -228,3 +228,19 @@ func TestWishDoesNotGrowByADrainingMember(t *testing.T) {
 	r.Wanted = []raft.ServerID{1, 2, 3}
 	require.Empty(t, Plan(state, MovesMax), "no other server can take the replica")
 }
+
+func TestRemovalDoesNotWaitForAServerThatFails(t *testing.T) {
+	state := &catalog.State{Sets: []*catalog.Set{{}}}
+	state.Sets[0].Replicas = 3
+	c := &planned{T: t, state: new(catalog.State)}
+	shard := &catalog.Record{Kind: "kv", Phase: catalog.Active, Wanted: []raft.ServerID{3, 4}}
+	for range 4 {
+		c.join("", "kv")
+	}
+	for _, s := range c.state.Servers[:3] {
+		shard.Members = append(shard.Members, s.Store)
+	}
+	state.Servers, state.Groups = c.state.Servers, []*catalog.Record{shard}
+	changes := plan(state, MovesMax, map[catalog.Hint]bool{{Server: 1}: true, {Server: 2}: true, {Server: 4, Kind: "kv"}: true})
+	require.Equal(t, []raft.ServerID{3}, changes[0].Wanted)
+}
