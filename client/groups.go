@@ -72,6 +72,7 @@ type GroupChange = admin.GroupChange
 //
 // The call also waits until the catalog and the shards reflect the default group's change; a new server gets its shards
 // afterwards. With a catalog, an added voter becomes a learner of the default group if the group already has five voters.
+// If the change only adds voters, such a learner may then take over a vote from a zone that could stop the cluster.
 // Unless the change is forced, a server with shards cannot be removed (see Drain), and a store is replaced only if all
 // its shards have a majority without it.
 //

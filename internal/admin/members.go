@@ -45,6 +45,9 @@ func (a *Admin) ChangeAllGroups(ctx context.Context, change raft.MembershipChang
 		if err == nil && change.Forced {
 			err = a.refillVoters(ctx, &parts[0], o)
 		}
+		if err == nil && change.From == 0 && a.ChosenGroup() == 0 {
+			err = a.spreadVoters(ctx, change.Changes, &parts[0], o)
+		}
 	}
 	if err != nil {
 		return nil, err

@@ -3,10 +3,12 @@ package admin
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 
 	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -106,6 +108,75 @@ func (a *Admin) refillVoters(ctx context.Context, first *GroupChange, o AllGroup
 		return partlyDoneError{fmt.Errorf("the servers were removed, but too few voters remain: %w; use `oarlock member promote`", err)}
 	}
 	return a.awaitCatalog(ctx, promoted, first.Members.Index, o)
+}
+
+// spreadVoters gives the servers that limitVoters has made learners the votes of a zone that could stop the cluster. It follows
+// the addition, because only a member reports its zone. It updates first.Members.
+func (a *Admin) spreadVoters(ctx context.Context, asked []raft.Change, first *GroupChange, o AllGroupsOptions) error {
+	if slices.ContainsFunc(asked, func(c raft.Change) bool { return c.Kind != raft.ChangeAddVoter }) || slices.Equal(asked, first.Change.Changes) {
+		return nil // The request names roles itself, or all its servers vote.
+	}
+	var tried []raft.Change
+	group := a.group(raft.DefaultGroup)
+	err := a.watchCatalog(ctx, func(state *catalog.State) (_ string, err error) {
+		const pending = "a vote has yet to move to another zone"
+		if tried == nil && voteSwap(state, asked, 0) == nil {
+			return "", nil
+		}
+		var leader raft.ServerID
+		if first.Members, leader, err = group.membersAndLeader(ctx); err != nil || state.ServersIndex < first.Members.Index {
+			return pending, err
+		}
+		swap := voteSwap(state, asked, leader)
+		if swap == nil {
+			return "", nil
+		}
+		tried = append(tried, swap...)
+		_, err = group.ChangeMembership(ctx, raft.MembershipChange{From: guardOf(first.Members), Changes: swap})
+		if errors.Is(err, wire.ErrChangeAborted) || errors.Is(err, wire.ErrChangeUnsafe) {
+			first.Members, err = group.Members(ctx)
+			return "", err // The addition itself has succeeded, and the status names the zone.
+		}
+		return pendingAfter(pending, err)
+	})
+	if err != nil {
+		return partlyDoneError{fmt.Errorf("the servers were added, but one zone has too many voters: %w; repeat the request", err)}
+	}
+	return a.awaitCatalog(ctx, tried, first.Members.Index, o)
+}
+
+// voteSwap returns the changes that move one vote from a zone with half of the voters or more to an added learner, or nil. It
+// spares the leader. With fewer than three zones, no choice of voters survives the loss of each.
+func voteSwap(state *catalog.State, added []raft.Change, leader raft.ServerID) []raft.Change {
+	zones, voters := make(map[string]int), 0
+	for _, s := range state.Servers {
+		votes := 0
+		if s.Voter && s.Down {
+			return nil
+		} else if s.Voter {
+			votes = 1
+		}
+		if voters += votes; s.Zone != "" {
+			zones[s.Zone] += votes
+		}
+	}
+	var from, to *catalog.Server
+	for i := range state.Servers {
+		s := &state.Servers[i]
+		isAdded := slices.ContainsFunc(added, func(c raft.Change) bool { return c.Member.ID == s.Store.Server })
+		if s.Voter && 2*zones[s.Zone] >= voters && s.Store.Server != leader {
+			from = s
+		} else if isAdded && !s.Voter && !s.Down && !s.Draining && s.Zone != "" && (to == nil || zones[s.Zone] < zones[to.Zone]) {
+			to = s
+		}
+	}
+	if len(zones) < 3 || from == nil || to == nil || zones[to.Zone]+1 >= zones[from.Zone] {
+		return nil
+	}
+	return []raft.Change{
+		{Kind: raft.ChangeDemote, Member: raft.Member{ID: from.Store.Server}},
+		{Kind: raft.ChangePromote, Member: raft.Member{ID: to.Store.Server}},
+	}
 }
 
 // pendingMirror returns "" once the catalog gives server id the same role as the default group's membership at index,

@@ -360,3 +360,17 @@ func TestServerThatIsAddedBackErasesItsObsoleteReplicas(t *testing.T) {
 	require.NoError(t, c.Nodes[3].WaitReady(c.ctx))
 	require.Empty(t, c.Nodes[3].Server().Status().UnopenedGroups)
 }
+
+func TestSixthServerTakesAVoteFromAZoneWithTheMajority(t *testing.T) {
+	t.Parallel()
+	c := newShardCluster(t, 5, func(o *oarlock.Options) { o.Tags = map[string]string{"zone": string("-xyzxxy"[o.ID])} })
+	c.create("users", 1)
+	c.settle()
+	c.join(6)
+	cluster := c.operator(6)
+	for _, group := range []raft.GroupID{raft.DefaultGroup, catalog.Group} {
+		m := c.members(cluster, group)
+		require.Len(t, m.Voters, 5)
+		require.Contains(t, []raft.ServerID{4, 5}, m.Learners[0].ID)
+	}
+}

@@ -188,11 +188,30 @@ func (w *world) discardOldGroups() {
 	}
 }
 
-// loseZone cuts the power in one of three zones, and requires every group to stay writable. It skips that if `oarlock
-// status` warns about the loss of a zone.
+// addByZone adds a server without faults. It must not remain a learner if its vote would relieve a zone with the majority.
+func (w *world) addByZone() {
+	w.checkHealth()
+	added := w.prepare(1)[0]
+	w.start(added)
+	w.must(w.member("add", added)...)
+	voters, zones := w.voters(), map[string]int{added.zone: 0}
+	for _, s := range voters {
+		zones[s.zone]++
+	}
+	for zone, count := range zones {
+		if len(zones) == 3 && 2*count > len(voters) && zone != added.zone && !slices.Contains(voters, added) {
+			w.fail(rulePolicy, "an addition leaves the majority in one zone", zones)
+		}
+	}
+}
+
+// loseZone cuts the power in one of three zones, and requires every group to stay writable. It first follows the
+// advice of `oarlock status` on zones.
 func (w *world) loseZone() {
-	w.grow()
-	w.grow()
+	w.growTo(pick(w, 4, 5, 5))
+	if len(w.cluster.servers) < serversMax {
+		w.addByZone()
+	}
 	zones := map[string][]*server{}
 	for _, s := range w.cluster.servers {
 		zones[s.zone] = append(zones[s.zone], s)
