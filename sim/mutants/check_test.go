@@ -29,7 +29,7 @@ type listedPackage struct {
 // import path.
 func listPackages(t *testing.T, root string) (byDir, byPath map[string]listedPackage) {
 	c := exec.Command("go", "list", "-deps", "-export", "-json=ImportPath,Dir,Export,GoFiles", "./"+groupsSimulator, "./"+shardsSimulator,
-		"./archive", "./monitor", "./cmd/oarlock/internal/join")
+		"./archive", "./monitor", "./cmd/oarlock")
 	c.Dir, c.Stderr = root, os.Stderr
 	out, err := c.Output()
 	require.NoError(t, err)

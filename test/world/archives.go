@@ -193,7 +193,7 @@ func (w *world) refuseLargeObjects() {
 	w.requireServed(w.service.writer, "the service")
 	time.Sleep(2 * time.Minute)
 	// Go back 40 seconds, because an idle shard is archived only every 30 seconds.
-	if at := w.lastGoodBackup() - 40*time.Second; at > began && !within(w.dubious, at) && len(w.alarms(w.cluster.servers)) == 0 {
+	if at := w.lastGoodBackup() - 40*time.Second; at > began && !within(w.dubious, at) {
 		if err := w.verifyTime(w.cluster.archive, at); err != nil {
 			w.report(ruleTruth, "the last good backup is too new", err)
 		}

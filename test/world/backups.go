@@ -82,6 +82,27 @@ func (w *world) takeBackup(flags ...string) backup {
 	return w.verify(began, ended, file)
 }
 
+// misleadBackupSignals makes backups that cannot restore the cluster. Neither the check nor the last good backup may count them.
+func (w *world) misleadBackupSignals() {
+	file, began := w.newBackupFile(), w.Elapsed()
+	w.must("backup", w.cluster.file, file)
+	w.damage(file)
+	if _, err := w.try("backup", "--check", file); err == nil {
+		w.verify(began, w.Elapsed(), file)
+	}
+	if hasArchive(w.shape) || len(w.ledgers) == 1 {
+		return
+	}
+	time.Sleep(10 * time.Second)
+	before := max(w.lastGoodBackup(), w.Elapsed())
+	time.Sleep(2 * time.Second) // The metric counts whole seconds.
+	w.must("backup", w.cluster.file, w.newBackupFile(), "--group", "1")
+	time.Sleep(10 * time.Second)
+	if after := w.lastGoodBackup(); after > before {
+		w.fail(ruleTruth, "a backup of one group counts as the cluster's", after)
+	}
+}
+
 func (w *world) backUp() {
 	if !w.oneIn(3) {
 		w.takeBackup(pick(w, nil, []string{"--full-speed"}, []string{"--history"})...)

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -136,7 +137,7 @@ func (w *world) decode(output string, into any) {
 func (w *world) stopSomeServers() {
 	w.checkHealth()
 	defer w.disturbArchive()()
-	voters := w.voters()
+	voters, tolerated := w.voters(), w.toleratedFailures()
 	down := shuffled(w, w.cluster.servers)[:w.random.IntN(len(w.cluster.servers))]
 	w.logf("  stopping %v", down)
 	pick(w, w.kill, w.cutPower, w.stop)(down...)
@@ -147,11 +148,30 @@ func (w *world) stopSomeServers() {
 		w.fail(ruleTruth, "the verdict", fmt.Sprintf("%d of %d voters run:\n%s", left, len(voters), output))
 	}
 	w.checkSignals(without(w.cluster.servers, down...))
+	if len(down) <= tolerated {
+		w.require(w.serves(w.service.writer), ruleTruth, "the cluster survives fewer failures than its verdict says")
+	}
 	w.start(down...)
 }
 
-// checkSignals tries a write to every group. If one fails, `oarlock status` must fail too, and the metrics of the running
-// servers must trigger an alert.
+var survivalClaim = regexp.MustCompile(`survives (one|\d+)`)
+
+// toleratedFailures returns how many failures every group survives, according to `oarlock status`.
+func (w *world) toleratedFailures() int {
+	var counts []int
+	for _, m := range survivalClaim.FindAllStringSubmatch(w.must("status", w.cluster.file), -1) {
+		count, err := strconv.Atoi(strings.Replace(m[1], "one", "1", 1))
+		w.own(err)
+		counts = append(counts, count)
+	}
+	if len(counts) == 0 {
+		return 0
+	}
+	return slices.Min(counts)
+}
+
+// checkSignals tries a write to every group. If one fails, `oarlock status` must fail too, and the verdict's metric must
+// show it.
 func (w *world) checkSignals(running []*server) {
 	var failed error
 	for group := range w.ledgers {
@@ -161,9 +181,38 @@ func (w *world) checkSignals(running []*server) {
 	if failed != nil && err == nil {
 		w.report(ruleTruth, "the status succeeds although a group is stopped", fmt.Errorf("%w\n%s", failed, output))
 	}
-	// With shards, require an alert only if all servers run. If all servers of a shard are down, their failed scrapes are
-	// the only sign of it.
-	if failed != nil && (!hasShards(w.shape) || len(running) == len(w.cluster.servers)) && len(w.alarms(running)) == 0 {
-		w.report(ruleTruth, "no alert fires although a group is stopped", fmt.Errorf("%w\n%s", failed, output))
+	if failed == nil {
+		return
 	}
+	// A server that reaches no majority cannot tell a stopped cluster from a partition.
+	least := verdictUnknown
+	if len(running) == len(w.cluster.servers) {
+		least = verdictDown
+	}
+	if levels := w.gaugeValues(running, "oarlock_verdict"); slices.Max(levels) < least {
+		w.report(ruleTruth, "the verdict's metric misses a stopped group", fmt.Errorf("%v: %w\n%s", levels, failed, output))
+	}
+}
+
+// checkRest requires that a cluster without faults comes to rest: a minute passes without an election, a move or an
+// unscheduled full backup.
+func (w *world) checkRest() {
+	activity := func() string {
+		seen := fmt.Sprint("terms ", w.gaugeValues(w.cluster.servers, "oarlock_term"))
+		if hasShards(w.shape) {
+			seen += fmt.Sprint(", shards on ", w.shardServers())
+		}
+		if hasArchive(w.shape) && w.fullInterval() > calmMax {
+			seen += fmt.Sprint(", full backup at ", w.lastFullBackup())
+		}
+		return seen
+	}
+	w.require(w.eventually(func() error {
+		before := activity()
+		time.Sleep(time.Minute)
+		if after := activity(); after != before {
+			return fmt.Errorf("%s; then %s", before, after)
+		}
+		return nil
+	}), ruleProgress, "the cluster does not come to rest")
 }

@@ -83,15 +83,26 @@ func (w *world) alarms(servers []*server) (reasons []string) {
 	return reasons
 }
 
-// lastGoodBackup reads the time of the cluster's last good backup from the metrics.
-func (w *world) lastGoodBackup() moment {
-	oldest := w.Elapsed() + 24*time.Hour
-	for _, s := range w.cluster.servers {
+// The two worst values of the metric oarlock_verdict.
+const verdictUnknown, verdictDown = 2.0, 3.0
+
+// gaugeValues returns all series of a gauge, which must exist.
+func (w *world) gaugeValues(servers []*server, name string) (values []float64) {
+	for _, s := range servers {
 		gauges, err := w.scrape(s)
 		w.require(err, ruleProgress, "a scrape")
-		for _, m := range gauges["oarlock_oldest_backup_timestamp_seconds"] {
-			oldest = min(oldest, time.Unix(int64(m.value), 0).Sub(w.Time(0)))
+		for _, m := range gauges[name] {
+			values = append(values, m.value)
 		}
 	}
-	return oldest
+	if len(values) == 0 {
+		w.fail(ruleTruth, "a metric is missing", name)
+	}
+	return values
+}
+
+// lastGoodBackup reads the time of the cluster's last good backup from the metrics.
+func (w *world) lastGoodBackup() moment {
+	oldest := slices.Min(w.gaugeValues(w.cluster.servers, "oarlock_oldest_backup_timestamp_seconds"))
+	return time.Unix(int64(oldest), 0).Sub(w.Time(0))
 }

@@ -62,6 +62,7 @@ var moves = []move{
 	{"damage", 2, nil, (*world).damageStore},
 	{"lost-state", 2, func(s shape) bool { return s.onDisk }, (*world).unmountStates},
 	{"backup", 4, nil, (*world).backUp},
+	{"bad-backup", 1, nil, (*world).misleadBackupSignals},
 	{"history", 3, nil, (*world).backUpHistory},
 	{"deposed-leader", 2, nil, (*world).backUpDeposedLeader},
 	{"rollback", 4, nil, (*world).rollBack},

@@ -113,6 +113,8 @@ func run(s *virtual.System, command Command, p plan, seed uint64, keep func(numb
 	}
 	w.move = "end"
 	w.checkHealth()
+	w.checkRest()
+	w.check()
 	w.exit()
 }
 
