@@ -28,6 +28,9 @@ type Point struct {
 	// later. Without Partial, such a group causes an error that also matches backup.ErrMissing. Only the shards that were
 	// active in the catalog at this Point belong in the set, so a shard created later does not count as missing.
 	Partial bool
+	// Omit, if not nil, chooses shards that a backup set leaves out, so that their objects are not read. The set lists them
+	// as missing. With an empty name, it decides for the application's additional groups.
+	Omit func(set string, shard int) bool
 }
 
 // Export writes an ordinary backup that ends at the given point: a full backup and the entries after it. It reads and

@@ -88,12 +88,23 @@ func (s *selection) selectShards(stored []raft.GroupID, at Point) error {
 	return nil
 }
 
-// omit records that a group lacks the requested state, if at.Partial is set. Otherwise it returns an error.
+// isUnwanted reports whether at.Omit leaves a group out.
+func (s *selection) isUnwanted(at Point, group raft.GroupID) bool {
+	if at.Omit == nil || s.state == nil {
+		return false
+	}
+	if r := s.state.Record(group); r != nil {
+		return at.Omit(r.Set, r.Shard)
+	}
+	return group < shards.Group && at.Omit("", 0)
+}
+
+// omit records that a group lacks the requested state, if the point allows that. Otherwise it returns an error.
 func (s *selection) omit(at Point, group raft.GroupID, why error) error {
 	if s.state != nil && s.state.Record(group) != nil {
 		why = fmt.Errorf("%s: %w", s.state.Record(group).Name(), why)
 	}
-	if !at.Partial {
+	if !at.Partial && !s.isUnwanted(at, group) {
 		return fmt.Errorf("%w: %w", backup.ErrMissing, why)
 	}
 	s.missing = append(s.missing, backup.Missing{Group: group, Reason: why.Error()})
@@ -138,6 +149,10 @@ func exportSet(ctx context.Context, l *listing, at Point, to io.Writer) (backup.
 	}
 	exports := []*export{first}
 	for _, group := range s.groups {
+		if s.isUnwanted(at, group) {
+			s.missing = append(s.missing, backup.Missing{Group: group, Reason: "it was not requested"})
+			continue
+		}
 		e, err := prepareExport(ctx, l, group, at)
 		if err == nil {
 			e.reader.decoder = nil // Release the decoder: there may be hundreds of shards.

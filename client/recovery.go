@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"time"
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/internal/admin"
@@ -20,6 +21,9 @@ type RecoverOptions struct {
 	Empty bool
 	// Confirm, if not nil, is called before anything changes. If it returns an error, the recovery is aborted.
 	Confirm func(Recovery) error
+	// Until and UntilTime select an earlier state of a Backup with history, by its log index or its time.
+	Until     raft.Index
+	UntilTime time.Time
 }
 
 // Recovery describes the recovery of a shard.

@@ -88,17 +88,12 @@ func (c *Config) Restore(id raft.ServerID, from io.Reader, o RestoreOptions) (in
 // RestoreFile is like Restore but reads the backup from a file, or from the directory of an archive. Errors include the
 // path.
 func (c *Config) RestoreFile(id raft.ServerID, path string, o RestoreOptions) (info backup.Info, err error) {
-	restore := func(from io.Reader) (err error) {
+	source := offline.SourceAt(path, archive.Point{Index: o.Until, Time: o.UntilTime, Partial: o.Partial})
+	o.Until, o.UntilTime = source.Until()
+	err = source.Stream(context.Background(), func(from io.Reader) (err error) {
 		info, err = c.Restore(id, from, o)
 		return err
-	}
-	if archive.IsDirectory(path) {
-		at := archive.Point{Index: o.Until, Time: o.UntilTime, Partial: o.Partial}
-		o.Until, o.UntilTime = 0, time.Time{}
-		err = archive.Read(context.Background(), archive.Directory(path), at, restore)
-	} else {
-		err = backup.WithFile(path, restore)
-	}
+	})
 	return info, err
 }
 

@@ -18,7 +18,6 @@ import (
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/node/offline"
 	"github.com/oarlock/oarlock/internal/text/units"
-	"github.com/oarlock/oarlock/raft"
 )
 
 // isArchive reports whether location names an archive rather than a backup file.
@@ -72,34 +71,14 @@ func openPoint(location string, o config.RestoreOptions) (archive.Store, archive
 	}}, err
 }
 
-// restoreFromArchive creates a member's data directory from an archive.
-func restoreFromArchive(conf *config.Config, id raft.ServerID, location string, until config.RestoreOptions) (info backup.Info, err error) {
-	store, at, err := openPoint(location, until)
-	if err != nil {
-		return info, err
+// openSource returns the state of a backup file or an archive that the value of --until selects. It reads nothing.
+func openSource(location, until string) (offline.Source, error) {
+	o, err := parseUntil(until)
+	source := offline.Source{Path: location, At: archive.Point{Index: o.Until, Time: o.UntilTime}}
+	if err == nil && isArchive(location) {
+		source.Archive, source.At, err = openPoint(location, o)
 	}
-	err = archive.Read(context.Background(), store, at, func(from io.Reader) error {
-		info, err = conf.Restore(id, from, config.RestoreOptions{Partial: until.Partial})
-		return err
-	})
-	return info, withPartialAdvice(err)
-}
-
-// rollbackFunc rolls a cluster back to a backup that prepareRollback has selected.
-type rollbackFunc func(context.Context, *offline.Rolling) (raft.Index, error)
-
-// prepareRollback returns a function that rolls back to a backup file or to one state of an archive. It reports a wrong
-// location before the command waits for the cluster.
-func prepareRollback(location string, until config.RestoreOptions) (rollbackFunc, error) {
-	if !isArchive(location) {
-		err := backup.WithFile(location, func(from io.Reader) error {
-			_, err := backup.NewSetReader(from)
-			return err
-		})
-		return func(ctx context.Context, r *offline.Rolling) (raft.Index, error) { return r.ToPath(ctx, location) }, err
-	}
-	store, at, err := openPoint(location, until)
-	return func(ctx context.Context, r *offline.Rolling) (raft.Index, error) { return r.ToArchive(ctx, store, at) }, err
+	return source, err
 }
 
 // exportArchive writes one state of an archive to a backup file, or to standard output.

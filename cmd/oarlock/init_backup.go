@@ -2,6 +2,7 @@ package main
 
 import (
 	"bufio"
+	"context"
 	"fmt"
 	"io"
 	"os"
@@ -12,6 +13,8 @@ import (
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/cmd/oarlock/internal/service"
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/node"
+	"github.com/oarlock/oarlock/internal/node/offline"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -46,26 +49,10 @@ func (f *restoreFlags) restore(path string, conf *config.Config, fresh bool, onl
 			return err
 		}
 	}
-	o, err := parseUntil(f.until)
-	o.Partial = f.partial
 	var info backup.Info
-	restoreFrom := func(from io.Reader) error {
-		return service.Run(conf, m, func() (err error) {
-			info, err = conf.Restore(m.ID, from, o)
-			return err
-		})
-	}
-	switch {
-	case err != nil:
-	case f.from == stdioName:
-		err = restoreFrom(bufio.NewReader(os.Stdin))
-	case isArchive(f.from):
-		err = service.RunWithArchive(conf, m, f.from, func() (err error) {
-			info, err = restoreFromArchive(conf, m.ID, f.from, o)
-			return err
-		})
-	default:
-		err = backup.WithFile(f.from, restoreFrom) // Open the file before dropping root: the service's user may be unable to read it.
+	source, err := openSource(f.from, f.until)
+	if err == nil {
+		info, err = f.writeStore(conf, m, source)
 	}
 	if err != nil {
 		if fresh {
@@ -87,7 +74,7 @@ func (f *restoreFlags) restore(path string, conf *config.Config, fresh bool, onl
 	} else {
 		fmt.Fprintf(stdout, "restored server %d in %s: the state of cluster %s after entry %d\n",
 			m.ID, conf.DataDir(m), info.Cluster, info.Last)
-		if at := restoredTime(info, o, isArchive(f.from)); !at.IsZero() {
+		if at := restoredTime(info, source); !at.IsZero() {
 			fmt.Fprintf(stderr, "the state is as of %s\n", formatExactTime(at)) // Scripts parse standard output.
 		}
 	}
@@ -101,12 +88,36 @@ func (f *restoreFlags) restore(path string, conf *config.Config, fresh bool, onl
 	return nil
 }
 
+// writeStore creates a member's data directory from the source.
+func (f *restoreFlags) writeStore(conf *config.Config, m config.Member, source offline.Source) (info backup.Info, err error) {
+	o := node.RestoreOptions{Partial: f.partial}
+	o.Until, o.UntilTime = source.Until()
+	source.At.Partial = f.partial
+	restore := func(from io.Reader) error {
+		spec, err := conf.InternalSpec(m.ID)
+		if err == nil {
+			info, err = node.Restore(spec, from, o)
+		}
+		return err
+	}
+	asService := func(from io.Reader) error { return service.Run(conf, m, func() error { return restore(from) }) }
+	switch ctx := context.Background(); {
+	case f.from == stdioName:
+		err = asService(bufio.NewReader(os.Stdin))
+	case source.Archive != nil:
+		err = service.RunWithArchive(conf, m, f.from, func() error { return withPartialAdvice(source.Stream(ctx, restore)) })
+	default:
+		err = source.Stream(ctx, asService) // Open the file before dropping root: the service's user may be unable to read it.
+	}
+	return info, err
+}
+
 // restoredTime returns the time of a restored state, or zero if the backup does not record it.
-func restoredTime(info backup.Info, o config.RestoreOptions, fromArchive bool) (at time.Time) {
+func restoredTime(info backup.Info, source offline.Source) (at time.Time) {
 	switch {
-	case !o.UntilTime.IsZero():
-		return o.UntilTime
-	case o.Until == 0 || fromArchive:
+	case !source.At.Time.IsZero():
+		return source.At.Time
+	case source.At.Index == 0 || source.Archive != nil:
 		return info.Taken
 	}
 	for _, m := range info.Moments {

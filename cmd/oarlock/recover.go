@@ -30,7 +30,7 @@ type recoverFlags struct {
 	group      groupFlag
 
 	// These flags apply only to recovering one shard of a running cluster.
-	fromBackup                   string
+	fromBackup, until            string
 	empty, discard, otherCluster bool
 }
 
@@ -68,13 +68,14 @@ func newRecover() *cobra.Command {
 	}
 	c.Flags().StringVar(&f.outputFile, "to", "", "write a backup to this file")
 	c.Flags().StringVar(&f.scratch, "scratch", "",
-		"directory for temporary copies of the logs (default: see above)")
+		"directory for temporary copies of the logs, or of an archive's state (default: see above)")
 	c.Flags().Uint64Var(&f.useServer, "use",
 		0, "recover from the server with this id, even if its log is not the newest or it has lost data")
 	c.Flags().StringVar(&f.confirm, "confirm", "", "the old cluster's id; skips the confirmation prompt")
 	c.Flags().BoolVar(&f.force, "force", false, forceBackupHelp)
 	c.Flags().BoolVar(&f.partial, "partial", false, "leave out groups without a usable copy, instead of failing")
-	c.Flags().StringVar(&f.fromBackup, "from-backup", "", "with CONFIG: take the shard's data from this backup `FILE`")
+	c.Flags().StringVar(&f.fromBackup, "from-backup", "", "with CONFIG: take the shard's data from this backup `FILE` or archive")
+	c.Flags().StringVar(&f.until, "until", "", "with --from-backup: "+untilHelp)
 	c.Flags().BoolVar(&f.otherCluster, "other-cluster", false, "with --from-backup: accept a backup from a different cluster")
 	c.Flags().BoolVar(&f.empty, "empty", false, "with CONFIG: give up the shard's data, and start it empty")
 	c.Flags().BoolVar(&f.discard, "discard", false, "with CONFIG: delete the replicas of a group that was recovered")
@@ -90,6 +91,8 @@ func (f recoverFlags) run(c *cobra.Command, given []string) error {
 	case f.group.shard != "" && f.discard:
 		return withCode(exitUsage, errors.New("with --discard, --group needs the id of a group, which `oarlock status` prints: "+
 			"the shard's name now stands for its new group"))
+	case f.until != "" && f.fromBackup == "":
+		return withCode(exitUsage, errors.New("--until needs --from-backup"))
 	case f.json && (running || f.outputFile != ""):
 		return withCode(exitUsage, errors.New("--json needs data directories, and does not work with --to"))
 	case running:

@@ -56,17 +56,7 @@ func recoverShard(ctx context.Context, path string, f recoverFlags) (err error) 
 		}
 		return err
 	}
-	var done client.Recovery
-	run := func(parts *backup.Parts) (err error) {
-		o.Backup = parts
-		done, err = c.RecoverShard(ctx, f.group.id, o)
-		return err
-	}
-	if f.fromBackup != "" {
-		err = backup.WithParts(f.fromBackup, run)
-	} else {
-		err = run(nil)
-	}
+	done, err := f.recoverWith(ctx, c, o)
 	if errors.Is(err, client.ErrUnknown) {
 		return withCode(exitNoResult, err)
 	} else if err != nil {
@@ -77,6 +67,28 @@ func recoverShard(ctx context.Context, path string, f recoverFlags) (err error) 
 	fmt.Fprintf(stdout, "the replicas of group %d are stopped and kept; to delete them, run `oarlock recover %s --group %d --discard`\n",
 		done.Old, conf.Path(), done.Old)
 	return nil
+}
+
+// recoverWith runs the recovery, with the data of --from-backup if that is given.
+func (f recoverFlags) recoverWith(ctx context.Context, c *client.Client, o client.RecoverOptions) (done client.Recovery, err error) {
+	if f.fromBackup == "" {
+		return c.RecoverShard(ctx, f.group.id, o)
+	}
+	source, err := openSource(f.fromBackup, f.until)
+	state := new(catalog.State)
+	if err == nil && source.Archive != nil {
+		state, err = catalog.Load(ctx, catalog.Limited{Caller: c.Group(catalog.Group)})
+	}
+	if err != nil {
+		return done, err
+	}
+	o.Until, o.UntilTime = source.Until()
+	err = source.WithGroup(ctx, state, f.group.id, f.scratch, func(parts *backup.Parts) (err error) {
+		o.Backup = parts
+		done, err = c.RecoverShard(ctx, f.group.id, o)
+		return err
+	})
+	return done, err
 }
 
 // findGroup looks --group up in the catalog. Unlike findInCluster, it also finds a shard whose recovery was interrupted.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -58,7 +59,7 @@ func newRollback() *cobra.Command {
 			return runRollback(c.Context(), path, file, f)
 		},
 	}
-	c.Flags().StringVar(&f.until, "until", "", "restore the state as of this log index or time, such as 2026-01-31T14:05:00Z or \"10m ago\"")
+	c.Flags().StringVar(&f.until, "until", "", untilHelp)
 	c.Flags().BoolVar(&f.options.DryRun, "dry-run", false, "verify FILE and check that the leader would accept it, but change nothing")
 	c.Flags().StringVar(&f.confirm, "confirm", "", "the cluster's id (cluster.id in CONFIG); skips the confirmation prompt")
 	c.Flags().BoolVar(&f.options.OtherCluster, "other-cluster", false, "accept a backup from a different cluster")
@@ -72,7 +73,7 @@ func newRollback() *cobra.Command {
 }
 
 func runRollback(ctx context.Context, configPath, path string, f rollbackFlags) (err error) {
-	until, err := parseUntil(f.until)
+	source, err := openSource(path, f.until)
 	if err != nil {
 		return err
 	}
@@ -81,10 +82,13 @@ func runRollback(ctx context.Context, configPath, path string, f rollbackFlags) 
 		return err
 	}
 	o := f.options
-	o.Until, o.UntilTime = until.Until, until.UntilTime
-	roll, err := prepareRollback(path, until)
-	if err != nil {
-		return err
+	if source.Archive == nil { // Report a wrong file before waiting for the cluster.
+		if err := source.Stream(ctx, func(from io.Reader) error {
+			_, err := backup.NewSetReader(from)
+			return err
+		}); err != nil {
+			return err
+		}
 	}
 	c, err := newAdminClient(conf, f.group.id)
 	if err != nil {
@@ -108,7 +112,8 @@ func runRollback(ctx context.Context, configPath, path string, f rollbackFlags) 
 		context.AfterFunc(signalled, func() { stop(); cancel() })
 		return nil
 	}
-	index, err := roll(ctx, &offline.Rolling{RollbackOptions: offline.RollbackOptions(o), Client: c, WholeCluster: true, MachineFor: machineForBackup})
+	rolling := offline.Rolling{RollbackOptions: offline.RollbackOptions(o), Client: c, WholeCluster: true, MachineFor: machineForBackup}
+	index, err := rolling.To(ctx, source)
 	switch {
 	case errors.Is(err, client.ErrUnknown):
 		return withCode(exitNoResult, err)

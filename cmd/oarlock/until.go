@@ -15,6 +15,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
+const untilHelp = `restore the state as of this log index or time, such as 2026-01-31T14:05:00Z or "10m ago"`
+
 // untilTime matches a date and a time of day, with optional seconds and an optional zone. The only accepted zone name is
 // UTC, because other names are ambiguous.
 var untilTime = regexp.MustCompile(`^(\d{4}-\d\d-\d\d)[T ](\d?\d:\d\d)(:\d\d(?:[.,]\d+)?)? ?(Z|UTC|[+-]\d\d(?::?\d\d)?)?$`)

@@ -25,6 +25,8 @@ type RecoverOptions struct {
 	OtherCluster bool
 	Empty        bool
 	Confirm      func(Recovery) error
+	Until        raft.Index
+	UntilTime    time.Time
 }
 
 // Recovery describes the recovery of a shard.
@@ -104,7 +106,7 @@ func (r *recovery) plan(ctx context.Context, group raft.GroupID) (*catalog.State
 		return nil, err
 	}
 	if err != nil || state.Record(group) == nil || state.Record(group).Phase == catalog.Deleted || state.Record(group).Phase == catalog.Creating {
-		if record := recoveryOf(state, group); record != nil { // No server has the old group any more.
+		if record := state.RecoveryOf(group); record != nil { // No server has the old group any more.
 			group = record.ID
 		} else {
 			return nil, fmt.Errorf("%w: it is not an active shard; other groups are recovered only with the whole cluster", catalog.ErrPlacement)
@@ -145,16 +147,6 @@ func (r *recovery) checkUnchanged(ctx context.Context, group raft.GroupID) error
 	if now.command.Group != r.command.Group || r.command.Copy && now.Last != r.Last {
 		return fmt.Errorf("%w: the shard or its copies have changed since the recovery began; nothing was changed, so check "+
 			"`oarlock status` and repeat it", catalog.ErrPlacement)
-	}
-	return nil
-}
-
-// recoveryOf returns the Recovering record that replaces a group, or nil. The state may be nil.
-func recoveryOf(state *catalog.State, group raft.GroupID) *catalog.Record {
-	for i := 0; state != nil && i < len(state.Groups); i++ {
-		if r := state.Groups[i]; r.Seed != nil && r.Seed.From == group {
-			return r
-		}
 	}
 	return nil
 }
@@ -275,7 +267,7 @@ func (r *recovery) chooseHost(state *catalog.State, record *catalog.Record) erro
 	return nil
 }
 
-// readBackup verifies the shard's part of the backup, and records the part's last index and cluster time. The new group
+// readBackup verifies the shard's part of the backup, and records the chosen index and its cluster time. The new group
 // must begin at that time, or it would refuse the part.
 func (r *recovery) readBackup(state *catalog.State, record *catalog.Record) error {
 	parts := r.options.Backup
@@ -291,11 +283,14 @@ func (r *recovery) readBackup(state *catalog.State, record *catalog.Record) erro
 	if r.part, info = parts.Open(group); r.part == nil {
 		return fmt.Errorf("the backup lacks %s: use another backup", record.Name())
 	}
-	r.Last, r.command.Time = info.Last, info.Snapshot.Time
+	if r.Last, err = ChooseEntry(info, r.options.Until, r.options.UntilTime); err != nil {
+		return err
+	}
+	r.command.Time = info.Snapshot.Time
 	from, err := backup.NewReader(bufio.NewReader(io.NewSectionReader(r.part, 0, r.part.Size())))
 	for err == nil {
 		var b raft.Block
-		if b, err = from.Next(); err == nil {
+		if b, err = from.Next(); err == nil && b.First() <= r.Last {
 			r.command.Time = b.Time()
 		}
 	}
@@ -311,7 +306,7 @@ func (r *recovery) finish(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	record := recoveryOf(state, r.Old)
+	record := state.RecoveryOf(r.Old)
 	if want := (catalog.Seed{From: r.Old, Copy: r.command.Copy, Time: r.command.Time}); record == nil || *record.Seed != want || record.Leader != r.Server {
 		return errors.New("another recovery has taken over, or the set was deleted")
 	}
@@ -324,7 +319,7 @@ func (r *recovery) finish(ctx context.Context) error {
 		return err
 	}
 	if r.part != nil {
-		if _, err := group.RollbackToEntry(ctx, r.part, 0, RollbackOptions{OtherCluster: true, OtherGroup: true}); err != nil {
+		if _, err := group.RollbackToEntry(ctx, r.part, r.Last, RollbackOptions{OtherCluster: true, OtherGroup: true}); err != nil {
 			return err
 		}
 	}

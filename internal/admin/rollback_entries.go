@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"math"
+	"time"
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/internal/remote"
@@ -36,6 +37,19 @@ func (a *Admin) RollbackToEntry(ctx context.Context, file io.ReaderAt, until raf
 		return 0, withStateUnchanged(err)
 	}
 	return s.run(ctx, info)
+}
+
+// ChooseEntry returns the entry of a group's backup that an index or a time selects. If both are zero, that is the last one.
+func ChooseEntry(info backup.Info, until raft.Index, at time.Time) (_ raft.Index, err error) {
+	if until = cmp.Or(until, info.Last); !at.IsZero() {
+		if until, err = info.IndexAt(at); err != nil {
+			return 0, err
+		}
+	}
+	if first := max(info.Snapshot.Index, 1); until < first || until > info.Last {
+		return 0, fmt.Errorf("entry %d is not in the backup, which covers the entries %d to %d: use another backup", until, first, info.Last)
+	}
+	return until, nil
 }
 
 // backupEntries is a backup whose entries a server must execute.

@@ -39,6 +39,16 @@ func (s *State) HasEnded(id raft.GroupID) bool {
 	return id > Group && id <= s.LastID && (r == nil || !r.IsCurrent())
 }
 
+// RecoveryOf returns the Recovering record that replaces a group, or nil. The state may be nil.
+func (s *State) RecoveryOf(group raft.GroupID) *Record {
+	for i := 0; s != nil && i < len(s.Groups); i++ {
+		if r := s.Groups[i]; r.Phase == Recovering && r.Seed.From == group {
+			return r
+		}
+	}
+	return nil
+}
+
 // replaceGroup adds a Creating group, which takes the place of another in its set.
 func (e *edit) replaceGroup(old *Record) *Record {
 	at, _ := e.findSet(old.Set)
@@ -97,7 +107,7 @@ func (e *edit) publish(id raft.GroupID) error {
 
 func (e *edit) discard(id raft.GroupID) error {
 	switch old := e.Record(id); {
-	case slices.ContainsFunc(e.Groups, func(r *Record) bool { return r.Seed != nil && r.Seed.From == id }):
+	case e.RecoveryOf(id) != nil:
 		return fmt.Errorf("%w: the recovery of group %d has not ended; repeat it first", ErrPlacement, id)
 	case old == nil && id > Group && id <= e.LastID, old != nil && old.Phase == Deleted:
 	case old == nil || old.Phase != Retired:

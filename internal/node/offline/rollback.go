@@ -5,13 +5,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"strings"
 	"time"
 
 	"github.com/oarlock/oarlock/archive"
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine"
 )
@@ -48,20 +48,33 @@ type Rolling struct {
 }
 
 // ToPath rolls back to a backup file, or to the directory of an archive.
-func (r *Rolling) ToPath(ctx context.Context, path string) (index raft.Index, err error) {
-	if archive.IsDirectory(path) {
-		return r.ToArchive(ctx, archive.Directory(path), archive.Point{Index: r.Until, Time: r.UntilTime})
-	}
-	if stat, err := os.Stat(path); err == nil && !stat.Mode().IsRegular() {
-		return 0, fmt.Errorf("%s is not a regular file: the backup must be read twice, so save it to a regular file first", path)
-	}
-	if _, err := backup.CheckFile(path); err != nil {
+func (r *Rolling) ToPath(ctx context.Context, path string) (raft.Index, error) {
+	return r.To(ctx, SourceAt(path, archive.Point{Index: r.Until, Time: r.UntilTime}))
+}
+
+// To rolls back to the state of a source. It ignores Until and UntilTime.
+func (r *Rolling) To(ctx context.Context, from Source) (index raft.Index, err error) {
+	if err := from.verify(); err != nil {
 		return 0, err
 	}
-	err = backup.WithParts(path, func(parts *backup.Parts) error {
-		index, err = r.toParts(ctx, parts, path)
+	rest := *r
+	rest.Until, rest.UntilTime = from.Until()
+	roll := func(parts *backup.Parts) (err error) {
+		index, err = rest.toParts(ctx, parts, from.String())
 		return err
-	})
+	}
+	if from.At.Partial = r.Partial; r.Shards != "" {
+		from.At.Omit = func(set string, _ int) bool { return set != r.Shards }
+	}
+	if group := r.Client.ChosenGroup(); group > catalog.Group && from.Archive != nil {
+		// Ignore the error: a shard can be rolled back by its id while the catalog has no leader.
+		if state, loadErr := r.loadCatalog(ctx); loadErr == nil && state != nil {
+			err = from.WithGroup(ctx, state, group, r.Scratch, roll)
+			return index, err
+		}
+	}
+	from.At.Group = r.Client.ChosenGroup()
+	err = from.withParts(ctx, r.Scratch, roll)
 	return index, err
 }
 

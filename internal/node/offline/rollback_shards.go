@@ -58,15 +58,20 @@ func (r *Rolling) partFor(ctx context.Context, info backup.Info, group raft.Grou
 	if group <= catalog.Group || info.Snapshot.Group == group {
 		return group, nil
 	}
-	if _, hasCatalog, err := r.Client.ApplicationGroups(ctx); err != nil || !hasCatalog {
+	state, err := r.loadCatalog(ctx)
+	if err != nil || state == nil {
 		return group, err
-	}
-	state, err := catalog.Load(ctx, catalog.Limited{Caller: r.Client.Group(catalog.Group)})
-	if err != nil {
-		return 0, err
 	}
 	if record := state.Record(group); record != nil && record.Phase == catalog.Active {
 		return state.PartFor(info, record)
 	}
 	return 0, fmt.Errorf("group %d is not an active shard", group)
+}
+
+// loadCatalog returns nil if the cluster has no catalog.
+func (r *Rolling) loadCatalog(ctx context.Context) (*catalog.State, error) {
+	if _, hasCatalog, err := r.Client.ApplicationGroups(ctx); err != nil || !hasCatalog {
+		return nil, err
+	}
+	return catalog.Load(ctx, catalog.Limited{Caller: r.Client.Group(catalog.Group)})
 }

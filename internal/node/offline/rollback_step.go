@@ -11,6 +11,7 @@ import (
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/admin"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -64,7 +65,8 @@ func (s *rollbackStep) prepare() (err error) {
 	} else if !s.plan.isSet { // Ignore Machine for a set, because one instance can execute only one group.
 		machine = r.Machine
 	}
-	if s.chosen, err = r.chooseEntry(s.file); err != nil || machine == nil || s.chosen.Last == s.chosen.Snapshot.Index {
+	s.chosen.Last, err = admin.ChooseEntry(s.chosen, r.Until, r.UntilTime)
+	if err != nil || machine == nil || s.chosen.Last == s.chosen.Snapshot.Index {
 		return err
 	}
 	if s.scratch, err = newScratchFile(r.Scratch); err != nil {
@@ -84,26 +86,6 @@ func (s *rollbackStep) release() {
 		s.scratch.Close() //nolint:errcheck // An error here must not hide a completed rollback.
 	}
 	s.file, s.state = nil, nil
-}
-
-// chooseEntry returns the backup's metadata, with Last set to the selected entry.
-func (o RollbackOptions) chooseEntry(file io.Reader) (info backup.Info, err error) {
-	r, err := backup.NewReader(file)
-	if err != nil {
-		return info, err
-	}
-	info = r.Info()
-	until := cmp.Or(o.Until, info.Last)
-	if !o.UntilTime.IsZero() {
-		if until, err = info.IndexAt(o.UntilTime); err != nil {
-			return info, err
-		}
-	}
-	if first := max(info.Snapshot.Index, 1); until < first || until > info.Last {
-		return info, fmt.Errorf("entry %d is not in the backup, which covers the entries %d to %d: use another backup", until, first, info.Last)
-	}
-	info.Last = until
-	return info, nil
 }
 
 // scratchFile is a temporary file. It is unlinked at once, so that a killed process leaves no copy of the data. On
