@@ -134,7 +134,7 @@ func (b clientBackend) dispatch(r *wire.ClientRequest, c *clients.Call) {
 	case wire.MethodSessionClose, wire.MethodSessionKeep:
 		b.Submit(Proposal{Group: r.Group, Kind: raft.KindSession, Session: r.Session, Keep: r.Method == wire.MethodSessionKeep}, c)
 	case wire.MethodMembers:
-		b.SubmitMembers(r.Group, c)
+		b.submitClientMembers(r.Group, c)
 	case wire.MethodChangeMembership:
 		b.SubmitChange(r.Group, *r.Change, c)
 	case wire.MethodPlanMembership:
@@ -179,6 +179,17 @@ func (b clientBackend) dispatch(r *wire.ClientRequest, c *clients.Call) {
 	default:
 		c.Complete(nil, fmt.Errorf("%w: %s", ErrMalformed, r.Method))
 	}
+}
+
+// submitClientMembers is like SubmitMembers, but a server that waits to be added refuses at once. It would otherwise wait
+// for a leader, and delay the client that is about to add it.
+func (b clientBackend) submitClientMembers(id raft.GroupID, c *clients.Call) {
+	g, err := b.findGroup(id)
+	if err != nil {
+		c.Complete(nil, err)
+		return
+	}
+	b.submitQuery(id, query{barrierOnly: true, leaderOnly: !g.status().Born, done: g.replica.membersAfter(c)})
 }
 
 // submitClientQuery submits a client's query. Only the leader serves it, unless the client accepts any server or asks

@@ -1,13 +1,16 @@
 package server_test
 
 import (
+	"context"
 	"fmt"
+	"net"
 	"slices"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/persistentlog/memlog"
 	"github.com/oarlock/oarlock/raft"
@@ -112,4 +115,24 @@ func TestPlanReportsWhetherANewMemberIsReachable(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestServerThatWaitsToBeAddedDoesNotHoldARequestForTheMembers(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newCluster(t, 1).start()
+		join := c.addEmptyMember(2, raft.StoreID{2})
+		join.joins = true
+		join.start()
+		cl, err := client.New(client.Options{Servers: []string{"joining"}, Dial: func(context.Context, string) (net.Conn, error) {
+			near, far := net.Pipe()
+			go join.server.ServeConn(far)
+			return near, nil
+		}})
+		require.NoError(t, err)
+		defer cl.Close()
+		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
+		defer cancel()
+		_, err = cl.Members(ctx)
+		require.ErrorContains(t, err, "is not a member of group 1 yet")
+	})
 }
