@@ -279,6 +279,10 @@ func (n *Node) checkRestoreFinished(index Index) {
 		return
 	}
 	n.election.restoring = false
+	// The only member of a group that was written from a backup starts at once, like the first leader after a bootstrap.
+	if n.isOnlyMember() && n.hardState.Vote == 0 && n.snapshot.Index > 0 && n.snapshot.MembershipIndex == 0 {
+		n.election.timeoutAt = n.clock.now
+	}
 	voters := n.membership().Voters
 	if n.election.timeoutAt > n.clock.now || len(voters) <= 1 {
 		return
