@@ -3,6 +3,7 @@ package server
 import (
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/wire"
@@ -70,19 +71,39 @@ func (u *upgrades) withHold(rules wire.Rules, programs []memberProgram) wire.Rul
 	return rules
 }
 
-func (u *upgrades) isRecovering() bool {
+func (u *upgrades) isRecovering() bool { return u.seed() != nil }
+
+// seed returns nil unless the group is being recovered.
+func (u *upgrades) seed() *catalog.Seed {
 	state := u.r.shared.catalogCopy()
 	if state == nil {
-		return false
+		return nil
 	}
-	record := state.Record(u.r.group.ID)
-	return record != nil && record.Phase == catalog.Recovering
+	if record := state.Record(u.r.group.ID); record != nil {
+		return record.Seed
+	}
+	return nil
 }
 
-// raisesForBackup reports whether a held shard must first activate the version of the backup that it is recovered from,
+// planAfterJump gives a shard that begins empty the level, the schema and the hold of a new one. That is necessary for a
+// program without version 1, whose jump has finalized the group (see Applier.CaptureAtJump).
+func (u *upgrades) planAfterJump(now time.Duration, active wire.Rules, programs []memberProgram) {
+	if active.Version == 1 || !active.Equal(wire.Rules{Level: 1, Version: u.own.VersionMin}) {
+		return
+	}
+	if seed := u.seed(); seed != nil && !seed.Copy && len(programs) == 1 {
+		rules := active
+		rules.Schema = nextSchema(nil, programs)
+		if u.planFirstLevel(now, rules, programs); u.leader.due != nil && u.leader.due.Equal(active) {
+			u.leader.due = nil
+		}
+	}
+}
+
+// raisesForBackup reports whether a shard must first activate the version of the backup that it is recovered from,
 // and starts that. The shard has had that version before, so this ends no way back.
 func (u *upgrades) raisesForBackup(version uint64) bool {
-	if rules := u.newestRules(); !rules.Held || version <= rules.Version || !u.own.implements(version) || !u.isRecovering() {
+	if version <= u.newestRules().Version || !u.own.implements(version) || !u.isRecovering() {
 		return false
 	}
 	u.leader.backupVersion, u.changed = version, true

@@ -186,6 +186,9 @@ func (u *upgrades) planEntry(now time.Duration, programs []memberProgram, comple
 			return
 		}
 	}
+	if u.planAfterJump(now, active, programs); l.isBusy() {
+		return
+	}
 	// Finalize the catalog or a shard automatically, even if a restart or a new member prevented that at bootstrap. No
 	// operator is needed, because releases 0.1.0 and 0.2.0 cannot run such groups.
 	if !active.Finalized() && complete && u.r.shared.catalogOwns(u.r.group.ID) {

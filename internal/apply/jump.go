@@ -9,6 +9,11 @@ import (
 // restored group. The image has no sessions and no upload, because those belong to clients of the old cluster. The
 // Applier itself does not change.
 func (a *Applier) CaptureAtJump(jump raft.Index, members raft.Membership) (*Image, error) {
+	// A program without version 1 cannot label its empty state with the rules of a group that is not finalized.
+	if rules := a.Rules(); a.awaitsFirstVersion() {
+		a.setRules(wire.Rules{Level: 1, Version: a.program.VersionMin})
+		defer a.setRules(rules)
+	}
 	image, err := a.CaptureWithoutUpload()
 	if err != nil {
 		return nil, err
