@@ -41,3 +41,5 @@ func (c adminCluster) CatalogStage(ctx context.Context) (UpgradeStatus, error) {
 }
 
 func (c adminCluster) DoubtShard() (mayHaveMoved bool, ended error) { return c.doubtShard() }
+
+func (c adminCluster) StartCatalog(ctx context.Context) error { return c.startCatalog(ctx) }

@@ -124,7 +124,8 @@ type RollbackOptions struct {
 	// Partial allows the backup and the cluster to have different groups, and rolls back only the groups that are in both.
 	// Without Partial, such a mismatch gives an error that matches backup.ErrMissing.
 	Partial bool
-	// Shards, if set, limits the rollback to the shard set with that name.
+	// Shards, if set, limits the rollback to the shard set with that name. If the cluster lacks the set, the rollback
+	// creates it.
 	Shards string
 }
 

@@ -166,7 +166,7 @@ func (b *rollbacks) checkBackupFits(state wire.RollbackState) error {
 	default:
 		return nil
 	}
-	return fmt.Errorf("the backup (entry %d, term %d, cluster time %v) is ahead of the cluster (entry %d, term %d, cluster time %v): %s",
+	return fmt.Errorf("the backup (entry %d, term %d, cluster time %v) "+wire.BackupIsAhead+" (entry %d, term %d, cluster time %v): %s",
 		state.Index, state.Term, time.Duration(state.Time), now.Next-1, now.Term, time.Duration(now.ClusterTime), advice)
 }
 

@@ -32,13 +32,11 @@ func newInit() *cobra.Command {
 			"For servers on several machines, copy CONFIG to each machine and run `oarlock init CONFIG --member ID`\n" +
 			"there.\n\n" +
 			"With --from-backup, the command creates only one server: the one given with --member, or else the first\n" +
-			"in CONFIG. Add the others with `oarlock join`. In this case --members defaults to 1.",
+			"in CONFIG. Add the others with `oarlock join`. In this case --members defaults to 1. If the shards do\n" +
+			"not fit on one server, add --without-shards, and fill them with `oarlock rollback` once all have joined.",
 	}, func(c *cobra.Command, path string, _ []string) error {
-		if backup.from == "" && backup.partial {
-			return withCode(exitUsage, errors.New("--partial needs --from-backup"))
-		}
-		if backup.from == "" && backup.until != "" {
-			return withCode(exitUsage, errors.New("--until needs --from-backup"))
+		if err := backup.check(); err != nil {
+			return withCode(exitUsage, err)
 		}
 		if backup.from != "" && !c.Flags().Changed("members") {
 			members = 1 // The other servers join after the restore.

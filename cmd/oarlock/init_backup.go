@@ -3,6 +3,7 @@ package main
 import (
 	"bufio"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -20,9 +21,10 @@ import (
 
 // restoreFlags holds the flags of `init --from-backup`.
 type restoreFlags struct {
-	from    string
-	until   string
-	partial bool
+	from          string
+	until         string
+	partial       bool
+	withoutShards bool
 }
 
 func (f *restoreFlags) addFlags(c *cobra.Command) {
@@ -30,6 +32,20 @@ func (f *restoreFlags) addFlags(c *cobra.Command) {
 	c.Flags().StringVar(&f.until, "until", "",
 		"with --from-backup: restore the state as of this log index or time (2026-01-31T14:05:00Z)")
 	c.Flags().BoolVar(&f.partial, "partial", false, "with --from-backup: accept a backup that lacks groups")
+	c.Flags().BoolVar(&f.withoutShards, "without-shards", false, "with --from-backup: leave the data of the shards to a later rollback")
+}
+
+func (f *restoreFlags) check() error {
+	switch {
+	case f.from != "":
+	case f.partial:
+		return errors.New("--partial needs --from-backup")
+	case f.until != "":
+		return errors.New("--until needs --from-backup")
+	case f.withoutShards:
+		return errors.New("--without-shards needs --from-backup")
+	}
+	return nil
 }
 
 // restore creates the first server of a new cluster from the backup. If it fails and fresh is true, it deletes the
@@ -84,15 +100,36 @@ func (f *restoreFlags) restore(path string, conf *config.Config, fresh bool, onl
 	}
 	fmt.Fprintln(stdout, startAdvice("the server", path, m.ID))
 	fmt.Fprintf(stdout, "then, for each other server: oarlock join %s ID\n", path)
+	f.adviseRollbacks(path, info, source.At.Time)
 	fmt.Fprintln(stdout, "unless this is only a test copy, never start a server of the old cluster again")
 	return nil
 }
 
+// adviseRollbacks prints the commands that bring the data that --without-shards has left out.
+func (f *restoreFlags) adviseRollbacks(path string, info backup.Info, at time.Time) {
+	if !f.withoutShards || len(info.Shards) == 0 {
+		return
+	}
+	from := f.from
+	if from == stdioName {
+		from = "FILE"
+	}
+	if !at.IsZero() {
+		from += " --until " + at.UTC().Format(time.RFC3339Nano)
+	}
+	fmt.Fprintln(stdout, "the shards are unavailable, and their data is only in the backup; once all servers are members, run:")
+	for _, set := range info.Shards {
+		fmt.Fprintf(stdout, "  oarlock rollback %s %s --shards %s --other-cluster\n", path, from, set.Name)
+	}
+}
+
 // writeStore creates a member's data directory from the source.
 func (f *restoreFlags) writeStore(conf *config.Config, m config.Member, source offline.Source) (info backup.Info, err error) {
-	o := node.RestoreOptions{Partial: f.partial}
+	o := node.RestoreOptions{Partial: f.partial, WithoutShards: f.withoutShards}
 	o.Until, o.UntilTime = source.Until()
-	source.At.Partial = f.partial
+	if source.At.Partial = f.partial; f.withoutShards {
+		source.At.Omit = func(set string, _ int) bool { return set != "" }
+	}
 	restore := func(from io.Reader) error {
 		spec, err := conf.InternalSpec(m.ID)
 		if err == nil {

@@ -3,6 +3,7 @@ package main
 import (
 	"errors"
 	"fmt"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -18,6 +19,7 @@ import (
 	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/persistentlog/seglog"
+	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
@@ -224,4 +226,59 @@ func TestStatusNamesTheCommandThatStartsShardsWithoutTheCatalog(t *testing.T) {
 	require.True(t, named())
 	c.runConfirmed("shards", "force-start", c.path).succeeds(t)
 	require.False(t, named())
+}
+
+func TestShardsThatARestoreLeavesOutComeFromAnEarlierTimeOfAFileOrAnArchive(t *testing.T) {
+	t.Parallel()
+	old, file, dir := startedCluster(t, 1), filepath.Join(t.TempDir(), "backup"), filepath.Join(t.TempDir(), "archive")
+	old.createKeyValueShards("users", 2)
+	old.createKeyValueShards("orders", 1)
+	old.appendToShards("users", "a")
+	old.appendToShards("orders", "a")
+	command := exec.Command(binary, "archive", old.path, dir)
+	archiver := runInBackground(t, command, command.Start)
+	defer archiver.kill()
+	testcluster.Wait(t, "the archive has all shards", func() bool {
+		return strings.Contains(oarlock(t, "backup", "--from-archive", dir, "-").stderr, "wrote 5 groups")
+	})
+	then := time.Now().Add(2 * backup.Accuracy)
+	until := "--until=" + formatExactTime(then)
+	remote.Sleep(t.Context(), time.Until(then.Add(2*backup.Accuracy)))
+	old.appendToShards("users", "b")
+	old.appendToShards("orders", "b")
+	oarlock(t, "backup", old.path, file, "--history").succeeds(t)
+	testcluster.Wait(t, "the archive has that time", func() bool { return oarlock(t, "backup", "--check", dir, until).code == 0 })
+	archiver.kill()
+	old.stop()
+
+	c := newTestCluster(t, 1)
+	require.Contains(t, oarlock(t, "init", c.path, "--from-backup", dir, until, "--without-shards").succeeds(t), "--shards orders --other-cluster")
+	c.start(1)
+	c.leader()
+	c.runConfirmed("rollback", c.path, dir, until, "--shards", "orders").fails(t, exitFailed, "--other-cluster")
+	c.runConfirmed("rollback", c.path, dir, until, "--shards", "orders", "--other-cluster").succeeds(t)
+	require.Equal(t, []string{"ac"}, c.appendToShards("orders", "c"))
+	for shard, source := range []string{file, dir} {
+		c.runConfirmed("recover", c.path, "--group", fmt.Sprint("users/", shard), "--from-backup", source, until, "--other-cluster").succeeds(t)
+	}
+	require.Equal(t, []string{"ac", "ac"}, c.appendToShards("users", "c"))
+	c.runConfirmed("rollback", c.path, dir, "--group", "users/1", until, "--other-cluster").succeeds(t) // The archive lacks its new id.
+	require.Equal(t, []string{"acd", "ad"}, c.appendToShards("users", "d"))
+}
+
+func TestSetIsCreatedAgainWithHigherFencingTokens(t *testing.T) {
+	t.Parallel()
+	c := startedCluster(t, 1)
+	token := func() raft.Index {
+		shard := c.createKeyValueShards("locks", 2).Shard(1)
+		require.Equal(t, []string{"a", "a"}, c.appendToShards("locks", "a"))
+		_, err := shard.Query(testcluster.Context(t), kv.Get([]byte("words")))
+		require.NoError(t, err)
+		return shard.Seen()
+	}
+	last, create := token(), []string{"shards", "create", c.path, "locks", "--count", "2", "--raise-tokens"}
+	oarlock(t, create...).fails(t, exitFailed, "exists")
+	oarlock(t, "shards", "delete", c.path, "locks", "--confirm", "locks").succeeds(t)
+	oarlock(t, create...).succeeds(t)
+	require.Greater(t, token(), last+1<<40)
 }

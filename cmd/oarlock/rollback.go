@@ -44,7 +44,7 @@ func newRollback() *cobra.Command {
 			"FILE can also be an archive: a directory or s3://BUCKET/PREFIX.\n\n" +
 			"If FILE holds several groups, the command checks all of them, and then rolls them back one after the other.\n" +
 			"If it is interrupted, it says which groups were rolled back. --group takes one group out of FILE, and\n" +
-			"--shards one shard set. A rollback neither creates nor deletes shard sets.\n\n" +
+			"--shards one shard set. With --shards, a deleted set is created again. A rollback deletes no set.\n\n" +
 			"If the cluster is no longer running, create a new one: `oarlock init CONFIG --from-backup FILE`.",
 		Args: configAndFileArgs,
 		RunE: func(c *cobra.Command, a []string) error {

@@ -35,6 +35,8 @@ type Cluster interface {
 	WithSeparate(group raft.GroupID, use func(Cluster) error) error
 	// CatalogStage returns a status whose fields Catalog and CatalogStarting are current.
 	CatalogStage(ctx context.Context) (wire.UpgradeStatus, error)
+	// StartCatalog creates the catalog if necessary, and waits until it is active.
+	StartCatalog(ctx context.Context) error
 	// DoubtShard is called when no server has the group. It reports whether the group is a shard that may have moved. ended
 	// is set if the shard was deleted or its group was replaced.
 	DoubtShard() (mayHaveMoved bool, ended error)

@@ -75,7 +75,7 @@ func (a *Admin) DiscardGroup(ctx context.Context, group raft.GroupID) error {
 	return catalog.Do(ctx, a.limitedCatalog(), catalog.Command{Discard: group})
 }
 
-// recovery holds the state of one call of RecoverShard.
+// recovery holds the state of one call of RecoverShard or RefillShard.
 type recovery struct {
 	Recovery
 	admin     *Admin
@@ -85,6 +85,10 @@ type recovery struct {
 	source    *shardCopy        // the replica to copy; nil unless a running replica is copied
 	part      *io.SectionReader // the shard's part of the backup; nil if no backup is used
 	addresses map[raft.ServerID]string
+
+	refills  bool // a rollback is the caller, so the old group may still work
+	progress func(done, total int64)
+	filledAt raft.Index // the entry that has installed the backup
 }
 
 // shardCopy describes a running server's replica of a group. Its GroupStatus is zero if the replica is not open.
@@ -114,15 +118,21 @@ func (r *recovery) plan(ctx context.Context, group raft.GroupID) (*catalog.State
 	}
 	named := state.Record(group)
 	record := state.Record(state.Set(named.Set).Groups[named.Shard])
-	if r.Set, r.Shard, r.Old = record.Set, record.Shard, record.ID; record.Phase == catalog.Recovering {
-		r.Old = record.Seed.From
-	} else if record != named {
+	if record.Phase != catalog.Recovering && record != named {
 		return nil, fmt.Errorf("%w: group %d has replaced it already", catalog.ErrPlacement, record.ID)
 	}
+	return state, r.planIn(ctx, state, record)
+}
+
+// planIn plans the replacement of a shard's current group.
+func (r *recovery) planIn(ctx context.Context, state *catalog.State, record *catalog.Record) (err error) {
+	if r.Set, r.Shard, r.Old = record.Set, record.Shard, record.ID; record.Phase == catalog.Recovering {
+		r.Old = record.Seed.From
+	}
 	copies := r.survey(ctx)
-	if record.Phase == catalog.Active {
+	if record.Phase == catalog.Active && !r.refills {
 		if err := r.requireLostMajority(state, record, copies); err != nil {
-			return nil, err
+			return err
 		}
 	}
 	r.command = catalog.Recover{Group: record.ID, Copy: r.options.Backup == nil && !r.options.Empty, Again: record.Phase == catalog.Recovering}
@@ -134,7 +144,7 @@ func (r *recovery) plan(ctx context.Context, group raft.GroupID) (*catalog.State
 	if r.command.Server = r.Server; err == nil && r.addresses[r.Server] == "" {
 		err = fmt.Errorf("%w: server %d does not answer", catalog.ErrPlacement, r.Server)
 	}
-	return state, err
+	return err
 }
 
 // checkUnchanged plans the recovery again, and fails if the shard or the copy to recover from has changed. The shard
@@ -319,7 +329,18 @@ func (r *recovery) finish(ctx context.Context) error {
 		return err
 	}
 	if r.part != nil {
-		if _, err := group.RollbackToEntry(ctx, r.part, r.Last, RollbackOptions{OtherCluster: true, OtherGroup: true}); err != nil {
+		o := RollbackOptions{OtherCluster: true, OtherGroup: true, Progress: r.progress}
+		if r.filledAt, err = group.RollbackToEntry(ctx, r.part, r.Last, o); err != nil {
+			return err
+		}
+		// Without this snapshot, the other replicas would store the data twice: as entries, and in their own snapshots.
+		// The data is complete even if the state machine cannot take one, which its server reports.
+		if _, err := group.TakeSnapshot(ctx, r.addresses[r.Server]); err != nil && !errors.Is(err, wire.ErrSnapshot) {
+			return err
+		}
+	}
+	if old := state.Record(r.Old); r.refills && old != nil {
+		if err := r.awaitStopped(ctx, old.Holders); err != nil {
 			return err
 		}
 	}

@@ -63,9 +63,8 @@ func (s *rollback) run(ctx context.Context, info backup.Info) (raft.Index, error
 	if err := s.checkWithLeader(ctx); err != nil {
 		return 0, withStateUnchanged(err)
 	}
-	if s.leader.Cluster != info.Cluster && !o.OtherCluster {
-		return 0, fmt.Errorf("%w: the backup belongs to cluster %s, but this is cluster %s: if that is intended, "+
-			"allow it with --other-cluster, or OtherCluster in Go", wire.ErrRollback, info.Cluster, s.leader.Cluster)
+	if err := CheckCluster(info.Cluster, s.leader.Cluster, o.OtherCluster); err != nil {
+		return 0, err
 	}
 	if o.DryRun && s.entries == nil {
 		return 0, nil
@@ -89,6 +88,15 @@ func (s *rollback) run(ctx context.Context, info backup.Info) (raft.Index, error
 		return 0, fmt.Errorf("%w: the cluster may have been set back to the backup; check its data before you try again: %w", wire.ErrUnknown, err)
 	}
 	return 0, withStateUnchanged(errors.Join(err, s.cancelUpload(ctx)))
+}
+
+// CheckCluster refuses a rollback to the backup of another cluster, unless the caller has allowed that.
+func CheckCluster(backedUp, running raft.ClusterID, allowed bool) error {
+	if backedUp == running || allowed {
+		return nil
+	}
+	return fmt.Errorf("%w: the backup belongs to cluster %s, but this is cluster %s: if that is intended, "+
+		"allow it with --other-cluster, or OtherCluster in Go", wire.ErrRollback, backedUp, running)
 }
 
 // peekVersion returns the application's version in a snapshot stream, or 0 if its group was not finalized. The returned

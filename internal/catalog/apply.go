@@ -122,7 +122,9 @@ func (e *edit) create(c Create) error {
 	}
 	set := &Set{ID: e.LastID + 1, Name: c.Name, Kind: c.Kind, Replicas: c.Replicas, Groups: make([]raft.GroupID, c.Count)}
 	for shard := range c.Count {
-		e.addRecord(set, shard)
+		if r := e.addRecord(set, shard); c.Missing {
+			r.Phase = Active
+		}
 	}
 	e.Sets = slices.Insert(e.Sets, at, set)
 	return nil

@@ -38,6 +38,9 @@ type Create struct {
 	Kind     string `msgpack:"kind"`
 	Count    int    `msgpack:"count"`
 	Replicas int    `msgpack:"replicas"`
+	// Missing makes the shards begin without groups, so that only a recovery starts them. Send it only to a catalog at
+	// level 2: release 0.3.0 skips such a command.
+	Missing bool `msgpack:"missing,omitempty"`
 }
 
 // Delete deletes a set with all its data. ID must match too, so that a newer set with the same name is not deleted.

@@ -32,6 +32,9 @@ type Seed struct {
 // IsCurrent reports whether the group is still its shard's group: it is neither deleted nor retired.
 func (r *Record) IsCurrent() bool { return r.Phase != Deleted && r.Phase != Retired }
 
+// IsMissing reports whether the shard waits for its data from a backup. Its group has never run in this cluster.
+func (r *Record) IsMissing() bool { return r.Phase == Active && len(r.Members) == 0 }
+
 // HasEnded reports whether a group was deleted or replaced, so that it must never run again. Its record may be gone. An old
 // copy of the catalog is enough to prove that, because ids are never used again.
 func (s *State) HasEnded(id raft.GroupID) bool {
@@ -152,9 +155,10 @@ func (s *State) PartFor(info backup.Info, r *Record) (raft.GroupID, error) {
 func (r *Record) RecoveryAdvice() string {
 	switch {
 	case r.Phase == Recovering:
-		return fmt.Sprintf("it is being recovered; if that was interrupted, repeat `oarlock recover --group %d`", r.Seed.From)
-	case r.Phase == Active && len(r.Members) == 0:
-		return fmt.Sprintf("the restored backup lacked it; run `oarlock recover --group %d` with --from-backup or --empty", r.ID)
+		return fmt.Sprintf("it is being recovered; if that was interrupted, repeat `oarlock recover --group %d` or the rollback", r.Seed.From)
+	case r.IsMissing():
+		return fmt.Sprintf("its data has not been restored; run `oarlock recover --group %d` with --from-backup or --empty, "+
+			"or replace the whole set with `oarlock rollback FILE --shards %s`", r.ID, r.Set)
 	}
 	return ""
 }

@@ -29,6 +29,8 @@ type RestoreOptions struct {
 	UntilTime time.Time
 	// Partial accepts a backup set that lacks groups.
 	Partial bool
+	// WithoutShards restores the shard sets without their data, which a rollback must bring.
+	WithoutShards bool
 	// BeforeFinish, if set, is called when the store is complete. If it fails, the restore is undone.
 	BeforeFinish func() error
 }

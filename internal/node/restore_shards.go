@@ -81,7 +81,8 @@ func (p *shardedParts) Next() (*backup.Reader, error) {
 		if errors.Is(err, io.EOF) && p.state != nil && p.restored == nil {
 			return p.newCatalog()
 		}
-		if err != nil || part.Info().Snapshot.Group < catalog.Group || p.isServing(part.Info().Snapshot.Group) {
+		if err != nil || part.Info().Snapshot.Group < catalog.Group ||
+			!p.restoration.options.WithoutShards && p.isServing(part.Info().Snapshot.Group) {
 			return part, err
 		}
 	}
@@ -156,7 +157,7 @@ func (p *shardedParts) describe() backup.Info {
 	}
 	info.Shards = p.restored.BackupSets()
 	for _, r := range p.restored.Groups {
-		if r.Phase != catalog.Active || until[r.ID] != 0 {
+		if r.Phase != catalog.Active || until[r.ID] != 0 || p.restoration.options.WithoutShards {
 			continue
 		}
 		reason, listed := reasons[r.ID]

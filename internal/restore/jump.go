@@ -32,6 +32,9 @@ func chooseJump(now time.Time, info backup.Info, term raft.Term) (uint64, error)
 	return jump, nil
 }
 
+// HasJumped reports whether a term is that of a restored or recovered group.
+func HasJumped(term raft.Term) bool { return term >= jumpMin }
+
 // PendingJump returns the index to which a restored group must still jump. It returns 0 unless a Writer has written the
 // group and the group has had no leader since.
 func PendingJump(s raft.State) raft.Index {

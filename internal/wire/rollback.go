@@ -41,6 +41,8 @@ const (
 	UploadLifetime = time.Hour
 	// RollbackOverhead is the most that the encoding of a Rollback adds to its Data, in bytes.
 	RollbackOverhead = 34
+	// BackupIsAhead is part of the text with which every release refuses a backup that is ahead of the group.
+	BackupIsAhead = "is ahead of the cluster"
 )
 
 // Rollback is one step of a rollback to a backup. It is the parameter of the method set_back, and the body of an entry of

@@ -245,12 +245,8 @@ func TestRollbackMatchesShardsByNameAndNumber(t *testing.T) {
 
 	require.NoError(t, c.Any().DeleteShards(c.ctx, "orders"))
 	orders := c.createOf("kv", "orders", 2)
-	testcluster.Wait(c.t, "the new groups are ahead of the backup", func() bool {
-		c.putAll(orders, "new ")
-		err = rollBack("orders")
-		return err == nil || !strings.Contains(err.Error(), "is ahead of the cluster")
-	})
-	require.NoError(t, err)
+	c.putAll(orders, "new ")
+	require.NoError(t, rollBack("orders"))
 	c.requireAll("orders", "old ")
 	c.requireAll("users", "new ")
 	require.NoError(t, c.Any().DeleteShards(c.ctx, "later"))

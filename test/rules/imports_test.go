@@ -116,7 +116,7 @@ var plan = []importRule{
 	}},
 	{path: "internal/node/pebbledriver", floor: 5, may: []string{"internal/node", "internal/system/descriptors", "persistentlog", "persistentlog/pebblelog"}},
 	{path: "internal/node/offline", floor: 5, may: []string{
-		"archive", "internal/admin", "internal/apply", "internal/appname", "internal/catalog",
+		"archive", "internal/admin", "internal/apply", "internal/appname", "internal/catalog", "internal/restore",
 		"backup", "server", "client", "raft", "statemachine", "persistentlog", "internal/wire", "internal/node/datadir", "internal/node",
 	}},
 	{path: "config", floor: 5, may: []string{

@@ -5,6 +5,7 @@ package world
 import (
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -290,9 +291,15 @@ func (w *world) continueFrom(b backup) {
 	if w.upgrade == upgradeHeld {
 		w.upgrade = upgradeDone
 	}
-	c, err := w.restoreOn(w.newServerMachine(), b.args...)
+	withoutShards := hasShards(w.shape) && w.oneIn(2)
+	c, err := w.restoreOn(w.newServerMachine(), append(slices.Clone(b.args), fmt.Sprint("--without-shards=", withoutShards))...)
 	w.require(err, ruleProgress, "a verified backup cannot be restored")
-	w.cluster, w.backups = c, nil
+	if w.cluster, w.backups = c, nil; withoutShards {
+		others := w.prepare(1 + w.random.IntN(4))
+		w.start(others...)
+		w.must(w.member("add", others...)...)
+		w.fillSet(b)
+	}
 	if w.upgrade == upgradeDone {
 		w.must("upgrade", "release", c.file)
 	}

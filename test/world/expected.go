@@ -14,9 +14,7 @@ type expectedFailure struct {
 	mark    string // an event that mark or markStep must have recorded; empty if none is needed
 }
 
-var expectedFailures = []expectedFailure{
-	{"deleted-set-cannot-be-restored", `deleted-set: progress: a deleted set cannot be restored: .*ahead`, ""},
-}
+var expectedFailures []expectedFailure
 
 // expectedName returns the name of the first expected failure that matches, or "".
 func expectedName(f failure, marks []string) string {

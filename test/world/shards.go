@@ -86,20 +86,56 @@ func (w *world) moveShards() {
 	w.perform("balance", w.cluster.file)
 }
 
-// deleteSetByMistake deletes the main shard set, and restores it from a backup.
+// deleteSetByMistake deletes the main shard set, and restores it from a backup or the archive.
 func (w *world) deleteSetByMistake() {
-	b := w.takeBackup()
+	b := w.earlierState()
+	defer w.disturbArchive()()
+	var level []struct{ Level uint64 }
+	w.decode(w.must("upgrade", "status", w.cluster.file, "--json"), &level)
+	if len(b.args) == 1 && b.args[0] == b.cluster.archive { // The archive's newest state will lack the set.
+		b = w.takeBackup()
+	}
 	w.replaceState(func() state {
 		w.must(w.deleteSet(setName)...)
-		args := []string{"rollback", w.cluster.file, b.args[0], "--shards", setName, "--confirm", w.cluster.id.String()}
-		if _, err := w.try(args...); err != nil {
+		if level[0].Level < 2 || w.oneIn(3) {
 			w.must(w.createSet(setName, w.shards)...)
-			_, err = w.try(args...)
-			w.require(err, ruleProgress, "a deleted set cannot be restored")
+			w.perform(w.rollBackSet(b)...)
+		} else {
+			w.fillSet(b)
 		}
 		w.service.connect()
 		return append(state{unknown}, b.state[1:]...)
 	})
+}
+
+func (w *world) rollBackSet(b backup) []string {
+	return slices.Concat([]string{"rollback", w.cluster.file}, b.args,
+		[]string{"--shards", setName, "--confirm", w.cluster.id.String(), fmt.Sprint("--other-cluster=", b.cluster != w.cluster)})
+}
+
+// fillSet brings the data of the missing main set back. Meanwhile, no shard may answer with anything else.
+func (w *world) fillSet(b backup) {
+	var reader sync.WaitGroup
+	filled := false
+	reader.Go(func() {
+		for pause := 10 * time.Millisecond; !filled; pause += pause / 4 {
+			time.Sleep(pause)
+			k, err := w.connect(w.cluster, serviceName)
+			if err != nil {
+				continue // The set does not exist yet.
+			}
+			s, _ := k.read(time.Second)
+			k.close()
+			for i := 1; i < len(s); i++ {
+				if s[i] != unknown && s[i] != b.state[i] {
+					w.fail(ruleLedger, "a shard answers before it has its data", w.ledgers[i].name)
+				}
+			}
+		}
+	})
+	w.perform(w.rollBackSet(b)...)
+	filled = true
+	reader.Wait()
 }
 
 // recoverShards stops or pauses two servers of a shard. It then recovers each shard that has lost its majority from the

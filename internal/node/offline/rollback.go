@@ -11,6 +11,7 @@ import (
 	"github.com/oarlock/oarlock/archive"
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/admin"
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine"
@@ -82,7 +83,7 @@ func (r *Rolling) To(ctx context.Context, from Source) (index raft.Index, err er
 //
 // The groups have separate logs, so they cannot change at once. All groups are therefore checked before the first one
 // changes. The first failure ends the rollback, because a failed trial restore stops a replica.
-func (r *Rolling) toParts(ctx context.Context, parts *backup.Parts, path string) (first raft.Index, err error) {
+func (r *Rolling) toParts(ctx context.Context, parts *backup.Parts, path string) (raft.Index, error) {
 	plan, err := r.plan(ctx, parts.Info, path)
 	if err != nil {
 		return 0, err
@@ -92,19 +93,28 @@ func (r *Rolling) toParts(ctx context.Context, parts *backup.Parts, path string)
 		s := &steps[i]
 		*s = rollbackStep{rolling: r, plan: &plan, parts: parts, part: part.Snapshot.Group, path: path}
 		defer s.release()
-		if _, err := s.run(ctx, true); err != nil {
+		if err := s.check(ctx); err != nil {
 			return 0, plan.checkError(i, err)
 		}
 		if len(steps) > 1 { // Release the state now and prepare it again later, to keep only one scratch file.
 			s.release()
 		}
 	}
-	if r.Confirm != nil {
+	if err = r.createSet(ctx, plan.create, true); err == nil && r.Confirm != nil {
 		err = r.Confirm(plan.describe(steps))
 	}
 	if err != nil || r.DryRun {
 		return 0, err
 	}
+	return r.change(ctx, &plan, steps)
+}
+
+// change runs the checked steps, and returns the index of the first one's entry.
+func (r *Rolling) change(ctx context.Context, plan *rollbackPlan, steps []rollbackStep) (first raft.Index, _ error) {
+	if err := r.createSet(ctx, plan.create, false); err != nil {
+		return 0, err
+	}
+	refilled := make(map[string][]int)
 	for i := range steps {
 		index, err := steps[i].run(ctx, false)
 		if err != nil {
@@ -112,6 +122,15 @@ func (r *Rolling) toParts(ctx context.Context, parts *backup.Parts, path string)
 		}
 		steps[i].release()
 		first = cmp.Or(first, index)
+		if shard := plan.shards[steps[i].part]; steps[i].refills {
+			refilled[shard.Set] = append(refilled[shard.Set], shard.Shard)
+		}
+	}
+	if len(refilled) > 0 {
+		if err := admin.Of(r.Client).AwaitReplicas(ctx, refilled); err != nil {
+			return 0, fmt.Errorf("%w: all groups were rolled back, but some shards lack replicas, which the cluster keeps adding; "+
+				"do not repeat the rollback, and check `oarlock status`: %w", client.ErrUnknown, err)
+		}
 	}
 	return first, nil
 }
@@ -127,12 +146,21 @@ func (p *rollbackPlan) describe(steps []rollbackStep) backup.Info {
 	return p.Info
 }
 
+// name returns the name of the group or shard that receives part i.
+func (p *rollbackPlan) name(i int) string {
+	part := p.Parts[i].Snapshot.Group
+	if shard := p.shards[part]; shard != nil {
+		return shard.Name()
+	}
+	return fmt.Sprintf("group %d", p.targets[part])
+}
+
 // checkError describes a failed check of part i.
 func (p *rollbackPlan) checkError(i int, cause error) error {
 	if !p.isSet {
 		return cause
 	}
-	return fmt.Errorf("no group was rolled back: group %d: %w", p.targets[p.Parts[i].Snapshot.Group], cause)
+	return fmt.Errorf("no group was rolled back: %s: %w", p.name(i), cause)
 }
 
 // changeError describes a failed rollback of part i. It matches ErrUnknown if earlier parts were rolled back, because
@@ -141,7 +169,10 @@ func (p *rollbackPlan) changeError(i int, cause error) error {
 	if !p.isSet {
 		return cause
 	}
-	cause = fmt.Errorf("group %d: %w", p.targets[p.Parts[i].Snapshot.Group], cause)
+	cause = fmt.Errorf("%s: %w", p.name(i), cause)
+	if i == 0 && p.create != nil && !errors.Is(cause, client.ErrUnknown) {
+		return fmt.Errorf("%w: the shard set was created, but is unavailable until you repeat the rollback: %w", client.ErrUnknown, cause)
+	}
 	if i == 0 {
 		return fmt.Errorf("%w; the other groups were not rolled back", cause)
 	}

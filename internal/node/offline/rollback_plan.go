@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
@@ -20,6 +21,10 @@ type rollbackPlan struct {
 	// isSet reports whether a backup set is being rolled back. It is false for a single-group backup, and if only one group
 	// of a set was chosen.
 	isSet bool
+	// shards has the catalog's record for each shard of the backup, unless one group was chosen.
+	shards  map[raft.GroupID]*catalog.Record
+	cluster raft.ClusterID  // the running cluster; set only with shards
+	create  *catalog.Create // the set that the cluster lacks, or nil
 }
 
 // plan decides which parts of a backup go to which groups. The result has at least one part.
@@ -70,7 +75,14 @@ func (r *Rolling) planCluster(ctx context.Context, info backup.Info) (rollbackPl
 	if err != nil {
 		return plan, err
 	}
-	r.matchShards(&plan, info, state)
+	if r.matchShards(&plan, info, state); len(plan.shards) > 0 {
+		limited, cancel := context.WithTimeout(ctx, time.Minute)
+		defer cancel()
+		status, err := r.Client.Status(limited)
+		if plan.cluster = status.Cluster; err != nil {
+			return plan, err
+		}
+	}
 	for _, part := range info.Groups() {
 		group := part.Snapshot.Group
 		if r.Shards == "" && !info.BelongsToCatalog(group) {
@@ -80,7 +92,7 @@ func (r *Rolling) planCluster(ctx context.Context, info backup.Info) (rollbackPl
 				plan.Missing = append(plan.Missing, backup.Missing{Group: group, Reason: "no server that answers has it"})
 			}
 		}
-		if plan.targets[group] != 0 {
+		if plan.targets[group] != 0 || plan.shards[group] != nil {
 			plan.Parts = append(plan.Parts, part)
 		}
 	}
@@ -101,11 +113,12 @@ func (r *Rolling) requireAll(shared backup.Info, path string) error {
 	}
 	if r.Shards != "" && len(shared.Parts) == 0 {
 		return fmt.Errorf("%w: %w %s; nothing was changed: check the name, and which sets `oarlock backup --info %s` "+
-			"and `oarlock shards list` show", backup.ErrMissing, ErrNoShardMatches, backup.DescribeMissing(shared.Missing), path)
+			"and `oarlock shards list` show; an archive has a deleted set only with --until and a time before the deletion",
+			backup.ErrMissing, ErrNoShardMatches, backup.DescribeMissing(shared.Missing), path)
 	}
 	advice := "use another backup, or name one group"
 	if slices.ContainsFunc(shared.Missing, func(m backup.Missing) bool { return m.Set != "" }) {
-		advice = "a rollback neither creates nor deletes shard sets, so name one set or group"
+		advice = "a rollback deletes no shard set, and creates only one that you name, so name one set or group"
 	}
 	return fmt.Errorf("%w: a rollback to %s would leave out %s; nothing was changed: %s",
 		backup.ErrMissing, path, backup.DescribeMissing(shared.Missing), advice)

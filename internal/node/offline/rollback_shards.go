@@ -1,10 +1,13 @@
 package offline
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 
 	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/admin"
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -21,9 +24,27 @@ func (r *Rolling) matchShards(plan *rollbackPlan, info backup.Info, state *catal
 	for _, part := range info.Parts {
 		held[part.Snapshot.Group] = true
 	}
+	plan.shards = make(map[raft.GroupID]*catalog.Record)
+	match := func(part raft.GroupID, record *catalog.Record) {
+		switch {
+		case !held[part]:
+			plan.Missing = append(plan.Missing, backup.Missing{Group: cmp.Or(record.ID, part), Reason: "the backup lacks " + record.Name()})
+		case record.Phase == catalog.Creating, record.Phase == catalog.Recovering && record.Seed.Copy:
+			plan.Missing = append(plan.Missing, backup.Missing{Group: record.ID, Reason: fmt.Sprintf("%s is still %s", record.Name(), record.Phase)})
+		default:
+			plan.targets[part], plan.shards[part] = record.ID, record
+		}
+	}
 	for _, set := range info.Shards {
-		if state.Set(set.Name) == nil {
+		switch {
+		case state.Set(set.Name) != nil:
+		case set.Name != r.Shards:
 			leaveOut(set.Name, fmt.Sprintf("only the backup has it, with %d shards of the kind %q", len(set.Groups), set.Kind))
+		default:
+			plan.create = &catalog.Create{Name: set.Name, Kind: set.Kind, Count: len(set.Groups), Replicas: set.Replicas}
+			for shard, part := range set.Groups {
+				match(part, &catalog.Record{Set: set.Name, Shard: shard, Phase: catalog.Active})
+			}
 		}
 	}
 	for _, set := range state.Sets {
@@ -38,19 +59,26 @@ func (r *Rolling) matchShards(plan *rollbackPlan, info backup.Info, state *catal
 				leaveOut(set.Name, err.Error())
 				break
 			}
-			switch {
-			case !held[part]:
-				plan.Missing = append(plan.Missing, backup.Missing{Group: record.ID, Reason: "the backup lacks " + record.Name()})
-			case record.Phase != catalog.Active:
-				plan.Missing = append(plan.Missing, backup.Missing{Group: record.ID, Reason: fmt.Sprintf("%s is still %s", record.Name(), record.Phase)})
-			default:
-				plan.targets[part] = record.ID
-			}
+			match(part, record)
 		}
 	}
 	if r.Shards != "" && info.ShardSet(r.Shards) == nil && state.Set(r.Shards) == nil {
 		leaveOut(r.Shards, "neither the backup nor the cluster has it")
 	}
+}
+
+// createSet creates the set that the cluster lacks, unless set is nil.
+func (r *Rolling) createSet(ctx context.Context, set *catalog.Create, dryRun bool) error {
+	if set == nil {
+		return nil
+	}
+	err := admin.Of(r.Client).CreateMissingSet(ctx, *set, dryRun)
+	if errors.Is(err, admin.ErrNeedsLevel2) {
+		return fmt.Errorf("%w: %w the shard set %q, which only the backup has, because %w, or stop the set's clients and run "+
+			"`oarlock shards create %s --kind %s --count %d --replicas %d`; then repeat the rollback",
+			backup.ErrMissing, ErrNoShardMatches, set.Name, err, set.Name, set.Kind, set.Count, set.Replicas)
+	}
+	return err
 }
 
 // partFor returns the id under which a backup stores the given group of the cluster.

@@ -8,10 +8,13 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"strings"
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/admin"
+	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/restore"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -25,6 +28,7 @@ type rollbackStep struct {
 	parts   *backup.Parts
 	part    raft.GroupID
 	path    string
+	refills bool // the shard gets a new group; set by check
 
 	// prepare sets these fields.
 	chosen  backup.Info       // describes the state to roll back to
@@ -33,12 +37,56 @@ type rollbackStep struct {
 	scratch scratchFile
 }
 
+// check verifies that the step can run, and decides whether a shard needs a new group.
+func (s *rollbackStep) check(ctx context.Context) error {
+	p, shard := s.plan, s.plan.shards[s.part]
+	s.refills = shard != nil && (shard.IsMissing() || shard.Phase == catalog.Recovering)
+	_, err := s.run(ctx, true)
+	if shard == nil || s.refills {
+		return err
+	}
+	behind := errors.Is(err, client.ErrRollback) && strings.Contains(err.Error(), wire.BackupIsAhead)
+	// The group of a set that was created again may be past the backup, and still below the fencing tokens of the deleted one.
+	restarted := err == nil && p.Cluster == p.cluster && shard.ID != s.part && shard.At.Term != 0 && !restore.HasJumped(shard.At.Term)
+	if s.refills = behind || restarted; s.refills {
+		_, err = s.run(ctx, true)
+	}
+	return err
+}
+
+func (s *rollbackStep) refill(ctx context.Context, dryRun bool) (raft.Index, error) {
+	r, p, shard := s.rolling, s.plan, s.plan.shards[s.part]
+	if err := admin.CheckCluster(p.Cluster, p.cluster, r.OtherCluster); err != nil || dryRun {
+		return 0, err
+	}
+	o := admin.RecoverOptions{Backup: s.parts, OtherCluster: r.OtherCluster, Until: s.chosen.Last}
+	return admin.Of(r.Client).RefillShard(ctx, shard.Set, shard.Shard, o, s.progressInPlan())
+}
+
+// progressInPlan returns a function that reports the step's progress as a part of the whole backup's size, or nil.
+func (s *rollbackStep) progressInPlan() func(done, total int64) {
+	if s.rolling.Progress == nil {
+		return nil
+	}
+	var before, all int64
+	for _, part := range s.plan.Parts {
+		if part.Snapshot.Group == s.part {
+			before = all
+		}
+		all += part.Bytes
+	}
+	return func(done, _ int64) { s.rolling.Progress(before+min(done, s.chosen.Bytes), all) }
+}
+
 // run checks that the group would accept the part, and rolls the group back unless dryRun is set.
 func (s *rollbackStep) run(ctx context.Context, dryRun bool) (_ raft.Index, err error) {
 	if s.file == nil {
 		if err := s.prepare(); err != nil {
 			return 0, fmt.Errorf("%s: %w", s.path, err)
 		}
+	}
+	if s.refills {
+		return s.refill(ctx, dryRun)
 	}
 	r, group := s.rolling, s.plan.targets[s.part]
 	c := r.Client
@@ -66,7 +114,7 @@ func (s *rollbackStep) prepare() (err error) {
 		machine = r.Machine
 	}
 	s.chosen.Last, err = admin.ChooseEntry(s.chosen, r.Until, r.UntilTime)
-	if err != nil || machine == nil || s.chosen.Last == s.chosen.Snapshot.Index {
+	if err != nil || machine == nil || s.refills || s.chosen.Last == s.chosen.Snapshot.Index {
 		return err
 	}
 	if s.scratch, err = newScratchFile(r.Scratch); err != nil {

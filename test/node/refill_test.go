@@ -1,0 +1,103 @@
+package oarlock_test
+
+import (
+	"context"
+	"fmt"
+	"path/filepath"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock"
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/catalog"
+)
+
+// token returns the index of a write to the first shard of a set.
+func (c *shardCluster) token(name string) uint64 {
+	set := c.existing(name)
+	c.putAll(set, "token ")
+	return uint64(set.Shard(0).Seen())
+}
+
+func TestDeletedSetReturnsAfterAnInterruptedRollbackAndIsNeverEmpty(t *testing.T) {
+	t.Parallel()
+	c, file := newShardCluster(t, 3, withStores), filepath.Join(t.TempDir(), "backup")
+	c.putAll(c.createOf("disk", "files", 3), "kept ")
+	c.backUpTo(file, oarlock.BackupOptions{})
+	last := c.token("files")
+	require.NoError(t, c.Any().DeleteShards(c.ctx, "files"))
+	require.NoError(t, c.Any().Rollback(c.ctx, file, oarlock.RollbackOptions{Shards: "files", DryRun: true}))
+	require.Empty(t, c.catalog().Sets)
+
+	ctx, interrupt := context.WithCancel(c.ctx)
+	defer interrupt()
+	uploads := 0
+	require.ErrorIs(t, c.Any().Rollback(ctx, file, oarlock.RollbackOptions{Shards: "files", Progress: func(int64, int64) {
+		if uploads++; uploads == 2 {
+			interrupt()
+		}
+	}}), client.ErrUnknown)
+	c.createOf("disk", "files", 3) // A program that starts now does not start the other shards.
+	served := 0
+	for n, route := range c.catalog().Map("files").Shards {
+		if len(route.Servers) > 0 {
+			require.Equal(t, fmt.Sprint("kept ", n), c.valueOf(c.existing("files").Shard(n)))
+			served++
+		}
+	}
+	require.Equal(t, 1, served)
+
+	require.NoError(t, c.Any().Rollback(c.ctx, file, oarlock.RollbackOptions{Shards: "files"}))
+	c.requireAll("files", "kept ")
+	require.Greater(t, c.token("files"), last)
+	require.Equal(t, map[oarlock.ServerID]int{1: 3, 2: 3, 3: 3}, c.settle())
+}
+
+func TestRollbackAtLevel1FillsASetThatWasCreatedAgain(t *testing.T) {
+	t.Parallel()
+	c := newShardCluster(t, 1, func(o *oarlock.Options) {
+		withStores(o)
+		o.Settings["upgrade.manual_finalize"] = "true"
+	})
+	_, err := c.Any().Upgrade(c.ctx, oarlock.UpgradeFinalize)
+	require.NoError(t, err)
+	file, o := filepath.Join(t.TempDir(), "backup"), oarlock.RollbackOptions{Shards: "users"}
+	c.putAll(c.createOf("kv", "users", 1), "kept ")
+	c.backUpTo(file, oarlock.BackupOptions{})
+	for _, writes := range []int{0, 20} { // The new group is behind the backup, or past it.
+		last := c.token("users")
+		require.NoError(t, c.Any().DeleteShards(c.ctx, "users"))
+		require.ErrorContains(t, c.Any().Rollback(c.ctx, file, o), "oarlock shards create users --kind kv --count 1 --replicas 3")
+		set := c.createOf("kv", "users", 1)
+		for range writes {
+			c.putAll(set, "lost ")
+		}
+		require.NoError(t, c.Any().Rollback(c.ctx, file, o))
+		require.Equal(t, "kept 0", c.valueOf(set.Shard(0)))
+		require.Greater(t, c.token("users"), last)
+		for _, r := range c.catalog().Groups {
+			require.NotEqual(t, catalog.Retired, r.Phase)
+		}
+	}
+}
+
+func TestSetOfAnyVersionsIsRestoredIntoAClusterWithoutShards(t *testing.T) {
+	t.Parallel()
+	for _, lowest := range []uint64{1, 3} {
+		tune := func(o *oarlock.Options) {
+			o.Kinds["words"] = kindOf(func() oarlock.StateMachine { return &rangedCounter{lowest: lowest, highest: 9} })
+		}
+		old, file := newShardCluster(t, 1, tune), filepath.Join(t.TempDir(), "backup")
+		_, err := old.create("users", 1).Shard(0).Propose(old.ctx, []byte("add"))
+		require.NoError(t, err)
+		old.backUpTo(file, oarlock.BackupOptions{History: true})
+
+		c := newShardCluster(t, 1, tune)
+		require.NoError(t, c.Any().Rollback(c.ctx, file, oarlock.RollbackOptions{Shards: "users", OtherCluster: true}))
+		count, err := c.existing("users").Shard(0).Query(c.ctx, nil)
+		require.NoError(t, err)
+		require.Equal(t, "1", string(count))
+		c.requireVersion("users", 9, false)
+	}
+}
