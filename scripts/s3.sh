@@ -1,5 +1,5 @@
 #!/bin/sh
-# Tests the S3 store against a real server on the loopback interface. If SeaweedFS is not on the PATH, the script
+# Tests the S3 store and a restore against a real server on the loopback interface. If SeaweedFS is not on the PATH, the script
 # installs it into build/seaweedfs, which needs micromamba. With the argument "install", it does only that.
 set -eu
 prefix=$PWD/build/seaweedfs
@@ -10,4 +10,9 @@ if ! command -v weed >/dev/null 2>&1 && [ ! -x "$prefix/bin/weed" ]; then
 	fi
 	micromamba create -q -y -p "$prefix" -c conda-forge seaweedfs
 fi
-[ "${1:-}" = install ] || PATH=$PATH:$prefix/bin exec "${GO:-go}" test -count=1 ./cmd/oarlock/internal/s3store
+[ "${1:-}" != install ] || exit 0
+PATH=$PATH:$prefix/bin
+"${GO:-go}" test -count=1 ./cmd/oarlock/internal/s3store
+for storage in memory disk; do
+	"${GO:-go}" test -count=1 -v -timeout 25m ./cmd/oarlock -run TestSixLostServers -drill "$storage"
+done

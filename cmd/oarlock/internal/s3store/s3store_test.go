@@ -3,13 +3,11 @@ package s3store
 import (
 	"bytes"
 	"context"
-	"fmt"
 	"io"
 	"io/fs"
 	"maps"
 	"math/rand/v2"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -20,7 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/archive"
-	"github.com/oarlock/oarlock/internal/testcluster"
+	"github.com/oarlock/oarlock/cmd/oarlock/internal/s3store/s3test"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server/servertest"
 	"github.com/oarlock/oarlock/statemachine"
@@ -63,49 +61,6 @@ func TestOpenNeedsAServerAndCredentialsAndQuotesNoSecret(t *testing.T) {
 	require.Equal(t, "s3://bucket/prefix", store.String())
 }
 
-// startSeaweedFS runs an S3 server whose ports are all on the loopback interface, with a bucket named "bucket".
-func startSeaweedFS(ctx context.Context, t *testing.T) environment {
-	weed, err := exec.LookPath("weed")
-	if err != nil || testing.Short() {
-		t.Skip("this test needs SeaweedFS, and is not short: `make test-s3` installs SeaweedFS and runs the test")
-	}
-	dir := t.TempDir()
-	identities := fmt.Sprintf(`{"identities": [{"name": "test", "credentials": [{"accessKey": "test", "secretKey": %q}],
-		"actions": ["Admin", "Read", "Write", "List"]}]}`, testSecret)
-	require.NoError(t, os.WriteFile(filepath.Join(dir, "s3.json"), []byte(identities), 0o600))
-	args := []string{
-		"server", "-dir=" + dir, "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.telemetry=false", "-master.volumeSizeLimitMB=64",
-		"-volume.max=64", "-volume.minFreeSpace=1MiB", "-s3", "-s3.ip.bind=127.0.0.1", "-s3.port.iceberg=0", "-s3.config=s3.json",
-	}
-	first := testcluster.Ports(t, 8)
-	for i, name := range []string{"s3", "master", "volume", "filer"} {
-		args = append(args, fmt.Sprintf("-%s.port=%d", name, first+2*i), fmt.Sprintf("-%s.port.grpc=%d", name, first+2*i+1))
-	}
-	var log bytes.Buffer
-	server := exec.Command(weed, append(args, "-filer.localSocket=filer.sock", "-s3.localSocket=s3.sock")...)
-	server.Dir, server.Env, server.Stdout, server.Stderr = dir, []string{"HOME=" + dir}, &log, &log
-	require.NoError(t, server.Start())
-	t.Cleanup(func() {
-		server.Process.Kill()
-		if server.Wait(); t.Failed() {
-			t.Log(log.String()[max(log.Len()-4000, 0):])
-		}
-	})
-	env := environment{
-		"AWS_ENDPOINT_URL": fmt.Sprint("http://127.0.0.1:", first), "AWS_ACCESS_KEY_ID": "test", "AWS_SECRET_ACCESS_KEY": testSecret,
-	}
-	s := open(t, "s3://bucket/ready", env)
-	for created := false; ; time.Sleep(100 * time.Millisecond) {
-		if !created {
-			err = s.client.MakeBucket(ctx, "bucket", minio.MakeBucketOptions{})
-			created = err == nil
-		} else if err = s.Put(ctx, "ready", strings.NewReader("yes"), 3); err == nil {
-			return env
-		}
-		require.NoError(t, ctx.Err(), "SeaweedFS does not start: %v", err)
-	}
-}
-
 func open(t *testing.T, location string, env environment) *store {
 	s, err := Open(location, env.get)
 	require.NoError(t, err)
@@ -116,7 +71,7 @@ func TestBucketOfARealServer(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 4*time.Minute)
 	defer cancel()
-	env := startSeaweedFS(ctx, t)
+	env := environment(s3test.Start(ctx, t, testSecret))
 	uploads := func(s *store) int {
 		page, err := s.client.ListMultipartUploads(ctx, s.bucket, s.prefix, "", "", "", 1000)
 		require.NoError(t, err)
