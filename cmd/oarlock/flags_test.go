@@ -30,7 +30,7 @@ var commandKinds = map[string]string{
 	"timeout dry-run group": "rollback",
 	"json group":            "log dump, log verify, log diff",
 	"json timeout":          "kv get, kv scan, kv watch, shards create, shards list, shards locate, group list, group show, group move, member drain",
-	"json timeout dry-run":  "shards delete, balance",
+	"json timeout dry-run":  "shards delete, shards force-start, balance",
 	// state replace keeps the old state.
 	"json timeout group": "status, verify, snapshot, backup, log tail, leader show, leader transfer, leader step-down, " +
 		"member list, member wait, member plan, member cancel, state save, state release, state replace, " +
