@@ -86,7 +86,7 @@ func (w *world) requireTime(at moment) {
 	if within(w.excused, at) {
 		_ = w.verifyTime(w.cluster.archive, at)
 	} else if err := w.eventually(func() error { return w.verifyTime(w.cluster.archive, at) }); err != nil {
-		w.report(ruleLedger, "a time within the retention is refused", err)
+		w.fail(ruleLedger, "a time within the retention is refused", err)
 	}
 }
 
@@ -127,7 +127,7 @@ func (w *world) restoreArchiveEnd() {
 	w.require(w.requireCatchUp(), ruleProgress, "the archive does not catch up")
 	if s, err := w.restore(w.cluster.archive, w.until(w.Elapsed()+w.between(0, 10*time.Hour))); err == nil {
 		if err := w.explain(s, began, w.Elapsed()); err != nil {
-			w.report(ruleLedger, "the state after the archive's end", err)
+			w.fail(ruleLedger, "the state after the archive's end", err)
 		}
 	}
 }
@@ -142,7 +142,7 @@ func (w *world) loseObject() {
 	output, checkErr := w.try("backup", "--check", copied)
 	s, err := w.restore(copied)
 	if err != nil && checkErr == nil {
-		w.report(ruleTruth, "the check passes although the restore fails", fmt.Errorf("%w\n%s", err, output))
+		w.fail(ruleTruth, "the check passes although the restore fails", fmt.Errorf("%w\n%s", err, output))
 	} else if err == nil {
 		w.requirePastState(s, "the state of a damaged archive")
 	}
@@ -170,7 +170,7 @@ func (w *world) failDestination() {
 	w.killArchiver()
 	w.startArchiver()
 	if err := w.requireCatchUp(); err != nil {
-		w.report(ruleProgress, "an unreadable old object stops the archive", err)
+		w.fail(ruleProgress, "an unreadable old object stops the archive", err)
 	}
 	w.FileFault = nil
 	w.require(w.requireCatchUp(), ruleProgress, "the archive does not catch up")
@@ -195,7 +195,7 @@ func (w *world) refuseLargeObjects() {
 	// Go back 40 seconds, because an idle shard is archived only every 30 seconds.
 	if at := w.lastGoodBackup() - 40*time.Second; at > began && !within(w.dubious, at) {
 		if err := w.verifyTime(w.cluster.archive, at); err != nil {
-			w.report(ruleTruth, "the last good backup is too new", err)
+			w.fail(ruleTruth, "the last good backup is too new", err)
 		}
 	}
 	end()

@@ -179,7 +179,7 @@ func (w *world) checkSignals(running []*server) {
 	}
 	output, err := w.try("status", w.cluster.file)
 	if failed != nil && err == nil {
-		w.report(ruleTruth, "the status succeeds although a group is stopped", fmt.Errorf("%w\n%s", failed, output))
+		w.fail(ruleTruth, "the status succeeds although a group is stopped", fmt.Errorf("%w\n%s", failed, output))
 	}
 	if failed == nil {
 		return
@@ -190,7 +190,7 @@ func (w *world) checkSignals(running []*server) {
 		least = verdictDown
 	}
 	if levels := w.gaugeValues(running, "oarlock_verdict"); slices.Max(levels) < least {
-		w.report(ruleTruth, "the verdict's metric misses a stopped group", fmt.Errorf("%v: %w\n%s", levels, failed, output))
+		w.fail(ruleTruth, "the verdict's metric misses a stopped group", fmt.Errorf("%v: %w\n%s", levels, failed, output))
 	}
 }
 

@@ -236,7 +236,7 @@ func (w *world) requireDenied(breach string, call func() error) {
 	w.require(w.eventually(func() error {
 		err := call()
 		if err == nil {
-			w.report(rulePolicy, breach, "the call has succeeded")
+			w.fail(rulePolicy, breach, "the call has succeeded")
 		} else if errors.Is(err, client.ErrDenied) {
 			return nil
 		}

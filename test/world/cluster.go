@@ -190,7 +190,6 @@ func (w *world) createCluster() {
 	}
 	if hasShards(w.shape) {
 		w.must(w.createSet(setName, w.shards)...)
-		w.mark("shards")
 		w.dubious = append(w.dubious, period{0, w.Elapsed() + accuracy}) // Never restore a time before the shard set existed.
 	}
 	w.takeOver(make(state, len(w.ledgers)))

@@ -226,7 +226,7 @@ func (w *world) standStill() {
 	if hasArchive(w.shape) && length > w.fullInterval() {
 		time.Sleep(90 * time.Second)
 		if w.lastFullBackup().Before(w.Time(booted)) {
-			w.report(ruleProgress, "an overdue full backup is not taken", w.lastFullBackup())
+			w.fail(ruleProgress, "an overdue full backup is not taken", w.lastFullBackup())
 		}
 	}
 }

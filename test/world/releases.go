@@ -47,7 +47,7 @@ func (w *world) advanceUpgrade() {
 		w.upgrade = upgradeDone
 		time.Sleep(10 * time.Second)
 		if after := w.readExtras(w.cluster); before.LastWord != "" && after.LastWord == "" {
-			w.report(ruleLedger, "a value that a read has shown is erased", fmt.Sprintf("%+v, then %+v", before, after))
+			w.fail(ruleLedger, "a value that a read has shown is erased", fmt.Sprintf("%+v, then %+v", before, after))
 		}
 		w.service.resume()
 	default:

@@ -11,7 +11,6 @@ import (
 	"encoding/json"
 	"flag"
 	"fmt"
-	"maps"
 	"os"
 	"os/exec"
 	"runtime"
@@ -64,7 +63,7 @@ func Test(t *testing.T, command Command) {
 	case *seedFlag != 0:
 		r, output := runProcess(t, *seedFlag, *stepsFlag)
 		fmt.Print(output)
-		if f := r.unexpected(); f != nil {
+		if f := r.Failure; f != nil {
 			t.Error(f)
 		}
 	default:
@@ -81,13 +80,6 @@ func trulyRandom() uint64 {
 
 func list(commas string) []string {
 	return strings.FieldsFunc(commas, func(r rune) bool { return r == ',' })
-}
-
-func (r result) unexpected() *failure {
-	if i := slices.IndexFunc(r.Failures, func(f failure) bool { return f.Expected == "" }); i >= 0 {
-		return &r.Failures[i]
-	}
-	return nil
 }
 
 // runMax is the real time after which a run counts as blocked. Most take a few seconds, but a busy machine can starve
@@ -114,7 +106,7 @@ func runProcess(t *testing.T, seed uint64, steps string) (r result, output strin
 		err = json.Unmarshal(line, &r)
 	}
 	if err != nil {
-		r.Failures = []failure{{Rule: ruleCrash, What: "the run has no result", Detail: err.Error()}}
+		r.Failure = &failure{Rule: ruleCrash, What: "the run has no result", Detail: err.Error()}
 	}
 	return r, string(printed)
 }
@@ -125,7 +117,7 @@ func search(t *testing.T, first, repeatEvery uint64, more func(seed uint64) bool
 	var mu sync.Mutex
 	var total result
 	var workers sync.WaitGroup
-	seed, expected := first, map[string][]uint64{}
+	seed := first
 	for range runtime.GOMAXPROCS(0) {
 		workers.Go(func() {
 			for mu.Lock(); more(seed) && !t.Failed(); mu.Lock() {
@@ -138,12 +130,7 @@ func search(t *testing.T, first, repeatEvery uint64, more func(seed uint64) bool
 				}
 				mu.Lock()
 				total.add(r)
-				for _, f := range r.Failures {
-					if f.Expected != "" && !slices.Contains(expected[f.Expected], mine) {
-						expected[f.Expected] = append(expected[f.Expected], mine)
-					}
-				}
-				f := r.unexpected()
+				f := r.Failure
 				isNew := f != nil && !t.Failed()
 				if f != nil {
 					t.Fail()
@@ -159,9 +146,6 @@ func search(t *testing.T, first, repeatEvery uint64, more func(seed uint64) bool
 	workers.Wait()
 	fmt.Printf("%d seeds: %d steps, %d commands, %d restores, %d acknowledged writes\n",
 		seed-first, total.Steps, total.Commands, total.Restores, total.Writes)
-	for _, name := range slices.Sorted(maps.Keys(expected)) {
-		fmt.Printf("expected failure %s: %d seeds, such as %d\n", name, len(expected[name]), expected[name][0])
-	}
 }
 
 func (r *result) add(other result) {
@@ -190,7 +174,7 @@ func shrink(t *testing.T, seed uint64, f failure, output string) {
 	join := func(steps []string) string { return cmp.Or(strings.Join(steps, ","), "0") }
 	fails := func(fewer []string) bool {
 		r, printed := runProcess(t, seed, join(fewer))
-		g := r.unexpected()
+		g := r.Failure
 		if g == nil || g.What != f.What {
 			return false
 		}

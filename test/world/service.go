@@ -251,7 +251,7 @@ func (v *service) keepLeasing(ctx context.Context, l *ledger, to caller) {
 		awaited = name
 		err = v.awaitExpiry(ctx, to, name)
 		if awaited = ""; err == nil && v.w.Elapsed()-began < ttl {
-			v.w.report(ruleLedger, "a timer fires early", fmt.Errorf("by %.3f s, in %s", (began+ttl-v.w.Elapsed()).Seconds(), l.name))
+			v.w.fail(ruleLedger, "a timer fires early", fmt.Errorf("by %.3f s, in %s", (began+ttl-v.w.Elapsed()).Seconds(), l.name))
 		}
 	}
 }

@@ -168,7 +168,6 @@ func (w *world) recoverShards() {
 	case hanging:
 		w.service.suspend()
 		time.Sleep(wakeAt - w.Elapsed() - time.Second)
-		w.markStep("hanging majority")
 		w.cutPower(others...)
 		time.Sleep(w.between(time.Second, 10*time.Second))
 		lost[0].node, lost[1].node = nodes[0], nodes[1]
@@ -176,7 +175,6 @@ func (w *world) recoverShards() {
 		w.start(others...)
 		w.service.resume()
 	case w.oneIn(3):
-		w.markStep("lost servers boot first")
 		w.cutPower(others...)
 		w.boot(lost, others)
 	case w.oneIn(2):
@@ -267,7 +265,7 @@ func (w *world) loseZone() {
 	w.logf("  losing %v", lost)
 	w.cutPower(lost...)
 	if err := w.serves(w.service.writer); err != nil {
-		w.report(ruleProgress, "the loss of one zone stops a group", err)
+		w.fail(ruleProgress, "the loss of one zone stops a group", err)
 	}
 	w.start(lost...)
 }
@@ -294,7 +292,7 @@ func (w *world) addUnfitServers() {
 	w.require(w.serves(w.service.writer), ruleProgress, "shards have moved to replicas that cannot work")
 	// Shorten the drain's timeout: the default of one hour would cost minutes of processor time.
 	if _, err := w.repeat(append(w.member("drain", down), "--timeout", calmMax.String())...); refusing && err != nil {
-		w.report(ruleProgress, "a drain waits for a server that takes no shards", err)
+		w.fail(ruleProgress, "a drain waits for a server that takes no shards", err)
 	}
 	w.start(down)
 	w.must(append(w.member("drain", down), "--cancel")...)

@@ -35,8 +35,6 @@ type world struct {
 	random  *rand.Rand
 	result  result
 	move    string
-	// marks lists notable events of the run, and stepMarks those of the current step. An expectedFailure can require one of them.
-	marks, stepMarks []string
 
 	operator, storage, spare *virtual.Machine // spare hosts the temporary clusters that verify backups
 	authority                *authority
@@ -76,7 +74,6 @@ type failure struct {
 	Move, Rule string
 	What       string // a short description, identical for all failures of one kind
 	Detail     string
-	Expected   string // the name in the list of expected failures, or empty
 }
 
 func (f failure) String() string {
@@ -88,7 +85,7 @@ type result struct {
 	Steps, Commands, Restores, Writes int
 	Elapsed                           time.Duration
 	Digest                            uint32
-	Failures                          []failure
+	Failure                           *failure
 }
 
 // resultPrefix starts the last line of a run's output, which holds the result as JSON.
@@ -104,7 +101,7 @@ func run(s *virtual.System, command Command, p plan, seed uint64, keep func(numb
 	w.check()
 	for i, step := range p.steps {
 		if keep(i + 1) {
-			w.move, w.stepMarks, w.random = step.name, nil, rand.New(rand.NewPCG(step.seed, 0))
+			w.move, w.random = step.name, rand.New(rand.NewPCG(step.seed, 0))
 			w.logf("step %d: %s, with servers %v", i+1, step.name, ids(w.cluster.servers))
 			w.result.Steps++
 			step.run(w)
@@ -142,21 +139,10 @@ func (w *world) shorten(text string) string {
 	return strings.ReplaceAll(text, filepath.Dir(w.operator.Dir)+"/", "")
 }
 
-// report records a failure that leaves the cluster usable. The run goes on if the failure is expected.
-func (w *world) report(rule, what string, detail any) {
-	f := failure{Move: w.move, Rule: rule, What: what, Detail: w.shorten(fmt.Sprint(detail))}
-	f.Expected = expectedName(f, slices.Concat(w.marks, w.stepMarks))
-	w.result.Failures = append(w.result.Failures, f)
-	if f.Expected == "" {
-		w.logf("FAILURE %v", f)
-		w.exit()
-	}
-	w.logf("expected failure %s (test/world/expected.go): %v", f.Expected, f)
-}
-
 // fail records a failure, and ends the run.
 func (w *world) fail(rule, what string, detail any) {
-	w.report(rule, what, detail)
+	w.result.Failure = &failure{Move: w.move, Rule: rule, What: what, Detail: w.shorten(fmt.Sprint(detail))}
+	w.logf("FAILURE %v", w.result.Failure)
 	w.exit()
 }
 
@@ -168,10 +154,6 @@ func (w *world) require(err error, rule, what string) {
 
 // own fails the run if err is not nil. Use it for errors of the test harness, as opposed to those of the product.
 func (w *world) own(err error) { w.require(err, ruleHarness, "the test's own call") }
-
-func (w *world) mark(what string) { w.marks = append(w.marks, what) }
-
-func (w *world) markStep(what string) { w.stepMarks = append(w.stepMarks, what) }
 
 func (w *world) oneIn(n int) bool { return w.random.IntN(n) == 0 }
 
