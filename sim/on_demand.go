@@ -133,6 +133,15 @@ func (h *host) replaceMachineStores(copies []*machineStore, downFor time.Duratio
 // mayLackState reports whether a fault explains a state machine that is behind the sync point of its log.
 func (h *host) mayLackState() bool { return h.lostState || h.losesWrites }
 
+// mayDelayNextSnapshot reports whether the server has begun a snapshot on demand, and leads a member that still needs one.
+// If a fault has spoilt the write or stalled the download, the next attempt comes only after a minute (decision 76).
+func (h *host) mayDelayNextSnapshot() bool {
+	waits := func(p raft.ProgressStatus) bool { return p.State == raft.ProgressSnapshot }
+	return h.up && slices.ContainsFunc(h.replicas, func(r *replica) bool {
+		return r.syncs && r.captured && slices.ContainsFunc(r.core.Status().Progress, waits)
+	})
+}
+
 // checkSyncPoint checks a sync point that a turn wants to save.
 func (o *groupOracle) checkSyncPoint(r *replica, point *raft.SnapshotMeta) {
 	o.world.countSituation(sawSyncPoint)

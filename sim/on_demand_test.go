@@ -30,3 +30,12 @@ func TestSnapshotsOnDemandBreakNoRule(t *testing.T) {
 		}
 	}
 }
+
+// Shortly before the faults end, the leader fails to write a snapshot (3403), or removes one whose download has stalled (5688).
+func TestMemberThatMissedItsSnapshotGetsTheNextOne(t *testing.T) {
+	for _, seed := range []uint64{3403, 5688} {
+		if r := Run(NewPlan(seed), RunOptions{}); r.Failure != nil {
+			t.Errorf("seed %d: %v", seed, r.Failure)
+		}
+	}
+}

@@ -9,7 +9,8 @@ import (
 )
 
 // Timeouts of the recovery phase. They are long because a client may first have to notice a dead connection, and because
-// a leader takes a snapshot at most once a minute for a follower that cannot restore its own snapshot.
+// a leader takes a snapshot at most once a minute for a follower that cannot restore its own snapshot, or that has
+// missed one taken on demand.
 const (
 	baseAnswerTimeout       = 20 * time.Second
 	pendingCallTimeout      = 5 * time.Second
@@ -45,7 +46,7 @@ func (w *world) runRecoveryPhase() {
 	}
 	within := convergenceTimeout
 	for _, h := range w.hosts {
-		if h.snapshotCorrupted {
+		if h.snapshotCorrupted || h.mayDelayNextSnapshot() {
 			within = snapshotRecoveryTimeout
 		}
 	}

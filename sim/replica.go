@@ -44,6 +44,7 @@ type replica struct {
 	changesRead       uint64                // the highest change count that a read on this replica has returned
 	fetches           int                   // number of snapshot transfers started since the last fault
 	snapshotsTaken    int                   // number of snapshots taken since the last fault
+	captured          bool                  // the replica has begun a snapshot since its start
 	chunkWorkers      int                   // number of active request loops of the current transfer
 	// nonVoterLeaderSince is the local time since which the replica has led without being a voter, or 0.
 	nonVoterLeaderSince time.Duration
@@ -264,8 +265,11 @@ func (r *replica) completeJob(j replicacore.Job, next func()) {
 
 // returnJob passes a finished job back to the replica.
 func (r *replica) returnJob(j replicacore.Job) {
-	if _, ok := j.(*replicacore.RestoreJob); ok {
+	switch j.(type) {
+	case *replicacore.RestoreJob:
 		r.pendingRestores--
+	case *replicacore.CaptureJob:
+		r.captured = true
 	}
 	r.oracle.observeFinishedJob(r, j)
 	r.oracle.checkRecoverable(r, j)
