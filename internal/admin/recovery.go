@@ -310,6 +310,8 @@ func (r *recovery) readBackup(state *catalog.State, record *catalog.Record) erro
 	return err
 }
 
+var errTakenOver = errors.New("another recovery has taken over, or the set was deleted")
+
 // finish waits until the new group has a leader, restores the backup into it, if any, and publishes the group to clients.
 func (r *recovery) finish(ctx context.Context) error {
 	state, err := catalog.Load(ctx, r.catalog)
@@ -318,7 +320,7 @@ func (r *recovery) finish(ctx context.Context) error {
 	}
 	record := state.RecoveryOf(r.Old)
 	if want := (catalog.Seed{From: r.Old, Copy: r.command.Copy, Time: r.command.Time}); record == nil || *record.Seed != want || record.Leader != r.Server {
-		return errors.New("another recovery has taken over, or the set was deleted")
+		return errTakenOver
 	}
 	r.New = record.ID
 	if err := r.awaitLeader(ctx); err != nil {
@@ -350,8 +352,11 @@ func (r *recovery) finish(ctx context.Context) error {
 // recoveryPause is the interval for polling the server that copies a shard.
 const recoveryPause = 100 * time.Millisecond
 
+// recoveryCheckPolls is the number of polls between two reads of the catalog.
+const recoveryCheckPolls = 20
+
 func (r *recovery) awaitLeader(ctx context.Context) error {
-	for {
+	for polls := 1; ; polls++ {
 		s := remote.Question{Dialer: r.admin.Servers().Dialer, Group: r.New}.Ask(ctx, r.addresses[r.Server])
 		if s.Err != nil {
 			return fmt.Errorf("server %d: %w", r.Server, s.Err)
@@ -370,6 +375,12 @@ func (r *recovery) awaitLeader(ctx context.Context) error {
 		}
 		if !remote.Sleep(ctx, recoveryPause) {
 			return context.Cause(ctx)
+		}
+		// A group that has ended never gets a leader. A failed read proves nothing, so the wait continues.
+		if polls%recoveryCheckPolls == 0 {
+			if state, err := catalog.Load(ctx, r.catalog); err == nil && state.HasEnded(r.New) {
+				return errTakenOver
+			}
 		}
 	}
 }
