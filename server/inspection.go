@@ -101,6 +101,9 @@ func (p *inspection) noteMessage(m *raft.Message) {
 // sendsSnapshotFirst reports whether a member with an empty log should get the snapshot instead of the log.
 func (p *inspection) sendsSnapshotFirst() bool {
 	r, newest := p.r, p.r.snapshots.newestIndex
+	if r.quarantine.findings.ReplayFrom != 0 {
+		return true // The log leads to a state that an operator has discarded.
+	}
 	if !p.isLayer || r.retention.compacted > 0 || !r.snapshots.hasFile() || !p.trustsSnapshots() || r.CheckServable(newest) != nil {
 		return false
 	}

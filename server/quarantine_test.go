@@ -6,15 +6,16 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 )
 
 // forHashedLedgers runs a test on three servers, of which one follower is quarantined. The backup is from before that.
-func forHashedLedgers(t *testing.T, test func(t *testing.T, c *cluster, wrong *member, taken []byte)) {
+func forHashedLedgers(t *testing.T, test func(t *testing.T, c *cluster, wrong *member, taken []byte), settings ...func(*cluster)) {
 	for name, kind := range map[string]func(*cluster){"memory": withHashedLedgers, "durable": withHashedDurableLedgers} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
-				c := newCluster(t, 3, kind).start()
+				c := newCluster(t, 3, append(settings, kind)...).start()
 				c.propose("kept")
 				require.Eventually(t, c.allApplied, time.Second, 10*time.Millisecond)
 				taken, wrong := c.leader().takeBackup(false), c.others(c.leader())[0]
@@ -64,7 +65,7 @@ func TestReplacementAsksForAMissingVoterBeforeForce(t *testing.T) {
 }
 
 func TestStateOfAMinorityThatIsRightCanReplaceTheOthers(t *testing.T) {
-	forHashedLedgers(t, func(t *testing.T, c *cluster, right *member, _ []byte) {
+	test := func(t *testing.T, c *cluster, right *member, _ []byte) {
 		require.NoError(t, right.server.ReleaseQuarantine(t.Context(), group))
 		time.Sleep(time.Second)
 		require.NoError(t, c.leader().server.TransferLeadership(t.Context(), group, right.id))
@@ -78,10 +79,15 @@ func TestStateOfAMinorityThatIsRightCanReplaceTheOthers(t *testing.T) {
 		result, err := c.leader().server.Check(t.Context(), group, server.CheckDismiss)
 		require.NoError(t, err)
 		require.True(t, result.Agrees(), "%+v", result)
+		c.mustChange(addVoter(c.join(4, raft.StoreID{4}))) // The log alone would give it the discarded state.
 		for _, m := range c.members {
 			answer, err := m.server.Query(t.Context(), group, nil)
 			require.NoError(t, err)
 			require.Contains(t, string(answer), "spoiled")
 		}
+	}
+	forHashedLedgers(t, test)
+	t.Run("whole log", func(t *testing.T) {
+		forHashedLedgers(t, test, func(c *cluster) { c.options = func(o *server.Options) { o.Group.SnapshotKeepBytes = 1 << 30 } })
 	})
 }
