@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -281,4 +282,27 @@ func TestSetIsCreatedAgainWithHigherFencingTokens(t *testing.T) {
 	oarlock(t, "shards", "delete", c.path, "locks", "--confirm", "locks").succeeds(t)
 	oarlock(t, create...).succeeds(t)
 	require.Greater(t, token(), last+1<<40)
+}
+
+func TestTwoRollbacksOfADeletedSetBothEnd(t *testing.T) {
+	t.Parallel()
+	c, file := startedCluster(t, 1), filepath.Join(t.TempDir(), "backup")
+	c.createKeyValueShards("users", 2)
+	c.appendToShards("users", "a")
+	oarlock(t, "backup", c.path, file).succeeds(t)
+	require.NoError(t, c.connect().DeleteShards(testcluster.Context(t), "users"))
+	rollBack := func() commandResult {
+		return c.runConfirmed("rollback", c.path, file, "--shards", "users", "--timeout", "50s")
+	}
+	var results [2]commandResult
+	var both sync.WaitGroup
+	for i := range results {
+		both.Go(func() { results[i] = rollBack() })
+	}
+	both.Wait()
+	require.NotContains(t, results[0].stderr+results[1].stderr, "deadline")
+	if results[0].code != 0 || results[1].code != 0 {
+		rollBack().succeeds(t)
+	}
+	require.Equal(t, []string{"ab", "ab"}, c.appendToShards("users", "b"))
 }

@@ -40,7 +40,8 @@ func newRollback() *cobra.Command {
 			"before it changes anything.\n\n" +
 			"One server first executes the log entries in FILE, if there are any, and restores the result as a test.\n" +
 			"If its state machine fails, that server stops, and the cluster keeps its current state. In that case,\n" +
-			"restart the stopped server.\n\n" +
+			"restart the stopped server. A shard of a set that was created again is stopped before that test, and\n" +
+			"stays unavailable until a rollback succeeds.\n\n" +
 			"FILE can also be an archive: a directory or s3://BUCKET/PREFIX.\n\n" +
 			"If FILE holds several groups, the command checks all of them, and then rolls them back one after the other.\n" +
 			"If it is interrupted, it says which groups were rolled back. --group takes one group out of FILE, and\n" +

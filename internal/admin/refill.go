@@ -110,7 +110,7 @@ func (a *Admin) RefillShard(ctx context.Context, set string, shard int, o Recove
 		return 0, err
 	}
 	if err := r.finish(ctx); err != nil {
-		return 0, fmt.Errorf("%w: the shard is unavailable until you repeat the command: %w", wire.ErrUnknown, err)
+		return 0, fmt.Errorf("%w: the shard may be unavailable; if `oarlock status` says so, repeat the command: %w", wire.ErrUnknown, err)
 	}
 	if record.Phase == catalog.Active && !record.IsMissing() {
 		if err := a.DiscardGroup(ctx, r.Old); err != nil {
