@@ -114,6 +114,11 @@ func printArchive(info archive.Info, verified bool) error {
 	if info.Group != raft.DefaultGroup || len(info.Others) > 0 {
 		fmt.Fprintf(w, "group\t%d\n", info.Group)
 	}
+	if info.Group > catalog.Group && outputIsTerminal() {
+		for _, name := range namesIn(fmt.Sprintf("group %d", info.Group)) {
+			fmt.Fprintf(w, "shard\t%s\n", name)
+		}
+	}
 	if info.Application != "" {
 		fmt.Fprintf(w, "application\t%s\n", describeApplication(info.Application, info.Version))
 	}

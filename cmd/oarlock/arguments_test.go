@@ -183,3 +183,11 @@ func TestUnsetVariableOfAScriptDoesNotChangeWhatACommandWorksOn(t *testing.T) {
 	require.FileExists(t, path)
 	require.Contains(t, oarlock(t, "recover", dir, "--to=").stderr, "warning: --to is empty, so no backup is written")
 }
+
+func TestStrayWordGetsNoAdviceToInit(t *testing.T) {
+	for _, word := range []string{"all", "5"} {
+		_, err := loadConfig(word)
+		require.ErrorContains(t, err, "--help")
+		require.NotContains(t, err.Error(), "oarlock init")
+	}
+}

@@ -76,6 +76,9 @@ func printBackupSet(info backup.Info, whole bool) error {
 	}
 	printBackupShards(w, info)
 	printMissing(w, info.Missing)
+	if len(info.Missing) > 0 {
+		defer fmt.Fprintln(stderr, "warning: the backup lacks groups, so a restore needs --partial")
+	}
 	return w.Flush()
 }
 

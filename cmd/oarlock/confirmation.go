@@ -24,8 +24,16 @@ func confirmID(action, name, outcome string, cluster raft.ClusterID, given strin
 		}
 		given = strings.TrimSpace(line)
 	}
-	if given != cluster.String() {
+	if normalizeID(given) != cluster.String() {
 		return withCode(exitUsage, fmt.Errorf("%q is not the id of %s (%s), so %s", given, name, cluster, outcome))
 	}
 	return nil
+}
+
+// normalizeID returns the printed form of a cluster id. It returns any other text unchanged.
+func normalizeID(text string) string {
+	if id, err := raft.ParseClusterID(text); err == nil {
+		return id.String()
+	}
+	return text
 }

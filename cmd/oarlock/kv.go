@@ -76,7 +76,11 @@ func newDelete(f *kvFlags) *cobra.Command {
 	dryRun := c.Flags().Bool("dry-run", false, "print the value that would be deleted, but change nothing")
 	c.RunE = f.runWithTimeout(func(ctx context.Context, c *client.Client, a []string) error {
 		if *dryRun {
-			return new(getFlags).printValue(ctx, c, a[0], client.Consistency{})
+			err := new(getFlags).printValue(ctx, c, a[0], client.Consistency{})
+			if err == nil {
+				fmt.Fprintln(stderr, dryRunOutcome)
+			}
+			return err
 		}
 		result, err := c.Propose(ctx, kv.Delete([]byte(a[0])))
 		if err != nil {

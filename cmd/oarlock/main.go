@@ -112,6 +112,8 @@ func loadConfig(path string) (*config.Config, error) {
 	c, err := config.Load(path)
 	if isStrayVerb(path) {
 		err = fmt.Errorf("%q is neither a subcommand nor a configuration file; --help shows the usage: %w", path, err)
+	} else if errors.Is(err, os.ErrNotExist) && !strings.ContainsAny(path, `./\`) {
+		err = fmt.Errorf("%w; %q was read as the cluster's configuration file; --help shows the usage", err, path)
 	} else if errors.Is(err, os.ErrNotExist) {
 		err = fmt.Errorf("%w; specify the cluster's configuration file, or create a new cluster with `oarlock init %s`", err, path)
 	}

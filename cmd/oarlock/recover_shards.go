@@ -101,6 +101,7 @@ func (f *recoverFlags) findGroup(ctx context.Context, c *client.Client) error {
 		return fmt.Errorf("read the catalog: %w", err)
 	}
 	if f.group.shard != "" {
+		nameShardsOf(state.BackupSets())
 		return f.group.findIn(state.BackupSets())
 	}
 	if r := state.Record(f.group.id); r == nil || r.Phase != catalog.Retired {

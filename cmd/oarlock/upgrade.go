@@ -112,10 +112,10 @@ func (g *adminCall) confirmWord(what, word, given string) error {
 			fmt.Fprintln(stderr) // End the prompt's line, so that the error starts on a new line.
 		}
 	}
-	switch given {
-	case word:
+	switch {
+	case given == word, normalizeID(given) == word:
 		return nil
-	case "":
+	case given == "":
 		return withCode(exitUsage, errors.New("not confirmed, so nothing was changed; in a script, use --confirm"))
 	}
 	return withCode(exitUsage, fmt.Errorf("%q is not %s (%s), so nothing was changed", given, what, word))
