@@ -141,6 +141,7 @@ func TestCommandsTakeAShardByNameAndDryRunsChangeNothing(t *testing.T) {
 	require.NoError(t, os.WriteFile(file, []byte(`{"key":"k","value":"imported"}`), 0o600))
 	run("kv --shards users import --dry-run", file).succeeds(t)
 	require.Equal(t, "before\n", run("kv --shards users delete k --dry-run").succeeds(t))
+	require.Contains(t, run("kv --shards users delete k --dry-run").stderr, dryRunOutcome)
 	require.Contains(t, run("shards delete users --dry-run --confirm users").succeeds(t), dryRunOutcome)
 	require.Equal(t, run("member plan address 1 127.0.0.1:1"), run("member address 1 127.0.0.1:1 --dry-run"))
 	run("recover --discard --dry-run --group", fmt.Sprint(row.Group)).fails(t, exitFailed, "no recovery has replaced")

@@ -97,6 +97,7 @@ func TestRollbackChangesOnlyTheChosenShardsAndNeverTheCatalog(t *testing.T) {
 
 	c.runConfirmed("rollback", c.path, file, "--group", fmt.Sprint(catalog.Group)).fails(t, exitFailed, "cannot be rolled back")
 	require.NoError(t, c.connect().DeleteShards(testcluster.Context(t), "scratch"))
+	require.Contains(t, c.runConfirmed("rollback", c.path, file, "--shards", "scratch", "--dry-run").stderr, "will create the shard set")
 	c.runConfirmed("rollback", c.path, file).fails(t, exitFailed, `"scratch" (only the backup has it`)
 	c.runConfirmed("rollback", c.path, file, "--partial").succeeds(t)
 	require.Equal(t, []string{"ae", "ae"}, c.appendToShards("users", "e"))
@@ -138,6 +139,7 @@ func TestShardWithoutAnyCopyIsRecoveredEmptyOrFromABackup(t *testing.T) {
 	old.runConfirmed("recover", old.dataDir(1), "--to", file).fails(t, exitFailed, "no usable copy of", "--partial")
 	old.runConfirmed("recover", old.dataDir(1), "--to", file, "--partial").succeeds(t)
 
+	require.Contains(t, oarlock(t, "backup", "--check", file).stderr, "a restore needs --partial")
 	c := restorePartly(t, "shard ", file)
 	for i, source := range [][]string{{"--empty"}, {"--from-backup", earlier, "--other-cluster"}} {
 		args := []string{"recover", c.path, "--group", fmt.Sprint(lost[i])}

@@ -114,6 +114,7 @@ func runRollback(ctx context.Context, configPath, path string, f rollbackFlags) 
 		return nil
 	}
 	rolling := offline.Rolling{RollbackOptions: offline.RollbackOptions(o), Client: c, WholeCluster: true, MachineFor: machineForBackup}
+	rolling.WillCreate = func(set string) { fmt.Fprintf(stderr, "the rollback will create the shard set %q\n", set) }
 	index, err := rolling.To(ctx, source)
 	switch {
 	case errors.Is(err, client.ErrUnknown):

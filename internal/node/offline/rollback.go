@@ -46,6 +46,8 @@ type Rolling struct {
 	WholeCluster bool
 	// MachineFor, if not nil, replaces Machine. It returns an empty state machine for a group's backup, or nil.
 	MachineFor func(backup.Info) statemachine.StateMachine
+	// WillCreate, if not nil, is called before Confirm if the rollback must create a shard set.
+	WillCreate func(set string)
 }
 
 // ToPath rolls back to a backup file, or to the directory of an archive.
@@ -101,6 +103,9 @@ func (r *Rolling) toParts(ctx context.Context, parts *backup.Parts, path string)
 		}
 	}
 	if err = r.createSet(ctx, plan.create, true); err == nil && r.Confirm != nil {
+		if plan.create != nil && r.WillCreate != nil {
+			r.WillCreate(plan.create.Name)
+		}
 		err = r.Confirm(plan.describe(steps))
 	}
 	if err != nil || r.DryRun {
