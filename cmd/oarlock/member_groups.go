@@ -81,6 +81,7 @@ func (g *adminCall) changeAllGroups(c raft.MembershipChange, several bool) error
 	if err != nil {
 		return withGroupFlag(err)
 	}
+	noteVoterLimit(c, parts)
 	var groups []raft.GroupID
 	for _, p := range parts {
 		groups = append(groups, p.Group)
@@ -92,6 +93,14 @@ func (g *adminCall) changeAllGroups(c raft.MembershipChange, several bool) error
 		return g.printGroups("cancelled the change in", groups)
 	}
 	return g.printGroups("the change is complete in", groups)
+}
+
+// noteVoterLimit explains the roles if a cluster with shards adds a learner in place of a requested voter.
+func noteVoterLimit(asked raft.MembershipChange, parts []client.GroupChange) {
+	isLearner := func(c raft.Change) bool { return c.Kind == raft.ChangeAddLearner }
+	if len(parts) > 0 && slices.ContainsFunc(parts[0].Change.Changes, isLearner) && !slices.ContainsFunc(asked.Changes, isLearner) {
+		fmt.Fprintln(stderr, "note: group 1 has enough voters, so a new server votes there only in place of one whose zone could stop the cluster")
+	}
 }
 
 // printsOneGroup reports whether a change is printed in the format for a single group. That format is also used if the
@@ -116,6 +125,7 @@ func (g *adminCall) planChange(c raft.MembershipChange) error {
 	if err != nil {
 		return withGroupFlag(err)
 	}
+	noteVoterLimit(c, parts)
 	if g.printsOneGroup(parts, several) {
 		return g.reportPlan(parts[0].Plan)
 	}
