@@ -18,6 +18,7 @@ import (
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/node/offline"
 	"github.com/oarlock/oarlock/internal/text/units"
+	"github.com/oarlock/oarlock/internal/wire"
 )
 
 // isArchive reports whether location names an archive rather than a backup file.
@@ -134,7 +135,25 @@ func describeArchive(ctx context.Context, location string, f backupFlags) error 
 	if info.Objects == 0 {
 		return withFolders(ctx, store, err)
 	}
-	return errors.Join(f.showArchive(info, loadSets, f.check && err == nil), err)
+	if f.check && err == nil && len(info.Others) == 0 {
+		defer warnOfShards(archiveLacksShards(ctx, store))
+	}
+	loadAt := func(at time.Time) ([]backup.ShardSet, error) { return readArchivedSets(ctx, store, at) }
+	return errors.Join(f.showArchive(info, loadSets, loadAt, f.check && err == nil), err)
+}
+
+// archiveLacksShards returns Info.LacksShards for the start of a verified archive's newest state.
+func archiveLacksShards(ctx context.Context, store archive.Store) (lacks bool) {
+	// Ignore the error, which the limit causes for every large state.
+	_ = archive.Read(ctx, store, archive.Point{}, func(from io.Reader) error {
+		set, err := backup.NewSetReader(io.LimitReader(from, 4*wire.AppliedBytesMax))
+		for err == nil {
+			_, err = set.Next()
+			lacks = set.Info().LacksShards
+		}
+		return err
+	})
+	return lacks
 }
 
 // withFolders adds the folders of a bucket to the error for a location without an archive. With {cluster} in the

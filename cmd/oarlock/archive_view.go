@@ -24,6 +24,9 @@ import (
 // setsLoader returns the shard sets of an archive.
 type setsLoader func() ([]backup.ShardSet, error)
 
+// timedSetsLoader returns the shard sets that an archive has for a time.
+type timedSetsLoader func(time.Time) ([]backup.ShardSet, error)
+
 // openArchive returns an archive, and the point that the flags select. A shard's name stands for the group that it had
 // at the time of --until, so that the shards of a deleted set have names too.
 func (f *backupFlags) openArchive(ctx context.Context, location string) (store archive.Store, at archive.Point, load setsLoader, err error) {
@@ -34,7 +37,11 @@ func (f *backupFlags) openArchive(ctx context.Context, location string) (store a
 	if err != nil {
 		return nil, at, nil, err
 	}
-	load = sync.OnceValues(func() ([]backup.ShardSet, error) { return readArchivedSets(ctx, store, until.UntilTime) })
+	load = sync.OnceValues(func() ([]backup.ShardSet, error) {
+		sets, err := readArchivedSets(ctx, store, until.UntilTime)
+		nameShardsOf(sets)
+		return sets, err
+	})
 	nameShardsBy(func() []backup.ShardSet {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), probeTimeout) // The command's error is printed after ctx ends.
 		defer cancel()
@@ -64,13 +71,11 @@ func readArchivedSets(ctx context.Context, store archive.Store, at time.Time) ([
 	if err != nil {
 		return nil, fmt.Errorf("read the archive's catalog: %w", err)
 	}
-	sets := machine.State().BackupSets()
-	nameShardsOf(sets)
-	return sets, nil
+	return machine.State().BackupSets(), nil
 }
 
 // showArchive prints what each group of an archive can restore. In a terminal, it sums up the shards.
-func (f *backupFlags) showArchive(info archive.Info, load setsLoader, verified bool) (err error) {
+func (f *backupFlags) showArchive(info archive.Info, load setsLoader, loadAt timedSetsLoader, verified bool) (err error) {
 	groups := append([]archive.Info{info}, info.Others...)
 	for i := range groups {
 		groups[i].Cluster = info.Cluster // the cluster id is unset for a group that has no archived objects
@@ -93,7 +98,7 @@ func (f *backupFlags) showArchive(info archive.Info, load setsLoader, verified b
 	case f.json:
 		return printJSON(archiveObject(groups, sets, verified))
 	case at > 0 && outputIsTerminal() && chosen < 0:
-		return errors.Join(printArchives(groups[:at], verified), printArchivedSets(groups[0], groups[at:], sets))
+		return errors.Join(printArchives(groups[:at], verified), printArchivedSets(groups[0], groups[at:], sets, loadAt))
 	}
 	return printArchives(groups, verified)
 }
@@ -205,16 +210,45 @@ func archiveDefect(g archive.Info) string {
 	return ""
 }
 
+const (
+	otherGroupsRow = "(other former groups)"
+	// formerSetsMax limits the search for former sets, because each read of a catalog lists the archive.
+	formerSetsMax = 10
+)
+
+// findFormerSet returns the set that a group belonged to shortly before its end, and that time. It returns nil unless all
+// of the set's groups are in former.
+func findFormerSet(former map[raft.GroupID]archive.Info, id raft.GroupID, loadAt timedSetsLoader) (*backup.ShardSet, time.Time) {
+	periods := periodsOf(former[id], former[id].Ranges...)
+	if len(periods) == 0 {
+		return nil, time.Time{}
+	}
+	isCurrent := func(g raft.GroupID) bool { return former[g].Group == 0 }
+	// A group outlives its set for a moment, and longer on a busy server.
+	first, end := periods[0].From.Add(time.Second), periods[len(periods)-1].To
+	for _, back := range []time.Duration{time.Second, 5 * time.Second, time.Minute} {
+		at := end.Add(-max(0, min(back, end.Sub(first)))).Truncate(time.Millisecond)
+		sets, _ := loadAt(at) // Without that catalog, the group is listed without a name.
+		if k := slices.IndexFunc(sets, func(s backup.ShardSet) bool { return slices.Contains(s.Groups, id) }); k >= 0 {
+			if slices.ContainsFunc(sets[k].Groups, isCurrent) {
+				break
+			}
+			return &sets[k], at
+		}
+	}
+	return nil, time.Time{}
+}
+
 // printArchivedSets prints a row for the catalog, for each set and for the remaining shards, and then their defects.
 // groups begins with the catalog. A restore also needs that and the first group, so their times limit those of each row.
-func printArchivedSets(first archive.Info, groups []archive.Info, sets []backup.ShardSet) error {
+func printArchivedSets(first archive.Info, groups []archive.Info, sets []backup.ShardSet, loadAt timedSetsLoader) error {
 	left, defects := map[raft.GroupID]archive.Info{}, map[string][]raft.GroupID{}
 	for _, g := range groups {
 		left[g.Group] = g
 	}
 	w := tabwriter.NewWriter(stdout, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "\nSHARD SET\tGROUPS\tSTORED\tTIMES THAT CAN BE RESTORED")
-	printRow := func(name string, ids ...raft.GroupID) {
+	printRow := func(name string, end time.Time, ids ...raft.GroupID) {
 		shards, size, times := []archive.Info{first, groups[0]}, int64(0), "none"
 		for _, id := range ids {
 			shards, size = append(shards, left[id]), size+left[id].Bytes
@@ -227,20 +261,34 @@ func printArchivedSets(first archive.Info, groups []archive.Info, sets []backup.
 		if len(periods) > 0 {
 			// A restored state can be a second older than its time, so the catalog of a set's first second may lack the set.
 			p := periods[len(periods)-1]
+			if end.After(p.From) && end.Before(p.To) {
+				p.To = end
+			}
 			p.From = p.From.Add(min(time.Second, p.To.Sub(p.From).Truncate(time.Millisecond)))
 			times = p.String()
 		}
-		if len(periods) > 1 {
+		if name == otherGroupsRow {
+			times = "see --json"
+		} else if len(periods) > 1 {
 			times += fmt.Sprintf(" (the last of %d periods)", len(periods))
 		}
 		fmt.Fprintf(w, "%s\t%d\t%s\t%s\n", name, len(ids), units.FormatRoundedSize(size), times)
 	}
-	printRow("(catalog)", catalog.Group)
+	printRow("(catalog)", time.Time{}, catalog.Group)
 	for _, set := range sets {
-		printRow(set.Name, set.Groups...)
+		printRow(set.Name, time.Time{}, set.Groups...)
+	}
+	searches := 0
+	for _, id := range slices.Backward(slices.Sorted(maps.Keys(left))) {
+		if _, isLeft := left[id]; isLeft && searches < formerSetsMax {
+			searches++
+			if set, at := findFormerSet(left, id, loadAt); set != nil {
+				printRow(set.Name+" (former)", at, set.Groups...)
+			}
+		}
 	}
 	if len(left) > 0 {
-		printRow("(no current set)", slices.Sorted(maps.Keys(left))...)
+		printRow(otherGroupsRow, time.Time{}, slices.Sorted(maps.Keys(left))...)
 	}
 	for _, defect := range slices.Sorted(maps.Keys(defects)) {
 		fmt.Fprintf(w, "groups %s: %s\n", wire.NameGroups(defects[defect]), defect)

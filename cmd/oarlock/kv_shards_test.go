@@ -177,4 +177,14 @@ func TestBackupOfOnlyGroupOneWarnsThatItLacksTheShards(t *testing.T) {
 	check(true, "--group", "1", "--history") // Only the entries show the catalog.
 	check(true, "--group", "1")
 	check(false)
+
+	dir := t.TempDir()
+	command := exec.Command(binary, "archive", c.path, dir, "--group", "1")
+	defer runInBackground(t, command, command.Start).kill()
+	eventually(t, "the check of the archive warns", func() error {
+		if result := oarlock(t, "backup", "--check", dir); result.code != 0 || !strings.Contains(result.stderr, "lacks the shards") {
+			return fmt.Errorf("%+v", result)
+		}
+		return nil
+	})
 }

@@ -167,7 +167,7 @@ func TestArchivedShardsAreSummedUpAndChosenByName(t *testing.T) {
 			}
 			return err
 		})
-		at := time.Now().Add(time.Second).Truncate(time.Millisecond)
+		at := time.Now().Add(2 * time.Second).Truncate(time.Millisecond)
 		awaitArchive(at)
 		return at, describe(c.path, file, "--force").Sets[0].Groups
 	}
@@ -196,6 +196,9 @@ func TestArchivedShardsAreSummedUpAndChosenByName(t *testing.T) {
 	for _, at := range common[1:] {
 		require.Len(t, describe("--info", dir, "--until", at).Groups, 5)
 	}
+	deleted := regexp.MustCompile(`\nusers \(former\) +3 .* to (\S+)`).FindStringSubmatch(shown)
+	require.Len(t, deleted, 2, shown)
+	require.Equal(t, former, describe("--info", dir, "--until", deleted[1]).Sets[0].Groups)
 	require.Less(t, strings.Count(shown, "\n"), 20, shown)
 
 	lost, err := filepath.Glob(filepath.Join(dir, fmt.Sprintf("*%d*full*", current[1])))
