@@ -44,11 +44,17 @@ overlay=$PWD/build/virtual/overlay.json
 	add runtime/virtual.go <test/world/internal/virtual/testdata/runtime.go
 	change runtime/rand.go 2 's/^\tglobalRand.state.Init\(\*seed\)/clear(seed[:]); &/
 s/^func rand\(\) uint64 \{/& if getg().bubble != nil { return virtualRand() }/'
-	change runtime/select.go 1 's/j := cheaprandn\(/j := virtualRandn(/'
 	change runtime/proc.go 3 's/^func retake\(now int64\) uint32 \{/& if virtual.started { return 0 }/
 s/^\tif (pp.schedtick%61 == 0 && !sched.runq.empty\(\))/if !virtual.started \&\& \1/
 s/^\t\tnewg.bubble = callergp.bubble/&; newg.process = callergp.process/'
 	change internal/sync/mutex.go 1 's/starvationThresholdNs = 1e6/starvationThresholdNs = 1e18/'
+
+	# A select visits its channels in the order of their creation, not of their addresses. Each timer among them then draws
+	# the number that orders it among timers with the same time.
+	change runtime/chan.go 2 's/^\tbubble +\*synctestBubble/&; serial uintptr/
+s/^\tc.elemtype = elem/&; c.serial = atomic.Xadduintptr(\&virtual.channels, 1)/'
+	change runtime/select.go 2 's/j := cheaprandn\(/j := virtualRandn(/
+s/^\treturn uintptr\(unsafe.Pointer\(c\)\)/return c.serial/'
 
 	# A context cancels its children in the order of their creation. The order of its map depends on their addresses.
 	change context/context.go 5 's/^\t"errors"$/&; "maps"; "slices"/

@@ -5,8 +5,9 @@ package runtime
 import "unsafe"
 
 var virtual struct {
-	started bool
-	random  uint64
+	started  bool
+	random   uint64
+	channels uintptr // how many have been created
 }
 
 // virtualProcess is the beginning of a virtual.Process.
