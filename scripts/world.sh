@@ -4,7 +4,7 @@
 # that the test finds each known bug within LONG.
 cd "$(dirname "$0")/.." || exit 1
 [ "$(uname)" = Linux ] || { echo "skipped: the test of the whole product needs Linux"; exit 0; }
-[ "$1" != bugs ] || exec "${GO:-go}" run ./sim/mutants -go="${GO:-go}" -world="${LONG:-30m}"
+[ "$1" != bugs ] || exec "${GO:-go}" run ./sim/mutants -go="${GO:-go}" -world="${LONG:-30m}" -only="$ONLY"
 . test/world/internal/virtual/overlay.sh
 
 # The command's other tests are left out, because they start real processes. The flags are those of scripts/test.sh.
@@ -14,4 +14,4 @@ GOFLAGS="-buildvcs=false -trimpath -tags=pebblegozstd,world -gcflags=all=-dwarf=
 	"$GO" test -c -vet=off -overlay "$overlay" -o build/world $files cmd/oarlock/world_test.go || exit 1
 [ "$1" != build ] || exit 0
 exec build/world -test.timeout=0 -world.long="${LONG:-0}" -world.seed="${SEED:-0}" -world.steps="$STEPS" -world.only="$ONLY" \
-	-world.verbose="${VERBOSE:-0}"
+	-world.verbose="${VERBOSE:-0}" ${BUG_OVERLAY:+-world.bug}

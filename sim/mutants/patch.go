@@ -13,6 +13,8 @@ type bug struct {
 	name   string // the name of the patch file, without the suffix
 	title  string // one sentence that describes the bug
 	source string // the scenario or rule that the bug represents
+	moves  string // for a bug of test/world: the moves that find it, separated by commas
+	rule   string // for a bug of test/world: the rule that it breaks
 	edits  []edit
 }
 
@@ -65,6 +67,7 @@ func readBugs(dir string) ([]bug, error) {
 
 const (
 	sourceMark = "Stands for: "
+	finderMark = "Found by: " // followed by "MOVES: RULE"
 	fileMark   = "--- "
 	editMark   = "@@"
 )
@@ -79,6 +82,8 @@ func parseBug(name, text string) (bug, error) {
 		line = strings.TrimSpace(line)
 		if source, ok := strings.CutPrefix(line, sourceMark); ok {
 			b.source = source
+		} else if finder, ok := strings.CutPrefix(line, finderMark); ok {
+			b.moves, b.rule, _ = strings.Cut(finder, ": ")
 		} else if b.title == "" {
 			b.title = line
 		}

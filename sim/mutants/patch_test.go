@@ -10,6 +10,7 @@ import (
 
 const oneBug = `The second line is wrong.
 Stands for: a test
+Found by: grow,shrink: ledger
 Because it is.
 
 --- dir/file.go
@@ -26,7 +27,7 @@ Because it is.
 func TestParseBugReadsTitleSourceAndEdits(t *testing.T) {
 	b, err := parseBug("name", oneBug)
 	require.NoError(t, err)
-	require.Equal(t, bug{name: "name", title: "The second line is wrong.", source: "a test", edits: []edit{
+	require.Equal(t, bug{name: "name", title: "The second line is wrong.", source: "a test", moves: "grow,shrink", rule: "ledger", edits: []edit{
 		{"dir/file.go", "one\ntwo\n\nthree\n", "one\nzwei\n\nthree\n"},
 		{"dir/file.go", "five\n", ""},
 	}}, b)

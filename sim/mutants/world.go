@@ -10,11 +10,8 @@ import (
 
 const worldBugsDir = "sim/mutants/world"
 
-// wrongState matches the failure that test/world prints when a state contradicts its ledger of writes. Other failures do
-// not count as finding the bug.
-var wrongState = regexp.MustCompile(`(?m)^seed \d+ FAILED: [a-z-]+: ledger: .*`)
-
-// searchInWorld builds test/world with each bug, and lets it try new seeds until one fails.
+// searchInWorld builds test/world with each bug, and lets it try new seeds with the bug's moves until one fails. Only a
+// failure of the bug's rule counts.
 func searchInWorld(o options, b builder, bugs []bug) (all error) {
 	for i := range bugs {
 		overlay, err := b.writeBugOverlay(&bugs[i])
@@ -22,9 +19,10 @@ func searchInWorld(o options, b builder, bugs []bug) (all error) {
 			return err
 		}
 		c := exec.Command("sh", "scripts/world.sh")
-		c.Dir, c.Env = b.root, append(os.Environ(), "GO="+o.goTool, "BUG_OVERLAY="+overlay, "LONG="+o.world.String())
+		c.Dir, c.Env = b.root, append(os.Environ(), "GO="+o.goTool, "BUG_OVERLAY="+overlay, "LONG="+o.world.String(), "ONLY="+bugs[i].moves)
 		out, err := c.CombinedOutput()
-		switch found := wrongState.Find(out); {
+		expected := regexp.MustCompile(`(?m)^seed \d+ FAILED: [^:]*: ` + regexp.QuoteMeta(bugs[i].rule) + `: .*`)
+		switch found := expected.Find(out); {
 		case found != nil:
 			fmt.Printf("%s: %s\n", bugs[i].name, found)
 		case err != nil:

@@ -26,13 +26,14 @@ import (
 	"github.com/oarlock/oarlock/test/world/internal/virtual"
 )
 
-// scripts/world.sh sets the first five flags.
+// scripts/world.sh sets the first six flags.
 var (
 	longFlag    = flag.Duration("world.long", 0, "try new seeds for this long")
 	seedFlag    = flag.Uint64("world.seed", 0, "run this seed and print its steps; with -world.long, the first seed")
 	stepsFlag   = flag.String("world.steps", "", "keep only the steps with these numbers, separated by commas; 0 keeps none")
 	onlyFlag    = flag.String("world.only", "", "use only the moves with these names, separated by commas")
 	verboseFlag = flag.Bool("world.verbose", false, "print the output of all processes too")
+	bugFlag     = flag.Bool("world.bug", false, "a known bug is built in: neither repeat nor shorten runs")
 	dirFlag     = flag.String("world.dir", "", "be the process of one run, with its files in this directory")
 )
 
@@ -125,7 +126,7 @@ func search(t *testing.T, first, repeatEvery uint64, more func(seed uint64) bool
 				seed++
 				mu.Unlock()
 				r, output := runProcess(t, mine, "")
-				if (mine-first)%repeatEvery == 0 {
+				if (mine-first)%repeatEvery == 0 && !*bugFlag {
 					requireRepeat(t, mine, output)
 				}
 				mu.Lock()
@@ -136,7 +137,7 @@ func search(t *testing.T, first, repeatEvery uint64, more func(seed uint64) bool
 					t.Fail()
 					fmt.Printf("seed %d FAILED: %.300s\n", mine, strings.ReplaceAll(f.String(), "\n", " | "))
 				}
-				if mu.Unlock(); isNew {
+				if mu.Unlock(); isNew && !*bugFlag {
 					shrink(t, mine, *f, output)
 				}
 			}
