@@ -153,7 +153,7 @@ func (b *rollbacks) checkNoMemberNeedsSnapshot() error {
 // checkBackupFits returns an error if the backup belongs to another application or is ahead of the group.
 func (b *rollbacks) checkBackupFits(state wire.RollbackState) error {
 	if p := b.r.identity.program; state.Application != "" && !p.Accepts(state.Application) {
-		return fmt.Errorf("the backup was made by application %q, but the cluster runs %q: use another backup", state.Application, p.Name)
+		return fmt.Errorf(wire.BackupOfApplication+" %q, but the cluster runs %q: use another backup", state.Application, p.Name)
 	}
 	if err := b.checkBackupVersion(state); err != nil {
 		return err

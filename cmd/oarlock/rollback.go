@@ -40,8 +40,7 @@ func newRollback() *cobra.Command {
 			"before it changes anything.\n\n" +
 			"One server first executes the log entries in FILE, if there are any, and restores the result as a test.\n" +
 			"If its state machine fails, that server stops, and the cluster keeps its current state. In that case,\n" +
-			"restart the stopped server. A shard of a set that was created again is stopped before that test, and\n" +
-			"stays unavailable until a rollback succeeds.\n\n" +
+			"restart the stopped server.\n\n" +
 			"FILE can also be an archive: a directory or s3://BUCKET/PREFIX.\n\n" +
 			"If FILE holds several groups, the command checks all of them, and then rolls them back one after the other.\n" +
 			"If it is interrupted, it says which groups were rolled back. --group takes one group out of FILE, and\n" +
@@ -114,7 +113,7 @@ func runRollback(ctx context.Context, configPath, path string, f rollbackFlags) 
 		return nil
 	}
 	rolling := offline.Rolling{RollbackOptions: offline.RollbackOptions(o), Client: c, WholeCluster: true, MachineFor: machineForBackup}
-	rolling.WillCreate = func(set string) { fmt.Fprintf(stderr, "the rollback will create the shard set %q\n", set) }
+	rolling.Notice = func(message string) { fmt.Fprintln(stderr, message) }
 	index, err := rolling.To(ctx, source)
 	switch {
 	case errors.Is(err, client.ErrUnknown):

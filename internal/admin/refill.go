@@ -1,12 +1,16 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"slices"
+	"strings"
 	"time"
 
+	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/internal/wire"
@@ -79,8 +83,84 @@ func (a *Admin) CreateJumpedSet(ctx context.Context, create catalog.Create) erro
 	return nil
 }
 
+// ErrUnchecked means that no server could compare its program with a backup. The refill may still succeed.
+var ErrUnchecked = errors.New("no shard of the same kind answers")
+
+func hasGroup(r *catalog.Record) bool { return r.Phase == catalog.Active && !r.IsMissing() }
+
+// CheckRefill fails if the servers' program lacks the application or a version of a shard's backup, up to info.Last. Only
+// a state machine knows those, so for a shard without a group it asks another shard of the same kind.
+func (a *Admin) CheckRefill(ctx context.Context, state *catalog.State, shard *catalog.Record, part io.ReaderAt, info backup.Info) error {
+	if hasGroup(shard) {
+		return a.tryBackup(ctx, shard.ID, part, info.Last, true)
+	}
+	mayAccept := func(s catalog.Server) bool { return !s.Registered || s.Accepts(shard.Kind) }
+	if len(state.Servers) > 0 && !slices.ContainsFunc(state.Servers, mayAccept) {
+		return fmt.Errorf("%w: no server accepts the kind %q", catalog.ErrPlacement, shard.Kind)
+	}
+	var peer *catalog.Record
+	for _, r := range state.Groups {
+		if hasGroup(r) && r.Kind == shard.Kind && (peer == nil || r.Set == shard.Set) {
+			peer = r
+		}
+	}
+	if peer == nil {
+		return ErrUnchecked
+	}
+	return a.group(peer.ID).checkProgram(ctx, part, info)
+}
+
+// checkProgram succeeds if the program of any of the group's servers fits a backup.
+func (a *Admin) checkProgram(ctx context.Context, part io.ReaderAt, info backup.Info) error {
+	e := &backupEntries{file: part, until: info.Last}
+	if _, err := e.scan(ctx); err != nil {
+		return err
+	}
+	e.needs.Empty = false // A new group has its empty state, even if this one does not.
+	if info.Last == info.Snapshot.Index {
+		e.needs.Application = "" // The server would also compare the version label, which matters only for entries.
+	}
+	needs, err := wire.EncodeClientValue(e.needs)
+	if err != nil {
+		return err
+	}
+	servers, err := a.Servers().WorkingServers(ctx)
+	if err != nil {
+		return cmp.Or(context.Cause(ctx), ErrUnchecked)
+	}
+	if info.Application != "" && !slices.Contains(servers[0].Replica().Applications, info.Application) {
+		// The status may omit the program's former names, so the leader decides. Its other refusals concern only its own group.
+		s := &rollback{admin: a, leader: a.Servers().Leader(), wanted: wire.RollbackState{Application: info.Application}}
+		defer s.leader.Close()
+		if err := s.checkWithLeader(ctx); err != nil && strings.Contains(err.Error(), wire.BackupOfApplication) {
+			return err
+		} else if err != nil && !errors.Is(err, wire.ErrRollback) {
+			return cmp.Or(context.Cause(ctx), ErrUnchecked)
+		}
+	}
+	refusal := ErrUnchecked
+	for _, server := range servers {
+		link := &remote.Stream{Dialer: a.Servers().Dialer, Cluster: server.Status.Cluster, Address: server.Address}
+		_, err := (&rollback{admin: a}).runStep(ctx, link, stepRetryMax, wire.Rollback{Op: wire.RollbackCanReplay, Data: needs})
+		if link.Close(); err == nil || ctx.Err() != nil {
+			return err
+		}
+		if errors.Is(err, wire.ErrRollback) && !server.Replica().Checks.Quarantined {
+			refusal = fmt.Errorf("server %d: %w", server.Server, err)
+		}
+	}
+	return refusal
+}
+
+// tryBackup makes one replica of a working group restore a backup, and return to its current state.
+func (a *Admin) tryBackup(ctx context.Context, group raft.GroupID, part io.ReaderAt, until raft.Index, dryRun bool) error {
+	s := &rollback{admin: a.group(group), options: RollbackOptions{DryRun: dryRun, OtherCluster: true, OtherGroup: true}, onlyTrial: true}
+	_, err := s.toEntry(ctx, part, until)
+	return err
+}
+
 // RefillShard gives a shard a new group with the data of o.Backup, and returns the entry that has installed the data. If
-// the shard has a working group, that one is deleted afterwards.
+// the shard has a working group, that one first tries the backup, and is deleted afterwards.
 func (a *Admin) RefillShard(ctx context.Context, set string, shard int, o RecoverOptions, progress func(done, total int64)) (raft.Index, error) {
 	state, err := a.registeredCatalog(ctx)
 	if err != nil {
@@ -103,6 +183,9 @@ func (a *Admin) RefillShard(ctx context.Context, set string, shard int, o Recove
 				wire.ErrRollback, old.Holders[at].Server)
 		}
 	}
+	if err == nil && hasGroup(record) { // A retired group never serves again.
+		err = a.tryBackup(ctx, record.ID, r.part, r.Last, false)
+	}
 	if err == nil {
 		err = catalog.Do(ctx, r.catalog, catalog.Command{Recover: &r.command})
 	}
@@ -112,7 +195,7 @@ func (a *Admin) RefillShard(ctx context.Context, set string, shard int, o Recove
 	if err := r.finish(ctx); err != nil {
 		return 0, fmt.Errorf("%w: the shard may be unavailable; if `oarlock status` says so, repeat the command: %w", wire.ErrUnknown, err)
 	}
-	if record.Phase == catalog.Active && !record.IsMissing() {
+	if hasGroup(record) {
 		if err := a.DiscardGroup(ctx, r.Old); err != nil {
 			return 0, fmt.Errorf("%w: the shard was rolled back, but its old group %d was not deleted: %w", wire.ErrUnknown, r.Old, err)
 		}

@@ -37,19 +37,23 @@ const (
 
 // Rollback implements client.Client.Rollback.
 func (a *Admin) Rollback(ctx context.Context, info backup.Info, state io.Reader, o RollbackOptions) (raft.Index, error) {
+	return (&rollback{admin: a, options: o}).toState(ctx, info, state)
+}
+
+func (s *rollback) toState(ctx context.Context, info backup.Info, state io.Reader) (raft.Index, error) {
 	meta := info.Snapshot
 	if info.Last != meta.Index || meta.Size <= 0 {
 		return 0, fmt.Errorf("%w: the backup has log entries that must be executed first: use RollbackToEntry", wire.ErrRollback)
 	}
-	if buffered, ok := state.(*bufio.Reader); o.DryRun && (!ok || buffered.Size() < wire.AppliedBytesMax) {
+	if buffered, ok := state.(*bufio.Reader); s.options.DryRun && (!ok || buffered.Size() < wire.AppliedBytesMax) {
 		state = nil // the caller may pass the same reader again, so a dry run must not consume any of it
 	}
 	version, state := peekVersion(state)
-	s := &rollback{admin: a, options: o, state: state, wanted: wire.RollbackState{
+	s.state, s.wanted = state, wire.RollbackState{
 		Version:     version,
 		Application: info.Application, Index: uint64(meta.Index), Term: uint64(meta.Term), Time: meta.Time,
 		Bytes: uint64(meta.Size), Checksum: meta.Checksum,
-	}}
+	}
 	return s.run(ctx, info)
 }
 
@@ -79,6 +83,9 @@ func (s *rollback) run(ctx context.Context, info backup.Info) (raft.Index, error
 	hash, err := s.uploadAndTry(ctx, trier)
 	if err != nil {
 		return 0, withStateUnchanged(errors.Join(err, s.cancelUpload(ctx)))
+	}
+	if s.onlyTrial {
+		return 0, s.cancelUpload(ctx)
 	}
 	index, err := s.runStep(ctx, s.leader, restoreRetryMax, wire.Rollback{Op: wire.RollbackFinish, Upload: s.uploadID, Hash: hash})
 	switch {
@@ -140,11 +147,17 @@ type rollback struct {
 	state    io.Reader      // the state to upload, as a snapshot stream; nil until entries have been replayed
 	entries  *backupEntries // the backup's log entries to execute; nil if there are none
 	uploadID uint64
+	// onlyTrial cancels the upload after the trial restore. The group keeps its state, so the backup may be ahead of it.
+	onlyTrial bool
 }
 
 // describedStep is like runStep, but sends s.wanted, which describes the state to restore, as the step's data.
 func (s *rollback) describedStep(ctx context.Context, to *remote.Stream, retryFor time.Duration, step wire.Rollback) (_ uint64, err error) {
-	if step.Data, err = wire.EncodeClientValue(s.wanted); err != nil {
+	state := s.wanted
+	if s.onlyTrial && step.Op != wire.RollbackTry { // The leader uses these fields only to refuse a backup that is ahead.
+		state.Index, state.Term, state.Time = 0, 0, 0
+	}
+	if step.Data, err = wire.EncodeClientValue(state); err != nil {
 		return 0, err
 	}
 	return s.runStep(ctx, to, retryFor, step)

@@ -18,6 +18,10 @@ import (
 
 // RollbackToEntry implements client.Client.RollbackToEntry.
 func (a *Admin) RollbackToEntry(ctx context.Context, file io.ReaderAt, until raft.Index, o RollbackOptions) (raft.Index, error) {
+	return (&rollback{admin: a, options: o}).toEntry(ctx, file, until)
+}
+
+func (s *rollback) toEntry(ctx context.Context, file io.ReaderAt, until raft.Index) (raft.Index, error) {
 	e := &backupEntries{file: file}
 	r, err := e.open()
 	if err != nil {
@@ -30,9 +34,9 @@ func (a *Admin) RollbackToEntry(ctx context.Context, file io.ReaderAt, until raf
 			e.until, max(first, 1), info.Last))
 	}
 	if info.Last = e.until; e.until == info.Snapshot.Index {
-		return a.Rollback(ctx, info, bufio.NewReaderSize(r, wire.AppliedBytesMax), o)
+		return s.toState(ctx, info, bufio.NewReaderSize(r, wire.AppliedBytesMax))
 	}
-	s := &rollback{admin: a, options: o, entries: e}
+	s.entries = e
 	if s.wanted, err = e.scan(ctx); err != nil {
 		return 0, withStateUnchanged(err)
 	}

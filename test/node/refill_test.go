@@ -2,8 +2,11 @@ package oarlock_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"io"
 	"path/filepath"
+	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -52,6 +55,13 @@ func TestDeletedSetReturnsAfterAnInterruptedRollbackAndIsNeverEmpty(t *testing.T
 	c.requireAll("files", "kept ")
 	require.Greater(t, c.token("files"), last)
 	require.Equal(t, map[oarlock.ServerID]int{1: 3, 2: 3, 3: 3}, c.settle())
+
+	// A new set is far behind this backup, but its replicas on disk can try it.
+	c.backUpTo(file, oarlock.BackupOptions{History: true})
+	require.NoError(t, c.Any().DeleteShards(c.ctx, "files"))
+	c.putAll(c.createOf("disk", "files", 3), "lost ")
+	require.NoError(t, c.Any().Rollback(c.ctx, file, oarlock.RollbackOptions{Shards: "files"}))
+	c.requireAll("files", "token ")
 }
 
 func TestRollbackAtLevel1FillsASetThatWasCreatedAgain(t *testing.T) {
@@ -100,4 +110,68 @@ func TestSetOfAnyVersionsIsRestoredIntoAClusterWithoutShards(t *testing.T) {
 		require.Equal(t, "1", string(count))
 		c.requireVersion("users", 9, false)
 	}
+}
+
+// pickyCounter has a name, and fails the next Restore once fails is set.
+type pickyCounter struct {
+	rangedCounter
+	name, label string
+	fails       *atomic.Bool
+}
+
+func (c *pickyCounter) Application() (name, version string) { return c.name, c.label }
+
+func (c *pickyCounter) Restore(r io.Reader) error {
+	if c.fails.Swap(false) {
+		return errors.New("unreadable state")
+	}
+	return c.rangedCounter.Restore(r)
+}
+
+func TestBackupThatDoesNotFitNeitherCreatesASetNorStopsAShard(t *testing.T) {
+	t.Parallel()
+	var fails atomic.Bool
+	start := func(name, label string, highest uint64) *shardCluster {
+		return newShardCluster(t, 1, func(o *oarlock.Options) {
+			o.Kinds["words"] = kindOf(func() oarlock.StateMachine {
+				return &pickyCounter{rangedCounter: rangedCounter{lowest: 1, highest: highest}, name: name, label: label, fails: &fails}
+			})
+		})
+	}
+	createAndAdd := func(c *shardCluster, set string, times int) {
+		shard := c.create(set, 1).Shard(0)
+		for range times {
+			_, err := shard.Propose(c.ctx, []byte("add"))
+			require.NoError(t, err)
+		}
+	}
+	old, file := start("shop", "a", 2), filepath.Join(t.TempDir(), "backup")
+	createAndAdd(old, "users", 50)
+	old.backUpTo(file, oarlock.BackupOptions{})
+	rollBack := func(c *shardCluster, dryRun bool) error {
+		return c.Any().Rollback(c.ctx, file, oarlock.RollbackOptions{Shards: "users", OtherCluster: true, DryRun: dryRun})
+	}
+	for refusal, c := range map[string]*shardCluster{`application "shop"`: start("bank", "a", 2), "version 2": start("shop", "a", 1)} {
+		createAndAdd(c, "orders", 1)
+		require.ErrorContains(t, rollBack(c, true), refusal)
+		require.ErrorContains(t, rollBack(c, false), refusal)
+		require.Nil(t, c.catalog().Set("users"))
+	}
+
+	c := start("shop", "b", 2)
+	createAndAdd(c, "orders", 1)
+	require.NoError(t, rollBack(c, true), "only entries need the same label")
+	createAndAdd(c, "users", 1)
+	count := func() string {
+		count, err := c.existing("users").Shard(0).Query(c.ctx, nil)
+		require.NoError(t, err)
+		return string(count)
+	}
+	fails.Store(true)
+	err := rollBack(c, false)
+	require.ErrorContains(t, err, "trial restore")
+	require.NotErrorIs(t, err, client.ErrUnknown)
+	c.Stop(1)
+	c.start(1)
+	require.Equal(t, "1", count())
 }

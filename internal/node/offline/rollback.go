@@ -46,8 +46,14 @@ type Rolling struct {
 	WholeCluster bool
 	// MachineFor, if not nil, replaces Machine. It returns an empty state machine for a group's backup, or nil.
 	MachineFor func(backup.Info) statemachine.StateMachine
-	// WillCreate, if not nil, is called before Confirm if the rollback must create a shard set.
-	WillCreate func(set string)
+	// Notice, if not nil, receives messages for the operator before Confirm is called.
+	Notice func(message string)
+}
+
+func (r *Rolling) notify(format string, args ...any) {
+	if r.Notice != nil {
+		r.Notice(fmt.Sprintf(format, args...))
+	}
 }
 
 // ToPath rolls back to a backup file, or to the directory of an archive.
@@ -103,8 +109,8 @@ func (r *Rolling) toParts(ctx context.Context, parts *backup.Parts, path string)
 		}
 	}
 	if err = r.createSet(ctx, plan.create, true); err == nil && r.Confirm != nil {
-		if plan.create != nil && r.WillCreate != nil {
-			r.WillCreate(plan.create.Name)
+		if plan.create != nil {
+			r.notify("the rollback will create the shard set %q", plan.create.Name)
 		}
 		err = r.Confirm(plan.describe(steps))
 	}

@@ -25,6 +25,9 @@ type rollbackPlan struct {
 	shards  map[raft.GroupID]*catalog.Record
 	cluster raft.ClusterID  // the running cluster; set only with shards
 	create  *catalog.Create // the set that the cluster lacks, or nil
+	catalog *catalog.State  // the cluster's catalog; set only with shards
+	// unchecked has the sets for which admin.ErrUnchecked was reported.
+	unchecked []string
 }
 
 // plan decides which parts of a backup go to which groups. The result has at least one part.

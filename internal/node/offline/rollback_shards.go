@@ -24,7 +24,7 @@ func (r *Rolling) matchShards(plan *rollbackPlan, info backup.Info, state *catal
 	for _, part := range info.Parts {
 		held[part.Snapshot.Group] = true
 	}
-	plan.shards = make(map[raft.GroupID]*catalog.Record)
+	plan.catalog, plan.shards = state, make(map[raft.GroupID]*catalog.Record)
 	match := func(part raft.GroupID, record *catalog.Record) {
 		switch {
 		case !held[part]:
@@ -43,7 +43,7 @@ func (r *Rolling) matchShards(plan *rollbackPlan, info backup.Info, state *catal
 		default:
 			plan.create = &catalog.Create{Name: set.Name, Kind: set.Kind, Count: len(set.Groups), Replicas: set.Replicas}
 			for shard, part := range set.Groups {
-				match(part, &catalog.Record{Set: set.Name, Shard: shard, Phase: catalog.Active})
+				match(part, &catalog.Record{Set: set.Name, Kind: set.Kind, Shard: shard, Phase: catalog.Active})
 			}
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"strings"
 
 	"github.com/oarlock/oarlock/backup"
@@ -56,8 +57,19 @@ func (s *rollbackStep) check(ctx context.Context) error {
 
 func (s *rollbackStep) refill(ctx context.Context, dryRun bool) (raft.Index, error) {
 	r, p, shard := s.rolling, s.plan, s.plan.shards[s.part]
-	if err := admin.CheckCluster(p.Cluster, p.cluster, r.OtherCluster); err != nil || dryRun {
+	if err := admin.CheckCluster(p.Cluster, p.cluster, r.OtherCluster); err != nil {
 		return 0, err
+	}
+	if dryRun {
+		err := admin.Of(r.Client).CheckRefill(ctx, p.catalog, shard, s.file, s.chosen)
+		if !errors.Is(err, admin.ErrUnchecked) {
+			return 0, err
+		}
+		if !slices.Contains(p.unchecked, shard.Set) {
+			p.unchecked = append(p.unchecked, shard.Set)
+			r.notify("warning: the application and version of the shard set %q are checked only when its shards are filled, because %v", shard.Set, err)
+		}
+		return 0, nil
 	}
 	o := admin.RecoverOptions{Backup: s.parts, OtherCluster: r.OtherCluster, Until: s.chosen.Last}
 	return admin.Of(r.Client).RefillShard(ctx, shard.Set, shard.Shard, o, s.progressInPlan())
