@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -40,6 +41,8 @@ type Point struct {
 // If the requested state cannot be restored, the error matches ErrUnreachable. Export never substitutes another state.
 // If the store keeps failing to deliver a necessary object, the error does not match ErrUnreachable, and Point.Partial
 // does not apply. After an error, discard the output.
+//
+// For a time in the last 35 seconds, Export may wait that long for the archiver's next object of an idle shard.
 func Export(ctx context.Context, from Store, at Point, to io.Writer) (backup.Info, error) {
 	l, err := listAll(ctx, from)
 	if err != nil {
@@ -67,7 +70,48 @@ type export struct {
 	info   backup.Info
 }
 
-func prepareExport(ctx context.Context, l *listing, group raft.GroupID, at Point) (e *export, err error) {
+// prepareExport verifies the objects for one group. It renews l while it waits for an archiver, so that the other idle
+// groups need no listings of their own.
+func prepareExport(ctx context.Context, l *listing, group raft.GroupID, at Point) (*export, error) {
+	for {
+		e, err := prepareListed(ctx, l, group, at)
+		if group == 0 || !expectsObject(ctx, l, group, err) {
+			return e, err
+		}
+		if !sleep(ctx, relistPause) {
+			return nil, context.Cause(ctx)
+		}
+		renewed, err := listAll(ctx, l.store)
+		if err != nil {
+			return nil, err
+		}
+		*l = *renewed
+	}
+}
+
+const (
+	relistPause = 2 * time.Second
+	// idleSlack is how much later than its period an idle group's object may appear.
+	idleSlack = 5 * time.Second
+)
+
+// expectsObject reports whether err refuses a past time only because the group's next object was not due yet when l was
+// listed. An archiver keeps reading an idle group, but rarely stores that nothing has happened.
+func expectsObject(ctx context.Context, l *listing, group raft.GroupID, err error) bool {
+	var refusal *backup.TimeError
+	if !errors.As(err, &refusal) || !refusal.After.IsZero() || refusal.Asked.After(time.Now()) {
+		return false
+	}
+	period := idleIntervals * DefaultInterval
+	if group > wire.CatalogGroup {
+		period = shardIdleIntervals * DefaultInterval
+	}
+	due := refusal.Before.Add(period + idleSlack)
+	deadline, limited := ctx.Deadline()
+	return l.began.Before(due) && (!limited || deadline.After(due.Add(idleSlack)))
+}
+
+func prepareListed(ctx context.Context, l *listing, group raft.GroupID, at Point) (e *export, err error) {
 	e = &export{at: at}
 	if e.reader, err = openReader(l, group); err != nil {
 		return nil, err

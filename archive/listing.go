@@ -15,6 +15,7 @@ import (
 // group would cost the square of their number.
 type listing struct {
 	store  Store
+	began  time.Time
 	groups map[raft.GroupID][]Object // by additional group, without its prefix; 0 has all other objects
 }
 
@@ -27,7 +28,7 @@ func listAll(ctx context.Context, store Store) (*listing, error) {
 // choose the end index, to find all tails up to that index, and to find the merged objects that replaced deleted tails. The
 // result has only the tails whose names begin with one of tailPrefixes.
 func listConsistently(ctx context.Context, store Store, tailPrefixes ...string) (*listing, error) {
-	l, ends := &listing{store, map[raft.GroupID][]Object{}}, map[raft.GroupID]raft.Index{}
+	l, ends := &listing{store, time.Now(), map[raft.GroupID][]Object{}}, map[raft.GroupID]raft.Index{}
 	err := eachObject(ctx, store, tailPrefixes, true, func(group raft.GroupID, stored Object) {
 		if o, ok := parseName(stored); ok {
 			ends[group] = max(ends[group], o.last)

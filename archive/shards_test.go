@@ -217,6 +217,8 @@ func TestShardsAreRestoredAtAnyTimeOfARandomHistory(t *testing.T) {
 					h.write(8)
 				}
 				ended := time.Now()
+				time.Sleep((idleIntervals + 2) * DefaultInterval)
+				h.checkAt(ended) // The objects of the idle shards do not exist yet.
 				time.Sleep((problemIntervals + 5) * DefaultInterval)
 				stop()
 
@@ -310,6 +312,31 @@ func TestShardsAreArchivedAcrossARecovery(t *testing.T) {
 		require.ErrorIs(t, err, backup.ErrMissing)
 		_, err = Check(ctx, h.store)
 		require.NoError(t, err)
+	})
+}
+
+func TestRestoreWaitsForIdleShardsOnlyWhileAnObjectIsDue(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := newShardHistory(t, 1, 1)
+		h.create("users")
+		stop := h.archive(Options{})
+		time.Sleep(20 * time.Second)
+		values, _, err := h.restore(Point{Time: time.Now().Add(-10 * time.Second), Partial: true})
+		require.NoError(t, err)
+		require.Len(t, values, 2)
+
+		time.Sleep(20 * time.Second)
+		live, dead := h.store, newMemoryStore(1) // Unlike a killed archiver, one that stops stores what it has read.
+		live.with(func() { dead.objects = maps.Clone(live.objects) })
+		stop()
+		h.store = dead
+		at := Point{Time: time.Now().Add(-10 * time.Second)}
+		brief, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		for _, ctx := range []context.Context{brief, t.Context()} {
+			_, err = Export(ctx, dead, at, io.Discard)
+			require.ErrorIs(t, err, backup.ErrMissing)
+		}
 	})
 }
 

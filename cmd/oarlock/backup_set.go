@@ -39,10 +39,15 @@ func printMissing(to io.Writer, missing []backup.Missing) {
 }
 
 func withPartialAdvice(err error) error {
-	if errors.Is(err, backup.ErrMissing) {
-		return fmt.Errorf("%w; to continue without such groups, add --partial", err)
+	var late *backup.TimeError
+	switch {
+	case !errors.Is(err, backup.ErrMissing):
+		return err
+	case errors.As(err, &late) && late.After.IsZero() && !late.Before.IsZero():
+		return fmt.Errorf("%w; the group may only have been idle: if an archiver runs, try again later; otherwise choose an "+
+			"earlier time, or leave out --until to get every archived write; --partial would omit the group", err)
 	}
-	return err
+	return fmt.Errorf("%w; to continue without such groups, add --partial", err)
 }
 
 // isRegular reports whether a path names a file that can be read at any offset, unlike a pipe.
