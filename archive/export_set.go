@@ -99,6 +99,18 @@ func (s *selection) isUnwanted(at Point, group raft.GroupID) bool {
 	return group < shards.Group && at.Omit("", 0)
 }
 
+// explain replaces the error for a group without objects, if the catalog shows that there was nothing to archive. s may be nil.
+func (s *selection) explain(group raft.GroupID, err error) error {
+	if s == nil || s.state == nil || !errors.Is(err, ErrEmpty) {
+		return err
+	}
+	if r := s.state.Record(group); r != nil && r.IsMissing() {
+		return fmt.Errorf("%w: group %d has no objects, because the archived cluster was still waiting for that shard's data: "+
+			"keep the earlier backup or archive, and fill the set %q from it", ErrEmpty, group, r.Set)
+	}
+	return err
+}
+
 // omit records that a group lacks the requested state, if the point allows that. Otherwise it returns an error.
 func (s *selection) omit(at Point, group raft.GroupID, why error) error {
 	if s.state != nil && s.state.Record(group) != nil {
@@ -158,7 +170,7 @@ func exportSet(ctx context.Context, l *listing, at Point, to io.Writer) (backup.
 			e.reader.decoder = nil // Release the decoder: there may be hundreds of shards.
 			exports = append(exports, e)
 		} else if lacksState(err) {
-			err = s.omit(at, group, err)
+			err = s.omit(at, group, s.explain(group, err))
 		}
 		if err != nil {
 			return backup.Info{}, err
@@ -204,7 +216,8 @@ func describeGroups(ctx context.Context, from Store, describe func(*reader, cont
 	}
 	stored := l.additionalGroups()
 	needed := stored
-	if s, err := selectGroups(ctx, l, Point{}); err == nil {
+	s, err := selectGroups(ctx, l, Point{})
+	if err == nil {
 		needed = s.groups
 	} else {
 		failure = cmp.Or(failure, err)
@@ -218,7 +231,7 @@ func describeGroups(ctx context.Context, from Store, describe func(*reader, cont
 			err = nil // The cluster's newest state does not include a deleted shard.
 		}
 		other.Group = group
-		info.Others, failure = append(info.Others, other), cmp.Or(failure, err)
+		info.Others, failure = append(info.Others, other), cmp.Or(failure, s.explain(group, err))
 	}
 	return info, failure
 }

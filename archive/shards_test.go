@@ -340,6 +340,21 @@ func TestRestoreWaitsForIdleShardsOnlyWhileAnObjectIsDue(t *testing.T) {
 	})
 }
 
+func TestArchiverIsNotBlamedForAShardThatAwaitsItsData(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h, create := newShardHistory(t, 1, 1), shards.Create{Name: "orders", Kind: "kv", Count: 1, Replicas: 3, Missing: true}
+		h.create("users")
+		require.NoError(t, shards.Do(t.Context(), h.cluster.Client().Group(shards.Group), shards.Command{Create: &create}))
+		stop := h.archive(Options{})
+		time.Sleep(10 * time.Second)
+		stop()
+		_, err := Check(t.Context(), h.store)
+		require.ErrorContains(t, err, `fill the set "orders"`)
+		_, _, err = h.restore(Point{})
+		require.ErrorContains(t, err, `fill the set "orders"`)
+	})
+}
+
 func TestListingsDoNotGrowWithTheShards(t *testing.T) {
 	count := func(sets int) (upkeep, reading int) {
 		synctest.Test(t, func(t *testing.T) {

@@ -67,7 +67,7 @@ func TestShardSetsAreCreatedListedAndDeletedByCommand(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "all.backup")
 	oarlock(t, "backup", c.path, file).succeeds(t)
 	mistyped := oarlock(t, "rollback", c.path, file, "--shards", "user", "--dry-run")
-	mistyped.fails(t, exitFailed, "check the name")
+	mistyped.fails(t, exitFailed, "check the name", `has the sets [`, `"users"`)
 	require.NotContains(t, mistyped.stderr, "--partial")
 
 	c.admin("shards delete", "users").fails(t, exitUsage, "--confirm")

@@ -51,7 +51,9 @@ func (d *setDownload) beginShardedSet(
 ) (_ []raft.GroupID, err error) {
 	b, err := d.downloadCatalog(ctx)
 	if err != nil {
-		return nil, fmt.Errorf("the catalog of shards: %w", err)
+		return nil, fmt.Errorf("the catalog of shards: %w; even a partial backup needs the catalog: if its servers cannot return, "+
+			"stop the others and save their data with `oarlock recover DATA_DIR... --to FILE`; "+
+			"`oarlock backup --group ID` saves one group that has a leader", err)
 	}
 	d.catalog = b.state
 	for _, r := range b.state.Groups {

@@ -115,9 +115,13 @@ func (r *Rolling) requireAll(shared backup.Info, path string) error {
 		return nil
 	}
 	if r.Shards != "" && len(shared.Parts) == 0 {
-		return fmt.Errorf("%w: %w %s; nothing was changed: check the name, and which sets `oarlock backup --info %s` "+
-			"and `oarlock shards list` show; an archive has a deleted set only with --until and a time before the deletion",
-			backup.ErrMissing, ErrNoShardMatches, backup.DescribeMissing(shared.Missing), path)
+		var names []string
+		for _, set := range shared.Shards {
+			names = append(names, set.Name)
+		}
+		return fmt.Errorf("%w: %w %s; nothing was changed: check the name: this state of %s has the sets %q, and `oarlock shards list` "+
+			"shows those of the cluster; an archive has a deleted set only with --until and a time before the deletion",
+			backup.ErrMissing, ErrNoShardMatches, backup.DescribeMissing(shared.Missing), path, names)
 	}
 	advice := "use another backup, or name one group"
 	if slices.ContainsFunc(shared.Missing, func(m backup.Missing) bool { return m.Set != "" }) {
