@@ -18,7 +18,6 @@ import (
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/node/offline"
 	"github.com/oarlock/oarlock/internal/text/units"
-	"github.com/oarlock/oarlock/internal/wire"
 )
 
 // isArchive reports whether location names an archive rather than a backup file.
@@ -122,6 +121,9 @@ func describeArchive(ctx context.Context, location string, f backupFlags) error 
 	}
 	if f.until != "" {
 		info, err := archive.Export(ctx, store, at, io.Discard)
+		if err == nil && f.check && len(info.Parts) == 0 && at.Group == 0 {
+			err = checkForShards(ctx, store, at)
+		}
 		if err != nil {
 			return withPartialAdvice(err)
 		}
@@ -136,24 +138,20 @@ func describeArchive(ctx context.Context, location string, f backupFlags) error 
 		return withFolders(ctx, store, err)
 	}
 	if f.check && err == nil && len(info.Others) == 0 {
-		defer warnOfShards(archiveLacksShards(ctx, store))
+		err = checkForShards(ctx, store, at)
 	}
 	loadAt := func(at time.Time) ([]backup.ShardSet, error) { return readArchivedSets(ctx, store, at) }
 	return errors.Join(f.showArchive(info, loadSets, loadAt, f.check && err == nil), err)
 }
 
-// archiveLacksShards returns Info.LacksShards for the start of a verified archive's newest state.
-func archiveLacksShards(ctx context.Context, store archive.Store) (lacks bool) {
-	// Ignore the error, which the limit causes for every large state.
-	_ = archive.Read(ctx, store, archive.Point{}, func(from io.Reader) error {
-		set, err := backup.NewSetReader(io.LimitReader(from, 4*wire.AppliedBytesMax))
-		for err == nil {
-			_, err = set.Next()
-			lacks = set.Info().LacksShards
-		}
+// checkForShards warns if a state of an archive with one group lacks its cluster's shards. It reads the whole state,
+// because the last entry may be the one that records the catalog.
+func checkForShards(ctx context.Context, store archive.Store, at archive.Point) error {
+	return archive.Read(ctx, store, archive.Point{Index: at.Index, Time: at.Time}, func(from io.Reader) error {
+		info, err := backup.Check(from)
+		warnOfShards(info.LacksShards)
 		return err
 	})
-	return lacks
 }
 
 // withFolders adds the folders of a bucket to the error for a location without an archive. With {cluster} in the
