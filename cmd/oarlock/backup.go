@@ -18,6 +18,9 @@ import (
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/cmd/oarlock/internal/service"
+	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/admin"
+	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/internal/text/units"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
@@ -78,7 +81,7 @@ func newBackup() *cobra.Command {
 	c.Flags().BoolVar(&f.check, "check", false, "verify all of an existing FILE instead of taking a backup; needs no cluster")
 	c.Flags().BoolVar(&f.info, "info", false, "describe an existing FILE, without verifying all of it")
 	c.Flags().StringVar(&f.archive, "from-archive", "", "write FILE from this `ARCHIVE` instead of from a cluster")
-	c.Flags().StringVar(&f.until, "until", "", "choose the archive's state as of this log index or time (default: the newest)")
+	c.Flags().StringVar(&f.until, "until", "", "read the state as of this log index or time (default: the newest)")
 	c.Flags().BoolVar(&f.partial, "partial", false, "leave out groups that cannot be backed up, instead of failing")
 	c.Flags().BoolVar(&f.json, "json", false, "describe the backup or archive as JSON")
 	f.group.addTo(c, groupFilterHelp)
@@ -102,10 +105,10 @@ func (f *backupFlags) run(c *cobra.Command, given []string) error {
 		return exportArchive(c.Context(), file, *f)
 	case reads && isArchive(file):
 		return describeArchive(c.Context(), file, *f)
-	case f.until != "":
-		return withCode(exitUsage, errors.New("--until needs --from-archive, or --info or --check with an archive"))
 	case reads:
 		return describeBackup(file, *f)
+	case f.until != "":
+		return withCode(exitUsage, errors.New("--until needs --from-archive, --info or --check"))
 	}
 	if err := prepareTarget(c, path); err != nil {
 		return err
@@ -115,7 +118,9 @@ func (f *backupFlags) run(c *cobra.Command, given []string) error {
 }
 
 // showsOneGroup reports whether --group limits a description. With an id, piped text has all groups, as in 0.3.0.
-func (f *backupFlags) showsOneGroup() bool { return f.group.shard != "" || f.group.isSet() && f.json }
+func (f *backupFlags) showsOneGroup() bool {
+	return f.group.shard != "" || f.group.isSet() && (f.json || f.until != "")
+}
 
 // takeBackup writes a backup to a file, or to standard output.
 func takeBackup(ctx context.Context, configPath, path string, f backupFlags) (err error) {
@@ -208,10 +213,14 @@ func (p *backupProgress) show(done, total int64) {
 	}
 }
 
-// describeBackup prints the metadata of a backup. With --check, it first verifies the whole file.
-func describeBackup(path string, f backupFlags) error {
-	var info backup.Info
-	read := func(from io.Reader) error {
+// readInfo returns the metadata of a backup. If until selects a state, it describes a restore of that state.
+func (f *backupFlags) readInfo(path string, until config.RestoreOptions) (info backup.Info, err error) {
+	previews := f.until != "" && !f.group.isSet()
+	read := func(from io.Reader) (err error) {
+		if previews {
+			info, err = node.PreviewRestore(from, node.RestoreOptions{Until: until.Until, UntilTime: until.UntilTime, Partial: f.partial})
+			return withPartialAdvice(err)
+		}
 		set, err := backup.NewSetReader(from)
 		if err != nil {
 			return err
@@ -224,11 +233,10 @@ func describeBackup(path string, f backupFlags) error {
 		}
 		return err
 	}
-	var err error
 	switch {
 	case path == stdioName:
 		err = read(bufio.NewReader(os.Stdin))
-	case f.check || !isRegular(path):
+	case f.check || previews || !isRegular(path):
 		err = backup.WithFile(path, read)
 	default:
 		err = backup.WithParts(path, func(parts *backup.Parts) error {
@@ -236,6 +244,16 @@ func describeBackup(path string, f backupFlags) error {
 			return nil
 		})
 	}
+	return info, err
+}
+
+// describeBackup prints the metadata of a backup. With --check, it first verifies the whole file.
+func describeBackup(path string, f backupFlags) error {
+	until, err := parseUntil(f.until)
+	if err != nil {
+		return err
+	}
+	info, err := f.readInfo(path, until)
 	if err != nil {
 		return err
 	}
@@ -254,9 +272,15 @@ func describeBackup(path string, f backupFlags) error {
 		}
 	}
 	for _, part := range info.Groups() {
-		if part.Snapshot.Group == f.group.id {
-			return f.print(part)
+		if part.Snapshot.Group != f.group.id {
+			continue
 		}
+		if f.until != "" {
+			if part.Last, err = admin.ChooseEntry(part, until.Until, until.UntilTime); err != nil {
+				return err
+			}
+		}
+		return f.print(part)
 	}
 	return fmt.Errorf("%s does not hold group %d", path, f.group.id)
 }

@@ -147,7 +147,10 @@ func TestBackupWithHistoryRestoresAnEarlierEntry(t *testing.T) {
 		require.NotZero(t, e.code)
 		require.Contains(t, e.stderr, words)
 		require.Contains(t, e.stderr, "nothing was changed")
+		oarlock(t, "backup", "--check", file, "--until", until).fails(t, e.code, words)
+		oarlock(t, "backup", "--info", file, "--until", until, "--group", "1").fails(t, e.code, words)
 	}
+	require.Contains(t, oarlock(t, "backup", "--info", file, fmt.Sprint("--until=", good.Commit)).succeeds(t), fmt.Sprintf(" to %d: ", good.Commit))
 }
 
 func TestRestoreRefusesDamagedBackupsAndUsedDirectories(t *testing.T) {

@@ -117,6 +117,12 @@ func TestRestoreOfAnEarlierTimeNamesADeletedSetAndOmitsALaterOne(t *testing.T) {
 	require.NoError(t, c.connect().DeleteShards(testcluster.Context(t), "earlier"))
 	oarlock(t, "backup", c.path, file, "--history").succeeds(t)
 
+	check := []string{"backup", "--check", file, "--until", formatExactTime(then)}
+	oarlock(t, check...).fails(t, exitFailed, `shard 0 of "earlier"`, "--partial")
+	sets := oarlock(t, append(check, "--partial")...).succeeds(t)
+	require.Regexp(t, `users +kv +2 of 2`, sets)
+	require.NotContains(t, sets, "later")
+
 	restored := restorePartly(t, `shard 0 of "earlier"`, file, "--until="+formatExactTime(then))
 	require.Equal(t, []string{"ac", "ac"}, restored.appendToShards("users", "c"))
 	restored.createKeyValueShards("later", 2) // The first id is the one that the backup has for the other set of this name.

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/admin"
 	"github.com/oarlock/oarlock/internal/appname"
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/node/datadir"
@@ -43,7 +44,7 @@ func Restore(s *Spec, from io.Reader, o RestoreOptions) (backup.Info, error) {
 		return backup.Info{}, err
 	}
 	if set.IsSet() && o.Until != 0 {
-		return backup.Info{}, errors.New("the backup holds several groups, and each has its own indexes: choose the state by its time")
+		return backup.Info{}, errIndexInSet
 	}
 	if err := s.checkRestoreTarget(set.Cluster(), set.Groups()[0]); err != nil {
 		return backup.Info{}, err
@@ -68,6 +69,43 @@ func Restore(s *Spec, from io.Reader, o RestoreOptions) (backup.Info, error) {
 		return backup.Info{}, errors.Join(err, dir.UndoRestore(missing...))
 	}
 	return r.finish(info)
+}
+
+var errIndexInSet = errors.New("the backup holds several groups, and each has its own indexes: choose the state by its time")
+
+// PreviewRestore verifies a backup, and describes the state that Restore would take from it. It writes nothing.
+func PreviewRestore(from io.Reader, o RestoreOptions) (backup.Info, error) {
+	set, err := backup.NewSetReader(from)
+	if err != nil {
+		return backup.Info{}, err
+	}
+	if set.IsSet() && o.Until != 0 {
+		return backup.Info{}, errIndexInSet
+	}
+	r := &restoration{options: o, until: make(map[raft.GroupID]raft.Index)}
+	next, describe := set.Next, set.Info
+	if set.HasCatalog() {
+		parts := &shardedParts{SetReader: set, restoration: r}
+		if err := parts.readCatalog(); err != nil {
+			return backup.Info{}, fmt.Errorf("the catalog of shards: %w", err)
+		}
+		next, describe, r.until[catalog.Group] = parts.Next, parts.describe, parts.until
+	}
+	for part, err := next(); !errors.Is(err, io.EOF); part, err = next() {
+		if err != nil {
+			return backup.Info{}, err
+		}
+		if group := part.Info().Snapshot.Group; r.until[group] == 0 {
+			if r.until[group], err = admin.ChooseEntry(part.Info(), o.Until, o.UntilTime); err != nil {
+				return backup.Info{}, fmt.Errorf("group %d: %w", group, err)
+			}
+		}
+	}
+	info := r.shortened(describe())
+	if len(info.Missing) > 0 && !o.Partial {
+		return info, fmt.Errorf("%w: the backup lacks %s", backup.ErrMissing, backup.DescribeMissing(info.Missing))
+	}
+	return info, nil
 }
 
 // restoration holds the state of one call of Restore.
@@ -115,11 +153,16 @@ func (r *restoration) finish(info backup.Info) (backup.Info, error) {
 			old.Servers[fmt.Sprint(uint64(m.ID))] = m.Address
 		}
 	}
+	return r.shortened(info), r.spec.Self.Dir.EndRestore(origin, old)
+}
+
+// shortened sets each Last to the last entry that is restored.
+func (r *restoration) shortened(info backup.Info) backup.Info {
 	info.Last = r.until[info.Snapshot.Group]
 	for i, part := range info.Parts {
 		info.Parts[i].Last = r.until[part.Snapshot.Group]
 	}
-	return info, r.spec.Self.Dir.EndRestore(origin, old)
+	return info
 }
 
 // checkRestoreTarget returns an error if the backup must not be restored for this member. It changes nothing.
