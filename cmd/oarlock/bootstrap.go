@@ -104,6 +104,7 @@ func refuseSecondBootstrap(conf *config.Config, members []config.Member, force b
 	}
 	// With TLS, the probe uses the client certificate given on the command line, or else the member's certificate.
 	dial, _ := newDialer(conf)
+	// The probe ignores --timeout. If it ended early, a running cluster would look stopped.
 	if err := node.RefuseRunningCluster(context.Background(), spec, dial); errors.Is(err, node.ErrClusterExists) {
 		return fmt.Errorf("%w; %s", err, advice)
 	}

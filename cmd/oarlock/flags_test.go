@@ -21,21 +21,20 @@ import (
 // commandKinds lists every command under the flags that it needs: json if it prints facts, timeout if it waits for a result,
 // dry-run if it destroys data, and group if it can work on one group.
 var commandKinds = map[string]string{
-	// These format new directories, or run until they are stopped.
-	"":      "init, node, cluster, demo grow, demo recover, demo restart, demo shards",
+	// These run until they are stopped.
+	"":      "node, cluster, demo grow, demo recover, demo restart, demo shards",
 	"group": "archive",
 	// repair keeps the old store, and kv export prints nothing but JSON.
-	"timeout":               "join, lock, repair, kv put, kv append, kv cas, kv export",
-	"timeout dry-run":       "kv delete, kv import",
-	"timeout dry-run group": "rollback",
-	"json group":            "log dump, log verify, log diff",
-	"json timeout":          "kv get, kv scan, kv watch, shards create, shards list, shards locate, group list, group show, group move, member drain",
-	"json timeout dry-run":  "shards delete, shards force-start, balance",
+	"timeout":              "join, lock, repair, kv put, kv append, kv cas, kv export",
+	"timeout dry-run":      "kv delete, kv import",
+	"json group":           "log dump, log verify, log diff",
+	"json timeout":         "init, kv get, kv scan, kv watch, shards create, shards list, shards locate, group list, group show, group move, member drain",
+	"json timeout dry-run": "shards delete, shards force-start, balance",
 	// state replace keeps the old state.
 	"json timeout group": "status, verify, snapshot, backup, log tail, leader show, leader transfer, leader step-down, " +
 		"member list, member wait, member plan, member cancel, state save, state release, state replace, " +
 		"upgrade status, upgrade finalize, upgrade hold, upgrade release",
-	"json timeout dry-run group": "recover, member add, member remove, member promote, member demote, member replace, member address",
+	"json timeout dry-run group": "rollback, recover, member add, member remove, member promote, member demote, member replace, member address",
 }
 
 func TestFlagsOfAllCommandsAreRegular(t *testing.T) {
@@ -66,7 +65,7 @@ func TestFlagsOfAllCommandsAreRegular(t *testing.T) {
 				require.Equal(t, 26*time.Hour, d, "%s --%s", path, flag.Name)
 			}
 		})
-		if slices.Contains([]string{"backup", "rollback", "recover"}, c.Name()) && c.Parent() == c.Root() {
+		if slices.Contains([]string{"init", "backup", "rollback", "recover"}, c.Name()) && c.Parent() == c.Root() {
 			require.Empty(t, c.Flag("timeout").DefValue, "%s was released without a time limit", path)
 		}
 		for _, sub := range c.Commands() {
@@ -105,6 +104,8 @@ func TestCommandLineOverridesTheEnvironment(t *testing.T) {
 	oarlock(t, "init", "-c", "").fails(t, exitUsage, "--config is empty")
 	oarlock(t, "snapshot", "save", "x").fails(t, exitUsage, "neither a subcommand nor")
 	oarlock(t, "kv", "del", "k").fails(t, exitUsage, `did you mean "delete"?`)
+	require.Len(t, decoded[object](t, oarlock(t, "init", file+".toml", "--json", "--data", "new"))["servers"], 3)
+	require.Contains(t, decoded[object](t, oarlock(t, "init", file+"2.toml", "--json", "--from-backup", file)), "backup")
 	c.stop()
 	oarlock(t, "backup", c.path, file, "--timeout", "1ms").fails(t, exitFailed, "deadline")
 }
@@ -136,7 +137,9 @@ func TestCommandsTakeAShardByNameAndDryRunsChangeNothing(t *testing.T) {
 	run("kv --shards users put k after --ttl 1d").succeeds(t)
 	require.Contains(t, run("kv --shards users export").stderr, "drops lifetimes")
 	cluster := strings.Fields(run("backup --info", file).succeeds(t))[1]
-	run("rollback", file, shard, "--confirm", cluster).succeeds(t)
+	run("rollback --json", file, shard).fails(t, exitUsage, "--confirm")
+	require.Equal(t, true, decoded[object](t, run("rollback --json --dry-run", file, shard))["dry_run"])
+	require.NotZero(t, decoded[object](t, run("rollback --json", file, shard, "--confirm", cluster))["index"])
 
 	require.NoError(t, os.WriteFile(file, []byte(`{"key":"k","value":"imported"}`), 0o600))
 	run("kv --shards users import --dry-run", file).succeeds(t)

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
 	"slices"
@@ -21,7 +22,7 @@ func newInit() *cobra.Command {
 	var members, port int
 	var onlyMember uint64
 	var data string
-	var force bool
+	var force, asJSON bool
 	var backup restoreFlags
 	c := withConfigArg(&cobra.Command{
 		Use:   "init [CONFIG]",
@@ -41,12 +42,13 @@ func newInit() *cobra.Command {
 		if backup.from != "" && !c.Flags().Changed("members") {
 			members = 1 // The other servers join after the restore.
 		}
-		conf, fresh, err := loadOrGenerate(c, path, members, data, port)
+		out := textOutput(asJSON)
+		conf, fresh, err := loadOrGenerate(c, out, path, members, data, port)
 		if err != nil {
 			return err
 		}
 		if backup.from != "" {
-			return backup.restore(path, conf, fresh, onlyMember)
+			return backup.restore(c.Context(), path, conf, fresh, onlyMember, asJSON)
 		}
 		chosen := conf.Members
 		if onlyMember != 0 {
@@ -69,10 +71,10 @@ func newInit() *cobra.Command {
 			return err
 		}
 		for _, m := range chosen {
-			fmt.Fprintf(stdout, "formatted server %d in %s\n", m.ID, conf.DataDir(m))
+			fmt.Fprintf(out, "formatted server %d in %s\n", m.ID, conf.DataDir(m))
 		}
-		fmt.Fprintln(stdout, startAdvice("each server", path, chosen[0].ID))
-		return nil
+		fmt.Fprintln(out, startAdvice("each server", path, chosen[0].ID))
+		return printJSONIf(asJSON, initObject(conf, chosen...))
 	})
 	backup.addFlags(c)
 	c.Flags().IntVar(&members, "members", 3, "number of servers (only for a new CONFIG)")
@@ -80,11 +82,19 @@ func newInit() *cobra.Command {
 	c.Flags().StringVar(&data, "data", "data", "parent of the data directories, relative to CONFIG (only for a new CONFIG)")
 	c.Flags().Uint64Var(&onlyMember, "member", 0, "format only the member with this id")
 	c.Flags().BoolVar(&force, "force", false, "format even if CONFIG lists members added later (founder = false)")
+	c.Flags().BoolVar(&asJSON, "json", false, "print the result as JSON")
 	return c
 }
 
+func initObject(conf *config.Config, formatted ...config.Member) object {
+	return object{
+		"cluster": conf.Cluster.String(),
+		"servers": listOf(formatted, func(m config.Member) object { return object{"id": m.ID, "directory": conf.DataDir(m)} }),
+	}
+}
+
 // loadOrGenerate loads the configuration file, or generates it if it is missing. fresh reports that it was generated.
-func loadOrGenerate(c *cobra.Command, path string, members int, data string, port int) (conf *config.Config, fresh bool, err error) {
+func loadOrGenerate(c *cobra.Command, out io.Writer, path string, members int, data string, port int) (conf *config.Config, fresh bool, err error) {
 	conf, err = config.Load(path)
 	if !errors.Is(err, os.ErrNotExist) {
 		for _, name := range []string{"members", "port", "data"} {
@@ -103,7 +113,7 @@ func loadOrGenerate(c *cobra.Command, path string, members int, data string, por
 	if err := service.WriteConfig(conf, conf.Members[0], path); err != nil {
 		return nil, false, err
 	}
-	fmt.Fprintf(stdout, "wrote %s: cluster %s, %d members on 127.0.0.1 from port %d\n", path, conf.Cluster, members, port)
+	fmt.Fprintf(out, "wrote %s: cluster %s, %d members on 127.0.0.1 from port %d\n", path, conf.Cluster, members, port)
 	return conf, true, nil
 }
 

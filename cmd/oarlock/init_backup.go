@@ -50,7 +50,7 @@ func (f *restoreFlags) check() error {
 
 // restore creates the first server of a new cluster from the backup. If it fails and fresh is true, it deletes the
 // configuration file that the command has just written.
-func (f *restoreFlags) restore(path string, conf *config.Config, fresh bool, only uint64) error {
+func (f *restoreFlags) restore(ctx context.Context, path string, conf *config.Config, fresh bool, only uint64, asJSON bool) error {
 	m := conf.Members[0]
 	if only != 0 {
 		var err error
@@ -68,7 +68,7 @@ func (f *restoreFlags) restore(path string, conf *config.Config, fresh bool, onl
 	var info backup.Info
 	source, err := openSource(f.from, f.until)
 	if err == nil {
-		info, err = f.writeStore(conf, m, source)
+		info, err = f.writeStore(ctx, conf, m, source)
 	}
 	if err != nil {
 		if fresh {
@@ -79,6 +79,12 @@ func (f *restoreFlags) restore(path string, conf *config.Config, fresh bool, onl
 			}
 		}
 		return fmt.Errorf("server %d: %w; nothing was changed", m.ID, err)
+	}
+	if asJSON {
+		warnOfShards(info.LacksShards)
+		result := initObject(conf, m)
+		result["backup"] = backupObject(info, true)
+		return printJSON(result)
 	}
 	if len(info.Parts) > 0 {
 		printMissing(stdout, info.Missing)
@@ -124,7 +130,7 @@ func (f *restoreFlags) adviseRollbacks(path string, info backup.Info, at time.Ti
 }
 
 // writeStore creates a member's data directory from the source.
-func (f *restoreFlags) writeStore(conf *config.Config, m config.Member, source offline.Source) (info backup.Info, err error) {
+func (f *restoreFlags) writeStore(ctx context.Context, conf *config.Config, m config.Member, source offline.Source) (info backup.Info, err error) {
 	o := node.RestoreOptions{Partial: f.partial, WithoutShards: f.withoutShards}
 	o.Until, o.UntilTime = source.Until()
 	if source.At.Partial = f.partial; f.withoutShards {
@@ -138,7 +144,7 @@ func (f *restoreFlags) writeStore(conf *config.Config, m config.Member, source o
 		return err
 	}
 	asService := func(from io.Reader) error { return service.Run(conf, m, func() error { return restore(from) }) }
-	switch ctx := context.Background(); {
+	switch {
 	case f.from == stdioName:
 		err = asService(bufio.NewReader(os.Stdin))
 	case source.Archive != nil:

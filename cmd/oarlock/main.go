@@ -59,7 +59,7 @@ func newRoot() *cobra.Command {
 			root.AddCommand(c)
 		}
 	}
-	addTask("Start servers", newInit(), newJoin(), newNode(), newCluster(), newDemo())
+	addTask("Start servers", withTimeout(newInit()), newJoin(), newNode(), newCluster(), newDemo())
 	addTask("Use the key-value store", newKV(), newLock())
 	addTask("Check a cluster", newStatus(), newVerify(), newLog())
 	addTask("Maintain a cluster", newMember(), newLeader(), newUpgrade(), newSnapshot())

@@ -261,6 +261,7 @@ func TestShardsThatARestoreLeavesOutComeFromAnEarlierTimeOfAFileOrAnArchive(t *t
 	old.stop()
 
 	c := newTestCluster(t, 1)
+	oarlock(t, "init", c.path, "--from-backup", dir, "--timeout", "1ns").fails(t, exitFailed, "deadline", "nothing was changed")
 	require.Contains(t, oarlock(t, "init", c.path, "--from-backup", dir, until, "--without-shards").succeeds(t), "--shards orders --other-cluster")
 	c.start(1)
 	c.leader()

@@ -23,6 +23,7 @@ type rollbackFlags struct {
 	options config.RollbackOptions
 	until   string
 	confirm string
+	json    bool
 	group   groupFlag
 	// doneVerb is the verb of the final message. Scripts that call the alias `restore` expect "set back".
 	doneVerb string
@@ -48,6 +49,9 @@ func newRollback() *cobra.Command {
 			"If the cluster is no longer running, create a new one: `oarlock init CONFIG --from-backup FILE`.",
 		Args: configAndFileArgs,
 		RunE: func(c *cobra.Command, a []string) error {
+			if f.json && f.confirm == "" && !f.options.DryRun {
+				return withCode(exitUsage, errors.New("--json cannot ask for a confirmation; add --confirm or --dry-run"))
+			}
 			path, file := configAndFile(c, a)
 			if err := prepareTarget(c, path); err != nil {
 				return err
@@ -67,6 +71,7 @@ func newRollback() *cobra.Command {
 		"system's temporary directory)")
 	c.Flags().BoolVar(&f.options.Partial, "partial", false, "roll back the groups that FILE and the cluster share, even if one has others")
 	c.Flags().StringVar(&f.options.Shards, "shards", "", "limit the command to the shard set `NAME`")
+	c.Flags().BoolVar(&f.json, "json", false, "print the result as JSON; needs --confirm or --dry-run")
 	f.group.addTo(c, groupFilterHelp)
 	c.MarkFlagsMutuallyExclusive("shards", "group")
 	return c
@@ -122,6 +127,8 @@ func runRollback(ctx context.Context, configPath, path string, f rollbackFlags) 
 		return err
 	case err != nil:
 		return withPartialAdvice(err)
+	case f.json:
+		return printJSON(object{"dry_run": o.DryRun, "index": index, "backup": backupObject(confirmed, true)})
 	case o.DryRun:
 		fmt.Fprintln(stdout, dryRunOutcome)
 	case len(confirmed.Parts) > 0:
@@ -145,37 +152,38 @@ func machineForBackup(info backup.Info) statemachine.StateMachine {
 }
 
 // describeRollback prints what the rollback will restore, and how much disk space it needs.
-func describeRollback(info backup.Info) {
+func describeRollback(out io.Writer, info backup.Info) {
 	if len(info.Parts) > 0 {
 		for _, part := range info.Parts {
 			if !info.BelongsToCatalog(part.Snapshot.Group) {
-				fmt.Fprintf(stdout, "group %d: backup of %s: the state after entry %d\n", part.Snapshot.Group, part.Taken.Format(time.RFC3339), part.Last)
+				fmt.Fprintf(out, "group %d: backup of %s: the state after entry %d\n", part.Snapshot.Group, part.Taken.Format(time.RFC3339), part.Last)
 			}
 		}
 		for _, set := range info.Shards {
 			if parts := partsOf(info, set); len(parts) > 0 {
-				fmt.Fprintf(stdout, "shard set %q: %d of %d shards, the oldest from a backup of %s\n",
+				fmt.Fprintf(out, "shard set %q: %d of %d shards, the oldest from a backup of %s\n",
 					set.Name, len(parts), len(set.Groups), oldestMoment(backup.Info{Parts: parts}).Format(time.RFC3339))
 			}
 		}
 		for _, m := range info.Missing {
-			fmt.Fprintf(stdout, "%s is left out: %s\n", m.Name(), m.Reason)
+			fmt.Fprintf(out, "%s is left out: %s\n", m.Name(), m.Reason)
 		}
-		fmt.Fprintln(stdout, "the groups are rolled back one after the other; each server needs disk space for two copies of their states")
+		fmt.Fprintln(out, "the groups are rolled back one after the other; each server needs disk space for two copies of their states")
 		return
 	}
-	fmt.Fprintf(stdout, "backup of %s: the state after entry %d\n", info.Taken.Format(time.RFC3339), info.Last)
+	fmt.Fprintf(out, "backup of %s: the state after entry %d\n", info.Taken.Format(time.RFC3339), info.Last)
 	if first := info.Snapshot.Index + 1; first <= info.Last {
-		fmt.Fprintf(stdout, "one server will execute the entries %d to %d, and serves no requests meanwhile\n", first, info.Last)
-		fmt.Fprintln(stdout, "that server needs disk space for the backup, and each server for two copies of the resulting state")
+		fmt.Fprintf(out, "one server will execute the entries %d to %d, and serves no requests meanwhile\n", first, info.Last)
+		fmt.Fprintln(out, "that server needs disk space for the backup, and each server for two copies of the resulting state")
 	} else {
-		fmt.Fprintf(stdout, "each server needs %s of disk space for its log, and the same amount for a snapshot\n", units.FormatRoundedSize(info.Snapshot.Size))
+		fmt.Fprintf(out, "each server needs %s of disk space for its log, and the same amount for a snapshot\n", units.FormatRoundedSize(info.Snapshot.Size))
 	}
 }
 
 // askConfirmation describes the rollback, and requires the user to confirm it with the cluster's id.
 func (f *rollbackFlags) askConfirmation(cluster raft.ClusterID, info backup.Info) error {
-	describeRollback(info)
+	out := textOutput(f.json)
+	describeRollback(out, info)
 	writes, action := "all writes", "To confirm"
 	if f.group.id != 0 {
 		writes = fmt.Sprintf("all writes to group %d", f.group.id)
@@ -183,7 +191,7 @@ func (f *rollbackFlags) askConfirmation(cluster raft.ClusterID, info backup.Info
 	} else if f.options.Shards != "" {
 		writes = fmt.Sprintf("all writes to the shard set %q", f.options.Shards)
 	}
-	fmt.Fprintf(stdout, "%s that are not in this state will be lost\n", writes)
+	fmt.Fprintf(out, "%s that are not in this state will be lost\n", writes)
 	if f.confirm == "" && f.options.DryRun {
 		return nil
 	}
