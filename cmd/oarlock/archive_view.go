@@ -43,7 +43,11 @@ func (f *backupFlags) openArchive(ctx context.Context, location string) (store a
 		return sets, err
 	})
 	nameShardsBy(func() []backup.ShardSet {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), probeTimeout) // The command's error is printed after ctx ends.
+		limit := probeTimeout
+		if deadline, ok := ctx.Deadline(); ok {
+			limit = min(limit, time.Until(deadline))
+		}
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), limit) // The command's error is printed after ctx ends.
 		defer cancel()
 		sets, _ := readArchivedSets(ctx, store, until.UntilTime) // Without a catalog, messages keep the ids.
 		return sets

@@ -15,6 +15,7 @@ import (
 	"github.com/spf13/pflag"
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/internal/text/units"
 )
 
@@ -85,6 +86,25 @@ func TestUntilTakesAnAge(t *testing.T) {
 		for _, wrong := range []string{"10 ago", "-1m ago", " ago"} {
 			_, err = parseUntil(wrong)
 			require.Error(t, err, wrong)
+		}
+	})
+}
+
+func TestNamesOfShardsNeverDelayAMessagePastTheTimeout(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		for _, c := range []struct {
+			message, lookup time.Duration
+			sets            int
+		}{{0, 9, 1}, {0, 11, 0}, {10, 4, 1}, {10, 6, 0}} {
+			began := time.Now()
+			load := loadWithin(10*time.Second, func() []backup.ShardSet {
+				time.Sleep(c.lookup * time.Second)
+				return make([]backup.ShardSet, 1)
+			})
+			time.Sleep(c.message * time.Second)
+			require.Len(t, load(), c.sets)
+			require.LessOrEqual(t, time.Since(began), 10*time.Second)
+			time.Sleep(time.Minute)
 		}
 	})
 }

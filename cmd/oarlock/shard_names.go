@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -52,13 +53,43 @@ func nameShardsByCluster(c *cobra.Command, path string) {
 	if slices.Contains([]string{"node", "cluster", "archive", "init", "join"}, c.Name()) || c.Flags().Changed("other-cluster") {
 		return
 	}
-	nameShardsBy(func() []backup.ShardSet {
+	nameShardsBy(loadWithin(givenTimeout(c), func() []backup.ShardSet {
 		conf, err := loadConfig(path)
 		if err != nil {
 			return nil // The command reports this error itself.
 		}
 		return inspectCluster(conf).ShardSets()
-	})
+	}))
+}
+
+// givenTimeout returns the value of --timeout, or 0 if the command line has none.
+func givenTimeout(c *cobra.Command) time.Duration {
+	if timeout, err := c.Flags().GetDuration("timeout"); err == nil && c.Flags().Changed("timeout") {
+		return timeout
+	}
+	return 0
+}
+
+// loadWithin returns a function that waits for load only until timeout has passed from now, unless that is 0. load starts
+// after half of that time at the latest, so that the error for the timeout itself can have names.
+func loadWithin(timeout time.Duration, load func() []backup.ShardSet) func() []backup.ShardSet {
+	if _, names := stderr.(*namingWriter); timeout <= 0 || !names {
+		return load
+	}
+	end, loaded := time.Now().Add(timeout), make(chan []backup.ShardSet, 1)
+	start := sync.OnceFunc(func() { go func() { loaded <- load() }() })
+	time.AfterFunc(timeout/2, start)
+	return func() []backup.ShardSet {
+		if start(); len(loaded) > 0 {
+			return <-loaded
+		}
+		select {
+		case sets := <-loaded:
+			return sets
+		case <-time.After(time.Until(end)):
+			return nil
+		}
+	}
 }
 
 var (
