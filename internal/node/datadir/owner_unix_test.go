@@ -122,7 +122,9 @@ func TestRootKeepsItsOwnStoreAndItsOtherFiles(t *testing.T) {
 	require.NoError(t, d.Owner().Run(func() error { return errors.Join(writeLikeACommand(d), d.write(ClusterFileName, "")) }, key))
 	require.Equal(t, serviceUser, userOf(t, replaced))
 	require.NoError(t, os.Link(key, filepath.Join(d.Log(), "second name")))
+	require.NoError(t, errors.Join(os.Mkdir(d.Path(ShardsName), 0o700), d.write(ProfileName, "")))
 	require.NoError(t, d.Owner().Run(func() error { return nil }))
+	require.Equal(t, []int{serviceUser, serviceUser}, []int{userOf(t, d.Path(ShardsName)), userOf(t, d.Path(ProfileName))})
 	require.Zero(t, userOf(t, key))
 	require.ErrorIs(t, d.Owner().RunAsRoot(func() error { return nil }), fs.ErrPermission)
 
