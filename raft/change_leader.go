@@ -255,7 +255,7 @@ const (
 	// slowCatchUpRoundsMax is the number of consecutive slow rounds after which the change is aborted.
 	slowCatchUpRoundsMax = 10
 	// catchUpStallTimeouts is how long a new member may stall before the change is aborted, as a multiple of JoinTimeout. A
-	// member stalls if neither its log nor its snapshot download advances, for example while it restores a snapshot.
+	// member stalls if neither its log nor its snapshot download advances.
 	catchUpStallTimeouts = 10
 )
 
@@ -291,7 +291,9 @@ func (n *Node) advanceCatchUp(m Membership) {
 	}
 	switch p := n.unprovenVoter(m); {
 	case p != nil:
-		if now-max(p.appliedAt, n.leadership.caughtUpAt) > catchUpStallTimeouts*n.config.JoinTimeout {
+		// A restore reports no progress, and a large state can exceed any limit.
+		restoring := p.applied < p.offeredIndex
+		if !restoring && now-max(p.appliedAt, n.leadership.caughtUpAt) > catchUpStallTimeouts*n.config.JoinTimeout {
 			n.abortChange(m, p.member, "its state machine does not execute the log")
 		}
 	case n.leadership.changeForced || n.hasMajority(m.WantedVoters, n.canReplicate):

@@ -32,6 +32,7 @@ type progress struct {
 
 	offeredSnapshot SnapshotMeta // offeredSnapshot is the snapshot on offer in the Snapshot state.
 	offeredAt       time.Duration
+	offeredIndex    Index // offeredIndex is the index of the latest snapshot offered, also after the Snapshot state.
 	need            snapshotNeed
 
 	confirmedRound Round // confirmedRound is the latest round that the member has answered.

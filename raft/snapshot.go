@@ -70,7 +70,7 @@ func (n *Node) switchToSnapshot(p *progress) {
 func (n *Node) offerSnapshot(p *progress, meta SnapshotMeta) {
 	if p.state != ProgressSnapshot || !p.offeredSnapshot.Same(meta) {
 		p.enterState(ProgressSnapshot, meta.Index+1)
-		p.offeredSnapshot = meta
+		p.offeredSnapshot, p.offeredIndex = meta, meta.Index
 		n.trace(Trace{Kind: TraceSnapshotOffered, Server: p.member.ID, Index: meta.Index})
 	}
 	p.offeredAt = n.clock.now

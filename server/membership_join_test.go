@@ -2,6 +2,7 @@ package server_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"slices"
@@ -15,6 +16,7 @@ import (
 	"github.com/oarlock/oarlock/persistentlog/memlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
+	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/transport"
 	"github.com/oarlock/oarlock/transport/memnet"
 	"github.com/oarlock/oarlock/transport/tcp"
@@ -135,4 +137,35 @@ func TestServerThatWaitsToBeAddedDoesNotHoldARequestForTheMembers(t *testing.T) 
 		_, err = cl.Members(ctx)
 		require.ErrorContains(t, err, "is not a member of group 1 yet")
 	})
+}
+
+func TestVoterIsGivenUpOnlyAfterItsSuccessorsRestoreHoweverLongThatTakes(t *testing.T) {
+	for _, failure := range []error{nil, errors.New("out of room")} {
+		inBubble(t, func(t *testing.T) {
+			c := newCluster(t, 1, func(c *cluster) {
+				c.options = func(o *server.Options) { o.Group.JoinTimeout, o.Group.SnapshotKeepBytes = time.Second, 1 }
+				c.machine = func(*member) statemachine.StateMachine {
+					return &hookedRestore{hook: func(restore func() error) error {
+						select {
+						case <-time.After(20 * time.Second):
+						case <-t.Context().Done():
+						}
+						return errors.Join(restore(), failure)
+					}}
+				}
+			}).start()
+			old := c.leader()
+			for range 3 {
+				c.propose("kept")
+				require.NoError(t, old.server.TakeSnapshot(t.Context(), group))
+			}
+			_, err := c.tryChange(addVoter(c.join(2, raft.StoreID{2})), removeMember(old))
+			if failure == nil {
+				require.NoError(t, err)
+			} else {
+				require.ErrorContains(t, err, failure.Error())
+			}
+			c.propose("more")
+		})
+	}
 }
