@@ -89,6 +89,8 @@ type recovery struct {
 	refills  bool // a rollback is the caller, so the old group may still work
 	progress func(done, total int64)
 	filledAt raft.Index // the entry that has installed the backup
+	// absentLeavers do not answer, but the old group has moved away from them, so a refill does not wait for them.
+	absentLeavers []catalog.Store
 }
 
 // shardCopy describes a running server's replica of a group. Its GroupStatus is zero if the replica is not open.

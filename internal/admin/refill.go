@@ -178,10 +178,7 @@ func (a *Admin) RefillShard(ctx context.Context, set string, shard int, o Recove
 		err = r.readBackup(state, record)
 	}
 	if old := state.Record(r.Old); err == nil && old != nil {
-		if at := slices.IndexFunc(old.Holders, func(s catalog.Store) bool { return r.addresses[s.Server] == "" }); at >= 0 {
-			err = fmt.Errorf("%w: server %d has a replica, but does not answer: start it, or see `oarlock recover --help`",
-				wire.ErrRollback, old.Holders[at].Server)
-		}
+		err = r.checkHolders(old)
 	}
 	if err == nil && hasGroup(record) { // A retired group never serves again.
 		err = a.tryBackup(ctx, record.ID, r.part, r.Last, false)
@@ -203,12 +200,28 @@ func (a *Admin) RefillShard(ctx context.Context, set string, shard int, o Recove
 	return r.filledAt, nil
 }
 
+// checkHolders fails if a server that could keep the old group working does not answer.
+func (r *recovery) checkHolders(old *catalog.Record) error {
+	for _, s := range old.Holders {
+		switch {
+		case r.addresses[s.Server] != "":
+		case old.IsLeaver(s):
+			r.absentLeavers = append(r.absentLeavers, s)
+		default:
+			return fmt.Errorf("%w: server %d has a replica, but does not answer: start it, or see `oarlock recover --help`",
+				wire.ErrRollback, s.Server)
+		}
+	}
+	return nil
+}
+
 // awaitStopped waits until no holder runs the old group. Until then, it can acknowledge writes of clients with an old map.
 func (r *recovery) awaitStopped(ctx context.Context, holders []catalog.Store) error {
 	for end := time.Now().Add(stepRetryMax); ; {
 		copies := r.survey(ctx)
 		holders = slices.DeleteFunc(holders, func(holder catalog.Store) bool {
-			return slices.ContainsFunc(copies, func(s shardCopy) bool { return s.store == holder && s.Group == 0 && !s.unopened })
+			return slices.Contains(r.absentLeavers, holder) ||
+				slices.ContainsFunc(copies, func(s shardCopy) bool { return s.store == holder && s.Group == 0 && !s.unopened })
 		})
 		switch {
 		case len(holders) == 0:

@@ -6,14 +6,17 @@ import (
 	"fmt"
 	"io"
 	"path/filepath"
+	"slices"
 	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock"
+	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/testcluster"
 )
 
 // token returns the index of a write to the first shard of a set.
@@ -174,4 +177,50 @@ func TestBackupThatDoesNotFitNeitherCreatesASetNorStopsAShard(t *testing.T) {
 	c.Stop(1)
 	c.start(1)
 	require.Equal(t, "1", count())
+}
+
+// stopAndAwaitDown stops a server, and waits until the catalog has recorded that.
+func (c *shardCluster) stopAndAwaitDown(id oarlock.ServerID) {
+	c.Stop(id)
+	testcluster.Wait(c.t, "the server is down", func() bool { return c.catalog().Server(id).Down })
+}
+
+func (c *shardCluster) serverWithout(shard client.ShardInfo) oarlock.ServerID {
+	return slices.DeleteFunc(c.Running(), func(id oarlock.ServerID) bool { return slices.Contains(shard.Servers, id) })[0]
+}
+
+func TestRollbackDoesNotNeedADeadServerThatAShardHasLeft(t *testing.T) {
+	t.Parallel()
+	c, file := newShardCluster(t, 4, withStores), filepath.Join(t.TempDir(), "backup")
+	c.putAll(c.createOf("kv", "users", 1), "kept ")
+	c.backUpTo(file, oarlock.BackupOptions{})
+	require.NoError(t, c.Any().DeleteShards(c.ctx, "users"))
+	c.createOf("kv", "users", 1)
+	c.settle()
+	shard := c.firstShard()
+	c.stopAndAwaitDown(shard.Servers[0])
+	move := catalog.Move{Group: shard.Group, From: shard.Servers[0], To: c.serverWithout(shard)}
+	require.NoError(t, catalog.Do(c.ctx, c.operator(4).Group(catalog.Group), catalog.Command{Move: &move}))
+	testcluster.Wait(t, "the shard has moved", func() bool { return c.catalog().Record(shard.Group).HasLeavers() })
+
+	require.NoError(t, c.Any().Rollback(c.ctx, file, oarlock.RollbackOptions{Shards: "users"}))
+	c.requireAll("users", "kept ")
+}
+
+func TestRollbackLeavesOutAnUnfinishedRecoveryFromALostServer(t *testing.T) {
+	t.Parallel()
+	c, file := newShardCluster(t, 4, withStores), filepath.Join(t.TempDir(), "backup")
+	set := c.createOf("kv", "users", 2)
+	c.putAll(set, "old ")
+	c.backUpTo(file, oarlock.BackupOptions{})
+	c.putAll(set, "new ")
+	c.settle()
+	c.stopAndAwaitDown(c.serverWithout(c.firstShard()))
+	begin := catalog.Recover{Group: set.Shard(1).ChosenGroup(), Server: c.Running()[0]}
+	require.NoError(t, catalog.Do(c.ctx, c.operator(4).Group(catalog.Group), catalog.Command{Recover: &begin}))
+
+	require.ErrorIs(t, c.Any().Rollback(c.ctx, file, oarlock.RollbackOptions{Shards: "users"}), backup.ErrMissing)
+	require.Equal(t, "new 0", c.valueOf(c.existing("users").Shard(0)))
+	require.NoError(t, c.Any().Rollback(c.ctx, file, oarlock.RollbackOptions{Shards: "users", Partial: true}))
+	require.Equal(t, "old 0", c.valueOf(c.existing("users").Shard(0)))
 }

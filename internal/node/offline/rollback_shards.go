@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/internal/admin"
@@ -31,6 +32,9 @@ func (r *Rolling) matchShards(plan *rollbackPlan, info backup.Info, state *catal
 			plan.Missing = append(plan.Missing, backup.Missing{Group: cmp.Or(record.ID, part), Reason: "the backup lacks " + record.Name()})
 		case record.Phase == catalog.Creating, record.Phase == catalog.Recovering && record.Seed.Copy:
 			plan.Missing = append(plan.Missing, backup.Missing{Group: record.ID, Reason: fmt.Sprintf("%s is still %s", record.Name(), record.Phase)})
+		case record.Phase == catalog.Recovering && hasDownHolder(state, record.Seed.From):
+			plan.Missing = append(plan.Missing, backup.Missing{Group: record.ID, Reason: fmt.Sprintf(
+				"%s is still %s, and one of its servers is down: start it, or see `oarlock recover --help`", record.Name(), record.Phase)})
 		default:
 			plan.targets[part], plan.shards[part] = record.ID, record
 		}
@@ -65,6 +69,11 @@ func (r *Rolling) matchShards(plan *rollbackPlan, info backup.Info, state *catal
 	if r.Shards != "" && info.ShardSet(r.Shards) == nil && state.Set(r.Shards) == nil {
 		leaveOut(r.Shards, "neither the backup nor the cluster has it")
 	}
+}
+
+func hasDownHolder(state *catalog.State, group raft.GroupID) bool {
+	record := state.Record(group)
+	return record != nil && slices.ContainsFunc(record.Holders, func(s catalog.Store) bool { return state.Knows(s) && state.Server(s.Server).Down })
 }
 
 // createSet creates the set that the cluster lacks, unless set is nil.
