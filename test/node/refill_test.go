@@ -224,3 +224,21 @@ func TestRollbackLeavesOutAnUnfinishedRecoveryFromALostServer(t *testing.T) {
 	require.NoError(t, c.Any().Rollback(c.ctx, file, oarlock.RollbackOptions{Shards: "users", Partial: true}))
 	require.Equal(t, "old 0", c.valueOf(c.existing("users").Shard(0)))
 }
+
+func TestWorkingShardGetsItsDataBackAfterAFailedRefill(t *testing.T) {
+	t.Parallel()
+	c, file := newShardCluster(t, 1, withStores), filepath.Join(t.TempDir(), "backup")
+	c.putAll(c.createOf("disk", "files", 1), "old ")
+	c.backUpTo(file, oarlock.BackupOptions{})
+	require.NoError(t, c.Any().DeleteShards(c.ctx, "files"))
+	c.putAll(c.createOf("disk", "files", 1), "new ")
+	group := c.firstShard().Group
+	ctx, interrupt := context.WithCancel(c.ctx)
+	defer interrupt()
+	o := oarlock.RollbackOptions{Shards: "files", Progress: func(int64, int64) { interrupt() }}
+	require.ErrorIs(t, c.Any().Rollback(ctx, file, o), client.ErrUnknown)
+
+	_, err := c.operator(1).RecoverShard(c.ctx, group, client.RecoverOptions{Server: 1})
+	require.NoError(t, err)
+	c.requireAll("files", "new ")
+}
