@@ -224,13 +224,22 @@ func TestLockEndsProcessesThatHaveLeftItsGroup(t *testing.T) {
 	require.Equal(t, "alive\n", holdLock(t, c, "1h", "echo started; "+daemon).rest())
 }
 
-func TestLockKeepsSignalsIgnoredAndRunsPlainScripts(t *testing.T) {
+func TestLockKeepsHangupsIgnoredAndRunsPlainScripts(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 1)
 	script := filepath.Join(t.TempDir(), "no interpreter")
 	// The shell writes the script: a file that this process has just written can be busy in a child that it is starting.
-	const start = `echo 'kill -HUP $PPID $$; kill -INT $PPID $$; echo "$1"' >"$0"; chmod +x "$0"; trap '' HUP INT; exec "$@" "$0" 'a  b'`
+	const start = `echo 'kill -HUP $PPID $$; echo "$1"' >"$0"; chmod +x "$0"; trap '' HUP; exec "$@" "$0" 'a  b'`
 	output, err := exec.Command("sh", "-c", start, script, binary, "lock", "-c", c.path, "x", "--").CombinedOutput()
 	require.NoError(t, err, string(output))
 	require.Equal(t, "a  b\n", string(output))
+}
+
+func TestLockInTheBackgroundOfAScriptForwardsAnInterrupt(t *testing.T) {
+	t.Parallel()
+	c := startedCluster(t, 1)
+	const script = `"$@" sh -c 'kill -INT $PPID; exec sleep 60' & wait $!; echo $?`
+	output, err := exec.Command("sh", "-c", script, "sh", binary, "lock", "-c", c.path, "x", "--").Output()
+	require.NoError(t, err)
+	require.Equal(t, "130\n", string(output))
 }

@@ -34,7 +34,8 @@ const Supported = true
 var forwardedSignals = []os.Signal{syscall.SIGHUP, syscall.SIGINT, syscall.SIGQUIT, syscall.SIGTERM, syscall.SIGUSR1, syscall.SIGUSR2}
 
 // ignoredSignals were ignored when the process started, as under nohup. Go reveals that only for SIGHUP and SIGINT.
-var ignoredSignals = slices.DeleteFunc(slices.Clone(forwardedSignals), func(s os.Signal) bool { return !signal.Ignored(s) })
+// SIGINT is left out: a script's `&` always ignores it, and such scripts stop the command with `kill -INT`.
+var ignoredSignals = slices.DeleteFunc([]os.Signal{syscall.SIGHUP}, func(s os.Signal) bool { return !signal.Ignored(s) })
 
 // order is what the guard reads from its standard input.
 type order struct {
