@@ -216,7 +216,8 @@ func (s *shift) watch(ctx context.Context, seen tailSet) error {
 			s.change(func(state *shiftState) { state.alone = true })
 			signal(s.wakeKeeper)
 		}
-		if state := s.load(); err == nil && !state.through.Equal(reported) {
+		// Repeat the report for a shard that has stopped. Its remaining replica may have been down, and a recovery asks it.
+		if state := s.load(); err == nil && (!state.through.Equal(reported) || s.isShard() && !reported.IsZero()) {
 			var done bool
 			if done, err = s.reportProgress(ctx, &objects, state); done {
 				reported = state.through

@@ -41,6 +41,7 @@ type lastBackup struct {
 	basePart
 	storeMu sync.Mutex                 // held while the record is written; a turn never takes it
 	stored  atomic.Pointer[backupMark] // the newest stored mark; nil if no backup is known
+	ahead   atomic.Uint64              // the index of the latest report that was past the end of the log
 
 	// Only turns use these fields.
 	sendAt  time.Duration
@@ -51,6 +52,7 @@ type lastBackup struct {
 func (l *lastBackup) mark() backupMark { return *cmp.Or(l.stored.Load(), &backupMark{}) }
 
 func (l *lastBackup) addStatus(st *GroupStatus) {
+	st.BackedUp = max(uint64(l.mark().Index), l.ahead.Load())
 	if m := l.stored.Load(); m != nil {
 		st.LastBackup = time.Unix(0, m.Time).UTC()
 	}
@@ -142,6 +144,8 @@ func (s *Server) recordBackup(group raft.GroupID, m backupMark) (err error) {
 	}
 	// Refuse an index beyond the log. If the log never reached that index, all later backups would count as older.
 	if next := g.status().Next; m.Index >= next {
+		g.replica.noteBackupAhead(m.Index)
+		g.requestTurn()
 		return fmt.Errorf("%w: the backup ends at entry %d, but this server's log ends at entry %d", ErrBackup, m.Index, next-1)
 	}
 	if err := g.replica.storeLastBackup(m); err != nil {

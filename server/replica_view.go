@@ -198,6 +198,9 @@ func (v *replicaView) storeLastBackup(m backupMark) error {
 	return v.core.lastBackup.store(v.core.shared.records(), v.options.ID, m)
 }
 
+// noteBackupAhead records that a backup has entries that this replica lacks. A recovery from the replica would lose them.
+func (v *replicaView) noteBackupAhead(last raft.Index) { v.core.lastBackup.ahead.Store(uint64(last)) }
+
 // addSnapshotPins adds n to the number of backups that need the newest snapshot. It does nothing and returns false unless
 // the state machine uses snapshots on demand, because only then can the last snapshot be removed.
 func (v *replicaView) addSnapshotPins(n int32) bool {

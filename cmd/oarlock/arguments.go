@@ -163,6 +163,7 @@ var emptyFlags = []struct{ command, name, refusal, warning string }{
 	{command: "recover", name: "from-backup", refusal: "name a backup"},
 	// These only cause a warning: scripts may leave them empty on purpose, and that destroys no additional data.
 	{command: "init", name: "from-backup", warning: "nothing is restored, and the new cluster has no data"},
+	{name: "compare", warning: "only the configured archive is compared"},
 	{name: "from-archive", warning: "no archive is read"},
 	{name: "to", warning: "no backup is written"},
 	{name: "until", warning: "the newest state is used"},
@@ -182,7 +183,7 @@ func checkEmptyFlags(c *cobra.Command, _ []string) error {
 	}
 	// Reject a path flag whose value is another flag, such as --dry-run. That happens if a script passes an unset variable
 	// without quotes.
-	for _, name := range []string{"scratch", "to", "dir", "data"} {
+	for _, name := range []string{"scratch", "to", "dir", "data", "compare"} {
 		if flag := c.Flags().Lookup(name); flag != nil {
 			word, _, _ := strings.Cut(flag.Value.String(), "=")
 			if next, ok := strings.CutPrefix(word, "--"); ok && c.Flags().Lookup(next) != nil {

@@ -21,6 +21,7 @@ import (
 type recoverFlags struct {
 	outputFile string
 	scratch    string
+	compare    string
 	useServer  uint64
 	confirm    string
 	force      bool
@@ -75,6 +76,7 @@ func newRecover() *cobra.Command {
 	c.Flags().BoolVar(&f.force, "force", false, forceBackupHelp)
 	c.Flags().BoolVar(&f.partial, "partial", false, "leave out groups without a usable copy, instead of failing")
 	c.Flags().StringVar(&f.fromBackup, "from-backup", "", "with CONFIG: take the shard's data from this backup `FILE` or archive")
+	c.Flags().StringVar(&f.compare, "compare", "", "report whether this backup `FILE` or archive is newer (default: the archive in CONFIG)")
 	c.Flags().StringVar(&f.until, "until", "", "with --from-backup: "+untilHelp)
 	c.Flags().BoolVar(&f.otherCluster, "other-cluster", false, "with --from-backup: accept a backup from a different cluster")
 	c.Flags().BoolVar(&f.empty, "empty", false, "with CONFIG: give up the shard's data, and start it empty")
@@ -109,15 +111,15 @@ func (f recoverFlags) run(c *cobra.Command, given []string) error {
 		return withCode(exitUsage, errors.New("--from-backup, --other-cluster, --empty and --discard are for a shard of a running "+
 			"cluster: pass CONFIG instead of data directories"))
 	}
-	return recoverCluster(c.Context(), given, f)
+	return recoverCluster(c.Context(), given, configFlag(c), f)
 }
 
-func recoverCluster(ctx context.Context, dirs []string, f recoverFlags) (err error) {
+func recoverCluster(ctx context.Context, dirs []string, configPath string, f recoverFlags) (err error) {
 	if err := refuseRepeatedDirs(dirs); err != nil {
 		return err
 	}
 	if f.outputFile != "" {
-		if err := refuseStoreAsScratch(f.scratch, dirs); err != nil {
+		if err := cmp.Or(refuseStoreAsFlag("scratch", f.scratch, dirs), refuseStoreAsFlag("compare", f.compare, dirs)); err != nil {
 			return err
 		}
 		f.scratch = cmp.Or(f.scratch, filepath.Dir(f.outputFile))
@@ -133,6 +135,9 @@ func recoverCluster(ctx context.Context, dirs []string, f recoverFlags) (err err
 	}
 	defer func() { err = errors.Join(err, r.Close()) }()
 	if f.json {
+		if f.compare != "" {
+			f.compareDirectories(ctx, configPath, r)
+		}
 		return errors.Join(r.CheckSources(), printJSON(recoveryObject(r)))
 	}
 	if err := errors.Join(r.CheckSources(), printRecovery(r)); err != nil {
@@ -142,6 +147,7 @@ func recoverCluster(ctx context.Context, dirs []string, f recoverFlags) (err err
 		fmt.Fprintf(stderr, "warning: --use leaves out %d of the directories, which cannot be read. The backup will lack all "+
 			"acknowledged writes and whole groups that are only there. To keep them, check the paths and make them readable\n", len(r.Unreadable))
 	}
+	f.compareDirectories(ctx, configPath, r)
 	if f.outputFile == "" {
 		printRecoveryDryRun(r)
 		return nil
@@ -190,15 +196,15 @@ func (f recoverFlags) approve(ctx context.Context, r *offline.Recovery) error {
 	return confirmID("To confirm", "the old cluster", "nothing was written", r.Cluster, f.confirm)
 }
 
-// refuseStoreAsScratch fails if scratch is a data directory that is not among dirs. That happens with `--scratch $UNSET
+// refuseStoreAsFlag fails if path is a data directory that is not among dirs. That happens with `--scratch $UNSET
 // DATA_DIR...`, and the recovery would then miss the writes in the first directory.
-func refuseStoreAsScratch(scratch string, dirs []string) error {
-	hasStore, _ := datadir.Dir(scratch).HasStore() // Ignore the error: copying a log reports it.
-	if scratch == "" || !hasStore || refuseRepeatedDirs(append([]string{scratch}, dirs...)) != nil {
+func refuseStoreAsFlag(flag, path string, dirs []string) error {
+	hasStore, _ := datadir.Dir(path).HasStore() // Ignore the error: copying a log reports it.
+	if path == "" || !hasStore || refuseRepeatedDirs(append([]string{path}, dirs...)) != nil {
 		return nil
 	}
-	return withCode(exitUsage, fmt.Errorf("--scratch %s is a data directory, and its writes would not be recovered; nothing was "+
-		"written. Pass it as a DATA_DIR too, or choose another directory", scratch))
+	return withCode(exitUsage, fmt.Errorf("--%s %s is a data directory, and its writes would not be recovered; nothing was "+
+		"written. Pass it as a DATA_DIR too, or choose another directory", flag, path))
 }
 
 // refuseRepeatedDirs fails if two arguments name the same directory. Opening a directory twice would fail with the

@@ -129,7 +129,9 @@ func TestRecoverWarnsOfEveryGroupThatMayLoseWritesWithAnUnreadableDirectory(t *t
 
 	e, _ = c.recoverToNewFile(c.dataDir(1), "--use=1")
 	require.NotContains(t, e.succeeds(t), note)
-	require.Empty(t, e.stderr)
+	require.Equal(t, compareAdvice+"\n", e.stderr)
+	e, _ = c.recoverToNewFile("--compare", c.dataDir(2), c.dataDir(1))
+	e.fails(t, exitUsage, "is a data directory")
 }
 
 // A store that stopped just after the bootstrap lists the founders. A founder that an old log shows as removed may have

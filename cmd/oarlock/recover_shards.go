@@ -50,6 +50,7 @@ func recoverShard(ctx context.Context, path string, f recoverFlags) (err error) 
 	o := client.RecoverOptions{Server: raft.ServerID(f.useServer), Empty: f.empty, OtherCluster: f.otherCluster}
 	o.Confirm = func(r client.Recovery) error {
 		f.describeRecovery(r)
+		f.compareShardSources(ctx, conf, r)
 		err := f.confirmCluster(conf.Cluster)
 		if err == nil {
 			fmt.Fprintln(stdout, "recovering; if the command is interrupted, the shard stays unavailable until you repeat it")
@@ -122,8 +123,6 @@ func (f recoverFlags) describeRecovery(r client.Recovery) {
 		fmt.Fprintf(stdout, "shard %d of %q will be empty; all its data is given up\n", r.Shard, r.Set)
 	} else {
 		fmt.Fprintf(stdout, "shard %d of %q will get the data of %s; later writes are lost\n", r.Shard, r.Set, data)
-		fmt.Fprintln(stderr, "an archive can be ahead of the remaining replicas, or behind them: compare the entries that --dry-run "+
-			"shows with and without --from-backup")
 	}
 	if len(r.Lost) > 0 {
 		fmt.Fprintf(stdout, "the servers %v must not be running group %d: if they are only cut off, stop them first\n", r.Lost, r.Old)

@@ -3,6 +3,8 @@ package main
 import (
 	"errors"
 	"fmt"
+	"io"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
@@ -13,12 +15,15 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/archive"
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/admin"
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/node/datadir"
 	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/internal/testcluster"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog/seglog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine/kv"
@@ -163,6 +168,32 @@ func TestShardWithoutAnyCopyIsRecoveredEmptyOrFromABackup(t *testing.T) {
 	require.Equal(t, []string{"c", "ac", "abc"}, c.appendToShards("users", "c"))
 }
 
+// archiveWrite appends a word to the only shard of "users", and returns an archive that has this write.
+func (c *testCluster) archiveWrite(group raft.GroupID, word string) (dir string) {
+	c.appendToShards("users", word)
+	dir = filepath.Join(c.t.TempDir(), "archive")
+	command := exec.Command(binary, "archive", c.path, dir)
+	defer runInBackground(c.t, command, command.Start).kill()
+	testcluster.Wait(c.t, "the archive has the shard", func() bool {
+		info, err := archive.Export(c.t.Context(), archive.Directory(dir), archive.Point{}, io.Discard)
+		return err == nil && slices.ContainsFunc(info.Parts, func(part backup.Info) bool { return part.Snapshot.Group == group })
+	})
+	return dir
+}
+
+func TestRecoveryNamesTheNewestSource(t *testing.T) {
+	long, late := wire.Position{Term: 2, Index: 30}, wire.Position{Term: 3, Index: 26}
+	judge := func(s admin.RecoverySources, stored wire.Position) string {
+		return recoverFlags{}.judgeShardSources(s, "my archive", stored, "recover")
+	}
+	require.Equal(t, "warning: my archive is newer: it ends at entry 26 of term 3, and the chosen data at entry 30 of term 2; "+
+		"to keep those writes, run instead:\n  recover --from-backup 'my archive'", judge(admin.RecoverySources{Chosen: long, Copy: long}, late))
+	require.Contains(t, judge(admin.RecoverySources{Chosen: late, Copy: late}, late), "is not newer")
+	require.Contains(t, judge(admin.RecoverySources{Chosen: long, Copy: late, CopyServer: 4}, long), "recover --use 4")
+	require.Contains(t, judge(admin.RecoverySources{Chosen: late, BackedUp: 27}, wire.Position{}), "is newer: it ends at entry 27,")
+	require.Contains(t, judge(admin.RecoverySources{}, late), "may be newer")
+}
+
 func TestShardIsRecoveredFromItsLastServerAndTheOldGroupStaysClosed(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 5)
@@ -185,12 +216,31 @@ func TestShardIsRecoveredFromItsLastServerAndTheOldGroupStaysClosed(t *testing.T
 	state := c.loadCatalog()
 	old := state.Record(state.Set("users").Groups[0])
 	args := []string{"recover", c.path, "--group", "users/0"}
-	c.runConfirmed(args...).fails(t, exitFailed, "has not lost its majority")
+	c.runConfirmed(args...).fails(t, exitFailed, "has not lost its majority", fmt.Sprintf("users/0 has the id %d", old.ID))
+	c.runConfirmed("recover", c.path, "--group", "users/1").fails(t, exitFailed, "users")
+	c.runConfirmed(append(args, "--discard")...).fails(t, exitUsage, "needs the id of a group")
 
 	c.nodes[old.Wanted[0]].kill()
 	c.appendToShards("users", "a") // The third server must have this write.
+	c.start(old.Wanted[0])
+	c.nodes[old.Wanted[2]].kill()
+	dir := c.archiveWrite(old.ID, "x")
+	c.nodes[old.Wanted[0]].kill()
 	c.nodes[old.Wanted[1]].kill()
-	awaitDown(2)
+	advice := fmt.Sprintf("--group %d --from-backup %s\n", old.ID, dir)
+	require.Contains(t, oarlock(t, "recover", c.dataDir(old.Wanted[2]), "--group", "users/0", "--compare", dir).stderr, advice)
+	require.Contains(t, oarlock(t, "recover", c.dataDir(old.Wanted[2]), "--compare", dir).stderr, fmt.Sprint("is newer for group ", old.ID))
+	require.Contains(t, oarlock(t, "recover", c.dataDir(old.Wanted[1]), "--group", "users/0", "--compare", dir).stderr, "is not newer")
+	c.start(old.Wanted[2])
+	text, err := os.ReadFile(c.path)
+	require.NoError(t, err)
+	withArchive := c.path + ".archive"
+	require.NoError(t, os.WriteFile(withArchive, []byte(strings.Replace(string(text), `# directory = ""`, fmt.Sprintf("directory = %q", dir), 1)), 0o600))
+	testcluster.Wait(t, "the shard can be recovered", func() bool { return oarlock(t, append(args, "--dry-run")...).code == 0 })
+	require.Contains(t, oarlock(t, "recover", withArchive, "--group", "users/0", "--dry-run").stderr, advice)
+	unreadable := oarlock(t, append(args, "--dry-run", "--compare", dir+"-lost")...)
+	unreadable.succeeds(t)
+	require.Contains(t, unreadable.stderr, "cannot compare")
 	c.interruptRecovery(catalog.Recover{Group: old.ID, Copy: true, Server: old.Wanted[2]})
 	c.runConfirmed(args...).succeeds(t)
 	require.Equal(t, []string{"ab"}, c.appendToShards("users", "b"))

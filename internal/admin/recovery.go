@@ -37,6 +37,27 @@ type Recovery struct {
 	Server   raft.ServerID   // the first member of the new group
 	Last     raft.Index      // last index in Server's copy or in the backup; 0 if unknown
 	Lost     []raft.ServerID // the old group's members that have no working replica
+
+	sources RecoverySources
+}
+
+// RecoverySources says where the possible sources of a recovery end. A zero value is unknown.
+type RecoverySources struct {
+	Chosen     wire.Position // the data that the recovery uses; zero for a backup of another cluster
+	Copy       wire.Position // the newest usable copy on a running server
+	CopyServer raft.ServerID
+	BackedUp   raft.Index // the newest backup that was reported to a running server
+}
+
+// SourcesOf returns what a recovery knows about its possible sources.
+func SourcesOf(r Recovery) RecoverySources { return r.sources }
+
+// note adds what a replica has reported.
+func (s *RecoverySources) note(c *shardCopy) {
+	s.BackedUp = max(s.BackedUp, raft.Index(c.BackedUp))
+	if c.hasData() && !c.LostData && !c.Checks.Quarantined && s.Copy.Before(c.end()) {
+		s.Copy, s.CopyServer = c.end(), c.store.Server
+	}
 }
 
 // RecoverShard implements client.Client.RecoverShard.
@@ -103,6 +124,8 @@ type shardCopy struct {
 
 func (s *shardCopy) hasData() bool { return s.Born && s.Next > 1 && s.NoSnapshot == "" }
 
+func (s *shardCopy) end() wire.Position { return wire.Position{Term: s.LastTerm, Index: s.Next - 1} }
+
 func (r *recovery) plan(ctx context.Context, group raft.GroupID) (*catalog.State, error) {
 	if r.options.Backup != nil && r.options.Empty {
 		return nil, fmt.Errorf("%w: choose either a backup or an empty shard", wire.ErrMalformed)
@@ -132,6 +155,9 @@ func (r *recovery) planIn(ctx context.Context, state *catalog.State, record *cat
 		r.Old = record.Seed.From
 	}
 	copies := r.survey(ctx)
+	for i := range copies {
+		r.sources.note(&copies[i])
+	}
 	if record.Phase == catalog.Active && !r.refills {
 		if err := r.requireLostMajority(state, record, copies); err != nil {
 			return err
@@ -258,7 +284,7 @@ func (r *recovery) chooseCopy(record *catalog.Record, copies []shardCopy) error 
 			catalog.ErrPlacement, copies[unknown].store.Server)
 	}
 	if r.Server = best.store.Server; !best.unopened {
-		if r.Last = best.Next - 1; !best.Checks.Quarantined {
+		if r.Last, r.sources.Chosen = best.Next-1, best.end(); !best.Checks.Quarantined {
 			r.source = best
 		}
 	}
@@ -299,12 +325,16 @@ func (r *recovery) readBackup(state *catalog.State, record *catalog.Record) erro
 		return err
 	}
 	r.command.Time = info.Snapshot.Time
+	end := wire.Position{Term: info.Snapshot.Term, Index: r.Last}
 	from, err := backup.NewReader(bufio.NewReader(io.NewSectionReader(r.part, 0, r.part.Size())))
 	for err == nil {
 		var b raft.Block
 		if b, err = from.Next(); err == nil && b.First() <= r.Last {
-			r.command.Time = b.Time()
+			r.command.Time, end.Term = b.Time(), b.Term()
 		}
+	}
+	if parts.Info.Cluster == state.Cluster {
+		r.sources.Chosen = end
 	}
 	if errors.Is(err, io.EOF) {
 		return nil

@@ -115,6 +115,9 @@ type ClientGroup struct {
 type GroupDetails struct {
 	// Timers is true if the state machine has a timer that has not fired yet, such as the lifetime of a key.
 	Timers bool `json:"timers,omitempty" msgpack:"timers,omitempty"`
+	// BackedUp is the last entry of the newest backup or archive that was reported to this server. It can be past the end
+	// of the server's log.
+	BackedUp uint64 `json:"backed_up,omitempty" msgpack:"backed_up,omitempty"`
 }
 
 // ClientProgress is a leader's view of one other server.

@@ -12,6 +12,7 @@ import (
 	"github.com/oarlock/oarlock/archive"
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -52,6 +53,45 @@ func (s Source) Stream(ctx context.Context, use func(io.Reader) error) error {
 		return archive.Read(ctx, s.Archive, s.At, use)
 	}
 	return backup.WithFile(s.Path, use)
+}
+
+// Ends reads the whole source, and returns the last entry of each group. It fails for a source of another cluster.
+func (s Source) Ends(ctx context.Context, cluster raft.ClusterID) (map[raft.GroupID]wire.Position, error) {
+	ends := make(map[raft.GroupID]wire.Position)
+	return ends, s.Stream(ctx, func(from io.Reader) error {
+		set, err := backup.NewSetReader(from)
+		if err != nil {
+			return err
+		}
+		for {
+			part, err := set.Next()
+			if errors.Is(err, io.EOF) {
+				return nil
+			} else if err != nil {
+				return err
+			}
+			info := part.Info()
+			if info.Cluster != cluster {
+				return fmt.Errorf("it belongs to cluster %s, not %s", info.Cluster, cluster)
+			}
+			if ends[info.Snapshot.Group], err = endOf(part); err != nil {
+				return err
+			}
+		}
+	})
+}
+
+func endOf(part *backup.Reader) (wire.Position, error) {
+	end := wire.Position{Term: part.Info().Snapshot.Term, Index: part.Info().Snapshot.Index}
+	for {
+		b, err := part.Next()
+		if errors.Is(err, io.EOF) {
+			return end, nil
+		} else if err != nil {
+			return end, err
+		}
+		end = wire.Position{Term: b.Term(), Index: b.Next() - 1}
+	}
 }
 
 // withParts passes the backup to a function that reads it several times. It first copies an archive's state into the

@@ -1,0 +1,163 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/oarlock/oarlock/archive"
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/admin"
+	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/node/offline"
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// A backup can have acknowledged writes that the remaining replicas lack. The comparison only warns (decision 118).
+
+// configuredArchiveWait limits how long a recovery reads an archive that only the configuration file names.
+const configuredArchiveWait = 10 * time.Second
+
+const compareAdvice = "note: an archive or a backup may have newer writes; to check that, add --compare SOURCE --dry-run"
+
+type groupEnds = map[raft.GroupID]wire.Position
+
+// readCompared returns the last entries in the source of --compare, or else in the configured archive. ends is nil if there
+// is no such source, or after a warning. conf may be nil, and group is 0 for all groups.
+func (f recoverFlags) readCompared(ctx context.Context, conf *config.Config, cluster raft.ClusterID, group raft.GroupID) (location string, ends groupEnds) {
+	if location = f.compare; location == "" {
+		if conf == nil || conf.Archive.Directory == "" {
+			return "", nil
+		}
+		if location = conf.Archive.Directory; !filepath.IsAbs(location) {
+			location = filepath.Join(filepath.Dir(conf.Path()), location)
+		}
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, configuredArchiveWait)
+		defer cancel()
+	}
+	location = archive.Expand(location, cluster)
+	var read groupEnds
+	done := make(chan error, 1)
+	go func(location string) { // The archive may be on a lost machine, and a hung mount ignores ctx.
+		source, err := openSource(location, "")
+		if source.At.Group, source.At.Partial = group, true; err == nil {
+			read, err = source.Ends(ctx, cluster)
+		}
+		done <- err
+	}(location)
+	var err error
+	select {
+	case err = <-done:
+	case <-ctx.Done():
+		err = context.Cause(ctx)
+	}
+	if err != nil {
+		fmt.Fprintf(stderr, "warning: cannot compare with the backup or archive: %v\n", err)
+		return "", nil
+	}
+	return location, read
+}
+
+func describeEnd(p wire.Position) string {
+	if p.Index == 0 {
+		return "no entry"
+	}
+	return fmt.Sprintf("entry %d of term %d", p.Index, p.Term)
+}
+
+// compareShardSources reports whether another source is newer than the data that a shard will get.
+func (f recoverFlags) compareShardSources(ctx context.Context, conf *config.Config, r client.Recovery) {
+	location, ends := f.readCompared(ctx, conf, conf.Cluster, r.Old)
+	command := fmt.Sprintf("oarlock recover %s --group %d", shellWord(conf.Path()), r.Old)
+	fmt.Fprintln(stderr, f.judgeShardSources(admin.SourcesOf(r), location, ends[r.Old], command))
+}
+
+// judgeShardSources returns the result of the comparison. stored is the last entry at location, or zero.
+func (f recoverFlags) judgeShardSources(s admin.RecoverySources, location string, stored wire.Position, command string) string {
+	var name, end, flag string
+	switch {
+	case s.BackedUp > max(s.Chosen.Index, s.Copy.Index, stored.Index):
+		name, end, flag = "the last reported backup or archive", fmt.Sprint("entry ", s.BackedUp), "--from-backup SOURCE"
+	case s.Chosen.Before(stored) && s.Copy.Before(stored):
+		name, end, flag = location, describeEnd(stored), "--from-backup "+shellWord(location)
+	case s.Chosen.Before(s.Copy):
+		name, end, flag = fmt.Sprint("the copy on server ", s.CopyServer), describeEnd(s.Copy), fmt.Sprint("--use ", s.CopyServer)
+	case stored.Index != 0:
+		return fmt.Sprintf("%s is not newer than the chosen data: it ends at %s", location, describeEnd(stored))
+	case f.fromBackup != "" && s.CopyServer != 0:
+		return fmt.Sprintf("the copy on server %d is not newer than the chosen data: it ends at %s", s.CopyServer, describeEnd(s.Copy))
+	case location != "":
+		return fmt.Sprintf("warning: cannot compare with %s, which lacks the shard's current group", location)
+	default:
+		return compareAdvice
+	}
+	if s.Chosen.Index == 0 {
+		return fmt.Sprintf("warning: %s ends at %s, and may be newer than the chosen data; to use it, run:\n  %s %s", name, end, command, flag)
+	}
+	return fmt.Sprintf("warning: %s is newer: it ends at %s, and the chosen data at %s; to keep those writes, run instead:\n  %s %s",
+		name, end, describeEnd(s.Chosen), command, flag)
+}
+
+// compareDirectories reports the groups for which a backup is newer than the data directories. path is the
+// configuration file, which need not exist.
+func (f recoverFlags) compareDirectories(ctx context.Context, path string, r *offline.Recovery) {
+	var conf *config.Config
+	if f.compare == "" {
+		conf, _ = config.Load(path) // A recovery needs no configuration, and compareAdvice says that nothing was compared.
+	}
+	location, ends := f.readCompared(ctx, conf, r.Cluster, f.group.id)
+	if ends == nil {
+		if f.outputFile != "" {
+			fmt.Fprintln(stderr, compareAdvice)
+		}
+		return
+	}
+	var newer []raft.GroupID
+	older, source := 0, shellWord(location)
+	for _, c := range r.Choices {
+		s := cmp.Or(c.Source, &offline.Stopped{})
+		own, stored := wire.Position{Term: s.LastTerm, Index: s.Last}, ends[c.Group]
+		if delete(ends, c.Group); own.Before(stored) {
+			newer = append(newer, c.Group)
+			fmt.Fprintf(stderr, "warning: %s is newer for group %d: it ends at %s, and the directories at %s\n",
+				location, c.Group, describeEnd(stored), describeEnd(own))
+		} else if stored.Before(own) {
+			older++
+		}
+	}
+	if len(ends) > 0 && f.group.id == 0 {
+		fmt.Fprintf(stderr, "warning: only %s has the groups %s\n", location, wire.NameGroups(slices.Sorted(maps.Keys(ends))))
+	}
+	switch {
+	case len(newer) == 0:
+		fmt.Fprintf(stderr, "%s is not newer than the selected logs\n", location)
+	case r.IsShard():
+		fmt.Fprintf(stderr, "to keep those writes, run instead:\n  oarlock recover CONFIG --group %d --from-backup %s\n", newer[0], source)
+	case older == 0:
+		fmt.Fprintf(stderr, "to keep those writes, restore that source instead:\n  oarlock init CONFIG --from-backup %s\n", source)
+	default:
+		fmt.Fprintf(stderr, "the directories are newer for %d other groups\n", older)
+		for _, group := range newer {
+			if group != catalog.Group { // The catalog cannot be rolled back, and has no writes of the application.
+				fmt.Fprintf(stderr, "after you have restored the recovered file, and before clients start, run: "+
+					"oarlock rollback CONFIG %s --group %d --other-cluster\n", source, group)
+			}
+		}
+	}
+}
+
+// shellWord quotes a path for a suggested command, if that is necessary.
+func shellWord(path string) string {
+	if strings.ContainsAny(path, " \t\n'\"`$&;|<>()*?[]{}#~!\\") {
+		return quoteForShell(path)
+	}
+	return path
+}
