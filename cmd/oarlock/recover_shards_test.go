@@ -259,10 +259,13 @@ func TestShardIsRecoveredFromItsLastServerAndTheOldGroupStaysClosed(t *testing.T
 			return err
 		})
 	}
+	file := filepath.Join(t.TempDir(), "archived")
+	oarlock(t, "backup", "--from-archive", dir, "--group", fmt.Sprint(old.ID), file).succeeds(t)
+	c.runConfirmed("rollback", c.path, file, "--group", "users/0").succeeds(t)
 	c.nodes[old.Wanted[1]].kill()
 	c.runConfirmed("recover", c.dataDir(old.Wanted[1]), "--group", fmt.Sprint(old.ID), "--to", filepath.Join(t.TempDir(), "old")).succeeds(t)
 	c.runConfirmed("recover", c.path, "--group", fmt.Sprint(old.ID), "--discard").succeeds(t)
-	require.Equal(t, []string{"abc"}, c.appendToShards("users", "c"))
+	require.Equal(t, []string{"axc"}, c.appendToShards("users", "c"))
 }
 
 func TestStatusNamesTheCommandThatStartsShardsWithoutTheCatalog(t *testing.T) {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"path/filepath"
 	"slices"
 	"sync/atomic"
 	"testing"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/admin"
+	"github.com/oarlock/oarlock/internal/node/offline"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/transport/memnet"
@@ -195,5 +197,34 @@ func TestWritesOfAMajorityThatWasCutOffAreReportedUntilTheyAreDiscarded(t *testi
 		require.Contains(t, notes(), "writes from after their recovery")
 		require.NoError(t, h.Client().DiscardGroup(h.ctx, h.group))
 		require.Equal(t, "[]", notes())
+	})
+}
+
+func TestWritesThatARecoveryFromAStaleReplicaDropsAreReportedAndComeBack(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h, file := startGateCluster(t, 5), filepath.Join(t.TempDir(), "backup")
+		stale := slices.DeleteFunc(h.info().Servers, func(id raft.ServerID) bool { return slices.Contains(h.pair, id) })
+		h.each(h.Crash, stale...)
+		time.Sleep(2 * time.Minute) // The recovered group's cluster time will be behind the backup's.
+		h.write(h.open(h.Client(), "users").Shard(0), "a", "2")
+		old := h.Client().Group(h.group)
+		info, err := old.BackupFile(h.ctx, file, client.BackupOptions{})
+		require.NoError(t, err)
+		h.each(h.Crash, h.pair...)
+		h.each(h.Start, stale...)
+		time.Sleep(20 * time.Second)
+		require.ErrorContains(t, old.RecordBackup(h.ctx, info), "log ends at")
+		done, err := h.Client().RecoverShard(h.ctx, h.group, client.RecoverOptions{})
+		require.NoError(t, err)
+		require.Equal(t, info.Last, admin.SourcesOf(done).BackedUp)
+		h.each(h.Start, h.pair...)
+		time.Sleep(20 * time.Second)
+
+		shard, err := h.NewClient(client.Options{Group: done.New})
+		require.NoError(t, err)
+		_, err = offline.Rollback(h.ctx, shard, file, offline.RollbackOptions{})
+		require.NoError(t, err)
+		require.NotEqual(t, done.New, h.info().Group)
+		h.write(h.open(h.Client(), "users").Shard(0), "a", "3")
 	})
 }

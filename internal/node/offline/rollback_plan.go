@@ -21,7 +21,7 @@ type rollbackPlan struct {
 	// isSet reports whether a backup set is being rolled back. It is false for a single-group backup, and if only one group
 	// of a set was chosen.
 	isSet bool
-	// shards has the catalog's record for each shard of the backup, unless one group was chosen.
+	// shards has the catalog's record for each shard of the backup. It is empty if the backup has only the chosen group.
 	shards  map[raft.GroupID]*catalog.Record
 	cluster raft.ClusterID  // the running cluster; set only with shards
 	create  *catalog.Create // the set that the cluster lacks, or nil
@@ -51,7 +51,7 @@ func (r *Rolling) plan(ctx context.Context, info backup.Info, path string) (plan
 
 // planGroup finds the part for one group, and ignores the cluster's other groups.
 func (r *Rolling) planGroup(ctx context.Context, info backup.Info, group raft.GroupID, path string) (plan rollbackPlan, err error) {
-	wanted, err := r.partFor(ctx, info, group)
+	wanted, err := r.partFor(ctx, &plan, info, group)
 	if err != nil {
 		return plan, fmt.Errorf("%s: %w", path, err)
 	}

@@ -90,8 +90,9 @@ func (r *Rolling) createSet(ctx context.Context, set *catalog.Create, dryRun boo
 	return err
 }
 
-// partFor returns the id under which a backup stores the given group of the cluster.
-func (r *Rolling) partFor(ctx context.Context, info backup.Info, group raft.GroupID) (raft.GroupID, error) {
+// partFor returns the id under which a backup stores the given group of the cluster. If that needs the catalog, it adds the
+// shard to the plan.
+func (r *Rolling) partFor(ctx context.Context, plan *rollbackPlan, info backup.Info, group raft.GroupID) (raft.GroupID, error) {
 	if group <= catalog.Group || info.Snapshot.Group == group {
 		return group, nil
 	}
@@ -99,10 +100,13 @@ func (r *Rolling) partFor(ctx context.Context, info backup.Info, group raft.Grou
 	if err != nil || state == nil {
 		return group, err
 	}
-	if record := state.Record(group); record != nil && record.Phase == catalog.Active {
-		return state.PartFor(info, record)
+	record := state.Record(group)
+	if record == nil || record.Phase != catalog.Active {
+		return 0, fmt.Errorf("group %d is not an active shard", group)
 	}
-	return 0, fmt.Errorf("group %d is not an active shard", group)
+	part, err := state.PartFor(info, record)
+	plan.shards, plan.Cluster, plan.cluster = map[raft.GroupID]*catalog.Record{part: record}, info.Cluster, state.Cluster
+	return part, err
 }
 
 // loadCatalog returns nil if the cluster has no catalog.

@@ -48,7 +48,7 @@ func (s *rollbackStep) check(ctx context.Context) error {
 	}
 	behind := errors.Is(err, client.ErrRollback) && strings.Contains(err.Error(), wire.BackupIsAhead)
 	// The group of a set that was created again may be past the backup, and still below the fencing tokens of the deleted one.
-	restarted := err == nil && p.Cluster == p.cluster && shard.ID != s.part && shard.At.Term != 0 && !restore.HasJumped(shard.At.Term)
+	restarted := err == nil && p.isSet && p.Cluster == p.cluster && shard.ID != s.part && shard.At.Term != 0 && !restore.HasJumped(shard.At.Term)
 	if s.refills = behind || restarted; s.refills {
 		_, err = s.run(ctx, true)
 	}
