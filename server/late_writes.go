@@ -14,8 +14,15 @@ import (
 
 // A majority that is cut off keeps serving a group that a recovery has replaced. The operator must learn of those writes
 // before discarding the group. The two groups share no log, so only wall time can order their events (decision 114).
+// A lost server may also return with earlier writes that the recovery's source lacked (decision 118).
 
-// recordLastWrite stores the time of the last command in a closed group's log in Server.lastWrites, if the log has one.
+// lastWrite is the last command of a retired replica. If the log has none, it is the last entry that was compacted.
+type lastWrite struct {
+	at   wire.Position
+	time time.Time // zero if unknown
+}
+
+// recordLastWrite stores the lastWrite of a closed group in Server.lastWrites.
 func (s *Server) recordLastWrite(ctx context.Context, id raft.GroupID) (err error) {
 	defer panics.Recover(func() string { return "read the replaced group" }, &err)
 	stored, err := s.loadGroup(id)
@@ -34,35 +41,43 @@ func (s *Server) recordLastWrite(ctx context.Context, id raft.GroupID) (err erro
 		end = from
 	}
 	if err != nil || last.Count == 0 {
+		if stored.First > 1 {
+			s.lastWrites.Store(id, lastWrite{at: wire.Position{Term: stored.Snapshot.Term, Index: stored.First - 1}})
+		}
 		return err
 	}
 	a, err := log.findAnchor(last.First, last.Term)
-	s.lastWrites.Store(id, a.wallTime(last.Term, last.Time))
+	s.lastWrites.Store(id, lastWrite{wire.Position{Term: last.Term, Index: last.First + raft.Index(last.Count) - 1}, a.wallTime(last.Term, last.Time)})
 	return err
 }
 
-// lateWriteNotes returns a note if this server keeps groups that have accepted writes after their recovery.
-func (s *Server) lateWriteNotes() []string {
+// lateWriteNotes returns notes if this server keeps replaced groups with writes that their successors did not get.
+func (s *Server) lateWriteNotes() (notes []string) {
 	state := s.shared.catalogCopy()
 	if state == nil {
 		return nil
 	}
-	var ids []raft.GroupID
-	for id, at := range s.lastWrites.Range {
+	var late, dropped []raft.GroupID
+	for id, value := range s.lastWrites.Range {
 		old := state.Record(id.(raft.GroupID))
 		if old == nil || old.Phase != catalog.Retired || state.Set(old.Set) == nil {
 			continue
 		}
 		// The terms of a recovered group begin at the time of its recovery, in microseconds (decision 61).
 		term := state.Record(state.Set(old.Set).Groups[old.Shard]).At.Term
-		if term != 0 && at.(time.Time).After(time.UnixMicro(int64(term))) {
-			ids = append(ids, old.ID)
+		if last := value.(lastWrite); term != 0 && last.time.After(time.UnixMicro(int64(term))) {
+			late = append(late, old.ID)
+		} else if kept, known := old.Kept(); known && kept.Before(last.at) {
+			dropped = append(dropped, old.ID)
 		}
 	}
-	if len(ids) == 0 {
-		return nil
+	add := func(ids []raft.GroupID, writes string) {
+		if slices.Sort(ids); len(ids) > 0 {
+			notes = append(notes, fmt.Sprintf("the replaced groups %s have %s; the writes are kept until you discard the groups; "+
+				"to save them, stop the server and run `oarlock recover DATA_DIR --group N --to FILE`", wire.NameGroups(ids), writes))
+		}
 	}
-	slices.Sort(ids)
-	return []string{fmt.Sprintf("the replaced groups %s have writes from after their recovery, which the shards lack; the writes are kept "+
-		"until you discard the groups; to save them, stop the server and run `oarlock recover DATA_DIR --group N --to FILE`", wire.NameGroups(ids))}
+	add(late, "writes from after their recovery, which the shards lack")
+	add(dropped, "writes that their recovery has left out")
+	return notes
 }

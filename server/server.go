@@ -78,7 +78,7 @@ type Server struct {
 	peerUses      map[raft.Member]int // how often each member is listed in group.peers
 	strayMessages atomic.Uint64       // messages for groups that this server does not host
 
-	lastWrites sync.Map // the time.Time of the last command of each retired raft.GroupID
+	lastWrites sync.Map // the lastWrite of each retired raft.GroupID
 }
 
 var _ transport.Handler = (*Server)(nil)

@@ -72,6 +72,9 @@ func (a *Admin) RecoverShard(ctx context.Context, group raft.GroupID, o RecoverO
 			return r.Recovery, err
 		}
 	}
+	if err == nil {
+		r.recordKept(ctx)
+	}
 	if err == nil && (o.Confirm != nil || o.Backup != nil) {
 		err = r.checkUnchanged(ctx, group)
 	}
@@ -89,6 +92,17 @@ func (a *Admin) RecoverShard(ctx context.Context, group raft.GroupID, o RecoverO
 		return r.Recovery, fmt.Errorf("%w: group %d is stopped, but its recovery has not ended; repeat it: %w", wire.ErrUnknown, r.Old, err)
 	}
 	return r.Recovery, nil
+}
+
+// recordKept adds the end of the chosen data to the command, so that the lost servers can report later writes.
+func (r *recovery) recordKept(ctx context.Context) {
+	if r.command.Copy && r.sources.Chosen.Index == 0 {
+		return
+	}
+	// After an error, the recovery continues as at level 1. It fails later if the catalog is really unavailable.
+	if status, err := r.admin.group(catalog.Group).Upgrade(ctx, wire.UpgradeShow); err == nil && status.Level >= 2 {
+		r.command.Kept = &r.sources.Chosen
+	}
 }
 
 // DiscardGroup implements client.Client.DiscardGroup.
@@ -168,6 +182,11 @@ func (r *recovery) planIn(ctx context.Context, state *catalog.State, record *cat
 		err = r.chooseCopy(record, copies)
 	} else {
 		err = r.chooseHost(state, record)
+	}
+	if old := state.Record(r.Old); old != nil && r.command.Copy && r.Server == record.Leader {
+		if kept, known := old.Kept(); known && old.Seed.Copy { // An interrupted recovery has stopped the same copy.
+			r.sources.Chosen = kept
+		}
 	}
 	if r.command.Server = r.Server; err == nil && r.addresses[r.Server] == "" {
 		err = fmt.Errorf("%w: server %d does not answer", catalog.ErrPlacement, r.Server)

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -18,6 +19,8 @@ type Recover struct {
 	// Again is true if the caller saw Group as Recovering. The command then fails if Group has become Active since, because
 	// it may have accepted writes.
 	Again bool `msgpack:"again,omitempty"`
+	// Kept is the last entry of the old group that the new one gets, or nil if that is unknown. It needs level 2.
+	Kept *wire.Position `msgpack:"kept,omitempty"`
 }
 
 // Seed says how the only member of a Recovering group creates its replica.
@@ -34,6 +37,11 @@ func (r *Record) IsCurrent() bool { return r.Phase != Deleted && r.Phase != Reti
 
 // IsMissing reports whether the shard waits for its data from a backup. Its group has never run in this cluster.
 func (r *Record) IsMissing() bool { return r.Phase == Active && len(r.Members) == 0 }
+
+// Kept returns the last entry of a retired group that its successor has received, if the recovery has recorded that.
+func (r *Record) Kept() (_ wire.Position, known bool) {
+	return r.At, r.Phase == Retired && r.Seed != nil
+}
 
 // HasEnded reports whether a group was deleted or replaced, so that it must never run again. Its record may be gone. An old
 // copy of the catalog is enough to prove that, because ids are never used again.
@@ -84,6 +92,12 @@ func (e *edit) recover(c Recover) error {
 	} else {
 		r := e.editRecord(old.ID)
 		r.Phase, r.Wanted, r.Leader, r.Members = Retired, nil, 0, nil
+	}
+	if from := e.Record(seed.From); from != nil && c.Kept != nil {
+		r := e.editRecord(from.ID)
+		r.Seed, r.At = seed, *c.Kept
+	} else if from != nil && from.Seed != nil { // An abandoned recovery has recorded its position.
+		e.editRecord(from.ID).Seed = nil
 	}
 	r := e.replaceGroup(old)
 	r.Phase, r.Seed = Recovering, seed

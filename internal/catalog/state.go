@@ -142,7 +142,7 @@ type Record struct {
 	// it must erase its replica and confirm that, before it can get a replica of the group again.
 	Holders []Store
 
-	Seed *Seed // how the first replica is created; nil unless the group is Recovering
+	Seed *Seed // how the first replica is created; nil unless the group is Recovering, or Kept is known
 }
 
 // Info returns the description of the group that is passed to its state machine.

@@ -219,6 +219,8 @@ func TestWritesThatARecoveryFromAStaleReplicaDropsAreReportedAndComeBack(t *test
 		require.Equal(t, info.Last, admin.SourcesOf(done).BackedUp)
 		h.each(h.Start, h.pair...)
 		time.Sleep(20 * time.Second)
+		require.Contains(t, fmt.Sprint(h.Server(h.pair[0]).Status().Notes), "writes that their recovery has left out")
+		require.Empty(t, h.Server(stale[0]).Status().Notes)
 
 		shard, err := h.NewClient(client.Options{Group: done.New})
 		require.NoError(t, err)
