@@ -181,10 +181,11 @@ func (p *planner) canTake(w *wish, s *catalog.Server) bool {
 // mayShrink reports whether a removal waits for the group, and a running member remains. The group then does without a
 // server that fails, which would delay the removal for ever.
 func (p *planner) mayShrink(w *wish) bool {
-	leaves := func(m catalog.Store) bool { return p.hints[catalog.Hint{Server: m.Server}] }
-	remains := func(m catalog.Store) bool { return !leaves(m) && p.state.Knows(m) && p.isUp(m.Server) }
-	return slices.ContainsFunc(w.record.Members, leaves) && slices.ContainsFunc(w.record.Members, remains)
+	remains := func(m catalog.Store) bool { return !p.awaitsRemoval(m) && p.state.Knows(m) && p.isUp(m.Server) }
+	return slices.ContainsFunc(w.record.Members, p.awaitsRemoval) && slices.ContainsFunc(w.record.Members, remains)
 }
+
+func (p *planner) awaitsRemoval(m catalog.Store) bool { return p.hints[catalog.Hint{Server: m.Server}] }
 
 // fails reports whether a new replica of the group is expected to fail on a server.
 func (p *planner) fails(w *wish, id raft.ServerID) bool {
@@ -260,6 +261,12 @@ func (p *planner) complete(w *wish) {
 		}
 		wanted = append(wanted, s.Store.Server)
 	}
+	switch {
+	case p.mayShrink(w) && p.hasQuorum(w):
+		postponed = false // Shrink now and grow later, or a forced removal would last until all shards are copied.
+	case postponed && !w.moving && slices.ContainsFunc(w.record.Members, p.awaitsRemoval):
+		return // Move all replicas at once, or the group would shrink to the first new one.
+	}
 	wanted = p.withUnreplaced(w, wanted, postponed)
 	if slices.Sort(wanted); postponed && !w.moving && len(wanted) < len(w.wanted) || slices.Equal(wanted, w.wanted) {
 		return
@@ -272,10 +279,10 @@ func (p *planner) complete(w *wish) {
 //
 // If a server's removal waits, and no other will take the replica, the shard does without it, unless no running one remains.
 func (p *planner) withUnreplaced(w *wish, wanted []raft.ServerID, postponed bool) []raft.ServerID {
-	remains := slices.ContainsFunc(wanted, p.isUp)
+	remains := slices.ContainsFunc(wanted, p.isUp) || p.mayShrink(w)
 	for _, m := range w.record.Members {
 		stays := len(wanted) < len(w.wanted)
-		if !postponed && p.hints[catalog.Hint{Server: m.Server}] {
+		if !postponed && p.awaitsRemoval(m) {
 			stays = !remains
 		}
 		if stays && len(wanted) < w.set.Replicas && p.state.Knows(m) && !slices.Contains(wanted, m.Server) {

@@ -244,3 +244,32 @@ func TestRemovalDoesNotWaitForAServerThatFails(t *testing.T) {
 	changes := plan(state, MovesMax, map[catalog.Hint]bool{{Server: 1}: true, {Server: 2}: true, {Server: 4, Kind: "kv"}: true})
 	require.Equal(t, []raft.ServerID{3}, changes[0].Wanted)
 }
+
+func TestRemovalWaitsForCopiesOnlyIfNoReplicaRemains(t *testing.T) {
+	c := &planned{T: t, state: new(catalog.State)}
+	for range 5 {
+		c.join("", "kv")
+	}
+	state := &catalog.State{Sets: []*catalog.Set{{Replicas: 3}}, Servers: c.state.Servers, Paused: true}
+	for range 2 {
+		shard := &catalog.Record{Kind: "kv", Phase: catalog.Active, Wanted: []raft.ServerID{1, 2, 3}, Leader: 1}
+		for _, s := range state.Servers[:3] {
+			shard.Members = append(shard.Members, s.Store)
+		}
+		state.Groups = append(state.Groups, shard)
+	}
+	wishesWithout := func(removed ...raft.ServerID) (wishes [][]raft.ServerID) {
+		hints := make(map[catalog.Hint]bool)
+		for _, id := range removed {
+			hints[catalog.Hint{Server: id}] = true
+		}
+		for _, change := range plan(state, 1, hints) {
+			wishes = append(wishes, change.Wanted)
+		}
+		return wishes
+	}
+	require.Equal(t, [][]raft.ServerID{{3, 4, 5}, {3}}, wishesWithout(1, 2))
+	require.Equal(t, [][]raft.ServerID{{4, 5}, {1, 2, 3}}, wishesWithout(1, 2, 3))
+	state.Servers[2].Draining = true
+	require.Equal(t, [][]raft.ServerID{{3}, {3}}, wishesWithout(1, 2, 4, 5))
+}
