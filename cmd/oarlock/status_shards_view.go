@@ -19,7 +19,7 @@ const shardsJSONHelp = "\n\nIn a cluster with shards, the object also has \"shar
 	"  catalog_leader  0 if the catalog has no leader\n" +
 	"  paused          true: no shard moves merely for balance\n" +
 	"  sets            name, kind, shards, replicas, and how many shards are creating, moving, degraded or\n" +
-	"                  have no_leader\n" +
+	"                  have no_leader; unknown, if present, counts those whose servers could not be asked\n" +
 	"  servers         id, zone, draining, down, replicas, leaders, and the replicas arriving and leaving\n" +
 	"  moves           set, shard, group, and the servers from and to\n" +
 	"  problems        set, shard, group, leader and notes; the set is empty for the catalog\n" +

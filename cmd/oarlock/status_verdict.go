@@ -55,6 +55,8 @@ func printLastBackups(to io.Writer, answers []inspect.Answer, shards *inspect.Sh
 		return
 	}
 	switch worst := slices.MinFunc(all, func(a, b inspect.Backup) int { return a.Time.Compare(b.Time) }); {
+	case worst.Unseen:
+		fmt.Fprintf(to, "the last good backup is unknown: no server of %s was asked\n", worst.Of)
 	case worst.Time.IsZero():
 		fmt.Fprintf(to, "the cluster has no complete backup: none is known for %s\n", worst.Of)
 	case len(all) > 1:

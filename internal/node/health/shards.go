@@ -187,6 +187,7 @@ type ShardCounts struct {
 	Active   int
 	Stopped  int // shards that accept no writes
 	Degraded int // shards that accept writes, but have a member that is down or has a defect
+	Unknown  int // shards without a known defect, of which too few servers were asked
 	members  int // the lowest number of members of any counted shard
 }
 
@@ -205,6 +206,8 @@ func (v Verdict) WithShards(c ShardCounts) Verdict {
 		level, text = LevelDown, fmt.Sprintf("%d of %d shards are stopped", c.Stopped, c.Active)
 	case c.Degraded > 0:
 		level, text = LevelDegraded, fmt.Sprintf("%d of %d shards have a replica that is down or has a defect", c.Degraded, c.Active)
+	case c.Unknown > 0:
+		level, text = LevelUnknown, fmt.Sprintf("the state of %d of %d shards is unknown, because some of their servers were not asked", c.Unknown, c.Active)
 	case c.Active > 0 && !slices.ContainsFunc(v.Groups, func(g GroupVerdict) bool { return g.Tolerates <= (c.members-1)/2 }):
 		v.Text += fmt.Sprintf(", but a shard survives %d", (c.members-1)/2)
 		return v

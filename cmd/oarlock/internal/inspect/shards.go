@@ -39,8 +39,9 @@ type Shards struct {
 
 // Backup is the newest last good backup that any server knows for a group.
 type Backup struct {
-	Of   string    // such as "group 2" or "shard users/7"
-	Time time.Time // zero if none is known
+	Of     string    // such as "group 2" or "shard users/7"
+	Time   time.Time // zero if none is known
+	Unseen bool      // no server of the group was asked
 }
 
 // SetStatus has the totals of a shard set.
@@ -53,6 +54,7 @@ type SetStatus struct {
 	Moving   int    `json:"moving"`
 	Degraded int    `json:"degraded"`
 	NoLeader int    `json:"no_leader"`
+	Unknown  int    `json:"unknown,omitempty"` // too few of the shard's servers were asked
 }
 
 // ShardKey names a shard, or the catalog if Set is empty.
@@ -122,6 +124,7 @@ type shardReplica struct {
 type shardFinding struct {
 	leader   raft.ServerID // 0 if the group accepts no writes
 	degraded bool
+	unknown  bool // only servers that were not asked know the state of a member
 	notes    []string
 }
 
@@ -199,8 +202,12 @@ func (j *shardJudge) judgeShard(before, r *catalog.Record, totals *SetStatus) ra
 			return !slices.Contains(r.Wanted, m.Server) && !health.IsUp(v.state, m)
 		})
 	}
+	unknown := v.findings[r.ID].unknown
 	switch v.counts.Add(r); {
-	case leader == 0:
+	case unknown && !degraded:
+		totals.Unknown++
+		v.counts.Unknown++
+	case leader == 0 && !unknown:
 		totals.NoLeader++
 		v.counts.Stopped++
 		v.leaderless = append(v.leaderless, key.String())
@@ -213,7 +220,7 @@ func (j *shardJudge) judgeShard(before, r *catalog.Record, totals *SetStatus) ra
 }
 
 func (j *shardJudge) addBackup(name string, group raft.GroupID) {
-	b := Backup{Of: name}
+	b := Backup{Of: name, Unseen: len(j.replicas[group]) == 0 && j.view.findings[group].unknown}
 	for _, g := range j.replicas[group] {
 		if g.LastBackup.After(b.Time) {
 			b.Time = g.LastBackup
@@ -255,10 +262,16 @@ func (j *shardJudge) judge(key ShardKey, staying []catalog.Store) (leader raft.S
 	if verdict.Level != health.LevelDown {
 		leader = verdict.Leader
 	}
+	// Without any report, a hidden majority may have a leader.
+	mayWork, unknown := leader != 0 || len(reports) == 0 && j.hasHiddenMajority(key.Group), false
 	for _, m := range staying {
-		defect := "does not answer"
+		defect, reported := "does not answer", false
 		if at := slices.IndexFunc(verdict.Members, func(o health.Member) bool { return o.ID == m.Server }); at >= 0 {
-			defect = verdict.Members[at].Defect
+			defect, reported = verdict.Members[at].Defect, !verdict.Members[at].Unknown
+		}
+		if !reported && mayWork && j.isHidden(m) {
+			unknown = true
+			continue
 		}
 		store, answered := j.answered[m.Server]
 		if answered && store == m.ID {
@@ -266,14 +279,14 @@ func (j *shardJudge) judge(key ShardKey, staying []catalog.Store) (leader raft.S
 		} else if leader != 0 && !slices.ContainsFunc(verdict.Members, func(o health.Member) bool { return o.ID == m.Server && !o.Up }) {
 			defect = "" // The leader can reach this server, or the server is no longer a member.
 		}
-		if degraded = degraded || defect != ""; defect != "" && (answered || leader == 0) {
+		if degraded = degraded || defect != ""; defect != "" && (answered || !mayWork) {
 			notes = append(notes, fmt.Sprintf("server %d %s", m.Server, defect))
 		}
 	}
-	if leader == 0 {
+	if !mayWork {
 		notes = slices.Insert(notes, 0, "no leader")
 	}
-	found := shardFinding{leader, degraded, notes}
+	found := shardFinding{leader, degraded, unknown || mayWork && leader == 0, notes}
 	if first, judged := j.earlier[key.Group]; judged && (leader == 0 && first.leader != 0 || len(notes) > 0 && len(first.notes) == 0) {
 		found = first
 	}
@@ -281,6 +294,18 @@ func (j *shardJudge) judge(key ShardKey, staying []catalog.Store) (leader raft.S
 		j.view.Problems = append(j.view.Problems, ShardProblem{key, found.leader, found.notes})
 	}
 	return found.leader, found.degraded
+}
+
+// isHidden reports whether a server was not asked, but is up according to the catalog. With TLS, the command cannot ask a
+// server that the configuration file lacks.
+func (j *shardJudge) isHidden(m catalog.Store) bool {
+	_, asked := j.view.Silent[m.Server]
+	return !asked && health.IsUp(j.view.state, m)
+}
+
+func (j *shardJudge) hasHiddenMajority(group raft.GroupID) bool {
+	r := j.view.state.Record(group)
+	return r != nil && 2*len(slices.DeleteFunc(slices.Clone(r.Members), j.isHidden)) < len(r.Members)
 }
 
 // describeReplica returns what is wrong with the replica of a server that has answered, or "". If it finds no problem

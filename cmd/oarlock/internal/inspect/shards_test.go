@@ -80,6 +80,14 @@ func judgeRandomShards(t *testing.T, seed uint64) {
 	work.Wait()
 	require.NoError(t, c.Settle(ctx))
 	state := health.Catalog(c.Server(1))
+	time.Sleep(10 * timeout)
+	for _, only := range ask() { // The other servers are hidden, as with TLS and an old configuration file.
+		view := judgeShards(nil, state, []Answer{only}, timeout)
+		require.Empty(t, view.Problems)
+		require.Zero(t, view.counts.Degraded+view.counts.Stopped)
+		require.NotZero(t, view.counts.Unknown)
+		require.NoError(t, view.check())
+	}
 	for _, at := range random.Perm(4)[:3] {
 		require.NoError(t, c.Crash(raft.ServerID(2+at)))
 		time.Sleep(10 * timeout)
