@@ -85,6 +85,9 @@ func newMemberDrain() *cobra.Command {
 		if err := g.client.Drain(g.ctx, id, client.DrainOptions{Progress: report}); err != nil {
 			return err
 		}
+		if note := g.cluster.ZoneNote(g.cluster.Observe(0, probeTimeout, true)); note != "" {
+			fmt.Fprintln(stderr, "note:", note)
+		}
 		return g.printOutcome(view, "server %d has no shards; remove it with `oarlock member remove %s %d`", id, g.conf.Path(), id)
 	})
 	c.Long = "Moves all shards away from a server, so that it can be removed. The server may be dead. If it is a voter, a\n" +

@@ -26,6 +26,7 @@ func (a *Admin) Drain(ctx context.Context, id raft.ServerID, o DrainOptions) err
 	if err := a.markDraining(ctx, catalog.Drain{Server: id}); err != nil {
 		return fmt.Errorf("drain server %d: %w", id, err)
 	}
+	var learners []raft.Change // the candidates for a vote; empty unless this call finds the server as a voter
 	err := a.watchCatalog(ctx, func(state *catalog.State) (string, error) {
 		server := state.Server(id)
 		if server == nil || !server.Draining {
@@ -40,12 +41,32 @@ func (a *Admin) Drain(ctx context.Context, id raft.ServerID, o DrainOptions) err
 		if pending := p.report(o.Progress); pending != "" {
 			return pending, nil
 		}
+		if server.Voter {
+			learners = promotionsOf(state)
+		}
 		return a.retireVoter(ctx, state, id)
 	})
+	if err == nil && len(learners) > 0 {
+		var first GroupChange
+		var tried []raft.Change
+		if tried, err = a.swapVotes(ctx, learners, &first); err == nil {
+			err = a.awaitCatalog(ctx, tried, first.Members.Index, AllGroupsOptions{})
+		}
+	}
 	if err != nil {
 		return partlyDoneError{fmt.Errorf("drain server %d: %w; repeat the drain to finish it, or cancel it", id, err)}
 	}
 	return nil
+}
+
+// promotionsOf returns a promotion for each learner.
+func promotionsOf(state *catalog.State) (changes []raft.Change) {
+	for _, s := range state.Servers {
+		if !s.Voter {
+			changes = append(changes, raft.Change{Kind: raft.ChangePromote, Member: s.Member()})
+		}
+	}
+	return changes
 }
 
 // CancelDrain implements client.Client.CancelDrain.

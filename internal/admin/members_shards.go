@@ -116,9 +116,17 @@ func (a *Admin) spreadVoters(ctx context.Context, asked []raft.Change, first *Gr
 	if slices.ContainsFunc(asked, func(c raft.Change) bool { return c.Kind != raft.ChangeAddVoter }) || slices.Equal(asked, first.Change.Changes) {
 		return nil // The request names roles itself, or all its servers vote.
 	}
-	var tried []raft.Change
+	tried, err := a.swapVotes(ctx, asked, first)
+	if err != nil {
+		return partlyDoneError{fmt.Errorf("the servers were added, but one zone has too many voters: %w; repeat the request", err)}
+	}
+	return a.awaitCatalog(ctx, tried, first.Members.Index, o)
+}
+
+// swapVotes makes the changes of voteSwap until none is left or one fails. If it tries any, it updates first.Members.
+func (a *Admin) swapVotes(ctx context.Context, asked []raft.Change, first *GroupChange) (tried []raft.Change, err error) {
 	group := a.group(raft.DefaultGroup)
-	err := a.watchCatalog(ctx, func(state *catalog.State) (_ string, err error) {
+	err = a.watchCatalog(ctx, func(state *catalog.State) (_ string, err error) {
 		const pending = "a vote has yet to move to another zone"
 		if tried == nil && voteSwap(state, asked, 0) == nil {
 			return "", nil
@@ -135,17 +143,14 @@ func (a *Admin) spreadVoters(ctx context.Context, asked []raft.Change, first *Gr
 		_, err = group.ChangeMembership(ctx, raft.MembershipChange{From: guardOf(first.Members), Changes: swap})
 		if errors.Is(err, wire.ErrChangeAborted) || errors.Is(err, wire.ErrChangeUnsafe) {
 			first.Members, err = group.Members(ctx)
-			return "", err // The addition itself has succeeded, and the status names the zone.
+			return "", err // The request itself has succeeded, and the status names the zone.
 		}
 		return pendingAfter(pending, err)
 	})
-	if err != nil {
-		return partlyDoneError{fmt.Errorf("the servers were added, but one zone has too many voters: %w; repeat the request", err)}
-	}
-	return a.awaitCatalog(ctx, tried, first.Members.Index, o)
+	return tried, err
 }
 
-// voteSwap returns the changes that move one vote from a zone with half of the voters or more to an added learner, or nil. It
+// voteSwap returns the changes that move one vote from a zone with half of the voters or more to a learner in added, or nil. It
 // spares the leader. With fewer than three zones, no choice of voters survives the loss of each.
 func voteSwap(state *catalog.State, added []raft.Change, leader raft.ServerID) []raft.Change {
 	zones, voters := make(map[string]int), 0

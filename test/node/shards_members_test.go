@@ -361,9 +361,9 @@ func TestServerThatIsAddedBackErasesItsObsoleteReplicas(t *testing.T) {
 	require.Empty(t, c.Nodes[3].Server().Status().UnopenedGroups)
 }
 
-func TestSixthServerTakesAVoteFromAZoneWithTheMajority(t *testing.T) {
+func TestSixthServerAndADrainTakeAVoteFromAZoneWithTheMajority(t *testing.T) {
 	t.Parallel()
-	c := newShardCluster(t, 5, func(o *oarlock.Options) { o.Tags = map[string]string{"zone": string("-xyzxxy"[o.ID])} })
+	c := newShardCluster(t, 5, func(o *oarlock.Options) { o.Tags = map[string]string{"zone": string("-xyzxxyz"[o.ID])} })
 	c.create("users", 1)
 	c.settle()
 	c.join(6)
@@ -372,5 +372,21 @@ func TestSixthServerTakesAVoteFromAZoneWithTheMajority(t *testing.T) {
 		m := c.members(cluster, group)
 		require.Len(t, m.Voters, 5)
 		require.Contains(t, []raft.ServerID{4, 5}, m.Learners[0].ID)
+	}
+
+	c.join(7)
+	require.NoError(t, cluster.Balance(c.ctx, client.BalanceOptions{}))
+	_, err := cluster.ChangeAllGroups(c.ctx, raft.MembershipChange{Changes: []raft.Change{
+		{Kind: raft.ChangePromote, Member: raft.Member{ID: c.members(cluster, raft.DefaultGroup).Learners[0].ID}},
+		{Kind: raft.ChangeDemote, Member: raft.Member{ID: 6}},
+	}}, client.AllGroupsOptions{})
+	require.NoError(t, err)
+	require.NoError(t, cluster.Drain(c.ctx, 2, client.DrainOptions{}))
+	for _, group := range []raft.GroupID{raft.DefaultGroup, catalog.Group} {
+		var zones []string
+		for _, m := range c.members(cluster, group).Voters {
+			zones = append(zones, c.options(m.ID).Tags["zone"])
+		}
+		require.ElementsMatch(t, []string{"x", "x", "y", "z", "z"}, zones)
 	}
 }
