@@ -3,6 +3,7 @@ package main
 import (
 	"errors"
 	"fmt"
+	"io"
 	"slices"
 	"time"
 
@@ -81,7 +82,7 @@ func (g *adminCall) changeAllGroups(c raft.MembershipChange, several bool) error
 	if err != nil {
 		return withGroupFlag(err)
 	}
-	noteVoterLimit(c, parts)
+	noteVoterLimit(stderr, c, parts)
 	var groups []raft.GroupID
 	for _, p := range parts {
 		groups = append(groups, p.Group)
@@ -96,10 +97,10 @@ func (g *adminCall) changeAllGroups(c raft.MembershipChange, several bool) error
 }
 
 // noteVoterLimit explains the roles if a cluster with shards adds a learner in place of a requested voter.
-func noteVoterLimit(asked raft.MembershipChange, parts []client.GroupChange) {
+func noteVoterLimit(to io.Writer, asked raft.MembershipChange, parts []client.GroupChange) {
 	isLearner := func(c raft.Change) bool { return c.Kind == raft.ChangeAddLearner }
 	if len(parts) > 0 && slices.ContainsFunc(parts[0].Change.Changes, isLearner) && !slices.ContainsFunc(asked.Changes, isLearner) {
-		fmt.Fprintln(stderr, "note: group 1 has enough voters, so a new server votes there only in place of one whose zone could stop the cluster")
+		fmt.Fprintln(to, "note: group 1 has enough voters, so a new server votes there only in place of one whose zone could stop the cluster")
 	}
 }
 
@@ -125,7 +126,7 @@ func (g *adminCall) planChange(c raft.MembershipChange) error {
 	if err != nil {
 		return withGroupFlag(err)
 	}
-	noteVoterLimit(c, parts)
+	noteVoterLimit(stderr, c, parts)
 	if g.printsOneGroup(parts, several) {
 		return g.reportPlan(parts[0].Plan)
 	}

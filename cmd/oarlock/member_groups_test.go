@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"os"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -75,4 +76,16 @@ func TestInterruptedChangeLeavesTheDefaultGroupForItsRepetition(t *testing.T) {
 	for group := range c.written {
 		require.NotContains(t, c.voters(group), raft.ServerID(3))
 	}
+}
+
+func TestVoterLimitIsNotedOnlyIfARequestedVoterBecomesALearner(t *testing.T) {
+	note := func(asked, made raft.ChangeKind) string {
+		var text strings.Builder
+		noteVoterLimit(&text, raft.MembershipChange{Changes: []raft.Change{{Kind: asked}}},
+			[]client.GroupChange{{Change: raft.MembershipChange{Changes: []raft.Change{{Kind: made}}}}})
+		return text.String()
+	}
+	require.Contains(t, note(raft.ChangeAddVoter, raft.ChangeAddLearner), "enough voters")
+	require.Empty(t, note(raft.ChangeAddVoter, raft.ChangeAddVoter))
+	require.Empty(t, note(raft.ChangeAddLearner, raft.ChangeAddLearner))
 }
