@@ -37,12 +37,11 @@ func selectGroups(ctx context.Context, l *listing, at Point) (*selection, error)
 	if first == len(stored) {
 		return s, nil
 	}
-	marked := slices.ContainsFunc(l.groups[shards.Group], func(o Object) bool { return o.Name == catalogMarker })
 	e, err := prepareExport(ctx, l, shards.Group, at)
 	if err != nil && !lacksState(err) {
 		return nil, err
 	}
-	if !marked && (err != nil || e.info.Application != shards.Application) {
+	if !l.hasCatalogMarker() && (err != nil || e.info.Application != shards.Application) {
 		return s, nil // Without a catalog, these ids are application groups, not shards.
 	}
 	if s.groups = slices.Clone(stored[:first]); err != nil {
@@ -57,6 +56,10 @@ func selectGroups(ctx context.Context, l *listing, at Point) (*selection, error)
 	}
 	s.state = machine.State()
 	return s, s.selectShards(stored[first:], at)
+}
+
+func (l *listing) hasCatalogMarker() bool {
+	return slices.ContainsFunc(l.groups[shards.Group], func(o Object) bool { return o.Name == catalogMarker })
 }
 
 // selectShards adds the catalog's active shards to the selection. When exporting the newest state, it also adds shards in

@@ -120,3 +120,33 @@ func TestObjectsBelowAFormerMountPointAreNoGoodBackup(t *testing.T) {
 		require.Zero(s, s.cluster.recorded)
 	})
 }
+
+func TestDryRunPredictsWhatAShorterRetentionDeletes(t *testing.T) {
+	play(t, func(s scene) {
+		const day = 24 * time.Hour
+		for range 10 {
+			s.archive(Options{Retention: 30 * day}, 4*time.Second)
+			time.Sleep(day)
+		}
+		time.Sleep(day) // The archive has stopped growing, and the next archiver moves its end.
+		dryRun := func(o Options) Expiry {
+			require.NoError(s, o.complete())
+			l, err := listAll(s.Context(), s.store)
+			require.NoError(s, err)
+			e, err := newArchiver(s.cluster, s.store, o).dryRun(s.Context(), l, nil)
+			require.NoError(s, err)
+			return e
+		}
+		before, fulls, short := s.store.named(""), len(s.store.named(kindFull)), Options{Retention: 4*day + time.Hour}
+		require.Zero(s, dryRun(Options{}).Objects, "the recorded retention applies")
+		e := dryRun(short)
+		require.Positive(s, e.Fulls)
+		require.ElementsMatch(s, before, s.store.named(""))
+
+		s.archive(short, time.Minute)
+		info, err := Describe(s.Context(), s.store)
+		require.NoError(s, err)
+		require.Len(s, info.Fulls, fulls+1-e.Fulls)
+		require.Equal(s, info.Ranges[0].From, e.Earliest)
+	})
+}

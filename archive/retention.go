@@ -111,12 +111,29 @@ func (k *keeper) recordRetention(ctx context.Context, notes []Object) (_ time.Du
 
 // prune deletes the objects that are not needed to restore any state in the retention period.
 func (k *keeper) prune(ctx context.Context, c *catalog) error {
-	at, ok := c.findCut(time.Now(), k.retention)
-	if !ok || k.retention == 0 {
-		return nil
+	obsolete, at, err := c.expired(k.retention, k.FullInterval, func(base object) (bool, error) {
+		_, err := k.objects.verifyFull(ctx, base)
+		return k.noteDamage(k.damaged, err), err
+	})
+	if len(obsolete) == 0 {
+		return ignoreMissing(err)
+	}
+	// Do not log the expiry of a shard's idle times, which happens in every round.
+	if !k.isShard() || slices.ContainsFunc(obsolete, func(o object) bool { return o.kind == kindFull || o.after < o.last }) {
+		k.Logger.Info("deleting objects that are older than the retention", "objects", len(obsolete),
+			"before", formatTime(at.time), "retention", k.retention)
+	}
+	return k.delete(ctx, obsolete)
+}
+
+// expired returns the objects that a retention does not need, in the order for deletion. verify reads a full backup.
+func (c *catalog) expired(retention, fullInterval time.Duration, verify func(object) (damaged bool, err error)) ([]object, cut, error) {
+	at, ok := c.findCut(time.Now(), retention)
+	if !ok || retention == 0 {
+		return nil, at, nil
 	}
 	// Keep a minimum number of full backups regardless of their age. If all clocks jump ahead together, every object looks old.
-	kept := max(int64(k.retention/k.FullInterval), 1)
+	kept := max(int64(retention/fullInterval), 1)
 	for i := int64(len(c.fulls)) - kept; i >= 0; i-- {
 		base := c.fulls[i]
 		if base.last > at.index {
@@ -125,20 +142,15 @@ func (k *keeper) prune(ctx context.Context, c *catalog) error {
 		obsolete := c.obsolete(base, at)
 		// Verify base just before deleting older objects. If base is damaged, a restore needs those objects.
 		if slices.ContainsFunc(obsolete, func(o object) bool { return o.after < base.last || o.kind == kindFull }) {
-			if _, err := k.objects.verifyFull(ctx, base); k.noteDamage(k.damaged, err) {
+			if damaged, err := verify(base); damaged {
 				continue
 			} else if err != nil {
-				return ignoreMissing(err)
+				return nil, at, err
 			}
 		}
-		// Do not log the expiry of a shard's idle times, which happens in every round.
-		if len(obsolete) > 0 && (!k.isShard() || obsolete[0].kind == kindFull || obsolete[0].after < base.last) {
-			k.Logger.Info("deleting objects that are older than the retention", "objects", len(obsolete),
-				"before", formatTime(at.time), "retention", k.retention)
-		}
-		return k.delete(ctx, obsolete)
+		return obsolete, at, nil
 	}
-	return nil
+	return nil, at, nil
 }
 
 func (k *keeper) delete(ctx context.Context, objects []object) error {

@@ -107,11 +107,16 @@ func (a *clusterArchiver) endShard(group raft.GroupID, shard *shardArchiver) err
 	return shard.err
 }
 
+func isActive(state *shards.State, group raft.GroupID) bool {
+	r := state.Record(group)
+	return r != nil && r.Phase == shards.Active
+}
+
 // endFormerShards stops the archivers of the groups that were deleted or replaced.
 func (a *clusterArchiver) endFormerShards(state *shards.State, running map[raft.GroupID]*shardArchiver) error {
 	var former []raft.GroupID
 	for group, shard := range running {
-		if r := state.Record(group); r == nil || r.Phase != shards.Active {
+		if !isActive(state, group) {
 			shard.stop()
 			former = append(former, group)
 		}
@@ -139,7 +144,16 @@ func (a *clusterArchiver) pruneShards(ctx context.Context, state *shards.State, 
 	if err != nil {
 		return err
 	}
-	at, ok := c.findCut(time.Now(), retentionOf(a.options, l.groups[0]))
+	return l.eachExpiredShard(state, c, retentionOf(a.options, l.groups[0]), func(group raft.GroupID, shard *catalog, at cut) error {
+		a.options.Logger.Info("deleting the objects of a former shard, which are older than the retention", "group", uint64(group),
+			"objects", len(shard.all), "before", formatTime(at.time))
+		return deleteAll(ctx, l.storeOf(group), shard)
+	})
+}
+
+// eachExpiredShard calls use for each deleted shard that a retention does not need. c is the archive of the catalog of shards.
+func (l *listing) eachExpiredShard(state *shards.State, c *catalog, retention time.Duration, use func(raft.GroupID, *catalog, cut) error) error {
+	at, ok := c.findCut(time.Now(), retention)
 	if !ok || len(c.fulls) == 0 {
 		return nil
 	}
@@ -155,9 +169,7 @@ func (a *clusterArchiver) pruneShards(ctx context.Context, state *shards.State, 
 		if slices.ContainsFunc(shard.all, isNeeded) {
 			continue
 		}
-		a.options.Logger.Info("deleting the objects of a former shard, which are older than the retention", "group", uint64(group),
-			"objects", len(shard.all), "before", formatTime(at.time))
-		if err := deleteAll(ctx, l.storeOf(group), shard); err != nil {
+		if err := use(group, shard, at); err != nil {
 			return err
 		}
 	}

@@ -245,8 +245,14 @@ func TestDeletedShardsExpireAndALostShardFailsTheRestore(t *testing.T) {
 		h.write(4)
 		before := time.Now()
 		time.Sleep(3 * time.Second)
+		doomed := []raft.GroupID{h.sets["doomed"].Shard(0).ChosenGroup(), h.sets["doomed"].Shard(1).ChosenGroup()}
 		h.delete("doomed")
 		time.Sleep(shardIdleIntervals * DefaultInterval)
+		for retention, want := range map[time.Duration][]raft.GroupID{time.Minute: nil, time.Second: doomed} {
+			e, err := DryRun(ctx, h.cluster.Client(), h.store, Options{Retention: retention})
+			require.NoError(t, err)
+			require.Equal(t, want, e.DeletedShards)
+		}
 		h.checkAt(before)
 		time.Sleep(35 * time.Second)
 		stop()

@@ -16,11 +16,13 @@ import (
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/node/datadir"
 	"github.com/oarlock/oarlock/internal/text/units"
+	"github.com/oarlock/oarlock/raft"
 )
 
 func newArchive() *cobra.Command {
 	var o archive.Options
 	var group groupFlag
+	var dryRun, asJSON bool
 	c := &cobra.Command{
 		Use:   "archive [CONFIG] DESTINATION",
 		Short: "Archive a running cluster, so that any second can be restored",
@@ -52,6 +54,11 @@ func newArchive() *cobra.Command {
 			if err := applyArchiveDefaults(c, conf, &o); err != nil {
 				return withCode(exitUsage, err)
 			}
+			if dryRun {
+				return printExpiry(c.Context(), conf, destination, group, o, asJSON)
+			} else if asJSON {
+				return withCode(exitUsage, errors.New("--json needs --dry-run"))
+			}
 			warnOfVerb(c, destination)
 			return runArchive(c.Context(), conf, destination, group, o)
 		},
@@ -59,6 +66,8 @@ func newArchive() *cobra.Command {
 	c.Flags().Var((*durationFlag)(&o.Retention), "retention", "how far back states can be restored (default: archive.retention, 7d)")
 	c.Flags().Var((*durationFlag)(&o.FullInterval), "full-interval", "time between full backups (default: archive.full_interval, 24h)")
 	c.Flags().Var((*durationFlag)(&o.Interval), "interval", "time between writes of new entries (default: archive.interval, 1s)")
+	c.Flags().BoolVar(&dryRun, "dry-run", false, "show what the retention would delete, but change nothing")
+	c.Flags().BoolVar(&asJSON, "json", false, "with --dry-run: print JSON")
 	group.addTo(c, groupFilterHelp)
 	return c
 }
@@ -129,6 +138,44 @@ func runArchive(ctx context.Context, conf *config.Config, destination string, gr
 		owner = service.OutputOwner(conf, destination)
 	}
 	return owner.Run(func() error { return archive.Run(ctx, c, store, o) })
+}
+
+// printExpiry prints what runArchive would delete.
+func printExpiry(ctx context.Context, conf *config.Config, destination string, group groupFlag, o archive.Options, asJSON bool) (err error) {
+	c, err := newAdminClient(conf, group.id)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, c.Close()) }()
+	cluster, _, err := c.Identity(ctx)
+	if err != nil {
+		return err
+	}
+	store, err := openStore(archive.Expand(destination, cluster))
+	if err != nil {
+		return err
+	}
+	e, err := archive.DryRun(ctx, c, store, o)
+	if err != nil {
+		return err
+	}
+	out, view := textOutput(asJSON), object{
+		"retention_seconds": e.Retention.Seconds(), "objects": e.Objects, "full_backups": e.Fulls, "bytes": e.Bytes,
+		"deleted_shards": append([]raft.GroupID{}, e.DeletedShards...),
+	}
+	if e.Earliest.IsZero() {
+		fmt.Fprintf(out, "%s holds no archive yet\n", store)
+	} else {
+		view["earliest"] = formatExactTime(e.Earliest)
+		fmt.Fprintf(out, "a retention of %s would delete %d objects (%s), including %d full backups\n",
+			units.FormatDuration(e.Retention), e.Objects, units.FormatRoundedSize(e.Bytes), e.Fulls)
+		fmt.Fprintf(out, "the earliest time left would be %s\n", view["earliest"])
+	}
+	if len(e.DeletedShards) > 0 {
+		fmt.Fprintf(out, "%d deleted shards could no longer be restored\n", len(e.DeletedShards))
+	}
+	fmt.Fprintln(out, dryRunOutcome)
+	return printJSONIf(asJSON, view)
 }
 
 // awaitCluster waits until a server answers, and returns the destination with the cluster's id filled in. It returns no

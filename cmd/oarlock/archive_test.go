@@ -50,6 +50,10 @@ func TestArchiveSurvivesKillsAndEveryCommandReadsIt(t *testing.T) {
 	require.Zero(t, archiver.terminate(), "%s", archiver.log)
 	delete(c.nodes, archiverID)
 
+	dryRun := []string{"archive", c.path, filepath.Join(dir, "{cluster}"), "--dry-run"}
+	require.Contains(t, oarlock(t, dryRun...).succeeds(t), "would delete 0 objects")
+	require.Contains(t, decoded[object](t, oarlock(t, append(dryRun, "--retention=1ms", "--full-interval=1ms", "--json")...)), "earliest")
+
 	out := oarlock(t, "backup", "--check", destination).succeeds(t)
 	require.Contains(t, out, "all checksums match")
 	require.NotContains(t, out, "gap")
@@ -69,6 +73,7 @@ func TestArchiveSurvivesKillsAndEveryCommandReadsIt(t *testing.T) {
 		require.NotZero(t, oarlock(t, "kv", "-c", one.path, "get", "late/0").code)
 	}
 	oarlock(t, "archive", restored.path, destination).fails(t, 1, "is the archive of group 1 of cluster "+c.conf.Cluster.String())
+	oarlock(t, "archive", restored.path, destination, "--dry-run").fails(t, 1, "is the archive of")
 
 	fulls, err := filepath.Glob(filepath.Join(destination, "full-*"))
 	require.NoError(t, err)
@@ -82,6 +87,9 @@ func TestArchiveExplainsWrongArgumentsWithoutPrintingAPassword(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 1)
 	oarlock(t, "archive", c.path).fails(t, exitUsage, "DESTINATION is missing")
+	absent := filepath.Join(t.TempDir(), "absent")
+	require.Contains(t, oarlock(t, "archive", c.path, absent, "--dry-run").succeeds(t), "holds no archive yet")
+	require.NoDirExists(t, absent)
 	oarlock(t, "archive", c.path, c.path).fails(t, exitUsage, "is a file")
 	oarlock(t, "archive", c.path, t.TempDir(), "--retention", "0s").fails(t, exitUsage, "use a positive duration")
 	oarlock(t, "archive", c.path, t.TempDir(), "--retention", "30d", "--interval", "0d").fails(t, exitUsage, "--interval is 0s")

@@ -23,13 +23,14 @@ import (
 // dry-run if it destroys data, and group if it can work on one group.
 var commandKinds = map[string]string{
 	// These run until they are stopped.
-	"":      "node, cluster, demo grow, demo recover, demo restart, demo shards",
-	"group": "archive",
+	"":                   "node, cluster, demo grow, demo recover, demo restart, demo shards",
+	"json dry-run group": "archive",
 	// repair keeps the old store, and kv export prints nothing but JSON.
-	"timeout":              "join, lock, repair, kv put, kv append, kv cas, kv export",
-	"timeout dry-run":      "kv delete, kv import",
-	"json group":           "log dump, log verify, log diff",
-	"json timeout":         "init, kv get, kv scan, kv watch, shards create, shards list, shards locate, group list, group show, group move, member drain",
+	"timeout":         "join, lock, repair, kv put, kv append, kv cas, kv export",
+	"timeout dry-run": "kv delete, kv import",
+	"json group":      "log dump, log verify, log diff",
+	"json timeout": "init, kv get, kv scan, kv watch, " +
+		"shards create, shards list, shards locate, group list, group show, group move, member drain",
 	"json timeout dry-run": "shards delete, shards force-start, balance",
 	// state replace keeps the old state.
 	"json timeout group": "status, verify, snapshot, backup, log tail, leader show, leader transfer, leader step-down, " +
