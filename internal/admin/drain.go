@@ -78,12 +78,20 @@ func (a *Admin) CancelDrain(ctx context.Context, id raft.ServerID) error {
 }
 
 func (a *Admin) markDraining(ctx context.Context, d catalog.Drain) error {
-	if _, err := a.currentCatalog(ctx); errors.Is(err, errNeverSharded) {
+	state, err := a.currentCatalog(ctx)
+	if errors.Is(err, errNeverSharded) {
 		return fmt.Errorf("%w, so a server can be removed without a drain", err)
 	} else if err != nil {
 		return err
 	}
-	return catalog.Do(ctx, a.group(catalog.Group), catalog.Command{Drain: &d})
+	err = catalog.Do(ctx, a.group(catalog.Group), catalog.Command{Drain: &d})
+	// The catalog's refusal is a replicated result, so its text cannot change.
+	isShort := func(set *catalog.Set) bool { return set.Replicas > len(state.Servers) }
+	if errors.Is(err, catalog.ErrPlacement) && state.Server(d.Server) != nil && len(state.Servers) > 1 && slices.ContainsFunc(state.Sets, isShort) {
+		return fmt.Errorf("%w; or, to accept fewer replicas, keep the server running, wait for `oarlock balance`, and then run "+
+			"`oarlock member remove --force %d`", err, d.Server)
+	}
+	return err
 }
 
 // usesServer reports whether a shard has a replica on a server, or is about to get one. A retired group never moves.

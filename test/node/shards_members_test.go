@@ -316,6 +316,7 @@ func TestLeaderKeepsTheShardsWhenASingleServerMoves(t *testing.T) {
 	require.ErrorContains(t, err, "no other member can take it")
 
 	c.join(2)
+	require.ErrorContains(t, cluster.Drain(c.ctx, 1, client.DrainOptions{}), "member remove --force 1")
 	_, err = cluster.ChangeMembership(c.ctx, removalOf(1)) // This call makes no checks of its own.
 	require.NoError(t, err)
 	require.Equal(t, []raft.ServerID{2}, c.firstShard().Servers)
