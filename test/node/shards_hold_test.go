@@ -2,6 +2,8 @@ package oarlock_test
 
 import (
 	"bytes"
+	"context"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -66,4 +68,46 @@ func TestShardThatIsRecoveredDuringAHoldHasTheVersionOfItsBackup(t *testing.T) {
 		return err
 	})
 	c.requireVersion("users", 2, true)
+}
+
+func TestMovesNameAndAvoidAServerThatLacksTheShardsVersion(t *testing.T) {
+	t.Parallel()
+	deployed := uint64(2)
+	c := newShardCluster(t, 3, func(o *oarlock.Options) {
+		highest := deployed
+		o.Kinds["words"] = kindOf(func() oarlock.StateMachine { return &rangedCounter{lowest: 1, highest: highest} })
+	})
+	_, err := c.create("users", 1).Shard(0).Propose(c.ctx, []byte("add"))
+	require.NoError(t, err)
+	c.requireVersion("users", 2, false)
+	c.settle()
+	deployed = 1
+	c.join(4)
+	c.settle()
+
+	const cause = "version 2"
+	requireCause := func(wait func(context.Context, func(client.MoveProgress)) error) {
+		ctx, cancel := context.WithCancel(c.ctx)
+		defer cancel()
+		var shown string
+		require.Error(t, wait(ctx, func(p client.MoveProgress) {
+			if shown = p.String(); strings.Contains(shown, cause) {
+				cancel()
+			}
+		}))
+		require.Contains(t, shown, cause)
+	}
+	cluster := c.operator(5)
+	requireCause(func(ctx context.Context, show func(client.MoveProgress)) error {
+		return cluster.Drain(ctx, 1, client.DrainOptions{Progress: show})
+	})
+	requireCause(func(ctx context.Context, show func(client.MoveProgress)) error {
+		return cluster.Balance(ctx, client.BalanceOptions{Progress: show})
+	})
+	testcluster.Wait(t, "the list of shards has the cause", func() bool { return strings.Contains(c.firstShard().Problem, cause) })
+
+	deployed = 2
+	c.join(5)
+	require.NoError(t, cluster.Drain(c.ctx, 1, client.DrainOptions{}))
+	require.Equal(t, []oarlock.ServerID{2, 3, 5}, c.firstShard().Servers)
 }
