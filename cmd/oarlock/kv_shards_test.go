@@ -15,6 +15,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/archive"
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/cmd/oarlock/internal/keyspace"
 	"github.com/oarlock/oarlock/cmd/oarlock/internal/lock"
@@ -173,14 +174,17 @@ func TestBackupOfOnlyGroupOneWarnsThatItLacksTheShards(t *testing.T) {
 		}
 	}
 	check(false)
+	dir := t.TempDir()
+	command := exec.Command(binary, "archive", c.path, dir, "--group", "1")
+	defer runInBackground(t, command, command.Start).kill()
+	// The archive's full backup precedes the catalog.
+	testcluster.Wait(t, "the archive has a full backup", func() bool { return oarlock(t, "backup", "--check", dir).code == 0 })
+	require.Error(t, checkForShards(t.Context(), archive.Directory(t.TempDir()), archive.Point{}))
 	c.createKeyValueShards("users", 2)
 	check(true, "--group", "1", "--history") // Only the entries show the catalog.
 	check(true, "--group", "1")
 	check(false)
 
-	dir := t.TempDir()
-	command := exec.Command(binary, "archive", c.path, dir, "--group", "1")
-	defer runInBackground(t, command, command.Start).kill()
 	eventually(t, "the check of the archive warns", func() error {
 		if result := oarlock(t, "backup", "--check", dir); result.code != 0 || !strings.Contains(result.stderr, "lacks the shards") {
 			return fmt.Errorf("%+v", result)
