@@ -224,7 +224,7 @@ func TestRepairOfAnUnreadableLogCoversEveryGroupOfTheServer(t *testing.T) {
 	require.NoError(t, os.WriteFile(segment, []byte("this is not the beginning of a segment, and not its end either"), 0o600))
 	c.write(c.connectTo(1), c.written[1], "elected", 1, 10)
 	c.write(c.connectTo(2), c.written[2], "elected", 1, 10)
-	oarlock(t, "repair", c.path, "1").succeeds(t)
+	require.DirExists(t, decoded[struct{ Damaged string }](t, oarlock(t, "repair", c.path, "1", "--json")).Damaged)
 	c.open(1, 2)
 	c.awaitRepair(1, old)
 	c.close(2)

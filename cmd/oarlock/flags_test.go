@@ -26,10 +26,10 @@ var commandKinds = map[string]string{
 	"":                   "node, cluster, demo grow, demo recover, demo restart, demo shards",
 	"json dry-run group": "archive",
 	// repair keeps the old store, and kv export prints nothing but JSON.
-	"timeout":         "join, lock, repair, kv put, kv append, kv cas, kv export",
+	"timeout":         "lock, kv put, kv append, kv cas, kv export",
 	"timeout dry-run": "kv delete, kv import",
 	"json group":      "log dump, log verify, log diff",
-	"json timeout": "init, kv get, kv scan, kv watch, " +
+	"json timeout": "init, join, repair, kv get, kv scan, kv watch, " +
 		"shards create, shards list, shards locate, group list, group show, group move, member drain",
 	"json timeout dry-run": "shards delete, shards force-start, balance",
 	// state replace keeps the old state.

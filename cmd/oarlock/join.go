@@ -14,6 +14,7 @@ import (
 
 func newJoin() *cobra.Command {
 	var r join.Request
+	var asJSON bool
 	c := withConfigArg(&cobra.Command{
 		Use:   "join [CONFIG] ID",
 		Short: "Format a data directory for a server that joins a running cluster",
@@ -28,7 +29,7 @@ func newJoin() *cobra.Command {
 			"With TLS, --from must be the client_address of a running server. --server-certificate, --server-key and\n" +
 			"--server-authorities specify the new server's TLS files. The command also uses these files to connect to\n" +
 			"the running server, unless you pass --tls-certificate, --tls-key and --tls-authorities.",
-	}, func(_ *cobra.Command, path string, rest []string) error { return runJoin(path, rest[0], r) })
+	}, func(_ *cobra.Command, path string, rest []string) error { return runJoin(path, rest[0], r, asJSON) })
 	c.Flags().StringVar(&r.From, "from", "", "HOST:PORT of a running server to query when creating CONFIG")
 	c.Flags().StringVar(&r.Address, "address", "", "address where other servers will reach the new one (HOST:PORT)")
 	c.Flags().StringVar(&r.Listen, "listen", "", "address to listen on, if it differs from --address")
@@ -39,10 +40,11 @@ func newJoin() *cobra.Command {
 	c.Flags().StringVar(&r.ServerTLS.Key, "server-key", "", "private key of --server-certificate (PEM file)")
 	c.Flags().StringVar(&r.ServerTLS.Authorities, "server-authorities", "", "certificate authorities that sign the cluster's certificates (PEM file)")
 	c.Flags().BoolVar(&r.Insecure, "insecure", false, "let the new server accept connections from other machines without TLS")
+	c.Flags().BoolVar(&asJSON, "json", false, "print the result as JSON")
 	return c
 }
 
-func runJoin(path, word string, r join.Request) error {
+func runJoin(path, word string, r join.Request, asJSON bool) error {
 	id, err := strconv.ParseUint(word, 10, 64)
 	if err != nil || id == 0 {
 		return withCode(exitUsage, fmt.Errorf("ID %q is not a positive whole number", word))
@@ -55,26 +57,28 @@ func runJoin(path, word string, r join.Request) error {
 		return err
 	}
 	conf, m := joined.Config, joined.Member
+	out, view := noticeOutput(asJSON), initObject(conf, m)
+	view["address"], view["already_listed"] = m.Address, joined.AlreadyListed
 	switch joined.Edit {
 	case join.AddedMember:
-		fmt.Fprintf(stdout, "added member %d at %s to %s\n", m.ID, m.Address, path)
+		fmt.Fprintf(out, "added member %d at %s to %s\n", m.ID, m.Address, path)
 	case join.CreatedFile:
-		fmt.Fprintf(stdout, "wrote %s: cluster %s, %d members\n", path, conf.Cluster, len(conf.Members))
+		fmt.Fprintf(out, "wrote %s: cluster %s, %d members\n", path, conf.Cluster, len(conf.Members))
 		if conf.Insecure {
-			fmt.Fprintln(stdout, "the file has cluster.insecure = true: without TLS, anyone who can reach a server can read and write all data")
+			fmt.Fprintln(out, "the file has cluster.insecure = true: without TLS, anyone who can reach a server can read and write all data")
 		}
 	}
 	for _, note := range joined.Notes {
 		fmt.Fprintln(stderr, note)
 	}
-	fmt.Fprintf(stdout, "formatted server %d in %s; it is not a member yet\n", m.ID, conf.DataDir(m))
-	fmt.Fprintln(stdout, startAdvice("the server", path, m.ID))
+	fmt.Fprintf(out, "formatted server %d in %s; it is not a member yet\n", m.ID, conf.DataDir(m))
+	fmt.Fprintln(out, startAdvice("the server", path, m.ID))
 	if joined.AlreadyListed {
-		fmt.Fprintf(stdout, "then replace its lost store: oarlock member replace %s %d\n", path, m.ID)
-		fmt.Fprintf(stdout, "or, if it was never a member, add it: oarlock member add %s %d\n", path, m.ID)
+		fmt.Fprintf(out, "then replace its lost store: oarlock member replace %s %d\n", path, m.ID)
+		fmt.Fprintf(out, "or, if it was never a member, add it: oarlock member add %s %d\n", path, m.ID)
 	} else {
-		fmt.Fprintf(stdout, "then add it: oarlock member add %s %d\n", path, m.ID)
+		fmt.Fprintf(out, "then add it: oarlock member add %s %d\n", path, m.ID)
 	}
-	fmt.Fprintf(stdout, "on a machine whose configuration file does not list this server, write %d@%s instead of %d\n", m.ID, m.Address, m.ID)
-	return nil
+	fmt.Fprintf(out, "on a machine whose configuration file does not list this server, write %d@%s instead of %d\n", m.ID, m.Address, m.ID)
+	return printJSONIf(asJSON, view)
 }

@@ -70,7 +70,7 @@ func TestFailedJoinLeavesTheConfigUnchanged(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 1)
 	dir := filepath.Dir(c.path)
-	oarlock(t, "join", c.path, "4", "--address", unusedAddress(t)).succeeds(t)
+	require.Equal(t, false, decoded[object](t, oarlock(t, "join", c.path, "4", "--address", unusedAddress(t), "--json"))["already_listed"])
 	before, err := os.ReadFile(c.path)
 	require.NoError(t, err)
 

@@ -51,6 +51,14 @@ func textOutput(asJSON bool) io.Writer {
 	return stdout
 }
 
+// noticeOutput is like textOutput, for sentences with warnings that JSON does not replace.
+func noticeOutput(asJSON bool) io.Writer {
+	if asJSON {
+		return stderr
+	}
+	return stdout
+}
+
 func printJSONIf(asJSON bool, value any) error {
 	if !asJSON {
 		return nil

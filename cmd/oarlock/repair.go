@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"path/filepath"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -15,6 +16,7 @@ import (
 
 func newRepair() *cobra.Command {
 	var timeout time.Duration
+	var asJSON bool
 	c := withConfigArg(&cobra.Command{
 		Use:   "repair [CONFIG] ID",
 		Short: "Replace the damaged store of a stopped server",
@@ -50,13 +52,16 @@ func newRepair() *cobra.Command {
 			}
 			return fmt.Errorf("server %d: %w", m.ID, err)
 		}
-		fmt.Fprintf(stdout, "moved the damaged store of server %d to %s/damaged, and formatted a new one\n", m.ID, conf.DataDir(m))
+		out, view := noticeOutput(asJSON), initObject(conf, m)
+		view["damaged"] = filepath.Join(conf.DataDir(m), "damaged")
+		fmt.Fprintf(out, "moved the damaged store of server %d to %s/damaged, and formatted a new one\n", m.ID, conf.DataDir(m))
 		if conf.KV.Storage != config.KVDisk { // The key-value store on disk needs no such advice: Repair has moved its database.
-			fmt.Fprintln(stdout, "if the state machine has its own storage, clear that storage before you start the server")
+			fmt.Fprintln(out, "if the state machine has its own storage, clear that storage before you start the server")
 		}
-		fmt.Fprintln(stdout, startAdvice("the server", path, m.ID))
-		return nil
+		fmt.Fprintln(out, startAdvice("the server", path, m.ID))
+		return printJSONIf(asJSON, view)
 	})
 	c.Flags().DurationVar(&timeout, "timeout", 30*time.Second, "how long to wait for the leader to allow the repair")
+	c.Flags().BoolVar(&asJSON, "json", false, "print the result as JSON")
 	return c
 }
