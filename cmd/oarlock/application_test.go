@@ -38,7 +38,10 @@ func TestCommandsRespectAnotherApplication(t *testing.T) {
 	require.NotContains(t, startAdvice("the server", c.path, 1), "oarlock node")
 
 	file := filepath.Join(t.TempDir(), "backup")
-	oarlock(t, "recover", c.dataDir(1), "--to", file, "--confirm", c.conf.Cluster.String()).succeeds(t)
+	oarlock(t, "recover", c.dataDir(1), "--to", file, "--json").fails(t, exitUsage, "add --confirm")
+	recovery := c.runConfirmed("recover", c.dataDir(1), "--to", file, "--json")
+	require.Contains(t, decoded[object](t, recovery), "backup")
+	require.Contains(t, recovery.stderr, "must never start again")
 	require.Contains(t, oarlock(t, "backup", "--check", file).succeeds(t), "shop, version 3")
 	restored := newTestCluster(t, 1)
 	oarlock(t, "init", restored.path, "--member", "1", "--from-backup", file).succeeds(t)

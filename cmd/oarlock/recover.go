@@ -83,7 +83,7 @@ func newRecover() *cobra.Command {
 	c.Flags().BoolVar(&f.discard, "discard", false, "with CONFIG: delete the replicas of a group that was recovered")
 	c.MarkFlagsMutuallyExclusive("from-backup", "empty", "discard")
 	c.Flags().BoolVar(&f.dryRun, "dry-run", false, "show which data would be used, but change nothing")
-	c.Flags().BoolVar(&f.json, "json", false, "with data directories and without --to: print JSON")
+	c.Flags().BoolVar(&f.json, "json", false, "print the result as JSON; a recovery then needs --confirm")
 	f.group.addTo(c, groupFilterHelp)
 	return c
 }
@@ -95,18 +95,20 @@ func (f recoverFlags) run(c *cobra.Command, given []string) error {
 			"the shard's name now stands for its new group"))
 	case f.until != "" && f.fromBackup == "":
 		return withCode(exitUsage, errors.New("--until needs --from-backup"))
-	case f.json && (running || f.outputFile != ""):
-		return withCode(exitUsage, errors.New("--json needs data directories, and does not work with --to"))
+	case f.json && running && f.confirm == "" && !f.dryRun:
+		return errJSONCannotAsk
 	case running:
 		path := append(given, configFlag(c))[0]
 		if err := refuseSecondConfig(c, path); err != nil {
 			return err
 		}
-		if err := recoverShard(c.Context(), path, f); !errors.Is(err, errDryRun) {
+		view := object{"dry_run": f.dryRun}
+		if err := recoverShard(c.Context(), path, f, view); errors.Is(err, errDryRun) {
+			fmt.Fprintln(textOutput(f.json), dryRunOutcome)
+		} else if err != nil {
 			return err
 		}
-		fmt.Fprintln(stdout, dryRunOutcome)
-		return nil
+		return printJSONIf(f.json, view)
 	case f.fromBackup != "" || f.empty || f.discard || f.otherCluster:
 		return withCode(exitUsage, errors.New("--from-backup, --other-cluster, --empty and --discard are for a shard of a running "+
 			"cluster: pass CONFIG instead of data directories"))
@@ -134,13 +136,13 @@ func recoverCluster(ctx context.Context, dirs []string, configPath string, f rec
 		return err
 	}
 	defer func() { err = errors.Join(err, r.Close()) }()
-	if f.json {
+	if f.json && f.outputFile == "" {
 		if f.compare != "" {
 			f.compareDirectories(ctx, configPath, r)
 		}
 		return errors.Join(r.CheckSources(), printJSON(recoveryObject(r)))
 	}
-	if err := errors.Join(r.CheckSources(), printRecovery(r)); err != nil {
+	if err := errors.Join(r.CheckSources(), printRecovery(noticeOutput(f.json), r)); err != nil {
 		return err
 	}
 	if len(r.Unreadable) > 0 && f.useServer != 0 {
@@ -152,12 +154,17 @@ func recoverCluster(ctx context.Context, dirs []string, configPath string, f rec
 		printRecoveryDryRun(r)
 		return nil
 	}
+	return f.writeBackup(ctx, r)
+}
+
+func (f recoverFlags) writeBackup(ctx context.Context, r *offline.Recovery) error {
 	if err := f.approve(ctx, r); err != nil {
 		return err
 	}
-	if f.dryRun {
-		fmt.Fprintln(stdout, dryRunOutcome)
-		return nil
+	view := recoveryObject(r)
+	if view["dry_run"] = f.dryRun; f.dryRun {
+		fmt.Fprintln(textOutput(f.json), dryRunOutcome)
+		return printJSONIf(f.json, view)
 	}
 	var info backup.Info
 	if err := createBackupFile(f.outputFile, f.force, func(to io.Writer) (err error) {
@@ -169,8 +176,9 @@ func recoverCluster(ctx context.Context, dirs []string, configPath string, f rec
 	if err := datadir.Dir(r.Choices[0].Source.Dir).Owner().Give(f.outputFile); err != nil {
 		return err
 	}
-	printRecovered(r, info, f.outputFile)
-	return nil
+	printRecovered(noticeOutput(f.json), r, info, f.outputFile)
+	view["backup"] = backupObject(info, false)
+	return printJSONIf(f.json, view)
 }
 
 // approve runs the checks that must pass before the backup is written, and then asks the user for a confirmation.
@@ -189,9 +197,13 @@ func (f recoverFlags) approve(ctx context.Context, r *offline.Recovery) error {
 	if err := r.CheckStopped(ctx); err != nil || f.dryRun {
 		return err
 	}
-	fmt.Fprintln(stdout, "These servers must never start again. If they did, there would be two clusters with different data:")
+	if f.json && f.confirm == "" {
+		return errJSONCannotAsk
+	}
+	out := noticeOutput(f.json)
+	fmt.Fprintln(out, "These servers must never start again. If they did, there would be two clusters with different data:")
 	for _, m := range slices.CompactFunc(r.Members(), func(a, b raft.Member) bool { return a.ID == b.ID }) {
-		fmt.Fprintf(stdout, "  server %d at %s: remove it from its supervisor, and move its data directory away\n", m.ID, m.Address)
+		fmt.Fprintf(out, "  server %d at %s: remove it from its supervisor, and move its data directory away\n", m.ID, m.Address)
 	}
 	return confirmID("To confirm", "the old cluster", "nothing was written", r.Cluster, f.confirm)
 }

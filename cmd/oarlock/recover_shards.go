@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
@@ -16,8 +17,9 @@ func (f recoverFlags) isRunningRecovery(given []string) bool {
 	return len(given) == 0 && f.group.isSet() || len(given) == 1 && isRegular(given[0])
 }
 
-// recoverShard recovers one shard of a running cluster, or deletes the group that such a recovery has replaced.
-func recoverShard(ctx context.Context, path string, f recoverFlags) (err error) {
+// recoverShard recovers one shard of a running cluster, or deletes the group that such a recovery has replaced. It adds
+// the fields for --json to view.
+func recoverShard(ctx context.Context, path string, f recoverFlags, view object) (err error) {
 	if !f.group.isSet() || f.outputFile != "" || f.partial {
 		return withCode(exitUsage, errors.New("with CONFIG, the command recovers one shard of a running cluster: it needs --group N, "+
 			"and takes neither --to nor --partial; to recover a stopped cluster, pass its data directories"))
@@ -37,23 +39,26 @@ func recoverShard(ctx context.Context, path string, f recoverFlags) (err error) 
 	if err := f.findGroup(ctx, c); err != nil {
 		return err
 	}
+	out := noticeOutput(f.json)
+	view["group"] = f.group.id
 	if f.discard {
-		fmt.Fprintf(stdout, "all replicas of group %d will be deleted, with the writes that its successor lacks\n", f.group.id)
+		fmt.Fprintf(out, "all replicas of group %d will be deleted, with the writes that its successor lacks\n", f.group.id)
 		if err = f.confirmCluster(conf.Cluster); err == nil {
 			err = c.DiscardGroup(ctx, f.group.id)
 		}
 		if err == nil {
-			fmt.Fprintf(stdout, "the servers delete group %d\n", f.group.id)
+			fmt.Fprintf(out, "the servers delete group %d\n", f.group.id)
 		}
 		return err
 	}
 	o := client.RecoverOptions{Server: raft.ServerID(f.useServer), Empty: f.empty, OtherCluster: f.otherCluster}
 	o.Confirm = func(r client.Recovery) error {
-		f.describeRecovery(r)
+		addRecovery(view, r)
+		f.describeRecovery(out, r)
 		f.compareShardSources(ctx, conf, r)
 		err := f.confirmCluster(conf.Cluster)
 		if err == nil {
-			fmt.Fprintln(stdout, "recovering; if the command is interrupted, the shard stays unavailable until you repeat it")
+			fmt.Fprintln(out, "recovering; if the command is interrupted, the shard stays unavailable until you repeat it")
 		}
 		return err
 	}
@@ -63,11 +68,18 @@ func recoverShard(ctx context.Context, path string, f recoverFlags) (err error) 
 	} else if err != nil {
 		return err
 	}
-	fmt.Fprintf(stdout, "shard %d of %q is now group %d; it has one replica, on server %d, until the cluster has added the others\n",
+	addRecovery(view, done)
+	view["new_group"] = done.New
+	fmt.Fprintf(out, "shard %d of %q is now group %d; it has one replica, on server %d, until the cluster has added the others\n",
 		done.Shard, done.Set, done.New, done.Server)
-	fmt.Fprintf(stdout, "the replicas of group %d are stopped and kept; to delete them, run `oarlock recover %s --group %d --discard`\n",
+	fmt.Fprintf(out, "the replicas of group %d are stopped and kept; to delete them, run `oarlock recover %s --group %d --discard`\n",
 		done.Old, conf.Path(), done.Old)
 	return nil
+}
+
+func addRecovery(view object, r client.Recovery) {
+	view["group"], view["set"], view["shard"] = r.Old, r.Set, r.Shard
+	view["server"], view["last"], view["lost"] = r.Server, r.Last, append([]raft.ServerID{}, r.Lost...)
 }
 
 // recoverWith runs the recovery, with the data of --from-backup if that is given.
@@ -111,7 +123,7 @@ func (f *recoverFlags) findGroup(ctx context.Context, c *client.Client) error {
 	return nil
 }
 
-func (f recoverFlags) describeRecovery(r client.Recovery) {
+func (f recoverFlags) describeRecovery(out io.Writer, r client.Recovery) {
 	data := fmt.Sprintf("the copy on server %d", r.Server)
 	if f.fromBackup != "" {
 		data = f.fromBackup
@@ -120,12 +132,12 @@ func (f recoverFlags) describeRecovery(r client.Recovery) {
 		data += fmt.Sprintf(", up to entry %d", r.Last)
 	}
 	if f.empty {
-		fmt.Fprintf(stdout, "shard %d of %q will be empty; all its data is given up\n", r.Shard, r.Set)
+		fmt.Fprintf(out, "shard %d of %q will be empty; all its data is given up\n", r.Shard, r.Set)
 	} else {
-		fmt.Fprintf(stdout, "shard %d of %q will get the data of %s; later writes are lost\n", r.Shard, r.Set, data)
+		fmt.Fprintf(out, "shard %d of %q will get the data of %s; later writes are lost\n", r.Shard, r.Set, data)
 	}
 	if len(r.Lost) > 0 {
-		fmt.Fprintf(stdout, "the servers %v must not be running group %d: if they are only cut off, stop them first\n", r.Lost, r.Old)
+		fmt.Fprintf(out, "the servers %v must not be running group %d: if they are only cut off, stop them first\n", r.Lost, r.Old)
 	}
 }
 

@@ -238,11 +238,14 @@ func TestShardIsRecoveredFromItsLastServerAndTheOldGroupStaysClosed(t *testing.T
 	require.NoError(t, os.WriteFile(withArchive, []byte(strings.Replace(string(text), `# directory = ""`, fmt.Sprintf("directory = %q", dir), 1)), 0o600))
 	testcluster.Wait(t, "the shard can be recovered", func() bool { return oarlock(t, append(args, "--dry-run")...).code == 0 })
 	require.Contains(t, oarlock(t, "recover", withArchive, "--group", "users/0", "--dry-run").stderr, advice)
-	unreadable := oarlock(t, append(args, "--dry-run", "--compare", dir+"-lost")...)
-	unreadable.succeeds(t)
+	unreadable := oarlock(t, append(args, "--dry-run", "--compare", dir+"-lost", "--json")...)
+	require.Equal(t, true, decoded[object](t, unreadable)["dry_run"])
 	require.Contains(t, unreadable.stderr, "cannot compare")
 	c.interruptRecovery(catalog.Recover{Group: old.ID, Copy: true, Server: old.Wanted[2]})
-	c.runConfirmed(args...).succeeds(t)
+	oarlock(t, append(args, "--json")...).fails(t, exitUsage, "add --confirm")
+	done := decoded[object](t, c.runConfirmed(append(args, "--json")...))
+	require.EqualValues(t, old.ID, done["group"])
+	require.EqualValues(t, c.loadCatalog().Set("users").Groups[0], done["new_group"])
 	require.Equal(t, []string{"ab"}, c.appendToShards("users", "b"))
 
 	for _, id := range old.Wanted[:2] {
@@ -264,7 +267,7 @@ func TestShardIsRecoveredFromItsLastServerAndTheOldGroupStaysClosed(t *testing.T
 	c.runConfirmed("rollback", c.path, file, "--group", "users/0").succeeds(t)
 	c.nodes[old.Wanted[1]].kill()
 	c.runConfirmed("recover", c.dataDir(old.Wanted[1]), "--group", fmt.Sprint(old.ID), "--to", filepath.Join(t.TempDir(), "old")).succeeds(t)
-	c.runConfirmed("recover", c.path, "--group", fmt.Sprint(old.ID), "--discard").succeeds(t)
+	decoded[object](t, c.runConfirmed("recover", c.path, "--group", fmt.Sprint(old.ID), "--discard", "--json"))
 	require.Equal(t, []string{"axc"}, c.appendToShards("users", "c"))
 }
 

@@ -11,23 +11,23 @@ import (
 )
 
 // printRecovery shows what a recovery has chosen: a row for each server, or a row for each group if there are several.
-func printRecovery(r *offline.Recovery) error {
+func printRecovery(out io.Writer, r *offline.Recovery) error {
 	for _, text := range r.Skipped {
-		fmt.Fprintln(stdout, "skipped:", text)
+		fmt.Fprintln(out, "skipped:", text)
 	}
 	table := writeRecoveryServers
 	if r.IsSet() {
 		table = writeRecoveryGroups
 	}
-	w := tabwriter.NewWriter(stdout, 0, 0, 2, ' ', 0)
+	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	remarks := table(w, r)
 	if err := w.Flush(); err != nil {
 		return err
 	}
 	for _, text := range r.Unreadable {
-		fmt.Fprintln(stdout, "cannot be read:", text)
+		fmt.Fprintln(out, "cannot be read:", text)
 	}
-	fmt.Fprint(stdout, remarks)
+	fmt.Fprint(out, remarks)
 	return nil
 }
 
@@ -97,27 +97,27 @@ func printRecoveryDryRun(r *offline.Recovery) {
 }
 
 // printRecovered describes the file that a recovery has written, and how to use it.
-func printRecovered(r *offline.Recovery, info backup.Info, file string) {
+func printRecovered(out io.Writer, r *offline.Recovery, info backup.Info, file string) {
 	first := r.Choices[0]
 	if r.IsSet() {
-		fmt.Fprintf(stdout, "wrote a backup of %s to %s\n", countGroups(info), file)
+		fmt.Fprintf(out, "wrote a backup of %s to %s\n", countGroups(info), file)
 	} else {
-		fmt.Fprintf(stdout, "wrote a backup of server %d, up to entry %d, to %s\n", first.Source.Server, info.Last, file)
+		fmt.Fprintf(out, "wrote a backup of server %d, up to entry %d, to %s\n", first.Source.Server, info.Last, file)
 	}
 	if r.IsShard() {
-		fmt.Fprintf(stdout, "give it to the shard in a running cluster: oarlock recover CONFIG --group N --from-backup %s\n", file)
+		fmt.Fprintf(out, "give it to the shard in a running cluster: oarlock recover CONFIG --group N --from-backup %s\n", file)
 		return
 	}
 	if groups := offline.StoredGroups(r.Stores); !r.IsSet() && len(withoutDefaultGroup(groups)) > 0 {
-		fmt.Fprintf(stdout, "the file holds only group %d; to recover all of the groups %v, repeat the command without --group\n", first.Group, groups)
+		fmt.Fprintf(out, "the file holds only group %d; to recover all of the groups %v, repeat the command without --group\n", first.Group, groups)
 	}
 	switch {
 	case first.Group != raft.DefaultGroup:
-		fmt.Fprintf(stdout, "`oarlock init --from-backup` needs group 1; the application must read the state of group %d "+
+		fmt.Fprintf(out, "`oarlock init --from-backup` needs group 1; the application must read the state of group %d "+
 			"from the file with server.Replay, or restore the file into a separate, empty store with server.Restore\n", first.Group)
 	case len(info.Missing) > 0:
-		fmt.Fprintf(stdout, "create a new cluster from it: oarlock init CONFIG --from-backup %s --partial\n", file)
+		fmt.Fprintf(out, "create a new cluster from it: oarlock init CONFIG --from-backup %s --partial\n", file)
 	default:
-		fmt.Fprintf(stdout, "create a new cluster from it: oarlock init CONFIG --from-backup %s\n", file)
+		fmt.Fprintf(out, "create a new cluster from it: oarlock init CONFIG --from-backup %s\n", file)
 	}
 }

@@ -50,7 +50,7 @@ func newRollback() *cobra.Command {
 		Args: configAndFileArgs,
 		RunE: func(c *cobra.Command, a []string) error {
 			if f.json && f.confirm == "" && !f.options.DryRun {
-				return withCode(exitUsage, errors.New("--json cannot ask for a confirmation; add --confirm or --dry-run"))
+				return errJSONCannotAsk
 			}
 			path, file := configAndFile(c, a)
 			if err := prepareTarget(c, path); err != nil {
@@ -179,6 +179,8 @@ func describeRollback(out io.Writer, info backup.Info) {
 		fmt.Fprintf(out, "each server needs %s of disk space for its log, and the same amount for a snapshot\n", units.FormatRoundedSize(info.Snapshot.Size))
 	}
 }
+
+var errJSONCannotAsk = withCode(exitUsage, errors.New("--json cannot ask for a confirmation; add --confirm or --dry-run"))
 
 // askConfirmation describes the rollback, and requires the user to confirm it with the cluster's id.
 func (f *rollbackFlags) askConfirmation(cluster raft.ClusterID, info backup.Info) error {
