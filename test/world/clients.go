@@ -23,6 +23,7 @@ const callMax = 20 * time.Second
 type connection struct {
 	w      *world
 	root   *client.Client
+	set    *client.Shards   // nil without shards
 	groups []*client.Client // a client for each group, in the order of world.ledgers
 	knew   []string         // the servers' addresses when the client was created
 }
@@ -68,11 +69,10 @@ func (w *world) connect(c *cluster, name string, adjust ...func(*client.Options)
 		if !hasShards(w.shape) {
 			return nil
 		}
-		set, err := k.root.Shards(ctx, setName)
-		if err != nil {
+		if k.set, err = k.root.Shards(ctx, setName); err != nil {
 			return errors.Join(err, k.root.Close())
 		}
-		for _, shard := range set.All() {
+		for _, shard := range k.set.All() {
 			k.groups = append(k.groups, shard)
 		}
 		return nil

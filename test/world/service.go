@@ -291,7 +291,9 @@ func (v *service) follow(ctx context.Context, group int) {
 			}
 			items = append(items, call)
 		}
-		if !errors.Is(lastErr, feed.ErrGone) || !v.w.shortLog {
+		if shard := group - v.w.groups; shard >= 0 && len(items) == 0 && errors.Is(lastErr, client.ErrNoGroup) {
+			of = v.writer.set.Shard(shard) // The rollback before this feed has given the shard a new group.
+		} else if !errors.Is(lastErr, feed.ErrGone) || !v.w.shortLog {
 			return
 		}
 		time.Sleep(time.Second)
