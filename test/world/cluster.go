@@ -47,6 +47,7 @@ type server struct {
 	process  *virtual.Process // the server's process; nil while the server is stopped
 	node     *oarlock.Node    // the running node if the server is embedded in a program; otherwise nil
 	started  time.Duration    // when the process was started
+	knownAt  time.Duration    // when idle clients must have learned of the server; 0 for a founder
 	faulty   bool             // a fault is under way
 	mayEnd   bool             // the current fault may legitimately make the process exit
 	stopping bool             // world.end is stopping the process, while another goroutine may check the servers

@@ -33,7 +33,13 @@ func (w *world) add(servers ...*server) {
 	w.start(servers...)
 	w.perform(w.member("add", servers...)...)
 	w.must("member", "wait", w.cluster.file)
+	for _, s := range servers {
+		s.knownAt = w.Elapsed() + learningTime
+	}
 }
+
+// learningTime is how long the manual gives idle clients to learn of new servers.
+const learningTime = 10 * time.Second
 
 func (w *world) growTo(count int) {
 	if missing := count - len(w.cluster.servers); missing > 0 {
@@ -43,8 +49,17 @@ func (w *world) growTo(count int) {
 
 func (w *world) grow() { w.growTo(min(serversMax, len(w.cluster.servers)+1+w.random.IntN(2))) }
 
+// awaitClientsKnowOthers waits if idle clients may know only these servers.
+func (w *world) awaitClientsKnowOthers(servers ...*server) {
+	staysAndIsKnown := func(s *server) bool { return !slices.Contains(servers, s) && s.knownAt <= w.Elapsed() }
+	if !slices.ContainsFunc(w.cluster.servers, staysAndIsKnown) {
+		time.Sleep(learningTime)
+	}
+}
+
 // remove takes servers out of the cluster as the manual says.
 func (w *world) remove(servers ...*server) {
+	w.awaitClientsKnowOthers(servers...)
 	for _, s := range servers {
 		if hasShards(w.shape) {
 			w.perform(w.member("drain", s)...)
@@ -63,6 +78,7 @@ func (w *world) shrink() {
 	if w.growTo(least + 1); len(w.cluster.servers) > 3 && w.oneIn(3) {
 		dead := pick(w, w.cluster.servers...)
 		w.checkHealth()
+		w.awaitClientsKnowOthers(dead)
 		w.kill(dead)
 		w.remove(dead)
 		return
@@ -83,7 +99,7 @@ func (w *world) relocate() {
 		defer w.must("balance", w.cluster.file, "--resume")
 	}
 	w.add(w.prepare(3)...)
-	time.Sleep(10 * time.Second) // The manual gives idle clients this long to learn the new addresses.
+	time.Sleep(learningTime)
 	if forced && w.removeByForce(old) {
 		w.retire(old...)
 		old = nil
