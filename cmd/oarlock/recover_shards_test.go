@@ -324,6 +324,7 @@ func TestShardsThatARestoreLeavesOutComeFromAnEarlierTimeOfAFileOrAnArchive(t *t
 	c.runConfirmed("rollback", c.path, dir, until, "--shards", "orders").fails(t, exitFailed, "--other-cluster")
 	c.runConfirmed("rollback", c.path, dir, until, "--shards", "orders", "--other-cluster").succeeds(t)
 	require.Equal(t, []string{"ac"}, c.appendToShards("orders", "c"))
+	oarlock(t, "rollback", c.path, dir, "--group", "users/0", until, "--other-cluster", "--dry-run").succeeds(t)
 	for shard, source := range []string{file, dir} {
 		c.runConfirmed("recover", c.path, "--group", fmt.Sprint("users/", shard), "--from-backup", source, until, "--other-cluster").succeeds(t)
 	}

@@ -105,7 +105,8 @@ func (r *Rolling) partFor(ctx context.Context, plan *rollbackPlan, info backup.I
 		return 0, fmt.Errorf("group %d is not an active shard", group)
 	}
 	part, err := state.PartFor(info, record)
-	plan.shards, plan.Cluster, plan.cluster = map[raft.GroupID]*catalog.Record{part: record}, info.Cluster, state.Cluster
+	plan.catalog, plan.shards = state, map[raft.GroupID]*catalog.Record{part: record}
+	plan.Cluster, plan.cluster = info.Cluster, state.Cluster
 	return part, err
 }
 
