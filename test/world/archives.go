@@ -80,12 +80,19 @@ func (w *world) beginsBehind(file string) (behind bool) {
 	return behind
 }
 
+// isClockGap reports whether a restore was refused because the catalog lacks a time that a clock has jumped across. The
+// catalog is mostly idle, and an idle period looks like that jump: docs/archive.md states this limit.
+func (w *world) isClockGap(at moment, err error) bool {
+	return err != nil && within(w.crossed, at) && strings.Contains(err.Error(), "the catalog of shards") &&
+		strings.Contains(err.Error(), "it has a gap there")
+}
+
 // requireTime requires that the archive can restore the state at the given time, once the archiver has caught up. A time
 // in w.excused may be refused.
 func (w *world) requireTime(at moment) {
 	if within(w.excused, at) {
 		_ = w.verifyTime(w.cluster.archive, at)
-	} else if err := w.eventually(func() error { return w.verifyTime(w.cluster.archive, at) }); err != nil {
+	} else if err := w.eventually(func() error { return w.verifyTime(w.cluster.archive, at) }); err != nil && !w.isClockGap(at, err) {
 		w.fail(ruleLedger, "a time within the retention is refused", err)
 	}
 }
@@ -214,7 +221,7 @@ func (w *world) startSecondArchiver() {
 	time.Sleep(w.between(time.Second, time.Minute))
 	p.Signal(os.Interrupt)
 	w.require(w.await(p), ruleProgress, "the archiver's shutdown")
-	if err := w.verifyTime(w.cluster.archive, at); err != nil {
+	if err := w.verifyTime(w.cluster.archive, at); err != nil && !w.isClockGap(at, err) {
 		w.fail(ruleLedger, "a time within the retention is refused", errors.Join(err, errors.New(p.Output())))
 	}
 }

@@ -20,6 +20,7 @@ import (
 
 // backup is a backup file or archive that the test has restored, with the state that it contained.
 type backup struct {
+	at      moment   // the time of --until, or 0
 	args    []string // command arguments: the path of the file or archive, then flags such as --until
 	state   state
 	cluster *cluster
@@ -59,7 +60,7 @@ func (w *world) verify(from, to moment, args ...string) backup {
 	s, err := w.restore(args...)
 	w.require(err, ruleLedger, "a backup cannot be restored")
 	w.observe(s, from, to, "a restored state")
-	b := backup{args, s, w.cluster}
+	b := backup{args: args, state: s, cluster: w.cluster}
 	w.backups = append(w.backups, b)
 	return b
 }
@@ -162,7 +163,7 @@ func (w *world) verifyTime(source string, at moment) error {
 	}
 	w.logf("    restored the state at %.3f", at.Seconds())
 	w.observe(s, at-accuracy, at, "the state at a time")
-	w.backups = append(w.backups, backup{[]string{source, w.until(at)}, s, w.cluster})
+	w.backups = append(w.backups, backup{args: []string{source, w.until(at)}, state: s, cluster: w.cluster, at: at})
 	return nil
 }
 
@@ -208,9 +209,17 @@ func (w *world) earlierState() backup {
 		w.takeBackup(pick(w, nil, []string{"--history"})...)
 		time.Sleep(w.upTo(10 * time.Second))
 	}
-	// Drop the archived points in time that may have outlived the retention period.
+	// Drop the archived points in time that may have outlived the retention period, or that a wrong clock has cost since.
 	w.backups = slices.DeleteFunc(w.backups, func(b backup) bool {
-		return b.args[0] == b.cluster.archive && w.Elapsed()-b.cluster.began > retention/2
+		if b.args[0] != b.cluster.archive {
+			return false
+		}
+		if b.at != 0 && within(w.crossed, b.at) {
+			if _, err := w.try(append([]string{"backup", "--check"}, b.args...)...); within(w.dubious, b.at) || w.isClockGap(b.at, err) {
+				return true
+			}
+		}
+		return w.Elapsed()-b.cluster.began > retention/2
 	})
 	if len(w.backups) == 0 {
 		return w.takeBackup()
@@ -335,5 +344,5 @@ func (w *world) recoverCluster() {
 	s, err := w.restore(file)
 	w.require(err, ruleLedger, "a backup cannot be restored")
 	w.require(w.explain(s, ended, w.Elapsed()), ruleLedger, "the recovered state")
-	w.continueFrom(backup{[]string{file}, s, w.cluster})
+	w.continueFrom(backup{args: []string{file}, state: s, cluster: w.cluster})
 }

@@ -135,6 +135,7 @@ func (w *world) setClockWrong(s *server, length time.Duration) (end func()) {
 	by, now := pick(w, -8*time.Hour, -time.Minute, time.Minute, 8*time.Hour), w.Elapsed()
 	const margin = 5 * time.Second
 	w.dubious = append(w.dubious, period{now - margin, now + length + margin}, period{now + by - margin, now + by + length + margin})
+	w.crossed = append(w.crossed, period{now + min(by, 0) - margin, now + max(by, 0) + length + margin})
 	if by < 0 {
 		w.behind = append(w.behind, w.dubious[len(w.dubious)-1])
 	}

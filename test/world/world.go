@@ -50,6 +50,7 @@ type world struct {
 	// refusal.
 	dubious, excused []period
 	behind           []period // the times that clocks have shown while they were behind
+	crossed          []period // the times that clocks have jumped across
 	upgrade          upgradeStage
 }
 
