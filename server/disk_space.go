@@ -3,6 +3,7 @@ package server
 import (
 	"fmt"
 	"io"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -31,6 +32,9 @@ type diskSpace struct {
 	checkNow        chan struct{}                            // signalled when bytesUntilCheck is used up
 	// diskFull is signalled when the log finds the disk full. It is nil if the log cannot report that.
 	diskFull <-chan struct{}
+
+	mu       sync.Mutex
+	reserved map[raft.GroupID]int64 // each group's part of snapshotBytes
 }
 
 // newDiskSpace returns a tracker for the log's storage, or nil if the log does not report its free space.
@@ -38,6 +42,7 @@ func newDiskSpace(o *Options) *diskSpace {
 	if reporter, ok := o.Log.(persistentlog.SpaceManaged); ok {
 		if space := reporter.Room(); space != nil {
 			r := &diskSpace{storage: space, inflightBytesMax: int64(o.UncommittedBytesMax), checkNow: make(chan struct{}, 1)}
+			r.reserved = make(map[raft.GroupID]int64)
 			if notifier, ok := space.(persistentlog.SpaceAlarm); ok {
 				r.diskFull = notifier.Alarm()
 			}
@@ -45,6 +50,19 @@ func newDiskSpace(o *Options) *diskSpace {
 		}
 	}
 	return nil
+}
+
+// reserveSnapshot sets the space for a group's next snapshot. A closed group keeps it, because it may open on a full disk.
+func (r *diskSpace) reserveSnapshot(group raft.GroupID, bytes int64) {
+	if r == nil {
+		return
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.snapshotBytes.Add(bytes - r.reserved[group])
+	if r.reserved[group] = bytes; bytes == 0 {
+		delete(r.reserved, group)
+	}
 }
 
 // measure measures the free space. The reserve must cover the log's own needs, the entries in flight, and the next

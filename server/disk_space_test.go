@@ -21,15 +21,17 @@ type fakeDisk struct {
 	mu       sync.Mutex
 	state    persistentlog.SpaceState
 	spendErr error
+	asked    int64 // the argument of the last Look
 	alarm    chan struct{}
 }
 
 // Alarm implements persistentlog.SpaceAlarm.
 func (r *fakeDisk) Alarm() <-chan struct{} { return r.alarm }
 
-func (r *fakeDisk) Look(int64) (persistentlog.SpaceState, error) {
+func (r *fakeDisk) Look(bytes int64) (persistentlog.SpaceState, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	r.asked = bytes
 	return r.state, nil
 }
 
@@ -314,5 +316,35 @@ func TestFetchedSnapshotDoesNotUseTheLogReserve(t *testing.T) {
 		disks[f.id].failSpend(nil)
 		c.awaitSameState()
 		require.NotEmpty(t, f.snapshotIndexes())
+	})
+}
+
+func TestReserveCountsAGroupOnceAndOnlyUntilItIsErased(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		disks := map[raft.ServerID]*fakeDisk{}
+		c := newCluster(t, 3, withFakeDisks(disks)).start()
+		reserve := func() int64 {
+			time.Sleep(2 * time.Second)
+			disks[1].mu.Lock()
+			defer disks[1].mu.Unlock()
+			return disks[1].asked
+		}
+		for _, m := range c.members {
+			m.openSecond()
+		}
+		c.proposeInSecond("a")
+		m, without := c.members[0], reserve()
+		require.NoError(t, m.server.TakeSnapshot(t.Context(), secondGroup))
+		with := reserve()
+		require.Greater(t, with, without)
+
+		require.NoError(t, m.server.CloseGroup(t.Context(), secondGroup))
+		require.Equal(t, with, reserve())
+		m.openSecond()
+		require.Equal(t, with, reserve())
+
+		c.changeSecond(raft.ChangeRemove, 1)
+		require.NoError(t, m.server.EraseGroup(t.Context(), secondGroup))
+		require.Equal(t, without, reserve())
 	})
 }

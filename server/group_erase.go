@@ -149,6 +149,7 @@ func (s *shared) EraseStored(id raft.GroupID, removed bool, save func(persistent
 
 // removeGroupFiles deletes a group's snapshots, the records that describe its state, and the given records.
 func (s *shared) removeGroupFiles(id raft.GroupID, names ...string) error {
+	s.space.reserveSnapshot(id, 0)
 	snapshots := s.options.Snapshots
 	for _, dir := range append(apply.FileGroups(id), savedGroup(id), keptGroup(id)) {
 		if err := removeAllSnapshots(snapshots, dir); err != nil {

@@ -260,10 +260,7 @@ func (s *snapshotter) updateReserve() {
 	if s.demand.syncs && (s.onDemand() || !s.r.hasState()) {
 		bytes = 0
 	}
-	if s.r.shared.space != nil {
-		s.r.shared.space.snapshotBytes.Add(bytes - s.reservedBytes)
-	}
-	s.reservedBytes = bytes
+	s.r.shared.space.reserveSnapshot(s.r.group.ID, bytes)
 }
 
 // missingStateError returns the error for reads while the state machine has lost its storage and is not rebuilt yet.

@@ -19,7 +19,6 @@ type snapshotter struct {
 	pointer              raft.SnapshotMeta // the snapshot or sync point that the log durably points to
 	newestIndex          raft.Index        // the newest snapshot whose pointer is durable
 	bytes                int64             // the size of that snapshot
-	reservedBytes        int64             // the disk space that is reserved for the next snapshot
 	logBytes             int64             // the size of the entries executed since the last capture
 	replayTime           time.Duration     // the time that executing those entries took
 	startedAt            time.Duration     // when the last snapshot was started
