@@ -123,6 +123,9 @@ func (l *logRetention) reclaim(now time.Duration) {
 	if l.share.asked.Load() {
 		l.takeBudgetRequest()
 	}
+	if l.refilledAt > l.compacted {
+		l.dropRefill(now)
+	}
 	if now < l.deadline() {
 		return
 	}
@@ -149,6 +152,28 @@ func (l *logRetention) reclaim(now time.Duration) {
 		if err == nil {
 			r.snapshots.request()
 		}
+	}
+}
+
+// noteRefill records the entry at which a rollback has given a new group its first data.
+func (l *logRetention) noteRefill(at raft.Index) { l.refilledAt = at }
+
+// dropRefill deletes the upload that has filled a new group, once other voters have the state. They have started from a
+// snapshot, so only this replica stores the data twice, and the entries contain no earlier state that a backup could need.
+func (l *logRetention) dropRefill(now time.Duration) {
+	r, through := l.r, l.refilledAt
+	switch members := r.committed.Load(); {
+	case members == nil || len(members.Membership.Voters) < 2 || r.isOnlyVoter():
+	case r.snapshots.newestIndex < through || r.node.KeepFrom(now, r.memberTimeout()) <= through:
+	case l.compactions > 0 || !r.snapshots.canStart() || l.isLogHeld() || r.isUploading():
+	case r.snapshots.schedulesOnDemand():
+		if l.refilledAt = 0; l.due < through {
+			l.due, l.dueBytes = through, l.sizes.bytesBefore(through+1)
+		}
+		r.snapshots.noteRollback() // The snapshot for the other voters is no longer needed either.
+	case r.CheckServable(r.snapshots.newestIndex) == nil:
+		l.refilledAt = 0
+		l.compactToNewest(now, through)
 	}
 }
 

@@ -108,6 +108,7 @@ type logRetention struct {
 	dueBytes   int64         // the size of the log up to the index due, measured like logMark.bytes
 	unreadable atomic.Uint64 // the last unreadable entry, or 0
 	compacted  raft.Index    // the last index that has been deleted from the log
+	refilledAt raft.Index    // the end of the upload that dropRefill must delete, or 0
 
 	fallback raft.Index    // the snapshot before the newest one, or 0 if it is unknown
 	damaged  raft.Index    // a snapshot that has failed its verification

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/apply"
+	"github.com/oarlock/oarlock/internal/restore"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -16,13 +17,20 @@ type rollbacks struct {
 	lastAppended  raft.Index // the latest rollback entry in the log
 	lastReported  raft.Index // the latest entry for which EventRollback was emitted
 	runningTrials int        // the number of trial restores and replays in the apply queue
+	unused        bool       // a recovery has just created the group empty, and it has had no command or rollback
 }
 
-// noteBlock records an appended block if it is a step of a rollback.
+func (b *rollbacks) load(stored *raft.State) error {
+	b.unused = stored.Next == 2 && restore.PendingJump(*stored) != 0 // Such a group begins with one no-op.
+	return nil
+}
+
+// noteBlock records an appended block if it is a step of a rollback or has commands.
 func (b *rollbacks) noteBlock(block raft.Block) {
 	if block.Kind() == raft.KindRollback {
 		b.lastAppended = block.First()
 	}
+	b.unused = b.unused && block.Kind() != raft.KindCommand
 }
 
 func (r *replica) isUploading() bool { return r.applier.OpenUpload() != 0 }
@@ -191,6 +199,10 @@ func (b *rollbacks) checkBackupVersion(state wire.RollbackState) error {
 func (b *rollbacks) reportFinished() {
 	if at := b.r.applier.LastRollback(); at > b.lastReported {
 		b.lastReported = at
+		if b.unused && b.r.isOnlyVoter() {
+			b.r.retention.noteRefill(at)
+		}
+		b.unused = false
 		b.r.snapshots.noteRollback()
 		b.r.emitEvent(Event{Kind: EventRollback, Index: at})
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/node/offline"
 	"github.com/oarlock/oarlock/internal/testcluster"
 )
 
@@ -65,6 +66,33 @@ func TestDeletedSetReturnsAfterAnInterruptedRollbackAndIsNeverEmpty(t *testing.T
 	c.putAll(c.createOf("disk", "files", 3), "lost ")
 	require.NoError(t, c.Any().Rollback(c.ctx, file, oarlock.RollbackOptions{Shards: "files"}))
 	c.requireAll("files", "token ")
+}
+
+func TestNoReplicaOfARefilledShardKeepsTheUpload(t *testing.T) {
+	t.Parallel()
+	c, file := newShardCluster(t, 3, withStores), filepath.Join(t.TempDir(), "backup")
+	for _, kind := range []string{"kv", "disk"} {
+		c.putAll(c.createOf(kind, kind, 1), "kept ")
+		c.backUpTo(file+kind, oarlock.BackupOptions{})
+		require.NoError(t, c.Any().DeleteShards(c.ctx, kind))
+		filledAt, err := offline.Rollback(c.ctx, c.operator(3), file+kind, offline.RollbackOptions{Shards: kind})
+		require.NoError(t, err)
+		group := c.catalog().Set(kind).Groups[0]
+		testcluster.Retry(t, "each replica has one copy of the data", func() error {
+			for id, node := range c.Nodes {
+				if g, _ := node.Server().GroupStatus(group); g.First <= filledAt || kind == "disk" && g.SnapshotBytes > 0 {
+					return fmt.Errorf("%s: server %d has entries from %d, and a snapshot of %d bytes", kind, id, g.First, g.SnapshotBytes)
+				}
+			}
+			return nil
+		})
+	}
+	c.Stop(1, 2, 3)
+	for id := oarlock.ServerID(1); id <= 3; id++ {
+		c.start(id)
+	}
+	c.requireAll("kv", "kept ")
+	c.requireAll("disk", "kept ")
 }
 
 func TestRollbackAtLevel1FillsASetThatWasCreatedAgain(t *testing.T) {
