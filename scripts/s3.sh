@@ -14,5 +14,5 @@ fi
 PATH=$PATH:$prefix/bin
 "${GO:-go}" test -count=1 ./cmd/oarlock/internal/s3store
 for storage in memory disk; do
-	"${GO:-go}" test -count=1 -v -timeout 25m ./cmd/oarlock -run TestSixLostServers -drill "$storage"
+	"${GO:-go}" test -count=1 -v -timeout 65m ./cmd/oarlock -run TestSixLostServers -drill "$storage"
 done

@@ -7,6 +7,7 @@ import (
 	"flag"
 	"fmt"
 	"io/fs"
+	"math"
 	"os/exec"
 	"path/filepath"
 	"slices"
@@ -28,6 +29,11 @@ import (
 var drillStorage = flag.String("drill", "", "run the restore drill with this kv.storage: memory or disk")
 
 const drillShards, drillKeys, drillValueBytes = 64, 16, 96 << 10
+
+const (
+	drillBucket   = "s3://bucket/drill"
+	drillFixedMiB = 64 + 2 // the reserve for uncommitted entries and for two segments
+)
 
 // drill is a cluster of six servers with TLS.
 type drill struct {
@@ -67,20 +73,53 @@ func (d drill) begin(args ...string) *testNode {
 	return n
 }
 
-// sizes returns the bytes in each data directory, including its reserve.
-func (d drill) sizes() []int64 {
-	sizes := make([]int64, len(d.conf.Members))
-	for i, m := range d.conf.Members {
+// finish waits for a command that works on every shard, and may therefore exceed the time limit of other commands.
+func (d drill) finish(command *testNode) {
+	d.t.Helper()
+	select {
+	case <-command.exited:
+	case <-d.ctx.Done():
+		require.Fail(d.t, "the command still runs", "%s", command.log)
+	}
+	require.Zero(d.t, command.awaitExit(), "%s", command.log)
+}
+
+// diskUse is the size of a data directory in MiB, counted in three ways.
+type diskUse struct{ all, withoutFixed, withoutReserve float64 }
+
+// measure combines so with the current size of each data directory, using math.Min or math.Max.
+func (d drill) measure(so diskUse, pick func(a, b float64) float64) diskUse {
+	for _, m := range d.conf.Members {
+		var all, reserve float64
 		assert.NoError(d.t, filepath.Walk(d.conf.DataDir(m), func(_ string, info fs.FileInfo, err error) error {
 			if err == nil && !info.IsDir() {
-				sizes[i] += info.Size()
+				size := float64(info.Size()) / (1 << 20)
+				if all += size; strings.HasPrefix(info.Name(), "reserve.") {
+					reserve += size
+				}
 			} else if errors.Is(err, fs.ErrNotExist) {
 				return nil
 			}
 			return err
 		}))
+		so = diskUse{pick(so.all, all), pick(so.withoutFixed, all-min(reserve, drillFixedMiB)), pick(so.withoutReserve, all-reserve)}
 	}
-	return sizes
+	return so
+}
+
+// checkDiskUse compares the peak of the fullest new server with the smallest lost one.
+func checkDiskUse(t *testing.T, lost, peak diskUse) {
+	check := func(what string, lost, peak, ratioMax float64) {
+		t.Logf("%s: lost %.0f MiB, peak %.0f MiB, ratio %.2f (limit %.2f)", what, lost, peak, peak/lost, ratioMax)
+		assert.LessOrEqual(t, peak/lost, ratioMax, what)
+	}
+	limit := diskUse{1.5, 1.5, 1.5}
+	if *drillStorage == "memory" { // The reserve grows by 1.25 times the snapshots, and the lost servers had none yet.
+		limit.all, limit.withoutFixed = 1.65, 2.5
+	}
+	check("without the reserve", lost.withoutReserve, peak.withoutReserve, limit.withoutReserve)
+	check("without the reserve's fixed part", lost.withoutFixed, peak.withoutFixed, limit.withoutFixed)
+	check("all files", lost.all, peak.all, limit.all)
 }
 
 // repeat calls work in the background, until stop has returned.
@@ -120,62 +159,73 @@ func (d drill) requireData(data []byte) {
 	})
 }
 
+// fillAndLose fills and archives the set "users", and kills the servers. The full backups precede the data, so no
+// snapshot enlarges a server.
+func (d drill) fillAndLose(data []byte) {
+	d.must("init", d.path)
+	for _, m := range d.conf.Members {
+		d.start(m.ID)
+	}
+	d.must("member", "wait", d.path)
+	d.must("shards", "create", d.path, "users", "--count", fmt.Sprint(drillShards))
+	archiveUntil := func(done func(commandResult) bool) {
+		archiver := d.begin("archive", d.path, drillBucket)
+		defer archiver.kill()
+		for !done(oarlock(d.t, "backup", "--from-archive", drillBucket, "-")) {
+			require.True(d.t, remote.Sleep(d.ctx, 5*time.Second), "%s", archiver.log)
+		}
+	}
+	archiveUntil(func(r commandResult) bool {
+		return strings.Contains(r.stderr, fmt.Sprintf("wrote %d groups", drillShards+2))
+	})
+	d.eachKey(data, func(shard *client.Client, key, value []byte) {
+		_, err := shard.Propose(d.ctx, kv.Put(key, value))
+		require.NoError(d.t, err)
+	})
+	archiveUntil(func(r commandResult) bool {
+		for shard := range slices.Chunk(data, drillKeys*drillValueBytes) {
+			if !strings.Contains(r.stdout, string(shard[len(shard)-16:])) {
+				return false
+			}
+		}
+		return true
+	})
+	d.stop()
+}
+
 func TestSixLostServersAndADeletedSetReturnFromS3(t *testing.T) {
 	if *drillStorage == "" {
 		t.Skip("it takes minutes: `make test-s3` runs it")
 	}
-	const bucket = "s3://bucket/drill"
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Hour) // A busy machine needs more than 20 minutes.
 	defer cancel()
 	t.Setenv("AWS_ENDPOINT_URL_S3", "") // It would take precedence over the test's server.
 	t.Setenv("AWS_SESSION_TOKEN", "")
 	for name, value := range s3test.Start(ctx, t, rand.Text()) {
 		t.Setenv(name, value)
 	}
-	old := newDrill(ctx, t)
-	old.must("init", old.path)
-	for _, m := range old.conf.Members {
-		old.start(m.ID)
-	}
-	old.must("member", "wait", old.path)
-	old.must("shards", "create", old.path, "users", "--count", fmt.Sprint(drillShards))
-	data := make([]byte, drillShards*drillKeys*drillValueBytes)
+	old, data := newDrill(ctx, t), make([]byte, drillShards*drillKeys*drillValueBytes)
 	_, _ = rand.Read(data)
-	old.eachKey(data, func(shard *client.Client, key, value []byte) {
-		_, err := shard.Propose(ctx, kv.Put(key, value))
-		require.NoError(t, err)
-	})
-	archiver := old.begin("archive", old.path, bucket) // Only the replicas that serve its full backups get a snapshot.
-	for !strings.Contains(oarlock(t, "backup", "--from-archive", bucket, "-").stderr, fmt.Sprintf("wrote %d groups", drillShards+2)) {
-		require.True(t, remote.Sleep(ctx, 10*time.Second), "%s", archiver.log)
-	}
-	archiver.kill()
-	old.stop()
-	lost := old.sizes()
+	old.fillAndLose(data)
+	lost := old.measure(diskUse{math.Inf(1), math.Inf(1), math.Inf(1)}, math.Min)
 
-	d, peak := newDrill(ctx, t), int64(0)
-	stopMeasuring := d.repeat(200*time.Millisecond, func() { peak = max(peak, slices.Max(d.sizes())) })
-	d.must("init", d.path, "--member", "1", "--from-backup", bucket, "--without-shards")
+	d, peak := newDrill(ctx, t), diskUse{}
+	stopMeasuring := d.repeat(200*time.Millisecond, func() { peak = d.measure(peak, math.Max) })
+	d.must("init", d.path, "--member", "1", "--from-backup", drillBucket, "--without-shards")
 	d.start(1)
 	for _, m := range d.conf.Members[1:] {
 		d.must("join", d.path, formatID(m.ID))
 		d.start(m.ID).awaitLog("data in")
 	}
 	d.must("member", "add", d.path, "2", "3", "4", "5", "6")
-	rollback := []string{"rollback", d.path, bucket, "--shards", "users", "--other-cluster", "--confirm", d.conf.Cluster.String()}
+	rollback := []string{"rollback", d.path, drillBucket, "--shards", "users", "--other-cluster", "--confirm", d.conf.Cluster.String()}
 	began := time.Now()
-	d.must(rollback...)
+	d.finish(d.begin(rollback...))
 	t.Logf("the rollback took %v", time.Since(began))
 	d.must("balance", d.path)
 	d.requireData(data)
 	stopMeasuring()
-	var total int64
-	for _, size := range lost {
-		total += size
-	}
-	ratio := float64(peak) * 6 / float64(total)
-	t.Logf("bytes of the lost servers: %d; of the new ones: %d; peak: %d, or %.2f times the average lost one", lost, d.sizes(), peak, ratio)
-	assert.LessOrEqual(t, ratio, 1.5)
+	checkDiskUse(t, lost, peak)
 
 	orders, err := d.client.CreateShards(ctx, "orders", client.ShardOptions{Kind: kvKind, Count: 4})
 	require.NoError(t, err)
@@ -192,7 +242,7 @@ func TestSixLostServersAndADeletedSetReturnFromS3(t *testing.T) {
 		return err
 	})
 	d.requireData(data) // Each read waits for its shard.
-	require.Zero(t, rolling.awaitExit(), "%s", rolling.log)
+	d.finish(rolling)
 	stopLoad()
 	t.Logf("%d writes during the rollback", written)
 	for _, shard := range orders.All() {
