@@ -136,6 +136,9 @@ func (w *world) moveWithDisks() {
 	defer w.disturbArchive()()
 	moved := pick(w, w.cluster.servers, []*server{pick(w, w.cluster.servers...)})
 	all := len(moved) == len(w.cluster.servers)
+	if !all {
+		w.awaitClientsKnowOthers(moved...)
+	}
 	if w.stop(moved...); all { // Restart the clients: no server is left to give them the new addresses.
 		w.service.suspend()
 		w.killArchiver()
