@@ -32,6 +32,13 @@ type Point struct {
 	// Omit, if not nil, chooses shards that a backup set leaves out, so that their objects are not read. The set lists them
 	// as missing. With an empty name, it decides for the application's additional groups.
 	Omit func(set string, shard int) bool
+	// Set, if not empty, names a shard set that may have been deleted. A backup set then has the last archived catalog with
+	// that set, if there is one, and the newest state of each shard. It is ignored with Index, Time or Group.
+	Set string
+	// SetID, if not 0, chooses among the sets that have had the name Set. The export fails if none has that id.
+	SetID raft.GroupID
+	// Deleted, if not nil, is called if Set chooses a deleted set, with about the last time at which the catalog has it.
+	Deleted func(id raft.GroupID, last time.Time)
 }
 
 // Export writes an ordinary backup that ends at the given point: a full backup and the entries after it. It reads and

@@ -125,7 +125,7 @@ type RollbackOptions struct {
 	// Without Partial, such a mismatch gives an error that matches backup.ErrMissing.
 	Partial bool
 	// Shards, if set, limits the rollback to the shard set with that name. If the cluster lacks the set, the rollback
-	// creates it.
+	// creates it. If an archive's newest state is chosen and lacks the set, the last deleted set of that name is used.
 	Shards string
 }
 

@@ -17,7 +17,7 @@ func listOf[T, V any](items []T, convert func(T) V) []V {
 func periodObject(p backup.Period) object { return object{"from": p.From.UTC(), "to": p.To.UTC()} }
 
 func setObject(s backup.ShardSet) object {
-	return object{"name": s.Name, "kind": s.Kind, "replicas": s.Replicas, "groups": s.Groups}
+	return object{"id": s.ID, "name": s.Name, "kind": s.Kind, "replicas": s.Replicas, "groups": s.Groups}
 }
 
 func backupObject(info backup.Info, verified bool) object {

@@ -350,6 +350,36 @@ func TestSetIsCreatedAgainWithHigherFencingTokens(t *testing.T) {
 	require.Greater(t, token(), last+1<<40)
 }
 
+func TestDeletedSetReturnsFromAnArchiveWithoutATime(t *testing.T) {
+	t.Parallel()
+	c, dir := startedCluster(t, 1), filepath.Join(t.TempDir(), "archive")
+	c.createKeyValueShards("users", 2)
+	c.appendToShards("users", "a")
+	id := fmt.Sprint(c.loadCatalog().Set("users").ID)
+	command := exec.Command(binary, "archive", c.path, dir, "--interval", "100ms")
+	defer runInBackground(t, command, command.Start).kill()
+	awaitGroups := func(count int) {
+		testcluster.Wait(t, "the archive follows the catalog", func() bool {
+			return strings.Contains(oarlock(t, "backup", "--from-archive", dir, "-").stderr, fmt.Sprintf("wrote %d groups", count))
+		})
+	}
+	rollBack := func(flags ...string) commandResult {
+		return c.runConfirmed(append([]string{"rollback", c.path, dir, "--shards", "users"}, flags...)...)
+	}
+	awaitGroups(4)
+	require.NoError(t, c.connect().DeleteShards(testcluster.Context(t), "users"))
+	awaitGroups(2)
+	require.Regexp(t, `(?s)was deleted.* until about 2.*--set-id `+id, rollBack("--dry-run").stderr)
+	rollBack().succeeds(t)
+	require.Equal(t, []string{"ab", "ab"}, c.appendToShards("users", "b"))
+
+	awaitGroups(4)
+	rollBack("--set-id", id, "--until", "1s ago").fails(t, exitUsage, "--set-id needs")
+	rollBack("--set-id", "7").fails(t, exitFailed, "with the id 7")
+	rollBack("--set-id", id).succeeds(t)
+	require.Equal(t, []string{"ac", "ac"}, c.appendToShards("users", "c"))
+}
+
 func TestTwoRollbacksOfADeletedSetBothEnd(t *testing.T) {
 	t.Parallel()
 	c, file := startedCluster(t, 1), filepath.Join(t.TempDir(), "backup")

@@ -24,6 +24,7 @@ type rollbackFlags struct {
 	until   string
 	confirm string
 	json    bool
+	setID   uint64
 	group   groupFlag
 	// doneVerb is the verb of the final message. Scripts that call the alias `restore` expect "set back".
 	doneVerb string
@@ -45,7 +46,8 @@ func newRollback() *cobra.Command {
 			"FILE can also be an archive: a directory or s3://BUCKET/PREFIX.\n\n" +
 			"If FILE holds several groups, the command checks all of them, and then rolls them back one after the other.\n" +
 			"If it is interrupted, it says which groups were rolled back. --group takes one group out of FILE, and\n" +
-			"--shards one shard set. With --shards, a deleted set is created again. A rollback deletes no set.\n\n" +
+			"--shards one shard set. With --shards, a deleted set is created again. A rollback deletes no set.\n" +
+			"If an archive's newest state lacks the set, the last deleted set of that name returns with all archived writes.\n\n" +
 			"If the cluster is no longer running, create a new one: `oarlock init CONFIG --from-backup FILE`.",
 		Args: configAndFileArgs,
 		RunE: func(c *cobra.Command, a []string) error {
@@ -71,6 +73,7 @@ func newRollback() *cobra.Command {
 		"system's temporary directory)")
 	c.Flags().BoolVar(&f.options.Partial, "partial", false, "roll back the groups that FILE and the cluster share, even if one has others")
 	c.Flags().StringVar(&f.options.Shards, "shards", "", "limit the command to the shard set `NAME`")
+	c.Flags().Uint64Var(&f.setID, "set-id", 0, "the `ID` of a deleted set in an archive, if its name was used again (with --shards)")
 	c.Flags().BoolVar(&f.json, "json", false, "print the result as JSON; needs --confirm or --dry-run")
 	f.group.addTo(c, groupFilterHelp)
 	c.MarkFlagsMutuallyExclusive("shards", "group")
@@ -81,6 +84,9 @@ func runRollback(ctx context.Context, configPath, path string, f rollbackFlags) 
 	source, err := openSource(path, f.until)
 	if err != nil {
 		return err
+	}
+	if source.At.SetID = raft.GroupID(f.setID); f.setID != 0 && (source.Archive == nil || f.options.Shards == "" || f.until != "") {
+		return withCode(exitUsage, errors.New("--set-id needs an archive and --shards, and cannot be used with --until"))
 	}
 	conf, err := loadConfig(configPath)
 	if err != nil {
@@ -125,6 +131,8 @@ func runRollback(ctx context.Context, configPath, path string, f rollbackFlags) 
 		return withCode(exitNoResult, err)
 	case errors.Is(err, offline.ErrNoShardMatches):
 		return err
+	case errors.Is(err, backup.ErrMissing) && source.Archive != nil && o.Shards != "" && f.until == "" && f.setID == 0:
+		return withPartialAdvice(fmt.Errorf("%w; to repeat the rollback of a deleted set, pass the --set-id that it printed", err))
 	case err != nil:
 		return withPartialAdvice(err)
 	case f.json:

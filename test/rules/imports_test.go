@@ -92,7 +92,7 @@ var plan = []importRule{
 	{path: "internal/remote", floor: 3, may: []string{"backup", "raft", "internal/wire"}},
 	{path: "internal/admin", floor: 4, may: []string{"backup", "raft", "internal/wire", "internal/remote", "internal/catalog", "internal/placement"}},
 	{path: "client", floor: 4, may: []string{"internal/admin", "internal/remote", "feed", "internal/feedread", "backup", "raft", "transport", "internal/wire", "internal/catalog"}},
-	{path: "archive", floor: 5, may: []string{"backup", "client", "raft", "internal/wire", "internal/apply", "internal/catalog"}},
+	{path: "archive", floor: 5, may: []string{"backup", "client", "raft", "statemachine", "internal/wire", "internal/apply", "internal/catalog"}},
 	{path: "sim", floor: 5, may: []string{
 		"feed", "internal/apply",
 		"server", "client", "raft", "statemachine", "statemachine/kv", "statemachine/smtest", "statemachine/smtest/parts", "persistentlog", "transport",

@@ -3,6 +3,7 @@
 package world
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -92,20 +93,63 @@ func (w *world) deleteSetByMistake() {
 	defer w.disturbArchive()()
 	var level []struct{ Level uint64 }
 	w.decode(w.must("upgrade", "status", w.cluster.file, "--json"), &level)
-	if len(b.args) == 1 && b.args[0] == b.cluster.archive { // The archive's newest state will lack the set.
+	if len(b.args) == 1 && b.args[0] == b.cluster.archive { // The archive's newest state has changed since.
 		b = w.takeBackup()
 	}
 	w.replaceState(func() state {
-		w.must(w.deleteSet(setName)...)
+		fromEnd := hasArchive(w.shape) && w.oneIn(2)
+		if fromEnd {
+			b = w.deleteArchivedSet()
+		} else {
+			w.must(w.deleteSet(setName)...)
+		}
 		if level[0].Level < 2 || w.oneIn(3) {
 			w.must(w.createSet(setName, w.shards)...)
 			w.perform(w.rollBackSet(b)...)
-		} else {
+		} else if !fromEnd || w.attempt(w.rollBackSet(backup{args: b.args[:1], cluster: b.cluster})...) != nil {
 			w.fillSet(b)
 		}
 		w.service.connect()
 		return append(state{unknown}, b.state[1:]...)
 	})
+}
+
+// deleteArchivedSet deletes the main set once all its writes are archived, and waits until the archive has the deletion.
+// The result chooses the set by its id. The service must be suspended.
+func (w *world) deleteArchivedSet() backup {
+	archivedID := func() (id uint64) {
+		var info struct {
+			Sets []struct {
+				Name string
+				ID   uint64
+			}
+		}
+		w.decode(w.must("backup", "--from-archive", w.cluster.archive, w.newBackupFile(), "--partial", "--json"), &info)
+		for _, set := range info.Sets {
+			if set.Name == setName {
+				id = set.ID
+			}
+		}
+		return id
+	}
+	b, due := backup{cluster: w.cluster}, w.Elapsed()
+	w.require(w.eventually(func() (err error) {
+		time.Sleep(5 * time.Second)
+		if b.state, err = w.restore(w.cluster.archive); err == nil && !slices.Equal(b.state, w.readCluster(w.cluster)) {
+			err = errors.New("its newest state differs from the cluster's")
+		}
+		return err
+	}), ruleProgress, "the archive does not catch up")
+	w.observe(b.state, due, w.Elapsed(), "the newest state of the archive")
+	b.args = []string{w.cluster.archive, fmt.Sprint("--set-id=", archivedID())}
+	w.must(w.deleteSet(setName)...)
+	w.require(w.eventually(func() error {
+		if time.Sleep(5 * time.Second); archivedID() != 0 {
+			return errors.New("it still has the deleted set")
+		}
+		return nil
+	}), ruleProgress, "the archive does not catch up")
+	return b
 }
 
 func (w *world) rollBackSet(b backup) []string {

@@ -74,6 +74,10 @@ func (r *Rolling) To(ctx context.Context, from Source) (index raft.Index, err er
 	}
 	if from.At.Partial = r.Partial; r.Shards != "" {
 		from.At.Omit = func(set string, _ int) bool { return set != r.Shards }
+		from.At.Set, from.At.Deleted = r.Shards, func(id raft.GroupID, last time.Time) {
+			r.notify("the shard set %q was deleted, and the archive has it until about %s; the rollback restores all its archived writes\n"+
+				"if you have to repeat the command, pass --set-id %d", r.Shards, last.UTC().Format(time.RFC3339), id)
+		}
 	}
 	if group := r.Client.ChosenGroup(); group > catalog.Group && from.Archive != nil {
 		// Ignore the error: a shard can be rolled back by its id while the catalog has no leader.

@@ -120,7 +120,7 @@ func (r *Rolling) requireAll(shared backup.Info, path string) error {
 			names = append(names, set.Name)
 		}
 		return fmt.Errorf("%w: %w %s; nothing was changed: check the name: this state of %s has the sets %q, and `oarlock shards list` "+
-			"shows those of the cluster; an archive has a deleted set only with --until and a time before the deletion",
+			"shows those of the cluster; for a deleted set, use an earlier backup, or an archive without --until",
 			backup.ErrMissing, ErrNoShardMatches, backup.DescribeMissing(shared.Missing), path, names)
 	}
 	advice := "use another backup, or name one group"

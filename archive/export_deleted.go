@@ -1,0 +1,86 @@
+package archive
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+
+	"github.com/oarlock/oarlock/internal/apply"
+	shards "github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/statemachine"
+)
+
+// hasSetIn reports whether a catalog has the set that Set and SetID choose.
+func (p Point) hasSetIn(state *shards.State) bool {
+	set := state.Set(p.Set)
+	return set != nil && (p.SetID == 0 || p.SetID == set.ID)
+}
+
+// setWatcher is a catalog of shards that records until when it had a set.
+type setWatcher struct {
+	*shards.Machine
+	at    Point
+	first *shards.State // the state before the first command, or nil
+	had   raft.Index    // the last state that had the set and was followed by a command, or 0
+}
+
+// Apply implements statemachine.StateMachine.
+func (w *setWatcher) Apply(entry statemachine.Entry) []byte {
+	if w.first = cmp.Or(w.first, w.State()); w.at.hasSetIn(w.State()) {
+		w.had = raft.Index(entry.Index) - 1
+	}
+	return w.Machine.Apply(entry)
+}
+
+// selectDeleted returns the selection for the last archived catalog that has at.Set. s has the newest catalog, which lacks
+// it. The search goes back by one full backup at a time. It uses no times, because a set can be replaced within their accuracy.
+func (s *selection) selectDeleted(ctx context.Context, l *listing, at Point) (*selection, error) {
+	later := s.state
+	for index := s.info.Last; index > 0; {
+		earlier, w := &selection{groups: s.groups}, &setWatcher{Machine: shards.NewMachine(func() {}), at: at}
+		e, err := prepareExport(ctx, l, shards.Group, Point{Index: index, Skipped: at.Skipped})
+		if err == nil {
+			earlier.info, err = e.write(ctx, &earlier.file)
+		}
+		if err == nil {
+			_, err = apply.Replay(bytes.NewReader(earlier.file.Bytes()), index, w, io.Discard)
+		}
+		if err == nil {
+			err = l.checkGap(w.State(), later, at.Set)
+		}
+		if err != nil {
+			return nil, fmt.Errorf("search the catalog of shards for a deleted set %q: %w", at.Set, err)
+		}
+		if earlier.state = w.State(); at.hasSetIn(earlier.state) {
+			if at.Deleted != nil {
+				at.Deleted(earlier.state.Set(at.Set).ID, earlier.info.Taken)
+			}
+			return earlier, earlier.selectShards(nil, at)
+		}
+		later, index = cmp.Or(w.first, w.State()), w.had
+		for _, states := range e.reader.catalog.restorable() {
+			if states.first < e.base.last {
+				index = max(index, min(states.last, e.base.last-1))
+			}
+		}
+	}
+	if at.SetID != 0 {
+		return nil, fmt.Errorf("%w: %s has no shard set %q with the id %d", ErrUnreachable, l.store, at.Set, at.SetID)
+	}
+	return s, s.selectShards(nil, at)
+}
+
+// checkGap fails if an archived group was created and deleted between two catalogs, and may have newer writes of a set.
+func (l *listing) checkGap(before, after *shards.State, set string) error {
+	for _, group := range l.additionalGroups() {
+		r := after.Record(group)
+		if group > max(before.LastID, shards.Group) && group <= after.LastID && (r == nil || r.Set == set && r.Phase == shards.Deleted) {
+			return fmt.Errorf("%w: the catalog has a gap in %s, in which group %d may have belonged to the set; choose a time",
+				ErrUnreachable, l.store, group)
+		}
+	}
+	return nil
+}

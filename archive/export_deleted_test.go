@@ -1,0 +1,77 @@
+package archive
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	shards "github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/raft"
+)
+
+func TestEachDeletedSetOfANameIsExportedWithAllArchivedWrites(t *testing.T) {
+	for _, fullInterval := range []time.Duration{4 * time.Second, time.Hour} {
+		synctest.Test(t, func(t *testing.T) {
+			h := newShardHistory(t, 1, 3)
+			h.create("users")
+			stop := h.archive(Options{FullInterval: fullInterval})
+			export := func(id raft.GroupID) (values shardValues, deleted raft.GroupID) {
+				values, _, err := h.restore(Point{Set: "users", SetID: id, Deleted: func(id raft.GroupID, _ time.Time) { deleted = id }})
+				require.NoError(t, err)
+				return values, deleted
+			}
+			written := map[raft.GroupID]shardValues{}
+			for range 2 {
+				time.Sleep(10 * time.Second)
+				h.write(6)
+				time.Sleep(2 * DefaultInterval)
+				want := h.changes[len(h.changes)-1].values
+				values, id := export(0)
+				require.Equal(t, want, values)
+				require.Zero(t, id, "a set of the newest state has precedence")
+				h.delete("users")
+				time.Sleep(10 * time.Second)
+				values, id = export(0)
+				require.Equal(t, want, values)
+				written[id] = want
+				h.create("users")
+			}
+			time.Sleep(10 * time.Second)
+			stop()
+			require.Len(t, written, 2)
+			for id, want := range written {
+				values, _ := export(id)
+				require.Equal(t, want, values)
+			}
+			_, _, err := h.restore(Point{Set: "users", SetID: 7, Partial: true})
+			require.ErrorIs(t, err, ErrUnreachable)
+			_, info, err := h.restore(Point{Set: "unknown"})
+			require.NoError(t, err)
+			require.Nil(t, info.ShardSet("unknown"))
+		})
+	}
+}
+
+func TestGapInTheCatalogDoesNotBringAnOlderDeletedSetBack(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, h := t.Context(), newShardHistory(t, 1, 3)
+		h.create("users")
+		stop := h.archive(Options{FullInterval: 4 * time.Second})
+		for _, step := range []func(string){h.delete, h.create, h.delete} {
+			time.Sleep(10 * time.Second)
+			step("users")
+		}
+		time.Sleep(20 * time.Second)
+		stop()
+		l, err := listAll(ctx, h.store)
+		require.NoError(t, err)
+		c, err := l.catalog(shards.Group, nil)
+		require.NoError(t, err)
+		c.fulls = c.fulls[1 : len(c.fulls)-1]
+		require.NoError(t, deleteAll(ctx, l.storeOf(shards.Group), c))
+		_, _, err = h.restore(Point{Set: "users"})
+		require.ErrorContains(t, err, "may have belonged to the set")
+	})
+}
