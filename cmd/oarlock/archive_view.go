@@ -269,7 +269,7 @@ func printArchivedSets(first archive.Info, groups []archive.Info, sets []backup.
 				p.To = end
 			}
 			p.From = p.From.Add(min(time.Second, p.To.Sub(p.From).Truncate(time.Millisecond)))
-			times = p.String()
+			times = "at least " + p.String()
 		}
 		if name == otherGroupsRow {
 			times = "see --json"
@@ -282,12 +282,16 @@ func printArchivedSets(first archive.Info, groups []archive.Info, sets []backup.
 	for _, set := range sets {
 		printRow(set.Name, time.Time{}, set.Groups...)
 	}
-	searches := 0
+	searches, advice := 0, ""
 	for _, id := range slices.Backward(slices.Sorted(maps.Keys(left))) {
 		if _, isLeft := left[id]; isLeft && searches < formerSetsMax {
 			searches++
 			if set, at := findFormerSet(left, id, loadAt); set != nil {
 				printRow(set.Name+" (former)", at, set.Groups...)
+				if !slices.ContainsFunc(sets, func(s backup.ShardSet) bool { return s.ID == set.ID }) {
+					advice += fmt.Sprintf("For all archived writes of the former set of %s, roll back with --shards %s --set-id %d\n",
+						at.UTC().Format(time.RFC3339), set.Name, set.ID)
+				}
 			}
 		}
 	}
@@ -297,6 +301,7 @@ func printArchivedSets(first archive.Info, groups []archive.Info, sets []backup.
 	for _, defect := range slices.Sorted(maps.Keys(defects)) {
 		fmt.Fprintf(w, "groups %s: %s\n", wire.NameGroups(defects[defect]), defect)
 	}
-	fmt.Fprintln(w, "\n--group SET/NUMBER shows one shard, and --json shows all. --until TIME shows the sets of that time.")
+	fmt.Fprintf(w, "\nOther times can work too, such as those before a shard's recovery.\n%s", advice)
+	fmt.Fprintln(w, "--group SET/NUMBER shows one shard, and --json shows all. --until TIME shows the sets of that time.")
 	return w.Flush()
 }

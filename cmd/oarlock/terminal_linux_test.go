@@ -199,6 +199,7 @@ func TestArchivedShardsAreSummedUpAndChosenByName(t *testing.T) {
 	deleted := regexp.MustCompile(`\nusers \(former\) +3 .* to (\S+)`).FindStringSubmatch(shown)
 	require.Len(t, deleted, 2, shown)
 	require.Equal(t, former, describe("--info", dir, "--until", deleted[1]).Sets[0].Groups)
+	require.Contains(t, shown, fmt.Sprint("--shards users --set-id ", former[0]))
 	require.Less(t, strings.Count(shown, "\n"), 20, shown)
 
 	lost, err := filepath.Glob(filepath.Join(dir, fmt.Sprintf("*%d*full*", current[1])))
