@@ -35,9 +35,9 @@ func (p placement) Retire(ctx context.Context, id raft.GroupID) error {
 }
 
 // Seed writes a new group as Restore does, with this server at the given address as its only member. The data is a copy
-// of the closed group whose id is from. If from is 0, the group is empty, and begins at the given cluster time. Seed does
-// nothing if an earlier call has succeeded.
-func (p placement) Seed(ctx context.Context, g GroupOptions, address string, from raft.GroupID, time int64) error {
+// of the closed group whose id is from. If from is 0, the group is empty, and begins at the given cluster time and above
+// the given index. Seed does nothing if an earlier call has succeeded.
+func (p placement) Seed(ctx context.Context, g GroupOptions, address string, from raft.GroupID, time int64, above raft.Index) error {
 	s := p.s
 	return s.withGroupReserved(ctx, g.ID, func() (err error) {
 		defer panics.Recover(func() string { return "write the recovered group" }, &err)
@@ -52,7 +52,7 @@ func (p placement) Seed(ctx context.Context, g GroupOptions, address string, fro
 		if from != 0 {
 			return w.WriteCopy(ctx, s.options.Log, from)
 		}
-		return w.WriteEmpty(g.Limits, time)
+		return w.WriteEmpty(g.Limits, time, above)
 	})
 }
 

@@ -65,7 +65,7 @@ func (a *Admin) RecoverShard(ctx context.Context, group raft.GroupID, o RecoverO
 	r := &recovery{admin: a, options: o, catalog: a.limitedCatalog()}
 	state, err := r.plan(ctx, group)
 	if err == nil && o.Backup != nil {
-		err = r.readBackup(state, state.Record(r.command.Group))
+		err = r.readBackup(ctx, state, state.Record(r.command.Group))
 	}
 	if err == nil && o.Confirm != nil {
 		if err := o.Confirm(r.Recovery); err != nil {
@@ -96,13 +96,15 @@ func (a *Admin) RecoverShard(ctx context.Context, group raft.GroupID, o RecoverO
 
 // recordKept adds the end of the chosen data to the command, so that the lost servers can report later writes.
 func (r *recovery) recordKept(ctx context.Context) {
-	if r.command.Copy && r.sources.Chosen.Index == 0 {
-		return
-	}
-	// After an error, the recovery continues as at level 1. It fails later if the catalog is really unavailable.
-	if status, err := r.admin.group(catalog.Group).Upgrade(ctx, wire.UpgradeShow); err == nil && status.Level >= 2 {
+	if (!r.command.Copy || r.sources.Chosen.Index != 0) && r.hasLevel2(ctx) {
 		r.command.Kept = &r.sources.Chosen
 	}
+}
+
+// hasLevel2 is false after an error. The recovery then fails later, if the catalog is really unavailable.
+func (r *recovery) hasLevel2(ctx context.Context) bool {
+	status, err := r.admin.group(catalog.Group).Upgrade(ctx, wire.UpgradeShow)
+	return err == nil && status.Level >= 2
 }
 
 // DiscardGroup implements client.Client.DiscardGroup.
@@ -326,7 +328,7 @@ func (r *recovery) chooseHost(state *catalog.State, record *catalog.Record) erro
 
 // readBackup verifies the shard's part of the backup, and records the chosen index and its cluster time. The new group
 // must begin at that time, or it would refuse the part.
-func (r *recovery) readBackup(state *catalog.State, record *catalog.Record) error {
+func (r *recovery) readBackup(ctx context.Context, state *catalog.State, record *catalog.Record) error {
 	parts := r.options.Backup
 	if parts.Info.Cluster != state.Cluster && !r.options.OtherCluster {
 		return fmt.Errorf("the backup belongs to cluster %s, but this is cluster %s: if that is intended, allow it with "+
@@ -355,10 +357,23 @@ func (r *recovery) readBackup(state *catalog.State, record *catalog.Record) erro
 	if parts.Info.Cluster == state.Cluster {
 		r.sources.Chosen = end
 	}
-	if errors.Is(err, io.EOF) {
-		return nil
+	if !errors.Is(err, io.EOF) {
+		return err
 	}
-	return err
+	return r.beginAbove(ctx, max(end.Index, raft.Index(end.Term)))
+}
+
+// beginAbove makes the new group jump past the backup's term and index. The clock is not enough for that, if the backup's
+// group has itself jumped while a clock was ahead.
+func (r *recovery) beginAbove(ctx context.Context, end raft.Index) error {
+	switch reached := time.UnixMicro(int64(end)); {
+	case r.hasLevel2(ctx):
+		r.command.Above = end
+	case r.refills && reached.After(time.Now()): // Fail before a working group is retired.
+		return fmt.Errorf("%w: the backup's indexes come from a clock that showed %s, and %w", wire.ErrRollback,
+			reached.UTC().Format(time.RFC3339), ErrNeedsLevel2)
+	}
+	return nil
 }
 
 var errTakenOver = errors.New("another recovery has taken over, or the set was deleted")

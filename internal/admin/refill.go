@@ -20,7 +20,7 @@ import (
 // A rollback *refills* a shard that has no group that could take the backup: it gives the shard a new group, as a
 // recovery does (decision 115).
 
-// ErrNeedsLevel2 means that the catalog cannot create a set with missing shards.
+// ErrNeedsLevel2 means that the catalog cannot create a set with missing shards, or a group that is ahead of the clock.
 var ErrNeedsLevel2 = errors.New("the cluster is not at level 2: run `oarlock upgrade finalize --level 2`")
 
 // CreateMissingSet creates a set whose shards are unavailable until they are refilled.
@@ -175,7 +175,7 @@ func (a *Admin) RefillShard(ctx context.Context, set string, shard int, o Recove
 	}
 	r := &recovery{admin: a, options: o, catalog: a.limitedCatalog(), refills: true, progress: progress}
 	if err = r.planIn(ctx, state, record); err == nil && !o.Empty {
-		err = r.readBackup(state, record)
+		err = r.readBackup(ctx, state, record)
 	}
 	if old := state.Record(r.Old); err == nil && old != nil {
 		err = r.checkHolders(old)

@@ -21,6 +21,8 @@ type Recover struct {
 	Again bool `msgpack:"again,omitempty"`
 	// Kept is the last entry of the old group that the new one gets, or nil if that is unknown. It needs level 2.
 	Kept *wire.Position `msgpack:"kept,omitempty"`
+	// Above is a number that the term and the index of an empty group must exceed, so that it accepts its backup. It needs level 2.
+	Above raft.Index `msgpack:"above,omitempty"`
 }
 
 // Seed says how the only member of a Recovering group creates its replica.
@@ -102,6 +104,7 @@ func (e *edit) recover(c Recover) error {
 	r := e.replaceGroup(old)
 	r.Phase, r.Seed = Recovering, seed
 	r.placeOn(server.Store)
+	r.At.Index = c.Above
 	return nil
 }
 

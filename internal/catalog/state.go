@@ -133,7 +133,7 @@ type Record struct {
 	Leader raft.ServerID
 
 	// Members is the group's actual, committed membership as of the log position At. MembersIndex is the index of the entry
-	// that set this membership.
+	// that set this membership. Before a recovered group's first report, At has only Recover.Above.
 	Members      []Store
 	MembersIndex raft.Index
 	At           wire.Position

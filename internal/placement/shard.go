@@ -60,7 +60,7 @@ func (r *Reconciler) seed(state *catalog.State, record *catalog.Record, t *task)
 		r.delay(t)
 		return
 	}
-	r.start(t, Step{Action: Open, Info: record.Info(), Seed: record.Seed, Address: state.Server(r.config.Self.Server).Address})
+	r.start(t, Step{Action: Open, Info: record.Info(), Seed: record.Seed, At: record.At, Address: state.Server(r.config.Self.Server).Address})
 }
 
 func (r *Reconciler) start(t *task, step Step) {

@@ -122,10 +122,10 @@ func NewWriter(group raft.GroupID, self raft.Member, snapshots persistentlog.Sna
 	return &Writer{group: group, save: save, snapshots: snapshots, membership: raft.Membership{Voters: []raft.Member{self}}}
 }
 
-// WriteEmpty writes a group without data, which begins at the given cluster time.
-func (w *Writer) WriteEmpty(limits raft.GroupLimits, clusterTime int64) error {
+// WriteEmpty writes a group without data, which begins at the given cluster time, and jumps above the given index.
+func (w *Writer) WriteEmpty(limits raft.GroupLimits, clusterTime int64, above raft.Index) error {
 	w.meta, w.next, w.time = raft.SnapshotMeta{Group: w.group, Limits: apply.LimitsWithDefaults(limits)}, 1, clusterTime
-	return w.finish(backup.Info{})
+	return w.finish(backup.Info{Last: above})
 }
 
 // WriteCopy fills the new group with a copy of another group, whose id is from. That group must be closed, and in the same store.

@@ -230,3 +230,29 @@ func TestWritesThatARecoveryFromAStaleReplicaDropsAreReportedAndComeBack(t *test
 		h.write(h.open(h.Client(), "users").Shard(0), "a", "3")
 	})
 }
+
+func TestShardIsRefilledFromAGroupThatHasJumpedWhileTheClockWasAhead(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "backup")
+	backUp := func(h *gateCluster) {
+		_, err := h.Client().BackupFile(h.ctx, file, client.BackupOptions{})
+		require.NoError(t, err)
+	}
+	refill := func(h *gateCluster) {
+		require.NoError(t, h.Client().DeleteShards(h.ctx, "users"))
+		_, err := offline.Rollback(h.ctx, h.Client(), file, offline.RollbackOptions{Shards: "users", OtherCluster: true})
+		require.NoError(t, err)
+	}
+	synctest.Test(t, func(t *testing.T) {
+		time.Sleep(24 * time.Hour)
+		h := startGateCluster(t, 3)
+		backUp(h)
+		refill(h)
+		h.write(h.open(h.Client(), "users").Shard(0), "a", "2")
+		backUp(h)
+	})
+	synctest.Test(t, func(t *testing.T) { // The clock begins a day earlier again.
+		h := startGateCluster(t, 3)
+		refill(h)
+		h.write(h.open(h.Client(), "users").Shard(0), "a", "3")
+	})
+}

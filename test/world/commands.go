@@ -78,6 +78,9 @@ func (w *world) repeat(args ...string) (output string, err error) {
 		if refusal, ok := doneRefusals[taskOf(args)]; ok && strings.Contains(output, refusal) {
 			return nil
 		}
+		if w.startsAtLevel1 && strings.Contains(output, "the backup's indexes come from a clock") {
+			w.raiseLevel() // The error advises that.
+		}
 		return err
 	})
 	return output, err
