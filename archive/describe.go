@@ -126,10 +126,13 @@ func (r *reader) check(ctx context.Context) (Info, error) {
 	case len(info.Unreadable) > 0:
 		return info, fmt.Errorf("archive: %d of %d objects are unreadable, such as %w", len(info.Unreadable), info.Objects, info.Unreadable[0])
 	case len(info.Ranges) == 0 || info.Ranges[len(info.Ranges)-1].Last < info.Last:
-		return info, r.unreachableIndex(info.Last)
+		return info, fmt.Errorf("%w; %s", r.unreachableIndex(info.Last), gapAdvice)
 	}
 	return info, nil
 }
+
+const gapAdvice = "if the cluster still runs, start or restart its archiver, which then takes a full backup; " +
+	"otherwise put the missing objects back, or restore an earlier state"
 
 type checker struct {
 	*reader

@@ -90,9 +90,7 @@ func (k *keeper) round(ctx context.Context) (again bool, err error) {
 	k.forgetDeleted(c)
 	k.checkLoss(c)
 	known := len(k.damaged)
-	if n := len(c.runs); n > 0 {
-		k.change(func(state *shiftState) { state.runStart = max(state.runStart, c.runs[n-1].first) })
-	}
+	k.noteRuns(c)
 	verifyErr := step("verify the newest full backup", k.verifyNewest(ctx, c))
 	// Delete first, because that may free space for the other steps. A failure to delete or merge needs no early retry:
 	// step reports it, and the next round tries again.

@@ -91,6 +91,10 @@ type shardRounds struct {
 	listed  int64 // the round in which listing began
 }
 
+func newShardRounds(store Store, period time.Duration) *shardRounds {
+	return &shardRounds{store: store, began: time.Now(), period: period, turn: make(chan struct{}, 1)}
+}
+
 // current returns the number of the current round. The first is 1.
 func (r *shardRounds) current() int64 { return 1 + int64(time.Since(r.began)/r.period) }
 

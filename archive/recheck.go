@@ -74,6 +74,54 @@ func (k *keeper) reread(ctx context.Context, c *catalog) error {
 	return nil
 }
 
+// findGaps looks for segments that have vanished. A gap stops the reports of progress, and the keeper logs it and takes a full
+// backup. The keeper's own rounds are too rare for this, and a full backup delays them. The loss of the last segment becomes a
+// gap with the next one.
+func (s *shift) findGaps(ctx context.Context) error {
+	for {
+		wait := gapIntervals * s.Interval
+		if s.isShard() {
+			wait = s.gapRounds.untilNext()
+		}
+		if !sleep(ctx, wait) {
+			return errStopped
+		}
+		err := s.retry(ctx, "look for lost objects", func() error {
+			c, err := s.listForGaps(ctx)
+			if err == nil && s.noteRuns(c) {
+				signal(s.wakeKeeper)
+			}
+			s.change(func(state *shiftState) { state.unlisted = err != nil })
+			return err
+		})
+		if err != nil {
+			return err
+		}
+	}
+}
+
+func (s *shift) listForGaps(ctx context.Context) (*catalog, error) {
+	if !s.isShard() {
+		return s.list(ctx, nil)
+	}
+	l, err := s.gapRounds.list(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return l.catalog(s.owner.group, nil)
+}
+
+// noteRuns raises shiftState.runStart to the end of the last gap. It reports whether that gap is new, and needs a full backup.
+func (s *shift) noteRuns(c *catalog) (broken bool) {
+	if n := len(c.runs); n > 0 {
+		first := c.runs[n-1].first
+		s.change(func(state *shiftState) {
+			broken, state.runStart = first > max(state.runStart, state.base.last), max(state.runStart, first)
+		})
+	}
+	return broken
+}
+
 // lossProblem is the problem key used when objects have vanished from the store.
 const lossProblem = "loss"
 

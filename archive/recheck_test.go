@@ -33,6 +33,30 @@ func TestLaterDamageStopsTheLastGoodBackupUntilAFullBackupHealsIt(t *testing.T) 
 	}
 }
 
+func TestLostObjectStopsTheLastGoodBackupWithinThreeMinutes(t *testing.T) {
+	for _, kind := range []string{kindFull, kindLog, kindTail} {
+		t.Run(kind, func(t *testing.T) {
+			play(t, func(s scene) {
+				p := s.start(Options{})
+				defer p.stop()
+				s.cluster.write(4*time.Second, 330*time.Second)
+				s.cluster.with(func() { s.cluster.backupTime = 5 * time.Minute })
+				require.NoError(s, s.store.Delete(s.Context(), s.store.named(kind)[0].name()))
+				s.cluster.write(10*time.Second, 3*time.Minute)
+				require.Error(s, p.currentProblem())
+				noticed := s.cluster.now()
+				s.cluster.write(10*time.Second, time.Minute)
+				s.cluster.with(func() { require.True(s, s.cluster.recorded.Taken.Before(noticed)) })
+				_, err := Check(s.Context(), s.store)
+				require.ErrorContains(s, err, "restart its archiver")
+				s.cluster.write(10*time.Second, 4*time.Minute)
+				require.Equal(s, s.cluster.end(), s.mustRestore(Point{}).Last)
+				s.cluster.with(func() { require.True(s, s.cluster.recorded.Taken.After(noticed)) })
+			})
+		})
+	}
+}
+
 func TestUnmountedDestinationIsAProblemUntilItIsBack(t *testing.T) {
 	play(t, func(s scene) {
 		p := s.start(Options{})

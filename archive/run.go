@@ -50,6 +50,7 @@ const (
 	watchIntervals   = 10  // between checks for another archiver, and between progress reports
 	problemIntervals = 30  // before an ongoing failure is reported to Options.Problem
 	retryIntervals   = 60  // the longest pause after a failed full backup
+	gapIntervals     = 120 // between two searches for lost objects
 	upkeepIntervals  = 300 // between two rounds of merging and deleting
 )
 
@@ -137,6 +138,7 @@ type archiver struct {
 	// rounds is set for a shard. The shard has used the listing of listedRound, or has changed its objects in that round.
 	rounds      *shardRounds
 	listedRound int64
+	gapRounds   *shardRounds // the shorter rounds of findGaps; set for a shard
 
 	extraTask func(context.Context, *shift) error // optional; runs whenever the archiver is active rather than on standby
 }
@@ -264,6 +266,7 @@ func (a *archiver) work(ctx context.Context) error {
 		func(ctx context.Context) error { return s.followLog(ctx, start) },
 		func(ctx context.Context) error { return s.keep(ctx, start.damaged) },
 		func(ctx context.Context) error { return s.watch(ctx, start.tails) },
+		s.findGaps,
 	}
 	if a.extraTask != nil {
 		tasks = append(tasks, func(ctx context.Context) error { return a.extraTask(ctx, s) })

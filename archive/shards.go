@@ -54,7 +54,7 @@ func (a *clusterArchiver) followShards(ctx context.Context, s *shift, c *client.
 			err = errStopped
 		}
 	}()
-	rounds := &shardRounds{store: a.store, began: time.Now(), period: s.upkeepPeriod(shardUpkeepIntervals), turn: make(chan struct{}, 1)}
+	rounds, gapRounds := newShardRounds(a.store, s.upkeepPeriod(shardUpkeepIntervals)), newShardRounds(a.store, gapIntervals*s.Interval)
 	for pruned := rounds.current(); ctx.Err() == nil; sleep(ctx, catalogIntervals*s.Interval) {
 		state, err := shards.Load(ctx, shards.Limited{Caller: c.Group(shards.Group)})
 		if ctx.Err() != nil {
@@ -65,7 +65,7 @@ func (a *clusterArchiver) followShards(ctx context.Context, s *shift, c *client.
 		}
 		for _, r := range state.Groups {
 			if r.Phase == shards.Active && running[r.ID] == nil {
-				running[r.ID] = a.startShard(ctx, c.Group(r.ID), rounds, cancel)
+				running[r.ID] = a.startShard(ctx, c.Group(r.ID), rounds, gapRounds, cancel)
 			}
 		}
 		if err := a.endFormerShards(state, running); err != nil {
@@ -82,7 +82,7 @@ func (a *clusterArchiver) followShards(ctx context.Context, s *shift, c *client.
 }
 
 // startShard starts the archiver of a shard. It calls fail if the archiver ends with an error that needs an operator.
-func (a *clusterArchiver) startShard(ctx context.Context, c *client.Client, rounds *shardRounds, fail func()) *shardArchiver {
+func (a *clusterArchiver) startShard(ctx context.Context, c *client.Client, rounds, gapRounds *shardRounds, fail func()) *shardArchiver {
 	ctx, stop := context.WithCancel(ctx)
 	shard, group := &shardArchiver{stop: stop, done: make(chan struct{})}, c.ChosenGroup()
 	go func() {
@@ -92,7 +92,7 @@ func (a *clusterArchiver) startShard(ctx context.Context, c *client.Client, roun
 			return
 		}
 		one := newArchiver(clientSource{c, a.fulls}, groupStore{a.store, group}, a.optionsOf(group))
-		one.rounds = rounds
+		one.rounds, one.gapRounds = rounds, gapRounds
 		if shard.err = one.run(ctx); isFinal(shard.err) {
 			fail()
 		}

@@ -45,6 +45,7 @@ type shardHistory struct {
 	store   *memoryStore
 	sets    map[string]*client.Shards
 	changes []shardChange
+	faulty  bool // archivers may report problems
 }
 
 func newShardHistory(t *testing.T, seed uint64, servers int) *shardHistory {
@@ -59,9 +60,11 @@ func newShardHistory(t *testing.T, seed uint64, servers int) *shardHistory {
 	}
 }
 
-// archive starts an archiver, which must not report a problem.
+// archive starts an archiver, which must not report a problem unless h.faulty is set.
 func (h *shardHistory) archive(o Options) (stop func()) {
-	o.Problem = func(problem error) { assert.NoError(h.t, problem) }
+	if !h.faulty {
+		o.Problem = func(problem error) { assert.NoError(h.t, problem) }
+	}
 	ctx, cancel := context.WithCancel(h.t.Context())
 	done := make(chan error, 1)
 	go func() { done <- Run(ctx, h.cluster.Client(), h.store, o) }()
@@ -385,4 +388,34 @@ func TestListingsDoNotGrowWithTheShards(t *testing.T) {
 	upkeep, reading := count(1)
 	moreUpkeep, moreReading := count(3)
 	require.Equal(t, []int{upkeep, reading}, []int{moreUpkeep, moreReading})
+}
+
+func TestLostTailsOfAShardAreBypassedWithinThreeMinutes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := newShardHistory(t, 1, 1)
+		h.create("users")
+		h.faulty = true
+		defer h.archive(Options{})()
+		time.Sleep(5 * time.Second)
+		h.write(8)
+		h.loseTails(h.sets["users"].Shard(1).ChosenGroup(), 1)
+		h.write(8)
+		_, err := Check(t.Context(), h.store)
+		require.ErrorIs(t, err, ErrUnreachable)
+		time.Sleep(3 * time.Minute)
+		values, _, err := h.restore(Point{})
+		require.NoError(t, err)
+		require.Equal(t, h.changes[len(h.changes)-1].values, values)
+	})
+}
+
+// loseTails deletes the tails of a group, except for the first few.
+func (h *shardHistory) loseTails(group raft.GroupID, kept uint64) {
+	h.store.with(func() {
+		maps.DeleteFunc(h.store.objects, func(name string, _ []byte) bool {
+			_, name = splitName(name)
+			o, _ := parseName(Object{Name: name})
+			return o.group == group && o.kind == kindTail && o.number > kept
+		})
+	})
 }

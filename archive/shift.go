@@ -14,9 +14,9 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// shift is one period in which an archiver is active rather than on standby. It runs three tasks: followLog stores the
-// log, keep takes full backups and deletes objects, and watch looks for an older archiver and reports progress. They
-// run concurrently, because the cluster may delete log entries during a full backup.
+// shift is one period in which an archiver is active rather than on standby. It runs four tasks: followLog stores the
+// log, keep takes full backups and deletes objects, findGaps looks for lost objects, and watch looks for an older archiver
+// and reports progress. They run concurrently, because the cluster may delete log entries during a full backup.
 type shift struct {
 	*archiver
 	wakeKeeper chan struct{} // signalled when a full backup may be due
@@ -49,6 +49,8 @@ type shiftState struct {
 	through time.Time
 	// alone is set once watch has found no older archiver. An archiver that is about to stand by must not shorten the retention.
 	alone bool
+	// unlisted is set while findGaps cannot list the archive, so that a gap would go unnoticed.
+	unlisted bool
 }
 
 func (s *shift) load() shiftState {
@@ -233,7 +235,7 @@ func (s *shift) watch(ctx context.Context, seen tailSet) error {
 // reportProgress tells the cluster how far the log is archived. It does so only if state.stored is readable, and the log
 // has no gap between the verified full backup and that object.
 func (s *shift) reportProgress(ctx context.Context, objects *objectReader, state shiftState) (done bool, err error) {
-	if state.base.last == 0 || state.base.last < max(state.runStart, state.baseMin) || state.base.last > state.stored.last {
+	if state.unlisted || state.base.last == 0 || state.base.last < max(state.runStart, state.baseMin) || state.base.last > state.stored.last {
 		return false, nil
 	}
 	_, err = objects.describeFull(ctx, state.base)
