@@ -35,6 +35,9 @@ type Info struct {
 	Unreadable []error
 	// Others describes the additional groups, if the archive has several. The fields above do not include them.
 	Others []Info
+	// Warning is set by Check if a group ends earlier than the rest of the archive, and the archive does not prove a fault.
+	// It covers all groups.
+	Warning string `json:",omitempty" msgpack:",omitempty"`
 }
 
 // Range is a part of the log in which the state after every entry can be restored.
@@ -53,7 +56,7 @@ type Full struct {
 
 // Describe returns what an archive can restore. It reads only a few objects, so it does not notice most damage.
 func Describe(ctx context.Context, from Store) (Info, error) {
-	return describeGroups(ctx, from, (*reader).describe)
+	return describeGroups(ctx, from, false)
 }
 
 func (r *reader) describe(ctx context.Context) (Info, error) {
@@ -106,9 +109,10 @@ func (r *reader) tryDescribe(ctx context.Context) (Info, error) {
 
 // Check is like Describe, but first verifies every byte of every object, and that all objects belong to one history. If
 // objects are unreadable, it returns an error, and an Info that says what can still be restored. It also fails if
-// the newest state of a group cannot be restored. A gap before the newest full backup is not an error.
+// the newest state of a group cannot be restored, or is provably much older than that of the others (see also
+// Info.Warning). A gap before the newest full backup is not an error.
 func Check(ctx context.Context, from Store) (Info, error) {
-	return describeGroups(ctx, from, (*reader).check)
+	return describeGroups(ctx, from, true)
 }
 
 func (r *reader) check(ctx context.Context) (Info, error) {

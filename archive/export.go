@@ -39,6 +39,9 @@ type Point struct {
 	SetID raft.GroupID
 	// Deleted, if not nil, is called if Set chooses a deleted set, with about the last time at which the catalog has it.
 	Deleted func(id raft.GroupID, last time.Time)
+	// Warn, if not nil, is called before the first byte is written if the newest state was selected, and an exported group ends
+	// earlier than the rest of the archive. That group may lack writes.
+	Warn func(message string)
 }
 
 // Export writes an ordinary backup that ends at the given point: a full backup and the entries after it. It reads and
@@ -66,6 +69,7 @@ func Export(ctx context.Context, from Store, at Point, to io.Writer) (backup.Inf
 	if err != nil {
 		return backup.Info{}, err
 	}
+	warnOfEarlyEnds(ctx, l, at, nil, group)
 	return e.write(ctx, to)
 }
 

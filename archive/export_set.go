@@ -165,7 +165,7 @@ func exportSet(ctx context.Context, l *listing, at Point, to io.Writer) (backup.
 	if err != nil {
 		return backup.Info{}, err
 	}
-	exports := []*export{first}
+	exports, exported := []*export{first}, s.withFirstGroups(nil)
 	for _, group := range s.groups {
 		if s.isUnwanted(at, group) {
 			s.missing = append(s.missing, backup.Missing{Group: group, Reason: "it was not requested"})
@@ -174,7 +174,7 @@ func exportSet(ctx context.Context, l *listing, at Point, to io.Writer) (backup.
 		e, err := prepareExport(ctx, l, group, at)
 		if err == nil {
 			e.reader.decoder = nil // Release the decoder: there may be hundreds of shards.
-			exports = append(exports, e)
+			exports, exported = append(exports, e), append(exported, group)
 		} else if lacksState(err) {
 			err = s.omit(at, group, s.explain(group, err))
 		}
@@ -182,6 +182,7 @@ func exportSet(ctx context.Context, l *listing, at Point, to io.Writer) (backup.
 			return backup.Info{}, err
 		}
 	}
+	warnOfEarlyEnds(ctx, l, at, s.state, exported...)
 	set, err := s.begin(to, exports)
 	if err != nil {
 		return backup.Info{}, err
@@ -203,8 +204,8 @@ func exportSet(ctx context.Context, l *listing, at Point, to io.Writer) (backup.
 	return set.Close()
 }
 
-// describeGroups calls describe for the archive of each group in a store, and for each shard that should have one.
-func describeGroups(ctx context.Context, from Store, describe func(*reader, context.Context) (Info, error)) (Info, error) {
+// describeGroups describes or checks the archive of each group in a store, and for each shard that should have one.
+func describeGroups(ctx context.Context, from Store, check bool) (Info, error) {
 	l, err := listAll(ctx, from)
 	if err != nil {
 		return Info{}, err
@@ -214,7 +215,10 @@ func describeGroups(ctx context.Context, from Store, describe func(*reader, cont
 		if err != nil {
 			return Info{}, err
 		}
-		return describe(r, ctx)
+		if check {
+			return r.check(ctx)
+		}
+		return r.describe(ctx)
 	}
 	info, failure := describeGroup(0)
 	if info.Objects == 0 {
@@ -238,6 +242,9 @@ func describeGroups(ctx context.Context, from Store, describe func(*reader, cont
 		}
 		other.Group = group
 		info.Others, failure = append(info.Others, other), cmp.Or(failure, s.explain(group, err))
+	}
+	if check && failure == nil {
+		info.Warning, failure = s.checkEnds(ctx, l)
 	}
 	return info, failure
 }

@@ -59,6 +59,7 @@ func (s *shift) followLog(ctx context.Context, start resumption) error {
 				break
 			}
 			w.reportGap()
+			w.progress.forget(w.owner.group) // A long wait for its turn to take a full backup is no fault.
 		}
 		if position, err = s.awaitFullAfter(ctx, w.pending.end.Index); err != nil {
 			break
@@ -117,6 +118,7 @@ func (w *logWriter) follow(ctx context.Context) error {
 	const task = "read the cluster's log"
 	f := w.source.follow(w.pending.end)
 	defer f.Close()
+	w.progress.note(w.owner.group, 0)
 	for {
 		batch, readErr := f.Next(ctx)
 		if readErr == nil {
@@ -199,6 +201,9 @@ func (w *logWriter) add(batch client.LogBatch) {
 	p.blocks, p.moments = append(p.blocks, batch.Blocks...), backup.MergeMoments(p.moments, batch.Moments...)
 	p.end, p.application, p.version = batch.End, batch.Application, batch.Version
 	w.batches, w.caughtUp = w.batches+1, !batch.Through.IsZero()
+	if w.caughtUp || len(batch.Blocks) > 0 {
+		w.progress.note(w.owner.group, 0)
+	}
 }
 
 func (w *logWriter) cover(t time.Time) {
@@ -228,7 +233,7 @@ func (w *logWriter) flush(ctx context.Context) error {
 		w.noted = w.replaced
 	}
 	if w.sealed == nil {
-		p.fullDue = w.load().fullDue
+		p.fullDue, p.others = w.load().fullDue, w.progress.endsFor(w.owner.group)
 		encoded, err := p.encode()
 		if err != nil {
 			return err
@@ -250,6 +255,9 @@ func (w *logWriter) flush(ctx context.Context) error {
 		if first { // The keeper needs state.through to decide whether a full backup is overdue.
 			signal(w.wakeKeeper)
 		}
+	}
+	if w.caughtUp || len(p.blocks) > 0 {
+		w.progress.note(w.owner.group, p.end.Index)
 	}
 	w.problems.confirm()
 	w.flushed = began

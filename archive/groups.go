@@ -89,6 +89,8 @@ type clusterArchiver struct {
 	cancel  context.CancelFunc
 	running sync.WaitGroup
 
+	progress *progress
+
 	mu       sync.Mutex
 	problems map[raft.GroupID]error // current problem by group; key 0 is for errors in finding new groups
 	failure  error
@@ -99,8 +101,9 @@ func runCluster(ctx context.Context, c *client.Client, to Store, o Options) erro
 	defer cancel()
 	a := &clusterArchiver{
 		options: o, client: c, store: to, cancel: cancel, fulls: make(chan struct{}, fullsAtOnce), problems: map[raft.GroupID]error{},
+		progress: &progress{interval: o.Interval, groups: map[raft.GroupID]groupProgress{}},
 	}
-	a.start(func() error { return run(ctx, clientSource{c, nil}, to, a.optionsOf(raft.DefaultGroup)) })
+	a.start(func() error { return a.archiverOf(raft.DefaultGroup, clientSource{c, nil}, to).run(ctx) })
 	problems := newProblems(a.optionsOf(0))
 	for known := map[raft.GroupID]bool{raft.DefaultGroup: true}; ctx.Err() == nil; sleep(ctx, watchIntervals*o.Interval) {
 		// Do not report an unreachable cluster or a wrong destination here: the default group's archiver does that.
@@ -151,13 +154,19 @@ func (a *clusterArchiver) addGroups(ctx context.Context, known map[raft.GroupID]
 		}
 		c := a.client.Group(group)
 		known[group] = true
-		one := newArchiver(clientSource{c, a.fulls}, store, a.optionsOf(group))
+		one := a.archiverOf(group, clientSource{c, a.fulls}, store)
 		if marker == catalogMarker {
 			one.extraTask = func(ctx context.Context, s *shift) error { return a.followShards(ctx, s, c) }
 		}
 		a.start(func() error { return one.run(ctx) })
 	}
 	return nil
+}
+
+func (a *clusterArchiver) archiverOf(group raft.GroupID, from source, to Store) *archiver {
+	one := newArchiver(from, to, a.optionsOf(group))
+	one.progress = a.progress
+	return one
 }
 
 // optionsOf returns the options for one group's archiver. Their Problem callback combines the problems of all groups.

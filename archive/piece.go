@@ -26,6 +26,7 @@ type piece struct {
 	// fullDue is the lowest index that the newest full backup should have. It is carried from piece to piece, so that
 	// it survives a restart.
 	fullDue raft.Index
+	others  *groupEnds // may be nil
 
 	// writer and number identify a piece that was read. They come from the name of its object.
 	writer string
@@ -42,21 +43,23 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 // pieceBody is the encoded form of a piece. Fields can be added, because readers ignore unknown ones.
 type pieceBody struct {
-	Cluster     []byte    `msgpack:"cluster"`
-	Group       uint64    `msgpack:"group"`
-	Start       [3]uint64 `msgpack:"start"` // index, term, chain hash
-	Reach       int64     `msgpack:"reach,omitempty"`
-	Application string    `msgpack:"application,omitempty"`
-	Version     string    `msgpack:"version,omitempty"`
-	FullDue     uint64    `msgpack:"full_due,omitempty"`
-	Moments     []byte    `msgpack:"moments,omitempty"`
-	Blocks      [][]byte  `msgpack:"blocks,omitempty"`
+	Cluster     []byte     `msgpack:"cluster"`
+	Group       uint64     `msgpack:"group"`
+	Start       [3]uint64  `msgpack:"start"` // index, term, chain hash
+	Reach       int64      `msgpack:"reach,omitempty"`
+	Application string     `msgpack:"application,omitempty"`
+	Version     string     `msgpack:"version,omitempty"`
+	FullDue     uint64     `msgpack:"full_due,omitempty"`
+	Moments     []byte     `msgpack:"moments,omitempty"`
+	Blocks      [][]byte   `msgpack:"blocks,omitempty"`
+	Others      *groupEnds `msgpack:"others,omitempty"`
 }
 
 func (p *piece) encode() ([]byte, error) {
 	b := pieceBody{
 		Cluster: p.cluster[:], Group: uint64(p.group), Start: [3]uint64{uint64(p.start.Index), uint64(p.start.Term), p.start.Chain},
 		Application: p.application, Version: p.version, FullDue: uint64(p.fullDue), Moments: backup.EncodeMoments(p.moments),
+		Others: p.others,
 	}
 	if !p.reach.IsZero() {
 		b.Reach = p.reach.UnixNano()
@@ -116,7 +119,7 @@ func decodePiece(body []byte) (p *piece, err error) {
 	start := client.LogPosition{Index: raft.Index(b.Start[0]), Term: raft.Term(b.Start[1]), Chain: b.Start[2]}
 	p = &piece{
 		owner: owner{raft.ClusterID(b.Cluster), raft.GroupID(b.Group)}, start: start, end: start,
-		application: b.Application, version: b.Version, fullDue: raft.Index(b.FullDue),
+		application: b.Application, version: b.Version, fullDue: raft.Index(b.FullDue), others: b.Others,
 	}
 	if b.Reach != 0 {
 		p.reach = time.Unix(0, b.Reach).UTC()

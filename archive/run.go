@@ -131,6 +131,7 @@ type archiver struct {
 	owner    owner
 	writer   string
 	problems *problems
+	progress *progress
 	mount    string // the store's mount point when the archiver started, if it has one
 	// tails and fulls count the log objects and full backups started so far. Each is used by only one goroutine at a time.
 	tails, fulls uint64

@@ -91,7 +91,7 @@ func (a *clusterArchiver) startShard(ctx context.Context, c *client.Client, roun
 		if !sleep(ctx, rand.N(a.options.Interval)) {
 			return
 		}
-		one := newArchiver(clientSource{c, a.fulls}, groupStore{a.store, group}, a.optionsOf(group))
+		one := a.archiverOf(group, clientSource{c, a.fulls}, groupStore{a.store, group})
 		one.rounds, one.gapRounds = rounds, gapRounds
 		if shard.err = one.run(ctx); isFinal(shard.err) {
 			fail()
@@ -123,6 +123,7 @@ func (a *clusterArchiver) endFormerShards(state *shards.State, running map[raft.
 	}
 	for _, group := range former {
 		err := a.endShard(group, running[group])
+		a.progress.forget(group)
 		if delete(running, group); isFinal(err) {
 			return err
 		}

@@ -225,14 +225,16 @@ func TestShardsAreRestoredAtAnyTimeOfARandomHistory(t *testing.T) {
 				time.Sleep((problemIntervals + 5) * DefaultInterval)
 				stop()
 
-				_, err := Check(t.Context(), h.store)
+				info, err := Check(t.Context(), h.store)
 				require.NoError(t, err)
-				newest, _, err := h.restore(Point{})
+				require.Empty(t, info.Warning)
+				newest, _, err := h.restore(Point{Warn: func(message string) { t.Error(message) }})
 				require.NoError(t, err)
 				require.Equal(t, h.changes[len(h.changes)-1].values, newest)
 				for range 40 {
 					h.checkAt(began.Add(time.Duration(h.random.Int64N(int64(ended.Sub(began))))))
 				}
+				h.checkLostEnds()
 			})
 		})
 	}

@@ -66,10 +66,12 @@ func openPoint(location string, o config.RestoreOptions) (archive.Store, archive
 		return nil, archive.Point{}, placeholderError(location)
 	}
 	store, err := openStore(location)
-	return store, archive.Point{Index: o.Until, Time: o.UntilTime, Partial: o.Partial, Skipped: func(err error) {
+	return store, archive.Point{Index: o.Until, Time: o.UntilTime, Partial: o.Partial, Warn: warnOfArchive, Skipped: func(err error) {
 		fmt.Fprintf(stderr, "warning: used other objects instead of %v\n", err)
 	}}, err
 }
+
+func warnOfArchive(message string) { fmt.Fprintf(stderr, "warning: %s\n", message) }
 
 // openSource returns the state of a backup file or an archive that the value of --until selects. It reads nothing.
 func openSource(location, until string) (offline.Source, error) {
@@ -136,6 +138,9 @@ func describeArchive(ctx context.Context, location string, f backupFlags) error 
 	info, err := describe(ctx, store)
 	if info.Objects == 0 {
 		return withFolders(ctx, store, err)
+	}
+	if info.Warning != "" {
+		defer warnOfArchive(info.Warning) // after the description, which can be long
 	}
 	if f.check && err == nil && len(info.Others) == 0 {
 		err = checkForShards(ctx, store, at)

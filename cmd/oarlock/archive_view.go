@@ -83,6 +83,7 @@ func (f *backupFlags) showArchive(info archive.Info, load setsLoader, loadAt tim
 	groups := append([]archive.Info{info}, info.Others...)
 	for i := range groups {
 		groups[i].Cluster = info.Cluster // the cluster id is unset for a group that has no archived objects
+		groups[i].Warning = info.Warning
 	}
 	var sets []backup.ShardSet
 	isCatalog := func(g archive.Info) bool { return g.Group == catalog.Group && g.Application == catalog.Application }
@@ -155,7 +156,9 @@ func printArchive(info archive.Info, verified bool) error {
 	for _, err := range info.Unreadable {
 		fmt.Fprintf(w, "unreadable\t%v\n", err)
 	}
-	if verified {
+	if verified && info.Warning != "" {
+		fmt.Fprintln(w, "verified\tall checksums match, but the archive may be incomplete: see the warning")
+	} else if verified {
 		fmt.Fprintln(w, "verified\tall checksums match")
 	}
 	return w.Flush()

@@ -36,7 +36,7 @@ func backupObject(info backup.Info, verified bool) object {
 
 func archiveObject(groups []archive.Info, sets []backup.ShardSet, verified bool) object {
 	return object{
-		"cluster": groups[0].Cluster.String(), "verified": verified, "sets": listOf(sets, setObject),
+		"cluster": groups[0].Cluster.String(), "verified": verified, "warning": groups[0].Warning, "sets": listOf(sets, setObject),
 		"groups": listOf(groups, func(g archive.Info) object {
 			return object{
 				"group": g.Group, "application": g.Application, "version": g.Version, "last": g.Last,
