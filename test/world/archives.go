@@ -140,7 +140,7 @@ func (w *world) restoreArchiveEnd() {
 }
 
 // loseObject damages one object in a copy of the archive. If the copy can no longer be restored, `backup --check` must
-// fail. Otherwise the restore must give a state that the cluster once had.
+// fail. Otherwise the restore must give a state that the cluster once had. Then the live archive may lose an object.
 func (w *world) loseObject() {
 	w.require(w.requireCatchUp(), ruleProgress, "the archive does not catch up")
 	copied, names := filepath.Join(w.operator.Dir, w.newName("archive")), w.objects()
@@ -154,6 +154,32 @@ func (w *world) loseObject() {
 		w.requirePastState(s, "the state of a damaged archive")
 	}
 	w.own(os.RemoveAll(copied))
+	if w.oneIn(2) {
+		w.loseLiveObject()
+	}
+}
+
+// loseLiveObject deletes an object while the archiver runs. If the last good backup advances after the delay that
+// docs/archive.md states, the archive must restore the writes up to its time.
+func (w *world) loseLiveObject() {
+	const noticed = 3 * time.Minute
+	name := pick(w, w.objects()...)
+	w.logf("  deleting %s from the live archive", name)
+	w.own(os.RemoveAll(filepath.Join(w.cluster.archive, name)))
+	w.backups = slices.DeleteFunc(w.backups, func(b backup) bool { return b.args[0] == w.cluster.archive })
+	time.Sleep(noticed)
+	due := w.Elapsed()
+	time.Sleep(100 * time.Second) // An idle shard is written after 30 seconds, and reported after another 60.
+	if w.lastGoodBackup() > due {
+		s, err := w.restore(w.cluster.archive)
+		if err == nil {
+			err = w.explain(s, due, w.Elapsed())
+		}
+		w.require(err, ruleTruth, "the last good backup advances although an object is lost")
+	}
+	w.require(w.requireCatchUp(), ruleProgress, "the archive does not recover from a lost object")
+	w.must("backup", "--check", w.cluster.archive)
+	w.excused = append(w.excused, period{w.cluster.began, w.Elapsed()})
 }
 
 // failDestination makes some reads or writes of the archive's storage fail. The reported last good backup must stay
