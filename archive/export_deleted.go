@@ -40,7 +40,7 @@ func (w *setWatcher) Apply(entry statemachine.Entry) []byte {
 func (s *selection) selectDeleted(ctx context.Context, l *listing, at Point) (*selection, error) {
 	later := s.state
 	for index := s.info.Last; index > 0; {
-		earlier, w := &selection{groups: s.groups}, &setWatcher{Machine: shards.NewMachine(func() {}), at: at}
+		earlier, w := &selection{groups: s.groups, former: true}, &setWatcher{Machine: shards.NewMachine(func() {}), at: at}
 		e, err := prepareExport(ctx, l, shards.Group, Point{Index: index, Skipped: at.Skipped})
 		if err == nil {
 			earlier.info, err = e.write(ctx, &earlier.file)

@@ -18,7 +18,10 @@ func TestEachDeletedSetOfANameIsExportedWithAllArchivedWrites(t *testing.T) {
 			h.create("users")
 			stop := h.archive(Options{FullInterval: fullInterval})
 			export := func(id raft.GroupID) (values shardValues, deleted raft.GroupID) {
-				values, _, err := h.restore(Point{Set: "users", SetID: id, Deleted: func(id raft.GroupID, _ time.Time) { deleted = id }})
+				values, _, err := h.restore(Point{
+					Set: "users", SetID: id, Deleted: func(id raft.GroupID, _ time.Time) { deleted = id },
+					Warn: func(message string) { t.Error(message) },
+				})
 				require.NoError(t, err)
 				return values, deleted
 			}
@@ -38,7 +41,7 @@ func TestEachDeletedSetOfANameIsExportedWithAllArchivedWrites(t *testing.T) {
 				written[id] = want
 				h.create("users")
 			}
-			time.Sleep(10 * time.Second)
+			time.Sleep(lagMax(DefaultInterval))
 			stop()
 			require.Len(t, written, 2)
 			for id, want := range written {

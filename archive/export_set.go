@@ -22,6 +22,7 @@ func lacksState(err error) bool { return errors.Is(err, ErrUnreachable) || error
 type selection struct {
 	groups  []raft.GroupID   // the groups to export, without the catalog of shards
 	missing []backup.Missing // the groups that are known to lack the state
+	former  bool             // the catalog is the last one with a deleted set, whose shards must end early
 
 	state *shards.State // the catalog; nil if there is none, or if it is missing
 	info  backup.Info   // describes the catalog's backup
@@ -182,7 +183,9 @@ func exportSet(ctx context.Context, l *listing, at Point, to io.Writer) (backup.
 			return backup.Info{}, err
 		}
 	}
-	warnOfEarlyEnds(ctx, l, at, s.state, exported...)
+	if !s.former {
+		warnOfEarlyEnds(ctx, l, at, s.state, exported...)
+	}
 	set, err := s.begin(to, exports)
 	if err != nil {
 		return backup.Info{}, err

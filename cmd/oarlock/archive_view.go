@@ -156,9 +156,10 @@ func printArchive(info archive.Info, verified bool) error {
 	for _, err := range info.Unreadable {
 		fmt.Fprintf(w, "unreadable\t%v\n", err)
 	}
-	if verified && info.Warning != "" {
-		fmt.Fprintln(w, "verified\tall checksums match, but the archive may be incomplete: see the warning")
-	} else if verified {
+	if info.Warning != "" {
+		fmt.Fprintln(w, "warning\tthe archive may be incomplete")
+	}
+	if verified {
 		fmt.Fprintln(w, "verified\tall checksums match")
 	}
 	return w.Flush()
