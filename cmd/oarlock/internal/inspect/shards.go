@@ -244,10 +244,23 @@ func moveOf(state *catalog.State, key ShardKey, r *catalog.Record) ShardMove {
 	return move
 }
 
-// judge records a group's problems and returns its leader, or 0 if the group accepts no writes. An unreachable member
-// makes the group degraded, but gets no note while there is a leader: the output shows that server once, not for each of
-// thousands of shards.
+// judge records a group's problems and returns its leader, or 0 if the group accepts no writes.
 func (j *shardJudge) judge(key ShardKey, staying []catalog.Store) (leader raft.ServerID, degraded bool) {
+	found := j.examine(key, staying)
+	if first, judged := j.earlier[key.Group]; judged && (found.leader == 0 && first.leader != 0 || len(found.notes) > 0 && len(first.notes) == 0) {
+		found = first
+	}
+	if j.view.findings[key.Group] = found; len(found.notes) > 0 {
+		j.view.Problems = append(j.view.Problems, ShardProblem{key, found.leader, found.notes})
+	}
+	return found.leader, found.degraded
+}
+
+// examine returns what the servers' answers show about a group. An unreachable member makes the group degraded, but gets
+// no note while there is a leader: the output shows that server once, not for each of thousands of shards.
+func (j *shardJudge) examine(key ShardKey, staying []catalog.Store) shardFinding {
+	var leader raft.ServerID
+	var degraded bool
 	var reports []wire.ReplicaReport
 	var notes []string
 	for _, g := range j.replicas[key.Group] {
@@ -286,14 +299,7 @@ func (j *shardJudge) judge(key ShardKey, staying []catalog.Store) (leader raft.S
 	if !mayWork {
 		notes = slices.Insert(notes, 0, "no leader")
 	}
-	found := shardFinding{leader, degraded, unknown || mayWork && leader == 0, notes}
-	if first, judged := j.earlier[key.Group]; judged && (leader == 0 && first.leader != 0 || len(notes) > 0 && len(first.notes) == 0) {
-		found = first
-	}
-	if j.view.findings[key.Group] = found; len(found.notes) > 0 {
-		j.view.Problems = append(j.view.Problems, ShardProblem{key, found.leader, found.notes})
-	}
-	return found.leader, found.degraded
+	return shardFinding{leader, degraded, unknown || mayWork && leader == 0, notes}
 }
 
 // isHidden reports whether a server was not asked, but is up according to the catalog. With TLS, the command cannot ask a
