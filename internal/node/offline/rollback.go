@@ -68,13 +68,19 @@ func (r *Rolling) To(ctx context.Context, from Source) (index raft.Index, err er
 	}
 	rest := *r
 	rest.Until, rest.UntilTime = from.Until()
+	newestSet := from.Archive != nil && from.At.Time.IsZero() && from.At.SetID == 0
 	roll := func(parts *backup.Parts) (err error) {
+		if newestSet && parts.Info.ShardSet(r.Shards) != nil {
+			r.notify("note: this is the archive's current shard set %q; for a deleted set of that name, pass the --set-id that "+
+				"`oarlock backup --info` shows in a terminal", r.Shards)
+		}
 		index, err = rest.toParts(ctx, parts, from.String())
 		return err
 	}
 	if from.At.Partial = r.Partial; r.Shards != "" {
 		from.At.Omit = func(set string, _ int) bool { return set != r.Shards }
 		from.At.Set, from.At.Deleted = r.Shards, func(id raft.GroupID, last time.Time) {
+			newestSet = false
 			r.notify("the shard set %q was deleted, and the archive has it until about %s; the rollback restores all its archived writes\n"+
 				"if you have to repeat the command, pass --set-id %d", r.Shards, last.UTC().Format(time.RFC3339), id)
 		}
