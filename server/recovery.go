@@ -35,9 +35,14 @@ func (p placement) Retire(ctx context.Context, id raft.GroupID) error {
 }
 
 // Seed writes a new group as Restore does, with this server at the given address as its only member. The data is a copy
-// of the closed group whose id is from. If from is 0, the group is empty, and begins at the given cluster time and above
-// the given index. Seed does nothing if an earlier call has succeeded.
-func (p placement) Seed(ctx context.Context, g GroupOptions, address string, from raft.GroupID, time int64, above raft.Index) error {
+// of the closed group whose id is from. If from is 0, the group is empty, and begins at the given cluster time. Seed does
+// nothing if an earlier call has succeeded.
+func (p placement) Seed(ctx context.Context, g GroupOptions, address string, from raft.GroupID, time int64) error {
+	return p.SeedAbove(ctx, g, address, from, time, 0)
+}
+
+// SeedAbove is like Seed, but the term and the index of an empty group also exceed above.
+func (p placement) SeedAbove(ctx context.Context, g GroupOptions, address string, from raft.GroupID, time int64, above raft.Index) error {
 	s := p.s
 	return s.withGroupReserved(ctx, g.ID, func() (err error) {
 		defer panics.Recover(func() string { return "write the recovered group" }, &err)

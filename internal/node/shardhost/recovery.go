@@ -51,7 +51,7 @@ func (h *Host) seed(ctx context.Context, step placement.Step) error {
 	if o.ID = step.Group; !step.Seed.Copy {
 		from = 0
 	}
-	return h.options.Server.InternalPlacement().Seed(ctx, o, step.Address, from, step.Seed.Time, step.At.Index)
+	return h.options.Server.InternalPlacement().SeedAbove(ctx, o, step.Address, from, step.Seed.Time, step.At.Index)
 }
 
 func (h *Host) retire(ctx context.Context, id raft.GroupID) error {
