@@ -49,12 +49,16 @@ func TestFailedTableKeepsItsSectionAndTheOthersAreWritten(t *testing.T) {
 		once := func(*trial, *checkout) ([][]string, error) { return [][]string{{fmt.Sprint("new", i)}}, err }
 		all = append(all, table{name: fmt.Sprint(i), once: once})
 	}
-	os.Mkdir(filepath.Dir(path), 0o700)
-	os.WriteFile(path, []byte(page), 0o600)
+	if err := errors.Join(os.Mkdir(filepath.Dir(path), 0o700), os.WriteFile(path, []byte(page), 0o600)); err != nil {
+		t.Fatal(err)
+	}
 	if err := b.runTables(all); !errors.Is(err, broken) {
 		t.Fatal(err)
 	}
-	got, _ := os.ReadFile(path)
+	got, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
 	for word, want := range map[string]bool{"new0": true, "old0": false, "text0": true, "old1": true, "new1": false, "new2": true} {
 		if strings.Contains(string(got), word) != want {
 			t.Errorf("%s: want %t in\n%s", word, want, got)
@@ -64,7 +68,10 @@ func TestFailedTableKeepsItsSectionAndTheOthersAreWritten(t *testing.T) {
 
 func TestPagesHaveASectionForEachTableAndNoOther(t *testing.T) {
 	for path, wanted := range map[string][]string{"../docs/performance.md": names(tables), "../README.md": {"servers"}} {
-		page, _ := os.ReadFile(path)
+		page, err := os.ReadFile(path)
+		if err != nil {
+			t.Fatal(err)
+		}
 		for _, name := range wanted {
 			if _, err := replaceBetweenMarkers(string(page), name, ""); err != nil {
 				t.Error(path, err)
@@ -81,6 +88,13 @@ func TestInvalidArgumentsAreRejected(t *testing.T) {
 		if _, err := new(bench).parse(strings.Fields(args)); err == nil {
 			t.Errorf("%q was accepted", args)
 		}
+	}
+}
+
+func TestJoinDoesNotStartWithoutDiskSpace(t *testing.T) {
+	t.Setenv("TMPDIR", t.TempDir())
+	if err := run(strings.Fields("join -state 1000000000")); err == nil || !strings.Contains(err.Error(), "set TMPDIR") {
+		t.Fatal(err)
 	}
 }
 

@@ -20,6 +20,12 @@ func measureIdleShards(t *trial, from *checkout) ([][]string, error) {
 		if err := n.createShards(fmt.Sprint("set", i), count); err != nil {
 			return nil, err
 		}
+		// New groups are idle only after their first state check. Checks begin after 4 s, at 100 groups a second.
+		select {
+		case <-time.After(5*time.Second + time.Duration(count)*time.Second/100):
+		case <-t.ctx.Done():
+			return nil, t.ctx.Err()
+		}
 		m.settle(n.servers, length/2, 6*length)
 		before := m.cpu(n.servers)
 		if err := t.profile(length, func() error { time.Sleep(length); return nil }); err != nil {

@@ -24,7 +24,9 @@ import (
 const (
 	joinValueBytes = 4 << 10
 	joinStateMiB   = 4096
-	joinTimeout    = 10 * time.Minute
+	joinTimeout    = 20 * time.Minute
+	// joinSpaceFactor times the state is the disk space for four states, two snapshots, the logs and the reserves.
+	joinSpaceFactor = 10
 )
 
 // join is a cluster with a key-value store on disk, to which a fourth server is added.
@@ -38,6 +40,9 @@ type join struct {
 
 // measureJoin times one join between two plain copies. A second join could reuse the snapshot of the first.
 func measureJoin(t *trial, from *checkout) (cells [][]string, err error) {
+	if err := requireSpace(t.data, joinSpaceFactor*t.stateMiB<<20); err != nil {
+		return nil, err
+	}
 	ctx, cancel := context.WithTimeout(t.ctx, joinTimeout)
 	defer cancel()
 	j := &join{ctx: ctx, keys: t.stateMiB << 20 / joinValueBytes}
@@ -70,7 +75,7 @@ func measureJoin(t *trial, from *checkout) (cells [][]string, err error) {
 	}
 	took, joined, err := j.addMember()
 	if err != nil {
-		return nil, err
+		return nil, j.servers[len(j.servers)-1].failure(err)
 	}
 	for _, p := range j.servers {
 		p.kill()
@@ -86,6 +91,17 @@ func measureJoin(t *trial, from *checkout) (cells [][]string, err error) {
 		{"plain copy, before and after", fmt.Sprintf("%.1f and %.1f s", before, after), "", "", "", "", ""},
 		append(joined, fmt.Sprintf("%.1f", 2*took/(before+after))),
 	}, err
+}
+
+func requireSpace(dir string, need int64) error {
+	var s syscall.Statfs_t
+	if err := syscall.Statfs(dir, &s); err != nil {
+		return fmt.Errorf("free space of %s: %w", dir, err)
+	}
+	if free := int64(s.Bavail) * s.Bsize; free < need {
+		return fmt.Errorf("%s has %s free, but the join needs %s; set TMPDIR to a larger disk, or lower -state", dir, formatMiB(free), formatMiB(need))
+	}
+	return nil
 }
 
 func randomBytes() io.Reader {

@@ -53,7 +53,7 @@ func run(args []string) (err error) {
 		return err
 	}
 	var stop context.CancelFunc
-	b.ctx, stop = signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	b.ctx, stop = signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
 	defer stop()
 	return errors.Join(b.runTables(chosen), os.RemoveAll(b.dir))
 }

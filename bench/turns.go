@@ -63,10 +63,13 @@ func (t *trial) measure(of table, r row) (result, error) {
 		if err == nil { // This turn is the warm-up.
 			err = t.takeTurn(c, pace{lead: p.lead, turn: min(p.time/5, 2*time.Second)}, 0)
 		}
+		if err == nil && of.offered { // This one finds the highest rate of the warm system.
+			err = t.takeTurn(c, p, 0)
+		}
 		if err != nil {
 			return out, fmt.Errorf("%s: %w", s.name, err)
 		}
-		slowest = min(slowest, c.turns[0].figure())
+		slowest = min(slowest, c.turns[len(c.turns)-1].figure())
 		c.account, clusters = account{}, append(clusters, c)
 	}
 	if of.offered {

@@ -81,9 +81,13 @@ func (m *meter) usage(all processes) usage {
 }
 
 // settle returns when the processes have used less than a fifth of a core for one window and do not wait for the disk,
-// or after the limit.
+// or after the limit, with a warning.
 func (m *meter) settle(all processes, window, limit time.Duration) {
-	for began := time.Now(); m.err == nil && time.Since(began) < limit; {
+	for began := time.Now(); m.err == nil; {
+		if time.Since(began) >= limit {
+			fmt.Printf("warning: %s is still busy after %s, which disturbs the next measurement\n", all[0].name, limit)
+			return
+		}
 		before := m.cpu(all)
 		time.Sleep(window)
 		if m.cpu(all)-before < window/5 && !m.usage(all).waitsForDisk {
