@@ -164,8 +164,8 @@ func writeHeadline(root string, t table, results []result) error {
 			writes = append(writes, r.compare(t.ratios[0], false).median)
 		}
 	}
-	sentence := fmt.Sprintf("On a machine with %d cores, three oarlock servers execute %.1f to %.1f times as many synced writes a second as three etcd\n"+
-		"servers ([method and all figures](docs/performance.md)).", runtime.NumCPU(), slices.Min(writes), slices.Max(writes))
+	sentence := fmt.Sprintf("With three servers and their clients on one Linux machine with %d cores, oarlock's key-value store executes %.1f to %.1f\n"+
+		"times as many synced writes a second as etcd ([method and all figures](docs/performance.md)).", runtime.NumCPU(), slices.Min(writes), slices.Max(writes))
 	return errors.Join(os.WriteFile(filepath.Join(root, "docs/performance-servers.svg"), []byte(c.svg()), 0o644),
 		rewriteSection(filepath.Join(root, "README.md"), t.name, sentence))
 }
