@@ -344,6 +344,7 @@ func (h *host) step(m Message) {
 	case MessageSnapshotOffer:
 		h.verifiedCommitMax = max(h.verifiedCommitMax, m.Snapshot.Index)
 	}
+	h.c.history.receivedAt[h.id] = h.c.now
 	h.node.Step(h.c.now, &m)
 }
 

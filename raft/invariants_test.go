@@ -22,6 +22,7 @@ type history struct {
 	commitMax   Index
 	committedBy map[Term]Index // committedBy has the highest commit index of each term's leader.
 	reads       map[ReadID]readStart
+	receivedAt  map[ServerID]time.Duration // receivedAt has the time of each server's latest message.
 	totals      runCounters
 }
 
@@ -40,11 +41,15 @@ type readStart struct {
 	commitMax   Index
 	decided     bool
 	lostInCrash bool // lostInCrash is true if the server crashed before it answered the read.
+
+	at         time.Duration
+	membership Membership // membership is zero unless the read started on a leader.
 }
 
 func newHistory(c *cluster) *history {
 	return &history{
-		c: c, leaders: map[Term]ServerID{}, votes: map[ballot]ServerID{}, entryChains: map[entryID]uint64{},
+		receivedAt: map[ServerID]time.Duration{},
+		c:          c, leaders: map[Term]ServerID{}, votes: map[ballot]ServerID{}, entryChains: map[entryID]uint64{},
 		committed: map[Index]uint64{}, committedBy: map[Term]Index{}, reads: map[ReadID]readStart{},
 	}
 }
@@ -428,7 +433,11 @@ func (y *history) checkApply(h *host, index Index, chain uint64) {
 }
 
 func (y *history) recordReadStart(h *host, id ReadID) {
-	y.reads[id] = readStart{host: h.id, commitMax: y.commitMax}
+	start := readStart{host: h.id, commitMax: y.commitMax, at: y.c.now}
+	if h.node.role == RoleLeader {
+		start.membership = h.node.Status().Membership.Clone()
+	}
+	y.reads[id] = start
 }
 
 // recordCrash marks the unanswered reads of a crashed server as lost.
@@ -451,9 +460,27 @@ func (y *history) checkRead(h *host, r Read) {
 	if r.Err == nil && r.Index < start.commitMax {
 		y.c.fail("server %d breaks invariant 25: read %d at %d, when %d was committed", h.id, r.ID, r.Index, start.commitMax)
 	}
+	if m := start.membership; r.Err == nil && !y.peersScripted && m.Equal(h.node.Status().Membership) {
+		y.checkReadQuorum(r.ID, start, m.Voters)
+		y.checkReadQuorum(r.ID, start, m.Outgoing)
+	}
 	start.decided = true
 	y.totals.reads++
 	y.reads[r.ID] = start
+}
+
+// checkReadQuorum verifies that a majority of voters has received a message since a leader's read started. It finds a
+// missing confirmation even if no other leader has been elected.
+func (y *history) checkReadQuorum(id ReadID, start readStart, voters []Member) {
+	reached := 0
+	for _, m := range voters {
+		if m.ID == start.host || y.receivedAt[m.ID] >= start.at {
+			reached++
+		}
+	}
+	if len(voters) > 0 && 2*reached <= len(voters) {
+		y.c.fail("server %d answers read %d, but has reached only %d of %d voters", start.host, id, reached, len(voters))
+	}
 }
 
 // undecidedReads returns the reads that were never answered.

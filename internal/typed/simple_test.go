@@ -3,6 +3,7 @@ package typed
 import (
 	"bytes"
 	"fmt"
+	"math"
 	"math/rand/v2"
 	"reflect"
 	"slices"
@@ -28,11 +29,19 @@ func randomSimpleValue(r *rand.Rand) (v reflect.Value, older reflect.Type) {
 			from = []any{float32(0), [2]byte{}, []int{}, writeOnly(0), Stamp{}}
 		}
 		fields[i] = reflect.StructField{Name: fmt.Sprint("F", i), Type: reflect.TypeOf(from[r.IntN(len(from))])}
+		if r.IntN(10) == 0 {
+			fields[i].Tag = reflect.StructTag(fmt.Sprintf(`oarlock:"was=Old%d"`, i))
+		}
 	}
 	if r.IntN(4) == 0 {
 		return fill(r, reflect.New(fields[0].Type).Elem()), fields[0].Type
 	}
 	v = fill(r, reflect.New(reflect.StructOf(fields)).Elem())
+	for i := range fields {
+		if f := v.Field(i); f.CanFloat() {
+			f.SetFloat([]float64{f.Float(), math.Copysign(0, -1), math.NaN()}[r.IntN(3)])
+		}
+	}
 	v.Field(r.IntN(len(fields))).SetZero()
 	return v, reflect.StructOf(slices.DeleteFunc(fields, func(reflect.StructField) bool { return r.IntN(10) == 0 }))
 }

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, make_dataclass
 from typing import Any, Optional
 
 import pytest
@@ -103,6 +103,27 @@ def test_equal_admitted_commands_do_not_share_their_arguments():
     replica.admit(command)
     replica.admit(command)
     assert [decode_answer(replica.apply(oarlock.Entry(index, 1, index, command))) for index in (1, 2)] == [1, 1]
+
+
+def test_admission_does_not_change_the_call_that_it_keeps():
+    def program(*fields):
+        item = make_dataclass("Item", [("count", int), *fields])
+
+        def put(self, items, label=""):
+            return len(items)
+
+        put.__annotations__ = {"items": list[item], "label": str, "return": int}
+        return oarlock.Replica(oarlock.replicated(make_dataclass("Shelf", [], namespace={"put": oarlock.command(put)})))
+
+    # The check adds the default of a missing label, and removes the size that this program lacks.
+    replica, rng = program(), random.Random(1)
+    replica.change_schema(program(("size", int, 0)).schema())
+    for _ in range(50):
+        items = [{"Count": rng.randrange(9), **rng.choice([{}, {"Size": 0}])} for _ in range(rng.randrange(3))]
+        sent = {"Items": items, **rng.choice([{}, {"Label": "a"}])}
+        command = pack({"Method": "put", "Args": sent})
+        replica.admit(command)
+        assert replica._admitted.take(command) == ("put", sent)
 
 
 def test_a_call_is_bound_and_encoded_as_by_the_signature():
