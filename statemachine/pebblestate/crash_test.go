@@ -26,8 +26,9 @@ var crashes = flag.Int("crashes", 40, "the number of crashes in TestEveryCrashLe
 
 // failingDisk fails every write after a number of them, as a full disk does.
 type failingDisk struct {
-	mu   sync.Mutex
-	left int
+	mu      sync.Mutex
+	left    int
+	removes bool // files can still be removed
 }
 
 func (d *failingDisk) String() string { return "failing disk" }
@@ -35,7 +36,7 @@ func (d *failingDisk) String() string { return "failing disk" }
 func (d *failingDisk) MaybeError(op errorfs.Op) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if op.Kind.ReadOrWrite() == errorfs.OpIsWrite && op.Kind != errorfs.OpFileClose {
+	if op.Kind.ReadOrWrite() == errorfs.OpIsWrite && op.Kind != errorfs.OpFileClose && (op.Kind != errorfs.OpRemove || !d.removes) {
 		if d.left--; d.left < 0 {
 			return syscall.ENOSPC
 		}
@@ -91,7 +92,6 @@ func (c *crashRun) restore(m *Machine) error {
 		errBrokeOff := errors.New("broke off")
 		err := m.RestoreDurable(io.MultiReader(bytes.NewReader(stream[:len(stream)-9]), iotest.ErrReader(errBrokeOff)), next.index, nil)
 		if require.Error(c.t, err); errors.Is(err, errBrokeOff) {
-			requireNoStagedTables(c.t, m)
 			return nil
 		}
 		return err
@@ -123,10 +123,12 @@ func (c *crashRun) step(m *Machine) error {
 
 // runUntilCrash returns the disk after a power cut or after the end of the process. The disk may have failed before.
 func (c *crashRun) runUntilCrash(disk *vfs.MemFS) *vfs.MemFS {
-	failing := &failingDisk{left: c.r.IntN(600)}
+	failing := &failingDisk{left: c.r.IntN(600), removes: c.r.IntN(4) > 0}
 	m, err := Open(testDir, testOptions(errorfs.Wrap(disk, failing)))
 	for steps := c.r.IntN(60); err == nil && steps > 0; steps-- {
-		err = c.step(m)
+		if err = c.step(m); failing.removes {
+			requireNoStagedTables(c.t, m)
+		}
 	}
 	if err != nil {
 		require.ErrorIs(c.t, err, syscall.ENOSPC)

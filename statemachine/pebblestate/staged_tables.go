@@ -1,6 +1,7 @@
 package pebblestate
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -73,18 +74,18 @@ func (s *stagedTables) ingest() error {
 	if err := s.db.LogData(nil, pebble.Sync); err != nil {
 		return err
 	}
-	if err := s.db.Ingest(context.Background(), s.paths); err != nil {
+	if err := cmp.Or(s.db.Ingest(context.Background(), s.paths), s.db.err()); err != nil {
 		return err
 	}
 	s.paths = nil
 	return nil
 }
 
-// discard deletes the tables that were not ingested.
+// discard deletes the tables that were not ingested. It does so even after a failure, because they may have filled the disk.
 func (s *stagedTables) discard() error {
 	err := s.finishTable()
 	for _, path := range s.paths {
-		err = errors.Join(err, s.db.options.FS.Remove(path))
+		err = errors.Join(err, tableFS{s.db.disk}.Remove(path))
 	}
 	return err
 }

@@ -45,7 +45,10 @@ func (f *Fence) Fail(op, path string, err error) {
 	f.mu.Lock()
 	first := f.cause == nil
 	if first {
-		f.cause = fmt.Errorf("%s %s: %w", op, path, err)
+		f.cause = err
+		if prefix := op + " " + path + ": "; !strings.HasPrefix(fmt.Sprint(err), prefix) { // Package os adds the same prefix.
+			f.cause = fmt.Errorf("%s%w", prefix, err)
+		}
 		f.failed.Store(true)
 	}
 	f.mu.Unlock()
