@@ -313,9 +313,12 @@ func TestFetchedSnapshotDoesNotUseTheLogReserve(t *testing.T) {
 		f.start()
 		time.Sleep(10 * time.Second)
 		require.Empty(t, f.snapshotIndexes())
+		const problem = "of free disk space for a snapshot"
+		require.Contains(t, strings.Join(f.server.Status().Troubles, "\n"), problem)
 		disks[f.id].failSpend(nil)
 		c.awaitSameState()
 		require.NotEmpty(t, f.snapshotIndexes())
+		require.NotContains(t, strings.Join(f.server.Status().Troubles, "\n"), problem)
 	})
 }
 

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/oarlock/oarlock/internal/panics"
@@ -259,6 +260,8 @@ type snapshotFetcher struct {
 	basePart
 	job       *fetchJob // the fetch that is running or whose snapshot awaits installation, or nil
 	postponed *fetchJob // a finished job whose snapshot could not be installed yet, or nil
+
+	unfit raft.Index // the index of a snapshot that did not fit on the disk, while that is listed as a problem
 }
 
 func (f *snapshotFetcher) startJob(install raft.Install) {
@@ -283,17 +286,47 @@ func (f *snapshotFetcher) finishJob(now time.Duration, j *fetchJob) {
 	}
 	f.job = nil
 	if j.retryableErr != nil {
-		r.emitEvent(Event{Kind: EventProblem, Server: j.install.From, Err: j.retryableErr})
+		f.reportFailure(j)
 		unusable := errors.Is(j.retryableErr, transport.ErrChunkRefused) || errors.Is(j.retryableErr, persistentlog.ErrDamaged)
 		r.node.InstallFailed(now, j.install.Snapshot, unusable)
 		return
 	}
+	f.clearProblem()
 	if r.replacement.keepStateBeforeInstall(now, j) {
 		return
 	}
 	meta := j.install.Snapshot
 	if !r.applier.ReplaceLog(meta.Index, func() bool { return r.node.Installed(now, meta) }) {
 		f.postpone(j)
+	}
+}
+
+// reportFailure logs a failed fetch. A lack of space is also listed as a problem, because the disk no longer looks full
+// once the partial file is deleted.
+func (f *snapshotFetcher) reportFailure(j *fetchJob) {
+	r, why := f.r, j.retryableErr
+	if errors.Is(why, persistentlog.ErrNoSpace) || errors.Is(why, syscall.ENOSPC) {
+		why = fmt.Errorf("group %d needs %s of free disk space for a snapshot, and as much again for a state on disk: %w",
+			r.group.ID, formatMiB(j.install.Snapshot.Size), why)
+		f.unfit = j.install.Snapshot.Index
+		if !r.setProblem(f.problemName(), why) {
+			return
+		}
+	}
+	r.emitEvent(Event{Kind: EventProblem, Server: j.install.From, Err: why})
+}
+
+func (f *snapshotFetcher) problemName() string { return fmt.Sprintf("fetch %d", f.r.group.ID) }
+
+func (f *snapshotFetcher) clearProblem() {
+	f.unfit = 0
+	f.r.setProblem(f.problemName(), nil)
+}
+
+// turn clears the problem if the replica has caught up without the snapshot, for example from another leader's log.
+func (f *snapshotFetcher) turn(time.Duration) {
+	if f.unfit != 0 && f.r.applied >= f.unfit {
+		f.clearProblem()
 	}
 }
 

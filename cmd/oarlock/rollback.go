@@ -176,13 +176,13 @@ func describeRollback(out io.Writer, info backup.Info) {
 		for _, m := range info.Missing {
 			fmt.Fprintf(out, "%s is left out: %s\n", m.Name(), m.Reason)
 		}
-		fmt.Fprintln(out, "the groups are rolled back one after the other; each server needs disk space for two copies of their states")
+		fmt.Fprintln(out, "the groups are rolled back one after the other; each server needs disk space for two more copies of their states")
 		return
 	}
 	fmt.Fprintf(out, "backup of %s: the state after entry %d\n", info.Taken.Format(time.RFC3339), info.Last)
 	if first := info.Snapshot.Index + 1; first <= info.Last {
 		fmt.Fprintf(out, "one server will execute the entries %d to %d, and serves no requests meanwhile\n", first, info.Last)
-		fmt.Fprintln(out, "that server needs disk space for the backup, and each server for two copies of the resulting state")
+		fmt.Fprintln(out, "that server needs disk space for the backup, and each server for two more copies of the resulting state")
 	} else {
 		fmt.Fprintf(out, "each server needs %s of disk space for its log, and the same amount for a snapshot\n", units.FormatRoundedSize(info.Snapshot.Size))
 	}
