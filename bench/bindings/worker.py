@@ -203,8 +203,12 @@ class PySyncObj:
         if member != 1:
             timeouts.update(raftMinTimeout=3600, raftMaxTimeout=7200)
         files = os.path.join(os.path.dirname(path), str(member))
-        conf = pysyncobj.SyncObjConf(journalFile=files + ".journal", fullDumpFile=files + ".dump", **timeouts, **settings)
-        self.sum = Sum(addresses.pop(member - 1), addresses, conf)
+        own = addresses.pop(member - 1)
+        # By default it listens on all interfaces, and silently waits for ever if the port is taken on any of them.
+        conf = pysyncobj.SyncObjConf(
+            bindAddress=own, maxBindRetries=1, journalFile=files + ".journal", fullDumpFile=files + ".dump", **timeouts, **settings
+        )
+        self.sum = Sum(own, addresses, conf)
         stack.callback(self.sum.destroy_synchronous)
 
     def ready(self):
