@@ -26,7 +26,7 @@ const (
 	joinStateMiB   = 4096
 	joinTimeout    = 20 * time.Minute
 	// joinSpaceFactor times the state is the disk space for four states, two snapshots, the logs and the reserves.
-	joinSpaceFactor = 10
+	joinSpaceFactor = 8
 )
 
 // join is a cluster with a key-value store on disk, to which a fourth server is added.
