@@ -112,7 +112,7 @@ func (d diskFS) Create(name string) (File, error) {
 	if err != nil {
 		return nil, err
 	}
-	return diskFile{f}, nil
+	return &overlappedFile{File: diskFile{f}}, nil
 }
 
 func (d diskFS) Open(name string, write bool) (File, error) {
@@ -138,7 +138,7 @@ func (d diskFS) Open(name string, write bool) (File, error) {
 	if err != nil {
 		return nil, errors.Join(err, f.Close())
 	}
-	return diskFile{f}, nil
+	return &overlappedFile{File: diskFile{f}}, nil
 }
 
 func (d diskFS) Rename(from, to string) error { return d.root.Rename(from, to) }

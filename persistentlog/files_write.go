@@ -231,21 +231,14 @@ func (w *fileWriter) flushPiece() error {
 		return nil
 	}
 	sync := w.file.Sync
-	if f, ok := w.file.(writebackFile); ok {
-		end := w.layout.pieceOffset(piece) + int64(len(b))
-		sync = func() error { return f.startWriteback(end-w.unsyncedBytes, w.unsyncedBytes) }
+	if f, ok := w.file.(*overlappedFile); ok {
+		sync = f.startSync
 	}
-	err := sync()
 	w.unsyncedBytes = 0
-	if err != nil {
+	if err := sync(); err != nil {
 		return w.files.wrapError("sync", w.name, err)
 	}
 	return nil
-}
-
-// writebackFile is a File that can write data to disk in the background, which leaves less work for the final Sync.
-type writebackFile interface {
-	startWriteback(from, size int64) error
 }
 
 // Commit makes the snapshot durable under its final name. If Commit fails, the file is deleted.

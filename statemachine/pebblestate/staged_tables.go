@@ -5,11 +5,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/objstorage/objstorageprovider"
 	"github.com/cockroachdb/pebble/v2/sstable"
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/oarlock/oarlock/internal/panics"
 )
 
 // A staged table has the name of one of Pebble's temporary files, which Pebble deletes when it opens the database.
@@ -18,12 +21,19 @@ const (
 	stagedNameFormat = "temporary.%06d" + stagedSuffix
 )
 
+// stagedSyncBytes is how much of a table is written between flushes to disk, so that a restore does not delay the log's
+// syncs for long.
+const stagedSyncBytes = 4 << 20
+
 // stagedTables writes sorted keys into tables, and then adds those to the database (decision 122). Each byte reaches the
 // disk once. In a batch, it would pass through the write-ahead log, a flush and compactions.
 type stagedTables struct {
 	db     *database
 	paths  []string        // the tables that are not ingested yet
 	writer *sstable.Writer // writes the last of paths; nil if that table is finished
+
+	closing  sync.WaitGroup // syncs and closes a full table while the next one is written
+	closeErr error          // the error of that; valid once closing is done
 }
 
 // add adds a key, which must be greater than all earlier keys.
@@ -39,7 +49,7 @@ func (s *stagedTables) add(key, value []byte) error {
 	if int64(s.writer.Raw().EstimatedSize()) < s.db.options.TargetFileSizes[0] {
 		return nil
 	}
-	return s.finishTable()
+	return s.startClosing()
 }
 
 func (s *stagedTables) startTable() error {
@@ -49,24 +59,38 @@ func (s *stagedTables) startTable() error {
 	if err != nil {
 		return err
 	}
-	file = vfs.NewSyncingFile(file, vfs.SyncingFileOptions{BytesPerSync: o.BytesPerSync})
+	file = vfs.NewSyncingFile(file, vfs.SyncingFileOptions{BytesPerSync: stagedSyncBytes})
 	s.paths = append(s.paths, path)
 	s.writer = sstable.NewWriter(objstorageprovider.NewFileWritable(file), o.MakeWriterOptions(0, s.db.TableFormat()))
 	return nil
 }
 
-// finishTable syncs and closes the open table, if there is one.
-func (s *stagedTables) finishTable() error {
-	w := s.writer
-	if s.writer = nil; w == nil {
-		return nil
+// startClosing syncs and closes the open table in the background, if there is one. It first waits for the previous
+// table, and returns its error.
+func (s *stagedTables) startClosing() error {
+	err := s.awaitClosing()
+	if w := s.writer; w != nil {
+		s.writer = nil
+		s.closing.Go(func() {
+			defer panics.Recover(func() string { return "close a table" }, &s.closeErr)
+			s.closeErr = errors.Join(w.Close(), s.db.err())
+		})
 	}
-	return errors.Join(w.Close(), s.db.err())
+	return err
 }
+
+func (s *stagedTables) awaitClosing() (err error) {
+	s.closing.Wait()
+	err, s.closeErr = s.closeErr, nil
+	return err
+}
+
+// finishTables returns when all tables are synced and closed.
+func (s *stagedTables) finishTables() error { return errors.Join(s.startClosing(), s.awaitClosing()) }
 
 // ingest durably adds all keys to the database.
 func (s *stagedTables) ingest() error {
-	if err := s.finishTable(); err != nil || len(s.paths) == 0 {
+	if err := s.finishTables(); err != nil || len(s.paths) == 0 {
 		return err
 	}
 	// Sync the earlier transactions first. A crash could otherwise keep these tables but lose the previous restore's switch.
@@ -83,7 +107,7 @@ func (s *stagedTables) ingest() error {
 
 // discard deletes the tables that were not ingested. It does so even after a failure, because they may have filled the disk.
 func (s *stagedTables) discard() error {
-	err := s.finishTable()
+	err := s.finishTables()
 	for _, path := range s.paths {
 		err = errors.Join(err, tableFS{s.db.disk}.Remove(path))
 	}

@@ -55,7 +55,7 @@ var plan = []importRule{
 	{path: "persistentlog/dblog/dbtest", floor: 3, never: []string{"testing"}, may: []string{
 		"raft", "persistentlog", "persistentlog/dblog", "persistentlog/logtest",
 	}},
-	{path: "persistentlog", floor: 3, may: []string{"raft", "internal/wire", "internal/store/owndir", "internal/system/eintr"}},
+	{path: "persistentlog", floor: 3, may: []string{"raft", "internal/wire", "internal/store/owndir"}},
 	{path: "persistentlog/...", floor: 3, may: []string{"raft", "internal/wire", "internal/text/logqueue", "internal/store/storefile", "persistentlog", "internal/store/storedir", "internal/store/pebblefence", "internal/system/descriptors"}},
 	{path: "transport/transporttest", floor: 3, may: []string{"raft", "transport"}, never: []string{"testing"}},
 	{path: "transport", floor: 3, may: []string{"raft"}},
@@ -68,6 +68,7 @@ var plan = []importRule{
 	{path: "statemachine/kv/diskkv", floor: 3, may: []string{"statemachine", "statemachine/kv", "statemachine/pebblestate"}},
 	{path: "statemachine/pebblestate", floor: 3, may: []string{
 		"statemachine", "statemachine/internal/items", "persistentlog", "internal/store/storedir", "internal/store/pebblefence",
+		"internal/panics",
 	}},
 	{path: "server/internal/clients", floor: 3, may: []string{"raft", "internal/wire", "internal/system/descriptors"}},
 	{path: "server/internal/links", floor: 3, may: []string{"raft", "internal/wire"}},
