@@ -11,10 +11,12 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync/atomic"
 	"syscall"
 	"time"
 
+	"github.com/oarlock/oarlock"
 	"github.com/oarlock/oarlock/bench/rivals"
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
@@ -29,7 +31,7 @@ const (
 	joinSpaceFactor = 8
 )
 
-// join is a cluster with a key-value store on disk, to which a fourth server is added.
+// join is a cluster with a key-value store on disk, to which a fourth server is added for a while.
 type join struct {
 	*nodes
 	ctx    context.Context
@@ -38,7 +40,7 @@ type join struct {
 	writes atomic.Int64
 }
 
-// measureJoin times one join between two plain copies. A second join could reuse the snapshot of the first.
+// measureJoin times a join of the idle cluster between two plain copies, and then a join while clients write.
 func measureJoin(t *trial, from *checkout) (cells [][]string, err error) {
 	if err := requireSpace(t.data, joinSpaceFactor*t.stateMiB<<20); err != nil {
 		return nil, err
@@ -67,30 +69,35 @@ func measureJoin(t *trial, from *checkout) (cells [][]string, err error) {
 	if err != nil {
 		return nil, err
 	}
-	var m meter
-	m.settle(j.servers, time.Second, 30*time.Second)
+	return j.compareJoins(fill)
+}
+
+// compareJoins returns the table, whose first row is fill.
+func (j *join) compareJoins(fill []string) ([][]string, error) {
 	before, err := j.plainCopy()
-	if err = cmp.Or(m.err, err); err != nil {
+	if err != nil {
 		return nil, err
 	}
-	took, joined, err := j.addMember()
+	idleTook, idle, err := j.addMember(4, "a member joins", 0)
 	if err != nil {
-		return nil, j.servers[len(j.servers)-1].failure(err)
-	}
-	for _, p := range j.servers {
-		p.kill()
-		<-p.ended
-	}
-	if err := discard(j.path("data")); err != nil {
 		return nil, err
 	}
 	after, err := j.plainCopy()
+	if err != nil {
+		return nil, err
+	}
+	busyTook, busy, err := j.addMember(5, fmt.Sprintf("a member joins while %d write", j.writers), j.writers)
+	if err != nil {
+		return nil, err
+	}
+	copies := func(took float64) string { return fmt.Sprintf("%.1f", 2*took/(before+after)) }
 	return [][]string{
-		{"state of " + formatMiB(t.stateMiB<<20), "time", "writes a second", "CPU time", "memory", "disk ÷ state", "÷ plain copy"},
+		{"state of " + formatMiB(j.stateMiB<<20), "time", "writes a second", "CPU time", "memory", "disk ÷ state", "÷ plain copy"},
 		append(fill, ""),
-		{"plain copy, before and after", fmt.Sprintf("%.1f and %.1f s", before, after), "", "", "", "", ""},
-		append(joined, fmt.Sprintf("%.1f", 2*took/(before+after))),
-	}, err
+		{"plain copy, before and after the next row", fmt.Sprintf("%.1f and %.1f s", before, after), "", "", "", "", ""},
+		append(idle, copies(idleTook)),
+		append(busy, copies(busyTook)),
+	}, nil
 }
 
 func requireSpace(dir string, need int64) error {
@@ -122,38 +129,68 @@ func (j *join) put(writers int, next func() (key int64, ok bool)) error {
 	})
 }
 
-// addMember times the join while clients overwrite random keys, and then checks the state of the new member.
-func (j *join) addMember() (took float64, cells []string, err error) {
+// addMember times a join while clients overwrite random keys. It then checks the new member's state, and removes the member.
+func (j *join) addMember(id oarlock.ServerID, title string, writers int) (took float64, cells []string, err error) {
 	addresses, err := rivals.FreeAddresses(1)
 	if err != nil {
 		return 0, nil, err
 	}
-	if err := cmp.Or(j.config.AddMember(config.Member{ID: 4, Address: addresses[0], Data: "data/4"}), j.config.FormatJoining(4), j.start(4)); err != nil {
+	m := config.Member{ID: id, Address: addresses[0], Data: fmt.Sprintf("data/%d", id)}
+	if err := cmp.Or(j.config.AddMember(m), j.config.FormatJoining(id), j.start(id)); err != nil {
 		return 0, nil, err
 	}
-	if err := j.retry(func() error { return failed(j.client.ServerStatus(j.ctx, addresses[0])) }); err != nil {
-		return 0, nil, err
-	}
+	added := j.servers[len(j.servers)-1]
 	add := func() error {
 		var stop atomic.Bool
 		written := make(chan error, 1)
-		go func() { written <- j.put(j.writers, func() (int64, bool) { return rand.Int64N(j.keys), !stop.Load() }) }()
-		err := execute(j.ctx, j.from.oarlock, "member", "add", j.config.Path(), "4", "--timeout", joinTimeout.String())
+		go func() { written <- j.put(writers, func() (int64, bool) { return rand.Int64N(j.keys), !stop.Load() }) }()
+		err := j.changeMember("add", id)
 		if err == nil {
-			err = j.awaitAnswer(addresses[0], kv.Get(joinKey(j.keys-1)), func(answer []byte) bool { return len(answer) > joinValueBytes })
+			err = j.awaitAnswer(m.Address, kv.Get(joinKey(j.keys-1)), func(answer []byte) bool { return len(answer) > joinValueBytes })
 		}
 		stop.Store(true)
 		return errors.Join(err, <-written)
 	}
-	err = j.profile(cmp.Or(j.time, usualPace.time), func() (err error) {
-		took, cells, err = j.step(fmt.Sprintf("a member joins while %d write", j.writers), add)
-		return err
-	})
-	want, hashErr := j.client.Query(j.ctx, kv.HashOf())
-	if err = cmp.Or(err, hashErr); err != nil {
-		return 0, nil, err
+	if err = j.retry(func() error { return failed(j.client.ServerStatus(j.ctx, m.Address)) }); err == nil {
+		err = j.profile(cmp.Or(j.time, usualPace.time), func() (err error) {
+			took, cells, err = j.step(title, add)
+			return err
+		})
 	}
-	return took, cells, j.awaitAnswer(addresses[0], kv.HashOf(), func(answer []byte) bool { return bytes.Equal(answer, want) })
+	want, hashErr := j.client.Query(j.ctx, kv.HashOf())
+	if err = cmp.Or(err, hashErr); err == nil {
+		err = j.awaitAnswer(m.Address, kv.HashOf(), func(answer []byte) bool { return bytes.Equal(answer, want) })
+	}
+	if err != nil {
+		return 0, nil, added.failure(err)
+	}
+	return took, cells, j.removeMember(m, added)
+}
+
+func (j *join) changeMember(verb string, id oarlock.ServerID) error {
+	return execute(j.ctx, j.from.oarlock, "member", verb, j.config.Path(), fmt.Sprintf("%d", id), "--timeout", joinTimeout.String())
+}
+
+// removeMember also waits until the servers have deleted their snapshots, which would shorten the next join.
+func (j *join) removeMember(m config.Member, p *process) error {
+	if err := j.changeMember("remove", m.ID); err != nil {
+		return err
+	}
+	p.kill()
+	<-p.ended
+	j.servers = j.servers[:len(j.servers)-1]
+	j.running = slices.DeleteFunc(j.running, func(other *process) bool { return other == p })
+	if err := discard(j.config.DataDir(m)); err != nil {
+		return err
+	}
+	return j.retry(func() error {
+		for _, m := range j.config.Members {
+			if stateBytes(filepath.Join(j.config.DataDir(m), "snapshots")) > j.stateMiB<<20/2 {
+				return fmt.Errorf("server %d keeps its snapshot", m.ID)
+			}
+		}
+		return nil
+	})
 }
 
 func (j *join) retry(try func() error) error {
@@ -195,9 +232,11 @@ func (j *join) step(title string, work func() error) (took float64, cells []stri
 		case err = <-done:
 			took = time.Since(began).Seconds()
 		}
-		for i, p := range j.servers {
+		for _, p := range j.servers {
 			memory = max(memory, m.usage(processes{p}).residentBytes)
-			disk = max(disk, stateBytes(j.path(fmt.Sprint("data/", i+1))))
+		}
+		for _, member := range j.config.Members {
+			disk = max(disk, stateBytes(j.config.DataDir(member)))
 		}
 	}
 	cells = []string{
@@ -225,8 +264,12 @@ func stateBytes(dir string) (sum int64) {
 	return sum
 }
 
-// plainCopy returns the seconds that it takes to copy and sync a file of the state's size.
+// plainCopy returns the seconds that it takes to copy and sync a file of the state's size, once the servers are idle.
 func (j *join) plainCopy() (float64, error) {
+	var m meter
+	if m.settle(j.servers, time.Second, 30*time.Second); m.err != nil {
+		return 0, m.err
+	}
 	from, to := j.path("original"), j.path("copy")
 	if err := writeSynced(from, io.LimitReader(randomBytes(), j.stateMiB<<20)); err != nil {
 		return 0, err

@@ -68,7 +68,7 @@ func (b *bench) flags() *flag.FlagSet {
 	f.StringVar(&b.profiles, "profile", "", "write CPU and allocation profiles to this `directory`")
 	f.BoolVar(&b.write, "write", false, "write each finished table to docs/performance.md and README.md")
 	f.Int64Var(&b.stateMiB, "state", joinStateMiB, "size of the state in MiB (table join)")
-	f.IntVar(&b.writers, "writers", 4, "clients that write while the member joins (table join)")
+	f.IntVar(&b.writers, "writers", 4, "clients that write during the second join (table join)")
 	f.IntVar(&b.idleShards, "shards", 4096, "number of shards (table idle)")
 	f.Usage = func() {
 		rows := [][]string{{"table", "rows", "systems"}}
