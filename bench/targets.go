@@ -53,13 +53,15 @@ func (j job) open() (target, error) {
 
 type baselineCluster struct{ *limit.Cluster }
 
-func (baselineCluster) Retries() uint64 { return 0 }
+func (baselineCluster) AwaitLeader() error { return nil }
+func (baselineCluster) Retries() uint64    { return 0 }
 
 func (j job) callLibrary(c rivals.Cluster, err error) (target, error) {
 	if err != nil {
 		return target{}, err
 	}
-	t := target{call: func(_ int, command []byte) error { return c.Propose(command) }, retries: c.Retries, close: c.Close}
+	t := target{prepare: c.AwaitLeader, retries: c.Retries, close: c.Close}
+	t.call = func(_ int, command []byte) error { return c.Propose(command) }
 	if j.Reads {
 		t.call = func(int, []byte) error { return c.Query() }
 	}
@@ -175,6 +177,8 @@ type store struct {
 	put   func(key string, value []byte) error
 	get   func(key string) ([]byte, error)
 	close func() error
+	// findLeader runs before each turn. It is nil if the client follows the leader by itself.
+	findLeader func() error
 }
 
 // callStore writes every key once, and returns a target that calls random keys.
@@ -186,6 +190,9 @@ func (j job) callStore(connect func() (store, error)) (t target, err error) {
 		}
 	}
 	t.close = func() error { return inParallel(len(stores), func(i int) error { return stores[i].close() }) }
+	if stores[0].findLeader != nil {
+		t.prepare = func() error { return inParallel(len(stores), func(i int) error { return stores[i].findLeader() }) }
+	}
 	t.call = func(client int, value []byte) error {
 		s, key := stores[client%len(stores)], keys[rand.IntN(len(keys))]
 		if !j.Reads {
@@ -232,31 +239,39 @@ func (j job) connectOarlock() (store, error) {
 		value, _, err := kv.DecodeGet(answer)
 		return value, cmp.Or(queryErr, err)
 	}
-	return store{put, get, c.Close}, nil
+	return store{put, get, c.Close, nil}, nil
 }
 
 // connectEtcd connects only to the leader, as etcd's own benchmarks do.
 func (j job) connectEtcd() (store, error) {
-	ctx := context.Background()
-	for i := 0; ; i++ {
-		endpoint := j.Endpoints[i%len(j.Endpoints)]
-		c, err := clientv3.New(clientv3.Config{Endpoints: []string{endpoint}, DialTimeout: answerTimeout, Logger: zap.NewNop()})
-		if err != nil {
-			return store{}, err
-		}
-		if s, err := c.Status(ctx, endpoint); err != nil || s.Leader != s.Header.MemberId {
-			fmt.Fprintln(os.Stderr, "not the leader:", endpoint, errors.Join(err, c.Close()))
-			time.Sleep(10 * time.Millisecond)
-			continue
-		}
-		put := func(key string, value []byte) error { return failed(c.Put(ctx, key, string(value))) }
-		get := func(key string) ([]byte, error) {
-			answer, err := c.Get(ctx, key)
-			if err != nil || len(answer.Kvs) == 0 {
-				return nil, err
-			}
-			return answer.Kvs[0].Value, nil
-		}
-		return store{put, get, c.Close}, nil
+	c, err := clientv3.New(clientv3.Config{Endpoints: j.Endpoints[:1], DialTimeout: answerTimeout, Logger: zap.NewNop()})
+	if err != nil {
+		return store{}, err
 	}
+	ctx, term := context.Background(), uint64(0)
+	findLeader := func() error {
+		if answer, err := c.Get(ctx, "term"); err != nil || answer.Header.RaftTerm == term {
+			return err
+		}
+		for i := 0; ; i++ {
+			endpoint := j.Endpoints[i%len(j.Endpoints)]
+			s, err := c.Status(ctx, endpoint)
+			if err == nil && s.Leader == s.Header.MemberId {
+				term = s.Header.RaftTerm
+				c.SetEndpoints(endpoint)
+				return nil
+			}
+			fmt.Fprintln(os.Stderr, "not the leader:", endpoint, err)
+			time.Sleep(10 * time.Millisecond)
+		}
+	}
+	put := func(key string, value []byte) error { return failed(c.Put(ctx, key, string(value))) }
+	get := func(key string) ([]byte, error) {
+		answer, err := c.Get(ctx, key)
+		if err != nil || len(answer.Kvs) == 0 {
+			return nil, err
+		}
+		return answer.Kvs[0].Value, nil
+	}
+	return store{put, get, c.Close, findLeader}, nil
 }

@@ -1,7 +1,7 @@
 // Package rivals runs other Raft libraries so that the benchmark can compare oarlock with them. Each cluster has three
 // members in one process, which use loopback TCP and real files. Each library is configured as its documentation
-// recommends, and comments cite the source of each setting. All libraries sync a write on a majority of the members
-// before acknowledging it.
+// recommends, or faster, and comments give the reasons. All libraries sync a write on a majority of the members before
+// acknowledging it.
 package rivals
 
 import (
@@ -20,6 +20,8 @@ type Cluster interface {
 	Propose(command []byte) error
 	// Query returns when a linearizable read was answered.
 	Query() error
+	// AwaitLeader directs later calls to the current leader. A former leader would forward them, which is slower.
+	AwaitLeader() error
 	// Retries returns the number of operations that were retried because the leader had changed or was busy.
 	Retries() uint64
 	// Close stops the members.

@@ -53,7 +53,7 @@ func StartDragonboat(dir string) (Cluster, error) {
 		}
 	}
 	c.session = c.hosts[0].GetNoOPSession(dragonboatShard)
-	if err := waitUntil("electing a leader", c.findLeader); err != nil {
+	if err := c.AwaitLeader(); err != nil {
 		return nil, errors.Join(err, c.Close())
 	}
 	return c, c.Propose([]byte("first"))
@@ -77,6 +77,8 @@ func (c *dragonboatRaft) start(i int, founders map[uint64]dragonboat.Target) err
 		SnapshotEntries: etcdSnapshotEntries, CompactionOverhead: etcdCatchUpEntries,
 	})
 }
+
+func (c *dragonboatRaft) AwaitLeader() error { return waitUntil("electing a leader", c.findLeader) }
 
 func (c *dragonboatRaft) findLeader() error {
 	for _, h := range c.hosts {
@@ -107,7 +109,7 @@ func (c *dragonboatRaft) request(do func(*dragonboat.NodeHost) (*dragonboat.Requ
 			return err
 		}
 		c.retries.Add(1)
-		if err := waitUntil("electing another leader", c.findLeader); err != nil {
+		if err := c.AwaitLeader(); err != nil {
 			return err
 		}
 	}

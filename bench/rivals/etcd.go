@@ -48,7 +48,7 @@ func StartEtcd(dir string) (Cluster, error) {
 			return nil, errors.Join(fmt.Errorf("member %d: %w", i+1, err), c.Close())
 		}
 	}
-	if err := waitUntil("electing a leader", c.findLeader); err != nil {
+	if err := c.AwaitLeader(); err != nil {
 		return nil, errors.Join(err, c.Close())
 	}
 	c.running.Go(c.confirmReads)
@@ -56,6 +56,8 @@ func StartEtcd(dir string) (Cluster, error) {
 }
 
 func newEtcdReadRound() *etcdReadRound { return &etcdReadRound{done: make(chan struct{})} }
+
+func (c *etcdRaft) AwaitLeader() error { return waitUntil("electing a leader", c.findLeader) }
 
 func (c *etcdRaft) findLeader() error {
 	for _, m := range c.members {
@@ -73,7 +75,7 @@ func (c *etcdRaft) Propose(command []byte) error {
 			return nil
 		}
 		c.retries.Add(1)
-		if err := waitUntil("electing another leader", c.findLeader); err != nil {
+		if err := c.AwaitLeader(); err != nil {
 			return err
 		}
 	}

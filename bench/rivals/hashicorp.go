@@ -41,7 +41,7 @@ func StartHashicorp(dir string) (Cluster, error) {
 			return nil, errors.Join(fmt.Errorf("member %d: %w", i+1, err), c.Close())
 		}
 	}
-	if err := waitUntil("electing a leader", c.findLeader); err != nil {
+	if err := c.AwaitLeader(); err != nil {
 		return nil, errors.Join(err, c.Close())
 	}
 	return c, c.Propose([]byte("first"))
@@ -88,6 +88,8 @@ func (c *hashicorpRaft) start(i int) (err error) {
 	return err
 }
 
+func (c *hashicorpRaft) AwaitLeader() error { return waitUntil("electing a leader", c.findLeader) }
+
 func (c *hashicorpRaft) findLeader() error {
 	for _, m := range c.members {
 		if m.raft.State() == raft.Leader {
@@ -106,7 +108,7 @@ func (c *hashicorpRaft) callLeader(do func(*raft.Raft) error) error {
 			return err
 		}
 		c.retries.Add(1)
-		if err := waitUntil("electing another leader", c.findLeader); err != nil {
+		if err := c.AwaitLeader(); err != nil {
 			return err
 		}
 	}
