@@ -85,7 +85,7 @@ class Client(AdminCaller):
     ``read_from`` selects which servers answer queries. Durations are in seconds; None selects the default.
 
     The client calls group 1 unless you set ``group``. In a cluster with several groups, membership changes and backups
-    then cover all groups. Upgrades and state checks raise UsageError instead, because they cover only one group.
+    then cover all groups, and so do ``upgrade`` and ``verify``.
     """
 
     def __init__(
