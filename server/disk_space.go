@@ -84,6 +84,15 @@ func (r *diskSpace) measure() (state persistentlog.SpaceState, err error) {
 	return state, err
 }
 
+// cannotHold reports whether a file is certain not to fit, even in the reserve. It is false if the space is unknown.
+func (r *diskSpace) cannotHold(bytes int64) bool {
+	if r == nil {
+		return false
+	}
+	state, err := r.measure() // The space monitor reports the error.
+	return err == nil && state.Free+state.Reserve < bytes
+}
+
 // lastKnown returns the last measurement, or nil if there is none.
 func (r *diskSpace) lastKnown() *persistentlog.SpaceState {
 	if r == nil {

@@ -2,6 +2,7 @@ package server_test
 
 import (
 	"errors"
+	"math/rand/v2"
 	"strings"
 	"sync"
 	"testing"
@@ -10,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/persistentlog/memlog"
 	"github.com/oarlock/oarlock/raft"
@@ -21,6 +23,7 @@ type fakeDisk struct {
 	mu       sync.Mutex
 	state    persistentlog.SpaceState
 	spendErr error
+	refused  int64 // the bytes for which Spend has failed
 	asked    int64 // the argument of the last Look
 	alarm    chan struct{}
 }
@@ -35,10 +38,19 @@ func (r *fakeDisk) Look(bytes int64) (persistentlog.SpaceState, error) {
 	return r.state, nil
 }
 
-func (r *fakeDisk) Spend(int64) error {
+func (r *fakeDisk) Spend(bytes int64) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	if r.spendErr != nil {
+		r.refused += bytes
+	}
 	return r.spendErr
+}
+
+func (r *fakeDisk) refusedBytes() int64 {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.refused
 }
 
 // failSpend makes Spend return the error, as it does when only the log's reserve is left. A nil error ends that.
@@ -320,6 +332,55 @@ func TestFetchedSnapshotDoesNotUseTheLogReserve(t *testing.T) {
 		require.NotEmpty(t, f.snapshotIndexes())
 		require.NotContains(t, strings.Join(f.server.Status().Troubles, "\n"), problem)
 	})
+}
+
+func TestSnapshotThatDidNotFitIsFetchedAgainOnlyWhenItCanFit(t *testing.T) {
+	random := rand.New(rand.NewPCG(testcluster.Seed(t), 0))
+	for range 5 {
+		inBubble(t, func(t *testing.T) {
+			disks := map[raft.ServerID]*fakeDisk{}
+			c := newCluster(t, 3, withFakeDisks(disks)).start()
+			const stateBytesMin, stateBytesMax = 40_000, 50_000
+			c.propose(strings.Repeat("a", stateBytesMin))
+			l := c.leader()
+			f := c.others(l)[0]
+			grow := func() {
+				c.propose("b")
+				require.NoError(t, l.server.TakeSnapshot(t.Context(), group))
+				time.Sleep(time.Second)
+			}
+			setSpace := func(bytes int64) {
+				reserve := random.Int64N(bytes + 1)
+				disks[f.id].setAndWait(persistentlog.SpaceState{Free: bytes - reserve, Reserve: reserve})
+			}
+			f.crash(0)
+			time.Sleep(time.Minute)
+			for range 3 {
+				grow()
+			}
+			disks[f.id].failSpend(persistentlog.ErrNoSpace)
+			setSpace(0)
+			f.start()
+			starts := int64(1)
+			for range 8 {
+				switch random.IntN(3) {
+				case 0:
+					grow()
+				case 1:
+					f.crash(0)
+					f.start()
+					starts++
+				}
+				setSpace(random.Int64N(stateBytesMin))
+				require.Contains(t, problemsText(f), "of free disk space for a snapshot")
+				require.LessOrEqual(t, disks[f.id].refusedBytes(), starts*stateBytesMax, "each process run may try once")
+			}
+			disks[f.id].failSpend(nil)
+			setSpace(stateBytesMax)
+			c.awaitSameState()
+			require.NotEmpty(t, f.snapshotIndexes())
+		})
+	}
 }
 
 func TestReserveCountsAGroupOnceAndOnlyUntilItIsErased(t *testing.T) {

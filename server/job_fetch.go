@@ -28,6 +28,9 @@ type fetchJob struct {
 	ctx       context.Context
 	cancel    context.CancelFunc
 
+	// afterNoSpace means that the previous fetch has filled the disk. This one then begins only if the snapshot can fit.
+	afterNoSpace bool
+
 	mu           sync.Mutex
 	writer       persistentlog.SnapshotWriter
 	missing      []chunkRange // the ranges that remain to be requested, in order
@@ -122,6 +125,9 @@ func (j *fetchJob) Want() (request transport.ChunkRequest, ok bool) {
 }
 
 func (j *fetchJob) openFile(meta raft.SnapshotMeta) error {
+	if j.afterNoSpace && j.space.cannotHold(meta.Size) {
+		return persistentlog.ErrNoSpace
+	}
 	w, err := j.snapshots.Create(meta)
 	if err != nil {
 		return err
@@ -262,6 +268,8 @@ type snapshotFetcher struct {
 	postponed *fetchJob // a finished job whose snapshot could not be installed yet, or nil
 
 	unfit raft.Index // the index of a snapshot that did not fit on the disk, while that is listed as a problem
+	// lackedSpace means that the latest fetch has ended with ErrNoSpace, and so has left no partial file.
+	lackedSpace bool
 }
 
 func (f *snapshotFetcher) startJob(install raft.Install) {
@@ -270,9 +278,12 @@ func (f *snapshotFetcher) startJob(install raft.Install) {
 		f.job.Cancel()
 	}
 	f.job = newFetchJob(r.shared.options.Transport, r.shared.options.Snapshots, install)
-	f.job.space = r.shared.space
+	f.job.space, f.job.afterNoSpace = r.shared.space, f.lackedSpace
 	r.addJob(f.job)
-	r.emitEvent(Event{Kind: EventSnapshotFetch, Server: install.From, Index: install.Snapshot.Index})
+	if !f.lackedSpace { // The leader repeats its offer with every heartbeat.
+		r.emitEvent(Event{Kind: EventSnapshotFetch, Server: install.From, Index: install.Snapshot.Index})
+	}
+	f.lackedSpace = false
 }
 
 func (f *snapshotFetcher) finishJob(now time.Duration, j *fetchJob) {
@@ -284,7 +295,7 @@ func (f *snapshotFetcher) finishJob(now time.Duration, j *fetchJob) {
 	if j != f.job {
 		return // a newer fetch has replaced this one
 	}
-	f.job = nil
+	f.job, f.lackedSpace = nil, errors.Is(j.retryableErr, persistentlog.ErrNoSpace)
 	if j.retryableErr != nil {
 		f.reportFailure(j)
 		unusable := errors.Is(j.retryableErr, transport.ErrChunkRefused) || errors.Is(j.retryableErr, persistentlog.ErrDamaged)
@@ -319,7 +330,7 @@ func (f *snapshotFetcher) reportFailure(j *fetchJob) {
 func (f *snapshotFetcher) problemName() string { return fmt.Sprintf("fetch %d", f.r.group.ID) }
 
 func (f *snapshotFetcher) clearProblem() {
-	f.unfit = 0
+	f.unfit, f.lackedSpace = 0, false
 	f.r.setProblem(f.problemName(), nil)
 }
 
