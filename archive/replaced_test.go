@@ -47,7 +47,9 @@ func TestNoBackupExecutesEntriesAcrossAForcedReplacementInAnIdleGroup(t *testing
 		require.NoError(t, err)
 		require.Greater(t, info.Snapshot.Index, replaced.Index)
 
-		require.NoError(t, store.Delete(ctx, store.named(kindFull)[1].name()))
+		// One or two full backups precede this one, because the first may be taken before the group is finalized.
+		fulls := store.named(kindFull)
+		require.NoError(t, store.Delete(ctx, fulls[len(fulls)-1].name()))
 		_, err = Export(ctx, store, Point{}, io.Discard)
 		require.ErrorIs(t, err, ErrUnreachable, "the older full backup leads to the discarded state")
 		info, err = Export(ctx, store, Point{Time: before}, io.Discard)
