@@ -93,19 +93,23 @@ func (n *Node) forgetConfirmations() {
 	}
 }
 
-// wakeForMessage wakes a quiet Node, unless m is a delayed message from a heartbeat round before the Node went quiet.
+// wakeForMessage wakes a quiet Node, unless m is a delayed message from a heartbeat round before the Node went quiet, or
+// the bootstrap request of a store that is not a member. A server that has lost its disk repeats that request for ever.
 func (n *Node) wakeForMessage(m *Message) {
-	leftover := m.Term == n.hardState.Term && m.Round <= n.quiet.sleep.Round && !m.Reject
+	stayQuiet := m.Term == n.hardState.Term && m.Round <= n.quiet.sleep.Round && !m.Reject
 	switch m.Type {
 	case MessageHeartbeatRequest, MessageAppendRequest:
-		leftover = leftover && m.sender() == n.leader
+		stayQuiet = stayQuiet && m.sender() == n.leader
 	case MessageHeartbeatResponse, MessageAppendResponse:
 		p := n.leadership.progressOf(m.From, m.FromStore)
-		leftover = leftover && p != nil && p.asleep
+		stayQuiet = stayQuiet && p != nil && p.asleep
+	case MessageBootstrapRequest:
+		_, member := n.membership().Find(m.From, m.FromStore)
+		stayQuiet = !member
 	default:
-		leftover = false
+		stayQuiet = false
 	}
-	if !leftover {
+	if !stayQuiet {
 		n.wake()
 	}
 }

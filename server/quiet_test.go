@@ -108,6 +108,23 @@ func TestIdleGroupsHaveNoTurnsEvenWithAServerDown(t *testing.T) {
 	})
 }
 
+func TestServerThatLostItsDiskKeepsNoGroupAwake(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := startQuiet(t, 2)
+		c.members[2].crash(1)
+		c.members = c.members[:2]
+		wiped := c.addEmptyMember(3, raft.StoreID{33})
+		wiped.start()
+		wiped.openGroups(2)
+		time.Sleep(7 * time.Second)
+		for range 100 {
+			time.Sleep(7 * time.Millisecond)
+			require.Zero(t, c.countGroups(func(m *member, st server.GroupStatus) bool { return m != wiped && !st.Quiet }))
+		}
+		require.Equal(t, raft.RefusalUnrecognizedStore, wiped.statusOf(2).Refused.Reason)
+	})
+}
+
 func TestServerWithOneGroupNeverGoesQuiet(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3).start()
