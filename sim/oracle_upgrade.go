@@ -163,18 +163,20 @@ func (o *groupOracle) checkAdmitted(at entryID) {
 }
 
 // unfitVoter returns an error if a leader starts a joint membership change that adds a voter, although no program that
-// the leader has seen on that server can run the active version and schema.
+// the leader has seen on that server can run the active version and schema. Those may change while the server catches up,
+// so it may fit the ones from the start of the change or the current ones.
 func unfitVoter(r *replica, st *replicaState) error {
 	if st.role != raft.RoleLeader || !st.membership.Joint() || r.seen.membership.Joint() || r.seen.role != raft.RoleLeader {
 		return nil
 	}
-	active := r.oracle.rulesAfter(r.seen.membershipIndex)
+	began, active := r.oracle.rulesAfter(r.seen.membershipIndex), r.oracle.activeRules()
 	for _, m := range st.membership.Voters {
 		h := r.host.world.hostOf(m)
 		fit := func(c contact) bool {
-			return c.host == h && (!c.noticed && !c.program.oldServer || c.program.supports(active, active))
+			p := c.program
+			return c.host == h && (!c.noticed && !p.oldServer || p.supports(began, began) || p.supports(active, active))
 		}
-		if active.Finalized() && !h.isAmong(st.membership.Outgoing) && !slices.ContainsFunc(r.contacts, fit) {
+		if began.Finalized() && !h.isAmong(st.membership.Outgoing) && !slices.ContainsFunc(r.contacts, fit) {
 			return fmt.Errorf("server %v becomes a voter, although it has reported that it cannot run %+v", h, active)
 		}
 	}
