@@ -275,26 +275,25 @@ func (w *world) checkMemberCatchesUpAfterFullDisks() {
 }
 
 // checkAllButOneLoseState checks that the groups recover from a restart in which every server loses its state machines'
-// storage, except the voter with the shortest log.
+// storage, except the voter with the shortest log. If no such voter is found, the servers restart with their storage,
+// because the next check needs a restart: until then, a server keeps a requested snapshot for ten minutes.
 func (w *world) checkAllButOneLoseState() {
 	if w.failure != nil {
 		return
 	}
 	voters := w.oracle.groups[0].committedMembership().Membership.Voters
 	survivor := w.hostOf(voters[w.plan.Seed%uint64(len(voters))])
-	spared := true
+	votes, spared := true, true
 	for _, o := range w.oracle.groups {
 		m := o.committedMembership().Membership
-		if !survivor.isAmong(m.Voters) {
-			return
-		}
+		votes = votes && survivor.isAmong(m.Voters)
 		spared = spared && len(m.Voters) > 2
 	}
 	if survivor.crash(time.Hour); spared {
 		w.runUntil(w.now + w.plan.ElectionTimeoutMax)
 		w.writeToAllGroups(1)
 	}
-	loses := !slices.ContainsFunc(w.hosts, func(h *host) bool { return h.up && !h.hasEntriesAfter(survivor) })
+	loses := votes && !slices.ContainsFunc(w.hosts, func(h *host) bool { return h.up && !h.hasEntriesAfter(survivor) })
 	for _, h := range w.hosts {
 		if h.up && loses {
 			h.replaceMachineStores(nil, randomDuration(w.jobRand, time.Second))
