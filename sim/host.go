@@ -245,6 +245,7 @@ func (h *host) openReplicas() error {
 			return err
 		}
 		r := &replica{host: h, group: group, oracle: h.world.oracle.groups[g], pendingCalls: map[*serverCall]bool{}}
+		r.votedUntil = map[storeRef]raft.Index{}
 		r.log = r.oracle.logs[h.number-1]
 		r.machine = newMachine(r.oracle, h.id, h.program)
 		o := server.GroupOptions{

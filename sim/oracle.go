@@ -275,7 +275,7 @@ func (o *groupOracle) checkTurn(r *replica, work *replicacore.Work) {
 	r.observeQuiet(&st)
 	o.checkFeed(r, &st, work)
 	cut, asked := r.seen.truncated, r.seen.observedFetch
-	r.previousMembership = r.seen.membership
+	r.recordEndedVotes(&st)
 	r.seen = observedState{replicaState: st, truncated: cut, observedFetch: asked}
 }
 

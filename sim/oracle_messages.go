@@ -11,6 +11,18 @@ import (
 	"github.com/oarlock/oarlock/transport"
 )
 
+// recordEndedVotes records the members that have lost their vote in this turn.
+func (r *replica) recordEndedVotes(st *replicaState) {
+	if st.membershipIndex == r.seen.membershipIndex {
+		return
+	}
+	for _, m := range r.seen.membership.Members() {
+		if r.seen.membership.IsVoter(m.ID, m.Store) && !st.membership.IsVoter(m.ID, m.Store) {
+			r.votedUntil[storeRef{m.ID, m.Store}] = st.membershipIndex
+		}
+	}
+}
+
 // checkSentMessage checks, at the moment of sending, that the sender has durably saved all the state that a message reports.
 func (o *groupOracle) checkSentMessage(r *replica, m *raft.Message) {
 	w, hard := o.world, r.log.durable.hard
@@ -36,8 +48,8 @@ func (o *groupOracle) checkSentMessage(r *replica, m *raft.Message) {
 	if claims > hard.Term {
 		w.fail(checkVoteDurable, "server %v group %d sends %s of term %d, but has saved only term %d", r.host, o.group, m.Type, m.Term, hard.Term)
 	}
-	// The previous membership counts too, because a turn can create a message for a voter and then demote that voter.
-	if votes := r.seen.membership.IsVoter(m.To, m.ToStore) || r.previousMembership.IsVoter(m.To, m.ToStore); !votes &&
+	// A message for a voter may leave after that voter's demotion, even some turns later if its entries must be read first.
+	if votes := r.seen.membership.IsVoter(m.To, m.ToStore) || m.Next <= r.votedUntil[storeRef{m.To, m.ToStore}]; !votes &&
 		m.Type == raft.MessageAppendRequest && m.Next > max(m.First, m.Commit+1) {
 		w.fail(checkLearners, "server %v group %d sends entries up to %d to server %d, a learner, but has committed only %d", r.host, o.group, m.Next-1, m.To, m.Commit)
 	}

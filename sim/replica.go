@@ -10,21 +10,21 @@ import (
 // replica is one server's copy of one group: the production replica, plus the inputs, job queues and timer that
 // server.Server keeps for it.
 type replica struct {
-	host               *host
-	group              raft.GroupID
-	core               *replicacore.Replica
-	machine            *machine
-	oracle             *groupOracle
-	log                *logModel
-	seen               observedState
-	previousMembership raft.Membership // the membership before the last turn
-	preVotesSent       int             // number of pre-vote requests
-	noticeSent         bool
-	syncs              bool // its state machine has opted in to snapshots on demand
-	snapshotFailed     bool // it has reported a snapshot problem, so its next snapshot may be long delayed
-	contacts           []contact
-	feed               feedReader
-	quiet              quietWatch
+	host           *host
+	group          raft.GroupID
+	core           *replicacore.Replica
+	machine        *machine
+	oracle         *groupOracle
+	log            *logModel
+	seen           observedState
+	votedUntil     map[storeRef]raft.Index // for each former voter, the entry that took its vote
+	preVotesSent   int                     // number of pre-vote requests
+	noticeSent     bool
+	syncs          bool // its state machine has opted in to snapshots on demand
+	snapshotFailed bool // it has reported a snapshot problem, so its next snapshot may be long delayed
+	contacts       []contact
+	feed           feedReader
+	quiet          quietWatch
 
 	pendingCalls  map[*serverCall]bool // client requests that are not answered yet
 	pendingWrites int                  // number of unanswered requests that wait for a log entry
