@@ -239,6 +239,7 @@ func TestMalformedBeatsAreRefused(t *testing.T) {
 	}
 }
 
+// After three urgent requests in a row have left the queue, the urgent ones go last.
 func TestSlotsGoToTheLowestClassAndThenToTheOldestRequest(t *testing.T) {
 	const count, slotCount = 40, 16
 	r := rand.New(rand.NewPCG(1, 2))
@@ -253,6 +254,13 @@ func TestSlotsGoToTheLowestClassAndThenToTheOldestRequest(t *testing.T) {
 		class Class
 	}
 	var waiting, holding []request
+	urgentInARow, passedUrgent := 0, 0
+	place := func(q request) int {
+		if q.class == ClassUrgent && urgentInARow >= 3 {
+			return int(classCount)
+		}
+		return int(q.class)
+	}
 	for range 20_000 {
 		next := request{r.IntN(count), Class(r.IntN(int(classCount)))}
 		is := func(q request) bool { return q.seat == next.seat }
@@ -262,7 +270,8 @@ func TestSlotsGoToTheLowestClassAndThenToTheOldestRequest(t *testing.T) {
 		} else if k := slices.IndexFunc(waiting, is); !slices.ContainsFunc(holding, is) && (k < 0 || next.class < waiting[k].class) {
 			waiting = append(slices.DeleteFunc(waiting, is), next)
 		}
-		slices.SortStableFunc(waiting, func(a, b request) int { return int(a.class) - int(b.class) })
+		slices.SortStableFunc(waiting, func(a, b request) int { return place(a) - place(b) })
+		urgentWaits := slices.ContainsFunc(waiting, func(q request) bool { return q.class == ClassUrgent })
 		var granted []raft.GroupID
 		waiting = slices.DeleteFunc(waiting, func(q request) bool {
 			free := [...]int{slotCount, 1}[q.class.pool()]
@@ -279,8 +288,20 @@ func TestSlotsGoToTheLowestClassAndThenToTheOldestRequest(t *testing.T) {
 		if releases {
 			seats[next.seat].ReleaseSlot()
 			require.Equal(t, granted, table.TakeDue())
+			for _, q := range holding[len(holding)-len(granted):] {
+				switch q.class {
+				case ClassUrgent:
+					urgentInARow++
+				case ClassRanked, ClassNormal:
+					if urgentInARow = 0; urgentWaits {
+						passedUrgent++
+					}
+				default:
+				}
+			}
 		} else {
 			require.Equal(t, slices.ContainsFunc(holding, is), seats[next.seat].AcquireSlot(next.class))
 		}
 	}
+	require.NotZero(t, passedUrgent, "no request passed an urgent one")
 }

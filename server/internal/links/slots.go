@@ -17,13 +17,18 @@ const (
 // hopelessShare is the ratio of the other classes' slots to those of ClassHopeless.
 const hopelessShare = 16
 
+// urgentRunMax is how many urgent requests in a row may pass the others. Without a limit, groups that have callers and
+// cannot elect a leader would keep all slots for ever.
+const urgentRunMax = 3
+
 func (c Class) pool() int { return int(c / ClassHopeless) }
 
 // slots limits the groups that campaign, bootstrap or wake at a time.
 type slots struct {
-	free    [2]int // the number of free slots, indexed by Class.pool
-	queues  [classCount][]ticket
-	tickets uint64
+	free      [2]int // the number of free slots, indexed by Class.pool
+	queues    [classCount][]ticket
+	tickets   uint64
+	urgentRun int // the urgent requests granted from the queue since the last other one of their pool
 }
 
 // ticket is a queued request for a slot. It is obsolete if number differs from the seat's slotRequest.ticket.
@@ -88,7 +93,11 @@ func (s *Seat) releaseSlot() {
 
 func (t *Table) grantSlots() {
 	q := &t.slots
-	for class := range classCount {
+	order := [...]Class{ClassUrgent, ClassRanked, ClassNormal, ClassHopeless}
+	if q.urgentRun >= urgentRunMax {
+		order = [...]Class{ClassRanked, ClassNormal, ClassUrgent, ClassHopeless}
+	}
+	for _, class := range order {
 		for len(q.queues[class]) > 0 && q.free[class.pool()] > 0 {
 			next := q.queues[class][0]
 			q.queues[class][0], q.queues[class] = ticket{}, q.queues[class][1:]
@@ -96,6 +105,11 @@ func (t *Table) grantSlots() {
 				q.free[class.pool()]--
 				next.seat.slot = slotRequest{class: class, granted: true}
 				t.markDue(next.seat)
+				if class == ClassUrgent {
+					q.urgentRun++
+				} else if class != ClassHopeless {
+					q.urgentRun = 0
+				}
 			}
 		}
 	}
