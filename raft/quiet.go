@@ -94,7 +94,7 @@ func (n *Node) forgetConfirmations() {
 }
 
 // wakeForMessage wakes a quiet Node, unless m is a delayed message from a heartbeat round before the Node went quiet, or
-// the bootstrap request of a store that is not a member. A server that has lost its disk repeats that request for ever.
+// a bootstrap or pre-vote request from a store that is not a member. Such a store may repeat those two for ever.
 func (n *Node) wakeForMessage(m *Message) {
 	stayQuiet := m.Term == n.hardState.Term && m.Round <= n.quiet.sleep.Round && !m.Reject
 	switch m.Type {
@@ -103,7 +103,7 @@ func (n *Node) wakeForMessage(m *Message) {
 	case MessageHeartbeatResponse, MessageAppendResponse:
 		p := n.leadership.progressOf(m.From, m.FromStore)
 		stayQuiet = stayQuiet && p != nil && p.asleep
-	case MessageBootstrapRequest:
+	case MessageBootstrapRequest, MessagePreVoteRequest:
 		_, member := n.membership().Find(m.From, m.FromStore)
 		stayQuiet = !member
 	default:

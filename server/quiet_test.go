@@ -116,13 +116,33 @@ func TestServerThatLostItsDiskKeepsNoGroupAwake(t *testing.T) {
 		wiped := c.addEmptyMember(3, raft.StoreID{33})
 		wiped.start()
 		wiped.openGroups(2)
-		time.Sleep(7 * time.Second)
-		for range 100 {
-			time.Sleep(7 * time.Millisecond)
-			require.Zero(t, c.countGroups(func(m *member, st server.GroupStatus) bool { return m != wiped && !st.Quiet }))
-		}
+		c.requireQuietDespite(wiped)
 		require.Equal(t, raft.RefusalUnrecognizedStore, wiped.statusOf(2).Refused.Reason)
 	})
+}
+
+func TestRemovedServerThatHearsNothingKeepsNoGroupAwake(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := startQuiet(t, 2)
+		removed := c.members[2]
+		removed.crash(1)
+		time.Sleep(2 * time.Second)
+		c.mustChange(removeMember(removed))
+		time.Sleep(2 * time.Minute)
+		c.net.Cut(1, 3)
+		c.net.Cut(2, 3)
+		removed.start()
+		c.requireQuietDespite(removed)
+	})
+}
+
+// requireQuietDespite checks that all groups become quiet, and stay so, on all servers but the outsider.
+func (c *cluster) requireQuietDespite(outsider *member) {
+	time.Sleep(7 * time.Second)
+	for range 100 {
+		time.Sleep(7 * time.Millisecond)
+		require.Zero(c.t, c.countGroups(func(m *member, st server.GroupStatus) bool { return m != outsider && !st.Quiet }))
+	}
 }
 
 func TestServerWithOneGroupNeverGoesQuiet(t *testing.T) {
