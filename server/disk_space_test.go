@@ -1,22 +1,31 @@
 package server_test
 
 import (
+	"context"
 	"errors"
+	"io/fs"
 	"math/rand/v2"
+	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/store/storedir"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/persistentlog/memlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
+	"github.com/oarlock/oarlock/transport"
 )
+
+const testReserveBytes = 8 << 20
 
 // fakeDisk is a persistentlog.SpaceManager whose free space the test controls.
 type fakeDisk struct {
@@ -69,7 +78,7 @@ func (r *fakeDisk) setAndWait(state persistentlog.SpaceState) {
 func (r *fakeDisk) setState(state persistentlog.SpaceState) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	state.Path, state.ReserveMax = "/data", 8<<20
+	state.Path, state.ReserveMax = "/data", testReserveBytes
 	r.state = state
 }
 
@@ -371,16 +380,99 @@ func TestSnapshotThatDidNotFitIsFetchedAgainOnlyWhenItCanFit(t *testing.T) {
 					f.start()
 					starts++
 				}
-				setSpace(random.Int64N(stateBytesMin))
+				setSpace(random.Int64N(stateBytesMin + testReserveBytes/2))
 				require.Contains(t, problemsText(f), "of free disk space for a snapshot")
 				require.LessOrEqual(t, disks[f.id].refusedBytes(), starts*stateBytesMax, "each process run may try once")
 			}
 			disks[f.id].failSpend(nil)
-			setSpace(stateBytesMax)
+			setSpace(stateBytesMax + testReserveBytes/2)
 			c.awaitSameState()
 			require.NotEmpty(t, f.snapshotIndexes())
 		})
 	}
+}
+
+// smallDisk is a file system whose free space is its capacity minus the files in dirs.
+type smallDisk struct {
+	vfs.FS
+	dirs     []string
+	capacity atomic.Int64
+}
+
+func (d *smallDisk) usedBytes() (used int64) {
+	for _, dir := range d.dirs {
+		// A file that is deleted during the walk uses no space, so errors are ignored.
+		_ = filepath.Walk(dir, func(_ string, info fs.FileInfo, err error) error {
+			if err == nil && !info.IsDir() {
+				used += info.Size()
+			}
+			return nil
+		})
+	}
+	return used
+}
+
+func (d *smallDisk) GetDiskUsage(string) (vfs.DiskUsage, error) {
+	return vfs.DiskUsage{TotalBytes: 4 * testReserveBytes, AvailBytes: uint64(max(0, d.capacity.Load()-d.usedBytes()))}, nil
+}
+
+type reservedLog struct {
+	*memlog.Log
+	reserve *storedir.Reserve
+}
+
+func (l reservedLog) Room() persistentlog.SpaceManager { return l.reserve }
+
+// downloadCounter counts the attempts to download a snapshot from its first byte.
+type downloadCounter struct {
+	transport.Transport
+	downloads *atomic.Int64
+}
+
+func (c downloadCounter) FetchChunk(ctx context.Context, from raft.Member, r transport.ChunkRequest) (transport.Chunk, error) {
+	if r.Offset == 0 {
+		c.downloads.Add(1)
+	}
+	return c.Transport.FetchChunk(ctx, from, r)
+}
+
+func TestSnapshotIsDownloadedOnlyTwiceWhileSpaceIsFreedBitByBit(t *testing.T) {
+	random := rand.New(rand.NewPCG(testcluster.Seed(t), 0))
+	inBubble(t, func(t *testing.T) {
+		const size = 12 << 20
+		c := newCluster(t, 3)
+		f, reserveDir := c.members[2], t.TempDir()
+		disk := &smallDisk{FS: vfs.Default, dirs: []string{f.dir, reserveDir}}
+		disk.capacity.Store(1 << 30)
+		var downloads atomic.Int64
+		c.options = func(o *server.Options) {
+			if id, _ := o.Log.Identity(); id.Server == f.id {
+				o.Log = reservedLog{o.Log.(*memlog.Log), storedir.NewReserve(disk, reserveDir, testReserveBytes)}
+				o.Transport = downloadCounter{o.Transport, &downloads}
+			}
+		}
+		c.start().propose("a")
+		f.crash(0)
+		time.Sleep(time.Minute)
+		for range size >> 20 {
+			c.propose(strings.Repeat("a", 1<<20))
+		}
+		for range 3 {
+			c.propose("b")
+			require.NoError(t, c.leader().server.TakeSnapshot(t.Context(), group))
+			time.Sleep(time.Second)
+		}
+		disk.capacity.Store(size - 100_000)
+		f.start()
+		time.Sleep(time.Second)
+		require.Contains(t, problemsText(f), "of free disk space for a snapshot")
+		for f.statusOf(group).Applied < c.leader().statusOf(group).Applied {
+			require.Less(t, disk.capacity.Add(1+random.Int64N(500_000)), int64(size+testReserveBytes))
+			time.Sleep(time.Second)
+		}
+		require.EqualValues(t, 2, downloads.Load())
+		c.awaitSameState()
+	})
 }
 
 func TestReserveCountsAGroupOnceAndOnlyUntilItIsErased(t *testing.T) {
