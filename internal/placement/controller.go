@@ -45,10 +45,14 @@ func (r *Reconciler) control(state *catalog.State) {
 	if c.serversIndex != state.ServersIndex || c.serversSince == 0 {
 		c.serversIndex, c.serversSince = state.ServersIndex, r.now
 	}
-	// Transfer leadership if the catalog does not list this server: it was removed, or the catalog was restored from a
-	// backup and still lists the old servers.
+	// A removed server gives its leadership to a voter that stays. If none is ready, it changes the members itself, because
+	// the catalog may have only removed voters.
 	if !state.Knows(r.config.Self) {
-		r.startIn(&c.mirror, Step{Action: Transfer, Group: catalog.Group, To: r.remainingVoter(state, &own.Status)})
+		if to := r.remainingVoter(state, &own.Status); to != 0 {
+			r.startIn(&c.mirror, Step{Action: Transfer, Group: catalog.Group, To: to})
+		} else {
+			r.mirrorServers(state, &own.Status)
+		}
 		return
 	}
 	r.mirrorServers(state, &own.Status)
@@ -72,7 +76,7 @@ func (r *Reconciler) control(state *catalog.State) {
 	}
 }
 
-// remainingVoter returns a reachable voter that stays in the cluster, or zero to let Raft choose. Raft alone could pass
+// remainingVoter returns a reachable voter that stays in the cluster, or zero. If Raft chose the successor, it could pass
 // leadership between two removed servers for ever.
 func (r *Reconciler) remainingVoter(state *catalog.State, status *raft.Status) raft.ServerID {
 	for _, p := range status.Progress {

@@ -306,6 +306,24 @@ func TestForcedRemovalMovesTheShardsFirstAndPromotesALearner(t *testing.T) {
 	c.load(c.create("users", 2), counts)()
 }
 
+func TestCatalogFollowsAChangeThatRemovesAllItsVoters(t *testing.T) {
+	t.Parallel()
+	c, counts := newShardCluster(t, 3, nil), make([]int, 4)
+	c.load(c.create("users", 2), counts)()
+	cluster, swap := c.operator(6), removalOf(1, 2, 3)
+	for id := raft.ServerID(4); id <= 6; id++ {
+		c.join(id)
+		demotion := raft.MembershipChange{Changes: []raft.Change{{Kind: raft.ChangeDemote, Member: raft.Member{ID: id}}}}
+		_, err := cluster.ChangeAllGroups(c.ctx, demotion, client.AllGroupsOptions{})
+		require.NoError(t, err)
+		swap.Changes = append(swap.Changes, raft.Change{Kind: raft.ChangePromote, Member: raft.Member{ID: id}})
+	}
+	_, err := cluster.ChangeAllGroups(c.ctx, swap, client.AllGroupsOptions{})
+	require.NoError(t, err)
+	c.Stop(1, 2, 3)
+	c.load(c.create("users", 2), counts)()
+}
+
 func TestLeaderKeepsTheShardsWhenASingleServerMoves(t *testing.T) {
 	t.Parallel()
 	c, counts := newShardCluster(t, 1, nil), make([]int, 4)

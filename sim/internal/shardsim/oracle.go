@@ -54,12 +54,13 @@ const (
 	sawReturn         = "a member returned after all others had been replaced"
 	sawLeaverLeads    = "a leaver became the leader"
 	sawErasedVoter    = "a replica that had missed its removal was erased and opened again"
+	sawAllReplaced    = "one change removed all voters of the catalog"
 )
 
 // Situations lists the keys of Result.Seen.
 var Situations = []string{
 	sawWrite, sawMove, sawErased, sawErasureRefused, sawAddedBack, sawDestroyed, sawRecreated, sawGivenUp, sawFounderLost, sawCrashInStep,
-	sawJoined, sawReplaced, sawRemoved, sawReturn, sawLeaverLeads, sawErasedVoter,
+	sawJoined, sawReplaced, sawRemoved, sawReturn, sawLeaverLeads, sawErasedVoter, sawAllReplaced,
 }
 
 // history is the oracle's record of one group.

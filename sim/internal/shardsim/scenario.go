@@ -41,6 +41,8 @@ func (w *world) runScenario() {
 		run = s.returnToOtherMembers
 	case len(s.others) >= 1 && w.chance(0.2):
 		run = pick(w, s.electLeaver, s.reopenErasedVoter)
+	case !slices.ContainsFunc(state.Sets, func(set *catalog.Set) bool { return set.Replicas > 3 }) && w.chance(0.1):
+		run = s.replaceAllServers
 	default:
 		return
 	}
@@ -104,6 +106,29 @@ func (s *scenario) reopenErasedVoter() {
 	s.saw(sawErasedVoter)
 	s.runFor(2 * timeout)
 	s.cuts = nil
+}
+
+// replaceAllServers moves all shards to three new learners. One change then promotes those, and removes all other servers.
+// The catalog must follow, although only removed servers can lead it.
+func (s *scenario) replaceAllServers() {
+	o, old := &s.operator, s.operator.members().Members()
+	change := func(situation string, changes ...raft.Change) {
+		o.change(situation, changes...)
+		s.await("the change of the default group has not ended", func() bool { return !o.busy })
+	}
+	var swap []raft.Change
+	for range 3 {
+		o.lastID++
+		change(sawJoined, raft.Change{Kind: raft.ChangeAddLearner, Member: s.addHost(o.lastID).member()})
+		swap = append(swap, raft.Change{Kind: raft.ChangePromote, Member: raft.Member{ID: o.lastID}})
+	}
+	for _, m := range old {
+		s.repeatUntil(catalog.Command{Drain: &catalog.Drain{Server: m.ID}}, func() bool { return s.oracle.state.Server(m.ID).Draining })
+		swap = append(swap, raft.Change{Kind: raft.ChangeRemove, Member: raft.Member{ID: m.ID}})
+	}
+	s.repeatUntil(catalog.Command{Pause: new(bool)}, func() bool { return !s.oracle.state.Paused })
+	s.waitFor(checkSettles, s.unsettled)
+	change(sawAllReplaced, swap...)
 }
 
 func (s *scenario) record() *catalog.Record { return s.oracle.state.Record(s.group) }
