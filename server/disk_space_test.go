@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/internal/store/storedir"
@@ -392,28 +393,29 @@ func TestSnapshotThatDidNotFitIsFetchedAgainOnlyWhenItCanFit(t *testing.T) {
 	}
 }
 
-// smallDisk is a file system whose free space is its capacity minus the files in dirs.
+// smallDisk is a file system whose free space is its capacity minus the files in dirs. storetest.SmallDisk cannot
+// replace it, because these servers keep their snapshots in real files.
 type smallDisk struct {
 	vfs.FS
+	t        *testing.T
 	dirs     []string
 	capacity atomic.Int64
 }
 
-func (d *smallDisk) usedBytes() (used int64) {
-	for _, dir := range d.dirs {
-		// A file that is deleted during the walk uses no space, so errors are ignored.
-		_ = filepath.Walk(dir, func(_ string, info fs.FileInfo, err error) error {
-			if err == nil && !info.IsDir() {
-				used += info.Size()
-			}
-			return nil
-		})
-	}
-	return used
-}
-
 func (d *smallDisk) GetDiskUsage(string) (vfs.DiskUsage, error) {
-	return vfs.DiskUsage{TotalBytes: 4 * testReserveBytes, AvailBytes: uint64(max(0, d.capacity.Load()-d.usedBytes()))}, nil
+	free := d.capacity.Load()
+	for _, dir := range d.dirs {
+		assert.NoError(d.t, filepath.Walk(dir, func(_ string, info fs.FileInfo, err error) error {
+			if errors.Is(err, fs.ErrNotExist) { // The file was deleted during the walk.
+				return nil
+			}
+			if err == nil && !info.IsDir() {
+				free -= info.Size()
+			}
+			return err
+		}))
+	}
+	return vfs.DiskUsage{TotalBytes: 4 * testReserveBytes, AvailBytes: uint64(max(0, free))}, nil
 }
 
 type reservedLog struct {
@@ -442,7 +444,7 @@ func TestSnapshotIsDownloadedOnlyTwiceWhileSpaceIsFreedBitByBit(t *testing.T) {
 		const size = 12 << 20
 		c := newCluster(t, 3)
 		f, reserveDir := c.members[2], t.TempDir()
-		disk := &smallDisk{FS: vfs.Default, dirs: []string{f.dir, reserveDir}}
+		disk := &smallDisk{FS: vfs.Default, t: t, dirs: []string{f.dir, reserveDir}}
 		disk.capacity.Store(1 << 30)
 		var downloads atomic.Int64
 		c.options = func(o *server.Options) {
