@@ -86,7 +86,8 @@ type export struct {
 func prepareExport(ctx context.Context, l *listing, group raft.GroupID, at Point) (*export, error) {
 	for {
 		e, err := prepareListed(ctx, l, group, at)
-		if group == 0 || !expectsObject(ctx, l, group, err) {
+		var refusal *backup.TimeError
+		if group == 0 || !errors.As(err, &refusal) || !expectsObject(ctx, l, e.reader.catalog, refusal) {
 			return e, err
 		}
 		if !sleep(ctx, relistPause) {
@@ -106,18 +107,28 @@ const (
 	idleSlack = 5 * time.Second
 )
 
-// expectsObject reports whether err refuses a past time only because the group's next object was not due yet when l was
+// expectsObject reports whether a past time was refused only because the group's next object was not due yet when l was
 // listed. An archiver keeps reading an idle group, but rarely stores that nothing has happened.
-func expectsObject(ctx context.Context, l *listing, group raft.GroupID, err error) bool {
-	var refusal *backup.TimeError
-	if !errors.As(err, &refusal) || !refusal.After.IsZero() || refusal.Asked.After(time.Now()) {
+func expectsObject(ctx context.Context, l *listing, group *catalog, refusal *backup.TimeError) bool {
+	if !refusal.After.IsZero() || refusal.Asked.After(time.Now()) {
 		return false
 	}
 	period := idleIntervals * DefaultInterval
-	if group > wire.CatalogGroup {
+	if group.owner.group > wire.CatalogGroup {
 		period = shardIdleIntervals * DefaultInterval
 	}
-	due := refusal.Before.Add(period + idleSlack)
+	// Count from the newest object, because it may show no time that can be restored: it may be a full backup, or have been
+	// read before the rounded time of its state. An object with a later time than the asked one must not prolong the wait.
+	var newest time.Time
+	for _, o := range group.all {
+		if o.to.After(newest) {
+			newest = o.to
+		}
+	}
+	if newest.After(refusal.Asked) {
+		newest = refusal.Asked
+	}
+	due := newest.Add(period + idleSlack)
 	deadline, limited := ctx.Deadline()
 	return l.began.Before(due) && (!limited || deadline.After(due.Add(idleSlack)))
 }

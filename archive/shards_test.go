@@ -361,7 +361,28 @@ func TestRestoreWaitsForIdleShardsOnlyWhileAnObjectIsDue(t *testing.T) {
 			_, err = Export(ctx, dead, at, io.Discard)
 			require.ErrorIs(t, err, backup.ErrMissing)
 		}
+		asked := time.Now()
+		_, err = Export(t.Context(), dead, Point{Time: asked}, io.Discard)
+		require.ErrorIs(t, err, ErrUnreachable)
+		require.Equal(t, asked, time.Now(), "no object is due any more, so no virtual time passes")
 	})
+}
+
+// The time of a state is rounded up. So if a shard is read just after its first entries, that first object shows no time yet.
+func TestRestoreWaitsForTheFirstTimeOfANewShard(t *testing.T) {
+	for seed := uint64(1); seed <= 8; seed++ {
+		synctest.Test(t, func(t *testing.T) {
+			h := newShardHistory(t, seed, 1)
+			h.create("users")
+			interval := time.Duration(10+h.random.IntN(10)) * time.Millisecond
+			defer h.archive(Options{Interval: interval})()
+			time.Sleep(shardIdleIntervals * interval / 2)
+			at := Point{Time: time.Now().Add(-interval), Group: h.sets["users"].Shard(h.random.IntN(2)).ChosenGroup()}
+			info, err := Export(t.Context(), h.store, at, io.Discard)
+			require.NoError(t, err, "seed %d", seed)
+			require.Equal(t, at.Group, info.Snapshot.Group)
+		})
+	}
 }
 
 func TestArchiverIsNotBlamedForAShardThatAwaitsItsData(t *testing.T) {
