@@ -52,7 +52,8 @@ type Point struct {
 // If the store keeps failing to deliver a necessary object, the error does not match ErrUnreachable, and Point.Partial
 // does not apply. After an error, discard the output.
 //
-// For a time in the last 35 seconds, Export may wait that long for the archiver's next object of an idle shard.
+// For a time in the last 35 seconds, Export may wait that long for the archiver's next object of each group, if the
+// archive has several.
 func Export(ctx context.Context, from Store, at Point, to io.Writer) (backup.Info, error) {
 	l, err := listAll(ctx, from)
 	if err != nil {
@@ -87,7 +88,7 @@ func prepareExport(ctx context.Context, l *listing, group raft.GroupID, at Point
 	for {
 		e, err := prepareListed(ctx, l, group, at)
 		var refusal *backup.TimeError
-		if group == 0 || !errors.As(err, &refusal) || !expectsObject(ctx, l, e.reader.catalog, refusal) {
+		if !errors.As(err, &refusal) || !expectsObject(ctx, l, e.reader.catalog, refusal) {
 			return e, err
 		}
 		if !sleep(ctx, relistPause) {
@@ -109,8 +110,11 @@ const (
 
 // expectsObject reports whether a past time was refused only because the group's next object was not due yet when l was
 // listed. An archiver keeps reading an idle group, but rarely stores that nothing has happened.
+//
+// An archive of one group gets no wait. The archiver may not have noticed the cluster's first shards yet, and the wait would
+// then end with a backup that lacks them.
 func expectsObject(ctx context.Context, l *listing, group *catalog, refusal *backup.TimeError) bool {
-	if !refusal.After.IsZero() || refusal.Asked.After(time.Now()) {
+	if !refusal.After.IsZero() || refusal.Asked.After(time.Now()) || len(l.additionalGroups()) == 0 {
 		return false
 	}
 	period := idleIntervals * DefaultInterval

@@ -233,8 +233,7 @@ func TestShardsAreRestoredAtAnyTimeOfARandomHistory(t *testing.T) {
 				}
 				h.writeEverywhere()
 				ended := time.Now()
-				time.Sleep((idleIntervals + 2) * DefaultInterval)
-				h.checkAt(ended) // The objects of the idle shards do not exist yet.
+				h.checkAt(ended) // No group has an object for this time yet.
 				time.Sleep((problemIntervals + 5) * DefaultInterval)
 				stop()
 
@@ -383,6 +382,19 @@ func TestRestoreWaitsForTheFirstTimeOfANewShard(t *testing.T) {
 			require.Equal(t, at.Group, info.Snapshot.Group)
 		})
 	}
+}
+
+// An archiver needs some seconds to notice the first set. A wait could end before that, with the default group alone.
+func TestRestoreOfAnArchiveWithOneGroupDoesNotWait(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := newShardHistory(t, 1, 1)
+		defer h.archive(Options{})()
+		time.Sleep((idleIntervals + 1) * DefaultInterval)
+		h.create("users")
+		h.put("users", 0)
+		_, err := Export(t.Context(), h.store, Point{Time: time.Now()}, io.Discard)
+		require.ErrorIs(t, err, ErrUnreachable)
+	})
 }
 
 func TestArchiverIsNotBlamedForAShardThatAwaitsItsData(t *testing.T) {
