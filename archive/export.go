@@ -121,8 +121,8 @@ func expectsObject(ctx context.Context, l *listing, group *catalog, refusal *bac
 	if group.owner.group > wire.CatalogGroup {
 		period = shardIdleIntervals * DefaultInterval
 	}
-	// Count from the newest object, because it may show no time that can be restored: it may be a full backup, or have been
-	// read before the rounded time of its state. An object with a later time than the asked one must not prolong the wait.
+	// Count from the newest object, because a new group may have objects but no time that can be restored yet. The asked time
+	// is the limit, so that a clock that was ahead cannot prolong the wait.
 	var newest time.Time
 	for _, o := range group.all {
 		if o.to.After(newest) {
