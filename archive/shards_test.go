@@ -367,6 +367,26 @@ func TestRestoreWaitsForIdleShardsOnlyWhileAnObjectIsDue(t *testing.T) {
 	})
 }
 
+func TestObjectFromAClockThatWasAheadDoesNotProlongTheWait(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := newShardHistory(t, 1, 1)
+		h.create("users")
+		stop := h.archive(Options{})
+		time.Sleep(20 * time.Second)
+		stop()
+		full := h.store.named(kindFull)[0]
+		ahead := full
+		ahead.from, ahead.to = full.from.Add(time.Hour), full.to.Add(time.Hour)
+		h.store.with(func() { h.store.objects[ahead.name()] = h.store.objects[full.name()] })
+
+		time.Sleep(5 * time.Second)
+		asked := time.Now()
+		_, err := Export(t.Context(), h.store, Point{Time: asked}, io.Discard)
+		require.ErrorIs(t, err, ErrUnreachable)
+		require.WithinRange(t, time.Now(), asked.Add(relistPause), asked.Add(35*time.Second), "in virtual time")
+	})
+}
+
 // The time of a state is rounded up. So if a shard is read just after its first entries, that first object shows no time yet.
 func TestRestoreWaitsForTheFirstTimeOfANewShard(t *testing.T) {
 	for seed := uint64(1); seed <= 8; seed++ {
