@@ -84,14 +84,14 @@ func (r *diskSpace) measure() (state persistentlog.SpaceState, err error) {
 	return state, err
 }
 
-// cannotHold reports whether a file would leave the log less than half of its reserve. Spend refuses writes when a quarter
-// is left, and the other quarter allows for the file system's overhead. The result is false if the space is unknown.
+// cannotHold reports whether a file would leave the log less than a quarter of its reserve, where Spend refuses writes. A
+// larger margin would refuse files that fit. The result is false if the space is unknown.
 func (r *diskSpace) cannotHold(bytes int64) bool {
 	if r == nil {
 		return false
 	}
 	state, err := r.measure() // The space monitor reports the error.
-	return err == nil && state.Free+state.Reserve < bytes+state.ReserveMax/2
+	return err == nil && state.Free+state.Reserve < bytes+state.ReserveMax/4
 }
 
 // lastKnown returns the last measurement, or nil if there is none.

@@ -381,12 +381,12 @@ func TestSnapshotThatDidNotFitIsFetchedAgainOnlyWhenItCanFit(t *testing.T) {
 					f.start()
 					starts++
 				}
-				setSpace(random.Int64N(stateBytesMin + testReserveBytes/2))
+				setSpace(random.Int64N(stateBytesMin + testReserveBytes/4))
 				require.Contains(t, problemsText(f), "of free disk space for a snapshot")
 				require.LessOrEqual(t, disks[f.id].refusedBytes(), starts*stateBytesMax, "each process run may try once")
 			}
 			disks[f.id].failSpend(nil)
-			setSpace(stateBytesMax + testReserveBytes/2)
+			setSpace(stateBytesMax + testReserveBytes/4)
 			c.awaitSameState()
 			require.NotEmpty(t, f.snapshotIndexes())
 		})
@@ -469,7 +469,8 @@ func TestSnapshotIsDownloadedOnlyTwiceWhileSpaceIsFreedBitByBit(t *testing.T) {
 		time.Sleep(time.Second)
 		require.Contains(t, problemsText(f), "of free disk space for a snapshot")
 		for f.statusOf(group).Applied < c.leader().statusOf(group).Applied {
-			require.Less(t, disk.capacity.Add(1+random.Int64N(500_000)), int64(size+testReserveBytes))
+			require.Less(t, disk.capacity.Load(), int64(size+testReserveBytes/4+100_000), "the snapshot fits")
+			disk.capacity.Add(1 + random.Int64N(500_000))
 			time.Sleep(time.Second)
 		}
 		require.EqualValues(t, 2, downloads.Load())
