@@ -53,7 +53,7 @@ type Point struct {
 // does not apply. After an error, discard the output.
 //
 // For a time in the last 35 seconds, Export may wait that long for the archiver's next object of each group, if the
-// archive has several.
+// archive has shards.
 func Export(ctx context.Context, from Store, at Point, to io.Writer) (backup.Info, error) {
 	l, err := listAll(ctx, from)
 	if err != nil {
@@ -111,10 +111,10 @@ const (
 // expectsObject reports whether a past time was refused only because the group's next object was not due yet when l was
 // listed. An archiver keeps reading an idle group, but rarely stores that nothing has happened.
 //
-// An archive of one group gets no wait. The archiver may not have noticed the cluster's first shards yet, and the wait would
+// An archive without shards gets no wait. The archiver may not have noticed the cluster's first shards yet, and the wait would
 // then end with a backup that lacks them.
 func expectsObject(ctx context.Context, l *listing, group *catalog, refusal *backup.TimeError) bool {
-	if !refusal.After.IsZero() || refusal.Asked.After(time.Now()) || len(l.additionalGroups()) == 0 {
+	if !refusal.After.IsZero() || refusal.Asked.After(time.Now()) || !l.hasCatalogMarker() {
 		return false
 	}
 	period := idleIntervals * DefaultInterval

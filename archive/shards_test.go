@@ -404,17 +404,25 @@ func TestRestoreWaitsForTheFirstTimeOfANewShard(t *testing.T) {
 	}
 }
 
-// An archiver needs some seconds to notice the first set. A wait could end before that, with the default group alone.
-func TestRestoreOfAnArchiveWithOneGroupDoesNotWait(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		h := newShardHistory(t, 1, 1)
-		defer h.archive(Options{})()
-		time.Sleep((idleIntervals + 1) * DefaultInterval)
-		h.create("users")
-		h.put("users", 0)
-		_, err := Export(t.Context(), h.store, Point{Time: time.Now()}, io.Discard)
-		require.ErrorIs(t, err, ErrUnreachable)
-	})
+// An archiver needs some seconds to notice the first set. A wait could end before that, with a backup that has no shards.
+func TestRestoreOfAnArchiveWithoutShardsDoesNotWait(t *testing.T) {
+	for _, hasSecondGroup := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			h := newShardHistory(t, 1, 1)
+			if hasSecondGroup {
+				founders := []raft.Member{{ID: 1, Address: h.cluster.Addresses()[0]}}
+				require.NoError(t, h.cluster.Server(1).OpenGroup(server.GroupOptions{ID: 2, StateMachine: kv.New(), Founders: founders}))
+			}
+			defer h.archive(Options{})()
+			time.Sleep((2*watchIntervals + 1) * DefaultInterval)
+			h.create("users")
+			h.put("users", 0)
+			asked := time.Now()
+			_, err := Export(t.Context(), h.store, Point{Time: asked}, io.Discard)
+			require.ErrorIs(t, err, ErrUnreachable)
+			require.Equal(t, asked, time.Now(), "no virtual time passes")
+		})
+	}
 }
 
 func TestArchiverIsNotBlamedForAShardThatAwaitsItsData(t *testing.T) {
