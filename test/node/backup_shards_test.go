@@ -254,6 +254,29 @@ func TestRollbackMatchesShardsByNameAndNumber(t *testing.T) {
 	c.requireAll("users", "old ")
 }
 
+// A partial restore from an archive writes such a backup, for a time that the archived catalog has not reached.
+func TestRollbackSaysThatTheBackupLacksTheCatalog(t *testing.T) {
+	t.Parallel()
+	c := newShardCluster(t, 1, withStores)
+	c.createOf("kv", "users", 1)
+	var first, whole bytes.Buffer
+	info, err := c.Any().Client().Group(raft.DefaultGroup).Backup(c.ctx, &first, client.BackupOptions{})
+	require.NoError(t, err)
+	set, err := backup.NewSetWriter(&whole, info.Cluster, []raft.GroupID{raft.DefaultGroup, catalog.Group})
+	require.NoError(t, err)
+	_, err = first.WriteTo(set)
+	require.NoError(t, err)
+	require.NoError(t, set.EndPart(info))
+	require.NoError(t, set.Omit(catalog.Group, "it was not archived in time"))
+	_, err = set.Close()
+	require.NoError(t, err)
+	file := filepath.Join(t.TempDir(), "backup")
+	require.NoError(t, os.WriteFile(file, whole.Bytes(), 0o600))
+
+	err = c.Any().Rollback(c.ctx, file, oarlock.RollbackOptions{})
+	require.ErrorContains(t, err, `"users" (the backup lacks the catalog`)
+}
+
 func TestShardThatHasLostItsMajorityGetsANewGroup(t *testing.T) {
 	t.Parallel()
 	var mu sync.Mutex

@@ -51,9 +51,13 @@ func (r *Rolling) matchShards(plan *rollbackPlan, info backup.Info, state *catal
 			}
 		}
 	}
+	absent := "only the cluster has it"
+	if slices.ContainsFunc(info.Missing, func(m backup.Missing) bool { return m.Group == catalog.Group }) {
+		absent = "the backup lacks the catalog, and with it every shard"
+	}
 	for _, set := range state.Sets {
 		if info.ShardSet(set.Name) == nil {
-			leaveOut(set.Name, "only the cluster has it")
+			leaveOut(set.Name, absent)
 			continue
 		}
 		for i := 0; i < len(set.Groups) && (r.Shards == "" || r.Shards == set.Name); i++ {
