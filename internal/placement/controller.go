@@ -111,11 +111,29 @@ func (r *Reconciler) mirrorServers(state *catalog.State, status *raft.Status) {
 		return
 	}
 	// After a failure, also try each server's change on its own, so that one server that is down does not block the others.
-	if turn := l.retry.attempts - 1; turn > 0 && turn%(len(change.Changes)+1) > 0 {
-		at := turn%(len(change.Changes)+1) - 1
-		change.Changes = change.Changes[at : at+1]
+	parts := separableChanges(change.Changes, status.Membership, wanted)
+	if turn := l.retry.attempts - 1; turn > 0 && turn%(len(parts)+1) > 0 {
+		at := turn%(len(parts)+1) - 1
+		change.Changes = parts[at : at+1]
 	}
 	r.startIn(l, Step{Action: Change, Group: catalog.Group, Change: change})
+}
+
+// separableChanges returns the changes that are safe without the others. No server leaves or loses its vote until a majority
+// of the wanted voters can vote. While those are unreachable, the catalog would otherwise shrink to one removed server.
+func separableChanges(changes []raft.Change, current, wanted raft.Membership) []raft.Change {
+	voting := 0
+	for _, m := range wanted.Voters {
+		if current.IsVoter(m.ID, m.Store) {
+			voting++
+		}
+	}
+	if 2*voting > len(wanted.Voters) {
+		return changes
+	}
+	return slices.DeleteFunc(slices.Clone(changes), func(c raft.Change) bool {
+		return c.Kind == raft.ChangeRemove || c.Kind == raft.ChangeDemote
+	})
 }
 
 // downServers returns the servers that have been unreachable for downAfter election timeouts. changed reports whether

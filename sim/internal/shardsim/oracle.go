@@ -34,6 +34,7 @@ var (
 	checkNoLeftovers  = check{213, "in the end, only members have data of a group"}
 	checkEven         = check{214, "in the end, the replicas of a set are spread evenly, and draining servers have none"}
 	checkRests        = check{215, "in the end, all groups serve and go quiet, and no server takes further steps"}
+	checkCatalogKept  = check{216, "the catalog shrinks only to voters that include a majority of the default group's"}
 )
 
 // The situations that the simulation must exercise. Result.Seen counts them.
@@ -205,12 +206,34 @@ func (o *oracle) observeMembers(r *replica, h *history, newest raft.MembershipAt
 		record.MembersIndex < h.committed.Index {
 		o.world.fail(checkFacts, "entry %d changes the members of entry %d, but the catalog has %s", at.Index, h.committed.Index, describeRecord(record))
 	}
+	if r.id == catalog.Group && len(at.Membership.Voters) < len(h.committed.Membership.Voters) {
+		o.checkShrunkenCatalog(h.committed.Membership, at.Membership)
+	}
 	h.committed, h.proposed = at, slices.DeleteFunc(h.proposed, func(p raft.MembershipAt) bool { return p.Index <= at.Index })
 	for _, v := range slices.Concat(at.Membership.Voters, at.Membership.Outgoing) {
 		if host := o.world.findHost(v.ID, v.Store); r.id > catalog.Group && o.isLive(r.id) && (o.erasedOn[placed{host, r.id}] || o.hasErasedLog(host, r.id)) {
 			o.world.fail(checkVoterKept, "entry %d of %s makes server %v a voter, which has no state", at.Index, groupName(r.id), host)
 		}
 	}
+}
+
+// checkShrunkenCatalog looks for a membership of the default group that justifies the catalog's loss of voters. The catalog
+// may lag, so that membership need not be the newest.
+func (o *oracle) checkShrunkenCatalog(before, after raft.Membership) {
+	common := func(a, b raft.Membership) (n int) {
+		for _, v := range a.Voters {
+			if slices.ContainsFunc(b.Voters, func(w raft.Member) bool { return catalog.StoreOf(w) == catalog.StoreOf(v) }) {
+				n++
+			}
+		}
+		return n
+	}
+	for _, m := range historyIn(o.groups, raft.DefaultGroup).members {
+		if 2*common(after, m) > len(m.Voters) && common(after, m) >= common(before, m) {
+			return
+		}
+	}
+	o.world.fail(checkCatalogKept, "%s follows %s", describeMembership(after), describeMembership(before))
 }
 
 func (o *oracle) hasErasedLog(h *host, id raft.GroupID) bool {

@@ -109,7 +109,7 @@ func (s *scenario) reopenErasedVoter() {
 }
 
 // replaceAllServers moves all shards to three new learners. One change then promotes those, and removes all other servers.
-// The catalog must follow, although only removed servers can lead it.
+// The catalog must follow, although only removed servers can lead it. Sometimes they cannot reach the new servers for long.
 func (s *scenario) replaceAllServers() {
 	o, old := &s.operator, s.operator.members().Members()
 	change := func(situation string, changes ...raft.Change) {
@@ -128,7 +128,14 @@ func (s *scenario) replaceAllServers() {
 	}
 	s.repeatUntil(catalog.Command{Pause: new(bool)}, func() bool { return !s.oracle.state.Paused })
 	s.waitFor(checkSettles, s.unsettled)
+	var cutTime time.Duration
+	if s.chance(0.5) {
+		cutTime = s.upTo(2 * time.Minute)
+		isNew := func(h *host) bool { return h.self.Server > o.lastID-3 }
+		s.cutFor(cutTime, func(from, to *host, id raft.GroupID) bool { return id == catalog.Group && isNew(from) != isNew(to) })
+	}
 	change(sawAllReplaced, swap...)
+	s.runFor(cutTime)
 }
 
 func (s *scenario) record() *catalog.Record { return s.oracle.state.Record(s.group) }
