@@ -119,8 +119,9 @@ func (r *Reconciler) mirrorServers(state *catalog.State, status *raft.Status) {
 	r.startIn(l, Step{Action: Change, Group: catalog.Group, Change: change})
 }
 
-// separableChanges returns the changes that are safe without the others. No server leaves or loses its vote until a majority
-// of the wanted voters can vote. While those are unreachable, the catalog would otherwise shrink to one removed server.
+// separableChanges returns the changes that are safe without the others. No server leaves or loses its vote until half
+// of the wanted voters can vote. While those are unreachable, the catalog would otherwise shrink to one removed server. To
+// wait for more than half would make a catalog of two voters depend on its removed one.
 func separableChanges(changes []raft.Change, current, wanted raft.Membership) []raft.Change {
 	voting := 0
 	for _, m := range wanted.Voters {
@@ -128,7 +129,7 @@ func separableChanges(changes []raft.Change, current, wanted raft.Membership) []
 			voting++
 		}
 	}
-	if 2*voting > len(wanted.Voters) {
+	if 2*voting >= len(wanted.Voters) {
 		return changes
 	}
 	return slices.DeleteFunc(slices.Clone(changes), func(c raft.Change) bool {

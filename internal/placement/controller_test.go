@@ -65,6 +65,19 @@ func TestRemovedLeaderGivesTheCatalogToAVoterThatStays(t *testing.T) {
 	require.Equal(t, []Step{{Action: Transfer, Group: catalog.Group, To: sound}}, r.steps)
 }
 
+func TestCatalogDropsAVoterAloneOnlyOnceHalfOfTheWantedVotersVote(t *testing.T) {
+	voters := func(ids ...raft.ServerID) (m raft.Membership) {
+		for _, id := range ids {
+			m.Voters = append(m.Voters, raft.Member{ID: id})
+		}
+		return m
+	}
+	changes := []raft.Change{{Kind: raft.ChangeAddVoter}, {Kind: raft.ChangeDemote}, {Kind: raft.ChangeRemove}}
+	require.Equal(t, changes[:1], separableChanges(changes, voters(1, 2, 3, 4), voters(4, 5, 6)))
+	require.Equal(t, changes, separableChanges(changes, voters(1, 2, 3, 4, 5), voters(4, 5, 6)))
+	require.Equal(t, changes, separableChanges(changes, voters(1, 2), voters(1, 3)))
+}
+
 func TestOnlyTheHintAboutAStoppedReplicaNeverExpires(t *testing.T) {
 	r, state := removedLeader()
 	r.config.Self.Server = sound

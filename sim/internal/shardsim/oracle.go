@@ -34,7 +34,7 @@ var (
 	checkNoLeftovers  = check{213, "in the end, only members have data of a group"}
 	checkEven         = check{214, "in the end, the replicas of a set are spread evenly, and draining servers have none"}
 	checkRests        = check{215, "in the end, all groups serve and go quiet, and no server takes further steps"}
-	checkCatalogKept  = check{216, "the catalog shrinks only to voters that include a majority of the default group's"}
+	checkCatalogKept  = check{216, "the catalog shrinks only to voters that include at least half of the default group's"}
 )
 
 // The situations that the simulation must exercise. Result.Seen counts them.
@@ -229,7 +229,7 @@ func (o *oracle) checkShrunkenCatalog(before, after raft.Membership) {
 		return n
 	}
 	for _, m := range historyIn(o.groups, raft.DefaultGroup).members {
-		if 2*common(after, m) > len(m.Voters) && common(after, m) >= common(before, m) {
+		if 2*common(after, m) >= len(m.Voters) && common(after, m) >= common(before, m) {
 			return
 		}
 	}
