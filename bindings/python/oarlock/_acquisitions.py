@@ -9,7 +9,6 @@ from __future__ import annotations
 import atexit
 import logging
 import os
-import queue
 import sys
 import weakref
 from collections.abc import Awaitable, Callable
@@ -17,7 +16,7 @@ from typing import Any, Optional, TypeVar
 
 from ._blocking import forbid_on_machine_thread
 from ._errors import Closed, ProposalTimeout
-from ._links import Deadline, Link, Signal, Work, call_soon, wait_for_wakeup
+from ._links import Deadline, Link, Signal, Wakeup, Work, call_soon
 
 log = logging.getLogger("oarlock")
 T = TypeVar("T")
@@ -37,7 +36,7 @@ class Acquisition:
         self.abandoned = False  # Unlike a call of ``end``, an assignment to this cannot be interrupted.
         self.answered, self.done, self._stop = Signal(), Signal(), Signal()
         self._error: Optional[Exception] = None
-        self._wakeups: queue.SimpleQueue[object] = queue.SimpleQueue()  # Outside asyncio, the acquisition waits for this instead of _stop.
+        self._wakeup = Wakeup()  # Outside asyncio, the acquisition waits for this instead of _stop.
         self._anchor: Optional[weakref.ref[Any]] = None
 
     # ---- For the caller ----
@@ -55,13 +54,13 @@ class Acquisition:
     def end(self) -> None:
         """Makes the acquisition give back what it has."""
         self.abandoned = True
-        self._wakeups.put(None)
+        self._wakeup.wake(None)
         self._stop.set()
 
     def end_with(self, anchor: object) -> None:
         """Ends the acquisition when ``anchor`` is freed. That runs no Python code, so it cannot be interrupted. In
         asyncio, the acquisition notices it only when its current wait ends."""
-        self._anchor = None if anchor is None else weakref.ref(anchor, self._wakeups.put)
+        self._anchor = None if anchor is None else weakref.ref(anchor, self._wakeup.wake)
 
     async def join(self) -> None:
         """Waits for an acquisition that has answered, unless a fork or the exit of the interpreter has stopped its thread."""
@@ -85,7 +84,7 @@ class Acquisition:
         if self.ended:
             return True
         if self.loop is None:
-            wait_for_wakeup(self._wakeups, seconds)
+            self._wakeup.wait(seconds)
         else:
             await self.link.wait(self._stop, seconds)
         return self.ended

@@ -7,8 +7,9 @@ execute them without an event loop.
 from __future__ import annotations
 
 import _thread
+import functools
+import itertools
 import math
-import queue
 import threading
 import time
 from collections.abc import Awaitable, Callable, Coroutine
@@ -60,13 +61,22 @@ class Deadline:
         return None if left is None or timeout is None else max(left, timeout)
 
 
-def wait_for_wakeup(wakeups: queue.SimpleQueue[object], timeout: Optional[float]) -> bool:
-    """Removes one item from the queue. Returns False if none arrives in time."""
-    try:
-        wakeups.get(timeout=None if timeout is None else max(0.0, min(timeout, threading.TIMEOUT_MAX / 2)))
-    except queue.Empty:
-        return False
-    return True
+class Wakeup:
+    """Wakes one thread, once. ``wake`` ignores its one argument and later calls, and runs no Python code.
+
+    A SimpleQueue cannot replace it: before Python 3.13, its ``get`` blocks for ever if the timeout expires during a
+    signal handler, or just before it begins to wait.
+    """
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._lock.acquire()
+        release_once = itertools.starmap(self._lock.release, [()])
+        self.wake: Callable[[object], object] = functools.partial(next, release_once)
+
+    def wait(self, timeout: Optional[float]) -> bool:
+        """Returns False if ``wake`` is not called in time."""
+        return self._lock.acquire(timeout=-1 if timeout is None else max(0.0, min(timeout, threading.TIMEOUT_MAX / 2)))
 
 
 def call_soon(loop: asyncio.AbstractEventLoop, function: Callable[[], object]) -> None:
@@ -93,10 +103,10 @@ class Signal:
 
     def wait(self, timeout: Optional[float]) -> bool:
         """Blocks until the signal is set or the timeout expires. Returns ``is_set``."""
-        wakeups: queue.SimpleQueue[object] = queue.SimpleQueue()
-        self.wakers.append(wake := lambda: wakeups.put(None))
+        wakeup = Wakeup()
+        self.wakers.append(wake := lambda: wakeup.wake(None))
         try:
-            return self.is_set or wait_for_wakeup(wakeups, timeout)
+            return self.is_set or wakeup.wait(timeout)
         finally:
             self.wakers.remove(wake)
 

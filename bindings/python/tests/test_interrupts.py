@@ -5,13 +5,16 @@ from __future__ import annotations
 import contextlib
 import gc
 import itertools
+import signal
 import sys
 import threading
+import time
 
 import pytest
 from conftest import TIMEOUT, Counter, wait_until
 
 import oarlock
+from oarlock._links import Signal
 
 
 def interrupt_at(point: int, call) -> bool:
@@ -77,3 +80,17 @@ def test_an_interrupt_does_not_leave_a_future_locked(serve):
                 if not interrupt_at(point, lambda: method(futures[-1])):
                     break
     assert server.propose_future(b"1").result(TIMEOUT) == b"%d" % (len(futures) + 1)
+
+
+def test_a_wait_ends_if_its_timeout_expires_in_a_signal_handler():
+    def outlast_the_timeout(*_):
+        signal.signal(signal.SIGALRM, lambda *_: pytest.fail("the wait has not ended"))
+        time.sleep(0.2)
+
+    previous = signal.signal(signal.SIGALRM, outlast_the_timeout)
+    try:
+        signal.setitimer(signal.ITIMER_REAL, 0.01, TIMEOUT)
+        assert not Signal().wait(0.1)
+    finally:
+        signal.setitimer(signal.ITIMER_REAL, 0)
+        signal.signal(signal.SIGALRM, previous)
