@@ -44,6 +44,9 @@ func (c *testCluster) writeSnapshots(p ackedWrites, id raft.ServerID) {
 		require.Less(c.t, i, 100, "no snapshot is taken")
 		c.write(cl, p, fmt.Sprintf("snapshots/%d", i), 5, 20<<10)
 	}
+	// The last writes may have made another snapshot due. Finish it now: a kill could leave a file that the log does not name.
+	_, err := cl.TakeSnapshot(c.t.Context(), c.member(id).Address)
+	require.NoError(c.t, err)
 	eventually(c.t, "the log is compacted", func() error {
 		g, err := c.group(id)
 		if err == nil && g.First == 1 {
