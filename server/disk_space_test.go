@@ -469,7 +469,7 @@ func TestSnapshotIsDownloadedOnlyTwiceWhileSpaceIsFreedBitByBit(t *testing.T) {
 		time.Sleep(time.Second)
 		require.Contains(t, problemsText(f), "of free disk space for a snapshot")
 		for f.statusOf(group).Applied < c.leader().statusOf(group).Applied {
-			require.Less(t, disk.capacity.Load(), int64(size+testReserveBytes/4+100_000), "the snapshot fits")
+			require.Less(t, disk.capacity.Load(), int64(size+testReserveBytes/4+100_000), "the snapshot fits, but was not fetched")
 			disk.capacity.Add(1 + random.Int64N(500_000))
 			time.Sleep(time.Second)
 		}

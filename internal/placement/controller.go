@@ -119,9 +119,9 @@ func (r *Reconciler) mirrorServers(state *catalog.State, status *raft.Status) {
 	r.startIn(l, Step{Action: Change, Group: catalog.Group, Change: change})
 }
 
-// separableChanges returns the changes that are safe without the others. No server leaves or loses its vote until half
-// of the wanted voters can vote. While those are unreachable, the catalog would otherwise shrink to one removed server. To
-// wait for more than half would make a catalog of two voters depend on its removed one.
+// separableChanges returns the changes that are safe without the others. A removal or demotion is safe once half of
+// the wanted voters can vote. Before that, it could shrink the catalog to one removed server. The limit is not a majority,
+// because a catalog of two voters would then depend on the removed one.
 func separableChanges(changes []raft.Change, current, wanted raft.Membership) []raft.Change {
 	voting := 0
 	for _, m := range wanted.Voters {

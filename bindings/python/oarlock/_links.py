@@ -71,7 +71,8 @@ class Wakeup:
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._lock.acquire()
-        release_once = itertools.starmap(self._lock.release, [()])
+        release_once = itertools.starmap(self._lock.release, [()])  # Its only item releases the lock.
+        # The argument becomes the default of ``next``, so a later call does not raise StopIteration.
         self.wake: Callable[[object], object] = functools.partial(next, release_once)
 
     def wait(self, timeout: Optional[float]) -> bool:
