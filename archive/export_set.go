@@ -34,7 +34,7 @@ type selection struct {
 func selectGroups(ctx context.Context, l *listing, at Point) (*selection, error) {
 	stored := l.additionalGroups()
 	s := &selection{groups: stored}
-	first, _ := slices.BinarySearch(stored, shards.Group)
+	first := len(l.groupsBelowCatalog())
 	if first == len(stored) {
 		return s, nil
 	}
@@ -60,6 +60,11 @@ func selectGroups(ctx context.Context, l *listing, at Point) (*selection, error)
 		return s.selectDeleted(ctx, l, at)
 	}
 	return s, s.selectShards(stored[first:], at)
+}
+
+// groupsBelowCatalog returns the additional groups whose ids cannot be those of shards, in ascending order.
+func (l *listing) groupsBelowCatalog() []raft.GroupID {
+	return slices.DeleteFunc(l.additionalGroups(), func(group raft.GroupID) bool { return group >= shards.Group })
 }
 
 func (l *listing) hasCatalogMarker() bool {
@@ -162,6 +167,7 @@ func exportSet(ctx context.Context, l *listing, at Point, to io.Writer) (backup.
 	if err != nil {
 		return backup.Info{}, err
 	}
+	known := l.groupsBelowCatalog()
 	s, err := selectGroups(ctx, l, at)
 	if err != nil {
 		return backup.Info{}, err
@@ -182,6 +188,9 @@ func exportSet(ctx context.Context, l *listing, at Point, to io.Writer) (backup.
 		if err != nil {
 			return backup.Info{}, err
 		}
+	}
+	if !slices.Equal(known, l.groupsBelowCatalog()) {
+		return exportSet(ctx, l, at, to) // The archiver noticed a new group while prepareExport waited.
 	}
 	if s.former {
 		s.warnOfLostEnds(ctx, l, at, exported)

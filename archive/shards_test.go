@@ -410,8 +410,7 @@ func TestRestoreOfAnArchiveWithoutShardsDoesNotWait(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			h := newShardHistory(t, 1, 1)
 			if hasSecondGroup {
-				founders := []raft.Member{{ID: 1, Address: h.cluster.Addresses()[0]}}
-				require.NoError(t, h.cluster.Server(1).OpenGroup(server.GroupOptions{ID: 2, StateMachine: kv.New(), Founders: founders}))
+				h.openSecondGroup()
 			}
 			defer h.archive(Options{})()
 			time.Sleep((2*watchIntervals + 1) * DefaultInterval)
@@ -423,6 +422,39 @@ func TestRestoreOfAnArchiveWithoutShardsDoesNotWait(t *testing.T) {
 			require.Equal(t, asked, time.Now(), "no virtual time passes")
 		})
 	}
+}
+
+func TestRestoreHasAGroupThatTheArchiverNoticesDuringTheWait(t *testing.T) {
+	noticed := 0
+	for seed := uint64(1); seed <= 12; seed++ {
+		synctest.Test(t, func(t *testing.T) {
+			h := newShardHistory(t, seed, 1)
+			h.create("users")
+			defer h.archive(Options{})()
+			time.Sleep(40*time.Second + time.Duration(h.random.Int64N(int64(shardIdleIntervals*DefaultInterval))))
+			h.openSecondGroup()
+			time.Sleep(time.Second)
+			isArchived := func() bool {
+				l, err := listAll(t.Context(), h.store)
+				require.NoError(t, err)
+				return slices.Contains(l.additionalGroups(), 2)
+			}
+			before := isArchived()
+			info, err := Export(t.Context(), h.store, Point{Time: time.Now()}, io.Discard)
+			require.NoError(t, err, "seed %d", seed)
+			restored := slices.ContainsFunc(info.Parts, func(part backup.Info) bool { return part.Snapshot.Group == 2 })
+			require.Equal(t, isArchived(), restored, "seed %d", seed)
+			if restored && !before {
+				noticed++
+			}
+		})
+	}
+	require.Positive(t, noticed)
+}
+
+func (h *shardHistory) openSecondGroup() {
+	founders := []raft.Member{{ID: 1, Address: h.cluster.Addresses()[0]}}
+	require.NoError(h.t, h.cluster.Server(1).OpenGroup(server.GroupOptions{ID: 2, StateMachine: kv.New(), Founders: founders}))
 }
 
 func TestArchiverIsNotBlamedForAShardThatAwaitsItsData(t *testing.T) {
