@@ -385,7 +385,7 @@ static void misuse_is_rejected(void) {
     CHECK(!probe.tries);
     OK(oar_server_free(server));
     int status;
-    pid_t pid = fork();
+    pid_t pid = fork_caller();
     if (pid == 0) _exit(oar_state_machine_check(&o, &report) == OAR_ERR_FORKED && oar_sim_run(&o, &report) == OAR_ERR_FORKED ? 0 : 1);
     CHECK(waitpid(pid, &status, 0) == pid && status == 0);
 }

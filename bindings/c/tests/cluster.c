@@ -499,8 +499,7 @@ static void forked_child_cannot_use_the_cluster(void) {
     oar_client *k;
     uint64_t id = wait_for_leader(c);
     int status;
-    pid_t pid = fork();
-    CHECK(pid >= 0);
+    pid_t pid = fork_caller();
     if (pid == 0) {
         oar_cluster_options o = default_options();
         bool ok = oar_cluster_new(&o, &another) == OAR_ERR_FORKED && oar_cluster_start(c, 0) == OAR_ERR_FORKED &&

@@ -200,15 +200,12 @@ static void run_child(void) {
     OAR_INIT(&d);
     CHECK(oar_last_error_detail(&d) == OAR_OK && d.status == OAR_ERR_FORKED);
     oar_free(malloc(7));
-    fflush(stdout);
-    if (getenv("ASAN_OPTIONS") != NULL) _exit(failures); /* LeakSanitizer would report the parent's memory */
     exit(failures);
 }
 
 static void fork_and_check(void) {
     int status = 0;
-    pid_t pid = fork();
-    CHECK(pid >= 0);
+    pid_t pid = fork_caller();
     if (pid == 0) run_child();
     CHECK(waitpid(pid, &status, 0) == pid);
     if (!WIFEXITED(status) || WEXITSTATUS(status) != 0) fail_at(__FILE__, __LINE__, "the child ends with %#x", status);

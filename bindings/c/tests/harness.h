@@ -110,6 +110,9 @@ uint32_t last_class_bits(void); /* the class bits of the last failure */
 pthread_t spawn(void *(*run)(void *), void *argument);
 void join(pthread_t thread);
 
+/* Like fork, for a child that calls the library. Under AddressSanitizer the child exits at once, so only the parent is tested. */
+pid_t fork_caller(void);
+
 struct gate {
     pthread_mutex_t mutex;
     pthread_cond_t changed;
