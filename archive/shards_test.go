@@ -157,19 +157,24 @@ func (h *shardHistory) restore(at Point) (shardValues, backup.Info, error) {
 	for _, set := range parts.Info.Shards {
 		for n, group := range set.Groups {
 			if part, info := parts.Open(group); part != nil {
-				machine := kv.New()
-				_, err := server.Replay(part, info.Last, machine, io.Discard)
-				require.NoError(h.t, err)
-				result, err := machine.Query(kv.Get([]byte("key")))
-				require.NoError(h.t, err)
-				value, _, err := kv.DecodeGet(result)
-				require.NoError(h.t, err)
-				values[fmt.Sprint(set.Name, n)] = string(value)
+				values[fmt.Sprint(set.Name, n)] = h.valueIn(part, info)
 			}
 		}
 	}
 	require.Len(h.t, parts.Info.Parts, 2+len(values), "the other parts are the default group and the catalog")
 	return values, parts.Info, nil
+}
+
+// valueIn executes the backup of one group, and returns its value.
+func (h *shardHistory) valueIn(part io.ReaderAt, info backup.Info) string {
+	machine := kv.New()
+	_, err := server.Replay(part, info.Last, machine, io.Discard)
+	require.NoError(h.t, err)
+	result, err := machine.Query(kv.Get([]byte("key")))
+	require.NoError(h.t, err)
+	value, _, err := kv.DecodeGet(result)
+	require.NoError(h.t, err)
+	return string(value)
 }
 
 // checkAt compares the state at a time with the history. Only a time near the creation or deletion of a set may fail.
@@ -433,6 +438,8 @@ func TestRestoreHasAGroupThatTheArchiverNoticesDuringTheWait(t *testing.T) {
 			defer h.archive(Options{})()
 			time.Sleep(40*time.Second + time.Duration(h.random.Int64N(int64(shardIdleIntervals*DefaultInterval))))
 			h.openSecondGroup()
+			_, err := h.cluster.Client().Group(2).Propose(t.Context(), kv.Put([]byte("key"), []byte("written")))
+			require.NoError(t, err)
 			time.Sleep(time.Second)
 			isArchived := func() bool {
 				l, err := listAll(t.Context(), h.store)
@@ -440,11 +447,18 @@ func TestRestoreHasAGroupThatTheArchiverNoticesDuringTheWait(t *testing.T) {
 				return slices.Contains(l.additionalGroups(), 2)
 			}
 			before := isArchived()
-			info, err := Export(t.Context(), h.store, Point{Time: time.Now()}, io.Discard)
+			var file bytes.Buffer
+			_, err = Export(t.Context(), h.store, Point{Time: time.Now()}, &file)
 			require.NoError(t, err, "seed %d", seed)
-			restored := slices.ContainsFunc(info.Parts, func(part backup.Info) bool { return part.Snapshot.Group == 2 })
-			require.Equal(t, isArchived(), restored, "seed %d", seed)
-			if restored && !before {
+			parts, err := backup.OpenParts(bytes.NewReader(file.Bytes()), int64(file.Len()))
+			require.NoError(t, err)
+			part, info := parts.Open(2)
+			require.Equal(t, isArchived(), part != nil, "seed %d", seed)
+			if part == nil {
+				return
+			}
+			require.Equal(t, "written", h.valueIn(part, info), "seed %d", seed)
+			if !before {
 				noticed++
 			}
 		})
