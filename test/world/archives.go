@@ -180,6 +180,11 @@ func (w *world) loseLiveObject() {
 	w.require(w.requireCatchUp(), ruleProgress, "the archive does not recover from a lost object")
 	w.must("backup", "--check", w.cluster.archive)
 	w.excused = append(w.excused, period{w.cluster.began, w.Elapsed()})
+	if isFull(name) && w.archive == archiveInServers && len(w.alarms(w.cluster.servers)) > 0 {
+		// A server reports a vanished full backup for a full interval. Its archiver looks again at least four times as often.
+		time.Sleep(w.fullInterval() + w.fullInterval()/4)
+		w.checkHealth()
+	}
 }
 
 // failDestination makes some reads or writes of the archive's storage fail. The reported last good backup must stay
