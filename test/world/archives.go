@@ -181,7 +181,7 @@ func (w *world) loseLiveObject() {
 	w.must("backup", "--check", w.cluster.archive)
 	w.excused = append(w.excused, period{w.cluster.began, w.Elapsed()})
 	if isFull(name) && w.archive == archiveInServers && len(w.alarms(w.cluster.servers)) > 0 {
-		// A server reports a vanished full backup for a full interval. Its archiver looks again at least four times as often.
+		// The alarm for a vanished full backup lasts a full interval. The archiver takes up to a quarter more to clear it.
 		time.Sleep(w.fullInterval() + w.fullInterval()/4)
 		w.checkHealth()
 	}
