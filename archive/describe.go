@@ -95,7 +95,8 @@ func (r *reader) tryDescribe(ctx context.Context) (Info, error) {
 			return info, err
 		}
 		one := Range{First: states.first, Last: states.last, From: from, To: to}
-		if info.Ranges = append(info.Ranges, one); len(lost) < len(r.unusable) {
+		info.Ranges = append(info.Ranges, one)
+		if len(lost) < len(r.unusable) {
 			continue // The times of an unavailable object would look unknown.
 		}
 		untimed, err := r.untimedIn(ctx, one)

@@ -126,7 +126,8 @@ func (a *archiver) caughtUp(c *catalog) *catalog {
 
 func (e *Expiry) add(objects []object) {
 	for _, o := range objects {
-		if e.Objects, e.Bytes = e.Objects+1, e.Bytes+o.bytes; o.kind == kindFull {
+		e.Objects, e.Bytes = e.Objects+1, e.Bytes+o.bytes
+		if o.kind == kindFull {
 			e.Fulls++
 		}
 	}

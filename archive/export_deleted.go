@@ -29,7 +29,8 @@ type setWatcher struct {
 
 // Apply implements statemachine.StateMachine.
 func (w *setWatcher) Apply(entry statemachine.Entry) []byte {
-	if w.first = cmp.Or(w.first, w.State()); w.at.hasSetIn(w.State()) {
+	w.first = cmp.Or(w.first, w.State())
+	if w.at.hasSetIn(w.State()) {
 		w.had = raft.Index(entry.Index) - 1
 	}
 	return w.Machine.Apply(entry)

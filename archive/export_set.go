@@ -45,7 +45,8 @@ func selectGroups(ctx context.Context, l *listing, at Point) (*selection, error)
 	if !l.hasCatalogMarker() && (err != nil || e.info.Application != shards.Application) {
 		return s, nil // Without a catalog, these ids are application groups, not shards.
 	}
-	if s.groups = slices.Clone(stored[:first]); err != nil {
+	s.groups = slices.Clone(stored[:first])
+	if err != nil {
 		return s, s.omit(at, shards.Group, fmt.Errorf("the catalog of shards, and with it every shard: %w", err))
 	}
 	if s.info, err = e.write(ctx, &s.file); err != nil {
@@ -203,7 +204,8 @@ func exportSet(ctx context.Context, l *listing, at Point, to io.Writer) (backup.
 	}
 	for _, e := range exports {
 		part, err := e.write(ctx, set)
-		if e.reader = nil; err == nil {
+		e.reader = nil
+		if err == nil {
 			err = set.EndPart(part)
 		}
 		if err != nil {

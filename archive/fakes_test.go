@@ -177,7 +177,8 @@ func (f *fakeFollower) Next(ctx context.Context) (client.LogBatch, error) {
 		lastedUntil(c.times[b.First()-1])
 		batch.Blocks, f.at = append(batch.Blocks, b), client.LogPosition{Index: b.Next() - 1, Term: 1, Chain: b.ChainAfter()}
 	}
-	if f.pause = 100 * time.Millisecond; f.at.Index == last {
+	f.pause = 100 * time.Millisecond
+	if f.at.Index == last {
 		batch.Through, f.pause = c.now().Add(c.readError), 250*time.Millisecond
 		lastedUntil(batch.Through)
 	}
@@ -257,7 +258,8 @@ func (s *memoryStore) Sweep(context.Context) error { return nil }
 
 func (s *memoryStore) Put(_ context.Context, name string, from io.Reader, _ int64) error {
 	contents, err := io.ReadAll(from)
-	if s.wait(); err == nil {
+	s.wait()
+	if err == nil {
 		s.with(func() { s.objects[name] = contents })
 	}
 	return err
@@ -280,7 +282,8 @@ func (s *memoryStore) Get(_ context.Context, name string) (file io.ReadCloser, e
 func (s *memoryStore) Delete(_ context.Context, name string) error {
 	s.wait()
 	s.with(func() {
-		if delete(s.objects, name); s.deleted != nil {
+		delete(s.objects, name)
+		if s.deleted != nil {
 			s.deleted()
 		}
 	})
@@ -394,7 +397,8 @@ func (p *process) change(do func() error) error {
 
 func (p *process) Put(ctx context.Context, name string, from io.Reader, hint int64) error {
 	var full bool
-	if p.with(func() { full = p.full }); full {
+	p.with(func() { full = p.full })
+	if full {
 		return errors.New("no space left")
 	}
 	return p.change(func() error { return p.Store.Put(ctx, name, from, hint) })

@@ -144,7 +144,8 @@ func (w *logWriter) follow(ctx context.Context) error {
 			return err
 		}
 		idleShard := w.isShard() && w.caughtUp && len(batch.Blocks) == 0
-		if w.problems.note(task, readErr); (readErr != nil || idleShard) && !sleep(ctx, w.Interval) {
+		w.problems.note(task, readErr)
+		if (readErr != nil || idleShard) && !sleep(ctx, w.Interval) {
 			return errStopped
 		}
 	}
@@ -238,7 +239,8 @@ func (w *logWriter) flush(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if w.tails++; w.interrupted {
+		w.tails++
+		if w.interrupted {
 			w.tails, w.interrupted = w.tails+1, false
 		}
 		w.sealed, w.sealedName = w.encoder.EncodeAll(encoded, nil), object{

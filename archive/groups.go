@@ -178,7 +178,8 @@ func (a *clusterArchiver) optionsOf(group raft.GroupID) Options {
 	o.Problem = func(problem error) {
 		a.mu.Lock()
 		defer a.mu.Unlock()
-		if delete(a.problems, group); problem != nil && group > raft.DefaultGroup {
+		delete(a.problems, group)
+		if problem != nil && group > raft.DefaultGroup {
 			a.problems[group] = fmt.Errorf("group %d: %w", group, problem)
 		} else if problem != nil {
 			a.problems[group] = problem

@@ -56,7 +56,8 @@ func (s *shift) keep(ctx context.Context, damaged map[string]error) error {
 			pause = min(2*pause, retryIntervals*s.Interval)
 			continue
 		}
-		if pause = s.Interval; again {
+		pause = s.Interval
+		if again {
 			continue
 		}
 		timer := time.NewTimer(wait)
@@ -65,7 +66,8 @@ func (s *shift) keep(ctx context.Context, damaged map[string]error) error {
 		case <-s.wakeKeeper:
 		case <-ctx.Done():
 		}
-		if timer.Stop(); ctx.Err() != nil {
+		timer.Stop()
+		if ctx.Err() != nil {
 			return errStopped
 		}
 	}
@@ -197,7 +199,8 @@ func (k *keeper) takeFull(ctx context.Context, c *catalog) error {
 	if err != nil {
 		cancel()
 	}
-	if <-received; err != nil {
+	<-received
+	if err != nil {
 		return err
 	}
 	k.unverified = true

@@ -75,7 +75,8 @@ func (k *keeper) mergeInto(ctx context.Context, merged object, tails []object) e
 	for i := 0; i < len(tails) && err == nil; i++ {
 		err = k.objects.verifySegment(ctx, tails[i])
 	}
-	if k.objects.copyTo = nil; err != nil {
+	k.objects.copyTo = nil
+	if err != nil {
 		return err
 	}
 	if err := k.store.Put(ctx, merged.name(), contents, merged.bytes); err != nil {

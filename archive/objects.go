@@ -75,7 +75,8 @@ func (s *storedStream) Read(p []byte) (int, error) {
 		if err == nil || err == io.EOF { //nolint:errorlint // Only io.EOF itself is the regular end.
 			return n, err
 		}
-		switch s.close(); {
+		s.close()
+		switch {
 		case n > 0:
 			return n, nil
 		case isMissing(err) || s.ctx.Err() != nil:

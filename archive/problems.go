@@ -37,7 +37,8 @@ func (p *problems) note(task string, err error) {
 		return
 	case err == nil:
 		p.options.Logger.Info("the archiver has recovered", "task", task)
-		if delete(p.failing, task); f.reported != nil {
+		delete(p.failing, task)
+		if f.reported != nil {
 			p.report()
 		}
 		return

@@ -231,7 +231,8 @@ func (w *world) restoreWhileRunning() {
 	c.with(func() { recorded = c.recorded })
 	var states []bool
 	w.store.with(func() {
-		if states = w.reachable(); !w.damages {
+		states = w.reachable()
+		if !w.damages {
 			w.checkPromises()
 			require.NoError(t, w.lost)
 		}

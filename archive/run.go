@@ -195,7 +195,8 @@ func (a *archiver) retry(ctx context.Context, task string, do func() error) erro
 		if err != nil && ctx.Err() != nil {
 			return errStopped
 		}
-		if a.problems.note(task, err); err == nil {
+		a.problems.note(task, err)
+		if err == nil {
 			return nil
 		}
 		if !sleep(ctx, a.Interval) {
@@ -305,7 +306,8 @@ func (a *archiver) standBy(ctx context.Context) error {
 			return errStopped
 		}
 		writers, err := seen.update(ctx, a.store)
-		if silent++; err == nil && len(writers) > 0 { // an error counts as no activity; a.work reports it if it persists
+		silent++
+		if err == nil && len(writers) > 0 { // an error counts as no activity; a.work reports it if it persists
 			silent = 0
 		}
 	}

@@ -60,7 +60,8 @@ func (a *clusterArchiver) followShards(ctx context.Context, s *shift, c *client.
 		if ctx.Err() != nil {
 			break
 		}
-		if s.problems.note("read the catalog of shards", err); err != nil {
+		s.problems.note("read the catalog of shards", err)
+		if err != nil {
 			continue
 		}
 		for _, r := range state.Groups {
@@ -124,7 +125,8 @@ func (a *clusterArchiver) endFormerShards(state *shards.State, running map[raft.
 	}
 	for _, group := range former {
 		err := a.endShard(group, running[group])
-		if delete(running, group); isFinal(err) {
+		delete(running, group)
+		if isFinal(err) {
 			return err
 		}
 		if err != nil {

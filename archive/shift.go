@@ -212,7 +212,8 @@ func (s *shift) watch(ctx context.Context, seen tailSet) error {
 		if slices.ContainsFunc(writers, func(writer string) bool { return writer < s.writer }) {
 			return errStandBy
 		}
-		if checks++; err != nil {
+		checks++
+		if err != nil {
 			checks = 0
 		}
 		if checks == aloneChecks && !s.isShard() && s.Retention != 0 {

@@ -68,7 +68,8 @@ func TestArchiverContinuesAfterUnavailableObjects(t *testing.T) {
 				if restart {
 					require.NoError(s, p.stop())
 				}
-				if s.store.freeze(s.store.named(kind)...); restart {
+				s.store.freeze(s.store.named(kind)...)
+				if restart {
 					p = s.start(Options{})
 				}
 				s.cluster.write(10*time.Second, 7*time.Minute)

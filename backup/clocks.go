@@ -44,7 +44,8 @@ func (i Info) clockRuns() (all []clockRun) {
 		if latest.Sub(m.Time) >= stepMin {
 			split(k, k, stepBack{latest, m.Time})
 		}
-		if latest = m.Until; m.Time.Sub(m.Until) >= stepMin {
+		latest = m.Until
+		if m.Time.Sub(m.Until) >= stepMin {
 			split(k, k+1, stepBack{m.Time, m.Until})
 		}
 	}

@@ -53,7 +53,8 @@ func (i Info) statesOf(run clockRun, limit Period) []statePeriod {
 		if m.Time.After(from) {
 			from = m.Time
 		}
-		if all[k].From = from; run.begin.mayBeJump(m, run.begin.from) && run.begin.from.After(from) {
+		all[k].From = from
+		if run.begin.mayBeJump(m, run.begin.from) && run.begin.from.After(from) {
 			all[k].From, from = run.begin.from, run.begin.from
 		}
 	}
@@ -144,7 +145,8 @@ func (i Info) IndexAt(t time.Time) (raft.Index, error) {
 		if to.Before(from) {
 			continue
 		}
-		if e.reach.To = to; e.reach.From.IsZero() {
+		e.reach.To = to
+		if e.reach.From.IsZero() {
 			e.reach.From = from
 		}
 		if to.Before(t) {

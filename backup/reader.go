@@ -46,7 +46,8 @@ func NewReader(from io.Reader) (*Reader, error) {
 	r := &Reader{from: from}
 	var head [len(magic) + 1]byte
 	n, err := io.ReadFull(from, head[:])
-	if r.bytes = int64(n); err != nil && !errors.Is(err, io.EOF) && !errors.Is(err, io.ErrUnexpectedEOF) {
+	r.bytes = int64(n)
+	if err != nil && !errors.Is(err, io.EOF) && !errors.Is(err, io.ErrUnexpectedEOF) {
 		return nil, err
 	}
 	switch version := head[len(magic)]; {

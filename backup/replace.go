@@ -173,7 +173,8 @@ func readInfo(path string) (info Info, err error) {
 
 // lastTerm returns the term of a backup's last entry. On error, it returns the last term that it has read.
 func lastTerm(from io.Reader, info Info) (term raft.Term, err error) {
-	if term = info.Snapshot.Term; info.Last == info.Snapshot.Index {
+	term = info.Snapshot.Term
+	if info.Last == info.Snapshot.Index {
 		return term, nil
 	}
 	r, err := NewReader(bufio.NewReaderSize(from, stateFrameBytesMax))

@@ -143,7 +143,8 @@ func (s *SetReader) finishPart() error {
 	} else if err != nil {
 		return fmt.Errorf("group %d: %w", r.info.Snapshot.Group, err)
 	}
-	if s.current = nil; s.single {
+	s.current = nil
+	if s.single {
 		s.info = r.info
 		return nil
 	}

@@ -71,7 +71,8 @@ func TestSetOfTenThousandGroupsIsReadAsAStreamAndInAnyOrder(t *testing.T) {
 	want := map[raft.GroupID]string{}
 	for _, n := range random.Perm(10_000) {
 		p := testPart{raft.GroupID(n + 1), raft.Index(random.IntN(100)), strings.Repeat(string(rune('a'+n%26)), 1+random.IntN(50))}
-		if parts = append(parts, p); p.index != 0 {
+		parts = append(parts, p)
+		if p.index != 0 {
 			want[p.group] = p.state
 		}
 	}

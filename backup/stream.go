@@ -102,7 +102,8 @@ type stateFrames struct {
 func (f *stateFrames) Write(p []byte) (n int, err error) {
 	for n < len(p) {
 		part, err := f.w.Write(p[n:min(len(p), n+stateFrameBytesMax)])
-		if n += part; err != nil {
+		n += part
+		if err != nil {
 			return n, err
 		}
 		f.checksums = binary.BigEndian.AppendUint32(f.checksums, binary.BigEndian.Uint32(f.w.buf))

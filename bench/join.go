@@ -267,7 +267,8 @@ func stateBytes(dir string) (sum int64) {
 // plainCopy returns the seconds that it takes to copy and sync a file of the state's size, once the servers are idle.
 func (j *join) plainCopy() (float64, error) {
 	var m meter
-	if m.settle(j.servers, time.Second, 30*time.Second); m.err != nil {
+	m.settle(j.servers, time.Second, 30*time.Second)
+	if m.err != nil {
 		return 0, m.err
 	}
 	from, to := j.path("original"), j.path("copy")

@@ -149,7 +149,8 @@ func (b *clientBinding) changeEveryGroup(ctx context.Context, k *clientCall) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	b.mu.Lock()
-	if k.stopCheck = cancel; k.cancelled != nil {
+	k.stopCheck = cancel
+	if k.cancelled != nil {
 		cancel(k.cancelled)
 	}
 	b.mu.Unlock()

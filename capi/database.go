@@ -128,7 +128,8 @@ func oargo_database_check(p *C.struct_oar_part, directory *C.char, task *C.struc
 			}
 		}
 		violation := dbtest.Check(o)
-		if err = os.RemoveAll(dir); violation != nil {
+		err = os.RemoveAll(dir)
+		if violation != nil {
 			return checkFailed("database", errors.Join(violation, err))
 		}
 		return fail(err, C.OAR_ERR_IO)

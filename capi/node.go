@@ -70,7 +70,8 @@ func oargo_server_open_node(
 		key, value, _ := strings.Cut(C.GoString(setting), "=")
 		member.Settings[key] = value
 	}
-	if member.Name = C.GoString(n.name); n.tags != nil {
+	member.Name = C.GoString(n.name)
+	if n.tags != nil {
 		member.Tags = make(map[string]string)
 	}
 	for _, tag := range stringsFromC(n.tags, n.tag_count) {

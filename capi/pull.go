@@ -81,7 +81,8 @@ func oargo_work_done(h C.uintptr_t, with C.oar_status, data unsafe.Pointer, n C.
 
 // submitAndWait queues a work item, waits until the application has completed it, and returns the item's id.
 func (p *pullHost) submitAndWait(item *C.struct_oar_work_item, copyOutput func(data []byte)) (id C.uint64_t, err error) {
-	if p.firstItem.Do(func() {}); p.awaitFirst != nil {
+	p.firstItem.Do(func() {})
+	if p.awaitFirst != nil {
 		_ = p.awaitFirst() // The snapshot's WriteTo returns this error.
 	}
 	w := &pendingWork{copyOutput: copyOutput, query: item.work.kind == C.OAR_WORK_QUERY, changed: &p.topics, done: make(chan error, 1)}
@@ -164,7 +165,8 @@ func (p *pullHost) prepare() (statemachine.Snapshot, error) {
 	// If this is the first work item, queue it without waiting. A new store captures its empty state before its first
 	// election, and a program may fetch no work until the server is ready.
 	var first *pullSnapshot
-	if p.firstItem.Do(func() { first = p.prepareWithoutWaiting() }); first != nil {
+	p.firstItem.Do(func() { first = p.prepareWithoutWaiting() })
+	if first != nil {
 		return first, nil
 	}
 	id, err := p.submitAndWait(p.newItem(C.OAR_WORK_SNAPSHOT_PREPARE), nil)

@@ -67,7 +67,8 @@ func (p *pushHost) query(query []byte) ([]byte, error) {
 		text    *C.char
 	}
 	defer func() {
-		if C.oar_bytes_free(&out.answer.bytes); out.awaited.at != nil {
+		C.oar_bytes_free(&out.answer.bytes)
+		if out.awaited.at != nil {
 			C.oar_bytes_free(&out.awaited)
 		}
 	}()

@@ -37,7 +37,8 @@ func takeChanged(list *C.struct_oar_bytes, to *statemachine.Topics) {
 	for topic := range topicsIn(list) {
 		to.ChangedBytes(topic)
 	}
-	if list.len = 0; list.cap > keptBufferBytesMax {
+	list.len = 0
+	if list.cap > keptBufferBytesMax {
 		C.oar_bytes_free(list)
 	}
 }

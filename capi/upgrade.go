@@ -140,7 +140,8 @@ func (m hostMachine) AdmitBatch(commands [][]byte, refusals []error) {
 		panicIfFailed(err)
 	}
 	for i, reason := range reasons {
-		if refusals[i] = err; len(reason) > 0 {
+		refusals[i] = err
+		if len(reason) > 0 {
 			refusals[i] = errors.New(strings.ToValidUTF8(string(reason), "\uFFFD"))
 		}
 	}

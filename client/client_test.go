@@ -202,7 +202,8 @@ func TestDialThatPanicsIsAFailedAttempt(t *testing.T) {
 	withFakeCluster(t, func(t *testing.T, f *fakeCluster) {
 		tries := 0
 		dial := func(ctx context.Context, address string) (net.Conn, error) {
-			switch tries++; tries {
+			tries++
+			switch tries {
 			case 1:
 				panic("no")
 			case 2:

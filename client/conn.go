@@ -141,7 +141,8 @@ func (k *conn) deliverResponses(r *wire.ResponseReader) error {
 	k.client.engine.Heard(now, k.id)
 	for {
 		response, ok, err := r.Next()
-		if k.response = response; !ok {
+		k.response = response
+		if !ok {
 			return err
 		}
 		k.client.engine.Received(now, k.id, &k.response)

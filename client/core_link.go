@@ -280,7 +280,8 @@ func (c *core) followRedirect(l *link, hint *wire.NotLeaderError) {
 		c.leaveServer(l)
 		return
 	}
-	if r.redirects++; r.redirects > redirectsMax {
+	r.redirects++
+	if r.redirects > redirectsMax {
 		clear(c.addressByID)
 		r.redirects = 0
 		c.leaveServer(l)

@@ -129,7 +129,8 @@ func (d *directory) noteFailure(address string) {
 // appendServer appends a server's addresses in order of preference, up to the first address that has not failed.
 func (d *directory) appendServer(list []string, id raft.ServerID) []string {
 	for _, address := range append([]string{d.byID[id], d.reached[id]}, d.reported[id]...) {
-		if list = appendNew(list, address); address != "" && !d.failed[address] {
+		list = appendNew(list, address)
+		if address != "" && !d.failed[address] {
 			break
 		}
 	}

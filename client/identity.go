@@ -19,7 +19,8 @@ func (c *Client) Identity(ctx context.Context) (raft.ClusterID, raft.GroupID, er
 	for _, address := range addresses {
 		server := remote.Stream{Dialer: c.dialer(), Address: address}
 		err := server.Connect(ctx)
-		if server.Close(); err == nil {
+		server.Close()
+		if err == nil {
 			return server.Cluster, c.group(), nil
 		}
 		failures = errors.Join(failures, fmt.Errorf("%s: %w", address, err))

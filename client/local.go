@@ -75,7 +75,8 @@ func (a *attempt) finishUnderLoan(w *waiter) bool {
 	if a.loan == nil || r.Err != nil || !c.core.loans.finish(&a.loanCall, r.Index) {
 		return false
 	}
-	if w.index = uint64(r.Index); len(r.Result) > 0 {
+	w.index = uint64(r.Index)
+	if len(r.Result) > 0 {
 		w.result = append([]byte(nil), r.Result...)
 	}
 	a.recycle(c)
@@ -181,7 +182,8 @@ func (a *attempt) convertError() {
 		return
 	}
 	parsed, malformed := wire.ParseClientResponse(wire.AppendClientError(nil, r.ID, a.path.server.Hint(r.Err)))
-	if r.Err = parsed.Err; malformed != nil {
+	r.Err = parsed.Err
+	if malformed != nil {
 		r.Err = withUnknownOutcome(malformed)
 	}
 }

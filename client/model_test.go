@@ -205,8 +205,11 @@ func (m *model) start(op Op, size int, consistency ...Consistency) *modelCall {
 	lent, blocks := &loanCall{body: []byte(k.command), tag: k, handle: &k.handle}, op == OpPropose && m.faults.blocking > 0 && m.chance(m.faults.blocking)
 	if blocks && m.core.options.fitsLoan(lent.body) && m.core.loans.take(lent) {
 		m.proposeUnderLoan(lent)
-	} else if k.handle = m.core.Start(m.now, op, lent.body, k, consistency...); blocks {
-		m.core.lendSessionOf(k.handle)
+	} else {
+		k.handle = m.core.Start(m.now, op, lent.body, k, consistency...)
+		if blocks {
+			m.core.lendSessionOf(k.handle)
+		}
 	}
 	m.performActions()
 	if m.chance(m.faults.cancel) {

@@ -191,7 +191,8 @@ func (g *groupCore) end(why error, successor *groupCore) {
 
 // Tick implements engine.
 func (m *multiplexer) Tick(now time.Duration) {
-	if m.beginEvent(now); m.closed {
+	m.beginEvent(now)
+	if m.closed {
 		return
 	}
 	for len(m.timers) > 0 && m.timers[0].wakeAt <= m.now {
@@ -360,7 +361,8 @@ func (g *groupCore) setServers(servers []raft.ServerID) {
 	if slices.Equal(g.servers, servers) {
 		return
 	}
-	if g.servers, g.searchesAll, g.missing = servers, false, nil; g.core != nil {
+	g.servers, g.searchesAll, g.missing = servers, false, nil
+	if g.core != nil {
 		g.updateAddresses()
 		g.chooseFirstServers()
 	}

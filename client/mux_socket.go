@@ -233,7 +233,8 @@ func (use *share) admit(bytes int) bool {
 	if s.lost == nil && (s.mux.reading != s || len(s.blocked) == 0) && use.fits(bytes) {
 		return true
 	}
-	if use.wantedBytes = bytes; !use.isBlocked {
+	use.wantedBytes = bytes
+	if !use.isBlocked {
 		use.isBlocked, s.blocked = true, append(s.blocked, use)
 	}
 	return false
@@ -265,14 +266,16 @@ func (m *multiplexer) markLocal(conn connID, _ *localPath) {
 
 // Connected implements engine.
 func (m *multiplexer) Connected(now time.Duration, conn connID) {
-	if m.beginEvent(now); m.byConn[conn] != nil {
+	m.beginEvent(now)
+	if m.byConn[conn] != nil {
 		m.byConn[conn].sendHello()
 	}
 }
 
 // Disconnected implements engine.
 func (m *multiplexer) Disconnected(now time.Duration, conn connID, why error) {
-	if m.beginEvent(now); m.byConn[conn] != nil {
+	m.beginEvent(now)
+	if m.byConn[conn] != nil {
 		m.byConn[conn].lose(why)
 	}
 }
@@ -374,10 +377,14 @@ func (s *socket) lose(why error) {
 	s.lost, s.lostAt = why, m.now
 	delete(m.byConn, s.id)
 	m.actions.Hangups = append(m.actions.Hangups, s.id)
-	if m.scheduleCheck(); s.hello == nil {
+	m.scheduleCheck()
+	if s.hello == nil {
 		m.directory.noteFailure(s.address)
-	} else if delete(m.sockets, s.address); m.now-s.openedAt >= refreshIntervalMin {
-		m.searchMember()
+	} else {
+		delete(m.sockets, s.address)
+		if m.now-s.openedAt >= refreshIntervalMin {
+			m.searchMember()
+		}
 	}
 	for _, use := range s.shares {
 		for _, ch := range slices.Clone(use.group.channels) {

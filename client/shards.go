@@ -224,7 +224,8 @@ func (c *Client) Shards(ctx context.Context, name string) (*Shards, error) {
 			}
 			return nil, ErrClosed
 		}
-		if creating = a.Map; !remote.Sleep(ctx, catalogPause) {
+		creating = a.Map
+		if !remote.Sleep(ctx, catalogPause) {
 			return nil, stillCreating(ctx, name, creating)
 		}
 	}

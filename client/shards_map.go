@@ -27,7 +27,8 @@ type shardAt struct {
 func (h *hub) change(event func()) {
 	// The error can be ignored here: it reports a panic, which Close also returns.
 	_ = h.runEvent(func() {
-		if h.mux.beginEvent(h.now()); !h.closed {
+		h.mux.beginEvent(h.now())
+		if !h.closed {
 			event()
 		}
 	})
@@ -95,7 +96,8 @@ func (h *hub) forget(id raft.GroupID) {
 // lookUp implements multiplexer.lookUp. The caller holds mu.
 func (h *hub) lookUp(g *groupCore) {
 	if at, ok := h.mux.shards[g.id]; ok {
-		if at.set.doubted = true; !at.set.reloading {
+		at.set.doubted = true
+		if !at.set.reloading {
 			at.set.reloading = true
 			h.goroutines.Go(at.set.reloadWhileDoubted)
 		}
@@ -234,7 +236,8 @@ func (h *hub) readMap(ctx context.Context, name string) (a catalog.Answer, err e
 		limited, cancel = context.WithTimeout(ctx, wait)
 		seen, own := c.Seen(), ownCopy{Client: c}
 		a, err = catalog.Ask(limited, &own, request)
-		if cancel(); err == nil && a.Map != nil && raft.Index(own.index) >= seen {
+		cancel()
+		if err == nil && a.Map != nil && raft.Index(own.index) >= seen {
 			return a, nil
 		}
 	}

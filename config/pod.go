@@ -189,7 +189,8 @@ func (c *Config) readVolume() (saved *Config, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("config: %w", err)
 	}
-	if c.pod.recorded = store.Cluster; saved != nil && !store.Exists {
+	c.pod.recorded = store.Cluster
+	if saved != nil && !store.Exists {
 		c.pod.recorded = saved.Cluster
 	}
 	if !c.namesCluster() {

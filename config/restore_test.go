@@ -181,7 +181,8 @@ func TestProgramWithoutANameOpensARestoredStoreOnlyBeforeTheNamedOneHasRun(t *te
 			return err == nil && bytes.Contains(answer, []byte("new")) && record != nil && record.Name == first && !record.FromBackup
 		}, time.Minute, 10*time.Millisecond)
 		require.NoError(t, s.Close())
-		if s, err = c.OpenServer(1, otherApplication{Machine: kv.New()}, nil); first != "" {
+		s, err = c.OpenServer(1, otherApplication{Machine: kv.New()}, nil)
+		if first != "" {
 			require.ErrorContains(t, err, "this program is an application without a name")
 			continue
 		}

@@ -218,7 +218,8 @@ func (im *importer) readEntry(index uint64) (*raft.Log, error) {
 		}
 	}
 	if log.Type == raft.LogCommand {
-		if im.report.Commands++; 2*copies <= len(im.voters) {
+		im.report.Commands++
+		if 2*copies <= len(im.voters) {
 			im.report.Unconfirmed++
 		}
 	}

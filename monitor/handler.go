@@ -109,7 +109,8 @@ const surveysPerSample = 2
 func (h *handler) observe() {
 	surveys := 0
 	h.judge.run(func(v health.Verdict) {
-		if surveys++; surveys%surveysPerSample == 0 {
+		surveys++
+		if surveys%surveysPerSample == 0 {
 			h.samples.add(time.Now(), h.samples.status(h.server), v)
 		}
 	})

@@ -116,7 +116,8 @@ func TestConnectionWithoutARequestIsClosedBeforeARunningOne(t *testing.T) {
 		for i := range connectionsMax {
 			time.Sleep(time.Minute)
 			last, _ = net.Pipe()
-			if table.setState(last, http.StateNew); i < connectionsMax-1 {
+			table.setState(last, http.StateNew)
+			if i < connectionsMax-1 {
 				table.setState(last, http.StateActive)
 			}
 		}

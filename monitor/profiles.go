@@ -120,7 +120,8 @@ func profileChange(ctx context.Context, p *pprof.Profile, length time.Duration) 
 		return nil, err
 	}
 	began := time.Now()
-	if sleep(ctx, length); ctx.Err() != nil {
+	sleep(ctx, length)
+	if ctx.Err() != nil {
 		return nil, ctx.Err()
 	}
 	after, err := sampleProfile(p)

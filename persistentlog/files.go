@@ -302,7 +302,8 @@ func (f *Files) removeFile(name string) error {
 func (f *Files) releaseReader(name string) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.openReaders[name]--; f.openReaders[name] > 0 {
+	f.openReaders[name]--
+	if f.openReaders[name] > 0 {
 		return nil
 	}
 	delete(f.openReaders, name)

@@ -146,7 +146,8 @@ func TestErrorAtAnyCallIsReportedAndKeepsCommittedSnapshots(t *testing.T) {
 		d := &workloadResult{committed: make(map[raft.Index][]byte)}
 		calls := 0
 		injector := errorfs.InjectorFunc(func(errorfs.Op) error {
-			if calls++; calls == at {
+			calls++
+			if calls == at {
 				return errorfs.ErrInjected
 			}
 			return nil

@@ -71,7 +71,8 @@ func (p *pack) load() error {
 	if err == nil || errors.Is(err, ErrNoRecord) {
 		values, err = decodePack(b)
 	}
-	if p.damage = nil; errors.Is(err, ErrDamaged) {
+	p.damage = nil
+	if errors.Is(err, ErrDamaged) {
 		values, p.damage, err = make(map[string][]byte), err, nil
 	}
 	p.values = values
@@ -118,7 +119,8 @@ func (p *pack) commit(w *packWrite) error {
 	err = p.files.writeOwnFile(p.id, packRecord, encodePack(next))
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.values, p.damage = next, nil; err != nil {
+	p.values, p.damage = next, nil
+	if err != nil {
 		p.values = nil // Drop the cached values, because the disk may have either version.
 	}
 	return err

@@ -40,7 +40,8 @@ func TestRecordHasAnAllowedValueAfterAnyCrashOrError(t *testing.T) {
 			require.Contains(t, allowed, recordOn(t, clone, name), "seed %d", seed)
 		}
 		f, err := openVFS(errorfs.Wrap(disk, errorfs.InjectorFunc(func(errorfs.Op) error {
-			if crash(); running && random.IntN(25) == 0 {
+			crash()
+			if running && random.IntN(25) == 0 {
 				return errorfs.ErrInjected
 			}
 			return nil
@@ -52,7 +53,8 @@ func TestRecordHasAnAllowedValueAfterAnyCrashOrError(t *testing.T) {
 			if random.IntN(3) > 0 {
 				value = fmt.Sprint("value ", step, strings.Repeat(".", 2000*random.IntN(2)))
 			}
-			if allowed = append(allowed, value); value == "" {
+			allowed = append(allowed, value)
+			if value == "" {
 				err = f.DeleteRecord(7, name)
 			} else {
 				err = f.WriteRecord(7, name, []byte(value))

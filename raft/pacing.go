@@ -19,7 +19,8 @@ func (n *Node) CampaignDue(now time.Duration) bool {
 // HoldCampaign postpones an election that is due if hold is true, and allows it again if hold is false. Meanwhile the
 // Node forgets its leader, but still votes and answers bootstrap requests.
 func (n *Node) HoldCampaign(hold bool) {
-	if n.election.held = hold; hold {
+	n.election.held = hold
+	if hold {
 		n.leader = peer{}
 	}
 }

@@ -25,7 +25,8 @@ func runBusyLeader(t *testing.T, busy bool, pause func() time.Duration) (rounds 
 		}
 		p.takeSentTo(3)
 		for _, m := range p.takeSentTo(2) {
-			if heardAt = p.now; m.Type == MessageHeartbeatRequest {
+			heardAt = p.now
+			if m.Type == MessageHeartbeatRequest {
 				roundAt, rounds = p.now, rounds+1
 			}
 			p.receiveAck(2, n.terms.last())

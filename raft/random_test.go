@@ -365,7 +365,8 @@ func (r *randomDriver) readInBurst() {
 		if h.node != nil && h.node.leadership.narrow {
 			c.history.totals.narrowRounds++
 		}
-		if r.generateLoad(); c.chance(0.05) {
+		r.generateLoad()
+		if c.chance(0.05) {
 			r.injectFault()
 		}
 		c.runFor(c.randomDuration([2]time.Duration{0, narrowRoundWait}))

@@ -106,7 +106,8 @@ func (n *Node) startRound() {
 			}
 		}
 	}
-	if l.narrow = narrow; !narrow {
+	l.narrow = narrow
+	if !narrow {
 		l.heartbeatDue, l.roundAt = false, now
 		l.nextHeartbeatAt = n.onGrid(now + n.config.HeartbeatInterval)
 		// Delay the next heartbeats: the busy server has not processed earlier responses yet, and more heartbeats would slow it

@@ -123,7 +123,8 @@ func (n *Node) handleReadIndexRequest(now time.Duration, m *Message) {
 			if r.run == question.run && r.requestNumber == question.requestNumber {
 				return // The request is a duplicate of one that is already queued.
 			}
-			if count++; oldest < 0 {
+			count++
+			if oldest < 0 {
 				oldest = k
 			}
 		}

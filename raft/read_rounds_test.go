@@ -79,7 +79,8 @@ func TestMemberOutsideTheNarrowRoundsKeepsItsHeartbeats(t *testing.T) {
 	heardAt, interval := p.now, p.h.node.config.HeartbeatInterval
 	for id, end := ReadID(2), p.now+5*interval; p.now < end; id++ {
 		require.Len(t, p.confirmRound(p.startRead(id)), 1)
-		if p.runFor(distantRoundTrip); len(p.takeSentTo(3)) > 0 {
+		p.runFor(distantRoundTrip)
+		if len(p.takeSentTo(3)) > 0 {
 			heardAt = p.now
 		}
 		require.LessOrEqual(t, p.now-heardAt, interval)

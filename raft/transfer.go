@@ -328,10 +328,12 @@ func (n *Node) maybeStartTransfer() {
 		n.beginTransfer(transfer{mustStepDown: true, reason: "the leader's disk does not respond"})
 		return
 	}
-	if n.transferIfDiskFull(); n.leadership.transfer != nil {
+	n.transferIfDiskFull()
+	if n.leadership.transfer != nil {
 		return
 	}
-	if n.transferIfApplyLags(); n.leadership.transfer != nil {
+	n.transferIfApplyLags()
+	if n.leadership.transfer != nil {
 		return
 	}
 	at := n.memberships[len(n.memberships)-1]

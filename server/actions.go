@@ -17,7 +17,8 @@ func (r *replica) performActions(a *raft.Actions) {
 	}
 	r.inflight.releaseCommitted(a.Commit) // must run before the new blocks are counted
 	if a.Save.Seq != 0 {
-		if r.saves.startJob(a); r.stopErr != nil {
+		r.saves.startJob(a)
+		if r.stopErr != nil {
 			return
 		}
 	}

@@ -128,7 +128,8 @@ func (a *admission) startJob(now time.Duration) {
 		return
 	}
 	j := a.idleJob
-	if a.idleJob = nil; j == nil {
+	a.idleJob = nil
+	if j == nil {
 		j = &admitJob{applier: r.applier}
 	}
 	j.buffer, j.commands = slices.Grow(j.buffer[:0], size), j.commands[:0]
@@ -146,7 +147,8 @@ func (a *admission) startJob(now time.Duration) {
 }
 
 func (a *admission) finishJob(j *admitJob) {
-	if a.r.fail(j.err); a.r.stopErr != nil || a.job != j {
+	a.r.fail(j.err)
+	if a.r.stopErr != nil || a.job != j {
 		return // the job's proposals have been failed, or will be
 	}
 	a.job, a.probeAt, a.waits = nil, 0, false

@@ -47,7 +47,8 @@ type releasedHandler struct{ transport.Handler }
 
 func asReleased(messages []raft.Message) (kept []raft.Message) {
 	for _, m := range messages {
-		if m.History, m.Application = 0, ""; m.Type != raft.MessageNotice {
+		m.History, m.Application = 0, ""
+		if m.Type != raft.MessageNotice {
 			kept = append(kept, m)
 		}
 	}
@@ -71,7 +72,8 @@ func newNamedCluster(t *testing.T, n int) *namedCluster {
 	c := &namedCluster{cluster: newCluster(t, n), programs: make(map[raft.ServerID]program)}
 	c.machine = func(m *member) statemachine.StateMachine { return &namedLedger{program: c.programs[m.id]} }
 	c.options = func(o *server.Options) {
-		if c.latest = o.Transport; o.Group.StateMachine.(*namedLedger).program.old {
+		c.latest = o.Transport
+		if o.Group.StateMachine.(*namedLedger).program.old {
 			o.Transport, o.Snapshots = releasedTransport{o.Transport}, struct{ persistentlog.Snapshots }{o.Snapshots}
 		}
 	}
@@ -212,7 +214,8 @@ func (c *namedCluster) restart(m *member, p program) {
 	recorded := m.recorded()
 	stored, err := m.log.Load(group)
 	require.NoError(c.t, err)
-	if err = c.run(m, p); p.mayUse(recorded) {
+	err = c.run(m, p)
+	if p.mayUse(recorded) {
 		require.NoError(c.t, err)
 	} else {
 		require.ErrorContains(c.t, err, appname.Describe(recorded))

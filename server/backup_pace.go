@@ -141,7 +141,8 @@ func (p *jobPace) step() {
 	if g == nil {
 		return
 	}
-	if g.snapshotCounts.steps.Add(1); !p.paced && !p.routine || p.blocked >= paceBlockedMax {
+	g.snapshotCounts.steps.Add(1)
+	if !p.paced && !p.routine || p.blocked >= paceBlockedMax {
 		return
 	}
 	slice, pause, stuckAfter := paceSlice, g.pause, pacePollInterval
@@ -176,7 +177,8 @@ func (w pacedWriter) Write(p []byte) (written int, err error) {
 	for piece := range slices.Chunk(p, backupPieceBytes) {
 		w.pace.step()
 		n, err := w.to.Write(piece)
-		if written += n; err != nil {
+		written += n
+		if err != nil {
 			return written, err
 		}
 	}

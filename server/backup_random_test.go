@@ -154,7 +154,8 @@ func TestRandomBackupsHoldExactlyWhatWasCommitted(t *testing.T) {
 			r.running.Wait()
 			committed := strings.Split(r.awaitSameState(), "\n")
 			for _, b := range r.backups {
-				if all++; b.err != nil {
+				all++
+				if b.err != nil {
 					t.Logf("seed %d: %v", seed, b.err)
 					continue
 				}

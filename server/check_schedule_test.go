@@ -20,7 +20,8 @@ func firstCheckMessage(t *testing.T, restart time.Duration, id raft.GroupID, gro
 	r.leader, r.restored, r.tail.Next = 2, true, 5
 	r.checks.reopenedAt, r.checks.unchecked = restart, true
 	for ; after < time.Hour; after += time.Second {
-		if step(r, restart+after); len(r.work.Sends) > 0 {
+		step(r, restart+after)
+		if len(r.work.Sends) > 0 {
 			break
 		}
 	}

@@ -54,7 +54,8 @@ func (s *Server) requestCloseSnapshots(groups []*group, deadline time.Duration) 
 		for _, g := range batch {
 			s.submitAdmin(g.id, adminRequest{kind: adminClose, deadline: deadline, done: waitGroupCompletion{&left}})
 		}
-		if left.Wait(); s.clock.Now() >= deadline {
+		left.Wait()
+		if s.clock.Now() >= deadline {
 			return
 		}
 	}
@@ -139,7 +140,8 @@ func (c *closeSnapshot) compactAfterStart() { c.compactionDue = true }
 
 func (c *closeSnapshot) compact() {
 	r := c.r
-	if c.compactionDue = false; r.applier.Rules().Level < 2 {
+	c.compactionDue = false
+	if r.applier.Rules().Level < 2 {
 		return
 	}
 	r.retention.measureLog()

@@ -425,7 +425,8 @@ func TestCloseAtRandomMomentsOfACatchUpLosesNothing(t *testing.T) {
 				c := newCluster(t, 3, func(c *cluster) {
 					var control *slowIOControl
 					c.machine = func(m *member) statemachine.StateMachine {
-						if control = fast; m.id == slowID {
+						control = fast
+						if m.id == slowID {
 							control = slow
 						}
 						if seed%2 == 0 {

@@ -60,7 +60,8 @@ func (r *diskSpace) reserveSnapshot(group raft.GroupID, bytes int64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.snapshotBytes.Add(bytes - r.reserved[group])
-	if r.reserved[group] = bytes; bytes == 0 {
+	r.reserved[group] = bytes
+	if bytes == 0 {
 		delete(r.reserved, group)
 	}
 }

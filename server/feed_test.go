@@ -333,7 +333,8 @@ func mirror(t *testing.T, r feed.Reader, l *ledger) (kinds string) {
 		}
 		require.NoError(t, err)
 		for _, item := range items {
-			switch kinds += item.Kind.String()[:1]; item.Kind {
+			kinds += item.Kind.String()[:1]
+			switch item.Kind {
 			case feed.KindCommand:
 				l.Apply(item.Entry)
 			case feed.KindSnapshot:
@@ -541,7 +542,8 @@ func TestFeedOfAClientHasNoGapAndNoRepeatUnderRandomFaults(t *testing.T) {
 		var acknowledged sync.Map
 		running.Go(func() {
 			for item, err := range cl.Feed(t.Context(), 1, feed.Options{}) {
-				if read = append(read, describeItem(item)); err != nil || string(item.Command) == "end" {
+				read = append(read, describeItem(item))
+				if err != nil || string(item.Command) == "end" {
 					return
 				}
 			}
@@ -658,7 +660,8 @@ func TestFeedLeavesASilentServer(t *testing.T) {
 		var muted atomic.Bool
 		dials := 0
 		r := c.newClient(func(conn net.Conn) net.Conn {
-			if dials++; dials > 1 {
+			dials++
+			if dials > 1 {
 				return conn
 			}
 			return mutedConn{conn, &muted}

@@ -103,7 +103,8 @@ func (m *groupMap) Store(id raft.GroupID, g *group) {
 	if part.groups == nil {
 		part.groups = make(map[raft.GroupID]*group)
 	}
-	if part.groups[id] = g; g == nil {
+	part.groups[id] = g
+	if g == nil {
 		delete(part.groups, id)
 	}
 }
@@ -147,12 +148,14 @@ func (s *Server) setPeers(g *group, members []raft.Member) {
 		changed = changed || s.peerUses[m] == 1
 	}
 	for _, m := range g.peers {
-		if s.peerUses[m]--; s.peerUses[m] == 0 {
+		s.peerUses[m]--
+		if s.peerUses[m] == 0 {
 			delete(s.peerUses, m)
 			changed = true
 		}
 	}
-	if g.peers = members; changed {
+	g.peers = members
+	if changed {
 		s.pool.run(s.updateTransportPeers)
 	}
 }

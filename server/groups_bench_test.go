@@ -125,7 +125,8 @@ func (g *groupBench) write(id raft.GroupID) (err error) {
 		if _, err = g.servers[k].Propose(context.Background(), id, benchCommand); err == nil {
 			return nil
 		}
-		if leader.Store((k + 1) % int32(len(g.servers))); tries >= len(g.servers) {
+		leader.Store((k + 1) % int32(len(g.servers)))
+		if tries >= len(g.servers) {
 			time.Sleep(20 * time.Millisecond)
 		}
 	}

@@ -115,7 +115,8 @@ func TestTwoHistoriesNeverAffectEachOther(t *testing.T) {
 				}
 				other := h.leaderOf(1 - side)
 				term := other.status().Term
-				if time.Sleep(settleTime); random.IntN(4) > 0 {
+				time.Sleep(settleTime)
+				if random.IntN(4) > 0 {
 					h.add(side, m, []raft.ChangeKind{raft.ChangeAddVoter, raft.ChangeAddLearner}[random.IntN(2)])
 				}
 				h.verify(step)

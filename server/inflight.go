@@ -85,7 +85,8 @@ func (f *inflightProposals) takeBefore(taken []apply.Waiter, next raft.Index) []
 	}
 	taken = append(taken, f.waiters[f.head:k]...)
 	clear(f.waiters[f.head:k])
-	if f.head = k; k == len(f.waiters) {
+	f.head = k
+	if k == len(f.waiters) {
 		f.waiters, f.head = f.waiters[:0], 0
 	} else if k > 1024 && k > len(f.waiters)/2 {
 		n := copy(f.waiters, f.waiters[k:])

@@ -163,7 +163,8 @@ func (j *fetchJob) Take(request transport.ChunkRequest, chunk transport.Chunk, e
 	}
 	if err != nil {
 		j.missing = append([]chunkRange{{request.Offset, end}}, j.missing...)
-		if j.failures++; j.failures >= fetchFailuresMax || errors.Is(err, transport.ErrChunkRefused) {
+		j.failures++
+		if j.failures >= fetchFailuresMax || errors.Is(err, transport.ErrChunkRefused) {
 			j.end(err)
 		}
 		return

@@ -93,7 +93,8 @@ func (j *fillJob) finish(r *replica, now time.Duration) {
 	}
 	if j.err != nil {
 		r.emitEvent(Event{Kind: EventProblem, Server: j.fill.To, Err: j.err})
-		if r.failIfDamaged(j.err); r.stopErr != nil {
+		r.failIfDamaged(j.err)
+		if r.stopErr != nil {
 			return
 		}
 		j.result = raft.FillDropped

@@ -87,7 +87,8 @@ func (l *jobQueue) run() {
 		l.jobs, l.spare = l.spare[:0], nil
 		l.mu.Unlock()
 		turn, finished := l.runJobs(jobs, held)
-		if held = nil; !finished {
+		held = nil
+		if !finished {
 			if turn {
 				l.g.wake()
 			}
@@ -232,7 +233,8 @@ func (l *jobQueue) runJob(j job) bool {
 		case *admitJob:
 			l.closeOnError(j.err)
 		}
-		if l.queryTimeLeft += took; done {
+		l.queryTimeLeft += took
+		if done {
 			return true
 		}
 	}

@@ -35,7 +35,8 @@ func (j *syncJob) Drop(why error) { j.err = why }
 func (j *syncJob) finish(r *replica, now time.Duration) { r.snapshots.finishSync(now, j) }
 
 func (s *snapshotter) finishSync(now time.Duration, j *syncJob) {
-	switch s.r.fail(j.err); {
+	s.r.fail(j.err)
+	switch {
 	case s.r.stopErr != nil:
 	case j.point.IsZero():
 		s.running, s.wanted = false, true

@@ -106,7 +106,8 @@ func (j *funcJob) Drop(why error) {
 }
 
 func (j *funcJob) finish(r *replica, now time.Duration) {
-	if r.fail(j.err); r.stopErr != nil {
+	r.fail(j.err)
+	if r.stopErr != nil {
 		j.Drop(r.stopErr)
 		return
 	}

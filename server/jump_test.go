@@ -131,7 +131,8 @@ func stateUntil(state string, until raft.Index) string {
 	var kept []string
 	for line := range strings.Lines(state) {
 		var index raft.Index
-		if fmt.Sscan(line, &index); index <= until {
+		fmt.Sscan(line, &index)
+		if index <= until {
 			kept = append(kept, strings.TrimSpace(line))
 		}
 	}

@@ -132,7 +132,8 @@ func checkOwnReads(t *testing.T, c *cluster, random *rand.Rand) {
 	}
 	machine, gate := reader.machine.(*delayedLedger), make(chan struct{})
 	machine.delay.Store(int64(delay + time.Duration(random.Int64N(int64(delay*3/4)))))
-	if machine.release = gate; !stuck {
+	machine.release = gate
+	if !stuck {
 		close(gate)
 	}
 	want, results := len(machine.commands())+commands, make(resultChannel, commands)

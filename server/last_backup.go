@@ -127,7 +127,8 @@ func (l *lastBackup) receive(from *raft.Message, body []byte) error {
 		what: "write a record", lane: queueFill, // in the other queues, the write would delay commands or wait for a snapshot
 		run: func() error { return l.store(records, group, m) },
 		then: func(_ time.Duration, j *funcJob) {
-			if l.storing = false; j.failure != nil {
+			l.storing = false
+			if j.failure != nil {
 				r.emitEvent(Event{Kind: EventProblem, Err: j.failure})
 			}
 		},

@@ -72,7 +72,8 @@ func (s *Server) lateWriteNotes() (notes []string) {
 		}
 	}
 	add := func(ids []raft.GroupID, writes string) {
-		if slices.Sort(ids); len(ids) > 0 {
+		slices.Sort(ids)
+		if len(ids) > 0 {
 			notes = append(notes, fmt.Sprintf("the replaced groups %s have %s; the writes are kept until you discard the groups; "+
 				"to save them, stop the server and run `oarlock recover DATA_DIR --group N --to FILE`", wire.NameGroups(ids), writes))
 		}

@@ -69,7 +69,8 @@ func (b *logBudget) report(share *logShare, stored, counted int64) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.stored.Add(stored - share.stored)
-	if share.stored = stored; !share.asked.Load() {
+	share.stored = stored
+	if !share.asked.Load() {
 		b.count(share, counted)
 	}
 	// A log that must shrink keeps the same fraction as it would on a server with one group, but at most half, because each

@@ -27,7 +27,8 @@ func (w *memoryWalk) add(path string, at uintptr, bytes int) bool {
 	if at == 0 || w.seen[at] {
 		return false
 	}
-	if w.seen[at], w.bytes = true, w.bytes+bytes; bytes >= 1024 {
+	w.seen[at], w.bytes = true, w.bytes+bytes
+	if bytes >= 1024 {
 		w.largest[path] += bytes
 	}
 	return true

@@ -243,7 +243,8 @@ func TestLoneVoterRebuildsItsStateFromACompleteLogOrASnapshot(t *testing.T) {
 		inBubble(t, func(t *testing.T) {
 			c := newCluster(t, 1, withSyncingLedgers).start()
 			m := c.members[0]
-			if c.propose(strings.Repeat("x", 600)); compacted {
+			c.propose(strings.Repeat("x", 600))
+			if compacted {
 				c.outgrowLog()
 				require.NoError(t, m.server.TakeSnapshot(t.Context(), group))
 				c.propose("after the snapshot")

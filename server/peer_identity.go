@@ -89,7 +89,8 @@ func (c *identityCheck) stampSends() {
 func (c *identityCheck) admitMessage(now time.Duration, m *raft.Message) bool {
 	r := c.r
 	p := c.findOrAdd(now, m.From, m.FromStore)
-	if p.heardAt = now; p.encoded != m.Application {
+	p.heardAt = now
+	if p.encoded != m.Application {
 		p.encoded, p.claim = m.Application, appname.DecodeClaim(m.Application)
 	}
 	history, complete := c.ownHistory()
@@ -229,7 +230,8 @@ func (c *identityCheck) probes() bool {
 
 func (c *identityCheck) probeConfigured(now time.Duration) {
 	r := c.r
-	if c.probeAt = now + r.group.ElectionTimeoutMax; c.holdUntil != 0 {
+	c.probeAt = now + r.group.ElectionTimeoutMax
+	if c.holdUntil != 0 {
 		c.probeAt = now + r.group.HeartbeatInterval
 	}
 	for _, id := range c.configured {
@@ -289,7 +291,8 @@ func (c *identityCheck) excludedBy() (by *peerIdentity) {
 		case p.leads && (member || !p.otherHistory || !bootstrapped), !bootstrapped && initial:
 			return p
 		case r.membership.IsVoter(p.id, p.store):
-			if voters++; 2*voters >= len(r.membership.Voters) {
+			voters++
+			if 2*voters >= len(r.membership.Voters) {
 				return p
 			}
 		}

@@ -50,7 +50,8 @@ func (p placement) Replica(id raft.GroupID) wire.PlacedReplica {
 func (r *replica) Placed() wire.PlacedReplica {
 	status := r.Status()
 	view := wire.PlacedReplica{Open: true, Stopped: status.Fenced != nil, Status: status.Status, Mark: r.applier.Rules().Catalog}
-	if view.Aborted = r.changes.aborted; !errors.Is(r.stopErr, ErrClosed) {
+	view.Aborted = r.changes.aborted
+	if !errors.Is(r.stopErr, ErrClosed) {
 		view.Failure = r.stopErr
 	}
 	view.CommitTerm, _ = r.node.TermAt(status.Commit)
@@ -154,7 +155,8 @@ func (r *replica) CheckAbsent(at wire.Position) error {
 	status := r.Status()
 	entry := wire.Position{Index: status.MembershipIndex}
 	term, known := r.node.TermAt(entry.Index)
-	if entry.Term = term; !known {
+	entry.Term = term
+	if !known {
 		entry.Term = status.LastTerm
 	}
 	_, member := status.Membership.Find(r.shared.identity.Server, r.shared.identity.Store)

@@ -170,7 +170,8 @@ func (q *quietMode) endTurn(now time.Duration, in *inputs) {
 	}
 	q.claim = r.identity.encoded
 	if sleep, ok := q.seat.TakeOffer(); ok {
-		if q.bonded = true; r.node.FollowSleep(now, sleep) {
+		q.bonded = true
+		if r.node.FollowSleep(now, sleep) {
 			q.releaseSlot()
 		}
 	}

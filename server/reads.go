@@ -135,7 +135,8 @@ func (p *pendingReads) refuse(b *readBatch, why func(*query) error) (left bool) 
 		}
 	}
 	clear(b.queries[len(kept):])
-	if b.queries = kept; len(kept) == 0 {
+	b.queries = kept
+	if len(kept) == 0 {
 		p.r.addUnappliedBytes(-b.bytes)
 		p.recycleQueries(kept)
 	}
@@ -269,7 +270,8 @@ func (p *pendingReads) awaitReadIndex(now time.Duration, b readBatch) {
 		p.confirmed = append(p.confirmed, readBatch{index: q.consistency.MinIndex, deadline: b.deadline, queries: []query{q}, bytes: q.size()})
 	}
 	clear(b.queries[len(kept):])
-	if b.queries = kept; len(kept) == 0 {
+	b.queries = kept
+	if len(kept) == 0 {
 		p.recycleQueries(kept)
 		return
 	}

@@ -213,8 +213,11 @@ func TestLeaseAvoidsHeartbeatRoundsAndEndsBeforeTheNextElection(t *testing.T) {
 				cancel()
 				if err != nil {
 					refused++
-				} else if answered++; len(ledgerOf(c.others(old)[0].machine).commands()) > 1 {
-					t.Errorf("answered by a lease when another server had led: %q", got)
+				} else {
+					answered++
+					if len(ledgerOf(c.others(old)[0].machine).commands()) > 1 {
+						t.Errorf("answered by a lease when another server had led: %q", got)
+					}
 				}
 				time.Sleep(10 * time.Millisecond)
 			}

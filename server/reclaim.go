@@ -54,7 +54,8 @@ func (l *logRetention) turn(time.Duration) {
 	var stored, counted int64
 	if len(sizes.marks) > 0 {
 		stored = sizes.totalBytes - sizes.marks[0].bytes
-		if counted = stored; l.due != 0 {
+		counted = stored
+		if l.due != 0 {
 			counted = min(stored, sizes.totalBytes-l.dueBytes)
 		}
 	}
@@ -167,7 +168,8 @@ func (l *logRetention) dropRefill(now time.Duration) {
 	case r.snapshots.newestIndex < through || r.node.KeepFrom(now, r.memberTimeout()) <= through:
 	case l.compactions > 0 || !r.snapshots.canStart() || l.isLogHeld() || r.isUploading():
 	case r.snapshots.schedulesOnDemand():
-		if l.refilledAt = 0; l.due < through {
+		l.refilledAt = 0
+		if l.due < through {
 			l.due, l.dueBytes = through, l.sizes.bytesBefore(through+1)
 		}
 		r.snapshots.noteRollback() // The snapshot for the other voters is no longer needed either.
@@ -271,7 +273,8 @@ func (w *unreadableWatch) check() {
 	name := func(group raft.GroupID) string { return fmt.Sprintf("unreadable entries %d", group) }
 	current := make(map[raft.GroupID]raft.Index, len(list))
 	for _, u := range list {
-		if current[u.Group] = u.Last; w.reported[u.Group] != u.Last {
+		current[u.Group] = u.Last
+		if w.reported[u.Group] != u.Last {
 			w.s.SetProblem(name(u.Group), fmt.Errorf("the log cannot free disk space, because entry %d of group %d is unreadable (%w); "+
 				"the server removes the entry as soon as its snapshots cover it; if this problem stays, replace the disk", u.Last, u.Group, u.Err))
 		}

@@ -86,7 +86,8 @@ func (l *logSizeIndex) beginAfter(through, next raft.Index) {
 		return
 	}
 	first := logMark{index: through + 1, bytes: l.bytesBefore(through + 1)}
-	if l.dropThrough(through); first.index < next && (len(l.marks) == 0 || l.marks[0].index > first.index) {
+	l.dropThrough(through)
+	if first.index < next && (len(l.marks) == 0 || l.marks[0].index > first.index) {
 		l.marks = slices.Insert(l.marks, 0, first)
 	}
 }
@@ -161,7 +162,8 @@ func (l *logRetention) startCompaction(now time.Duration, newest raft.Index, pac
 
 func (l *logRetention) finishCompact(now time.Duration, j *compactJob) {
 	r := l.r
-	if l.compactions--; l.compactions == 0 {
+	l.compactions--
+	if l.compactions == 0 {
 		l.compactingThrough, l.passesFallback = 0, false
 	}
 	if j.retryableErr != nil {

@@ -160,7 +160,8 @@ func TestRollbackWithALostResponseHappensOnce(t *testing.T) {
 				}
 				time.Sleep(time.Second)
 				require.Equal(t, "4", c.propose("between the attempts"))
-				if c.leader().crash(0); givesUp {
+				c.leader().crash(0)
+				if givesUp {
 					cancel()
 				}
 				return true

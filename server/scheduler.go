@@ -41,7 +41,8 @@ func (s *scheduler) push(g *group) {
 		s.queue, s.head = grown, 0
 	}
 	s.queue[(s.head+s.length)%len(s.queue)] = g
-	if s.length++; s.length == 1 {
+	s.length++
+	if s.length == 1 {
 		s.hasBacklog.Store(true)
 	}
 	if s.idle > 0 {
@@ -172,7 +173,8 @@ func (e *workerPool) runWorker() {
 // take removes the oldest function. The caller holds mu.
 func (e *workerPool) take() func() {
 	f := e.queue[e.head]
-	if e.head++; 2*e.head >= len(e.queue) {
+	e.head++
+	if 2*e.head >= len(e.queue) {
 		left := copy(e.queue, e.queue[e.head:])
 		clear(e.queue[left:])
 		e.queue, e.head = e.queue[:left], 0

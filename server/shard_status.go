@@ -107,7 +107,8 @@ func (s *Server) stoppedShardsProblem() string {
 	var first error
 	for _, g := range s.groupsFrom(wire.CatalogGroup) {
 		if err := g.stopCause(); err != nil && !errors.Is(err, ErrClosed) && !g.leaving.Load() {
-			if ids = append(ids, g.id); first == nil {
+			ids = append(ids, g.id)
+			if first == nil {
 				first = err
 			}
 		}

@@ -27,7 +27,8 @@ func (u *upgrades) publishHold(rules wire.Rules) {
 	h := &u.r.shared.held
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if delete(h.groups, u.r.group.ID); !rules.Held {
+	delete(h.groups, u.r.group.ID)
+	if !rules.Held {
 		return
 	}
 	if h.groups == nil {
@@ -62,7 +63,8 @@ func (u *upgrades) heldSibling() (rules wire.Rules) {
 // withHold changes a shard's first rules, so that the previous release of the application can still run it.
 func (u *upgrades) withHold(rules wire.Rules, programs []memberProgram) wire.Rules {
 	sibling := u.heldSibling()
-	if rules.Held = true; len(sibling.Schema) > 0 {
+	rules.Held = true
+	if len(sibling.Schema) > 0 {
 		rules.Schema = sibling.Schema
 	}
 	if lowest, highest := commonVersions(programs); rules.Version > 1 || u.isUnused() {
@@ -94,7 +96,8 @@ func (u *upgrades) planAfterJump(now time.Duration, active wire.Rules, programs 
 	if seed := u.seed(); seed != nil && !seed.Copy && len(programs) == 1 {
 		rules := active
 		rules.Schema = nextSchema(nil, programs)
-		if u.planFirstLevel(now, rules, programs); u.leader.due != nil && u.leader.due.Equal(active) {
+		u.planFirstLevel(now, rules, programs)
+		if u.leader.due != nil && u.leader.due.Equal(active) {
 			u.leader.due = nil
 		}
 	}

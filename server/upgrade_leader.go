@@ -163,7 +163,8 @@ func (u *upgrades) plan(now time.Duration) {
 	u.changed, l.waiting, l.polling, l.pausing = false, false, false, false
 	l.due, l.dueAction, l.dueState = nil, false, nil
 	programs, complete := u.memberPrograms()
-	if u.planEntry(now, programs, complete); l.isBusy() {
+	u.planEntry(now, programs, complete)
+	if l.isBusy() {
 		return
 	}
 	for len(l.requests) > 0 && (l.performed || l.requests[0].action == UpgradeShow) {
@@ -182,11 +183,13 @@ func (u *upgrades) planEntry(now time.Duration, programs []memberProgram, comple
 		return
 	}
 	if u.isNewGroup() {
-		if u.planFirstRules(now, programs, complete); l.isBusy() {
+		u.planFirstRules(now, programs, complete)
+		if l.isBusy() {
 			return
 		}
 	}
-	if u.planAfterJump(now, active, programs); l.isBusy() {
+	u.planAfterJump(now, active, programs)
+	if l.isBusy() {
 		return
 	}
 	// Finalize the catalog or a shard automatically, even if a restart or a new member prevented that at bootstrap. No
@@ -198,7 +201,8 @@ func (u *upgrades) planEntry(now time.Duration, programs []memberProgram, comple
 		}
 	}
 	for len(l.requests) > 0 && !l.performed && l.requests[0].action != UpgradeShow {
-		if u.planAction(now, active, programs, complete); l.isBusy() {
+		u.planAction(now, active, programs, complete)
+		if l.isBusy() {
 			return
 		}
 	}

@@ -132,7 +132,8 @@ func (u *upgrades) captureInitialState() {
 			return err
 		},
 		then: func(_ time.Duration, j *funcJob) {
-			if u.endSnapshot(s, j.failure); j.failure != nil {
+			u.endSnapshot(s, j.failure)
+			if j.failure != nil {
 				r.emitEvent(Event{Kind: EventProblem, Err: fmt.Errorf("the log does not hold the initial state, so do not change the "+
 					"program's initial value before every server has a snapshot: %w", j.failure)})
 			}
@@ -155,7 +156,8 @@ func (u *upgrades) startTrial(began time.Duration) {
 		} else if err != nil {
 			err = fmt.Errorf("group %d activates no new schema until its state machine can take a snapshot: %w", r.group.ID, err)
 		}
-		if u.endSnapshot(s, err); u.leader.snapshot == s {
+		u.endSnapshot(s, err)
+		if u.leader.snapshot == s {
 			u.finishTrial(now, now-began, err)
 		}
 	}

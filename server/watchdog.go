@@ -197,7 +197,8 @@ func parseBlockedCall(line string) (blocked blockedQueue) {
 	waits := frame.Function == "runtime.gopark"
 	for more {
 		method, public := publicMethod(frame.Function)
-		if frame, more = frames.Next(); public {
+		frame, more = frames.Next()
+		if public {
 			blocked.call = fmt.Sprintf("%s, called at %s:%d", method, frame.File, frame.Line)
 		}
 		switch frame.Function {

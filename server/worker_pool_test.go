@@ -20,7 +20,8 @@ func TestNoFunctionOfThePoolWaitsForOneThatBlocks(t *testing.T) {
 					want++
 					blocks, nested := random.IntN(4) == 0, random.IntN(4) == 0
 					f := func() {
-						if begun.Add(1); blocks {
+						begun.Add(1)
+						if blocks {
 							<-release
 						}
 					}

@@ -91,7 +91,8 @@ func (l *side) Close() (err error) {
 		s := l.splitter
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		if s.open--; s.open == 0 {
+		s.open--
+		if s.open == 0 {
 			err = s.port.Close()
 		}
 	})

@@ -148,7 +148,8 @@ func (p *Plan) randomAdminRequest(r *rand.Rand, kind AdminKind) AdminRequest {
 		if f.Kind == FaultCrash {
 			f.N = r.IntN(pick(r, 1, 2, 12))
 		}
-		if f.At = randomDuration(r, pick(r, 1, p.DelayMax, timeout/2)); r.IntN(3) > 0 {
+		f.At = randomDuration(r, pick(r, 1, p.DelayMax, timeout/2))
+		if r.IntN(3) > 0 {
 			f.Server = leaderServer
 		}
 		if f.Server == leaderServer {

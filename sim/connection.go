@@ -269,7 +269,8 @@ func (d *serverCall) Complete(result []byte, err error) {
 	if d.ended {
 		c.world.fail(checkAnswered, "server %d answers a request twice: %s", c.host.id, firstLine(err))
 	}
-	if d.ended = true; d.replica != nil {
+	d.ended = true
+	if d.replica != nil {
 		delete(d.replica.pendingCalls, d)
 		if d.waitsForLog() {
 			d.replica.pendingWrites--

@@ -329,7 +329,8 @@ func (f *file) Close() error { return f.disk.beginRead() }
 // Read implements vfs.File.
 func (f *file) Read(p []byte) (int, error) {
 	n, err := f.ReadAt(p, int64(f.pos))
-	if f.pos += n; n > 0 {
+	f.pos += n
+	if n > 0 {
 		err = nil
 	}
 	return n, err
@@ -410,7 +411,8 @@ func (f *file) Stat() (vfs.FileInfo, error) {
 // Sync implements vfs.File.
 func (f *file) Sync() error {
 	if f.disk.syncFailCountdown > 0 && strings.HasSuffix(f.name, f.disk.syncFailSuffix) {
-		if f.disk.syncFailCountdown--; f.disk.syncFailCountdown == 0 {
+		f.disk.syncFailCountdown--
+		if f.disk.syncFailCountdown == 0 {
 			f.disk.failCountdown, f.disk.failOnce, f.disk.syncFailed = 1, true, true
 		}
 	}

@@ -62,7 +62,8 @@ func (d *disk) beginMutation() error {
 	}
 	d.mutations++
 	if d.powerCutCountdown > 0 {
-		if d.powerCutCountdown--; d.powerCutCountdown == 0 {
+		d.powerCutCountdown--
+		if d.powerCutCountdown == 0 {
 			d.afterPowerCut = d.crash(d.rand)
 			return errPower
 		}
@@ -102,7 +103,8 @@ func (d *disk) beginRead() error {
 	}
 	d.readCalls++
 	if d.readFailCountdown > 0 {
-		if d.readFailCountdown--; d.readFailCountdown == 0 {
+		d.readFailCountdown--
+		if d.readFailCountdown == 0 {
 			return errDisk
 		}
 	}
@@ -116,7 +118,8 @@ func (f *file) divertWrite(p []byte, at int64) bool {
 	if d.strayCountdown == 0 {
 		return false
 	}
-	if d.strayCountdown--; d.strayCountdown > 0 {
+	d.strayCountdown--
+	if d.strayCountdown > 0 {
 		return false
 	}
 	d.strayWrites++

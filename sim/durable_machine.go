@@ -97,7 +97,8 @@ func (v *machineStore) open(m *machine) raft.Index {
 	stored := v.latest()
 	if stored.index != 0 {
 		m.oracle.world.countSituation(sawMachineResumed)
-		if m.machineState = stored.machine.clone(); m.onTrial {
+		m.machineState = stored.machine.clone()
+		if m.onTrial {
 			m.oracle.world.countSituation(sawTrialInterrupted)
 		}
 		m.rules.version = m.program.viewVersion(m.rules.version)

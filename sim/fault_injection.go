@@ -149,7 +149,8 @@ func (h *host) pause(d time.Duration) {
 	for _, r := range h.replicas {
 		r.nonVoterLeaderSince, r.saveWaitSince = 0, h.localTime()+time.Duration(float64(h.pausedUntil-h.world.now)*h.clockRate)
 		if r.seen.role == raft.RoleLeader && d > h.world.plan.ElectionTimeoutMin {
-			if h.world.countSituation(sawPauseOfLeader); r.seen.lease {
+			h.world.countSituation(sawPauseOfLeader)
+			if r.seen.lease {
 				h.world.countSituation(sawLeasePaused)
 			}
 		}
@@ -183,7 +184,8 @@ func (h *host) injectDiskFault(f *Fault) bool {
 		w.after(f.For, func() { disk.failAt(0, false) })
 	case FaultPowerCut:
 		h.downtime = f.For
-		if h.store.disk.rand = w.diskRand; f.N > 6 && h.store.memoryLog == nil {
+		h.store.disk.rand = w.diskRand
+		if f.N > 6 && h.store.memoryLog == nil {
 			// Cut the power just after a new segment is created, where the order of writes matters most.
 			h.store.disk.countdownAtNewSegment = f.N - 6
 			break

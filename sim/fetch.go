@@ -144,7 +144,8 @@ func (h *host) readChunk(request transport.ChunkRequest) (transport.Chunk, error
 
 // endChunkWorker ends one of the transfer's concurrent request loops. The last one ends the transfer.
 func (r *replica) endChunkWorker(j *replicacore.FetchJob) {
-	if r.chunkWorkers--; r.chunkWorkers > 0 {
+	r.chunkWorkers--
+	if r.chunkWorkers > 0 {
 		return
 	}
 	j.Cancel()

@@ -137,7 +137,8 @@ func (h *host) runInProcess(incarnation int, do func()) {
 // whether the server has crashed.
 func (h *host) countEffect() bool {
 	if h.crashCountdown > 0 {
-		if h.crashCountdown--; h.crashCountdown == 0 {
+		h.crashCountdown--
+		if h.crashCountdown == 0 {
 			if h.killOnly {
 				h.kill(h.downtime)
 			} else {

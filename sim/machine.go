@@ -119,7 +119,8 @@ const restoredDescription = "is restored from a snapshot"
 
 func newMachine(o *groupOracle, who raft.ServerID, p *program) *machine {
 	m := &machine{oracle: o, server: who, program: p, admitted: map[uint32]admission{}}
-	if m.rules.version = p.lowest; o.world.userOracle != nil {
+	m.rules.version = p.lowest
+	if o.world.userOracle != nil {
 		m.user = o.world.userOracle.newMachine(who, p)
 	}
 	return m
@@ -156,7 +157,8 @@ func (m *machine) apply(e statemachine.Entry) []byte {
 		cell.list = append(cell.list, c.number)
 		was = uint32(len(cell.list))
 	case commandDue, commandDueLate:
-		if m.due = e.Time + timerDelayNanos; c.kind == commandDueLate {
+		m.due = e.Time + timerDelayNanos
+		if c.kind == commandDueLate {
 			m.due = e.Time + int64(restartedTimer)
 		}
 		fallthrough

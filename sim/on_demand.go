@@ -46,7 +46,8 @@ var _ statemachine.DurableSyncer = syncingMachine{}
 // snapshots on demand.
 func (r *replica) durableMachineFor(store *machineStore) statemachine.StateMachine {
 	w, m := r.host.world, durableMachine{r.machine, store}
-	if store.syncPointAtStart = 0; r.log.durable.snapshot.IsSyncPoint() {
+	store.syncPointAtStart = 0
+	if r.log.durable.snapshot.IsSyncPoint() {
 		store.syncPointAtStart = uint64(r.log.durable.snapshot.Index)
 	}
 	mode := w.plan.syncs
@@ -123,7 +124,8 @@ func (h *host) replaceMachineStores(copies []*machineStore, downFor time.Duratio
 	h.crash(downFor)
 	h.world.traceBoth("the storage of the state machines of server %v is lost (replaced by an old copy: %t)", h, copies != nil)
 	for g := range h.store.machineStores {
-		if h.store.machineStores[g] = h.world.newMachineStore(); copies != nil {
+		h.store.machineStores[g] = h.world.newMachineStore()
+		if copies != nil {
 			h.store.machineStores[g] = copies[g]
 		}
 	}
@@ -289,7 +291,8 @@ func (w *world) checkAllButOneLoseState() {
 		votes = votes && survivor.isAmong(m.Voters)
 		spared = spared && len(m.Voters) > 2
 	}
-	if survivor.crash(time.Hour); spared {
+	survivor.crash(time.Hour)
+	if spared {
 		w.runUntil(w.now + w.plan.ElectionTimeoutMax)
 		w.writeToAllGroups(1)
 	}

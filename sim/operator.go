@@ -58,7 +58,8 @@ func (q *adminCall) send() {
 	if q.ended || w.faultsEnded || w.failure != nil {
 		return
 	}
-	if q.tries++; q.tries > adminTriesMax {
+	q.tries++
+	if q.tries > adminTriesMax {
 		return
 	}
 	r := w.claimedLeader(q.Group)
@@ -279,7 +280,8 @@ func (q *adminCompletion) Complete(_ []byte, err error) {
 		w.fail(checkAnswered, "the admin request %v was answered twice: %s", q.AdminRequest, firstLine(err))
 		return
 	}
-	if q.answered = true; q.ended {
+	q.answered = true
+	if q.ended {
 		return
 	}
 	switch q.Kind {
@@ -301,7 +303,8 @@ func (q *adminCall) handleChangeResult(err error) {
 				w.fail(checkChangeCommitted, "group %d: the change%s was reported as complete, but no committed membership has it", q.group.group, describeChanges(q.change.Changes))
 			}
 		})
-		if w.countSituation(sawMembershipChanged); q.Kind == AdminCancel {
+		w.countSituation(sawMembershipChanged)
+		if q.Kind == AdminCancel {
 			w.countSituation(sawChangeCancelled)
 		}
 	case errors.Is(err, server.ErrChangeAborted):

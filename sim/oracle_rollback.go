@@ -51,7 +51,8 @@ func (m *machine) restoreBackup(b *rollback, before *machineState) error {
 	o, w := m.oracle, m.oracle.world
 	if !m.executing {
 		w.countSituation(sawTrial)
-		if m.onTrial = true; b.course == courseUnrestorable {
+		m.onTrial = true
+		if b.course == courseUnrestorable {
 			return errUnrestorable
 		}
 		return nil
@@ -64,7 +65,8 @@ func (m *machine) restoreBackup(b *rollback, before *machineState) error {
 	m.index, m.count, m.historyHash = before.index, before.count+1, before.historyHash
 	m.recordChange(uint64(b.index), uint64(b.number))
 	if o.recordChange(m, change{index: m.index, hash: m.hash()}) {
-		if o.recordRollback(b, m.count); m.rules != before.rules {
+		o.recordRollback(b, m.count)
+		if m.rules != before.rules {
 			w.countSituation(sawOlderBackup)
 		}
 	}

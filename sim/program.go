@@ -71,7 +71,8 @@ func (m *machine) Versions() (lowest, highest uint64) { return m.program.lowest,
 
 // SetVersion implements statemachine.Versioned.
 func (m *machine) SetVersion(active uint64) {
-	if m.told.version = active; !m.program.implements(active) {
+	m.told.version = active
+	if !m.program.implements(active) {
 		m.failRules("is told version %d, which its program lacks", active)
 	}
 	if m.user != nil {
@@ -84,7 +85,8 @@ func (m *machine) Migrate(to uint64, e statemachine.Entry) error {
 	if active := m.oracle.rulesAfter(raft.Index(e.Index)).Version; to != m.rules.version+1 || to > active {
 		m.failRules("migrates a state of version %d to version %d at entry %d, where the active version is %d", m.rules.version, to, e.Index, active)
 	}
-	if m.rules.version = to; m.count > 0 {
+	m.rules.version = to
+	if m.count > 0 {
 		m.oracle.world.countSituation(sawMigration)
 	}
 	if m.user != nil {
@@ -119,7 +121,8 @@ func (m *machine) SetSchema(active statemachine.Schema) error {
 
 // ChangeSchema implements statemachine.Typed.
 func (m *machine) ChangeSchema(next []string) error {
-	if m.rules.schema = hashSchema(next); m.user != nil {
+	m.rules.schema = hashSchema(next)
+	if m.user != nil {
 		return m.user.changeSchema(m.count, next)
 	}
 	return nil

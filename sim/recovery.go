@@ -28,7 +28,8 @@ func (w *world) runRecoveryPhase() {
 	w.net.endFaults()
 	w.replaceUnfitPrograms()
 	for _, h := range w.hosts {
-		if h.endFaults(); w.failure != nil {
+		h.endFaults()
+		if w.failure != nil {
 			return
 		}
 	}
@@ -341,7 +342,8 @@ func describeUnanswered(ops []*op) string {
 	n, first := 0, (*op)(nil)
 	for _, k := range ops {
 		if !k.ended {
-			if n++; first == nil {
+			n++
+			if first == nil {
 				first = k
 			}
 		}

@@ -234,7 +234,8 @@ func (r *replica) runJobStep(j replicacore.Job, next func()) {
 		}
 		d := time.Duration(0)
 		if _, ok := j.(*replicacore.ApplyJob); ok && h.store.disk.readCalls > readCalls {
-			if d = h.diskDelay(0); h.diskSlowdown > 0 {
+			d = h.diskDelay(0)
+			if h.diskSlowdown > 0 {
 				d = h.diskDelay(randomDuration(h.world.diskRand, h.world.plan.StepMax))
 			}
 			h.world.recordDelay(d, h.world.plan.StepMax)
@@ -297,7 +298,8 @@ func (q *queuedSave) truncatesLog() bool {
 }
 
 func (x *logWriter) push(r *replica, j *replicacore.SaveJob) {
-	if r.savesInFlight++; r.savesInFlight == 1 {
+	r.savesInFlight++
+	if r.savesInFlight == 1 {
 		r.saveWaitSince = r.host.localTime()
 	}
 	x.queue = append(x.queue, queuedSave{r, j})

@@ -44,7 +44,8 @@ func (w *world) startRival() {
 	p := *w.plan
 	p.Servers, p.Groups, p.Spares, p.Segments, p.Clients, p.Calls, p.Faults, p.Orders = 3, 1, 0, false, nil, nil, nil, nil
 	p.rollbacks, p.upgrade, p.rival = nil, upgradePlan{}, rivalNone
-	if p.Limits.SessionsMax++; w.plan.rival == rivalApplication {
+	p.Limits.SessionsMax++
+	if w.plan.rival == rivalApplication {
 		p.application = "another"
 	}
 	rival := newWorld(&p)
@@ -52,7 +53,8 @@ func (w *world) startRival() {
 	rival.schedulePlan()
 	var advance func()
 	advance = func() {
-		if rival.runUntil(w.now); rival.failure != nil && w.failure == nil {
+		rival.runUntil(w.now)
+		if rival.failure != nil && w.failure == nil {
 			w.failure = rival.failure
 		}
 		// Sometimes force an election, so that the rival sends other kinds of messages.

@@ -71,7 +71,8 @@ func (p *Plan) addRollbacks(r *rand.Rand) {
 		if r.IntN(3) > 0 {
 			b.faultAfter = pick(r, wire.RollbackBegin, wire.RollbackPart, wire.RollbackTry, wire.RollbackTry, wire.RollbackFinish)
 			b.fault = p.randomFault(r, pick(r, FaultCrash, FaultCrash, FaultCrash, FaultCrashAll, FaultIsolate, FaultSnapshot, FaultHungSave))
-			if b.fault.At = 0; b.fault.Kind == FaultCrash {
+			b.fault.At = 0
+			if b.fault.Kind == FaultCrash {
 				b.fault.N, b.fault.For = r.IntN(pick(r, 1, 1, 12)), b.fault.For/4
 			}
 		}
@@ -190,7 +191,8 @@ func (b *rollback) prepareTrial() {
 		}
 		file := b.addEntries()
 		b.step(wire.Rollback{Op: wire.RollbackBegin, Hash: uint64(b.number), Data: b.description}, func(id uint64) {
-			if b.upload = id; file != nil {
+			b.upload = id
+			if file != nil {
 				b.store(file, 0)
 				return
 			}
@@ -293,7 +295,8 @@ func (b *rollback) step(s wire.Rollback, next func(result uint64)) {
 
 func (b *rollback) injectFaultAfter(op wire.RollbackOp) {
 	if f := b.fault; op == b.faultAfter && !b.faultInjected {
-		if b.faultInjected = true; f.Server != leaderServer {
+		b.faultInjected = true
+		if f.Server != leaderServer {
 			f.Server = b.trialHost.number - 1
 		}
 		b.world.injectFault(&f)
@@ -326,7 +329,8 @@ func (b *rollback) request(target func() *replica, tries int, submit func(*repli
 			return
 		}
 		b.attempts++
-		if b.lastErr = cmp.Or(err, b.lastErr); err == nil {
+		b.lastErr = cmp.Or(err, b.lastErr)
+		if err == nil {
 			b.steppedAt = w.now
 		}
 		w.traceFull("ROLLBACK %d answered: %x %s", b.number, result, firstLine(err))

@@ -79,7 +79,8 @@ func (p *duplicateIDScenario) poll() {
 	if w.faultsEnded || w.net.scenario != p {
 		return
 	}
-	if p.pollsLeft--; p.pollsLeft == 0 || !p.pair[0].up || !p.pair[1].up {
+	p.pollsLeft--
+	if p.pollsLeft == 0 || !p.pair[0].up || !p.pair[1].up {
 		w.net.scenario = nil
 		return
 	}

@@ -91,7 +91,8 @@ func (p *lateReadIndexScenario) poll() {
 	if w.faultsEnded || w.net.scenario != p {
 		return
 	}
-	if p.pollsLeft--; p.pollsLeft == 0 || !p.follower.up {
+	p.pollsLeft--
+	if p.pollsLeft == 0 || !p.follower.up {
 		w.net.scenario = nil
 		return
 	}
@@ -217,7 +218,8 @@ func (p *lostPromiseScenario) deliverAfterRestart(m raft.Message) {
 
 // poll ends the scenario if it has not been triggered in time.
 func (p *lostPromiseScenario) poll() {
-	if p.pollsLeft--; p.pollsLeft > 0 && p.leader.up && !p.triggered {
+	p.pollsLeft--
+	if p.pollsLeft > 0 && p.leader.up && !p.triggered {
 		p.world.after(p.world.plan.StepMax, p.poll)
 	} else if !p.triggered {
 		p.finish()

@@ -94,7 +94,8 @@ func (c *staleAckScenario) poll() {
 	if w.faultsEnded || w.net.scenario != c {
 		return
 	}
-	if c.pollsLeft--; c.pollsLeft == 0 || !c.leader.up {
+	c.pollsLeft--
+	if c.pollsLeft == 0 || !c.leader.up {
 		c.finish()
 		return
 	}

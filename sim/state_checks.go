@@ -80,7 +80,8 @@ func (w *world) checkDefectIsFound() {
 	if w.failure != nil || w.userOracle != nil || choice%2 == 0 || !w.allMembersHealthy(0) || w.leaderOf(0) == nil {
 		return
 	}
-	if w.endHashPauses(); w.failure != nil {
+	w.endHashPauses()
+	if w.failure != nil {
 		return
 	}
 	leader, membership := w.leaderOf(0).host, o.committedMembership().Membership
@@ -196,7 +197,8 @@ func (w *world) checkLossyRestore(d *defect) {
 		return
 	}
 	r := d.host.replicas[0]
-	if w.takeHashedSnapshot(r); w.failure != nil {
+	w.takeHashedSnapshot(r)
+	if w.failure != nil {
 		return
 	}
 	w.traceBoth("server %v loses a part of its state in Restore", d.host)

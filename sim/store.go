@@ -161,7 +161,8 @@ func (s *store) injectLogError(f *Fault) {
 	case f.Kind == FaultReadError:
 		s.disk.readFailCountdown = f.N
 	default:
-		if s.disk.failAt(f.N, f.failsOnce()); f.failsOnce() && f.N%2 == 1 {
+		s.disk.failAt(f.N, f.failsOnce())
+		if f.failsOnce() && f.N%2 == 1 {
 			s.disk.failAt(0, false)
 			s.disk.syncFailCountdown, s.disk.syncFailSuffix, s.disk.rand = f.N, ".segment", s.world.diskRand
 		}

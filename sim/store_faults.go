@@ -298,7 +298,8 @@ func (h *host) handlePowerLoss(before *disk) {
 		h.world.countSituation(sawFakeSyncLoss)
 		h.invalidateLogModels()
 	case before.strayWrites > 0 && h.canLoseWritesSafely(since):
-		if h.world.countSituation(sawLostWrite); before.hitOtherFile {
+		h.world.countSituation(sawLostWrite)
+		if before.hitOtherFile {
 			h.world.countSituation(sawWriteToWrongFile)
 		}
 		h.invalidateLogModels()

@@ -66,7 +66,8 @@ func (p *Plan) addUpgrades(r *rand.Rand) {
 	for next := first + 1; next <= last; next++ {
 		order := r.Perm(len(u.initial))
 		for k, server := range order {
-			if install(server, next); r.IntN(5) == 0 { // Downgrade one server, before or after the new version is activated.
+			install(server, next)
+			if r.IntN(5) == 0 { // Downgrade one server, before or after the new version is activated.
 				install(order[r.IntN(k+1)], next-1)
 			}
 		}
@@ -108,7 +109,8 @@ func newReleases(r *rand.Rand) []program {
 	versioned, typed, admits := r.IntN(4) > 0, r.IntN(2) == 0, r.IntN(3) > 0
 	for i := range list {
 		p := &list[i]
-		if p.number, p.admits = i, admits && !p.oldServer; !versioned {
+		p.number, p.admits = i, admits && !p.oldServer
+		if !versioned {
 			p.lowest, p.highest = 0, 0
 		}
 		if !typed {
@@ -221,7 +223,8 @@ func (h *host) handleVersionStop(r *replica, why error) bool {
 		return false
 	}
 	w.countSituation(sawVersionStop)
-	if h.program = &u.programs[u.complete]; w.faultsEnded {
+	h.program = &u.programs[u.complete]
+	if w.faultsEnded {
 		h.after(0, func() { h.kill(0) })
 	}
 	return true

@@ -262,7 +262,8 @@ func (c *machineChecker) runSeed(seed uint64) *smtest.Finding {
 	c.report.Runs++
 	c.report.Changes += len(r.userOracle.changes)
 	c.report.Queries += r.userOracle.queries
-	if c.failedQueries += r.userOracle.failedQueries; r.userOracle.lastQueryError != nil {
+	c.failedQueries += r.userOracle.failedQueries
+	if r.userOracle.lastQueryError != nil {
 		c.lastQueryError = r.userOracle.lastQueryError
 	}
 	c.report.Snapshots += r.userOracle.snapshots

@@ -28,7 +28,8 @@ type failingDiskWorld struct {
 
 func (m errorFlatteningMachine) Restore(r io.Reader) error {
 	if _, fromDisk := r.(*recordingReader); fromDisk && m.world.now < startTime+m.world.plan.Trouble {
-		if m.world.restores++; m.world.restores%2 == 1 {
+		m.world.restores++
+		if m.world.restores%2 == 1 {
 			for _, h := range m.world.hosts {
 				h.expectedDiskError, h.store.disk.readFailCountdown = errDisk, 1
 			}
@@ -37,7 +38,8 @@ func (m errorFlatteningMachine) Restore(r io.Reader) error {
 	from := &recordingReader{r: r}
 	err := m.hashedCounters.Restore(from)
 	if from.err != nil {
-		if m.world.failedReads++; m.world.ignoresReadError {
+		m.world.failedReads++
+		if m.world.ignoresReadError {
 			return nil
 		}
 	}

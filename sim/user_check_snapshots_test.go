@@ -23,7 +23,8 @@ func (b *refusingMachine) Apply(e statemachine.Entry) []byte {
 }
 
 func (b *refusingMachine) Snapshot() (statemachine.Snapshot, error) {
-	if b.calls++; b.calls%2 == 1 || b.commands == 0 {
+	b.calls++
+	if b.calls%2 == 1 || b.commands == 0 {
 		return nil, errors.New("later")
 	}
 	return b.StateMachine.Snapshot()

@@ -180,7 +180,8 @@ func (g *userMachine) snapshot(count uint64, own []byte) (statemachine.Snapshot,
 		return nil, errUserMachine
 	}
 	if err != nil {
-		if g.refusedSnapshots++; g.refusedSnapshots >= refusedSnapshotsMax {
+		g.refusedSnapshots++
+		if g.refusedSnapshots >= refusedSnapshotsMax {
 			g.oracle.fail(checkUserCapture, g, count, nil, nil, "Snapshot of server %d, which %s, returned an error on all %d attempts, with commands between them; the last error: %v",
 				g.server, g.oracle.describePosition(count), g.refusedSnapshots*parts.SnapshotTries, err)
 		}

@@ -158,7 +158,8 @@ func (r *replica) endAbandonedWaits() {
 // checkWaits checks, after a turn's jobs were queued, that the replica holds no waiting query that it could answer, and
 // none at all without a leader. It skips these checks while the apply queue has jobs.
 func (r *replica) checkWaits() {
-	if r.endAbandonedWaits(); len(r.waits) == 0 || r.seen.stopped {
+	r.endAbandonedWaits()
+	if len(r.waits) == 0 || r.seen.stopped {
 		return
 	}
 	w, held := r.host.world, int(r.core.Status().Waiters.Waiting)
@@ -222,7 +223,8 @@ func (w *world) finishWaiters() {
 				if !h.up {
 					break
 				}
-				if r.endAbandonedWaits(); r.core.Status().Waiters.Waiting > 0 {
+				r.endAbandonedWaits()
+				if r.core.Status().Waiters.Waiting > 0 {
 					return sprintf("server %v group %d holds queries that were cancelled", h, r.group)
 				}
 			}

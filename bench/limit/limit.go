@@ -276,7 +276,8 @@ func (c *Cluster) markDurable(member int, number uint64, own *batch) {
 }
 
 func (c *Cluster) release(b *batch) {
-	if b.references--; b.references == 0 {
+	b.references--
+	if b.references == 0 {
 		c.free = append(c.free, b)
 	}
 }

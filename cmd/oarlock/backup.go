@@ -228,7 +228,8 @@ func (f *backupFlags) readInfo(path string, until config.RestoreOptions) (info b
 		for err == nil && (f.check || set.IsSet()) { // read through all groups, because a set's list of groups is at its end
 			_, err = set.Next()
 		}
-		if info = set.Info(); errors.Is(err, io.EOF) {
+		info = set.Info()
+		if errors.Is(err, io.EOF) {
 			return nil
 		}
 		return err

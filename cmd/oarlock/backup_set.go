@@ -94,7 +94,8 @@ func printBackupShards(w io.Writer, info backup.Info) {
 	for _, set := range info.Shards {
 		parts, oldest, application, size := partsOf(info, set), "-", "-", int64(0)
 		for _, part := range parts {
-			if size += part.Snapshot.Size; part.Application != "" {
+			size += part.Snapshot.Size
+			if part.Application != "" {
 				application = describeApplication(part.Application, part.Version)
 			}
 		}

@@ -110,7 +110,8 @@ func TestRollbackOfASetChecksEveryGroupFirstAndReportsHowFarItCame(t *testing.T)
 	defer cancel()
 	calls, stopAt := 0, 3 // MachineFor is called once for each group's check, and once for its rollback
 	r := &offline.Rolling{Client: c.connect(), MachineFor: func(backup.Info) statemachine.StateMachine {
-		if calls++; calls == stopAt {
+		calls++
+		if calls == stopAt {
 			cancel()
 		}
 		return nil

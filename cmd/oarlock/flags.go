@@ -62,7 +62,8 @@ func acceptDays(c *cobra.Command) {
 			if flag.Value.Type() != "duration" {
 				return
 			}
-			if flag.Value = (withDays{flag.Value}); flag.DefValue == "0s" {
+			flag.Value = (withDays{flag.Value})
+			if flag.DefValue == "0s" {
 				flag.DefValue = "" // the help would otherwise show this default
 			}
 		})

@@ -133,7 +133,8 @@ func (f *restoreFlags) adviseRollbacks(path string, info backup.Info, at time.Ti
 func (f *restoreFlags) writeStore(ctx context.Context, conf *config.Config, m config.Member, source offline.Source) (info backup.Info, err error) {
 	o := node.RestoreOptions{Partial: f.partial, WithoutShards: f.withoutShards}
 	o.Until, o.UntilTime = source.Until()
-	if source.At.Partial = f.partial; f.withoutShards {
+	source.At.Partial = f.partial
+	if f.withoutShards {
 		source.At.Omit = func(set string, _ int) bool { return set != "" }
 	}
 	restore := func(from io.Reader) error {

@@ -66,10 +66,12 @@ func newTail(group *groupFlag) *cobra.Command {
 		defer stop()
 		ctx, stopWatching := untilOutputCloses(ctx)
 		defer stopWatching()
-		if t.out = bufio.NewWriter(verbatim(stdout)); t.asJSON {
+		t.out = bufio.NewWriter(verbatim(stdout))
+		if t.asJSON {
 			t.out.Reset(dataOut)
 		}
-		if err = t.run(ctx, from); ctx.Err() != nil && !t.noFollow {
+		err = t.run(ctx, from)
+		if ctx.Err() != nil && !t.noFollow {
 			return nil
 		}
 		return err

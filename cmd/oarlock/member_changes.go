@@ -82,7 +82,8 @@ func parseChangeArgs(words []string) (list []changeArg, err error) {
 			n.address = at
 		}
 		if verb.kind == raft.ChangeAddress {
-			if i++; i == len(words) {
+			i++
+			if i == len(words) {
 				return nil, fmt.Errorf("ADDRESS of server %d is missing", n.id)
 			}
 			n.address = words[i]

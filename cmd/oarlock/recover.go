@@ -162,7 +162,8 @@ func (f recoverFlags) writeBackup(ctx context.Context, r *offline.Recovery) erro
 		return err
 	}
 	view := recoveryObject(r)
-	if view["dry_run"] = f.dryRun; f.dryRun {
+	view["dry_run"] = f.dryRun
+	if f.dryRun {
 		fmt.Fprintln(textOutput(f.json), dryRunOutcome)
 		return printJSONIf(f.json, view)
 	}

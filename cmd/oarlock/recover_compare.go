@@ -48,7 +48,8 @@ func (f recoverFlags) readCompared(ctx context.Context, conf *config.Config, clu
 	done := make(chan error, 1)
 	go func(location string) { // The archive may be on a lost machine, and a hung mount ignores ctx.
 		source, err := openSource(location, "")
-		if source.At.Group, source.At.Partial = group, true; err == nil {
+		source.At.Group, source.At.Partial = group, true
+		if err == nil {
 			read, err = source.Ends(ctx, cluster)
 		}
 		done <- err
@@ -125,7 +126,8 @@ func (f recoverFlags) compareDirectories(ctx context.Context, path string, r *of
 	for _, c := range r.Choices {
 		s := cmp.Or(c.Source, &offline.Stopped{})
 		own, stored := wire.Position{Term: s.LastTerm, Index: s.Last}, ends[c.Group]
-		if delete(ends, c.Group); own.Before(stored) {
+		delete(ends, c.Group)
+		if own.Before(stored) {
 			newer = append(newer, c.Group)
 			fmt.Fprintf(stderr, "warning: %s is newer for group %d: it ends at %s, and the directories at %s\n",
 				location, c.Group, describeEnd(stored), describeEnd(own))

@@ -94,7 +94,8 @@ func (d drill) measure(so diskUse, pick func(a, b float64) float64) diskUse {
 		assert.NoError(d.t, filepath.Walk(d.conf.DataDir(m), func(_ string, info fs.FileInfo, err error) error {
 			if err == nil && !info.IsDir() {
 				size := float64(info.Size()) / (1 << 20)
-				if all += size; strings.HasPrefix(info.Name(), "reserve.") {
+				all += size
+				if strings.HasPrefix(info.Name(), "reserve.") {
 					reserve += size
 				}
 			} else if errors.Is(err, fs.ErrNotExist) {

@@ -85,7 +85,8 @@ func runRollback(ctx context.Context, configPath, path string, f rollbackFlags) 
 	if err != nil {
 		return err
 	}
-	if source.At.SetID = raft.GroupID(f.setID); f.setID != 0 && (source.Archive == nil || f.options.Shards == "" || f.until != "") {
+	source.At.SetID = raft.GroupID(f.setID)
+	if f.setID != 0 && (source.Archive == nil || f.options.Shards == "" || f.until != "") {
 		return withCode(exitUsage, errors.New("--set-id needs an archive and --shards, and cannot be used with --until"))
 	}
 	conf, err := loadConfig(configPath)

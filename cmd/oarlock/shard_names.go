@@ -80,7 +80,8 @@ func loadWithin(timeout time.Duration, load func() []backup.ShardSet) func() []b
 	start := sync.OnceFunc(func() { go func() { loaded <- load() }() })
 	time.AfterFunc(timeout/2, start)
 	return func() []backup.ShardSet {
-		if start(); len(loaded) > 0 {
+		start()
+		if len(loaded) > 0 {
 			return <-loaded
 		}
 		select {

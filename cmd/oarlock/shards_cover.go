@@ -28,7 +28,8 @@ func (t *tally) add(line string) {
 	if t.counts == nil {
 		t.counts = make(map[string]int)
 	}
-	if t.counts[line]++; t.counts[line] == 1 {
+	t.counts[line]++
+	if t.counts[line] == 1 {
 		t.lines = append(t.lines, line)
 	}
 }

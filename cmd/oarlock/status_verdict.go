@@ -42,7 +42,8 @@ func printLastBackups(to io.Writer, answers []inspect.Answer, shards *inspect.Sh
 	onlyDefault := hasDefault && len(newest) == 1
 	for _, group := range slices.Sorted(maps.Keys(newest)) {
 		b := inspect.Backup{Of: fmt.Sprintf("group %d", group), Time: newest[group]}
-		if all = append(all, b); !onlyDefault && !b.Time.IsZero() && len(newest) <= health.GroupsListedMax {
+		all = append(all, b)
+		if !onlyDefault && !b.Time.IsZero() && len(newest) <= health.GroupsListedMax {
 			fmt.Fprintf(to, "last good backup of %s: %s\n", b.Of, describeBackupTime(b.Time, now))
 		}
 	}

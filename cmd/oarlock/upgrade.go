@@ -189,7 +189,8 @@ func (g *adminCall) upgradeGroups(action client.UpgradeAction) error {
 	var levels levelSummary
 	for _, r := range a.UpgradeGroups(g.ctx, groups, action) {
 		levels.add(r.Value.Level, r.Value.LevelDue)
-		switch err = errors.Join(err, r.Failure()); {
+		err = errors.Join(err, r.Failure())
+		switch {
 		case r.Err != nil:
 		case r.Set != "" && !g.flags.json:
 			shards.add(r.Set + ": " + newUpgradeView(r.Group, r.Value).describe())
@@ -218,7 +219,8 @@ func printUpgradeNotes(view statusView) {
 			if u == nil || g.Leader != s.ID {
 				continue
 			}
-			if levels.add(u.Level, u.LevelDue); !u.Finalized || u.Held || u.Version > 1 || len(u.Blockers) > 0 {
+			levels.add(u.Level, u.LevelDue)
+			if !u.Finalized || u.Held || u.Version > 1 || len(u.Blockers) > 0 {
 				fmt.Fprintln(stderr, u)
 			}
 		}

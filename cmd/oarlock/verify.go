@@ -266,7 +266,8 @@ func (g *adminCall) releaseQuarantine(word, confirm string) error {
 	if !known {
 		return g.printOutcome(view, "server %d is not quarantined now; this command could not ask whether it was before", id)
 	}
-	if view["was_quarantined"] = before.Checks.Quarantined; before.Checks.Quarantined {
+	view["was_quarantined"] = before.Checks.Quarantined
+	if before.Checks.Quarantined {
 		return g.printOutcome(view, "server %d was released from quarantine, and serves its own state again", id)
 	}
 	return g.printOutcome(view, "server %d was not quarantined", id)
@@ -309,7 +310,8 @@ func (g *adminCall) replaceState(word string, force bool) (err error) {
 		return withCode(exitNoResult, fmt.Errorf("the new state was not verified; run `oarlock verify`: %w", err))
 	}
 	check := newCheckView(g.group, result)
-	if view["check"] = check; !g.flags.json {
+	view["check"] = check
+	if !g.flags.json {
 		check.print()
 	}
 	for _, r := range result.Replicas {

@@ -31,7 +31,8 @@ type clockCounter struct {
 }
 
 func (m *clockCounter) Apply(e statemachine.Entry) []byte {
-	if m.state[0]++; m.faulty && m.state[0]%10_000 == 0 {
+	m.state[0]++
+	if m.faulty && m.state[0]%10_000 == 0 {
 		now := time.Now().UnixNano()
 		m.state[1] += uint64(now)
 		m.readAt.CompareAndSwap(0, now)

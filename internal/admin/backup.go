@@ -126,7 +126,8 @@ func (b groupBackup) openAnywhere(ctx context.Context) (*remote.Download, error)
 		if err == nil {
 			return download, nil
 		}
-		if download.Stream.Close(); errors.Is(err, errHasShards) {
+		download.Stream.Close()
+		if errors.Is(err, errHasShards) {
 			return nil, err
 		}
 		refused = append(refused, fmt.Errorf("server %d at %s: %w", s.Server, s.Address, err))

@@ -95,7 +95,8 @@ func (a *Admin) backupSet(
 	} else if err = accept(plannedSet(cluster, groups)); err == nil {
 		d.set, err = backup.NewSetWriter(to, cluster, groups)
 	}
-	if d.planned = int64(len(groups)); err != nil {
+	d.planned = int64(len(groups))
+	if err != nil {
 		return backup.Info{}, err
 	}
 	if _, err := d.addGroup(ctx, groups[0]); err != nil { // Never omit the first group: a new cluster needs it.
@@ -113,7 +114,8 @@ func (d *setDownload) survey(found []remote.Answer, mayMissGroups bool) (raft.Cl
 		if s.Server != 0 {
 			continue
 		}
-		if d.silent[s.Address] = s.Err; mayMissGroups {
+		d.silent[s.Address] = s.Err
+		if mayMissGroups {
 			d.options.notify("%s does not answer; a group that no other server hosts would not be in the backup", s.Address)
 		}
 	}
@@ -175,7 +177,8 @@ func (d *setDownload) addGroup(ctx context.Context, group raft.GroupID) (written
 	info, err := d.download(ctx, group, part, d.silent)
 	if err != nil && !part.written && ctx.Err() == nil && !errors.Is(err, wire.ErrNoLeader) {
 		// Try once more, and now also ask the servers that did not answer at the start.
-		if part.buffer = nil; errors.Is(err, errOutputBusy) {
+		part.buffer = nil
+		if errors.Is(err, errOutputBusy) {
 			if err := part.takeOutput(nil); err != nil {
 				return false, err
 			}
@@ -191,7 +194,8 @@ func (d *setDownload) addGroup(ctx context.Context, group raft.GroupID) (written
 	if err != nil && part.written {
 		return true, err
 	}
-	if part.releaseOutput(); err != nil {
+	part.releaseOutput()
+	if err != nil {
 		return false, err
 	}
 	d.report(func() { d.finished++ })
@@ -248,7 +252,8 @@ func (p *setPart) flush(timeout <-chan time.Time) error {
 	}
 	d := p.download
 	n, err := d.set.Write(p.buffer)
-	if p.written, p.buffer = true, p.buffer[:0]; d.options.Progress != nil {
+	p.written, p.buffer = true, p.buffer[:0]
+	if d.options.Progress != nil {
 		d.report(func() { // Estimate the total size from the average of the groups so far.
 			d.bytes += int64(n)
 			d.options.Progress(d.bytes, max(d.bytes, d.bytes/(d.finished+1)*d.planned))

@@ -97,7 +97,8 @@ func (d *setDownload) addShard(ctx context.Context, r *catalog.Record) (written 
 	if err == nil || ctx.Err() != nil {
 		return written, err
 	}
-	if err = fmt.Errorf("%s: %w", r.Name(), err); written {
+	err = fmt.Errorf("%s: %w", r.Name(), err)
+	if written {
 		return true, err
 	}
 	answer, askErr := catalog.Ask(ctx, d.admin.limitedCatalog(), catalog.Request{Map: r.Set})

@@ -148,7 +148,8 @@ func (a *Admin) MoveShard(ctx context.Context, group raft.GroupID, from, to raft
 			}
 			return "", fmt.Errorf("%w: %s", catalog.ErrPlacement, why)
 		}
-		if p.add(state, r); state.IsMoving(r) || len(placement.ReachableLeavers(state, r)) > 0 {
+		p.add(state, r)
+		if state.IsMoving(r) || len(placement.ReachableLeavers(state, r)) > 0 {
 			return p.String(), nil
 		}
 		if from != 0 {

@@ -76,7 +76,8 @@ func (a *Admin) tryCensus(ctx context.Context) (none groupCensus, mayPass bool, 
 	for s := range survey.Answers(ctx) {
 		switch {
 		case s.Err == nil:
-			if census.note(&s.Status); s.IsLeader() {
+			census.note(&s.Status)
+			if s.IsLeader() {
 				survey.EndWithin(remote.SlowServerWait(ctx))
 			}
 		case ctx.Err() != nil:

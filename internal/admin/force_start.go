@@ -25,7 +25,8 @@ func (a *Admin) ForceStartShards(ctx context.Context, dryRun bool) (started []ra
 		if !dryRun {
 			server := remote.Stream{Dialer: servers.Dialer, Address: s.Address}
 			failure := server.CallAndDecode(ctx, wire.ClientRequest{Method: wire.MethodForceStart, Group: catalog.Group}, new(bool))
-			if server.Close(); failure != nil && !remote.IsUnknownMethod(failure) { // Old servers do not wait for the catalog.
+			server.Close()
+			if failure != nil && !remote.IsUnknownMethod(failure) { // Old servers do not wait for the catalog.
 				err = errors.Join(err, fmt.Errorf("server %d: %w", s.Server, failure))
 				continue
 			}

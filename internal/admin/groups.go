@@ -78,7 +78,8 @@ func (a *Admin) leaveToCatalog(ctx context.Context, census *groupCensus) error {
 		return nil
 	}
 	stage, err := a.stageForChange(ctx)
-	if census.catalog = stage.Catalog; chosen == 0 && (stage.Catalog || stage.CatalogStarting) {
+	census.catalog = stage.Catalog
+	if chosen == 0 && (stage.Catalog || stage.CatalogStarting) {
 		census.groups = slices.DeleteFunc(census.groups, reserved)
 	}
 	return err

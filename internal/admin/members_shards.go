@@ -161,7 +161,8 @@ func voteSwap(state *catalog.State, added []raft.Change, leader raft.ServerID) [
 		} else if s.Voter {
 			votes = 1
 		}
-		if voters += votes; s.Zone != "" {
+		voters += votes
+		if s.Zone != "" {
 			zones[s.Zone] += votes
 		}
 	}

@@ -168,7 +168,8 @@ func (r *recovery) plan(ctx context.Context, group raft.GroupID) (*catalog.State
 
 // planIn plans the replacement of a shard's current group.
 func (r *recovery) planIn(ctx context.Context, state *catalog.State, record *catalog.Record) (err error) {
-	if r.Set, r.Shard, r.Old = record.Set, record.Shard, record.ID; record.Phase == catalog.Recovering {
+	r.Set, r.Shard, r.Old = record.Set, record.Shard, record.ID
+	if record.Phase == catalog.Recovering {
 		r.Old = record.Seed.From
 	}
 	copies := r.survey(ctx)
@@ -191,7 +192,8 @@ func (r *recovery) planIn(ctx context.Context, state *catalog.State, record *cat
 			r.sources.Chosen = kept
 		}
 	}
-	if r.command.Server = r.Server; err == nil && r.addresses[r.Server] == "" {
+	r.command.Server = r.Server
+	if err == nil && r.addresses[r.Server] == "" {
 		err = fmt.Errorf("%w: server %d does not answer", catalog.ErrPlacement, r.Server)
 	}
 	return err
@@ -241,7 +243,8 @@ func (r *recovery) requireLostMajority(state *catalog.State, record *catalog.Rec
 	quorums := [][]catalog.Store{record.Members}
 	if len(copies) > 0 && copies[0].Membership.Index > record.MembersIndex {
 		m := copies[0].Membership.Membership
-		if quorums = [][]catalog.Store{storesOf(m.Voters)}; m.Joint() {
+		quorums = [][]catalog.Store{storesOf(m.Voters)}
+		if m.Joint() {
 			quorums = append(quorums, storesOf(m.Outgoing))
 		}
 	}
@@ -276,7 +279,8 @@ func storesOf(members []raft.Member) (stores []catalog.Store) {
 }
 
 func (r *recovery) chooseCopy(record *catalog.Record, copies []shardCopy) error {
-	if r.Server = r.options.Server; record.Phase == catalog.Recovering { // The old replicas are stopped, and report nothing.
+	r.Server = r.options.Server
+	if record.Phase == catalog.Recovering { // The old replicas are stopped, and report nothing.
 		if r.Server == 0 && record.Seed.Copy {
 			r.Server = record.Leader
 		} else if r.Server == 0 {
@@ -305,8 +309,10 @@ func (r *recovery) chooseCopy(record *catalog.Record, copies []shardCopy) error 
 		return fmt.Errorf("%w: server %d has not opened its copy, which may be the newest: wait, or name a server (--use)",
 			catalog.ErrPlacement, copies[unknown].store.Server)
 	}
-	if r.Server = best.store.Server; !best.unopened {
-		if r.Last, r.sources.Chosen = best.Next-1, best.end(); !best.Checks.Quarantined {
+	r.Server = best.store.Server
+	if !best.unopened {
+		r.Last, r.sources.Chosen = best.Next-1, best.end()
+		if !best.Checks.Quarantined {
 			r.source = best
 		}
 	}

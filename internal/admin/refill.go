@@ -42,7 +42,8 @@ func (a *Admin) CreateMissingSet(ctx context.Context, create catalog.Create, dry
 		if state, err = a.registeredCatalog(ctx); err == nil {
 			_, err = state.After(catalog.Command{Create: &create})
 		}
-		if group = catalog.Group; err != nil {
+		group = catalog.Group
+		if err != nil {
 			return err
 		}
 	}
@@ -142,7 +143,8 @@ func (a *Admin) checkProgram(ctx context.Context, part io.ReaderAt, info backup.
 	for _, server := range servers {
 		link := &remote.Stream{Dialer: a.Servers().Dialer, Cluster: server.Status.Cluster, Address: server.Address}
 		_, err := (&rollback{admin: a}).runStep(ctx, link, stepRetryMax, wire.Rollback{Op: wire.RollbackCanReplay, Data: needs})
-		if link.Close(); err == nil || ctx.Err() != nil {
+		link.Close()
+		if err == nil || ctx.Err() != nil {
 			return err
 		}
 		if errors.Is(err, wire.ErrRollback) && !server.Replica().Checks.Quarantined {

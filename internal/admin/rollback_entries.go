@@ -33,7 +33,8 @@ func (s *rollback) toEntry(ctx context.Context, file io.ReaderAt, until raft.Ind
 		return 0, withStateUnchanged(fmt.Errorf("entry %d is not in the backup, which covers the entries %d to %d: use another backup",
 			e.until, max(first, 1), info.Last))
 	}
-	if info.Last = e.until; e.until == info.Snapshot.Index {
+	info.Last = e.until
+	if e.until == info.Snapshot.Index {
 		return s.toState(ctx, info, bufio.NewReaderSize(r, wire.AppliedBytesMax))
 	}
 	s.entries = e
@@ -45,7 +46,8 @@ func (s *rollback) toEntry(ctx context.Context, file io.ReaderAt, until raft.Ind
 
 // ChooseEntry returns the entry of a group's backup that an index or a time selects. If both are zero, that is the last one.
 func ChooseEntry(info backup.Info, until raft.Index, at time.Time) (_ raft.Index, err error) {
-	if until = cmp.Or(until, info.Last); !at.IsZero() {
+	until = cmp.Or(until, info.Last)
+	if !at.IsZero() {
 		if until, err = info.IndexAt(at); err != nil {
 			return 0, err
 		}

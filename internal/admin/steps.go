@@ -82,7 +82,11 @@ func (a *Admin) stepGroups(ctx context.Context, groups []raft.GroupID, progress 
 		if err != nil {
 			failed.Store(true)
 			failures[groups[i]] = err
-		} else if done[i], count = true, count+1; progress != nil {
+			return
+		}
+		done[i] = true
+		count++
+		if progress != nil {
 			progress(count, len(groups))
 		}
 	}

@@ -45,7 +45,8 @@ func SummarizeUpgrades(action wire.UpgradeAction, results []Result[wire.UpgradeS
 		}
 	}
 	sum.CanFinalize = ready && !sum.Finalized
-	if sum.LevelDue = 0; reachable > sum.Level {
+	sum.LevelDue = 0
+	if reachable > sum.Level {
 		sum.LevelDue = reachable
 	}
 	return sum, nil

@@ -145,7 +145,8 @@ func (a *Applier) startFeed(index, logFirst raft.Index, stamp uint32) {
 	}
 	if c.latest > index {
 		k, _ := slices.BinarySearch(c.marks, index+1)
-		if c.marks, c.latest = c.marks[:k], c.first-1; k > 0 {
+		c.marks, c.latest = c.marks[:k], c.first-1
+		if k > 0 {
 			c.latest = c.marks[k-1]
 		}
 	}

@@ -82,7 +82,8 @@ func adoptStoredPosition(durable statemachine.Durable, at *wire.Applied) error {
 	if errors.Is(err, statemachine.ErrFilled) {
 		err = nil
 	}
-	if at.Index = max(at.Index, index); err != nil || len(records) == 0 {
+	at.Index = max(at.Index, index)
+	if err != nil || len(records) == 0 {
 		return err
 	}
 	records, _, tried, err := takeUploadRecords(records)

@@ -100,7 +100,8 @@ func (a *Applier) markEarlierEntry(i raft.Index) {
 		return
 	}
 	a.feed.change(func(c *feedCoverage) {
-		if c.latest = max(c.latest, i); i < c.first {
+		c.latest = max(c.latest, i)
+		if i < c.first {
 			return
 		}
 		k, _ := slices.BinarySearch(c.marks, i)

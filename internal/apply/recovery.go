@@ -61,7 +61,8 @@ func checkNoRollback(log persistentlog.PersistentLog, group raft.GroupID, from, 
 			return err
 		}
 		for _, b := range blocks {
-			if from = b.Next(); b.Kind() != raft.KindRollback {
+			from = b.Next()
+			if b.Kind() != raft.KindRollback {
 				continue
 			}
 			for body := range b.Entries() {

@@ -42,7 +42,8 @@ type replayFiles struct {
 // DiscardReplay deletes the temporary files of a replay. The server calls it last when it closes.
 func (a *Applier) DiscardReplay() {
 	f := a.replay
-	if a.replay = (replayFiles{}); !f.used {
+	a.replay = (replayFiles{})
+	if !f.used {
 		return
 	}
 	// Ignore errors: a leftover file only wastes space. The next replay or the next start tries again.

@@ -86,7 +86,8 @@ func (s *startup) recoverState() error {
 		}
 	}
 	if s.PrepareReplay && stored == nil && !s.hasTrialState {
-		if s.Empty = s.captureEmptyState(); !s.Snapshot.IsZero() {
+		s.Empty = s.captureEmptyState()
+		if !s.Snapshot.IsZero() {
 			s.Empty.Store() // Store it now, because the machine may be unable to restore while a snapshot is open.
 			s.Empty = nil
 		}
@@ -215,7 +216,8 @@ func (s *startup) loadMachine() (*storedState, error) {
 		return nil, fmt.Errorf("cannot load the state machine: %w", err)
 	}
 	records, upload, tried, err := takeUploadRecords(records)
-	if s.hasTrialState = tried; tried || err != nil {
+	s.hasTrialState = tried
+	if tried || err != nil {
 		return nil, err
 	}
 	records, rules, target, err := takeRuleRecords(records)

@@ -28,7 +28,8 @@ func (a *Applier) CheckNoRetiredItems(base raft.SnapshotMeta, last raft.Index) e
 		if b, err = next(); err != nil {
 			return err
 		}
-		if index = b.Next() - 1; b.Kind() != raft.KindUpgrade {
+		index = b.Next() - 1
+		if b.Kind() != raft.KindUpgrade {
 			continue
 		}
 		for body := range b.Entries() {

@@ -125,7 +125,8 @@ func (l *WaitList) endLocked(w *WaitingQuery) bool {
 func (l *WaitList) move(w *WaitingQuery, to *list.List) {
 	for _, link := range w.links {
 		others := l.byTopic[link.key]
-		if others.Remove(link.place); others.Len() == 0 {
+		others.Remove(link.place)
+		if others.Len() == 0 {
 			delete(l.byTopic, link.key)
 		}
 	}
@@ -133,7 +134,8 @@ func (l *WaitList) move(w *WaitingQuery, to *list.List) {
 	if w.queue != nil {
 		w.queue.Remove(w.place)
 	}
-	if w.queue, w.place = to, nil; to != nil {
+	w.queue, w.place = to, nil
+	if to != nil {
 		w.place = to.PushBack(w)
 	}
 }

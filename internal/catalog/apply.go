@@ -229,7 +229,8 @@ func (e *edit) move(m Move) error {
 	}
 	p := Placement{Group: r.ID, Revision: r.Revision, Wanted: slices.Clone(r.Wanted), Leader: r.Leader}
 	p.Wanted[slices.Index(p.Wanted, m.From)] = m.To
-	if slices.Sort(p.Wanted); p.Leader == m.From {
+	slices.Sort(p.Wanted)
+	if p.Leader == m.From {
 		p.Leader = m.To
 	}
 	e.place(p)

@@ -105,7 +105,8 @@ func TestEncodingsDoNotChange(t *testing.T) {
 	for i, c := range story() {
 		d.do(t, c)
 		require.EqualValues(t, i+1, d.State().Revision)
-		if line("command", Encode(c)); c.Pause == nil && c.Recover == nil {
+		line("command", Encode(c))
+		if c.Pause == nil && c.Recover == nil {
 			continue
 		}
 		line("state", snapshotOf(t, d.Machine))
@@ -228,7 +229,8 @@ func TestPagesOfAChangingCatalogMakeAWholeState(t *testing.T) {
 	d.do(t, append(joinAll(), create("z", 3), create(name, CountMax), create("b", pageGroups))...)
 	queries := 0
 	d.beforeQuery = func() {
-		if queries++; queries == 3 {
+		queries++
+		if queries == 3 {
 			d.do(t, Command{Delete: &Delete{Name: name, ID: d.State().Set(name).ID}}, create("a", pageGroups+1))
 		}
 	}

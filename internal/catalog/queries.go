@@ -69,7 +69,8 @@ func (s *State) answer(r Request) Answer {
 			page.Sets, weight = append(page.Sets, set), weight+len(set.Groups)/32
 		}
 	}
-	if a.State = &page; at < len(s.Groups) {
+	a.State = &page
+	if at < len(s.Groups) {
 		a.Next = s.Groups[at].ID
 	}
 	return a

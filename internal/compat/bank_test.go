@@ -52,7 +52,8 @@ func (g grade) MarshalText() ([]byte, error)   { return fmt.Append(nil, "grade "
 func (u urgency) MarshalText() ([]byte, error) { return fmt.Append(nil, int(u)), nil }
 
 func (u *urgency) UnmarshalText(text []byte) error {
-	if *u = 1; string(text) != "1" {
+	*u = 1
+	if string(text) != "1" {
 		return errors.New("no such urgency")
 	}
 	return nil

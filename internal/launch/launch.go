@@ -45,7 +45,8 @@ func (o Options) start(c *config.Config, addresses ...string) (*node.Node, error
 	if err != nil {
 		return nil, err
 	}
-	if o.Node.Profile = &profile; o.Prepare != nil {
+	o.Node.Profile = &profile
+	if o.Prepare != nil {
 		o.Prepare(c, &o.Node)
 	}
 	n, err := node.Start(spec, o.Node, addresses...)

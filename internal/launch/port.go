@@ -51,11 +51,13 @@ func (o Options) profile(c *config.Config, id raft.ServerID) (p config.Profile, 
 		if err := o.dir().Profile(&stored); err != nil && (o.Name == "" || o.Tags == nil) {
 			return p, fmt.Errorf("oarlock: %w; delete the file, and pass Options.Name and Options.Tags again", err)
 		}
-		if p.Name = cmp.Or(p.Name, stored.Name); p.Tags == nil {
+		p.Name = cmp.Or(p.Name, stored.Name)
+		if p.Tags == nil {
 			p.Tags = stored.Tags
 		}
 	}
-	if p.Name = cmp.Or(o.Name, p.Name); o.Tags != nil {
+	p.Name = cmp.Or(o.Name, p.Name)
+	if o.Tags != nil {
 		p.Tags = o.Tags
 	}
 	if err := p.Validate(); err != nil {

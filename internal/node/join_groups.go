@@ -78,7 +78,8 @@ func (s *Server) saveMissedGroups(ids []raft.GroupID) error {
 
 func (s *Server) reportMissedGroups(ids []raft.GroupID) {
 	var problem error
-	if s.missed.ids = ids; len(ids) > 0 {
+	s.missed.ids = ids
+	if len(ids) > 0 {
 		problem = fmt.Errorf("this server has joined group 1, but not groups %s, so it does not count towards their majorities; "+
 			"open them on this server, and run `oarlock member add`, or `oarlock member replace` if the server has lost its disk; "+
 			"if they should not run here, delete %s and restart the server", wire.NameGroups(ids), s.spec.Self.Dir.Path(datadir.MissedName))
@@ -92,7 +93,8 @@ func (s *Server) startMissedGroupsWatch(ctx context.Context) {
 	s.missed.store, s.missed.changed = s.Status().Identity.Store, make(chan struct{}, 1)
 	if s.spec.Log.Kind != LogMemory {
 		ids, err := s.spec.Self.Dir.MissedGroups()
-		if s.reportMissedGroups(ids); err != nil {
+		s.reportMissedGroups(ids)
+		if err != nil {
 			s.SetProblem(missedGroupsProblem, fmt.Errorf("cannot read the list of groups that lack this server; check their members, "+
 				"delete the file, and restart the server: %w", err))
 		}

@@ -57,7 +57,8 @@ func (n *Node) joinAsPod(ctx context.Context) {
 			err = fmt.Errorf("the server has not joined the cluster yet, and keeps trying: %w", err)
 			n.pod.joinErr.Store(&err)
 		}
-		if n.Server().SetProblem("join", err); err == nil {
+		n.Server().SetProblem("join", err)
+		if err == nil {
 			close(n.pod.joined)
 			return
 		}
@@ -105,7 +106,8 @@ func (n *Node) maintainVolume(ctx context.Context) {
 		_, member := status.Membership.Find(n.id, run.Status().Identity.Store)
 		if members := status.Membership.Members(); member && !slices.Equal(members, saved) {
 			saveErr := n.spec.Pod.Save(n.spec.Cluster, members, len(n.spec.Server.Group.Founders) > 0)
-			if err = errors.Join(err, saveErr); saveErr == nil {
+			err = errors.Join(err, saveErr)
+			if saveErr == nil {
 				saved = members
 			}
 		}

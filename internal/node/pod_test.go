@@ -203,7 +203,8 @@ func (s *podSet) awaitWaiting(text string, numbers ...int) {
 func (s *podSet) checkHistory(n *node.Node) {
 	if status, _ := n.Server().GroupStatus(raft.DefaultGroup); status.History != "" {
 		history := fmt.Sprint(n.Server().Status().Identity.Cluster, " ", status.History)
-		if s.history.CompareAndSwap(nil, &history); *s.history.Load() != history {
+		s.history.CompareAndSwap(nil, &history)
+		if *s.history.Load() != history {
 			s.t.Errorf("server %d has the history %s, but another has %s", n.ID(), history, *s.history.Load())
 		}
 	}

@@ -68,7 +68,8 @@ func addNumber(tx *pebblestate.Tx, e statemachine.Entry) []byte {
 func countNumbers(v *pebblestate.View, _ []byte) ([]byte, error) {
 	count := uint64(0)
 	for key := range v.Scan(nil, nil) {
-		if count++; binary.BigEndian.Uint64(key) != count {
+		count++
+		if binary.BigEndian.Uint64(key) != count {
 			return nil, fmt.Errorf("number %d is missing", count)
 		}
 	}
@@ -139,7 +140,8 @@ func (c *tortureRun) await(what string, attempt func(ctx context.Context) error)
 	for deadline := time.Now().Add(time.Minute); ; <-retries.C {
 		ctx, cancel := context.WithTimeout(c.t.Context(), time.Second)
 		err := attempt(ctx)
-		if cancel(); err == nil {
+		cancel()
+		if err == nil {
 			return
 		}
 		for _, s := range c.servers {

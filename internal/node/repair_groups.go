@@ -74,7 +74,8 @@ func failedGroups(groups []raft.GroupID, failures []error) (failed []raft.GroupI
 		if failure == nil {
 			continue
 		}
-		if failed = append(failed, groups[i]); err == nil {
+		failed = append(failed, groups[i])
+		if err == nil {
 			err = fmt.Errorf("group %d: %w", groups[i], failure)
 		}
 	}

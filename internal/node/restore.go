@@ -124,7 +124,8 @@ func (r *restoration) prepare(part *backup.Reader) (until raft.Index, err error)
 		return 0, nil
 	}
 	part.DefaultLimits(r.spec.Server.Group.Limits)
-	if until = r.options.Until; !r.options.UntilTime.IsZero() {
+	until = r.options.Until
+	if !r.options.UntilTime.IsZero() {
 		until, err = info.IndexAt(r.options.UntilTime)
 	}
 	r.until[info.Snapshot.Group] = cmp.Or(until, info.Last)
@@ -286,7 +287,8 @@ func (s *Server) watchOldCluster(ctx context.Context) {
 			}
 		}
 		var problem error
-		if slices.Sort(running); len(running) > 0 {
+		slices.Sort(running)
+		if len(running) > 0 {
 			problem = fmt.Errorf("the old cluster %s still runs, and its data differs from this cluster's: "+
 				"unless this cluster is only a test copy, stop %s, and move the old data directories elsewhere",
 				cluster, strings.Join(running, " and "))

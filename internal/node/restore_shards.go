@@ -42,7 +42,8 @@ func (p *shardedParts) readCatalog() error {
 		return err
 	}
 	info := part.Info()
-	if p.until = info.Last; !p.restoration.options.UntilTime.IsZero() {
+	p.until = info.Last
+	if !p.restoration.options.UntilTime.IsZero() {
 		p.until, err = info.IndexAt(p.restoration.options.UntilTime)
 	}
 	if early := new(backup.TimeError); errors.As(err, &early) && info.Snapshot.Index == 0 && early.Before.IsZero() && !early.After.IsZero() {
@@ -152,7 +153,8 @@ func (p *shardedParts) describe() backup.Info {
 	}
 	info.Parts = slices.DeleteFunc(slices.Clone(info.Parts), func(part backup.Info) bool { return until[part.Snapshot.Group] == 0 })
 	info.Missing = slices.DeleteFunc(slices.Clone(info.Missing), func(m backup.Missing) bool { return m.Group >= catalog.Group })
-	if info.Catalog, info.Shards = p.restored != nil, nil; p.restored == nil {
+	info.Catalog, info.Shards = p.restored != nil, nil
+	if p.restored == nil {
 		return info
 	}
 	info.Shards = p.restored.BackupSets()

@@ -30,7 +30,8 @@ func (l *flawedLog) Load(group raft.GroupID) (persistentlog.State, error) {
 }
 
 func (l *flawedLog) Blocks(_ raft.GroupID, from, _ raft.Index, _ int) ([]raft.Block, error) {
-	if l.reads.Add(1); from == 5 {
+	l.reads.Add(1)
+	if from == 5 {
 		return nil, persistentlog.ErrDamaged
 	}
 	return []raft.Block{raft.Blank(raft.BlockMeta{First: from, Count: 1})}, nil

@@ -42,7 +42,8 @@ func (s *Spec) UsePort(listener net.Listener, dial certs.Dial) error {
 			return fmt.Errorf("oarlock: Options.Listener has the type %T, whose values cannot be compared: pass a pointer", listener)
 		}
 		stored, known := lentListeners.LoadOrStore(listener, &lentListener{listener: listener})
-		if s.lent = stored.(*lentListener); !known {
+		s.lent = stored.(*lentListener)
+		if !known {
 			go s.lent.acceptAll()
 		}
 	}
@@ -100,7 +101,8 @@ func (l *lentListener) borrow() (net.Listener, error) {
 func (l *lentListener) reportFailure(report func(error)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.onError = report; l.failed != nil {
+	l.onError = report
+	if l.failed != nil {
 		report(l.failed)
 	}
 }

@@ -149,7 +149,8 @@ func (r *Reconciler) downServers(state *catalog.State, status *raft.Status) (dow
 		if isDown && r.now < max(r.controller.leadingSince, r.controller.serversSince)+limit {
 			isDown = s.Down // Keep the recorded state until the server has had time to answer this leader.
 		}
-		if changed = changed || isDown != s.Down; isDown {
+		changed = changed || isDown != s.Down
+		if isDown {
 			down = append(down, s.Store.Server)
 		}
 	}

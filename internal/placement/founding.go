@@ -16,7 +16,8 @@ type lane struct {
 }
 
 func (l *lane) end(now, timeout time.Duration, err error) {
-	if l.busy = false; err == nil {
+	l.busy = false
+	if err == nil {
 		l.retry.attempts = 0
 	}
 	l.retry.postpone(now, timeout) // Wait even after a success, because the server needs a moment to see the outcome.
@@ -139,7 +140,8 @@ func (r *Reconciler) found(own, first *wire.PlacedReplica) {
 		r.startIn(&f.lane, Step{Action: Destroy, Group: catalog.Group})
 	case isStable(&own.Status) && isStable(&first.Status):
 		change := changeTowards(&own.Status, raft.Membership{Voters: first.Status.Membership.Voters})
-		if mark.Active = true; len(change.Changes) == 0 && isLeader(first) {
+		mark.Active = true
+		if len(change.Changes) == 0 && isLeader(first) {
 			r.startIn(&f.lane, Step{Action: Activate, Group: raft.DefaultGroup, Mark: mark})
 		} else if len(change.Changes) > 0 && isLeader(own) {
 			r.startIn(&r.controller.mirror, Step{Action: Change, Group: catalog.Group, Change: change})

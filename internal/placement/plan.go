@@ -268,7 +268,8 @@ func (p *planner) complete(w *wish) {
 		return // Move all replicas at once, or the group would shrink to the first new one.
 	}
 	wanted = p.withUnreplaced(w, wanted, postponed)
-	if slices.Sort(wanted); postponed && !w.moving && len(wanted) < len(w.wanted) || slices.Equal(wanted, w.wanted) {
+	slices.Sort(wanted)
+	if postponed && !w.moving && len(wanted) < len(w.wanted) || slices.Equal(wanted, w.wanted) {
 		return
 	}
 	p.setWanted(w, wanted)
@@ -350,13 +351,15 @@ func (p *planner) balanceReplicas(w *wish) {
 		neighbours := p.inZone(w.wanted, p.state.Server(from), from)
 		for _, s := range p.emptiestFirst(w.set) {
 			to, gain := s.Store.Server, [4]int{neighbours}
-			if gain[1], gain[2] = p.replicas.gain(w.set, from, to); slices.Compare(gain[:3], []int{0, 0, 0}) <= 0 {
+			gain[1], gain[2] = p.replicas.gain(w.set, from, to)
+			if slices.Compare(gain[:3], []int{0, 0, 0}) <= 0 {
 				break // A move to this server cannot help in any zone, and the later servers are fuller.
 			}
 			if slices.Contains(w.wanted, to) || !p.canTake(w, s) || p.fails(w, to) {
 				continue
 			}
-			if gain[0] -= p.inZone(w.wanted, s, from); slices.Compare(gain[:3], []int{0, 0, 0}) <= 0 {
+			gain[0] -= p.inZone(w.wanted, s, from)
+			if slices.Compare(gain[:3], []int{0, 0, 0}) <= 0 {
 				continue
 			}
 			if p.moves[from] < p.movesMax && p.moves[to] < p.movesMax {

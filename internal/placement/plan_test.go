@@ -64,10 +64,12 @@ func (c *planned) advance() (busy bool) {
 		report := catalog.Report{Group: r.ID, At: r.At}
 		for _, id := range r.Wanted {
 			store := c.state.Server(id).Store
-			if report.Members = append(report.Members, store); slices.Contains(r.Members, store) {
+			report.Members = append(report.Members, store)
+			if slices.Contains(r.Members, store) {
 				continue
 			}
-			if arriving[id]++; now {
+			arriving[id]++
+			if now {
 				c.copies++
 			}
 			require.LessOrEqual(c, arriving[id], MovesMax, "server %d receives too many replicas at a time", id)

@@ -216,7 +216,8 @@ func (r *Reconciler) enqueueDue() {
 func (r *Reconciler) unblock() bool {
 	for len(r.blocked) > 0 && len(r.changing) < changesMax {
 		t := r.blocked[0]
-		if r.blocked = r.blocked[1:]; t.state == taskBlocked {
+		r.blocked = r.blocked[1:]
+		if t.state == taskBlocked {
 			r.enqueue(t)
 			return true
 		}
@@ -255,7 +256,8 @@ func (r *Reconciler) Done(now time.Duration, step Step, err error) {
 		if t.openErr == nil {
 			t.failingSince = now
 		}
-		if t.openErr = nil; step.Action == Open {
+		t.openErr = nil
+		if step.Action == Open {
 			t.openErr = err
 		}
 		t.eraseRefused = step.Action == Erase && err != nil

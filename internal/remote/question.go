@@ -141,7 +141,8 @@ func (q Question) readPages(ctx context.Context, server *Stream) (all Status, er
 		var answer wire.ClientStatus
 		limited, cancel := withTimeout(ctx, timeout)
 		err := server.CallAndDecode(limited, wire.ClientRequest{Method: wire.MethodStatusPage, Group: raft.GroupID(first)}, &answer)
-		if cancel(); err != nil {
+		cancel()
+		if err != nil {
 			return Status{}, fmt.Errorf("%w (the server had sent %d of its many groups; it may need a longer timeout)", err, len(all.Groups))
 		}
 		page, err := statusOf(&answer)

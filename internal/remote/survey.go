@@ -70,7 +70,8 @@ func (s *Survey) Answers(ctx context.Context) iter.Seq[Answer] {
 			case <-s.end:
 				ended = true
 			case a := <-r.answers:
-				if r.pending--; a.Paged {
+				r.pending--
+				if a.Paged {
 					r.paging.Add(-1)
 				}
 				if !yield(a) {

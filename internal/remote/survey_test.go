@@ -45,7 +45,8 @@ func surveyOf(t *testing.T, servers map[string]*fakeServer, first ...string) *Su
 			return nil, net.ErrClosed
 		}
 		near, far := net.Pipe()
-		if s.drops--; s.drops >= 0 {
+		s.drops--
+		if s.drops >= 0 {
 			return near, far.Close()
 		}
 		go s.serve(t.Context(), far)

@@ -145,7 +145,8 @@ func (w *Writer) WriteCopy(ctx context.Context, log persistentlog.PersistentLog,
 		err = w.restore(source)
 	}
 	stream.CloseWithError(errors.New("the copy has ended"))
-	if <-salvaged; err != nil {
+	<-salvaged
+	if err != nil {
 		return fmt.Errorf("copy group %d: %w", from, err)
 	}
 	return nil

@@ -110,7 +110,8 @@ func (c *Codec) Encode(call Call, argument any) ([]byte, error) {
 
 // Append is like Encode, but appends to out.
 func (c *Codec) Append(out []byte, call Call, argument any) ([]byte, error) {
-	if out = slices.Grow(out, 64); call != Unnamed {
+	out = slices.Grow(out, 64)
+	if call != Unnamed {
 		out = appendString(append(out, namedCode), c.calls[call].name)
 	}
 	r := c.whole().calls[call].argument

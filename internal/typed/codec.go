@@ -68,7 +68,8 @@ func (c *Codec) newTrees() *trees {
 	items := slices.Clone(t.state.items)
 	for _, s := range c.calls {
 		call := callTrees{c.newTree(s.root(s.kind), s.argument, reflect.Value{}), c.newTree(s.root(resultRoot), s.result, reflect.Value{}), true}
-		if t.calls = append(t.calls, call); s.kind == commandRoot {
+		t.calls = append(t.calls, call)
+		if s.kind == commandRoot {
 			items = slices.Concat(items, call.argument.items, call.result.items)
 		}
 	}

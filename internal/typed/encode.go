@@ -211,7 +211,8 @@ func (e *encoder) key(n *node, key reflect.Value) error {
 	before := e.requiresUTC
 	e.requiresUTC = before || e.format == typedState || e.format == untypedState
 	err := e.value(n.key, key)
-	if e.requiresUTC = before; errors.Is(err, errNotUTC) {
+	e.requiresUTC = before
+	if errors.Is(err, errNotUTC) {
 		return fmt.Errorf("a key of %s: %w", n.place(), err)
 	}
 	return err

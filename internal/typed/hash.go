@@ -140,7 +140,8 @@ func (h *hasher) normalForm(n *node, v reflect.Value) uint64 {
 	survives := false
 	if h.encoder.callLibrary(v) == nil {
 		restored := reflect.New(n.typ).Elem()
-		if h.decoder.reader = (reader{data: h.encoder.out}); h.decoder.callLibrary(n, restored) == nil {
+		h.decoder.reader = (reader{data: h.encoder.out})
+		if h.decoder.callLibrary(n, restored) == nil {
 			v, survives = restored, true
 		}
 	}

@@ -16,7 +16,8 @@ func (r *tree) assessRisks(n *node, seen map[*node]bool) {
 		return
 	}
 	seen[n] = true
-	if n.assessRisk(); n.risk != "" {
+	n.assessRisk()
+	if n.risk != "" {
 		r.risky = append(r.risky, n)
 	}
 	if n.bytes || n.encoder != noMethod && (n.decoder != noMethod || n.risk == "") {

@@ -133,7 +133,8 @@ func TestCallsLoseNoDataInSilence(t *testing.T) {
 		require.Equal(t, survives, s.Inspect().CallProblems == nil, "seed %d", seed)
 
 		received, problems, err := send(t, sent.Interface())
-		if require.Empty(t, problems, "seed %d", seed); survives {
+		require.Empty(t, problems, "seed %d", seed)
+		if survives {
 			require.Equal(t, sent.Interface(), received, "seed %d: %v", seed, err)
 		} else {
 			require.Regexp(t, "would lose data: typed.(inherits .* field Port|secret has a text encoding method)", err, "seed %d", seed)

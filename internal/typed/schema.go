@@ -319,7 +319,8 @@ func (r *tree) listPositions(n *node) {
 func (n *node) selectStored() {
 	n.stored = nil
 	for _, f := range n.lossless() {
-		if f.position = 0; f.active {
+		f.position = 0
+		if f.active {
 			n.stored = append(n.stored, f)
 			f.position = len(n.stored)
 		}

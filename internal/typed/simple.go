@@ -82,7 +82,8 @@ func (s *simpleType) decode(data []byte, into any, discards bool) bool {
 	for i := 0; i < len(s.fields) && left > 0; i++ {
 		f := &s.fields[i]
 		if end := r.at + len(f.key); end <= len(data) && string(data[r.at:end]) == f.key {
-			if r.at = end; !f.read(&r, unsafe.Add(base, f.offset), discards) {
+			r.at = end
+			if !f.read(&r, unsafe.Add(base, f.offset), discards) {
 				break
 			}
 			left--

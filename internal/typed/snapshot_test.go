@@ -33,10 +33,12 @@ func TestSnapshotFailsIfItCannotBeRestored(t *testing.T) {
 		s.Modify().(map[int]pupil)[1] = pupil{[]grade{g}}
 		s.Hash()
 		snapshot, err := s.Capture()
-		if clear(s.Modify().(map[int]pupil)); err == nil {
+		clear(s.Modify().(map[int]pupil))
+		if err == nil {
 			_, err = snapshot.WriteTo(io.Discard)
 		}
-		if require.Empty(t, s.Read()); g%2 == 0 {
+		require.Empty(t, s.Read())
+		if g%2 == 0 {
 			require.ErrorContains(t, err, "state[].Grades: no grade")
 			require.Equal(t, []string{"snapshots fail: " + err.Error()}, s.Inspect().Problems)
 		} else {

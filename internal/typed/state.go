@@ -154,7 +154,8 @@ func (s *State) Hash() uint64 {
 	for i, item := range leaves {
 		s.fieldHashes[item] = h.leafSums[i]
 	}
-	if s.unstorable = nil; h.unstorable {
+	s.unstorable = nil
+	if h.unstorable {
 		s.unstorable = s.trySnapshot()
 	}
 	return sum

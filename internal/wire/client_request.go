@@ -327,9 +327,7 @@ func (r *ClientRequest) parseParams(c *rpcCursor) error {
 	case MethodRollback:
 		r.Body = c.bytes()
 	case MethodBackupRecord:
-		if r.BackupIndex, r.BackupTime = raft.Index(c.uint()), int64(c.uint()); !c.failed && (r.BackupIndex == 0 || r.BackupTime <= 0) {
-			return fmt.Errorf("%w: the index and the time of a backup must be positive", ErrMalformed)
-		}
+		return r.parseBackupRecord(c)
 	case MethodFeedRead:
 		r.Feed = FeedRequest{From: c.uint(), Chain: c.uint(), Wait: c.bool()}
 	case MethodFeedSnapshot:
@@ -345,7 +343,8 @@ func (r *ClientRequest) parseParams(c *rpcCursor) error {
 		}
 		r.Upgrade = UpgradeAction(action)
 	case MethodCheck:
-		if r.Check = CheckAction(c.bytes()); !c.failed {
+		r.Check = CheckAction(c.bytes())
+		if !c.failed {
 			return r.Check.Validate()
 		}
 	case MethodSavedStateOpen:
@@ -359,6 +358,14 @@ func (r *ClientRequest) parseParams(c *rpcCursor) error {
 			return err
 		}
 		r.Body, r.Change = whole[:len(whole)-len(c.b):len(whole)-len(c.b)], &change
+	}
+	return nil
+}
+
+func (r *ClientRequest) parseBackupRecord(c *rpcCursor) error {
+	r.BackupIndex, r.BackupTime = raft.Index(c.uint()), int64(c.uint())
+	if !c.failed && (r.BackupIndex == 0 || r.BackupTime <= 0) {
+		return fmt.Errorf("%w: the index and the time of a backup must be positive", ErrMalformed)
 	}
 	return nil
 }

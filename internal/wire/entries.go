@@ -288,7 +288,8 @@ func AppendResult(dst []byte, r Result) []byte {
 	dst = appendArray(dst, 3+int(min(r.Index, 1)))
 	dst = appendUint(dst, r.Sequence)
 	dst = appendUint(dst, uint64(r.Code))
-	if dst = appendBin(dst, r.Result); r.Index != 0 {
+	dst = appendBin(dst, r.Result)
+	if r.Index != 0 {
 		dst = appendUint(dst, r.Index)
 	}
 	return dst

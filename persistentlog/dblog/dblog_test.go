@@ -40,7 +40,8 @@ func (t *memDatabase) Write(deleted []dblog.Range, records []dblog.Record) error
 	if !t.failNextWrite {
 		return nil
 	}
-	if t.failNextWrite = false; !t.keepFailedWrite {
+	t.failNextWrite = false
+	if !t.keepFailedWrite {
 		t.undoLastWrite()
 	}
 	return errors.New("the disk failed")

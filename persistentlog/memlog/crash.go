@@ -112,7 +112,8 @@ func (l *Log) takeFault(call Call) error {
 	if !ok {
 		return nil
 	}
-	if f.callsLeft--; f.callsLeft > 0 {
+	f.callsLeft--
+	if f.callsLeft > 0 {
 		return nil
 	}
 	delete(l.faults, call)

@@ -301,7 +301,8 @@ func TestReadErrorIsNotReportedAsDamage(t *testing.T) {
 		disk := mem.CrashClone(vfs.CrashCloneCfg{})
 		_, err := dumpStore(errorfs.Wrap(disk, storetest.SerializedInjector(func(op errorfs.Op) error {
 			if op.Kind.ReadOrWrite() == errorfs.OpIsRead {
-				if reads++; reads-1 == at {
+				reads++
+				if reads-1 == at {
 					return storetest.ErrDisk
 				}
 			}

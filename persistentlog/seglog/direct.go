@@ -107,7 +107,8 @@ func (l *Log) openDirect(head *segment) error {
 
 func (d *directAppender) close() error {
 	file := d.file
-	if d.file = nil; file == nil {
+	d.file = nil
+	if file == nil {
 		return nil
 	}
 	return file.Close()

@@ -74,7 +74,8 @@ type failingDisk struct {
 var errPowerLost = errors.New("power lost")
 
 func (d failingDisk) step(do func() error) error {
-	if *d.stepsLeft--; *d.stepsLeft < 0 {
+	*d.stepsLeft--
+	if *d.stepsLeft < 0 {
 		return errPowerLost
 	}
 	return do()

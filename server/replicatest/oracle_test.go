@@ -88,7 +88,8 @@ func (w *oracle) beginAttempt(s *chaosServer) (*attempt, func()) {
 	t := &attempt{run: s.runs, server: s}
 	w.attempts = append(w.attempts, t)
 	return t, func() {
-		if t.answers++; t.answers > 1 {
+		t.answers++
+		if t.answers > 1 {
 			w.c.t.Errorf("one attempt was answered %d times", t.answers)
 		}
 	}
@@ -264,7 +265,8 @@ func (w *oracle) stepSessionClient(c *sessionClient) {
 			if c.openedAt != at || c.session != 0 {
 				return
 			}
-			if c.opening = false; err == nil {
+			c.opening = false
+			if err == nil {
 				c.session, err = server.SessionID(result)
 				c.next = 1
 				require.NoError(w.c.t, err)

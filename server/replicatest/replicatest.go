@@ -277,7 +277,8 @@ func (m *Member) stepJob(j replicacore.Job, next func()) {
 	}
 	m.world.recordTrace("server %d: %T done", m.identity.Server, j)
 	if m.world.Done != nil {
-		if m.world.Done(m.identity.Server, j); m.down {
+		m.world.Done(m.identity.Server, j)
+		if m.down {
 			return
 		}
 	}

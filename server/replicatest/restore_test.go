@@ -105,7 +105,8 @@ func TestCallsCoveredByAnInstalledSnapshotAreCompleted(t *testing.T) {
 		answers := 0
 		for range asked { // more than the apply queue can hold
 			old.member.Propose(server.Proposal{Group: 1, Kind: raft.KindCommand, Command: make([]byte, 9000)}, completionFunc(func(_ []byte, err error) {
-				if answers++; err != nil {
+				answers++
+				if err != nil {
 					require.ErrorIs(t, err, server.ErrUnknown)
 				}
 			}))

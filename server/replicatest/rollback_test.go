@@ -138,7 +138,8 @@ func (s *rollbackRun) sendStep(step wire.Rollback) (result uint64) {
 		if k := s.random.IntN(3); s.servers[k].member != nil {
 			p := server.Proposal{Group: 1, Kind: raft.KindRollback, Command: wire.AppendRollback(nil, step)}
 			s.servers[k].member.Propose(p, indexCompletionFunc(func(_ raft.Index, raw []byte, err error) {
-				if last = err; err == nil && by < 0 {
+				last = err
+				if err == nil && by < 0 {
 					by, last = k, wire.DecodeClientValue(raw, &result)
 					if step.Op != wire.RollbackPart && s.random.IntN(2) == 0 {
 						s.w.Done = func(raft.ServerID, replicacore.Job) { s.w.Done = nil; s.crash(k) }

@@ -98,7 +98,8 @@ func exchangeServer(t *testing.T, seed uint64) {
 		start := before.read(t, c)
 		ctx, cancel := context.WithTimeout(t.Context(), limit)
 		_, err := c.ChangeAllGroups(ctx, change, client.AllGroupsOptions{})
-		if cancel(); err == nil {
+		cancel()
+		if err == nil {
 			break
 		}
 		require.Less(t, limit, time.Minute, "%v", err)

@@ -108,7 +108,8 @@ func TestReplacedGroupDoesNotServeAfterAStartOrAPause(t *testing.T) {
 	for _, paused := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
 			h := startGateCluster(t, 5)
-			if h.recoverWithoutPair(); paused {
+			h.recoverWithoutPair()
+			if paused {
 				h.clock.skipped.Add(int64(time.Minute))
 			} else {
 				h.each(h.Crash, h.pair...)

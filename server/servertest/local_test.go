@@ -122,7 +122,8 @@ func TestLocalProposalsAreExecutedAtMostOnceUnderRandomFaults(t *testing.T) {
 			for round := range 5 {
 				for caller := range 600 {
 					name, o, through := fmt.Sprint(round, "/", caller), new(localOutcome), c.client
-					if outcomes[name] = o; seed%3 == 2 {
+					outcomes[name] = o
+					if seed%3 == 2 {
 						through = c.client.Group(raft.DefaultGroup)
 					}
 					way := random.IntN(800)

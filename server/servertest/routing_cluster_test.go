@@ -196,7 +196,8 @@ func (w *wireConn) Read(p []byte) (int, error) {
 		if err != nil {
 			return 0, err
 		}
-		if time.Sleep(time.Millisecond); w.loseResponse.Load() {
+		time.Sleep(time.Millisecond)
+		if w.loseResponse.Load() {
 			return 0, net.ErrClosed
 		} else if !w.dead.Load() {
 			return n, nil

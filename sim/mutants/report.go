@@ -59,7 +59,8 @@ func (s *target) formatRules() string {
 		if f.Check != 0 {
 			name = "check " + strconv.Itoa(f.Check)
 		}
-		if count[name]++; count[name] == 1 {
+		count[name]++
+		if count[name] == 1 {
 			names = append(names, name)
 		}
 	}

@@ -37,7 +37,8 @@ func (d *failingDisk) MaybeError(op errorfs.Op) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if op.Kind.ReadOrWrite() == errorfs.OpIsWrite && op.Kind != errorfs.OpFileClose && (op.Kind != errorfs.OpRemove || !d.removes) {
-		if d.left--; d.left < 0 {
+		d.left--
+		if d.left < 0 {
 			return syscall.ENOSPC
 		}
 	}
@@ -65,7 +66,8 @@ func (c *crashRun) applyBatch(m *Machine) error {
 	}
 	next.index++
 	change := statemachine.Record{Key: []byte{byte(c.r.IntN(4))}}
-	if delete(next.records, string(change.Key)); c.r.IntN(3) > 0 {
+	delete(next.records, string(change.Key))
+	if c.r.IntN(3) > 0 {
 		change.Value = make([]byte, c.r.IntN(3))
 		next.records[string(change.Key)] = string(change.Value)
 	}
@@ -91,7 +93,8 @@ func (c *crashRun) restore(m *Machine) error {
 	if c.r.IntN(2) == 0 {
 		errBrokeOff := errors.New("broke off")
 		err := m.RestoreDurable(io.MultiReader(bytes.NewReader(stream[:len(stream)-9]), iotest.ErrReader(errBrokeOff)), next.index, nil)
-		if require.Error(c.t, err); errors.Is(err, errBrokeOff) {
+		require.Error(c.t, err)
+		if errors.Is(err, errBrokeOff) {
 			return nil
 		}
 		return err
@@ -126,7 +129,8 @@ func (c *crashRun) runUntilCrash(disk *vfs.MemFS) *vfs.MemFS {
 	failing := &failingDisk{left: c.r.IntN(600), removes: c.r.IntN(4) > 0}
 	m, err := Open(testDir, testOptions(errorfs.Wrap(disk, failing)))
 	for steps := c.r.IntN(60); err == nil && steps > 0; steps-- {
-		if err = c.step(m); failing.removes {
+		err = c.step(m)
+		if failing.removes {
 			requireNoStagedTables(c.t, m)
 		}
 	}

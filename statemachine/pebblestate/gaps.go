@@ -153,7 +153,8 @@ func (v gapView) walk(cursor *pebble.Iterator, lower, upper []byte, visit func()
 		}
 		for ; state == pebble.IterValid; state = cursor.NextWithLimit(limit) {
 			recordUpTo(cursor.Key())
-			if rest = append(append(rest[:0], cursor.Key()...), 0); !visit() {
+			rest = append(append(rest[:0], cursor.Key()...), 0)
+			if !visit() {
 				return
 			}
 			if limit != nil && string(rest) >= from { // Seek, because Next would step over all old values of the key.

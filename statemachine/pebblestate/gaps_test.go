@@ -56,7 +56,8 @@ func TestGapsNeverChangeWhatAScanReturns(t *testing.T) {
 	write := func() {
 		key := randomKey()
 		m.tx.Set([]byte(key), nil)
-		if current[key] = true; r.IntN(8) > 0 {
+		current[key] = true
+		if r.IntN(8) > 0 {
 			m.tx.Delete([]byte(key))
 			delete(current, key)
 		}

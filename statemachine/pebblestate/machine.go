@@ -276,7 +276,8 @@ func (m *Machine) ApplyDurable(entries []statemachine.Entry, results [][]byte, t
 func writeRecords(batch *pebble.Batch, g generation, records []statemachine.Record) (err error) {
 	var key []byte
 	for _, r := range records {
-		if key = g.key(key[:0], spaceRecords, r.Key); r.Value == nil {
+		key = g.key(key[:0], spaceRecords, r.Key)
+		if r.Value == nil {
 			err = batch.Delete(key, nil)
 		} else {
 			err = batch.Set(key, r.Value, nil)

@@ -64,7 +64,8 @@ func (s *snapshot) checkedItems(yield func(items.Item) bool) {
 				from = bytes.Clone(it.Key)
 				break
 			}
-			if hash += it.Hash(); s.machine.db.closing.Load() || !yield(it) {
+			hash += it.Hash()
+			if s.machine.db.closing.Load() || !yield(it) {
 				return
 			}
 			partBytes += len(it.Key) + len(it.Value)
@@ -80,7 +81,8 @@ func (s *snapshot) Close() error {
 	m, state := s.machine, s.state
 	m.inUse.RLock()
 	defer m.inUse.RUnlock()
-	if s.state = nil; state == nil || m.closed {
+	s.state = nil
+	if state == nil || m.closed {
 		return nil
 	}
 	m.mu.Lock()

@@ -112,7 +112,8 @@ func (tx *Tx) replace(old items.Item, existed bool, next items.Item, exists bool
 			tx.dueFloor, tx.floorIsDue, tx.noneIsDue = next.Due, true, false
 		}
 	}
-	if tx.lastFound = exists; exists {
+	tx.lastFound = exists
+	if exists {
 		tx.meta.Count++
 		tx.meta.Hash += next.Hash()
 		tx.lastStored = appendStored(tx.lastStored[:0], next)

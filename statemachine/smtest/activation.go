@@ -43,7 +43,8 @@ func (m *subject) joinGroup(first *groupRules) error {
 	if first != nil {
 		own = *first
 	}
-	if m.rules = own; err != nil || !m.followsRules() {
+	m.rules = own
+	if err != nil || !m.followsRules() {
 		return err
 	}
 	if err := m.tell(empty); err != nil {
@@ -89,7 +90,8 @@ func (m *subject) activate(next groupRules, e statemachine.Entry) error {
 			err = m.tell(groupRules{to, next.schema})
 		}
 	}
-	if m.now = e.Time; err != nil || m.durable == nil {
+	m.now = e.Time
+	if err != nil || m.durable == nil {
 		return err
 	}
 	return m.callUnderRules("ApplyDurable after an activation", func() error { return m.applyDurable(nil, nil, e.Index, nil) })

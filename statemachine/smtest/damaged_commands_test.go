@@ -44,7 +44,8 @@ func TestPrefixesOfEveryKindOfCommandAreTried(t *testing.T) {
 	long, total, seen := strings.Repeat("long", 1000), 0, map[string]int{}
 	made := 0
 	o := smtest.Options{Commands: 50, Command: func(r *rand.Rand) []byte {
-		switch made++; made {
+		made++
+		switch made {
 		case 20:
 			return []byte(rare)
 		case 30:

@@ -69,7 +69,8 @@ func (m *subject) applyDurable(entries []statemachine.Entry, results [][]byte, t
 	asked, returned := 0, false
 	then := make([][]byte, len(results))
 	err := m.durable.ApplyDurable(entries, results, through, func() []statemachine.Record {
-		if asked++; returned {
+		asked++
+		if returned {
 			panic("the changes callback was called after ApplyDurable had returned")
 		}
 		for i, r := range results {

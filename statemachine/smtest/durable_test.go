@@ -56,7 +56,8 @@ func reopen(m statemachine.StateMachine) (statemachine.StateMachine, error) {
 			d.stable.records = nil
 		}
 	}
-	if d.crashes++; old.fault == "forgets what was complete" && d.crashes == 4 {
+	d.crashes++
+	if old.fault == "forgets what was complete" && d.crashes == 4 {
 		d.stable = newDurableLedger("").disk.stable
 	}
 	d.pending = nil

@@ -19,7 +19,8 @@ type refusingLedger struct {
 }
 
 func (r *refusingLedger) Snapshot() (statemachine.Snapshot, error) {
-	if r.calls++; r.refuse(r) {
+	r.calls++
+	if r.refuse(r) {
 		return nil, errors.New("later")
 	}
 	return r.ledger.Snapshot()

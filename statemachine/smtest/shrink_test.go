@@ -20,7 +20,8 @@ func (u *strikeCounter) Apply(e statemachine.Entry) []byte {
 		u.others++
 		return []byte("ball")
 	}
-	if u.strikes++; u.strikes > 3 {
+	u.strikes++
+	if u.strikes > 3 {
 		return []byte("out")
 	}
 	return []byte("strike")

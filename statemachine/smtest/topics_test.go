@@ -21,7 +21,8 @@ type forgetful struct {
 func (f forgetful) without(method string, call func()) {
 	marks := f.MarkedTopics()
 	before := *marks
-	if call(); f.in == method {
+	call()
+	if f.in == method {
 		*marks = before
 	}
 }

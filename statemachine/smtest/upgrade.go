@@ -154,7 +154,8 @@ func (u *upgrade) executeOnBothPrograms(st step) error {
 	// Servers compare the hashes of different programs only if both declare a version or a schema.
 	hashed := states[0].hasHash && states[1].hasHash && u.older.followsRules() && u.newer.followsRules()
 	for i, s := range states {
-		if states[i] = (state{due: s.due, hasDue: s.hasDue}); hashed {
+		states[i] = (state{due: s.due, hasDue: s.hasDue})
+		if hashed {
 			states[i].hash, states[i].hasHash = s.hash, true
 		}
 	}

@@ -191,7 +191,8 @@ func (c *countingLedger) ChangeSchema([]string) error {
 }
 
 func (c *countingLedger) Apply(e statemachine.Entry) []byte {
-	if c.count++; slices.Contains(c.active, "count") {
+	c.count++
+	if slices.Contains(c.active, "count") {
 		c.values[1] = []byte{c.count}
 	}
 	return c.ledger.Apply(e)
@@ -201,7 +202,8 @@ func (c *countingLedger) Restore(r io.Reader) error {
 	if err := c.ledger.Restore(r); err != nil {
 		return err
 	}
-	if c.count = 0; len(c.values[1]) == 1 {
+	c.count = 0
+	if len(c.values[1]) == 1 {
 		c.count = c.values[1][0]
 	}
 	return nil

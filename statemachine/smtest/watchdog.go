@@ -94,7 +94,8 @@ func (w *callWatchdog) timeoutError(timeout time.Duration) error {
 	w.abandoned = true
 	all, most, method := 0, callStats{}, ""
 	for name, c := range w.calls {
-		if all += c.count; c.total > most.total {
+		all += c.count
+		if c.total > most.total {
 			most, method = *c, name
 		}
 	}

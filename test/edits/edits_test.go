@@ -29,7 +29,8 @@ func TestEditsOfAModelKeepItsPast(t *testing.T) {
 	files, err := filepath.Glob(filepath.Join(dir, "*.go"))
 	require.NoError(t, err)
 	out, err := exec.CommandContext(t.Context(), "go", append([]string{"test", "-count=1", "-vet=off"}, files...)...).CombinedOutput()
-	if t.Logf("%s", out); err != nil {
+	t.Logf("%s", out)
+	if err != nil {
 		t.Fatal(err)
 	}
 }

@@ -166,7 +166,8 @@ func TestRestoredShardsRefuseAnotherApplication(t *testing.T) {
 	c.backUpTo(file, oarlock.BackupOptions{})
 	wrong := true
 	c = c.loseAll("restored", func(o *oarlock.Options) {
-		if withStores(o); wrong {
+		withStores(o)
+		if wrong {
 			o.Kinds["kv"] = oarlock.Kind{New: func(oarlock.GroupInfo) (oarlock.StateMachine, error) { return catalog.NewMachine(func() {}), nil }}
 		}
 	})

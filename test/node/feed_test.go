@@ -51,7 +51,8 @@ var errSinkFailed = errors.New("the sink has failed")
 func (s *failingSink) Position() (next, chain uint64) { return s.next, s.chain }
 
 func (s *failingSink) Commit(effect []byte, from, next, chain uint64) error {
-	if s.attempts++; s.attempts%3 == 0 || from != s.next {
+	s.attempts++
+	if s.attempts%3 == 0 || from != s.next {
 		return errSinkFailed
 	}
 	s.next, s.chain, s.effects = next, chain, append(s.effects, fmt.Sprint(next-1, effect))

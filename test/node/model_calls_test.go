@@ -166,7 +166,8 @@ func TestRemoteCallsEqualLocalCalls(t *testing.T) {
 				if want, ok := proposed[item.Index]; ok {
 					require.Equal(t, want, map[bool]any{true: d, false: s}[isDelivery])
 				}
-				if delete(proposed, item.Index); len(proposed) == 0 {
+				delete(proposed, item.Index)
+				if len(proposed) == 0 {
 					break
 				}
 			}

@@ -63,7 +63,8 @@ func (d *depot) apply(_ oarlock.Entry, o depotOrder) (r depotReceipt, err error)
 	if o.Bin != nil {
 		d.Bins[*o.Bin] = append(d.Bins[*o.Bin], o.Item...)
 	}
-	if r.Count = d.Stock[o.Item]; o.List {
+	r.Count = d.Stock[o.Item]
+	if o.List {
 		r.Stock, r.Bins = d.Stock, map[depotBin]int{}
 		for bin, content := range d.Bins {
 			r.Bins[bin] = len(content)

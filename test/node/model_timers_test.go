@@ -52,7 +52,8 @@ type plainTimers struct {
 }
 
 func (p *plainTimers) change(now int64, c timerChange) {
-	if p.due[c.Field+c.Key] = now + int64(c.After); c.Stop {
+	p.due[c.Field+c.Key] = now + int64(c.After)
+	if c.Stop {
 		delete(p.due, c.Field+c.Key)
 	}
 }
@@ -61,7 +62,8 @@ func (p *plainTimers) expire(now int64) {
 	var order []string
 	was := map[string]int64{}
 	for name, due := range p.due {
-		if was[name] = due; due <= now {
+		was[name] = due
+		if due <= now {
 			order = append(order, name)
 		}
 	}

@@ -256,7 +256,8 @@ func (c *sharedCluster) newProfile(s *sharedServer) oarlock.Profile {
 // start starts a server. A zero profile stands for options that have none.
 func (c *sharedCluster) start(s *sharedServer, p oarlock.Profile) {
 	o := s.options
-	if o.Machine, o.Name, o.Tags = (&counter{}), p.Name, p.Tags; p.Name != "" {
+	o.Machine, o.Name, o.Tags = (&counter{}), p.Name, p.Tags
+	if p.Name != "" {
 		s.profile = p.Clone()
 	}
 	var others []string

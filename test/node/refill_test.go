@@ -43,7 +43,8 @@ func TestDeletedSetReturnsAfterAnInterruptedRollbackAndIsNeverEmpty(t *testing.T
 	defer interrupt()
 	uploads := 0
 	require.ErrorIs(t, c.Any().Rollback(ctx, file, oarlock.RollbackOptions{Shards: "files", Progress: func(int64, int64) {
-		if uploads++; uploads == 2 {
+		uploads++
+		if uploads == 2 {
 			interrupt()
 		}
 	}}), client.ErrUnknown)

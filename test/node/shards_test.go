@@ -104,7 +104,8 @@ func (c *shardCluster) load(set *oarlock.Shards, counts []int) (stop func()) {
 				case <-time.After(20 * time.Millisecond):
 				}
 				count, err := c.words.Propose(c.ctx, set.For(word), word)
-				if counts[i]++; err != nil || count != counts[i] {
+				counts[i]++
+				if err != nil || count != counts[i] {
 					c.t.Errorf("write %d of %q returned %d, %v", counts[i], word, count, err)
 					return
 				}

@@ -159,7 +159,8 @@ func TestKnownBugsReferToExistingRows(t *testing.T) {
 				if !strings.HasPrefix(line, "Stands for:") {
 					continue
 				}
-				if named++; !strings.Contains(page, "\n| "+row+" |") {
+				named++
+				if !strings.Contains(page, "\n| "+row+" |") {
 					missing = append(missing, name+": "+row)
 				}
 			}

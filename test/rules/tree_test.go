@@ -78,7 +78,12 @@ func moduleRoot(t *testing.T) string {
 // testdata.
 func walk(t *testing.T, visit func(name, full string)) {
 	t.Helper()
-	root := moduleRoot(t)
+	walkModule(t, moduleRoot(t), visit)
+}
+
+// walkModule is walk for the module in the directory root.
+func walkModule(t *testing.T, root string, visit func(name, full string)) {
+	t.Helper()
 	err := filepath.WalkDir(root, func(full string, entry fs.DirEntry, err error) error {
 		if err != nil {
 			return err

@@ -303,7 +303,8 @@ func (w *world) continueFrom(b backup) {
 	withoutShards := hasShards(w.shape) && w.oneIn(2)
 	c, err := w.restoreOn(w.newServerMachine(), append(slices.Clone(b.args), fmt.Sprint("--without-shards=", withoutShards))...)
 	w.require(err, ruleProgress, "a verified backup cannot be restored")
-	if w.cluster, w.backups = c, nil; withoutShards {
+	w.cluster, w.backups = c, nil
+	if withoutShards {
 		others := w.prepare(1 + w.random.IntN(4))
 		w.start(others...)
 		w.must(w.member("add", others...)...)

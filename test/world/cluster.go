@@ -105,10 +105,12 @@ func (w *world) newCluster(archived bool, machines ...*virtual.Machine) *cluster
 func (w *world) list(c *cluster, m *virtual.Machine) *server {
 	c.lastID++
 	s := &server{id: c.lastID, cluster: c, machine: m, file: c.file, release: w.upgrade.release()}
-	if s.zone = string(rune('a' + (s.id-1)%3)); s.id > 3 {
+	s.zone = string(rune('a' + (s.id-1)%3))
+	if s.id > 3 {
 		s.zone = pick(w, "a", "a", "b", "c")
 	}
-	if c.servers = append(c.servers, s); w.tls {
+	c.servers = append(c.servers, s)
+	if w.tls {
 		w.certify(s)
 	}
 	w.writeConfig(c, c.file)

@@ -116,7 +116,8 @@ func (w *world) fillDisk(s *server, _ time.Duration) (end func()) {
 	empty := s.machine.FillDisk(w.random.Int64N(pick[int64](w, 1, 1<<16)))
 	s.mayEnd = w.onDisk || w.Elapsed()-s.started < time.Second && !s.hasReserve()
 	return func() {
-		if empty(); s.mayEnd {
+		empty()
+		if s.mayEnd {
 			time.Sleep(15 * time.Second) // longer than timing.close_timeout
 			w.kill(s)
 			w.start(s)

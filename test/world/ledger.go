@@ -67,7 +67,8 @@ func (e *era) begin(word string, now moment) *write {
 
 // refuse records that w was reported as not applied. It returns an error if w's word has already been seen in the value.
 func (e *era) refuse(w *write) error {
-	if w.refused = true; w.position != 0 {
+	w.refused = true
+	if w.position != 0 {
 		return fmt.Errorf("write %q was refused, but is at position %d", w.word, w.position)
 	}
 	return nil
@@ -112,7 +113,8 @@ func (e *era) admits(word string, position int, by moment) error {
 
 func (e *era) place(word string, position int) {
 	e.words = append(e.words, make([]string, max(0, position-len(e.words)))...)
-	if e.words[position-1] = word; e.writes[word] != nil {
+	e.words[position-1] = word
+	if e.writes[word] != nil {
 		e.writes[word].position = position
 	}
 }

@@ -75,7 +75,8 @@ func (w *world) shrink() {
 	if hasShards(w.shape) {
 		least = 3 // A drain is refused if too few servers would remain.
 	}
-	if w.growTo(least + 1); len(w.cluster.servers) > 3 && w.oneIn(3) {
+	w.growTo(least + 1)
+	if len(w.cluster.servers) > 3 && w.oneIn(3) {
 		dead := pick(w, w.cluster.servers...)
 		w.checkHealth()
 		w.awaitClientsKnowOthers(dead)
@@ -139,25 +140,29 @@ func (w *world) moveWithDisks() {
 	if !all {
 		w.awaitClientsKnowOthers(moved...)
 	}
-	if w.stop(moved...); all { // Restart the clients: no server is left to give them the new addresses.
+	w.stop(moved...)
+	if all { // Restart the clients: no server is left to give them the new addresses.
 		w.service.suspend()
 		w.killArchiver()
 	}
 	for _, s := range moved {
 		old := s.dir()
 		s.machine = w.newServerMachine()
-		if w.own(os.Rename(old, s.dir())); w.tls {
+		w.own(os.Rename(old, s.dir()))
+		if w.tls {
 			w.certify(s)
 		}
 	}
 	w.writeConfig(w.cluster, w.cluster.file)
-	if w.start(moved...); all {
+	w.start(moved...)
+	if all {
 		w.startArchiver()
 	}
 	for _, s := range moved {
 		w.perform(append(w.member("address", s), s.address())...)
 	}
-	if w.checkHealth(); all {
+	w.checkHealth()
+	if all {
 		w.service.connect()
 		w.service.resume()
 	}
@@ -238,7 +243,8 @@ func (w *world) damageStore() {
 		damaged := filepath.Join(s.dir(), "damaged")
 		if _, err := w.try("member", "wait", w.cluster.file, "--timeout", "20s"); err == nil {
 			w.own(os.RemoveAll(damaged)) // Remove the damaged files that an automatic repair may have set aside.
-			if time.Sleep(time.Minute); len(w.alarms(w.cluster.servers)) == 0 {
+			time.Sleep(time.Minute)
+			if len(w.alarms(w.cluster.servers)) == 0 {
 				return
 			}
 		}

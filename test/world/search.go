@@ -137,7 +137,8 @@ func search(t *testing.T, first, repeatEvery uint64, more func(seed uint64) bool
 					t.Fail()
 					fmt.Printf("seed %d FAILED: %.300s\n", mine, strings.ReplaceAll(f.String(), "\n", " | "))
 				}
-				if mu.Unlock(); isNew && !*bugFlag {
+				mu.Unlock()
+				if isNew && !*bugFlag {
 					shrink(t, mine, *f, output)
 				}
 			}

@@ -167,7 +167,8 @@ func (v *service) keepReading(ctx context.Context, l *ledger, of caller) {
 		}
 		ctx, cancel := limited(ctx)
 		value, err := v.read(ctx, of, consistency)
-		if cancel(); err != nil {
+		cancel()
+		if err != nil {
 			continue
 		}
 		if err = l.observeRead(value, from, v.w.Elapsed()); err == nil && len(value) < due*wordBytes {
@@ -223,7 +224,8 @@ func (v *service) keepWaiting(ctx context.Context, l *ledger, of caller) {
 		if value == known {
 			err = errors.New("nothing has changed")
 		}
-		if known = value; err != nil {
+		known = value
+		if err != nil {
 			v.w.fail(ruleLedger, "a waiting query", fmt.Errorf("%s: %w", l.name, err))
 		}
 	}
@@ -245,12 +247,14 @@ func (v *service) keepLeasing(ctx context.Context, l *ledger, to caller) {
 		name, ttl, began := v.w.newName("lease"), 1+rand.N(3*time.Second), v.w.Elapsed()
 		call, cancel := limited(ctx)
 		err := v.lease(call, to, name, ttl)
-		if cancel(); err != nil {
+		cancel()
+		if err != nil {
 			continue
 		}
 		awaited = name
 		err = v.awaitExpiry(ctx, to, name)
-		if awaited = ""; err == nil && v.w.Elapsed()-began < ttl {
+		awaited = ""
+		if err == nil && v.w.Elapsed()-began < ttl {
 			v.w.fail(ruleLedger, "a timer fires early", fmt.Errorf("by %.3f s, in %s", (began+ttl-v.w.Elapsed()).Seconds(), l.name))
 		}
 	}
@@ -278,7 +282,8 @@ func (v *service) follow(ctx context.Context, group int) {
 	})
 	for ; ; items = nil {
 		for item, err := range of.Feed(ctx, feed.Now, feed.Options{}) {
-			if lastErr = err; err != nil {
+			lastErr = err
+			if err != nil {
 				break
 			}
 			word := v.wordOf(item.Command)

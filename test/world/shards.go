@@ -52,7 +52,8 @@ func (w *world) backUpDuring(work func()) {
 func (w *world) createAndDeleteSet() {
 	began, kept := w.Elapsed(), len(w.backups)
 	if w.oneIn(2) {
-		if w.perform(w.createSet("other", 3)...); w.upgrade == upgradeHeld {
+		w.perform(w.createSet("other", 3)...)
+		if w.upgrade == upgradeHeld {
 			w.checkHold()
 		}
 		w.perform(w.deleteSet("other")...)
@@ -144,7 +145,8 @@ func (w *world) deleteArchivedSet() backup {
 	b.args = []string{w.cluster.archive, fmt.Sprint("--set-id=", archivedID())}
 	w.must(w.deleteSet(setName)...)
 	w.require(w.eventually(func() error {
-		if time.Sleep(5 * time.Second); archivedID() != 0 {
+		time.Sleep(5 * time.Second)
+		if archivedID() != 0 {
 			return errors.New("it still has the deleted set")
 		}
 		return nil
@@ -197,7 +199,8 @@ func (w *world) recoverShards() {
 	const hang = 5 * time.Minute
 	hanging, wakeAt := w.oneIn(3), w.Elapsed()+hang
 	w.service.suspend() // Suspend first: workers in a paused process could not finish their calls.
-	if w.logf("  losing %v", lost); hanging {
+	w.logf("  losing %v", lost)
+	if hanging {
 		lost[0].process.Pause(hang)
 		lost[1].process.Pause(hang)
 		w.restartAtOnce(others) // Break the connections, so that no news of the recovery queues up for paused servers.

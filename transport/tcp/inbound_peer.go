@@ -142,7 +142,8 @@ func (t *Transport) removeInbound(from wire.PeerIdentity, lane wire.Lane, began 
 	w := peerKey{from.Server, from.Store}
 	v := t.inboundPeers[w]
 	v.removeConn(lane, began, why)
-	if v.conns--; v.conns > 0 {
+	v.conns--
+	if v.conns > 0 {
 		return
 	}
 	delete(t.inboundPeers, w)

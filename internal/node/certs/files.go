@@ -156,13 +156,15 @@ func (f *Files) rejectedRenewals(grace time.Duration) (rejected []error) {
 func (f *Files) parseChanged() {
 	if contents, changed := f.pairFiles.readIfChanged(f.now()); changed {
 		pair, err := f.owner.parsePair(f.paths, contents)
-		if f.pairFiles.fault = err; err == nil {
+		f.pairFiles.fault = err
+		if err == nil {
 			f.newestPair = pair
 		}
 	}
 	if contents, changed := f.trustFiles.readIfChanged(f.now()); changed {
 		trust, err := parseAuthorities(f.paths.Authorities, contents[0])
-		if f.trustFiles.fault = err; err == nil {
+		f.trustFiles.fault = err
+		if err == nil {
 			f.newestTrust = trust
 		}
 	}

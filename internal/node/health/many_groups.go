@@ -146,7 +146,8 @@ func (p *Probe) checkStart(st server.Status) (first error) {
 		if reason != "" {
 			err = errors.New(reason)
 		}
-		if p.caughtUp[g.Group] = err == nil; err != nil && first == nil {
+		p.caughtUp[g.Group] = err == nil
+		if err != nil && first == nil {
 			first = inGroup(st, g.Group, err)
 		}
 	}

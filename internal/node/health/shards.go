@@ -193,7 +193,8 @@ type ShardCounts struct {
 
 // Add counts a shard in Active.
 func (c *ShardCounts) Add(r *catalog.Record) {
-	if c.Active++; c.Active == 1 || len(r.Members) < c.members {
+	c.Active++
+	if c.Active == 1 || len(r.Members) < c.members {
 		c.members = len(r.Members)
 	}
 }

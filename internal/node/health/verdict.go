@@ -91,7 +91,8 @@ func Judge(reports []wire.ReplicaReport) Verdict {
 	alike := 0
 	for i := range v.Groups {
 		g := &v.Groups[i]
-		if g.Text = g.describe("the group"); g.Level == worst.Level && g.describe("the cluster") == v.Text {
+		g.Text = g.describe("the group")
+		if g.Level == worst.Level && g.describe("the cluster") == v.Text {
 			alike++
 		}
 	}

@@ -46,7 +46,8 @@ func CompareLogs(a, b *Stopped) (d Difference, err error) {
 func firstDifference(a, b *Stopped, from, last raft.Index) (at raft.Index, before bool, err error) {
 	chain := func(s *Stopped, through raft.Index) (chain uint64, err error) {
 		err = s.Blocks(max(through, from), max(through, from)+1, func(b raft.Block) error {
-			if chain = b.ChainAfter(); through < from {
+			chain = b.ChainAfter()
+			if through < from {
 				chain = b.Chain()
 			}
 			return nil

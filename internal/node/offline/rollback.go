@@ -77,7 +77,8 @@ func (r *Rolling) To(ctx context.Context, from Source) (index raft.Index, err er
 		index, err = rest.toParts(ctx, parts, from.String())
 		return err
 	}
-	if from.At.Partial = r.Partial; r.Shards != "" {
+	from.At.Partial = r.Partial
+	if r.Shards != "" {
 		from.At.Omit = func(set string, _ int) bool { return set != r.Shards }
 		from.At.Set, from.At.Deleted = r.Shards, func(id raft.GroupID, last time.Time) {
 			newestSet = false

@@ -78,11 +78,13 @@ func (r *Rolling) planCluster(ctx context.Context, info backup.Info) (rollbackPl
 	if err != nil {
 		return plan, err
 	}
-	if r.matchShards(&plan, info, state); len(plan.shards) > 0 {
+	r.matchShards(&plan, info, state)
+	if len(plan.shards) > 0 {
 		limited, cancel := context.WithTimeout(ctx, time.Minute)
 		defer cancel()
 		status, err := r.Client.Status(limited)
-		if plan.cluster = status.Cluster; err != nil {
+		plan.cluster = status.Cluster
+		if err != nil {
 			return plan, err
 		}
 	}

@@ -124,7 +124,8 @@ func (s Source) withParts(ctx context.Context, scratch string, use func(*backup.
 // archive it looks for a shard by name, because the shard may have had another group at that time.
 func (s Source) WithGroup(ctx context.Context, state *catalog.State, group raft.GroupID, scratch string, use func(*backup.Parts) error) error {
 	byName, byID, record := s, s, state.Record(group)
-	if byID.At.Group = group; record == nil {
+	byID.At.Group = group
+	if record == nil {
 		record = state.RecoveryOf(group)
 	} else if record.Phase == catalog.Recovering {
 		byID.At.Group = record.Seed.From

@@ -178,7 +178,8 @@ func (h *Host) run(ctx context.Context, stored []raft.GroupID) {
 				h.wakeUp()
 			})
 		}
-		if timer.Stop(); reconciler.Deadline() != raft.Never {
+		timer.Stop()
+		if reconciler.Deadline() != raft.Never {
 			timer.Reset(reconciler.Deadline() - time.Since(began))
 		}
 	}
@@ -197,7 +198,8 @@ func (h *Host) report(to *placement.Reconciler, now time.Duration) {
 	for id := range h.touched {
 		to.Touch(id)
 	}
-	if h.finished = nil; len(h.touched) > 0 {
+	h.finished = nil
+	if len(h.touched) > 0 {
 		h.touched = make(map[raft.GroupID]bool)
 	}
 }

@@ -48,7 +48,8 @@ func (h *Host) isReplaced(id raft.GroupID) bool {
 // seed writes the first replica of a recovered shard.
 func (h *Host) seed(ctx context.Context, step placement.Step) error {
 	o, from := h.options.Group, step.Seed.From
-	if o.ID = step.Group; !step.Seed.Copy {
+	o.ID = step.Group
+	if !step.Seed.Copy {
 		from = 0
 	}
 	return h.options.Server.InternalPlacement().SeedAbove(ctx, o, step.Address, from, step.Seed.Time, step.At.Index)

@@ -81,7 +81,8 @@ func (h *Host) refreshHold(ctx context.Context) {
 func (h *Host) noteFailure(id raft.GroupID, action placement.Action, err error) {
 	h.mu.Lock()
 	_, known := h.failures[id]
-	if delete(h.failures, id); err != nil {
+	delete(h.failures, id)
+	if err != nil {
 		h.failures[id] = fmt.Errorf("cannot %s group %d: %w", action, id, err)
 	}
 	var problem error

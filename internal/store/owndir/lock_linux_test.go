@@ -67,7 +67,8 @@ func runContender(dir string) {
 			lock, err = Acquire(dir)
 		case "lock like 0.2.0":
 			file, _ := openLockFile(path)
-			if lock = file; setLock(file, unix.F_SETLK, unix.F_WRLCK, 0, toEndOfFile) != nil {
+			lock = file
+			if setLock(file, unix.F_SETLK, unix.F_WRLCK, 0, toEndOfFile) != nil {
 				err = errors.Join(errors.New("refused"), file.Close())
 			}
 		case "unlock":

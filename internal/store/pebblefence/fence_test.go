@@ -24,7 +24,8 @@ type unreadableTables struct {
 
 func (u *unreadableTables) Open(name string, options ...vfs.OpenOption) (vfs.File, error) {
 	if strings.HasSuffix(name, ".sst") {
-		if name = u.instead; u.attempts.Add(1) > 1000 {
+		name = u.instead
+		if u.attempts.Add(1) > 1000 {
 			time.Sleep(time.Second)
 		}
 	}

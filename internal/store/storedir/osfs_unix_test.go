@@ -22,7 +22,8 @@ type interruptedFS struct {
 }
 
 func (f *interruptedFS) nextError() error {
-	if f.calls++; f.calls%3 != 0 {
+	f.calls++
+	if f.calls%3 != 0 {
 		return syscall.EINTR
 	}
 	return nil

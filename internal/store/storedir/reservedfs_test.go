@@ -105,7 +105,8 @@ func TestWriteWaitsForFreeSpaceUntilATimeout(t *testing.T) {
 func TestWriteIsNotRetriedOnceTheStoreHasFailed(t *testing.T) {
 	fence, calls := newFence(), 0
 	_, r, err := writeOnFullDisk(t, vfs.InvalidFd, fence, func(*Reserve) bool {
-		if calls++; calls == 2 {
+		calls++
+		if calls == 2 {
 			fence.Fail("sync", "other", syscall.EIO)
 		}
 		return true

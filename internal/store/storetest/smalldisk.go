@@ -144,7 +144,8 @@ func (f *smallDiskFile) writeWhatFits(p []byte, at int64, write func([]byte) (in
 		return write(p)
 	}
 	if d.writesUntilFull >= 0 && !strings.HasPrefix(d.PathBase(f.name), storedir.ReserveName) {
-		if d.writesUntilFull--; d.writesUntilFull < 0 {
+		d.writesUntilFull--
+		if d.writesUntilFull < 0 {
 			d.usedByOthers += max(0, d.freeBytes()-d.rng.Int64N(grows))
 			d.timesFilled++
 		}

@@ -88,7 +88,8 @@ func (s *Store) CrashInSave(updates []persistentlog.Update, seed uint64) error {
 		if op.Kind.ReadOrWrite() != errorfs.OpIsWrite || left != nil {
 			return nil
 		}
-		if at--; at < 0 {
+		at--
+		if at < 0 {
 			left = s.Mem.CrashClone(cfg)
 		}
 		return nil

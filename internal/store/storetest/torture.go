@@ -51,7 +51,8 @@ func (h *Workload) runUntilPowerFails(mem *vfs.MemFS, seed uint64, run int, open
 	cfg = vfs.CrashCloneCfg{UnsyncedDataPercent: h.RNG.IntN(101), RNG: rand.New(rand.NewPCG(seed, uint64(run)))}
 	f := errorfs.Wrap(mem, SerializedInjector(func(op errorfs.Op) error {
 		if op.Kind.ReadOrWrite() == errorfs.OpIsWrite && !lost.Load() {
-			if calls--; calls < 0 {
+			calls--
+			if calls < 0 {
 				crashing.Store(true)
 				left = mem.CrashClone(cfg)
 				lost.Store(true)
@@ -83,7 +84,8 @@ func (h *Workload) runUntilPowerFails(mem *vfs.MemFS, seed uint64, run int, open
 func RunWithFailure(mem *vfs.MemFS, at int, open, plain Opener, end func(persistentlog.PersistentLog) error) (calls int, err error) {
 	f := errorfs.Wrap(mem, SerializedInjector(func(op errorfs.Op) error {
 		if op.Kind.ReadOrWrite() == errorfs.OpIsWrite && op.Kind != errorfs.OpFileClose && op.Kind != errorfs.OpFilePreallocate {
-			if calls++; calls-1 == at {
+			calls++
+			if calls-1 == at {
 				return fmt.Errorf("call %d, %v %s: %w", at, op.Kind, op.Path, ErrDisk)
 			}
 		}

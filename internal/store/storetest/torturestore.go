@@ -75,7 +75,8 @@ func (v *TortureStore) scheduleFault(n int, kind errorfs.OpReadWrite, fault func
 		if v.faultOccurred || op.Kind.ReadOrWrite() != kind || op.Kind == errorfs.OpFilePreallocate {
 			return nil
 		}
-		if v.callsUntilFault--; v.callsUntilFault >= 0 {
+		v.callsUntilFault--
+		if v.callsUntilFault >= 0 {
 			return nil
 		}
 		v.faultOccurred = true

@@ -38,7 +38,8 @@ func Check(o Options) error {
 	}
 	var found errorRecorder
 	for _, testCase := range logtest.Cases() {
-		if testCase.Check(&found, o.newStore); found.err != nil {
+		testCase.Check(&found, o.newStore)
+		if found.err != nil {
 			break
 		}
 	}

@@ -92,7 +92,8 @@ func (p *ruleChecker) checkSecondDatabase() error {
 
 func (p *ruleChecker) reopen(crash bool) error {
 	err := p.options.closeOrCrash(p.db, crash)
-	if p.db = nil; err != nil {
+	p.db = nil
+	if err != nil {
 		return err
 	}
 	db, err := p.options.open(p.name, false)

@@ -98,7 +98,8 @@ func (r *Registry) Register(number uint64, opened *Download) bool {
 		delete(r.open, number)
 		return true
 	}
-	if opened.busy = make(chan struct{}, 1); r.closed {
+	opened.busy = make(chan struct{}, 1)
+	if r.closed {
 		opened.close()
 		return false
 	}

@@ -52,7 +52,8 @@ func (t *Table) useLink(p Peer) *link {
 }
 
 func (t *Table) dropLink(l *link) {
-	if l.users--; l.users == 0 {
+	l.users--
+	if l.users == 0 {
 		t.reset(l)
 		delete(t.links, l.peer)
 		t.ordered = slices.DeleteFunc(t.ordered, func(other *link) bool { return other == l })

@@ -293,7 +293,8 @@ func TestSlotsGoToTheLowestClassAndThenToTheOldestRequest(t *testing.T) {
 				case ClassUrgent:
 					urgentInARow++
 				case ClassRanked, ClassNormal:
-					if urgentInARow = 0; urgentWaits {
+					urgentInARow = 0
+					if urgentWaits {
 						passedUrgent++
 					}
 				default:

@@ -65,7 +65,8 @@ func (w *profileWorld) step() {
 	i, j := w.random.IntN(len(w.members)), w.random.IntN(len(w.members))
 	switch n := w.random.IntN(30); {
 	case n < 4:
-		if w.own[i] = (wire.Profile{}); w.random.IntN(4) > 0 {
+		w.own[i] = (wire.Profile{})
+		if w.random.IntN(4) > 0 {
 			w.own[i] = wire.Profile{Name: fmt.Sprint(w.random.IntN(3)), Tags: map[string]string{"api": fmt.Sprint(w.random.IntN(3))}}
 		}
 		stored := w.tables[i].all()

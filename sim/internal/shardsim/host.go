@@ -175,7 +175,8 @@ func (p *process) effect() {
 	if p.countdown == 0 || !p.alive || p.world.calm {
 		return
 	}
-	if p.countdown--; p.countdown == 0 {
+	p.countdown--
+	if p.countdown == 0 {
 		if p.stepsRunning > 0 {
 			p.world.saw(sawCrashInStep)
 		}

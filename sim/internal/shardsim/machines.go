@@ -100,7 +100,8 @@ func (m durableMachine) RestoreDurable(snapshot io.Reader, index uint64, records
 
 func (m durableMachine) commit(index uint64, records map[string][]byte, changes []statemachine.Record) {
 	for _, r := range changes {
-		if records[string(r.Key)] = slices.Clone(r.Value); r.Value == nil {
+		records[string(r.Key)] = slices.Clone(r.Value)
+		if r.Value == nil {
 			delete(records, string(r.Key))
 		}
 	}

@@ -253,7 +253,8 @@ func (w *world) writeTo(set raft.GroupID, shard int, group raft.GroupID) *write 
 	command, write := binary.BigEndian.AppendUint32(nil, uint32(len(w.oracle.writes))), &write{set: set, shard: shard, group: group}
 	w.oracle.writes = append(w.oracle.writes, write)
 	w.propose(group, nil, command, func(_ []byte, err error) {
-		if write.acknowledged = err == nil; err == nil {
+		write.acknowledged = err == nil
+		if err == nil {
 			w.saw(sawWrite)
 		}
 	})

@@ -141,7 +141,8 @@ func (o *oracle) turned(r *replica, work *replicacore.Work) {
 	if changed && w.trace != nil {
 		w.note("%s", r.describe())
 	}
-	if r.leads, r.changing = s.Role == raft.RoleLeader, !s.Born || s.MembershipIndex > s.Commit; !s.Born {
+	r.leads, r.changing = s.Role == raft.RoleLeader, !s.Born || s.MembershipIndex > s.Commit
+	if !s.Born {
 		return
 	}
 	if changed && s.Role != raft.RoleFollower && o.hasErasedLog(r.process.host, r.id) {
@@ -199,7 +200,8 @@ func (o *oracle) observeMembers(r *replica, h *history, newest raft.MembershipAt
 	if at.Membership.IsZero() {
 		return
 	}
-	if h.members[at.Index] = at.Membership; at.Index <= h.committed.Index && !h.committed.Membership.IsZero() {
+	h.members[at.Index] = at.Membership
+	if at.Index <= h.committed.Index && !h.committed.Membership.IsZero() {
 		return
 	}
 	if record := o.state.Record(r.id); record != nil && record.Phase == catalog.Active && !h.committed.Membership.Changing() &&
@@ -259,7 +261,8 @@ func (o *oracle) catalogExecuted(r *replica, next *catalog.State) {
 	if next.Revision <= old.Revision && next.Revision > 1 {
 		return
 	}
-	if o.useCatalog(r, r.core.Placed().Founder); next.Revision <= old.Revision {
+	o.useCatalog(r, r.core.Placed().Founder)
+	if next.Revision <= old.Revision {
 		return
 	}
 	o.state = next
@@ -272,7 +275,8 @@ func (o *oracle) catalogExecuted(r *replica, next *catalog.State) {
 		case before == nil && o.ids[record.ID], before != nil && before.Phase == catalog.Deleted && record.Phase != catalog.Deleted:
 			w.fail(checkFreshIDs, "%s", describeRecord(record))
 		case before == nil:
-			if o.ids[record.ID] = true; old.Set(record.Set) != nil {
+			o.ids[record.ID] = true
+			if old.Set(record.Set) != nil {
 				w.saw(sawGivenUp)
 			}
 		case record.Phase == catalog.Active && record.Revision == next.Revision:

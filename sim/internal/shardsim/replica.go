@@ -57,7 +57,8 @@ func (p *process) open(id raft.GroupID, info statemachine.GroupInfo, founders []
 		o.StateMachine = catalogMachine{p.catalog, r}
 	} else {
 		r.machine = &listMachine{process: p, group: id}
-		if o.StateMachine = r.machine; info.Kind == kindDurable {
+		o.StateMachine = r.machine
+		if info.Kind == kindDurable {
 			o.StateMachine = durableMachine{r.machine}
 		}
 	}

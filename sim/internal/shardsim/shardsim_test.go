@@ -59,7 +59,8 @@ func TestNoSeedBreaksARule(t *testing.T) {
 				}
 				if result.Failure != nil {
 					t.Errorf("seed %d: %v\nfor its trace, run: make long RUN=shards SEED=%[1]d", *simFrom+k, result.Failure)
-					if failures++; failures >= *simFailuresMax {
+					failures++
+					if failures >= *simFailuresMax {
 						next.Store(*simRuns)
 					}
 				}
@@ -70,7 +71,8 @@ func TestNoSeedBreaksARule(t *testing.T) {
 	workers.Wait()
 	t.Logf("%d runs with shards, %v of virtual time, %d failures", runs, virtual.Round(time.Second), failures)
 	for _, situation := range Situations {
-		if t.Logf("%8d times %s", seen[situation], situation); seen[situation] == 0 && runs >= coverageRunsMin {
+		t.Logf("%8d times %s", seen[situation], situation)
+		if seen[situation] == 0 && runs >= coverageRunsMin {
 			t.Errorf("missed: %s", situation)
 		}
 	}

@@ -185,7 +185,8 @@ func (s *snapshotReader) readExpiry() int64 {
 func (s *snapshotReader) readNumber(tag byte, size int) uint64 {
 	b := s.numberBuf[:]
 	if tag != 0 {
-		if s.readFull(b[:1]); s.err == nil && b[0] != tag {
+		s.readFull(b[:1])
+		if s.err == nil && b[0] != tag {
 			s.setDamaged("unexpected byte %#x at the start of a number, want %#x", b[0], tag)
 		}
 	}

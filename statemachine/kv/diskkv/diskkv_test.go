@@ -64,7 +64,8 @@ func TestStoreOnDiskCannotBeToldFromTheStoreInMemory(t *testing.T) {
 	require.NoError(t, err)
 	var last statemachine.Entry
 	for range 600 {
-		if last.Time += r.Int64N(20); r.IntN(5) == 0 {
+		last.Time += r.Int64N(20)
+		if r.IntN(5) == 0 {
 			memory.Expire(last.Index, last.Time)
 			disk.Expire(last.Index, last.Time)
 		}

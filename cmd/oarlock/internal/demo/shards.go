@@ -69,7 +69,8 @@ func (d *shardsDemo) run(ctx context.Context) error {
 			d.view.printEvent("nothing is left to move")
 			err = d.load.WaitFor(ctx, max(d.options.Keys*(n+1)/len(steps), d.load.Written()+d.options.Keys/10))
 		}
-		if stop(); err != nil {
+		stop()
+		if err != nil {
 			return err
 		}
 		if err := d.checkShares(ctx); err != nil {

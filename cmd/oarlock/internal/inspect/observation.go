@@ -51,7 +51,8 @@ func (c Cluster) observeOnce(group raft.GroupID, timeout time.Duration) (o Obser
 		load := func(answers []Answer) (*catalog.State, error) {
 			return c.loadNewestCatalog(answers, 10*timeout)
 		}
-		if o.ShardAnswers = withUnlisted(); showsCatalog(o.Listed, false) {
+		o.ShardAnswers = withUnlisted()
+		if showsCatalog(o.Listed, false) {
 			o.Shards, o.ShardAnswers = observeShards(o.ShardAnswers, func() []Answer {
 				o.Listed = c.askAllMembers(group, timeout)
 				return withUnlisted()

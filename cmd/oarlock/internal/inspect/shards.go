@@ -141,7 +141,8 @@ func judgeShards(earlier *Shards, state *catalog.State, answers []Answer, electi
 	}
 	for i := range answers {
 		a := &answers[i]
-		if v.Silent[a.ID] = a.Err != nil; a.Err == nil {
+		v.Silent[a.ID] = a.Err != nil
+		if a.Err == nil {
 			j.answered[a.ID] = a.Status.Store
 		}
 		for k := range a.Status.Groups {
@@ -203,7 +204,8 @@ func (j *shardJudge) judgeShard(before, r *catalog.Record, totals *SetStatus) ra
 		})
 	}
 	unknown := v.findings[r.ID].unknown
-	switch v.counts.Add(r); {
+	v.counts.Add(r)
+	switch {
 	case unknown && !degraded:
 		totals.Unknown++
 		v.counts.Unknown++
@@ -250,7 +252,8 @@ func (j *shardJudge) judge(key ShardKey, staying []catalog.Store) (leader raft.S
 	if first, judged := j.earlier[key.Group]; judged && (found.leader == 0 && first.leader != 0 || len(found.notes) > 0 && len(first.notes) == 0) {
 		found = first
 	}
-	if j.view.findings[key.Group] = found; len(found.notes) > 0 {
+	j.view.findings[key.Group] = found
+	if len(found.notes) > 0 {
 		j.view.Problems = append(j.view.Problems, ShardProblem{key, found.leader, found.notes})
 	}
 	return found.leader, found.degraded
@@ -292,7 +295,8 @@ func (j *shardJudge) examine(key ShardKey, staying []catalog.Store) shardFinding
 		} else if leader != 0 && !slices.ContainsFunc(verdict.Members, func(o health.Member) bool { return o.ID == m.Server && !o.Up }) {
 			defect = "" // The leader can reach this server, or the server is no longer a member.
 		}
-		if degraded = degraded || defect != ""; defect != "" && (answered || !mayWork) {
+		degraded = degraded || defect != ""
+		if defect != "" && (answered || !mayWork) {
 			notes = append(notes, fmt.Sprintf("server %d %s", m.Server, defect))
 		}
 	}

@@ -38,7 +38,8 @@ func TestZoneNoteAppearsIfAZoneIsNeededAndItsCommandsEndThat(t *testing.T) {
 			left, all := 0, 0
 			for i, z := range zones {
 				if votes[i] {
-					if all++; z != lost {
+					all++
+					if z != lost {
 						left++
 					}
 				}

@@ -64,7 +64,8 @@ func (p *keyScanner) forEachPair(ctx context.Context, each func(kv.Pair) error) 
 		if err := each(pair); err != nil {
 			return err
 		}
-		if page.pairs = page.pairs[1:]; done == p.limit {
+		page.pairs = page.pairs[1:]
+		if done == p.limit {
 			p.hasMore = len(pages) > 1 || len(page.pairs) > 0 || page.more
 			return nil
 		}

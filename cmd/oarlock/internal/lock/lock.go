@@ -173,7 +173,8 @@ func (l *lock) keepRenewing(ctx context.Context, next time.Time, report func(ren
 		sent, err := l.set(attempt, l.holder)
 		cancel()
 		report(renewal{sent, err})
-		if next = sent.Add(l.TTL / 100 * renewAt); err != nil {
+		next = sent.Add(l.TTL / 100 * renewAt)
+		if err != nil {
 			next = sent.Add(l.TTL / 50)
 		}
 	}

@@ -76,7 +76,8 @@ func RunGuard(output io.Writer, warn func(error)) error {
 		}
 		command.Store(o.Command)
 		now, err := sharedClock()
-		if timer.Reset(o.Deadline - now); err == nil && !ready {
+		timer.Reset(o.Deadline - now)
+		if err == nil && !ready {
 			_, err = fmt.Fprintln(output)
 		}
 		if err != nil {
@@ -251,7 +252,8 @@ func (l *lock) supervise(g *guard, command *exec.Cmd, signals <-chan os.Signal) 
 					continue
 				}
 			}
-			if cause = fmt.Errorf("%w: %w", failure, r.err); errors.Is(r.err, errTaken) {
+			cause = fmt.Errorf("%w: %w", failure, r.err)
+			if errors.Is(r.err, errTaken) {
 				kill()
 				<-ctx.Done()
 				return r.err

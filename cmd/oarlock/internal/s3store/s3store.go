@@ -284,7 +284,8 @@ func (d *download) Seek(offset int64, whence int) (int64, error) {
 		return 0, err
 	}
 	err = d.Close()
-	if d.ReadCloser = body; err == nil && header.Get("Content-Range") == "" { // the server has ignored the range
+	d.ReadCloser = body
+	if err == nil && header.Get("Content-Range") == "" { // the server has ignored the range
 		_, err = io.CopyN(io.Discard, body, offset)
 	}
 	return offset, err
@@ -347,7 +348,8 @@ func (s *store) sweep(ctx context.Context, before time.Time) error {
 				}
 			}
 		}
-		if key, id = page.NextKeyMarker, page.NextUploadIDMarker; !page.IsTruncated {
+		key, id = page.NextKeyMarker, page.NextUploadIDMarker
+		if !page.IsTruncated {
 			return nil
 		}
 	}

@@ -56,7 +56,8 @@ func (n Nonzero) MarshalText() ([]byte, error) { return fmt.Append(nil, int(n)),
 // UnmarshalText implements encoding.TextUnmarshaler.
 func (n *Nonzero) UnmarshalText(text []byte) error {
 	parsed, err := strconv.Atoi(string(text))
-	if *n = Nonzero(parsed); parsed == 0 {
+	*n = Nonzero(parsed)
+	if parsed == 0 {
 		return errors.Join(err, errors.New("the number is zero"))
 	}
 	return err

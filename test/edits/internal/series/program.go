@@ -129,7 +129,8 @@ func (v *plain) activate(p *program) {
 func (v *plain) run(steps []step, row, n int) (result int) {
 	for i, s := range steps {
 		target, source := v.active.field(s.target).cell(row), v.active.field(s.source).cell(row)
-		if v.cells[target] = (v.cells[target]*s.factor + v.cells[source] + n) % modulus; i == 0 {
+		v.cells[target] = (v.cells[target]*s.factor + v.cells[source] + n) % modulus
+		if i == 0 {
 			result = v.cells[target]
 		}
 	}

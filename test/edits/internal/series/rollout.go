@@ -70,7 +70,8 @@ func (o *rollout) run() {
 			require.Equal(o.t, p.level, o.upgrade(client.UpgradeLevel2).Level)
 		}
 		o.call()
-		switch o.t.Logf("release %d, at level %d: %s", next, p.level, p.edit); {
+		o.t.Logf("release %d, at level %d: %s", next, p.level, p.edit)
+		switch {
 		case p.withdrawn:
 			o.withdraw(next)
 		case p.cause != "":

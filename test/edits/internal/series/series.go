@@ -47,7 +47,8 @@ func pick[T any](r *rand.Rand, from ...T) T { return from[r.IntN(len(from))] }
 func (e *editor) release(edit string) {
 	e.program = e.clone()
 	e.removes, e.forgets = false, e.forgets || e.removes && e.level == 1
-	if e.edit, e.series = edit, append(e.series, e.program); e.r.IntN(6) == 0 {
+	e.edit, e.series = edit, append(e.series, e.program)
+	if e.r.IntN(6) == 0 {
 		e.level = 2
 	}
 }
@@ -204,7 +205,8 @@ func (e *editor) forgetTag() {
 func (e *editor) retypeInPlace() {
 	e.release("change the type of a field")
 	f := e.anyField()
-	if e.cause = f.stored + " has type"; f.kind == "Int" {
+	e.cause = f.stored + " has type"
+	if f.kind == "Int" {
 		f.kind = "Text"
 	} else {
 		f.kind = "Int"

@@ -170,7 +170,8 @@ func (s *System) beforeWrite(p *Process, m *Machine, f *os.File, offset, n int64
 	}
 	if offset < 0 {
 		flags, _, _ := syscall.RawSyscall(syscall.SYS_FCNTL, uintptr(fd), syscall.F_GETFL, 0)
-		if offset = stat.Size; flags&syscall.O_APPEND == 0 {
+		offset = stat.Size
+		if flags&syscall.O_APPEND == 0 {
 			var err error
 			offset, err = syscall.Seek(fd, 0, io.SeekCurrent)
 			must(err)
@@ -241,7 +242,8 @@ func (s *System) systemCall(trap, fd, mode, size uintptr) (err syscall.Errno, do
 	if file != nil && len(file.unsynced) > 0 {
 		last = file.unsynced[len(file.unsynced)-1]
 	}
-	if time.Sleep(rand.N(syncDelayMax) + p.Machine.SyncDelay); p.dead {
+	time.Sleep(rand.N(syncDelayMax) + p.Machine.SyncDelay)
+	if p.dead {
 		return syscall.EIO, true
 	}
 	if last != nil {
@@ -269,7 +271,8 @@ func (m *Machine) loseUnsynced() {
 	for _, file := range m.written {
 		for _, undo := range slices.Backward(file.unsynced[rand.N(len(file.unsynced)+1):]) {
 			_, err := syscall.Pwrite(file.fd, undo.old, undo.offset)
-			if must(err); undo.size >= 0 {
+			must(err)
+			if undo.size >= 0 {
 				must(syscall.Ftruncate(file.fd, undo.size))
 			}
 		}
@@ -283,7 +286,8 @@ func (m *Machine) loseUnsynced() {
 func (d *disk) closeSyncedFiles() {
 	d.written = slices.DeleteFunc(d.written, func(file *writtenFile) bool {
 		var stat syscall.Stat_t
-		if must(syscall.Fstat(file.fd, &stat)); len(file.unsynced) > 0 && stat.Nlink > 0 {
+		must(syscall.Fstat(file.fd, &stat))
+		if len(file.unsynced) > 0 && stat.Nlink > 0 {
 			return false
 		}
 		must(syscall.Close(file.fd))

@@ -224,7 +224,8 @@ func (c *conn) wake() {
 // failure returns an error if the connection is closed or reset, or if w's deadline has passed. It first blocks while the
 // process is paused.
 func (c *conn) failure(op string, w *waiter) error {
-	switch c.owner.awaitResume(); {
+	c.owner.awaitResume()
+	switch {
 	case c.closed:
 		signal(w.woken) // Wake any other goroutine that is blocked on w.
 		return socketError(op, c.peer.address, net.ErrClosed)
@@ -299,7 +300,8 @@ func (c *conn) Write(b []byte) (int, error) {
 
 func (c *conn) send(data []byte) {
 	c.peer.inbox = append(c.peer.inbox, packet{c.system.Elapsed() + c.delay + c.owner.Machine.NetworkDelay, data})
-	if c.peer.unread += len(data); len(c.peer.inbox) == 1 {
+	c.peer.unread += len(data)
+	if len(c.peer.inbox) == 1 {
 		signal(c.peer.read.woken)
 	}
 }
@@ -319,7 +321,8 @@ func (c *conn) Close() error {
 
 func (c *conn) setDeadline(w *waiter, t time.Time) error {
 	before := w.deadline
-	if w.deadline = never; !t.IsZero() {
+	w.deadline = never
+	if !t.IsZero() {
 		w.deadline = c.system.Elapsed() + time.Until(t)
 	}
 	if w.deadline < before {

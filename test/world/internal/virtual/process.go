@@ -117,7 +117,10 @@ func notify(channel chan<- os.Signal, signals []os.Signal) {
 	p := Current()
 	if len(signals) == 0 {
 		p.handlers = slices.DeleteFunc(p.handlers, func(h handler) bool { return h.channel == channel })
-	} else if p.handlers = append(p.handlers, handler{channel, signals}); p.dead {
+		return
+	}
+	p.handlers = append(p.handlers, handler{channel, signals})
+	if p.dead {
 		p.deliver(syscall.SIGTERM)
 	}
 }

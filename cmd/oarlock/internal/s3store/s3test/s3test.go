@@ -44,7 +44,8 @@ func Start(ctx context.Context, t *testing.T, secret string) map[string]string {
 	require.NoError(t, server.Start())
 	t.Cleanup(func() {
 		_ = server.Process.Kill() // It may have exited.
-		if _ = server.Wait(); t.Failed() {
+		_ = server.Wait()
+		if t.Failed() {
 			t.Log(log.String()[max(log.Len()-4000, 0):])
 		}
 	})
