@@ -14,7 +14,7 @@ import (
 // encoded as MessagePack, keyed by exported field name, so programs in other languages can propose commands too.
 // NewCommand and NewQuery add commands and queries with other types.
 //
-// In a finalized group, you can add fields and commands in a rolling upgrade. docs/go.md describes other changes.
+// In a finalized group, you can add fields and commands in a rolling upgrade. docs/models.md describes other changes.
 type Model[S, C, R any] struct {
 	// Query handles the queries that do not come from Read, Wait or a named query. It is optional.
 	Query func(state S, query []byte) ([]byte, error)

@@ -2,6 +2,6 @@
 // of the one before, and rolls them out on a cluster under faults. A plain value, which never restarts, executes the same
 // calls.
 //
-// After an edit that docs/go.md allows, every replica must equal the plain value, and no server may list a problem. After
+// After an edit that docs/models.md allows, every replica must equal the plain value, and no server may list a problem. After
 // any other edit, a replica must either equal the plain value or name the cause.
 package edits
