@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// bankCluster starts the cluster that upgrades.md assumes: version 1 of the bank, not finalized, with one euro.
+// bankCluster starts the cluster that the pages on upgrades assume: version 1 of the bank, not finalized, with one euro.
 const bankCluster = `oarlock init cluster.toml >/dev/null --port $port
 sed 's/^# manual_finalize.*/manual_finalize = true/' cluster.toml >edited && mv edited cluster.toml
 for id in 1 2 3; do bank-v1 node $id 2>>server-$id.log & echo $! >server-$id.pid; done
@@ -27,7 +27,7 @@ func TestCommandsOfTheUpgradePagePrintWhatThePageShows(t *testing.T) {
 		out, err := exec.Command("go", "build", "-o", filepath.Join(programs, "bank-"+version), "../../examples/upgrade/"+version).CombinedOutput()
 		require.NoError(t, err, "%s", out)
 	}
-	blocks := shellBlock.FindAllStringSubmatch(readPage(t, "upgrades", port), -1)
+	blocks := shellBlock.FindAllStringSubmatch(readPage(t, "upgrades", port)+readPage(t, "upgrade-application", port), -1)
 	require.NotEmpty(t, blocks)
 	start := fmt.Sprintf("PATH='%s':$PATH port=%d\n%s", programs, port, bankCluster)
 	// The bank is a Model, so its saved state must also be readable as text.
