@@ -63,7 +63,7 @@ func (r *Rolling) ToPath(ctx context.Context, path string) (raft.Index, error) {
 
 // To rolls back to the state of a source. It ignores Until and UntilTime.
 func (r *Rolling) To(ctx context.Context, from Source) (index raft.Index, err error) {
-	if err := from.verify(); err != nil {
+	if err := from.Verify(); err != nil {
 		return 0, err
 	}
 	rest := *r
@@ -94,7 +94,7 @@ func (r *Rolling) To(ctx context.Context, from Source) (index raft.Index, err er
 		}
 	}
 	from.At.Group = r.Client.ChosenGroup()
-	err = from.withParts(ctx, r.Scratch, roll)
+	err = from.WithParts(ctx, r.Scratch, roll)
 	return index, err
 }
 

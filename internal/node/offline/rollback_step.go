@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
 	"slices"
 	"strings"
 
@@ -35,7 +34,7 @@ type rollbackStep struct {
 	chosen  backup.Info       // describes the state to roll back to
 	file    *io.SectionReader // reads the group's part of the backup; nil while the step is not prepared
 	state   *bufio.Reader     // reads scratch; nil unless this process has executed the part's entries
-	scratch scratchFile
+	scratch ScratchFile
 }
 
 // check verifies that the step can run, and decides whether a shard needs a new group.
@@ -129,7 +128,7 @@ func (s *rollbackStep) prepare() (err error) {
 	if err != nil || machine == nil || s.refills || s.chosen.Last == s.chosen.Snapshot.Index {
 		return err
 	}
-	if s.scratch, err = newScratchFile(r.Scratch); err != nil {
+	if s.scratch, err = NewScratchFile(r.Scratch); err != nil {
 		return err
 	}
 	// With this buffer, a dry run can check the backup's version without consuming the state.
@@ -146,28 +145,4 @@ func (s *rollbackStep) release() {
 		s.scratch.Close() //nolint:errcheck // An error here must not hide a completed rollback.
 	}
 	s.file, s.state = nil, nil
-}
-
-// scratchFile is a temporary file. It is unlinked at once, so that a killed process leaves no copy of the data. On
-// systems that cannot unlink an open file, Close removes it.
-type scratchFile struct {
-	*os.File
-	linked bool
-}
-
-func newScratchFile(dir string) (scratchFile, error) {
-	file, err := os.CreateTemp(dir, "oarlock-state-")
-	if err != nil {
-		return scratchFile{}, fmt.Errorf("%w: choose another scratch directory", err)
-	}
-	return scratchFile{File: file, linked: os.Remove(file.Name()) != nil}, nil
-}
-
-// Close implements io.Closer.
-func (f scratchFile) Close() error {
-	err := f.File.Close()
-	if f.linked {
-		err = errors.Join(err, os.Remove(f.Name()))
-	}
-	return err
 }

@@ -94,13 +94,13 @@ func endOf(part *backup.Reader) (wire.Position, error) {
 	}
 }
 
-// withParts passes the backup to a function that reads it several times. It first copies an archive's state into the
+// WithParts passes the backup to a function that reads it several times. It first copies an archive's state into the
 // scratch directory, because the archive's retention could delete that state in between.
-func (s Source) withParts(ctx context.Context, scratch string, use func(*backup.Parts) error) error {
+func (s Source) WithParts(ctx context.Context, scratch string, use func(*backup.Parts) error) error {
 	if s.Archive == nil {
 		return backup.WithParts(s.Path, use)
 	}
-	file, err := newScratchFile(scratch)
+	file, err := NewScratchFile(scratch)
 	if err != nil {
 		return err
 	}
@@ -131,19 +131,19 @@ func (s Source) WithGroup(ctx context.Context, state *catalog.State, group raft.
 		byID.At.Group = record.Seed.From
 	}
 	if record == nil || s.At.Index != 0 {
-		return byID.withParts(ctx, scratch, use)
+		return byID.WithParts(ctx, scratch, use)
 	}
 	byName.At.Partial = false
 	byName.At.Omit = func(set string, shard int) bool { return set != record.Set || shard != record.Shard }
-	err := byName.withParts(ctx, scratch, use)
+	err := byName.WithParts(ctx, scratch, use)
 	if errors.Is(err, archive.ErrUnreachable) || errors.Is(err, archive.ErrEmpty) { // The group may have the state, although the catalog lacks it.
-		return byID.withParts(ctx, scratch, use)
+		return byID.WithParts(ctx, scratch, use)
 	}
 	return err
 }
 
-// verify reads a whole file. An archive is verified while it is copied.
-func (s Source) verify() error {
+// Verify reads a whole file. An archive is verified while it is copied.
+func (s Source) Verify() error {
 	if s.Archive != nil {
 		return nil
 	}
