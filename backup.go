@@ -10,7 +10,7 @@ import (
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/launch"
 	"github.com/oarlock/oarlock/internal/node"
-	"github.com/oarlock/oarlock/internal/node/offline"
+	"github.com/oarlock/oarlock/internal/node/rollback"
 	"github.com/oarlock/oarlock/internal/typed"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/statemachine"
@@ -73,7 +73,7 @@ type RollbackOptions = config.RollbackOptions
 // state is unchanged, unless the error matches client.ErrUnknown. Several groups are rolled back one after the other, so
 // ErrUnknown can also mean that only some groups were rolled back.
 func (n *Node) Rollback(ctx context.Context, file string, o RollbackOptions) error {
-	r := offline.Rolling{RollbackOptions: offline.RollbackOptions(o), Client: n.Client(), WholeCluster: true}
+	r := rollback.Rolling{RollbackOptions: rollback.RollbackOptions(o), Client: n.Client(), WholeCluster: true}
 	_, err := r.ToPath(ctx, file)
 	return err
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/internal/node/offline"
+	"github.com/oarlock/oarlock/internal/node/rollback"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine"
 )
@@ -137,5 +138,5 @@ type RollbackOptions struct {
 // rolls them back one after the other; it returns the first group's index. Machine is ignored, and Until is not allowed.
 // If a later group fails, the error matches client.ErrUnknown and says which groups were rolled back.
 func Rollback(ctx context.Context, c *client.Client, path string, o RollbackOptions) (raft.Index, error) {
-	return offline.Rollback(ctx, c, path, offline.RollbackOptions(o))
+	return rollback.Rollback(ctx, c, path, rollback.RollbackOptions(o))
 }

@@ -16,7 +16,7 @@ import (
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/node/datadir"
-	"github.com/oarlock/oarlock/internal/node/offline"
+	"github.com/oarlock/oarlock/internal/node/rollback"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
@@ -109,7 +109,7 @@ func TestRollbackOfASetChecksEveryGroupFirstAndReportsHowFarItCame(t *testing.T)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	calls, stopAt := 0, 3 // MachineFor is called once for each group's check, and once for its rollback
-	r := &offline.Rolling{Client: c.connect(), MachineFor: func(backup.Info) statemachine.StateMachine {
+	r := &rollback.Rolling{Client: c.connect(), MachineFor: func(backup.Info) statemachine.StateMachine {
 		calls++
 		if calls == stopAt {
 			cancel()

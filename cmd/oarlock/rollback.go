@@ -12,7 +12,7 @@ import (
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
-	"github.com/oarlock/oarlock/internal/node/offline"
+	"github.com/oarlock/oarlock/internal/node/rollback"
 	"github.com/oarlock/oarlock/internal/text/units"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine"
@@ -124,13 +124,13 @@ func runRollback(ctx context.Context, configPath, path string, f rollbackFlags) 
 		context.AfterFunc(signalled, func() { stop(); cancel() })
 		return nil
 	}
-	rolling := offline.Rolling{RollbackOptions: offline.RollbackOptions(o), Client: c, WholeCluster: true, MachineFor: machineForBackup}
+	rolling := rollback.Rolling{RollbackOptions: rollback.RollbackOptions(o), Client: c, WholeCluster: true, MachineFor: machineForBackup}
 	rolling.Notice = func(message string) { fmt.Fprintln(stderr, message) }
 	index, err := rolling.To(ctx, source)
 	switch {
 	case errors.Is(err, client.ErrUnknown):
 		return withCode(exitNoResult, err)
-	case errors.Is(err, offline.ErrNoShardMatches):
+	case errors.Is(err, rollback.ErrNoShardMatches):
 		return err
 	case errors.Is(err, backup.ErrMissing) && source.Archive != nil && o.Shards != "" && f.until == "" && f.setID == 0:
 		return withPartialAdvice(fmt.Errorf("%w; to repeat the rollback of a deleted set, pass the --set-id that it printed", err))

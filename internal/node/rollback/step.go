@@ -1,4 +1,4 @@
-package offline
+package rollback
 
 import (
 	"bufio"
@@ -14,6 +14,7 @@ import (
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/admin"
 	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/node/offline"
 	"github.com/oarlock/oarlock/internal/restore"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
@@ -34,7 +35,7 @@ type rollbackStep struct {
 	chosen  backup.Info       // describes the state to roll back to
 	file    *io.SectionReader // reads the group's part of the backup; nil while the step is not prepared
 	state   *bufio.Reader     // reads scratch; nil unless this process has executed the part's entries
-	scratch ScratchFile
+	scratch offline.ScratchFile
 }
 
 // check verifies that the step can run, and decides whether a shard needs a new group.
@@ -128,7 +129,7 @@ func (s *rollbackStep) prepare() (err error) {
 	if err != nil || machine == nil || s.refills || s.chosen.Last == s.chosen.Snapshot.Index {
 		return err
 	}
-	if s.scratch, err = NewScratchFile(r.Scratch); err != nil {
+	if s.scratch, err = offline.NewScratchFile(r.Scratch); err != nil {
 		return err
 	}
 	// With this buffer, a dry run can check the backup's version without consuming the state.

@@ -1,4 +1,6 @@
-package offline
+// Package rollback rolls a running cluster back to a backup file or an archive. It matches the groups of the backup with
+// those of the cluster, checks all of them, and then has internal/admin change them one by one.
+package rollback
 
 import (
 	"cmp"
@@ -13,6 +15,7 @@ import (
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/admin"
 	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/node/offline"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine"
 )
@@ -58,11 +61,11 @@ func (r *Rolling) notify(format string, args ...any) {
 
 // ToPath rolls back to a backup file, or to the directory of an archive.
 func (r *Rolling) ToPath(ctx context.Context, path string) (raft.Index, error) {
-	return r.To(ctx, SourceAt(path, archive.Point{Index: r.Until, Time: r.UntilTime}))
+	return r.To(ctx, offline.SourceAt(path, archive.Point{Index: r.Until, Time: r.UntilTime}))
 }
 
 // To rolls back to the state of a source. It ignores Until and UntilTime.
-func (r *Rolling) To(ctx context.Context, from Source) (index raft.Index, err error) {
+func (r *Rolling) To(ctx context.Context, from offline.Source) (index raft.Index, err error) {
 	if err := from.Verify(); err != nil {
 		return 0, err
 	}
