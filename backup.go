@@ -73,7 +73,7 @@ type RollbackOptions = config.RollbackOptions
 // state is unchanged, unless the error matches client.ErrUnknown. Several groups are rolled back one after the other, so
 // ErrUnknown can also mean that only some groups were rolled back.
 func (n *Node) Rollback(ctx context.Context, file string, o RollbackOptions) error {
-	r := rollback.Rolling{RollbackOptions: rollback.RollbackOptions(o), Client: n.Client(), WholeCluster: true}
+	r := rollback.Rolling{Options: rollback.Options(o), Client: n.Client(), WholeCluster: true}
 	_, err := r.ToPath(ctx, file)
 	return err
 }

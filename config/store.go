@@ -138,5 +138,5 @@ type RollbackOptions struct {
 // rolls them back one after the other; it returns the first group's index. Machine is ignored, and Until is not allowed.
 // If a later group fails, the error matches client.ErrUnknown and says which groups were rolled back.
 func Rollback(ctx context.Context, c *client.Client, path string, o RollbackOptions) (raft.Index, error) {
-	return rollback.Rollback(ctx, c, path, rollback.RollbackOptions(o))
+	return rollback.Run(ctx, c, path, rollback.Options(o))
 }

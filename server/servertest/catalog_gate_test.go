@@ -225,7 +225,7 @@ func TestWritesThatARecoveryFromAStaleReplicaDropsAreReportedAndComeBack(t *test
 
 		shard, err := h.NewClient(client.Options{Group: done.New})
 		require.NoError(t, err)
-		_, err = rollback.Rollback(h.ctx, shard, file, rollback.RollbackOptions{})
+		_, err = rollback.Run(h.ctx, shard, file, rollback.Options{})
 		require.NoError(t, err)
 		require.NotEqual(t, done.New, h.info().Group)
 		h.write(h.open(h.Client(), "users").Shard(0), "a", "3")
@@ -240,7 +240,7 @@ func TestShardIsRefilledFromAGroupThatHasJumpedWhileTheClockWasAhead(t *testing.
 	}
 	refill := func(h *gateCluster) {
 		require.NoError(t, h.Client().DeleteShards(h.ctx, "users"))
-		_, err := rollback.Rollback(h.ctx, h.Client(), file, rollback.RollbackOptions{Shards: "users", OtherCluster: true})
+		_, err := rollback.Run(h.ctx, h.Client(), file, rollback.Options{Shards: "users", OtherCluster: true})
 		require.NoError(t, err)
 	}
 	synctest.Test(t, func(t *testing.T) {

@@ -78,7 +78,7 @@ func TestNoReplicaOfARefilledShardKeepsTheUpload(t *testing.T) {
 		c.putAll(c.createOf(kind, kind, 1), "kept ")
 		c.backUpTo(file+kind, oarlock.BackupOptions{})
 		require.NoError(t, c.Any().DeleteShards(c.ctx, kind))
-		filledAt, err := rollback.Rollback(c.ctx, c.operator(3), file+kind, rollback.RollbackOptions{Shards: kind})
+		filledAt, err := rollback.Run(c.ctx, c.operator(3), file+kind, rollback.Options{Shards: kind})
 		require.NoError(t, err)
 		group := c.catalog().Set(kind).Groups[0]
 		testcluster.Retry(t, "each replica has one copy of the data", func() error {

@@ -20,8 +20,8 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// RollbackOptions configures Rollback. config.RollbackOptions documents the fields.
-type RollbackOptions struct {
+// Options configures a rollback. config.RollbackOptions documents the fields.
+type Options struct {
 	Until        raft.Index
 	UntilTime    time.Time
 	Machine      statemachine.StateMachine
@@ -34,15 +34,15 @@ type RollbackOptions struct {
 	Shards       string
 }
 
-// Rollback verifies a backup file, extracts the selected state from it, and replaces the state of a running cluster with
+// Run verifies a backup file, extracts the selected state from it, and replaces the state of a running cluster with
 // that state. It returns the index of the log entry that replaced the state of the first group.
-func Rollback(ctx context.Context, c *client.Client, path string, o RollbackOptions) (raft.Index, error) {
-	return (&Rolling{RollbackOptions: o, Client: c}).ToPath(ctx, path)
+func Run(ctx context.Context, c *client.Client, path string, o Options) (raft.Index, error) {
+	return (&Rolling{Options: o, Client: c}).ToPath(ctx, path)
 }
 
 // Rolling holds the options and the client for one rollback.
 type Rolling struct {
-	RollbackOptions
+	Options
 	Client *client.Client
 	// WholeCluster makes the rollback fail if the backup has a single group but the cluster has more, unless Client has
 	// chosen a group.
