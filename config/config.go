@@ -43,6 +43,8 @@ type Config struct {
 
 	path  string         // The path of the file; empty if the Config did not come from one.
 	lines map[string]int // The line on which each key is set; 0 if it was set with Set.
+	// copied has the values that `oarlock join` has copied. Encode marks a setting only while it has that value.
+	copied map[string]string
 
 	pod      podState
 	profiles map[raft.ServerID]Profile // The members' names and tags. Neither the map nor the tags are modified in place.
@@ -223,6 +225,7 @@ func (c *Config) Clone() *Config {
 	clone.Members = slices.Clone(c.Members)
 	clone.Rights = c.Rights.clone()
 	clone.lines = maps.Clone(c.lines)
+	clone.copied = maps.Clone(c.copied)
 	return &clone
 }
 

@@ -43,6 +43,7 @@ func (c *Config) read(content []byte) error {
 		mistake.File = c.path
 		return mistake
 	}
+	content, copiedKeys := resolveCopied(content)
 	// Run the strict parser first. Unlike the syntax tree, it enforces all of TOML's rules, such as no duplicate keys or tables.
 	var whole map[string]any
 	if err := toml.Unmarshal(content, &whole); err != nil {
@@ -72,6 +73,9 @@ func (c *Config) read(content []byte) error {
 	}
 	for _, m := range members {
 		wrong = append(wrong, c.readMember(m)...)
+	}
+	for _, key := range copiedKeys {
+		c.markCopied(key)
 	}
 	return errors.Join(wrong...)
 }

@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -75,12 +76,16 @@ func (c *Config) Encode(w io.Writer) error {
 			table = name
 			fmt.Fprintf(&b, "\n[%s]\n", table)
 		}
-		value, mark := formatValue(s.kind, s.field(c)), ""
+		value := formatValue(s.kind, s.field(c))
+		line := key + " = " + tomlLiteral(s.kind, value)
+		copied, wasCopied := c.copied[s.name]
 		explicit := s.name == "log.kind" && c.encodesLogKind() || s.name == "rights.feed" && c.Rights.Feed != nil
 		if value == formatValue(s.kind, s.field(defaults)) && !explicit {
-			mark = "# "
+			line = "# " + line
+		} else if wasCopied && value == copied {
+			line += " " + node.CopiedMark
 		}
-		fmt.Fprintf(&b, "%s%s = %s\n", mark, key, tomlLiteral(s.kind, value))
+		b.WriteString(line + "\n")
 	}
 	c.encodeProfile(&b, podProfile) // These keys land in [pod], the last table written above.
 	for i := range c.Members {

@@ -24,7 +24,8 @@ func newJoin() *cobra.Command {
 			"  oarlock member replace  if the server is a member and has lost its disk\n\n" +
 			"If CONFIG does not list the server, pass --address, and the command adds the server to CONFIG. If CONFIG\n" +
 			"does not exist, pass the address of a running server with --from. The command then fetches the cluster\n" +
-			"id, the members and the shared settings, such as [rights], and creates CONFIG, whose directory must exist.\n\n" +
+			"id, the members and the shared settings, such as [rights], and creates CONFIG, whose directory must exist.\n" +
+			"It marks each setting that it has copied. If you set such a key again in CONFIG, your line wins.\n\n" +
 			"If your program creates the cluster in code, call its Join function instead of this command.\n\n" +
 			"With TLS, --from must be the client_address of a running server. --server-certificate, --server-key and\n" +
 			"--server-authorities specify the new server's TLS files. The command also uses these files to connect to\n" +

@@ -2,7 +2,9 @@ package main
 
 import (
 	"fmt"
+	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -57,6 +59,12 @@ func TestJoinTakesOverTheSharedSettingsWhichAReaderCannotSee(t *testing.T) {
 	require.Equal(t, config.Rights{Read: []string{"*"}, Admin: []string{"a", "b"}, Feed: []string{}}, conf.Rights)
 	require.Equal(t, c.conf.Timing, conf.Timing)
 	require.Empty(t, conf.Metrics.Listen)
+
+	written, err := os.ReadFile(path)
+	require.NoError(t, err)
+	conf, err = config.Parse(path, []byte(strings.Replace(string(written), "[rights]\n", "[rights]\nadmin = [\"c\"]\n", 1)))
+	require.NoError(t, err, "a script may still insert a setting that join has copied")
+	require.Equal(t, config.Rights{Read: []string{"*"}, Admin: []string{"c"}, Feed: []string{}}, conf.Rights)
 
 	server := remote.Stream{Dialer: adminDialer(c.conf, reader), Address: at(0)}
 	defer server.Close()

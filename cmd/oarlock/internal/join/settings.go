@@ -30,7 +30,10 @@ func (r *Request) withSharedSettings(conf *config.Config) (_ *config.Config, not
 			taken, err = append(taken, key), errors.Join(err, shared.Set(key, settings[key]))
 		}
 	}
-	if err = errors.Join(err, shared.Validate()); err != nil {
+	if err = errors.Join(err, shared.Validate()); err == nil {
+		shared, err = withMarks(shared, taken)
+	}
+	if err != nil {
 		return conf, []string{fmt.Sprintf("warning: cannot take over the settings of %s: %v; before you start the server, copy "+
 			"[rights] and the other settings of the cluster to %s", r.From, err, r.Path)}
 	}
@@ -41,6 +44,24 @@ func (r *Request) withSharedSettings(conf *config.Config) (_ *config.Config, not
 		notes = append(notes, fmt.Sprintf("%s also sets %s, which depends on the machine; set it in %s", r.From, key, r.Path))
 	}
 	return shared, notes
+}
+
+// withMarks returns conf with the mark of a copied setting on each of the given keys.
+func withMarks(conf *config.Config, keys []string) (*config.Config, error) {
+	var plain strings.Builder
+	if err := conf.Encode(&plain); err != nil {
+		return nil, err
+	}
+	lines, table := strings.Split(plain.String(), "\n"), ""
+	for i, line := range lines {
+		if strings.HasPrefix(line, "[") {
+			table = strings.Trim(line, "[]")
+		}
+		if name, _, _ := strings.Cut(line, " = "); slices.Contains(keys, table+"."+name) {
+			lines[i] += " " + node.CopiedMark
+		}
+	}
+	return config.Parse(conf.Path(), []byte(strings.Join(lines, "\n")))
 }
 
 // fetchSettings connects with the new server's certificate, because the user's may lack the right to read the settings.
