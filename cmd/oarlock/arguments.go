@@ -48,6 +48,7 @@ func withConfigArg(c *cobra.Command, run func(c *cobra.Command, path string, res
 
 // prepareTarget checks the choice of the cluster, and finds the group of `--group SET/NUMBER` in it.
 func prepareTarget(c *cobra.Command, path string) error {
+	warnOfHiddenConfig(c, path)
 	nameShardsByCluster(c, path)
 	if err := refuseSecondConfig(c, path); err != nil || c.Flag("group") == nil {
 		return err

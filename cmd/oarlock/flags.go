@@ -5,12 +5,14 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/text/units"
 )
 
@@ -35,6 +37,37 @@ func addGlobalFlags(root *cobra.Command) {
 
 // configFlag returns the configuration file of a command that was given no argument CONFIG.
 func configFlag(c *cobra.Command) string { return c.Flag("config").Value.String() }
+
+// warnOfHiddenConfig warns if path comes from $OARLOCK_CONFIG, and the default file describes another cluster. A script for
+// 0.3.0 may export that variable for its own use, and still mean the default file.
+func warnOfHiddenConfig(c *cobra.Command, path string) {
+	variable := variableOf("config")
+	if path != os.Getenv(variable) || c.Flag("config").Changed || c.Flags().Arg(0) == path {
+		return
+	}
+	if !isRegular(defaultConfig) || isFile(path) && !isRegular(path) { // A pipe can be read only once.
+		return
+	}
+	hidden, err := config.Load(defaultConfig)
+	if err != nil {
+		return // No command could have used this file.
+	}
+	if used, err := config.Load(path); err == nil && isSameCluster(used, hidden) {
+		return
+	}
+	fmt.Fprintf(stderr, "warning: $%s selects %s, although ./%s describes another cluster; "+
+		"pass -c with the file that you mean, or unset the variable\n", variable, path, defaultConfig)
+}
+
+// isSameCluster also compares addresses, because a restored copy can have the id of its original, and a new pod has none.
+func isSameCluster(a, b *config.Config) bool {
+	if a.Cluster != b.Cluster && !a.Cluster.IsZero() && !b.Cluster.IsZero() {
+		return false
+	}
+	return slices.ContainsFunc(a.Members, func(m config.Member) bool {
+		return slices.ContainsFunc(b.Members, func(other config.Member) bool { return other.Address == m.Address })
+	})
+}
 
 // refuseSecondConfig fails if --config names another file than the argument CONFIG.
 func refuseSecondConfig(c *cobra.Command, path string) error {

@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/text/units"
 )
 
@@ -129,6 +130,50 @@ func TestCommandLineOverridesTheEnvironment(t *testing.T) {
 	require.Contains(t, decoded[object](t, oarlock(t, "init", file+"2.toml", "--json", "--from-backup", file)), "backup")
 	c.stop()
 	oarlock(t, "backup", c.path, file, "--timeout", "1ms").fails(t, exitFailed, "deadline")
+}
+
+func TestVariableThatHidesAnotherClusterCausesAWarning(t *testing.T) {
+	dir := t.TempDir()
+	t.Chdir(dir)
+	here, err := config.Generate(2, "data", 1)
+	require.NoError(t, err)
+	files := map[string]func(*config.Config){
+		"other.toml": func(c *config.Config) { c.Cluster[0]++ },
+		"restored.toml": func(c *config.Config) {
+			c.Members = []config.Member{{ID: 1, Address: "127.0.0.1:3", Data: "3", Founder: true}}
+		},
+		"copy.toml": func(c *config.Config) { c.Members = c.Members[1:] },
+	}
+	for name, edit := range files {
+		conf := here.Clone()
+		edit(conf)
+		require.NoError(t, conf.Write(name))
+	}
+	// Each command fails before it connects to a server, because its file or its member does not exist.
+	warns := func(variable, line string) bool {
+		return strings.Contains(oarlockWith(t, []string{"OARLOCK_CONFIG=" + variable}, strings.Fields(line)...).stderr, "warning: $OARLOCK_CONFIG")
+	}
+	require.False(t, warns("other.toml", "node 9"), "there is no default file")
+	require.NoError(t, here.Write(defaultConfig))
+	for _, line := range []string{"node 9", "kv put k v", "lock name -- true", "backup file", "rollback file", "recover --group 1", "recover data", "init"} {
+		require.True(t, warns("missing/c.toml", line), line)
+	}
+	for variable, want := range map[string]bool{"other.toml": true, "restored.toml": true, "copy.toml": false, filepath.Join(dir, defaultConfig): false} {
+		require.Equal(t, want, warns(variable, "node 9"), variable)
+	}
+	for _, line := range []string{"node other.toml 9", "node -c other.toml 9", "node cluster.toml 9", "backup --check file", "log dump data"} {
+		require.False(t, warns("other.toml", line), line)
+	}
+}
+
+func TestErrorNamesTheVariablesThatSupplyTLSFiles(t *testing.T) {
+	t.Parallel()
+	c, files := startedCluster(t, 1), newSigner(t).sign("client", "")
+	env := []string{"OARLOCK_TLS_KEY=" + files.Key, "OARLOCK_TLS_CERTIFICATE=" + files.Certificate, "OARLOCK_TLS_AUTHORITIES=" + files.Authorities}
+	oarlockWith(t, env[:1], "kv", "get", "k", "-c", c.path).fails(t, exitUsage, "unset $OARLOCK_TLS_KEY")
+	joining := []string{"join", filepath.Join(t.TempDir(), "new.toml"), "2", "--from", c.member(1).Address}
+	oarlockWith(t, env, joining...).fails(t, exitFailed, "unset $OARLOCK_TLS_AUTHORITIES, $OARLOCK_TLS_CERTIFICATE, $OARLOCK_TLS_KEY")
+	require.NotContains(t, oarlock(t, append(joining, clientFlags(files)...)...).stderr, "OARLOCK_TLS")
 }
 
 func decoded[T any](t *testing.T, result commandResult) (value T) {

@@ -159,6 +159,7 @@ func (f *kvFlags) runWithKeyspace(call func(context.Context, keyspace.Space, []s
 		if err := checkDurationFlags(cmd); err != nil {
 			return err
 		}
+		warnOfHiddenConfig(cmd, configFlag(cmd))
 		conf, err := loadConfig(configFlag(cmd))
 		if err != nil {
 			return err

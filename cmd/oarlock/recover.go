@@ -102,6 +102,7 @@ func (f recoverFlags) run(c *cobra.Command, given []string) error {
 		if err := refuseSecondConfig(c, path); err != nil {
 			return err
 		}
+		warnOfHiddenConfig(c, path)
 		view := object{"dry_run": f.dryRun}
 		if err := recoverShard(c.Context(), path, f, view); errors.Is(err, errDryRun) {
 			fmt.Fprintln(textOutput(f.json), dryRunOutcome)
@@ -112,6 +113,9 @@ func (f recoverFlags) run(c *cobra.Command, given []string) error {
 	case f.fromBackup != "" || f.empty || f.discard || f.otherCluster:
 		return withCode(exitUsage, errors.New("--from-backup, --other-cluster, --empty and --discard are for a shard of a running "+
 			"cluster: pass CONFIG instead of data directories"))
+	}
+	if f.compare == "" { // The configuration then names the archive to compare with.
+		warnOfHiddenConfig(c, configFlag(c))
 	}
 	return recoverCluster(c.Context(), given, configFlag(c), f)
 }

@@ -5,7 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"os"
 	"slices"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -35,7 +37,7 @@ func newDialerWith(conf *config.Config, files config.TLS) (func(context.Context,
 	dial, err := config.ClientDial(files)
 	switch {
 	case err != nil:
-		return nil, withCode(exitUsage, err)
+		return nil, withCode(exitUsage, withTLSVariables(err, files))
 	case dial == nil && conf.TLS.Enabled():
 		return nil, withCode(exitUsage, fmt.Errorf("%s uses TLS: specify the client's TLS files with "+
 			"--tls-certificate, --tls-key and --tls-authorities", conf.Path()))
@@ -43,8 +45,33 @@ func newDialerWith(conf *config.Config, files config.TLS) (func(context.Context,
 		return func(ctx context.Context, address string) (net.Conn, error) {
 			return new(net.Dialer).DialContext(ctx, "tcp", address)
 		}, nil
+	case conf.TLS.Enabled():
+		return dial, nil
 	}
-	return dial, nil
+	return func(ctx context.Context, address string) (net.Conn, error) {
+		conn, err := dial(ctx, address)
+		if failed, ok := errors.AsType[*net.OpError](err); err != nil && (!ok || failed.Op != "dial") {
+			err = withTLSVariables(err, files) // The handshake has failed, so the server may not use TLS at all.
+		}
+		return conn, err
+	}, nil
+}
+
+// withTLSVariables adds the environment variables that have supplied any of the files to an error. A script for 0.3.0 may
+// export them for another cluster.
+func withTLSVariables(err error, files config.TLS) error {
+	var variables []string
+	for flag, file := range map[string]string{"tls-certificate": files.Certificate, "tls-key": files.Key, "tls-authorities": files.Authorities} {
+		if file != "" && file == os.Getenv(variableOf(flag)) {
+			variables = append(variables, "$"+variableOf(flag))
+		}
+	}
+	if len(variables) == 0 {
+		return err
+	}
+	slices.Sort(variables)
+	return fmt.Errorf("%w; the command uses TLS files from the environment: if they are not for this cluster, unset %s",
+		err, strings.Join(variables, ", "))
 }
 
 // exitCodeForOpen returns the exit status for a server that could not be opened. The status tells a supervisor whether
