@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"slices"
@@ -82,7 +83,11 @@ type withDays struct{ pflag.Value }
 
 // Set implements pflag.Value.
 func (v withDays) Set(text string) error {
-	if d, err := units.ParseDuration(text); err == nil {
+	d, err := units.ParseDuration(text)
+	if errors.Is(err, units.ErrTooLarge) {
+		return err
+	}
+	if err == nil { // Otherwise the flag decides, because it may accept more, such as 0 without a unit.
 		text = d.String()
 	}
 	return v.Value.Set(text)

@@ -62,6 +62,7 @@ func TestFlagsOfAllCommandsAreRegular(t *testing.T) {
 			if flag.Name == "group" {
 				require.NoError(t, flag.Value.Set("users/3"), path)
 			} else if flag.Value.Type() == "duration" || flag.Name == "timeout" {
+				require.ErrorContains(t, flag.Value.Set("99999999999d"), "too large", "%s --%s", path, flag.Name)
 				require.NoError(t, flag.Value.Set("1d2h"))
 				d, err := units.ParseDuration(flag.Value.String())
 				require.NoError(t, err)

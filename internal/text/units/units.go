@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"regexp"
 	"strconv"
 	"strings"
 	"time"
@@ -56,6 +57,15 @@ func FormatSize(n int64) string {
 
 var errDuration = errors.New("write a number followed by ns, us, ms, s, m, h or d, like \"300ms\"")
 
+// ErrTooLarge reports a duration that time.Duration cannot hold.
+var ErrTooLarge = errors.New("too large")
+
+// wellFormedDuration matches a duration that is not negative, however large it is. time.ParseDuration has the same
+// error for an overflow as for wrong syntax.
+var wellFormedDuration = regexp.MustCompile(`^(\d+d|\+?` + durationPart + `)(` + durationPart + `)*$`)
+
+const durationPart = `(\d+\.?\d*|\.\d+)(ns|us|µs|μs|ms|s|m|h)`
+
 // removeUnitSpaces removes the spaces between numbers and units, as in "300 ms" and "1 h 30 m".
 func removeUnitSpaces(text string) string {
 	ofNumber := func(r byte) bool { return '0' <= r && r <= '9' || r == '.' }
@@ -76,7 +86,11 @@ func ParseDuration(text string) (time.Duration, error) {
 	if _, err := strconv.ParseFloat(text, 64); err == nil {
 		return 0, fmt.Errorf("%q has no unit: %w", text, errDuration)
 	}
-	d, err := time.ParseDuration(daysToHours(removeUnitSpaces(text)))
+	compact := removeUnitSpaces(text)
+	d, err := time.ParseDuration(daysToHours(compact))
+	if err != nil && wellFormedDuration.MatchString(compact) {
+		return 0, fmt.Errorf("%q is %w: the maximum is %dd", text, ErrTooLarge, math.MaxInt64/(24*time.Hour))
+	}
 	if err != nil {
 		return 0, fmt.Errorf("%q is not a duration: %w", text, errDuration)
 	}
