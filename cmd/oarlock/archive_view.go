@@ -30,7 +30,7 @@ type timedSetsLoader func(time.Time) ([]backup.ShardSet, error)
 // openArchive returns an archive, and the point that the flags select. A shard's name stands for the group that it had
 // at the time of --until, so that the shards of a deleted set have names too.
 func (f *backupFlags) openArchive(ctx context.Context, location string) (store archive.Store, at archive.Point, load setsLoader, err error) {
-	until, err := parseUntil(f.until)
+	until, err := parseUntilTo(f.notes(), f.until)
 	if err == nil {
 		store, at, err = openPoint(location, until)
 	}

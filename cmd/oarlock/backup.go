@@ -43,6 +43,8 @@ type backupFlags struct {
 	archive   string
 	until     string
 	group     groupFlag
+
+	level *uint64 // the level of the backup that is described; nil if it is not known
 }
 
 func newBackup() *cobra.Command {
@@ -115,6 +117,15 @@ func (f *backupFlags) run(c *cobra.Command, given []string) error {
 	}
 	warnOfVerb(c, file)
 	return takeBackup(c.Context(), path, file, *f)
+}
+
+// notes returns the destination of remarks that are not warnings. Outside a terminal, --check and --info drop them,
+// because cron sends mail about any output on standard error.
+func (f *backupFlags) notes() io.Writer {
+	if (f.check || f.info) && !stderrIsTerminal() {
+		return io.Discard
+	}
+	return stderr
 }
 
 // showsOneGroup reports whether --group limits a description. With an id, piped text has all groups, as in 0.3.0.
@@ -250,7 +261,7 @@ func (f *backupFlags) readInfo(path string, until config.RestoreOptions) (info b
 
 // describeBackup prints the metadata of a backup. With --check, it first verifies the whole file.
 func describeBackup(path string, f backupFlags) error {
-	until, err := parseUntil(f.until)
+	until, err := parseUntilTo(f.notes(), f.until)
 	if err != nil {
 		return err
 	}
@@ -259,7 +270,14 @@ func describeBackup(path string, f backupFlags) error {
 		return err
 	}
 	if path != stdioName && isRegular(path) {
-		defer func() { warnOfShards(printBackupLevel(path) || info.LacksShards) }()
+		start := readBackupStart(path)
+		if start.complete {
+			f.level = &start.level
+		}
+		defer func() {
+			start.printLevel(f.notes())
+			warnOfShards(start.lacksShards || info.LacksShards)
+		}()
 	} else {
 		defer warnOfShards(info.LacksShards)
 	}
@@ -287,10 +305,14 @@ func describeBackup(path string, f backupFlags) error {
 }
 
 func (f *backupFlags) print(info backup.Info) error {
-	if f.json {
-		return printJSON(backupObject(info, f.check))
+	if !f.json {
+		return printBackup(info, f.check)
 	}
-	return printBackup(info, f.check)
+	view := backupObject(info, f.check)
+	if f.level != nil {
+		view["level"] = *f.level
+	}
+	return printJSON(view)
 }
 
 func warnOfShards(lacksShards bool) {
@@ -300,9 +322,17 @@ func warnOfShards(lacksShards bool) {
 	}
 }
 
-// printBackupLevel prints the level of a backup's first group. It reads only the start of a large file, so it may find only
-// a lower bound. It uses standard error, because scripts parse the table. It returns Info.LacksShards for that start.
-func printBackupLevel(path string) (lacksShards bool) {
+// backupStart is what the beginning of a backup's first group shows.
+type backupStart struct {
+	level       uint64 // only a lower bound unless complete is set
+	complete    bool
+	lacksShards bool
+	err         error
+}
+
+// readBackupStart reads only the start of a large file.
+func readBackupStart(path string) backupStart {
+	var lacksShards bool
 	var needs wire.ReplayNeeds
 	start := io.LimitedReader{N: 4 * wire.AppliedBytesMax}
 	err := backup.WithFile(path, func(from io.Reader) error {
@@ -325,15 +355,23 @@ func printBackupLevel(path string) (lacksShards bool) {
 		lacksShards = set.Info().LacksShards
 		return err
 	})
-	switch {
-	case err == nil || errors.Is(err, io.EOF):
-		fmt.Fprintf(stderr, "the backup has level %d of oarlock's rules\n", needs.ActiveLevel())
-	case start.N == 0:
-		fmt.Fprintf(stderr, "the backup has at least level %d of oarlock's rules\n", needs.ActiveLevel())
-	default:
-		fmt.Fprintf(stderr, "warning: cannot read the backup's level of rules: %v\n", err)
+	found := backupStart{level: needs.ActiveLevel(), complete: err == nil || errors.Is(err, io.EOF), lacksShards: lacksShards}
+	if !found.complete && start.N > 0 {
+		found.err = err
 	}
-	return lacksShards
+	return found
+}
+
+// printLevel does not add the level to the table, because scripts parse that.
+func (s backupStart) printLevel(notes io.Writer) {
+	switch {
+	case s.err != nil:
+		fmt.Fprintf(stderr, "warning: cannot read the backup's level of rules: %v\n", s.err)
+	case s.complete:
+		fmt.Fprintf(notes, "the backup has level %d of oarlock's rules\n", s.level)
+	default:
+		fmt.Fprintf(notes, "the backup has at least level %d of oarlock's rules\n", s.level)
+	}
 }
 
 // printBackup prints the metadata of a backup. whole is true if the entire backup was verified.

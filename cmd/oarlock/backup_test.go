@@ -9,9 +9,11 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -74,7 +76,7 @@ func TestBackupInfoPrintsNoLevelThatItCannotRead(t *testing.T) {
 	c, file := startedCluster(t, 1), filepath.Join(t.TempDir(), "x.backup")
 	c.write(c.connect(), ackedWrites{}, "k", 4, 10<<10)
 	oarlock(t, "backup", c.path, file).succeeds(t)
-	require.Contains(t, oarlock(t, "backup", "--info", file).stderr, "the backup has level 2 ")
+	require.EqualValues(t, 2, decoded[object](t, oarlock(t, "backup", "--info", "--json", file))["level"])
 
 	data, err := os.ReadFile(file)
 	require.NoError(t, err)
@@ -83,6 +85,31 @@ func TestBackupInfoPrintsNoLevelThatItCannotRead(t *testing.T) {
 	e := oarlock(t, "backup", "--info", file)
 	e.succeeds(t) // Only --check fails for a damaged state.
 	require.Regexp(t, "^warning: cannot read the backup's level of rules: .*damaged.*\n$", e.stderr)
+	require.NotContains(t, decoded[object](t, oarlock(t, "backup", "--info", "--json", file)), "level")
+}
+
+func TestCheckOfAGoodBackupPrintsNothingOnStandardError(t *testing.T) {
+	t.Parallel()
+	c, dir := startedCluster(t, 1), t.TempDir()
+	single, set := filepath.Join(dir, "single"), filepath.Join(dir, "set")
+	c.awaitFinalized()
+	oarlock(t, "backup", c.path, single, "--history").succeeds(t)
+	c.createKeyValueShards("users", 1)
+	oarlock(t, "backup", c.path, set).succeeds(t)
+	info, err := backup.CheckFile(single)
+	require.NoError(t, err)
+	const zone = "Asia/Tokyo" // A time without a zone causes a note, unless the machine's zone is UTC.
+	local := info.Taken.UTC()
+	if in, err := time.LoadLocation(zone); err == nil {
+		local = local.In(in)
+	}
+	for _, flag := range []string{"--check", "--info"} {
+		for _, args := range [][]string{{single}, {single, "--json"}, {single, "--until", local.Format("2006-01-02T15:04:05.999999999")}, {set}} {
+			e := oarlockWith(t, []string{"TZ=" + zone}, append([]string{"backup", flag}, args...)...)
+			require.NotContains(t, e.succeeds(t), "has level")
+			require.Empty(t, e.stderr, "%s %s", flag, args)
+		}
+	}
 }
 
 func TestBackupToStdoutUsesTheChosenServer(t *testing.T) {

@@ -26,7 +26,7 @@ var (
 	stdout io.Writer = &namingWriter{to: &escapingWriter{to: func() io.Writer { return os.Stdout }}, isTerminal: outputIsTerminal}
 	stderr io.Writer = &namingWriter{
 		to: &escapingWriter{to: func() io.Writer { return os.Stderr }}, explains: true,
-		isTerminal: func() bool { return isTerminal(os.Stderr) },
+		isTerminal: stderrIsTerminal,
 	}
 	// dataOut is for output that programs read: values, JSON and backups. It escapes control characters only when writing
 	// to a terminal.
@@ -47,6 +47,8 @@ func (dataWriter) Write(p []byte) (int, error) {
 func isTerminal(f *os.File) bool { return term.IsTerminal(int(f.Fd())) }
 
 func outputIsTerminal() bool { return isTerminal(os.Stdout) }
+
+func stderrIsTerminal() bool { return isTerminal(os.Stderr) }
 
 // shareStreams gives a child process the standard streams. The child writes to them directly, so its output is not escaped.
 func shareStreams(child *exec.Cmd) (outputIsTerminal bool) {

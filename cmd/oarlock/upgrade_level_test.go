@@ -167,6 +167,6 @@ func TestCommandsNameTheLevel(t *testing.T) {
 	for _, history := range []string{"--history=true", "--history=false"} {
 		file := filepath.Join(t.TempDir(), "backup")
 		oarlock(t, "backup", c.path, file, history).succeeds(t)
-		require.Contains(t, oarlock(t, "backup", "--info", file).stderr, "has level 2")
+		require.EqualValues(t, 2, decoded[object](t, oarlock(t, "backup", "--info", "--json", file))["level"])
 	}
 }
