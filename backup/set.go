@@ -29,7 +29,9 @@ const (
 )
 
 // ErrSet reports that NewReader was given a backup of several groups. Use NewSetReader or OpenParts.
-var ErrSet = errors.New("backup: it holds several groups")
+// The calls that take the backup of one group, such as Client.RollbackToEntry and server.Replay, return it too.
+var ErrSet = errors.New("backup: it holds several groups: to back up only group 1, call Backup on Client.Group(1); " +
+	"to use this backup, call config.Rollback, or take a group out of it with backup.OpenParts")
 
 // ErrMissing reports that an operation on all groups was refused, because a group is missing. The message names it.
 var ErrMissing = errors.New("a group is missing")

@@ -1,8 +1,11 @@
 package main
 
 import (
+	"bytes"
 	"context"
+	"errors"
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
 	"slices"
@@ -21,6 +24,7 @@ import (
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
@@ -314,4 +318,27 @@ type countingStore struct {
 func (s *countingStore) Snapshot() (statemachine.Snapshot, error) {
 	s.snapshots++
 	return s.Machine.Snapshot()
+}
+
+func TestCallsThatRefuseTheDefaultBackupOfShardsNameGroup1(t *testing.T) {
+	t.Parallel()
+	c, file := startedCluster(t, 1), filepath.Join(t.TempDir(), "backup")
+	c.createKeyValueShards("users", 1)
+	ctx, cl := testcluster.Context(t), c.connect()
+	refusals := func(from *client.Client) []error {
+		info, err := from.BackupFile(ctx, file, client.BackupOptions{Force: true})
+		require.NoError(t, err)
+		content, err := os.ReadFile(file)
+		require.NoError(t, err)
+		_, reading := backup.NewReader(bytes.NewReader(content))
+		_, replaying := server.Replay(bytes.NewReader(content), info.Last, kv.New(), io.Discard)
+		_, toEntry := cl.RollbackToEntry(ctx, bytes.NewReader(content), 0, client.RollbackOptions{DryRun: true})
+		_, toIndex := config.Rollback(ctx, cl, file, config.RollbackOptions{Until: info.Last, DryRun: true})
+		_, restoring := newTestCluster(t, 1).conf.RestoreFile(1, file, config.RestoreOptions{Until: info.Last})
+		return []error{reading, replaying, toEntry, toIndex, restoring}
+	}
+	for _, err := range refusals(cl) {
+		require.ErrorContains(t, err, "Client.Group(1)")
+	}
+	require.NoError(t, errors.Join(refusals(cl.Group(1))...), "the advice works")
 }

@@ -71,7 +71,8 @@ func Restore(s *Spec, from io.Reader, o RestoreOptions) (backup.Info, error) {
 	return r.finish(info)
 }
 
-var errIndexInSet = errors.New("the backup holds several groups, and each has its own indexes: choose the state by its time")
+var errIndexInSet = errors.New("the backup holds several groups, and each has its own indexes: choose the state by its time, " +
+	"or use a backup of one group, as from Client.Group(1) in Go")
 
 // PreviewRestore verifies a backup, and describes the state that Restore would take from it. It writes nothing.
 func PreviewRestore(from io.Reader, o RestoreOptions) (backup.Info, error) {

@@ -41,7 +41,8 @@ func (r *Rolling) plan(ctx context.Context, info backup.Info, path string) (plan
 	case !isSet && (!r.WholeCluster || r.Partial || info.Snapshot.Group != raft.DefaultGroup):
 		return r.planGroup(ctx, info, raft.DefaultGroup, path)
 	case isSet && r.Until != 0:
-		return plan, fmt.Errorf("%s holds several groups, and each has its own indexes: choose the state by its time, or name one group", path)
+		return plan, fmt.Errorf("%s holds several groups, and each has its own indexes: choose the state by its time, "+
+			"or name one group, with --group or with Client.Group(1) in Go", path)
 	}
 	if plan, err = r.planCluster(ctx, info); err != nil {
 		return plan, err
