@@ -124,7 +124,7 @@ func runRollback(ctx context.Context, configPath, path string, f rollbackFlags) 
 		context.AfterFunc(signalled, func() { stop(); cancel() })
 		return nil
 	}
-	rolling := rollback.Rolling{Options: rollback.Options(o), Client: c, WholeCluster: true, MachineFor: machineForBackup}
+	rolling := rollback.Rolling{Options: rollback.Options(o), Client: c, WholeCluster: true, MachineFor: machineForBackup, LowersLevel: true}
 	rolling.Notice = func(message string) { fmt.Fprintln(stderr, message) }
 	index, err := rolling.To(ctx, source)
 	switch {

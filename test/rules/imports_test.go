@@ -121,7 +121,7 @@ var plan = []importRule{
 		"backup", "server", "raft", "persistentlog", "internal/wire", "internal/node/datadir", "internal/node",
 	}},
 	{path: "internal/node/rollback", floor: 5, may: []string{
-		"archive", "internal/admin", "internal/catalog", "internal/restore",
+		"archive", "internal/admin", "internal/apply", "internal/catalog", "internal/restore",
 		"backup", "server", "client", "raft", "statemachine", "internal/wire", "internal/node/offline",
 	}},
 	{path: "config", floor: 5, may: []string{
