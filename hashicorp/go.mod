@@ -8,7 +8,7 @@ require (
 	github.com/hashicorp/raft v1.7.3
 	github.com/hashicorp/raft-boltdb v0.0.0-20230125174641-2a8082862702
 	github.com/hashicorp/raft-boltdb/v2 v2.3.1
-	github.com/oarlock/oarlock v0.0.0-20261226191049-9981af96e068
+	github.com/oarlock/oarlock v0.0.0-00010101000000-000000000000
 	github.com/stretchr/testify v1.12.1
 	go.etcd.io/bbolt v1.5.0
 )
@@ -62,6 +62,6 @@ require (
 	google.golang.org/protobuf v1.36.11 // indirect
 )
 
-// Users get the version above, because a replacement applies only in this directory. Raise it when this module needs
-// something newer.
+// The version of oarlock above is a placeholder. A replacement applies only in this directory, so users choose the
+// version themselves (docs/hashicorp.md).
 replace github.com/oarlock/oarlock => ../
