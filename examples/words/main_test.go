@@ -37,7 +37,7 @@ func TestReadmeShowsThisProgram(t *testing.T) {
 	require.Equal(t, string(program), readmeProgram(t), "README.md and examples/words/main.go differ")
 }
 
-// The test follows the README's instructions. This checkout replaces the published module.
+// The test builds the program against this checkout. scripts/readme-test.sh runs the README's commands to install it.
 func TestReadmeProgramBuildsAndSurvivesTheLossOfTheLeader(t *testing.T) {
 	dir := t.TempDir()
 	checkout, err := filepath.Abs("../..")
