@@ -49,8 +49,7 @@ var tableDocs = map[string]string{
 		"log, including values that were deleted since, and `oarlock status` prints a note.\n\n" +
 		"`openssl x509 -in FILE -noout -subject -ext subjectAltName` shows the names of a certificate.\n\n" +
 		"**Update the configuration file on every server,** because each server enforces the rights in its own copy. Then restart\n" +
-		"the servers one by one. Versions that do not support `[rights]` reject a file that lists any names here, and versions\n" +
-		"before 0.4.0 reject the key `feed`. Upgrade all servers, and all clients that read the file, first.",
+		"the servers one by one.",
 	"pod": "This table replaces the `[[member]]` tables for servers that [run as pods](kubernetes.md). The pod NAME-0 runs server 1,\n" +
 		"and so on. The name is `OARLOCK_NAME`, or else the host name. `OARLOCK_METRICS` overrides `metrics.listen`. Without TLS,\n" +
 		"`cluster.id` is optional: the first pod generates it, and the others ask for it.",
