@@ -44,6 +44,65 @@ func TestDocsCheckFindsMissingAndRepeatedPages(t *testing.T) {
 	}
 }
 
+const (
+	guideWordsMax  = 3000
+	oldReleasesMax = 10 // in all guides together
+)
+
+var (
+	// longReferences are looked up, not read, so they may have any length.
+	longReferences = []string{"docs/client-protocol.md", "docs/configuration.md", "docs/format.md", "docs/troubleshooting.md"}
+	// releasePages have the differences between releases as a topic.
+	releasePages = []string{"docs/upgrades.md", "docs/upgrade-notes.md", "docs/format.md", "docs/client-protocol.md"}
+	dottedNumber = regexp.MustCompile(`\d+(?:\.\d+)+(?:-dev)?`)
+	release      = regexp.MustCompile(`^0\.[1-9]\d*\.0$`)
+)
+
+// guideFaults returns the guides that are too long. If the guides name releases too often, it also returns each mention.
+func guideFaults(all map[string]string) (faults []string) {
+	var mentions []string
+	for _, name := range slices.Sorted(maps.Keys(all)) {
+		if path.Dir(name) != "docs" && !strings.HasPrefix(name, "bindings/") && !strings.HasPrefix(name, "examples/") {
+			continue
+		}
+		words := len(strings.Fields(all[name]))
+		if words > guideWordsMax && !slices.Contains(longReferences, name) {
+			faults = append(faults, fmt.Sprintf("%s has %d words; split it by reader", name, words))
+		}
+		for _, number := range dottedNumber.FindAllString(all[name], -1) {
+			if release.MatchString(number) && !slices.Contains(releasePages, name) {
+				mentions = append(mentions, fmt.Sprintf("%s names %s; move that to docs/upgrade-notes.md", name, number))
+			}
+		}
+	}
+	if len(mentions) > oldReleasesMax {
+		faults = append(faults, mentions...)
+	}
+	return faults
+}
+
+func TestGuidesAreShortAndRarelyNameOldReleases(t *testing.T) {
+	report(t, "guides", guideFaults(documents(t)))
+}
+
+func TestGuideRuleFindsLongPagesAndOldReleases(t *testing.T) {
+	long := strings.Repeat("0.3.0 ", guideWordsMax+1)
+	all := map[string]string{
+		"docs/a.md":      strings.Repeat("word ", guideWordsMax),
+		"docs/b.md":      strings.Repeat("Since 0.2.0. ", oldReleasesMax) + "10.0.1.0 0.5.0-dev 0.4 ms",
+		"docs/format.md": long,
+		"docs/dev/c.md":  long,
+	}
+	if got := guideFaults(all); len(got) != 0 {
+		t.Errorf("pages at the limits were refused: %q", got)
+	}
+	all["bindings/c/README.md"] = all["docs/a.md"] + "word"
+	all["examples/d/README.md"] = "0.4.0"
+	if got := guideFaults(all); len(got) != 1+oldReleasesMax+1 {
+		t.Errorf("want one long page and every mention, got %q", got)
+	}
+}
+
 var (
 	makeCommand = regexp.MustCompile("(?m)(?:^    |^|`|&& )(?:sudo )?make ([a-z][a-z0-9-]*)")
 	goCommand   = regexp.MustCompile("(?m)(?:^    |^|`|&& )go (?:test|run|doc|build|vet) (.*)")
