@@ -66,8 +66,35 @@ func TestFailedTableKeepsItsSectionAndTheOthersAreWritten(t *testing.T) {
 	}
 }
 
+func TestOnlyATableOfAPartialRunHasItsOwnLineOnTheMachine(t *testing.T) {
+	b := &bench{ctx: t.Context(), dir: t.TempDir(), own: &checkout{root: t.TempDir()}, write: true}
+	page, err := os.ReadFile("../docs/performance.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := errors.Join(os.Mkdir(filepath.Dir(b.page()), 0o700), os.WriteFile(b.page(), page, 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	var all []table
+	for _, name := range names(tables) {
+		once := func(*trial, *checkout) ([][]string, error) { return [][]string{{name}}, nil }
+		all = append(all, table{name: name, once: once})
+	}
+	for i, chosen := range [][]table{all, all[:1]} {
+		if err := b.runTables(chosen); err != nil {
+			t.Fatal(err)
+		}
+		if page, err = os.ReadFile(b.page()); err != nil {
+			t.Fatal(err)
+		}
+		if got := strings.Count(string(page), "; fdatasync "); got != i+1 {
+			t.Errorf("after a run of %d tables, the page describes %d machines, want %d", len(chosen), got, i+1)
+		}
+	}
+}
+
 func TestPagesHaveASectionForEachTableAndNoOther(t *testing.T) {
-	for path, wanted := range map[string][]string{"../docs/performance.md": names(tables), "../README.md": {"servers"}} {
+	for path, wanted := range map[string][]string{"../docs/performance.md": append(names(tables), machineSection), "../README.md": {"servers"}} {
 		page, err := os.ReadFile(path)
 		if err != nil {
 			t.Fatal(err)

@@ -146,25 +146,33 @@ func (b *bench) narrow(t table) (_ table, err error) {
 
 // runTables continues after a table has failed, and returns all failures.
 func (b *bench) runTables(chosen []table) (failures error) {
+	finished := make(map[string]string)
 	for _, t := range chosen {
 		began := time.Now()
-		err := b.runTable(t)
+		markdown, err := b.runTable(t)
 		if b.ctx.Err() != nil {
 			return errors.Join(failures, context.Cause(b.ctx))
 		}
 		if err != nil {
 			fmt.Printf("FAILED: %v\n", err)
 			failures = errors.Join(failures, fmt.Errorf("table %s: %w", t.name, err))
+		} else {
+			finished[t.name] = markdown
 		}
 		fmt.Printf("%s took %s\n\n", t.name, time.Since(began).Round(time.Second))
+	}
+	if b.write && len(finished) == len(tables) {
+		return errors.Join(failures, b.writeWholeRun(finished))
 	}
 	return failures
 }
 
-func (b *bench) runTable(t table) error {
+// runTable returns the table as Markdown. With -write, it writes the table with its own line on the machine, because the
+// page's other tables are from another run.
+func (b *bench) runTable(t table) (string, error) {
 	machine, err := describeMachine(b.dir)
 	if err != nil {
-		return err
+		return "", err
 	}
 	fmt.Printf("== %s, %s\n\n", t.name, machine)
 	var results []result
@@ -178,15 +186,41 @@ func (b *bench) runTable(t table) error {
 	if len(cells) > 1 {
 		fmt.Println(textTable(cells))
 	}
-	if err != nil || !b.write {
-		return err
+	if err != nil {
+		return "", err
 	}
-	err = rewriteSection(filepath.Join(b.own.root, "docs/performance.md"), t.name, markdownTable(cells)+"\n"+machine)
+	markdown := markdownTable(cells)
+	if !b.write {
+		return markdown, nil
+	}
+	err = rewriteSection(b.page(), t.name, markdown+"\n"+machine)
 	if t.headline {
 		err = errors.Join(err, writeHeadline(b.own.root, t, results))
 	}
-	return err
+	return markdown, err
 }
+
+// writeWholeRun describes the machine once, and writes all tables again without their own lines on it.
+func (b *bench) writeWholeRun(markdown map[string]string) error {
+	machine, err := describeMachine(b.dir)
+	if err != nil {
+		return err
+	}
+	if err := rewriteSection(b.page(), machineSection, machine); err != nil {
+		return err
+	}
+	for _, t := range tables {
+		if err := rewriteSection(b.page(), t.name, markdown[t.name]); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// machineSection is the section of the page that describes the machine of the last whole run.
+const machineSection = "machine"
+
+func (b *bench) page() string { return filepath.Join(b.own.root, "docs/performance.md") }
 
 // measureRows returns the results of the rows that did not fail.
 func (b *bench) measureRows(t table) (results []result, failures error) {
