@@ -166,7 +166,7 @@ func (n *Node) roleDeadline() time.Duration {
 		case !n.canCampaign() && !n.needsRemovalProbe():
 			return n.forwardDeadline()
 		}
-		return min(n.election.timeoutAt, n.forwardDeadline())
+		return min(n.electionDueAt(), n.forwardDeadline())
 	}
 	l := &n.leadership
 	at := min(l.nextHeartbeatAt, l.quorumContactAt+n.config.ElectionTimeoutMax, n.readRoundAt(), l.widenAt())
@@ -213,7 +213,7 @@ func (n *Node) Tick(now time.Duration) {
 		}
 	case n.role == RoleLeader:
 		n.tickLeader(now)
-	case now < n.election.timeoutAt:
+	case now < n.electionDueAt():
 	case n.canCampaign():
 		if !n.delayCampaignIfBehind(now) {
 			n.startPreVote(now)

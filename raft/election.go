@@ -5,7 +5,7 @@ import "time"
 // electionState holds the election timer, the votes, and the conditions that prevent a campaign.
 type electionState struct {
 	randomState uint64
-	timeoutAt   time.Duration // timeoutAt is the time at which the election timer expires.
+	timeoutAt   time.Duration // timeoutAt is the time at which the election timer expires. See electionDueAt.
 	held        bool          // held is true while the server postpones an election that is due.
 	// pauseGraceUsed is true if the election timer was restarted because the process had been paused, and nothing else has
 	// restarted it since.
@@ -79,6 +79,16 @@ func (n *Node) restartElectionTimer(now time.Duration) {
 	e.randomState += 0x9e3779b97f4a7c15
 	spread := uint64(n.config.ElectionTimeoutMax - n.config.ElectionTimeoutMin)
 	e.timeoutAt = now + n.config.ElectionTimeoutMin + time.Duration(mix64(e.randomState)%spread)
+}
+
+// electionDueAt returns when this server may ask for pre-votes. A candidate votes for itself, so it must outwait its
+// promise, whatever has set the timer. Only a transfer request starts an election earlier (lease.go).
+func (n *Node) electionDueAt() time.Duration {
+	e := &n.election
+	if n.hasActivePromise(e.timeoutAt) {
+		return e.promisedAt + n.config.ElectionTimeoutMin
+	}
+	return e.timeoutAt
 }
 
 // mayLead reports whether this server is a voter, or was a voter before a membership that may still be uncommitted. A

@@ -95,6 +95,7 @@ var invariants = []struct {
 	{20, "two memberships that follow one another have majorities that overlap", checkQuorumsOverlap},
 	{40, "progress adds up: match < next, bytes in flight, at most one message over the window", checkProgressConsistent},
 	{41, "nothing is overdue at the end of a turn", checkNoDeadlineOverdue},
+	{42, "nobody asks for pre-votes while its lease promise lasts", checkNoPreVoteDuringPromise},
 }
 
 func (c *cluster) checkInvariants(h *host) {
@@ -142,6 +143,14 @@ func checkNoElectionDuringLease(c *cluster, h *host) error {
 		if _, ok := n.currentLease(); ok {
 			return fmt.Errorf("server %d leads term %d and has a lease until %v", other.id, n.hardState.Term, n.leadership.leaseEnd)
 		}
+	}
+	return nil
+}
+
+// checkNoPreVoteDuringPromise finds the cause of a broken lease even if the candidate loses.
+func checkNoPreVoteDuringPromise(c *cluster, h *host) error {
+	if h.node.role == RolePreCandidate && h.node.hasActivePromise(c.now) {
+		return fmt.Errorf("it made a promise at %v", h.node.election.promisedAt)
 	}
 	return nil
 }

@@ -3,7 +3,7 @@ package raft
 import "time"
 
 // A leader with a lease answers reads without a heartbeat round (dissertation 6.4.1). Each heartbeat reports the latest
-// confirmed round. A voter that sees a newly confirmed round promises not to vote for another server for
+// confirmed round. A voter that sees a newly confirmed round promises not to vote for another server, or for itself, for
 // ElectionTimeoutMin, measured on its own clock (electionState.promisedAt). No other server can be elected until the
 // shortest of a quorum's promises ends, so until then the leader's commit index is the latest one. The leader measures
 // that time on its own clock, and shortens it by the maximum clock drift.
@@ -66,6 +66,12 @@ func (n *Node) promiseDuration() time.Duration {
 		return 0
 	}
 	return n.config.ElectionTimeoutMin
+}
+
+// hasAlwaysBeenAlone reports whether this server has been the only member since the bootstrap. If so, it has never
+// followed a leader, and has promised nothing.
+func (n *Node) hasAlwaysBeenAlone() bool {
+	return n.isOnlyMember() && n.memberships[len(n.memberships)-1].Index == 0
 }
 
 // hasActivePromise reports whether a promise to a leader still forbids this server to vote. A promise remains valid in

@@ -258,6 +258,64 @@ func TestLeasePromiseSurvivesARestart(t *testing.T) {
 	require.True(t, p.grantsVote(3, 2, false))
 }
 
+// requireFirstPreVoteAt runs until the given time, and checks that server 1 asks for pre-votes then and no earlier.
+func (p *scriptedCluster) requireFirstPreVoteAt(at time.Duration) {
+	p.t.Helper()
+	p.runTo(at - 1)
+	p.h.node.Tick(p.now)
+	require.False(p.t, p.h.node.CampaignDue(p.now))
+	require.Equal(p.t, RoleFollower, p.h.node.role)
+	require.Equal(p.t, at, p.h.node.Deadline())
+	require.True(p.t, p.h.node.CampaignDue(at))
+	p.runTo(at)
+	require.NotEqual(p.t, RoleFollower, p.h.node.role)
+}
+
+// A candidate votes for itself. With the vote of a server that made no promise, it would be elected during the lease.
+func TestFollowerStartsNoElectionUntilItsPromiseEnds(t *testing.T) {
+	for name, expire := range map[string]func(p *scriptedCluster){
+		"the last beat of a quiet follower is older than the promise": func(p *scriptedCluster) {
+			leader := Member{ID: 2, Store: storeOf(2, 1)}
+			require.True(p.t, p.h.node.FollowSleep(p.now, Sleep{Peer: leader, Term: 1, Round: 2}))
+			p.h.node.KeepQuiet(p.now, 0, []Contact{{Peer: leader, At: p.now - p.h.node.config.ElectionTimeoutMax, Ended: true}})
+			p.h.endTurn()
+		},
+		"anything else has set the timer": func(p *scriptedCluster) { p.h.expireElectionTimer() },
+	} {
+		t.Run(name, func(t *testing.T) {
+			p, since := followerWithPromise(t, enableLeases)
+			expire(p)
+			p.requireFirstPreVoteAt(since + p.h.node.config.ElectionTimeoutMin)
+
+			p, _ = followerWithPromise(t, nil)
+			expire(p)
+			require.Equal(t, RolePreCandidate, p.h.node.role, "without leases, nothing postpones the election")
+		})
+	}
+}
+
+// A leader that removes itself holds its lease until it steps down, on the promise of the only voter that remains.
+func TestRestartedSingleVoterWaitsOnlyIfItsGroupHadOtherMembers(t *testing.T) {
+	alone := entry{term: 1, kind: KindMembership, body: encodeMembership(membersOf(1))}
+	p := startScripted(t, 2, enableLeases, func(d *disk) {
+		d.hardState = HardState{Term: 1}
+		d.log.replaceFrom(1, withChainHashes(0, []entry{alone}))
+	})
+	p.h.expireElectionTimer()
+	p.requireFirstPreVoteAt(p.now + p.h.node.config.ElectionTimeoutMin)
+
+	p = startScripted(t, 1, enableLeases, func(d *disk) { d.hardState = HardState{Term: 1} })
+	p.h.expireElectionTimer()
+	require.Equal(t, RoleCandidate, p.h.node.role)
+}
+
+// The leader gives up its lease before it sends a transfer request.
+func TestTransferRequestStartsAnElectionDespiteThePromise(t *testing.T) {
+	p, _ := followerWithPromise(t, enableLeases)
+	p.receive(2, Message{Type: MessageTransferRequest, Term: 1})
+	require.Equal(t, RoleCandidate, p.h.node.role)
+}
+
 // A promise does not block a leadership transfer (dissertation 3.10). A server without ClockDriftPPM makes no promise.
 func TestVoteIsGrantedForATransferOrIfLeasesAreOff(t *testing.T) {
 	p, _ := followerWithPromise(t, enableLeases)

@@ -13,7 +13,7 @@ func (n *Node) CampaignDue(now time.Duration) bool {
 	case !n.bootstrapped:
 		return now >= n.bootstrap.retryAt && (!n.bootstrap.record.IsZero() || len(n.config.Founders) > 0)
 	}
-	return now >= n.election.timeoutAt && (n.canCampaign() || n.mayCampaignStateless() || n.needsRemovalProbe())
+	return now >= n.electionDueAt() && (n.canCampaign() || n.mayCampaignStateless() || n.needsRemovalProbe())
 }
 
 // HoldCampaign postpones an election that is due if hold is true, and allows it again if hold is false. Meanwhile the

@@ -502,7 +502,9 @@ func (r *randomDriver) injectFault() {
 	c := r.c
 	h := c.hosts[c.rng.IntN(len(c.hosts))]
 	other := c.hosts[c.rng.IntN(len(c.hosts))]
-	switch c.rng.IntN(18) {
+	switch c.rng.IntN(19) {
+	case 18:
+		r.expireTimerEarly(h)
 	case 16, 17:
 		if h.node != nil {
 			full := c.chance(0.6)
@@ -555,6 +557,24 @@ func (r *randomDriver) injectFault() {
 		c.timing.diskDelay[1] = time.Duration(1+c.rng.IntN(300)) * time.Millisecond
 	case 12:
 		h.timerDelay = time.Duration(c.rng.IntN(300)) * time.Millisecond
+	}
+}
+
+// expireTimerEarly lets the election timer of h expire just after it has lost the leader. No lease may depend on that
+// timer: a quiet follower, for example, starts it in the past. Some other servers lose the leader first, so that their
+// promises have ended and they can vote for h.
+func (r *randomDriver) expireTimerEarly(h *host) {
+	c := r.c
+	if leader := c.leader(); leader != nil && r.withLeases {
+		for _, other := range c.hosts {
+			c.net.cutLinks[[2]ServerID{leader.id, other.id}] = other != h && other != leader && c.chance(0.5)
+		}
+		c.runFor(h.config.withDefaults().ElectionTimeoutMin)
+		c.net.cutLinks[[2]ServerID{leader.id, h.id}] = true
+	}
+	if h.node != nil && c.now >= h.pausedUntil {
+		c.logf("%d: the election timer expires early", h.id)
+		h.expireElectionTimer()
 	}
 }
 
