@@ -37,6 +37,11 @@ const (
 	pieceMagic       = "oarlogp"
 	pieceVersion     = 1
 	pieceHeaderBytes = 16
+	// pieceOtherBytesMax limits what a piece holds besides its blocks. The largest real parts, its moments and the ends of
+	// other groups, stay far below it.
+	pieceOtherBytesMax = 16 << 20
+	// pieceBytesMax leaves room for pieceBytes of entries, and then for the largest block that a backup can hold.
+	pieceBytesMax = 2<<30 + 2*pieceOtherBytesMax
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
@@ -93,7 +98,7 @@ func readPiece(from io.Reader) (*piece, error) {
 	var body bytes.Buffer // the length may be corrupt, so the buffer grows only as data arrives
 	size := int64(binary.BigEndian.Uint32(head[8:]))
 	for left := size; left > 0; left = size - int64(body.Len()) {
-		if _, err := wire.PruneValue(body.Bytes()); err == nil { // The body is complete, so the rest belongs to other pieces.
+		if isImpossibleLength(size, body.Bytes()) {
 			return nil, fmt.Errorf("a piece has an impossible length, %d", size)
 		}
 		if _, err := io.CopyN(&body, from, min(left, int64(max(body.Len(), windowBytes)))); errors.Is(err, io.EOF) {
@@ -106,6 +111,15 @@ func readPiece(from io.Reader) (*piece, error) {
 		return nil, fmt.Errorf("a piece has checksum %08x, want %08x", got, want)
 	}
 	return decodePiece(body.Bytes())
+}
+
+// isImpossibleLength reports whether a body cannot have the given size, if it begins with the shorter prefix. A few
+// compressed bytes can stand for gigabytes, so a reader must notice that before the data ends.
+func isImpossibleLength(size int64, prefix []byte) bool {
+	if _, err := wire.PruneValue(prefix); err == nil {
+		return true // The body is complete, so the rest belongs to other pieces.
+	}
+	return size > pieceBytesMax || wire.BytesOutsideBlocks(prefix) > pieceOtherBytesMax
 }
 
 func decodePiece(body []byte) (p *piece, err error) {
