@@ -33,9 +33,11 @@ const (
 
 // encoder appends values to out.
 type encoder struct {
-	format      format
-	out         []byte
-	depth       int
+	format format
+	out    []byte
+	depth  int
+	// ancestors holds the values that are being written, from cycleCheckDepth on.
+	ancestors   map[identity]bool
 	library     *msgpack.Encoder
 	requiresUTC bool    // refuse a time.Time that is not in UTC or has a monotonic reading
 	losses      []*node // the types of which the receiver will get another value
@@ -104,6 +106,8 @@ func (e *encoder) write(n *node, v reflect.Value, plain bool) (err error) {
 		return nil
 	case e.depth == stackDepthMax:
 		return errTooDeep
+	case e.depth >= cycleCheckDepth && !e.enter(n, v):
+		return errCycle
 	}
 	e.depth++
 	switch n.kind {
@@ -120,6 +124,9 @@ func (e *encoder) write(n *node, v reflect.Value, plain bool) (err error) {
 		}
 	}
 	e.depth--
+	if e.depth >= cycleCheckDepth {
+		e.leave(n, v)
+	}
 	return err
 }
 
