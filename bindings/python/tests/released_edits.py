@@ -1,5 +1,5 @@
 """Edits of a class that change its past with oarlock 0.3.0. Level 1 must give the same states and results. With a file
-as its argument, it records the histories there; internal/compat/testdata/0.3.0/README.md has the command."""
+as its argument, it records the histories there; internal/compat/testdata/README.md has the command."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 """A class that meets the faults of oarlock 0.3.0. It must run on that release, and behave as it did then. With a file as
-its argument, it records its history there; internal/compat/testdata/0.3.0/README.md has the command."""
+its argument, it records its history there; internal/compat/testdata/README.md has the command."""
 
 from __future__ import annotations
 
