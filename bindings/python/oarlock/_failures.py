@@ -50,8 +50,12 @@ def _raised_by_application(error: BaseException, packages: frozenset[str]) -> bo
     code = at.tb_frame.f_code
     if code.co_code[at.tb_lasti] != _RAISE:
         return False  # A function written in C has raised it.
-    if str(at.tb_frame.f_globals.get("__name__")).partition(".")[0] in packages:
+    return is_application(str(at.tb_frame.f_globals.get("__name__")), code.co_filename, packages)
+
+
+def is_application(module: str, file: str, packages: frozenset[str]) -> bool:
+    """Reports whether code is in one of ``packages``, or is neither installed nor part of Python."""
+    if module.partition(".")[0] in packages:
         return True
-    file = code.co_filename
     installed = not {"site-packages", "dist-packages"}.isdisjoint(file.split(os.sep))
     return not installed and not file.startswith(("<frozen ", sysconfig.get_path("stdlib") + os.sep))

@@ -11,7 +11,8 @@ from typing import Any
 from ._running import prefix_of, running
 from ._schema import lacks_version
 
-_dispatchers: weakref.WeakSet[Callable[..., Any]] = weakref.WeakSet()
+# Each wrapper, with the newer versions that it overrides.
+_dispatchers: weakref.WeakKeyDictionary[Callable[..., Any], set[int]] = weakref.WeakKeyDictionary()
 
 
 def dispatch_versions(kind: type, outdated: Container[str] = ()) -> None:
@@ -37,6 +38,25 @@ def _versions_of(kind: type) -> dict[str, dict[int, str]]:
         if mark is not None and mark.kind == "command":
             found.setdefault(mark.name or attribute, {})[mark.version] = attribute
     return found
+
+
+def has_versions(kind: type) -> bool:
+    """Reports whether any command of a class has several versions."""
+    return any(len(attributes) > 1 for attributes in _versions_of(kind).values())
+
+
+def newest_version(kind: type, name: str) -> str:
+    """Returns the attribute with the newest version of a command, or an empty string if the class lacks the command."""
+    attributes = _versions_of(kind).get(name)
+    return attributes[max(attributes)] if attributes else ""
+
+
+def runs_instead(active: Any, function: Any) -> bool:
+    """Reports whether a call of ``function`` from outside its command runs the method ``active``."""
+    if active is None or function not in _dispatchers:
+        return False
+    version: int = active.__oarlock__.version
+    return version > function.__oarlock__.version and version not in _dispatchers[function]
 
 
 def _active_version(instance: Any, name: str) -> int:
@@ -82,5 +102,5 @@ def _dispatcher(function: Callable[..., Any], name: str, version: int, inherited
         finally:
             running.entered = outer
 
-    _dispatchers.add(dispatch)
+    _dispatchers[dispatch] = inherited
     return dispatch

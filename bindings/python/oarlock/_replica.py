@@ -192,6 +192,7 @@ class Replica(Versioned, Layer, Admitter):
 
     def __init__(self, kind: type) -> None:
         self.model = get_model(kind)
+        self.model.before_replica()
         self._replicated_name = self.model.options.application
         self._group = Group(LEVEL_MAX)
         # A state machine that wraps a Replica passes on no level, so that Replica keeps the rules of level 1.

@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple, Optional, TypeVar, Union, overload
 
 from . import _lower_levels
+from ._changed_results import ChangedResults
 from ._codecs import Convert, Rules, decoder, encoder, initial_value
 from ._initial import InitialStates
 from ._inner_calls import dispatch_versions
@@ -322,6 +323,17 @@ class Model:
             self.initial.create(0)
         except TypeError as error:
             raise TypeError(f"{kind.__name__}() must create the initial state when called without arguments: {error}") from error
+        self._changed_results = ChangedResults(self.state, self.packages)
+        self._has_replica = False
+        if not options.strict:
+            self._changed_results.warn_of_initial_values()
+            self._changed_results.warn_of_inner_calls()
+
+    def before_replica(self) -> None:
+        """Searches for inner calls once more, because functions that follow the class in its module exist only now."""
+        if not self.options.strict and not self._has_replica:
+            self._has_replica = True
+            self._changed_results.warn_of_inner_calls()
 
     def changed_class_attribute(self) -> Optional[str]:
         """Returns the name of a container that has changed although it belongs to a class, and not to the state."""
@@ -418,7 +430,8 @@ def replicated(kind: Optional[type[T]] = None, **options: Any) -> Union[type[T],
     - ``local`` lists attributes that belong to one server, such as caches and connections. A restore runs the
       constructor to create them. Loggers and locks need no entry.
     - ``strict`` makes all other attributes part of the state. One that a snapshot cannot store is then an error, and
-      not only a problem in the status.
+      not only a problem in the status. A class without ``strict`` gets a RuntimeWarning for each initial value and each
+      inner call whose result on a new cluster differs from that with oarlock 0.3.0.
 
     A subclass that is decorated too inherits the arguments that it does not give.
     """

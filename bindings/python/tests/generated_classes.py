@@ -152,10 +152,11 @@ def random_root(rng: random.Random, generations: int) -> Record:
 
 
 class Program:
-    """One generation of a class. ``rare`` is the share of values that do not have their declared type."""
+    """One generation of a class. ``rare`` is the share of values that do not have their declared type. ``loose`` is the
+    share of initial values that have another type, which a call would convert."""
 
-    def __init__(self, root: Record, generation: int, rare: float) -> None:
-        self.root, self.generation, self._rare = root, generation, rare
+    def __init__(self, root: Record, generation: int, rare: float, loose: float = 0) -> None:
+        self.root, self.generation, self._rare, self._loose = root, generation, rare, loose
         self.classes: dict[Record, type] = {}
         self._dropped: list[str] = []
         self._renamed: dict[str, str] = {}
@@ -197,11 +198,22 @@ class Program:
         return self.value(member.shape, member.first_name, 0)
 
     def value(self, shape, key: str, rare: float) -> Any:
+        value = self._exact_value(shape, key, rare)
+        if not self._loose or random.Random(key + "~").random() >= self._loose:
+            return value
+        if shape in (float, decimal.Decimal):
+            return 2
+        if shape is Any and type(value) is list:
+            return tuple(value)
+        subclass = {"list": Bag, "dict": Table}.get(shape[0]) if isinstance(shape, tuple) else None
+        return value if subclass is None else subclass(value)
+
+    def _exact_value(self, shape, key: str, rare: float) -> Any:
         rng = random.Random(key)
         if rng.random() < rare:
             return rng.choice(RARE)(self.value(Any, key + "r", rare))
         if shape is Any:
-            return self.value(rng.choice([*PLAIN, ("list", Any), ("dict", str, Any)]), key + "a", rare)
+            return self._exact_value(rng.choice([*PLAIN, ("list", Any), ("dict", str, Any)]), key + "a", rare)
         if isinstance(shape, Record):
             values = {m.name(self.generation): self.value(m.shape, key + m.first_name, rare) for m in self.members(shape)}
             return self.classes[shape](**values)

@@ -1,0 +1,176 @@
+"""Finds the calls in an application's code that run a newer version of a command than the one that they name.
+
+It reads bytecode, because the source may be missing. It follows calls by name from each method that a new group runs.
+"""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import dis
+import inspect
+from collections.abc import Iterator, Mapping
+from types import CodeType
+from typing import Any, NamedTuple, Optional
+
+from ._failures import is_application
+from ._inner_calls import has_versions, newest_version, runs_instead
+from ._types import Type
+
+_CONTAINER_METHODS = frozenset(name for cls in (list, set, dict, str, collections.deque, collections.Counter) for name in dir(cls))
+
+_Entered = frozenset[tuple[type, str]]  # The class and the name of each running command, as in ``running.entered``.
+
+
+class Redirection(NamedTuple):
+    """The function ``caller`` calls the attribute ``called``, and the attribute ``newest`` runs."""
+
+    caller: str
+    called: str
+    newest: str
+
+
+class _Value(NamedTuple):
+    """What is known about a value. The default is a value about which nothing is known."""
+
+    declared: Optional[Type] = None
+    bases: tuple[type, ...] = ()  # Where methods are looked up, after ``super()`` or the name of a base class.
+    is_self: bool = False
+    is_argument: bool = False
+    module: Any = None
+
+
+def _functions_in(member: Any) -> Iterator[Any]:
+    """Yields the functions behind a method or a property."""
+    for inner in (member, *(getattr(member, name, None) for name in ("__func__", "fget", "fset", "func"))):
+        if inspect.isfunction(inner):
+            yield inner
+
+
+def _visible_names(function: Any) -> dict[str, Any]:
+    names = dict(function.__globals__)
+    for name, cell in zip(function.__code__.co_freevars, function.__closure__ or ()):
+        with contextlib.suppress(ValueError):  # The variable has no value yet.
+            names[name] = cell.cell_contents
+    return names
+
+
+def _is_element(t: Type) -> bool:
+    return "[" in t.path
+
+
+def find_redirections(root: Type, packages: frozenset[str]) -> list[Redirection]:
+    """Searches the code of a replicated class. See ``is_application`` for ``packages``."""
+    search = _Search(root, packages)
+    if not any(has_versions(t.cls) for t in search.objects):
+        return []
+    for t in search.objects:
+        for name, function in inspect.getmembers(t.cls, inspect.isfunction):
+            mark = getattr(function, "__oarlock__", None)
+            if mark is None:
+                is_entrance = name.startswith("__") and name.endswith("__") and search.is_own(function)
+            else:
+                is_entrance = t is root and (mark.kind != "command" or newest_version(t.cls, mark.name or name) == name)
+            if is_entrance:
+                search.call(t, name, function, frozenset(), "")
+    return sorted(search.found)
+
+
+class _Search:
+    def __init__(self, root: Type, packages: frozenset[str]) -> None:
+        self.objects = [t for t in root.walk() if t.kind == "object"]
+        self.found: set[Redirection] = set()
+        self._packages = packages
+        self._visited: set[tuple[Any, Optional[Type], _Entered]] = set()
+
+    def is_own(self, function: Any) -> bool:
+        """Reports whether the application defines a function."""
+        module = str(function.__module__)
+        return module.partition(".")[0] != __package__ and is_application(module, function.__code__.co_filename, self._packages)
+
+    def call(self, t: Type, attribute: str, function: Any, entered: _Entered, caller: str) -> None:
+        """Follows the call of a method on an object of type ``t``."""
+        mark = getattr(function, "__oarlock__", None)
+        if mark is not None and mark.kind == "command" and (t.cls, name := mark.name or attribute) not in entered:
+            newest = newest_version(t.cls, name)
+            if runs_instead(getattr(t.cls, newest, None), function):
+                if getattr(t.cls, newest).__oarlock__.legacy:  # This package's own versions only correct wrong results.
+                    self.found.add(Redirection(caller, attribute, newest))
+                return
+            if attribute == newest:
+                entered |= {(t.cls, name)}
+        self._visit(function, t, entered)
+
+    def _visit(self, function: Any, owner: Optional[Type], entered: _Entered) -> None:
+        function = inspect.unwrap(function)
+        if not inspect.isfunction(function) or (function, owner, entered) in self._visited:
+            return
+        self._visited.add((function, owner, entered))
+        code = function.__code__
+        variables = dict.fromkeys(code.co_varnames[: code.co_argcount + code.co_kwonlyargcount], _Value(is_argument=owner is None))
+        if owner is not None and code.co_argcount:
+            variables[code.co_varnames[0]] = _Value(owner, is_self=True)
+        caller = function.__name__ if owner is None else f"{owner.cls.__name__}.{function.__name__}"
+        self._read(code, variables, _visible_names(function), owner, entered, caller)
+
+    def _read(
+        self, code: CodeType, variables: dict[str, _Value], names: Mapping[str, Any], owner: Optional[Type], entered: _Entered, caller: str
+    ) -> None:
+        top, inherited = _Value(), None  # The value that the last instruction has loaded, and that of a pending super().
+        for step in dis.get_instructions(code):
+            operation, name = step.opname, step.argval
+            if isinstance(name, tuple) and "FAST" in operation:  # From Python 3.13, one instruction can have two variables.
+                name = name[-1]
+                operation = "LOAD_FAST" if "_LOAD_FAST" in operation else "STORE_FAST"
+            if operation in ("LOAD_ATTR", "LOAD_METHOD", "LOAD_SUPER_ATTR"):
+                top, inherited = self._attribute(inherited or top, name, owner, entered, caller), None
+            elif operation == "LOAD_GLOBAL" and name == "super" and owner is not None:
+                bases = owner.cls.__mro__
+                position = bases.index(names["__class__"]) if names.get("__class__") in bases else 0
+                inherited = _Value(owner, bases[position + 1 :], is_self=True)
+            elif operation.startswith(("LOAD_FAST", "LOAD_DEREF")) and name in variables:
+                top = variables[name]
+            elif operation in ("LOAD_GLOBAL", "LOAD_DEREF"):
+                top = self._global(names.get(name), owner, entered)
+            elif operation in ("STORE_FAST", "STORE_DEREF"):
+                variables[name], top = top, _Value()
+            elif operation != "EXTENDED_ARG":
+                top = _Value()
+        for constant in code.co_consts:
+            if inspect.iscode(constant):
+                outer = {name: value for name, value in variables.items() if name in constant.co_freevars}
+                self._read(constant, outer, names, owner, entered, caller)
+            elif "getattr" in code.co_names:
+                for name in constant if isinstance(constant, (tuple, frozenset)) else [constant]:
+                    if isinstance(name, str):
+                        self._attribute(_Value(is_argument=True), name, owner, entered, caller)
+
+    def _global(self, value: Any, owner: Optional[Type], entered: _Entered) -> _Value:
+        """Follows a function or a class of the application that is outside the state."""
+        if inspect.ismodule(value):
+            return _Value(module=value)
+        members = [value]
+        if isinstance(value, type):
+            if owner is not None and value in owner.cls.__mro__:
+                return _Value(owner, value.__mro__, is_self=True)
+            is_state = any(value in t.cls.__mro__ for t in self.objects)
+            members = [] if is_state else [function for member in vars(value).values() for function in _functions_in(member)]
+        for member in members:
+            if inspect.isfunction(member) and self.is_own(member):
+                self._visit(member, None, entered)
+        return _Value()
+
+    def _attribute(self, value: _Value, name: str, owner: Optional[Type], entered: _Entered, caller: str) -> _Value:
+        """Follows the methods that an attribute may be, and returns what is known about it."""
+        if value.module is not None:
+            return self._global(vars(value.module).get(name), owner, entered)
+        if value.declared is not None and value.declared.kind != "any":
+            types = [value.declared] if value.declared.kind == "object" else []
+        else:  # Take `seen.add(1)` for the method of a set, unless the state has objects that only a variable can reach.
+            types = [t for t in self.objects if name not in _CONTAINER_METHODS or value.is_argument or _is_element(t)]
+        for t in types:
+            member = next((vars(base)[name] for base in value.bases or t.cls.__mro__ if name in vars(base)), None)
+            is_another_object = _is_element(t) and not value.is_self
+            for function in _functions_in(member):
+                self.call(t, name, function, frozenset() if is_another_object else entered, caller)
+        return next((_Value(field.type) for field in (value.declared.fields if value.declared else ()) if field.name == name), _Value())
