@@ -16,6 +16,7 @@ import (
 
 	library "github.com/oarlock/oarlock"
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/compat"
 	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
@@ -117,7 +118,7 @@ func TestReleaseWithShardsIsUpgradedAndDowngradedServerByServer(t *testing.T) {
 		}
 		addShards("upgraded")
 		awaitHealthy()
-		c.requireLevel(1)
+		c.requireLevel(compat.Level(version))
 		oarlock(t, "snapshot", c.path, "1", "2").succeeds(t) // Server 3 replays the entries of new leaders instead.
 		for _, m := range c.conf.Members {
 			require.NoError(t, nodes[m.ID].Close())

@@ -154,8 +154,11 @@ func (app typedApplication) upgradeAndDowngrade(t *testing.T) {
 		c.restartAs(app.current, 1)
 		oarlock(t, "verify", c.path).succeeds(t) // Both versions give the state the same hash.
 		c.restartAs(app.current, 2, 3)
-		c.raiseLevel().succeeds(t)
-		c.requireRefusedAfterFinalizing(3, app.old)
+		c.requireLevel(compat.Level(app.release))
+		if compat.Level(app.release) < 2 {
+			c.raiseLevel().succeeds(t)
+			c.requireRefusedAfterFinalizing(3, app.old)
+		}
 		command, file := releasedBinary(t, app.release), filepath.Join(t.TempDir(), "history")
 		runToEnd(t, nil, command, "backup", c.path, file, "--history").succeeds(t)
 		runToEnd(t, nil, command, "rollback", c.path, file, "--confirm", c.conf.Cluster.String()).succeeds(t)

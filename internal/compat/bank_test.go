@@ -17,7 +17,7 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// This file is the application that wrote testdata/0.3.0/bank*. It must compile against that release, and behave as it did
+// This file is the application that wrote testdata/*/bank*. It must compile against 0.3.0, and behave as it did
 // then. Its Model has every fault that 0.3.0 accepted in silence.
 
 type (

@@ -15,15 +15,25 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// unpack copies one kind of store that 0.3.0 wrote into a new directory.
-func unpack[R any](t *testing.T, kind string) (dir string, r R) {
+// forRecordedReleases runs a parallel subtest for each release that wrote test data.
+func forRecordedReleases(t *testing.T, test func(t *testing.T, version string)) {
 	t.Parallel()
-	files, err := zip.OpenReader(filepath.Join("testdata", "0.3.0", kind+".zip"))
+	for _, version := range []string{"0.3.0", "0.4.0"} {
+		t.Run(version, func(t *testing.T) {
+			t.Parallel()
+			test(t, version)
+		})
+	}
+}
+
+// unpack copies one kind of store that a release wrote into a new directory.
+func unpack[R any](t *testing.T, version, kind string) (dir string, r R) {
+	files, err := zip.OpenReader(filepath.Join("testdata", version, kind+".zip"))
 	require.NoError(t, err)
 	defer files.Close()
 	dir = t.TempDir()
 	require.NoError(t, os.CopyFS(dir, files))
-	text, err := os.ReadFile(filepath.Join("testdata", "0.3.0", kind+".json"))
+	text, err := os.ReadFile(filepath.Join("testdata", version, kind+".json"))
 	require.NoError(t, err)
 	require.NoError(t, json.Unmarshal(text, &r))
 	return dir, r
@@ -55,16 +65,23 @@ func removeStates(t *testing.T, dir string) {
 }
 
 func TestStoresOfTheReleaseReplayToTheSameResultsAndContinue(t *testing.T) {
-	t.Parallel()
+	forRecordedReleases(t, replayStores)
+}
+
+func replayStores(t *testing.T, version string) {
 	for _, kind := range []string{"segments", "pebble"} {
 		for _, from := range []string{"the snapshots", "the first entry"} {
 			t.Run(kind+" from "+from, func(t *testing.T) {
-				dir, r := unpack[recording](t, kind)
+				t.Parallel()
+				dir, r := unpack[recording](t, version, kind)
 				if from == "the first entry" {
 					removeStates(t, dir)
 				}
 				s := startDepot(t, dir, oarlock.Start)
 				require.Equal(t, r.Stored, s.state(true))
+				status, err := s.Upgrade(s.ctx, oarlock.UpgradeShow)
+				require.NoError(t, err)
+				require.Equal(t, Level(version), status.Level)
 				require.NotEmpty(t, r.Sessions)
 				for _, c := range r.Sessions { // A retry returns the result from the snapshot or from the replay.
 					result, index, err := s.Server().ProposeIndexed(s.ctx,
@@ -80,10 +97,14 @@ func TestStoresOfTheReleaseReplayToTheSameResultsAndContinue(t *testing.T) {
 }
 
 func TestBackupsAndTheArchiveOfTheReleaseAreRestored(t *testing.T) {
-	t.Parallel()
+	forRecordedReleases(t, restoreBackups)
+}
+
+func restoreBackups(t *testing.T, version string) {
 	for _, name := range []string{"set.backup", "history.backup", "archive"} {
 		t.Run(name, func(t *testing.T) {
-			old, r := unpack[recording](t, "segments")
+			t.Parallel()
+			old, r := unpack[recording](t, version, "segments")
 			dir := t.TempDir()
 			requireContinued(startDepot(t, dir, func(o oarlock.Options) (*oarlock.Node, error) {
 				o.Cluster = "restored"
@@ -94,7 +115,11 @@ func TestBackupsAndTheArchiveOfTheReleaseAreRestored(t *testing.T) {
 }
 
 func TestStoreOfTheReleaseIsRolledBackToItsArchiveAndItsBackup(t *testing.T) {
-	dir, r := unpack[recording](t, "segments")
+	forRecordedReleases(t, rollBackStore)
+}
+
+func rollBackStore(t *testing.T, version string) {
+	dir, r := unpack[recording](t, version, "segments")
 	_, err := archive.Check(t.Context(), archive.Directory(filepath.Join(dir, "archive")))
 	require.NoError(t, err)
 	s := startDepot(t, dir, oarlock.Start)
@@ -105,10 +130,14 @@ func TestStoreOfTheReleaseIsRolledBackToItsArchiveAndItsBackup(t *testing.T) {
 }
 
 func TestFaultyModelOfTheReleaseKeepsItsResultsAndRisesALevel(t *testing.T) {
-	t.Parallel()
+	forRecordedReleases(t, continueFaultyModel)
+}
+
+func continueFaultyModel(t *testing.T, version string) {
 	for _, kind := range []string{"bank-log", "bank-snapshot"} {
 		t.Run(kind, func(t *testing.T) {
-			dir, want := unpack[bankRecording](t, kind)
+			t.Parallel()
+			dir, want := unpack[bankRecording](t, version, kind)
 			s, got := continueBank(t, dir, want.Sessions)
 			state := s.state()
 			status, err := s.Upgrade(s.ctx, oarlock.UpgradeLevel2)

@@ -21,7 +21,7 @@ import (
 	"github.com/oarlock/oarlock/statemachine/pebblestate"
 )
 
-// This file is the application that wrote testdata/0.3.0. It must compile against that release, and behave as it did
+// This file is the application that wrote the stores in testdata. It must compile against 0.3.0, and behave as it did
 // then. Its one server has a Model in group 1, a pebblestate machine in group 2, and key-value stores in shards.
 
 type (

@@ -1,5 +1,6 @@
-"""Edits of a class that change its past with oarlock 0.3.0. Level 1 must give the same states and results. With a file
-as its argument, it records the histories there; internal/compat/testdata/README.md has the command."""
+"""Edits of a class that change its past with oarlock 0.3.0. Each level must give the states and results of its
+release. With a file and a level as its arguments, it records the histories there; internal/compat/testdata/README.md has
+the command."""
 
 from __future__ import annotations
 
@@ -46,9 +47,9 @@ EDITS = {"changed default": {"initial": 100}, "renamed attribute": {"attribute":
 LOG = [call for voucher in (1, 2, 2) for call in (("spend", 3), ("redeem", 1), ("redeem", voucher))]
 
 
-def run(kind, last_index, restored=None):
+def run(kind, level, last_index, restored=None):
     """Executes the log up to an index, from its start or from the snapshot with which an earlier run has ended."""
-    replica, steps, applied = started(kind), [], 0
+    replica, steps, applied = started(kind, level), [], 0
     if restored is not None:
         applied = restored["steps"][-1]["index"]
         replica.restore(io.BytesIO(bytes.fromhex(restored["steps"][-1]["snapshot"])))
@@ -60,19 +61,20 @@ def run(kind, last_index, restored=None):
     return {"schema": replica.schema(), "steps": steps}
 
 
-def history_of_edit(edit):
+def history_of_edit(edit, level):
     """Returns the runs of both programs. A replay and a restore give different states, so it has both."""
     original, edited = wallet(), wallet(**EDITS[edit])
-    first = run(original, 3)
-    replayed, restored = run(edited, 6), run(edited, 6, first)
+    first = run(original, level, 3)
+    replayed, restored = run(edited, level, 6), run(edited, level, 6, first)
     return {
         "first": first,
         "replayed": replayed,
         "restored": restored,
-        "back from replayed": run(original, 9, replayed),
-        "back from restored": run(original, 9, restored),
+        "back from replayed": run(original, level, 9, replayed),
+        "back from restored": run(original, level, 9, restored),
     }
 
 
 if __name__ == "__main__":
-    Path(sys.argv[1]).write_bytes(gzip.compress(json.dumps({edit: history_of_edit(edit) for edit in EDITS}).encode(), mtime=0))
+    histories = {edit: history_of_edit(edit, int(sys.argv[2])) for edit in EDITS}
+    Path(sys.argv[1]).write_bytes(gzip.compress(json.dumps(histories).encode(), mtime=0))

@@ -1,5 +1,5 @@
-"""A class that meets the faults of oarlock 0.3.0. It must run on that release, and behave as it did then. With a file as
-its argument, it records its history there; internal/compat/testdata/README.md has the command."""
+"""A class that meets the faults of oarlock 0.3.0. It must run on that release, and behave as it did then. With a file
+and a level as its arguments, it records its history there; internal/compat/testdata/README.md has the command."""
 
 from __future__ import annotations
 
@@ -86,10 +86,12 @@ class Cinema:
 CALLS = [("sell",), ("spend",), ("close_day",), ("stock.replace", "pair", [1, 2], 3), ("lock",), ("draw",), ("admit",), ("jobs.get",), ("jobs.get",)]
 
 
-def started(kind=Cinema):
-    """Returns a replica of a group that oarlock 0.3.0 has created."""
+def started(kind=Cinema, level=1):
+    """Returns a replica of a new group. oarlock 0.3.0 has only level 1."""
     replica = oarlock.Replica(kind)
     replica.set_schema(None, True)
+    if level > 1:
+        replica._set_level(level)
     replica.set_schema(None, False)
     replica.change_schema(replica.schema())
     return replica
@@ -99,15 +101,15 @@ def execute(replica, index, name, *arguments):
     return unpack(replica.apply(oarlock.Entry(index, 1, index, replica.model.methods[name].encode_call(arguments, {}))))
 
 
-def history():
+def history(level):
     """Returns the schema, and the result, hash and snapshot after each call. The replica restarts before the third round."""
-    replica, steps = started(), []
+    replica, steps = started(level=level), []
     for index, call in enumerate(CALLS * 3, 1):
         result, snapshot = execute(replica, index, *call), io.BytesIO()
         replica.snapshot(snapshot)
         steps.append({"result": result, "hash": replica.state_hash(), "snapshot": snapshot.getvalue().hex()})
         if index == 2 * len(CALLS):
-            replica = started()
+            replica = started(level=level)
             replica.restore(io.BytesIO(snapshot.getvalue()))
     return {"schema": replica.schema(), "steps": steps}
 
@@ -115,4 +117,4 @@ def history():
 if __name__ == "__main__":
     import released_faults  # Snapshots name the module of Member, which must not be __main__.
 
-    Path(sys.argv[1]).write_bytes(gzip.compress(json.dumps(released_faults.history()).encode(), mtime=0))
+    Path(sys.argv[1]).write_bytes(gzip.compress(json.dumps(released_faults.history(int(sys.argv[2]))).encode(), mtime=0))

@@ -1,4 +1,4 @@
-"""The application that wrote shop.zip and shop.json in internal/compat/testdata/0.3.0. It must run on that release, and
+"""The application that wrote shop.zip and shop.json in internal/compat/testdata. It must run on 0.3.0, and
 behave as it did then. With a directory as its argument, it writes both files there."""
 
 from __future__ import annotations
@@ -118,13 +118,15 @@ def run(shop, number):
 
 def record(to, port=4681):
     with tempfile.TemporaryDirectory() as temporary:
-        files = Path(temporary)
-        with serving(files / "data", port, oarlock.Node.create) as (node, shop):
+        files, live = Path(temporary) / "files", Path(temporary) / "live"
+        files.mkdir()
+        with serving(live, port, oarlock.Node.create) as (node, shop):
             run(shop, 1)
             node.backup(files / "first.backup", TIMEOUT)  # It leaves a snapshot in the store.
             first, before = shop.show(), set(node.machine.results)
             second = run(shop, 2)
             recording = {"first": first, "second": second, "stored": shop.show()}
+            shutil.copytree(live, files / "data")  # At level 2, the stop takes a snapshot, which would leave nothing to replay.
         recording["hash"] = node.machine.state_hash()
         recording["replayed"] = {index: result for index, result in node.machine.results.items() if index not in before}
         for reserve in (files / "data" / "log").glob("reserve*"):

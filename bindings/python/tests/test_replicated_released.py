@@ -1,4 +1,4 @@
-"""What a replicated class stored with oarlock 0.3.0 opens, replays to the same results, and continues as it did then."""
+"""What a replicated class stored with a release opens, replays to the same results, and continues as it did then."""
 
 from __future__ import annotations
 
@@ -14,71 +14,84 @@ import pytest
 from conftest import HERE, TIMEOUT, free_ports
 from one_replica import announce, snapshot_of, start
 from released_edits import EDITS, history_of_edit
-from released_faults import CALLS, Cinema, execute, history, started
+from released_faults import CALLS, Cinema, execute, started
 from released_shop import run, serving
 
 import oarlock
 
-DATA = HERE.parents[2] / "internal" / "compat" / "testdata" / "0.3.0"
-RECORDED = json.loads((DATA / "shop.json").read_text())
-FAULTS = json.loads(gzip.decompress((DATA / "cinema.json.gz").read_bytes()))
-EDITED = json.loads(gzip.decompress((DATA / "wallet.json.gz").read_bytes()))
+DATA = HERE.parents[2] / "internal" / "compat" / "testdata"
+LEVELS = {"0.3.0": 1, "0.4.0": 2}  # The releases that wrote test data, and the level of their new groups.
+
+
+def histories(release, name):
+    return json.loads(gzip.decompress((DATA / release / f"{name}.json.gz").read_bytes()))
+
+
+@pytest.fixture(scope="module", params=LEVELS)
+def release(request):
+    return request.param
 
 
 @pytest.fixture
-def files(tmp_path):
-    shutil.unpack_archive(DATA / "shop.zip", tmp_path)
+def recorded(release):
+    return json.loads((DATA / release / "shop.json").read_text())
+
+
+@pytest.fixture
+def files(release, tmp_path):
+    shutil.unpack_archive(DATA / release / "shop.zip", tmp_path)
     for path in tmp_path.rglob("*"):  # The server refuses a directory that other users can write to.
         path.chmod(0o700)
     return tmp_path
 
 
-def test_a_store_of_the_release_replays_and_continues(files):
+def test_a_store_of_the_release_replays_and_continues(files, recorded):
     port = free_ports(1)
     with serving(files / "data", port) as (node, shop):
-        assert shop.show() == RECORDED["stored"]
-    assert RECORDED["replayed"] and node.machine.results == RECORDED["replayed"]
-    assert node.machine.state_hash() == RECORDED["hash"]
+        assert shop.show() == recorded["stored"]
+    assert recorded["replayed"] and node.machine.results == recorded["replayed"]
+    assert node.machine.state_hash() == recorded["hash"]
     with serving(files / "data", port) as (node, shop):
-        assert run(shop, 3) == RECORDED["third"]
-        assert shop.show() == RECORDED["final"]
+        assert run(shop, 3) == recorded["third"]
+        assert shop.show() == recorded["final"]
 
 
-def test_a_backup_of_the_release_is_restored_and_continues(files):
+def test_a_backup_of_the_release_is_restored_and_continues(files, recorded):
     def restore(node):
         return node.create_from_backup(files / "first.backup")
 
     with serving(files / "restored", free_ports(1), restore, cluster="restored") as (_, shop):
-        assert shop.show() == RECORDED["first"]
-        assert run(shop, 2) == RECORDED["second"]
-        assert shop.show() == RECORDED["stored"]
+        assert shop.show() == recorded["first"]
+        assert run(shop, 2) == recorded["second"]
+        assert shop.show() == recorded["stored"]
 
 
-def test_a_store_of_the_release_continues_at_level_2(files):
+def test_a_store_of_the_release_continues_at_level_2(release, files, recorded):
     port = free_ports(1)
     with serving(files / "data", port) as (node, _):
-        assert node.upgrade(timeout=TIMEOUT).level == 1
+        assert node.upgrade(timeout=TIMEOUT).level == LEVELS[release]
         assert node.upgrade(oarlock.UpgradeAction.LEVEL_2, TIMEOUT).level == 2
     with serving(files / "data", port) as (_, shop):
-        assert run(shop, 3) == RECORDED["third"]
-        assert shop.show() == RECORDED["final"]
+        assert run(shop, 3) == recorded["third"]
+        assert shop.show() == recorded["final"]
 
 
-def test_level_1_keeps_the_faults_of_the_release():
-    replayed = history()
+def test_each_level_keeps_the_results_hashes_and_snapshots_of_its_release(release):
+    # Use a new process, because a snapshot of level 2 lists the subclasses that other tests have defined.
+    replayed = json.loads(output_of(HERE.parent, f"import json, released_faults; print(json.dumps(released_faults.history({LEVELS[release]})))"))
     if sys.version_info < (3, 11):  # These versions make an argument with the default None optional.
         replayed["schema"] = [item for item in replayed["schema"] if not item.endswith(".Default optional")]
-    assert replayed == FAULTS
+    assert replayed == histories(release, "cinema")
 
 
 @pytest.mark.parametrize("edit", EDITS)
-def test_an_edited_class_replays_and_restores_as_in_the_release_at_level_1(edit):
-    assert history_of_edit(edit) == EDITED[edit]
+def test_an_edited_class_replays_and_restores_as_in_the_release(release, edit):
+    assert history_of_edit(edit, LEVELS[release]) == histories(release, "wallet")[edit]
 
 
 def test_raising_the_level_keeps_the_state_and_ends_the_faults():
     replica = started()
-    replica.restore(io.BytesIO(bytes.fromhex(FAULTS["steps"][-1]["snapshot"])))
+    replica.restore(io.BytesIO(bytes.fromhex(histories("0.3.0", "cinema")["steps"][-1]["snapshot"])))
     before = repr(replica.state)
     announce(replica, replica.schema(), 2)
     for raised in (replica, start(oarlock.Replica(Cinema), replica.schema(), 2, replica)):
@@ -87,10 +100,11 @@ def test_raising_the_level_keeps_the_state_and_ends_the_faults():
 
 
 @pytest.fixture(scope="module")
-def package_of_the_release(tmp_path_factory):
-    directory, commit = tmp_path_factory.mktemp("release"), dict(map(str.split, (DATA.parents[1] / "releases.txt").read_text().splitlines()))["0.3.0"]
+def package_of_the_release(release, tmp_path_factory):
+    directory = tmp_path_factory.mktemp("release")
+    commit = dict(map(str.split, (DATA.parent / "releases.txt").read_text().splitlines()))[release]
     if not shutil.which("git") or subprocess.run(["git", "cat-file", "-e", commit], cwd=HERE, capture_output=True).returncode != 0:
-        pytest.skip("the history lacks release 0.3.0")
+        pytest.skip(f"the history lacks release {release}")
     subprocess.run(["git", "archive", "--output", directory / "source.zip", commit, "oarlock"], cwd=HERE.parent, check=True)
     shutil.unpack_archive(directory / "source.zip", directory)
     return directory
@@ -101,11 +115,14 @@ def output_of(package, program, stdin=b""):
     return subprocess.run([sys.executable, "-c", program], input=stdin, stdout=subprocess.PIPE, cwd=HERE, env=environment, check=True).stdout
 
 
-def test_the_release_reads_a_snapshot_of_level_2(package_of_the_release):
+def test_the_release_reads_a_snapshot_of_level_2(release, package_of_the_release):
     replica, shown = oarlock.Replica(Cinema), "s.seats, s.sold, dict(s.credit), s.guests, s.days, s.opens.isoformat(), s.jobs"
     for call in CALLS:
         execute(replica, 1, *call)
-    program = f"import sys, released_faults; r = released_faults.started(); r.restore(sys.stdin.buffer); s = r.state; print(({shown}), end='')"
+    program = (
+        f"import sys, released_faults; r = released_faults.started(level={LEVELS[release]}); r.restore(sys.stdin.buffer); "
+        f"s = r.state; print(({shown}), end='')"
+    )
     assert output_of(package_of_the_release, program, snapshot_of(replica)).decode() == str(eval(shown, {"s": replica.state}))
 
 
@@ -117,6 +134,8 @@ for seed in range(int(os.environ.get("OARLOCK_PYTHON_SEEDS", "5"))):
     for generation in range(3):
         replica = oarlock.Replica(Program(root, generation, 0.2).kind)
         replica.set_schema(None, True)
+        if LEVEL > 1:
+            replica._set_level(LEVEL)
         replica.set_schema(items, False)
         try:
             data and replica.restore(io.BytesIO(data.getvalue()))
@@ -132,5 +151,6 @@ for seed in range(int(os.environ.get("OARLOCK_PYTHON_SEEDS", "5"))):
 """
 
 
-def test_generated_classes_have_the_hashes_and_snapshots_of_the_release_at_level_1(package_of_the_release):
-    assert output_of(HERE.parent, GENERATED).splitlines() == output_of(package_of_the_release, GENERATED).splitlines()
+def test_generated_classes_have_the_hashes_and_snapshots_of_the_release(release, package_of_the_release):
+    program = f"LEVEL = {LEVELS[release]}{GENERATED}"
+    assert output_of(HERE.parent, program).splitlines() == output_of(package_of_the_release, program).splitlines()

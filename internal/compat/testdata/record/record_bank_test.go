@@ -24,7 +24,11 @@ func TestRecordBank(t *testing.T) {
 		return b.add(amount)
 	})
 	pay, login, greet := newEcho(first, "pay", payment{net.IPv6loopback, 5}), newEcho(first, "login", secret("abc")), newEcho(first, "greet", "hello")
-	commands := [][]byte{first.Encode(500), first.Encode(7), pay.Encode(payment{net.IPv6zero, 9}), login.Encode("secret"), greet.Encode("hi")}
+	commands := [][]byte{first.Encode(500), first.Encode(7)}
+	if filepath.Base(*to) == "0.3.0" { // Later releases refuse to encode these commands.
+		commands = append(commands, pay.Encode(payment{net.IPv6zero, 9}), login.Encode("secret"))
+	}
+	commands = append(commands, greet.Encode("hi"))
 	for _, name := range []string{"bank-log", "bank-snapshot"} {
 		dir := t.TempDir()
 		s := startBank(t, dir, first.New(), func(o oarlock.Options) (*oarlock.Node, error) {
@@ -44,6 +48,7 @@ func TestRecordBank(t *testing.T) {
 		}
 		_, err = s.Upgrade(s.ctx, oarlock.UpgradeHold)
 		require.NoError(t, err)
+		require.NoError(t, s.Server().CloseNow()) // At level 2, a clean stop would take a snapshot.
 		require.NoError(t, s.Close())
 		s = startBank(t, dir, newBank(), oarlock.Start)
 		run()

@@ -58,6 +58,7 @@ func TestRecord(t *testing.T) {
 			require.NoError(t, s.Server().TakeSnapshot(s.ctx, group))
 		}
 		if kind == "pebble" { // The databases write table files, and the log gets the entry that migrates the depot.
+			require.NoError(t, s.Server().CloseNow())
 			s.stop()
 			s = startDepot(t, dir, oarlock.Start)
 			require.Eventually(t, func() bool {
@@ -76,6 +77,9 @@ func TestRecord(t *testing.T) {
 		}
 		awaitArchived()
 		stopArchiver()
+		if kind == "segments" { // The other store gets the snapshots that a clean stop takes at level 2.
+			require.NoError(t, s.Server().CloseNow())
+		}
 		s.stop()
 		writeZip(t, dir, filepath.Join(*to, kind+".zip"))
 
