@@ -126,6 +126,7 @@ elif ! searched; then
 The loader does not search $libdir. Tell it once:
   echo $libdir | sudo tee /etc/ld.so.conf.d/oarlock.conf && sudo ldconfig
 or link each program with: -Wl,-rpath,$libdir
+For pkg-config, set: PKG_CONFIG_PATH=$libdir/pkgconfig
 END
 elif ! "$ldconfig" 2>/dev/null; then
 	echo "The loader must learn of the library. Run: sudo ldconfig"
