@@ -1,6 +1,9 @@
 """Finds the calls in an application's code that run a newer version of a command than the one that they name.
 
 It reads bytecode, because the source may be missing. It follows calls by name from each method that a new group runs.
+
+It runs no code of the application. A global may be a lazy proxy, which the lookup of any attribute would evaluate, and
+``isinstance`` looks up ``__class__``. So only ``type(value)`` classifies a value.
 """
 
 from __future__ import annotations
@@ -8,13 +11,13 @@ from __future__ import annotations
 import collections
 import contextlib
 import dis
-import inspect
-from collections.abc import Iterator, Mapping
-from types import CodeType
+import functools
+from collections.abc import Mapping
+from types import CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple, Optional
 
 from ._failures import is_application
-from ._inner_calls import has_versions, newest_version, runs_instead
+from ._inner_calls import dispatches, newest_version, runs_instead
 from ._types import Type
 
 _CONTAINER_METHODS = frozenset(name for cls in (list, set, dict, str, collections.deque, collections.Counter) for name in dir(cls))
@@ -40,11 +43,40 @@ class _Value(NamedTuple):
     module: Any = None
 
 
-def _functions_in(member: Any) -> Iterator[Any]:
-    """Yields the functions behind a method or a property."""
-    for inner in (member, *(getattr(member, name, None) for name in ("__func__", "fget", "fset", "func"))):
-        if inspect.isfunction(inner):
-            yield inner
+_WRAPPERS: dict[Any, tuple[str, ...]] = {  # The attributes that hold the functions of each known type.
+    staticmethod: ("__func__",),
+    classmethod: ("__func__",),
+    MethodType: ("__func__",),
+    property: ("fget", "fset"),
+    functools.cached_property: ("func",),
+    functools.partial: ("func",),
+    functools.partialmethod: ("func",),
+}
+
+
+def _functions_in(member: Any) -> list[Any]:
+    """Returns the functions behind a method or a property."""
+    inner = [getattr(member, name) for cls, names in _WRAPPERS.items() if type(member) is cls for name in names]
+    return [function for function in (member, *inner) if type(function) is FunctionType]
+
+
+def _unwrap(function: Any) -> Any:
+    """Returns the innermost function that ``functools.wraps`` has recorded."""
+    seen = {function}
+    while type(inner := vars(function).get("__wrapped__")) is FunctionType and inner not in seen:
+        seen.add(function := inner)
+    return function
+
+
+def _namespace(value: Any, kind: type) -> Mapping[str, Any]:
+    """Returns ``vars(value)`` for a class or a module, without asking a metaclass or a lazy module."""
+    namespace: Mapping[str, Any] = vars(kind)["__dict__"].__get__(value)
+    return namespace
+
+
+def _methods_of(cls: type) -> dict[str, Any]:
+    members = {name: member for base in reversed(cls.__mro__) for name, member in vars(base).items()}
+    return {name: member for name, member in members.items() if type(member) is FunctionType}
 
 
 def _visible_names(function: Any) -> dict[str, Any]:
@@ -62,10 +94,10 @@ def _is_element(t: Type) -> bool:
 def find_redirections(root: Type, packages: frozenset[str]) -> list[Redirection]:
     """Searches the code of a replicated class. See ``is_application`` for ``packages``."""
     search = _Search(root, packages)
-    if not any(has_versions(t.cls) for t in search.objects):
+    if not any(dispatches(function) for t in search.objects for function in _methods_of(t.cls).values()):
         return []
     for t in search.objects:
-        for name, function in inspect.getmembers(t.cls, inspect.isfunction):
+        for name, function in sorted(_methods_of(t.cls).items()):
             mark = getattr(function, "__oarlock__", None)
             if mark is None:
                 is_entrance = name.startswith("__") and name.endswith("__") and search.is_own(function)
@@ -90,8 +122,7 @@ class _Search:
 
     def call(self, t: Type, attribute: str, function: Any, entered: _Entered, caller: str) -> None:
         """Follows the call of a method on an object of type ``t``."""
-        mark = getattr(function, "__oarlock__", None)
-        if mark is not None and mark.kind == "command" and (t.cls, name := mark.name or attribute) not in entered:
+        if dispatches(function) and (t.cls, name := function.__oarlock__.name or attribute) not in entered:
             newest = newest_version(t.cls, name)
             if runs_instead(getattr(t.cls, newest, None), function):
                 if getattr(t.cls, newest).__oarlock__.legacy:  # This package's own versions only correct wrong results.
@@ -102,8 +133,8 @@ class _Search:
         self._visit(function, t, entered)
 
     def _visit(self, function: Any, owner: Optional[Type], entered: _Entered) -> None:
-        function = inspect.unwrap(function)
-        if not inspect.isfunction(function) or (function, owner, entered) in self._visited:
+        function = _unwrap(function)
+        if (function, owner, entered) in self._visited:
             return
         self._visited.add((function, owner, entered))
         code = function.__code__
@@ -137,7 +168,7 @@ class _Search:
             elif operation != "EXTENDED_ARG":
                 top = _Value()
         for constant in code.co_consts:
-            if inspect.iscode(constant):
+            if type(constant) is CodeType:
                 outer = {name: value for name, value in variables.items() if name in constant.co_freevars}
                 self._read(constant, outer, names, owner, entered, caller)
             elif "getattr" in code.co_names:
@@ -147,23 +178,23 @@ class _Search:
 
     def _global(self, value: Any, owner: Optional[Type], entered: _Entered) -> _Value:
         """Follows a function or a class of the application that is outside the state."""
-        if inspect.ismodule(value):
+        if issubclass(type(value), ModuleType):
             return _Value(module=value)
         members = [value]
-        if isinstance(value, type):
-            if owner is not None and value in owner.cls.__mro__:
+        if issubclass(type(value), type):
+            if owner is not None and any(value is base for base in owner.cls.__mro__):
                 return _Value(owner, value.__mro__, is_self=True)
-            is_state = any(value in t.cls.__mro__ for t in self.objects)
-            members = [] if is_state else [function for member in vars(value).values() for function in _functions_in(member)]
+            is_state = any(value is base for t in self.objects for base in t.cls.__mro__)
+            members = [] if is_state else [function for member in _namespace(value, type).values() for function in _functions_in(member)]
         for member in members:
-            if inspect.isfunction(member) and self.is_own(member):
+            if type(member) is FunctionType and self.is_own(member):
                 self._visit(member, None, entered)
         return _Value()
 
     def _attribute(self, value: _Value, name: str, owner: Optional[Type], entered: _Entered, caller: str) -> _Value:
         """Follows the methods that an attribute may be, and returns what is known about it."""
         if value.module is not None:
-            return self._global(vars(value.module).get(name), owner, entered)
+            return self._global(_namespace(value.module, ModuleType).get(name), owner, entered)
         if value.declared is not None and value.declared.kind != "any":
             types = [value.declared] if value.declared.kind == "object" else []
         else:  # Take `seen.add(1)` for the method of a set, unless the state has objects that only a variable can reach.

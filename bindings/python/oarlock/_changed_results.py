@@ -3,22 +3,29 @@
 from __future__ import annotations
 
 import collections
-import enum
+import contextlib
+import datetime
 import inspect
+import itertools
 import logging
 import warnings
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple, Optional
 
+from . import _lower_levels
 from ._call_search import find_redirections
 from ._forms import FORMS
-from ._initial import InitialStates
 from ._objects import attributes_of
-from ._running import LEVEL_MAX, Group, following
-from ._types import SCALARS, Type
+from ._running import LEVEL_MAX
+from ._state import Writer
+from ._subclasses import class_name, find_class
+from ._types import ANY, SCALARS, Type
 
 log = logging.getLogger("oarlock")
 
+ITEMS_MAX = 100  # Only so many items of each container are compared, so that a large default does not slow an import.
+
+_CONTAINERS = (dict, list, tuple, set, frozenset, collections.deque)
 _ACCEPT = "To accept the new result, pass strict=True to @oarlock.replicated."
 _NEW_VERSION = "On an existing cluster, an edit that changes a result needs a new version"
 
@@ -34,16 +41,33 @@ class ChangedResults:
         """Names each call that runs another version of a command than it did."""
         self._warn(lambda: _inner_calls(self._root, self._packages))
 
-    def warn_of_initial_values(self) -> None:
-        """Names each field and attribute that starts with another value than it did."""
-        self._warn(lambda: _initial_values(self._root))
+    def create_initial_state(self) -> None:
+        """Creates the initial state of level 1, and names each field whose value that converts.
+
+        It compares the two instances that this creates anyway. A further one would advance a counter or a random
+        generator in a default, and so change the state with which a replica starts.
+        """
+        outlines: list[_Outline] = []
+
+        def observe(state: Any) -> None:
+            with self._logging_failure():
+                outlines.append(_Outline(self._root, state))
+
+        observe(_lower_levels.initial_state(self._root, observe))
+        if len(outlines) == 2:
+            self._warn(lambda: _initial_values(*outlines))
+
+    @contextlib.contextmanager
+    def _logging_failure(self) -> Iterator[None]:
+        try:
+            yield
+        except Exception:  # The application's own containers and time zones can raise anything.
+            log.warning("cannot compare the results of %s with those of oarlock 0.3.0", self._root.where, exc_info=True)
 
     def _warn(self, find: Callable[[], Iterable[str]]) -> None:
-        try:
+        texts = []
+        with self._logging_failure():
             texts = list(find())
-        except Exception:  # The search runs constructors, which can raise anything.
-            log.warning("cannot compare the results of %s with those of oarlock 0.3.0", self._root.where, exc_info=True)
-            return
         for text in texts:
             if text not in self._shown:
                 self._shown.add(text)
@@ -75,65 +99,74 @@ def _inner_calls(root: Type, packages: frozenset[str]) -> Iterator[str]:
 class _Item(NamedTuple):
     """A value in a state, without the values inside it."""
 
+    where: str
     cls: Optional[type]  # It is None for a further reference to a value.
-    text: str
+    text: str = ""  # It is empty for a scalar, which ``scalar`` holds.
+    scalar: Any = None
+
+    def __str__(self) -> str:
+        return self.text or repr(self.scalar)
+
+    def is_converted_to(self, old: _Item) -> bool:
+        """Ignores unequal scalars, because two runs of a constructor may produce them, as for a start time."""
+        if self.text:
+            return bool(old.text) and self.cls is not old.cls and old.cls is not None
+        if old.text or (self.cls is old.cls and self.cls in SCALARS):
+            return False
+        return bool(self.scalar == old.scalar) and str(self) != str(old)
 
 
-def _outline(root: Type, state: Any) -> dict[str, list[_Item]]:
-    """Returns the values of each field and attribute, in all objects that have it. It calls no method of the application."""
-    items: dict[str, list[_Item]] = collections.defaultdict(list)
-    local = {t.cls: t.local for t in root.walk() if t.kind == "object"}
-    seen: dict[int, str] = {}
+class _Outline:
+    """The values in the fields of a state. It keeps no object of the state alive."""
 
-    def visit(where: str, value: Any) -> None:
+    def __init__(self, root: Type, state: Any) -> None:
+        self.items: dict[tuple[Any, ...], _Item] = {}  # A key is a field's name, followed by names and positions inside it.
+        self.unstorable: set[str] = set()  # These fields are converted at every level, because a snapshot cannot store them.
+        self._fields = {t.cls: t.fields for t in root.walk() if t.kind == "object"}
+        self._seen: dict[int, str] = {}
+        self._visit((), root.where, state)
+
+    def _visit(self, path: tuple[Any, ...], where: str, value: Any) -> None:
         cls = type(value)
-        if cls in SCALARS or cls in FORMS:
-            items[where].append(_Item(cls, repr(value)))
-        elif isinstance(value, enum.Enum):
-            items[where].append(_Item(cls, f"{cls.__name__}.{value._name_}"))
-        elif id(value) in seen:
-            items[where].append(_Item(None, f"an object that {seen[id(value)]} already holds"))
-        elif isinstance(value, (dict, list, tuple, set, frozenset, collections.deque)):
-            if not isinstance(value, (tuple, frozenset)):
-                seen[id(value)] = where
-            items[where].append(_Item(cls, f"a {cls.__name__} of length {len(value)}"))
-            for inner in [part for pair in value.items() for part in pair] if isinstance(value, dict) else value:
-                visit(where, inner)
-        else:
-            items[where].append(_Item(cls, f"a {cls.__name__}"))
-            if hasattr(cls, "__dataclass_fields__"):
-                if not cls.__dataclass_params__.frozen:
-                    seen[id(value)] = where
-                for name, inner in attributes_of(value).items():
-                    if name not in local.get(cls, ()):
-                        visit(f"{where}.{name}", inner)
-
-    visit(root.where, state)
-    return items
+        if path and not _can_store(value):
+            self.unstorable.add(path[0])
+        elif cls in SCALARS or cls in FORMS:
+            self.items[path] = _Item(where, cls, scalar=value)
+        elif id(value) in self._seen:
+            self.items[path] = _Item(where, None, f"an object that {self._seen[id(value)]} already holds")
+        elif cls in self._fields:
+            self.items[path] = _Item(where, cls, f"a {cls.__name__}")
+            if not cls.__dataclass_params__.frozen:
+                self._seen[id(value)] = where
+            attributes = attributes_of(value)
+            for field in self._fields[cls]:
+                self._visit((*path, field.name), f"{where}.{field.name}", attributes.get(field.name))
+        elif issubclass(cls, _CONTAINERS):
+            self.items[path] = _Item(where, cls, f"a {cls.__name__} of length {len(value)}")
+            if not issubclass(cls, (tuple, frozenset)):
+                self._seen[id(value)] = where
+            for position, item in enumerate(itertools.islice(value.items() if issubclass(cls, dict) else value, ITEMS_MAX)):
+                for side, inner in enumerate(item if issubclass(cls, dict) else [item]):
+                    self._visit((*path, position, side), where, inner)
 
 
-def _initial_values(root: Type) -> Iterator[str]:
-    initial = InitialStates(root, strict=False)  # Use a new one: it caches what it learns from a module that is still loading.
-    with following(Group(0)):
-        constructed = _outline(root, root.cls())
-    old = _outline(root, initial.create(0))
-    if constructed == old:
-        return
-    new = _outline(root, initial.create(LEVEL_MAX))
-    constructs = any(t.constructed for t in root.walk())
-    for where, items in new.items():
-        # Skip the values that differ between any two states, such as a start time.
-        stable = ((item, before) for item, again, before in zip(items, constructed[where], old[where]) if item == again)
-        item, before = next(((item, before) for item, before in stable if item != before), (None, None))
-        if item is None or before is None:
+def _can_store(value: Any) -> bool:
+    """Reports whether a snapshot can store a value that a call accepts, apart from the values inside it."""
+    cls = type(value)
+    if cls in (datetime.datetime, datetime.time):
+        return bool(Writer(ANY, {}, LEVEL_MAX).fingerprint(value))
+    return not issubclass(cls, _CONTAINERS) or cls.__module__ in ("builtins", "collections") or find_class(class_name(cls)) is cls
+
+
+def _initial_values(new: _Outline, old: _Outline) -> Iterator[str]:
+    named = set()
+    for path, item in new.items.items():
+        before = old.items.get(path)
+        if before is None or item.where in named or not item.is_converted_to(before) or path[0] in new.unstorable:
             continue
-        if item.cls is None:
-            edit = "give each place its own object"
-        elif item.cls is before.cls and constructs:
-            edit = f"let the constructor produce {before.text}; 0.3.0 ran __post_init__ twice"
-        else:
-            edit = f"write {before.text} in its initial value"
+        named.add(item.where)
+        edit = "give each place its own object" if item.cls is None else f"write {before} in its initial value"
         yield (
-            f"{where} starts with {item.text} on a new cluster, but started with {before.text} with oarlock 0.3.0. "
+            f"{item.where} starts with {item} on a new cluster, but started with {before} with oarlock 0.3.0. "
             f"To keep the old result, {edit}. {_ACCEPT} {_NEW_VERSION} of the class, whose @oarlock.migration sets the value"
         )

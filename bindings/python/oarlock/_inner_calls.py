@@ -40,9 +40,9 @@ def _versions_of(kind: type) -> dict[str, dict[int, str]]:
     return found
 
 
-def has_versions(kind: type) -> bool:
-    """Reports whether any command of a class has several versions."""
-    return any(len(attributes) > 1 for attributes in _versions_of(kind).values())
+def dispatches(function: Any) -> bool:
+    """Reports whether a call of ``function`` may run another version of its command."""
+    return function in _dispatchers
 
 
 def newest_version(kind: type, name: str) -> str:
@@ -52,8 +52,8 @@ def newest_version(kind: type, name: str) -> str:
 
 
 def runs_instead(active: Any, function: Any) -> bool:
-    """Reports whether a call of ``function`` from outside its command runs the method ``active``."""
-    if active is None or function not in _dispatchers:
+    """Reports whether a call of the wrapper ``function`` from outside its command runs the method ``active``."""
+    if active is None:
         return False
     version: int = active.__oarlock__.version
     return version > function.__oarlock__.version and version not in _dispatchers[function]

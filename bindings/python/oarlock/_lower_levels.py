@@ -5,6 +5,7 @@ from __future__ import annotations
 import copy
 import dataclasses
 import sys
+from collections.abc import Callable
 from typing import Any
 
 from . import _state_hash
@@ -14,16 +15,20 @@ from ._running import Group, following
 from ._types import ANY, Type
 
 
-def initial_state(root: Type) -> Any:
+def initial_state(root: Type, observe: Callable[[Any], None] = lambda constructed: None) -> Any:
     """Returns the initial state after an encoding and a decoding. So ``__post_init__`` acts twice, and each value gets
-    its declared type: 0 in a float field becomes 0.0, and a Counter in a dict field becomes a dict."""
+    its declared type: 0 in a float field becomes 0.0, and a Counter in a dict field becomes a dict.
+    ``observe`` gets the state as the constructor has returned it."""
 
     def keep_container(t: Type) -> Type:
         return t if t.container is None else dataclasses.replace(t, cls=t.container, form=Form(t.container, copy.copy, copy.copy, None))
 
     root = root.map(keep_container)
     with following(Group(0)):
-        plain = encoder(root)(root.cls())
+        constructed = root.cls()
+        plain = encoder(root)(constructed)
+        observe(constructed)
+        del constructed  # It may hold a port or a lock that the next instance needs.
         try:
             return decoder(root, Rules.LEGACY)(plain)
         except TypeError:  # Use the rules of calls: a field has init=False, so no log of 0.2.0 can exist.

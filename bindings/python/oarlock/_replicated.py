@@ -319,14 +319,16 @@ class Model:
         ]
         self.encode_state = encoder(self.state)
         self.initial, self.lower_state = InitialStates(self.state, options.strict), _lower_levels.state_type(self.state)
+        self._changed_results = ChangedResults(self.state, self.packages)
         try:
-            self.initial.create(0)
+            if options.strict:
+                self.initial.create(0)
+            else:
+                self._changed_results.create_initial_state()
         except TypeError as error:
             raise TypeError(f"{kind.__name__}() must create the initial state when called without arguments: {error}") from error
-        self._changed_results = ChangedResults(self.state, self.packages)
         self._has_replica = False
         if not options.strict:
-            self._changed_results.warn_of_initial_values()
             self._changed_results.warn_of_inner_calls()
 
     def before_replica(self) -> None:
@@ -430,8 +432,8 @@ def replicated(kind: Optional[type[T]] = None, **options: Any) -> Union[type[T],
     - ``local`` lists attributes that belong to one server, such as caches and connections. A restore runs the
       constructor to create them. Loggers and locks need no entry.
     - ``strict`` makes all other attributes part of the state. One that a snapshot cannot store is then an error, and
-      not only a problem in the status. A class without ``strict`` gets a RuntimeWarning for each initial value and each
-      inner call whose result on a new cluster differs from that with oarlock 0.3.0.
+      not only a problem in the status. A class without ``strict`` gets a RuntimeWarning for each initial value that
+      oarlock 0.3.0 converted, and for each inner call that runs another version on a new cluster than it did there.
 
     A subclass that is decorated too inherits the arguments that it does not give.
     """

@@ -1,4 +1,4 @@
-"""A class that is not strict gets a warning exactly if level 2 gives it other results than level 1, which is 0.3.0's."""
+"""A class that is not strict gets a warning if level 2 gives it other results than level 1, which is 0.3.0's."""
 
 from __future__ import annotations
 
@@ -8,13 +8,15 @@ import sys
 import textwrap
 import types
 import warnings
-from dataclasses import dataclass
+import weakref
+from dataclasses import dataclass, field
 
 import pytest
 from one_replica import start
 from released_faults import execute
 
 import oarlock
+from oarlock._changed_results import ITEMS_MAX
 
 HEAD = """
 import collections, datetime, decimal, threading, uuid
@@ -97,10 +99,9 @@ INITIAL_VALUES = {
     "the name of a zone": (
         "opens: datetime.time = datetime.time(9, tzinfo=datetime.timezone(datetime.timedelta(hours=1), 'CET'))", "self.opens", r"Depot\.opens ",
     ),
-    "a constructor that adds": ("bays: int = 1" + post_init("self.bays += 1"), "self.bays", r"Depot\.bays starts with 2 .* twice"),
-    "a constructor that fills a part": (
-        "jobs: Queue = part(Queue)" + post_init("self.jobs.last += 1"), "self.jobs.last", r"Depot\.jobs\.last .* twice",
-    ),
+    "a large container": ("tolls: list[float] = field(default_factory=lambda: [1] * 1000)", "self.tolls", r"Depot\.tolls starts with 1 "),
+    "a value that every level converts": ("opens: datetime.time = datetime.time(9, fold=1)", "self.opens", None),
+    "a counter": ("id: int = field(default_factory=iter(range(99)).__next__)", "0", None),
     "declared types": ("toll: float = 3.0\nbox: Parcel = field(default_factory=lambda: Parcel(1.0))", "self", None),
     "a nested default that only commands use": ("boxes: list[Parcel] = field(default_factory=list)", "Parcel()", None),
     "a declared Counter": ("sold: collections.Counter[str] = field(default_factory=collections.Counter)", "self.sold", None),
@@ -127,9 +128,8 @@ def test_an_initial_value_gets_a_warning_if_it_has_changed(load, name):
         assert load(running(expression, members), strict=True) == ([], True)
 
 
-def test_an_inherited_field_and_an_attribute_that_depends_on_it_get_a_warning_each(load):
-    texts, differ = load(running("self.label", post_init("self.label = str(self.kilos)")), base="Parcel")
-    assert differ and [text.split()[0] for text in texts] == ["Depot.kilos", "Depot.label"]
+def test_an_inherited_field_gets_a_warning(load):
+    require_warning(*load(running("self.kilos"), base="Parcel"), r"Depot\.kilos ")
 
 
 def test_the_default_of_an_argument_gets_no_warning(load):
@@ -210,14 +210,70 @@ def test_a_filter_does_not_turn_the_warning_into_a_refusal():
     assert repr(oarlock.Replica(Depot).state.toll) == "3"
 
 
-def test_a_constructor_that_fails_during_the_comparison_does_not_refuse_the_class(caplog):
-    calls = itertools.count(1)
+@pytest.mark.parametrize("strict", [False, True])
+def test_a_definition_constructs_as_often_as_with_0_4_0_and_one_instance_at_a_time(strict):
+    numbers, alive, others = itertools.count(1), weakref.WeakValueDictionary(), []
+
+    @oarlock.replicated(strict=strict)
+    @dataclass
+    class Depot:
+        number: int = field(default_factory=numbers.__next__)
+        toll: float = 3
+
+        def __post_init__(self):
+            others.append(len(alive))
+            alive[id(self)] = self
+
+    assert others == [0, 0] and next(numbers) == 2
+
+
+def test_only_the_start_of_a_large_container_is_compared(load):
+    members = f"tolls: list[float] = field(default_factory=lambda: [1.0] * {ITEMS_MAX} + [1])"
+    assert load(running("self.tolls", members)) == ([], True)
+
+
+def test_a_failure_of_the_comparison_does_not_refuse_the_class(caplog):
+    @oarlock.replicated
+    @dataclass
+    class Depot:
+        bays: list[int] = field(default_factory=Unmeasured)
+
+    assert "cannot compare the results of Depot" in caplog.text and "no length" in caplog.text
+
+
+class Unmeasured(list):
+    def __len__(self):
+        raise OSError("no length")
+
+
+def test_the_search_for_inner_calls_evaluates_no_lazy_object():
+    lookups = []
+
+    def lazy(base):
+        def look_up(self, name):
+            lookups.append(name)
+            return base.__getattribute__(self, name)
+
+        return type("Lazy", (base,), {"__getattribute__": look_up, "__eq__": lambda self, other: look_up(self, "__eq__")})
+
+    settings, module, holder = lazy(object)(), lazy(types.ModuleType)("lazy"), lazy(type)("Holder", (), {"settings": lazy(object)()})
+
+    def helper():
+        return settings
+
+    helper.__wrapped__ = settings
+    lookups.clear()
 
     @oarlock.replicated
     @dataclass
     class Depot:
-        def __post_init__(self):
-            if next(calls) > 2:  # The decorator's own check of the initial state makes two calls.
-                raise OSError("no more connections")
+        @oarlock.command
+        def fee(self) -> int:
+            return 0
 
-    assert "cannot compare the results of Depot" in caplog.text and "no more connections" in caplog.text
+        @oarlock.command(replaces="fee", version=2)
+        def higher_fee(self) -> int:
+            return settings.fee + module.fee + holder.settings.fee + helper().fee
+
+    oarlock.Replica(Depot)
+    assert not lookups
