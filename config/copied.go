@@ -61,9 +61,14 @@ func findAssignments(content []byte) (found []assignment) {
 			table = key + "."
 			continue
 		}
-		rest, _, _ := bytes.Cut(content[expression.Raw.Offset+expression.Raw.Length:], []byte("\n"))
-		marked := string(bytes.TrimSpace(rest)) == node.CopiedMark && node.IsSharedSetting(table+key)
+		marked := lineAbove(content, int(expression.Raw.Offset)) == node.CopiedMark && node.IsSharedSetting(table+key)
 		found = append(found, assignment{key: table + key, text: expression.Raw, marked: marked})
 	}
 	return found
+}
+
+// lineAbove returns the line before the one that has the offset, without the space around it.
+func lineAbove(content []byte, offset int) string {
+	before := content[:max(bytes.LastIndexByte(content[:offset], '\n'), 0)]
+	return string(bytes.TrimSpace(before[bytes.LastIndexByte(before, '\n')+1:]))
 }

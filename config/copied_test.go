@@ -10,8 +10,10 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// markedLine spells the mark out, because users' files have it.
-const markedLine = "join_timeout = \"7s\" # copied by oarlock join\n"
+const (
+	mark       = "# copied by oarlock join\n" // It is spelled out, because users' files have it.
+	markedLine = mark + "join_timeout = \"7s\"\n"
+)
 
 // withTiming returns a valid file whose table [timing] has the given lines, from line 2 on.
 func withTiming(lines ...string) []byte {
@@ -40,13 +42,15 @@ func TestMarkExcusesNoOtherDuplicate(t *testing.T) {
 	const own = "join_timeout = \"9s\"\n"
 	for want, content := range map[string][]byte{
 		"c.toml:3: .*already":  withTiming(own, own),
-		"c.toml:4: .*already":  withTiming(own, markedLine, own),
-		":3: .*join_timeout":   withTiming(markedLine, markedLine),
-		":3: .*close_timeout":  withTiming("close_timeout = \"1s\" # not copied by oarlock join\n", "close_timeout = \"2s\"\n"),
-		":4: .*table timing":   withTiming(markedLine, "\n[timing]\n", own),
-		":8: .*data":           append(withTiming(), "data = \"2\" # copied by oarlock join\n"...),
-		":3: timing.join_time": withTiming(markedLine, "join_timeout = \"soon\"\n"),
-		"c.toml:4: .*expected": withTiming(markedLine, own, "close_timeout\n"),
+		"c.toml:5: .*already":  withTiming(own, markedLine, own),
+		":5: .*join_timeout":   withTiming(markedLine, markedLine),
+		":4: .*close_timeout":  withTiming("# not copied by oarlock join\n", "close_timeout = \"1s\"\n", "close_timeout = \"2s\"\n"),
+		":5: .*already":        withTiming(mark, "\n", own, own),
+		":4: .*already":        withTiming("close_timeout = \"1s\" "+mark, own, own),
+		":5: .*table timing":   withTiming(markedLine, "\n[timing]\n", own),
+		":9: .*data":           append(withTiming(), mark+"data = \"2\"\n"...),
+		":4: timing.join_time": withTiming(markedLine, "join_timeout = \"soon\"\n"),
+		"c.toml:5: .*expected": withTiming(markedLine, own, "close_timeout\n"),
 	} {
 		_, err := Parse("c.toml", content)
 		require.Error(t, err, "%s", content)
@@ -78,4 +82,5 @@ func TestMarkStaysUntilTheValueIsTheUsersOwn(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, c.AddMember(Member{ID: 2, Address: "127.0.0.1:2", Data: "2"}))
 	require.Contains(t, encoded(c), "\njoin_timeout = \"7s\"\n")
+	require.NotContains(t, encoded(c), mark)
 }

@@ -83,7 +83,7 @@ func (c *Config) Encode(w io.Writer) error {
 		if value == formatValue(s.kind, s.field(defaults)) && !explicit {
 			line = "# " + line
 		} else if wasCopied && value == copied {
-			line += " " + node.CopiedMark
+			line = node.CopiedMark + "\n" + line
 		}
 		b.WriteString(line + "\n")
 	}

@@ -62,6 +62,7 @@ func TestJoinTakesOverTheSharedSettingsWhichAReaderCannotSee(t *testing.T) {
 
 	written, err := os.ReadFile(path)
 	require.NoError(t, err)
+	require.Contains(t, string(written), "\n# copied by oarlock join\nread = [\"*\"]\n", "scripts match a copied line up to its end")
 	conf, err = config.Parse(path, []byte(strings.Replace(string(written), "[rights]\n", "[rights]\nadmin = [\"c\"]\n", 1)))
 	require.NoError(t, err, "a script may still insert a setting that join has copied")
 	require.Equal(t, config.Rights{Read: []string{"*"}, Admin: []string{"c"}, Feed: []string{}}, conf.Rights)

@@ -12,6 +12,6 @@ func IsSharedSetting(key string) bool {
 	return key != "archive.directory" && slices.Contains(tables, table)
 }
 
-// CopiedMark is the comment at the end of a shared setting that `oarlock join` has copied into a file. The file may set
+// CopiedMark is the line directly above a shared setting that `oarlock join` has copied into a file. The file may set
 // that key again. Users' files have this text, so it must never change (decision 125).
 const CopiedMark = "# copied by oarlock join"

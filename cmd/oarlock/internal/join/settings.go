@@ -46,7 +46,7 @@ func (r *Request) withSharedSettings(conf *config.Config) (_ *config.Config, not
 	return shared, notes
 }
 
-// withMarks returns conf with the mark of a copied setting on each of the given keys.
+// withMarks returns conf with the mark of a copied setting above each of the given keys.
 func withMarks(conf *config.Config, keys []string) (*config.Config, error) {
 	var plain strings.Builder
 	if err := conf.Encode(&plain); err != nil {
@@ -58,7 +58,7 @@ func withMarks(conf *config.Config, keys []string) (*config.Config, error) {
 			table = strings.Trim(line, "[]")
 		}
 		if name, _, _ := strings.Cut(line, " = "); slices.Contains(keys, table+"."+name) {
-			lines[i] += " " + node.CopiedMark
+			lines[i] = node.CopiedMark + "\n" + line
 		}
 	}
 	return config.Parse(conf.Path(), []byte(strings.Join(lines, "\n")))
