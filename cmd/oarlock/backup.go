@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"os"
 	"os/signal"
 	"strings"
@@ -44,7 +45,7 @@ type backupFlags struct {
 	until     string
 	group     groupFlag
 
-	level *uint64 // the level of the backup that is described; nil if it is not known
+	start *backupStart // of the backup that is described; nil if it was not read
 }
 
 func newBackup() *cobra.Command {
@@ -224,7 +225,8 @@ func (p *backupProgress) show(done, total int64) {
 	}
 }
 
-// readInfo returns the metadata of a backup. If until selects a state, it describes a restore of that state.
+// readInfo returns the metadata of a backup. If until selects a state, it describes a restore of that state. If it
+// verifies the backup, it also sets f.start.
 func (f *backupFlags) readInfo(path string, until config.RestoreOptions) (info backup.Info, err error) {
 	previews := f.until != "" && !f.group.isSet()
 	read := func(from io.Reader) (err error) {
@@ -235,6 +237,10 @@ func (f *backupFlags) readInfo(path string, until config.RestoreOptions) (info b
 		set, err := backup.NewSetReader(from)
 		if err != nil {
 			return err
+		}
+		if f.check {
+			f.start = new(backupStart)
+			err = f.start.read(set)
 		}
 		for err == nil && (f.check || set.IsSet()) { // read through all groups, because a set's list of groups is at its end
 			_, err = set.Next()
@@ -269,17 +275,12 @@ func describeBackup(path string, f backupFlags) error {
 	if err != nil {
 		return err
 	}
-	if path != stdioName && isRegular(path) {
-		start := readBackupStart(path)
-		if start.complete {
-			f.level = &start.level
-		}
-		defer func() {
-			start.printLevel(f.notes())
-			warnOfShards(start.lacksShards || info.LacksShards)
-		}()
-	} else {
-		defer warnOfShards(info.LacksShards)
+	if f.start == nil && path != stdioName && isRegular(path) {
+		f.start = readBackupStart(path, f.check)
+	}
+	defer warnOfShards(info.LacksShards || f.start != nil && f.start.lacksShards)
+	if f.start != nil {
+		defer f.start.printLevel(f.notes())
 	}
 	nameShardsOf(info.Shards)
 	if !f.showsOneGroup() {
@@ -309,8 +310,8 @@ func (f *backupFlags) print(info backup.Info) error {
 		return printBackup(info, f.check)
 	}
 	view := backupObject(info, f.check)
-	if f.level != nil {
-		view["level"] = *f.level
+	if f.start != nil && f.start.isCertain() {
+		view["level"] = f.start.level
 	}
 	return printJSON(view)
 }
@@ -330,44 +331,60 @@ type backupStart struct {
 	err         error
 }
 
-// readBackupStart reads only the start of a large file.
-func readBackupStart(path string) backupStart {
-	var lacksShards bool
-	var needs wire.ReplayNeeds
+// readBackupStart reads only the start of a large file, unless whole is set.
+func readBackupStart(path string, whole bool) *backupStart {
+	var found backupStart
 	start := io.LimitedReader{N: 4 * wire.AppliedBytesMax}
+	if whole {
+		start.N = math.MaxInt64
+	}
 	err := backup.WithFile(path, func(from io.Reader) error {
 		start.R = from
 		set, err := backup.NewSetReader(&start)
 		if err != nil {
 			return err
 		}
-		r, err := set.Next()
-		if err != nil {
-			return err
-		}
-		head, err := io.ReadAll(io.LimitReader(r, wire.AppliedBytesMax))
-		for needs.Start(head); err == nil && r.Info().Last > r.Info().Snapshot.Index; {
-			var block raft.Block
-			if block, err = r.Next(); err == nil {
-				err = needs.Add(block)
-			}
-		}
-		lacksShards = set.Info().LacksShards
-		return err
+		return found.read(set)
 	})
-	found := backupStart{level: needs.ActiveLevel(), complete: err == nil || errors.Is(err, io.EOF), lacksShards: lacksShards}
-	if !found.complete && start.N > 0 {
+	if err != nil && !errors.Is(err, io.EOF) && start.N > 0 {
 		found.err = err
 	}
-	return found
+	return &found
+}
+
+// read fills in s from the first group of a set, and returns the errors of reading. An entry that it cannot decode only
+// sets s.err, because the backup is still intact.
+func (s *backupStart) read(set *backup.SetReader) error {
+	r, err := set.Next()
+	if err != nil {
+		return err
+	}
+	var needs wire.ReplayNeeds
+	head, err := io.ReadAll(io.LimitReader(r, wire.AppliedBytesMax))
+	for needs.Start(head); err == nil && s.err == nil && r.Info().Last > r.Info().Snapshot.Index; {
+		var block raft.Block
+		if block, err = r.Next(); err == nil {
+			s.err = needs.Add(block)
+		}
+	}
+	if errors.Is(err, io.EOF) {
+		err = nil
+	}
+	s.level, s.complete, s.lacksShards = needs.ActiveLevel(), err == nil, set.Info().LacksShards
+	return err
+}
+
+// isCertain reports whether the unread part of the backup cannot raise the level.
+func (s *backupStart) isCertain() bool {
+	return s.err == nil && (s.complete || s.level == wire.LevelMax)
 }
 
 // printLevel does not add the level to the table, because scripts parse that.
-func (s backupStart) printLevel(notes io.Writer) {
+func (s *backupStart) printLevel(notes io.Writer) {
 	switch {
 	case s.err != nil:
 		fmt.Fprintf(stderr, "warning: cannot read the backup's level of rules: %v\n", s.err)
-	case s.complete:
+	case s.isCertain():
 		fmt.Fprintf(notes, "the backup has level %d of oarlock's rules\n", s.level)
 	default:
 		fmt.Fprintf(notes, "the backup has at least level %d of oarlock's rules\n", s.level)

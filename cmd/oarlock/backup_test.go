@@ -15,6 +15,7 @@ import (
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -86,6 +87,49 @@ func TestBackupInfoPrintsNoLevelThatItCannotRead(t *testing.T) {
 	e.succeeds(t) // Only --check fails for a damaged state.
 	require.Regexp(t, "^warning: cannot read the backup's level of rules: .*damaged.*\n$", e.stderr)
 	require.NotContains(t, decoded[object](t, oarlock(t, "backup", "--info", "--json", file)), "level")
+}
+
+// backupOfEntries writes a backup whose history has one entry for each kind. An upgrade raises the level by one. A command
+// is so large that --info stops reading at it.
+func backupOfEntries(t *testing.T, kinds ...raft.Kind) string {
+	t.Helper()
+	var out bytes.Buffer
+	w, err := backup.NewWriter(&out, backup.Info{
+		Cluster: raft.ClusterID{1}, Server: 1, Taken: time.Unix(1, 0), Last: raft.Index(len(kinds)),
+		Snapshot: raft.SnapshotMeta{Group: raft.DefaultGroup},
+	})
+	require.NoError(t, err)
+	meta, rules := raft.BlockMeta{Group: raft.DefaultGroup, First: 1, Count: 1, Term: 1}, wire.Rules{Version: 1}
+	for _, meta.Kind = range kinds {
+		var body []byte
+		if meta.Kind == raft.KindUpgrade {
+			rules.Level++
+			body = wire.AppendRules(nil, rules)
+		} else {
+			body = make([]byte, 4*wire.AppliedBytesMax)
+		}
+		block := raft.NewBlock(meta, raft.AppendEntry(make([]byte, raft.BlockHeaderSize), body))
+		require.NoError(t, w.WriteBlock(block))
+		meta.First, meta.Chain = block.Next(), block.ChainAfter()
+	}
+	_, err = w.Close()
+	require.NoError(t, err)
+	file := filepath.Join(t.TempDir(), "x.backup")
+	require.NoError(t, os.WriteFile(file, out.Bytes(), 0o600))
+	return file
+}
+
+func TestJSONOfALargeBackupHasTheLevelWheneverItIsCertain(t *testing.T) {
+	t.Parallel()
+	level := func(args ...string) any {
+		return decoded[object](t, oarlock(t, append([]string{"backup", "--json"}, args...)...))["level"]
+	}
+	require.EqualValues(t, 2, level("--info", backupOfEntries(t, raft.KindUpgrade, raft.KindUpgrade, raft.KindCommand)))
+	require.EqualValues(t, 1, level("--check", backupOfEntries(t, raft.KindUpgrade, raft.KindCommand)))
+	raisedLate := backupOfEntries(t, raft.KindUpgrade, raft.KindCommand, raft.KindUpgrade)
+	require.Nil(t, level("--info", raisedLate))
+	require.EqualValues(t, 2, level("--check", raisedLate))
+	require.EqualValues(t, 2, level("--check", raisedLate, "--until", "3"))
 }
 
 func TestCheckOfAGoodBackupPrintsNothingOnStandardError(t *testing.T) {
