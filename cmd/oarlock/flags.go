@@ -39,8 +39,8 @@ func addGlobalFlags(root *cobra.Command) {
 // configFlag returns the configuration file of a command that was given no argument CONFIG.
 func configFlag(c *cobra.Command) string { return c.Flag("config").Value.String() }
 
-// warnOfHiddenConfig warns if path comes from $OARLOCK_CONFIG, and the default file describes another cluster. A script for
-// 0.3.0 may export that variable for its own use, and still mean the default file.
+// warnOfHiddenConfig warns if path comes from $OARLOCK_CONFIG, and the default file may describe another cluster. A script
+// for 0.3.0 may export that variable for its own use, and still mean the default file.
 func warnOfHiddenConfig(c *cobra.Command, path string) {
 	variable := variableOf("config")
 	if path != os.Getenv(variable) || c.Flag("config").Changed || c.Flags().Arg(0) == path {
@@ -53,11 +53,16 @@ func warnOfHiddenConfig(c *cobra.Command, path string) {
 	if err != nil {
 		return // No command could have used this file.
 	}
-	if used, err := config.Load(path); err == nil && isSameCluster(used, hidden) {
+	used, err := config.Load(path)
+	if err == nil && isSameCluster(used, hidden) {
 		return
 	}
-	fmt.Fprintf(stderr, "warning: $%s selects %s, although ./%s describes another cluster; "+
-		"pass -c with the file that you mean, or unset the variable\n", variable, path, defaultConfig)
+	finding := "describes another cluster"
+	if err != nil { // The command reports the error itself, unless it creates the file.
+		finding = "exists"
+	}
+	fmt.Fprintf(stderr, "warning: $%s selects %s, although ./%s %s; "+
+		"pass -c with the file that you mean, or unset the variable\n", variable, path, defaultConfig, finding)
 }
 
 // isSameCluster also compares addresses, because a restored copy can have the id of its original, and a new pod has none.

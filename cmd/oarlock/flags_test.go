@@ -162,6 +162,11 @@ func TestVariableThatHidesAnotherClusterCausesAWarning(t *testing.T) {
 	for variable, want := range map[string]bool{"other.toml": true, "restored.toml": true, "copy.toml": false, filepath.Join(dir, defaultConfig): false} {
 		require.Equal(t, want, warns(variable, "node 9"), variable)
 	}
+	require.NoError(t, os.WriteFile("broken.toml", []byte("["), 0o600))
+	for variable, finding := range map[string]string{"other.toml": "describes another cluster", "missing.toml": "exists", "broken.toml": "exists"} {
+		e := oarlockWith(t, []string{"OARLOCK_CONFIG=" + variable}, "node", "9")
+		require.Contains(t, e.stderr, "selects "+variable+", although ./cluster.toml "+finding+";")
+	}
 	for _, line := range []string{"node other.toml 9", "node -c other.toml 9", "node cluster.toml 9", "backup --check file", "log dump data"} {
 		require.False(t, warns("other.toml", line), line)
 	}
