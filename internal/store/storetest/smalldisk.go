@@ -143,14 +143,18 @@ func (f *smallDiskFile) writeWhatFits(p []byte, at int64, write func([]byte) (in
 	if grows <= 0 {
 		return write(p)
 	}
+	// Measure only once. The log may delete a file at any time, and the write that fills the disk must fail all the same.
+	free := d.freeBytes()
 	if d.writesUntilFull >= 0 && !strings.HasPrefix(d.PathBase(f.name), storedir.ReserveName) {
 		d.writesUntilFull--
 		if d.writesUntilFull < 0 {
-			d.usedByOthers += max(0, d.freeBytes()-d.rng.Int64N(grows))
+			taken := max(0, free-d.rng.Int64N(grows))
+			d.usedByOthers += taken
+			free -= taken
 			d.timesFilled++
 		}
 	}
-	lacks := min(grows-d.freeBytes(), int64(len(p)))
+	lacks := min(grows-free, int64(len(p)))
 	if lacks <= 0 {
 		return write(p)
 	}
