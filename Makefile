@@ -12,11 +12,11 @@
 ##
 ## make quick    run the checks and short tests that your changes since main (or BASE) affect
 ## make check    check formatting, imports and documents, and run vet and the linters
-## make test     run all Go, C and Python tests, with the race detector and sanitizers
-##               parts: test-c test-python test-parity test-s3
-##               not included: test-slow test-wheel test-arm64 test-kubernetes test-systemd test-wine
+## make test     run the short tests of Go, C and Python, with real processes (at most 8 minutes)
+## make test-all run them and all slow tests; parts: test-slow test-c test-python test-parity
+##               not included: test-s3 test-wheel test-arm64 test-kubernetes test-systemd test-wine
 ## make long     run a randomized test with new seeds for LONG (5m); SEED=n repeats a failure
-##               RUN=world (default) bugs sim shards torture random edits python soak fuzz race
+##               RUN=world bugs sim shards torture random edits python bindings soak fuzz race
 ## make sim      simulate RUNS (1000) clusters, starting at seed FROM (random)
 ## make torture  test each log with disk faults: RUNS (2000) histories, starting at FROM
 ## make mutants  check that the simulator finds each known bug; ONLY=pattern selects bugs
@@ -34,7 +34,7 @@ PREFIX ?= /usr/local
 LIBDIR ?= $(PREFIX)/lib
 
 .DEFAULT_GOAL := help
-.PHONY: help tools demo demo-grow demo-restart demo-recover demo-shards demo-upgrade test test-slow quick test-c test-python test-parity test-s3 test-wheel test-arm64 test-kubernetes test-systemd test-wine wheel wheel-arm64 check long sim torture mutants bench bench-bindings bench-micro build lib install clean
+.PHONY: help tools demo demo-grow demo-restart demo-recover demo-shards demo-upgrade test test-all test-slow quick test-c test-python test-parity test-s3 test-wheel test-arm64 test-kubernetes test-systemd test-wine wheel wheel-arm64 check long sim torture mutants bench bench-bindings bench-micro build lib install clean
 
 help:
 	@sed -n 's/^## \{0,1\}//p' $(firstword $(MAKEFILE_LIST))
@@ -64,11 +64,13 @@ demo-upgrade: lib
 	@GO="$(GO)" sh examples/upgrade/run.sh python
 
 test: tools
-	@GO="$(GO)" sh scripts/test.sh
+	@GO="$(GO)" sh scripts/test.sh short
 
-test-slow: lib
-	@GO="$(GO)" sh scripts/released.sh mixed
-	$(GO) -C bench test ./...
+test-all: tools
+	@GO="$(GO)" sh scripts/test.sh short slow
+
+test-slow: tools
+	@GO="$(GO)" sh scripts/test.sh slow
 
 quick: tools
 	@GO="$(GO)" BASE="$(BASE)" sh scripts/quick.sh

@@ -18,6 +18,7 @@ import (
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/server/servertest"
@@ -137,6 +138,7 @@ func TestClusterCreatedAgainWithTheSameIDIsRefusedAfterItHasOvertakenTheArchive(
 }
 
 func TestOnlyTheCommandLinksTheS3ClientAndSlimLinksNoArchive(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	dependencies := func(packages ...string) string {
 		out, err := exec.Command("go", append([]string{"list", "-deps"}, packages...)...).CombinedOutput()

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	shards "github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -107,6 +108,7 @@ func TestCheckPassesWhileAnArchiverStartsOrHasALongInterval(t *testing.T) {
 }
 
 func TestCheckFailsForAShardWithoutAMajority(t *testing.T) {
+	slowtest.Mark(t)
 	synctest.Test(t, func(t *testing.T) {
 		ctx, h := t.Context(), newShardHistory(t, 1, 5)
 		h.create("users")

@@ -8,10 +8,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	shards "github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
 )
 
 func TestEachDeletedSetOfANameIsExportedWithAllArchivedWrites(t *testing.T) {
+	slowtest.Mark(t)
 	for _, fullInterval := range []time.Duration{4 * time.Second, time.Hour} {
 		synctest.Test(t, func(t *testing.T) {
 			h := newShardHistory(t, 1, 3)
@@ -60,6 +62,7 @@ func TestEachDeletedSetOfANameIsExportedWithAllArchivedWrites(t *testing.T) {
 }
 
 func TestGapInTheCatalogDoesNotBringAnOlderDeletedSetBack(t *testing.T) {
+	slowtest.Mark(t)
 	synctest.Test(t, func(t *testing.T) {
 		ctx, h := t.Context(), newShardHistory(t, 1, 3)
 		h.create("users")

@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -26,6 +27,7 @@ var (
 // The oracle is the fake cluster's log. Whatever fails, an export is an error or exactly the requested state, the
 // retention loses no state that it covers, and the archive recovers once the faults end.
 func TestEveryReachableStateIsRestoredUnderRandomFaults(t *testing.T) {
+	slowtest.Mark(t)
 	for seed := *fromSeed; seed < *fromSeed+*runs; seed++ {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) { newWorld(t, seed).run() })

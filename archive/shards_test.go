@@ -19,6 +19,7 @@ import (
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
 	shards "github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/server/servertest"
@@ -208,6 +209,7 @@ func (h *shardHistory) checkAt(at time.Time) {
 }
 
 func TestShardsAreRestoredAtAnyTimeOfARandomHistory(t *testing.T) {
+	slowtest.Mark(t)
 	for seed := uint64(1); seed <= *shardSeeds; seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -258,6 +260,7 @@ func TestShardsAreRestoredAtAnyTimeOfARandomHistory(t *testing.T) {
 }
 
 func TestDeletedShardsExpireAndALostShardFailsTheRestore(t *testing.T) {
+	slowtest.Mark(t)
 	synctest.Test(t, func(t *testing.T) {
 		ctx, h := t.Context(), newShardHistory(t, 1, 3)
 		stop := h.archive(Options{Retention: 40 * time.Second, FullInterval: 8 * time.Second})
@@ -307,6 +310,7 @@ func TestDeletedShardsExpireAndALostShardFailsTheRestore(t *testing.T) {
 }
 
 func TestShardsAreArchivedAcrossARecovery(t *testing.T) {
+	slowtest.Mark(t)
 	synctest.Test(t, func(t *testing.T) {
 		ctx, h := t.Context(), newShardHistory(t, 1, 5)
 		h.create("users")
@@ -394,6 +398,7 @@ func TestObjectFromAClockThatWasAheadDoesNotProlongTheWait(t *testing.T) {
 
 // The time of a state is rounded up. So if a shard is read just after its first entries, that first object shows no time yet.
 func TestRestoreWaitsForTheFirstTimeOfANewShard(t *testing.T) {
+	slowtest.Mark(t)
 	for seed := uint64(1); seed <= 8; seed++ {
 		synctest.Test(t, func(t *testing.T) {
 			h := newShardHistory(t, seed, 1)
@@ -430,6 +435,7 @@ func TestRestoreOfAnArchiveWithoutShardsDoesNotWait(t *testing.T) {
 }
 
 func TestRestoreHasAGroupThatTheArchiverNoticesDuringTheWait(t *testing.T) {
+	slowtest.Mark(t)
 	noticed := 0
 	for seed := uint64(1); seed <= 12; seed++ {
 		synctest.Test(t, func(t *testing.T) {
@@ -487,6 +493,7 @@ func TestArchiverIsNotBlamedForAShardThatAwaitsItsData(t *testing.T) {
 }
 
 func TestListingsDoNotGrowWithTheShards(t *testing.T) {
+	slowtest.Mark(t)
 	count := func(sets int) (upkeep, reading int) {
 		synctest.Test(t, func(t *testing.T) {
 			h := newShardHistory(t, 1, 3)

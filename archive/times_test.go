@@ -6,9 +6,12 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/internal/slowtest"
 )
 
 func TestWrongClockCostsOnlyItsOwnMoments(t *testing.T) {
+	slowtest.Mark(t)
 	for _, wrong := range []time.Duration{-87600 * time.Hour, -time.Minute, time.Minute, 8 * time.Hour} {
 		for _, whose := range []string{"leader", "follower", "idle follower", "all"} {
 			t.Run(fmt.Sprint(whose, wrong), func(t *testing.T) {

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/internal/slowtest"
 )
 
 // breakingStore breaks every download, each time a little later.
@@ -59,6 +61,7 @@ func TestUnavailableObjectIsBypassedButIsNoGap(t *testing.T) {
 }
 
 func TestArchiverContinuesAfterUnavailableObjects(t *testing.T) {
+	slowtest.Mark(t)
 	for _, kind := range []string{kindFull, kindLog, kindTail, ""} {
 		for _, restart := range []bool{false, true} {
 			play(t, func(s scene) {

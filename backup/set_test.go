@@ -15,6 +15,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -65,6 +66,7 @@ func encodeSet(t *testing.T, parts ...testPart) []byte {
 var exampleSet = []testPart{{1, 40, "one"}, {7, 0, ""}, {3, 41, "three"}}
 
 func TestSetOfTenThousandGroupsIsReadAsAStreamAndInAnyOrder(t *testing.T) {
+	slowtest.Mark(t)
 	seed := testcluster.Seed(t)
 	random := rand.New(rand.NewPCG(seed, 0))
 	var parts []testPart

@@ -20,6 +20,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/persistentlog/memlog"
 	"github.com/oarlock/oarlock/raft"
@@ -484,6 +485,7 @@ func TestCallsSucceedWhenTheFirstServerHasAStuckStateMachine(t *testing.T) {
 // One client increments a counter while others read it from random servers. Each reader checks its result against the
 // increments that had been acknowledged when the query began.
 func TestReadsMeetTheirConsistencyLevelWhileServersCrash(t *testing.T) {
+	slowtest.Mark(t)
 	withCluster(t, func(t *testing.T, h *testCluster) {
 		require.NoError(t, h.net.SetFaults(memnet.Faults{DelayMax: 5 * time.Millisecond, Loss: 0.01}))
 		writer := h.client(client.Options{ReadFrom: client.ReadAny, Seed: 100})
@@ -592,6 +594,7 @@ func TestReadAnySpreadsQueriesOverAllServers(t *testing.T) {
 // A server stops reading a connection, pings included, when too many request bytes are pending. The client must stay
 // below that limit. Otherwise it would drop a server that is executing a slow command, and resend everything.
 func TestClientStaysConnectedDuringASlowCommand(t *testing.T) {
+	slowtest.Mark(t)
 	withCluster(t, func(t *testing.T, h *testCluster) {
 		var dials atomic.Int64
 		c := openClient(t, client.Options{

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/internal/wire"
 )
@@ -115,6 +116,7 @@ func TestWithoutFaultsEveryCallSucceeds(t *testing.T) {
 
 // In a session, a caller that waits long enough always learns the outcome, unless the session expires.
 func TestSessionCallsSucceedDespiteLostResponsesAndLeaderChanges(t *testing.T) {
+	slowtest.Mark(t)
 	for seed := range uint64(40) {
 		f := modelFaults{connectionLoss: 0.05, leaderChange: 0.1, busy: 0.05, responseLoss: 0.05, lateExecution: 0.1}
 		f.window, f.finalized, f.localServer, f.blocking = 4*(seed%2), true, int(seed%4), 0.9
@@ -129,6 +131,7 @@ func TestSessionCallsSucceedDespiteLostResponsesAndLeaderChanges(t *testing.T) {
 // Each burst is several times as large as the cache, so most retries are refused at first. Some of their earlier attempts
 // are executed late.
 func TestFullResultCacheLeavesNoOutcomeUnknown(t *testing.T) {
+	slowtest.Mark(t)
 	for seed := range uint64(24) {
 		m := newModel(seed, modelFaults{
 			resultBytesMax: 200 << (seed % 3), lateExecution: 0.1 * float64(seed%2),
@@ -154,6 +157,7 @@ func TestFullResultCacheLeavesNoOutcomeUnknown(t *testing.T) {
 }
 
 func TestClientOpensFurtherSessionsOnlyInAFinalizedGroup(t *testing.T) {
+	slowtest.Mark(t)
 	for _, c := range []struct {
 		finalized       bool
 		calls, sessions int
@@ -179,6 +183,7 @@ func TestClientOpensFurtherSessionsOnlyInAFinalizedGroup(t *testing.T) {
 }
 
 func TestLoansKeepEveryOutcomeUnderRareFaults(t *testing.T) {
+	slowtest.Mark(t)
 	successes, recalls := 0, 0
 	first := testcluster.Seed(t)
 	for seed := first; seed < first+60; seed++ {
@@ -237,6 +242,7 @@ func TestModelTriggersEachKindOfFault(t *testing.T) {
 // The model elects a new leader within 0.6 s. The client must find it soon afterwards, whichever calls are pending and
 // whichever server it tries first.
 func TestFailoverFromASilentLeaderTakesLessThanASecond(t *testing.T) {
+	slowtest.Mark(t)
 	for seed := range uint64(30) {
 		m := newModel(seed, modelFaults{readAny: seed%3 == 0})
 		for range 6 {

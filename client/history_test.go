@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog/memlog"
@@ -38,6 +39,7 @@ func (h *testCluster) restartAll(image []*memlog.Log) (copies []*memlog.Log) {
 // Every command is unique. The oracle is the leader's state: an acknowledged command was executed, and a refused one was
 // not. A client that has seen more than the group has must be told once, and no client is told without a cause.
 func TestNoClientIsMisledAfterTheDisksGoBackToAnImage(t *testing.T) {
+	slowtest.Mark(t)
 	seed := testcluster.Seed(t)
 	for run := range uint64(8) {
 		withCluster(t, func(_ *testing.T, h *testCluster) { runDiskImages(h, rand.New(rand.NewPCG(seed, run))) },

@@ -15,6 +15,7 @@ import (
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/transport/memnet"
 )
 
@@ -35,6 +36,7 @@ func (c lossyConn) Write(p []byte) (int, error) {
 }
 
 func TestBackupAndRollbackReportTheirTrueOutcomeWhenResponsesAreLost(t *testing.T) {
+	slowtest.Mark(t)
 	var done, refused, lost int
 	for seed := range uint64(25) {
 		withCluster(t, func(t *testing.T, h *testCluster) {

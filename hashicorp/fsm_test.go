@@ -7,7 +7,6 @@ import (
 	"io"
 	"log/slog"
 	"maps"
-	"math/rand/v2"
 	"net"
 	"os"
 	"path/filepath"
@@ -116,11 +115,11 @@ func testContext(t *testing.T) context.Context {
 	return ctx
 }
 
-// testSeed returns OARLOCK_SEED, or a random number.
+// testSeed returns OARLOCK_SEED, or 1.
 func testSeed(t *testing.T) uint64 {
 	seed, err := strconv.ParseUint(os.Getenv("OARLOCK_SEED"), 10, 64)
 	if err != nil {
-		seed = rand.Uint64()
+		seed = 1
 	}
 	t.Logf("OARLOCK_SEED=%d", seed)
 	return seed

@@ -14,6 +14,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/monitor"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/statemachine/kv"
@@ -75,6 +76,7 @@ func recordResponses(t *testing.T) (responses map[string]*httptest.ResponseRecor
 }
 
 func TestPageShowsTheClusterAndEscapesHTML(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	chromium := findChromium(t)
 	responses := recordResponses(t)

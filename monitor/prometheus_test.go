@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/monitor"
 	"github.com/oarlock/oarlock/statemachine/kv"
@@ -73,6 +74,7 @@ func queryPrometheus(address, query string) (string, error) {
 
 // Server 1 is dead, server 2 is a deposed leader that has not noticed it yet, and server 3 leads.
 func TestLeaderTileShowsOnlyThePresentLeader(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	content, err := os.ReadFile("../deploy/grafana/oarlock.json")
 	require.NoError(t, err)
@@ -112,6 +114,7 @@ func TestLeaderTileShowsOnlyThePresentLeader(t *testing.T) {
 }
 
 func TestPrometheusScrapesACluster(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startCluster(t)
 	var targets []string

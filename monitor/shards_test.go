@@ -21,6 +21,7 @@ import (
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/node/health"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/monitor"
@@ -118,6 +119,7 @@ type shardMap struct {
 
 // No server fails in this test, so every alarm is false. At the end, the replicas themselves say what the totals must be.
 func TestShardsThatComeMoveAndGoRaiseNoAlarm(t *testing.T) {
+	slowtest.Mark(t)
 	seed := testcluster.Seed(t)
 	synctest.Test(t, func(t *testing.T) { churnShards(t, seed) })
 }

@@ -19,6 +19,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -178,6 +179,7 @@ func expectDamage(t *testing.T, f *persistentlog.Files, m raft.SnapshotMeta, b [
 }
 
 func TestFlippedBitInASnapshotIsDetected(t *testing.T) {
+	slowtest.Mark(t)
 	dir := t.TempDir()
 	f := openFiles(t, dir)
 	b := testData(3*testPieceBytes + 100)
@@ -250,6 +252,7 @@ func TestOpenFilesRemovesUnfinishedSnapshotsButKeepsTransfers(t *testing.T) {
 }
 
 func TestSnapshotFileWithTheWrongLengthIsDetected(t *testing.T) {
+	slowtest.Mark(t)
 	dir := t.TempDir()
 	f := openFiles(t, dir)
 	b := testData(2*testPieceBytes + 100)

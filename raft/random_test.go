@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/internal/slowtest"
 )
 
 // Each seed determines a cluster, a workload and a schedule of faults. After the faults end, the cluster must elect a
@@ -63,6 +65,7 @@ func parseUint(t *testing.T, s string) uint64 {
 }
 
 func TestSameSeedGivesTheSameRun(t *testing.T) {
+	slowtest.Mark(t)
 	for seed := uint64(1); seed <= 12; seed++ {
 		var a, b strings.Builder
 		randomRun(t, seed, &a)

@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/internal/slowtest"
 )
 
 // These tests check that leadership goes to a server whose state machine can serve clients.
@@ -69,6 +71,7 @@ func TestTransferGoesToTheServerWhoseStateMachineIsReady(t *testing.T) {
 
 // Under steady load, every follower lags by the entries that are committed between two of its responses.
 func TestFollowerThatKeepsUpWithASteadyLoadIsReady(t *testing.T) {
+	slowtest.Mark(t)
 	p := busyLeader(t, nil)
 	n := p.h.node
 	before := n.commit

@@ -3,8 +3,11 @@
 # symbols, the tests in bindings/c/tests with and without AddressSanitizer, the programs in the docs, the examples, and
 # the installation.
 #
-# `sh scripts/c.sh pull` runs only the C tests whose names begin with "pull", and `sh scripts/c.sh cpp` only the C++
-# tests. GO is the go command. TEST_JOBS is the number of tests that run at once.
+#   sh scripts/c.sh pull                      only the C tests whose names begin with "pull"
+#   sh scripts/c.sh cpp                       only the C++ tests
+#   sh scripts/c.sh short|slow [STEP [TEST]]  the part of `make test`, or the rest; or only one of their steps
+#
+# GO is the go command. TEST_JOBS is the number of tests that run at once.
 cd "$(dirname "$0")/.." || exit 1
 logs=build/test
 jobs=${TEST_JOBS:-6}
@@ -17,23 +20,28 @@ need() { # need WHAT WHERE-FROM
 
 command -v gcc >/dev/null 2>&1 || need gcc "Debian: apt install gcc"
 command -v nm >/dev/null 2>&1 || need nm "Debian: apt install binutils"
-for built in liboarlock.so.1 liboarlock.a; do
-	[ -f "build/lib/$built" ] || need "build/lib/$built" "make lib"
-done
+[ -f build/lib/liboarlock.so.1 ] || need build/lib/liboarlock.so.1 "make lib"
+[ -f build/lib/liboarlock.a ] || [ "$1" = short ] || need build/lib/liboarlock.a "make lib"
 [ "$missing" -eq 0 ] || exit 1
 mkdir -p "$logs" || exit 1
 
+# These tests need most of the processor time, so the short part leaves them out.
+slow_names='^(check|leaks|shards|damage)\.|^database\.correct_database|^waiting\.checks_find'
+
 step() { # step NAME COMMAND...: its output is shown if it fails
-	name=$1
+	name=$1 log=$logs/c-$1.log
 	shift
+	[ "${only_step:-$name}" = "$name" ] || return 0
 	began=$(date +%s)
-	if "$@" >"$logs/c-$name.log" 2>&1; then
-		printf 'ok     %-12s %3ds  %s\n' "$name" $(($(date +%s) - began)) "$(grep 'skipped' "$logs/c-$name.log" | paste -sd ';' -)"
-		return
+	if "$@" >"$log" 2>&1; then
+		printf 'ok     %-12s %3ds\n' "$name" $(($(date +%s) - began))
+		sed -n "/skipped/{s/^skipped: //; s/^/skipped: C, $name: /p}" "$log"
+		return 0
 	fi
-	grep -v '^ok ' "$logs/c-$name.log" | tail -n 100
-	printf 'FAILED %-12s %3ds  The whole output is in %s.\n' "$name" $(($(date +%s) - began)) "$logs/c-$name.log"
-	exit 1
+	grep -v '^ok ' "$log" | tail -n 100
+	printf 'FAILED %-12s %3ds  The whole output is in %s.\n' "$name" $(($(date +%s) - began)) "$log"
+	awk -v step="repeat: $name" '$1 == "FAILED" && /of a processor/ { print step, $2; n++ } END { if (!n) print step }' "$log"
+	failed=1
 }
 
 # The tests are compiled without optimisation, which would cost more time than it saves. They become one object file,
@@ -49,9 +57,17 @@ plain() { # plain [NAME...]
 	compile build/c build/lib "" && TEST_JOBS=$jobs build/c/tests "$@"
 }
 
+some() { # some GREP-FLAG runs the slow tests (-e) or the others (-v)
+	compile build/c build/lib "" || return 1
+	# shellcheck disable=SC2046
+	TEST_JOBS=$jobs build/c/tests ${only_test:-$(build/c/tests --list | grep -E "$1" "$slow_names")}
+}
+
 # The signal masks depend on the link order of the library's objects, so the signal tests also run with the archive.
 static() {
-	gcc build/c/tests.o build/lib/liboarlock.a -lpthread -lm -ldl -lresolv -o build/c/static && TEST_JOBS=$jobs build/c/static signals
+	[ -z "$only_step" ] || compile build/c build/lib "" || return 1
+	gcc build/c/tests.o build/lib/liboarlock.a -lpthread -lm -ldl -lresolv -o build/c/static &&
+		TEST_JOBS=$jobs build/c/static "${only_test:-signals}"
 }
 
 # The tests also read ASAN_OPTIONS, and run fewer iterations if it is set.
@@ -69,49 +85,61 @@ cpp() {
 		ASAN_OPTIONS=detect_leaks=1 build/cpp/tests && PORT=4621 sh bindings/c/tests/readme.sh cpp
 }
 
-if [ "$1" = cpp ]; then
-	sh scripts/lib.sh asan && cpp
-	exit
-fi
-if [ $# -gt 0 ]; then
-	plain "$@" && sh scripts/lib.sh asan && sanitized "$@"
-	exit
-fi
+short() { step tests some -v; }
 
-# Most tests wait for timers and processes, so four lanes run at the same time. A lane ends at its first failure.
-(
-	step tests plain
+linking() {
+	step slow-tests some -e
 	step static static
 	step header sh bindings/c/tests/header.sh
 	step glibc sh bindings/c/tests/glibc.sh
 	step toolchain sh bindings/c/tests/toolchain.sh
 	step install sh scripts/install-test.sh
-) &
-lanes=$!
-(
+}
+
+examples() {
 	for language in c rust node; do
 		step "counter-$language" env PORT=4611 sh bindings/c/tests/readme.sh "$language"
 	done
 	step example sh examples/c-counter/run.sh
 	step parts sh examples/c-parts/run.sh
-) &
-lanes="$lanes $!"
-failed=0
-if (step asan-library sh scripts/lib.sh asan); then
-	(
-		step asan sanitized
-		step abi sh bindings/c/tests/abi.sh
-		step broken sh examples/c-broken/run.sh
-	) &
-	lanes="$lanes $!"
-	(
-		step cpp cpp
-		step languages sh examples/languages/run.sh
-	) || failed=1
-else
-	failed=1
-fi
-for lane in $lanes; do
-	wait "$lane" || failed=1
-done
+}
+
+sanitizer() {
+	# shellcheck disable=SC2086
+	step asan sanitized $only_test
+	step abi sh bindings/c/tests/abi.sh
+	step broken sh examples/c-broken/run.sh
+}
+
+other_languages() {
+	step cpp cpp
+	step languages sh examples/languages/run.sh
+}
+
+# Most tests wait for timers and processes, so four lanes run at the same time.
+slow() {
+	sh scripts/lib.sh asan || exit 1
+	lanes=
+	for lane in linking examples sanitizer other_languages; do
+		("$lane" && exit "$failed") &
+		lanes="$lanes $!"
+	done
+	for lane in $lanes; do
+		wait "$lane" || failed=1
+	done
+}
+
+failed=0 only_step='' only_test=''
+case $1 in
+cpp) sh scripts/lib.sh asan && cpp || failed=1 ;;
+short | slow)
+	only_step=$2 only_test=$3
+	"$1"
+	;;
+"")
+	short
+	slow
+	;;
+*) plain "$@" && sh scripts/lib.sh asan && sanitized "$@" || failed=1 ;;
+esac
 exit "$failed"

@@ -22,6 +22,7 @@ echo "oarlock: fuzzing for ${each}s per target"
 echo
 for target in $targets; do
 	package=$(dirname "${target%:*}")
-	phase "$package: ${target#*:}" hunt "./$package" "${target#*:}"
+	again="go test ./$package -run ${target#*:}"
+	phase "$package: ${target#*:}" hunt "./$package" "${target#*:}" || finish
 done
 finish

@@ -28,7 +28,7 @@ table="-X main.table=$(cat capi/liboarlock.map scripts/lib.sh | cksum | tr ' ' -
 . scripts/overlay.sh
 go=$GO
 tags=pebblegozstd
-build() { # build FLAGS...: go build, with flags that scripts/test.sh repeats to share compiled packages
+build() { # build FLAGS...: go build, with flags that scripts/flags.sh repeats to share compiled packages
 	# The linker would drop the debug information, and the compiler is faster with fewer collections.
 	GOGC=${GOGC:-400} "$go" build -overlay "$overlay" -tags "$tags" -gcflags=all=-dwarf=false -trimpath "$@"
 }

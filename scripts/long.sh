@@ -36,17 +36,22 @@ round() {
 			check ./internal/node -run TestSnapshotsOnDemandSurvivePowerCuts -powercuts=20 -powercuts.seed="$seed"
 		;;
 	random)
-		export OARLOCK_SEED="$seed"
-		found=$(git grep -p 'testcluster\.Seed(' -- '*_test.go' | grep '=func Test') || exit 1
+		export OARLOCK_SEED="$seed" RAPID_SEED="$seed"
+		found=$(git grep -p -e 'testcluster\.Seed(' -e 'rapid\.Check(' -- '*_test.go' | grep '=func Test') || exit 1
 		tests=$(echo "$found" | sed 's/.*=func //; s/(.*//' | paste -sd '|' -)
 		# shellcheck disable=SC2046
 		check $(echo "$found" | sed 's|[^/]*=.*||; s|^|./|' | sort -u) -run "$tests" && (cd hashicorp && check ./...)
 		;;
 	edits) OARLOCK_SEED=$seed check ./test/edits -edits.series=24 -edits.rollouts=6 ;;
 	python) "${MAKE:-make}" -s lib && OARLOCK_SEED=$seed TEST_JOBS=${TEST_JOBS:-2} sh scripts/python.sh -o faulthandler_timeout=0 -k test_replicated_edits ;;
+	bindings)
+		export OARLOCK_SEED="$seed"
+		"${MAKE:-make}" -s lib && sh scripts/c.sh node.random waiting.waiters_and_feed && sh scripts/python.sh -m seeded &&
+			sh scripts/parity.sh -run Random
+		;;
 	soak) OARLOCK_SEED=$seed check ./cmd/oarlock -run TestHistoryIsLinearizable -v -exec "sh '$PWD/scripts/alone.sh'" ;;
 	race) check -race ./... || exit 1 ;;
-	*) wrong "RUN must be world, bugs, sim, shards, torture, random, edits, python, soak, fuzz or race: \"$RUN\"" ;;
+	*) wrong "RUN must be world, bugs, sim, shards, torture, random, edits, python, bindings, soak, fuzz or race: \"$RUN\"" ;;
 	esac
 }
 

@@ -1,10 +1,17 @@
 # To be sourced. `phase TITLE COMMAND...` runs a command quietly and prints one line with the time it took; its output is shown
-# only when it fails, and stays in build/test/. The first failure ends the script.
+# only when it fails, and stays in build/test/. A failure does not end the script: `finish` lists what failed and what was
+# skipped, and exits.
+#
+# A command reports what it skips in lines "skipped: WHAT". If it fails, each line "repeat: ARGUMENTS" gives the arguments with
+# which it repeats one failure. A script whose phases are no commands of their own sets `again` to the command that repeats it.
 
 logs=build/test
 mkdir -p "$logs" || exit 1
 began=$(date +%s)
 phases=0
+failed_phases=0
+failures=
+skips=
 
 duration() { # seconds, as people say them
 	if [ "$1" -lt 60 ]; then
@@ -16,28 +23,34 @@ duration() { # seconds, as people say them
 
 # outcome STATUS SECONDS COMMAND ends the line of the phase whose output is in $log.
 outcome() {
+	skips=$(printf '%s\n' "$skips" && grep '^skipped: ' "$log")
 	if [ "$1" = 0 ]; then
 		printf 'ok    %8s\n' "$(duration "$2")"
 		return
 	fi
 	printf 'FAILED %7s\n\n' "$(duration "$2")"
 	# Omit the packages that passed. The log file has the full output.
-	grep -v -e '^ok  	' -e '\[no test files\]$' "$log" | tail -n 200
-	printf '\n%s\nThe whole output is in %s.\n' "failed: $3" "$log"
-	wait # for phases in the background, which would disturb the next run
-	exit 1
+	grep -v -e '^ok  	' -e '\[no test files\]$' -e '^skipped: ' -e '^repeat: ' "$log" | tail -n 200 | cut -c 1-1000
+	echo
+	failed_phases=$((failed_phases + 1))
+	failures=$(
+		printf '%s\n  FAILED %s (output: %s). To repeat:\n' "$failures" "$title" "$log"
+		awk -v command="    ${again:-$3}" 'sub(/^repeat:/, "") { print command $0; n++ } END { if (!n) print command }' "$log"
+	)
+	return 1
 }
 
 heading() { # heading TITLE
 	phases=$((phases + 1))
-	printf '  %-56s ' "$1"
+	title=$1
+	printf '  %-56s ' "$title"
 	since=$(date +%s)
 }
 
 phase() {
 	heading "$1"
 	shift
-	log=$logs/$(printf '%02d' "$phases").log
+	log=$logs/$(printf '%s' "$title" | tr -cs 'a-zA-Z0-9' - | cut -c 1-32).log
 	"$@" >"$log" 2>&1
 	status=$?
 	outcome "$status" $(($(date +%s) - since)) "$*"
@@ -53,20 +66,29 @@ begin() {
 	name=$1
 	shift
 	$interruptible "$@" >"$logs/$name.log" 2>&1 &
-	eval "process_$name=\$! command_$name=\$*"
+	variable=$(echo "$name" | tr - _)
+	eval "process_$variable=\$! command_$variable=\$*"
 }
 
 await() {
 	heading "$2"
 	log=$logs/$1.log
-	eval "process=\$process_$1 command=\$command_$1"
+	variable=$(echo "$1" | tr - _)
+	eval "process=\$process_$variable command=\$command_$variable"
 	wait "$process"
 	status=$?
 	outcome "$status" $(($(date +%s) - since)) "$command"
 }
 
 finish() {
-	printf '\n  all %d phases passed in %s\n' "$phases" "$(duration $(($(date +%s) - began)))"
+	[ -z "$skips" ] || printf '%s\n' "$skips" | awk '!seen[$0]++' | sed 's/^s/  s/'
+	took=$(duration $(($(date +%s) - began)))
+	if [ "$failed_phases" -gt 0 ]; then
+		printf '%s\n\n  %d of %d phases failed in %s\n' "$failures" "$failed_phases" "$phases" "$took"
+		exit 1
+	fi
+	printf '\n  all %d phases passed in %s\n' "$phases" "$took"
+	exit 0
 }
 
 # formatted fails with the names of files that gofmt would change.

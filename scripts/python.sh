@@ -1,9 +1,12 @@
 #!/bin/sh
 # Type-checks and tests bindings/python with the library in build/lib. The script keeps a virtual environment in
 # build/venv, and rebuilds it when the interpreter or the tool versions change. PYTHON selects the interpreter (3.9 or
-# later). Arguments are passed to pytest, except that `sh scripts/python.sh venv` only creates the environment. Most
-# tests wait for processes or elections, so TEST_JOBS workers (default 4, at most 8) run them in parallel; 0 runs them
-# in one process.
+# later). Most tests wait for processes or elections, so TEST_JOBS workers (default 4, at most 8) run them in parallel;
+# 0 runs them in one process.
+#
+#   sh scripts/python.sh [PYTEST-FLAG...]   everything
+#   sh scripts/python.sh short|slow [TEST]  the part of `make test`, or the rest; or only one of their tests
+#   sh scripts/python.sh venv               only creates the environment
 cd "$(dirname "$0")/.." || exit 1
 python=${PYTHON:-python3}
 library=$PWD/build/lib/liboarlock.so.1
@@ -46,6 +49,27 @@ types() {
 		../../examples/python-jobs/jobs.py ../../examples/python-broken/raffles.py ../../examples/languages/stock.py &&
 		"$venv/bin/mypy" --cache-dir "$venv/mypy" --python-version 3.11 ../../examples/python-sqlite/sql.py
 }
-(types) || exit 1
-cd bindings/python && exec "$venv/bin/python" -m pytest -q -p no:cacheprovider -n "${TEST_JOBS:-4}" --dist worksteal \
-	tests ../../examples/python-jobs ../../examples/python-broken ../../examples/python-sqlite "$@"
+
+# These files need most of the processor time, so the short part leaves them out.
+slow_files='checks|collections|collections_interrupts|documents|durable|lifecycle|moving_in|pod|shortcuts|web_workers|wheel'
+slow_files="/test_($slow_files|replicated_(calls|edits|objects|properties|released)).py"
+files() { (cd bindings/python && printf '%s\n' tests/test_*.py | grep -E "$1" "$slow_files"); }
+examples="../../examples/python-jobs ../../examples/python-broken ../../examples/python-sqlite"
+
+part=
+case $1 in short | slow) part=$1 && shift ;; esac
+case $part in
+short) tests=$(files -v) ;;
+slow) tests="$(files -e) $examples" ;;
+*) tests="tests $examples" ;;
+esac
+failed=0
+if [ -n "$part" ] && [ $# -gt 0 ]; then
+	tests=
+elif [ "$part" != short ]; then
+	(types) || failed=1
+fi
+cd bindings/python || exit 1
+# shellcheck disable=SC2086
+"$venv/bin/python" -m pytest -q -p no:cacheprovider -n "${TEST_JOBS:-4}" --dist worksteal $tests "$@" || failed=1
+exit "$failed"

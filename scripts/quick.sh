@@ -3,6 +3,7 @@
 # their dependents. With warm caches, it takes less than two minutes. BASE is the commit to compare with. The default is
 # the point where the branch left main or, on main, the last commit.
 . scripts/phases.sh
+. scripts/flags.sh
 
 # since prints the commit that the change is compared with.
 since() {
@@ -57,6 +58,7 @@ short_tests() {
 	[ ! -s "$logs/affected" ] || GOGC=400 "$GO" test -short -vet=off -p 4 -timeout 5m $(cat "$logs/affected")
 }
 
+again="make quick"
 echo "oarlock: make quick (changes since $(git log -1 --format='%h %s' "$base"))"
 echo
 phase "format: gofmt would change nothing" formatted

@@ -47,11 +47,12 @@ trap 'exit 1' INT TERM
 # The programs run on drive C. On drive Z, they would find Linux's /proc.
 folder="$WINEPREFIX/drive_c/My programs"
 
+again="make test-wine"
 echo "oarlock: make test-wine"
 echo
-command -v wine >/dev/null || phase "install: Wine" install_wine
-phase "set up: $(wine --version)" create_prefix
-phase "build: the command and the README's program" build
+command -v wine >/dev/null || phase "install: Wine" install_wine || finish
+phase "set up: $(wine --version)" create_prefix || finish
+phase "build: the command and the README's program" build || finish
 phase "oarlock demo" env -C "$folder" wine oarlock.exe demo
 phase "the README's program" env OARLOCK_WINE_FOLDER="$folder" "$GO" test -count=1 -vet=off -v -run UnderWine ./examples/words
 finish

@@ -16,6 +16,7 @@ import (
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/internal/appname"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -256,6 +257,7 @@ func (c *namedCluster) replaceDisk(leader, lost *member, p program, store raft.S
 }
 
 func TestRandomProgramsAreAdmittedAndRecordedByTheRules(t *testing.T) {
+	slowtest.Mark(t)
 	names := []string{"", "shop", "market", "oarlock kv"}
 	for seed := range *identitySeeds {
 		inBubble(t, func(t *testing.T) {

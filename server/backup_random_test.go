@@ -18,6 +18,7 @@ import (
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -135,6 +136,7 @@ func (r *backupRun) step() {
 }
 
 func TestRandomBackupsHoldExactlyWhatWasCommitted(t *testing.T) {
+	slowtest.Mark(t)
 	good, all := 0, 0
 	for seed := range *backupSeeds {
 		inBubble(t, func(t *testing.T) {
@@ -179,6 +181,7 @@ func TestRandomBackupsHoldExactlyWhatWasCommitted(t *testing.T) {
 }
 
 func TestEveryServerLearnsAndKeepsTheLastGoodBackup(t *testing.T) {
+	slowtest.Mark(t)
 	for seed := range *backupSeeds {
 		inBubble(t, func(t *testing.T) {
 			random := rand.New(rand.NewPCG(seed, 65))

@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -417,6 +418,7 @@ func TestCloseCancelsLongJobsAndTheServerStartsAgain(t *testing.T) {
 // A follower is closed again and again at random moments while it catches up, with one kind of job slowed down. Each
 // Close must succeed, and the follower must end up with exactly the acknowledged commands.
 func TestCloseAtRandomMomentsOfACatchUpLosesNothing(t *testing.T) {
+	slowtest.Mark(t)
 	for seed := range uint64(4) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {

@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/store/storedir"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/persistentlog"
@@ -345,6 +346,7 @@ func TestFetchedSnapshotDoesNotUseTheLogReserve(t *testing.T) {
 }
 
 func TestSnapshotThatDidNotFitIsFetchedAgainOnlyWhenItCanFit(t *testing.T) {
+	slowtest.Mark(t)
 	random := rand.New(rand.NewPCG(testcluster.Seed(t), 0))
 	for range 5 {
 		inBubble(t, func(t *testing.T) {
@@ -439,6 +441,7 @@ func (c downloadCounter) FetchChunk(ctx context.Context, from raft.Member, r tra
 }
 
 func TestSnapshotIsDownloadedOnlyTwiceWhileSpaceIsFreedBitByBit(t *testing.T) {
+	slowtest.Mark(t)
 	random := rand.New(rand.NewPCG(testcluster.Seed(t), 0))
 	inBubble(t, func(t *testing.T) {
 		const size = 12 << 20

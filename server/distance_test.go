@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -54,6 +55,7 @@ func (l slowLog) Save(updates []persistentlog.Update) error {
 // A write needs a round trip and a follower's sync. It can also wait for one save on the leader and one on the follower.
 // Waiting for a larger batch (decision 49) must add nothing to that.
 func TestWritesAtADistanceOrWithASlowSyncWaitForAtMostTwoSaves(t *testing.T) {
+	slowtest.Mark(t)
 	const us = time.Microsecond
 	for _, slow := range []struct{ delay, sync time.Duration }{{5000 * us, 100 * us}, {250 * us, 100 * us}, {10 * us, 2000 * us}, {250 * us, 2000 * us}, {5000 * us, 2000 * us}} {
 		for _, callers := range []int{1, 16, 256} {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/statemachine"
@@ -108,6 +109,7 @@ func TestCloseTransfersToAServerThatHasReplayedItsLog(t *testing.T) {
 
 // While every successor is still replaying its log, the closing leader keeps serving.
 func TestClosingLeaderServesUntilASuccessorIsReady(t *testing.T) {
+	slowtest.Mark(t)
 	for name, c := range map[string]struct {
 		commands int
 		closes   time.Duration // the minimum duration of Close, which must not take much longer

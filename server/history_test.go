@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/transport/memnet"
@@ -91,6 +92,7 @@ func (h *twoHistories) verify(step int) {
 }
 
 func TestTwoHistoriesNeverAffectEachOther(t *testing.T) {
+	slowtest.Mark(t)
 	for seed := range *identitySeeds {
 		inBubble(t, func(t *testing.T) {
 			t.Log("seed", seed)

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
@@ -140,6 +141,7 @@ func stateUntil(state string, until raft.Index) string {
 }
 
 func TestEachRestoredClusterHasHigherFencingTokensThanAllBeforeIt(t *testing.T) {
+	slowtest.Mark(t)
 	forEachMachineKind(t, func(t *testing.T, kind func(*cluster)) {
 		seed := testcluster.Seed(t)
 		for run := range uint64(3) {

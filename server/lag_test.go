@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -106,6 +107,7 @@ func TestFollowerThatIsFarBehindRefusesClientsAndKeepsItsOwnReads(t *testing.T) 
 // Each round gives all servers a burst of commands or a long one, and may stop one follower's state machine. The oracle:
 // a read in that server's process fails if and only if its machine is stopped, and a success includes all commands.
 func TestOwnReadFailsOnlyIfTheMachineIsStuck(t *testing.T) {
+	slowtest.Mark(t)
 	for seed := range uint64(6) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
@@ -204,6 +206,7 @@ func TestRestartedServerIsNotStuckAtALongCommandOfItsLog(t *testing.T) {
 }
 
 func TestOwnReadOutlastsABusyLeaderButNotALostOne(t *testing.T) {
+	slowtest.Mark(t)
 	inBubble(t, func(t *testing.T) {
 		c, reader := clusterWithSlowFollower(t, 0, func(*cluster) {})
 		gate := make(chan struct{})

@@ -14,6 +14,7 @@ import (
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
@@ -400,6 +401,7 @@ func TestManyGroupsKeepADroppedFieldBeyondTheirBudget(t *testing.T) {
 
 // Servers switch between three programs under a hold: the original, one that drops a field, and a faulty one.
 func TestPreviousProgramAlwaysFindsItsData(t *testing.T) {
+	slowtest.Mark(t)
 	seed := testcluster.Seed(t)
 	atBothLevels(t, func(t *testing.T, level uint64) {
 		random := rand.New(rand.NewPCG(seed, level))

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -57,6 +58,7 @@ func TestBusyGroupsNeverWaitForAHeartbeat(t *testing.T) {
 // Bursts over many groups queue their turns, so inputs wait, buffers are borrowed and memory is prefetched. The pauses
 // between the bursts let some groups go quiet.
 func TestRandomBurstsOverManyGroupsMissNoTurnAndLoseNothing(t *testing.T) {
+	slowtest.Mark(t)
 	random := rand.New(rand.NewPCG(testcluster.Seed(t), 0))
 	inBubble(t, func(t *testing.T) {
 		c := newGroupCluster(t, 3+2*random.IntN(2), 8+random.IntN(12), server.GroupOptions{})

@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/internal/apply"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/persistentlog/vfsdir"
 	"github.com/oarlock/oarlock/raft"
@@ -191,6 +192,7 @@ var smallBudget = server.GroupOptions{SnapshotLogBytes: 16 << 10, SnapshotKeepBy
 func allowedBytes(groups int) int { return 48<<10*5/4 + groups*1024 }
 
 func TestLogsOfManyGroupsStayWithinOneBudgetAndLoseNothing(t *testing.T) {
+	slowtest.Mark(t)
 	for seed := range *budgetRuns {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) { inBubble(t, func(t *testing.T) { checkLogBudget(t, seed) }) })
 	}

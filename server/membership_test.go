@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/transport"
@@ -170,6 +171,7 @@ func TestRemovedServerGivesAdviceAndCanRejoinWithoutARestart(t *testing.T) {
 // A server that was down during its removal is still a member according to its own log. Its peers notify it of the
 // removal, and it then redirects clients.
 func TestServerRemovedWhileDownRedirectsClients(t *testing.T) {
+	slowtest.Mark(t)
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, func(c *cluster) {
 			c.options = func(o *server.Options) { o.Group.JoinTimeout = 5 * time.Second }

@@ -6,6 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 )
@@ -65,6 +66,7 @@ func TestReplacementAsksForAMissingVoterBeforeForce(t *testing.T) {
 }
 
 func TestStateOfAMinorityThatIsRightCanReplaceTheOthers(t *testing.T) {
+	slowtest.Mark(t)
 	test := func(t *testing.T, c *cluster, right *member, _ []byte) {
 		require.NoError(t, right.server.ReleaseQuarantine(t.Context(), group))
 		time.Sleep(time.Second)

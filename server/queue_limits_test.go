@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -225,6 +226,7 @@ func (s *sizeRecordingLog) Save(updates []persistentlog.Update) error {
 // A log's memory use grows with its largest block and its largest save. So a backlog behind a blocked disk must still
 // be saved in small pieces, on the leader and on followers.
 func TestBlocksAndSavesStaySmallUnderABacklog(t *testing.T) {
+	slowtest.Mark(t)
 	const size, n, blockBytesMax = 64 << 10, 300, 256<<10 + 64<<10
 	inBubble(t, func(t *testing.T) {
 		var all []*sizeRecordingLog

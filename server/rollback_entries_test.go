@@ -21,6 +21,7 @@ import (
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
@@ -275,6 +276,7 @@ func (m *member) replayFiles() []string {
 }
 
 func TestRollbackReachesAnyEntryOfARandomHistoryDespiteCrashes(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	seeds, err := strconv.ParseUint(os.Getenv(rollbackSeedsVariable), 10, 64)
 	if err != nil {
@@ -303,6 +305,7 @@ func (c *cluster) rollBackTo(file []byte, until raft.Index, o client.RollbackOpt
 }
 
 func TestEntriesOfABackupKeepTheLimitsOfTheirOwnCluster(t *testing.T) {
+	slowtest.Mark(t)
 	forEachMachineKind(t, func(t *testing.T, kind func(*cluster)) {
 		old := newCluster(t, 1, kind, func(c *cluster) {
 			c.options = func(o *server.Options) { o.Group.Limits.SessionExpiryNanos = int64(time.Minute) }
@@ -373,6 +376,7 @@ func TestRollbackChoosesAServerThatCanExecuteTheEntries(t *testing.T) {
 }
 
 func TestEntryThatBreaksTheStateMachineStopsOnlyOneFollower(t *testing.T) {
+	slowtest.Mark(t)
 	forEachMachineKind(t, func(t *testing.T, kind func(*cluster)) {
 		old := newCluster(t, 1, kind).start()
 		old.propose("kept")

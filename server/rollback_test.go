@@ -17,6 +17,7 @@ import (
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
@@ -361,6 +362,7 @@ func (w *hookedRestore) Restore(r io.Reader) error {
 }
 
 func TestSlowTrialRestoreIsHiddenFromReadsAndKeepsTheUploadOpen(t *testing.T) {
+	slowtest.Mark(t)
 	for _, servers := range []int{1, 3} {
 		inBubble(t, func(t *testing.T) {
 			var restores atomic.Int32
@@ -411,6 +413,7 @@ func (w appendDroppingTransport) Send(messages []raft.Message) {
 
 // A follower is slow, during the rollback or before it. Meanwhile it falls so far behind that it fetches a snapshot.
 func TestFetchedSnapshotDoesNotReplaceTheLogDuringARollback(t *testing.T) {
+	slowtest.Mark(t)
 	for _, inRestore := range []bool{true, false} {
 		inBubble(t, func(t *testing.T) {
 			var slow, cut atomic.Uint64

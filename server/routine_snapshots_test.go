@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -56,6 +57,7 @@ func startTimedCluster(t *testing.T, w *workMeter) (*cluster, *snapshotTimes) {
 }
 
 func TestRoutineSnapshotsYieldToCommandsAndDoNotOverlap(t *testing.T) {
+	slowtest.Mark(t)
 	first := testcluster.Seed(t)
 	for seed := first; seed < first+3; seed++ {
 		inBubble(t, func(t *testing.T) {

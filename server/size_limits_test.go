@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/transport/memnet"
@@ -37,6 +38,7 @@ func (c *cluster) addLearner() {
 }
 
 func TestRaisedSizeLimitsReachBackupsRestoresAndRollbacks(t *testing.T) {
+	slowtest.Mark(t)
 	const size = 8<<20 + 100 // above the default limits of results, commands, blocks and frames
 	inBubble(t, func(t *testing.T) {
 		raised := withSizeLimits(size + 100)

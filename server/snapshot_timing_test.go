@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/statemachine"
@@ -89,6 +90,7 @@ func TestSnapshotsLimitTheReplayTimeAfterARestart(t *testing.T) {
 }
 
 func TestSnapshotsTakeAtMostATenthOfTheTime(t *testing.T) {
+	slowtest.Mark(t)
 	inBubble(t, func(t *testing.T) {
 		taken, slow := withTimedLedgers(10*time.Millisecond, time.Second)
 		c := newCluster(t, 1, slow, func(c *cluster) {
@@ -122,6 +124,7 @@ func TestPostponedSnapshotIsTakenWithoutMoreCommands(t *testing.T) {
 }
 
 func TestBrieflyStoppedServerCatchesUpFromTheLog(t *testing.T) {
+	slowtest.Mark(t)
 	inBubble(t, func(t *testing.T) {
 		_, slow := withTimedLedgers(10*time.Millisecond, time.Millisecond)
 		c := newCluster(t, 3, slow).start()

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -303,6 +304,7 @@ func randomRelease(random *rand.Rand, active uint64) release {
 }
 
 func TestRandomRollingUpgradesFollowTheOracle(t *testing.T) {
+	slowtest.Mark(t)
 	first := testcluster.Seed(t)
 	for seed := first; seed < first+6; seed++ {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {

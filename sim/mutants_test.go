@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/internal/slowtest"
 )
 
 var simSeek = flag.Uint64("sim.seek", 0, "run -sim.runs seeds from this one until one fails (used by make mutants)")
@@ -15,6 +17,7 @@ var simSeek = flag.Uint64("sim.seek", 0, "run -sim.runs seeds from this one unti
 // `make mutants` runs this test once for each known bug. The test prints each seed before it runs, and finally the
 // first failure.
 func TestSearchForTheFirstFailingSeed(t *testing.T) {
+	slowtest.Mark(t)
 	if *simSeek == 0 {
 		t.Skip("this is for make mutants")
 	}

@@ -7,12 +7,15 @@ import (
 	"os"
 	"testing"
 	"time"
+
+	"github.com/oarlock/oarlock/internal/slowtest"
 )
 
 var onDemandRuns = flag.Uint64("sim.ondemand", 6, "number of seeds, from -sim.from on, in which every state machine has snapshots on demand")
 
 // Only one seed in eight opts in by itself. With -sim.seed, the test prints the trace of that seed.
 func TestSnapshotsOnDemandBreakNoRule(t *testing.T) {
+	slowtest.Mark(t)
 	from, runs := *simFrom, *onDemandRuns
 	if *simSeed != 0 {
 		from, runs = *simSeed, 1
@@ -33,6 +36,7 @@ func TestSnapshotsOnDemandBreakNoRule(t *testing.T) {
 
 // Shortly before the faults end, the leader fails to write a snapshot (3403), or removes one whose download has stalled (5688).
 func TestMemberThatMissedItsSnapshotGetsTheNextOne(t *testing.T) {
+	slowtest.Mark(t)
 	for _, seed := range []uint64{3403, 5688} {
 		if r := Run(NewPlan(seed), RunOptions{}); r.Failure != nil {
 			t.Errorf("seed %d: %v", seed, r.Failure)

@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/internal/slowtest"
 )
 
 // threeServerPlan returns a plan of three servers without faults or calls. The seed affects only the timing of the run.
@@ -65,6 +67,7 @@ func TestNeedlessElectionIsStillDetectedAfterASlowSync(t *testing.T) {
 
 // A second fault damages the new store of a repair, in some runs before that store is a member.
 func TestRepairNeedNotFinishIfItsNewStoreIsDamagedToo(t *testing.T) {
+	slowtest.Mark(t)
 	damagedEarly := 0
 	for seed := uint64(1); seed <= 20; seed++ {
 		p := threeServerPlan(seed)

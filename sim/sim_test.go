@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/internal/slowtest"
 )
 
 var (
@@ -41,7 +43,7 @@ func TestNoSeedBreaksARule(t *testing.T) {
 	}
 	m := Many{From: *simFrom, Runs: defaultRuns, Workers: runtime.GOMAXPROCS(0), FailuresMax: *simFailuresMax, Now: time.Now}
 	if testing.Short() {
-		m.Runs = defaultRuns / 5
+		m.Runs = defaultRuns / 20
 	}
 	if *simRuns > 0 {
 		m.Runs = *simRuns
@@ -114,6 +116,7 @@ func TestReportOfFewRunsDoesNotTreatMissedCoverageAsFailure(t *testing.T) {
 }
 
 func TestSameSeedProducesAnIdenticalTrace(t *testing.T) {
+	slowtest.Mark(t)
 	for seed := uint64(1); seed <= 12; seed++ {
 		one, two := Run(NewPlan(seed), RunOptions{Story: true}), Run(NewPlan(seed), RunOptions{Story: true})
 		require.Equal(t, one.Digest, two.Digest, "seed %d", seed)

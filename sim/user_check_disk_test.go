@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/statemachine"
 )
 
@@ -89,6 +90,7 @@ func (t *failingDiskWorld) runSeed(seed uint64) *Failure {
 }
 
 func TestSimulatedDiskErrorsAreNotReportedAsMachineBugs(t *testing.T) {
+	slowtest.Mark(t)
 	w := new(failingDiskWorld)
 	for seed := uint64(1); seed < 40 && (w.failedReads < 5 || w.failedWrites < 2); seed++ {
 		require.Nil(t, w.runSeed(seed), "seed %d", seed)

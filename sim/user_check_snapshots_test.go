@@ -6,6 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/statemachine/kv"
 	"github.com/oarlock/oarlock/statemachine/smtest"
@@ -31,6 +32,7 @@ func (b *refusingMachine) Snapshot() (statemachine.Snapshot, error) {
 }
 
 func TestMachineThatSometimesRefusesASnapshotPasses(t *testing.T) {
+	slowtest.Mark(t)
 	for _, plain := range []bool{false, true} {
 		factory := func() statemachine.StateMachine {
 			if plain {
@@ -51,6 +53,7 @@ func TestMachineThatSometimesRefusesASnapshotPasses(t *testing.T) {
 }
 
 func TestFindingShowsTheSnapshotBytesThatDiffer(t *testing.T) {
+	slowtest.Mark(t)
 	for fault, says := range map[string]string{
 		"random":                      " bytes that differ from byte ",
 		"Restore forgets what is due": " bytes that differ from byte ",

@@ -16,6 +16,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/statemachine/kv"
 	"github.com/oarlock/oarlock/statemachine/smtest"
@@ -225,6 +226,7 @@ func runClusters(t *testing.T, kind, fault string, o smtest.Options, c Clusters)
 }
 
 func TestCorrectMachinesPassInClusters(t *testing.T) {
+	slowtest.Mark(t)
 	runs := max(8, *simRuns)
 	for kind := range machineKinds {
 		report := runClusters(t, kind, "", counterOptions(), Clusters{From: *simFrom, Runs: runs})
@@ -240,6 +242,7 @@ func TestCorrectMachinesPassInClusters(t *testing.T) {
 }
 
 func TestClustersCatchBrokenMachines(t *testing.T) {
+	slowtest.Mark(t)
 	for _, c := range []struct{ kind, fault, check, says string }{
 		{"plain", "map order", "", "hash"},
 		{"plain", "clock", "the same state after the same entries", "first difference after the command at index"},
@@ -292,6 +295,7 @@ func memoOptions(seen *int) smtest.Options {
 }
 
 func TestClustersOccasionallySendDamagedCommands(t *testing.T) {
+	slowtest.Mark(t)
 	made, damaged := 0, map[string]bool{}
 	report, err := CheckClusters(func() statemachine.StateMachine {
 		return spyMachine{newCounters(""), func(command string) {
@@ -332,6 +336,7 @@ func TestBlockingMachineIsReported(t *testing.T) {
 }
 
 func TestMachinesWithVaryingSnapshotBytesPass(t *testing.T) {
+	slowtest.Mark(t)
 	o := counterOptions()
 	o.SnapshotsVary = true
 	report := runClusters(t, "plain", "map order", o, Clusters{Runs: 4})
@@ -399,6 +404,7 @@ func TestEveryMachineOfAClusterIsClosed(t *testing.T) {
 }
 
 func TestCommandsOfAnySizeFitIntoAPlan(t *testing.T) {
+	slowtest.Mark(t)
 	for _, size := range []int{0, 200_000} {
 		o := smtest.Options{
 			Command: func(r *rand.Rand) []byte { return kv.Put([]byte{byte('a' + r.IntN(8))}, make([]byte, size)) },
@@ -424,6 +430,7 @@ func (r *recorder) Logf(format string, args ...any) {
 }
 
 func TestCheckRunsTheMachineAloneAndThenInClusters(t *testing.T) {
+	slowtest.Mark(t)
 	var r recorder
 	Check(&r, func() statemachine.StateMachine { return kv.New() }, smtest.Options{Examples: [][]byte{
 		kv.Put([]byte("a"), []byte("1")), kv.Append([]byte("b"), []byte("2")), kv.Delete([]byte("a")), kv.PutExpiring([]byte("c"), nil, 1e9),

@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/sim"
 	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/statemachine/smtest"
@@ -59,6 +60,7 @@ func (m *meter) Snapshot() (statemachine.Snapshot, error) {
 func (m *meter) Restore(r io.Reader) error { return binary.Read(r, binary.BigEndian, &m.total) }
 
 func TestClustersGoThroughARollingUpgrade(t *testing.T) {
+	slowtest.Mark(t)
 	for mistake, want := range map[string]string{
 		"":                 "",
 		"early unit":       "the same results of the same commands",

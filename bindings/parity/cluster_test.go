@@ -35,7 +35,7 @@ type cluster struct {
 
 func newCluster(t *testing.T, language func() string) *cluster {
 	if memberCommands == nil {
-		t.Skip("OARLOCK_LIBRARY is not set: run make test-parity")
+		t.Skip("OARLOCK_LIBRARY is not set: make test-all runs it, and so does make test-parity")
 	}
 	t.Parallel()
 	c := &cluster{t: t, dir: t.TempDir(), language: language, addresses: map[int]string{}, servers: map[int]*process{}}

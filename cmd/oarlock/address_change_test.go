@@ -13,6 +13,7 @@ import (
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
@@ -33,6 +34,7 @@ func (c *testCluster) changeAddresses(ids ...raft.ServerID) {
 // The membership in the log still has the old addresses. Only the configuration file of servers and clients has the new
 // ones.
 func TestServersThatHaveAllMovedFindEachOther(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 3)
 	p := ackedWrites{}
@@ -67,6 +69,7 @@ func TestServersThatHaveAllMovedFindEachOther(t *testing.T) {
 // Each new address is recorded in the membership before the next server moves. A client with the original configuration
 // keeps writing throughout.
 func TestClientFollowsServersThatMoveOneAfterTheOther(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 3)
 	cl, p := c.connect(), ackedWrites{}
@@ -86,6 +89,7 @@ func TestClientFollowsServersThatMoveOneAfterTheOther(t *testing.T) {
 
 // The moved server tells its peers its new address when it connects, and the peers pass that address on to clients.
 func TestClientsReachALeaderAtAnUnrecordedAddress(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 3)
 	old, p := c.conf.Clone(), ackedWrites{}

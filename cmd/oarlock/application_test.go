@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/statemachine/kv"
@@ -20,6 +21,7 @@ type shopMachine struct{ *kv.Machine }
 func (shopMachine) Application() (name, version string) { return "shop", "3" }
 
 func TestCommandsRespectAnotherApplication(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := newTestCluster(t, 1)
 	oarlock(t, "init", c.path).succeeds(t)
@@ -57,6 +59,7 @@ func (futureMachine) SetVersion(uint64)                        {}
 func (futureMachine) Migrate(uint64, statemachine.Entry) error { return nil }
 
 func TestMemberAddRefusesAnotherApplicationOrVersion(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 1)
 	c.write(c.connect(), ackedWrites{}, "before", 1, 10)
@@ -80,6 +83,7 @@ func TestMemberAddRefusesAnotherApplicationOrVersion(t *testing.T) {
 }
 
 func TestMemberAddAndRecoverRefuseAnotherHistory(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 1)
 	other := newTestCluster(t, 1, func(conf *config.Config) { conf.Cluster, conf.Members[0].ID = c.conf.Cluster, 2 })
@@ -110,6 +114,7 @@ func (m editedMachine) Build() uint64     { return m.build }
 func (m editedMachine) StateHash() uint64 { return m.build }
 
 func TestMemberWaitFailsWhileAProgramExecutesOldEntriesDifferently(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := newTestCluster(t, 1)
 	oarlock(t, "init", c.path).succeeds(t)

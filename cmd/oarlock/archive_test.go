@@ -13,11 +13,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/archive"
+	"github.com/oarlock/oarlock/internal/slowtest"
 )
 
 func TestArchiveSurvivesKillsAndEveryCommandReadsIt(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
-	skipIfShort(t)
 	const archiverID = 99 // the test cluster stops this process like a server
 	c, dir := startedCluster(t, 3), t.TempDir()
 	destination := filepath.Join(dir, c.conf.Cluster.String())
@@ -84,6 +85,7 @@ func TestArchiveSurvivesKillsAndEveryCommandReadsIt(t *testing.T) {
 }
 
 func TestArchiveExplainsWrongArgumentsWithoutPrintingAPassword(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := newTestCluster(t, 1)
 	oarlock(t, "archive", c.path).fails(t, exitUsage, "DESTINATION is missing")
@@ -104,8 +106,8 @@ func TestArchiveExplainsWrongArgumentsWithoutPrintingAPassword(t *testing.T) {
 }
 
 func TestEachGroupIsArchivedAndRolledBackOnItsOwn(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
-	skipIfShort(t)
 	const archiverID = 99
 	c, dir := startGroupCluster(t), t.TempDir()
 	confirm := "--confirm=" + c.conf.Cluster.String()

@@ -11,9 +11,11 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/slowtest"
 )
 
 func TestBackupAndRecoverKeepANewerBackupUnlessForced(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c, other := startedCluster(t, 1), startedCluster(t, 1)
 	file, stale := filepath.Join(t.TempDir(), "daily.backup"), filepath.Join(t.TempDir(), "stale")
@@ -47,6 +49,7 @@ func TestBackupAndRecoverKeepANewerBackupUnlessForced(t *testing.T) {
 }
 
 func TestBackupThroughAPipeIsRestoredAndCountsOnlyOnRequest(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	old := startedCluster(t, 1)
 	oarlock(t, "kv", "-c", old.path, "put", "k", "v").succeeds(t)

@@ -20,6 +20,7 @@ import (
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/node/datadir"
 	"github.com/oarlock/oarlock/internal/node/rollback"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
@@ -52,6 +53,7 @@ func (c *groupCluster) awaitRepair(id raft.ServerID, old raft.StoreID) {
 }
 
 func TestGroupThatCannotBeBackedUpIsNeverLeftOutSilently(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startGroupCluster(t)
 	full, partial := filepath.Join(t.TempDir(), "full"), filepath.Join(t.TempDir(), "partial")
@@ -94,6 +96,7 @@ func TestGroupThatCannotBeBackedUpIsNeverLeftOutSilently(t *testing.T) {
 }
 
 func TestReleasesRefuseABackupSet(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	old := releasedBinary(t, release020)
 	c := startGroupCluster(t)
@@ -103,6 +106,7 @@ func TestReleasesRefuseABackupSet(t *testing.T) {
 }
 
 func TestRollbackOfASetChecksEveryGroupFirstAndReportsHowFarItCame(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startGroupCluster(t)
 	file := filepath.Join(t.TempDir(), "backup")
@@ -136,6 +140,7 @@ func TestRollbackOfASetChecksEveryGroupFirstAndReportsHowFarItCame(t *testing.T)
 }
 
 func TestRecoverListsAGroupWithoutAUsableCopy(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startGroupCluster(t)
 	c.closeAll()
@@ -155,6 +160,7 @@ func TestRecoverListsAGroupWithoutAUsableCopy(t *testing.T) {
 }
 
 func TestRecoverTakesEachGroupFromItsNewestCopyAndTheNewClusterGrows(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	old := startGroupCluster(t)
 	oarlock(t, "member", "wait", old.path).succeeds(t)
@@ -187,6 +193,7 @@ func TestRecoverTakesEachGroupFromItsNewestCopyAndTheNewClusterGrows(t *testing.
 }
 
 func TestRecoverIgnoresAnErasedReplica(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startGroupCluster(t)
 	oarlock(t, "member", "wait", c.path).succeeds(t)
@@ -199,6 +206,7 @@ func TestRecoverIgnoresAnErasedReplica(t *testing.T) {
 }
 
 func TestRepairNeedsAMajorityOfEveryGroup(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startGroupCluster(t)
 	c.openGroup(1, config.Group{ID: 4, Founders: []raft.ServerID{1}})
@@ -220,6 +228,7 @@ func TestRepairNeedsAMajorityOfEveryGroup(t *testing.T) {
 }
 
 func TestRepairOfAnUnreadableLogCoversEveryGroupOfTheServer(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startGroupCluster(t)
 	oarlock(t, "member", "wait", c.path).succeeds(t)
@@ -237,6 +246,7 @@ func TestRepairOfAnUnreadableLogCoversEveryGroupOfTheServer(t *testing.T) {
 }
 
 func TestServerWithSeveralGroupsRepairsItselfAtItsStart(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startGroupCluster(t, func(c *config.Config) { c.Log.Repair = true })
 	oarlock(t, "member", "wait", c.path).succeeds(t)
@@ -250,6 +260,7 @@ func TestServerWithSeveralGroupsRepairsItselfAtItsStart(t *testing.T) {
 }
 
 func TestArchiveTakesInANewGroupAndNeverOmitsItSilently(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := emptyGroupCluster(t, 1)
 	oarlock(t, "init", c.path).succeeds(t)
@@ -293,6 +304,7 @@ func TestArchiveTakesInANewGroupAndNeverOmitsItSilently(t *testing.T) {
 
 // One state machine can execute only one group, and only once, although each group is checked before it is rolled back.
 func TestRollbackUsesTheCallersMachineOnceAndOnlyForASingleGroup(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startGroupCluster(t)
 	ctx, file := testcluster.Context(t), filepath.Join(t.TempDir(), "backup")
@@ -321,6 +333,7 @@ func (s *countingStore) Snapshot() (statemachine.Snapshot, error) {
 }
 
 func TestCallsThatRefuseTheDefaultBackupOfShardsNameGroup1(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c, file := startedCluster(t, 1), filepath.Join(t.TempDir(), "backup")
 	c.createKeyValueShards("users", 1)

@@ -15,6 +15,7 @@ import (
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -32,6 +33,7 @@ func restoredCluster(t *testing.T, file string, flags ...string) *testCluster {
 }
 
 func TestClusterIsRestoredFromABackupAfterAllDisksAreLost(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	old := startedCluster(t, 3)
 	cl, p := old.connect(), ackedWrites{}
@@ -73,6 +75,7 @@ func TestClusterIsRestoredFromABackupAfterAllDisksAreLost(t *testing.T) {
 }
 
 func TestBackupInfoPrintsNoLevelThatItCannotRead(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c, file := startedCluster(t, 1), filepath.Join(t.TempDir(), "x.backup")
 	c.write(c.connect(), ackedWrites{}, "k", 4, 10<<10)
@@ -133,6 +136,7 @@ func TestJSONOfALargeBackupHasTheLevelWheneverItIsCertain(t *testing.T) {
 }
 
 func TestCheckOfAGoodBackupPrintsNothingOnStandardError(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c, dir := startedCluster(t, 1), t.TempDir()
 	single, set := filepath.Join(dir, "single"), filepath.Join(dir, "set")
@@ -157,6 +161,7 @@ func TestCheckOfAGoodBackupPrintsNothingOnStandardError(t *testing.T) {
 }
 
 func TestBackupToStdoutUsesTheChosenServer(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 3)
 	p := ackedWrites{}
@@ -191,6 +196,7 @@ func TestBackupToStdoutUsesTheChosenServer(t *testing.T) {
 }
 
 func TestBackupWithHistoryRestoresAnEarlierEntry(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	old := startedCluster(t, 1)
 	file := filepath.Join(t.TempDir(), "x.backup")
@@ -225,6 +231,7 @@ func TestBackupWithHistoryRestoresAnEarlierEntry(t *testing.T) {
 }
 
 func TestRestoreRefusesDamagedBackupsAndUsedDirectories(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	old := startedCluster(t, 1)
 	oarlock(t, "kv", "-c", old.path, "put", "k", "v").succeeds(t)
@@ -264,6 +271,7 @@ func TestRestoreRefusesDamagedBackupsAndUsedDirectories(t *testing.T) {
 }
 
 func TestFullDiskLeavesNoPartialBackupOrRestore(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 1)
 	p := ackedWrites{}
@@ -291,6 +299,7 @@ func TestFullDiskLeavesNoPartialBackupOrRestore(t *testing.T) {
 }
 
 func TestBackupFromAnOldServerAsksForAnUpgrade(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	old := releasedBinary(t, release010)
 	c := newTestCluster(t, 1)
@@ -329,6 +338,7 @@ func readFiles(t *testing.T, dir string) map[string]string {
 }
 
 func TestRecoverUsesTheServerWithTheNewestLog(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	for _, kind := range []string{config.LogPebble, config.LogSegments} {
 		t.Run(kind, func(t *testing.T) {

@@ -8,10 +8,12 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
 )
 
 func TestInitIsRefusedWhileTheClusterRuns(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 3)
 	lost := c.followers()[0]
@@ -40,6 +42,7 @@ func TestInitIsRefusedWhileTheClusterRuns(t *testing.T) {
 }
 
 func TestInitIsRefusedIfTheConfigListsAddedMembers(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := newTestCluster(t, 1)
 	oarlock(t, "init", c.path).succeeds(t)
@@ -59,6 +62,7 @@ func TestInitIsRefusedIfTheConfigListsAddedMembers(t *testing.T) {
 }
 
 func TestNodeAdvisesRepeatingAnInterruptedJoin(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := newTestCluster(t, 3)
 	require.NoError(t, os.MkdirAll(c.dataDir(2), 0o700))
@@ -69,6 +73,7 @@ func TestNodeAdvisesRepeatingAnInterruptedJoin(t *testing.T) {
 }
 
 func TestInitialMembersCanBeFormattedOneByOne(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := newTestCluster(t, 3)
 	for _, m := range c.conf.Members {

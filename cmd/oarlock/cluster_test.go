@@ -72,7 +72,6 @@ func (l *logBuffer) String() string {
 // server.
 func newTestCluster(t *testing.T, n int, edits ...func(*config.Config)) *testCluster {
 	t.Helper()
-	skipIfShort(t)
 	conf, err := config.Generate(n, "data", testPorts(t, n))
 	require.NoError(t, err)
 	conf.Log.MemtableBytes = 1 << 20 // This also limits how much write-ahead log Pebble preallocates.
@@ -85,14 +84,6 @@ func newTestCluster(t *testing.T, n int, edits ...func(*config.Config)) *testClu
 	require.NoError(t, conf.Write(c.path))
 	t.Cleanup(c.stop)
 	return c
-}
-
-// skipIfShort skips a test that starts server processes when the tests run with -short.
-func skipIfShort(t *testing.T) {
-	t.Helper()
-	if testing.Short() {
-		t.Skip("it runs servers")
-	}
 }
 
 // startedCluster formats and starts a test cluster, and waits for its leader.

@@ -16,6 +16,7 @@ import (
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine/kv"
@@ -70,6 +71,7 @@ func flipMiddleBit(t *testing.T, path string) {
 }
 
 func TestDamagedSnapshotFallsBackToTheOlderSnapshot(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 1, frequentSnapshots)
 	p := ackedWrites{}
@@ -85,6 +87,7 @@ func TestDamagedSnapshotFallsBackToTheOlderSnapshot(t *testing.T) {
 }
 
 func TestSingleServerStopsIfAllSnapshotsAreDamaged(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 1, frequentSnapshots)
 	p := ackedWrites{}
@@ -111,6 +114,7 @@ func TestSingleServerStopsIfAllSnapshotsAreDamaged(t *testing.T) {
 }
 
 func TestServerWithDamagedSnapshotsFetchesOneFromTheLeader(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 3, frequentSnapshots)
 	p := ackedWrites{}
@@ -193,6 +197,7 @@ func (c *testCluster) logFile(id raft.ServerID) (path string) {
 }
 
 func TestDamagedLogStopsOnlyItsOwnServer(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 3, onPebble)
 	cl := c.connect()
@@ -212,6 +217,7 @@ func TestDamagedLogStopsOnlyItsOwnServer(t *testing.T) {
 }
 
 func TestServerStartsAfterATornWrite(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 3, onPebble)
 	cl := c.connect()
@@ -235,6 +241,7 @@ func TestServerStartsAfterATornWrite(t *testing.T) {
 // A file size limit makes every write beyond the limit fail, like a full or broken disk. Setting the limit needs no
 // privileges.
 func TestFailingDiskStopsOneServerAndLosesNothing(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := newTestCluster(t, 3, onPebble)
 	oarlock(t, "init", c.path).succeeds(t)

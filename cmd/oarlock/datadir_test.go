@@ -11,6 +11,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/internal/slowtest"
 )
 
 // readTree returns the content of every file below a directory, by path. Lock files are left out.
@@ -29,6 +31,7 @@ func readTree(t *testing.T, dir string) map[string]string {
 }
 
 func TestSecondInitFailsAndChangesNothing(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := newTestCluster(t, 3)
 	out := oarlock(t, "init", c.path).succeeds(t)
@@ -49,6 +52,7 @@ func TestSecondInitFailsAndChangesNothing(t *testing.T) {
 }
 
 func TestNodeRefusesAForeignOrUnformattedDirectory(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c, other := newTestCluster(t, 3), newTestCluster(t, 3)
 	oarlock(t, "init", c.path).succeeds(t)
@@ -79,6 +83,7 @@ func TestNodeRefusesAForeignOrUnformattedDirectory(t *testing.T) {
 }
 
 func TestStoreOfANewerFormatIsRefusedAndLeftAlone(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := newTestCluster(t, 1)
 	oarlock(t, "init", c.path).succeeds(t)
@@ -96,6 +101,7 @@ func TestStoreOfANewerFormatIsRefusedAndLeftAlone(t *testing.T) {
 }
 
 func TestLockedDirectoryErrorNamesTheOwningProcess(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 1)
 	second := oarlock(t, "node", c.path, "1")
@@ -106,6 +112,7 @@ func TestLockedDirectoryErrorNamesTheOwningProcess(t *testing.T) {
 }
 
 func TestDirectoryThatCannotBeWrittenIsRefused(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := newTestCluster(t, 1)
 	oarlock(t, "init", c.path).succeeds(t)
@@ -130,6 +137,7 @@ func inNamespace(t *testing.T, script string) []string {
 
 // This test does not measure how long the shutdown takes. Package server tests that in virtual time.
 func TestNodeShutsDownCleanlyOnSIGTERM(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 3)
 	p := ackedWrites{}
@@ -155,6 +163,7 @@ func TestNodeShutsDownCleanlyOnSIGTERM(t *testing.T) {
 }
 
 func TestClusterCommandRunsAllMembersInOneProcess(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := newTestCluster(t, 3)
 	all := c.startWith(1, exec.Command(binary, "cluster", "--init", c.path, "3"))

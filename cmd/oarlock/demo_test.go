@@ -9,9 +9,11 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/cmd/oarlock/internal/demo"
+	"github.com/oarlock/oarlock/internal/slowtest"
 )
 
 func TestDemoRecoversFromOneOfThreeDisks(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	out := oarlock(t, "demo", "recover", "--keys", "500", "--writers", "8", "--dir", t.TempDir()).succeeds(t)
 	require.Regexp(t, `(?s)backup of everything.*SIGKILL server \d and delete its data.*SIGKILL.*up to its last entry`, out)
@@ -21,8 +23,8 @@ func TestDemoRecoversFromOneOfThreeDisks(t *testing.T) {
 }
 
 func TestDemoKillsLeadersAndLosesNothing(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
-	skipIfShort(t)
 	dir := t.TempDir()
 	e := oarlock(t, "demo", "--keys", "500", "--dir", dir)
 	e.succeeds(t)
@@ -48,8 +50,8 @@ func TestDemoKillsLeadersAndLosesNothing(t *testing.T) {
 }
 
 func TestDemoSpreadsShardsOverServersThatComeAndGo(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
-	skipIfShort(t)
 	out := oarlock(t, "demo", "shards", "--count", "20", "--keys", "200", "--writers", "2", "--dir", t.TempDir()).succeeds(t)
 	require.Regexp(t, `(?s)(20 replicas, leads [67]\n.*){3}(12 replicas, leads \d\n.*){10}(15 replicas, leads \d\n.*){4}`, out)
 	require.Regexp(t, `read back [\d,]+ acknowledged keys: 0 missing or wrong`, out)
@@ -57,8 +59,8 @@ func TestDemoSpreadsShardsOverServersThatComeAndGo(t *testing.T) {
 }
 
 func TestDemoRestartsEveryServerAndNoCallFails(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
-	skipIfShort(t)
 	skipWithoutSIGTERM(t)
 	e := oarlock(t, "demo", "restart", "--keys", "500", "--writers", "8", "--dir", t.TempDir())
 	e.succeeds(t)
@@ -78,8 +80,8 @@ func TestDemoRestartsEveryServerAndNoCallFails(t *testing.T) {
 }
 
 func TestDemoGrowsToFiveServersAndShrinksToOne(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
-	skipIfShort(t)
 	skipWithoutSIGTERM(t)
 	e := oarlock(t, "demo", "grow", "--keys", "700", "--writers", "8", "--dir", t.TempDir())
 	e.succeeds(t)

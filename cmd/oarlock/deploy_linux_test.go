@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/slowtest"
 )
 
 // pod is a server that deploy/container/start.sh runs on a volume of its own.
@@ -73,7 +74,6 @@ func (p *pod) stop(t *testing.T) {
 }
 
 func newPods(t *testing.T, count int) (pods []*pod) {
-	skipIfShort(t)
 	first := testPorts(t, 2*count)
 	for n := range count {
 		pods = append(pods, &pod{
@@ -101,6 +101,7 @@ func awaitVoters(t *testing.T, pods []*pod) {
 }
 
 func TestPodsBootstrapAClusterOnlyWithTheMarkerFile(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	pods := newPods(t, 2)
 	for n, p := range pods {
@@ -117,6 +118,7 @@ func TestPodsBootstrapAClusterOnlyWithTheMarkerFile(t *testing.T) {
 
 // The images of releases 0.1.0 and 0.2.0 prepare volumes with these commands. The second pod has not been added yet.
 func TestPodsStartOnTheVolumesOfAReleasedImage(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	pods := newPods(t, 2)
 	for _, p := range pods {

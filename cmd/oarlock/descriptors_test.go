@@ -13,6 +13,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -60,6 +61,7 @@ func openIdleClient(t *testing.T, address string) (response wire.ClientResponse,
 }
 
 func TestClientsCannotExhaustFileDescriptors(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	const files = 160
 	c := newTestCluster(t, 3)

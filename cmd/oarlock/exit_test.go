@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/persistentlog"
 )
 
@@ -41,6 +42,7 @@ func TestServerCommandsUseSysexitsForUsageErrors(t *testing.T) {
 // The server cannot start until an operator corrects the permissions, so its exit status must tell the supervisor not
 // to restart it.
 func TestWorldWritableDirectoryExitsWithTheConfigStatus(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	if runtime.GOOS == "windows" {
 		t.Skip("permissions are Unix's")
@@ -53,6 +55,7 @@ func TestWorldWritableDirectoryExitsWithTheConfigStatus(t *testing.T) {
 
 // Some exit statuses tell a supervisor not to restart the server. A crash must not exit with one of them.
 func TestCrashAndBadConfigHaveDifferentExitStatuses(t *testing.T) {
+	slowtest.Mark(t)
 	if runtime.GOOS == "windows" {
 		t.Skip("SIGQUIT is how the Go runtime is made to crash here")
 	}

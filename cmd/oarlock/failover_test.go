@@ -14,6 +14,7 @@ import (
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/cmd/oarlock/internal/demo"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
@@ -24,6 +25,7 @@ const failoverVariable = "OARLOCK_FAILOVER"
 // With OARLOCK_FAILOVER=20, this test kills twenty leaders under load and prints the time from each kill to the next
 // acknowledged write. The result depends on the machine's load, so the test is skipped without the variable.
 func TestFirstWriteAfterALeaderKillIsFast(t *testing.T) {
+	slowtest.Mark(t)
 	kills, err := strconv.Atoi(os.Getenv(failoverVariable))
 	if err != nil || kills < 1 {
 		t.Skipf("it measures: %s=20 go test ./cmd/oarlock -run TestFirstWrite -v", failoverVariable)
@@ -65,6 +67,7 @@ func withoutTimeouts(o *client.Options) { o.SilenceMax, o.DialTimeout = time.Hou
 
 // The leader's process is suspended with SIGSTOP. Its connections stay open, but it answers nothing.
 func TestClientsLeaveASuspendedLeader(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	if !canSuspend {
 		t.Skip("this system has no signal that stops a process for a while")
@@ -97,6 +100,7 @@ func skipWithoutSIGTERM(t *testing.T) {
 }
 
 func TestLeaderTransfersLeadershipOnSIGTERM(t *testing.T) {
+	slowtest.Mark(t)
 	skipWithoutSIGTERM(t)
 	t.Parallel()
 	c := startedCluster(t, 3)

@@ -17,6 +17,7 @@ import (
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/text/units"
 )
 
@@ -113,6 +114,7 @@ func TestNamesOfShardsNeverDelayAMessagePastTheTimeout(t *testing.T) {
 }
 
 func TestCommandLineOverridesTheEnvironment(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 1)
 	file := filepath.Join(t.TempDir(), "file")
@@ -173,6 +175,7 @@ func TestVariableThatHidesAnotherClusterCausesAWarning(t *testing.T) {
 }
 
 func TestErrorNamesTheVariablesThatSupplyTLSFiles(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c, files := startedCluster(t, 1), newSigner(t).sign("client", "")
 	env := []string{"OARLOCK_TLS_KEY=" + files.Key, "OARLOCK_TLS_CERTIFICATE=" + files.Certificate, "OARLOCK_TLS_AUTHORITIES=" + files.Authorities}
@@ -189,6 +192,7 @@ func decoded[T any](t *testing.T, result commandResult) (value T) {
 }
 
 func TestCommandsTakeAShardByNameAndDryRunsChangeNothing(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 1)
 	run := func(line string, more ...string) commandResult {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
@@ -34,6 +35,7 @@ func (c *testCluster) startOnSmallDisk(id raft.ServerID) (free string) {
 // Servers with equal disks become full together. They must keep running, answer reads, report how much space to free,
 // and accept commands again once there is space.
 func TestClusterWithFullDisksIsReadOnlyUntilSpaceIsFreed(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := newTestCluster(t, 3, func(conf *config.Config) { conf.Snapshots.LogBytes, conf.Snapshots.KeepBytes = 1<<20, 1<<20 })
 	oarlock(t, "init", c.path).succeeds(t) // the servers format new stores on their small disks
@@ -79,6 +81,7 @@ func TestClusterWithFullDisksIsReadOnlyUntilSpaceIsFreed(t *testing.T) {
 
 // A server with a full disk keeps running while the others accept writes, and it catches up once space is freed.
 func TestOneFullDiskStopsNoServerAndLosesNoWrite(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := newTestCluster(t, 3, func(conf *config.Config) { conf.Snapshots.LogBytes, conf.Snapshots.KeepBytes = 1<<20, 1<<20 })
 	oarlock(t, "init", c.path).succeeds(t)

@@ -17,6 +17,7 @@ import (
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/statemachine/kv"
@@ -83,6 +84,7 @@ func (c *groupCluster) connectTo(group raft.GroupID) *client.Client {
 }
 
 func TestSingleGroupCommandsRefuseSeveralGroupsUnlessOneIsChosen(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startGroupCluster(t)
 	file, confirm := filepath.Join(t.TempDir(), "backup"), "--confirm="+c.conf.Cluster.String()
@@ -123,6 +125,7 @@ func TestSingleGroupCommandsRefuseSeveralGroupsUnlessOneIsChosen(t *testing.T) {
 }
 
 func TestRemovedServerIsReadyWithoutOpeningTheGroup(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startGroupCluster(t)
 	oarlock(t, "member", "remove", c.path, "1", "--group", "2").succeeds(t)
@@ -141,6 +144,7 @@ func TestRemovedServerIsReadyWithoutOpeningTheGroup(t *testing.T) {
 }
 
 func TestStatusWaitAndSnapshotCoverEveryGroup(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startGroupCluster(t)
 	ready := oarlock(t, "member", "wait", c.path).succeeds(t)
@@ -172,6 +176,7 @@ func TestStatusWaitAndSnapshotCoverEveryGroup(t *testing.T) {
 
 // A server with a new disk has stored no group, so it reports none as unopened. Servers of old releases never do.
 func TestWaitFailsUntilANewDiskIsInEveryGroup(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startGroupCluster(t)
 	c.close(1)
@@ -200,6 +205,7 @@ func TestWaitFailsUntilANewDiskIsInEveryGroup(t *testing.T) {
 }
 
 func TestEveryGroupIsRecoveredFromStoppedServers(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	old := startGroupCluster(t)
 	old.closeAll()
@@ -248,6 +254,7 @@ func TestEveryGroupIsRecoveredFromStoppedServers(t *testing.T) {
 
 // Server 1 runs release 0.1.0 with the default group only. It cannot report the groups that it has not opened.
 func TestCommandsFindAllGroupsInAClusterWithAnOldServer(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	old := releasedBinary(t, release010)
 	c := &groupCluster{testCluster: newTestCluster(t, 3, onPebble), servers: make(map[raft.ServerID]*config.Server)}

@@ -12,6 +12,7 @@ import (
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/cmd/oarlock/internal/demo"
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -66,6 +67,7 @@ func (c *testCluster) awaitMoreWrites(l *demo.Load) {
 }
 
 func TestServerWithoutItsDiskIsReplacedWhileClientsWrite(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 3)
 	l, kept := c.startWriters(c.connect())
@@ -94,6 +96,7 @@ func TestServerWithoutItsDiskIsReplacedWhileClientsWrite(t *testing.T) {
 }
 
 func TestAddingAnUnreachableServerIsAbortedUnderLoad(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 3, func(conf *config.Config) { conf.Timing.JoinTimeout = 2 * conf.Timing.ElectionTimeoutMax })
 	cl := c.connect()
@@ -109,6 +112,7 @@ func TestAddingAnUnreachableServerIsAbortedUnderLoad(t *testing.T) {
 }
 
 func TestMembershipChangeSurvivesALeaderKillUnderLoad(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 3)
 	cl := c.connect()

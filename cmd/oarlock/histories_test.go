@@ -9,9 +9,11 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/slowtest"
 )
 
 func TestCommandsDoNotGuessBetweenHistories(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := newTestCluster(t, 3)
 	// startApart starts some of the servers in c's file as a history of their own.
@@ -61,6 +63,7 @@ func TestCommandsDoNotGuessBetweenHistories(t *testing.T) {
 
 // Neither of two single servers has a majority, so only the operator knows which one is the cluster.
 func TestErrorLeadsOutOfATieBetweenTwoHistories(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := newTestCluster(t, 2, func(conf *config.Config) { conf.Members[1].Founder = false })
 	stray := newTestCluster(t, 1, func(conf *config.Config) {

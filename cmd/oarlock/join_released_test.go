@@ -10,14 +10,15 @@ import (
 	"github.com/stretchr/testify/require"
 
 	library "github.com/oarlock/oarlock"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
 // 0.2.0 reports neither a history nor an active version.
 func TestJoinChecksAClusterOfARelease(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
-	skipIfShort(t)
 	old := releasedBinary(t, release020)
 	c := releasedCluster(t, old, 1)
 	c.startWith(1, exec.Command(old, "node", c.path, "1"))
@@ -49,6 +50,7 @@ func TestJoinChecksAClusterOfARelease(t *testing.T) {
 }
 
 func TestMemberAddRefusesAReleaseAsLearnerOfAFinalizedGroup(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 1)
 	old := releasedBinary(t, release020)

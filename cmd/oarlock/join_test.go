@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/slowtest"
 )
 
 // unusedAddress returns a local address on which no process listens.
@@ -18,6 +19,7 @@ func unusedAddress(t *testing.T) string {
 }
 
 func TestJoinRefusesTheIDOfARunningServer(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 1)
 	dir := t.TempDir()
@@ -42,6 +44,7 @@ func TestJoinRefusesTheIDOfARunningServer(t *testing.T) {
 }
 
 func TestJoinFromARunningServerReusesALostMembersID(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 3)
 	lost := c.followers()[0]
@@ -67,6 +70,7 @@ func TestJoinFromARunningServerReusesALostMembersID(t *testing.T) {
 }
 
 func TestFailedJoinLeavesTheConfigUnchanged(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 1)
 	dir := filepath.Dir(c.path)
@@ -97,6 +101,7 @@ func TestFailedJoinLeavesTheConfigUnchanged(t *testing.T) {
 
 // An interrupted join leaves a configuration file that lists the new member, but no store.
 func TestInterruptedJoinCanBeRepeated(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 1)
 	other := startedCluster(t, 1)

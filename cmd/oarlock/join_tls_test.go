@@ -12,10 +12,12 @@ import (
 
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/wire"
 )
 
 func TestJoinAcceptsAClientCertificateWithAnExistingConfig(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	port := testPorts(t, 3)
 	at := func(n int) string { return fmt.Sprintf("127.0.0.1:%d", port+n) }
@@ -36,6 +38,7 @@ func TestJoinAcceptsAClientCertificateWithAnExistingConfig(t *testing.T) {
 }
 
 func TestJoinTakesOverTheSharedSettingsWhichAReaderCannotSee(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	port, s := testPorts(t, 4), newSigner(t)
 	at := func(n int) string { return fmt.Sprintf("127.0.0.1:%d", port+n) }

@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/cmd/oarlock/internal/inspect"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -36,6 +37,7 @@ type errRefused struct{}
 func (errRefused) Error() string { return "refused" }
 
 func TestStatusJSONListsRunningAndStoppedServers(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 3)
 	down := c.followers()[0]

@@ -21,6 +21,7 @@ import (
 	"github.com/oarlock/oarlock/cmd/oarlock/internal/lock"
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/node/datadir"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/statemachine/kv"
@@ -53,6 +54,7 @@ func (c *testCluster) importInto(set, lines string) string {
 }
 
 func TestKeysMoveFromGroupOneIntoSetsAndScanLikeASortedList(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 1)
 	seed := testcluster.Seed(t)
@@ -93,6 +95,7 @@ func TestKeysMoveFromGroupOneIntoSetsAndScanLikeASortedList(t *testing.T) {
 }
 
 func TestCommandsOnOneKeyUseItsShard(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 1)
 	c.kvIn("users", "get", "k").fails(t, exitUsage, `"users"`, "oarlock shards create")
@@ -121,6 +124,7 @@ func TestCommandsOnOneKeyUseItsShard(t *testing.T) {
 }
 
 func TestShardsOnDiskSurviveACrashAndAShardThatFailsFailsTheCommand(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 1, keysOnDisk)
 	set, lines := c.createKeyValueShards("users", 4), ""
@@ -159,6 +163,7 @@ func TestShardsOnDiskSurviveACrashAndAShardThatFailsFailsTheCommand(t *testing.T
 }
 
 func TestBackupOfOnlyGroupOneWarnsThatItLacksTheShards(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 1)
 	check := func(warns bool, flags ...string) {

@@ -6,9 +6,12 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/internal/slowtest"
 )
 
 func TestKeyValueCommandsReadAndWriteKeys(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 3)
 	kv := func(args ...string) commandResult {
@@ -66,6 +69,7 @@ func TestKeyValueCommandsReadAndWriteKeys(t *testing.T) {
 }
 
 func TestKeyValueCommandReportsRefusedConnections(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := newTestCluster(t, 3)
 	for _, args := range [][]string{{"put", "k", "v"}, {"get", "k"}} {
@@ -78,6 +82,7 @@ func TestKeyValueCommandReportsRefusedConnections(t *testing.T) {
 }
 
 func TestStatusShowsEachServersReplica(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 3, slowElections)
 	cl := c.connect()

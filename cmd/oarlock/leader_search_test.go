@@ -8,12 +8,14 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
 )
 
 // Any server can return the membership, but only the leader knows the members' states. `member list` must therefore ask
 // the leader every time.
 func TestMemberListShowsTheLeadersView(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 3, slowElections)
 	c.write(c.connect(), ackedWrites{}, "k", 5, 100)
@@ -48,6 +50,7 @@ func (c *testCluster) checkLeaderView(leader raft.ServerID) error {
 // Server 4 waits to be added, and reports that it is not bootstrapped. The errors must name the missing majority
 // instead, because that is the real problem.
 func TestCommandsReportALostMajorityAndTheMissingServers(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 3, slowElections)
 	c.join(4)

@@ -18,6 +18,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/internal/slowtest"
 )
 
 // streamed is a running command whose output a test reads line by line.
@@ -83,6 +85,7 @@ func TestWatchPrintsEachValueThroughALeaderFailure(t *testing.T) {
 }
 
 func TestWatchAndTailEndWithTheirReaderAndReportMissingChanges(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 1)
 	oarlock(t, "kv", "-c", c.path, "put", "k", "v").succeeds(t)
@@ -107,6 +110,7 @@ func TestWatchAndTailEndWithTheirReaderAndReportMissingChanges(t *testing.T) {
 }
 
 func TestLockThatWasNeverRequestedIsNotReleased(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 1)
 	c.stop()
@@ -116,6 +120,7 @@ func TestLockThatWasNeverRequestedIsNotReleased(t *testing.T) {
 }
 
 func TestLockHoldersTakeTurnsWithRisingTokens(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 1)
 	file := filepath.Join(t.TempDir(), "turns")
@@ -142,6 +147,7 @@ func TestLockHoldersTakeTurnsWithRisingTokens(t *testing.T) {
 }
 
 func TestLockForwardsSignalsAndEndsWithItsKey(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 1)
 	lock := func(args ...string) commandResult {
@@ -166,6 +172,7 @@ func TestLockForwardsSignalsAndEndsWithItsKey(t *testing.T) {
 }
 
 func TestCommandIsStoppedIfTheLockCannotBeRenewed(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 1)
 	holder := holdLock(t, c, "4s", stubborn)
@@ -178,6 +185,7 @@ func TestCommandIsStoppedIfTheLockCannotBeRenewed(t *testing.T) {
 }
 
 func TestCommandIsStoppedIfOarlockIsPausedOrKilled(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 1)
 	paused := holdLock(t, c, "3s", stubborn)
@@ -192,6 +200,7 @@ func TestCommandIsStoppedIfOarlockIsPausedOrKilled(t *testing.T) {
 }
 
 func TestLockEndsProcessesThatHaveLeftItsGroup(t *testing.T) {
+	slowtest.Mark(t)
 	if runtime.GOOS != "linux" {
 		t.Skip("needs /proc")
 	}
@@ -225,6 +234,7 @@ func TestLockEndsProcessesThatHaveLeftItsGroup(t *testing.T) {
 }
 
 func TestLockKeepsHangupsIgnoredAndRunsPlainScripts(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 1)
 	script := filepath.Join(t.TempDir(), "no interpreter")
@@ -236,6 +246,7 @@ func TestLockKeepsHangupsIgnoredAndRunsPlainScripts(t *testing.T) {
 }
 
 func TestLockInTheBackgroundOfAScriptForwardsAnInterrupt(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 1)
 	const script = `"$@" sh -c 'kill -INT $PPID; exec sleep 60' & wait $!; echo $?`

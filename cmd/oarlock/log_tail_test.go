@@ -10,10 +10,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
 func TestTailPrintsEachCommandOnceAcrossAFailover(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 3, func(c *config.Config) { c.Snapshots.KeepBytes = 1 })
 	cl := c.connect()
@@ -67,6 +69,7 @@ func TestTailPrintsEachCommandOnceAcrossAFailover(t *testing.T) {
 }
 
 func TestTailAndWatchReportAnOutageAndContinue(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 1)
 	c.kvIn("", "put", "k", "before").succeeds(t)

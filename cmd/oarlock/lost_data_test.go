@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
@@ -22,6 +23,7 @@ func unrecognizedStoreNote(id raft.ServerID) string {
 }
 
 func TestReformattedServerIsRejectedAndTheClusterKeepsWorking(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 3, slowElections)
 	cl := c.connect()
@@ -70,6 +72,7 @@ func containsAll(text string, words ...string) bool {
 }
 
 func TestReformattedMajorityElectsNoLeader(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 3)
 	p := ackedWrites{}
@@ -168,6 +171,7 @@ func requireNever(t *testing.T, d time.Duration, happened func() string) {
 // An old copy of a data directory has the right store id. Only the leader can detect it, because the leader remembers
 // which entries the server has acknowledged.
 func TestOldCopyOfADataDirectoryIsRefused(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 3)
 	cl := c.connect()
@@ -244,6 +248,7 @@ func (c *testCluster) loseLogTail(id raft.ServerID) {
 }
 
 func TestAddAndReplaceRefuseAStoreThatHasLostData(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 3, slowElections)
 	lost := c.followers()[0]

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -25,6 +26,7 @@ func (c *groupCluster) voters(group raft.GroupID) (ids []raft.ServerID) {
 }
 
 func TestMemberCommandsCoverEveryGroupThatTheyConcern(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startGroupCluster(t)
 	c.close(1)
@@ -58,6 +60,7 @@ func TestMemberCommandsCoverEveryGroupThatTheyConcern(t *testing.T) {
 }
 
 func TestInterruptedChangeLeavesTheDefaultGroupForItsRepetition(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startGroupCluster(t)
 	admin := c.connect()

@@ -17,6 +17,7 @@ import (
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -84,6 +85,7 @@ func voters(ids ...raft.ServerID) map[raft.ServerID]string {
 }
 
 func TestClusterGrowsFromOneServerToThree(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 1)
 	p := ackedWrites{}
@@ -119,6 +121,7 @@ func TestClusterGrowsFromOneServerToThree(t *testing.T) {
 }
 
 func TestServerWithALostDiskIsReplacedWithTheSameID(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 3, slowElections)
 	p := ackedWrites{}
@@ -146,6 +149,7 @@ func TestServerWithALostDiskIsReplacedWithTheSameID(t *testing.T) {
 }
 
 func TestReformattedInitialMemberCannotRejoinByItself(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 3)
 	lost := c.followers()[0]
@@ -157,6 +161,7 @@ func TestReformattedInitialMemberCannotRejoinByItself(t *testing.T) {
 }
 
 func TestAllMembersCanBeReplacedByNewServers(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 3)
 	p := ackedWrites{}
@@ -187,6 +192,7 @@ func TestAllMembersCanBeReplacedByNewServers(t *testing.T) {
 }
 
 func TestServerMovesToAnotherAddress(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 3, slowElections)
 	p := ackedWrites{}
@@ -214,6 +220,7 @@ func TestServerMovesToAnotherAddress(t *testing.T) {
 }
 
 func TestAddingAnUnreachableServerKeepsTheOldMembers(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 1, func(conf *config.Config) { conf.Timing.JoinTimeout = 2 * time.Second })
 	address := fmt.Sprintf("127.0.0.1:%d", testPorts(t, 1))
@@ -227,6 +234,7 @@ func TestAddingAnUnreachableServerKeepsTheOldMembers(t *testing.T) {
 }
 
 func TestInvalidMembershipChangesAreRefusedWithAReason(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	store := "00000000-0000-0000-0000-0000000000ff"
 	c := startedCluster(t, 3, slowElections)
@@ -291,6 +299,7 @@ func TestInvalidMembershipChangesAreRefusedWithAReason(t *testing.T) {
 // Two operators have listed the initial membership, whose index is 0, and both change it with --from 0. The second
 // change is refused.
 func TestFromZeroIsRefusedAfterTheMembershipHasChanged(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 3, slowElections)
 	require.Zero(t, c.listMembers().Index)
@@ -309,6 +318,7 @@ func TestFromZeroIsRefusedAfterTheMembershipHasChanged(t *testing.T) {
 }
 
 func TestLeaderCommandsTransferLeadership(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 3, slowElections)
 	to := c.followers()[1]
@@ -322,6 +332,7 @@ func TestLeaderCommandsTransferLeadership(t *testing.T) {
 }
 
 func TestNewMachineWritesItsConfigFromARunningServer(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 1)
 	path := filepath.Join(t.TempDir(), "new.toml")
@@ -342,6 +353,7 @@ func TestNewMachineWritesItsConfigFromARunningServer(t *testing.T) {
 // Each new machine has its own configuration file, which lists only the first server and itself. One command on the
 // first machine adds both new servers.
 func TestServersMissingFromTheConfigAreAddedByAddress(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 1)
 	added := []string{"member", "add", c.path}
@@ -367,6 +379,7 @@ func TestServersMissingFromTheConfigAreAddedByAddress(t *testing.T) {
 // If the address belongs to a server of another cluster, the error must not advise starting the server or passing
 // --store, because neither would help.
 func TestAddingAServerOfAnotherClusterIsRefused(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c, other := startedCluster(t, 1), startedCluster(t, 1)
 	wrong := "9@" + other.member(1).Address
@@ -388,6 +401,7 @@ func TestAddingAServerOfAnotherClusterIsRefused(t *testing.T) {
 
 // `member plan` accepts the same arguments and flags as each command that makes a change.
 func TestEveryChangeCanBePlanned(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 1)
 	oarlock(t, "member", "add", c.path, "2@a:1", "--store", "00000000-0000-0000-0000-000000000002", "--learner").succeeds(t)
@@ -414,6 +428,7 @@ func TestEveryChangeCanBePlanned(t *testing.T) {
 // A new leader does not know yet which members are reachable, and answers "busy". Like a real change, a plan retries
 // until the leader knows.
 func TestPlanRetriesWhileANewLeaderIsBusy(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 3, slowElections)
 	down, next := c.followers()[0], c.followers()[1]
@@ -428,6 +443,7 @@ func TestPlanRetriesWhileANewLeaderIsBusy(t *testing.T) {
 // A client that was configured before server 2 joined must be redirected to that server's client address, not to its
 // peer address.
 func TestClientsAreRedirectedToANewServersClientAddress(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	port := testPorts(t, 1)
 	c := startedCluster(t, 1, func(conf *config.Config) { conf.Members[0].ClientAddress = fmt.Sprintf("127.0.0.1:%d", port) })

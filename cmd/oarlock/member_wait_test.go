@@ -11,6 +11,7 @@ import (
 
 	"github.com/oarlock/oarlock/cmd/oarlock/internal/inspect"
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/statemachine/kv"
@@ -29,6 +30,7 @@ func (c *testCluster) memberStates() map[raft.ServerID]string {
 }
 
 func TestMemberListShowsAKilledServerAsUnreachable(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 3)
 	gone := c.followers()[0]
@@ -43,6 +45,7 @@ func TestMemberListShowsAKilledServerAsUnreachable(t *testing.T) {
 }
 
 func TestWaitSucceedsOnlyAfterTheServerRestarts(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 3, func(conf *config.Config) { conf.Snapshots.LogBytes = 64 << 10 })
 	wait := func(args ...string) commandResult {
@@ -74,6 +77,7 @@ func TestWaitSucceedsOnlyAfterTheServerRestarts(t *testing.T) {
 }
 
 func TestWaitWorksForASingleServerAndForLearners(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 1)
 	c.write(c.connect(), ackedWrites{}, "k", 10, 10)
@@ -102,6 +106,7 @@ func (g gatedMachine) Apply(e statemachine.Entry) []byte {
 }
 
 func TestWaitSucceedsOnlyAfterTheStateMachineCatchesUp(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 3)
 	c.write(c.connect(), ackedWrites{}, "k", 20, 10)
@@ -119,6 +124,7 @@ func TestWaitSucceedsOnlyAfterTheStateMachineCatchesUp(t *testing.T) {
 
 // After SIGTERM, the old process keeps answering for a moment. `member wait` must not report it as ready.
 func TestWaitDoesNotReportAStoppingProcessAsReady(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 3)
 	old := c.leader() // a leader keeps running until another server has taken over
@@ -130,6 +136,7 @@ func TestWaitDoesNotReportAStoppingProcessAsReady(t *testing.T) {
 
 // After SIGTERM, a leader keeps serving for seconds if no other server is ready to take over.
 func TestWaitDoesNotReportAStoppingLeaderAsReady(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := newTestCluster(t, 3, func(conf *config.Config) { conf.Timing.CloseTimeout = 20 * time.Second })
 	oarlock(t, "init", c.path).succeeds(t)

@@ -18,6 +18,7 @@ import (
 
 	library "github.com/oarlock/oarlock"
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
@@ -36,6 +37,7 @@ func serveHTTPS(t *testing.T, files config.TLS) net.Listener {
 }
 
 func TestCommandManagesAClusterThatSharesItsTLSPorts(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	defer cancel()

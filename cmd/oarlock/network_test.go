@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/slowtest"
 )
 
 // networkSetup is a shell script that creates two private network namespaces. Servers 1 and 3 run in one, and server 2
@@ -73,6 +74,7 @@ func inOwnNetwork(t *testing.T, script string) []string {
 }
 
 func TestStatusReportsNetworkFaults(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	for name, fault := range networkFaults {
 		t.Run(name, func(t *testing.T) {

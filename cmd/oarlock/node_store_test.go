@@ -14,6 +14,7 @@ import (
 	"github.com/oarlock/oarlock/cmd/oarlock/internal/inspect"
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/node/datadir"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -22,6 +23,7 @@ func keysOnDisk(c *config.Config) { c.KV.Storage = config.KVDisk }
 func (c *testCluster) stateDir(id raft.ServerID) string { return datadir.Dir(c.dataDir(id)).State() }
 
 func TestServersMoveTheirKeysToDiskOneByOne(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 3)
 	cl, acked := c.connect(), ackedWrites{}
@@ -45,6 +47,7 @@ func TestServersMoveTheirKeysToDiskOneByOne(t *testing.T) {
 }
 
 func TestKeysOnDiskSurviveCrashesAndADeletedDatabase(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 3, keysOnDisk)
 	cl, acked := c.connect(), ackedWrites{}
@@ -61,6 +64,7 @@ func TestKeysOnDiskSurviveCrashesAndADeletedDatabase(t *testing.T) {
 }
 
 func TestRepairAndJoinNameTheKeysOnDisk(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 1, keysOnDisk)
 	c.stop()

@@ -11,6 +11,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/internal/slowtest"
 )
 
 var shellBlock = regexp.MustCompile("(?ms)^```sh\n(.*?)^```\n(?:\n```text\n(.*?)^```\n)?")
@@ -26,8 +28,8 @@ const threeServersLink = "[three local servers](operations.md#start-three-server
 
 // Each page runs alone in an empty directory, so a page cannot depend on the commands of another.
 func TestCommandsOfTheOperatorPagesPrintWhatThePagesShow(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
-	skipIfShort(t)
 	port := testPorts(t, 12)
 	for _, name := range []string{"operations", "membership", "lost-disk", "backup", "archive", "recovery", "tls", "scripting", "logging"} {
 		t.Run(name, func(t *testing.T) {

@@ -13,6 +13,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -29,6 +31,7 @@ func (c *testCluster) startWithOutput(id raft.ServerID, levels string, write *os
 }
 
 func TestServersSurviveAClosedLogPipe(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := newTestCluster(t, 3)
 	oarlock(t, "init", c.path).succeeds(t)
@@ -49,8 +52,10 @@ func TestServersSurviveAClosedLogPipe(t *testing.T) {
 }
 
 func TestBlockedLogPipeBlocksNeitherWritesNorShutdown(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
-	c := newTestCluster(t, 1)
+	// A shutdown that waited for the pipe would outlast the test.
+	c := newTestCluster(t, 1, func(conf *config.Config) { conf.Timing.CloseTimeout = 2 * testTimeout })
 	oarlock(t, "init", c.path).succeeds(t)
 	read, write := fullPipe(t)
 	c.startWithOutput(1, "debug", write)
@@ -64,9 +69,7 @@ func TestBlockedLogPipeBlocksNeitherWritesNorShutdown(t *testing.T) {
 		}
 		return nil
 	})
-	before := time.Now()
 	require.Zero(t, c.nodes[1].terminate())
-	require.Less(t, time.Since(before), c.conf.Timing.CloseTimeout)
 
 	// If the pipe is read again before the server exits, the server's last log line still arrives.
 	c.startWithOutput(1, "info", write)

@@ -13,9 +13,12 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/internal/slowtest"
 )
 
 func TestCommandsOfRootLeaveTheServicesFiles(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	const service = 54321
 	c := newTestCluster(t, 1)

@@ -19,6 +19,7 @@ import (
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
@@ -90,6 +91,7 @@ func sendAndDrain(address string, words []byte) (answer []byte, took time.Durati
 }
 
 func TestGarbageInputClosesOnlyItsOwnConnection(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 1)
 	n, address := c.nodes[1], c.member(1).Address
@@ -126,6 +128,7 @@ func TestGarbageInputClosesOnlyItsOwnConnection(t *testing.T) {
 }
 
 func TestOversizedCommandIsRefusedAndNotApplied(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 1, func(c *config.Config) { c.Sizes.CommandBytesMax = 16 << 10 })
 	long := strings.Repeat("x", 20<<10)
@@ -143,6 +146,7 @@ func TestOversizedCommandIsRefusedAndNotApplied(t *testing.T) {
 }
 
 func TestUnknownGroupFailsWithErrNoGroup(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 3)
 	cl := c.connect(func(o *client.Options) { o.Group = 7 })
@@ -157,6 +161,7 @@ func TestUnknownGroupFailsWithErrNoGroup(t *testing.T) {
 }
 
 func TestClientOfAnotherClusterIsRefused(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 1)
 	// The client's configuration has the right ports but the id of an earlier cluster.
@@ -172,6 +177,7 @@ func TestClientOfAnotherClusterIsRefused(t *testing.T) {
 }
 
 func TestNodeReportsAPortThatIsInUse(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := newTestCluster(t, 1)
 	oarlock(t, "init", c.path).succeeds(t)

@@ -14,6 +14,7 @@ import (
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/node/offline"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -46,6 +47,7 @@ func (c *testCluster) requireRecoveryRefused(why string, args ...string) {
 }
 
 func TestRecoverWithUseOverridesOnlyASingleGroupAndAcceptsUnreadableDirectories(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startGroupCluster(t)
 	oarlock(t, "member", "wait", c.path).succeeds(t)
@@ -84,6 +86,7 @@ func (c *testCluster) writeUntilCompacted(cl *client.Client, acked ackedWrites) 
 }
 
 func TestRecoverReplacesADamagedCopyOnlyByOneThatIsAsNew(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 1, func(c *config.Config) {
 		c.Snapshots.LogBytes, c.Snapshots.KeepBytes, c.Log.SegmentBytes = 16<<10, 16<<10, 64<<10
@@ -114,6 +117,7 @@ func TestRecoverReplacesADamagedCopyOnlyByOneThatIsAsNew(t *testing.T) {
 
 // An operator may pass --use for one damaged group. A mistyped directory then loses writes of the healthy groups too.
 func TestRecoverWarnsOfEveryGroupThatMayLoseWritesWithAnUnreadableDirectory(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startGroupCluster(t)
 	oarlock(t, "member", "wait", c.path).succeeds(t)
@@ -137,6 +141,7 @@ func TestRecoverWarnsOfEveryGroupThatMayLoseWritesWithAnUnreadableDirectory(t *t
 // A store that stopped just after the bootstrap lists the founders. A founder that an old log shows as removed may have
 // been added again.
 func TestRecoverFindsARunningServerThatOnlyAStoreWithoutEntriesLists(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 1)
 	source := &offline.Stopped{Last: 5}
@@ -150,6 +155,7 @@ func TestRecoverFindsARunningServerThatOnlyAStoreWithoutEntriesLists(t *testing.
 
 // With `--to FILE` in the current directory, the scratch directory is ".".
 func TestRecoverNamesTheDamagedFileAndNotItsTemporaryCopy(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 1)
 	c.stop()

@@ -22,6 +22,7 @@ import (
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/node/datadir"
 	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog/seglog"
@@ -85,6 +86,7 @@ func (c *testCluster) interruptRecovery(step catalog.Recover) {
 }
 
 func TestRollbackChangesOnlyTheChosenShardsAndNeverTheCatalog(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c, file := startedCluster(t, 1), filepath.Join(t.TempDir(), "backup")
 	for _, name := range []string{"users", "orders", "scratch"} {
@@ -109,6 +111,7 @@ func TestRollbackChangesOnlyTheChosenShardsAndNeverTheCatalog(t *testing.T) {
 }
 
 func TestRestoreOfAnEarlierTimeNamesADeletedSetAndOmitsALaterOne(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c, file := startedCluster(t, 1), filepath.Join(t.TempDir(), "backup")
 	c.createKeyValueShards("users", 2)
@@ -135,6 +138,7 @@ func TestRestoreOfAnEarlierTimeNamesADeletedSetAndOmitsALaterOne(t *testing.T) {
 }
 
 func TestShardWithoutAnyCopyIsRecoveredEmptyOrFromABackup(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	old, earlier, file := startedCluster(t, 1), filepath.Join(t.TempDir(), "earlier"), filepath.Join(t.TempDir(), "recovered")
 	old.createKeyValueShards("users", 3)
@@ -195,6 +199,7 @@ func TestRecoveryNamesTheNewestSource(t *testing.T) {
 }
 
 func TestShardIsRecoveredFromItsLastServerAndTheOldGroupStaysClosed(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 5)
 	c.createKeyValueShards("users", 1)
@@ -272,6 +277,7 @@ func TestShardIsRecoveredFromItsLastServerAndTheOldGroupStaysClosed(t *testing.T
 }
 
 func TestStatusNamesTheCommandThatStartsShardsWithoutTheCatalog(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 3)
 	c.createKeyValueShards("users", 1)
@@ -294,6 +300,7 @@ func TestStatusNamesTheCommandThatStartsShardsWithoutTheCatalog(t *testing.T) {
 }
 
 func TestShardsThatARestoreLeavesOutComeFromAnEarlierTimeOfAFileOrAnArchive(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	old, file, dir := startedCluster(t, 1), filepath.Join(t.TempDir(), "backup"), filepath.Join(t.TempDir(), "archive")
 	old.createKeyValueShards("users", 2)
@@ -334,6 +341,7 @@ func TestShardsThatARestoreLeavesOutComeFromAnEarlierTimeOfAFileOrAnArchive(t *t
 }
 
 func TestSetIsCreatedAgainWithHigherFencingTokens(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 1)
 	token := func() raft.Index {
@@ -351,6 +359,7 @@ func TestSetIsCreatedAgainWithHigherFencingTokens(t *testing.T) {
 }
 
 func TestDeletedSetReturnsFromAnArchiveWithoutATime(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c, dir := startedCluster(t, 1), filepath.Join(t.TempDir(), "archive")
 	c.createKeyValueShards("users", 2)
@@ -382,6 +391,7 @@ func TestDeletedSetReturnsFromAnArchiveWithoutATime(t *testing.T) {
 }
 
 func TestTwoRollbacksOfADeletedSetBothEnd(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c, file := startedCluster(t, 1), filepath.Join(t.TempDir(), "backup")
 	c.createKeyValueShards("users", 2)

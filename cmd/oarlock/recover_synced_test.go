@@ -9,9 +9,11 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/slowtest"
 )
 
 func TestRecoverOfAStoreWithoutSnapshotsGoesThroughTheApplication(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 2, keysOnDisk, func(c *config.Config) {
 		c.Snapshots.LogBytes, c.Snapshots.KeepBytes, c.Log.SegmentBytes = 16<<10, 16<<10, 64<<10
@@ -41,6 +43,7 @@ func TestRecoverOfAStoreWithoutSnapshotsGoesThroughTheApplication(t *testing.T) 
 }
 
 func TestReleaseDoesNotStartOnAStoreWithASyncPoint(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	old := releasedBinary(t, release020)
 	c := releasedCluster(t, old, 1)

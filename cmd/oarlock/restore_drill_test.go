@@ -23,6 +23,7 @@ import (
 	"github.com/oarlock/oarlock/cmd/oarlock/internal/s3store/s3test"
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
@@ -195,6 +196,7 @@ func (d drill) fillAndLose(data []byte) {
 }
 
 func TestSixLostServersAndADeletedSetReturnFromS3(t *testing.T) {
+	slowtest.Mark(t)
 	if *drillStorage == "" {
 		t.Skip("it takes minutes: `make test-s3` runs it")
 	}

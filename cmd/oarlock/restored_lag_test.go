@@ -6,10 +6,12 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
 )
 
 func TestNewMemberOfARestoredClusterLacksOnlyTheEntriesThatExist(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	old, file := startedCluster(t, 1), filepath.Join(t.TempDir(), "backup")
 	oarlock(t, "backup", old.path, file).succeeds(t)

@@ -9,9 +9,11 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/slowtest"
 )
 
 func TestRunningServersShutOutLeakedCertificatesAndAcceptTheNewOnes(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	s := newSigner(t)
 	port := testPorts(t, 2)

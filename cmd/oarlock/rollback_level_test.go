@@ -10,6 +10,7 @@ import (
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 )
 
@@ -23,6 +24,7 @@ func clusterAtLevel1(t *testing.T) *testCluster {
 }
 
 func TestOnlyTheCommandRollsLevel1BackToAKeyValueBackupOfLevel2(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	target := clusterAtLevel1(t)
 	source, dir := startedCluster(t, 1), t.TempDir()
@@ -52,6 +54,7 @@ func TestOnlyTheCommandRollsLevel1BackToAKeyValueBackupOfLevel2(t *testing.T) {
 }
 
 func TestShardsAtLevel1TakeKeyValueBackupsOfLevel2(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	target := clusterAtLevel1(t)
 	for _, shard := range target.createKeyValueShards("users", 2).All() {

@@ -9,9 +9,11 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/slowtest"
 )
 
 func TestRollbackRequiresAConfirmation(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c, dir := startedCluster(t, 3), t.TempDir()
 	plain, history, cut := filepath.Join(dir, "plain"), filepath.Join(dir, "history"), filepath.Join(dir, "cut")

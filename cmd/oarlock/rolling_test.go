@@ -14,6 +14,7 @@ import (
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
@@ -27,6 +28,7 @@ const rollingBound = time.Second
 // entries. It prints how long writes took during the restarts. The result depends on the machine, so the test is
 // skipped without the variable. Package server tests the same behaviour in virtual time.
 func TestRollingRestartPausesNoWrite(t *testing.T) {
+	slowtest.Mark(t)
 	entries, err := strconv.Atoi(os.Getenv(rollingVariable))
 	if err != nil || entries < 1 {
 		t.Skipf("it measures: %s=2000000 go test ./cmd/oarlock -run TestRollingRestart -v", rollingVariable)

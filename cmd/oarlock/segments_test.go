@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -52,6 +53,7 @@ func TestSegmentsSurviveKillsAndSnapshots(t *testing.T) {
 }
 
 func TestSegmentLogRefusesDamageButAcceptsATornWrite(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 3, onSegments)
 	cl := c.connect()
@@ -109,6 +111,7 @@ func TestSegmentLogRefusesDamageButAcceptsATornWrite(t *testing.T) {
 }
 
 func TestSegmentWriteFailureStopsOneServerAndLosesNoWrite(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := newTestCluster(t, 3, onSegments)
 	oarlock(t, "init", c.path).succeeds(t)

@@ -15,6 +15,7 @@ import (
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -32,6 +33,7 @@ func (c *testCluster) listedShards(args ...string) []shardRow {
 }
 
 func TestShardSetsAreCreatedListedAndDeletedByCommand(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 1)
 	require.JSONEq(t, "[]", c.admin("shards list", "--json").succeeds(t))
@@ -78,6 +80,7 @@ func TestShardSetsAreCreatedListedAndDeletedByCommand(t *testing.T) {
 }
 
 func TestOperatorAddsMovesReplacesAndDrainsWithTLSAndOnlyAsAnAdmin(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	s, port := newSigner(t), testPorts(t, 4)
 	c := newTestCluster(t, 4, func(conf *config.Config) {

@@ -16,6 +16,7 @@ import (
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -24,6 +25,7 @@ import (
 // The soak injects the faults that need a real kernel into three server processes, while clients read and write. The
 // seed decides the order, the servers and the durations. `make long RUN=soak` repeats the test with new seeds.
 func TestHistoryIsLinearizableUnderEveryKindOfFault(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	s := newSoak(t)
 	faults := s.faults()

@@ -7,11 +7,14 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/internal/slowtest"
 )
 
 // The cluster started with one server and has grown. That server is formatted again with its original configuration
 // file, which lists no other server that init could ask.
 func TestStatusDetectsTwoClustersWithTheSameID(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 1)
 	old := filepath.Join(filepath.Dir(c.path), "old.toml")

@@ -12,9 +12,11 @@ import (
 
 	"github.com/oarlock/oarlock/cmd/oarlock/internal/inspect"
 	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/slowtest"
 )
 
 func TestStatusShowsShardsAndFailsIfOneHasNoLeader(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 3)
 	require.NotContains(t, oarlock(t, "status", c.path, "--json").succeeds(t), "shards")

@@ -10,9 +10,11 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/slowtest"
 )
 
 func TestStatusShowsMembersThatTheFileLacks(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startGroupCluster(t)
 	oarlock(t, "member", "wait", c.path).succeeds(t)
@@ -29,6 +31,7 @@ func TestStatusShowsMembersThatTheFileLacks(t *testing.T) {
 }
 
 func TestStatusWithoutAnAnswerNamesTheCause(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := newTestCluster(t, 1)
 	oarlock(t, "status", c.path).fails(t, exitFailed, "start them with your application")
@@ -39,6 +42,7 @@ func TestStatusWithoutAnAnswerNamesTheCause(t *testing.T) {
 }
 
 func TestJoinRequiresTheDirectoryOfANewFile(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := newTestCluster(t, 1)
 	path := filepath.Join(t.TempDir(), "missing", "cluster.toml")
@@ -46,6 +50,7 @@ func TestJoinRequiresTheDirectoryOfANewFile(t *testing.T) {
 }
 
 func TestStatusPrintsTheVerdictOnStandardError(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 3)
 	prints := func(want string, code int, flags ...string) {

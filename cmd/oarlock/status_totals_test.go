@@ -7,10 +7,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
 )
 
 func TestStatusOfManyGroupsShowsTotalsAndTheGroupsWithoutALeader(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := &groupCluster{testCluster: newTestCluster(t, 1), servers: make(map[raft.ServerID]*config.Server)}
 	oarlock(t, "init", c.path).succeeds(t)

@@ -15,6 +15,7 @@ import (
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/cmd/oarlock/internal/inspect"
 	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/server/servertest"
@@ -23,6 +24,7 @@ import (
 )
 
 func TestStatusShowsTheLastGoodBackup(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 1)
 	c.leader()

@@ -21,6 +21,7 @@ import (
 	"github.com/oarlock/oarlock/archive"
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -36,6 +37,7 @@ func firstLineInTerminal(t *testing.T, args ...string) string {
 }
 
 func TestValueIsEscapedInATerminalAndExactInAPipe(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 1)
 	const value = "\x1b[2J\u009b\r"
@@ -63,6 +65,7 @@ func openTerminal(t *testing.T) (screen, terminal *os.File) {
 }
 
 func TestLockedCommandCanReadTheTerminalAndGivesItBack(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 1)
 	screen, terminal := openTerminal(t)
@@ -104,6 +107,7 @@ func inTerminal(t *testing.T, c *testCluster, line string, more ...string) (show
 }
 
 func TestVerbAsAFileNameWorksWithAWarning(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 1)
 	for _, file := range []string{"list", "list", "./list"} {
@@ -117,6 +121,7 @@ func TestVerbAsAFileNameWorksWithAWarning(t *testing.T) {
 }
 
 func TestShardHasItsNameInATerminalAndItsIDInAPipe(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 1)
 	oarlock(t, "shards", "create", c.path, "users", "--count", "1").succeeds(t)
@@ -137,6 +142,7 @@ func TestShardHasItsNameInATerminalAndItsIDInAPipe(t *testing.T) {
 }
 
 func TestArchivedShardsAreSummedUpAndChosenByName(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	const archiverID = 99
 	type description struct {

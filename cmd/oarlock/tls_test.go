@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -29,6 +30,7 @@ func clientFlags(files config.TLS) []string {
 }
 
 func TestServerJoinsAClusterWithTLSFromANewMachine(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	s := newSigner(t)
 	port := testPorts(t, 3)
@@ -62,6 +64,7 @@ func TestServerJoinsAClusterWithTLSFromANewMachine(t *testing.T) {
 }
 
 func TestTLSWithoutAClientAddressIsRefused(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	s := newSigner(t)
 	c := newTestCluster(t, 1, func(conf *config.Config) { conf.TLS = s.sign("one", config.ServerURI(conf.Cluster)) })
@@ -72,6 +75,7 @@ func TestTLSWithoutAClientAddressIsRefused(t *testing.T) {
 }
 
 func TestSIGHUPReloadsCertificates(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	s := newSigner(t)
 	var uri, serverAddress string

@@ -8,6 +8,8 @@ import (
 	_ "time/tzdata"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/internal/slowtest"
 )
 
 func TestUntilReadsCommonFormsAndGuessesNoInstant(t *testing.T) {
@@ -33,6 +35,7 @@ func TestUntilReadsCommonFormsAndGuessesNoInstant(t *testing.T) {
 }
 
 func TestMistakesWithBackupsAndArchivesNameTheWayOut(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c, dir := newTestCluster(t, 1), t.TempDir()
 	require.NoError(t, os.Mkdir(filepath.Join(dir, "old"), 0o700))

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -46,6 +47,7 @@ func awaitUpgrades(t *testing.T, status func() commandResult, want ...string) {
 }
 
 func TestUpgradeAndStateCommandsCoverAllGroupsUnlessOneIsChosen(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startGroupCluster(t, manualFinalize)
 	confirm := "--confirm=" + c.conf.Cluster.String()
@@ -93,6 +95,7 @@ func TestUpgradeAndStateCommandsCoverAllGroupsUnlessOneIsChosen(t *testing.T) {
 }
 
 func TestReadersSeeTheUpgradeStatusAndOnlyAdminsChangeOrCheckAGroup(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	s, port := newSigner(t), testPorts(t, 3)
 	c := newTestCluster(t, 3, manualFinalize, func(conf *config.Config) {

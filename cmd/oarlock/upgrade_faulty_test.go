@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -41,8 +42,8 @@ func faultyCommand(operation string, arguments map[string]any) any {
 }
 
 func TestFaultyModelGivesTheResultsOfTheReleaseInAMixedCluster(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
-	skipIfShort(t)
 	app := typedApplication{
 		release: release030, old: releasedModel(t, release030, "faulty", nil), current: buildModel(t, ".", "faulty", "faulty", nil),
 		encode: faultyCommand, readyResult: []any{"", nil},
@@ -90,8 +91,8 @@ func (app typedApplication) changeSchemaInAMixedCluster(t *testing.T) {
 }
 
 func TestBuildThatForgetsAVersionIsReportedAndCanGoBack(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
-	skipIfShort(t)
 	first := buildModel(t, ".", "faulty", "first", nil)
 	harmless := buildModel(t, ".", "faulty", "harmless", map[string]string{"serve(model.New())": "defer serve(model.New())"})
 	changed := buildModel(t, ".", "faulty", "changed", map[string]string{"+= c.Amount": "+= 2 * c.Amount"})
@@ -121,8 +122,8 @@ func TestBuildThatForgetsAVersionIsReportedAndCanGoBack(t *testing.T) {
 }
 
 func TestAdditionThatTimesOutSaysWhyTheNewMemberHasStopped(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
-	skipIfShort(t)
 	older := buildModel(t, ".", "faulty", "older", map[string]string{ // It keeps running after its replica has stopped.
 		"Unused   int": "", `"net"`: `"net"; "os"`, "serve(model.New())": "fmt.Println(oarlock.Open(os.Args[2], 2, model.New())); select {}",
 	})

@@ -18,14 +18,15 @@ import (
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/compat"
 	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
 func TestReleaseWithSeveralGroupsIsUpgradedServerByServerAndThenGetsShards(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
-	skipIfShort(t)
 	old := releasedProgram(t, release020, "groups-release")
 	c := releasedCluster(t, releasedBinary(t, release020), 3)
 	for _, m := range c.conf.Members {
@@ -76,6 +77,7 @@ func TestReleaseWithSeveralGroupsIsUpgradedServerByServerAndThenGetsShards(t *te
 // At each stage, servers of both versions compare their states. At the end, the release rolls back to a backup set that the
 // current command has written.
 func TestReleaseWithShardsIsUpgradedAndDowngradedServerByServer(t *testing.T) {
+	slowtest.Mark(t)
 	forReleasesSince(t, release030, func(t *testing.T, version string) {
 		old, command := releasedProgram(t, version, "shards-release"), releasedBinary(t, version)
 		c := releasedCluster(t, command, 3)

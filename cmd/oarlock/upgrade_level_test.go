@@ -12,6 +12,7 @@ import (
 
 	"github.com/oarlock/oarlock/archive"
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -34,6 +35,7 @@ func (c *testCluster) requireLevel(level uint64) {
 }
 
 func TestClusterCanGoBackToLevel1ReleaseUntilItsLevelIsRaised(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	m := &mixedCluster{testCluster: newTestCluster(t, 3)}
 	m.old = releasedBinary(t, release030)
@@ -75,6 +77,7 @@ func TestClusterCanGoBackToLevel1ReleaseUntilItsLevelIsRaised(t *testing.T) {
 }
 
 func TestReleaseStopsAtLevel2WithoutRepairingTheStore(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	for _, storage := range []string{"memory", "disk"} {
 		t.Run(storage, func(t *testing.T) {
@@ -100,6 +103,7 @@ func TestReleaseStopsAtLevel2WithoutRepairingTheStore(t *testing.T) {
 }
 
 func TestCommandOfAReleaseHandlesTheBackupsOfLevel2(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	const archiverID raft.ServerID = 99 // the test cluster stops this process like a server
 	c, dir := startedCluster(t, 1), t.TempDir()
@@ -158,6 +162,7 @@ func TestLevelIsDueOnlyIfEveryGroupCanReachIt(t *testing.T) {
 }
 
 func TestCommandsNameTheLevel(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 1)
 	c.raiseLevel().succeeds(t)

@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/internal/slowtest"
 )
 
 // bankCluster starts the cluster that the pages on upgrades assume: version 1 of the bank, not finalized, with one euro.
@@ -19,8 +21,8 @@ bank-v1 deposit
 `
 
 func TestCommandsOfTheUpgradePagePrintWhatThePageShows(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
-	skipIfShort(t)
 	programs, port := t.TempDir(), testPorts(t, 3)
 	for _, version := range []string{"v1", "v2"} {
 		// With a cold cache, a build can take longer than commandTimeout.

@@ -18,6 +18,7 @@ import (
 	"github.com/oarlock/oarlock/cmd/oarlock/internal/demo"
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/compat"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -72,7 +73,6 @@ func goBuild(t *testing.T, dir string, args ...string) {
 // forReleasesSince runs a parallel subtest for the release first and for each later one.
 func forReleasesSince(t *testing.T, first string, test func(t *testing.T, version string)) {
 	t.Parallel()
-	skipIfShort(t)
 	all := compat.Releases()
 	for _, version := range all[slices.Index(all, first):] {
 		t.Run(version, func(t *testing.T) {
@@ -159,6 +159,7 @@ func (m *mixedCluster) addAndRemoveServer(id raft.ServerID, version, command str
 // servers of both versions lead, a new server joins through a snapshot, and the commands of both versions work. The
 // first server is also downgraded once, as an operator might do.
 func TestServersOfEachReleaseAreUpgradedOneByOneUnderLoad(t *testing.T) {
+	slowtest.Mark(t)
 	forReleasesSince(t, release010, upgradeOneByOne)
 }
 
@@ -249,6 +250,7 @@ func (c *testCluster) awaitFinalized() {
 }
 
 func TestNewClusterStaysReadableByAReleaseUntilItIsFinalized(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	for _, oldMember := range []bool{true, false} {
 		name := "upgrade.manual_finalize is set"

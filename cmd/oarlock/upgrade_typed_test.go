@@ -15,6 +15,7 @@ import (
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/compat"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -32,15 +33,15 @@ type typedApplication struct {
 }
 
 func TestModelGivesTheResultsOfTheReleaseInAMixedCluster(t *testing.T) {
-	skipIfShort(t)
+	slowtest.Mark(t)
 	forReleasesSince(t, release020, func(t *testing.T, version string) {
 		modelLedger(t, version, buildModel(t, ".", "ledger", "ledger", nil)).upgradeAndDowngrade(t)
 	})
 }
 
 func TestReleaseRebuildsAFieldThatANewProgramHasDropped(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
-	skipIfShort(t)
 	dropping := buildModel(t, ".", "ledger", "dropping", map[string]string{
 		"Attempts int": "_ struct{} `oarlock:\"dropped=Attempts\"`", "l.Attempts++": "",
 	})
@@ -85,7 +86,7 @@ func modelLedger(t *testing.T, release, current string) typedApplication {
 func TestReplicatedClassGivesTheResultsOfTheReleaseInAMixedCluster(t *testing.T) {
 	library := os.Getenv("OARLOCK_MIXED_LIBRARY")
 	if library == "" {
-		t.Skip("make lib && sh scripts/released.sh mixed")
+		t.Skip("make test-all runs it, and so does make lib && sh scripts/released.sh mixed")
 	}
 	here, err := os.Getwd()
 	require.NoError(t, err)

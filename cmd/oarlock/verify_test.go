@@ -19,6 +19,7 @@ import (
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine"
 )
@@ -51,6 +52,7 @@ func (m *clockCounter) Snapshot() (statemachine.Snapshot, error) {
 }
 
 func TestVerifySaysWhatItHasCompared(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	type unhashed struct{ statemachine.StateMachine }
 	for compared, machines := range map[comparison][]statemachine.StateMachine{
@@ -77,6 +79,7 @@ func TestVerifySaysWhatItHasCompared(t *testing.T) {
 }
 
 func TestReplicaThatReadsTheClockIsReportedSavedAndReplaced(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := newTestCluster(t, 3)
 	oarlock(t, "init", c.path).succeeds(t)

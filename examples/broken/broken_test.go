@@ -56,6 +56,9 @@ var mistakes = []struct {
 }
 
 func TestSmtestCatchesEveryMistakeWithFewCommands(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow: make test-all runs it")
+	}
 	for _, m := range mistakes {
 		t.Run(m.name, func(t *testing.T) {
 			report, err := sim.CheckMachine(m.machine, raffleOptions(), sim.Clusters{})
@@ -71,6 +74,9 @@ func TestSmtestCatchesEveryMistakeWithFewCommands(t *testing.T) {
 }
 
 func TestEveryMistakeIsCaughtInClustersToo(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow: make test-all runs it")
+	}
 	for _, m := range mistakes {
 		t.Run(m.name, func(t *testing.T) {
 			report, err := sim.CheckClusters(m.machine, raffleOptions(), sim.Clusters{})

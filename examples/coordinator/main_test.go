@@ -200,6 +200,9 @@ func (c *cluster) follow(ctx context.Context, latest *atomic.Uint64, next func(c
 }
 
 func TestServiceSurvivesAKilledAndAPausedLeader(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow: make test-all runs it")
+	}
 	t.Parallel()
 	c := startCluster(t)
 	var running sync.WaitGroup

@@ -19,6 +19,9 @@ func TestPageShowsThisCode(t *testing.T) {
 }
 
 func TestServiceIsDeterministic(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow: make test-all runs it")
+	}
 	sim.Check(t, service.New, smtest.Options{
 		Command: func(r *rand.Rand) []byte {
 			l := lock{Name: fmt.Sprint(r.IntN(3)), Owner: fmt.Sprint(r.IntN(2)), Token: r.Uint64N(20)}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import copy
+import os
 import random
 import select
 import socket
@@ -88,8 +89,9 @@ def start():
 
 
 @pytest.mark.long
+@pytest.mark.seeded
 def test_every_job_gets_the_result_of_a_living_worker_although_workers_and_the_leader_are_killed(start, tmp_path: Path):
-    config, seed = str(tmp_path / "cluster.toml"), random.randrange(1000)
+    config, seed = str(tmp_path / "cluster.toml"), int(os.environ.get("OARLOCK_SEED", "0")) % 1000
     print("seed", seed)
     assert start("jobs.py", "init", config, str(free_ports(3))).wait(TIMEOUT) == 0
     servers = {id: start("jobs.py", "serve", config, str(id)) for id in (1, 2, 3)}

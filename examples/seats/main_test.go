@@ -26,6 +26,9 @@ func TestPageShowsThisCode(t *testing.T) {
 
 // The test follows the page's commands, with the servers as processes.
 func TestBookingSurvivesTheLossOfAServer(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow: make test-all runs it")
+	}
 	dir := t.TempDir()
 	binary := filepath.Join(dir, "seats")
 	out, err := exec.Command("go", "build", "-o", binary, ".").CombinedOutput()

@@ -28,6 +28,9 @@ func TestGuideShowsThisProgram(t *testing.T) {
 }
 
 func TestEveryServerCountsTheSameWordsAlsoWhenOneHasStopped(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow: make test-all runs it")
+	}
 	t.Parallel()
 	dir := t.TempDir()
 	file := filepath.Join(dir, "cluster.toml")

@@ -39,6 +39,9 @@ func TestReadmeShowsThisProgram(t *testing.T) {
 
 // The test builds the program against this checkout. scripts/readme-test.sh runs the README's commands to install it.
 func TestReadmeProgramBuildsAndSurvivesTheLossOfTheLeader(t *testing.T) {
+	if testing.Short() && os.Getenv("OARLOCK_SLOW_TESTS") == "" {
+		t.Skip("slow: make test-all runs it")
+	}
 	dir := t.TempDir()
 	checkout, err := filepath.Abs("../..")
 	require.NoError(t, err)
@@ -69,6 +72,9 @@ func TestReadmeProgramBuildsAndSurvivesTheLossOfTheLeader(t *testing.T) {
 }
 
 func TestReadmeProgramSurvivesTheLossOfTheLeaderUnderWine(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow: make test-all runs it, if Wine is set up")
+	}
 	dir := os.Getenv("OARLOCK_WINE_FOLDER")
 	if dir == "" {
 		t.Skip("make test-wine builds the programs for this test")

@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine"
@@ -318,6 +319,7 @@ type outcomeRecorder struct{ answer *string }
 func (s outcomeRecorder) Complete(result []byte, err error) { *s.answer += formatOutcome(result, err) }
 
 func TestOutcomesMatchTheReleasedVersionForAnyBatching(t *testing.T) {
+	slowtest.Mark(t)
 	for seed := range uint64(100) {
 		for _, kind := range []string{"plain", "batches", "bounded", "partial", "durable"} {
 			compareWithReleased(t, seed, kind)

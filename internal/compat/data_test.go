@@ -12,6 +12,7 @@ import (
 
 	"github.com/oarlock/oarlock"
 	"github.com/oarlock/oarlock/archive"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/server"
 )
 
@@ -97,6 +98,7 @@ func replayStores(t *testing.T, version string) {
 }
 
 func TestBackupsAndTheArchiveOfTheReleaseAreRestored(t *testing.T) {
+	slowtest.Mark(t)
 	forRecordedReleases(t, restoreBackups)
 }
 
@@ -115,6 +117,7 @@ func restoreBackups(t *testing.T, version string) {
 }
 
 func TestStoreOfTheReleaseIsRolledBackToItsArchiveAndItsBackup(t *testing.T) {
+	slowtest.Mark(t)
 	forRecordedReleases(t, rollBackStore)
 }
 

@@ -14,6 +14,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/internal/slowtest"
 )
 
 var record = flag.String("record", "", "write testdata/VERSION.golden by running the code of this release")
@@ -23,6 +25,7 @@ const moduleRoot = "../.."
 // The list of types is generated from the source, so a new exported type is checked without any change here.
 // testdata/encodings.go describes the checks.
 func TestExportedTypesRoundTripAndMatchTheReleasedEncodings(t *testing.T) {
+	slowtest.Mark(t)
 	args := []string{"check"}
 	for _, version := range Releases() {
 		golden, err := filepath.Abs(filepath.Join("testdata", version+".golden"))

@@ -25,6 +25,7 @@ import (
 	"github.com/oarlock/oarlock/internal/launch"
 	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/internal/node/datadir"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine"
@@ -474,9 +475,7 @@ func (s *podSet) resize() {
 // Each fault is applied once. OARLOCK_SEED repeats an order.
 func TestPodsKeepOneHistoryAndEveryAcknowledgedWrite(t *testing.T) {
 	t.Parallel()
-	if testing.Short() {
-		t.Skip("it waits for many elections")
-	}
+	slowtest.Mark(t)
 	seed := testcluster.Seed(t)
 	s := &podSet{t: t, random: rand.New(rand.NewPCG(seed, 0)), dir: t.TempDir(), size: 3}
 	var writer sync.WaitGroup

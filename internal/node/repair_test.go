@@ -23,6 +23,7 @@ import (
 	"github.com/oarlock/oarlock/internal/launch"
 	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/internal/node/datadir"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
@@ -142,6 +143,7 @@ func (r *repairCluster) corruptByte(id raft.ServerID, pattern string, random *ra
 }
 
 func TestDamagedServersRepairThemselves(t *testing.T) {
+	slowtest.Mark(t)
 	places, err := strconv.Atoi(os.Getenv(damagePlacesVariable))
 	if err != nil {
 		places = 2
@@ -252,6 +254,7 @@ func TestRepairRefusesHealthyRunningAndReplacedStores(t *testing.T) {
 }
 
 func TestInterruptedRepairIsContinuedAtTheNextStart(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	r := newRepairCluster(t)
 	random := rand.New(rand.NewPCG(1, 0))
@@ -290,6 +293,7 @@ func TestInterruptedRepairIsContinuedAtTheNextStart(t *testing.T) {
 }
 
 func TestDamagedServerKeepsRunningWhileTheClusterNeedsIt(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	r := newRepairCluster(t)
 	r.Stop(3)
@@ -365,6 +369,7 @@ func TestTwoDamagedServersAreNotSparedTogether(t *testing.T) {
 }
 
 func TestNodeWithSeveralGroupsStopsForARepairOnlyIfEachCanSpareIt(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	r := newRepairCluster(t)
 	members := map[raft.GroupID][]raft.ServerID{2: {1, 2, 3}, 3: {1, 2}}

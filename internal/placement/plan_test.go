@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -145,6 +146,7 @@ func leastCopies(from, to *catalog.State) (copies int) {
 }
 
 func TestPlansEndEvenAndRespectZonesWithFewMoves(t *testing.T) {
+	slowtest.Mark(t)
 	copies, least := 0, 0
 	for seed := range *planSeeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {

@@ -1,7 +1,6 @@
 package testcluster
 
 import (
-	"math/rand/v2"
 	"os"
 	"strconv"
 	"testing"
@@ -9,10 +8,11 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Seed returns and prints the seed of a randomized test: the value of OARLOCK_SEED, or a random seed if that is not set.
+// Seed returns and prints the seed of a randomized test: the value of OARLOCK_SEED, or 1 if that is not set. `make long` tries
+// new seeds.
 func Seed(t testing.TB) uint64 {
 	t.Helper()
-	seed := 1 + rand.Uint64N(1<<48)
+	seed := uint64(1)
 	if text := os.Getenv("OARLOCK_SEED"); text != "" {
 		var err error
 		seed, err = strconv.ParseUint(text, 10, 64)

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -31,6 +32,7 @@ func nextResponse(t require.TestingT, r *ResponseReader) ClientResponse {
 }
 
 func TestResponsesAfterADroppedResultAreIntact(t *testing.T) {
+	slowtest.Mark(t)
 	const limit = 1000
 	rapid.Check(t, func(t *rapid.T) {
 		sizes := rapid.SliceOfN(rapid.SampledFrom([]int{0, limit - 10, 70_000, 600_000}), 1, 6).Draw(t, "sizes")

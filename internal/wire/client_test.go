@@ -13,6 +13,7 @@ import (
 	"github.com/vmihailenco/msgpack/v5"
 	"pgregory.net/rapid"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -365,6 +366,7 @@ func TestReaderBuffersAtMostTwiceTheReceivedBytes(t *testing.T) {
 
 // The scanner must resume where it stopped. Rescanning after each byte would take quadratic time on this message.
 func TestTrickledMessageIsScannedOnce(t *testing.T) {
+	slowtest.Mark(t)
 	raw := append([]byte("\x94\x00\x01\xa4ping\xdd\x00\x0f\x00\x00"), bytes.Repeat([]byte{rpcNil}, 0xf0000)...)
 	var s messageScanner
 	for n := range raw {

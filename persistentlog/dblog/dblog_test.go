@@ -65,7 +65,7 @@ func requireNoError(t *testing.T, err error) {
 
 func TestDatabaseLogPassesTheConformanceSuite(t *testing.T) {
 	if testing.Short() {
-		t.Skip("slow under the race detector; the check with goroutines has its own test")
+		t.Skip("slow under the race detector; make test-all runs it without")
 	}
 	tables := make(map[string]*memDatabase)
 	requireNoError(t, dbtest.Check(dbtest.Options{

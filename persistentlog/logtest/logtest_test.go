@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/persistentlog/logtest"
 	"github.com/oarlock/oarlock/persistentlog/memlog"
@@ -174,6 +175,7 @@ func readModified(change func([]raft.Block) []raft.Block) func(*memlog.Log, raft
 }
 
 func TestSuitePassesACorrectLog(t *testing.T) {
+	slowtest.Mark(t)
 	var r errorRecorder
 	logtest.Run(&r, func() (logtest.Store, error) {
 		return &buggyStore{Disk: memlog.NewDisk(identity), bug: &bug{}}, nil
@@ -183,7 +185,7 @@ func TestSuitePassesACorrectLog(t *testing.T) {
 
 func TestSuiteCatchesEveryBug(t *testing.T) {
 	if testing.Short() {
-		t.Skip("the suite against bugs has nothing for a race detector that the logs themselves do not have")
+		t.Skip("slow, and of no use to the race detector; make test-all runs it without")
 	}
 	for _, b := range allBugs() {
 		t.Run(strings.ReplaceAll(b.name, " ", "_"), func(t *testing.T) {
@@ -236,6 +238,7 @@ func (s *damagedStore) Open() (persistentlog.PersistentLog, error) {
 }
 
 func TestSuiteFailsALogThatHidesDamage(t *testing.T) {
+	slowtest.Mark(t)
 	for _, notices := range []bool{true, false} {
 		var r errorRecorder
 		logtest.Run(&r, func() (logtest.Store, error) {

@@ -9,6 +9,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/store/storedir"
 	"github.com/oarlock/oarlock/internal/store/storetest"
 	"github.com/oarlock/oarlock/persistentlog"
@@ -97,6 +98,7 @@ func (f noSyncFS) OpenReadWrite(name string, category vfs.DiskWriteCategory, opt
 }
 
 func TestTortureFindsEveryKindOfBug(t *testing.T) {
+	slowtest.Mark(t)
 	require.NoError(t, runTortures(t, openSegments, 5), "there is none")
 	unnamed := func(err error) error {
 		if errors.Is(err, persistentlog.ErrDamaged) {

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/store/pebblefence"
 	"github.com/oarlock/oarlock/internal/store/storedir"
 	"github.com/oarlock/oarlock/internal/store/storetest"
@@ -119,6 +120,7 @@ func removeRecord(f vfs.FS, rng *rand.Rand) error {
 }
 
 func TestPebbleLogPassesTheConformanceSuite(t *testing.T) {
+	slowtest.Mark(t)
 	logtest.Subtests(t, newMemStore)
 }
 

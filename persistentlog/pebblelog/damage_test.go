@@ -13,6 +13,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/store/storedir"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
@@ -176,6 +177,7 @@ func walSize(f vfs.FS) (int64, string, error) {
 
 // The test corrupts the tables of a flushed store at many offsets.
 func TestCorruptTableIsDetectedOnRead(t *testing.T) {
+	slowtest.Mark(t)
 	mem := newFormattedDisk(t)
 	l := mustOpen(t, mem)
 	w := newWriter(1)

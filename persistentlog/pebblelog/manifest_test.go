@@ -10,6 +10,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -18,6 +19,7 @@ import (
 // truncates the manifest so that the table is no longer listed. If the write-ahead log is already deleted, only the
 // sync marker can reveal the loss.
 func TestTruncatedManifestIsDetectedAfterAPowerFailure(t *testing.T) {
+	slowtest.Mark(t)
 	mem := newFormattedDisk(t)
 	require.NoError(t, mustOpen(t, mem).Close()) // This moves the identity record into a table of its own.
 	l := mustOpen(t, mem)

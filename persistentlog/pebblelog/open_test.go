@@ -16,6 +16,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/store/owndir"
 	"github.com/oarlock/oarlock/internal/store/storedir"
 	"github.com/oarlock/oarlock/internal/store/storetest"
@@ -100,6 +101,7 @@ func TestFormatCanBeRepeatedAfterAPowerFailure(t *testing.T) {
 
 // The test kills Format before each of its file system calls in turn, and later cuts the power of the next process.
 func TestKilledFormatDoesNotEndangerLaterSaves(t *testing.T) {
+	slowtest.Mark(t)
 	kills, err := storetest.KilledFormats(func(f vfs.FS) error { return Format(testDir, testIdentity, testOptions(f)) }, openLogOn)
 	require.NoError(t, err)
 	require.Greater(t, kills, 10)

@@ -13,6 +13,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/store/storedir"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
@@ -44,6 +45,7 @@ func recordWithSalt(salt uint32, more int) []byte {
 // The power fails during a save whose command contains forged write-ahead log records, for every likely log number,
 // with and without a salt. The torn save was never acknowledged, so the store must not be reported as damaged.
 func TestCommandBytesAreNotMistakenForWALRecords(t *testing.T) {
+	slowtest.Mark(t)
 	command := make([]byte, 5000)
 	for number := range uint32(200) {
 		command = appendChunk(command, walPlainFull, number, []byte{0})

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/store/storedir"
 	"github.com/oarlock/oarlock/internal/store/storetest"
 	"github.com/oarlock/oarlock/persistentlog"
@@ -74,6 +75,7 @@ func (s memStore) Damage(kind logtest.Damage, seed uint64) (bool, error) {
 }
 
 func TestSegmentLogPassesTheConformanceSuite(t *testing.T) {
+	slowtest.Mark(t)
 	logtest.Subtests(t, newMemStore)
 }
 

@@ -10,6 +10,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/store/storetest"
 	"github.com/oarlock/oarlock/persistentlog"
 )
@@ -22,6 +23,7 @@ var (
 // The test cuts the power before a random file system call, and keeps a random part of the unsynced data. It then
 // reopens the store and continues the same workload, twice more.
 func TestRandomCrashesLoseNoAcknowledgedSave(t *testing.T) {
+	slowtest.Mark(t)
 	runs := uint64(*tortureRuns)
 	if testing.Short() {
 		runs = max(1, runs/5)

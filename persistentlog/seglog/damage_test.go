@@ -13,6 +13,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/store/storedir"
 	"github.com/oarlock/oarlock/internal/store/storetest"
 	"github.com/oarlock/oarlock/persistentlog"
@@ -96,6 +97,7 @@ func storeFiles(t *testing.T, mem *vfs.MemFS) (dirs, names []string) {
 
 // The test flips every bit of a store with one segment, and a sample of the bits of a store with several.
 func TestEveryFlippedBitIsHarmlessOrDetected(t *testing.T) {
+	slowtest.Mark(t)
 	for _, segments := range []bool{false, true} {
 		mem := writeSmallStore(t, segments)
 		want, err := dumpStore(mem.CrashClone(vfs.CrashCloneCfg{}))
@@ -326,6 +328,7 @@ func TestReadErrorIsNotReportedAsDamage(t *testing.T) {
 // The test damages each file of a store with several segments by flipping bits, removing its second half, or removing
 // all of its contents. Every resulting error must name the damaged file.
 func TestDamageErrorNamesTheFile(t *testing.T) {
+	slowtest.Mark(t)
 	mem := writeSmallStore(t, true)
 	dirs, names := storeFiles(t, mem)
 	refused := 0

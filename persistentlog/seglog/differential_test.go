@@ -9,6 +9,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/store/storetest"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/persistentlog/logtest"
@@ -228,6 +229,7 @@ func formatEntries(blocks []raft.Block) string {
 
 // The test makes the same random calls on both logs and compares their contents.
 func TestSegmentLogMatchesTheMemoryLogOnRandomCalls(t *testing.T) {
+	slowtest.Mark(t)
 	moved, rotated := uint64(0), 0
 	for seed := *firstSeed; seed < *firstSeed+uint64(max(*tortureRuns/10, 5)); seed++ {
 		p := newLogPair(t, seed)

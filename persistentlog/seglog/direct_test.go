@@ -18,6 +18,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/store/storedir"
 	"github.com/oarlock/oarlock/internal/store/storetest"
 	"github.com/oarlock/oarlock/persistentlog"
@@ -64,6 +65,7 @@ func (f directFile) WriteAt(b []byte, at int64) (int, error) {
 // Readers use the page cache, which direct writes bypass. The test runs on the real disk, and each reader asks for the
 // entries in the block that the writer is extending.
 func TestReadersSeeEverySaveOnARealDisk(t *testing.T) {
+	slowtest.Mark(t)
 	dir, options := filepath.Join(t.TempDir(), "log"), Options{SegmentBytes: 4 << 20}
 	require.NoError(t, Format(dir, storetest.Identity, options))
 	l, err := Open(dir, options)

@@ -307,7 +307,7 @@ func (c *chaos) compareServers() {
 func TestRandomFaultsCauseNoLostOrRepeatedCommandAndNoStaleRead(t *testing.T) {
 	seeds := 15
 	if testing.Short() {
-		seeds = 6
+		seeds = 2
 	}
 	if *chaosSeeds > 0 {
 		seeds = *chaosSeeds

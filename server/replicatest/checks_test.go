@@ -12,6 +12,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/persistentlog/memlog"
 	"github.com/oarlock/oarlock/persistentlog/vfsdir"
@@ -262,6 +263,7 @@ func (g *checkedGroup) cure(culprit *checkedServer) {
 
 // The oracle knows the one defect of each run. The checks must report exactly that defect, and nothing before it.
 func TestStateChecksReportExactlyWhatWentWrong(t *testing.T) {
+	slowtest.Mark(t)
 	for seed := range *checkSeeds {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			g := newCheckedGroup(t, seed)
@@ -327,6 +329,7 @@ func TestStateChecksReportExactlyWhatWentWrong(t *testing.T) {
 
 // Under load, a batch would run past the index of a check unless the replica ends it there.
 func TestEveryReplicaTakesPartInEveryCheckUnderLoad(t *testing.T) {
+	slowtest.Mark(t)
 	g := newCheckedGroup(t, 0)
 	g.world.Loss = 0
 	g.write()

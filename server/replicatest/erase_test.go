@@ -12,6 +12,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/persistentlog/memlog"
 	"github.com/oarlock/oarlock/persistentlog/vfsdir"
@@ -310,6 +311,7 @@ func runErasures(t *testing.T, seed uint64, seen map[string]int) {
 }
 
 func TestErasedReplicasLoseNoWriteAndElectNoSecondLeader(t *testing.T) {
+	slowtest.Mark(t)
 	seen := make(map[string]int)
 	for seed := range *eraseSeeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) { runErasures(t, seed, seen) })

@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/server/replicacore"
@@ -90,6 +91,7 @@ func TestDelayedRestoreSkipsToTheNewestSnapshot(t *testing.T) {
 }
 
 func TestCallsCoveredByAnInstalledSnapshotAreCompleted(t *testing.T) {
+	slowtest.Mark(t)
 	for kind := range 3 {
 		c := newCalmChaos(t, kind, blockBytesMax)
 		c.executeCommands(5)

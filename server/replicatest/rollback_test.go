@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/persistentlog/memlog"
@@ -176,6 +177,7 @@ func (s *rollbackRun) awaitSnapshot() (description, stream []byte, index raft.In
 }
 
 func TestRollbackTakesEffectAtOneEntryDespiteCrashes(t *testing.T) {
+	slowtest.Mark(t)
 	for seed := range *rollbackSeeds {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			s := newRollbackRun(t, seed)

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/server/servertest"
@@ -57,6 +58,7 @@ func (p placement) read(t *testing.T, c *client.Client) placement {
 
 // A new server takes the place of an old one in groups with random members. Calls are cut off at random times.
 func TestChangeInAllGroupsIsCompleteExactlyIfItSucceeds(t *testing.T) {
+	slowtest.Mark(t)
 	for seed := range *allGroupsSeeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) { exchangeServer(t, seed) })

@@ -16,6 +16,7 @@ import (
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/admin"
 	"github.com/oarlock/oarlock/internal/node/rollback"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/transport/memnet"
@@ -105,6 +106,7 @@ func (h *gateCluster) requireNoService() {
 }
 
 func TestReplacedGroupDoesNotServeAfterAStartOrAPause(t *testing.T) {
+	slowtest.Mark(t)
 	for _, paused := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
 			h := startGateCluster(t, 5)
@@ -181,6 +183,7 @@ func TestRestartedServerFollowsWithoutTheCatalogAndDelaysNoWrite(t *testing.T) {
 }
 
 func TestWritesOfAMajorityThatWasCutOffAreReportedUntilTheyAreDiscarded(t *testing.T) {
+	slowtest.Mark(t)
 	synctest.Test(t, func(t *testing.T) {
 		h := startGateCluster(t, 5)
 		h.recoverWithoutPair()
@@ -202,6 +205,7 @@ func TestWritesOfAMajorityThatWasCutOffAreReportedUntilTheyAreDiscarded(t *testi
 }
 
 func TestWritesThatARecoveryFromAStaleReplicaDropsAreReportedAndComeBack(t *testing.T) {
+	slowtest.Mark(t)
 	synctest.Test(t, func(t *testing.T) {
 		h, file := startGateCluster(t, 5), filepath.Join(t.TempDir(), "backup")
 		stale := slices.DeleteFunc(h.info().Servers, func(id raft.ServerID) bool { return slices.Contains(h.pair, id) })

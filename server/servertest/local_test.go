@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -110,6 +111,7 @@ func proposeInSomeWay(t *testing.T, c *client.Client, way int, command []byte) (
 }
 
 func TestLocalProposalsAreExecutedAtMostOnceUnderRandomFaults(t *testing.T) {
+	slowtest.Mark(t)
 	var unknown, sessions atomic.Int64
 	fresh := testcluster.Seed(t)
 	// Run fixed seeds too, because the last two checks need faults that a new seed may lack.

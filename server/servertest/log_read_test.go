@@ -13,6 +13,7 @@ import (
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/server/servertest"
@@ -125,6 +126,7 @@ func TestEntriesOfALeaderWithoutAnchorsAreTimedOnlyByWhatAFollowerSaw(t *testing
 }
 
 func TestHistoryHasMostOfTheRetainedLogHoweverManySnapshotsFollow(t *testing.T) {
+	slowtest.Mark(t)
 	synctest.Test(t, func(t *testing.T) {
 		const keep, size = 512 << 10, 8 << 10
 		w := startTimeWorld(t, 1, keepLog(keep))

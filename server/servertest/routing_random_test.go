@@ -14,6 +14,7 @@ import (
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
@@ -22,6 +23,7 @@ import (
 
 // Each command is unique, and the state machine counts its executions. A call without a deadline must succeed.
 func TestShardsExecuteEachWriteOnceWhileConnectionsLeadersAndReplicasChange(t *testing.T) {
+	slowtest.Mark(t)
 	first := testcluster.Seed(t)
 	for seed := first; seed < first+3; seed++ {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {

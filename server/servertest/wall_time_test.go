@@ -19,6 +19,7 @@ import (
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -255,6 +256,7 @@ func (w *timeWorld) disturb(random *rand.Rand, maySetBack bool) {
 }
 
 func TestTimesMatchTheLedgerUnderRandomFaults(t *testing.T) {
+	slowtest.Mark(t)
 	for seed := range uint64(*timeSeeds) {
 		t.Run(fmt.Sprint("seed-", seed+1), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) { checkTimesUnderFaults(t, seed+1) })

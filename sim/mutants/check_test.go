@@ -93,6 +93,9 @@ func TestEveryBugStillAppliesAndCompiles(t *testing.T) {
 		t.Run(b.name, func(t *testing.T) {
 			changed, err := b.apply(root)
 			require.NoError(t, err)
+			if testing.Short() { // Most stale patches fail to apply, and checking the types takes much longer.
+				return
+			}
 			for file := range changed {
 				p, ok := byDir[filepath.Join(root, filepath.Dir(filepath.FromSlash(file)))]
 				require.True(t, ok, "%s is in no package that package sim is made of", file)

@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/statemachine/smtest"
 )
@@ -50,6 +51,7 @@ func randomQuery(r *rand.Rand) []byte {
 }
 
 func TestMachinePassesTheConformanceSuite(t *testing.T) {
+	slowtest.Mark(t)
 	for seed := range uint64(4) {
 		synctest.Test(t, func(t *testing.T) {
 			smtest.Run(t, func() statemachine.StateMachine { return New() }, smtest.Options{

@@ -16,6 +16,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/statemachine"
@@ -148,6 +149,7 @@ func (c *crashRun) runUntilCrash(disk *vfs.MemFS) *vfs.MemFS {
 }
 
 func TestEveryCrashLeavesAStateAtOrAfterTheLastSync(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	seed := testcluster.Seed(t)
 	c := &crashRun{t: t, r: rand.New(rand.NewPCG(seed, 0)), states: []*oracle{newOracle()}}

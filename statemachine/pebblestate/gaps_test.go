@@ -11,6 +11,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 )
 
@@ -47,6 +48,7 @@ func TestScanDoesNotPayForEarlierDeletions(t *testing.T) {
 }
 
 func TestGapsNeverChangeWhatAScanReturns(t *testing.T) {
+	slowtest.Mark(t)
 	r := rand.New(rand.NewPCG(testcluster.Seed(t), 0))
 	m := mustOpen(t, testOptions(vfs.NewMem()))
 	defer m.Close()

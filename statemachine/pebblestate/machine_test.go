@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/internal/apply"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/statemachine"
@@ -33,6 +34,7 @@ func put(t *testing.T, m *Machine, index uint64, keys ...byte) {
 }
 
 func TestMachinePassesTheConformanceSuite(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	smtest.Run(t, func() statemachine.StateMachine { return mustOpen(t, testOptions(vfs.NewCrashableMem())) }, smtest.Options{
 		Command: randomProgram, Query: func(r *rand.Rand) []byte { return []byte{byte(r.IntN(32))} }, Commands: 100,

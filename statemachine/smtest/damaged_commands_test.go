@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/statemachine/smtest"
 )
@@ -64,6 +65,7 @@ func TestPrefixesOfEveryKindOfCommandAreTried(t *testing.T) {
 }
 
 func TestNumberOfDamagedCommandsIsLimited(t *testing.T) {
+	slowtest.Mark(t)
 	var totals []*int
 	_, err := smtest.Check(func() statemachine.StateMachine {
 		totals = append(totals, new(int))
@@ -106,6 +108,7 @@ func (w wordCounter) Restore(r io.Reader) error {
 }
 
 func TestDamagedCommandsExposeALossySnapshotFormat(t *testing.T) {
+	slowtest.Mark(t)
 	for seed := range uint64(20) {
 		report, err := smtest.Check(func() statemachine.StateMachine { return wordCounter{} }, smtest.Options{
 			Command:            func(r *rand.Rand) []byte { return fmt.Appendf(nil, "word %d", r.IntN(30)) },

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/statemachine/kv"
 	"github.com/oarlock/oarlock/statemachine/smtest"
@@ -55,6 +56,7 @@ func (s goroutineRecorderSnapshot) WriteTo(w io.Writer) (int64, error) {
 }
 
 func TestInlineModeMakesAllCallsOnTheCallersGoroutine(t *testing.T) {
+	slowtest.Mark(t)
 	seen := make(map[string]bool)
 	report, err := smtest.Check(func() statemachine.StateMachine { return goroutineRecorder{kv.New(), seen} }, smtest.Options{
 		Command: func(r *rand.Rand) []byte { return kv.Put([]byte{'a' + byte(r.IntN(9))}, []byte{byte(r.Uint32())}) },

@@ -6,6 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/statemachine/smtest"
 	"github.com/oarlock/oarlock/statemachine/smtest/parts"
@@ -45,6 +46,7 @@ func checkRefusingLedger(t *testing.T, withHash bool, refuse func(*refusingLedge
 }
 
 func TestASnapshotMayBeRefusedIfItIsTakenLater(t *testing.T) {
+	slowtest.Mark(t)
 	for _, withHash := range []bool{false, true} {
 		require.NoError(t, checkRefusingLedger(t, withHash, func(r *refusingLedger) bool { return r.calls%5 == 0 }).Err())
 		require.NoError(t, checkRefusingLedger(t, withHash, func(r *refusingLedger) bool { return r.calls%3 > 0 }).Err())

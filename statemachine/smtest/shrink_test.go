@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/statemachine/smtest"
 )
@@ -43,6 +44,7 @@ func (u *strikeCounter) Restore(r io.Reader) error {
 }
 
 func TestShrinkingMovesTheSnapshotPointWhenItRemovesCommands(t *testing.T) {
+	slowtest.Mark(t)
 	found := 0
 	for seed := range uint64(10) {
 		report, err := smtest.Check(func() statemachine.StateMachine { return &strikeCounter{} }, smtest.Options{

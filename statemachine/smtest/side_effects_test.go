@@ -5,6 +5,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/statemachine/smtest"
 )
@@ -54,6 +55,7 @@ func (m flakyLedger) Apply(e statemachine.Entry) []byte {
 }
 
 func TestIntermittentDifferenceIsReportedAsNondeterminism(t *testing.T) {
+	slowtest.Mark(t)
 	for first := range 3 {
 		made := 0
 		report, err := smtest.Check(func() statemachine.StateMachine {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/statemachine/smtest"
 )
@@ -62,6 +63,7 @@ func run(t *testing.T, kind, fault string, o smtest.Options) (told recordingT) {
 }
 
 func TestCorrectMachinesPass(t *testing.T) {
+	slowtest.Mark(t)
 	for kind := range machines {
 		for seed := range uint64(5) {
 			o := options()
@@ -73,6 +75,7 @@ func TestCorrectMachinesPass(t *testing.T) {
 }
 
 func TestUnusualButCorrectMachinesPass(t *testing.T) {
+	slowtest.Mark(t)
 	for _, kind := range []string{"plain", "hashed"} {
 		require.Empty(t, run(t, kind, "refuses after a bad Restore", options()).errors)
 	}
@@ -83,6 +86,7 @@ func TestUnusualButCorrectMachinesPass(t *testing.T) {
 }
 
 func TestBrokenMachinesAreCaughtByName(t *testing.T) {
+	slowtest.Mark(t)
 	for _, c := range []struct{ kind, fault, says string }{
 		{"plain", "keeps the command", "keeps bytes of Entry.Command after Apply"},
 		{"plain", "changes the command", "Apply changed the bytes of command 0"},

@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/test/edits/internal/series"
 )
@@ -19,9 +20,7 @@ var (
 )
 
 func TestEditsOfAModelKeepItsPast(t *testing.T) {
-	if testing.Short() {
-		t.Skip("compiles programs")
-	}
+	slowtest.Mark(t)
 	// Compile the programs in a copy of the package, because a file outside the module cannot import it.
 	dir, source := t.ArtifactDir(), series.Source(testcluster.Seed(t), *seriesCount, *rollouts)
 	require.NoError(t, os.CopyFS(dir, os.DirFS("internal/series")))

@@ -18,6 +18,7 @@ import (
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/node/datadir"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
@@ -91,6 +92,7 @@ func (c *shardCluster) loseAll(name string, tune func(*oarlock.Options)) *shardC
 }
 
 func TestShardedClusterIsBackedUpLostAndRestoredOnAnotherNumberOfServers(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := newShardCluster(t, 3, withStores)
 	counts := make([]int, 12)
@@ -225,6 +227,7 @@ func TestSetThatIsDeletedDuringABackupIsLeftOutWhole(t *testing.T) {
 }
 
 func TestRollbackMatchesShardsByNameAndNumber(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := newShardCluster(t, 1, withStores)
 	c.putAll(c.createOf("kv", "users", 2), "old ")
@@ -279,6 +282,7 @@ func TestRollbackSaysThatTheBackupLacksTheCatalog(t *testing.T) {
 }
 
 func TestShardThatHasLostItsMajorityGetsANewGroup(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	var mu sync.Mutex
 	opened := map[raft.GroupID]int{}
@@ -340,6 +344,7 @@ func TestShardThatHasLostItsMajorityGetsANewGroup(t *testing.T) {
 }
 
 func TestRepairGivesEveryShardTheNewStore(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	outside := t.TempDir()
 	c := newShardCluster(t, 3, func(o *oarlock.Options) {

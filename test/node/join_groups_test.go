@@ -9,6 +9,7 @@ import (
 
 	"github.com/oarlock/oarlock"
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -76,6 +77,7 @@ func TestJoinReplaceDiskAndLeaveCoverEveryGroup(t *testing.T) {
 }
 
 func TestJoinWithoutOpenGroupsReportsTheOtherGroupsAndKeepsTheirMajority(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := newCodeCluster(t, false)
 	var initial []oarlock.Member

@@ -18,6 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -189,6 +190,7 @@ func (c *codeCluster) retire(id oarlock.ServerID, by oarlock.ServerID) {
 }
 
 func TestRandomLifecycleKeepsTheCountAndTheMembers(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	seed := testcluster.Seed(t)
 	random := rand.New(rand.NewPCG(seed, 0))

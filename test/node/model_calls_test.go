@@ -19,6 +19,7 @@ import (
 
 	"github.com/oarlock/oarlock"
 	"github.com/oarlock/oarlock/feed"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/server/servertest"
@@ -273,6 +274,7 @@ func TestMistakesInADeclarationPanic(t *testing.T) {
 
 // The new program has a named command, a timer and a version. The oracle is a number.
 func TestModelGetsACommandAndTimersInARollingUpgrade(t *testing.T) {
+	slowtest.Mark(t)
 	type (
 		oldState struct{ Sum int }
 		state    struct {

@@ -22,6 +22,7 @@ import (
 
 	"github.com/oarlock/oarlock"
 	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/sharedport"
 	"github.com/oarlock/oarlock/statemachine"
@@ -310,6 +311,7 @@ func (c *sharedCluster) verify() {
 }
 
 func TestSharedPortsAndProfilesSurviveARandomLifecycle(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	seed := testcluster.Seed(t)
 	random, c := rand.New(rand.NewPCG(seed, 0)), newSharedCluster(t)

@@ -18,6 +18,7 @@ import (
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/node/rollback"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -30,6 +31,7 @@ func (c *shardCluster) token(name string) uint64 {
 }
 
 func TestDeletedSetReturnsAfterAnInterruptedRollbackAndIsNeverEmpty(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c, file := newShardCluster(t, 3, withStores), filepath.Join(t.TempDir(), "backup")
 	c.putAll(c.createOf("disk", "files", 3), "kept ")
@@ -72,6 +74,7 @@ func TestDeletedSetReturnsAfterAnInterruptedRollbackAndIsNeverEmpty(t *testing.T
 }
 
 func TestNoReplicaOfARefilledShardKeepsTheUpload(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c, file := newShardCluster(t, 3, withStores), filepath.Join(t.TempDir(), "backup")
 	for _, kind := range []string{"kv", "disk"} {
@@ -127,6 +130,7 @@ func TestRollbackAtLevel1FillsASetThatWasCreatedAgain(t *testing.T) {
 }
 
 func TestSetOfAnyVersionsIsRestoredIntoAClusterWithoutShards(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	for _, lowest := range []uint64{1, 3} {
 		tune := func(o *oarlock.Options) {
@@ -163,6 +167,7 @@ func (c *pickyCounter) Restore(r io.Reader) error {
 }
 
 func TestBackupThatDoesNotFitNeitherCreatesASetNorStopsAShard(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	var fails atomic.Bool
 	start := func(name, label string, highest uint64) *shardCluster {
@@ -221,6 +226,7 @@ func (c *shardCluster) serverWithout(shard client.ShardInfo) oarlock.ServerID {
 }
 
 func TestRollbackDoesNotNeedADeadServerThatAShardHasLeft(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c, file := newShardCluster(t, 4, withStores), filepath.Join(t.TempDir(), "backup")
 	c.putAll(c.createOf("kv", "users", 1), "kept ")
@@ -239,6 +245,7 @@ func TestRollbackDoesNotNeedADeadServerThatAShardHasLeft(t *testing.T) {
 }
 
 func TestRollbackLeavesOutAnUnfinishedRecoveryFromALostServer(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c, file := newShardCluster(t, 4, withStores), filepath.Join(t.TempDir(), "backup")
 	set := c.createOf("kv", "users", 2)
@@ -275,6 +282,7 @@ func TestWorkingShardGetsItsDataBackAfterAFailedRefill(t *testing.T) {
 }
 
 func TestRecoveredShardThatIsAheadOfTheClockRepeatsNoKnownToken(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := newShardCluster(t, 5, withStores)
 	set, cluster := c.createOf("kv", "users", 1), c.operator(5)

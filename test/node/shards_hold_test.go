@@ -11,6 +11,7 @@ import (
 	"github.com/oarlock/oarlock"
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 )
 
@@ -54,6 +55,7 @@ func TestSetThatIsCreatedDuringAHoldFollowsTheOthers(t *testing.T) {
 }
 
 func TestShardThatIsRecoveredDuringAHoldHasTheVersionOfItsBackup(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startHeld(t, 5)
 	cluster, shard := c.operator(5), c.firstShard()
@@ -71,6 +73,7 @@ func TestShardThatIsRecoveredDuringAHoldHasTheVersionOfItsBackup(t *testing.T) {
 }
 
 func TestMovesNameAndAvoidAServerThatLacksTheShardsVersion(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	deployed := uint64(2)
 	c := newShardCluster(t, 3, func(o *oarlock.Options) {

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 )
 
@@ -55,6 +56,7 @@ func TestKindThatReturnsAStateMachineInUseIsAProblem(t *testing.T) {
 }
 
 func TestServerReportsAMissingKindWhileASetNeedsIt(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	const problem = `the set "users" needs this server for its 3 replicas, but this program has not registered the kind "words"`
 	c := newShardCluster(t, 2, func(o *oarlock.Options) {

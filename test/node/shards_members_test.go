@@ -18,6 +18,7 @@ import (
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/node/datadir"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -87,6 +88,7 @@ func (c *shardCluster) drainAndRemove(cluster *client.Client, set *oarlock.Shard
 }
 
 func TestRandomOperationsOnServersKeepEveryShardWhole(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	random, c := rand.New(rand.NewPCG(testcluster.Seed(t), 0)), newShardCluster(t, 3, nil)
 	ctx, cancel := context.WithTimeout(t.Context(), (2+operationSteps)*time.Minute)
@@ -128,6 +130,7 @@ func TestRandomOperationsOnServersKeepEveryShardWhole(t *testing.T) {
 }
 
 func TestServersBeyondFiveJoinAsLearnersAndTakeOverFromADrainedVoter(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := newShardCluster(t, 3, nil)
 	c.create("users", 4)
@@ -166,6 +169,7 @@ func TestServersBeyondFiveJoinAsLearnersAndTakeOverFromADrainedVoter(t *testing.
 }
 
 func TestReplacementWaitsForEveryShardAndProtectsTheirMajorities(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	var refuses atomic.Bool
 	refused := make(chan struct{}, 1)
@@ -232,6 +236,7 @@ func TestForcedRemovalOfADeadServerLeavesTwoWorkingReplicas(t *testing.T) {
 }
 
 func TestDrainNamesAStuckShardAndEndsAfterItsRecovery(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := newShardCluster(t, 5, nil)
 	c.create("users", 1)
@@ -291,6 +296,7 @@ func removalOf(servers ...raft.ServerID) raft.MembershipChange {
 }
 
 func TestForcedRemovalMovesTheShardsFirstAndPromotesALearner(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c, counts := newShardCluster(t, 3, nil), make([]int, 4)
 	c.load(c.create("users", 2), counts)()
@@ -307,6 +313,7 @@ func TestForcedRemovalMovesTheShardsFirstAndPromotesALearner(t *testing.T) {
 }
 
 func TestCatalogFollowsAChangeThatRemovesAllItsVoters(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c, counts := newShardCluster(t, 3, nil), make([]int, 4)
 	c.load(c.create("users", 2), counts)()
@@ -345,6 +352,7 @@ func TestLeaderKeepsTheShardsWhenASingleServerMoves(t *testing.T) {
 }
 
 func TestRemovalOfDeadServersDoesNotWaitForTheirShard(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := newShardCluster(t, 5, nil)
 	c.create("users", 1)
@@ -355,6 +363,7 @@ func TestRemovalOfDeadServersDoesNotWaitForTheirShard(t *testing.T) {
 }
 
 func TestServerThatIsAddedBackErasesItsObsoleteReplicas(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := newShardCluster(t, 3, nil)
 	c.create("users", 1)
@@ -381,6 +390,7 @@ func TestServerThatIsAddedBackErasesItsObsoleteReplicas(t *testing.T) {
 }
 
 func TestSixthServerAndADrainTakeAVoteFromAZoneWithTheMajority(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := newShardCluster(t, 5, func(o *oarlock.Options) { o.Tags = map[string]string{"zone": string("-xyzxxyz"[o.ID])} })
 	c.create("users", 1)

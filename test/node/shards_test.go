@@ -13,6 +13,7 @@ import (
 	"github.com/oarlock/oarlock"
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/placement"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 )
 
@@ -118,6 +119,7 @@ func (c *shardCluster) load(set *oarlock.Shards, counts []int) (stop func()) {
 }
 
 func TestShardsSpreadOverNewServersAndSurviveARestart(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := newShardCluster(t, 3, nil)
 	counts := make([]int, 16)
@@ -143,6 +145,7 @@ func TestShardsSpreadOverNewServersAndSurviveARestart(t *testing.T) {
 }
 
 func TestUpgradeAndVerifyCoverAllShards(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := newShardCluster(t, 3, func(o *oarlock.Options) {
 		step := map[oarlock.ServerID]int{1: 1, 2: 1, 3: 2}[o.ID] // Server 3 counts wrongly.

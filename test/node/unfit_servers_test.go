@@ -12,6 +12,7 @@ import (
 	"github.com/oarlock/oarlock"
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -80,6 +81,7 @@ func TestMoveKeepsTheOldReplicaAndEndsWithTheErrorOfTheNewOne(t *testing.T) {
 }
 
 func TestDrainAvoidsAFailingServerWhichGetsShardsOnceItWorks(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	var fixed atomic.Bool
 	c := newShardCluster(t, 4, func(o *oarlock.Options) {
@@ -105,6 +107,7 @@ func TestDrainAvoidsAFailingServerWhichGetsShardsOnceItWorks(t *testing.T) {
 }
 
 func TestDrainNamesTheVersionThatTheOnlyOtherServerLacks(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := newShardCluster(t, 3, func(o *oarlock.Options) {
 		highest := 2 - uint64(o.ID)/4
@@ -124,6 +127,7 @@ func TestDrainNamesTheVersionThatTheOnlyOtherServerLacks(t *testing.T) {
 }
 
 func TestServerGetsNoMoreShardsAfterAMovedReplicaHasStopped(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := newShardCluster(t, 3, func(o *oarlock.Options) {
 		o.Kinds["words"] = kindOf(func() oarlock.StateMachine {

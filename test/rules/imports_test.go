@@ -22,6 +22,7 @@ var plan = []importRule{
 	{path: "raft", floor: 1},
 	{path: "statemachine", floor: 1, may: []string{"internal/topics"}},
 	{path: "internal/topics", floor: 1},
+	{path: "internal/slowtest", floor: 1},
 	{path: "feed", floor: 2, may: []string{"statemachine"}},
 	{path: "internal/feedread", floor: 3, may: []string{"feed", "internal/wire"}},
 	{path: "internal/wire", floor: 2, may: []string{"feed", "raft"}},

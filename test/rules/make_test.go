@@ -1,10 +1,12 @@
 package rules
 
 import (
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -105,5 +107,82 @@ func TestSimAndTortureRunTheGivenSeeds(t *testing.T) {
 		if printed, failed := runMake(t, target+"|RUNS=0"); !failed {
 			t.Errorf("make %s RUNS=0 succeeded: %q", target, printed)
 		}
+	}
+}
+
+// scripts/test-phase.sh finds the slow tests by these calls. A test whose helper made the call would never run in full.
+func TestOnlyTestFunctionsAskWhetherTheRunIsShort(t *testing.T) {
+	call := regexp.MustCompile(`^[^/"]*\b(testing\.Short|slowtest\.Mark)\(`)
+	found := regexp.MustCompile(`^\t+(slowtest\.Mark\(t\)|[a-z].* testing\.Short\(\))`)
+	var hidden []string
+	for _, s := range sources(t) {
+		function := ""
+		for i, line := range strings.Split(string(s.content), "\n") {
+			if strings.HasPrefix(line, "func ") {
+				function = line
+			}
+			inTest := s.test && strings.HasPrefix(function, "func Test")
+			if call.MatchString(line) && s.pkg != "internal/slowtest" && (!inTest || !found.MatchString(line)) {
+				hidden = append(hidden, fmt.Sprintf("%s:%d", s.path, i+1))
+			}
+		}
+	}
+	report(t, "call testing.Short and slowtest.Mark only in the test function", hidden)
+}
+
+// runScript runs shell commands in a folder that has a copy of the given folders of the module, and no more.
+func runScript(t *testing.T, commands string, folders ...string) (printed string, failed bool) {
+	t.Helper()
+	needsMake(t)
+	dir := t.TempDir()
+	for _, folder := range folders {
+		if err := os.CopyFS(filepath.Join(dir, folder), os.DirFS(filepath.Join(moduleRoot(t), folder))); err != nil {
+			t.Fatal(err)
+		}
+	}
+	command := exec.Command("sh", "-c", commands)
+	command.Dir = dir
+	out, err := command.CombinedOutput()
+	return string(out), err != nil
+}
+
+func TestFailedPhaseHidesNoLaterOneAndIsListedWithItsCommand(t *testing.T) {
+	printed, failed := runScript(t, `
+		printf 'echo repeat: ./a TestA; echo repeat: ./b; exit 1' >two.sh
+		. scripts/phases.sh
+		begin late false
+		phase first sh two.sh
+		phase second echo skipped: a browser
+		await late third
+		finish`, "scripts")
+	_, end, _ := strings.Cut(printed, "  skipped: a browser\n")
+	want := `
+  FAILED first (output: build/test/first.log). To repeat:
+    sh two.sh ./a TestA
+    sh two.sh ./b
+  FAILED third (output: build/test/late.log). To repeat:
+    false
+
+  2 of 3 phases failed in `
+	if !failed || !strings.HasPrefix(end, want) {
+		t.Errorf("the script must fail, and end with%s\nbut it printed:\n%s", want, printed)
+	}
+}
+
+func TestWholeProductIsSkippedForAnotherGoExceptInCI(t *testing.T) {
+	if runtime.GOOS != "linux" {
+		t.Skip("the test of the whole product needs Linux")
+	}
+	// This Go has the signal table that oarlock knows, and no other file.
+	const otherGo = `
+		mkdir -p root/src/runtime && cp "$(go env GOROOT)/src/runtime/sigtab_linux_generic.go" root/src/runtime &&
+		printf '#!/bin/sh\n[ "$2" = GOROOT ] && echo "$PWD/root" || echo other\n' >go && chmod +x go && GO=./go `
+	const script = " sh scripts/world.sh optional"
+	folders := []string{"scripts", "test/world/internal/virtual"}
+	if printed, failed := runScript(t, otherGo+"CI="+script, folders...); failed || !strings.HasPrefix(printed, "skipped: ") {
+		t.Errorf("the test is not skipped: %s", printed)
+	}
+	if printed, failed := runScript(t, otherGo+"CI=true"+script, folders...); !failed || strings.Contains(printed, "skipped") {
+		t.Errorf("the test is skipped in CI: %s", printed)
 	}
 }

@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/internal/slowtest"
 )
 
 // Pebble's engine depends on cockroachdb/swiss, which refuses to compile with a Go release that it does not know. The
@@ -31,9 +33,7 @@ func TestBuildTagNopebbleLeavesOutThePebbleEngine(t *testing.T) {
 
 // No other test compiles the files that the tag selects.
 func TestCommandCompilesWithTheBuildTagNopebble(t *testing.T) {
-	if testing.Short() {
-		t.Skip("the test compiles several packages")
-	}
+	slowtest.Mark(t)
 	t.Parallel()
 	build := exec.Command("go", "build", "-tags=nopebble", ".", "./config", "./cmd/oarlock")
 	build.Dir = moduleRoot(t)

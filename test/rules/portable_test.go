@@ -13,14 +13,14 @@ import (
 	"testing"
 
 	"golang.org/x/tools/go/packages"
+
+	"github.com/oarlock/oarlock/internal/slowtest"
 )
 
 // The Go code must compile on systems where nobody runs the tests. This test type-checks every package and its imports
 // for those systems, without building anything. Build constraints exclude the packages that need C.
 func TestEveryPackageCompilesForOtherSystems(t *testing.T) {
-	if testing.Short() {
-		t.Skip("it reads the sources of every dependency three times")
-	}
+	slowtest.Mark(t)
 	goroot, err := exec.Command("go", "env", "GOROOT").Output()
 	if err != nil {
 		t.Fatal(err)
@@ -57,7 +57,7 @@ func TestEveryPackageCompilesForOtherSystems(t *testing.T) {
 	}
 }
 
-// `make test` runs the code for macOS on Linux, with a build tag (decision 123).
+// `make test-all` runs the code for macOS on Linux, with a build tag (decision 123).
 func TestPortableTagSelectsTheFilesOfMacOS(t *testing.T) {
 	root, macOS, tagged := moduleRoot(t), build.Default, build.Default
 	macOS.GOOS, tagged.GOOS, tagged.BuildTags = "darwin", "linux", []string{"oarlock_portable"}

@@ -425,7 +425,7 @@ var faultsByCheck = map[string]map[string]func(*faultyTransport){
 
 func TestEachCheckDetectsItsFaultyTransports(t *testing.T) {
 	if testing.Short() {
-		t.Skip("slow under the race detector, where the real transports run the same suite")
+		t.Skip("slow under the race detector, where the real transports run the same suite; make test-all runs it without")
 	}
 	for _, story := range transporttest.Stories() {
 		t.Run(story.Name, func(t *testing.T) {

@@ -43,6 +43,11 @@ int64_t now(void) {
     return (int64_t)t.tv_sec * OAR_SECOND + t.tv_nsec;
 }
 
+unsigned test_seed(void) {
+    const char *text = getenv("OARLOCK_SEED");
+    return text == NULL ? 1 : (unsigned)strtoull(text, NULL, 10);
+}
+
 void pause_a_little(void) {
     struct timespec t = {0, 2 * OAR_MILLISECOND};
     (void)nanosleep(&t, NULL);

@@ -23,6 +23,9 @@ struct test {
     void (*run)(void);
 };
 
+/* Returns the seed of a randomized test: OARLOCK_SEED, or 1. `make long RUN=bindings` tries new seeds. */
+unsigned test_seed(void);
+
 #define TEST(area, run) {#area "." #run, run}
 
 #define AREA(name) extern const struct test name##_tests[]

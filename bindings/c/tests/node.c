@@ -371,9 +371,8 @@ static void leadership_and_problems_are_reported(void) {
 
 /* Calls go through random members while others restart and leadership moves. A local sum is the oracle. */
 static void random_members_execute_each_command_once(void) {
-    unsigned seed = getenv("SEED") != NULL ? (unsigned)atol(getenv("SEED")) : (unsigned)now();
+    unsigned seed = test_seed();
     long sum = 0;
-    printf("node.random_members_execute_each_command_once uses SEED=%u\n", seed), fflush(stdout);
     create_cluster();
     for (int step = 0; step < 120; step++) {
         int i = rand_r(&seed) % N, action = rand_r(&seed) % 16;

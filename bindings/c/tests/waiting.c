@@ -243,9 +243,9 @@ static void collect_feed(oar_feed *feed, oar_feed_options *resume) {
     }
 }
 
-/* Commands, waiters, cancellations and feed reads are mixed with crashes. SEED repeats the choices of a failed run. */
+/* Commands, waiters, cancellations and feed reads are mixed with crashes. */
 static void waiters_and_feed_match_the_oracle_through_crashes(void) {
-    unsigned seed = getenv("SEED") != NULL ? (unsigned)atol(getenv("SEED")) : (unsigned)now();
+    unsigned seed = test_seed();
     oar_state_machine callbacks = board_callbacks;
     oar_cluster_options o;
     oar_client_options any_server;
@@ -254,7 +254,6 @@ static void waiters_and_feed_match_the_oracle_through_crashes(void) {
     oar_queue *queue;
     oar_feed *feed;
     OAR_INIT(&o), OAR_INIT(&any_server), OAR_INIT(&resume);
-    printf("SEED=%u\n", seed), fflush(stdout);
     callbacks.destroy = free;
     o.machine = &callbacks, o.machine_new = board_new, any_server.flags = seed % 2 ? OAR_CLIENT_READ_ANY : 0;
     OK(oar_cluster_new(&o, &cluster));

@@ -22,6 +22,9 @@ HERE = Path(__file__).resolve().parent
 # Tests wait this many seconds for events that should happen soon. Only a failing test waits that long.
 TIMEOUT = 120
 
+# The seed of the tests that are marked `seeded`. `make long RUN=bindings` tries new ones.
+SEED = int(os.environ.get("OARLOCK_SEED", "0"))
+
 # With these timeouts, a leader stays leader even if a busy test machine pauses briefly.
 STABLE_LEADER = {"timing.election_timeout_min": "1500ms", "timing.election_timeout_max": "2s"}
 
@@ -41,6 +44,15 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Starts the longest tests first, so that all workers finish at about the same time."""
     items.sort(key=lambda item: item.get_closest_marker("long") is None)
+
+
+def pytest_terminal_summary(terminalreporter) -> None:
+    """Prints the lines that scripts/phases.sh collects."""
+    for report in terminalreporter.stats.get("skipped", []):
+        terminalreporter.write_line(f"skipped: Python, {report.location[0]}: {report.longrepr[2].removeprefix('Skipped: ')}")
+    for report in (*terminalreporter.stats.get("failed", []), *terminalreporter.stats.get("error", [])):
+        _, separator, test = report.nodeid.partition("[")[0].partition("::")
+        terminalreporter.write_line(f"repeat: {report.location[0]}{separator}{test}")
 
 
 class Counter(oarlock.StateMachine):

@@ -13,7 +13,7 @@ import tempfile
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from conftest import HERE, TIMEOUT, Counter, wait_until
+from conftest import HERE, SEED, TIMEOUT, Counter, wait_until
 from test_interrupts import interrupt_at
 
 import oarlock
@@ -60,10 +60,9 @@ def open_feeds() -> int:
     return counts.feeds
 
 
+@pytest.mark.seeded
 def test_readers_get_each_executed_command_once_despite_crashes_and_resumptions():
-    seed = random.randrange(1 << 32)
-    print("seed", seed)
-    rng, indexes, items = random.Random(seed), [], []
+    rng, indexes, items = random.Random(SEED), [], []
     with oarlock.testing.Cluster(Recorder) as cluster:
         client = cluster.client()
         feed, lasting = client.feed(1, TIMEOUT), cluster.client().feed(0, TIMEOUT)
@@ -180,7 +179,7 @@ class ScriptedLibrary:
 def test_neither_failed_snapshots_nor_interrupts_add_or_lose_an_item(serve, seed, tmp_path, monkeypatch):
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     tempfile.mktemp()  # The module takes a lock at its first use, which an interrupt could leave locked.
-    rng, script, expected = random.Random(seed), [], []
+    rng, script, expected = random.Random(SEED), [], []
     for index in range(1, 61):
         pieces = [rng.randbytes(rng.randrange(1, 9)) for _ in range(rng.randrange(3))]
         begun = [(_abi_feed.ITEM_SNAPSHOT_BEGIN, index, b""), *((_abi_feed.ITEM_SNAPSHOT_DATA, index, piece) for piece in pieces)]

@@ -372,11 +372,12 @@ server.close()
 def test_a_hung_log_handler_blocks_neither_proposals_nor_close(make_config):
     import logging
 
-    release = threading.Event()
+    release, returned = threading.Event(), threading.Event()
 
     class Hangs(logging.Handler):
         def emit(self, record):
             release.wait(TIMEOUT)
+            returned.set()
 
     handler = Hangs()
     logger = logging.getLogger("oarlock")
@@ -387,10 +388,8 @@ def test_a_hung_log_handler_blocks_neither_proposals_nor_close(make_config):
         server = oarlock.Server(make_config(), 1, Counter(), log="debug").start()
         server.wait_ready(TIMEOUT)
         assert server.propose(b"1", TIMEOUT) == b"1"
-        began = time.monotonic()
         server.close()
-        assert time.monotonic() - began < 10
-        assert not release.is_set()
+        assert not returned.is_set()
     finally:
         release.set()
         logger.removeHandler(handler)

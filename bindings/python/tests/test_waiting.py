@@ -11,7 +11,7 @@ import random
 import signal
 
 import pytest
-from conftest import TIMEOUT, wait_until
+from conftest import SEED, TIMEOUT, wait_until
 from test_interrupts import interrupt_at
 
 import oarlock
@@ -151,10 +151,9 @@ def test_asyncio_ends_exactly_the_cancelled_waiters(make_config):
     asyncio.run(asyncio.wait_for(run(), TIMEOUT))
 
 
+@pytest.mark.seeded
 def test_every_waiter_is_answered_when_its_count_is_reached_despite_crashes():
-    seed = random.randrange(1 << 32)
-    print("seed", seed)
-    rng, counts, pending = random.Random(seed), collections.Counter(), []
+    rng, counts, pending = random.Random(SEED), collections.Counter(), []
     with oarlock.testing.Cluster(Tally) as cluster:
         clients = [cluster.client(read_from=read_from) for read_from in oarlock.ReadFrom]
         for step in range(400):

@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 )
 
@@ -86,6 +87,7 @@ func (p *party) dial(address string) net.Conn {
 
 // The lists change at random. A connection works exactly if neither end has listed the other since it was opened.
 func TestConnectionWorksExactlyUntilOneEndRevokesTheOther(t *testing.T) {
+	slowtest.Mark(t)
 	ca := testcluster.Sign(t, nil)
 	parties := []*party{
 		newParty(t, ca, "one", Owner{Cluster: testCluster}), newParty(t, ca, "one1", Owner{Cluster: testCluster}), newParty(t, ca, "app", Owner{}),

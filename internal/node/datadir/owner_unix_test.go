@@ -12,6 +12,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
+
+	"github.com/oarlock/oarlock/internal/slowtest"
 )
 
 const serviceUser = 54321
@@ -50,6 +52,7 @@ func writeLikeACommand(d Dir) error {
 }
 
 func TestRootLeavesOnlyTheOwnersFilesAndChangesNothingElse(t *testing.T) {
+	slowtest.Mark(t)
 	tree := rootsTree(t)
 	rapid.Check(t, func(t *rapid.T) {
 		top, err := os.MkdirTemp(tree, "")

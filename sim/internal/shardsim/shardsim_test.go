@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/internal/slowtest"
 )
 
 // The flags are those of package sim, so that `make long` and `make mutants` treat both alike.
@@ -47,10 +49,14 @@ func TestNoSeedBreaksARule(t *testing.T) {
 		runs, failures int
 		virtual        time.Duration
 	)
+	count := *simRuns
+	if testing.Short() {
+		count = min(count, 3)
+	}
 	seen := make(map[string]int)
 	for range runtime.GOMAXPROCS(0) {
 		workers.Go(func() {
-			for k := next.Add(1) - 1; k < *simRuns; k = next.Add(1) - 1 {
+			for k := next.Add(1) - 1; k < count; k = next.Add(1) - 1 {
 				result := Run(*simFrom+k, nil)
 				mu.Lock()
 				runs, virtual = runs+1, virtual+result.Virtual
@@ -61,7 +67,7 @@ func TestNoSeedBreaksARule(t *testing.T) {
 					t.Errorf("seed %d: %v\nfor its trace, run: make long RUN=shards SEED=%[1]d", *simFrom+k, result.Failure)
 					failures++
 					if failures >= *simFailuresMax {
-						next.Store(*simRuns)
+						next.Store(count)
 					}
 				}
 				mu.Unlock()
@@ -79,6 +85,7 @@ func TestNoSeedBreaksARule(t *testing.T) {
 }
 
 func TestSameSeedProducesAnIdenticalTrace(t *testing.T) {
+	slowtest.Mark(t)
 	for seed := uint64(1); seed <= 4; seed++ {
 		var one, two strings.Builder
 		digest := Run(seed, &one).Digest
@@ -90,6 +97,7 @@ func TestSameSeedProducesAnIdenticalTrace(t *testing.T) {
 
 // `make mutants` runs this test once for each known bug. It prints each seed before it runs, and finally the first failure.
 func TestSearchForTheFirstFailingSeed(t *testing.T) {
+	slowtest.Mark(t)
 	if *simSeek == 0 {
 		t.Skip("this is for make mutants")
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/node/health"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server/servertest"
@@ -26,6 +27,7 @@ import (
 
 // While all servers run, every problem is a false alarm. After crashes, the members of each shard say what must be shown.
 func TestStatusReportsExactlyTheShardsThatHaveLostServers(t *testing.T) {
+	slowtest.Mark(t)
 	seed := testcluster.Seed(t)
 	synctest.Test(t, func(t *testing.T) { judgeRandomShards(t, seed) })
 }

@@ -19,6 +19,7 @@ import (
 
 	"github.com/oarlock/oarlock/archive"
 	"github.com/oarlock/oarlock/cmd/oarlock/internal/s3store/s3test"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server/servertest"
 	"github.com/oarlock/oarlock/statemachine"
@@ -68,6 +69,7 @@ func open(t *testing.T, location string, env environment) *store {
 }
 
 func TestBucketOfARealServer(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 4*time.Minute)
 	defer cancel()

@@ -23,8 +23,8 @@ import (
 // its clients. It skips the test if SeaweedFS is not installed.
 func Start(ctx context.Context, t *testing.T, secret string) map[string]string {
 	weed, err := exec.LookPath("weed")
-	if err != nil || testing.Short() {
-		t.Skip("this test needs SeaweedFS, and is not short: `make test-s3` installs SeaweedFS and runs the test")
+	if err != nil {
+		t.Skip("this test needs SeaweedFS: `make test-s3` installs SeaweedFS and runs the test")
 	}
 	dir := t.TempDir()
 	identities := fmt.Sprintf(`{"identities": [{"name": "test", "credentials": [{"accessKey": "test", "secretKey": %q}],
