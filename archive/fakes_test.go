@@ -16,6 +16,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/klauspost/compress/zstd"
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/backup"
@@ -321,12 +322,19 @@ func (s *memoryStore) named(kind string) (all []object) {
 	return all
 }
 
-// flip damages an object near the given fraction of its length.
+// flip damages an object near the given fraction of its length. It passes over the bits that Zstandard ignores, because the
+// order of goroutines decides where in an object they are.
 func (s *memoryStore) flip(o object, fraction float64) {
 	s.with(func() {
-		if contents := slices.Clone(s.objects[o.name()]); contents != nil {
-			contents[int(fraction*float64(len(contents)))] ^= 0x10
-			s.objects[o.name()] = contents
+		original := s.objects[o.name()]
+		intact, wasDamaged := zstd.DecodeTo(nil, original)
+		for at := int(fraction * float64(len(original))); at < len(original); at++ {
+			changed := slices.Clone(original)
+			changed[at] ^= 0x10
+			if read, err := zstd.DecodeTo(nil, changed); wasDamaged != nil || err != nil || !bytes.Equal(read, intact) {
+				s.objects[o.name()] = changed
+				return
+			}
 		}
 	})
 }
