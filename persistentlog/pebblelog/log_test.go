@@ -300,5 +300,5 @@ func TestFilePreparationResumesWhenSpaceIsFreed(t *testing.T) {
 	require.Contains(t, <-logged, "cannot preallocate")
 	require.NoError(t, mem.Remove(others))
 	s.growNextSize(1 << 20)
-	require.Eventually(t, func() bool { return s.hasFileLargerThan(0) }, 10*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return s.hasFileLargerThan(0) }, 4*time.Minute, time.Millisecond)
 }

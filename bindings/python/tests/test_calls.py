@@ -68,13 +68,22 @@ def test_invalid_arguments_are_refused_before_anything_is_proposed(serve):
 
 def test_a_proposal_timeout_reports_an_unknown_outcome(gated):
     server, machine = gated
-    began = time.monotonic()
-    with pytest.raises(oarlock.UnknownOutcome) as caught:
-        server.propose(b"1", timeout=0.5)
-    assert time.monotonic() - began >= 0.5
-    assert isinstance(caught.value, builtins.TimeoutError) and caught.value.cause == oarlock.Status.ERR_TIMEOUT
-    future = server.propose_future(b"1", timeout=0.5)
-    assert isinstance(future.exception(TIMEOUT), oarlock.ProposalTimeout)
+
+    def error_once_sent(propose):
+        """On a busy machine, the time can end before the proposal is sent."""
+        for timeout in (0.25 * 2**attempt for attempt in range(9)):
+            began = time.monotonic()
+            with pytest.raises(builtins.TimeoutError) as caught:
+                propose(timeout)
+            assert time.monotonic() - began >= timeout
+            if not isinstance(caught.value, oarlock.NotSent):
+                break
+        return caught.value
+
+    error = error_once_sent(lambda timeout: server.propose(b"1", timeout=timeout))
+    assert isinstance(error, oarlock.UnknownOutcome) and error.cause == oarlock.Status.ERR_TIMEOUT
+    error = error_once_sent(lambda timeout: server.propose_future(b"1", timeout=timeout).result(TIMEOUT))
+    assert isinstance(error, oarlock.ProposalTimeout)
     with pytest.raises(oarlock.NotSent) as caught_at_once:
         server.propose(b"1", timeout=0)
     assert isinstance(caught_at_once.value, builtins.TimeoutError) and not caught_at_once.value.maybe_committed

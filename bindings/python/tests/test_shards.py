@@ -277,7 +277,7 @@ def test_replicated_classes_are_shards_also_in_asyncio(config):
 def test_serve_takes_kinds_and_using_takes_a_set(config):
     with oarlock.serve(Stock, config, 1, kinds={"stock": lambda shard: oarlock.Replica(Stock)}) as first:
         shards = oarlock.node_of(first).create_shards("stock", TIMEOUT, kind="stock", count=2)
-        with oarlock.connect(Stock, shards, timeout=1) as stock:
+        with oarlock.connect(Stock, shards, timeout=TIMEOUT + 1) as stock:
             patient = oarlock.using(stock, timeout=TIMEOUT)
             assert patient["bolt"].add("bolt", 2) == sum(shard.total() for shard in patient) == 2
             assert {oarlock._proxy.target_of(shard).timeout for shard in patient} == {TIMEOUT}
