@@ -322,16 +322,26 @@ func (s *memoryStore) named(kind string) (all []object) {
 	return all
 }
 
+// decompress has its own decoder. The shared one of zstd.DecodeTo is closed by a finalizer, outside the test's bubble.
+func decompress(contents []byte) ([]byte, error) {
+	decoder, err := zstd.NewReader(bytes.NewReader(contents), zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(windowBytesMax))
+	if err != nil {
+		return nil, err
+	}
+	defer decoder.Close()
+	return io.ReadAll(decoder)
+}
+
 // flip damages an object near the given fraction of its length. It passes over the bits that Zstandard ignores, because the
 // order of goroutines decides where in an object they are.
 func (s *memoryStore) flip(o object, fraction float64) {
 	s.with(func() {
 		original := s.objects[o.name()]
-		intact, wasDamaged := zstd.DecodeTo(nil, original)
+		intact, wasDamaged := decompress(original)
 		for at := int(fraction * float64(len(original))); at < len(original); at++ {
 			changed := slices.Clone(original)
 			changed[at] ^= 0x10
-			if read, err := zstd.DecodeTo(nil, changed); wasDamaged != nil || err != nil || !bytes.Equal(read, intact) {
+			if read, err := decompress(changed); wasDamaged != nil || err != nil || !bytes.Equal(read, intact) {
 				s.objects[o.name()] = changed
 				return
 			}
