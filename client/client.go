@@ -37,6 +37,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/admin"
+	"github.com/oarlock/oarlock/internal/system/dialer"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/transport"
@@ -59,7 +60,8 @@ type Options struct {
 	// zero, the client adopts the cluster id of the first server that responds.
 	Cluster raft.ClusterID
 	// Dial opens a connection to address. It is called on a separate goroutine and must return when ctx is done.
-	// Default: plain TCP. For TLS, use config.ClientDial.
+	// Default: plain TCP, which tries the last known addresses of a host name while its lookups fail or are slow. For
+	// TLS, use config.ClientDial.
 	Dial func(ctx context.Context, address string) (net.Conn, error)
 
 	// ReadFrom selects the servers that answer queries. Default: ReadLeader.
@@ -137,6 +139,7 @@ func (o Options) checkAddresses() error {
 type Client struct {
 	adminHandle
 	options   Options
+	tcp       *dialer.Dialer // the default for Options.Dial; nil if that was set
 	directory *directory
 	start     time.Time
 	open      context.Context // cancelled by Close, which ends the client's feeds
@@ -187,10 +190,10 @@ func newWithDirectory(o Options, d *directory) (*Client, error) {
 	}
 	orDefault(&o.SubmittedBytesMax, 256<<20)
 	orDefault(&o.CloseTimeout, time.Second)
+	var tcp *dialer.Dialer
 	if o.Dial == nil {
-		o.Dial = func(ctx context.Context, address string) (net.Conn, error) {
-			return new(net.Dialer).DialContext(ctx, "tcp", address)
-		}
+		tcp = new(dialer.Dialer)
+		o.Dial = tcp.Dial
 	}
 	if o.Seed == 0 {
 		var b [8]byte
@@ -205,6 +208,7 @@ func newWithDirectory(o Options, d *directory) (*Client, error) {
 	}
 	c := newClient(o, d, core)
 	c.core, core.directory = core, d
+	c.tcp = tcp
 	c.open, c.endOpen = context.WithCancelCause(context.Background())
 	return c, nil
 }
@@ -399,6 +403,9 @@ func (c *Client) performActions() {
 func (c *Client) Close() error {
 	if c.shared != nil {
 		return nil
+	}
+	if c.tcp != nil {
+		defer c.tcp.CancelLookups()
 	}
 	c.endOpen(ErrClosed)
 	drivers, err := []*Client{c}, c.beginClose()

@@ -255,5 +255,5 @@ func TestRestoredServerReportsThatTheOldClusterRuns(t *testing.T) {
 	}
 	require.Contains(t, s.Status().Troubles[0], "the old cluster "+old.Cluster.String()+" still runs")
 	require.Contains(t, s.Status().Troubles[0], "unless this cluster is only a test copy, stop server 1 at "+old.Members[0].Address)
-	require.False(t, node.ServesCluster(t.Context(), node.TCP{}, c.Members[0].Address, old.Cluster, false), "the new server is none of the old ones")
+	require.False(t, node.ServesCluster(t.Context(), new(node.TCP), c.Members[0].Address, old.Cluster, false), "the new server is none of the old ones")
 }

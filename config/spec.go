@@ -93,6 +93,9 @@ func (c *Config) spec(m Member) *node.Spec {
 		Cluster: c.Cluster, Self: describe(m), Server: c.ServerOptions(m, nil), Log: c.logSpec(), Network: c.network,
 		File: c.path, UsualDir: datadir.Dir(c.resolvePath(filepath.Join("data", strconv.FormatUint(uint64(m.ID), 10)))), Invalid: c.invalid,
 	}
+	if s.Network == nil {
+		s.Network = new(node.TCP)
+	}
 	for _, other := range c.Members {
 		s.Members = append(s.Members, describe(other))
 	}

@@ -95,7 +95,7 @@ func (c *Config) ClientDial(t TLS) (func(ctx context.Context, address string) (n
 	case c.network != nil:
 		return files.Over(c.network.Dial), nil
 	case files != nil:
-		return files.Over(node.TCP{}.Dial), nil
+		return files.Over(new(node.TCP).Dial), nil
 	}
 	return nil, nil
 }

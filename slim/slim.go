@@ -90,7 +90,7 @@ func (o Options) open() (*node.Server, error) {
 	}
 	spec := o.spec(store.Cluster, store.Server)
 	spec.Self.Address = node.Dialable(cmp.Or(o.Address, o.Listener.Addr().String()))
-	spec.Network = node.Listening{Listener: o.Listener, DialFunc: o.Dial}
+	spec.Network = &node.Listening{Listener: o.Listener, DialFunc: o.Dial}
 	return node.OpenServer(context.Background(), spec, node.Options{
 		Machine: o.Server.Group.StateMachine, Kinds: o.Kinds, Logger: o.Server.Logger,
 		Tune: func(options *server.Options) {

@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/server"
 )
 
@@ -116,6 +117,9 @@ func loadConfig(path string) (*config.Config, error) {
 		err = fmt.Errorf("%w; %q was read as the cluster's configuration file; --help shows the usage", err, path)
 	} else if errors.Is(err, os.ErrNotExist) {
 		err = fmt.Errorf("%w; specify the cluster's configuration file, or create a new cluster with `oarlock init %s`", err, path)
+	}
+	if err == nil {
+		c.UseNetwork(new(node.TCP)) // All connections of the command share their lookups of host names.
 	}
 	return c, withCode(exitUsage, err)
 }

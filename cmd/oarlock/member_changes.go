@@ -12,6 +12,7 @@ import (
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/cmd/oarlock/internal/inspect"
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -197,7 +198,9 @@ func (g *adminCall) lostDataError(n changeArg, store raft.StoreID) error {
 // advice is the suggestion for a server that does not answer.
 func (g *adminCall) probeServer(id raft.ServerID, address, clientAddress, advice string) (client.Status, error) {
 	dialAddress := cmp.Or(clientAddress, address)
-	status, err := g.cluster.Ask(dialAddress, g.group, min(g.flags.timeout, 5*time.Second))
+	question := remote.Question{Dialer: g.cluster.Dialer, Group: g.group, Timeout: min(g.flags.timeout, 5*time.Second)}
+	answer := question.Ask(g.ctx, dialAddress)
+	status, err := answer.Status, answer.Err
 	switch wrong := inspect.CheckServerIdentity(id, dialAddress, status, err); {
 	case wrong != nil:
 		return status, wrong

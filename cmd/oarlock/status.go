@@ -44,7 +44,9 @@ func newStatus() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return printStatus(conf, group.id, timeout, asJSON, everyGroup)
+		cluster := inspectCluster(conf)
+		cluster.AwaitsLookups = !c.Flags().Changed("timeout")
+		return printStatus(cluster, group.id, timeout, asJSON, everyGroup)
 	})
 	c.Flags().DurationVar(&timeout, "timeout", 2*time.Second, "how long to wait for each server")
 	c.Flags().BoolVar(&asJSON, "json", false, "print JSON")
@@ -119,8 +121,8 @@ func printObservation(conf *config.Config, o inspect.Observation, asJSON, everyG
 	return printShardStatus(o.Shards, everyGroup)
 }
 
-func printStatus(conf *config.Config, group raft.GroupID, timeout time.Duration, asJSON, everyGroup bool) error {
-	cluster := inspectCluster(conf)
+func printStatus(cluster inspect.Cluster, group raft.GroupID, timeout time.Duration, asJSON, everyGroup bool) error {
+	conf := cluster.Config
 	o := cluster.Observe(group, timeout, !asJSON)
 	if err := printObservation(conf, o, asJSON, everyGroup); err != nil {
 		return err

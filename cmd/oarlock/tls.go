@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/persistentlog"
 )
 
@@ -34,18 +35,17 @@ func newDialerWith(conf *config.Config, files config.TLS) (func(context.Context,
 	if files == (config.TLS{}) && conf.Pod != (config.Pod{}) {
 		files = conf.TLSFor(conf.Members[0]) // A command in a pod uses the files that are mounted there.
 	}
-	dial, err := config.ClientDial(files)
+	dial, err := conf.ClientDial(files)
+	plain := files == config.TLS{}
 	switch {
 	case err != nil:
 		return nil, withCode(exitUsage, withTLSVariables(err, files))
-	case dial == nil && conf.TLS.Enabled():
+	case plain && conf.TLS.Enabled():
 		return nil, withCode(exitUsage, fmt.Errorf("%s uses TLS: specify the client's TLS files with "+
 			"--tls-certificate, --tls-key and --tls-authorities", conf.Path()))
 	case dial == nil:
-		return func(ctx context.Context, address string) (net.Conn, error) {
-			return new(net.Dialer).DialContext(ctx, "tcp", address)
-		}, nil
-	case conf.TLS.Enabled():
+		return new(node.TCP).Dial, nil
+	case plain || conf.TLS.Enabled():
 		return dial, nil
 	}
 	return func(ctx context.Context, address string) (net.Conn, error) {

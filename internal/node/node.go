@@ -137,7 +137,7 @@ func Start(spec *Spec, o Options, addresses ...string) (_ *Node, err error) {
 // closeServer to close it. The client options say how to reach the other servers. The node never repairs its store.
 func Adopt(s *server.Server, closeServer func() error, others client.Options) (*Node, error) {
 	if others.Dial == nil {
-		others.Dial = TCP{}.Dial
+		others.Dial = new(TCP).Dial
 	}
 	n := &Node{id: s.Status().Identity.Server}
 	if err := n.begin(newServerRun(s, nil, closeServer), others); err != nil {

@@ -69,7 +69,7 @@ func (n *podNetwork) Dial(ctx context.Context, address string) (net.Conn, error)
 	if len(targets) == 0 {
 		return nil, fmt.Errorf("nothing listens at %s", address)
 	}
-	return node.TCP{}.Dial(ctx, targets[rand.IntN(len(targets))])
+	return new(node.TCP).Dial(ctx, targets[rand.IntN(len(targets))])
 }
 
 // testPod is one run of a pod.

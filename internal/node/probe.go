@@ -8,6 +8,7 @@ import (
 
 	"github.com/oarlock/oarlock/internal/node/certs"
 	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/system/dialer"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -64,10 +65,17 @@ func probe(ctx context.Context, dial certs.Dial, addresses []string, cluster raf
 
 // ServesCluster reports whether a server of the cluster listens at a peer address. It needs no certificate.
 func ServesCluster(ctx context.Context, network Network, address string, cluster raft.ClusterID, withTLS bool) bool {
-	if withTLS {
+	if !withTLS {
+		return probe(ctx, network.Dial, []string{address}, cluster)[0].Err == nil
+	}
+	ask := func() (bool, error) {
 		ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 		defer cancel()
 		return certs.PresentsServerCertificate(ctx, network.Dial, address, cluster)
 	}
-	return probe(ctx, network.Dial, []string{address}, cluster)[0].Err == nil
+	presented, err := ask()
+	if dialer.AwaitLookup(ctx, err, remote.LookupWait) {
+		presented, _ = ask() // A server that cannot be reached proves nothing.
+	}
+	return presented
 }

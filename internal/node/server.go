@@ -120,6 +120,9 @@ func OpenServer(ctx context.Context, spec *Spec, o Options) (_ *Server, err erro
 	s := &Server{spec: spec, logger: spec.componentLogger(logger, "server"), opened: make(chan struct{}), damageInterval: damageCheckInterval}
 	// Register the queue of log lines first, so that it is closed last. The other resources log while they close.
 	s.resources = append(s.resources, func() error { lines.Close(logFlushTimeout); return nil })
+	if tcp, ok := spec.Network.(interface{ CancelLookups() }); ok {
+		s.resources = append(s.resources, func() error { tcp.CancelLookups(); return nil })
+	}
 	defer func() {
 		if err != nil {
 			close(s.opened)

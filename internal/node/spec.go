@@ -16,6 +16,7 @@ import (
 
 	"github.com/oarlock/oarlock/internal/node/certs"
 	"github.com/oarlock/oarlock/internal/node/datadir"
+	"github.com/oarlock/oarlock/internal/system/dialer"
 	"github.com/oarlock/oarlock/internal/text/loglevels"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -68,37 +69,33 @@ type Network interface {
 	Dial(ctx context.Context, address string) (net.Conn, error)
 }
 
-// TCP is the default Network.
-type TCP struct{}
+// TCP is the default Network. It remembers the addresses of host names, so a member uses one TCP for all connections.
+type TCP struct{ dialer.Dialer }
 
 // Listen implements Network.
-func (TCP) Listen(address string) (net.Listener, error) { return net.Listen("tcp", address) }
-
-// Dial implements Network.
-func (TCP) Dial(ctx context.Context, address string) (net.Conn, error) {
-	return new(net.Dialer).DialContext(ctx, "tcp", address)
-}
+func (*TCP) Listen(address string) (net.Listener, error) { return net.Listen("tcp", address) }
 
 // Listening is the Network of a program that has opened its listener itself.
 type Listening struct {
+	TCP
 	Listener net.Listener
 	DialFunc certs.Dial // connects to other servers; nil means TCP
 }
 
 // Listen implements Network.
-func (l Listening) Listen(string) (net.Listener, error) { return l.Listener, nil }
+func (l *Listening) Listen(string) (net.Listener, error) { return l.Listener, nil }
 
 // Dial implements Network.
-func (l Listening) Dial(ctx context.Context, address string) (net.Conn, error) {
+func (l *Listening) Dial(ctx context.Context, address string) (net.Conn, error) {
 	if l.DialFunc == nil {
-		return TCP{}.Dial(ctx, address)
+		return l.TCP.Dial(ctx, address)
 	}
 	return l.DialFunc(ctx, address)
 }
 
 func (s *Spec) network() Network {
 	if s.Network == nil {
-		return TCP{}
+		return new(TCP)
 	}
 	return s.Network
 }

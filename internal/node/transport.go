@@ -66,7 +66,7 @@ func (s *Server) openTransport(log persistentlog.PersistentLog, logger *slog.Log
 	if files != nil || spec.Network != nil {
 		options.Dial = files.Over(spec.network().Dial)
 	}
-	if own, ok := spec.Network.(Listening); ok {
+	if own, ok := spec.Network.(*Listening); ok {
 		options.Dial = own.DialFunc
 	}
 	if options.Listener, err = s.listen(spec.lent, cmp.Or(spec.Self.Listen, spec.Self.Address), files, settings); err != nil {

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/system/dialer"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -18,6 +19,9 @@ const (
 	laterPageFactor = 10
 	// repeatPause is the pause between two attempts of a Question with Repeat.
 	repeatPause = 50 * time.Millisecond
+	// LookupWait is how long a lookup of a host name may delay a question beyond its timeout. A resolver asks its third
+	// name server after 10 s.
+	LookupWait = 10 * time.Second
 )
 
 // Question is a request for a server's status.
@@ -31,6 +35,8 @@ type Question struct {
 	// Timeout limits the wait for one server. If the server sends its groups in pages, each page extends it. 0 means no
 	// limit.
 	Timeout time.Duration
+	// Strict counts the lookup of the server's host name against Timeout. Otherwise that may add up to LookupWait.
+	Strict bool
 	// Repeat asks again, until Timeout, if a server accepts the connection but is busy or closes it.
 	Repeat bool
 }
@@ -73,6 +79,14 @@ func (q Question) Ask(ctx context.Context, address string) Answer {
 
 // ask implements Ask. It calls onPaged before it reads a status in pages.
 func (q Question) ask(ctx context.Context, address string, onPaged func()) Answer {
+	a := q.askWithinTimeout(ctx, address, onPaged)
+	if q.Timeout != 0 && !q.Strict && dialer.AwaitLookup(ctx, a.Err, LookupWait) {
+		return q.askWithinTimeout(ctx, address, onPaged)
+	}
+	return a
+}
+
+func (q Question) askWithinTimeout(ctx context.Context, address string, onPaged func()) Answer {
 	if ctx.Err() != nil {
 		return Answer{Address: address, Err: fmt.Errorf("%w: %w", wire.ErrNotSent, context.Cause(ctx))}
 	}

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/system/dialer"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -107,7 +108,16 @@ func (s *Stream) Connect(ctx context.Context) error {
 	return nil
 }
 
-func (s *Stream) connectTo(ctx context.Context, address string) (err error) {
+// connectTo makes a second attempt if a slow lookup of the host name has used up the time of the first.
+func (s *Stream) connectTo(ctx context.Context, address string) error {
+	err := s.connectOnce(ctx, address)
+	if dialer.AwaitLookup(ctx, err, dialer.LookupTimeout) {
+		return s.connectOnce(ctx, address)
+	}
+	return err
+}
+
+func (s *Stream) connectOnce(ctx context.Context, address string) (err error) {
 	defer func() {
 		if err != nil {
 			s.Close()

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/system/dialer"
 	"github.com/oarlock/oarlock/internal/wire"
 )
 
@@ -80,4 +81,30 @@ func TestSurveyThatHasEnoughWaitsOnlyForServersThatSendPages(t *testing.T) {
 			require.Equal(t, want, time.Since(began))
 		}
 	})
+}
+
+func TestQuestionWaitsForASlowLookupUnlessItIsStrict(t *testing.T) {
+	for _, c := range []struct {
+		question Question
+		answered bool
+	}{
+		{Question{}, true},
+		{Question{Timeout: 2 * time.Second}, true},
+		{Question{Timeout: 2 * time.Second, Strict: true}, false},
+		{Question{Timeout: 20 * time.Second, Strict: true}, true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			tcp := &dialer.Dialer{
+				Connect: surveyOf(t, map[string]*fakeServer{"192.0.2.1:1": {}}).Dialer.Dial,
+				Lookup: func(ctx context.Context, _ string) ([]net.IPAddr, error) {
+					Sleep(ctx, 5*time.Second)
+					return []net.IPAddr{{IP: net.IPv4(192, 0, 2, 1)}}, nil
+				},
+			}
+			defer tcp.CancelLookups()
+			c.question.Dialer.Dial = tcp.Dial
+			err := c.question.Ask(t.Context(), "one.test:1").Err
+			require.Equal(t, c.answered, err == nil, "%+v: %v", c.question, err)
+		})
+	}
 }

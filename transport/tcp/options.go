@@ -21,7 +21,7 @@ type Options struct {
 	// listener with tls.NewListener and also set Dial.
 	Listener net.Listener
 	// Dial connects to another server. ctx is cancelled after HandshakeTimeout or when the Transport closes.
-	// Default: plain TCP.
+	// Default: plain TCP, which tries the last known addresses of a host name while its lookups fail or are slow.
 	Dial func(ctx context.Context, address string) (net.Conn, error)
 	// Clients is called on a new goroutine for each accepted connection that is not from a server. The function can
 	// read the stream from its very first byte. It must close the connection; closing the Transport does not. A client
@@ -67,7 +67,7 @@ type Options struct {
 	Logger *slog.Logger
 }
 
-// withDefaults returns o with a default for every setting that is zero.
+// withDefaults returns o with a default for every setting that is zero, except Dial.
 func (o Options) withDefaults() Options {
 	setInt := func(p *int, v int) {
 		if *p == 0 {
@@ -94,12 +94,6 @@ func (o Options) withDefaults() Options {
 	setDuration(&o.IdleTimeout, 5*time.Second)
 	setDuration(&o.BackoffMin, 20*time.Millisecond)
 	setDuration(&o.BackoffMax, time.Second)
-	if o.Dial == nil {
-		o.Dial = func(ctx context.Context, address string) (net.Conn, error) {
-			var d net.Dialer
-			return d.DialContext(ctx, "tcp", address)
-		}
-	}
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)
 	}

@@ -122,8 +122,9 @@ func dialTLS(ctx context.Context, dial Dial, address string, settings *tls.Confi
 }
 
 // PresentsServerCertificate reports whether the listener at address presents the certificate of one of the cluster's
-// servers. The caller needs no certificate, because a TLS server presents its own first.
-func PresentsServerCertificate(ctx context.Context, dial Dial, address string, cluster raft.ClusterID) (presented bool) {
+// servers. The caller needs no certificate, because a TLS server presents its own first. err is the
+// error of the connection, which may fail after the certificate was presented.
+func PresentsServerCertificate(ctx context.Context, dial Dial, address string, cluster raft.ClusterID) (presented bool, err error) {
 	conn, err := dialTLS(ctx, dial, address, &tls.Config{
 		MinVersion:         tls.VersionTLS13,
 		InsecureSkipVerify: true, // The probe only inspects the certificate and sends no data.
@@ -135,7 +136,7 @@ func PresentsServerCertificate(ctx context.Context, dial Dial, address string, c
 	if err == nil {
 		_ = conn.Close() // No data was sent, so a failed close loses nothing.
 	}
-	return presented
+	return presented, err
 }
 
 // RequireServer returns an error unless conn, which a listener from Listen has accepted, comes from one of the cluster's servers.

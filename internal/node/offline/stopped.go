@@ -285,12 +285,14 @@ func (s *Stopped) Running(ctx context.Context) (running []raft.Member) {
 
 func runningMembers(ctx context.Context, cluster raft.ClusterID, members []raft.Member) (running []raft.Member) {
 	answers := make([]bool, len(members))
+	network := new(node.TCP)
+	defer network.CancelLookups()
 	var probes sync.WaitGroup
 	for i, m := range members {
 		probes.Go(func() {
 			// A data directory does not record whether its cluster uses TLS, so the probe tries both.
-			answers[i] = node.ServesCluster(ctx, node.TCP{}, m.Address, cluster, true) ||
-				node.ServesCluster(ctx, node.TCP{}, m.Address, cluster, false)
+			answers[i] = node.ServesCluster(ctx, network, m.Address, cluster, true) ||
+				node.ServesCluster(ctx, network, m.Address, cluster, false)
 		})
 	}
 	probes.Wait()

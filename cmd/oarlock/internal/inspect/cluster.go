@@ -23,6 +23,8 @@ import (
 type Cluster struct {
 	Config *config.Config
 	Dialer remote.Dialer
+	// AwaitsLookups lets a slow lookup of a host name extend a timeout. Set it only for timeouts that the user has not set.
+	AwaitsLookups bool
 	// StartAdvice returns advice on how to start the servers that do not answer, for error messages.
 	StartAdvice func() string
 }
@@ -100,7 +102,7 @@ func (s *memberSurvey) each(yield func(Answer) bool) {
 }
 
 func (c Cluster) question(group raft.GroupID, timeout time.Duration) remote.Question {
-	return remote.Question{Dialer: c.Dialer, Group: group, Timeout: timeout}
+	return remote.Question{Dialer: c.Dialer, Group: group, Timeout: timeout, Strict: !c.AwaitsLookups}
 }
 
 // Ask returns a server's status, with one group, or with all groups if group is 0.

@@ -1,0 +1,179 @@
+package dialer
+
+import (
+	"context"
+	"errors"
+	"net"
+	"slices"
+	"time"
+)
+
+const (
+	// LookupTimeout ends a lookup that the resolver has not ended. A resolver waits 5 s for each silent name server, and
+	// does so again for each search domain.
+	LookupTimeout = time.Minute
+	// namesMax limits the names whose addresses a Dialer remembers.
+	namesMax = 1024
+)
+
+// name is what a Dialer knows about a host name. It has addresses, a running lookup, or both.
+type name struct {
+	addresses  []net.IPAddr // the latest answer
+	answeredAt time.Time
+	running    *lookup
+}
+
+// lookup is one request to the resolver.
+type lookup struct {
+	host     string
+	previous []net.IPAddr // the name's addresses when the lookup began
+	began    time.Time
+	cancel   context.CancelFunc
+
+	done      chan struct{} // closed after addresses and err are set
+	addresses []net.IPAddr
+	err       error
+}
+
+// lookUp returns the running lookup of host, and starts one if there is none.
+func (d *Dialer) lookUp(host string) *lookup {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.names == nil {
+		d.names = make(map[string]*name)
+	}
+	n := d.names[host]
+	if n == nil {
+		n = &name{}
+		d.names[host] = n
+	}
+	if n.running == nil {
+		ctx, cancel := context.WithTimeout(context.Background(), LookupTimeout)
+		n.running = &lookup{host: host, previous: n.addresses, began: time.Now(), cancel: cancel, done: make(chan struct{})}
+		go d.run(ctx, n, n.running)
+	}
+	return n.running
+}
+
+// run performs a lookup and records its answer.
+func (d *Dialer) run(ctx context.Context, n *name, l *lookup) {
+	defer l.cancel()
+	defer close(l.done)
+	resolve := d.Lookup
+	if resolve == nil {
+		resolve = net.DefaultResolver.LookupIPAddr
+	}
+	l.addresses, l.err = resolve(ctx, l.host)
+	if l.err == nil && len(l.addresses) == 0 {
+		l.err = &net.DNSError{Err: "no such host", Name: l.host, IsNotFound: true}
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	n.running = nil
+	if isAnswer(l.err) {
+		n.addresses, n.answeredAt = l.addresses, time.Now()
+	}
+	if len(n.addresses) == 0 {
+		delete(d.names, l.host)
+	}
+	if len(d.names) > namesMax {
+		d.forgetOldest()
+	}
+}
+
+// forgetOldest removes the idle name with the oldest answer. The caller holds mu.
+func (d *Dialer) forgetOldest() {
+	oldest := ""
+	for host, n := range d.names {
+		if n.running == nil && (oldest == "" || n.answeredAt.Before(d.names[oldest].answeredAt)) {
+			oldest = host
+		}
+	}
+	delete(d.names, oldest)
+}
+
+// CancelLookups ends the running lookups. The Dialer's owner calls it when it closes. The Dialer stays usable.
+func (d *Dialer) CancelLookups() {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for _, n := range d.names {
+		if n.running != nil {
+			n.running.cancel()
+		}
+	}
+}
+
+// isAnswer reports whether a lookup with this error has reached a name server. That the name does not exist is an answer
+// too: its address may belong to another machine by now (RFC 8767, section 4).
+func isAnswer(err error) bool {
+	failure, ok := errors.AsType[*net.DNSError](err)
+	return err == nil || ok && failure.IsNotFound
+}
+
+// sameAddresses ignores the order, which name servers rotate.
+func sameAddresses(a, b []net.IPAddr) bool {
+	isNew := func(x net.IPAddr) bool {
+		return !slices.ContainsFunc(b, func(y net.IPAddr) bool { return x.IP.Equal(y.IP) && x.Zone == y.Zone })
+	}
+	return len(a) == len(b) && !slices.ContainsFunc(a, isNew)
+}
+
+// answersPromptly waits until the lookup is lookupGrace old. It returns false if there is no answer by then, unless ctx
+// has ended first.
+func (l *lookup) answersPromptly(ctx context.Context) bool {
+	select {
+	case <-l.done:
+		return isAnswer(l.err)
+	case <-time.After(lookupGrace - time.Since(l.began)):
+		return false
+	case <-ctx.Done():
+		return true
+	}
+}
+
+// wait returns the result of the lookup. Its errors have the types and texts of net.Dialer's.
+func (l *lookup) wait(ctx context.Context) ([]net.IPAddr, error) {
+	select {
+	case <-l.done:
+	case <-ctx.Done():
+	}
+	select {
+	case <-l.done:
+		if l.err != nil {
+			return nil, &net.OpError{Op: "dial", Net: "tcp", Err: l.err}
+		}
+		return l.addresses, nil
+	default:
+	}
+	failure := &net.DNSError{UnwrapErr: &unfinishedError{ctx.Err(), l}, Err: "operation was canceled", Name: l.host}
+	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
+		failure.Err, failure.IsTimeout, failure.IsTemporary = "i/o timeout", true, true
+	}
+	return nil, &net.OpError{Op: "dial", Net: "tcp", Err: failure}
+}
+
+// unfinishedError is the error of a context that has ended before a lookup.
+type unfinishedError struct {
+	error
+	lookup *lookup
+}
+
+func (e *unfinishedError) Unwrap() error { return e.error }
+
+// AwaitLookup is for callers that dial only once. If err is from a dial that ended before its lookup, AwaitLookup waits
+// for that lookup. It returns true if the lookup has found addresses that the dial did not try.
+//
+// It waits for at most limit, and leaves half of ctx's remaining time to the caller, who may have other servers to ask.
+func AwaitLookup(ctx context.Context, err error, limit time.Duration) bool {
+	unfinished, ok := errors.AsType[*unfinishedError](err)
+	if !ok || ctx.Err() != nil {
+		return false
+	}
+	if deadline, ok := ctx.Deadline(); ok {
+		limit = min(limit, time.Until(deadline)/2)
+	}
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	addresses, err := unfinished.lookup.wait(ctx)
+	return err == nil && !sameAddresses(addresses, unfinished.lookup.previous)
+}
