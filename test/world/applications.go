@@ -32,6 +32,8 @@ type application interface {
 	// lease starts a named timer, and awaitExpiry waits until it has fired. A long name can be used to make a large write.
 	lease(ctx context.Context, to caller, name string, ttl time.Duration) error
 	awaitExpiry(ctx context.Context, of caller, name string) error
+	// store replaces the large value in one of the group's slots. Nothing reads it.
+	store(ctx context.Context, to caller, slot int, data []byte) (index uint64, err error)
 	// wordOf returns the word that a command appends, or "" if the command did not come from add.
 	wordOf(command []byte) string
 }
@@ -75,6 +77,11 @@ func (keyValue) lease(ctx context.Context, to caller, name string, ttl time.Dura
 func (keyValue) awaitExpiry(ctx context.Context, of caller, name string) error {
 	_, err := of.Query(ctx, kv.GetMissing(leaseKey(name)))
 	return err
+}
+
+func (keyValue) store(ctx context.Context, to caller, slot int, data []byte) (uint64, error) {
+	_, index, err := to.ProposeIndexed(ctx, kv.Put(fmt.Append(nil, "ballast", slot), data))
+	return index, err
 }
 
 func (keyValue) wordOf(command []byte) string {

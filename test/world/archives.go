@@ -25,7 +25,7 @@ func (w *world) disturbArchive() (end func()) {
 	began := w.Elapsed()
 	return func() {
 		if w.shortLog || len(w.ledgers) > 1 {
-			w.excused = append(w.excused, period{began - 31*time.Second, w.Elapsed() + time.Minute})
+			w.excused = append(w.excused, period{began - 31*time.Second - w.slack(), w.Elapsed() + time.Minute + w.slack()})
 		}
 	}
 }
@@ -225,7 +225,7 @@ func (w *world) refuseLargeObjects() {
 	for name.Len() < 4*objectBytesMax {
 		fmt.Fprintf(&name, "%x", w.random.Uint64())
 	}
-	w.require(w.asClient(calmMax, func(ctx context.Context) error {
+	w.require(w.asClient(w.calmMax(), func(ctx context.Context) error {
 		return w.service.lease(ctx, pick(w, w.service.writer.groups...), name.String(), 3*time.Minute)
 	}), ruleProgress, "a large write")
 	w.requireServed(w.service.writer, "the service")

@@ -189,7 +189,7 @@ func (w *world) backUpDeposedLeader() {
 	}
 	writers.Wait()
 	for range 1 + w.random.IntN(5) {
-		_ = w.service.writer.writeOnce(0, callMax)
+		_ = w.service.writer.writeOnce(0, w.callMax())
 	}
 	old.machine.SyncDelay = w.between(0, time.Second)
 	old.machine.ResetConnections()

@@ -53,7 +53,7 @@ func (w *world) certify(s *server) {
 	uri, err := url.Parse(config.ServerURI(s.cluster.id))
 	w.own(err)
 	w.issue(s.cluster.id.String()+"-"+s.String(), &x509.Certificate{
-		IPAddresses: []net.IP{s.machine.IP}, URIs: []*url.URL{uri},
+		IPAddresses: []net.IP{s.machine.IP}, DNSNames: []string{s.machine.HostName()}, URIs: []*url.URL{uri},
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
 	})
 }
@@ -91,7 +91,7 @@ func (w *world) changeCertificates() {
 	w.requireServed(leaked, "a client before its revocation")
 	w.own(os.WriteFile(revoked, []byte(leakedName+"\n"), 0o600))
 	time.Sleep(5 * time.Second)
-	if leaked.writeOnce(w.random.IntN(len(w.ledgers)), callMax) == nil {
+	if leaked.writeOnce(w.random.IntN(len(w.ledgers)), w.callMax()) == nil {
 		w.fail(rulePolicy, "a revoked client can write", "the call has succeeded")
 	}
 	w.own(os.Remove(revoked))

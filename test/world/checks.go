@@ -50,7 +50,7 @@ func (w *world) check() {
 func (w *world) callNode(s *server) (err error) {
 	w.requireRunning(s)
 	s.process.Do(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), callMax)
+		ctx, cancel := context.WithTimeout(context.Background(), w.callMax())
 		defer cancel()
 		if _, err = w.write(ctx, w.ledgers[0], s.node); err != nil {
 			return
@@ -69,7 +69,7 @@ func (w *world) callNode(s *server) (err error) {
 func (w *world) checkServiceFollows() {
 	w.readCluster(w.cluster)
 	for _, k := range []*connection{w.service.writer, w.service.reader} {
-		err := w.eventually(func() error { _, err := k.read(callMax); return err })
+		err := w.eventually(func() error { _, err := k.read(w.callMax()); return err })
 		w.require(err, ruleProgress, "an idle client has lost the cluster")
 	}
 	w.service.suspend()
@@ -141,7 +141,7 @@ func (w *world) stopSomeServers() {
 	down := shuffled(w, w.cluster.servers)[:w.random.IntN(len(w.cluster.servers))]
 	w.logf("  stopping %v", down)
 	pick(w, w.kill, w.cutPower, w.stop)(down...)
-	time.Sleep(20 * time.Second)
+	w.allow(20 * time.Second)
 	left := len(without(voters, down...))
 	output, _ := w.try("status", w.cluster.file) // checkSignals tests the exit status.
 	if up, _, stopped := verdictOf(output); !hasShards(w.shape) && (up != left || stopped != (left <= len(voters)/2)) {
@@ -175,7 +175,7 @@ func (w *world) toleratedFailures() int {
 func (w *world) checkSignals(running []*server) {
 	var failed error
 	for group := range w.ledgers {
-		failed = errors.Join(failed, w.service.writer.writeOnce(group, callMax))
+		failed = errors.Join(failed, w.service.writer.writeOnce(group, w.callMax()))
 	}
 	output, err := w.try("status", w.cluster.file)
 	if failed != nil && err == nil {
@@ -202,7 +202,7 @@ func (w *world) checkRest() {
 		if hasShards(w.shape) {
 			seen += fmt.Sprint(", shards on ", w.shardServers())
 		}
-		if hasArchive(w.shape) && w.fullInterval() > calmMax {
+		if hasArchive(w.shape) && w.fullInterval() > time.Minute {
 			seen += fmt.Sprint(", full backup at ", w.lastFullBackup())
 		}
 		return seen

@@ -16,9 +16,6 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// callMax is how long a client waits for one call.
-const callMax = 20 * time.Second
-
 // connection is one client of a cluster.
 type connection struct {
 	w      *world
@@ -55,7 +52,7 @@ func (w *world) connect(c *cluster, name string, adjust ...func(*client.Options)
 		f(&o)
 	}
 	k := &connection{w: w, knew: c.addresses()}
-	return k, w.asClient(callMax, func(ctx context.Context) (err error) {
+	return k, w.asClient(w.callMax(), func(ctx context.Context) (err error) {
 		if w.tls {
 			o.Dial, err = config.ClientDial(w.authority.files(name))
 			w.own(err)
@@ -90,7 +87,7 @@ func (w *world) mustConnect(c *cluster, name string, adjust ...func(*client.Opti
 
 func (k *connection) close() {
 	// Ignore the error: sessions that the client cannot close will expire.
-	_ = k.w.asClient(callMax, func(context.Context) error { return k.root.Close() })
+	_ = k.w.asClient(k.w.callMax(), func(context.Context) error { return k.root.Close() })
 }
 
 // read returns the value of every group. If it returns an error, the groups that failed have the value unknown.
@@ -116,7 +113,7 @@ func (w *world) readCluster(c *cluster) (s state) {
 	defer k.close()
 	w.require(w.eventually(func() (err error) {
 		w.requireRunning(c.servers...)
-		s, err = k.read(callMax)
+		s, err = k.read(w.callMax())
 		return err
 	}), ruleProgress, "a new client cannot read")
 	return s
@@ -204,7 +201,7 @@ func (w *world) serves(k *connection) error {
 	for group := range k.groups {
 		if err := w.eventually(func() error {
 			w.requireRunning(w.cluster.servers...)
-			return k.writeOnce(group, callMax)
+			return k.writeOnce(group, w.callMax())
 		}); err != nil {
 			return err
 		}
@@ -220,9 +217,9 @@ func only(s *server) func(*client.Options) {
 // requireReadOnly requires that the servers deny a client both writes and the feed, in every group.
 func (w *world) requireReadOnly(k *connection) {
 	for i, group := range k.groups {
-		w.requireDenied("a client with the right to read can write", func() error { return k.writeOnce(i, callMax) })
+		w.requireDenied("a client with the right to read can write", func() error { return k.writeOnce(i, w.callMax()) })
 		w.requireDenied("a client with the right to read can follow the feed", func() error {
-			return w.asClient(callMax, func(ctx context.Context) error {
+			return w.asClient(w.callMax(), func(ctx context.Context) error {
 				reader := group.OpenFeed(1, feed.Options{Snapshot: true})
 				defer reader.Close()
 				_, err := reader.Next(ctx)

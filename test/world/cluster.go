@@ -24,13 +24,14 @@ const (
 
 // cluster is the set of servers that share a cluster id.
 type cluster struct {
-	id       raft.ClusterID
-	file     string // path of the configuration file
-	oldFile  string // path of a copy of the initial configuration
-	servers  []*server
-	founders []oarlock.ServerID
-	lastID   oarlock.ServerID
-	began    moment // when the client workload started on this cluster
+	id        raft.ClusterID
+	file      string // path of the configuration file
+	oldFile   string // path of a copy of the initial configuration
+	servers   []*server
+	founders  []oarlock.ServerID
+	lastID    oarlock.ServerID
+	hostNames bool
+	began     moment // when the client workload started on this cluster
 
 	archive       string // the archive's directory; empty if there is no archive
 	archiver      *virtual.Process
@@ -56,9 +57,15 @@ type server struct {
 	defects
 }
 
-func (s *server) String() string  { return fmt.Sprint(s.id) }
-func (s *server) dir() string     { return filepath.Join(s.machine.Dir, "data") }
-func (s *server) address() string { return s.machine.IP.String() + ":7100" }
+func (s *server) String() string { return fmt.Sprint(s.id) }
+func (s *server) dir() string    { return filepath.Join(s.machine.Dir, "data") }
+
+func (s *server) address() string {
+	if s.cluster.hostNames {
+		return s.machine.HostName() + ":7100"
+	}
+	return s.machine.IP.String() + ":7100"
+}
 
 func ids(servers []*server) (words []string) {
 	for _, s := range servers {
@@ -85,7 +92,7 @@ func (c *cluster) hasLeft(addresses []string) bool {
 
 // newCluster writes the configuration of a new cluster, with one initial member on each of the given machines.
 func (w *world) newCluster(archived bool, machines ...*virtual.Machine) *cluster {
-	c := &cluster{file: filepath.Join(w.operator.Dir, w.newName("cluster")+".toml")}
+	c := &cluster{file: filepath.Join(w.operator.Dir, w.newName("cluster")+".toml"), hostNames: w.hostNames}
 	c.oldFile = c.file + ".old.toml"
 	for i := range c.id {
 		c.id[i] = byte(w.random.Uint32())
@@ -142,7 +149,9 @@ func (w *world) writeConfig(c *cluster, file string) {
 			fmt.Fprintf(&text, format+"\n", args...)
 		}
 	}
-	put(true, "[cluster]\nid = %q\n[metrics]\nlisten = \"0.0.0.0:%d\"\n[timing]", c.id, metricsPort)
+	put(true, "[cluster]\nid = %q", c.id)
+	put(w.hostNames && !w.tls, "insecure = true")
+	put(true, "[metrics]\nlisten = \"0.0.0.0:%d\"\n[timing]", metricsPort)
 	put(w.slowTiming, "election_timeout_min = \"1s\"\nelection_timeout_max = \"2s\"\nheartbeat_interval = \"300ms\"")
 	put(w.leaseReads, "clock_drift_ppm = 200")
 	put(true, "[log]\nrepair = %t\nsegment_bytes = \"1 MiB\"\nmemtable_bytes = \"1 MiB\"", w.autoRepair)
@@ -203,7 +212,7 @@ func (w *world) takeOver(first state) {
 	w.startArchiver()
 	w.service.connect()
 	if w.cluster.archive != "" {
-		time.Sleep(15 * time.Second) // An archiver notices a new group within ten seconds.
+		w.allow(15 * time.Second) // An archiver notices a new group within ten seconds.
 	}
 	w.cluster.began = w.Elapsed()
 	w.beginEras(first)

@@ -62,6 +62,13 @@ var faults = []fault{
 	}},
 }
 
+// failingLookups is a further fault of clusters with host names.
+var failingLookups = fault{"failing lookups", func(w *world, s *server, _ time.Duration) func() {
+	m := pick(w, s.machine, s.machine, w.operator, w.storage, w.service.process.Machine)
+	m.ResetConnections()
+	return m.FailLookups()
+}}
+
 func restartAfter(end func(*world, ...*server)) func(*world, *server, time.Duration) func() {
 	return func(w *world, s *server, _ time.Duration) func() {
 		end(w, s)
@@ -226,7 +233,7 @@ func (w *world) standStill() {
 	w.service.connect()
 	w.service.resume()
 	if hasArchive(w.shape) && length > w.fullInterval() {
-		time.Sleep(90 * time.Second)
+		w.allow(90 * time.Second)
 		if w.lastFullBackup().Before(w.Time(booted)) {
 			w.fail(ruleProgress, "an overdue full backup is not taken", w.lastFullBackup())
 		}

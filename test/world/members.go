@@ -34,7 +34,7 @@ func (w *world) add(servers ...*server) {
 	w.perform(w.member("add", servers...)...)
 	w.must("member", "wait", w.cluster.file)
 	for _, s := range servers {
-		s.knownAt = w.Elapsed() + learningTime
+		s.knownAt = w.Elapsed() + learningTime + w.slack()
 	}
 }
 
@@ -53,7 +53,7 @@ func (w *world) grow() { w.growTo(min(serversMax, len(w.cluster.servers)+1+w.ran
 func (w *world) awaitClientsKnowOthers(servers ...*server) {
 	staysAndIsKnown := func(s *server) bool { return !slices.Contains(servers, s) && s.knownAt <= w.Elapsed() }
 	if !slices.ContainsFunc(w.cluster.servers, staysAndIsKnown) {
-		time.Sleep(learningTime)
+		w.allow(learningTime)
 	}
 }
 
@@ -100,7 +100,7 @@ func (w *world) relocate() {
 		defer w.must("balance", w.cluster.file, "--resume")
 	}
 	w.add(w.prepare(3)...)
-	time.Sleep(learningTime)
+	w.allow(learningTime)
 	if forced && w.removeByForce(old) {
 		w.retire(old...)
 		old = nil
@@ -109,7 +109,7 @@ func (w *world) relocate() {
 		}
 	}
 	for _, s := range old {
-		_ = partial.writeOnce(len(w.ledgers)-1, callMax) // Keep this client active in only one group. The write may fail.
+		_ = partial.writeOnce(len(w.ledgers)-1, w.callMax()) // Keep this client active in only one group. The write may fail.
 		w.remove(s)
 	}
 	w.checkServiceFollows()
@@ -166,7 +166,7 @@ func (w *world) moveWithDisks() {
 		w.service.connect()
 		w.service.resume()
 	}
-	time.Sleep(15 * time.Second) // Running clients learn a new address within ten seconds.
+	w.allow(15 * time.Second) // Running clients learn a new address within ten seconds.
 }
 
 // joinFromServer adds a server with the configuration that `oarlock join --from` writes, and makes it the leader.
@@ -187,7 +187,7 @@ func (w *world) joinFromServer() {
 	w.start(s)
 	w.must(w.member("add", s)...)
 	if _, err := w.try("leader", "transfer", w.cluster.file, s.String()); err == nil && w.tls { // The transfer fails if s has joined as a learner.
-		time.Sleep(5 * time.Second)
+		w.allow(5 * time.Second)
 		reader := w.mustConnect(w.cluster, readerName, only(s))
 		w.requireReadOnly(reader)
 		reader.close()
@@ -239,7 +239,7 @@ func (w *world) damageStore() {
 		w.stop(s)
 		w.damage(pick(w, w.filesIn(s.dir(), "log", "snapshots")...))
 		w.start(s)
-		time.Sleep(30 * time.Second)
+		w.allow(30 * time.Second)
 		damaged := filepath.Join(s.dir(), "damaged")
 		if _, err := w.try("member", "wait", w.cluster.file, "--timeout", "20s"); err == nil {
 			w.own(os.RemoveAll(damaged)) // Remove the damaged files that an automatic repair may have set aside.
@@ -308,9 +308,9 @@ func (w *world) unmountStates() {
 			w.own(os.Rename(filepath.Join(s.dir(), "kv-state"), filepath.Join(s.machine.Dir, "unmounted")))
 		}
 		w.start(some...)
-		time.Sleep(30 * time.Second)
+		w.allow(30 * time.Second)
 		w.checkSignals(w.cluster.servers)
-		stopped := w.service.writer.writeOnce(0, callMax) != nil
+		stopped := w.service.writer.writeOnce(0, w.callMax()) != nil
 		for _, s := range some {
 			if stopped {
 				w.stop(s)
@@ -368,5 +368,5 @@ func (w *world) program(name string, main func(context.Context, *connection) err
 	w.logf("  a program calls %s", name)
 	k := w.mustConnect(w.cluster, operatorName)
 	defer k.close()
-	return w.asClient(calmMax, func(ctx context.Context) error { return main(ctx, k) })
+	return w.asClient(w.calmMax(), func(ctx context.Context) error { return main(ctx, k) })
 }

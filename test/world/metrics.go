@@ -20,10 +20,10 @@ type gauge struct {
 	value  float64
 }
 
-// scrape returns the gauges of a server by their names.
+// scrape returns the gauges and counters of a server by their names.
 func (w *world) scrape(s *server) (map[string][]gauge, error) {
 	gauges := map[string][]gauge{}
-	return gauges, w.asClient(callMax, func(ctx context.Context) error {
+	return gauges, w.asClient(w.callMax(), func(ctx context.Context) error {
 		request, err := http.NewRequestWithContext(ctx, http.MethodGet, fmt.Sprintf("http://%v:%d/metrics", s.machine.IP, metricsPort), nil)
 		w.own(err)
 		response, err := (&http.Transport{DisableKeepAlives: true, DisableCompression: true}).RoundTrip(request)
@@ -34,7 +34,7 @@ func (w *world) scrape(s *server) (map[string][]gauge, error) {
 		families, err := parser.TextToMetricFamilies(response.Body)
 		for name, family := range families {
 			for _, m := range family.GetMetric() {
-				g := gauge{map[string]string{}, m.GetGauge().GetValue()}
+				g := gauge{map[string]string{}, m.GetGauge().GetValue() + m.GetCounter().GetValue()}
 				for _, label := range m.GetLabel() {
 					g.labels[label.GetName()] = label.GetValue()
 				}

@@ -48,6 +48,7 @@ type firstState struct {
 	BytesMax int
 	Leases   map[string]bool
 	Timers   oarlock.Timers
+	Ballast  [ballastSlots][]byte
 	Flaws    int
 }
 
@@ -56,6 +57,7 @@ type secondState struct {
 	BytesMax int
 	Leases   map[string]bool
 	Timers   oarlock.Timers
+	Ballast  [ballastSlots][]byte
 	Flaws    int
 	LastWord string
 }
@@ -66,19 +68,25 @@ type fields struct {
 	bytesMax, flaws *int
 	leases          map[string]bool
 	timers          *oarlock.Timers
+	ballast         *[ballastSlots][]byte
 }
 
 func (s *firstState) fields() fields {
-	return fields{&s.Value, new(string), &s.BytesMax, &s.Flaws, s.Leases, &s.Timers}
+	return fields{&s.Value, new(string), &s.BytesMax, &s.Flaws, s.Leases, &s.Timers, &s.Ballast}
 }
 
 func (s *secondState) fields() fields {
-	return fields{&s.Value, &s.LastWord, &s.BytesMax, &s.Flaws, s.Leases, &s.Timers}
+	return fields{&s.Value, &s.LastWord, &s.BytesMax, &s.Flaws, s.Leases, &s.Timers, &s.Ballast}
 }
 
 type leaseCommand struct {
 	Name string
 	TTL  time.Duration
+}
+
+type storeCommand struct {
+	Slot int
+	Data []byte
 }
 
 // extras holds the fields of the Model's state that the ledger does not track.
@@ -92,6 +100,7 @@ type release[S interface{ fields() fields }] struct {
 	model    *oarlock.Model[S, struct{}, struct{}]
 	appended *oarlock.Command[S, string, int]
 	leased   *oarlock.Command[S, leaseCommand, bool]
+	stored   *oarlock.Command[S, storeCommand, bool]
 	value    *oarlock.Query[struct{}, string]
 	changed  *oarlock.Query[string, string]
 	expired  *oarlock.Query[string, bool]
@@ -142,6 +151,10 @@ func declare[S interface{ fields() fields }](empty S, d *defects) *release[S] {
 		s.fields().timers.Set(e, c.Name, c.TTL)
 		return true, nil
 	})
+	r.stored = oarlock.NewCommand(m, "store", func(s S, _ oarlock.Entry, c storeCommand) (bool, error) {
+		s.fields().ballast[c.Slot] = c.Data
+		return true, nil
+	})
 	r.value = oarlock.NewQuery(m, "value", func(s S, _ struct{}) (string, error) { return *s.fields().value, nil })
 	r.changed = oarlock.NewQuery(m, "changed", func(s S, known string) (string, error) {
 		return *s.fields().value, notYetIf(*s.fields().value == known)
@@ -182,6 +195,11 @@ func (r *release[S]) lease(ctx context.Context, to caller, name string, ttl time
 func (r *release[S]) awaitExpiry(ctx context.Context, of caller, name string) error {
 	_, err := r.expired.Ask(ctx, of, name)
 	return err
+}
+
+func (r *release[S]) store(ctx context.Context, to caller, slot int, data []byte) (uint64, error) {
+	_, index, err := r.stored.ProposeIndexed(ctx, to, storeCommand{slot, data})
+	return index, err
 }
 
 func (r *release[S]) wordOf(command []byte) string {

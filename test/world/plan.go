@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"strings"
+	"time"
 )
 
 // shape is the configuration of a run: the cluster's layout, its features and the kinds of faults.
@@ -22,6 +23,7 @@ type shape struct {
 	slowTiming, leaseReads  bool
 	archive                 archiveKind
 	faults                  []fault
+	environment
 }
 
 type archiveKind int
@@ -45,6 +47,8 @@ func hasArchive(s shape) bool  { return s.archive != noArchive }
 func hasArchiver(s shape) bool { return s.archive == archiveByCommand }
 func hasModel(s shape) bool    { return s.model }
 func hasTLS(s shape) bool      { return s.tls }
+func isSlow(s shape) bool      { return s.slow }
+func hasNames(s shape) bool    { return s.hostNames }
 
 var moves = []move{
 	{"faults", 8, nil, (*world).overlapFaults},
@@ -83,6 +87,17 @@ var moves = []move{
 	{"level", 3, func(s shape) bool { return s.startsAtLevel1 }, (*world).raiseLevel},
 	{"divergence", 2, func(s shape) bool { return s.model && !hasShards(s) && s.groups == 1 }, (*world).resolveDivergence},
 	{"certificates", 2, hasTLS, (*world).changeCertificates},
+	{"saturation", 8, isSlow, (*world).saturate},
+	{"catch-up", 6, isSlow, (*world).catchUp},
+	{"name-servers", 2, hasNames, (*world).loseNameServers},
+	{"renumber", 2, hasNames, (*world).renumber},
+}
+
+// conditions are the words of ONLY that name no move, but a kind of run.
+var conditions = map[string]func(shape) bool{
+	"slow":         isSlow,
+	"fast":         func(s shape) bool { return !s.slow },
+	"slow-lookups": func(s shape) bool { return s.lookupTime > time.Second },
 }
 
 const stepsPerRun = 10
@@ -99,11 +114,18 @@ type plan struct {
 }
 
 // newPlan chooses a cluster configuration, and draws the steps from a random subset of the moves that apply to it. If the
-// list only is not empty, it uses the moves named there instead.
-func newPlan(seed uint64, only []string) (plan, error) {
-	random := rand.New(rand.NewPCG(seed, 0))
-	for range 10_000 {
+// list of words names moves, it uses those instead. The run also meets the conditions in that list.
+func newPlan(seed uint64, words []string) (plan, error) {
+	random, surroundings := rand.New(rand.NewPCG(seed, 0)), rand.New(rand.NewPCG(seed, 2))
+	only := slices.DeleteFunc(slices.Clone(words), func(word string) bool { return conditions[word] != nil })
+	for attempt := range uint64(10_000) {
 		p := plan{shape: newShape(random)}
+		if (seed+attempt)%3 == 0 && slices.Contains(words, "slow") {
+			p.slowDown(surroundings)
+		}
+		if slices.ContainsFunc(words, func(word string) bool { return conditions[word] != nil && !conditions[word](p.shape) }) {
+			continue
+		}
 		var chosen []move
 		for _, m := range moves {
 			if (m.fits == nil || m.fits(p.shape)) && (slices.Contains(only, m.name) || len(only) == 0 && random.IntN(2) == 0) {
@@ -122,7 +144,7 @@ func newPlan(seed uint64, only []string) (plan, error) {
 		}
 		return p, nil
 	}
-	return plan{}, fmt.Errorf("no cluster has all of the moves %q; test/world/plan.go lists them", only)
+	return plan{}, fmt.Errorf("no cluster has all of the moves %q; test/world/plan.go lists them", words)
 }
 
 func newShape(random *rand.Rand) shape {
@@ -150,6 +172,15 @@ func newShape(random *rand.Rand) shape {
 	return s
 }
 
+// slowDown gives the run a slow environment.
+func (s *shape) slowDown(random *rand.Rand) {
+	s.environment = newEnvironment(random)
+	s.slowTiming = s.slowTiming && random.IntN(2) == 0 // The default timing must work there.
+	if s.hostNames {
+		s.faults = append(s.faults, failingLookups)
+	}
+}
+
 func (s shape) String() string {
 	words := []string{fmt.Sprintf("%d servers, %d groups, %d shards", s.servers, s.groups, s.shards)}
 	for _, trait := range []struct {
@@ -173,6 +204,9 @@ func (s shape) String() string {
 		if trait.has {
 			words = append(words, trait.name)
 		}
+	}
+	if s.slow {
+		words = append(words, s.describe())
 	}
 	return strings.Join(words, ", ")
 }

@@ -45,7 +45,7 @@ func (w *world) advanceUpgrade() {
 		before := w.readExtras(w.cluster)
 		w.perform("upgrade", "release", w.cluster.file)
 		w.upgrade = upgradeDone
-		time.Sleep(10 * time.Second)
+		w.allow(10 * time.Second)
 		if after := w.readExtras(w.cluster); before.LastWord != "" && after.LastWord == "" {
 			w.fail(ruleLedger, "a value that a read has shown is erased", fmt.Sprintf("%+v, then %+v", before, after))
 		}
@@ -95,7 +95,7 @@ func (w *world) checkHold() {
 func (w *world) readExtras(c *cluster) (e extras) {
 	k := w.mustConnect(c, serviceName)
 	defer k.close()
-	w.require(w.asClient(calmMax, func(ctx context.Context) (err error) {
+	w.require(w.asClient(w.calmMax(), func(ctx context.Context) (err error) {
 		e, err = firstRelease(&defects{}).extras.Ask(ctx, k.root, struct{}{})
 		return err
 	}), ruleProgress, "a new client cannot read")
@@ -110,12 +110,12 @@ func (w *world) resolveDivergence() {
 	file, odd := w.cluster.file, pick(w, w.voters()...)
 	w.service.suspend()
 	odd.flawedWord = wordNumber(w.words + 1)
-	w.require(w.service.writer.writeOnce(0, calmMax), ruleProgress, "the service cannot write")
+	w.require(w.service.writer.writeOnce(0, w.calmMax()), ruleProgress, "the service cannot write")
 	w.service.resume()
 	if output, err := w.try("verify", file); err == nil {
 		w.fail(ruleTruth, "verify misses a difference", output)
 	}
-	time.Sleep(10 * time.Second)
+	w.allow(10 * time.Second)
 	if w.oneIn(2) {
 		w.must("state", "replace", file, odd.String())
 		odd.flawedWord = ""
@@ -131,7 +131,7 @@ func (w *world) resolveDivergence() {
 		}
 	}
 	w.checkHealth()
-	w.excused = append(w.excused, period{released, w.Elapsed() + 10*time.Second}) // until the next full backup
+	w.excused = append(w.excused, period{released, w.Elapsed() + 10*time.Second + w.slack()}) // until the next full backup
 	source := w.cluster.archive
 	if source == "" {
 		source = w.historyOf(odd)

@@ -52,7 +52,7 @@ func (v *service) connect() {
 	v.reader = v.w.mustConnect(v.w.cluster, readerName, func(o *client.Options) { o.ReadFrom = client.ReadAny })
 	// A client follows the cluster only after its first call, and resume may give the reader no worker.
 	read := func(ctx context.Context) error { _, err := v.read(ctx, v.reader.root); return err }
-	v.w.require(v.w.eventually(func() error { return v.w.asClient(callMax, read) }), ruleProgress, "a new client cannot read")
+	v.w.require(v.w.eventually(func() error { return v.w.asClient(v.w.callMax(), read) }), ruleProgress, "a new client cannot read")
 }
 
 // resume starts the workers: for each group, one writer and a random selection of the others.
@@ -131,16 +131,16 @@ func (v *service) think(ctx context.Context) bool {
 }
 
 // limited returns a context with a timeout for one call. One timeout in ten is shorter than 10 ms.
-func limited(ctx context.Context) (context.Context, context.CancelFunc) {
+func (v *service) limited(ctx context.Context) (context.Context, context.CancelFunc) {
 	if rand.N(10) == 0 {
 		return context.WithTimeout(ctx, rand.N(10*time.Millisecond))
 	}
-	return context.WithTimeout(ctx, callMax)
+	return context.WithTimeout(ctx, v.w.callMax())
 }
 
 func (v *service) keepWriting(ctx context.Context, l *ledger, to caller) {
 	for v.think(ctx) {
-		ctx, cancel := limited(ctx)
+		ctx, cancel := v.limited(ctx)
 		if call, err := v.w.write(ctx, l, to); err == nil && call.index != 0 {
 			v.lastAcknowledged[l.current()] = call
 		}
@@ -165,7 +165,7 @@ func (v *service) keepReading(ctx context.Context, l *ledger, of caller) {
 				from, due = l.current().began, last.position
 			}
 		}
-		ctx, cancel := limited(ctx)
+		ctx, cancel := v.limited(ctx)
 		value, err := v.read(ctx, of, consistency)
 		cancel()
 		if err != nil {
@@ -245,7 +245,7 @@ func (v *service) keepLeasing(ctx context.Context, l *ledger, to caller) {
 	})
 	for v.think(ctx) {
 		name, ttl, began := v.w.newName("lease"), 1+rand.N(3*time.Second), v.w.Elapsed()
-		call, cancel := limited(ctx)
+		call, cancel := v.limited(ctx)
 		err := v.lease(call, to, name, ttl)
 		cancel()
 		if err != nil {
@@ -276,7 +276,7 @@ func (v *service) follow(ctx context.Context, group int) {
 			}
 		}
 		if last == 0 { // Write once more, because the feed may have begun after the last write.
-			return errors.Join(errors.New("it has no item"), lastErr, v.writer.writeOnce(group, callMax))
+			return errors.Join(errors.New("it has no item"), lastErr, v.writer.writeOnce(group, v.w.callMax()))
 		}
 		return lacking(last, due, lastErr)
 	})

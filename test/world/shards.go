@@ -196,7 +196,7 @@ func (w *world) recoverShards() {
 	defer w.disturbArchive()()
 	lost := shuffled(w, pick(w, holders...))[:2]
 	others := without(w.cluster.servers, lost...)
-	const hang = 5 * time.Minute
+	hang := 5*time.Minute + 10*w.slack()
 	hanging, wakeAt := w.oneIn(3), w.Elapsed()+hang
 	w.service.suspend() // Suspend first: workers in a paused process could not finish their calls.
 	w.logf("  losing %v", lost)
@@ -240,7 +240,7 @@ func (w *world) restartAtOnce(servers []*server) {
 // recoverEach recovers every shard that has only one replica left, and returns those shards' values. A value may lack the
 // latest writes, but must otherwise be correct.
 func (w *world) recoverEach(holders [][]*server, lost []*server) state {
-	time.Sleep(10 * time.Second)
+	w.allow(10 * time.Second)
 	for shard, servers := range holders {
 		if len(without(servers, lost...)) == 1 {
 			w.must("recover", w.cluster.file, "--group", fmt.Sprint(setName, "/", shard), "--confirm", w.cluster.id.String())
@@ -338,7 +338,7 @@ func (w *world) addUnfitServers() {
 	w.kill(down)
 	w.require(w.serves(w.service.writer), ruleProgress, "shards have moved to replicas that cannot work")
 	// Shorten the drain's timeout: the default of one hour would cost minutes of processor time.
-	if _, err := w.repeat(append(w.member("drain", down), "--timeout", calmMax.String())...); refusing && err != nil {
+	if _, err := w.repeat(append(w.member("drain", down), "--timeout", w.calmMax().String())...); refusing && err != nil {
 		w.fail(ruleProgress, "a drain waits for a server that takes no shards", err)
 	}
 	w.start(down)

@@ -44,6 +44,8 @@ type world struct {
 	service *service
 	ledgers []*ledger // each group's write history: group 1, then the other groups, then the shards
 	words   int
+	// ballasted is the position in ledgers of the group that varyBallast has given a large value, or nil.
+	ballasted *int
 
 	backups []backup // verified backups of this cluster, and the one that it was restored from
 	// The test never tries a point-in-time restore within a dubious period. Within an excused period it does, but accepts a
@@ -64,6 +66,7 @@ func within(periods []period, at moment) bool {
 const (
 	ruleLedger   = "ledger"   // a result, a read, a feed or a restored state contradicts the history
 	ruleProgress = "progress" // without faults, a documented task does not end, or a client is not served
+	ruleEconomy  = "economy"  // without faults, a follower receives much more than it needs
 	ruleTruth    = "truth"    // the product reports something that the test knows to be false
 	rulePolicy   = "policy"   // an access right or upgrade hold is not enforced, or a mistake is accepted
 	ruleCrash    = "crash"    // a virtual process, or the test process itself, has exited unexpectedly
@@ -96,6 +99,7 @@ const resultPrefix = "result: "
 func run(s *virtual.System, command Command, p plan, seed uint64, keep func(number int) bool) {
 	w := &world{shape: p.shape, System: s, command: command, random: rand.New(rand.NewPCG(seed, 1)), move: "start"}
 	w.VaryingPort = metricsPort
+	w.apply(s)
 	w.logf("seed %d: %v", seed, p.shape)
 	w.operator, w.storage, w.spare = w.newMachine("operator"), w.newMachine("storage"), w.newMachine("spare")
 	w.createCluster()
@@ -105,6 +109,7 @@ func run(s *virtual.System, command Command, p plan, seed uint64, keep func(numb
 			w.move, w.random = step.name, rand.New(rand.NewPCG(step.seed, 0))
 			w.logf("step %d: %s, with servers %v", i+1, step.name, ids(w.cluster.servers))
 			w.result.Steps++
+			w.varyBallast()
 			step.run(w)
 			w.check()
 		}
@@ -188,18 +193,16 @@ func (w *world) newName(kind string) string {
 func (w *world) newMachine(name string) *virtual.Machine {
 	m, err := w.NewMachine(name)
 	w.own(err)
+	w.equip(m)
 	return m
 }
-
-// calmMax is the timeout for any operation once the faults have ended.
-const calmMax = 3 * time.Minute
 
 // eventually repeats try until it succeeds. It returns the last error if calmMax has passed.
 func (w *world) eventually(try func() error) error {
 	began := w.Elapsed()
 	for {
 		err := try()
-		if err == nil || w.Elapsed()-began > calmMax {
+		if err == nil || w.Elapsed()-began > w.calmMax() {
 			return err
 		}
 		time.Sleep(100*time.Millisecond + (w.Elapsed()-began)/2)

@@ -24,12 +24,14 @@ var hookFile func(op, path string, f *os.File, offset, n int64) error
 //go:linkname hookCall syscall.virtualCall
 var hookCall func(trap, fd, mode, size uintptr) (err syscall.Errno, done bool)
 
-const (
-	diskBytes = 64 << 20
-	// syncDelayMax is the maximum normal duration of a sync. Syncs take time so that faults can occur between the steps of
-	// a change on disk.
-	syncDelayMax = 4 * time.Millisecond
-)
+// syncTime returns the duration of a sync. Even a fast one takes time, so that faults can occur between the steps of a
+// change on disk.
+func (m *Machine) syncTime() time.Duration {
+	if m.SyncTime == 0 {
+		return rand.N(4*time.Millisecond) + m.SyncDelay
+	}
+	return m.SyncTime - rand.N(m.SyncTime/10) + m.SyncDelay
+}
 
 // disk tracks the space that a machine's files use, and the writes that its processes have not synced.
 type disk struct {
@@ -54,7 +56,7 @@ type overwrite struct {
 // FillDisk leaves only the given number of bytes free on the machine's disk, until the returned function is called.
 func (m *Machine) FillDisk(free int64) (empty func()) {
 	m.capacity = m.usedBytes() + free
-	return func() { m.capacity = diskBytes }
+	return func() { m.capacity = m.system.DiskBytes }
 }
 
 func (m *Machine) usedBytes() int64 {
@@ -96,7 +98,7 @@ func (m *Machine) grow(bytes int64) bool {
 	if m == nil || bytes <= 0 {
 		return true
 	}
-	if m.capacity != diskBytes && m.usedBytes()+bytes > m.capacity {
+	if m.capacity != m.system.DiskBytes && m.usedBytes()+bytes > m.capacity {
 		return false
 	}
 	if m.used >= 0 {
@@ -112,11 +114,12 @@ type usageFS struct {
 }
 
 func (u usageFS) GetDiskUsage(path string) (vfs.DiskUsage, error) {
-	free := int64(diskBytes)
+	total := u.system.DiskBytes
+	free := total
 	if m := u.system.machineOf(path); m != nil {
 		free = max(0, m.capacity-m.usedBytes())
 	}
-	return vfs.DiskUsage{TotalBytes: diskBytes, AvailBytes: uint64(free), UsedBytes: uint64(diskBytes - free)}, nil
+	return vfs.DiskUsage{TotalBytes: uint64(total), AvailBytes: uint64(free), UsedBytes: uint64(total - free)}, nil
 }
 
 func (s *System) hookDisks() {
@@ -242,7 +245,7 @@ func (s *System) systemCall(trap, fd, mode, size uintptr) (err syscall.Errno, do
 	if file != nil && len(file.unsynced) > 0 {
 		last = file.unsynced[len(file.unsynced)-1]
 	}
-	time.Sleep(rand.N(syncDelayMax) + p.Machine.SyncDelay)
+	time.Sleep(p.Machine.syncTime())
 	if p.dead {
 		return syscall.EIO, true
 	}

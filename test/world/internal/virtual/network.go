@@ -9,7 +9,6 @@ import (
 	"math"
 	"math/rand/v2"
 	"net"
-	"net/netip"
 	"os"
 	"slices"
 	"syscall"
@@ -80,16 +79,6 @@ func socketError(op string, address net.Addr, err error) error {
 	return &net.OpError{Op: op, Net: "tcp", Addr: address, Err: err}
 }
 
-// resolve parses an address, which must be numeric. 127.0.0.1 and 0.0.0.0 mean the process's own machine.
-func resolve(p *Process, address string) (*net.TCPAddr, error) {
-	parsed, err := netip.ParseAddrPort(address)
-	resolved := net.TCPAddrFromAddrPort(parsed)
-	if resolved.IP.IsUnspecified() || resolved.IP.Equal(net.IPv4(127, 0, 0, 1)) {
-		resolved.IP = p.Machine.IP
-	}
-	return resolved, err
-}
-
 type listener struct {
 	owner   *Process
 	address *net.TCPAddr
@@ -99,7 +88,7 @@ type listener struct {
 
 func (s *System) listen(_, address string) (net.Listener, error) {
 	p := Current()
-	at, err := resolve(p, address)
+	at, err := s.resolve(context.Background(), address)
 	switch {
 	case err != nil:
 		return nil, socketError("listen", nil, err)
@@ -143,12 +132,16 @@ func (l *listener) close() {
 
 func (s *System) dial(ctx context.Context, _, address string) (net.Conn, error) {
 	p := Current()
-	at, err := resolve(p, address)
+	at, err := s.resolve(ctx, address)
 	if err != nil {
 		return nil, socketError("dial", nil, err)
 	}
 	i := slices.IndexFunc(s.machines, func(m *Machine) bool { return m.IP.Equal(at.IP) })
-	for delay := 2 * wireDelay; ; delay = time.Second { // Retry every second, as TCP retransmits its SYN.
+	first := 2 * wireDelay
+	if i >= 0 && at.Port != s.VaryingPort {
+		first += p.Machine.linkTo(s.machines[i]).latency() + s.machines[i].linkTo(p.Machine).latency()
+	}
+	for delay := first; ; delay = time.Second { // Retry every second, as TCP retransmits its SYN.
 		select {
 		case <-ctx.Done():
 			return nil, socketError("dial", at, ctx.Err())
@@ -163,6 +156,9 @@ func (s *System) dial(ctx context.Context, _, address string) (net.Conn, error) 
 		case len(l.waiting) < backlog:
 			near, far := s.newConn(p, &net.TCPAddr{IP: p.Machine.IP, Port: 32768 + rand.N(28000)}), s.newConn(l.owner, at)
 			near.peer, far.peer = far, near
+			if at.Port != s.VaryingPort {
+				near.link, far.link = p.Machine.linkTo(l.owner.Machine), l.owner.Machine.linkTo(p.Machine)
+			}
 			l.waiting <- far
 			s.spend(50)
 			return near, nil
@@ -176,7 +172,10 @@ type conn struct {
 	owner         *Process
 	address       *net.TCPAddr
 	peer          *conn
+	link          *link // to the peer
 	delay         time.Duration
+	unsent        [][]byte // what waits for the link's queue
+	unsentBytes   int
 	inbox         []packet
 	unread        int
 	closed, reset bool
@@ -212,6 +211,7 @@ func (w *waiter) wait(now, until time.Duration) {
 
 func (s *System) newConn(owner *Process, address *net.TCPAddr) *conn {
 	c := &conn{system: s, owner: owner, address: address, delay: wireDelay + rand.N(2*wireDelay), read: newWaiter(), write: newWaiter()}
+	c.link = owner.Machine.linkTo(owner.Machine)
 	s.conns = append(s.conns, c)
 	return c
 }
@@ -278,28 +278,53 @@ func (c *conn) take(b []byte, now time.Duration) (n int) {
 	return n
 }
 
-func (c *conn) Write(b []byte) (int, error) {
+func (c *conn) Write(b []byte) (n int, err error) {
 	for {
 		if err := c.failure("write", &c.write); err != nil || len(b) == 0 {
-			return 0, err
+			return n, err
 		}
 		now := c.system.Elapsed()
-		if c.peer.closed && c.nextArrival() <= now && c.inbox[len(c.inbox)-1].due <= now {
-			return 0, socketError("write", c.peer.address, syscall.EPIPE)
+		if c.hasSeenEnd(now) {
+			return n, socketError("write", c.peer.address, syscall.EPIPE)
 		}
-		if c.peer.unread < windowBytes {
-			if c.address.Port != c.system.VaryingPort {
-				c.system.record(c.owner.Machine, len(b))
-			}
-			c.send(slices.Clone(b))
-			return len(b), nil
+		size := min(len(b)-n, c.capacity())
+		if size <= 0 {
+			c.write.wait(now, now+time.Second) // Check again every second, because the peer may close instead of reading.
+			continue
 		}
-		c.write.wait(now, now+time.Second) // Check again every second, because the peer may close instead of reading.
+		if c.address.Port != c.system.VaryingPort {
+			c.system.record(c.owner.Machine, size)
+			c.system.spend(size >> 10)
+		}
+		c.link.send(c, slices.Clone(b[n:n+size]))
+		n += size
+		if n == len(b) {
+			return n, nil
+		}
 	}
 }
 
-func (c *conn) send(data []byte) {
-	c.peer.inbox = append(c.peer.inbox, packet{c.system.Elapsed() + c.delay + c.owner.Machine.NetworkDelay, data})
+// hasSeenEnd reports whether the end of the peer's stream has arrived.
+func (c *conn) hasSeenEnd(now time.Duration) bool {
+	if !c.peer.closed || c.nextArrival() > now {
+		return false
+	}
+	last := c.inbox[len(c.inbox)-1]
+	return last.data == nil && last.due <= now
+}
+
+// capacity returns how many bytes a write can take without blocking.
+func (c *conn) capacity() int {
+	free := windowBytes - c.peer.unread
+	if c.link.BytesPerSecond == 0 || free <= 0 {
+		return free
+	}
+	return c.link.SocketBytes - c.unsentBytes
+}
+
+// deliver lets the peer read data after the given time.
+func (c *conn) deliver(data []byte, after time.Duration) {
+	c.peer.inbox = append(c.peer.inbox, packet{c.system.Elapsed() + after + c.delay + c.owner.Machine.NetworkDelay, data})
 	c.peer.unread += len(data)
 	if len(c.peer.inbox) == 1 {
 		signal(c.peer.read.woken)
@@ -309,7 +334,7 @@ func (c *conn) send(data []byte) {
 func (c *conn) close() {
 	if !c.closed {
 		c.closed = true
-		c.send(nil)
+		c.link.send(c, nil)
 		c.wake()
 	}
 }

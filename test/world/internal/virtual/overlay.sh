@@ -2,8 +2,8 @@
 # Writes the file for `go build -overlay` that package virtual needs. Read this script with `.` in the root of the module.
 # It sets `overlay` to the path of that file, and GO to the go command that must be used with it.
 #
-# The overlay makes Go's runtime repeatable, and lets package virtual answer the calls for sockets, signals, the wall
-# clock and changes of files (docs/dev/decisions/0097). No program that oarlock ships is built with it.
+# The overlay makes Go's runtime repeatable, and lets package virtual answer the calls for sockets, names, signals, the
+# wall clock and changes of files (docs/dev/decisions/0097). No program that oarlock ships is built with it.
 . scripts/overlay.sh
 overlay=$PWD/build/virtual/overlay.json
 (
@@ -74,8 +74,11 @@ s/^\tf\(arg, seq, delay\)$/getg().process = t.process; &; getg().process = nil/'
 
 	hook net virtualDial 'func(context.Context, string, string) (Conn, error)' '"context"'
 	hook net virtualListen 'func(string, string) (Listener, error)'
-	change net/dial.go 2 's/^func \(d \*Dialer\) DialContext\(.*/& if virtualDial != nil { return virtualDial(ctx, network, address) }/
+	change net/dial.go 2 's/^func \(d \*Dialer\) DialContext\(.*/& if virtualDial != nil { ctx, cancel := d.dialCtx(ctx); defer cancel(); return virtualDial(ctx, network, address) }/
 s/^func \(lc \*ListenConfig\) Listen\(.*/& if virtualListen != nil { return virtualListen(network, address) }/'
+	hook net virtualLookup 'func(context.Context, string) ([]IPAddr, error)' '"context"'
+	change net/lookup.go 2 's/^func \(r \*Resolver\) lookupIPAddr\(.*/& if virtualLookup != nil { return virtualLookup(ctx, host) }/
+s/^func \(r \*Resolver\) LookupHost\(.*/& if virtualLookup != nil { ips, err := virtualLookup(ctx, host); for _, ip := range ips { addrs = append(addrs, ip.String()) }; return addrs, err }/'
 
 	hook os/signal virtualNotify 'func(chan<- os.Signal, []os.Signal)' '"os"'
 	# A process inherits no ignored signal. Otherwise a seed would give another run under nohup.

@@ -12,7 +12,6 @@ package virtual
 
 import (
 	"errors"
-	"fmt"
 	"io"
 	"net"
 	"os"
@@ -50,14 +49,21 @@ type System struct {
 	// Digest is a hash of the time, the machine and the size of every write to a connection or a file.
 	Digest uint32
 	// VaryingPort is a port whose responses are left out of Digest, because they describe the real process and so differ
-	// between runs.
+	// between runs. For the same reason, its connections bypass the links.
 	VaryingPort int
+	// LinkBetween, if not nil, describes the link between two machines. Otherwise all links are fast.
+	LinkBetween func(a, b *Machine) Link
+	// Subnet begins the address of each machine, and DiskBytes is the size of its disk. Change them only before the first
+	// machine exists.
+	Subnet    [3]byte
+	DiskBytes int64
 
 	dir       string
 	began     time.Time
 	machines  []*Machine
 	listeners map[string]*listener
 	conns     []*conn
+	addresses int // how many have been assigned
 	events    int
 	collect   chan struct{}
 }
@@ -69,12 +75,16 @@ type Machine struct {
 	Dir  string // the directory that acts as the machine's disk; other machines can access it too
 	// SyncDelay is added to the syncs of the machine's processes, and NetworkDelay to what they send.
 	SyncDelay, NetworkDelay time.Duration
+	// SyncTime, if not 0, is the normal duration of a sync. LookupTime is that of a lookup of another machine's name.
+	SyncTime, LookupTime time.Duration
 
-	system     *System
-	processes  []*Process
-	clockError time.Duration
-	blocked    map[*Machine]int // by destination: the number of Block calls in effect
-	off        bool
+	system       *System
+	processes    []*Process
+	clockError   time.Duration
+	blocked      map[*Machine]int   // by destination: the number of Block calls in effect
+	links        map[*Machine]*link // by destination
+	lookupFaults int                // the number of FailLookups calls in effect
+	off          bool
 	disk
 }
 
@@ -94,7 +104,7 @@ func Run(t *testing.T, seed uint64, dir string, test func(*System)) {
 	if !Available() || runtime.GOMAXPROCS(0) != 1 {
 		t.Fatalf("package virtual needs its overlay, and the environment %v", Environment)
 	}
-	s := &System{dir: dir, listeners: map[string]*listener{}}
+	s := &System{dir: dir, listeners: map[string]*listener{}, Subnet: [3]byte{127, 0, 1}, DiskBytes: 64 << 20}
 	scratch := filepath.Join(dir, "tmp")
 	if err := errors.Join(os.Mkdir(scratch, 0o700), os.Setenv("TMPDIR", scratch)); err != nil {
 		t.Fatal(err)
@@ -110,6 +120,7 @@ func Run(t *testing.T, seed uint64, dir string, test func(*System)) {
 		time.Sleep(time.Until(time.Date(2025, 1, 1, 0, 0, 0, 0, time.UTC))) // Skip ahead, because synctest's clock starts in the year 2000.
 		s.began, s.collect = time.Now(), make(chan struct{}, 1)
 		hookDial, hookListen, hookNotify = s.dial, s.listen, notify
+		hookLookup = s.lookup
 		s.hookDisks()
 		go s.collectGarbage()
 		test(s)
@@ -153,17 +164,26 @@ func (s *System) Elapsed() time.Duration { return time.Since(s.began) }
 // Time returns what a correct clock shows when Elapsed returns the given value.
 func (s *System) Time(elapsed time.Duration) time.Time { return s.began.Add(elapsed).UTC() }
 
-// NewMachine adds a machine with an empty disk and its own loopback address.
+// NewMachine adds a machine with an empty disk and its own address.
 func (s *System) NewMachine(name string) (*Machine, error) {
-	if len(s.machines) >= 254 {
-		return nil, fmt.Errorf("no address is left for the machine %s", name)
+	ip, err := s.newIP()
+	if err != nil {
+		return nil, err
 	}
 	m := &Machine{
-		Name: name, IP: net.IPv4(127, 0, 1, byte(len(s.machines)+1)), Dir: filepath.Join(s.dir, name),
-		system: s, blocked: map[*Machine]int{}, disk: disk{capacity: diskBytes, used: -1},
+		Name: name, IP: ip, Dir: filepath.Join(s.dir, name),
+		system: s, blocked: map[*Machine]int{}, links: map[*Machine]*link{}, disk: disk{capacity: s.DiskBytes, used: -1},
 	}
 	s.machines = append(s.machines, m)
 	return m, os.Mkdir(m.Dir, 0o700)
+}
+
+func (s *System) newIP() (net.IP, error) {
+	if s.addresses >= 254 {
+		return nil, errors.New("no address is left for a machine")
+	}
+	s.addresses++
+	return net.IPv4(s.Subnet[0], s.Subnet[1], s.Subnet[2], byte(s.addresses)), nil
 }
 
 // SetClockError makes the machine's wall clock run ahead by d.
