@@ -82,10 +82,12 @@ type Options struct {
 	// client discards a larger result, and the call fails with ErrResultTooLarge. Backup needs a little over 1 MiB.
 	// Default: the client accepts every result that the cluster's limits.result_bytes_max allows.
 	ResponseBytesMax int
-	// DialTimeout is the time limit for connecting to a server and receiving its first response. Default: 3 s.
+	// DialTimeout limits each step of connecting to a server: the dial, the TLS handshake of config.ClientDial, and the
+	// wait for the first response. Default: 3 s.
 	DialTimeout time.Duration
 	// SilenceMax is how long a server may leave calls and pings unanswered before the client closes the connection. The
-	// client starts trying other servers well before this timeout. Default: 3 s.
+	// client starts trying other servers well before this timeout. A long request or result that keeps moving is not
+	// silence. If round trips take over a quarter of this time, the client waits up to four times as long. Default: 3 s.
 	SilenceMax time.Duration
 	// BackoffMin and BackoffMax bound the delay between retries. The delay grows each time all servers have been tried
 	// without success. Default: 10 ms and 250 ms.

@@ -5,15 +5,17 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"sync/atomic"
 	"time"
 
 	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/system/progress"
 	"github.com/oarlock/oarlock/internal/wire"
 )
 
 const (
-	// writeBytesMax limits the size of one write. Each completed write counts as activity, so a slow connection is not
-	// mistaken for a dead one.
+	// writeBytesMax limits the size of one write. Each completed write counts as activity, because servers up to 0.4.0
+	// send no receipts.
 	writeBytesMax = 256 << 10
 	// spareBytesMax is the largest write buffer that is kept for the next batch.
 	spareBytesMax = 1 << 20
@@ -32,10 +34,14 @@ type conn struct {
 	connected bool                // the dial has succeeded; guarded by Client.mu
 	local     *localPath          // passes proposals to a server in this process, or nil; guarded by Client.mu
 	response  wire.ClientResponse // the response being delivered; a field, to avoid one allocation per response
+
+	receipts     wire.ReceiptPace // used only by the reader
+	owesReceipt  atomic.Bool      // the writer must send a receipt next
+	writtenBytes int64            // used only by the writer
 }
 
-// dial starts the goroutine of a new connection. The dial has no timeout of its own, because the core aborts it when
-// DialTimeout expires. The caller holds mu.
+// dial starts the goroutine of a new connection. The dial has no timeout of its own, because the core aborts it after
+// DialTimeout without progress. The caller holds mu.
 func (c *Client) dial(d dial) {
 	ctx, cancel := context.WithCancel(context.Background())
 	k := &conn{client: c, id: d.Conn, ctx: ctx, cancel: cancel, wakeup: make(chan struct{}, 1), closing: make(chan struct{})}
@@ -82,7 +88,7 @@ func (k *conn) run(address string) {
 
 func (k *conn) connectAndRead(address string) (err error) {
 	defer remote.RecoverAsError(&err)
-	socket, err := k.client.options.Dial(k.ctx, address)
+	socket, err := k.client.options.Dial(progress.Watch(k.ctx, k.reportDialProgress), address)
 	if err != nil {
 		return err
 	}
@@ -97,6 +103,17 @@ func (k *conn) connectAndRead(address string) (err error) {
 	}
 	k.client.goroutines.Go(func() { k.writeLoop(socket) })
 	return k.readLoop(socket)
+}
+
+// reportDialProgress gives a dial that has completed a step, such as the connection below TLS, time for the next.
+func (k *conn) reportDialProgress() {
+	if k.reportActivity() != nil { // the error reports a panic, which Close also returns
+		k.cancel()
+	}
+}
+
+func (k *conn) reportActivity() error {
+	return k.client.runEvent(func() { k.client.engine.Heard(k.client.now(), k.id) })
 }
 
 // reportConnected tells the core that the dial has succeeded.
@@ -143,9 +160,22 @@ func (k *conn) deliverResponses(r *wire.ResponseReader) error {
 		response, ok, err := r.Next()
 		k.response = response
 		if !ok {
+			k.notePartialResponse(now, r)
 			return err
 		}
 		k.client.engine.Received(now, k.id, &k.response)
+	}
+}
+
+// notePartialResponse keeps both ends from giving up on a response that is still arriving. The caller holds mu.
+func (k *conn) notePartialResponse(now time.Duration, r *wire.ResponseReader) {
+	if !r.IsMidResponse() || !k.receipts.Due() {
+		return
+	}
+	k.owesReceipt.Store(true)
+	k.wakeWriter()
+	if core := k.client.core; core != nil {
+		core.extendDrain(now, k.id)
 	}
 }
 
@@ -181,13 +211,20 @@ func (k *conn) takeOutput(spare []byte) []byte {
 
 func (k *conn) send(socket net.Conn, out []byte) (err error) {
 	defer remote.RecoverAsError(&err)
+	before := k.writtenBytes
+	k.writtenBytes += int64(len(out))
+	if k.owesReceipt.Swap(false) || before < remote.ReceiptsFromBytes && k.writtenBytes >= remote.ReceiptsFromBytes {
+		if _, err := socket.Write([]byte(wire.Receipt)); err != nil {
+			return err
+		}
+	}
 	for len(out) > 0 {
 		n, err := socket.Write(out[:min(len(out), writeBytesMax)])
 		if err != nil {
 			return err
 		}
 		if out = out[n:]; len(out) > 0 {
-			if err := k.client.runEvent(func() { k.client.engine.Heard(k.client.now(), k.id) }); err != nil {
+			if err := k.reportActivity(); err != nil {
 				return err
 			}
 		}

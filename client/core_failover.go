@@ -37,6 +37,12 @@ func (c *core) pingDelay(l *link) time.Duration {
 	return min(pingIntervalMin<<min(l.idlePings, 4), pingIntervalMax, c.options.SilenceMax/3)
 }
 
+// lowerRoundTrip lets a round-trip time decay towards the time that a ping took. It never raises it, because the ping may
+// have waited behind the client's own data while the server was sending receipts.
+func lowerRoundTrip(roundTrip, ping time.Duration) time.Duration {
+	return max(min(ping, roundTrip), roundTrip-roundTrip/8)
+}
+
 // failoverStartAt returns when the route starts to try other servers. While the active server works, the result is the
 // constant never.
 func (c *core) failoverStartAt(r *route) time.Duration {

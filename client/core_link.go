@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -41,7 +42,7 @@ type link struct {
 	pingPending    bool          // a ping was sent after lastActivityAt
 
 	server       raft.ServerID // the id that the server reported in hello
-	roundTrip    time.Duration // the recent response time for hello and pings
+	roundTrip    time.Duration // the recent time from hello or a ping to the next bytes from the server
 	idlePings    int           // pings answered since the last successful call
 	pingedAt     time.Duration
 	probePending bool          // a leadership probe is in flight
@@ -97,11 +98,27 @@ func (c *core) Disconnected(now time.Duration, conn connID, why error) {
 }
 
 // Heard reports that some bytes were sent or received on a connection. This tells the core that the connection is alive
-// even though no complete message has arrived.
+// even though no complete message has arrived. Before Connected, it reports that the dial has completed a step.
 func (c *core) Heard(now time.Duration, conn connID) {
 	c.beginEvent(now)
 	if l := c.findLink(conn); l != nil {
-		l.lastActivityAt, l.pingPending = c.now, false
+		l.noteActivity(c.now)
+	}
+}
+
+// noteActivity ends the link's silence. A late end raises the round-trip time, so that the same pause does not start a
+// failover again.
+func (l *link) noteActivity(now time.Duration) {
+	if l.pingPending {
+		l.roundTrip = max(l.roundTrip, now-l.pingedAt)
+	}
+	l.lastActivityAt, l.pingPending = now, false
+}
+
+// extendDrain reports that a part of a response has arrived. A draining link then stays open for the rest.
+func (c *core) extendDrain(now time.Duration, conn connID) {
+	if l := c.findLink(conn); l != nil && l.draining {
+		l.drainDeadline = max(l.drainDeadline, now+c.options.SilenceMax)
 	}
 }
 
@@ -188,7 +205,7 @@ func (c *core) markForResend(k *call) {
 func (c *core) linkDeadline(l *link) time.Duration {
 	d := never
 	if !l.ready {
-		d = l.openedAt + c.options.DialTimeout
+		d = l.lastActivityAt + c.options.DialTimeout
 	}
 	if l.draining {
 		d = min(d, l.drainDeadline)
@@ -211,7 +228,7 @@ func (c *core) linkDeadline(l *link) time.Duration {
 // silenceDeadline returns when to close a connection whose ping is unanswered. The server always gets some time after
 // the ping, because the earlier silence may have been a pause of this process.
 func (c *core) silenceDeadline(l *link) time.Duration {
-	return max(l.lastActivityAt+c.options.SilenceMax, l.pingedAt+c.options.SilenceMax/3)
+	return max(l.lastActivityAt+remote.SilenceLimit(c.options.SilenceMax, l.roundTrip), l.pingedAt+c.options.SilenceMax/3)
 }
 
 func (c *core) checkLinks() {
@@ -222,7 +239,7 @@ func (c *core) checkLinks() {
 		}
 		var why error
 		switch {
-		case !l.ready && c.now >= l.openedAt+c.options.DialTimeout:
+		case !l.ready && c.now >= l.lastActivityAt+c.options.DialTimeout:
 			why = errDialTimeout
 		case l.draining && c.now >= l.drainDeadline:
 			why = errDrainTimeout

@@ -18,7 +18,7 @@ func (c *core) Received(now time.Duration, conn connID, r *wire.ClientResponse) 
 	if l == nil || c.closed {
 		return
 	}
-	l.lastActivityAt, l.pingPending = c.now, false
+	l.noteActivity(c.now)
 	if r.Notification {
 		why := r.Err
 		if why == nil {
@@ -271,7 +271,7 @@ func (c *core) handleInternalResponse(l *link, k *call, r *wire.ClientResponse) 
 		if l.inFlight.length > 0 { // the server is working on a call instead of refusing it
 			l.busyFailoverAt = 0
 		}
-		l.roundTrip = max(c.now-sent, l.roundTrip-l.roundTrip/8)
+		l.roundTrip = lowerRoundTrip(l.roundTrip, c.now-sent)
 	case opProbeLeader:
 		c.handleProbeResponse(l, r.Err)
 	case opCheckHistory:

@@ -177,7 +177,7 @@ func (c *core) connectRoute(r *route) {
 // openLink creates a link and asks the caller of Actions to dial it.
 func (c *core) openLink(r *route, address string) *link {
 	c.lastConnID++
-	l := &link{id: c.lastConnID, route: r, address: address, openedAt: c.now, callsBefore: c.lastCallNumber}
+	l := &link{id: c.lastConnID, route: r, address: address, openedAt: c.now, lastActivityAt: c.now, callsBefore: c.lastCallNumber}
 	c.links = append(c.links, l)
 	r.nextSpareDialAt, r.activeServedCall = c.now+dialStagger, false
 	c.actions.Dials = append(c.actions.Dials, dial{Conn: l.id, Address: address})

@@ -16,6 +16,7 @@ func (c *core) attach(now time.Duration, ch *channel) {
 	c.beginEvent(now)
 	if l := c.findLink(ch.id); l != nil && !c.closed {
 		l.channel, l.connected, l.lastActivityAt = ch, true, c.now
+		l.roundTrip = ch.socket.roundTrip
 		l.setReady(ch.socket.hello)
 		delete(c.failedAt, l.address)
 		c.assignReadyLink(l)

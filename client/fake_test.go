@@ -62,6 +62,9 @@ func (f *fakeCluster) serve(conn net.Conn, name string) {
 			if err != nil || raw == nil {
 				break
 			}
+			if string(raw) == wire.Receipt {
+				continue // like a server of release 0.4.0
+			}
 			request, _, err := wire.ParseClientRequest(r.Keep(raw))
 			if err != nil {
 				panic(err)

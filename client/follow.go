@@ -8,6 +8,7 @@ import (
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/system/progress"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -23,7 +24,7 @@ var (
 const (
 	// followInterval is the time between two requests of a LogFollower that has caught up.
 	followInterval = 250 * time.Millisecond
-	// followTimeout is how long a LogFollower waits for one server's response.
+	// followTimeout is how long a LogFollower waits for the next bytes of a server's response.
 	followTimeout = 15 * time.Second
 )
 
@@ -151,7 +152,7 @@ func (f *LogFollower) readFromAny(ctx context.Context, sources []remote.Answer) 
 // read requests one batch, and advances the position.
 func (f *LogFollower) read(ctx context.Context) (LogBatch, error) {
 	began := time.Now()
-	ctx, cancel := context.WithTimeout(ctx, followTimeout)
+	ctx, cancel := progress.WithTimeout(ctx, followTimeout)
 	defer cancel()
 	var result wire.ClientLog
 	request := wire.ClientRequest{Method: wire.MethodLogRead, Group: f.client.group(), Cursor: f.cursor}

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -18,7 +19,8 @@ const (
 	outstandingDefault = 2048
 	// smallBodyBytes is the size up to which a request body may be sent even if the socket is at its byte limit.
 	smallBodyBytes = 512
-	// suspectAfter is how long a socket's ping may stay unanswered before all groups on it look for other servers.
+	// suspectAfter is how long a socket's ping may stay unanswered, beyond the usual round-trip time, before all groups on
+	// it look for other servers.
 	suspectAfter = 2 * pingTimeout
 )
 
@@ -38,9 +40,10 @@ type socket struct {
 	lostAt  time.Duration
 
 	heardAt, pingedAt time.Duration
-	pinging           bool       // a ping has no answer yet
-	suspect           bool       // the response to a ping is overdue
-	listeners         []listener // links that are waiting for any data from the server
+	roundTrip         time.Duration // see link.roundTrip
+	pinging           bool          // a ping has no answer yet
+	suspect           bool          // the response to a ping is overdue
+	listeners         []listener    // links that are waiting for any data from the server
 
 	lastID  uint32
 	pending map[uint32]sentRequest
@@ -91,7 +94,7 @@ func (m *multiplexer) socketTo(address string) *socket {
 	}
 	m.lastConnID++
 	s := &socket{
-		mux: m, id: m.lastConnID, address: address, openedAt: m.now, lastID: pingID,
+		mux: m, id: m.lastConnID, address: address, openedAt: m.now, heardAt: m.now, lastID: pingID,
 		pending: make(map[uint32]sentRequest), shares: make(map[raft.GroupID]*share),
 	}
 	m.sockets[address], m.byConn[s.id] = s, s
@@ -267,8 +270,9 @@ func (m *multiplexer) markLocal(conn connID, _ *localPath) {
 // Connected implements engine.
 func (m *multiplexer) Connected(now time.Duration, conn connID) {
 	m.beginEvent(now)
-	if m.byConn[conn] != nil {
-		m.byConn[conn].sendHello()
+	if s := m.byConn[conn]; s != nil {
+		s.heardAt, s.pingedAt = m.now, m.now // hello is the first ping
+		s.sendHello()
 	}
 }
 
@@ -291,8 +295,16 @@ func (m *multiplexer) TakeOutput(conn connID, spare []byte) (out []byte) {
 // Heard implements engine.
 func (m *multiplexer) Heard(now time.Duration, conn connID) {
 	m.beginEvent(now)
-	if s := m.byConn[conn]; s != nil && s.hello != nil {
-		m.reading, s.heardAt, s.suspect = s, m.now, false
+	s := m.byConn[conn]
+	if s == nil {
+		return
+	}
+	if s.pinging && s.heardAt <= s.pingedAt {
+		s.roundTrip = max(s.roundTrip, m.now-s.pingedAt)
+	}
+	s.heardAt = m.now
+	if s.hello != nil {
+		m.reading, s.suspect = s, false
 		s.answerListeners()
 	}
 }
@@ -321,7 +333,7 @@ func (m *multiplexer) Received(now time.Duration, conn connID, r *wire.ClientRes
 	case r.ID == helloID:
 		s.handleHello(r)
 	case r.ID == pingID:
-		s.pinging = false
+		s.pinging, s.roundTrip = false, lowerRoundTrip(s.roundTrip, m.now-s.pingedAt)
 	default:
 		s.deliver(r)
 	}
@@ -367,6 +379,7 @@ func (s *socket) handleHello(r *wire.ClientResponse) {
 	if s.hello == nil {
 		// Stay one request below the server's limit, because at the limit the server stops reading, even pings.
 		s.hello, s.heardAt, s.requestsMax = hello, m.now, max(1, cmp.Or(hello.OutstandingMax, outstandingDefault)-1)
+		s.roundTrip = m.now - s.pingedAt
 		s.answerListeners()
 	}
 }
@@ -418,12 +431,12 @@ func (m *multiplexer) checkSockets() {
 			delete(m.sockets, address)
 			continue
 		case s.lost != nil:
-		case s.hello == nil && m.now >= s.openedAt+o.DialTimeout:
+		case s.hello == nil && m.now >= s.heardAt+o.DialTimeout:
 			s.lose(errDialTimeout)
 		case s.hello == nil:
-		case s.pinging && m.now >= max(s.heardAt+o.SilenceMax, s.pingedAt+o.SilenceMax/3):
+		case s.pinging && m.now >= max(s.heardAt+remote.SilenceLimit(o.SilenceMax, s.roundTrip), s.pingedAt+o.SilenceMax/3):
 			s.lose(errServerSilent)
-		case s.pinging && !s.suspect && m.now >= max(s.heardAt, s.pingedAt)+suspectAfter:
+		case s.pinging && !s.suspect && m.now >= max(s.heardAt, s.pingedAt)+suspectAfter+min(2*s.roundTrip, o.SilenceMax/3):
 			s.suspect = true
 			for _, use := range s.shares {
 				use.group.touch().pingLinks(m.now, use)

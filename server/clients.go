@@ -318,11 +318,13 @@ type ClientOptions struct {
 	// client receives an error instead. Default: 16 MiB.
 	UnreadBytesMax int
 	// RequestTimeout is how long a client may take to send its first request after connecting. The same limit applies
-	// to each 64 KiB of a request that the client has started to send. Default: 10 s.
+	// to each 64 KiB of a request that the client has started to send. A client that uses receipts, as package client
+	// does, only has to send some bytes in that time. Default: 10 s.
 	RequestTimeout time.Duration
 	// IdleTimeout is how long an idle connection stays open. Default: 10 min.
 	IdleTimeout time.Duration
-	// WriteTimeout is how long a client may take to read each 256 KiB of response data. Default: 10 s.
+	// WriteTimeout is how long a client may take to read each 256 KiB of response data. Each receipt from the client
+	// restarts it. Default: 10 s.
 	WriteTimeout time.Duration
 	// FilesReserved is the number of file descriptors reserved for the log, snapshots, peer connections and the
 	// application. Client connections cannot use these descriptors. Default: 512, but at most half of the process's

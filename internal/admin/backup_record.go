@@ -10,6 +10,7 @@ import (
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/system/progress"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -110,7 +111,7 @@ func (a *Admin) recordAt(ctx context.Context, to recorder, cluster raft.ClusterI
 	recorded, failure = make(map[raft.GroupID]bool), to.Err
 	for _, part := range to.parts {
 		// Set a timeout, because a server with a hung disk still answers pings.
-		limited, cancel := context.WithTimeout(ctx, a.Servers().Timeout()+remote.DefaultSilenceMax)
+		limited, cancel := progress.WithTimeout(ctx, a.Servers().Timeout()+remote.DefaultSilenceMax)
 		_, err := server.Call(limited, wire.ClientRequest{
 			Method: wire.MethodBackupRecord, Group: part.Snapshot.Group, BackupIndex: part.Last, BackupTime: part.Taken.UnixNano(),
 		})

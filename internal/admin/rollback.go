@@ -13,6 +13,7 @@ import (
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/system/progress"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -259,7 +260,7 @@ func (s *rollback) keepUploadOpen(ctx context.Context) (stop func()) {
 	running.Go(func() {
 		defer link.Close()
 		for remote.Sleep(ctx, every) {
-			brief, end := context.WithTimeout(ctx, every)
+			brief, end := progress.WithTimeout(ctx, every)
 			// Errors are ignored here. If the upload expires because of them, the next step reports that.
 			_, _ = s.runStep(brief, link, every, wire.Rollback{Op: wire.RollbackPart, Upload: s.uploadID})
 			end()
@@ -276,9 +277,9 @@ func (s *rollback) cancelUpload(ctx context.Context) error {
 	if s.uploadID == 0 {
 		return nil
 	}
-	ctx, end := context.WithTimeout(context.WithoutCancel(ctx), remote.DefaultDialTimeout)
+	ctx, end := progress.WithTimeout(context.WithoutCancel(ctx), remote.DefaultDialTimeout)
 	defer end()
-	_, err := s.runStep(ctx, s.leader, stepRetryMax, wire.Rollback{Op: wire.RollbackCancel, Upload: s.uploadID})
+	_, err := s.runStep(ctx, s.leader, remote.DefaultDialTimeout, wire.Rollback{Op: wire.RollbackCancel, Upload: s.uploadID})
 	if err == nil || errors.Is(err, wire.ErrRollback) { // ErrRollback means that the upload is already closed
 		return nil
 	}

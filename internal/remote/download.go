@@ -8,12 +8,13 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/system/progress"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
 
 const (
-	// partWaitMax is how long a download waits for one part from a server that still answers pings.
+	// partWaitMax is how long a download waits for the next bytes from a server that still answers pings.
 	partWaitMax = 2 * time.Minute
 	// backupResumeMax is how long a download tries to reconnect. The server keeps an unread backup open for a minute.
 	backupResumeMax = 45 * time.Second
@@ -120,10 +121,13 @@ func (d *Download) fetchPart() ([]byte, error) {
 	if d.ForFeed {
 		request.Method, resumeMax = wire.MethodFeedSnapshotRead, d.Stream.Dialer.Timeout()
 	}
-	ctx, cancel := context.WithTimeout(d.Context, partWaitMax)
+	ctx, cancel := progress.WithTimeout(d.Context, partWaitMax)
 	defer cancel()
-	for began := time.Now(); ; Sleep(ctx, resumePause) {
+	for lostAt, first := time.Now(), true; ; first = false {
 		response, err := d.Stream.Call(ctx, request)
+		if first && d.Stream.movedAt.After(lostAt) {
+			lostAt = d.Stream.movedAt
+		}
 		var refusal *wire.RemoteError
 		switch {
 		case err == nil:
@@ -135,8 +139,9 @@ func (d *Download) fetchPart() ([]byte, error) {
 				wire.ErrBackup, d.offset, partWaitMax)
 		case errors.As(err, &refusal), errors.Is(err, wire.ErrResultTooLarge), errors.Is(err, wire.ErrCluster):
 			return nil, err
-		case time.Since(began) >= resumeMax:
+		case time.Since(lostAt) >= resumeMax:
 			return nil, fmt.Errorf("the connection was lost after %d bytes, and reconnecting failed: %w", d.offset, err)
 		}
+		Sleep(ctx, resumePause)
 	}
 }

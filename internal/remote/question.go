@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/system/dialer"
+	"github.com/oarlock/oarlock/internal/system/progress"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -32,8 +33,8 @@ type Question struct {
 	// NeedsGroup makes the request fail with ErrNoGroup if the server has not opened Group. If it is false, a second
 	// request fetches that server's status without the group.
 	NeedsGroup bool
-	// Timeout limits the wait for one server. If the server sends its groups in pages, each page extends it. 0 means no
-	// limit.
+	// Timeout limits the wait for one server. Each step of connecting, and each part of the status, restarts it. 0 means
+	// no limit.
 	Timeout time.Duration
 	// Strict counts the lookup of the server's host name against Timeout. Otherwise that may add up to LookupWait.
 	Strict bool
@@ -92,7 +93,7 @@ func (q Question) askWithinTimeout(ctx context.Context, address string, onPaged 
 	}
 	limited, cancel := withTimeout(ctx, q.Timeout)
 	defer cancel()
-	for {
+	for repeatUntil := time.Now().Add(q.Timeout); ; {
 		server := &Stream{Dialer: q.Dialer, Address: address}
 		began := time.Now()
 		a := Answer{Address: address, Err: server.Connect(limited)}
@@ -109,7 +110,7 @@ func (q Question) askWithinTimeout(ctx context.Context, address string, onPaged 
 		}
 		server.Close()
 		mayPass := a.Err != nil && !a.Paged && a.Dialed && !RefusesClient(a.Err) && !errors.Is(a.Err, wire.ErrNoGroup)
-		if !q.Repeat || !mayPass || !Sleep(limited, repeatPause) {
+		if !q.Repeat || !mayPass || !Sleep(limited, repeatPause) || q.Timeout != 0 && !time.Now().Before(repeatUntil) {
 			return a
 		}
 	}
@@ -120,12 +121,12 @@ func RefusesClient(err error) bool {
 	return errors.Is(err, wire.ErrDenied) || errors.Is(err, wire.ErrCluster) || errors.Is(err, wire.ErrVersion)
 }
 
-// withTimeout is like context.WithTimeout, but sets no limit for 0.
+// withTimeout is like progress.WithTimeout, but sets no limit for 0.
 func withTimeout(ctx context.Context, timeout time.Duration) (context.Context, context.CancelFunc) {
 	if timeout == 0 {
 		return context.WithCancel(ctx)
 	}
-	return context.WithTimeout(ctx, timeout)
+	return progress.WithTimeout(ctx, timeout)
 }
 
 // read requests a status that fits into one response.

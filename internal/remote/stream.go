@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/system/dialer"
+	"github.com/oarlock/oarlock/internal/system/progress"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -41,6 +42,9 @@ func (d Dialer) Timeout() time.Duration { return cmp.Or(d.DialTimeout, DefaultDi
 //
 // It connects on its first call, and again on the first call after it has lost or closed its connection. It does not
 // retry a request. It is not safe for concurrent use.
+//
+// It calls progress.Note after each step of connecting, and while a request or its response moves. The response to a
+// ping does not count, because a server with a hung disk still sends that.
 type Stream struct {
 	Dialer     Dialer
 	Address    string         // the server's address, unless the stream follows the leader
@@ -55,6 +59,9 @@ type Stream struct {
 	conn      net.Conn             // the current connection; nil while the stream is not connected
 	responses *wire.ResponseReader // reads responses from conn; nil until a dial has succeeded
 	lastID    uint32
+	writer    *streamWriter
+	roundTrip time.Duration // how long hello has taken on the latest connection
+	movedAt   time.Time     // when a request or a response has last moved
 }
 
 // FollowsLeader reports whether the stream comes from Group.Leader.
@@ -124,7 +131,7 @@ func (s *Stream) connectOnce(ctx context.Context, address string) (err error) {
 		}
 	}()
 	defer RecoverAsError(&err)
-	ctx, cancel := context.WithTimeout(ctx, s.Dialer.Timeout())
+	ctx, cancel := progress.WithTimeout(ctx, s.Dialer.Timeout())
 	defer cancel()
 	conn, err := s.Dialer.Dial(ctx, address)
 	if err != nil {
@@ -134,11 +141,15 @@ func (s *Stream) connectOnce(ctx context.Context, address string) (err error) {
 		return fmt.Errorf("client: Dial returned neither a connection nor an error for %s", address)
 	}
 	s.conn, s.responses = conn, wire.NewResponseReader(conn, s.Dialer.ResponseBytesMax)
+	s.writer = &streamWriter{conn: conn}
+	progress.Note(ctx)
 	request := wire.ClientRequest{Method: wire.MethodHello, Version: wire.ClientVersion, Cluster: s.Dialer.Cluster}
+	began := time.Now()
 	response, err := s.exchange(ctx, request)
 	if err != nil {
 		return err
 	}
+	s.roundTrip = time.Since(began)
 	if s.conn == nil { // ctx ended just after the response had arrived
 		return context.Cause(ctx)
 	}
@@ -162,6 +173,7 @@ func (s *Stream) Close() {
 	if s.conn != nil {
 		_ = s.conn.Close() // no request is pending, so an error changes nothing
 		s.conn = nil
+		s.writer.wait()
 	}
 }
 
@@ -172,8 +184,10 @@ func (s *Stream) exchange(ctx context.Context, request wire.ClientRequest) (resp
 	stop := context.AfterFunc(ctx, func() { _ = conn.Close() }) // this makes the pending read or write fail
 	s.lastID++
 	request.ID = s.lastID
-	if err = s.send(&request); err == nil {
-		response, err = s.receive(request.ID)
+	s.writer.sendRequest(&request)
+	response, err = s.receive(ctx, request.ID)
+	if err != nil {
+		err = cmp.Or(s.writer.failure(), err)
 	}
 	if interrupted := !stop(); interrupted || err != nil || response.Notification {
 		s.Close()
@@ -189,38 +203,41 @@ func (s *Stream) exchange(ctx context.Context, request wire.ClientRequest) (resp
 	return response, response.Err
 }
 
-func (s *Stream) send(request *wire.ClientRequest) error {
-	if err := s.conn.SetWriteDeadline(time.Now().Add(DefaultSilenceMax)); err != nil {
-		return err
-	}
-	_, err := s.conn.Write(wire.AppendClientRequest(nil, request))
-	return err
-}
-
 // receive reads until the response with the given id or a notification arrives. It pings a silent server once.
-func (s *Stream) receive(id uint32) (wire.ClientResponse, error) {
-	for pinged := false; ; {
+func (s *Stream) receive(ctx context.Context, id uint32) (wire.ClientResponse, error) {
+	silenceMax := SilenceLimit(cmp.Or(s.SilenceMax, DefaultSilenceMax), s.roundTrip)
+	for pinged, arrived := false, false; ; {
 		response, ok, err := s.responses.Next()
-		if err != nil || ok && (response.Notification || response.ID == id) {
+		awaited := ok && (response.Notification || response.ID == id)
+		if awaited || arrived && !ok {
+			s.movedAt = time.Now()
+			progress.Note(ctx)
+		}
+		if err != nil || awaited {
 			return response, err
 		}
 		if ok {
-			continue // this was the response to a ping
+			arrived = false // this was the response to a ping
+			continue
 		}
-		if err := s.conn.SetReadDeadline(time.Now().Add(cmp.Or(s.SilenceMax, DefaultSilenceMax))); err != nil {
+		if s.responses.IsMidResponse() {
+			s.writer.sendReceipt()
+		}
+		if err := s.conn.SetReadDeadline(time.Now().Add(silenceMax)); err != nil {
 			return response, err
 		}
-		switch err = s.responses.Fill(); {
-		case err == nil:
+		err = s.responses.Fill()
+		arrived = err == nil
+		switch {
+		case arrived:
 			pinged = false
-		case errors.Is(err, os.ErrDeadlineExceeded) && pinged:
-			err = fmt.Errorf("the server is not responding: %w", err)
-		case errors.Is(err, os.ErrDeadlineExceeded):
-			pinged = true
-			err = s.send(&wire.ClientRequest{ID: streamPingID, Method: wire.MethodPing})
-		}
-		if err != nil {
+		case !errors.Is(err, os.ErrDeadlineExceeded):
 			return response, err
+		case pinged:
+			return response, fmt.Errorf("the server is not responding: %w", err)
+		default:
+			pinged = true
+			s.writer.sendRequest(&wire.ClientRequest{ID: streamPingID, Method: wire.MethodPing})
 		}
 	}
 }

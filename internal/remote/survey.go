@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/system/progress"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -37,16 +38,17 @@ type Survey struct {
 	earlier []Answer         // the answers of a survey that this one continues; their servers are not asked again
 	asked   map[string]int   // the position of each address in the order of asking
 	end     <-chan time.Time // fires when the survey must stop waiting; nil until EndWithin is called
+	wait    time.Duration    // the argument of EndWithin
 }
 
 // EveryMember is the Survey.Discover that asks all members.
 func EveryMember(*Answer, raft.ServerID) bool { return true }
 
-// EndWithin reports that the caller has enough answers, and limits the wait for the others. Servers that are sending
-// pages may still finish. Call it from the loop over Answers. Only the first call counts.
+// EndWithin reports that the caller has enough answers, and ends the survey once the others have made no progress for
+// that long. Servers that are sending pages may still finish. Call it from the loop over Answers. Only the first call counts.
 func (s *Survey) EndWithin(wait time.Duration) {
 	if s.end == nil {
-		s.end = time.After(wait)
+		s.end, s.wait = time.After(wait), wait
 	}
 }
 
@@ -56,7 +58,8 @@ func (s *Survey) Answers(ctx context.Context) iter.Seq[Answer] {
 	return func(yield func(Answer) bool) {
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
-		r := &requests{answers: make(chan Answer), abandoned: make(chan struct{})}
+		r := &requests{answers: make(chan Answer), abandoned: make(chan struct{}), moved: make(chan struct{}, 1)}
+		ctx = progress.Watch(ctx, r.noteProgress)
 		defer close(r.abandoned)
 		s.asked = make(map[string]int)
 		for i := range s.earlier {
@@ -69,6 +72,10 @@ func (s *Survey) Answers(ctx context.Context) iter.Seq[Answer] {
 			select {
 			case <-s.end:
 				ended = true
+			case <-r.moved:
+				if s.end != nil && !ended {
+					s.end = time.After(s.wait)
+				}
 			case a := <-r.answers:
 				r.pending--
 				if a.Paged {
@@ -92,8 +99,16 @@ func (s *Survey) All(ctx context.Context) []Answer {
 type requests struct {
 	answers   chan Answer
 	abandoned chan struct{} // closed when the survey reads no further answer
+	moved     chan struct{} // signals that a request has made progress; has capacity 1
 	pending   int
 	paging    atomic.Int32 // the number of pending servers that are sending their status in pages
+}
+
+func (r *requests) noteProgress() {
+	select {
+	case r.moved <- struct{}{}:
+	default: // a signal is already pending
+	}
 }
 
 // start asks a server in the background, unless the survey has already asked it.

@@ -40,13 +40,21 @@ func NewResponseReader(r io.Reader, bytesMax int) *ResponseReader {
 // Fill reads once from the connection. See ClientReader.Fill.
 func (r *ResponseReader) Fill() error { return r.messages.Fill() }
 
-// Next returns the next response. ok is false if it has not fully arrived. The response is valid until the next Fill.
-// An error matches ErrMalformed, and makes the reader unusable.
+// IsMidResponse reports whether only a part of a response has arrived. Call it after Next has returned no response.
+func (r *ResponseReader) IsMidResponse() bool {
+	return r.messages.Partial() > 0 || r.valuesLeft > 0 || r.payloadLeft > 0
+}
+
+// Next returns the next response, and skips receipts. ok is false if it has not fully arrived. The response is valid
+// until the next Fill. An error matches ErrMalformed, and makes the reader unusable.
 func (r *ResponseReader) Next() (response ClientResponse, ok bool, err error) {
 	if r.valuesLeft > 0 || r.payloadLeft > 0 {
 		return r.discard()
 	}
 	raw, err := r.messages.Buffered()
+	for string(raw) == Receipt {
+		raw, err = r.messages.Buffered()
+	}
 	if errors.Is(err, ErrTooLarge) {
 		if r.dropped, ok = parseResponseHead(r.messages.Rest()); !ok {
 			return response, false, fmt.Errorf("%w: a message of more than %d bytes is not a result",

@@ -1361,7 +1361,7 @@ typedef struct oar_client_options {
     uint32_t reserved;               /* must be 0 */
     uint64_t outstanding_bytes_max;  /* maximum total size of pending proposals. Default: 12 MiB */
     uint64_t response_bytes_max;     /* maximum size of a response. Default: 4 MiB */
-    int64_t dial_timeout;            /* time limit for connecting and receiving the first response. Default: 3 s */
+    int64_t dial_timeout;            /* time limit for each step of connecting, up to the first response. Default: 3 s */
     int64_t silence_max;             /* how long a server may be unresponsive before the client closes the connection.
                                       * Default: 3 s */
     int64_t backoff_min;             /* initial retry delay after all servers have failed. Default: 10 ms */

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net"
 
+	"github.com/oarlock/oarlock/internal/system/progress"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -107,6 +108,7 @@ func dialTLS(ctx context.Context, dial Dial, address string, settings *tls.Confi
 	if err != nil {
 		return nil, err
 	}
+	progress.Note(ctx)
 	if revoked != nil {
 		revocable := &revocableConn{Conn: plain, revoked: revoked}
 		plain, settings = revocable, revocable.watchHandshake(settings)

@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	// progressBytes is how much of a request a client must send within each RequestTimeout.
+	// progressBytes is how much of a request a client must send within each RequestTimeout, unless it uses receipts.
 	progressBytes = 64 << 10
 	writeBytesMax = 256 << 10
 	// precheckBytesMin is the size above which a command is copied out of the read buffer. The reader first checks that
@@ -57,6 +57,8 @@ type connection struct {
 	requests          *wire.ClientReader
 	closeReasonQueued bool // the last queued message explains why the connection is closing
 	client            Client
+	usesReceipts      bool // the client has sent a wire.Receipt, and so understands them
+	receipts          wire.ReceiptPace
 }
 
 func newConnection(c *Service, conn net.Conn) *connection {
@@ -109,6 +111,10 @@ func (k *connection) readLoop() error {
 		if err != nil {
 			return k.rejectStream(r, err)
 		}
+		if string(raw) == wire.Receipt {
+			k.handleReceipt()
+			continue
+		}
 		if raw != nil {
 			requests++
 			if !k.waitForCapacity() {
@@ -124,6 +130,9 @@ func (k *connection) readLoop() error {
 			begun = -1
 			timeout = k.idleTimeout()
 			err = k.setReadTimeout(timeout)
+		case r.Partial() > 0 && requests > 0 && k.usesReceipts:
+			k.sendReceipt()
+			err = k.setReadTimeout(o.RequestTimeout)
 		case begun != requests || pieces != n:
 			begun, pieces = requests, n
 			err = k.setReadTimeout(o.RequestTimeout)
@@ -140,6 +149,31 @@ func (k *connection) readLoop() error {
 		if err != nil {
 			return err
 		}
+	}
+}
+
+// handleReceipt gives the pending write more time. The client is receiving, although a write may not return for long on a
+// narrow link, or behind a proxy that reads in bursts.
+func (k *connection) handleReceipt() {
+	k.usesReceipts = true
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if !k.serverClosing {
+		_ = k.conn.SetWriteDeadline(time.Now().Add(k.service.options.WriteTimeout)) // this fails only if the connection has ended
+	}
+}
+
+// sendReceipt tells the client that its bytes are arriving, because its pings wait behind them. Output that is already
+// pending does the same, so a client that does not read cannot make receipts accumulate.
+func (k *connection) sendReceipt() {
+	if !k.receipts.Due() {
+		return
+	}
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if !k.closed && k.unreadBytes() == 0 {
+		k.out.appendWith(func(out []byte) []byte { return append(out, wire.Receipt...) })
+		k.wakeWriter()
 	}
 }
 
