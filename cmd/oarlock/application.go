@@ -72,7 +72,9 @@ func refuseOtherApplication(ctx context.Context, conf *config.Config, c *client.
 	}
 	name, known := confirmedApplication(status)
 	if !known {
-		for a := range inspectCluster(conf).AskEach(conf.ClientAddresses(), raft.DefaultGroup, min(timeout, probeTimeout)) {
+		cluster := inspectCluster(conf)
+		cluster.Limit = timeout
+		for a := range cluster.AskEach(conf.ClientAddresses(), raft.DefaultGroup, min(timeout, probeTimeout)) {
 			if name, known = confirmedApplication(a.Status); known {
 				break
 			}

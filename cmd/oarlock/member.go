@@ -47,6 +47,7 @@ func (f *memberFlags) newAdminCommand(use, short, groupHelp string, run func(g *
 		ctx, cancel := context.WithTimeout(ctx, f.timeout)
 		defer cancel()
 		g := &adminCall{flags: f, conf: conf, cluster: inspectCluster(conf), client: cl, ctx: ctx, group: f.group.orDefault()}
+		g.cluster.Limit = f.timeout
 		defer func() { _ = g.client.Close() }() // The client has no session to close.
 		err = run(g, words)
 		return g.cluster.ExplainTimeout(g.group, err)

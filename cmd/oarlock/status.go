@@ -46,6 +46,7 @@ func newStatus() *cobra.Command {
 		}
 		cluster := inspectCluster(conf)
 		cluster.AwaitsLookups = !c.Flags().Changed("timeout")
+		cluster.Limit = givenTimeout(c)
 		return printStatus(cluster, group.id, timeout, asJSON, everyGroup)
 	})
 	c.Flags().DurationVar(&timeout, "timeout", 2*time.Second, "how long to wait for each server")

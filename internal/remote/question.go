@@ -36,6 +36,8 @@ type Question struct {
 	// Timeout limits the wait for one server. Each step of connecting, and each part of the status, restarts it. 0 means
 	// no limit.
 	Timeout time.Duration
+	// Limit is the longest that progress can extend Timeout to. Set it to a timeout that the user has given. 0 means no limit.
+	Limit time.Duration
 	// Strict counts the lookup of the server's host name against Timeout. Otherwise that may add up to LookupWait.
 	Strict bool
 	// Repeat asks again, until Timeout, if a server accepts the connection but is busy or closes it.
@@ -54,6 +56,8 @@ type Answer struct {
 	Cluster raft.ClusterID
 	Members []wire.ClientAddress // the servers that this server knows, including itself
 	Paged   bool                 // the server has so many groups that it sends them in pages
+	// Took is the time from the dial to the status or the error.
+	Took time.Duration
 	// ClockAhead is the least by which the server's clock is ahead of the local one, or behind it if negative.
 	ClockAhead time.Duration
 
@@ -91,7 +95,7 @@ func (q Question) askWithinTimeout(ctx context.Context, address string, onPaged 
 	if ctx.Err() != nil {
 		return Answer{Address: address, Err: fmt.Errorf("%w: %w", wire.ErrNotSent, context.Cause(ctx))}
 	}
-	limited, cancel := withTimeout(ctx, q.Timeout)
+	limited, cancel := q.withTimeout(ctx, 1)
 	defer cancel()
 	for repeatUntil := time.Now().Add(q.Timeout); ; {
 		server := &Stream{Dialer: q.Dialer, Address: address}
@@ -108,6 +112,7 @@ func (q Question) askWithinTimeout(ctx context.Context, address string, onPaged 
 		} else if a.Err == nil {
 			a.Status, a.Err = q.read(limited, server)
 		}
+		a.Took = time.Since(began)
 		server.Close()
 		mayPass := a.Err != nil && !a.Paged && a.Dialed && !RefusesClient(a.Err) && !errors.Is(a.Err, wire.ErrNoGroup)
 		if !q.Repeat || !mayPass || !Sleep(limited, repeatPause) || q.Timeout != 0 && !time.Now().Before(repeatUntil) {
@@ -121,12 +126,20 @@ func RefusesClient(err error) bool {
 	return errors.Is(err, wire.ErrDenied) || errors.Is(err, wire.ErrCluster) || errors.Is(err, wire.ErrVersion)
 }
 
-// withTimeout is like progress.WithTimeout, but sets no limit for 0.
-func withTimeout(ctx context.Context, timeout time.Duration) (context.Context, context.CancelFunc) {
-	if timeout == 0 {
+// withTimeout applies Timeout and Limit, both multiplied by factor.
+func (q Question) withTimeout(ctx context.Context, factor time.Duration) (context.Context, context.CancelFunc) {
+	switch {
+	case q.Timeout == 0:
 		return context.WithCancel(ctx)
+	case q.Limit == 0:
+		return progress.WithTimeout(ctx, factor*q.Timeout)
 	}
-	return progress.WithTimeout(ctx, timeout)
+	ctx, endLimit := context.WithTimeout(ctx, factor*max(q.Limit, q.Timeout))
+	ctx, cancel := progress.WithTimeout(ctx, factor*q.Timeout)
+	return ctx, func() {
+		cancel()
+		endLimit()
+	}
 }
 
 // read requests a status that fits into one response.
@@ -152,9 +165,9 @@ func (q Question) read(ctx context.Context, server *Stream) (Status, error) {
 
 // readPages requests the status of all groups, one page at a time.
 func (q Question) readPages(ctx context.Context, server *Stream) (all Status, err error) {
-	for first, timeout := uint64(1), q.Timeout; ; timeout = laterPageFactor * q.Timeout {
+	for first, factor := uint64(1), time.Duration(1); ; factor = laterPageFactor {
 		var answer wire.ClientStatus
-		limited, cancel := withTimeout(ctx, timeout)
+		limited, cancel := q.withTimeout(ctx, factor)
 		err := server.CallAndDecode(limited, wire.ClientRequest{Method: wire.MethodStatusPage, Group: raft.GroupID(first)}, &answer)
 		cancel()
 		if err != nil {

@@ -3,15 +3,16 @@ package remote
 import (
 	"net"
 	"sync/atomic"
+	"time"
 
 	"github.com/oarlock/oarlock/internal/wire"
 )
 
-// streamWriter writes a Stream's messages in the background, in order. The Stream reads meanwhile, because only the
-// server's receipts can tell a slow write from one that is stuck. Closing the connection ends all writes.
+// streamWriter writes a Stream's messages in order. It writes long ones in the background, so that the Stream reads
+// meanwhile: only the server's receipts can tell a slow write from one that is stuck. Closing the connection ends all writes.
 type streamWriter struct {
 	conn     net.Conn
-	written  chan struct{} // closed when the latest write has ended; nil before the first
+	written  chan struct{} // closed when the latest background write has ended; nil before the first
 	bytes    int64         // the size of all requests so far
 	receipts wire.ReceiptPace
 	err      atomic.Pointer[error] // why the writer has closed the connection
@@ -28,16 +29,29 @@ func (w *streamWriter) sendRequest(r *wire.ClientRequest) {
 
 // sendReceipt sends a receipt if one is due, unless it would have to wait for an earlier write.
 func (w *streamWriter) sendReceipt() {
+	if w.isIdle() && w.receipts.Due() {
+		w.sendInBackground([]byte(wire.Receipt))
+	}
+}
+
+func (w *streamWriter) isIdle() bool {
 	select {
 	case <-w.written:
-		if w.receipts.Due() {
-			w.send([]byte(wire.Receipt))
-		}
+		return true
 	default:
+		return w.written == nil
 	}
 }
 
 func (w *streamWriter) send(message []byte) {
+	if len(message) < ReceiptsFromBytes && w.isIdle() {
+		w.write(message, time.Now().Add(DefaultSilenceMax))
+		return
+	}
+	w.sendInBackground(message)
+}
+
+func (w *streamWriter) sendInBackground(message []byte) {
 	previous, written := w.written, make(chan struct{})
 	w.written = written
 	go func() {
@@ -45,17 +59,22 @@ func (w *streamWriter) send(message []byte) {
 		if previous != nil {
 			<-previous
 		}
-		if err := w.write(message); err != nil {
+		w.write(message, time.Time{})
+	}()
+}
+
+func (w *streamWriter) write(message []byte, deadline time.Time) {
+	var err error
+	defer func() {
+		if err != nil {
 			w.err.CompareAndSwap(nil, &err)
 			_ = w.conn.Close() // this makes the Stream's read fail
 		}
 	}()
-}
-
-func (w *streamWriter) write(message []byte) (err error) {
 	defer RecoverAsError(&err)
-	_, err = w.conn.Write(message)
-	return err
+	if err = w.conn.SetWriteDeadline(deadline); err == nil {
+		_, err = w.conn.Write(message)
+	}
 }
 
 // wait returns when all writes have ended.

@@ -25,6 +25,8 @@ type Cluster struct {
 	Dialer remote.Dialer
 	// AwaitsLookups lets a slow lookup of a host name extend a timeout. Set it only for timeouts that the user has not set.
 	AwaitsLookups bool
+	// Limit is the user's timeout, or 0. A server that keeps making progress is awaited for at most this long.
+	Limit time.Duration
 	// StartAdvice returns advice on how to start the servers that do not answer, for error messages.
 	StartAdvice func() string
 }
@@ -41,7 +43,7 @@ func (c Cluster) TargetArgs(group raft.GroupID, chosen bool) string {
 // retryPause is the delay before a command repeats a request that has failed temporarily.
 const retryPause = 100 * time.Millisecond
 
-// StatusTimeout is how long a command waits for one member's status.
+// StatusTimeout is how long a command waits for a member whose status makes no progress.
 const StatusTimeout = 2 * time.Second
 
 // Answer is one member's response to a status request, or the error of that request.
@@ -51,7 +53,7 @@ type Answer struct {
 	Status  client.Status
 	Err     error
 
-	ClockAhead time.Duration // as in remote.Answer
+	ClockAhead, Took time.Duration // as in remote.Answer
 }
 
 // Group returns the status of one group. ok is false if the server has not reported it.
@@ -61,6 +63,9 @@ func (a *Answer) Group(id raft.GroupID) (_ client.GroupStatus, ok bool) {
 	}
 	return FindGroup(a.Status, id)
 }
+
+// distanceAllowance returns the time that the network adds to a new connection and a few requests to this server.
+func (a *Answer) distanceAllowance() time.Duration { return 4 * a.Took }
 
 func (a *Answer) isLeader(group raft.GroupID) bool {
 	g, ok := a.Group(group)
@@ -94,7 +99,7 @@ func (c Cluster) newMemberSurvey(addresses map[raft.ServerID]string, group raft.
 func (s *memberSurvey) each(yield func(Answer) bool) {
 	for a := range s.Answers(context.Background()) {
 		for id, address := range s.members {
-			if address == a.Address && !yield(Answer{ID: id, Address: address, Status: a.Status, Err: a.Err, ClockAhead: a.ClockAhead}) {
+			if address == a.Address && !yield(Answer{ID: id, Address: address, Status: a.Status, Err: a.Err, ClockAhead: a.ClockAhead, Took: a.Took}) {
 				return
 			}
 		}
@@ -102,7 +107,7 @@ func (s *memberSurvey) each(yield func(Answer) bool) {
 }
 
 func (c Cluster) question(group raft.GroupID, timeout time.Duration) remote.Question {
-	return remote.Question{Dialer: c.Dialer, Group: group, Timeout: timeout, Strict: !c.AwaitsLookups}
+	return remote.Question{Dialer: c.Dialer, Group: group, Timeout: timeout, Limit: c.Limit, Strict: !c.AwaitsLookups}
 }
 
 // Ask returns a server's status, with one group, or with all groups if group is 0.

@@ -31,7 +31,7 @@ func (c Cluster) AskLeader(ctx context.Context, group raft.GroupID, waitMax time
 		if o, err = c.FindLeader(ctx, group, waitMax-time.Since(began)); err != nil {
 			return at, o, err
 		}
-		if at, err = c.queryLeader(ctx, group, o.Leader.Address, since); err == nil {
+		if at, err = c.queryLeader(ctx, group, o.Leader, since); err == nil {
 			return at, o, nil
 		}
 		if time.Since(began) >= waitMax || ctx.Err() != nil {
@@ -41,13 +41,14 @@ func (c Cluster) AskLeader(ctx context.Context, group raft.GroupID, waitMax time
 	}
 }
 
-func (c Cluster) queryLeader(ctx context.Context, group raft.GroupID, address string, since time.Time) (at LeaderReport, err error) {
-	cl, err := client.New(client.Options{Dial: c.Dialer.Dial, Cluster: c.Dialer.Cluster, Servers: []string{address}, Group: group, Sessionless: true})
+func (c Cluster) queryLeader(ctx context.Context, group raft.GroupID, leader *Answer, since time.Time) (at LeaderReport, err error) {
+	cl, err := client.New(client.Options{Dial: c.Dialer.Dial, Cluster: c.Dialer.Cluster, Servers: []string{leader.Address}, Group: group, Sessionless: true})
 	if err != nil {
 		return at, err
 	}
 	defer cl.Close() //nolint:errcheck // The client has no session to close.
-	ctx, cancel := context.WithTimeout(ctx, c.Config.Timing.ElectionTimeoutMax+StatusTimeout)
+	electionTimeout := c.Config.Timing.ElectionTimeoutMax
+	ctx, cancel := context.WithTimeout(ctx, electionTimeout+StatusTimeout+leader.distanceAllowance())
 	defer cancel()
 	for began := time.Now(); ; remote.Sleep(ctx, c.Config.Timing.HeartbeatInterval/2) {
 		// Request the members before the status. The status reflects the leader's last turn, and Members forces a new turn,
@@ -64,7 +65,7 @@ func (c Cluster) queryLeader(ctx context.Context, group raft.GroupID, address st
 		}
 		at.recentSilence = asked.Sub(since)
 		// A live follower answers every heartbeat, so waiting for one election timeout is enough.
-		if since.IsZero() || at.allReachable() || asked.Sub(began) >= c.Config.Timing.ElectionTimeoutMax {
+		if since.IsZero() || at.allReachable() || asked.Sub(began) >= electionTimeout {
 			return at, nil
 		}
 	}

@@ -137,7 +137,7 @@ func (c Cluster) loadNewestCatalog(answers []Answer, timeout time.Duration) (*ca
 		if err != nil {
 			return nil, err
 		}
-		ctx, cancel := context.WithTimeout(context.Background(), timeout)
+		ctx, cancel := context.WithTimeout(context.Background(), timeout+a.distanceAllowance())
 		state, err := catalog.Load(ctx, cl, client.Consistency{Level: raft.Stale})
 		cancel()
 		if err = errors.Join(err, cl.Close()); err == nil {

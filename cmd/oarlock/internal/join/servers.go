@@ -16,7 +16,7 @@ import (
 
 // ask returns the status of the server at an address, with its default group.
 func (r *Request) ask(conf *config.Config, address string, timeout time.Duration) (client.Status, error) {
-	return inspect.Cluster{Config: conf, Dialer: r.Dialer(conf, r.ClientTLS)}.Ask(address, raft.DefaultGroup, timeout)
+	return inspect.Cluster{Config: conf, Dialer: r.Dialer(conf, r.ClientTLS), Limit: r.Timeout}.Ask(address, raft.DefaultGroup, timeout)
 }
 
 // refuseRunning fails if a server with the new id answers at the address. Two running servers must never share an id.
