@@ -116,7 +116,7 @@ type FillResult uint8
 const (
 	// FillRead means that entries were read.
 	FillRead FillResult = 1
-	// FillDropped means that the range could not be read now; the Node will probe again.
+	// FillDropped means that the range could not be read now; the Node will ask again.
 	FillDropped FillResult = 2
 	// FillCompacted means that the range is no longer in the log: the follower needs a snapshot.
 	FillCompacted FillResult = 3

@@ -228,8 +228,8 @@ func (n *Node) handleBootstrapResponse(m *Message) {
 	if n.role == RoleLeader && m.Birth.Complete {
 		// A new member has just received the bootstrap record. It refused all earlier messages, so the leader probes it
 		// again.
-		if p := n.leadership.progressOf(m.From, m.FromStore); p != nil && p.state == ProgressProbe && p.match == 0 {
-			p.probeSent = false
+		if p := n.leadership.progressOf(m.From, m.FromStore); p != nil && p.probeSent && p.match == 0 {
+			n.checkArrival(p)
 		}
 	}
 	if n.bootstrapped || n.hardState.Lost && n.bootstrap.record.IsZero() {

@@ -268,7 +268,7 @@ func (n *Node) advanceCatchUp(m Membership) {
 		if p == nil {
 			continue // The new voter is this leader itself, which has no progress record.
 		}
-		p.updateCatchUpRound(n.commit, now, n.config.ElectionTimeoutMin)
+		p.updateCatchUpRound(n.commit, now, n.memberTimeoutMin(p))
 		switch {
 		case p.incompatible != "":
 			n.abortChange(m, v, p.incompatible)
@@ -280,7 +280,7 @@ func (n *Node) advanceCatchUp(m Membership) {
 			n.abortChange(m, v, "it does not catch up")
 			return
 		}
-		ready = ready && p.isCaughtUp(now, n.config.ElectionTimeoutMin) && n.isReachable(p.member)
+		ready = ready && p.isCaughtUp(now, n.memberTimeoutMin(p)) && n.isReachable(p.member)
 	}
 	if !ready {
 		n.leadership.caughtUpAt = 0
@@ -315,7 +315,7 @@ func (n *Node) unprovenVoter(m Membership) *progress {
 		return nil
 	}
 	// A member that reports no executed index for a whole election timeout runs a version that never does.
-	mayReport := n.clock.now-n.leadership.caughtUpAt < n.config.ElectionTimeoutMax
+	mayReport := n.clock.now-n.leadership.caughtUpAt < n.timeoutMax()
 	for _, v := range m.newVoters() {
 		p := n.leadership.progressOf(v.ID, v.Store)
 		if p != nil && p.applied < n.memberships[len(n.memberships)-1].Index && (p.applied != 0 || mayReport) {
@@ -351,11 +351,15 @@ func (p *progress) updateCatchUpRound(last Index, now, enough time.Duration) {
 	if p.match < p.catchUpTarget {
 		return
 	}
-	if p.lastRoundFast = now-p.catchUpStartedAt < enough; p.lastRoundFast {
+	took := now - p.catchUpStartedAt
+	p.lastRoundFast = took < enough
+	switch {
+	case p.lastRoundFast:
 		p.slowRounds = 0
-	} else {
+	case took > p.lastRoundTook*3/4: // A member whose rounds become shorter is catching up, however long that takes.
 		p.slowRounds++
 	}
+	p.lastRoundTook = took
 	p.catchUpTarget, p.catchUpStartedAt = last, now
 }
 
@@ -441,7 +445,7 @@ func (n *Node) describeMissingMajority(voters []Member, able func(Member) bool) 
 
 // wasJustElected reports whether this leader was elected so recently that healthy members may not have responded yet.
 func (n *Node) wasJustElected() bool {
-	return n.clock.now-n.leadership.electedAt < n.config.ElectionTimeoutMax
+	return n.clock.now-n.leadership.electedAt < n.timeoutMax()
 }
 
 func (n *Node) hasMajority(voters []Member, ok func(Member) bool) bool {
@@ -454,7 +458,7 @@ func (n *Node) isReachable(m Member) bool {
 		return true
 	}
 	p := n.leadership.progressOf(m.ID, m.Store)
-	return p != nil && p.responded && !p.lostLog && n.clock.now-p.respondedAt < n.config.ElectionTimeoutMax
+	return p != nil && p.responded && !p.lostLog && n.clock.now-p.respondedAt < n.memberTimeoutMax(p)
 }
 
 // canReplicate reports whether a member is reachable and can receive log entries. A member that must install a snapshot

@@ -114,7 +114,7 @@ func (n *Node) advanceClock(now time.Duration) {
 			n.restartElectionTimer(now)
 			n.election.pauseGraceUsed = true
 		}
-		c.expectedWakeAt = now
+		c.expectedWakeAt, n.delays.validFrom = now, now
 		if !n.saves.pauseGraceUsed { // Give the disk more time, because it may have been paused too.
 			n.saves.progressedAt, n.saves.pauseGraceUsed = now, true
 		}
@@ -132,6 +132,7 @@ func (l *leaderState) discountPause(late time.Duration) {
 	for _, p := range l.progress {
 		p.respondedAt, p.addedAt, p.advancedAt, p.removedAt = p.respondedAt+late, p.addedAt+late, p.advancedAt+late, p.removedAt+late
 		p.progressedAt += late
+		p.timedRound = 0
 	}
 }
 
@@ -162,16 +163,16 @@ func (n *Node) roleDeadline() time.Duration {
 	case n.role != RoleLeader:
 		switch {
 		case n.isCatchingUpToJoin():
-			return min(n.election.timeoutAt, n.forwardDeadline())
+			return min(n.election.timerEnd(), n.forwardDeadline())
 		case !n.canCampaign() && !n.needsRemovalProbe():
 			return n.forwardDeadline()
 		}
 		return min(n.electionDueAt(), n.forwardDeadline())
 	}
 	l := &n.leadership
-	at := min(l.nextHeartbeatAt, l.quorumContactAt+n.config.ElectionTimeoutMax, n.readRoundAt(), l.widenAt())
+	at := min(l.nextHeartbeatAt, max(n.clock.now, l.quorumContactAt+n.timeoutMax()), n.readRoundAt(), l.widenAt())
 	if t := l.transfer; t != nil {
-		at = min(at, t.startedAt+n.config.ElectionTimeoutMax)
+		at = min(at, t.startedAt+t.timeout)
 	}
 	if n.isOnlyMember() {
 		// A sole member sends no heartbeats. While an expiry is pending, it still wakes up regularly. Otherwise it
@@ -228,7 +229,11 @@ func (n *Node) Tick(now time.Duration) {
 
 func (n *Node) tickLeader(now time.Duration) {
 	l := &n.leadership
-	if now-l.quorumContactAt >= n.config.ElectionTimeoutMax && !n.isOnlyMember() {
+	if now-l.quorumContactAt >= n.timeoutMax() {
+		// A round is confirmed late if its heartbeats wait in a queue. Responses that keep arriving are enough.
+		l.quorumContactAt = max(l.quorumContactAt, n.lastQuorumContact())
+	}
+	if now-l.quorumContactAt >= n.timeoutMax() && !n.isOnlyMember() {
 		n.stepDown(now, "no quorum answered for an election timeout")
 		return
 	}

@@ -20,7 +20,8 @@ type Config struct {
 
 	// ElectionTimeoutMin and ElectionTimeoutMax are the bounds of the random time without a leader after which a server
 	// starts an election (dissertation 3.4). A leader that has no answer from a quorum for ElectionTimeoutMax steps
-	// down. Defaults: 300 ms and 600 ms.
+	// down. Both are raised while the network or the disks are too slow for them (Node.ElectionTimeouts). Defaults:
+	// 300 ms and 600 ms.
 	ElectionTimeoutMin time.Duration
 	ElectionTimeoutMax time.Duration
 	// HeartbeatInterval is the time between the heartbeats of an idle leader, at most a third of ElectionTimeoutMin.

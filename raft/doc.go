@@ -26,6 +26,7 @@ run:
 	SnapshotFirst  members with an empty log get the snapshot, although the log is complete
 	CacheFrom      reports the first log index that the server has cached in memory
 	Unreachable    messages to another server were lost
+	Congested      messages to or from another server wait behind large ones
 
 # Actions
 
@@ -88,7 +89,7 @@ Code, messages and documents use these terms:
 
 # Sections of the dissertation
 
-	3.3, 3.4  terms, elections, election timeouts      election.go, clock.go
+	3.3, 3.4  terms, elections, election timeouts      election.go, clock.go, timeouts.go
 	3.5, 3.6  replication, log matching, commitment    replicate.go, follow.go, term_index.go
 	3.6.2     only own-term entries commit by counting replicate.go
 	3.8       persisted state before answering         saves.go

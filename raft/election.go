@@ -6,7 +6,9 @@ import "time"
 type electionState struct {
 	randomState uint64
 	timeoutAt   time.Duration // timeoutAt is the time at which the election timer expires. See electionDueAt.
-	held        bool          // held is true while the server postpones an election that is due.
+	// postponedUntil is until when congestion explains the leader's silence, and leaderMessageAt is when that began.
+	postponedUntil, leaderMessageAt time.Duration
+	held                            bool // held is true while the server postpones an election that is due.
 	// pauseGraceUsed is true if the election timer was restarted because the process had been paused, and nothing else has
 	// restarted it since.
 	pauseGraceUsed bool
@@ -21,7 +23,7 @@ type electionState struct {
 	leaderlessTimeouts int
 
 	// leaderConfirmedAt is when the leader last reported a newly confirmed round, which proves that it has a quorum.
-	// For ElectionTimeoutMin after that, this server grants no vote or pre-vote (dissertation 4.2.3 and 9.6). A leader
+	// For an election timeout after that, this server grants no vote or pre-vote (dissertation 4.2.3 and 9.6). A leader
 	// that can send but not receive confirms no rounds, so it cannot block elections (openraft#2080).
 	leaderConfirmedAt time.Duration
 	leaderConfirmed   bool
@@ -77,18 +79,31 @@ func (n *Node) restartElectionTimer(now time.Duration) {
 	e := &n.election
 	e.pauseGraceUsed, e.executedAtTimerStart = false, n.executedIndex()
 	e.randomState += 0x9e3779b97f4a7c15
-	spread := uint64(n.config.ElectionTimeoutMax - n.config.ElectionTimeoutMin)
-	e.timeoutAt = now + n.config.ElectionTimeoutMin + time.Duration(mix64(e.randomState)%spread)
+	e.timeoutAt = now + n.randomTimeout()
 }
+
+// randomTimeout returns the length of the current election timer, within the bounds that are now in force.
+func (n *Node) randomTimeout() time.Duration {
+	spread := n.config.ElectionTimeoutMax - n.config.ElectionTimeoutMin
+	offset := time.Duration(mix64(n.election.randomState) % uint64(spread))
+	minimum, maximum := n.ElectionTimeouts()
+	if minimum != n.config.ElectionTimeoutMin {
+		offset = time.Duration(float64(offset) / float64(spread) * float64(maximum-minimum))
+	}
+	return minimum + offset
+}
+
+// timerEnd returns when the election timer expires.
+func (e *electionState) timerEnd() time.Duration { return max(e.timeoutAt, e.postponedUntil) }
 
 // electionDueAt returns when this server may ask for pre-votes. A candidate votes for itself, so it must outwait its
 // promise, whatever has set the timer. Only a transfer request starts an election earlier (lease.go).
 func (n *Node) electionDueAt() time.Duration {
 	e := &n.election
-	if n.hasActivePromise(e.timeoutAt) {
+	if n.hasActivePromise(e.timerEnd()) {
 		return e.promisedAt + n.config.ElectionTimeoutMin
 	}
-	return e.timeoutAt
+	return e.timerEnd()
 }
 
 // mayLead reports whether this server is a voter, or was a voter before a membership that may still be uncommitted. A
@@ -114,7 +129,7 @@ func (n *Node) hasActiveLeader(now time.Duration) bool {
 	if n.role == RoleLeader {
 		return n.hasRecentQuorum(now) || n.hadQuietQuorum(now)
 	}
-	return n.election.leaderConfirmed && now-n.election.leaderConfirmedAt < n.config.ElectionTimeoutMin
+	return n.election.leaderConfirmed && now-n.election.leaderConfirmedAt < n.timeoutMin()
 }
 
 // isLogUpToDate reports whether a candidate's log is at least as up to date as this server's log (dissertation 3.6.1).
@@ -137,6 +152,7 @@ func (n *Node) becomeFollower(now time.Duration, term Term, leader peer) {
 	changed := n.role != RoleFollower || n.leader != leader
 	if leader != n.leader {
 		n.scheduleReadRetry()
+		n.election.postponedUntil = 0
 	}
 	n.role, n.leader = RoleFollower, leader
 	n.election.archiveVotes()
@@ -195,9 +211,11 @@ func (n *Node) requestVotes(t MessageType, term Term, forced bool) {
 			LastIndex: n.terms.last(), LastTerm: n.terms.lastTerm(),
 		}
 		if t == MessagePreVoteRequest {
+			m.Round = Round(max(n.clock.now, 0))
 			n.queueMessage(m, 0) // A pre-vote only proposes a term, so it need not wait for a save.
 			continue
 		}
+		m.Promise = n.announcedTimeout()
 		n.sendAfterHardState(m, 0)
 	}
 }
@@ -217,7 +235,7 @@ func (n *Node) handlePreVoteRequest(now time.Duration, m *Message) {
 	case !n.isLogUpToDate(m.LastIndex, m.LastTerm):
 		n.rejectVote(m, MessagePreVoteResponse, "its log is behind")
 	default:
-		n.queueMessage(Message{Type: MessagePreVoteResponse, To: m.From, ToStore: m.FromStore, Term: m.Term}, 0)
+		n.queueMessage(n.voteResponse(m, MessagePreVoteResponse, m.Term), 0)
 	}
 }
 
@@ -249,9 +267,19 @@ func (n *Node) handleVoteRequest(now time.Duration, m *Message) {
 	default:
 		n.setHardState(HardState{Term: m.Term, Vote: m.From, VoteStore: m.FromStore})
 		n.restartElectionTimer(now)
+		n.learnTimeout(m.From, max(m.Promise, n.delays.needed))
 		n.trace(Trace{Kind: TraceVoteGranted, Server: m.From})
-		n.sendAfterHardState(Message{Type: MessageVoteResponse, To: m.From, ToStore: m.FromStore, Term: m.Term}, 0)
+		n.sendAfterHardState(n.voteResponse(m, MessageVoteResponse, m.Term), 0)
 	}
+}
+
+// voteResponse returns a response to m that grants the vote or pre-vote.
+func (n *Node) voteResponse(m *Message, t MessageType, term Term) Message {
+	response := Message{Type: t, To: m.From, ToStore: m.FromStore, Term: term}
+	if t == MessagePreVoteResponse {
+		response.Round, response.Time = m.Round, int64(n.delays.sync.median())
+	}
+	return response
 }
 
 func (n *Node) rejectVote(m *Message, t MessageType, reason string) {
@@ -259,7 +287,9 @@ func (n *Node) rejectVote(m *Message, t MessageType, reason string) {
 	if n.hardState.Term == 0 {
 		return // Do not respond: this server has lost its whole log, and peers drop a response without a term.
 	}
-	n.sendAfterHardState(Message{Type: t, To: m.From, ToStore: m.FromStore, Term: n.hardState.Term, Reject: true}, 0)
+	response := n.voteResponse(m, t, n.hardState.Term)
+	response.Reject = true
+	n.sendAfterHardState(response, 0)
 }
 
 // adoptNewerTerm reports whether m has a newer term. If the sender is a member, this server becomes a follower in that
@@ -275,6 +305,7 @@ func (n *Node) adoptNewerTerm(now time.Duration, m *Message) bool {
 }
 
 func (n *Node) handlePreVoteResponse(now time.Duration, m *Message) {
+	n.measurePreVote(now, m)
 	if m.Reject && n.adoptNewerTerm(now, m) {
 		return
 	}

@@ -22,6 +22,7 @@ func (n *Node) acceptLeaderMessage(now time.Duration, m *Message) bool {
 		n.becomeFollower(now, m.Term, m.sender())
 	}
 	n.restartElectionTimer(now)
+	n.election.leaderMessageAt = now
 	n.election.campaignDelayed, n.election.leaderCommit = false, max(n.election.leaderCommit, m.Commit)
 	if m.Confirmed > n.election.confirmedRound {
 		n.election.leaderlessTimeouts = 0
@@ -37,13 +38,14 @@ func (n *Node) handleHeartbeatRequest(now time.Duration, m *Message) {
 	if !n.acceptLeaderMessage(now, m) {
 		return
 	}
+	n.learnTimeout(m.From, m.Promise)
 	if term, ok := n.terms.termAt(m.PrevIndex); m.Commit > 0 && m.Commit == m.PrevIndex && ok && term == m.PrevTerm {
 		n.commitTo(m.Commit)
 	}
 	response := Message{
 		Type: MessageHeartbeatResponse, To: m.From, ToStore: m.FromStore, Term: n.hardState.Term, Round: m.Round,
 		LastIndex: n.terms.last(), LastTerm: n.terms.lastTerm(), WantSnapshot: n.asksForSnapshot(), Promise: n.promiseDuration(),
-		Applied: n.reportedExecutedIndex(), Full: n.diskFull, KindMax: kindMax,
+		Applied: n.reportedExecutedIndex(), Full: n.diskFull, KindMax: kindMax, Time: int64(n.delays.sync.median()),
 	}
 	if n.canCampaign() {
 		response.Priority = n.config.Priority

@@ -44,7 +44,7 @@ func (n *Node) hasFreeSpace(m Member) bool {
 		return true
 	}
 	p := n.leadership.progressOf(m.ID, m.Store)
-	return p != nil && !p.diskFull && !p.lostLog && n.clock.now-n.leadership.electedAt < n.config.ElectionTimeoutMax
+	return p != nil && !p.diskFull && !p.lostLog && n.clock.now-n.leadership.electedAt < n.timeoutMax()
 }
 
 // canStoreEntries reports whether a voter has free space and keeps up, so that it can help to commit new entries. The
@@ -56,7 +56,7 @@ func (n *Node) canStoreEntries(m Member) bool {
 	}
 	p := n.leadership.progressOf(m.ID, m.Store)
 	return p != nil && !p.diskFull && n.isReachable(m) && p.match >= n.leadership.commitSamples.older &&
-		(len(p.inflight) == 0 || n.clock.now-p.progressedAt < n.config.ElectionTimeoutMax)
+		(len(p.inflight) == 0 || n.clock.now-p.progressedAt < n.memberTimeoutMax(p) || n.clock.now < p.congestedUntil)
 }
 
 // withholdsEntries reports whether the leader sends no new entries to a follower with a full disk. While the other voters
@@ -90,7 +90,7 @@ func (n *Node) transferIfDiskFull() {
 	}
 	if p := n.successorWithFreeSpace(); p != nil {
 		// Delay the next attempt, in case this transfer fails.
-		n.leadership.nextDiskFullTransferAt = now + transferDelayTimeouts*n.config.ElectionTimeoutMax
+		n.leadership.nextDiskFullTransferAt = now + transferDelayTimeouts*n.timeoutMax()
 		n.beginTransfer(transfer{target: peer{p.member.ID, p.member.Store}, targetFixed: true, reason: "its disk is full"})
 	}
 }

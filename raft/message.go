@@ -184,12 +184,14 @@ type Message struct {
 	HintTerm  Term
 
 	// Round is the round that a heartbeat or append request opens or repeats, and that the response confirms. In a
-	// ReadIndexRequest it is the number of the request, and the response repeats it.
+	// ReadIndexRequest it is the number of the request, and in a PreVoteRequest the time on the sender's clock. The
+	// responses repeat it.
 	Round Round
 	// Confirmed is the latest heartbeat round that a quorum has answered. While it keeps increasing, the follower knows
 	// that the leader still has a quorum, and refuses to vote for other servers.
 	Confirmed Round
-	// Time is the leader's cluster time, in nanoseconds.
+	// Time is the leader's cluster time, in nanoseconds. In a HeartbeatResponse or PreVoteResponse it is how long the
+	// sender's saves take.
 	Time int64
 
 	// WantSnapshot, in a HeartbeatResponse, asks the leader for its snapshot even if the logs match, because the sender
@@ -200,7 +202,8 @@ type Message struct {
 	// Priority, in a HeartbeatResponse, is the sender's priority (Config.Priority), or zero if the sender cannot lead now.
 	Priority uint8
 	// Promise, in a HeartbeatResponse, is how long the sender will vote for no other server, by its own clock. Zero: no
-	// promise. See Node.Lease.
+	// promise. See Node.Lease. In a HeartbeatRequest or VoteRequest it is the ElectionTimeoutMin that the receiver should
+	// use, or zero if the configured one is long enough. No lease depends on that.
 	Promise time.Duration
 	// Applied, in a HeartbeatRequest or HeartbeatResponse, is the last entry that the sender's state machine has
 	// executed, and at least 1. Zero: the sender's version does not report it.

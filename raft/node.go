@@ -30,6 +30,7 @@ type Node struct {
 	snapshotFirst bool
 
 	clock      clock
+	delays     measuredDelays
 	election   electionState
 	leadership leaderState
 	install    Install
@@ -88,7 +89,7 @@ func NewNode(c Config, s State, now time.Duration) (*Node, error) {
 	n.saves.durableEnd = n.terms.next
 	n.sizes.next = n.terms.next
 	n.cacheFirst = n.terms.next
-	n.clock.now = now
+	n.clock.now, n.delays.validFrom = now, now
 	n.clock.observeLastEntry(n.terms.lastTerm(), max(s.Time, s.Snapshot.Time))
 	n.election.randomState = mix64(c.Seed ^ uint64(c.ID)*0x9e3779b97f4a7c15 ^ uint64(c.Group))
 	n.restartElectionTimer(now)
@@ -208,6 +209,9 @@ func (n *Node) pendingActions() *Actions { return &n.actionBuffers[n.currentBuff
 func (n *Node) Saved(now time.Duration, seq SaveSeq) {
 	if !n.beginInput(now) || seq > n.saves.lastIssued {
 		return
+	}
+	if seq > n.saves.lastCompleted {
+		n.recordSync(n.clock.now - n.saves.progressedAt)
 	}
 	n.saves.recordCompletion(n.clock.now, seq)
 	switch n.role {

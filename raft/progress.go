@@ -17,18 +17,35 @@ type progress struct {
 
 	incompatible string // incompatible is the reason that Node.Incompatible has reported, or empty.
 
-	probeSent bool  // probeSent is true while a probe is unanswered.
-	probeEnd  Index // probeEnd is the index after the last entry of the latest probe.
+	// probe is the unanswered append of the Probe state, if probeSent is true. It was sent in the round probeRound.
+	probe      inflightAppend
+	probeSent  bool
+	probeRound Round
+	// checks counts the empty appends that have asked for the unanswered ones since progressedAt, the last at checkedAt.
+	checks    int
+	checkedAt time.Duration
+	// lossReported is true if the transport may have lost one of the unanswered appends. No entries follow them then.
+	lossReported bool
+	window       int // window, if it is not zero, lowers the limit on the bytes in flight (Node.LimitInflight).
+
 	// progressedAt is when match last increased, or when an append was sent while none was in flight.
 	progressedAt time.Duration
-	respondedAt  time.Duration // respondedAt is the time of the member's latest response.
-	responded    bool
+	// answeredAt is the time of the member's latest response. respondedAt also counts other signs of life.
+	answeredAt, respondedAt time.Duration
+	responded               bool
+	congestedUntil          time.Duration // congestedUntil is until when congestion explains the member's silence.
 	// disconnected is true if a connection to the member failed, and the member has not answered any later round.
 	disconnected      bool
 	disconnectedRound Round // disconnectedRound is the leader's latest round when the connection failed.
 
-	fillSeq   uint64 // fillSeq identifies the Fill in progress, or is zero.
-	fillFirst Index
+	roundTrip  delaySamples
+	timedRound Round // timedRound is the heartbeat that measures the next round trip, or zero. It was sent at timedAt.
+	timedAt    time.Duration
+	sync       time.Duration // sync is the time of a save, as the member last reported it.
+
+	fillSeq     uint64 // fillSeq identifies the Fill in progress, or is zero.
+	fillFirst   Index
+	fillRetryAt time.Duration // fillRetryAt is the earliest time for a Fill after one that failed.
 
 	offeredSnapshot SnapshotMeta // offeredSnapshot is the snapshot on offer in the Snapshot state.
 	offeredAt       time.Duration
@@ -56,7 +73,8 @@ type progress struct {
 	snapshotBytesFetched int64
 	catchUpTarget        Index         // catchUpTarget is the commit index at the start of the current catch-up round.
 	catchUpStartedAt     time.Duration // catchUpStartedAt is when the current catch-up round started.
-	slowRounds           int           // slowRounds counts consecutive catch-up rounds that took too long.
+	slowRounds           int           // slowRounds counts the slow catch-up rounds that gained nothing, since a fast one.
+	lastRoundTook        time.Duration // lastRoundTook is the length of the last catch-up round.
 	lastRoundFast        bool          // lastRoundFast is true if the last catch-up round finished in time.
 
 	removalIndex Index         // removalIndex is the entry that removed the member, or zero.
@@ -73,7 +91,7 @@ type inflightAppend struct {
 
 func (p *progress) recordSend(now time.Duration, next Index, bytes int) {
 	if len(p.inflight) == 0 {
-		p.progressedAt = now
+		p.progressedAt, p.checks = now, 0
 	}
 	p.inflight = append(p.inflight, inflightAppend{next: next, bytes: bytes})
 	p.inflightBytes += bytes
@@ -88,9 +106,11 @@ func (p *progress) recordAck(now time.Duration, match Index) bool {
 	}
 	p.inflight = append(p.inflight[:0], p.inflight[k:]...)
 	p.next = max(p.next, match+1)
+	p.lossReported = p.lossReported && p.awaitsAnswer()
 	if match <= p.match {
 		return false
 	}
+	p.checks = 0
 	p.match, p.progressedAt, p.advancedAt, p.snapshotBytesFetched = match, now, now, 0
 	return true
 }
@@ -100,42 +120,71 @@ func (p *progress) recordAck(now time.Duration, match Index) bool {
 func (p *progress) enterState(state ProgressState, next Index) {
 	p.state, p.next = state, next
 	p.inflight, p.inflightBytes = p.inflight[:0], 0
-	p.probeSent, p.probeEnd, p.fillSeq = false, indexMax, 0
+	p.probeSent, p.lossReported = false, false
+	p.fillSeq = 0
 	if state != ProgressSnapshot {
 		p.offeredSnapshot = SnapshotMeta{}
 	}
 }
 
-// retryIndex returns the index from which to resend after a message was lost. A probe is repeated at the same index.
-// match is not a useful start then: it is zero until the first response, and the log may begin far above it.
-func (p *progress) retryIndex() Index {
-	if p.state == ProgressProbe {
-		return p.next
+// startStreaming ends the Probe state, because the logs are known to match up to next. An unanswered probe stays in
+// flight: a heartbeat response can overtake it.
+func (p *progress) startStreaming(now time.Duration) {
+	probe, unanswered, lossReported := p.probe, p.probeSent && p.probe.next > p.next, p.lossReported
+	p.enterState(ProgressStream, p.next)
+	if unanswered {
+		p.recordSend(now, probe.next, probe.bytes)
+		p.lossReported = lossReported
 	}
-	return p.match + 1
 }
 
-// isWindowFull reports whether the appends in flight have reached the limit on messages or bytes.
+// reportedState returns the state for Status. A member whose appends are in doubt counts as being probed.
+func (p *progress) reportedState() ProgressState {
+	if p.state == ProgressStream && (p.lossReported || p.disconnected) {
+		return ProgressProbe
+	}
+	return p.state
+}
+
+// awaitsAnswer reports whether an append is unanswered.
+func (p *progress) awaitsAnswer() bool { return p.probeSent || len(p.inflight) > 0 }
+
+// lastSent returns the last entry of the latest append, while awaitsAnswer is true.
+func (p *progress) lastSent() Index {
+	if p.probeSent {
+		return p.probe.next - 1
+	}
+	return p.next - 1
+}
+
+// windowBytes returns the limit on the bytes in flight.
+func (p *progress) windowBytes(c *Config) int {
+	if p.window == 0 {
+		return c.InflightBytesMax
+	}
+	return min(p.window, c.InflightBytesMax)
+}
+
+// messageBytes returns the limit on the size of the next append.
+func (p *progress) messageBytes(c *Config) int { return min(c.MessageBytesMax, p.windowBytes(c)) }
+
+// isWindowFull reports whether no entries may follow the appends in flight.
 func (p *progress) isWindowFull(c *Config) bool {
-	return len(p.inflight) >= c.InflightMessagesMax || p.inflightBytes >= c.InflightBytesMax
+	return p.lossReported || len(p.inflight) >= c.InflightMessagesMax || p.inflightBytes >= p.windowBytes(c)
 }
 
-// hasReceivedAll reports whether a member whose log ends at index and term has received everything that was sent to it.
-// own is the leader's term. An entry of that term can only have come from this leader, so it has arrived even if the
-// member has not saved it yet.
-func (p *progress) hasReceivedAll(index Index, term, own Term) bool {
-	sent := p.next
-	if p.state == ProgressProbe {
-		sent = p.probeEnd
+// isCheckDue reports whether the leader must ask if its unanswered appends have arrived. It asks at once after a reported
+// loss. Otherwise it waits, and doubles the wait each time, because the appends are probably only slow.
+func (p *progress) isCheckDue(now time.Duration, c *Config) bool {
+	if p.lossReported && p.checks == 0 {
+		return !p.disconnected
 	}
-	return term == own && index+1 >= sent
+	wait := stallHeartbeats * c.HeartbeatInterval << min(p.checks, checkDoublingsMax)
+	return p.awaitsAnswer() && now-max(p.progressedAt, p.checkedAt) > wait
 }
 
-// isStalled reports whether an append has been unanswered for so long that it must be considered lost. This is only a
-// fallback: a working connection loses nothing, and Unreachable reports a broken one.
-func (p *progress) isStalled(now time.Duration, c *Config) bool {
-	return (p.probeSent || len(p.inflight) > 0) && now-p.progressedAt > stallHeartbeats*c.HeartbeatInterval
-}
-
-// stallHeartbeats is the number of heartbeat intervals after which an unanswered append is sent again.
-const stallHeartbeats = 4
+const (
+	// stallHeartbeats is the number of heartbeat intervals after which a small request without an answer is repeated.
+	stallHeartbeats   = 4
+	checkDoublingsMax = 2
+)

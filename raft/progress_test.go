@@ -244,7 +244,9 @@ func TestAppendIsNotResentToAFollowerWithASlowDisk(t *testing.T) {
 		})
 		p.receive(3, Message{Type: MessageHeartbeatResponse, Term: term, Round: p.h.node.leadership.round})
 	}
-	require.Empty(t, p.takeSentTo(2, MessageAppendRequest))
+	for _, m := range p.takeSentTo(2, MessageAppendRequest) {
+		require.Equal(t, m.First, m.Next)
+	}
 }
 
 // A delayed rejection must not move the next index below match (etcd pull request 1207). Nor may it make the leader
@@ -287,16 +289,18 @@ func TestEventsForAnotherStoreDoNotChangeProgress(t *testing.T) {
 	p := startScripted(t, 3, nil, nil)
 	p.becomeLeader(2, 3)
 	of := p.h.node.leadership.progressOf(2, storeOf(2, 1))
-	require.Equal(t, ProgressStream, of.state)
+	require.Equal(t, ProgressStream, of.reportedState())
 	p.h.node.Unreachable(p.now, 2, storeOf(2, 2))
-	require.Equal(t, ProgressStream, of.state)
+	require.Equal(t, ProgressStream, of.reportedState())
 	p.h.node.Unreachable(p.now, 2, storeOf(2, 1))
-	require.Equal(t, ProgressProbe, of.state)
+	require.Equal(t, ProgressProbe, of.reportedState())
+	p.runFor(p.h.node.config.HeartbeatInterval)
 	p.receiveAck(2, p.h.node.terms.next-1)
-	require.Equal(t, ProgressStream, of.state)
+	require.Equal(t, ProgressStream, of.reportedState())
 	p.h.node.Unreachable(p.now, 2, StoreID{})
-	require.Equal(t, ProgressProbe, of.state, "no store stands for all")
+	require.Equal(t, ProgressProbe, of.reportedState(), "no store stands for all")
 
+	p.runFor(p.h.node.config.HeartbeatInterval)
 	p.receiveAck(2, p.h.node.terms.next-1)
 	p.timing.cacheLag, p.timing.fillDelay = 0, time.Hour
 	_, err := p.h.propose(3)

@@ -141,7 +141,7 @@ func (n *Node) Sleep(now time.Duration, link func(Member) LinkState) (sleeps []S
 		case p.match < max(1, n.memberships[len(n.memberships)-1].Index) && !n.membership().IsVoter(p.member.ID, p.member.Store):
 			// Wake up later to contact this learner, whose log may not list it as a member yet. Any other member makes
 			// contact itself when it returns, by asking for pre-votes.
-			l.idle.learnerAt = now + learnerRetryTimeouts*n.config.ElectionTimeoutMax
+			l.idle.learnerAt = now + learnerRetryTimeouts*n.timeoutMax()
 		}
 	}
 	if !n.isQuorumAsleep() {
@@ -185,9 +185,9 @@ func (n *Node) isAbsent(p *progress, link LinkState) bool {
 	case link == LinkUp || p.removalIndex != 0:
 		return false
 	case link == LinkDown:
-		return !p.responded || now-p.respondedAt >= n.config.ElectionTimeoutMin
+		return !p.responded || now-p.respondedAt >= n.timeoutMin()
 	default:
-		return now-max(p.respondedAt, p.addedAt) >= n.config.ElectionTimeoutMax
+		return now-max(p.respondedAt, p.addedAt) >= n.timeoutMax()
 	}
 }
 
@@ -241,6 +241,7 @@ func (n *Node) KeepQuiet(now time.Duration, clusterTime int64, contacts []Contac
 	for _, contact := range contacts {
 		e := &n.election
 		e.leaderConfirmed, e.leaderConfirmedAt = true, max(e.leaderConfirmedAt, contact.At)
+		e.leaderMessageAt = max(e.leaderMessageAt, contact.At)
 		if contact.Ended {
 			n.quiet.on = false
 			n.restartElectionTimer(contact.At)
@@ -252,6 +253,7 @@ func (n *Node) recordContacts(contacts []Contact) {
 	l := &n.leadership
 	for _, contact := range contacts {
 		if p := l.progressOf(contact.Peer.ID, contact.Peer.Store); p != nil {
+			p.answeredAt = max(p.answeredAt, contact.At)
 			p.respondedAt, p.asleep = max(p.respondedAt, contact.At), !contact.Ended
 		}
 	}
@@ -266,10 +268,10 @@ func (n *Node) recordContacts(contacts []Contact) {
 	}))
 }
 
-// hadQuietQuorum reports whether this leader was quiet, and in contact with a quorum, within ElectionTimeoutMin.
+// hadQuietQuorum reports whether this leader was quiet, and in contact with a quorum, within an election timeout.
 func (n *Node) hadQuietQuorum(now time.Duration) bool {
 	at := n.leadership.idle.quorumAt
-	return at != 0 && now-at < n.config.ElectionTimeoutMin
+	return at != 0 && now-at < n.timeoutMin()
 }
 
 // Restless reports whether a quiet Node needs to wake for background work. The server must call Wake soon, but may delay
@@ -316,7 +318,7 @@ func (n *Node) quietDeadline() time.Duration {
 	consider(n.priorityTransferAt())
 	for _, p := range n.leadership.progress {
 		if !p.asleep && p.responded { // Wake up when the member becomes unreachable, to update the status.
-			consider(p.respondedAt + n.config.ElectionTimeoutMax + 1)
+			consider(p.respondedAt + n.memberTimeoutMax(p) + 1)
 		}
 	}
 	return at

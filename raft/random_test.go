@@ -264,11 +264,15 @@ func (r *randomDriver) heal() {
 // checkConvergence verifies that the cluster recovers after the faults have ended.
 func (r *randomDriver) checkConvergence() {
 	c := r.c
-	c.runUntil(10*electionTimeout, "a leader with a committed no-op", func() bool {
+	raised := electionTimeout // Late answers during the faults may have raised the timeouts.
+	for _, h := range c.hosts {
+		raised = max(raised, h.node.timeoutMax())
+	}
+	c.runUntil(10*raised, "a leader with a committed no-op", func() bool {
 		l := c.leader()
 		return l != nil && l.node.ownTermCommitted()
 	})
-	c.runFor(5 * electionTimeout) // Let any election that started before the faults ended finish.
+	c.runFor(5 * raised) // Let any election that started before the faults ended finish.
 	var index Index
 	c.runUntil(3*electionTimeout, "a proposal is taken", func() bool {
 		l := c.leader()

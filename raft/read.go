@@ -56,11 +56,11 @@ func (n *Node) ReadIndex(now time.Duration, id ReadID) error {
 	return nil
 }
 
-// hasRecentQuorum reports whether a quorum has confirmed a round that started within the last ElectionTimeoutMin and
+// hasRecentQuorum reports whether a quorum has confirmed a round that started within the last election timeout and
 // after the last pause of this process.
 func (n *Node) hasRecentQuorum(now time.Duration) bool {
 	l := &n.leadership
-	return n.role == RoleLeader && l.confirmedRound >= l.firstRoundAfterPause && l.confirmedRound > 0 && now-l.quorumContactAt < n.config.ElectionTimeoutMin
+	return n.role == RoleLeader && l.confirmedRound >= l.firstRoundAfterPause && l.confirmedRound > 0 && now-l.quorumContactAt < n.timeoutMin()
 }
 
 // ownTermCommitted reports whether an entry of the leader's own term is committed. Until then, the leader serves no
@@ -108,6 +108,9 @@ func (n *Node) startRound() {
 	}
 	l.narrow = narrow
 	if !narrow {
+		if l.heartbeatDue {
+			n.updateNeededTimeout()
+		}
 		l.heartbeatDue, l.roundAt = false, now
 		l.nextHeartbeatAt = n.onGrid(now + n.config.HeartbeatInterval)
 		// Delay the next heartbeats: the busy server has not processed earlier responses yet, and more heartbeats would slow it
@@ -148,7 +151,10 @@ func (n *Node) sendHeartbeat(p *progress) {
 	m := Message{
 		Type: MessageHeartbeatRequest, To: p.member.ID, ToStore: p.member.Store, Term: n.hardState.Term,
 		Round: n.leadership.round, Confirmed: n.leadership.confirmedRound, Time: n.clock.takeTimestamp(),
-		Applied: n.reportedExecutedIndex(),
+		Applied: n.reportedExecutedIndex(), Promise: n.announcedTimeout(),
+	}
+	if p.timedRound == 0 {
+		p.timedRound, p.timedAt = m.Round, n.clock.now
 	}
 	if commit := min(n.commit, p.match); commit > 0 {
 		if term, ok := n.terms.termAt(commit); ok {
@@ -170,6 +176,7 @@ func (n *Node) handleHeartbeatResponse(now time.Duration, m *Message) {
 		return
 	}
 	p.priority, p.promise = m.Priority, max(m.Promise, 0)
+	n.measureMember(p, m)
 	if m.Round >= p.confirmedRound { // Ignore a delayed response, which may come from before a restart.
 		if m.Applied != p.applied {
 			p.appliedAt = now
@@ -192,9 +199,8 @@ func (n *Node) handleHeartbeatResponse(now time.Duration, m *Message) {
 		if now-p.offeredAt >= n.config.HeartbeatInterval {
 			n.offerSnapshot(p, p.offeredSnapshot)
 		}
-	case p.isStalled(now, &n.config) && !p.hasReceivedAll(m.LastIndex, m.LastTerm, n.hardState.Term):
-		n.startProbing(p, p.retryIndex())
-		p.progressedAt = now
+	case p.isCheckDue(now, &n.config):
+		n.checkArrival(p)
 	}
 }
 

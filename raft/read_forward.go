@@ -61,7 +61,7 @@ func (n *Node) sendForwardedReads() {
 // expireReads fails the reads that have timed out with ErrNotLeader, and returns the remaining reads.
 func (n *Node) expireReads(list []forwardedRead) []forwardedRead {
 	k := 0
-	for ; k < len(list) && n.clock.now-list[k].arrivedAt >= forwardWaitTimeouts*n.config.ElectionTimeoutMax; k++ {
+	for ; k < len(list) && n.clock.now-list[k].arrivedAt >= forwardWaitTimeouts*n.timeoutMax(); k++ {
 		n.reportRead(Read{ID: list[k].id, Err: ErrNotLeader})
 	}
 	return append(list[:0], list[k:]...)
@@ -92,13 +92,13 @@ func (n *Node) forwardDeadline() time.Duration {
 	a := &n.forwarded
 	at := Never
 	if len(a.inflight) > 0 {
-		at = a.inflight[0].arrivedAt + forwardWaitTimeouts*n.config.ElectionTimeoutMax
+		at = a.inflight[0].arrivedAt + forwardWaitTimeouts*n.timeoutMax()
 		if n.leader != (peer{}) {
 			at = min(at, n.readRetryAt())
 		}
 	}
 	if len(a.waiting) > 0 {
-		at = min(at, a.waiting[0].arrivedAt+forwardWaitTimeouts*n.config.ElectionTimeoutMax)
+		at = min(at, a.waiting[0].arrivedAt+forwardWaitTimeouts*n.timeoutMax())
 	}
 	return at
 }

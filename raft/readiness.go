@@ -83,7 +83,7 @@ func (n *Node) reportedExecutedIndex() Index { return max(1, n.executedIndex()) 
 
 // commitSamples remembers what the commit index was about an election timeout ago.
 type commitSamples struct {
-	older   Index // older is the commit index from one to two ElectionTimeoutMin intervals ago.
+	older   Index // older is the commit index from one to two election timeouts ago.
 	newer   Index
 	newerAt time.Duration
 }
@@ -91,7 +91,7 @@ type commitSamples struct {
 // sampleCommit takes a new sample of the commit index if one is due. A leader calls it in every turn.
 func (n *Node) sampleCommit() {
 	m := &n.leadership.commitSamples
-	if now := n.clock.now; now-m.newerAt >= n.config.ElectionTimeoutMin {
+	if now := n.clock.now; now-m.newerAt >= n.timeoutMin() {
 		m.older, m.newer, m.newerAt = m.newer, n.commit, now
 	}
 }
@@ -168,7 +168,7 @@ func (n *Node) applyLagTimeout() time.Duration {
 	if n.transferBackoff.failures > 0 {
 		return n.priorityTransferDelay()
 	}
-	return n.config.ElectionTimeoutMin
+	return n.timeoutMin()
 }
 
 // delayCampaignIfBehind postpones a campaign by one election timeout if the state machine has a large backlog, and

@@ -73,7 +73,7 @@ func (n *Node) isJoining() bool {
 // in this process run. The leader must have sent a message within the election timeout, because a single delayed
 // message from an old leader can arrive even after a restart.
 func (n *Node) isCatchingUpToJoin() bool {
-	return !n.wasMember && n.leader != (peer{}) && n.clock.now < n.election.timeoutAt && n.isRemovedByOwnLog()
+	return !n.wasMember && n.leader != (peer{}) && n.clock.now < n.election.timerEnd() && n.isRemovedByOwnLog()
 }
 
 // isRemovedByOwnLog reports whether the latest membership in this server's log is committed and does not include the

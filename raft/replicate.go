@@ -18,7 +18,7 @@ type leaderState struct {
 	firstRoundAfterPause Round         // Rounds below firstRoundAfterPause do not prove that this server is still the leader.
 	unconfirmedRounds    []sentRound
 	electedAt            time.Duration
-	quorumContactAt      time.Duration // quorumContactAt is when the latest confirmed round was sent.
+	quorumContactAt      time.Duration // quorumContactAt is when a quorum was last known to receive this leader's messages.
 	// confirmedAt is when a quorum last confirmed a round. It is zero if none has since the election or the last pause of
 	// this process.
 	confirmedAt   time.Duration
@@ -186,7 +186,7 @@ func (n *Node) replicate(p *progress) {
 			n.requestFill(p, limit)
 			return
 		}
-		next := n.sizes.messageEnd(p.next, limit, n.config.MessageBytesMax)
+		next := n.sizes.messageEnd(p.next, limit, p.messageBytes(&n.config))
 		bytes := n.sizes.size(p.next, next)
 		n.sendAppend(p, n.appendMessage(p, p.next, next, prevTerm), bytes)
 	}
@@ -224,25 +224,68 @@ func (n *Node) sendAppend(p *progress, m Message, bytes int) {
 // Probe state, the leader waits for the response.
 func (n *Node) recordAppend(p *progress, next Index, bytes int) {
 	if p.state == ProgressProbe {
-		p.probeSent, p.probeEnd, p.progressedAt = true, next, n.clock.now
+		p.probe, p.probeSent = inflightAppend{next: next, bytes: bytes}, true
+		p.probeRound, p.progressedAt = n.leadership.round, n.clock.now
+		p.checks = 0
 		return
 	}
 	p.recordSend(n.clock.now, next, bytes)
 }
 
+// checkArrival asks a member whether its unanswered appends have arrived. It sends an empty append, which travels behind
+// them. The member rejects it only if it lacks their last entry, and only that rejection sends entries again. A heartbeat
+// response proves no loss, because heartbeats use another stream.
+func (n *Node) checkArrival(p *progress) {
+	last := p.lastSent()
+	term, ok := n.terms.termAt(last)
+	if !ok {
+		n.startProbing(p, last+1) // The entries are compacted, so this leads to a snapshot.
+		return
+	}
+	p.checks++
+	p.checkedAt = n.clock.now
+	n.queueMessage(n.appendMessage(p, last+1, last+1, term), 0)
+}
+
+// Inflight returns the bytes of entries that this leader has sent to a reachable member, or is reading for it, and that
+// the member has not acknowledged.
+func (n *Node) Inflight(id ServerID, store StoreID) int {
+	switch p := n.leadership.progressOf(id, store); {
+	case p == nil || !n.isConnected(p):
+		return 0
+	case p.fillSeq != 0:
+		return p.inflightBytes + p.messageBytes(&n.config)
+	case p.probeSent:
+		return p.probe.bytes
+	default:
+		return p.inflightBytes
+	}
+}
+
+// LimitInflight lowers Config.InflightBytesMax for one member, until the next call or the end of the term. A server uses
+// it if its groups share a queue. One block may always be in flight. Zero removes the limit.
+func (n *Node) LimitInflight(id ServerID, store StoreID, bytes int) {
+	if p := n.leadership.progressOf(id, store); p != nil {
+		p.window = max(bytes, 0)
+	}
+}
+
 func (n *Node) requestFill(p *progress, limit Index) {
+	if n.clock.now < p.fillRetryAt {
+		return
+	}
 	n.leadership.fillSeq++
 	p.fillSeq, p.fillFirst = n.leadership.fillSeq, p.next
 	a := n.pendingActions()
 	a.Fills = append(a.Fills, Fill{
-		To: p.member.ID, ToStore: p.member.Store, Seq: p.fillSeq, First: p.next, Next: limit, MaxBytes: n.config.MessageBytesMax,
+		To: p.member.ID, ToStore: p.member.Store, Seq: p.fillSeq, First: p.next, Next: limit, MaxBytes: p.messageBytes(&n.config),
 	})
 }
 
 // Filled reports the result of the Fill with that To, ToStore and Seq. For FillRead, next is the index after the last
 // entry read, and bytes is the size of the entries. If send is true, the server puts the blocks into m and sends it now.
 // Otherwise drop the blocks: the term or the state of the follower has changed. For any result other than FillRead, the
-// leader probes again, or offers a snapshot.
+// leader tries again later, or offers a snapshot.
 func (n *Node) Filled(
 	now time.Duration, to ServerID, store StoreID, seq uint64, result FillResult, next Index, bytes int,
 ) (m Message, send bool) {
@@ -264,8 +307,7 @@ func (n *Node) Filled(
 		n.switchToSnapshot(p)
 		return m, false
 	case result != FillRead || next <= first || next > n.sendLimit(p):
-		p.enterState(ProgressProbe, p.retryIndex())
-		p.probeSent, p.progressedAt = true, now // Retry after a few heartbeats instead of immediately.
+		p.fillRetryAt = now + stallHeartbeats*n.config.HeartbeatInterval
 		return m, false
 	}
 	m = n.appendMessage(p, first, next, prevTerm)
@@ -285,7 +327,8 @@ func (n *Node) acceptResponse(now time.Duration, m *Message) *progress {
 	}
 	p := n.leadership.progressOf(m.From, m.FromStore)
 	if p != nil {
-		p.respondedAt, p.responded = now, true
+		p.answeredAt, p.respondedAt = now, now
+		p.responded = true
 		// A delayed response can arrive on the inbound connection after the outbound one has failed. Only a response to
 		// a later round proves that the member is connected again.
 		p.disconnected = p.disconnected && m.Round <= p.disconnectedRound
@@ -346,9 +389,8 @@ func (n *Node) updateMatch(now time.Duration, p *progress, m *Message) {
 	}
 	switch p.state {
 	case ProgressProbe:
-		// Start streaming only if the response acknowledges the entry just before p.next, or raises the match index.
-		if m.Match+1 >= p.next || news {
-			p.enterState(ProgressStream, m.Match+1)
+		if m.Match+1 >= p.next {
+			p.startStreaming(now)
 			n.traceProgress(p)
 		}
 	case ProgressSnapshot:
@@ -372,7 +414,8 @@ func (n *Node) handleReject(p *progress, m *Message) {
 		}
 		return
 	}
-	stale := m.PrevIndex <= p.match || p.state == ProgressProbe && m.PrevIndex != p.next-1
+	answersCheck := p.probeSent && m.PrevIndex == p.lastSent() && m.Round > p.probeRound
+	stale := m.PrevIndex <= p.match || p.state == ProgressProbe && m.PrevIndex != p.next-1 && !answersCheck
 	if stale {
 		return
 	}
@@ -395,21 +438,17 @@ func (n *Node) traceProgress(p *progress) {
 	n.trace(Trace{Kind: TraceProgress, Server: p.member.ID, Index: p.next, Reason: p.state.String()})
 }
 
-// Unreachable reports that messages to a peer were lost. Messages that were not answered are sent again after the peer
-// is reachable. If store is not zero, the report counts only for a peer that has this store.
+// Unreachable reports that messages to a peer may have been lost. Once the peer is reachable, a leader asks it what it
+// lacks, and sends that again. If store is not zero, the report counts only for a peer that has this store.
 func (n *Node) Unreachable(now time.Duration, peer ServerID, store StoreID) {
 	if !n.beginInput(now) || n.role != RoleLeader {
 		return
 	}
-	now = n.clock.now
 	for _, p := range n.leadership.progress {
 		if p.member.ID != peer || !store.IsZero() && p.member.Store != store {
 			continue
 		}
 		p.disconnected, p.disconnectedRound = true, n.leadership.round
-		if p.state == ProgressStream {
-			n.startProbing(p, p.match+1)
-			p.probeSent, p.progressedAt = true, now
-		}
+		p.lossReported, p.checks = p.awaitsAnswer(), 0
 	}
 }

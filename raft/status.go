@@ -45,6 +45,10 @@ type Status struct {
 	// ApplyHung is zero unless the state machine has work but has executed nothing for an election timeout.
 	ApplyHung time.Duration
 	ApplyNext Index
+
+	// ElectionTimeoutMin and ElectionTimeoutMax are the bounds in force (Node.ElectionTimeouts).
+	ElectionTimeoutMin, ElectionTimeoutMax time.Duration
+	SyncTime                               time.Duration // SyncTime is the median time of this server's last three saves.
 }
 
 // ProgressStatus is a leader's view of one member.
@@ -69,6 +73,8 @@ type ProgressStatus struct {
 	// could become leader and serve clients immediately.
 	Applied Index
 	Ready   bool
+	// RoundTrip is the median time of the member's last three timed heartbeats, or zero if it is not known yet.
+	RoundTrip time.Duration
 }
 
 // TermAt returns the term of an entry. ok is false if the entry is not in the log, unless it is the last one compacted.
@@ -87,6 +93,8 @@ func (n *Node) Status() Status {
 		Priority: n.config.Priority, StorageHung: n.isStorageHung(), LostLog: n.hardState.Lost,
 		Full: n.diskFull, ReadOnly: n.ReadOnly(), LastTerm: n.terms.lastTerm(), Candidacy: n.candidacy(), Votes: n.voteStatus(),
 	}
+	s.ElectionTimeoutMin, s.ElectionTimeoutMax = n.ElectionTimeouts()
+	s.SyncTime = n.delays.sync.median()
 	if _, s.Lease = n.currentLease(); s.Lease {
 		s.LeaseEnd = n.leadership.leaseEnd
 	}
@@ -105,11 +113,11 @@ func (n *Node) Status() Status {
 			silent = n.clock.now - p.respondedAt
 		}
 		s.Progress = append(s.Progress, ProgressStatus{
-			ID: p.member.ID, Store: p.member.Store, State: p.state, Match: p.match, Next: p.next, InflightBytes: p.inflightBytes,
+			ID: p.member.ID, Store: p.member.Store, State: p.reportedState(), Match: p.match, Next: p.next, InflightBytes: p.inflightBytes,
 			InflightMessages: len(p.inflight), Silent: silent, Filling: p.fillSeq != 0, Snapshot: p.offeredSnapshot.Index,
-			LostLog: p.lostLog, Priority: p.priority, CaughtUp: p.isCaughtUp(n.clock.now, n.config.ElectionTimeoutMin), SlowRounds: p.slowRounds, Left: p.removalIndex,
+			LostLog: p.lostLog, Priority: p.priority, CaughtUp: p.isCaughtUp(n.clock.now, n.memberTimeoutMin(p)), SlowRounds: p.slowRounds, Left: p.removalIndex,
 			Full:    p.diskFull,
-			Applied: p.applied, Ready: p.responded && n.isReadyToLead(p),
+			Applied: p.applied, Ready: p.responded && n.isReadyToLead(p), RoundTrip: p.roundTrip.median(),
 		})
 	}
 	return s

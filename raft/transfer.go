@@ -7,11 +7,11 @@ import (
 
 // Leadership transfers return these errors.
 var (
-	// ErrTransferOpen: another transfer is under way; it ends within ElectionTimeoutMax.
+	// ErrTransferOpen: another transfer is under way; it ends within an election timeout.
 	ErrTransferOpen = errors.New("raft: a leadership transfer is in progress")
 	// ErrTransferTarget: the chosen server cannot take over, or no server can.
 	ErrTransferTarget = errors.New("raft: the server cannot become leader")
-	// ErrTransferTimeout: the successor did not take over within ElectionTimeoutMax. This server is still the leader.
+	// ErrTransferTimeout: the successor did not take over within an election timeout. This server is still the leader.
 	ErrTransferTimeout = errors.New("raft: the successor did not take over in time")
 	// ErrTransferUnknown: this server is no longer the leader, and the new leader is not known. No quorum answered, or
 	// this server stepped down.
@@ -39,6 +39,7 @@ type transfer struct {
 	reason       string
 
 	startedAt    time.Duration
+	timeout      time.Duration // timeout is how long the transfer may take.
 	nextTargetAt time.Duration // nextTargetAt is when the leader gives up on target and tries another server.
 	sentAt       time.Duration // sentAt is when the last TransferRequest was sent.
 	requestSent  bool
@@ -122,7 +123,7 @@ func (n *Node) StepDown(now time.Duration) error {
 func (n *Node) stepDownAndDelayCampaign(reason string) {
 	now := n.clock.now
 	n.stepDown(now, reason)
-	n.election.timeoutAt = max(n.election.timeoutAt, now+2*n.config.ElectionTimeoutMax)
+	n.election.timeoutAt = max(n.election.timeoutAt, now+2*n.timeoutMax())
 }
 
 // findSuccessor returns the progress of the voter with this id, or nil. Outgoing voters of a joint membership are not
@@ -204,7 +205,10 @@ func containsMember(list []peer, m Member) bool {
 
 func (n *Node) beginTransfer(t transfer) {
 	n.wake()
-	t.startedAt = n.clock.now
+	t.startedAt, t.timeout = n.clock.now, n.timeoutMax()
+	if p := n.leadership.progressOf(t.target.id, t.target.store); p != nil {
+		t.timeout = n.memberTimeoutMax(p)
+	}
 	n.leadership.transfer = &t
 	// Disable leases: voters will vote for the successor even during a lease, so confirmed rounds no longer guarantee leadership.
 	// The TransferRequest may be delayed, so leases stay disabled for the rest of the term (dissertation 6.4.1).
@@ -219,7 +223,7 @@ func (n *Node) advanceTransfer() {
 	switch {
 	case t == nil:
 		return
-	case now-t.startedAt >= n.config.ElectionTimeoutMax:
+	case now-t.startedAt >= t.timeout:
 		n.failTransfer(ErrTransferTimeout)
 		return
 	}
@@ -240,7 +244,7 @@ func (n *Node) advanceTransfer() {
 				return
 			}
 		}
-		t.target, t.requestSent, t.nextTargetAt = peer{p.member.ID, p.member.Store}, false, now+n.config.ElectionTimeoutMin/2
+		t.target, t.requestSent, t.nextTargetAt = peer{p.member.ID, p.member.Store}, false, now+n.transferAttemptTime(p)
 		t.triedTargets = append(t.triedTargets, t.target)
 	}
 	if p.match < n.terms.last() || t.requestSent && now-t.sentAt < n.config.HeartbeatInterval {
@@ -248,7 +252,7 @@ func (n *Node) advanceTransfer() {
 	}
 	// Wait for the last entry to be committed: if the term ends first, the entry's caller never learns the outcome. Wait
 	// only briefly, because servers that are too far behind to commit can still elect the successor.
-	if n.commit < n.terms.last() && now-t.startedAt < n.config.HeartbeatInterval {
+	if n.commit < n.terms.last() && now-t.startedAt < max(n.config.HeartbeatInterval, n.announcedTimeout()/2) {
 		return
 	}
 	t.requestSent, t.sentAt = true, now
@@ -258,12 +262,18 @@ func (n *Node) advanceTransfer() {
 	}, 0)
 }
 
+// transferAttemptTime returns how long the leader waits for a successor of its own choice before it tries another. A
+// transfer takes about as long as a whole election timeout that was raised to fit the measured delays.
+func (n *Node) transferAttemptTime(p *progress) time.Duration {
+	return max(n.config.ElectionTimeoutMin/2, p.neededTimeout())
+}
+
 // failTransfer ends a transfer in which no successor took over.
 func (n *Node) failTransfer(why error) {
 	t := n.leadership.transfer
 	n.leadership.transfer = nil
 	n.updateTransferBackoff()
-	n.leadership.nextPriorityTransferAt, n.leadership.nextApplyLagTransferAt = n.clock.now+n.priorityTransferDelay(), n.clock.now+2*n.config.ElectionTimeoutMax
+	n.leadership.nextPriorityTransferAt, n.leadership.nextApplyLagTransferAt = n.clock.now+n.priorityTransferDelay(), n.clock.now+2*n.timeoutMax()
 	n.trace(Trace{Kind: TraceTransferEnded, Server: t.target.id, Reason: "the successor did not take over"})
 	if t.mustStepDown {
 		n.reportTransferEnd(t, ErrTransferUnknown)
@@ -299,7 +309,7 @@ type transferBackoff struct {
 
 // priorityTransferDelay returns how long this leader waits before it transfers to a server with a higher priority.
 func (n *Node) priorityTransferDelay() time.Duration {
-	return transferDelayTimeouts * n.config.ElectionTimeoutMax << n.transferBackoff.failures
+	return transferDelayTimeouts * n.timeoutMax() << n.transferBackoff.failures
 }
 
 // updateTransferBackoff is called when this server becomes leader or stays leader after a failed transfer. It increases
@@ -342,7 +352,7 @@ func (n *Node) maybeStartTransfer() {
 	}
 	best := (*progress)(nil)
 	for _, p := range n.leadership.progress {
-		if p.priority > n.config.Priority && !p.diskFull && n.isEligibleSuccessor(p) && n.isReachable(p.member) && p.state == ProgressStream && p.match >= n.commit &&
+		if p.priority > n.config.Priority && !p.diskFull && n.isEligibleSuccessor(p) && n.isReachable(p.member) && p.reportedState() == ProgressStream && p.match >= n.commit &&
 			n.isReadyToLead(p) && (best == nil || p.priority > best.priority) {
 			best = p
 		}
@@ -369,5 +379,5 @@ func (n *Node) handleTransferRequest(now time.Duration, m *Message) {
 // group's write is stuck.
 func (n *Node) isStorageHung() bool {
 	s := &n.saves
-	return s.othersHung || s.lastIssued > s.lastCompleted && n.clock.now-s.progressedAt >= n.config.ElectionTimeoutMax
+	return s.othersHung || s.lastIssued > s.lastCompleted && n.clock.now-s.progressedAt >= n.timeoutMax()
 }

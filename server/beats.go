@@ -148,8 +148,13 @@ func (s *shared) TickLinks(now time.Duration, write uint64) (sends []raft.Messag
 	return sends, next, nil
 }
 
-// ReceiveBeat reports whether m is a beat, and handles it if it is. It returns an error if the beat is malformed.
+// ReceiveBeat reports whether m is a beat or a receipt, and handles it if it is. It returns an error if the beat is
+// malformed.
 func (s *shared) ReceiveBeat(now time.Duration, m *raft.Message) (bool, error) {
+	if topicOf(m) == topicReceipt {
+		s.links.Congested(now, links.Peer{ID: m.From, Store: m.FromStore})
+		return true, nil
+	}
 	if topicOf(m) != topicBeat {
 		return false, nil
 	}

@@ -279,7 +279,7 @@ func (l *checkLeader) sendRound(now time.Duration, round *checkRound, fresh bool
 		unconfirmed := p.seen < len(round.request.Reports)
 		if open && (!reported || unconfirmed) || unconfirmed && (fresh || reported && round == l.rounds[len(l.rounds)-1]) {
 			r.sendNotice(p.member, topicCheck, wire.CheckNotice{Request: &round.request})
-			round.resendAt = now + r.group.ElectionTimeoutMin/2
+			round.resendAt = now + r.timeoutMin()/2
 			if !open {
 				round.resendAt += min(age/4, checkResendMax)
 			}
@@ -294,7 +294,7 @@ func (l *checkLeader) isRoundSettled(now time.Duration, round *checkRound) bool 
 	}
 	for _, p := range round.peers {
 		finished := compare.ReportOf(round.reports, compare.ReplicaOf(p.member)) != nil && p.seen == len(round.reports)
-		if !finished && now-p.repliedAt < 4*l.r.group.ElectionTimeoutMax {
+		if !finished && now-p.repliedAt < 4*l.r.timeoutMax() {
 			return false
 		}
 	}
@@ -307,7 +307,7 @@ func (l *checkLeader) completeCall(now time.Duration, round *checkRound) {
 	round.call = nil
 	call.attempts++
 	if call.attempts < checkAttemptsMax && slices.ContainsFunc(round.reports, func(one wire.CheckReport) bool { return one.Retry }) {
-		call.startAt = now + r.group.ElectionTimeoutMin<<(call.attempts-1)
+		call.startAt = now + r.timeoutMin()<<(call.attempts-1)
 		l.calls = append(l.calls, call)
 		return
 	}

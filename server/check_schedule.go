@@ -50,4 +50,4 @@ func (c *stateChecks) beginAt() time.Duration {
 }
 
 // publishDelay is how long the leader waits for all reports before it publishes those that it has.
-func (c *stateChecks) publishDelay() time.Duration { return 2 * c.r.group.ElectionTimeoutMax }
+func (c *stateChecks) publishDelay() time.Duration { return 2 * c.r.timeoutMax() }

@@ -235,7 +235,7 @@ func (s *Server) transferBeforeClose(c *shutdownWaiter) {
 	var timeout time.Duration
 	groups := s.sortedGroups()
 	for _, g := range groups {
-		timeout = max(timeout, 2*g.replica.options.ElectionTimeoutMax)
+		timeout = max(timeout, 2*g.replica.electionTimeout())
 	}
 	timeout = min(timeout, s.options.CloseTimeout/2)
 	successorTimeout := s.options.CloseTimeout*3/4 - timeout

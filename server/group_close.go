@@ -96,7 +96,7 @@ func (s *Server) closeGroup(ctx context.Context, g *group) (last GroupStatus, er
 func (s *Server) transferBeforeStop(ctx context.Context, g *group) {
 	left := make(barrierCompletion, 1)
 	s.submitAdmin(g.id, adminRequest{kind: adminShutdown, done: left})
-	timer, stop := s.clock.NewTimer(2 * g.replica.options.ElectionTimeoutMax)
+	timer, stop := s.clock.NewTimer(2 * g.replica.electionTimeout())
 	defer stop()
 	select {
 	case <-left:

@@ -120,7 +120,7 @@ func (c *identityCheck) allMembersReportOwnName(now time.Duration) bool {
 				continue
 			}
 			p := c.find(member.ID, member.Store)
-			if p == nil || p.conflict != nil || now-p.heardAt > c.r.group.ElectionTimeoutMin ||
+			if p == nil || p.conflict != nil || now-p.heardAt > c.r.timeoutMin() ||
 				len(p.claim.Names) == 0 || p.claim.Names[0] != c.claim.Names[0] {
 				return false
 			}

@@ -178,6 +178,9 @@ func (q *saveQueue) finishJob(now time.Duration, j *saveJob) {
 	}
 	q.pending = append(q.pending[:0], q.pending[k:]...)
 	r.node.Saved(now, j.seq)
+	if table := r.shared.links; table != nil {
+		table.SetDiskTimeout(r.timeoutMax())
+	}
 	q.releaseHeldSends()
 }
 

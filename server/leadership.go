@@ -59,7 +59,7 @@ func (t *leadershipTransfers) start(now time.Duration, o adminRequest) {
 func (t *leadershipTransfers) translateError(err error) error {
 	switch {
 	case errors.Is(err, raft.ErrTransferOpen):
-		return fmt.Errorf("%w: that transfer will finish within %v; try again afterwards", ErrTransferOpen, t.r.group.ElectionTimeoutMax)
+		return fmt.Errorf("%w: that transfer will finish within %v; try again afterwards", ErrTransferOpen, t.r.timeoutMax())
 	case errors.Is(err, raft.ErrTransferTarget):
 		return fmt.Errorf("%w: %s", ErrTransferTarget, refusalReason(err))
 	}
@@ -104,7 +104,7 @@ func (t *leadershipTransfers) transferError(e *raft.TransferEnded) error {
 		subject = fmt.Sprintf("server %d did not", e.To)
 	}
 	return fmt.Errorf("%w: %s take over within %v, and server %d is still leader; check that the target server is running and has caught up, then try again",
-		ErrTransferFailed, subject, t.r.group.ElectionTimeoutMax, self)
+		ErrTransferFailed, subject, t.r.timeoutMax(), self)
 }
 
 // completeStepDown completes a transfer or step-down request after this server has stopped leading. A request from
@@ -143,7 +143,7 @@ func (t *leadershipTransfers) deferUntilSuccessorReady(now time.Duration, o admi
 func (t *leadershipTransfers) deferRequest(now time.Duration, o adminRequest) bool {
 	if o.deadline == 0 {
 		if o.successorTimeout == 0 {
-			o.successorTimeout = t.r.group.ElectionTimeoutMax
+			o.successorTimeout = t.r.timeoutMax()
 		}
 		o.deadline = now + o.successorTimeout
 	}
@@ -190,7 +190,7 @@ func (t *leadershipTransfers) startForShutdown(now time.Duration, o adminRequest
 		t.r.answer(o.done, nil, t.translateError(err))
 		return
 	}
-	o.deadline = now + 2*t.r.group.ElectionTimeoutMax
+	o.deadline = now + 2*t.r.timeoutMax()
 	t.running = append(t.running, o)
 }
 

@@ -43,7 +43,7 @@ func (c *membershipChanges) removalOf(change raft.MembershipChange) removal {
 	for _, p := range r.node.Status().Progress {
 		// Skip the new store of a replacement that has begun, which has the id of the old one.
 		isNew := slices.Contains(v.replaced, p.ID) && !v.state.Knows(catalog.Store{Server: p.ID, ID: p.Store})
-		if p.Left == 0 && !isNew && min(p.Silent, r.now-r.upgrades.leader.electedAt) < deadAfterTimeouts*r.group.ElectionTimeoutMax {
+		if p.Left == 0 && !isNew && min(p.Silent, r.now-r.upgrades.leader.electedAt) < deadAfterTimeouts*r.timeoutMax() {
 			v.running[p.ID] = true
 		}
 	}

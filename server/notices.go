@@ -26,6 +26,7 @@ const (
 	topicCommit         noticeTopic = 35 // a commitNotice
 	topicProfile        noticeTopic = 40 // a profiles.Notice
 	topicBeat           noticeTopic = 48 // a wire.Beat
+	topicReceipt        noticeTopic = 49 // no value; the receiver's large messages are arriving over a congested link
 )
 
 // replicaNotices has the handlers that run in a turn. They get the encoded value, and return an error if it is malformed.
@@ -48,6 +49,7 @@ var serverNotices = map[noticeTopic]func(s *Server, m *raft.Message) error{
 	topicReport:  (*Server).receiveReport,
 	topicProfile: func(s *Server, m *raft.Message) error { return s.profiles.Receive(m, m.Notice[1:]) },
 	topicBeat:    (*Server).receiveBeat,
+	topicReceipt: (*Server).receiveBeat,
 }
 
 // sendNotice sends a notice to the server with the id and the store of `to`.

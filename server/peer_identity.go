@@ -61,7 +61,7 @@ type peerIdentity struct {
 const conflictTimeouts = 5
 
 func (c *identityCheck) conflictLifetime() time.Duration {
-	return conflictTimeouts * c.r.group.ElectionTimeoutMax
+	return conflictTimeouts * c.r.timeoutMax()
 }
 
 // ownHistory returns the hash of the bootstrap record, or 0 if there is none. A store never saves a second record.
@@ -230,7 +230,7 @@ func (c *identityCheck) probes() bool {
 
 func (c *identityCheck) probeConfigured(now time.Duration) {
 	r := c.r
-	c.probeAt = now + r.group.ElectionTimeoutMax
+	c.probeAt = now + r.timeoutMax()
 	if c.holdUntil != 0 {
 		c.probeAt = now + r.group.HeartbeatInterval
 	}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/oarlock/oarlock/internal/appname"
 	"github.com/oarlock/oarlock/internal/panics"
@@ -271,4 +272,15 @@ func (u *upgrades) nextMark(rules wire.Rules, activate *wire.CatalogMark) (wire.
 		return wire.CatalogMark{Cluster: self.Cluster, Founder: self.Store}, nil
 	}
 	return mark, nil
+}
+
+// ElectionTimeout returns the longest election timeout in force in the default group and the catalog, or 0 if neither is
+// open.
+func (p placement) ElectionTimeout() (timeout time.Duration) {
+	for _, id := range [...]raft.GroupID{raft.DefaultGroup, wire.CatalogGroup} {
+		if g := p.s.group(id); g != nil {
+			timeout = max(timeout, g.replica.electionTimeout())
+		}
+	}
+	return timeout
 }

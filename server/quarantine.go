@@ -271,7 +271,7 @@ func removeSnapshots(store persistentlog.Snapshots, group raft.GroupID, obsolete
 // removes untrusted snapshots.
 func (q *quarantine) turn(now time.Duration) {
 	if (q.refusal != nil || len(q.differences) > 0) && now >= q.nextProblemsAt {
-		q.nextProblemsAt = now + q.r.group.ElectionTimeoutMin
+		q.nextProblemsAt = now + q.r.timeoutMin()
 		q.changeFindings(func(f *compare.Findings) { f.DropFormerMembers(q.r.membership) })
 		q.reportWithheldSnapshot(now)
 	}
@@ -326,8 +326,8 @@ func (q *quarantine) reportWithheldSnapshot(now time.Duration) {
 	var waiting []raft.ServerID
 	if q.refusal != nil && r.role == raft.RoleLeader {
 		for _, p := range r.node.Status().Progress {
-			asked := p.ID == q.snapshotAsker && now-q.snapshotAskAt < r.group.ElectionTimeoutMax
-			if asked || p.State == raft.ProgressSnapshot && p.Silent < r.group.ElectionTimeoutMax {
+			asked := p.ID == q.snapshotAsker && now-q.snapshotAskAt < r.timeoutMax()
+			if asked || p.State == raft.ProgressSnapshot && p.Silent < r.timeoutMax() {
 				waiting = append(waiting, p.ID)
 			}
 		}

@@ -53,6 +53,10 @@ func (q *quietMode) beginTurn(now time.Duration, in *inputs) {
 		q.seat = table.Join(g.ID, links.Timing{Interval: g.HeartbeatInterval, Timeout: g.ElectionTimeoutMin, DiskTimeout: g.ElectionTimeoutMax})
 		q.seat.SetMembers(r.membership.Members())
 	}
+	defer q.reportCongestion(now) // A quiet Node must get KeepQuiet first.
+	if r.role == raft.RoleLeader {
+		q.shareWindows()
+	}
 	r.node.SetStorageHung(table.DiskHung())
 	q.busy = in.busy && table.Active()
 	r.node.SetBusy(q.busy)
@@ -143,7 +147,7 @@ func (q *quietMode) acquireSlot(now time.Duration, use slotUse, class links.Clas
 		q.slot = slotAwaited
 		return false
 	}
-	q.slot, q.slotUntil = use, now+q.r.group.ElectionTimeoutMax
+	q.slot, q.slotUntil = use, now+q.r.timeoutMax()
 	return true
 }
 
@@ -163,6 +167,7 @@ func (q *quietMode) endTurn(now time.Duration, in *inputs) {
 	if r.work.Members != nil {
 		q.seat.SetMembers(r.membership.Members())
 	}
+	q.seat.SetInflight(q.inflight)
 	// A follower that is awake does not ask its parts, because Wake would change nothing.
 	leads := r.role == raft.RoleLeader
 	if q.hasLinks() && (leads || r.node.Quiet()) && (leads && len(in.proposals) > 0 || r.hasOpenWork()) {

@@ -257,7 +257,7 @@ func (p *pendingReads) resolveBatch(b readBatch, read raft.Read) {
 // awaitReadIndex queues a batch whose read index is known. A read whose MinIndex is above that index gets a batch of its
 // own, so that it does not delay the others.
 func (p *pendingReads) awaitReadIndex(now time.Duration, b readBatch) {
-	b.deadline = now + readTimeoutFactor*p.r.group.ElectionTimeoutMax
+	b.deadline = now + readTimeoutFactor*p.r.timeoutMax()
 	p.refuseInQuarantine(&b)
 	kept := b.queries[:0]
 	for _, q := range b.queries {
@@ -338,7 +338,7 @@ func (p *pendingReads) turn(now time.Duration) {
 	kept := p.confirmed[:0]
 	for _, b := range p.confirmed {
 		if now >= b.deadline && r.role == raft.RoleLeader && b.index <= r.commit {
-			b.deadline = now + readTimeoutFactor*r.group.ElectionTimeoutMax
+			b.deadline = now + readTimeoutFactor*r.timeoutMax()
 		}
 		var why error
 		switch {

@@ -84,6 +84,8 @@ type replica struct {
 
 	started bool
 	now     time.Duration // the time of the current turn
+	// raisedTimeout is the result of timeoutMax at the end of the last turn, for other goroutines.
+	raisedTimeout atomic.Int64
 
 	role        raft.Role
 	term        raft.Term
@@ -267,8 +269,20 @@ func (r *replica) isOnlyVoter() bool {
 	return len(only) == 1 && !r.membership.Joint() && only[0].ID == r.shared.identity.Server && only[0].Store == r.shared.identity.Store
 }
 
+// timeoutMin and timeoutMax return the bounds of the election timeout in force. Use them for whatever waits for other
+// servers or for a disk, and the group's options for whatever waits for the state machine.
+func (r *replica) timeoutMin() time.Duration {
+	minimum, _ := r.node.ElectionTimeouts()
+	return minimum
+}
+
+func (r *replica) timeoutMax() time.Duration {
+	_, maximum := r.node.ElectionTimeouts()
+	return maximum
+}
+
 // memberTimeout is how long entries and snapshots are retained for a member that does not respond.
-func (r *replica) memberTimeout() time.Duration { return 10 * r.group.ElectionTimeoutMax }
+func (r *replica) memberTimeout() time.Duration { return 10 * r.timeoutMax() }
 
 // Deadline returns the time at which to call Turn again if no input arrives earlier.
 func (r *replica) Deadline() time.Duration {

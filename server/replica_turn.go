@@ -78,8 +78,12 @@ func (r *replica) feedNode(now time.Duration, in *inputs) {
 
 // finishTurn trims the tail, lets the replica go quiet or wake, and completes the turn's work.
 func (r *replica) finishTurn(now time.Duration, in *inputs) *work {
+	timeout := r.timeoutMax()
+	if r.raisedTimeout.Load() != int64(timeout) {
+		r.raisedTimeout.Store(int64(timeout))
+	}
 	r.tail.Evict()
-	r.tail.DropUnneeded(min(r.nextToApply, r.node.KeepFrom(now, r.group.ElectionTimeoutMax)))
+	r.tail.DropUnneeded(min(r.nextToApply, r.node.KeepFrom(now, timeout)))
 	r.quiet.endTurn(now, in)
 	r.identity.stampSends()
 	r.work.Deadline = r.Deadline()

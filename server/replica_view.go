@@ -221,3 +221,8 @@ func (v *replicaView) prefetch() {
 	prefetch.Value(v.coreNode)
 	v.applier.PrefetchStatus()
 }
+
+// electionTimeout returns the maximum election timeout in force.
+func (v *replicaView) electionTimeout() time.Duration {
+	return max(v.options.ElectionTimeoutMax, time.Duration(v.core.raisedTimeout.Load()))
+}

@@ -151,7 +151,7 @@ func (b *rollbacks) checkNoMemberNeedsSnapshot() error {
 	}
 	retained := r.retention.sizes.compactionIndex(r.snapshots.newestIndex, r.group.SnapshotKeepBytes)
 	for _, p := range r.node.Status().Progress {
-		if p.Silent <= r.group.ElectionTimeoutMax && (p.State == raft.ProgressSnapshot || p.Match < retained) {
+		if p.Silent <= r.timeoutMax() && (p.State == raft.ProgressSnapshot || p.Match < retained) {
 			return fmt.Errorf("%w: server %d must catch up before a rollback", ErrBusy, p.ID)
 		}
 	}

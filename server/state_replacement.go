@@ -43,7 +43,7 @@ type keptState struct {
 }
 
 // timeout is how long a replacement waits for a silent leader. The replica starts no election meanwhile.
-func (s *stateReplacement) timeout() time.Duration { return 2 * s.r.group.ElectionTimeoutMax }
+func (s *stateReplacement) timeout() time.Duration { return 2 * s.r.timeoutMax() }
 
 func (s *stateReplacement) start(now time.Duration, o adminRequest) {
 	r := s.r
@@ -124,7 +124,7 @@ func (s *stateReplacement) turn(now time.Duration) {
 	case r.fetcher.job == nil && now-p.startedAt >= checkCallTimeout:
 		s.abort(now, ErrSnapshot, fmt.Errorf("server %d has delivered no snapshot within %v: see its log", p.from, checkCallTimeout))
 	case r.fetcher.job == nil && now >= p.askAt:
-		p.askAt = now + r.group.ElectionTimeoutMin
+		p.askAt = now + r.timeoutMin()
 		r.checks.notifyLeader(wire.CheckNotice{Wanted: &wire.CheckWanted{Snapshot: max(p.executed, 1)}})
 	}
 }

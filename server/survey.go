@@ -194,7 +194,7 @@ func (r *replica) report() wire.ReplicaReport {
 			match = st.First - 1
 		}
 		report.Followers = append(report.Followers, wire.FollowerReport{
-			Server: uint64(p.ID), Store: p.Store, Silent: p.Silent >= r.group.ElectionTimeoutMax,
+			Server: uint64(p.ID), Store: p.Store, Silent: p.Silent >= r.timeoutMax(),
 			Fetching: p.State == raft.ProgressSnapshot, LostData: p.LostLog, DiskFull: p.Full,
 			Old: program != nil && program.old, Behind: uint64(max(st.Next-1, match) - match),
 		})

@@ -127,7 +127,7 @@ func (u *upgrades) updateRole() {
 	u.setTrialFailure(trialFailure{})
 	*l, u.unfit = upgradeLeaderState{}, nil
 	if r.role == raft.RoleLeader {
-		*l = upgradeLeaderState{term: r.term, electedAt: r.now, awaited: r.tail.Next - 1, waitUntil: r.now + r.group.ElectionTimeoutMax}
+		*l = upgradeLeaderState{term: r.term, electedAt: r.now, awaited: r.tail.Next - 1, waitUntil: r.now + r.timeoutMax()}
 		u.changed = true
 	}
 }
@@ -143,7 +143,7 @@ func (u *upgrades) startRequest(o adminRequest) {
 	case len(l.requests) >= adminRequestsMax:
 		r.answer(o.done, nil, fmt.Errorf("%w: too many callers (%d) are already waiting for an upgrade of this group", ErrBusy, adminRequestsMax))
 	default:
-		o.deadline = r.now + r.group.ElectionTimeoutMax
+		o.deadline = r.now + r.timeoutMax()
 		l.requests = append(l.requests, o)
 		if o.action != UpgradeShow {
 			l.trial.retryAt = 0
@@ -254,7 +254,7 @@ func (u *upgrades) planAction(now time.Duration, active wire.Rules, programs []m
 	case !complete && now < l.waitUntil:
 		l.waiting = true
 		return
-	case now <= deadline && !u.allRespondedSince(deadline-u.r.group.ElectionTimeoutMax):
+	case now <= deadline && !u.allRespondedSince(deadline-u.r.timeoutMax()):
 		// Wait for a fresh response from every member. A level never falls, and a member that was stopped a moment
 		// ago still counts as reachable.
 		l.waiting, l.waitUntil = true, max(l.waitUntil, deadline+1)

@@ -104,7 +104,7 @@ func (u *upgrades) senderProgram(now time.Duration, m *raft.Message) *peerProgra
 	if p.run != m.FromRun {
 		*p = peerProgram{id: p.id, store: p.store, run: m.FromRun, initial: p.initial, firstAt: now}
 	}
-	if now-p.lastAt > r.group.ElectionTimeoutMax {
+	if now-p.lastAt > r.timeoutMax() {
 		u.changed = true // the server was unreachable, which may have prevented an activation
 		r.lastBackup.sendAgain()
 	}
@@ -180,7 +180,7 @@ func (u *upgrades) exchangeReports(now time.Duration, m *raft.Message) (deliver 
 func (u *upgrades) requestReport(now time.Duration, m *raft.Message, p *peerProgram) {
 	// A response that was queued before its connection was up lacks KindMax, like one from 0.1.0. So a missing KindMax
 	// marks the peer as an old release only after an election timeout, and a later response can correct that.
-	if m.Type == raft.MessageHeartbeatResponse && (m.KindMax != 0 || now-p.firstAt >= u.r.group.ElectionTimeoutMax) {
+	if m.Type == raft.MessageHeartbeatResponse && (m.KindMax != 0 || now-p.firstAt >= u.r.timeoutMax()) {
 		if old := m.KindMax < raft.KindUpgrade; !p.answered || p.old && !old {
 			p.answered, p.old, u.changed = true, old, true
 		}
@@ -194,7 +194,7 @@ func (u *upgrades) requestReport(now time.Duration, m *raft.Message, p *peerProg
 // awaitsReport reports whether a member answers, but has not reported its program.
 func (u *upgrades) awaitsReport() bool {
 	for i := range u.peers {
-		if p := &u.peers[i]; p.report == nil && u.r.now-p.lastAt < u.r.group.ElectionTimeoutMax {
+		if p := &u.peers[i]; p.report == nil && u.r.now-p.lastAt < u.r.timeoutMax() {
 			return true
 		}
 	}
@@ -218,7 +218,7 @@ func (u *upgrades) isUnfitNewMember(now time.Duration, p *peerProgram) bool {
 	if why == "" {
 		// In a finalized group, wait for the new member's report. Limit the wait, because a transport written for an earlier
 		// release may drop every report.
-		return u.newestRules().Finalized() && p.report == nil && (!p.answered || now-p.firstAt < r.group.ElectionTimeoutMax)
+		return u.newestRules().Finalized() && p.report == nil && (!p.answered || now-p.firstAt < r.timeoutMax())
 	}
 	if r.node.ChangeMembership(now, raft.MembershipChange{Cancel: true}) == nil { // if this fails, the member's next response triggers a retry
 		u.unfit = &raft.GaveUp{Member: raft.Member{ID: p.id}, Reason: why}
@@ -264,7 +264,7 @@ func (u *upgrades) memberPrograms() (all []memberProgram, complete bool) {
 		switch p := u.findProgram(m.ID, m.Store); {
 		case r.isSelf(m):
 			entry.report = &u.own
-		case p == nil || r.now-p.lastAt > r.group.ElectionTimeoutMax:
+		case p == nil || r.now-p.lastAt > r.timeoutMax():
 			entry.missing = "it is unreachable or has stopped: start it, or remove it from the group"
 		case p.old:
 			entry.missing = "it runs oarlock 0.2.0 or earlier: upgrade it"

@@ -202,6 +202,9 @@ func (w *waitingQueries) noteBeat(at time.Duration) {
 	w.soundAt = w.heardAt
 }
 
+// noteCongestion records that the leader's heartbeats wait behind entries or a snapshot.
+func (w *waitingQueries) noteCongestion(at time.Duration) { w.heardAt = max(w.heardAt, at) }
+
 var (
 	errLeaderSilent = fmt.Errorf("%w: this server has lost contact with the leader", ErrNoLeader)
 	errNotFollowing = fmt.Errorf("%w: it does not receive the leader's new entries", ErrBehind)
@@ -238,7 +241,7 @@ func (w *waitingQueries) leaderSilentAt() time.Duration {
 	if w.r.node.Quiet() { // The replica wakes if its leader's beats stop.
 		return raft.Never
 	}
-	return w.heardAt + w.r.group.ElectionTimeoutMax
+	return w.heardAt + w.r.timeoutMax()
 }
 
 // turn fails the waiting queries if this replica cannot serve them, so that callers can retry elsewhere. Otherwise it

@@ -79,6 +79,14 @@ type ProblemHandler interface {
 	PeerTrouble(peer raft.ServerID, store raft.StoreID, problem error)
 }
 
+// CongestionHandler is an optional interface of a Handler. A Transport that does not call it works too, but on a narrow
+// link its large messages can delay heartbeats until there is an election.
+type CongestionHandler interface {
+	// Congested is called several times a second while a large message from a peer is arriving slowly, and no small ones
+	// arrive. It does not block, but may call Send.
+	Congested(peer raft.ServerID, store raft.StoreID)
+}
+
 // Local describes the server that a Transport belongs to. The Transport sends this description to other servers when it
 // connects.
 type Local struct {
@@ -156,6 +164,9 @@ type PeerStatus struct {
 	Visitor   bool         // the server is not in the peer list, but has connected to this one
 	Error     string       // why the peer is not connected; empty if it is connected
 	Trouble   string       // description of a persistent network problem and what to check; empty if none
+	// FullRate is the rate, in bytes per second, at which data from the peer has recently arrived while the link was full.
+	// It is zero if the link was not full.
+	FullRate int64
 }
 
 // FetchChunk and a closed Transport return these errors.

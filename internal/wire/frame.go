@@ -90,7 +90,8 @@ type FrameReader struct {
 	bytesMax    int
 	header      [FrameHeaderSize]byte
 	head        []byte // reused from frame to frame
-	longestBody int    // the largest body so far; a body of similar size is read in one allocation
+	inFrame     bool
+	longestBody int // the largest body so far; a body of similar size is read in one allocation
 }
 
 const (
@@ -110,14 +111,19 @@ func NewFrameReader(r io.Reader, bytesMax int) *FrameReader {
 // SetBytesMax changes the size limit for later frames. Use it to raise the limit after the handshake.
 func (r *FrameReader) SetBytesMax(bytesMax int) { r.bytesMax = bytesMax }
 
+// InFrame tells the underlying reader, during a read, whether Next waits for the rest of a frame that has begun.
+func (r *FrameReader) InFrame() bool { return r.inFrame }
+
 // Next reads one frame and verifies its header and head; the body has its own checksums. If the connection ends, Next
 // returns io.EOF between frames and io.ErrUnexpectedEOF within a frame. For an invalid frame, the error matches
 // ErrMalformed. Other errors come from the connection. After any error, the connection is unusable.
 func (r *FrameReader) Next() (Frame, error) {
 	h := r.header[:]
+	r.inFrame = false
 	if _, err := io.ReadFull(r.r, h); err != nil {
 		return Frame{}, err
 	}
+	r.inFrame = true
 	head, body, err := r.parseHeader()
 	if err != nil {
 		return Frame{}, err

@@ -1,27 +1,11 @@
 package tcp
 
 import (
-	"io"
 	"net"
-	"time"
 
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/transport"
 )
-
-// idleReader fails a read if no data arrives within timeout. Each read extends the deadline, so a large frame on a slow
-// link does not time out.
-type idleReader struct {
-	conn    net.Conn
-	timeout time.Duration
-}
-
-func (r idleReader) Read(p []byte) (int, error) {
-	if err := r.conn.SetReadDeadline(time.Now().Add(r.timeout)); err != nil {
-		return 0, err
-	}
-	return r.conn.Read(p)
-}
 
 // unreadConn is a connection that returns an already consumed first byte again.
 type unreadConn struct {
@@ -74,9 +58,3 @@ func frameBytesMax(lane wire.Lane, local transport.Local) int {
 	}
 	return local.FrameBytesMax
 }
-
-// switchReader lets the underlying reader be replaced after the handshake. The goroutine that reads must also be the
-// one that replaces it.
-type switchReader struct{ r io.Reader }
-
-func (s *switchReader) Read(p []byte) (int, error) { return s.r.Read(p) }

@@ -17,7 +17,7 @@ import (
 // outboundConn is a connection that this server dialled and that has completed the handshake.
 type outboundConn struct {
 	net.Conn
-	frames  *wire.FrameReader
+	reader  *connReader
 	remote  wire.PeerIdentity
 	version uint32 // version is the negotiated protocol version.
 	address string
@@ -90,15 +90,15 @@ func (l *stream) dial(ctx context.Context, store raft.StoreID, address string) (
 	}
 	stop := context.AfterFunc(ctx, func() { conn.Close() }) //nolint:errcheck // the handshake reports the error
 	defer stop()
-	frames, welcome, err := l.performHandshake(conn, store)
+	reader, welcome, err := l.performHandshake(conn, store)
 	if err != nil {
 		conn.Close() //nolint:errcheck // the handshake error is more useful
 		return nil, fmt.Errorf("tcp: handshake with server %d at %s: %w", l.peer.id, address, err)
 	}
-	return &outboundConn{conn, frames, welcome.From, welcome.Version, address}, nil
+	return &outboundConn{conn, reader, welcome.From, welcome.Version, address}, nil
 }
 
-func (l *stream) performHandshake(conn net.Conn, store raft.StoreID) (*wire.FrameReader, wire.Welcome, error) {
+func (l *stream) performHandshake(conn net.Conn, store raft.StoreID) (*connReader, wire.Welcome, error) {
 	t := l.peer.transport
 	if err := errors.Join(setNoDelay(conn), conn.SetDeadline(time.Now().Add(t.options.HandshakeTimeout))); err != nil {
 		return nil, wire.Welcome{}, err
@@ -111,9 +111,8 @@ func (l *stream) performHandshake(conn net.Conn, store raft.StoreID) (*wire.Fram
 	if _, err := conn.Write(wire.AppendHello(nil, hello)); err != nil {
 		return nil, wire.Welcome{}, err
 	}
-	reader := &switchReader{r: conn}
-	frames := wire.NewFrameReader(reader, wire.HandshakeBytesMax)
-	f, err := frames.Next()
+	reader := newConnReader(conn)
+	f, err := reader.frames.Next()
 	if err != nil {
 		return nil, wire.Welcome{}, err
 	}
@@ -124,9 +123,7 @@ func (l *stream) performHandshake(conn net.Conn, store raft.StoreID) (*wire.Fram
 	if err := wire.Agree(hello.From, l.peer.id, store, welcome); err != nil {
 		return nil, welcome, err
 	}
-	reader.r = idleReader{conn, t.options.IdleTimeout}
-	frames.SetBytesMax(frameBytesMax(l.kind, t.options.Local))
-	return frames, welcome, conn.SetDeadline(time.Time{})
+	return reader, welcome, conn.SetDeadline(time.Time{})
 }
 
 // runConnection writes queued frames to c until the connection ends, and returns the cause.
@@ -144,7 +141,9 @@ func (l *stream) runConnection(ctx context.Context, c *outboundConn) error {
 
 	ended := make(chan error, 1)
 	go func() {
-		err := l.readLoop(c.frames)
+		c.reader.watch(l.peer.transport, c.remote, l.kind)
+		err := l.readLoop(c.reader.frames)
+		c.reader.release()
 		c.Close() //nolint:errcheck // the original error is returned
 		ended <- err
 	}()

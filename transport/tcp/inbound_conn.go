@@ -18,7 +18,7 @@ import (
 type inboundConn struct {
 	transport *Transport
 	conn      net.Conn
-	frames    *wire.FrameReader
+	reader    *connReader
 	peer      wire.PeerIdentity
 	lane      wire.Lane
 
@@ -37,7 +37,10 @@ func (s *inboundConn) serve() error {
 	ctx, cancel := context.WithCancel(s.transport.ctx)
 	var wg sync.WaitGroup
 	wg.Go(func() { s.keepaliveLoop(ctx) })
+	s.reader.control = s.lane == wire.LaneControl
+	s.reader.watch(s.transport, s.peer, s.lane)
 	err := s.readLoop()
+	s.reader.release()
 	cancel()
 	s.conn.Close() //nolint:errcheck // the read error is returned
 	wg.Wait()
@@ -88,7 +91,7 @@ func (s *inboundConn) readLoop() error {
 	for {
 		messages = messages[:0]
 		for bytes := 0; ; {
-			f, err := s.frames.Next()
+			f, err := s.reader.frames.Next()
 			if err != nil {
 				return errors.Join(s.deliver(messages), err)
 			}
@@ -97,7 +100,7 @@ func (s *inboundConn) readLoop() error {
 			if messages, err = s.handleFrame(messages, f); err != nil {
 				return errors.Join(s.deliver(messages), err)
 			}
-			if !s.frames.Ready() || len(messages) >= receiveMessagesMax || bytes >= receiveBytesMax {
+			if !s.reader.frames.Ready() || len(messages) >= receiveMessagesMax || bytes >= receiveBytesMax {
 				break
 			}
 		}

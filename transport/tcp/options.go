@@ -41,7 +41,8 @@ type Options struct {
 	HandshakeTimeout time.Duration
 	// KeepaliveInterval is the interval between keepalive messages on an idle connection. Default: 1 s.
 	KeepaliveInterval time.Duration
-	// IdleTimeout is how long a connection may go without receiving data before it is closed. Default: 5 s.
+	// IdleTimeout is how long a connection may go without receiving data before it is closed. The time is extended
+	// while large frames from the same server fill the link. Default: 5 s.
 	IdleTimeout time.Duration
 	// BackoffMin and BackoffMax bound the delay between connection attempts. The delay doubles after each failure and
 	// includes random jitter. Defaults: 20 ms and 1 s.

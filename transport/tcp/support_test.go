@@ -7,6 +7,7 @@ import (
 	"io"
 	"net"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -42,6 +43,7 @@ type recorder struct {
 	mu          sync.Mutex
 	messages    []raft.Message
 	unreachable map[raft.ServerID]int
+	congestions atomic.Int64
 	serveChunk  func(transport.ChunkRequest) (transport.Chunk, error)
 }
 
@@ -59,6 +61,8 @@ func (r *recorder) Unreachable(id raft.ServerID, _ raft.StoreID) {
 	}
 	r.unreachable[id]++
 }
+
+func (r *recorder) Congested(raft.ServerID, raft.StoreID) { r.congestions.Add(1) }
 
 func (r *recorder) ServeChunk(_ raft.Member, q transport.ChunkRequest) (transport.Chunk, error) {
 	if r.serveChunk == nil {

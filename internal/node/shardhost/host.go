@@ -57,11 +57,11 @@ func CheckKinds(kinds map[string]statemachine.Kind) error {
 
 // Host runs the shards of one server.
 type Host struct {
-	options Options
-	timeout time.Duration // the maximum election timeout
-	stop    context.CancelFunc
-	running sync.WaitGroup
-	wake    chan struct{} // has capacity 1
+	options           Options
+	configuredTimeout time.Duration // the maximum election timeout
+	stop              context.CancelFunc
+	running           sync.WaitGroup
+	wake              chan struct{} // has capacity 1
 
 	dirExists atomic.Bool
 	catalog   atomic.Pointer[catalog.Machine] // nil unless the catalog is open
@@ -87,7 +87,7 @@ func Start(o Options) *Host {
 	h := &Host{
 		options: o, wake: make(chan struct{}, 1), touched: make(map[raft.GroupID]bool), failures: make(map[raft.GroupID]error),
 		machines: make(map[raft.GroupID]statemachine.StateMachine), inUse: make(map[uintptr]bool),
-		timeout: cmp.Or(o.Group.ElectionTimeoutMax, 2*o.Group.ElectionTimeoutMin, 600*time.Millisecond),
+		configuredTimeout: cmp.Or(o.Group.ElectionTimeoutMax, 2*o.Group.ElectionTimeoutMin, 600*time.Millisecond),
 	}
 	h.options.Kinds = maps.Clone(o.Kinds)
 	var ctx context.Context
@@ -150,7 +150,7 @@ func (h *Host) run(ctx context.Context, stored []raft.GroupID) {
 	identity := s.StatusFrom(0, 0).Identity
 	reconciler := placement.NewReconciler(placement.Config{
 		Cluster: identity.Cluster, Self: catalog.Store{Server: identity.Server, ID: identity.Store},
-		Zone: h.options.Zone, Kinds: slices.Sorted(maps.Keys(h.options.Kinds)), Timeout: h.timeout, Stored: h.shardLabels(stored),
+		Zone: h.options.Zone, Kinds: slices.Sorted(maps.Keys(h.options.Kinds)), Timeout: h.configuredTimeout, Stored: h.shardLabels(stored),
 	}, h)
 	timer := time.NewTimer(0)
 	defer timer.Stop()
@@ -229,4 +229,9 @@ func (h *Host) Close(timeout time.Duration) error {
 		err = errors.Join(err, h.client.Close())
 	}
 	return err
+}
+
+// timeout returns the maximum election timeout in force, which is longer on a slow network or disk.
+func (h *Host) timeout() time.Duration {
+	return max(h.configuredTimeout, h.options.Server.InternalPlacement().ElectionTimeout())
 }

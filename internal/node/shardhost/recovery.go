@@ -20,21 +20,22 @@ const catchUpSteps = 20
 // recovery has replaced. It gives up if the catalog has no leader, because the replicas must vote and serve stale reads
 // even then. The server keeps them from leading.
 func (h *Host) awaitCatalog(ctx context.Context) {
-	step, hadLeader := stepTimeouts*h.timeout, time.Now()
-	for began := time.Now(); h.Catalog() != nil && ctx.Err() == nil && time.Since(began) < catchUpSteps*step; {
-		limited, cancel := context.WithTimeout(ctx, h.timeout)
+	step := func() time.Duration { return stepTimeouts * h.timeout() }
+	hadLeader := time.Now()
+	for began := time.Now(); h.Catalog() != nil && ctx.Err() == nil && time.Since(began) < catchUpSteps*step(); {
+		limited, cancel := context.WithTimeout(ctx, h.timeout())
 		err := h.options.Server.Barrier(limited, catalog.Group)
 		cancel()
 		own := h.Replica(catalog.Group)
 		if own.Status.Leader != 0 {
 			hadLeader = time.Now()
 		}
-		if err == nil || own.Stopped || time.Since(hadLeader) >= step {
+		if err == nil || own.Stopped || time.Since(hadLeader) >= step() {
 			return
 		}
 		select {
 		case <-ctx.Done():
-		case <-time.After(h.timeout / 32):
+		case <-time.After(h.timeout() / 32):
 		}
 	}
 }

@@ -47,7 +47,7 @@ func (h *Host) watchStart(ctx context.Context, stored []raft.GroupID) {
 		if reason == "" {
 			break
 		}
-		if !h.pause(ctx, min(h.timeout, h.timeout/32+time.Since(began)/8)) {
+		if !h.pause(ctx, min(h.timeout(), h.timeout()/32+time.Since(began)/8)) {
 			return
 		}
 	}
@@ -72,7 +72,7 @@ func (s *start) check(now time.Time) (reason string) {
 	if first, _ := s.options.Server.GroupStatus(raft.DefaultGroup); first.Leader == 0 {
 		s.progress = now // Restart the timeout: this server may be cut off from shards that do have leaders.
 	}
-	patient := now.Sub(s.progress) < leaderlessTimeouts*s.timeout
+	patient := now.Sub(s.progress) < leaderlessTimeouts*s.timeout()
 	_, replaying := s.pending[catalog.Group]
 	state := s.Catalog()
 	for _, id := range slices.Sorted(maps.Keys(s.pending)) {
@@ -139,14 +139,14 @@ func (h *Host) reportUnknown(ctx context.Context, stored []raft.GroupID) {
 		})
 	}
 	for len(unknown()) > 0 {
-		confirm, cancel := context.WithTimeout(ctx, stepTimeouts*h.timeout)
+		confirm, cancel := context.WithTimeout(ctx, stepTimeouts*h.timeout())
 		err := h.options.Server.Barrier(confirm, catalog.Group) // Update the local catalog, which may lack the newest sets.
 		cancel()
 		if ids := unknown(); err == nil && len(ids) > 0 {
 			h.options.Server.SetProblem("unknown shards", fmt.Errorf("this store has data of groups %s, which the catalog does not know, so "+
 				"no set uses it; the data is kept; to discard it, replace the store as after a lost disk", wire.NameGroups(ids)))
 		}
-		if err == nil || !h.pause(ctx, h.timeout) {
+		if err == nil || !h.pause(ctx, h.timeout()) {
 			return
 		}
 	}

@@ -25,7 +25,7 @@ const stepTimeouts = 5
 
 func (h *Host) perform(ctx context.Context, step placement.Step) (err error) {
 	stopping := ctx
-	ctx, cancel := context.WithTimeout(ctx, stepTimeouts*h.timeout)
+	ctx, cancel := context.WithTimeout(ctx, stepTimeouts*h.timeout())
 	defer cancel()
 	s := h.options.Server
 	switch step.Action {
@@ -69,7 +69,7 @@ func (h *Host) perform(ctx context.Context, step placement.Step) (err error) {
 // refreshHold lets the default group catch up, because a new group inherits its hold. It waits only briefly: shards must
 // be recoverable while that group has no leader.
 func (h *Host) refreshHold(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, 2*h.timeout)
+	ctx, cancel := context.WithTimeout(ctx, 2*h.timeout())
 	defer cancel()
 	if err := h.options.Server.Barrier(ctx, raft.DefaultGroup); err != nil {
 		h.options.Logger.Debug("a new shard follows the last known hold of group 1", "error", err)

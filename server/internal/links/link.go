@@ -3,6 +3,7 @@ package links
 import (
 	"errors"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/oarlock/oarlock/internal/wire"
@@ -14,6 +15,13 @@ type link struct {
 	peer     Peer
 	users    int    // the number of groups that have the peer as a member
 	lastLoss uint64 // the value of Table.losses when messages to this peer were last lost
+
+	lastCongestion uint64        // the value of Table.congestions when the link was last congested
+	congestedAt    time.Duration // the server's clock at that moment
+	congestedUntil time.Duration // the Table.running value until which congestion explains missing beats
+	inflight       atomic.Int64  // the bytes of entries that all groups have in flight to the peer
+	// roundTrips has the times after which the last two acknowledgements of beats arrived.
+	roundTrips [2]time.Duration
 
 	epoch     uint64
 	newest    wire.Beat // the newest beat of the peer, without its items; zero if there is none
@@ -80,10 +88,13 @@ func (t *Table) ownTimeout() time.Duration {
 	return t.timing.Timeout + min(patienceMax, time.Duration(len(t.seats)/groupsPerPatience)*patienceStep)
 }
 
-// timeout returns the longer of both servers' timeouts, because a peer with longer timeouts sends beats less often.
-func (t *Table) timeout(l *link) time.Duration { return max(t.ownTimeout(), l.newest.Timeout) }
+// timeout returns the longer of both servers' timeouts, because a peer with longer timeouts sends beats less often. It
+// also allows for a distant peer, but not for a single late beat.
+func (t *Table) timeout(l *link) time.Duration {
+	return max(t.ownTimeout(), l.newest.Timeout, min(2*min(l.roundTrips[0], l.roundTrips[1]), raft.RaisedTimeoutMax))
+}
 
-func (t *Table) expiry(l *link) time.Duration { return l.goodAt + t.timeout(l) }
+func (t *Table) expiry(l *link) time.Duration { return max(l.goodAt+t.timeout(l), l.congestedUntil) }
 
 // takeDown marks a link as down, resets it and gives it a new epoch number. The new number makes the peer reset the link
 // too, and invalidates beats that are in flight.
@@ -170,6 +181,9 @@ func (t *Table) Receive(now time.Duration, from Peer, b wire.Beat) error {
 		t.takeDown(l)
 	case b.Epoch != l.newest.Epoch:
 		t.reset(l)
+	}
+	if b.AckEpoch == l.epoch && b.AckTime > l.newest.AckTime {
+		l.roundTrips = [2]time.Duration{l.roundTrips[1], t.running - b.AckTime}
 	}
 	l.newest, l.newest.Items = b, nil
 	if b.AckEpoch != l.epoch || t.running-b.AckTime >= t.timeout(l) {

@@ -17,6 +17,10 @@ type Seat struct {
 	hasOffer atomic.Bool
 	lossSeen atomic.Uint64
 
+	// Only the replica's turns use these fields. They are also the only writers of links, and so may read it without a lock.
+	congestionSeen uint64
+	inflight       []int // the group's share of each link's bytes in flight
+
 	// Table.mu guards the other fields.
 	links    []*link // the links to the group's other members
 	bonds    []*bond // the bonds of the replica's current quiet period
@@ -68,12 +72,14 @@ func (s *Seat) SetMembers(members []raft.Member) {
 
 func (s *Seat) setMembers(members []raft.Member) {
 	t, old := s.table, s.links
+	s.SetInflight(func(Peer) int { return 0 })
 	s.links = nil
 	for _, m := range members {
 		if p := peerOf(m); p != t.config.Self {
 			s.links = append(s.links, t.useLink(p))
 		}
 	}
+	s.inflight = make([]int, len(s.links))
 	for _, l := range old {
 		t.dropLink(l)
 	}

@@ -51,6 +51,9 @@ type Table struct {
 	diskHung atomic.Bool
 	losses   atomic.Uint64 // counts the calls of Lost
 
+	congestions atomic.Uint64 // counts the calls of Congested
+	diskTimeout atomic.Int64  // the argument of SetDiskTimeout
+
 	mu      sync.Mutex
 	timing  Timing
 	seats   map[raft.GroupID]*Seat
@@ -131,7 +134,7 @@ func (t *Table) watchDisk(write uint64) {
 	if write != t.write {
 		t.write, t.writeAt = write, t.running
 	}
-	hung := t.Active() && write != 0 && t.running-t.writeAt >= t.timing.DiskTimeout
+	hung := t.Active() && write != 0 && t.running-t.writeAt >= max(t.timing.DiskTimeout, time.Duration(t.diskTimeout.Load()))
 	if t.diskHung.Swap(hung) != hung {
 		t.markAllDue()
 	}

@@ -1,0 +1,192 @@
+package raft
+
+import "time"
+
+// The election timeout in force is the configured one, unless the network or the disks are too slow for it (decision
+// 126). A leader measures its members and passes the result on in its heartbeats. A server without a leader measures the
+// answers to its pre-votes. Only answers count, so a dead or unreachable server raises nothing.
+//
+// Promises and leases always use the configured minimum, because a restart forgets what was measured.
+
+const (
+	// RaisedTimeoutMax is the longest ElectionTimeoutMin that measurements can cause.
+	RaisedTimeoutMax = 10 * time.Second
+	// CongestionGrace is how long a report of congestion postpones a timer.
+	CongestionGrace = time.Second
+	// CongestionMax is the longest silence that congestion explains. Reports describe a server, whose replica of this
+	// group may have stopped.
+	CongestionMax = 3 * time.Minute
+)
+
+// neededTimeout returns the ElectionTimeoutMin that elections need. A vote takes a round trip and two syncs in a row,
+// the candidate's and the voter's. Twice that allows for syncs that are already running, and makes split votes rare.
+func neededTimeout(roundTrip, sync time.Duration) time.Duration {
+	return min(2*(min(roundTrip, RaisedTimeoutMax)+2*min(sync, RaisedTimeoutMax)), RaisedTimeoutMax)
+}
+
+// delaySamples estimates a delay as the median of its last three samples, so that a single stall does not count.
+type delaySamples [3]time.Duration
+
+func (d *delaySamples) add(sample time.Duration) { *d = delaySamples{d[1], d[2], max(sample, 1)} }
+
+// median returns the estimate, which is zero until there are two samples.
+func (d *delaySamples) median() time.Duration {
+	return max(min(d[0], d[1]), min(max(d[0], d[1]), d[2]))
+}
+
+// measuredDelays is what a Node knows about the speed of its group.
+type measuredDelays struct {
+	sync delaySamples // sync measures this server's saves.
+	// needed is the ElectionTimeoutMin that the other servers need, and source is the server that it was learned from.
+	needed time.Duration
+	source ServerID
+	// validFrom is when this process started or was last paused. Answers to earlier requests do not measure the network.
+	validFrom time.Duration
+}
+
+// ElectionTimeouts returns the bounds of the election timeout in force. They are those of the Config, or longer if the
+// measured round trips and syncs need it.
+func (n *Node) ElectionTimeouts() (minimum, maximum time.Duration) {
+	return n.timeoutsFor(0)
+}
+
+// timeoutsFor returns the bounds of the election timeout in force, with a minimum of at least needed.
+func (n *Node) timeoutsFor(needed time.Duration) (minimum, maximum time.Duration) {
+	needed = max(needed, n.delays.needed, neededTimeout(0, n.delays.sync.median()))
+	if needed <= n.config.ElectionTimeoutMin {
+		return n.config.ElectionTimeoutMin, n.config.ElectionTimeoutMax
+	}
+	return needed, max(2*needed, n.config.ElectionTimeoutMax)
+}
+
+func (n *Node) timeoutMin() time.Duration {
+	minimum, _ := n.timeoutsFor(0)
+	return minimum
+}
+
+func (n *Node) timeoutMax() time.Duration {
+	_, maximum := n.timeoutsFor(0)
+	return maximum
+}
+
+// memberTimeoutMin is timeoutMin for what involves one member, which may be slower than the quorum.
+func (n *Node) memberTimeoutMin(p *progress) time.Duration {
+	minimum, _ := n.timeoutsFor(p.neededTimeout())
+	return minimum
+}
+
+// memberTimeoutMax is timeoutMax for what involves one member.
+func (n *Node) memberTimeoutMax(p *progress) time.Duration {
+	_, maximum := n.timeoutsFor(p.neededTimeout())
+	return maximum
+}
+
+func (p *progress) neededTimeout() time.Duration { return neededTimeout(p.roundTrip.median(), p.sync) }
+
+// announcedTimeout returns the value of Message.Promise in a request.
+func (n *Node) announcedTimeout() time.Duration {
+	if n.delays.needed <= n.config.ElectionTimeoutMin {
+		return 0
+	}
+	return n.delays.needed
+}
+
+// learnTimeout records the timeout that another server needs, and applies it to the running election timer.
+func (n *Node) learnTimeout(source ServerID, needed time.Duration) {
+	before := n.randomTimeout()
+	n.delays.needed, n.delays.source = min(max(needed, 0), RaisedTimeoutMax), source
+	n.adjustElectionTimer(before)
+}
+
+// recordSync records how long a save took, and applies that to the running election timer.
+func (n *Node) recordSync(took time.Duration) {
+	before := n.randomTimeout()
+	n.delays.sync.add(took)
+	n.adjustElectionTimer(before)
+}
+
+// adjustElectionTimer moves the end of a running election timer whose length was before. A timer that becomes shorter
+// ends no earlier than now, because a Deadline in the past would look like a pause.
+func (n *Node) adjustElectionTimer(before time.Duration) {
+	if e := &n.election; e.timeoutAt > n.clock.now {
+		e.timeoutAt = max(n.clock.now, e.timeoutAt+n.randomTimeout()-before)
+	}
+}
+
+// measurePreVote learns from the answer to a pre-vote request. The slowest voter counts, because the election may
+// need its vote. Its latest answer replaces its earlier ones, which may have waited during a pause.
+func (n *Node) measurePreVote(now time.Duration, m *Message) {
+	askedAt := time.Duration(m.Round)
+	if n.leader != (peer{}) || askedAt == 0 || askedAt < n.delays.validFrom || askedAt > now {
+		return
+	}
+	needed := neededTimeout(now-askedAt, max(time.Duration(m.Time), n.delays.sync.median()))
+	if needed > n.delays.needed || m.From == n.delays.source {
+		n.learnTimeout(m.From, needed)
+	}
+}
+
+// measureMember learns from a heartbeat response. The leader times one round at a time for each member.
+func (n *Node) measureMember(p *progress, m *Message) {
+	p.sync = time.Duration(m.Time)
+	if p.timedRound == 0 || m.Round < p.timedRound {
+		return
+	}
+	if m.Round == p.timedRound { // Otherwise that heartbeat or its response was lost.
+		p.roundTrip.add(n.clock.now - p.timedAt)
+	}
+	p.timedRound = 0
+}
+
+// updateNeededTimeout sets a leader's timeout to what the fastest reachable quorum needs. A distant minority therefore
+// does not delay a failover. If an election needs one of its votes, the pre-vote shows that.
+func (n *Node) updateNeededTimeout() {
+	spare := n.quorum().majorityValue(func(m Member) uint64 {
+		if n.isSelf(m) {
+			return uint64(Never)
+		}
+		p := n.leadership.progressOf(m.ID, m.Store)
+		if p == nil || p.roundTrip.median() == 0 {
+			return 0
+		}
+		// Do not use isReachable, which depends on the result.
+		if n.clock.now-p.respondedAt >= max(n.config.ElectionTimeoutMax, p.neededTimeout()) {
+			return 0
+		}
+		return uint64(Never - p.neededTimeout())
+	})
+	if spare != 0 {
+		n.delays.needed, n.delays.source = Never-time.Duration(spare), n.config.ID
+	}
+}
+
+// Congested reports that at the time at, large messages were moving between this server and a peer, while small ones
+// waited behind them. That postpones a follower's election timer, and a leader's check of its quorum. It confirms no
+// round, read or lease.
+func (n *Node) Congested(now, at time.Duration, id ServerID, store StoreID) {
+	if !n.beginInput(now) {
+		return
+	}
+	if e := &n.election; n.role == RoleFollower && n.leader == (peer{id, store}) && at-e.leaderMessageAt < CongestionMax {
+		e.postponedUntil = at + CongestionGrace + n.randomTimeout() - n.timeoutMin()
+	}
+	if p := n.leadership.progressOf(id, store); p != nil && at-max(p.answeredAt, p.addedAt) < CongestionMax {
+		p.respondedAt, p.congestedUntil = max(p.respondedAt, at), at+CongestionGrace
+	}
+}
+
+// AwaitsLeader reports whether congestion explains why this follower receives no messages from its leader.
+func (n *Node) AwaitsLeader(now time.Duration) bool { return now < n.election.postponedUntil }
+
+// lastQuorumContact returns the latest time at which a quorum was known to receive this leader's messages.
+func (n *Node) lastQuorumContact() time.Duration {
+	return time.Duration(n.quorum().majorityValue(func(m Member) uint64 {
+		if n.isSelf(m) {
+			return uint64(n.clock.now)
+		}
+		if p := n.leadership.progressOf(m.ID, m.Store); p != nil && !p.lostLog {
+			return uint64(max(0, p.answeredAt, min(n.clock.now, p.congestedUntil)))
+		}
+		return 0
+	}))
+}
