@@ -22,7 +22,10 @@ type inboundConn struct {
 	peer      wire.PeerIdentity
 	lane      wire.Lane
 
-	writeMu sync.Mutex // writeMu serializes the writing of keepalives and chunks.
+	// writing is a lock for the writing of keepalives and chunks. It is a channel, because virtual time stands still while
+	// a goroutine waits for a sync.Mutex.
+	writing  chan struct{}
+	requests chan wire.ChunkRequest // requests holds the chunk requests that wait for chunkLoop.
 }
 
 // These limits bound one call of Receive, so that early messages do not wait for a long run of later ones.
@@ -31,14 +34,22 @@ const (
 	receiveBytesMax    = 1 << 20
 )
 
+// chunkRequestsMax is the number of chunk requests that may wait on one connection. Reading pauses at this limit.
+const chunkRequestsMax = 64
+
 // serve reads the connection until it ends, and returns the cause.
 func (s *inboundConn) serve() error {
+	s.writing = make(chan struct{}, 1)
 	// Keepalives are sent even while Receive blocks, so that the peer can tell an overloaded server from a dead one.
 	ctx, cancel := context.WithCancel(s.transport.ctx)
 	var wg sync.WaitGroup
 	wg.Go(func() { s.keepaliveLoop(ctx) })
 	s.reader.control = s.lane == wire.LaneControl
 	s.reader.watch(s.transport, s.peer, s.lane)
+	if s.lane == wire.LaneChunks {
+		s.requests = make(chan wire.ChunkRequest, chunkRequestsMax)
+		wg.Go(func() { s.chunkLoop(ctx) })
+	}
 	err := s.readLoop()
 	s.reader.release()
 	cancel()
@@ -72,13 +83,11 @@ func (s *inboundConn) keepaliveLoop(ctx context.Context) {
 	}
 }
 
-// send writes to the connection. The dialling side always reads, so the write blocks only if the network has failed.
+// send writes to the connection. It has no deadline, because a chunk can take any time on a narrow link. If the network
+// fails, the peer's keepalives stop arriving, and serve closes the connection.
 func (s *inboundConn) send(parts ...[]byte) error {
-	s.writeMu.Lock()
-	defer s.writeMu.Unlock()
-	if err := s.conn.SetWriteDeadline(time.Now().Add(s.transport.options.IdleTimeout)); err != nil {
-		return err
-	}
+	s.writing <- struct{}{}
+	defer func() { <-s.writing }()
 	vec := net.Buffers(parts)
 	n, err := vec.WriteTo(s.conn)
 	s.transport.sentBytes.Add(uint64(n))
@@ -155,7 +164,7 @@ func (s *inboundConn) deliver(messages []raft.Message) (err error) {
 	return nil
 }
 
-// handleChunkRequest responds to a request for part of a snapshot.
+// handleChunkRequest queues a request for part of a snapshot.
 func (s *inboundConn) handleChunkRequest(f wire.Frame) error {
 	r, err := wire.DecodeChunkRequest(f)
 	if err != nil {
@@ -164,6 +173,26 @@ func (s *inboundConn) handleChunkRequest(f wire.Frame) error {
 	if r.BytesMax < 1 || r.BytesMax > transport.ChunkBytesMax {
 		return fmt.Errorf("%w: request for a chunk of %d bytes, but the maximum is %d", wire.ErrMalformed, r.BytesMax, transport.ChunkBytesMax)
 	}
+	s.requests <- r
+	return nil
+}
+
+// chunkLoop answers chunk requests in order, while readLoop keeps watching the connection. It also continues after a
+// failed write, because readLoop may be waiting for space in the queue.
+func (s *inboundConn) chunkLoop(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case r := <-s.requests:
+			if err := s.answerChunkRequest(r); err != nil {
+				s.conn.Close() //nolint:errcheck // the reader reports the error
+			}
+		}
+	}
+}
+
+func (s *inboundConn) answerChunkRequest(r wire.ChunkRequest) error {
 	chunk, err := s.serveChunk(transport.ChunkRequest{Snapshot: r.Snapshot, Offset: r.Offset, BytesMax: r.BytesMax})
 	if err == nil && (chunk.Offset != r.Offset || len(chunk.Bytes) > r.BytesMax) {
 		err = fmt.Errorf("tcp: the server read %d bytes at offset %d, but the request was for up to %d bytes at offset %d",

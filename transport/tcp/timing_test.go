@@ -2,17 +2,21 @@ package tcp_test
 
 import (
 	"context"
+	"io"
 	"net"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/transport"
 	"github.com/oarlock/oarlock/transport/memnet"
 	"github.com/oarlock/oarlock/transport/tcp"
 )
@@ -146,4 +150,61 @@ func TestDiallingNeverBecomesABusyLoop(t *testing.T) {
 			})
 		})
 	}
+}
+
+// narrowConn reads 125,000 bytes a second, which is 1 Mbit/s.
+type narrowConn struct{ net.Conn }
+
+func (c narrowConn) Read(p []byte) (int, error) {
+	n, err := c.Conn.Read(p[:min(len(p), 12_500)])
+	time.Sleep(time.Duration(n) * time.Second / 125_000)
+	return n, err
+}
+
+func wholeChunk(q transport.ChunkRequest) (transport.Chunk, error) {
+	return transport.Chunk{Offset: q.Offset, Bytes: make([]byte, q.BytesMax)}, nil
+}
+
+func TestChunksMayTakeLongerThanTheIdleTimeout(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, n *virtualNetwork) {
+		_, served := n.start(t, 2, nil)
+		served.serveChunk = wholeChunk
+		a, _ := n.start(t, 1, func(o *tcp.Options) {
+			dial := o.Dial
+			o.Dial = func(ctx context.Context, address string) (net.Conn, error) {
+				conn, err := dial(ctx, address)
+				return narrowConn{conn}, err
+			}
+		})
+		a.SetPeers([]raft.Member{virtualMember(2)})
+		var fetches sync.WaitGroup
+		for range 4 {
+			fetches.Go(func() {
+				_, err := a.FetchChunk(t.Context(), virtualMember(2), transport.ChunkRequest{BytesMax: transport.ChunkBytesMax})
+				assert.NoError(t, err)
+			})
+		}
+		fetches.Wait()
+		require.EqualValues(t, 3, n.dials.Load(), "one dial for each lane")
+	})
+}
+
+func TestConnectionIsClosedIfThePeerFallsSilentDuringAChunk(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, n *virtualNetwork) {
+		_, served := n.start(t, 2, nil)
+		served.serveChunk = wholeChunk
+		conn, err := n.DialAddress(t.Context(), memnet.Address(2))
+		require.NoError(t, err)
+		defer conn.Close() //nolint:errcheck // test cleanup
+		sent := wire.AppendHello(nil, hello(1, 2, wire.LaneChunks))
+		for id := range uint64(4) {
+			sent = wire.AppendChunkRequest(sent, wire.ChunkRequest{ID: id, BytesMax: transport.ChunkBytesMax})
+		}
+		_, err = conn.Write(sent)
+		require.NoError(t, err)
+		time.Sleep(time.Minute)
+		received, _ := io.Copy(io.Discard, conn) // A closed connection may end with an error.
+		require.Positive(t, received)
+		require.Less(t, received, int64(4*transport.ChunkBytesMax))
+	})
 }
