@@ -418,3 +418,32 @@ func TestIdleClientTriesEveryServerAtOnceButOnlyOnceAfterALoss(t *testing.T) {
 	}
 	require.Len(t, tried, 3)
 }
+
+func TestSilenceLimitGrowsWithALateAnswer(t *testing.T) {
+	s, one := newDriverWithLeader(t, coreOptions{})
+	s.start(OpPropose, "a")
+	s.takeRequest(one, wire.MethodPropose)
+	s.advanceToDeadline()
+	s.advanceTime(2 * time.Second)
+	s.answerPings(one)
+	answered := s.now
+	for s.core.findLink(one) != nil {
+		s.advanceToDeadline()
+	}
+	require.Equal(t, 8*time.Second, s.now-answered)
+}
+
+func TestFormerLeaderMayFinishAResponseThatKeepsArriving(t *testing.T) {
+	s, one := newDriverWithLeader(t, coreOptions{Sessionless: true})
+	s.start(OpPropose, "executed")
+	s.start(OpPropose, "refused")
+	executed := s.takeRequest(one, wire.MethodPropose)
+	s.fail(one, s.takeRequest(one, wire.MethodPropose), &wire.NotLeaderError{Leader: 2, Address: "two"})
+	for range 10 {
+		s.core.Heard(s.now, one)
+		s.core.extendDrain(s.now, one)
+		s.advanceTime(time.Second)
+	}
+	s.succeed(one, executed)
+	require.NoError(t, s.completed["executed"].Err)
+}

@@ -17,6 +17,9 @@ import (
 // stays unchanged.
 const reloadPauseMin, reloadPauseMax = 50 * time.Millisecond, 2 * time.Second
 
+// reloadTimeoutMax bounds the timeout of a reload, which begins at DialTimeout and doubles on a slow link.
+const reloadTimeoutMax = 2 * time.Minute
+
 // shardAt identifies a shard by its set and its number in that set.
 type shardAt struct {
 	set    *Shards
@@ -109,6 +112,7 @@ func (h *hub) lookUp(g *groupCore) {
 
 func (s *Shards) reloadWhileDoubted() {
 	h := s.hub
+	timeout := h.dialer().Timeout()
 	for pause := reloadPauseMin; ; pause = min(2*pause, reloadPauseMax) {
 		h.mu.Lock()
 		again := s.doubted && s.deleted == nil
@@ -117,7 +121,14 @@ func (s *Shards) reloadWhileDoubted() {
 		if !again {
 			return
 		}
-		if s.reload(raft.Stale) || s.reload(raft.Linearizable) {
+		changed, timedOut := s.reload(raft.Stale, timeout)
+		if timedOut { // A stale read waits for no leader, so the link is slow or full, and would defeat the same timeout again.
+			timeout = min(2*timeout, max(timeout, reloadTimeoutMax))
+		}
+		if !changed {
+			changed, _ = s.reload(raft.Linearizable, timeout)
+		}
+		if changed {
 			pause = reloadPauseMin
 		}
 		if !remote.Sleep(h.open, pause) {
@@ -127,10 +138,10 @@ func (s *Shards) reloadWhileDoubted() {
 }
 
 // reload reads the shard map once, and reports whether it has changed. A stale read needs no leader, but cannot prove
-// that the set was deleted. Errors are ignored, because calls that keep failing trigger another reload.
-func (s *Shards) reload(level raft.Level) (changed bool) {
+// that the set was deleted. Other errors than a timeout are ignored, because calls that keep failing trigger another reload.
+func (s *Shards) reload(level raft.Level, timeout time.Duration) (changed, timedOut bool) {
 	h := s.hub
-	ctx, cancel := context.WithTimeout(h.open, h.dialer().Timeout())
+	ctx, cancel := context.WithTimeout(h.open, timeout)
 	defer cancel()
 	a, err := catalog.Ask(ctx, h.Group(catalog.Group), catalog.Request{Map: s.name}, Consistency{Level: level})
 	switch {
@@ -140,7 +151,7 @@ func (s *Shards) reload(level raft.Level) (changed bool) {
 	case level == raft.Linearizable:
 		h.forget(s.id)
 	}
-	return changed
+	return changed, errors.Is(err, context.DeadlineExceeded)
 }
 
 // verify asks the catalog whether a group exists, after all servers have returned ErrNoGroup and no shard map lists it.

@@ -144,7 +144,7 @@ func TestManyClientsShareANarrowLink(t *testing.T) {
 	l := &slowLink{bytesPerSecond: megabit}
 	withSlowLink(t, l, func(ctx context.Context, t *testing.T) {
 		const clients, commandBytes = 24, 100_000
-		failures := make(chan error)
+		failures := make(chan error, clients)
 		for range clients {
 			c := l.client(client.Options{})
 			go func() {

@@ -23,8 +23,9 @@ const (
 	// setBufferBytes is the size up to which a group's backup is collected in memory, while other groups are written.
 	setBufferBytes = 2 << 20
 	// setOutputWaitMax is how long a backup larger than setBufferBytes waits for its turn to write to the backup set. A
-	// server keeps an unread backup for only a minute.
-	setOutputWaitMax = 40 * time.Second
+	// server keeps an unread backup for only a minute, which includes the 25 s that its last part needs while
+	// setGroupsAtOnce downloads share 1 Mbit/s.
+	setOutputWaitMax = 25 * time.Second
 )
 
 // backupGroups implements Backup. accept can refuse the planned backup before any server does work for it.

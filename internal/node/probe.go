@@ -9,10 +9,11 @@ import (
 	"github.com/oarlock/oarlock/internal/node/certs"
 	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/internal/system/dialer"
+	"github.com/oarlock/oarlock/internal/system/progress"
 	"github.com/oarlock/oarlock/raft"
 )
 
-// probeTimeout is how long a probe waits for a server that may not exist.
+// probeTimeout is how long a probe waits for each step of a server that may not exist.
 const probeTimeout = 2 * time.Second
 
 // ErrClusterExists reports that an initial member was not formatted because its cluster is already running.
@@ -69,7 +70,7 @@ func ServesCluster(ctx context.Context, network Network, address string, cluster
 		return probe(ctx, network.Dial, []string{address}, cluster)[0].Err == nil
 	}
 	ask := func() (bool, error) {
-		ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+		ctx, cancel := progress.WithTimeout(ctx, probeTimeout)
 		defer cancel()
 		return certs.PresentsServerCertificate(ctx, network.Dial, address, cluster)
 	}

@@ -30,7 +30,8 @@ const (
 	// repairRetryDelay is the delay between two requests to the leader.
 	repairRetryDelay = 500 * time.Millisecond
 	// repairRequestTimeout limits one request, so that the final error can give the reason instead of only a timeout.
-	repairRequestTimeout = 10 * repairRetryDelay
+	// It allows for new TLS connections and several calls at a round trip of 700 ms.
+	repairRequestTimeout = 15 * time.Second
 )
 
 // Repair replaces the damaged store of a stopped server. It asks the leader for permission until ctx is done.

@@ -16,10 +16,11 @@ import (
 
 // fakeServer sends its status in the given number of pages, each after a delay.
 type fakeServer struct {
-	knows string // the address of another member
-	pages uint64
-	delay time.Duration
-	drops int // how many connections it closes at once
+	knows      string // the address of another member
+	pages      uint64
+	delay      time.Duration
+	helloDelay time.Duration
+	drops      int // how many connections it closes at once
 }
 
 func (s *fakeServer) serve(ctx context.Context, conn net.Conn) {
@@ -33,6 +34,8 @@ func (s *fakeServer) serve(ctx context.Context, conn net.Conn) {
 		if page := uint64(request.Group); request.Method != wire.MethodHello {
 			Sleep(ctx, s.delay)
 			result = wire.ClientStatus{Groups: []wire.ClientGroup{{Group: page}}, Next: (page + 1) % (s.pages + 1)}
+		} else {
+			Sleep(ctx, s.helloDelay)
 		}
 		out, _ := wire.AppendClientValue(nil, request.ID, result)
 		conn.Write(out)
@@ -107,4 +110,36 @@ func TestQuestionWaitsForASlowLookupUnlessItIsStrict(t *testing.T) {
 			require.Equal(t, c.answered, err == nil, "%+v: %v", c.question, err)
 		})
 	}
+}
+
+func TestEachAnswerRestartsTheTimeoutUpToTheUsersLimit(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		q := surveyOf(t, map[string]*fakeServer{"far": {helloDelay: 1500 * time.Millisecond, delay: 1500 * time.Millisecond}}).Question
+		require.NoError(t, q.Ask(t.Context(), "far").Err)
+		q.Limit = 2500 * time.Millisecond
+		a := q.Ask(t.Context(), "far")
+		require.ErrorIs(t, a.Err, context.DeadlineExceeded)
+		require.Equal(t, q.Limit, a.Took)
+	})
+}
+
+func TestQuestionIsNotRepeatedForEverIfEachDialSucceeds(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		q := surveyOf(t, map[string]*fakeServer{"closing": {drops: 1000}}).Question
+		q.Repeat = true
+		require.Error(t, q.Ask(t.Context(), "closing").Err)
+	})
+}
+
+func TestSurveyThatHasEnoughWaitsForADistantServer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const roundTrip = 700 * time.Millisecond
+		s := surveyOf(t, map[string]*fakeServer{"near": {}, "far": {helloDelay: roundTrip, delay: roundTrip}}, "near", "far")
+		var answered []string
+		for a := range s.Answers(t.Context()) {
+			answered = append(answered, a.Address)
+			s.EndWithin(slowServerWait)
+		}
+		require.Equal(t, []string{"near", "far"}, answered)
+	})
 }

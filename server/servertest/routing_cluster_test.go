@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -145,6 +146,8 @@ type wires struct {
 	open map[*wireConn]bool
 	// loseAnswerTo, if set, makes the next request that contains these bytes lose its response.
 	loseAnswerTo atomic.Pointer[string]
+	// bytesPerSecond, if not 0, limits how fast each connection carries requests.
+	bytesPerSecond atomic.Int64
 }
 
 // each visits the connections to a server, or to all servers if id is 0.
@@ -187,7 +190,17 @@ func (w *wireConn) Write(p []byte) (int, error) {
 	if text := w.all.loseAnswerTo.Load(); text != nil && bytes.Contains(p, []byte(*text)) && w.all.loseAnswerTo.CompareAndSwap(text, nil) {
 		w.loseResponse.Store(true)
 	}
-	return w.Conn.Write(p)
+	rate := w.all.bytesPerSecond.Load()
+	if rate == 0 {
+		return w.Conn.Write(p)
+	}
+	for packet := range slices.Chunk(p, 1<<10) {
+		time.Sleep(time.Duration(len(packet)) * time.Second / time.Duration(rate))
+		if _, err := w.Conn.Write(packet); err != nil {
+			return 0, err
+		}
+	}
+	return len(p), nil
 }
 
 func (w *wireConn) Read(p []byte) (int, error) {

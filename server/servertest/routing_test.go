@@ -252,3 +252,30 @@ func TestWaitingQueryLeavesNothingOnTheServerThatItsShardHasLeft(t *testing.T) {
 		h.requireNoWaiters(h.open(c, "users"))
 	})
 }
+
+func TestShardMapIsReloadedBehindLargeCommands(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := startShardCluster(t, 3)
+		h.create("users", 1)
+		h.create("load", 3)
+		c, wires := h.connect(client.Options{})
+		set, load := h.open(c, "users"), h.open(c, "load")
+		wires.bytesPerSecond.Store(10_000)
+		writing, stop := context.WithCancel(h.ctx)
+		var writers sync.WaitGroup
+		for i := range 9 { // three for each server
+			writers.Go(func() {
+				for err := error(nil); err == nil; {
+					_, err = load.Shard(i%3).Propose(writing, make([]byte, 40_000))
+				}
+			})
+		}
+		require.NoError(t, h.Client().DeleteShards(h.ctx, "users"))
+		_, err := set.Shard(0).Propose(h.ctx, []byte("a"))
+		stop()
+		writers.Wait()
+		wires.bytesPerSecond.Store(0)
+		require.NoError(t, c.Close())
+		require.ErrorIs(t, err, client.ErrNoShards)
+	})
+}

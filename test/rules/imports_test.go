@@ -113,7 +113,7 @@ var plan = []importRule{
 	{path: "internal/node/datadir", floor: 3, may: []string{"raft", "backup", "persistentlog", "internal/store/storefile", "internal/text/smallfile"}},
 	{path: "internal/node/certs", floor: 5, may: []string{"internal/system/progress", "raft", "server", "internal/wire", "internal/text/units", "internal/text/smallfile"}},
 	{path: "internal/node", floor: 5, may: []string{
-		"feed", "internal/admin", "internal/remote", "internal/system/dialer",
+		"feed", "internal/admin", "internal/remote", "internal/system/dialer", "internal/system/progress",
 		"backup", "server", "client", "raft", "statemachine", "persistentlog", "persistentlog/seglog", "persistentlog/memlog", "persistentlog/dblog",
 		"transport", "transport/tcp", "internal/apply", "internal/wire", "internal/text/logqueue", "internal/node/datadir", "internal/node/certs", "internal/node/health", "internal/text/loglevels",
 		"internal/appname", "internal/system/descriptors", "internal/panics", "sharedport", "internal/node/shardhost", "internal/catalog",
