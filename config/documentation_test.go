@@ -16,8 +16,8 @@ const documentationPath = "../docs/configuration.md"
 
 var tableDocs = map[string]string{
 	"cluster": "",
-	"timing": "Set the election timeout well above the sum of the network round-trip time and the slowest disk sync that you normally\n" +
-		"see. Set the heartbeat interval to a fifth of the election timeout.",
+	"timing": "Servers raise the election timeout while [disks or links are too slow](machines.md) for it.\n" +
+		"Set the heartbeat interval to a fifth of the election timeout.",
 	"log":     "",
 	"logging": "",
 	"metrics": "Monitoring uses a separate port. If that port is already in use, the server runs without it, reports the problem in its\n" +

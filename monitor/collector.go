@@ -154,14 +154,16 @@ func (s metricSink) collectServer(st *server.Status) {
 	s.send(droppedMessages, float64(t.DroppedMessages))
 	s.send(sendQueue, float64(t.QueuedBytes))
 	s.send(refusedConnections, float64(t.RefusedConns))
-	connected := make(map[string]bool)
+	connected, rates := make(map[string]bool), make(map[string]int64)
 	for _, p := range t.Peers { // Merge the entries by id, because a server appears once for each of its stores.
 		if id := strconv.FormatUint(uint64(p.ID), 10); !p.Visitor {
 			connected[id] = connected[id] || p.Connected
+			rates[id] = max(rates[id], p.FullRate)
 		}
 	}
 	for id, is := range connected {
 		s.sendFlag(peerConnected, is, id)
+		s.send(peerFullRate, float64(rates[id]), id)
 	}
 }
 
@@ -197,6 +199,7 @@ func (s metricSink) collectGroup(g *server.GroupStatus) {
 	s.sendFlag(hasLeader, g.Leader != 0, id)
 	s.sendFlag(stopped, g.Fenced != nil, id)
 	s.sendFlag(readOnly, g.ReadOnly, id)
+	s.send(electionTimeout, g.ElectionTimeoutMin.Seconds(), id)
 	s.sendFlag(storageHung, g.StorageHung, id)
 	s.send(applyHung, g.ApplyHung.Seconds(), id)
 	s.send(term, float64(g.Term), id)
@@ -263,6 +266,7 @@ func (s metricSink) collectFollowers(g *server.GroupStatus, id string) {
 			silence = math.Inf(1)
 		}
 		s.send(followerSilence, silence, id, follower)
+		s.send(followerRoundTrip, p.RoundTrip.Seconds(), id, follower)
 	}
 }
 

@@ -80,6 +80,7 @@ var (
 // Metrics of the network between the servers.
 var (
 	peerConnected      = gauge("peer_connected", "1 if this server is connected to the peer.", "peer")
+	peerFullRate       = gauge("peer_full_link_bytes_per_second", "The rate at which the peer's data has arrived while its link was full. 0 if it has not been full for 30 seconds.", "peer")
 	sentMessages       = counter("sent_messages", "Messages sent to other servers.")
 	sentBytes          = counter("sent_bytes", "Bytes sent to other servers.")
 	receivedMessages   = counter("received_messages", "Messages received from other servers.")
@@ -112,6 +113,7 @@ var (
 	hasLeader       = gauge("has_leader", "1 if this server knows which server is the leader.", "group")
 	stopped         = gauge("stopped", "1 if this server's replica of the group has stopped after a failure.", "group")
 	readOnly        = gauge("read_only", "1 if this leader refuses new commands because fewer than a majority of the voters have free disk space.", "group")
+	electionTimeout = gauge("election_timeout_seconds", "The minimum election timeout in force. Slow disks and links raise it above the setting.", "group")
 	storageHung     = gauge("storage_hung", "1 if writes are pending and the disk has completed none of them for an election timeout.", "group")
 	applyHung       = gauge("apply_hung_seconds", "How long the state machine has been stalled with entries waiting to be executed. Stays 0 until the stall has lasted an election timeout.", "group")
 	term            = gauge("term", "Current term.", "group")
@@ -151,7 +153,8 @@ var (
 
 // Metrics of each follower. Only the leader reports them.
 var (
-	followerLag      = gauge("follower_lag_entries", "Entries in the leader's log that the follower has not yet acknowledged.", "group", "follower")
-	followerApplyLag = gauge("follower_apply_lag_entries", "Committed entries that the follower has not yet reported as executed.", "group", "follower")
-	followerSilence  = gauge("follower_silent_seconds", "Time since the follower last answered; +Inf if it never did.", "group", "follower")
+	followerLag       = gauge("follower_lag_entries", "Entries in the leader's log that the follower has not yet acknowledged.", "group", "follower")
+	followerApplyLag  = gauge("follower_apply_lag_entries", "Committed entries that the follower has not yet reported as executed.", "group", "follower")
+	followerSilence   = gauge("follower_silent_seconds", "Time since the follower last answered; +Inf if it never did.", "group", "follower")
+	followerRoundTrip = gauge("follower_round_trip_seconds", "Time that the follower takes to answer a heartbeat; 0 until it is measured.", "group", "follower")
 )

@@ -18,9 +18,9 @@ const (
 	CongestionMax = 3 * time.Minute
 )
 
-// neededTimeout returns the ElectionTimeoutMin that elections need. A vote takes a round trip and two syncs in a row,
+// NeededTimeout returns the ElectionTimeoutMin that elections need. A vote takes a round trip and two syncs in a row,
 // the candidate's and the voter's. Twice that allows for syncs that are already running, and makes split votes rare.
-func neededTimeout(roundTrip, sync time.Duration) time.Duration {
+func NeededTimeout(roundTrip, sync time.Duration) time.Duration {
 	return min(2*(min(roundTrip, RaisedTimeoutMax)+2*min(sync, RaisedTimeoutMax)), RaisedTimeoutMax)
 }
 
@@ -52,7 +52,7 @@ func (n *Node) ElectionTimeouts() (minimum, maximum time.Duration) {
 
 // timeoutsFor returns the bounds of the election timeout in force, with a minimum of at least needed.
 func (n *Node) timeoutsFor(needed time.Duration) (minimum, maximum time.Duration) {
-	needed = max(needed, n.delays.needed, neededTimeout(0, n.delays.sync.median()))
+	needed = max(needed, n.delays.needed, NeededTimeout(0, n.delays.sync.median()))
 	if needed <= n.config.ElectionTimeoutMin {
 		return n.config.ElectionTimeoutMin, n.config.ElectionTimeoutMax
 	}
@@ -81,7 +81,7 @@ func (n *Node) memberTimeoutMax(p *progress) time.Duration {
 	return maximum
 }
 
-func (p *progress) neededTimeout() time.Duration { return neededTimeout(p.roundTrip.median(), p.sync) }
+func (p *progress) neededTimeout() time.Duration { return NeededTimeout(p.roundTrip.median(), p.sync) }
 
 // announcedTimeout returns the value of Message.Promise in a request.
 func (n *Node) announcedTimeout() time.Duration {
@@ -120,7 +120,7 @@ func (n *Node) measurePreVote(now time.Duration, m *Message) {
 	if n.leader != (peer{}) || askedAt == 0 || askedAt < n.delays.validFrom || askedAt > now {
 		return
 	}
-	needed := neededTimeout(now-askedAt, max(time.Duration(m.Time), n.delays.sync.median()))
+	needed := NeededTimeout(now-askedAt, max(time.Duration(m.Time), n.delays.sync.median()))
 	if needed > n.delays.needed || m.From == n.delays.source {
 		n.learnTimeout(m.From, needed)
 	}

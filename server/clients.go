@@ -348,7 +348,7 @@ type Client = clients.Client
 
 // notes returns the remarks of the state machines, of replaced shards and of the Authorizer, for Status.Notes.
 func (s *Server) notes() []string {
-	notes := append(s.shared.notes.messages(), s.lateWriteNotes()...)
+	notes := slices.Concat(s.shared.notes.messages(), s.lateWriteNotes(), s.slownessNotes())
 	if a, ok := s.options.Clients.Authorizer.(interface{ Notes() []string }); ok {
 		notes = append(notes, a.Notes()...)
 	}

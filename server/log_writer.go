@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/oarlock/oarlock/internal/panics"
 	"github.com/oarlock/oarlock/persistentlog"
@@ -33,7 +34,8 @@ type logWriter struct {
 	running             atomic.Uint64 // the sequence number of the Save call in progress, or zero
 
 	clock       Clock
-	saveLatency *histogram // the duration of each call to Save
+	saveLatency *histogram      // the duration of each call to Save
+	lastSaves   [3]atomic.Int64 // the durations of the latest calls
 }
 
 type savedJob struct {
@@ -129,7 +131,9 @@ func (w *logWriter) save() (err error) {
 	defer w.running.Store(0)
 	err = w.log.Save(w.updates)
 	if err == nil {
-		w.saveLatency.add(w.clock.Now() - began)
+		took := w.clock.Now() - began
+		w.saveLatency.add(took)
+		w.lastSaves[w.calls.Load()%uint64(len(w.lastSaves))].Store(int64(took))
 		w.onSaved()
 		w.calls.Add(1)
 		w.saves.Add(uint64(len(w.jobs)))
@@ -183,4 +187,9 @@ func (w *logWriter) drain() {
 	w.draining = true
 	w.mu.Unlock()
 	w.nonEmpty.Broadcast()
+}
+
+// recentSyncTime returns the shortest duration of the latest saves, which a single stall does not raise.
+func (w *logWriter) recentSyncTime() time.Duration {
+	return time.Duration(min(w.lastSaves[0].Load(), w.lastSaves[1].Load(), w.lastSaves[2].Load()))
 }

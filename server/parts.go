@@ -69,6 +69,7 @@ func (r *replica) listParts() []part {
 		&r.saves,         // writes to the log, and the messages that wait for them
 		&r.fetcher,       // downloads a snapshot
 		&r.rollbacks,     // steps of a rollback to a backup
+		&r.slowness,      // reports a slow network
 	}
 }
 
@@ -107,6 +108,7 @@ type namedParts struct {
 	saves         saveQueue
 	fetcher       snapshotFetcher
 	rollbacks     rollbacks
+	slowness      slowness
 }
 
 // loadParts attaches all parts before it loads the first, because a part may call others while it loads.

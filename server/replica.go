@@ -108,7 +108,7 @@ type replica struct {
 	anchors   anchorState
 
 	parts     []part   // see listParts
-	partSpace [34]part // the backing array of parts; inline for cache locality
+	partSpace [35]part // the backing array of parts; inline for cache locality
 	namedParts
 
 	redirects        int                            // the number of calls to nextRedirectTarget

@@ -37,6 +37,8 @@ const statusJSONHelp = "--json prints an object with the list \"servers\". Each 
 	"  upgrade       finalized, can_finalize, held, version and blockers, as in `oarlock upgrade status --json`\n" +
 	"  quarantined   true: the server's state differs from the majority's; otherwise absent\n" +
 	"  backed_up     the last entry of the newest reported backup; absent if there is none\n" +
+	"  raised_timeout\n" +
+	"                the maximum election timeout in nanoseconds, if slow disks or links have raised it\n" +
 	"  last_backup   the time of the last good backup, in UTC; absent if there is none\n" +
 	"  last_term     the term of the last log entry (index next - 1); absent if the log is empty\n" +
 	"  election      if there is no leader: which servers voted for this one, or why it does not start an election"

@@ -3,6 +3,7 @@ package wire
 import (
 	"bytes"
 	"fmt"
+	"time"
 
 	"github.com/vmihailenco/msgpack/v5"
 )
@@ -118,6 +119,8 @@ type GroupDetails struct {
 	// BackedUp is the last entry of the newest backup or archive that was reported to this server. It can be past the end
 	// of the server's log.
 	BackedUp uint64 `json:"backed_up,omitempty" msgpack:"backed_up,omitempty"`
+	// RaisedTimeout is the maximum election timeout in force, if slow disks or links have raised it.
+	RaisedTimeout time.Duration `json:"raised_timeout,omitempty" msgpack:"raised_timeout,omitempty"`
 }
 
 // ClientProgress is a leader's view of one other server.

@@ -1,0 +1,95 @@
+package server
+
+import (
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/oarlock/oarlock/raft"
+)
+
+// A server works on slow disks and links, but its operator must learn which part is slow. That is a note, not a problem,
+// so it changes no verdict (decision 126).
+
+const (
+	// slowDelayMin is the shortest sync or round trip that gets a note, however short the configured timeouts are.
+	slowDelayMin = 100 * time.Millisecond
+	// narrowRateMax is the rate, in bytes per second, below which a full link gets a note. A snapshot fills any link.
+	narrowRateMax = 100_000_000 / 8
+)
+
+// slownessNotes returns the notes about this server's disk, and about the links on which it receives.
+func (s *Server) slownessNotes() (notes []string) {
+	configured := s.options.Group.withDefaults().ElectionTimeoutMin
+	if sync := s.writer.recentSyncTime(); sync >= slowDelayMin && raft.NeededTimeout(0, sync) > configured {
+		notes = append(notes, fmt.Sprintf("the disk is slow: a sync of the log takes %v, and each write waits for one; use a faster disk, or %s",
+			roundDelay(sync), timeoutAdvice(raft.NeededTimeout(0, sync))))
+	}
+	for _, p := range s.options.Transport.Status().Peers {
+		if p.FullRate > 0 && p.FullRate < narrowRateMax {
+			notes = append(notes, fmt.Sprintf("the link from server %d is full at %.1f Mbit/s, so 1 MB takes %v and later writes wait behind it; "+
+				"use a faster link, write less, or give calls a longer timeout (--timeout)",
+				p.ID, float64(p.FullRate)*8/1e6, roundDelay(1e6*time.Second/time.Duration(p.FullRate))))
+		}
+	}
+	return notes
+}
+
+func roundDelay(d time.Duration) time.Duration {
+	if d < time.Second {
+		return d.Round(10 * time.Millisecond)
+	}
+	return d.Round(100 * time.Millisecond)
+}
+
+// timeoutAdvice names settings that are at least as long as the needed minimum election timeout.
+func timeoutAdvice(needed time.Duration) string {
+	minimum := (needed + needed/10).Truncate(time.Second) + time.Second
+	return fmt.Sprintf("set timing.election_timeout_min to %v and timing.election_timeout_max to %v on all servers", minimum, 2*minimum)
+}
+
+// slowness is the part of a replica that reports a raised election timeout. The leader of the default group also names the
+// members that are far away.
+type slowness struct {
+	basePart
+	noted  bool
+	nextAt time.Duration
+}
+
+func (s *slowness) turn(now time.Duration) {
+	r := s.r
+	if r.group.ID != raft.DefaultGroup || now < s.nextAt || !s.noted && r.timeoutMin() == r.group.ElectionTimeoutMin {
+		return
+	}
+	s.nextAt = now + time.Second
+	note := s.distanceNote()
+	s.noted = note != nil
+	r.shared.notes.setForGroup(r.group.ID, "distance", note)
+}
+
+func (s *slowness) distanceNote() error {
+	st := s.r.node.Status()
+	var distant []string
+	for _, p := range st.Progress {
+		if p.RoundTrip >= slowDelayMin && raft.NeededTimeout(p.RoundTrip, 0) > s.r.group.ElectionTimeoutMin && p.Silent < st.ElectionTimeoutMax {
+			distant = append(distant, fmt.Sprintf("%v to server %d", roundDelay(p.RoundTrip), p.ID))
+		}
+	}
+	if len(distant) == 0 || st.ElectionTimeoutMin == s.r.group.ElectionTimeoutMin {
+		return nil
+	}
+	return fmt.Errorf("the network is slow: a round trip takes %s, and each write waits for one; if the servers are that far apart, %s",
+		strings.Join(distant, " and "), timeoutAdvice(st.ElectionTimeoutMin))
+}
+
+func (s *slowness) addStatus(st *GroupStatus) {
+	if st.ElectionTimeoutMin != s.r.group.ElectionTimeoutMin {
+		st.RaisedTimeout = st.ElectionTimeoutMax
+	}
+}
+
+func (s *slowness) stop(error) {
+	if s.noted {
+		s.r.shared.notes.set("distance", nil)
+	}
+}
