@@ -23,9 +23,10 @@ func (m SnapshotMeta) AsSyncPoint() SnapshotMeta {
 // compacted up to a sync point, but there is no file to read or to offer.
 func (m SnapshotMeta) IsSyncPoint() bool { return m.Size == 0 && m.Checksum == syncPointChecksum }
 
-// snapshotNeed is what a leader with Config.SnapshotsOnDemand knows about a member's need for a snapshot.
+// snapshotNeed is what a leader knows about a member's need for a snapshot.
 type snapshotNeed struct {
 	// index is the lowest snapshot index that the member is sure to accept, or zero if it has not asked for a snapshot.
+	// It is set only with Config.SnapshotsOnDemand.
 	index Index
 	// snapshot is the snapshot that the member last read from, and offset is the highest offset that it has reached
 	// there, or the snapshot's size if the download cannot succeed.
@@ -34,11 +35,19 @@ type snapshotNeed struct {
 	advancedAt time.Duration
 }
 
-// downloadStallTimeouts is the number of election timeouts after which a download without progress counts as stalled.
-const downloadStallTimeouts = 10
+// A member that fetches a snapshot, or the entries after it, counts as stalled after downloadStallTimeouts election timeouts
+// without progress, but not before downloadStallMin. A chunk or an append of 1 MiB takes over 8 s at 1 Mbit/s.
+const (
+	downloadStallTimeouts = 10
+	downloadStallMin      = 30 * time.Second
+)
+
+func (n *Node) isRecentProgress(at time.Duration) bool {
+	return n.clock.now-at <= max(downloadStallMin, downloadStallTimeouts*n.timeoutMax())
+}
 
 func (n *Node) isDownloading(p *progress) bool {
-	return !p.need.snapshot.IsZero() && n.clock.now-p.need.advancedAt <= downloadStallTimeouts*n.config.ElectionTimeoutMax
+	return !p.need.snapshot.IsZero() && n.isRecentProgress(p.need.advancedAt)
 }
 
 // SnapshotDemand describes the members for which a leader must take or keep a snapshot.
@@ -52,8 +61,8 @@ type SnapshotDemand struct {
 	Downloading Index
 }
 
-// SnapshotDemand returns which snapshots the members need from a leader with Config.SnapshotsOnDemand. alive is a
-// timeout: members that have not answered within it are ignored, so no snapshot is taken for a server that is down.
+// SnapshotDemand returns which snapshots the members need from a leader. Index is set only with Config.SnapshotsOnDemand.
+// alive is a timeout: members that have not answered within it are ignored, so no snapshot is taken for a server that is down.
 func (n *Node) SnapshotDemand(now, alive time.Duration) (d SnapshotDemand) {
 	for _, p := range n.leadership.progress {
 		if !p.needsSnapshot() || !p.responded || now-p.respondedAt > alive || p.lostLog {
@@ -96,7 +105,7 @@ func (n *Node) recordSnapshotRequest(p *progress, m *Message) {
 // offset makes no progress.
 func (n *Node) recordDownload(p *progress, meta SnapshotMeta, offset int64) {
 	// Ignore the download if a sync point has replaced the offered snapshot.
-	if !n.config.SnapshotsOnDemand || p == nil || n.snapshot.IsSyncPoint() {
+	if p == nil || n.snapshot.IsSyncPoint() {
 		return
 	}
 	if !p.need.snapshot.Same(meta) || offset > p.need.offset {
@@ -172,5 +181,5 @@ func (n *Node) mayCampaignStateless() bool {
 
 // isStatelessLeaderStuck reports whether a leader without a state must step down.
 func (n *Node) isStatelessLeaderStuck(now time.Duration) bool {
-	return n.isStateless() && !n.ownTermCommitted() && now-n.leadership.electedAt >= statelessLeadTimeouts*n.config.ElectionTimeoutMax
+	return n.isStateless() && !n.ownTermCommitted() && now-n.leadership.electedAt >= statelessLeadTimeouts*n.timeoutMax()
 }

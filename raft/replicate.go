@@ -409,9 +409,7 @@ func (n *Node) updateMatch(now time.Duration, p *progress, m *Message) {
 // The next index never drops to match or below, because such a rejection is stale (etcd pull request 1207).
 func (n *Node) handleReject(p *progress, m *Message) {
 	if p.state == ProgressSnapshot {
-		if m.PrevIndex == p.offeredSnapshot.Index && n.snapshot.Index > p.offeredSnapshot.Index {
-			n.offerSnapshot(p, n.snapshot) // The member could not fetch the offered snapshot, and a newer one exists.
-		}
+		n.handleFailedFetch(p, m)
 		return
 	}
 	answersCheck := p.probeSent && m.PrevIndex == p.lastSent() && m.Round > p.probeRound

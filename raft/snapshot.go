@@ -31,6 +31,12 @@ func (n *Node) Compacted(now time.Duration, through Index) {
 	n.terms.compact(through)
 	n.sizes.compact(n.terms.first)
 	n.dropOldMemberships()
+	for _, p := range n.leadership.progress {
+		// A member can wait long before it begins a download. It would need a second snapshot after this one.
+		if p.state == ProgressSnapshot && p.offeredSnapshot.Index < through && !p.need.snapshot.Same(p.offeredSnapshot) {
+			n.offerSnapshot(p, n.snapshot)
+		}
+	}
 }
 
 // dropOldMemberships discards memberships whose entries were compacted, except for the latest of them.
@@ -75,6 +81,15 @@ func (n *Node) offerSnapshot(p *progress, meta SnapshotMeta) {
 	}
 	p.offeredAt = n.clock.now
 	n.sendOffer(p, meta)
+}
+
+// handleFailedFetch offers a newer snapshot to a member that could not fetch the offered one. If only the connection has
+// failed and the log still follows the offered snapshot, the offer stays, so that the member resumes its download.
+func (n *Node) handleFailedFetch(p *progress, m *Message) {
+	offered := p.offeredSnapshot.Index
+	if m.PrevIndex == offered && n.snapshot.Index > offered && (m.WantSnapshot || offered+1 < n.terms.first) {
+		n.offerSnapshot(p, n.snapshot)
+	}
 }
 
 func (n *Node) sendOffer(p *progress, meta SnapshotMeta) {
@@ -196,7 +211,7 @@ func (n *Node) Offered(now, alive time.Duration) (indexes []Index) {
 	for _, p := range n.leadership.progress {
 		if p.state == ProgressSnapshot && p.responded && now-p.respondedAt <= alive && !p.lostLog {
 			indexes = append(indexes, p.offeredSnapshot.Index)
-		} else if p.need.index != 0 && n.isDownloading(p) {
+		} else if n.isDownloading(p) && (p.need.index != 0 || p.need.offset < p.need.snapshot.Size) {
 			indexes = append(indexes, p.need.snapshot.Index)
 		}
 	}
@@ -219,4 +234,16 @@ func (n *Node) KeepFrom(now, alive time.Duration) Index {
 		keep = min(keep, p.match+1)
 	}
 	return keep
+}
+
+// CatchingUp reports whether a member is making progress with a snapshot from this leader, or with the committed entries
+// after it. Keep the log for such a member (see KeepFrom), or it will need another snapshot.
+func (n *Node) CatchingUp() bool {
+	for _, p := range n.leadership.progress {
+		behind := p.offeredIndex != 0 && (p.state != ProgressStream || p.next <= n.commit)
+		if behind && (n.isDownloading(p) || n.isRecentProgress(p.advancedAt)) {
+			return true
+		}
+	}
+	return false
 }

@@ -4,9 +4,11 @@ import (
 	"bytes"
 	"context"
 	"hash/crc32"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -111,7 +113,7 @@ func TestFetchBuffersUpToALimitWhileTheDiskIsBusy(t *testing.T) {
 			j := newFetchJob(network, disk, raft.Install{From: 2, Snapshot: meta})
 			s.startFetch(g, j)
 			synctest.Wait()
-			require.EqualValues(t, fetchAheadBytesMax, network.fetched.Load())
+			require.InDelta(t, fetchAheadBytesMax, network.fetched.Load(), transport.ChunkBytesMax)
 			if cancelled {
 				j.Cancel()
 			}
@@ -162,7 +164,7 @@ func TestFetchBuffersUpToALimitWhileAChunkIsMissing(t *testing.T) {
 		j := newFetchJob(network, files, raft.Install{From: 2, Snapshot: meta})
 		s.startFetch(g, j)
 		synctest.Wait()
-		require.EqualValues(t, fetchAheadBytesMax-transport.ChunkBytesMax, network.fetched.Load(), "all but the first chunk")
+		require.InDelta(t, fetchAheadBytesMax, network.fetched.Load(), transport.ChunkBytesMax)
 		<-j.ctx.Done() // the job ends after the first request has timed out and been retried
 		s.pool.close()
 		s.pool.done.Wait()
@@ -172,5 +174,84 @@ func TestFetchBuffersUpToALimitWhileAChunkIsMissing(t *testing.T) {
 		require.NoError(t, err)
 		require.Len(t, all, 1)
 		require.NoError(t, files.Close())
+	})
+}
+
+// linkTransport returns chunks over a link with a queue. A chunk uses the link even if its request was cancelled.
+type linkTransport struct {
+	instantTransport
+	roundTrip time.Duration
+	rate      func(sent int64) (bytesPerSecond int64)
+
+	mu       sync.Mutex
+	freeAt   time.Time
+	queueMax time.Duration
+}
+
+func (n *linkTransport) FetchChunk(ctx context.Context, from raft.Member, r transport.ChunkRequest) (transport.Chunk, error) {
+	n.mu.Lock()
+	queue := max(0, time.Until(n.freeAt)) + time.Duration(r.BytesMax)*time.Second/time.Duration(n.rate(n.fetched.Load()))
+	n.freeAt, n.queueMax = time.Now().Add(queue), max(n.queueMax, queue)
+	chunk, err := n.instantTransport.FetchChunk(ctx, from, r)
+	n.mu.Unlock()
+	select {
+	case <-time.After(queue + n.roundTrip):
+		return chunk, err
+	case <-ctx.Done():
+		return transport.Chunk{}, ctx.Err()
+	}
+}
+
+// fetchAll fetches one snapshot for each of several groups at once, and returns the virtual time that this has taken.
+func (n *linkTransport) fetchAll(t *testing.T, groups, size int) time.Duration {
+	files, err := persistentlog.OpenFiles(t.TempDir(), persistentlog.FilesOptions{})
+	require.NoError(t, err)
+	n.stream, n.fetched = make([]byte, size), new(atomic.Int64)
+	checksum := crc32.Checksum(n.stream, crc32.MakeTable(crc32.Castagnoli))
+	s := &Server{clock: systemClock{}, options: Options{Transport: n}}
+	began := time.Now()
+	var jobs []*fetchJob
+	for id := range raft.GroupID(groups) {
+		g := &group{s: s, inbox: newInbox(new(queueLimits), new(queueLimits))}
+		g.state.Store(groupRunning) // prevents turns
+		meta := raft.SnapshotMeta{Group: id + 1, Index: 9, Term: 1, Size: int64(size), Checksum: checksum}
+		jobs = append(jobs, newFetchJob(n, files, raft.Install{From: 2, Snapshot: meta}))
+		s.startFetch(g, jobs[id])
+	}
+	for _, j := range jobs {
+		<-j.ctx.Done()
+	}
+	took := time.Since(began)
+	s.pool.close()
+	s.pool.done.Wait()
+	require.NoError(t, files.Close())
+	for _, j := range jobs {
+		require.NoError(t, j.retryableErr)
+	}
+	require.EqualValues(t, groups*size, n.fetched.Load(), "each byte crosses the link once")
+	return took
+}
+
+func TestSnapshotsCrossALinkOnceAndAtNearlyItsSpeed(t *testing.T) {
+	for _, link := range []struct{ groups, size, rate int }{{1, 5 << 20, 125_000}, {6, 3 << 20, 125_000}, {1, 24 << 20, 1_000_000}} {
+		synctest.Test(t, func(t *testing.T) {
+			n := &linkTransport{roundTrip: 700 * time.Millisecond, rate: func(int64) int64 { return int64(link.rate) }}
+			took := n.fetchAll(t, link.groups, link.size)
+			require.Greater(t, float64(link.groups*link.size)/took.Seconds(), 0.9*float64(link.rate), "%+v", link)
+			require.Less(t, n.queueMax, 3*chunkDuration, "%+v", link)
+		})
+	}
+}
+
+func TestChunksAreNotRequestedAgainWhenALinkBecomesNarrow(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := &linkTransport{rate: func(sent int64) int64 {
+			if sent < 6<<20 {
+				return 100_000_000
+			}
+			return 125_000
+		}}
+		n.fetchAll(t, 2, 8<<20)
+		require.Greater(t, n.queueMax, chunkTimeout)
 	})
 }

@@ -95,6 +95,10 @@ func (j *fetchJob) Step() (done bool) {
 // requested. If the next chunk is 8 MiB or more ahead of the data written to disk, Want blocks until another goroutine
 // calls Take.
 func (j *fetchJob) Want() (request transport.ChunkRequest, ok bool) {
+	return j.wantUpTo(transport.ChunkBytesMax)
+}
+
+func (j *fetchJob) wantUpTo(bytesMax int64) (request transport.ChunkRequest, ok bool) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	defer panics.Recover(func() string { return "fetch snapshot" }, &j.err)
@@ -116,7 +120,7 @@ func (j *fetchJob) Want() (request transport.ChunkRequest, ok bool) {
 	}
 	next := &j.missing[0]
 	request = transport.ChunkRequest{
-		Snapshot: meta, Offset: next.from, BytesMax: int(min(next.to-next.from, transport.ChunkBytesMax)),
+		Snapshot: meta, Offset: next.from, BytesMax: int(min(next.to-next.from, bytesMax)),
 	}
 	if next.from += int64(request.BytesMax); next.from == next.to {
 		j.missing = j.missing[1:]

@@ -405,7 +405,7 @@ func TestChangeIsNotAbortedWhileTheNewMemberFetchesASnapshot(t *testing.T) {
 		const timeout = 10 * time.Second // ten times JoinTimeout
 		c := newCluster(t, 1, withSnapshotLimits(10_000, 1)).start()
 		for k := range 50 {
-			c.propose(fmt.Sprintf("%d %01000d", k, 0))
+			c.propose(fmt.Sprintf("%d %020000d", k, 0))
 		}
 		time.Sleep(time.Second)
 		require.NotEmpty(t, c.members[0].snapshotIndexes())

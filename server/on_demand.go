@@ -28,9 +28,6 @@ type onDemandState struct {
 	keepUntil time.Duration // until when to keep a snapshot requested by an operator or for a rollback
 	retryAt   time.Duration // the earliest time for a snapshot that no caller has requested
 	pins      atomic.Int32  // the number of backups that have not opened their file yet
-	// catchUpBytes is how much the log has grown while a snapshot was written and fetched. Compaction keeps up to this
-	// many additional bytes for a lagging member.
-	catchUpBytes int64
 }
 
 const (
@@ -145,26 +142,17 @@ func (s *snapshotter) requestNewer() {
 	}
 }
 
-// trackDemand notifies the Node of a running snapshot, keeps the log for members that are downloading one, and resets
-// the retry delay once no member needs one. It runs in every turn if the state machine has opted in to sync points.
+// trackDemand notifies the Node of a running snapshot, and resets the retry delay once no member needs one. It runs in
+// every turn if the state machine has opted in to sync points.
 func (s *snapshotter) trackDemand(now time.Duration) {
 	d := &s.demand
 	if s.running {
 		s.r.node.TakingSnapshot()
 	}
 	need := s.r.node.SnapshotDemand(now, s.r.memberTimeout())
-	switch {
-	case need.Downloading != 0:
-		s.allowCatchUpFrom(need.Downloading)
-	case d.syncs && !need.Behind && need.Index == 0:
+	if !need.Behind && need.Index == 0 {
 		d.stale, d.retryAt = false, 0 // no member needs a snapshot, so the next one need not be delayed
 	}
-}
-
-// allowCatchUpFrom makes compaction keep the entries after the snapshot at index, so that a member that fetches the
-// snapshot can catch up.
-func (s *snapshotter) allowCatchUpFrom(index raft.Index) {
-	s.demand.catchUpBytes = max(s.demand.catchUpBytes, s.r.retention.sizes.totalBytes-s.r.retention.sizes.bytesBefore(index+1))
 }
 
 // finishOnDemand records a snapshot pointer that has become durable, and completes an on-demand snapshot or sync. It
@@ -179,7 +167,6 @@ func (s *snapshotter) finishOnDemand(now time.Duration, meta raft.SnapshotMeta, 
 	s.setSize(meta.Size)
 	if !meta.IsSyncPoint() {
 		d.writtenAt = now
-		s.allowCatchUpFrom(meta.Index)
 		s.r.emitEvent(Event{Kind: EventSnapshot, Index: meta.Index})
 	}
 	if fetched { // leave compaction to the next sync point: the fetched state is not restored yet
@@ -237,14 +224,6 @@ func (s *snapshotter) compactOnDemand(now time.Duration) {
 		return // a quarantined replica keeps its whole log
 	}
 	through := min(r.retention.compactionLimit(now, alive, s.pointer.Index), s.pointer.Index)
-	switch needed := r.node.KeepFrom(now, alive) - 1; {
-	case needed >= s.pointer.Index && !s.hasFile(): // every member has caught up
-		d.catchUpBytes = 0
-	case needed < through && !r.space.Full:
-		// Keep extra log for a reachable member that lags. If even one entry that it needs is deleted, it must fetch the whole state.
-		lagMax := r.group.SnapshotKeepBytes + r.group.logBytesPerSnapshot() + d.catchUpBytes
-		through = min(through, max(needed, r.retention.sizes.compactionIndex(s.pointer.Index, lagMax), r.retention.reclaimLimit(now)))
-	}
 	j := &compactJob{compactLimit: through, synced: s.pointer}
 	if s.hasFile() {
 		j.offered = r.node.Offered(now, alive)

@@ -41,9 +41,10 @@ func (l *logRetention) markDistance() int64 {
 	return distance
 }
 
-// turn reports the size of the log to the server's budget, if it has changed enough.
-func (l *logRetention) turn(time.Duration) {
+// turn tracks the members' downloads, and reports the size of the log to the server's budget if it has changed enough.
+func (l *logRetention) turn(now time.Duration) {
 	r, sizes := l.r, &l.sizes
+	l.trackDownloads(now)
 	if !r.shared.logBudget.several.Load() {
 		return
 	}
@@ -90,8 +91,8 @@ func (l *logRetention) reclaimLimit(now time.Duration) raft.Index {
 	r := l.r
 	through := min(l.due, r.applied)
 	// Keep the entries that members still need, unless the logs are far over budget. Keep them even then if a member is
-	// catching up from an on-demand snapshot, so that it need not fetch a large state again.
-	if through > 0 && (!r.shared.logBudget.overdrawn() || r.snapshots.demand.catchUpBytes > 0) {
+	// catching up from a snapshot, so that it need not fetch a large state again.
+	if through > 0 && (!r.shared.logBudget.overdrawn() || l.catchUpAllowance() > 0) {
 		through = min(through, r.node.KeepFrom(now, r.memberTimeout())-1)
 	}
 	return max(through, l.lastUnreadable())

@@ -100,6 +100,9 @@ type logRetention struct {
 	compactingThrough raft.Index // the highest index that a running compaction may delete
 	compactions       int        // the number of running compactions
 	passesFallback    bool       // a running compaction keeps only the newest snapshot
+	// catchUpBytes is how much the log has grown from a snapshot until a member has fetched it. The member may lag by
+	// this many additional bytes until it has caught up.
+	catchUpBytes int64
 
 	// The remaining fields track the entries that exceed the log budget or are unreadable (see reclaim).
 	share                           logShare
@@ -120,16 +123,44 @@ type logRetention struct {
 // the entries that reachable followers need are retained. If the disk is full, none are.
 func (l *logRetention) compactionLimit(now, alive time.Duration, index raft.Index) raft.Index {
 	r := l.r
-	through := max(l.sizes.compactionIndex(index, r.group.SnapshotKeepBytes), min(index, l.reclaimLimit(now)))
+	reclaimed, needed := min(index, l.reclaimLimit(now)), r.node.KeepFrom(now, alive)-1
+	through := max(l.sizes.compactionIndex(index, r.group.SnapshotKeepBytes), reclaimed)
 	switch {
 	case r.space.Full:
 		return index
 	case r.space.Low:
-		return max(through, r.node.KeepFrom(now, alive)-1)
+		through = max(through, needed)
 	case l.isLogHeld():
 		return 0
 	}
-	return through
+	if !l.keepsExtraLog() {
+		return through
+	}
+	// Without this limit, a member that is slower than the clients would fill the disk.
+	lagMax := r.group.SnapshotKeepBytes + r.group.logBytesPerSnapshot() + l.catchUpAllowance()
+	return min(through, max(needed, l.sizes.compactionIndex(index, lagMax), reclaimed))
+}
+
+// keepsExtraLog reports whether compaction waits for reachable members that lag. If even one entry that a member needs is
+// deleted, it must fetch the whole state. With regular snapshots, only a member that has just needed one is worth that
+// space, and the wait ends before the disk is full, because the next compaction needs space for a snapshot.
+func (l *logRetention) keepsExtraLog() bool {
+	return l.r.snapshots.schedulesOnDemand() || l.r.node.CatchingUp() && !l.r.space.Low
+}
+
+// trackDownloads makes compaction keep all entries after a snapshot whose download is making progress.
+func (l *logRetention) trackDownloads(now time.Duration) {
+	if index := l.r.node.SnapshotDemand(now, l.r.memberTimeout()).Downloading; index != 0 {
+		l.catchUpBytes = max(l.catchUpBytes, l.sizes.totalBytes-l.sizes.bytesBefore(index+1))
+	}
+}
+
+// catchUpAllowance returns catchUpBytes, or zero if every member has caught up or stalled.
+func (l *logRetention) catchUpAllowance() int64 {
+	if !l.r.node.CatchingUp() {
+		return 0
+	}
+	return l.catchUpBytes
 }
 
 func (l *logRetention) load(stored *raft.State) error {
@@ -148,6 +179,7 @@ func (l *logRetention) addCompactJob(j *compactJob) {
 	r := l.r
 	j.ctx, j.log, j.snapshots, j.group = r.ctx, r.shared.options.Log, r.shared.options.Snapshots, r.group.ID
 	l.compactingThrough, l.compactions = max(l.compactingThrough, j.compactLimit), l.compactions+1
+	l.catchUpBytes = l.catchUpAllowance()
 	r.addJob(j)
 }
 

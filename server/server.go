@@ -56,6 +56,7 @@ type Server struct {
 	jobSlots      jobSlots
 	largeTails    largeTails
 	chunks        chunkReaders
+	chunksFetched atomic.Uint64 // by all downloads of snapshots
 	backups       downloads.Registry
 	backupTimes   atomic.Pointer[BackupTimes]
 	backupPacer   backupPacer

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -13,10 +14,17 @@ import (
 	"github.com/oarlock/oarlock/transport"
 )
 
-// A snapshot fetch waits up to chunkTimeout for one chunk, and pauses for chunkRetryDelay after a failed request.
 const (
-	chunkTimeout    = 30 * time.Second
+	// chunkTimeout is how long the server must have received no chunk at all before a request counts as lost. All
+	// downloads share the network, so a request can wait much longer behind others.
+	chunkTimeout = 30 * time.Second
+	// chunkRetryDelay is the pause after a failed request.
 	chunkRetryDelay = 100 * time.Millisecond
+	// chunkDuration is how long a request should take. It is longer than a round trip, so the link stays busy. It is short
+	// enough for the leader to see steady progress, and it limits the queue in front of other messages.
+	chunkDuration = 2 * time.Second
+	// chunkBytesMin is the size of the first and of the smallest request.
+	chunkBytesMin = 16 << 10
 )
 
 // startFetch runs a fetchJob once the previous, cancelled one has closed its file. It is called during a turn.
@@ -69,14 +77,15 @@ func (s *Server) startFetchWorkers(g *group, j *fetchJob, ended chan<- struct{})
 }
 
 func (s *Server) runFetchWorker(j *fetchJob) {
+	size := int64(chunkBytesMin)
 	for {
-		request, ok := j.Want()
+		request, ok := j.wantUpTo(size)
 		if !ok {
 			return
 		}
-		ctx, cancel := context.WithTimeout(j.ctx, chunkTimeout)
-		chunk, err := s.fetchChunk(ctx, j.From(), request)
-		cancel()
+		began := time.Now()
+		chunk, err := s.fetchChunk(j.ctx, j.From(), request)
+		size = nextChunkSize(size, int64(len(chunk.Bytes)), time.Since(began))
 		if j.Take(request, chunk, err) {
 			return
 		}
@@ -91,9 +100,38 @@ func (s *Server) runFetchWorker(j *fetchJob) {
 	}
 }
 
+// nextChunkSize returns the size of a request that takes about chunkDuration, given what the last one received and how
+// long that took. The size grows in steps, because a link can pass a short burst above its rate.
+func nextChunkSize(size, received int64, took time.Duration) int64 {
+	fits := received * int64(chunkDuration) / int64(max(took, 1))
+	return max(chunkBytesMin, min(fits, 4*size, transport.ChunkBytesMax))
+}
+
+// fetchChunk requests a chunk, and waits for it for as long as any chunks keep arriving.
 func (s *Server) fetchChunk(ctx context.Context, from raft.Member, request transport.ChunkRequest) (chunk transport.Chunk, err error) {
 	defer panics.Recover(func() string { return "fetch chunk" }, &err)
-	return s.options.Transport.FetchChunk(ctx, from, request)
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	s.cancelIfNoChunkArrives(ctx, cancel)
+	chunk, err = s.options.Transport.FetchChunk(ctx, from, request)
+	if err != nil {
+		return chunk, cmp.Or(context.Cause(ctx), err)
+	}
+	s.chunksFetched.Add(1)
+	return chunk, nil
+}
+
+// cancelIfNoChunkArrives calls cancel after a period of chunkTimeout without any chunk, unless ctx has ended.
+func (s *Server) cancelIfNoChunkArrives(ctx context.Context, cancel context.CancelCauseFunc) {
+	received := s.chunksFetched.Load()
+	timer := time.AfterFunc(chunkTimeout, func() {
+		if s.chunksFetched.Load() == received {
+			cancel(fmt.Errorf("no data has arrived for %v: %w", chunkTimeout, context.DeadlineExceeded))
+		} else {
+			s.cancelIfNoChunkArrives(ctx, cancel)
+		}
+	})
+	context.AfterFunc(ctx, func() { timer.Stop() })
 }
 
 // chunkReaders keeps open the snapshots that peers are fetching, each at the offset of the peer's next request. A
