@@ -85,7 +85,8 @@ func Start(o Options) (*Node, error) { return newNode(o, launch.Start) }
 // In a cluster with shards, the server becomes a learner if there are already five voters. It gets its shards after Join returns.
 //
 // Join is safe to call at every start. An existing member simply restarts, and a removed server stays removed: the error
-// matches ErrRemoved, or Status reports the removal as soon as the server learns of it.
+// matches ErrRemoved, or Status reports the removal as soon as the server learns of it. A member also looks for the
+// other members at the addresses, so it finds those that have moved.
 func Join(ctx context.Context, o Options, addresses ...string) (*Node, error) {
 	return newNode(o, func(l launch.Options) (*node.Node, error) { return launch.Join(ctx, l, addresses...) })
 }

@@ -41,6 +41,7 @@ func (b clientBackend) Hello() wire.ClientHello {
 	return wire.ClientHello{
 		Cluster: id.Cluster[:], Server: uint64(id.Server), CommandBytesMax: b.options.CommandBytesMax, Members: b.memberAddresses(),
 		History: true, Feed: true, StatusPages: b.GroupCount() > statusPageGroups, Time: b.wallTime(),
+		PeerAddress: b.options.Addresses[id.Server],
 	}
 }
 
@@ -346,9 +347,12 @@ type Authorizer = clients.Authorizer
 // may be empty. If its NoFeed field is true, the client may not read the feed, which shows every command in the log.
 type Client = clients.Client
 
-// notes returns the remarks of the state machines, of replaced shards and of the Authorizer, for Status.Notes.
+// notes returns the remarks of the state machines, of replaced shards, about addresses and of the Authorizer, for Status.Notes.
 func (s *Server) notes() []string {
 	notes := slices.Concat(s.shared.notes.messages(), s.lateWriteNotes(), s.slownessNotes())
+	if t, ok := s.options.Transport.(interface{ AddressNotes() []string }); ok { // See package internal/node.
+		notes = append(notes, t.AddressNotes()...)
+	}
 	if a, ok := s.options.Clients.Authorizer.(interface{ Notes() []string }); ok {
 		notes = append(notes, a.Notes()...)
 	}

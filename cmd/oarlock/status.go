@@ -28,7 +28,8 @@ func newStatus() *cobra.Command {
 			"In a cluster with shards, further tables show the sets, the replicas and leaders of each server, the moves,\n" +
 			"and the shards that have problems. No shard is woken.\n\n" +
 			"A verdict follows on standard error, such as \"2 of 3 servers up; one more failure stops the cluster\",\n" +
-			"and then the time of the last good backup, if there is one, and notes about settings, clocks and zones.\n\n" +
+			"and then the time of the last good backup, if there is one, and notes about settings, addresses, clocks and zones.\n\n" +
+			"Without --timeout, the command also waits up to 10 s longer for a slow lookup of a host name.\n\n" +
 			"The table also shows members that CONFIG does not list, but they do not affect the exit status. With TLS\n" +
 			"or --json, they are only named on standard error.\n\n" +
 			"If there is no leader, a second table shows each server's last log entry and why the server has not been\n" +

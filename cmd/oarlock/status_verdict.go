@@ -1,10 +1,13 @@
 package main
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"maps"
+	"net"
 	"slices"
+	"syscall"
 	"time"
 
 	"github.com/oarlock/oarlock/cmd/oarlock/internal/inspect"
@@ -79,14 +82,33 @@ func describeBackupTime(at, now time.Time) string {
 // NOTE column, because scripts treat any text there as a problem.
 func printServerNotes(to io.Writer, answers []inspect.Answer) {
 	servers := make(map[string][]raft.ServerID)
+	groups, leaderless := inspect.LeaderlessGroups(answers)
 	for _, a := range answers {
-		for _, note := range append(clockNotes(a.ClockAhead), a.Status.Notes...) {
+		notes := slices.Concat(clockNotes(a.ClockAhead), a.Status.Notes, dialNotes(a, len(leaderless) == len(groups)))
+		for _, note := range notes {
 			servers[note] = append(servers[note], a.ID)
 		}
 	}
 	for _, note := range slices.Sorted(maps.Keys(servers)) {
 		fmt.Fprintf(to, "note for servers %v: %s\n", servers[note], tableCell(note))
 	}
+}
+
+// dialNotes explains why a server with a host name may not have answered. A refused connection usually means that the
+// server is stopped, so it gets a note only if no group has a leader. Otherwise the server's peers know more.
+func dialNotes(a inspect.Answer, noLeader bool) []string {
+	if lookup, ok := errors.AsType[*net.DNSError](a.Err); ok && lookup.IsTimeout {
+		return []string{"the lookup of the host name timed out; check the name servers of this machine, or raise --timeout"}
+	}
+	failed, ok := errors.AsType[*net.OpError](a.Err)
+	if !ok || !noLeader || !errors.Is(failed, syscall.ECONNREFUSED) {
+		return nil
+	}
+	if at, ok := failed.Addr.(*net.TCPAddr); !ok || at.IP.IsLoopback() || at.String() == a.Address {
+		return nil
+	}
+	return []string{"if the server runs, its own machine may resolve its host name to a loopback address; " +
+		"its log shows where it listens, and the setting listen changes that"}
 }
 
 // clockNotes reports a clock that is off by half a second or more. Two clocks without a note thus differ by less than

@@ -2,10 +2,12 @@ package main
 
 import (
 	"context"
+	"fmt"
 	"net"
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -14,8 +16,10 @@ import (
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/cmd/oarlock/internal/inspect"
+	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/internal/slowtest"
+	"github.com/oarlock/oarlock/internal/system/dialer"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/server/servertest"
@@ -82,5 +86,48 @@ func TestStatusNamesWrongClocksButNotSlowConnections(t *testing.T) {
 		var out strings.Builder
 		printServerNotes(&out, slices.Collect(cluster.AskEach(map[raft.ServerID]string{1: "1", 2: "2", 3: "3"}, 1, time.Minute)))
 		require.Regexp(t, `^note for servers \[3\]: the clock is 1m ahead .*\nnote for servers \[1\]: the clock is 59s behind .*\n$`, out.String())
+	})
+}
+
+func TestStatusExplainsWhyAHostNameDoesNotAnswer(t *testing.T) {
+	refused := func(address, ip string) inspect.Answer {
+		at := &net.TCPAddr{IP: net.ParseIP(ip), Port: 7101}
+		return inspect.Answer{ID: 1, Address: address, Err: &net.OpError{Op: "dial", Addr: at, Err: syscall.ECONNREFUSED}}
+	}
+	notes := func(answers ...inspect.Answer) string {
+		var out strings.Builder
+		printServerNotes(&out, answers)
+		return out.String()
+	}
+	leader := inspect.Answer{ID: 2, Status: client.Status{Groups: []client.GroupStatus{{Group: 1, Leader: 2}}}}
+	require.Regexp(t, `^note for servers \[1\]: .*loopback.*the setting listen`, notes(refused("one:7101", "192.0.2.1")))
+	require.Empty(t, notes(refused("one:7101", "192.0.2.1"), leader))
+	require.Empty(t, notes(refused("192.0.2.1:7101", "192.0.2.1")))
+	require.Empty(t, notes(refused("localhost:7101", "127.0.0.1")))
+	require.Contains(t, notes(inspect.Answer{Err: &net.DNSError{IsTimeout: true}}, leader), "raise --timeout")
+}
+
+func TestSearchForTheLeaderOutlastsASlowLookup(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := servertest.Start(t, servertest.Options{Machine: func(raft.ServerID) statemachine.StateMachine { return kv.New() }})
+		conf := config.Default()
+		for id := raft.ServerID(1); id <= 3; id++ {
+			conf.Members = append(conf.Members, config.Member{ID: id, Address: fmt.Sprint("slow.test:", id)})
+		}
+		tcp := &dialer.Dialer{
+			Lookup: func(ctx context.Context, _ string) ([]net.IPAddr, error) {
+				remote.Sleep(ctx, 5*time.Second)
+				return []net.IPAddr{{IP: net.IPv4(192, 0, 2, 1)}}, nil
+			},
+			Connect: func(_ context.Context, address string) (net.Conn, error) {
+				near, far := net.Pipe()
+				go c.Server(raft.ServerID(address[len(address)-1] - '0')).ServeConn(far)
+				return near, nil
+			},
+		}
+		defer tcp.CancelLookups()
+		cluster := inspect.Cluster{Config: conf, Dialer: remote.Dialer{Dial: tcp.Dial}, StartAdvice: func() string { return "" }}
+		_, err := cluster.FindLeader(t.Context(), raft.DefaultGroup, time.Second)
+		require.NoError(t, err)
 	})
 }

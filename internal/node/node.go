@@ -83,8 +83,8 @@ func newServerRun(s *server.Server, opened *Server, closeServer func() error) *s
 	return run
 }
 
-// Start opens the member's server from its existing store. It does not wait for a leader. The node's client also tries
-// the given client addresses, in addition to those in spec. A pod first waits until its volume has a store.
+// Start opens the member's server from its existing store. It does not wait for a leader. The node looks for the other
+// servers at the given client addresses too. A pod first waits until its volume has a store.
 func Start(spec *Spec, o Options, addresses ...string) (_ *Node, err error) {
 	ctx := o.Context
 	if ctx == nil {
@@ -99,6 +99,7 @@ func Start(spec *Spec, o Options, addresses ...string) (_ *Node, err error) {
 	if err != nil {
 		return nil, err
 	}
+	o.joinAddresses = slices.Clone(addresses)
 	first := o
 	if o.ReuseMachine && o.Renew == nil && spec.Log.Repair {
 		first.beforeOpen = func(snapshots persistentlog.Snapshots) (panicked error) {

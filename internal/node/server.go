@@ -53,6 +53,8 @@ type Options struct {
 	// DefaultGroupOnly lets Join, Remove and Leave change only the default group of a cluster that has several groups.
 	DefaultGroupOnly bool
 
+	// joinAddresses are the client addresses that Join was given. The server looks for its peers there too.
+	joinAddresses []string
 	// beforeOpen, if not nil, runs after the store is opened and before the server uses the state machine. If the machine
 	// panics during the call, beforeOpen returns the panic as an error.
 	beforeOpen func(persistentlog.Snapshots) error
@@ -70,12 +72,15 @@ type Server struct {
 	spec   *Spec
 	logger *slog.Logger
 
-	opened         chan struct{} // closed when OpenServer returns; Server is nil if it failed
-	clientListener net.Listener  // accepts client connections; nil if clients use the peer address
-	certificates   *certs.Watcher
-	shards         *shardhost.Host
-	tasks          sync.WaitGroup // background tasks that end when the server stops
-	watcherDone    chan struct{}  // closed when the certificate watcher has ended; nil without TLS
+	opened                 chan struct{} // closed when OpenServer returns; Server is nil if it failed
+	clientListener         net.Listener  // accepts client connections; nil if clients use the peer address
+	peerBound, clientBound net.Addr      // where the listeners are bound; clientBound is nil without clientListener
+	transport              *watchedTransport
+	store                  raft.StoreID
+	certificates           *certs.Watcher
+	shards                 *shardhost.Host
+	tasks                  sync.WaitGroup // background tasks that end when the server stops
+	watcherDone            chan struct{}  // closed when the certificate watcher has ended; nil without TLS
 
 	missed missedGroups
 
@@ -120,8 +125,8 @@ func OpenServer(ctx context.Context, spec *Spec, o Options) (_ *Server, err erro
 	s := &Server{spec: spec, logger: spec.componentLogger(logger, "server"), opened: make(chan struct{}), damageInterval: damageCheckInterval}
 	// Register the queue of log lines first, so that it is closed last. The other resources log while they close.
 	s.resources = append(s.resources, func() error { lines.Close(logFlushTimeout); return nil })
-	if tcp, ok := spec.Network.(interface{ CancelLookups() }); ok {
-		s.resources = append(s.resources, func() error { tcp.CancelLookups(); return nil })
+	if dialer := spec.defaultDialer(); dialer != nil {
+		s.resources = append(s.resources, func() error { dialer.CancelLookups(); return nil })
 	}
 	defer func() {
 		if err != nil {
@@ -169,7 +174,7 @@ func OpenServer(ctx context.Context, spec *Spec, o Options) (_ *Server, err erro
 	}
 	close(s.opened)
 	s.startShards(options, o, logger) // Start the shards first, because the other tasks read the catalog.
-	s.startArchiver(s.startTasks(options, o.Machine), o, logger)
+	s.startArchiver(s.startTasks(options, o), o, logger)
 	s.notifyIfRequested()
 	return s, nil
 }
@@ -253,7 +258,7 @@ func (s *Spec) checkIdentity(log persistentlog.PersistentLog) error {
 }
 
 // startTasks starts everything that runs alongside the server. The returned context ends when the server stops.
-func (s *Server) startTasks(options server.Options, machine statemachine.StateMachine) context.Context {
+func (s *Server) startTasks(options server.Options, o Options) context.Context {
 	dir := s.spec.Self.Dir
 	if err := dir.ForgetOrigin(); err != nil {
 		s.logger.Warn("cannot clear the restore marker; the next start will again check that the application matches the backup", "error", err)
@@ -289,6 +294,7 @@ func (s *Server) startTasks(options server.Options, machine statemachine.StateMa
 		}()
 	}
 	s.startMissedGroupsWatch(ctx)
+	s.tasks.Go(func() { s.watchAddresses(ctx) })
 	if s.spec.Log.Kind == LogMemory {
 		return ctx
 	}
@@ -297,8 +303,9 @@ func (s *Server) startTasks(options server.Options, machine statemachine.StateMa
 	s.tasks.Go(func() { s.watchJoin(ctx) })
 	if book, ok := options.Transport.(*addressBook); ok {
 		s.tasks.Go(func() { s.recordPeers(ctx, book) })
+		s.startSearch(ctx, book, o.joinAddresses)
 	}
-	s.startRepairTasks(ctx, options.Log, machine)
+	s.startRepairTasks(ctx, options.Log, o.Machine)
 	return ctx
 }
 

@@ -100,6 +100,19 @@ func (s *Spec) network() Network {
 	return s.Network
 }
 
+// defaultDialer returns the member's dialer, or nil if a function of the program opens the connections.
+func (s *Spec) defaultDialer() *TCP {
+	switch n := s.network().(type) {
+	case *TCP:
+		return n
+	case *Listening:
+		if n.DialFunc == nil {
+			return &n.TCP
+		}
+	}
+	return nil
+}
+
 // clientDial returns the function with which this member connects to other servers as their client.
 func (s *Spec) clientDial() (certs.Dial, error) {
 	if s.ClientTLS == nil {

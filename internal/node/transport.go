@@ -9,7 +9,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
-	"slices"
+	"syscall"
 
 	"github.com/oarlock/oarlock/internal/node/certs"
 	"github.com/oarlock/oarlock/persistentlog"
@@ -70,23 +70,28 @@ func (s *Server) openTransport(log persistentlog.PersistentLog, logger *slog.Log
 		options.Dial = own.DialFunc
 	}
 	if options.Listener, err = s.listen(spec.lent, cmp.Or(spec.Self.Listen, spec.Self.Address), files, settings); err != nil {
-		return nil, err
+		return nil, adviseOnListen(err, "set listen to an address of this machine; address is where the other servers connect")
 	}
+	s.peerBound = options.Listener.Addr()
+	s.logger.Info("listening", "address", s.peerBound.String())
 	if spec.Self.ClientAddress != "" && !onePort {
 		address := cmp.Or(spec.Self.ClientListen, spec.Self.ClientAddress)
 		if s.clientListener, err = s.listen(nil, address, files, files.ForClients()); err != nil {
-			return nil, err
+			return nil, adviseOnListen(err, "set client_address to an address of this machine, or make it equal to address and set listen")
 		}
+		s.clientBound = s.clientListener.Addr()
+		s.logger.Info("listening for clients", "address", s.clientBound.String())
 	}
 	t, err := tcp.New(options)
 	if err != nil {
 		return nil, err
 	}
 	s.components = append(s.components, t.Close)
+	s.transport, s.store = &watchedTransport{Transport: t}, identity.Store
 	if len(spec.Members) == 0 {
-		return t, nil
+		return s.transport, nil
 	}
-	book := &addressBook{Transport: t}
+	book := &addressBook{watchedTransport: s.transport, found: make(map[raft.ServerID][]string)}
 	for _, m := range spec.Members {
 		if m.ID != spec.Self.ID {
 			book.configured = append(book.configured, raft.Member{ID: m.ID, Address: m.Address})
@@ -108,6 +113,14 @@ func (s *Server) listen(lent *lentListener, address string, files *certs.Files, 
 	}
 	s.components = append(s.components, func() error { return CloseListener(listener) })
 	return files.Listen(listener, settings), nil
+}
+
+// adviseOnListen adds advice to the error of a listener whose address is not this machine's, or cannot be looked up.
+func adviseOnListen(err error, advice string) error {
+	if _, lookup := errors.AsType[*net.DNSError](err); lookup || errors.Is(err, syscall.EADDRNOTAVAIL) {
+		return fmt.Errorf("%w; %s", err, advice)
+	}
+	return err
 }
 
 // CloseListener closes a listener that may be closed already.
@@ -133,44 +146,4 @@ func (s *Server) acceptClients() {
 	if err := s.Serve(s.clientListener); !errors.Is(err, server.ErrClosed) {
 		s.logger.Error("cannot accept clients any more", "address", s.spec.Self.ClientAddress, "error", err)
 	}
-}
-
-// addressBook is a transport that also connects to the members in the configuration. A joining server needs it: the
-// server must answer its leader before it has received the entry that lists the members.
-type addressBook struct {
-	*tcp.Transport
-	configured []raft.Member
-}
-
-// Start implements transport.Transport.
-func (a *addressBook) Start(handler transport.Handler) error {
-	if err := a.Transport.Start(handler); err != nil {
-		return err
-	}
-	a.SetPeers(nil)
-	return nil
-}
-
-// SetPeers implements transport.Transport. An address in a group's membership overrides the one in the configuration.
-func (a *addressBook) SetPeers(peers []raft.Member) {
-	merged := slices.Clone(peers)
-	for _, m := range a.configured {
-		if !containsServer(peers, m.ID) {
-			merged = append(merged, m)
-		}
-	}
-	a.Transport.SetPeers(sortByID(merged))
-}
-
-// CheckAddress implements transport.AddressChecker. It applies the rule of the configuration file. The transport would
-// accept any address when it has a custom dialer, as it does with TLS.
-func (*addressBook) CheckAddress(address string) error { return tcp.CheckAddress(address) }
-
-func containsServer(members []raft.Member, id raft.ServerID) bool {
-	return slices.ContainsFunc(members, func(m raft.Member) bool { return m.ID == id })
-}
-
-func sortByID(members []raft.Member) []raft.Member {
-	slices.SortStableFunc(members, func(a, b raft.Member) int { return cmp.Compare(a.ID, b.ID) })
-	return members
 }

@@ -34,6 +34,8 @@ type ClientHello struct {
 	Feed bool `msgpack:"feed,omitempty"`
 	// StatusPages is true if the server has more groups than one answer to status_page holds.
 	StatusPages bool `msgpack:"status_pages,omitempty"`
+	// PeerAddress is where other servers reach this one, according to its own configuration; omitted if unknown.
+	PeerAddress string `msgpack:"peer_address,omitempty"`
 	// Members lists the members of all groups known to this server, including itself; omitted if empty. A client
 	// remembers them, so that it can still find the cluster after all the servers in its configuration are gone.
 	Members []ClientAddress `msgpack:"members,omitempty"`

@@ -90,11 +90,16 @@ func (t *Transport) ClientAddress(server raft.ServerID) (address string) {
 	return address
 }
 
-// VisitedBy implements transport.InboundTracker.
+// VisitedBy implements transport.InboundTracker. A zero store stands for any store of the server.
 func (t *Transport) VisitedBy(server raft.ServerID, store raft.StoreID) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.inboundPeers[peerKey{server, store}] != nil
+	for w := range t.inboundPeers {
+		if w.id == server && (store.IsZero() || w.store == store) {
+			return true
+		}
+	}
+	return false
 }
 
 // addConn counts a new connection for the control or the entries stream.

@@ -35,6 +35,11 @@ type lookup struct {
 	err       error
 }
 
+// Resolve returns the addresses of a host name. It shares its lookup with the dials.
+func (d *Dialer) Resolve(ctx context.Context, host string) ([]net.IPAddr, error) {
+	return d.lookUp(host).wait(ctx)
+}
+
 // lookUp returns the running lookup of host, and starts one if there is none.
 func (d *Dialer) lookUp(host string) *lookup {
 	d.mu.Lock()

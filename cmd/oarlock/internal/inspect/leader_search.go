@@ -12,6 +12,7 @@ import (
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/system/dialer"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -217,16 +218,31 @@ func (o *LeaderSearch) AvailableVoters(current *Answer) (alive []raft.ServerID, 
 
 // FindLeader repeats the search until it finds a leader, the given time has passed, or ctx is done.
 func (c Cluster) FindLeader(ctx context.Context, group raft.GroupID, waitMax time.Duration) (*LeaderSearch, error) {
-	for began := time.Now(); ; {
+	for began, extended := time.Now(), false; ; {
 		o := c.SearchLeader(group)
 		if o.Leader != nil {
 			return o, nil
 		}
-		if o.IsHopeless() || time.Since(began) >= waitMax || ctx.Err() != nil {
+		expired := time.Since(began) >= waitMax
+		if expired && !extended && o.awaitLookups(ctx) {
+			extended = true
+			continue
+		}
+		if o.IsHopeless() || expired || ctx.Err() != nil {
 			return o, o.explainNoLeader(c)
 		}
 		remote.Sleep(ctx, retryPause)
 	}
+}
+
+// awaitLookups waits for the lookups of host names that have outlasted the search, and reports whether one has found a
+// new address.
+func (o *LeaderSearch) awaitLookups(ctx context.Context) (found bool) {
+	end := time.Now().Add(remote.LookupWait)
+	for _, a := range o.Answers {
+		found = dialer.AwaitLookup(ctx, a.Err, time.Until(end)) || found
+	}
+	return found
 }
 
 // ExplainTimeout checks whether a timeout error coincides with the group having no leader, and if so adds an explanation
