@@ -25,6 +25,8 @@ type adminCall struct {
 	group   raft.GroupID // the group that the command works on; never 0
 	// sharded is set by prepareChange if the change concerns a catalog.
 	sharded bool
+	// answers are those of awaitLeader's last search.
+	answers []inspect.Answer
 }
 
 // targetArgs returns the command-line arguments that select this cluster and group, for use in suggested commands.
@@ -52,7 +54,7 @@ func adminDialer(conf *config.Config, files config.TLS) remote.Dialer {
 
 // electionTime returns how long an ordinary election may take. A shorter time without a leader is not reported.
 func (g *adminCall) electionTime() time.Duration {
-	return 2*g.conf.Timing.ElectionTimeoutMax + time.Second
+	return 2*g.cluster.ElectionTimeout(g.answers...) + time.Second
 }
 
 // prepareChange waits for a leader, and then reports whether a change must cover several groups.
@@ -75,6 +77,7 @@ func (g *adminCall) prepareChange() (several bool, err error) {
 // succeeds if the members name a leader that this command cannot ask, because the client may still be redirected to it.
 func (g *adminCall) awaitLeader() error {
 	o, err := g.cluster.FindLeader(g.ctx, g.group, g.electionTime())
+	g.answers = o.Answers
 	if err != nil && (o.IsHopeless() || g.ctx.Err() != nil) {
 		return err
 	}
@@ -85,6 +88,7 @@ func (g *adminCall) awaitLeader() error {
 	if o, err = g.cluster.FindLeader(g.ctx, g.group, g.flags.timeout); err != nil {
 		return err
 	}
+	g.answers = o.Answers
 	return g.avoidServers(o.Strays)
 }
 

@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -47,7 +48,7 @@ func (f *memberFlags) newAdminCommand(use, short, groupHelp string, run func(g *
 		ctx, cancel := context.WithTimeout(ctx, f.timeout)
 		defer cancel()
 		g := &adminCall{flags: f, conf: conf, cluster: inspectCluster(conf), client: cl, ctx: ctx, group: f.group.orDefault()}
-		g.cluster.Limit = f.timeout
+		g.cluster.Limit, g.cluster.AwaitsLookups = f.timeout, f.timeout >= 2*remote.LookupWait
 		defer func() { _ = g.client.Close() }() // The client has no session to close.
 		err = run(g, words)
 		return g.cluster.ExplainTimeout(g.group, err)

@@ -4,10 +4,12 @@ import (
 	"context"
 	"net"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/cmd/oarlock/internal/inspect"
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
@@ -42,6 +44,15 @@ func TestCancelThatComesTooLateFails(t *testing.T) {
 	}})
 	require.NoError(t, err)
 	defer c.Close()
-	g := adminCall{flags: &memberFlags{}, conf: &config.Config{}, client: c, ctx: t.Context(), group: 2}
+	g := adminCall{flags: &memberFlags{}, conf: &config.Config{}, cluster: inspect.Cluster{Config: &config.Config{}}, client: c, ctx: t.Context(), group: 2}
 	require.ErrorIs(t, g.changeAllGroups(raft.MembershipChange{Cancel: true}, false), client.ErrChangeOpen)
+}
+
+func TestRefusalsAreRetriedForTheElectionTimeoutInForce(t *testing.T) {
+	g := &adminCall{cluster: inspect.Cluster{Config: config.Default()}}
+	require.Equal(t, 1200*time.Millisecond, g.allGroupsOptions().RetryTime)
+	var slow client.GroupStatus
+	slow.RaisedTimeout = 7 * time.Second
+	g.answers = []inspect.Answer{{}, {Status: client.Status{Groups: []client.GroupStatus{{}, slow}}}}
+	require.Equal(t, 14*time.Second, g.allGroupsOptions().RetryTime)
 }

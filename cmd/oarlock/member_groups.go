@@ -17,7 +17,7 @@ const groupProgressInterval = 2 * time.Second
 
 func (g *adminCall) allGroupsOptions() client.AllGroupsOptions {
 	printed := time.Now()
-	return client.AllGroupsOptions{RetryTime: 2 * g.conf.Timing.ElectionTimeoutMax, Progress: func(done, total int) {
+	return client.AllGroupsOptions{RetryTime: 2 * g.cluster.ElectionTimeout(g.answers...), Progress: func(done, total int) {
 		if total > 1 && time.Since(printed) >= groupProgressInterval {
 			printed = time.Now()
 			fmt.Fprintf(stderr, "%d of %d groups are done\n", done, total)

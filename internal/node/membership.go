@@ -272,7 +272,8 @@ func (n *Node) changeAllGroups(ctx context.Context, through *client.Client, c ra
 		}
 	}}
 	if n.spec != nil {
-		o.RetryTime = 2 * n.spec.Server.Group.ElectionTimeoutMax
+		local, _ := n.Server().GroupStatus(raft.DefaultGroup)
+		o.RetryTime = 2 * max(n.spec.Server.Group.ElectionTimeoutMax, local.RaisedTimeout)
 	}
 	_, err := through.ChangeAllGroups(ctx, change, o)
 	return err

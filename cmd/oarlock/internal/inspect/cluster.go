@@ -23,7 +23,7 @@ import (
 type Cluster struct {
 	Config *config.Config
 	Dialer remote.Dialer
-	// AwaitsLookups lets a slow lookup of a host name extend a timeout. Set it only for timeouts that the user has not set.
+	// AwaitsLookups lets a slow lookup of a host name extend a timeout. Set it only if the user's timeout allows for that.
 	AwaitsLookups bool
 	// Limit is the user's timeout, or 0. A server that keeps making progress is awaited for at most this long.
 	Limit time.Duration
@@ -80,6 +80,17 @@ func FindGroup(s client.Status, id raft.GroupID) (client.GroupStatus, bool) {
 		}
 	}
 	return client.GroupStatus{}, false
+}
+
+// ElectionTimeout returns the longest election timeout in force, which slow disks or links raise above the configured one.
+func (c Cluster) ElectionTimeout(answers ...Answer) time.Duration {
+	longest := c.Config.Timing.ElectionTimeoutMax
+	for _, a := range answers {
+		for i := range a.Status.Groups {
+			longest = max(longest, a.Status.Groups[i].RaisedTimeout)
+		}
+	}
+	return longest
 }
 
 // memberSurvey is a survey of servers whose ids the command knows.

@@ -47,7 +47,7 @@ func (c Cluster) queryLeader(ctx context.Context, group raft.GroupID, leader *An
 		return at, err
 	}
 	defer cl.Close() //nolint:errcheck // The client has no session to close.
-	electionTimeout := c.Config.Timing.ElectionTimeoutMax
+	electionTimeout := c.ElectionTimeout(*leader)
 	ctx, cancel := context.WithTimeout(ctx, electionTimeout+StatusTimeout+leader.distanceAllowance())
 	defer cancel()
 	for began := time.Now(); ; remote.Sleep(ctx, c.Config.Timing.HeartbeatInterval/2) {

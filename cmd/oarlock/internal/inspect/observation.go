@@ -31,7 +31,7 @@ func (c Cluster) Observe(group raft.GroupID, timeout time.Duration, unlisted boo
 	o := c.observeOnce(group, timeout)
 	if len(o.Conflicts) > 0 {
 		// Look again later, because a deposed leader may need an election timeout to notice and step down.
-		time.Sleep(c.Config.Timing.ElectionTimeoutMax)
+		time.Sleep(c.ElectionTimeout(o.Listed...))
 		o = c.observeOnce(group, timeout)
 	}
 	if o.All == nil && unlisted {
@@ -56,7 +56,7 @@ func (c Cluster) observeOnce(group raft.GroupID, timeout time.Duration) (o Obser
 			o.Shards, o.ShardAnswers = observeShards(o.ShardAnswers, func() []Answer {
 				o.Listed = c.askAllMembers(group, timeout)
 				return withUnlisted()
-			}, load, c.Config.Timing.ElectionTimeoutMax)
+			}, load, c.ElectionTimeout(o.ShardAnswers...))
 		}
 		o.Listed, o.All = withoutShards(o.Listed), withoutShards(o.ShardAnswers)
 	}

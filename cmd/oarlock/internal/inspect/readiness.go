@@ -274,7 +274,7 @@ func (r Readiness) checkMember(ctx context.Context, at *LeaderReport, m raft.Mem
 			return one, why
 		case ReplicaHealth(group).NotReady(at.Group.Commit) == "":
 			return ReadyMember{ID: m.ID, Role: group.Role, Applied: group.Applied}, nil
-		case time.Since(began) > r.Config.Timing.ElectionTimeoutMax || ctx.Err() != nil:
+		case time.Since(began) > max(r.Config.Timing.ElectionTimeoutMax, at.Group.RaisedTimeout) || ctx.Err() != nil:
 			return notReady("is still executing its log", ": it is at entry %d, and the leader has committed entry %d", group.Applied, at.Group.Commit)
 		}
 	}

@@ -56,7 +56,7 @@ func judgeReady(earlier, later replicaStates, required requiredServers, silenceM
 			}
 			follows := func(m raft.Member) bool {
 				heard := m.Store == store || slices.ContainsFunc(now.Progress, func(p client.Progress) bool {
-					return p.Store == m.Store && p.Silent < silenceMax
+					return p.Store == m.Store && p.Silent < max(silenceMax, now.RaisedTimeout)
 				})
 				return heard && hasCaughtUp(later[m.Store][group], now, then.Next-1)
 			}

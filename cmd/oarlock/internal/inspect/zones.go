@@ -68,7 +68,7 @@ func (c Cluster) zonesOf(o Observation) (zones []*zone) {
 	for _, p := range g.Progress {
 		learns := slices.ContainsFunc(g.Membership.Membership.Learners, func(m raft.Member) bool { return m.ID == p.ID && m.Store == p.Store })
 		drains := o.Shards != nil && slices.ContainsFunc(o.Shards.Servers, func(s health.ServerShards) bool { return s.ID == p.ID && s.Draining })
-		if learns && !drains && p.Silent < c.Config.Timing.ElectionTimeoutMax {
+		if learns && !drains && p.Silent < max(c.Config.Timing.ElectionTimeoutMax, g.RaisedTimeout) {
 			z := zoneOf(p.ID)
 			z.learners = append(z.learners, p.ID)
 		}
