@@ -86,7 +86,7 @@ func (n *Node) restartElectionTimer(now time.Duration) {
 func (n *Node) randomTimeout() time.Duration {
 	spread := n.config.ElectionTimeoutMax - n.config.ElectionTimeoutMin
 	offset := time.Duration(mix64(n.election.randomState) % uint64(spread))
-	minimum, maximum := n.ElectionTimeouts()
+	minimum, maximum := n.timerBounds()
 	if minimum != n.config.ElectionTimeoutMin {
 		offset = time.Duration(float64(offset) / float64(spread) * float64(maximum-minimum))
 	}
@@ -129,7 +129,8 @@ func (n *Node) hasActiveLeader(now time.Duration) bool {
 	if n.role == RoleLeader {
 		return n.hasRecentQuorum(now) || n.hadQuietQuorum(now)
 	}
-	return n.election.leaderConfirmed && now-n.election.leaderConfirmedAt < n.timeoutMin()
+	minimum, _ := n.timerBounds()
+	return n.election.leaderConfirmed && now-n.election.leaderConfirmedAt < minimum
 }
 
 // isLogUpToDate reports whether a candidate's log is at least as up to date as this server's log (dissertation 3.6.1).
@@ -235,7 +236,9 @@ func (n *Node) handlePreVoteRequest(now time.Duration, m *Message) {
 	case !n.isLogUpToDate(m.LastIndex, m.LastTerm):
 		n.rejectVote(m, MessagePreVoteResponse, "its log is behind")
 	default:
-		n.queueMessage(n.voteResponse(m, MessagePreVoteResponse, m.Term), 0)
+		n.queueMessage(Message{
+			Type: MessagePreVoteResponse, To: m.From, ToStore: m.FromStore, Term: m.Term, Round: m.Round, Time: int64(n.delays.sync.median()),
+		}, 0)
 	}
 }
 
@@ -269,17 +272,8 @@ func (n *Node) handleVoteRequest(now time.Duration, m *Message) {
 		n.restartElectionTimer(now)
 		n.learnTimeout(m.From, max(m.Promise, n.delays.needed))
 		n.trace(Trace{Kind: TraceVoteGranted, Server: m.From})
-		n.sendAfterHardState(n.voteResponse(m, MessageVoteResponse, m.Term), 0)
+		n.sendAfterHardState(Message{Type: MessageVoteResponse, To: m.From, ToStore: m.FromStore, Term: m.Term}, 0)
 	}
-}
-
-// voteResponse returns a response to m that grants the vote or pre-vote.
-func (n *Node) voteResponse(m *Message, t MessageType, term Term) Message {
-	response := Message{Type: t, To: m.From, ToStore: m.FromStore, Term: term}
-	if t == MessagePreVoteResponse {
-		response.Round, response.Time = m.Round, int64(n.delays.sync.median())
-	}
-	return response
 }
 
 func (n *Node) rejectVote(m *Message, t MessageType, reason string) {
@@ -287,9 +281,7 @@ func (n *Node) rejectVote(m *Message, t MessageType, reason string) {
 	if n.hardState.Term == 0 {
 		return // Do not respond: this server has lost its whole log, and peers drop a response without a term.
 	}
-	response := n.voteResponse(m, t, n.hardState.Term)
-	response.Reject = true
-	n.sendAfterHardState(response, 0)
+	n.sendAfterHardState(Message{Type: t, To: m.From, ToStore: m.FromStore, Term: n.hardState.Term, Reject: true}, 0)
 }
 
 // adoptNewerTerm reports whether m has a newer term. If the sender is a member, this server becomes a follower in that

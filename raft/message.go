@@ -184,13 +184,13 @@ type Message struct {
 	HintTerm  Term
 
 	// Round is the round that a heartbeat or append request opens or repeats, and that the response confirms. In a
-	// ReadIndexRequest it is the number of the request, and in a PreVoteRequest the time on the sender's clock. The
-	// responses repeat it.
+	// ReadIndexRequest it is the number of the request, and in a PreVoteRequest the time on the sender's clock. A
+	// ReadIndexResponse and a granted pre-vote repeat it.
 	Round Round
 	// Confirmed is the latest heartbeat round that a quorum has answered. While it keeps increasing, the follower knows
 	// that the leader still has a quorum, and refuses to vote for other servers.
 	Confirmed Round
-	// Time is the leader's cluster time, in nanoseconds. In a HeartbeatResponse or PreVoteResponse it is how long the
+	// Time is the leader's cluster time, in nanoseconds. In a HeartbeatResponse or a granted pre-vote it is how long the
 	// sender's saves take.
 	Time int64
 

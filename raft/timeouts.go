@@ -52,11 +52,24 @@ func (n *Node) ElectionTimeouts() (minimum, maximum time.Duration) {
 
 // timeoutsFor returns the bounds of the election timeout in force, with a minimum of at least needed.
 func (n *Node) timeoutsFor(needed time.Duration) (minimum, maximum time.Duration) {
-	needed = max(needed, n.delays.needed, NeededTimeout(0, n.delays.sync.median()))
-	if needed <= n.config.ElectionTimeoutMin {
-		return n.config.ElectionTimeoutMin, n.config.ElectionTimeoutMax
+	return n.config.raisedTo(max(needed, n.delays.needed, NeededTimeout(0, n.delays.sync.median())))
+}
+
+// timerBounds returns the bounds of the election timer, and of the refusal of votes. A follower uses only what its leader
+// has announced. Otherwise one slow disk would delay every failover.
+func (n *Node) timerBounds() (minimum, maximum time.Duration) {
+	if n.leader != (peer{}) {
+		return n.config.raisedTo(n.delays.needed)
 	}
-	return needed, max(2*needed, n.config.ElectionTimeoutMax)
+	return n.ElectionTimeouts()
+}
+
+// raisedTo returns the bounds of the election timeout, with a minimum of at least needed.
+func (c *Config) raisedTo(needed time.Duration) (minimum, maximum time.Duration) {
+	if needed <= c.ElectionTimeoutMin {
+		return c.ElectionTimeoutMin, c.ElectionTimeoutMax
+	}
+	return needed, max(2*needed, c.ElectionTimeoutMax)
 }
 
 func (n *Node) timeoutMin() time.Duration {
@@ -113,11 +126,11 @@ func (n *Node) adjustElectionTimer(before time.Duration) {
 	}
 }
 
-// measurePreVote learns from the answer to a pre-vote request. The slowest voter counts, because the election may
+// measurePreVote learns from a granted pre-vote. The slowest voter counts, because the election may
 // need its vote. Its latest answer replaces its earlier ones, which may have waited during a pause.
 func (n *Node) measurePreVote(now time.Duration, m *Message) {
 	askedAt := time.Duration(m.Round)
-	if n.leader != (peer{}) || askedAt == 0 || askedAt < n.delays.validFrom || askedAt > now {
+	if m.Reject || n.leader != (peer{}) || askedAt == 0 || askedAt < n.delays.validFrom || askedAt > now {
 		return
 	}
 	needed := NeededTimeout(now-askedAt, max(time.Duration(m.Time), n.delays.sync.median()))
@@ -168,7 +181,8 @@ func (n *Node) Congested(now, at time.Duration, id ServerID, store StoreID) {
 		return
 	}
 	if e := &n.election; n.role == RoleFollower && n.leader == (peer{id, store}) && at-e.leaderMessageAt < CongestionMax {
-		e.postponedUntil = at + CongestionGrace + n.randomTimeout() - n.timeoutMin()
+		minimum, _ := n.timerBounds()
+		e.postponedUntil = at + CongestionGrace + n.randomTimeout() - minimum
 	}
 	if p := n.leadership.progressOf(id, store); p != nil && at-max(p.answeredAt, p.addedAt) < CongestionMax {
 		p.respondedAt, p.congestedUntil = max(p.respondedAt, at), at+CongestionGrace

@@ -242,3 +242,15 @@ func TestCatchUpRoundsThatBecomeShorterDoNotAbortAChange(t *testing.T) {
 	}
 	require.Equal(t, 1, p.slowRounds)
 }
+
+func TestFollowerWhoseDiskWasSlowDoesNotDelayAFailover(t *testing.T) {
+	for seed := range uint64(10) {
+		c := startSlow(t, seed, 2*time.Millisecond, time.Millisecond)
+		leader := c.awaitLeader(10 * time.Second)
+		c.runFor(time.Second)
+		c.host(leader.id%3 + 1).node.delays.sync = delaySamples{time.Minute, time.Minute, time.Minute}
+		c.runFor(time.Second)
+		leader.crash(0)
+		c.awaitLeader(3 * electionTimeout)
+	}
+}
