@@ -9,6 +9,7 @@ from typing import Any, NamedTuple, Optional
 
 from ._collection_values import ITEM_STAYS
 from ._consistency import Consistency
+from ._declared_errors import DeclaredErrors
 from ._errors import AnswerTooLarge, Busy, Error, NotSentTimeout, RejectedError, TimeoutError
 from ._links import Deadline, Link, Requests, StopIterationResult
 from ._machine import CommandError
@@ -54,9 +55,9 @@ class Options(NamedTuple):
     local: bool = False
 
 
-def _decode(answer: bytes) -> Any:
+def _decode(answer: bytes, errors: DeclaredErrors) -> Any:
     try:
-        return decode_answer(answer)
+        return decode_answer(answer, errors)
     except StopIteration as error:
         raise StopIterationResult(f"the method raised {error!r}") from error
 
@@ -66,9 +67,9 @@ def _mark_applied(error: BaseException) -> None:
     vars(error).setdefault("applied", True)  # Keep a value that the application has set.
 
 
-def _decode_command(answer: bytes) -> Any:
+def _decode_command(answer: bytes, errors: DeclaredErrors) -> Any:
     try:
-        return _decode(answer)
+        return _decode(answer, errors)
     except Exception as error:
         if _NOT_EXECUTED.fullmatch(str(error)) is None:
             _mark_applied(error)
@@ -104,7 +105,7 @@ class Connection:
                     result = await self._query({"Method": method.name, "Args": sent}, options)
                     break
                 try:
-                    result = _decode_command(await self.requests.propose(method.pack_call(sent), options.timeout))
+                    result = _decode_command(await self.requests.propose(method.pack_call(sent), options.timeout), self.model.errors)
                     break
                 except RejectedError as error:
                     _raise_if_built_in(str(error))
@@ -169,7 +170,7 @@ class Connection:
                 continue
             if answer is not None:
                 self._page_bytes = size
-                return _decode(answer)
+                return _decode(answer, self.model.errors)
             attempts += 1
         raise Busy(
             f"the answer of {call['Method']} was dropped {attempts} times before all its pages were read: "
@@ -246,7 +247,7 @@ class Connection:
 
     async def _propose_versions(self, arguments: dict[str, Any], options: Options) -> None:
         try:
-            _decode_command(await self.requests.propose(pack({"Method": "", "Args": arguments}), options.timeout))
+            _decode_command(await self.requests.propose(pack({"Method": "", "Args": arguments}), options.timeout), self.model.errors)
         except RejectedError as error:
             _raise_if_built_in(str(error))
             raise

@@ -29,9 +29,14 @@ class CommandError(Exception):
     distinguish from a successful result.
     """
 
+    _advice = ""  # The caller of a replicated class adds it to the text. It is not part of any result.
+
     def __init__(self, payload: Union[bytes, str]) -> None:
         super().__init__(payload)
         self.payload = payload.encode() if isinstance(payload, str) else bytes(payload)
+
+    def __str__(self) -> str:
+        return super().__str__() + self._advice
 
 
 class _SnapshotBuffer(io.BytesIO):

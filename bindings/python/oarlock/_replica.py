@@ -12,6 +12,7 @@ from typing import Any, BinaryIO, Optional
 from . import _lower_levels, _state
 from ._blocking import on_machine_thread
 from ._codecs import Rules, decoder, encoder, initial_value
+from ._declared_errors import ActiveErrors
 from ._errors import RejectedError
 from ._failures import is_local_failure
 from ._inactive import watching
@@ -291,6 +292,7 @@ class Replica(Versioned, Layer, Admitter):
         self._partly_active, self._readable = [t for t in self._fields.walk() if t.inactive], None
         self._initial_values = attributes_of(self.model.initial.create(level)) if self._fields.inactive else {}
         self._dropped = [] if schema is None else schema.dropped(root)
+        self._errors = None if schema is None else ActiveErrors(self.model.errors, schema)
         self._report("schema", renames)
         self._methods: dict[tuple[str, str], _ActiveMethod] = {}
         self._plain: dict[bytes, _PlainCommand] = {}  # The keys are the heads of calls.
@@ -452,7 +454,7 @@ class Replica(Versioned, Layer, Admitter):
                 raise
             if index is None and isinstance(error, NotYet):
                 raise
-            return pack([_refusal_text(error), None])
+            return pack([_refusal_text(error), None if self._errors is None else self._errors.details(error)])
         finally:
             local["group"], local["now"], local["root"] = outer, None, None
             if local.get("mismatch") is not None:

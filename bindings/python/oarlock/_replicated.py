@@ -17,6 +17,7 @@ from typing import Any, NamedTuple, Optional, TypeVar, Union, overload
 from . import _lower_levels
 from ._changed_results import ChangedResults
 from ._codecs import Convert, Rules, decoder, encoder, initial_value
+from ._declared_errors import DeclaredErrors
 from ._initial import InitialStates
 from ._inner_calls import dispatch_versions
 from ._machine import CommandError
@@ -273,6 +274,7 @@ class _Options(NamedTuple):
     renamed: Mapping[str, str] = {}
     local: Iterable[str] = ()
     strict: bool = False
+    errors: Iterable[type[Exception]] = ()
 
 
 class Model:
@@ -298,6 +300,9 @@ class Model:
         self.migrations: dict[int, Callable[[Any], object]] = {}
         self.parts: list[Part] = []
         self.root = self._add_part(Part(kind, "", ()), types)
+        roots = [self.state, *(t for method in self.methods.values() for t in (method.call, method.result))]
+        listed = [*options.errors, *(cls for inner in self.parts[1:] for cls in get_model(inner.kind).options.errors)]
+        self.errors = DeclaredErrors(kind, listed, roots, types)
         types.check_declarations()
         self.versions = self._version_range()
         legacy = sorted(key for key, method in self.commands.items() if method.legacy)
@@ -306,8 +311,8 @@ class Model:
         for name, version in self.commands:
             if version > 1:
                 self._check_successor(name, version)
-        roots = [self.state, *(t for method in self.methods.values() for t in (method.call, method.result))]
-        self.items = sorted({item for root in roots for item in items_of(root)} | ({STRICT_ITEM} if options.strict else set()))
+        items = {item for root in roots for item in items_of(root)} | self.errors.items
+        self.items = sorted(items | ({STRICT_ITEM} if options.strict else set()))
         self.labels = {t.path: t.cls.__name__ if t.cls else t.where for root in roots for t in root.walk() if t.kind == "object" or t.members}
         classes = {t.cls: t.local for t in self.state.walk() if t.kind == "object"}
         self.packages = frozenset(base.__module__.partition(".")[0] for cls in classes for base in cls.__mro__[:-1])
@@ -405,7 +410,7 @@ def replicated(kind: type[T]) -> type[T]: ...
 @overload
 def replicated(
     *, application: str = ..., version: int = ..., dropped: Iterable[str] = ..., renamed: Mapping[str, str] = ...,
-    local: Iterable[str] = ..., strict: bool = ...,
+    local: Iterable[str] = ..., strict: bool = ..., errors: Iterable[type[Exception]] = ...,
 ) -> Callable[[type[T]], type[T]]: ...  # fmt: skip
 def replicated(kind: Optional[type[T]] = None, **options: Any) -> Union[type[T], Callable[[type[T]], type[T]]]:
     """Allows ``serve`` to replicate a dataclass. The class can still be used without a cluster, for example in tests::
@@ -434,6 +439,8 @@ def replicated(kind: Optional[type[T]] = None, **options: Any) -> Union[type[T],
     - ``strict`` makes all other attributes part of the state. One that a snapshot cannot store is then an error, and
       not only a problem in the status. A class without ``strict`` gets a RuntimeWarning for each initial value that
       oarlock 0.3.0 converted, and for each inner call that runs another version on a new cluster than it did there.
+    - ``errors`` lists the application's exceptions that callers receive as their own class, with their arguments and
+      attributes. Other exceptions that are not built in arrive as CommandError.
 
     A subclass that is decorated too inherits the arguments that it does not give.
     """
@@ -445,7 +452,9 @@ def replicated(kind: Optional[type[T]] = None, **options: Any) -> Union[type[T],
     lists = options.keys() & {"dropped", "local"}
     if not isinstance(options.get("application", ""), str) or any(isinstance(options[name], str) for name in lists):
         raise TypeError("replicated: application must be a str, and dropped and local must be lists of names")
-    options.update({name: tuple(options[name]) for name in lists})
+    if isinstance(options.get("errors"), (type, str)):
+        raise TypeError(f"replicated(errors={options['errors']!r}): errors must be a list of classes")
+    options.update({name: tuple(options[name]) for name in options.keys() & {*lists, "errors"}})
 
     def decorate(marked: type[T]) -> type[T]:
         if not isinstance(marked, type):
@@ -488,8 +497,9 @@ def active_version(state: object) -> int:
 SUCCESS_HEAD = pack(["", None])[:-1]  # The answer to a successful call continues with the result.
 
 
-def decode_answer(data: bytes) -> Any:
-    """Decodes and returns the result of a call. If the call failed, raises a built-in exception or CommandError."""
+def decode_answer(data: bytes, errors: Optional[DeclaredErrors] = None) -> Any:
+    """Decodes and returns the result of a call. If the call failed, raises a declared or built-in exception, or
+    CommandError."""
     if data[:2] == SUCCESS_HEAD:
         result, end = unpack_at(data, 2, 1)
         if end == len(data):
@@ -497,6 +507,9 @@ def decode_answer(data: bytes) -> Any:
     refused, result = unpack(data)
     if not refused:
         return result
+    declared = None if errors is None else errors.rebuild(refused, result)
+    if declared is not None:
+        raise declared
     name, _, text = refused.partition(": ")
     kind = getattr(builtins, name, None)
     if kind is KeyError:
@@ -507,7 +520,7 @@ def decode_answer(data: bytes) -> Any:
         except TypeError:  # The constructor of this exception needs more than a message.
             error = CommandError(refused)
         raise error
-    raise CommandError(refused)
+    raise CommandError(refused) if errors is None else errors.as_text(refused)
 
 
 class _Unquoted(str):

@@ -15,6 +15,8 @@ An item is a path, a space and a fact. Snapshots and logs contain the items, so 
     command add/1.Count default=01        the default as MessagePack; "own" if each program supplies it
     query count/1 object
     result command add/1 int
+    error OutOfStock exception            a class in ``errors``
+    error OutOfStock.order object         an annotation of it that names a class of the application
 """
 
 from __future__ import annotations
