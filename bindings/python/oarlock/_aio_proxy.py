@@ -104,6 +104,8 @@ def connect(
     Python cannot await ``len(d)``, ``key in d`` or ``d[key] = value``, so special methods have plain names too:
     ``await d.len()``, ``await d.contains(key)``, ``await d.setitem(key, value)``. Cancelling a call only stops the wait;
     its command may still be executed.
+
+    Type checkers see the object as Any, or as a ``Proxy`` with the plug-in ``oarlock.mypy``.
     """
     if isinstance(to.shard(0) if isinstance(to, Shards) else to, _client.Client):
         raise TypeError("oarlock.aio.connect needs an oarlock.aio.Client or a configuration, not an oarlock.Client")

@@ -10,7 +10,7 @@ import threading
 from collections import abc
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
-from typing import Any, NoReturn, Optional, TypeVar, Union, cast, overload
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, Optional, TypeVar, Union, cast, overload
 
 from ._acquisitions import finish
 from ._blocking import to_nanoseconds
@@ -30,12 +30,25 @@ from ._shards import Shards
 
 log = logging.getLogger("oarlock")
 T = TypeVar("T")
+T_co = TypeVar("T_co", covariant=True)
 
 RETRY_SECONDS = 0.5  # The pause between checks whether this server must report its method versions.
 _UNCHANGED: Any = object()
 
 # Python uses the results of other special methods at once, so they cannot be coroutines.
 _AWAITABLE_SYNTAX = ("__getitem__", "__call__")
+
+
+class Proxy(Generic[T_co]):
+    """The type of the objects from ``oarlock.aio.serve`` and ``oarlock.aio.connect``, for annotations such as
+    ``stock: oarlock.aio.Proxy[Stock]``. The plug-in ``oarlock.mypy`` checks their calls; without it, any call passes."""
+
+    if TYPE_CHECKING:
+
+        def __getattr__(self, name: str) -> Any: ...
+        def __getitem__(self, key: Any) -> Any: ...
+        def __call__(self, *arguments: Any, **named: Any) -> Any: ...
+        def __aiter__(self) -> AsyncIterator[Any]: ...
 
 
 def new_proxy(target: Target) -> Any:
@@ -62,7 +75,7 @@ def _proxy_class(owner: Part, is_async: bool) -> type:
     hint = ": call copy() for its contents" if "copy" in owner.methods else ""
     members.setdefault("__repr__", lambda self: f"<{type(self).__name__} at {id(self):#x}{hint}>")
     members.setdefault("__hash__", object.__hash__)
-    cls = type(f"Replicated{owner.kind.__name__}", (), members)
+    cls = type(f"Replicated{owner.kind.__name__}", (Proxy,) if is_async else (), members)
     protocol: Any
     for protocol in (abc.MutableMapping, abc.MutableSet, abc.MutableSequence):
         if not is_async and owner.procedures and issubclass(owner.kind, protocol):

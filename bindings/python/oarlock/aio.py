@@ -16,11 +16,12 @@ from ._consistency import Consistency
 from ._errors import Closed, Error, TimeoutError, UnknownOutcome, UsageError
 from ._members import Change, Member, Membership, MembershipPlan, Profile
 from ._operate import CheckResult, UpgradeAction, UpgradeStatus
+from ._proxy import Proxy
 from ._server import Leadership, Server
 from ._shards import Shards, ShardSetInfo
 
 __all__ = [
-    "Client", "Feed", "Node", "connect", "node_of", "serve",
+    "Client", "Feed", "Node", "Proxy", "connect", "node_of", "serve",
     # These are the same as in oarlock. Programs may import them from either module.
     "BackupInfo", "Change", "CheckResult", "Closed", "Consistency", "Error", "Leadership", "Member", "Membership",
     "MembershipPlan", "Profile", "Server", "ShardSetInfo", "Shards", "TimeoutError", "UnknownOutcome", "UpgradeAction",

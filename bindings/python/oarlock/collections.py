@@ -5,7 +5,12 @@
 
 Keys are strings. Values can be None, bool, int, float, str, bytes, or lists and dicts of these. In a cluster, each method
 is atomic and returns copies, and an iteration runs over a copy of the collection from the moment when it began.
+
+Dict, List and the queues take the type of their values, as in ``Queue[str]``. Only type checkers use it.
 """
+
+# The fields hold Any, so that a constructor's argument does not narrow the type of a collection without a parameter.
+# mypy: warn-return-any=False
 
 from __future__ import annotations
 
@@ -17,7 +22,7 @@ import operator
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, MutableMapping, MutableSequence, MutableSet
 from dataclasses import dataclass, field
-from typing import Any, Optional, TypeVar, Union
+from typing import TYPE_CHECKING, Any, Generic, Optional, TypeVar, Union, overload
 
 from . import _collection_calls
 from ._collection_calls import NO_WAIT, Empty
@@ -33,6 +38,23 @@ __all__ = ["Counter", "Dict", "Empty", "List", "Lock", "LockLost", "PriorityQueu
 _F = TypeVar("_F", bound=Callable[..., Any])
 _Bounds = tuple[Optional[int], Optional[int], Optional[int]]
 
+if TYPE_CHECKING:
+    import typing_extensions  # Type checkers provide this module, so it need not be installed.
+
+    _V = typing_extensions.TypeVar("_V", bound=Union[None, int, float, str, bytes, list[Any], Mapping[Any, Any]], default=Any)
+
+    class _Holds(Generic[_V]): ...
+
+else:
+    _V = Any  # The schemas of the collections have this type.
+
+    class _Holds:
+        """Accepts and ignores a parameter, so that ``Queue[str]`` is the same replicated class as ``Queue``."""
+
+        def __class_getitem__(cls, parameters):
+            return cls
+
+
 # The fields of Dict, Set, Queue, Counter and Lock are what oarlock 0.2.0 reads from a snapshot, so they must not change.
 # For the same reason each new command of these classes needs after_finalizing. Inside a command they compare as
 # dataclasses, because a subclass's old entries must keep their results.
@@ -44,14 +66,14 @@ def _update_dict(self: Any, other: dict[str, Any]) -> None:
 
 @replicated
 @dataclass
-class Dict(MutableMapping[str, Any]):
+class Dict(_Holds[_V], MutableMapping[str, _V]):
     """A replicated dict with string keys."""
 
     entries: dict[str, Any] = field(default_factory=dict)
     __oarlock_remote__ = _collection_calls.DICT
 
     @command
-    def __setitem__(self, key: str, value: Any) -> None:
+    def __setitem__(self, key: str, value: _V) -> None:
         self.entries[key] = value
 
     @command
@@ -60,28 +82,28 @@ class Dict(MutableMapping[str, Any]):
 
     @sent_as(_update_dict)
     @command
-    def update(self, other: Union[Mapping[str, Any], Iterable[tuple[str, Any]]] = (), **more: Any) -> None:  # type: ignore[override]
+    def update(self, other: Union[Mapping[str, _V], Iterable[tuple[str, _V]]] = (), **more: _V) -> None:  # type: ignore[override]
         """Sets several keys at once."""
         self.entries.update(other, **more)
 
     @command
-    def setdefault(self, key: str, default: Any = None) -> Any:
+    def setdefault(self, key: str, default: Any = None) -> _V:
         """Sets a key if it does not exist. Returns its value."""
         return self.entries.setdefault(key, default)
 
     @command
-    def pop(self, key: str, default: Any = None) -> Any:
+    def pop(self, key: str, default: Any = None) -> Union[_V, Any]:
         """Removes a key and returns its value. Unlike a dict, returns None for a missing key without a default."""
         return self.entries.pop(key, default)
 
     @after_finalizing
     @command
-    def popitem(self) -> tuple[str, Any]:
+    def popitem(self) -> tuple[str, _V]:
         """Removes and returns the key that was added last, and its value."""
         return self.entries.popitem()
 
     @command
-    def replace(self, key: str, expected: Any, value: Any) -> bool:
+    def replace(self, key: str, expected: Any, value: _V) -> bool:
         """Sets ``key`` to ``value`` if its current value equals ``expected``, and returns True if it was set. A missing
         key is treated as having the value None, and a tuple equals a list with the same items."""
         current = self.entries.get(key)
@@ -96,7 +118,7 @@ class Dict(MutableMapping[str, Any]):
         self.entries.clear()
 
     @query
-    def __getitem__(self, key: str) -> Any:
+    def __getitem__(self, key: str) -> _V:
         return self.entries[key]
 
     @query
@@ -108,12 +130,12 @@ class Dict(MutableMapping[str, Any]):
         return len(self.entries)
 
     @query
-    def get(self, key: str, default: Any = None) -> Any:
+    def get(self, key: str, default: Any = None) -> Union[_V, Any]:
         """Returns the value of a key, or ``default`` if the key does not exist."""
         return self.entries.get(key, default)
 
     @query
-    def copy(self) -> dict[str, Any]:
+    def copy(self) -> dict[str, _V]:
         """Returns a dict with all keys and values."""
         return self.entries.copy() if running.level >= 2 else self.entries
 
@@ -133,7 +155,7 @@ class Dict(MutableMapping[str, Any]):
     def __ror__(self, other: Mapping[str, Any]) -> dict[str, Any]:
         return {**other, **self.entries}
 
-    def __ior__(self, other: Mapping[str, Any]) -> Dict:
+    def __ior__(self, other: Mapping[str, Any]) -> Dict[_V]:
         self.update(other)
         return self
 
@@ -290,12 +312,16 @@ def _contains_nan(value: Any) -> bool:
 
 @replicated
 @dataclass(eq=False)
-class List(MutableSequence[Any]):
+class List(_Holds[_V], MutableSequence[_V]):
     """A replicated list."""
 
     items: list[Any] = field(default_factory=list)
     __oarlock_remote__ = _collection_calls.LIST
 
+    @overload
+    def __setitem__(self, index: int, value: _V) -> None: ...
+    @overload
+    def __setitem__(self, index: slice, value: Iterable[_V]) -> None: ...
     @sent_as(_set_item)
     @command
     def __setitem__(self, index: Union[int, slice], value: Any) -> None:
@@ -315,23 +341,23 @@ class List(MutableSequence[Any]):
         del self.items[slice(*bounds)]
 
     @command
-    def append(self, value: Any) -> None:
+    def append(self, value: _V) -> None:
         """Adds an item at the end."""
         self.items.append(value)
 
     @sent_as(_extend)
     @command
-    def extend(self, values: Iterable[Any]) -> None:
+    def extend(self, values: Iterable[_V]) -> None:
         """Adds several items at the end."""
         self.items.extend(list(values))
 
     @command
-    def insert(self, index: int, value: Any) -> None:
+    def insert(self, index: int, value: _V) -> None:
         """Inserts an item before ``index``."""
         self.items.insert(index, value)
 
     @command
-    def pop(self, index: int = -1) -> Any:
+    def pop(self, index: int = -1) -> _V:
         """Removes and returns an item."""
         return self.items.pop(index)
 
@@ -359,6 +385,10 @@ class List(MutableSequence[Any]):
         """Removes all items."""
         self.items.clear()
 
+    @overload
+    def __getitem__(self, index: int) -> _V: ...
+    @overload
+    def __getitem__(self, index: slice) -> Union[list[_V], Any]: ...
     @sent_as(_get_item)
     @query
     def __getitem__(self, index: Union[int, slice]) -> Any:
@@ -387,11 +417,11 @@ class List(MutableSequence[Any]):
         return self.items.count(value)
 
     @query
-    def copy(self) -> list[Any]:
+    def copy(self) -> list[_V]:
         """Returns a list with all items."""
         return list(self.items)
 
-    def __iter__(self) -> Iterator[Any]:
+    def __iter__(self) -> Iterator[_V]:
         return iter(self.items)
 
     def __eq__(self, other: object) -> bool:
@@ -412,14 +442,14 @@ def _item_of(entry: Optional[tuple[Any, ...]]) -> Any:
     return entry[-1]
 
 
-class _QueueMethods:
+class _QueueMethods(_Holds[_V]):
     """What Queue and PriorityQueue share. An entry is a tuple of an item's position and the item."""
 
     __oarlock_remote__ = _collection_calls.QUEUE
 
     @sent_as(_get_first)
     @command
-    def get(self, *, timeout: Optional[float] = NO_WAIT) -> Any:
+    def get(self, *, timeout: Optional[float] = NO_WAIT) -> _V:
         """Removes and returns the first item. Without ``timeout``, raises IndexError if the queue is empty.
 
         With ``timeout``, waits for an item for that many seconds, or forever if it is None, and then raises Empty. If
@@ -442,7 +472,7 @@ class _QueueMethods:
     def __len__(self) -> int:
         raise NotImplementedError
 
-    def copy(self) -> list[Any]:
+    def copy(self) -> list[_V]:
         raise NotImplementedError
 
     def empty(self) -> bool:
@@ -453,13 +483,13 @@ class _QueueMethods:
         """Returns the number of items."""
         return len(self)
 
-    def __iter__(self) -> Iterator[Any]:
+    def __iter__(self) -> Iterator[_V]:
         return iter(self.copy())
 
 
 @replicated
 @dataclass
-class Queue(_QueueMethods):
+class Queue(_QueueMethods[_V]):
     """A first-in, first-out queue. ``get`` removes the item immediately, so it is lost if the consumer then crashes."""
 
     # The items are keyed by sequence number, so removing the first one does not shift the others.
@@ -472,7 +502,7 @@ class Queue(_QueueMethods):
         return 0
 
     @command
-    def put(self, item: Any) -> int:
+    def put(self, item: _V) -> int:
         """Adds an item, and returns the new length of the queue."""
         self.last += 1
         self.items[self.last] = item
@@ -516,7 +546,7 @@ class Queue(_QueueMethods):
         self.items.clear()
 
     @query
-    def peek(self) -> Any:
+    def peek(self) -> Union[_V, Any]:
         """Returns the first item, or None."""
         return next(iter(self.items.values()), None)
 
@@ -525,21 +555,21 @@ class Queue(_QueueMethods):
         return len(self.items)
 
     @query
-    def copy(self) -> list[Any]:
+    def copy(self) -> list[_V]:
         """Returns a list with all items, in the order in which ``get`` would return them."""
         return list(self.items.values())
 
 
 @replicated
 @dataclass
-class PriorityQueue(_QueueMethods):
+class PriorityQueue(_QueueMethods[_V]):
     """A queue whose first item is the one with the lowest priority. Items with equal priorities keep their order."""
 
     heap: list[tuple[float, int, Any]] = field(default_factory=list)  # The priority, a sequence number and the item.
     last: int = 0
 
     @command
-    def put(self, item: Any, priority: float) -> int:
+    def put(self, item: _V, priority: float) -> int:
         """Adds an item, and returns the new length of the queue."""
         self._push((priority, self.last + 1, item))
         self.last += 1
@@ -573,7 +603,7 @@ class PriorityQueue(_QueueMethods):
         self.heap.clear()
 
     @query
-    def peek(self) -> Any:
+    def peek(self) -> Union[_V, Any]:
         """Returns the first item, or None."""
         return self.heap[0][2] if self.heap else None
 
@@ -582,7 +612,7 @@ class PriorityQueue(_QueueMethods):
         return len(self.heap)
 
     @query
-    def copy(self) -> list[Any]:
+    def copy(self) -> list[_V]:
         """Returns a list with all items, in the order in which ``get`` would return them."""
         return [entry[2] for entry in sorted(self.heap)]
 

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 import oarlock
 import oarlock.testing
-from oarlock.collections import Lock, Queue
+from oarlock.collections import Dict, List, Lock, PriorityQueue, Queue
 
 
 class Counter(oarlock.StateMachine):
@@ -61,3 +61,46 @@ def enqueue(client: oarlock.Client) -> int:
     with oarlock.connect(Office, client.create_shards("offices", kind="office")) as offices:
         offices["oslo"].jobs.take()  # type: ignore[attr-defined]
         return sum(office.jobs.put(1) for office in offices)
+
+
+@oarlock.replicated
+@dataclass
+class Stock:
+    items: dict[str, int] = field(default_factory=dict)
+    orders: Queue[str] = oarlock.part(Queue[str])
+    prices: Dict[float] = oarlock.part(Dict)
+
+    @oarlock.command
+    def add(self, item: str, count: int = 1) -> None:
+        self.items[item] = self.count(item) + count
+
+    @oarlock.query
+    def count(self, item: str) -> int:
+        return self.items.get(item, 0)
+
+    @property
+    def total(self) -> int:
+        return sum(self.items.values())
+
+    def describe(self) -> str:
+        return str(self.items)
+
+
+def test_collections_are_generic_in_their_values() -> None:
+    assert [Dict[int], List[int], Queue[int], PriorityQueue[int]] == [Dict, List, Queue, PriorityQueue]
+    with oarlock.testing.Cluster(lambda: oarlock.Replica(Stock), servers=1) as cluster:
+        with oarlock.connect(Stock, cluster.client(), timeout=None) as stock:
+            stock.orders.put("bolt")
+            stock.prices["bolt"] = 0.5
+            assert stock.prices[stock.orders.get()] == 0.5
+            if TYPE_CHECKING:
+                stock.orders.put(1)  # type: ignore[arg-type]
+                stock.prices["bolt"].upper()  # type: ignore[attr-defined]
+                Queue[Stock]()  # type: ignore[type-var]
+
+
+def fill(client: oarlock.Client) -> None:
+    """Only mypy checks this function: a collection without a parameter holds any value."""
+    with oarlock.connect(Dict, client) as values:
+        values["a"] = values.get("b") + values.pop("c").count
+        values["b"] = (1, "two")
