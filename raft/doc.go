@@ -27,6 +27,7 @@ run:
 	CacheFrom      reports the first log index that the server has cached in memory
 	Unreachable    messages to another server were lost
 	Congested      messages to or from another server wait behind large ones
+	RaiseRoundTrip the server has measured the link to a member
 
 # Actions
 

@@ -202,8 +202,8 @@ type Message struct {
 	// Priority, in a HeartbeatResponse, is the sender's priority (Config.Priority), or zero if the sender cannot lead now.
 	Priority uint8
 	// Promise, in a HeartbeatResponse, is how long the sender will vote for no other server, by its own clock. Zero: no
-	// promise. See Node.Lease. In a HeartbeatRequest or VoteRequest it is the ElectionTimeoutMin that the receiver should
-	// use, or zero if the configured one is long enough. No lease depends on that.
+	// promise. See Node.Lease. In a HeartbeatRequest, VoteRequest or TransferRequest it is the ElectionTimeoutMin that the
+	// receiver should use, or zero if the configured one is long enough. No lease depends on that.
 	Promise time.Duration
 	// Applied, in a HeartbeatRequest or HeartbeatResponse, is the last entry that the sender's state machine has
 	// executed, and at least 1. Zero: the sender's version does not report it.

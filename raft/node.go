@@ -211,7 +211,7 @@ func (n *Node) Saved(now time.Duration, seq SaveSeq) {
 		return
 	}
 	if seq > n.saves.lastCompleted {
-		n.recordSync(n.clock.now - n.saves.progressedAt)
+		n.recordSync(seq, n.clock.now-n.saves.progressedAt)
 	}
 	n.saves.recordCompletion(n.clock.now, seq)
 	switch n.role {

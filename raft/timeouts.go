@@ -37,6 +37,9 @@ func (d *delaySamples) median() time.Duration {
 // measuredDelays is what a Node knows about the speed of its group.
 type measuredDelays struct {
 	sync delaySamples // sync measures this server's saves.
+	// longestSync is the longest wait for a save since the last sample, and sampledSeq is the last save issued before it.
+	longestSync time.Duration
+	sampledSeq  SaveSeq
 	// needed is the ElectionTimeoutMin that the other servers need, and source is the server that it was learned from.
 	needed time.Duration
 	source ServerID
@@ -111,10 +114,18 @@ func (n *Node) learnTimeout(source ServerID, needed time.Duration) {
 	n.adjustElectionTimer(before)
 }
 
-// recordSync records how long a save took, and applies that to the running election timer.
-func (n *Node) recordSync(took time.Duration) {
+// recordSync records how long the disk took to complete a save, and applies that to the running election timer. Saves that
+// share a sync complete together, so all but the first seem to take no time. A sample is therefore the longest wait until
+// a save completes that was issued after the previous sample.
+func (n *Node) recordSync(seq SaveSeq, took time.Duration) {
+	d := &n.delays
+	d.longestSync = max(d.longestSync, took)
+	if seq <= d.sampledSeq {
+		return
+	}
 	before := n.randomTimeout()
-	n.delays.sync.add(took)
+	d.sync.add(d.longestSync)
+	d.longestSync, d.sampledSeq = 0, n.saves.lastIssued
 	n.adjustElectionTimer(before)
 }
 
@@ -149,6 +160,15 @@ func (n *Node) measureMember(p *progress, m *Message) {
 		p.roundTrip.add(n.clock.now - p.timedAt)
 	}
 	p.timedRound = 0
+}
+
+// RaiseRoundTrip tells a leader that messages to a member and back take at least this long. A server that measures its
+// links for all groups calls it, because a leader that was quiet has not noticed a queue that other groups have filled.
+func (n *Node) RaiseRoundTrip(id ServerID, store StoreID, roundTrip time.Duration) {
+	if p := n.leadership.progressOf(id, store); p != nil && roundTrip > p.roundTrip.median() {
+		p.roundTrip = delaySamples{roundTrip, roundTrip, roundTrip}
+		n.updateNeededTimeout()
+	}
 }
 
 // updateNeededTimeout sets a leader's timeout to what the fastest reachable quorum needs. A distant minority therefore

@@ -254,3 +254,63 @@ func TestFollowerWhoseDiskWasSlowDoesNotDelayAFailover(t *testing.T) {
 		c.awaitLeader(3 * electionTimeout)
 	}
 }
+
+func TestSavesThatShareASyncDoNotHideASlowDisk(t *testing.T) {
+	const sync = 200 * time.Millisecond
+	p := startScripted(t, 3, nil, nil)
+	p.becomeLeader(2, 3)
+	p.h.diskStalled = true
+	for range 4 {
+		for range 3 {
+			_, err := p.h.propose(1)
+			require.NoError(t, err)
+			p.h.endTurn()
+		}
+		p.runFor(sync)
+		for range 3 {
+			p.h.completeSave()
+		}
+		p.receiveAck(2, p.h.node.terms.last())
+	}
+	require.Equal(t, 4*sync, p.h.node.timeoutMin())
+}
+
+func TestLeaderThatWakesAllowsForAQueueThatGrewWhileItWasQuiet(t *testing.T) {
+	const roundTrip = 4 * time.Second
+	p := startScripted(t, 2, nil, nil)
+	term := p.becomeLeader(2)
+	for rounds := 0; !p.h.node.Quiet(); rounds++ {
+		require.Less(t, rounds, 20, "the leader does not go quiet")
+		p.runFor(p.h.node.config.HeartbeatInterval)
+		p.receive(2, Message{Type: MessageHeartbeatResponse, Term: term, Round: p.h.node.leadership.round, Match: 1, Applied: 1})
+		p.h.node.Sleep(p.now, func(Member) LinkState { return LinkUp })
+	}
+	p.h.node.Wake(p.now)
+	p.h.node.RaiseRoundTrip(2, storeOf(2, 1), roundTrip)
+	p.h.endTurn()
+	p.runFor(roundTrip)
+	require.Equal(t, RoleLeader, p.h.node.role)
+}
+
+func TestSuccessorWaitsForVotesThatAreSlowerThanTheLeadersQuorum(t *testing.T) {
+	const delay = 2 * time.Second
+	for name, slow := range map[string]func(*Node){
+		"the successor's link": func(n *Node) { n.RaiseRoundTrip(3, storeOf(3, 1), delay) },
+		"the leader's disk":    func(n *Node) { n.delays.sync = delaySamples{delay, delay, delay} },
+	} {
+		leader := startScripted(t, 3, nil, nil)
+		term := leader.becomeLeader(2, 3)
+		leader.h.node.RaiseRoundTrip(2, storeOf(2, 1), time.Millisecond)
+		slow(leader.h.node)
+		require.NoError(t, leader.h.node.TransferLeadership(leader.now, 3))
+		leader.h.endTurn()
+		request := leader.takeSentTo(3, MessageTransferRequest)[0]
+
+		successor := startScripted(t, 3, nil, nil)
+		successor.receive(2, Message{Type: MessageHeartbeatRequest, Term: term, Round: 1})
+		successor.receive(2, Message{Type: MessageTransferRequest, Term: term, Promise: request.Promise})
+		successor.runFor(delay)
+		successor.receive(3, Message{Type: MessageVoteResponse, Term: term + 1})
+		require.Equal(t, RoleLeader, successor.h.node.role, name)
+	}
+}

@@ -258,8 +258,17 @@ func (n *Node) advanceTransfer() {
 	t.requestSent, t.sentAt = true, now
 	n.queueMessage(Message{
 		Type: MessageTransferRequest, To: t.target.id, ToStore: t.target.store, Term: n.hardState.Term,
-		LastIndex: n.terms.last(), LastTerm: n.terms.lastTerm(),
+		LastIndex: n.terms.last(), LastTerm: n.terms.lastTerm(), Promise: n.successorTimeout(p),
 	}, 0)
+}
+
+// successorTimeout returns the value of Message.Promise in a TransferRequest. The successor's link or this server's disk may
+// be slower than the announced timeout allows for, and the successor has no pre-vote to measure that.
+func (n *Node) successorTimeout(p *progress) time.Duration {
+	if needed := n.memberTimeoutMin(p); needed > n.config.ElectionTimeoutMin {
+		return needed
+	}
+	return 0
 }
 
 // transferAttemptTime returns how long the leader waits for a successor of its own choice before it tries another. A
@@ -372,6 +381,7 @@ func (n *Node) handleTransferRequest(now time.Duration, m *Message) {
 		n.trace(Trace{Kind: TraceDropped, Server: m.From, Reason: "a leadership transfer that has ended, or that this server cannot accept"})
 		return
 	}
+	n.learnTimeout(m.From, max(m.Promise, n.delays.needed))
 	n.startElection(now, true)
 }
 

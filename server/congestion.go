@@ -29,9 +29,12 @@ func (s *shared) Congested(now time.Duration, from raft.Member) raft.Message {
 	}
 }
 
-// reportCongestion passes the congestion since the last turn to the Node.
+// reportCongestion passes the congestion since the last turn, and the links' round trips, to the Node.
 func (q *quietMode) reportCongestion(now time.Duration) {
 	r := q.r
+	if r.role == raft.RoleLeader {
+		q.seat.RoundTrips(now, r.node.RaiseRoundTrip)
+	}
 	for _, c := range q.seat.TakeCongestion() {
 		r.node.Congested(now, c.At, c.Peer.ID, c.Peer.Store)
 		if r.node.AwaitsLeader(now) {

@@ -91,8 +91,10 @@ func (t *Table) ownTimeout() time.Duration {
 // timeout returns the longer of both servers' timeouts, because a peer with longer timeouts sends beats less often. It
 // also allows for a distant peer, but not for a single late beat.
 func (t *Table) timeout(l *link) time.Duration {
-	return max(t.ownTimeout(), l.newest.Timeout, min(2*min(l.roundTrips[0], l.roundTrips[1]), raft.RaisedTimeoutMax))
+	return max(t.ownTimeout(), l.newest.Timeout, min(2*l.roundTrip(), raft.RaisedTimeoutMax))
 }
+
+func (l *link) roundTrip() time.Duration { return min(l.roundTrips[0], l.roundTrips[1]) }
 
 func (t *Table) expiry(l *link) time.Duration { return max(l.goodAt+t.timeout(l), l.congestedUntil) }
 

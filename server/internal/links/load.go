@@ -45,6 +45,23 @@ func (s *Seat) TakeCongestion() (reports []Congestion) {
 	return reports
 }
 
+// RoundTrips calls report with the least time that a message to each member and its answer now take. It does nothing if
+// it has done so within a beat interval.
+func (s *Seat) RoundTrips(now time.Duration, report func(raft.ServerID, raft.StoreID, time.Duration)) {
+	t := s.table
+	if now < s.roundTripsAt || !t.Active() {
+		return
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	s.roundTripsAt = now + t.timing.Interval
+	for _, l := range s.links {
+		if l.up {
+			report(l.peer.ID, l.peer.Store, l.roundTrip()-t.timing.Interval) // An acknowledgement waits for the next beat.
+		}
+	}
+}
+
 // OthersInflight yields each member, with the bytes that the other groups have in flight to it.
 func (s *Seat) OthersInflight(yield func(Peer, int) bool) {
 	for k, l := range s.links {

@@ -19,7 +19,8 @@ type Seat struct {
 
 	// Only the replica's turns use these fields. They are also the only writers of links, and so may read it without a lock.
 	congestionSeen uint64
-	inflight       []int // the group's share of each link's bytes in flight
+	roundTripsAt   time.Duration // when RoundTrips reports again
+	inflight       []int         // the group's share of each link's bytes in flight
 
 	// Table.mu guards the other fields.
 	links    []*link // the links to the group's other members
