@@ -133,6 +133,7 @@ var allChecks = []*check{
 	checkLogBudget,
 	checkFollowerWakes, checkLeaderWakes, checkGoesQuiet, checkQuietTime, checkQuietStays, checkQuietStatus, checkQuietDisk, checkSlotsRotate,
 	checkWakeUp, checkWaiterForward, checkWaiterLeaves,
+	checkSlowElects, checkSlowKeeps, checkSlowServes, checkSlowCatchUp, checkSlowTransfer, checkEconomy,
 }
 
 // turnChecks lists the rules that are checked after every turn of a replica.

@@ -41,6 +41,9 @@ func (w *world) newClient(number int, p ClientPlan) *simClient {
 		Group: p.Group, Sessionless: p.Sessionless, Seed: w.plan.Seed<<8 + uint64(number), SilenceMax: time.Second, DialTimeout: time.Second,
 		OutstandingMax: pick(w.clientRand, 3, 100), OutstandingBytesMax: pick(w.clientRand, 2000, 1<<20),
 	}
+	if w.plan.hasLoad() { // Use the defaults, so that only the links and disks limit the load.
+		o.OutstandingMax, o.OutstandingBytesMax = 0, 0
+	}
 	for _, h := range w.hosts {
 		o.Addresses = append(o.Addresses, address(h.number))
 	}

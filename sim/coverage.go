@@ -132,6 +132,10 @@ const (
 	sawQuiet
 	sawWaiter
 	sawWaiterAnswered
+	sawSlowLoad
+	sawSlowSnapshot
+	sawSlowRecovery
+	sawCongestion
 	situationCount
 )
 
@@ -210,6 +214,10 @@ var situationNames = [situationCount]string{
 	sawStateMissing:      "a state machine was behind the sync point of its log",
 	sawWaiter:            "a server held a waiting query",
 	sawWaiterAnswered:    "a query was answered after it had waited",
+	sawSlowLoad:          "a cluster with slow links or disks ran under load",
+	sawSlowSnapshot:      "a new member caught up through a snapshot, under load and with slow links or disks",
+	sawSlowRecovery:      "a cluster with slow links or disks recovered from faults",
+	sawCongestion:        "heartbeats waited behind entries or a snapshot",
 	sawQuiet:             "a replica went quiet",
 	sawQuarantine:        "a server was quarantined",
 }

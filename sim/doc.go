@@ -33,6 +33,9 @@
 // change, answer every call, and have every acknowledged command on every member. Then one server may get a defect that
 // the servers' own state checks must find (state_checks.go). At the end, the clients' histories must be linearizable.
 //
+// Some runs have slow links and disks throughout (environment.go, link.go). Half of those have a steady load in place of
+// the two phases, and check that the cluster makes progress without wasting bandwidth (load.go).
+//
 // Hosts have numbers in addition to the ids of their servers, because two hosts can have servers with the same id.
 //
 // The server's goroutines, sockets and Pebble are not simulated. docs/dev/testing.md names the tests that cover them.

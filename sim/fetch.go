@@ -14,9 +14,8 @@ import (
 
 // Settings of snapshot transfers. A transfer has several chunk requests in flight, each with one response.
 const (
-	chunkTimeout  = 5 * time.Second
-	chunkPause    = 100 * time.Millisecond
-	chunkBytesMax = 700 // smaller than a real chunk, so that even a small snapshot needs several
+	chunkTimeout = 5 * time.Second
+	chunkPause   = 100 * time.Millisecond
 )
 
 // startFetch starts a snapshot transfer. If a cancelled transfer still has its file open, the new one waits for it.
@@ -83,18 +82,38 @@ func (r *replica) requestChunk(j *replicacore.FetchJob) {
 			h.after(r.stepDelay(j), func() { r.requestChunk(j) })
 		}
 	}
-	h.after(chunkTimeout, func() { take(transport.Chunk{}, context.DeadlineExceeded) })
 	from := w.findHost(j.From().ID, j.From().Store)
+	h.afterChunkSilence(from, func() bool { return answered }, func() { take(transport.Chunk{}, context.DeadlineExceeded) })
 	if w.net.isLost(h.number, from.number) {
 		h.after(w.net.delay(), func() { take(transport.Chunk{}, transport.ErrUnreachable) })
 		return
 	}
 	incarnation := h.incarnation
-	w.after(w.net.delay(), func() {
+	broken := func() { h.runInProcess(incarnation, func() { take(transport.Chunk{}, transport.ErrUnreachable) }) }
+	w.net.carry(h, from, streamChunks, 0, func() {
 		w.serveChunk(h, from, request, func(chunk transport.Chunk, err error) {
-			w.after(w.net.delay(), func() { h.runInProcess(incarnation, func() { take(chunk, err) }) })
+			w.net.carry(from, h, streamChunks, len(chunk.Bytes), func() { h.runInProcess(incarnation, func() { take(chunk, err) }) }, broken)
 		})
+	}, broken)
+}
+
+// afterChunkSilence calls expire after chunkTimeout. It waits longer while a slow link may still bring the answer.
+func (h *host) afterChunkSilence(peer *host, answered func() bool, expire func()) {
+	h.after(chunkTimeout, func() {
+		if !answered() && h.exchangesChunks(peer) {
+			h.afterChunkSilence(peer, answered, expire)
+			return
+		}
+		expire()
 	})
+}
+
+// chunkBytesMax returns the size limit of a chunk.
+func (p *Plan) chunkBytesMax() int {
+	if p.environment != nil {
+		return transport.ChunkBytesMax / p.environment.scale
+	}
+	return 700 // smaller than a real chunk, so that even a small snapshot needs several
 }
 
 // serveChunk answers a chunk request on the server that has the snapshot.
@@ -131,11 +150,14 @@ func (h *host) readChunk(request transport.ChunkRequest) (transport.Chunk, error
 	if err != nil {
 		return transport.Chunk{}, err
 	}
-	most := int64(chunkBytesMax)
+	most := int64(h.world.plan.chunkBytesMax())
 	if h.world.userOracle != nil {
 		most = max(most, meta.Size/4) // A user's snapshot can be very large, so limit the number of chunks.
 	}
-	size := min(int64(request.BytesMax), 1+h.world.netRand.Int64N(most), meta.Size-request.Offset)
+	if h.world.load == nil {
+		most = 1 + h.world.netRand.Int64N(most)
+	}
+	size := min(int64(request.BytesMax), most, meta.Size-request.Offset)
 	bytes := make([]byte, size)
 	_, err = io.ReadFull(file, bytes)
 	err = errors.Join(err, file.Close())
@@ -150,7 +172,7 @@ func (r *replica) endChunkWorker(j *replicacore.FetchJob) {
 	}
 	j.Cancel()
 	r.fetch = nil
-	r.returnJob(j)
+	r.afterFileSyncs(j, func() { r.returnJob(j) })
 	if next := r.nextFetch; next != nil {
 		r.nextFetch = nil
 		r.startFetch(next)

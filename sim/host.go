@@ -69,6 +69,10 @@ type host struct {
 	conns      []*conn
 	localCalls []*op // calls made from within the server's process
 
+	syncTime time.Duration   // the time that a slow environment adds to each sync
+	links    map[*host]*link // the links to other hosts in a slow environment
+	economy  economy
+
 	clockBase, clockSince time.Duration
 	clockRate             float64
 }
@@ -77,6 +81,7 @@ type host struct {
 func (w *world) addHost(id raft.ServerID) *host {
 	h := &host{world: w, id: id, number: len(w.hosts) + 1, clockRate: 1, programByRun: map[raft.RunID]*program{}}
 	h.program = w.plan.upgrade.initialProgram(h.number)
+	h.syncTime, h.links = w.plan.syncTimeOf(h.number), map[*host]*link{}
 	w.hosts = append(w.hosts, h)
 	for _, o := range w.oracle.groups {
 		o.logs = append(o.logs, &logModel{requested: newImage(), durable: newImage()})

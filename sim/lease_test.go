@@ -12,7 +12,7 @@ import (
 func TestClockDriftAboveTheConfiguredBoundBreaksLeases(t *testing.T) {
 	tried := 0
 	for seed := uint64(1); tried < 200; seed++ {
-		p := NewPlan(seed)
+		p := newFastPlan(seed)
 		if !p.Drifts {
 			continue
 		}

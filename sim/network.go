@@ -99,15 +99,14 @@ func (n *network) send(from *host, m *raft.Message) {
 
 // deliver delivers a message after a delay, unless the recipient is down or cut off by then.
 func (n *network) deliver(m raft.Message, to, from *host) {
-	w := n.world
-	w.after(n.delay(), func() {
+	n.carry(from, to, streamOf(&m), blockBytes(m.Blocks), func() {
 		// A real transport also drops messages for a store other than the one at the end of its connection.
 		if !to.up || !m.ToStore.IsZero() && m.ToStore != to.identity.Store || n.isCut(from.number, to.number) {
 			n.reportUnreachable(from, &m)
 			return
 		}
 		to.after(0, func() { to.receive(m) })
-	})
+	}, func() { n.reportUnreachable(from, &m) })
 }
 
 // reportUnreachable sometimes notifies the sender of a lost message, as a broken connection would.

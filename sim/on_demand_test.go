@@ -21,7 +21,7 @@ func TestSnapshotsOnDemandBreakNoRule(t *testing.T) {
 		from, runs = *simSeed, 1
 	}
 	for seed := from; seed < from+runs; seed++ {
-		plan := NewPlan(seed)
+		plan := newFastPlan(seed)
 		if plan.syncs == syncNever {
 			plan.optIn(rand.New(rand.NewPCG(seed, 100)))
 			sortBy(plan.Faults, func(f *Fault) time.Duration { return f.At })
@@ -38,7 +38,7 @@ func TestSnapshotsOnDemandBreakNoRule(t *testing.T) {
 func TestMemberThatMissedItsSnapshotGetsTheNextOne(t *testing.T) {
 	slowtest.Mark(t)
 	for _, seed := range []uint64{3403, 5688} {
-		if r := Run(NewPlan(seed), RunOptions{}); r.Failure != nil {
+		if r := Run(newFastPlan(seed), RunOptions{}); r.Failure != nil {
 			t.Errorf("seed %d: %v", seed, r.Failure)
 		}
 	}

@@ -199,7 +199,7 @@ func (q *adminCall) requestTransfer(r *replica) {
 // checkTransferDeadline checks that a leader answers a transfer request within three election timeouts. The deadline is
 // extended if the leader's process was paused.
 func (q *adminCall) checkTransferDeadline(r *replica, answer *adminCompletion) {
-	w, h, timeout := q.world, r.host, 3*q.world.plan.ElectionTimeoutMax
+	w, h, timeout := q.world, r.host, 3*q.world.plan.longestTimeout()
 	var poll func()
 	poll = func() {
 		switch {

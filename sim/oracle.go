@@ -282,6 +282,7 @@ func (o *groupOracle) checkTurn(r *replica, work *replicacore.Work) {
 // checkRequestedSave checks an update that a turn wants to save, and applies it to the log model.
 func (o *groupOracle) checkRequestedSave(r *replica, st *replicaState, u persistentlog.Update) {
 	w, m := o.world, &r.log.requested
+	r.recordNeeded(st, &u)
 	if u.Snapshot != nil {
 		r.seen.verifiedIndex = max(r.seen.verifiedIndex, u.Snapshot.Index)
 		o.checkSnapshotMeta(r, u.Snapshot)

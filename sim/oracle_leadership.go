@@ -80,7 +80,7 @@ func nonVoterStepsDown(r *replica, st *replicaState) error {
 	if r.nonVoterLeaderSince == 0 {
 		r.nonVoterLeaderSince = now
 	}
-	if d := now - r.nonVoterLeaderSince; d > 2*r.host.world.plan.ElectionTimeoutMax {
+	if d := now - r.nonVoterLeaderSince; d > 2*r.host.world.plan.longestTimeout() {
 		return fmt.Errorf("the server is still leader although %v has passed since the commit of a membership that excludes it", d)
 	}
 	return nil
@@ -94,7 +94,7 @@ func hungLeaderStepsDown(r *replica, st *replicaState) error {
 	if len(st.membership.Voters) == 1 { // A single voter stays leader, because no other server can take over.
 		r.saveWaitSince = r.host.localTime()
 	}
-	if d := r.host.localTime() - r.saveWaitSince; d > 3*r.host.world.plan.ElectionTimeoutMax {
+	if d := r.host.localTime() - r.saveWaitSince; d > 3*r.host.world.plan.longestTimeout() {
 		return fmt.Errorf("the server is still leader, although none of its disk writes has completed for %v", d)
 	}
 	return nil

@@ -78,7 +78,7 @@ func (o *groupOracle) checkNewEntry(r *replica, st *replicaState, e *entryInfo) 
 		// A member's report of its supported versions must be recent, unless the group is not finalized: a new group may use
 		// the reports from its bootstrap.
 		reported := func(c contact) bool {
-			recent := r.host.localTime()-c.lastAt <= w.plan.ElectionTimeoutMax
+			recent := r.host.localTime()-c.lastAt <= w.plan.longestTimeout()
 			return c.host == h && c.noticed && (recent || !was.Finalized()) && c.program.supports(was, next)
 		}
 		supported := h == r.host && r.machine.program.supports(was, next) || slices.ContainsFunc(r.contacts, reported)

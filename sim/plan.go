@@ -71,7 +71,8 @@ type Plan struct {
 	application string // the name of the application; may be empty
 	rival       rivalKind
 	syncs       syncMode
-	user        *userPlan // the user's state machine under test; nil if there is none
+	user        *userPlan    // the user's state machine under test; nil if there is none
+	environment *environment // nil if links and disks are fast
 }
 
 // ClientPlan is one client.
@@ -123,6 +124,13 @@ type Call struct {
 
 // NewPlan generates the plan for a seed.
 func NewPlan(seed uint64) *Plan {
+	p := newFastPlan(seed)
+	p.chooseEnvironment(rand.New(rand.NewPCG(seed, 130)))
+	return p
+}
+
+// newFastPlan generates a plan in which links and disks are slow only during faults.
+func newFastPlan(seed uint64) *Plan {
 	r := rand.New(rand.NewPCG(seed, 1))
 	p := &Plan{Seed: seed, Lossy: r.IntN(12) == 0}
 	p.Servers = pick(r, 1, 2, 3, 3, 3, 3, 4, 5, 5, 6, 7)
@@ -338,6 +346,9 @@ func (p *Plan) String() string {
 	fmt.Fprintf(&b, "  bytes: command %d, block %d, in flight %d (%d messages), uncommitted %d, unapplied %d (times %d for a whole server), tail %d, snapshot after %d or %v, kept %d, state %d\n",
 		p.CommandBytesMax, p.BlockBytesMax, p.InflightBytesMax, p.InflightMessagesMax, p.UncommittedBytesMax, p.UnappliedBytesMax, p.ServerBytesFactor, p.TailBytesMax, p.SnapshotLogBytes, p.SnapshotReplayTime, p.SnapshotKeepBytes, p.StateBytes)
 	fmt.Fprintf(&b, "  limits %+v, configured clock drift %d ppm, exceeded %t\n", p.Limits, p.ClockDriftPPM, p.Drifts)
+	if p.environment != nil {
+		fmt.Fprintf(&b, "  %v\n", p.environment)
+	}
 	if len(p.Orders) > 0 {
 		fmt.Fprintf(&b, "  %d servers may join, within %v, priorities %v, repairs %t\n", p.Spares, p.JoinTimeout, p.Priorities, p.Repairs)
 	}

@@ -130,7 +130,8 @@ func (h *host) checkWakeUps() {
 	w, p := h.world, h.world.plan
 	// Allow two election timeouts: a beat sent before the wake-up is accepted for less than one timeout, and then keeps the
 	// link up for a second timeout.
-	limit := int(2*p.ElectionTimeoutMin/p.HeartbeatInterval) + 3
+	timeoutMin, timeoutMax := p.longestTimeouts()
+	limit := int(2*timeoutMin/p.HeartbeatInterval) + 3
 	for _, r := range h.replicas {
 		if !r.seen.quiet || r.seen.stopped || r.hasReasonToBeQuiet() {
 			r.quiet.orphanedBeats = 0
@@ -138,7 +139,7 @@ func (h *host) checkWakeUps() {
 		}
 		r.quiet.orphanedBeats++
 		// Allow a leader more beats: it must also wait for a slot, and for the links of the followers' servers to fail.
-		leaderLimit := 2*limit + p.Groups*int(p.ElectionTimeoutMax/p.HeartbeatInterval)
+		leaderLimit := 2*limit + p.Groups*int(timeoutMax/p.HeartbeatInterval)
 		switch beats := r.quiet.orphanedBeats; {
 		case r.seen.role != raft.RoleLeader && beats > limit:
 			w.fail(checkFollowerWakes, "server %v group %d is still quiet, but for %d beats server %d has not been a quiet leader of term %d",

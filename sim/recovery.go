@@ -65,8 +65,25 @@ func (w *world) runRecoveryPhase() {
 	w.waitFor(w.answerTimeout(), checkAnswered, func() string { return describeUnanswered(w.oracle.ops) })
 	w.waitFor(within, checkConverges, w.convergenceCondition())
 	w.waitFor(within, checkRemovalKnown, w.wrongRemovalStatus)
+	if w.plan.environment == nil {
+		w.runCalmScenarios(within)
+	} else {
+		w.countSituation(sawSlowRecovery)
+	}
+	// Stop injecting racing commands, and let the last one reach the log. The final states can be compared only if no write
+	// is in progress.
+	w.racesEnded = true
+	w.runUntil(w.now + timeout)
+	// Wait again, because messages that arrived out of order are resent only after a few heartbeats.
+	w.waitFor(within, checkConverges, w.convergenceCondition())
+	w.checkFinalState()
+}
+
+// runCalmScenarios checks a recovered cluster while it is idle, and under single faults whose outcome is known. The
+// deadlines assume fast links and disks.
+func (w *world) runCalmScenarios(within time.Duration) {
 	w.waitForDelayedSteps(within)
-	w.checkIdlePeriod(6 * timeout)
+	w.checkIdlePeriod(6 * w.plan.ElectionTimeoutMax)
 	w.checkSnapshotsAndMembership()
 	w.checkQuietGroups()
 	w.checkCalmUpgrade()
@@ -82,13 +99,6 @@ func (w *world) runRecoveryPhase() {
 	w.checkLateRepair()
 	w.checkUnfitServerIsRefused()
 	w.checkDefectIsFound()
-	// Stop injecting racing commands, and let the last one reach the log. The final states can be compared only if no write
-	// is in progress.
-	w.racesEnded = true
-	w.runUntil(w.now + timeout)
-	// Wait again, because messages that arrived out of order are resent only after a few heartbeats.
-	w.waitFor(within, checkConverges, w.convergenceCondition())
-	w.checkFinalState()
 }
 
 // endFaults ends all faults of a server, and starts the server unless its store is damaged.
@@ -167,6 +177,7 @@ func (w *world) waitFor(within time.Duration, c *check, missing func() string) {
 }
 
 func (w *world) waitForSince(began, within time.Duration, c *check, missing func() string) {
+	within += w.plan.recoveryAllowance()
 	end := began + within
 	for w.failure == nil {
 		what := missing()
@@ -174,7 +185,11 @@ func (w *world) waitForSince(began, within time.Duration, c *check, missing func
 			return
 		}
 		if w.now >= end {
-			w.fail(c, "%v after the last fault: %s", within, what)
+			since := "after the last fault"
+			if w.load != nil {
+				since = "later"
+			}
+			w.fail(c, "%v %s: %s", within, since, what)
 			return
 		}
 		w.runUntil(w.now + 20*time.Millisecond)

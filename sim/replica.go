@@ -250,7 +250,20 @@ func (r *replica) runJobStep(j replicacore.Job, next func()) {
 			return
 		}
 	}
-	r.completeJob(j, next)
+	r.afterFileSyncs(j, func() { r.completeJob(j, next) })
+}
+
+// afterFileSyncs calls do when a slow disk has synced a job's file and its directory. It calls do at once if the disk is
+// fast or the job writes no file.
+func (r *replica) afterFileSyncs(j replicacore.Job, do func()) {
+	switch j.(type) {
+	case *replicacore.WriteJob, *replicacore.CompactJob, *replicacore.FetchJob:
+		if r.host.syncTime > 0 {
+			r.host.after(2*r.host.syncTime, do)
+			return
+		}
+	}
+	do()
 }
 
 // completeJob ends a job after its last step.
@@ -309,7 +322,8 @@ func (x *logWriter) push(r *replica, j *replicacore.SaveJob) {
 }
 
 // gatherBatch selects the saves for one call of Save: a random prefix of each group's queue. A batch may contain
-// several updates of one group only if all of them have blocks (see PersistentLog.Save).
+// several updates of one group only if all of them have blocks (see PersistentLog.Save). A slow disk gets the longest
+// prefix, because it could not keep up otherwise.
 func (x *logWriter) gatherBatch() {
 	if x.inFlight != nil || len(x.queue) == 0 {
 		return
@@ -321,7 +335,7 @@ func (x *logWriter) gatherBatch() {
 	for _, q := range x.queue {
 		g, blocks := q.replica.group, len(q.job.Update().Blocks) > 0
 		switch {
-		case stopped[g], len(call) > 0 && chance(w.jobRand, 0.2), taken[g] && (plain[g] || !blocks):
+		case stopped[g], len(call) > 0 && x.host.syncTime == 0 && chance(w.jobRand, 0.2), taken[g] && (plain[g] || !blocks):
 			stopped[g] = true
 			rest = append(rest, q)
 			continue
@@ -365,7 +379,7 @@ func (x *logWriter) writeBatch() {
 	}
 	d := max(h.diskDelay(randomDuration(h.world.jobRand, 2*h.world.plan.StepMax)), h.saveHungUntil-h.world.now)
 	h.world.recordDelay(d, 2*h.world.plan.StepMax)
-	h.after(d, func() { x.completeBatch(err) })
+	h.after(d+h.syncTime, func() { x.completeBatch(err) })
 }
 
 func (x *logWriter) completeBatch(err error) {

@@ -44,6 +44,7 @@ func (w *world) startRival() {
 	p := *w.plan
 	p.Servers, p.Groups, p.Spares, p.Segments, p.Clients, p.Calls, p.Faults, p.Orders = 3, 1, 0, false, nil, nil, nil, nil
 	p.rollbacks, p.upgrade, p.rival = nil, upgradePlan{}, rivalNone
+	p.environment = nil
 	p.Limits.SessionsMax++
 	if w.plan.rival == rivalApplication {
 		p.application = "another"

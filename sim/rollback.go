@@ -345,7 +345,7 @@ func (b *rollback) request(target func() *replica, tries int, submit func(*repli
 		answer(nil, server.ErrNoLeader)
 		return
 	}
-	w.after(2*w.plan.ElectionTimeoutMax, func() { answer(nil, server.ErrUnknown) })
+	w.after(2*w.plan.longestTimeout(), func() { answer(nil, server.ErrUnknown) })
 	submit(r, w.completeLater(answer))
 	r.scheduleTurn()
 }

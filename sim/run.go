@@ -54,7 +54,11 @@ func Run(p *Plan, o RunOptions) *Result {
 	}
 	w.schedulePlan()
 	w.runUntil(startTime + p.Trouble)
-	if w.failure == nil {
+	switch {
+	case w.failure != nil:
+	case p.hasLoad():
+		w.runLoad()
+	default:
 		w.runRecoveryPhase()
 	}
 	if w.failure == nil && !o.SkipHistories {

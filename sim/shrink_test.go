@@ -10,7 +10,7 @@ import (
 // Every message takes longer than the election timeout, so the run fails whatever else happens. Shrinking can therefore
 // remove everything else.
 func TestShrinkingRemovesIrrelevantFaultsCallsAndServers(t *testing.T) {
-	p := NewPlan(3)
+	p := newFastPlan(3)
 	p.Lossy, p.Servers, p.DelayMax = false, 5, 40*p.ElectionTimeoutMax
 	r := Run(p, RunOptions{})
 	require.NotNil(t, r.Failure)
@@ -56,7 +56,7 @@ func TestLinearizabilityCheckFindsAStaleRead(t *testing.T) {
 		{"a read beside the write, which was executed before", 50, 20, false},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			w := newWorld(NewPlan(1))
+			w := newWorld(newFastPlan(1))
 			set := w.newOp(CallSet, 1, w.oracle.groups[0])
 			set.ended, set.invoked, set.returned, set.result = true, 10, c.returned, make([]byte, 12)
 			if c.executedAt != 0 {

@@ -34,7 +34,7 @@ func TestSilentDataLossIsInjectedOnlyIfEveryMajorityKeepsTheData(t *testing.T) {
 		{"two of four others lack an entry", imageWithEntries(1, voted), []logImage{imageWithEntries(3, voted), imageWithEntries(3, voted), imageWithEntries(2, voted), imageWithEntries(2, voted)}, false},
 		{"one of four others lacks an entry", imageWithEntries(1, voted), []logImage{imageWithEntries(3, voted), imageWithEntries(3, voted), imageWithEntries(3, voted), imageWithEntries(2, voted)}, true},
 	} {
-		p := NewPlan(1)
+		p := newFastPlan(1)
 		p.Servers, p.Groups = len(c.others)+1, 1
 		w := newWorld(p)
 		for k := range p.Servers {

@@ -56,7 +56,7 @@ func TestUserTraceShowsCommandsAndOmitsRaftMessages(t *testing.T) {
 type minimalMachine struct{ statemachine.StateMachine }
 
 func TestLibraryFailureGetsTheFullTrace(t *testing.T) {
-	plan := NewPlan(1)
+	plan := newFastPlan(1)
 	plan.user = &userPlan{}
 	w := &world{plan: plan, userOracle: &userOracle{}, fullTrace: new(strings.Builder)}
 	w.startUserTrace()

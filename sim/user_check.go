@@ -319,7 +319,7 @@ func (c *machineChecker) buildFinding(p *Plan, r *Result) *smtest.Finding {
 // buildPlan generates the plan for a seed, and gives every call an input for the user's state machine. It leaves out
 // features such as membership changes, which take time and do not test the state machine.
 func (c *machineChecker) buildPlan(seed uint64) *Plan {
-	p := NewPlan(seed)
+	p := newFastPlan(seed)
 	p.Lossy, p.Durable, p.Groups, p.Batches, p.user = false, false, 1, c.batches, c.newUserPlan()
 	p.Spares, p.Orders, p.Priorities, p.rollbacks, p.syncs = 0, nil, nil, nil, syncNever
 	p.upgrade, p.rival = newUserUpgrade(p, c.programs, rand.New(rand.NewPCG(seed, 23))), rivalNone

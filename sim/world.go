@@ -26,6 +26,7 @@ type world struct {
 	net          *network
 	oracle       *oracle
 	operator     operator
+	load         *loadRun        // nil unless the run has a load in place of faults
 	adminCounts  [adminKinds]int // number of admin requests sent, by kind
 	faultsEnded  bool            // the recovery phase has begun
 	racesEnded   bool            // set to stop raceFirstReport from proposing commands
