@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/system/progress"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/transport/memnet"
@@ -161,6 +162,7 @@ func TestManyClientsShareANarrowLink(t *testing.T) {
 
 // The link carries less than the 256 KiB in 10 s that a server demands without receipts.
 func TestLargeResultCrossesANarrowLinkOnce(t *testing.T) {
+	slowtest.Mark(t)
 	forBothEngines(t, func(t *testing.T, view func(*client.Client) *client.Client) {
 		l := &slowLink{bytesPerSecond: megabit / 6, roundTrip: 700 * time.Millisecond}
 		withSlowLink(t, l, func(ctx context.Context, t *testing.T) {
