@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock"
+	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/statemachine/kv"
 	"github.com/oarlock/oarlock/test/world/internal/virtual"
 )
@@ -134,7 +135,9 @@ func (w *world) openNode(s *server) (*oarlock.Node, error) {
 			return newRelease(s.release, w.edit, &s.defects).machine()
 		}
 	}
-	o.Machine, o.Logger = machine(), slog.New(slog.NewTextHandler(virtual.Output{}, nil))
+	levels, err := config.LevelsFromEnvironment()
+	w.own(err)
+	o.Machine, o.Logger = machine(), slog.New(levels.Handler(slog.NewTextHandler(virtual.Output{}, &slog.HandlerOptions{Level: slog.LevelDebug})))
 	o.Kinds = map[string]oarlock.Kind{w.kind(): {New: func(oarlock.GroupInfo) (oarlock.StateMachine, error) {
 		if s.refusesShards {
 			return nil, errors.New("too many open files")

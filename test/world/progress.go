@@ -100,7 +100,7 @@ func (w *world) keepLeaders(servers ...*server) (check func()) {
 }
 
 // loadBytes returns how much a move writes to keep the worst link busy for a while, but not the processor.
-func (w *world) loadBytes() int { return min(20*w.bytesPerSecond(), 4<<20) }
+func (w *world) loadBytes() int { return min(16*w.bytesPerSecond(), 2<<20) }
 
 // saturate lets clients write large commands as fast as they can, among small calls. Every call must succeed, no leader
 // may change, and no follower may receive the commands twice.

@@ -100,7 +100,7 @@ func runProcess(t *testing.T, seed uint64, steps string) (r result, output strin
 	defer cancel()
 	c := exec.CommandContext(ctx, os.Args[0], "-test.run=^"+t.Name()+"$", "-world.dir="+dir, fmt.Sprint("-world.seed=", seed),
 		"-world.steps="+steps, "-world.only="+*onlyFlag, fmt.Sprint("-world.verbose=", *verboseFlag))
-	c.Env = virtual.Environment
+	c.Env = append(slices.Clone(virtual.Environment), "OARLOCK_LOG="+os.Getenv("OARLOCK_LOG"))
 	printed, err := c.CombinedOutput()
 	_, line, _ := bytes.Cut(printed, []byte("\n"+resultPrefix))
 	if err == nil {
