@@ -155,19 +155,19 @@ func (r *Reserve) Look(extraBytes int64) (s persistentlog.SpaceState, err error)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.extraBytes = extraBytes
-	// Allow a failed allocation to be retried after the delay. Spend does not do this, because another failure there would
-	// abort a snapshot.
+	// Allow a failed allocation to be retried after the delay.
 	if r.freeAtFailure != 0 && time.Since(r.failedAt) >= allocateRetryDelay {
 		r.freeAtFailure = 0
 	}
-	return r.checkFreeSpace()
+	return r.checkFreeSpace(true)
 }
 
-// Spend implements persistentlog.SpaceManager.
+// Spend implements persistentlog.SpaceManager. It neither creates pieces nor waits for a Look that does. That takes many
+// syncs, and a save that waited for them would make a slow disk look hung.
 func (r *Reserve) Spend(bytes int64) error {
-	if r.spentBytes.Add(bytes) >= r.checkAfterBytes.Load() || time.Now().UnixNano() >= r.nextCheckNanos.Load() {
-		r.mu.Lock()
-		_, err := r.checkFreeSpace()
+	due := r.spentBytes.Add(bytes) >= r.checkAfterBytes.Load() || time.Now().UnixNano() >= r.nextCheckNanos.Load()
+	if due && r.mu.TryLock() {
+		_, err := r.checkFreeSpace(false)
 		r.mu.Unlock()
 		if err != nil {
 			return err
@@ -179,7 +179,7 @@ func (r *Reserve) Spend(bytes int64) error {
 	return nil
 }
 
-func (r *Reserve) checkFreeSpace() (s persistentlog.SpaceState, err error) {
+func (r *Reserve) checkFreeSpace(mayGrow bool) (s persistentlog.SpaceState, err error) {
 	began := time.Now()
 	r.spentBytes.Store(0)
 	defer func() {
@@ -212,7 +212,7 @@ func (r *Reserve) checkFreeSpace() (s persistentlog.SpaceState, err error) {
 	// Consider hitFullDisk as well as the reported free space, which can mislead: the log may have freed a file since the
 	// failed write, and a disk with an exhausted quota still reports free space although recreating the reserve fails.
 	r.full = available < r.targetBytes+margin || (r.full || r.hitFullDisk) && available < end || r.hitFullDisk && r.freeAtFailure != 0
-	err = r.resize(free, margin)
+	err = r.resize(free, margin, mayGrow)
 	r.hitFullDisk = r.hitFullDisk && r.totalBytes() < r.targetBytes
 	r.checkAfterBytes.Store(margin / 4)
 	r.exhausted.Store(available < margin)
@@ -269,18 +269,19 @@ func (r *Reserve) loadFromDisk(want, free int64) error {
 	return nil
 }
 
-// resize releases pieces if the free space is below the margin, and recreates missing pieces if there is enough space.
-func (r *Reserve) resize(free, margin int64) error {
+// resize releases pieces if the free space is below the margin, and with mayGrow recreates missing pieces if there is
+// enough space.
+func (r *Reserve) resize(free, margin int64, mayGrow bool) error {
 	each := (r.targetBytes + reservePieces - 1) / reservePieces
 	for k := reservePieces - 1; k >= 0; k-- {
-		if r.pieceBytes[k] > 0 && (free < margin || r.pieceBytes[k] > 2*each) {
+		if r.pieceBytes[k] > 0 && (free < margin || mayGrow && r.pieceBytes[k] > 2*each) {
 			if err := r.fs.Remove(r.piecePath(k)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 				return fmt.Errorf("cannot release the reserve %s: %w", r.piecePath(k), err)
 			}
 			free, r.pieceBytes[k] = free+r.pieceBytes[k], 0
 		}
 	}
-	if r.freeAtFailure != 0 && free <= r.freeAtFailure+margin {
+	if !mayGrow || r.freeAtFailure != 0 && free <= r.freeAtFailure+margin {
 		return nil
 	}
 	r.freeAtFailure = 0

@@ -20,6 +20,7 @@ type smallDisk struct {
 	*vfs.MemFS
 	total, usedByOthers int64
 	refuseWrites        bool // if true, writes to new files fail with ENOSPC
+	beforeCreate        func()
 }
 
 func (d *smallDisk) GetDiskUsage(dir string) (vfs.DiskUsage, error) {
@@ -34,6 +35,9 @@ func (d *smallDisk) GetDiskUsage(dir string) (vfs.DiskUsage, error) {
 }
 
 func (d *smallDisk) Create(name string, c vfs.DiskWriteCategory) (vfs.File, error) {
+	if d.beforeCreate != nil {
+		d.beforeCreate()
+	}
 	f, err := d.MemFS.Create(name, c)
 	if d.refuseWrites && err == nil {
 		return fullFile{f}, nil
@@ -140,6 +144,15 @@ func TestSpendReleasesTheReserveBeforeWritesFail(t *testing.T) {
 		require.Greater(t, int64(usage.AvailBytes), int64(100*kib), "a write would have failed")
 	}
 	require.Zero(t, r.totalBytes())
+}
+
+// Creating the reserve takes many syncs. A leader whose save waits for them on a slow disk steps down.
+func TestWritesDoNotWaitForTheReserveToGrow(t *testing.T) {
+	d, r := newDiskWithReserve(t, 8000*kib)
+	require.NoError(t, r.Spend(1000*kib))
+	require.Zero(t, r.totalBytes(), "a write has created the reserve")
+	d.beforeCreate = func() { require.NoError(t, r.Spend(1000*kib)) }
+	require.EqualValues(t, 800*kib, mustLook(t, r).Reserve)
 }
 
 // A failed allocation must leave no files behind, and must not be retried until the free space grows.
