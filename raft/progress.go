@@ -22,8 +22,9 @@ type progress struct {
 	probeSent  bool
 	probeRound Round
 	// checks counts the empty appends that have asked for the unanswered ones since progressedAt, the last at checkedAt.
-	checks    int
-	checkedAt time.Duration
+	checks     int
+	checkedAt  time.Duration
+	checkRound Round // checkRound is the round at checkedAt.
 	// lossReported is true if the transport may have lost one of the unanswered appends. No entries follow them then.
 	lossReported bool
 	window       int // window, if it is not zero, lowers the limit on the bytes in flight (Node.LimitInflight).
@@ -136,6 +137,12 @@ func (p *progress) startStreaming(now time.Duration) {
 		p.recordSend(now, probe.next, probe.bytes)
 		p.lossReported = lossReported
 	}
+}
+
+// mayPrecedeProbe reports whether an append of this round may have been sent before the latest probe. Its rejection
+// says nothing about that probe, and can still arrive after a heartbeat response has ended the Probe state.
+func (p *progress) mayPrecedeProbe(round Round) bool {
+	return round < p.probeRound || round == p.probeRound && round == p.checkRound
 }
 
 // reportedState returns the state for Status. A member whose appends are in doubt counts as being probed.

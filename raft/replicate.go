@@ -243,7 +243,7 @@ func (n *Node) checkArrival(p *progress) {
 		return
 	}
 	p.checks++
-	p.checkedAt = n.clock.now
+	p.checkedAt, p.checkRound = n.clock.now, n.leadership.round
 	n.queueMessage(n.appendMessage(p, last+1, last+1, term), 0)
 }
 
@@ -414,7 +414,7 @@ func (n *Node) handleReject(p *progress, m *Message) {
 	}
 	answersCheck := p.probeSent && m.PrevIndex == p.lastSent() && m.Round > p.probeRound
 	stale := m.PrevIndex <= p.match || p.state == ProgressProbe && m.PrevIndex != p.next-1 && !answersCheck
-	if stale {
+	if stale || p.state == ProgressStream && p.mayPrecedeProbe(m.Round) {
 		return
 	}
 	hint, _ := n.terms.lastPossibleMatch(min(m.HintIndex, m.PrevIndex-1), m.HintTerm)

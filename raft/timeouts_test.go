@@ -128,6 +128,36 @@ func TestRaisedTimeoutHasALimitAndLeavesPromisesAlone(t *testing.T) {
 	require.Equal(t, p.h.node.config.ElectionTimeoutMin, p.takeSentTo(2, MessageHeartbeatResponse)[0].Promise)
 }
 
+// With a long round trip, the leader asks for a lost append several times before the first rejection arrives.
+func TestLateRejectionsDoNotSendEntriesAgain(t *testing.T) {
+	p := startScripted(t, 3, nil, nil)
+	term := p.becomeLeader(2, 3)
+	match := p.h.node.terms.last()
+	_, err := p.h.propose(1)
+	require.NoError(t, err)
+	p.h.endTurn()
+	p.takeSentTo(2)
+	answerHeartbeat := func(round Round) {
+		p.receive(2, Message{Type: MessageHeartbeatResponse, Term: term, Round: round, Match: match, LastIndex: match, LastTerm: term})
+	}
+	for range 4 * stallHeartbeats {
+		p.runFor(p.h.node.config.HeartbeatInterval)
+		answerHeartbeat(p.h.node.leadership.round)
+	}
+	checks := p.takeSentTo(2, MessageAppendRequest)
+	require.Len(t, checks, 2)
+	var resent []Message
+	for _, check := range checks {
+		p.receive(2, Message{
+			Type: MessageAppendResponse, Term: term, Reject: true, PrevIndex: check.PrevIndex, Round: check.Round,
+			HintIndex: match, HintTerm: term, LastIndex: match,
+		})
+		answerHeartbeat(check.Round)
+		resent = append(resent, p.takeSentTo(2, MessageAppendRequest)...)
+	}
+	require.Len(t, resent, 1)
+}
+
 // congestFor reports congestion with server 2 five times a second.
 func (p *scriptedCluster) congestFor(d time.Duration) {
 	for end := p.now + d; p.now < end; p.runFor(200 * time.Millisecond) {
