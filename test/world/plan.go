@@ -120,7 +120,7 @@ func newPlan(seed uint64, words []string) (plan, error) {
 	only := slices.DeleteFunc(slices.Clone(words), func(word string) bool { return conditions[word] != nil })
 	for attempt := range uint64(10_000) {
 		p := plan{shape: newShape(random)}
-		if (seed+attempt)%3 == 0 && slices.Contains(words, "slow") {
+		if (seed+attempt)%3 == 0 {
 			p.slowDown(surroundings)
 		}
 		if slices.ContainsFunc(words, func(word string) bool { return conditions[word] != nil && !conditions[word](p.shape) }) {
