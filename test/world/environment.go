@@ -90,7 +90,7 @@ func (e environment) linkBetween(a, b *virtual.Machine) virtual.Link {
 // apply sets the system up, before it has any machine.
 func (e environment) apply(s *virtual.System) {
 	if e.slow {
-		s.LinkBetween, s.DiskBytes = e.linkBetween, 1<<30
+		s.LinkBetween, s.DiskBytes = e.linkBetween, 256<<20
 	}
 	if e.hostNames {
 		s.Subnet = [3]byte{192, 0, 2} // Loopback addresses behind host names would be a mistake of the operator.

@@ -100,7 +100,8 @@ var conditions = map[string]func(shape) bool{
 	"slow-lookups": func(s shape) bool { return s.lookupTime > time.Second },
 }
 
-const stepsPerRun = 10
+// A slow environment gets fewer steps, because each costs more processor time.
+const stepsPerRun, stepsPerSlowRun = 10, 5
 
 // step is one move in a plan. It has its own seed, so that it makes the same choices if other steps are left out.
 type step struct {
@@ -142,6 +143,9 @@ func newPlan(seed uint64, words []string) (plan, error) {
 		for range stepsPerRun {
 			p.steps = append(p.steps, step{weighted[random.IntN(len(weighted))], random.Uint64()})
 		}
+		if p.slow {
+			p.steps = p.steps[:stepsPerSlowRun]
+		}
 		return p, nil
 	}
 	return plan{}, fmt.Errorf("no cluster has all of the moves %q; test/world/plan.go lists them", words)
@@ -175,7 +179,7 @@ func newShape(random *rand.Rand) shape {
 // slowDown gives the run a slow environment.
 func (s *shape) slowDown(random *rand.Rand) {
 	s.environment = newEnvironment(random)
-	s.slowTiming = s.slowTiming && random.IntN(2) == 0 // The default timing must work there.
+	s.slowTiming = s.slowTiming && random.IntN(3) != 0 // The default timing must work there.
 	if s.hostNames {
 		s.faults = append(s.faults, failingLookups)
 	}

@@ -68,7 +68,9 @@ func (w *world) settle() {
 		w.dropBallast(group, 1) // A rollback may have brought ballast back.
 	}
 	w.checkHealth()
-	w.checkRest()
+	if len(w.ledgers) > 1 { // The servers spread the leaderships.
+		w.checkRest()
+	}
 }
 
 // receivedBytes returns what a server has received from the others since its start, without heartbeats and headers.

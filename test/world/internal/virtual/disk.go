@@ -255,7 +255,8 @@ func (s *System) systemCall(trap, fd, mode, size uintptr) (err syscall.Errno, do
 	return 0, true
 }
 
-// allocate simulates fallocate by extending the file sparsely, which uses no memory.
+// allocate simulates fallocate by extending the file sparsely, which uses no memory. Only a store's reserve gets real
+// blocks, because the store would otherwise spend processor time to fill it with random bytes.
 func (s *System) allocate(fd int, size int64, mode uintptr, wanted int64) syscall.Errno {
 	if mode != 0 || wanted <= size {
 		return 0
@@ -265,7 +266,11 @@ func (s *System) allocate(fd int, size int64, mode uintptr, wanted int64) syscal
 	if !s.machineOf(path).grow(wanted - size) {
 		return syscall.ENOSPC
 	}
-	must(syscall.Ftruncate(fd, wanted))
+	if !strings.HasPrefix(filepath.Base(path), "reserve.") {
+		must(syscall.Ftruncate(fd, wanted))
+	} else if _, _, errno := syscall.RawSyscall6(syscall.SYS_FALLOCATE, uintptr(fd), 0, 0, uintptr(wanted), 0, 0); errno != 0 {
+		must(errno)
+	}
 	return 0
 }
 
