@@ -250,20 +250,19 @@ func (w *world) awaitUpToDate(follower *server, load *steadyLoad) {
 	}
 }
 
-// loseNameServers makes all lookups fail, and breaks all connections. Running servers and clients must reach each other
-// at the addresses that they know.
+// loseNameServers makes the servers' lookups fail, and breaks their connections. They must reach each other at the
+// addresses that they know.
 func (w *world) loseNameServers() {
 	w.settle()
 	defer w.disturbArchive()()
 	k := w.service.writer
-	leader := w.leader()
 	w.requireServed(k, "the service")
 	w.logf("  all lookups of the servers fail")
 	var ends []func()
 	for _, s := range w.cluster.servers {
 		ends = append(ends, s.machine.FailLookups())
+		s.machine.ResetConnections()
 	}
-	leader.machine.ResetConnections()
 	w.require(w.serves(k), ruleProgress, "the loss of the name servers stops the cluster")
 	for _, end := range ends {
 		end()
