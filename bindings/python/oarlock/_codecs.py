@@ -1,17 +1,21 @@
 """Converts the arguments and results of calls between typed Python values and plain values. All converters raise
-TypeError for a value of the wrong type."""
+TypeError for a value of the wrong type. The table _CODECS has one row for each family of types."""
 
 from __future__ import annotations
 
 import collections
+import contextlib
 import decimal
 import enum
-from collections.abc import Callable
-from typing import Any, Optional
+import re
+import threading
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any, NamedTuple, Optional
 
 from ._forms import Form
+from ._msgpack import DEPTH_MAX
 from ._objects import Undo, set_attribute
-from ._types import KEYS, SCALARS, Field, SentAsInt, Type
+from ._types import KEYS, RECURSIVE, SCALARS, Field, SentAsInt, Type
 
 Convert = Callable[[Any], Any]
 
@@ -36,32 +40,64 @@ def unknown_field(owner: str, keys: set[Any]) -> TypeError:
     return TypeError(f"{owner} has no {sorted(map(str, keys))[0]}")
 
 
-def encoder(t: Type, literals: bool = False) -> Convert:
-    """Returns a function that converts values of type ``t`` to plain values. With ``literals``, it refuses a value that
-    its Literal does not list."""
-    if t.kind == "any":
-        return _encode_any
-    if t.kind == "object":
-        return _or_none(t, _object_encoder(t, literals))
-    if t.form is not None:
-        convert = _form_encoder(t.cls, t.form)
-    else:
-        convert = _converter(t, [encoder(child, literals) for child in t.children], decoding=False)
-    return _or_none(t, _literal_checker(t, convert) if literals and (t.choices or t.key_choices) else convert)
+def encoder(t: Type, arguments: bool = False) -> Convert:
+    """Returns a function that converts values of type ``t`` to plain values. For the ``arguments`` of a caller, it
+    converts a StrEnum or an IntEnum, and refuses a value that its Literal does not list or whose fields are wrong."""
+    return _Encoders(arguments).of(t)
 
 
 def decoder(t: Type, rules: Rules, default: Optional[Callable[[], Any]] = None) -> Convert:
     """Returns a function that converts plain values to values of type ``t``. ``default`` is that of their field."""
-    if t.kind == "any":
-        return lambda value: value
-    if t.kind == "object":
-        return _or_none(t, _object_decoder(t, rules))
-    if t.form is not None:
-        return _or_none(t, form_decoder(t.cls.__name__, t.form))
-    convert = _converter(t, [decoder(child, rules) for child in t.children], decoding=True)
-    if t.container is not None:
-        return _or_none(t, lambda value: new_container(t, convert(value), default and default()))
-    return _or_none(t, convert)
+    return _Decoders(rules).of(t, default)
+
+
+class _Converters:
+    """Builds the converters of one tree of types."""
+
+    def __init__(self) -> None:
+        self._built: dict[str, Convert] = {}  # These do not accept None.
+        self._begun: set[str] = set()
+
+    def _build(self, t: Type, default: Optional[Callable[[], Any]]) -> Convert:
+        raise NotImplementedError
+
+    def of(self, t: Type, default: Optional[Callable[[], Any]] = None) -> Convert:
+        self._begun.add(t.path)
+        convert = self._built[t.path] = self._build(t, default)
+        return (lambda value: None if value is None else convert(value)) if t.optional and t.kind != "any" else convert
+
+    def repeated(self, t: Type) -> Convert:
+        """Returns the converter of the type that a recursion repeats, which may not be complete yet."""
+        assert t.target is not None
+        built, path = self._built, t.target.path
+        if path not in self._begun:
+            self.of(t.target)
+        return lambda value: built[path](value)
+
+
+class _Encoders(_Converters):
+    def __init__(self, arguments: bool) -> None:
+        super().__init__()
+        self.arguments = arguments
+
+    def _build(self, t: Type, default: Optional[Callable[[], Any]]) -> Convert:
+        convert = _codec(t).encoder(t, self)
+        return _literal_checker(t, convert) if self.arguments and (t.choices or t.key_choices) else convert
+
+    def scalar(self, cls: type) -> Convert:
+        return _argument_converter(cls) if self.arguments and cls in (str, int) else scalar_converter(cls)
+
+
+class _Decoders(_Converters):
+    def __init__(self, rules: Rules) -> None:
+        super().__init__()
+        self.rules = rules
+
+    def _build(self, t: Type, default: Optional[Callable[[], Any]]) -> Convert:
+        convert = _codec(t).decoder(t, self)
+        if t.container is None or t.form is not None:
+            return convert
+        return lambda value: new_container(t, convert(value), default and default())
 
 
 def new_container(t: Type, contents: Any, like: Any) -> Any:
@@ -94,21 +130,11 @@ def initial_value(field: Field) -> Any:
 
 
 def _empty_value(t: Type) -> Any:
-    if t.optional or t.kind == "any":
+    if t.optional:
         return None
-    if t.kind == "object":
-        return decoder(t, Rules.CALL)({})
     if t.choices:
         return t.choices[0]
-    if t.container is not None:
-        return new_container(t, (), None)
-    if t.form is not None:
-        return t.form.empty
-    return tuple(map(_empty_value, t.children)) if t.fixed else t.cls()
-
-
-def _or_none(t: Type, convert: Convert) -> Convert:
-    return (lambda value: None if value is None else convert(value)) if t.optional else convert
+    return _codec(t).empty(t) if t.container is None else new_container(t, (), None)
 
 
 def _encode_any(value: Any) -> Any:
@@ -153,19 +179,6 @@ def form_decoder(name: str, form: Form) -> Convert:
     return decode
 
 
-def _converter(t: Type, children: list[Convert], decoding: bool) -> Convert:
-    if t.key_type is not None:
-        return dict_converter(decoder(t.key_type, Rules.CALL) if decoding else encoder(t.key_type), children[0])
-    if t.cls is dict:
-        return dict_converter(scalar_converter(t.key), children[0])
-    if t.fixed:
-        return tuple_converter(children, tuple if decoding else list)
-    if t.children:
-        cls = t.container or t.cls
-        return sequence_converter(children[0], cls.__name__, *((list, t.cls) if decoding else (cls, list)))
-    return scalar_converter(t.cls)
-
-
 def scalar_converter(cls: type) -> Convert:
     """Returns a function that accepts only values of exactly this class, except that it converts an int to a float."""
 
@@ -181,6 +194,17 @@ def scalar_converter(cls: type) -> Convert:
     return convert
 
 
+def _argument_converter(cls: Any) -> Convert:
+    exact = scalar_converter(cls)
+
+    def convert(value: Any) -> Any:
+        if type(value) is cls:
+            return value
+        return cls.__getnewargs__(value)[0] if isinstance(value, enum.Enum) and isinstance(value, cls) else exact(value)
+
+    return convert
+
+
 def sequence_converter(element: Convert, name: str, source: Any, target: Any) -> Convert:
     """Returns a function that converts a ``source`` of any length to a ``target``."""
 
@@ -190,6 +214,18 @@ def sequence_converter(element: Convert, name: str, source: Any, target: Any) ->
         return target(element(item) for item in value)
 
     return convert
+
+
+def _sequence_encoder(t: Type, encoders: _Encoders) -> Convert:
+    cls = Sequence if t.abstract else t.container or t.cls
+    convert = sequence_converter(encoders.of(t.children[0]), cls.__name__, cls, list)
+
+    def encode(value: Any) -> Any:
+        if isinstance(value, (str, bytes, bytearray)):  # A list of its characters would behave differently.
+            raise type_mismatch(value, "a list or a tuple")
+        return convert(value)
+
+    return encode if t.abstract else convert
 
 
 def tuple_converter(elements: list[Convert], target: Any) -> Convert:
@@ -204,19 +240,49 @@ def tuple_converter(elements: list[Convert], target: Any) -> Convert:
     return convert
 
 
-def dict_converter(key: Convert, element: Convert) -> Convert:
+def dict_converter(key: Convert, element: Convert, source: Any = dict) -> Convert:
     """Returns a function that converts the keys and values of a dict."""
 
     def convert(value: Any) -> Any:
-        if not isinstance(value, dict):
+        if not isinstance(value, source):
             raise type_mismatch(value, "dict")
         return {key(name): element(item) for name, item in value.items()}
 
     return convert
 
 
-def _object_encoder(t: Type, literals: bool) -> Convert:
-    cls, fields = t.cls, [(field.name, field.key, encoder(field.type, literals)) for field in t.fields]
+def _dict_encoder(t: Type, encoders: _Encoders) -> Convert:
+    key = encoders.scalar(t.key) if t.key_type is None else encoder(t.key_type)
+    return dict_converter(key, encoders.of(t.children[0]), Mapping if t.abstract else dict)
+
+
+def _dict_decoder(t: Type, decoders: _Decoders) -> Convert:
+    return dict_converter(scalar_converter(t.key) if t.key_type is None else decoders.of(t.key_type), decoders.of(t.children[0]))
+
+
+def pairs_converter(key: Convert, element: Convert, target: Any) -> Convert:
+    """Returns a function that converts a list of keys with their values to a ``target``."""
+    return sequence_converter(tuple_converter([key, element], list), "a list of pairs", list, target)
+
+
+def _pairs_encoder(t: Type, encoders: _Encoders) -> Convert:
+    key, element = map(encoders.of, t.inner)
+
+    def encode(value: Any) -> Any:
+        if not isinstance(value, Mapping if t.abstract else dict):
+            raise type_mismatch(value, "dict")
+        return [[key(name), element(item)] for name, item in value.items()]
+
+    return encode
+
+
+def _pairs_decoder(t: Type, decoders: _Decoders) -> Convert:
+    key, element = map(decoders.of, t.inner)
+    return pairs_converter(key, element, dict)
+
+
+def _object_encoder(t: Type, encoders: _Encoders) -> Convert:
+    cls, fields = t.cls, [(field.name, field.key, encoders.of(field.type)) for field in t.fields]
 
     def encode(value: Any) -> Any:
         if type(value) is not cls:
@@ -226,9 +292,9 @@ def _object_encoder(t: Type, literals: bool) -> Convert:
     return encode
 
 
-def _object_decoder(t: Type, rules: Rules) -> Convert:
-    cls, fields = t.cls, [(field.name, field.key, decoder(field.type, rules, field.default)) for field in t.fields]
-    known = t.dropped | {field.key for field in t.fields}
+def _object_decoder(t: Type, decoders: _Decoders) -> Convert:
+    cls, fields = t.cls, [(field.name, field.key, decoders.of(field.type, field.default)) for field in t.fields]
+    rules, known = decoders.rules, t.dropped | {field.key for field in t.fields}
     required = [field for field in t.fields if field.init and field.default is None]
     late = {field.name for field in t.fields if not field.init}
 
@@ -250,3 +316,155 @@ def _object_decoder(t: Type, rules: Rules) -> Convert:
         return instance
 
     return decode
+
+
+def _record_encoder(t: Type, encoders: _Encoders) -> Convert:
+    record, keys, fields = t.record, t.keys, {field.name: encoders.of(field.type) for field in t.fields}
+    required = {field.name for field in t.fields if not field.omissible}
+    assert record is not None
+
+    def encode(value: Any) -> Any:
+        if type(value) is not t.cls and not (record.built_in and isinstance(value, record.built_in)):
+            raise type_mismatch(value, t.cls.__name__)
+        values = record.values(value, keys)
+        if encoders.arguments:
+            if unknown := set(record.names(value)) - keys.keys() - t.local:
+                raise unknown_field(t.cls.__name__, unknown)
+            if not values.keys() >= required:
+                raise TypeError(f"{t.cls.__name__} needs {min(required - values.keys())}")
+        return {keys[name]: fields[name](item) for name, item in values.items()}
+
+    return encode
+
+
+def _record_decoder(t: Type, decoders: _Decoders) -> Convert:
+    record, fields = t.record, {field.key: (field.name, decoders.of(field.type, field.default)) for field in t.fields}
+    known = t.dropped | fields.keys()
+    assert record is not None
+
+    def decode(value: Any) -> Any:
+        if not isinstance(value, dict):
+            raise type_mismatch(value, t.cls.__name__)
+        if decoders.rules is not Rules.RESULT and not value.keys() <= known:
+            raise unknown_field(t.cls.__name__, value.keys() - known)
+        given = {fields[key][0]: fields[key][1](item) for key, item in value.items() if key in fields}
+        defaults = {field.name: initial_value(field) for field in t.fields if field.name not in given and not field.omissible}
+        return record.build(record.blank(), given, defaults, t.keys)
+
+    return decode
+
+
+def _not_in_union(name: str, names: Iterable[str]) -> TypeError:
+    # This text can be part of a replicated result: do not reword it. It omits the value, which may have inactive fields.
+    return TypeError(f"{name:.100} is not a member of the union {' | '.join(sorted(names))}")
+
+
+def split_variant(plain: Any) -> tuple[str, Any]:
+    """Returns the name of a union's member and its plain value. A scalar stands for itself; all else is [NAME, VALUE]."""
+    if type(plain) in SCALARS:
+        return type(plain).__name__, plain
+    if type(plain) is not list or len(plain) != 2 or type(plain[0]) is not str:
+        raise type_mismatch(plain, "a member of a union")
+    return plain[0], plain[1]
+
+
+def union_converter(members: dict[str, Convert], keep_name: bool) -> Convert:
+    """Returns a function that converts a plain value of a union with the function for its member."""
+
+    def convert(value: Any) -> Any:
+        name, item = split_variant(value)
+        if name not in members:
+            raise _not_in_union(name, members)
+        return [name, members[name](item)] if keep_name and item is not value else members[name](item)
+
+    return convert
+
+
+def _union_encoder(t: Type, encoders: _Encoders) -> Convert:
+    members = {variant.cls: (variant.name, encoders.of(variant.type)) for variant in t.variants}
+
+    def encode(value: Any) -> Any:
+        if (cls := type(value)) in members:
+            name, convert = members[cls]
+            return convert(value) if cls in SCALARS else [name, convert(value)]
+        for cls, (name, convert) in members.items():  # A member may convert the value, as float does with an int.
+            with contextlib.suppress(TypeError):
+                return convert(value) if cls in SCALARS else [name, convert(value)]
+        raise _not_in_union(type(value).__name__, t.by_name)
+
+    return encode
+
+
+class _Nesting(threading.local):
+    levels = 0  # Those of the recursions that this thread is encoding.
+
+
+_nesting = _Nesting()
+
+
+def _recursion_encoder(t: Type, encoders: _Encoders) -> Convert:
+    """Counts the levels itself, because a RecursionError depends on the server and would stop the replica."""
+    convert, levels = encoders.repeated(t), len(re.findall(r"[.\[|]", t.kind))
+
+    def encode(value: Any) -> Any:
+        outer = _nesting.levels
+        if outer + levels > DEPTH_MAX:
+            # This text can be part of a replicated result: do not reword it.
+            raise TypeError(f"a value that contains itself, or has more than {DEPTH_MAX} levels of nesting: refer to its parts by key")
+        try:
+            _nesting.levels = outer + levels
+            return convert(value)
+        finally:
+            _nesting.levels = outer
+
+    return encode
+
+
+class _Codec(NamedTuple):
+    """What calls need for one family of types. Each function gets the type."""
+
+    encoder: Callable[[Any, _Encoders], Convert]
+    decoder: Callable[[Any, _Decoders], Convert]
+    empty: Callable[[Any], Any]  # The initial value of a field without a default.
+
+
+_CODECS = {
+    "any": _Codec(lambda t, _: _encode_any, lambda t, _: lambda value: value, lambda t: None),
+    "scalar": _Codec(lambda t, encoders: encoders.scalar(t.cls), lambda t, _: scalar_converter(t.cls), lambda t: t.cls()),
+    "form": _Codec(lambda t, _: _form_encoder(t.cls, t.form), lambda t, _: form_decoder(t.cls.__name__, t.form), lambda t: t.form.empty),
+    "sequence": _Codec(
+        _sequence_encoder,
+        lambda t, decoders: sequence_converter(decoders.of(t.children[0]), (t.container or t.cls).__name__, list, t.cls),
+        lambda t: t.cls(),
+    ),
+    "tuple": _Codec(
+        lambda t, encoders: tuple_converter(list(map(encoders.of, t.children)), list),
+        lambda t, decoders: tuple_converter(list(map(decoders.of, t.children)), tuple),
+        lambda t: tuple(map(_empty_value, t.children)),
+    ),
+    "dict": _Codec(_dict_encoder, _dict_decoder, lambda t: {}),
+    "pairs": _Codec(_pairs_encoder, _pairs_decoder, lambda t: {}),
+    "object": _Codec(_object_encoder, _object_decoder, lambda t: decoder(t, Rules.CALL)({})),
+    "record": _Codec(_record_encoder, _record_decoder, lambda t: decoder(t, Rules.CALL)({})),
+    # No member of a union can supply the empty value, because a later program may have other members.
+    "union": _Codec(
+        _union_encoder,
+        lambda t, decoders: union_converter({name: decoders.of(inner) for name, inner in t.by_name.items()}, keep_name=False),
+        lambda t: None,
+    ),
+    "recursion": _Codec(_recursion_encoder, lambda t, decoders: decoders.repeated(t), lambda t: None),
+}
+
+
+def _codec(t: Type) -> _Codec:
+    if t.kind in ("any", "object", "union"):
+        return _CODECS[t.kind]
+    if t.kind.startswith(RECURSIVE):
+        return _CODECS["recursion"]
+    if t.record is not None:
+        return _CODECS["record"]
+    if t.form is not None:
+        return _CODECS["form"]
+    if t.cls is dict:
+        return _CODECS["pairs" if t.paired else "dict"]
+    return _CODECS["tuple" if t.fixed else "sequence" if t.children else "scalar"]

@@ -35,7 +35,7 @@ class Factories:
         found: dict[str, Any] = {}
         _search(found, self._root, self._root.path, self._root.cls(), 0)
         for t in self._root.walk():
-            if t.kind == "object":
+            if t.has_fields:
                 found[f"{t.path} class"] = t.cls
             for field in t.fields:
                 if field.default is not None and field.type.cls is dict:

@@ -13,6 +13,7 @@ from contextlib import ExitStack, contextmanager
 from typing import Any
 
 from ._objects import RESOURCES
+from ._records import MODEL_SLOTS, ModelRecord
 from ._types import Type, default_of
 
 _lock = threading.RLock()  # The servers of one process share their classes.
@@ -25,19 +26,23 @@ def watching(types: list[Type], initial: dict[str, Any]) -> Iterator[set[str]]:
     read: set[str] = set()
     with _lock, ExitStack() as stack:
         for t in types:
-            stack.enter_context(_watching_class(t, initial if t.path == "state" else {}, read))
+            if t.kind == "NamedTuple":  # Indexing and unpacking cannot be watched.
+                read.update(t.inactive)
+            elif t.kind != "TypedDict":  # A state holds all keys of a TypedDict, so none is reset.
+                stack.enter_context(_watching_class(t, initial if t.path == "state" else {}, read))
         yield read
 
 
 @contextmanager
 def _watching_class(t: Type, initial: dict[str, Any], read: set[str]) -> Iterator[None]:
     own, get, thread = vars(t.cls).get("__getattribute__"), t.cls.__getattribute__, threading.get_ident()
-    names = t.inactive | {"__dict__"}
+    names = t.inactive | {"__dict__", *MODEL_SLOTS}
 
     def watch(instance: Any, name: str) -> Any:
         value = get(instance, name)
-        if name in names and threading.get_ident() == thread and not _is_initial(t.cls, initial, name, value):
-            read.add(name)
+        if name in names and threading.get_ident() == thread:
+            if not (t.record.has_defaults(instance, t.inactive) if isinstance(t.record, ModelRecord) else _is_initial(t.cls, initial, name, value)):
+                read.add(name)
         return value
 
     t.cls.__getattribute__ = watch

@@ -14,6 +14,7 @@ from collections import defaultdict, deque
 from collections.abc import Iterable, Iterator
 from typing import Any
 
+from ._records import is_model
 from ._types import SCALARS, Type
 
 set_attribute = object.__setattr__  # It also works for frozen dataclasses.
@@ -45,19 +46,24 @@ def settings_of(instance: Any) -> dict[str, Any]:
 
 
 def defaultdicts_in(t: Type, instance: Any, attributes: bool) -> Iterator[defaultdict[Any, Any]]:
-    """Yields the defaultdicts in fields and perhaps in attributes, also those of nested dataclasses. It does not look
+    """Yields the defaultdicts in fields and perhaps in attributes, also those of nested objects. It does not look
     into containers, because every query would then take as long as the state is large."""
-    for name in attributes_of(instance).keys() - t.local if attributes else (field.name for field in t.fields):
+    for name in attributes_of(instance).keys() - t.local if attributes and t.record is None else (field.name for field in t.fields):
         if isinstance(value := getattr(instance, name, None), defaultdict):
             yield value
     for field in t.fields:
         if field.type.kind == "object":
             yield from defaultdicts_in(field.type, getattr(instance, field.name, None), attributes)
+        elif field.type.variants or field.type.record is not None:
+            value = getattr(instance, field.name, None)
+            for inner in field.type.by_name.values() or [field.type]:
+                if inner.has_fields and type(value) is inner.cls:
+                    yield from defaultdicts_in(inner, value, attributes)
 
 
 class Undo:
-    """Records the contents of all containers and dataclass instances that are reachable from some values. ``run`` puts
-    the contents back in place, so that references to those values stay valid.
+    """Records the contents of all containers, dataclass instances and models that are reachable from some values.
+    ``run`` puts the contents back in place, so that references to those values stay valid.
 
     Decoding must call constructors, because ``__post_init__`` may check the fields or create a resource. But the values
     have passed through the constructor once already, and a second pass must not change them.
@@ -74,7 +80,7 @@ class Undo:
             if isinstance(value, (list, tuple, set, deque)):
                 contents = list(value)
                 pending += contents
-            elif isinstance(value, dict) or (dataclasses.is_dataclass(value) and not isinstance(value, type)):
+            elif isinstance(value, dict) or is_model(type(value)) or (dataclasses.is_dataclass(value) and not isinstance(value, type)):
                 contents = dict(value if isinstance(value, dict) else attributes_of(value))
                 pending += contents.values()
             self._saved[id(value)] = value, contents

@@ -175,20 +175,20 @@ class Method:
         for parameter in list(self.signature.parameters.values())[1:]:
             name = parameter.name
             if parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD, parameter.POSITIONAL_ONLY):
-                raise TypeError(f"{where}: parameter {parameter} is not supported, because arguments are sent by name")
-            if name not in hints:
-                raise TypeError(f"{where}: the argument {name} needs a type annotation")
+                types.refuse(f"{where}: parameter {parameter} is not supported, because arguments are sent by name: use a named parameter")
+            elif name not in hints:
+                types.refuse(f"{where}: the argument {name} needs a type annotation")
             key = go_name(name)
-            kind = types.describe(hints[name], f"{path}.{key}", f"{where}({name})")
+            kind = types.describe(hints.get(name, Any), f"{path}.{key}", f"{where}({name})")
             self.arguments[name] = Field(name, key, key, kind, _default_of(parameter))
         if "return" not in hints:
-            raise TypeError(f"{where} needs a return type; use None if it returns nothing")
+            types.refuse(f"{where} needs a return type; use None if it returns nothing")
         # If two arguments share a key, the later one receives the value.
         self.call = Type("object", path, where, fields=tuple({field.key: field for field in self.arguments.values()}.values()))
         result_path = f"result {self.kind} {self.name}/{self.version}"
-        self.result = types.describe(hints["return"], result_path, f"the return value of {where}")
+        self.result = types.describe(hints.get("return"), result_path, f"the return value of {where}")
         self.decode_result, self._encode_result = decoder(self.result, Rules.RESULT), encoder(self.result)
-        self._encoders = {name: (field.key, encoder(field.type, literals=True)) for name, field in self.arguments.items()}
+        self._encoders = {name: (field.key, encoder(field.type, arguments=True)) for name, field in self.arguments.items()}
         self._positions = [(position, key, encode) for position, (key, encode) in enumerate(self._encoders.values())]
         self._decoders = {field.key: (field.name, decoder(field.type, Rules.LEGACY)) for field in self.call.fields}
         parameters = list(self.signature.parameters.values())[1:]
@@ -313,7 +313,7 @@ class Model:
                 self._check_successor(name, version)
         items = {item for root in roots for item in items_of(root)} | self.errors.items
         self.items = sorted(items | ({STRICT_ITEM} if options.strict else set()))
-        self.labels = {t.path: t.cls.__name__ if t.cls else t.where for root in roots for t in root.walk() if t.kind == "object" or t.members}
+        self.labels = {t.path: t.cls.__name__ if t.cls else t.where for root in roots for t in root.walk() if t.has_fields or t.members}
         classes = {t.cls: t.local for t in self.state.walk() if t.kind == "object"}
         self.packages = frozenset(base.__module__.partition(".")[0] for cls in classes for base in cls.__mro__[:-1])
         self._class_containers = [

@@ -9,6 +9,10 @@ An item is a path, a space and a fact. Snapshots and logs contain the items, so 
     state.Colour enum                     an Enum; "flag" for a Flag
     state.Colour member=RED               one of its members
     state.Owners[key] UUID                the keys of a dict, unless they are str, int or bytes
+    state.Payment union                   a union
+    state.Payment member=Card             one of its members, which is named after its class
+    state.Payment|Card object             the type of that member; also "BaseModel", "NamedTuple" or "TypedDict"
+    state.Tree.Kids[] recursive:.Kids[]   the type at the path without that ending, here state.Tree
     state attribute=cache                 an attribute that is not a field
     state attributes=stored               the class is strict, so snapshots also hold its unchanged attributes
     command add/1 object                  version 1 of the command add, whose arguments are described like fields
@@ -22,7 +26,7 @@ An item is a path, a space and a fact. Snapshots and logs contain the items, so 
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Optional
 
 from ._codecs import (
@@ -30,16 +34,20 @@ from ._codecs import (
     dict_converter,
     encoder,
     form_decoder,
+    pairs_converter,
     scalar_converter,
     sequence_converter,
+    split_variant,
     tuple_converter,
     type_mismatch,
+    union_converter,
     unknown_field,
 )
 from ._failures import Explained
 from ._forms import FORMS, member_names
 from ._msgpack import pack, unpack
-from ._types import SCALARS, Field, Type, assigned_names, go_name
+from ._records import RECORD_KINDS
+from ._types import RECURSIVE, SCALARS, UNION, Field, Type, assigned_names, go_name, repeated_path
 
 STRICT_ITEM = "state attributes=stored"
 DEFAULT_BYTES_MAX = 64  # A longer default is not copied into the schema.
@@ -58,12 +66,12 @@ def items_of(t: Type) -> Iterator[str]:
         yield f"{inner.path} {inner.kind}"
         if inner.optional:
             yield f"{inner.path} optional"
-        yield from (f"{inner.path} member={name}" for name in inner.members)
+        yield from (f"{inner.path} member={name}" for name in (*inner.members, *inner.by_name))
         if root == "state":
             yield from (f"{inner.path} attribute={inner.first_name(name)}" for name in inner.attributes)
         for field in inner.fields:
             yield f"{inner.path} field={field.stored}"
-            if root in ("command", "query") and field.default is not None:
+            if root in ("command", "query") and (field.default is not None or field.omissible):
                 packed = _packed_default(field) if field.constant else None
                 value = "own" if packed is None or len(packed) > DEFAULT_BYTES_MAX else packed.hex()
                 yield f"{field.type.path} default={value}"
@@ -140,12 +148,15 @@ class Schema:
 
     def below(self, path: str) -> set[str]:
         """Returns the items of a path and of all paths inside it."""
-        return {item for item in self.items if item.startswith((path + " ", path + ".", path + "["))}
+        return {item for item in self.items if item.startswith((path + " ", path + ".", path + "[", path + "|"))}
 
     def restrict(self, t: Type) -> Type:
-        """Returns a type without the fields that are outside this schema."""
+        """Returns a type without the fields, and the members of unions, that are outside this schema."""
+        return self._restrict(t).linked()
+
+    def _restrict(self, t: Type) -> Type:
         if self._kind(t.path) != t.kind:
-            return t
+            return t.map(lambda same: same)  # Copy it, because its recursions get other targets.
         keys, attributes = self._values(t.path, "field"), self._attributes(t)
         # A field is also active if the schema has it as an attribute without an annotation, because it already holds
         # data.
@@ -153,10 +164,10 @@ class Schema:
         names = {*attributes, *(field.name for field in active)}
         return dataclasses.replace(
             t,
-            children=tuple(map(self.restrict, t.children)),
-            fields=tuple(field._replace(type=self.restrict(field.type)) for field in active),
+            fields=tuple(active),
+            variants=tuple(variant for variant in t.variants if variant.name in self._values(t.path, "member")),
             inactive=(t.attributes | {field.name for field in t.fields}) - names,
-        )
+        ).with_inner(self._restrict)
 
     def require_state(self, t: Type) -> None:
         """Raises ProgramMismatch unless the program can hold every state that this schema allows."""
@@ -174,43 +185,57 @@ class Schema:
             if key not in own_keys:
                 raise ProgramMismatch(lacks_field("the group's state", t, key))
         for name in self._values(t.path, "member"):
-            if name not in t.members | t.dropped:
+            if name not in t.members | t.dropped and name not in t.by_name:
                 raise ProgramMismatch(lacks_member("the group's state", t, name))
-        for inner in (*t.children, *(field.type for field in t.fields), *filter(None, [t.key_type])):
+        for inner in t.inner:
             self.require_state(inner)
 
     def checker(self, path: str, labels: dict[str, str]) -> Convert:
         """Returns a function that checks a plain value against this schema alone, and fills in omitted defaults. It
         therefore accepts the same values on all servers. ``labels`` maps paths to class names, for messages."""
+        return self._checker(path, labels, {})
+
+    def _checker(self, path: str, labels: dict[str, str], built: dict[str, Convert]) -> Convert:
         kind = self._kind(path)
-        convert: Convert = _refuse_disputed
+        if kind is not None and kind.startswith(RECURSIVE):
+            convert = _deferred(built, repeated_path(path, kind))
+        elif kind is not None:
+            convert = built[path] = self._kind_checker(kind, path, labels, lambda step: self._checker(path + step, labels, built))
+        else:
+            convert = _refuse_disputed
+        return (lambda value: None if value is None else convert(value)) if self._optional(path) and kind != "any" else convert
+
+    def _kind_checker(self, kind: str, path: str, labels: dict[str, str], inner: Callable[[str], Convert]) -> Convert:
         if kind == "any":
             return lambda value: value
         if kind in _CLASSES:
-            convert = scalar_converter(_CLASSES[kind])
-        elif kind in _FORMS:
-            convert = _keeping(form_decoder(kind, _FORMS[kind]))
-        elif kind in ("enum", "flag"):
-            convert = _member_checker(kind, labels.get(path, "an enum"), set(self._values(path, "member")))
-        elif kind == "object":
-            convert = self._object_checker(path, labels)
-        elif kind in ("list", "tuple[...]", "deque"):
-            convert = sequence_converter(self.checker(path + "[]", labels), kind.partition("[")[0], list, list)
-        elif kind is not None and kind.startswith("tuple["):
-            convert = tuple_converter([self.checker(f"{path}[{i}]", labels) for i in range(int(kind[6:-1]))], list)
-        elif kind is not None and kind.startswith(("dict[", "Counter[", "defaultdict[")):
-            cls = _CLASSES.get(kind.partition("[")[2][:-1])
-            key = self.checker(path + "[key]", labels) if cls is None else scalar_converter(cls)
-            convert = dict_converter(key, self.checker(path + "[]", labels))
-        return (lambda value: None if value is None else convert(value)) if self._optional(path) else convert
+            return scalar_converter(_CLASSES[kind])
+        if kind in _FORMS:
+            return _keeping(form_decoder(kind, _FORMS[kind]))
+        if kind in ("enum", "flag"):
+            return _member_checker(kind, labels.get(path, "an enum"), set(self._values(path, "member")))
+        if kind == "object" or kind in RECORD_KINDS:
+            return self._object_checker(path, labels.get(path, "an object"), inner)
+        if kind == "union":
+            return union_converter({name: inner(f"|{name}") for name in self._values(path, "member")}, keep_name=True)
+        if kind in ("list", "tuple[...]", "deque"):
+            return sequence_converter(inner("[]"), kind.partition("[")[0], list, list)
+        if kind.startswith("tuple["):
+            return tuple_converter([inner(f"[{i}]") for i in range(int(kind[6:-1]))], list)
+        if kind.startswith(("dict[", "Counter[", "defaultdict[")):
+            key = kind.partition("[")[2][:-1]
+            if key.startswith(("tuple[", "NamedTuple")):
+                return pairs_converter(inner("[key]"), inner("[]"), list)
+            return dict_converter(scalar_converter(_CLASSES[key]) if key in _CLASSES else inner("[key]"), inner("[]"))
+        return _refuse_disputed
 
     def _default(self, path: str) -> Optional[bytes]:
         return next((bytes.fromhex(value) for value in self._values(path, "default") if value != "own"), None)
 
-    def _object_checker(self, path: str, labels: dict[str, str]) -> Convert:
-        label, is_call = labels.get(path, "an object"), path.rpartition("/")[2].isdigit()
+    def _object_checker(self, path: str, label: str, inner: Callable[[str], Convert]) -> Convert:
+        is_call = path.rpartition("/")[2].isdigit()
         # A key that begins with _ stands for a field that shares its key with another, and is never sent.
-        fields = {key: self.checker(f"{path}.{key}", labels) for key in self._values(path, "field") if key[:1] != "_"}
+        fields = {key: inner(f".{key}") for key in self._values(path, "field") if key[:1] != "_"}
         defaults = {key: self._default(f"{path}.{key}") for key in fields if self._values(f"{path}.{key}", "default")}
 
         def check(value: Any) -> Any:
@@ -242,10 +267,10 @@ class Schema:
                 f"the call has {type(value).__name__} for {t.where}, whose type has changed in this program: keep the "
                 "old type, and add a method or an argument with a new name"
             )
-        for name in member_names(t.kind, value) if t.members else ():
-            if name not in t.members:
+        for name in member_names(t.kind, value) if t.members else split_variant(value)[:1] if t.variants else ():
+            if name not in t.members and name not in t.by_name:
                 raise ProgramMismatch(lacks_member("the call", t, name))
-        if t.kind == "object":
+        if t.has_fields:
             for key in value.keys() - t.dropped - {field.key for field in t.fields}:
                 if pack(value.pop(key)) != self._default(f"{t.path}.{key}"):
                     raise ProgramMismatch(lacks_field("the call", t, key))
@@ -258,22 +283,31 @@ class Schema:
         if value is None or self._kind(path) != t.kind:
             return
         for field in t.fields:
-            if field.stored == field.key and field.key not in self._values(path, "field"):
+            if field.stored == field.key and field.key in value and field.key not in self._values(path, "field"):
                 if pack(value[field.key]) == _packed_default(field):
                     del value[field.key]
         for inner, item in _parts(t, value):
-            self.omit_defaults(inner, item, path + inner.path[len(t.path) :])
+            self.omit_defaults(inner, item, repeated_path(path, t.kind) if inner is t.target else path + inner.path[len(t.path) :])
 
 
 def _parts(t: Type, value: Any) -> Iterable[tuple[Type, Any]]:
     """Returns the plain values directly inside a plain value, with their types."""
-    if t.kind == "object":
+    if t.target is not None:
+        return [(t.target, value)]
+    if t.variants:
+        name, item = split_variant(value)
+        return [(t.by_name[name], item)]
+    if t.has_fields:
         return [(field.type, value[field.key]) for field in t.fields if field.stored == field.key and field.key in value]
     if t.key_type is not None:
-        return [pair for key, item in value.items() for pair in ((t.key_type, key), (t.children[0], item))]
+        return [pair for key, item in (value if t.paired else value.items()) for pair in ((t.key_type, key), (t.children[0], item))]
     if t.fixed or not t.children:
         return zip(t.children, value if t.children else ())
     return ((t.children[0], item) for item in (value.values() if t.cls is dict else value))
+
+
+def _deferred(built: dict[str, Convert], path: str) -> Convert:
+    return lambda value: built[path](value)
 
 
 def _keeping(check: Convert) -> Convert:
@@ -308,11 +342,12 @@ def unknown_argument(method: str, version: int, key: object) -> TypeError:
 
 
 def lacks_member(source: str, t: Type, name: str) -> str:
-    """Explains that ``source`` has a member of an enum that the program lacks."""
-    declared = f"{t.cls.__name__}.{name}"
+    """Explains that ``source`` has a member of an enum or a union that the program lacks."""
+    declared = f"{t.cls.__name__ if t.members else UNION}.{name}"
+    renaming = "" if t.members else f'If you renamed the class, pass renamed={{"{declared}": "NewName"}}. '
     return (
         f"{source} has the member {declared} for {t.where}, which this program lacks: start the program that has it. "
-        f'Once neither the state nor the log holds that member, you can pass dropped=["{declared}"] to @oarlock.replicated'
+        f'{renaming}Once neither the state nor the log holds that member, you can pass dropped=["{declared}"] to @oarlock.replicated'
     )
 
 
@@ -329,6 +364,8 @@ def lacks_field(source: str, t: Type, key: str) -> str:
     name, advice = _python_name(key), "this is probably an older program: start the newer one, which has it"
     if t.cls is None:
         return f"{source} has the argument {name}, which {t.where} lacks; {advice}"
+    if t.kind == "TypedDict":
+        return f"{source} has the key {name}, which {t.where} lacks; {advice}. Keep a key that you no longer use as NotRequired"
     return f"{source} has the field {name}, which {t.where} lacks; {advice}. {_rename_advice(t, name, 'new_name')}"
 
 

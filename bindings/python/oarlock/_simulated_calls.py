@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import datetime
 import decimal
 import random
@@ -18,9 +19,11 @@ from ._proxy import new_proxy
 from ._replica import Replica
 from ._replicated import Method, Model
 from ._report import Finding
-from ._types import Type
+from ._types import SCALARS, Type
 
 MakeCall = Callable[[Any, random.Random], object]
+
+_RECURSIONS_MAX = 2  # After so many, a recursive value ends as soon as its type allows.
 
 # The values are few, so that calls often concern the same key.
 _VALUES: dict[Any, list[Any]] = {
@@ -35,14 +38,25 @@ _VALUES: dict[Any, list[Any]] = {
 }  # fmt: skip
 
 
-def _random_plain(t: Type, rng: random.Random) -> Any:
+def _random_plain(t: Type, rng: random.Random, recursions: int = 0) -> Any:
     """Returns a plain value of a type. It runs no constructor, which could refuse the value."""
-    if t.optional and rng.random() < 0.25:
+
+    def inner(other: Type) -> Any:
+        return _random_plain(other, rng, recursions)
+
+    ending = recursions >= _RECURSIONS_MAX
+    if t.optional and (ending or rng.random() < 0.25):
         return None
+    if t.target is not None:  # If the type has no finite value, the servers refuse the None.
+        return None if recursions > 2 * _RECURSIONS_MAX else _random_plain(dataclasses.replace(t.target, optional=False), rng, recursions + 1)
     if t.kind == "any":
         return rng.choice([None, 0, 1, 1.5, "a", "b", [1, "a"], {"a": 1}])
-    if t.kind == "object":
-        return {field.key: _random_plain(field.type, rng) for field in t.fields}
+    if t.has_fields:
+        return {field.key: inner(field.type) for field in t.fields if not field.omissible or rng.random() < 0.5}
+    if t.variants:
+        finite = [variant for variant in t.variants if ending and not any(part.target for part in variant.type.walk())]
+        name, cls, member = rng.choice(finite or t.variants)
+        return inner(member) if cls in SCALARS else [name, inner(member)]
     if t.choices:
         return encoder(t)(rng.choice(t.choices))
     if t.members:
@@ -50,13 +64,15 @@ def _random_plain(t: Type, rng: random.Random) -> Any:
     if t.form is not None:
         return t.form.write(rng.choice(_VALUES[t.cls]))
     if t.fixed:
-        return [_random_plain(inner, rng) for inner in t.children]
+        return list(map(inner, t.children))
     if not t.children:
         return rng.choice(_VALUES[t.cls])
-    items = [_random_plain(t.children[0], rng) for _ in range(rng.randrange(4))]
+    items = [inner(t.children[0]) for _ in range(0 if ending else rng.randrange(4))]
     if t.cls is not dict:
         return items
-    return {_random_plain(t.key_type, rng) if t.key_type else rng.choice(t.key_choices or _VALUES[t.key]): item for item in items}
+    if t.paired:
+        return [[inner(t.inner[0]), item] for item in items]
+    return {inner(t.key_type) if t.key_type else rng.choice(t.key_choices or _VALUES[t.key]): item for item in items}
 
 
 class _Recorded(BaseException):

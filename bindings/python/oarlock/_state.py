@@ -1,14 +1,14 @@
 """Converts the state of a replicated class to plain values and back, without changing it.
 
-A value that has its declared type is written as in a call. Python does not enforce annotations, so any other value is
-written as a Tagged list:
+A value that has its declared type is written as in a call, except that a TypedDict is written as if declared as Any, and
+a dict with tuples as keys is tagged. Python does not enforce annotations, so any other value is written as a Tagged list:
 
     is VALUE                      a scalar of another type than the declared one
     list, tuple, set, frozenset   followed by the items; deque has its maximum length first
     dict, Counter, OrderedDict    followed by keys and values in turn; defaultdict has the name of its factory first
     Decimal, date, ...            followed by the value in the form that VALUES gives
     object FIELDS ATTRIBUTES      a dataclass instance with attributes that are not fields
-    at PATHS NAME VALUE           an instance of the dataclass or enum declared at one of PATHS, or else called NAME
+    at PATHS NAME VALUE           an instance of the class declared at one of PATHS, or else called NAME
     enum CLASS VALUE
     instance CLASS BASE ATTRIBUTES  another dataclass, or a subclass of a built-in type whose contents are BASE
     shared NUMBER                 a value with several references, which is in the table of shared values
@@ -38,12 +38,13 @@ from collections.abc import Callable, Iterable
 from operator import length_hint
 from typing import Any, NamedTuple, Optional
 
-from ._codecs import form_decoder, initial_value, new_container, type_mismatch
+from ._codecs import Rules, decoder, form_decoder, initial_value, new_container, split_variant, type_mismatch
 from ._factories import Factories
 from ._failures import LOCAL_FAILURES, Explained
 from ._forms import FORMS, member_names, write_exactly, zone_name
 from ._msgpack import DEPTH_MAX, Tagged, pack
 from ._objects import RESOURCES, Undo, attributes_of, set_attribute
+from ._records import is_model
 from ._schema import lacks_attribute, lacks_field, lacks_member
 from ._subclasses import Subclasses, class_name, find_class
 from ._types import ANY, KEYS, SCALARS, Field, Type, assigned_names, go_name, mentions
@@ -113,8 +114,8 @@ class Attribute(NamedTuple):
 
 
 def classes_in(root: Type) -> dict[type, Type]:
-    """Returns the first position of each dataclass and enum in a type."""
-    return {t.cls: t for t in reversed(list(root.walk())) if t.kind == "object" or t.members}
+    """Returns the first position of each enum and each class with fields in a type."""
+    return {t.cls: t for t in reversed(list(root.walk())) if t.has_fields or t.members}
 
 
 def element_types(t: Type, mapping: bool, count: int) -> Iterable[Type]:
@@ -188,6 +189,13 @@ class Writer:
         cls = type(value)
         if depth >= DEPTH_MAX + EXTRA_DEPTH:
             return self._refuse(value, f"{where} has more than {depth - 1} levels of nesting")
+        if t.indirect and value is not None:
+            t = t.target or t
+            if (variant := t.by_class.get(cls)) is not None:
+                plain = self._value(variant.type, value, where, depth + (cls not in SCALARS))
+                return plain if cls in SCALARS else [variant.name, plain]
+            if t.kind == "TypedDict":  # Count it as tagged, because a call has it in another form.
+                t, self.tagged = ANY, True
         if cls in SCALARS:
             if length_hint(value) <= self._string_max:
                 return value if cls is t.cls or t.kind == "any" or (value is None and t.optional) else self._tag("is", value)
@@ -199,7 +207,8 @@ class Writer:
         identity = id(value)
         if identity in self._seen:
             return self._tag("shared", self._numbers.setdefault(identity, len(self._numbers)))
-        if cls is not tuple:  # A Reader creates a tuple after its items, so a cycle must close at another container.
+        # A Reader creates a tuple after its items, so a cycle must close at another container.
+        if cls is not tuple and not (cls in self._classes and self._classes[cls].kind == "NamedTuple"):
             self._seen[identity] = value
         number = self._numbers.get(identity)
         plain = self._contents(t if number is None else ANY, value, cls, where, depth)
@@ -220,6 +229,8 @@ class Writer:
             return value if cls is t.cls or t.kind == "any" else self._tag("is", value)
         if cls is t.cls and t.kind == "object":
             return self._object(t, value, where, depth)
+        if cls is t.cls and t.record is not None:
+            return self._record(t, value, where, depth)
         if cls in _SEQUENCES:
             return self._sequence(t, value, cls, where, depth)
         if cls in _MAPPINGS:
@@ -227,7 +238,7 @@ class Writer:
         if cls in VALUES and (plain := VALUES[cls][0](value)) is not None:
             return self._tag(cls.__name__, plain, *self._zone(value))
         if (declared := self._classes.get(cls)) is not None:
-            plain = write_exactly(declared.form, value) if declared.form else self._object(declared, value, where, depth + 1)
+            plain = write_exactly(declared.form, value) if declared.form else self._contents(declared, value, cls, where, depth + 1)
             if plain is not None:
                 return self._tag("at", self._paths[cls], cls.__name__, plain)
         name, base = class_name(cls), _base_of(cls)
@@ -322,6 +333,15 @@ class Writer:
                     self.attributes.append(Attribute(value, t.first_name(name), own[name]))
         return self._tag("object", fields, attributes) if attributes else fields
 
+    def _record(self, t: Type, value: Any, where: str, depth: int) -> Any:
+        assert t.record is not None
+        if others := set(t.record.names(value)) - t.keys.keys() - t.inactive - t.local:
+            return self._refuse(value, f"{where} has the attribute {min(others)}", "declare it in the class")
+        values, fields = t.record.values(value, t.keys), {}
+        for name, key, _, inner, *_ in t.fields:
+            fields[key] = self._value(inner, values[name], inner.where, depth + 1) if name in values else self._tag("unset")
+        return fields
+
     def _attribute(self, t: Type, top: bool, name: str, value: Any, where: str, depth: int) -> Any:
         """Returns an attribute that is not a field. It is "unset" if the constructor has to create it again."""
         if top and self._initial.get(name):
@@ -358,10 +378,13 @@ class Writer:
             return b""
 
     def mutable_values(self, state: Any) -> dict[int, Any]:
-        """Returns the containers and dataclass instances that a snapshot of a state would hold, by id."""
+        """Returns the containers, dataclass instances and models that a snapshot of a state would hold, by id."""
         self.write(state)
         mutable = (list, dict, set, collections.deque)
-        return {key: value for key, value in self._seen.items() if isinstance(value, mutable) or dataclasses.is_dataclass(value)}
+        return {
+            key: value for key, value in self._seen.items()
+            if isinstance(value, mutable) or dataclasses.is_dataclass(value) or (type(value) in self._classes and is_model(type(value)))
+        }  # fmt: skip
 
 
 def fingerprints(root: Type, state: Any) -> dict[str, bytes]:
@@ -380,7 +403,7 @@ class Reader:
         self._where = root.where  # The field that is being read.
         self._unused: list[tuple[Type, Any, str, set[str]]] = []  # Objects with an unused attribute, and their stored names.
         self._attribute_names: set[str] = set()  # Those of all stored objects.
-        self._paths = {t.path: t for t in root.walk() if t.kind == "object" or t.members}
+        self._paths = {t.path: t for t in root.walk() if t.has_fields or t.members}
         self._names = {cls.__name__: t for cls, t in classes_in(root).items()}
         self._shared: dict[int, Any] = {}
         self._built: dict[int, Any] = {}
@@ -437,6 +460,12 @@ class Reader:
 
     def _value(self, t: Type, plain: Any, initial: Any = None, number: Optional[int] = None) -> Any:
         cls = type(plain)
+        if t.indirect and plain is not None:
+            t = t.target or t
+            if t.kind == "union" and cls is not Tagged:
+                return self._variant(t, plain, initial)
+            if t.kind == "TypedDict":
+                return decoder(t, Rules.CALL)(plain) if self._legacy else self._value(ANY, plain, None, number)
         if cls is Tagged:
             return self._tagged(t, plain[0], plain[1:], initial, number)
         if cls in SCALARS:
@@ -451,12 +480,16 @@ class Reader:
                 return self._keep(form_decoder(t.where, t.form)(plain), number)
         elif self._legacy and t.container is not None:
             return new_container(t, self._value(dataclasses.replace(t, container=None), plain), initial)
+        elif self._legacy and cls is list and t.paired:
+            return decoder(t, Rules.CALL)(plain)
         elif cls is list and (t.cls is list or t.kind == "any"):
             return self._sequence(t, list, list, plain, number)
         elif cls is list and t.cls is tuple and (not t.fixed or len(plain) == len(t.children)):
             return self._sequence(t, tuple, tuple, plain, number)
         elif cls is dict and t.kind == "object":
             return self._object(t, plain, {}, initial, number)
+        elif cls is dict and t.record is not None:
+            return self._record(t, plain, initial, number)
         elif cls is dict and t.key_type is not None:
             mapping = self._keep({}, number)
             mapping.update([(self._value(t.key_type, key), self._value(t.children[0], item)) for key, item in plain.items()])
@@ -472,6 +505,31 @@ class Reader:
             f"the type of {t.where} has changed: the snapshot has {type_mismatch(plain, t.kind)}; keep the old type, "
             "or add a field with a new name and fill it in a migration"
         )
+
+    def _variant(self, t: Type, plain: Any, initial: Any) -> Any:
+        name, item = split_variant(plain)
+        if name not in t.by_name:
+            raise Unreadable(lacks_member("the snapshot", t, name))
+        return self._value(t.by_name[name], item, initial)
+
+    def _record(self, t: Type, stored: dict[Any, Any], initial: Any, number: Optional[int]) -> Any:
+        assert t.record is not None
+        if unknown := stored.keys() - t.dropped - set(t.keys.values()):
+            raise Unreadable(lacks_field("the snapshot", t, min(map(str, unknown))))
+        blank, where = t.record.blank(), self._where
+        if blank is not None:
+            self._keep(blank, number)
+        chosen = t.record.chosen(initial, t.keys) if type(initial) is t.cls else {}
+        given, defaults = {}, {}
+        for field in t.fields:
+            self._where = field.type.where
+            if field.key in stored:
+                if not _is_tag(stored[field.key], "unset"):
+                    given[field.name] = self._value(field.type, stored[field.key], chosen.get(field.name))
+            elif not field.omissible:
+                defaults[field.name] = chosen[field.name] if field.name in chosen else initial_value(field)
+        self._where = where
+        return self._keep(t.record.build(blank, given, defaults, t.keys), number)
 
     def _keep(self, value: Any, number: Optional[int]) -> Any:
         """Records a shared value. For a container this must happen before its items are read, which may refer to it."""

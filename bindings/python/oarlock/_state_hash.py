@@ -108,7 +108,15 @@ class Hasher:
         return normal
 
     def _contents(self, t: Type, value: Any, cls: Any, depth: int) -> Any:
+        if t.indirect:
+            t = t.target or t
+            if (variant := t.by_class.get(cls)) is not None:
+                return "variant", variant.name, self._contents(variant.type, value, cls, depth)
         declared = self._classes.get(cls)
+        if declared is not None and declared.record is not None:
+            t = t if cls is t.cls else declared
+            values = declared.record.values(value, t.keys)
+            return [self.normalize(inner, values[name], depth) if name in values else ... for name, inner in self._fields[t]]
         if declared is not None and declared.form is not None:
             return "member", write_exactly(declared.form, value) or self.normalize(ANY, value.value, depth)
         if declared is not None:

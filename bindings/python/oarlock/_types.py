@@ -8,17 +8,21 @@ import dis
 import enum
 import functools
 import inspect
-import types
+import re
 import typing
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import Any, NamedTuple, Optional, Union
+from typing import Any, NamedTuple, Optional
 
 from ._forms import FORMS, Form, enum_form, enum_members
+from ._hints import ABSTRACT, FORM_NAMES, alternatives, by_class, refusal
+from ._records import Record, record_of
 
-UNIONS = (Union, getattr(types, "UnionType", Union))
 SCALARS = frozenset((int, float, str, bytes, bool, type(None)))
 KEYS = (str, int, bytes)
 MAPPINGS = (dict, collections.Counter, collections.defaultdict)
+RECURSIVE = "recursive:"  # The kind continues with the path that leads from the repeated type to this position.
+UNION = "Union"  # In ``dropped`` and ``renamed``, this class stands for all unions.
+POSITIONS_MAX = 20_000  # With recursive types, their number can grow exponentially. No schema could hold so many.
 
 
 class SentAsInt(int):
@@ -31,7 +35,7 @@ def go_name(name: str) -> str:
 
 
 class Field(NamedTuple):
-    """A field of a dataclass, or an argument of a method."""
+    """A field of a class, or an argument of a method."""
 
     name: str
     key: str  # The name in calls and results.
@@ -40,6 +44,15 @@ class Field(NamedTuple):
     default: Optional[Callable[[], Any]]
     constant: bool = True  # The default is known to be the same at each use.
     init: bool = True
+    omissible: bool = False  # A value may lack the field, and then gets no default.
+
+
+class Variant(NamedTuple):
+    """A member of a union."""
+
+    name: str  # The name in schemas, calls and snapshots.
+    cls: type  # The class of its values.
+    type: Type
 
 
 @dataclasses.dataclass(frozen=True, eq=False)
@@ -47,15 +60,15 @@ class Type:
     """The declared type at one position in a state, a call or a result."""
 
     kind: str  # The name in a schema, such as "int", "dict[str]", "tuple[2]" or "object".
-    path: str  # The position in a schema. It contains no class name, so classes can be renamed.
+    path: str  # The position in a schema. It names only the classes in unions, so others can be renamed.
     where: str  # The position in messages.
-    cls: Any = None  # The class of the values; None for Any and for the arguments of a method.
+    cls: Any = None  # The class of the values; None for Any, unions, recursion and the arguments of a method.
     optional: bool = False
     container: Any = None  # Counter, defaultdict or deque. They are sent like ``cls``, which is then dict or list.
     choices: tuple[Any, ...] = ()  # The values of a Literal. They are not in the schema, so only callers check them.
     key: Any = None  # The class of a dict's keys.
     key_choices: tuple[Any, ...] = ()
-    key_type: Optional[Type] = None  # The type of a dict's keys, if they have a form.
+    key_type: Optional[Type] = None  # The type of a dict's keys, if they have a form or are tuples.
     form: Optional[Form] = None  # How the values are written, if the class is an enum or is in FORMS.
     members: frozenset[str] = frozenset()  # The names of an enum's members.
     children: tuple[Type, ...] = ()  # The elements of a container: one type for all, or one for each.
@@ -68,6 +81,36 @@ class Type:
     inactive: frozenset[str] = frozenset()  # Fields and attributes that are outside the active schema.
     moved: Mapping[str, set[str]] = dataclasses.field(default_factory=dict)  # The inactive names that each subclass keeps.
     constructed: bool = False  # The constructor runs code of the application.
+    abstract: bool = False  # It is declared as a Sequence or a Mapping.
+    record: Optional[Record] = None  # How the fields are read and set, if the class is not a dataclass.
+    variants: tuple[Variant, ...] = ()  # The members of a union, sorted by name.
+    target: Optional[Type] = dataclasses.field(default=None, repr=False)  # The enclosing type that this one repeats.
+    indirect: bool = False  # A state stores the values under another type: this is a union, a TypedDict or a recursion.
+
+    @property
+    def has_fields(self) -> bool:
+        """Whether the values are sent as a map of fields."""
+        return self.kind == "object" or self.record is not None
+
+    @property
+    def paired(self) -> bool:
+        """Whether this is a dict with tuples as keys, which is sent as a list of pairs."""
+        return self.key_type is not None and self.key_type.form is None
+
+    @functools.cached_property
+    def keys(self) -> dict[str, str]:
+        """The keys of the fields, by name."""
+        return {field.name: field.key for field in self.fields}
+
+    @functools.cached_property
+    def by_class(self) -> dict[type, Variant]:
+        """The members of a union, by the class of their values."""
+        return {variant.cls: variant for variant in self.variants}
+
+    @functools.cached_property
+    def by_name(self) -> dict[str, Type]:
+        """The types of the members of a union."""
+        return {variant.name: variant.type for variant in self.variants}
 
     @property
     def fixed(self) -> bool:
@@ -86,39 +129,82 @@ class Type:
         """Returns how the arguments of ``replicated`` refer to a field or an attribute."""
         return name if self.path == "state" else f"{self.cls.__name__}.{name}"
 
+    @functools.cached_property
+    def inner(self) -> list[Type]:
+        """The types directly inside this one."""
+        return [*filter(None, [self.key_type]), *self.children, *(field.type for field in self.fields), *self.by_name.values()]
+
+    def with_inner(self, change: Callable[[Type], Type]) -> Type:
+        """Returns a copy in which the types directly inside this one are changed."""
+        return dataclasses.replace(
+            self,
+            key_type=self.key_type and change(self.key_type),
+            children=tuple(map(change, self.children)),
+            fields=tuple(field._replace(type=change(field.type)) for field in self.fields),
+            variants=tuple(variant._replace(type=change(variant.type)) for variant in self.variants),
+        )
+
     def map(self, change: Callable[[Type], Type]) -> Type:
-        """Returns the result of changing this type, and those of all elements and fields inside it."""
-        fields = tuple(field._replace(type=field.type.map(change)) for field in self.fields)
-        return change(dataclasses.replace(self, children=tuple(child.map(change) for child in self.children), fields=fields))
+        """Returns the result of changing this type and all types inside it. Recursions lead to the changed types."""
+
+        def changed(t: Type) -> Type:
+            return change(t.with_inner(changed))
+
+        return changed(self).linked()
+
+    def linked(self) -> Type:
+        """Sets the target of each recursion in a tree that shares none with another tree."""
+        paths = {t.path: t for t in self.walk()}
+        for t in paths.values():
+            if t.kind.startswith(RECURSIVE):
+                object.__setattr__(t, "target", paths.get(repeated_path(t.path, t.kind), t.target))
+        return self
 
     def walk(self) -> Iterator[Type]:
-        """Yields this type and all types inside it."""
+        """Yields this type and all types inside it. It does not follow a recursion."""
         yield self
-        if self.key_type is not None:
-            yield self.key_type
-        for inner in (*self.children, *(field.type for field in self.fields)):
+        for inner in self.inner:
             yield from inner.walk()
 
 
 ANY = Type("any", "", "")
-_FORM_NAMES = ", ".join(["an Enum", *(cls.__name__ for cls in FORMS)])
+
+
+def repeated_path(path: str, kind: str) -> str:
+    """Returns the position of the type that a recursion repeats."""
+    return path.removesuffix(kind.removeprefix(RECURSIVE))
 
 
 def _has_form(hint: Any) -> bool:
     return isinstance(hint, enum.EnumMeta) or (type(hint) is type and hint in FORMS)
 
 
+def _is_tuple_key(key: Type) -> bool:
+    """Reports whether the values are tuples that can be hashed, and that equal their decoded copies."""
+
+    def is_tuple(t: Type) -> bool:
+        return t.cls is tuple or t.kind == "NamedTuple"
+
+    return is_tuple(key) and all(is_tuple(t) or t.form or t.variants or t.cls in SCALARS - {float} for t in key.walk())
+
+
 class Describer:
-    """Builds the types of one replicated class. ``dropped``, ``renamed`` and ``local`` are arguments of ``replicated``."""
+    """Builds the types of one replicated class. ``dropped``, ``renamed`` and ``local`` are arguments of ``replicated``.
+
+    It collects what it must refuse, and ``check_declarations`` reports all of that at once.
+    """
 
     def __init__(self, root: type, dropped: Iterable[str], renamed: Mapping[str, str], local: Iterable[str] = ()) -> None:
-        self._root = root.__name__
+        self._root = root
         self._assigned = assigned_names(root) - {field.name for field in dataclasses.fields(root)}  # Maybe on nested objects.
         self._dropped: set[tuple[str, str]] = set()
         self._local: set[tuple[str, str]] = set()
         self._former: dict[tuple[str, str], str] = {}
         self._classes: dict[str, set[str]] = {}
-        self._open: list[type] = []
+        self._open: list[tuple[Any, str]] = []  # The classes and unions around the current position, with their paths.
+        self._around: list[tuple[list[Any], int]] = []  # All types around it, with the length that ``_open`` had.
+        self._positions = 0  # It counts from the first recursion.
+        self._refusals: dict[Any, str] = {}
         self.declare(root, dropped, renamed, local)
 
     def declare(self, cls: type, dropped: Iterable[str], renamed: Mapping[str, str], local: Iterable[str]) -> None:
@@ -136,55 +222,139 @@ class Describer:
         """Returns the name that a field had before it was renamed."""
         return self._former.get((cls.__name__, field), field)
 
+    def refuse(self, text: str, where: str = "") -> Type:
+        """Records a refusal, once for all positions of a class. Returns a type that lets the description continue."""
+        owner = self._owner() if self._open else None
+        self._refusals.setdefault((owner, where.rpartition(".")[2], text.removeprefix(where)) if owner else text, text)
+        return ANY
+
+    def _owner(self) -> type:
+        return next((key for key, _ in reversed(self._open) if isinstance(key, type)), self._root)
+
     def describe(self, hint: Any, path: str, where: str) -> Type:
-        """Raises TypeError for a type that cannot be replicated, such as a set, whose order differs between processes."""
+        """Returns the type of a state, an argument or a result. It is valid only if ``check_declarations`` passes."""
+        return self._describe(hint, path, where).linked()
+
+    def _describe(self, hint: Any, path: str, where: str) -> Type:
+        self._positions += bool(self._positions)
+        if self._positions > POSITIONS_MAX:
+            return self.refuse(f"{self._root.__name__} has too many classes that contain each other: keep them in dicts, and refer to them by key")
+        members = alternatives(hint, self._owner().__module__)
+        if (members, len(self._open)) in self._around:
+            return self.refuse(f"{where} has an alias that contains itself: use a dataclass or a union for the repeated part", where)
+        self._around.append((members, len(self._open)))
+        t = self._describe_members(members, path, where)
+        self._around.pop()
+        return t
+
+    def _describe_members(self, members: list[Any], path: str, where: str) -> Type:
+        others, optional = [member for member in members if member is not type(None)] or members[:1], len(members) > 1
+        if len(others) > 1:
+            groups = by_class(members)
+            optional = groups.pop(type(None), None) is not None
+            others = [member for group in groups.values() for member in group] or [type(None)]
+        if len(others) > 1:
+            t = self._enclosing(groups, path, where, self._describe_union)
+        else:
+            t = self._describe_single(others[0], path, where)
+        return dataclasses.replace(t, optional=True) if optional else t
+
+    def _enclosing(self, key: Any, path: str, where: str, describe: Callable[[Any, str, str], Type]) -> Type:
+        """Describes a class or a union, unless it is inside itself."""
+        for other, outer in self._open:
+            if other == key:
+                self._positions = self._positions or 1
+                return Type(RECURSIVE + path.removeprefix(outer), path, where, indirect=True)
+        self._open.append((key, path))
+        t = describe(key, path, where)
+        self._open.pop()
+        return t
+
+    def _describe_single(self, hint: Any, path: str, where: str) -> Type:
         origin, parameters = typing.get_origin(hint), typing.get_args(hint)
         if hint is Any:
             return Type("any", path, where)
-        if hasattr(hint, "__supertype__"):  # It is a NewType.
-            return self.describe(hint.__supertype__, path, where)
         if origin is typing.Literal:
             classes = {type(choice) for choice in parameters if choice is not None}
             if len(classes) != 1:
-                raise TypeError(f"{where}: the values of a Literal must have one type, apart from None")
-            return dataclasses.replace(self.describe(classes.pop(), path, where), choices=parameters, optional=None in parameters)
-        if hint is None or (isinstance(hint, type) and hint in SCALARS):
-            cls = type(None) if hint is None else hint
-            return Type(cls.__name__, path, where, cls)
+                return self.refuse(f"{where}: the values of a Literal must have one type, apart from None: use a union of Literals", where)
+            return dataclasses.replace(self._describe(classes.pop(), path, where), choices=parameters, optional=None in parameters)
+        if isinstance(hint, type) and hint in SCALARS:
+            return Type(hint.__name__, path, where, hint)
         if _has_form(hint):
             return self._describe_form(hint, path, where)
         if dataclasses.is_dataclass(hint) and isinstance(hint, type):
-            return self._describe_dataclass(hint, path, where)
-        if origin in UNIONS and len(parameters) == 2 and type(None) in parameters:
-            other = parameters[0] if parameters[1] is type(None) else parameters[1]
-            return dataclasses.replace(self.describe(other, path, where), optional=True)
-        if (origin is list and parameters) or (origin is tuple and parameters[1:] == (Ellipsis,)):
+            return self._enclosing(hint, path, where, self._describe_dataclass)
+        if (record := record_of(hint)) is not None:
+            return self._enclosing(hint, path, where, lambda *_: self._describe_record(record, path, where))
+        t = self._describe_container(ABSTRACT.get(origin, origin), parameters, path, where) if parameters else None
+        if t is None:
+            return self.refuse(refusal(hint, where), where)
+        return dataclasses.replace(t, abstract=True) if origin in ABSTRACT else t
+
+    def _describe_container(self, origin: Any, parameters: tuple[Any, ...], path: str, where: str) -> Optional[Type]:
+        if origin is list or (origin is tuple and parameters[1:] == (Ellipsis,)):
             kind = "list" if origin is list else "tuple[...]"
-            return Type(kind, path, where, origin, children=(self.describe(parameters[0], path + "[]", where),))
-        if origin is tuple and parameters:
-            children = tuple(self.describe(inner, f"{path}[{i}]", where) for i, inner in enumerate(parameters))
+            return Type(kind, path, where, origin, children=(self._describe(parameters[0], path + "[]", where),))
+        if origin is tuple:
+            children = tuple(self._describe(inner, f"{path}[{i}]", where) for i, inner in enumerate(parameters))
             return Type(f"tuple[{len(children)}]", path, where, tuple, children=children)
-        if origin is collections.deque and parameters:
-            return Type("deque", path, where, list, container=origin, children=(self.describe(parameters[0], path + "[]", where),))
-        if origin in MAPPINGS and parameters:
+        if origin is collections.deque:
+            return Type("deque", path, where, list, container=origin, children=(self._describe(parameters[0], path + "[]", where),))
+        if origin is collections.Counter or (origin in MAPPINGS and len(parameters) > 1):
             return self._describe_mapping(origin, parameters[0], int if origin is collections.Counter else parameters[1], path, where)
-        if hint in (set, frozenset) or origin in (set, frozenset):
-            raise TypeError(
-                f"{where}: the order of a set differs between servers: use oarlock.collections.Set for strings, or "
-                "dict[..., None], which both keep the order of insertion"
-            )
-        raise TypeError(
-            f"{where} is of type {hint!r}: it must be int, float, str, bytes, bool, list[...], dict[...], tuple[...], deque[...], "
-            f"Counter[...], defaultdict[...], Optional[...], Literal[...], Any, {_FORM_NAMES}, or a dataclass or NewType of these"
-        )
+        return None
 
     def _describe_mapping(self, cls: Any, key_hint: Any, value_hint: Any, path: str, where: str) -> Type:
-        key = self.describe(key_hint, path + "[key]", where)
-        if key.optional or (key.cls not in KEYS and key.form is None):
-            raise TypeError(f"{where}: the keys of a dict must be str, int, bytes, {_FORM_NAMES}")
+        key = self._describe(key_hint, path + "[key]", where)
+        if key is not ANY and (key.optional or not (key.cls in KEYS or key.form or _is_tuple_key(key))):
+            self.refuse(f"{where}: the keys of a dict must be str, int, bytes, {FORM_NAMES}, or a tuple or NamedTuple of these", where)
         return Type(
             f"{cls.__name__}[{key.kind}]", path, where, dict, container=None if cls is dict else cls, key=key.cls,
-            key_choices=key.choices, key_type=key if key.form else None, children=(self.describe(value_hint, path + "[]", where),),
+            key_choices=key.choices, key_type=None if key.cls in KEYS else key, children=(self._describe(value_hint, path + "[]", where),),
+        )  # fmt: skip
+
+    def _describe_union(self, groups: dict[Any, list[Any]], path: str, where: str) -> Type:
+        """Names each member after its class, so that neither its position nor the other members matter."""
+        variants: list[Variant] = []
+        for cls, members in groups.items():
+            record, present = record_of(cls), re.sub(r"\W", "_", getattr(cls, "__name__", ""))
+            self._classes.setdefault(UNION, set()).add(present)
+            name = self._former.get((UNION, present), present)
+            for member in members:
+                variant = Variant(name, record and record.built_in or cls, self._describe_single(member, f"{path}|{name}", where))
+                if member is Any:
+                    self.refuse(f"{where}: a union cannot have the member Any: use Any alone", where)
+                elif any(variant.name == other.name or variant.cls is other.cls for other in variants):
+                    text = "its members must differ in their names and in the classes of their values: use dataclasses with different names"
+                    self.refuse(f"{where}: the union cannot tell {member!r} from another member; {text}", where)
+                variants.append(variant)
+        dropped = frozenset(name for owner, name in self._dropped if owner == UNION)
+        return Type("union", path, where, variants=tuple(sorted(variants, key=lambda v: v.name)), dropped=dropped, indirect=True)
+
+    def _describe_record(self, record: Record, path: str, where: str) -> Type:
+        cls, declared = record.cls, record.fields()
+        local, dropped = ({name for owner, name in names if owner == cls.__name__} for names in (self._local, self._dropped))
+        dropped = {go_name(name) + "_" * name.startswith("_") for name in dropped}
+        if record.built_in and (local or dropped or any(owner == cls.__name__ for owner, _ in self._former)):
+            self.refuse(f"{cls.__name__} is a TypedDict, whose keys cannot be dropped, renamed or local: keep the old key as NotRequired")
+        self._classes[cls.__name__] = {field.name for field in declared}
+        fields: list[Field] = []
+        for name, hint, default, omissible, suffix in declared:
+            key, inner = go_name(self.first_name(cls, name)) + suffix, f"{where}.{name}"
+            if name in local and suffix == "_":
+                continue
+            if name in local:
+                self.refuse(f"{inner} is a field, so it cannot be local: use a private attribute of a BaseModel", inner)
+            if key in dropped or any(key == other.key for other in fields) or not re.fullmatch(r"[\w-]+", key):
+                self.refuse(f"{inner} would be sent as {key!r}, which is taken or has other characters than a name: use another name", inner)
+            t = self._describe(hint, f"{path}.{key}", inner)
+            if getattr(cls, "model_config", {}).get("use_enum_values") and any(part.members for part in t.walk()):
+                self.refuse(f"{inner} does not hold its Enum, because the model has use_enum_values: use a Literal of the values", inner)
+            fields.append(Field(name, key, key, t, default, omissible=omissible))
+        return Type(
+            record.kind, path, where, cls, fields=tuple(fields), dropped=frozenset(dropped), local=frozenset(local), record=record,
+            indirect=record.built_in is not None,
         )  # fmt: skip
 
     def _describe_form(self, cls: type, path: str, where: str) -> Type:
@@ -192,16 +362,13 @@ class Describer:
             return Type(cls.__name__, path, where, cls, form=FORMS[cls])
         members = frozenset(enum_members(cls))
         if not members or not all(name.isidentifier() for name in members):
-            raise TypeError(f"{where}: {cls.__name__} needs at least one member, and each name must be an identifier")
+            return self.refuse(f"{where}: {cls.__name__} needs at least one member, and each name must be an identifier", where)
         self._classes.setdefault(cls.__name__, set())
         dropped = frozenset(name for owner, name in self._dropped if owner == cls.__name__)
         kind = "flag" if issubclass(cls, enum.Flag) else "enum"
         return Type(kind, path, where, cls, form=enum_form(cls), members=members, dropped=dropped)
 
     def _describe_dataclass(self, cls: type, path: str, where: str) -> Type:
-        if cls in self._open:
-            raise TypeError(f"{where}: {cls.__name__} contains itself: keep its instances in a dict, and refer to them by key")
-        self._open.append(cls)
         hints, declared = typing.get_type_hints(cls), dataclasses.fields(cls)
         former = {field.name: self.first_name(cls, field.name) for field in declared}
         dropped = frozenset(go_name(name) for owner, name in self._dropped if owner == cls.__name__)
@@ -210,11 +377,10 @@ class Describer:
             key = go_name(former[field.name])
             rivals = [name for name in former if go_name(former[name]) == key]
             if key in dropped or (len(rivals) > 1 and former[field.name] != field.name):
-                raise TypeError(f"{where}.{field.name}: the name of a dropped or renamed field cannot be used again")
+                self.refuse(f"{where}.{field.name}: the name of a dropped or renamed field cannot be used again", f"{where}.{field.name}")
             stored = key if field.name == min(rivals, key=lambda name: (len(name), name)) else "_" + field.name
-            inner = self.describe(hints[field.name], f"{path}.{stored}", f"{where}.{field.name}")
+            inner = self._describe(hints[field.name], f"{path}.{stored}", f"{where}.{field.name}")
             fields.append(Field(field.name, key, stored, inner, *default_of(field), field.init))
-        self._open.pop()
         return self._with_attributes(Type("object", path, where, cls, fields=tuple(fields), dropped=dropped, constructed=_runs_own_code(cls)))
 
     def _with_attributes(self, t: Type) -> Type:
@@ -224,23 +390,28 @@ class Describer:
         declared = frozenset({name for name in unannotated(t.cls) if not name.isupper()} | set_by_post_init(t.cls)) - fields
         used = declared | (assigned_names(t.cls) - fields) if dropped or renamed else declared
         self._classes[owner] = fields | used | self._assigned
-        if local & fields:
-            raise TypeError(f"{t.where}.{min(local & fields)} is a field, so it cannot be local: remove its annotation")
-        for name in renamed.keys() & used:
+        for name in sorted(local & fields):
+            self.refuse(f"{t.where}.{name} is a field, so it cannot be local: remove its annotation", f"{t.where}.{name}")
+        for name in sorted(renamed.keys() & used):
             if renamed[name] in declared:
-                raise TypeError(f"{t.where}.{renamed[name]}: the name of a renamed attribute cannot be used again")
+                self.refuse(f"{t.where}.{renamed[name]}: the name of a renamed attribute cannot be used again", f"{t.where}.{renamed[name]}")
         renamed = {name: first for name, first in renamed.items() if first not in declared}
         return dataclasses.replace(t, attributes=declared - local, local=local, discarded=dropped - used, renamed=renamed)
 
     def check_declarations(self) -> None:
-        """Raises TypeError if ``dropped``, ``renamed`` or ``local`` does not fit the classes that were described."""
+        """Raises one TypeError for all refusals, and for each entry of ``dropped``, ``renamed`` or ``local`` that does
+        not fit the classes that were described."""
+        root = self._root.__name__
         for option, names in (("dropped", self._dropped), ("local", self._local)):
             for owner, name in sorted(names):
                 if owner not in self._classes:
-                    raise TypeError(f"{self._root}: {option} lists {owner}.{name}, but no class {owner} is in use")
+                    self.refuse(f"{root}: {option} lists {owner}.{name}, but no class {owner} is in use")
         for owner, name in self._former:
             if name not in self._classes.get(owner, ()):
-                raise TypeError(f"{self._root}: renamed gives the new name {owner}.{name}, but there is no such field or attribute")
+                self.refuse(f"{root}: renamed gives the new name {owner}.{name}, but there is no such field or attribute")
+        texts = list(self._refusals.values())
+        if texts:
+            raise TypeError(texts[0] if len(texts) == 1 else "\n- ".join([f"{root} cannot be replicated, for {len(texts)} reasons:", *texts]))
 
 
 def default_of(field: dataclasses.Field[Any]) -> tuple[Optional[Callable[[], Any]], bool]:

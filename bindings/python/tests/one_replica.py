@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import copy
+import dataclasses
 import io
+import random
 import threading
 
 import oarlock
 from oarlock._msgpack import pack, unpack
+from oarlock._simulated_calls import call_generator
 from oarlock._topics import collecting
 
 # The commands and queries of the collections in oarlock 0.2.0.
@@ -104,3 +108,36 @@ class OneReplica(oarlock.Client):
 
     def connect(self, timeout=None):
         return oarlock.connect(self.kind, self, timeout=timeout)
+
+
+def holder(hint, initial, **options):
+    """Returns a replicated class with one field of a type, the command ``put`` and the query ``get``."""
+
+    def put(self, value):
+        self.value = value
+        return value
+
+    def get(self):
+        return self.value
+
+    put.__annotations__, get.__annotations__ = {"value": hint, "return": hint}, {"return": hint}
+    fields = [("value", hint, dataclasses.field(default_factory=lambda: copy.deepcopy(initial)))]
+    kind = dataclasses.make_dataclass("Holder", fields, namespace={"put": oarlock.command(put), "get": oarlock.query(get)})
+    return oarlock.replicated(**options)(kind)
+
+
+def generated_values(kind):
+    """Yields the values of a ``holder`` after the commands that ``simulate_calls`` generates. It must accept them all."""
+    client, rng = OneReplica(kind), random.Random(0)
+    generate = call_generator(client.replica.model, "command", None)
+    for _ in range(15):
+        assert unpack(client.propose(generate(rng)))[0] == ""
+        yield client.replica.state.value
+    client.restart()
+
+
+def upgraded(client, kind):
+    """Makes a OneReplica run another program under the same active schema, and connects to it."""
+    items, client.kind = client.replica.schema(), kind
+    client.replica = start(oarlock.Replica(kind), items, source=client.replica)
+    return client.connect()

@@ -1,0 +1,125 @@
+"""Reads type annotations, and advises on those that cannot be replicated."""
+
+from __future__ import annotations
+
+import collections
+import datetime
+import pathlib
+import sys
+import types
+import typing
+from collections import abc
+from typing import Any, Optional, Union
+
+from ._forms import FORMS
+
+FORM_NAMES = ", ".join(["an Enum", *(cls.__name__ for cls in FORMS)])
+ABSTRACT: dict[Any, type] = {abc.Sequence: list, abc.MutableSequence: list, abc.Mapping: dict, abc.MutableMapping: dict}
+
+_UNIONS = (Union, getattr(types, "UnionType", Union))
+_QUALIFIERS = ("Annotated", "Final", "Required", "NotRequired", "ReadOnly")
+# These classes of pydantic only select a validator. The values have another class.
+_VALIDATED: dict[str, type] = {
+    "EmailStr": str, "PastDate": datetime.date, "FutureDate": datetime.date,
+    **dict.fromkeys(("AwareDatetime", "NaiveDatetime", "PastDatetime", "FutureDatetime"), datetime.datetime),
+}  # fmt: skip
+
+
+def qualifiers(hint: Any) -> list[str]:
+    """Returns the names of the marks around a type, such as Final. It compares names, because typing_extensions has
+    objects of its own."""
+    origin = typing.get_origin(hint)
+    name = "Annotated" if origin is typing.Annotated else getattr(origin, "_name", None)
+    return [name, *qualifiers(typing.get_args(hint)[0])] if name in _QUALIFIERS else []
+
+
+def _alias_value(hint: Any) -> Any:
+    alias = typing.get_origin(hint) or hint
+    value, arguments = alias.__value__, dict(zip(alias.__type_params__, typing.get_args(hint)))
+    if isinstance(value, typing.TypeVar):
+        return arguments.get(value, value)
+    parameters = getattr(value, "__parameters__", ()) if arguments else ()
+    return value[tuple(arguments.get(parameter, parameter) for parameter in parameters)] if parameters else value
+
+
+def alternatives(hint: Any, module: str) -> list[Any]:
+    """Returns the members of a union, or else the type alone, without aliases and marks. Names that are still strings
+    are looked up in ``module``: before Python 3.11, ``get_type_hints`` leaves the one in ``list["Node"]``."""
+    if isinstance(hint, (str, typing.ForwardRef)):
+        text = hint if isinstance(hint, str) else hint.__forward_arg__
+        try:
+            inner = [eval(text, dict(getattr(sys.modules.get(module), "__dict__", {})))]
+        except NameError:
+            return [hint]  # It is refused together with all others.
+    elif typing.get_origin(hint) in _UNIONS:
+        inner = list(typing.get_args(hint))
+    elif qualifiers(hint):
+        inner = [typing.get_args(hint)[0]]
+    elif type(typing.get_origin(hint) or hint).__name__ == "TypeAliasType":  # A `type` statement has defined it.
+        inner = [_alias_value(hint)]
+    elif hasattr(hint, "__supertype__"):  # It is a NewType.
+        inner = [hint.__supertype__]
+    elif isinstance(hint, type) and hint.__module__.startswith("pydantic.") and hint.__name__ in _VALIDATED:
+        return [_VALIDATED[hint.__name__]]
+    else:
+        return [type(None) if hint is None else hint]
+    return [member for item in inner for member in alternatives(item, module)]
+
+
+def by_class(members: list[Any]) -> dict[Any, list[Any]]:
+    """Groups the members of a union by the class that they name. Literals of one class become one member, and the class
+    itself covers them."""
+    groups: dict[Any, list[Any]] = {}
+    literals: dict[Any, list[Any]] = {}
+    for member in members:
+        origin = typing.get_origin(member) or member
+        if origin is typing.Literal:
+            for choice in typing.get_args(member):
+                literals.setdefault(type(choice), []).append(choice)
+        elif member not in (group := groups.setdefault(ABSTRACT.get(origin, origin), [])):
+            group.append(member)
+    literal: Any = typing.Literal
+    for cls, choices in literals.items():
+        groups.setdefault(cls, [literal[tuple(choices)]])
+    return groups
+
+
+# The first row that matches a class applies.
+_REPLACEMENTS: list[tuple[Any, str]] = [
+    ((bytes, bytearray, memoryview), "bytes"), ((str, pathlib.PurePath), "str"), (int, "int"), (float, "float"),
+    (complex, "tuple[float, float]"), (collections.Counter, "Counter[...] with the type of its keys"),
+    (abc.Mapping, "dict[..., ...] with the types of its keys and values"),
+    (tuple, "tuple[...] with the types of its items, or a NamedTuple with annotations"),
+    (collections.deque, "deque[...] with the type of its items"), (abc.Iterable, "list[...] with the type of its items"),
+    (datetime.tzinfo, "str, for the name of the zone"), (abc.Callable, "an Enum whose members select the code"),
+]  # fmt: skip
+
+
+def _replacement(hint: Any) -> Optional[str]:
+    cls = typing.get_origin(hint) or hint
+    if cls is typing.Final:
+        return "Final[...] with the type of its value"
+    if isinstance(cls, typing.TypeVar) or (cls is not hint and typing.Generic in getattr(cls, "__mro__", ())):
+        return "a type without type variables"
+    if not isinstance(cls, type) or cls is object:
+        return None
+    if any(base.__module__.startswith("pydantic") and base.__name__ == "BaseModel" for base in cls.__mro__):
+        return "a BaseModel of pydantic 2"
+    if cls.__module__.startswith(("pydantic", "ipaddress", "fractions")):
+        return "str"
+    return next((name for bases, name in _REPLACEMENTS if issubclass(cls, bases)), "a dataclass, or a union of dataclasses")
+
+
+def refusal(hint: Any, where: str) -> str:
+    """Explains which type to use in place of one that cannot be replicated."""
+    if (typing.get_origin(hint) or hint) in (set, frozenset, abc.Set, abc.MutableSet):
+        return (
+            f"{where}: the order of a set differs between servers: use oarlock.collections.Set for strings, or "
+            "dict[..., None], which both keep the order of insertion"
+        )
+    if (replacement := _replacement(hint)) is not None:
+        return f"{where} is of type {hint!r}: use {replacement}"
+    return (
+        f"{where} is of type {hint!r}: it must be int, float, str, bytes, bool, list[...], dict[...], tuple[...], Any, "
+        f'{FORM_NAMES}, a dataclass, or another of the "Types" in docs/python-classes.md'
+    )

@@ -1,0 +1,198 @@
+"""The classes with named fields that are not dataclasses: pydantic's BaseModel, NamedTuple and TypedDict.
+
+Their instances are taken apart and built without any code of the application, such as a validator or a default factory,
+because that code may read a clock. This module never imports pydantic.
+"""
+
+from __future__ import annotations
+
+import copy
+import functools
+import sys
+import typing
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, ClassVar, NamedTuple, Optional
+
+from ._hints import qualifiers
+
+Keys = Mapping[str, str]  # The keys of the fields in calls, by name. Inactive fields may be absent.
+
+
+class Declared(NamedTuple):
+    """A field as its class declares it."""
+
+    name: str
+    hint: Any
+    default: Optional[Callable[[], Any]] = None  # It returns an equal value on every server.
+    omissible: bool = False  # An instance may lack the field.
+    suffix: str = ""  # It follows the key, which otherwise has no underscore.
+
+
+class Record:
+    """How one class is taken apart and built."""
+
+    kind: ClassVar[str]  # The name in a schema.
+    built_in: ClassVar[Optional[type]] = None  # The class of the values, if it is not the declared one.
+
+    def __init__(self, cls: Any) -> None:
+        self.cls = cls
+
+    def fields(self) -> list[Declared]:
+        """Returns the declared fields in their order."""
+        raise NotImplementedError
+
+    def values(self, instance: Any, keys: Keys) -> dict[str, Any]:
+        """Returns the values of those fields among ``keys`` that an instance has."""
+        raise NotImplementedError
+
+    def chosen(self, instance: Any, keys: Keys) -> dict[str, Any]:
+        """Returns the ``values`` that are known not to come from a default factory."""
+        return self.values(instance, keys)
+
+    def names(self, instance: Any) -> Iterable[Any]:
+        """Returns names under which an instance holds data. They include all that are not fields."""
+        return [name for name in getattr(instance, "__dict__", ()) if not isinstance(getattr(self.cls, name, None), functools.cached_property)]
+
+    def blank(self) -> Any:
+        """Returns an instance for ``build`` to fill, or None if the class is immutable."""
+        return None
+
+    def build(self, blank: Any, given: dict[str, Any], defaults: dict[str, Any], keys: Keys) -> Any:
+        """Returns an instance. ``defaults`` has the initial values of the fields that were not sent or stored."""
+        raise NotImplementedError
+
+
+class NamedTupleRecord(Record):
+    """A NamedTuple is sent by field name, so that fields can be added."""
+
+    kind = "NamedTuple"
+
+    def fields(self) -> list[Declared]:
+        hints, defaults = typing.get_type_hints(self.cls), self.cls._field_defaults
+        return [Declared(name, hints.get(name), _copier(defaults[name]) if name in defaults else None) for name in self.cls._fields]
+
+    def values(self, instance: Any, keys: Keys) -> dict[str, Any]:
+        return {name: item for name, item in zip(self.cls._fields, instance) if name in keys}
+
+    def build(self, blank: Any, given: dict[str, Any], defaults: dict[str, Any], keys: Keys) -> Any:
+        return tuple.__new__(self.cls, map({**defaults, **given}.get, self.cls._fields))
+
+
+class TypedDictRecord(Record):
+    """A TypedDict keeps exactly the keys that were sent, in their order."""
+
+    kind = "TypedDict"
+    built_in = dict
+
+    def fields(self) -> list[Declared]:
+        found = []
+        for name, hint in typing.get_type_hints(self.cls, include_extras=True).items():
+            marks = qualifiers(hint)  # The class itself overlooks them in an annotation that is a string.
+            omissible = "NotRequired" in marks or (name in self.cls.__optional_keys__ and "Required" not in marks)
+            found.append(Declared(name, hint, omissible=omissible))
+        return found
+
+    def values(self, instance: Any, keys: Keys) -> dict[str, Any]:
+        return {name: item for name, item in instance.items() if name in keys}
+
+    def names(self, instance: Any) -> Iterable[Any]:
+        return list(instance)
+
+    def build(self, blank: Any, given: dict[str, Any], defaults: dict[str, Any], keys: Keys) -> Any:
+        return given
+
+
+_FIELDS_SET, _EXTRA, _PRIVATE = MODEL_SLOTS = "__pydantic_fields_set__", "__pydantic_extra__", "__pydantic_private__"
+
+
+class ModelRecord(Record):
+    """A model of pydantic 2. Its private attributes, its extra fields and ``model_fields_set`` count as fields, because
+    comparisons and ``model_dump`` depend on them. The last is a list of keys, and of extra fields after a dot."""
+
+    kind = "BaseModel"
+
+    def fields(self) -> list[Declared]:
+        self.cls.model_rebuild(raise_errors=False)  # It resolves the names of classes that were defined later.
+        found = [Declared(name, info.annotation, _constant_default(info)) for name, info in self.cls.model_fields.items()]
+        hints = typing.get_type_hints(self.cls) if self.cls.__private_attributes__ else {}
+        for name, info in self.cls.__private_attributes__.items():
+            default = _constant_default(info)
+            found.append(Declared(name, hints.get(name, Any), default, default is None and info.default_factory is None, "_"))
+        if self.cls.model_config.get("extra") == "allow":
+            found.append(Declared(_EXTRA, dict[str, Any], dict, suffix="__"))
+        return [*found, Declared(_FIELDS_SET, list[str], omissible=True, suffix="__")]
+
+    def values(self, instance: Any, keys: Keys) -> dict[str, Any]:
+        fields_set, extra = instance.__pydantic_fields_set__, instance.__pydantic_extra__
+        listed = [keys[name] for name in fields_set if name in keys]
+        if extra and _EXTRA in keys:
+            listed += [f".{name}" for name in fields_set if name in extra]
+        own = {**vars(instance), **(instance.__pydantic_private__ or {}), _EXTRA: extra, _FIELDS_SET: sorted(listed)}
+        return {name: own[name] for name in keys if name in own}
+
+    def chosen(self, instance: Any, keys: Keys) -> dict[str, Any]:
+        return {name: item for name, item in self.values(instance, keys).items() if name in instance.__pydantic_fields_set__}
+
+    def names(self, instance: Any) -> Iterable[Any]:
+        allowed = self.cls.model_config.get("extra") == "allow"  # One validation can override the configuration.
+        return [*super().names(instance), *(() if allowed else instance.__pydantic_extra__ or ())]
+
+    def has_defaults(self, instance: Any, names: Iterable[str]) -> bool:
+        """Reports whether fields are known to be unset and unchanged. It bypasses ``__getattribute__``."""
+        own, fields_set = (object.__getattribute__(instance, slot) for slot in ("__dict__", _FIELDS_SET))
+        for name in names:
+            default = _constant_default(self.cls.model_fields[name]) if name in own and name not in fields_set else None
+            if default is None or repr(own[name]) != repr(default()):
+                return False
+        return True
+
+    def blank(self) -> Any:
+        return object.__new__(self.cls)
+
+    def build(self, blank: Any, given: dict[str, Any], defaults: dict[str, Any], keys: Keys) -> Any:
+        values, public, attributes = {**defaults, **given}, self.cls.model_fields, self.cls.__private_attributes__
+        fields_set = given.keys() & public.keys()
+        if (listed := given.get(_FIELDS_SET)) is not None:
+            fields_set = {name for name in fields_set if keys[name] in listed} | {key[1:] for key in listed if key[:1] == "."}
+        private = {name: values[name] for name in attributes if name in values}
+        for name, info in attributes.items():
+            if name not in keys and (info.default_factory or _constant_default(info)):  # It is local to this server.
+                private[name] = info.get_default() if info.default_factory is None else info.default_factory()
+        object.__setattr__(blank, "__dict__", {name: values[name] for name in public if name in values})
+        object.__setattr__(blank, _FIELDS_SET, fields_set)
+        if not self.cls.__pydantic_root_model__:
+            object.__setattr__(blank, _EXTRA, values.get(_EXTRA))
+        if self.cls.__pydantic_post_init__ or not self.cls.__pydantic_root_model__:
+            object.__setattr__(blank, _PRIVATE, private if attributes else None)
+        return blank
+
+
+RECORD_KINDS = frozenset(record.kind for record in (ModelRecord, NamedTupleRecord, TypedDictRecord))
+
+
+def _copier(value: Any) -> Callable[[], Any]:
+    return functools.partial(copy.deepcopy, value)
+
+
+def _constant_default(info: Any) -> Optional[Callable[[], Any]]:
+    if info.default_factory is not None:
+        return info.default_factory if info.default_factory in (list, dict, tuple) else None
+    return None if info.default is sys.modules["pydantic_core"].PydanticUndefined else _copier(info.default)
+
+
+def is_model(cls: type) -> bool:
+    """Reports whether a class is a model of pydantic 2."""
+    return hasattr(cls, "__pydantic_root_model__")
+
+
+def record_of(hint: Any) -> Optional[Record]:
+    """Returns None unless a type is one of the classes of this module."""
+    if typing.get_origin(hint) is not None or not isinstance(hint, type):
+        return None
+    if is_model(hint):
+        return ModelRecord(hint)
+    if issubclass(hint, tuple) and hasattr(hint, "_fields") and typing.get_type_hints(hint).keys() >= set(hint._fields):
+        return NamedTupleRecord(hint)
+    if issubclass(hint, dict) and hasattr(hint, "__optional_keys__"):
+        return TypedDictRecord(hint)
+    return None

@@ -1,0 +1,222 @@
+"""Models of pydantic in a replicated class. Replicas get their exact contents, and run none of their code."""
+
+from __future__ import annotations
+
+import dataclasses
+import datetime
+import enum
+import functools
+import subprocess
+import sys
+import threading
+import uuid
+from typing import Annotated, Generic, Literal, Optional, TypeVar, Union
+
+import pydantic
+import pytest
+from one_replica import OneReplica, generated_values, holder, snapshot_of, start, upgraded
+from pydantic import BaseModel, Field, PrivateAttr
+
+import oarlock
+
+T = TypeVar("T")
+ran = []  # The names of the models' functions that have run.
+
+
+def fresh_id():
+    ran.append("factory")
+    return uuid.uuid4()
+
+
+class Line(BaseModel, frozen=True):
+    kind: Literal["line"] = "line"
+    counts: list[Annotated[int, Field(gt=0)]] = [1]
+
+
+class Order(BaseModel, extra="allow", validate_assignment=True):
+    id: uuid.UUID = Field(default_factory=fresh_id)
+    customer: str = Field("", alias="who")
+    due: Optional[pydantic.AwareDatetime] = None
+    parts: list[Union[Line, Order]] = Field(default_factory=list)
+    _token: uuid.UUID = PrivateAttr(default_factory=fresh_id)
+    _later: int
+
+    @pydantic.field_validator("customer")
+    @classmethod
+    def stamp(cls, value):
+        ran.append("validator")
+        return f"{value} {uuid.uuid4()}"
+
+    def model_post_init(self, context):
+        ran.append("post_init")
+
+    @functools.cached_property
+    def size(self):
+        return len(self.parts)
+
+
+class Page(BaseModel, Generic[T]):
+    items: list[T]
+
+
+class Numbers(pydantic.RootModel[list[int]]):
+    pass
+
+
+def exactly(model):
+    return model, model.model_fields_set, model.model_dump(exclude_unset=True), repr(model)
+
+
+@pytest.mark.parametrize("rules", ["finalized", "level 1", "legacy"])
+def test_a_model_arrives_exactly_and_runs_no_code(rules):
+    due = datetime.datetime(2030, 1, 1, tzinfo=datetime.timezone.utc)
+    models = [Order(), Order(who="a", due=due, parts=[Line(), Order(who="b")], colour=["red"]), Page[Line](items=[Line()]), Numbers([1])]
+    models[0]._later = 5
+    ran.clear()
+    client = OneReplica(holder(Union[Order, Page[Line], Numbers, None], None), rules)
+    with client.connect() as proxy:
+        for model in models:
+            assert exactly(proxy.put(model)) == exactly(model)
+            client.restart()
+            assert exactly(proxy.get()) == exactly(client.replica.state.value) == exactly(model)
+            assert exactly(oarlock.decode_call(client.kind, client.commands[-1]).arguments["value"]) == exactly(model)
+    assert ran == []
+
+
+def test_the_hash_covers_all_that_a_model_holds():
+    replica, hashes = oarlock.Replica(holder(Optional[Order], None)), set()
+    order = replica.state.value = Order()
+    for name, value in [("due", None), ("colour", 1), ("_later", 1), ("_token", uuid.uuid4()), ("customer", "a")]:
+        hashes.add(replica.state_hash())
+        setattr(order, name, value)
+    assert len(hashes | {replica.state_hash()}) == 6
+    before = snapshot_of(replica)
+    assert order.size == 0 and snapshot_of(replica) == before
+
+
+def test_a_state_keeps_shared_and_cyclic_models():
+    client, order = OneReplica(holder(list[Order], [])), Order()
+    order.parts.append(order)
+    client.replica.state.value = [order, order]
+    client.restart()
+    first, second = client.replica.state.value
+    assert first is second is first.parts[0]
+
+
+def test_undeclared_data_of_a_model_is_not_lost_in_silence():
+    client, line = OneReplica(holder(Line, Line())), Line().model_copy(update={"colour": "red"})
+    with client.connect() as proxy, pytest.raises(TypeError, match="Line has no colour"):
+        proxy.put(line)
+    client.replica.state.value = line
+    with pytest.raises(TypeError, match="Holder.value has the attribute colour"):
+        client.snapshot()
+
+
+class Before(BaseModel):
+    name: str = ""
+
+
+class After(Before):
+    id: uuid.UUID = Field(default_factory=fresh_id)
+    _token: uuid.UUID = PrivateAttr(default_factory=fresh_id)
+
+
+class Noted(Before):
+    notes: list[str] = ["none"]
+
+
+def test_a_new_field_with_a_factory_has_one_value_on_all_replicas():
+    client = OneReplica(holder(Before, Before()))
+    with client.connect() as proxy:
+        proxy.put(Before(name="a"))
+    items, kind = client.replica.schema(), holder(After, After())
+    replayed, restored = start(oarlock.Replica(kind), items), start(oarlock.Replica(kind), items, source=client.replica)
+    replayed.apply(oarlock.Entry(1, 1, 0, client.commands[-1]))
+    for replica in (replayed, restored):
+        replica.change_schema(replica.schema())
+        value = replica.state.value
+        assert (value.name, value.id.int, value._token.int, value.model_fields_set) == ("a", 0, 0, {"name"})
+        with pytest.raises(oarlock.RejectedError, match="needs Id"):
+            replica.admit(client.commands[-1])
+
+
+def test_a_new_field_is_gated_and_an_old_caller_leaves_it_unset():
+    old = holder(Before, Before())
+    client = OneReplica(old)
+    with upgraded(client, holder(Noted, Noted())) as proxy:
+        assert proxy.put(Noted(name="a")) == Noted(name="a") == proxy.get()
+        assert client.replica._readable is None  # The query has needed no copy of the state.
+        with pytest.raises(TypeError, match="has no Notes"):
+            proxy.put(Noted(notes=[]))
+        client.replica.state.value.notes = []
+        client.replica.change_schema(client.replica.schema())
+        assert exactly(proxy.get()) == exactly(Noted(name="a"))
+        with oarlock.connect(old, client) as old_proxy:
+            assert exactly(old_proxy.put(Before(name="b"))) == exactly(Before(name="b"))
+        assert exactly(proxy.get()) == exactly(Noted(name="b"))
+
+
+class Guarded(BaseModel):
+    _lock: object = PrivateAttr(default_factory=threading.Lock)
+
+
+def test_a_local_private_attribute_comes_from_its_default():
+    with pytest.raises(TypeError, match="Holder.value._lock is of type"):
+        holder(Optional[Guarded], None)
+    client = OneReplica(holder(Optional[Guarded], None, local=["Guarded._lock"]))
+    with client.connect() as proxy:
+        proxy.put(Guarded())
+    client.restart()
+    assert not client.replica.state.value._lock.locked()
+
+
+@dataclasses.dataclass
+class Wrapper:
+    inner: Noted
+
+    def __post_init__(self):
+        self.inner.name += "!"
+        self.inner.notes.append("wrapped")
+
+
+def test_a_constructor_changes_a_model_only_once():
+    client, wrapper = OneReplica(holder(Optional[Wrapper], None)), Wrapper(Noted())
+    with client.connect() as proxy:
+        assert proxy.put(wrapper) == wrapper
+    client.restart()
+    assert client.replica.state.value == wrapper
+
+
+@pydantic.dataclasses.dataclass
+class Validated:
+    count: Annotated[int, Field(gt=0)]
+
+
+def test_a_dataclass_of_pydantic_is_still_validated_by_the_replicas():
+    client, value = OneReplica(holder(Optional[Validated], None)), Validated(1)
+    assert "state.Value object" in client.replica.schema()
+    value.count = 0
+    with client.connect() as proxy, pytest.raises(oarlock.CommandError, match="ValidationError"):
+        proxy.put(value)
+
+
+class Colour(enum.Enum):
+    RED = "red"
+
+
+class Unfit(BaseModel, use_enum_values=True):
+    site: pydantic.HttpUrl
+    colour: Colour
+
+
+def test_a_model_is_refused_with_the_types_to_use():
+    with pytest.raises(TypeError, match=r"2 reasons:\n.*site .*use str\n.*colour .*use a Literal"):
+        holder(Optional[Unfit], None)
+
+
+def test_the_checks_generate_models():
+    assert Order in map(type, generated_values(holder(Optional[Order], None)))
+
+
+def test_oarlock_does_not_import_pydantic():
+    subprocess.run([sys.executable, "-c", "import sys, oarlock.collections, oarlock.testing; sys.exit('pydantic' in sys.modules)"], check=True)
