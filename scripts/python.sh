@@ -12,6 +12,7 @@ python=${PYTHON:-python3}
 library=$PWD/build/lib/liboarlock.so.1
 venv=$PWD/build/venv
 wanted="pytest==8.4.2 pytest-xdist==3.8.0 hypothesis==6.141.1 mypy==1.18.2 setuptools==80.9.0 gunicorn==23.0.0" # the last versions for Python 3.9
+wanted="$wanted pydantic==2.12.5" # only for tests and examples: oarlock does not need it
 wanted="$wanted pysyncobj==0.3.17" # only for bench/bindings
 missing=0
 
@@ -52,7 +53,7 @@ types() {
 
 # These files need most of the processor time, so the short part leaves them out.
 slow_files='checks|collections|collections_interrupts|documents|durable|lifecycle|moving_in|mypy_plugin|pod|shortcuts|web_workers|wheel'
-slow_files="/test_($slow_files|replicated_(calls|edits|objects|properties|released)).py"
+slow_files="/test_($slow_files|replicated_(calls|edits|objects|properties|pydantic|released|types)).py"
 files() { (cd bindings/python && printf '%s\n' tests/test_*.py | grep -E "$1" "$slow_files"); }
 examples="../../examples/python-jobs ../../examples/python-broken ../../examples/python-sqlite"
 
