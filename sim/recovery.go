@@ -55,7 +55,9 @@ func (w *world) runRecoveryPhase() {
 	w.waitFor(within+w.plan.JoinTimeout, checkRepaired, w.pendingRepair)
 	w.checkRepairsReplacedOwnStore()
 	w.waitFor(within+w.plan.JoinTimeout, checkChangeCompletes, w.pendingChange)
-	w.waitFor(within, checkPriority, w.wrongLeaderPriority)
+	// A leader delays the transfer by a multiple of the election timeout in force.
+	raised := w.plan.longestTimeout() - timeout
+	w.waitFor(within+priorityDelayTimeoutsMax*raised, checkPriority, w.wrongLeaderPriority)
 	if w.failure != nil {
 		return
 	}
