@@ -32,6 +32,10 @@ const (
 
 var errLinkReplaced = errors.New("the server did not answer in time, so the client switched to a different connection")
 
+// busyWait returns busyTimeout, doubled for each busy server that the route has left in vain. Leaving a server cancels the
+// reads that it has accepted, and those may take longer than busyTimeout on every server.
+func (r *route) busyWait() time.Duration { return busyTimeout << min(r.busyFailovers, 5) }
+
 // pingDelay returns how long l may be silent before it is pinged.
 func (c *core) pingDelay(l *link) time.Duration {
 	return min(pingIntervalMin<<min(l.idlePings, 4), pingIntervalMax, c.options.SilenceMax/3)
@@ -172,6 +176,9 @@ func (c *core) assignReadyLink(l *link) {
 // for its responses. Without those responses, commands that have no session would end with an unknown outcome.
 func (c *core) replaceActiveLink(l *link) {
 	previous := l.route.active
+	if l.route.anyServer && previous.busyFailoverAt != 0 {
+		l.route.busyFailovers++
+	}
 	c.startDraining(previous)
 	l.route.active = l
 	if l.route.anyServer || c.now >= c.pingDeadline(previous) {

@@ -447,3 +447,32 @@ func TestFormerLeaderMayFinishAResponseThatKeepsArriving(t *testing.T) {
 	s.succeed(one, executed)
 	require.NoError(t, s.completed["executed"].Err)
 }
+
+// Every server accepts one read, which takes 700 ms, and refuses the other as busy.
+func TestSlowReadSurvivesFailoversBetweenBusyServers(t *testing.T) {
+	s := newCoreDriver(t, coreOptions{Addresses: threeAddresses, ReadFrom: ReadAny, Seed: 1, BackoffMin: time.Millisecond, BackoffMax: 20 * time.Millisecond})
+	s.startQuery("slow", Consistency{})
+	s.startQuery("refused", Consistency{})
+	var accepted wire.ClientRequest
+	var acceptedAt time.Duration
+	var id connID
+	for dials := 0; len(s.completed) == 0; s.advanceTime(10 * time.Millisecond) {
+		require.Less(t, s.now, 10*time.Second, "the client leaves every server before it can answer")
+		if dials < len(s.dials) {
+			dials = len(s.dials)
+			id, _ = s.connectWithIndexes()
+		}
+		for s.answerPings(id); len(s.sent[id]) > 0; s.answerPings(id) {
+			if r := s.takeRequest(id, wire.MethodQuery); string(r.Body) == "slow" {
+				accepted, acceptedAt = r, s.now
+			} else {
+				s.fail(id, r, ErrBusy)
+			}
+		}
+		if s.now-acceptedAt >= 700*time.Millisecond {
+			s.respondWithIndex(id, accepted, 1)
+		}
+	}
+	require.Contains(t, s.completed, "slow")
+	require.NoError(t, s.completed["slow"].Err)
+}

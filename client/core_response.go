@@ -95,7 +95,7 @@ func (c *core) recordSuccess(k *call) {
 	k.link.route.resetFailures()
 	k.link.idlePings = 0
 	if k.op != OpStatus { // a server reports its status even if it can serve nothing else
-		k.link.busyFailoverAt = 0
+		k.link.busyFailoverAt, k.link.route.busyFailovers = 0, 0
 	}
 	k.link.route.activeServedCall = k.link == k.link.route.active
 	if k.window != nil {
@@ -237,7 +237,7 @@ func (c *core) rerouteAfterError(l *link, err error) {
 		c.followRedirect(l, hint)
 	case wire.CodeBusy, wire.CodeUnknown, wire.CodeSequence:
 		if wire.CodeOf(err) == wire.CodeBusy && l.busyFailoverAt == 0 {
-			l.busyFailoverAt = c.now + busyTimeout
+			l.busyFailoverAt = c.now + r.busyWait()
 		}
 		if c.now >= r.pausedUntil {
 			r.pausedUntil = c.now + c.nextRetryDelay(r)

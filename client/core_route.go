@@ -61,6 +61,8 @@ type route struct {
 	// only its text and never its class.
 	lastError     error
 	noLeaderError error // the latest ErrNoLeader since the last success
+	// busyFailovers counts the busy servers that the route has left since a call was last served.
+	busyFailovers int
 }
 
 // resetFailures clears the retry state after a success.

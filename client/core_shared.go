@@ -55,7 +55,7 @@ func (c *core) admit(l *link, bytes int) bool {
 	// Schedule a failover if cancelled calls that are stuck on this server have used up the group's share of the socket. No
 	// new request can be sent, so the client would never be redirected to a new leader.
 	if l.inFlight.length == 0 && l.channel.requests > 0 && l.busyFailoverAt == 0 {
-		l.busyFailoverAt = c.now + busyTimeout
+		l.busyFailoverAt = c.now + l.route.busyWait()
 	}
 	return false
 }
