@@ -344,3 +344,15 @@ func TestSuccessorWaitsForVotesThatAreSlowerThanTheLeadersQuorum(t *testing.T) {
 		require.Equal(t, RoleLeader, successor.h.node.role, name)
 	}
 }
+
+func TestPreferredLeaderIsNotDelayedByATimeoutThatHasFallen(t *testing.T) {
+	p := startScripted(t, 3, nil, nil)
+	term := p.becomeLeader(2, 3)
+	n := p.h.node
+	n.leadership.nextPriorityTransferAt = p.now + transferDelayTimeouts*2*RaisedTimeoutMax // as if elected with the longest timeout
+	for end := p.now + 2*n.priorityTransferDelay(); p.now < end && n.leadership.transfer == nil; {
+		p.runFor(n.config.HeartbeatInterval)
+		p.receive(2, Message{Type: MessageHeartbeatResponse, Term: term, Round: n.leadership.round, Match: 1, Applied: 1, Priority: 1})
+	}
+	require.NotNil(t, n.leadership.transfer)
+}

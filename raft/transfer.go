@@ -356,6 +356,8 @@ func (n *Node) maybeStartTransfer() {
 		return
 	}
 	at := n.memberships[len(n.memberships)-1]
+	// The timeout may have fallen since the delay was chosen, for example after an election during a disk stall.
+	n.leadership.nextPriorityTransferAt = min(n.leadership.nextPriorityTransferAt, now+n.priorityTransferDelay())
 	if now < n.leadership.nextPriorityTransferAt || at.Membership.Changing() || at.Index > n.commit || !n.ownTermCommitted() {
 		return
 	}
