@@ -103,7 +103,8 @@ class DeclaredErrors:
             self._add(kind.__name__, cls)
         annotated = [t for _, cls in sorted(self.classes.items()) for t in _annotated_types(cls, kind, describer)]
         self.items = {*map(_item_of, self.classes.values()), *(item for t in annotated for item in items_of(t))}
-        self.types = _own_types([*annotated, *roots])
+        self.roots = [*annotated, *roots]
+        self._types = [*_FORM_TYPES, *_own_types(self.roots)]
 
     def _add(self, owner: str, cls: Any) -> None:
         if not _is_declarable(cls):
@@ -147,7 +148,7 @@ class DeclaredErrors:
             return _SEQUENCES[name](map(self._decode, contents))
         if name == "dict":
             return dict(map(self._decode, contents))
-        found = {t.cls: t for t in (*_FORM_TYPES, *self.types) if t.cls.__name__ == name}
+        found = {t.cls: t for t in self._types if t.cls.__name__ == name}
         if len(found) != 1:
             raise TypeError(f"it has {len(found)} types with the name {name:.100}")
         return decoder(found.popitem()[1], Rules.RESULT)(contents)
@@ -215,5 +216,6 @@ class ActiveErrors:
 
     @functools.cached_property
     def _encoders(self) -> dict[type, Convert]:
-        active = {t.cls: t for t in self._declared.types if f"{t.path} {t.kind}" in self._schema.items}
-        return {t.cls: encoder(t) for t in (*_FORM_TYPES, *map(self._schema.restrict, active.values()))}
+        own = _own_types(map(self._schema.restrict, self._declared.roots))
+        active = {t.cls: t for t in own if f"{t.path} {t.kind}" in self._schema.items}
+        return {t.cls: encoder(t) for t in (*_FORM_TYPES, *active.values())}

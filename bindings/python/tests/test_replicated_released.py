@@ -16,6 +16,7 @@ from one_replica import announce, snapshot_of, start
 from released_edits import EDITS, history_of_edit
 from released_faults import CALLS, Cinema, execute, started
 from released_shop import run, serving
+from test_replicated_errors import Stock
 
 import oarlock
 
@@ -124,6 +125,27 @@ def test_the_release_reads_a_snapshot_of_level_2(release, package_of_the_release
         f"s = r.state; print(({shown}), end='')"
     )
     assert output_of(package_of_the_release, program, snapshot_of(replica)).decode() == str(eval(shown, {"s": replica.state}))
+
+
+CALLER = """
+import dataclasses, oarlock
+@oarlock.replicated
+@dataclasses.dataclass
+class Stock:
+    @oarlock.command
+    def fail(self, case: str) -> None: ...
+with oarlock.connect(Stock, input(), timeout=None) as stock:
+    try:
+        stock.fail("constructor")
+    except oarlock.CommandError as error:
+        print(error)
+"""
+
+
+def test_a_caller_of_the_release_gets_the_text_of_a_declared_exception(package_of_the_release, make_config, tmp_path):
+    make_config().write(path := tmp_path / "cluster.toml")
+    with oarlock.serve(Stock, path, 1):
+        assert output_of(package_of_the_release, CALLER, bytes(path)) == b"Short: 0.10 missing\n"
 
 
 GENERATED = """
