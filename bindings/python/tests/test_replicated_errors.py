@@ -11,8 +11,9 @@ import threading
 import uuid
 from dataclasses import dataclass
 from decimal import Decimal
-from typing import Optional
+from typing import NamedTuple, Optional, Union
 
+import pydantic
 import pytest
 from conftest import TIMEOUT
 from one_replica import OneReplica, start
@@ -33,6 +34,23 @@ class Shelf:
     """Only the annotation of an exception names this class."""
 
     number: int
+
+
+class Card(pydantic.BaseModel):
+    number: str
+
+
+class Cash(NamedTuple):
+    amount: Decimal
+
+
+@dataclass
+class Bundle:
+    content: Union[Card, Cash, Bundle, None] = None
+
+
+class Unpaid(Exception):
+    bundle: Bundle
 
 
 class OutOfStock(ValueError):
@@ -80,12 +98,19 @@ def cycle():
     return value
 
 
-DECLARED = [OutOfStock, Short, Expired, Slotted, Locked, Refusal]
+def cyclic_bundle():
+    bundle = Bundle()
+    bundle.content = bundle
+    return bundle
+
+
+DECLARED = [OutOfStock, Short, Expired, Slotted, Locked, Refusal, Unpaid]
 EXACT = {
     "no arguments": OutOfStock,
     "values": lambda: OutOfStock("a", Size.SMALL, {(1, 2): [uuid.UUID(int=1), b"x", None]}, ("list", [])),
     "constructor": lambda: Short(Shelf(3), missing=Decimal("0.10")),
     "frozen dataclass": lambda: Expired(day=datetime.date(2024, 2, 29)),
+    "domain model": lambda: Unpaid(Card(number="1"), Cash(Decimal(2)), Bundle(Bundle(Card(number="3")))),
     "slots": lambda: Slotted("k"),
     "errno": lambda: Locked(errno.EACCES, "locked", "door"),
     "no errno": lambda: Locked("locked"),
@@ -95,6 +120,7 @@ UNSENT = {
     "lock": lambda: Short(Shelf(1), missing=threading.Lock()),
     "set": lambda: Short(Shelf(1), missing={1}),
     "cycle": lambda: Short(Shelf(1), missing=cycle()),
+    "cyclic object": lambda: Short(Shelf(1), missing=cyclic_bundle()),
     "surrogate": lambda: Short(Shelf(1), missing=["\ud800"]),
     "wrong field": lambda: Short(Shelf(1), missing=Shelf("one")),
     "size": lambda: Short(Shelf(1), missing=1, cause="x" * 70_000),
@@ -216,7 +242,7 @@ def test_a_caller_without_the_declaration_gets_the_text():
 def test_the_active_schema_decides_the_result_and_not_the_program(case):
     text, details = unpack(answer_of(Stock, Stock, case))
     assert details and answer_of(Stock, Before, case) == answer_of(Before, Before, case) == pack([text, None])
-    if case != "constructor":  # Before does not know the class Shelf.
+    if case not in ("constructor", "domain model"):  # Before does not know the classes of their values.
         assert answer_of(Before, Stock, case) == pack([text, details])
 
 
