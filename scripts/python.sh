@@ -12,7 +12,7 @@ python=${PYTHON:-python3}
 library=$PWD/build/lib/liboarlock.so.1
 venv=$PWD/build/venv
 wanted="pytest==8.4.2 pytest-xdist==3.8.0 hypothesis==6.141.1 mypy==1.18.2 setuptools==80.9.0 gunicorn==23.0.0" # the last versions for Python 3.9
-wanted="$wanted pydantic==2.12.5" # only for tests and examples: oarlock does not need it
+wanted="$wanted pydantic==2.12.5 fastapi==0.128.0 uvicorn==0.39.0" # only for tests and examples: oarlock does not need them
 wanted="$wanted pysyncobj==0.3.17" # only for bench/bindings
 missing=0
 
