@@ -42,6 +42,11 @@ SHAPES = {
     "deque": Shape("deque[int]", "deque([N], 2)", "X.append(n)"),
     "Dict": Shape("Dict", "Dict()", "X['before'], X['n'] = X.copy(), n; X['before'].pop('before', 0)", "dict(X)"),
     "Set": Shape("Set", "Set()", "X |= {f'{n}{c}' for c in 'abcde'}", "list(X)"),
+    "union": Shape("list[Union[int, str, Point]]", "[N]", "X.append([n, str(n), Point(n)][n - 1])", "shown(X)"),
+    "model": Shape("Order", "Order(count=N)", "X.count += n; X.tags.append(n); X._seen = n", "shown(X)"),
+    "TypedDict": Shape("Line", "{'count': N}", "X['count'] += n; X['point'] = Point(n)", "shown(X)"),
+    "Mapping": Shape("Final[Mapping[tuple[int, str], Sequence[int]]]", "{(0, 'a'): (N,)}", "X[len(X), 'a'] = [n]"),
+    "tree": Shape("Tree", "Tree(N)", "X.kids = [Tree(n, X.kids)]", "shown(X)"),
     "set": Shape("", "{N}", "X.add(n)", "sorted(X)"),
     "iterator": Shape("", "itertools.count(N)", "next(X)"),
 }
@@ -54,6 +59,13 @@ PLACES = {
     "inner attribute": ("Item", False, ["int", "set"]),
     "subclass field": ("Special", True, ["int", "counter", "deque"]),
 }
+
+
+# The members that the union Payment can have, with a value of each. A release lists their first and present names.
+PAYMENTS = {
+    "Card": "Card(N)", "Cash": "Cash(N)", "int": "N", "str": "str(N)", "Point": "Point(N)", "Tree": "Tree(0, [Tree(N)])",
+    "Line": "{'point': Point(N), 'count': N}", "Order": "Order(tags=[N])", "Stamped": "Stamped(text='N')",
+}  # fmt: skip
 
 
 class Slot(NamedTuple):
@@ -83,6 +95,7 @@ class Release(NamedTuple):
     commands: tuple[str, ...] = ("change",)  # Callers use the last one.
     unused: int = 0  # The number of further fields in the subclass, which no command changes.
     late: str = "last"  # The name of an attribute that only a command sets.
+    members: tuple[tuple[str, str], ...] = (("Card", "Card"), ("int", "int"), ("Stamped", "Stamped"))  # See PAYMENTS.
     cause: Optional[str] = None  # The manual forbids this release. Its refusal or problem must match this pattern.
 
 
@@ -114,6 +127,9 @@ def allowed_edits(draw, release, name):
         release._replace(unused=release.unused + 1),
         release._replace(strict=True),
     ]
+    added = draw(st.sampled_from([(first, first) for first in PAYMENTS if first not in dict(release.members)]))
+    edits += [release._replace(members=tuple(draw(st.permutations([*release.members, added]))))] * 2
+    edits.append(release._replace(members=tuple((first, name if first == "Card" else now) for first, now in reversed(release.members))))
     if slot.place == "field" or (slot.place == "attribute" and release.strict):
         edits += [_replaced(release, slot, slot._replace(number=slot.number + 100))] * 2
     edits += [_replaced(release, own, own._replace(place="inner field")) for own in release.slots if own.owner == "Special"] * 2
@@ -127,6 +143,7 @@ def forbidden_edits(draw, release, replays_checked):
         _replaced(release, slot, slot._replace(name="wrong", declared=False), cause=slot.first),
         release._replace(slots=(*release.slots, Slot("wrong", "wrong", "attribute", "iterator")), cause="wrong"),
         release._replace(late="latest", cause="last.*latest"),
+        release._replace(members=release.members[1:], cause=f"Union.{release.members[0][0]}"),
     ]
     if slot.place in ("field", "inner field"):
         edits.append(_replaced(release, slot, cause=slot.first))
@@ -154,13 +171,59 @@ class Set(dict):
     def __ior__(self, other):
         return Set.fromkeys([*self, *sorted(other)])
 """
+# FIELDS stands for further fields, which these classes gain whenever the subclass does.
+DOMAIN = """
+import uuid
+from collections.abc import Mapping, Sequence
+from typing import Final, NamedTuple, TypedDict, Union
+from pydantic import BaseModel, Field, field_validator
+from typing_extensions import TypeAliasType
+class Point(NamedTuple):
+    x: int FIELDS
+    def show(self): return 'Point', self.x
+class Line(TypedDict, total=False):
+    count: int
+    point: Point
+class Order(BaseModel):
+    count: int = 0; tags: list[int] = [] FIELDS
+    _seen: int = 0
+    def show(self): return 'Order', self.count, self.tags, self._seen, sorted(self.model_fields_set)
+class Stamped(BaseModel):
+    text: str
+    id: uuid.UUID = Field(default_factory=uuid.uuid4)
+    stamp = field_validator('text')(lambda text: f'{text} {uuid.uuid4()}')
+    def show(self): return 'Stamped', self.text, self.id
+@dataclass
+class Tree:
+    n: int; kids: list = field(default_factory=list) FIELDS
+    def show(self): return 'Tree', self.n, shown(self.kids)
+Tree.__annotations__['kids'] = list[Tree]
+@dataclass
+class Card:
+    n: int FIELDS
+    def show(self): return 'Card', self.n
+@dataclass
+class Cash:
+    n: int
+    def show(self): return 'Cash', self.n
+def shown(value):
+    if type(value) is dict:
+        return {key: shown(item) for key, item in value.items()}
+    return list(map(shown, value)) if type(value) is list else value.show() if hasattr(value, 'show') else value
+"""
 STATE = """
     total: int = 0
     items: list[Item] = field(default_factory=list)
+    payments: list[Payment] = field(default_factory=list)
+
+    @command
+    def pay(self, payment: Payment) -> Payment:
+        self.payments = [*self.payments[-5:], payment]
+        return payment
 
     @query
     def show(self) -> list[dict[str, str]]:
-        return [{'total': repr(self.total), **self.values()}, *(item.values() for item in self.items)]
+        return [{'total': repr(self.total), 'payments': repr(shown(self.payments)), **self.values()}, *(item.values() for item in self.items)]
 
     def change_all(self, n):
         self.items = [*self.items[-3:], Item(), Special()]
@@ -191,8 +254,15 @@ def _class_source(release, owner, plain):
     return f"@dataclass\nclass {owner}{'(Item)' * is_subclass}:" + "".join(f"\n    {line}" for line in lines)
 
 
+def _domain_source(release):
+    source = DOMAIN.replace(" FIELDS", "".join(f"; unused{i}: int = 0" for i in range(release.unused)))
+    union = ", ".join(first for first, _ in release.members)
+    return f"{source}Card.__name__ = {dict(release.members).get('Card', 'Card')!r}\nPayment = TypeAliasType('Payment', Union[{union}])"
+
+
 def _module(release, plain):
-    parts = [HEAD, PLAIN if plain else REPLICATED, *(_class_source(release, owner, plain) for owner in ("Item", "Special", "State")), STATE]
+    parts = [HEAD, PLAIN if plain else REPLICATED, _domain_source(release)]
+    parts += [*(_class_source(release, owner, plain) for owner in ("Item", "Special", "State")), STATE]
     for version, factor in enumerate(release.factors, 1):
         mark, name = ("command", "add") if plain or version == 1 else (f"command(replaces='add', version={version})", f"add{version}")
         parts.append(f"    @{mark}\n    def {name}(self, n: int) -> int: self.total += n * {factor}; return self.total")
@@ -209,7 +279,12 @@ class Application:
     def __init__(self, release):
         self.release, self.module, self.plain = release, _module(release, False), _module(release, True)
         renamed = {f"{slot.owner}.{slot.first}": slot.name for slot in release.slots if slot.name != slot.first and slot.declared}
+        renamed.update({f"Union.{first}": name for first, name in release.members if name != first})
         self.kind = oarlock.replicated(strict=release.strict, dropped=release.dropped, renamed=renamed)(self.module.State)
+
+    def payment(self, member, n):
+        """Returns a value of a member of the union."""
+        return eval(PAYMENTS[member].replace("N", str(n)), vars(self.module))
 
     def replica(self):
         return _Replica(self)
@@ -221,6 +296,7 @@ class Application:
             if hasattr(old, names.get(slot.first, "")):
                 setattr(new, slot.name, getattr(old, names[slot.first]))
         if hasattr(old, "items"):
+            new.payments = old.payments
             new.total, new.items = old.total, [self.adopt(item, release) for item in old.items]
         return new
 

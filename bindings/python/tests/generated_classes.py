@@ -7,6 +7,7 @@ therefore do the same to the fields that both have, and each also changes its ot
 from __future__ import annotations
 
 import collections
+import collections.abc
 import dataclasses
 import datetime
 import decimal
@@ -15,7 +16,10 @@ import itertools
 import random
 import sys
 import uuid
-from typing import Any, NamedTuple, Optional
+from typing import Any, NamedTuple, Optional, Union
+
+import pydantic
+from typing_extensions import TypedDict  # Before Python 3.12, pydantic refuses that of the module typing.
 
 import oarlock
 
@@ -66,6 +70,11 @@ SCALARS = {
     uuid.UUID: [uuid.UUID(int=0), uuid.UUID(int=2**128 - 1)],
 }  # fmt: skip
 PLAIN = [int, float, bool, str, bytes]
+DOMAIN_HINTS = {
+    "TypedDict": lambda item: TypedDict("Keys", {"key_0": item, "key_1": item}, total=False),
+    "Sequence": lambda item: collections.abc.Sequence[item], "Mapping": lambda item: collections.abc.Mapping[str, item],
+    "tuple keys": lambda item: dict[tuple[int, Colour], item],
+}  # fmt: skip
 
 
 def labelled(value, note):
@@ -122,12 +131,31 @@ class Record:
     members: list[Member]
     options: dict[str, bool]
     doubles: bool  # The class has a __post_init__ that changes a field each time it runs.
+    base: Optional[type] = None  # BaseModel or tuple, if it is not a dataclass.
 
 
-def random_root(rng: random.Random, generations: int) -> Record:
+def random_root(rng: random.Random, generations: int, domain: bool = False) -> Record:
+    """With ``domain``, it also has the types that oarlock 0.4.0 refuses."""
     numbers = itertools.count()
 
+    def domain_record(depth, added):
+        base = rng.choice([None, pydantic.BaseModel, tuple])
+        record = Record(f"Class{next(numbers)}", members(depth - 1, added), {}, base is None and rng.random() < 0.3, base)
+        if base is None:
+            record.members.append(Member(f"field{next(numbers)}", ("recursion", record), rng.choice([0, 0, 1])))
+        return record
+
+    def domain_shape(depth, added):
+        kind = rng.choice(["record", "record", "union", "union", "TypedDict", "Sequence", "Mapping", "tuple keys"])
+        if kind == "record":
+            return domain_record(depth, added)
+        if kind == "union":
+            return kind, *rng.sample(list(SCALARS), 2), ("list", int), domain_record(depth, added), domain_record(1, added)
+        return kind, shape(depth - 1, added)
+
     def shape(depth, added):
+        if domain and depth and rng.random() < 0.5:
+            return domain_shape(depth, added)
         kind = rng.choice(["record", "record", "list", "dict", "pair", "tuple", "optional", *[None] * 2]) if depth else None
         if kind == "record":
             options = rng.choice([{}, {}, {"frozen": True}, {"slots": True} if sys.version_info >= (3, 10) else {}])
@@ -149,6 +177,15 @@ def random_root(rng: random.Random, generations: int) -> Record:
     main = shape(3, 0)
     twin = Member("twin", main, dropped=rng.choice([1, 2, 99]))
     return Record("State", [twin, Member("main", main), Member("pool", ("list", Any)), *members(3, 0)], {}, False)
+
+
+def _define_without_dataclass(name, base, fields):
+    defaults = {field: value.default_factory() if isinstance(value, dataclasses.Field) else value for field, _, value in fields}
+    if base is pydantic.BaseModel:
+        return pydantic.create_model(name, **{field: (hint, defaults[field]) for field, hint, _ in fields})
+    cls = collections.namedtuple(name, defaults, defaults=defaults.values())
+    cls.__annotations__ = {field: hint for field, hint, _ in fields}
+    return cls
 
 
 class Program:
@@ -176,7 +213,15 @@ class Program:
             return self.classes.get(shape) or self._define(shape)
         if not isinstance(shape, tuple):
             return shape
+        if shape[0] == "recursion":
+            return Any  # The class does not exist yet.
         kind, *inner = shape[0], *map(self._hint, shape[1:])
+        if kind == "union":
+            renamed = [member for member in shape[-2:] if member.doubles and self.generation]
+            self._renamed.update({f"Union.{member.name}v0": self.classes[member].__name__ for member in renamed})
+            return Union[tuple(inner[self.generation :] + inner[: self.generation])]
+        if kind in DOMAIN_HINTS:
+            return DOMAIN_HINTS[kind](inner[0])
         if kind == "optional":
             return Optional[inner[0]]
         return {"list": list, "dict": dict}.get(kind, tuple)[(*inner, *[...] * (kind == "tuple"))]
@@ -190,8 +235,13 @@ class Program:
                 self._renamed[f"{name}.{member.first_name}"] = member.name(self.generation)
             default = dataclasses.field(default_factory=lambda member=member: self.initial(member))
             fields.append((member.name(self.generation), self._hint(member.shape), default))
+        if record.base is not None:
+            self.classes[record] = _define_without_dataclass(name, record.base, fields)
+            return self.classes[record]
         namespace = {"__post_init__": lambda self: object.__setattr__(self, "weight", self.weight * 2)} if record.doubles else {}
         self.classes[record] = dataclasses.make_dataclass(name, fields, namespace=namespace, **record.options)
+        if record.members[-1].shape == ("recursion", record) and record.members[-1] in self.members(record):
+            self.classes[record].__annotations__[record.members[-1].first_name] = list[self.classes[record]]
         return self.classes[record]
 
     def initial(self, member: Member) -> Any:
@@ -216,15 +266,21 @@ class Program:
             return self._exact_value(rng.choice([*PLAIN, ("list", Any), ("dict", str, Any)]), key + "a", rare)
         if isinstance(shape, Record):
             values = {m.name(self.generation): self.value(m.shape, key + m.first_name, rare) for m in self.members(shape)}
-            return self.classes[shape](**values)
+            return getattr(self.classes[shape], "model_construct", self.classes[shape])(**values)
         if not isinstance(shape, tuple):
             return rng.choice(SCALARS[shape])
+        if shape[0] == "union":
+            return self.value(rng.choice(shape[1:]), key + "|", rare)
+        if shape[0] == "recursion":
+            return [self.value(shape[1], f"{key}^{i}", rare) for i in range(rng.randrange(3) if key.count("^") < 2 else 0)]
         items = [self.value(shape[-1], f"{key}/{i}", rare) for i in range(rng.randrange(3))]
+        if shape[0] in ("TypedDict", "Mapping", "tuple keys"):
+            return dict(zip([(1, Colour.PAIR), (0, Colour.RED)] if shape[0] == "tuple keys" else ["key_1", "key_0"], items))
         if shape[0] == "dict":
             return dict(zip(rng.sample(SCALARS[shape[1]], 2), items))
         if shape[0] == "pair":
             return self.value(shape[1], key + "<", rare), self.value(shape[2], key + ">", rare)
-        return {"list": items, "tuple": tuple(items), "optional": items[0] if items else None}[shape[0]]
+        return {"list": items, "Sequence": items, "tuple": tuple(items), "optional": items[0] if items else None}[shape[0]]
 
     def _change(self, shape, value, key: str) -> None:
         rng = random.Random(key)
@@ -235,14 +291,15 @@ class Program:
                     setattr(value, name, value.main)
                 elif member.first_name == "pool":
                     value.pool = [value.main, *value.pool][: random.Random(inner).randrange(3)] if self._rare else []
-                elif random.Random(inner + "?").random() < 0.25:
+                elif random.Random(inner + "?").random() < 0.25 and shape.base is not tuple:
                     object.__setattr__(value, name, self.value(member.shape, inner, self._rare))
                 else:
                     self._change(member.shape, getattr(value, name), inner)
-            if rng.random() < self._rare and hasattr(value, "__dict__"):
+            if rng.random() < self._rare and hasattr(value, "__dict__") and shape.base is None:
                 object.__setattr__(value, "extra", self.value(Any, key + "x", self._rare))
-        elif isinstance(shape, tuple) and shape[0] == "optional":
-            self._change(shape[1], value, key)
+        elif isinstance(shape, tuple) and shape[0] in ("optional", "union"):
+            for member in shape[1:]:
+                self._change(member, value, key)
         elif isinstance(shape, tuple) and type(value) in (list, dict, tuple):
             for i, item in enumerate(list(value.values() if type(value) is dict else value)):
                 self._change(shape[min(i + 1, 2)] if shape[0] == "pair" else shape[-1], item, f"{key}/{i}")
@@ -257,14 +314,15 @@ class Program:
 
         def visit(value):
             cls = type(value)
-            if dataclasses.is_dataclass(cls) or isinstance(value, (list, dict, set, collections.deque, bytearray)):
+            if dataclasses.is_dataclass(cls) or isinstance(value, (list, dict, set, collections.deque, bytearray, pydantic.BaseModel)):
                 if id(value) in seen:
                     return "again", seen[id(value)]
                 seen[id(value)] = len(seen)
             if cls in records:
                 members = [m for m in self.members(records[cls]) if wanted(m)]
                 fields = {m.first_name: visit(getattr(value, m.name(self.generation))) for m in members}
-                return records[cls].name, value.weight, fields, visit(getattr(value, "extra", "none"))
+                given = [m.first_name for m in members if m.name(self.generation) in getattr(value, "model_fields_set", ())]
+                return records[cls].name, value.weight, fields, visit(getattr(value, "extra", "none")), given
             if isinstance(value, dict):
                 contents = [(visit(key), visit(item)) for key, item in value.items()]
             elif isinstance(value, (list, tuple, collections.deque)):

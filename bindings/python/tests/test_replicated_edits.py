@@ -21,7 +21,7 @@ from hypothesis import strategies as st
 from one_replica import snapshot_of, start
 
 import oarlock
-from oarlock import _initial, _lower_levels, _replicated, _schema, _state
+from oarlock import _initial, _lower_levels, _records, _replicated, _schema, _state
 from oarlock._msgpack import pack
 from oarlock._replicated import decode_answer
 from oarlock.testing import Cluster
@@ -214,8 +214,24 @@ class Rollouts:
         self.plain, self.active = new.adopt(self.plain, self.active.release), new
         self.call()
 
+    def pay(self, n):
+        """Sends a member of the union, and each member that is not active yet."""
+        active = dict(self.active.release.members)
+        payment = self.active.payment(self.draw(st.sampled_from(sorted(active))), n)
+        method = _replicated.get_model(self.active.kind).methods["pay"]
+        assert method.decode_result(decode_answer(self.group.propose(method.encode_call((payment,), {})))) == self.plain.pay(payment)
+        for caller in set(self.running.values()):
+            for member in dict(caller.release.members).keys() - active.keys():
+                command = _replicated.get_model(caller.kind).methods["pay"].encode_call((caller.payment(member, n),), {})
+                try:
+                    refusal = self.group.propose(command).decode(errors="replace")
+                except oarlock.RejectedError as error:
+                    refusal = str(error)
+                assert f"{member} is not a member of the union" in refusal
+
     def call(self):
         name, n = self.active.release.commands[-1], self.draw(st.integers(1, 3))
+        self.pay(n)
         assert decode_answer(self.group.propose(pack({"Method": name, "Args": {"N": n}}))) == getattr(self.plain, name)(n)
         for server, application in self.running.items():
             assert decode_answer(self.group.query(server, SHOW)) == application.adopt(self.plain, self.active.release).show()
@@ -258,6 +274,18 @@ def test_a_replay_on_another_initial_value_is_reported(place):
         group.expect(Application(Release((slot._replace(number=100),), strict=False, cause="initial (value|state)")))
 
 
+class _TrustingMethod(oarlock._replica._ActiveMethod):
+    def __init__(self, model, schema, kind, name):
+        members = [item for item in model.items if " member=" in item or "|" in item]
+        super().__init__(model, _schema.Schema([*schema.items, *members]), kind, name)
+
+
+def _validating_build(record, blank, given, defaults, keys, build=_records.ModelRecord.build):
+    model = build(record, blank, given, defaults, keys)
+    vars(model).update(vars(record.cls(**vars(model))))
+    return model
+
+
 BUGS = {
     "the constructor acts twice": (_initial.InitialStates, "create", lambda self, level: _lower_levels.initial_state(self._root)),
     "an inner call runs version 1": (_replicated, "dispatch_versions", lambda kind: None),
@@ -269,6 +297,8 @@ BUGS = {
     "a renamed field of a subclass is not listed": (_state.Reader, "undeclared_renames", lambda self: []),
     "a renamed attribute of a command is not listed": (_state, "mentions", lambda *_: True),
     "a field that moves into a base class is reset": (oarlock._replica, "own_names", lambda root: {}),
+    "a new member of a union does not wait for the schema": (oarlock._replica, "_ActiveMethod", _TrustingMethod),
+    "a validator runs on the replicas": (_records.ModelRecord, "build", _validating_build),
     "a read shows an inactive field": (oarlock._inactive, "_is_initial", lambda *_: True),
 }
 

@@ -38,9 +38,10 @@ def change(rng, *replicas):
 
 @pytest.mark.parametrize("level", [0, 1, 2])
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_restored_replica_equals_one_that_replayed(seed, level):
+@pytest.mark.parametrize("domain", [False, True])
+def test_a_restored_replica_equals_one_that_replayed(seed, level, domain):
     rng, legacy = random.Random(seed), level == 0
-    program = Program(random_root(rng, GENERATIONS), 0, rng.choice([0, 0.02] if legacy else [0.1, 0.4]))
+    program = Program(random_root(rng, GENERATIONS, domain), 0, rng.choice([0, 0.02] if legacy else [0.1, 0.4]))
     items = None if legacy else oarlock.Replica(program.kind).schema()
     replayed, restored = start(program.kind, items, level=level), start(program.kind, items, level=level)
     for replica in (replayed, restored):
@@ -60,9 +61,10 @@ def test_a_restored_replica_equals_one_that_replayed(seed, level):
 
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("level", [1, 2])
-def test_replicas_agree_through_rolling_upgrades(seed, level):
+@pytest.mark.parametrize("domain", [False, True])
+def test_replicas_agree_through_rolling_upgrades(seed, level, domain):
     rng = random.Random(seed)
-    root, rare = random_root(rng, GENERATIONS), rng.choice([0, 0.1])
+    root, rare = random_root(rng, GENERATIONS, domain), rng.choice([0, 0.1])
     programs = [Program(root, generation, rare) for generation in range(GENERATIONS)]
     items = oarlock.Replica(programs[0].kind).schema()
     current = start(programs[0].kind, items, level=level)
@@ -110,9 +112,10 @@ def test_warnings_name_exactly_the_fields_whose_initial_values_depend_on_the_lev
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_the_hash_changes_with_the_values_of_fields(seed):
+@pytest.mark.parametrize("domain", [False, True])
+def test_the_hash_changes_with_the_values_of_fields(seed, domain):
     rng = random.Random(seed)
-    program = Program(random_root(rng, GENERATIONS), 0, 0)
+    program = Program(random_root(rng, GENERATIONS, domain), 0, 0)
     replica, states = oarlock.Replica(program.kind), {}
     for _ in range(10):
         change(rng, replica)
