@@ -39,7 +39,7 @@ type decoder struct {
 	typed    bool  // the snapshot has a schema, so use a type's own decoding method only if node.paired
 	query    bool  // the input is a query, whose fields are checked against the program, not the schema
 	discards bool  // only check the input: store no strings, byte slices or map entries
-	budget   int64 // bytes of memory that decoded values may still allocate; 0 means no limit
+	budget   int64 // bytes of memory that decoded values may still allocate; 0 means no limit, also for exponents
 
 	depth     int
 	seen      []bool // for each snapshot struct being decoded, which of its stored fields have been read
@@ -482,6 +482,9 @@ func (d *decoder) storedFields(n *node, v reflect.Value, length int64) error {
 
 // callLibrary uses the msgpack library to decode a value whose type has its own decoding method.
 func (d *decoder) callLibrary(n *node, v reflect.Value) (err error) {
+	if d.budget != 0 && n.expandsExponent && hasLargeExponent(d.reader) {
+		return errExponent
+	}
 	end := len(d.data)
 	if ahead := d.reader; !d.snapshot {
 		// Check the lengths first, because the msgpack library allocates what a header announces even if the input is shorter.

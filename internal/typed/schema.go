@@ -52,6 +52,7 @@ type node struct {
 	zeroEncoding    []byte  // in the state: see zeroEncodingOf
 	ignoresEncoder  bool    // in a result: the lone encoding method is not used
 	reachesInactive bool    // a value may contain a field that is not active
+	expandsExponent bool    // the type's decoding method may parse a big.Rat or a big.Float
 	risk            string  // in a call: why the encoding method may lose data, and the remedy; or ""
 	omitted         [][]int // in a call: see omittedFields
 
@@ -181,6 +182,7 @@ func (r *tree) newNode(t reflect.Type, path string) *node {
 	}
 	n := &node{methods: methodsOf(t), typ: t, kind: t.Kind(), bytes: isBytes(t), path: path, zeroEncoding: zeroEncodingOf(t)}
 	n.ignoresEncoder = r.strict && r.role == resultRoot && n.isEnum()
+	n.expandsExponent = n.decoder != noMethod && reaches(t, parsesExponent, map[reflect.Type]bool{})
 	r.hasDecoder = r.hasDecoder || n.decoder != noMethod
 	r.hasMethods = r.hasMethods || n.any()
 	r.hasOpaque = r.hasOpaque || n.paired && isOpaque(t)
