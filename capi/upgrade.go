@@ -107,13 +107,14 @@ func (m hostMachine) Inspect() statemachine.Inspection {
 	panicIfFailed(err)
 	var report struct {
 		Problems      []string `json:"problems"`
+		Notes         []string `json:"notes"`
 		Dropped       []string `json:"dropped"`
 		AttributeHash uint64   `json:"attribute_hash"`
 	}
 	if err := json.Unmarshal(text, &report); err != nil {
 		panicIfFailed(fmt.Errorf("the report of inspect is invalid: %w", err))
 	}
-	return statemachine.Inspection{Problems: report.Problems, Dropped: report.Dropped, AttributeHash: report.AttributeHash}
+	return statemachine.Inspection{Problems: report.Problems, Notes: report.Notes, Dropped: report.Dropped, AttributeHash: report.AttributeHash}
 }
 
 // ChangeSchema implements statemachine.Typed.

@@ -17,8 +17,9 @@ type inspection struct {
 	basePart
 	isLayer  bool
 	problems []string // the machine's problems that the status lists
-	notes    []string // the machine's CallProblems, which the status shows as notes
 	dropped  []string // the active fields that the program drops
+
+	callProblems, notes []string // the machine's texts that the status shows as notes
 
 	rulesChange raft.Index // the latest change of the rules for which a snapshot was requested
 	refused     raft.Index // the latest snapshot that a member could not fetch
@@ -38,8 +39,10 @@ func (p *inspection) turn(time.Duration) {
 	r := p.r
 	found := r.applier.Inspection()
 	p.relist(&r.shared.problems, p.problems, found.Problems)
-	p.relist(&r.shared.notes, p.notes, found.CallProblems)
-	p.dropped, p.problems, p.notes = found.Dropped, found.Problems, found.CallProblems
+	p.relist(&r.shared.notes, p.callProblems, found.CallProblems)
+	p.relist(&r.shared.notes, p.notes, found.Notes)
+	p.dropped, p.problems = found.Dropped, found.Problems
+	p.callProblems, p.notes = found.CallProblems, found.Notes
 	if at := r.applier.LastRulesChange(); at > p.rulesChange && at <= r.applied {
 		p.rulesChange = at
 		r.snapshots.suggest(at)

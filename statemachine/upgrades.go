@@ -99,6 +99,9 @@ type Inspection struct {
 	// FieldHashes has hashes of single fields, as of the latest StateHash. If a new program lacks a part of the active
 	// schema, a replay compares the fields that both programs have hashed.
 	FieldHashes map[string]uint64
+	// Notes describes events that a correct program can cause too, such as a write to a field that is not active yet.
+	// The server logs them as warnings and shows them as notes. Unlike CallProblems, they do not fail a test of smtest.
+	Notes []string
 }
 
 // SchemaBytesMax is the maximum total length of the items of a schema.

@@ -1,6 +1,7 @@
 package typed
 
 import (
+	"fmt"
 	"reflect"
 	"slices"
 )
@@ -8,6 +9,8 @@ import (
 // Commands may write to a field that is not active yet, but snapshots omit it and its activation resets it. So readers get
 // a view of the state in which the field has its initial value. Resetting the state itself would make later results depend
 // on which replica has served a read.
+//
+// Go has no way to notice a write to a field, so finding one takes a walk. Commands never walk (decision 131).
 
 // markInactive sets reachesInactive in the given nodes. It repeats until nothing changes, because types can be recursive.
 func markInactive(nodes map[*node]bool) {
@@ -29,13 +32,41 @@ func (s *State) Read() any {
 	if !n.reachesInactive {
 		return s.value
 	}
-	if s.view == nil {
-		root := reflect.New(n.typ).Elem()
-		root.Set(s.root)
-		resetInactive(n, root)
-		s.view = s.codec.valueOf(root)
+	if s.view != nil {
+		return s.view
 	}
+	if hasOnlyInitial(n, s.root) {
+		s.view = s.value
+		return s.view
+	}
+	root := reflect.New(n.typ).Elem()
+	root.Set(s.root)
+	hideInactive(n, root)
+	s.view = s.codec.valueOf(root)
 	return s.view
+}
+
+// hideInactive is like resetInactive, but shares each outermost container that has nothing to hide.
+func hideInactive(n *node, v reflect.Value) {
+	if n.kind != reflect.Struct {
+		if !hasOnlyInitial(n, v) {
+			resetInactive(n, v)
+		}
+		return
+	}
+	for _, f := range n.listed {
+		if f.active {
+			hideInactive(f.node, f.of(v))
+		} else {
+			f.reset(v)
+		}
+	}
+}
+
+// reset sets this field of the struct v to its initial value.
+func (f *field) reset(v reflect.Value) {
+	v.FieldByIndex(f.index).SetZero()
+	f.initialize(v)
 }
 
 // resetInactive initializes the inactive fields in v, a shallow copy of a part of the state. It copies the maps and slices
@@ -48,8 +79,7 @@ func resetInactive(n *node, v reflect.Value) {
 			if f.active {
 				resetInactive(f.node, f.of(v))
 			} else {
-				v.FieldByIndex(f.index).SetZero()
-				f.initialize(v)
+				f.reset(v)
 			}
 		}
 	case v.Len() == 0:
@@ -71,4 +101,156 @@ func resetInactive(n *node, v reflect.Value) {
 			resetInactive(n.elem, v.Index(i))
 		}
 	}
+}
+
+// An inactiveWalk finds the inactive fields that a reader could tell from their initial values.
+type inactiveWalk struct {
+	// found receives such a field, the node of its struct, and its value. It returns false to end the walk.
+	found func(n *node, f *field, value reflect.Value) bool
+	// spare holds an unused variable for the elements of each map, or the walk would allocate one for every nested map.
+	spare map[*node]reflect.Value
+}
+
+// hasOnlyInitial reports whether all inactive fields in v have their initial values.
+func hasOnlyInitial(n *node, v reflect.Value) bool {
+	w := inactiveWalk{found: func(*node, *field, reflect.Value) bool { return false }}
+	return w.value(n, v)
+}
+
+// value walks v, which is addressable. It returns false if w.found has ended the walk.
+func (w *inactiveWalk) value(n *node, v reflect.Value) bool {
+	switch {
+	case !n.reachesInactive:
+	case n.kind == reflect.Struct:
+		return w.structure(n, v)
+	case v.Len() == 0:
+	case n.kind == reflect.Map:
+		return w.mapping(n, v)
+	default:
+		for i := range v.Len() {
+			if !w.value(n.elem, v.Index(i)) {
+				return false
+			}
+		}
+	}
+	return true
+}
+
+func (w *inactiveWalk) structure(n *node, v reflect.Value) bool {
+	for _, f := range n.listed {
+		if f.active {
+			if f.node.reachesInactive && !w.value(f.node, f.of(v)) {
+				return false
+			}
+		} else if value := f.of(v); !f.isInitial(value) && !w.found(n, f, value) {
+			return false
+		}
+	}
+	return true
+}
+
+func (w *inactiveWalk) mapping(n *node, v reflect.Value) bool {
+	element := w.spare[n]
+	if !element.IsValid() {
+		element = reflect.New(n.elem.typ).Elem()
+	}
+	delete(w.spare, n) // A recursive type reaches this node again.
+	for entries := v.MapRange(); entries.Next(); {
+		element.SetIterValue(entries)
+		if !w.value(n.elem, element) {
+			return false
+		}
+	}
+	if w.spare == nil {
+		w.spare = map[*node]reflect.Value{}
+	}
+	w.spare[n] = element
+	return true
+}
+
+// isInitial reports whether no reader can tell a value of this field from the result of initialize.
+func (f *field) isInitial(value reflect.Value) bool {
+	if !f.initial.IsValid() {
+		return isBlank(value)
+	}
+	// Only DeepEqual tells nil from empty, and only the hash tells the sign of a zero.
+	return reflect.DeepEqual(value.Addr().Interface(), f.initial.Addr().Interface()) && hashOf(f.node, value) == f.initialHash()
+}
+
+// isBlank reports whether v equals what makeMaps makes of a zero value.
+func isBlank(v reflect.Value) bool {
+	switch kind := v.Kind(); {
+	case kind == reflect.Map && v.CanSet():
+		return !v.IsNil() && v.Len() == 0
+	case kind == reflect.Array:
+		for i := range v.Len() {
+			if !isBlank(v.Index(i)) {
+				return false
+			}
+		}
+	case kind == reflect.Struct:
+		for i := range v.NumField() {
+			if !isBlank(v.Field(i)) {
+				return false
+			}
+		}
+	default:
+		return isZero(v)
+	}
+	return true
+}
+
+func (f *field) initialHash() uint64 {
+	if f.initial.IsValid() {
+		return hashOf(f.node, f.initial)
+	}
+	blank := reflect.New(f.typ).Elem()
+	makeMaps(blank)
+	return hashOf(f.node, blank)
+}
+
+// findInactiveWrites adds to s.written the inactive fields whose reset would lose data. It compares hashes, which ignore
+// what holds no data, such as the difference between nil and empty.
+func (s *State) findInactiveWrites() {
+	if !s.trees.state.root.reachesInactive {
+		return
+	}
+	h, initial, written := newHasher(), map[*field]uint64{}, map[*field]bool{}
+	w := inactiveWalk{found: func(n *node, f *field, value reflect.Value) bool {
+		if _, known := initial[f]; !known {
+			initial[f] = f.initialHash()
+		}
+		if !written[f] && h.value(f.node, value) != initial[f] {
+			written[f] = true
+			s.written = append(s.written, n.path+"."+f.name)
+		}
+		return true
+	}}
+	w.value(s.trees.state.root, s.root)
+	s.written = sortedSet(s.written)
+}
+
+// discardInactiveWrites records that the fields in s.written were reset.
+func (s *State) discardInactiveWrites() {
+	s.discarded = sortedSet(slices.Concat(s.discarded, s.written))
+	s.written = nil
+}
+
+func sortedSet(paths []string) []string {
+	slices.Sort(paths)
+	return slices.Compact(paths)
+}
+
+// inactiveNotes describes the writes to inactive fields. They are not problems, because a program may fill a new field
+// in existing commands, and need only the later values.
+func (s *State) inactiveNotes() (notes []string) {
+	for _, path := range s.written {
+		notes = append(notes, fmt.Sprintf("commands have written to %s, which is not active yet, so a restart or its activation discards "+
+			"the values; if you need them, declare a version with Model.Version, and write the field only in that version", path))
+	}
+	for _, path := range s.discarded {
+		notes = append(notes, fmt.Sprintf("the values that commands wrote to %s before it was active were discarded; "+
+			"if you need them, write them again once it is active, or fill it in the migration of a new version", path))
+	}
+	return notes
 }

@@ -28,10 +28,12 @@ func (c *Codec) recordLosses(r *tree, e *encoder) {
 }
 
 // Inspect returns what the model cannot keep: the state, if the last Hash has found that snapshots fail, the types
-// of which a value has changed in a call of this process, and the parts of active calls that the program lacks.
+// of which a value has changed in a call of this process, the parts of active calls that the program lacks, and the
+// values of inactive fields.
 func (s *State) Inspect() statemachine.Inspection {
 	found := statemachine.Inspection{
 		Dropped: s.trees.state.dropped, SchemaBlocker: s.pendingEnum(), CallProblems: s.trees.callGaps(), FieldHashes: s.fieldHashes,
+		Notes: s.inactiveNotes(),
 	}
 	if s.unstorable != nil {
 		found.Problems = []string{"snapshots fail: " + s.unstorable.Error()}

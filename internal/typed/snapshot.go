@@ -22,6 +22,7 @@ func (s *State) Snapshot() ([]byte, error) {
 // Capture is like Snapshot, but the result refuses to write bytes that Restore would reject. It decodes them only when it
 // is written, so commands do not wait for that.
 func (s *State) Capture() (statemachine.Snapshot, error) {
+	s.findInactiveWrites()
 	data, err := s.Snapshot()
 	if err != nil {
 		return nil, err
@@ -73,6 +74,7 @@ func (s *State) Restore(snapshot []byte) error {
 		return d.explain(err)
 	}
 	s.setRoot(root)
+	s.discardInactiveWrites()
 	s.used, s.unstorable = true, nil
 	return nil
 }

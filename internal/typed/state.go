@@ -25,6 +25,9 @@ type State struct {
 	unstorable  error             // why snapshots fail, if Hash or ChangeSchema has found that they do
 	fieldHashes map[string]uint64 // from the last Hash, by schema item
 
+	written   []string // the paths of the inactive fields in which a walk has found data
+	discarded []string // the paths of the fields that have lost such data
+
 	timers []*Timers            // the Timers fields of root, in the order of Codec.timers
 	topics *statemachine.Topics // the Topics field of root, or nil if it has none
 
@@ -126,12 +129,15 @@ func (s *State) ChangeSchema(next []string) error {
 		return err
 	}
 	if s.items != nil && slices.ContainsFunc(t.state.items, func(item string) bool { return has(next, item) && !has(s.items, item) }) {
+		s.written = nil // Commands may have removed the data again.
+		s.findInactiveWrites()
 		// Reload the state to reset the new fields. Some replicas have written to them, while others have restored a
 		// snapshot without them.
 		if s.unstorable = s.reload(); s.unstorable != nil {
 			// Reset the fields directly. Returning the error would stop every replica, and again after each restart.
 			resetInactive(s.trees.state.root, s.root)
 			s.setRoot(s.root)
+			s.discardInactiveWrites()
 		}
 	}
 	if err := s.detectLegacyEmpty(t.state); err != nil {
@@ -145,8 +151,10 @@ func has(sorted []string, item string) bool {
 	return found
 }
 
-// Hash returns a hash of the active fields of the state. It also finds out, for Inspect, whether snapshots would fail.
+// Hash returns a hash of the active fields of the state. It also finds out, for Inspect, whether snapshots would fail,
+// and whether commands have written to inactive fields.
 func (s *State) Hash() uint64 {
+	s.findInactiveWrites()
 	h := newHasher()
 	leaves := s.trees.state.leaves
 	h.leafSums, s.fieldHashes = make([]uint64, len(leaves)), make(map[string]uint64, len(leaves))
@@ -182,7 +190,8 @@ func (s *State) Admit(call Call, command []byte, scratch any) error {
 	}
 	d := s.commandDecoder(call, command)
 	d.discards = !r.hasDecoder
-	// Limit memory here, but not when executing a command: the sizes of types differ between builds, so replicas could disagree.
+	// Limit memory and exponents here, but not when executing a command: the sizes of types differ between builds, so replicas
+	// could disagree, and a log may hold entries from before a limit.
 	d.budget = memoryBudget(command)
 	return d.explain(d.decode(r.root, reflect.ValueOf(scratch).Elem()))
 }

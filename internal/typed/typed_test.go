@@ -144,6 +144,8 @@ func TestRestoredStateEqualsReplayedStateAcrossSchemaChanges(t *testing.T) {
 			written := clone(replayed.root).Addr().Interface()
 			require.Equal(t, restored.Modify(), replayed.Read(), "a read shows no inactive field")
 			require.Equal(t, written, replayed.Modify(), "a read changes nothing")
+			restored.Hash()
+			require.Empty(t, restored.Inspect().Notes)
 			next := replayed.codec.Schema()
 			require.NoError(t, replayed.ChangeSchema(next))
 			require.NoError(t, restored.ChangeSchema(next))

@@ -498,6 +498,7 @@ typedef struct oar_state_machine {
     /* Since ABI 1.5. Optional; for libraries that derive a schema from types. Appends a JSON object to `report`, in
      * which every key is optional:
      *   - "problems": texts for the server's status. Each names a field that a snapshot cannot keep, and a remedy.
+     *   - "notes": texts that the server logs as warnings and shows as notes. Libraries up to 0.4.0 ignore them.
      *   - "dropped": the names of the active schema's state fields that this program does not store.
      *   - "attribute_hash": a 64-bit hash of data that the last state_hash left out. A difference is only reported.
      *

@@ -2,6 +2,8 @@ package series
 
 import (
 	"context"
+	"sync"
+	"sync/atomic"
 
 	"github.com/oarlock/oarlock/statemachine"
 )
@@ -10,6 +12,23 @@ import (
 type Release struct {
 	New      func() statemachine.StateMachine
 	Commands map[string]Caller
+	Reads    *Reads
+}
+
+// Reads counts the queries that get a state which no command has seen. After a command, such a state is a copy.
+type Reads struct {
+	live   sync.Map
+	copies atomic.Int64
+}
+
+// Command records the state that a command gets.
+func (r *Reads) Command(state any) { r.live.Store(state, nil) }
+
+// Query records the state that a query gets.
+func (r *Reads) Query(state any) {
+	if _, live := r.live.Load(state); !live {
+		r.copies.Add(1)
+	}
 }
 
 // Message is the argument and the result of every command.

@@ -103,14 +103,19 @@ func (o *rollout) deploy(next int) {
 	}
 	for i, id := range order {
 		step(id, next)
+		if o.r.IntN(2) == 0 {
+			o.checkInactiveFields(next)
+		}
 		if back := order[o.r.IntN(i+1)]; o.plain.active != o.series[next] && o.r.IntN(3) == 0 {
 			step(back, next-1)
 			step(back, next)
 		}
 	}
 	if held {
+		written := o.checkInactiveFields(next)
 		o.upgrade(client.UpgradeRelease)
 		o.plain.activate(o.series[next])
+		o.checkDiscarded(written)
 		o.exercise()
 	}
 }

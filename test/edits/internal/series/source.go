@@ -60,7 +60,7 @@ func (s *source) model() {
 			s.line("empty.%s = %s.Put(%d)", f.name, f.kind, f.initial)
 		}
 	}
-	s.line("m := oarlock.ModelOf(empty)")
+	s.line("m, reads := oarlock.ModelOf(empty), new(Reads)")
 	if s.lossy { // Defer the encoding, because nothing can be declared after it.
 		s.line(`defer oarlock.NewQuery(m, "lossy", func(*state, Shouted) (int, error) { return 0, nil }).Encode("a")`)
 	} else {
@@ -74,7 +74,8 @@ func (s *source) model() {
 		s.steps(v.migration, "0", "_ =")
 		s.line("}\nreturn nil\n}, nil)")
 	}
-	s.line("m.Query = func(s *state, _ []byte) ([]byte, error) {\ncells := map[Cell]int{}\nfor i := range %d {\nr := s.Rows[i]\n_ = r", rows)
+	s.line("m.Query = func(s *state, _ []byte) ([]byte, error) {\nreads.Query(s)")
+	s.line("cells := map[Cell]int{}\nfor i := range %d {\nr := s.Rows[i]\n_ = r", rows)
 	for _, f := range s.fields {
 		row := "i"
 		if !f.inRow {
@@ -83,7 +84,7 @@ func (s *source) model() {
 		s.line("cells[Cell{Field: %q, Row: %s}] = %s", f.stored, row, f.get())
 	}
 	s.line("}\nreturn fmt.Append(nil, cells), nil\n}")
-	s.line("return Release{New: m.New, Commands: map[string]Caller{")
+	s.line("return Release{New: m.New, Reads: reads, Commands: map[string]Caller{")
 	for _, name := range s.commands {
 		s.command(name)
 	}
@@ -116,7 +117,7 @@ func (s *source) command(name string) {
 			s.line(`return c, errors.New("not in this version")`)
 			continue
 		}
-		s.line("i := c.Row")
+		s.line("reads.Command(s)\ni := c.Row")
 		s.steps(v.bodies[name], "int(c.Number)", "result :=")
 		s.line("c.Number = %s(result)\nreturn c, nil", s.number)
 	}
