@@ -144,6 +144,9 @@ func (n *Node) measurePreVote(now time.Duration, m *Message) {
 	if m.Reject || n.leader != (peer{}) || askedAt == 0 || askedAt < n.delays.validFrom || askedAt > now {
 		return
 	}
+	if m.Term != n.hardState.Term+1 {
+		return // That election did not need the answer, and no later answer may come to replace it.
+	}
 	needed := NeededTimeout(now-askedAt, max(time.Duration(m.Time), n.delays.sync.median()))
 	if needed > n.delays.needed || m.From == n.delays.source {
 		n.learnTimeout(m.From, needed)

@@ -356,3 +356,15 @@ func TestPreferredLeaderIsNotDelayedByATimeoutThatHasFallen(t *testing.T) {
 	}
 	require.NotNil(t, n.leadership.transfer)
 }
+
+// Server 2 was paused, and grants a pre-vote for a term that has meanwhile begun without it.
+func TestPreVoteForAnEarlierElectionRaisesNoTimeout(t *testing.T) {
+	p := startScripted(t, 3, nil, nil)
+	p.runFor(time.Millisecond)
+	p.h.expireElectionTimer()
+	request := p.takeSentTo(2, MessagePreVoteRequest)[0]
+	p.receive(3, Message{Type: MessageHeartbeatRequest, Term: request.Term, Round: 1})
+	p.runFor(3 * time.Second)
+	p.receive(2, Message{Type: MessagePreVoteResponse, Term: request.Term, Round: request.Round})
+	require.Equal(t, p.h.node.config.ElectionTimeoutMin, p.h.node.timeoutMin())
+}
