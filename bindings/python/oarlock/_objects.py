@@ -80,7 +80,7 @@ class Undo:
             if isinstance(value, (list, tuple, set, deque)):
                 contents = list(value)
                 pending += contents
-            elif isinstance(value, dict) or is_model(type(value)) or (dataclasses.is_dataclass(value) and not isinstance(value, type)):
+            elif isinstance(value, dict) or (dataclasses.is_dataclass(value) and not isinstance(value, type)) or is_model(type(value)):
                 contents = dict(value if isinstance(value, dict) else attributes_of(value))
                 pending += contents.values()
             self._saved[id(value)] = value, contents

@@ -26,6 +26,7 @@ An item is a path, a space and a fact. Snapshots and logs contain the items, so 
 from __future__ import annotations
 
 import dataclasses
+import functools
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Optional
 
@@ -152,7 +153,11 @@ class Schema:
 
     def restrict(self, t: Type) -> Type:
         """Returns a type without the fields, and the members of unions, that are outside this schema."""
-        return self._restrict(t).linked()
+        restricted, outer = self._restrict(t).linked(), functools.cache(self.restrict)
+        for inner in restricted.walk():
+            if inner.target is not None and len(inner.target.path) < len(t.path):  # It repeats a type around ``t``.
+                object.__setattr__(inner, "target", outer(inner.target))
+        return restricted
 
     def _restrict(self, t: Type) -> Type:
         if self._kind(t.path) != t.kind:

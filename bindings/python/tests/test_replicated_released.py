@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import gzip
 import io
 import json
@@ -9,6 +10,8 @@ import os
 import shutil
 import subprocess
 import sys
+from collections.abc import Mapping, Sequence
+from typing import Union
 
 import pytest
 from conftest import HERE, TIMEOUT, free_ports
@@ -17,6 +20,7 @@ from released_edits import EDITS, history_of_edit
 from released_faults import CALLS, Cinema, execute, started
 from released_shop import run, serving
 from test_replicated_errors import Stock
+from test_replicated_types import Expression, Point
 
 import oarlock
 
@@ -146,6 +150,35 @@ def test_a_caller_of_the_release_gets_the_text_of_a_declared_exception(package_o
     make_config().write(path := tmp_path / "cluster.toml")
     with oarlock.serve(Stock, path, 1):
         assert output_of(package_of_the_release, CALLER, bytes(path)) == b"Short: 0.10 missing\n"
+
+
+PLAIN_CALLER = """
+import dataclasses, oarlock
+@oarlock.replicated
+@dataclasses.dataclass
+class Till:
+    @oarlock.command
+    def add(self, amounts: list[int], note: str = "") -> dict[str, int]: ...
+with oarlock.connect(Till, input(), timeout=None) as till:
+    print(till.add([1, 2]))
+"""
+
+
+@oarlock.replicated
+@dataclasses.dataclass
+class Till:
+    amounts: list[Union[int, Expression, Point]] = dataclasses.field(default_factory=list)
+
+    @oarlock.command
+    def add(self, amounts: Sequence[int], tip: Union[int, Point] = Point(1)) -> Mapping[str, int]:
+        self.amounts += [*amounts, tip]
+        return {"count": len(self.amounts)}
+
+
+def test_a_caller_of_the_release_works_with_a_class_that_has_newer_types(package_of_the_release, make_config, tmp_path):
+    make_config().write(path := tmp_path / "cluster.toml")
+    with oarlock.serve(Till, path, 1):  # The servers lack the note, so the caller reads the schema and omits it.
+        assert output_of(package_of_the_release, PLAIN_CALLER, bytes(path)) == b"{'count': 3}\n"
 
 
 GENERATED = """

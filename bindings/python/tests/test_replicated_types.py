@@ -19,7 +19,10 @@ import pytest
 from one_replica import OneReplica, generated_values, holder, snapshot_of, start, upgraded
 
 import oarlock
+import oarlock.collections
+from oarlock._codecs import encoder
 from oarlock._msgpack import pack, unpack
+from oarlock._schema import Schema
 
 
 @dataclass(frozen=True)
@@ -267,6 +270,46 @@ def test_a_new_field_is_inactive_at_every_depth_of_a_recursion():
         assert client.replica.state_hash() == before
         client.replica.change_schema(client.replica.schema())
         assert proxy.get().next.next == wider(3)
+
+
+def test_a_part_of_a_recursion_is_restricted_as_a_whole():
+    wider = dataclasses.make_dataclass("Node", [("colour", str, "")], bases=(Node,))
+    wider.__annotations__.update(next=Optional[wider], children=list[wider])
+    schema, state = Schema(oarlock.Replica(holder(Node, Node())).schema()), oarlock.Replica(holder(wider, wider())).model.state
+    children = state.fields[0].type.fields[2].type
+    assert encoder(schema.restrict(children))([wider(colour="red")]) == [{"Value": 0, "Next": None, "Children": []}]
+
+
+def test_a_collection_keeps_declared_classes_that_a_command_gives_it():
+    client = OneReplica(holder(tuple[oarlock.collections.Dict, Optional[Point]], (oarlock.collections.Dict(), None)))
+    client.replica.state.value[0]["a"] = Point(1)
+    client.restart()
+    assert repr(client.replica.state.value[0]["a"]) == repr(Point(1))
+    with OneReplica(oarlock.collections.Dict).connect() as sizes:
+        sizes[Size.SMALL] = 1
+        assert repr(sizes.copy()) == repr({"s": 1})
+
+
+def test_a_query_sees_neither_an_inactive_field_of_a_named_tuple_nor_its_own_keys():
+    @dataclass
+    class Counts:
+        seen: collections.defaultdict[str, int] = field(default_factory=lambda: collections.defaultdict(int))
+
+    def program(point):
+        kind = holder(tuple[point], (point(0),))
+
+        def show(self) -> str:
+            return f"{tuple(self.value[0])} {self.counts.seen['a']}"
+
+        fields = [("counts", Union[Counts, int], field(default_factory=Counts))]
+        return oarlock.replicated(dataclasses.make_dataclass("Shown", fields, bases=(kind,), namespace={"show": oarlock.query(show)}))
+
+    client = OneReplica(program(NamedTuple("Point", [("x", int)])))
+    with client.connect() as proxy:
+        assert proxy.show() == "(0,) 0" and not client.replica.state.counts.seen
+    with upgraded(client, program(Point)) as proxy:
+        client.replica.state.value = (Point(1, Decimal(5)),)
+        assert proxy.show() == "(1, Decimal('0')) 0"
 
 
 def test_a_key_of_a_typed_dict_can_be_added_but_not_dropped():
