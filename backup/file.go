@@ -9,6 +9,8 @@ import (
 	"path/filepath"
 	"runtime"
 	"syscall"
+
+	"github.com/oarlock/oarlock/internal/system/errno"
 )
 
 // Check reads a backup or a backup set to its end and verifies every byte.
@@ -122,7 +124,7 @@ func writeFile(path string, write func(to io.Writer) error, accept func(written 
 		err = file.Sync()
 	}
 	if err = errors.Join(err, file.Close()); err != nil {
-		if errors.Is(err, syscall.ENOSPC) {
+		if errno.Is(err, syscall.ENOSPC) {
 			err = fmt.Errorf("%w. %s was not changed. Free some space on its disk, or write the backup to another disk", err, path)
 		}
 		return err

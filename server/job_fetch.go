@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/panics"
+	"github.com/oarlock/oarlock/internal/system/errno"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/transport"
@@ -321,7 +322,7 @@ func (f *snapshotFetcher) finishJob(now time.Duration, j *fetchJob) {
 // once the partial file is deleted.
 func (f *snapshotFetcher) reportFailure(j *fetchJob) {
 	r, why := f.r, j.retryableErr
-	if errors.Is(why, persistentlog.ErrNoSpace) || errors.Is(why, syscall.ENOSPC) {
+	if errors.Is(why, persistentlog.ErrNoSpace) || errno.Is(why, syscall.ENOSPC) {
 		why = fmt.Errorf("group %d needs %s of free disk space for a snapshot, and as much again for a state on disk: %w",
 			r.group.ID, formatMiB(j.install.Snapshot.Size), why)
 		f.unfit = j.install.Snapshot.Index

@@ -12,6 +12,7 @@ import (
 
 	"github.com/oarlock/oarlock/cmd/oarlock/internal/inspect"
 	"github.com/oarlock/oarlock/internal/node/health"
+	"github.com/oarlock/oarlock/internal/system/errno"
 	"github.com/oarlock/oarlock/internal/text/units"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -101,7 +102,7 @@ func dialNotes(a inspect.Answer, noLeader bool) []string {
 		return []string{"the lookup of the host name timed out; check the name servers of this machine, or raise --timeout"}
 	}
 	failed, ok := errors.AsType[*net.OpError](a.Err)
-	if !ok || !noLeader || !errors.Is(failed, syscall.ECONNREFUSED) {
+	if !ok || !noLeader || !errno.Is(failed, syscall.ECONNREFUSED) {
 		return nil
 	}
 	if at, ok := failed.Addr.(*net.TCPAddr); !ok || at.IP.IsLoopback() || at.String() == a.Address {

@@ -7,11 +7,11 @@ import (
 	"net"
 	"net/netip"
 	"slices"
-	"strings"
 	"sync/atomic"
 	"syscall"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/system/errno"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/transport"
 	"github.com/oarlock/oarlock/transport/tcp"
@@ -124,7 +124,7 @@ func (w *addressWatch) loopbackNotes(ctx context.Context, peers []transport.Peer
 // refusalNotes reports peers that run, but do not listen at their address. `oarlock status` cannot ask them either.
 func (w *addressWatch) refusalNotes(peers []transport.PeerStatus) (notes []string) {
 	for _, p := range peers {
-		if strings.Contains(p.Error, syscall.ECONNREFUSED.Error()) && w.transport.VisitedBy(p.ID, p.Store) {
+		if errno.InText(p.Error, syscall.ECONNREFUSED) && w.transport.VisitedBy(p.ID, p.Store) {
 			notes = append(notes, fmt.Sprintf("server %d runs, but refuses connections at %s; it may listen on a loopback address: "+
 				"check its log, and its settings address and listen", p.ID, p.Address))
 		}

@@ -12,6 +12,7 @@ import (
 	"syscall"
 
 	"github.com/oarlock/oarlock/internal/node/certs"
+	"github.com/oarlock/oarlock/internal/system/errno"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -117,7 +118,7 @@ func (s *Server) listen(lent *lentListener, address string, files *certs.Files, 
 
 // adviseOnListen adds advice to the error of a listener whose address is not this machine's, or cannot be looked up.
 func adviseOnListen(err error, advice string) error {
-	if _, lookup := errors.AsType[*net.DNSError](err); lookup || errors.Is(err, syscall.EADDRNOTAVAIL) {
+	if _, lookup := errors.AsType[*net.DNSError](err); lookup || errno.Is(err, syscall.EADDRNOTAVAIL) {
 		return fmt.Errorf("%w; %s", err, advice)
 	}
 	return err

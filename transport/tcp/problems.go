@@ -11,6 +11,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/system/errno"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/transport"
@@ -156,7 +157,7 @@ func (w *peerHistory) diagnose(v *peerObservation, now time.Time) problemKind {
 	cut, alone := mark(&w.outboundDownSince, !v.outboundUp), mark(&w.inboundDownSince, w.hadInbound && !v.inboundUp)
 	var refused *wire.Refused
 	switch {
-	case cut && (errors.Is(v.err, syscall.ECONNREFUSED) || errors.As(v.err, &refused)):
+	case cut && (errno.Is(v.err, syscall.ECONNREFUSED) || errors.As(v.err, &refused)):
 		// Report no problem, because the network works: the server is either not running, or has refused the handshake and
 		// given a reason.
 		return problemNone

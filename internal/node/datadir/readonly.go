@@ -11,6 +11,7 @@ import (
 	"syscall"
 
 	"github.com/oarlock/oarlock/internal/store/storefile"
+	"github.com/oarlock/oarlock/internal/system/errno"
 	"github.com/oarlock/oarlock/persistentlog"
 )
 
@@ -22,7 +23,7 @@ func (d Dir) Lock() (locks []io.Closer, err error) {
 			continue // No server has opened this directory, and locking it would create the lock file.
 		}
 		lock, err := persistentlog.LockDir(dir)
-		if errors.Is(err, syscall.EROFS) {
+		if errno.Is(err, syscall.EROFS) {
 			continue // No server can run on a read-only file system.
 		}
 		if err != nil {

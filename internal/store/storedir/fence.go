@@ -1,7 +1,6 @@
 package storedir
 
 import (
-	"errors"
 	"fmt"
 	"log/slog"
 	"slices"
@@ -11,6 +10,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/system/errno"
 	"github.com/oarlock/oarlock/persistentlog"
 )
 
@@ -77,7 +77,7 @@ func (f *Fence) Check() error {
 		return nil
 	}
 	advice := "check the disk"
-	if errors.Is(cause, syscall.ENOSPC) {
+	if errno.Is(cause, syscall.ENOSPC) {
 		advice = "free space on the file system of that path"
 	}
 	return fmt.Errorf("%w: %w (%s, then start the server again)", persistentlog.ErrFenced, cause, advice)

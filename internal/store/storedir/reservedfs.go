@@ -1,12 +1,13 @@
 package storedir
 
 import (
-	"errors"
 	"io/fs"
 	"syscall"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/oarlock/oarlock/internal/system/errno"
 )
 
 const (
@@ -47,7 +48,7 @@ func WithoutReserve(f vfs.FS) vfs.FS {
 
 // IsDiskFull reports whether err indicates a full disk or an exceeded disk quota.
 func IsDiskFull(err error) bool {
-	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)
+	return errno.Is(err, syscall.ENOSPC) || errno.Is(err, syscall.EDQUOT)
 }
 
 // callWithRetry runs call, and repeats it if it fails because the disk is full.

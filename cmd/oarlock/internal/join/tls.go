@@ -12,6 +12,7 @@ import (
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/system/errno"
 )
 
 const serverFileFlags = "--server-certificate, --server-key and --server-authorities"
@@ -104,7 +105,7 @@ func isLoopback(address string) bool {
 // explainTLS adds advice to a connection error that suggests that only one side uses TLS.
 func (r *Request) explainTLS(err error) error {
 	var plain tls.RecordHeaderError
-	ended := errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, syscall.ECONNRESET)
+	ended := errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errno.Is(err, syscall.ECONNRESET)
 	switch {
 	case errors.As(err, &plain):
 		return fmt.Errorf("%w; the server does not use TLS: leave out the TLS files", err)
