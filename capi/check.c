@@ -48,6 +48,18 @@ oar_status oar_check_generate(struct oar_check *c, bool query, uint64_t random, 
     return status;
 }
 
+void oar_check_timed_out(struct oar_check *c, const char *text) {
+    oar_callback_enter();
+    c->timed_out(c->user_data, text);
+    free(oar_callback_leave());
+}
+
+void oar_check_receive_signals(const struct oar_thread *thread) {
+    if (thread == NULL) return;
+    oar_use_host_signals(thread);
+    oar_use_go_signals(thread);
+}
+
 /* ---- Public functions ---- */
 
 static oar_status check_options(const oar_check_options *o) {
@@ -57,6 +69,8 @@ static oar_status check_options(const oar_check_options *o) {
         return oar_failed(OAR_ERR_ARGUMENT, "oar_check_options.%s is NULL", o->machine == NULL ? "machine" : "machine_new");
     if ((o->previous == NULL) != (o->previous_new == NULL))
         return oar_failed(OAR_ERR_ARGUMENT, "oar_check_options has only one of previous and previous_new: set both or neither");
+    if (o->callback_timeout < 0 || (o->callback_timeout == 0) != (o->timed_out == NULL))
+        return oar_failed(OAR_ERR_ARGUMENT, "oar_check_options: set both a positive callback_timeout and timed_out, or neither");
     if (o->commands > 1000000 || o->clusters > 1000000)
         return oar_failed(OAR_ERR_ARGUMENT, "too many commands (%u) or clusters (%u): the maximum is a million of each", o->commands, o->clusters);
     if (o->clusters_from > UINT64_MAX - 1000000) /* the seeds count up from it and must not overflow */
@@ -96,6 +110,7 @@ static oar_status run_check(const oar_check_options *options, char **report, boo
     c.machine_new = o.machine_new;
     c.command = o.command;
     c.query = o.query;
+    c.timed_out = o.timed_out;
     c.user_data = previous.user_data = o.user_data;
     previous.machine_new = o.previous_new;
     oar_status status = OAR_GO(oargo_check(&c, &previous, &o, clusters, report));

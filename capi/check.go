@@ -10,6 +10,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"time"
 	"unsafe"
 
 	"github.com/oarlock/oarlock/sim"
@@ -29,6 +30,7 @@ type checkRun struct {
 	openMachines    map[*checkHost]struct{} // the state machines that have not been closed
 	threads         *checkThreads           // the threads that run callbacks; nil to use the calling thread
 	withStorage     bool                    // treat reopenable machines as Durable; false in simulations, which lack storage
+	timeout         time.Duration           // the time limit for one callback; 0 if there is none
 	abortErr        error                   // why the application aborted the run; once set, no callback is called
 }
 
@@ -50,10 +52,31 @@ func (r *checkRun) panicIfAborted() {
 	}
 }
 
+// watch applies the time limit to the named callback, until returned is called. A callback cannot be interrupted, so
+// another thread reports it to the application. If the callback returns after that, the run is aborted.
+func (r *checkRun) watch(callback string) (returned func()) {
+	if r.timeout == 0 {
+		return func() {}
+	}
+	reported := make(chan error, 1)
+	timer := time.AfterFunc(r.timeout, func() {
+		err := fmt.Errorf("%w: the callback %s did not return within %s (callback_timeout)", errTimeout, callback, r.timeout)
+		text := C.CString(err.Error())
+		defer C.free(unsafe.Pointer(text))
+		C.oar_check_timed_out(r.c, text)
+		reported <- err
+	})
+	return func() {
+		if !timer.Stop() {
+			r.abort(<-reported)
+		}
+	}
+}
+
 //export oargo_check
 func oargo_check(c, previous *C.struct_oar_check, o *C.oar_check_options, clusters C.bool, out **C.char) (status C.oar_status) {
 	defer recoverAsStatus(&status)
-	r := &checkRun{c: c, previous: previous, openMachines: make(map[*checkHost]struct{})}
+	r := &checkRun{c: c, previous: previous, timeout: time.Duration(o.callback_timeout), openMachines: make(map[*checkHost]struct{})}
 	report, failed := r.check(o, bool(clusters))
 	for h := range r.openMachines {
 		h.release()
@@ -137,6 +160,11 @@ func (r *checkRun) newMachine() statemachine.StateMachine { return r.newMachineO
 func (r *checkRun) newMachineOf(program *C.struct_oar_check) statemachine.StateMachine {
 	r.panicIfAborted()
 	r.machinesCreated++
+	factory := "machine_new"
+	if program == r.previous {
+		factory = "previous_new"
+	}
+	defer r.watch(factory)()
 	var m *C.struct_oar_machine
 	var text *C.char
 	if err := takeCallbackError(C.oar_check_new_machine(program, C.uint64_t(r.machinesCreated), &m, &text), text); err != nil {
@@ -155,6 +183,11 @@ func (r *checkRun) reopen(machine statemachine.StateMachine) (statemachine.State
 	r.panicIfAborted()
 	crashed := machine.(interface{ hostOf() host }).hostOf().(*checkHost)
 	crashed.detach()
+	reopener := "reopen"
+	if crashed.program == r.previous {
+		reopener = "previous_reopen"
+	}
+	defer r.watch(reopener)()
 	var m *C.struct_oar_machine
 	var text *C.char
 	if err := takeCallbackError(C.oar_check_reopen(crashed.program, crashed.m, r.c, &m, &text), text); err != nil {
@@ -171,6 +204,7 @@ func (r *checkRun) adopt(program *C.struct_oar_check, m *C.struct_oar_machine) s
 	h := &checkHost{run: r, program: program, m: m, push: &pushHost{m: m}, openSnapshots: make(map[*checkSnapshot]struct{})}
 	r.openMachines[h] = struct{}{}
 	v, durable := &program.vtable, r.withStorage && program.reopen != nil
+	h.durable = durable
 	return newStateMachine(h, machineFeatures{
 		durable: durable, syncs: durable && v.sync != nil,
 		scheduled: v.next_due != nil, hashed: v.state_hash != nil, concurrent: v.flags&C.OAR_MACHINE_CONCURRENT_QUERIES != 0,
@@ -185,6 +219,11 @@ func (r *checkRun) generate(query bool, random *rand.Rand) []byte {
 	if r.abortErr != nil {
 		return nil
 	}
+	generator := "oar_check_options.command"
+	if query {
+		generator = "oar_check_options.query"
+	}
+	defer r.watch(generator)()
 	var text *C.char
 	var into C.struct_oar_buf
 	defer C.oar_bytes_free(&into.bytes)

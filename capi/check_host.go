@@ -20,6 +20,8 @@ type checkHost struct {
 	m             *C.struct_oar_machine
 	push          *pushHost
 	openSnapshots map[*checkSnapshot]struct{} // snapshots that have not been closed
+	durable       bool                        // the check calls load and commit
+	inTransaction bool                        // a callback has changed the state, and commit must follow on its thread
 
 	retained      []*retainedBatch
 	retainedBytes uintptr
@@ -29,6 +31,7 @@ type checkHost struct {
 func (h *checkHost) release() {
 	if _, is := h.run.openMachines[h]; is {
 		h.detach()
+		defer h.run.watch("destroy")()
 		C.oar_check_release(h.m)
 	}
 }
@@ -44,13 +47,13 @@ func (h *checkHost) detach() {
 	}
 }
 
-// callHost runs f, which calls one of the application's callbacks. If the callback returns OAR_ERR_CANCELLED, the run is aborted.
-func (h *checkHost) callHost(f func() error) error {
+// callHost runs f, which calls the named callback. If the callback returns OAR_ERR_CANCELLED, the run is aborted.
+func (h *checkHost) callHost(callback string, f func() error) error {
 	h.run.panicIfAborted()
 	if n := len(h.retained); n > 0 && h.retained[n-1].commands != nil {
 		h.retained[n-1].copyOverwrites()
 	}
-	err := h.run.threads.run(f)
+	err := h.runOnThread(callback, f)
 	if errors.Is(err, errCancelled) {
 		h.run.abort(err)
 	}
@@ -60,9 +63,25 @@ func (h *checkHost) callHost(f func() error) error {
 	return &verbatimError{err}
 }
 
+// runOnThread runs f on the thread that is due, under the time limit.
+func (h *checkHost) runOnThread(callback string, f func() error) error {
+	defer h.run.watch(callback)()
+	if !h.inTransaction {
+		h.run.threads.advance()
+	}
+	return h.run.threads.run(f)
+}
+
+// change is callHost for a callback that begins or continues a transaction.
+func (h *checkHost) change(callback string, f func() error) error {
+	err := h.callHost(callback, f)
+	h.inTransaction = h.durable && err == nil
+	return err
+}
+
 // apply passes each batch to the application in a separate buffer; see retainedBatch.
 func (h *checkHost) apply(entries []statemachine.Entry, results [][]byte) (int, error) {
-	return len(entries), h.callHost(func() error {
+	return len(entries), h.change("apply", func() error {
 		l := &retainedBatch{buffer: entryBuffer{exact: true}}
 		h.push.entries = &l.buffer
 		_, err := h.push.apply(entries, results)
@@ -102,7 +121,7 @@ func (l *retainedBatch) copyOverwrites() {
 // query returns the callback's error, because a state machine may reject a query. If the callback misused the C
 // interface, query panics instead, because that is a bug in the state machine.
 func (h *checkHost) query(query []byte) (answer []byte, err error) {
-	err = h.callHost(func() (err error) { answer, err = h.push.query(query); return err })
+	err = h.callHost("query", func() (err error) { answer, err = h.push.query(query); return err })
 	if wrong := (*misuseError)(nil); errors.As(err, &wrong) {
 		panicIfFailed(err)
 	}
@@ -111,7 +130,7 @@ func (h *checkHost) query(query []byte) (answer []byte, err error) {
 
 func (h *checkHost) prepare() (statemachine.Snapshot, error) {
 	s := &checkSnapshot{host: h}
-	err := h.callHost(func() (err error) {
+	err := h.callHost("snapshot_prepare", func() (err error) {
 		if s.captured, err = h.push.prepare(); err == nil {
 			h.openSnapshots[s] = struct{}{}
 		}
@@ -124,7 +143,7 @@ func (h *checkHost) prepare() (statemachine.Snapshot, error) {
 }
 
 func (h *checkHost) restore(r io.Reader) error {
-	return h.callHost(func() error {
+	return h.change("restore", func() error {
 		if err := h.push.restore(r); !errors.Is(err, errSnapshotTail) {
 			return err
 		}
@@ -133,42 +152,42 @@ func (h *checkHost) restore(r io.Reader) error {
 }
 
 func (h *checkHost) nextDue() (nanos int64, due bool, err error) {
-	err = h.callHost(func() (err error) { nanos, due, err = h.push.nextDue(); return err })
+	err = h.callHost("next_due", func() (err error) { nanos, due, err = h.push.nextDue(); return err })
 	return nanos, due, err
 }
 
 func (h *checkHost) expire(index uint64, nanos int64) error {
-	return h.callHost(func() error { return h.push.expire(index, nanos) })
+	return h.change("expire", func() error { return h.push.expire(index, nanos) })
 }
 
 func (h *checkHost) hash() (hash uint64, err error) {
-	err = h.callHost(func() (err error) { hash, err = h.push.hash(); return err })
+	err = h.callHost("state_hash", func() (err error) { hash, err = h.push.hash(); return err })
 	return hash, err
 }
 
 func (h *checkHost) inspect() (report []byte, err error) {
-	err = h.callHost(func() (err error) { report, err = h.push.inspect(); return err })
+	err = h.callHost("inspect", func() (err error) { report, err = h.push.inspect(); return err })
 	return report, err
 }
 
 func (h *checkHost) setVersion(active uint64) error {
-	return h.callHost(func() error { return h.push.setVersion(active) })
+	return h.callHost("set_version", func() error { return h.push.setVersion(active) })
 }
 
 func (h *checkHost) migrate(to uint64, entry statemachine.Entry) error {
-	return h.callHost(func() error { return h.withEntryBuffer(func() error { return h.push.migrate(to, entry) }) })
+	return h.change("migrate", func() error { return h.withEntryBuffer(func() error { return h.push.migrate(to, entry) }) })
 }
 
 func (h *checkHost) setSchema(active statemachine.Schema) error {
-	return h.callHost(func() error { return h.push.setSchema(active) })
+	return h.callHost("set_schema", func() error { return h.push.setSchema(active) })
 }
 
 func (h *checkHost) changeSchema(next []string) error {
-	return h.callHost(func() error { return h.push.changeSchema(next) })
+	return h.change("change_schema", func() error { return h.push.changeSchema(next) })
 }
 
 func (h *checkHost) admit(commands []statemachine.Entry, reasons [][]byte) error {
-	return h.callHost(func() error { return h.withEntryBuffer(func() error { return h.push.admit(commands, reasons) }) })
+	return h.callHost("admit", func() error { return h.withEntryBuffer(func() error { return h.push.admit(commands, reasons) }) })
 }
 
 // withEntryBuffer runs f with a temporary entry buffer, so that f does not overwrite the batches in h.retained.
@@ -189,7 +208,7 @@ type checkSnapshot struct {
 
 // WriteTo implements statemachine.Snapshot.
 func (s *checkSnapshot) WriteTo(w io.Writer) (n int64, err error) {
-	err = s.host.callHost(func() (err error) { n, err = s.captured.WriteTo(w); return err })
+	err = s.host.callHost("snapshot_write", func() (err error) { n, err = s.captured.WriteTo(w); return err })
 	return n, err
 }
 
@@ -202,20 +221,22 @@ func (s *checkSnapshot) release() error {
 		return nil
 	}
 	delete(s.host.openSnapshots, s)
-	return s.host.run.threads.run(s.captured.Close)
+	return s.host.runOnThread("snapshot_release", s.captured.Close)
 }
 
 func (h *checkHost) markedTopics() *statemachine.Topics { return h.push.markedTopics() }
 
 func (h *checkHost) load() (index uint64, records []statemachine.Record, err error) {
-	err = h.callHost(func() (err error) { index, records, err = h.push.load(); return err })
+	err = h.callHost("load", func() (err error) { index, records, err = h.push.load(); return err })
 	return index, records, err
 }
 
 func (h *checkHost) commit(index uint64, records []statemachine.Record, all bool) error {
-	return h.callHost(func() error { return h.push.commit(index, records, all) })
+	err := h.callHost("commit", func() error { return h.push.commit(index, records, all) })
+	h.inTransaction = false
+	return err
 }
 
 func (h *checkHost) sync(index uint64) error {
-	return h.callHost(func() error { return h.push.sync(index) })
+	return h.callHost("sync", func() error { return h.push.sync(index) })
 }

@@ -1,11 +1,15 @@
-//go:build cgo
-
 package main
+
+/*
+#include "internal.h"
+*/
+import "C"
 
 import (
 	"fmt"
 	"runtime"
 	"sync"
+	"time"
 
 	"github.com/oarlock/oarlock/statemachine/smtest"
 )
@@ -16,16 +20,19 @@ const threadsRule = "a state machine works on the threads of a server"
 const threadsAdvice = "a server calls the state machine from several different threads, never from the thread that created the state machine. " +
 	"Avoid thread-local state and objects that are bound to a thread, or use pull mode (OAR_SERVER_PULL).\n"
 
-// checkThreads runs callbacks one at a time, each on a different thread than the one before. A nil checkThreads runs
-// them on the calling thread.
+// checkThreads runs callbacks one at a time, on one of two threads. A nil checkThreads runs them on the calling thread.
 type checkThreads struct {
 	calls      [2]chan func()
-	next       int
+	current    int
+	signals    *time.Ticker
 	goroutines sync.WaitGroup
 }
 
+// signalInterval is how long a signal stays blocked at most while the calling thread waits for another thread.
+const signalInterval = 50 * time.Millisecond
+
 func newCheckThreads() *checkThreads {
-	t := new(checkThreads)
+	t := &checkThreads{signals: time.NewTicker(signalInterval)}
 	for i := range t.calls {
 		t.calls[i] = make(chan func())
 		t.goroutines.Go(func() {
@@ -39,25 +46,40 @@ func newCheckThreads() *checkThreads {
 	return t
 }
 
-// run calls f on the next thread and waits for it. If f panics, run panics again on the calling goroutine, where the
+// advance selects the other thread for the next calls.
+func (t *checkThreads) advance() {
+	if t != nil {
+		t.current = (t.current + 1) % len(t.calls)
+	}
+}
+
+// run calls f on the current thread and waits for it. If f panics, run panics again on the calling goroutine, where the
 // checks recover.
 func (t *checkThreads) run(f func() error) (err error) {
 	if t == nil {
 		return f()
 	}
 	panics := make(chan any)
-	t.next = (t.next + 1) % len(t.calls)
-	t.calls[t.next] <- func() {
+	t.calls[t.current] <- func() {
 		defer func() { panics <- recover() }()
 		err = f()
 	}
-	if value := <-panics; value != nil {
-		panic(value)
+	for {
+		select {
+		case value := <-panics:
+			if value != nil {
+				panic(value)
+			}
+			return err
+		case <-t.signals.C:
+			// The calling thread blocks its signals in Go code, and it may be the only thread that can receive them.
+			C.oar_check_receive_signals(C.oar_current_thread())
+		}
 	}
-	return err
 }
 
 func (t *checkThreads) close() {
+	t.signals.Stop()
 	for _, calls := range t.calls {
 		close(calls)
 	}

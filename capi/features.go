@@ -15,6 +15,7 @@ type machineFeatures struct {
 	admits                                            bool // the application checks commands before they enter the log
 	inspects                                          bool // the application reports the problems of its types
 	partial                                           bool // the application may apply only the first part of a batch
+	pulled                                            bool // the application's threads fetch the work
 	resultsRepeat                                     bool // a replayed command must return the same result
 	machineMetadata
 }
@@ -87,7 +88,7 @@ func (s withStateHash) StateHash() uint64 {
 func (withConcurrentQuery) ConcurrentQuery() {}
 
 func newStateMachine(h host, has machineFeatures) statemachine.StateMachine {
-	m := hostMachine{h, has.scheduled, has.admits, has.inspects, has.partial, !has.resultsRepeat, has.machineMetadata}
+	m := hostMachine{h, has.scheduled, has.admits, has.inspects, has.partial, has.pulled, !has.resultsRepeat, has.machineMetadata}
 	x, c := withStateHash{h}, withConcurrentQuery{}
 	d := durableMachine{m}
 	switch {

@@ -515,6 +515,7 @@ struct oar_check {
     oar_machine_factory machine_new;
     oar_machine_reopener reopen; /* receives a state machine of this program, and returns one of the new program */
     oar_generator command, query;
+    void (*timed_out)(void *user_data, const char *text);
     void *user_data;
 };
 
@@ -527,6 +528,10 @@ oar_status oar_check_reopen(struct oar_check *c, struct oar_machine *crashed, st
 void oar_check_release(struct oar_machine *m);
 /* Calls the host's generator of commands or of queries. */
 oar_status oar_check_generate(struct oar_check *c, bool query, uint64_t random, struct oar_buf *made, char **text);
+/* Reports a callback that has exceeded its time limit to the host. */
+void oar_check_timed_out(struct oar_check *c, const char *text);
+/* Delivers the pending signals of the calling thread, which has blocked them to run Go code. */
+void oar_check_receive_signals(const struct oar_thread *thread);
 
 /* ---- Databases and networks (parts.c) ---- */
 

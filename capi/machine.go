@@ -49,6 +49,7 @@ type hostMachine struct {
 	admits      bool // the application checks commands before they enter the log
 	inspects    bool // the application reports the problems of its types
 	partial     bool // the application may apply only the first part of a batch
+	pulled      bool // the application's threads fetch the work
 	resultsVary bool // the application does not promise that a replayed command returns the same result
 
 	machineMetadata

@@ -95,8 +95,8 @@ type Scheduled interface {
 	// the state. The server calls it after each batch of commands.
 	NextDue() (nanos int64, ok bool)
 	// Expire fires all timers that are due at the given cluster time. If the next call to NextDue returns that time or
-	// an earlier one, the replica stops with ErrStillDue. For a Durable state machine, Expire is immediately followed
-	// by ApplyDurable with the same index. The ApplyDurable transaction must include the changes made by Expire.
+	// an earlier one, the replica stops with ErrStillDue. For a Durable state machine, Expire is followed by NextDue, and
+	// then by ApplyDurable with the same index. That transaction must include the changes made by Expire.
 	Expire(index uint64, nanos int64)
 }
 
@@ -133,6 +133,11 @@ type Hasher interface {
 //
 // The state machine must also store records on behalf of the server, such as client sessions, in the same transaction
 // as its own state. It must treat these records as opaque.
+//
+// All calls of one transaction run on one goroutine, which is locked to its thread as by runtime.LockOSThread. A
+// transaction begins with ApplyDurable, RestoreDurable, Expire, ChangeSchema or Migrate, and ends when ApplyDurable or
+// RestoreDurable returns. In between, the server may call NextDue, SetSchema and SetVersion. The next transaction may use
+// another thread. Because of the lock, an iterator from iter.Pull must not be used across transactions.
 type Durable interface {
 	// Load returns the index stored by the last durable transaction (0 for new storage) and all stored records, in any
 	// order. The server then applies the entries after that index, or restores a snapshot if those entries have been

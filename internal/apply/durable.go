@@ -3,6 +3,7 @@ package apply
 import (
 	"errors"
 	"fmt"
+	"runtime"
 
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/statemachine"
@@ -26,6 +27,22 @@ type outcome struct {
 // index.
 var errChangesNotCalled = errors.New("ApplyDurable returned without calling changes (its callback argument), so the server's records were not stored with the state: call that callback in every transaction")
 
+// ThreadOwner is a machine that may pass its calls to threads of its own.
+type ThreadOwner interface {
+	// OwnsThreads reports whether the machine does so. It then does not matter which thread calls it.
+	OwnsThreads() bool
+}
+
+// PinThread keeps the calling goroutine on its thread until unpin is called, if m is durable. It must enclose all calls of
+// a transaction, because a database such as LMDB ends a transaction only on the thread that began it (decision 132).
+func PinThread(m statemachine.Durable) (unpin func()) {
+	if owner, ok := m.(ThreadOwner); m == nil || ok && owner.OwnsThreads() {
+		return func() {}
+	}
+	runtime.LockOSThread()
+	return runtime.UnlockOSThread
+}
+
 // commitDurable executes the pending batch on a durable machine. The same transaction stores the server's records: the
 // applied index, the sessions, and the cached results of this batch.
 func (a *Applier) commitDurable() error {
@@ -45,6 +62,7 @@ func (a *Applier) runTransaction() error {
 	a.results = append(a.results[:0], make([][]byte, len(a.entries))...)
 	a.transaction.collected = false
 	a.secureFeedMarks()
+	defer PinThread(a.durable)()
 	err := a.durable.ApplyDurable(a.entries, a.results, uint64(a.index), a.transaction.collect)
 	if err == nil && !a.transaction.collected {
 		err = errChangesNotCalled

@@ -335,6 +335,7 @@ func (a *Applier) restoreMachine(state io.Reader, rules wire.Rules, index raft.I
 	switch {
 	case err != nil:
 	case a.durable != nil:
+		defer PinThread(a.durable)()
 		err = a.durable.RestoreDurable(state, uint64(index), records)
 	default:
 		err = a.machine.Restore(state)

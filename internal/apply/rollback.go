@@ -315,6 +315,7 @@ func (a *Applier) runTrialMigration(from wire.Rules, index raft.Index) error {
 	if from.Equal(a.Rules()) {
 		return nil
 	}
+	defer PinThread(a.durable)()
 	at := statemachine.Entry{Index: uint64(a.index), Term: uint64(a.term), Time: a.clusterTime}
 	if err := a.program.migrate(from, a.Rules(), at); err != nil || a.durable == nil {
 		return err

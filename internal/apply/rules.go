@@ -274,6 +274,7 @@ func (a *Applier) noteRulesChange(from, to wire.Rules) {
 // finishMigration migrates the state at the last accepted entry. A durable machine commits the result together with
 // the new rules.
 func (a *Applier) finishMigration(from, to wire.Rules) error {
+	defer PinThread(a.durable)()
 	at := statemachine.Entry{Index: uint64(a.index), Term: uint64(a.term), Time: a.clusterTime}
 	if err := a.program.migrate(from, to, at); err != nil {
 		return fmt.Errorf("entry %d: %w", a.index, err)

@@ -74,6 +74,7 @@ func (m *subject) activate(next groupRules, e statemachine.Entry) error {
 	if !m.followsRules() {
 		return nil
 	}
+	defer apply.PinThread(m.durable)()
 	if t, ok := m.machine.(statemachine.Typed); ok && m.typed && next.schema.Items != nil && !slices.Equal(next.schema.Items, m.rules.schema.Items) {
 		err := m.tell(groupRules{m.rules.version, statemachine.Schema{Items: m.rules.schema.Items, Level: next.schema.Level}})
 		if err == nil {

@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"slices"
 
+	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/statemachine"
 )
 
@@ -66,6 +67,7 @@ func (m *subject) reopenWith(reopen func(statemachine.StateMachine) (statemachin
 // applyDurable calls ApplyDurable. It checks that the changes callback is called exactly once, after all results are
 // set.
 func (m *subject) applyDurable(entries []statemachine.Entry, results [][]byte, through uint64, changes []statemachine.Record) error {
+	defer apply.PinThread(m.durable)()
 	asked, returned := 0, false
 	then := make([][]byte, len(results))
 	err := m.durable.ApplyDurable(entries, results, through, func() []statemachine.Record {

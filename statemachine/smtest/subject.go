@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 
+	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
@@ -173,6 +174,7 @@ func (m *subject) expire(scheduled statemachine.Scheduled, index uint64, nanos i
 	m.suite.recordCall(what)
 	var failed error
 	err := catchPanic(what, func() {
+		defer apply.PinThread(m.durable)()
 		scheduled.Expire(index, nanos)
 		if m.durable != nil {
 			failed = m.applyDurable(nil, nil, index, nil)
@@ -263,6 +265,7 @@ func (m *subject) restore(stream io.Reader, index uint64, records []statemachine
 	m.suite.recordCall("Restore")
 	broken = catchPanic("Restore", func() {
 		if m.durable != nil {
+			defer apply.PinThread(m.durable)()
 			failed = m.durable.RestoreDurable(stream, index, records)
 			return
 		}

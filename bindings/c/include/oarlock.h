@@ -67,7 +67,7 @@ extern "C" {
 /* The ABI version that this header describes. A library is compatible with a header if their major versions are equal
  * and the library's minor version is at least the header's. */
 #define OAR_ABI_MAJOR 1
-#define OAR_ABI_MINOR 5
+#define OAR_ABI_MINOR 6
 
 /* ---- Statuses ---------------------------------------------------------------------------------------------------- */
 
@@ -453,7 +453,16 @@ typedef struct oar_state_machine {
      * stored record that is not in `records`. commit is called even if the state has not changed. A crash may roll the
      * storage back to an earlier commit, but must never leave a partial commit.
      *
-     * If either callback fails, the replica stops. */
+     * One transaction runs on one thread, as LMDB requires. It begins with the first call of apply, expire, restore,
+     * change_schema or migrate after a commit, and ends with the next commit. In between, that thread may also call
+     * next_due, set_version and set_schema, but no callback of another group. Meanwhile, other threads call only
+     * snapshot_write, snapshot_release and, with OAR_MACHINE_CONCURRENT_QUERIES, query. The next transaction may use
+     * another thread. Libraries before ABI 1.6 do not promise this.
+     *
+     * If load or a callback of a transaction fails, the replica stops, and no commit follows. Roll back before you
+     * return the failure, because destroy runs on another thread. Closing a server does not interrupt a transaction,
+     * except that oar_reader_read fails. In restore, read until the snapshot ends, so that you see every such failure.
+     * */
     oar_status (*load)(void *user_data, uint64_t *index, oar_records *records);
     oar_status (*commit)(void *user_data, uint64_t index, uint32_t flags, const oar_record *records, size_t record_count);
 
@@ -1003,7 +1012,9 @@ OAR_API oar_status oar_queue_free(oar_queue *queue);
  * written.
  *
  * Each thread tells oar_work_next which kinds of work it accepts. If the server produces an item that no thread
- * accepts, the server waits forever. The OAR_PULL_ flags determine which optional kinds it produces.
+ * accepts, the server waits forever. The OAR_PULL_ flags determine which optional kinds it produces. To keep each
+ * transaction on one thread (see oar_state_machine.commit), let only one thread accept its kinds. That thread may
+ * receive items of other groups before the COMMIT item.
  *
  * In the comments below, names in backquotes are oar_work fields, and "return X" means "pass X as the data argument of
  * oar_work_done". */
@@ -2147,9 +2158,12 @@ OAR_API oar_status oar_cluster_free(oar_cluster *cluster);
 /* oar_state_machine_check and oar_sim_run verify that a state machine follows three rules: the same commands produce
  * the same results and state, restoring a snapshot reproduces the captured state, and queries do not change the state.
  *
- * By default, all callbacks run sequentially on the calling thread. If a callback hangs, so does the check. To detect
- * state that is bound to one thread, set OAR_CHECK_SERVER_THREADS. The check then runs a second time on library
- * threads, still one callback at a time. machine_new, destroy and the generators always run on the calling thread.
+ * By default, all callbacks run sequentially on the calling thread. To detect state that is bound to one thread, set
+ * OAR_CHECK_SERVER_THREADS. The check then runs a second time on library threads, still one callback at a time, and
+ * each transaction on one thread. machine_new, destroy and the generators always run on the calling thread.
+ *
+ * If a callback hangs, so does the check; callback_timeout names that callback. The calling thread keeps receiving its
+ * signals, so SIGINT and SIGTERM stop the process as usual.
  *
  * States are compared using state_hash if it is set, and by their snapshot bytes otherwise. Both functions return
  * OAR_ERR_ARGUMENT if the state machine lacks snapshot_write and restore.
@@ -2191,6 +2205,12 @@ typedef struct oar_check_options {
      * machine of the previous program, and opens that storage with `machine`. */
     oar_machine_reopener reopen;
     oar_machine_reopener previous_reopen;
+    /* Since ABI 1.6. Optional; set both or neither. If a callback runs for longer than callback_timeout, a library
+     * thread calls timed_out with user_data and a message that names the callback. The message is valid until timed_out
+     * returns. The library cannot interrupt a callback, so timed_out usually prints the message and calls abort. If the
+     * callback does return, the check fails with OAR_ERR_TIMEOUT and the same message. */
+    int64_t callback_timeout;
+    void (*timed_out)(void *user_data, const char *message);
 } oar_check_options;
 
 #define OAR_CHECK_SNAPSHOTS_VARY 1u      /* do not compare snapshots, because equal states may be encoded differently */

@@ -368,6 +368,8 @@ static void misuse_is_rejected(void) {
     WRONG(o.flags = 1u << 31, OAR_ERR_FLAGS, "flags");
     WRONG(o.machine = NULL, OAR_ERR_ARGUMENT, ".machine is");
     WRONG(o.machine_new = NULL, OAR_ERR_ARGUMENT, "machine_new");
+    WRONG(o.callback_timeout = OAR_SECOND, OAR_ERR_ARGUMENT, "timed_out");
+    WRONG(o.callback_timeout = -1, OAR_ERR_ARGUMENT, "callback_timeout");
     WRONG(o.commands = UINT32_MAX, OAR_ERR_ARGUMENT, "commands");
     WRONG(o.clusters_from = UINT64_MAX, OAR_ERR_ARGUMENT, "clusters_from");
     WRONG(o.struct_size = 8, OAR_ERR_STRUCT_SIZE, "oar_check_options");
@@ -480,7 +482,81 @@ static void thread_bound_state_is_detected(void) {
     OK(oar_sim_run(&o, NULL));
 }
 
+/* ---- Callbacks that hang ---- */
+
+static struct gate hang = GATE_INIT;
+static bool hangs_on_library_thread;
+static volatile sig_atomic_t terminated;
+
+static oar_status hanging_write(void *machine, void *snapshot, oar_writer *writer) {
+    if (hangs_on_library_thread == !on_creating_thread) gate_pass(&hang);
+    return other_write(machine, snapshot, writer);
+}
+
+static oar_status check_hanging_machine(int64_t timeout, void (*timed_out)(void *, const char *)) {
+    pthread_t self = pthread_self();
+    const oar_state_machine m = {
+        .struct_size = sizeof m, .apply = other_apply, .query = other_query, .snapshot_prepare = other_prepare,
+        .snapshot_write = hanging_write, .restore = other_restore, .destroy = free,
+    };
+    oar_check_options o;
+    OAR_INIT(&o);
+    on_creating_thread = 1;
+    o.machine = &m, o.machine_new = other_new, o.user_data = &self, o.commands = 40;
+    o.flags = OAR_CHECK_SNAPSHOTS_UNCHECKED | OAR_CHECK_SERVER_THREADS;
+    o.callback_timeout = timeout, o.timed_out = timed_out;
+    return oar_state_machine_check(&o, NULL);
+}
+
+static int hangs_named;
+
+static void end_hang(void *caller, const char *message) {
+    CHECK(!pthread_equal(pthread_self(), *(pthread_t *)caller));
+    if (gate_inside(&hang) > 0) { /* otherwise a busy machine has delayed a callback, and the test tries again */
+        HAS(message, "the callback snapshot_write did not return within 200ms");
+        ADD(hangs_named);
+    }
+    gate_open(&hang);
+}
+
+static void callback_that_hangs_is_named(void) {
+    for (int i = 0; i < 2; i++) {
+        hangs_on_library_thread = i == 1;
+        while (GET(hangs_named) == i) {
+            gate_shut(&hang);
+            FAILS_WITH(check_hanging_machine(OAR_SECOND / 5, end_hang), OAR_ERR_TIMEOUT, "did not return");
+        }
+    }
+    OK(check_hanging_machine(WAIT_MAX, end_hang));
+    CHECK(counts().bytes == 0);
+}
+
+static void note_signal(int number) { terminated = number; }
+
+static void *terminate_during_hang(void *caller) {
+    EVENTUALLY(gate_inside(&hang) == 1);
+    CHECK(pthread_kill(*(pthread_t *)caller, SIGTERM) == 0);
+    EVENTUALLY(terminated == SIGTERM);
+    gate_open(&hang);
+    return NULL;
+}
+
+static void caller_receives_signals_while_a_callback_hangs(void) {
+    pthread_t self = pthread_self();
+    CHECK(signal(SIGTERM, note_signal) != SIG_ERR);
+    for (int i = 0; i < 2; i++) {
+        hangs_on_library_thread = i == 1;
+        terminated = 0;
+        gate_shut(&hang);
+        pthread_t sender = spawn(terminate_during_hang, &self);
+        OK(check_hanging_machine(0, NULL));
+        join(sender);
+    }
+}
+
 const struct test check_tests[] = {
+    TEST(check, callback_that_hangs_is_named),
+    TEST(check, caller_receives_signals_while_a_callback_hangs),
     TEST(check, thread_bound_state_is_detected),
     TEST(check, correct_machine_passes),
     TEST(check, report_has_the_final_hash),

@@ -244,9 +244,8 @@ static void collect_feed(oar_feed *feed, oar_feed_options *resume) {
 }
 
 /* Commands, waiters, cancellations and feed reads are mixed with crashes. */
-static void waiters_and_feed_match_the_oracle_through_crashes(void) {
+static void run_with_crashes(oar_state_machine callbacks, oar_machine_factory machine_new) {
     unsigned seed = test_seed();
-    oar_state_machine callbacks = board_callbacks;
     oar_cluster_options o;
     oar_client_options any_server;
     oar_feed_options resume;
@@ -255,7 +254,7 @@ static void waiters_and_feed_match_the_oracle_through_crashes(void) {
     oar_feed *feed;
     OAR_INIT(&o), OAR_INIT(&any_server), OAR_INIT(&resume);
     callbacks.destroy = free;
-    o.machine = &callbacks, o.machine_new = board_new, any_server.flags = seed % 2 ? OAR_CLIENT_READ_ANY : 0;
+    o.machine = &callbacks, o.machine_new = machine_new, any_server.flags = seed % 2 ? OAR_CLIENT_READ_ANY : 0;
     OK(oar_cluster_new(&o, &cluster));
     OK(oar_cluster_start(cluster, 0));
     OK(oar_cluster_client(cluster, &any_server, &client));
@@ -297,6 +296,89 @@ static void waiters_and_feed_match_the_oracle_through_crashes(void) {
     OK(oar_cluster_free(cluster));
 }
 
+static void waiters_and_feed_match_the_oracle_through_crashes(void) { run_with_crashes(board_callbacks, board_new); }
+
+/* A board with timers, load and commit, which checks the thread of each transaction. A crash loses its whole storage. */
+struct stored_board {
+    struct board board;
+    bool open;
+    pthread_t owner;
+    int64_t due;
+};
+
+static int commands_committed, timers_fired;
+
+static void join_transaction(struct stored_board *b) {
+    CHECK(!b->open || pthread_equal(b->owner, pthread_self()));
+    b->open = true;
+    b->owner = pthread_self();
+    usleep(500); /* after a slow callback, Go is likely to continue on another thread */
+}
+
+static oar_status stored_apply(void *board, const oar_entry *entries, size_t count, oar_results *results) {
+    join_transaction(board);
+    ADD(commands_committed);
+    ((struct stored_board *)board)->due = entries[0].time + 1;
+    return board_callbacks.apply(board, entries, count, results);
+}
+
+static oar_status stored_restore(void *board, oar_reader *reader) {
+    join_transaction(board);
+    return board_callbacks.restore(board, reader);
+}
+
+static int stored_next_due(void *board, int64_t *time) {
+    struct stored_board *b = board;
+    if (b->open) join_transaction(b);
+    *time = b->due;
+    return b->due != 0;
+}
+
+static oar_status stored_expire(void *board, uint64_t index, int64_t time) {
+    struct stored_board *b = board;
+    (void)index;
+    join_transaction(b);
+    ADD(timers_fired);
+    if (b->due <= time) b->due = 0;
+    return OAR_OK;
+}
+
+static oar_status stored_commit(void *board, uint64_t index, uint32_t flags, const oar_record *records, size_t count) {
+    (void)index, (void)flags, (void)records, (void)count;
+    join_transaction(board);
+    ((struct stored_board *)board)->open = false;
+    return OAR_OK;
+}
+
+static oar_status stored_load(void *board, uint64_t *index, oar_records *records) {
+    (void)board, (void)records;
+    *index = 0;
+    return OAR_OK;
+}
+
+static oar_status stored_query(void *board, const void *question, size_t len, oar_buf *answer) {
+    CHECK(!((struct stored_board *)board)->open);
+    return board_callbacks.query(board, question, len, answer);
+}
+
+static oar_status stored_prepare(void *board, void **snapshot) {
+    CHECK(!((struct stored_board *)board)->open);
+    return board_callbacks.snapshot_prepare(board, snapshot);
+}
+
+static oar_status stored_new(void *user_data, uint64_t number, void **board) {
+    (void)user_data, (void)number;
+    return (*board = calloc(1, sizeof(struct stored_board))) != NULL ? OAR_OK : oar_fail("no memory");
+}
+
+static void waiters_and_feed_match_while_transactions_keep_their_thread(void) {
+    oar_state_machine v = board_callbacks;
+    v.apply = stored_apply, v.restore = stored_restore, v.query = stored_query, v.snapshot_prepare = stored_prepare;
+    v.next_due = stored_next_due, v.expire = stored_expire, v.load = stored_load, v.commit = stored_commit;
+    run_with_crashes(v, stored_new);
+    CHECK(GET(commands_committed) > 0 && GET(timers_fired) > 0);
+}
+
 const struct test waiting_tests[] = {
     TEST(waiting, query_wakes_for_its_topic),
     TEST(waiting, query_wakes_for_its_topic_in_pull_mode),
@@ -307,5 +389,6 @@ const struct test waiting_tests[] = {
     TEST(waiting, timer_marks_topics),
     TEST(waiting, checks_find_a_topic_that_is_not_marked),
     TEST(waiting, waiters_and_feed_match_the_oracle_through_crashes),
+    TEST(waiting, waiters_and_feed_match_while_transactions_keep_their_thread),
     {NULL, NULL},
 };

@@ -323,6 +323,14 @@ static void checks_find_a_broken_machine() {
     expect_error([&] { (void)oarlock::testing::check_state_machine(forgets, word, word, options); }, OAR_ERR_CHECK_FAILED);
     const auto throws = [](std::uint64_t) -> std::string { throw std::runtime_error("no word today"); };
     CHECK(has(expect_error([&] { (void)oarlock::testing::check_state_machine(words, throws); }, OAR_ERR_STATE_MACHINE).what(), "no word today"));
+    std::atomic<bool> reported{false};
+    options.user_data = &reported, options.callback_timeout = OAR_SECOND / 10;
+    options.timed_out = [](void *flag, const char *) { *static_cast<std::atomic<bool> *>(flag) = true; };
+    const auto hangs = [&](std::uint64_t random) {
+        while (!reported) std::this_thread::yield();
+        return word(random);
+    };
+    expect_error([&] { (void)oarlock::testing::check_state_machine(words, hangs, {}, options); }, OAR_ERR_TIMEOUT);
     CHECK(Words::alive == 0);
 }
 

@@ -27,7 +27,7 @@ class CheckOptions(SizedStruct):
     _fields_ = struct_fields(
         "struct_size u32, flags u32, machine pointer, machine_new pointer, command pointer, query pointer, user_data pointer, "
         "seed u64, commands u32, clusters u32, clusters_from u64, previous pointer, previous_new pointer, reopen pointer, "
-        "previous_reopen pointer"
+        "previous_reopen pointer, callback_timeout i64, timed_out pointer"
     )
 
 

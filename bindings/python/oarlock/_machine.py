@@ -155,6 +155,9 @@ class Durable(StateMachine):
             index, = self.db.execute("select coalesce(max(value), 0) from applied").fetchone()
             return index, self.db.execute("select key, value from records")
 
+    A transaction never changes its thread, because only the writing and the release of snapshots run on another one. A
+    server's groups share that thread, and their transactions may overlap: give each group its own database.
+
     The checks of ``oarlock.testing`` call ``load`` and ``commit`` only if you pass ``reopen``.
     """
 

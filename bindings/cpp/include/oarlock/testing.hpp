@@ -122,6 +122,7 @@ template <class F> std::string run_check(F run, const Factory &factory, const Ge
         const Factory &factory, &previous;
         const Generator &command, &query;
         const Reopen &reopen;
+        const oar_check_options given;
         static oar_status generated(const Generator &generator, std::uint64_t random, oar_buf *made) noexcept {
             try {
                 const std::string bytes = generator(random);
@@ -132,7 +133,7 @@ template <class F> std::string run_check(F run, const Factory &factory, const Ge
                 return oar_fail("the callback threw an exception that is not a std::exception");
             }
         }
-    } made{factory, previous, command, query, reopen};
+    } made{factory, previous, command, query, reopen, options};
     const Host sample(factory());
     const auto callbacks = sample.callbacks();
     options.machine = &callbacks, options.user_data = &made;
@@ -157,6 +158,10 @@ template <class F> std::string run_check(F run, const Factory &factory, const Ge
     };
     if (query) options.query = [](void *m, std::uint64_t random, oar_buf *to) noexcept {
         return Made::generated(static_cast<Made *>(m)->query, random, to);
+    };
+    if (options.timed_out) options.timed_out = [](void *m, const char *message) noexcept {
+        const oar_check_options &given = static_cast<Made *>(m)->given;
+        given.timed_out(given.user_data, message);
     };
     return text_of([&](char **report) { return run(&options, report); });
 }
