@@ -26,7 +26,7 @@ command -v nm >/dev/null 2>&1 || need nm "Debian: apt install binutils"
 mkdir -p "$logs" || exit 1
 
 # These tests need most of the processor time, so the short part leaves them out.
-slow_names='^(check|leaks|shards|damage)\.|^database\.correct_database|^waiting\.checks_find'
+slow_names='^(check|leaks|shards|damage)\.|^database\.correct_database|^waiting\.checks_find|transactions_keep_their_thread'
 
 step() { # step NAME COMMAND...: its output is shown if it fails
 	name=$1 log=$logs/c-$1.log
@@ -97,11 +97,12 @@ linking() {
 }
 
 examples() {
-	for language in c rust node; do
+	for language in c rust node java; do
 		step "counter-$language" env PORT=4611 sh bindings/c/tests/readme.sh "$language"
 	done
 	step example sh examples/c-counter/run.sh
 	step parts sh examples/c-parts/run.sh
+	step lmdb sh examples/c-lmdb/run.sh
 }
 
 sanitizer() {

@@ -1,7 +1,7 @@
 #!/bin/sh
 # Runs the counters from the docs on three processes. One process is killed, the counter keeps working, the restarted
 # process catches up, and a backup becomes a new cluster. `readme.sh c` and `readme.sh cpp` extract the program from the
-# README. `readme.sh rust` and `readme.sh node` run an example. PORT is the first of three ports.
+# README. With `rust`, `node` or `java`, it runs an example. PORT is the first of three ports.
 # `readme.sh c` first runs the code under "A node" in the README.
 cd "$(dirname "$0")/../../.." || exit 1
 lib=$PWD/build/lib
@@ -17,7 +17,7 @@ need() { # need WHAT WHERE-FROM COMMAND...: without it, the test is skipped
 }
 
 # The examples' timeout of ten seconds is too short for a busy test machine.
-patient() { sed 's/10 [*] OAR_SECOND/60 * OAR_SECOND/; s/10 [*] SECOND/60 * SECOND/; s/10s/60s/' "$@"; }
+patient() { sed 's/10 [*] OAR_SECOND/60 * OAR_SECOND/; s/10 [*] SECOND/60 * SECOND/; s/10 [*] Oarlock/60 * Oarlock/; s/10s/60s/' "$@"; }
 printed() { # prints the program in a README
 	awk -v "fence=\`\`\`$language" '$0 == fence { on = 1; next } /^```$/ && on { exit } on' "bindings/$language/README.md" | patient >"$1"
 	lines=$(wc -l <"$1")
@@ -59,6 +59,14 @@ node)
 	patient examples/node-counter/oarlock.c >"$work/oarlock.c" && cp examples/node-counter/counter.js "$work/" || exit 1
 	linked gcc -shared -fPIC -I"$headers" "$work/oarlock.c" -o "$work/oarlock.node"
 	printf '#!/bin/sh\nexec node counter.js "$@"\n' >"$work/counter" && chmod +x "$work/counter" || exit 1
+	;;
+java)
+	jna=${JNA_JAR:-/usr/share/java/jna.jar}
+	need "Java 17" "Debian: apt install default-jdk-headless" javac --release 17 --version
+	need "$jna" "Debian: apt install libjna-java; or set JNA_JAR" test -f "$jna"
+	patient examples/java-counter/Counter.java >"$work/Counter.java" || exit 1
+	javac --release 17 -Xlint:all,-path -Werror -cp "$jna" "$work/Counter.java" || fail "it does not compile"
+	printf '#!/bin/sh\nexec java -cp "%s:." "-Djna.library.path=%s" Counter "$@"\n' "$jna" "$lib" >"$work/counter" && chmod +x "$work/counter" || exit 1
 	;;
 esac
 cp build/bin/oarlock "$work/oarlock" && cd "$work" || exit 1
