@@ -3,8 +3,10 @@ package main
 import (
 	"errors"
 	"fmt"
+	"io"
 	"math"
 	"math/rand/v2"
+	"net"
 	"os"
 	"path/filepath"
 	"slices"
@@ -193,4 +195,48 @@ func TestIntervalContainsTheTrueRatioDespiteDrift(t *testing.T) {
 	if e := estimateMedian([]float64{1, 2, 3, 4, 5}); e != (estimate{median: 3}) {
 		t.Errorf("five values give %s", e)
 	}
+}
+
+func TestOnlyConnectionsOfServersUseALink(t *testing.T) {
+	for pid, want := range map[int]int{os.Getpid(): 50_000, 0: 0} {
+		n := newSlowSite(site{trial: &trial{ctx: t.Context()}}, environment{rate: 1_000_000}).network
+		n.pids[1] = pid
+		listener, err := net.Listen("tcp", "127.0.0.1:0")
+		if err != nil {
+			t.Fatal(err)
+		}
+		address, err := n.expose(2, listener.Addr().String())
+		if err != nil {
+			t.Fatal(err)
+		}
+		near, err := net.Dial("tcp", address)
+		if err != nil {
+			t.Fatal(err)
+		}
+		far, err := listener.Accept()
+		if err != nil {
+			t.Fatal(err)
+		}
+		bytes := make([]byte, 50_000)
+		if err := errors.Join(failed(near.Write(bytes)), failed(io.ReadFull(far, bytes)), near.Close(), far.Close(), listener.Close()); err != nil {
+			t.Fatal(err)
+		}
+		if got := n.takeReceived(); got != want {
+			t.Errorf("server 1 is process %d: %d bytes have used the link, want %d", pid, got, want)
+		}
+	}
+}
+
+func TestEachDirectionOfEachLinkHasItsOwnRate(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newSlowSite(site{trial: &trial{}}, environment{rate: 1000, roundTrip: 2 * time.Second}).network
+		var arrivals []float64
+		for _, link := range [][2]int{{1, 2}, {1, 2}, {2, 1}, {1, 3}} {
+			_, at := n.schedule(link, 500)
+			arrivals = append(arrivals, time.Until(at).Seconds())
+		}
+		if want := []float64{1.5, 2, 1.5, 1.5}; !slices.Equal(arrivals, want) {
+			t.Errorf("the packets arrive after %v s, want %v", arrivals, want)
+		}
+	})
 }

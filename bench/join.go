@@ -193,9 +193,11 @@ func (j *join) removeMember(m config.Member, p *process) error {
 	})
 }
 
-func (j *join) retry(try func() error) error {
+func (j *join) retry(try func() error) error { return retryUntilDone(j.ctx, try) }
+
+func retryUntilDone(ctx context.Context, try func() error) error {
 	for ; ; time.Sleep(50 * time.Millisecond) {
-		if err := try(); err == nil || j.ctx.Err() != nil {
+		if err := try(); err == nil || ctx.Err() != nil {
 			return err
 		}
 	}

@@ -244,9 +244,13 @@ func oarlockServers(s site, c *cluster, l load) error {
 	return err
 }
 
+func (t *trial) buildEtcd() error {
+	return t.own.build(t.ctx, &t.own.etcd, "etcd", "bench", "go.etcd.io/etcd/server/v3")
+}
+
 // etcdServers starts etcd with default settings, as in https://etcd.io/docs/v3.6/op-guide/clustering/#static.
 func etcdServers(s site, c *cluster, l load) error {
-	if err := s.own.build(s.ctx, &s.own.etcd, "etcd", "bench", "go.etcd.io/etcd/server/v3"); err != nil {
+	if err := s.buildEtcd(); err != nil {
 		return err
 	}
 	a, err := rivals.FreeAddresses(6)

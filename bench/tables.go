@@ -17,7 +17,7 @@ type table struct {
 	offered    bool // measure latency at a fixed rate, instead of the highest rate
 	headline   bool // the README quotes this table
 
-	// once measures something that cannot be divided into turns. Such a table has no other field but its name.
+	// once measures something that cannot be divided into turns. Such a table uses only the names of its rows and systems.
 	once func(*trial, *checkout) ([][]string, error)
 }
 
@@ -167,5 +167,6 @@ var tables = []table{
 		systems: []system{oarlockLibrary, {name: "twin", title: "a second oarlock", start: oarlockLibrary.start}},
 		ratios:  []ratio{{"ratio", "oarlock", []string{"twin"}}},
 	},
+	{name: "slow", once: measureSlow, rows: slowRows, systems: slowSystems},
 	{name: "join", once: measureJoin},
 }
