@@ -1,7 +1,11 @@
 package main
 
 import (
+	"fmt"
+	"os"
 	"os/exec"
+	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -67,10 +71,10 @@ func inOwnNetwork(t *testing.T, script string) []string {
 			t.Skipf("a network of its own needs %s, which is not here: %v", tool, err)
 		}
 	}
-	if out, err := exec.Command("unshare", "-Urn", "sh", "-c", networkSetup).CombinedOutput(); err != nil {
+	if out, err := exec.Command("unshare", "-Urnm", "sh", "-c", networkSetup).CombinedOutput(); err != nil {
 		t.Skipf("this system does not let a process have a network of its own: %v: %s", err, out)
 	}
-	return []string{"unshare", "-Urn", "sh", "-c", networkSetup + script}
+	return []string{"unshare", "-Urnm", "sh", "-c", networkSetup + script}
 }
 
 func TestStatusReportsNetworkFaults(t *testing.T) {
@@ -93,4 +97,58 @@ func TestStatusReportsNetworkFaults(t *testing.T) {
 			require.Contains(t, e.stdout, "seen and gone")
 		})
 	}
+}
+
+// slowMachines is a shell script that runs two servers with syncs of 300 ms, over a link of 2 Mbit/s. It imports the file
+// $VALUES, and prints the terms and the bytes that have crossed the link.
+//
+// On a disk, the log syncs as part of each write. On tmpfs it calls fdatasync, which strace can delay.
+const slowMachines = `
+mount -t tmpfs tmpfs "$DATA"
+"$OARLOCK" init "$CONFIG" >&2
+slowly="strace -D -f --seccomp-bpf -o /dev/null -e trace=fsync,fdatasync -e inject=fsync,fdatasync:delay_enter=300ms"
+$slowly "$OARLOCK" node "$CONFIG" 1 >&2 & all="$! $all"
+nsenter -t $other -n $slowly "$OARLOCK" node "$CONFIG" 2 >&2 & all="$! $all"
+until "$OARLOCK" leader transfer "$CONFIG" 1 >&2; do sleep 0.5; done
+terms() { "$OARLOCK" status "$CONFIG" --json | grep -o '"term": *[0-9]*' | grep -o '[0-9]*' | sort -n | tail -1; }
+"$OARLOCK" kv put --config "$CONFIG" key value --timeout 1m >&2
+before=$(terms)
+` + narrowLink + `
+"$OARLOCK" kv import --config "$CONFIG" "$VALUES" --timeout 1m >&2
+echo $before $(terms) $(tc -s qdisc show dev va | awk '$1 == "Sent" { print $2 }')
+`
+
+const narrowLink = "tc qdisc add dev va root tbf rate 2mbit burst 16k latency 400ms"
+
+// The simulated links and disks of other tests are a model. This test checks their rules with the kernel's TCP.
+func TestSlowMachinesKeepTheirLeaderAndSendEntriesOnce(t *testing.T) {
+	slowtest.Mark(t)
+	t.Parallel()
+	probe := inOwnNetwork(t, narrowLink+"\nstrace -f --seccomp-bpf -o /dev/null -e trace=fsync true")
+	if out, err := exec.Command(probe[0], probe[1:]...).CombinedOutput(); err != nil {
+		t.Skipf("slow machines need tc with tbf, and strace: %v: %s", err, out)
+	}
+	data := t.TempDir()
+	c := newTestCluster(t, 2, func(c *config.Config) {
+		c.Insecure = true // the network is private to this test
+		c.Timing = config.Default().Timing
+		c.Members[0].Address, c.Members[1].Address = "10.77.0.1:7001", "10.77.0.2:7002"
+		c.Members[0].Data, c.Members[1].Data = data+"/1", data+"/2"
+	})
+	const count, valueBytes = 3, 500_000
+	var lines []byte
+	for key := range count {
+		lines = fmt.Appendf(lines, `{"key": "%d", "value": "%s"}`+"\n", key, strings.Repeat("x", valueBytes))
+	}
+	values := filepath.Join(t.TempDir(), "values.jsonl")
+	require.NoError(t, os.WriteFile(values, lines, 0o600))
+	script := inOwnNetwork(t, slowMachines)
+	e := runToEnd(t, []string{"OARLOCK=" + binary, "CONFIG=" + c.path, "DATA=" + data, "VALUES=" + values}, script[0], script[1:]...)
+	require.Zero(t, e.code, "%s%s", e.stdout, e.stderr)
+	var termBefore, termAfter, sent int
+	_, err := fmt.Sscan(e.stdout, &termBefore, &termAfter, &sent)
+	require.NoError(t, err, "%s%s", e.stdout, e.stderr)
+	require.Equal(t, termBefore, termAfter, "%s", e.stderr)
+	require.Greater(t, sent, count*valueBytes)
+	require.Less(t, sent, count*valueBytes*13/10)
 }
