@@ -458,7 +458,7 @@ func (n *Node) isReachable(m Member) bool {
 		return true
 	}
 	p := n.leadership.progressOf(m.ID, m.Store)
-	return p != nil && p.responded && !p.lostLog && n.clock.now-p.respondedAt < n.memberTimeoutMax(p)
+	return p != nil && p.responded && !p.lostLog && n.clock.now-p.respondedAt < n.silenceTimeout(p)
 }
 
 // canReplicate reports whether a member is reachable and can receive log entries. A member that must install a snapshot

@@ -170,7 +170,7 @@ func (n *Node) roleDeadline() time.Duration {
 		return min(n.electionDueAt(), n.forwardDeadline())
 	}
 	l := &n.leadership
-	at := min(l.nextHeartbeatAt, max(n.clock.now, l.quorumContactAt+n.timeoutMax()), n.readRoundAt(), l.widenAt())
+	at := min(l.nextHeartbeatAt, max(n.clock.now, l.quorumContactAt+n.quorumTimeout()), n.readRoundAt(), l.widenAt())
 	if t := l.transfer; t != nil {
 		at = min(at, t.startedAt+t.timeout)
 	}
@@ -229,11 +229,11 @@ func (n *Node) Tick(now time.Duration) {
 
 func (n *Node) tickLeader(now time.Duration) {
 	l := &n.leadership
-	if now-l.quorumContactAt >= n.timeoutMax() {
+	if now-l.quorumContactAt >= n.quorumTimeout() {
 		// A round is confirmed late if its heartbeats wait in a queue. Responses that keep arriving are enough.
 		l.quorumContactAt = max(l.quorumContactAt, n.lastQuorumContact())
 	}
-	if now-l.quorumContactAt >= n.timeoutMax() && !n.isOnlyMember() {
+	if now-l.quorumContactAt >= n.quorumTimeout() && !n.isOnlyMember() {
 		n.stepDown(now, "no quorum answered for an election timeout")
 		return
 	}

@@ -216,7 +216,7 @@ func (n *Node) requestVotes(t MessageType, term Term, forced bool) {
 			n.queueMessage(m, 0) // A pre-vote only proposes a term, so it need not wait for a save.
 			continue
 		}
-		m.Promise = n.announcedTimeout()
+		m.Promise = n.announce(n.delays.needed)
 		n.sendAfterHardState(m, 0)
 	}
 }
@@ -270,7 +270,7 @@ func (n *Node) handleVoteRequest(now time.Duration, m *Message) {
 	default:
 		n.setHardState(HardState{Term: m.Term, Vote: m.From, VoteStore: m.FromStore})
 		n.restartElectionTimer(now)
-		n.learnTimeout(m.From, max(m.Promise, n.delays.needed))
+		n.learnTimeout(m.From, max(m.Promise, n.delays.needed), n.delays.network)
 		n.trace(Trace{Kind: TraceVoteGranted, Server: m.From})
 		n.sendAfterHardState(Message{Type: MessageVoteResponse, To: m.From, ToStore: m.FromStore, Term: m.Term}, 0)
 	}

@@ -38,7 +38,7 @@ func (n *Node) handleHeartbeatRequest(now time.Duration, m *Message) {
 	if !n.acceptLeaderMessage(now, m) {
 		return
 	}
-	n.learnTimeout(m.From, m.Promise)
+	n.learnTimeout(m.From, m.Promise, m.Promise)
 	if term, ok := n.terms.termAt(m.PrevIndex); m.Commit > 0 && m.Commit == m.PrevIndex && ok && term == m.PrevTerm {
 		n.commitTo(m.Commit)
 	}

@@ -318,7 +318,7 @@ func (n *Node) quietDeadline() time.Duration {
 	consider(n.priorityTransferAt())
 	for _, p := range n.leadership.progress {
 		if !p.asleep && p.responded { // Wake up when the member becomes unreachable, to update the status.
-			consider(p.respondedAt + n.memberTimeoutMax(p) + 1)
+			consider(p.respondedAt + n.silenceTimeout(p) + 1)
 		}
 	}
 	return at

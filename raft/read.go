@@ -60,7 +60,8 @@ func (n *Node) ReadIndex(now time.Duration, id ReadID) error {
 // after the last pause of this process.
 func (n *Node) hasRecentQuorum(now time.Duration) bool {
 	l := &n.leadership
-	return n.role == RoleLeader && l.confirmedRound >= l.firstRoundAfterPause && l.confirmedRound > 0 && now-l.quorumContactAt < n.timeoutMin()
+	minimum, _ := n.timerBounds()
+	return n.role == RoleLeader && l.confirmedRound >= l.firstRoundAfterPause && l.confirmedRound > 0 && now-l.quorumContactAt < minimum
 }
 
 // ownTermCommitted reports whether an entry of the leader's own term is committed. Until then, the leader serves no
@@ -151,7 +152,7 @@ func (n *Node) sendHeartbeat(p *progress) {
 	m := Message{
 		Type: MessageHeartbeatRequest, To: p.member.ID, ToStore: p.member.Store, Term: n.hardState.Term,
 		Round: n.leadership.round, Confirmed: n.leadership.confirmedRound, Time: n.clock.takeTimestamp(),
-		Applied: n.reportedExecutedIndex(), Promise: n.announcedTimeout(),
+		Applied: n.reportedExecutedIndex(), Promise: n.announce(n.delays.network),
 	}
 	if p.timedRound == 0 {
 		p.timedRound, p.timedAt = m.Round, n.clock.now

@@ -43,6 +43,9 @@ type measuredDelays struct {
 	// needed is the ElectionTimeoutMin that the other servers need, and source is the server that it was learned from.
 	needed time.Duration
 	source ServerID
+	// network is like needed, but leaves out the disks. It is enough to tell whether a server is silent, because heartbeats
+	// wait for no disk. Only new saves change a disk's figure, so in an idle group that figure may be long out of date.
+	network time.Duration
 	// validFrom is when this process started or was last paused. Answers to earlier requests do not measure the network.
 	validFrom time.Duration
 }
@@ -58,13 +61,25 @@ func (n *Node) timeoutsFor(needed time.Duration) (minimum, maximum time.Duration
 	return n.config.raisedTo(max(needed, n.delays.needed, NeededTimeout(0, n.delays.sync.median())))
 }
 
-// timerBounds returns the bounds of the election timer, and of the refusal of votes. A follower uses only what its leader
-// has announced. Otherwise one slow disk would delay every failover.
+// timerBounds returns the bounds of the election timer, of the refusal of votes and of a leader's check of its quorum.
+// While a leader is established, these only watch for silence.
 func (n *Node) timerBounds() (minimum, maximum time.Duration) {
-	if n.leader != (peer{}) {
-		return n.config.raisedTo(n.delays.needed)
+	if n.leader == (peer{}) || n.role == RoleLeader && n.leadership.confirmedRound == 0 {
+		return n.ElectionTimeouts()
 	}
-	return n.ElectionTimeouts()
+	return n.config.raisedTo(n.delays.network)
+}
+
+// quorumTimeout returns how long a leader stays without an answer from a quorum.
+func (n *Node) quorumTimeout() time.Duration {
+	_, maximum := n.timerBounds()
+	return maximum
+}
+
+// silenceTimeout returns how long a member may be silent before it counts as unreachable.
+func (n *Node) silenceTimeout(p *progress) time.Duration {
+	_, maximum := n.config.raisedTo(max(n.delays.network, p.networkTimeout()))
+	return maximum
 }
 
 // raisedTo returns the bounds of the election timeout, with a minimum of at least needed.
@@ -99,18 +114,21 @@ func (n *Node) memberTimeoutMax(p *progress) time.Duration {
 
 func (p *progress) neededTimeout() time.Duration { return NeededTimeout(p.roundTrip.median(), p.sync) }
 
-// announcedTimeout returns the value of Message.Promise in a request.
-func (n *Node) announcedTimeout() time.Duration {
-	if n.delays.needed <= n.config.ElectionTimeoutMin {
+func (p *progress) networkTimeout() time.Duration { return NeededTimeout(p.roundTrip.median(), 0) }
+
+// announce returns the value of Message.Promise in a request whose receiver needs the given timeout.
+func (n *Node) announce(needed time.Duration) time.Duration {
+	if needed <= n.config.ElectionTimeoutMin {
 		return 0
 	}
-	return n.delays.needed
+	return needed
 }
 
-// learnTimeout records the timeout that another server needs, and applies it to the running election timer.
-func (n *Node) learnTimeout(source ServerID, needed time.Duration) {
+// learnTimeout records the timeouts that another server needs, and applies them to the running election timer.
+func (n *Node) learnTimeout(source ServerID, needed, network time.Duration) {
 	before := n.randomTimeout()
 	n.delays.needed, n.delays.source = min(max(needed, 0), RaisedTimeoutMax), source
+	n.delays.network = min(network, n.delays.needed)
 	n.adjustElectionTimer(before)
 }
 
@@ -144,12 +162,12 @@ func (n *Node) measurePreVote(now time.Duration, m *Message) {
 	if m.Reject || n.leader != (peer{}) || askedAt == 0 || askedAt < n.delays.validFrom || askedAt > now {
 		return
 	}
-	if m.Term != n.hardState.Term+1 {
-		return // That election did not need the answer, and no later answer may come to replace it.
-	}
 	needed := NeededTimeout(now-askedAt, max(time.Duration(m.Time), n.delays.sync.median()))
-	if needed > n.delays.needed || m.From == n.delays.source {
-		n.learnTimeout(m.From, needed)
+	// An answer for an earlier election raises nothing: that election did not need it, and no later answer may replace it.
+	raises := needed > n.delays.needed && m.Term == n.hardState.Term+1
+	lowers := needed < n.delays.needed && m.From == n.delays.source
+	if raises || lowers {
+		n.learnTimeout(m.From, needed, NeededTimeout(now-askedAt, 0))
 	}
 }
 
@@ -174,10 +192,18 @@ func (n *Node) RaiseRoundTrip(id ServerID, store StoreID, roundTrip time.Duratio
 	}
 }
 
-// updateNeededTimeout sets a leader's timeout to what the fastest reachable quorum needs. A distant minority therefore
+// updateNeededTimeout sets a leader's timeouts to what the fastest reachable quorum needs. A distant minority therefore
 // does not delay a failover. If an election needs one of its votes, the pre-vote shows that.
 func (n *Node) updateNeededTimeout() {
-	spare := n.quorum().majorityValue(func(m Member) uint64 {
+	if needed := n.quorumNeeds((*progress).neededTimeout); needed != Never {
+		n.delays.needed, n.delays.source = needed, n.config.ID
+		n.delays.network = n.quorumNeeds((*progress).networkTimeout)
+	}
+}
+
+// quorumNeeds returns the shortest timeout that is enough for a quorum of measured and reachable voters, or Never.
+func (n *Node) quorumNeeds(timeout func(*progress) time.Duration) time.Duration {
+	return Never - time.Duration(n.quorum().majorityValue(func(m Member) uint64 {
 		if n.isSelf(m) {
 			return uint64(Never)
 		}
@@ -186,14 +212,11 @@ func (n *Node) updateNeededTimeout() {
 			return 0
 		}
 		// Do not use isReachable, which depends on the result.
-		if n.clock.now-p.respondedAt >= max(n.config.ElectionTimeoutMax, p.neededTimeout()) {
+		if n.clock.now-p.respondedAt >= max(n.config.ElectionTimeoutMax, p.networkTimeout()) {
 			return 0
 		}
-		return uint64(Never - p.neededTimeout())
-	})
-	if spare != 0 {
-		n.delays.needed, n.delays.source = Never-time.Duration(spare), n.config.ID
-	}
+		return uint64(Never - timeout(p))
+	}))
 }
 
 // Congested reports that at the time at, large messages were moving between this server and a peer, while small ones

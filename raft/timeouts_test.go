@@ -115,9 +115,9 @@ func TestSlowMinorityDoesNotRaiseTheTimeout(t *testing.T) {
 		}
 	}
 	answerRounds(2, 3)
-	require.Zero(t, p.h.node.announcedTimeout())
+	require.Equal(t, p.h.node.config.ElectionTimeoutMin, p.h.node.timeoutMin())
 	answerRounds(3)
-	require.GreaterOrEqual(t, p.h.node.announcedTimeout(), 4*time.Second, "the quorum now needs the slow disk")
+	require.GreaterOrEqual(t, p.h.node.timeoutMin(), 4*time.Second, "the quorum now needs the slow disk")
 }
 
 func TestRaisedTimeoutHasALimitAndLeavesPromisesAlone(t *testing.T) {
@@ -273,16 +273,32 @@ func TestCatchUpRoundsThatBecomeShorterDoNotAbortAChange(t *testing.T) {
 	require.Equal(t, 1, p.slowRounds)
 }
 
-func TestFollowerWhoseDiskWasSlowDoesNotDelayAFailover(t *testing.T) {
+func TestDisksThatWereSlowDoNotDelayAFailover(t *testing.T) {
 	for seed := range uint64(10) {
 		c := startSlow(t, seed, 2*time.Millisecond, time.Millisecond)
 		leader := c.awaitLeader(10 * time.Second)
 		c.runFor(time.Second)
-		c.host(leader.id%3 + 1).node.delays.sync = delaySamples{time.Minute, time.Minute, time.Minute}
+		for _, h := range c.hosts {
+			h.node.delays.sync = delaySamples{time.Minute, time.Minute, time.Minute}
+		}
 		c.runFor(time.Second)
-		leader.crash(0)
-		c.awaitLeader(3 * electionTimeout)
+		for _, h := range c.hosts {
+			c.net.cutLinks[[2]ServerID{leader.id, h.id}], c.net.cutLinks[[2]ServerID{h.id, leader.id}] = true, true
+		}
+		c.runUntil(2*electionTimeout, "the old leader has stepped down, and another is elected", func() bool {
+			return leader.node.role != RoleLeader && c.leader() != nil
+		})
 	}
+}
+
+func TestAnswersThatWaitedDuringAPauseLeaveNoLongTimeout(t *testing.T) {
+	p := startScripted(t, 3, nil, nil)
+	p.runFor(4 * time.Second)
+	for _, m := range p.takeSentTo(2, MessagePreVoteRequest) {
+		p.receive(2, Message{Type: MessagePreVoteResponse, Term: m.Term, Round: m.Round})
+	}
+	require.Equal(t, RoleCandidate, p.h.node.role)
+	require.LessOrEqual(t, p.h.node.timeoutMin(), 2*electionTimeout)
 }
 
 func TestSavesThatShareASyncDoNotHideASlowDisk(t *testing.T) {

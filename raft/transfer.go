@@ -252,23 +252,15 @@ func (n *Node) advanceTransfer() {
 	}
 	// Wait for the last entry to be committed: if the term ends first, the entry's caller never learns the outcome. Wait
 	// only briefly, because servers that are too far behind to commit can still elect the successor.
-	if n.commit < n.terms.last() && now-t.startedAt < max(n.config.HeartbeatInterval, n.announcedTimeout()/2) {
+	if n.commit < n.terms.last() && now-t.startedAt < max(n.config.HeartbeatInterval, n.announce(n.delays.needed)/2) {
 		return
 	}
 	t.requestSent, t.sentAt = true, now
+	// The successor has no pre-vote that would measure its link and this server's disk, so the request carries a timeout.
 	n.queueMessage(Message{
 		Type: MessageTransferRequest, To: t.target.id, ToStore: t.target.store, Term: n.hardState.Term,
-		LastIndex: n.terms.last(), LastTerm: n.terms.lastTerm(), Promise: n.successorTimeout(p),
+		LastIndex: n.terms.last(), LastTerm: n.terms.lastTerm(), Promise: n.announce(n.memberTimeoutMin(p)),
 	}, 0)
-}
-
-// successorTimeout returns the value of Message.Promise in a TransferRequest. The successor's link or this server's disk may
-// be slower than the announced timeout allows for, and the successor has no pre-vote to measure that.
-func (n *Node) successorTimeout(p *progress) time.Duration {
-	if needed := n.memberTimeoutMin(p); needed > n.config.ElectionTimeoutMin {
-		return needed
-	}
-	return 0
 }
 
 // transferAttemptTime returns how long the leader waits for a successor of its own choice before it tries another. A
@@ -383,7 +375,7 @@ func (n *Node) handleTransferRequest(now time.Duration, m *Message) {
 		n.trace(Trace{Kind: TraceDropped, Server: m.From, Reason: "a leadership transfer that has ended, or that this server cannot accept"})
 		return
 	}
-	n.learnTimeout(m.From, max(m.Promise, n.delays.needed))
+	n.learnTimeout(m.From, max(m.Promise, n.delays.needed), n.delays.network)
 	n.startElection(now, true)
 }
 

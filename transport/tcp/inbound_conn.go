@@ -173,8 +173,12 @@ func (s *inboundConn) handleChunkRequest(f wire.Frame) error {
 	if r.BytesMax < 1 || r.BytesMax > transport.ChunkBytesMax {
 		return fmt.Errorf("%w: request for a chunk of %d bytes, but the maximum is %d", wire.ErrMalformed, r.BytesMax, transport.ChunkBytesMax)
 	}
-	s.requests <- r
-	return nil
+	select {
+	case s.requests <- r:
+		return nil
+	case <-s.transport.ctx.Done():
+		return transport.ErrClosed
+	}
 }
 
 // chunkLoop answers chunk requests in order, while readLoop keeps watching the connection. It also continues after a
