@@ -1,4 +1,4 @@
-"""Notices when a query reads a field or an attribute that is not active yet.
+"""Notices when a query reads, or a command has changed, a field or an attribute that is not active yet.
 
 Only such a query needs a copy of the state without those values. A copy for every query would stall a large state for as
 long as a rolling upgrade lasts.
@@ -8,28 +8,45 @@ from __future__ import annotations
 
 import dataclasses
 import threading
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from typing import Any
 
-from ._objects import RESOURCES
+from ._codecs import initial_value
+from ._objects import RESOURCES, attributes_of
 from ._records import MODEL_SLOTS, ModelRecord
+from ._state import Writer
 from ._types import Type, default_of
 
 _lock = threading.RLock()  # The servers of one process share their classes.
 
 
+def nested_initial_values(root: Type, types: list[Type]) -> dict[str, dict[str, Any]]:
+    """Returns, by path and name, the initial values of the inactive fields in ``types``, except those of ``root``. It
+    leaves out what only a constructor can tell."""
+    declared = {t.path: t for t in root.walk()}
+    found: dict[str, dict[str, Any]] = {t.path: {} for t in types}
+    for t in types:
+        code = getattr(getattr(t.cls, "__post_init__", None), "__code__", None)
+        names = t.inactive.difference(code.co_names if code else ())
+        for field in declared[t.path].fields:
+            if t.path != root.path and field.name in names and not field.omissible:
+                with suppress(Exception):  # A factory may work only inside a command. The value then counts as unknown.
+                    found[t.path][field.name] = initial_value(field)
+    return found
+
+
 @contextmanager
-def watching(types: list[Type], initial: dict[str, Any]) -> Iterator[set[str]]:
+def watching(types: list[Type], initial: dict[str, dict[str, Any]]) -> Iterator[set[str]]:
     """Yields a set that receives each inactive name that this thread reads, unless it has its default. ``initial``
-    holds the fields and attributes of a new state."""
+    holds the known initial values, by path and name."""
     read: set[str] = set()
     with _lock, ExitStack() as stack:
         for t in types:
             if t.kind == "NamedTuple":  # Indexing and unpacking cannot be watched.
                 read.update(t.inactive)
             elif t.kind != "TypedDict":  # A state holds all keys of a TypedDict, so none is reset.
-                stack.enter_context(_watching_class(t, initial if t.path == "state" else {}, read))
+                stack.enter_context(_watching_class(t, initial[t.path], read))
         yield read
 
 
@@ -41,7 +58,7 @@ def _watching_class(t: Type, initial: dict[str, Any], read: set[str]) -> Iterato
     def watch(instance: Any, name: str) -> Any:
         value = get(instance, name)
         if name in names and threading.get_ident() == thread:
-            if not (t.record.has_defaults(instance, t.inactive) if isinstance(t.record, ModelRecord) else _is_initial(t.cls, initial, name, value)):
+            if not (t.record.has_defaults(instance, t.inactive) if isinstance(t.record, ModelRecord) else _is_initial(t, initial, name, value)):
                 read.add(name)
         return value
 
@@ -55,18 +72,71 @@ def _watching_class(t: Type, initial: dict[str, Any], read: set[str]) -> Iterato
             t.cls.__getattribute__ = own
 
 
-def _is_initial(cls: Any, initial: dict[str, Any], name: str, value: Any) -> bool:
+def _is_initial(t: Type, initial: dict[str, Any], name: str, value: Any) -> bool:
+    if name == "__dict__":
+        return all(inner in value and _is_initial(t, initial, inner, value[inner]) for inner in t.inactive)
     if name in initial and _is_equal(value, initial[name]):
         return True
-    field = cls.__dataclass_fields__.get(name)
+    field = t.cls.__dataclass_fields__.get(name)
     if field is None:
-        return isinstance(value, RESOURCES) or value is getattr(cls, name, dataclasses.MISSING)
+        return isinstance(value, RESOURCES) or value is getattr(t.cls, name, dataclasses.MISSING)
     default, constant = default_of(field)
     return default is not None and constant and type(value) is type(default()) and value == default()
 
 
 def _is_equal(first: Any, second: Any) -> bool:
     try:
-        return type(first) is type(second) and bool(first == second)
+        if type(first) is type(second) and hasattr(type(first), "__dataclass_fields__"):  # Its == may ignore some data.
+            ours, theirs = attributes_of(first), attributes_of(second)
+            return ours.keys() == theirs.keys() and all(_is_equal(ours[name], theirs[name]) for name in ours)
+        return type(first) is type(second) and (isinstance(first, RESOURCES) or bool(first == second))
     except Exception:  # Count values as different if they refuse a comparison, as arrays do.
         return False
+
+
+def inactive_values(t: Type, instance: Any) -> dict[str, Any]:
+    """Returns what an object holds in its inactive fields and attributes."""
+    own = attributes_of(instance) if t.record is None else t.record.values(instance, dict.fromkeys(t.inactive, ""))
+    return {name: own[name] for name in t.inactive if name in own}
+
+
+class InactiveWrites:
+    """The positions at which inactive values hold data, and those at which such data was discarded. They are notes and
+    not problems, because a program may fill a new field in existing commands, and need only the later values."""
+
+    def __init__(self) -> None:
+        self.written: set[str] = set()
+        self._discarded: set[str] = set()
+
+    def find(self, root: Type, objects: Iterable[tuple[Type, Any, dict[str, Any]]], unchanged: dict[str, bytes]) -> None:
+        """Compares objects with their initial values. ``unchanged`` holds the fingerprints with which the outermost
+        object began, because its constructor may give another value each time."""
+        settled = set(self.written)
+        for t, instance, initial in objects:
+            for name, value in inactive_values(t, instance).items():
+                if name not in initial or _is_equal(value, initial[name]) or (where := f"{t.where}.{name}") in settled:
+                    continue
+                fingerprint = Writer(root, {}).fingerprint(value)
+                if not fingerprint:  # A lock or a function holds no data.
+                    settled.add(where)
+                elif fingerprint not in (Writer(root, {}).fingerprint(initial[name]), t.path == root.path and unchanged.get(name)):
+                    settled.add(where)
+                    self.written.add(where)
+
+    def discard(self) -> None:
+        """Records that the values in ``written`` were reset."""
+        self._discarded |= self.written
+        self.written.clear()
+
+    def notes(self) -> list[str]:
+        """Returns the texts for the server's status."""
+        notes = [
+            f"commands have written to {where}, which is not active yet, so a restart or its activation discards the values; "
+            "if you need them, write it only in a new method, or in a new version of a method"
+            for where in sorted(self.written)
+        ]
+        return notes + [
+            f"the values that commands wrote to {where} before it was active were discarded; "
+            "if you need them, write them again once it is active, or fill it in the migration of a new version"
+            for where in sorted(self._discarded)
+        ]

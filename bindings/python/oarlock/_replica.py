@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import decimal
 import functools
 import logging
 import time
@@ -15,7 +16,7 @@ from ._codecs import Rules, decoder, encoder, initial_value
 from ._declared_errors import ActiveErrors
 from ._errors import RejectedError
 from ._failures import is_local_failure
-from ._inactive import watching
+from ._inactive import InactiveWrites, inactive_values, nested_initial_values, watching
 from ._inner_calls import dispatch_versions
 from ._machine import Admitter, CommandError, Entry, Layer, Versioned
 from ._msgpack import pack, pack_header, unpack, unpack_at
@@ -23,7 +24,7 @@ from ._objects import RESOURCES, attributes_of, defaultdicts_in, settings_of
 from ._pages import HeldAnswers
 from ._replicated import SUCCESS_HEAD, Method, Model, get_model
 from ._running import LEVEL_MAX, Group, following, running
-from ._schema import STRICT_ITEM, ProgramMismatch, Schema, items_of, lacks_version
+from ._schema import STRICT_ITEM, ProgramMismatch, Schema, items_of, lacks_version, require_small_exponents
 from ._snapshots import Snapshot, decode_snapshot, encode_legacy_snapshot, encode_snapshot, require_legacy_types
 from ._state_hash import Hasher
 from ._subclasses import own_names, with_moved
@@ -95,7 +96,9 @@ class _ActiveMethod:
         self.check = schema.checker(path, model.labels)
         self._method = next((method for method in model.methods.values() if method.call.path == path), None)
         self._complete = self._method is not None and schema.below(path) <= own
+        self._is_query = kind == "query"
         if self._method is not None:
+            self._has_decimals = any(t.cls is decimal.Decimal for t in self._method.call.walk())
             self._decoders = {field.key: (field.name, decoder(field.type, Rules.CALL)) for field in self._method.call.fields}
             result = self._method.result
             # Encode only the active fields of the result, so that all replicas return the same bytes. That is possible
@@ -115,10 +118,18 @@ class _ActiveMethod:
                     raise ProgramMismatch(f"{field.type.where} is missing from a call that the group accepts: give that argument a default")
         return method
 
+    def admit(self, checked: dict[str, Any]) -> Method:
+        """Like ``require``, but also applies the limits from which entries in the log are exempt."""
+        method = self.require(checked)
+        if self._has_decimals:
+            require_small_exponents(method.call, checked)
+        return method
+
     def execute(self, state: Any, sent: dict[str, Any]) -> Any:
         """Returns the result of a call as a plain value."""
         checked = self.check(sent)
-        method, decoders = self.require(checked), self._decoders
+        method = self.admit(checked) if self._is_query else self.require(checked)
+        decoders = self._decoders
         arguments = {decoders[key][0]: decoders[key][1](value) for key, value in checked.items()}
         if len(arguments) < len(decoders):
             arguments.update((field.name, _copy_default(field)) for field in method.call.fields if field.key not in checked)
@@ -205,6 +216,7 @@ class Replica(Versioned, Layer, Admitter):
         self._untouched = True  # No command has run, and no snapshot has replaced the state.
         self._readable: Any = None  # A copy of the state whose inactive fields have their initial values.
         self._problems: dict[str, list[str]] = {}  # The keys are the steps that find them.
+        self._inactive_writes = InactiveWrites()
         self._attribute_hash = 0
         self._time, self._version = 0, self.model.versions[1]
         # Until a group is finalized, commands without a method name maintain these two tables.
@@ -269,8 +281,24 @@ class Replica(Versioned, Layer, Admitter):
             if level >= 2:  # Write each respelled attribute under the name that the new schema has.
                 renamed = {t.path: t.renamed for t in self._root.walk()}
                 before = before.map(lambda t: dataclasses.replace(t, renamed=renamed[t.path]))
-            # Use a copy, because changing the objects in place would also change constants that a command has stored.
-            self._set_state(self._copy_fields(before), legacy=False)
+            self._reset_inactive(before)
+
+    def _reset_inactive(self, fields: Type) -> None:
+        """Gives initial values to what is inactive in ``fields``, and notes the data that this discards."""
+        # Use a copy, because changing the objects in place would also change constants that a command has stored.
+        old, unchanged = self._writer(fields, copying=True), self._initial
+        self._set_state(old.write(self.state), legacy=False)
+        new = [self.state]
+        if any(t is not fields for t, _ in old.partly_active):
+            writer = self._writer(fields, copying=True)
+            writer.write(self.state)
+            new = [instance for _, instance in writer.partly_active]
+        # Compare with the new objects, because only a constructor knows the initial value of an attribute.
+        pairs = zip(old.partly_active, new)
+        objects = ((t, before, inactive_values(t, after)) for (t, before), after in pairs if type(before) is type(after))
+        self._inactive_writes.written.clear()
+        self._inactive_writes.find(self._root, objects, unchanged)
+        self._inactive_writes.discard()
 
     def _use_rules(self, level: int, schema: Optional[Schema]) -> None:
         root = self.model.state if level >= 2 else self.model.lower_state
@@ -290,7 +318,9 @@ class Replica(Versioned, Layer, Admitter):
         self._root, self._group = root, Group(level, {} if schema is None else schema.versions)
         self._fields = root if schema is None else with_moved(schema.restrict(root), self._fields.moved)
         self._partly_active, self._readable = [t for t in self._fields.walk() if t.inactive], None
-        self._initial_values = attributes_of(self.model.initial.create(level)) if self._fields.inactive else {}
+        self._initial_values = nested_initial_values(root, self._partly_active)
+        if self._fields.inactive:
+            self._initial_values[root.path] = attributes_of(self.model.initial.create(level))
         self._dropped = [] if schema is None else schema.dropped(root)
         self._errors = None if schema is None else ActiveErrors(self.model.errors, schema)
         self._report("schema", renames)
@@ -342,7 +372,7 @@ class Replica(Versioned, Layer, Admitter):
                 self._require_versions(self._versions_after(sent))
             elif self._schema is not None and name != "":
                 method = self._active_method(self._schema, "command", name)
-                method.require(method.check(sent))
+                method.admit(method.check(sent))
         except ProgramMismatch as error:
             raise RejectedError(f"the leader cannot execute this command: {error}") from None
         except (AttributeError, TypeError, OverflowError) as error:
@@ -581,6 +611,8 @@ class Replica(Versioned, Layer, Admitter):
                 "or as a ClassVar if it is not part of the state"
             )
         written = converter.write(self.state)
+        objects = ((t, instance, self._initial_values.get(t.path, {})) for t, instance in converter.partly_active)
+        self._inactive_writes.find(self._root, objects, self._initial)
         unchanged = {name for name, value in settings_of(self.state).items() if value == self._settings.get(name)}
         lost = [
             f"a snapshot cannot store {where}, so a restore resets it: keep its data in a field, or pass "
@@ -601,6 +633,7 @@ class Replica(Versioned, Layer, Admitter):
         if self._schema is None:
             self._require_versions(snapshot.active)
         stored = {} if self._is_initial_state(data, snapshot) else self._set_state(snapshot.written, snapshot.legacy)
+        self._inactive_writes.discard()
         for cls, names in snapshot.subclasses.items():
             stored.setdefault(cls, set()).update(names)
         self._fields = with_moved(self._fields, stored)
@@ -637,7 +670,12 @@ class Replica(Versioned, Layer, Admitter):
 
     def _inspection(self) -> dict[str, Any]:
         problems = [text for texts in self._problems.values() for text in texts]
-        return {"problems": problems[:WARNINGS_MAX], "dropped": self._dropped, "attribute_hash": self._attribute_hash}
+        return {
+            "problems": problems[:WARNINGS_MAX],
+            "notes": self._inactive_writes.notes(),
+            "dropped": self._dropped,
+            "attribute_hash": self._attribute_hash,
+        }
 
     def _report(self, step: str, problems: list[str]) -> None:
         self._problems[step] = problems

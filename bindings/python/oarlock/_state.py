@@ -170,6 +170,7 @@ class Writer:
         self.tagged = False  # The result contains a Tagged.
         self.recreated: dict[str, str] = {}  # The attributes whose data was left out: their names for ``local``, by position.
         self.attributes: list[Attribute] = []  # Those that were written, and that the program uses.
+        self.partly_active: list[tuple[Type, Any]] = []  # The objects that have inactive fields or attributes.
 
     def write(self, state: Any, t: Optional[Type] = None) -> Written:
         """Raises Unstorable, which names the field."""
@@ -177,6 +178,7 @@ class Writer:
         while True:
             known = len(self._numbers)
             self._seen, self._shared, self.attributes = {}, {}, []
+            self.partly_active = []
             plain = self._value(t, state, t.where, 0)
             if len(self._numbers) == known:  # Write again if a value has turned out to be shared after it was written.
                 return Written(plain, self._shared)
@@ -309,6 +311,8 @@ class Writer:
         return {name: item for name, item in values.items() if not _is_tag(item, "unset")}
 
     def _object(self, t: Type, value: Any, where: str, depth: int) -> Any:
+        if t.inactive:
+            self.partly_active.append((t, value))
         own = attributes_of(value)
         others = own.keys() - t.inactive - t.local
         others.difference_update([field.name for field in t.fields])
@@ -335,6 +339,8 @@ class Writer:
 
     def _record(self, t: Type, value: Any, where: str, depth: int) -> Any:
         assert t.record is not None
+        if t.inactive:
+            self.partly_active.append((t, value))
         if others := set(t.record.names(value)) - t.keys.keys() - t.inactive - t.local:
             return self._refuse(value, f"{where} has the attribute {min(others)}", "declare it in the class")
         values, fields = t.record.values(value, t.keys), {}

@@ -207,6 +207,11 @@ class Rollouts:
             if self.draw(st.booleans()):
                 self.group.verify()
         self.group.activate(new.replica().schema())
+        if isinstance(self.group, BareGroup):  # Each call has written to every new field and attribute.
+            known = {(slot.owner, slot.first) for slot in self.active.release.slots}
+            added = {slot.name for slot in new.release.slots if (slot.owner, slot.first) not in known}
+            for replica in self.group.replicas.values():
+                assert set(re.findall(r"(\w+) before it was active", str(replica._inspection()["notes"]))) == added
         if new.release.factors != self.active.release.factors:  # The older program works until the new version is called.
             self.group.restart(1, self.active, "kill")
             assert decode_answer(self.group.query(1, SHOW)) == self.plain.show()
@@ -299,6 +304,7 @@ BUGS = {
     "a field that moves into a base class is reset": (oarlock._replica, "own_names", lambda root: {}),
     "a new member of a union does not wait for the schema": (oarlock._replica, "_ActiveMethod", _TrustingMethod),
     "a validator runs on the replicas": (_records.ModelRecord, "build", _validating_build),
+    "an activation discards values in silence": (oarlock._inactive.InactiveWrites, "find", lambda *_: None),
     "a read shows an inactive field": (oarlock._inactive, "_is_initial", lambda *_: True),
 }
 

@@ -1,0 +1,185 @@
+"""A write to a value that is not active is reported, a read of an unchanged one is cheap, and exponents have a limit."""
+
+from __future__ import annotations
+
+import io
+import re
+import threading
+import time
+from collections import Counter
+from dataclasses import dataclass, field
+from decimal import Decimal
+from typing import NamedTuple, Optional
+
+import pytest
+from conftest import TIMEOUT, wait_until
+from one_replica import snapshot_of, start
+
+import oarlock
+from oarlock._msgpack import pack
+from oarlock._replicated import decode_answer
+from oarlock.testing import Cluster
+
+
+@dataclass
+class OldItem:
+    name: str = ""
+
+
+class OldPlace(NamedTuple):
+    row: int = 0
+
+
+@oarlock.replicated(application="shop")
+@dataclass
+class OldShop:
+    items: list[OldItem] = field(default_factory=list)
+    place: OldPlace = OldPlace()
+
+    @oarlock.command
+    def run(self, verb: str) -> None:
+        self.items.append(OldItem(verb))
+
+    @oarlock.query
+    def show(self) -> str:
+        return ""
+
+
+@dataclass
+class Label:
+    text: str = field(default="", compare=False)
+
+
+@dataclass
+class Item:
+    name: str = ""
+    sales: Counter[str] = field(default_factory=Counter)
+    label: Label = field(default_factory=Label)
+
+    def __post_init__(self):
+        self.seen, self.lock = {self.name}, threading.Lock()
+
+
+class Place(NamedTuple):
+    row: int = 0
+    shelf: int = 0
+
+
+WRITES = {
+    "Shop.members": lambda shop: shop.members.append("ada"),
+    "Shop.visits": lambda shop: shop.visits.add(1),
+    "Shop.items.sales": lambda shop: shop.items[-1].sales.update("a"),
+    "Shop.items.label": lambda shop: setattr(shop.items[-1].label, "text", "new"),
+    "Shop.items.seen": lambda shop: shop.items[-1].seen.add("ada"),
+    "Shop.place.shelf": lambda shop: setattr(shop, "place", Place(0, 1)),
+}
+
+
+def shop_class(place):
+    default = place()
+
+    @dataclass
+    class Shop:
+        items: list[Item] = field(default_factory=list)
+        place: Place = default
+        members: list[str] = field(default_factory=list)
+
+        def __post_init__(self):
+            self.visits, self.started = set(), time.monotonic_ns()
+
+        @oarlock.command
+        def run(self, verb: str) -> None:
+            self.items.append(Item(verb))
+            if verb in WRITES:
+                WRITES[verb](self)
+
+        @oarlock.query
+        def show(self) -> str:
+            return repr([(item.sales, item.label.text) for item in self.items])
+
+    Shop.__annotations__["place"] = place.__name__
+    return oarlock.replicated(application="shop")(Shop)
+
+
+Shop = shop_class(Place)
+
+
+def call(method, **arguments):
+    return pack({"Method": method, "Args": arguments})
+
+
+def in_rollout(kind, verb):
+    replica = start(oarlock.Replica(kind), oarlock.Replica(OldShop).schema())
+    for index, sent in enumerate(["nothing", verb], 1):
+        decode_answer(replica.apply(oarlock.Entry(index, 1, 0, call("run", Verb=sent))))
+    return replica
+
+
+def noted(replica, pattern):
+    found = replica._inspection()
+    assert not found["problems"]
+    return [re.fullmatch(pattern, note)[1] for note in found["notes"]]
+
+
+WRITTEN, DISCARDED = r"commands have written to (\S+), which is not active.*", r".* wrote to (\S+) before it was active were discarded.*"
+
+
+@pytest.mark.parametrize("verb", [*WRITES, "nothing"])
+def test_notes_name_exactly_the_written_value(verb):
+    replica, expected = in_rollout(Shop, verb), [verb] * (verb in WRITES)
+    replica.state_hash()
+    assert noted(replica, WRITTEN) == ([] if verb == "Shop.items.seen" else expected)
+    replica.change_schema(replica.schema())
+    assert noted(replica, DISCARDED) == expected
+
+
+def test_restore_notes_the_discarded_values():
+    replica = in_rollout(Shop, "Shop.members")
+    replica.restore(io.BytesIO(snapshot_of(replica)))
+    assert noted(replica, DISCARDED) == ["Shop.members"]
+
+
+@pytest.mark.parametrize("verb", ["nothing", "Shop.items.sales", "Shop.items.label"])
+def test_query_copies_the_state_only_to_hide_a_value(verb):
+    replica = in_rollout(shop_class(OldPlace), verb)
+    assert decode_answer(replica.query(call("show"))) == repr([(Counter(), "")] * 2)
+    assert (replica._readable is not None) == (verb in WRITES)
+
+
+def test_status_has_the_note():
+    with Cluster(lambda: oarlock.Replica(OldShop), 1) as cluster:
+        client = cluster.client()
+        wait_until(lambda: client.upgrade(timeout=TIMEOUT).level == 2)
+        client.upgrade(oarlock.UpgradeAction.HOLD, TIMEOUT)
+        cluster.stop(1)
+        cluster.set_machine(lambda: oarlock.Replica(Shop))
+        cluster.start(1)
+        cluster.settle(TIMEOUT)
+        client.propose(call("run", Verb="Shop.members"), TIMEOUT)
+        cluster.server(1).snapshot(TIMEOUT)
+        wait_until(lambda: "written to Shop.members" in str(cluster.server(1).status()))
+        assert not cluster.server(1).problems()
+
+
+@oarlock.replicated
+@dataclass
+class Till:
+    @oarlock.command
+    def add(self, amounts: dict[Decimal, list[Optional[Decimal]]]) -> int:
+        return len(amounts)
+
+    @oarlock.query
+    def count(self, amounts: dict[Decimal, list[Optional[Decimal]]]) -> int:
+        return len(amounts)
+
+
+@pytest.mark.parametrize("text", ["1E+10001", "-1.5e-10001", "1e999999999"])
+def test_only_new_calls_have_a_limit_for_exponents(text):
+    replica, limit = oarlock.Replica(Till), "between -10000 and 10000"
+    replica.admit(call("add", Amounts={"1E+10000": [None, "1e-10000", "Infinity", "99999"]}))
+    for amounts in ({text: []}, {"1": [None, text]}):
+        with pytest.raises(oarlock.RejectedError, match=limit):
+            replica.admit(call("add", Amounts=amounts))
+        with pytest.raises(Exception, match=limit):
+            decode_answer(replica.query(call("count", Amounts=amounts)))
+        assert decode_answer(replica.apply(oarlock.Entry(1, 1, 0, call("add", Amounts=amounts)))) == 1
