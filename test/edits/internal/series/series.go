@@ -33,6 +33,12 @@ func newSeries(seed uint64) []*program {
 	if r.IntN(2) == 0 { // This edit has the most effect before the first snapshot.
 		e.changeInitialValues()
 	}
+	switch seed % 4 { // Even a short run has a field that is written before it is active, and one that is not.
+	case 1:
+		e.addField()
+	case 2:
+		e.addFieldInVersion()
+	}
 	for range 1 + r.IntN(3) {
 		pick(r, e.addField, e.addCommand, e.renameField, e.changeInitialValues, e.changeCommand, e.retypeField,
 			e.removeField, e.removeCommand, e.removeVersions, e.addMarshalText)()
@@ -112,6 +118,15 @@ func (e *editor) drop(f field) {
 
 func (e *editor) addField() {
 	e.release("add a field that existing commands fill")
+	e.fillNewField()
+}
+
+func (e *editor) addFieldInVersion() {
+	e.releaseVersion("add a field that the commands of a new version fill")
+	e.fillNewField()
+}
+
+func (e *editor) fillNewField() {
 	source := e.anyField().stored
 	added := e.newField(e.r.IntN(2) == 0)
 	for name, body := range e.latest().bodies {
