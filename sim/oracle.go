@@ -121,6 +121,7 @@ type replicaState struct {
 	membershipIndex     raft.Index
 	lease, quiet        bool
 	leaseEnd            time.Duration
+	raisedTimeout       time.Duration
 }
 
 func (r *replica) currentState() replicaState {
@@ -129,7 +130,7 @@ func (r *replica) currentState() replicaState {
 		role: st.Role, term: st.Term, leader: st.Leader, commit: st.Commit, applied: st.Status.Applied, first: st.First, next: st.Next,
 		snapshot: st.Snapshot, time: st.ClusterTime, uncommitted: st.Uncommitted.Bytes, unapplied: st.Unapplied.Bytes,
 		born: st.Born, needsSnapshot: st.NoSnapshot != nil, tail: st.TailBytes, membership: st.Status.Membership, membershipIndex: st.Status.MembershipIndex, lease: st.Lease,
-		leaseEnd: st.LeaseEnd, quiet: st.Quiet, lastTerm: st.LastTerm,
+		leaseEnd: st.LeaseEnd, quiet: st.Quiet, lastTerm: st.LastTerm, raisedTimeout: st.RaisedTimeout,
 	}
 	for k := range st.Progress {
 		l.inflight = max(l.inflight, int64(st.Progress[k].InflightBytes))

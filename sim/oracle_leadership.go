@@ -89,12 +89,14 @@ func nonVoterStepsDown(r *replica, st *replicaState) error {
 // hungLeaderStepsDown checks that a leader whose saves do not complete transfers leadership or steps down.
 func hungLeaderStepsDown(r *replica, st *replicaState) error {
 	if st.role != raft.RoleLeader || r.savesInFlight == 0 {
+		r.saveWaitTimeout = 0
 		return nil
 	}
-	if len(st.membership.Voters) == 1 { // A single voter stays leader, because no other server can take over.
+	r.saveWaitTimeout = max(r.saveWaitTimeout, st.raisedTimeout) // A fault may have made the earlier saves slow.
+	if len(st.membership.Voters) == 1 {                          // A single voter stays leader, because no other server can take over.
 		r.saveWaitSince = r.host.localTime()
 	}
-	if d := r.host.localTime() - r.saveWaitSince; d > 3*r.host.world.plan.longestTimeout() {
+	if d := r.host.localTime() - r.saveWaitSince; d > 3*max(r.host.world.plan.longestTimeout(), r.saveWaitTimeout) {
 		return fmt.Errorf("the server is still leader, although none of its disk writes has completed for %v", d)
 	}
 	return nil

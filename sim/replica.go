@@ -52,6 +52,7 @@ type replica struct {
 	pendingRestores     int
 	// saveWaitSince is the local time since which the replica has waited for a save to complete.
 	saveWaitSince        time.Duration
+	saveWaitTimeout      time.Duration     // the longest raised election timeout since the replica last had no save in flight
 	requestedMemberships []raft.Membership // the possible results of the changes requested since the last turn
 }
 
