@@ -50,6 +50,7 @@ SHAPES = {
     "set": Shape("", "{N}", "X.add(n)", "sorted(X)"),
     "iterator": Shape("", "itertools.count(N)", "next(X)"),
 }
+ERRORS = ("Short", "Gone", "Late")
 FIELD_SHAPES = [name for name, shape in SHAPES.items() if shape.hint]
 # Each place has its class, whether its values are fields, and their shapes.
 PLACES = {
@@ -96,6 +97,7 @@ class Release(NamedTuple):
     unused: int = 0  # The number of further fields in the subclass, which no command changes.
     late: str = "last"  # The name of an attribute that only a command sets.
     members: tuple[tuple[str, str], ...] = (("Card", "Card"), ("int", "int"), ("Stamped", "Stamped"))  # See PAYMENTS.
+    errors: frozenset[str] = frozenset()  # The exceptions that it declares.
     cause: Optional[str] = None  # The manual forbids this release. Its refusal or problem must match this pattern.
 
 
@@ -108,7 +110,8 @@ def slots(draw, name, places):
 @st.composite
 def first_releases(draw):
     places = [*PLACES, *draw(st.lists(st.sampled_from(["field", "inner field"]), max_size=3))]
-    return Release(tuple(draw(slots(f"first{i}", [place])) for i, place in enumerate(places)), draw(st.booleans()))
+    errors = draw(st.frozensets(st.sampled_from(ERRORS)))
+    return Release(tuple(draw(slots(f"first{i}", [place])) for i, place in enumerate(places)), draw(st.booleans()), errors=errors)
 
 
 def _replaced(release, slot, *new, **changes):
@@ -126,6 +129,7 @@ def allowed_edits(draw, release, name):
         release._replace(commands=(release.commands[-1], f"change_{name}")),  # It also removes a command that nobody calls.
         release._replace(unused=release.unused + 1),
         release._replace(strict=True),
+        release._replace(errors=release.errors ^ {draw(st.sampled_from(ERRORS))}),
     ]
     added = draw(st.sampled_from([(first, first) for first in PAYMENTS if first not in dict(release.members)]))
     edits += [release._replace(members=tuple(draw(st.permutations([*release.members, added]))))] * 2
@@ -210,6 +214,20 @@ def shown(value):
     if type(value) is dict:
         return {key: shown(item) for key, item in value.items()}
     return list(map(shown, value)) if type(value) is list else value.show() if hasattr(value, 'show') else value
+from decimal import Decimal
+@dataclass
+class Detail:
+    n: int FIELDS
+    def __repr__(self): return f'Detail({self.n})'
+class Short(ValueError):
+    def __init__(self, detail: Detail, *, missing):
+        super().__init__('short', detail)
+        self.missing = missing
+class Gone(Short):
+    pass
+@dataclass
+class Late(Exception):
+    fee: Decimal
 """
 STATE = """
     total: int = 0
@@ -224,6 +242,14 @@ STATE = """
     @query
     def show(self) -> list[dict[str, str]]:
         return [{'total': repr(self.total), 'payments': repr(shown(self.payments)), **self.values()}, *(item.values() for item in self.items)]
+
+    @query
+    def detail(self) -> Detail:
+        return Detail(0)
+
+    @command
+    def refuse(self, n: int) -> None:
+        raise [Short(Detail(n), missing=(n, 'a')), Gone(Detail(n), missing=None), Late(Decimal(n))][n - 1]
 
     def change_all(self, n):
         self.items = [*self.items[-3:], Item(), Special()]
@@ -280,7 +306,8 @@ class Application:
         self.release, self.module, self.plain = release, _module(release, False), _module(release, True)
         renamed = {f"{slot.owner}.{slot.first}": slot.name for slot in release.slots if slot.name != slot.first and slot.declared}
         renamed.update({f"Union.{first}": name for first, name in release.members if name != first})
-        self.kind = oarlock.replicated(strict=release.strict, dropped=release.dropped, renamed=renamed)(self.module.State)
+        errors = [getattr(self.module, name) for name in sorted(release.errors)]
+        self.kind = oarlock.replicated(strict=release.strict, dropped=release.dropped, renamed=renamed, errors=errors)(self.module.State)
 
     def payment(self, member, n):
         """Returns a value of a member of the union."""

@@ -21,7 +21,7 @@ from hypothesis import strategies as st
 from one_replica import snapshot_of, start
 
 import oarlock
-from oarlock import _initial, _lower_levels, _records, _replicated, _schema, _state
+from oarlock import _declared_errors, _initial, _lower_levels, _records, _replicated, _schema, _state
 from oarlock._msgpack import pack
 from oarlock._replicated import decode_answer
 from oarlock.testing import Cluster
@@ -39,6 +39,7 @@ class BareGroup:
     def __init__(self, application):
         first = application.replica()
         self.items, self.log, self.replicas = first.schema(), [], {}
+        self.exceptions = {}  # The keys are the indexes of the entries that raised them.
         self.stored = dict.fromkeys(SERVERS, (0, snapshot_of(start(first, self.items))))
         for server in SERVERS:
             self.restart(server, application, "kill")
@@ -52,7 +53,8 @@ class BareGroup:
         index, data = self.stored[server]
         replica.restore(io.BytesIO(data))
         for entry in self.log[index:]:
-            replica.apply(entry)
+            result = replica.apply(entry)
+            assert result == self.exceptions.get(entry.index, result)
 
     def snapshot(self, server):
         if not self.replicas[server]._inspection()["dropped"]:
@@ -60,7 +62,10 @@ class BareGroup:
 
     def propose(self, command):
         self.log.append(oarlock.Entry(len(self.log) + 1, 1, len(self.log), command))
-        (result,) = {replica.apply(self.log[-1]) for replica in self.replicas.values()}
+        result, *others = {replica.apply(self.log[-1]) for replica in self.replicas.values()}
+        assert not others
+        if not result.startswith(_replicated.SUCCESS_HEAD):
+            self.exceptions[len(self.log)] = result
         return result
 
     def query(self, server, request):
@@ -240,6 +245,20 @@ class Rollouts:
         assert decode_answer(self.group.propose(pack({"Method": name, "Args": {"N": n}}))) == getattr(self.plain, name)(n)
         for server, application in self.running.items():
             assert decode_answer(self.group.query(server, SHOW)) == application.adopt(self.plain, self.active.release).show()
+        self.refuse(n)
+
+    def refuse(self, n):
+        """A caller gets the nearest class that both its own release and the active one declare."""
+        expected = pytest.raises(Exception, self.plain.refuse, n).value
+        answer = self.group.propose(pack({"Method": "refuse", "Args": {"N": n}}))
+        for caller in self.running.values():
+            error = pytest.raises(Exception, decode_answer, answer, _replicated.get_model(caller.kind).errors).value
+            declared = [cls.__name__ for cls in type(expected).__mro__ if cls.__name__ in self.active.release.errors & caller.release.errors]
+            if declared:
+                assert type(error) is getattr(caller.module, declared[0])
+                assert repr((error.args, sorted(vars(error).items()))) == repr((expected.args, sorted(vars(expected).items())))
+            else:
+                assert type(error) is oarlock.CommandError and error.args == (f"{type(expected).__name__}: {expected}",)
 
 
 def search(new_group, examples, shrink=False):
@@ -305,6 +324,9 @@ BUGS = {
     "a new member of a union does not wait for the schema": (oarlock._replica, "_ActiveMethod", _TrustingMethod),
     "a validator runs on the replicas": (_records.ModelRecord, "build", _validating_build),
     "an activation discards values in silence": (oarlock._inactive.InactiveWrites, "find", lambda *_: None),
+    "a declared exception does not wait for the schema": (
+        _declared_errors.ActiveErrors, "_is_active", lambda self, cls: cls in self._declared.classes.values()
+    ),
     "a read shows an inactive field": (oarlock._inactive, "_is_initial", lambda *_: True),
 }
 
