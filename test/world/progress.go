@@ -85,7 +85,6 @@ func (w *world) receivedBytes(s *server) int {
 // and states of the service have a fixed allowance.
 func (w *world) requireEconomy(s *server, received, needed int) {
 	const smallBytes = 64 << 10
-	w.logf("    server %v has received %d bytes, and needed at most %d", s, received, needed)
 	if received > (needed+smallBytes)*13/10 {
 		w.fail(ruleEconomy, "a follower receives too much", fmt.Sprintf("server %v: %d bytes for %d", s, received, needed))
 	}
@@ -243,6 +242,9 @@ func (w *world) awaitUpToDate(follower *server, load *steadyLoad) {
 		}
 		if due != 0 && applied >= due {
 			return
+		}
+		if err == nil { // Fail early: a follower that fetches snapshots until the deadline costs much processor time.
+			w.requireEconomy(follower, w.receivedBytes(follower), w.loadBytes()+load.bytes)
 		}
 		if w.Elapsed() > deadline {
 			w.fail(ruleProgress, "a follower does not catch up", fmt.Sprintf("server %v has executed %d of %d entries (%v)", follower, applied, due, err))
