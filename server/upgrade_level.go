@@ -70,6 +70,11 @@ func lacksLevelReason(level uint64) string {
 	return fmt.Sprintf("its program lacks level %d of oarlock's rules: upgrade it to a newer release of oarlock", level)
 }
 
+// firstLevelTimeouts is how many election timeouts a new group waits for the level of the default group. That group may
+// need several elections, because votes often split between distant servers. A group that does not wait stays at level 1,
+// and never logs its initial state.
+const firstLevelTimeouts = 8
+
 // planFirstLevel chooses the level of a group that finalizes by itself, and schedules its first upgrade entry. It may wait
 // for the level of the default group instead.
 func (u *upgrades) planFirstLevel(now time.Duration, rules wire.Rules, programs []memberProgram) {
@@ -79,7 +84,7 @@ func (u *upgrades) planFirstLevel(now time.Duration, rules wire.Rules, programs 
 	}
 	mayRise := r.shared.levelLimit.mayRise.Load()
 	if limit := r.shared.levelLimit.level.Load(); r.group.ID != raft.DefaultGroup && limit != 0 && limit < rules.Level {
-		if mayRise && now < l.waitUntil {
+		if mayRise && now < l.electedAt+firstLevelTimeouts*r.timeoutMax() {
 			l.polling, l.pausing = true, true
 			return
 		}

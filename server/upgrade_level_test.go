@@ -199,6 +199,22 @@ func TestMembershipChangeWaitsForTheLevelOfANewGroup(t *testing.T) {
 	})
 }
 
+func TestNewGroupGetsTheLevelOfALateDefaultGroup(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newCluster(t, 2)
+		m := c.members[0]
+		m.start()
+		founders := []raft.Member{{ID: 1, Address: m.asMember().Address}}
+		require.NoError(t, m.server.OpenGroup(server.GroupOptions{ID: 2, StateMachine: new(ledger), Founders: founders}))
+		time.Sleep(1500 * time.Millisecond) // Group 1 needs this long if its votes split twice.
+		c.members[1].start()
+		awaitFinalized(t, m.server, 2)
+		status, err := m.server.Upgrade(t.Context(), 2, server.UpgradeShow)
+		require.NoError(t, err)
+		require.EqualValues(t, 2, status.Level)
+	})
+}
+
 func TestReplayStartsFromTheLoggedInitialState(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		p := &levelProgram{release: releaseTwo, initial: "ten", timer: int64(2 * time.Second)}
