@@ -158,9 +158,11 @@ class DeclaredErrors:
         name = text.partition(": ")[0]
         if name in self.classes:
             return _advised(text, f"{name} arrives as its class when the group is finalized and every member lists it in errors")
+        error = CommandError(text)
         if name != text and name.isidentifier() and _names_exception(name):
-            return _advised(text, f"to catch it as {name}, pass errors=[{name}] to @oarlock.replicated")
-        return CommandError(text)
+            # Programs compare and display str(error), so the advice is a note. Tracebacks show it from Python 3.11 on.
+            vars(error)["__notes__"] = [f"to catch it as {name}, pass errors=[{name}] to @oarlock.replicated"]
+        return error
 
 
 def _advised(text: str, advice: str) -> CommandError:

@@ -220,10 +220,12 @@ def test_a_value_whose_class_the_caller_lacks_is_named():
 def test_an_undeclared_exception_keeps_its_class_and_payload_and_gains_advice(stock):
     error = raised(stock.fail, "undeclared")
     assert (type(error), error.args, error.payload, error.applied) == (oarlock.CommandError, ("Undeclared: no",), b"Undeclared: no", True)
-    assert str(error) == "Undeclared: no (to catch it as Undeclared, pass errors=[Undeclared] to @oarlock.replicated)"
+    assert str(error) == "Undeclared: no"
+    assert error.__notes__ == ["to catch it as Undeclared, pass errors=[Undeclared] to @oarlock.replicated"]
     assert str(pickle.loads(pickle.dumps(error))) == str(error)
     assert answer_of(Stock, Stock, "undeclared") == pack(["Undeclared: no", None])
     assert str(raised(stock.fail, "own text")) == "Sorry: no"
+    assert not hasattr(raised(stock.fail, "own text"), "__notes__")
     assert contents(raised(stock.fail, "built in")) == contents(ValueError("no"))
 
 
