@@ -162,6 +162,8 @@ class Schema:
         return restricted
 
     def _restrict(self, t: Type) -> Type:
+        if not t.inner and not t.attributes and t.target is None:
+            return t
         if self._kind(t.path) != t.kind:
             return t.map(lambda same: same)  # Copy it, because its recursions get other targets.
         keys, attributes = self._values(t.path, "field"), self._attributes(t)

@@ -132,7 +132,8 @@ class Type:
     @functools.cached_property
     def inner(self) -> list[Type]:
         """The types directly inside this one."""
-        return [*filter(None, [self.key_type]), *self.children, *(field.type for field in self.fields), *self.by_name.values()]
+        found = [*self.children, *[part.type for part in self.fields], *[part.type for part in self.variants]]
+        return found if self.key_type is None else [self.key_type, *found]
 
     def with_inner(self, change: Callable[[Type], Type]) -> Type:
         """Returns a copy in which the types directly inside this one are changed."""
