@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/system/workdir"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -48,7 +49,7 @@ type Object struct {
 
 // Directory returns the Store that keeps each object as a file in a directory. The first Put creates the directory, but
 // not its parent, so that a missing mount is noticed. Only their owner can read the files.
-func Directory(path string) Store { return directory(path) }
+func Directory(path string) Store { return directory(workdir.Absolute(path)) }
 
 // IsDirectory reports whether path is a directory. Callers use it to distinguish an archive from a backup file.
 func IsDirectory(path string) bool {

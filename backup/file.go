@@ -11,6 +11,7 @@ import (
 	"syscall"
 
 	"github.com/oarlock/oarlock/internal/system/errno"
+	"github.com/oarlock/oarlock/internal/system/workdir"
 )
 
 // Check reads a backup or a backup set to its end and verifies every byte.
@@ -87,6 +88,7 @@ func withPathAndAdvice(path string, err error) error {
 // written. A backup set is replaced only if that holds for each of its groups. Otherwise the error matches ErrExists,
 // and the file is unchanged.
 func CreateFile(path string, write func(to io.Writer) error) error {
+	path = workdir.Absolute(path)
 	if _, err := readExisting(path); err != nil {
 		return err
 	}
@@ -96,6 +98,7 @@ func CreateFile(path string, write func(to io.Writer) error) error {
 
 // ReplaceFile is like CreateFile, but replaces any regular file.
 func ReplaceFile(path string, write func(to io.Writer) error) error {
+	path = workdir.Absolute(path)
 	if _, err := hasContent(path); err != nil {
 		return err
 	}

@@ -22,7 +22,7 @@ type hostNetwork struct{ part *C.struct_oar_part }
 
 // Listen implements config.Network.
 func (n hostNetwork) Listen(address string) (net.Listener, error) {
-	listener, err := adoptSocket(address, true, net.FileListener, func(at *C.char, fd *C.int, text **C.char) C.oar_status {
+	listener, err := adoptSocket(address, true, fileListener, func(at *C.char, fd *C.int, text **C.char) C.oar_status {
 		return C.oar_part_listen(n.part, at, fd, text)
 	})
 	if err != nil {
@@ -42,7 +42,7 @@ func (n hostNetwork) Dial(ctx context.Context, address string) (conn net.Conn, e
 	// Signal cancellation through the pipe. Ignore the write error: it occurs only if Dial has already returned and closed
 	// the pipe.
 	defer context.AfterFunc(ctx, func() { _, _ = cancel.Write([]byte{1}) })()
-	conn, err = adoptSocket(address, false, net.FileConn, func(at *C.char, fd *C.int, text **C.char) C.oar_status {
+	conn, err = adoptSocket(address, false, fileConn, func(at *C.char, fd *C.int, text **C.char) C.oar_status {
 		return C.oar_part_connect(n.part, at, C.int(cancelled.Fd()), fd, text)
 	})
 	if err != nil {
@@ -67,6 +67,7 @@ func adoptSocket[T any](
 	if err != nil {
 		return none, fmt.Errorf("the callback returned file descriptor %d, which is not a socket: %w", fd, err)
 	}
+	defer postponeForks()()
 	file := os.NewFile(uintptr(fd), address)
 	defer file.Close() //nolint:errcheck // nothing was written to it
 	accepts, err := syscall.GetsockoptInt(int(fd), syscall.SOL_SOCKET, syscall.SO_ACCEPTCONN)

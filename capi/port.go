@@ -91,6 +91,7 @@ func duplicateConn(fd int) (net.Conn, error) {
 	if kind != syscall.SOCK_STREAM {
 		return nil, fmt.Errorf("%w: the type of socket %d is not SOCK_STREAM", errArgument, fd)
 	}
+	defer postponeForks()()
 	// Duplicate the descriptor first, because closing the os.File would otherwise close the application's socket.
 	duplicate, _, errno := syscall.Syscall(syscall.SYS_FCNTL, uintptr(fd), syscall.F_DUPFD_CLOEXEC, 0)
 	if errno != 0 {
@@ -98,7 +99,7 @@ func duplicateConn(fd int) (net.Conn, error) {
 	}
 	file := os.NewFile(duplicate, "accepted socket")
 	defer file.Close() //nolint:errcheck // nothing was written to it
-	return net.FileConn(file)
+	return fileConn(file)
 }
 
 //export oargo_server_accept

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
+	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -11,6 +12,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/archive"
+	"github.com/oarlock/oarlock/internal/system/workdir"
 	"github.com/oarlock/oarlock/persistentlog/dblog"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -41,8 +43,10 @@ type Config struct {
 	KV        KV
 	Pod       Pod
 
-	path  string         // The path of the file; empty if the Config did not come from one.
-	lines map[string]int // The line on which each key is set; 0 if it was set with Set.
+	path string // The path of the file; empty if the Config did not come from one.
+	// origin is the working directory to which a relative path of the file refers.
+	origin workdir.Dir
+	lines  map[string]int // The line on which each key is set; 0 if it was set with Set.
 	// copied has the values that `oarlock join` has copied. Encode marks a setting only while it has that value.
 	copied map[string]string
 
@@ -205,7 +209,7 @@ func Load(path string) (*Config, error) {
 // names the file in error messages and provides the base directory for relative paths.
 func Parse(path string, content []byte) (*Config, error) {
 	c := Default()
-	c.path = path
+	c.setPath(path)
 	err := c.read(content)
 	if err == nil {
 		err = c.loadPod()
@@ -290,5 +294,29 @@ func (c *Config) resolvePath(name string) string {
 	if filepath.IsAbs(name) || c.path == "" {
 		return filepath.Clean(name)
 	}
-	return filepath.Join(filepath.Dir(c.path), name)
+	return c.fromOrigin(filepath.Join(filepath.Dir(c.path), name))
+}
+
+func (c *Config) setPath(path string) {
+	c.path, c.origin = path, ""
+	if path != "" && !filepath.IsAbs(path) {
+		c.origin = workdir.Current()
+	}
+}
+
+// fromOrigin makes a path absolute if the program has changed its working directory since it named the file.
+func (c *Config) fromOrigin(path string) string {
+	if c.origin == "" || c.origin == workdir.Current() {
+		return path
+	}
+	original := c.origin.Resolve(path)
+	if !exists(original) && exists(path) {
+		return path // Up to 0.4.0, such a program kept its files in the new working directory.
+	}
+	return original
+}
+
+func exists(path string) bool {
+	_, err := os.Lstat(path)
+	return err == nil
 }

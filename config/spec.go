@@ -15,6 +15,7 @@ import (
 	"github.com/oarlock/oarlock/internal/node/certs"
 	"github.com/oarlock/oarlock/internal/node/datadir"
 	"github.com/oarlock/oarlock/internal/node/pebbledriver"
+	"github.com/oarlock/oarlock/internal/system/workdir"
 	"github.com/oarlock/oarlock/monitor"
 	"github.com/oarlock/oarlock/persistentlog/dblog"
 	"github.com/oarlock/oarlock/persistentlog/seglog"
@@ -83,15 +84,18 @@ func (c *Config) withSpec(id raft.ServerID, use func(*node.Spec) error) error {
 	return use(s)
 }
 
-// spec converts the configuration to a node.Spec for one member. Later changes to c do not affect the result.
+// spec converts the configuration to a node.Spec for one member. Later changes to c or to the working directory do not
+// affect the result.
 func (c *Config) spec(m Member) *node.Spec {
 	c = c.Clone()
 	describe := func(m Member) node.Member {
-		return node.Member{ID: m.ID, Address: m.Address, Listen: m.Listen, ClientAddress: m.ClientAddress, Dir: datadir.Dir(c.DataDir(m))}
+		dir := datadir.Dir(workdir.Absolute(c.DataDir(m)))
+		return node.Member{ID: m.ID, Address: m.Address, Listen: m.Listen, ClientAddress: m.ClientAddress, Dir: dir}
 	}
+	usualDir := workdir.Absolute(c.resolvePath(filepath.Join("data", strconv.FormatUint(uint64(m.ID), 10))))
 	s := &node.Spec{
 		Cluster: c.Cluster, Self: describe(m), Server: c.ServerOptions(m, nil), Log: c.logSpec(), Network: c.network,
-		File: c.path, UsualDir: datadir.Dir(c.resolvePath(filepath.Join("data", strconv.FormatUint(uint64(m.ID), 10)))), Invalid: c.invalid,
+		File: c.path, UsualDir: datadir.Dir(usualDir), Invalid: c.invalid,
 	}
 	if s.Network == nil {
 		s.Network = new(node.TCP)
@@ -103,8 +107,9 @@ func (c *Config) spec(m Member) *node.Spec {
 	s.Archive = c.archiver()
 	c.describePod(s)
 	if c.TLS.Enabled() {
-		s.ServerTLS = func() (*certs.Files, error) { return c.openServerTLS(m) }
-		s.ClientTLS = func() (*certs.Files, error) { return openClientTLS(c.TLSFor(m)) }
+		paths := c.TLSFor(m).absolute()
+		s.ServerTLS = func() (*certs.Files, error) { return c.openServerTLS(m, paths) }
+		s.ClientTLS = func() (*certs.Files, error) { return openClientTLS(paths) }
 	}
 	if c.Metrics.Listen != "" {
 		s.Monitor = func(running *server.Server, logger *slog.Logger) (io.Closer, error) {

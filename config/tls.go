@@ -9,6 +9,7 @@ import (
 
 	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/internal/node/certs"
+	"github.com/oarlock/oarlock/internal/system/workdir"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/transport"
 )
@@ -31,7 +32,7 @@ func (c *Config) ServerTLS(m Member) (accept, dial, clients *tls.Config, err err
 	if !c.TLS.Enabled() {
 		return nil, nil, nil, nil
 	}
-	files, err := c.openServerTLS(m)
+	files, err := c.openServerTLS(m, c.TLSFor(m).absolute())
 	if err != nil {
 		return nil, nil, nil, err
 	}
@@ -39,8 +40,13 @@ func (c *Config) ServerTLS(m Member) (accept, dial, clients *tls.Config, err err
 	return accept, dial, clients, nil
 }
 
-func (c *Config) openServerTLS(m Member) (*certs.Files, error) {
-	return certs.Open(certs.Paths(c.TLSFor(m)), c.certificateOwner(m), func(key string, err error) error {
+// absolute returns paths that stay valid if the working directory changes. Every handshake reads the files again.
+func (t TLS) absolute() TLS {
+	return TLS{Certificate: workdir.Absolute(t.Certificate), Key: workdir.Absolute(t.Key), Authorities: workdir.Absolute(t.Authorities)}
+}
+
+func (c *Config) openServerTLS(m Member, paths TLS) (*certs.Files, error) {
+	return certs.Open(certs.Paths(paths), c.certificateOwner(m), func(key string, err error) error {
 		return &Error{File: c.path, Line: c.lines[key], Key: key, Text: err.Error(), Err: err}
 	})
 }
@@ -110,7 +116,7 @@ func openClientTLS(t TLS) (*certs.Files, error) {
 			"(%q): specify all three",
 			t.Certificate, t.Key, t.Authorities)}
 	}
-	return certs.Open(certs.Paths(t), certs.Owner{}, func(_ string, err error) error {
+	return certs.Open(certs.Paths(t.absolute()), certs.Owner{}, func(_ string, err error) error {
 		return &Error{Text: err.Error(), Err: err} // The paths may come from flags, so the error names no configuration key.
 	})
 }

@@ -54,7 +54,7 @@ func (c *Config) Write(path string) error {
 		return fmt.Errorf("config: %s: %w", path, errors.Join(err, os.Remove(path)))
 	}
 	named := c.encodesLogKind()
-	c.path = path
+	c.setPath(path)
 	if named {
 		return c.Set("log.kind", c.Log.Kind) // The file now sets log.kind explicitly, so mark it as set in c too.
 	}
@@ -113,7 +113,7 @@ func (c *Config) AddMember(m Member) error {
 	if c.path != "" {
 		var b strings.Builder
 		next.encodeMember(&b, len(next.Members)-1)
-		file, err := os.OpenFile(c.path, os.O_RDWR|os.O_APPEND, 0)
+		file, err := os.OpenFile(c.fromOrigin(c.path), os.O_RDWR|os.O_APPEND, 0)
 		if err != nil {
 			return fmt.Errorf("config: %w", err)
 		}

@@ -14,6 +14,7 @@ import (
 
 	"golang.org/x/net/netutil"
 
+	"github.com/oarlock/oarlock/internal/system/forks"
 	"github.com/oarlock/oarlock/server"
 )
 
@@ -92,7 +93,7 @@ func OpenPort(s *server.Server, address string, h http.Handler, logger *slog.Log
 
 // listen opens the port. On failure, it records a problem in the server's status and returns nil.
 func (p *Port) listen(address string) net.Listener {
-	listener, err := net.Listen("tcp", address)
+	listener, err := forks.Listen(address)
 	if err != nil {
 		p.server.SetProblem(problemName, fmt.Errorf("metrics are not served: %w; free the port, or change metrics.listen and restart the server", err))
 		return nil

@@ -14,8 +14,12 @@ import (
 
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/node"
+	"github.com/oarlock/oarlock/internal/system/workdir"
 	"github.com/oarlock/oarlock/server"
 )
+
+// Scripts read the paths that the command prints, so they stay as the user wrote them.
+func init() { workdir.Constant = true }
 
 func main() { os.Exit(execute(os.Args[1:])) }
 

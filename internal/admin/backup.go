@@ -10,6 +10,7 @@ import (
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/system/workdir"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -51,6 +52,7 @@ func (a *Admin) Backup(ctx context.Context, to io.Writer, o BackupOptions) (back
 
 // BackupFile implements client.Client.BackupFile.
 func (a *Admin) BackupFile(ctx context.Context, path string, o BackupOptions) (info backup.Info, err error) {
+	path = workdir.Absolute(path)
 	create := backup.ReplaceFile
 	accept := func(backup.Info) error { return nil }
 	if !o.Force {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/system/workdir"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -42,6 +43,7 @@ func (a *Admin) SaveGroupStates(ctx context.Context, groups GroupList, dir strin
 
 // SaveStates implements client.Client.SaveStates.
 func (a *Admin) SaveStates(ctx context.Context, dir string) (result wire.CheckResult, files map[raft.ServerID]string, err error) {
+	here := workdir.Current()
 	if result, err = a.Check(ctx, wire.CheckSave); err != nil {
 		return result, nil, err
 	}
@@ -52,7 +54,7 @@ func (a *Admin) SaveStates(ctx context.Context, dir string) (result wire.CheckRe
 		var failure error
 		switch {
 		case r.Saved:
-			failure = backup.CreateFile(path, func(to io.Writer) error {
+			failure = backup.CreateFile(here.Resolve(path), func(to io.Writer) error {
 				_, err := a.downloadState(ctx, servers, r.Server, result.Index, to)
 				return err
 			})

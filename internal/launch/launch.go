@@ -59,6 +59,7 @@ func (o Options) start(c *config.Config, addresses ...string) (*node.Node, error
 // Create formats and starts an initial member of a new cluster. After a failure, Create can be repeated, unless the store
 // is already complete. In that case the error says to call Start.
 func Create(o Options, members ...raft.Member) (*node.Node, error) {
+	o.pinDir()
 	if err := errors.Join(o.validate(true), o.checkInitialMembers(members)); err != nil {
 		return nil, err
 	}
@@ -96,6 +97,7 @@ func Create(o Options, members ...raft.Member) (*node.Node, error) {
 
 // Restore creates the first server of a new cluster from a backup file, and starts it.
 func Restore(o Options, file string) (*node.Node, error) {
+	o.pinDir()
 	if err := o.validate(true); err != nil {
 		return nil, err
 	}
@@ -123,6 +125,7 @@ func Join(ctx context.Context, o Options, addresses ...string) (*node.Node, erro
 	if o.inPod() {
 		return joinAsPod(ctx, o)
 	}
+	o.pinDir()
 	if err := o.validate(true); err != nil {
 		return nil, err
 	}

@@ -65,6 +65,14 @@ func (o Options) inPod() bool { return o.Base != nil && o.Base.Pod != (config.Po
 
 func (o Options) dir() datadir.Dir { return datadir.Dir(o.Dir) }
 
+// pinDir makes Dir absolute before a slow start, during which the program may change its working directory. It skips a
+// Dir that leaves the working directory: filepath.Abs and the system may disagree on where ".." leads.
+func (o *Options) pinDir() {
+	if dir, err := filepath.Abs(o.Dir); err == nil && filepath.IsLocal(o.Dir) { // apply reports the error.
+		o.Dir = dir
+	}
+}
+
 // clusterID returns the id for a cluster name. A name that is already an id is used as it is.
 func clusterID(name string) raft.ClusterID {
 	if id, err := raft.ParseClusterID(name); err == nil {

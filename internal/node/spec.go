@@ -17,6 +17,7 @@ import (
 	"github.com/oarlock/oarlock/internal/node/certs"
 	"github.com/oarlock/oarlock/internal/node/datadir"
 	"github.com/oarlock/oarlock/internal/system/dialer"
+	"github.com/oarlock/oarlock/internal/system/forks"
 	"github.com/oarlock/oarlock/internal/text/loglevels"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -73,7 +74,7 @@ type Network interface {
 type TCP struct{ dialer.Dialer }
 
 // Listen implements Network.
-func (*TCP) Listen(address string) (net.Listener, error) { return net.Listen("tcp", address) }
+func (*TCP) Listen(address string) (net.Listener, error) { return forks.Listen(address) }
 
 // Listening is the Network of a program that has opened its listener itself.
 type Listening struct {

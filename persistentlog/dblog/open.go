@@ -14,6 +14,7 @@ import (
 
 	"github.com/oarlock/oarlock/internal/store/storedir"
 	"github.com/oarlock/oarlock/internal/store/storefile"
+	"github.com/oarlock/oarlock/internal/system/workdir"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -123,6 +124,9 @@ func createDatabase(open Opener, place Place, first Record) (err error) {
 // ErrFormatVersion, ErrInUse or ErrDamaged from package persistentlog.
 func Open(dir string, open Opener, options Options) (_ *Log, err error) {
 	private := options.FS == nil
+	if private {
+		dir = workdir.Absolute(dir)
+	}
 	options = options.withDefaults()
 	if err := storeKind.CheckFormatted(options.FS, dir); err != nil {
 		return nil, err

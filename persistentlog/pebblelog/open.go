@@ -14,6 +14,7 @@ import (
 
 	"github.com/oarlock/oarlock/internal/store/pebblefence"
 	"github.com/oarlock/oarlock/internal/store/storedir"
+	"github.com/oarlock/oarlock/internal/system/workdir"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -66,6 +67,9 @@ func Open(dir string, options Options) (_ *Log, err error) {
 		return nil, err
 	}
 	private := options.FS == nil
+	if private {
+		dir = workdir.Absolute(dir)
+	}
 	options = options.withDefaults()
 	fence := pebblefence.New(storeKind, options.Logger)
 	reserve := storedir.NewReserve(options.FS, dir, options.backgroundBytes())

@@ -12,6 +12,7 @@ import (
 
 	"github.com/oarlock/oarlock/internal/store/storedir"
 	"github.com/oarlock/oarlock/internal/store/storefile"
+	"github.com/oarlock/oarlock/internal/system/workdir"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -155,6 +156,9 @@ func Open(dir string, options Options) (_ *Log, err error) {
 		return nil, err
 	}
 	private := options.FS == nil
+	if private {
+		dir = workdir.Absolute(dir)
+	}
 	options = options.withDefaults()
 	l := &Log{
 		dir: dir, segmentDir: options.FS.PathJoin(dir, segmentDirName), options: options,

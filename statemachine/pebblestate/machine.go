@@ -10,6 +10,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/oarlock/oarlock/internal/system/workdir"
 	"github.com/oarlock/oarlock/statemachine"
 )
 
@@ -91,6 +92,9 @@ func Open(dir string, o Options) (*Machine, error) {
 		return nil, fmt.Errorf("pebblestate: Share is %d, must not be negative", o.Share)
 	case o.CacheBytes != 0 && o.CacheBytes < cacheBytesMin:
 		return nil, fmt.Errorf("pebblestate: CacheBytes is %d, must be at least %d", o.CacheBytes, cacheBytesMin)
+	}
+	if o.FS == nil {
+		dir = workdir.Absolute(dir)
 	}
 	db, err := openDatabase(dir, o)
 	if err != nil {

@@ -29,7 +29,8 @@
  *     OAR_ERR_WOULD_DEADLOCK: functions that take a timeout, functions whose names end in _start, and functions that
  *     start, close, free or inspect a server or a client. Functions whose names end in _async or _queued are allowed.
  *   - fork(): in a forked child, every function returns OAR_ERR_FORKED. exec and posix_spawn work normally. A child
- *     that keeps running without calling exec holds its parent's listening ports open.
+ *     closes the library's listeners, connections and locks, and none of your descriptors.
+ *   - chdir(): relative paths are resolved at the start, so you may change the working directory later.
  *   - Process: the library prints nothing, and reads no environment variables except those of the Go runtime. The Go
  *     runtime installs handlers for SIGSEGV, SIGBUS, SIGFPE, SIGPIPE and SIGURG. If a signal is not meant for the
  *     runtime, the runtime forwards it to the handler that was installed before the library was loaded. If you install

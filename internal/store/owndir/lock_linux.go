@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/oarlock/oarlock/internal/system/forks"
 )
 
 // On Linux the lock file carries two locks on separate byte ranges (decision 54):
@@ -70,6 +72,7 @@ func takeOFDLock(file *os.File) (unlock func() error, err error) {
 // killed server could not restart until the worker exits. The only reference is therefore a memory mapping, which
 // MADV_DONTFORK keeps out of children. The error matches errors.ErrUnsupported if a mapping cannot hold the lock.
 func lockThroughMapping(file *os.File) (unlock func() error, err error) {
+	defer forks.Postpone()()
 	mapped, err := openLockFile(file.Name())
 	if err != nil {
 		return nil, err

@@ -10,29 +10,38 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/oarlock/oarlock/internal/system/eintr"
+	"github.com/oarlock/oarlock/internal/system/forks"
 )
 
 // lockFile creates the file if necessary and locks it against other processes. Every kind of lock used here conflicts
 // with a POSIX lock on the whole file, which is the lock that versions 0.1.0 and 0.2.0 take.
 func lockFile(path string) (unlock func() error, err error) {
+	resume := forks.Postpone()
 	file, err := openLockFile(path)
 	if err != nil {
+		resume()
 		return nil, err
 	}
-	unlock, err = lockOpenFile(file)
+	forget := forks.CloseInChild(file)
+	resume()
+	release, err := lockOpenFile(file)
 	if isLockingUnsupported(err) || errors.Is(err, unix.EINVAL) {
 		// Fall back to a POSIX lock. It is the last resort, because the process loses it on closing any descriptor of the file.
-		unlock, err = file.Close, setLock(file, unix.F_SETLK, unix.F_WRLCK, 0, toEndOfFile)
+		release, err = file.Close, setLock(file, unix.F_SETLK, unix.F_WRLCK, 0, toEndOfFile)
 	}
 	switch {
 	case err == nil:
-		return unlock, nil
+		return func() error {
+			defer forget()
+			return release()
+		}, nil
 	case isLockConflict(err):
 		pid, _ := findLock(file, 0)
 		err = &InUseError{Process: pid}
 	default:
 		err = &os.PathError{Op: "lock", Path: path, Err: err}
 	}
+	defer forget()
 	return nil, errors.Join(err, file.Close())
 }
 

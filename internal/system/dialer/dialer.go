@@ -9,6 +9,8 @@ import (
 	"net/netip"
 	"sync"
 	"time"
+
+	"github.com/oarlock/oarlock/internal/system/forks"
 )
 
 const (
@@ -139,5 +141,5 @@ func (d *Dialer) connect(ctx context.Context, address string) (net.Conn, error) 
 	if d.Connect != nil {
 		return d.Connect(ctx, address)
 	}
-	return new(net.Dialer).DialContext(ctx, "tcp", address)
+	return forks.Dial(ctx, address)
 }
