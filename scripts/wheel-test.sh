@@ -1,11 +1,11 @@
 #!/bin/sh
 # Installs the wheel in a fresh environment for each Python version, outside the repository, and runs the example of
 # bindings/python/README.md there: it starts three servers, kills the leader, and checks the counter.
-# `sh scripts/wheel-test.sh 3.9 3.13` tests only these versions.
+# `sh scripts/wheel-test.sh 3.9 3.13` tests only these versions. 3.14t is Python 3.14 without the GIL.
 # A Python is taken from PATH or, if there is micromamba, from conda-forge.
 # `sh scripts/wheel-test.sh arm64` tries the wheel for arm64 under emulation.
 cd "$(dirname "$0")/.." || exit 1
-versions=${*:-3.9 3.10 3.11 3.12 3.13}
+versions=${*:-3.9 3.10 3.11 3.12 3.13 3.14 3.14t}
 suffix=
 [ "$versions" = arm64 ] && suffix=-arm64
 pythons=$PWD/build/pythons # Interpreters from conda-forge are kept here for the next run.
@@ -26,7 +26,8 @@ python_of() { # python_of VERSION: prints the path of an interpreter that can cr
 	found=$pythons/$1/bin/python
 	if [ ! -x "$found" ]; then
 		command -v micromamba >/dev/null || fail "no Python $1: install it, or micromamba, which gets it from conda-forge"
-		micromamba create -y -q -p "$pythons/$1" -c conda-forge "python=$1" >"$work/micromamba.log" 2>&1 || {
+		case $1 in *t) package=python-freethreading=${1%t} ;; *) package=python=$1 ;; esac
+		micromamba create -y -q -p "$pythons/$1" -c conda-forge "$package" >"$work/micromamba.log" 2>&1 || {
 			cat "$work/micromamba.log" >&2
 			fail "micromamba cannot install Python $1"
 		}

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import math
 import os
+import sys
 import threading
 import time
 from collections.abc import Callable
@@ -13,6 +14,7 @@ from typing import Optional, TypeVar, Union
 
 from . import _abi
 from ._errors import UsageError, WouldDeadlock
+from ._locks import new_future
 from ._status import Status
 
 BytesLike = Union[bytes, bytearray, memoryview]
@@ -38,6 +40,16 @@ def forbid_on_machine_thread(what: str) -> None:
     """Raises WouldDeadlock if called from a state machine."""
     if threading.get_ident() in machine_threads:
         raise WouldDeadlock(f"{what} from inside a state machine would deadlock")
+
+
+def require_system_threads(what: str) -> None:
+    """Raises UsageError if a new thread would be a greenlet. Its wait in the library would block all other greenlets."""
+    monkey = sys.modules.get("gevent.monkey")
+    if monkey is not None and monkey.is_module_patched("threading"):
+        raise UsageError(
+            f"{what} needs a thread of the operating system, but gevent has patched threading: "
+            "call gevent.monkey.patch_all(thread=False), or make only blocking calls of a client in this process"
+        )
 
 
 def to_nanoseconds(timeout: Optional[float]) -> int:
@@ -72,7 +84,7 @@ def wait_in_intervals(wait: Callable[[int], int], timeout: Optional[float]) -> i
 
 def start_thread(function: Callable[[], T]) -> Future[T]:
     """Runs a function on a new daemon thread, and returns a future for its result. The future cannot be cancelled."""
-    future: Future[T] = Future()
+    future: Future[T] = new_future()
     future.set_running_or_notify_cancel()
 
     def run(outcome: Future[T]) -> None:

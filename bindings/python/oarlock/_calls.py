@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import _thread
 import functools
 import itertools
 import logging
@@ -14,36 +13,15 @@ from typing import Any, NamedTuple, Optional
 
 from . import _abi, _crowd, _lifecycle
 from ._abi_queue import CompletionReader
-from ._blocking import INTERVAL_NANOS, BytesLike, as_bytes, forbid_on_machine_thread, to_nanoseconds
+from ._blocking import INTERVAL_NANOS, BytesLike, as_bytes, forbid_on_machine_thread, require_system_threads, to_nanoseconds
 from ._consistency import Consistency
 from ._errors import Closed, Error, UsageError, WouldDeadlock
+from ._locks import FutureCondition, Mutex
 from ._status import Level
 
 log = logging.getLogger("oarlock")
 
 LARGE_BATCH = 24  # The callbacks of a batch with this many futures have their proposals submitted together.
-
-
-class _FutureCondition(_thread.RLock):  # type: ignore[misc]  # Only its type stub is final.
-    """The part of threading.Condition that a Future uses. It is much cheaper to create and to enter.
-
-    Condition.__enter__ and __exit__ are also Python functions, so a KeyboardInterrupt can leave them with the lock
-    held. The thread that completes futures would then wait for that lock forever.
-    """
-
-    _sleepers: tuple[threading.Condition, ...] = ()
-
-    def wait(self, timeout: Optional[float] = None) -> bool:
-        own = threading.Condition(self)
-        try:
-            self._sleepers += (own,)
-            return own.wait(timeout)
-        finally:
-            self._sleepers = tuple([other for other in self._sleepers if other is not own])
-
-    def notify_all(self) -> None:
-        for sleeper in self._sleepers:
-            sleeper.notify_all()
 
 
 class CallFuture(Future):  # type: ignore[type-arg]  # Future[bytes] would need an additional base class in Python 3.9.
@@ -64,7 +42,7 @@ class CallFuture(Future):  # type: ignore[type-arg]  # Future[bytes] would need 
 
     def __init__(self) -> None:
         # This replaces Future.__init__, which would create a threading.Condition.
-        self._condition: Any = _FutureCondition()
+        self._condition: Any = FutureCondition()
         self._result: Any = None
         self._state, self._exception = PENDING, None
         self._waiters, self._done_callbacks = [], []  # type: ignore[var-annotated]
@@ -122,6 +100,7 @@ class Completer:
     """The thread that completes futures. All servers and clients in a process share it."""
 
     def __init__(self) -> None:
+        require_system_threads("a future")
         self._queue = _abi.call_for_handle(_abi.library().queue_new)
         self._futures: dict[int, CallFuture] = {}
         self._tags = itertools.count(1)
@@ -191,7 +170,7 @@ class Completer:
 
 
 _completer: Optional[Completer] = None
-_completer_lock = threading.Lock()
+_completer_lock = Mutex()
 
 
 def completer() -> Completer:

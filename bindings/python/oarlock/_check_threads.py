@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import contextvars
 import queue
 import random
 import threading
@@ -14,6 +15,7 @@ from typing import Any, NamedTuple, Optional
 
 from . import _abi
 from ._blocking import machine_threads
+from ._locks import new_future
 from ._machine import Admitter, Entry, StateMachine, Typed, Versioned, _SnapshotBuffer, announce_schema, declaration, make_machine, pull_flags
 from ._report import CheckFailed, Finding, Report
 from ._running import LEVEL_MAX
@@ -70,11 +72,11 @@ def _other_thread() -> Iterator[Runner]:
         machine_threads.discard(threading.get_ident())
 
     def run(call: Call) -> Any:
-        future: Future[Any] = Future()
+        future = new_future()
         calls.put((call, future))
         return future.result()
 
-    thread = threading.Thread(target=work, name="oarlock check", daemon=True)
+    thread = threading.Thread(target=contextvars.Context().run, args=(work,), name="oarlock check", daemon=True)
     thread.start()
     try:
         yield run

@@ -17,6 +17,7 @@ from ._calls import CallFuture, call_functions
 from ._config import Config, Path, as_config, path_bytes
 from ._errors import Error, UsageError
 from ._feed import Feed, FeedReader
+from ._locks import Mutex
 from ._members import Profile, call_for_profile
 from ._operate import CheckResult, UpgradeAction, UpgradeStatus
 from ._shards import Shards, ShardSetInfo
@@ -30,7 +31,7 @@ class _ClientCore:
 
     def __init__(self, number: int) -> None:
         self.handle = _lifecycle.Handle(number, "client")
-        self._lock = threading.Lock()
+        self._lock = Mutex()
         _lifecycle.register(self)
 
     def close(self) -> None:

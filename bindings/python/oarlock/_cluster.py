@@ -16,6 +16,7 @@ from ._config import Config
 from ._consistency import Consistency
 from ._errors import Error, UsageError
 from ._kinds import Machines
+from ._locks import Mutex
 from ._machine import Machine, StateMachine, declaration, make_machine, pull_flags, worker_flags
 from ._members import Member
 from ._server import Server
@@ -121,7 +122,7 @@ class _ClusterCore:
         self.failures: list[BaseException] = []
         self.failure_reported = False  # The test has seen a failure, so __exit__ need not raise it.
         self.clients: list[Client] = []
-        self._lock = threading.RLock()  # The lock serializes starting and stopping servers.
+        self._lock = Mutex()  # The lock serializes starting and stopping servers.
         _lifecycle.register(self)
 
     def _new_machine(self) -> StateMachine:
@@ -246,7 +247,7 @@ class Cluster(Generic[Machine]):
         self._servers = _abi.checked_int(servers, "servers", 1, 9)
         self._core = _ClusterCore(machine, servers, config, _name_fields(application, ()))
         self._client: Optional[Client] = None
-        self._client_lock = threading.Lock()
+        self._client_lock = Mutex()
 
     @property
     def servers(self) -> list[int]:

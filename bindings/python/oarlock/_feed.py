@@ -8,7 +8,6 @@ import logging
 import math
 import os
 import tempfile
-import threading
 from collections import deque
 from time import monotonic
 from typing import Any, BinaryIO, ClassVar, NamedTuple, Optional, cast
@@ -16,6 +15,7 @@ from typing import Any, BinaryIO, ClassVar, NamedTuple, Optional, cast
 from . import _abi, _abi_feed, _lifecycle
 from ._blocking import INTERVAL_SECONDS, forbid_on_machine_thread, to_nanoseconds
 from ._errors import Closed, Error, FeedGone, TimeoutError
+from ._locks import Mutex
 from ._status import Status
 
 log = logging.getLogger("oarlock")
@@ -76,7 +76,7 @@ class FeedReader:
             raise owner._handle.translate_error(error)
         self._owner = owner  # Keep the server or client alive, because garbage collection would close it.
         self._batch = _abi_feed.BatchStruct()
-        self._lock = threading.Lock()  # A second reader must not free the batch while the first one copies it.
+        self._lock = Mutex()  # A second reader must not free the batch while the first one copies it.
         self._snapshot: Optional[tuple[_StateFile, int]] = None  # The snapshot that is arriving, and its size so far.
         self.items: deque[FeedItem] = deque()
         self.position = self._position_after_items = start, chain

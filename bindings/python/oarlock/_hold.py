@@ -7,7 +7,6 @@ import logging
 import math
 import os
 import socket
-import threading
 import time
 import uuid
 import weakref
@@ -17,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Optional, Protocol, TypeVar, cast
 from ._acquisitions import POLL_SECONDS_MAX, Acquisition
 from ._errors import NotSentTimeout, TimeoutError, UsageError
 from ._links import BlockingLink, Deadline, Link, Signal, call_soon, run
+from ._locks import Mutex
 from ._topics import NotYet
 from ._types import SentAsInt
 
@@ -45,14 +45,14 @@ class Token(SentAsInt):
     _name: str
     _expires: float  # The time of _clock until which the lock is certainly held.
     _reason: Optional[str]  # Why the lock was lost.
-    _mutex: threading.RLock
+    _mutex: Mutex
     _ended: Signal  # The lock was lost, or the block has ended.
 
     @classmethod
     def _new(cls, number: int, name: str, expires: float) -> Token:
         token = cls(number)
         token._name, token._expires, token._reason = name, expires, None
-        token._mutex, token._ended = threading.RLock(), Signal()
+        token._mutex, token._ended = Mutex(), Signal()
         return token
 
     @property
@@ -113,7 +113,7 @@ class LockCalls(Protocol):
 class LocalCalls:
     """Calls a Lock that is not in a cluster, as in a unit test."""
 
-    _mutex = threading.Lock()
+    _mutex = Mutex()
     timeout = None
 
     def __init__(self, lock: object) -> None:

@@ -13,12 +13,13 @@ from contextlib import ExitStack, contextmanager, suppress
 from typing import Any
 
 from ._codecs import initial_value
+from ._locks import Mutex
 from ._objects import RESOURCES, attributes_of
 from ._records import MODEL_SLOTS, ModelRecord
 from ._state import Writer
 from ._types import Type, default_of
 
-_lock = threading.RLock()  # The servers of one process share their classes.
+_lock = Mutex()  # The servers of one process share their classes.
 
 
 def nested_initial_values(root: Type, types: list[Type]) -> dict[str, dict[str, Any]]:

@@ -10,6 +10,7 @@ import _thread
 import functools
 import itertools
 import math
+import operator
 import threading
 import time
 from collections.abc import Awaitable, Callable, Coroutine
@@ -71,9 +72,12 @@ class Wakeup:
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._lock.acquire()
-        release_once = itertools.starmap(self._lock.release, [()])  # Its only item releases the lock.
-        # The argument becomes the default of ``next``, so a later call does not raise StopIteration.
-        self.wake: Callable[[object], object] = functools.partial(next, release_once)
+        # The first item releases the lock, and all later ones do nothing. Without the GIL, two threads could both get
+        # the only item of a list's iterator, but ``pop`` is atomic.
+        unused: dict[int, Callable[[], object]] = {0: self._lock.release}
+        actions = itertools.starmap(unused.pop, itertools.repeat((0, tuple)))
+        # The argument becomes the default of ``next``.
+        self.wake: Callable[[object], object] = functools.partial(next, map(operator.methodcaller("__call__"), actions))
 
     def wait(self, timeout: Optional[float]) -> bool:
         """Returns False if ``wake`` is not called in time."""

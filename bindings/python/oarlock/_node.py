@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import socket
-import threading
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Future
 from typing import Any, Optional, Union, cast
@@ -15,6 +14,7 @@ from ._client import Client
 from ._config import Config, NodeOptions, Path, path_bytes
 from ._errors import Closed, UsageError
 from ._kinds import Kinds
+from ._locks import Mutex
 from ._machine import StateMachine
 from ._members import Member, Profile
 from ._server import Leadership, Server, _ServerCore
@@ -77,7 +77,7 @@ class Node(Client):
         self._functions = call_functions("client_")
         self._handle = _UnstartedHandle(0, "node")
         self._start_called = False
-        self._lock = threading.Lock()  # The lock keeps a start from opening the client after close has run.
+        self._lock = Mutex()  # The lock keeps a start from opening the client after close has run.
 
     def start(self) -> Node:
         """Starts the server from its existing store. Does not wait for a leader. Raises NotFormatted if the data

@@ -21,7 +21,7 @@ from ._connection import Connection, Target
 from ._consistency import Consistency
 from ._errors import Error, UsageError
 from ._kinds import Kinds
-from ._links import BlockingLink, BlockingRequests, run
+from ._links import BlockingLink, BlockingRequests, Signal, run
 from ._machine import CommandError
 from ._node import Node
 from ._replica import Replica
@@ -340,7 +340,7 @@ def _serving(model: Model, get_node: Callable[[], Node], timeout: Optional[float
 def report_versions(model: Model, node: Node, timeout: Optional[float]) -> Callable[[], None]:
     """Starts the thread that reports a member's method versions. Returns a function that closes the node and ends the
     thread."""
-    connection, ended, server_id = Connection(model, BlockingRequests(node), timeout), threading.Event(), node.server.server_id
+    connection, ended, server_id = Connection(model, BlockingRequests(node), timeout), Signal(), node.server.server_id
     thread = threading.Thread(
         target=_keep_versions_in_sync, args=(connection, node.machine, server_id, ended),
         name=f"oarlock versions {server_id}", daemon=True,
@@ -355,10 +355,10 @@ def report_versions(model: Model, node: Node, timeout: Optional[float]) -> Calla
     return close
 
 
-def _keep_versions_in_sync(connection: Connection, replica: Replica, server_id: int, ended: threading.Event) -> None:
+def _keep_versions_in_sync(connection: Connection, replica: Replica, server_id: int, ended: Signal) -> None:
     """Repeats ``sync_versions`` whenever the group lacks one of this server's versions. One attempt is not enough: the
     member that holds a version back may be removed, and a rollback may bring older versions back."""
-    while not ended.is_set():
+    while not ended.is_set:
         try:
             if replica.lacks_own_versions(server_id):
                 run(connection.sync_versions(server_id))

@@ -33,6 +33,7 @@ from ._events import Events, LogThread
 from ._feed import Feed, FeedReader
 from ._fingerprint import build_hash, program_fingerprint
 from ._kinds import Kinds, Machines, checked_kinds
+from ._locks import Mutex
 from ._machine import StateMachine, declaration, worker_flags
 from ._members import Member, Profile, call_for_profile
 from ._session import Session
@@ -133,7 +134,7 @@ class _ServerCore:
         self.name = f"oarlock server {server_id}"
         # The failure that stopped the server is kept, so that wait_stopped can raise it after close.
         self.stop_error: Optional[Error] = None
-        self._lock = threading.Lock()
+        self._lock = Mutex()
         captures: dict[int, Any] = {}
         self._threads: list[threading.Thread] = [
             Worker(number, machines, captures, work, f"{self.name}{suffix}")
@@ -157,10 +158,13 @@ class _ServerCore:
         """Starts the threads that run the state machine and forward log messages. Returns the server's C handle."""
         forbid_on_machine_thread("starting a server")
         _lifecycle.forbid_after_fork()
+        return run_interruptibly(self._start_threads)  # An interrupt inside Thread.start can block the new thread.
+
+    def _start_threads(self) -> int:
         with self._lock:
             number = self.handle.number
             for thread in self._threads:
-                if thread.ident is None:  # An earlier call may have started some threads before it was interrupted.
+                if thread.ident is None:  # An earlier call may have started some threads.
                     thread.start()
         return number
 
@@ -174,15 +178,18 @@ class _ServerCore:
             raise WouldDeadlock("closing a server from inside a state machine would deadlock")
         # The closing thread holds the lock while it joins the log thread. A log handler that also calls close must not
         # wait for that lock.
-        if not self._lock.acquire(blocking=threading.current_thread() is not self._log_thread):
-            return
-        try:
-            if not self.handle.closed:
+        if threading.current_thread() is not self._log_thread:
+            with self._lock:
                 self._close(join_timeout)
-        finally:
-            self._lock.release()
+        elif self._lock.acquire(blocking=False):
+            try:
+                self._close(join_timeout)
+            finally:
+                self._lock.release()
 
     def _close(self, join_timeout: Optional[float]) -> None:
+        if self.handle.closed:
+            return
         lib, number = _abi.library(), self.handle.number
         self._record_stop_error(number)
         run_interruptibly(lambda: _abi.check(lib.server_close(number)))
@@ -193,6 +200,8 @@ class _ServerCore:
             thread.join(LOG_JOIN_SECONDS if thread is self._log_thread and join_timeout is None else join_timeout)
         if self._log_thread is not None and self._log_thread.ident is None:
             self._log_thread.free_subscription()
+        if self.handle.closed:
+            return  # A signal handler has closed the server meanwhile.
         self.handle.closed = True
         status = lib.server_free(number)
         if status != Status.OK:

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import threading
 import time
 from typing import Any, Optional, Protocol
 
 from ._blocking import BytesLike, to_nanoseconds
 from ._errors import Error, ResultTooLarge, TimeoutError, UnknownOutcome
 from ._lifecycle import pickling_error
+from ._locks import Mutex
 
 RETRY_SECONDS = 0.01
 
@@ -29,22 +29,20 @@ class Session:
     def __init__(self, server: SessionServer, timeout: Optional[float]) -> None:
         self._server = server
         self._sequence = 0
-        self._lock = threading.Lock()
+        self._lock = Mutex()
         self.id = server.open_session(timeout)
 
     def propose(self, command: BytesLike, timeout: Optional[float] = None) -> bytes:
         """Executes a command at most once, and returns its result."""
         to_nanoseconds(timeout)  # This raises UsageError for an invalid timeout.
         with self._lock:
-            self._sequence += 1
+            sequence = self._sequence = self._sequence + 1  # A signal handler may propose before this call has ended.
             deadline = None if timeout is None else time.monotonic() + timeout
             unknown: Optional[Error] = None
             while True:
                 remaining = None if deadline is None else max(0.0, deadline - time.monotonic())
                 try:
-                    return self._server.propose(
-                        command, remaining, session=self.id, sequence=self._sequence, floor=self._sequence
-                    )
+                    return self._server.propose(command, remaining, session=self.id, sequence=sequence, floor=sequence)
                 except ResultTooLarge:
                     raise
                 except Error as error:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextvars
+import decimal
 import io
 import json
 import logging
@@ -18,7 +20,7 @@ from typing import Any, BinaryIO, Optional, cast
 
 from . import _abi
 from ._abi_queue import length_array
-from ._blocking import machine_threads
+from ._blocking import machine_threads, require_system_threads
 from ._errors import Error, QueryError, RejectedError
 from ._failures import Explained
 from ._kinds import Machines
@@ -230,6 +232,17 @@ def decode_records(records: int, count: int) -> list[tuple[bytes, Optional[bytes
     ]
 
 
+def warn_of_dropped_context(inherited: decimal.Context) -> None:
+    """Logs a warning if the current decimal context calculates differently from ``inherited``."""
+    own, settings = decimal.getcontext(), ("prec", "rounding", "Emin", "Emax", "capitals", "clamp", "traps")
+    if different := [name for name in settings if getattr(inherited, name) != getattr(own, name)]:
+        log.warning(
+            "the state machine ignores the decimal context of the thread that started it, which has another value of %s: "
+            "use decimal.localcontext in the methods that need it, or their results will differ from those of oarlock 0.4.0",
+            ", ".join(different),
+        )
+
+
 class Worker(threading.Thread):
     """Fetches and executes the given kinds of work, for all groups of a server, until the server is closed.
 
@@ -264,9 +277,19 @@ class Worker(threading.Thread):
             _abi.WORK_DROP: machines.drop,
         }
 
+    def start(self) -> None:
+        require_system_threads("a server")
+        super().start()
+
     def run(self) -> None:
+        # From Python 3.14 a thread can inherit context variables. A state machine must not depend on its starter's.
+        contextvars.Context().run(self._run, decimal.getcontext())
+
+    def _run(self, inherited: decimal.Context) -> None:
         machine_threads.add(threading.get_ident())
         try:
+            if self._kinds == MAIN_WORK:
+                warn_of_dropped_context(inherited)
             with collecting() as marked:
                 self._work_loop(marked)
         except BaseException:

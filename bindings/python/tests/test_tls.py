@@ -33,7 +33,7 @@ def sign(directory: Path, by: str, name: str, extensions: str) -> None:
     openssl(directory, "x509", "-req", "-in", "request", *signer, "-days", "9", "-out", f"{name}.crt")
 
 
-def test_a_client_reconnects_with_renewed_certificates_and_a_new_authority(tmp_path: Path) -> None:
+def test_a_client_reconnects_with_renewed_certificates_and_a_new_authority(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     config = new_config(tmp_path, kind="segments", **STABLE_LEADER)
     port = free_ports(2)
     config["member.1.address"], config["member.1.client_address"] = f"127.0.0.1:{port}", f"127.0.0.1:{port + 1}"
@@ -54,8 +54,10 @@ def test_a_client_reconnects_with_renewed_certificates_and_a_new_authority(tmp_p
     use_certificate("server")
     server = oarlock.Server(config, 1, Counter()).start()
     server.wait_ready(timeout=TIMEOUT)
-    use_certificate("client")
+    monkeypatch.chdir(tmp_path)
+    config["tls.certificate"], config["tls.key"], config["tls.authorities"] = "client.crt", "client.key", "authorities.crt"
     with oarlock.Client(config) as client:
+        monkeypatch.chdir("/")  # The client still finds its files.
         assert client.propose(b"1", timeout=TIMEOUT) == b"1"
         server.close()
         renew("new")  # The authority changes too, so no cached certificate can still work.

@@ -1,0 +1,169 @@
+"""The package is a guest in its process: it survives chdir, forks and interrupts, and inherits no context."""
+
+from __future__ import annotations
+
+import contextvars
+import decimal
+import itertools
+import os
+import signal
+import sys
+import threading
+import types
+
+import pytest
+from conftest import TIMEOUT, Counter, free_ports, wait_until
+from test_interrupts import interrupt_at
+
+import oarlock
+from oarlock._blocking import start_thread
+from oarlock._locks import Mutex
+
+
+@pytest.mark.parametrize("kind", ["segments", "pebble"])
+def test_a_server_keeps_its_files_after_chdir(tmp_path, monkeypatch, kind):
+    monkeypatch.chdir(tmp_path)
+    config = oarlock.Config.generate(1, "data", free_ports(1))
+    config["log.kind"], config["log.segment_bytes"], config["log.memtable_bytes"] = kind, "1MiB", "4MiB"
+    config.write("cluster.toml")
+    oarlock.format("cluster.toml", 1)
+    with oarlock.Node("cluster.toml", 1, Counter()) as node:
+        os.mkdir("other")
+        os.chdir("other")
+        for _ in range(16):
+            node.propose(b"1" + b" " * 500_000, TIMEOUT)
+        node.server.snapshot(TIMEOUT)
+        assert node.problems() == []
+    assert os.listdir() == []
+
+
+FORKS = """
+import contextlib, os, socket, sys, threading, warnings
+from pathlib import Path
+import oarlock
+from conftest import TIMEOUT, Counter, free_ports, new_config
+
+warnings.simplefilter("ignore", DeprecationWarning)  # Python warns of a fork in a process with threads.
+
+def sockets_and_locks():
+    found = set()
+    for fd in os.listdir("/proc/self/fd"):
+        with contextlib.suppress(FileNotFoundError):
+            if (name := os.readlink(f"/proc/self/fd/{fd}")).startswith("socket:") or name.endswith("/LOCK"):
+                found.add(int(fd))
+    return found
+
+def fork_and_expect(own):
+    if (child := os.fork()) == 0:
+        if (found := sockets_and_locks()) != own:
+            print(f"the child has {found}, not {own}", file=sys.stderr, flush=True)
+        os._exit(found != own)
+    assert os.waitpid(child, 0)[1] == 0
+
+def reconnect():
+    while not done:
+        with oarlock.Client(config) as client:
+            client.propose(b"1", TIMEOUT)
+
+inherited, done = sockets_and_locks(), False
+config = new_config(Path(sys.argv[1]), kind="segments", metrics_listen=f"127.0.0.1:{free_ports(1)}")
+with oarlock.Node(config, 1, Counter()) as node:
+    node.wait_ready(TIMEOUT)
+    threads = [threading.Thread(target=reconnect, daemon=True) for _ in range(3)]
+    for thread in threads:
+        thread.start()
+    for _ in range(100):
+        with socket.socket() as own:  # Its number has often been that of a connection.
+            fork_and_expect(inherited | {own.fileno()})
+    done = True
+    for thread in threads:
+        thread.join()
+reusing = [socket.socket() for _ in range(50)]
+inherited |= {own.fileno() for own in reusing}
+fork_and_expect(inherited)
+
+with oarlock.Server(config, 1, Counter(), shared_port=True) as server, socket.create_server(("127.0.0.1", 0)) as listener:
+    with socket.create_connection(listener.getsockname()) as peer, listener.accept()[0] as kept:
+        server.accept(kept.dup())
+        fork_and_expect(inherited | {listener.fileno(), peer.fileno(), kept.fileno()})
+print("ok")
+"""
+
+
+def test_a_forked_child_has_all_sockets_of_the_host_and_none_of_the_library(script):
+    output, errors = script(FORKS).communicate(timeout=TIMEOUT)
+    assert output == "ok\n", errors
+
+
+class Thirds(Counter):
+    def query(self, request):
+        return str(decimal.Decimal(1) / 3).encode()
+
+
+@pytest.mark.parametrize("precision", [4, 28])
+def test_a_state_machine_does_not_inherit_the_decimal_context(serve, monkeypatch, caplog, precision):
+    start = threading.Thread.start
+
+    def start_with_context(thread):  # Python 3.14 without the GIL does this by itself.
+        run, context = thread.run, contextvars.copy_context()
+        thread.run = lambda: context.run(run)
+        start(thread)
+
+    monkeypatch.setattr(threading.Thread, "start", start_with_context)
+    with decimal.localcontext() as context:
+        context.prec = precision
+        assert serve(Thirds()).query(b"", TIMEOUT) == b"0." + b"3" * 28
+    assert caplog.text.count("ignores the decimal context") == (precision != 28)
+
+
+def is_free(mutex: Mutex) -> bool:
+    return start_thread(lambda: mutex.acquire(blocking=False)).result(TIMEOUT)
+
+
+def test_a_signal_does_not_leave_a_mutex_locked():
+    previous = signal.signal(signal.SIGALRM, signal.default_int_handler)
+    try:
+        for _ in range(200):
+            mutex = Mutex()
+            with pytest.raises(KeyboardInterrupt):
+                signal.setitimer(signal.ITIMER_REAL, 0.001)
+                for _ in itertools.count():
+                    with mutex:
+                        pass
+            assert is_free(mutex)
+    finally:
+        signal.signal(signal.SIGALRM, previous)
+
+
+def test_a_server_can_be_closed_by_another_thread_after_an_interrupted_close(make_config):
+    config = make_config()
+    for point in itertools.count():
+        server = oarlock.Server(config, 1, Counter())
+        interrupted = interrupt_at(point, server.close)
+        start_thread(server.close).result(TIMEOUT)
+        if not interrupted or point == 30:  # The later points are inside the standard library.
+            break
+    assert point > 10
+
+
+def test_a_thread_completes_its_future_after_the_waiter_was_interrupted():
+    for point in itertools.count():
+        release = threading.Event()
+        future = start_thread(release.wait)
+        interrupted = interrupt_at(point, future.done)
+        release.set()
+        wait_until(future.done)
+        if not interrupted:
+            break
+
+
+def test_gevent_gets_an_error_instead_of_a_hang(make_config, monkeypatch):
+    with oarlock.Node(config := make_config(), 1, Counter()):
+        monkeypatch.setitem(sys.modules, "gevent.monkey", types.SimpleNamespace(is_module_patched="threading".__eq__))
+        monkeypatch.setattr(oarlock._calls, "_completer", None)
+        with oarlock.Client(config) as client:
+            assert client.propose(b"1", TIMEOUT) == b"1"
+            with pytest.raises(oarlock.UsageError, match="a future needs .* gevent"):
+                client.propose_future(b"1")
+    with pytest.raises(oarlock.UsageError, match="a server needs .* gevent"):
+        oarlock.Node(config, 1, Counter()).start()
