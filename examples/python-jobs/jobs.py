@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import contextlib
 import math
+import signal
 import sys
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor, wait
@@ -113,6 +114,7 @@ def main(action: str, config: str, argument: str = "") -> None:
         for member in cluster.members:
             oarlock.format(config, member)
     elif action == "serve":
+        signal.signal(signal.SIGTERM, lambda *_: sys.exit())  # Leaving the block transfers leadership.
         with oarlock.serve(Jobs, config, int(argument)) as jobs:
             oarlock.node_of(jobs).wait_stopped()
     elif action == "work":

@@ -11,6 +11,7 @@ import contextlib
 import json
 import os
 import shutil
+import signal
 import sqlite3
 import sys
 from collections.abc import Iterable
@@ -172,6 +173,7 @@ def main(config: str, what: str, *values: str) -> None:
         for member in cluster.members:
             oarlock.format(what, member)
     elif what.isdigit():
+        signal.signal(signal.SIGTERM, lambda *_: sys.exit())  # Leaving the block transfers leadership.
         with oarlock.Server(config, int(what), Database(Path(config).with_name(f"{what}.db")), application="sqlite example") as server:
             server.wait_stopped()
     else:

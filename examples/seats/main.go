@@ -8,6 +8,9 @@ import (
 	"fmt"
 	"log"
 	"net/http"
+	"os"
+	"os/signal"
+	"syscall"
 	"time"
 
 	"github.com/oarlock/oarlock"
@@ -26,8 +29,16 @@ func main() {
 	mux.HandleFunc("PUT /{seat}/{guest}", s.put)
 	mux.HandleFunc("GET /{seat}", s.get)
 	go func() { log.Fatal(http.ListenAndServe(*address, mux)) }()
-	<-node.Done() // The node stops if its disk or its state machine fails.
-	log.Fatal(node.Err())
+	stop := make(chan os.Signal, 1)
+	signal.Notify(stop, os.Interrupt, syscall.SIGTERM)
+	select {
+	case <-stop:
+	case <-node.Done(): // The node stops if its disk or its state machine fails.
+		log.Fatal(node.Err())
+	}
+	if err := node.Close(); err != nil { // Close transfers leadership.
+		log.Fatal(err)
+	}
 }
 
 type service struct{ node *oarlock.Node }

@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -57,6 +58,8 @@ func TestBookingSurvivesTheLossOfAServer(t *testing.T) {
 	require.NoError(t, servers[0].Process.Kill())
 	require.Equal(t, "200 Ada", call(t, http.MethodGet, address(3)+"/A7"))
 	require.Equal(t, "200 booked seats: 1", call(t, http.MethodPut, address(3)+"/A7/Ada"), "a booking can be repeated")
+	require.NoError(t, servers[2].Process.Signal(syscall.SIGTERM))
+	require.NoError(t, servers[2].Wait(), "the server closes its node at SIGTERM")
 }
 
 // call returns the status code and the body of a response. It retries while the service is starting or times out.

@@ -21,13 +21,13 @@ patient() { sed 's/10 [*] OAR_SECOND/60 * OAR_SECOND/; s/10 [*] SECOND/60 * SECO
 printed() { # prints the program in a README
 	awk -v "fence=\`\`\`$language" '$0 == fence { on = 1; next } /^```$/ && on { exit } on' "bindings/$language/README.md" | patient >"$1"
 	lines=$(wc -l <"$1")
-	[ "$lines" -ge 30 ] && [ "$lines" -le 65 ] || fail "the program has $lines lines, not 30 to 65"
+	[ "$lines" -ge 30 ] && [ "$lines" -le 75 ] || fail "the program has $lines lines, not 30 to 75"
 }
 linked() { # linked COMPILER ARGUMENTS...
 	"$@" -Wall -Wextra -Werror -Ibindings/c/include -Ibindings/cpp/include -L"$lib" -loarlock "-Wl,-rpath,$lib" || fail "it does not compile"
 }
 first_node() { # prints counter.c with the first code under "A node" as its main function
-	sed '/^int main/,$d' "$work/counter.c"
+	sed '/^static volatile sig_atomic_t/,$d' "$work/counter.c"
 	echo 'int main(void) { static long counter;'
 	sed -n '/oar_state_machine machine =/,/};/p' "$work/counter.c"
 	awk '$0 == "## A node" { on = 1 } on && /^    / { code = 1; print } code && /^[^ ]/ { exit }' bindings/c/README.md |
@@ -114,3 +114,4 @@ mkdir new && ./oarlock init new/cluster.toml --port "$port" --from-backup saved 
 rm -rf data cluster.toml && mv new/* . && start 1
 add 1 21
 echo "$language: a new cluster begins with the backup"
+case $language in c | cpp) kill "$(cat pid.1)" && wait "$(cat pid.1)" || fail "SIGTERM has not closed the server" ;; esac

@@ -23,7 +23,7 @@ def counter(tmp_path: Path):
     blocks = re.findall(r"```python\n(.*?)```", (PACKAGE / "README.md").read_text(), flags=re.S)
     assert "timeout=10" in blocks[0]  # The test replaces this timeout, which is too short for a busy test machine.
     (tmp_path / "counter.py").write_text(blocks[0].replace("timeout=10", f"timeout={TIMEOUT}"))
-    assert len(blocks) == 1 and blocks[0].count("\n") <= 30
+    assert len(blocks) == 1 and blocks[0].count("\n") <= 31
     environment = {**os.environ, "PYTHONPATH": str(PACKAGE)}
     servers = []
 
@@ -55,6 +55,8 @@ def test_the_readme_counter_survives_killed_servers(counter):
     assert counter("add", "1") == "43\n"
     counter.servers[2].send_signal(signal.SIGINT)
     assert counter.servers[2].wait(TIMEOUT) == -signal.SIGINT
+    counter.servers[3].terminate()
+    assert counter.servers[3].wait(TIMEOUT) == 0
 
 
 def test_the_readme_counter_passes_the_state_machine_checks():
