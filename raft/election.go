@@ -133,6 +133,12 @@ func (n *Node) hasActiveLeader(now time.Duration) bool {
 	return n.election.leaderConfirmed && now-n.election.leaderConfirmedAt < minimum
 }
 
+// keepsLeader reports whether this server must refuse a request for a vote, because it has a leader. The leader's bytes
+// may reach only this follower, if they fill a link that it shares with the candidate.
+func (n *Node) keepsLeader(now time.Duration, m *Message) bool {
+	return n.hasActiveLeader(now) || n.hasActivePromise(now) || n.AwaitsLeader(now) && m.sender() != n.leader
+}
+
 // isLogUpToDate reports whether a candidate's log is at least as up to date as this server's log (dissertation 3.6.1).
 func (n *Node) isLogUpToDate(lastIndex Index, lastTerm Term) bool {
 	return lastTerm > n.terms.lastTerm() || lastTerm == n.terms.lastTerm() && lastIndex >= n.terms.last()
@@ -199,6 +205,7 @@ func (n *Node) startElection(now time.Duration, forced bool) {
 
 func (n *Node) resetVotes(now time.Duration) {
 	n.election.archiveVotes()
+	n.election.postponedUntil = 0
 	n.restartElectionTimer(now)
 }
 
@@ -231,7 +238,7 @@ func (n *Node) handlePreVoteRequest(now time.Duration, m *Message) {
 		n.rejectVote(m, MessagePreVoteResponse, "this server has lost log entries")
 	case m.Term <= n.hardState.Term:
 		n.rejectVote(m, MessagePreVoteResponse, "its term is not newer")
-	case n.hasActiveLeader(now) || n.hasActivePromise(now):
+	case n.keepsLeader(now, m):
 		n.rejectVote(m, MessagePreVoteResponse, "there is a leader")
 	case !n.isLogUpToDate(m.LastIndex, m.LastTerm):
 		n.rejectVote(m, MessagePreVoteResponse, "its log is behind")
@@ -246,7 +253,7 @@ func (n *Node) handlePreVoteRequest(now time.Duration, m *Message) {
 // response may have been lost. The response is held until the vote is durable.
 func (n *Node) handleVoteRequest(now time.Duration, m *Message) {
 	if m.Term > n.hardState.Term {
-		if !m.Forced && (n.hasActiveLeader(now) || n.hasActivePromise(now)) {
+		if !m.Forced && n.keepsLeader(now, m) {
 			// The server does not even adopt the new term. An isolated or removed server must not depose a working
 			// leader.
 			n.trace(Trace{Kind: TraceVoteRejected, Server: m.From, Reason: "there is a leader"})

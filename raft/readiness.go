@@ -49,11 +49,11 @@ type Hang struct {
 	Since time.Duration // Since is when the state machine last made progress.
 }
 
-// Hung reports a state machine that has work but has executed nothing for longer than ElectionTimeoutMax. A pause of
+// Hung reports a state machine that has work but has executed nothing for longer than an election timeout. A pause of
 // the whole process does not count.
 func (n *Node) Hung() (h Hang, hangs bool) {
 	e := &n.execution
-	if e.batchEnd <= e.executedThrough || n.clock.now-e.progressedAt < n.config.ElectionTimeoutMax {
+	if e.batchEnd <= e.executedThrough || n.clock.now-e.progressedAt < n.hangTimeout() {
 		return h, false
 	}
 	return Hang{Next: e.executedThrough + 1, Until: e.batchEnd, Since: e.progressedAt}, true
@@ -62,10 +62,10 @@ func (n *Node) Hung() (h Hang, hangs bool) {
 // hangDeadline returns the time at which the state machine will count as hung unless it makes progress.
 func (n *Node) hangDeadline() time.Duration {
 	e := &n.execution
-	if e.batchEnd <= e.executedThrough || n.clock.now-e.progressedAt >= n.config.ElectionTimeoutMax {
+	if e.batchEnd <= e.executedThrough || n.clock.now-e.progressedAt >= n.hangTimeout() {
 		return Never
 	}
-	return e.progressedAt + n.config.ElectionTimeoutMax
+	return e.progressedAt + n.hangTimeout()
 }
 
 // executedIndex returns the last entry that the state machine has executed. It returns zero while the state machine is

@@ -16,6 +16,9 @@ const (
 	// CongestionMax is the longest silence that congestion explains. Reports describe a server, whose replica of this
 	// group may have stopped.
 	CongestionMax = 3 * time.Minute
+	// congestionMemory is how long a link that was congested gets CongestionGrace without a new report. The next burst may
+	// fill its queue with bytes for others, of which this peer sees nothing.
+	congestionMemory = 30 * time.Second
 )
 
 // NeededTimeout returns the ElectionTimeoutMin that elections need. A vote takes a round trip and two syncs in a row,
@@ -67,7 +70,15 @@ func (n *Node) timerBounds() (minimum, maximum time.Duration) {
 	if n.leader == (peer{}) || n.role == RoleLeader && n.leadership.confirmedRound == 0 {
 		return n.ElectionTimeouts()
 	}
+	if n.wasCongested(n.election.postponedUntil) {
+		return n.config.raisedTo(max(n.delays.network, CongestionGrace))
+	}
 	return n.config.raisedTo(n.delays.network)
+}
+
+// wasCongested reports whether congestion that postponed a timer until the given time, or zero, is still remembered.
+func (n *Node) wasCongested(until time.Duration) bool {
+	return until != 0 && n.clock.now < until+congestionMemory
 }
 
 // quorumTimeout returns how long a leader stays without an answer from a quorum.
@@ -88,6 +99,12 @@ func (c *Config) raisedTo(needed time.Duration) (minimum, maximum time.Duration)
 		return c.ElectionTimeoutMin, c.ElectionTimeoutMax
 	}
 	return needed, max(2*needed, c.ElectionTimeoutMax)
+}
+
+// hangTimeout returns how long the state machine may execute nothing. It may be waiting for the same disk as the log.
+func (n *Node) hangTimeout() time.Duration {
+	_, maximum := n.config.raisedTo(NeededTimeout(0, n.delays.sync.median()))
+	return maximum
 }
 
 func (n *Node) timeoutMin() time.Duration {
@@ -220,7 +237,7 @@ func (n *Node) quorumNeeds(timeout func(*progress) time.Duration) time.Duration 
 }
 
 // Congested reports that at the time at, large messages were moving between this server and a peer, while small ones
-// waited behind them. That postpones a follower's election timer, and a leader's check of its quorum. It confirms no
+// waited behind them. That postpones a follower's election timer and its votes, and a leader's check of its quorum. It confirms no
 // round, read or lease.
 func (n *Node) Congested(now, at time.Duration, id ServerID, store StoreID) {
 	if !n.beginInput(now) {
@@ -244,9 +261,13 @@ func (n *Node) lastQuorumContact() time.Duration {
 		if n.isSelf(m) {
 			return uint64(n.clock.now)
 		}
-		if p := n.leadership.progressOf(m.ID, m.Store); p != nil && !p.lostLog {
-			return uint64(max(0, p.answeredAt, min(n.clock.now, p.congestedUntil)))
+		switch p := n.leadership.progressOf(m.ID, m.Store); {
+		case p == nil || p.lostLog:
+			return 0
+		case n.wasCongested(p.congestedUntil):
+			return uint64(min(n.clock.now, max(p.answeredAt+CongestionGrace, p.congestedUntil)))
+		default:
+			return uint64(max(0, p.answeredAt))
 		}
-		return 0
 	}))
 }

@@ -384,3 +384,41 @@ func TestPreVoteForAnEarlierElectionRaisesNoTimeout(t *testing.T) {
 	p.receive(2, Message{Type: MessagePreVoteResponse, Term: request.Term, Round: request.Round})
 	require.Equal(t, p.h.node.config.ElectionTimeoutMin, p.h.node.timeoutMin())
 }
+
+func TestFollowerThatReceivesTheLeadersBytesRefusesOtherCandidates(t *testing.T) {
+	p := startScripted(t, 3, nil, nil)
+	p.receive(2, Message{Type: MessageHeartbeatRequest, Term: 1, Round: 2, Confirmed: 1})
+	p.congestFor(5 * time.Second)
+	for id := ServerID(2); id <= 3; id++ {
+		p.receive(id, Message{Type: MessagePreVoteRequest, Term: 2})
+		require.Equal(t, id == 3, p.takeSentTo(id, MessagePreVoteResponse)[0].Reject, "the leader itself may ask, because it has stepped down")
+	}
+}
+
+func TestLinkThatWasCongestedGetsMoreTimeForAWhile(t *testing.T) {
+	p := startScripted(t, 3, nil, nil)
+	p.receive(2, Message{Type: MessageHeartbeatRequest, Term: 1, Round: 1})
+	p.congestFor(time.Second)
+	for end := p.now + congestionMemory; p.now < end; p.runFor(900 * time.Millisecond) {
+		require.Equal(t, RoleFollower, p.h.node.role)
+		p.receive(2, Message{Type: MessageHeartbeatRequest, Term: 1, Round: 1})
+	}
+	for range 30 {
+		p.receive(2, Message{Type: MessageHeartbeatRequest, Term: 1, Round: 1})
+		p.runFor(100 * time.Millisecond)
+	}
+	p.runFor(electionTimeout)
+	require.Equal(t, RolePreCandidate, p.h.node.role)
+}
+
+func TestStateMachineOnASlowDiskIsNotHung(t *testing.T) {
+	p := startScripted(t, 3, nil, nil)
+	p.h.node.delays.sync = delaySamples{time.Second / 2, time.Second / 2, time.Second / 2}
+	p.h.node.Executing(p.now, 0, 1)
+	for _, want := range []bool{false, true} {
+		p.runFor(3 * time.Second)
+		p.h.node.Tick(p.now)
+		_, hangs := p.h.node.Hung()
+		require.Equal(t, want, hangs)
+	}
+}

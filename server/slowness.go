@@ -78,7 +78,7 @@ func (s *slowness) distanceNote() error {
 	if len(distant) == 0 || st.ElectionTimeoutMin == s.r.group.ElectionTimeoutMin {
 		return nil
 	}
-	return fmt.Errorf("the network is slow: a round trip takes %s, and each write waits for one; if the servers are that far apart, %s",
+	return fmt.Errorf("the network is slow: a round trip takes %s, and each write waits for one; unless a link is full, %s",
 		strings.Join(distant, " and "), timeoutAdvice(st.ElectionTimeoutMin))
 }
 
