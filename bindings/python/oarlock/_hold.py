@@ -58,10 +58,11 @@ class Token(SentAsInt):
     @property
     def lost(self) -> bool:
         """Whether the lock is lost. It reads the clock, so it is correct even just after the process was paused."""
-        with self._mutex:
-            if _clock() >= self._expires:
-                self._end("it could not be renewed in time")
-            return self._reason is not None
+        if _clock() >= self._expires:  # Programs poll this, and in Python 3.9 an interrupt can leave any lock locked.
+            with self._mutex:
+                if _clock() >= self._expires:
+                    self._end("it could not be renewed in time")
+        return self._reason is not None
 
     def check(self) -> None:
         """Raises LockLost if the lock is lost."""

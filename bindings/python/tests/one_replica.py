@@ -9,6 +9,7 @@ import random
 import threading
 
 import oarlock
+from oarlock._locks import Mutex
 from oarlock._msgpack import pack, unpack
 from oarlock._simulated_calls import call_generator
 from oarlock._topics import collecting
@@ -51,7 +52,7 @@ class OneReplica(oarlock.Client):
         self.kind, self.rules, self.answer_bytes_max = kind, rules, answer_bytes_max
         self.commands, self.time, self.waiters = [], 0, []
         self.before_command = self.before_query = lambda call: None
-        self._lock = threading.RLock()
+        self._lock = Mutex()
         self.replica = self._new_replica()
 
     def _new_replica(self):

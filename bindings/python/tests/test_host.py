@@ -120,16 +120,24 @@ def is_free(mutex: Mutex) -> bool:
     return start_thread(lambda: mutex.acquire(blocking=False)).result(TIMEOUT)
 
 
+@pytest.mark.skipif(sys.version_info < (3, 10), reason="Python 3.9 handles signals between a with block and its __exit__")
 def test_a_signal_does_not_leave_a_mutex_locked():
-    previous = signal.signal(signal.SIGALRM, signal.default_int_handler)
+    def interrupt(number, frame):
+        if frame.f_code.co_name in ("lock_for_ever", "__enter__"):  # Python would discard an interrupt in a finalizer.
+            signal.setitimer(signal.ITIMER_REAL, 0)
+            raise KeyboardInterrupt
+
+    def lock_for_ever(mutex):
+        signal.setitimer(signal.ITIMER_REAL, 0.001, 0.05)
+        while True:
+            with mutex:
+                pass
+
+    previous = signal.signal(signal.SIGALRM, interrupt)
     try:
         for _ in range(200):
             mutex = Mutex()
-            with pytest.raises(KeyboardInterrupt):
-                signal.setitimer(signal.ITIMER_REAL, 0.001)
-                for _ in itertools.count():
-                    with mutex:
-                        pass
+            pytest.raises(KeyboardInterrupt, lock_for_ever, mutex)
             assert is_free(mutex)
     finally:
         signal.signal(signal.SIGALRM, previous)

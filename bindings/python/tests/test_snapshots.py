@@ -109,6 +109,8 @@ class ConcurrentTextSnapshots(TextSnapshots):
         io.TextIOWrapper(writer).write(f"{prepared}.")
 
 
+# The check makes writes fail, and from Python 3.13 a wrapper reports such a failure when it is garbage-collected.
+@pytest.mark.filterwarnings("ignore:Exception ignored .*TextIOWrapper")
 @pytest.mark.parametrize("machine", [TextSnapshots, ConcurrentTextSnapshots])
 def test_a_writer_may_be_wrapped(make_config, machine):
     with restarted_from_snapshot(make_config, machine) as server:
