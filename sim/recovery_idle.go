@@ -102,6 +102,9 @@ func (w *world) checkMessageCount(o *groupOracle, sent, entries int, d time.Dura
 			most += 4 * peers * beats
 		}
 	}
+	if w.plan.rival != rivalNone {
+		most += beats // Delayed messages of the rival cluster still arrive, and are refused.
+	}
 	if sent > most {
 		w.fail(checkMessages, "group %d sent %d messages for %d entries in %v, but %d are enough", o.group, sent, entries, d, most)
 	}
