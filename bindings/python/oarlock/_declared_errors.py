@@ -56,6 +56,14 @@ def _blank(cls: Any) -> Exception:
     return error
 
 
+def _has_blank(cls: type) -> bool:
+    try:
+        _blank(cls)
+    except TypeError:
+        return False
+    return True
+
+
 def _slots_of(cls: type) -> list[str]:
     """Returns the attributes that are not in an instance's dict."""
     own = (item for base in cls.__mro__ if base.__module__ != "builtins" for item in vars(base).items())
@@ -111,10 +119,8 @@ class DeclaredErrors:
             raise TypeError(f"{owner}: errors lists {cls!r}: list only the application's own subclasses of Exception, and none of oarlock.Error")
         if self.classes.setdefault(cls.__name__, cls) is not cls:
             raise TypeError(f"{owner}: errors lists two classes with the name {cls.__name__}: rename one")
-        try:
-            _blank(cls)
-        except TypeError:
-            raise TypeError(f"{owner}: errors lists {cls.__name__}, which only its constructor can create: raise another class") from None
+        if not _has_blank(cls):
+            raise TypeError(f"{owner}: errors lists {cls.__name__}, which only its constructor can create: raise another class")
 
     def rebuild(self, text: str, details: Any) -> Optional[Exception]:
         """Returns the exception for an answer, or None if the answer names no class that this program declares."""
@@ -177,7 +183,7 @@ def _names_exception(name: str) -> bool:
     classes = [Exception]
     for cls in classes:
         classes += cls.__subclasses__()
-    return any(cls.__name__ == name and _is_declarable(cls) and not issubclass(cls, CommandError) for cls in classes)
+    return any(cls.__name__ == name and _is_declarable(cls) and _has_blank(cls) and not issubclass(cls, CommandError) for cls in classes)
 
 
 class ActiveErrors:

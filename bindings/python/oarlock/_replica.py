@@ -322,7 +322,7 @@ class Replica(Versioned, Layer, Admitter):
         if self._fields.inactive:
             self._initial_values[root.path] = attributes_of(self.model.initial.create(level))
         self._dropped = [] if schema is None else schema.dropped(root)
-        self._errors = None if schema is None else ActiveErrors(self.model.errors, schema)
+        self._errors = ActiveErrors(self.model.errors, Schema(self.model.items) if schema is None else schema)
         self._report("schema", renames)
         self._methods: dict[tuple[str, str], _ActiveMethod] = {}
         self._plain: dict[bytes, _PlainCommand] = {}  # The keys are the heads of calls.
@@ -484,7 +484,10 @@ class Replica(Versioned, Layer, Admitter):
                 raise
             if index is None and isinstance(error, NotYet):
                 raise
-            return pack([_refusal_text(error), None if self._errors is None else self._errors.details(error)])
+            # Without a schema, the members may declare different exceptions. Only a query's answer is not replicated,
+            # and the first query of a new group can come before its schema.
+            sends_details = self._schema is not None or index is None
+            return pack([_refusal_text(error), self._errors.details(error) if sends_details else None])
         finally:
             local["group"], local["now"], local["root"] = outer, None, None
             if local.get("mismatch") is not None:

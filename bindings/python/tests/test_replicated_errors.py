@@ -260,6 +260,11 @@ def test_a_group_that_is_not_finalized_sends_only_the_text():
     assert type(error) is oarlock.CommandError and "when the group is finalized" in str(error)
 
 
+def test_a_query_before_the_schema_of_a_new_group_raises_the_declared_class():
+    with OneReplica(Stock, "legacy").connect() as stock:
+        assert type(raised(stock.look, "constructor")) is Short
+
+
 def test_a_part_brings_its_declarations():
     @oarlock.replicated
     @dataclass
