@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import dataclasses
-import decimal
 import functools
 import logging
 import time
@@ -24,7 +23,7 @@ from ._objects import RESOURCES, attributes_of, defaultdicts_in, settings_of
 from ._pages import HeldAnswers
 from ._replicated import SUCCESS_HEAD, Method, Model, get_model
 from ._running import LEVEL_MAX, Group, following, running
-from ._schema import STRICT_ITEM, ProgramMismatch, Schema, items_of, lacks_version, require_small_exponents
+from ._schema import STRICT_ITEM, ProgramMismatch, Schema, items_of, lacks_version
 from ._snapshots import Snapshot, decode_snapshot, encode_legacy_snapshot, encode_snapshot, require_legacy_types
 from ._state_hash import Hasher
 from ._subclasses import own_names, with_moved
@@ -96,9 +95,7 @@ class _ActiveMethod:
         self.check = schema.checker(path, model.labels)
         self._method = next((method for method in model.methods.values() if method.call.path == path), None)
         self._complete = self._method is not None and schema.below(path) <= own
-        self._is_query = kind == "query"
         if self._method is not None:
-            self._has_decimals = any(t.cls is decimal.Decimal for t in self._method.call.walk())
             self._decoders = {field.key: (field.name, decoder(field.type, Rules.CALL)) for field in self._method.call.fields}
             result = self._method.result
             # Encode only the active fields of the result, so that all replicas return the same bytes. That is possible
@@ -118,18 +115,10 @@ class _ActiveMethod:
                     raise ProgramMismatch(f"{field.type.where} is missing from a call that the group accepts: give that argument a default")
         return method
 
-    def admit(self, checked: dict[str, Any]) -> Method:
-        """Like ``require``, but also applies the limits from which entries in the log are exempt."""
-        method = self.require(checked)
-        if self._has_decimals:
-            require_small_exponents(method.call, checked)
-        return method
-
     def execute(self, state: Any, sent: dict[str, Any]) -> Any:
         """Returns the result of a call as a plain value."""
         checked = self.check(sent)
-        method = self.admit(checked) if self._is_query else self.require(checked)
-        decoders = self._decoders
+        method, decoders = self.require(checked), self._decoders
         arguments = {decoders[key][0]: decoders[key][1](value) for key, value in checked.items()}
         if len(arguments) < len(decoders):
             arguments.update((field.name, _copy_default(field)) for field in method.call.fields if field.key not in checked)
@@ -372,7 +361,7 @@ class Replica(Versioned, Layer, Admitter):
                 self._require_versions(self._versions_after(sent))
             elif self._schema is not None and name != "":
                 method = self._active_method(self._schema, "command", name)
-                method.admit(method.check(sent))
+                method.require(method.check(sent))
         except ProgramMismatch as error:
             raise RejectedError(f"the leader cannot execute this command: {error}") from None
         except (AttributeError, TypeError, OverflowError) as error:

@@ -26,7 +26,6 @@ An item is a path, a space and a fact. Snapshots and logs contain the items, so 
 from __future__ import annotations
 
 import dataclasses
-import decimal
 import functools
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Optional
@@ -53,7 +52,6 @@ from ._types import RECURSIVE, SCALARS, UNION, Field, Type, assigned_names, go_n
 
 STRICT_ITEM = "state attributes=stored"
 DEFAULT_BYTES_MAX = 64  # A longer default is not copied into the schema.
-EXPONENT_MAX = 10_000  # A method that converts Decimal("1e999999") to an int takes seconds, on every replica.
 _CLASSES = {cls.__name__: cls for cls in SCALARS}
 _FORMS = {cls.__name__: form for cls, form in FORMS.items()}
 
@@ -313,16 +311,6 @@ def _parts(t: Type, value: Any) -> Iterable[tuple[Type, Any]]:
     if t.fixed or not t.children:
         return zip(t.children, value if t.children else ())
     return ((t.children[0], item) for item in (value.values() if t.cls is dict else value))
-
-
-def require_small_exponents(t: Type, value: Any) -> None:
-    """Raises OverflowError if checked arguments have a Decimal whose exponent exceeds the limit."""
-    if value is None:
-        return
-    if t.cls is decimal.Decimal and abs(int(value.upper().partition("E")[2] or 0)) > EXPONENT_MAX:
-        raise OverflowError(f"{t.where}: the exponent of a number must be between -{EXPONENT_MAX} and {EXPONENT_MAX}")
-    for inner, item in _parts(t, value):
-        require_small_exponents(inner, item)
 
 
 def _deferred(built: dict[str, Convert], path: str) -> Convert:

@@ -1,4 +1,4 @@
-"""A write to a value that is not active is reported, a read of an unchanged one is cheap, and exponents have a limit."""
+"""A write to a value that is not active is reported, and a read of an unchanged one is cheap."""
 
 from __future__ import annotations
 
@@ -174,12 +174,8 @@ class Till:
 
 
 @pytest.mark.parametrize("text", ["1E+10001", "-1.5e-10001", "1e999999999"])
-def test_only_new_calls_have_a_limit_for_exponents(text):
-    replica, limit = oarlock.Replica(Till), "between -10000 and 10000"
-    replica.admit(call("add", Amounts={"1E+10000": [None, "1e-10000", "Infinity", "99999"]}))
-    for amounts in ({text: []}, {"1": [None, text]}):
-        with pytest.raises(oarlock.RejectedError, match=limit):
-            replica.admit(call("add", Amounts=amounts))
-        with pytest.raises(Exception, match=limit):
-            decode_answer(replica.query(call("count", Amounts=amounts)))
-        assert decode_answer(replica.apply(oarlock.Entry(1, 1, 0, call("add", Amounts=amounts)))) == 1
+def test_a_decimal_can_have_any_exponent(text):
+    replica, amounts = oarlock.Replica(Till), {text: [None, text]}
+    replica.admit(call("add", Amounts=amounts))
+    assert decode_answer(replica.query(call("count", Amounts=amounts))) == 1
+    assert decode_answer(replica.apply(oarlock.Entry(1, 1, 0, call("add", Amounts=amounts)))) == 1
