@@ -317,7 +317,7 @@ def test_a_report_uses_python_names_and_keeps_exception_text_unchanged(machine, 
     for text in (str(caught.value), finding.check, finding.text, str(finding), *caught.value.report.unchecked):
         library_text = re.sub(r'(?s)Traceback.*?\n\w+Error: .*?(\n|$)|"[^"]*"', "", text)
         assert not GO_NAMES.search(library_text.replace("the state machine failed the check", "")), library_text
-        assert not re.search(r"\bhost\b", re.sub(r'File "[^"]*"', "", text))
+        assert not re.search(r"\bhost\b", re.sub(r'File \\?"[^"]*"', "", text))
     if expected == MACHINE_MESSAGE:
         assert isinstance(caught.value.__cause__, RuntimeError)
 
