@@ -15,6 +15,7 @@ from typing import Any, NamedTuple, Optional
 from ._forms import Form
 from ._msgpack import DEPTH_MAX
 from ._objects import Undo, set_attribute
+from ._records import EXTRA
 from ._types import KEYS, RECURSIVE, SCALARS, Field, SentAsInt, Type
 
 Convert = Callable[[Any], Any]
@@ -337,6 +338,13 @@ def _record_encoder(t: Type, encoders: _Encoders) -> Convert:
     return encode
 
 
+def adopt_extra(t: Type, field: Field, given: dict[str, Any]) -> None:
+    """Moves a model's extra field into the active field of the same name. Raises an exception if the value does not fit."""
+    if field.name in given[EXTRA] and field.name in t.cls.model_fields and field.name not in t.awaited:
+        others = given[EXTRA] = dict(given[EXTRA])
+        given[field.name] = decoder(field.type, Rules.CALL, field.default)(others.pop(field.name))
+
+
 def _record_decoder(t: Type, decoders: _Decoders) -> Convert:
     record, fields = t.record, {field.key: (field.name, decoders.of(field.type, field.default)) for field in t.fields}
     known = t.dropped | fields.keys()
@@ -348,6 +356,9 @@ def _record_decoder(t: Type, decoders: _Decoders) -> Convert:
         if decoders.rules is not Rules.RESULT and not value.keys() <= known:
             raise unknown_field(t.cls.__name__, value.keys() - known)
         given = {fields[key][0]: fields[key][1](item) for key, item in value.items() if key in fields}
+        if EXTRA in t.keys and given.get(EXTRA):
+            for field in t.fields:
+                adopt_extra(t, field, given)
         defaults = {field.name: initial_value(field) for field in t.fields if field.name not in given and not field.omissible}
         return record.build(record.blank(), given, defaults, t.keys)
 

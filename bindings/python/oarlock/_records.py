@@ -102,7 +102,7 @@ class TypedDictRecord(Record):
         return given
 
 
-_FIELDS_SET, _EXTRA, _PRIVATE = MODEL_SLOTS = "__pydantic_fields_set__", "__pydantic_extra__", "__pydantic_private__"
+_FIELDS_SET, EXTRA, _PRIVATE = MODEL_SLOTS = "__pydantic_fields_set__", "__pydantic_extra__", "__pydantic_private__"
 
 
 class ModelRecord(Record):
@@ -119,15 +119,17 @@ class ModelRecord(Record):
             default = _constant_default(info)
             found.append(Declared(name, hints.get(name, Any), default, default is None and info.default_factory is None, "_"))
         if self.cls.model_config.get("extra") == "allow":
-            found.append(Declared(_EXTRA, dict[str, Any], dict, suffix="__"))
+            found.append(Declared(EXTRA, dict[str, Any], dict, suffix="__"))
         return [*found, Declared(_FIELDS_SET, list[str], omissible=True, suffix="__")]
 
     def values(self, instance: Any, keys: Keys) -> dict[str, Any]:
         fields_set, extra = instance.__pydantic_fields_set__, instance.__pydantic_extra__
         listed = [keys[name] for name in fields_set if name in keys]
-        if extra and _EXTRA in keys:
+        if extra and EXTRA in keys:
             listed += [f".{name}" for name in fields_set if name in extra]
-        own = {**vars(instance), **(instance.__pydantic_private__ or {}), _EXTRA: extra, _FIELDS_SET: sorted(listed)}
+        if extra and (assigned := extra.keys() & vars(instance).keys() - keys.keys()):
+            extra = {**extra, **{name: vars(instance)[name] for name in assigned}}  # An older program assigns to the extra field.
+        own = {**vars(instance), **(instance.__pydantic_private__ or {}), EXTRA: extra, _FIELDS_SET: sorted(listed)}
         return {name: own[name] for name in keys if name in own}
 
     def chosen(self, instance: Any, keys: Keys) -> dict[str, Any]:
@@ -158,10 +160,11 @@ class ModelRecord(Record):
         for name, info in attributes.items():
             if name not in keys and (info.default_factory or _constant_default(info)):  # It is local to this server.
                 private[name] = info.get_default() if info.default_factory is None else info.default_factory()
-        object.__setattr__(blank, "__dict__", {name: values[name] for name in public if name in values})
+        extra = values.get(EXTRA) or ()  # The default of an inactive field must not hide an extra field.
+        object.__setattr__(blank, "__dict__", {name: values[name] for name in public if name in given or (name in values and name not in extra)})
         object.__setattr__(blank, _FIELDS_SET, fields_set)
         if not self.cls.__pydantic_root_model__:
-            object.__setattr__(blank, _EXTRA, values.get(_EXTRA))
+            object.__setattr__(blank, EXTRA, values.get(EXTRA))
         if self.cls.__pydantic_post_init__ or not self.cls.__pydantic_root_model__:
             object.__setattr__(blank, _PRIVATE, private if attributes else None)
         return blank

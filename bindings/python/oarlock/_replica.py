@@ -96,7 +96,8 @@ class _ActiveMethod:
         self._method = next((method for method in model.methods.values() if method.call.path == path), None)
         self._complete = self._method is not None and schema.below(path) <= own
         if self._method is not None:
-            self._decoders = {field.key: (field.name, decoder(field.type, Rules.CALL)) for field in self._method.call.fields}
+            arguments = schema.with_awaited(self._method.call).fields
+            self._decoders = {field.key: (field.name, decoder(field.type, Rules.CALL)) for field in arguments}
             result = self._method.result
             # Encode only the active fields of the result, so that all replicas return the same bytes. That is possible
             # only if this program has all of those fields.
@@ -294,6 +295,7 @@ class Replica(Versioned, Layer, Admitter):
         renames = []
         if schema is not None:
             schema.require_state(root)
+            root = schema.with_awaited(root)
             if level >= 2 and not self.model.options.strict and schema.dropped(root):
                 root = root.map(schema.with_respellings)
             resources = {name for name, value in attributes_of(self.state).items() if isinstance(value, RESOURCES)}

@@ -47,7 +47,7 @@ from ._codecs import (
 from ._failures import Explained
 from ._forms import FORMS, member_names
 from ._msgpack import pack, unpack
-from ._records import RECORD_KINDS
+from ._records import EXTRA, RECORD_KINDS
 from ._types import RECURSIVE, SCALARS, UNION, Field, Type, assigned_names, go_name, repeated_path
 
 STRICT_ITEM = "state attributes=stored"
@@ -136,6 +136,17 @@ class Schema:
             if len(added) == 1:
                 renamed[added[0]] = old
         return dataclasses.replace(t, renamed=renamed)
+
+    def with_awaited(self, root: Type) -> Type:
+        """Returns a type whose models know their inactive fields, so that extra fields of those names stay extra."""
+
+        def marked(t: Type) -> Type:
+            if EXTRA not in t.keys:
+                return t
+            active = self._values(t.path, "field")
+            return dataclasses.replace(t, awaited=frozenset(field.name for field in t.fields if field.stored not in active))
+
+        return root.map(marked) if any(EXTRA in t.keys for t in root.walk()) else root
 
     def undeclared_renames(self, root: Type, resources: set[str]) -> Iterator[str]:
         """Yields an explanation for each active attribute that a class lacks while it has a new one. ``resources``

@@ -38,7 +38,7 @@ from collections.abc import Callable, Iterable
 from operator import length_hint
 from typing import Any, NamedTuple, Optional
 
-from ._codecs import Rules, decoder, form_decoder, initial_value, new_container, split_variant, type_mismatch
+from ._codecs import Rules, adopt_extra, decoder, form_decoder, initial_value, new_container, split_variant, type_mismatch
 from ._factories import Factories
 from ._failures import LOCAL_FAILURES, Explained
 from ._forms import FORMS, member_names, write_exactly, zone_name
@@ -47,6 +47,8 @@ from ._objects import RESOURCES, Undo, attributes_of, set_attribute
 from ._records import is_model
 from ._schema import lacks_attribute, lacks_field, lacks_member
 from ._subclasses import Subclasses, class_name, find_class
+from ._records import EXTRA
+from ._schema import ProgramMismatch
 from ._types import ANY, KEYS, SCALARS, Field, Type, assigned_names, go_name, mentions
 
 log = logging.getLogger("oarlock")
@@ -534,8 +536,22 @@ class Reader:
                     given[field.name] = self._value(field.type, stored[field.key], chosen.get(field.name))
             elif not field.omissible:
                 defaults[field.name] = chosen[field.name] if field.name in chosen else initial_value(field)
+        if EXTRA in t.keys and given.get(EXTRA):
+            self._adopt_extras(t, given)
         self._where = where
         return self._keep(t.record.build(blank, given, defaults, t.keys), number)
+
+    def _adopt_extras(self, t: Type, given: dict[str, Any]) -> None:
+        for field in t.fields:
+            try:
+                if field.name not in given:
+                    adopt_extra(t, field, given)
+            except (TypeError, ValueError, OverflowError) as error:
+                name = f"{t.cls.__name__}.{field.name}"
+                raise ProgramMismatch(
+                    f"a stored extra field does not fit the new field {name} ({error}); give the field another name, "
+                    f'and pass renamed={{"{name}": "that_name"}} to replicated'
+                ) from None
 
     def _keep(self, value: Any, number: Optional[int]) -> Any:
         """Records a shared value. For a container this must happen before its items are read, which may refer to it."""

@@ -79,6 +79,7 @@ class Type:
     discarded: frozenset[str] = frozenset()  # The dropped names, which a restore also removes from the attributes.
     renamed: Mapping[str, str] = dataclasses.field(default_factory=dict)  # The first names, by present name.
     inactive: frozenset[str] = frozenset()  # Fields and attributes that are outside the active schema.
+    awaited: frozenset[str] = frozenset()  # Inactive fields of a model, in a type that still lists them.
     moved: Mapping[str, set[str]] = dataclasses.field(default_factory=dict)  # The inactive names that each subclass keeps.
     constructed: bool = False  # The constructor runs code of the application.
     abstract: bool = False  # It is declared as a Sequence or a Mapping.

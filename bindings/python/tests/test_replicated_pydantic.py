@@ -18,6 +18,7 @@ from one_replica import OneReplica, generated_values, holder, snapshot_of, start
 from pydantic import BaseModel, Field, PrivateAttr
 
 import oarlock
+from oarlock._schema import ProgramMismatch
 
 T = TypeVar("T")
 ran = []  # The names of the models' functions that have run.
@@ -220,3 +221,57 @@ def test_the_checks_generate_models():
 
 def test_oarlock_does_not_import_pydantic():
     subprocess.run([sys.executable, "-c", "import sys, oarlock.collections, oarlock.testing; sys.exit('pydantic' in sys.modules)"], check=True)
+
+
+def basket(options=None, **fields):
+    """Returns a model that allows extra fields, and a class that uses its ``count``."""
+    item = pydantic.create_model("Item", __config__={"extra": "allow"}, **fields)
+
+    def add(self, new):
+        seen = repr((new.count, new.model_extra, new.model_dump()))
+        new.count *= 2
+        self.items.append(new)
+        return seen
+
+    add.__annotations__ = {"new": item, "return": str}
+    state = [("items", list[item], dataclasses.field(default_factory=list))]
+    return item, oarlock.replicated(**options or {})(dataclasses.make_dataclass("Basket", state, namespace={"add": oarlock.command(add)}))
+
+
+def add_to(client, item):
+    with client.connect() as proxy:
+        proxy.add(item)
+
+
+def test_an_extra_field_supplies_the_field_that_a_release_declares():
+    (item, old), (_, new) = basket(), basket(count=(int, 0))
+    client = OneReplica(old)
+    replica = start(oarlock.Replica(new), client.replica.schema())
+    add_to(client, item(count=5, note="a"))
+    entry = oarlock.Entry(1, 1, 0, client.commands[0])
+    assert replica.apply(entry) == OneReplica(old).replica.apply(entry)
+    assert replica.state_hash() == client.replica.state_hash()
+    restored = start(oarlock.Replica(new), client.replica.schema(), source=replica)
+    assert snapshot_of(restored) == snapshot_of(client.replica)
+    for client.replica in (replica, restored):
+        assert client.replica.state.items[0].count == 10
+        client.replica.change_schema(oarlock.Replica(new).schema())
+        add_to(client, item(count=5, note="a"))
+        stored = [(each.count, each.model_extra, each.model_fields_set) for each in client.replica.state.items]
+        assert stored == [(10, {"note": "a"}, {"count", "note"})] * 2
+        with pytest.raises(TypeError, match="str where int is needed"):
+            add_to(client, item(count="five"))
+
+
+def test_a_stored_extra_field_that_does_not_fit_stops_the_activation():
+    item, old = basket()
+    client = OneReplica(old)
+    add_to(client, item(count="x"))
+    replica = start(oarlock.Replica(basket(count=(int, 0))[1]), client.replica.schema(), source=client.replica)
+    items = replica.schema()
+    with pytest.raises(ProgramMismatch, match=r'pass renamed=\{"Item.count"'):
+        replica.change_schema(items)
+    advised = basket({"renamed": {"Item.count": "number"}}, number=(int, 0))[1]
+    replica = start(oarlock.Replica(advised), client.replica.schema(), source=client.replica)
+    replica.change_schema(items)
+    assert replica.state.items[0].model_dump() == {"number": 0, "count": "xx"}
