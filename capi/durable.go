@@ -17,8 +17,8 @@ import (
 // make their changes in a transaction, which the next commit callback commits.
 type durableMachine struct{ hostMachine }
 
-// OwnsThreads implements apply.ThreadOwner. In pull mode, a transaction that waits for the application needs no thread.
-func (d durableMachine) OwnsThreads() bool { return d.pulled }
+// AnyThread implements statemachine.ThreadIndependent. In pull mode, the application chooses the threads.
+func (d durableMachine) AnyThread() bool { return d.pulled }
 
 // Load implements statemachine.Durable.
 func (d durableMachine) Load() (uint64, []statemachine.Record, error) {

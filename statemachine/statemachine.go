@@ -137,7 +137,7 @@ type Hasher interface {
 // All calls of one transaction run on one goroutine, which is locked to its thread as by runtime.LockOSThread. A
 // transaction begins with ApplyDurable, RestoreDurable, Expire, ChangeSchema or Migrate, and ends when ApplyDurable or
 // RestoreDurable returns. In between, the server may call NextDue, SetSchema and SetVersion. The next transaction may use
-// another thread. Because of the lock, an iterator from iter.Pull must not be used across transactions.
+// another thread. Implement ThreadIndependent to decline the lock.
 type Durable interface {
 	// Load returns the index stored by the last durable transaction (0 for new storage) and all stored records, in any
 	// order. The server then applies the entries after that index, or restores a snapshot if those entries have been
@@ -157,6 +157,14 @@ type Durable interface {
 	// RestoreDurable replaces the state, all records and the stored index in one transaction. The transaction must be
 	// atomic, but need not be durable when RestoreDurable returns.
 	RestoreDurable(snapshot io.Reader, index uint64, records []Record) error
+}
+
+// ThreadIndependent is an optional interface for a Durable state machine whose transactions need not stay on one thread.
+// A state machine that keeps an iterator from iter.Pull across transactions must implement it, because Go ends the
+// process if such an iterator is used under a different thread lock.
+type ThreadIndependent interface {
+	// AnyThread returns true to decline the lock. The result must be constant.
+	AnyThread() bool
 }
 
 // Record is a key-value pair that the state machine stores on behalf of the server. In a list of changes, a nil Value

@@ -27,16 +27,11 @@ type outcome struct {
 // index.
 var errChangesNotCalled = errors.New("ApplyDurable returned without calling changes (its callback argument), so the server's records were not stored with the state: call that callback in every transaction")
 
-// ThreadOwner is a machine that may pass its calls to threads of its own.
-type ThreadOwner interface {
-	// OwnsThreads reports whether the machine does so. It then does not matter which thread calls it.
-	OwnsThreads() bool
-}
-
-// PinThread keeps the calling goroutine on its thread until unpin is called, if m is durable. It must enclose all calls of
-// a transaction, because a database such as LMDB ends a transaction only on the thread that began it (decision 132).
+// PinThread keeps the calling goroutine on its thread until unpin is called, if m is durable and does not decline that.
+// It must enclose all calls of a transaction, because a database such as LMDB ends a transaction only on the thread that
+// began it (decision 132).
 func PinThread(m statemachine.Durable) (unpin func()) {
-	if owner, ok := m.(ThreadOwner); m == nil || ok && owner.OwnsThreads() {
+	if free, ok := m.(statemachine.ThreadIndependent); m == nil || ok && free.AnyThread() {
 		return func() {}
 	}
 	runtime.LockOSThread()

@@ -32,10 +32,10 @@ func (p threadProbe) Migrate(uint64, statemachine.Entry) error { return p.note("
 
 type durableThreadProbe struct {
 	threadProbe
-	ownsThreads bool
+	anyThread bool
 }
 
-func (p durableThreadProbe) OwnsThreads() bool                          { return p.ownsThreads }
+func (p durableThreadProbe) AnyThread() bool                            { return p.anyThread }
 func (durableThreadProbe) Load() (uint64, []statemachine.Record, error) { return 0, nil, nil }
 
 func (p durableThreadProbe) ApplyDurable(_ []statemachine.Entry, _ [][]byte, _ uint64, changes func() []statemachine.Record) error {
@@ -59,12 +59,12 @@ func TestOnlyTransactionsAreLockedToTheirThread(t *testing.T) {
 			return a.runTrialMigration(one, 1)
 		},
 	} {
-		for _, ownsThreads := range []bool{false, true} {
-			probe := durableThreadProbe{threadProbe{locked: map[string]bool{}}, ownsThreads}
+		for _, anyThread := range []bool{false, true} {
+			probe := durableThreadProbe{threadProbe{locked: map[string]bool{}}, anyThread}
 			require.NoError(t, transaction(New(t.Context(), Config{Machine: probe})), name)
 			require.NotEmpty(t, probe.locked, name)
 			for method, locked := range probe.locked {
-				require.Equal(t, !ownsThreads, locked, "%s: %s", name, method)
+				require.Equal(t, !anyThread, locked, "%s: %s", name, method)
 			}
 			require.False(t, threadtest.Locked(), "%s: an idle group must hold no thread", name)
 		}

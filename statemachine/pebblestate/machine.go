@@ -327,6 +327,9 @@ func (m *Machine) capture() (*pebble.Snapshot, *View) {
 // ConcurrentQuery implements statemachine.ConcurrentQuerier.
 func (m *Machine) ConcurrentQuery() {}
 
+// AnyThread implements statemachine.ThreadIndependent. Pebble does not bind a batch to a thread.
+func (m *Machine) AnyThread() bool { return true }
+
 // MarkedTopics implements statemachine.TopicMarker.
 func (m *Machine) MarkedTopics() *statemachine.Topics { return &m.topics }
 
