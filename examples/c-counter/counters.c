@@ -6,6 +6,7 @@
  *   counters FILE get NAME        print it
  */
 #include <oarlock.h>
+#include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 
@@ -160,6 +161,10 @@ static void make_cluster(const char *file, uint16_t port) {
     check(oar_config_free(config));
 }
 
+static volatile sig_atomic_t stopping;
+
+static void request_stop(int number) { stopping = number; }
+
 static void run_server(oar_config *config, uint64_t id) {
     oar_state_machine machine;
     oar_server_options options;
@@ -179,12 +184,17 @@ static void run_server(oar_config *config, uint64_t id) {
     check(oar_server_open(config, id, &options, &server));
     check(oar_server_start(server));
     check(oar_server_wait_ready(server, 60 * OAR_SECOND));
+    signal(SIGTERM, request_stop);
     oar_group_info info;
     OAR_INIT(&info);
     check(oar_server_group_info(server, 0, &info));
     printf("ready, at snapshot %llu\n", (unsigned long long)info.snapshot_index);
     fflush(stdout);
-    check(oar_server_wait_stopped(server, OAR_FOREVER)); /* runs until it is killed or fails */
+    while (!stopping) {
+        oar_status status = oar_server_wait_stopped(server, OAR_SECOND / 10);
+        if (status != OAR_ERR_TIMEOUT) check(status);
+    }
+    check(oar_server_free(server));
 }
 
 static void send_request(oar_config *config, const char *name, const char *add) {

@@ -64,4 +64,6 @@ grep -q 'snapshot 0$' out.2 && fail "server 2 replayed its whole log: no snapsho
 add apples 1 8
 [ "$(./counters cluster.toml lead 3 | grep -c votes)" = 3 ] || fail "expected three voters"
 add apples 1 9
+kill "$(cat pid.2)"
+wait "$(cat pid.2)" || fail "server 2 did not close at SIGTERM"
 say "the killed servers recovered, one from a snapshot; no data was lost"

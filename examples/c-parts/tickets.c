@@ -1,5 +1,6 @@
 /* Four ticket counters, each in its own group. The log is in SQLite, and the servers connect through Unix sockets. */
 #include <oarlock.h>
+#include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 
@@ -29,6 +30,10 @@ static oar_status query(void *last, const void *question, size_t question_len, o
     return oar_buf_append(answer, last, sizeof(long));
 }
 
+static volatile sig_atomic_t stopping;
+
+static void request_stop(int number) { stopping = number; }
+
 static void serve(oar_config *config, uint64_t id) {
     static long last[GROUPS + 1];
     const oar_state_machine machine = {.struct_size = sizeof machine, .apply = apply, .query = query};
@@ -42,7 +47,12 @@ static void serve(oar_config *config, uint64_t id) {
         more.machine_user_data = &last[group];
         check(oar_server_open_group(server, group, &more));
     }
-    check(oar_server_wait_stopped(server, OAR_FOREVER));
+    signal(SIGTERM, request_stop);
+    while (!stopping) {
+        oar_status status = oar_server_wait_stopped(server, OAR_SECOND / 10);
+        if (status != OAR_ERR_TIMEOUT) check(status);
+    }
+    check(oar_server_free(server));
 }
 
 static void take(oar_config *config, uint64_t group, long count) {

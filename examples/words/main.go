@@ -6,6 +6,8 @@ import (
 	"flag"
 	"fmt"
 	"log"
+	"os/signal"
+	"syscall"
 
 	"github.com/oarlock/oarlock"
 )
@@ -28,10 +30,15 @@ func main() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	word := ""
-	for n, _ := fmt.Scan(&word); n == 1; n, _ = fmt.Scan(&word) {
-		r, err := words.Propose(context.Background(), node, command{Word: word})
-		fmt.Println(r.Count, err)
-	}
+	running, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
+	go func() {
+		defer stop()
+		word := ""
+		for n, _ := fmt.Scan(&word); n == 1; n, _ = fmt.Scan(&word) {
+			r, err := words.Propose(running, node, command{Word: word})
+			fmt.Println(r.Count, err)
+		}
+	}()
+	<-running.Done()
 	fmt.Println(node.Close())
 }

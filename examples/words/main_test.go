@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -68,7 +69,11 @@ func TestReadmeProgramBuildsAndSurvivesTheLossOfTheLeader(t *testing.T) {
 	for _, member := range conf.Members {
 		require.NoError(t, conf.Format(member.ID))
 	}
-	killAndRestartLeader(t, dir, filepath.Join(dir, "words"))
+	server := killAndRestartLeader(t, dir, filepath.Join(dir, "words"))
+	require.NoError(t, server.Signal(syscall.SIGTERM))
+	exit, err := server.Wait()
+	require.NoError(t, err)
+	require.True(t, exit.Success(), "the program closes its node at SIGTERM: %v", exit)
 }
 
 func TestReadmeProgramSurvivesTheLossOfTheLeaderUnderWine(t *testing.T) {
@@ -94,8 +99,8 @@ func TestReadmeProgramSurvivesTheLossOfTheLeaderUnderWine(t *testing.T) {
 }
 
 // killAndRestartLeader starts three servers with the command line, and checks their counts after each step. They run
-// until the test ends.
-func killAndRestartLeader(t *testing.T, dir string, commandLine ...string) {
+// until the test ends. It returns the restarted one.
+func killAndRestartLeader(t *testing.T, dir string, commandLine ...string) *os.Process {
 	servers := map[int]*serverProcess{}
 	for id := 1; id <= 3; id++ {
 		servers[id] = start(t, dir, id, commandLine)
@@ -116,6 +121,7 @@ func killAndRestartLeader(t *testing.T, dir string, commandLine ...string) {
 	proposeOnEveryServer()
 	servers[leader] = start(t, dir, leader, commandLine)
 	proposeOnEveryServer()
+	return servers[leader].process
 }
 
 // serverProcess is a running server that reads words from its standard input.
