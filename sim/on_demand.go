@@ -326,6 +326,9 @@ func (w *world) leftoverSnapshot() string {
 	for _, o := range w.oracle.groups {
 		for _, m := range o.committedMembership().Membership.Members() {
 			h := w.hostOf(m)
+			if h.damage != nil {
+				continue // The restart has found what faked syncs had left behind.
+			}
 			if !h.up {
 				return sprintf("server %v is down", h)
 			}
