@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -202,7 +203,7 @@ func (r Readiness) shardsToCheck(ctx context.Context, reported []raft.GroupID) (
 
 // checkGroup checks one group. It gets the members from the leader, checks each selected member, and finally confirms
 // that the leader can reach them.
-func (r Readiness) checkGroup(ctx context.Context, group raft.GroupID, ids []raft.ServerID) (ready []ReadyMember, why *notReadyError) {
+func (r Readiness) checkGroup(ctx context.Context, group raft.GroupID, ids []raft.ServerID) ([]ReadyMember, *notReadyError) {
 	at, search, err := r.AskLeader(ctx, group, 0, time.Time{})
 	if err != nil {
 		return nil, &notReadyError{reason: err.Error(), permanent: search.refusesAll()}
@@ -217,12 +218,15 @@ func (r Readiness) checkGroup(ctx context.Context, group raft.GroupID, ids []raf
 		}
 	}
 	began := time.Now()
-	for _, m := range members {
-		one, why := r.checkMember(ctx, &at, m)
-		if why != nil {
-			return nil, why
-		}
-		ready = append(ready, one)
+	// Check the members at the same time. Between distant sites, each check takes several round trips.
+	ready, reasons := make([]ReadyMember, len(members)), make([]*notReadyError, len(members))
+	var checks sync.WaitGroup
+	for i, m := range members {
+		checks.Go(func() { ready[i], reasons[i] = r.checkMember(ctx, &at, m) })
+	}
+	checks.Wait()
+	if why := cmp.Or(reasons...); why != nil {
+		return nil, why
 	}
 	if at, _, err = r.AskLeader(ctx, group, 0, began); err != nil {
 		return nil, &notReadyError{reason: err.Error()}
