@@ -111,7 +111,9 @@ func TestSearchForTheLeaderOutlastsASlowLookup(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := servertest.Start(t, servertest.Options{Machine: func(raft.ServerID) statemachine.StateMachine { return kv.New() }})
 		conf := config.Default()
+		var serve []func(net.Conn) // A dial that the search has abandoned can arrive after the cluster has stopped.
 		for id := raft.ServerID(1); id <= 3; id++ {
+			serve = append(serve, c.Server(id).ServeConn)
 			conf.Members = append(conf.Members, config.Member{ID: id, Address: fmt.Sprint("slow.test:", id)})
 		}
 		tcp := &dialer.Dialer{
@@ -121,7 +123,7 @@ func TestSearchForTheLeaderOutlastsASlowLookup(t *testing.T) {
 			},
 			Connect: func(_ context.Context, address string) (net.Conn, error) {
 				near, far := net.Pipe()
-				go c.Server(raft.ServerID(address[len(address)-1] - '0')).ServeConn(far)
+				go serve[address[len(address)-1]-'1'](far)
 				return near, nil
 			},
 		}
