@@ -148,16 +148,16 @@ func (l *logRetention) keepsExtraLog() bool {
 	return l.r.snapshots.schedulesOnDemand() || l.r.node.CatchingUp() && !l.r.space.Low
 }
 
-// catchUpSnapshotsMax limits the entries that a download keeps if the log does not report its free space. The unit is the
-// size of the snapshot. A member that is at least as fast as the clients needs only one.
-const catchUpSnapshotsMax = 4
+// catchUpBytesMax limits the entries that a download keeps if the log does not report its free space. A member that is at
+// least as fast as the clients needs only as many as the snapshot has bytes.
+func catchUpBytesMax(snapshotBytes int64) int64 { return max(4*snapshotBytes, 64<<20) }
 
 // trackDownloads makes compaction keep all entries after a snapshot whose download is making progress.
 func (l *logRetention) trackDownloads(now time.Duration) {
 	if index := l.r.node.SnapshotDemand(now, l.r.memberTimeout()).Downloading; index != 0 {
 		l.catchUpBytes = max(l.catchUpBytes, l.sizes.totalBytes-l.sizes.bytesBefore(index+1))
 		if l.r.shared.space == nil && !l.r.snapshots.schedulesOnDemand() {
-			l.catchUpBytes = min(l.catchUpBytes, catchUpSnapshotsMax*l.r.snapshots.bytes)
+			l.catchUpBytes = min(l.catchUpBytes, catchUpBytesMax(l.r.snapshots.bytes))
 		}
 	}
 }
