@@ -47,7 +47,7 @@ SHAPES = {
     "TypedDict": Shape("Line", "{'count': N}", "X['count'] += n; X['point'] = Point(n)", "shown(X)"),
     "Mapping": Shape("Final[Mapping[tuple[int, str], Sequence[int]]]", "{(0, 'a'): (N,)}", "X[len(X), 'a'] = [n]"),
     "tree": Shape("Tree", "Tree(N)", "X.kids = [Tree(n, X.kids)]", "shown(X)"),
-    "set": Shape("", "{N}", "X.add(n)", "sorted(X)"),
+    "set": Shape("", "{N}", "X.add(max(X) + abs(n) + 1)", "sorted(X)"),
     "iterator": Shape("", "itertools.count(N)", "next(X)"),
 }
 ERRORS = ("Short", "Gone", "Late")
