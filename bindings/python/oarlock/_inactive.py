@@ -118,8 +118,10 @@ class InactiveWrites:
                 if name not in initial or _is_equal(value, initial[name]) or (where := f"{t.where}.{name}") in settled:
                     continue
                 fingerprint = Writer(root, {}).fingerprint(value)
-                if not fingerprint:  # A lock or a function holds no data.
+                if not fingerprint:  # A lock or a function holds no data, but a defaultdict with a lambda does.
                     settled.add(where)
+                    if isinstance(value, (dict, list)) or dataclasses.is_dataclass(value):
+                        self.written.add(where)
                 elif fingerprint not in (Writer(root, {}).fingerprint(initial[name]), t.path == root.path and unchanged.get(name)):
                     settled.add(where)
                     self.written.add(where)

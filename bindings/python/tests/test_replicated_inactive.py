@@ -6,7 +6,7 @@ import io
 import re
 import threading
 import time
-from collections import Counter
+from collections import Counter, defaultdict
 from dataclasses import dataclass, field
 from decimal import Decimal
 from typing import NamedTuple, Optional
@@ -67,6 +67,7 @@ class Place(NamedTuple):
 
 WRITES = {
     "Shop.members": lambda shop: shop.members.append("ada"),
+    "Shop.prices": lambda shop: shop.prices.update(a=1),
     "Shop.visits": lambda shop: shop.visits.add(1),
     "Shop.items.sales": lambda shop: shop.items[-1].sales.update("a"),
     "Shop.items.label": lambda shop: setattr(shop.items[-1].label, "text", "new"),
@@ -83,6 +84,7 @@ def shop_class(place):
         items: list[Item] = field(default_factory=list)
         place: Place = default
         members: list[str] = field(default_factory=list)
+        prices: dict[str, int] = field(default_factory=lambda: defaultdict(lambda: 7))
 
         def __post_init__(self):
             self.visits, self.started = set(), time.monotonic_ns()
