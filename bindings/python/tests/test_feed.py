@@ -232,6 +232,7 @@ def test_asyncio_reads_every_command_although_reads_are_cancelled(make_config):
                 return [item async for item in feed]
 
             ending, failing = asyncio.ensure_future(read_all(feed)), asyncio.ensure_future(read_all(node.feed(1)))
+            await asyncio.sleep(0)  # Let both tasks begin: the barrier can finish without suspending this one.
             await node.barrier()
             with pytest.raises(oarlock.UsageError, match="another task"):
                 await feed.read()
