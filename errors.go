@@ -5,6 +5,7 @@ import (
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/node"
+	"github.com/oarlock/oarlock/internal/node/health"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
 )
@@ -28,9 +29,12 @@ var (
 	ErrNoStore = persistentlog.ErrNotFormatted
 	// ErrStoreExists reports that Create found an existing store. Use Start instead.
 	ErrStoreExists = persistentlog.ErrFormatted
-	// ErrMemberExists reports that Join found a member with this id but a different store. See Options.ReplaceDisk.
+	// ErrStoreRefused reports that the other servers do not accept this server's store, for example because it was
+	// replaced, or the server was removed. Waiting does not help.
+	ErrStoreRefused = health.ErrRefused
+	// ErrMemberExists reports that Run or Join found a member with this id but a different store. See Options.ReplaceDisk.
 	ErrMemberExists = node.ErrMemberExists
-	// ErrClusterExists reports that Create found the cluster already running, so this server has lost its disk or the
+	// ErrClusterExists reports that Create, or WaitReady after it, found the cluster already running, so this server has lost its disk or the
 	// disk is not mounted. See Options.ReplaceDisk.
 	ErrClusterExists = node.ErrClusterExists
 	// ErrRemoved reports that Join was called for a server that was removed from the cluster.

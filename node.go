@@ -61,11 +61,23 @@ func Open(file string, id ServerID, machine StateMachine) (*Node, error) {
 	return Start(o)
 }
 
+// Run starts a server from the ids and addresses of all members, this one included. Call it at every start, with the same
+// list on all servers. If Dir has a store, the server restarts. Otherwise it joins the cluster of the listed servers, or
+// begins a new one with them if all of them answer that they are empty. docs/starting.md has the rules.
+//
+// Run returns while the server still waits for the others, and ctx limits only this call. WaitReady waits for the cluster.
+// If the start fails later, the node stops, and WaitReady and Err report why. The error matches ErrMemberExists if the
+// cluster has this id with a different store; see Options.ReplaceDisk.
+func Run(ctx context.Context, o Options, members ...Member) (*Node, error) {
+	return newNode(o, func(l launch.Options) (*node.Node, error) { return launch.Run(ctx, l, members...) })
+}
+
 // Create starts a server of a new cluster. Call it once on each initial server, with the same members. If you pass no
 // members, it creates a one-server cluster that others can Join. The error matches ErrStoreExists if Dir contains a
-// store, and ErrClusterExists if another member reports that the cluster is already running.
+// store, and ErrClusterExists if another member reports that the cluster is already running. If such a member starts
+// later, the error of WaitReady matches ErrClusterExists. In both cases, Join with Options.ReplaceDisk adds the server.
 //
-// Do not call Create at every start: if the disk is lost, the call would create a second, empty cluster.
+// Do not call Create at every start: if the disk is lost, the call would create a second, empty cluster. Use Run for that.
 func Create(o Options, members ...Member) (*Node, error) {
 	return newNode(o, func(l launch.Options) (*node.Node, error) { return launch.Create(l, members...) })
 }
@@ -125,7 +137,7 @@ func (n *Node) Query(ctx context.Context, query []byte, consistency ...Consisten
 
 // WaitReady waits until the node knows a leader and has applied everything that was committed when it learned of that
 // leader. If ctx is done first, the error says what the node is waiting for. WaitReady fails early if the node stops, or
-// if the other servers refuse it. After a start, it also waits for the shards already on this node's disk to catch up;
+// with ErrStoreRefused. After a start, it also waits for the shards already on this node's disk to catch up;
 // from then on it ignores shards.
 func (n *Node) WaitReady(ctx context.Context) error { return n.node.WaitReady(ctx, 0) }
 
@@ -145,7 +157,7 @@ func (n *Node) Remove(ctx context.Context, id ServerID) error {
 func (n *Node) Leave(ctx context.Context) error { return withGroupAdvice(n.node.Leave(ctx)) }
 
 // Close transfers leadership, ends pending calls and releases all resources within timing.close_timeout (default 10 s).
-// The server remains a member; restart it with Start. On a timeout, the error identifies the stuck component and you
+// The server remains a member; restart it with Run or Start. On a timeout, the error identifies the stuck component and you
 // may call Close again. If Close did not time out, calling it again returns the same result.
 func (n *Node) Close() error { return n.node.Close() }
 
@@ -158,7 +170,8 @@ func (n *Node) Err() error { return n.node.Err() }
 
 // Server returns the underlying server. Use it for sessions, planning membership changes and additional groups. It
 // accepts proposals only while it leads; for asynchronous proposals on any node, call Submit on Client. The node owns
-// the server; do not close it. A repair replaces the server, so do not keep the result if log.repair is set.
+// the server; do not close it. After Run, call WaitReady first: the server is replaced when it gets its store. A
+// repair replaces it too, so do not keep the result if log.repair is set.
 func (n *Node) Server() *server.Server { return n.node.Server() }
 
 // Client returns the client through which the node reaches the leader. Use it for calls that must not depend on this

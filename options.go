@@ -12,8 +12,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Options configures a node. Machine is always required. Create and Join also require Cluster, ID, Dir and Address.
-// Start requires ID and Dir; it reads the cluster name and the addresses from the data directory.
+// Options configures a node. Machine, ID and Dir are always required. Run also requires Cluster. Create and Join require
+// Cluster and Address. Start reads those two from the data directory.
 type Options struct {
 	Cluster string       // unique cluster name (or the id from a cluster file), the same on all servers
 	ID      ServerID     // this server's id; never reuse it for a different server
@@ -39,17 +39,26 @@ type Options struct {
 	Listener net.Listener                                                `json:"-" msgpack:"-"`
 	Dial     func(ctx context.Context, address string) (net.Conn, error) `json:"-" msgpack:"-"`
 
-	// ReplaceDisk lets Join create a new store even though the cluster already has a member with this id and a
+	// ReplaceDisk lets Run and Join create a new store even though the cluster already has a member with this id and a
 	// different store. Set it only if the old disk is lost, not if it is merely unmounted: the old store must never be
 	// used again.
 	ReplaceDisk bool
+
+	// NoBootstrap forbids Run to begin a new cluster, even from InitialBackup. Set it once the cluster exists. If all disks
+	// are then missing at once, the servers wait instead of beginning again without their data.
+	NoBootstrap bool `json:",omitempty" msgpack:",omitempty"`
+
+	// InitialBackup is a backup file, or the directory of an archive, from which Run begins a new cluster. Set it on all
+	// servers, with a new Cluster name; only the server with the lowest id reads it. It is ignored once the cluster exists.
+	InitialBackup string `json:",omitempty" msgpack:",omitempty"`
 
 	// Kinds names the state machines that this server can run as shards. See Node.CreateShards.
 	Kinds map[string]Kind `json:"-" msgpack:"-"`
 
 	// OpenGroups opens additional groups at every start, so that Join can add the server to them; see docs/groups.md. Call
 	// open once for each group. The initial argument lists the group's initial members. That list is ignored on a server
-	// that was added with Join or already has the group, so it may name servers that have left.
+	// that was added with Join or already has the group, so it may name servers that have left. Run calls OpenGroups once
+	// the cluster exists, which may be after Run has returned.
 	OpenGroups func(open func(group uint64, machine StateMachine, initial ...ServerID) error) error `json:"-" msgpack:"-"`
 
 	// DefaultGroupOnly limits the calls that manage the cluster to the default group. Otherwise they cover all groups,
@@ -85,7 +94,7 @@ func (o Options) forLaunch() launch.Options {
 	return launch.Options{
 		Cluster: o.Cluster, ID: o.ID, Dir: o.Dir, Address: o.Address, Listen: o.Listen, ClientAddress: o.ClientAddress,
 		TLS: config.TLS(o.TLS), Insecure: o.Insecure, ReplaceDisk: o.ReplaceDisk, Settings: o.Settings, Base: o.file, ReuseMachine: true,
-		Name: o.Name, Tags: o.Tags, Listener: o.Listener, Dial: o.Dial,
+		Name: o.Name, Tags: o.Tags, Listener: o.Listener, Dial: o.Dial, NoBootstrap: o.NoBootstrap, InitialBackup: o.InitialBackup,
 		Node: node.Options{
 			Machine: o.Machine, Logger: cmp.Or(o.Logger, slog.Default()), DefaultGroupOnly: o.DefaultGroupOnly, OpenGroups: o.groupOpener(),
 			Kinds: markingModels(o.Kinds),

@@ -11,7 +11,7 @@ import (
 // Status is one node's view of the cluster. It can be encoded as JSON.
 type Status struct {
 	ID       ServerID            `json:"id"`
-	Role     string              `json:"role"`   // leader, follower, candidate, learner, removed, repairing or stopped
+	Role     string              `json:"role"`   // leader, follower, candidate, learner, removed, waiting, repairing or stopped
 	Leader   ServerID            `json:"leader"` // 0 if no leader is known
 	Term     uint64              `json:"term"`
 	Commit   uint64              `json:"commit"`   // last entry known to be committed
@@ -49,6 +49,8 @@ func (n *Node) Status() Status {
 	}
 	if n.node.Repairing() {
 		s.Role = "repairing"
+	} else if n.node.Waiting() && n.Err() == nil {
+		s.Role = "waiting"
 	}
 	return s
 }

@@ -42,8 +42,7 @@ type snapshotKey struct {
 
 // FilesOptions configures Files. Fields left at zero use their defaults.
 type FilesOptions struct {
-	// FS is for tests. If set, it is used instead of the directory passed to OpenFiles. Default: the operating system's
-	// file system.
+	// FS, if set, is used instead of the directory passed to OpenFiles. Default: the operating system's file system.
 	FS FS
 	// PieceBytes is the number of snapshot bytes covered by each checksum. Default: 256 KiB. It affects only new
 	// snapshots.

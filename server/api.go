@@ -52,6 +52,8 @@ func (s *Server) enqueueProposal(p Proposal, done Completion) *group {
 		err = fmt.Errorf("%w: the session id must not be 0", ErrMalformed)
 	case len(p.Command) > s.options.CommandBytesMax:
 		err = s.tooLargeError("a command", p.Command)
+	case s.holds(&p):
+		err = fmt.Errorf("%w: the restored cluster accepts no command until a majority of its listed servers are voters", ErrNotReady)
 	default:
 		wake, err = g.inbox.addProposal(p, done)
 	}

@@ -33,6 +33,22 @@ func (s *Server) ServeConn(conn net.Conn) { s.clients.ServeConn(conn) }
 // Authorizer sees one end of a net.Pipe.
 func (s *Server) Connect() net.Conn { return s.clients.Connect() }
 
+// InternalSetList sets what the server reports about the list of members from which it was started. While list.Held is
+// true, the server refuses the application's commands. It is public only for oarlock's own use.
+func (s *Server) InternalSetList(list wire.ClientList) {
+	if len(list.Members) == 0 && !list.Held {
+		s.list.Store(nil)
+	} else {
+		s.list.Store(&list)
+	}
+}
+
+// holds reports whether a restored cluster refuses a proposal. New members need the catalog to join, so it is exempt.
+func (s *Server) holds(p *Proposal) bool {
+	list := s.list.Load()
+	return list != nil && list.Held && p.Kind != raft.KindSession && p.Group != wire.CatalogGroup
+}
+
 // clientBackend adapts a Server to the interface that package clients needs.
 type clientBackend struct{ *Server }
 
@@ -41,7 +57,7 @@ func (b clientBackend) Hello() wire.ClientHello {
 	return wire.ClientHello{
 		Cluster: id.Cluster[:], Server: uint64(id.Server), CommandBytesMax: b.options.CommandBytesMax, Members: b.memberAddresses(),
 		History: true, Feed: true, StatusPages: b.GroupCount() > statusPageGroups, Time: b.wallTime(),
-		PeerAddress: b.options.Addresses[id.Server],
+		PeerAddress: b.options.Addresses[id.Server], List: b.list.Load(),
 	}
 }
 
@@ -244,6 +260,9 @@ func (b clientBackend) StatusPage(first raft.GroupID) wire.ClientStatus {
 func (b clientBackend) clientStatus(unopened []raft.GroupID, groups []*group) wire.ClientStatus {
 	st := wire.ClientStatus{Server: uint64(b.shared.identity.Server), Cluster: b.shared.identity.Cluster[:], Store: b.shared.identity.Store[:], Groups: []wire.ClientGroup{}}
 	st.Troubles, st.Notes, st.Stopping, st.Version = b.shared.problems.messages(), b.notes(), b.isStopping(), version()
+	if list := b.list.Load(); list != nil && list.Waiting {
+		st.Store = make([]byte, len(st.Store)) // Nobody may add the temporary store to a cluster.
+	}
 	for _, id := range unopened {
 		st.Unopened = append(st.Unopened, uint64(id))
 	}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/text/logqueue"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server/internal/clients"
 	"github.com/oarlock/oarlock/server/internal/downloads"
@@ -60,6 +61,7 @@ type Server struct {
 	backups       downloads.Registry
 	backupTimes   atomic.Pointer[BackupTimes]
 	backupPacer   backupPacer
+	list          atomic.Pointer[wire.ClientList] // see InternalSetList
 	feeds         feedLimits
 	feedSnapshots downloads.Registry
 	executing     atomic.Int32 // the number of groups that are executing entries

@@ -2,10 +2,11 @@
 // Packages oarlock and config also depend on Pebble and a configuration file parser. A program that imports only slim
 // links no parser, and of Pebble only the file system package.
 //
-//	err := slim.Format(dir, cluster, 1) // once, on each new server
-//	server, err := slim.Open(slim.Options{Dir: dir, Listener: listener, Server: server.Options{
-//		Group: server.GroupOptions{ID: raft.DefaultGroup, StateMachine: machine, Founders: members},
-//	}})
+//	node, err := slim.Run(ctx, slim.RunOptions{Cluster: cluster, ID: id, Options: slim.Options{
+//		Dir: dir, Listener: listener, Server: server.Options{Group: server.GroupOptions{ID: raft.DefaultGroup, StateMachine: machine}},
+//	}}, members...)
+//
+// Format and Open start a server without a list of members, and leave the bootstrap and joins to the program.
 //
 // The data directory has the same layout as the one that package config creates, so you can write a configuration file
 // for it later.
@@ -92,7 +93,11 @@ func (o Options) open() (*node.Server, error) {
 	spec := o.spec(store.Cluster, store.Server)
 	spec.Self.Address = node.Dialable(cmp.Or(o.Address, o.Listener.Addr().String()))
 	spec.Network = &node.Listening{Listener: o.Listener, DialFunc: o.Dial}
-	return node.OpenServer(context.Background(), spec, node.Options{
+	return node.OpenServer(context.Background(), spec, o.forNode(spec))
+}
+
+func (o Options) forNode(spec *node.Spec) node.Options {
+	return node.Options{
 		Machine: o.Server.Group.StateMachine, Kinds: o.Kinds, Logger: o.Server.Logger,
 		Tune: func(options *server.Options) {
 			options.Logger, options.TraceLogger = o.Server.Logger, o.Server.TraceLogger
@@ -105,7 +110,7 @@ func (o Options) open() (*node.Server, error) {
 				}
 			}
 		},
-	})
+	}
 }
 
 // Close stops the server and releases all resources within Options.Server.CloseTimeout. On a timeout, the error matches

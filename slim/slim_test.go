@@ -2,6 +2,7 @@ package slim
 
 import (
 	"net"
+	"os"
 	"os/exec"
 	"strings"
 	"testing"
@@ -54,6 +55,34 @@ func TestServersReplicateAndKeepDataAcrossRestarts(t *testing.T) {
 			require.NoError(t, closeServer(s), "a second call must have no effect")
 		}
 	}
+}
+
+func TestRunFormsAClusterAndReplacesALostDisk(t *testing.T) {
+	cluster, ctx := testcluster.New[*Node](t), testcluster.Context(t)
+	run := func(id raft.ServerID, replaceDisk bool) *Node {
+		listener, err := net.Listen("tcp", cluster.Address(id))
+		require.NoError(t, err)
+		return cluster.Add(id)(Run(ctx, RunOptions{Cluster: testCluster, ID: id, ReplaceDisk: replaceDisk, Options: Options{
+			Dir: cluster.Dir(id), Listener: listener, Server: server.Options{Group: server.GroupOptions{ID: raft.DefaultGroup, StateMachine: kv.New()}},
+		}}, cluster.Members(3)...))
+	}
+	for _, m := range cluster.Members(3) {
+		run(m.ID, false)
+	}
+	_, err := cluster.Any().Client().Propose(ctx, kv.Put([]byte("oar"), []byte("lock")))
+	require.NoError(t, err)
+	for _, n := range cluster.Nodes {
+		require.NoError(t, n.WaitReady(ctx))
+	}
+	cluster.Stop(2)
+	require.NoError(t, os.RemoveAll(cluster.Dir(2)))
+	require.ErrorIs(t, run(2, false).WaitReady(ctx), ErrMemberExists)
+	cluster.Stop(2)
+	replaced := run(2, true)
+	require.NoError(t, replaced.WaitReady(ctx))
+	answer, err := replaced.Server().Query(ctx, raft.DefaultGroup, kv.Get([]byte("oar")))
+	require.NoError(t, err)
+	require.Contains(t, string(answer), "lock")
 }
 
 func TestDirectoryWithoutAStoreIsRefusedAndTheListenerClosed(t *testing.T) {

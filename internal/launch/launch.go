@@ -1,6 +1,7 @@
 package launch
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -49,8 +50,12 @@ func (o Options) start(c *config.Config, addresses ...string) (*node.Node, error
 	if o.Prepare != nil {
 		o.Prepare(c, &o.Node)
 	}
+	if o.list != nil {
+		spec.List, spec.File = o.list, cmp.Or(spec.File, o.dir().ClusterFile())
+		o.list.Record = func() error { return o.recordListed(c, profile) }
+	}
 	n, err := node.Start(spec, o.Node, addresses...)
-	if err == nil && c.Log.Kind != config.LogMemory {
+	if err == nil && c.Log.Kind != config.LogMemory && o.list == nil {
 		n.Server().SetProblem("profile", o.saveProfile(profile)) // Only report a failure, so that a server with a full disk can still start.
 	}
 	return n, err
@@ -129,6 +134,9 @@ func Join(ctx context.Context, o Options, addresses ...string) (*node.Node, erro
 	if err := o.validate(true); err != nil {
 		return nil, err
 	}
+	if err := o.discardUnusedStore(ctx, addresses); err != nil {
+		return nil, err
+	}
 	formatted, err := o.dir().HasStore()
 	if err != nil {
 		return nil, err
@@ -150,6 +158,25 @@ func Join(ctx context.Context, o Options, addresses ...string) (*node.Node, erro
 		return nil, errors.Join(fmt.Errorf("oarlock: join: %w", err), n.Close())
 	}
 	return n, nil
+}
+
+// discardUnusedStore lets Join with ReplaceDisk follow a Create that has turned out to be too late.
+func (o Options) discardUnusedStore(ctx context.Context, addresses []string) error {
+	if err := o.dir().ResumeDiscard(); err != nil || !o.ReplaceDisk {
+		return err
+	}
+	if formatted, err := o.dir().HasStore(); !formatted {
+		return err
+	}
+	c, err := o.loadConfig()
+	if err != nil {
+		return err
+	}
+	spec, err := o.spec(c)
+	if err != nil {
+		return err
+	}
+	return node.DiscardUnusedStore(ctx, spec, addresses)
 }
 
 // joinAsPod is like Start, but ctx can end the wait for a cluster, and it returns only when the server is a member.

@@ -30,7 +30,8 @@ type Options struct {
 	ID                                  raft.ServerID
 	Dir, Address, Listen, ClientAddress string
 	TLS                                 config.TLS
-	Insecure, ReplaceDisk               bool
+	Insecure, ReplaceDisk, NoBootstrap  bool
+	InitialBackup                       string
 	Settings                            map[string]string
 	Name                                string
 	Tags                                map[string]string
@@ -44,6 +45,8 @@ type Options struct {
 	ReuseMachine bool
 	// Prepare receives the final configuration just before the node starts, and may adjust Node. It may be nil.
 	Prepare func(*config.Config, *node.Options)
+
+	list *node.List // set by Run
 }
 
 // FromConfig returns the options of one member of a configuration.
@@ -132,6 +135,9 @@ func (o Options) newConfig(members []raft.Member, initial bool) (*config.Config,
 			ID: m.ID, Address: m.Address, Founder: initial, Data: filepath.Join("..", strconv.FormatUint(uint64(m.ID), 10)),
 		})
 	}
+	if o.list != nil && o.Base != nil {
+		completeListed(c, o.Base)
+	}
 	return c, o.apply(c)
 }
 
@@ -189,6 +195,9 @@ func (o Options) apply(c *config.Config) error {
 		if err := c.Set(key, o.Settings[key]); err != nil {
 			return fmt.Errorf("oarlock: Options.Settings: %w", err)
 		}
+	}
+	if o.list != nil {
+		shareClientPorts(c)
 	}
 	// Take the member's pointer again, because c.Set may have reallocated c.Members.
 	if m := &c.Members[at]; o.Listener != nil && c.TLS.Enabled() && m.ClientAddress == "" {

@@ -53,7 +53,7 @@ func (s *Server) watchAddresses(ctx context.Context) {
 	var streaks map[string]int
 	for sleep(ctx, addressCheckInterval) {
 		peers := s.transport.Status().Peers
-		found := slices.Concat(w.movedNotes(), w.loopbackNotes(ctx, peers), w.refusalNotes(peers))
+		found := slices.Concat(w.movedNotes(), w.listNotes(), w.loopbackNotes(ctx, peers), w.refusalNotes(peers))
 		before := streaks
 		streaks = make(map[string]int)
 		var notes []string

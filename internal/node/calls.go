@@ -25,6 +25,13 @@ func (n *Node) Query(ctx context.Context, query []byte, consistency ...raft.Cons
 	var final error
 	err = retry(ctx, func() (err error) {
 		run := n.current.Load()
+		if run.waiting.Load() {
+			final = n.Err()
+			if final == nil {
+				return errWaiting
+			}
+			return nil
+		}
 		result, err = run.Query(ctx, raft.DefaultGroup, query, consistency...)
 		if err != nil && len(consistency) == 1 {
 			consistency = []raft.Consistency{wire.ResumeAfter(consistency[0], err)}

@@ -32,7 +32,9 @@ func (s *Server) openOrRepairStore(
 	ctx context.Context, machine statemachine.StateMachine, logger *slog.Logger,
 ) (persistentlog.PersistentLog, persistentlog.Snapshots, error) {
 	spec, dir := s.spec, s.spec.Self.Dir
-	if spec.Log.Kind == LogMemory {
+	if spec.waiting {
+		return s.openWaitingStore()
+	} else if spec.Log.Kind == LogMemory {
 		return s.openMemoryStore()
 	}
 	if err := spec.resumeRepair(); err != nil {

@@ -88,6 +88,9 @@ func (n *Node) OpenGroup(g Group) error {
 	if n.spec == nil {
 		return fmt.Errorf("group %d: a server that was not opened from a configuration has only the default group", g.ID)
 	}
+	if n.Waiting() {
+		return fmt.Errorf("group %d: %w", g.ID, errWaiting)
+	}
 	options, err := GroupOptions(n.spec, g)
 	if err != nil {
 		return err

@@ -43,11 +43,16 @@ func FetchMembers(ctx context.Context, spec *Spec, addresses []string, replaceDi
 		if m.ID != spec.Self.ID {
 			others = append(others, m)
 		} else if !replaceDisk {
-			return nil, fmt.Errorf("%w: server %d is a member at %s with store %s, but %s holds no store; mount its disk, "+
-				"or, if the disk is lost, set Options.ReplaceDisk", ErrMemberExists, m.ID, m.Address, m.Store, spec.Self.Dir)
+			return nil, spec.memberExistsError(m)
 		}
 	}
 	return others, nil
+}
+
+// memberExistsError reports that a member with an empty directory is in the cluster as m.
+func (s *Spec) memberExistsError(m raft.Member) error {
+	return fmt.Errorf("%w: server %d is a member at %s with store %s, but %s holds no store; mount its disk, "+
+		"or, if the disk is lost, set Options.ReplaceDisk", ErrMemberExists, m.ID, m.Address, m.Store, s.Self.Dir)
 }
 
 // refuseOtherHistory returns an error if the servers at the addresses were bootstrapped separately from this server (have a

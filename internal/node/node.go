@@ -52,7 +52,9 @@ type Node struct {
 	done      chan struct{}
 	stopErr   error // why the node has stopped; set before done is closed
 
-	pod podTasks
+	tasks nodeTasks
+	// groupsOpened receives one value from Start. It is false if the additional groups must wait for a store or a bootstrap.
+	groupsOpened chan bool
 
 	closeMu  sync.Mutex
 	closed   bool
@@ -73,7 +75,8 @@ type serverRun struct {
 
 	// unrepaired means that this server was opened for a repair, but still has the damaged store.
 	unrepaired bool
-	retiring   atomic.Bool   // set before the server is closed for a repair
+	waiting    atomic.Bool   // the server stands in for a member without a store, or its empty store is being deleted
+	retiring   atomic.Bool   // set before the server is closed to be replaced
 	replaced   chan struct{} // closed when Node.current points to the successor
 }
 
@@ -100,14 +103,12 @@ func Start(spec *Spec, o Options, addresses ...string) (_ *Node, err error) {
 		return nil, err
 	}
 	o.joinAddresses = slices.Clone(addresses)
-	first := o
-	if o.ReuseMachine && o.Renew == nil && spec.Log.Repair {
-		first.beforeOpen = func(snapshots persistentlog.Snapshots) (panicked error) {
-			o.Renew, panicked = renewUnlessItPanics(o.Machine, snapshots)
-			return panicked
-		}
+	n := &Node{id: spec.Self.ID, spec: spec, options: o, groupsOpened: make(chan bool, 1)}
+	open := n.openStored
+	if spec.List != nil {
+		open, n.tasks.joined = n.openFromList, make(chan struct{})
 	}
-	s, err := OpenServer(ctx, spec, first)
+	first, err := open(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -117,21 +118,40 @@ func Start(spec *Spec, o Options, addresses ...string) (_ *Node, err error) {
 			addresses = append(addresses, address)
 		}
 	}
-	n := &Node{id: spec.Self.ID, spec: spec, options: o}
-	if err := n.begin(newServerRun(s.Server, s, s.Close), client.Options{Servers: addresses, Cluster: spec.Cluster, Dial: dial}); err != nil {
-		return nil, errors.Join(err, s.Close())
+	if err := n.begin(first, client.Options{Servers: addresses, Cluster: spec.Cluster, Dial: dial}); err != nil {
+		return nil, errors.Join(err, first.close())
 	}
-	if o.OpenGroups != nil {
-		if err := o.OpenGroups(n); err != nil {
-			return nil, errors.Join(err, n.Close())
-		}
+	settled := n.isSettled()
+	if settled && o.OpenGroups != nil {
+		err = o.OpenGroups(n)
 	}
-	if spec.Pod != nil {
-		if err := n.startPodTasks(); err != nil {
-			return nil, errors.Join(err, n.Close())
-		}
+	n.groupsOpened <- settled
+	if err == nil && spec.Pod != nil {
+		err = n.startPodTasks()
+	}
+	if err != nil {
+		return nil, errors.Join(err, n.Close())
 	}
 	return n, nil
+}
+
+// openStored opens the member's store with the program's state machine, which has executed nothing yet.
+func (n *Node) openStored(ctx context.Context) (*serverRun, error) {
+	o := n.options
+	if o.ReuseMachine && o.Renew == nil && n.spec.Log.Repair {
+		o.beforeOpen = func(snapshots persistentlog.Snapshots) (panicked error) {
+			n.options.Renew, panicked = renewUnlessItPanics(o.Machine, snapshots)
+			return panicked
+		}
+	}
+	s, err := OpenServer(ctx, n.spec, o)
+	if err != nil {
+		return nil, err
+	}
+	if list := n.spec.List; list != nil && list.Record != nil {
+		s.SetProblem("record", list.Record()) // Only report a failure, so that a server with a full disk can still start.
+	}
+	return newServerRun(s.Server, s, s.Close), nil
 }
 
 // Adopt returns a node for a server that is already running, such as a member of a cluster in memory. The node calls
@@ -194,6 +214,11 @@ func (n *Node) begin(first *serverRun, o client.Options) (err error) {
 
 // supervise replaces the server whenever its store needs a repair. It returns the reason why the node has stopped.
 func (n *Node) supervise() error {
+	if n.spec != nil && n.spec.List != nil {
+		if err := n.finishListedStart(); err != nil {
+			return err
+		}
+	}
 	for {
 		run := n.current.Load()
 		var damaged <-chan struct{}
@@ -260,18 +285,24 @@ func (n *Node) reopen(old *serverRun, damage error) error {
 	}
 	run := newServerRun(s.Server, s, s.Close)
 	run.unrepaired = s.Status().Identity.Store == old.Status().Identity.Store
+	n.install(old, run)
+	return nil
+}
+
+// install makes run the successor of the closed server old.
+func (n *Node) install(old, run *serverRun) {
 	n.current.Store(run)
-	if options.Started != nil {
-		options.Started(s.Server)
+	if n.options.Started != nil {
+		n.options.Started(run.Server)
 	}
 	close(old.replaced)
-	return nil
 }
 
 // ID returns the id of the node's server.
 func (n *Node) ID() raft.ServerID { return n.id }
 
-// Server returns the current server. During a repair, that is the closed server; afterwards it is a different one.
+// Server returns the current server. During a repair, that is the closed server; afterwards it is a different one. It also
+// changes when a node stops Waiting.
 func (n *Node) Server() *server.Server { return n.current.Load().Server }
 
 // Client returns the node's client, which starts at the node's own server and follows the leader. The node closes it.
@@ -308,7 +339,9 @@ func (n *Node) replacing(run *serverRun) bool {
 }
 
 // Repairing reports whether the node currently has no running server because it is replacing its store.
-func (n *Node) Repairing() bool { return n.Err() == nil && n.replacing(n.current.Load()) }
+func (n *Node) Repairing() bool {
+	return n.Err() == nil && n.replacing(n.current.Load()) && !n.Waiting()
+}
 
 // Problems returns the problems that need an operator, with advice. The list is empty, but not nil, for a healthy node.
 func (n *Node) Problems() []string {
@@ -317,6 +350,8 @@ func (n *Node) Problems() []string {
 		return health.Problems(run.Status())
 	}
 	switch err := n.Err(); {
+	case err == nil && run.waiting.Load():
+		return []string{"the server is opening its new store"}
 	case err == nil:
 		return []string{"the store is damaged; the server is replacing it, and needs a leader among the other servers for that"}
 	case errors.Is(err, server.ErrClosed):
@@ -343,7 +378,7 @@ func (n *Node) WaitReady(ctx context.Context, group raft.GroupID) error {
 			err = run.awaitCatchUp(ctx)
 		}
 		if err == nil || !n.replacing(run) && !n.awaitsRepair(run) {
-			return err
+			return n.explainRefusal(ctx, run, err)
 		}
 		select {
 		case <-run.replaced:
@@ -385,7 +420,7 @@ func (n *Node) Close() error {
 		return err
 	}
 	<-n.done
-	n.pod.running.Wait()
+	n.tasks.running.Wait()
 	n.closed, n.closeErr = true, err
 	return err
 }

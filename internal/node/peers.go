@@ -27,6 +27,9 @@ func (s *Spec) otherClientAddresses() (addresses []string) {
 		if m.ID != s.Self.ID {
 			addresses = append(addresses, s.clientAddress(m))
 		}
+		if m.ID != s.Self.ID && s.List != nil { // A listed address serves other servers as clients, also with TLS.
+			addresses = append(addresses, m.Address)
+		}
 	}
 	if s.Pod != nil {
 		addresses = append(addresses, s.Pod.Join)

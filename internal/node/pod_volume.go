@@ -34,27 +34,14 @@ type Pod struct {
 	Save func(cluster raft.ClusterID, members []raft.Member, founder bool) error
 }
 
-const (
-	// waitReportInterval is how often a waiting pod repeats its reason in the log.
-	waitReportInterval = time.Minute
-	// damagedStoreLifetime is how long a pod keeps a store that it has replaced. It limits a pod to one repair a day.
-	damagedStoreLifetime = 24 * time.Hour
-)
+// damagedStoreLifetime is how long a pod keeps a store that it has replaced. It limits a pod to one repair a day.
+const damagedStoreLifetime = 24 * time.Hour
 
-// waitError is the reason why a pod cannot start its server yet. The pod keeps running, so that an operator can run
-// commands in it.
-type waitError struct {
-	reason string
-	cause  error // the underlying error; may be nil
-}
-
-func (e *waitError) Error() string { return e.reason }
-
-// awaitStore waits until the pod's volume has a store of the right cluster. It returns the Spec for that store.
+// awaitStore waits until the pod's volume has a store of the right cluster, and returns the Spec for that store. The pod
+// keeps running meanwhile, so that an operator can run commands in it.
 func (s *Spec) awaitStore(ctx context.Context, logger *slog.Logger) (_ *Spec, err error) {
 	logger = s.componentLogger(logger, "server")
-	var reported string
-	var reportedAt time.Time
+	var report waitReport
 	for {
 		if s, err = s.Pod.Reload(); err != nil {
 			return nil, err
@@ -65,13 +52,12 @@ func (s *Spec) awaitStore(ctx context.Context, logger *slog.Logger) (_ *Spec, er
 		} else if !errors.As(err, &wait) {
 			return nil, err
 		}
-		if ctx.Err() == nil && (wait.reason != reported || time.Since(reportedAt) > waitReportInterval) {
+		if ctx.Err() == nil && report.isDue(wait) {
 			attributes := []any{"reason", wait.reason}
 			if wait.cause != nil {
 				attributes = append(attributes, "error", wait.cause)
 			}
 			logger.Warn("the pod is waiting", attributes...)
-			reported, reportedAt = wait.reason, time.Now()
 		}
 		if !sleep(ctx, s.Server.Group.ElectionTimeoutMax) {
 			return nil, fmt.Errorf("%w while the pod was waiting: %s: %w", server.ErrClosed, wait.reason, context.Cause(ctx))
@@ -180,7 +166,6 @@ func (s *Spec) foundCluster(ctx context.Context, logger *slog.Logger) error {
 }
 
 // formatToJoin formats a store that can never bootstrap a cluster. It changes nothing until a leader has answered.
-// This server is not running, so the answer shows that the others have a majority without it.
 func (s *Spec) formatToJoin(ctx context.Context, logger *slog.Logger) error {
 	cluster, members, err := s.askLeader(ctx)
 	if err != nil {
@@ -205,16 +190,10 @@ func (s *Spec) formatToJoin(ctx context.Context, logger *slog.Logger) error {
 	if err := s.Pod.Save(cluster, members, false); err != nil {
 		return err
 	}
-	if err := dir.Create(); err != nil {
-		return err
-	}
-	if err := dir.BeginJoin(); err != nil {
-		return err
-	}
 	logger.Info("formatting a store to join the cluster", "cluster", cluster)
 	joining := *s
 	joining.Cluster = cluster
-	if err := FormatJoining(&joining); err != nil {
+	if err := joining.beginJoin(); err != nil {
 		return err
 	}
 	return s.keepApplication()
@@ -238,19 +217,8 @@ func (s *Spec) askLeader(ctx context.Context) (cluster raft.ClusterID, members [
 	}
 	found := *s
 	found.Cluster = clusters[0]
-	c, err := found.clientOfOthers()
-	if err != nil {
-		return cluster, nil, err
-	}
-	defer c.Close() //nolint:errcheck // The client has no session to close.
-	ctx, cancel := context.WithTimeout(ctx, repairRequestTimeout)
-	defer cancel()
-	at, err := c.Members(ctx)
-	if err != nil {
-		return cluster, nil, &waitError{cause: err, reason: fmt.Sprintf("%s holds no usable store, and cluster %s has no leader: "+
-			"start its other servers, or recover it if a majority of the volumes is lost", s.Pod.Volume, found.Cluster)}
-	}
-	return found.Cluster, at.Membership.Members(), nil
+	membership, err := found.confirmedMembership(ctx)
+	return found.Cluster, membership.Members(), err
 }
 
 // findClusters returns the bootstrapped clusters whose servers answer. If the Spec names a cluster, only that cluster is

@@ -57,11 +57,14 @@ func RefuseRunningCluster(ctx context.Context, s *Spec, dial certs.Dial) (err er
 
 // probe asks the servers at the addresses for the status of the default group. Servers of other clusters refuse that.
 func probe(ctx context.Context, dial certs.Dial, addresses []string, cluster raft.ClusterID) []remote.Answer {
-	survey := remote.Survey{Addresses: addresses, Question: remote.Question{
+	return probeSurvey(dial, addresses, cluster).All(ctx)
+}
+
+func probeSurvey(dial certs.Dial, addresses []string, cluster raft.ClusterID) *remote.Survey {
+	return &remote.Survey{Addresses: addresses, Question: remote.Question{
 		Dialer: remote.Dialer{Dial: dial, Cluster: cluster},
 		Group:  raft.DefaultGroup, NeedsGroup: true, Timeout: probeTimeout, Repeat: true,
 	}}
-	return survey.All(ctx)
 }
 
 // ServesCluster reports whether a server of the cluster listens at a peer address. It needs no certificate.

@@ -240,7 +240,7 @@ func (r *restoration) writeStore(from *backup.SetReader) (info backup.Info, err 
 // of a different application.
 func (s *Spec) checkRestoredStore(machine statemachine.StateMachine) error {
 	dir := s.Self.Dir
-	if interrupted, err := dir.Restoring(); err != nil {
+	if interrupted, err := dir.Restoring(); err != nil || s.waiting {
 		return err
 	} else if interrupted {
 		return s.invalidDir("the restore of %s from a backup did not finish: repeat it", dir)

@@ -1,8 +1,8 @@
 package node
 
 import (
+	"cmp"
 	"context"
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"io"
@@ -16,8 +16,8 @@ import (
 	"github.com/oarlock/oarlock/internal/node/certs"
 	"github.com/oarlock/oarlock/internal/node/shardhost"
 	"github.com/oarlock/oarlock/internal/text/logqueue"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
-	"github.com/oarlock/oarlock/persistentlog/memlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/statemachine"
@@ -84,6 +84,9 @@ type Server struct {
 
 	missed missedGroups
 
+	list       wire.ClientList // what the server has reported about its list of members at its start
+	heldVoters int             // the number of voters that commands had to wait for at the start, or 0
+
 	resources closers // released by Close
 	// components are closed by the embedded server. OpenServer closes them itself only if it fails.
 	components closers
@@ -137,10 +140,10 @@ func OpenServer(ctx context.Context, spec *Spec, o Options) (_ *Server, err erro
 	if err := shardhost.CheckKinds(o.Kinds); err != nil {
 		return nil, err
 	}
-	if err := spec.checkRestoredStore(o.Machine); err != nil {
+	if err := cmp.Or(spec.checkRestoredStore(o.Machine), spec.checkApplication(o.Machine)); err != nil {
 		return nil, err
 	}
-	if err := spec.checkApplication(o.Machine); err != nil {
+	if s.list, s.heldVoters, err = spec.readList(); err != nil {
 		return nil, err
 	}
 	log, snapshots, err := s.openOrRepairStore(ctx, o.Machine, logger)
@@ -172,6 +175,7 @@ func OpenServer(ctx context.Context, spec *Spec, o Options) (_ *Server, err erro
 	if panicked != nil {
 		s.InternalSurvivedPanic(panicked)
 	}
+	s.InternalSetList(s.list) // No client is served before this.
 	close(s.opened)
 	s.startShards(options, o, logger) // Start the shards first, because the other tasks read the catalog.
 	s.startArchiver(s.startTasks(options, o), o, logger)
@@ -214,7 +218,7 @@ func (s *Server) openStore(refuseDamage bool, logger *slog.Logger) (persistentlo
 	if err != nil {
 		return nil, nil, errors.Join(err, log.Close())
 	}
-	return s.openSnapshots(log, s.spec.Self.Dir.Snapshots())
+	return s.openSnapshots(log, s.spec.Self.Dir.Snapshots(), nil)
 }
 
 // openMemoryStore creates an in-memory log. Its snapshots go to a temporary directory: snapshots that outlived the log
@@ -231,15 +235,15 @@ func (s *Server) openMemoryStore() (persistentlog.PersistentLog, persistentlog.S
 		return nil, nil, fmt.Errorf("cannot create a directory for snapshots: %w", err)
 	}
 	s.resources = append(s.resources, func() error { return os.RemoveAll(dir) })
-	identity := persistentlog.Identity{Cluster: s.spec.Cluster, Server: s.spec.Self.ID}
-	_, _ = rand.Read(identity.Store[:]) // rand.Read never returns an error.
-	return s.openSnapshots(memlog.New(identity), dir)
+	return s.openSnapshots(s.newMemoryLog(), dir, nil)
 }
 
-// openSnapshots opens the snapshot directory, and registers it and log to be closed with the server. If it fails, it
-// closes log at once.
-func (s *Server) openSnapshots(log persistentlog.PersistentLog, dir string) (persistentlog.PersistentLog, persistentlog.Snapshots, error) {
-	files, err := persistentlog.OpenFiles(dir, persistentlog.FilesOptions{Logger: s.logger})
+// openSnapshots opens the snapshots in dir, or in fs if that is not nil. It registers them and log to be closed with the
+// server. If it fails, it closes log at once.
+func (s *Server) openSnapshots(
+	log persistentlog.PersistentLog, dir string, fs persistentlog.FS,
+) (persistentlog.PersistentLog, persistentlog.Snapshots, error) {
+	files, err := persistentlog.OpenFiles(dir, persistentlog.FilesOptions{Logger: s.logger, FS: fs})
 	if err != nil {
 		return nil, nil, errors.Join(err, log.Close())
 	}
@@ -301,6 +305,7 @@ func (s *Server) startTasks(options server.Options, o Options) context.Context {
 	s.SetBackupTimes(dir.CommitTimes)
 	s.tasks.Go(func() { s.watchOldCluster(ctx) })
 	s.tasks.Go(func() { s.watchJoin(ctx) })
+	s.tasks.Go(func() { s.releaseCommands(ctx) })
 	if book, ok := options.Transport.(*addressBook); ok {
 		s.tasks.Go(func() { s.recordPeers(ctx, book) })
 		s.startSearch(ctx, book, o.joinAddresses)

@@ -45,6 +45,9 @@ type Spec struct {
 
 	// Pod has the settings of a member that prepares its own volume and joins by itself. It is nil for other members.
 	Pod *Pod
+	// List has the settings of a member that starts from the list in Members. It is nil for other members.
+	List    *List
+	waiting bool // describes the server that stands in for such a member while it has no store
 
 	// File is the path of the configuration file, for advice in errors. It may be empty.
 	File string

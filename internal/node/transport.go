@@ -52,9 +52,10 @@ func (s *Server) openTransport(log persistentlog.PersistentLog, logger *slog.Log
 	options := TransportOptions(spec, identity.Store)
 	options.Logger = spec.componentLogger(logger, "tcp")
 	var files *certs.Files
-	if spec.ServerTLS == nil {
+	if spec.ServerTLS == nil || spec.List != nil {
 		options.Clients = s.serveClient
-	} else {
+	}
+	if spec.ServerTLS != nil {
 		if files, err = spec.ServerTLS(); err != nil {
 			return nil, err
 		}
@@ -63,6 +64,9 @@ func (s *Server) openTransport(log persistentlog.PersistentLog, logger *slog.Log
 	settings, onePort := files.ForServers(), spec.Self.ClientAddress == spec.Self.Address
 	if files != nil && onePort { // TLS accepts client certificates here too, so AdmitServer must verify servers.
 		settings, options.Clients, options.AdmitServer = files.ForClients(), s.serveClient, files.RequireServer
+	}
+	if spec.waiting { // Servers that have formatted their stores already dial this one, which is no problem.
+		options.Logger, options.AdmitServer = discardLogger, func(net.Conn) error { return errWaiting }
 	}
 	if files != nil || spec.Network != nil {
 		options.Dial = files.Over(spec.network().Dial)
@@ -89,7 +93,7 @@ func (s *Server) openTransport(log persistentlog.PersistentLog, logger *slog.Log
 	}
 	s.components = append(s.components, t.Close)
 	s.transport, s.store = &watchedTransport{Transport: t}, identity.Store
-	if len(spec.Members) == 0 {
+	if len(spec.Members) == 0 || spec.waiting {
 		return s.transport, nil
 	}
 	book := &addressBook{watchedTransport: s.transport, found: make(map[raft.ServerID][]string)}

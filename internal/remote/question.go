@@ -55,6 +55,7 @@ type Answer struct {
 	Server  raft.ServerID
 	Cluster raft.ClusterID
 	Members []wire.ClientAddress // the servers that this server knows, including itself
+	List    wire.ClientList      // zero unless the server was started from a list of members
 	Paged   bool                 // the server has so many groups that it sends them in pages
 	// Took is the time from the dial to the status or the error.
 	Took time.Duration
@@ -106,6 +107,9 @@ func (q Question) askWithinTimeout(ctx context.Context, address string, onPaged 
 		}
 		a.Dialed = server.responses != nil
 		a.Server, a.Cluster, a.Members = raft.ServerID(server.Hello.Server), server.Cluster, server.Hello.Members
+		if list := server.Hello.List; list != nil {
+			a.List = *list
+		}
 		if a.Paged = q.Group == 0 && server.Hello.StatusPages; a.Paged {
 			onPaged()
 			a.Status, a.Err = q.readPages(ctx, server)

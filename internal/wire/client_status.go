@@ -39,7 +39,26 @@ type ClientHello struct {
 	// Members lists the members of all groups known to this server, including itself; omitted if empty. A client
 	// remembers them, so that it can still find the cluster after all the servers in its configuration are gone.
 	Members []ClientAddress `msgpack:"members,omitempty"`
+	// List is omitted unless the server was started from a list of members, or refuses commands after such a start.
+	List *ClientList `msgpack:"list,omitempty"`
 }
+
+// ClientList is what a server reports about the list of members from which it was started.
+type ClientList struct {
+	Members []ClientAddress `msgpack:"members"`
+	// Begins is how the server would begin a new cluster: BeginsEmpty or BeginsFromBackup. It is empty if it never would.
+	Begins string `msgpack:"begins,omitempty"`
+	// Waiting is true while the server has no store. Its status then has a zero store id.
+	Waiting bool `msgpack:"waiting,omitempty"`
+	// Held is true while a restored cluster refuses commands, because too few of the listed servers are voters.
+	Held bool `msgpack:"held,omitempty"`
+}
+
+// The values of ClientList.Begins.
+const (
+	BeginsEmpty      = "empty"
+	BeginsFromBackup = "backup"
+)
 
 // ClientAddress is a server's id and address.
 type ClientAddress struct {

@@ -119,7 +119,7 @@ var plan = []importRule{
 	{path: "internal/node", floor: 5, may: []string{
 		"internal/system/forks", "feed", "internal/admin", "internal/remote", "internal/system/dialer", "internal/system/progress",
 		"backup", "server", "client", "raft", "statemachine", "persistentlog", "persistentlog/seglog", "persistentlog/memlog", "persistentlog/dblog",
-		"transport", "transport/tcp", "internal/apply", "internal/wire", "internal/text/logqueue", "internal/node/datadir", "internal/node/certs", "internal/node/health", "internal/text/loglevels",
+		"persistentlog/vfsdir", "transport", "transport/tcp", "internal/apply", "internal/wire", "internal/text/logqueue", "internal/node/datadir", "internal/node/certs", "internal/node/health", "internal/text/loglevels",
 		"internal/appname", "internal/system/descriptors", "internal/panics", "sharedport", "internal/node/shardhost", "internal/catalog", "internal/system/errno",
 	}},
 	{path: "internal/node/pebbledriver", floor: 5, may: []string{"internal/node", "internal/system/descriptors", "persistentlog", "persistentlog/pebblelog"}},
@@ -137,13 +137,17 @@ var plan = []importRule{
 		"internal/node", "internal/node/pebbledriver", "internal/node/datadir", "internal/node/certs", "internal/node/offline", "internal/text/units", "internal/text/spelling", "internal/text/loglevels",
 		"internal/text/smallfile", "internal/node/rollback",
 	}},
-	{path: "internal/launch", floor: 5, may: []string{"config", "raft", "persistentlog", "internal/node", "internal/node/datadir"}},
-	{path: "slim", floor: 5, may: []string{"internal/system/workdir", "server", "raft", "statemachine", "persistentlog/seglog", "internal/node", "internal/node/datadir"}},
+	{path: "internal/launch", floor: 5, may: []string{
+		"archive", "config", "raft", "persistentlog", "internal/node", "internal/node/datadir", "internal/node/offline", "internal/system/workdir",
+	}},
+	{path: "slim", floor: 5, may: []string{
+		"internal/system/workdir", "backup", "client", "server", "raft", "statemachine", "persistentlog/seglog", "internal/node", "internal/node/datadir",
+	}},
 	{path: ".", floor: 6, may: []string{
 		"feed",
 		"internal/typed", "internal/admin",
 		"backup", "server", "client", "raft", "statemachine", "persistentlog", "config", "internal/wire", "internal/node", "internal/launch",
-		"internal/node/rollback",
+		"internal/node/rollback", "internal/node/health",
 	}},
 	{path: "capi/...", floor: 6, may: []string{"..."}},
 	{path: "cmd/...", floor: 6, may: []string{"..."}},

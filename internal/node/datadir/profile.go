@@ -1,10 +1,6 @@
 package datadir
 
-import (
-	"encoding/json"
-
-	"github.com/oarlock/oarlock/internal/text/smallfile"
-)
+import "encoding/json"
 
 // Profile decodes the profile saved by SaveProfile into its argument. If no profile was saved, the argument is unchanged.
 func (d Dir) Profile(into any) error {
@@ -18,8 +14,5 @@ func (d Dir) SaveProfile(profile any) error {
 	if err != nil {
 		return err
 	}
-	if old, err := smallfile.Read(d.Path(ProfileName), markerBytesMax); err == nil && string(old) == string(text)+"\n" {
-		return nil
-	}
-	return d.writeJSON(ProfileName, profile)
+	return d.writeIfChanged(ProfileName, string(text)+"\n")
 }

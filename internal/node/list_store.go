@@ -1,0 +1,267 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// This file decides whether a member with a list and an empty directory bootstraps, restores, joins or waits.
+
+// isEmpty reports whether the member has yet to create its store.
+func (s *Spec) isEmpty() (bool, error) {
+	dir := s.Self.Dir
+	if err := dir.ResumeDiscard(); err != nil {
+		return false, err
+	}
+	formatted, err := dir.HasStore()
+	restoring, restoringErr := dir.Restoring()
+	_, _, repairing, repairErr := dir.PendingRepair()
+	if restoring { // Without a backup to repeat the restore from, opening the store reports the interrupted one.
+		return s.List.Backup != nil, err
+	}
+	return !formatted && !repairing, errors.Join(err, restoringErr, repairErr)
+}
+
+// announcedList returns what the member reports about its list in the answer to hello.
+func (s *Spec) announcedList() (list wire.ClientList, err error) {
+	if s.List == nil {
+		return list, nil
+	}
+	for _, m := range s.Members {
+		list.Members = append(list.Members, wire.ClientAddress{ID: uint64(m.ID), Address: m.Address})
+	}
+	list.Waiting = s.waiting
+	joined, err := s.Self.Dir.Joined()
+	restoring, restoringErr := s.Self.Dir.Restoring()
+	switch {
+	case s.List.NoBootstrap, joined && !restoring: // A server that has begun to join has seen a cluster.
+	case s.List.Backup != nil:
+		list.Begins = wire.BeginsFromBackup
+	default:
+		list.Begins = wire.BeginsEmpty
+	}
+	return list, errors.Join(err, restoringErr)
+}
+
+// listAnswers are the answers of the listed servers, and of the members that those know.
+type listAnswers []remote.Answer
+
+// surveyList asks the other servers for their list and their status.
+func (s *Spec) surveyList(ctx context.Context) (listAnswers, error) {
+	dial, err := s.clientDial()
+	if err != nil {
+		return nil, err
+	}
+	survey := probeSurvey(dial, s.otherClientAddresses(), s.Cluster)
+	survey.Discover = func(_ *remote.Answer, member raft.ServerID) bool { return member != s.Self.ID }
+	return survey.All(ctx), nil
+}
+
+// of returns the answer of the server with the given id, or nil.
+func (answers listAnswers) of(id raft.ServerID) *remote.Answer {
+	for i, a := range answers {
+		if a.Err == nil && a.Status.Server == id {
+			return &answers[i]
+		}
+	}
+	return nil
+}
+
+// showCluster reports whether any of the servers has a cluster.
+func (answers listAnswers) showCluster() bool {
+	return slices.ContainsFunc(answers, func(a remote.Answer) bool { return a.Replica().Born })
+}
+
+// silent returns a *waitError that names the members that have not answered, or nil if all have.
+func (answers listAnswers) silent(members []raft.Member, advice string) error {
+	var names []string
+	var cause error
+	for _, m := range members {
+		if answers.of(m.ID) != nil {
+			continue
+		}
+		names = append(names, fmt.Sprintf("server %d at %s", m.ID, m.Address))
+		for _, a := range answers {
+			if a.Address == m.Address && cause == nil {
+				if cause = a.Err; cause == nil {
+					cause = fmt.Errorf("server %d answers at %s", a.Status.Server, a.Address)
+				}
+			}
+		}
+	}
+	if names == nil {
+		return nil
+	}
+	return &waitError{reason: "waiting for " + strings.Join(names, " and ") + ": " + advice, cause: cause}
+}
+
+// otherMembers returns the listed servers except this one.
+func (s *Spec) otherMembers() (others []raft.Member) {
+	for _, m := range s.Members {
+		if m.ID != s.Self.ID {
+			others = append(others, raft.Member{ID: m.ID, Address: m.Address})
+		}
+	}
+	return others
+}
+
+// createStore makes one attempt to create the member's store. The error is a *waitError if a later attempt may succeed.
+func (s *Spec) createStore(ctx context.Context) error {
+	answers, err := s.surveyList(ctx)
+	if err != nil {
+		return err
+	}
+	if answers.showCluster() {
+		return s.createJoiningStore(ctx, answers)
+	}
+	if err := s.requireAllEmpty(answers); err != nil {
+		return err
+	}
+	// Every record of a bootstrap names a store of this server that is gone. A new store must not become part of it.
+	for _, a := range answers {
+		if len(a.Replica().Membership.Membership.Voters) > 0 {
+			return &waitError{reason: fmt.Sprintf("waiting for server %d to give up an unfinished bootstrap", a.Status.Server)}
+		}
+	}
+	if s.List.Backup == nil {
+		return Format(s)
+	}
+	if first := sortByID(s.otherMembers()); len(first) > 0 && first[0].ID < s.Self.ID {
+		return &waitError{reason: fmt.Sprintf("waiting for server %d to restore the backup", first[0].ID)}
+	}
+	return s.restoreFirstStore(ctx)
+}
+
+// requireAllEmpty returns a *waitError unless all listed servers would begin the same new cluster. The caller has checked
+// that none of those that answered has a cluster.
+func (s *Spec) requireAllEmpty(answers listAnswers) error {
+	own, err := s.announcedList()
+	if err != nil {
+		return err
+	}
+	if own.Begins == "" {
+		why := "it has seen one before; if all data is lost, empty the data directory"
+		if s.List.NoBootstrap {
+			why = "Options.NoBootstrap is set; unset it only for the first start of a new cluster"
+		}
+		return &waitError{cause: answers.silent(s.otherMembers(), "start it"), reason: fmt.Sprintf(
+			"%s holds no store, and no listed server has a cluster to join; this server begins none, because %s", s.Self.Dir, why)}
+	}
+	if err := answers.silent(s.otherMembers(), string(s.Self.Dir)+" holds no store, and a new cluster begins only when all listed servers answer"); err != nil {
+		return err
+	}
+	for _, m := range s.otherMembers() {
+		a, why := answers.of(m.ID), ""
+		switch g := a.Replica(); {
+		case g.Fenced != "" || g.LostData:
+			why = "has a store that has failed: see its log"
+		case !sameElements(a.List.Members, own.Members):
+			why = "has another list of members: start all servers with the same list"
+		case a.List.Begins == "":
+			why = "must not bootstrap a cluster: see its log"
+		case a.List.Begins != own.Begins:
+			why = "does not agree on starting from a backup: start all servers with the same options"
+		default:
+			continue
+		}
+		return &waitError{reason: fmt.Sprintf("waiting for server %d at %s, which %s", m.ID, m.Address, why)}
+	}
+	return nil
+}
+
+func sameElements[T comparable](a, b []T) bool {
+	return len(a) == len(b) && !slices.ContainsFunc(a, func(one T) bool { return !slices.Contains(b, one) })
+}
+
+// createJoiningStore formats a store for the cluster that some of the answers show.
+func (s *Spec) createJoiningStore(ctx context.Context, answers listAnswers) error {
+	var first *remote.Answer
+	for i, a := range answers {
+		switch history := a.Replica().History; {
+		case history == "":
+		case first == nil:
+			first = &answers[i]
+		case history != first.Replica().History:
+			return &waitError{reason: fmt.Sprintf("servers %d and %d belong to separate clusters with the same name: stop the servers "+
+				"of the wrong one, and empty their data directories", first.Status.Server, a.Status.Server)}
+		}
+	}
+	membership, err := s.confirmedMembership(ctx)
+	if err != nil {
+		return err
+	}
+	if m, exists := membership.Member(s.Self.ID); exists && !s.List.ReplaceDisk {
+		return s.memberExistsError(m)
+	} else if !exists {
+		if err := s.requireListed(answers, membership); err != nil {
+			return err
+		}
+	}
+	dir := s.Self.Dir
+	if restoring, err := dir.Restoring(); err != nil {
+		return err
+	} else if restoring {
+		if err := dir.UndoRestore(); err != nil {
+			return err
+		}
+	}
+	if slices.ContainsFunc(answers, func(a remote.Answer) bool { return a.List.Held }) {
+		if err := s.holdCommands(); err != nil {
+			return err
+		}
+	}
+	return s.beginJoin()
+}
+
+// requireListed returns a *waitError if a member could lose its disk, and then bootstrap without asking this server. A
+// silent learner does not count: it may be a dead server whose successor this server is.
+func (s *Spec) requireListed(answers listAnswers, membership raft.Membership) error {
+	const advice = "a new server joins only when all voters answer; start them, or remove those that are gone"
+	if err := answers.silent(membership.Voters, advice); err != nil {
+		return err
+	}
+	isSelf := func(m wire.ClientAddress) bool { return m.ID == uint64(s.Self.ID) }
+	for _, m := range membership.Members() {
+		if a := answers.of(m.ID); a != nil && len(a.List.Members) > 0 && !slices.ContainsFunc(a.List.Members, isSelf) {
+			return &waitError{reason: fmt.Sprintf("waiting for server %d, whose list of members lacks server %d: "+
+				"restart it with the new list", m.ID, s.Self.ID)}
+		}
+	}
+	return nil
+}
+
+// restoreFirstStore restores the backup as the only member of a cluster that the other listed servers will join.
+func (s *Spec) restoreFirstStore(ctx context.Context) error {
+	alone := *s
+	alone.Members = nil // The survey has shown that the others have no cluster.
+	err := s.List.Backup(ctx, func(from io.Reader) error {
+		_, err := Restore(&alone, cancellableReader{ctx, from}, RestoreOptions{BeforeFinish: s.holdCommands})
+		return err
+	})
+	if err != nil {
+		return fmt.Errorf("cannot begin the cluster from its backup: %w", err)
+	}
+	return nil
+}
+
+// cancellableReader is a reader that fails once ctx is done.
+type cancellableReader struct {
+	ctx context.Context
+	io.Reader
+}
+
+// Read implements io.Reader.
+func (r cancellableReader) Read(p []byte) (int, error) {
+	if r.ctx.Err() != nil {
+		return 0, context.Cause(r.ctx)
+	}
+	return r.Reader.Read(p)
+}
