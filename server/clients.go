@@ -33,13 +33,13 @@ func (s *Server) ServeConn(conn net.Conn) { s.clients.ServeConn(conn) }
 // Authorizer sees one end of a net.Pipe.
 func (s *Server) Connect() net.Conn { return s.clients.Connect() }
 
-// InternalSetList sets what the server reports about the list of members from which it was started. While list.Held is
-// true, the server refuses the application's commands. It is public only for oarlock's own use.
-func (s *Server) InternalSetList(list wire.ClientList) {
+// SetList sets what the server reports about the list of members from which it was started. While list.Held is true, the
+// server refuses the application's commands.
+func (p placement) SetList(list wire.ClientList) {
 	if len(list.Members) == 0 && !list.Held {
-		s.list.Store(nil)
+		p.s.list.Store(nil)
 	} else {
-		s.list.Store(&list)
+		p.s.list.Store(&list)
 	}
 }
 

@@ -61,7 +61,7 @@ type Server struct {
 	backups       downloads.Registry
 	backupTimes   atomic.Pointer[BackupTimes]
 	backupPacer   backupPacer
-	list          atomic.Pointer[wire.ClientList] // see InternalSetList
+	list          atomic.Pointer[wire.ClientList] // see placement.SetList
 	feeds         feedLimits
 	feedSnapshots downloads.Registry
 	executing     atomic.Int32 // the number of groups that are executing entries

@@ -189,12 +189,12 @@ func (r *replica) Status() GroupStatus {
 	return st
 }
 
-// newStoreAdvice says how a server gets a new store, with the command or in a program.
-const newStoreAdvice = "stop the server, move its data directory away, and start it with ReplaceDisk; or, with a cluster file, " +
-	"run `oarlock join`, start the server, and run `oarlock member replace`"
+// replaceDiskAdvice is the way to a new store for a server that a program starts in code.
+const replaceDiskAdvice = "; a program without a cluster file starts on the empty directory with Options.ReplaceDisk instead"
 
 // lostDataAdvice tells the operator how to replace a store that has lost data.
-const lostDataAdvice = "this store has lost data; " + newStoreAdvice
+const lostDataAdvice = "this store has lost data; stop the server, move its data directory away, run `oarlock join`, start the server, and run " +
+	"`oarlock member replace`" + replaceDiskAdvice
 
 // refusalText explains a peer's refusal of this server, and what the operator can do about it.
 func refusalText(self, by raft.ServerID, why raft.Refusal) string {
@@ -207,9 +207,11 @@ func refusalText(self, by raft.ServerID, why raft.Refusal) string {
 		}
 		return id(by) + " reports: " + lost
 	case raft.RefusalLostBootstrap:
-		return id(by) + " reports: " + id(self) + " is new, or has lost the bootstrap record of the group, which exists already; " + newStoreAdvice
+		return id(by) + " reports: " + id(self) + " is new, or has lost the bootstrap record of the group, which exists already; " +
+			"stop the server, move its data directory away, and let it join the cluster"
 	case raft.RefusalUnrecognizedStore:
-		return id(by) + " reports: unrecognized store: " + id(self) + " is registered with a different store id; if its disk was lost, " + newStoreAdvice
+		return id(by) + " reports: unrecognized store: " + id(self) + " is registered with a different store id; if its disk was lost, stop the server, " +
+			"run `oarlock join` with an empty data directory, start it, and run `oarlock member replace`" + replaceDiskAdvice
 	case raft.RefusalRemoved:
 		removed := id(self) + " was removed from the group; if it is in no other group, stop it, " +
 			"and keep its data directory until the data is no longer needed"

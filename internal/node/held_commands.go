@@ -37,7 +37,7 @@ func (s *Server) releaseCommands(ctx context.Context) {
 		g, _ := s.GroupStatus(raft.DefaultGroup)
 		if len(g.Membership.Voters) >= s.heldVoters && !g.Membership.Changing() && g.MembershipIndex <= g.Commit {
 			list.Held = false
-			s.InternalSetList(list)
+			s.InternalPlacement().SetList(list)
 			problem = s.spec.Self.Dir.ReleaseCommands() // If that fails, the next start tries again.
 		}
 		s.SetProblem(datadir.HeldName, problem)

@@ -175,7 +175,7 @@ func OpenServer(ctx context.Context, spec *Spec, o Options) (_ *Server, err erro
 	if panicked != nil {
 		s.InternalSurvivedPanic(panicked)
 	}
-	s.InternalSetList(s.list) // No client is served before this.
+	s.InternalPlacement().SetList(s.list) // No client is served before this.
 	close(s.opened)
 	s.startShards(options, o, logger) // Start the shards first, because the other tasks read the catalog.
 	s.startArchiver(s.startTasks(options, o), o, logger)

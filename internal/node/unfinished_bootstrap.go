@@ -78,7 +78,8 @@ func (s *Spec) discardUnbootstrapped() (discarded bool, err error) {
 	groups, err := log.Groups()
 	for _, group := range groups {
 		state, loadErr := log.Load(group)
-		if err = errors.Join(err, loadErr); state.Birth.Complete || state.Hard.Lost {
+		err = errors.Join(err, loadErr)
+		if state.Birth.Complete || state.Hard.Lost {
 			used = append(used, group)
 		}
 	}
