@@ -20,7 +20,7 @@ from ._failures import is_application
 from ._inner_calls import dispatches, newest_version, runs_instead
 from ._types import Type
 
-_CONTAINER_METHODS = frozenset(name for cls in (list, set, dict, str, collections.deque, collections.Counter) for name in dir(cls))
+CONTAINER_METHODS = frozenset(name for cls in (list, set, dict, str, collections.deque, collections.Counter) for name in dir(cls))
 
 _Entered = frozenset[tuple[type, str]]  # The class and the name of each running command, as in ``running.entered``.
 
@@ -54,13 +54,13 @@ _WRAPPERS: dict[Any, tuple[str, ...]] = {  # The attributes that hold the functi
 }
 
 
-def _functions_in(member: Any) -> list[Any]:
+def functions_in(member: Any) -> list[Any]:
     """Returns the functions behind a method or a property."""
     inner = [getattr(member, name) for cls, names in _WRAPPERS.items() if type(member) is cls for name in names]
     return [function for function in (member, *inner) if type(function) is FunctionType]
 
 
-def _unwrap(function: Any) -> Any:
+def unwrap(function: Any) -> Any:
     """Returns the innermost function that ``functools.wraps`` has recorded."""
     seen = {function}
     while type(inner := vars(function).get("__wrapped__")) is FunctionType and inner not in seen:
@@ -68,10 +68,10 @@ def _unwrap(function: Any) -> Any:
     return function
 
 
-def _namespace(value: Any, kind: type) -> Mapping[str, Any]:
+def namespace(value: Any, kind: type) -> Mapping[str, Any]:
     """Returns ``vars(value)`` for a class or a module, without asking a metaclass or a lazy module."""
-    namespace: Mapping[str, Any] = vars(kind)["__dict__"].__get__(value)
-    return namespace
+    members: Mapping[str, Any] = vars(kind)["__dict__"].__get__(value)
+    return members
 
 
 def _methods_of(cls: type) -> dict[str, Any]:
@@ -79,12 +79,19 @@ def _methods_of(cls: type) -> dict[str, Any]:
     return {name: member for name, member in members.items() if type(member) is FunctionType}
 
 
-def _visible_names(function: Any) -> dict[str, Any]:
+def visible_names(function: Any) -> dict[str, Any]:
+    """Returns the globals of a function, and the variables that it has captured."""
     names = dict(function.__globals__)
     for name, cell in zip(function.__code__.co_freevars, function.__closure__ or ()):
         with contextlib.suppress(ValueError):  # The variable has no value yet.
             names[name] = cell.cell_contents
     return names
+
+
+def is_own(function: Any, packages: frozenset[str]) -> bool:
+    """Reports whether the application defines a function."""
+    module = str(function.__module__)
+    return module.partition(".")[0] != __package__ and is_application(module, function.__code__.co_filename, packages)
 
 
 def _is_element(t: Type) -> bool:
@@ -100,7 +107,7 @@ def find_redirections(root: Type, packages: frozenset[str]) -> list[Redirection]
         for name, function in sorted(_methods_of(t.cls).items()):
             mark = getattr(function, "__oarlock__", None)
             if mark is None:
-                is_entrance = name.startswith("__") and name.endswith("__") and search.is_own(function)
+                is_entrance = name.startswith("__") and name.endswith("__") and is_own(function, packages)
             else:
                 is_entrance = t is root and (mark.kind != "command" or newest_version(t.cls, mark.name or name) == name)
             if is_entrance:
@@ -115,11 +122,6 @@ class _Search:
         self._packages = packages
         self._visited: set[tuple[Any, Optional[Type], _Entered]] = set()
 
-    def is_own(self, function: Any) -> bool:
-        """Reports whether the application defines a function."""
-        module = str(function.__module__)
-        return module.partition(".")[0] != __package__ and is_application(module, function.__code__.co_filename, self._packages)
-
     def call(self, t: Type, attribute: str, function: Any, entered: _Entered, caller: str) -> None:
         """Follows the call of a method on an object of type ``t``."""
         if dispatches(function) and (t.cls, name := function.__oarlock__.name or attribute) not in entered:
@@ -133,7 +135,7 @@ class _Search:
         self._visit(function, t, entered)
 
     def _visit(self, function: Any, owner: Optional[Type], entered: _Entered) -> None:
-        function = _unwrap(function)
+        function = unwrap(function)
         if (function, owner, entered) in self._visited:
             return
         self._visited.add((function, owner, entered))
@@ -142,7 +144,7 @@ class _Search:
         if owner is not None and code.co_argcount:
             variables[code.co_varnames[0]] = _Value(owner, is_self=True)
         caller = function.__name__ if owner is None else f"{owner.cls.__name__}.{function.__name__}"
-        self._read(code, variables, _visible_names(function), owner, entered, caller)
+        self._read(code, variables, visible_names(function), owner, entered, caller)
 
     def _read(
         self, code: CodeType, variables: dict[str, _Value], names: Mapping[str, Any], owner: Optional[Type], entered: _Entered, caller: str
@@ -185,23 +187,23 @@ class _Search:
             if owner is not None and any(value is base for base in owner.cls.__mro__):
                 return _Value(owner, value.__mro__, is_self=True)
             is_state = any(value is base for t in self.objects for base in t.cls.__mro__)
-            members = [] if is_state else [function for member in _namespace(value, type).values() for function in _functions_in(member)]
+            members = [] if is_state else [function for member in namespace(value, type).values() for function in functions_in(member)]
         for member in members:
-            if type(member) is FunctionType and self.is_own(member):
+            if type(member) is FunctionType and is_own(member, self._packages):
                 self._visit(member, None, entered)
         return _Value()
 
     def _attribute(self, value: _Value, name: str, owner: Optional[Type], entered: _Entered, caller: str) -> _Value:
         """Follows the methods that an attribute may be, and returns what is known about it."""
         if value.module is not None:
-            return self._global(_namespace(value.module, ModuleType).get(name), owner, entered)
+            return self._global(namespace(value.module, ModuleType).get(name), owner, entered)
         if value.declared is not None and value.declared.kind != "any":
             types = [value.declared] if value.declared.kind == "object" else []
         else:  # Take `seen.add(1)` for the method of a set, unless the state has objects that only a variable can reach.
-            types = [t for t in self.objects if name not in _CONTAINER_METHODS or value.is_argument or _is_element(t)]
+            types = [t for t in self.objects if name not in CONTAINER_METHODS or value.is_argument or _is_element(t)]
         for t in types:
             member = next((vars(base)[name] for base in value.bases or t.cls.__mro__ if name in vars(base)), None)
             is_another_object = _is_element(t) and not value.is_self
-            for function in _functions_in(member):
+            for function in functions_in(member):
                 self.call(t, name, function, frozenset() if is_another_object else entered, caller)
         return next((_Value(field.type) for field in (value.declared.fields if value.declared else ()) if field.name == name), _Value())

@@ -1,4 +1,5 @@
-"""Warns of the results of a replicated class that differ between oarlock 0.3.0 and a new cluster (decision 108)."""
+"""Warns of the results of a replicated class that differ between servers, or between oarlock 0.3.0 and a new cluster
+(decision 108)."""
 
 from __future__ import annotations
 
@@ -14,6 +15,7 @@ from typing import Any, NamedTuple, Optional
 
 from . import _lower_levels
 from ._call_search import find_redirections
+from ._determinism import varying_values
 from ._forms import FORMS
 from ._objects import attributes_of
 from ._running import LEVEL_MAX
@@ -26,6 +28,7 @@ log = logging.getLogger("oarlock")
 ITEMS_MAX = 100  # Only so many items of each container are compared, so that a large default does not slow an import.
 
 _CONTAINERS = (dict, list, tuple, set, frozenset, collections.deque)
+_WITH_0_3_0 = "with those of oarlock 0.3.0"
 _ACCEPT = "To accept the new result, pass strict=True to @oarlock.replicated."
 _NEW_VERSION = "On an existing cluster, an edit that changes a result needs a new version"
 
@@ -40,6 +43,10 @@ class ChangedResults:
     def warn_of_inner_calls(self) -> None:
         """Names each call that runs another version of a command than it did."""
         self._warn(lambda: _inner_calls(self._root, self._packages))
+
+    def warn_of_varying_values(self, commands: Iterable[tuple[type, Any]]) -> None:
+        """Names each command that reads a clock or random numbers. ``commands`` holds their classes and functions."""
+        self._warn(lambda: varying_values(self._root, commands, self._packages), "between servers")
 
     def create_initial_state(self) -> None:
         """Creates the initial state of level 1, and names each field whose value that converts.
@@ -58,23 +65,23 @@ class ChangedResults:
             self._warn(lambda: _initial_values(*outlines))
 
     @contextlib.contextmanager
-    def _logging_failure(self) -> Iterator[None]:
+    def _logging_failure(self, compared: str = _WITH_0_3_0) -> Iterator[None]:
         try:
             yield
         except Exception:  # The application's own containers and time zones can raise anything.
-            log.warning("cannot compare the results of %s with those of oarlock 0.3.0", self._root.where, exc_info=True)
+            log.warning("cannot compare the results of %s %s", self._root.where, compared, exc_info=True)
 
-    def _warn(self, find: Callable[[], Iterable[str]]) -> None:
+    def _warn(self, find: Callable[[], Iterable[str]], compared: str = _WITH_0_3_0) -> None:
         texts = []
-        with self._logging_failure():
+        with self._logging_failure(compared):
             texts = list(find())
         for text in texts:
             if text not in self._shown:
                 self._shown.add(text)
-                _show(text)
+                show_warning(text)
 
 
-def _show(text: str) -> None:
+def show_warning(text: str) -> None:
     """Issues a warning at the application's line. A filter can hide it, but cannot turn it into an exception."""
     frame = inspect.currentframe()
     assert frame is not None

@@ -5,12 +5,14 @@ from __future__ import annotations
 import logging
 import threading
 import warnings
+from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Any, Generic, Optional, Union, cast
 
 from . import _abi, _abi_admin, _abi_node, _abi_testing, _lifecycle
 from ._blocking import BytesLike, forbid_on_machine_thread, run_interruptibly, wait_in_intervals
 from ._calls import CallFuture
+from ._changed_results import show_warning
 from ._client import Client, client_flags
 from ._config import Config
 from ._consistency import Consistency
@@ -19,6 +21,8 @@ from ._kinds import Machines
 from ._locks import Mutex
 from ._machine import Machine, StateMachine, declaration, make_machine, pull_flags, worker_flags
 from ._members import Member
+from ._operate import Difference
+from ._replica import Replica
 from ._server import Server
 from ._status import ReadFrom, Status
 from ._worker import MAIN_WORK, SNAPSHOT_WORK, Worker
@@ -27,12 +31,13 @@ log = logging.getLogger("oarlock")
 ServerOrId = Union[Server, int]
 
 DEFAULT_TIMEOUT = 10.0  # The timeout is in seconds. The operations normally take milliseconds.
+COMPARE_TIMEOUT = 2.0  # A cluster that cannot compare its replicas within this time closes without that.
 
 
 class _ReportingWorker(Worker):
     """A Worker that reports state machine exceptions to the cluster. Query exceptions go to the caller instead."""
 
-    def __init__(self, record_failure: Callable[[BaseException], None], *arguments: Any) -> None:
+    def __init__(self, record_failure: Callable[[BaseException, int], None], *arguments: Any) -> None:
         super().__init__(*arguments)
         self._record_failure = record_failure
         self._handlers = {kind: handler if kind == _abi.WORK_QUERY else self._with_reporting(handler) for kind, handler in self._handlers.items()}
@@ -44,7 +49,7 @@ class _ReportingWorker(Worker):
             except Error:
                 raise  # The library aborted a snapshot because its server is stopping.
             except BaseException as error:
-                self._record_failure(error)
+                self._record_failure(error, work.kind)
                 raise
 
         return run
@@ -121,6 +126,7 @@ class _ClusterCore:
         self.runs: dict[int, _ServerRun] = {}
         self.failures: list[BaseException] = []
         self.failure_reported = False  # The test has seen a failure, so __exit__ need not raise it.
+        self.comparing = False  # The cluster is comparing its replicas, or has done so, before it closes.
         self.clients: list[Client] = []
         self._lock = Mutex()  # The lock serializes starting and stopping servers.
         _lifecycle.register(self)
@@ -139,8 +145,9 @@ class _ClusterCore:
             self._names = names
             self._factory, self._unused_machine, self._features = factory, machine, (pull_flags(machine), declaration(machine))
 
-    def record_failure(self, error: BaseException) -> None:
-        self.failures.append(error)
+    def record_failure(self, error: BaseException, kind: int) -> None:
+        if not (self.comparing and kind == _abi.WORK_STATE_HASH):  # The library logs it, and the test has not asked for it.
+            self.failures.append(error)
 
     def start(self, server_id: int) -> None:
         forbid_on_machine_thread("starting a server")
@@ -238,7 +245,7 @@ class Cluster(Generic[Machine]):
 
     If a state machine raises an exception, its replica stops, as in production. ``failures()`` returns these
     exceptions. If the test neither calls ``failures()`` nor receives the failure from another method, leaving the
-    ``with`` block raises the first exception.
+    ``with`` block raises the first exception. Closing the cluster gives a RuntimeWarning if its replicas differ.
     """
 
     def __init__(
@@ -412,7 +419,23 @@ class Cluster(Generic[Machine]):
 
     def close(self) -> None:
         """Closes all servers and clients. If one hangs, ``close`` raises an error that names it; you may retry."""
-        self._core.close()
+        running = {server: run.machine for server, run in list(self._core.runs.items()) if not run.handle.closed}
+        try:
+            differences = self._differences() if len(running) > max(1, self._servers // 2) else ()
+        finally:
+            self._core.close()
+        for difference in differences:
+            show_warning(_describe(difference, running))
+
+    def _differences(self) -> Sequence[Difference]:
+        if self._core.comparing or self._core.failures:
+            return ()
+        self._core.comparing = True
+        try:
+            return self.client().verify(COMPARE_TIMEOUT).differences
+        except Error as error:
+            log.info("cannot compare the replicas of the test cluster: %s", error)
+            return ()
 
     def __enter__(self) -> Cluster[Machine]:
         try:
@@ -435,6 +458,20 @@ class Cluster(Generic[Machine]):
 
     def __reduce__(self) -> Any:
         raise _lifecycle.pickling_error(self)
+
+
+def _describe(difference: Difference, machines: dict[int, StateMachine]) -> str:
+    """Names the fields that differ, if it can. It reads the states, so their servers must have stopped."""
+    servers = sorted({*difference.servers, *difference.others})
+    replicas = [machine for machine in map(machines.get, servers) if isinstance(machine, Replica) and difference.kind == "state"]
+    hashes = {pair for replica in replicas for pair in replica._field_hashes().items()}
+    fields = sorted(name for name, count in Counter(name for name, _ in hashes).items() if count > 1)
+    what = ", ".join(fields) or {"restore": "their states after a restore"}.get(difference.kind, f"their {difference.kind}")
+    return (
+        f"servers {', '.join(map(str, servers))} of the test cluster differ in {what}, first in entries {difference.first} to "
+        f"{difference.last}: look for a clock, random numbers or an incomplete snapshot; oarlock.testing.simulate and "
+        "simulate_calls can find the command"
+    )
 
 
 def _server_id(server: ServerOrId) -> int:

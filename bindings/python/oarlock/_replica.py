@@ -534,6 +534,11 @@ class Replica(Versioned, Layer, Admitter):
             self._attribute_hash = hasher.hash_attributes(self.state, attributes)
         return hasher.hash_fields(self.state, [self._time, self.active, self.has] if self._schema is None else self._time)
 
+    def _field_hashes(self) -> dict[str, int]:
+        """Returns a hash of each active field, by its name in messages."""
+        fields = self._fields
+        return {f.type.where: Hasher(dataclasses.replace(fields, fields=(f,))).hash_fields(self.state, None) for f in fields.fields}
+
     def snapshot(self, writer: BinaryIO) -> None:
         """Writes the fields of the active schema. Raises TypeError, which names the field, if a value cannot be stored
         or could not be restored."""

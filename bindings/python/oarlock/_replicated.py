@@ -22,6 +22,7 @@ from ._initial import InitialStates
 from ._inner_calls import dispatch_versions
 from ._machine import CommandError
 from ._msgpack import pack, pack_header, unpack, unpack_at
+from ._plain_classes import declare_fields, is_plain
 from ._running import prefix_of, running
 from ._schema import STRICT_ITEM, items_of, unknown_argument
 from ._state import Writer
@@ -284,10 +285,11 @@ class Model:
     versions: tuple[int, int]
 
     def __init__(self, kind: type, options: _Options) -> None:
-        if not dataclasses.is_dataclass(kind):
-            raise TypeError(f"{kind.__name__} must be a dataclass, whose fields are its state: put @dataclass below @oarlock.replicated")
+        refusals = declare_fields(kind, options.local) if is_plain(kind) else []
         dispatch_versions(kind)
         types = Describer(kind, options.dropped, options.renamed, options.local)
+        for text in refusals:
+            types.refuse(text)
         pending = [kind]
         while pending:
             for inner in _parts_of(pending.pop()).values():
@@ -325,21 +327,25 @@ class Model:
         self.encode_state = encoder(self.state)
         self.initial, self.lower_state = InitialStates(self.state, options.strict), _lower_levels.state_type(self.state)
         self._changed_results = ChangedResults(self.state, self.packages)
+        self._compares_with_0_3_0 = not options.strict and not is_plain(kind)  # That release refused a plain class.
         try:
-            if options.strict:
-                self.initial.create(0)
-            else:
+            if self._compares_with_0_3_0:
                 self._changed_results.create_initial_state()
+            else:
+                self.initial.create(0)
         except TypeError as error:
             raise TypeError(f"{kind.__name__}() must create the initial state when called without arguments: {error}") from error
         self._has_replica = False
-        if not options.strict:
+        if self._compares_with_0_3_0:
             self._changed_results.warn_of_inner_calls()
 
     def before_replica(self) -> None:
-        """Searches for inner calls once more, because functions that follow the class in its module exist only now."""
-        if not self.options.strict and not self._has_replica:
-            self._has_replica = True
+        """Searches the code before the first replica, because functions that follow the class in its module exist only now."""
+        if self._has_replica:
+            return
+        self._has_replica = True
+        self._changed_results.warn_of_varying_values((method.owner.kind, method.function) for method in self.newest_commands.values())
+        if self._compares_with_0_3_0:
             self._changed_results.warn_of_inner_calls()
 
     def changed_class_attribute(self) -> Optional[str]:
@@ -413,7 +419,7 @@ def replicated(
     local: Iterable[str] = ..., strict: bool = ..., errors: Iterable[type[Exception]] = ...,
 ) -> Callable[[type[T]], type[T]]: ...  # fmt: skip
 def replicated(kind: Optional[type[T]] = None, **options: Any) -> Union[type[T], Callable[[type[T]], type[T]]]:
-    """Allows ``serve`` to replicate a dataclass. The class can still be used without a cluster, for example in tests::
+    """Allows ``serve`` to replicate a class. The class can still be used without a cluster, for example in tests::
 
         @oarlock.replicated(application="stock", strict=True)
         @dataclass
@@ -424,6 +430,9 @@ def replicated(kind: Optional[type[T]] = None, **options: Any) -> Union[type[T],
             def add(self, item: str, count: int = 1) -> int:
                 self.items[item] = self.items.get(item, 0) + count
                 return self.items[item]
+
+    Without ``@dataclass``, the fields are the attributes that ``__init__`` assigns, such as
+    ``self.items: dict[str, int] = {}``, and those that the body of the class annotates.
 
     The decorator checks types and versions. Calls are sent as names and plain values, never as code or pickles.
 

@@ -177,7 +177,8 @@ def repeated_path(path: str, kind: str) -> str:
     return path.removesuffix(kind.removeprefix(RECURSIVE))
 
 
-def _has_form(hint: Any) -> bool:
+def has_form(hint: Any) -> bool:
+    """Reports whether a type is an enum or is in FORMS."""
     return isinstance(hint, enum.EnumMeta) or (type(hint) is type and hint in FORMS)
 
 
@@ -283,7 +284,7 @@ class Describer:
             return dataclasses.replace(self._describe(classes.pop(), path, where), choices=parameters, optional=None in parameters)
         if isinstance(hint, type) and hint in SCALARS:
             return Type(hint.__name__, path, where, hint)
-        if _has_form(hint):
+        if has_form(hint):
             return self._describe_form(hint, path, where)
         if dataclasses.is_dataclass(hint) and isinstance(hint, type):
             return self._enclosing(hint, path, where, self._describe_dataclass)
@@ -381,7 +382,7 @@ class Describer:
             if key in dropped or (len(rivals) > 1 and former[field.name] != field.name):
                 self.refuse(f"{where}.{field.name}: the name of a dropped or renamed field cannot be used again", f"{where}.{field.name}")
             stored = key if field.name == min(rivals, key=lambda name: (len(name), name)) else "_" + field.name
-            inner = self._describe(hints[field.name], f"{path}.{stored}", f"{where}.{field.name}")
+            inner = self._describe(hints.get(field.name, field.type), f"{path}.{stored}", f"{where}.{field.name}")
             fields.append(Field(field.name, key, stored, inner, *default_of(field), field.init))
         return self._with_attributes(Type("object", path, where, cls, fields=tuple(fields), dropped=dropped, constructed=_runs_own_code(cls)))
 

@@ -13,6 +13,7 @@ import datetime
 import decimal
 import enum
 import itertools
+import linecache
 import random
 import sys
 import uuid
@@ -188,11 +189,27 @@ def _define_without_dataclass(name, base, fields):
     return cls
 
 
+def _define_plain(name, fields):
+    """Every third field is annotated in the body of the class, and the others in ``__init__``."""
+    names, body, assignments = {"__name__": __name__}, [], ["self.weight = 1"]
+    for number, (field, hint, default) in enumerate(fields[1:]):
+        names.update({f"hint_{field}": hint, f"initial_{field}": default.default_factory})
+        if number % 3 == 0:
+            body.append(f"    {field}: hint_{field}\n")
+        assignments.append(f"self.{field}{f': hint_{field}' if number % 3 else ''} = initial_{field}()")
+    lines = [f"class {name}:\n", *body, "    def __init__(self):\n", *(f"        {line}\n" for line in assignments)]
+    linecache.cache["generated.py"] = 0, None, lines, "generated.py"
+    exec(compile("".join(lines), "generated.py", "exec", dont_inherit=True), names)
+    return names[name]
+
+
 class Program:
     """One generation of a class. ``rare`` is the share of values that do not have their declared type. ``loose`` is the
-    share of initial values that have another type, which a call would convert."""
+    share of initial values that have another type, which a call would convert. With ``plain``, the outermost class is
+    not a dataclass."""
 
-    def __init__(self, root: Record, generation: int, rare: float, loose: float = 0) -> None:
+    def __init__(self, root: Record, generation: int, rare: float, loose: float = 0, plain: bool = False) -> None:
+        self._plain = plain
         self.root, self.generation, self._rare, self._loose = root, generation, rare, loose
         self.classes: dict[Record, type] = {}
         self._dropped: list[str] = []
@@ -235,6 +252,9 @@ class Program:
                 self._renamed[f"{name}.{member.first_name}"] = member.name(self.generation)
             default = dataclasses.field(default_factory=lambda member=member: self.initial(member))
             fields.append((member.name(self.generation), self._hint(member.shape), default))
+        if record is self.root and self._plain:
+            self.classes[record] = _define_plain(name, fields)
+            return self.classes[record]
         if record.base is not None:
             self.classes[record] = _define_without_dataclass(name, record.base, fields)
             return self.classes[record]

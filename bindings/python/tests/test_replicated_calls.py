@@ -6,6 +6,7 @@ import asyncio
 import datetime
 import enum
 import itertools
+import linecache
 import random
 import re
 import sys
@@ -372,6 +373,7 @@ def test_simulation_reports_a_broken_invariant_as_calls():
         simulate_calls(Counter, lambda counter, rng: None, clusters=0)
 
 
+@pytest.mark.filterwarnings("ignore:the command Clocked.now calls")
 def test_simulation_finds_a_clock_and_an_upgrade_that_changes_results():
     @oarlock.replicated
     @dataclass
@@ -398,8 +400,9 @@ def test_simulation_finds_a_clock_and_an_upgrade_that_changes_results():
 def examples_of(page, monkeypatch):
     module = types.ModuleType("guide")
     monkeypatch.setitem(sys.modules, "guide", module)
-    for block in re.findall(r"```python\n(.*?)```", (HERE.parents[2] / "docs" / page).read_text(), flags=re.S):
-        exec(block, vars(module))
+    source = "".join(re.findall(r"```python\n(.*?)```", (HERE.parents[2] / "docs" / page).read_text(), flags=re.S))
+    monkeypatch.setitem(linecache.cache, page, (0, None, source.splitlines(keepends=True), page))  # A plain class needs it.
+    exec(compile(source, page, "exec"), vars(module))
     return module
 
 

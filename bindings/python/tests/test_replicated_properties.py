@@ -41,7 +41,7 @@ def change(rng, *replicas):
 @pytest.mark.parametrize("domain", [False, True])
 def test_a_restored_replica_equals_one_that_replayed(seed, level, domain):
     rng, legacy = random.Random(seed), level == 0
-    program = Program(random_root(rng, GENERATIONS, domain), 0, rng.choice([0, 0.02] if legacy else [0.1, 0.4]))
+    program = Program(random_root(rng, GENERATIONS, domain), 0, rng.choice([0, 0.02] if legacy else [0.1, 0.4]), plain=seed % 2 == 1)
     items = None if legacy else oarlock.Replica(program.kind).schema()
     replayed, restored = start(program.kind, items, level=level), start(program.kind, items, level=level)
     for replica in (replayed, restored):
@@ -65,7 +65,7 @@ def test_a_restored_replica_equals_one_that_replayed(seed, level, domain):
 def test_replicas_agree_through_rolling_upgrades(seed, level, domain):
     rng = random.Random(seed)
     root, rare = random_root(rng, GENERATIONS, domain), rng.choice([0, 0.1])
-    programs = [Program(root, generation, rare) for generation in range(GENERATIONS)]
+    programs = [Program(root, generation, rare, plain=seed >> generation & 1 == 1) for generation in range(GENERATIONS)]
     items = oarlock.Replica(programs[0].kind).schema()
     current = start(programs[0].kind, items, level=level)
     for old, new in zip(programs, programs[1:]):
@@ -98,6 +98,20 @@ def test_replicas_agree_through_rolling_upgrades(seed, level, domain):
         assert new.describe(upgraded.state, added)[2] == new.describe(fresh, added)[2]
         current, level = upgraded, rng.choice([level, 2])
         one_replica.announce(current, items, level)
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("level", [1, 2])
+def test_a_plain_class_has_the_schema_and_the_states_of_its_dataclass(seed, level):
+    rng = random.Random(seed)
+    root = random_root(rng, GENERATIONS, domain=True)
+    programs = [Program(root, 1, 0.1 * (seed % 2), plain=plain) for plain in (False, True)]
+    first, second = (start(program.kind, oarlock.Replica(program.kind).schema(), level=level) for program in programs)
+    assert first.schema() == second.schema()
+    for _ in range(5):
+        assert programs[0].describe(first.state) == programs[1].describe(second.state)
+        assert first.state_hash() == second.state_hash()
+        change(rng, first, second)
 
 
 @pytest.mark.parametrize("loose", [0, 0.3])
