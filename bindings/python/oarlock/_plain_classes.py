@@ -1,4 +1,4 @@
-"""Finds the fields of a replicated class that is not a dataclass (decision 134)."""
+"""Finds the fields of a replicated class that is not a dataclass (decision 138)."""
 
 from __future__ import annotations
 
