@@ -95,5 +95,5 @@ type noMachine struct{}
 
 func (noMachine) Apply(statemachine.Entry) []byte          { return nil }
 func (noMachine) Query([]byte) ([]byte, error)             { return nil, errWaiting }
-func (noMachine) Snapshot() (statemachine.Snapshot, error) { return nil, errWaiting }
+func (noMachine) Snapshot() (statemachine.Snapshot, error) { return statemachine.Encoded(nil), nil }
 func (noMachine) Restore(io.Reader) error                  { return errors.ErrUnsupported }
