@@ -162,6 +162,7 @@ var emptyFlags = []struct{ command, name, refusal, warning string }{
 	{name: "shards", refusal: "name a set"},
 	{name: "config", refusal: "name a file"},
 	{command: "recover", name: "from-backup", refusal: "name a backup"},
+	{command: "node", name: "from-backup", refusal: "name a backup"},
 	// These only cause a warning: scripts may leave them empty on purpose, and that destroys no additional data.
 	{command: "init", name: "from-backup", warning: "nothing is restored, and the new cluster has no data"},
 	{name: "compare", warning: "only the configured archive is compared"},

@@ -50,7 +50,8 @@ func newRoot() *cobra.Command {
 		Use:   "oarlock",
 		Short: "Run and manage the servers of a replicated log",
 		Long: "Runs the servers of a replicated key-value store, and manages clusters. One TOML file describes all\n" +
-			"members of a cluster. `oarlock init` writes this file and formats the data directories.\n\n" +
+			"members of a cluster. `oarlock init` writes this file and formats the data directories. A server\n" +
+			"that starts with `oarlock node --members` does both itself.\n\n" +
 			"OARLOCK_LOG sets the log level of a server, globally or per component: OARLOCK_LOG=raft=debug,info",
 		Version: server.Version(), SilenceUsage: true, SilenceErrors: true,
 		Args: rejectUnknownSubcommand, PersistentPreRunE: checkEmptyFlags, RunE: showHelp,

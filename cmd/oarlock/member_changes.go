@@ -210,6 +210,9 @@ func (g *adminCall) probeServer(id raft.ServerID, address, clientAddress, advice
 	case err != nil:
 		return status, fmt.Errorf("server %d does not answer at %s: %w; %s, or %s",
 			id, dialAddress, err, startAdvice("the server", g.conf.Path(), id), advice)
+	case answer.List.Waiting:
+		return status, fmt.Errorf("server %d has no store yet; nothing was changed: it starts from a list of members, "+
+			"and joins by itself; its log says what it waits for", id)
 	case len(status.Groups) == 0:
 		return status, fmt.Errorf("server %d has not opened group %d; its application must open the group first", id, g.group)
 	}

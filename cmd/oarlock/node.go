@@ -29,7 +29,7 @@ func newNode() *cobra.Command {
 		Use:   "node [CONFIG] ID",
 		Short: "Run one server of the key-value store",
 		Long: "Runs server ID of the key-value store until SIGINT or SIGTERM. To replicate your own state machine, run\n" +
-			"your application on every server instead of this command.\n\n" +
+			"your application on every server instead of this command.\n\n" + listHelp + "\n\n" +
 			"If CONFIG has a [pod] table, pass the ID 0: the server takes its id from the name of the pod.\n\n" +
 			"On SIGHUP, the server immediately checks whether its TLS files have been renewed. The signal is\n" +
 			"optional: the server also detects renewed files by itself.\n\n" +
@@ -58,7 +58,7 @@ func newNode() *cobra.Command {
 		return service.Serve(conf, members, func() error { return runMembers(ctx, conf, members) })
 	})
 	c.Flags().BoolVar(&format, "init", false, "format the data directory first; fails if it already contains a store")
-	return c
+	return withListFlags(c)
 }
 
 func newCluster() *cobra.Command {
@@ -118,8 +118,29 @@ func notifyHangups() (hangups chan os.Signal, ignore func()) {
 	return hangups, func() { signal.Stop(hangups) }
 }
 
-// startMember starts one server of the key-value store.
-func startMember(ctx context.Context, conf *config.Config, m config.Member, logger *slog.Logger) (*node.Node, error) {
+// process describes the servers that this process runs.
+type process struct {
+	conf    *config.Config
+	members []config.Member
+	file    string // SIGHUP reloads the log levels from this configuration file
+	open    func(config.Member, node.Options) (*node.Node, error)
+}
+
+// runMembers runs members of a configuration file from their existing stores.
+func runMembers(ctx context.Context, conf *config.Config, members []config.Member) error {
+	open := func(m config.Member, o node.Options) (*node.Node, error) {
+		n, err := launch.Open(conf, m.ID, o)
+		if errors.Is(err, persistentlog.ErrNotFormatted) {
+			return nil, notFormattedError(conf, m)
+		}
+		return n, err
+	}
+	return process{conf: conf, members: members, file: conf.Path(), open: open}.run(ctx)
+}
+
+// start starts one server of the key-value store.
+func (p process) start(ctx context.Context, m config.Member, logger *slog.Logger) (*node.Node, error) {
+	conf := p.conf
 	o, err := storeOptions(conf, m, logger)
 	if err != nil {
 		return nil, err
@@ -129,10 +150,7 @@ func startMember(ctx context.Context, conf *config.Config, m config.Member, logg
 		cluster := s.Status().Identity.Cluster // In a pod, conf may lack the cluster id, so ask the server.
 		printWithin(stdout, startMessageWait, fmt.Sprintf("server %d of cluster %s at %s, data in %s", m.ID, cluster, m.Address, conf.DataDir(m)))
 	}
-	n, err := launch.Open(conf, m.ID, o)
-	if errors.Is(err, persistentlog.ErrNotFormatted) {
-		err = notFormattedError(conf, m)
-	}
+	n, err := p.open(m, o)
 	if err != nil {
 		return nil, withCode(exitCodeForOpen(err), fmt.Errorf("server %d: %w", m.ID, err))
 	}
@@ -146,15 +164,19 @@ func stopError(n *node.Node) error {
 	if errors.As(err, &reopen) {
 		return withCode(exitCodeForOpen(reopen.Err), fmt.Errorf("server %d: %w", n.ID(), reopen.Err))
 	}
+	if n.Waiting() { // A server that starts from a list could not get its store.
+		return withCode(exitCodeForOpen(err), fmt.Errorf("server %d: %w", n.ID(), err))
+	}
 	return withCode(exitStorage, fmt.Errorf("server %d stopped itself: %w", n.ID(), err))
 }
 
-// runMembers runs servers until ctx is done or one of them stops by itself.
-func runMembers(ctx context.Context, conf *config.Config, members []config.Member) (err error) {
-	log, err := openLog(conf, stderr)
+// run runs the servers until ctx is done or one of them stops by itself.
+func (p process) run(ctx context.Context) (err error) {
+	log, err := openLog(p.conf, stderr)
 	if err != nil {
 		return err
 	}
+	log.path = p.file
 	config.OwnProcess()
 	hangups, ignore := notifyHangups()
 	defer ignore()
@@ -166,9 +188,9 @@ func runMembers(ctx context.Context, conf *config.Config, members []config.Membe
 			}
 		}
 	}()
-	stopped := make(chan *node.Node, len(members))
-	for _, m := range members {
-		n, err := startMember(ctx, conf, m, log.Logger)
+	stopped := make(chan *node.Node, len(p.members))
+	for _, m := range p.members {
+		n, err := p.start(ctx, m, log.Logger)
 		if err != nil && ctx.Err() != nil {
 			log.Info("stopped before the server had started", config.ComponentKey, "server", "reason", err)
 			return nil

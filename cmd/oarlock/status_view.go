@@ -113,6 +113,9 @@ func newStatusView(answers []inspect.Answer, conflicts map[inspect.ReplicaKey][]
 		}
 		for i, g := range a.Status.Groups {
 			notes := append(replicaNotes(g), conflicts[inspect.ReplicaKey{Server: a.ID, Group: g.Group}]...)
+			if a.Waiting { // The server joins by itself. Its problems say whom it waits for.
+				notes = []string{"has no store yet"}
+			}
 			if i == 0 { // The server's own problems are shown once, with its first group.
 				notes = append(notes, a.Status.Troubles...)
 			}

@@ -19,17 +19,9 @@ import (
 // Run starts a server from the list of all members, whatever its directory holds. It returns while a server without a
 // store still waits for the others. An empty list stands for a list of only this server.
 func Run(ctx context.Context, o Options, members ...raft.Member) (*node.Node, error) {
-	if len(members) == 0 {
-		members = []raft.Member{{ID: o.ID, Address: o.Address}}
-	} else if o.ID != 0 {
-		listed, err := node.CheckList(o.ID, members)
-		if err != nil {
-			return nil, fmt.Errorf("oarlock: %w", err)
-		}
-		if o.Address = cmp.Or(o.Address, listed); o.Address != listed {
-			return nil, fmt.Errorf("oarlock: server %d has the address %s, but is listed at %s; to listen on another address, "+
-				"set Options.Listen", o.ID, o.Address, listed)
-		}
+	members, err := o.takeListedAddress(members)
+	if err != nil {
+		return nil, err
 	}
 	o.pinDir()
 	if err := o.validate(true); err != nil {
@@ -40,11 +32,45 @@ func Run(ctx context.Context, o Options, members ...raft.Member) (*node.Node, er
 	if o.InitialBackup != "" {
 		o.list.Backup = offline.SourceAt(workdir.Absolute(o.InitialBackup), archive.Point{}).Stream
 	}
-	c, err := o.newConfig(members, !o.NoBootstrap && o.InitialBackup == "")
+	c, err := o.listedConfig(members)
 	if err != nil {
 		return nil, err
 	}
 	return o.start(c)
+}
+
+// ConfigOfRun returns the configuration that Run would use. It needs no state machine, and writes nothing.
+func ConfigOfRun(o Options, members ...raft.Member) (*config.Config, error) {
+	members, err := o.takeListedAddress(members)
+	if err != nil {
+		return nil, err
+	}
+	o.list = new(node.List)
+	return o.listedConfig(members)
+}
+
+// takeListedAddress checks the list, sets o.Address from it, and returns the complete list.
+func (o *Options) takeListedAddress(members []raft.Member) ([]raft.Member, error) {
+	if len(members) == 0 {
+		return []raft.Member{{ID: o.ID, Address: o.Address}}, nil
+	}
+	if o.ID == 0 {
+		return members, nil // validate reports the missing id.
+	}
+	listed, err := node.CheckList(o.ID, members)
+	if err != nil {
+		return nil, fmt.Errorf("oarlock: %w", err)
+	}
+	o.Address = cmp.Or(o.Address, listed)
+	if o.Address != listed {
+		return nil, fmt.Errorf("oarlock: server %d has the address %s, but is listed at %s; to listen on another address, "+
+			"set Options.Listen", o.ID, o.Address, listed)
+	}
+	return members, nil
+}
+
+func (o Options) listedConfig(members []raft.Member) (*config.Config, error) {
+	return o.newConfig(members, !o.NoBootstrap && o.InitialBackup == "")
 }
 
 // completeListed adds to the listed members what a configuration file has about them.

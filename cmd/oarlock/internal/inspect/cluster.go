@@ -52,6 +52,7 @@ type Answer struct {
 	Address string
 	Status  client.Status
 	Err     error
+	Waiting bool // the server has no store yet, and waits for the other servers of its list
 
 	ClockAhead, Took time.Duration // as in remote.Answer
 }
@@ -110,7 +111,7 @@ func (c Cluster) newMemberSurvey(addresses map[raft.ServerID]string, group raft.
 func (s *memberSurvey) each(yield func(Answer) bool) {
 	for a := range s.Answers(context.Background()) {
 		for id, address := range s.members {
-			if address == a.Address && !yield(Answer{ID: id, Address: address, Status: a.Status, Err: a.Err, ClockAhead: a.ClockAhead, Took: a.Took}) {
+			if address == a.Address && !yield(Answer{ID: id, Address: address, Status: a.Status, Err: a.Err, Waiting: a.List.Waiting, ClockAhead: a.ClockAhead, Took: a.Took}) {
 				return
 			}
 		}

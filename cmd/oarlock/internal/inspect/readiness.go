@@ -267,6 +267,8 @@ func (r Readiness) checkMember(ctx context.Context, at *LeaderReport, m raft.Mem
 		switch reason, detail := obstacle(group, r.targetArgs(at.Group.Group)); {
 		case status.Stopping:
 			return notReady("is stopping, but still answers", "")
+		case status.Store.IsZero() && open && !group.Born:
+			return notReady("has no store yet", ": %s", strings.Join(status.Troubles, "; "))
 		case status.Store != m.Store:
 			return notReady("runs on the wrong store", ": %s, but the membership lists %s; check its data directory, or, "+
 				"if its disk was lost, run `oarlock member replace %s %d`", status.Store, m.Store, r.targetArgs(at.Group.Group), m.ID)

@@ -1,0 +1,29 @@
+package launch
+
+import (
+	"fmt"
+	"strconv"
+	"strings"
+
+	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// ParseMembers reads a list such as "1@10.0.0.1:4501,2@10.0.0.2:4501". Run checks the members against each other.
+func ParseMembers(list string) ([]raft.Member, error) {
+	var members []raft.Member
+	for item := range strings.SplitSeq(list, ",") {
+		item = strings.TrimSpace(item)
+		number, address, found := strings.Cut(item, "@")
+		id, err := strconv.ParseUint(number, 10, 64)
+		if !found || err != nil || id == 0 {
+			return nil, fmt.Errorf("oarlock: member %q is not ID@HOST:PORT with an id of 1 or more; "+
+				"write a list such as 1@10.0.0.1:4501,2@10.0.0.2:4501", item)
+		}
+		if err := config.CheckAddress(address); err != nil {
+			return nil, fmt.Errorf("oarlock: member %d: %w", id, err)
+		}
+		members = append(members, raft.Member{ID: raft.ServerID(id), Address: address})
+	}
+	return members, nil
+}
