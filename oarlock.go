@@ -10,10 +10,12 @@
 //		s.Counts[a.Word]++
 //		return total{s.Counts[a.Word]}, nil
 //	}).Named("words").Strict()
-//	node, err := oarlock.Open("cluster.toml", 1, words.New())
+//	members, err := oarlock.ParseMembers("1@127.0.0.1:4501,2@127.0.0.1:4502,3@127.0.0.1:4503")
+//	node, err := oarlock.Run(ctx, oarlock.Options{Cluster: "words", ID: 1, Dir: "data/1", Machine: words.New()}, members...)
 //	result, err := words.Propose(ctx, node, add{"hello"})
 //
-// Start a node with [Open] from the file that `oarlock init` writes, or without a file with [Create], [Join] and [Start].
+// Call [Run] at every start, with the same members on all servers. The other ways to start are [Open], from the file that
+// `oarlock init` writes, and the separate calls [Create], [Join] and [Start].
 //
 // # State machines
 //

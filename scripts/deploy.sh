@@ -56,6 +56,11 @@ if command -v systemd-analyze >/dev/null 2>&1; then
 else
 	skip "systemd: no systemd-analyze (Debian: apt install systemd)"
 fi
+if docker compose version >/dev/null 2>&1; then
+	part "Compose: the file is valid" docker compose -f deploy/compose/compose.yaml config
+else
+	skip "Compose: no docker compose"
+fi
 for script in deploy/container/start.sh deploy/kubernetes/*.sh; do
 	part "shell: $script can be parsed" sh -n "$script"
 done

@@ -77,15 +77,16 @@ new_module() { # new_module NAME: the program comes from standard input
 # is closed. The timeout only ends a server that hangs.
 three_servers() {
 	block README.md "## A program" 1 | sed 's/ *#.*//' >"$work/commands"
-	{ read -r init && read -r run; } <"$work/commands" || fail "README.md does not say how to start the servers"
-	$init --port "${PORT:-4681}" || fail "README.md: $init"
+	read -r run <"$work/commands" || fail "README.md does not say how to start the servers"
+	port=${PORT:-4681}
+	members=1@127.0.0.1:$port,2@127.0.0.1:$((port + 1)),3@127.0.0.1:$((port + 2))
 	run=${run% 1}
 	$run 1 -h 2>usage || fail "README.md: $run 1: $(cat usage)" # This compiles the program once for all three.
 	mkfifo running answers.1 answers.2 answers.3 || exit 1
 	servers=
 	for id in 1 2 3; do
 		# shellcheck disable=SC2086
-		{ echo hello && cat; } <running | timeout 600 $run "$id" >"answers.$id" 2>"log.$id" &
+		{ echo hello && cat; } <running | timeout 600 $run "$id" -members "$members" >"answers.$id" 2>"log.$id" &
 		servers="$servers $!"
 	done
 	exec 4>running 5<answers.1 6<answers.2 7<answers.3

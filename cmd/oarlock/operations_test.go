@@ -23,21 +23,24 @@ const longerTimeouts = `sed -e 's/^# election_timeout_min.*/election_timeout_min
 grep -q '^election_timeout_max' cluster.toml
 `
 
-// threeServersLink marks a page whose examples need the cluster that the first two blocks of operations.md start.
-const threeServersLink = "[three local servers](operations.md#start-three-servers)"
+// longerTimeoutFlags does the same for servers that start from a list.
+const longerTimeoutFlags = " --set timing.election_timeout_min=1s --set timing.election_timeout_max=1500ms"
+
+// threeServersLink marks a page whose examples need the cluster that the first two blocks of starting.md start.
+const threeServersLink = "[three local servers](starting.md#start-from-a-file)"
 
 // Each page runs alone in an empty directory, so a page cannot depend on the commands of another.
 func TestCommandsOfTheOperatorPagesPrintWhatThePagesShow(t *testing.T) {
 	slowtest.Mark(t)
 	t.Parallel()
 	port := testPorts(t, 12)
-	for _, name := range []string{"operations", "membership", "lost-disk", "backup", "archive", "recovery", "tls", "scripting", "logging"} {
+	for _, name := range []string{"operations", "starting", "membership", "lost-disk", "backup", "archive", "recovery", "tls", "scripting", "logging"} {
 		t.Run(name, func(t *testing.T) {
 			page := readPage(t, name, port)
 			blocks := shellBlock.FindAllStringSubmatch(page, -1)
 			require.NotEmpty(t, blocks)
 			if strings.Contains(page, threeServersLink) {
-				blocks = append(shellBlock.FindAllStringSubmatch(readPage(t, "operations", port), 2), blocks...)
+				blocks = append(shellBlock.FindAllStringSubmatch(readPage(t, "starting", port), 2), blocks...)
 			}
 			runBlocks(t, blocks)
 		})
@@ -65,7 +68,7 @@ func runBlocks(t *testing.T, blocks [][]string) {
 	dir := t.TempDir()
 	script := "cd '" + dir + "'\ntrap 'jobs -p >jobs; kill -9 $(cat jobs) 2>/dev/null || true; wait' EXIT\ntrap 'exit 1' TERM\nset -eu\n"
 	for i, b := range blocks {
-		script += fmt.Sprintf("echo '=== %d'\n%s", i, b[1])
+		script += fmt.Sprintf("echo '=== %d'\n%s", i, strings.ReplaceAll(b[1], " --members $members", " --members $members"+longerTimeoutFlags))
 		if strings.HasPrefix(b[1], "oarlock init cluster.toml") { // The test machine may be small and busy.
 			script += longerTimeouts
 		}

@@ -38,12 +38,8 @@ func (c *counter) Restore(snapshot io.Reader) error {
 
 func (*counter) Application() (name, version string) { return "counter", "1" }
 
-func start(ctx context.Context, id oarlock.ServerID, dir, address string, peers ...string) (*oarlock.Node, error) {
-	o := oarlock.Options{Cluster: "counters", ID: id, Dir: dir, Address: address, Machine: &counter{}}
-	if len(peers) == 0 {
-		return oarlock.Create(o) // Only once, on the first server. Later, call Start or Join.
-	}
-	return oarlock.Join(ctx, o, peers...)
+func start(ctx context.Context, id oarlock.ServerID, dir string, members ...oarlock.Member) (*oarlock.Node, error) {
+	return oarlock.Run(ctx, oarlock.Options{Cluster: "counters", ID: id, Dir: dir, Machine: &counter{}}, members...)
 }
 
 func addRemotely(ctx context.Context, servers ...string) ([]byte, error) {

@@ -30,14 +30,21 @@ func TestGuideCodeRunsOnThreeServers(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
 	port := exampletest.FreePorts(t, 3)
-	var nodes []*oarlock.Node
+	var members []oarlock.Member
 	var addresses []string
 	for i := range 3 {
-		address := fmt.Sprint("127.0.0.1:", port+i)
-		node, err := start(ctx, oarlock.ServerID(i+1), t.TempDir(), address, addresses...)
+		addresses = append(addresses, fmt.Sprint("127.0.0.1:", port+i))
+		members = append(members, oarlock.Member{ID: oarlock.ServerID(i + 1), Address: addresses[i]})
+	}
+	var nodes []*oarlock.Node
+	for _, m := range members {
+		node, err := start(ctx, m.ID, t.TempDir(), members...)
 		require.NoError(t, err)
 		t.Cleanup(func() { require.NoError(t, node.Close()) })
-		nodes, addresses = append(nodes, node), append(addresses, address)
+		nodes = append(nodes, node)
+	}
+	for _, node := range nodes {
+		require.NoError(t, node.WaitReady(ctx))
 	}
 	value, err := nodes[2].Propose(ctx, []byte("41"))
 	require.NoError(t, err)

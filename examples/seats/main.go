@@ -17,10 +17,18 @@ import (
 )
 
 func main() {
-	id := flag.Uint64("id", 1, "this server's id in cluster.toml")
+	id := flag.Uint64("id", 1, "this server's id")
+	list := flag.String("members", "1@127.0.0.1:4501,2@127.0.0.1:4502,3@127.0.0.1:4503", "all servers")
+	insecure := flag.Bool("insecure", false, "accept other machines without TLS")
 	address := flag.String("http", "127.0.0.1:8001", "address of the HTTP service")
 	flag.Parse()
-	node, err := oarlock.Open("cluster.toml", oarlock.ServerID(*id), seats.New())
+	members, err := oarlock.ParseMembers(*list)
+	if err != nil {
+		log.Fatal(err)
+	}
+	node, err := oarlock.Run(context.Background(), oarlock.Options{
+		Cluster: "seats", ID: oarlock.ServerID(*id), Dir: fmt.Sprint("data/", *id), Machine: seats.New(), Insecure: *insecure,
+	}, members...)
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -33,7 +41,7 @@ func main() {
 	signal.Notify(stop, os.Interrupt, syscall.SIGTERM)
 	select {
 	case <-stop:
-	case <-node.Done(): // The node stops if its disk or its state machine fails.
+	case <-node.Done(): // The node stops if it cannot join, or if its disk or its state machine fails.
 		log.Fatal(node.Err())
 	}
 	if err := node.Close(); err != nil { // Close transfers leadership.

@@ -17,7 +17,6 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/examples/internal/exampletest"
 )
 
@@ -36,15 +35,11 @@ func TestBookingSurvivesTheLossOfAServer(t *testing.T) {
 	require.NoError(t, err, "%s", out)
 
 	port := exampletest.FreePorts(t, 6)
-	conf, err := config.Generate(3, filepath.Join(dir, "data"), port)
-	require.NoError(t, err)
-	require.NoError(t, os.Mkdir(filepath.Join(dir, "data"), 0o700))
-	require.NoError(t, conf.Write(filepath.Join(dir, "cluster.toml")))
+	members := fmt.Sprintf("1@127.0.0.1:%d,2@127.0.0.1:%d,3@127.0.0.1:%d", port, port+1, port+2)
 	address := func(id int) string { return fmt.Sprint("127.0.0.1:", port+2+id) }
 	var servers []*exec.Cmd
-	for i, member := range conf.Members {
-		require.NoError(t, conf.Format(member.ID))
-		server := exec.Command(binary, "-id", strconv.Itoa(i+1), "-http", address(i+1))
+	for id := 1; id <= 3; id++ {
+		server := exec.Command(binary, "-id", strconv.Itoa(id), "-members", members, "-http", address(id))
 		server.Dir, server.Stderr = dir, os.Stderr
 		require.NoError(t, server.Start())
 		t.Cleanup(func() {

@@ -1,4 +1,4 @@
-// Command words counts the words that are typed into it, on as many servers as cluster.toml names.
+// Command words counts the words that are typed into it, on all servers of a list.
 package main
 
 import (
@@ -24,13 +24,19 @@ var words = oarlock.NewModel(&state{Counts: map[string]int{}}, func(s *state, _ 
 }).Named("words").Strict()
 
 func main() {
-	id := flag.Uint64("id", 1, "this server's id in cluster.toml")
+	id := flag.Uint64("id", 1, "this server's id")
+	list := flag.String("members", "1@127.0.0.1:4501,2@127.0.0.1:4502,3@127.0.0.1:4503", "all servers")
 	flag.Parse()
-	node, err := oarlock.Open("cluster.toml", oarlock.ServerID(*id), words.New())
+	members, err := oarlock.ParseMembers(*list)
 	if err != nil {
 		log.Fatal(err)
 	}
 	running, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
+	o := oarlock.Options{Cluster: "words", ID: oarlock.ServerID(*id), Dir: fmt.Sprint("data/", *id), Machine: words.New()}
+	node, err := oarlock.Run(running, o, members...)
+	if err != nil {
+		log.Fatal(err)
+	}
 	go func() {
 		defer stop()
 		word := ""
@@ -39,6 +45,10 @@ func main() {
 			fmt.Println(r.Count, err)
 		}
 	}()
-	<-running.Done()
-	fmt.Println(node.Close())
+	select {
+	case <-running.Done():
+		fmt.Println(node.Close())
+	case <-node.Done():
+		log.Fatal(node.Err())
+	}
 }

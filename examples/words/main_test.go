@@ -9,14 +9,14 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/oarlock/oarlock/config"
-	"github.com/oarlock/oarlock/examples/internal/exampletest"
+	"github.com/oarlock/oarlock/internal/testcluster"
 )
 
 // timeout is generous, because the test machine may be busy.
@@ -44,6 +44,16 @@ func TestReadmeProgramBuildsAndSurvivesTheLossOfTheLeader(t *testing.T) {
 		t.Skip("slow: make test-all runs it")
 	}
 	dir := t.TempDir()
+	server := killAndRestartLeader(t, dir, build(t, readmeProgram(t)), "-members", memberList(freeAddresses(t, 3)))
+	require.NoError(t, server.Signal(syscall.SIGTERM))
+	exit, err := server.Wait()
+	require.NoError(t, err)
+	require.True(t, exit.Success(), "the program closes its node at SIGTERM: %v", exit)
+}
+
+// build compiles a program in a module of its own, and returns the path of the executable.
+func build(t *testing.T, program string) string {
+	dir := t.TempDir()
 	checkout, err := filepath.Abs("../..")
 	require.NoError(t, err)
 	workspace := "off"
@@ -53,7 +63,7 @@ func TestReadmeProgramBuildsAndSurvivesTheLossOfTheLeader(t *testing.T) {
 		out, err := c.CombinedOutput()
 		require.NoError(t, err, "%s %v: %s", name, args, out)
 	}
-	require.NoError(t, os.WriteFile(filepath.Join(dir, "main.go"), []byte(readmeProgram(t)), 0o600))
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "main.go"), []byte(program), 0o600))
 	run("go", "mod", "init", "example.com/words")
 	run("go", "mod", "edit", "-require=github.com/oarlock/oarlock@v0.0.0", "-replace=github.com/oarlock/oarlock="+checkout)
 	run("go", "list", "-mod=mod", "-deps", ".") // resolves every dependency, as go get does
@@ -61,19 +71,24 @@ func TestReadmeProgramBuildsAndSurvivesTheLossOfTheLeader(t *testing.T) {
 	workspace = filepath.Join(dir, "go.work")
 	run("go", "work", "init", ".", checkout)
 	run("go", "build", "-mod=readonly", "-o", "words", ".")
+	return filepath.Join(dir, "words")
+}
 
-	conf, err := config.Generate(3, filepath.Join(dir, "data"), exampletest.FreePorts(t, 3))
-	require.NoError(t, err)
-	require.NoError(t, os.Mkdir(filepath.Join(dir, "data"), 0o700))
-	require.NoError(t, conf.Write(filepath.Join(dir, "cluster.toml")))
-	for _, member := range conf.Members {
-		require.NoError(t, conf.Format(member.ID))
+func freeAddresses(t *testing.T, count int) (addresses []string) {
+	port := testcluster.Ports(t, count)
+	for i := range count {
+		addresses = append(addresses, fmt.Sprint("127.0.0.1:", port+i))
 	}
-	server := killAndRestartLeader(t, dir, filepath.Join(dir, "words"))
-	require.NoError(t, server.Signal(syscall.SIGTERM))
-	exit, err := server.Wait()
-	require.NoError(t, err)
-	require.True(t, exit.Success(), "the program closes its node at SIGTERM: %v", exit)
+	return addresses
+}
+
+// memberList returns the value of the flag -members. The first address is that of server 1.
+func memberList(addresses []string) string {
+	var members []string
+	for i, address := range addresses {
+		members = append(members, fmt.Sprint(i+1, "@", address))
+	}
+	return strings.Join(members, ",")
 }
 
 func TestReadmeProgramSurvivesTheLossOfTheLeaderUnderWine(t *testing.T) {
@@ -84,18 +99,13 @@ func TestReadmeProgramSurvivesTheLossOfTheLeaderUnderWine(t *testing.T) {
 	if dir == "" {
 		t.Skip("make test-wine builds the programs for this test")
 	}
-	wine := func(args ...string) (string, error) {
-		c := exec.Command("wine", args...)
-		c.Dir = dir
-		out, err := c.CombinedOutput()
-		return string(out), err
-	}
-	out, err := wine("oarlock.exe", "init", "cluster.toml", "--port", strconv.Itoa(exampletest.FreePorts(t, 3)))
-	require.NoError(t, err, out)
-	killAndRestartLeader(t, dir, "wine", "words.exe")
-	out, err = wine("words.exe", "-id", "1")
-	require.Error(t, err, out)
-	require.Contains(t, out, "another process has it open")
+	members := memberList(freeAddresses(t, 3))
+	killAndRestartLeader(t, dir, "wine", "words.exe", "-members", members)
+	second := exec.Command("wine", "words.exe", "-members", members, "-id", "1")
+	second.Dir = dir
+	out, err := second.CombinedOutput()
+	require.Error(t, err, "%s", out)
+	require.Contains(t, string(out), "another process has it open")
 }
 
 // killAndRestartLeader starts three servers with the command line, and checks their counts after each step. They run
@@ -114,9 +124,7 @@ func killAndRestartLeader(t *testing.T, dir string, commandLine ...string) *os.P
 	}
 	proposeOnEveryServer()
 	leader := servers[1].leader(t)
-	require.NoError(t, servers[leader].process.Kill())
-	_, err := servers[leader].process.Wait()
-	require.NoError(t, err)
+	servers[leader].kill(t)
 	delete(servers, leader)
 	proposeOnEveryServer()
 	servers[leader] = start(t, dir, leader, commandLine)
@@ -130,6 +138,9 @@ type serverProcess struct {
 	in      io.Writer
 	out     chan string
 	leaders chan int // leader ids from the server's log, oldest first
+
+	mu  sync.Mutex
+	log strings.Builder
 }
 
 func start(t *testing.T, dir string, id int, commandLine []string) *serverProcess {
@@ -148,9 +159,13 @@ func start(t *testing.T, dir string, id int, commandLine []string) *serverProces
 		for lines := bufio.NewScanner(out); lines.Scan(); {
 			s.out <- lines.Text()
 		}
+		close(s.out)
 	}()
 	go func() {
 		for lines := bufio.NewScanner(log); lines.Scan(); {
+			s.mu.Lock()
+			s.log.WriteString(lines.Text() + "\n")
+			s.mu.Unlock()
 			if _, of, found := strings.Cut(lines.Text(), " leader component=server "); found {
 				if _, leader, known := strings.Cut(of, " leader="); known {
 					if n, err := strconv.Atoi(leader); err == nil {
@@ -163,15 +178,39 @@ func start(t *testing.T, dir string, id int, commandLine []string) *serverProces
 	t.Cleanup(func() {
 		_ = c.Process.Kill() // The test may have killed the process already.
 		_ = c.Wait()
+		if t.Failed() {
+			t.Logf("%s:\n%s", c, s.logged())
+		}
 	})
 	return s
+}
+
+func (s *serverProcess) logged() string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.log.String()
+}
+
+func (s *serverProcess) awaitLog(t *testing.T, text string) {
+	require.Eventually(t, func() bool { return strings.Contains(s.logged(), text) }, timeout, 10*time.Millisecond, "the log lacks %q", text)
+}
+
+func (s *serverProcess) kill(t *testing.T) {
+	require.NoError(t, s.process.Kill())
+	_, err := s.process.Wait()
+	require.NoError(t, err)
 }
 
 func (s *serverProcess) propose(t *testing.T, word string) string {
 	_, err := fmt.Fprintln(s.in, word)
 	require.NoError(t, err)
+	return s.answer(t)
+}
+
+func (s *serverProcess) answer(t *testing.T) string {
 	select {
-	case line := <-s.out:
+	case line, running := <-s.out:
+		require.True(t, running, "the program has ended")
 		return line
 	case <-time.After(timeout):
 		require.Fail(t, "no answer")
