@@ -19,7 +19,7 @@ static oar_status check_pairs(const char *const *pairs, size_t count, const char
 }
 
 static oar_status check_node_options(const oar_node_options *n) {
-    if (n->flags & ~(OAR_NODE_INSECURE | OAR_NODE_DEFAULT_GROUP_ONLY))
+    if (n->flags & ~(OAR_NODE_INSECURE | OAR_NODE_DEFAULT_GROUP_ONLY | OAR_NODE_NO_BOOTSTRAP))
         return oar_failed(OAR_ERR_FLAGS, "oar_node_options.flags (%#x) contains an unknown flag", n->flags);
     if (n->id == 0) return oar_failed(OAR_ERR_ARGUMENT, "oar_node_options.id is required");
     if (n->data_dir == NULL || *n->data_dir == 0) return oar_failed(OAR_ERR_ARGUMENT, "oar_node_options.data_dir is required");
@@ -44,6 +44,8 @@ oar_status oar_server_open_node(const oar_node_options *node, const oar_server_o
 
 /* Copies the caller's array of members. The struct_size of the first element is the array's stride. */
 static oar_status copy_members(oar_member *to, const oar_member *members, size_t count) {
+    if (count > MEMBERS_MAX || (members == NULL && count > 0))
+        return oar_failed(OAR_ERR_ARGUMENT, "member_count is %zu: either that exceeds the maximum of %d, or members is NULL", count, MEMBERS_MAX);
     for (size_t i = 0; i < count; i++) {
         const void *at = (const unsigned char *)members + i * members->struct_size;
         OAR_TRY(oar_struct_copy_in(&to[i], sizeof *to, at, "oar_member", sizeof *to));
@@ -54,12 +56,23 @@ static oar_status copy_members(oar_member *to, const oar_member *members, size_t
     return OAR_OK;
 }
 
+oar_status oar_server_run(oar_server *server, const oar_member *members, size_t member_count, uint32_t flags) {
+    OAR_ENTER();
+    oar_member copies[MEMBERS_MAX];
+    uintptr_t go;
+    if (flags & ~OAR_JOIN_REPLACE_DISK) return oar_failed(OAR_ERR_FLAGS, "flags (%#x) contains an unknown flag", flags);
+    if (member_count == 0) return oar_failed(OAR_ERR_ARGUMENT, "members is empty: list all servers, including this one");
+    OAR_TRY(copy_members(copies, members, member_count));
+    OAR_TRY(oar_server_enter_standalone(server, &go));
+    oar_status status = OAR_IN_BACKGROUND(oargo_server_run(go, copies, member_count, flags, &task));
+    oar_handle_leave(server);
+    return status;
+}
+
 oar_status oar_server_create(oar_server *server, const oar_member *members, size_t member_count) {
     OAR_ENTER();
     oar_member copies[MEMBERS_MAX];
     uintptr_t go;
-    if (member_count > MEMBERS_MAX || (members == NULL && member_count > 0))
-        return oar_failed(OAR_ERR_ARGUMENT, "member_count is %zu: either that exceeds the maximum of %d, or members is NULL", member_count, MEMBERS_MAX);
     OAR_TRY(copy_members(copies, members, member_count));
     OAR_TRY(oar_server_enter_standalone(server, &go));
     oar_status status = OAR_IN_BACKGROUND(oargo_server_create(go, copies, member_count, &task));

@@ -71,6 +71,7 @@ func oargo_server_open_node(
 		member.Settings[key] = value
 	}
 	member.Name = C.GoString(n.name)
+	member.NoBootstrap, member.InitialBackup = n.flags&C.OAR_NODE_NO_BOOTSTRAP != 0, C.GoString(n.initial_backup)
 	if n.tags != nil {
 		member.Tags = make(map[string]string)
 	}
@@ -113,13 +114,43 @@ func (s *serverBinding) createCluster(create nodeStarter) error {
 	return s.start(create)
 }
 
+// membersFromC returns the ids and addresses in a C array of members.
+func membersFromC(members *C.oar_member, count C.size_t) (list []raft.Member) {
+	for _, m := range unsafe.Slice(members, count) {
+		list = append(list, raft.Member{ID: raft.ServerID(m.id), Address: C.GoString(m.address)})
+	}
+	return list
+}
+
+//export oargo_server_run
+func oargo_server_run(h C.uintptr_t, members *C.oar_member, count C.size_t, flags C.uint32_t, task *C.struct_oar_task) {
+	runTask(task, func() error {
+		return serverOf(h).run(membersFromC(members, count), flags&C.OAR_JOIN_REPLACE_DISK != 0)
+	}, C.OAR_ERR_CONFIG)
+}
+
+// run starts the server from a list of all members. It returns while the server may still wait for the others.
+func (s *serverBinding) run(members []raft.Member, replaceDisk bool) error {
+	if s.options.Base != nil {
+		return fmt.Errorf("%w: the server was opened with a configuration; call oar_server_start", errWrongState)
+	}
+	if s.options.Cluster == "" {
+		return fmt.Errorf("%w: oar_node_options.cluster is required with a list of members", errArgument)
+	}
+	return s.start(func(o launch.Options) (*node.Node, error) {
+		o.ReplaceDisk, s.listed = replaceDisk, true
+		n, err := launch.Run(s.closing, o, members...)
+		if errors.Is(err, context.Canceled) {
+			return nil, server.ErrClosed
+		}
+		return n, err
+	})
+}
+
 //export oargo_server_create
 func oargo_server_create(h C.uintptr_t, members *C.oar_member, count C.size_t, task *C.struct_oar_task) {
 	runTask(task, func() error {
-		var initial []raft.Member
-		for _, m := range unsafe.Slice(members, count) {
-			initial = append(initial, raft.Member{ID: raft.ServerID(m.id), Address: C.GoString(m.address)})
-		}
+		initial := membersFromC(members, count)
 		return serverOf(h).createCluster(func(o launch.Options) (*node.Node, error) { return launch.Create(o, initial...) })
 	}, C.OAR_ERR_CONFIG)
 }
@@ -176,7 +207,7 @@ func (s *serverBinding) join(ctx context.Context, addresses []string, replaceDis
 func oargo_server_leave(h C.uintptr_t, timeout C.int64_t, task *C.struct_oar_task) {
 	runOnNode(h, timeout, task, C.OAR_ERR_IO, func(ctx context.Context, n *node.Node) error {
 		if err := n.Remove(ctx, n.ID()); err != nil {
-			return withCNames(err)
+			return err
 		}
 		return serverOf(h).close()
 	})
@@ -207,10 +238,14 @@ func oargo_server_client(
 
 // cAdvice replaces the Go names in the advice that package launch gives with the names in oarlock.h.
 var cAdvice = strings.NewReplacer(
+	"call Run", "call oar_server_run",
 	"call Start", "call oar_server_start",
 	"call Create or Join", "call oar_server_create or oar_server_join",
 	"call Join", "call oar_server_join",
 	"Options.ReplaceDisk", "OAR_JOIN_REPLACE_DISK",
+	"with ReplaceDisk", "with OAR_JOIN_REPLACE_DISK",
+	"Options.NoBootstrap", "OAR_NODE_NO_BOOTSTRAP",
+	"set Options.Listen", "set oar_node_options.listen",
 	"Options.Kinds", "oar_server_register_kind",
 	"Options.Cluster", "oar_node_options.cluster",
 	"Options.Settings", "oar_node_options.settings",
@@ -228,5 +263,10 @@ type rewordedError struct {
 func (e rewordedError) Error() string { return e.message }
 func (e rewordedError) Unwrap() error { return e.err }
 
-// withCNames returns err with advice that a C programmer can follow.
-func withCNames(err error) error { return rewordedError{cAdvice.Replace(err.Error()), err} }
+// withCNames returns err with advice that a C programmer can follow. It returns nil for nil.
+func withCNames(err error) error {
+	if err == nil {
+		return nil
+	}
+	return rewordedError{cAdvice.Replace(err.Error()), err}
+}

@@ -38,6 +38,7 @@ type serverBinding struct {
 	metadata      machineMetadata
 	reset         *machineReset      // empties the state machine for a log repair; nil if that is not possible
 	repairEnabled bool               // log.repair is set
+	listed        bool               // started by oar_server_run, so the node replaces its server when it gets a store
 	entries       *entryBuffer       // the C buffer for the default group's batches
 	resultCheck   *apply.ResultCheck // checks that replayed commands return the same results; nil in an oar_cluster
 	parts         hostParts
@@ -325,7 +326,7 @@ func runOnNode(h C.uintptr_t, timeout C.int64_t, task *C.struct_oar_task, otherw
 		}
 		ctx, cancel := timeoutContext(timeout)
 		defer cancel()
-		return f(ctx, n)
+		return withCNames(f(ctx, n))
 	}, otherwise)
 }
 
@@ -371,8 +372,8 @@ func stopReason(n *node.Node) error {
 	}
 }
 
-// explainClosed corrects the error of a call that failed because the node closed its server for a repair. The application
-// has not closed the server, so OAR_ERR_CLOSED would mislead it.
+// explainClosed corrects the error of a call that failed because the node closed its server, for a repair or at the end
+// of a wait for a store. The application has not closed the server, so OAR_ERR_CLOSED would mislead it.
 func (s *serverBinding) explainClosed(err error) error {
 	n := s.node.Load()
 	if n == nil || s.closing.Err() != nil || !errors.Is(err, server.ErrClosed) || errors.Is(err, server.ErrUnknown) {
@@ -381,6 +382,10 @@ func (s *serverBinding) explainClosed(err error) error {
 	switch stopErr := n.Err(); {
 	case errors.Is(stopErr, server.ErrFenced):
 		return stopErr
+	case stopErr == nil && s.listed:
+		return fmt.Errorf("%w: the server is opening a new store", server.ErrNotReady)
+	case s.listed:
+		return stopReason(n)
 	case stopErr == nil && s.repairEnabled:
 		return fmt.Errorf("%w: the server is replacing its damaged store", server.ErrNotReady)
 	}
@@ -422,7 +427,7 @@ func oargo_server_problems(h C.uintptr_t, out **C.char) (status C.oar_status) {
 	var text strings.Builder
 	oneLine := strings.NewReplacer("\n", " ", "\x00", " ")
 	for _, problem := range n.Problems() {
-		text.WriteString(oneLine.Replace(problem) + "\n")
+		text.WriteString(oneLine.Replace(cAdvice.Replace(problem)) + "\n")
 	}
 	*out = C.CString(text.String())
 	return C.OAR_OK

@@ -6,6 +6,7 @@ package main
 import "C"
 
 import (
+	"errors"
 	"fmt"
 
 	"github.com/oarlock/oarlock/monitor"
@@ -62,9 +63,13 @@ func groupFlags(st *server.GroupStatus) (flags C.uint32_t) {
 //export oargo_server_identity
 func oargo_server_identity(h C.uintptr_t, out *C.oar_identity) (status C.oar_status) {
 	defer recoverAsStatus(&status)
-	s, err := serverOf(h).currentServer()
+	n, err := serverOf(h).startedNode()
 	if err != nil {
 		return fail(err, C.OAR_ERR_ORDER)
+	}
+	s := n.Server()
+	if n.Waiting() || s != n.Server() { // The store of a waiting server is temporary, and must not be added to a cluster.
+		return fail(errors.New("the server has no store yet; call oar_server_wait_ready first"), C.OAR_ERR_NOT_READY)
 	}
 	who := s.Status().Identity
 	out.server = C.uint64_t(who.Server)

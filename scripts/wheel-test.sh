@@ -60,16 +60,15 @@ try() { # try VERSION PORT
 	version=$1
 	folder=$work/$version
 	if [ "$version" = arm64 ]; then install_emulated; else install_native; fi || fail "Python $version: pip install"
-	cp "$work/counter.py" "$folder/" && cd "$folder" || exit 1
-	"$python" counter.py init "$2" || fail "Python $version: init"
+	sed "s/:7101/:$2/; s/:7102/:$(($2 + 1))/; s/:7103/:$(($2 + 2))/" "$work/counter.py" >"$folder/counter.py" && cd "$folder" || exit 1
 	for id in 1 2 3; do
 		"$python" counter.py "$id" 2>"out.$id" &
 		echo $! >"pid.$id"
 	done
 	add 1
-	oarlock member wait cluster.toml --timeout 60s >/dev/null || fail "Python $version: the oarlock command"
+	oarlock member wait data/1/cluster.toml --timeout 60s >/dev/null || fail "Python $version: the oarlock command"
 	leader=$("$python" -c 'import oarlock
-with oarlock.Client("cluster.toml") as client: print(client.status(60)["groups"][0]["leader"])') || fail "Python $version: status"
+with oarlock.Client("data/1/cluster.toml") as client: print(client.status(60)["groups"][0]["leader"])') || fail "Python $version: status"
 	kill -9 "$(cat "pid.$leader")" || fail "Python $version: server $leader has ended before: $(cat "out.$leader")"
 	add 2
 	printf 'Python %s: ok (the leader was server %s)\n' "$("$python" -c 'import platform; print(platform.python_version(), "on", platform.machine())')" "$leader"

@@ -97,6 +97,15 @@ func (c *cluster) createRequest(count int) string {
 	return request
 }
 
+// runRequest returns the request that starts a server from the list of the given members.
+func (c *cluster) runRequest(ids ...int) string {
+	request := "run"
+	for _, id := range ids {
+		request += fmt.Sprintf(" %d=%s", id, c.address(id))
+	}
+	return request
+}
+
 // joinRequest returns the request that joins the cluster through the given member.
 func (c *cluster) joinRequest(through int) string {
 	return "join MS " + cmp.Or(c.clientAddresses[through], c.addresses[through])

@@ -175,6 +175,14 @@ func parseTimeout(word string) time.Duration {
 
 func parseID(word string) oarlock.ServerID { return oarlock.ServerID(parseNumber(word)) }
 
+func parseMembers(pairs []string) (members []oarlock.Member) {
+	for _, pair := range pairs {
+		id, address, _ := strings.Cut(pair, "=")
+		members = append(members, oarlock.Member{ID: parseID(id), Address: address})
+	}
+	return members
+}
+
 func errorKind(request string, err error) string {
 	switch {
 	case slices.Contains([]string{"add", "append", "break", "skew", "bump"}, request) && !oarlock.NotApplied(err):
@@ -201,13 +209,10 @@ func (m *goMember) optionsWithNewMachine() oarlock.Options {
 // handle executes one request and returns the words of the answer.
 func (m *goMember) handle(request string, args []string) (answer string, err error) {
 	switch request {
+	case "run":
+		m.node, err = oarlock.Run(context.Background(), m.optionsWithNewMachine(), parseMembers(args)...)
 	case "create":
-		var members []oarlock.Member
-		for _, pair := range args {
-			id, address, _ := strings.Cut(pair, "=")
-			members = append(members, oarlock.Member{ID: parseID(id), Address: address})
-		}
-		m.node, err = oarlock.Create(m.optionsWithNewMachine(), members...)
+		m.node, err = oarlock.Create(m.optionsWithNewMachine(), parseMembers(args)...)
 	case "start":
 		m.node, err = oarlock.Start(m.optionsWithNewMachine())
 	case "restore":

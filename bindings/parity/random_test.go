@@ -73,7 +73,12 @@ func TestRandomOperationsOnMixedLanguagesKeepTheCounter(t *testing.T) {
 	r.cluster = newCluster(t, func() string { launches++; return languages[launches%len(languages)] })
 	// Frequent snapshots make servers restore snapshots that another language has written.
 	r.settings = []string{"log.repair=true", "snapshots.log_bytes=1KiB", "snapshots.keep_bytes=8KiB", "program.version=2"}
-	r.create(3)
+	for _, i := range r.random.Perm(len(r.voters)) {
+		r.launch(r.voters[i]).expect(r.runRequest(r.voters...), "ok")
+	}
+	for _, id := range r.voters {
+		r.servers[id].expect("ready MS", "ok")
+	}
 	r.checkVersionsAndStates()
 	for range *stepsFlag {
 		r.deployOrHold()
@@ -178,7 +183,8 @@ func (r *randomRun) apply(operation string, target, other int) {
 	switch operation {
 	case "kill":
 		server.kill()
-		r.restart(target)
+		r.launch(target).expect(r.runRequest(r.voters...), "ok")
+		r.servers[target].expect("ready MS", "ok")
 	case "restart":
 		server.exit()
 		r.launch(target).expect(r.joinRequest(other), "ok")

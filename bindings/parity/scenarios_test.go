@@ -2,6 +2,7 @@ package parity
 
 import (
 	"fmt"
+	"os"
 	"testing"
 	"time"
 )
@@ -15,6 +16,9 @@ var scenarios = []struct {
 	certificateLifetime time.Duration
 }{
 	{"EveryMemberCanPropose", proposeOnEveryMember, 0},
+	{"OneCallServesEveryStart", runFromList, 0},
+	{"OneCallServesEveryStartWithTLS", runFromList, year},
+	{"OneCallServesEveryStartOnASharedPort", runFromListOnSharedPort, 0},
 	{"CreateAndStartDoNotSubstituteForEachOther", createThenStart, 0},
 	{"ServersJoinAndPropose", joinAndPropose, 0},
 	{"ServersJoinAndProposeWithTLS", joinAndPropose, year},
@@ -63,6 +67,31 @@ func proposeOnEveryMember(c *cluster) {
 	c.servers[2].expect("add MS 1", "ok 4")
 	c.servers[3].expect("add MS 1", "ok 5")
 	c.servers[2].await("get MS", "ok 5")
+}
+
+func runFromList(c *cluster) {
+	run := c.runRequest(1, 2, 3)
+	c.launch(3).expect(run, "ok")
+	c.launch(1).expect(run, "ok")
+	c.servers[1].expect("ready 100", "error timeout .*") // A majority of the list must not create the cluster.
+	c.servers[1].await("problems", "ok [1-9] .*"+c.address(2)+".*")
+	c.launch(2).expect(run, "ok")
+	c.servers[1].expect("add MS 5", "ok 5")
+	for id := 1; id <= 3; id++ {
+		c.servers[id].expect("ready MS", "ok")
+	}
+	c.servers[1].kill()
+	c.launch(1).expect(run, "ok")
+	c.servers[1].expect("add MS 1", "ok 6")
+	c.servers[3].kill()
+	must(c.t, os.RemoveAll(c.dataDir(3)))
+	c.launch(3).expect(run, "ok")
+	c.servers[3].expect("ready MS", "error failed .*(ReplaceDisk|REPLACE_DISK|replace_disk).*")
+}
+
+func runFromListOnSharedPort(c *cluster) {
+	c.settings = append(c.settings, "program.shared_port=true")
+	runFromList(c)
 }
 
 func createThenStart(c *cluster) {

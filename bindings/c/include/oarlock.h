@@ -1289,7 +1289,7 @@ OAR_API oar_status oar_plan_stage(const void *result, size_t result_len, uint32_
 
 /* Since ABI 1.3. Describes one server without a configuration file. All strings are copied; NULL means not set.
  * oar_server_start needs only id and data_dir, and reads the rest from the file cluster.toml in the data directory. The
- * functions that create a store write that file, and also need cluster and address. */
+ * functions that create a store write that file, and also need cluster. All but oar_server_run need address. */
 typedef struct oar_node_options {
     uint32_t struct_size;
     uint32_t flags;              /* OAR_NODE_ bits */
@@ -1309,16 +1309,37 @@ typedef struct oar_node_options {
     const char *name;
     const char *const *tags;
     size_t tag_count;
+    /* Since ABI 1.6. The path of a backup that oar_server_run starts a new cluster from. Set it on all servers, with a
+     * new cluster name. It is ignored once the cluster exists. */
+    const char *initial_backup;
 } oar_node_options;
 
 #define OAR_NODE_INSECURE 1u /* accept connections from other machines without TLS */
 /* oar_server_join and oar_server_leave change only OAR_GROUP_DEFAULT, instead of all groups. */
 #define OAR_NODE_DEFAULT_GROUP_ONLY 2u
+/* Since ABI 1.6. oar_server_run never creates a cluster, not even from initial_backup. Set it once the cluster exists:
+ * servers whose disks are all missing then wait, instead of creating an empty cluster. */
+#define OAR_NODE_NO_BOOTSTRAP 4u
 
 /* Since ABI 1.3. Like oar_server_open, but takes no configuration. No files or ports are opened until you start the
- * server with oar_server_create, oar_server_create_from_backup, oar_server_join or oar_server_start. */
+ * server with oar_server_run, oar_server_create, oar_server_create_from_backup, oar_server_join or oar_server_start. */
 OAR_API oar_status oar_server_open_node(const oar_node_options *node, const oar_server_options *options,
                                         oar_server **server);
+
+/* Since ABI 1.6. Starts a server that comes from oar_server_open_node. Call it at every start of every server, in any
+ * order. `members` lists all servers, including this one; only their id and address are used. `flags` is 0 or
+ * OAR_JOIN_REPLACE_DISK.
+ *
+ * If the data directory contains a store, the server starts from it. Otherwise the server joins the cluster that the
+ * others run. If all servers report that they have no store, and have the same list, they create the cluster. In any
+ * other case the server waits, and oar_server_problems says for whom. The list never removes a member.
+ *
+ * The function returns while the server still waits, so one thread can start several servers. Meanwhile, the calls of
+ * its client wait, calls on the server fail with a retryable status, and further groups need OAR_OPEN_AT_START.
+ * oar_server_wait_ready waits for the cluster. It and oar_server_wait_stopped report a later failure, such as:
+ *   - OAR_ERR_MEMBER_EXISTS: a member has this id and a different store. Check that the disk is mounted.
+ *   - OAR_ERR_REFUSED: this server was removed from the cluster. */
+OAR_API oar_status oar_server_run(oar_server *server, const oar_member *members, size_t member_count, uint32_t flags);
 
 /* Since ABI 1.3. Creates the store of an initial member of a new cluster, and starts the server. Call it once on each
  * initial member, with the same members; only their id and address are used. With no members, the cluster consists of
@@ -1348,8 +1369,8 @@ OAR_API oar_status oar_server_create_from_backup(oar_server *server, const char 
  *   - OAR_ERR_REFUSED: this server was removed from the cluster. */
 OAR_API oar_status oar_server_join(oar_server *server, const char *servers, uint32_t flags, int64_t timeout);
 
-/* Lets oar_server_join replace the store of the member with this id. Set it only if the old disk is lost, not if it is
- * merely unmounted: the old store must never be used again. */
+/* Lets oar_server_run or oar_server_join replace the store of the member with this id. Set it only if the old disk is
+ * lost, not if it is merely unmounted: the old store must never be used again. */
 #define OAR_JOIN_REPLACE_DISK 1u
 
 /* Since ABI 1.3. Removes this server from the cluster, and closes it. Its data directory cannot be used again. If the

@@ -111,6 +111,9 @@ static oar_status server_admin_start(void *h) {
     oar_order o = admin_request(OAR_ORDER_PLAN);
     return oar_order_start(h, &o, &out.call);
 }
+static oar_status server_run(void *h) {
+    return oar_server_run(h, &(oar_member){.struct_size = sizeof(oar_member), .id = 1, .address = "127.0.0.1:1"}, 1, 0);
+}
 static oar_status server_create(void *h) { return oar_server_create(h, NULL, 0); }
 static oar_status server_from_backup(void *h) { return oar_server_create_from_backup(h, "none"); }
 static oar_status server_join(void *h) { return oar_server_join(h, "127.0.0.1:1", 0, 0); }
@@ -128,7 +131,7 @@ static oar_status server_erase_group(void *h) { return oar_server_erase_group(h,
 static const handle_function server_functions[] = {
     server_close_group, server_erase_group,
     server_indexed, server_feed, server_profile, server_accept,
-    server_create, server_from_backup, server_join, server_leave, server_client, server_problems, server_leading,
+    server_run, server_create, server_from_backup, server_join, server_leave, server_client, server_problems, server_leading,
     server_deposed, server_identity, server_barrier_at, server_change, server_plan, server_members, server_transfer,
     server_step, server_admin_async, server_admin_queued, server_admin_start, server_start, server_ready,
     server_stopped, server_close, server_info, server_json, server_snapshot, server_propose, server_query,

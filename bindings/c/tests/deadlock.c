@@ -47,6 +47,7 @@ static void check_blocking_calls_fail(oar_server *s) {
     REFUSED(oar_session_close(s, 0, 1, OAR_FOREVER));
     REFUSED(oar_server_start(s));
     oar_client *new_client;
+    REFUSED(oar_server_run(s, &(oar_member){.struct_size = sizeof(oar_member), .id = 1, .address = "127.0.0.1:1"}, 1, 0));
     REFUSED(oar_server_create(s, NULL, 0));
     REFUSED(oar_server_create_from_backup(s, "none"));
     REFUSED(oar_server_join(s, "127.0.0.1:1", 0, 0));

@@ -116,6 +116,7 @@ static void call_server_functions(void) {
     FORKED(oar_order_start(server, &order, &call));
     oar_client *new_client;
     FORKED(oar_server_open_node(NULL, &o, &s));
+    FORKED(oar_server_run(server, NULL, 0, 0));
     FORKED(oar_server_create(server, NULL, 0));
     FORKED(oar_server_create_from_backup(server, "none"));
     FORKED(oar_server_join(server, "127.0.0.1:1", 0, 0));

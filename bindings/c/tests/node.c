@@ -240,6 +240,85 @@ static void lost_disk_is_replaced_only_on_request(void) {
     free_members();
 }
 
+/* Starts a member from the list of all members, which also supplies its address. */
+static void run_member(int i, oar_node_options n, uint32_t flags) {
+    oar_member list[N];
+    for (int k = 0; k < N; k++) OAR_INIT(&list[k]), list[k].id = (uint64_t)k + 1, list[k].address = members[k].address;
+    n.address = NULL;
+    OK(oar_server_run(open_with(i, n, &machine_full), list, N, flags));
+    attach(i);
+}
+
+static void run_members(void) {
+    for (int i = N - 1; i >= 0; i--) run_member(i, node_options(i), 0);
+    for (int i = 0; i < N; i++) OK(oar_server_wait_ready(members[i].server, WAIT_MAX));
+}
+
+static void one_call_creates_and_restarts_a_cluster(void) {
+    assign_addresses();
+    for (long sum = 1; sum <= 2; sum++) {
+        run_members();
+        CHECK(increment_through(0) == sum && read_through(2) == sum);
+        free_members();
+    }
+}
+
+static void one_call_replaces_a_lost_disk_only_on_request(void) {
+    assign_addresses();
+    run_members();
+    CHECK(increment_through(0) == 1);
+    free_member(2);
+    CHECK(system("rm -r data/3") == 0);
+    run_member(2, node_options(2), 0);
+    FAILS_WITH(oar_server_wait_ready(members[2].server, WAIT_MAX), OAR_ERR_MEMBER_EXISTS, "OAR_JOIN_REPLACE_DISK");
+    FAILS_WITH(oar_server_wait_stopped(members[2].server, WAIT_MAX), OAR_ERR_MEMBER_EXISTS, "OAR_JOIN_REPLACE_DISK");
+    IS(oar_propose(members[2].server, NULL, "+1", 2, WAIT_MAX, NULL, NULL), OAR_ERR_MEMBER_EXISTS);
+    CHECK(access("data/3/log", F_OK) != 0);
+    free_member(2);
+    run_member(2, node_options(2), OAR_JOIN_REPLACE_DISK);
+    OK(oar_server_wait_ready(members[2].server, WAIT_MAX));
+    CHECK(GET(members[2].machine.sum) == 1);
+    free_members();
+}
+
+static void one_call_starts_three_servers_from_a_backup(void) {
+    assign_addresses();
+    run_members();
+    CHECK(increment_through(0) == 1);
+    OK(oar_client_backup(members[0].client, "one.backup", WAIT_MAX));
+    free_members();
+    CHECK(system("rm -r data") == 0);
+    for (long sum = 2; sum < 2 + 2 * N;) { /* The second start ignores the backup. */
+        for (int i = 0; i < N; i++) {
+            oar_node_options n = node_options(i);
+            n.cluster = "restored sums", n.initial_backup = "one.backup";
+            run_member(i, n, 0);
+        }
+        for (int i = 0; i < N; i++) CHECK(increment_through(i) == sum++);
+        free_members();
+    }
+}
+
+static void one_call_creates_no_cluster_if_that_is_forbidden(void) {
+    assign_addresses();
+    for (int i = 0; i < N; i++) {
+        oar_node_options n = node_options(i);
+        n.flags = OAR_NODE_NO_BOOTSTRAP;
+        run_member(i, n, 0);
+    }
+    EVENTUALLY(has_problem(0, "OAR_NODE_NO_BOOTSTRAP"));
+    IS(oar_server_wait_ready(members[0].server, 0), OAR_ERR_TIMEOUT);
+    oar_identity who;
+    oar_query_options stale;
+    OAR_INIT(&who), OAR_INIT(&stale);
+    stale.consistency = OAR_STALE;
+    IS(oar_server_identity(members[0].server, &who), OAR_ERR_NOT_READY);
+    CHECK(oar_status_class(oar_propose(members[0].server, NULL, "+1", 2, WAIT_MAX, NULL, NULL)) & OAR_CLASS_RETRYABLE);
+    CHECK(oar_status_class(oar_query(members[0].server, &stale, NULL, 0, WAIT_MAX, NULL, NULL)) & OAR_CLASS_RETRYABLE);
+    CHECK(access("data/1/log", F_OK) != 0);
+    free_members();
+}
+
 static char silent_address[32];
 
 static void *join_silent_cluster(void *unused) {
@@ -402,7 +481,7 @@ static void invalid_arguments_change_nothing(void) {
     IS(oar_server_open_node(&n, &o, NULL), OAR_ERR_ARGUMENT);
     n = good, n.struct_size = 8;
     IS(oar_server_open_node(&n, &o, &server), OAR_ERR_STRUCT_SIZE);
-    n = good, n.flags = 4;
+    n = good, n.flags = 1u << 31;
     IS(oar_server_open_node(&n, &o, &server), OAR_ERR_FLAGS);
     n = good, n.id = 0;
     FAILS_WITH(oar_server_open_node(&n, &o, &server), OAR_ERR_ARGUMENT, ".id");
@@ -415,7 +494,13 @@ static void invalid_arguments_change_nothing(void) {
     n = good, n.cluster = NULL;
     FAILS_WITH(oar_server_create(open_with(1, n, &machine_plain), NULL, 0), OAR_ERR_ARGUMENT, "oar_node_options.cluster");
     FAILS_WITH(oar_server_join(members[1].server, "127.0.0.1:1", 0, 0), OAR_ERR_ARGUMENT, "oar_node_options.cluster");
+    const oar_member first = {.struct_size = sizeof first, .id = 1, .address = members[0].address};
+    FAILS_WITH(oar_server_run(members[1].server, &first, 1, 0), OAR_ERR_ARGUMENT, "oar_node_options.cluster");
     server = open_member(2);
+    IS(oar_server_run(server, NULL, 0, 0), OAR_ERR_ARGUMENT);
+    IS(oar_server_run(server, NULL, 1, 0), OAR_ERR_ARGUMENT);
+    IS(oar_server_run(server, &first, 1, 2), OAR_ERR_FLAGS);
+    FAILS_WITH(oar_server_run(server, &first, 1, 0), OAR_ERR_CONFIG, "server 3");
     IS(oar_server_create(server, NULL, 1), OAR_ERR_ARGUMENT);
     IS(oar_server_create(server, &initial, 1), OAR_ERR_ARGUMENT);
     initial.id = 1, initial.address = members[0].address;
@@ -445,6 +530,8 @@ static void configured_server_can_join_but_not_create(void) {
         members[i].server = open_server(config, (uint64_t)i + 1, &machine_full, &members[i].machine);
     }
     FAILS_WITH(oar_server_create(members[1].server, NULL, 0), OAR_ERR_ORDER, "oar_server_format");
+    const oar_member second = {.struct_size = sizeof second, .id = 2, .address = "127.0.0.1:1"};
+    FAILS_WITH(oar_server_run(members[1].server, &second, 1, 0), OAR_ERR_ORDER, "oar_server_start");
     OK(oar_server_start(members[0].server));
     OK(oar_config_value(config, "member.1.address", &first_address));
     OK(oar_server_join(members[1].server, first_address, 0, WAIT_MAX));
@@ -460,6 +547,10 @@ const struct test node_tests[] = {
     TEST(node, removed_server_cannot_join_again),
     TEST(node, failed_create_can_be_continued),
     TEST(node, lost_disk_is_replaced_only_on_request),
+    TEST(node, one_call_creates_and_restarts_a_cluster),
+    TEST(node, one_call_replaces_a_lost_disk_only_on_request),
+    TEST(node, one_call_starts_three_servers_from_a_backup),
+    TEST(node, one_call_creates_no_cluster_if_that_is_forbidden),
     TEST(node, join_covers_or_reports_every_group),
     TEST(node, join_ends_at_timeout_or_close),
     TEST(node, backup_creates_a_new_cluster),

@@ -1,8 +1,8 @@
 #!/bin/sh
 # Runs the counters from the docs on three processes. One process is killed, the counter keeps working, the restarted
-# process catches up, and a backup becomes a new cluster. `readme.sh c` and `readme.sh cpp` extract the program from the
-# README. With `rust`, `node` or `java`, it runs an example. PORT is the first of three ports.
-# `readme.sh c` first runs the code under "A node" in the README.
+# process catches up, and a backup is taken. `readme.sh c` and `readme.sh cpp` extract the program from the README, which
+# needs no file. With `rust`, `node` or `java`, it runs an example, and also restores the backup. PORT is the first of
+# three ports. `readme.sh c` first runs the code under "Other ways to start" in docs/c-clusters.md.
 cd "$(dirname "$0")/../../.." || exit 1
 lib=$PWD/build/lib
 work=$(mktemp -d) || exit 1
@@ -19,18 +19,19 @@ need() { # need WHAT WHERE-FROM COMMAND...: without it, the test is skipped
 # The examples' timeout of ten seconds is too short for a busy test machine.
 patient() { sed 's/10 [*] OAR_SECOND/60 * OAR_SECOND/; s/10 [*] SECOND/60 * SECOND/; s/10 [*] Oarlock/60 * Oarlock/; s/10s/60s/' "$@"; }
 printed() { # prints the program in a README
-	awk -v "fence=\`\`\`$language" '$0 == fence { on = 1; next } /^```$/ && on { exit } on' "bindings/$language/README.md" | patient >"$1"
+	awk -v "fence=\`\`\`$language" '$0 == fence { on = 1; next } /^```$/ && on { exit } on' "bindings/$language/README.md" |
+		sed "s/:7101/:$port/g; s/:7102/:$((port + 1))/g; s/:7103/:$((port + 2))/g" | patient >"$1"
 	lines=$(wc -l <"$1")
 	[ "$lines" -ge 30 ] && [ "$lines" -le 75 ] || fail "the program has $lines lines, not 30 to 75"
 }
 linked() { # linked COMPILER ARGUMENTS...
 	"$@" -Wall -Wextra -Werror -Ibindings/c/include -Ibindings/cpp/include -L"$lib" -loarlock "-Wl,-rpath,$lib" || fail "it does not compile"
 }
-first_node() { # prints counter.c with the first code under "A node" as its main function
+first_node() { # prints counter.c with the first code under "Other ways to start" as its main function
 	sed '/^static volatile sig_atomic_t/,$d' "$work/counter.c"
 	echo 'int main(void) { static long counter;'
 	sed -n '/oar_state_machine machine =/,/};/p' "$work/counter.c"
-	awk '$0 == "## A node" { on = 1 } on && /^    / { code = 1; print } code && /^[^ ]/ { exit }' bindings/c/README.md |
+	awk '$0 == "## Other ways to start" { on = 1 } on && /^    / { code = 1; print } code && /^[^ ]/ { exit }' docs/c-clusters.md |
 		sed "s/:7101/:$port/" | patient
 	echo '}'
 }
@@ -70,20 +71,30 @@ java)
 	;;
 esac
 cp build/bin/oarlock "$work/oarlock" && cd "$work" || exit 1
-./oarlock init cluster.toml --port "$port" >out.init 2>&1 || fail "oarlock init"
+case $language in
+c | cpp) file='' ;;
+*)
+	file=cluster.toml
+	./oarlock init "$file" --port "$port" >out.init 2>&1 || fail "oarlock init"
+	;;
+esac
 
 start() { # start ID
-	./counter cluster.toml "$1" >"out.$1" 2>&1 &
+	if [ -n "$file" ]; then
+		./counter "$file" "$1" >"out.$1" 2>&1 &
+	else
+		./counter "$1" "data/$1" >"out.$1" 2>&1 &
+	fi
 	echo $! >"pid.$1"
 }
 
 add() { # add N EXPECTED: the client may have to wait for a leader
-	got=$(./counter cluster.toml add "$1" 2>out.client) || fail "add $1: $(cat out.client)"
+	got=$(./counter ${file:+"$file"} add "$1" 2>out.client) || fail "add $1: $(cat out.client)"
 	[ "$got" = "$2" ] || fail "add $1 gave $got, not $2"
 }
 
 leader() { # prints the leader's id, or 1 if there is none
-	id=$(./oarlock status cluster.toml 2>/dev/null | awk '$4 == "leader" { print $1; exit }')
+	id=$(./oarlock status "${file:-data/1/cluster.toml}" 2>/dev/null | awk '$4 == "leader" { print $1; exit }')
 	echo "${id:-1}"
 }
 
@@ -107,11 +118,14 @@ for id in 1 2 3; do
 done
 echo "$language: it comes back and catches up"
 
-timeout 120 ./oarlock backup cluster.toml saved >out.backup 2>&1 || fail "oarlock backup"
+timeout 120 ./oarlock backup "${file:-data/$first/cluster.toml}" saved >out.backup 2>&1 || fail "oarlock backup"
+if [ -z "$file" ]; then
+	kill "$(cat "pid.$first")" && wait "$(cat "pid.$first")" || fail "SIGTERM has not closed the server"
+	exit 0
+fi
 kill -9 $(cat pid.*) 2>/dev/null
 wait 2>/dev/null
 mkdir new && ./oarlock init new/cluster.toml --port "$port" --from-backup saved >out.new 2>&1 || fail "oarlock init --from-backup"
 rm -rf data cluster.toml && mv new/* . && start 1
 add 1 21
 echo "$language: a new cluster begins with the backup"
-case $language in c | cpp) kill "$(cat pid.1)" && wait "$(cat pid.1)" || fail "SIGTERM has not closed the server" ;; esac

@@ -39,6 +39,11 @@ template <class F> static oarlock::Error expect_error(F &&run, oar_status status
 }
 static bool has(const std::string &text, const std::string &part) { return text.find(part) != std::string::npos; }
 
+template <class F> static void wait_while(F &&condition) {
+    const auto end = std::chrono::steady_clock::now() + wait_max;
+    for (; condition(); std::this_thread::sleep_for(5ms)) CHECK(std::chrono::steady_clock::now() < end);
+}
+
 /* Counts words. A command is a word, except that "throw" and "odd" throw an exception. */
 class Words : public oarlock::StateMachine {
   public:
@@ -421,6 +426,47 @@ static void cluster_grows_and_shrinks() {
     CHECK(oarlock::Server::create_from_backup(restored, words(), "one.backup").client().query("a", wait_max) == "3");
 }
 
+static void one_call_serves_every_start() {
+    std::map<std::uint64_t, std::string> members;
+    for (std::uint64_t id = 1; id <= 3; id++) members[id] = node_options(id).address;
+    oarlock::NodeOptions node{"words"};
+    std::vector<oarlock::Server> servers;
+    const auto run = [&](std::uint64_t id) {
+        node.id = id, node.data_dir = node.cluster + "/" + std::to_string(id);
+        return oarlock::Server::run(node, words(), members);
+    };
+    const auto restart_all = [&] {
+        servers.clear();
+        for (std::uint64_t id = 1; id <= 3; id++) servers.push_back(run(id));
+        for (oarlock::Server &server : servers) server.wait_ready(wait_max);
+    };
+    for (const char *count : {"1", "2"}) {
+        restart_all();
+        CHECK(servers[2].client().propose("a", wait_max) == count);
+    }
+
+    servers.pop_back();
+    std::filesystem::remove_all("words/3");
+    CHECK(has(expect_error([&] { run(3).wait_ready(wait_max); }, OAR_ERR_MEMBER_EXISTS).what(), "NodeOptions::replace_disk"));
+    node.replace_disk = true;
+    servers.push_back(run(3));
+    servers[2].wait_ready(wait_max);
+    servers[2].client().backup("one.backup", wait_max);
+
+    node.cluster = "restored", node.initial_backup = "one.backup", node.replace_disk = false;
+    restart_all();
+    CHECK(servers[1].client().propose("a", wait_max) == "3");
+
+    servers.clear();
+    members = {{1, members[1]}};
+    node.cluster = "forbidden", node.no_bootstrap = true;
+    const oarlock::Server waiting = run(1);
+    wait_while([&] {
+        const auto problems = waiting.problems();
+        return problems.empty() || !has(problems[0], "NodeOptions::no_bootstrap");
+    });
+}
+
 static void work_runs_once_in_each_term() {
     auto server = oarlock::Server::create(node_options(1), words());
     std::vector<std::uint64_t> terms;
@@ -439,11 +485,6 @@ static void work_runs_once_in_each_term() {
 }
 
 /* ---- Upgrades and state checks ------------------------------------------------------------------------------------- */
-
-template <class F> static void wait_while(F &&condition) {
-    const auto end = std::chrono::steady_clock::now() + wait_max;
-    for (; condition(); std::this_thread::sleep_for(5ms)) CHECK(std::chrono::steady_clock::now() < end);
-}
 
 /* Version 2 doubles every count. */
 class NewWords : public Words, public oarlock::Versioned, public oarlock::Typed, public oarlock::Admitter {
@@ -567,6 +608,7 @@ int main(int argc, char **argv) {
         TEST(checks_find_a_broken_machine),
         TEST(custom_database_and_network_work),
         TEST(cluster_grows_and_shrinks),
+        TEST(one_call_serves_every_start),
         TEST(work_runs_once_in_each_term),
         TEST(rolling_upgrade_migrates_and_renames),
         TEST(durable_machine_migrates_once),

@@ -247,14 +247,24 @@ static size_t word_count;
 static uint64_t number(size_t i) { return i < word_count ? strtoull(words[i], NULL, 10) : 0; }
 static int64_t timeout(void) { return (int64_t)number(1) * OAR_MILLISECOND; }
 
-static oar_status create(void) {
-    oar_member members[WORDS_MAX];
+static void parse_members(oar_member *members) {
     for (size_t i = 1; i < word_count; i++) {
         char *equals;
         OAR_INIT(&members[i - 1]);
         members[i - 1].id = strtoull(words[i], &equals, 10);
         members[i - 1].address = *equals == '=' ? equals + 1 : NULL;
     }
+}
+
+static oar_status run_from_list(void) {
+    oar_member members[WORDS_MAX];
+    parse_members(members);
+    return oar_server_run(server, members, word_count - 1, 0);
+}
+
+static oar_status create(void) {
+    oar_member members[WORDS_MAX];
+    parse_members(members);
     return oar_server_create(server, members, word_count - 1);
 }
 
@@ -484,7 +494,8 @@ static oar_status close_client_after(oar_status status) { return status == OAR_O
 static bool is(const char *request) { return word_count > 0 && strcmp(words[0], request) == 0; }
 
 static void answer(void) {
-    if (is("create")) open_and_run(create);
+    if (is("run")) open_and_run(run_from_list);
+    else if (is("create")) open_and_run(create);
     else if (is("join")) open_and_run(join);
     else if (is("start")) open_and_run(start);
     else if (is("restore")) open_and_run(create_from_backup);

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import dataclasses
 import logging
 import socket
 import sys
@@ -165,6 +166,11 @@ class Program:
         except oarlock.FeedAhead:
             return "ahead"
         return f"{item.index} {item.command.decode()}"
+
+    def do_run(self, *pairs: str) -> None:
+        members = {int(member): address for member, _, address in (pair.partition("=") for pair in pairs)}
+        self.options = dataclasses.replace(self.options, members=members)
+        self.new_node().start()
 
     def do_create(self, *members: str) -> None:
         pairs = (member.split("=") for member in members)

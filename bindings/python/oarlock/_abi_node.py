@@ -10,6 +10,7 @@ from ._abi_types import HANDLE, HANDLE_OUT, TEXT_OUT, ClientOptions, ServerOptio
 
 NODE_INSECURE = 1
 NODE_DEFAULT_GROUP_ONLY = 2
+NODE_NO_BOOTSTRAP = 4
 JOIN_REPLACE_DISK = 1
 
 OWNER_UNDECIDED = 0
@@ -25,7 +26,7 @@ class NodeOptionsStruct(SizedStruct):
             "client_address text, tls_certificate text, tls_key text, tls_authorities text"
         ),
         ("settings", POINTER(c_char_p)),
-        *struct_fields("setting_count size, name text, tags texts, tag_count size"),
+        *struct_fields("setting_count size, name text, tags texts, tag_count size, initial_backup text"),
     ]
 
 
@@ -48,6 +49,7 @@ def new_owner() -> tuple[Any, Any]:
 
 FUNCTIONS: dict[str, tuple[Any, tuple[Any, ...]]] = {
     "oar_server_open_node": (c_int32, (POINTER(NodeOptionsStruct), POINTER(ServerOptions), HANDLE_OUT)),
+    "oar_server_run": (c_int32, (HANDLE, POINTER(MemberStruct), c_size_t, c_uint32)),
     "oar_server_create": (c_int32, (HANDLE, POINTER(MemberStruct), c_size_t)),
     "oar_server_create_from_backup": (c_int32, (HANDLE, c_char_p)),
     "oar_server_join": (c_int32, (HANDLE, c_char_p, c_uint32, c_int64)),

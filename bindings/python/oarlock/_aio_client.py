@@ -416,7 +416,7 @@ class _ShardClient(Client):
 class Node(Client):
     """A cluster member for asyncio programs. It takes the same arguments as ``oarlock.Node``::
 
-        async with await oarlock.aio.Node(options, 2, Counter()).join(["10.0.0.1:7101"]) as node:
+        async with oarlock.aio.Node(options, 2, Counter()) as node:
             await node.propose(b"1", timeout=10)
 
     The state machine still runs on a thread of its own. Cancelling a start closes the node.
@@ -434,7 +434,7 @@ class Node(Client):
         return self._client.server
 
     async def start(self) -> Node:
-        """Starts the server from its existing store."""
+        """Starts the server. See ``oarlock.Node.start``."""
         return await self._start(self._client.start)
 
     async def create(self, members: Iterable[Member] = ()) -> Node:

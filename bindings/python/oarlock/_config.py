@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, Optional, Union
 
@@ -141,8 +141,12 @@ class TLS(NamedTuple):
 class NodeOptions:
     """Describes one server without a configuration file. Pass it wherever ``Node`` or ``Server`` takes a Config.
 
-    ``Node.create``, ``join`` and ``create_from_backup`` need ``cluster`` and ``address``, and record the options in the
-    data directory. ``start`` needs only ``data_dir``.
+    With ``cluster`` and ``members``, the same options serve every start, including the first::
+
+        oarlock.NodeOptions("data", cluster="shop", members={1: "a:7101", 2: "b:7101", 3: "c:7101"}, insecure=True)
+
+    Without ``members``, the first start is ``Node.create``, ``join`` or ``create_from_backup``. These need ``cluster``
+    and ``address``, and record the options in the data directory. ``start`` then needs only ``data_dir``.
     """
 
     data_dir: Path
@@ -150,7 +154,7 @@ class NodeOptions:
     cluster: str = ""
     """A unique name for the cluster (or the id from a cluster file). It must be the same on all servers."""
     address: str = ""
-    """The host:port at which the other servers reach this one."""
+    """The host:port at which the other servers reach this one. The default is its address in ``members``."""
     listen: str = ""
     """The address to listen on, if different from ``address``."""
     client_address: str = ""
@@ -166,6 +170,27 @@ class NodeOptions:
     """A name for people. Any server can tell it; see ``Node.profile``. None keeps the name of the last start."""
     tags: Optional[Mapping[str, str]] = None
     """Short texts that any server can tell, such as ``{"api": "https://10.0.0.7"}``. None keeps the last ones."""
+    members: Optional[Mapping[int, str]] = None
+    """The ids and addresses of all servers, including this one. A server with a store starts from it. A server without
+    one joins the cluster that the others run. If all servers report that they have no store, and have the same list,
+    they create the cluster. In any other case the server waits. The list never removes a member.
+
+    A start returns while the server still waits. ``wait_ready`` waits for the cluster, and raises a later failure."""
+    no_bootstrap: bool = False
+    """Whether ``members`` must never create a cluster, not even from ``initial_backup``. Set it once the cluster exists:
+    servers whose disks are all missing then wait, instead of creating an empty cluster."""
+    initial_backup: Optional[Path] = None
+    """A backup that ``members`` start a new cluster from. Set it on all servers, with a new cluster name. It is ignored
+    once the cluster exists."""
+    replace_disk: bool = False
+    """Whether a server without a store replaces the store that the cluster has under its id. Set it only if the old disk
+    is lost, not if it is merely unmounted: the old store must never be used again."""
+
+    def __post_init__(self) -> None:
+        if self.members is None and (self.no_bootstrap or self.initial_backup is not None or self.replace_disk):
+            raise UsageError("no_bootstrap, initial_backup and replace_disk of NodeOptions require members")
+        if self.members is not None and not isinstance(self.members, Mapping):
+            raise TypeError(f"members must map ids to addresses, as in {{1: 'host:7101'}}, not be a {type(self.members).__name__}")
 
 
 def _tag_text(key: str, value: str) -> bytes:
@@ -189,10 +214,13 @@ def open_server(config: Union[Config, NodeOptions, Path], server_id: int, option
     settings = [_abi.checked_text(f"{key}={_setting_text(value)}", key) for key, value in config.settings.items()]
     node = _abi_node.NodeOptionsStruct(
         flags=(_abi_node.NODE_INSECURE if config.insecure else 0)
-        | (_abi_node.NODE_DEFAULT_GROUP_ONLY if config.default_group_only else 0),
+        | (_abi_node.NODE_DEFAULT_GROUP_ONLY if config.default_group_only else 0)
+        | (_abi_node.NODE_NO_BOOTSTRAP if config.no_bootstrap else 0),
         id=server_id, data_dir=path_bytes(config.data_dir),
         settings=_abi_node.string_array(settings), setting_count=len(settings), **texts,
     )  # fmt: skip
+    if config.initial_backup is not None:
+        node.initial_backup = path_bytes(config.initial_backup)
     if config.name is not None:
         node.name = _abi.checked_text(config.name, "name")
     if config.tags is not None:
@@ -200,6 +228,18 @@ def open_server(config: Union[Config, NodeOptions, Path], server_id: int, option
         # Pass an array even if there are no tags, because NULL would keep the stored ones.
         node.tags, node.tag_count = _abi_node.string_array([*tags, b""]), len(tags)
     return _abi.call_for_handle(_abi.library().server_open_node, _abi.byref(node), _abi.byref(options))
+
+
+def server_starter(config: Union[Config, NodeOptions, Path]) -> Callable[[int], int]:
+    """Returns the C call that starts a server from ``open_server``. It takes the server's handle, and returns a status."""
+    if not isinstance(config, NodeOptions) or config.members is None:
+        return lambda server: int(_abi.library().server_start(server))
+    pairs = [
+        (_abi.checked_int(member, "a member's id"), _abi.checked_text(address, "a member's address"))
+        for member, address in config.members.items()
+    ]
+    flags = _abi_node.JOIN_REPLACE_DISK if config.replace_disk else 0
+    return lambda server: int(_abi.library().server_run(server, _abi_node.member_array(pairs), len(pairs), flags))
 
 
 def format_joining(config: Union[Config, Path], server_id: int) -> None:

@@ -539,7 +539,9 @@ FORK_ADVICE = (
 _PYTHON_ADVICE = {
     r"and name the group( \(oar_[^)]*\))?": "and open a client with group=N to name the group",
     r"\boar_node_options\b": "NodeOptions",
-    r"\boar_server_(create|create_from_backup|join|start)\b": r"\1()",
+    r"\bcall oar_server_run\b": "set NodeOptions.members",
+    r"\bOAR_NODE_NO_BOOTSTRAP\b": "NodeOptions.no_bootstrap",
+    r"\boar_server_(create|create_from_backup|join|start|wait_ready)\b": r"\1()",
     r"\boar_server_(format|format_joining|restore)\b": r"oarlock.\1()",
     r"\boar_server_register_kind\b": "the argument kinds",
     r"\bOAR_JOIN_REPLACE_DISK\b": "replace_disk=True",
@@ -549,7 +551,8 @@ _PYTHON_ADVICE = {
 }
 
 
-def _translate_advice(text: str) -> str:
+def translate_advice(text: str) -> str:
+    """Returns a message of the library with advice that a Python programmer can follow."""
     if "oar_" in text.lower() or "name the group" in text or "posix_spawn" in text:  # Most messages need no change.
         for pattern, replacement in _PYTHON_ADVICE.items():
             text = re.sub(pattern, replacement, text)
@@ -559,4 +562,4 @@ def _translate_advice(text: str) -> str:
 def error_from_failure(failure: Failure) -> Error:
     """Returns the exception for a failure reported by the library."""
     kind = BY_CAUSE.get((failure.status, failure.cause)) or BY_STATUS.get(failure.status, Error)
-    return kind(_translate_advice(failure.text), failure)
+    return kind(translate_advice(failure.text), failure)

@@ -34,14 +34,11 @@ class Node(Client):
     """One member of a cluster: a Server, together with a Client that follows the leader. All methods of Client work on
     every node::
 
-        with oarlock.Node("cluster.toml", 1, Counter()) as node:
+        members = {1: "127.0.0.1:7101", 2: "127.0.0.1:7102", 3: "127.0.0.1:7103"}
+        with oarlock.Node(oarlock.NodeOptions("data/1", cluster="shop", members=members), 1, Counter()) as node:
             node.propose(b"1", timeout=10)
 
-    Without a configuration file, pass NodeOptions and call ``create`` or ``join``::
-
-        options = oarlock.NodeOptions("data", cluster="shop", address="127.0.0.1:7102")
-        with oarlock.Node(options, 2, Counter()).join(["127.0.0.1:7101"], timeout=60) as node:
-            node.wait_stopped()
+    ``config`` may also be a configuration file, or NodeOptions without ``members``, for ``create`` and ``join``.
 
     Start a node with one call of ``start``, ``create``, ``create_from_backup`` or ``join``. A ``with`` block calls
     ``start`` if the node is not running yet. If the start fails, the node is closed; to try again, make a new node with
@@ -74,15 +71,16 @@ class Node(Client):
             former_names=former_names, shared_port=shared_port, dial=dial, kinds=kinds,
         )
         self.machine = machine
+        self._has_members = isinstance(config, NodeOptions) and config.members is not None
         self._functions = call_functions("client_")
         self._handle = _UnstartedHandle(0, "node")
         self._start_called = False
         self._lock = Mutex()  # The lock keeps a start from opening the client after close has run.
 
     def start(self) -> Node:
-        """Starts the server from its existing store. Does not wait for a leader. Raises NotFormatted if the data
-        directory contains no store."""
-        return self._start(lambda server: _abi.library().server_start(server))
+        """Starts the server, and does not wait for a leader. If the data directory contains no store, the server
+        creates or joins the cluster of ``NodeOptions.members``. Without that list, it raises NotFormatted."""
+        return self._start(cast(_ServerCore, self.server._core).starter)
 
     def create(self, members: Iterable[Member] = ()) -> Node:
         """Starts an initial member of a new cluster. Call it once on each initial member, with the same ``members``.
@@ -96,12 +94,12 @@ class Node(Client):
             pairs = [(member.id, _abi.checked_text(member.address, "a member's address")) for member in members]
             return _abi.library().server_create(server, _abi_node.member_array(pairs) if pairs else None, len(pairs))
 
-        return self._start(create)
+        return self._start_without_members(create)
 
     def create_from_backup(self, backup: Path) -> Node:
         """Like ``create`` without members, but the state comes from a backup file. Use a new cluster name, because
         servers of the old cluster may still be running."""
-        return self._start(lambda server: _abi.library().server_create_from_backup(server, path_bytes(backup)))
+        return self._start_without_members(lambda server: _abi.library().server_create_from_backup(server, path_bytes(backup)))
 
     def join(
         self, servers: Union[str, Iterable[str]], timeout: Optional[float] = None, *, replace_disk: bool = False
@@ -119,7 +117,17 @@ class Node(Client):
             flags = _abi_node.JOIN_REPLACE_DISK if replace_disk else 0
             return _abi.library().server_join(server, addresses, flags, to_nanoseconds(timeout))
 
-        return self._start(join)
+        return self._start_without_members(join)
+
+    def _start_without_members(self, function: Callable[[int], Any]) -> Node:
+        """Like ``_start``, for the C functions that would ignore ``members`` and its options, such as ``no_bootstrap``."""
+
+        def checked(server: int) -> Any:
+            if self._has_members:
+                raise UsageError("a node with NodeOptions.members creates or joins its cluster by itself: call start()")
+            return function(server)
+
+        return self._start(checked)
 
     def _start(self, function: Callable[[int], Any]) -> Node:
         """Starts the server with one of the C functions, and opens the client."""

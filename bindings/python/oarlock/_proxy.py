@@ -269,7 +269,8 @@ def serve(
 ) -> AbstractContextManager[T]:
     """Runs one cluster member for a ``replicated`` class. The member stops at the end of the ``with`` block::
 
-        with oarlock.serve(Stock, "cluster.toml", 1) as stock:
+        options = oarlock.NodeOptions("data/1", cluster="stock", members={1: "127.0.0.1:7101"})
+        with oarlock.serve(Stock, options, 1) as stock:
             stock.add("bolt", 3)
 
     You can call methods on any member, not just the leader. Once all members support a new version of a method, they
@@ -279,7 +280,7 @@ def serve(
     ``node_of(stock)`` returns the member's Node. If its server stops after a failure, the other members still execute
     the calls; use the node's ``wait_stopped`` or ``stopped_future`` to learn of the stop.
 
-    To create or join a cluster in code, pass a Node instead of a configuration and an id. The ``with`` block closes
+    To call ``create`` or ``join`` yourself, pass a Node instead of a configuration and an id. The ``with`` block closes
     that node too::
 
         node = oarlock.Node(options, 2, oarlock.Replica(Stock)).join(["10.0.0.1:7101"])

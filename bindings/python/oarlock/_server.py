@@ -26,9 +26,9 @@ from ._blocking import (
 )
 from ._calls import CallFuture, call_functions, query_options
 from ._client import Client, client_flags
-from ._config import Config, NodeOptions, Path, as_config, open_server
+from ._config import Config, NodeOptions, Path, as_config, open_server, server_starter
 from ._consistency import Consistency
-from ._errors import Closed, Error, TimeoutError, WouldDeadlock
+from ._errors import Closed, Error, TimeoutError, WouldDeadlock, translate_advice
 from ._events import Events, LogThread
 from ._feed import Feed, FeedReader
 from ._fingerprint import build_hash, program_fingerprint
@@ -129,6 +129,7 @@ class _ServerCore:
             options.dialer = _abi.addressof(self._dialer)
         if machine.result_bytes_max is not None:
             options.result_bytes_max = max(1, machine.result_bytes_max)
+        self.starter = server_starter(config)
         number = open_server(config, server_id, options)
         self.handle = _lifecycle.Handle(number, "server")
         self.name = f"oarlock server {server_id}"
@@ -152,7 +153,7 @@ class _ServerCore:
         _lifecycle.register(self)
 
     def start(self) -> None:
-        _abi.check(_abi.library().server_start(self.start_threads()))
+        _abi.check(self.starter(self.start_threads()))
 
     def start_threads(self) -> int:
         """Starts the threads that run the state machine and forward log messages. Returns the server's C handle."""
@@ -359,7 +360,7 @@ class Server(AdminCaller):
 
     def start(self) -> Server:
         """Opens the data directory and the ports, and starts the server. Does not wait for the state machine to be
-        restored. If this call fails, you may retry it."""
+        restored, or for the other ``NodeOptions.members``. If this call fails, you may retry it."""
         self._core.start()
         return self
 
@@ -383,7 +384,7 @@ class Server(AdminCaller):
     def problems(self) -> list[str]:
         """Returns this server's problems that need an operator, with advice. The list is empty for a healthy server."""
         text = self._translate_errors(lambda: _abi.call_for_text(_abi.library().server_problems, self._handle.number))
-        return text.split("\n")[:-1]
+        return translate_advice(text).split("\n")[:-1]
 
     def wait_leading(self, timeout: Optional[float] = None) -> Leadership:
         """Waits until this server is leader and has executed all earlier writes. Raises Closed if the server is closed,

@@ -22,7 +22,9 @@ def counter(tmp_path: Path):
     """Runs the README's program."""
     blocks = re.findall(r"```python\n(.*?)```", (PACKAGE / "README.md").read_text(), flags=re.S)
     assert "timeout=10" in blocks[0]  # The test replaces this timeout, which is too short for a busy test machine.
-    (tmp_path / "counter.py").write_text(blocks[0].replace("timeout=10", f"timeout={TIMEOUT}"))
+    port = free_ports(3)
+    program = re.sub(r":710(\d)", lambda match: f":{port + int(match[1]) - 1}", blocks[0])
+    (tmp_path / "counter.py").write_text(program.replace("timeout=10", f"timeout={TIMEOUT}"))
     assert len(blocks) == 1 and blocks[0].count("\n") <= 31
     environment = {**os.environ, "PYTHONPATH": str(PACKAGE)}
     servers = []
@@ -42,7 +44,6 @@ def counter(tmp_path: Path):
 
 
 def test_the_readme_counter_survives_killed_servers(counter):
-    counter("init", str(free_ports(3)))
     for server in ("1", "2", "3"):
         counter(server)
     assert counter("add", "1") == "1\n"

@@ -16,7 +16,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from conftest import TIMEOUT, new_config
+from conftest import TIMEOUT, free_ports
 
 PACKAGE = Path(__file__).resolve().parents[1]
 
@@ -26,9 +26,9 @@ def start(tmp_path: Path):
     """Writes the files of the recipe, and starts Python processes beside them."""
     files = re.findall(r"^    # (\w+\.py)\n((?:    .*\n|\n)+)", (PACKAGE / "README.md").read_text(), flags=re.M)
     assert [name for name, _ in files] == ["shop.py", "node.py", "web.py"]
+    port = free_ports(1)
     for name, text in files:  # The recipe's timeout is too short for a busy test machine.
-        (tmp_path / name).write_text(textwrap.dedent(text).replace("timeout=10", f"timeout={TIMEOUT}"))
-    new_config(tmp_path, kind="segments").write(tmp_path / "cluster.toml")
+        (tmp_path / name).write_text(textwrap.dedent(text).replace("timeout=10", f"timeout={TIMEOUT}").replace(":7101", f":{port}"))
     with contextlib.ExitStack() as stack:
 
         def run(*arguments: str, **options) -> subprocess.Popen:

@@ -35,13 +35,33 @@ class Bytes : public std::string_view {
 using Timeout = std::chrono::nanoseconds;
 inline constexpr Timeout forever{OAR_FOREVER};
 
+namespace detail {
+
+/* The library's messages give advice in terms of C. This replaces the names that are different in C++. */
+inline std::string with_cpp_names(std::string text) {
+    static constexpr std::string_view names[][2] = {
+        {"OAR_JOIN_REPLACE_DISK", "NodeOptions::replace_disk"},
+        {"OAR_NODE_NO_BOOTSTRAP", "NodeOptions::no_bootstrap"},
+        {"oar_node_options.", "NodeOptions::"},
+        {"call oar_server_start", "use the constructor of Server"},
+        {"oar_server_run", "Server::run"},
+        {"oar_server_create", "Server::create"},
+        {"oar_server_join", "Server::join"},
+    };
+    for (const auto &[in_c, in_cpp] : names)
+        for (std::size_t at; (at = text.find(in_c)) != std::string::npos;) text.replace(at, in_c.size(), in_cpp);
+    return text;
+}
+
+} // namespace detail
+
 /* The exception thrown when a library call fails. what() says what is wrong and what to do. */
 class Error : public std::runtime_error {
   public:
     Error(const oar_error_detail &d, const char *text)
-        : std::runtime_error(text != nullptr && *text != '\0' ? text : oar_status_text(d.status)), status(d.status), cause(d.cause),
-          leader(d.leader), leader_address(d.leader_address != nullptr ? d.leader_address : ""), system_error(d.system_error),
-          class_bits_(d.class_bits) {}
+        : std::runtime_error(text != nullptr && *text != '\0' ? detail::with_cpp_names(text) : oar_status_text(d.status)), status(d.status),
+          cause(d.cause), leader(d.leader), leader_address(d.leader_address != nullptr ? d.leader_address : ""),
+          system_error(d.system_error), class_bits_(d.class_bits) {}
 
     oar_status status;
     oar_status cause;           /* underlying reason for an unknown outcome or a timeout; otherwise equal to status */

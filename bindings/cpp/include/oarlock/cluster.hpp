@@ -444,10 +444,12 @@ struct NodeOptions {
     std::string tls_certificate{}, tls_key{}, tls_authorities{};
     bool insecure = false;                         /* accept connections from other machines without TLS */
     bool default_group_only = false;               /* see OAR_NODE_DEFAULT_GROUP_ONLY */
-    bool replace_disk = false;                     /* for Server::join; see OAR_JOIN_REPLACE_DISK */
+    bool replace_disk = false;                     /* for Server::run and Server::join; see OAR_JOIN_REPLACE_DISK */
     std::map<std::string, std::string> settings{}; /* other keys of the configuration, such as {"log.repair", "true"} */
     std::string name{};                            /* this and the next are the server's Profile */
     std::map<std::string, std::string> tags{};     /* if empty, the tags of the last start stay */
+    bool no_bootstrap = false;                     /* for Server::run; see OAR_NODE_NO_BOOTSTRAP */
+    std::string initial_backup{};                  /* for Server::run: the backup that a new cluster starts from */
 };
 
 /* One term in which a server is the leader. Server::while_leader passes it to the work. */
@@ -480,22 +482,27 @@ class Server : public Calls<Server, oar_propose_indexed, oar_query, oar_propose_
              [&](const oar_server_options &o) { return oar_server_open(config.handle(), server_id, &o, server_.out()); });
         check(oar_server_start(handle()));
     }
-    /* Starts a server whose store was made by create, create_from_backup or join. */
+    /* Starts a server whose store was made by run, create, create_from_backup or join. */
     Server(const NodeOptions &node, Machine machine, ServerOptions options = {}) {
         open_node(node, std::move(machine), std::move(options));
         check(oar_server_start(handle()));
     }
 
+    /* Starts a server, which creates, joins or resumes the cluster as needed. Call it at every start. `members` maps the
+     * ids of all servers to their addresses. It does not wait for the others; wait_ready does. See oar_server_run. */
+    static Server run(const NodeOptions &node, Machine machine, const std::map<std::uint64_t, std::string> &members,
+                      ServerOptions options = {}) {
+        const std::vector<oar_member> list = member_list(members);
+        Server server;
+        server.open_node(node, std::move(machine), std::move(options));
+        check(oar_server_run(server.handle(), list.data(), list.size(), node.replace_disk ? OAR_JOIN_REPLACE_DISK : 0));
+        return server;
+    }
     /* Creates and starts an initial member of a new cluster. `members` maps the ids of all initial members to their
      * addresses; if it is empty, the cluster consists of this server. Call it only once; see oar_server_create. */
     static Server create(const NodeOptions &node, Machine machine, const std::map<std::uint64_t, std::string> &members = {},
                          ServerOptions options = {}) {
-        std::vector<oar_member> list;
-        for (const auto &[id, address] : members) {
-            Defaults<oar_member> member;
-            member.id = id, member.address = address.c_str();
-            list.push_back(member);
-        }
+        const std::vector<oar_member> list = member_list(members);
         Server server;
         server.open_node(node, std::move(machine), std::move(options));
         check(oar_server_create(server.handle(), list.data(), list.size()));
@@ -545,7 +552,7 @@ class Server : public Calls<Server, oar_propose_indexed, oar_query, oar_propose_
 
     /* Returns the problems that need an operator, with advice. The list is empty if the server is healthy. */
     std::vector<std::string> problems() const {
-        const std::string text = text_of([&](char **out) { return oar_server_problems(handle(), out); });
+        const std::string text = detail::with_cpp_names(text_of([&](char **out) { return oar_server_problems(handle(), out); }));
         std::vector<std::string> lines;
         for (std::size_t at = 0, end; (end = text.find('\n', at)) != std::string::npos; at = end + 1) lines.push_back(text.substr(at, end - at));
         return lines;
@@ -609,6 +616,17 @@ class Server : public Calls<Server, oar_propose_indexed, oar_query, oar_propose_
   private:
     Server() = default;
 
+    /* The addresses in the result point into `members`. */
+    static std::vector<oar_member> member_list(const std::map<std::uint64_t, std::string> &members) {
+        std::vector<oar_member> list;
+        for (const auto &[id, address] : members) {
+            Defaults<oar_member> member;
+            member.id = id, member.address = address.c_str();
+            list.push_back(member);
+        }
+        return list;
+    }
+
     /* Converts the options, and passes them to `open_handle`, which sets server_. */
     template <class F> void open(Machine machine, ServerOptions options, F &&open_handle) {
         auto host = std::make_unique<Host>(std::move(machine));
@@ -660,6 +678,8 @@ class Server : public Calls<Server, oar_propose_indexed, oar_query, oar_propose_
         const Pairs settings(node.settings), tags(node.tags);
         Defaults<oar_node_options> n;
         n.flags = (node.insecure ? OAR_NODE_INSECURE : 0) | (node.default_group_only ? OAR_NODE_DEFAULT_GROUP_ONLY : 0);
+        if (node.no_bootstrap) n.flags |= OAR_NODE_NO_BOOTSTRAP;
+        n.initial_backup = node.initial_backup.c_str();
         n.id = node.id, n.cluster = node.cluster.c_str();
         n.data_dir = node.data_dir.c_str(), n.address = node.address.c_str(), n.listen = node.listen.c_str();
         n.client_address = node.client_address.c_str(), n.tls_certificate = node.tls_certificate.c_str();

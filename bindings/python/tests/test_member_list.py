@@ -1,0 +1,88 @@
+"""Every way to start a server takes NodeOptions with a list of members."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import shutil
+
+import pytest
+from conftest import TIMEOUT, Counter, free_ports, wait_until
+
+import oarlock
+import oarlock.aio
+
+
+@pytest.fixture
+def options(tmp_path):
+    """Returns a function that gives the NodeOptions of the servers 1 to 3."""
+    port = free_ports(3)
+    members = {i: f"127.0.0.1:{port + i - 1}" for i in (1, 2, 3)}
+    return lambda i, cluster="shop", **more: oarlock.NodeOptions(tmp_path / cluster / str(i), cluster, members=members, **more)
+
+
+@contextlib.contextmanager
+def three_nodes(options, **more):
+    with contextlib.ExitStack() as stack:
+        yield [stack.enter_context(oarlock.Node(options(i, **more), i, Counter())) for i in (1, 2, 3)]
+
+
+def test_a_lost_disk_is_replaced_only_on_request(options):
+    with three_nodes(options) as nodes:
+        assert nodes[0].propose(b"5", TIMEOUT) == b"5"
+        nodes[2].wait_ready(TIMEOUT)
+        nodes[2].close()
+        shutil.rmtree(options(3).data_dir)
+        with oarlock.Node(options(3), 3, Counter()) as node:
+            for wait in (node.wait_ready, node.wait_stopped):
+                with pytest.raises(oarlock.MemberExists, match="replace_disk=True"):
+                    wait(TIMEOUT)
+        with oarlock.Server(options(3, replace_disk=True), 3, machine := Counter()) as server:
+            server.wait_ready(TIMEOUT)
+            assert machine.value == 5
+
+
+def test_three_nodes_start_from_one_backup_and_ignore_it_later(options, tmp_path):
+    filled = Counter()
+    filled.value = 40
+    oarlock.backup_machine(tmp_path / "backup", filled)
+    for expected in ([b"41", b"42", b"43"], [b"44", b"45", b"46"]):
+        with three_nodes(options, initial_backup=tmp_path / "backup") as nodes:
+            assert [node.propose(b"1", TIMEOUT) for node in nodes] == expected
+
+
+def test_no_bootstrap_keeps_empty_servers_waiting(options):
+    with three_nodes(options, no_bootstrap=True) as nodes:
+        wait_until(lambda: "NodeOptions.no_bootstrap" in " ".join(nodes[0].problems()))
+        with pytest.raises(oarlock.TimeoutError):
+            nodes[0].propose(b"1", 0.05)
+    assert not (options(1).data_dir / "log").exists()
+
+
+def test_serve_creates_a_cluster_and_aio_serve_restarts_it(options):
+    kind = oarlock.collections.Counter
+    with contextlib.ExitStack() as stack:
+        counters = [stack.enter_context(oarlock.serve(kind, options(i), i, timeout=TIMEOUT)) for i in (3, 2, 1)]
+        assert counters[0].value() == 0  # The query waits for the cluster.
+        assert [counter.add() for counter in counters] == [1, 2, 3]
+
+    async def restart() -> list[int]:
+        async with contextlib.AsyncExitStack() as stack:
+            counters = [await stack.enter_async_context(oarlock.aio.serve(kind, options(i), i, timeout=TIMEOUT)) for i in (1, 2, 3)]
+            return [await counter.add() for counter in counters]
+
+    assert asyncio.run(restart()) == [4, 5, 6]
+
+
+def test_options_that_would_be_ignored_are_refused(options, tmp_path):
+    for option in ({"no_bootstrap": True}, {"replace_disk": True}, {"initial_backup": "backup"}):
+        with pytest.raises(oarlock.UsageError, match="require members"):
+            oarlock.NodeOptions(tmp_path, "shop", **option)
+    with pytest.raises(TypeError, match="map ids to addresses"):
+        oarlock.NodeOptions(tmp_path, "shop", members=["127.0.0.1:7101"])
+    for start in (oarlock.Node.create, lambda node: node.create_from_backup("backup"), lambda node: node.join("127.0.0.1:1", 0)):
+        with pytest.raises(oarlock.UsageError, match=r"call start\(\)"):
+            start(oarlock.Node(options(1), 1, Counter()))
+    with pytest.raises(oarlock.ConfigError, match="server 4"):
+        oarlock.Node(options(4), 4, Counter()).start()
+    assert not any(tmp_path.iterdir())
