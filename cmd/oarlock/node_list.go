@@ -77,6 +77,9 @@ func (l *listFlags) parse(c *cobra.Command, given []string) ([]raft.Member, erro
 		return nil, errors.New("ID is missing; usage: oarlock node ID --members LIST --cluster NAME --data DIR")
 	case len(given) > 1 || c.Flags().Changed("config") || c.Flags().Changed("init"):
 		return nil, errors.New("--members replaces CONFIG and --init; pass only the server's ID")
+	case slices.ContainsFunc([]string{"tls-certificate", "tls-key", "tls-authorities"}, c.Flags().Changed):
+		return nil, errors.New("the flags --tls-… are for clients; give a server its files with --set tls.certificate=FILE, " +
+			"--set tls.key=FILE and --set tls.authorities=FILE")
 	case o.Cluster == "" || o.Dir == "":
 		return nil, errors.New("--members needs --cluster NAME and --data DIR")
 	}

@@ -80,6 +80,7 @@ func TestNodeRefusesInvalidFlagsOfAListAndWritesNothing(t *testing.T) {
 		{c.args(1, "cluster.toml"), exitServerUsage, "--members replaces CONFIG and --init"},
 		{c.args(1, "-c", "cluster.toml"), exitServerUsage, "--members replaces CONFIG and --init"},
 		{c.args(1, "--init"), exitServerUsage, "--members replaces CONFIG and --init"},
+		{c.args(1, "--tls-key", "server.key"), exitServerUsage, "--set tls.key=FILE"},
 		{c.args(1, "--cluster="), exitServerUsage, "--members needs --cluster NAME and --data DIR"},
 		{c.args(1, "--data="), exitServerUsage, "--members needs --cluster NAME and --data DIR"},
 		{c.args(1, "--members="), exitServerUsage, `--members: member "" is not ID@HOST:PORT`},
