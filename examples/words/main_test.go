@@ -16,7 +16,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/oarlock/oarlock/internal/testcluster"
+	"github.com/oarlock/oarlock/internal/testcluster" //nolint:depguard // Ports must stay reserved while a server is down.
 )
 
 // timeout is generous, because the test machine may be busy.

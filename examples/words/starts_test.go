@@ -15,7 +15,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
-	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -36,7 +35,9 @@ func withMoreFlags(t *testing.T, program string) string {
 }
 
 func TestReadmeProgramKeepsOneHistoryThroughEveryKindOfStart(t *testing.T) {
-	slowtest.Mark(t)
+	if testing.Short() {
+		t.Skip("slow: make test-all runs it")
+	}
 	t.Parallel()
 	program := build(t, withMoreFlags(t, readmeProgram(t)))
 	run := func(name string, story func(*cluster)) {
