@@ -6,6 +6,7 @@ from . import collections
 from ._backup import BackupInfo, restore
 from ._backup_machine import backup_machine
 from ._calls import CallFuture, OrderFuture
+from ._caller_defaults import from_caller
 from ._client import Client
 from ._config import TLS, Config, NodeOptions, format, format_joining
 from ._consistency import Consistency
@@ -114,7 +115,7 @@ __all__ = [
     "node_of", "query", "replicated", "restore", "runtime_configure", "serve", "version",
     "Admitter", "CheckResult", "Difference", "RejectedError", "ReplicaCheck", "Typed", "UpgradeAction",
     "UpgradeBlocker", "UpgradeError", "UpgradeStatus", "Versioned",
-    "Call", "decode_call", "part", "using",
+    "Call", "decode_call", "from_caller", "part", "using",
     "DurableSyncer", "Feed", "FeedAhead", "FeedGone", "FeedHistoryLost", "FeedItem", "FeedKind", "NotYet", "Profile",
     "TooManyWaiters", "backup_machine", "changed",
     "Kind", "NoShards", "PlacementError", "ShardInfo", "ShardSetInfo", "Shards", "ShardsExist", "shard_of",

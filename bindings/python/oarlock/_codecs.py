@@ -43,7 +43,8 @@ def unknown_field(owner: str, keys: set[Any]) -> TypeError:
 
 def encoder(t: Type, arguments: bool = False) -> Convert:
     """Returns a function that converts values of type ``t`` to plain values. For the ``arguments`` of a caller, it
-    converts a StrEnum or an IntEnum, and refuses a value that its Literal does not list or whose fields are wrong."""
+    converts between a StrEnum or an IntEnum and its value, and refuses a value that its Literal does not list or whose
+    fields are wrong."""
     return _Encoders(arguments).of(t)
 
 
@@ -87,6 +88,13 @@ class _Encoders(_Converters):
 
     def scalar(self, cls: type) -> Convert:
         return _argument_converter(cls) if self.arguments and cls in (str, int) else scalar_converter(cls)
+
+    def form(self, t: Type) -> Convert:
+        assert t.form is not None
+        convert = _form_encoder(t.cls, t.form)
+        if not self.arguments or not t.members or not issubclass(t.cls, (str, int)):
+            return convert
+        return lambda value: convert(_equal_member(t.cls, value) if type(value) in (str, int) else value)
 
 
 class _Decoders(_Converters):
@@ -149,6 +157,10 @@ def _encode_any(value: Any) -> Any:
     if isinstance(value, SentAsInt):
         return int(value)
     raise type_mismatch(value, "a plain value")
+
+
+def _equal_member(cls: type[enum.Enum], value: Any) -> Any:
+    return next((member for member in cls.__members__.values() if member == value), value)
 
 
 def _form_encoder(cls: type, form: Form) -> Convert:
@@ -253,7 +265,7 @@ def dict_converter(key: Convert, element: Convert, source: Any = dict) -> Conver
 
 
 def _dict_encoder(t: Type, encoders: _Encoders) -> Convert:
-    key = encoders.scalar(t.key) if t.key_type is None else encoder(t.key_type)
+    key = encoders.scalar(t.key) if t.key_type is None else encoders.form(t.key_type)
     return dict_converter(key, encoders.of(t.children[0]), Mapping if t.abstract else dict)
 
 
@@ -442,7 +454,7 @@ class _Codec(NamedTuple):
 _CODECS = {
     "any": _Codec(lambda t, _: _encode_any, lambda t, _: lambda value: value, lambda t: None),
     "scalar": _Codec(lambda t, encoders: encoders.scalar(t.cls), lambda t, _: scalar_converter(t.cls), lambda t: t.cls()),
-    "form": _Codec(lambda t, _: _form_encoder(t.cls, t.form), lambda t, _: form_decoder(t.cls.__name__, t.form), lambda t: t.form.empty),
+    "form": _Codec(lambda t, encoders: encoders.form(t), lambda t, _: form_decoder(t.cls.__name__, t.form), lambda t: t.form.empty),
     "sequence": _Codec(
         _sequence_encoder,
         lambda t, decoders: sequence_converter(decoders.of(t.children[0]), (t.container or t.cls).__name__, list, t.cls),

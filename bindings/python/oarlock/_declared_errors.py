@@ -6,7 +6,8 @@ not change:
     [TEXT, {"Classes": NAMES, "Unsent": NAME}]                        this attribute, or "args", could not be sent
 
 NAMES are the declared classes of the exception, the nearest first. A VALUE is a scalar, or a pair of the name of its
-class and its contents.
+class and its contents. For pydantic's ValidationError, the args are its title and the type, loc and msg of each error.
+Its text has all of these, so they add no dependence on pydantic's version.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import inspect
+import sys
 import types
 import typing
 from collections.abc import Iterable, Iterator
@@ -56,11 +58,34 @@ def _blank(cls: Any) -> Exception:
     return error
 
 
-def _has_blank(cls: type) -> bool:
+def _is_validation_error(cls: type) -> bool:
+    return cls is getattr(sys.modules.get("pydantic_core"), "ValidationError", None)
+
+
+def _args_of(error: Any) -> Any:
+    if _is_validation_error(type(error)):
+        return error.title, [(item["type"], item["loc"], item["msg"]) for item in error.errors()]
+    return error.args
+
+
+def _with_args(cls: Any, args: Any) -> Exception:
+    """The inverse of ``_args_of``."""
+    if _is_validation_error(cls):
+        custom, (title, items) = sys.modules["pydantic_core"].PydanticCustomError, args
+        errors = [{"type": custom(kind, message), "loc": place, "input": None} for kind, place, message in items]
+        error: Exception = cls.from_exception_data(title, errors, hide_input=True)
+        error.args = ()  # As in an error that pydantic raises itself.
+    else:
+        error = _blank(cls)
+        object.__setattr__(error, "args", args)  # The exception may be a frozen dataclass.
+    return error
+
+
+def _can_rebuild(cls: type) -> bool:
     try:
         _blank(cls)
     except TypeError:
-        return False
+        return _is_validation_error(cls)
     return True
 
 
@@ -119,7 +144,7 @@ class DeclaredErrors:
             raise TypeError(f"{owner}: errors lists {cls!r}: list only the application's own subclasses of Exception, and none of oarlock.Error")
         if self.classes.setdefault(cls.__name__, cls) is not cls:
             raise TypeError(f"{owner}: errors lists two classes with the name {cls.__name__}: rename one")
-        if not _has_blank(cls):
+        if not _can_rebuild(cls):
             raise TypeError(f"{owner}: errors lists {cls.__name__}, which only its constructor can create: raise another class")
 
     def rebuild(self, text: str, details: Any) -> Optional[Exception]:
@@ -134,11 +159,11 @@ class DeclaredErrors:
                 f"{VALUES_BYTES_MAX >> 10} KiB, use only the types that arguments can have, and annotate your own classes",
             )  # fmt: skip
         try:
-            args, attributes = self._decode(details["Args"]), {name: self._decode(value) for name, value in details["Attributes"].items()}
+            error = _with_args(cls, self._decode(details["Args"]))
+            attributes = {name: self._decode(value) for name, value in details["Attributes"].items()}
         except Exception as failure:  # The constructor of a value may raise anything.
             return _advised(text, f"this program cannot read the values of {cls.__name__}: {failure}")
-        error, slots = _blank(cls), _slots_of(cls)
-        object.__setattr__(error, "args", args)  # The exception may be a frozen dataclass.
+        slots = _slots_of(cls)
         for name, value in attributes.items():
             if name in slots:
                 object.__setattr__(error, name, value)
@@ -183,7 +208,7 @@ def _names_exception(name: str) -> bool:
     classes = [Exception]
     for cls in classes:
         classes += cls.__subclasses__()
-    return any(cls.__name__ == name and _is_declarable(cls) and _has_blank(cls) and not issubclass(cls, CommandError) for cls in classes)
+    return any(cls.__name__ == name and _is_declarable(cls) and _can_rebuild(cls) and not issubclass(cls, CommandError) for cls in classes)
 
 
 class ActiveErrors:
@@ -198,7 +223,7 @@ class ActiveErrors:
         if not names:
             return None
         encoded, size = {}, 0
-        for name, value in sorted({**_attributes_of(error), "args": error.args}.items()):
+        for name, value in sorted({**_attributes_of(error), "args": _args_of(error)}.items()):
             try:
                 encoded[name] = self._encode(value, DEPTH_MAX)
                 size += len(pack(encoded[name], -3))

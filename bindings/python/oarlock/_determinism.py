@@ -17,6 +17,7 @@ from types import BuiltinFunctionType, ClassMethodDescriptorType, FunctionType, 
 from typing import Any, Optional
 
 from ._call_search import CONTAINER_METHODS, functions_in, is_own, namespace, unwrap, visible_names
+from ._caller_defaults import from_caller
 from ._source import definition_of
 from ._types import Type
 
@@ -38,7 +39,7 @@ def varying_values(root: Type, commands: Iterable[tuple[type, Any]], packages: f
             cure = f"set {field} from it" if field else "use that"
             yield (
                 f"{command} {cause}(), which gives each server another value, so the replicas can diverge: "
-                f"let the caller pass the value as an argument, and {cure}"
+                f"take the value as an argument with the default oarlock.from_caller(lambda: {source}(...)), and {cure}"
             )
 
 
@@ -93,9 +94,13 @@ class _Search:
         names = {**visible_names(function), **dict.fromkeys(code.co_varnames + code.co_cellvars)}
         if code.co_argcount:
             names[code.co_varnames[0]] = owner  # Both self and cls stand for the class.
-        for node in ast.walk(definition) if definition else ():
+        nodes: list[ast.AST] = [definition] if definition else []
+        for node in nodes:
             if isinstance(node, ast.Call):
+                if _resolve(node.func, names) is from_caller:
+                    continue
                 yield from self._follow(node, names, field)
+            nodes += ast.iter_child_nodes(node)
 
     def _follow(self, call: ast.Call, names: Mapping[str, Any], field: str) -> Iterator[tuple[str, str]]:
         called = _resolve(call.func, names)

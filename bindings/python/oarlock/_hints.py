@@ -112,10 +112,11 @@ def _replacement(hint: Any) -> Optional[str]:
 
 def refusal(hint: Any, where: str) -> str:
     """Explains which type to use in place of one that cannot be replicated."""
-    if (typing.get_origin(hint) or hint) in (set, frozenset, abc.Set, abc.MutableSet):
+    if isinstance(cls := typing.get_origin(hint) or hint, type) and issubclass(cls, abc.Set):
         return (
             f"{where}: the order of a set differs between servers: use oarlock.collections.Set for strings, or "
-            "dict[..., None], which both keep the order of insertion"
+            "dict[..., None], which both keep the order of insertion. Write Set without [str], and change the default and "
+            "all other values too: Set() for set(), and Set(dict.fromkeys(['a'])) for {'a'}. In a dataclass, use default_factory=Set"
         )
     if (replacement := _replacement(hint)) is not None:
         return f"{where} is of type {hint!r}: use {replacement}"

@@ -8,6 +8,7 @@ import weakref
 from collections.abc import Callable, Container
 from typing import Any
 
+from ._caller_defaults import evaluated
 from ._running import prefix_of, running
 from ._schema import lacks_version
 
@@ -87,7 +88,7 @@ def _dispatcher(function: Callable[..., Any], name: str, version: int, inherited
         except TypeError:  # No proxy could send these arguments, so only the method itself can accept or refuse them.
             return function(self, *arguments, **named)
         bound.apply_defaults()  # A proxy also sends these defaults, and all arguments by name.
-        return getattr(self, attributes[active])(**dict(list(bound.arguments.items())[1:]))
+        return getattr(self, attributes[active])(**{key: evaluated(key, value) for key, value in list(bound.arguments.items())[1:]})
 
     @functools.wraps(function)
     def dispatch(self: Any, /, *arguments: Any, **named: Any) -> Any:

@@ -29,6 +29,16 @@ def is_plain(kind: type) -> bool:
     return getattr(kind, "__dataclass_fields__", None) is getattr(kind, "__oarlock_fields__", None)
 
 
+def no_initial_state(kind: type, error: TypeError) -> TypeError:
+    """Returns the error for a constructor that has failed without arguments."""
+    text = f"{kind.__name__}() must create the initial state when called without arguments: {error}"
+    try:
+        inspect.signature(kind).bind()
+    except TypeError:
+        text += ". Give each argument a default that is the same on every server, and set other values with a command, such as configure(...)"
+    return TypeError(text)
+
+
 def declare_fields(kind: Any, local: Iterable[str]) -> list[str]:
     """Gives a plain class the fields that a dataclass with ``init=False`` would have. Its methods stay as they are.
     Returns the refusals of the attributes that cannot be fields."""
@@ -36,7 +46,7 @@ def declare_fields(kind: Any, local: Iterable[str]) -> list[str]:
     try:
         state = kind()
     except TypeError as error:
-        raise TypeError(f"{kind.__name__}() must create the initial state when called without arguments: {error}") from error
+        raise no_initial_state(kind, error) from error
     own, declared, assigned = attributes_of(state), typing.get_type_hints(kind), _annotated_assignments(kind)
     local = {name.removeprefix(f"{kind.__name__}.") for name in local}
     fields, refusals = [], []

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import functools
 import inspect
 import keyword
 import logging
@@ -64,13 +65,14 @@ def new_proxy(target: Target) -> Any:
 
 def _proxy_class(owner: Part, is_async: bool) -> type:
     members: dict[str, Any] = {name: _single_call(method, is_async) for name, method in owner.methods.items()}
+    getters = {name: members.pop(name) for name in owner.properties if name in members}
     members.update((name, _proxy_method(procedure, is_async)) for name, procedure in owner.procedures.items())
     for name in members:
         members[name].__name__, members[name].__doc__ = name, getattr(owner.kind, name).__doc__
     if is_async:
         _replace_syntax(members)
     members.update((name, _part_property(name, inner)) for name, inner in owner.parts.items())
-    _explain_missing(owner, members)
+    _add_attribute_access(owner, members, getters)
     # A repr makes no request, because debuggers and log calls must neither block nor fail.
     hint = ": call copy() for its contents" if "copy" in owner.methods else ""
     members.setdefault("__repr__", lambda self: f"<{type(self).__name__} at {id(self):#x}{hint}>")
@@ -136,9 +138,9 @@ def _replace_syntax(members: dict[str, Any]) -> None:
         members["__aiter__"] = iterate
 
 
-def _explain_missing(owner: Part, members: dict[str, Any]) -> None:
-    """Explains why a proxy lacks the fields and unmarked methods of its class. Assigning to a field fails too, because
-    it would change only the proxy."""
+def _add_attribute_access(owner: Part, members: dict[str, Any], getters: dict[str, Callable[[Any], Any]]) -> None:
+    """Reads the properties that are queries, and explains why a proxy lacks the fields and unmarked methods of its
+    class. Assigning to a field or to such a property fails, because it would change only the proxy."""
     kind = owner.kind
     fields = {field.name for field in dataclasses.fields(kind)} - members.keys()
 
@@ -146,16 +148,26 @@ def _explain_missing(owner: Part, members: dict[str, Any]) -> None:
         advice = ""
         if name in fields:
             advice = ": the state is on the servers; read it with a query, change it with a command, or declare it with oarlock.part"
+        elif name in owner.properties:
+            advice = f": {owner.properties[name]}"
+        elif isinstance(getattr(kind, name, None), (property, functools.cached_property)):
+            advice = ": to let callers read it, mark it with @property and @oarlock.query, and annotate its result"
         elif not name.startswith("_") and hasattr(kind, name):
             advice = ": callers can use only the methods that are marked with @oarlock.command or @oarlock.query"
         raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}{advice}")
 
+    def read(self: Any, name: str) -> Any:
+        # The proxy has no real property, because Python would hide an AttributeError from the servers behind this method.
+        return getters[name](self) if name in getters else missing(self, name)
+
     def assign(self: Any, name: str, value: Any) -> None:
+        if name in getters:
+            raise AttributeError(f"callers can only read the property {name}: change the state with a command")
         if name in fields:
             missing(self, name)
         object.__setattr__(self, name, value)
 
-    members.setdefault("__getattr__", missing)
+    members.setdefault("__getattr__", read)
     members.setdefault("__setattr__", assign)
 
 

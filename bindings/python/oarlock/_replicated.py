@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple, Optional, TypeVar, Union, overload
 
 from . import _lower_levels
+from ._caller_defaults import CallerDefault, evaluated, with_caller_defaults
 from ._changed_results import ChangedResults
 from ._codecs import Convert, Rules, decoder, encoder, initial_value
 from ._declared_errors import DeclaredErrors
@@ -22,7 +23,7 @@ from ._initial import InitialStates
 from ._inner_calls import dispatch_versions
 from ._machine import CommandError
 from ._msgpack import pack, pack_header, unpack, unpack_at
-from ._plain_classes import declare_fields, is_plain
+from ._plain_classes import declare_fields, is_plain, no_initial_state
 from ._running import prefix_of, running
 from ._schema import STRICT_ITEM, items_of, unknown_argument
 from ._state import Writer
@@ -49,6 +50,7 @@ def command(method: Optional[F] = None, *, replaces: Optional[str] = None, versi
     """Marks a method of a ``replicated`` class as a command. Each call is executed once on every server.
 
     The method must depend only on the state and its arguments, and must use no clock except ``cluster_time``.
+    For a date or a random id, give it an argument with a default from ``from_caller``.
     Exceptions are passed on to the caller but do not undo changes, so raise them before you change the state.
 
     ``@command(replaces="add", version=2)`` marks a new version of the method ``add``. Once every member runs a program
@@ -59,6 +61,7 @@ def command(method: Optional[F] = None, *, replaces: Optional[str] = None, versi
         raise TypeError(f"command(replaces={replaces!r}, version={version!r}): version must be 2 or more, and replaces must name a method")
 
     def mark(marked: F) -> F:
+        marked = with_caller_defaults(marked)
         marked.__dict__["__oarlock__"] = _MethodMark("command", replaces, version)
         return marked
 
@@ -70,7 +73,12 @@ def query(method: F) -> F:
     consistency with ``using``. The method must not change the state.
 
     To make the caller wait, raise ``NotYet(topic)``. The method runs again after a command has called ``changed(topic)``.
+
+    It can mark a property too, which callers can then read.
     """
+    if isinstance(method, property) and method.fget is not None:
+        return method.getter(query(method.fget))
+    method = with_caller_defaults(method)
     method.__dict__["__oarlock__"] = _MethodMark("query", None, 1)
     return method
 
@@ -143,6 +151,7 @@ class Part:
         self.prefix = prefix  # The names of its methods in calls begin with this, such as "orders.".
         self.find: Callable[[Any], Any] = operator.attrgetter(".".join(attributes)) if attributes else lambda state: state
         self.methods: dict[str, Method] = {}
+        self.properties: dict[str, str] = {}  # Each property that is marked as a query, and any reason why it cannot be one.
         self.parts: dict[str, Part] = {}
         self.proxy_classes: dict[bool, type] = {}  # The key is true for asyncio.
         # A proxy runs these functions of the collections in place of one call, unless a subclass has its own method.
@@ -204,7 +213,7 @@ class Method:
         the defaults change later."""
         if named or not len(self._positional) == len(arguments) == len(self._encoders):
             values = self._bind(dict(zip(self._positional, arguments)), arguments, named)
-            arguments = tuple(map(values.__getitem__, self._encoders))
+            arguments = tuple([evaluated(name, values[name]) for name in self._encoders])
         sent = {}
         for position, key, encode in self._positions:
             sent[key] = encode(arguments[position])
@@ -263,7 +272,7 @@ def _warn_if_async(function: Any, mark: _MethodMark) -> None:
 
 
 def _default_of(parameter: inspect.Parameter) -> Optional[Callable[[], Any]]:
-    return None if parameter.default is parameter.empty else lambda: parameter.default
+    return None if parameter.default is parameter.empty or type(parameter.default) is CallerDefault else lambda: parameter.default
 
 
 class _Options(NamedTuple):
@@ -334,7 +343,7 @@ class Model:
             else:
                 self.initial.create(0)
         except TypeError as error:
-            raise TypeError(f"{kind.__name__}() must create the initial state when called without arguments: {error}") from error
+            raise no_initial_state(kind, error) from error
         self._has_replica = False
         if self._compares_with_0_3_0:
             self._changed_results.warn_of_inner_calls()
@@ -363,10 +372,21 @@ class Model:
             elif mark is not None:
                 owner.methods[attribute] = Method(owner, attribute, function, mark, types)
                 self._add_method(owner.prefix + attribute, owner.methods[attribute])
+        for attribute, member in inspect.getmembers(owner.kind, lambda member: isinstance(member, property)):
+            mark = getattr(member.fget, "__oarlock__", None)
+            if mark is not None and mark.kind == "query":
+                self._add_property(owner, attribute, functools.partial(Method, owner, attribute, member.fget, mark), types)
         for name, inner in _parts_of(owner.kind).items():
             prefix = f"{owner.prefix}{types.first_name(owner.kind, name)}."
             owner.parts[name] = self._add_part(Part(inner, prefix, (*owner.attributes, name)), types)
         return owner
+
+    def _add_property(self, owner: Part, attribute: str, describe: Callable[[Describer], Method], types: Describer) -> None:
+        # Earlier releases ignored the mark, so an unsupported type must fail only a read of the property, not the class.
+        owner.properties[attribute] = types.refusals_of(describe)
+        if not owner.properties[attribute]:
+            owner.methods[attribute] = describe(types)
+            self._add_method(owner.prefix + attribute, owner.methods[attribute])
 
     def _add_migration(self, to: int, function: Any) -> None:
         if self.migrations.setdefault(to, function) is not function:
@@ -398,7 +418,7 @@ class Model:
         if before == 0:
             return  # The older versions were removed from the program after no log contained them any more.
         old, new = self.commands[name, before], self.commands[name, version]
-        extra = [p for p in list(new.signature.parameters.values())[1:] if p.name not in old.arguments and p.default is p.empty]
+        extra = [field for field in new.arguments.values() if field.name not in old.arguments and field.default is None]
         if extra or not set(old.arguments) <= set(new.arguments):
             raise TypeError(f"{self.kind.__name__}: version {version} of {name} must accept every call of version {before}")
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import collections
+import copy
 import dataclasses
 import dis
 import enum
@@ -230,6 +231,16 @@ class Describer:
         owner = self._owner() if self._open else None
         self._refusals.setdefault((owner, where.rpartition(".")[2], text.removeprefix(where)) if owner else text, text)
         return ANY
+
+    def refusals_of(self, describe: Callable[[Describer], object]) -> str:
+        """Tries a description on a copy, and returns what it refuses."""
+        trial = copy.deepcopy(self)
+        trial._refusals.clear()
+        try:
+            describe(trial)
+        except (AttributeError, NameError, SyntaxError, TypeError) as error:  # An annotation cannot be evaluated.
+            return f"{type(error).__name__}: {error}"
+        return "; ".join(trial._refusals.values())
 
     def _owner(self) -> type:
         return next((key for key, _ in reversed(self._open) if isinstance(key, type)), self._root)

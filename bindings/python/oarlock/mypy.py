@@ -40,6 +40,11 @@ def _is_remote(info: TypeInfo, name: str) -> bool:
     return in_collection or isinstance(node, (Decorator, OverloadedFuncDef))
 
 
+def _is_property(node: object) -> bool:
+    function = node.func if isinstance(node, Decorator) else node
+    return isinstance(function, FuncBase) and function.is_property
+
+
 def _may_be_part(info: TypeInfo) -> bool:
     return any("dataclass" in base.metadata for base in info.mro) and any(_is_remote(info, name) for base in info.mro for name in base.names)
 
@@ -98,6 +103,8 @@ class _ProxyPlugin(Plugin):
             part = get_proper_type(find_member(name, served, served))
             if isinstance(part, Instance) and _may_be_part(part.type):
                 return self._instance(_PROXY, part)
+        if symbol is not None and _is_property(symbol.node) and (value := find_member(name, served, served)) is not None:
+            return self._coroutine(value)
         special = f"__{name.rstrip('_')}__"
         method = _method(served, name if _is_remote(served.type, name) else special, context, name)
         if symbol is not None and symbol.fullname == _NOT_AWAITED:
@@ -117,10 +124,13 @@ class _ProxyPlugin(Plugin):
             return context.default_signature
         return context.default_signature.copy_modified(ret_type=self._instance("typing.AsyncIterator", iterator.args[0]))
 
+    def _coroutine(self, result: Type) -> Instance:
+        anything = AnyType(TypeOfAny.special_form)
+        return self._instance("typing.Coroutine", anything, anything, result)
+
     def _awaited(self, method: FunctionLike) -> FunctionLike:
         def convert(item: CallableType) -> CallableType:
-            anything = AnyType(TypeOfAny.special_form)
-            return item.copy_modified(ret_type=self._instance("typing.Coroutine", anything, anything, item.ret_type))
+            return item.copy_modified(ret_type=self._coroutine(item.ret_type))
 
         return convert(method) if isinstance(method, CallableType) else Overloaded([convert(item) for item in method.items])
 

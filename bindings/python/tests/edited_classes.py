@@ -50,7 +50,7 @@ SHAPES = {
     "set": Shape("", "{N}", "X.add(max(X) + abs(n) + 1)", "sorted(X)"),
     "iterator": Shape("", "itertools.count(N)", "next(X)"),
 }
-ERRORS = ("Short", "Gone", "Late")
+ERRORS = ("Short", "Gone", "Late", "ValidationError")
 FIELD_SHAPES = [name for name, shape in SHAPES.items() if shape.hint]
 # Each place has its class, whether its values are fields, and their shapes.
 PLACES = {
@@ -215,6 +215,7 @@ def shown(value):
         return {key: shown(item) for key, item in value.items()}
     return list(map(shown, value)) if type(value) is list else value.show() if hasattr(value, 'show') else value
 from decimal import Decimal
+from pydantic import ValidationError
 @dataclass
 class Detail:
     n: int FIELDS
@@ -249,6 +250,8 @@ STATE = """
 
     @command
     def refuse(self, n: int) -> None:
+        if n < 0:
+            Order(count='none', tags=[n, 'a'])
         raise [Short(Detail(n), missing=(n, 'a')), Gone(Detail(n), missing=None), Late(Decimal(n))][n - 1]
 
     def change_all(self, n):

@@ -184,6 +184,11 @@ class RealGroup:
         self.files.cleanup()
 
 
+def contents(error):
+    problems = [(item["type"], item["loc"], item["msg"]) for item in error.errors()] if hasattr(error, "errors") else None
+    return repr((error.args, sorted(vars(error).items()), problems))
+
+
 class Rollouts:
     def __init__(self, draw, new_group):
         self.draw, self.active = draw, Application(draw(first_releases()))
@@ -246,6 +251,7 @@ class Rollouts:
         for server, application in self.running.items():
             assert decode_answer(self.group.query(server, SHOW)) == application.adopt(self.plain, self.active.release).show()
         self.refuse(n)
+        self.refuse(-n)
 
     def refuse(self, n):
         """A caller gets the nearest class that both its own release and the active one declare."""
@@ -256,7 +262,7 @@ class Rollouts:
             declared = [cls.__name__ for cls in type(expected).__mro__ if cls.__name__ in self.active.release.errors & caller.release.errors]
             if declared:
                 assert type(error) is getattr(caller.module, declared[0])
-                assert repr((error.args, sorted(vars(error).items()))) == repr((expected.args, sorted(vars(expected).items())))
+                assert contents(error) == contents(expected)
             else:
                 assert type(error) is oarlock.CommandError and error.args == (f"{type(expected).__name__}: {expected}",)
 

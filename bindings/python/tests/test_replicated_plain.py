@@ -142,7 +142,7 @@ def test_one_error_names_each_attribute_and_the_line_to_add():
     "source, message",
     [
         ("class Shop:\n def __init__(self): self.count: float = 0", "source of __init__ is not available: add the line `count: "),
-        ("class Shop:\n def __init__(self, size): pass", "without arguments"),
+        ("class Shop:\n def __init__(self, size): pass", "without arguments.*a default.*with a command"),
         ("class Shop(dict):\n count: int = 0", "inherits data"),
         ("class Shop(pydantic.BaseModel):\n count: int = 0", "inherits data"),
         ("class Shop:\n items: list[int] = dataclasses.field(default_factory=list)", "@dataclass below"),
@@ -210,6 +210,9 @@ BODIES = {
     "given values": (
         lambda self: (Order(id=ONE, at=None), Ticket(1), Order(**{}), isinstance(self, Order)), [],
     ),
+    "a default that the caller evaluates": (
+        lambda self, now=oarlock.from_caller(lambda: time.time()): now, [],
+    ),
     "a seeded generator and the cluster time": (
         lambda self: (random.Random(1).random(), oarlock.cluster_time()), [],
     ),
@@ -242,7 +245,7 @@ def test_the_first_replica_warns_of_values_that_differ_between_servers(name):
         oarlock.Replica(Shop)
     assert len(caught) == len(expected)
     for warning, text in zip(caught, expected):
-        assert str(warning.message).startswith(f"the command Shop.run {text}") and "as an argument" in str(warning.message)
+        assert str(warning.message).startswith(f"the command Shop.run {text}") and "oarlock.from_caller(" in str(warning.message)
 
 
 @pytest.mark.parametrize("step", [0, 1])

@@ -79,6 +79,7 @@ class Stock:
         return self.items.get(item, 0)
 
     @property
+    @oarlock.query
     def total(self) -> int:
         return sum(self.items.values())
 

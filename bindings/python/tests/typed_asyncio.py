@@ -25,7 +25,8 @@ async def calls() -> None:
         (await stock.count("bolt")).upper()  # error: attr-defined
         await stock.describe()  # error: attr-defined
         print(stock.items)  # error: attr-defined
-        print(stock.total)  # error: attr-defined
+        print(await stock.total + 1)
+        print(stock.total + 1)  # error: operator
         await stock["bolt"]  # error: attr-defined
         await annotated(stock)
     async with oarlock.aio.serve(config="cluster.toml", kind=Office, server_id=1) as office:
