@@ -139,7 +139,7 @@ func TestMistypedFlagIsNeverStoredAsAValue(t *testing.T) {
 func TestEveryEmptyFlagIsRefusedReportedOrHarmless(t *testing.T) {
 	t.Parallel()
 	harmless := slices.Concat(
-		[]string{"config", "consistency", "kind"},                          // The command fails.
+		[]string{"config", "consistency", "kind", "cluster", "members"},    // The command fails.
 		[]string{"confirm"},                                                // The command asks.
 		[]string{"after", "scratch", "dir", "data", "listen"},              // The default applies.
 		[]string{"from", "address", "client-address", "store"},             // The value comes from the file or the server.
