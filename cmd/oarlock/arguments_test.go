@@ -139,8 +139,8 @@ func TestMistypedFlagIsNeverStoredAsAValue(t *testing.T) {
 func TestEveryEmptyFlagIsRefusedReportedOrHarmless(t *testing.T) {
 	t.Parallel()
 	harmless := slices.Concat(
-		[]string{"config", "consistency", "kind", "cluster", "members"},    // The command fails.
-		[]string{"confirm"},                                                // The command asks.
+		[]string{"config", "consistency", "kind", "cluster", "members"}, // The command fails.
+		[]string{"confirm"}, // The command asks.
 		[]string{"after", "scratch", "dir", "data", "listen"},              // The default applies.
 		[]string{"from", "address", "client-address", "store"},             // The value comes from the file or the server.
 		[]string{"tls-certificate", "tls-key", "tls-authorities"},          // A server with TLS refuses the connection.
