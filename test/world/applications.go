@@ -105,7 +105,10 @@ func (s shape) kind() string {
 func (w *world) embed(s *server) (status int) {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
-	node, err := w.openNode(s)
+	node, err := w.startNode(ctx, s, func(o *oarlock.Options) { w.setApplication(s, o) })
+	if err != nil && s.way == asPod && ctx.Err() != nil { // The pod was still waiting.
+		return 0
+	}
 	if err == nil {
 		s.node = node
 		w.service.callThrough(s)
@@ -124,11 +127,8 @@ func (w *world) embed(s *server) (status int) {
 	return 0
 }
 
-func (w *world) openNode(s *server) (*oarlock.Node, error) {
-	o, err := oarlock.Load(s.file, s.id)
-	if err != nil {
-		return nil, err
-	}
+// setApplication sets the options that belong to the program of s.
+func (w *world) setApplication(s *server, o *oarlock.Options) {
 	machine := func() oarlock.StateMachine { return kv.New() }
 	if w.model {
 		machine = func() oarlock.StateMachine {
@@ -148,12 +148,12 @@ func (w *world) openNode(s *server) (*oarlock.Node, error) {
 		return machine(), nil
 	}}}
 	if w.groups > 1 {
+		initial := s.initialMembers()
 		o.OpenGroups = func(open func(uint64, oarlock.StateMachine, ...oarlock.ServerID) error) (err error) {
 			for group := 2; group <= w.groups; group++ {
-				err = errors.Join(err, open(uint64(group), machine(), s.cluster.founders...))
+				err = errors.Join(err, open(uint64(group), machine(), initial...))
 			}
 			return err
 		}
 	}
-	return oarlock.Start(o)
 }

@@ -15,7 +15,6 @@ import (
 
 	"github.com/oarlock/oarlock"
 	"github.com/oarlock/oarlock/client"
-	"github.com/oarlock/oarlock/test/world/internal/virtual"
 )
 
 // backup is a backup file or archive that the test has restored, with the state that it contained.
@@ -26,9 +25,8 @@ type backup struct {
 	cluster *cluster
 }
 
-// restoreOn creates a cluster of one server from a backup, and starts it.
-func (w *world) restoreOn(m *virtual.Machine, args ...string) (*cluster, error) {
-	c := w.newCluster(m != w.spare, m)
+// restoreInto gives the only server of a new cluster a backup, and starts it.
+func (w *world) restoreInto(c *cluster, args ...string) (*cluster, error) {
 	if _, err := w.try(append([]string{"init", c.file, "--member", "1", "--from-backup"}, args...)...); err != nil {
 		if left, _ := os.ReadDir(c.servers[0].dir()); len(left) > 0 {
 			w.fail(ruleTruth, "a failed restore has left files", err)
@@ -42,7 +40,7 @@ func (w *world) restoreOn(m *virtual.Machine, args ...string) (*cluster, error) 
 
 // restore restores a backup into a temporary cluster, and returns that cluster's state.
 func (w *world) restore(args ...string) (state, error) {
-	c, err := w.restoreOn(w.spare, args...)
+	c, err := w.restoreInto(w.temporaryCluster(), args...)
 	if err != nil {
 		return nil, err
 	}
@@ -300,24 +298,34 @@ func (w *world) continueFrom(b backup) {
 	if w.upgrade == upgradeHeld {
 		w.upgrade = upgradeDone
 	}
+	if w.way == fromList && len(b.args) == 1 && b.args[0] != b.cluster.archive && !w.oneIn(4) {
+		w.restoreFromList(b)
+	} else {
+		w.restoreByCommand(b)
+	}
+	if w.upgrade == upgradeDone {
+		w.must("upgrade", "release", w.cluster.file)
+	}
+	w.backups = nil
+	if b.args[0] != b.cluster.archive {
+		w.backups = []backup{b}
+	}
+	w.takeOver()
+	w.growTo(1 + w.random.IntN(4))
+}
+
+func (w *world) restoreByCommand(b backup) {
 	withoutShards := hasShards(w.shape) && w.oneIn(2)
-	c, err := w.restoreOn(w.newServerMachine(), append(slices.Clone(b.args), fmt.Sprint("--without-shards=", withoutShards))...)
+	c, err := w.restoreInto(w.newCluster(1), append(slices.Clone(b.args), fmt.Sprint("--without-shards=", withoutShards))...)
 	w.require(err, ruleProgress, "a verified backup cannot be restored")
-	w.cluster, w.backups = c, nil
+	w.cluster = c
 	if withoutShards {
 		others := w.prepare(1 + w.random.IntN(4))
 		w.start(others...)
 		w.must(w.member("add", others...)...)
 		w.fillSet(b)
 	}
-	if w.upgrade == upgradeDone {
-		w.must("upgrade", "release", c.file)
-	}
-	if b.args[0] != b.cluster.archive {
-		w.backups = []backup{b}
-	}
-	w.takeOver(b.state)
-	w.growTo(1 + w.random.IntN(4))
+	w.beginEras(b.state)
 }
 
 // recoverCluster cuts all power, discards some servers' disks, and rebuilds the cluster with `oarlock recover`. It keeps

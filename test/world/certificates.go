@@ -46,6 +46,11 @@ func (w *world) createAuthority() {
 	for _, name := range []string{operatorName, serviceName, leakedName, readerName} {
 		w.issue(name, &x509.Certificate{ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}})
 	}
+	// Every command gets the operator's certificate, because all processes share the global variable that holds it.
+	files := w.authority.files(operatorName)
+	w.own(os.Setenv("OARLOCK_TLS_CERTIFICATE", files.Certificate))
+	w.own(os.Setenv("OARLOCK_TLS_KEY", files.Key))
+	w.own(os.Setenv("OARLOCK_TLS_AUTHORITIES", files.Authorities))
 }
 
 // certify gives a server a new key and certificate.

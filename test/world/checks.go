@@ -20,6 +20,7 @@ import (
 // faults have ended.
 func (w *world) check() {
 	w.requireArchiver()
+	w.checkOneHistory()
 	if w.cluster.hasLeft(w.service.writer.knew) {
 		w.checkServiceFollows()
 	}

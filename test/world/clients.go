@@ -41,24 +41,31 @@ func (w *world) asClient(limit time.Duration, f func(context.Context) error) (er
 	return err
 }
 
-// connect returns a new client for the servers in c's configuration. With TLS, name selects the client's certificate, and
-// so its rights.
-func (w *world) connect(c *cluster, name string, adjust ...func(*client.Options)) (*connection, error) {
+// newClient returns a client for the servers in c's configuration. With TLS, name selects the client's certificate, and
+// so its rights. Call it in the clients' process.
+func (w *world) newClient(c *cluster, name string, adjust ...func(*client.Options)) *client.Client {
 	o := client.Options{Cluster: c.id, Addresses: map[raft.ServerID]string{}}
 	for _, s := range c.servers {
 		o.Addresses[s.id] = s.address()
 	}
+	if w.tls {
+		var err error
+		o.Dial, err = config.ClientDial(w.authority.files(name))
+		w.own(err)
+	}
 	for _, f := range adjust {
 		f(&o)
 	}
+	root, err := client.New(o)
+	w.own(err)
+	return root
+}
+
+// connect is like newClient, but opens all groups.
+func (w *world) connect(c *cluster, name string, adjust ...func(*client.Options)) (*connection, error) {
 	k := &connection{w: w, knew: c.addresses()}
 	return k, w.asClient(w.callMax(), func(ctx context.Context) (err error) {
-		if w.tls {
-			o.Dial, err = config.ClientDial(w.authority.files(name))
-			w.own(err)
-		}
-		k.root, err = client.New(o)
-		w.own(err)
+		k.root = w.newClient(c, name, adjust...)
 		k.groups = []*client.Client{k.root}
 		for group := 2; group <= w.groups; group++ {
 			k.groups = append(k.groups, k.root.Group(raft.GroupID(group)))

@@ -25,6 +25,7 @@ const (
 // cluster is the set of servers that share a cluster id.
 type cluster struct {
 	id        raft.ClusterID
+	name      string
 	file      string // path of the configuration file
 	oldFile   string // path of a copy of the initial configuration
 	servers   []*server
@@ -32,6 +33,12 @@ type cluster struct {
 	lastID    oarlock.ServerID
 	hostNames bool
 	began     moment // when the client workload started on this cluster
+	history   string // the history in which it acknowledges writes
+
+	way           way  // how its initial members start
+	temporary     bool // it only verifies a backup
+	noBootstrap   bool // the options of all servers that start from a list
+	initialBackup string
 
 	archive       string // the archive's directory; empty if there is no archive
 	archiver      *virtual.Process
@@ -52,13 +59,27 @@ type server struct {
 	faulty   bool             // a fault is under way
 	mayEnd   bool             // the current fault may legitimately make the process exit
 	stopping bool             // world.end is stopping the process, while another goroutine may check the servers
+	history  string           // the history that was last seen on its present disk
+
+	way         way
+	ownList     []oarlock.Member // its list; if nil, each start gets the cluster's servers
+	replaceDisk bool
+	arriving    bool // it has yet to become a member by itself
 
 	release int
 	defects
 }
 
 func (s *server) String() string { return fmt.Sprint(s.id) }
-func (s *server) dir() string    { return filepath.Join(s.machine.Dir, "data") }
+func (s *server) disk() string   { return filepath.Join(s.machine.Dir, "data") }
+
+// dir returns the server's data directory, which is on its disk.
+func (s *server) dir() string {
+	if s.cluster.way == asPod {
+		return filepath.Join(s.disk(), "server", "store")
+	}
+	return s.disk()
+}
 
 func (s *server) address() string {
 	if s.cluster.hostNames {
@@ -90,28 +111,48 @@ func (c *cluster) hasLeft(addresses []string) bool {
 	return len(without(addresses, c.addresses()...)) == len(addresses)
 }
 
-// newCluster writes the configuration of a new cluster, with one initial member on each of the given machines.
-func (w *world) newCluster(archived bool, machines ...*virtual.Machine) *cluster {
-	c := &cluster{file: filepath.Join(w.operator.Dir, w.newName("cluster")+".toml"), hostNames: w.hostNames}
-	c.oldFile = c.file + ".old.toml"
-	for i := range c.id {
-		c.id[i] = byte(w.random.Uint32())
-	}
-	if archived && hasArchive(w.shape) {
+// newCluster writes the configuration of a new cluster, whose initial members get new machines.
+func (w *world) newCluster(size int) *cluster {
+	c := w.emptyCluster()
+	c.way = w.way
+	if hasArchive(w.shape) {
 		c.archive = filepath.Join(w.storage.Dir, w.newName("archive"))
 	}
-	for _, m := range machines {
+	for range size {
 		c.founders = append(c.founders, c.lastID+1)
-		w.list(c, m)
+		w.list(c, nil).way = c.way
 	}
 	w.writeConfig(c, c.oldFile)
 	return c
 }
 
-// list adds a server to the cluster's configuration.
+// temporaryCluster writes the configuration of a cluster with one server, on the scratch machine.
+func (w *world) temporaryCluster() *cluster {
+	c := w.emptyCluster()
+	c.temporary, c.founders = true, []oarlock.ServerID{1}
+	w.list(c, w.scratch)
+	return c
+}
+
+func (w *world) emptyCluster() *cluster {
+	c := &cluster{name: w.newName("cluster"), hostNames: w.hostNames, way: fromFile}
+	c.file = filepath.Join(w.operator.Dir, c.name+".toml")
+	c.oldFile = c.file + ".old.toml"
+	for i := range c.id {
+		c.id[i] = byte(w.random.Uint32())
+	}
+	return c
+}
+
+// list adds a server that starts from the file to the cluster's configuration. If m is nil, it gets a new machine.
 func (w *world) list(c *cluster, m *virtual.Machine) *server {
+	if m == nil && c.way == asPod {
+		m = w.newMachine(fmt.Sprint(c.name, "-", c.lastID))
+	} else if m == nil {
+		m = w.newServerMachine()
+	}
 	c.lastID++
-	s := &server{id: c.lastID, cluster: c, machine: m, file: c.file, release: w.upgrade.release()}
+	s := &server{id: c.lastID, cluster: c, machine: m, file: c.file, way: fromFile, release: w.upgrade.release()}
 	s.zone = string(rune('a' + (s.id-1)%3))
 	if s.id > 3 {
 		s.zone = pick(w, "a", "a", "b", "c")
@@ -129,7 +170,7 @@ func (w *world) retire(servers ...*server) {
 	for _, s := range servers {
 		w.kill(s)
 		s.cluster.servers = without(s.cluster.servers, s)
-		w.own(os.RemoveAll(s.dir()))
+		w.wipe(s)
 		w.writeConfig(s.cluster, s.cluster.file)
 	}
 }
@@ -143,6 +184,26 @@ func (s shape) fullInterval() time.Duration {
 }
 
 func (w *world) writeConfig(c *cluster, file string) {
+	text := w.sharedSettings(c)
+	for _, s := range c.servers {
+		text += w.memberTable(s)
+	}
+	w.own(os.WriteFile(file, []byte(text), 0o600))
+}
+
+func (w *world) memberTable(s *server) string {
+	text := fmt.Sprintf("[[member]]\nid = %d\naddress = %q\ndata = %q\nfounder = %t\n", s.id, s.address(), s.dir(), slices.Contains(s.cluster.founders, s.id))
+	if w.tls {
+		text += fmt.Sprintf("client_address = %q\n", s.address())
+	}
+	if w.zones {
+		text += fmt.Sprintf("tags = { zone = %q }\n", s.zone)
+	}
+	return text
+}
+
+// sharedSettings returns the cluster's file without its members.
+func (w *world) sharedSettings(c *cluster) string {
 	var text strings.Builder
 	put := func(wanted bool, format string, args ...any) {
 		if wanted {
@@ -155,7 +216,7 @@ func (w *world) writeConfig(c *cluster, file string) {
 	put(w.slowTiming, "election_timeout_min = \"1s\"\nelection_timeout_max = \"2s\"\nheartbeat_interval = \"300ms\"")
 	put(w.leaseReads, "clock_drift_ppm = 200")
 	put(true, "[log]\nrepair = %t\nsegment_bytes = \"1 MiB\"\nmemtable_bytes = \"1 MiB\"", w.autoRepair)
-	put(w.pebbleLog && len(c.servers) > 0 && c.servers[0].machine != w.spare, "kind = \"pebble\"")
+	put(w.pebbleLog && !c.temporary, "kind = \"pebble\"")
 	put(w.shortLog, "[snapshots]\nlog_bytes = \"4 KiB\"\nkeep_bytes = \"8 KiB\"")
 	put(w.startsAtLevel1, "[upgrade]\nmanual_finalize = true")
 	put(w.onDisk, "[kv]\nstorage = \"disk\"\ncache_bytes = \"1 MiB\"")
@@ -167,55 +228,70 @@ func (w *world) writeConfig(c *cluster, file string) {
 		put(true, "[tls]\ncertificate = %q\nkey = %q\nauthorities = %q", files.Certificate, files.Key, files.Authorities)
 		put(true, "[rights]\nread = [%q]\nwrite = [%q, %q]\nfeed = [%[2]q]\nadmin = [%[4]q]", readerName, serviceName, leakedName, operatorName)
 	}
-	for _, s := range c.servers {
-		put(true, "[[member]]\nid = %d\naddress = %q\ndata = %q\nfounder = %t", s.id, s.address(), s.dir(), slices.Contains(c.founders, s.id))
-		put(w.tls, "client_address = %q", s.address())
-		put(w.zones, "tags = { zone = %q }", s.zone)
-	}
-	w.own(os.WriteFile(file, []byte(text.String()), 0o600))
+	return text.String()
 }
 
 func (w *world) newServerMachine() *virtual.Machine { return w.newMachine(w.newName("machine")) }
 
-// createCluster sets up a cluster on empty machines as the manual describes, and starts its clients and archiver.
-func (w *world) createCluster() {
+// createWorkload prepares what outlasts the clusters of a run.
+func (w *world) createWorkload() {
 	if w.tls {
 		w.createAuthority()
 	}
-	var machines []*virtual.Machine
-	for range w.servers {
-		machines = append(machines, w.newServerMachine())
-	}
-	w.cluster = w.newCluster(true, machines...)
 	w.service = w.newService()
-	w.must("init", w.cluster.file)
-	w.start(w.cluster.servers...)
-	w.must("member", "wait", w.cluster.file)
-	if w.startsAtLevel1 {
-		w.must("upgrade", "finalize", w.cluster.file, "--confirm", w.cluster.id.String())
-	}
 	for group := 1; group <= w.groups; group++ {
 		w.ledgers = append(w.ledgers, &ledger{name: fmt.Sprint("group ", group)})
 	}
 	for shard := range w.shards {
 		w.ledgers = append(w.ledgers, &ledger{name: fmt.Sprint(setName, "/", shard)})
 	}
+}
+
+// createCluster sets up a cluster on empty machines as the manual describes, and starts its clients and archiver.
+func (w *world) createCluster(size int) {
+	w.cluster = w.newCluster(size)
+	empty := make(state, len(w.ledgers))
+	if w.way == fromFile {
+		w.beginEras(empty)
+		w.must("init", w.cluster.file)
+		w.start(w.cluster.servers...)
+		w.must("member", "wait", w.cluster.file)
+	} else {
+		w.found(empty)
+	}
+	if w.startsAtLevel1 {
+		w.must("upgrade", "finalize", w.cluster.file, "--confirm", w.cluster.id.String())
+	}
 	if hasShards(w.shape) {
 		w.must(w.createSet(setName, w.shards)...)
 		w.dubious = append(w.dubious, period{0, w.Elapsed() + accuracy}) // Never restore a time before the shard set existed.
 	}
-	w.takeOver(make(state, len(w.ledgers)))
+	w.takeOver()
 }
 
-// takeOver starts the archiver and the client workload for a new cluster, and records first as its initial state.
-func (w *world) takeOver(first state) {
+// takeOver starts the archiver and the client workload for a new cluster.
+func (w *world) takeOver() {
 	w.startArchiver()
 	w.service.connect()
 	if w.cluster.archive != "" {
 		w.allow(15 * time.Second) // An archiver notices a new group within ten seconds.
 	}
 	w.cluster.began = w.Elapsed()
-	w.beginEras(first)
+	w.service.resume()
+}
+
+// stopClients ends the workload, its clients and the archiver. startClients starts new ones.
+func (w *world) stopClients() {
+	w.service.suspend()
+	w.service.writer.close()
+	w.service.reader.close()
+	w.service.writer = nil
+	w.killArchiver()
+}
+
+func (w *world) startClients() {
+	w.startArchiver()
+	w.service.connect()
 	w.service.resume()
 }
 
@@ -225,12 +301,11 @@ func (w *world) start(servers ...*server) {
 		if s.cluster != w.cluster {
 			name = "restored " + name
 		}
-		s.started = w.Elapsed()
-		if w.model || w.groups > 1 {
-			s.process = s.machine.Start(name, func() int { return w.embed(s) })
-		} else {
-			s.process = w.launch(s.machine, name, "node", s.file, s.String())
+		if s.way == asPod {
+			w.createPod(s)
 		}
+		s.started = w.Elapsed()
+		s.process = s.machine.Start(name, func() int { return w.serve(s) })
 	}
 }
 

@@ -14,13 +14,8 @@ import (
 	"github.com/oarlock/oarlock/test/world/internal/virtual"
 )
 
-// launch starts the oarlock command on m. With TLS, every invocation gets the operator's certificate, because all
-// invocations in this test share the global variable that holds the TLS flags.
+// launch starts the oarlock command on m.
 func (w *world) launch(m *virtual.Machine, name string, args ...string) *virtual.Process {
-	if w.tls {
-		files := w.authority.files(operatorName)
-		args = slices.Concat(args, []string{"--tls-certificate", files.Certificate, "--tls-key", files.Key, "--tls-authorities", files.Authorities})
-	}
 	return m.Start(name, func() int { return w.command(args) })
 }
 

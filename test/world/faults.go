@@ -118,10 +118,10 @@ func (w *world) failFiles(fails func(op, path string, end int64) bool) (end func
 }
 
 // fillDisk fills the disk of s until end is called. The server must keep running, unless its state machine has a database
-// on that disk, or it is just starting and has not created its reserve yet.
+// on that disk, or may not have created its store or its reserve yet.
 func (w *world) fillDisk(s *server, _ time.Duration) (end func()) {
 	empty := s.machine.FillDisk(w.random.Int64N(pick[int64](w, 1, 1<<16)))
-	s.mayEnd = w.onDisk || w.Elapsed()-s.started < time.Second && !s.hasReserve()
+	s.mayEnd = w.onDisk || s.arriving || w.Elapsed()-s.started < time.Second && !s.hasReserve()
 	return func() {
 		empty()
 		if s.mayEnd {
@@ -217,11 +217,7 @@ func (w *world) readWhatAnswers() {
 // wait costs no processor time.
 func (w *world) standStill() {
 	defer w.disturbArchive()()
-	w.service.suspend()
-	w.service.writer.close()
-	w.service.reader.close()
-	w.service.writer = nil
-	w.killArchiver()
+	w.stopClients()
 	pick(w, w.stop, w.cutPower)(w.cluster.servers...)
 	length := w.between(0, pick(w, 3*time.Hour, 96*time.Hour))
 	w.logf("  standing still for %v", length)
@@ -229,9 +225,7 @@ func (w *world) standStill() {
 	time.Sleep(length)
 	booted := w.Elapsed()
 	w.start(w.cluster.servers...)
-	w.startArchiver()
-	w.service.connect()
-	w.service.resume()
+	w.startClients()
 	if hasArchive(w.shape) && length > w.fullInterval() {
 		w.allow(90 * time.Second)
 		if w.lastFullBackup().Before(w.Time(booted)) {

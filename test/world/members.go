@@ -22,7 +22,7 @@ func (w *world) member(verb string, servers ...*server) []string {
 // prepare adds count new servers to the configuration, and formats their stores. It does not start them or make them members.
 func (w *world) prepare(count int) (added []*server) {
 	for range count {
-		s := w.list(w.cluster, w.newServerMachine())
+		s := w.list(w.cluster, nil)
 		w.must("join", w.cluster.file, s.String())
 		added = append(added, s)
 	}
@@ -33,6 +33,11 @@ func (w *world) add(servers ...*server) {
 	w.start(servers...)
 	w.perform(w.member("add", servers...)...)
 	w.must("member", "wait", w.cluster.file)
+	w.announce(servers)
+}
+
+// announce notes when idle clients must know the new members.
+func (w *world) announce(servers []*server) {
 	for _, s := range servers {
 		s.knownAt = w.Elapsed() + learningTime + w.slack()
 	}
@@ -43,7 +48,15 @@ const learningTime = 10 * time.Second
 
 func (w *world) growTo(count int) {
 	if missing := count - len(w.cluster.servers); missing > 0 {
-		w.add(w.prepare(missing)...)
+		w.growBy(missing)
+	}
+}
+
+func (w *world) growBy(count int) {
+	if startsItself(w.shape) && !w.oneIn(6) {
+		w.growByItself(count)
+	} else {
+		w.add(w.prepare(count)...)
 	}
 }
 
@@ -67,6 +80,9 @@ func (w *world) remove(servers ...*server) {
 	}
 	w.perform(w.member("remove", servers...)...)
 	time.Sleep(w.upTo(time.Minute))
+	if startsItself(w.shape) && w.oneIn(2) {
+		w.restartRemoved(servers)
+	}
 	w.retire(servers...)
 }
 
@@ -99,7 +115,7 @@ func (w *world) relocate() {
 		w.must("balance", w.cluster.file, "--pause")
 		defer w.must("balance", w.cluster.file, "--resume")
 	}
-	w.add(w.prepare(3)...)
+	w.growBy(3)
 	w.allow(learningTime)
 	if forced && w.removeByForce(old) {
 		w.retire(old...)
@@ -132,10 +148,25 @@ func (w *world) removeByForce(servers []*server) bool {
 	return true
 }
 
-// moveWithDisks moves the data directory of one server, or of all servers at once, to a new machine with a new address.
-func (w *world) moveWithDisks() {
+// changeAddresses moves one server, all servers in turn, or all at once.
+func (w *world) changeAddresses() {
+	switch choice := w.random.IntN(3); {
+	case w.way == asPod: // A pod keeps its name.
+		w.renumber()
+	case choice == 0:
+		w.moveWithDisks(w.cluster.servers...)
+	case choice == 1:
+		w.moveWithDisks(pick(w, w.cluster.servers...))
+	default:
+		for _, s := range shuffled(w, w.cluster.servers) {
+			w.moveWithDisks(s)
+		}
+	}
+}
+
+// moveWithDisks moves the data directories of servers to new machines with new addresses.
+func (w *world) moveWithDisks(moved ...*server) {
 	defer w.disturbArchive()()
-	moved := pick(w, w.cluster.servers, []*server{pick(w, w.cluster.servers...)})
 	all := len(moved) == len(w.cluster.servers)
 	if !all {
 		w.awaitClientsKnowOthers(moved...)
@@ -158,9 +189,10 @@ func (w *world) moveWithDisks() {
 	if all {
 		w.startArchiver()
 	}
-	for _, s := range moved {
+	for _, s := range startingAs(fromFile, moved) {
 		w.perform(append(w.member("address", s), s.address())...)
 	}
+	w.awaitMembership(moved...)
 	w.checkHealth()
 	if all {
 		w.service.connect()
@@ -175,7 +207,7 @@ func (w *world) joinFromServer() {
 		return
 	}
 	from := pick(w, w.cluster.servers...)
-	s := w.list(w.cluster, w.newServerMachine())
+	s := w.list(w.cluster, nil)
 	s.file = filepath.Join(s.machine.Dir, "cluster.toml")
 	args := []string{"join", s.file, s.String(), "--from", from.address(), "--address", s.address(), "--data", s.dir()}
 	if w.tls {
@@ -217,13 +249,22 @@ func (w *world) loseDisk() {
 	w.checkHealthAfter(func() {
 		s := pick(w, w.cluster.servers...)
 		w.cutPower(s)
+		mount := w.unmount(s)
 		w.replaceDisk(s)
+		if w.oneIn(3) {
+			w.checkHealth()
+			w.returnOldDisk(s, mount)
+		}
 	})
 }
 
 func (w *world) replaceDisk(s *server) {
-	w.own(os.RemoveAll(s.dir()))
+	w.wipe(s)
 	time.Sleep(w.upTo(time.Minute))
+	if s.way != fromFile {
+		w.replaceByItself(s)
+		return
+	}
 	if w.oneIn(3) {
 		w.refused("init", w.cluster.file, "--member", s.String())
 	}

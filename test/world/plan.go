@@ -13,6 +13,7 @@ import (
 // shape is the configuration of a run: the cluster's layout, its features and the kinds of faults.
 type shape struct {
 	servers, groups, shards int // initial counts; groups includes group 1
+	way                     way
 	zones, tls              bool
 	model                   bool // the application is a Model, not the key-value store
 	edit                    edit
@@ -42,13 +43,15 @@ type move struct {
 	run    func(*world)
 }
 
-func hasShards(s shape) bool   { return s.shards > 0 }
-func hasArchive(s shape) bool  { return s.archive != noArchive }
-func hasArchiver(s shape) bool { return s.archive == archiveByCommand }
-func hasModel(s shape) bool    { return s.model }
-func hasTLS(s shape) bool      { return s.tls }
-func isSlow(s shape) bool      { return s.slow }
-func hasNames(s shape) bool    { return s.hostNames }
+func hasShards(s shape) bool    { return s.shards > 0 }
+func hasArchive(s shape) bool   { return s.archive != noArchive }
+func hasArchiver(s shape) bool  { return s.archive == archiveByCommand }
+func hasModel(s shape) bool     { return s.model }
+func hasTLS(s shape) bool       { return s.tls }
+func isSlow(s shape) bool       { return s.slow }
+func hasNames(s shape) bool     { return s.hostNames }
+func hasList(s shape) bool      { return s.way == fromList }
+func startsItself(s shape) bool { return s.way != fromFile }
 
 var moves = []move{
 	{"faults", 8, nil, (*world).overlapFaults},
@@ -60,9 +63,12 @@ var moves = []move{
 	{"grow", 4, nil, (*world).grow},
 	{"shrink", 2, nil, (*world).shrink},
 	{"relocate", 1, nil, (*world).relocate},
-	{"new-address", 1, nil, (*world).moveWithDisks},
+	{"new-address", 1, nil, (*world).changeAddresses},
 	{"join-from", 1, nil, (*world).joinFromServer},
 	{"lost-disk", 2, nil, (*world).loseDisk},
+	{"missing-disks", 4, startsItself, (*world).forgetDisks},
+	{"other-list", 2, hasList, (*world).changeList},
+	{"new-cluster", 4, startsItself, (*world).beginAnew},
 	{"damage", 2, nil, (*world).damageStore},
 	{"lost-state", 2, func(s shape) bool { return s.onDisk }, (*world).unmountStates},
 	{"backup", 4, nil, (*world).backUp},
@@ -70,7 +76,7 @@ var moves = []move{
 	{"history", 3, nil, (*world).backUpHistory},
 	{"deposed-leader", 2, nil, (*world).backUpDeposedLeader},
 	{"rollback", 4, nil, (*world).rollBack},
-	{"restore", 1, nil, (*world).restoreCluster},
+	{"restore", 2, nil, (*world).restoreCluster},
 	{"recover", 1, nil, (*world).recoverCluster},
 	{"archived-time", 5, hasArchive, (*world).restoreArchivedTime},
 	{"archive-end", 2, hasArchive, (*world).restoreArchiveEnd},
@@ -97,6 +103,9 @@ var moves = []move{
 var conditions = map[string]func(shape) bool{
 	"slow":         isSlow,
 	"fast":         func(s shape) bool { return !s.slow },
+	"file":         func(s shape) bool { return s.way == fromFile },
+	"list":         hasList,
+	"pods":         func(s shape) bool { return s.way == asPod },
 	"slow-lookups": func(s shape) bool { return s.lookupTime > time.Second },
 }
 
@@ -124,6 +133,7 @@ func newPlan(seed uint64, words []string) (plan, error) {
 		if (seed+attempt)%3 == 0 {
 			p.slowDown(surroundings)
 		}
+		p.useHostNames()
 		if slices.ContainsFunc(words, func(word string) bool { return conditions[word] != nil && !conditions[word](p.shape) }) {
 			continue
 		}
@@ -169,6 +179,10 @@ func newShape(random *rand.Rand) shape {
 	} else {
 		s.onDisk = s.groups == 1 && oneIn(3)
 	}
+	s.way = oneOf(random, fromFile, fromList)
+	if s.groups == 1 && !hasShards(s) && oneIn(4) { // Pods join only one group.
+		s.way = asPod
+	}
 	for len(s.faults) == 0 {
 		s.faults = slices.DeleteFunc(slices.Clone(faults), func(fault) bool { return oneIn(2) })
 	}
@@ -180,13 +194,20 @@ func newShape(random *rand.Rand) shape {
 func (s *shape) slowDown(random *rand.Rand) {
 	s.environment = newEnvironment(random)
 	s.slowTiming = s.slowTiming && random.IntN(3) != 0 // The default timing must work there.
+}
+
+// useHostNames gives pods their names, and adds the fault of all clusters with names.
+func (s *shape) useHostNames() {
+	if s.way == asPod && !s.hostNames {
+		s.hostNames, s.lookupTime = true, time.Millisecond
+	}
 	if s.hostNames {
 		s.faults = append(s.faults, failingLookups)
 	}
 }
 
 func (s shape) String() string {
-	words := []string{fmt.Sprintf("%d servers, %d groups, %d shards", s.servers, s.groups, s.shards)}
+	words := []string{fmt.Sprintf("%d servers, %d groups, %d shards, from %s", s.servers, s.groups, s.shards, s.way)}
 	for _, trait := range []struct {
 		has  bool
 		name string

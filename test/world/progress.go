@@ -73,12 +73,32 @@ func (w *world) settle() {
 	}
 }
 
-// receivedBytes returns what a server has received from the others since its start, without heartbeats and headers.
-func (w *world) receivedBytes(s *server) int {
-	const headerBytes = 64
+// traffic is what a server has received from the others.
+type traffic struct{ bytes, messages int }
+
+func (t traffic) since(before traffic) traffic {
+	return traffic{t.bytes - before.bytes, t.messages - before.messages}
+}
+
+// headerBytesMin is the size of a header, or of a heartbeat of one group.
+const headerBytesMin = 64
+
+// payload returns the bytes without heartbeats and headers, which have the given size.
+func (t traffic) payload(headerBytes int) int { return t.bytes - headerBytes*t.messages }
+
+// received returns the traffic of a server since its start.
+func (w *world) received(s *server) traffic {
 	gauges, err := w.scrape(s)
 	w.require(err, ruleProgress, "a scrape")
-	return int(gauges["oarlock_received_bytes_total"][0].value - headerBytes*gauges["oarlock_received_messages_total"][0].value)
+	return traffic{int(gauges["oarlock_received_bytes_total"][0].value), int(gauges["oarlock_received_messages_total"][0].value)}
+}
+
+// heartbeatBytes returns the size of the messages that a server receives while the cluster is idle.
+func (w *world) heartbeatBytes(s *server) int {
+	before := w.received(s)
+	time.Sleep(3 * time.Second)
+	idle := w.received(s).since(before)
+	return max(headerBytesMin, idle.bytes/max(1, idle.messages))
 }
 
 // requireEconomy requires that a server has received at most 1.3 times the large values that it needed. The small entries
@@ -116,9 +136,10 @@ func (w *world) saturate() {
 	w.logf("  %d clients write %d commands of %d bytes to %s", clients, count, bytes, w.ledgers[group].name)
 	// A call may wait for the commands of all clients: on its way to the leader, to the followers, and behind a feed.
 	limit := w.callMax() + 3*w.transferTime(clients*bytes)
-	before := map[*server]int{}
+	before, headerBytes := map[*server]traffic{}, map[*server]int{}
 	for _, s := range w.cluster.servers {
-		before[s] = w.receivedBytes(s)
+		headerBytes[s] = w.heartbeatBytes(s)
+		before[s] = w.received(s)
 	}
 	checkLeaders := w.keepLeaders(w.cluster.servers...)
 	w.service.stir()
@@ -138,7 +159,7 @@ func (w *world) saturate() {
 	w.must("member", "wait", w.cluster.file)
 	checkLeaders()
 	for _, s := range w.cluster.servers {
-		w.requireEconomy(s, w.receivedBytes(s)-before[s], count*bytes)
+		w.requireEconomy(s, w.received(s).since(before[s]).payload(headerBytes[s]), count*bytes)
 	}
 }
 
@@ -187,7 +208,7 @@ func (w *world) catchUp() {
 	w.awaitUpToDate(follower, load)
 	load.stop()
 	checkLeader()
-	w.requireEconomy(follower, w.receivedBytes(follower), w.loadBytes()+load.bytes)
+	w.requireEconomy(follower, w.received(follower).payload(headerBytesMin), w.loadBytes()+load.bytes)
 	w.dropBallast(0, ballastSlots)
 }
 
@@ -244,7 +265,7 @@ func (w *world) awaitUpToDate(follower *server, load *steadyLoad) {
 			return
 		}
 		if err == nil { // Fail early: a follower that fetches snapshots until the deadline costs much processor time.
-			w.requireEconomy(follower, w.receivedBytes(follower), w.loadBytes()+load.bytes)
+			w.requireEconomy(follower, w.received(follower).payload(headerBytesMin), w.loadBytes()+load.bytes)
 		}
 		if w.Elapsed() > deadline {
 			w.fail(ruleProgress, "a follower does not catch up", fmt.Sprintf("server %v has executed %d of %d entries (%v)", follower, applied, due, err))

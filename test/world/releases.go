@@ -138,7 +138,7 @@ func (w *world) resolveDivergence() {
 	} else {
 		w.require(w.requireCatchUp(), ruleProgress, "the archive does not catch up")
 	}
-	c, err := w.restoreOn(w.spare, source)
+	c, err := w.restoreInto(w.temporaryCluster(), source)
 	w.require(err, ruleLedger, "a backup cannot be restored")
 	if restored, running := w.readExtras(c), w.readExtras(w.cluster); restored.Flaws != running.Flaws {
 		w.fail(ruleLedger, "a restore undoes a replaced state", fmt.Sprintf("%+v, not %+v", restored, running))

@@ -36,10 +36,10 @@ type world struct {
 	result  result
 	move    string
 
-	operator, storage, spare *virtual.Machine // spare hosts the temporary clusters that verify backups
-	authority                *authority
-	cluster                  *cluster
-	serial                   int
+	operator, storage, scratch *virtual.Machine // scratch hosts the temporary clusters that verify backups
+	authority                  *authority
+	cluster                    *cluster
+	serial                     int
 
 	service *service
 	ledgers []*ledger // each group's write history: group 1, then the other groups, then the shards
@@ -68,6 +68,7 @@ const (
 	ruleProgress = "progress" // without faults, a documented task does not end, or a client is not served
 	ruleEconomy  = "economy"  // without faults, a follower receives much more than it needs
 	ruleTruth    = "truth"    // the product reports something that the test knows to be false
+	ruleHistory  = "history"  // two servers of a cluster acknowledge writes in different histories
 	rulePolicy   = "policy"   // an access right or upgrade hold is not enforced, or a mistake is accepted
 	ruleCrash    = "crash"    // a virtual process, or the test process itself, has exited unexpectedly
 	ruleHarness  = "harness"  // the test itself has failed
@@ -101,8 +102,9 @@ func run(s *virtual.System, command Command, p plan, seed uint64, keep func(numb
 	w.VaryingPort = metricsPort
 	w.apply(s)
 	w.logf("seed %d: %v", seed, p.shape)
-	w.operator, w.storage, w.spare = w.newMachine("operator"), w.newMachine("storage"), w.newMachine("spare")
-	w.createCluster()
+	w.operator, w.storage, w.scratch = w.newMachine("operator"), w.newMachine("storage"), w.newMachine("scratch")
+	w.createWorkload()
+	w.createCluster(w.servers)
 	w.check()
 	for i, step := range p.steps {
 		if keep(i + 1) {

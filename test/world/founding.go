@@ -1,0 +1,167 @@
+//go:build linux
+
+package world
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/oarlock/oarlock/client"
+)
+
+// This file begins clusters whose servers start by themselves: from a list, or as pods.
+
+// beginAnew replaces the cluster by an empty one.
+func (w *world) beginAnew() {
+	w.service.suspend()
+	w.killArchiver()
+	w.retire(w.cluster.servers...)
+	w.upgrade, w.backups = upgradeAhead, nil
+	w.createCluster(pick(w, 1, 1, 2, 3, 3, 3, 5))
+}
+
+// restoreFromList starts a new cluster whose servers all get the same backup.
+func (w *world) restoreFromList(b backup) {
+	c := w.newCluster(pick(w, 1, 2, 3, 3, 3, 5))
+	c.initialBackup, c.founders = b.args[0], c.founders[:1]
+	w.writeConfig(c, c.file)
+	w.cluster = c
+	w.result.Restores++
+	w.found(b.state)
+	if w.oneIn(2) {
+		c.initialBackup = ""
+	}
+}
+
+// found starts the servers of a new cluster in random order, and disturbs them while they begin. The cluster must then
+// have the given state, and the writes that it has acknowledged meanwhile.
+func (w *world) found(first state) {
+	c := w.cluster
+	w.beginEras(first)
+	w.startAllButOne()
+	stopWriting := w.writeWhileFounding()
+	if c.way == asPod {
+		w.createPod(c.servers[0])
+		w.own(os.WriteFile(filepath.Join(c.servers[0].disk(), "found"), nil, 0o600))
+	}
+	w.start(slices.DeleteFunc(slices.Clone(c.servers), func(s *server) bool { return s.process != nil })...)
+	lostDisk := w.disturbFounding()
+	stopWriting()
+	if lostDisk && c.initialBackup != "" && w.hasLostMajority() {
+		w.logf("  emptying all directories")
+		w.kill(c.servers...)
+		for _, s := range c.servers {
+			w.wipe(s)
+		}
+		w.found(first)
+		return
+	}
+	w.awaitMembership(c.servers...)
+	w.checkOneHistory()
+	c.noBootstrap = c.way == fromList && w.oneIn(3)
+}
+
+// startAllButOne starts the servers that must still wait. Sometimes all have run before, with options that forbid a start.
+func (w *world) startAllButOne() {
+	c := w.cluster
+	order := shuffled(w, c.servers)
+	for _, s := range order {
+		s.arriving = true
+	}
+	if c.way == fromList && w.oneIn(4) {
+		why := "founding is forbidden"
+		if len(order) >= 3 && w.oneIn(2) {
+			why, order[0].ownList = "the lists differ", listOf(without(c.servers, order[1]))
+		} else {
+			c.noBootstrap = true
+		}
+		w.logf("  starting all while %s", why)
+		w.start(order...)
+		w.allow(10 * time.Second)
+		w.requireEmpty(why, order...)
+		w.stop(order...)
+		c.noBootstrap, order[0].ownList = false, nil
+	}
+	w.logf("  starting %v", order)
+	for i, s := range order[:len(order)-1] {
+		w.start(s)
+		time.Sleep(w.upTo(time.Minute))
+		w.requireEmpty("another has not answered", order[:i+1]...)
+	}
+}
+
+// disturbFounding crashes servers soon after one has begun to write. It reports whether a disk was lost.
+func (w *world) disturbFounding() (lostDisk bool) {
+	c := w.cluster
+	for range w.random.IntN(5) {
+		s := pick(w, c.servers...)
+		for limit := w.Elapsed() + w.callMax(); !s.hasFiles() && w.Elapsed() < limit; {
+			time.Sleep(5*time.Millisecond + w.syncTime/2)
+		}
+		time.Sleep(w.upTo(time.Second + 20*w.exchangeTime()))
+		if w.oneIn(4) {
+			w.injectFault()
+			continue
+		}
+		crashed := pick(w, []*server{s}, []*server{s}, []*server{pick(w, c.servers...)}, shuffled(w, c.servers))
+		w.logf("  crashing %v", crashed)
+		pick(w, w.kill, w.cutPower)(crashed...)
+		if c.way == fromList && len(c.servers) >= 3 && !lostDisk && w.oneIn(3) {
+			w.logf("  server %v loses its disk", crashed[0])
+			w.wipe(crashed[0])
+			lostDisk, crashed[0].replaceDisk = true, true
+		}
+		time.Sleep(w.upTo(10 * time.Second))
+		w.start(crashed...)
+	}
+	return lostDisk
+}
+
+// hasLostMajority reports whether a restored cluster is stuck because it lost a disk before it had three voters.
+func (w *world) hasLostMajority() bool {
+	if w.eventually(func() error { return w.areMembers(w.cluster.servers...) }) == nil {
+		return false
+	}
+	return !slices.ContainsFunc(w.cluster.servers, func(s *server) bool {
+		_, g, err := w.ask(s)
+		return err == nil && len(g.Membership.Membership.Voters) >= 3 && !g.Membership.Membership.Joint() && g.Membership.Index <= g.Commit
+	})
+}
+
+// writeWhileFounding writes to group 1 until stop is called. No write may succeed before most of a list are voters.
+func (w *world) writeWhileFounding() (stop func()) {
+	var writer sync.WaitGroup
+	stopped := false
+	writer.Go(func() {
+		for pause := 10 * time.Millisecond; !stopped; pause += pause / 8 {
+			time.Sleep(pause)
+			err := w.asClient(time.Second+w.slack(), func(ctx context.Context) error {
+				c := w.newClient(w.cluster, serviceName, func(o *client.Options) { o.Sessionless = true })
+				_, err := w.write(ctx, w.ledgers[0], c)
+				return errors.Join(err, c.Close())
+			})
+			if err == nil && w.cluster.way == fromList {
+				w.requireMajorityOfList()
+			}
+		}
+	})
+	return func() {
+		stopped = true
+		writer.Wait()
+	}
+}
+
+// requireMajorityOfList asks the first server, which is the one that restores a backup.
+func (w *world) requireMajorityOfList() {
+	servers := w.cluster.servers
+	_, g, err := w.ask(servers[0])
+	if voters := g.Membership.Membership.Voters; err == nil && g.Role == "leader" && len(voters) <= len(servers)/2 && !servers[0].replaceDisk {
+		w.fail(rulePolicy, "a minority of the list acknowledges a write", fmt.Sprint("the voters are ", voters))
+	}
+}
