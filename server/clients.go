@@ -36,6 +36,7 @@ func (s *Server) Connect() net.Conn { return s.clients.Connect() }
 // SetList sets what the server reports about the list of members from which it was started. While list.Held is true, the
 // server refuses the application's commands.
 func (p placement) SetList(list wire.ClientList) {
+	p.s.shared.beganFromList.Store(list.Began)
 	if len(list.Members) == 0 && !list.Held {
 		p.s.list.Store(nil)
 	} else {

@@ -29,6 +29,7 @@ type shared struct {
 	latency       stageLatencies
 	waiters       apply.WaiterLimit
 	levelLimit    levelLimit
+	beganFromList atomic.Bool // see wire.ClientList.Began
 	held          heldGroups
 	gate          catalogGate
 	shardHost     atomic.Pointer[shardHost]

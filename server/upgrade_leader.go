@@ -101,7 +101,13 @@ func (u *upgrades) awaitsRules() bool {
 // isNewGroup reports whether the group may still finalize by itself. A program without version 1 cannot have run in a
 // group that is not finalized, so its empty state shows that the group is new.
 func (u *upgrades) isNewGroup() bool {
-	return !u.r.applier.Rules().Finalized() && (u.own.Initial || u.own.VersionMin > 1 && u.r.applier.Untouched())
+	return !u.r.applier.Rules().Finalized() && (u.own.Initial || u.isDueFromList() || u.own.VersionMin > 1 && u.r.applier.Untouched())
+}
+
+// isDueFromList reports whether the group is not finalized, although a list of members has begun the cluster. Restarts and
+// new members then do not keep it from finalizing by itself.
+func (u *upgrades) isDueFromList() bool {
+	return !u.r.applier.Rules().Finalized() && u.r.shared.beganFromList.Load() && !u.r.group.ManualFinalize
 }
 
 // hasAdmitted reports whether proposals that were admitted under the current rules have yet to be appended.
@@ -157,7 +163,7 @@ func (u *upgrades) plan(now time.Duration) {
 	u.publishLevel()
 	l := &u.leader
 	retriesTrial := l.trial.err != nil && now >= l.trial.retryAt
-	if !u.isCaughtUpLeader() || !u.changed && !l.isBusy() && len(l.requests) == 0 && !retriesTrial {
+	if !u.isCaughtUpLeader() || !u.changed && !l.isBusy() && len(l.requests) == 0 && !retriesTrial && !u.isDueFromList() {
 		return
 	}
 	u.changed, l.waiting, l.polling, l.pausing = false, false, false, false
@@ -217,9 +223,9 @@ func (u *upgrades) planEntry(now time.Duration, programs []memberProgram, comple
 func (u *upgrades) planFirstRules(now time.Duration, programs []memberProgram, complete bool) {
 	l := &u.leader
 	mayArrive := !complete
-	if u.own.VersionMin == 1 {
+	if u.own.VersionMin == 1 && !(complete && u.isDueFromList()) {
 		programs, mayArrive = u.initialPrograms()
-		complete = programs != nil
+		complete, mayArrive = programs != nil, mayArrive || u.isDueFromList()
 	}
 	if !complete {
 		l.waiting = mayArrive && now < l.waitUntil

@@ -41,6 +41,8 @@ func (s *Spec) announcedList() (list wire.ClientList, err error) {
 	list.Waiting = s.waiting
 	joined, err := s.Self.Dir.Joined()
 	restoring, restoringErr := s.Self.Dir.Restoring()
+	listed, listedErr := s.Self.Dir.Listed()
+	list.Began = listed && !joined
 	switch {
 	case s.List.NoBootstrap, joined && !restoring: // A server that has begun to join has seen a cluster.
 	case s.List.Backup != nil:
@@ -48,7 +50,7 @@ func (s *Spec) announcedList() (list wire.ClientList, err error) {
 	default:
 		list.Begins = wire.BeginsEmpty
 	}
-	return list, errors.Join(err, restoringErr)
+	return list, errors.Join(err, restoringErr, listedErr)
 }
 
 // listAnswers are the answers of the listed servers, and of the members that those know.
@@ -132,12 +134,26 @@ func (s *Spec) createStore(ctx context.Context) error {
 		}
 	}
 	if s.List.Backup == nil {
-		return Format(s)
+		return s.formatListed()
 	}
 	if first := sortByID(s.otherMembers()); len(first) > 0 && first[0].ID < s.Self.ID {
 		return &waitError{reason: fmt.Sprintf("waiting for server %d to restore the backup", first[0].ID)}
 	}
 	return s.restoreFirstStore(ctx)
+}
+
+// formatListed formats a store for a new cluster. Without the marker, a restart before the first election would leave the
+// cluster unfinalized, because it could not be told from one that oarlock 0.2.0 has created.
+func (s *Spec) formatListed() error {
+	if err := s.refuseExistingData(); err != nil {
+		return err
+	}
+	if !s.Server.Group.ManualFinalize {
+		if err := s.Self.Dir.MarkListed(); err != nil {
+			return err
+		}
+	}
+	return Format(s)
 }
 
 // requireAllEmpty returns a *waitError unless all listed servers would begin the same new cluster. The caller has checked

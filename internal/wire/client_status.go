@@ -52,6 +52,8 @@ type ClientList struct {
 	Waiting bool `msgpack:"waiting,omitempty"`
 	// Held is true while a restored cluster refuses commands, because too few of the listed servers are voters.
 	Held bool `msgpack:"held,omitempty"`
+	// Began is true if a list has begun the cluster with this store, so that its groups finalize themselves. It is not sent.
+	Began bool `msgpack:"-"`
 }
 
 // The values of ClientList.Begins.

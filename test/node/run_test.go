@@ -15,6 +15,7 @@ import (
 
 	"github.com/oarlock/oarlock"
 	"github.com/oarlock/oarlock/internal/node/certs"
+	"github.com/oarlock/oarlock/internal/node/datadir"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -216,6 +217,28 @@ func TestRunBeginsAgainIfAStoreOfTheBootstrapIsGone(t *testing.T) {
 	c.run(1, 2, 3)
 	c.requireOneHistory()
 	require.EqualValues(t, 3, opened.Load())
+}
+
+func TestOnlyAClusterThatAListBeganFinalizesItselfAfterARestart(t *testing.T) {
+	c := newListedCluster(t, 1)
+	marker, saved := filepath.Join(c.Dir(1), datadir.ListedName), filepath.Join(t.TempDir(), "marker")
+	isFinalizedAfterStart := func() bool {
+		c.run(1)
+		defer c.Stop(1)
+		c.requireOneHistory()
+		return c.Nodes[1].Status().Finalized
+	}
+	require.True(t, isFinalizedAfterStart())
+	require.NoError(t, os.Rename(marker, saved))
+
+	c.loseDisks(1)
+	c.count, c.change = 0, func(o *oarlock.Options) { o.Settings = map[string]string{"upgrade.manual_finalize": "true"} }
+	require.False(t, isFinalizedAfterStart())
+	c.change = func(*oarlock.Options) {}
+	require.False(t, isFinalizedAfterStart())
+
+	require.NoError(t, os.Rename(saved, marker)) // This is the state after a crash before the first election.
+	require.True(t, isFinalizedAfterStart())
 }
 
 func TestServersBeginOneHistoryFromABackup(t *testing.T) {

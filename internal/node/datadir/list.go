@@ -30,6 +30,17 @@ func (d Dir) HeldCommands() (voters int, err error) {
 // ReleaseCommands undoes HoldCommands.
 func (d Dir) ReleaseCommands() error { return d.remove(HeldName) }
 
+// MarkListed records that the directory's next store belongs to a new cluster that a list of members begins.
+func (d Dir) MarkListed() error {
+	if err := d.Create(); err != nil {
+		return err
+	}
+	return d.write(ListedName, "A list of members has begun this cluster, so it finalizes itself.\n")
+}
+
+// Listed reports whether MarkListed was called for the present store.
+func (d Dir) Listed() (bool, error) { return exists(d.Path(ListedName)) }
+
 // Discard deletes a store that holds no data. If it is interrupted, ResumeDiscard finishes it.
 func (d Dir) Discard() error {
 	if err := d.write(DiscardingName, "This store was never bootstrapped, and is being deleted.\n"); err != nil {
@@ -43,7 +54,7 @@ func (d Dir) ResumeDiscard() error {
 	if begun, err := exists(d.Path(DiscardingName)); !begun {
 		return err
 	}
-	if err := errors.Join(d.deleteStoreFiles(), d.forgetGroups(), os.RemoveAll(d.State()), d.remove(TimesName)); err != nil {
+	if err := errors.Join(d.deleteStoreFiles(), d.forgetGroups(), os.RemoveAll(d.State()), d.remove(TimesName), d.remove(ListedName)); err != nil {
 		return err
 	}
 	return d.remove(DiscardingName)
