@@ -29,7 +29,8 @@ type Status struct {
 	Profiles map[ServerID]Profile `json:"profiles,omitempty" msgpack:",omitempty"`
 }
 
-// A Profile holds the Name and the Tags that a member has set in its Options or its cluster file.
+// A Profile holds the Name and the Tags that a member has set in its Options or its cluster file. Its Mark is "spare" for a
+// member with the setting member.ID.spare.
 type Profile = server.Profile
 
 // Status returns this node's current view of the cluster. It does not block.

@@ -75,6 +75,8 @@ type Member struct {
 	// Priority sets the preferred leader: leadership moves to a voter with a higher priority once that voter has caught
 	// up.
 	Priority uint8
+	// Spare makes the server join as a learner, and lets it take the vote of a dead server. See Timing.ReplaceAfter.
+	Spare bool `json:",omitempty" msgpack:",omitempty"`
 }
 
 // Timing holds a server's timeouts and intervals. It corresponds to the [timing] table.
@@ -92,6 +94,9 @@ type Timing struct {
 	// ClockDriftPPM is the maximum difference, in parts per million, between the rates of any two servers' clocks. Zero
 	// disables lease reads.
 	ClockDriftPPM uint32
+	// ReplaceAfter is how long a server may be silent before a spare takes its vote, and other servers take its shards. With
+	// zero, no server is replaced.
+	ReplaceAfter time.Duration `json:",omitempty" msgpack:",omitempty"`
 }
 
 // Log selects and tunes a server's log implementation. It corresponds to the [log] table.

@@ -21,9 +21,17 @@ type Profile = server.Profile
 // podProfile is the key in Config.profiles for the [pod] table.
 const podProfile raft.ServerID = 0
 
-// Profile returns the name and the tags that the configuration gives a member. To change them, call Set with keys such
-// as "member.2.name" and "member.2.tags.api"; an empty value removes a tag. The caller owns the result.
+// Profile returns the name, the tags and the mark that the configuration gives a member. To change them, call Set with keys
+// such as "member.2.name", "member.2.tags.api" and "member.2.spare"; an empty value removes a tag. The caller owns the result.
 func (c *Config) Profile(id raft.ServerID) Profile {
+	p := c.nameAndTags(id)
+	if slices.ContainsFunc(c.Members, func(m Member) bool { return m.ID == id && m.Spare }) {
+		p.Mark = server.MarkSpare
+	}
+	return p
+}
+
+func (c *Config) nameAndTags(id raft.ServerID) Profile {
 	if p, set := c.profiles[id]; set || !c.inPod() {
 		return p.Clone()
 	}
@@ -148,7 +156,7 @@ func (c *Config) checkProfiles() (found []error) {
 	}
 	owners := make(map[string]raft.ServerID)
 	for _, m := range c.Members {
-		p, key := c.Profile(m.ID), memberKey(m.ID, "name")
+		p, key := c.nameAndTags(m.ID), memberKey(m.ID, "name")
 		if c.inPod() {
 			key = "pod.name"
 		}

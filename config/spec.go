@@ -63,7 +63,7 @@ func (c *Config) ServerOptions(m Member, machine statemachine.StateMachine) serv
 		InboxBytesMax: z.InboxBytesMax, InboxServerBytesMax: z.InboxServerBytesMax,
 		UncommittedBytesMax: z.UncommittedBytesMax, UncommittedServerBytesMax: z.UncommittedServerBytesMax,
 		UnappliedBytesMax: z.UnappliedBytesMax, UnappliedServerBytesMax: z.UnappliedServerBytesMax,
-		CloseTimeout: c.Timing.CloseTimeout,
+		CloseTimeout: c.Timing.CloseTimeout, ReplaceAfter: c.Timing.ReplaceAfter,
 	}
 }
 
@@ -90,7 +90,7 @@ func (c *Config) spec(m Member) *node.Spec {
 	c = c.Clone()
 	describe := func(m Member) node.Member {
 		dir := datadir.Dir(workdir.Absolute(c.DataDir(m)))
-		return node.Member{ID: m.ID, Address: m.Address, Listen: m.Listen, ClientAddress: m.ClientAddress, Dir: dir}
+		return node.Member{ID: m.ID, Address: m.Address, Listen: m.Listen, ClientAddress: m.ClientAddress, Dir: dir, Spare: m.Spare}
 	}
 	usualDir := workdir.Absolute(c.resolvePath(filepath.Join("data", strconv.FormatUint(uint64(m.ID), 10))))
 	s := &node.Spec{

@@ -215,6 +215,10 @@ func (s metricSink) collectGroup(g *server.GroupStatus) {
 	s.send(sessions, float64(g.Sessions), id)
 	s.send(members, float64(len(g.Membership.Voters)), id, "voter")
 	s.send(members, float64(len(g.Membership.Learners)), id, "learner")
+	if g.Spares > 0 {
+		s.send(spares, float64(g.Spares), id)
+		s.send(sparesReady, float64(g.SparesReady), id)
+	}
 	r := &g.Reads
 	for _, level := range []struct {
 		name  string

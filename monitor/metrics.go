@@ -129,6 +129,8 @@ var (
 	reads           = counter("reads", "Queries by consistency level.", "group", "consistency")
 	sessions        = gauge("sessions", "Open client sessions.", "group")
 	members         = gauge("members", "Members known to this server, by role: voter or learner.", "group", "role")
+	spares          = gauge("spares", "Members that are marked as spares, also those that have taken a vote. Only the leader of group 1 reports it, if there are any.", "group")
+	sparesReady     = gauge("spares_ready", "Spares that could take the vote of a dead server now. It is reported with `oarlock_spares`.", "group")
 	inboxDropped    = counter("inbox_lost_messages", "Received messages that were dropped because the inbox was full.", "group")
 )
 

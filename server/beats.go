@@ -109,7 +109,7 @@ func (s *Server) abandonStalledGroups(now time.Duration) {
 
 func (s *Server) receiveBeat(m *raft.Message) error {
 	_, err := s.shared.ReceiveBeat(s.clock.Now(), m)
-	s.profiles.Offer(m)
+	s.shared.profiles.Offer(m)
 	s.wakeDueGroups()
 	return err
 }

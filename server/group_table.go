@@ -172,7 +172,7 @@ func (s *Server) updateTransportPeers() {
 	})
 	if !slices.Equal(peers, s.peers) {
 		s.peers = peers
-		s.profiles.SetMembers(slices.Clone(peers))
+		s.shared.profiles.SetMembers(slices.Clone(peers))
 		s.options.Transport.SetPeers(peers)
 	}
 }

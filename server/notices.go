@@ -47,7 +47,7 @@ var replicaNotices = map[noticeTopic]func(r *replica, m *raft.Message, body []by
 var serverNotices = map[noticeTopic]func(s *Server, m *raft.Message) error{
 	topicSurvey:  (*Server).answerSurvey,
 	topicReport:  (*Server).receiveReport,
-	topicProfile: func(s *Server, m *raft.Message) error { return s.profiles.Receive(m, m.Notice[1:]) },
+	topicProfile: func(s *Server, m *raft.Message) error { return s.shared.profiles.Receive(m, m.Notice[1:]) },
 	topicBeat:    (*Server).receiveBeat,
 	topicReceipt: (*Server).receiveBeat,
 }

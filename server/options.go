@@ -27,8 +27,12 @@ type Options struct {
 	// The map may be nil.
 	Addresses map[raft.ServerID]string
 
-	// Profile is the name and the tags that this server announces to the others. See Server.Profiles.
+	// Profile is the name, the tags and the mark that this server announces to the others. See Server.Profiles.
 	Profile Profile
+	// ReplaceAfter is how long a server may be silent before it counts as dead. A learner whose Profile has MarkSpare then
+	// takes its vote, and other servers take its shards; see docs/spares.md. Set the same value on all servers. With the
+	// default of 0, no server is replaced.
+	ReplaceAfter time.Duration
 
 	// Group is the group to open at startup. If Group.ID is 0, no group is opened. Use OpenGroup to add more groups.
 	Group GroupOptions
@@ -254,6 +258,9 @@ func (o Options) Validate() error {
 	}
 	if err := o.Profile.Validate(); err != nil {
 		return fmt.Errorf("server: Options.Profile: %w", err)
+	}
+	if o.ReplaceAfter < 0 {
+		return fmt.Errorf("server: ReplaceAfter (%v) must not be negative", o.ReplaceAfter)
 	}
 	if o.WaitersMax < 0 {
 		return fmt.Errorf("server: WaitersMax (%d) must not be negative", o.WaitersMax)

@@ -10,24 +10,28 @@ import (
 	"github.com/oarlock/oarlock/server/internal/profiles"
 )
 
-// Profile is the name and the tags that a member announces, such as the address of the application's own API. Its fields
-// are Name, a string, and Tags, a map from string to string. Together they may have up to 1,024 bytes and 32 tags. A key
-// has 1 to 64 ASCII letters, digits, dots, hyphens and underscores. Profile.Validate checks these limits.
+// Profile is what a member announces about itself, such as the address of the application's own API. Its fields are Name, a
+// string, Tags, a map from string to string, and Mark, which is empty or MarkSpare. The name and the tags may have up to
+// 1,024 bytes and 32 tags. A key has 1 to 64 ASCII letters, digits, dots, hyphens and underscores. Profile.Validate checks
+// these limits.
 type Profile = wire.Profile
 
-// Profiles returns the profiles of a group's members, as far as this server knows them. Members with neither a name nor
-// tags are left out. The profile of a member that is down is the last one that it announced. The caller owns the result.
+// MarkSpare, as the Mark of its Profile, lets a learner take the vote of a dead server. See Options.ReplaceAfter.
+const MarkSpare = wire.MarkSpare
+
+// Profiles returns the profiles of a group's members, as far as this server knows them. Members with an empty
+// profile are left out. The profile of a member that is down is the last one that it announced. The caller owns the result.
 func (s *Server) Profiles(group raft.GroupID) map[raft.ServerID]Profile {
 	found := make(map[raft.ServerID]Profile)
-	if g := s.group(group); g != nil && s.profiles.Any() {
-		s.profiles.Collect(g.status().Membership, found)
+	if g := s.group(group); g != nil && s.shared.profiles.Any() {
+		s.shared.profiles.Collect(g.status().Membership, found)
 	}
 	return found
 }
 
 // clientProfiles returns the profiles for a status response. It includes this server's, even if it is not a member.
 func (s *Server) clientProfiles(groups []wire.ClientGroup) (list []wire.ClientProfile) {
-	if !s.profiles.Any() {
+	if !s.shared.profiles.Any() {
 		return nil
 	}
 	found, self := make(map[raft.ServerID]Profile), s.shared.identity
@@ -35,7 +39,7 @@ func (s *Server) clientProfiles(groups []wire.ClientGroup) (list []wire.ClientPr
 		maps.Copy(found, s.Profiles(raft.GroupID(g.Group)))
 	}
 	delete(found, self.Server) // This entry may belong to the server's previous store, if a membership still lists it.
-	s.profiles.Collect(raft.Membership{Voters: []raft.Member{{ID: self.Server, Store: self.Store}}}, found)
+	s.shared.profiles.Collect(raft.Membership{Voters: []raft.Member{{ID: self.Server, Store: self.Store}}}, found)
 	for _, id := range slices.Sorted(maps.Keys(found)) {
 		list = append(list, wire.ClientProfile{ID: uint64(id), Profile: found[id]})
 	}
@@ -47,6 +51,7 @@ type profileHost struct{ *Server }
 
 func (h profileHost) Now() time.Duration { return h.clock.Now() }
 func (h profileHost) Go(f func())        { h.pool.run(f) }
+func (h profileHost) Changed()           { h.wakeGroup(raft.DefaultGroup) }
 func (h profileHost) Report(err error)   { h.hub.publish([]Event{{Kind: EventProblem, Err: err}}) }
 
 func (h profileHost) Reply(to *raft.Message, notices []profiles.Notice) {

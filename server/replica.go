@@ -12,6 +12,7 @@ import (
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server/internal/links"
+	"github.com/oarlock/oarlock/server/internal/profiles"
 	"github.com/oarlock/oarlock/server/internal/tail"
 )
 
@@ -32,6 +33,7 @@ type shared struct {
 	beganFromList atomic.Bool // see wire.ClientList.Began
 	held          heldGroups
 	gate          catalogGate
+	profiles      profiles.Exchange // empty unless a Server has started it
 	shardHost     atomic.Pointer[shardHost]
 	hasCatalog    atomic.Bool   // group ids from wire.CatalogGroup upwards are reserved for the catalog and shards
 	storedCatalog atomic.Bool   // the log contained group wire.CatalogGroup when the server started

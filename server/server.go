@@ -15,7 +15,6 @@ import (
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server/internal/clients"
 	"github.com/oarlock/oarlock/server/internal/downloads"
-	"github.com/oarlock/oarlock/server/internal/profiles"
 	"github.com/oarlock/oarlock/transport"
 )
 
@@ -69,7 +68,6 @@ type Server struct {
 	hub           eventHub
 	expiries      expiries
 	surveys       surveyState
-	profiles      profiles.Exchange
 	stacks        stackSampler
 	callPool      sync.Pool
 	loggerDone    chan struct{}
@@ -129,7 +127,7 @@ func Open(o Options) (*Server, error) {
 		s.hub.add(o.Subscription)
 	}
 	s.startLogger()
-	s.profiles.Start(profileHost{s}, shared.records(), shared.identity, s.options.Profile)
+	s.shared.profiles.Start(profileHost{s}, shared.records(), shared.identity, s.options.Profile)
 	if err := s.options.Transport.Start(peerHandler{s}); err != nil {
 		return nil, errors.Join(fmt.Errorf("server: %w", err), s.close(false, false))
 	}
@@ -141,6 +139,7 @@ func Open(o Options) (*Server, error) {
 	if len(o.SharedSettings) > 0 {
 		go s.watchSettings()
 	}
+	s.startSpares()
 	return s, nil
 }
 
@@ -306,7 +305,7 @@ func (s *Server) Receive(messages []raft.Message) {
 		}
 		if !offered {
 			offered = true
-			s.profiles.Offer(&messages[i])
+			s.shared.profiles.Offer(&messages[i])
 		} else if last != nil && last != g {
 			last.wake()
 			last = nil

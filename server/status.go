@@ -186,6 +186,7 @@ func (r *replica) Status() GroupStatus {
 	for _, p := range r.parts {
 		p.addStatus(&st)
 	}
+	r.addSpares(&st) // This needs the silence of quiet followers, which a part adds.
 	return st
 }
 

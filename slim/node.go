@@ -29,6 +29,8 @@ type RunOptions struct {
 
 	ReplaceDisk, NoBootstrap bool
 	InitialBackup            string // a backup file
+	// Spares are the listed servers that join as learners, and take the vote of a dead server after Server.ReplaceAfter.
+	Spares []raft.ServerID
 }
 
 // Node is a server that Run has started.
@@ -63,14 +65,20 @@ func (o RunOptions) start(ctx context.Context, members []raft.Member) (_ *node.N
 		path := workdir.Absolute(o.InitialBackup)
 		spec.List.Backup = func(_ context.Context, use func(io.Reader) error) error { return backup.WithFile(path, use) }
 	}
+	isSpare := func(id raft.ServerID) bool {
+		return slices.Contains(o.Spares, id) || id == o.ID && o.Server.Profile.Mark == server.MarkSpare
+	}
+	if isSpare(o.ID) {
+		spec.Self.Spare, spec.Server.Profile.Mark = true, server.MarkSpare
+	}
 	addresses := make(map[raft.ServerID]string)
 	for _, m := range members {
 		addresses[m.ID] = m.Address
 	}
 	spec.Server.Addresses, spec.Server.Group.Founders = addresses, nil
 	for _, id := range slices.Sorted(maps.Keys(addresses)) {
-		spec.Members = append(spec.Members, node.Member{ID: id, Address: addresses[id]})
-		if !o.NoBootstrap && o.InitialBackup == "" {
+		spec.Members = append(spec.Members, node.Member{ID: id, Address: addresses[id], Spare: isSpare(id)})
+		if !o.NoBootstrap && o.InitialBackup == "" && !isSpare(id) {
 			spec.Server.Group.Founders = append(spec.Server.Group.Founders, raft.Member{ID: id, Address: addresses[id]})
 		}
 	}

@@ -85,6 +85,21 @@ func TestRunFormsAClusterAndReplacesALostDisk(t *testing.T) {
 	require.Contains(t, string(answer), "lock")
 }
 
+func TestListedSpareBecomesALearner(t *testing.T) {
+	cluster, ctx := testcluster.New[*Node](t), testcluster.Context(t)
+	for _, m := range cluster.Members(2) {
+		listener, err := net.Listen("tcp", m.Address)
+		require.NoError(t, err)
+		cluster.Add(m.ID)(Run(ctx, RunOptions{Cluster: testCluster, ID: m.ID, Spares: []raft.ServerID{2}, Options: Options{
+			Dir: cluster.Dir(m.ID), Listener: listener, Server: server.Options{Group: server.GroupOptions{ID: raft.DefaultGroup, StateMachine: kv.New()}},
+		}}, cluster.Members(2)...))
+	}
+	spare := cluster.Nodes[2]
+	require.NoError(t, spare.WaitReady(ctx))
+	require.Len(t, spare.Server().Status().Groups[0].Membership.Learners, 1)
+	require.Equal(t, server.MarkSpare, spare.Server().Profiles(raft.DefaultGroup)[2].Mark)
+}
+
 func TestDirectoryWithoutAStoreIsRefusedAndTheListenerClosed(t *testing.T) {
 	listener := testcluster.Listen(t)
 	_, err := Open(Options{Dir: t.TempDir(), Listener: listener})

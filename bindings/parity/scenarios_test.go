@@ -19,6 +19,7 @@ var scenarios = []struct {
 	{"OneCallServesEveryStart", runFromList, 0},
 	{"OneCallServesEveryStartWithTLS", runFromList, year},
 	{"OneCallServesEveryStartOnASharedPort", runFromListOnSharedPort, 0},
+	{"SpareReplacesADeadServer", replaceDeadServer, 0},
 	{"CreateAndStartDoNotSubstituteForEachOther", createThenStart, 0},
 	{"ServersJoinAndPropose", joinAndPropose, 0},
 	{"ServersJoinAndProposeWithTLS", joinAndPropose, year},
@@ -92,6 +93,22 @@ func runFromList(c *cluster) {
 func runFromListOnSharedPort(c *cluster) {
 	c.settings = append(c.settings, "program.shared_port=true")
 	runFromList(c)
+}
+
+func replaceDeadServer(c *cluster) {
+	c.settings = append(c.settings, "member.4.spare=true", "timing.replace_after=5s")
+	run := c.runRequest(1, 2, 3, 4)
+	for id := 1; id <= 4; id++ {
+		c.launch(id).expect(run, "ok")
+	}
+	c.servers[4].expect("ready MS", "ok")
+	c.servers[4].expect("add MS 5", "ok 5")
+	c.servers[4].expect("voters MS", "ok 1 2 3")
+	c.servers[3].kill()
+	c.servers[4].await("voters MS", "ok 1 2 4")
+	c.launch(3).expect(run, "ok")
+	c.servers[3].expect("add MS 1", "ok 6")
+	c.servers[3].expect("voters MS", "ok 1 2 4")
 }
 
 func createThenStart(c *cluster) {

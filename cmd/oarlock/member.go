@@ -106,7 +106,8 @@ var memberVerbs = []memberVerb{
 		short: "Add servers that `oarlock join` has formatted",
 		long: "Adds servers. First format each server with `oarlock join` and start it, because this command asks the\n" +
 			"server for its store id. If CONFIG does not list a server, append its address: 4@10.0.0.4:4501. New\n" +
-			"servers start voting once they have caught up. With --learner, they receive the log but do not vote.",
+			"servers start voting once they have caught up. With --learner, they receive the log but do not vote.\n" +
+			"A spare (see `oarlock join --spare`) is always added as a learner.",
 		forceHelp: "add the servers even if the cluster could lose its majority",
 	},
 	{

@@ -13,6 +13,7 @@ import (
 	"github.com/oarlock/oarlock/cmd/oarlock/internal/inspect"
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -39,8 +40,9 @@ func (g *adminCall) resolveChanges(words []string) ([]raft.Change, error) {
 	var list []raft.Change
 	for _, n := range named {
 		c := raft.Change{Kind: n.verb.kind, Member: raft.Member{ID: n.id, Address: n.address}}
+		var status client.Status
 		if n.verb.hasNewStore {
-			if c.Member, err = g.resolveNewMember(n); err != nil {
+			if c.Member, status, err = g.resolveNewMember(n); err != nil {
 				return nil, err
 			}
 		}
@@ -49,8 +51,12 @@ func (g *adminCall) resolveChanges(words []string) ([]raft.Change, error) {
 				return nil, err
 			}
 		}
-		if n.verb.kind == raft.ChangeAddVoter && g.flags.learner {
+		spare := cmp.Or(status.Profiles[n.id].Mark, g.conf.Profile(n.id).Mark) == wire.MarkSpare
+		if n.verb.kind == raft.ChangeAddVoter && (g.flags.learner || spare) {
 			c.Kind = raft.ChangeAddLearner
+			if spare && !g.flags.json {
+				fmt.Fprintf(stderr, "server %d is a spare, so it is added as a learner\n", n.id)
+			}
 		}
 		list = append(list, c)
 	}
@@ -151,36 +157,36 @@ func parseServerID(word string) (raft.ServerID, error) {
 }
 
 // resolveNewMember returns the address and store of a server that is added or replaced. Unless --store is given, it
-// asks the server for its store id, which also proves that the server runs.
-func (g *adminCall) resolveNewMember(n changeArg) (raft.Member, error) {
-	m := raft.Member{ID: n.id, Address: cmp.Or(n.address, g.flags.address)}
+// asks the server for its store id, which also proves that the server runs. status is zero if the server has not answered.
+func (g *adminCall) resolveNewMember(n changeArg) (m raft.Member, status client.Status, err error) {
+	m = raft.Member{ID: n.id, Address: cmp.Or(n.address, g.flags.address)}
 	listed, err := g.conf.Member(n.id)
 	if err != nil && m.Address == "" {
-		return m, withCode(exitUsage, fmt.Errorf("%w; give its address as %d@HOST:PORT, or list it in the file", err, n.id))
+		return m, status, withCode(exitUsage, fmt.Errorf("%w; give its address as %d@HOST:PORT, or list it in the file", err, n.id))
 	}
 	m.Address = cmp.Or(m.Address, listed.Address)
 	dialAddress := cmp.Or(listed.ClientAddress, m.Address)
 	if g.flags.store != "" {
 		if m.Store, err = raft.ParseStoreID(g.flags.store); err != nil {
-			return m, withCode(exitUsage, fmt.Errorf("--store: %w", err))
+			return m, status, withCode(exitUsage, fmt.Errorf("--store: %w", err))
 		}
 		// With --store, the server need not run. If a different server answers at the address, however, the address is
 		// wrong.
-		status, err := g.cluster.Ask(dialAddress, g.group, min(g.flags.timeout, probeTimeout))
+		status, err = g.cluster.Ask(dialAddress, g.group, min(g.flags.timeout, probeTimeout))
 		if wrong := inspect.CheckServerIdentity(n.id, dialAddress, status, err); wrong != nil || status.Store != m.Store {
-			return m, wrong
+			return m, status, wrong
 		}
-		return m, g.refuseIncompatible(status)
+		return m, status, g.refuseIncompatible(status)
 	}
-	status, err := g.probeServer(n.id, m.Address, listed.ClientAddress, "give the id of its store with --store")
+	status, err = g.probeServer(n.id, m.Address, listed.ClientAddress, "give the id of its store with --store")
 	if err != nil {
-		return m, err
+		return m, status, err
 	}
 	if c, ok := inspect.FindGroup(status, g.group); ok && c.LostData {
-		return m, g.lostDataError(n, status.Store)
+		return m, status, g.lostDataError(n, status.Store)
 	}
 	m.Store = status.Store
-	return m, g.refuseIncompatible(status)
+	return m, status, g.refuseIncompatible(status)
 }
 
 // lostDataError returns the error for a new member whose store has lost data. Such a store never acknowledges entries,

@@ -25,10 +25,15 @@ func profileOf(server inspect.Answer, all []inspect.Answer) client.Profile {
 	return client.Profile{}
 }
 
-// printProfiles prints a table of the servers that have a name or tags, if there are any.
+// printProfiles prints a table of the servers that have a name, tags or a mark, if there are any. The column of marks
+// exists only if a server has one.
 func (v statusView) printProfiles() error {
 	w := tabwriter.NewWriter(stdout, 0, 0, 2, ' ', 0)
 	header := "\nSERVER\tNAME\tTAGS\n"
+	marked := slices.ContainsFunc(v.Servers, func(s serverView) bool { return s.Mark != "" })
+	if marked {
+		header = "\nSERVER\tNAME\tTAGS\tMARK\n"
+	}
 	for _, s := range v.Servers {
 		if s.IsZero() {
 			continue
@@ -37,7 +42,11 @@ func (v statusView) printProfiles() error {
 		for _, key := range slices.Sorted(maps.Keys(s.Tags)) {
 			tags = append(tags, key+"="+s.Tags[key])
 		}
-		fmt.Fprintf(w, "%s%d\t%s\t%s\n", header, s.ID, cmp.Or(tableCell(s.Name), "-"), cmp.Or(tableCell(strings.Join(tags, " ")), "-"))
+		fmt.Fprintf(w, "%s%d\t%s\t%s", header, s.ID, cmp.Or(tableCell(s.Name), "-"), cmp.Or(tableCell(strings.Join(tags, " ")), "-"))
+		if marked {
+			fmt.Fprintf(w, "\t%s", cmp.Or(tableCell(string(s.Mark)), "-"))
+		}
+		fmt.Fprintln(w)
 		header = ""
 	}
 	return w.Flush()

@@ -17,6 +17,7 @@ import (
 const statusJSONHelp = "--json prints an object with the list \"servers\". Each server has:\n\n" +
 	"  id, address   the server's id and client address, from CONFIG\n" +
 	"  name, tags    what the server has announced, also if it is down; absent if there is nothing\n" +
+	"  mark          \"spare\" for a spare, also if it is down; absent if the server has no mark\n" +
 	"  error         why the server does not answer; empty if it does\n" +
 	"  store         the id of the store that the server runs on\n" +
 	"  stopping      true: the server is shutting down\n" +
@@ -39,6 +40,9 @@ const statusJSONHelp = "--json prints an object with the list \"servers\". Each 
 	"  backed_up     the last entry of the newest reported backup; absent if there is none\n" +
 	"  raised_timeout\n" +
 	"                the maximum election timeout in nanoseconds, if slow disks or links have raised it\n" +
+	"  spares, spares_ready\n" +
+	"                on the leader of group 1: how many members are marked as spares, and how many of them\n" +
+	"                could take a vote now; absent if there are none\n" +
 	"  last_backup   the time of the last good backup, in UTC; absent if there is none\n" +
 	"  last_term     the term of the last log entry (index next - 1); absent if the log is empty\n" +
 	"  election      if there is no leader: which servers voted for this one, or why it does not start an election"

@@ -104,6 +104,13 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Server {{ $labels.follower }} is {{ $value }} entries behind, and does not catch up."
+      # Only a cluster with spares has this metric.
+      - alert: OarlockNoSpare
+        expr: max by (job) (oarlock_spares_ready) == 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "No spare is ready, so the next dead voter will not be replaced. `oarlock status` says why."
       # Every shard that is created or moved has an election, so a cluster with shards counts only those of group 1.
       - alert: OarlockManyElections
         expr: >-

@@ -195,6 +195,18 @@ tests:
         exp_alerts:
           - exp_labels: {follower: "3", server: "1", severity: "warning"}
             exp_annotations: {summary: "Server 3 is 20000 entries behind, and does not catch up."}
+  - name: OarlockNoSpare
+    interval: 1m
+    input_series:
+      - {series: 'oarlock_spares_ready{job="used", server="1"}', values: '1x4 0x4 stale'}
+      - {series: 'oarlock_spares_ready{job="used", server="2"}', values: '_x10 0x10'}
+      - {series: 'oarlock_spares_ready{job="ready", server="1"}', values: '1x20'}
+    alert_rule_test:
+      - eval_time: 16m
+        alertname: OarlockNoSpare
+        exp_alerts:
+          - exp_labels: {job: "used", severity: "warning"}
+            exp_annotations: {summary: "No spare is ready, so the next dead voter will not be replaced. `oarlock status` says why."}
   - name: OarlockManyElections
     interval: 1m
     input_series:
@@ -363,6 +375,7 @@ tests:
       - {eval_time: 30h, alertname: OarlockStateMachineHung, exp_alerts: []}
       - {eval_time: 30h, alertname: OarlockFollowerSilent, exp_alerts: []}
       - {eval_time: 30h, alertname: OarlockFollowerBehind, exp_alerts: []}
+      - {eval_time: 30h, alertname: OarlockNoSpare, exp_alerts: []}
       - {eval_time: 30h, alertname: OarlockManyElections, exp_alerts: []}
       - {eval_time: 30h, alertname: OarlockCommandsRefused, exp_alerts: []}
       - {eval_time: 30h, alertname: OarlockCertificateExpires, exp_alerts: []}

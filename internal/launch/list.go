@@ -70,7 +70,14 @@ func (o *Options) takeListedAddress(members []raft.Member) ([]raft.Member, error
 }
 
 func (o Options) listedConfig(members []raft.Member) (*config.Config, error) {
-	return o.newConfig(members, !o.NoBootstrap && o.InitialBackup == "")
+	c, err := o.newConfig(members, !o.NoBootstrap && o.InitialBackup == "")
+	if err != nil {
+		return nil, err
+	}
+	for i, m := range c.Members {
+		c.Members[i].Founder = m.Founder && !m.Spare
+	}
+	return c, nil
 }
 
 // completeListed adds to the listed members what a configuration file has about them.

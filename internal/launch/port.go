@@ -71,7 +71,7 @@ func (o Options) saveProfile(p config.Profile) error {
 	if o.Base != nil || o.Name == "" && o.Tags == nil {
 		return nil
 	}
-	if err := o.dir().SaveProfile(p); err != nil {
+	if err := o.dir().SaveProfile(config.Profile{Name: p.Name, Tags: p.Tags}); err != nil {
 		return fmt.Errorf("cannot store the server's name and tags, so the next start must pass them again: %w", err)
 	}
 	return nil

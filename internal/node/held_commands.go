@@ -16,9 +16,9 @@ import (
 // heldVotersMax limits the voters that commands wait for. In a cluster with shards, further servers join as learners.
 const heldVotersMax = 5
 
-// holdCommands makes the member's next store refuse commands until a majority of the list are voters.
+// holdCommands makes the member's next store refuse commands until a majority of the list are voters. Spares do not count.
 func (s *Spec) holdCommands() error {
-	return s.Self.Dir.HoldCommands(min(len(s.Members)/2+1, heldVotersMax))
+	return s.Self.Dir.HoldCommands(min(len(s.listedVoters())/2+1, heldVotersMax))
 }
 
 // readList returns what the server reports about its list, and the number of voters that commands wait for, or 0.

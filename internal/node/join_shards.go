@@ -19,11 +19,11 @@ func knowsCatalog(s *server.Server, first server.GroupStatus) bool {
 	return label != nil
 }
 
-// hasJoined reports whether first, the local status of the default group, lists self as a voter. In a cluster with
-// shards, being a learner is enough, unless a membership change is in progress.
-func hasJoined(first server.GroupStatus, self raft.Member, sharded bool) bool {
+// hasJoined reports whether first, the local status of the default group, lists self as a voter. With mayLearn, being
+// a learner is enough, unless a membership change is in progress. That holds for a spare, and in a cluster with shards.
+func hasJoined(first server.GroupStatus, self raft.Member, mayLearn bool) bool {
 	_, member := first.Membership.Find(self.ID, self.Store)
-	return !first.Removed && (first.Membership.IsVoter(self.ID, self.Store) || member && sharded && !first.Membership.Changing())
+	return !first.Removed && (first.Membership.IsVoter(self.ID, self.Store) || member && mayLearn && !first.Membership.Changing())
 }
 
 // finishJoin completes a join that was interrupted after the default group had added this server. It waits until the
@@ -49,7 +49,7 @@ func (s *Server) joinHasEnded(self raft.Member) bool {
 	if _, member := first.Membership.Find(self.ID, self.Store); !member {
 		return false
 	} else if !knowsCatalog(s.Server, first) {
-		return first.Membership.IsVoter(self.ID, self.Store)
+		return first.Membership.IsVoter(self.ID, self.Store) || s.spec.Self.Spare && !first.Membership.Changing()
 	}
 	state, store := s.shards.Catalog(), catalog.StoreOf(self)
 	if state == nil || !state.Knows(store) || !state.Server(self.ID).Registered {

@@ -37,6 +37,9 @@ func (s *Spec) announcedList() (list wire.ClientList, err error) {
 	}
 	for _, m := range s.Members {
 		list.Members = append(list.Members, wire.ClientAddress{ID: uint64(m.ID), Address: m.Address})
+		if m.Spare {
+			list.Spares = append(list.Spares, uint64(m.ID))
+		}
 	}
 	list.Waiting = s.waiting
 	joined, err := s.Self.Dir.Joined()
@@ -115,6 +118,17 @@ func (s *Spec) otherMembers() (others []raft.Member) {
 	return others
 }
 
+// listedVoters returns the ids of the listed servers that are not spares, in ascending order.
+func (s *Spec) listedVoters() (ids []raft.ServerID) {
+	for _, m := range s.Members {
+		if !m.Spare {
+			ids = append(ids, m.ID)
+		}
+	}
+	slices.Sort(ids)
+	return ids
+}
+
 // createStore makes one attempt to create the member's store. The error is a *waitError if a later attempt may succeed.
 func (s *Spec) createStore(ctx context.Context) error {
 	answers, err := s.surveyList(ctx)
@@ -133,11 +147,15 @@ func (s *Spec) createStore(ctx context.Context) error {
 			return &waitError{reason: fmt.Sprintf("waiting for server %d to give up an unfinished bootstrap", a.Status.Server)}
 		}
 	}
-	if s.List.Backup == nil {
+	switch voters := s.listedVoters(); {
+	case len(voters) == 0:
+		return &waitError{reason: "all listed servers are spares, so none begins a cluster: mark only those that should not vote"}
+	case s.Self.Spare:
+		return &waitError{reason: fmt.Sprintf("waiting for servers %v to begin the cluster, which this spare then joins", voters)}
+	case s.List.Backup == nil:
 		return s.formatListed()
-	}
-	if first := sortByID(s.otherMembers()); len(first) > 0 && first[0].ID < s.Self.ID {
-		return &waitError{reason: fmt.Sprintf("waiting for server %d to restore the backup", first[0].ID)}
+	case voters[0] != s.Self.ID:
+		return &waitError{reason: fmt.Sprintf("waiting for server %d to restore the backup", voters[0])}
 	}
 	return s.restoreFirstStore(ctx)
 }
@@ -181,6 +199,8 @@ func (s *Spec) requireAllEmpty(answers listAnswers) error {
 			why = "has a store that has failed: see its log"
 		case !sameElements(a.List.Members, own.Members):
 			why = "has another list of members: start all servers with the same list"
+		case !sameElements(a.List.Spares, own.Spares):
+			why = "does not agree on which servers are spares: mark the same ones on all servers"
 		case a.List.Begins == "":
 			why = "must not bootstrap a cluster: see its log"
 		case a.List.Begins != own.Begins:

@@ -121,7 +121,9 @@ func RefuseOtherVersion(ctx context.Context, c *client.Client, id raft.ServerID,
 }
 
 // Join makes a new server a voter of all its groups, and waits until that change is complete. In a cluster with a
-// catalog, the server may become a learner of the default group instead. For a server that has joined before, Join
+// catalog, the server may become a learner of the default group instead. A spare always becomes a learner.
+//
+// For a server that has joined before, Join
 // changes nothing: adding it again would undo an operator's decision to remove or demote it. With replaceDisk, the
 // server's store replaces that of a member with the same id.
 func (n *Node) Join(ctx context.Context, addresses []string, replaceDisk bool) error {
@@ -137,9 +139,9 @@ func (n *Node) Join(ctx context.Context, addresses []string, replaceDisk bool) e
 			return err
 		}
 	}
-	if sharded := knowsCatalog(s, local); hasJoined(local, self, sharded) && sharded {
+	if sharded := knowsCatalog(s, local); sharded && hasJoined(local, self, true) {
 		return n.finishJoin(ctx, self)
-	} else if hasJoined(local, self, sharded) {
+	} else if hasJoined(local, self, n.spec.Self.Spare) {
 		return dir.EndJoin()
 	}
 	if _, _, repairing, err := dir.PendingRepair(); err != nil || repairing {
@@ -177,7 +179,7 @@ func (n *Node) awaitAddition(ctx context.Context, self raft.Member, replaceDisk 
 		case <-running.Done():
 		}
 	}()
-	err := retry(running, func() error { return n.requestVoterRole(running, self, replaceDisk) })
+	err := retry(running, func() error { return n.requestAddition(running, self, replaceDisk) })
 	switch stopped := s.GroupErr(raft.DefaultGroup); {
 	case err == nil:
 	case stopped != nil:
@@ -206,12 +208,15 @@ func (n *Node) requireMembership(ctx context.Context, self raft.Member, local ra
 		"an empty data directory", ErrRemoved, self.ID, n.spec.Self.Dir)
 }
 
-func (n *Node) requestVoterRole(ctx context.Context, self raft.Member, replaceDisk bool) error {
+func (n *Node) requestAddition(ctx context.Context, self raft.Member, replaceDisk bool) error {
 	at, err := n.client.Members(ctx)
 	if err != nil {
 		return err
 	}
 	change := raft.Change{Kind: raft.ChangeAddVoter, Member: self}
+	if n.spec.Self.Spare && !at.Membership.IsVoter(self.ID, self.Store) {
+		change.Kind = raft.ChangeAddLearner
+	}
 	if existing, ok := at.Membership.Member(self.ID); ok && existing.Store != self.Store {
 		if !replaceDisk {
 			return fmt.Errorf("%w: server %d has store %s", ErrMemberExists, self.ID, existing.Store)

@@ -65,6 +65,7 @@ type Member struct {
 	ClientAddress string // where clients connect; if empty, they use Address (only without TLS)
 	ClientListen  string // the address to listen on for clients; empty means ClientAddress
 	Dir           datadir.Dir
+	Spare         bool // the server joins as a learner, and is not an initial member of a list
 }
 
 // Network opens listeners and connections.

@@ -41,7 +41,7 @@ func (s *Spec) requireAbandoned(ctx context.Context, running *server.Server) err
 	if err != nil {
 		return err
 	}
-	if len(record.Voters) == 0 && own.Begins != wire.BeginsEmpty {
+	if len(record.Voters) == 0 && (own.Begins != wire.BeginsEmpty || s.Self.Spare) {
 		return nil // The store was formatted with other options.
 	}
 	answers, err := s.surveyList(ctx)
@@ -59,7 +59,8 @@ func (s *Spec) requireAbandoned(ctx context.Context, running *server.Server) err
 		a := answers.of(v.ID)
 		return v.ID != s.Self.ID && (a == nil || a.Status.Store != v.Store)
 	})
-	if !born && (gone || len(record.Voters) > 0 && len(record.Voters) != len(s.Members)) {
+	fits := slices.EqualFunc(record.Voters, s.listedVoters(), func(v raft.Member, id raft.ServerID) bool { return v.ID == id })
+	if !born && (gone || len(record.Voters) > 0 && !fits) {
 		return nil
 	}
 	if err := s.requireAllEmpty(answers); !born && err != nil {

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/spares"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -27,6 +28,9 @@ type controller struct {
 	serversIndex raft.Index
 	serversSince time.Duration
 	planned      uint64 // the latest revision for which there was nothing to plan
+
+	silence spares.Clock
+	dead    raft.ServerID // see planOptions
 }
 
 func (r *Reconciler) control(state *catalog.State) {
@@ -35,6 +39,7 @@ func (r *Reconciler) control(state *catalog.State) {
 	}
 	own, c := r.server.Replica(catalog.Group), &r.controller
 	if !isLeader(&own) {
+		c.dead = 0
 		return
 	}
 	// Check again after a timeout, because no event reports that a server has stopped responding.
@@ -56,6 +61,7 @@ func (r *Reconciler) control(state *catalog.State) {
 		return
 	}
 	r.mirrorServers(state, &own.Status)
+	r.findDead(state, &own.Status)
 	if c.write.busy {
 		return
 	}
@@ -69,11 +75,34 @@ func (r *Reconciler) control(state *catalog.State) {
 	}
 	if r.now < c.write.retry.at {
 		r.checkAt = min(r.checkAt, c.write.retry.at)
-	} else if changes := Plan(state, MovesMax); len(changes) > 0 {
+	} else if changes := plan(state, planOptions{movesMax: MovesMax, hints: hintsOf(state), dead: c.dead}); len(changes) > 0 {
 		r.startIn(&c.write, Step{Action: Propose, Group: catalog.Group, Command: catalog.Command{Place: changes}})
 	} else {
 		c.planned = state.Revision
 	}
+}
+
+// findDead updates the dead server. It is not recorded in the catalog, so nothing remains to be undone if the server returns.
+func (r *Reconciler) findDead(state *catalog.State, status *raft.Status) {
+	if r.config.ReplaceAfter == 0 {
+		return
+	}
+	c := &r.controller
+	dead := c.silence.Dead(r.now, r.config.ReplaceAfter, status, state)
+	if !isDown(state, dead) {
+		dead = 0
+	}
+	if dead != c.dead {
+		c.dead, c.planned = dead, 0
+	}
+}
+
+// Dead returns the server whose shards this server, as the catalog's leader, is giving to others. It returns 0 if there is none.
+func (r *Reconciler) Dead() raft.ServerID { return r.controller.dead }
+
+func isDown(state *catalog.State, id raft.ServerID) bool {
+	s := state.Server(id)
+	return s != nil && s.Down
 }
 
 // remainingVoter returns a reachable voter that stays in the cluster, or zero. If Raft chose the successor, it could pass
@@ -112,6 +141,11 @@ func (r *Reconciler) mirrorServers(state *catalog.State, status *raft.Status) {
 	}
 	// After a failure, also try each server's change on its own, so that one server that is down does not block the others.
 	parts := separableChanges(change.Changes, status.Membership, wanted)
+	if r.config.ReplaceAfter > 0 { // A dead voter keeps its vote until the spare has one, so that the number of voters never falls.
+		parts = slices.DeleteFunc(slices.Clone(parts), func(c raft.Change) bool {
+			return c.Kind == raft.ChangeDemote && isDown(state, c.Member.ID) && len(status.Membership.Voters) <= len(wanted.Voters)
+		})
+	}
 	if turn := l.retry.attempts - 1; turn > 0 && turn%(len(parts)+1) > 0 {
 		at := turn%(len(parts)+1) - 1
 		change.Changes = parts[at : at+1]
@@ -143,14 +177,14 @@ func (r *Reconciler) downServers(state *catalog.State, status *raft.Status) (dow
 	limit := downAfter * r.config.Timeout
 	for i := range state.Servers {
 		s := &state.Servers[i]
-		isDown := s.Store != r.config.Self && !slices.ContainsFunc(status.Progress, func(p raft.ProgressStatus) bool {
+		silent := s.Store != r.config.Self && !slices.ContainsFunc(status.Progress, func(p raft.ProgressStatus) bool {
 			return p.ID == s.Store.Server && p.Store == s.Store.ID && p.Silent < limit
 		})
-		if isDown && r.now < max(r.controller.leadingSince, r.controller.serversSince)+limit {
-			isDown = s.Down // Keep the recorded state until the server has had time to answer this leader.
+		if silent && r.now < max(r.controller.leadingSince, r.controller.serversSince)+limit {
+			silent = s.Down // Keep the recorded state until the server has had time to answer this leader.
 		}
-		changed = changed || isDown != s.Down
-		if isDown {
+		changed = changed || silent != s.Down
+		if silent {
 			down = append(down, s.Store.Server)
 		}
 	}

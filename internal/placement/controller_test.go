@@ -105,3 +105,18 @@ func TestLeftoverIsErasedAlthoughAnEarlierCatalogListedIt(t *testing.T) {
 	r.reconcileShard(state, r.queue[0])
 	require.Equal(t, []Step{{Action: Erase, Group: record.ID}}, r.steps)
 }
+
+func TestCatalogKeepsTheVoteOfADeadServerUntilTheSpareHasOne(t *testing.T) {
+	status := raft.Status{Born: true}
+	status.Membership.Voters, status.Membership.Learners = []raft.Member{{ID: 1}, {ID: 2}, {ID: 3}}, []raft.Member{{ID: 4}}
+	state := new(catalog.State)
+	for id := raft.ServerID(1); id <= 4; id++ {
+		state.Servers = append(state.Servers, catalog.Server{Store: catalog.Store{Server: id}, Voter: id != 3, Down: id == 3})
+	}
+	for attempts := range 8 {
+		r := NewReconciler(Config{Timeout: time.Second, ReplaceAfter: time.Minute}, nil)
+		r.controller.mirror.retry.attempts = attempts
+		r.mirrorServers(state, &status)
+		require.Contains(t, r.steps[0].Change.Changes, raft.Change{Kind: raft.ChangeAddVoter, Member: raft.Member{ID: 4}})
+	}
+}

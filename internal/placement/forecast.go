@@ -11,7 +11,7 @@ import (
 // change. The controller makes fewer moves at a time, so it may move different shards to reach the same counts per server.
 func Forecast(state *catalog.State) *catalog.State {
 	for {
-		next, _ := state.After(catalog.Command{Place: plan(state, math.MaxInt, nil)}) // Ignore the error: a Place command never fails.
+		next, _ := state.After(catalog.Command{Place: plan(state, planOptions{movesMax: math.MaxInt})}) // Ignore the error: a Place command never fails.
 		if next = afterMoves(next); next == state {
 			return state
 		}

@@ -28,19 +28,25 @@ const batchMax = 2048
 //
 // A server on which new replicas fail gets one only if a shard needs it and has no other server.
 func Plan(state *catalog.State, movesMax int) []catalog.Placement {
-	return plan(state, movesMax, hintsOf(state))
+	return plan(state, planOptions{movesMax: movesMax, hints: hintsOf(state)})
 }
 
-func plan(state *catalog.State, movesMax int, hints map[catalog.Hint]bool) []catalog.Placement {
+// planOptions holds what a plan depends on besides the catalog's records.
+type planOptions struct {
+	movesMax int
+	hints    map[catalog.Hint]bool
+	dead     raft.ServerID // a server that is down, and whose replicas other servers should take; 0 if there is none
+}
+
+func plan(state *catalog.State, o planOptions) []catalog.Placement {
 	view := *state
 	view.Servers = slices.Clone(state.Servers)
 	for i := range view.Servers {
 		s := &view.Servers[i]
-		s.Draining = s.Draining || hints[catalog.Hint{Server: s.Store.Server}]
+		s.Draining = s.Draining || o.hints[catalog.Hint{Server: s.Store.Server}]
 	}
-	p := newPlanner(&view, movesMax)
-	p.hints = hints
-	for _, pass := range []func(*wish){p.complete, p.balanceReplicas, p.chooseLeader} {
+	p := newPlanner(&view, o)
+	for _, pass := range []func(*wish){p.complete, p.replaceDead, p.balanceReplicas, p.chooseLeader} {
 		for i := range p.wishes {
 			pass(&p.wishes[i])
 		}
@@ -91,17 +97,16 @@ func (s share) gain(set *catalog.Set, from, to raft.ServerID) (inSet, total int)
 }
 
 type planner struct {
+	planOptions
 	state             *catalog.State
 	wishes            []wish // the plan for each group, least recently changed group first
 	replicas, leaders share
 	moves             map[raft.ServerID]int
-	movesMax          int
-	hints             map[catalog.Hint]bool
 	sorted            map[*catalog.Set][]*catalog.Server // caches the results of emptiestFirst; cleared by setWanted
 }
 
-func newPlanner(state *catalog.State, movesMax int) *planner {
-	p := &planner{state: state, moves: make(map[raft.ServerID]int), movesMax: movesMax, sorted: make(map[*catalog.Set][]*catalog.Server)}
+func newPlanner(state *catalog.State, o planOptions) *planner {
+	p := &planner{planOptions: o, state: state, moves: make(map[raft.ServerID]int), sorted: make(map[*catalog.Set][]*catalog.Server)}
 	for _, s := range []*share{&p.replicas, &p.leaders} {
 		s.total, s.bySet = make(map[raft.ServerID]int), make(map[setOnServer]int)
 	}
@@ -218,7 +223,7 @@ func (p *planner) bestAddition(w *wish, wanted []raft.ServerID) (best *catalog.S
 	var bestCost [4]int
 	for i := range p.state.Servers {
 		s, id := &p.state.Servers[i], p.state.Servers[i].Store.Server
-		stays := w.record.Phase == catalog.Active && p.isMember(w, id) && !s.Draining
+		stays := w.record.Phase == catalog.Active && p.isMember(w, id) && !s.Draining && id != p.dead
 		if slices.Contains(wanted, id) || !stays && !p.canTake(w, s) {
 			continue
 		}
@@ -236,7 +241,7 @@ func (p *planner) bestAddition(w *wish, wanted []raft.ServerID) (best *catalog.S
 }
 
 // keeps reports whether a wanted server stays in the wish. A member keeps its replica even if it is down or has a new store
-// that works. Only an operator's command replaces such a member.
+// that works. Only an operator's command or replaceDead replaces such a member.
 func (p *planner) keeps(w *wish, id raft.ServerID) bool {
 	s, had := p.state.Server(id), slices.ContainsFunc(w.record.Members, func(m catalog.Store) bool { return m.Server == id })
 	return s != nil && !s.Draining && (had || p.canTake(w, s)) && (had && s.Down || !p.hasBetter(w, id))
@@ -291,6 +296,17 @@ func (p *planner) withUnreplaced(w *wish, wanted []raft.ServerID, postponed bool
 		}
 	}
 	return wanted
+}
+
+// replaceDead gives the replica of the dead server to another one, if any can take it now. The wish keeps its size.
+func (p *planner) replaceDead(w *wish) {
+	if w.record.Phase != catalog.Active || !slices.Contains(w.wanted, p.dead) || !p.hasQuorum(w) {
+		return
+	}
+	others := slices.DeleteFunc(slices.Clone(w.wanted), func(id raft.ServerID) bool { return id == p.dead })
+	if s := p.bestAddition(w, others); s != nil && !p.fails(w, s.Store.Server) && p.moves[s.Store.Server] < p.movesMax {
+		p.setWanted(w, append(others, s.Store.Server))
+	}
 }
 
 // chooseInitialMembers places a new group on reachable servers, unless its chosen members are all still usable. It

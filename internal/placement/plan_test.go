@@ -23,6 +23,7 @@ type planned struct {
 	random *rand.Rand
 	state  *catalog.State
 	copies int // the replicas that moves have added
+	dead   raft.ServerID
 }
 
 func (c *planned) do(command catalog.Command) {
@@ -44,7 +45,7 @@ func (c *planned) join(zone string, kinds ...string) {
 func (c *planned) settle() int {
 	c.copies = 0
 	for range 5000 {
-		changes, before := Plan(c.state, MovesMax), c.state
+		changes, before := plan(c.state, planOptions{movesMax: MovesMax, hints: hintsOf(c.state), dead: c.dead}), c.state
 		c.do(catalog.Command{Place: changes})
 		require.Equal(c, len(changes) == 0, c.state == before, "the catalog refuses the plan")
 		if !c.advance() && len(changes) == 0 {
@@ -129,6 +130,32 @@ func (c *planned) checkZones(set *catalog.Set) {
 	}
 }
 
+// outlive lets a server die. Each shard must keep its size, and lose that server if any other can take its place.
+func (c *planned) outlive(dead raft.ServerID) {
+	before := c.state
+	c.do(catalog.Command{Reach: &catalog.Reach{Down: []raft.ServerID{dead}}})
+	c.dead = dead
+	c.settle()
+	for _, r := range c.state.Groups {
+		require.Len(c, r.Members, len(before.Record(r.ID).Members))
+		if slices.Contains(r.Wanted, dead) && len(r.Members) >= 3 {
+			for _, s := range c.state.Servers {
+				require.True(c, !s.Accepts(r.Kind) || slices.Contains(r.Members, s.Store), "server %d can take group %d", s.Store.Server, r.ID)
+			}
+		}
+	}
+	c.do(catalog.Command{Reach: &catalog.Reach{}})
+	c.dead = 0
+	c.settle()
+	for _, set := range c.state.Sets {
+		if replicas, _ := c.counts(set); c.state.Servers[0].Zone == "" {
+			require.LessOrEqual(c, spread(replicas), 1, "replicas after the return of server %d: %v", dead, replicas)
+		} else {
+			c.checkZones(set)
+		}
+	}
+}
+
 // leastCopies returns how many replicas any plan must copy to get from one state to the counts of another.
 func leastCopies(from, to *catalog.State) (copies int) {
 	gained := make(map[string]int)
@@ -189,6 +216,7 @@ func TestPlansEndEvenAndRespectZonesWithFewMoves(t *testing.T) {
 					}
 				}
 			}
+			c.outlive(c.state.Servers[c.random.IntN(len(c.state.Servers))].Store.Server)
 		})
 	}
 	t.Logf("%d replicas were copied, and %d had to be", copies, least)
@@ -245,7 +273,8 @@ func TestRemovalDoesNotWaitForAServerThatFails(t *testing.T) {
 		shard.Members = append(shard.Members, s.Store)
 	}
 	state.Servers, state.Groups = c.state.Servers, []*catalog.Record{shard}
-	changes := plan(state, MovesMax, map[catalog.Hint]bool{{Server: 1}: true, {Server: 2}: true, {Server: 4, Kind: "kv"}: true})
+	hints := map[catalog.Hint]bool{{Server: 1}: true, {Server: 2}: true, {Server: 4, Kind: "kv"}: true}
+	changes := plan(state, planOptions{movesMax: MovesMax, hints: hints})
 	require.Equal(t, []raft.ServerID{3}, changes[0].Wanted)
 }
 
@@ -267,7 +296,7 @@ func TestRemovalWaitsForCopiesOnlyIfNoReplicaRemains(t *testing.T) {
 		for _, id := range removed {
 			hints[catalog.Hint{Server: id}] = true
 		}
-		for _, change := range plan(state, 1, hints) {
+		for _, change := range plan(state, planOptions{movesMax: 1, hints: hints}) {
 			wishes = append(wishes, change.Wanted)
 		}
 		return wishes
@@ -276,4 +305,26 @@ func TestRemovalWaitsForCopiesOnlyIfNoReplicaRemains(t *testing.T) {
 	require.Equal(t, [][]raft.ServerID{{4, 5}, {1, 2, 3}}, wishesWithout(1, 2, 3))
 	state.Servers[2].Draining = true
 	require.Equal(t, [][]raft.ServerID{{3}, {3}}, wishesWithout(1, 2, 4, 5))
+}
+
+func TestDeadServerLosesOnlyTheReplicasThatAnotherServerCanTakeNow(t *testing.T) {
+	c := &planned{T: t, random: rand.New(rand.NewPCG(1, 86)), state: new(catalog.State)}
+	for range 3 {
+		c.join("", "kv")
+	}
+	c.do(catalog.Command{Create: &catalog.Create{Name: "users", Kind: "kv", Count: 8, Replicas: 3}})
+	c.settle()
+	c.do(catalog.Command{Reach: &catalog.Reach{Down: []raft.ServerID{3}}})
+	o := planOptions{movesMax: MovesMax, dead: 3}
+	require.Empty(t, plan(c.state, o), "there is no other server")
+
+	c.join("", "kv")
+	require.Empty(t, Plan(c.state, MovesMax), "the server is only down")
+	changes := plan(c.state, o)
+	require.Len(t, changes, MovesMax)
+	for _, change := range changes {
+		require.Equal(t, []raft.ServerID{1, 2, 4}, change.Wanted)
+	}
+	o.hints = map[catalog.Hint]bool{{Server: 4, Kind: "kv"}: true}
+	require.Empty(t, plan(c.state, o), "new replicas fail on the other server")
 }

@@ -18,6 +18,8 @@ type Config struct {
 	Kinds   []string // the kinds of state machine that the server can run, sorted
 	// Timeout is the maximum election timeout. All delays are multiples of it.
 	Timeout time.Duration
+	// ReplaceAfter is how long a server may be silent before others take its shards. With 0, they never do.
+	ReplaceAfter time.Duration
 	// Stored has the shards that the store had when the server started. The Reconciler owns the map.
 	Stored map[raft.GroupID]statemachine.GroupInfo
 }

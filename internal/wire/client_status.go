@@ -46,6 +46,8 @@ type ClientHello struct {
 // ClientList is what a server reports about the list of members from which it was started.
 type ClientList struct {
 	Members []ClientAddress `msgpack:"members"`
+	// Spares has the ids of the members that join as learners after the others have begun the cluster.
+	Spares []uint64 `msgpack:"spares,omitempty"`
 	// Begins is how the server would begin a new cluster: BeginsEmpty or BeginsFromBackup. It is empty if it never would.
 	Begins string `msgpack:"begins,omitempty"`
 	// Waiting is true while the server has no store. Its status then has a zero store id.
@@ -144,6 +146,10 @@ type GroupDetails struct {
 	BackedUp uint64 `json:"backed_up,omitempty" msgpack:"backed_up,omitempty"`
 	// RaisedTimeout is the maximum election timeout in force, if slow disks or links have raised it.
 	RaisedTimeout time.Duration `json:"raised_timeout,omitempty" msgpack:"raised_timeout,omitempty"`
+	// Spares counts the members that are marked as spares, and SparesReady those that could take a vote now. Only the leader
+	// of the default group reports them.
+	Spares      int `json:"spares,omitempty" msgpack:"spares,omitempty"`
+	SparesReady int `json:"spares_ready,omitempty" msgpack:"spares_ready,omitempty"`
 }
 
 // ClientProgress is a leader's view of one other server.

@@ -1,6 +1,7 @@
 package wire
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -9,11 +10,24 @@ import (
 	"unicode/utf8"
 )
 
-// Profile is the name and the tags that a member announces about itself. oarlock never interprets them.
+// Profile is what a member announces about itself.
 type Profile struct {
 	Name string            `json:"name,omitempty" msgpack:"name,omitempty"`
 	Tags map[string]string `json:"tags,omitempty" msgpack:"tags,omitempty"`
+	Mark Mark              `json:"mark,omitempty" msgpack:"mark,omitempty"` // releases before 0.5.0 drop it
 }
+
+// ZoneTag is the tag that names a server's zone.
+const ZoneTag = "zone"
+
+// Mark gives a member a special task. It is not a tag, because programs may already use any key (decision 135).
+type Mark string
+
+// The marks. Most members have none.
+const (
+	MarkSpare   Mark = "spare"
+	MarkWitness Mark = "witness"
+)
 
 // The limits of a Profile.
 const (
@@ -22,8 +36,8 @@ const (
 	tagKeyBytesMax  = 64
 )
 
-// IsZero reports whether there is neither a name nor a tag.
-func (p Profile) IsZero() bool { return p.Name == "" && len(p.Tags) == 0 }
+// IsZero reports whether there is no name, tag or mark.
+func (p Profile) IsZero() bool { return p.Name == "" && len(p.Tags) == 0 && p.Mark == "" }
 
 // Clone returns a copy that shares nothing with p. A copy without tags has a nil map.
 func (p Profile) Clone() Profile {
@@ -47,6 +61,8 @@ func (p Profile) Validate() error {
 		return fmt.Errorf("there are %d tags, but the maximum is %d", len(p.Tags), profileTagsMax)
 	case !isPrintable(p.Name):
 		return fmt.Errorf("the name %q must be UTF-8 without control characters", p.Name)
+	case len(p.Mark) > tagKeyBytesMax || strings.ContainsFunc(string(p.Mark), isNotForKeys): // A later release may have more marks.
+		return fmt.Errorf("the mark %.80q is invalid: use %q, or no mark", p.Mark, MarkSpare)
 	}
 	for _, key := range slices.Sorted(maps.Keys(p.Tags)) {
 		if key == "" || len(key) > tagKeyBytesMax || strings.ContainsFunc(key, isNotForKeys) {
@@ -67,10 +83,11 @@ func isNotForKeys(r rune) bool {
 	return r >= utf8.RuneSelf || !unicode.IsLetter(r) && !unicode.IsDigit(r) && !strings.ContainsRune("._-", r)
 }
 
-// CompareProfiles is a comparison function for sorting valid profiles. It returns 0 only if a and b are equal.
+// CompareProfiles is a comparison function for sorting valid profiles. It returns 0 only if a and b are equal. The mark
+// counts last, so that all releases agree on the order of names and tags.
 func CompareProfiles(a, b Profile) int {
 	if a.Name == b.Name && maps.Equal(a.Tags, b.Tags) {
-		return 0
+		return cmp.Compare(a.Mark, b.Mark)
 	}
 	return slices.Compare(a.texts(), b.texts())
 }

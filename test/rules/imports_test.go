@@ -29,7 +29,8 @@ var plan = []importRule{
 	{path: "internal/wire", floor: 2, may: []string{"feed", "raft"}},
 	{path: "internal/typed", floor: 2, may: []string{"statemachine"}},
 	{path: "internal/catalog", floor: 3, may: []string{"backup", "raft", "statemachine", "internal/wire"}},
-	{path: "internal/placement", floor: 3, may: []string{"raft", "statemachine", "internal/wire", "internal/catalog"}},
+	{path: "internal/spares", floor: 3, may: []string{"raft", "internal/wire", "internal/catalog"}},
+	{path: "internal/placement", floor: 3, may: []string{"raft", "statemachine", "internal/wire", "internal/catalog", "internal/spares"}},
 	{path: "internal/node/shardhost", floor: 4, may: []string{
 		"server", "client", "raft", "statemachine", "internal/wire", "internal/catalog", "internal/placement", "internal/panics",
 		"internal/node/datadir",
@@ -86,7 +87,7 @@ var plan = []importRule{
 	{path: "server/internal/downloads", floor: 3, may: []string{"raft", "internal/wire", "internal/panics"}},
 	{path: "server", floor: 4, may: []string{
 		"server/internal/tail", "server/internal/compare", "server/internal/profiles", "internal/restore", "server/internal/downloads",
-		"feed", "internal/feedread", "server/internal/links", "internal/catalog",
+		"feed", "internal/feedread", "server/internal/links", "internal/catalog", "internal/spares",
 		"backup", "raft", "statemachine", "persistentlog", "transport", "server/internal/clients", "internal/wire", "internal/text/logqueue", "internal/system/descriptors",
 		"internal/apply", "internal/panics", "internal/appname", "internal/system/prefetch", "internal/system/errno",
 	}},

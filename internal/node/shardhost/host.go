@@ -24,13 +24,15 @@ import (
 )
 
 // ZoneTag is the tag of a server's profile that names its zone.
-const ZoneTag = "zone"
+const ZoneTag = wire.ZoneTag
 
 // Options describe a Host.
 type Options struct {
 	Server *server.Server
 	Kinds  map[string]statemachine.Kind
 	Zone   string
+	// ReplaceAfter is server.Options.ReplaceAfter.
+	ReplaceAfter time.Duration
 	// Group has the settings of the default group. The catalog and the shards use its timeouts and limits.
 	Group server.GroupOptions
 	// Dir is the parent of the storage directories of the shards' state machines. If it is "", they get no directory.
@@ -151,6 +153,7 @@ func (h *Host) run(ctx context.Context, stored []raft.GroupID) {
 	reconciler := placement.NewReconciler(placement.Config{
 		Cluster: identity.Cluster, Self: catalog.Store{Server: identity.Server, ID: identity.Store},
 		Zone: h.options.Zone, Kinds: slices.Sorted(maps.Keys(h.options.Kinds)), Timeout: h.configuredTimeout, Stored: h.shardLabels(stored),
+		ReplaceAfter: h.options.ReplaceAfter,
 	}, h)
 	timer := time.NewTimer(0)
 	defer timer.Stop()
@@ -169,6 +172,7 @@ func (h *Host) run(ctx context.Context, stored []raft.GroupID) {
 			s.SetProblem("kinds", h.missingKind(state, identity.Server))
 		}
 		h.report(reconciler, time.Since(began))
+		wasDead := reconciler.Dead()
 		for _, step := range reconciler.Steps(time.Since(began)) {
 			h.running.Go(func() {
 				err := h.perform(ctx, step)
@@ -177,6 +181,9 @@ func (h *Host) run(ctx context.Context, stored []raft.GroupID) {
 				h.mu.Unlock()
 				h.wakeUp()
 			})
+		}
+		if dead := reconciler.Dead(); dead != 0 && dead != wasDead {
+			h.options.Logger.Warn("a server counts as dead, so its shards move to the servers that can take them", "dead", uint64(dead))
 		}
 		timer.Stop()
 		if reconciler.Deadline() != raft.Never {

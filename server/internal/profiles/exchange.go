@@ -1,4 +1,4 @@
-// Package profiles spreads the names and tags of members among the servers, and stores them (decision 77).
+// Package profiles spreads the names, tags and marks of members among the servers, and stores them (decisions 77 and 135).
 //
 // Profiles are not in the log, so they work before a group is finalized and without a quorum. Every server passes the
 // entries that it knows to the servers from which it receives messages, until they confirm them. Of two entries for one
@@ -31,6 +31,8 @@ type Host interface {
 	Go(f func())
 	// Report notifies the operator of a non-fatal error.
 	Report(err error)
+	// Changed is called after a profile has arrived.
+	Changed()
 }
 
 // Exchange holds the profiles that one server knows. After Start, it is safe for concurrent use.
@@ -72,6 +74,12 @@ func (e *Exchange) Collect(m raft.Membership, into map[raft.ServerID]wire.Profil
 	e.table.collect(m, into)
 }
 
+// Mark returns the last mark that is known of a member. known is false if the member may have a mark that has not arrived.
+// Members without a mark become known only in a cluster with a witness, and only if their release has marks.
+func (e *Exchange) Mark(m raft.Member) (mark wire.Mark, known bool) {
+	return e.table.mark(storeKey{m.ID, m.Store})
+}
+
 // Offer replies to m with the profiles that m's sender has not confirmed yet. It is called for incoming messages, so the
 // exchange needs no timer.
 func (e *Exchange) Offer(m *raft.Message) {
@@ -92,6 +100,7 @@ func (e *Exchange) Receive(m *raft.Message, body []byte) error {
 	replies, changed := e.table.receive(storeKey{m.From, m.FromStore}, m.FromRun, notice)
 	if changed {
 		e.save()
+		e.host.Changed()
 	}
 	e.host.Reply(m, replies)
 	return nil

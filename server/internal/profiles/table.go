@@ -31,14 +31,24 @@ type entry struct {
 	Store    raft.StoreID  `msgpack:"store"`
 	Revision uint64        `msgpack:"revision"`
 	Profile  wire.Profile  `msgpack:"profile"`
+	// Unmarked distinguishes a profile without a mark from one whose mark an earlier release has dropped. A server sets it
+	// only once it knows of a witness, so that other clusters need no entries.
+	Unmarked bool `msgpack:"unmarked,omitempty"`
 }
 
 func (e entry) key() storeKey { return storeKey{e.Server, e.Store} }
 
 // compare orders entries by revision, and then by profile. Two profiles can have the same revision if a server has lost
-// its record.
+// its record, or if an earlier release has passed one on. The entry from which that release has dropped fields is lower.
 func (e entry) compare(other entry) int {
-	return cmp.Or(cmp.Compare(e.Revision, other.Revision), wire.CompareProfiles(e.Profile, other.Profile))
+	order := cmp.Or(cmp.Compare(e.Revision, other.Revision), wire.CompareProfiles(e.Profile, other.Profile))
+	switch {
+	case order != 0 || e.Unmarked == other.Unmarked:
+		return order
+	case e.Unmarked:
+		return 1
+	}
+	return -1
 }
 
 // Notice offers a profile entry to another server. If Reply is true, it instead confirms an offer, and carries the entry
@@ -82,7 +92,22 @@ func (t *table) start(self storeKey, own wire.Profile, stored []entry) (changed 
 	if changed = wire.CompareProfiles(previous.Profile, own) != 0; changed {
 		t.put(entry{Server: self.id, Store: self.store, Revision: previous.Revision + 1, Profile: own.Clone()})
 	}
-	return changed
+	return t.announceUnmarked() || changed
+}
+
+// announceUnmarked sets Unmarked in this server's entry if that is due, and reports whether it did.
+func (t *table) announceUnmarked() bool {
+	own := t.entries[t.self]
+	if own.Unmarked || own.Profile.Mark != "" {
+		return false
+	}
+	for _, e := range t.entries {
+		if e.Profile.Mark == wire.MarkWitness {
+			t.put(entry{Server: t.self.id, Store: t.self.store, Revision: own.Revision + 1, Profile: own.Profile, Unmarked: true})
+			return true
+		}
+	}
+	return false
 }
 
 func (t *table) put(e entry) {
@@ -153,9 +178,11 @@ func (t *table) receive(from storeKey, run raft.RunID, n Notice) (replies []Noti
 	}
 	if changed = e.compare(known) > 0; changed {
 		if key == t.self && wire.CompareProfiles(e.Profile, known.Profile) != 0 {
-			e.Revision, e.Profile = e.Revision+1, known.Profile // Supersede this server's old profile, from a run whose record was lost.
+			// Supersede this server's old profile, from a run whose record was lost.
+			e.Revision, e.Profile, e.Unmarked = e.Revision+1, known.Profile, known.Unmarked
 		}
 		t.put(e)
+		t.announceUnmarked()
 	}
 	if !n.Reply {
 		replies = []Notice{{Entry: t.entries[key], Reply: true}}
@@ -186,6 +213,13 @@ func (t *table) collect(membership raft.Membership, into map[raft.ServerID]wire.
 			into[m.ID] = p.Clone()
 		}
 	}
+}
+
+func (t *table) mark(key storeKey) (mark wire.Mark, known bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	e := t.entries[key]
+	return e.Profile.Mark, e.Profile.Mark != "" || e.Unmarked
 }
 
 func (t *table) all() []entry {

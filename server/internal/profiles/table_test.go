@@ -22,6 +22,7 @@ type profileWorld struct {
 	tables   []*table
 	own      []wire.Profile
 	runs     []raft.RunID
+	old      int // the index of a server whose release drops marks, or -1
 	inFlight []profileMessage
 }
 
@@ -56,6 +57,9 @@ func (w *profileWorld) heartbeat(from, to int) {
 }
 
 func (w *profileWorld) deliver(m profileMessage) {
+	if m.to == w.old {
+		m.notice.Entry.Profile.Mark, m.notice.Entry.Unmarked = "", false
+	}
 	replies, _ := w.tables[m.to].receive(m.from, m.run, m.notice)
 	w.send(m.to, int(m.from.id-1), replies)
 }
@@ -68,6 +72,9 @@ func (w *profileWorld) step() {
 		w.own[i] = (wire.Profile{})
 		if w.random.IntN(4) > 0 {
 			w.own[i] = wire.Profile{Name: fmt.Sprint(w.random.IntN(3)), Tags: map[string]string{"api": fmt.Sprint(w.random.IntN(3))}}
+		}
+		if i != w.old {
+			w.own[i].Mark = []wire.Mark{"", "", "", wire.MarkSpare, wire.MarkWitness}[w.random.IntN(5)]
 		}
 		stored := w.tables[i].all()
 		if n == 0 {
@@ -106,22 +113,60 @@ func (w *profileWorld) calmRound(leader int) (notices int) {
 	return notices
 }
 
+// disturbedWorld returns servers after random faults and restarts.
+func disturbedWorld(seed uint64, old int) *profileWorld {
+	w := &profileWorld{random: rand.New(rand.NewPCG(seed, 0)), old: old}
+	n := 2 + w.random.IntN(4)
+	w.tables, w.own, w.runs = make([]*table, n), make([]wire.Profile, n), make([]raft.RunID, n)
+	for i := range n {
+		w.members = append(w.members, raft.Member{ID: raft.ServerID(i + 1), Store: raft.StoreID{1, byte(i)}})
+	}
+	for i := range n {
+		w.restart(i, nil)
+	}
+	for range w.random.IntN(200) {
+		w.step()
+	}
+	return w
+}
+
+func TestMarksSurviveAnEarlierReleaseWhoseOwnMarkStaysUnknown(t *testing.T) {
+	first := testcluster.Seed(t)
+	for seed := first; seed < first+300; seed++ {
+		w := disturbedWorld(seed, 0)
+		for _, leader := range []int{0, 1, 0} {
+			for range 10 {
+				w.calmRound(leader)
+			}
+		}
+		witnessed := slices.ContainsFunc(w.own, func(p wire.Profile) bool { return p.Mark == wire.MarkWitness })
+		for _, table := range w.tables[1:] {
+			for i, m := range w.members {
+				mark, known := table.mark(storeKey{m.ID, m.Store})
+				require.Equal(t, w.own[i].Mark, mark, "seed %d", seed)
+				if witnessed || i == w.old {
+					require.Equal(t, i != w.old, known, "seed %d", seed)
+				}
+			}
+		}
+	}
+}
+
+func TestServerWithoutAProfileAnnouncesNothingUnlessThereIsAWitness(t *testing.T) {
+	var table table
+	self, other := storeKey{id: 1}, storeKey{id: 2}
+	table.start(self, wire.Profile{}, nil)
+	table.receive(other, 1, Notice{Entry: entry{Server: 2, Revision: 1, Profile: wire.Profile{Mark: wire.MarkSpare}}})
+	require.NotContains(t, table.entries, self)
+	table.receive(other, 1, Notice{Entry: entry{Server: 2, Revision: 2, Profile: wire.Profile{Mark: wire.MarkWitness}}})
+	require.Equal(t, []Notice{{Entry: entry{Server: 1, Revision: 1, Unmarked: true}}}, table.offers(0, other, 1))
+}
+
 func TestProfilesConvergeAndThenCauseNoTraffic(t *testing.T) {
 	first := testcluster.Seed(t)
 	for seed := first; seed < first+300; seed++ {
-		w := &profileWorld{random: rand.New(rand.NewPCG(seed, 0))}
-		n := 2 + w.random.IntN(4)
-		w.tables, w.own, w.runs = make([]*table, n), make([]wire.Profile, n), make([]raft.RunID, n)
-		for i := range n {
-			w.members = append(w.members, raft.Member{ID: raft.ServerID(i + 1), Store: raft.StoreID{1, byte(i)}})
-		}
-		for i := range n {
-			w.restart(i, nil)
-		}
-		for range w.random.IntN(200) {
-			w.step()
-		}
-		leader, want := w.random.IntN(n), map[raft.ServerID]wire.Profile{}
+		w := disturbedWorld(seed, -1)
+		leader, want := w.random.IntN(len(w.members)), map[raft.ServerID]wire.Profile{}
 		for range 10 {
 			w.calmRound(leader)
 		}

@@ -126,7 +126,9 @@ func (h *host) start() {
 	h.process, p.store.changing = p, p.effect
 	p.store.log.HoldSyncs()
 	stored := make(map[raft.GroupID]statemachine.GroupInfo)
-	p.reconciler = placement.NewReconciler(placement.Config{Cluster: cluster, Self: h.self, Zone: h.zone, Kinds: h.kinds, Timeout: timeout, Stored: stored}, p)
+	p.reconciler = placement.NewReconciler(placement.Config{
+		Cluster: cluster, Self: h.self, Zone: h.zone, Kinds: h.kinds, Timeout: timeout, Stored: stored, ReplaceAfter: w.replaceAfter,
+	}, p)
 	w.must(p.openStore())
 	for id := range p.replicas {
 		stored[id] = p.labels[id]

@@ -35,6 +35,7 @@ var (
 	checkEven         = check{214, "in the end, the replicas of a set are spread evenly, and draining servers have none"}
 	checkRests        = check{215, "in the end, all groups serve and go quiet, and no server takes further steps"}
 	checkCatalogKept  = check{216, "the catalog shrinks only to voters that include at least half of the default group's"}
+	checkDead         = check{217, "a dead server loses its shards only to others, outside a pause, and while no second one is silent"}
 )
 
 // The situations that the simulation must exercise. Result.Seen counts them.
@@ -56,12 +57,14 @@ const (
 	sawLeaverLeads    = "a leaver became the leader"
 	sawErasedVoter    = "a replica that had missed its removal was erased and opened again"
 	sawAllReplaced    = "one change removed all voters of the catalog"
+	sawDeadReplaced   = "the shards of a dead server were copied again"
+	sawTwoSilent      = "a second silent server delayed that"
 )
 
 // Situations lists the keys of Result.Seen.
 var Situations = []string{
 	sawWrite, sawMove, sawErased, sawErasureRefused, sawAddedBack, sawDestroyed, sawRecreated, sawGivenUp, sawFounderLost, sawCrashInStep,
-	sawJoined, sawReplaced, sawRemoved, sawReturn, sawLeaverLeads, sawErasedVoter, sawAllReplaced,
+	sawJoined, sawReplaced, sawRemoved, sawReturn, sawLeaverLeads, sawErasedVoter, sawAllReplaced, sawDeadReplaced, sawTwoSilent,
 }
 
 // history is the oracle's record of one group.

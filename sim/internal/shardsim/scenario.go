@@ -41,6 +41,8 @@ func (w *world) runScenario() {
 		run = s.returnToOtherMembers
 	case len(s.others) >= 1 && w.chance(0.2):
 		run = pick(w, s.electLeaver, s.reopenErasedVoter)
+	case len(s.others) >= 1 && w.replaceAfter > 0 && w.chance(0.5):
+		run = s.outliveServer
 	case !slices.ContainsFunc(state.Sets, func(set *catalog.Set) bool { return set.Replicas > 3 }) && w.chance(0.1):
 		run = s.replaceAllServers
 	default:
@@ -136,6 +138,56 @@ func (s *scenario) replaceAllServers() {
 	}
 	change(sawAllReplaced, swap...)
 	s.runFor(cutTime)
+}
+
+// outliveServer stops one member until its shards are on other servers. They must stay during a pause, and while a second
+// voter is silent.
+func (s *scenario) outliveServer() {
+	dead, second, first, before := s.members[0], s.others[0], s.operator.members(), s.oracle.state
+	requireKept := func(why string) {
+		s.runFor(4 * s.replaceAfter)
+		if !slices.Contains(s.record().Wanted, dead.self.Server) {
+			s.fail(checkDead, "%s, although %s", describeRecord(s.record()), why)
+		}
+	}
+	dead.crash(time.Hour)
+	requireKept("balancing is paused")
+	twoSilent := len(s.others) >= 2 && len(first.Voters) >= 5 && first.IsVoter(second.self.Server, second.self.ID)
+	if twoSilent {
+		second.crash(time.Hour)
+	}
+	s.repeatUntil(catalog.Command{Pause: new(bool)}, func() bool { return !s.oracle.state.Paused })
+	if twoSilent {
+		requireKept(fmt.Sprintf("server %v is silent too", second))
+		s.saw(sawTwoSilent)
+		second.start()
+	}
+	s.waitFor(checkDead, func() string { return s.stillNeeds(dead, before) })
+	s.saw(sawDeadReplaced)
+	dead.start()
+	s.waitFor(checkSettles, s.unsettled)
+	s.waitFor(checkRests, s.unrested)
+	if !s.failed() {
+		s.checkWrites()
+		s.checkSpread()
+	}
+}
+
+// stillNeeds describes a shard that another server could take from a dead one, or returns "". It fails the run if a shard
+// has fewer replicas than before.
+func (s *scenario) stillNeeds(dead *host, before *catalog.State) (problem string) {
+	state := s.oracle.state
+	for _, r := range state.Groups {
+		if old := before.Record(r.ID); old != nil && min(len(r.Members), len(r.Wanted)) < len(old.Members) {
+			s.fail(checkDead, "%s follows %s", describeRecord(r), describeRecord(old))
+		}
+		if r.Needs(dead.self) && slices.ContainsFunc(state.Servers, func(v catalog.Server) bool {
+			return v.Accepts(r.Kind) && !slices.Contains(r.Members, v.Store)
+		}) {
+			problem = fmt.Sprintf("server %v is dead: %s", dead, describeRecord(r))
+		}
+	}
+	return problem
 }
 
 func (s *scenario) record() *catalog.Record { return s.oracle.state.Record(s.group) }

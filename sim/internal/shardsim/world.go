@@ -64,6 +64,8 @@ type shape struct {
 	logBytes int64
 	manual   bool // an operator must finalize the default group
 	restless bool // the operator mostly moves replicas, and often reverses moves in progress
+
+	replaceAfter time.Duration // see placement.Config
 }
 
 type world struct {
@@ -97,6 +99,7 @@ func Run(seed uint64, trace io.Writer) (result *Result) {
 		trouble: 6*time.Second + w.upTo(10*time.Second), delay: pick[time.Duration](w, 2, 8, 30) * time.Millisecond,
 		late: pick(w, 0, 0.05, 0.2), fragile: pick(w, 0, 0.02, 0.06), zones: pick(w, 0, 0, 2, 3), slots: pick(w, 2, 256),
 		logBytes: pick[int64](w, 1<<10, 1<<20), manual: w.chance(0.1), restless: w.chance(0.4),
+		replaceAfter: pick(w, 0, 5*timeout),
 	}
 	w.note("%+v", w.shape)
 	w.oracle.init(w)

@@ -74,6 +74,8 @@ func (r *Request) prepareConfig() (conf *config.Config, file configEdit, err err
 	}
 	m, notListed := conf.Member(id)
 	switch {
+	case notListed == nil && r.Spare && !m.Spare:
+		return nil, file, usage(fmt.Errorf("%s already lists member %d, but not as a spare; add `spare = true` to its [[member]]", path, id))
 	case notListed == nil && r.matchMember(m): // This is also the case when an interrupted join is repeated.
 		return conf, configEdit{alreadyListed: true}, r.checkListedMember(conf, m)
 	case r.From != "":
@@ -177,7 +179,7 @@ func (r *Request) newMember(conf *config.Config) config.Member {
 	if data == "" {
 		data = filepath.Join(filepath.Dir(conf.Members[0].Data), strconv.FormatUint(uint64(r.ID), 10))
 	}
-	return config.Member{ID: r.ID, Address: r.Address, Listen: r.Listen, ClientAddress: r.ClientAddress, Data: data}
+	return config.Member{ID: r.ID, Address: r.Address, Listen: r.Listen, ClientAddress: r.ClientAddress, Data: data, Spare: r.Spare}
 }
 
 func withoutMember(members []config.Member, id raft.ServerID) []config.Member {

@@ -26,6 +26,8 @@ type Request struct {
 
 	Address, Listen, ClientAddress, Data string // as in config.Member; empty if the user has not given them
 
+	Spare bool // as in config.Member
+
 	ServerTLS config.TLS // the new server's own files
 	ClientTLS config.TLS // the files for connecting to running servers
 	Insecure  bool       // the new server may run without TLS
