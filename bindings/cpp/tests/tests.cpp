@@ -467,6 +467,19 @@ static void one_call_serves_every_start() {
     });
 }
 
+static void listed_spare_joins_as_a_learner() {
+    const std::map<std::uint64_t, std::string> members{{1, node_options(1).address}, {2, node_options(2).address}};
+    oarlock::NodeOptions node{"words"};
+    node.settings = {{"member.2.spare", "true"}, {"timing.replace_after", "10m"}};
+    std::vector<oarlock::Server> servers;
+    for (node.id = 1; node.id <= 2; node.id++) {
+        node.data_dir = "words/" + std::to_string(node.id);
+        servers.push_back(oarlock::Server::run(node, words(), members));
+    }
+    servers[1].wait_ready(wait_max);
+    CHECK(servers[1].client().members(wait_max).at(1).roles == OAR_MEMBER_LEARNER);
+}
+
 static void work_runs_once_in_each_term() {
     auto server = oarlock::Server::create(node_options(1), words());
     std::vector<std::uint64_t> terms;
@@ -609,6 +622,7 @@ int main(int argc, char **argv) {
         TEST(custom_database_and_network_work),
         TEST(cluster_grows_and_shrinks),
         TEST(one_call_serves_every_start),
+        TEST(listed_spare_joins_as_a_learner),
         TEST(work_runs_once_in_each_term),
         TEST(rolling_upgrade_migrates_and_renames),
         TEST(durable_machine_migrates_once),
