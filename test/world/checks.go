@@ -21,6 +21,7 @@ import (
 func (w *world) check() {
 	w.requireArchiver()
 	w.checkOneHistory()
+	w.returnVotes()
 	if w.cluster.hasLeft(w.service.writer.knew) {
 		w.checkServiceFollows()
 	}
@@ -145,7 +146,8 @@ func (w *world) stopSomeServers() {
 	w.allow(20 * time.Second)
 	left := len(without(voters, down...))
 	output, _ := w.try("status", w.cluster.file) // checkSignals tests the exit status.
-	if up, _, stopped := verdictOf(output); !hasShards(w.shape) && (up != left || stopped != (left <= len(voters)/2)) {
+	mayBeReplaced := w.movesVotes() && left == len(voters)-1
+	if up, _, stopped := verdictOf(output); !hasShards(w.shape) && !mayBeReplaced && (up != left || stopped != (left <= len(voters)/2)) {
 		w.fail(ruleTruth, "the verdict", fmt.Sprintf("%d of %d voters run:\n%s", left, len(voters), output))
 	}
 	w.checkSignals(without(w.cluster.servers, down...))

@@ -31,6 +31,7 @@ type cluster struct {
 	servers   []*server
 	founders  []oarlock.ServerID
 	lastID    oarlock.ServerID
+	spareID   oarlock.ServerID // the server that is marked as a spare, or 0
 	hostNames bool
 	began     moment // when the client workload started on this cluster
 	history   string // the history in which it acknowledges writes
@@ -122,6 +123,10 @@ func (w *world) newCluster(size int) *cluster {
 		c.founders = append(c.founders, c.lastID+1)
 		w.list(c, nil).way = c.way
 	}
+	if c.way == fromList && size > 1 && w.oneIn(4) {
+		c.spareID = c.lastID + 1
+		w.list(c, nil).way = c.way
+	}
 	w.writeConfig(c, c.oldFile)
 	return c
 }
@@ -196,6 +201,9 @@ func (w *world) memberTable(s *server) string {
 	if w.tls {
 		text += fmt.Sprintf("client_address = %q\n", s.address())
 	}
+	if s.isSpare() {
+		text += "spare = true\n"
+	}
 	if w.zones {
 		text += fmt.Sprintf("tags = { zone = %q }\n", s.zone)
 	}
@@ -214,6 +222,7 @@ func (w *world) sharedSettings(c *cluster) string {
 	put(w.hostNames && !w.tls, "insecure = true")
 	put(true, "[metrics]\nlisten = \"0.0.0.0:%d\"\n[timing]", metricsPort)
 	put(w.slowTiming, "election_timeout_min = \"1s\"\nelection_timeout_max = \"2s\"\nheartbeat_interval = \"300ms\"")
+	put(w.replaceAfter > 0, "replace_after = %q", w.replaceAfter)
 	put(w.leaseReads, "clock_drift_ppm = 200")
 	put(true, "[log]\nrepair = %t\nsegment_bytes = \"1 MiB\"\nmemtable_bytes = \"1 MiB\"", w.autoRepair)
 	put(w.pebbleLog && !c.temporary, "kind = \"pebble\"")

@@ -173,6 +173,9 @@ func (w *world) hit(s *server) {
 
 // overlapFaults injects several faults at once.
 func (w *world) overlapFaults() {
+	if w.replaceAfter > 0 {
+		defer w.requireNoLoss(w.settledLayout())
+	}
 	var injecting sync.WaitGroup
 	for range 1 + w.random.IntN(5) {
 		injecting.Go(w.injectFault)

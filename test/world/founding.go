@@ -53,7 +53,7 @@ func (w *world) found(first state) {
 	w.start(slices.DeleteFunc(slices.Clone(c.servers), func(s *server) bool { return s.process != nil })...)
 	lostDisk := w.disturbFounding()
 	stopWriting()
-	if lostDisk && c.initialBackup != "" && w.hasLostMajority() {
+	if lostDisk && (c.initialBackup != "" || w.groups > 1) && w.isStuckAsDocumented() {
 		w.logf("  emptying all directories")
 		w.kill(c.servers...)
 		for _, s := range c.servers {
@@ -112,7 +112,7 @@ func (w *world) disturbFounding() (lostDisk bool) {
 		crashed := pick(w, []*server{s}, []*server{s}, []*server{pick(w, c.servers...)}, shuffled(w, c.servers))
 		w.logf("  crashing %v", crashed)
 		pick(w, w.kill, w.cutPower)(crashed...)
-		if c.way == fromList && len(c.servers) >= 3 && !lostDisk && w.oneIn(3) {
+		if c.way == fromList && len(c.regulars()) >= 3 && !lostDisk && w.oneIn(3) {
 			w.logf("  server %v loses its disk", crashed[0])
 			w.wipe(crashed[0])
 			lostDisk, crashed[0].replaceDisk = true, true
@@ -123,15 +123,27 @@ func (w *world) disturbFounding() (lostDisk bool) {
 	return lostDisk
 }
 
-// hasLostMajority reports whether a restored cluster is stuck because it lost a disk before it had three voters.
-func (w *world) hasLostMajority() bool {
+// isStuckAsDocumented reports whether a new cluster has lost a disk at a time at which docs/starting.md says that it must
+// begin again: before a restored cluster had three voters, or before all further groups were bootstrapped.
+func (w *world) isStuckAsDocumented() bool {
 	if w.eventually(func() error { return w.areMembers(w.cluster.servers...) }) == nil {
 		return false
 	}
-	return !slices.ContainsFunc(w.cluster.servers, func(s *server) bool {
-		_, g, err := w.ask(s)
-		return err == nil && len(g.Membership.Membership.Voters) >= 3 && !g.Membership.Membership.Joint() && g.Membership.Index <= g.Commit
-	})
+	born, hasThreeVoters := map[uint64]bool{}, false
+	for _, s := range w.cluster.servers {
+		status, g, _ := w.ask(s) // A server that does not answer shows nothing.
+		at := g.Membership
+		hasThreeVoters = hasThreeVoters || len(at.Membership.Voters) >= 3 && !at.Membership.Joint() && at.Index <= g.Commit
+		for _, other := range status.Groups {
+			if other.Born {
+				born[uint64(other.Group)] = true
+			}
+		}
+	}
+	if w.cluster.initialBackup != "" {
+		return !hasThreeVoters
+	}
+	return born[1] && len(born) < w.groups
 }
 
 // writeWhileFounding writes to group 1 until stop is called. No write may succeed before most of a list are voters.
@@ -159,7 +171,7 @@ func (w *world) writeWhileFounding() (stop func()) {
 
 // requireMajorityOfList asks the first server, which is the one that restores a backup.
 func (w *world) requireMajorityOfList() {
-	servers := w.cluster.servers
+	servers := w.cluster.regulars()
 	_, g, err := w.ask(servers[0])
 	if voters := g.Membership.Membership.Voters; err == nil && g.Role == "leader" && len(voters) <= len(servers)/2 && !servers[0].replaceDisk {
 		w.fail(rulePolicy, "a minority of the list acknowledges a write", fmt.Sprint("the voters are ", voters))

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"path/filepath"
 	"slices"
 
 	"github.com/oarlock/oarlock/client"
@@ -84,7 +85,9 @@ func (w *world) wipe(s *server) {
 
 // unmount gives a stopped server an empty disk. mount destroys that one, and brings the old disk back.
 func (w *world) unmount(s *server) (mount func()) {
-	away, history := w.newName(s.disk()+".away"), s.history
+	// A server refuses to begin a cluster if it finds its store in a neighbouring directory.
+	away, history := filepath.Join(s.machine.Dir, w.newName("away"), "disk"), s.history
+	w.own(os.Mkdir(filepath.Dir(away), 0o700))
 	w.own(os.Rename(s.disk(), away))
 	s.history = ""
 	return func() {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock"
+	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -79,13 +80,15 @@ func (w *world) replaceByItself(s *server) {
 	s.replaceDisk = w.oneIn(3)
 }
 
-// membership returns the committed members of group 1.
-func (w *world) membership() (m raft.Membership) {
+// membership returns the committed members of a group, once they are not changing.
+func (w *world) membership(group raft.GroupID) (m raft.Membership) {
 	w.require(w.eventually(func() error {
 		return w.asClient(w.callMax(), func(ctx context.Context) error {
-			c := w.newClient(w.cluster, serviceName)
+			c := w.newClient(w.cluster, serviceName, func(o *client.Options) { o.Group = group })
 			at, err := c.Members(ctx)
-			m = at.Membership
+			if m = at.Membership; err == nil && m.Changing() {
+				err = fmt.Errorf("the members of group %d keep changing: %v", group, m)
+			}
 			return errors.Join(err, c.Close())
 		})
 	}), ruleProgress, "Client.Members")
@@ -95,7 +98,7 @@ func (w *world) membership() (m raft.Membership) {
 // keepMembers notes the members' stores. The returned function requires that they have not changed.
 func (w *world) keepMembers(breach string) (check func()) {
 	stores := func() (all []string) {
-		for _, m := range w.membership().Members() {
+		for _, m := range w.membership(raft.DefaultGroup).Members() {
 			all = append(all, fmt.Sprint(m.ID, " ", m.Store))
 		}
 		slices.Sort(all)

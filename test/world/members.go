@@ -47,7 +47,7 @@ func (w *world) announce(servers []*server) {
 const learningTime = 10 * time.Second
 
 func (w *world) growTo(count int) {
-	if missing := count - len(w.cluster.servers); missing > 0 {
+	if missing := count - len(w.cluster.regulars()); missing > 0 {
 		w.growBy(missing)
 	}
 }
@@ -60,7 +60,7 @@ func (w *world) growBy(count int) {
 	}
 }
 
-func (w *world) grow() { w.growTo(min(serversMax, len(w.cluster.servers)+1+w.random.IntN(2))) }
+func (w *world) grow() { w.growTo(min(serversMax, len(w.cluster.regulars())+1+w.random.IntN(2))) }
 
 // awaitClientsKnowOthers waits if idle clients may know only these servers.
 func (w *world) awaitClientsKnowOthers(servers ...*server) {
@@ -92,7 +92,7 @@ func (w *world) shrink() {
 		least = 3 // A drain is refused if too few servers would remain.
 	}
 	w.growTo(least + 1)
-	if len(w.cluster.servers) > 3 && w.oneIn(3) {
+	if len(w.cluster.regulars()) > 3 && w.oneIn(3) {
 		dead := pick(w, w.cluster.servers...)
 		w.checkHealth()
 		w.awaitClientsKnowOthers(dead)
@@ -112,8 +112,7 @@ func (w *world) relocate() {
 	old := slices.Clone(w.cluster.servers)
 	forced := hasShards(w.shape) && w.oneIn(3)
 	if forced && w.oneIn(2) {
-		w.must("balance", w.cluster.file, "--pause")
-		defer w.must("balance", w.cluster.file, "--resume")
+		defer w.pauseBalancing()()
 	}
 	w.growBy(3)
 	w.allow(learningTime)
@@ -388,7 +387,10 @@ func (w *world) doChores() {
 	case 1:
 		w.perform("leader", "step-down", file)
 	case 2:
-		w.perform("leader", "transfer", file, s.String())
+		if w.attempt("leader", "transfer", file, s.String()) != nil {
+			w.returnVotes()
+			w.must("leader", "transfer", file, s.String())
+		}
 	case 3:
 		if len(w.voters()) > 1 {
 			w.perform(w.member("demote", s)...)

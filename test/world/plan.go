@@ -22,6 +22,7 @@ type shape struct {
 	pebbleLog, autoRepair   bool
 	shortLog                bool // the servers take many snapshots, and keep little log
 	slowTiming, leaseReads  bool
+	replaceAfter            time.Duration
 	archive                 archiveKind
 	faults                  []fault
 	environment
@@ -66,6 +67,7 @@ var moves = []move{
 	{"new-address", 1, nil, (*world).changeAddresses},
 	{"join-from", 1, nil, (*world).joinFromServer},
 	{"lost-disk", 2, nil, (*world).loseDisk},
+	{"dead-server", 6, func(s shape) bool { return s.way != asPod }, (*world).loseServer},
 	{"missing-disks", 4, startsItself, (*world).forgetDisks},
 	{"other-list", 2, hasList, (*world).changeList},
 	{"new-cluster", 4, startsItself, (*world).beginAnew},
@@ -106,6 +108,7 @@ var conditions = map[string]func(shape) bool{
 	"file":         func(s shape) bool { return s.way == fromFile },
 	"list":         hasList,
 	"pods":         func(s shape) bool { return s.way == asPod },
+	"replacing":    func(s shape) bool { return s.replaceAfter > 0 },
 	"slow-lookups": func(s shape) bool { return s.lookupTime > time.Second },
 }
 
@@ -183,6 +186,7 @@ func newShape(random *rand.Rand) shape {
 	if s.groups == 1 && !hasShards(s) && oneIn(4) { // Pods join only one group.
 		s.way = asPod
 	}
+	s.replaceAfter = oneOf(random, 0, 0, time.Second, 40*time.Second) // A second counts as five election timeouts.
 	for len(s.faults) == 0 {
 		s.faults = slices.DeleteFunc(slices.Clone(faults), func(fault) bool { return oneIn(2) })
 	}
@@ -223,6 +227,7 @@ func (s shape) String() string {
 		{s.shortLog, "a short log"},
 		{s.slowTiming, "slow timing"},
 		{s.leaseReads, "lease reads"},
+		{s.replaceAfter > 0, fmt.Sprint("replacement after ", s.replaceAfter)},
 		{s.archive == archiveByCommand, "an archiver"},
 		{s.archive == archiveInServers, "archivers in the servers"},
 	} {

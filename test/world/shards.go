@@ -21,16 +21,24 @@ func (w *world) deleteSet(name string) []string {
 	return []string{"shards", "delete", w.cluster.file, name, "--confirm", name}
 }
 
-// shardServers waits until no shard is moving, and returns the servers of each shard in the main set.
-func (w *world) shardServers() (servers [][]*server) {
-	w.must("balance", w.cluster.file)
+// shardIDs returns the servers of each shard in the main set.
+func (w *world) shardIDs() (ids [][]oarlock.ServerID) {
 	var list struct {
 		Shards []struct{ Servers []oarlock.ServerID }
 	}
 	w.decode(w.must("group", "list", w.cluster.file, "--set", setName, "--json"), &list)
-	servers = make([][]*server, len(list.Shards))
-	for i, shard := range list.Shards {
-		for _, id := range shard.Servers {
+	for _, shard := range list.Shards {
+		ids = append(ids, shard.Servers)
+	}
+	return ids
+}
+
+// shardServers waits until no shard is moving, and returns the servers of each shard in the main set.
+func (w *world) shardServers() (servers [][]*server) {
+	w.must("balance", w.cluster.file)
+	servers = make([][]*server, w.shards)
+	for i, ids := range w.shardIDs() {
+		for _, id := range ids {
 			servers[i] = append(servers[i], w.cluster.server(id))
 		}
 	}
@@ -68,6 +76,16 @@ func (w *world) createAndDeleteSet() {
 	w.backups, w.dubious = w.backups[:kept], append(w.dubious, period{began - 31*time.Second, w.Elapsed() + time.Minute})
 }
 
+// pauseBalancing pauses the balancing until resume is called. No such time is restored, because the pause would return too.
+func (w *world) pauseBalancing() (resume func()) {
+	began := w.Elapsed()
+	w.must("balance", w.cluster.file, "--pause")
+	return func() {
+		w.perform("balance", w.cluster.file, "--resume")
+		w.dubious = append(w.dubious, period{began - accuracy, w.Elapsed() + accuracy})
+	}
+}
+
 func (w *world) moveShards() {
 	w.growTo(4)
 	shard := w.random.IntN(w.shards)
@@ -81,9 +99,9 @@ func (w *world) moveShards() {
 			w.must(w.member("promote", from)...)
 		}
 	} else if !w.zones {
-		w.must("balance", w.cluster.file, "--pause")
+		resume := w.pauseBalancing()
 		w.perform("group", "move", w.cluster.file, fmt.Sprint(setName, "/", shard), from.String(), to.String())
-		w.perform("balance", w.cluster.file, "--resume")
+		resume()
 	}
 	w.perform("balance", w.cluster.file)
 }

@@ -49,7 +49,7 @@ func (s *server) initialMembers() (initial []oarlock.ServerID) {
 	for _, m := range s.members() {
 		initial = append(initial, m.ID)
 	}
-	return initial
+	return without(initial, s.cluster.spareID)
 }
 
 func startingAs(way way, servers []*server) []*server {
@@ -126,6 +126,9 @@ func (w *world) settingsOf(s *server) map[string]string {
 	c, err := config.Parse("settings", []byte(w.sharedSettings(s.cluster)+w.memberTable(s)))
 	w.own(err)
 	settings := map[string]string{}
+	if spare := s.cluster.spareID; slices.ContainsFunc(s.members(), func(m oarlock.Member) bool { return m.ID == spare }) {
+		settings[fmt.Sprint("member.", spare, ".spare")] = "true"
+	}
 	for _, key := range config.Keys() {
 		table, name, _ := strings.Cut(key.Name, ".")
 		if table == "pod" || key.Name == "cluster.id" || table == "member" && !slices.Contains(listedMemberKeys, name) {
