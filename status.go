@@ -4,6 +4,8 @@ import (
 	"context"
 	"reflect"
 
+	"github.com/oarlock/oarlock/internal/node/health"
+	"github.com/oarlock/oarlock/internal/zones"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 )
@@ -27,7 +29,13 @@ type Status struct {
 	// Profiles holds each member's name and tags. For example, Profiles[Leader].Tags gives the leader's tags, or nil if
 	// they are unknown.
 	Profiles map[ServerID]Profile `json:"profiles,omitempty" msgpack:",omitempty"`
+	// Zones says for each zone whether its loss would stop the default group, and how many shards. It is empty if no member
+	// has the tag "zone".
+	Zones []ZoneLoss `json:"zones,omitempty" msgpack:",omitempty"`
 }
+
+// A ZoneLoss says what the loss of one zone would stop. See [server.ZoneLoss] for its fields.
+type ZoneLoss = server.ZoneLoss
 
 // A Profile holds the Name and the Tags that a member has set in its Options or its cluster file. Its Mark is "spare" for a
 // member with the setting member.ID.spare.
@@ -47,6 +55,7 @@ func (n *Node) Status() Status {
 	}
 	if profiles := n.Server().Profiles(raft.DefaultGroup); len(profiles) > 0 {
 		s.Profiles = profiles
+		s.Zones = zones.Losses(profiles, map[raft.GroupID]raft.Membership{raft.DefaultGroup: g.Membership}, health.Catalog(n.Server()))
 	}
 	if n.node.Repairing() {
 		s.Role = "repairing"
@@ -104,9 +113,11 @@ func (n *Node) Watch(ctx context.Context) <-chan Status {
 	return out
 }
 
-// equalIgnoringProgress compares two statuses without their log indexes, which change with every write.
+// equalIgnoringProgress compares two statuses without their log indexes, which change with every write, and without
+// their zones, which change with every move of a shard.
 func equalIgnoringProgress(a, b Status) bool {
 	a.Commit, a.Applied, b.Commit, b.Applied = 0, 0, 0, 0
+	a.Zones, b.Zones = nil, nil
 	return reflect.DeepEqual(a, b)
 }
 

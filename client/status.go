@@ -23,6 +23,9 @@ type (
 // Profile is the name and the tags that a member announces. See server.Profile.
 type Profile = wire.Profile
 
+// ZoneLoss says what the loss of one zone would stop. It is the same type as server.ZoneLoss, which describes its fields.
+type ZoneLoss = wire.ZoneLoss
+
 // Status returns the state of the server that the client is connected to. That server is the leader, if the group has
 // one.
 func (c *Client) Status(ctx context.Context) (Status, error) {

@@ -25,6 +25,9 @@ type Config struct {
 	// Insecure allows servers to accept connections from other machines without TLS. Anyone who can reach a server can
 	// then read and write all data.
 	Insecure bool
+	// ShardsFollowVoters keeps the majority of each shard in the zone that has the majority of the voters, if there are exactly
+	// two zones.
+	ShardsFollowVoters bool `json:",omitempty" msgpack:",omitempty"`
 	// Members are the servers, in the order in which the file lists them.
 	Members []Member
 

@@ -234,12 +234,14 @@ func (b clientBackend) Limits(id raft.GroupID) raft.GroupLimits {
 func (b clientBackend) Status(id raft.GroupID) (wire.ClientStatus, error) {
 	unopened := b.unopenedGroups() // read this list first, so that a group being opened is not missed by both lists
 	if id == 0 {
-		return b.clientStatus(unopened, b.sortedGroups()), nil
+		st := b.clientStatus(unopened, b.sortedGroups())
+		st.Zones = b.zoneLosses(b.sortedGroups())
+		return st, nil
 	}
 	if g := b.group(id); g != nil {
 		st := b.clientStatus(unopened, []*group{g})
 		if id == raft.DefaultGroup {
-			st.Settings = b.options.SharedSettings
+			st.Settings, st.Zones = b.options.SharedSettings, b.zoneLosses([]*group{g})
 		}
 		return st, nil
 	}
@@ -254,6 +256,9 @@ func (b clientBackend) StatusPage(first raft.GroupID) wire.ClientStatus {
 	st := b.clientStatus(unopened, groups[:min(len(groups), statusPageGroups)])
 	if len(groups) > statusPageGroups {
 		st.Next = uint64(groups[statusPageGroups].id)
+	}
+	if first <= raft.DefaultGroup {
+		st.Zones = b.zoneLosses(groups)
 	}
 	return st
 }
@@ -369,7 +374,7 @@ type Client = clients.Client
 
 // notes returns the remarks of the state machines, of replaced shards, about addresses and of the Authorizer, for Status.Notes.
 func (s *Server) notes() []string {
-	notes := slices.Concat(s.shared.notes.messages(), s.lateWriteNotes(), s.slownessNotes())
+	notes := slices.Concat(s.shared.notes.messages(), s.lateWriteNotes(), s.slownessNotes(), s.zoneNotes())
 	if t, ok := s.options.Transport.(interface{ AddressNotes() []string }); ok { // See package internal/node.
 		notes = append(notes, t.AddressNotes()...)
 	}

@@ -33,6 +33,9 @@ type Options struct {
 	// takes its vote, and other servers take its shards; see docs/spares.md. Set the same value on all servers. With the
 	// default of 0, no server is replaced.
 	ReplaceAfter time.Duration
+	// ShardsFollowVoters keeps the majority of each shard in the zone that has the majority of the default group's voters, if
+	// there are exactly two zones. It takes effect once a majority of those voters have it.
+	ShardsFollowVoters bool
 
 	// Group is the group to open at startup. If Group.ID is 0, no group is opened. Use OpenGroup to add more groups.
 	Group GroupOptions

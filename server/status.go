@@ -38,6 +38,8 @@ type Status struct {
 	Stopping      bool     // whether the server is shutting down
 	// Notes has remarks about the server's settings and program. They are not problems.
 	Notes []string `json:",omitempty"`
+	// Zones says for each zone which of this server's groups, and how many of the cluster's shards, its loss would stop.
+	Zones []ZoneLoss `json:",omitempty" msgpack:",omitempty"`
 
 	Latency   latencyStatus
 	Events    map[EventKind]uint64      // number of events of each kind, except EventTrace and EventDroppedEvents
@@ -101,12 +103,17 @@ type GroupStatus struct {
 }
 
 // Status returns the state of the server, without waiting for disk or network.
-func (s *Server) Status() Status { return s.StatusFrom(0, math.MaxInt) }
+func (s *Server) Status() Status {
+	st := s.StatusFrom(0, math.MaxInt)
+	st.Zones = s.zoneLosses(s.sortedGroups())
+	return st
+}
 
 // GroupCount returns the number of open groups.
 func (s *Server) GroupCount() int { return int(s.groups.open.Load()) }
 
-// StatusFrom is like Status, but Status.Groups has at most count groups, whose ids are at least first.
+// StatusFrom is like Status, but Status.Groups has at most count groups, whose ids are at least first. It leaves
+// out Status.Zones.
 func (s *Server) StatusFrom(first raft.GroupID, count int) Status {
 	// The order matters. Read the unopened groups first, so that a group that is being opened is in at least one list. Read
 	// the counters last, so that they include the effects of every call that has returned: a turn answers calls before it

@@ -141,7 +141,7 @@ func TestEveryEmptyFlagIsRefusedReportedOrHarmless(t *testing.T) {
 	harmless := slices.Concat(
 		[]string{"config", "consistency", "kind", "cluster", "members"}, // The command fails.
 		[]string{"confirm"}, // The command asks.
-		[]string{"after", "scratch", "dir", "data", "listen"},              // The default applies.
+		[]string{"after", "scratch", "dir", "data", "listen", "zone"},      // The default applies.
 		[]string{"from", "address", "client-address", "store"},             // The value comes from the file or the server.
 		[]string{"tls-certificate", "tls-key", "tls-authorities"},          // A server with TLS refuses the connection.
 		[]string{"server-certificate", "server-key", "server-authorities"}, // The flags above apply.

@@ -36,6 +36,7 @@ func newJoin() *cobra.Command {
 	c.Flags().StringVar(&r.Listen, "listen", "", "address to listen on, if it differs from --address")
 	c.Flags().StringVar(&r.ClientAddress, "client-address", "", "HOST:PORT of a separate client listener on the new server")
 	c.Flags().StringVar(&r.Data, "data", "", "data directory, relative to CONFIG (default: next to the other members' directories)")
+	c.Flags().StringVar(&r.Zone, "zone", "", "the server's zone, such as its data centre")
 	c.Flags().BoolVar(&r.Spare, "spare", false, "mark the server as a spare: a learner that takes the vote of a dead server")
 	c.Flags().DurationVar(&r.Timeout, "timeout", 10*time.Second, "how long to try to reach the server given with --from")
 	c.Flags().StringVar(&r.ServerTLS.Certificate, "server-certificate", "", "the new server's certificate (PEM file)")

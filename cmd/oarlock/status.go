@@ -28,7 +28,8 @@ func newStatus() *cobra.Command {
 			"In a cluster with shards, further tables show the sets, the replicas and leaders of each server, the moves,\n" +
 			"and the shards that have problems. No shard is woken.\n\n" +
 			"A verdict follows on standard error, such as \"2 of 3 servers up; one more failure stops the cluster\",\n" +
-			"and then the time of the last good backup, if there is one, and notes about settings, addresses, clocks and zones.\n\n" +
+			"and then the time of the last good backup, if there is one, notes about settings, addresses and clocks, and\n" +
+			"what the loss of each zone would stop.\n\n" +
 			"Without --timeout, the command also waits up to 10 s longer for a slow lookup of a host name.\n\n" +
 			"The table also shows members that CONFIG does not list, but they do not affect the exit status. With TLS\n" +
 			"or --json, they are only named on standard error.\n\n" +
@@ -36,7 +37,7 @@ func newStatus() *cobra.Command {
 			"elected.\n\n" +
 			"The exit status is 1 if any of these is true: a group or a shard has no leader; two servers report\n" +
 			"themselves as leader of a group; a server runs on a store that the others do not recognize; no server has\n" +
-			"the state.\n\n" + statusJSONHelp + shardsJSONHelp,
+			"the state.\n\n" + statusJSONHelp + shardsJSONHelp + zonesJSONHelp,
 	}, func(c *cobra.Command, path string, _ []string) error {
 		if err := checkDurationFlags(c); err != nil {
 			return err
@@ -104,12 +105,13 @@ func printStatusTables(all, listed statusView, answers []inspect.Answer, complet
 }
 
 // printObservation prints the tables, or JSON.
-func printObservation(conf *config.Config, o inspect.Observation, asJSON, everyGroup bool) error {
+func printObservation(conf *config.Config, o inspect.Observation, zones []client.ZoneLoss, asJSON, everyGroup bool) error {
 	view := newStatusView(o.Listed, o.Conflicts)
 	if asJSON {
 		for _, m := range inspect.UnlistedMembers(o.Listed) {
 			reportUnlisted(conf, m, "--json shows only the servers in the file")
 		}
+		view.Zones = zones
 		return printJSON(view.withShards(o.Shards, o.ShardAnswers))
 	}
 	reportUnasked(conf, o.Listed)
@@ -126,7 +128,11 @@ func printObservation(conf *config.Config, o inspect.Observation, asJSON, everyG
 func printStatus(cluster inspect.Cluster, group raft.GroupID, timeout time.Duration, asJSON, everyGroup bool) error {
 	conf := cluster.Config
 	o := cluster.Observe(group, timeout, !asJSON)
-	if err := printObservation(conf, o, asJSON, everyGroup); err != nil {
+	var zones []client.ZoneLoss
+	if group == 0 {
+		zones = o.ZoneLosses()
+	}
+	if err := printObservation(conf, o, zones, asJSON, everyGroup); err != nil {
 		return err
 	}
 	if denied := slices.IndexFunc(o.Listed, func(a inspect.Answer) bool { return errors.Is(a.Err, client.ErrDenied) }); denied >= 0 {
@@ -138,6 +144,7 @@ func printStatus(cluster inspect.Cluster, group raft.GroupID, timeout time.Durat
 	}
 	printShardNotes(o.Shards)
 	printServerNotes(stderr, o.All)
+	printZoneLosses(stderr, o, zones)
 	if note := cluster.ZoneNote(o); note != "" {
 		fmt.Fprintln(stderr, note)
 	}

@@ -51,6 +51,8 @@ const statusJSONHelp = "--json prints an object with the list \"servers\". Each 
 type statusView struct {
 	Servers []serverView    `json:"servers"`
 	Shards  *inspect.Shards `json:"shards,omitempty"` // the status of the shards; nil if the cluster has no catalog
+
+	Zones []client.ZoneLoss `json:"zones,omitempty"`
 }
 
 // serverView is the status of one member in the configuration file.

@@ -133,13 +133,17 @@ func pendingAfter(pending string, err error) (string, error) {
 	return pending, err
 }
 
-// successorOf returns the learner that should vote in place of a server, or 0. It prefers a zone with few voters.
+// successorOf returns the learner that should vote in place of a server, or 0. It prefers a zone with few voters. If
+// shards follow the voters, it prefers the server's own zone, because a vote that changes zones could move every shard.
 func successorOf(state *catalog.State, id raft.ServerID) (best raft.ServerID) {
 	voters := make(map[string]int)
 	for _, s := range state.Servers {
 		if s.Voter && s.Zone != "" && s.Store.Server != id {
 			voters[s.Zone]++
 		}
+	}
+	if state.MainZone() != "" {
+		voters[state.Server(id).Zone] = -1
 	}
 	for _, s := range state.Servers {
 		if !s.Voter && s.Registered && !s.Down && !s.Draining && (best == 0 || voters[s.Zone] < voters[state.Server(best).Zone]) {

@@ -9,7 +9,7 @@ import (
 func IsSharedSetting(key string) bool {
 	table, _, _ := strings.Cut(key, ".")
 	tables := []string{"timing", "checks", "upgrade", "limits", "sizes", "archive", "rights"}
-	return key != "archive.directory" && slices.Contains(tables, table)
+	return key == "cluster.shards_follow_voters" || key != "archive.directory" && slices.Contains(tables, table)
 }
 
 // CopiedMark is the line directly above a shared setting that `oarlock join` has copied into a file. The file may set

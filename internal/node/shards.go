@@ -15,7 +15,7 @@ import (
 func (s *Server) startShards(options server.Options, o Options, logger *slog.Logger) {
 	host := shardhost.Options{
 		Server: s.Server, Kinds: o.Kinds, Zone: options.Profile.Tags[shardhost.ZoneTag], Group: options.Group,
-		ReplaceAfter: options.ReplaceAfter, Logger: s.spec.componentLogger(logger, "server"),
+		ReplaceAfter: options.ReplaceAfter, FollowVoters: options.ShardsFollowVoters, Logger: s.spec.componentLogger(logger, "server"),
 		Connect: func() (*client.Client, error) {
 			dial, err := s.spec.clientDial()
 			if err != nil {

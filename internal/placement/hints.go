@@ -86,6 +86,9 @@ func (r *Reconciler) kindsAndHints(state *catalog.State) []string {
 			hints, r.checkAt = append(hints, key.Encode(h.cause)), min(r.checkAt, h.until)
 		}
 	}
+	if r.config.FollowVoters {
+		hints = append(hints, catalog.FollowVoters)
+	}
 	slices.Sort(hints)
 	return slices.Concat(r.config.Kinds, hints)
 }

@@ -23,8 +23,9 @@ const batchMax = 2048
 // Plan returns the next changes of the wishes, with at most movesMax moves for each server.
 //
 // Shards get all their replicas first. After that, a replica or a leader moves only if that improves the balance. The
-// criteria, in order of priority, are: fewer of a shard's replicas in the same zone, a more even spread of its set over
-// the servers, and a more even spread of all sets. Every move is a strict improvement, so balancing terminates.
+// criteria, in order of priority, are: a majority in the catalog's main zone if it has one, fewer of a shard's replicas in
+// the same zone, a more even spread of its set over the servers, and a more even spread of all sets. Every move is a strict
+// improvement, so balancing terminates.
 //
 // A server on which new replicas fail gets one only if a shard needs it and has no other server.
 func Plan(state *catalog.State, movesMax int) []catalog.Placement {
@@ -99,6 +100,7 @@ func (s share) gain(set *catalog.Set, from, to raft.ServerID) (inSet, total int)
 type planner struct {
 	planOptions
 	state             *catalog.State
+	mainZone          string // see catalog.State.MainZone
 	wishes            []wish // the plan for each group, least recently changed group first
 	replicas, leaders share
 	moves             map[raft.ServerID]int
@@ -107,6 +109,7 @@ type planner struct {
 
 func newPlanner(state *catalog.State, o planOptions) *planner {
 	p := &planner{planOptions: o, state: state, moves: make(map[raft.ServerID]int), sorted: make(map[*catalog.Set][]*catalog.Server)}
+	p.mainZone = state.MainZone()
 	for _, s := range []*share{&p.replicas, &p.leaders} {
 		s.total, s.bySet = make(map[raft.ServerID]int), make(map[setOnServer]int)
 	}
@@ -206,19 +209,30 @@ func (p *planner) hasBetter(w *wish, id raft.ServerID) bool {
 	return other != nil && !p.fails(w, other.Store.Server)
 }
 
-// inZone counts the servers that share a zone with s, apart from the server `except`.
-func (p *planner) inZone(servers []raft.ServerID, s *catalog.Server, except raft.ServerID) (n int) {
+// zoneCost rates s as an addition to a shard's servers, apart from the server `except`. It counts the servers that share
+// a zone with s. While they lack a majority in the main zone, a server elsewhere costs more than any such count.
+func (p *planner) zoneCost(w *wish, servers []raft.ServerID, s *catalog.Server, except raft.ServerID) (cost int) {
+	inMain := 0
 	for _, id := range servers {
-		if other := p.state.Server(id); id != except && other != nil && s.Zone != "" && other.Zone == s.Zone {
-			n++
+		other := p.state.Server(id)
+		if id == except || other == nil || other.Zone == "" {
+			continue
+		}
+		if other.Zone == s.Zone {
+			cost++
+		}
+		if other.Zone == p.mainZone {
+			inMain++
 		}
 	}
-	return n
+	if p.mainZone != "" && s.Zone != p.mainZone && 2*inMain <= w.set.Replicas {
+		cost += len(p.state.Servers)
+	}
+	return cost
 }
 
 // bestAddition returns the best server to add to wanted, or nil. It prefers a current member, which needs no copy of
-// the data, then a server that does not fail, then the zone with the fewest of the group's replicas, and then the server
-// with the fewest replicas.
+// the data, then a server that does not fail, then the lowest zoneCost, and then the server with the fewest replicas.
 func (p *planner) bestAddition(w *wish, wanted []raft.ServerID) (best *catalog.Server) {
 	var bestCost [4]int
 	for i := range p.state.Servers {
@@ -227,7 +241,7 @@ func (p *planner) bestAddition(w *wish, wanted []raft.ServerID) (best *catalog.S
 		if slices.Contains(wanted, id) || !stays && !p.canTake(w, s) {
 			continue
 		}
-		cost := [4]int{1, p.inZone(wanted, s, 0), p.replicas.of(w.set, id), p.replicas.total[id]}
+		cost := [4]int{1, p.zoneCost(w, wanted, s, 0), p.replicas.of(w.set, id), p.replicas.total[id]}
 		if stays {
 			cost[0] = 0
 		} else if p.fails(w, id) {
@@ -364,9 +378,9 @@ func (p *planner) balanceReplicas(w *wish) {
 	var best [4]int
 	var bestFrom, bestTo raft.ServerID
 	for _, from := range w.wanted {
-		neighbours := p.inZone(w.wanted, p.state.Server(from), from)
+		saved := p.zoneCost(w, w.wanted, p.state.Server(from), from)
 		for _, s := range p.emptiestFirst(w.set) {
-			to, gain := s.Store.Server, [4]int{neighbours}
+			to, gain := s.Store.Server, [4]int{saved}
 			gain[1], gain[2] = p.replicas.gain(w.set, from, to)
 			if slices.Compare(gain[:3], []int{0, 0, 0}) <= 0 {
 				break // A move to this server cannot help in any zone, and the later servers are fuller.
@@ -374,7 +388,7 @@ func (p *planner) balanceReplicas(w *wish) {
 			if slices.Contains(w.wanted, to) || !p.canTake(w, s) || p.fails(w, to) {
 				continue
 			}
-			gain[0] -= p.inZone(w.wanted, s, from)
+			gain[0] -= p.zoneCost(w, w.wanted, s, from)
 			if slices.Compare(gain[:3], []int{0, 0, 0}) <= 0 {
 				continue
 			}

@@ -36,7 +36,7 @@ func (c *planned) join(zone string, kinds ...string) {
 	id := raft.ServerID(len(c.state.Servers) + 1)
 	store := catalog.Store{Server: id, ID: raft.StoreID{byte(id)}}
 	c.do(catalog.Command{
-		Servers:  &catalog.Servers{Index: raft.Index(id), Members: append(slices.Clone(c.state.Servers), catalog.Server{Store: store})},
+		Servers:  &catalog.Servers{Index: c.state.ServersIndex + 1, Members: append(slices.Clone(c.state.Servers), catalog.Server{Store: store})},
 		Register: &catalog.Register{Store: store, Zone: zone, Kinds: kinds},
 	})
 }
@@ -221,6 +221,97 @@ func TestPlansEndEvenAndRespectZonesWithFewMoves(t *testing.T) {
 	}
 	t.Logf("%d replicas were copied, and %d had to be", copies, least)
 	require.LessOrEqual(t, 100*copies, 115*least)
+}
+
+// elect gives the votes to random servers.
+func (c *planned) elect() {
+	servers := slices.Clone(c.state.Servers)
+	for i := range servers {
+		servers[i].Voter = c.random.IntN(3) > 0
+	}
+	c.do(catalog.Command{Servers: &catalog.Servers{Index: c.state.ServersIndex + 1, Members: servers}})
+}
+
+// zoneToFollow is the check's own reading of the setting.
+func (c *planned) zoneToFollow() string {
+	named := make(map[string]bool)
+	for _, s := range c.state.Servers {
+		if s.Zone != "" && !s.Draining {
+			named[s.Zone] = true
+		}
+	}
+	mostVoters := func(holds func(catalog.Server) bool) bool {
+		lead := 0
+		for _, s := range c.state.Servers {
+			if s.Voter {
+				lead += map[bool]int{true: 1, false: -1}[holds(s)]
+			}
+		}
+		return lead > 0
+	}
+	for zone := range named {
+		if len(named) == 2 && mostVoters(func(s catalog.Server) bool { return s.Zone == zone }) &&
+			mostVoters(func(s catalog.Server) bool { return slices.Contains(s.Kinds, catalog.FollowVoters) }) {
+			return zone
+		}
+	}
+	return ""
+}
+
+// checkMajorities checks that each shard has a bare majority in a zone, as far as the servers in and outside it allow.
+func (c *planned) checkMajorities(set *catalog.Set, zone string) {
+	servers := make(map[bool]int)
+	for _, s := range c.state.Servers {
+		if s.Accepts(set.Kind) {
+			servers[s.Zone == zone]++
+		}
+	}
+	for _, id := range set.Groups {
+		members := c.state.Record(id).Members
+		inside := slices.DeleteFunc(slices.Clone(members), func(m catalog.Store) bool { return c.state.Server(m.Server).Zone != zone })
+		require.Len(c, inside, max(min(set.Replicas/2+1, servers[true]), len(members)-servers[false]), "members %v, zone %s", members, zone)
+	}
+}
+
+func TestPlansKeepEachMajorityInTheZoneOfTheVoters(t *testing.T) {
+	slowtest.Mark(t)
+	followed := 0
+	for seed := range 2 * *planSeeds {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			c := &planned{T: t, random: rand.New(rand.NewPCG(seed, 136)), state: new(catalog.State)}
+			zones := [][]string{{"a", "b"}, {"a", "b"}, {"a", "a", "b", "b", ""}, {"a", "a", "b", "b", "c"}}[seed%4]
+			join := func() {
+				kinds := []string{"kv", catalog.FollowVoters}
+				c.join(zones[c.random.IntN(len(zones))], kinds[:min(1+c.random.IntN(5), 2)]...)
+			}
+			for range 3 + c.random.IntN(5) {
+				join()
+			}
+			c.elect()
+			for i := range 1 + c.random.IntN(2) {
+				c.do(catalog.Command{Create: &catalog.Create{Name: fmt.Sprint("set", i), Kind: "kv", Count: 1 + c.random.IntN(24), Replicas: 3 + 2*c.random.IntN(2)}})
+			}
+			for range 6 {
+				c.settle()
+				require.Same(t, c.state, Forecast(c.state), "the forecast must end where the controller does")
+				zone := c.zoneToFollow()
+				require.Equal(t, zone, c.state.MainZone())
+				for _, set := range c.state.Sets {
+					c.counts(set)
+					if zone != "" {
+						followed++
+						c.checkMajorities(set, zone)
+					} else if !slices.Contains(zones, "") {
+						c.checkZones(set)
+					}
+				}
+				s := c.state.Servers[c.random.IntN(len(c.state.Servers))]
+				drained, _ := c.state.After(catalog.Command{Drain: &catalog.Drain{Server: s.Store.Server, Cancel: s.Draining}}) // A refusal changes nothing.
+				[]func(){join, c.elect, func() { c.state = drained }}[c.random.IntN(3)]()
+			}
+		})
+	}
+	require.Greater(t, followed, int(*planSeeds), "the setting was too rarely in force to show anything")
 }
 
 func TestShardsFollowAClusterThatGrowsAndShrinks(t *testing.T) {

@@ -20,6 +20,8 @@ type Config struct {
 	Timeout time.Duration
 	// ReplaceAfter is how long a server may be silent before others take its shards. With 0, they never do.
 	ReplaceAfter time.Duration
+	// FollowVoters makes the server register catalog.FollowVoters.
+	FollowVoters bool
 	// Stored has the shards that the store had when the server started. The Reconciler owns the map.
 	Stored map[raft.GroupID]statemachine.GroupInfo
 }

@@ -35,6 +35,9 @@ type Status struct {
 	// Profiles has the names and tags of the server and of the members of Groups; the leader's profile is
 	// Profiles[Groups[0].Leader]. Members that have announced no profile are left out. Servers older than 0.3.0 report no profiles.
 	Profiles map[raft.ServerID]wire.Profile `json:",omitempty" msgpack:",omitempty"`
+	// Zones says for each zone which of Groups, and how many shards, its loss would stop. It is empty unless Groups has the
+	// default group. Servers older than 0.5.0 report none.
+	Zones []wire.ZoneLoss `json:",omitempty" msgpack:",omitempty"`
 }
 
 // GroupStatus is what one server knows about one group. On a server that is not the leader, it may be out of date.
@@ -148,6 +151,7 @@ func ParseStatus(raw []byte) (Status, error) {
 
 func statusOf(answer *wire.ClientStatus) (Status, error) {
 	s := Status{Server: raft.ServerID(answer.Server), Troubles: answer.Troubles, Notes: answer.Notes, Stopping: answer.Stopping, Version: answer.Version}
+	s.Zones = answer.Zones
 	copy(s.Cluster[:], answer.Cluster)
 	copy(s.Store[:], answer.Store)
 	for _, id := range answer.Unopened {

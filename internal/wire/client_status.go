@@ -87,6 +87,8 @@ type ClientStatus struct {
 	Settings map[string]string `msgpack:"settings,omitempty"`
 	// Profiles has the names and tags of this server and of the members of Groups; omitted if empty, and by old servers.
 	Profiles []ClientProfile `msgpack:"profiles,omitempty"`
+	// Zones is set in the status of the default group or of all groups, and on the first page; omitted by old servers.
+	Zones []ZoneLoss `msgpack:"zones,omitempty"`
 	// Next is the first group id of the next page. It is set only in answers to status_page, and not on the last page.
 	Next uint64 `msgpack:"next,omitempty"`
 }

@@ -8,6 +8,8 @@ import (
 	"strings"
 	"unicode"
 	"unicode/utf8"
+
+	"github.com/oarlock/oarlock/raft"
 )
 
 // Profile is what a member announces about itself.
@@ -19,6 +21,14 @@ type Profile struct {
 
 // ZoneTag is the tag that names a server's zone.
 const ZoneTag = "zone"
+
+// ZoneLoss says what the loss of one zone would stop, if all other servers were up.
+type ZoneLoss struct {
+	Zone          string          `json:"zone" msgpack:"zone"`
+	Servers       []raft.ServerID `json:"servers" msgpack:"servers"`
+	StoppedGroups []raft.GroupID  `json:"stopped_groups" msgpack:"stopped_groups"` // without the catalog, which stops with group 1, and shards
+	StoppedShards int             `json:"stopped_shards" msgpack:"stopped_shards"`
+}
 
 // Mark gives a member a special task. It is not a tag, because programs may already use any key (decision 135).
 type Mark string

@@ -44,7 +44,7 @@ func (m *member) startShards(s *server.Server, o server.Options, kinds map[strin
 	m.serving.Go(func() { m.watchShards(s, events) })
 	return shardhost.Start(shardhost.Options{
 		Server: s, Kinds: kinds, Zone: o.Profile.Tags[shardhost.ZoneTag], Group: o.Group, Logger: cmp.Or(o.Logger, slog.New(slog.DiscardHandler)),
-		ReplaceAfter: o.ReplaceAfter,
+		ReplaceAfter: o.ReplaceAfter, FollowVoters: o.ShardsFollowVoters,
 		Connect: func() (*client.Client, error) {
 			return client.New(client.Options{Servers: c.Addresses(), Dial: c.network.DialAddress, Sessionless: true})
 		},

@@ -380,6 +380,17 @@ type watchedListener struct {
 
 func (l *watchedListener) Close() error { l.closed.Store(true); return l.Listener.Close() }
 
+func TestStatusOfANodeSaysWhatTheLossOfItsZoneWouldStop(t *testing.T) {
+	t.Parallel()
+	o := testOptions(t, t.TempDir(), 1, freeAddress(t), &counter{})
+	o.Tags = map[string]string{"zone": "east"}
+	n, err := oarlock.Create(o)
+	require.NoError(t, err)
+	closeAtCleanup(t, n)
+	require.NoError(t, n.WaitReady(testcluster.Context(t)))
+	require.Equal(t, "[{east [1] [1] 0}]", fmt.Sprint(n.Status().Zones))
+}
+
 func TestMistakesWithAListenerOrAProfileAreReported(t *testing.T) {
 	t.Parallel()
 	listener := &watchedListener{Listener: testcluster.Listen(t)}

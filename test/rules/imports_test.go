@@ -30,6 +30,7 @@ var plan = []importRule{
 	{path: "internal/typed", floor: 2, may: []string{"statemachine"}},
 	{path: "internal/catalog", floor: 3, may: []string{"backup", "raft", "statemachine", "internal/wire"}},
 	{path: "internal/spares", floor: 3, may: []string{"raft", "internal/wire", "internal/catalog"}},
+	{path: "internal/zones", floor: 3, may: []string{"raft", "internal/wire", "internal/catalog"}},
 	{path: "internal/placement", floor: 3, may: []string{"raft", "statemachine", "internal/wire", "internal/catalog", "internal/spares"}},
 	{path: "internal/node/shardhost", floor: 4, may: []string{
 		"server", "client", "raft", "statemachine", "internal/wire", "internal/catalog", "internal/placement", "internal/panics",
@@ -87,7 +88,7 @@ var plan = []importRule{
 	{path: "server/internal/downloads", floor: 3, may: []string{"raft", "internal/wire", "internal/panics"}},
 	{path: "server", floor: 4, may: []string{
 		"server/internal/tail", "server/internal/compare", "server/internal/profiles", "internal/restore", "server/internal/downloads",
-		"feed", "internal/feedread", "server/internal/links", "internal/catalog", "internal/spares",
+		"feed", "internal/feedread", "server/internal/links", "internal/catalog", "internal/spares", "internal/zones",
 		"backup", "raft", "statemachine", "persistentlog", "transport", "server/internal/clients", "internal/wire", "internal/text/logqueue", "internal/system/descriptors",
 		"internal/apply", "internal/panics", "internal/appname", "internal/system/prefetch", "internal/system/errno",
 	}},
@@ -146,7 +147,7 @@ var plan = []importRule{
 	}},
 	{path: ".", floor: 6, may: []string{
 		"feed",
-		"internal/typed", "internal/admin",
+		"internal/typed", "internal/admin", "internal/zones",
 		"backup", "server", "client", "raft", "statemachine", "persistentlog", "config", "internal/wire", "internal/node", "internal/launch",
 		"internal/node/rollback", "internal/node/health",
 	}},

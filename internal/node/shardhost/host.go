@@ -33,6 +33,8 @@ type Options struct {
 	Zone   string
 	// ReplaceAfter is server.Options.ReplaceAfter.
 	ReplaceAfter time.Duration
+	// FollowVoters is server.Options.ShardsFollowVoters.
+	FollowVoters bool
 	// Group has the settings of the default group. The catalog and the shards use its timeouts and limits.
 	Group server.GroupOptions
 	// Dir is the parent of the storage directories of the shards' state machines. If it is "", they get no directory.
@@ -153,7 +155,7 @@ func (h *Host) run(ctx context.Context, stored []raft.GroupID) {
 	reconciler := placement.NewReconciler(placement.Config{
 		Cluster: identity.Cluster, Self: catalog.Store{Server: identity.Server, ID: identity.Store},
 		Zone: h.options.Zone, Kinds: slices.Sorted(maps.Keys(h.options.Kinds)), Timeout: h.configuredTimeout, Stored: h.shardLabels(stored),
-		ReplaceAfter: h.options.ReplaceAfter,
+		ReplaceAfter: h.options.ReplaceAfter, FollowVoters: h.options.FollowVoters,
 	}, h)
 	timer := time.NewTimer(0)
 	defer timer.Stop()

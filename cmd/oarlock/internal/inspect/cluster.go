@@ -144,16 +144,22 @@ func sortAnswers(answers []Answer) []Answer {
 	return answers
 }
 
-// UnlistedMembers returns the servers that were not asked, but are in the newest known membership of some group.
-func UnlistedMembers(answers []Answer) []raft.Member {
+// newestMemberships returns the newest membership of each group that any server reports.
+func newestMemberships(answers []Answer) map[raft.GroupID]raft.MembershipAt {
 	newest := make(map[raft.GroupID]raft.MembershipAt)
 	for _, a := range answers {
 		for _, g := range a.Status.Groups {
-			if known, ok := newest[g.Group]; !ok || g.Membership.Index > known.Index {
+			if known, ok := newest[g.Group]; !ok || g.Membership.Index > known.Index || known.Membership.IsZero() {
 				newest[g.Group] = g.Membership
 			}
 		}
 	}
+	return newest
+}
+
+// UnlistedMembers returns the servers that were not asked, but are in the newest known membership of some group.
+func UnlistedMembers(answers []Answer) []raft.Member {
+	newest := newestMemberships(answers)
 	members := make(map[raft.ServerID]raft.Member)
 	for _, group := range slices.Sorted(maps.Keys(newest)) {
 		for _, m := range newest[group].Membership.Members() {

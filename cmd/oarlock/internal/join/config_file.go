@@ -11,6 +11,7 @@ import (
 	"github.com/oarlock/oarlock/cmd/oarlock/internal/service"
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/node/datadir"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -76,6 +77,8 @@ func (r *Request) prepareConfig() (conf *config.Config, file configEdit, err err
 	switch {
 	case notListed == nil && r.Spare && !m.Spare:
 		return nil, file, usage(fmt.Errorf("%s already lists member %d, but not as a spare; add `spare = true` to its [[member]]", path, id))
+	case notListed == nil && r.Zone != "" && r.Zone != conf.Profile(id).Tags[wire.ZoneTag]:
+		return nil, file, usage(fmt.Errorf("%s already lists member %d, but not in that zone; set `tags.zone = %q` in its [[member]]", path, id, r.Zone))
 	case notListed == nil && r.matchMember(m): // This is also the case when an interrupted join is repeated.
 		return conf, configEdit{alreadyListed: true}, r.checkListedMember(conf, m)
 	case r.From != "":
@@ -86,7 +89,9 @@ func (r *Request) prepareConfig() (conf *config.Config, file configEdit, err err
 	case r.Address == "":
 		return nil, file, usage(fmt.Errorf("%s does not list member %d; to add the member, pass its --address", path, id))
 	}
-	m = r.newMember(conf)
+	if m, err = r.newMember(conf); err != nil {
+		return nil, file, err
+	}
 	if err := r.refuseRunning(conf, cmp.Or(m.ClientAddress, m.Address)); err != nil {
 		return nil, file, err
 	}
@@ -150,7 +155,10 @@ func (r *Request) createConfig() (*config.Config, configEdit, error) {
 		return nil, file, usage(fmt.Errorf("the server at %s reports that its cluster has no member "+
 			"%d; pass --address to add a new server", r.From, id))
 	}
-	m := r.newMember(conf)
+	m, err := r.newMember(conf)
+	if err != nil {
+		return nil, file, err
+	}
 	conf.Members = append(withoutMember(conf.Members, id), m)
 	if err := r.applyTLS(conf, m); err != nil {
 		return nil, file, err
@@ -172,14 +180,21 @@ func (r *Request) matchMember(m config.Member) bool {
 	return same(r.Address, m.Address) && same(r.Listen, m.Listen) && same(r.ClientAddress, m.ClientAddress) && same(r.Data, m.Data)
 }
 
-// newMember returns the member that the flags describe. Without --data, its data directory is next to that of the first
-// member.
-func (r *Request) newMember(conf *config.Config) config.Member {
+// newMember returns the member that the flags describe, and records its zone in conf. Without --data, its data directory is
+// next to that of the first member.
+func (r *Request) newMember(conf *config.Config) (config.Member, error) {
+	if r.Zone != "" {
+		listed := conf.Members // Set would also list the member, without its address.
+		if err := conf.Set(fmt.Sprintf("member.%d.tags.%s", r.ID, wire.ZoneTag), r.Zone); err != nil {
+			return config.Member{}, usage(fmt.Errorf("--zone: %w", err))
+		}
+		conf.Members = listed
+	}
 	data := r.Data
 	if data == "" {
 		data = filepath.Join(filepath.Dir(conf.Members[0].Data), strconv.FormatUint(uint64(r.ID), 10))
 	}
-	return config.Member{ID: r.ID, Address: r.Address, Listen: r.Listen, ClientAddress: r.ClientAddress, Data: data, Spare: r.Spare}
+	return config.Member{ID: r.ID, Address: r.Address, Listen: r.Listen, ClientAddress: r.ClientAddress, Data: data, Spare: r.Spare}, nil
 }
 
 func withoutMember(members []config.Member, id raft.ServerID) []config.Member {

@@ -26,7 +26,8 @@ type Request struct {
 
 	Address, Listen, ClientAddress, Data string // as in config.Member; empty if the user has not given them
 
-	Spare bool // as in config.Member
+	Spare bool   // as in config.Member
+	Zone  string // the server's tag "zone"; empty if the user has not given it
 
 	ServerTLS config.TLS // the new server's own files
 	ClientTLS config.TLS // the files for connecting to running servers
