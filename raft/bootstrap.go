@@ -133,6 +133,9 @@ func (n *Node) countBootstrapConfirmation(id ServerID) {
 	if !b.hasConfirmed(id) {
 		b.confirmedBy = append(b.confirmedBy, id)
 	}
+	if n.config.Witness {
+		return // Leave this to a full member. Two servers that refuse each other's application both reach the witness.
+	}
 	for _, v := range b.record.Membership.Voters {
 		if !b.hasConfirmed(v.ID) {
 			return

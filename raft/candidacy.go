@@ -13,6 +13,7 @@ const (
 	CandidacyRestoring       Candidacy = 5 // The state machine is being restored from a snapshot.
 	CandidacyNeedSnapshot    Candidacy = 6 // The state machine needs a snapshot from another server.
 	CandidacyStorageHung     Candidacy = 7 // The server's disk does not respond.
+	CandidacyWitness         Candidacy = 8 // The server is a witness, which is elected only to pass on its log.
 )
 
 func (n *Node) candidacy() Candidacy {
@@ -25,6 +26,8 @@ func (n *Node) candidacy() Candidacy {
 		return CandidacyRemoved
 	case !n.mayLead():
 		return CandidacyNoVoter
+	case n.config.Witness:
+		return CandidacyWitness
 	case n.election.restoring:
 		return CandidacyRestoring
 	case n.election.needSnapshot:

@@ -97,7 +97,7 @@ func (n *Node) ChangeMembership(now time.Duration, c MembershipChange) error {
 	if !n.beginInput(now) {
 		return ErrFault
 	}
-	if n.role != RoleLeader {
+	if !n.acceptsRequests() {
 		return ErrNotLeader
 	}
 	w, err := n.validateChange(c)
@@ -262,6 +262,9 @@ const (
 // advanceCatchUp starts the joint phase once every new voter has caught up. It aborts the change if a new voter fails
 // to catch up.
 func (n *Node) advanceCatchUp(m Membership) {
+	if n.config.Witness {
+		return // The next leader continues. Only a server with a state can tell whether a new voter's program fits.
+	}
 	now, ready := n.clock.now, true
 	for _, v := range m.newVoters() {
 		p := n.leadership.progressOf(v.ID, v.Store)
@@ -305,7 +308,7 @@ func (n *Node) advanceCatchUp(m Membership) {
 
 // unprovenVoter returns a new voter that must execute the change's first entry before the change may give up an old voter,
 // or nil. Having the log proves nothing about the state machine, which may stop at an entry that the old voter has
-// executed. Replacing a lost store gives up nothing.
+// executed. Replacing a lost store gives up nothing, and a witness has nothing to prove.
 func (n *Node) unprovenVoter(m Membership) *progress {
 	givesUp := slices.ContainsFunc(m.Voters, func(old Member) bool {
 		at := indexOf(m.WantedVoters, old.ID)
@@ -318,7 +321,7 @@ func (n *Node) unprovenVoter(m Membership) *progress {
 	mayReport := n.clock.now-n.leadership.caughtUpAt < n.timeoutMax()
 	for _, v := range m.newVoters() {
 		p := n.leadership.progressOf(v.ID, v.Store)
-		if p != nil && p.applied < n.memberships[len(n.memberships)-1].Index && (p.applied != 0 || mayReport) {
+		if p != nil && !p.witness && p.applied < n.memberships[len(n.memberships)-1].Index && (p.applied != 0 || mayReport) {
 			return p
 		}
 	}

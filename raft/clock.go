@@ -219,7 +219,7 @@ func (n *Node) Tick(now time.Duration) {
 		if !n.delayCampaignIfBehind(now) {
 			n.startPreVote(now)
 		}
-	case n.mayCampaignStateless():
+	case n.mayCampaignStateless(), n.mayCampaignAsWitness():
 		n.startPreVote(now)
 	case n.needsRemovalProbe():
 		n.election.leaderlessTimeouts++
@@ -239,6 +239,10 @@ func (n *Node) tickLeader(now time.Duration) {
 	}
 	if n.isStatelessLeaderStuck(now) {
 		n.stepDown(now, "it has no state, and cannot commit")
+		return
+	}
+	if n.isWitnessLeaderIdle() {
+		n.stepDownAndDelayCampaign("it is a witness, and no full voter makes progress")
 		return
 	}
 	if now >= l.nextHeartbeatAt {

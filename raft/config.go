@@ -54,6 +54,10 @@ type Config struct {
 	// snapshot when Node.SnapshotDemand asks for one. As a last resort, a server that cannot restore its state may also be elected.
 	SnapshotsOnDemand bool
 
+	// Witness makes this server a voter that executes nothing. Never call Applied for it, and see Node.WantSnapshot. It leads
+	// only to pass on its log or snapshot, and meanwhile refuses proposals and membership changes with ErrNotLeader.
+	Witness bool
+
 	// Seed is the seed of the random election timeouts. Give each server a different one.
 	Seed uint64
 }

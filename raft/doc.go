@@ -23,6 +23,7 @@ run:
 	InstallFailed  a snapshot could not be fetched
 	Fetched        another member has fetched a snapshot chunk
 	NeedSnapshot   the state machine cannot be restored from the local disk, or that condition has cleared
+	WantSnapshot   a witness needs a snapshot from the leader, to compact its log
 	SnapshotFirst  members with an empty log get the snapshot, although the log is complete
 	CacheFrom      reports the first log index that the server has cached in memory
 	Unreachable    messages to another server were lost
@@ -47,7 +48,8 @@ message specifies only a range of indexes; the server attaches the blocks from m
  3. Save in order, and report Saved in order. Saved(n) also reports all saves before n.
  4. Apply the entries up to Commit in order. Answer a read only after its read index has been applied.
  5. Send an AppendRequest only if you can attach every entry in its range. Otherwise drop it.
- 6. Set FromStore and FromRun on a received message to the peer identity that the connection established.
+ 6. Set FromStore and FromRun on a received message to the peer identity that the connection established, and
+    FromWitness if the sender runs with Config.Witness.
 
 # Words
 
@@ -63,6 +65,7 @@ Code, messages and documents use these terms:
 	leader        the server that appends entries; followers copy its log
 	candidate     a server that asks for votes; a pre-candidate first asks whether it would get them
 	voter         a member that counts toward a quorum; a learner receives the log but does not count
+	witness       a voter that stores the log and snapshots, and executes nothing; the other voters are full
 	quorum        a majority of the voters; during a membership change, majorities of both the old and the new voters
 	bootstrap     the start of a group: all initial members save the first membership before there is a leader. Exported
 	              fields call the saved record Birth, and the initial members Founders

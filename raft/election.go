@@ -38,6 +38,11 @@ type electionState struct {
 	// campaignDelayed is true if this server has postponed a campaign since the last message from a leader.
 	campaignDelayed bool
 
+	votedAt time.Duration // votedAt is when this server last granted its vote.
+	// fullPreVote is true once a full voter has granted the current pre-vote. Witnesses alone elect nobody, because they
+	// could not transfer leadership.
+	fullPreVote bool
+
 	votes         []vote // votes are the responses in the current election or pre-vote.
 	previousVotes []vote // previousVotes are the responses in the previous attempt. Only Status uses them.
 }
@@ -185,6 +190,7 @@ func (n *Node) startPreVote(now time.Duration) {
 	n.role, n.leader = RolePreCandidate, peer{}
 	n.election.leaderConfirmed = false
 	n.trace(Trace{Kind: TraceBecamePreCandidate})
+	n.election.fullPreVote = !n.config.Witness
 	n.resetVotes(now)
 	n.election.recordVote(n.config.ID, n.config.Store, true)
 	n.requestVotes(MessagePreVoteRequest, n.hardState.Term+1, false)
@@ -233,6 +239,7 @@ func (n *Node) requestVotes(t MessageType, term Term, forced bool) {
 // that a candidate with a good log but an old term can catch up (etcd#8501).
 func (n *Node) handlePreVoteRequest(now time.Duration, m *Message) {
 	n.notifyIfRemoved(m)
+	n.campaignAfterRefusal(now, m)
 	switch {
 	case n.hardState.Lost:
 		n.rejectVote(m, MessagePreVoteResponse, "this server has lost log entries")
@@ -279,6 +286,7 @@ func (n *Node) handleVoteRequest(now time.Duration, m *Message) {
 		n.restartElectionTimer(now)
 		n.learnTimeout(m.From, max(m.Promise, n.delays.needed), n.delays.network)
 		n.trace(Trace{Kind: TraceVoteGranted, Server: m.From})
+		n.election.votedAt = now
 		n.sendAfterHardState(Message{Type: MessageVoteResponse, To: m.From, ToStore: m.FromStore, Term: m.Term}, 0)
 	}
 }
@@ -312,12 +320,14 @@ func (n *Node) handlePreVoteResponse(now time.Duration, m *Message) {
 		return
 	}
 	n.election.recordVote(m.From, m.FromStore, !m.Reject)
+	n.election.fullPreVote = n.election.fullPreVote || !m.Reject && !m.FromWitness
 	n.countPreVotes(now)
 }
 
 func (n *Node) countPreVotes(now time.Duration) {
-	if n.quorum().isReached(func(v Member) bool { return n.election.hasVoted(v, true) }) {
-		if !n.canCampaign() && !n.mayCampaignStateless() { // The server has become ineligible since it sent the pre-vote requests.
+	if n.election.fullPreVote && n.quorum().isReached(func(v Member) bool { return n.election.hasVoted(v, true) }) {
+		// The server may have become ineligible since it sent the pre-vote requests.
+		if !n.canCampaign() && !n.mayCampaignStateless() && !n.mayCampaignAsWitness() {
 			n.becomeFollower(now, n.hardState.Term, peer{})
 			return
 		}

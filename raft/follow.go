@@ -46,6 +46,7 @@ func (n *Node) handleHeartbeatRequest(now time.Duration, m *Message) {
 		Type: MessageHeartbeatResponse, To: m.From, ToStore: m.FromStore, Term: n.hardState.Term, Round: m.Round,
 		LastIndex: n.terms.last(), LastTerm: n.terms.lastTerm(), WantSnapshot: n.asksForSnapshot(), Promise: n.promiseDuration(),
 		Applied: n.reportedExecutedIndex(), Full: n.diskFull, KindMax: kindMax, Time: int64(n.delays.sync.median()),
+		HintIndex: n.wantedSnapshot,
 	}
 	if n.canCampaign() {
 		response.Priority = n.config.Priority

@@ -140,6 +140,9 @@ func (h *host) endTurn() {
 			c.history.totals.truncations++
 		case TraceInstalled:
 			c.history.totals.installs++
+			if h.config.Witness && !a.Save.Installed {
+				c.history.totals.witnessCompactions++
+			}
 		}
 	}
 	if a.ChangeEnded != nil {
@@ -177,6 +180,9 @@ func (h *host) endTurn() {
 		c.logRead(h, r)
 	}
 	if !a.Restore.IsZero() {
+		if h.config.Witness {
+			c.fail("server %d is a witness, and restores a snapshot", h.id)
+		}
 		meta := a.Restore
 		h.pendingRestore = &meta
 	}
@@ -350,7 +356,7 @@ func (h *host) step(m Message) {
 
 // scheduleApply applies the entries up to commit after a delay.
 func (h *host) scheduleApply(commit Index) {
-	if commit <= h.appliedTo || h.pendingRestore != nil || h.needSnapshot {
+	if commit <= h.appliedTo || h.pendingRestore != nil || h.needSnapshot || h.config.Witness {
 		return
 	}
 	h.appliedTo = commit

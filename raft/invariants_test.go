@@ -96,6 +96,7 @@ var invariants = []struct {
 	{40, "progress adds up: match < next, bytes in flight, at most one message over the window", checkProgressConsistent},
 	{41, "nothing is overdue at the end of a turn", checkNoDeadlineOverdue},
 	{42, "nobody asks for pre-votes while its lease promise lasts", checkNoPreVoteDuringPromise},
+	{43, "a witness that leads appends no command", checkWitnessOnlyPassesOn},
 }
 
 func (c *cluster) checkInvariants(h *host) {
@@ -151,6 +152,20 @@ func checkNoElectionDuringLease(c *cluster, h *host) error {
 func checkNoPreVoteDuringPromise(c *cluster, h *host) error {
 	if h.node.role == RolePreCandidate && h.node.hasActivePromise(c.now) {
 		return fmt.Errorf("it made a promise at %v", h.node.election.promisedAt)
+	}
+	return nil
+}
+
+func checkWitnessOnlyPassesOn(c *cluster, h *host) error {
+	n := h.node
+	if !n.config.Witness || n.role != RoleLeader {
+		return nil
+	}
+	if h.observed.role != RoleLeader {
+		c.history.totals.witnessLeaders++
+	}
+	if last, _ := h.log.at(n.terms.last()); last.kind != KindNoOp && last.kind != KindMembership {
+		return fmt.Errorf("its last entry has the kind %s", last.kind)
 	}
 	return nil
 }

@@ -153,6 +153,9 @@ type Message struct {
 	// Forced marks a VoteRequest of a leadership transfer. Voters grant it even if they have a leader (dissertation
 	// 3.10).
 	Forced bool
+	// FromWitness is true if the sender is a witness. It has no field on the wire: the receiving server derives it from
+	// Application.
+	FromWitness bool
 
 	// PrevIndex and PrevTerm are the entry before the first one of an AppendRequest. In an AppendResponse that rejects,
 	// PrevIndex is the index that did not match.
@@ -179,6 +182,8 @@ type Message struct {
 	//
 	// In an AppendResponse that rejects, Match is zero, and HintIndex and HintTerm are where the leader should look:
 	// the last entry of the follower's log at or below PrevIndex whose term is at most PrevTerm.
+	//
+	// In the HeartbeatResponse of a witness, HintIndex is the index of Node.WantSnapshot.
 	Match     Index
 	HintIndex Index
 	HintTerm  Term

@@ -19,7 +19,7 @@ func newNetwork() network {
 // transmit sends a message. The save that the message waited for must be durable.
 func (c *cluster) transmit(h *host, m Message) {
 	c.history.checkSend(h, m)
-	m.FromStore, m.FromRun = h.disk.store, h.run
+	m.FromStore, m.FromRun, m.FromWitness = h.disk.store, h.run, h.config.Witness
 	way := [2]ServerID{m.From, m.To}
 	lost := ""
 	switch {

@@ -28,6 +28,8 @@ type Node struct {
 	cacheFirst  Index // cacheFirst is the first index that the server has cached in memory.
 	// snapshotFirst is true if a member with an empty log gets the snapshot, although the log is complete.
 	snapshotFirst bool
+	// wantedSnapshot is the entry that a witness's next snapshot must cover, or zero if it needs none.
+	wantedSnapshot Index
 
 	clock      clock
 	delays     measuredDelays
@@ -251,7 +253,7 @@ func (n *Node) Propose(now time.Duration, kind Kind, count uint32, bytes int) (I
 	switch {
 	case !n.beginInput(now):
 		return 0, ErrFault
-	case n.role != RoleLeader:
+	case !n.acceptsRequests():
 		return 0, ErrNotLeader
 	case n.isTransferringLeadership():
 		return 0, ErrTransferring

@@ -42,7 +42,7 @@ func (n *Node) PlanMembership(now time.Duration, c MembershipChange) (Membership
 	switch {
 	case !n.beginInput(now):
 		return MembershipPlan{}, ErrFault
-	case n.role != RoleLeader:
+	case !n.acceptsRequests():
 		return MembershipPlan{}, ErrNotLeader
 	}
 	at := n.memberships[len(n.memberships)-1]

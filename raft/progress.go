@@ -66,6 +66,7 @@ type progress struct {
 	promise time.Duration // promise is the duration of the member's latest lease promise, or zero (lease.go).
 	asleep  bool          // asleep is true if the member has gone quiet with this leader. Only a quiet leader uses it.
 	lostLog bool          // lostLog is true if the member has lost entries that it had acknowledged.
+	witness bool          // witness is true if the member's latest response came from a witness.
 
 	addedAt    time.Duration // addedAt is when this leader started to replicate to the member.
 	advancedAt time.Duration // advancedAt is when match or snapshotBytesFetched last increased.

@@ -3,6 +3,7 @@ package raft
 import (
 	"fmt"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -55,6 +56,8 @@ func TestRandomRunsKeepAllInvariantsAndRecover(t *testing.T) {
 		require.Positive(t, sum.changes)
 		require.Positive(t, sum.leases)
 		require.Positive(t, sum.transfers)
+		require.Positive(t, sum.witnessLeaders)
+		require.Positive(t, sum.witnessCompactions)
 	}
 }
 
@@ -80,6 +83,8 @@ func TestSameSeedGivesTheSameRun(t *testing.T) {
 // runCounters counts the events that occurred in random runs.
 type runCounters struct {
 	elections, truncations, installs, fills, reads, crashes, commits, changes, leases, transfers, narrowRounds int
+
+	witnessLeaders, witnessCompactions int
 }
 
 func (s *runCounters) add(o runCounters) {
@@ -94,12 +99,14 @@ func (s *runCounters) add(o runCounters) {
 	s.narrowRounds += o.narrowRounds
 	s.leases += o.leases
 	s.transfers += o.transfers
+	s.witnessLeaders += o.witnessLeaders
+	s.witnessCompactions += o.witnessCompactions
 }
 
 func randomRun(t testing.TB, seed uint64, transcript *strings.Builder) runCounters {
 	c := newCluster(t, seed)
 	c.transcript = transcript
-	r := &randomDriver{c: c, voters: 1 + c.rng.IntN(7)}
+	r := &randomDriver{c: c, voters: 1 + c.rng.IntN(7), witnessEvery: [...]ServerID{1, 0, 0, 2, 0, 0}[seed%6]}
 	r.setUpCluster()
 	c.history.checkQuorumOverlap = true
 	c.startAll()
@@ -134,6 +141,9 @@ type randomDriver struct {
 
 	withLeases, withPriorities, withTransfers bool
 
+	// witnessEvery, if it is not zero, makes a witness of server 3 and of every so many servers after it.
+	witnessEvery ServerID
+
 	damageTarget *host // damageTarget is the only server whose snapshot or disk may be destroyed, or nil.
 }
 
@@ -161,6 +171,7 @@ func (r *randomDriver) setUpCluster() {
 		initialMembers = 0
 	}
 	c.addHosts(count, initialMembers, func(g *Config) {
+		g.Witness = r.witnessEvery != 0 && g.ID >= 3 && (g.ID-3)%r.witnessEvery == 0
 		if r.withLeases {
 			g.ClockDriftPPM = 1
 		}
@@ -202,7 +213,7 @@ func (r *randomDriver) presetLogs(count int) {
 				m.Learners = append(m.Learners, v)
 			}
 		}
-		if len(m.Voters) == 0 {
+		if !c.hasFullVoter(m) {
 			m.Voters, m.Learners = all, nil
 		}
 		return m
@@ -225,6 +236,11 @@ func (r *randomDriver) presetLogs(count int) {
 		}
 		h.disk.log.replaceFrom(1, withChainHashes(0, entries))
 	}
+}
+
+// hasFullVoter reports whether a membership has a voter that is not a witness. A server refuses any other.
+func (c *cluster) hasFullVoter(m Membership) bool {
+	return slices.ContainsFunc(m.Voters, func(v Member) bool { return !c.host(v.ID).config.Witness })
 }
 
 // withChainHashes returns a copy of entries with their chain hashes set. chain is the hash before the first entry.
@@ -299,7 +315,7 @@ func (r *randomDriver) checkConvergence() {
 					m.endTurn()
 				}
 			}
-			if m.hasMember(h) && (h.node.commit < index || h.machine.index < index) {
+			if m.hasMember(h) && (h.node.commit < index || h.machine.index < index && !h.config.Witness) {
 				return false
 			}
 		}
@@ -311,7 +327,7 @@ func (r *randomDriver) checkConvergence() {
 			if leader == nil {
 				return false
 			}
-			if leader.hasMember(h) && (h.machine.chain != leader.machine.chain || h.log.next() != leader.log.next()) {
+			if leader.hasMember(h) && (h.machine.chain != leader.machine.chain && !h.config.Witness || h.log.next() != leader.log.next()) {
 				return false
 			}
 		}
@@ -419,7 +435,9 @@ func (r *randomDriver) generateLoad() {
 		}
 		r.read(h)
 	case 6:
-		if meta, ok := h.takeSnapshot(); ok {
+		if h.config.Witness {
+			h.node.WantSnapshot(h.node.commit)
+		} else if meta, ok := h.takeSnapshot(); ok {
 			c.schedule(c.now+c.randomDuration(c.timing.diskDelay), h.id, h.run, func(h *host) { h.reportSnapshot(meta) })
 		}
 	case 7:
@@ -488,10 +506,13 @@ func (r *randomDriver) requestChange(h *host) {
 			Kind: ChangeKind(1 + c.rng.IntN(int(ChangeAddress))), Member: Member{ID: other.id, Store: other.disk.store},
 		})
 	}
+	if wanted, err := h.node.membership().After(change.Changes); err == nil && !c.hasFullVoter(wanted) {
+		return
+	}
 	before := h.node.terms.next
 	plan, _ := h.node.PlanMembership(c.now, change)
 	err := h.node.ChangeMembership(c.now, change)
-	if (plan.Refused == nil) != (err == nil) && h.node.role == RoleLeader {
+	if (plan.Refused == nil) != (err == nil) && h.node.acceptsRequests() {
 		c.fail("the plan of %v says %v, and the change %v", change, plan.Refused, err)
 	}
 	for _, s := range plan.Stages {
@@ -532,7 +553,7 @@ func (r *randomDriver) injectFault() {
 			r.crashes++
 			c.logf("%d: crash", h.id)
 			h.crash(c.rng.IntN(len(h.pendingSaves) + 1))
-			h.snapshotDamaged = h == r.damageTarget && c.chance(0.5)
+			h.snapshotDamaged = h == r.damageTarget && c.chance(0.5) && !h.config.Witness
 			if h == r.damageTarget && c.history.commitMax > 0 && c.chance(0.2) {
 				c.logf("%d: wiped", h.id)
 				h.storeGeneration++

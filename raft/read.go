@@ -190,6 +190,7 @@ func (n *Node) handleHeartbeatResponse(now time.Duration, m *Message) {
 		n.updateMatch(now, p, m) // The response to an append was lost or has not arrived yet.
 	}
 	n.recordSnapshotRequest(p, m)
+	n.offerToWitness(p, m)
 	if m.WantSnapshot && p.state != ProgressSnapshot && !n.snapshot.IsZero() {
 		// Offer the snapshot, but keep sending entries, which the follower acknowledges as usual. The follower may be unable
 		// to use this snapshot if it is older than the follower's damaged one.

@@ -69,9 +69,9 @@ func (n *Node) hangDeadline() time.Duration {
 }
 
 // executedIndex returns the last entry that the state machine has executed. It returns zero while the state machine is
-// being restored, needs a snapshot or is quarantined.
+// being restored, needs a snapshot or is quarantined, and on a witness.
 func (n *Node) executedIndex() Index {
-	if n.election.restoring || n.election.needSnapshot || n.election.quarantined {
+	if n.election.restoring || n.election.needSnapshot || n.election.quarantined || n.config.Witness {
 		return 0
 	}
 	return max(n.applied, n.execution.executedThrough)
@@ -147,6 +147,8 @@ func (n *Node) transferIfApplyLags() {
 		past, reason = max(l.noopIndex, min(n.commit, 2)), "it is quarantined"
 	case n.isStateless():
 		past, reason = l.noopIndex, "its state machine has no state"
+	case n.config.Witness:
+		past, reason = l.noopIndex, "it is a witness"
 	case hangs:
 	case n.executedIndex() >= l.noopIndex || now-l.electedAt < n.applyLagTimeout():
 		return

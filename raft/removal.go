@@ -84,10 +84,11 @@ func (n *Node) notifyIfRemoved(m *Message) {
 }
 
 // needsRemovalProbe reports whether this server must ask if it is still a member when it has no leader. That applies to
-// servers that start no elections: learners, former voters, and servers that wait for a snapshot. Without asking, they
-// would never learn that they were removed while they were down.
+// servers that start no elections: learners, former voters, witnesses, and servers that wait for a snapshot. Without
+// asking, they would never learn that they were removed while they were down.
 func (n *Node) needsRemovalProbe() bool {
-	return n.bootstrapped && !n.hardState.Lost && !n.isRemovedByOwnLog() && !n.hasRemovalNotice() && (!n.mayLead() || n.election.needSnapshot)
+	return n.bootstrapped && !n.hardState.Lost && !n.isRemovedByOwnLog() && !n.hasRemovalNotice() &&
+		(!n.mayLead() || n.election.needSnapshot || n.config.Witness)
 }
 
 // sendRemovalProbe sends pre-vote requests only to provoke a removal notice. The server does not become a

@@ -204,6 +204,9 @@ func (n *Node) sendLimit(p *progress) Index {
 	if n.membership().IsVoter(p.member.ID, p.member.Store) {
 		return n.terms.next
 	}
+	if n.config.Witness {
+		return 0 // Only a server with a state knows whether a new member must begin with a snapshot.
+	}
 	return n.commit + 1
 }
 
@@ -328,7 +331,7 @@ func (n *Node) acceptResponse(now time.Duration, m *Message) *progress {
 	p := n.leadership.progressOf(m.From, m.FromStore)
 	if p != nil {
 		p.answeredAt, p.respondedAt = now, now
-		p.responded = true
+		p.responded, p.witness = true, m.FromWitness
 		// A delayed response can arrive on the inbound connection after the outbound one has failed. Only a response to
 		// a later round proves that the member is connected again.
 		p.disconnected = p.disconnected && m.Round <= p.disconnectedRound

@@ -127,7 +127,7 @@ func (n *Node) handleSnapshotOffer(now time.Duration, m *Message) {
 	// snapshot that it has just installed, because a second restore would roll the state machine back.
 	useful := n.election.needSnapshot && meta.Index >= n.snapshot.Index && meta.Index > n.election.installedIndex && (meta.Index > n.commit || known && term == meta.Term)
 	switch {
-	case useful:
+	case useful, n.wantsSnapshot(meta):
 	case meta.Index <= n.commit:
 		n.queueAck(m, n.commit)
 		return
@@ -147,8 +147,8 @@ func (n *Node) handleSnapshotOffer(now time.Duration, m *Message) {
 }
 
 // Installed reports that a fetched snapshot is durable as a file. It returns false if the snapshot is no longer needed,
-// because the log caught up meanwhile. Otherwise the next save contains the pointer to it, and Actions.Restore is set.
-// The answer to the leader waits for that save.
+// because the log caught up meanwhile. Otherwise the next save contains the pointer to it, and Actions.Restore is set,
+// except on a witness. The answer to the leader waits for that save.
 func (n *Node) Installed(now time.Duration, meta SnapshotMeta) bool {
 	if !n.beginInput(now) || n.hardState.Lost {
 		return false
@@ -161,7 +161,8 @@ func (n *Node) Installed(now time.Duration, meta SnapshotMeta) bool {
 	contradicts := meta.Index <= n.commit && !holds // Installing this snapshot would discard committed entries.
 	// Restoring the same snapshot twice would roll the state machine back.
 	again := n.election.needSnapshot && meta.Index <= n.election.installedIndex
-	if !n.election.needSnapshot && (meta.Index <= n.commit || holds) || meta.Index < n.snapshot.Index || contradicts || again {
+	needed := n.election.needSnapshot || n.keepsAsWitness(meta)
+	if !needed && (meta.Index <= n.commit || holds) || meta.Index < n.snapshot.Index || contradicts || again {
 		return false
 	}
 	n.snapshot = meta
@@ -180,7 +181,11 @@ func (n *Node) Installed(now time.Duration, meta SnapshotMeta) bool {
 		n.election.installedIndex = meta.Index
 	}
 	n.commit, n.applied = max(n.commit, meta.Index), max(n.applied, meta.Index)
-	n.pendingActions().Restore, n.election.restoring = meta, true
+	if !n.config.Witness {
+		n.pendingActions().Restore, n.election.restoring = meta, true
+	} else if n.wantsSnapshot(meta) {
+		n.wantedSnapshot = 0
+	}
 	n.trace(Trace{Kind: TraceInstalled, Index: meta.Index})
 	if n.role == RoleFollower && n.leader != (peer{}) {
 		n.queueAck(&Message{From: n.leader.id, FromStore: n.leader.store}, meta.Index)

@@ -75,6 +75,8 @@ type ProgressStatus struct {
 	Ready   bool
 	// RoundTrip is the median time of the member's last three timed heartbeats, or zero if it is not known yet.
 	RoundTrip time.Duration
+	// Witness is true if the member has responded as a witness. Applied is then zero, and Ready is false.
+	Witness bool
 }
 
 // TermAt returns the term of an entry. ok is false if the entry is not in the log, unless it is the last one compacted.
@@ -112,12 +114,16 @@ func (n *Node) Status() Status {
 		if p.responded {
 			silent = n.clock.now - p.respondedAt
 		}
+		applied := p.applied
+		if p.witness {
+			applied = 0
+		}
 		s.Progress = append(s.Progress, ProgressStatus{
 			ID: p.member.ID, Store: p.member.Store, State: p.reportedState(), Match: p.match, Next: p.next, InflightBytes: p.inflightBytes,
 			InflightMessages: len(p.inflight), Silent: silent, Filling: p.fillSeq != 0, Snapshot: p.offeredSnapshot.Index,
 			LostLog: p.lostLog, Priority: p.priority, CaughtUp: p.isCaughtUp(n.clock.now, n.memberTimeoutMin(p)), SlowRounds: p.slowRounds, Left: p.removalIndex,
 			Full:    p.diskFull,
-			Applied: p.applied, Ready: p.responded && n.isReadyToLead(p), RoundTrip: p.roundTrip.median(),
+			Applied: applied, Ready: p.responded && !p.witness && n.isReadyToLead(p), RoundTrip: p.roundTrip.median(), Witness: p.witness,
 		})
 	}
 	return s

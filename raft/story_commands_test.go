@@ -20,8 +20,8 @@ type story struct {
 
 // storyCommands maps each command of a script to its implementation. Commands name servers by id, or use "all".
 var storyCommands = map[string]func(s *story, words []string, options map[string]string){
-	// "servers N [founders=N | voters=N] [drift=PPM] [key=value ...]" creates N stopped servers with empty disks. With
-	// voters=N, the first N are already bootstrapped and the others can join.
+	// "servers N [founders=N | voters=N] [drift=PPM] [key=value ...]" creates N stopped servers with empty disks. The
+	// servers from witnesses=ID on are witnesses. With voters=N, the first N are already bootstrapped and the others can join.
 	"servers": (*story).createServers,
 	// "given IDS [log=terms] [term=T] [vote=ID] [commit=I] [snapshot=I] [members=M]" puts this state on the disks of
 	// bootstrapped servers. A term followed by m is an entry with the membership M (see encodeMembership).
@@ -84,6 +84,10 @@ var storyCommands = map[string]func(s *story, words []string, options map[string
 			h.reportSnapshot(s.pendingSnapshot)
 			h.endTurn()
 		})
+	},
+	// "want ID" makes a witness ask for a snapshot of everything that is committed.
+	"want": func(s *story, words []string, _ map[string]string) {
+		s.forEachRunningHost(words, func(h *host) { h.node.WantSnapshot(h.node.commit) })
 	},
 	"compact": (*story).compact, // Usage: compact ID through=I
 	// "fills old=N [take=D]" caches only the last N entries. Reading older ones takes D.
@@ -170,6 +174,7 @@ func (s *story) createServers(words []string, o map[string]string) {
 	}
 	s.c.addHosts(count, initialMembers, func(g *Config) {
 		g.ClockDriftPPM = uint32(atoi("0" + o["drift"]))
+		g.Witness = o["witnesses"] != "" && int(g.ID) >= atoi(o["witnesses"])
 		for key, field := range map[string]*int{
 			"messageBytes": &g.MessageBytesMax, "inflightBytes": &g.InflightBytesMax,
 			"inflightMessages": &g.InflightMessagesMax, "uncommittedBytes": &g.UncommittedBytesMax,

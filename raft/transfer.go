@@ -2,6 +2,7 @@ package raft
 
 import (
 	"errors"
+	"slices"
 	"time"
 )
 
@@ -75,6 +76,8 @@ func (n *Node) TransferLeadership(now time.Duration, to ServerID) error {
 		switch {
 		case to == n.config.ID:
 			return withReason(ErrTransferTarget, "server %d is already leader", to)
+		case slices.ContainsFunc(n.leadership.progress, func(p *progress) bool { return p.member.ID == to && p.witness }):
+			return withReason(ErrTransferTarget, "server %d is a witness", to)
 		case p == nil:
 			return withReason(ErrTransferTarget, "server %d is not a voter", to)
 		case !n.isReachable(p.member):
@@ -126,8 +129,8 @@ func (n *Node) stepDownAndDelayCampaign(reason string) {
 	n.election.timeoutAt = max(n.election.timeoutAt, now+2*n.timeoutMax())
 }
 
-// findSuccessor returns the progress of the voter with this id, or nil. Outgoing voters of a joint membership are not
-// eligible.
+// findSuccessor returns the progress of the voter with this id, or nil. Witnesses, and outgoing voters of a joint
+// membership, are not eligible.
 func (n *Node) findSuccessor(id ServerID) *progress {
 	for _, p := range n.leadership.progress {
 		if p.member.ID == id && n.isEligibleSuccessor(p) {
@@ -138,6 +141,9 @@ func (n *Node) findSuccessor(id ServerID) *progress {
 }
 
 func (n *Node) isEligibleSuccessor(p *progress) bool {
+	if p.witness {
+		return false
+	}
 	for _, v := range n.membership().Voters {
 		if v.sameIdentity(p.member) {
 			return true

@@ -220,6 +220,10 @@ func (s *Server) SubmitLocal(group raft.GroupID, q []byte, done Completion) {
 }
 
 func (s *Server) submitStale(group raft.GroupID, q query) {
+	if s.options.Witness {
+		s.submitQuery(group, q) // Only a turn knows where to redirect the client.
+		return
+	}
 	g, err := s.findLocalReadGroup(group, q.query)
 	if err == nil {
 		j := g.replica.newLocalQueryJob(q)

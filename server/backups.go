@@ -132,6 +132,9 @@ func (g *group) takeBackupSnapshot(paced bool) error {
 // because the backup must contain all acknowledged writes. Closing the server ends the waits.
 func (s *Server) beginBackup(group raft.GroupID, history, paced bool, watch *backupWatch) (b *openBackup, err error) {
 	defer panics.Recover(func() string { return "begin a backup" }, &err)
+	if s.options.Witness {
+		return nil, errWitnessBackup
+	}
 	watch.enter(stageExecute)
 	began := s.now()
 	executed := make(barrierCompletion, 1)

@@ -82,7 +82,7 @@ func (l *checkLeader) queueCall(o adminRequest) {
 	switch err := o.check.Validate(); {
 	case err != nil:
 		r.answer(o.done, nil, err)
-	case r.role != raft.RoleLeader:
+	case !r.acceptsRequests():
 		r.answer(o.done, nil, r.notLeaderError())
 	case pending >= checkCallsMax:
 		r.answer(o.done, nil, fmt.Errorf("%w: %d requested state checks are already running in this group", ErrBusy, pending))
@@ -106,7 +106,7 @@ func (l *checkLeader) reset(why func() error) {
 }
 
 func (l *checkLeader) turn(now time.Duration) {
-	if l.r.role == raft.RoleLeader {
+	if l.r.acceptsRequests() {
 		l.lead(now)
 	}
 }
@@ -311,6 +311,6 @@ func (l *checkLeader) completeCall(now time.Duration, round *checkRound) {
 		l.calls = append(l.calls, call)
 		return
 	}
-	result, err := wire.EncodeClientValue(r.quarantine.findings.Result(&round.request, r.membership))
+	result, err := wire.EncodeClientValue(r.quarantine.findings.Result(&round.request, r.withoutWitnesses(r.membership)))
 	r.answer(call.done, result, err)
 }

@@ -47,7 +47,7 @@ type ownCheck struct {
 	dispatched bool              // true once the check's jobs are queued, or the replica has skipped the check
 	jobs       int               // the number of unfinished jobs; the report is ready when they have finished
 	report     wire.CheckReport
-	membership raft.Membership // the membership at the check's index
+	membership raft.Membership // the full members at the check's index
 	complete   bool            // the reports of all members were compared
 }
 
@@ -209,6 +209,8 @@ func (c *stateChecks) dispatch(now time.Duration) {
 		switch index := own.request.Index; {
 		case own.dispatched:
 			continue
+		case r.witness.on: // It receives the reports only to learn of a discarded state.
+			own.report.Missed = "it is a witness"
 		case r.group.CheckInterval < 0 && own.request.Action == "":
 			own.report.Missed = "its automatic checks are turned off"
 		case !r.hasState() || r.replacement.call != nil:
@@ -284,7 +286,7 @@ func (c *stateChecks) recordObservation(own *ownCheck, o apply.Observation) {
 	if o.HashErr != nil {
 		report.Missed = o.HashErr.Error()
 	}
-	own.membership = o.Membership
+	own.membership = c.r.withoutWitnesses(o.Membership)
 	report.Hashed, report.StateHash, report.Declared = o.Hashed, o.Hash, o.Declared
 	report.AttributeHash = o.AttributeHash
 	if !c.sumsResults {
@@ -328,7 +330,7 @@ func (c *stateChecks) sendReportIfReady(now time.Duration, own *ownCheck) {
 func (c *stateChecks) conclude(check *wire.CheckRequest) {
 	c.r.quarantine.changeFindings(func(f *compare.Findings) {
 		f.Compare(check)
-		f.DropFormerMembers(c.r.membership)
+		f.DropFormerMembers(c.r.withoutWitnesses(c.r.membership))
 	})
 	// Continue only if the leader's copy of this replica's report is current. It may describe the state before a restart or
 	// a restore.

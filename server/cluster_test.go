@@ -359,6 +359,10 @@ func ledgerOf(m statemachine.StateMachine) *ledger {
 		return &m.ledger
 	case *timedLedger:
 		return &m.ledger
+	case *namedLedger:
+		return &m.ledger
+	case *hashedLedger:
+		return &m.ledger
 	}
 	panic(fmt.Sprintf("%T", m))
 }

@@ -34,6 +34,9 @@ func (s *Server) submitFeedSnapshot(group raft.GroupID, indexMin uint64, done Co
 // only if no such snapshot exists. It stops waiting if the server is closed.
 func (s *Server) openFeedSnapshot(id raft.GroupID, indexMin uint64, watch *backupWatch) (_ *feedSnapshot, err error) {
 	defer panics.Recover(func() string { return "open a snapshot for a feed" }, &err)
+	if s.options.Witness {
+		return nil, errWitnessSnapshot
+	}
 	watch.enter(stageExecute)
 	if err := s.barrierForClient(context.Background(), id); err != nil {
 		return nil, err

@@ -25,6 +25,9 @@ func (s *shared) loadIdentity(g *GroupOptions, now time.Duration) (state identit
 	} else if err != nil {
 		return state, err
 	}
+	if s.options.Witness {
+		state.program = appname.OfWitness(record)
+	}
 	if err := state.program.Check(record); err != nil {
 		return state, err
 	}
@@ -51,6 +54,19 @@ func recordProblem(group raft.GroupID) string { return fmt.Sprintf("group %d rec
 func (c *identityCheck) setRecord(record *appname.Record) {
 	c.record, c.claim = record, c.program.Claim(record)
 	c.encoded = c.claim.Encode()
+}
+
+// followApplication makes a witness record the leader's application, so that no other program starts on its store.
+func (c *identityCheck) followApplication(record appname.Record) {
+	c.program, c.following = appname.OfWitness(&record), true
+}
+
+// recordForWitness returns what a witness should record, or nil if this replica does not know.
+func (c *identityCheck) recordForWitness() *appname.Record {
+	if c.record == nil || c.program.Witness {
+		return nil
+	}
+	return &appname.Record{Name: c.record.Name, Version: c.program.Version}
 }
 
 // turn updates the stored application name if it is out of date. It also deletes the restore record once a second member
@@ -94,6 +110,8 @@ func (c *identityCheck) startRecordUpdate(record *appname.Record) {
 // knows all members and receives messages from them. Followers copy the name from the leader.
 func (c *identityCheck) nameToRecord(now time.Duration) (name string, ok bool) {
 	switch {
+	case c.program.Witness:
+		return c.program.Name, c.following
 	case c.record != nil && c.record.Name == c.program.Name:
 		return c.program.Name, true
 	case c.r.role == raft.RoleLeader && c.allMembersReportOwnName(now):
@@ -110,13 +128,13 @@ func (c *identityCheck) nameToRecord(now time.Duration) (name string, ok bool) {
 	return "", false
 }
 
-// allMembersReportOwnName reports whether all other members have recently reported the same application name as this
-// server. Old reports do not count, because their senders may have returned to a former name since.
+// allMembersReportOwnName reports whether all other full members have recently reported the same application name as
+// this server. Old reports do not count, because their senders may have returned to a former name since.
 func (c *identityCheck) allMembersReportOwnName(now time.Duration) bool {
 	m, self := &c.r.membership, c.r.shared.identity
 	for _, list := range [...][]raft.Member{m.Voters, m.Outgoing, m.Learners, m.WantedVoters, m.WantedLearners} {
 		for _, member := range list {
-			if member.ID == self.Server && member.Store == self.Store {
+			if member.ID == self.Server && member.Store == self.Store || c.r.isWitness(member) {
 				continue
 			}
 			p := c.find(member.ID, member.Store)

@@ -143,6 +143,7 @@ type compactJob struct {
 	bases            basePolicy
 	synced           raft.SnapshotMeta // the log's snapshot pointer, if the state machine is durable up to its index
 	only             raft.SnapshotMeta // the log's snapshot pointer, if the job keeps no older snapshot
+	oldestKept       raft.Index        // with only: older snapshots are removed even if the log continues from them
 	retryableErr     error
 }
 

@@ -38,6 +38,10 @@ func (s *Server) submitLogRead(id raft.GroupID, cursor wire.LogCursor, done Comp
 		done.Complete(nil, fmt.Errorf("%w: %d", ErrNoGroup, id))
 		return
 	}
+	if s.options.Witness {
+		done.Complete(nil, errWitnessBackup)
+		return
+	}
 	s.submitBarrierForClient(id, &logRead{g: g, cursor: cursor, through: s.now(), done: done})
 }
 

@@ -78,6 +78,9 @@ func (c *membershipChanges) refusal(change raft.MembershipChange) error {
 	if err := c.r.checkChangeAddresses(change); err != nil {
 		return err
 	}
+	if err := c.r.witnessRules.refusal(change); err != nil {
+		return err
+	}
 	return c.removalOf(change).refusal()
 }
 

@@ -31,7 +31,7 @@ const (
 
 // replicaNotices has the handlers that run in a turn. They get the encoded value, and return an error if it is malformed.
 var replicaNotices = map[noticeTopic]func(r *replica, m *raft.Message, body []byte) error{
-	topicProgramRequest: func(r *replica, m *raft.Message, _ []byte) error { r.upgrades.sendReport(senderOf(m)); return nil },
+	topicProgramRequest: func(r *replica, m *raft.Message, _ []byte) error { r.upgrades.answerReportRequest(m); return nil },
 	topicProgram:        func(r *replica, m *raft.Message, b []byte) error { return r.upgrades.receiveReport(r.now, m, b) },
 	topicStopped:        func(r *replica, m *raft.Message, b []byte) error { return r.changes.receiveStop(m, b) },
 	topicCheck:          func(r *replica, m *raft.Message, b []byte) error { return r.checks.receiveNotice(r.now, m, b) },

@@ -37,6 +37,12 @@ type Options struct {
 	// there are exactly two zones. It takes effect once a majority of those voters have it.
 	ShardsFollowVoters bool
 
+	// Witness makes this server store the log and the snapshots of the default group, and execute nothing. It votes like any
+	// member, serves no reads, and leads only to pass on what another voter lacks. GroupOptions.StateMachine is ignored and
+	// may be nil. The cluster must have no other group, and no member of an earlier release. The initial member with the
+	// lowest id cannot be a witness. Opening the same store without this option makes the server a full member.
+	Witness bool
+
 	// Group is the group to open at startup. If Group.ID is 0, no group is opened. Use OpenGroup to add more groups.
 	Group GroupOptions
 	// AdmitGroup, if not nil, is called before each group is opened. If it returns an error, Open or OpenGroup fails
@@ -211,6 +217,9 @@ func (o Options) withDefaults() Options {
 	setDefault(&o.WaitersMax, 100_000)
 	setDefault(&o.CloseTimeout, 10*time.Second)
 	setDefault(&o.SlowApplyMin, 250*time.Millisecond)
+	if o.Witness {
+		setDefault(&o.Profile.Mark, MarkWitness)
+	}
 	return o
 }
 
@@ -265,6 +274,10 @@ func (o Options) Validate() error {
 	if o.ReplaceAfter < 0 {
 		return fmt.Errorf("server: ReplaceAfter (%v) must not be negative", o.ReplaceAfter)
 	}
+	if o.Witness != (o.Profile.Mark == MarkWitness) {
+		return fmt.Errorf("server: Options.Profile has the mark %q, but Options.Witness is %t: a witness needs no mark, and cannot be a spare",
+			o.Profile.Mark, o.Witness)
+	}
 	if o.WaitersMax < 0 {
 		return fmt.Errorf("server: WaitersMax (%d) must not be negative", o.WaitersMax)
 	}
@@ -272,7 +285,7 @@ func (o Options) Validate() error {
 		return err
 	}
 	if o.Group.ID != 0 {
-		return o.Group.Validate()
+		return o.Group.validate(o.Witness)
 	}
 	return nil
 }
@@ -292,11 +305,15 @@ func (g GroupOptions) withDefaults() GroupOptions {
 }
 
 // Validate returns an error for the first invalid setting or pair of conflicting settings.
-func (g GroupOptions) Validate() error {
+func (g GroupOptions) Validate() error { return g.validate(false) }
+
+func (g GroupOptions) validate(isWitness bool) error {
 	if g.ID == 0 {
 		return errors.New("server: GroupOptions.ID is 0; use raft.DefaultGroup")
 	}
-	if g.StateMachine == nil {
+	if isWitness {
+		g.StateMachine = nil
+	} else if g.StateMachine == nil {
 		return fmt.Errorf("server: group %d has no StateMachine", g.ID)
 	}
 	program := apply.ProgramOf(g.StateMachine)

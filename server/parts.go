@@ -70,6 +70,8 @@ func (r *replica) listParts() []part {
 		&r.fetcher,       // downloads a snapshot
 		&r.rollbacks,     // steps of a rollback to a backup
 		&r.slowness,      // reports a slow network
+		&r.witnessRules,  // what a group with a witness must not have
+		&r.witness,       // the work of a witness; must be last, because it corrects the status
 	}
 }
 
@@ -109,6 +111,8 @@ type namedParts struct {
 	fetcher       snapshotFetcher
 	rollbacks     rollbacks
 	slowness      slowness
+	witnessRules  witnessRules
+	witness       witness
 }
 
 // loadParts attaches all parts before it loads the first, because a part may call others while it loads.

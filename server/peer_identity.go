@@ -26,6 +26,8 @@ type identityCheck struct {
 	record  *appname.Record // the durable record, or nil
 	claim   appname.Claim
 	encoded string // the claim field, encoded for messages
+	// following is true once a witness has learned the application from a leader in this process run.
+	following bool
 
 	peers       []peerIdentity
 	conflicts   int           // the number of peers that have a conflict
@@ -51,6 +53,8 @@ type peerIdentity struct {
 	heardAt time.Duration
 	encoded string
 	claim   appname.Claim
+	claimed bool // some message had a claim
+	witness bool // the latest such message came from a witness
 
 	conflict     error // why the peer's messages are discarded, or nil
 	otherHistory bool  // the conflict is about the history, not about the application
@@ -93,12 +97,16 @@ func (c *identityCheck) admitMessage(now time.Duration, m *raft.Message) bool {
 	if p.encoded != m.Application {
 		p.encoded, p.claim = m.Application, appname.DecodeClaim(m.Application)
 	}
+	if m.Application != "" { // A message that was queued before its connection was up has no claim.
+		p.claimed, p.witness = true, p.claim.Witness
+	}
+	m.FromWitness = p.witness
 	history, complete := c.ownHistory()
 	// Until the bootstrap is complete, leave messages without a term to the Node. It compares the bootstrap records itself,
 	// and reports a more helpful error.
 	p.otherHistory = history != 0 && m.History != 0 && m.History != history &&
 		(complete || m.Term != 0 || m.Refusal == raft.RefusalIncompatible)
-	if !p.otherHistory && appname.Match(c.claim.Names, p.claim.Names) {
+	if !p.otherHistory && c.claim.Admits(p.claim) {
 		c.setConflict(p, nil)
 		if m.Type == raft.MessageHeartbeatRequest && m.Term >= r.term && complete {
 			c.leaderClaim = p.claim

@@ -268,6 +268,8 @@ func (u *upgrades) nextMark(rules wire.Rules, activate *wire.CatalogMark) (wire.
 		return mark, fmt.Errorf("%w: another catalog has replaced this one", ErrUpgrade)
 	case restored && r.shared.storedCatalog.Load():
 		return mark, fmt.Errorf("%w: the restored catalog has not started yet", ErrBusy)
+	case mark.Cluster != self.Cluster && r.hasWitness(r.membership):
+		return mark, fmt.Errorf("%w: %s; start the application on the witness, or remove it", ErrUpgrade, oneGroupReason)
 	case mark.Cluster != self.Cluster, !mark.Active && founderLeft:
 		return wire.CatalogMark{Cluster: self.Cluster, Founder: self.Store}, nil
 	}

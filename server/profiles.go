@@ -11,13 +11,16 @@ import (
 )
 
 // Profile is what a member announces about itself, such as the address of the application's own API. Its fields are Name, a
-// string, Tags, a map from string to string, and Mark, which is empty or MarkSpare. The name and the tags may have up to
-// 1,024 bytes and 32 tags. A key has 1 to 64 ASCII letters, digits, dots, hyphens and underscores. Profile.Validate checks
-// these limits.
+// string, Tags, a map from string to string, and Mark, which is empty, MarkSpare or MarkWitness. The name and the tags may
+// have up to 1,024 bytes and 32 tags. A key has 1 to 64 ASCII letters, digits, dots, hyphens and underscores. Profile.Validate
+// checks these limits.
 type Profile = wire.Profile
 
 // MarkSpare, as the Mark of its Profile, lets a learner take the vote of a dead server. See Options.ReplaceAfter.
 const MarkSpare = wire.MarkSpare
+
+// MarkWitness is the Mark that a server announces while it runs with Options.Witness. Do not set it yourself.
+const MarkWitness = wire.MarkWitness
 
 // Profiles returns the profiles of a group's members, as far as this server knows them. Members with an empty
 // profile are left out. The profile of a member that is down is the last one that it announced. The caller owns the result.

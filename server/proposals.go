@@ -266,6 +266,9 @@ func (r *replica) notLeaderError() error {
 	if m, ok := r.nextRedirectTarget(); ok {
 		return r.redirectTo(m)
 	}
+	if r.witness.on && r.role == raft.RoleLeader {
+		return errWitnessLeads
+	}
 	if r.leader == 0 || r.leader == r.shared.identity.Server {
 		return ErrNoLeader
 	}

@@ -272,7 +272,7 @@ func removeSnapshots(store persistentlog.Snapshots, group raft.GroupID, obsolete
 func (q *quarantine) turn(now time.Duration) {
 	if (q.refusal != nil || len(q.differences) > 0) && now >= q.nextProblemsAt {
 		q.nextProblemsAt = now + q.r.timeoutMin()
-		q.changeFindings(func(f *compare.Findings) { f.DropFormerMembers(q.r.membership) })
+		q.changeFindings(func(f *compare.Findings) { f.DropFormerMembers(q.r.withoutWitnesses(q.r.membership)) })
 		q.reportWithheldSnapshot(now)
 	}
 	if q.refusal != nil {

@@ -162,6 +162,10 @@ func (p *pendingReads) handle(now time.Duration, qs []query) {
 	for i := range qs {
 		q := &qs[i]
 		p.counts.levels[q.consistency.Level&3].Add(1)
+		if r.witness.on && q.readsState() {
+			r.answer(q.done, nil, r.witness.readRefusal(q))
+			continue
+		}
 		if q.leaderOnly && r.role != raft.RoleLeader && q.consistency.Level != raft.Stale {
 			if refused == nil {
 				refused = r.notLeaderError()

@@ -207,13 +207,15 @@ func (j *compactJob) compactBehindOnly() {
 		j.retryableErr = verificationError(j.only, err)
 		return
 	}
-	if err := j.log.Compact(j.group, j.compactLimit); err != nil {
-		j.err = fmt.Errorf("compact through %d: %w", j.compactLimit, err)
-		return
+	if j.compactLimit > 0 {
+		if err := j.log.Compact(j.group, j.compactLimit); err != nil {
+			j.err = fmt.Errorf("compact through %d: %w", j.compactLimit, err)
+			return
+		}
 	}
 	j.compactedThrough = j.compactLimit
 	err := removeSnapshots(j.snapshots, j.group, func(meta raft.SnapshotMeta) bool {
-		return meta.Index < j.compactLimit && !slices.Contains(j.offered, meta.Index)
+		return meta.Index < max(j.compactLimit, j.oldestKept) && !slices.Contains(j.offered, meta.Index)
 	})
 	if err != nil {
 		j.retryableErr = fmt.Errorf("cannot remove the snapshots that are no longer needed: %w", err)
@@ -235,6 +237,7 @@ func (l *logRetention) noteCompaction(now time.Duration, j *compactJob) {
 	case j.only.IsZero() || j.retryableErr == nil:
 	case errors.Is(j.retryableErr, persistentlog.ErrDamaged) || errors.Is(j.retryableErr, persistentlog.ErrNoSnapshot):
 		l.damaged = j.only.Index
+		l.r.witness.replaceSnapshot(j.only)
 	default:
 		l.retryAt = now + snapshotRetryDelay
 	}

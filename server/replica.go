@@ -111,7 +111,7 @@ type replica struct {
 	anchors   anchorState
 
 	parts     []part   // see listParts
-	partSpace [35]part // the backing array of parts; inline for cache locality
+	partSpace [37]part // the backing array of parts; inline for cache locality
 	namedParts
 
 	redirects        int                            // the number of calls to nextRedirectTarget
@@ -150,11 +150,14 @@ func (w *work) reset() {
 // newReplica loads a group from the log. The now argument must come from the same clock as the times passed to Turn.
 // The first call to Turn returns a job that restores the state machine.
 func newReplica(s *shared, g GroupOptions, now time.Duration) (*replica, error) {
-	if err := g.Validate(); err != nil {
+	o := &s.options
+	if err := g.validate(o.Witness); err != nil {
 		return nil, err
 	}
 	g = g.withDefaults()
-	o := &s.options
+	if o.Witness {
+		g.StateMachine = nil
+	}
 	identity, err := s.loadIdentity(&g, now)
 	if err != nil {
 		return nil, fmt.Errorf("server: group %d: %w", g.ID, err)
@@ -173,12 +176,12 @@ func newReplica(s *shared, g GroupOptions, now time.Duration) (*replica, error) 
 		HeartbeatInterval: g.HeartbeatInterval, MessageBytesMax: o.BlockBytesMax, InflightBytesMax: o.InflightBytesMax,
 		InflightMessagesMax: o.InflightMessagesMax, UncommittedBytesMax: o.UncommittedBytesMax, Seed: o.Seed,
 		Run: raft.RunID(o.runID ^ o.Seed ^ uint64(now)*0x9e3779b97f4a7c15), Priority: g.Priority, ClockDriftPPM: g.ClockDriftPPM, JoinTimeout: g.JoinTimeout,
-		SnapshotsOnDemand: apply.Syncs(g.StateMachine) || state.Snapshot.IsSyncPoint(),
+		SnapshotsOnDemand: apply.Syncs(g.StateMachine) || state.Snapshot.IsSyncPoint(), Witness: o.Witness,
 	}, state, now)
 	if err != nil {
 		return nil, fmt.Errorf("server: group %d: %w", g.ID, err)
 	}
-	r := &replica{shared: s, group: g, node: node, now: now, namedParts: namedParts{identity: identity}}
+	r := &replica{shared: s, group: g, node: node, now: now, namedParts: namedParts{identity: identity, witness: witness{on: o.Witness}}}
 	r.ctx, r.cancelJobs = context.WithCancelCause(context.Background())
 	r.applier = apply.New(r.ctx, apply.Config{
 		Group: g.ID, Machine: g.StateMachine, Log: o.Log, Snapshots: o.Snapshots, Store: s.identity.Store, Waiters: &s.waiters,
@@ -202,15 +205,24 @@ func newReplica(s *shared, g GroupOptions, now time.Duration) (*replica, error) 
 	}
 	r.retention.joinBudgets()
 	r.updateMemberships(true)
-	node.Restoring()
+	if o.Witness {
+		r.witness.start()
+	} else {
+		r.startInitialRestore(state)
+	}
+	r.work.Members = r.peerAddresses()
+	return r, nil
+}
+
+// startInitialRestore queues the job that brings the state machine to the newest stored state.
+func (r *replica) startInitialRestore(state raft.State) {
+	r.node.Restoring()
 	r.addJob(&restoreJob{
 		applier: r.applier, atStartup: true, jump: r.newJumpWork(state),
 		stored: apply.Stored{
-			Bootstrap: r.bootstrap, Snapshot: state.Snapshot, First: state.First, Next: state.Next, PrepareReplay: s.prepareReplay,
+			Bootstrap: r.bootstrap, Snapshot: state.Snapshot, First: state.First, Next: state.Next, PrepareReplay: r.shared.prepareReplay,
 		},
 	})
-	r.work.Members = r.peerAddresses()
-	return r, nil
 }
 
 // nodeState converts the state that a log has loaded into the Node's initial state. It decodes the membership entries.

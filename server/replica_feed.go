@@ -44,6 +44,8 @@ func (f *feedReaders) refusal() error {
 	switch {
 	case r.stopErr != nil:
 		return apply.StoppedError(r.stopErr)
+	case r.witness.on:
+		return errWitnessSnapshot
 	case !r.hasState():
 		return fmt.Errorf("%w: this server is restoring the state of group %d", ErrNotReady, r.group.ID)
 	}

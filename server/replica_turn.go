@@ -115,11 +115,12 @@ func (r *replica) stepMessage(now time.Duration, m *raft.Message) {
 		r.handleNotice(m)
 		return
 	}
-	if !r.upgrades.exchangeReports(now, m) {
+	if !r.witness.admitMessage(now, m) || !r.upgrades.exchangeReports(now, m) {
 		return
 	}
 	r.quarantine.noteMessage(now, m)
 	r.inspection.noteMessage(m)
+	r.snapshots.noteMessage(m)
 	if r.replacement.noteMessage(now, m) {
 		return
 	}

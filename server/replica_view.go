@@ -190,6 +190,10 @@ func (v *replicaView) replayFrom() raft.Index { return raft.Index(v.core.quarant
 
 func (v *replicaView) checkServable(index raft.Index) error { return v.core.CheckServable(index) }
 
+func (v *replicaView) committedMembers() []raft.Member {
+	return v.core.CommittedMembership().Membership.Members()
+}
+
 func (v *replicaView) membersAfter(done Completion) Completion { return v.core.MembersAfter(done) }
 
 func (v *replicaView) newLocalQueryJob(q query) *queryJob { return v.core.newLocalQueryJob(q) }

@@ -98,6 +98,8 @@ func (b *rollbacks) checkStep(s wire.Rollback, state wire.RollbackState) error {
 	switch open := r.applier.OpenUpload(); {
 	case r.group.ID == wire.CatalogGroup && r.shared.hasCatalog.Load():
 		return fmt.Errorf("%w: the catalog of shards cannot be rolled back, because it would give out group ids again", ErrRollback)
+	case r.witness.on && s.Op >= wire.RollbackTry:
+		return fmt.Errorf("%w: %w", ErrRollback, wire.ErrWitness)
 	case borrowsMachine(s.Op):
 		// After a trial restore, the current state is rebuilt from the newest snapshot and the saved log, so both must be ready.
 		if !r.hasState() || r.snapshots.running || r.snapshots.savingState || r.nextToApply > r.tail.SavedEnd {
@@ -106,7 +108,7 @@ func (b *rollbacks) checkStep(s wire.Rollback, state wire.RollbackState) error {
 		return nil
 	case s.Op > wire.RollbackTry: // the steps of a replay need no leader
 		return nil
-	case r.role != raft.RoleLeader:
+	case !r.acceptsRequests():
 		return r.notLeaderError()
 	case len(s.Data) > 0 && r.node.ReadOnly():
 		return r.space.diskFullError()

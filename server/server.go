@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -146,19 +147,22 @@ func Open(o Options) (*Server, error) {
 // OpenGroup adds a group to the server and returns once the group's log has been loaded. The state machine is restored in
 // the background, and calls to the group wait until it is ready. OpenGroup fails if the group is already open.
 func (s *Server) OpenGroup(g GroupOptions) error {
-	if err := s.checkOwnID(g.ID); err != nil {
+	if err := cmp.Or(s.checkOwnID(g.ID), s.checkNoWitness(g.ID)); err != nil {
 		return fmt.Errorf("server: open group %d: %w", g.ID, err)
 	}
 	return s.openGroup(g)
 }
 
 func (s *Server) openGroup(g GroupOptions) error {
+	if err := s.checkWitnessMayOpen(g.ID); err != nil {
+		return err
+	}
 	s.opening <- struct{}{}
 	defer func() { <-s.opening }()
 	s.mu.Lock()
 	err := s.checkCanOpen(g.ID)
 	s.mu.Unlock()
-	if admit := s.options.AdmitGroup; err == nil && admit != nil && g.Validate() == nil {
+	if admit := s.options.AdmitGroup; err == nil && admit != nil && g.validate(s.options.Witness) == nil {
 		err = admit(g.ID)
 	}
 	if err != nil {

@@ -26,6 +26,7 @@ type snapshotter struct {
 	wanted               bool
 	required             bool       // the wanted or running snapshot must move even a frozen pointer; see wayBack
 	suggested            raft.Index // an entry that an optional snapshot should cover
+	forWitness           raft.Index // an entry that the next routine snapshot should cover, because a witness waits for it
 	running              bool
 	paced                bool // the running snapshot was requested only by backups that are throttled
 	routine              bool // nobody has asked for the running snapshot, so it yields to commands
@@ -82,6 +83,14 @@ func (s *snapshotter) require() { s.wanted, s.required = true, true }
 // suggest requests an optional snapshot, so that a restart need not execute the entries up to index. It is left out while
 // a snapshot may lose data.
 func (s *snapshotter) suggest(index raft.Index) { s.suggested = index }
+
+// noteMessage records a witness's request for a snapshot. It never moves a frozen pointer: the witness can wait.
+func (s *snapshotter) noteMessage(m *raft.Message) {
+	if m.Type == raft.MessageHeartbeatResponse && m.HintIndex > s.forWitness {
+		// A new request is no retry, even if it follows the previous one without a pause.
+		s.forWitness, s.demand.retryAt = m.HintIndex, 0
+	}
+}
 
 // isPostponed reports whether only a caller can start a snapshot, because the pointer is frozen.
 func (s *snapshotter) isPostponed() bool { return !s.required && s.r.wayBack.isFrozen() }
@@ -213,6 +222,8 @@ func (s *snapshotter) nextSnapshotTime() time.Duration {
 		return rested
 	case s.failures > 0: // retry, because only a successful snapshot clears the failure from the status
 		return max(rested, s.startedAt+snapshotRetryDelay<<min(s.failures-1, snapshotRetryDoublings))
+	case s.newestIndex < s.forWitness && s.forWitness <= r.applied:
+		return rested
 	case !r.applier.Durable() && s.replayTime >= r.group.SnapshotReplayTime:
 		return rested
 	}
@@ -341,6 +352,10 @@ func (s *snapshotter) finishSnapshot(now time.Duration, meta raft.SnapshotMeta) 
 	s.running, s.failures, s.paced, s.routine = false, 0, false, false
 	s.required = s.required && s.wanted
 	s.answerCalls(nil)
+	if r.witness.on {
+		r.witness.finishInstall(now, meta.Index)
+		return
+	}
 	if !r.restored {
 		// The initial restore may still need an older snapshot, so compaction waits for the next snapshot.
 		return

@@ -60,6 +60,8 @@ func (s *stateReplacement) start(now time.Duration, o adminRequest) {
 func (s *stateReplacement) checkReplaceable(force bool) error {
 	r := s.r
 	switch st := r.node.Status(); {
+	case r.witness.on:
+		return fmt.Errorf("%w: %w", ErrRejected, wire.ErrWitness)
 	case st.Role == raft.RoleLeader && r.quarantine.refusal == nil:
 		return fmt.Errorf("%w: server %d is the leader, whose state replaces that of others: first transfer leadership to a server "+
 			"with the right state", ErrRejected, r.checks.self.Server)
@@ -180,7 +182,7 @@ func (s *stateReplacement) finishInstall(now time.Duration, index raft.Index) {
 	r.quarantine.distrustSnapshotsBefore(index)
 	r.quarantine.changeFindings(func(f *compare.Findings) {
 		// The last replicas with the discarded state are a minority, so their replacement needs no force.
-		if s.call != nil && s.call.force || f.MayHaveDiscardedState(r.checks.self, r.membership) {
+		if s.call != nil && s.call.force || f.MayHaveDiscardedState(r.checks.self, r.withoutWitnesses(r.membership)) {
 			f.ReplayFrom = max(f.ReplayFrom, index+1)
 		}
 		f.Replaced, f.Restore = index, 0

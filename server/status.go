@@ -310,6 +310,8 @@ func candidacyText(c raft.Candidacy) string {
 		return "its state machine cannot be restored without a leader's snapshot"
 	case raft.CandidacyStorageHung:
 		return "its disk does not respond"
+	case raft.CandidacyWitness:
+		return "it is a witness, and leads only to pass on its log"
 	}
 	return "unknown reason: " + strconv.Itoa(int(c))
 }

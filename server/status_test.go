@@ -23,11 +23,11 @@ func TestStatusDescribesTheElectionWithoutALeader(t *testing.T) {
 		require.Equal(t, want, electionText(st))
 	}
 	said := make(map[string]bool)
-	for c := raft.CandidacyNotBootstrapped; c <= raft.CandidacyStorageHung; c++ {
+	for c := raft.CandidacyNotBootstrapped; c <= raft.CandidacyWitness; c++ {
 		require.NotContains(t, candidacyText(c), "unknown reason", "reason %d has no words", c)
 		said[candidacyText(c)] = true
 	}
-	require.Len(t, said, int(raft.CandidacyStorageHung), "two reasons read alike")
+	require.Len(t, said, int(raft.CandidacyWitness), "two reasons read alike")
 }
 
 func TestStatusErrorsAreStringsInJSON(t *testing.T) {

@@ -186,6 +186,7 @@ func (r *replica) report() wire.ReplicaReport {
 		Term:       uint64(st.Term), Leader: uint64(st.Leader),
 		Stopped: st.Fenced != nil, LostData: st.LostData, StorageHung: st.StorageHung, DiskFull: st.Full,
 		ApplyHung: st.ApplyHung > 0, NoSnapshot: st.NoSnapshot != nil, Quarantined: st.Checks.Quarantined || st.Checks.Replacing,
+		Witness: st.Witness,
 	}
 	for _, p := range st.Progress {
 		program := r.upgrades.findProgram(p.ID, p.Store)
@@ -197,6 +198,7 @@ func (r *replica) report() wire.ReplicaReport {
 			Server: uint64(p.ID), Store: p.Store, Silent: p.Silent >= r.timeoutMax(),
 			Fetching: p.State == raft.ProgressSnapshot, LostData: p.LostLog, DiskFull: p.Full,
 			Old: program != nil && program.old, Behind: uint64(max(st.Next-1, match) - match),
+			Witness: r.isWitness(raft.Member{ID: p.ID, Store: p.Store}),
 		})
 	}
 	return report

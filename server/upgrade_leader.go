@@ -58,7 +58,7 @@ func (l *upgradeLeaderState) isBusy() bool { return l.due != nil || l.waiting ||
 const pollsPerHeartbeat = 4
 
 func (u *upgrades) load(stored *raft.State) error {
-	u.own = u.ownReport(len(u.r.group.Founders) > 0 && !stored.Birth.Complete && !u.r.group.ManualFinalize)
+	u.own = u.ownReport(len(u.r.group.Founders) > 0 && !stored.Birth.Complete && !u.r.group.ManualFinalize && !u.r.witness.on)
 	u.storedCommit = u.r.commit
 	u.publishLevel()
 	return nil
@@ -144,7 +144,7 @@ func (u *upgrades) startRequest(o adminRequest) {
 	switch {
 	case o.action > wire.UpgradeActionMax:
 		r.answer(o.done, nil, fmt.Errorf("%w: unknown upgrade action %d", ErrMalformed, o.action))
-	case r.role != raft.RoleLeader:
+	case !r.acceptsRequests():
 		r.answer(o.done, nil, r.notLeaderError())
 	case len(l.requests) >= adminRequestsMax:
 		r.answer(o.done, nil, fmt.Errorf("%w: too many callers (%d) are already waiting for an upgrade of this group", ErrBusy, adminRequestsMax))

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/apply"
+	"github.com/oarlock/oarlock/internal/appname"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine"
@@ -20,6 +21,10 @@ type programReport struct {
 	LevelMax   uint64   `msgpack:"level_max"`        // release 0.3.0 sends none, and has level 1
 	// Initial is true if this process run took part in the group's bootstrap and allows the group to finalize automatically.
 	Initial bool `msgpack:"initial,omitempty"`
+	// Witnesses is true if the release can work with a witness. Releases up to 0.4.0 omit it.
+	Witnesses bool `msgpack:"witnesses,omitempty"`
+	// Application is what a witness should record. Only the answer to a witness's request has it.
+	Application *appname.Record `msgpack:"application,omitempty"`
 }
 
 func (p *programReport) implements(version uint64) bool {
@@ -50,7 +55,7 @@ type peerProgram struct {
 func (u *upgrades) ownReport(initial bool) programReport {
 	r := u.r
 	p := r.applier.Program()
-	report := programReport{VersionMin: p.VersionMin, VersionMax: p.VersionMax, Schema: p.Schema, LevelMax: p.LevelMax, Initial: initial}
+	report := programReport{VersionMin: p.VersionMin, VersionMax: p.VersionMax, Schema: p.Schema, LevelMax: p.LevelMax, Initial: initial, Witnesses: true}
 	size := len(wire.AppendRules(nil, wire.Rules{Schema: p.Schema}))
 	if limit := min(statemachine.SchemaBytesMax, r.shared.options.CommandBytesMax); p.Schema != nil && size > limit {
 		report.Schema = nil
@@ -63,6 +68,15 @@ func (u *upgrades) ownReport(initial bool) programReport {
 
 func (u *upgrades) sendReport(to raft.Member) {
 	u.r.sendNotice(to, topicProgram, &u.own)
+}
+
+// answerReportRequest sends this server's report to the sender of m. A witness asks regularly, and needs no schema.
+func (u *upgrades) answerReportRequest(m *raft.Message) {
+	report := u.own
+	if m.FromWitness {
+		report.Schema, report.Application = nil, u.r.identity.recordForWitness()
+	}
+	u.r.sendNotice(senderOf(m), topicProgram, &report)
 }
 
 // sendInitialReports sends this server's programReport to the other initial members, because any of them may become the
@@ -136,6 +150,7 @@ func (u *upgrades) receiveReport(now time.Duration, m *raft.Message, body []byte
 	if report.VersionMin == 0 || report.VersionMin > report.VersionMax || !slices.IsSorted(report.Schema) {
 		return errors.New("the report of a program has an invalid range of versions or an unsorted schema")
 	}
+	u.r.witness.noteReport(m, report)
 	p := u.senderProgram(now, m)
 	if p == nil {
 		return nil
@@ -214,7 +229,13 @@ func (u *upgrades) isUnfitNewMember(now time.Duration, p *peerProgram) bool {
 	if !u.isCaughtUpLeader() {
 		return true
 	}
-	why := p.unfitReason(u.newestRules())
+	why, wait := r.witnessRules.checkNewVoter(now, p)
+	if wait {
+		return true
+	}
+	if why == "" && !r.isWitness(raft.Member{ID: p.id, Store: p.store}) {
+		why = p.unfitReason(u.newestRules())
+	}
 	if why == "" {
 		// In a finalized group, wait for the new member's report. Limit the wait, because a transport written for an earlier
 		// release may drop every report.
@@ -254,12 +275,12 @@ type memberProgram struct {
 	missing string
 }
 
-// memberPrograms returns the current reports of all members, including learners and servers that are being added. The
-// report of an unreachable member does not count, because the member may come back with another program.
+// memberPrograms returns the current reports of all full members, including learners and servers that are being added.
+// The report of an unreachable member does not count, because the member may come back with another program.
 func (u *upgrades) memberPrograms() (all []memberProgram, complete bool) {
 	r := u.r
 	complete = true
-	for _, m := range r.membership.Members() {
+	for _, m := range r.withoutWitnesses(r.membership).Members() {
 		entry := memberProgram{id: m.ID}
 		switch p := u.findProgram(m.ID, m.Store); {
 		case r.isSelf(m):
@@ -278,9 +299,9 @@ func (u *upgrades) memberPrograms() (all []memberProgram, complete bool) {
 	return all, complete
 }
 
-// allRespondedSince reports whether a response of every other member has arrived after the given time.
+// allRespondedSince reports whether a response of every other full member has arrived after the given time.
 func (u *upgrades) allRespondedSince(at time.Duration) bool {
-	return !slices.ContainsFunc(u.r.membership.Members(), func(m raft.Member) bool {
+	return !slices.ContainsFunc(u.r.withoutWitnesses(u.r.membership).Members(), func(m raft.Member) bool {
 		p := u.findProgram(m.ID, m.Store)
 		return !u.r.isSelf(m) && (p == nil || p.lastAt <= at)
 	})
@@ -296,7 +317,7 @@ func (u *upgrades) initialPrograms() (all []memberProgram, mayArrive bool) {
 		}
 	}
 	missing := false
-	for _, m := range r.membership.Members() {
+	for _, m := range r.withoutWitnesses(r.membership).Members() {
 		switch p := u.findProgram(m.ID, m.Store); {
 		case r.isSelf(m):
 			all = append(all, memberProgram{id: m.ID, report: &u.own})

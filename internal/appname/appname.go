@@ -24,6 +24,7 @@ const formerNamesMax = 8
 type Program struct {
 	Name, Version string
 	Former        []string
+	Witness       bool // the server has no state machine, and Name and Version are those of the group's application
 }
 
 // Of returns the declarations of a state machine.
@@ -35,6 +36,14 @@ func Of(m statemachine.StateMachine) (p Program) {
 		p.Former = renamed.FormerNames()
 	}
 	return p
+}
+
+// OfWitness returns the Program of a witness whose store has the given record, which may be nil.
+func OfWitness(r *Record) Program {
+	if r == nil {
+		return Program{Witness: true}
+	}
+	return Program{Name: r.Name, Version: r.Version, Witness: true}
 }
 
 // Names returns the names whose data the program may use, beginning with its own.

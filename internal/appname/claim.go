@@ -13,12 +13,17 @@ type Claim struct {
 	Names []string
 	// Recorded is true if the store has a record. The recorded name is then the last of Names.
 	Recorded bool
+	// Witness is true if the replica is a witness. Its Names are not sent, so every application admits it.
+	Witness bool
 }
 
 // Claim returns the claim of a replica that runs the program on a store with the given record. Once the store has
 // recorded the program's own name, the replica admits no former name.
 func (p Program) Claim(r *Record) Claim {
-	c := Claim{Names: p.Names(), Recorded: r != nil}
+	if p.Witness && r == nil {
+		return Claim{Witness: true}
+	}
+	c := Claim{Names: p.Names(), Recorded: r != nil, Witness: p.Witness}
 	if r != nil {
 		c.Names = slices.Compact([]string{p.Name, r.Name})
 	}
@@ -48,6 +53,12 @@ func Match(a, b []string) bool {
 	return len(a) == 0 || len(b) == 0 || slices.Contains(a, b[0]) || slices.Contains(b, a[0])
 }
 
+// Admits reports whether a replica with this claim may work with a peer. A witness trusts a peer whose own store has
+// checked its program, because the witness may have missed a renaming.
+func (c Claim) Admits(peer Claim) bool {
+	return c.Witness && peer.Recorded || Match(c.Names, peer.Names)
+}
+
 // nameBytesMax is the longest name in a Claim.
 const nameBytesMax = 128
 
@@ -67,8 +78,14 @@ const (
 	claimRecorded   = 2
 )
 
+// witnessClaim is the whole encoded claim of a witness. Earlier releases read it as the zero Claim.
+const witnessClaim = "\x03"
+
 // Encode returns the value of raft.Message.Application.
 func (c Claim) Encode() string {
+	if c.Witness {
+		return witnessClaim
+	}
 	b := []byte{claimUnrecorded}
 	if c.Recorded {
 		b[0] = claimRecorded
@@ -81,6 +98,9 @@ func (c Claim) Encode() string {
 
 // DecodeClaim reads what Encode wrote. For an empty or unknown encoding it returns the zero Claim.
 func DecodeClaim(s string) (c Claim) {
+	if s == witnessClaim {
+		return Claim{Witness: true}
+	}
 	if len(s) < 2 || s[0] != claimUnrecorded && s[0] != claimRecorded {
 		return Claim{}
 	}

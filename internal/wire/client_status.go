@@ -148,6 +148,8 @@ type GroupDetails struct {
 	BackedUp uint64 `json:"backed_up,omitempty" msgpack:"backed_up,omitempty"`
 	// RaisedTimeout is the maximum election timeout in force, if slow disks or links have raised it.
 	RaisedTimeout time.Duration `json:"raised_timeout,omitempty" msgpack:"raised_timeout,omitempty"`
+	// Witness is true if this replica stores the log and executes nothing. Its applied index is then its commit index.
+	Witness bool `json:"witness,omitempty" msgpack:"witness,omitempty"`
 	// Spares counts the members that are marked as spares, and SparesReady those that could take a vote now. Only the leader
 	// of the default group reports them.
 	Spares      int `json:"spares,omitempty" msgpack:"spares,omitempty"`

@@ -116,6 +116,10 @@ var (
 	ErrQuery = errors.New("oarlock: query failed")
 )
 
+// ErrWitness means that a witness refuses a request that needs the state. It has no code, so it is always combined with an
+// error that has one.
+var ErrWitness = errors.New("this server is a witness, which runs no application; use another server")
+
 // SequenceWindow limits a session's sequence numbers to the range [floor, floor + SequenceWindow). The floor is the
 // lowest sequence number whose result the client still awaits. The limit lets the group keep every awaited result.
 const SequenceWindow = 256

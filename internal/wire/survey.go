@@ -38,6 +38,7 @@ type ReplicaReport struct {
 	ApplyHung   bool `msgpack:"apply_hung,omitempty"`
 	NoSnapshot  bool `msgpack:"no_snapshot,omitempty"`
 	Quarantined bool `msgpack:"quarantined,omitempty"`
+	Witness     bool `msgpack:"witness,omitempty"`
 
 	Host *HostReport `msgpack:"host,omitempty"`
 	// Settings has the server.Options.SharedSettings that the request lacks. Releases before 0.4.0 omit it.
@@ -54,6 +55,7 @@ type FollowerReport struct {
 	DiskFull bool     `msgpack:"disk_full,omitempty"`
 	Old      bool     `msgpack:"old,omitempty"`    // the member runs release 0.2.0 or earlier, which does not answer a SurveyRequest
 	Behind   uint64   `msgpack:"behind,omitempty"` // the number of the leader's entries that the member has not acknowledged
+	Witness  bool     `msgpack:"witness,omitempty"`
 }
 
 // HostReport holds the facts about a server that do not depend on a group.

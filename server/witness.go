@@ -1,0 +1,240 @@
+package server
+
+import (
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// A witness stores the log and the snapshots, and has no state machine (decision 137). Its replica is never restored, so
+// the parts that wait for a state stay idle. This file has the witness's own work, and witness_rules.go that of the others.
+
+var (
+	errWitnessRead     = fmt.Errorf("%w: %w", ErrBehind, wire.ErrWitness)
+	errWitnessSnapshot = fmt.Errorf("%w: %w", ErrSnapshot, wire.ErrWitness)
+	errWitnessBackup   = fmt.Errorf("%w: %w", ErrBackup, wire.ErrWitness)
+	errWitnessLeads    = fmt.Errorf("%w: this server is a witness, and leads only until a voter that runs the application has "+
+		"its log", ErrNoLeader)
+)
+
+// witness is the part that keeps the log of a witness short, by fetching the leader's snapshots. It does nothing on other
+// servers.
+type witness struct {
+	basePart
+	on bool // this replica is a witness
+
+	// baseBytes is the size of the log up to the snapshot, and wantedBytes up to the entry wanted. Both are measured like
+	// logMark.bytes.
+	baseBytes, wantedBytes int64
+	wanted                 raft.Index // the entry that the requested snapshot must cover; 0 if none is requested
+
+	supporters  map[raft.ServerID]bool // the servers that have reported a release with witnesses
+	earlier     raft.ServerID          // the server that the status lists for its earlier release, or 0
+	askLeaderAt time.Duration          // when to ask the leader for its report again
+}
+
+// load refuses a store that cannot be a witness's.
+func (w *witness) load(stored *raft.State) error {
+	r := w.r
+	if !w.on {
+		return nil
+	}
+	w.supporters = make(map[raft.ServerID]bool)
+	var why string
+	switch founders := r.group.Founders; {
+	case r.isOnlyVoter():
+		why = "it is the only voter; start the application on it"
+	case stored.Birth.IsZero() && len(founders) > 0 && founders[0].ID == r.shared.identity.Server:
+		why = "it is the initial member with the lowest id, whose limits the group adopts; give the witness a higher id"
+	case r.quarantine.refusal != nil:
+		why = "it is quarantined, so its snapshots may be wrong; give it an empty data directory, and replace the member"
+	default:
+		return nil
+	}
+	return fmt.Errorf("server: server %d cannot be a witness: %s", r.shared.identity.Server, why)
+}
+
+// start takes the place of the initial restore. It measures the stored log, and repeats the last compaction, which a crash
+// may have prevented, and which verifies the snapshot.
+func (w *witness) start() {
+	r := w.r
+	r.retention.measureLog()
+	r.addJob(&funcJob{
+		what: "wait for the size of the log", lane: queueSnapshot, smallWrite: true,
+		run: func() error { return nil },
+		then: func(now time.Duration, _ *funcJob) {
+			w.baseBytes = r.retention.sizes.bytesBefore(r.snapshots.newestIndex + 1)
+			r.retention.compactAsWitness(now)
+		},
+	})
+}
+
+// turn answers the requests that need no state, and asks for a snapshot if one is due.
+func (w *witness) turn(now time.Duration) {
+	if !w.on {
+		return
+	}
+	r := w.r
+	r.reads.answerCommitted()
+	r.snapshots.refuseNextCalls(wire.ErrWitness)
+	// The witness's snapshot may have come from the server whose state an operator has discarded.
+	trustedFrom := r.quarantine.findings.ReplayFrom
+	if uint64(trustedFrom) > r.quarantine.trustedFrom.Load() {
+		r.quarantine.distrustSnapshotsBefore(trustedFrom)
+	}
+	required := r.snapshots.takeRequest()
+	if required {
+		r.retention.compactAsWitness(now) // On a full disk, the next snapshot needs this space.
+	}
+	// Wait until the log outgrows the snapshot too, so that a large state is not copied more often than it can change.
+	isLong := r.retention.sizes.totalBytes-w.baseBytes > max(r.group.SnapshotLogBytes, r.snapshots.bytes)
+	isDue := required || isLong || r.snapshots.newestIndex < trustedFrom
+	if index := max(r.commit, trustedFrom); isDue && index > r.snapshots.newestIndex {
+		w.requestSnapshot(index)
+	}
+}
+
+// requestSnapshot asks the leader for a snapshot that covers an entry, unless a request is open.
+func (w *witness) requestSnapshot(index raft.Index) {
+	if w.wanted == 0 {
+		w.wanted, w.wantedBytes = index, w.r.retention.sizes.totalBytes
+		w.r.node.WantSnapshot(index)
+	}
+}
+
+// finishInstall runs when the pointer to a fetched snapshot is durable.
+func (w *witness) finishInstall(now time.Duration, index raft.Index) {
+	r := w.r
+	w.baseBytes = max(w.baseBytes, r.retention.sizes.bytesBefore(index+1))
+	if w.wanted != 0 && w.wanted <= index {
+		w.wanted, w.baseBytes = 0, max(w.baseBytes, w.wantedBytes)
+		r.node.WantSnapshot(0)
+	}
+	r.setProblem(w.snapshotProblemName(), nil)
+	r.retention.compactAsWitness(now)
+}
+
+// replaceSnapshot fetches another snapshot, because the given one is damaged or has no file.
+func (w *witness) replaceSnapshot(unusable raft.SnapshotMeta) {
+	if r := w.r; w.on && unusable.Same(r.snapshots.pointer) {
+		r.setProblem(w.snapshotProblemName(), errors.New("this witness has no usable snapshot, and is fetching one from the leader; "+
+			"until then it cannot help a server that is far behind"))
+		w.requestSnapshot(unusable.Index)
+	}
+}
+
+func (w *witness) snapshotProblemName() string {
+	return fmt.Sprintf("witness snapshot %d", w.r.group.ID)
+}
+
+// compactAsWitness verifies the snapshot that the log points to, and then deletes the entries and the snapshots that it has
+// made unnecessary.
+func (l *logRetention) compactAsWitness(now time.Duration) {
+	r := l.r
+	pointer, alive := r.snapshots.pointer, r.memberTimeout()
+	if pointer.IsZero() {
+		return
+	}
+	l.addCompactJob(&compactJob{
+		compactLimit: min(l.compactionLimit(now, alive, pointer.Index), pointer.Index), only: pointer,
+		oldestKept: max(l.fallback, l.compacted), offered: r.node.Offered(now, alive),
+	})
+}
+
+// takeRequest reports whether another part has requested a snapshot, and forgets that. Only a witness calls it.
+func (s *snapshotter) takeRequest() bool {
+	wanted := s.wanted
+	s.wanted, s.required = false, false
+	return wanted
+}
+
+// readRefusal returns the error for a read that needs a state. A client is redirected, whatever its consistency, because
+// it may know no other server.
+func (w *witness) readRefusal(q *query) error {
+	if q.inProcess {
+		return errWitnessRead
+	}
+	return w.r.notLeaderError()
+}
+
+// answerCommitted completes the confirmed reads of a witness, which are all barriers for the membership.
+func (p *pendingReads) answerCommitted() {
+	kept := p.confirmed[:0]
+	for _, b := range p.confirmed {
+		if b.index > p.r.commit {
+			kept = append(kept, b)
+			continue
+		}
+		p.r.addUnappliedBytes(-b.bytes)
+		p.recycleQueries(p.answerBarriers(b.queries))
+	}
+	clear(p.confirmed[len(kept):])
+	p.confirmed = kept
+}
+
+// admitMessage reports whether the Node may see a message. An earlier release would take a witness for a full member. So
+// a witness becomes a voter only under a leader, or with initial members, that have reported a later release.
+func (w *witness) admitMessage(now time.Duration, m *raft.Message) bool {
+	if !w.on {
+		return true
+	}
+	r, self := w.r, w.r.shared.identity
+	if m.Type == raft.MessageHeartbeatRequest && now >= w.askLeaderAt { // The report also names the application.
+		w.askLeaderAt = now + r.timeoutMax()
+		r.sendNotice(senderOf(m), topicProgramRequest, nil)
+	}
+	var needed []raft.Member
+	switch {
+	case r.membership.IsVoter(self.Server, self.Store):
+	case !m.Birth.IsZero():
+		needed = r.group.Founders
+	case m.Type == raft.MessageHeartbeatRequest, m.Type == raft.MessageAppendRequest, m.Type == raft.MessageSnapshotOffer:
+		needed = []raft.Member{senderOf(m)}
+	}
+	admitted := true
+	for _, peer := range needed {
+		if peer.ID != self.Server && !w.supporters[peer.ID] {
+			admitted = false
+			r.sendNotice(peer, topicProgramRequest, nil)
+		}
+	}
+	return admitted
+}
+
+// noteReport records the release of a report's sender, and the application of the leader.
+func (w *witness) noteReport(m *raft.Message, report *programReport) {
+	if !w.on {
+		return
+	}
+	r := w.r
+	w.supporters[m.From] = report.Witnesses
+	switch {
+	case !report.Witnesses:
+		problem := fmt.Errorf("server %d is a witness, but %s", r.shared.identity.Server, earlierReleaseReason(m.From))
+		w.listEarlierRelease(m.From, problem)
+		r.sendNotice(senderOf(m), topicStopped, problem.Error()) // If the sender is adding this server, it aborts the change.
+	case w.earlier != 0 && (m.From == w.earlier || m.From == r.leader): // The leader lists any other such member.
+		w.listEarlierRelease(0, nil)
+	}
+	if report.Application != nil && m.From == r.leader {
+		r.identity.followApplication(*report.Application)
+	}
+}
+
+func (w *witness) listEarlierRelease(id raft.ServerID, problem error) {
+	w.earlier = id
+	if w.r.setProblem(fmt.Sprintf("witness release %d", w.r.group.ID), problem) {
+		w.r.emitEvent(Event{Kind: EventProblem, Server: id, Err: problem})
+	}
+}
+
+// addStatus must be the last of all parts, because it replaces what the others report about the state machine.
+func (w *witness) addStatus(st *GroupStatus) {
+	if w.on {
+		st.Witness, st.Applied, st.Upgrade = true, w.r.commit, UpgradeStatus{}
+		st.Applications, st.ApplicationRecorded = nil, false
+	}
+}

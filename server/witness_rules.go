@@ -1,0 +1,207 @@
+package server
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// These are the rules for a group that has a witness: it keeps a full voter, it is the cluster's only group, and no
+// member runs an earlier release (decision 137).
+
+const (
+	noFullVoterReason = "no voter would be known to run the application, and a witness executes nothing; first add or start a voter that runs it"
+	oneGroupReason    = "a cluster with a witness can have only one group, and no shards"
+)
+
+func earlierReleaseReason(id raft.ServerID) string {
+	return fmt.Sprintf("server %d runs oarlock 0.4.0 or earlier, which cannot work with a witness; upgrade it", id)
+}
+
+// acceptsRequests reports whether this replica is a leader that serves clients and operators.
+func (r *replica) acceptsRequests() bool { return r.role == raft.RoleLeader && !r.witness.on }
+
+// witnessMark reports whether a member is a witness, and whether that is known. A member's own recent message counts more
+// than its saved mark, which may be from before its last start.
+func (r *replica) witnessMark(m raft.Member) (isWitness, known bool) {
+	if r.isSelf(m) || r.group.ID != raft.DefaultGroup {
+		return r.witness.on, true
+	}
+	p := r.identity.find(m.ID, m.Store)
+	claimed := p != nil && p.claimed
+	if !claimed || r.now-p.heardAt > r.timeoutMax() {
+		if mark, known := r.shared.profiles.Mark(m); known {
+			return mark == wire.MarkWitness, true
+		}
+	}
+	return claimed && p.witness, claimed
+}
+
+func (r *replica) isWitness(m raft.Member) bool {
+	isWitness, _ := r.witnessMark(m)
+	return isWitness
+}
+
+// isFull reports whether a member is known to run the application.
+func (r *replica) isFull(m raft.Member) bool {
+	isWitness, known := r.witnessMark(m)
+	return known && !isWitness
+}
+
+func (r *replica) hasWitness(m raft.Membership) bool {
+	return r.group.ID == raft.DefaultGroup && slices.ContainsFunc(m.Members(), r.isWitness)
+}
+
+// withoutWitnesses returns the part of a membership that has a state.
+func (r *replica) withoutWitnesses(m raft.Membership) raft.Membership {
+	if !r.hasWitness(m) {
+		return m
+	}
+	m = m.Clone()
+	for _, list := range []*[]raft.Member{&m.Voters, &m.Outgoing, &m.Learners, &m.WantedVoters, &m.WantedLearners} {
+		*list = slices.DeleteFunc(*list, r.isWitness)
+	}
+	return m
+}
+
+// witnessRules is the part with which a leader enforces the rules.
+type witnessRules struct {
+	basePart
+	checkAt time.Duration
+	listed  bool // the status lists a broken rule
+}
+
+// turn lists a rule that is broken although no change was refused: a learner needs no catch-up, and a member can be
+// downgraded. It needs no timer, because a group with a witness never goes quiet.
+func (w *witnessRules) turn(now time.Duration) {
+	r := w.r
+	if now < w.checkAt || !w.listed && !r.acceptsRequests() {
+		return
+	}
+	w.checkAt = now + r.timeoutMax()
+	var problem error
+	if r.acceptsRequests() && r.hasWitness(r.membership) {
+		if why := cmp.Or(w.groupsObstacle(), w.releaseObstacle(r.membership.Members())); why != "" {
+			problem = fmt.Errorf("group %d has a witness, but %s", r.group.ID, why)
+		}
+	}
+	if problem == nil && !w.listed {
+		return
+	}
+	w.listed = problem != nil
+	if r.setProblem(fmt.Sprintf("witness rules %d", r.group.ID), problem) {
+		r.emitEvent(Event{Kind: EventProblem, Err: problem})
+	}
+}
+
+// groupsObstacle returns oneGroupReason if the cluster has a catalog, or this server has several groups.
+func (w *witnessRules) groupsObstacle() string {
+	r := w.r
+	mark := r.upgrades.newestRules().Catalog
+	if mark.Cluster == r.shared.identity.Cluster && !mark.IsZero() || r.shared.logBudget.several.Load() {
+		return oneGroupReason
+	}
+	return ""
+}
+
+// releaseObstacle names one of the members that has reported an earlier release, or returns "".
+func (w *witnessRules) releaseObstacle(members []raft.Member) string {
+	for _, m := range members {
+		if p := w.r.upgrades.findProgram(m.ID, m.Store); p != nil && (p.old || p.report != nil && !p.report.Witnesses) {
+			return earlierReleaseReason(m.ID)
+		}
+	}
+	return ""
+}
+
+// conflict returns why a server must not become a voter of the wanted membership, or "". A full server is judged only by
+// its own release, so that a broken rule never prevents the replacement of a lost disk.
+func (w *witnessRules) conflict(joining raft.Member, wanted raft.Membership) string {
+	r := w.r
+	switch {
+	case !r.hasWitness(wanted):
+		return ""
+	case !slices.ContainsFunc(wanted.Voters, r.isFull):
+		return noFullVoterReason
+	case r.isWitness(joining):
+		return cmp.Or(w.groupsObstacle(), w.releaseObstacle(wanted.Members()))
+	}
+	return w.releaseObstacle([]raft.Member{joining})
+}
+
+// refusal checks a change before it starts. The leader does not know a new server yet, so checkNewVoter checks it again.
+func (w *witnessRules) refusal(change raft.MembershipChange) error {
+	r := w.r
+	wanted, err := r.membership.After(change.Changes)
+	if err != nil || !r.acceptsRequests() || !r.hasWitness(r.membership) && !r.hasWitness(wanted) {
+		return nil //nolint:nilerr // The Node answers the request.
+	}
+	if !slices.ContainsFunc(wanted.Voters, r.isFull) {
+		return fmt.Errorf("%w: %s", ErrChangeImpossible, noFullVoterReason)
+	}
+	for _, v := range wanted.Voters {
+		if why := w.conflict(v, wanted); why != "" && !r.membership.IsVoter(v.ID, v.Store) {
+			return fmt.Errorf("%w: %s", ErrChangeImpossible, why)
+		}
+	}
+	return nil
+}
+
+// checkNewVoter runs at each response of a server that is catching up. It returns why the change must be aborted, or
+// whether the server must wait until the release of a member is known.
+func (w *witnessRules) checkNewVoter(now time.Duration, p *peerProgram) (why string, wait bool) {
+	r, joining := w.r, raft.Member{ID: p.id, Store: p.store}
+	wanted := raft.Membership{Voters: r.membership.WantedVoters, Learners: r.membership.WantedLearners}
+	if why := w.conflict(joining, wanted); why != "" || !r.hasWitness(wanted) {
+		return why, false
+	}
+	checked := []raft.Member{joining}
+	if r.isWitness(joining) { // Leave out the other new servers: each is checked when it responds.
+		checked = slices.DeleteFunc(slices.Concat(r.membership.Voters, r.membership.Learners), func(m raft.Member) bool {
+			_, stays := wanted.Find(m.ID, m.Store)
+			return !stays
+		})
+	}
+	k := slices.IndexFunc(checked, w.hasUnknownRelease)
+	if k >= 0 && now-max(p.firstAt, r.upgrades.leader.electedAt) >= r.memberTimeout() {
+		return fmt.Sprintf("a witness needs this release of oarlock on every member, and server %d has not reported its release; "+
+			"start it, or remove it", checked[k].ID), false
+	}
+	return "", k >= 0
+}
+
+// hasUnknownRelease reports whether a member may run an earlier release. Such a release announces no marks.
+func (w *witnessRules) hasUnknownRelease(m raft.Member) bool {
+	r := w.r
+	_, marked := r.shared.profiles.Mark(m)
+	p := r.upgrades.findProgram(m.ID, m.Store)
+	return !r.isSelf(m) && !marked && (p == nil || p.report == nil)
+}
+
+// checkNoWitness returns an error if opening a group would give a cluster with a witness a second one. A group that is
+// already stored may always be opened.
+func (s *Server) checkNoWitness(id raft.GroupID) error {
+	first := s.group(raft.DefaultGroup)
+	if first == nil || id == raft.DefaultGroup || !s.shared.profiles.Any() || s.unopened.has(id) {
+		return nil
+	}
+	for _, m := range first.replica.committedMembers() {
+		if mark, _ := s.shared.profiles.Mark(m); mark == MarkWitness {
+			return fmt.Errorf("server %d is a witness, but %s; start the application on it, or remove it", m.ID, oneGroupReason)
+		}
+	}
+	return nil
+}
+
+// checkWitnessMayOpen returns an error if this server is a witness, and would have another group than the default one.
+func (s *Server) checkWitnessMayOpen(id raft.GroupID) error {
+	isOther := func(id raft.GroupID) bool { return id != raft.DefaultGroup }
+	if s.options.Witness && (isOther(id) || slices.ContainsFunc(s.unopenedGroups(), isOther)) {
+		return fmt.Errorf("server: open group %d: this server is a witness, but %s", id, oneGroupReason)
+	}
+	return nil
+}
