@@ -130,7 +130,8 @@ func (n *Node) Feed(ctx context.Context, from uint64, o feed.Options) iter.Seq2[
 // safe to retry. If the state machine returns NotYet, Query waits until it has an answer (see docs/waiting.md).
 //
 // If this node's state machine is behind, Query waits for it; the query is never forwarded to another server. The error matches
-// ErrBehind if the machine is stuck or quarantined, or if the disk is full. Client().Query sends the query to the leader instead.
+// ErrBehind if the machine is stuck or quarantined, if the disk is full, or if this node is a witness. Client().Query sends
+// the query to the leader instead.
 func (n *Node) Query(ctx context.Context, query []byte, consistency ...Consistency) ([]byte, error) {
 	return n.node.Query(ctx, query, consistency...)
 }

@@ -12,8 +12,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Options configures a node. Machine, ID and Dir are always required. Run also requires Cluster. Create and Join require
-// Cluster and Address. Start reads those two from the data directory.
+// Options configures a node. ID and Dir are always required, and Machine unless Witness is set. Run also requires
+// Cluster. Create and Join require Cluster and Address. Start reads those two from the data directory.
 type Options struct {
 	Cluster string       // unique cluster name (or the id from a cluster file), the same on all servers
 	ID      ServerID     // this server's id; never reuse it for a different server
@@ -51,6 +51,11 @@ type Options struct {
 	// InitialBackup is a backup file, or the directory of an archive, from which Run begins a new cluster. Set it on all
 	// servers, with a new Cluster name; only the server with the lowest id reads it. It is ignored once the cluster exists.
 	InitialBackup string `json:",omitempty" msgpack:",omitempty"`
+
+	// Witness makes this server vote and store the log, but execute nothing: Machine and Kinds are ignored. Its Query fails,
+	// and it never does the work of WhileLeader; the other calls work. A start without this option makes the server a full
+	// member. The cluster must have only one group. See docs/two-sites.md.
+	Witness bool `json:",omitempty" msgpack:",omitempty"`
 
 	// Kinds names the state machines that this server can run as shards. See Node.CreateShards.
 	Kinds map[string]Kind `json:"-" msgpack:"-"`
@@ -97,7 +102,7 @@ func (o Options) forLaunch() launch.Options {
 		Name: o.Name, Tags: o.Tags, Listener: o.Listener, Dial: o.Dial, NoBootstrap: o.NoBootstrap, InitialBackup: o.InitialBackup,
 		Node: node.Options{
 			Machine: o.Machine, Logger: cmp.Or(o.Logger, slog.Default()), DefaultGroupOnly: o.DefaultGroupOnly, OpenGroups: o.groupOpener(),
-			Kinds: markingModels(o.Kinds),
+			Kinds: markingModels(o.Kinds), Witness: o.Witness,
 		},
 	}
 }

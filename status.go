@@ -13,7 +13,7 @@ import (
 // Status is one node's view of the cluster. It can be encoded as JSON.
 type Status struct {
 	ID       ServerID            `json:"id"`
-	Role     string              `json:"role"`   // leader, follower, candidate, learner, removed, waiting, repairing or stopped
+	Role     string              `json:"role"`   // leader, follower, candidate, learner, witness, removed, waiting, repairing or stopped
 	Leader   ServerID            `json:"leader"` // 0 if no leader is known
 	Term     uint64              `json:"term"`
 	Commit   uint64              `json:"commit"`   // last entry known to be committed
@@ -75,6 +75,8 @@ func roleName(id ServerID, g server.GroupStatus) string {
 		return "stopped"
 	case g.Removed:
 		return "removed"
+	case g.Witness:
+		return "witness"
 	case g.Role == raft.RoleLeader:
 		return "leader"
 	case g.Role != raft.RoleFollower:

@@ -228,7 +228,9 @@ func (s metricSink) collectGroup(g *server.GroupStatus) {
 	}
 	s.send(inboxDropped, float64(g.Lost), id)
 	s.collectQueues(groupQueues, g.Inbox, g.Uncommitted, g.Unapplied, id)
-	s.collectApplication(g, id)
+	if !g.Witness {
+		s.collectApplication(g, id)
+	}
 	if g.Role == raft.RoleLeader {
 		s.collectFollowers(g, id)
 	}

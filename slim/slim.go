@@ -98,7 +98,7 @@ func (o Options) open() (*node.Server, error) {
 
 func (o Options) forNode(spec *node.Spec) node.Options {
 	return node.Options{
-		Machine: o.Server.Group.StateMachine, Kinds: o.Kinds, Logger: o.Server.Logger,
+		Machine: o.Server.Group.StateMachine, Kinds: o.Kinds, Logger: o.Server.Logger, Witness: o.Server.Witness,
 		Tune: func(options *server.Options) {
 			options.Logger, options.TraceLogger = o.Server.Logger, o.Server.TraceLogger
 			if o.Server.AdmitGroup != nil {

@@ -100,6 +100,25 @@ func TestListedSpareBecomesALearner(t *testing.T) {
 	require.Equal(t, server.MarkSpare, spare.Server().Profiles(raft.DefaultGroup)[2].Mark)
 }
 
+func TestWitnessNeedsNoStateMachine(t *testing.T) {
+	cluster, ctx := testcluster.New[*Node](t), testcluster.Context(t)
+	for _, m := range cluster.Members(2) {
+		listener, err := net.Listen("tcp", m.Address)
+		require.NoError(t, err)
+		o := server.Options{Group: server.GroupOptions{ID: raft.DefaultGroup}, Witness: m.ID == 2}
+		if !o.Witness {
+			o.Group.StateMachine = kv.New()
+		}
+		options := RunOptions{Cluster: testCluster, ID: m.ID, Options: Options{Dir: cluster.Dir(m.ID), Listener: listener, Server: o}}
+		cluster.Add(m.ID)(Run(ctx, options, cluster.Members(2)...))
+	}
+	witness := cluster.Nodes[2]
+	require.NoError(t, witness.WaitReady(ctx))
+	_, err := witness.Client().Propose(ctx, kv.Put([]byte("oar"), []byte("lock")))
+	require.NoError(t, err)
+	require.True(t, witness.Server().Status().Groups[0].Witness)
+}
+
 func TestDirectoryWithoutAStoreIsRefusedAndTheListenerClosed(t *testing.T) {
 	listener := testcluster.Listen(t)
 	_, err := Open(Options{Dir: t.TempDir(), Listener: listener})

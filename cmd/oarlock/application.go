@@ -89,10 +89,11 @@ func refuseOtherApplication(ctx context.Context, conf *config.Config, c *client.
 
 // confirmedApplication returns the name of the cluster's application, or "" for a server that is too old to report it. known is
 // false if neither the server's store nor a leader has confirmed the name: the server might be running the wrong program.
+// A witness reports no name.
 func confirmedApplication(status client.Status) (name string, known bool) {
 	g, ok := inspect.FindGroup(status, raft.DefaultGroup)
 	if !ok || len(g.Applications) == 0 {
-		return "", ok
+		return "", ok && !g.Witness
 	}
 	if !g.ApplicationRecorded && g.Leader == 0 {
 		return "", false
@@ -128,6 +129,8 @@ func (g *adminCall) refuseIncompatible(status client.Status) error {
 		return fmt.Errorf("server %d has a different history than server %d, because it was created or restored separately "+
 			"under the same cluster id; nothing was changed. Back up its data if you need it, stop it, move its data directory "+
 			"away, run `oarlock join %s %d`, start it, and repeat the command", status.Server, current.ID, g.conf.Path(), status.Server)
+	case added.Witness:
+		return node.RefuseWitness(g.ctx, g.client, status.Server)
 	case !appname.Match(added.Applications, leader.Applications):
 		theirs, own := added.Applications[0], leader.Applications[0]
 		return fmt.Errorf("server %d runs %s, but the cluster runs %s; nothing was changed: %s",

@@ -47,9 +47,12 @@ func (g *adminCall) printReady(ready []inspect.ReadyMember) error {
 		return printJSON(ready)
 	}
 	for _, m := range ready {
-		if len(m.Groups) > 0 {
+		switch {
+		case len(m.Groups) > 0:
 			fmt.Fprintf(stdout, "server %d is ready: in %s\n", m.ID, describeGroups(m.Groups))
-		} else {
+		case m.Witness:
+			fmt.Fprintf(stdout, "server %d is ready: witness, entry %d received\n", m.ID, m.Applied)
+		default:
 			fmt.Fprintf(stdout, "server %d is ready: %s, entry %d executed\n", m.ID, m.Role, m.Applied)
 		}
 	}

@@ -24,12 +24,14 @@ import (
 const leaveOutInitAdvice = "nothing was changed; leave out --init to start the server on the existing store"
 
 func newNode() *cobra.Command {
-	var format bool
+	var format, witness bool
 	c := withConfigArg(&cobra.Command{
 		Use:   "node [CONFIG] ID",
 		Short: "Run one server of the key-value store",
 		Long: "Runs server ID of the key-value store until SIGINT or SIGTERM. To replicate your own state machine, run\n" +
 			"your application on every server instead of this command.\n\n" + listHelp + "\n\n" +
+			"With --witness, the server votes and stores the log, but executes nothing, so it fits a cluster of any\n" +
+			"application. Pass the flag at every start. See docs/two-sites.md.\n\n" +
 			"If CONFIG has a [pod] table, pass the ID 0: the server takes its id from the name of the pod.\n\n" +
 			"On SIGHUP, the server immediately checks whether its TLS files have been renewed. The signal is\n" +
 			"optional: the server also detects renewed files by itself.\n\n" +
@@ -55,10 +57,11 @@ func newNode() *cobra.Command {
 		ctx, stop := signalContext(c.Context())
 		defer stop()
 		members := []config.Member{m}
-		return service.Serve(conf, members, func() error { return runMembers(ctx, conf, members) })
+		return service.Serve(conf, members, func() error { return runMembers(ctx, conf, members, witness) })
 	})
 	c.Flags().BoolVar(&format, "init", false, "format the data directory first; fails if it already contains a store")
-	return withListFlags(c)
+	c.Flags().BoolVar(&witness, "witness", false, "vote and store the log, but run no application")
+	return withListFlags(c, &witness)
 }
 
 func newCluster() *cobra.Command {
@@ -86,7 +89,7 @@ func newCluster() *cobra.Command {
 		}
 		ctx, stop := signalContext(c.Context())
 		defer stop()
-		return service.Serve(conf, conf.Members[:n], func() error { return runMembers(ctx, conf, conf.Members[:n]) })
+		return service.Serve(conf, conf.Members[:n], func() error { return runMembers(ctx, conf, conf.Members[:n], false) })
 	})
 	c.Flags().BoolVar(&format, "init", false, "format the data directories first; fails if any already contains a store")
 	return c
@@ -123,11 +126,12 @@ type process struct {
 	conf    *config.Config
 	members []config.Member
 	file    string // SIGHUP reloads the log levels from this configuration file
+	witness bool
 	open    func(config.Member, node.Options) (*node.Node, error)
 }
 
 // runMembers runs members of a configuration file from their existing stores.
-func runMembers(ctx context.Context, conf *config.Config, members []config.Member) error {
+func runMembers(ctx context.Context, conf *config.Config, members []config.Member, witness bool) error {
 	open := func(m config.Member, o node.Options) (*node.Node, error) {
 		n, err := launch.Open(conf, m.ID, o)
 		if errors.Is(err, persistentlog.ErrNotFormatted) {
@@ -135,15 +139,16 @@ func runMembers(ctx context.Context, conf *config.Config, members []config.Membe
 		}
 		return n, err
 	}
-	return process{conf: conf, members: members, file: conf.Path(), open: open}.run(ctx)
+	return process{conf: conf, members: members, file: conf.Path(), witness: witness, open: open}.run(ctx)
 }
 
-// start starts one server of the key-value store.
-func (p process) start(ctx context.Context, m config.Member, logger *slog.Logger) (*node.Node, error) {
-	conf := p.conf
-	o, err := storeOptions(conf, m, logger)
-	if err != nil {
-		return nil, err
+// start starts one server of the key-value store, or a witness.
+func (p process) start(ctx context.Context, m config.Member, logger *slog.Logger) (_ *node.Node, err error) {
+	conf, o := p.conf, node.Options{Witness: p.witness}
+	if !p.witness {
+		if o, err = storeOptions(conf, m, logger); err != nil {
+			return nil, err
+		}
 	}
 	o.Logger, o.Context = logger, ctx
 	o.Started = func(s *server.Server) {

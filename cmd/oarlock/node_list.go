@@ -37,7 +37,7 @@ type listFlags struct {
 }
 
 // withListFlags lets a command start a server from a list of members instead of a configuration file.
-func withListFlags(c *cobra.Command) *cobra.Command {
+func withListFlags(c *cobra.Command, witness *bool) *cobra.Command {
 	l := &listFlags{flags: pflag.NewFlagSet("list", pflag.ContinueOnError)}
 	f, o := l.flags, &l.options
 	f.StringVar(&l.members, "members", "", "all servers, this one included, as ID@HOST:PORT,…; replaces CONFIG")
@@ -53,7 +53,7 @@ func withListFlags(c *cobra.Command) *cobra.Command {
 	fromFile := c.RunE
 	c.RunE = func(c *cobra.Command, given []string) error {
 		if f.Changed("members") {
-			return l.run(c, given)
+			return l.run(c, given, *witness)
 		}
 		var stray error
 		f.VisitAll(func(flag *pflag.Flag) {
@@ -104,7 +104,7 @@ func (l *listFlags) parse(c *cobra.Command, given []string) ([]raft.Member, erro
 }
 
 // run runs the server until a signal arrives or it stops by itself.
-func (l *listFlags) run(c *cobra.Command, given []string) error {
+func (l *listFlags) run(c *cobra.Command, given []string, witness bool) error {
 	survivePipeErrors()
 	members, err := l.parse(c, given)
 	if err != nil {
@@ -125,7 +125,7 @@ func (l *listFlags) run(c *cobra.Command, given []string) error {
 	ctx, stop := signalContext(c.Context())
 	defer stop()
 	dir := datadir.Dir(o.Dir)
-	p := process{conf: conf, members: []config.Member{m}, file: dir.ClusterFile()}
+	p := process{conf: conf, members: []config.Member{m}, file: dir.ClusterFile(), witness: witness}
 	p.open = func(_ config.Member, options node.Options) (*node.Node, error) {
 		o.Node = options
 		o.Node.Started = func(s *server.Server) {

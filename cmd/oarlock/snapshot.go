@@ -22,7 +22,7 @@ func newSnapshot() *cobra.Command {
 		Use: "snapshot [CONFIG] [ID...]", Short: "Take a snapshot now",
 		Long: "Makes the servers take a snapshot of each of their groups now. This is useful before a planned restart,\n" +
 			"because it shortens the log replay. If no ID is given, every server in CONFIG takes snapshots. A server\n" +
-			"does nothing if its latest snapshot is already up to date. No leader is needed.\n\n" +
+			"does nothing if its latest snapshot is already up to date. No leader is needed. A witness takes none.\n\n" +
 			"A server with snapshots on demand deletes the file again after ten minutes, unless it has no leader.",
 	}, func(c *cobra.Command, path string, rest []string) error {
 		if err := checkDurationFlags(c); err != nil {

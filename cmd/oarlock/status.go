@@ -37,7 +37,7 @@ func newStatus() *cobra.Command {
 			"elected.\n\n" +
 			"The exit status is 1 if any of these is true: a group or a shard has no leader; two servers report\n" +
 			"themselves as leader of a group; a server runs on a store that the others do not recognize; no server has\n" +
-			"the state.\n\n" + statusJSONHelp + shardsJSONHelp + zonesJSONHelp,
+			"the state; a witness leads.\n\n" + statusJSONHelp + shardsJSONHelp + zonesJSONHelp,
 	}, func(c *cobra.Command, path string, _ []string) error {
 		if err := checkDurationFlags(c); err != nil {
 			return err

@@ -17,7 +17,7 @@ import (
 const statusJSONHelp = "--json prints an object with the list \"servers\". Each server has:\n\n" +
 	"  id, address   the server's id and client address, from CONFIG\n" +
 	"  name, tags    what the server has announced, also if it is down; absent if there is nothing\n" +
-	"  mark          \"spare\" for a spare, also if it is down; absent if the server has no mark\n" +
+	"  mark          \"spare\" or \"witness\", also if the server is down; absent if the server has no mark\n" +
 	"  error         why the server does not answer; empty if it does\n" +
 	"  store         the id of the store that the server runs on\n" +
 	"  stopping      true: the server is shutting down\n" +
@@ -37,6 +37,7 @@ const statusJSONHelp = "--json prints an object with the list \"servers\". Each 
 	"  notes         the messages in the NOTE column, as human-readable text\n" +
 	"  upgrade       finalized, can_finalize, held, version and blockers, as in `oarlock upgrade status --json`\n" +
 	"  quarantined   true: the server's state differs from the majority's; otherwise absent\n" +
+	"  witness       true: the server executes nothing, and applied equals commit; otherwise absent\n" +
 	"  backed_up     the last entry of the newest reported backup; absent if there is none\n" +
 	"  raised_timeout\n" +
 	"                the maximum election timeout in nanoseconds, if slow disks or links have raised it\n" +

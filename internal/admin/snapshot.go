@@ -58,8 +58,8 @@ var errNotHosted = errors.New("no snapshot was taken, because the server does no
 // SnapshotServers makes the servers at the given addresses take a snapshot of the chosen group, or else of all their
 // groups. The results are sorted by server, and are valid even after an error.
 //
-// Unless the user has named the servers, they stand for the whole cluster. Those that do not host the chosen group are
-// then skipped, and missed lists the other servers of a cluster with shards.
+// Unless the user has named the servers, they stand for the whole cluster. Witnesses, and those that do not host the
+// chosen group, are then skipped, and missed lists the other servers of a cluster with shards.
 func (a *Admin) SnapshotServers(ctx context.Context, servers map[raft.ServerID]string, named bool) (results []ServerSnapshots, missed []raft.ServerID, err error) {
 	results = make([]ServerSnapshots, len(servers))
 	var running sync.WaitGroup
@@ -69,8 +69,8 @@ func (a *Admin) SnapshotServers(ctx context.Context, servers map[raft.ServerID]s
 	running.Wait()
 	hosted := slices.ContainsFunc(results, func(r ServerSnapshots) bool { return !errors.Is(r.err, errNotHosted) })
 	for _, r := range results {
-		skipped := errors.Is(r.err, errNotHosted) && a.ChosenGroup() != 0 && hosted && !named
-		if r.err != nil && !skipped {
+		skipped := errors.Is(r.err, errNotHosted) && a.ChosenGroup() != 0 && hosted || errors.Is(r.err, wire.ErrWitness)
+		if r.err != nil && (named || !skipped) {
 			err = errors.Join(err, fmt.Errorf("server %d: %w", r.Server, r.err))
 		}
 		for _, m := range r.catalogMembers {
@@ -111,6 +111,9 @@ func (a *Admin) snapshotServer(ctx context.Context, id raft.ServerID, address st
 	switch {
 	case answer.Err != nil:
 		r.err = fmt.Errorf("%s: %w", address, answer.Err)
+		return r
+	case answer.Replica().Witness:
+		r.err = wire.ErrWitness
 		return r
 	case len(status.UnopenedGroups) > 0:
 		r.err = fmt.Errorf("no snapshot was taken of groups %v, because the application has not opened them", status.UnopenedGroups)

@@ -81,6 +81,9 @@ func Create(o Options, members ...raft.Member) (*node.Node, error) {
 	if err != nil {
 		return nil, err
 	}
+	if err := cmp.Or(node.CheckWitness(spec, o.Node), node.RefuseFirstWitness(spec, o.Node)); err != nil {
+		return nil, err
+	}
 	if err := node.RefuseRunningCluster(context.Background(), spec, nil); errors.Is(err, node.ErrClusterExists) {
 		return nil, fmt.Errorf("oarlock: %w; mount this server's disk, or, if the disk is lost, call Join with Options.ReplaceDisk", err)
 	} else if err != nil {
@@ -102,6 +105,9 @@ func Create(o Options, members ...raft.Member) (*node.Node, error) {
 
 // Restore creates the first server of a new cluster from a backup file, and starts it.
 func Restore(o Options, file string) (*node.Node, error) {
+	if o.Node.Witness {
+		return nil, errors.New("oarlock: a witness cannot restore a backup; restore it on a server that runs the application")
+	}
 	o.pinDir()
 	if err := o.validate(true); err != nil {
 		return nil, err
@@ -200,6 +206,9 @@ func (o Options) formatForJoin(ctx context.Context, addresses []string) (*config
 	}
 	spec, err := o.spec(alone)
 	if err != nil {
+		return nil, err
+	}
+	if err := node.CheckWitness(spec, o.Node); err != nil {
 		return nil, err
 	}
 	others, err := node.FetchMembers(ctx, spec, addresses, o.ReplaceDisk)

@@ -91,7 +91,7 @@ func (o Options) validate(creates bool) error {
 	switch {
 	case creates && o.inPod():
 		return errors.New("oarlock: a pod cannot create or restore a cluster in code; call Start, and see docs/kubernetes.md")
-	case o.Node.Machine == nil:
+	case o.Node.Machine == nil && !o.Node.Witness:
 		return missing("Machine")
 	case o.ID == 0:
 		return missing("ID")

@@ -39,7 +39,7 @@ func (n *Node) Query(ctx context.Context, query []byte, consistency ...raft.Cons
 		switch {
 		case err == nil && (len(consistency) == 0 || consistency[0].Level == raft.Linearizable):
 			run.markCaughtUp()
-		case errors.Is(err, wire.ErrStalled), errors.Is(err, wire.ErrQuarantined): // waiting does not help
+		case errors.Is(err, wire.ErrStalled), errors.Is(err, wire.ErrQuarantined), errors.Is(err, wire.ErrWitness): // waiting does not help
 			final = fmt.Errorf("%w; Node.Client().Query asks the leader", err)
 			return nil
 		case (errors.Is(err, wire.ErrClosed) || errors.Is(err, wire.ErrFenced)) && n.replacing(run):
@@ -92,7 +92,7 @@ func (r *serverRun) confirmCatchUp() {
 	for delay := retryDelayMin; ; delay = min(2*delay, retryDelayMax) {
 		// Treat a quarantined server as caught up, although it refuses barriers. Its application must keep running, because
 		// the group needs its vote.
-		if err := r.Barrier(context.Background(), raft.DefaultGroup); err == nil || errors.Is(err, wire.ErrQuarantined) {
+		if err := health.Barrier(context.Background(), r.Server, raft.DefaultGroup); err == nil || errors.Is(err, wire.ErrQuarantined) {
 			break
 		}
 		select {

@@ -54,10 +54,10 @@ func (n *Node) signalChanges(ctx context.Context, run *serverRun, changes chan<-
 	}
 }
 
-// leaderTerm returns the term in which this node leads the default group, or 0 if it is not the leader.
+// leaderTerm returns the term in which this node leads the default group, or 0 if it is not the leader or is a witness.
 func (n *Node) leaderTerm() raft.Term {
 	status, ok := n.Server().GroupStatus(raft.DefaultGroup)
-	if !ok || status.Role != raft.RoleLeader || status.Fenced != nil || status.Removed {
+	if !ok || status.Role != raft.RoleLeader || status.Fenced != nil || status.Removed || status.Witness {
 		return 0
 	}
 	return status.Term

@@ -61,7 +61,7 @@ func (n *Node) openFromList(ctx context.Context) (*serverRun, error) {
 		return nil, err
 	}
 	if empty && len(s.Members) == 1 { // Nobody else has to answer, so the caller learns the outcome at once.
-		err := s.createStore(ctx)
+		err := s.createStore(ctx, n.options)
 		if _, empty = errors.AsType[*waitError](err); err != nil && !empty {
 			return nil, err
 		}
@@ -109,7 +109,7 @@ func (n *Node) settle() error {
 		run := n.current.Load()
 		var err error
 		if run.waiting.Load() {
-			if err = n.spec.createStore(n.closing); err == nil {
+			if err = n.spec.createStore(n.closing, n.options); err == nil {
 				err = n.switchServer(run, n.openStored)
 			}
 		} else if unfinished, failed := n.hasUnfinishedBootstrap(run); !unfinished {

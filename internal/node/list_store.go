@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -130,7 +131,7 @@ func (s *Spec) listedVoters() (ids []raft.ServerID) {
 }
 
 // createStore makes one attempt to create the member's store. The error is a *waitError if a later attempt may succeed.
-func (s *Spec) createStore(ctx context.Context) error {
+func (s *Spec) createStore(ctx context.Context, o Options) error {
 	answers, err := s.surveyList(ctx)
 	if err != nil {
 		return err
@@ -138,7 +139,7 @@ func (s *Spec) createStore(ctx context.Context) error {
 	if answers.showCluster() {
 		return s.createJoiningStore(ctx, answers)
 	}
-	if err := s.requireAllEmpty(answers); err != nil {
+	if err := cmp.Or(s.requireAllEmpty(answers), RefuseFirstWitness(s, o)); err != nil {
 		return err
 	}
 	// Every record of a bootstrap names a store of this server that is gone. A new store must not become part of it.

@@ -224,7 +224,12 @@ func (n *Node) requestAddition(ctx context.Context, self raft.Member, replaceDis
 		change.Kind = raft.ChangeReplace
 	}
 	local, _ := n.Server().GroupStatus(raft.DefaultGroup)
-	if err := RefuseOtherVersion(ctx, n.client, self.ID, local.Upgrade); err != nil {
+	if n.options.Witness {
+		err = RefuseWitness(ctx, n.client, self.ID)
+	} else {
+		err = RefuseOtherVersion(ctx, n.client, self.ID, local.Upgrade)
+	}
+	if err != nil {
 		return err
 	}
 	err = n.joinGroups(ctx, change)

@@ -358,6 +358,30 @@ func TestServerThatHasLostDataDoesNotStandInForADamagedOne(t *testing.T) {
 	require.NoDirExists(t, string(r.dir(3).Damaged()))
 }
 
+// restartAsWitness restarts a server as a witness, and waits until it is ready.
+func (r *repairCluster) restartAsWitness(id raft.ServerID) {
+	r.t.Helper()
+	r.Stop(id)
+	require.NoError(r.t, r.Add(id)(launch.Open(r.c, id, node.Options{Witness: true})).WaitReady(testcluster.Context(r.t), 0))
+}
+
+func TestWitnessRepairsItselfButNeverStandsInAlone(t *testing.T) {
+	slowtest.Mark(t)
+	t.Parallel()
+	r := newRepairCluster(t)
+	r.restartAsWitness(3)
+	damaged := r.Nodes[3].Server()
+	r.Nodes[3].InjectDamage(persistentlog.ErrDamaged)
+	testcluster.Wait(t, "the repair", func() bool { return r.Nodes[3].Server() != damaged })
+	require.DirExists(t, string(r.dir(3).Damaged()))
+	require.True(t, r.Nodes[3].Server().Status().Groups[0].Witness)
+	testcluster.Wait(t, "a full server and the witness suffice", r.Nodes[1].CanBeSpared)
+
+	r.restartAsWitness(2)
+	testcluster.Wait(t, "the second witness can be spared", r.Nodes[2].CanBeSpared)
+	require.False(t, r.Nodes[1].CanBeSpared())
+}
+
 func TestTwoDamagedServersAreNotSparedTogether(t *testing.T) {
 	t.Parallel()
 	r := newRepairCluster(t)

@@ -26,6 +26,8 @@ import (
 // Options holds the parts of a member that the program supplies.
 type Options struct {
 	Machine statemachine.StateMachine
+	// Witness makes the server store the log and execute nothing. The state machines and the kinds are then ignored.
+	Witness bool
 	Logger  *slog.Logger // receives diagnostic messages; nil discards them
 	// Profile replaces the name and the tags in the Spec. It may be nil.
 	Profile *server.Profile
@@ -121,6 +123,7 @@ const (
 // OpenServer opens the member's store and listeners, and starts its server. With LogSpec.Repair, a damaged store is
 // replaced first; ctx can cancel the wait for the leader's permission. If OpenServer fails, nothing stays open.
 func OpenServer(ctx context.Context, spec *Spec, o Options) (_ *Server, err error) {
+	o = o.forRole()
 	if o.Logger == nil {
 		o.Logger = discardLogger
 	}
@@ -186,7 +189,7 @@ func OpenServer(ctx context.Context, spec *Spec, o Options) (_ *Server, err erro
 // serverOptions returns the server's options without its log, snapshots and transport.
 func (s *Spec) serverOptions(o Options, logger *slog.Logger) (server.Options, error) {
 	options := s.Server
-	options.Group.StateMachine = o.Machine
+	options.Group.StateMachine, options.Witness = o.Machine, o.Witness
 	if o.Profile != nil {
 		options.Profile = *o.Profile
 	}

@@ -41,6 +41,9 @@ func (s *Server) canBeSpared(ctx context.Context, groups []server.GroupStatus) b
 			others = slices.DeleteFunc(others, func(id raft.ServerID) bool {
 				return !slices.ContainsFunc(probe()[own.Group], func(o standIn) bool { return o.server == id && o.next > own.Commit })
 			})
+			if !slices.ContainsFunc(probe()[own.Group], func(o standIn) bool { return !o.witness && slices.Contains(others, o.server) }) {
+				return false // Witnesses alone elect no leader.
+			}
 		}
 		if len(others) <= len(m.Voters)/2 {
 			return false
@@ -51,8 +54,9 @@ func (s *Server) canBeSpared(ctx context.Context, groups []server.GroupStatus) b
 
 // standIn is a healthy replica on another server.
 type standIn struct {
-	server raft.ServerID
-	next   raft.Index
+	server  raft.ServerID
+	next    raft.Index
+	witness bool
 }
 
 // findStandIns returns, for each group, the replicas that would help to commit entries while the server self is closed.
@@ -67,7 +71,7 @@ func findStandIns(others []client.Status, self raft.ServerID) map[raft.GroupID][
 		}
 		for _, g := range other.Groups {
 			if g.Born && !g.LostData && !g.Removed && !g.StorageHung && !g.Checks.Quarantined && g.Fenced == "" && g.Refusal == "" && g.NoSnapshot == "" {
-				found[g.Group] = append(found[g.Group], standIn{server: other.Server, next: g.Next})
+				found[g.Group] = append(found[g.Group], standIn{server: other.Server, next: g.Next, witness: g.Witness})
 			}
 		}
 	}

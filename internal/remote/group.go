@@ -172,6 +172,8 @@ func (a *Answer) unfitReason() string {
 		return "was removed from the cluster"
 	case g.LostData:
 		return "has lost data that it had acknowledged"
+	case g.Witness:
+		return "is a witness, which runs no application"
 	case g.NoSnapshot != "":
 		return "has no state yet: " + g.NoSnapshot
 	}

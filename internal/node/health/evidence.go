@@ -143,7 +143,8 @@ func outage(own *wire.ReplicaReport, seen *wire.FollowerReport) string {
 func (m *Member) judgeRunning(own *wire.ReplicaReport, seen *wire.FollowerReport, answered bool) {
 	full := own.DiskFull || seen.DiskFull
 	m.Up, m.stores = true, !full && !seen.Fetching
-	m.serves = !seen.Fetching && !own.NoSnapshot && !own.Quarantined && !own.ApplyHung
+	m.witness = own.Witness || !answered && seen.Witness
+	m.serves = !m.witness && !seen.Fetching && !own.NoSnapshot && !own.Quarantined && !own.ApplyHung
 	switch {
 	case full:
 		m.Defect = "has a full disk, so it stores no new writes"

@@ -220,6 +220,15 @@ func Confirm(ctx context.Context, s *server.Server) error {
 	return removal
 }
 
+// Barrier is like Server.Barrier, but also works on a witness, which only has to receive the committed entries.
+func Barrier(ctx context.Context, s *server.Server, group raft.GroupID) error {
+	err := s.Barrier(ctx, group)
+	if errors.Is(err, wire.ErrWitness) {
+		_, err = s.Members(ctx, group)
+	}
+	return err
+}
+
 var errRemoved = errors.New("this server was removed from the group")
 
 // removalCheckInterval is how often a waiting barrier checks whether its server has been removed.
@@ -235,7 +244,7 @@ func barrierUnlessRemoved(ctx context.Context, s *server.Server, group raft.Grou
 		return errRemoved
 	}
 	result := make(chan error, 1)
-	go func() { result <- s.Barrier(ctx, group) }()
+	go func() { result <- Barrier(ctx, s, group) }()
 	ticker := time.NewTicker(removalCheckInterval)
 	defer ticker.Stop()
 	for {

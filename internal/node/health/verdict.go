@@ -58,10 +58,11 @@ type Member struct {
 	Defect  string  // what is wrong with the member, such as "has stopped"; empty if it is healthy
 	Behind  *uint64 // how many of the leader's entries the member lacks; nil if unknown
 
-	store  raft.StoreID
-	voter  bool
-	stores bool // the member counts towards the majority for a new write
-	serves bool // the member could lead and return results
+	store   raft.StoreID
+	voter   bool
+	stores  bool // the member counts towards the majority for a new write
+	serves  bool // the member could lead and return results
+	witness bool // the member is up as a witness
 }
 
 // Note returns the member's defect as a sentence without a full stop.
@@ -131,6 +132,8 @@ func (g GroupVerdict) describe(whole string) string {
 		return fmt.Sprintf("at least %s up; the state of the rest is unknown, because the leader does not report it", count)
 	case g.Leader == 0:
 		return fmt.Sprintf("%s up; %s is stopped, because it has no leader", count, whole)
+	case g.witnessLeads():
+		return fmt.Sprintf("%s up; %s is stopped until the witness has passed on its log", count, whole)
 	case g.Tolerates < 0:
 		return fmt.Sprintf("%s up; %s is stopped, because too few can store or execute writes", count, whole)
 	case g.Tolerates == 0:
@@ -139,6 +142,11 @@ func (g GroupVerdict) describe(whole string) string {
 		return fmt.Sprintf("%s up; %s survives one%s failure", count, whole, more)
 	}
 	return fmt.Sprintf("%s up; %s survives %d%s failures", count, whole, g.Tolerates, more)
+}
+
+// witnessLeads reports whether the group's leader is a witness, which accepts no request.
+func (g GroupVerdict) witnessLeads() bool {
+	return slices.ContainsFunc(g.Members, func(m Member) bool { return m.witness && m.Role == "leader" })
 }
 
 func judgeGroup(id raft.GroupID, reports []wire.ReplicaReport) GroupVerdict {
@@ -158,7 +166,7 @@ func judgeGroup(id raft.GroupID, reports []wire.ReplicaReport) GroupVerdict {
 		unknown, defect = unknown || m.voter && m.Unknown, defect || m.Defect != ""
 	}
 	g.Voters, g.Up = len(voters), len(up)
-	if e.leader != 0 {
+	if e.leader != 0 && !g.witnessLeads() {
 		g.Tolerates = tolerance(e.membership, g.Members)
 	}
 	othersMayLead := spareVoters(e.membership, having(g.Members, func(m Member) bool { return m.Unknown })) >= 0

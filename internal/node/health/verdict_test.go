@@ -30,6 +30,7 @@ const (
 	fateQuarantined
 	fateApplyHung
 	fateNoSnapshot
+	fateWitness // is healthy, but executes nothing
 	fates
 )
 
@@ -100,7 +101,7 @@ func (w world) hasQuorum(ok func(raft.Member) bool) bool {
 
 // tolerates tries every set of further failures, and returns one less than the size of the smallest that stops writes.
 func (w world) tolerates() int {
-	if w.leader.ID == 0 {
+	if w.leader.ID == 0 || w.fate[w.leader] == fateWitness {
 		return -1
 	}
 	smallest := worldServers
@@ -126,6 +127,7 @@ func (w world) reports(group raft.GroupID, hidden ...raft.ServerID) (reports []w
 			Group: group, Server: m.ID, Store: m.Store, Membership: raft.MembershipAt{Index: 9, Membership: w.membership}, Term: 5,
 			Stopped: f == fateStopped, NotOpen: f == fateNotOpen, LostData: f == fateLostData, StorageHung: f == fateDiskHung,
 			DiskFull: f == fateDiskFull, Quarantined: f == fateQuarantined, ApplyHung: f == fateApplyHung, NoSnapshot: f == fateNoSnapshot,
+			Witness: f == fateWitness,
 		}
 		switch {
 		case f == fateNotOpen:
@@ -143,7 +145,7 @@ func (w world) reports(group raft.GroupID, hidden ...raft.ServerID) (reports []w
 		for _, o := range w.membership.Members() {
 			if of := w.fate[o]; m == w.leader && o != m {
 				r.Followers = append(r.Followers, wire.FollowerReport{
-					Server: uint64(o.ID), Store: o.Store, Silent: !of.responds(), Fetching: of == fateFetching,
+					Server: uint64(o.ID), Store: o.Store, Silent: !of.responds(), Fetching: of == fateFetching, Witness: of == fateWitness,
 				})
 			}
 		}
@@ -167,7 +169,9 @@ func TestVerdictAgreesWithTryingEverySetOfFailures(t *testing.T) {
 		v, want := Judge(reports), w.tolerates()
 		levels[v.Level]++
 		require.Equal(t, want, v.Groups[0].Tolerates, "seed %d: %+v: %s", seed, w, v.Text)
-		healthy := !slices.ContainsFunc(w.membership.Members(), func(m raft.Member) bool { return w.fate[m] != fateHealthy })
+		healthy := want >= 0 && !slices.ContainsFunc(w.membership.Members(), func(m raft.Member) bool {
+			return w.fate[m] != fateHealthy && w.fate[m] != fateWitness
+		})
 		require.Equal(t, healthy, v.Level == LevelOK, "seed %d: %+v: %s", seed, w, v.Text)
 		require.Equal(t, want < 0, v.Level >= LevelUnknown, "seed %d: %+v: %s", seed, w, v.Text)
 		for _, m := range v.Groups[0].Members {
@@ -189,7 +193,7 @@ func TestPartialVerdictIsNeitherGreenNorWrong(t *testing.T) {
 		w := randomWorld(r)
 		var hidden []raft.ServerID
 		for _, m := range w.membership.Members() {
-			if f := w.fate[m]; (f == fateHealthy || f == fateCutOff) && r.IntN(2) == 0 {
+			if f := w.fate[m]; (f == fateHealthy || f == fateCutOff || f == fateWitness && m != w.leader) && r.IntN(2) == 0 {
 				hidden = append(hidden, m.ID)
 			}
 		}
@@ -221,6 +225,7 @@ func TestVerdictTexts(t *testing.T) {
 	learner.membership.Learners = []raft.Member{member(4)}
 	leaderless := with(3, map[raft.ServerID]fate{2: fateStopped, 3: fateDead})
 	leaderless.leader = raft.Member{}
+	witnessLeads := with(3, map[raft.ServerID]fate{1: fateWitness, 3: fateDead})
 	alone := with(3, nil)
 	alone.leader = raft.Member{}
 	for want, reports := range map[string][]wire.ReplicaReport{
@@ -233,7 +238,8 @@ func TestVerdictTexts(t *testing.T) {
 		"degraded: group 2: 2 of 3 servers up; one more failure stops the group": slices.Concat(three.reports(1), oneDead.reports(2)),
 		"degraded: group 2 and 1 more: 2 of 3 servers up; one more failure stops the group": slices.Concat(
 			three.reports(1), oneDead.reports(2), oneDead.reports(3)),
-		"down: 1 of 3 servers up; the cluster is stopped, because it has no leader": leaderless.reports(1),
+		"down: 1 of 3 servers up; the cluster is stopped, because it has no leader":               leaderless.reports(1),
+		"down: 2 of 3 servers up; the cluster is stopped until the witness has passed on its log": witnessLeads.reports(1),
 		"down: 3 of 3 servers up; the cluster is stopped, because too few can store or execute writes": with(3,
 			map[raft.ServerID]fate{2: fateDiskFull, 3: fateDiskFull}).reports(1),
 		"unknown: 1 of 3 servers reachable from here; the cluster is stopped, unless the others have a leader":         alone.reports(1, 2, 3),

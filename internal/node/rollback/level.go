@@ -25,7 +25,7 @@ import (
 // IsBelowLevel2 reports whether the servers that answer show group 1 below level 2. No shard has a higher level than group 1.
 func IsBelowLevel2(ctx context.Context, c *client.Client) (below bool) {
 	for _, answer := range admin.Of(c.Group(raft.DefaultGroup)).Servers().Survey(ctx) {
-		if answer.Err != nil {
+		if answer.Err != nil || answer.Replica().Witness {
 			continue
 		}
 		if answer.Replica().Upgrade.Level >= 2 {

@@ -70,6 +70,10 @@ func (c Cluster) Failure(o Observation, group raft.GroupID) error {
 	groups, leaderless := LeaderlessGroups(o.Listed)
 	onlyDefault := slices.Equal(groups, []raft.GroupID{raft.DefaultGroup}) && o.Shards == nil
 	switch stateless := StatelessGroups(o.All); {
+	case onlyWitnesses(o.All) != nil:
+		return fmt.Errorf("only witnesses of %s answer, and they serve nothing: start a server that runs the application", c.Config.Path())
+	case slices.ContainsFunc(o.All, isLeadingWitness):
+		return fmt.Errorf("the witness of %s leads until another server has its log: writes and linearizable reads are unavailable", c.Config.Path())
 	case len(groups) == 0:
 		return fmt.Errorf("no server of %s that answers has group %d", c.Config.Path(), cmp.Or(group, raft.DefaultGroup))
 	case len(stateless) > 0:

@@ -91,6 +91,7 @@ type ReadyMember struct {
 	ID      raft.ServerID `json:"id"`
 	Role    string        `json:"role"`
 	Applied raft.Index    `json:"applied"`
+	Witness bool          `json:"witness,omitempty"`
 	// Groups lists the groups in which the server is ready, unless only the default group was checked. Role and Applied
 	// describe the first of them.
 	Groups []raft.GroupID `json:"groups,omitempty"`
@@ -279,7 +280,7 @@ func (r Readiness) checkMember(ctx context.Context, at *LeaderReport, m raft.Mem
 			why.permanent = group.Checks.ReplayDiffers != ""
 			return one, why
 		case ReplicaHealth(group).NotReady(at.Group.Commit) == "":
-			return ReadyMember{ID: m.ID, Role: group.Role, Applied: group.Applied}, nil
+			return ReadyMember{ID: m.ID, Role: group.Role, Applied: group.Applied, Witness: group.Witness}, nil
 		case time.Since(began) > max(r.Config.Timing.ElectionTimeoutMax, at.Group.RaisedTimeout) || ctx.Err() != nil:
 			return notReady("is still executing its log", ": it is at entry %d, and the leader has committed entry %d", group.Applied, at.Group.Commit)
 		}

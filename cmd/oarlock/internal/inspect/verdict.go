@@ -13,20 +13,20 @@ import (
 
 // Judge evaluates the health of the groups in the servers' answers. shards is nil if the cluster has no catalog.
 func Judge(answers []Answer, shards *Shards, electionTimeout time.Duration) health.Verdict {
-	v := health.Judge(replicaReports(answers, electionTimeout))
+	v := health.Judge(append(replicaReports(answers, electionTimeout), stoppedBesideWitnesses(answers)...))
 	if len(v.Groups) > 0 && shards != nil {
 		v = v.WithShards(shards.counts)
 	}
 	return v
 }
 
-// StatelessGroups returns the groups in which every replica that has answered waits for a snapshot. Such a group may
-// have a leader.
+// StatelessGroups returns the groups in which every replica that has answered waits for a snapshot, or is a witness.
+// Such a group may have a leader.
 func StatelessGroups(answers []Answer) (groups []raft.GroupID) {
 	hasState := make(map[raft.GroupID]bool)
 	for _, a := range answers {
 		for _, g := range a.Status.Groups {
-			hasState[g.Group] = hasState[g.Group] || g.NoSnapshot == ""
+			hasState[g.Group] = hasState[g.Group] || g.NoSnapshot == "" && !g.Witness
 		}
 	}
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(hasState)), func(id raft.GroupID) bool { return hasState[id] })
@@ -53,11 +53,12 @@ func replicaReport(s client.Status, g client.GroupStatus, electionTimeout time.D
 	r := wire.ReplicaReport{
 		Group: g.Group, Server: s.Server, Store: s.Store, Membership: g.Membership, Term: uint64(g.Term), Leader: uint64(g.Leader),
 		Stopped: g.Fenced != "", LostData: g.LostData, StorageHung: g.StorageHung, DiskFull: g.DiskFull, ApplyHung: g.ApplyHung,
-		NoSnapshot: g.NoSnapshot != "", Quarantined: g.Checks.Quarantined || g.Checks.Replacing,
+		NoSnapshot: g.NoSnapshot != "", Quarantined: g.Checks.Quarantined || g.Checks.Replacing, Witness: g.Witness,
 	}
 	for _, p := range g.Progress {
 		r.Followers = append(r.Followers, wire.FollowerReport{
 			Server: uint64(p.ID), Store: p.Store, Silent: p.Silent >= max(electionTimeout, g.RaisedTimeout), Fetching: p.State == raft.ProgressSnapshot.String(),
+			Witness: s.Profiles[p.ID].Mark == wire.MarkWitness,
 		})
 	}
 	return r
