@@ -141,8 +141,9 @@ def test_nodes_share_their_ports_with_http_and_tell_the_address_of_the_leader(op
 
 
 def test_tags_stay_until_they_are_replaced(options):  # noqa: F811
-    with oarlock.Node(options(1, name="one", tags={"zone": "a"}), 1, Counter()).create():
-        pass
+    with oarlock.Node(options(1, name="one", tags={"zone": "a"}), 1, Counter()).create() as node:
+        node.wait_ready()
+        assert node.status()["zones"] == [{"zone": "a", "servers": [1], "stopped_groups": [1], "stopped_shards": 0}]
     for changes, expected in ({}, ("one", {"zone": "a"})), ({"tags": {}}, ("one", {})), ({"name": "uno"}, ("uno", {})):
         with oarlock.Node(options(1, **changes), 1, Counter()) as node:
             assert node.profile(1)[1:] == expected
