@@ -99,7 +99,7 @@ oar_status oar_check_application(const char *name, const char *version) {
 }
 
 static oar_status check_options(const oar_server_options *o) {
-    if (o->flags & ~(OAR_SERVER_PULL | OAR_SERVER_SHARED_PORT) || o->pull_flags & ~OAR_PULL_ALL || o->reserved != 0)
+    if (o->flags & ~(OAR_SERVER_PULL | OAR_SERVER_SHARED_PORT | OAR_SERVER_WITNESS) || o->pull_flags & ~OAR_PULL_ALL || o->reserved != 0)
         return oar_failed(OAR_ERR_FLAGS, "oar_server_options: unknown bit in flags (%#x) or pull_flags (%#x), or reserved is not 0", o->flags, o->pull_flags);
     OAR_TRY(oar_check_application(o->application, o->application_version));
     OAR_TRY(oar_check_former_names(o->former_names, o->former_name_count));
@@ -114,6 +114,7 @@ static oar_status check_options(const oar_server_options *o) {
 
 oar_status oar_server_copy_options(oar_server_options *o, const oar_server_options *options) {
     OAR_TRY(oar_struct_copy_in(o, sizeof *o, options, "oar_server_options", OAR_SIZE_BEFORE(oar_server_options, program)));
+    if (o->flags & OAR_SERVER_WITNESS && o->machine == NULL) o->flags |= OAR_SERVER_PULL; /* its work queue stays empty */
     return check_options(o);
 }
 

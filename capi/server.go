@@ -105,6 +105,7 @@ func openServer(object *C.struct_oar_server_object, o *C.oar_server_options, mem
 		formerNames: stringsFromC(o.former_names, o.former_name_count), build: uint64(o.build),
 	})
 	s.options = member
+	s.options.Node.Witness = o.flags&C.OAR_SERVER_WITNESS != 0
 	if object.log != nil {
 		if s.log, err = newLogForwarder(object, C.GoString(o.log_levels)); err != nil {
 			return nil, err
@@ -211,7 +212,7 @@ func (s *serverBinding) nodeOptions() node.Options {
 	var events *server.Subscription
 	return node.Options{
 		Machine: s.machine, Logger: slog.New(s.logHandler()), DefaultGroupOnly: s.options.Node.DefaultGroupOnly,
-		OpenGroups: s.groupOpener(), Kinds: s.kinds,
+		OpenGroups: s.groupOpener(), Kinds: s.kinds, Witness: s.options.Node.Witness,
 		Tune: func(o *server.Options) {
 			events = server.NewSubscription(eventBufferSize)
 			o.Subscription = events

@@ -52,6 +52,7 @@ func groupFlags(st *server.GroupStatus) (flags C.uint32_t) {
 		{st.Upgrade.Held, C.OAR_GROUP_HELD},
 		{len(st.Checks.Differences) > 0, C.OAR_GROUP_DIFFERS},
 		{st.Checks.Quarantined, C.OAR_GROUP_QUARANTINED},
+		{st.Witness, C.OAR_GROUP_WITNESS},
 	} {
 		if one.holds {
 			flags |= one.bit

@@ -633,6 +633,10 @@ typedef struct oar_server_options {
 #define OAR_SERVER_PULL 1u /* pull mode: application threads run the state machine; see oar_work_next */
 /* Since ABI 1.4. The application listens on the server's address, and passes connections to oar_server_accept. */
 #define OAR_SERVER_SHARED_PORT 2u
+/* Since ABI 1.6. The server votes and stores the log, but executes nothing (docs/two-sites.md). `machine` may be NULL;
+ * of its callbacks, only `destroy` is called. oar_query and oar_barrier fail with OAR_ERR_BEHIND, so use
+ * oar_server_client. A start without this flag makes the server a full member. */
+#define OAR_SERVER_WITNESS 4u
 
 /* Creates the store for an initial member of a new cluster, in that member's data directory. Call it once for each
  * member. If a store already exists, returns OAR_ERR_FORMATTED and leaves the store unchanged.
@@ -807,6 +811,7 @@ typedef struct oar_group_info {
 #define OAR_GROUP_HELD 128u        /* an operator holds the activation of new versions and schemas */
 #define OAR_GROUP_DIFFERS 256u     /* some replicas of the group differ; oar_server_problems names them */
 #define OAR_GROUP_QUARANTINED 512u /* this replica differs from the majority, and serves no reads */
+#define OAR_GROUP_WITNESS 1024u    /* since ABI 1.6: this server runs with OAR_SERVER_WITNESS */
 
 /* Returns the state of a group on this server, without waiting for disk or network. */
 OAR_API oar_status oar_server_group_info(oar_server *server, uint64_t group, oar_group_info *info);

@@ -11,6 +11,7 @@ static struct member {
     oar_server *server;
     oar_client *client;
     bool pull; /* a worker thread runs the state machine */
+    bool witness;
     pthread_t worker;
 } members[N];
 
@@ -60,6 +61,7 @@ static oar_server *open_with(int i, oar_node_options n, const oar_state_machine 
     machine_init(&members[i].machine);
     if (members[i].pull) o.flags = OAR_SERVER_PULL;
     else o.machine = vtable, o.machine_user_data = &members[i].machine;
+    if (members[i].witness) o.flags |= OAR_SERVER_WITNESS;
     OK(oar_server_open_node(&n, &o, &members[i].server));
     return members[i].server;
 }
@@ -319,6 +321,33 @@ static void one_call_creates_no_cluster_if_that_is_forbidden(void) {
     free_members();
 }
 
+static void witness_executes_nothing_until_it_starts_as_a_full_member(void) {
+    const oar_state_machine *vtables[] = {NULL, &machine_full};
+    long sum = 0;
+    assign_addresses();
+    for (size_t k = 0; k < 2; k++) {
+        oar_member list[N];
+        oar_group_info info;
+        for (int i = 0; i < N; i++) OAR_INIT(&list[i]), list[i].id = (uint64_t)i + 1, list[i].address = members[i].address;
+        members[2].witness = true;
+        OK(oar_server_run(open_with(2, node_options(2), vtables[k]), list, N, 0));
+        attach(2);
+        for (int i = 0; i < 2; i++) run_member(i, node_options(i), 0);
+        CHECK(increment_through(2) == ++sum && read_through(2) == sum);
+        OK(oar_server_wait_ready(members[2].server, WAIT_MAX));
+        OAR_INIT(&info);
+        OK(oar_server_group_info(members[2].server, 0, &info));
+        CHECK(info.flags & OAR_GROUP_WITNESS);
+        FAILS_WITH(oar_query(members[2].server, NULL, NULL, 0, WAIT_MAX, NULL, NULL), OAR_ERR_BEHIND, "witness");
+        CHECK(GET(members[2].machine.sum) == 0);
+        free_members();
+    }
+    members[2].witness = false;
+    run_members();
+    CHECK(GET(members[2].machine.sum) == sum);
+    free_members();
+}
+
 static char silent_address[32];
 
 static void *join_silent_cluster(void *unused) {
@@ -551,6 +580,7 @@ const struct test node_tests[] = {
     TEST(node, one_call_replaces_a_lost_disk_only_on_request),
     TEST(node, one_call_starts_three_servers_from_a_backup),
     TEST(node, one_call_creates_no_cluster_if_that_is_forbidden),
+    TEST(node, witness_executes_nothing_until_it_starts_as_a_full_member),
     TEST(node, join_covers_or_reports_every_group),
     TEST(node, join_ends_at_timeout_or_close),
     TEST(node, backup_creates_a_new_cluster),

@@ -282,7 +282,7 @@ static void check_server_option_fields(void) {
     m.destroy = NULL;
     OAR_INIT(&o);
     o.machine = &m;
-    o.flags = 4;
+    o.flags = 8;
     IS(take_server(&o), OAR_ERR_FLAGS);
     o.flags = 1u << 31;
     IS(take_server(&o), OAR_ERR_FLAGS);

@@ -480,6 +480,17 @@ static void listed_spare_joins_as_a_learner() {
     CHECK(servers[1].client().members(wait_max).at(1).roles == OAR_MEMBER_LEARNER);
 }
 
+static void witness_votes_and_executes_nothing() {
+    const auto one = node_options(1);
+    auto full = oarlock::Server::create(one, words());
+    oarlock::ServerOptions options;
+    options.witness = true;
+    auto witness = oarlock::Server::join(node_options(2), words(), one.address, wait_max, options);
+    CHECK(witness.client().propose("a", wait_max) == "1");
+    CHECK(full.group_info().voters == 2 && (witness.group_info().flags & OAR_GROUP_WITNESS) != 0);
+    CHECK(has(expect_error([&] { witness.barrier(wait_max); }, OAR_ERR_BEHIND).what(), "witness"));
+}
+
 static void work_runs_once_in_each_term() {
     auto server = oarlock::Server::create(node_options(1), words());
     std::vector<std::uint64_t> terms;
@@ -623,6 +634,7 @@ int main(int argc, char **argv) {
         TEST(cluster_grows_and_shrinks),
         TEST(one_call_serves_every_start),
         TEST(listed_spare_joins_as_a_learner),
+        TEST(witness_votes_and_executes_nothing),
         TEST(work_runs_once_in_each_term),
         TEST(rolling_upgrade_migrates_and_renames),
         TEST(durable_machine_migrates_once),

@@ -141,10 +141,11 @@ def serve(
     application: str = "",
     application_version: str = "",
     kinds: Optional[Kinds] = None,
+    witness: bool = False,
 ) -> AbstractAsyncContextManager[Any]:
     """Like ``oarlock.serve``, but the methods are coroutines, as with ``connect``. The class itself still runs on the
     thread of the state machine."""
-    options = {"log": log, "application": application, "application_version": application_version, "kinds": kinds}
+    options = {"log": log, "application": application, "application_version": application_version, "kinds": kinds, "witness": witness}
     if isinstance(config, _client.Client):
         raise TypeError("oarlock.aio.serve needs an oarlock.aio.Node or a configuration, not an oarlock.Node")
     if isinstance(config, Node):

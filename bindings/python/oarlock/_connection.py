@@ -203,7 +203,7 @@ class Connection:
             try:
                 return await self.requests.query(self.client.server, request, deadline.left(), consistency)
             except Error as error:
-                if isinstance(error, TimeoutError) or not error.retryable:
+                if isinstance(error, TimeoutError) or not error.retryable or self.client.server.witness:
                     raise
                 await self.requests.link.sleep(deadline.left(LOCAL_RETRY_SECONDS))
                 if deadline.left() == 0:

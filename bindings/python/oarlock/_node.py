@@ -65,10 +65,11 @@ class Node(Client):
         shared_port: bool = False,
         dial: Optional[Callable[[str], socket.socket]] = None,
         kinds: Optional[Kinds] = None,
+        witness: bool = False,
     ) -> None:
         self.server = Server(
             config, server_id, machine, log=log, application=application, application_version=application_version,
-            former_names=former_names, shared_port=shared_port, dial=dial, kinds=kinds,
+            former_names=former_names, shared_port=shared_port, dial=dial, kinds=kinds, witness=witness,
         )
         self.machine = machine
         self._has_members = isinstance(config, NodeOptions) and config.members is not None

@@ -278,6 +278,7 @@ def serve(
     application: str = "",
     application_version: str = "",
     kinds: Optional[Kinds] = None,
+    witness: bool = False,
 ) -> AbstractContextManager[T]:
     """Runs one cluster member for a ``replicated`` class. The member stops at the end of the ``with`` block::
 
@@ -286,8 +287,8 @@ def serve(
             stock.add("bolt", 3)
 
     You can call methods on any member, not just the leader. Once all members support a new version of a method, they
-    all switch to it at the same log entry. ``log``, ``application``, ``application_version`` and ``kinds`` are passed
-    to ``Node``.
+    all switch to it at the same log entry. ``log``, ``application``, ``application_version``, ``kinds`` and
+    ``witness`` are passed to ``Node``.
 
     ``node_of(stock)`` returns the member's Node. If its server stops after a failure, the other members still execute
     the calls; use the node's ``wait_stopped`` or ``stopped_future`` to learn of the stop.
@@ -299,7 +300,7 @@ def serve(
         with oarlock.serve(Stock, node) as stock:
             stock.add("bolt", 3)
     """
-    options = {"log": log, "application": application, "application_version": application_version, "kinds": kinds}
+    options = {"log": log, "application": application, "application_version": application_version, "kinds": kinds, "witness": witness}
     if isinstance(config, Node):
         node = config
         check_node(kind, node, server_id, options)
@@ -312,8 +313,8 @@ def check_node(kind: type, node: Node, server_id: Optional[int], options: dict[s
     model = get_model(kind)
     if not isinstance(node.machine, Replica) or node.machine.model is not model:
         raise UsageError(f"the state machine of the node must be oarlock.Replica({kind.__name__})")
-    if server_id is not None or options != {"log": "info", "application": "", "application_version": "", "kinds": None}:
-        raise UsageError("pass server_id, log, kinds, application and application_version to the Node, not to serve")
+    if server_id is not None or options != {"log": "info", "application": "", "application_version": "", "kinds": None, "witness": False}:
+        raise UsageError("pass server_id, log, kinds, witness, application and application_version to the Node, not to serve")
 
 
 def node_factory(
@@ -353,6 +354,8 @@ def _serving(model: Model, get_node: Callable[[], Node], timeout: Optional[float
 def report_versions(model: Model, node: Node, timeout: Optional[float]) -> Callable[[], None]:
     """Starts the thread that reports a member's method versions. Returns a function that closes the node and ends the
     thread."""
+    if node.server.witness:  # Its replica stays empty, so it would report forever.
+        return node.close
     connection, ended, server_id = Connection(model, BlockingRequests(node), timeout), Signal(), node.server.server_id
     thread = threading.Thread(
         target=_keep_versions_in_sync, args=(connection, node.machine, server_id, ended),

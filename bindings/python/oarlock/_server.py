@@ -113,6 +113,7 @@ class _ServerCore:
         shared_port: bool,
         dial: Optional[_shared_port.Dial],
         kinds: Optional[Kinds],
+        witness: bool,
     ) -> None:
         machines = Machines(machine, checked_kinds(kinds))
         flags, version = worker_flags(machine), program_fingerprint()
@@ -124,6 +125,8 @@ class _ServerCore:
         options.build = build_hash()
         if shared_port:
             options.flags |= _abi.SERVER_SHARED_PORT
+        if witness:
+            options.flags |= _abi.SERVER_WITNESS
         if dial is not None:
             self._dialer = _shared_port.new_dialer(dial)
             options.dialer = _abi.addressof(self._dialer)
@@ -314,7 +317,13 @@ class Server(AdminCaller):
     ``kinds`` lets the server run shards. It maps each name to a ``Kind``, or to a function that takes a ``ShardInfo`` and
     returns a new state machine. ``machine`` is that of group 1. All state machines share one thread, and all snapshots
     another, so a slow call delays the other shards of this server. See docs/shards.md.
+
+    With ``witness``, the server votes and stores the log, but executes nothing: ``machine`` stays empty, and ``query``
+    and ``barrier`` raise Behind. A start without it makes the server a full member. See docs/two-sites.md.
     """
+
+    witness = False
+    """Whether the server is a witness."""
 
     def __init__(
         self,
@@ -329,6 +338,7 @@ class Server(AdminCaller):
         shared_port: bool = False,
         dial: Optional[Callable[[str], socket.socket]] = None,
         kinds: Optional[Kinds] = None,
+        witness: bool = False,
     ) -> None:
         if isinstance(former_names, str):
             raise TypeError("former_names must be a list of names, not a str")
@@ -339,7 +349,8 @@ class Server(AdminCaller):
             config = as_config(config)
             if config["pod.volume"]:
                 server_id = config.members[0]  # A pod lists its own server first.
-        core = _ServerCore(config, _abi.checked_int(server_id, "server_id"), machine, log, names, former, shared_port, dial, kinds)
+        core = _ServerCore(config, _abi.checked_int(server_id, "server_id"), machine, log, names, former, shared_port, dial, kinds, witness)
+        self.witness = witness
         self._attach(core, server_id)
 
     def _attach(self, core: ServerLifecycle, server_id: int) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import shutil
+import threading
 
 import pytest
 from conftest import TIMEOUT, Counter, free_ports, wait_until
@@ -72,6 +73,36 @@ def test_serve_creates_a_cluster_and_aio_serve_restarts_it(options):
             return [await counter.add() for counter in counters]
 
     assert asyncio.run(restart()) == [4, 5, 6]
+
+
+def test_a_witness_executes_nothing_until_it_starts_as_a_full_member(options):
+    with contextlib.ExitStack() as stack:
+        witness = [stack.enter_context(oarlock.Node(options(i), i, Counter(), witness=i == 3)) for i in (1, 2, 3)][2]
+        assert witness.propose(b"5", TIMEOUT) == b"5"
+        witness.wait_ready(TIMEOUT)
+        with pytest.raises(oarlock.Behind, match="witness"):
+            witness.server.barrier(TIMEOUT)
+        assert witness.machine.value == 0
+    with three_nodes(options) as nodes:
+        nodes[2].wait_ready(TIMEOUT)
+        assert nodes[2].machine.value == 5
+
+
+def test_serve_and_aio_serve_can_be_witnesses(options):
+    kind = oarlock.collections.Counter
+
+    async def add_through_a_witness() -> int:
+        async with oarlock.aio.serve(kind, options(3), 3, timeout=TIMEOUT, witness=True) as counter:
+            assert oarlock.aio.node_of(counter).server.witness
+            return await counter.add()
+
+    with oarlock.serve(kind, options(1), 1, timeout=TIMEOUT), oarlock.serve(kind, options(2), 2, timeout=TIMEOUT):
+        assert asyncio.run(add_through_a_witness()) == 1
+        with oarlock.serve(kind, options(3), 3, timeout=TIMEOUT, witness=True) as counter:
+            assert (counter.add(), counter.value()) == (2, 2)
+            with pytest.raises(oarlock.Behind, match="witness"):
+                oarlock.using(counter, local=True).value()
+            assert "oarlock versions 3" not in [thread.name for thread in threading.enumerate()]
 
 
 def test_options_that_would_be_ignored_are_refused(options, tmp_path):

@@ -433,6 +433,7 @@ struct ServerOptions {
     std::shared_ptr<SharedPort> shared_port{};        /* if set, the application listens on the server's address */
     Dial dial{};                                      /* if set, makes the connections to other servers */
     std::map<std::string, Kind> kinds{};              /* the state machines that the server can run as shards */
+    bool witness = false;                             /* store the log, and execute nothing; see OAR_SERVER_WITNESS */
 };
 
 /* Describes one server without a configuration file. See oar_node_options for the fields; an empty string means not
@@ -652,6 +653,7 @@ class Server : public Calls<Server, oar_propose_indexed, oar_query, oar_propose_
         dialer.destroy = [](void *with) noexcept { delete static_cast<Dial *>(with); };
         if (*dial != nullptr) o.dialer = &dialer, o.dialer_user_data = dial.get();
         if (options.shared_port != nullptr) o.flags |= OAR_SERVER_SHARED_PORT;
+        if (options.witness) o.flags |= OAR_SERVER_WITNESS;
         check(open_handle(o));
         (void)host.release(); /* the server now owns host, log and dial */
         if (o.log != nullptr) (void)log.release();
