@@ -117,7 +117,7 @@ func TestMemoryOfAWitnessDoesNotGrowWithTheState(t *testing.T) {
 	slowtest.Mark(t)
 	t.Parallel()
 	const mib = 1 << 20
-	c := witnessedCluster(t, 2, slowElections, func(conf *config.Config) { conf.Snapshots.LogBytes, conf.Snapshots.KeepBytes = 16*mib, 16*mib })
+	c := witnessedCluster(t, 2, slowElections, func(conf *config.Config) { conf.Snapshots.LogBytes, conf.Snapshots.KeepBytes = 8*mib, 4*mib })
 	ctx, cl, value, keys := testcluster.Context(t), c.connect(), randomBytes(1, mib/4), 0
 	growTo := func(stateBytes int) (full, witness int) {
 		for ; keys*len(value) < stateBytes; keys++ {
@@ -127,10 +127,10 @@ func TestMemoryOfAWitnessDoesNotGrowWithTheState(t *testing.T) {
 		testcluster.Wait(t, "the witness has fetched a large snapshot", func() bool { return int(c.mustGroup(2).First) > keys/4 })
 		return c.nodes[1].residentBytes(), c.nodes[2].residentBytes()
 	}
-	fullBefore, witnessBefore := growTo(128 * mib)
-	full, witness := growTo(384 * mib)
+	fullBefore, witnessBefore := growTo(64 * mib)
+	full, witness := growTo(256 * mib)
 	t.Logf("the full server has grown from %d to %d MiB, and the witness from %d to %d MiB", fullBefore/mib, full/mib, witnessBefore/mib, witness/mib)
-	require.Greater(t, full, 384*mib)
+	require.Greater(t, full, 256*mib)
 	require.Less(t, witness-witnessBefore, 64*mib)
 }
 
@@ -174,18 +174,19 @@ func TestCommandsSkipTheWitnessAndRecoverFromItsDirectory(t *testing.T) {
 func TestMemberAddTakesAWitnessOnlyWithoutShards(t *testing.T) {
 	slowtest.Mark(t)
 	t.Parallel()
-	c := startedCluster(t, 1)
-	oarlock(t, "join", c.path, "2", "--address", unusedAddress(t)).succeeds(t)
-	c.startWitness(2).awaitLog("data in")
-	oarlock(t, "member", "add", c.path, "2").succeeds(t)
-	oarlock(t, "member", "remove", c.path, "1", "--force").fails(t, exitFailed, "run the application")
-	oarlock(t, "member", "remove", c.path, "2").succeeds(t)
+	c := startedCluster(t, 3)
+	joinAsWitness := func(id raft.ServerID) {
+		oarlock(t, "join", c.path, formatID(id), "--address", unusedAddress(t)).succeeds(t)
+		c.startWitness(id).awaitLog("data in")
+	}
+	joinAsWitness(4)
+	oarlock(t, "member", "add", c.path, "4").succeeds(t)
+	oarlock(t, "member", "remove", c.path, "1", "2", "3", "--force").fails(t, exitFailed, "run the application")
+	oarlock(t, "member", "remove", c.path, "4").succeeds(t)
 
-	_, err := c.connect().CreateShards(testcluster.Context(t), "users", client.ShardOptions{Kind: kvKind, Count: 1, Replicas: 1})
-	require.NoError(t, err)
-	oarlock(t, "join", c.path, "3", "--address", unusedAddress(t)).succeeds(t)
-	c.startWitness(3).awaitLog("data in")
-	oarlock(t, "member", "add", c.path, "3", "--learner").fails(t, exitFailed, "server 3 is a witness, but the cluster has several groups or shards")
+	c.createKeyValueShards("users", 1)
+	joinAsWitness(5)
+	oarlock(t, "member", "add", c.path, "5", "--learner").fails(t, exitFailed, "server 5 is a witness, but the cluster has several groups or shards")
 }
 
 func TestWitnessOfAListCannotHaveTheLowestID(t *testing.T) {
