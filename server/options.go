@@ -34,7 +34,7 @@ type Options struct {
 	// default of 0, no server is replaced.
 	ReplaceAfter time.Duration
 	// ShardsFollowVoters keeps the majority of each shard in the zone that has the majority of the default group's voters, if
-	// there are exactly two zones. It takes effect once a majority of those voters have it.
+	// there are exactly two zones. It takes effect once a majority of those voters have it. See docs/two-sites.md.
 	ShardsFollowVoters bool
 
 	// Witness makes this server store the log and the snapshots of the default group, and execute nothing. It votes like any

@@ -34,7 +34,7 @@ func TestCommandsOfTheOperatorPagesPrintWhatThePagesShow(t *testing.T) {
 	slowtest.Mark(t)
 	t.Parallel()
 	port := testPorts(t, 12)
-	for _, name := range []string{"operations", "starting", "membership", "lost-disk", "backup", "archive", "recovery", "tls", "scripting", "logging"} {
+	for _, name := range []string{"operations", "starting", "membership", "lost-disk", "backup", "archive", "recovery", "tls", "scripting", "logging", "two-sites"} {
 		t.Run(name, func(t *testing.T) {
 			page := readPage(t, name, port)
 			blocks := shellBlock.FindAllStringSubmatch(page, -1)
