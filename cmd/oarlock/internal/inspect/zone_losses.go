@@ -36,4 +36,4 @@ func (o Observation) ZoneLosses() []client.ZoneLoss {
 }
 
 // FollowsVoters reports whether the planner keeps the majority of each shard in one zone.
-func (s *Shards) FollowsVoters() bool { return s.state.MainZone() != "" }
+func (v *Shards) FollowsVoters() bool { return v.state.MainZone() != "" }
