@@ -110,8 +110,10 @@ func (w *world) embed(s *server) (status int) {
 		return 0
 	}
 	if err == nil {
-		s.node = node
-		w.service.callThrough(s)
+		if !s.isWitness() {
+			s.node = node
+			w.service.callThrough(s)
+		}
 		select {
 		case <-ctx.Done():
 		case <-node.Done():
@@ -138,6 +140,7 @@ func (w *world) setApplication(s *server, o *oarlock.Options) {
 	levels, err := config.LevelsFromEnvironment()
 	w.own(err)
 	o.Machine, o.Logger = machine(), slog.New(levels.Handler(slog.NewTextHandler(virtual.Output{}, &slog.HandlerOptions{Level: slog.LevelDebug})))
+	o.Witness = s.isWitness()
 	o.Kinds = map[string]oarlock.Kind{w.kind(): {New: func(oarlock.GroupInfo) (oarlock.StateMachine, error) {
 		if s.refusesShards {
 			return nil, errors.New("too many open files")

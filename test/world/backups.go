@@ -126,11 +126,11 @@ func (w *world) until(at moment) string { return "--until=" + w.Time(at).Format(
 const accuracy = time.Second
 
 // historyOf takes a backup with --history, verifies it, and returns its file. The backup comes from server s, unless the
-// cluster has shards.
+// cluster has shards, or s is a witness.
 func (w *world) historyOf(s *server) (file string) {
 	file, began := w.newBackupFile(), w.Elapsed()
 	args := []string{"backup", w.cluster.file, file, "--history"}
-	if !hasShards(w.shape) {
+	if !hasShards(w.shape) && !s.isWitness() {
 		args = append(args, "--server", s.String())
 	}
 	w.must(args...)

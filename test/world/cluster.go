@@ -32,6 +32,7 @@ type cluster struct {
 	founders  []oarlock.ServerID
 	lastID    oarlock.ServerID
 	spareID   oarlock.ServerID // the server that is marked as a spare, or 0
+	witnessID oarlock.ServerID // the server that starts as a witness, or 0
 	hostNames bool
 	began     moment // when the client workload started on this cluster
 	history   string // the history in which it acknowledges writes
@@ -123,6 +124,9 @@ func (w *world) newCluster(size int) *cluster {
 		c.founders = append(c.founders, c.lastID+1)
 		w.list(c, nil).way = c.way
 	}
+	if allowsWitness(w.shape) && size > 1 && w.oneIn(3) {
+		c.witnessID = c.lastID
+	}
 	if c.way == fromList && size > 1 && w.oneIn(4) {
 		c.spareID = c.lastID + 1
 		w.list(c, nil).way = c.way
@@ -159,7 +163,9 @@ func (w *world) list(c *cluster, m *virtual.Machine) *server {
 	c.lastID++
 	s := &server{id: c.lastID, cluster: c, machine: m, file: c.file, way: fromFile, release: w.upgrade.release()}
 	s.zone = string(rune('a' + (s.id-1)%3))
-	if s.id > 3 {
+	if w.twoZones {
+		s.zone = pick(w, "a", "b")
+	} else if s.id > 3 {
 		s.zone = pick(w, "a", "a", "b", "c")
 	}
 	c.servers = append(c.servers, s)
@@ -219,6 +225,7 @@ func (w *world) sharedSettings(c *cluster) string {
 		}
 	}
 	put(true, "[cluster]\nid = %q", c.id)
+	put(w.followVoters, "shards_follow_voters = true")
 	put(w.hostNames && !w.tls, "insecure = true")
 	put(true, "[metrics]\nlisten = \"0.0.0.0:%d\"\n[timing]", metricsPort)
 	put(w.slowTiming, "election_timeout_min = \"1s\"\nelection_timeout_max = \"2s\"\nheartbeat_interval = \"300ms\"")

@@ -342,7 +342,8 @@ func (w *world) damage(path string) {
 // unmountStates restarts one or all servers without their key-value database, as if its volume were not mounted.
 func (w *world) unmountStates() {
 	w.checkHealthAfter(func() {
-		some := pick(w, w.cluster.servers, []*server{pick(w, w.cluster.servers...)})
+		full := fullServers(w.cluster.servers)
+		some := pick(w, full, []*server{pick(w, full...)})
 		w.stop(some...)
 		for _, s := range some {
 			w.own(os.Rename(filepath.Join(s.dir(), "kv-state"), filepath.Join(s.machine.Dir, "unmounted")))
@@ -380,19 +381,16 @@ func (w *world) restartEach(servers []*server, change func(*server)) {
 // doChores runs routine admin commands, sometimes with an outdated configuration file. They must not change the
 // application's state.
 func (w *world) doChores() {
-	file, s := w.cluster.file, pick(w, w.voters()...)
+	file, s := w.cluster.file, pick(w, fullServers(w.voters())...)
 	switch w.random.IntN(6) {
 	case 0:
 		w.perform("snapshot", file)
 	case 1:
 		w.perform("leader", "step-down", file)
 	case 2:
-		if w.attempt("leader", "transfer", file, s.String()) != nil {
-			w.returnVotes()
-			w.must("leader", "transfer", file, s.String())
-		}
+		w.transferTo(s)
 	case 3:
-		if len(w.voters()) > 1 {
+		if len(fullServers(w.voters())) > 1 {
 			w.perform(w.member("demote", s)...)
 			w.perform(w.member("promote", s)...)
 		}
@@ -403,6 +401,14 @@ func (w *world) doChores() {
 	default:
 		w.injectFault()
 		w.checkHealth()
+	}
+}
+
+func (w *world) transferTo(s *server) {
+	args := []string{"leader", "transfer", w.cluster.file, s.String()}
+	if w.attempt(args...) != nil {
+		w.returnVotes()
+		w.must(args...)
 	}
 }
 

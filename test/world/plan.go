@@ -15,6 +15,7 @@ type shape struct {
 	servers, groups, shards int // initial counts; groups includes group 1
 	way                     way
 	zones, tls              bool
+	twoZones, followVoters  bool
 	model                   bool // the application is a Model, not the key-value store
 	edit                    edit
 	startsAtLevel1          bool
@@ -68,6 +69,8 @@ var moves = []move{
 	{"join-from", 1, nil, (*world).joinFromServer},
 	{"lost-disk", 2, nil, (*world).loseDisk},
 	{"dead-server", 6, func(s shape) bool { return s.way != asPod }, (*world).loseServer},
+	{"witness", 10, allowsWitness, (*world).relyOnWitness},
+	{"full-member", 2, allowsWitness, (*world).promoteWitness},
 	{"missing-disks", 4, startsItself, (*world).forgetDisks},
 	{"other-list", 2, hasList, (*world).changeList},
 	{"new-cluster", 4, startsItself, (*world).beginAnew},
@@ -89,7 +92,8 @@ var moves = []move{
 	{"move-shards", 3, hasShards, (*world).moveShards},
 	{"deleted-set", 1, hasShards, (*world).deleteSetByMistake},
 	{"lost-shard", 2, hasShards, (*world).recoverShards},
-	{"lost-zone", 2, func(s shape) bool { return s.zones && hasShards(s) }, (*world).loseZone},
+	{"lost-zone", 2, func(s shape) bool { return s.zones && !s.twoZones && hasShards(s) }, (*world).loseZone},
+	{"zone-status", 3, func(s shape) bool { return s.zones }, (*world).tryZoneLoss},
 	{"unfit-server", 2, func(s shape) bool { return s.model && hasShards(s) }, (*world).addUnfitServers},
 	{"upgrade", 5, hasModel, (*world).advanceUpgrade},
 	{"level", 3, func(s shape) bool { return s.startsAtLevel1 }, (*world).raiseLevel},
@@ -109,6 +113,7 @@ var conditions = map[string]func(shape) bool{
 	"list":         hasList,
 	"pods":         func(s shape) bool { return s.way == asPod },
 	"replacing":    func(s shape) bool { return s.replaceAfter > 0 },
+	"following":    func(s shape) bool { return s.followVoters && hasShards(s) },
 	"slow-lookups": func(s shape) bool { return s.lookupTime > time.Second },
 }
 
@@ -186,6 +191,8 @@ func newShape(random *rand.Rand) shape {
 	if s.groups == 1 && !hasShards(s) && oneIn(4) { // Pods join only one group.
 		s.way = asPod
 	}
+	s.twoZones = s.zones && oneIn(2)
+	s.followVoters = s.twoZones && !oneIn(3)
 	s.replaceAfter = oneOf(random, 0, 0, time.Second, 40*time.Second) // A second counts as five election timeouts.
 	for len(s.faults) == 0 {
 		s.faults = slices.DeleteFunc(slices.Clone(faults), func(fault) bool { return oneIn(2) })
@@ -221,6 +228,8 @@ func (s shape) String() string {
 		{s.onDisk, "keys on disk"},
 		{s.startsAtLevel1, "level 1"},
 		{s.zones, "zones"},
+		{s.twoZones, "only two of them"},
+		{s.followVoters, "shards that follow the voters"},
 		{s.tls, "TLS"},
 		{s.pebbleLog, "the Pebble log"},
 		{s.autoRepair, "log.repair"},

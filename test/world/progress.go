@@ -158,7 +158,7 @@ func (w *world) saturate() {
 	w.dropBallast(group, 1)
 	w.must("member", "wait", w.cluster.file)
 	checkLeaders()
-	for _, s := range w.cluster.servers {
+	for _, s := range fullServers(w.cluster.servers) { // A witness also fetches snapshots.
 		w.requireEconomy(s, w.received(s).since(before[s]).payload(headerBytes[s]), count*bytes)
 	}
 }
@@ -190,7 +190,7 @@ func (w *world) catchUp() {
 	}
 	defer w.disturbArchive()()
 	leader := w.leader()
-	follower := pick(w, without(w.cluster.servers, leader)...)
+	follower := pick(w, without(fullServers(w.cluster.servers), leader)...)
 	w.stop(follower)
 	w.requireServed(w.service.writer, "the service")
 	slotBytes := w.loadBytes() / (ballastSlots - 1)

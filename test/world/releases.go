@@ -107,7 +107,7 @@ func (w *world) readExtras(c *cluster) (e extras) {
 func (w *world) resolveDivergence() {
 	w.growTo(3)
 	w.checkHealth()
-	file, odd := w.cluster.file, pick(w, w.voters()...)
+	file, odd := w.cluster.file, pick(w, fullServers(w.voters())...)
 	w.service.suspend()
 	odd.flawedWord = wordNumber(w.words + 1)
 	w.require(w.service.writer.writeOnce(0, w.calmMax()), ruleProgress, "the service cannot write")
@@ -125,7 +125,7 @@ func (w *world) resolveDivergence() {
 	released := w.Elapsed()
 	w.must("state", "release", file, odd.String(), "--confirm", w.cluster.id.String())
 	w.must("leader", "transfer", file, odd.String())
-	for _, s := range without(w.cluster.servers, odd) {
+	for _, s := range without(fullServers(w.cluster.servers), odd) {
 		if _, err := w.try("state", "replace", file, s.String(), "--force"); err != nil && !strings.Contains(err.Error(), "still quarantined") {
 			w.must("state", "replace", file, s.String(), "--force")
 		}

@@ -17,9 +17,9 @@ import (
 
 func (s *server) isSpare() bool { return s.id == s.cluster.spareID }
 
-// regulars returns the servers other than the spare.
+// regulars returns the servers other than the spare and the witness.
 func (c *cluster) regulars() []*server {
-	return slices.DeleteFunc(slices.Clone(c.servers), (*server).isSpare)
+	return slices.DeleteFunc(fullServers(c.servers), (*server).isSpare)
 }
 
 func (c *cluster) hasSpare() bool { return slices.ContainsFunc(c.servers, (*server).isSpare) }
@@ -144,7 +144,10 @@ func (w *world) stopWhileNothingMayMove(dead *server, before layout) {
 func (w *world) isReplaced(dead *server, l layout) error {
 	c := w.cluster
 	for i, voters := range l.voters {
-		if slices.Contains(voters, dead.id) && c.hasSpare() && !slices.Contains(voters, c.spareID) {
+		if dead.isWitness() && !slices.Contains(voters, dead.id) {
+			w.fail(rulePolicy, "a dead witness loses its vote", voters)
+		}
+		if slices.Contains(voters, dead.id) && !dead.isWitness() && c.hasSpare() && !slices.Contains(voters, c.spareID) {
 			return fmt.Errorf("the voters of group %d are %v", i+1, voters)
 		}
 	}

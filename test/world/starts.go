@@ -62,16 +62,17 @@ func (w *world) serve(s *server) (status int) {
 		// All processes share the environment, but no other goroutine runs until this one has read its file.
 		w.own(os.Setenv("OARLOCK_NAME", s.machine.Name))
 	}
-	if w.model || w.groups > 1 {
+	if (w.model || w.groups > 1) && !(s.isWitness() && w.oneIn(2)) { // A witness needs only the command.
 		return w.embed(s)
 	}
+	args := []string{"node", s.file, s.String()}
 	switch s.way {
 	case fromList:
-		return w.command(w.listArguments(s))
+		args = w.listArguments(s)
 	case asPod:
-		return w.command([]string{"node", s.podFile(), "0"})
+		args = []string{"node", s.podFile(), "0"}
 	}
-	return w.command([]string{"node", s.file, s.String()})
+	return w.command(append(args, fmt.Sprint("--witness=", s.isWitness())))
 }
 
 // startNode starts the node of a program, whose own options adjust sets.
