@@ -361,6 +361,8 @@ func ledgerOf(m statemachine.StateMachine) *ledger {
 		return &m.ledger
 	case *namedLedger:
 		return &m.ledger
+	case *slowRestoreLedger:
+		return &m.ledger
 	case *hashedLedger:
 		return &m.ledger
 	}

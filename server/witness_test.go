@@ -5,14 +5,19 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/internal/appname"
+	"github.com/oarlock/oarlock/internal/slowtest"
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -55,6 +60,19 @@ func (e earlierRelease) Send(messages []raft.Message) {
 		}
 	}
 	e.Transport.Send(messages)
+}
+
+// unclaimed is a transport whose responses lack the claim, like those that TCP queues before its connection is up.
+type unclaimed struct{ transport.Transport }
+
+func (u unclaimed) Send(messages []raft.Message) {
+	messages = slices.Clone(messages)
+	for i, m := range messages {
+		if m.Type == raft.MessageAppendResponse {
+			messages[i].Application = ""
+		}
+	}
+	u.Transport.Send(messages)
 }
 
 // witnessCluster is a cluster in which the servers from id 3 on start as witnesses, unless the test says otherwise.
@@ -164,6 +182,87 @@ func TestWitnessPassesOnWritesThatNoOtherServerHas(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestWitnessThatCrashesWhileItCompactsStillHasEveryWrite(t *testing.T) {
+	slowtest.Mark(t)
+	for name, kind := range map[string]func(*cluster){"in memory": withSnapshotLimits(500, 1), "on disk": withSyncingLedgers} {
+		t.Run(name, func(t *testing.T) {
+			seed := testcluster.Seed(t)
+			inBubble(t, func(t *testing.T) {
+				c, random := newWitnessCluster(t, 3, kind), rand.New(rand.NewPCG(seed, 0))
+				lost, paused, witness := c.startThree()
+				c.isolate(paused)
+				for round := range 24 {
+					events := witness.server.Events(1000)
+					step := []server.EventKind{server.EventSnapshotFetch, server.EventSnapshot, server.EventCompacted}[round%3]
+					c.writeUntil(events, step)
+					witness.crash(random.Uint64())
+					witness.start()
+				}
+				c.propose("last")
+				want := ledgerOf(lost.machine).dump()
+				lost.crash(0)
+				c.net.Heal()
+
+				require.Same(t, paused, c.leader())
+				require.Greater(t, witness.status().First, raft.Index(10))
+				got, err := paused.query(server.Consistency{})
+				require.NoError(t, err)
+				require.Equal(t, want, got)
+			})
+		})
+	}
+}
+
+// writeUntil executes small commands, and returns as soon as an event of the given kind arrives.
+func (c *witnessCluster) writeUntil(events *server.Subscription, kind server.EventKind) {
+	ticker := time.NewTicker(10 * time.Millisecond)
+	defer ticker.Stop()
+	for timeout := time.After(20 * time.Second); ; {
+		select {
+		case e := <-events.Events():
+			if e.Kind == kind {
+				return
+			}
+		case <-ticker.C:
+			c.propose("x")
+		case <-timeout:
+			c.t.Fatalf("there was no event %q", kind)
+		}
+	}
+}
+
+// slowRestoreLedger needs longer for a restore than a witness stays leader without progress.
+type slowRestoreLedger struct {
+	ledger
+	restores atomic.Int32
+}
+
+func (l *slowRestoreLedger) Restore(r io.Reader) error {
+	l.restores.Add(1)
+	time.Sleep(2 * time.Minute)
+	return l.ledger.Restore(r)
+}
+
+func TestLongRestoreOfAWitnessesSnapshotRunsOnlyOnce(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newWitnessCluster(t, 3, withSnapshotLimits(500, 1))
+		c.machine = func(*member) statemachine.StateMachine { return new(slowRestoreLedger) }
+		lost, paused, witness := c.startThree()
+		c.isolate(paused)
+		c.write(30)
+		c.await("the witness compacts", func() bool { return witness.status().First > paused.status().Next })
+		c.propose("last")
+		want := ledgerOf(lost.machine).dump()
+		lost.crash(0)
+		c.net.Heal()
+		time.Sleep(2 * time.Minute)
+
+		require.Same(t, paused, c.leader())
+		require.Equal(t, want, c.awaitFullState())
+		require.EqualValues(t, 1, paused.machine.(*slowRestoreLedger).restores.Load())
+	})
 }
 
 func TestWitnessKeepsLittleWhileTheStateGrows(t *testing.T) {
@@ -383,6 +482,20 @@ func TestLastFullVoterCannotLeave(t *testing.T) {
 	})
 }
 
+func TestMessageWithoutAClaimDoesNotMakeAWitnessAFullVoter(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newWitnessCluster(t, 3, func(c *cluster) {
+			c.options = func(o *server.Options) { o.Transport = unclaimed{o.Transport} }
+		})
+		leader, follower, _ := c.startThree()
+		c.propose("acknowledged without a claim")
+		synctest.Wait()
+		removal := raft.MembershipChange{Changes: []raft.Change{removeMember(leader), removeMember(follower)}}
+		_, err := leader.server.ChangeMembership(t.Context(), group, removal)
+		require.ErrorIs(t, err, server.ErrChangeImpossible)
+	})
+}
+
 func TestWitnessAndSeveralGroupsExcludeEachOther(t *testing.T) {
 	const reason = "only one group"
 	t.Run("witness first", func(t *testing.T) {
@@ -538,6 +651,35 @@ func TestWitnessDoesNotStartWhereTheApplicationIsNeeded(t *testing.T) {
 		c.full[1] = false
 		require.ErrorContains(t, c.refusedStart(only), "it is the only voter")
 	})
+}
+
+func TestStoreWithSeveralGroupsOrAWrongStateBecomesNoWitness(t *testing.T) {
+	for reason, prepare := range map[string]func(*witnessCluster, *member){
+		"only one group": func(c *witnessCluster, _ *member) {
+			for _, m := range c.members {
+				m.openSecond()
+			}
+			time.Sleep(time.Second)
+		},
+		"it is quarantined": func(c *witnessCluster, m *member) {
+			m.spoil()
+			c.propose("second")
+			c.await("the quarantine begins", func() bool { return m.checks().Quarantined })
+			synctest.Wait()
+		},
+	} {
+		t.Run(reason, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				c := newWitnessCluster(t, 3, withHashedLedgers)
+				c.full[3] = true
+				_, _, third := c.startThree()
+				prepare(c, third)
+				third.stop()
+				c.full[3] = false
+				require.ErrorContains(t, c.refusedStart(third), reason)
+			})
+		})
+	}
 }
 
 func TestWitnessIsNoSuccessorAndStartsNoTermAlone(t *testing.T) {

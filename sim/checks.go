@@ -112,6 +112,10 @@ var (
 	checkStateRegained = &check{103, "a machine that has lost its storage serves nothing, and regains its state if one voter has it", nil}
 
 	checkLogBudget = &check{120, "when nothing fails, the logs of a server with several groups fit one budget", nil}
+
+	checkWitnessIdle     = &check{140, "a witness executes nothing, appends no request, and takes no transfer", witnessExecutesNothing}
+	checkWitnessPassesOn = &check{141, "writes that only witnesses still have reach the remaining server", nil}
+	checkWitnessCompacts = &check{142, "a witness keeps the file of its snapshot, and when nothing fails, a log of limited size after it", nil}
 )
 
 // allChecks lists all rules.
@@ -134,6 +138,7 @@ var allChecks = []*check{
 	checkFollowerWakes, checkLeaderWakes, checkGoesQuiet, checkQuietTime, checkQuietStays, checkQuietStatus, checkQuietDisk, checkSlotsRotate,
 	checkWakeUp, checkWaiterForward, checkWaiterLeaves,
 	checkSlowElects, checkSlowKeeps, checkSlowServes, checkSlowCatchUp, checkSlowTransfer, checkEconomy,
+	checkWitnessIdle, checkWitnessPassesOn, checkWitnessCompacts,
 }
 
 // turnChecks lists the rules that are checked after every turn of a replica.

@@ -205,7 +205,7 @@ func (c *conn) submit(rep *replica, r *wire.ClientRequest, call *serverCall) {
 			Group: r.Group, Kind: raft.KindCommand, Session: r.Session, Sequence: r.Sequence, Floor: r.Floor, Command: r.Body,
 		}, call)
 	case wire.MethodQuery:
-		if r.Consistency.Level == raft.Stale {
+		if r.Consistency.Level == raft.Stale && !c.host.witness {
 			j, ok := rep.core.QueryLocal(r.Body, call)
 			if !ok {
 				call.Complete(nil, server.ErrNotReady)

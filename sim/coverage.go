@@ -136,6 +136,10 @@ const (
 	sawSlowSnapshot
 	sawSlowRecovery
 	sawCongestion
+	sawWitnessLed
+	sawWitnessOffer
+	sawWitnessCompaction
+	sawWitnessEnded
 	situationCount
 )
 
@@ -218,6 +222,10 @@ var situationNames = [situationCount]string{
 	sawSlowSnapshot:      "a new member caught up through a snapshot, under load and with slow links or disks",
 	sawSlowRecovery:      "a cluster with slow links or disks recovered from faults",
 	sawCongestion:        "heartbeats waited behind entries or a snapshot",
+	sawWitnessLed:        "a witness was elected",
+	sawWitnessOffer:      "a witness offered its snapshot",
+	sawWitnessCompaction: "a witness compacted its log",
+	sawWitnessEnded:      "the application started on the store of a witness",
 	sawQuiet:             "a replica went quiet",
 	sawQuarantine:        "a server was quarantined",
 }

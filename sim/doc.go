@@ -27,7 +27,7 @@
 // A run has two phases. In the first, faults are injected, and after every step the replicas are checked against the
 // rules in checks.go. About 40% of runs also change the membership, and time some faults to hit a particular stage of
 // the change (admin_request.go, operator.go). Some runs roll groups back to backups (rollback.go), upgrade and downgrade
-// the application (upgrade.go), or receive the messages of another cluster (rival.go).
+// the application (upgrade.go), have witnesses (witness.go), or receive the messages of another cluster (rival.go).
 //
 // In the second phase, the recovery phase, the faults end. The group must then elect a leader, complete any membership
 // change, answer every call, and have every acknowledged command on every member. Then one server may get a defect that

@@ -227,7 +227,7 @@ func (h *host) canDamageStore() bool {
 	for _, o := range w.oracle.groups {
 		for _, m := range slices.Concat(o.liveMemberships(), o.requestedMemberships()) {
 			for _, half := range voterSets(m) {
-				if h.isAmong(half) && !w.plan.Lossy && w.countDamaged(half, h) > (len(half)-1)/2 {
+				if h.isAmong(half) && !w.plan.Lossy && w.hasTooMuchDamage(half, h) {
 					return false
 				}
 			}
@@ -236,14 +236,17 @@ func (h *host) canDamageStore() bool {
 	return true
 }
 
-// countDamaged counts the members of list whose stores are damaged. The host next, if not nil, counts as damaged too.
-func (w *world) countDamaged(list []raft.Member, next *host) (count int) {
-	for _, v := range list {
-		if h := w.hostOf(v); h.countsAsDamaged || h == next {
-			count++
+// hasTooMuchDamage reports whether the undamaged voters are no majority, or are only witnesses. The host next, if not nil,
+// counts as damaged too.
+func (w *world) hasTooMuchDamage(voters []raft.Member, next *host) bool {
+	isUndamaged := func(h *host) bool { return !h.countsAsDamaged && h != next }
+	damaged := 0
+	for _, v := range voters {
+		if !isUndamaged(w.hostOf(v)) {
+			damaged++
 		}
 	}
-	return count
+	return damaged > (len(voters)-1)/2 || w.plan.hasWitnesses() && !w.hasFullVoter(voters, isUndamaged)
 }
 
 // hasLastInitialStore reports whether all other initial members have been wiped. Wiping this store too would bootstrap

@@ -28,6 +28,7 @@ type host struct {
 	program      *program // the application program that the server runs from its next start
 	programByRun map[raft.RunID]*program
 
+	witness             bool  // the server runs no application
 	joinsLater          bool  // the server is not an initial member, and learns its membership from a leader
 	startScheduled      bool  // the server has been started, or its start is scheduled
 	retired             bool  // the operator considers the server lost
@@ -80,7 +81,7 @@ type host struct {
 // addHost adds a server with an empty store.
 func (w *world) addHost(id raft.ServerID) *host {
 	h := &host{world: w, id: id, number: len(w.hosts) + 1, clockRate: 1, programByRun: map[raft.RunID]*program{}}
-	h.program = w.plan.upgrade.initialProgram(h.number)
+	h.program, h.witness = w.plan.upgrade.initialProgram(h.number), h.beganAsWitness()
 	h.syncTime, h.links = w.plan.syncTimeOf(h.number), map[*host]*link{}
 	w.hosts = append(w.hosts, h)
 	for _, o := range w.oracle.groups {
@@ -185,6 +186,7 @@ func (h *host) startProcess() {
 	h.incarnation++
 	h.run = raft.RunID(uint64(h.number)<<32 + uint64(h.incarnation))
 	h.programByRun[h.run] = h.program
+	h.maybeEndWitness()
 	h.up, h.restartPending, h.pausedUntil, h.crashCountdown, h.killOnly = true, false, 0, 0, false
 	h.expectedDiskError = h.store.injectStartError(h.startError, h.startErrorOnce)
 	h.clockBase, h.clockSince = startTime+randomDuration(w.jobRand, 1000*time.Hour), w.now
@@ -239,6 +241,7 @@ func (h *host) openReplicas() error {
 		InflightBytesMax: p.InflightBytesMax, InflightMessagesMax: p.InflightMessagesMax, TailBytesMax: p.TailBytesMax,
 		UncommittedBytesMax: p.UncommittedBytesMax, UnappliedBytesMax: p.UnappliedBytesMax,
 		UncommittedServerBytesMax: p.UncommittedBytesMax * p.ServerBytesFactor, UnappliedServerBytesMax: p.UnappliedBytesMax * p.ServerBytesFactor,
+		Witness: h.witness,
 	})
 	if err != nil {
 		return err

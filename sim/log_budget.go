@@ -25,6 +25,10 @@ func (o *groupOracle) checkCompaction(r *replica, through raft.Index) {
 	// A replica may compact up to its newest snapshot only to meet the log budget that several groups share, and only if
 	// other servers have the state.
 	needsTwo := !r.syncs && (w.plan.Groups == 1 || len(w.hosts) == 1)
+	if h.witness { // A witness verifies its newest snapshot instead.
+		w.countSituation(sawWitnessCompaction)
+		needsTwo = false
+	}
 	if newest := r.log.durable.snapshot.Index; through > newest || through == newest && needsTwo {
 		w.fail(checkCompact, "server %v group %d compacts its log through %d, but its newest snapshot is at %d", h, o.group, through, newest)
 	}

@@ -161,8 +161,13 @@ func (o *groupOracle) checkSyncPoint(r *replica, point *raft.SnapshotMeta) {
 // snapshot after a power cut.
 func (o *groupOracle) checkRecoverable(r *replica, j replicacore.Job) {
 	h := r.host
-	if _, compacts := j.(*replicacore.CompactJob); !compacts || !r.syncs || h.snapshotCorrupted || h.mayLackState() || h.expectedDiskError != nil {
+	_, compacts := j.(*replicacore.CompactJob)
+	if !compacts || !r.syncs && !h.witness || h.snapshotCorrupted || h.mayLackState() || h.expectedDiskError != nil {
 		return
+	}
+	rule := checkSynced
+	if h.witness {
+		rule = checkWitnessCompacts
 	}
 	pointer := r.log.durable.snapshot
 	if pointer.IsZero() || pointer.IsSyncPoint() {
@@ -170,7 +175,7 @@ func (o *groupOracle) checkRecoverable(r *replica, j replicacore.Job) {
 	}
 	list, err := h.store.files.List(o.group)
 	if err == nil && !slices.ContainsFunc(list, pointer.Same) {
-		o.world.fail(checkSynced, "server %v group %d has removed the snapshot at %d, to which its log points", h, o.group, pointer.Index)
+		o.world.fail(rule, "server %v group %d has removed the snapshot at %d, to which its log points", h, o.group, pointer.Index)
 	}
 }
 

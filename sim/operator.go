@@ -162,7 +162,7 @@ func (r *replica) possibleMemberships(changes []raft.Change) (list []raft.Member
 // keepIntactMajority reports whether every listed membership has a majority of undamaged voters.
 func (w *world) keepIntactMajority(list []raft.Membership) bool {
 	return !slices.ContainsFunc(list, func(m raft.Membership) bool {
-		return w.countDamaged(m.Voters, nil) > (len(m.Voters)-1)/2
+		return w.hasTooMuchDamage(m.Voters, nil)
 	})
 }
 

@@ -91,7 +91,7 @@ func (o *groupOracle) checkFeed(r *replica, st *replicaState, work *replicacore.
 	records.incomplete = records.incomplete || slices.ContainsFunc(work.Events, func(e server.Event) bool {
 		return e.Kind == server.EventProblem && strings.Contains(e.Err.Error(), "feed")
 	})
-	if h.mayFailReads() {
+	if h.mayFailReads() || h.witness {
 		return
 	}
 	defer func(reads int) { h.store.disk.readCalls = reads }(h.store.disk.readCalls)

@@ -93,7 +93,8 @@ func hungLeaderStepsDown(r *replica, st *replicaState) error {
 		return nil
 	}
 	r.saveWaitTimeout = max(r.saveWaitTimeout, st.raisedTimeout) // A fault may have made the earlier saves slow.
-	if len(st.membership.Voters) == 1 {                          // A single voter stays leader, because no other server can take over.
+	// A single voter stays leader, because no other server can take over. Among witnesses, that may be true of any leader.
+	if len(st.membership.Voters) == 1 || r.host.world.plan.hasWitnesses() {
 		r.saveWaitSince = r.host.localTime()
 	}
 	if d := r.host.localTime() - r.saveWaitSince; d > 3*max(r.host.world.plan.longestTimeout(), r.saveWaitTimeout) {

@@ -36,6 +36,9 @@ func (o *groupOracle) checkSentMessage(r *replica, m *raft.Message) {
 	if hard.Lost {
 		o.checkLostLogMessage(r, m)
 	}
+	if r.host.witness {
+		o.checkWitnessMessage(r, m)
+	}
 	claims := m.Term
 	switch m.Type {
 	case raft.MessagePreVoteRequest, raft.MessageBootstrapRequest, raft.MessageBootstrapResponse, raft.MessageRefusal:

@@ -54,6 +54,9 @@ func (r *replica) recordContact(m *raft.Message) {
 // checkNewEntry checks an entry that a leader has just created.
 func (o *groupOracle) checkNewEntry(r *replica, st *replicaState, e *entryInfo) {
 	w := o.world
+	if r.host.witness {
+		o.checkWitnessEntry(r, e)
+	}
 	if e.number != 0 && r.machine.program.admits {
 		if e.admission = r.machine.admitted[e.number]; e.admission.program == nil {
 			w.fail(checkAdmission, "server %v group %d appends command %d, which its state machine has not checked", r.host, o.group, e.number)
@@ -82,7 +85,7 @@ func (o *groupOracle) checkNewEntry(r *replica, st *replicaState, e *entryInfo) 
 			return c.host == h && c.noticed && (recent || !was.Finalized()) && c.program.supports(was, next)
 		}
 		supported := h == r.host && r.machine.program.supports(was, next) || slices.ContainsFunc(r.contacts, reported)
-		if !supported && h.isAmong(r.seen.membership.Members()) {
+		if !supported && !h.beganAsWitness() && h.isAmong(r.seen.membership.Members()) {
 			w.fail(checkActivation, "server %v group %d goes from %+v to %+v, but has no current report of server %v that allows it", r.host, o.group, was, next, h)
 		}
 	}
@@ -176,7 +179,7 @@ func unfitVoter(r *replica, st *replicaState) error {
 			p := c.program
 			return c.host == h && (!c.noticed && !p.oldServer || p.supports(began, began) || p.supports(active, active))
 		}
-		if began.Finalized() && !h.isAmong(st.membership.Outgoing) && !slices.ContainsFunc(r.contacts, fit) {
+		if began.Finalized() && !h.beganAsWitness() && !h.isAmong(st.membership.Outgoing) && !slices.ContainsFunc(r.contacts, fit) {
 			return fmt.Errorf("server %v becomes a voter, although it has reported that it cannot run %+v", h, active)
 		}
 	}

@@ -71,8 +71,9 @@ type Plan struct {
 	application string // the name of the application; may be empty
 	rival       rivalKind
 	syncs       syncMode
-	user        *userPlan    // the user's state machine under test; nil if there is none
-	environment *environment // nil if links and disks are fast
+	witnesses   []raft.ServerID // the servers that start as witnesses
+	user        *userPlan       // the user's state machine under test; nil if there is none
+	environment *environment    // nil if links and disks are fast
 }
 
 // ClientPlan is one client.
@@ -126,6 +127,7 @@ type Call struct {
 func NewPlan(seed uint64) *Plan {
 	p := newFastPlan(seed)
 	p.chooseEnvironment(rand.New(rand.NewPCG(seed, 130)))
+	p.addWitnesses(rand.New(rand.NewPCG(seed, 140)))
 	return p
 }
 
@@ -337,6 +339,9 @@ func (p *Plan) String() string {
 	}
 	if p.syncs != syncNever {
 		b.WriteString(", snapshots on demand")
+	}
+	if p.hasWitnesses() {
+		fmt.Fprintf(&b, ", witnesses %v", p.witnesses)
 	}
 	if p.Shape != ShapeNone {
 		fmt.Fprintf(&b, ", biased towards %s", p.Shape)

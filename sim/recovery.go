@@ -41,7 +41,11 @@ func (w *world) runRecoveryPhase() {
 		return
 	}
 	timeout := w.plan.ElectionTimeoutMax
-	w.waitFor(leaderWaitTimeouts*timeout, checkLeaderElected, w.missingLeader)
+	electedWithin := leaderWaitTimeouts * timeout
+	if w.plan.hasWitnesses() { // A witness may first have to pass on a snapshot, whose last chunk request was lost.
+		electedWithin += chunkTimeout + convergenceTimeout
+	}
+	w.waitFor(electedWithin, checkLeaderElected, w.missingLeader)
 	if len(w.plan.Orders) > 0 {
 		w.runUntil(w.now + timeout) // Let the admin requests that are already queued start.
 	}
@@ -67,10 +71,13 @@ func (w *world) runRecoveryPhase() {
 	w.waitFor(w.answerTimeout(), checkAnswered, func() string { return describeUnanswered(w.oracle.ops) })
 	w.waitFor(within, checkConverges, w.convergenceCondition())
 	w.waitFor(within, checkRemovalKnown, w.wrongRemovalStatus)
-	if w.plan.environment == nil {
-		w.runCalmScenarios(within)
-	} else {
+	switch {
+	case w.plan.environment != nil:
 		w.countSituation(sawSlowRecovery)
+	case w.plan.hasWitnesses():
+		w.runWitnessScenarios(within)
+	default:
+		w.runCalmScenarios(within)
 	}
 	// Stop injecting racing commands, and let the last one reach the log. The final states can be compared only if no write
 	// is in progress.
@@ -142,14 +149,12 @@ func (h *host) hasIntactLog(o *groupOracle) bool {
 	return h.damage == nil && h.formatCount == 1 && !o.logs[h.number-1].requested.hard.Lost
 }
 
-// hasIntactMajority reports whether every group has a majority of intact stores.
+// hasIntactMajority reports whether every group has a majority of intact stores, not all of which belong to witnesses.
 func (w *world) hasIntactMajority() bool {
+	isIntact := func(h *host) bool { return h.hasIntactStore() && (!w.plan.Lossy || !h.snapshotCorrupted) }
 	for _, o := range w.oracle.groups {
 		for _, m := range o.liveMemberships() {
-			if !hasQuorum(m, func(v raft.Member) bool {
-				h := w.hostOf(v)
-				return h.hasIntactStore() && (!w.plan.Lossy || !h.snapshotCorrupted)
-			}) {
+			if !hasQuorum(m, func(v raft.Member) bool { return isIntact(w.hostOf(v)) }) || !w.hasFullVoter(m.Voters, isIntact) {
 				return false
 			}
 		}
@@ -163,7 +168,7 @@ func (w *world) faultsDamagedMajority() bool {
 	for _, o := range w.oracle.groups {
 		for _, m := range o.liveMemberships() {
 			for _, half := range voterSets(m) {
-				if w.countDamaged(half, nil) > (len(half)-1)/2 {
+				if w.hasTooMuchDamage(half, nil) {
 					return true
 				}
 			}
@@ -244,7 +249,7 @@ func (w *world) wrongLeaderPriority() string {
 			return sprintf("the leader of group %d changes again and again", o.group)
 		}
 		for _, v := range r.seen.membership.Voters {
-			if h := w.hostOf(v); h.hasIntactLog(o) && w.plan.priority(h.number) > w.plan.priority(r.host.number) {
+			if h := w.hostOf(v); h.hasIntactLog(o) && !h.witness && w.plan.priority(h.number) > w.plan.priority(r.host.number) {
 				return sprintf("the leader of group %d is server %v, but server %v has a higher priority", o.group, r.host, h)
 			}
 		}
@@ -252,10 +257,10 @@ func (w *world) wrongLeaderPriority() string {
 	return ""
 }
 
-// leaderOf returns the leader that a majority of group g follows, or nil.
+// leaderOf returns the leader that a majority of group g follows, or nil. A witness does not count.
 func (w *world) leaderOf(g int) *replica {
 	for _, h := range w.hosts {
-		if !h.up {
+		if !h.up || h.witness {
 			continue
 		}
 		r := h.replicas[g]
@@ -381,6 +386,9 @@ func (w *world) checkFinalState() {
 			if n := h.replicas[g].countOverdue(); n > 0 {
 				w.fail(checkAnswered, "group %d: server %v has not answered %d calls", o.group, h, n)
 			}
+			if h.witness {
+				continue
+			}
 			m := h.replicas[g].machine
 			if m.count != uint64(len(o.changes)) {
 				w.fail(checkWritesKept, "group %d: server %v has made %d changes, but the group has made %d", o.group, h, m.count, len(o.changes))
@@ -447,6 +455,7 @@ func (w *world) laggingMember(g int, leader *replica, want *replicaState, target
 		switch {
 		case !got.membership.Equal(want.membership):
 			return sprintf("server %v uses the membership %s, but the leader uses %s", h, describeMembership(got.membership), describeMembership(want.membership))
+		case h.witness && got.commit >= target:
 		// Check the status too, whose index lags while a snapshot is waiting to be restored.
 		case got.applied < target, r.core.Status().Applied < target:
 			return sprintf("server %v has log entries up to %d, committed %d, applied %d, but the leader has entries up to %d, committed %d",

@@ -182,7 +182,7 @@ func (b *rollback) trialReplica() *replica {
 // prepareTrial chooses the server for the trial restore, and has it take a snapshot to return to afterwards. It then
 // begins the upload.
 func (b *rollback) prepareTrial() {
-	members := b.oracle.committedMembership().Membership.Members()
+	members := b.world.fullMembers(b.oracle)
 	b.trialHost = b.world.hostOf(members[b.server%len(members)])
 	b.request(b.trialReplica, 0, func(r *replica, done server.Completion) { r.inputs.TakeSnapshot(done) }, func(_ []byte, err error) {
 		if err != nil {

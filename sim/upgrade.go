@@ -266,7 +266,7 @@ func (w *world) pendingActivation() string {
 		if !active.Finalized() || active.Held || !w.allMembersHealthy(g) {
 			continue
 		}
-		members := o.committedMembership().Membership.Members()
+		members := w.fullMembers(o)
 		all := func(ok func(*program) bool) bool {
 			for _, m := range members {
 				if p := w.hostOf(m).program; p.oldServer || !ok(p) {
