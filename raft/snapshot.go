@@ -142,6 +142,11 @@ func (n *Node) handleSnapshotOffer(now time.Duration, m *Message) {
 	if n.install.From == m.From && n.install.FromStore == m.FromStore && meta.Index < n.install.Snapshot.Index {
 		return // A delayed offer must not cancel the download of the sender's newer snapshot.
 	}
+	if n.install.From == m.From && n.install.FromStore == m.FromStore && n.wantsSnapshot(n.install.Snapshot) {
+		// The leader offers a newer snapshot once it has sent the last chunk. A witness that accepted it would never finish
+		// a download under load, and never compact.
+		return
+	}
 	n.install = Install{From: m.From, FromStore: m.FromStore, Snapshot: meta}
 	n.pendingActions().Install = n.install
 }

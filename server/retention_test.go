@@ -168,3 +168,32 @@ func TestBudgetOfSeveralGroupsWaitsForADownloadOnlyWhileItAdvances(t *testing.T)
 		})
 	}
 }
+
+// lateChunks is a transport whose chunks arrive long after the leader has read them.
+type lateChunks struct{ transport.Transport }
+
+func (l lateChunks) FetchChunk(ctx context.Context, from raft.Member, r transport.ChunkRequest) (transport.Chunk, error) {
+	chunk, err := l.Transport.FetchChunk(ctx, from, r)
+	if err != nil {
+		return chunk, err
+	}
+	return chunk, pauseUnlessCancelled(ctx, 2*time.Second)
+}
+
+func TestWitnessFinishesItsDownloadAlthoughTheLeaderTakesNewerSnapshots(t *testing.T) {
+	slowtest.Mark(t)
+	inBubble(t, func(t *testing.T) {
+		c := newWitnessCluster(t, 3, withSnapshotLimits(500, 1000))
+		others := c.options
+		c.options = func(o *server.Options) {
+			others(o)
+			o.Transport = lateChunks{o.Transport}
+		}
+		_, _, witness := c.startThree()
+		for range 20 {
+			c.write(8)
+			time.Sleep(500 * time.Millisecond)
+		}
+		require.Greater(t, witness.status().First, raft.Index(1))
+	})
+}
