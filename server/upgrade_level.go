@@ -99,10 +99,9 @@ func (u *upgrades) planFirstLevel(now time.Duration, rules wire.Rules, programs 
 	l.due = &rules
 }
 
-// awaitsFirstLevel reports whether this leader of a new group is waiting for the level of the default group, or has yet to
-// append its own.
+// awaitsFirstLevel reports whether this leader of a new group has yet to choose the group's level, or to execute that entry.
 func (u *upgrades) awaitsFirstLevel() bool {
-	return (u.leader.pausing || u.leader.due != nil) && u.isNewGroup()
+	return u.isNewGroup() && u.awaitsRules()
 }
 
 // planLevel handles a request to raise the group to a level. next holds the group's other rules.

@@ -3,6 +3,7 @@ package server_test
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -14,6 +15,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/statemachine"
+	"github.com/oarlock/oarlock/transport/memnet"
 )
 
 // levelProgram is the program that each server runs after its next start.
@@ -310,5 +312,24 @@ func TestCommandsWaitForASlowTrialSnapshot(t *testing.T) {
 		_, err := leader.server.Propose(t.Context(), group, []byte("waited"))
 		require.NoError(t, errors.Join(err, <-released))
 		require.Equal(t, []string{"schema a", "schema a,b", "migrate 2", "waited at 2"}, c.agreedCommands())
+	})
+}
+
+func TestMembershipChangeWaitsUntilANewGroupHasExecutedItsFirstEntry(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newCluster(t, 2)
+		require.NoError(t, c.net.SetFaults(memnet.Faults{DelayMin: 10 * time.Millisecond, DelayMax: 10 * time.Millisecond}))
+		c.start()
+		joiner := c.join(3, raft.StoreID{3})
+		leader := -1
+		require.Eventually(t, func() bool {
+			leader = slices.IndexFunc(c.members, func(m *member) bool { return m.statusOf(1).Role == raft.RoleLeader })
+			return leader >= 0
+		}, time.Minute, time.Millisecond)
+		m := c.members[leader]
+		require.Zero(t, m.statusOf(1).Applied)
+		_, err := m.server.ChangeMembership(t.Context(), 1, raft.MembershipChange{Changes: []raft.Change{addVoter(joiner)}})
+		require.NoError(t, err)
+		require.True(t, m.statusOf(1).Upgrade.Finalized)
 	})
 }
