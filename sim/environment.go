@@ -56,6 +56,7 @@ func (p *Plan) chooseEnvironment(r *rand.Rand) {
 func (p *Plan) stretch(factor time.Duration) {
 	p.Trouble *= factor
 	p.JoinTimeout *= factor
+	p.Limits.SessionExpiryNanos *= int64(factor) // A session must outlive the commit of its first command.
 	for i := range p.Calls {
 		p.Calls[i].At *= factor
 	}
