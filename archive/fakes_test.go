@@ -104,7 +104,7 @@ func (c *fakeCluster) Identity(context.Context) (raft.ClusterID, raft.GroupID, e
 	return c.id, 1, nil
 }
 
-func (c *fakeCluster) RecordBackup(_ context.Context, info backup.Info) error {
+func (c *fakeCluster) record(_ context.Context, info backup.Info, _ time.Duration) error {
 	c.with(func() { c.recorded = info })
 	return nil
 }

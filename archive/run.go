@@ -13,6 +13,7 @@ import (
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/admin"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -62,7 +63,8 @@ const (
 // archive where it ends. If the cluster has deleted entries that are not archived yet, Run reports the gap and takes a
 // new full backup.
 //
-// Any number of archivers may share a store. The one that started first does the work, and the others stand by.
+// Any number of archivers may share a store. The one that started first does the work, and the others stand by. The
+// servers report the archive as behind if all archivers stop or fail for some minutes; see docs/archive.md.
 //
 // When ctx is done, Run stores the entries that it has read and returns nil, or an error if it cannot store them. It
 // returns earlier only if the store holds unrelated data (ErrForeign), or has a newer format (backup.ErrVersion).
@@ -90,7 +92,7 @@ func (o *Options) complete() error {
 type source interface {
 	Identity(context.Context) (raft.ClusterID, raft.GroupID, error)
 	Backup(context.Context, io.Writer, client.BackupOptions) (backup.Info, error)
-	RecordBackup(context.Context, backup.Info) error
+	record(ctx context.Context, info backup.Info, lagMax time.Duration) error
 	follow(after client.LogPosition) follower
 }
 
@@ -117,6 +119,10 @@ func (c clientSource) Backup(ctx context.Context, to io.Writer, o client.BackupO
 		return c.Group(raft.DefaultGroup).Backup(ctx, to, o)
 	}
 	return c.Client.Backup(ctx, to, o)
+}
+
+func (c clientSource) record(ctx context.Context, info backup.Info, lagMax time.Duration) error {
+	return admin.Of(c.Client).RecordArchive(ctx, info, lagMax)
 }
 
 func (c clientSource) follow(after client.LogPosition) follower {

@@ -253,13 +253,20 @@ func (s *shift) reportProgress(ctx context.Context, objects *objectReader, state
 	return true, s.record(ctx, state.stored.last, state.through)
 }
 
-// record tells the cluster that all writes up to a time are archived.
+// The servers report the archive as behind after lagReports missed reports and lagGrace, which covers a restart or an election.
+const (
+	lagReports = 3
+	lagGrace   = 2 * time.Minute
+)
+
+// record tells the cluster that all writes up to a time are archived, and when to expect the next report.
 func (s *shift) record(ctx context.Context, last raft.Index, through time.Time) error {
 	if s.mount != "" && !isMountPoint(s.mount) {
 		return fmt.Errorf("%s is no longer mounted, so new objects are on the disk below it; mount it again", s.mount)
 	}
 	info := backup.Info{Cluster: s.owner.cluster, Snapshot: raft.SnapshotMeta{Group: s.owner.group}, Last: last, Taken: through}
-	if err := s.source.RecordBackup(ctx, info); err != nil {
+	lagMax := lagGrace + lagReports*s.period(shardWatchIntervals, watchIntervals)
+	if err := s.source.record(ctx, info, lagMax); err != nil {
 		return fmt.Errorf("entry %d is archived, but the cluster does not show that: %w", last, err)
 	}
 	return nil

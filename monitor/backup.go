@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 )
 
@@ -33,4 +34,16 @@ func oldestBackup(st *server.Status, state *catalog.State) (oldest *backupView) 
 		}
 	}
 	return oldest
+}
+
+// archiveDue returns when the archive is first behind for a group that a server leads. It is zero if none is archived.
+func archiveDue(st *server.Status) (due time.Time) {
+	for i := range st.Groups {
+		g := &st.Groups[i]
+		at := g.LastBackup.Add(g.ArchiveLagMax)
+		if g.ArchiveLagMax > 0 && g.Role == raft.RoleLeader && (due.IsZero() || at.Before(due)) {
+			due = at
+		}
+	}
+	return due
 }

@@ -51,7 +51,7 @@ func (c *collector) Describe(out chan<- *prometheus.Desc) {
 func (c *collector) Collect(out chan<- prometheus.Metric) {
 	c.shardWork.mu.Lock()
 	st, state := c.server.Status(), health.Catalog(c.server)
-	backup := oldestBackup(&st, state)
+	backup, due := oldestBackup(&st, state), archiveDue(&st)
 	var catalogs, shards []server.GroupStatus
 	if state != nil {
 		from, to := firstFrom(st.Groups, catalog.Group), firstFrom(st.Groups, catalog.Group+1)
@@ -69,6 +69,9 @@ func (c *collector) Collect(out chan<- prometheus.Metric) {
 	s.send(verdictLevel, float64(verdict.Level))
 	if backup != nil {
 		s.send(oldestBackupTime, float64(max(backup.Time.Unix(), 0)))
+	}
+	if !due.IsZero() {
+		s.send(archiveDueTime, float64(due.Unix()))
 	}
 	s.collectServer(&st)
 	s.collectLatency(&st)

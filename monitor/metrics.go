@@ -38,6 +38,7 @@ var (
 	problemCount     = gauge("troubles", "Number of problems that need an operator. The server's status lists them.")
 	verdictLevel     = gauge("verdict", "This server's verdict on the cluster: 0 ok, 1 degraded, 2 unknown, 3 down. It is unknown for the first seconds.")
 	oldestBackupTime = gauge("oldest_backup_timestamp_seconds", "The oldest last good backup of this server's groups and shards; 0 if one has none. The lowest value of all servers is the cluster's last good backup.")
+	archiveDueTime   = gauge("archive_due_timestamp_seconds", "The archive is behind after this Unix time, unless the archiver reports again. It covers the groups and shards that this server leads, and is absent if no archiver has made their last good backup.")
 	stageLatency     = registerMetric(&metric{
 		name: "oarlock_stage_seconds", labels: []string{"stage"},
 		help: "Latency of commands by stage. The leader measures queue (arrival to append), replication (append to commit, including the disk write) and apply (commit to result). Every server measures disk (one synced write to the log).",

@@ -163,8 +163,8 @@ func (b clientBackend) dispatch(r *wire.ClientRequest, c *clients.Call) {
 		b.SubmitStepDown(r.Group, c)
 	case wire.MethodBackupOpen, wire.MethodBackupOpenPaced:
 		b.submitNewBackup(r.Group, r.History, r.Method == wire.MethodBackupOpenPaced, c)
-	case wire.MethodBackupRecord:
-		group, mark := r.Group, backupMark{Index: r.BackupIndex, Time: r.BackupTime} // capturing r would move every request to the heap
+	case wire.MethodBackupRecord, wire.MethodArchiveRecord:
+		group, mark := r.Group, backupMark{Index: r.BackupIndex, Time: r.BackupTime, LagMax: r.LagMax} // capturing r would move every request to the heap
 		b.pool.run(func() { c.Complete(nil, b.recordBackup(group, mark)) })
 	case wire.MethodRollback:
 		b.Submit(Proposal{Group: r.Group, Kind: raft.KindRollback, Command: r.Body}, c)
@@ -372,9 +372,9 @@ type Authorizer = clients.Authorizer
 // may be empty. If its NoFeed field is true, the client may not read the feed, which shows every command in the log.
 type Client = clients.Client
 
-// notes returns the remarks of the state machines, of replaced shards, about addresses and of the Authorizer, for Status.Notes.
+// notes collects the remarks for Status.Notes.
 func (s *Server) notes() []string {
-	notes := slices.Concat(s.shared.notes.messages(), s.lateWriteNotes(), s.slownessNotes(), s.zoneNotes())
+	notes := slices.Concat(s.shared.notes.messages(), s.lateWriteNotes(), s.slownessNotes(), s.zoneNotes(), s.archiveNotes())
 	if t, ok := s.options.Transport.(interface{ AddressNotes() []string }); ok { // See package internal/node.
 		notes = append(notes, t.AddressNotes()...)
 	}

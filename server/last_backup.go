@@ -28,12 +28,14 @@ const (
 type backupMark struct {
 	Index raft.Index `msgpack:"index"` // the backup's last entry
 	Time  int64      `msgpack:"time"`  // the backup has all writes acknowledged before this Unix time, in nanoseconds
+	// LagMax is set by an archiver, which promises a newer mark before Time is this old (decision 139).
+	LagMax time.Duration `msgpack:"lag_max,omitempty"`
 }
 
 // follows reports whether m is newer than other, by index and then by time. A backup of a later entry thus replaces a
-// mark whose time came from a wrong clock.
+// mark whose time came from a wrong clock. LagMax decides last, because older servers drop it when they pass a mark on.
 func (m backupMark) follows(other backupMark) bool {
-	return cmp.Or(cmp.Compare(m.Index, other.Index), cmp.Compare(m.Time, other.Time)) > 0
+	return cmp.Or(cmp.Compare(m.Index, other.Index), cmp.Compare(m.Time, other.Time), cmp.Compare(m.LagMax, other.LagMax)) > 0
 }
 
 // lastBackup is a replica's knowledge of the group's last good backup.
@@ -54,7 +56,15 @@ func (l *lastBackup) mark() backupMark { return *cmp.Or(l.stored.Load(), &backup
 func (l *lastBackup) addStatus(st *GroupStatus) {
 	st.BackedUp = max(uint64(l.mark().Index), l.ahead.Load())
 	if m := l.stored.Load(); m != nil {
-		st.LastBackup = time.Unix(0, m.Time).UTC()
+		st.LastBackup, st.ArchiveLagMax = time.Unix(0, m.Time).UTC(), m.LagMax
+	}
+}
+
+// publish makes m the newest stored mark.
+func (l *lastBackup) publish(m backupMark) {
+	l.stored.Store(&m)
+	if m.LagMax > 0 {
+		l.r.shared.archived.Store(true)
 	}
 }
 
@@ -72,7 +82,7 @@ func (l *lastBackup) store(records persistentlog.Records, group raft.GroupID, m 
 	if err != nil {
 		return fmt.Errorf("cannot store the time of the last backup; check the disk that holds the snapshots: %w", err)
 	}
-	l.stored.Store(&m)
+	l.publish(m)
 	return nil
 }
 
@@ -83,7 +93,7 @@ func (l *lastBackup) load(*raft.State) error {
 	if err := l.r.readRecord(lastBackupRecord, &m); err != nil {
 		l.r.emitEvent(Event{Kind: EventProblem, Err: fmt.Errorf("the time of the last backup is unknown until another server reports it: %w", err)})
 	} else if m.Index != 0 {
-		l.stored.Store(&m)
+		l.publish(m)
 	}
 	return nil
 }
@@ -156,4 +166,31 @@ func (s *Server) recordBackup(group raft.GroupID, m backupMark) (err error) {
 		g.requestTurn()
 	}
 	return nil
+}
+
+// archiveNotes returns a note if the archiver's report is overdue for any group that this server leads. Only a leader
+// judges, because a server that is cut off receives no reports, and the times in them come from a leader's clock.
+func (s *Server) archiveNotes() []string {
+	if !s.shared.archived.Load() {
+		return nil
+	}
+	now := time.Unix(0, s.wallTime())
+	var behind []raft.GroupID
+	oldest := now
+	for _, g := range s.sortedGroups() {
+		m := g.replica.lastBackupMark()
+		at := time.Unix(0, m.Time)
+		if m.LagMax == 0 || now.Sub(at) <= m.LagMax || g.status().Role != raft.RoleLeader {
+			continue
+		}
+		behind = append(behind, g.id)
+		if at.Before(oldest) {
+			oldest = at
+		}
+	}
+	if len(behind) == 0 {
+		return nil
+	}
+	return []string{fmt.Sprintf("the archive is behind: it may lack the writes of groups %s since %s; check that the archiver runs, "+
+		"and read its log; if you no longer archive, take a backup to end this note", wire.NameGroups(behind), oldest.UTC().Format(time.RFC3339))}
 }

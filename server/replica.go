@@ -36,6 +36,7 @@ type shared struct {
 	profiles      profiles.Exchange // empty unless a Server has started it
 	shardHost     atomic.Pointer[shardHost]
 	hasCatalog    atomic.Bool   // group ids from wire.CatalogGroup upwards are reserved for the catalog and shards
+	archived      atomic.Bool   // some replica has had a report from an archiver
 	storedCatalog atomic.Bool   // the log contained group wire.CatalogGroup when the server started
 	commands      atomic.Uint64 // the number of commands executed by all groups
 	hashWeight    atomic.Int64  // divides the time for state hashes among the groups; see stateHashes.charge

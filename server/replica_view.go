@@ -198,6 +198,8 @@ func (v *replicaView) membersAfter(done Completion) Completion { return v.core.M
 
 func (v *replicaView) newLocalQueryJob(q query) *queryJob { return v.core.newLocalQueryJob(q) }
 
+func (v *replicaView) lastBackupMark() backupMark { return v.core.lastBackup.mark() }
+
 func (v *replicaView) storeLastBackup(m backupMark) error {
 	return v.core.lastBackup.store(v.core.shared.records(), v.options.ID, m)
 }

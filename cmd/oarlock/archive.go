@@ -126,6 +126,9 @@ func runArchive(ctx context.Context, conf *config.Config, destination string, gr
 	defer func() { err = errors.Join(err, c.Close()) }()
 	ctx, stop := signalContext(ctx)
 	defer stop()
+	if err := watchClientTLS(ctx, conf, o.Logger); err != nil {
+		return err
+	}
 	if destination, err = awaitCluster(ctx, c, destination, o.Logger); err != nil || ctx.Err() != nil {
 		return err
 	}

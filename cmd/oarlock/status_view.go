@@ -39,6 +39,9 @@ const statusJSONHelp = "--json prints an object with the list \"servers\". Each 
 	"  quarantined   true: the server's state differs from the majority's; otherwise absent\n" +
 	"  witness       true: the server executes nothing, and applied equals commit; otherwise absent\n" +
 	"  backed_up     the last entry of the newest reported backup; absent if there is none\n" +
+	"  archive_lag_max\n" +
+	"                the age of last_backup, in nanoseconds, at which the archive counts as behind; absent\n" +
+	"                unless an archiver has made that backup\n" +
 	"  raised_timeout\n" +
 	"                the maximum election timeout in nanoseconds, if slow disks or links have raised it\n" +
 	"  spares, spares_ready\n" +

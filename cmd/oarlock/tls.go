@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net"
 	"os"
 	"slices"
@@ -13,6 +14,7 @@ import (
 
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/node"
+	"github.com/oarlock/oarlock/internal/node/certs"
 	"github.com/oarlock/oarlock/persistentlog"
 )
 
@@ -31,10 +33,29 @@ func newDialer(conf *config.Config) (func(context.Context, string) (net.Conn, er
 	return newDialerWith(conf, clientTLS)
 }
 
-func newDialerWith(conf *config.Config, files config.TLS) (func(context.Context, string) (net.Conn, error), error) {
+// orPodTLS returns the given files. If there are none, a command in a pod uses the files that are mounted there.
+func orPodTLS(conf *config.Config, files config.TLS) config.TLS {
 	if files == (config.TLS{}) && conf.Pod != (config.Pod{}) {
-		files = conf.TLSFor(conf.Members[0]) // A command in a pod uses the files that are mounted there.
+		return conf.TLSFor(conf.Members[0])
 	}
+	return files
+}
+
+// watchClientTLS logs the problems of the command's TLS files, such as a certificate that expires soon, until ctx is done.
+func watchClientTLS(ctx context.Context, conf *config.Config, logger *slog.Logger) error {
+	paths := orPodTLS(conf, clientTLS)
+	if !paths.Enabled() {
+		return nil
+	}
+	files, err := certs.Open(certs.Paths(paths), certs.Owner{}, func(_ string, err error) error { return withCode(exitUsage, err) })
+	if err == nil {
+		go certs.LogProblems(files, logger, ctx.Done())
+	}
+	return err
+}
+
+func newDialerWith(conf *config.Config, files config.TLS) (func(context.Context, string) (net.Conn, error), error) {
+	files = orPodTLS(conf, files)
 	dial, err := conf.ClientDial(files)
 	plain := files == config.TLS{}
 	switch {

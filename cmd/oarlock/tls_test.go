@@ -3,6 +3,7 @@ package main
 import (
 	"crypto/x509"
 	"fmt"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"syscall"
@@ -96,4 +97,21 @@ func TestSIGHUPReloadsCertificates(t *testing.T) {
 	inUse := func() int { return strings.Count(n.log.String(), "certificates in use") }
 	require.Eventually(t, func() bool { return inUse() == 2 }, 9*time.Second, 10*time.Millisecond, "by itself the server looks every 10 s")
 	require.NotContains(t, note(), "extended key usage")
+}
+
+func TestArchiverWarnsBeforeItsCertificateExpires(t *testing.T) {
+	slowtest.Mark(t)
+	t.Parallel()
+	const archiverID = 99
+	s := newSigner(t)
+	c := newTestCluster(t, 1, func(conf *config.Config) {
+		conf.TLS, conf.Members[0].ClientAddress = s.sign("one", config.ServerURI(conf.Cluster)), unusedAddress(t)
+	})
+	files := s.Issue("archiver", "", func(cert *x509.Certificate) {
+		cert.NotBefore, cert.NotAfter = time.Now().AddDate(-1, 0, 0), time.Now().AddDate(0, 0, 3)
+	})
+	archiver := c.startWith(archiverID, exec.Command(binary, append(clientFlags(files), "archive", c.path, t.TempDir())...))
+	require.Eventually(t, func() bool { return strings.Contains(archiver.log.String(), "in less than 7 days") }, time.Minute, 10*time.Millisecond)
+	require.Zero(t, archiver.terminate(), "%s", archiver.log)
+	delete(c.nodes, archiverID)
 }

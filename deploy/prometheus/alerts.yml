@@ -134,7 +134,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.name }} of server {{ $labels.server }} expires in {{ $value | humanizeDuration }}."
-      # These two fit a daily backup. With an archive, lower all three limits to the loss that you accept.
+      # Only a cluster with an archive has this metric.
+      - alert: OarlockArchiveBehind
+        expr: time() - min by (job) (oarlock_archive_due_timestamp_seconds) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The archive is behind. Check that the archiver runs, and read its log."
+      # These two fit a daily backup. If you take backups more often, lower all three limits.
       - alert: OarlockBackupOld
         expr: >-
           time() - max by (job, group) (oarlock_last_backup_timestamp_seconds > 0) > 26 * 3600

@@ -262,6 +262,20 @@ tests:
         exp_alerts:
           - exp_labels: {name: "tls.certificate", server: "2", severity: "warning"}
             exp_annotations: {summary: "tls.certificate of server 2 expires in 5h 0m 0s."}
+  - name: OarlockArchiveBehind
+    interval: 1m
+    input_series: # The archiver of one shard stops after five minutes, and that shard's leader changes later.
+      - {series: 'oarlock_archive_due_timestamp_seconds{job="stopped", server="1"}', values: '150+60x20'}
+      - {series: 'oarlock_archive_due_timestamp_seconds{job="stopped", server="2"}', values: '150+60x5 450x2 stale'}
+      - {series: 'oarlock_archive_due_timestamp_seconds{job="stopped", server="3"}', values: '_x9 450x10'}
+      - {series: 'oarlock_archive_due_timestamp_seconds{job="working", server="1"}', values: '150+60x20'}
+    alert_rule_test:
+      - {eval_time: 9m, alertname: OarlockArchiveBehind, exp_alerts: []}
+      - eval_time: 10m
+        alertname: OarlockArchiveBehind
+        exp_alerts:
+          - exp_labels: {job: "stopped", severity: "warning"}
+            exp_annotations: {summary: "The archive is behind. Check that the archiver runs, and read its log."}
   - name: OarlockBackupOld
     interval: 5m
     input_series: # The newest time on any server counts.
@@ -363,6 +377,7 @@ tests:
       - {series: 'oarlock_info{job="oarlock", server="2", version="0.1.0"}', values: '1x2000'}
     alert_rule_test:
       - {eval_time: 30h, alertname: OarlockClusterDown, exp_alerts: []}
+      - {eval_time: 30h, alertname: OarlockArchiveBehind, exp_alerts: []}
       - {eval_time: 30h, alertname: OarlockBackupOld, exp_alerts: []}
       - {eval_time: 30h, alertname: OarlockNoBackup, exp_alerts: []}
       - {eval_time: 30h, alertname: OarlockServerDown, exp_alerts: []}

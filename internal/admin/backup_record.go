@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/internal/remote"
@@ -17,6 +18,12 @@ import (
 
 // RecordBackup implements client.Client.RecordBackup.
 func (a *Admin) RecordBackup(ctx context.Context, info backup.Info) error {
+	return a.RecordArchive(ctx, info, 0)
+}
+
+// RecordArchive is like RecordBackup, for an archiver. Unless lagMax is 0, the servers report the archive as behind once
+// info.Taken is older than that, and no later backup has been recorded.
+func (a *Admin) RecordArchive(ctx context.Context, info backup.Info, lagMax time.Duration) error {
 	parts, servers, err := a.planRecords(ctx, info)
 	if err != nil {
 		return err
@@ -25,7 +32,7 @@ func (a *Admin) RecordBackup(ctx context.Context, info backup.Info) error {
 	var running sync.WaitGroup
 	for i, s := range servers {
 		running.Go(func() {
-			if recorded[i], failures[i] = a.recordAt(ctx, s, info.Cluster); failures[i] != nil {
+			if recorded[i], failures[i] = a.recordAt(ctx, s, info.Cluster, lagMax); failures[i] != nil {
 				failures[i] = fmt.Errorf("server %d at %s: %w", s.Server, s.Address, failures[i])
 			}
 		})
@@ -105,16 +112,14 @@ func partsHostedBy(server remote.Status, parts []backup.Info) (hosted []backup.I
 
 // recordAt asks a server to record each backup in to.parts, over one connection. It returns the groups that were
 // recorded, and the last failure.
-func (a *Admin) recordAt(ctx context.Context, to recorder, cluster raft.ClusterID) (recorded map[raft.GroupID]bool, failure error) {
+func (a *Admin) recordAt(ctx context.Context, to recorder, cluster raft.ClusterID, lagMax time.Duration) (recorded map[raft.GroupID]bool, failure error) {
 	server := remote.Stream{Dialer: a.Servers().Dialer, Address: to.Address, Cluster: cluster}
 	defer server.Close()
 	recorded, failure = make(map[raft.GroupID]bool), to.Err
 	for _, part := range to.parts {
 		// Set a timeout, because a server with a hung disk still answers pings.
 		limited, cancel := progress.WithTimeout(ctx, a.Servers().Timeout()+remote.DefaultSilenceMax)
-		_, err := server.Call(limited, wire.ClientRequest{
-			Method: wire.MethodBackupRecord, Group: part.Snapshot.Group, BackupIndex: part.Last, BackupTime: part.Taken.UnixNano(),
-		})
+		err := sendRecord(limited, &server, part, lagMax)
 		cancel()
 		recorded[part.Snapshot.Group], failure = err == nil, cmp.Or(err, failure)
 		var refusal *wire.RemoteError
@@ -123,4 +128,19 @@ func (a *Admin) recordAt(ctx context.Context, to recorder, cluster raft.ClusterI
 		}
 	}
 	return recorded, failure
+}
+
+// sendRecord reports the backup of one group. A server before release 0.5.0 records an archive like any other backup.
+func sendRecord(ctx context.Context, to *remote.Stream, part backup.Info, lagMax time.Duration) error {
+	request := wire.ClientRequest{
+		Method: wire.MethodArchiveRecord, Group: part.Snapshot.Group, BackupIndex: part.Last, BackupTime: part.Taken.UnixNano(), LagMax: lagMax,
+	}
+	if lagMax > 0 {
+		if _, err := to.Call(ctx, request); !remote.IsUnknownMethod(err) {
+			return err
+		}
+	}
+	request.Method = wire.MethodBackupRecord
+	_, err := to.Call(ctx, request)
+	return err
 }

@@ -25,6 +25,8 @@ import (
 
 // fakeBackupServer serves a backup in parts of 100 bytes.
 type fakeBackupServer struct {
+	recordsBackups bool // as in release 0.4.0
+
 	id                     uint64
 	leader                 uint64
 	content                []byte
@@ -76,7 +78,10 @@ func (s *fakeBackupServer) answer(r wire.ClientRequest) ([]byte, error) {
 		return value(status), nil
 	case wire.MethodSnapshot:
 		return value(wire.ClientSnapshot{Index: 1}), nil
-	case wire.MethodBackupOpenPaced, wire.MethodBackupRecord, wire.MethodUpgradeStatus: // as in release 0.2.0
+	case wire.MethodBackupOpenPaced, wire.MethodBackupRecord, wire.MethodArchiveRecord, wire.MethodUpgradeStatus: // as in release 0.2.0
+		if r.Method == wire.MethodBackupRecord && s.recordsBackups {
+			return wire.AppendClientTrue(nil, r.ID), nil
+		}
 		return wire.AppendClientError(nil, r.ID, fmt.Errorf("%w: no method %q in version 1", client.ErrMalformed, r.Method)), nil
 	case wire.MethodBackupOpen:
 		if s.lacksBackups {
@@ -295,6 +300,13 @@ func TestBackupOfAnOldServerSucceedsAndReportsWhatItLacks(t *testing.T) {
 	require.Contains(t, notices[0], "at full speed")
 	require.Contains(t, notices[1], "upgrade them")
 	require.ErrorIs(t, c.RecordBackup(t.Context(), info), errors.ErrUnsupported)
+}
+
+func TestServerThatDoesNotWatchArchivesRecordsOneAsABackup(t *testing.T) {
+	c := backupClient(t, &fakeBackupServer{id: 2, content: exampleBackup(t), recordsBackups: true})
+	info, err := c.Backup(t.Context(), io.Discard, client.BackupOptions{})
+	require.NoError(t, err)
+	require.NoError(t, admin.Of(c).RecordArchive(t.Context(), info, time.Minute))
 }
 
 func TestBackupNoticesShardsOfAServerThatWasStillReplayingItsLog(t *testing.T) {

@@ -58,10 +58,12 @@ const (
 
 	MethodStatusPage Method = 40 // the lowest group id to include in the page
 	MethodForceStart Method = 41 // the group of the catalog
+
+	MethodArchiveRecord Method = 42 // as MethodBackupRecord, and the longest lag
 )
 
 // MethodLast is the highest method number.
-const MethodLast = MethodForceStart
+const MethodLast = MethodArchiveRecord
 
 var methodNames = [...]string{
 	MethodHello: "hello", MethodPropose: "propose", MethodQuery: "query", MethodSessionOpen: "session_open",
@@ -72,7 +74,7 @@ var methodNames = [...]string{
 	MethodBackupOpen: "backup_open", MethodBackupRead: "backup_read", MethodSnapshot: "snapshot",
 	MethodRollback: "set_back", MethodUpgradeStatus: "upgrade_status", MethodUpgrade: "upgrade", MethodCheck: "check",
 	MethodSavedStateOpen: "saved_state_open", MethodReleaseQuarantine: "release_quarantine", MethodReplaceState: "replace_state",
-	MethodBackupOpenPaced: "backup_open_paced", MethodBackupRecord: "backup_record",
+	MethodBackupOpenPaced: "backup_open_paced", MethodBackupRecord: "backup_record", MethodArchiveRecord: "archive_record",
 	MethodLogRead:  "log_read",
 	MethodFeedRead: "feed_read", MethodFeedSnapshot: "feed_snapshot", MethodFeedSnapshotRead: "feed_snapshot_read",
 	MethodWait: "wait", MethodWaitCancel: "wait_cancel",
@@ -86,7 +88,7 @@ var methodParams = [...]int{
 	MethodChangeMembership: 5, MethodPlanMembership: 5, MethodTransferLeadership: 2, MethodStepDown: 1,
 	MethodBackupOpen: 2, MethodBackupRead: 3, MethodSnapshot: 1, MethodRollback: 2,
 	MethodUpgradeStatus: 1, MethodUpgrade: 2, MethodCheck: 2, MethodSavedStateOpen: 2, MethodReleaseQuarantine: 1, MethodReplaceState: 2,
-	MethodBackupOpenPaced: 2, MethodBackupRecord: 3,
+	MethodBackupOpenPaced: 2, MethodBackupRecord: 3, MethodArchiveRecord: 4,
 	MethodLogRead:  5,
 	MethodFeedRead: 4, MethodFeedSnapshot: 2, MethodFeedSnapshotRead: 3,
 	MethodWait: 3, MethodWaitCancel: 1,
@@ -147,6 +149,7 @@ type ClientRequest struct {
 	// BackupIndex is the last entry of a stored backup, and BackupTime is its time in nanoseconds since 1970.
 	BackupIndex raft.Index
 	BackupTime  int64
+	LagMax      time.Duration // in archive_record: how old BackupTime may get before the archive counts as behind
 	Cursor      LogCursor
 	Feed        FeedRequest
 
@@ -222,8 +225,8 @@ func (r *ClientRequest) appendParams(buf []byte) []byte {
 		return rpcAppendBytes(appendUint(buf, uint64(r.Group)), r.Body)
 	case MethodBackupOpen, MethodBackupOpenPaced:
 		return appendBool(appendUint(buf, uint64(r.Group)), r.History)
-	case MethodBackupRecord:
-		return appendUint(appendUint(appendUint(buf, uint64(r.Group)), uint64(r.BackupIndex)), uint64(r.BackupTime))
+	case MethodBackupRecord, MethodArchiveRecord:
+		return r.appendBackupRecord(buf)
 	case MethodFeedRead:
 		return appendBool(appendUint(appendUint(appendUint(buf, uint64(r.Group)), r.Feed.From), r.Feed.Chain), r.Feed.Wait)
 	case MethodFeedSnapshot:
@@ -326,7 +329,7 @@ func (r *ClientRequest) parseParams(c *rpcCursor) error {
 		r.History = c.bool()
 	case MethodRollback:
 		r.Body = c.bytes()
-	case MethodBackupRecord:
+	case MethodBackupRecord, MethodArchiveRecord:
 		return r.parseBackupRecord(c)
 	case MethodFeedRead:
 		r.Feed = FeedRequest{From: c.uint(), Chain: c.uint(), Wait: c.bool()}
@@ -362,10 +365,23 @@ func (r *ClientRequest) parseParams(c *rpcCursor) error {
 	return nil
 }
 
+func (r *ClientRequest) appendBackupRecord(buf []byte) []byte {
+	buf = appendUint(appendUint(appendUint(buf, uint64(r.Group)), uint64(r.BackupIndex)), uint64(r.BackupTime))
+	if r.Method == MethodArchiveRecord {
+		buf = appendUint(buf, uint64(r.LagMax))
+	}
+	return buf
+}
+
 func (r *ClientRequest) parseBackupRecord(c *rpcCursor) error {
 	r.BackupIndex, r.BackupTime = raft.Index(c.uint()), int64(c.uint())
 	if !c.failed && (r.BackupIndex == 0 || r.BackupTime <= 0) {
 		return fmt.Errorf("%w: the index and the time of a backup must be positive", ErrMalformed)
+	}
+	if r.Method == MethodArchiveRecord {
+		if r.LagMax = time.Duration(c.uint()); !c.failed && r.LagMax <= 0 {
+			return fmt.Errorf("%w: the lag of an archive must be positive", ErrMalformed)
+		}
 	}
 	return nil
 }

@@ -146,6 +146,8 @@ type GroupDetails struct {
 	// BackedUp is the last entry of the newest backup or archive that was reported to this server. It can be past the end
 	// of the server's log.
 	BackedUp uint64 `json:"backed_up,omitempty" msgpack:"backed_up,omitempty"`
+	// ArchiveLagMax is set if an archiver has reported the last good backup. The archive is behind once that backup is older.
+	ArchiveLagMax time.Duration `json:"archive_lag_max,omitempty" msgpack:"archive_lag_max,omitempty"`
 	// RaisedTimeout is the maximum election timeout in force, if slow disks or links have raised it.
 	RaisedTimeout time.Duration `json:"raised_timeout,omitempty" msgpack:"raised_timeout,omitempty"`
 	// Witness is true if this replica stores the log and executes nothing. Its applied index is then its commit index.

@@ -102,7 +102,7 @@ var plan = []importRule{
 	{path: "internal/remote", floor: 3, may: []string{"internal/system/progress", "internal/system/dialer", "backup", "raft", "internal/wire"}},
 	{path: "internal/admin", floor: 4, may: []string{"internal/system/workdir", "internal/system/progress", "backup", "raft", "internal/wire", "internal/remote", "internal/catalog", "internal/placement"}},
 	{path: "client", floor: 4, may: []string{"internal/system/progress", "internal/system/dialer", "internal/admin", "internal/remote", "feed", "internal/feedread", "backup", "raft", "transport", "internal/wire", "internal/catalog"}},
-	{path: "archive", floor: 5, may: []string{"internal/system/workdir", "backup", "client", "raft", "statemachine", "internal/wire", "internal/apply", "internal/catalog"}},
+	{path: "archive", floor: 5, may: []string{"internal/system/workdir", "backup", "client", "raft", "statemachine", "internal/wire", "internal/apply", "internal/catalog", "internal/admin"}},
 	{path: "sim", floor: 5, may: []string{
 		"feed", "internal/apply",
 		"server", "client", "raft", "statemachine", "statemachine/kv", "statemachine/smtest", "statemachine/smtest/parts", "persistentlog", "transport",

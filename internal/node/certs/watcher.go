@@ -35,6 +35,24 @@ type Watcher struct {
 	logged *credentials // the credentials that were last written to the log
 }
 
+// LogProblems watches the files of a client that runs for a long time, until stop is closed. It logs each problem when it
+// appears, changes and ends.
+func LogProblems(files *Files, logger *slog.Logger, stop <-chan struct{}) {
+	logged := make(map[string]string)
+	w := Watcher{Files: files, Logger: logger, SetExpiry: func(string, time.Time) {}}
+	w.SetProblem = func(name string, problem error) {
+		switch {
+		case problem != nil && problem.Error() != logged[name]:
+			logged[name] = problem.Error()
+			logger.Warn("the TLS files need attention", "name", name, "error", problem)
+		case problem == nil && logged[name] != "":
+			delete(logged, name)
+			logger.Info("a warning about the TLS files no longer applies", "name", name)
+		}
+	}
+	w.Run(stop)
+}
+
 // Run checks the files periodically until stop is closed.
 func (w *Watcher) Run(stop <-chan struct{}) {
 	ticker := time.NewTicker(checkInterval)

@@ -35,8 +35,8 @@ func TestRequestIsDeniedExactlyIfTheClientLacksItsRight(t *testing.T) {
 			switch m {
 			case wire.MethodSessionKeep, wire.MethodSessionClose:
 				r.Session = 77
-			case wire.MethodBackupRecord:
-				r.BackupIndex, r.BackupTime = 1, 1
+			case wire.MethodBackupRecord, wire.MethodArchiveRecord:
+				r.BackupIndex, r.BackupTime, r.LagMax = 1, 1, 1
 			case wire.MethodChangeMembership, wire.MethodPlanMembership:
 				r.Body = wire.AppendClientChange(nil, change)
 			}
