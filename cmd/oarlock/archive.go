@@ -34,8 +34,8 @@ func newArchive() *cobra.Command {
 			"  oarlock init CONFIG --from-backup DESTINATION --until TIME\n" +
 			"  oarlock rollback CONFIG DESTINATION --until TIME\n" +
 			"  oarlock backup --from-archive DESTINATION --until TIME FILE\n\n" +
-			"For S3, set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or use ~/.aws/credentials. Set AWS_ENDPOINT_URL for a\n" +
-			"service other than Amazon's, and AWS_REGION for Amazon's.",
+			"For S3, set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or use ~/.aws/credentials or a web identity. Set\n" +
+			"AWS_ENDPOINT_URL for a service other than Amazon's, and AWS_REGION for Amazon's.",
 		Args: func(c *cobra.Command, given []string) error {
 			if len(given) == 0 || len(given) == 1 && strings.HasSuffix(given[0], ".toml") {
 				return exactArgs("DESTINATION")(c, nil)

@@ -49,7 +49,8 @@ type store struct {
 }
 
 // Open returns the store at s3://BUCKET/PREFIX. getenv supplies the usual AWS variables. Open makes no network request,
-// and the store contacts only the endpoint: it never asks an instance-metadata service for credentials.
+// and the store contacts only the endpoint and, for a web identity, the token service. It never asks an instance-metadata
+// service for credentials.
 func Open(location string, getenv func(string) string) (archive.Store, error) {
 	transport, err := minio.DefaultTransport(true) // it also serves http
 	if err != nil {
@@ -57,7 +58,7 @@ func Open(location string, getenv func(string) string) (archive.Store, error) {
 	}
 	transport.DialContext = withSilenceLimit(transport.DialContext)
 	transport.IdleConnTimeout = silenceMax / 2
-	return openOn(transport, location, getenv)
+	return openOn(withBundle(transport, getenv("AWS_CA_BUNDLE")), location, getenv)
 }
 
 func openOn(transport http.RoundTripper, location string, getenv func(string) string) (archive.Store, error) {
@@ -75,11 +76,14 @@ func openOn(transport http.RoundTripper, location string, getenv func(string) st
 	if err != nil {
 		return nil, err
 	}
+	endpoint := cmp.Or(named, &url.URL{Scheme: "https", Host: regionalHost(region)})
 	keys, err := findCredentials(getenv)
+	if errors.Is(err, errNoKeys) && getenv(tokenFileVariable) != "" { // Keys come first, as in releases without web identities.
+		keys, err = newWebIdentity(getenv, transport, endpoint, region)
+	}
 	if err != nil {
 		return nil, err
 	}
-	endpoint := cmp.Or(named, &url.URL{Scheme: "https", Host: regionalHost(region)})
 	if s3utils.IsAmazonEndpoint(*endpoint) {
 		transport = amazonTransport{next: transport, named: named, bucket: bucket, keys: keys}
 	}
@@ -103,12 +107,18 @@ func findEndpoint(getenv func(string) string, region string) (*url.URL, error) {
 	if text == "" {
 		return nil, nil
 	}
+	return parseEndpoint("AWS_ENDPOINT_URL", text)
+}
+
+func parseEndpoint(variable, text string) (*url.URL, error) {
 	u, err := url.Parse(text)
 	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" || u.User != nil || strings.Trim(u.Path, "/") != "" {
-		return nil, errors.New("AWS_ENDPOINT_URL must have the form https://HOST[:PORT] or http://HOST[:PORT]")
+		return nil, errors.New(variable + " must have the form https://HOST[:PORT] or http://HOST[:PORT]")
 	}
 	return u, nil
 }
+
+var errNoKeys = errors.New("no credentials for S3")
 
 // findCredentials takes the keys from the environment, or else from the shared credentials file.
 func findCredentials(getenv func(string) string) (*credentials.Credentials, error) {
@@ -152,8 +162,8 @@ func (p *fileProvider) RetrieveWithCredContext(c *credentials.CredContext) (cred
 	if opening := (*fs.PathError)(nil); errors.As(err, &opening) {
 		reason = opening.Error()
 	}
-	return credentials.Value{}, fmt.Errorf("no credentials for S3: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, "+
-		"or write them to the credentials file (%s)", reason)
+	return credentials.Value{}, fmt.Errorf("%w: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, "+
+		"or write them to the credentials file (%s)", errNoKeys, reason)
 }
 
 type dialFunc = func(ctx context.Context, network, address string) (net.Conn, error)
