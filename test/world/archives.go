@@ -256,3 +256,57 @@ func (w *world) startSecondArchiver() {
 		w.fail(ruleLedger, "a time within the retention is refused", errors.Join(err, errors.New(p.Output())))
 	}
 }
+
+// archiveSignals returns an error unless the alert's metric and the status agree that the archive is behind, or is not.
+func (w *world) archiveSignals(behind bool) error {
+	const alarm = "the archive is behind"
+	alarms := w.alarms(w.cluster.servers)
+	output, err := w.try("status", w.cluster.file)
+	if err != nil && w.archive == archiveByCommand { // In a server, a failing archiver is a problem of that server.
+		return err
+	}
+	if strings.Contains(strings.Join(alarms, "\n"), alarm) != behind || strings.Contains(output, alarm) != behind {
+		return fmt.Errorf("%q\n%s", alarms, output)
+	}
+	return nil
+}
+
+// neglectArchive stops the archiver, or breaks its destination. Within minutes, an alert and the status must say so.
+func (w *world) neglectArchive() {
+	w.checkHealth()
+	w.require(w.requireCatchUp(), ruleProgress, "the archive does not catch up")
+	w.allow(30 * time.Second) // After an ordinary backup, the servers expect nothing until the archiver reports again.
+	w.require(w.eventually(func() error { return w.archiveSignals(false) }), ruleTruth, "a working archive is reported as behind")
+	began := w.Elapsed()
+	w.service.suspend()
+	repair := w.startArchiver
+	if w.archive == archiveByCommand && w.oneIn(2) {
+		w.logf("  the archiver stops")
+		w.killArchiver()
+	} else {
+		w.logf("  the destination fails")
+		repair = w.failFiles(func(_, path string, _ int64) bool { return strings.HasPrefix(path, w.storage.Dir) })
+	}
+	time.Sleep(w.between(0, archiveLagMax))
+	if w.oneIn(2) {
+		w.logf("  restarting all servers")
+		pick(w, w.stop, w.cutPower)(w.cluster.servers...)
+		w.start(w.cluster.servers...)
+	} else if len(fullServers(w.voters())) > 1 {
+		w.must("leader", "step-down", w.cluster.file)
+	}
+	w.allow(max(began+archiveLagMax-w.Elapsed(), 0) + 30*time.Second)
+	w.require(w.archiveSignals(true), ruleTruth, "nothing reports that the archive is behind")
+	if w.oneIn(3) { // That is how an operator retires an archiver.
+		w.must("backup", w.cluster.file, w.newBackupFile())
+		w.require(w.eventually(func() error { return w.archiveSignals(false) }), ruleTruth, "a backup does not end the archive's alert")
+	}
+	repair()
+	w.service.resume()
+	w.require(w.requireCatchUp(), ruleProgress, "the archive does not catch up")
+	w.excused = append(w.excused, period{began - 31*time.Second - w.slack(), w.Elapsed()})
+	w.require(w.eventually(func() error { return w.archiveSignals(false) }), ruleTruth, "a working archive is reported as behind")
+}
+
+// archiveLagMax is the time after which docs/archive.md says that an archive counts as behind.
+const archiveLagMax = 150 * time.Second

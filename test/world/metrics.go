@@ -70,6 +70,11 @@ func (w *world) alarms(servers []*server) (reasons []string) {
 				}
 			}
 		}
+		for _, m := range gauges["oarlock_archive_due_timestamp_seconds"] {
+			if m.value < float64(w.Time(w.Elapsed()).Unix()) {
+				reasons = append(reasons, fmt.Sprintf("server %v: the archive is behind", s))
+			}
+		}
 		for _, m := range gauges["oarlock_leader"] {
 			group := m.labels["group"]
 			led[group] = led[group] || m.value != 0

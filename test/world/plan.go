@@ -87,6 +87,7 @@ var moves = []move{
 	{"archive-end", 2, hasArchive, (*world).restoreArchiveEnd},
 	{"lost-object", 1, hasArchive, (*world).loseObject},
 	{"destination", 2, hasArchiver, (*world).failDestination},
+	{"neglected-archive", 2, hasArchive, (*world).neglectArchive},
 	{"second-archiver", 1, hasArchiver, (*world).startSecondArchiver},
 	{"passing-set", 2, hasShards, (*world).createAndDeleteSet},
 	{"move-shards", 3, hasShards, (*world).moveShards},
