@@ -133,9 +133,15 @@ func (r *diskSpace) recordWrite(bytes int64) (err error) {
 // spaceMonitor measures the free space and notifies the replicas. It has its own goroutine, because event loops must
 // not wait for the disk.
 type spaceMonitor struct {
-	s    *Server
-	last persistentlog.SpaceState
+	s        *Server
+	last     persistentlog.SpaceState
+	lowSince time.Duration // when space last became low
+	reported bool          // the last measurement was reported as a problem
 }
+
+// lowSpaceReportDelay is how long space must be low before that is a problem. On a disk that is smaller than the limits
+// of the log, low space is the usual trigger of a compaction, which may have to wait for a second snapshot.
+const lowSpaceReportDelay = lowSpaceSnapshotInterval * 3 / 2
 
 // startSpaceMonitor starts the monitor at the server's first turn, before which nothing is written. The monitor runs
 // until the log writer has stopped.
@@ -175,19 +181,25 @@ func (w *spaceMonitor) checkSpace() {
 		s.SetProblem("room", err)
 		return
 	}
-	before := w.last
-	w.last = state
-	text := spaceProblem(state)
+	before, wasReported := w.last, w.reported
+	if !before.Low {
+		w.lowSince = s.clock.Now()
+	}
+	var text error
+	if state.Full || s.clock.Now()-w.lowSince >= lowSpaceReportDelay {
+		text = spaceProblem(state)
+	}
+	w.last, w.reported = state, text != nil
 	switch changed := s.shared.problems.set("room", text); {
 	case state.Full != before.Full && !state.Full:
 		s.hub.publish([]Event{{Kind: EventProblem, Err: fmt.Errorf("resolved: disk space is available on %s again, and this server accepts new commands", state.Path)}})
-	// Emit an event only if Full or Low has changed, because the numbers in the message change all the time.
-	case changed && (state.Full != before.Full || state.Low != before.Low):
+	// Emit an event only if the problem is new or Full has changed, because the numbers in the message change all the time.
+	case changed && (state.Full != before.Full || !wasReported):
 		s.hub.publish([]Event{{Kind: EventProblem, Err: text}})
 	}
 	// Skip the replicas while there is enough space, which they assume from the start. A changed amount to free matters to
 	// them only while the disk is full, because only then do their errors include it.
-	if text == nil && before.Full == state.Full && before.Low == state.Low {
+	if !state.Full && !state.Low && !before.Full && !before.Low {
 		return
 	}
 	for _, g := range s.sortedGroups() {

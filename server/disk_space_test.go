@@ -207,9 +207,20 @@ func TestLowDiskSpaceTriggersASnapshot(t *testing.T) {
 		require.Empty(t, m.snapshotIndexes())
 		disks[1].setAndWait(persistentlog.SpaceState{Low: true, Free: 9 << 20, Reserve: 8 << 20, Missing: 3 << 20})
 		require.Len(t, m.snapshotIndexes(), 1)
+		c.propose("b")
+		time.Sleep(time.Minute)
+		require.Len(t, m.snapshotIndexes(), 2, "only the second snapshot lets the log shrink")
+		require.Empty(t, problemsText(m), "the server may still free the space itself")
+
+		taken := m.snapshotIndexes()
+		c.propose("c")
+		time.Sleep(90 * time.Second)
+		require.Equal(t, taken, m.snapshotIndexes())
 		require.Contains(t, problemsText(m), "disk almost full: 9.0 MiB are left on the file system of /data; free up 3.0 MiB")
-		_, err := m.server.Propose(t.Context(), group, []byte("b"))
-		require.NoError(t, err)
+
+		disks[1].setAndWait(emptyDisk)
+		disks[1].setAndWait(persistentlog.SpaceState{Low: true, Missing: 1})
+		require.Empty(t, problemsText(m))
 	})
 }
 

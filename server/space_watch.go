@@ -16,6 +16,7 @@ type spaceWatch struct {
 	persistentlog.SpaceState
 	readOnly        bool          // this leader refuses new commands
 	snapshotDue     bool          // space has become scarcer since the last snapshot
+	secondDue       bool          // the last snapshot was the first since then
 	snapshotTriedAt time.Duration // when low space last triggered a snapshot
 }
 
@@ -31,15 +32,22 @@ func (w *spaceWatch) update(now time.Duration, update *persistentlog.SpaceState)
 		w.r.node.SetFull(now, update.Full)
 	}
 	if now >= w.deadline() {
+		w.secondDue = w.snapshotDue
 		w.snapshotDue, w.snapshotTriedAt = false, now
 		w.r.snapshots.require()
 	}
 }
 
+// needsSecondSnapshot reports whether one snapshot has freed too little, and another is small enough to do no harm. The log
+// keeps the entries after the older of two snapshots, so a small state could otherwise fill the disk with them.
+func (w *spaceWatch) needsSecondSnapshot() bool {
+	return w.secondDue && w.Low && !w.Full && w.r.snapshots.bytes < w.ReserveMax/4
+}
+
 // deadline returns when low disk space triggers the next snapshot.
 func (w *spaceWatch) deadline() time.Duration {
 	switch {
-	case !w.snapshotDue && !(w.Full && w.r.snapshots.failed):
+	case !w.snapshotDue && !w.needsSecondSnapshot() && !(w.Full && w.r.snapshots.failed):
 		return raft.Never
 	case w.snapshotTriedAt == 0:
 		return 0
