@@ -181,7 +181,7 @@ func (r *replica) Status() GroupStatus {
 	// Do not report a new member's refusal on a leader or in a shard. It is normal until that member has the bootstrap record.
 	adding := st.Refused.Reason == raft.RefusalNotBootstrapped && (st.Role == raft.RoleLeader || r.shared.catalogOwns(r.group.ID))
 	if by := st.Refused.By; by != 0 && !leaving && !adding {
-		st.Refusal = refusalText(r.shared.identity.Server, by, st.Refused.Reason)
+		st.Refusal = r.explainRefusal(by, st.Refused.Reason)
 	}
 	st.LostData = st.LostLog || st.Refused.Reason == raft.RefusalLostBootstrap
 	if r.node.Erased() { // An erased replica is removed, even if its log does not show that, and needs no restore.
@@ -203,6 +203,18 @@ const replaceDiskAdvice = "; a program without a cluster file starts on the empt
 // lostDataAdvice tells the operator how to replace a store that has lost data.
 const lostDataAdvice = "this store has lost data; stop the server, move its data directory away, run `oarlock join`, start the server, and run " +
 	"`oarlock member replace`" + replaceDiskAdvice
+
+// explainRefusal is like refusalText, but does not advise the only voter to join. The advice has a condition, because the
+// lost entries may have added voters.
+func (r *replica) explainRefusal(by raft.ServerID, why raft.Refusal) string {
+	self := r.shared.identity.Server
+	text := refusalText(self, by, why)
+	if by != self || !r.isOnlyVoter() {
+		return text
+	}
+	return strings.Replace(text, lostDataAdvice, "this store has lost data; stop the server, and keep its data directory; unless the "+
+		"group has another voter, restore a backup, or save what is left: see `oarlock recover --help`", 1)
+}
 
 // refusalText explains a peer's refusal of this server, and what the operator can do about it.
 func refusalText(self, by raft.ServerID, why raft.Refusal) string {
@@ -245,7 +257,7 @@ func (r *replica) reportRefusal(t *raft.Trace) {
 		r.reportedRefusals = make(map[raft.ServerID]raft.Refusal)
 	}
 	r.reportedRefusals[t.Server] = t.Refusal
-	text := refusalText(r.shared.identity.Server, t.Server, t.Refusal)
+	text := r.explainRefusal(t.Server, t.Refusal)
 	r.emitEvent(Event{Kind: EventProblem, Server: t.Server, Err: errors.New(text)})
 }
 

@@ -42,6 +42,10 @@ func notFormattedError(conf *config.Config, m config.Member) error {
 			err, join, replace)
 	case hasAddedMembers(conf):
 		return fmt.Errorf("%w; if its disk is lost: run %s, start the server, then run %s", err, join, replace)
+	case len(conf.Members) == 1:
+		return fmt.Errorf("%w; if the disk of the cluster's only server is lost, restore a backup: see `oarlock init --help`; if the "+
+			"cluster has servers that the file lacks: run %s, start the server, then run %s; only if the cluster has never run: "+
+			"`oarlock init %s --member %d` creates a new, empty store", err, join, replace, conf.Path(), m.ID)
 	}
 	return fmt.Errorf("%w; if the cluster has run before, this server has lost its disk: run %s, start the server, "+
 		"then run %s; only if the cluster has never run: `oarlock init %s --member %d` creates a new, empty store",

@@ -45,6 +45,7 @@ func TestInitIsRefusedIfTheConfigListsAddedMembers(t *testing.T) {
 	slowtest.Mark(t)
 	t.Parallel()
 	c := newTestCluster(t, 1)
+	oarlock(t, "node", c.path, "1").fails(t, exitServerConfig, "only server is lost, restore a backup")
 	oarlock(t, "init", c.path).succeeds(t)
 	oarlock(t, "join", c.path, "2", "--address", unusedAddress(t)).succeeds(t)
 	c.reloadConfig()

@@ -119,3 +119,29 @@ func TestSegmentWriteFailureStopsOneServerAndLosesNoWrite(t *testing.T) {
 	c.start(3)
 	c.checkDiskFailure(exec.Command("sh", "-c", `ulimit -f 800 && exec "$0" node "$1" 1`, binary, c.path), "file too large")
 }
+
+func TestOnlyServerThatHasLostDataIsNotToldToJoin(t *testing.T) {
+	slowtest.Mark(t)
+	t.Parallel()
+	c := startedCluster(t, 1, onSegments)
+	for _, key := range []string{"one", "two", "three", "four"} {
+		c.write(c.connect(), ackedWrites{}, key, 1, 500)
+	}
+	c.stop()
+	path, used := c.newestSegment(1)
+	content, err := os.ReadFile(path)
+	require.NoError(t, err)
+	clear(content[used-1000:])
+	require.NoError(t, os.WriteFile(path, content, 0o600))
+
+	const advice = "restore a backup, or save what is left: see `oarlock recover --help`"
+	n := c.start(1)
+	n.awaitLog(advice)
+	c.awaitAnswer(1)
+	notes, _ := c.statusNotes()
+	require.Contains(t, notes["1"], advice)
+	require.NotContains(t, notes["1"]+n.log.String(), "oarlock join")
+	n.kill()
+	oarlock(t, "repair", c.path, "1").fails(t, exitFailed, advice)
+	require.Equal(t, []raft.ServerID{1}, c.recoveredFrom(c.dataDir(1), "--use=1"))
+}

@@ -153,7 +153,8 @@ func (s *Spec) resumeRepair() error {
 func (s *Spec) clientOfOthers() (*client.Client, error) {
 	addresses := s.otherClientAddresses()
 	if len(addresses) == 0 {
-		return nil, fmt.Errorf("%w: the configuration lists no other server from which to fetch the data", ErrNotRepaired)
+		return nil, fmt.Errorf("%w: the configuration lists no other server from which to fetch the data; if the cluster has none, "+
+			"restore a backup, or save what is left: see `oarlock recover --help`", ErrNotRepaired)
 	}
 	dial, err := s.clientDial()
 	if err != nil {
