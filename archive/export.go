@@ -39,6 +39,9 @@ type Point struct {
 	SetID raft.GroupID
 	// Deleted, if not nil, is called if Set chooses a deleted set, with about the last time at which the catalog has it.
 	Deleted func(id raft.GroupID, last time.Time)
+	// Replaced, if not nil, is called if Set chooses the newest catalog's set without SetID, although a deleted set had that
+	// name. It receives what Deleted would for the last such set.
+	Replaced func(id raft.GroupID, last time.Time)
 	// Warn, if not nil, is called before the first byte is written if the newest state was selected, and an exported group ends
 	// earlier than the rest of the archive. That group may lack writes.
 	Warn func(message string)

@@ -22,26 +22,40 @@ func (p Point) hasSetIn(state *shards.State) bool {
 // setWatcher is a catalog of shards that records until when it had a set.
 type setWatcher struct {
 	*shards.Machine
-	at    Point
-	first *shards.State // the state before the first command, or nil
-	had   raft.Index    // the last state that had the set and was followed by a command, or 0
+	hasSet func(*shards.State) bool
+	first  *shards.State // the state before the first command, or nil
+	had    raft.Index    // the last state that had the set and was followed by a command, or 0
 }
 
 // Apply implements statemachine.StateMachine.
 func (w *setWatcher) Apply(entry statemachine.Entry) []byte {
 	w.first = cmp.Or(w.first, w.State())
-	if w.at.hasSetIn(w.State()) {
+	if w.hasSet(w.State()) {
 		w.had = raft.Index(entry.Index) - 1
 	}
 	return w.Machine.Apply(entry)
 }
 
-// selectDeleted returns the selection for the last archived catalog that has at.Set. s has the newest catalog, which lacks
-// it. The search goes back by one full backup at a time. It uses no times, because a set can be replaced within their accuracy.
-func (s *selection) selectDeleted(ctx context.Context, l *listing, at Point) (*selection, error) {
+// reportReplaced calls at.Replaced if a deleted set had the name of the chosen one, which s has.
+func (s *selection) reportReplaced(ctx context.Context, l *listing, at Point) {
+	if at.Replaced == nil || at.SetID != 0 {
+		return
+	}
+	current := s.state.Set(at.Set).ID
+	hasOther := func(state *shards.State) bool { return at.hasSetIn(state) && state.Set(at.Set).ID != current }
+	search := &selection{state: s.state, info: s.info}
+	_, err := search.selectDeleted(ctx, l, Point{Set: at.Set, Deleted: at.Replaced, Partial: true}, hasOther)
+	if err != nil && at.Warn != nil {
+		at.Warn(fmt.Sprintf("cannot check whether a deleted set had the name %q too: %v", at.Set, err))
+	}
+}
+
+// selectDeleted returns the selection for the last archived catalog that satisfies hasSet. s has the newest catalog, which does
+// not. The search goes back by one full backup at a time. It uses no times, because a set can be replaced within their accuracy.
+func (s *selection) selectDeleted(ctx context.Context, l *listing, at Point, hasSet func(*shards.State) bool) (*selection, error) {
 	later := s.state
 	for index := s.info.Last; index > 0; {
-		earlier, w := &selection{groups: s.groups, former: true}, &setWatcher{Machine: shards.NewMachine(func() {}), at: at}
+		earlier, w := &selection{groups: s.groups, former: true}, &setWatcher{Machine: shards.NewMachine(func() {}), hasSet: hasSet}
 		e, err := prepareExport(ctx, l, shards.Group, Point{Index: index, Skipped: at.Skipped})
 		if err == nil {
 			earlier.info, err = e.write(ctx, &earlier.file)
@@ -55,7 +69,7 @@ func (s *selection) selectDeleted(ctx context.Context, l *listing, at Point) (*s
 		if err != nil {
 			return nil, fmt.Errorf("search the catalog of shards for a deleted set %q: %w", at.Set, err)
 		}
-		if earlier.state = w.State(); at.hasSetIn(earlier.state) {
+		if earlier.state = w.State(); hasSet(earlier.state) {
 			if at.Deleted != nil {
 				at.Deleted(earlier.state.Set(at.Set).ID, earlier.info.Taken)
 			}

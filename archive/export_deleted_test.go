@@ -19,10 +19,12 @@ func TestEachDeletedSetOfANameIsExportedWithAllArchivedWrites(t *testing.T) {
 			h := newShardHistory(t, 1, 3)
 			h.create("users")
 			stop := h.archive(Options{FullInterval: fullInterval})
+			var replaced, lastDeleted raft.GroupID
 			export := func(id raft.GroupID) (values shardValues, deleted raft.GroupID) {
 				values, _, err := h.restore(Point{
 					Set: "users", SetID: id, Deleted: func(id raft.GroupID, _ time.Time) { deleted = id },
-					Warn: func(message string) { t.Error(message) },
+					Replaced: func(id raft.GroupID, _ time.Time) { replaced = id },
+					Warn:     func(message string) { t.Error(message) },
 				})
 				require.NoError(t, err)
 				return values, deleted
@@ -37,11 +39,12 @@ func TestEachDeletedSetOfANameIsExportedWithAllArchivedWrites(t *testing.T) {
 				values, id := export(0)
 				require.Equal(t, want, values)
 				require.Zero(t, id, "a set of the newest state has precedence")
+				require.Equal(t, lastDeleted, replaced)
 				h.delete("users")
 				time.Sleep(10 * time.Second)
 				values, id = export(0)
 				require.Equal(t, want, values)
-				written[id] = want
+				written[id], lastDeleted = want, id
 				h.create("users")
 			}
 			time.Sleep(lagMax(DefaultInterval))

@@ -57,8 +57,11 @@ func selectGroups(ctx context.Context, l *listing, at Point) (*selection, error)
 		return nil, fmt.Errorf("archive: cannot read the catalog of shards in %s: %w", l.store, err)
 	}
 	s.state = machine.State()
-	if at.Set != "" && at.Time.IsZero() && !at.hasSetIn(s.state) {
-		return s.selectDeleted(ctx, l, at)
+	if at.Set != "" && at.Time.IsZero() {
+		if !at.hasSetIn(s.state) {
+			return s.selectDeleted(ctx, l, at, at.hasSetIn)
+		}
+		s.reportReplaced(ctx, l, at)
 	}
 	return s, s.selectShards(stored[first:], at)
 }

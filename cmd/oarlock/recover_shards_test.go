@@ -384,7 +384,8 @@ func TestDeletedSetReturnsFromAnArchiveWithoutATime(t *testing.T) {
 
 	awaitGroups(4)
 	rollBack("--set-id", id, "--until", "1s ago").fails(t, exitUsage, "--set-id needs")
-	require.Contains(t, rollBack("--dry-run").stderr, "for a deleted set of that name, pass the --set-id")
+	require.Contains(t, rollBack("--dry-run").stderr,
+		fmt.Sprintf("run instead:\n  oarlock rollback %s %s --dry-run=true --shards=users --set-id %s\n", c.path, dir, id))
 	rollBack("--set-id", "7").fails(t, exitFailed, "with the id 7")
 	rollBack("--set-id", id).succeeds(t)
 	require.Equal(t, []string{"ac", "ac"}, c.appendToShards("users", "c"))

@@ -5,9 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
@@ -28,6 +30,8 @@ type rollbackFlags struct {
 	group   groupFlag
 	// doneVerb is the verb of the final message. Scripts that call the alias `restore` expect "set back".
 	doneVerb string
+	// command repeats this rollback, but asks for the confirmation.
+	command string
 }
 
 func newRollback() *cobra.Command {
@@ -58,6 +62,7 @@ func newRollback() *cobra.Command {
 			if err := prepareTarget(c, path); err != nil {
 				return err
 			}
+			f.command = rollbackCommand(c, path, file)
 			f.doneVerb = "rolled back"
 			if c.CalledAs() == "restore" {
 				f.doneVerb = "set back"
@@ -85,7 +90,7 @@ func runRollback(ctx context.Context, configPath, path string, f rollbackFlags) 
 	if err != nil {
 		return err
 	}
-	source.At.SetID = raft.GroupID(f.setID)
+	source.At.SetID, source.At.Replaced = raft.GroupID(f.setID), f.warnOfReplacedSet
 	if f.setID != 0 && (source.Archive == nil || f.options.Shards == "" || f.until != "") {
 		return withCode(exitUsage, errors.New("--set-id needs an archive and --shards, and cannot be used with --until"))
 	}
@@ -148,6 +153,23 @@ func runRollback(ctx context.Context, configPath, path string, f rollbackFlags) 
 		fmt.Fprintf(stdout, "the cluster was %s by entry %d\n", f.doneVerb, index)
 	}
 	return nil
+}
+
+// rollbackCommand returns the user's command line, without the flags that skip the confirmation.
+func rollbackCommand(c *cobra.Command, path, file string) string {
+	line := fmt.Sprintf("oarlock rollback %s %s", shellWord(path), shellWord(file))
+	c.Flags().Visit(func(flag *pflag.Flag) {
+		if !slices.Contains([]string{"confirm", "json", "config"}, flag.Name) {
+			line += fmt.Sprintf(" --%s=%s", flag.Name, shellWord(flag.Value.String()))
+		}
+	})
+	return line
+}
+
+func (f *rollbackFlags) warnOfReplacedSet(id raft.GroupID, last time.Time) {
+	fmt.Fprintf(stderr, "warning: this restores the archive's current shard set %q, not the deleted one of that name, which existed "+
+		"until about %s; to get the deleted set's data back, run instead:\n  %s --set-id %d\n",
+		f.options.Shards, last.UTC().Format(time.RFC3339), f.command, id)
 }
 
 // machineForBackup returns a state machine that can apply the backup's entries, or nil if the backup belongs to another

@@ -46,5 +46,6 @@ func TestRollbackRequiresAConfirmation(t *testing.T) {
 	oarlock(t, "restore", c.path, history, confirm, fmt.Sprint("--until=", second.Last)).succeeds(t)
 	holds("second")
 	c.nodes[1].kill()
+	oarlock(t, "restore", c.path, cut, confirm).fails(t, exitFailed, "warning: server 1 is not available", "ends too early")
 	require.Regexp(t, `set-back +\d+ +upload \d+: finish`, oarlock(t, "log", "dump", c.dataDir(1)).succeeds(t))
 }

@@ -69,17 +69,15 @@ func (r *Rolling) ToPath(ctx context.Context, path string) (raft.Index, error) {
 
 // To rolls back to the state of a source. It ignores Until and UntilTime.
 func (r *Rolling) To(ctx context.Context, from offline.Source) (index raft.Index, err error) {
+	if r.Notice != nil {
+		r.warnOfAbsentMembers(ctx)
+	}
 	if err := from.Verify(); err != nil {
 		return 0, err
 	}
 	rest := *r
 	rest.Until, rest.UntilTime = from.Until()
-	newestSet := from.Archive != nil && from.At.Time.IsZero() && from.At.SetID == 0
 	roll := func(parts *backup.Parts) (err error) {
-		if newestSet && parts.Info.ShardSet(r.Shards) != nil {
-			r.notify("note: this is the archive's current shard set %q; for a deleted set of that name, pass the --set-id that "+
-				"`oarlock backup --info` shows in a terminal", r.Shards)
-		}
 		index, err = rest.toParts(ctx, parts, from.String())
 		return err
 	}
@@ -87,7 +85,6 @@ func (r *Rolling) To(ctx context.Context, from offline.Source) (index raft.Index
 	if r.Shards != "" {
 		from.At.Omit = func(set string, _ int) bool { return set != r.Shards }
 		from.At.Set, from.At.Deleted = r.Shards, func(id raft.GroupID, last time.Time) {
-			newestSet = false
 			r.notify("the shard set %q was deleted, and existed until about %s; the rollback restores its newest archived state\n"+
 				"if you have to repeat the command, pass --set-id %d", r.Shards, last.UTC().Format(time.RFC3339), id)
 		}
@@ -102,6 +99,25 @@ func (r *Rolling) To(ctx context.Context, from offline.Source) (index raft.Index
 	from.At.Group = r.Client.ChosenGroup()
 	err = from.WithParts(ctx, r.Scratch, roll)
 	return index, err
+}
+
+// warnOfAbsentMembers names the servers because of which a leader may refuse the rollback, after the source has been read.
+// That can take long. It must not refuse, because the servers may return meanwhile, or hold none of the chosen shards.
+func (r *Rolling) warnOfAbsentMembers(ctx context.Context) {
+	working, err := admin.Of(r.Client).Servers().WorkingServers(ctx)
+	if err != nil {
+		r.notify("warning: a rollback needs a running cluster, but %v", err)
+		return
+	}
+	available := make(map[raft.ServerID]bool)
+	for _, answer := range working {
+		available[answer.Server] = true
+	}
+	for _, m := range working[len(working)-1].Replica().Membership.Membership.Members() { // The leader is sorted last.
+		if !available[m.ID] {
+			r.notify("warning: server %d is not available; start it now, because a group refuses a rollback without all its members", m.ID)
+		}
+	}
 }
 
 // toParts rolls the groups of a verified backup back. path names the backup in errors.
