@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/oarlock/oarlock/archive"
@@ -16,6 +17,7 @@ import (
 	"github.com/oarlock/oarlock/internal/admin"
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/node/offline"
+	"github.com/oarlock/oarlock/internal/text/units"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -45,26 +47,48 @@ func (f recoverFlags) readCompared(ctx context.Context, conf *config.Config, clu
 	}
 	location = archive.Expand(location, cluster)
 	var read groupEnds
+	var progress byteCounter
 	done := make(chan error, 1)
 	go func(location string) { // The archive may be on a lost machine, and a hung mount ignores ctx.
 		source, err := openSource(location, "")
 		source.At.Group, source.At.Partial = group, true
 		if err == nil {
-			read, err = source.Ends(ctx, cluster)
+			read, err = source.Ends(ctx, cluster, &progress)
 		}
 		done <- err
 	}(location)
-	var err error
-	select {
-	case err = <-done:
-	case <-ctx.Done():
-		err = context.Cause(ctx)
-	}
-	if err != nil {
+	if err := awaitComparison(ctx, location, &progress, done); err != nil {
 		fmt.Fprintf(stderr, "warning: cannot compare with the backup or archive: %v\n", err)
 		return "", nil
 	}
 	return location, read
+}
+
+// awaitComparison returns the result from done. Until then, it prints how much of the source has been read.
+func awaitComparison(ctx context.Context, location string, progress *byteCounter, done <-chan error) error {
+	for ticks := time.Tick(progressInterval); ; {
+		select {
+		case err := <-done:
+			return err
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		case <-ticks:
+			if read := progress.Load(); read > 0 {
+				fmt.Fprintf(stderr, "comparing with %s: read %s\n", location, units.FormatRoundedSize(read))
+			} else { // An archive delivers nothing until it has verified its objects.
+				fmt.Fprintf(stderr, "comparing with %s: still opening and verifying it\n", location)
+			}
+		}
+	}
+}
+
+// byteCounter counts the bytes that are written to it.
+type byteCounter struct{ atomic.Int64 }
+
+// Write implements io.Writer.
+func (c *byteCounter) Write(p []byte) (int, error) {
+	c.Add(int64(len(p)))
+	return len(p), nil
 }
 
 func describeEnd(p wire.Position) string {

@@ -56,10 +56,11 @@ func (s Source) Stream(ctx context.Context, use func(io.Reader) error) error {
 }
 
 // Ends reads the whole source, and returns the last entry of each group. It fails for a source of another cluster.
-func (s Source) Ends(ctx context.Context, cluster raft.ClusterID) (map[raft.GroupID]wire.Position, error) {
+// It copies what it has read to progress.
+func (s Source) Ends(ctx context.Context, cluster raft.ClusterID, progress io.Writer) (map[raft.GroupID]wire.Position, error) {
 	ends := make(map[raft.GroupID]wire.Position)
 	return ends, s.Stream(ctx, func(from io.Reader) error {
-		set, err := backup.NewSetReader(from)
+		set, err := backup.NewSetReader(io.TeeReader(from, progress))
 		if err != nil {
 			return err
 		}
