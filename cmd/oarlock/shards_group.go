@@ -98,15 +98,37 @@ func (f *shardFilter) selectShards(g *adminCall) (rows []shardRow, err error) {
 	} else {
 		sets[0], err = g.findSet(f.set)
 	}
+	var observed map[raft.GroupID]string
+	if f.problems && err == nil {
+		observed = g.observeShardProblems()
+	}
 	rows = []shardRow{}
 	for _, set := range sets {
 		for _, s := range set.Shards {
+			s.Problem = cmp.Or(s.Problem, observed[s.Group])
 			if (f.server == 0 || slices.Contains(slices.Concat(s.Servers, s.Wanted), raft.ServerID(f.server))) && (!f.problems || s.Problem != "") {
 				rows = append(rows, newShardRow(s))
 			}
 		}
 	}
 	return rows, err
+}
+
+// observeShardProblems returns the problems that `oarlock status` shows. The catalog knows only which servers are down, not
+// which replicas have stopped.
+func (g *adminCall) observeShardProblems() map[raft.GroupID]string {
+	shards := g.cluster.Observe(0, probeTimeout, true).Shards
+	if shards == nil {
+		return nil
+	}
+	if shards.Failure != nil {
+		fmt.Fprintln(stderr, "warning: the list may be incomplete:", shards.Failure)
+	}
+	problems := make(map[raft.GroupID]string)
+	for _, p := range shards.Problems {
+		problems[p.Group] = tableCell(strings.Join(p.Notes, "; "))
+	}
+	return problems
 }
 
 func (f *shardFilter) printPage(g *adminCall, all []shardRow) error {

@@ -4,6 +4,8 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
@@ -45,4 +47,23 @@ func TestStatusShowsShardsAndFailsIfOneHasNoLeader(t *testing.T) {
 	require.Equal(t, []inspect.SetStatus{{Name: "users", Kind: "kv", Shards: 7, Replicas: 3, NoLeader: 7}}, view.Shards.Sets)
 	await(exitFailed, `users/6 +\d+ +0 +no leader; server 1 `)
 	await(exitFailed, `2 +- +7 +0 +0 +0 +(no answer|down)$`)
+}
+
+func TestGroupListShowsAStoppedShardWhoseServerIsUp(t *testing.T) {
+	slowtest.Mark(t)
+	t.Parallel()
+	c := startedCluster(t, 1)
+	c.createKeyValueShards("users", 2)
+	require.Empty(t, c.listedShards("--problems"))
+	stopped, store := c.listedShards()[1].Group, c.asMember(1).Store
+	c.stop()
+	// A store in memory does not open a shard that has a directory.
+	require.NoError(t, os.MkdirAll(filepath.Join(c.dataDir(1), "shards", store.String(), fmt.Sprint(stopped)), 0o700))
+	c.start(1)
+	eventually(t, "only that shard is listed", func() error {
+		if rows := c.listedShards("--problems"); len(rows) != 1 || rows[0].Group != stopped || !strings.Contains(rows[0].Problem, "no leader") {
+			return fmt.Errorf("the list is %v", rows)
+		}
+		return nil
+	})
 }
