@@ -116,6 +116,12 @@ func splitConfig(c *cobra.Command, given []string) (path string, rest []string, 
 		return "", nil, fmt.Errorf("CONFIG must come first: %s", right)
 	}
 	complete := !many && !optional && len(given) > len(names)
+	// An id such as the 4 of `member drain 4 5` is no file. The listed commands may create CONFIG, or have their own exit
+	// status if it is missing.
+	if complete && !slices.Contains([]string{"init", "join", "node", "cluster"}, c.Name()) {
+		_, statErr := os.Stat(given[0])
+		complete = !serverWord.MatchString(given[0]) || !errors.Is(statErr, os.ErrNotExist)
+	}
 	path, rest = configFlag(c), given
 	if len(given) > 0 && (complete || named && strings.HasSuffix(given[0], ".toml") || !named && (!isServerOrChange(given[0]) || isFile(given[0]))) {
 		path, rest = given[0], given[1:]

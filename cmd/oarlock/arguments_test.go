@@ -69,6 +69,8 @@ func TestWrongArgumentOrderSuggestsTheRightOrder(t *testing.T) {
 		"member add cluster.toml":           "ID is missing; usage: oarlock member add [CONFIG] ID[@HOST:PORT]...",
 		"member address 2":                  "ADDRESS is missing; usage: ",
 		"node cluster.toml 1 2":             `unexpected argument "2"; usage: `,
+		"member drain 4 5":                  `unexpected argument "5"; usage: oarlock member drain [CONFIG] ID`,
+		"status 2":                          `unexpected argument "2"; usage: `,
 		"status cluster.toml 2":             `unexpected argument "2"; usage: `,
 		"leader transfer cluster.toml 2 3 ": `unexpected argument "3"; usage: `,
 	} {

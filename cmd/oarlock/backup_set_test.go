@@ -177,7 +177,7 @@ func TestRecoverTakesEachGroupFromItsNewestCopyAndTheNewClusterGrows(t *testing.
 	oarlock(t, "init", c.path, "--from-backup", file).succeeds(t)
 	c.open(1, 2, 3) // An application names the same initial members at every start.
 	for id := raft.ServerID(2); id <= 3; id++ {
-		oarlock(t, "join", c.path, formatID(id)).succeeds(t)
+		require.Contains(t, oarlock(t, "join", c.path, formatID(id)).succeeds(t), "then add it: oarlock member add")
 		c.open(id, 2, 3)
 		eventually(t, "the server is added", func() error {
 			if e := oarlock(t, "member", "add", c.path, formatID(id)); e.code != 0 {

@@ -76,12 +76,16 @@ func runJoin(path, word string, r join.Request, asJSON bool) error {
 	}
 	fmt.Fprintf(out, "formatted server %d in %s; it is not a member yet\n", m.ID, conf.DataDir(m))
 	fmt.Fprintln(out, startAdvice("the server", path, m.ID))
-	if joined.AlreadyListed {
+	if joined.MayBeMember {
 		fmt.Fprintf(out, "then replace its lost store: oarlock member replace %s %d\n", path, m.ID)
 		fmt.Fprintf(out, "or, if it was never a member, add it: oarlock member add %s %d\n", path, m.ID)
 	} else {
 		fmt.Fprintf(out, "then add it: oarlock member add %s %d\n", path, m.ID)
 	}
-	fmt.Fprintf(out, "on a machine whose configuration file does not list this server, write %d@%s instead of %d\n", m.ID, m.Address, m.ID)
+	elsewhere := fmt.Sprintf("write %d@%s instead of %d", m.ID, m.Address, m.ID)
+	if conf.TLS.Enabled() { // The address then accepts only servers, so a command needs the client address too.
+		elsewhere = "first copy its [[member]] table from " + path
+	}
+	fmt.Fprintln(out, "on a machine whose configuration file does not list this server,", elsewhere)
 	return printJSONIf(asJSON, view)
 }

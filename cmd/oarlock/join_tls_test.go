@@ -32,7 +32,9 @@ func TestJoinAcceptsAClientCertificateWithAnExistingConfig(t *testing.T) {
 	}
 	oarlock(t, append(join, "--server-certificate", client.Certificate)...).
 		fails(t, exitUsage, "exists and specifies", "not the file given with --server-certificate")
-	oarlock(t, join...).succeeds(t)
+	oarlock(t, append([]string{"member", "add", c.path, "2"}, clientFlags(client)...)...).
+		fails(t, exitUsage, "list it in the file, with its client_address")
+	require.Contains(t, oarlock(t, join...).succeeds(t), "first copy its [[member]] table from "+c.path)
 	c.reloadConfig()
 	require.Equal(t, config.TLS(s.Files("server")), c.conf.TLS)
 }

@@ -162,7 +162,11 @@ func (g *adminCall) resolveNewMember(n changeArg) (m raft.Member, status client.
 	m = raft.Member{ID: n.id, Address: cmp.Or(n.address, g.flags.address)}
 	listed, err := g.conf.Member(n.id)
 	if err != nil && m.Address == "" {
-		return m, status, withCode(exitUsage, fmt.Errorf("%w; give its address as %d@HOST:PORT, or list it in the file", err, n.id))
+		advice := fmt.Sprintf("give its address as %d@HOST:PORT, or list it in the file", n.id)
+		if g.conf.TLS.Enabled() && g.flags.store == "" {
+			advice = "list it in the file, with its client_address"
+		}
+		return m, status, withCode(exitUsage, fmt.Errorf("%w; %s", err, advice))
 	}
 	m.Address = cmp.Or(m.Address, listed.Address)
 	dialAddress := cmp.Or(listed.ClientAddress, m.Address)

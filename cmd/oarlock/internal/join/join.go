@@ -52,6 +52,7 @@ type Result struct {
 	Member        config.Member
 	Edit          Edit
 	AlreadyListed bool     // the file or the cluster already listed this server
+	MayBeMember   bool     // AlreadyListed, unless a running server reports that the cluster has no such member
 	Notes         []string // which settings a created file has taken over, and which are left to set
 }
 
@@ -81,7 +82,10 @@ func Run(r Request) (Result, error) {
 		}
 		return Result{}, err
 	}
-	return Result{Config: conf, Member: m, Edit: file.kind, AlreadyListed: file.alreadyListed, Notes: file.notes}, nil
+	return Result{
+		Config: conf, Member: m, Edit: file.kind, AlreadyListed: file.alreadyListed, Notes: file.notes,
+		MayBeMember: file.alreadyListed && r.mayBeMember(conf),
+	}, nil
 }
 
 // formatJoining formats the store of a joining server, and adds advice if the directory already has a store.

@@ -29,6 +29,19 @@ func (r *Request) refuseRunning(conf *config.Config, address string) error {
 	return nil // Any failure to connect is fine: it means that no such server runs there.
 }
 
+// mayBeMember reports whether the cluster has the server's id, or cannot be asked. After a restore, the file lists servers
+// that are not members.
+func (r *Request) mayBeMember(conf *config.Config) bool {
+	cluster := inspect.Cluster{Config: conf, Dialer: r.Dialer(conf, r.ClientTLS), Limit: r.Timeout}
+	for a := range cluster.AskEach(conf.ClientAddresses(), raft.DefaultGroup, min(r.Timeout, inspect.StatusTimeout)) {
+		if g, ok := a.Group(raft.DefaultGroup); ok && g.Born && !g.Removed {
+			_, member := g.Membership.Membership.Member(r.ID)
+			return member
+		}
+	}
+	return true
+}
+
 // fetchConfig builds a configuration from the cluster id and the members that the server at --from reports.
 func (r *Request) fetchConfig() (*config.Config, error) {
 	conf := config.Default()
