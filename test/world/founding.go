@@ -59,6 +59,9 @@ func (w *world) found(first state) {
 		for _, s := range c.servers {
 			w.wipe(s)
 		}
+		if c.archive != "" { // The archiver refuses a destination with another history.
+			w.own(os.RemoveAll(c.archive))
+		}
 		w.found(first)
 		return
 	}
