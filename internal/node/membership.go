@@ -222,6 +222,8 @@ func (n *Node) requestAddition(ctx context.Context, self raft.Member, replaceDis
 			return fmt.Errorf("%w: server %d has store %s", ErrMemberExists, self.ID, existing.Store)
 		}
 		change.Kind = raft.ChangeReplace
+	} else if replaceDisk && staysLearner(at.Membership, self) {
+		change.Kind = raft.ChangeReplace // An earlier attempt has replaced a learner's store. Adding it would give it a vote.
 	}
 	local, _ := n.Server().GroupStatus(raft.DefaultGroup)
 	if n.options.Witness {
@@ -239,6 +241,13 @@ func (n *Node) requestAddition(ctx context.Context, self raft.Member, replaceDis
 		return fmt.Errorf("%w: %w", wire.ErrBusy, err)
 	}
 	return err
+}
+
+// staysLearner reports whether a store is a member that has no vote, and gets none from the change in progress.
+func staysLearner(m raft.Membership, self raft.Member) bool {
+	_, member := m.Find(self.ID, self.Store)
+	_, promoted := raft.Membership{Voters: m.WantedVoters}.Find(self.ID, self.Store)
+	return member && !promoted && !m.IsVoter(self.ID, self.Store)
 }
 
 // joinCheckInterval is how often a server with an unfinished join checks whether it has joined.

@@ -331,3 +331,24 @@ func TestRunRefusesAListThatDoesNotFit(t *testing.T) {
 	}
 	require.NoDirExists(t, c.Dir(1))
 }
+
+func TestLearnerStaysALearnerIfItsReplacementIsRepeated(t *testing.T) {
+	c := newListedCluster(t, 3)
+	c.change = func(o *oarlock.Options) { o.ReplaceDisk = true }
+	c.run(1, 2, 3)
+	c.requireOneHistory()
+	c.Stop(3)
+	demote := raft.MembershipChange{Changes: []raft.Change{{Kind: raft.ChangeDemote, Member: raft.Member{ID: 3}}}}
+	_, err := c.Nodes[1].Client().ChangeMembership(c.ctx, demote)
+	require.NoError(t, err)
+	c.loseDisks(3)
+	c.run(3)
+	c.requireOneHistory()
+	c.requireOnlyLearner(3)
+
+	c.Stop(3)
+	require.NoError(t, datadir.Dir(c.Dir(3)).BeginJoin()) // This is the state after a crash before the leader's answer.
+	c.run(3)
+	c.requireOneHistory()
+	c.requireOnlyLearner(3)
+}
