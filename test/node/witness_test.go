@@ -9,6 +9,7 @@ import (
 	"github.com/oarlock/oarlock"
 	"github.com/oarlock/oarlock/feed"
 	"github.com/oarlock/oarlock/internal/node/health"
+	"github.com/oarlock/oarlock/internal/node/rollback"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/monitor"
 )
@@ -125,4 +126,21 @@ func TestWitnessJoinsNoClusterWithASecondGroup(t *testing.T) {
 	_, err := oarlock.Join(c.ctx, c.options(2), c.Address(1))
 	require.ErrorContains(t, err, "server 2 is a witness, but the cluster has several groups")
 	require.Len(t, c.Nodes[1].Status().Members, 1)
+}
+
+func TestRollbackDoesNotTakeAWitnessForAnAbsentServer(t *testing.T) {
+	c := newListedCluster(t, 3)
+	c.change = witnessWithID(3)
+	c.run(1, 2, 3)
+	c.requireOneHistory()
+	file, saved := filepath.Join(t.TempDir(), "backup"), c.count
+	_, err := c.Nodes[1].BackupFile(c.ctx, file, oarlock.BackupOptions{})
+	require.NoError(t, err)
+	c.requireOneHistory()
+
+	r := rollback.Rolling{Client: c.Nodes[1].Client(), WholeCluster: true, Notice: func(message string) { t.Error(message) }}
+	_, err = r.ToPath(c.ctx, file)
+	require.NoError(t, err)
+	c.count = saved
+	c.requireOneHistory()
 }

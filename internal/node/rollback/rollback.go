@@ -16,6 +16,7 @@ import (
 	"github.com/oarlock/oarlock/internal/admin"
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/node/offline"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine"
 )
@@ -113,8 +114,9 @@ func (r *Rolling) warnOfAbsentMembers(ctx context.Context) {
 	for _, answer := range working {
 		available[answer.Server] = true
 	}
-	for _, m := range working[len(working)-1].Replica().Membership.Membership.Members() { // The leader is sorted last.
-		if !available[m.ID] {
+	leader := working[len(working)-1] // The leader is sorted last.
+	for _, m := range leader.Replica().Membership.Membership.Members() {
+		if !available[m.ID] && leader.Status.Profiles[m.ID].Mark != wire.MarkWitness { // A witness never counts as working.
 			r.notify("warning: server %d is not available; start it now, because a group refuses a rollback without all its members", m.ID)
 		}
 	}
