@@ -139,8 +139,8 @@ type spaceMonitor struct {
 	reported bool          // the last measurement was reported as a problem
 }
 
-// lowSpaceReportDelay is how long space must be low before that is a problem. On a disk that is smaller than the limits
-// of the log, low space is the usual trigger of a compaction, which may have to wait for a second snapshot.
+// lowSpaceReportDelay is how long a server may try to free space itself before that is a problem. On a disk that is smaller
+// than the limits of the log, low space is the usual trigger of a compaction, which may have to wait for a second snapshot.
 const lowSpaceReportDelay = lowSpaceSnapshotInterval * 3 / 2
 
 // startSpaceMonitor starts the monitor at the server's first turn, before which nothing is written. The monitor runs
@@ -186,7 +186,8 @@ func (w *spaceMonitor) checkSpace() {
 		w.lowSince = s.clock.Now()
 	}
 	var text error
-	if state.Full || s.clock.Now()-w.lowSince >= lowSpaceReportDelay {
+	mayFree := !wasReported && s.shared.space.writtenBytes.Load() >= state.Missing // Otherwise others have used the space.
+	if state.Full || !mayFree || s.clock.Now()-w.lowSince >= lowSpaceReportDelay {
 		text = spaceProblem(state)
 	}
 	w.last, w.reported = state, text != nil

@@ -205,7 +205,7 @@ func TestLowDiskSpaceTriggersASnapshot(t *testing.T) {
 		c.propose("a")
 		m := c.members[0]
 		require.Empty(t, m.snapshotIndexes())
-		disks[1].setAndWait(persistentlog.SpaceState{Low: true, Free: 9 << 20, Reserve: 8 << 20, Missing: 3 << 20})
+		disks[1].setAndWait(persistentlog.SpaceState{Low: true, Free: 9 << 20, Reserve: 8 << 20, Missing: 1})
 		require.Len(t, m.snapshotIndexes(), 1)
 		c.propose("b")
 		time.Sleep(time.Minute)
@@ -216,11 +216,13 @@ func TestLowDiskSpaceTriggersASnapshot(t *testing.T) {
 		c.propose("c")
 		time.Sleep(90 * time.Second)
 		require.Equal(t, taken, m.snapshotIndexes())
-		require.Contains(t, problemsText(m), "disk almost full: 9.0 MiB are left on the file system of /data; free up 3.0 MiB")
+		require.Contains(t, problemsText(m), "disk almost full: 9.0 MiB are left on the file system of /data; free up 0.1 MiB")
 
 		disks[1].setAndWait(emptyDisk)
 		disks[1].setAndWait(persistentlog.SpaceState{Low: true, Missing: 1})
 		require.Empty(t, problemsText(m))
+		disks[1].setAndWait(persistentlog.SpaceState{Low: true, Missing: 3 << 20})
+		require.Contains(t, problemsText(m), "free up 3.0 MiB", "the server has written too little to free that itself")
 	})
 }
 
