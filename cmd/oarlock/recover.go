@@ -153,6 +153,10 @@ func recoverCluster(ctx context.Context, dirs []string, configPath string, f rec
 		fmt.Fprintf(stderr, "warning: --use leaves out %d of the directories, which cannot be read. The backup will lack all "+
 			"acknowledged writes and whole groups that are only there. To keep them, check the paths and make them readable\n", len(r.Unreadable))
 	}
+	if absent := r.Absent(); len(absent) > 0 {
+		fmt.Fprintf(stderr, "warning: the directories of the servers %v are missing, and may have newer acknowledged writes. "+
+			"Pass every directory that still exists, also that of a witness\n", absent)
+	}
 	f.compareDirectories(ctx, configPath, r)
 	if f.outputFile == "" {
 		printRecoveryDryRun(r)

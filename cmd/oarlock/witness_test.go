@@ -164,6 +164,8 @@ func TestCommandsSkipTheWitnessAndRecoverFromItsDirectory(t *testing.T) {
 	})
 	status.fails(t, exitFailed, "only witnesses")
 	c.nodes[3].kill()
+	require.Contains(t, oarlock(t, "recover", c.dataDir(1), c.dataDir(2)).stderr, "warning: the directories of the servers [3] are missing")
+	require.NotContains(t, oarlock(t, "recover", c.dataDir(1), c.dataDir(2), c.dataDir(3)).stderr, "are missing")
 	c.runConfirmed("recover", c.dataDir(3), "--to", file, "--force").succeeds(t)
 	restored := newTestCluster(t, 1)
 	oarlock(t, "init", restored.path, "--from-backup", file).succeeds(t)

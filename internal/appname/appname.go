@@ -84,7 +84,7 @@ func Describe(name string) string {
 // Advice says what to do about two programs that do not match.
 func Advice(a, b string) string {
 	if a == KeyValue || b == KeyValue {
-		return "start the right program"
+		return "start the right program; for a witness, that is `oarlock node --witness`"
 	}
 	return "start the right program, or, if the application was renamed, declare its former name"
 }
