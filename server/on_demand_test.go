@@ -8,6 +8,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -76,6 +77,7 @@ func (c *cluster) outgrowLog() (state string) {
 	last := c.leader().status().Next
 	for k := range 30 {
 		c.propose(fmt.Sprint(k, strings.Repeat("x", 100)))
+		synctest.Wait() // A follower that executes all commands at once takes only one snapshot, and compacts nothing.
 	}
 	state = c.awaitSameState()
 	time.Sleep(time.Second)
