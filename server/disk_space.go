@@ -186,8 +186,7 @@ func (w *spaceMonitor) checkSpace() {
 		w.lowSince = s.clock.Now()
 	}
 	var text error
-	mayFree := !wasReported && s.shared.space.writtenBytes.Load() >= state.Missing // Otherwise others have used the space.
-	if state.Full || !mayFree || s.clock.Now()-w.lowSince >= lowSpaceReportDelay {
+	if !state.Low || state.Full || wasReported || s.clock.Now()-w.lowSince >= lowSpaceReportDelay || s.logBytes() < state.Missing {
 		text = spaceProblem(state)
 	}
 	w.last, w.reported = state, text != nil
@@ -210,6 +209,14 @@ func (w *spaceMonitor) checkSpace() {
 			g.wake()
 		}
 	}
+}
+
+// logBytes returns the size of all logs, which is the most that compaction can free.
+func (s *Server) logBytes() (total int64) {
+	for _, g := range s.sortedGroups() {
+		total += g.replica.logBytes()
+	}
+	return total
 }
 
 // spaceLevel is the part of a disk space measurement that a replica acts on.

@@ -222,7 +222,7 @@ func TestLowDiskSpaceTriggersASnapshot(t *testing.T) {
 		disks[1].setAndWait(persistentlog.SpaceState{Low: true, Missing: 1})
 		require.Empty(t, problemsText(m))
 		disks[1].setAndWait(persistentlog.SpaceState{Low: true, Missing: 3 << 20})
-		require.Contains(t, problemsText(m), "free up 3.0 MiB", "the server has written too little to free that itself")
+		require.Contains(t, problemsText(m), "free up 3.0 MiB", "the log is too small to free that")
 	})
 }
 

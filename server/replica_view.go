@@ -133,6 +133,14 @@ func (v *replicaView) holdLog() *logHold {
 	return v.core.retention.holdLog()
 }
 
+// logBytes returns the size of the entries that have not been compacted.
+func (v *replicaView) logBytes() int64 {
+	v.turnMu.Lock()
+	defer v.turnMu.Unlock()
+	l := &v.core.retention
+	return l.sizes.totalBytes - l.sizes.bytesBefore(l.compacted+1)
+}
+
 // replayBytes returns the size of the entries that a restart would execute again.
 func (v *replicaView) replayBytes() int64 {
 	v.turnMu.Lock()
