@@ -13,6 +13,7 @@ import (
 	"sync"
 	"unsafe"
 
+	"github.com/oarlock/oarlock/internal/typed"
 	"github.com/oarlock/oarlock/statemachine"
 )
 
@@ -25,6 +26,7 @@ type pullHost struct {
 	noSnapshots bool // the state machine does not support snapshots
 	applyFlags  C.uint32_t
 	topics      statemachine.Topics
+	admitted    typed.Shapes // commands with these shapes need no ADMIT item; used only by work that never overlaps
 
 	firstItem  sync.Once
 	awaitFirst func() error // waits for the snapshot that prepareWithoutWaiting queued; nil if there is none
@@ -79,11 +81,17 @@ func oargo_work_done(h C.uintptr_t, with C.oar_status, data unsafe.Pointer, n C.
 	return C.OAR_OK
 }
 
+// ruleChangingWork is the work after which the state machine may reject a shape that it has admitted.
+const ruleChangingWork = C.OAR_WORK_RESTORE | C.OAR_WORK_SET_VERSION | C.OAR_WORK_MIGRATE | C.OAR_WORK_SET_SCHEMA | C.OAR_WORK_CHANGE_SCHEMA
+
 // submitAndWait queues a work item, waits until the application has completed it, and returns the item's id.
 func (p *pullHost) submitAndWait(item *C.struct_oar_work_item, copyOutput func(data []byte)) (id C.uint64_t, err error) {
 	p.firstItem.Do(func() {})
 	if p.awaitFirst != nil {
 		_ = p.awaitFirst() // The snapshot's WriteTo returns this error.
+	}
+	if item.work.kind&ruleChangingWork != 0 {
+		p.admitted.Clear()
 	}
 	w := &pendingWork{copyOutput: copyOutput, query: item.work.kind == C.OAR_WORK_QUERY, changed: &p.topics, done: make(chan error, 1)}
 	h := cgo.NewHandle(w)
@@ -127,27 +135,40 @@ func (p *pullHost) newItemWithEntries(kind C.uint32_t, entries []statemachine.En
 	return item
 }
 
-func (p *pullHost) apply(entries []statemachine.Entry, results [][]byte) (int, error) {
-	return p.runBatch(C.OAR_WORK_APPLY, p.applyFlags, entries, results)
+func (p *pullHost) apply(entries []statemachine.Entry, results [][]byte) (n int, err error) {
+	err = p.runBatch(C.OAR_WORK_APPLY, p.applyFlags, entries, func(lengths []uint32, bytes []byte) {
+		if n = slices.Index(lengths, C.OAR_NOT_EXECUTED); n < 0 || p.applyFlags == 0 {
+			n = len(entries)
+		}
+		resultsFromC(results, lengths[:n], bytes)
+	})
+	return n, err
 }
 
 func (p *pullHost) admit(commands []statemachine.Entry, reasons [][]byte) error {
-	_, err := p.runBatch(C.OAR_WORK_ADMIT, 0, commands, reasons)
-	return err
+	if !slices.ContainsFunc(commands, func(e statemachine.Entry) bool { return !p.admitted.Has(e.Command) }) {
+		return nil
+	}
+	return p.runBatch(C.OAR_WORK_ADMIT, 0, commands, func(lengths []uint32, bytes []byte) {
+		lengths = slices.Clone(lengths) // the application owns the memory
+		for i := range lengths {
+			if lengths[i] == C.OAR_ADMIT_ALIKE {
+				lengths[i] = 0
+				p.admitted.Add(commands[i].Command)
+			}
+		}
+		resultsFromC(reasons, lengths, bytes)
+	})
 }
 
-// runBatch runs a work item that has one result for each entry, and returns the number of entries that were executed.
-func (p *pullHost) runBatch(kind, flags C.uint32_t, entries []statemachine.Entry, results [][]byte) (n int, err error) {
+// runBatch runs a work item that has one result for each entry. copyResults receives them in C memory.
+func (p *pullHost) runBatch(kind, flags C.uint32_t, entries []statemachine.Entry, copyResults func(lengths []uint32, bytes []byte)) error {
 	item := p.newItemWithEntries(kind, entries)
 	item.work.flags = flags
-	_, err = p.submitAndWait(item, func(data []byte) {
-		lengths := unsafe.Slice((*uint32)(unsafe.Pointer(unsafe.SliceData(data))), len(entries))
-		if n = slices.Index(lengths, C.OAR_NOT_EXECUTED); n < 0 || flags == 0 {
-			n = len(entries)
-		}
-		resultsFromC(results, lengths[:n], data[4*len(entries):])
+	_, err := p.submitAndWait(item, func(data []byte) {
+		copyResults(unsafe.Slice((*uint32)(unsafe.Pointer(unsafe.SliceData(data))), len(entries)), data[4*len(entries):])
 	})
-	return n, err
+	return err
 }
 
 func (p *pullHost) query(query []byte) (answer []byte, err error) {

@@ -246,7 +246,7 @@ static bool valid_apply_output(const struct oar_work_item *item, const void *dat
             ended = true;
         } else if (ended) {
             return false;
-        } else {
+        } else if (length != OAR_ADMIT_ALIKE || item->work.kind != OAR_WORK_ADMIT) {
             sum += length;
         }
     }

@@ -1069,6 +1069,13 @@ OAR_API oar_status oar_queue_free(oar_queue *queue);
 #define OAR_PARTIAL_RESULT_BYTES 262144u
 #define OAR_NOT_EXECUTED 0xffffffffu /* the result length of each entry after the last one that you have executed */
 
+/* Since ABI 1.6. In the output of an ADMIT item, this result length admits the command, and has no bytes. The library
+ * may then admit commands of the same shape without an item, until the group's next RESTORE, SET_VERSION, MIGRATE,
+ * SET_SCHEMA or CHANGE_SCHEMA item. Two MessagePack maps have the same shape if their bytes differ only in scalar values
+ * of inner maps, and those have the same types: nil, boolean, integer, float, valid UTF-8 string, or binary. A command
+ * with an array or an extension has no shape. */
+#define OAR_ADMIT_ALIKE 0xfffffffeu
+
 struct oar_shard;
 
 /* A work item. Each field's comment begins with the OAR_WORK_ kinds that use the field. */

@@ -208,6 +208,26 @@ static void entries_that_were_not_executed_come_again(void) {
     OK(oar_queue_free(queue));
 }
 
+static void commands_like_an_admitted_one_need_no_item(void) {
+    char commands[][6] = {"\x81\x01\x81\x02\x03", "\x81\x01\x81\x02\x04", "\x81\x01\x81\x02\xc3"}; /* {1: {2: 3}}, 4 and true */
+    const uint32_t admitted = 0, alike = OAR_ADMIT_ALIKE;
+    set_up(OAR_PULL_NO_SNAPSHOTS | OAR_PULL_ADMIT);
+    for (int i = -1; i < 3; i++) {
+        if (i >= 0) proposer = spawn(propose_thread, commands[i]);
+        oar_work w = fetch_item(OAR_WORK_ADMIT | OAR_WORK_APPLY);
+        CHECK((w.kind == OAR_WORK_ADMIT) == (i != 1));
+        if (w.kind == OAR_WORK_ADMIT) {
+            OK(oar_work_done(server, w.id, OAR_OK, &alike, 4));
+            w = fetch_item(OAR_WORK_APPLY);
+        }
+        IS(oar_work_done(server, w.id, OAR_OK, &alike, 4), OAR_ERR_ARGUMENT);
+        OK(oar_work_done(server, w.id, OAR_OK, &admitted, 4));
+        join(proposer);
+        IS(proposed, OAR_OK);
+    }
+    OK(oar_server_free(server));
+}
+
 static void failed_item_stops_the_replica(void) {
     set_up(0);
     oar_work w = fetch_item(OAR_WORK_ALL);
@@ -366,6 +386,7 @@ const struct test pull_tests[] = {
     TEST(pull, queries_run_on_several_workers),
     TEST(pull, invalid_output_is_rejected),
     TEST(pull, entries_that_were_not_executed_come_again),
+    TEST(pull, commands_like_an_admitted_one_need_no_item),
     TEST(pull, failed_item_stops_the_replica),
     TEST(pull, close_discards_unfetched_items),
     TEST(pull, server_closes_without_any_fetched_item),
