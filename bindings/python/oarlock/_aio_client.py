@@ -194,13 +194,17 @@ class Client:
 
     async def propose(self, command: BytesLike, timeout: Optional[float] = None) -> bytes:
         """Executes a command at most once, and returns its result."""
+        return await self._submit(asyncio.get_running_loop(), command, timeout)
+
+    def _submit(self, loop: asyncio.AbstractEventLoop, command: BytesLike, timeout: Optional[float]) -> asyncio.Future[bytes]:
+        """Starts a proposal in the running loop."""
         queue, batch = self._queue, self._proposals.get(timeout)
         # This inline check saves a method call in the common case.
-        if queue is None or queue.loop is not asyncio.get_running_loop():
+        if queue is None or queue.loop is not loop:
             queue = self._queue_for_running_loop()
         if batch is None:
             batch = self._new_proposal_batch(queue, timeout)
-        return await batch.add(command if type(command) is bytes else as_bytes(command, "a command"))
+        return batch.add(command if type(command) is bytes else as_bytes(command, "a command"))
 
     async def propose_indexed(self, command: BytesLike, timeout: Optional[float] = None) -> tuple[bytes, int]:
         """Like ``propose``, but returns the result and the command's log index: see ``oarlock.Client``."""

@@ -24,6 +24,8 @@ from ._replicated import Model, get_model
 from ._server import Server
 from ._shards import Shards
 
+_OWN_PROPOSE = Client.propose
+
 
 class _AcquisitionLoop(asyncio.SelectorEventLoop):
     """Runs the acquisitions of all tasks. With a thread for each, a few thousand acquisitions would stall the process."""
@@ -82,9 +84,12 @@ class AsyncRequests:
         self.aio_client, self.client, self.link = client, client._client, link or AsyncLink()
 
     def propose(self, command: bytes, timeout: Optional[float]) -> Awaitable[bytes]:
-        if _in_acquisition():
+        loop, client = asyncio.get_running_loop(), self.aio_client
+        if type(loop) is _AcquisitionLoop:
             return asyncio.wrap_future(self.client.propose_future(command, timeout))
-        return self.aio_client.propose(command, timeout)
+        if getattr(client.propose, "__func__", None) is _OWN_PROPOSE:  # Save a coroutine, unless the application replaces it.
+            return client._submit(loop, command, timeout)
+        return client.propose(command, timeout)
 
     async def query(self, server: Optional[Server], request: bytes, timeout: Optional[float], consistency: Consistency) -> bytes:
         if server is None and not _in_acquisition():

@@ -5,7 +5,8 @@ from __future__ import annotations
 import dataclasses
 import re
 import time
-from typing import Any, NamedTuple, Optional
+from collections.abc import Coroutine
+from typing import Any, NamedTuple, Optional, Union, cast
 
 from ._collection_values import ITEM_STAYS
 from ._consistency import Consistency
@@ -13,7 +14,7 @@ from ._declared_errors import DeclaredErrors
 from ._errors import AnswerTooLarge, Busy, Error, NotSentTimeout, RejectedError, TimeoutError
 from ._links import Deadline, Link, Requests, StopIterationResult
 from ._machine import CommandError
-from ._msgpack import pack
+from ._msgpack import pack, unpack
 from ._node import Node
 from ._pages import PAGE_BYTES_MAX, PAGE_BYTES_MIN, as_page
 from ._replica import NOT_ACTIVE, NOTHING_ACTIVE
@@ -24,6 +25,7 @@ from ._status import Level
 SCHEMA_SECONDS = 1.0  # A caller uses a schema for this long before it sends every value again.
 LOCAL_RETRY_SECONDS = 0.02  # The pause before a local query is repeated, for example while there is no leader.
 PAGED_ATTEMPTS = 10  # An answer in pages is started this many times at most.
+_PAGE_KEY = pack("Page")
 
 
 class RejectedMethod(RejectedError, AttributeError):
@@ -55,6 +57,16 @@ class Options(NamedTuple):
     local: bool = False
 
 
+Outcome = Union[bytes, RejectedError]  # The outcome of a proposal.
+
+
+def _take_answer(outcomes: list[Outcome]) -> bytes:
+    """Returns an answer or raises a rejection. No variable keeps the exception, because that would be a reference cycle."""
+    if isinstance(outcomes[-1], RejectedError):
+        raise cast(RejectedError, outcomes.pop())
+    return cast(bytes, outcomes.pop())
+
+
 def _decode(answer: bytes, errors: DeclaredErrors) -> Any:
     try:
         return decode_answer(answer, errors)
@@ -83,6 +95,17 @@ def _raise_if_built_in(rejection: str) -> None:
         raise _REJECTIONS[found[1]](found[2]) from None
 
 
+def _without_inactive_defaults(method: Method, call: bytes, schema: Schema) -> bytes:
+    plain, version = unpack(call), schema.versions.get((method.kind, method.name))
+    schema.omit_defaults(method.call, plain["Args"], f"{method.kind} {method.name}/{version}")
+    return pack(plain)
+
+
+def _with_page_size(call: bytes, size: int) -> bytes:
+    """Adds an item to a call, whose first byte counts its items."""
+    return b"".join((bytes((call[0] + 1,)), call[1:], _PAGE_KEY, pack(size)))
+
+
 class Connection:
     """What all proxies of one ``connect`` or ``serve`` share."""
 
@@ -92,20 +115,31 @@ class Connection:
         self._schema_expires = 0.0
         self._page_bytes = PAGE_BYTES_MAX
 
-    async def call(self, method: Method, arguments: tuple[Any, ...], named: dict[str, Any], options: Options) -> Any:
-        """Executes a command or a query, and returns its result."""
-        # A command awaits its request directly, because each level of coroutines slows every call down.
+    def encode(self, method: Method, arguments: tuple[Any, ...], named: dict[str, Any]) -> bytes:
+        """Encodes a call."""
+        call = method.encode_call(arguments, named)
         if self._schema is not None and time.monotonic() >= self._schema_expires:
             self._schema = None
-        sent = self._encode(method, arguments, named, self._schema)
+        schema = self._schema
+        return call if schema is None else _without_inactive_defaults(method, call, schema)
+
+    def call(self, method: Method, arguments: tuple[Any, ...], named: dict[str, Any], options: Options) -> Coroutine[Any, Any, Any]:
+        """Executes a command or a query, and returns its result."""
+        return self.complete(method, arguments, named, options, self.encode(method, arguments, named), [])
+
+    async def complete(
+        self, method: Method, arguments: tuple[Any, ...], named: dict[str, Any], options: Options, call: bytes, outcomes: list[Outcome]
+    ) -> Any:
+        """Like ``call``, after ``encode``. ``outcomes`` is empty, or has the outcome of the command's first proposal."""
         is_command = may_activate = method.kind == "command"
         while True:
             try:
                 if not is_command:
-                    result = await self._query({"Method": method.name, "Args": sent}, options)
+                    result = await self._query(method.name, call, options)
                     break
                 try:
-                    result = _decode_command(await self.requests.propose(method.pack_call(sent), options.timeout), self.model.errors)
+                    answer = _take_answer(outcomes) if outcomes else await self.requests.propose(call, options.timeout)
+                    result = _decode_command(answer, self.model.errors)
                     break
                 except RejectedError as error:
                     _raise_if_built_in(str(error))
@@ -123,9 +157,11 @@ class Connection:
                 # The call may contain a default that is not active yet. It can be repeated only if it had no effect.
                 if is_command and not isinstance(error, RejectedError):
                     raise
-                refused_bytes = len(pack(sent))
-                sent = self._encode(method, arguments, named, await self._query_schema(options))
-                if len(pack(sent)) >= refused_bytes:
+                refused_bytes, schema = len(call), await self._query_schema(options)
+                call = method.encode_call(arguments, named)
+                if schema is not None:
+                    call = _without_inactive_defaults(method, call, schema)
+                if len(call) >= refused_bytes:
                     raise
         try:
             return method.decode_result(result)
@@ -133,14 +169,6 @@ class Connection:
             if is_command:
                 _mark_applied(error)
             raise
-
-    @staticmethod
-    def _encode(method: Method, arguments: tuple[Any, ...], named: dict[str, Any], schema: Optional[Schema]) -> dict[str, Any]:
-        sent = method.encode_arguments(arguments, named)
-        if schema is not None:
-            version = schema.versions.get((method.kind, method.name))
-            schema.omit_defaults(method.call, sent, f"{method.kind} {method.name}/{version}")
-        return sent
 
     # ---- Commands ----
 
@@ -158,7 +186,7 @@ class Connection:
 
     # ---- Queries ----
 
-    async def _query(self, call: dict[str, Any], options: Options) -> Any:
+    async def _query(self, name: str, call: bytes, options: Options) -> Any:
         size, attempts = self._page_bytes, 0
         while attempts < PAGED_ATTEMPTS:
             try:
@@ -173,13 +201,13 @@ class Connection:
                 return _decode(answer, self.model.errors)
             attempts += 1
         raise Busy(
-            f"the answer of {call['Method']} was dropped {attempts} times before all its pages were read: "
+            f"the answer of {name} was dropped {attempts} times before all its pages were read: "
             "run fewer large queries at a time"
         )
 
-    async def _query_pages(self, call: dict[str, Any], size: int, options: Options) -> Optional[bytes]:
+    async def _query_pages(self, call: bytes, size: int, options: Options) -> Optional[bytes]:
         """Returns None if the server has changed, or has dropped the answer."""
-        answer = await self._query_once(pack({**call, "Page": size}), options)
+        answer = await self._query_once(_with_page_size(call, size), options)
         first = as_page(answer)
         if first is None:
             return answer
@@ -210,7 +238,7 @@ class Connection:
                     raise NotSentTimeout(f"this member could not answer the query in time: {error}") from error
 
     async def _query_group(self, options: Options) -> dict[str, Any]:
-        known: dict[str, Any] = await self._query({"Method": "", "Schema": True}, options)
+        known: dict[str, Any] = await self._query("", pack({"Method": "", "Schema": True}), options)
         return known
 
     async def _query_schema(self, options: Options) -> Optional[Schema]:
@@ -223,7 +251,7 @@ class Connection:
 
     async def query_versions(self) -> tuple[dict[str, int], dict[int, dict[str, int]]]:
         """Returns the active method versions, and the newest versions that each server supports."""
-        known = await self._query({"Method": ""}, self.options)
+        known = await self._query("", pack({"Method": ""}), self.options)
         return known["Active"], known["Has"]
 
     async def sync_versions(self, server_id: int) -> None:

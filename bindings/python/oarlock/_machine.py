@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import io
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, BinaryIO, ClassVar, NamedTuple, Optional, Union
 
 from . import _abi, _abi_types
@@ -20,6 +20,9 @@ class Entry(NamedTuple):
     time: int
     """Cluster time in nanoseconds, which never decreases. It is the only clock that a state machine may use."""
     command: bytes
+
+
+EntryFields = tuple[int, int, int, bytes]  # It has the fields of an Entry, and is cheaper to create.
 
 
 class CommandError(Exception):
@@ -248,6 +251,15 @@ class Layer(Typed):
 
     def _set_level(self, level: int) -> None:
         """Gives the level for the following calls of ``set_schema``."""
+        raise NotImplementedError
+
+    def _admit_alike(self, command: bytes) -> bool:
+        """Like ``Admitter.admit``. Returns True if the library may admit commands of the same shape without asking."""
+        raise NotImplementedError
+
+    def _apply_usual(self, entries: Sequence[EntryFields], end: float) -> list[bytes]:
+        """Executes the first entries faster than ``apply``, and returns their results, if any. It begins no further entry
+        after the monotonic time ``end``, or once the results have PARTIAL_RESULT_BYTES."""
         raise NotImplementedError
 
     def _inspection(self) -> dict[str, Any]:

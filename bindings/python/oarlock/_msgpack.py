@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import functools
 import struct
+from collections.abc import Callable
 from typing import Any
 
 _TYPE_CODES = {"bytes": (0xC4, 0xC5, 0xC6), "str": (0xD9, 0xDA, 0xDB), "list": (None, 0xDC, 0xDD), "dict": (None, 0xDE, 0xDF)}
@@ -66,6 +68,12 @@ def _int_bytes(value: int) -> bytes:
                 return code + value.to_bytes(size, "big", signed=True)
     data = value.to_bytes(value.bit_length() // 8 + 1, "big", signed=True)
     return struct.pack(">BIb", _BIG_INT, len(data), 0) + data
+
+
+# Each function has the result of ``pack`` for a value of exactly its class.
+SCALAR_PACKERS: dict[type, Callable[[Any], bytes]] = {
+    int: _int_bytes, float: functools.partial(struct.Struct(">Bd").pack, 0xCB), bool: {False: b"\xc2", True: b"\xc3"}.__getitem__,
+}  # fmt: skip
 
 
 def _pack(value: Any, out: bytearray, depth: int) -> None:
@@ -197,6 +205,7 @@ class Reader:
 
 
 _NUMBERS = {code: struct.Struct(form) for code, form in _NUMBER_FORMATS.items()}
+NUMBERS_BY_CLASS = {int: {code: _NUMBERS[code] for code in range(0xCC, 0xD4)}, float: {code: _NUMBERS[code] for code in (0xCA, 0xCB)}}
 
 
 def unpack_at(data: bytes, offset: int, depth: int) -> tuple[Any, int]:

@@ -18,9 +18,9 @@ from ._blocking import to_nanoseconds
 from ._calls import query_options
 from ._client import Client
 from ._config import Config, NodeOptions, Path, as_config
-from ._connection import Connection, Target
+from ._connection import Connection, Outcome, Target
 from ._consistency import Consistency
-from ._errors import Error, UsageError
+from ._errors import Error, RejectedError, UsageError
 from ._kinds import Kinds
 from ._links import BlockingLink, BlockingRequests, Signal, run
 from ._machine import CommandError
@@ -64,7 +64,9 @@ def new_proxy(target: Target) -> Any:
 
 
 def _proxy_class(owner: Part, is_async: bool) -> type:
-    members: dict[str, Any] = {name: _single_call(method, is_async) for name, method in owner.methods.items()}
+    members: dict[str, Any] = {
+        name: (_command_call if method.kind == "command" else _query_call)(method, is_async) for name, method in owner.methods.items()
+    }
     getters = {name: members.pop(name) for name in owner.properties if name in members}
     members.update((name, _proxy_method(procedure, is_async)) for name, procedure in owner.procedures.items())
     for name in members:
@@ -85,7 +87,41 @@ def _proxy_class(owner: Part, is_async: bool) -> type:
     return cls
 
 
-def _single_call(method: Method, is_async: bool) -> Callable[..., Any]:
+def _command_call(method: Method, is_async: bool) -> Callable[..., Any]:
+    """Both functions propose the command themselves, because each level of coroutines slows every call down. They leave
+    all outcomes but the usual answer to ``Connection.complete``."""
+    read_answer = method.read_answer
+
+    def blocking(self: Any, /, *arguments: Any, **named: Any) -> Any:
+        connection, _, options = self.__oarlock__
+        call = connection.encode(method, arguments, named)
+        try:
+            answer = connection.client.propose(call, options.timeout)
+        except RejectedError as rejection:
+            outcomes: list[Outcome] = [rejection]
+        else:
+            if (result := read_answer(answer)) is not None:
+                return result[0]
+            outcomes = [answer]
+        return run(connection.complete(method, arguments, named, options, call, outcomes))
+
+    async def coroutine(self: Any, /, *arguments: Any, **named: Any) -> Any:
+        connection, _, options = self.__oarlock__
+        call = connection.encode(method, arguments, named)
+        try:
+            answer = await connection.requests.propose(call, options.timeout)
+        except RejectedError as rejection:
+            outcomes: list[Outcome] = [rejection]
+        else:
+            if (result := read_answer(answer)) is not None:
+                return result[0]
+            outcomes = [answer]
+        return await connection.complete(method, arguments, named, options, call, outcomes)
+
+    return coroutine if is_async else blocking
+
+
+def _query_call(method: Method, is_async: bool) -> Callable[..., Any]:
     def blocking(self: Any, /, *arguments: Any, **named: Any) -> Any:
         target = self.__oarlock__
         return run(target.connection.call(method, arguments, named, target.options))

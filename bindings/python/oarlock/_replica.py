@@ -6,29 +6,31 @@ import dataclasses
 import functools
 import logging
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, BinaryIO, Optional
 
 from . import _lower_levels, _state
+from ._abi import PARTIAL_RESULT_BYTES
+from ._active_methods import ActiveMethod, AdmittedCalls
 from ._blocking import on_machine_thread
-from ._codecs import Rules, decoder, encoder, initial_value
 from ._declared_errors import ActiveErrors
 from ._errors import RejectedError
 from ._failures import is_local_failure
+from ._generated import UsualCall, Values
 from ._inactive import InactiveWrites, inactive_values, nested_initial_values, watching
 from ._inner_calls import dispatch_versions
-from ._machine import Admitter, CommandError, Entry, Layer, Versioned
-from ._msgpack import pack, pack_header, unpack, unpack_at
+from ._machine import Admitter, CommandError, Entry, EntryFields, Layer, Versioned
+from ._msgpack import pack, unpack
 from ._objects import RESOURCES, attributes_of, defaultdicts_in, settings_of
 from ._pages import HeldAnswers
-from ._replicated import SUCCESS_HEAD, Method, Model, get_model
+from ._replicated import get_model
 from ._running import LEVEL_MAX, Group, following, running
-from ._schema import STRICT_ITEM, ProgramMismatch, Schema, items_of, lacks_version
+from ._schema import STRICT_ITEM, ProgramMismatch, Schema, lacks_version
 from ._snapshots import Snapshot, decode_snapshot, encode_legacy_snapshot, encode_snapshot, require_legacy_types
 from ._state_hash import Hasher
 from ._subclasses import own_names, with_moved
 from ._topics import NotYet
-from ._types import SCALARS, Field, Type
+from ._types import SCALARS, Type
 
 log = logging.getLogger("oarlock")
 
@@ -40,6 +42,8 @@ NOT_A_CALL = "this is not a call of a method"
 NOT_ACTIVE = "{} is not active: it becomes so when every member of the group has it"
 
 _ActiveCall = tuple[Schema, str, str, dict[str, Any]]  # The active schema, and the kind, name and arguments of a call.
+
+_ARGUMENTS_KEY = pack("Args")  # It ends the head of a call, and has 5 bytes.
 
 _schema_of = functools.lru_cache(maxsize=16)(Schema)  # The replicas of one class share their schemas.
 
@@ -54,132 +58,11 @@ def parse_call(command: bytes) -> Optional[tuple[str, dict[str, Any]]]:
     return (name, sent) if isinstance(name, str) and isinstance(sent, dict) else None
 
 
-class _AdmittedCalls:
-    """The results of ``parse_call`` that a leader keeps between admission and execution. They depend only on the bytes,
-    so it does not matter which entry takes one. Each is taken once, because a method may keep or change its arguments."""
-
-    BYTES_MAX = 256 << 10
-
-    def __init__(self) -> None:
-        self._calls: dict[bytes, tuple[str, dict[str, Any]]] = {}
-        self._bytes = 0
-
-    def keep(self, command: bytes, call: tuple[str, dict[str, Any]]) -> None:
-        if len(command) > self.BYTES_MAX or command in self._calls:
-            return
-        if self._bytes + len(command) > self.BYTES_MAX:  # Start again, because some commands are never executed.
-            self._calls, self._bytes = {}, 0
-        self._calls[command] = call
-        self._bytes += len(command)
-
-    def take(self, command: bytes) -> Optional[tuple[str, dict[str, Any]]]:
-        call = self._calls.pop(command, None) if self._calls else None
-        if call is not None:
-            self._bytes -= len(command)
-        return call
-
-
 def _refusal_text(error: Exception) -> str:
     if isinstance(error, CommandError):
         return error.payload.decode(errors="replace") or "refused"
     # Replace lone surrogates: an argument in JSON can contain one, and UTF-8 cannot encode it.
     return f"{type(error).__name__}: {error}".encode(errors="replace").decode()
-
-
-class _ActiveMethod:
-    """A method as the active schema describes it. This program may have a different one, or none."""
-
-    def __init__(self, model: Model, schema: Schema, kind: str, name: str) -> None:
-        self._model, self._schema, self._name, self._version = model, schema, name, schema.versions[kind, name]
-        path, own = f"{kind} {name}/{self._version}", set(model.items)
-        self.check = schema.checker(path, model.labels)
-        self._method = next((method for method in model.methods.values() if method.call.path == path), None)
-        self._complete = self._method is not None and schema.below(path) <= own
-        if self._method is not None:
-            arguments = schema.with_awaited(self._method.call).fields
-            self._decoders = {field.key: (field.name, decoder(field.type, Rules.CALL)) for field in arguments}
-            result = self._method.result
-            # Encode only the active fields of the result, so that all replicas return the same bytes. That is possible
-            # only if this program has all of those fields.
-            self._encode_result = encoder(schema.restrict(result) if schema.below(result.path) <= own else result)
-
-    def require(self, checked: dict[str, Any]) -> Method:
-        """Raises ProgramMismatch unless this program can execute a call that ``check`` has returned."""
-        method = self._method
-        if method is None:
-            raise lacks_version(self._model.kind, self._name, self._version)
-        if not self._complete:
-            self._schema.require_value(method.call, checked)
-        if len(checked) < len(self._decoders):
-            for field in method.call.fields:
-                if field.default is None and field.key not in checked:
-                    raise ProgramMismatch(f"{field.type.where} is missing from a call that the group accepts: give that argument a default")
-        return method
-
-    def execute(self, state: Any, sent: dict[str, Any]) -> Any:
-        """Returns the result of a call as a plain value."""
-        checked = self.check(sent)
-        method, decoders = self.require(checked), self._decoders
-        arguments = {decoders[key][0]: decoders[key][1](value) for key, value in checked.items()}
-        if len(arguments) < len(decoders):
-            arguments.update((field.name, _copy_default(field)) for field in method.call.fields if field.key not in checked)
-        return self._encode_result(method.function(method.owner.find(state), **arguments))
-
-    def plain_command(self) -> Optional[_PlainCommand]:
-        """Returns None unless the schema describes exactly this program's arguments, and none needs a conversion."""
-        method = self._method
-        if method is None or self._schema.below(method.call.path) != set(items_of(method.call)):
-            return None
-        for field in method.call.fields:
-            if field.stored != field.key or field.key[:1] == "_" or not (field.type.kind == "any" or field.type.cls in SCALARS):
-                return None
-        return _PlainCommand(method, self._encode_result)
-
-
-_ARGUMENTS_KEY = pack("Args")  # It ends the head of a call, and has 5 bytes.
-
-
-class _PlainCommand:
-    """A shortcut for the usual call of a command whose arguments are scalars or Any. It accepts only calls that
-    _ActiveMethod would execute with the same arguments, and leaves all others to that class."""
-
-    def __init__(self, method: Method, encode_result: Callable[[Any], Any]) -> None:
-        self.head, self._function, self._find, self._encode_result = method.call_head, method.function, method.owner.find, encode_result
-        self._start = method.call_head + pack_header("dict", len(method.call.fields))
-        self._fields = [
-            (pack(f.key), f.name, None if f.type.kind == "any" else (f.type.cls, type(None)) if f.type.optional else (f.type.cls,))
-            for f in method.call.fields
-        ]
-
-    def parse(self, command: bytes) -> Optional[dict[str, Any]]:
-        """Returns the arguments by name if the call has them all, in order and with their exact types."""
-        if not command.startswith(self._start):
-            return None
-        arguments, offset = {}, len(self._start)
-        for key, name, classes in self._fields:
-            if not command.startswith(key, offset):
-                return None
-            try:
-                value, offset = unpack_at(command, offset + len(key), 2)
-            except ValueError:
-                return None
-            if classes is not None and type(value) not in classes:
-                return None
-            arguments[name] = value
-        return arguments if offset == len(command) else None
-
-    def execute(self, state: Any, arguments: dict[str, Any]) -> Any:
-        """Returns the result of a call as a plain value."""
-        return self._encode_result(self._function(self._find(state), **arguments))
-
-
-def _copy_default(field: Field) -> Any:
-    """Returns a default as if a caller had sent it, so that the state never shares a list with a function."""
-    default = initial_value(field)
-    try:
-        return decoder(field.type, Rules.CALL)(encoder(field.type)(default))
-    except TypeError:  # The default does not have the declared type, as in `name: str = None`.
-        return default
 
 
 class Replica(Versioned, Layer, Admitter):
@@ -215,7 +98,8 @@ class Replica(Versioned, Layer, Admitter):
         self._warned: set[str] = set()
         self._probe_at = 0.0  # The first command after this time also tests whether a snapshot would work.
         self._awaits_first_schema = False
-        self._answers, self._admitted = HeldAnswers(), _AdmittedCalls()
+        self._answers = HeldAnswers()
+        self._admitted: AdmittedCalls[tuple[str, dict[str, Any]]] = AdmittedCalls()
         self._fields = self.model.state  # The type of the state, without what is outside the active schema.
         self._use_rules(LEVEL_MAX, _schema_of(tuple(self.model.items)))
         if self.model.options.strict:
@@ -315,8 +199,9 @@ class Replica(Versioned, Layer, Admitter):
         self._dropped = [] if schema is None else schema.dropped(root)
         self._errors = ActiveErrors(self.model.errors, Schema(self.model.items) if schema is None else schema)
         self._report("schema", renames)
-        self._methods: dict[tuple[str, str], _ActiveMethod] = {}
-        self._plain: dict[bytes, _PlainCommand] = {}  # The keys are the heads of calls.
+        self._methods: dict[tuple[str, str], ActiveMethod] = {}
+        self._usual: dict[bytes, UsualCall] = {}  # The keys are the heads of calls.
+        self._admitted_values: AdmittedCalls[Values] = AdmittedCalls()
 
     def _guard_outdated_commands(self, schema: Schema) -> None:
         """Makes an inner call stop the replica if this program has only older versions than the active one."""
@@ -336,14 +221,14 @@ class Replica(Versioned, Layer, Admitter):
         else:
             self._initial.update(self.model.initial.stable_fingerprints(level))
 
-    def _active_method(self, schema: Schema, kind: str, name: str) -> _ActiveMethod:
+    def _active_method(self, schema: Schema, kind: str, name: str) -> ActiveMethod:
         method = self._methods.get((kind, name))
         if method is None:
             if (kind, name) not in schema.versions:
                 raise AttributeError(NOT_ACTIVE.format(f"{name:.100}"))
-            method = self._methods[kind, name] = _ActiveMethod(self.model, schema, kind, name)
-            if kind == "command" and (plain := method.plain_command()) is not None:
-                self._plain[plain.head] = plain
+            method = self._methods[kind, name] = ActiveMethod(self.model, schema, kind, name)
+            if kind == "command":
+                self._usual.update(method.usual_calls())
         return method
 
     # ---- Calls ----
@@ -351,9 +236,26 @@ class Replica(Versioned, Layer, Admitter):
     def admit(self, command: bytes) -> None:
         """Rejects a command that is malformed, is outside the active schema, or would stop this server. It runs no code
         of the application."""
-        plain = self._plain.get(command[: command.find(_ARGUMENTS_KEY) + 5])
-        if plain is not None and plain.parse(command) is not None:
-            return
+        self._admit_call(command)
+
+    def _admit_alike(self, command: bytes) -> bool:
+        if getattr(self.admit, "__func__", None) is _OWN_ADMIT:
+            return self._admit_call(command)
+        self.admit(command)  # The application has replaced this method, so it must see every command.
+        return False
+
+    def _admit_call(self, command: bytes) -> bool:
+        """Returns whether every command of the same shape is admitted too."""
+        usual = self._usual.get(command[: command.find(_ARGUMENTS_KEY) + 5])
+        if usual is None or (values := usual.read(command)) is None:
+            self._admit_any(command)
+            return False
+        if usual.checks_only_types and SCALARS.issuperset(map(type, values)):
+            return True
+        self._admitted_values.keep(command, values)
+        return False
+
+    def _admit_any(self, command: bytes) -> None:
         call = parse_call(command)
         if call is None:
             raise RejectedError(NOT_A_CALL)
@@ -374,15 +276,45 @@ class Replica(Versioned, Layer, Admitter):
         """Executes a method call. If the method raises an exception, the exception is encoded as the result."""
         if not self._has_rules:
             self._follow_wrapper()
-        command = entry.command
-        plain = self._plain.get(command[: command.find(_ARGUMENTS_KEY) + 5])
-        if plain is None or (arguments := plain.parse(command)) is None:
-            return self._apply_any(entry)
-        self._time = entry.time
-        result = self._execute(entry.index, plain.execute, self.state, arguments)
-        if time.monotonic() >= self._probe_at:
-            self._probe_snapshot(entry.index)
-        return result
+        results = self._execute_usual([entry], 0.0)
+        return results[0] if results else self._apply_any(entry)
+
+    def _apply_usual(self, entries: Sequence[EntryFields], end: float) -> list[bytes]:
+        return self._execute_usual(entries, end) if self._has_rules and getattr(self.apply, "__func__", None) is _OWN_APPLY else []
+
+    def _execute_usual(self, entries: Sequence[EntryFields], end: float) -> list[bytes]:
+        """Does for a series of usual calls what ``_execute`` does for one call."""
+        results: list[bytes] = []
+        usual: Optional[UsualCall] = None
+        admitted, state, version = self._admitted_values.calls, self.state, self._version
+        size, now = 0, time.monotonic
+        local = running.__dict__
+        outer, local["group"], local["root"] = local.get("group"), self._group, (self.model, state)
+        try:
+            for index, _, entry_time, command in entries:
+                # Try the previous entry's method first, because that saves the search.
+                if usual is None or admitted or (values := usual.read(command)) is None:
+                    usual = self._usual.get(command[: command.find(_ARGUMENTS_KEY) + 5])
+                    if usual is None or (values := self._admitted_values.take(command) or usual.read(command)) is None:
+                        break
+                self._time, self._untouched, self._readable = entry_time, False, None
+                local["now"] = entry_time, index, version
+                try:
+                    result = usual.execute(state, values)
+                except Exception as error:
+                    if self._ends_replica(error):
+                        raise
+                    result = pack([_refusal_text(error), self._errors.details(error)])
+                results.append(result)
+                size += len(result)
+                if size >= PARTIAL_RESULT_BYTES or now() >= end or local.get("mismatch") is not None:
+                    break
+        finally:
+            local["group"] = outer
+            running.end_method()
+        if results and now() >= self._probe_at:
+            self._probe_snapshot(entries[len(results) - 1][0])
+        return results
 
     def _apply_any(self, entry: Entry) -> bytes:
         call = self._admitted.take(entry.command) or parse_call(entry.command)
@@ -457,11 +389,11 @@ class Replica(Versioned, Layer, Admitter):
                 self._readable = self._reader(self.model.initial.create(self._group.level)).read(self._copy_fields(self._fields))
         return self._keeping_keys(self._readable, lambda: self._execute(None, self._call_active, self._readable, call))
 
-    def _call_active(self, state: Any, call: _ActiveCall) -> Any:
+    def _call_active(self, state: Any, call: _ActiveCall) -> bytes:
         schema, kind, name, sent = call
         return self._active_method(schema, kind, name).execute(state, sent)
 
-    def _execute(self, index: Optional[int], function: Callable[[Any, Any], Any], state: Any, call: Any) -> bytes:
+    def _execute(self, index: Optional[int], function: Callable[[Any, Any], bytes], state: Any, call: Any) -> bytes:
         """Runs a command, or a query if ``index`` is None."""
         if index is not None:
             self._untouched, self._readable = False, None
@@ -469,11 +401,9 @@ class Replica(Versioned, Layer, Admitter):
         outer, local["group"] = local.get("group"), self._group
         local["now"], local["root"] = (self._time, index or 0, self._version), (self.model, state)
         try:
-            return SUCCESS_HEAD + pack(function(state, call), -1)
+            return function(state, call)
         except Exception as error:
-            if isinstance(error, ProgramMismatch) or is_local_failure(error, self.model.packages):
-                raise
-            if index is None and isinstance(error, NotYet):
+            if self._ends_replica(error) or (index is None and isinstance(error, NotYet)):
                 raise
             # Without a schema, the members may declare different exceptions. Only a query's answer is not replicated,
             # and the first query of a new group can come before its schema.
@@ -483,6 +413,9 @@ class Replica(Versioned, Layer, Admitter):
             local["group"], local["now"], local["root"] = outer, None, None
             if local.get("mismatch") is not None:
                 running.end_method()
+
+    def _ends_replica(self, error: Exception) -> bool:
+        return isinstance(error, ProgramMismatch) or is_local_failure(error, self.model.packages)
 
     # ---- Method versions in a group that is not finalized ----
 
@@ -685,3 +618,6 @@ class Replica(Versioned, Layer, Admitter):
         if text not in self._warned and len(self._warned) < WARNINGS_MAX:
             self._warned.add(text)
             log.warning("%s%s", text, detail)
+
+
+_OWN_ADMIT, _OWN_APPLY = Replica.admit, Replica.apply

@@ -19,10 +19,11 @@ from ._caller_defaults import CallerDefault, evaluated, with_caller_defaults
 from ._changed_results import ChangedResults
 from ._codecs import Convert, Rules, decoder, encoder, initial_value
 from ._declared_errors import DeclaredErrors
+from ._generated import SUCCESS_HEAD, answer_reader, answer_writer, call_writer
 from ._initial import InitialStates
 from ._inner_calls import dispatch_versions
 from ._machine import CommandError
-from ._msgpack import pack, pack_header, unpack, unpack_at
+from ._msgpack import pack, unpack, unpack_at
 from ._plain_classes import declare_fields, is_plain, no_initial_state
 from ._running import prefix_of, running
 from ._schema import STRICT_ITEM, items_of, unknown_argument
@@ -197,31 +198,25 @@ class Method:
         self.call = Type("object", path, where, fields=tuple({field.key: field for field in self.arguments.values()}.values()))
         result_path = f"result {self.kind} {self.name}/{self.version}"
         self.result = types.describe(hints.get("return"), result_path, f"the return value of {where}")
-        self.decode_result, self._encode_result = decoder(self.result, Rules.RESULT), encoder(self.result)
-        self._encoders = {name: (field.key, encoder(field.type, arguments=True)) for name, field in self.arguments.items()}
-        self._positions = [(position, key, encode) for position, (key, encode) in enumerate(self._encoders.values())]
+        self.decode_result = decoder(self.result, Rules.RESULT)
+        self.write_answer, self.read_answer = answer_writer(self.result), answer_reader(self.result)
         self._decoders = {field.key: (field.name, decoder(field.type, Rules.LEGACY)) for field in self.call.fields}
         parameters = list(self.signature.parameters.values())[1:]
         self._positional = [p.name for p in parameters if p.kind is p.POSITIONAL_OR_KEYWORD]
         self._defaults = {p.name: p.default for p in parameters if p.default is not p.empty}
-        self._packed_keys = {field.key: pack(field.key) for field in self.call.fields}
         self.call_head = pack({"Method": self.name, "Args": None})[:-1]  # A call continues with the dict of its arguments.
-        self._heads = [self.call_head + pack_header("dict", count) for count in range(len(self.call.fields) + 1)]
+        # It takes the positional and the named arguments of a call.
+        self.encode_call = call_writer(self.call_head, list(self.arguments.values()), len(self._positional) == len(parameters), self._in_order)
 
-    def encode_arguments(self, arguments: tuple[Any, ...], named: dict[str, Any]) -> dict[str, Any]:
-        """Returns all arguments as plain values. Defaults are filled in here, so a logged command keeps its meaning if
-        the defaults change later."""
-        if named or not len(self._positional) == len(arguments) == len(self._encoders):
-            values = self._bind(dict(zip(self._positional, arguments)), arguments, named)
-            arguments = tuple([evaluated(name, values[name]) for name in self._encoders])
-        sent = {}
-        for position, key, encode in self._positions:
-            sent[key] = encode(arguments[position])
-        return sent
+    def _in_order(self, arguments: tuple[Any, ...], named: dict[str, Any]) -> tuple[Any, ...]:
+        """Returns a value for each argument. Defaults are filled in here, so a logged command keeps its meaning if the
+        defaults change later."""
+        values = self._bind(dict(zip(self._positional, arguments)), arguments, named)
+        return tuple([evaluated(name, values[name]) for name in self.arguments])
 
     def _bind(self, positional: Mapping[str, Any], arguments: tuple[Any, ...], named: dict[str, Any]) -> Mapping[str, Any]:
         values = {**self._defaults, **positional, **named}
-        if len(positional) == len(arguments) and values.keys() == self._encoders.keys() and positional.keys().isdisjoint(named):
+        if len(positional) == len(arguments) and values.keys() == self.arguments.keys() and positional.keys().isdisjoint(named):
             return values
         try:  # Signature.bind is slow, but it explains what is wrong.
             bound = self.signature.bind(None, *arguments, **named)
@@ -231,17 +226,6 @@ class Method:
             raise TypeError(f"{self.name}: {error}{advice}") from None
         bound.apply_defaults()
         return bound.arguments
-
-    def pack_call(self, sent: dict[str, Any]) -> bytes:
-        """Encodes a call whose arguments are plain values."""
-        parts = [self._heads[len(sent)]]
-        for key, value in sent.items():
-            parts += self._packed_keys[key], pack(value, -2)
-        return b"".join(parts)
-
-    def encode_call(self, arguments: tuple[Any, ...], named: dict[str, Any]) -> bytes:
-        """Encodes a call."""
-        return self.pack_call(self.encode_arguments(arguments, named))
 
     def decode_arguments(self, sent: dict[str, Any]) -> dict[str, Any]:
         """Returns the arguments of a logged call for a reader, with defaults for those that the call omits."""
@@ -256,13 +240,13 @@ class Method:
     def _readers(self) -> list[tuple[str, Field, Convert]]:
         return [(field.key, field, decoder(field.type, Rules.RESULT)) for field in self.call.fields]
 
-    def execute(self, state: Any, sent: dict[str, Any]) -> Any:
-        """Calls the method under the rules of a group that is not finalized, and returns the result as a plain value."""
+    def execute(self, state: Any, sent: dict[str, Any]) -> bytes:
+        """Calls the method under the rules of a group that is not finalized, and returns the answer."""
         unknown = [key for key in sent if key not in self._decoders]
         if unknown:
             raise unknown_argument(self.name, self.version, unknown[0])
         arguments = {self._decoders[key][0]: self._decoders[key][1](value) for key, value in sent.items()}
-        return self._encode_result(self.function(self.owner.find(state), **arguments))
+        return self.write_answer(self.function(self.owner.find(state), **arguments))
 
 
 def _warn_if_async(function: Any, mark: _MethodMark) -> None:
@@ -521,9 +505,6 @@ def active_version(state: object) -> int:
     if not isinstance(model, Model):
         raise TypeError(f"active_version needs an instance of a class with @oarlock.replicated, not {type(state).__name__}")
     return model.versions[1] if running.now is None else running.now[2]
-
-
-SUCCESS_HEAD = pack(["", None])[:-1]  # The answer to a successful call continues with the result.
 
 
 def decode_answer(data: bytes, errors: Optional[DeclaredErrors] = None) -> Any:

@@ -15,6 +15,7 @@ from ._connection import Connection, Options, Target
 from ._decoded_calls import decode_call
 from ._links import BlockingRequests
 from ._machine import Entry
+from ._msgpack import pack
 from ._proxy import new_proxy
 from ._replica import Replica
 from ._replicated import Method, Model
@@ -84,8 +85,11 @@ class _Recorder:
 
     requests, client = BlockingRequests(cast(Any, None)), None
 
-    async def call(self, method: Method, arguments: tuple[Any, ...], named: dict[str, Any], options: Options) -> NoReturn:
+    def encode(self, method: Method, arguments: tuple[Any, ...], named: dict[str, Any]) -> NoReturn:
         raise _Recorded(method, method.encode_call(arguments, named))
+
+    def call(self, method: Method, arguments: tuple[Any, ...], named: dict[str, Any], options: Options) -> NoReturn:
+        self.encode(method, arguments, named)
 
 
 def call_generator(model: Model, kind: str, make_call: Optional[MakeCall]) -> Optional[Callable[[random.Random], bytes]]:
@@ -96,7 +100,7 @@ def call_generator(model: Model, kind: str, make_call: Optional[MakeCall]) -> Op
     def generate(rng: random.Random) -> bytes:
         if make_call is None:
             method = rng.choice(methods)
-            return method.pack_call(_random_plain(method.call, rng))
+            return method.call_head + pack(_random_plain(method.call, rng), -1)
         try:
             make_call(proxy, rng)
         except _Recorded as recorded:

@@ -24,7 +24,20 @@ from ._blocking import machine_threads, require_system_threads
 from ._errors import Error, QueryError, RejectedError
 from ._failures import Explained
 from ._kinds import Machines
-from ._machine import Admitter, CommandError, Durable, DurableSyncer, Entry, Layer, StateMachine, Typed, Versioned, announce_schema, applies_singly
+from ._machine import (
+    Admitter,
+    CommandError,
+    Durable,
+    DurableSyncer,
+    Entry,
+    EntryFields,
+    Layer,
+    StateMachine,
+    Typed,
+    Versioned,
+    announce_schema,
+    applies_singly,
+)
 from ._status import Status
 from ._topics import NotYet, collecting
 
@@ -189,11 +202,17 @@ def encode_results(results: list[bytes], not_executed: int = 0) -> bytes:
     return array("I", [*map(len, results), *repeat(_abi.NOT_EXECUTED, not_executed)]).tobytes() + b"".join(results)
 
 
-def apply_partially(machine: StateMachine, entries: list[Entry]) -> list[bytes]:
+def apply_partially(machine: StateMachine, entries: list[EntryFields]) -> list[bytes]:
     """Executes entries until the batch must end, and returns their results."""
-    results, size, apply, now = [], 0, machine.apply, time.monotonic
+    apply, now = machine.apply, time.monotonic
     end = now() + PARTIAL_SECONDS
-    for entry in entries:
+    results = machine._apply_usual(entries, end) if isinstance(machine, Layer) else []
+    if len(results) == len(entries):
+        return results
+    size = sum(map(len, results))
+    for entry in as_entries(entries[len(results) :]):
+        if results and (size >= _abi.PARTIAL_RESULT_BYTES or now() >= end):
+            break
         try:
             result = apply(entry)
         except CommandError as refusal:
@@ -202,20 +221,27 @@ def apply_partially(machine: StateMachine, entries: list[Entry]) -> list[bytes]:
             result = as_result(result, "apply")
         results.append(result)
         size += len(result)
-        if size >= _abi.PARTIAL_RESULT_BYTES or now() >= end:
-            break
     return results
 
 
-def decode_entries(work: _abi.Work) -> list[Entry]:
+def decode_entries(work: _abi.Work) -> list[EntryFields]:
     """Decodes a batch, which consists of the entry headers followed by their commands, in order and without padding.
     Each header field is read for all entries at once, which avoids a Python loop and halves the decoding time."""
-    read = io.BytesIO(_abi.string_at(work.data, work.data_len)).read
-    words, step = array("q", read(work.entry_count * _abi.ENTRY.size)), _abi.ENTRY.size // 8
+    data, count = _abi.string_at(work.data, work.data_len), work.entry_count
+    if count == 1:  # One caller waits for each such batch, and the setup below would take most of its time.
+        index, term, entry_time, *_ = _abi.ENTRY.unpack_from(data)
+        return [(index, term, entry_time, data[_abi.ENTRY.size :])]
+    read = io.BytesIO(data).read
+    words, step = array("q", read(count * _abi.ENTRY.size)), _abi.ENTRY.size // 8
     indexes, terms, times, lengths = words[0::step], words[1::step], words[2::step], words[4::step]
+    return list(zip(indexes, terms, times, map(read, lengths)))
+
+
+def as_entries(entries: list[EntryFields]) -> list[Entry]:
+    """Converts decoded entries for the application."""
     # Calling tuple.__new__ directly skips the keyword handling of Entry(...), and takes a third of the time.
     new: Any = tuple.__new__
-    return list(map(new, repeat(Entry), zip(indexes, terms, times, map(read, lengths))))
+    return list(map(new, repeat(Entry), entries))
 
 
 RECORD_LENGTHS = struct.Struct("=II")  # A record begins with the lengths of its key and its value.
@@ -348,7 +374,7 @@ class Worker(threading.Thread):
             # first machine for all.
             del entries[1:]
         count = len(entries)
-        results = machine.apply_batch(entries)
+        results = machine.apply_batch(as_entries(entries))
         if len(results) != count:
             raise ValueError(f"apply_batch returned {len(results)} results for {count} entries")
         return encode_results([r if type(r) is bytes else as_result(r, "apply") for r in results], work.entry_count - count)
@@ -410,7 +436,7 @@ class Worker(threading.Thread):
         return b""
 
     def _migrate(self, work: _abi.Work) -> bytes:
-        cast(Versioned, self._machines[work.group]).migrate(work.version, decode_entries(work)[0])
+        cast(Versioned, self._machines[work.group]).migrate(work.version, Entry(*decode_entries(work)[0]))
         return b""
 
     def _set_schema(self, work: _abi.Work) -> bytes:
@@ -423,14 +449,18 @@ class Worker(threading.Thread):
         return b""
 
     def _admit(self, work: _abi.Work) -> bytes:
-        admit, reasons = cast(Admitter, self._machines[work.group]).admit, []
-        for entry in decode_entries(work):
+        machine, lengths, reasons = self._machines[work.group], array("I"), []
+        for _, _, _, command in decode_entries(work):
             try:
-                admit(entry.command)
-                reasons.append(b"")
+                if isinstance(machine, Layer):
+                    lengths.append(_abi.ADMIT_ALIKE if machine._admit_alike(command) else 0)
+                else:
+                    cast(Admitter, machine).admit(command)
+                    lengths.append(0)
             except BaseException as error:
                 reasons.append(rejection_reason(error))
-        return encode_results(reasons)
+                lengths.append(len(reasons[-1]))
+        return lengths.tobytes() + b"".join(reasons)
 
 
 PACKAGE_DIR = os.path.dirname(os.path.abspath(__file__))

@@ -304,7 +304,7 @@ def test_a_replay_on_another_initial_value_is_reported(place):
         group.expect(Application(Release((slot._replace(number=100),), strict=False, cause="initial (value|state)")))
 
 
-class _TrustingMethod(oarlock._replica._ActiveMethod):
+class _TrustingMethod(oarlock._replica.ActiveMethod):
     def __init__(self, model, schema, kind, name):
         members = [item for item in model.items if " member=" in item or "|" in item]
         super().__init__(model, _schema.Schema([*schema.items, *members]), kind, name)
@@ -327,7 +327,7 @@ BUGS = {
     "a renamed field of a subclass is not listed": (_state.Reader, "undeclared_renames", lambda self: []),
     "a renamed attribute of a command is not listed": (_state, "mentions", lambda *_: True),
     "a field that moves into a base class is reset": (oarlock._replica, "own_names", lambda root: {}),
-    "a new member of a union does not wait for the schema": (oarlock._replica, "_ActiveMethod", _TrustingMethod),
+    "a new member of a union does not wait for the schema": (oarlock._replica, "ActiveMethod", _TrustingMethod),
     "a validator runs on the replicas": (_records.ModelRecord, "build", _validating_build),
     "an activation discards values in silence": (oarlock._inactive.InactiveWrites, "find", lambda *_: None),
     "a declared exception does not wait for the schema": (

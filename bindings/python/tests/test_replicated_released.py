@@ -209,3 +209,10 @@ for seed in range(int(os.environ.get("OARLOCK_PYTHON_SEEDS", "5"))):
 def test_generated_classes_have_the_hashes_and_snapshots_of_the_release(release, package_of_the_release):
     program = f"LEVEL = {LEVELS[release]}{GENERATED}"
     assert output_of(HERE.parent, program).splitlines() == output_of(package_of_the_release, program).splitlines()
+
+
+@pytest.mark.parametrize("release", ["0.4.0"], indirect=True)
+def test_generated_calls_have_the_bytes_results_and_errors_of_the_release_at_each_level(package_of_the_release):
+    program = f"import generated_calls; generated_calls.print_history({os.environ.get('OARLOCK_PYTHON_SEEDS', 5)})"
+    lines = output_of(HERE.parent, program).splitlines()
+    assert lines and lines == output_of(package_of_the_release, program).splitlines()

@@ -2,16 +2,35 @@
 
 from __future__ import annotations
 
+import os
 import random
 from dataclasses import dataclass, field, make_dataclass
 from typing import Any, Optional
 
 import pytest
+from conftest import TIMEOUT, wait_until
+from generated_calls import OTHERS, Calls, changed, damaged, execute, outcome
 from test_msgpack import random_value
 
 import oarlock
+from oarlock import _abi, _worker
 from oarlock._msgpack import Reader, pack, unpack, unpack_at
 from oarlock._replicated import decode_answer, get_model
+from oarlock.testing import Cluster
+
+SEEDS = range(int(os.environ.get("OARLOCK_PYTHON_SEEDS", "6")))
+
+
+@dataclass
+class Line:
+    item: str
+    price: float
+
+
+@dataclass
+class Order:
+    line: Line
+    number: Optional[int] = None
 
 
 @oarlock.replicated
@@ -40,54 +59,172 @@ class Recorder:
         self.calls.append(repr(pair))
         return pair[0]
 
+    @oarlock.command
+    def nested(self, order: Order) -> Line:
+        self.calls.append(repr((order, oarlock.log_index(), oarlock.cluster_time())))
+        return order.line
+
 
 USUAL = {
     "none": {}, "scalars": {"Count": 300, "Share": 1.5, "Name": "a", "On": False}, "anything": {"Key": b"k", "Value": [1]},
-    "converted": {"Pair": [1, 2]},
+    "converted": {"Pair": [1, 2]}, "nested": {"Order": {"Line": {"Item": "bolt", "Price": 0.5}, "Number": 70000}},
 }  # fmt: skip
-OTHERS = [None, True, 0, -40, 1 << 40, 1 << 70, 2.0, "", "ä" * 20, b"", [1, 2], {"a": None}]
-
-
-def outcome(function, *arguments):
-    try:
-        return repr(function(*arguments))
-    except Exception as error:
-        return type(error), str(error)
-
-
-def damaged(rng: random.Random, data: bytes) -> bytes:
-    at = rng.randrange(len(data))
-    return rng.choice([data[:at], data + b"\0", data[:at] + rng.randbytes(1) + data[at + 1 :]])
 
 
 def random_command(rng: random.Random) -> bytes:
     name = rng.choice(sorted(USUAL))
-    sent = [(key, rng.choice(OTHERS) if rng.random() < 0.2 else value) for key, value in USUAL[name].items() if rng.random() < 0.95]
-    if rng.random() < 0.1:
-        rng.shuffle(sent)
-    if rng.random() < 0.05:
-        sent.append(("Other", 1))
-    command = pack({"Method": name, "Args": dict(sent)})
+    command = pack({"Method": name, "Args": changed(rng, USUAL[name])})
     return damaged(rng, command) if rng.random() < 0.3 else command
 
 
-@pytest.mark.parametrize("inactive", ["nothing", ".Name optional", "scalars/1 field=On", "anything/1.Value any"])
-def test_a_replica_admits_and_executes_the_same_with_and_without_its_shortcut(inactive):
-    rng, quick, general, shortened = random.Random(1), oarlock.Replica(Recorder), oarlock.Replica(Recorder), 0
-    for index in range(1, 4000):
-        if index == 1000:
+def without_readers(replica):
+    """Makes a replica use only the general code."""
+
+    class Empty(dict):
+        def get(self, key):
+            return None
+
+    replica._usual = Empty()
+    return replica
+
+
+def is_usual(replica, command):
+    return any(usual.read(command) is not None for usual in replica._usual.values())
+
+
+@pytest.mark.parametrize(
+    "inactive", ["nothing", ".Name optional", "scalars/1 field=On", "anything/1.Value any", ".Order field=Number", "nested/1 field=Price"]
+)
+def test_a_replica_admits_and_executes_batches_the_same_with_and_without_its_readers(inactive):
+    rng, quick, general, usual = random.Random(1), oarlock.Replica(Recorder), oarlock.Replica(Recorder), 0
+    for batch in range(800):
+        if batch % 400 == 0:
             for replica in (quick, general):
-                replica.change_schema([item for item in replica.schema() if not item.endswith(inactive)])
-        command = random_command(rng)
-        shortened += any(plain.parse(command) is not None for plain in quick._plain.values())
-        general._plain.clear()
-        assert outcome(quick.admit, command) == outcome(general.admit, command), command
-        general._plain.clear()
-        general._admitted.take(command)
-        entry = oarlock.Entry(index, 1, index, command)
-        assert outcome(quick.apply, entry) == outcome(general.apply, entry), command
-        assert quick.state.calls[-1:] == general.state.calls[-1:] and quick._time == general._time
-    assert 500 < shortened < 3000
+                replica.change_schema([item for item in replica.schema() if not (batch and item.endswith(inactive))])
+            without_readers(general)
+        commands = [command for _ in range(3) for command in [random_command(rng)] * rng.randint(1, 2)]
+        usual += sum(is_usual(quick, command) for command in commands)
+        for command in commands[:: batch % 3 + 1]:
+            assert outcome(quick.admit, command) == outcome(general.admit, command), command
+        entries = [oarlock.Entry(10 * batch + k + 1, 1, 10 * batch + k, command) for k, command in enumerate(commands)]
+        results = []
+        while len(results) < len(entries):
+            results += _worker.apply_partially(quick, entries[len(results) :])
+        assert results == list(map(general.apply, entries)), commands
+        assert quick.state.calls[-6:] == general.state.calls[-6:] and quick._time == general._time
+    assert 1000 < usual < 3000
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_readers_agree_with_the_general_code_on_generated_types(seed):
+    calls, read_calls, read_answers = Calls(seed, domain=seed % 2 == 1), 0, 0
+    quick, general = calls.replica(2), without_readers(calls.replica(2))
+    for index, (method, _, command) in enumerate(calls.generate(300), 1):
+        if command is None:
+            continue
+        read_calls += is_usual(quick, command)
+        observed = execute(quick, index, command)
+        assert observed == execute(general, index, command), command
+        if observed[1] != "RecursionError":
+            answer = general.apply(oarlock.Entry(index, 1, index, command))
+            for tried in (answer, damaged(calls.rng, answer), pack(changed(calls.rng, unpack(answer)))):
+                if (result := method.read_answer(tried)) is not None:
+                    assert calls.program.describe(result[0]) == calls.program.describe(method.decode_result(decode_answer(tried)))
+                    read_answers += 1
+    assert read_calls > 50 and read_answers > 50
+
+
+def test_a_batch_of_usual_calls_ends_at_its_limits():
+    replica = oarlock.Replica(Recorder)
+    replica.change_schema(replica.schema())
+    entries = [oarlock.Entry(1, 1, 1, pack({"Method": "anything", "Args": {"Key": b"", "Value": bytes(_abi.PARTIAL_RESULT_BYTES // 2)}}))] * 3
+    replica.apply(entries[0])
+    assert len(replica._apply_usual(entries, float("inf"))) == 2
+    assert len(replica._apply_usual(entries, 0)) == 1
+
+
+def test_names_enter_generated_code_only_as_data():
+    def put(self, item):
+        return item
+
+    item = make_dataclass("Item'\n", [("data", int), ("at", str), ("v1", int), ("pack", int)])
+    put.__annotations__ = {"item": item, "return": item}
+    name = "put'\"\n)"
+    replica, value = oarlock.Replica(oarlock.replicated(make_dataclass("Shelf", [], namespace={name: oarlock.command(put)}))), item(1, "a", 2, 3)
+    method = replica.model.methods[name]
+    for index in (1, 2):  # The second call has a reader.
+        assert method.read_answer(replica.apply(oarlock.Entry(index, 1, 1, method.encode_call((value,), {})))) == (value,)
+
+
+@pytest.fixture
+def asked(monkeypatch):
+    """The commands that the library has asked a Replica to admit."""
+    commands, admit = [], oarlock.Replica._admit_alike
+    monkeypatch.setattr(oarlock.Replica, "_admit_alike", lambda self, command: commands.append(command) or admit(self, command))
+    return commands
+
+
+def finalized_client(cluster):
+    client = cluster.client()
+    wait_until(lambda: client.upgrade(timeout=TIMEOUT).level == 2)
+    return client
+
+
+def test_the_library_admits_by_shape_only_what_the_general_code_admits(asked):
+    rng, general = random.Random(1), without_readers(oarlock.Replica(Recorder))
+    with Cluster(lambda: oarlock.Replica(Recorder)) as cluster:
+        client = finalized_client(cluster)
+        for _ in range(600):
+            command = random_command(rng)
+            assert outcome(client.propose, command, TIMEOUT).startswith("RejectedError") == (outcome(general.admit, command) != "None"), command
+    assert 300 < len(asked) < 550
+
+
+def test_the_library_asks_again_after_the_schema_has_changed(asked):
+    def program(*fields):
+        def add(self, count: int) -> int:
+            return count
+
+        kind = oarlock.replicated(make_dataclass("Sum", fields, namespace={"add": oarlock.command(add)}))
+        return lambda: oarlock.Replica(kind)
+
+    def is_asked(client):
+        asked.clear()
+        client.propose(pack({"Method": "add", "Args": {"Count": 1}}), TIMEOUT)
+        return bool(asked)
+
+    with Cluster(program()) as cluster:
+        client, newer = finalized_client(cluster), program(("total", int, 0))
+        client.upgrade(oarlock.UpgradeAction.HOLD, TIMEOUT)
+        cluster.set_machine(newer)
+        for server in (1, 2, 3):
+            cluster.stop(server)
+            cluster.start(server)
+            cluster.settle(TIMEOUT)
+        wait_until(lambda: not is_asked(client))
+        client.upgrade(oarlock.UpgradeAction.RELEASE, TIMEOUT)
+        wait_until(lambda: decode_answer(client.query(pack({"Method": "", "Schema": True}), TIMEOUT))["Schema"] == newer().schema())
+        assert is_asked(client)
+
+
+def test_a_subclass_of_replica_sees_every_command():
+    admitted, applied = [], []
+
+    class Watching(oarlock.Replica):
+        def admit(self, command):
+            admitted.append(command)
+            return super().admit(command)
+
+        def apply(self, entry):
+            applied.append(entry.command)
+            return super().apply(entry)
+
+    commands = [pack({"Method": "scalars", "Args": {**USUAL["scalars"], "Count": count}}) for count in range(5)]
+    with Cluster(lambda: Watching(Recorder)) as cluster:
+        client = finalized_client(cluster)
+        for command in commands:
+            client.propose(command, TIMEOUT)
+    assert set(admitted) == set(applied) == set(commands)
 
 
 def test_equal_admitted_commands_do_not_share_their_arguments():
@@ -135,7 +272,7 @@ def test_a_call_is_bound_and_encoded_as_by_the_signature():
         try:
             bound = method.signature.bind(None, *arguments, **named)
         except TypeError as error:
-            assert outcome(method.encode_call, arguments, named) == (TypeError, f"scalars: {error}")
+            assert outcome(method.encode_call, arguments, named) == f"TypeError: scalars: {error}"
             continue
         bound.apply_defaults()
         sent = {name.title(): value for name, value in bound.arguments.items() if name != "self"}

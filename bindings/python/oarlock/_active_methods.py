@@ -1,0 +1,99 @@
+"""The methods of a replicated class, as the active schema describes them."""
+
+from __future__ import annotations
+
+from typing import Any, Generic, Optional, TypeVar
+
+from ._codecs import Rules, decoder, encoder, initial_value
+from ._generated import UsualCall, answer_writer, has_distinct_keys, usual_call
+from ._replicated import Method, Model
+from ._schema import ProgramMismatch, Schema, items_of, lacks_version
+from ._types import Field
+
+T = TypeVar("T")
+
+
+class ActiveMethod:
+    """A method as the active schema describes it. This program may have a different one, or none."""
+
+    def __init__(self, model: Model, schema: Schema, kind: str, name: str) -> None:
+        self._model, self._schema, self._name, self._version = model, schema, name, schema.versions[kind, name]
+        path, own = f"{kind} {name}/{self._version}", set(model.items)
+        self.check = schema.checker(path, model.labels)
+        self._method = next((method for method in model.methods.values() if method.call.path == path), None)
+        self._complete = self._method is not None and schema.below(path) <= own
+        if self._method is not None:
+            self._call = schema.with_awaited(self._method.call)
+            self._decoders = {field.key: (field.name, decoder(field.type, Rules.CALL)) for field in self._call.fields}
+            result = self._method.result
+            # Encode only the active fields of the result, so that all replicas return the same bytes. That is possible
+            # only if this program has all of those fields.
+            self._result = schema.restrict(result) if schema.below(result.path) <= own else result
+            self._write_answer = answer_writer(self._result)
+
+    def require(self, checked: dict[str, Any]) -> Method:
+        """Raises ProgramMismatch unless this program can execute a call that ``check`` has returned."""
+        method = self._method
+        if method is None:
+            raise lacks_version(self._model.kind, self._name, self._version)
+        if not self._complete:
+            self._schema.require_value(method.call, checked)
+        if len(checked) < len(self._decoders):
+            for field in method.call.fields:
+                if field.default is None and field.key not in checked:
+                    raise ProgramMismatch(f"{field.type.where} is missing from a call that the group accepts: give that argument a default")
+        return method
+
+    def execute(self, state: Any, sent: dict[str, Any]) -> bytes:
+        """Returns the answer to a call."""
+        checked = self.check(sent)
+        method, decoders = self.require(checked), self._decoders
+        arguments = {decoders[key][0]: decoders[key][1](value) for key, value in checked.items()}
+        if len(arguments) < len(decoders):
+            arguments.update((field.name, _copy_default(field)) for field in method.call.fields if field.key not in checked)
+        return self._write_answer(method.function(method.owner.find(state), **arguments))
+
+    def usual_calls(self) -> dict[bytes, UsualCall]:
+        """Returns generated code by the head of its calls. It accepts only calls that ``execute`` would run with the same
+        arguments. There is none unless the schema describes exactly this program's arguments."""
+        method, schema, labels = self._method, self._schema, self._model.labels
+        if method is None or schema.below(method.call.path) != set(items_of(method.call)) or not has_distinct_keys(method.call):
+            return {}
+        find = method.owner.find if method.owner.attributes else None
+        usual = usual_call(method.call_head, self._call, lambda t: schema.checker(t.path, labels), method.function, find, self._result)
+        return {method.call_head: usual}
+
+
+def _copy_default(field: Field) -> Any:
+    """Returns a default as if a caller had sent it, so that the state never shares a list with a function."""
+    default = initial_value(field)
+    try:
+        return decoder(field.type, Rules.CALL)(encoder(field.type)(default))
+    except TypeError:  # The default does not have the declared type, as in `name: str = None`.
+        return default
+
+
+class AdmittedCalls(Generic[T]):
+    """The parsed calls that a leader keeps between admission and execution. Equal commands have equal ones, so it does
+    not matter which entry takes one. Each is taken once, because a method may keep or change its arguments."""
+
+    BYTES_MAX = 256 << 10
+
+    def __init__(self) -> None:
+        self.calls: dict[bytes, T] = {}
+        self._bytes = 0
+
+    def keep(self, command: bytes, call: T) -> None:
+        if len(command) > self.BYTES_MAX or command in self.calls:
+            return
+        if self._bytes + len(command) > self.BYTES_MAX:  # Start again, because some commands are never executed.
+            self.calls.clear()
+            self._bytes = 0
+        self.calls[command] = call
+        self._bytes += len(command)
+
+    def take(self, command: bytes) -> Optional[T]:
+        call = self.calls.pop(command, None) if self.calls else None
+        if call is not None:
+            self._bytes -= len(command)
+        return call

@@ -1,0 +1,267 @@
+"""Generates the functions that write and read the calls and results of one method (decision 140).
+
+The source refers to every name, class and function of the application through a constant, so it depends only on the
+structure of the types. Scalars and dataclasses are handled inline, and all other types by their converters.
+"""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import itertools
+import os
+from collections.abc import Callable, Iterable, Sequence
+from types import CodeType, FunctionType
+from typing import Any, NamedTuple, Optional, Union
+
+from ._codecs import Convert, Rules, decoder, encoder, type_mismatch
+from ._msgpack import NUMBERS_BY_CLASS, SCALAR_PACKERS, pack, pack_header, unpack_at
+from ._types import RECURSIVE, SCALARS, Field, Type
+
+SUCCESS_HEAD = pack(["", None])[:-1]  # The answer to a successful call continues with the result.
+INLINE_TYPES_MAX = 90  # A dataclass with more types inside is not inlined. So no inlined value reaches DEPTH_MAX.
+
+_FILE = os.path.join(os.path.dirname(os.path.abspath(__file__)), "<generated>")  # Tracebacks omit this package's frames.
+_GLOBALS = {"__name__": __name__, "__package__": __package__, "pack": pack, "unpack_at": unpack_at, "type_mismatch": type_mismatch}
+
+Values = tuple[Any, ...]
+Bind = Callable[[Values, dict[str, Any]], Values]
+
+
+@functools.lru_cache(maxsize=1024)
+def _compiled(source: str) -> CodeType:
+    return compile(source, _FILE, "exec")
+
+
+class _Source:
+    """The constants and variables of the functions for one method."""
+
+    def __init__(self) -> None:
+        self._globals, self._numbers = dict(_GLOBALS), itertools.count()
+
+    def constant(self, value: Any) -> str:
+        name = f"c{next(self._numbers)}"
+        self._globals[name] = value
+        return name
+
+    def variable(self) -> str:
+        return f"v{next(self._numbers)}"
+
+    def function(self, name: str, parameters: str, lines: Iterable[str]) -> Any:
+        exec(_compiled("\n    ".join([f"def {name}({parameters}):", *lines])), self._globals)
+        return self._globals.pop(name)
+
+
+def _listed(expressions: Iterable[str]) -> str:
+    return f"({''.join(f'{expression}, ' for expression in expressions)})"
+
+
+def _is_scalar(t: Type) -> bool:
+    return t.cls in SCALARS
+
+
+def has_distinct_keys(t: Type) -> bool:
+    """Reports whether each field is sent under a key of its own."""
+    return all(field.stored == field.key for field in t.fields)
+
+
+def _is_inline(t: Type) -> bool:
+    if t.kind != "object" or t.optional or not has_distinct_keys(t):
+        return False
+    inner = list(t.walk())
+    return len(inner) <= INLINE_TYPES_MAX and not any(part.kind.startswith(RECURSIVE) for part in inner)
+
+
+# ---- Writing ----
+
+_Piece = Union[bytes, str]  # Bytes of the output, or an expression that returns some.
+
+
+class _Writer:
+    """Writes code that converts all values before it packs any. Which error comes first can be part of a result."""
+
+    def __init__(self, source: _Source, arguments: bool) -> None:
+        self._source, self._arguments = source, arguments
+        self._lines: list[str] = []
+
+    def convert(self, t: Type, value: str, depth: int) -> list[_Piece]:
+        """Adds the lines that convert a variable, which has ``depth`` containers around it. Returns its output."""
+        constant = self._source.constant
+        if _is_inline(t):
+            return self._convert_fields(t, value, depth)
+        conversion = f"{value} = {constant(encoder(t, self._arguments))}({value})"
+        self._lines.append(f"if type({value}) is not {constant(t.cls)}: {conversion}" if _is_scalar(t) and not t.choices else conversion)
+        if t.cls in SCALAR_PACKERS and not t.optional:
+            return [f"{constant(SCALAR_PACKERS[t.cls])}({value})"]
+        return [f"pack({value}, {-depth})"]
+
+    def _convert_fields(self, t: Type, value: str, depth: int) -> list[_Piece]:
+        constant, cls = self._source.constant, self._source.constant(t.cls)
+        self._lines.append(f"if type({value}) is not {cls}: raise type_mismatch({value}, {cls}.__name__)")
+        pieces: list[_Piece] = [pack_header("dict", len(t.fields))]
+        for field in t.fields:
+            inner = self._source.variable()
+            self._lines.append(f"{inner} = getattr({value}, {constant(field.name)})")
+            pieces += pack(field.key), *self.convert(field.type, inner, depth + 1)
+        return pieces
+
+    def returning(self, pieces: Iterable[_Piece]) -> list[str]:
+        """Returns all lines, and one that returns the output."""
+        merged: list[_Piece] = []
+        for piece in pieces:
+            if isinstance(piece, bytes) and merged and isinstance(merged[-1], bytes):
+                merged[-1] += piece
+            else:
+                merged.append(piece)
+        expressions = [self._source.constant(piece) if isinstance(piece, bytes) else piece for piece in merged]
+        return [*self._lines, f"return b''.join({_listed(expressions)})"]
+
+
+def call_writer(head: bytes, arguments: Sequence[Field], positional: bool, bind: Bind) -> Callable[[Values, dict[str, Any]], bytes]:
+    """Returns a function that encodes a call. ``bind`` returns a value for each of ``arguments``. It is skipped if a call
+    gives them all by position, and ``positional`` allows that."""
+    source = _Source()
+    writer, values = _Writer(source, arguments=True), [source.variable() for _ in arguments]
+    # If two arguments share a key, the later one supplies the value.
+    by_key = {field.key: writer.convert(field.type, value, 2) for field, value in zip(arguments, values)}
+    pieces: list[_Piece] = [head, pack_header("dict", len(by_key))]
+    for key, output in by_key.items():
+        pieces += pack(key), *output
+    binding = f"arguments = {source.constant(bind)}(arguments, named)"
+    lines = [f"if named or len(arguments) != {len(values)}: {binding}" if positional else binding, f"{_listed(values)} = arguments"]
+    write: Callable[[Values, dict[str, Any]], bytes] = source.function("write_call", "arguments, named", [*lines, *writer.returning(pieces)])
+    return write
+
+
+def _answer_lines(source: _Source, result: Type) -> list[str]:
+    writer = _Writer(source, arguments=False)
+    return writer.returning([SUCCESS_HEAD, *writer.convert(result, "result", 1)])
+
+
+def answer_writer(result: Type) -> Callable[[Any], bytes]:
+    """Returns a function that encodes the answer to a successful call."""
+    source = _Source()
+    write: Callable[[Any], bytes] = source.function("write_answer", "result", _answer_lines(source, result))
+    return write
+
+
+# ---- Reading ----
+
+
+def _only_constructor(cls: Any) -> Any:
+    """Returns the ``__init__`` of a class, or None if a metaclass or a ``__new__`` sees its arguments too."""
+    own_new = any("__new__" in vars(base) for base in cls.__mro__[:-1])
+    return None if own_new or type(cls) is not type else inspect.getattr_static(cls, "__init__")
+
+
+def _takes_by_position(method: Any, names: list[str]) -> bool:
+    """Reports whether a method cannot tell these arguments by position, which is faster, from the same ones by name. The
+    wrapper of a decorator usually can."""
+    if type(method) is not FunctionType:
+        return False
+    code = method.__code__
+    return code.co_posonlyargcount <= 1 and code.co_argcount > 0 and list(code.co_varnames[1 : code.co_argcount]) == names
+
+
+class _Reader:
+    """Writes code that reads the usual encoding of a value from ``data``: each field, in order, with its exact type."""
+
+    def __init__(self, source: _Source, head: bytes, rules: Rules, checker: Optional[Callable[[Type], Convert]] = None) -> None:
+        self._source, self._rules, self._checker = source, rules, checker
+        self._expected = head  # These bytes must come next, and no line has checked them yet.
+        self._lines = ["at = 0"]
+        self.values: list[str] = []  # The variables that receive plain values.
+        self.has_converters = False
+
+    def read_fields(self, t: Type, depth: int, method: Any) -> list[str]:
+        """Adds the lines that read a map. Returns the arguments that pass its typed values to ``method``."""
+        self._expected += pack_header("dict", len(t.fields))
+        values = {}
+        for field in t.fields:
+            self._expected += pack(field.key)
+            values[field.name] = self.read(field.type, depth + 1, None if t.cls is None else field.default)
+        if _takes_by_position(method, list(values)):
+            return list(values.values())
+        return [f"**{{{', '.join(f'{self._source.constant(name)}: {value}' for name, value in values.items())}}}"]
+
+    def read(self, t: Type, depth: int, default: Optional[Callable[[], Any]] = None) -> str:
+        """Adds the lines that read a value. Returns an expression for the typed value."""
+        constant = self._source.constant
+        if _is_inline(t) and not t.constructed and all(field.init for field in t.fields):
+            return f"{constant(t.cls)}{_listed(self.read_fields(t, depth, _only_constructor(t.cls)))}"
+        self._check_expected()
+        self.values.append(value := self._source.variable())
+        unpacking = f"{value}, at = unpack_at(data, at, {depth})"
+        if _is_scalar(t):
+            self._read_scalar(t, value, unpacking)
+            return value
+        self._lines.append(unpacking)
+        if t.kind == "any":
+            return value
+        self.has_converters = True
+        if self._checker is not None:
+            self._lines.append(f"{value} = {constant(self._checker(t))}({value})")
+        return f"{constant(decoder(t, self._rules, default))}({value})"
+
+    def _read_scalar(self, t: Type, value: str, unpacking: str) -> None:
+        """Adds a branch for each frequent encoding, and one for all others."""
+        constant, branches = self._source.constant, []
+        if t.cls is int:
+            branches.append(f"code < 0x80: {value}, at = code, at + 1")
+        if t.cls in NUMBERS_BY_CLASS:
+            forms = constant(NUMBERS_BY_CLASS[t.cls])
+            branches.append(f"form := {forms}.get(code): ({value},), at = form.unpack_from(data, at + 1), at + 1 + form.size")
+        if t.cls is str:
+            branches.append(f"0xA0 <= code < 0xC0: {value}, at = data[at + 1 : at + code - 0x9F].decode(), at + code - 0x9F")
+        if t.cls is bool:
+            branches.append(f"0xC2 <= code <= 0xC3: {value}, at = code == 0xC3, at + 1")
+        general = [unpacking, f"if type({value}) not in {constant((t.cls, type(None)) if t.optional else (t.cls,))}: return None"]
+        if branches:
+            first, *others = branches
+            general = ["code = data[at]", f"if {first}", *(f"elif {branch}" for branch in others), "else:", *(f"    {line}" for line in general)]
+        self._lines += general
+
+    def _check_expected(self) -> None:
+        if self._expected:
+            constant = self._source.constant
+            self._lines += f"if not data.startswith({constant(self._expected)}, at): return None", f"at += {constant(len(self._expected))}"
+            self._expected = b""
+
+    def function(self, name: str, expressions: Iterable[str]) -> Callable[[bytes], Optional[Values]]:
+        """Returns a function that returns the expressions. For any other data it returns None, and leaves it to the
+        general code to accept that data or to explain what is wrong."""
+        self._check_expected()
+        body = [*self._lines, f"return {_listed(expressions)} if at == len(data) else None"]
+        lines = ["try:", *(f"    {line}" for line in body), "except Exception:", "    return None"]
+        read: Callable[[bytes], Optional[Values]] = self._source.function(name, "data", lines)
+        return read
+
+
+def answer_reader(result: Type) -> Callable[[bytes], Optional[Values]]:
+    """Returns a function that returns a tuple with the result if it is given the usual answer to a successful call."""
+    reader = _Reader(_Source(), SUCCESS_HEAD, Rules.RESULT)
+    return reader.function("read_answer", [reader.read(result, 1)])
+
+
+class UsualCall(NamedTuple):
+    """Executes the calls of a command that have the usual encoding."""
+
+    read: Callable[[bytes], Optional[Values]]  # It returns checked plain values, and runs no code of the application.
+    execute: Callable[[Any, Values], bytes]  # It takes the state and those values, and returns the answer.
+    checks_only_types: bool  # ``read`` accepts a call whatever the values of its scalars are.
+
+
+def usual_call(
+    head: bytes, call: Type, checker: Callable[[Type], Convert], function: Callable[..., Any], find: Optional[Convert], result: Type
+) -> UsualCall:
+    """``checker`` returns the schema's check for an argument or a field. ``find`` returns the object of a part."""
+    source = _Source()
+    reader = _Reader(source, head, Rules.CALL, checker)
+    arguments = reader.read_fields(call, 1, function)
+    owner = "state" if find is None else f"{source.constant(find)}(state)"
+    lines = [
+        f"{_listed(reader.values)} = values",
+        f"result = {source.constant(function)}{_listed([owner, *arguments])}",
+        *_answer_lines(source, result),
+    ]
+    return UsualCall(reader.function("read_call", reader.values), source.function("execute", "state, values", lines), not reader.has_converters)
