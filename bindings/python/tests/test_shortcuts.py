@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import random
 from dataclasses import dataclass, field, make_dataclass
+from decimal import Decimal
 from typing import Any, Optional
 
 import pytest
@@ -64,10 +65,15 @@ class Recorder:
         self.calls.append(repr((order, oarlock.log_index(), oarlock.cluster_time())))
         return order.line
 
+    @oarlock.command
+    def checked(self, amount: Decimal) -> Decimal:
+        return amount
+
 
 USUAL = {
     "none": {}, "scalars": {"Count": 300, "Share": 1.5, "Name": "a", "On": False}, "anything": {"Key": b"k", "Value": [1]},
     "converted": {"Pair": [1, 2]}, "nested": {"Order": {"Line": {"Item": "bolt", "Price": 0.5}, "Number": 70000}},
+    "checked": {"Amount": "1.50"},
 }  # fmt: skip
 
 
@@ -174,8 +180,8 @@ def test_the_library_admits_by_shape_only_what_the_general_code_admits(asked):
     rng, general = random.Random(1), without_readers(oarlock.Replica(Recorder))
     with Cluster(lambda: oarlock.Replica(Recorder)) as cluster:
         client = finalized_client(cluster)
-        for _ in range(600):
-            command = random_command(rng)
+        commands = [random_command(rng) for _ in range(600)]
+        for command in [*commands, pack({"Method": "checked", "Args": {"Amount": "no number"}})]:
             assert outcome(client.propose, command, TIMEOUT).startswith("RejectedError") == (outcome(general.admit, command) != "None"), command
     assert 300 < len(asked) < 550
 
