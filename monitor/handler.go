@@ -54,6 +54,7 @@ func Handler(s *server.Server, o Options) http.Handler {
 	routes.HandleFunc("/samples", h.serveSamples)
 	if o.Profiles {
 		routes.HandleFunc(profilesRoute, serveProfiles)
+		routes.HandleFunc(profilesRoute+"costs", h.serveCosts)
 	} else {
 		routes.HandleFunc(profilesRoute, func(w http.ResponseWriter, _ *http.Request) {
 			http.Error(w, "profiles are off; set metrics.profiles = true, and restart the server", http.StatusForbidden)

@@ -3,6 +3,7 @@ package monitor
 import (
 	"bytes"
 	"context"
+	"encoding/json"
 	"fmt"
 	"html"
 	"io"
@@ -17,6 +18,8 @@ import (
 	"time"
 
 	"github.com/google/pprof/profile"
+
+	"github.com/oarlock/oarlock/internal/costs"
 )
 
 // profilesRoute is the prefix of the routes that `go tool pprof` expects.
@@ -40,6 +43,12 @@ func serveProfiles(w http.ResponseWriter, r *http.Request) {
 	default:
 		serveNamedProfile(w, r, name)
 	}
+}
+
+// serveCosts serves the counters from which the benchmark computes the work for each call.
+func (h *handler) serveCosts(w http.ResponseWriter, _ *http.Request) {
+	w.Header().Set("Content-Type", "application/json")
+	_ = json.NewEncoder(w).Encode(costs.Of(h.server)) // The write fails only if the client has disconnected.
 }
 
 func serveProfileIndex(w http.ResponseWriter) {

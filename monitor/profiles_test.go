@@ -1,6 +1,7 @@
 package monitor_test
 
 import (
+	"encoding/json"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
@@ -14,8 +15,11 @@ import (
 	"github.com/google/pprof/profile"
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/costs"
 	"github.com/oarlock/oarlock/monitor"
+	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
+	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
 func TestImportRegistersNoProfilesOnTheDefaultMux(t *testing.T) {
@@ -23,6 +27,30 @@ func TestImportRegistersNoProfilesOnTheDefaultMux(t *testing.T) {
 		_, pattern := http.DefaultServeMux.Handler(httptest.NewRequest("GET", path, nil))
 		require.Empty(t, pattern, path)
 	}
+}
+
+func TestCostsGrowWithEveryCommand(t *testing.T) {
+	withCluster(t, func(t *testing.T, leader *server.Server, _ []*server.Server) {
+		h := monitor.Handler(leader, monitor.Options{Profiles: true})
+		read := func() (counts costs.Counts) {
+			_, body := sendRequest(h, "GET", "/debug/pprof/costs")
+			require.NoError(t, json.Unmarshal([]byte(body), &counts), body)
+			return counts
+		}
+		const commands = 20
+		before := read()
+		for range commands {
+			_, err := leader.Propose(t.Context(), raft.DefaultGroup, kv.Put([]byte("key"), nil))
+			require.NoError(t, err)
+		}
+		after := read()
+		require.GreaterOrEqual(t, after.Turns, before.Turns+commands)
+		require.GreaterOrEqual(t, after.Messages, before.Messages+commands)
+		require.Greater(t, after.HandOffs, before.HandOffs)
+
+		code, _ := sendRequest(monitor.Handler(leader, monitor.Options{}), "GET", "/debug/pprof/costs")
+		require.Equal(t, http.StatusForbidden, code)
+	})
 }
 
 func TestProfileRoutesServeWhatPprofExpects(t *testing.T) {

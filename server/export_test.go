@@ -11,12 +11,7 @@ func FinishedJobs(s *Server, id raft.GroupID) int {
 }
 
 // CountTurns returns the number of turns that all groups of a server have had.
-func CountTurns(s *Server) (n uint64) {
-	for _, g := range s.sortedGroups() {
-		n += g.turns.Load()
-	}
-	return n
-}
+func CountTurns(s *Server) uint64 { return s.countCosts().Turns }
 
 // HoldLog keeps a group's log as a backup with history does.
 func HoldLog(s *Server, id raft.GroupID) (release func()) {

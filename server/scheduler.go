@@ -104,7 +104,8 @@ type workerPool struct {
 	mu        sync.Mutex
 	queue     []func() // the waiting functions start at head
 	head      int
-	coming    bool // a goroutine was woken or started, and has not looked at the queue yet
+	runs      uint64 // the number of calls to run
+	coming    bool   // a goroutine was woken or started, and has not looked at the queue yet
 	idle      []chan struct{}
 	extraIdle int // how many idle goroutines are kept in addition to idleWorkersMin
 	closed    bool
@@ -127,7 +128,14 @@ func (e *workerPool) setGroups(groups int) {
 func (e *workerPool) run(f func()) {
 	e.mu.Lock()
 	e.queue = append(e.queue, f)
+	e.runs++
 	e.unlockAndWake()
+}
+
+func (e *workerPool) handOffs() uint64 {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	return e.runs
 }
 
 // unlockAndWake releases mu, and wakes or starts a goroutine if the queue needs one.

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/apply"
+	"github.com/oarlock/oarlock/internal/costs"
 	"github.com/oarlock/oarlock/internal/text/logqueue"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
@@ -26,6 +27,8 @@ import (
 // done. The same is true for calls through oarlock.Node, Model.Read or a client. Use Submit, or make the call on another
 // goroutine and do not wait for it. The server detects such a call within seconds, and reports it in its log and status.
 type Server struct {
+	costHandle
+
 	shared  *shared
 	options Options
 	clock   Clock
@@ -102,6 +105,7 @@ func Open(o Options) (*Server, error) {
 	shared.prepareReplay = true
 	shared.UseLinks(slotsMax)
 	s := &Server{shared: shared, options: shared.options, clock: o.Clock, done: make(chan struct{}), loggerDone: make(chan struct{}), opening: make(chan struct{}, 1)}
+	s.costHandle = costs.NewHandle(s.countCosts)
 	if s.clock == nil {
 		// The clock starts at one hour, because a time of zero means "not set".
 		s.clock = systemClock{start: time.Now().Add(-time.Hour)}

@@ -22,6 +22,7 @@ var plan = []importRule{
 	{path: "raft", floor: 1},
 	{path: "statemachine", floor: 1, may: []string{"internal/topics"}},
 	{path: "internal/topics", floor: 1},
+	{path: "internal/costs", floor: 1},
 	{path: "internal/slowtest", floor: 1},
 	{path: "internal/threadtest", floor: 1},
 	{path: "feed", floor: 2, may: []string{"statemachine"}},
@@ -90,7 +91,7 @@ var plan = []importRule{
 		"server/internal/tail", "server/internal/compare", "server/internal/profiles", "internal/restore", "server/internal/downloads",
 		"feed", "internal/feedread", "server/internal/links", "internal/catalog", "internal/spares", "internal/zones",
 		"backup", "raft", "statemachine", "persistentlog", "transport", "server/internal/clients", "internal/wire", "internal/text/logqueue", "internal/system/descriptors",
-		"internal/apply", "internal/panics", "internal/appname", "internal/system/prefetch", "internal/system/errno",
+		"internal/apply", "internal/panics", "internal/appname", "internal/system/prefetch", "internal/system/errno", "internal/costs",
 	}},
 	{path: "server/replicacore", floor: 4, may: []string{"server"}},
 	{path: "client/clientcore", floor: 4, may: []string{"client"}},
@@ -115,7 +116,7 @@ var plan = []importRule{
 	}},
 	{path: "sim/mutants", floor: 6}, // This command compiles package sim's tests and imports nothing
 	{path: "internal/node/health", floor: 5, may: []string{"server", "raft", "internal/wire", "internal/catalog"}},
-	{path: "monitor", floor: 5, may: []string{"internal/system/forks", "server", "raft", "internal/node/health", "internal/wire", "internal/catalog"}},
+	{path: "monitor", floor: 5, may: []string{"internal/system/forks", "server", "raft", "internal/node/health", "internal/wire", "internal/catalog", "internal/costs"}},
 	{path: "internal/node/datadir", floor: 3, may: []string{"raft", "backup", "persistentlog", "internal/store/storefile", "internal/text/smallfile", "internal/system/errno"}},
 	{path: "internal/node/certs", floor: 5, may: []string{"internal/system/progress", "raft", "server", "internal/wire", "internal/text/units", "internal/text/smallfile"}},
 	{path: "internal/node", floor: 5, may: []string{
