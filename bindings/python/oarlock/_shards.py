@@ -38,7 +38,7 @@ class ShardSetInfo:
 class Shards(Generic[T]):
     """Routes keys to the shards of one set::
 
-        users = client.create_shards("users", kind="kv", count=256)
+        users = client.create_shards("users", kind="kv", count=32)
         users["ada"].propose(command, timeout=10)
         total = sum(int(shard.query(b"count", timeout=10)) for shard in users)
 
