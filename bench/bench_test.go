@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -32,7 +33,7 @@ func TestEveryLibraryIsMeasured(t *testing.T) {
 	}
 	dir := t.TempDir()
 	t.Setenv("TMPDIR", dir)
-	for _, args := range []string{"writes model logs -rows 128x1", "reads -rows 1"} {
+	for _, args := range []string{"writes model logs -rows 128x1", "reads -rows 1", "groups -rows 32x256"} {
 		if err := run(strings.Fields(args + " -time 10ms")); err != nil {
 			t.Error(err)
 		}
@@ -182,11 +183,8 @@ func TestIntervalContainsTheTrueRatioDespiteDrift(t *testing.T) {
 			}
 		}
 		q := ratio{of: "own", to: []string{"slow", "absent", "fast"}}
-		if e := r.compare(q, false); 1.2 < e.low && e.low < 1.5 && 1.5 < e.high && e.high < 1.8 {
+		if e := r.compare(q); 1.2 < e.low && e.low < 1.5 && 1.5 < e.high && e.high < 1.8 {
 			contained++
-		}
-		if e := r.compare(q, true); e.median < 2.5 {
-			t.Fatalf("%s is not the ratio to the lowest figure", e)
 		}
 	}
 	if contained < 940 || contained > 980 {
@@ -194,6 +192,83 @@ func TestIntervalContainsTheTrueRatioDespiteDrift(t *testing.T) {
 	}
 	if e := estimateMedian([]float64{1, 2, 3, 4, 5}); e != (estimate{median: 3}) {
 		t.Errorf("five values give %s", e)
+	}
+}
+
+func TestCellsOfARow(t *testing.T) {
+	rounds := func(cpu time.Duration) []turn {
+		return slices.Repeat([]turn{{Calls: 1000, Seconds: 1, AllCalls: 2000, cpu: cpu}}, 6)
+	}
+	r := result{name: "row", title: "title", turns: map[string][]turn{"own": rounds(time.Second), "a": rounds(2 * time.Second), "b": rounds(4 * time.Second)}}
+	of := table{showsCPU: true, systems: []system{{name: "own"}}, ratios: []ratio{
+		{of: "own", to: []string{"a"}, omit: "another row"},
+		{of: "own", to: []string{"a"}, omit: "row"},
+		{of: "own", to: []string{"b", "a"}, kind: ofCPUTime},
+	}}
+	want := []string{"title", "1,000 (500 µs)", "1.00 (1.00–1.00)", "", "0.50 (0.50–0.50)", "6"}
+	if got := of.cells([]result{r})[1]; !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+func TestRatioOfPercentilesCountsAStallInOneRound(t *testing.T) {
+	steady := slices.Repeat([]turn{{Latencies: slices.Repeat([]time.Duration{time.Millisecond}, 100)}}, 10)
+	stalled := slices.Clone(steady)
+	stalled[3] = turn{Latencies: slices.Repeat([]time.Duration{7 * time.Millisecond}, 100)}
+	r := result{turns: map[string][]turn{"own": stalled, "other": steady}}
+	if got := r.ratioCell(ratio{of: "own", to: []string{"other"}, kind: ofAllLatencies}); got != "7.00" {
+		t.Errorf("the ratio is %s, want 7.00", got)
+	}
+}
+
+func TestCostsAreShownOnlyIfAllServersAreCounted(t *testing.T) {
+	some := work{Allocs: 10, Turns: 20, Messages: 30}
+	turns := []turn{{AllCalls: 10, work: some}}
+	clusters := []*cluster{
+		{account: account{turns: turns}},
+		{servers: make(processes, 2), account: account{turns: turns, serverWork: some}},
+		{servers: make(processes, 2), account: account{turns: turns}},
+		{account: account{turns: []turn{{AllCalls: 10, work: work{Allocs: 10}}}}},
+	}
+	rows := costCells("", clusters)
+	first := slices.Index(rows[0], "allocs")
+	for i, want := range []string{"1.00 2.00 3.00 0.00", "2.00 4.00 6.00 0.00", "– – – –", "1.00 – – –"} {
+		if got := strings.Join(rows[i+1][first:first+4], " "); got != want {
+			t.Errorf("cluster %d has the costs %s, want %s", i, got, want)
+		}
+	}
+}
+
+func TestWholeRunStaysWithinFortyMinutes(t *testing.T) {
+	const start = 2 * time.Second // of one system, with its election
+	// These tables take no turns. Their durations on two cores are rounded up.
+	once := map[string]time.Duration{"idle": 80 * time.Second, "slow": 350 * time.Second, "join": 480 * time.Second}
+	sum := time.Minute // to build the release, and to create the baseline's large files
+	for _, of := range tables {
+		if of.once != nil {
+			if once[of.name] == 0 {
+				t.Errorf("the table %s has no budget", of.name)
+			}
+			sum += once[of.name]
+			continue
+		}
+		p := cmp.Or(of.pace, usualPace)
+		each := start + p.warmUp() + p.time
+		if of.offered {
+			each += p.turn + 2*p.lead*(p.time/p.turn)
+		}
+		sum += each * time.Duration(len(of.rows)*len(of.systems))
+	}
+	t.Log("the budget is", sum)
+	if sum > 40*time.Minute {
+		t.Error("shorten a table, or remove a row")
+	}
+}
+
+func TestComparedReleaseIsInTheListOfReleases(t *testing.T) {
+	list, err := os.ReadFile("../internal/compat/releases.txt")
+	if line := releaseVersion + " " + releaseCommit + "\n"; err != nil || !strings.Contains(string(list), line) {
+		t.Errorf("%q is missing: %v", line, err)
 	}
 }
 

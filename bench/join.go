@@ -29,6 +29,8 @@ const (
 	joinTimeout    = 20 * time.Minute
 	// joinSpaceFactor times the state is the disk space for four states, two snapshots, the logs and the reserves.
 	joinSpaceFactor = 8
+
+	firstAddedMember oarlock.ServerID = 4
 )
 
 // join is a cluster with a key-value store on disk, to which a fourth server is added for a while.
@@ -78,7 +80,7 @@ func (j *join) compareJoins(fill []string) ([][]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	idleTook, idle, err := j.addMember(4, "a member joins", 0)
+	idleTook, idle, err := j.addMember(firstAddedMember, "a member joins", 0)
 	if err != nil {
 		return nil, err
 	}
@@ -86,15 +88,15 @@ func (j *join) compareJoins(fill []string) ([][]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	busyTook, busy, err := j.addMember(5, fmt.Sprintf("a member joins while %d write", j.writers), j.writers)
+	busyTook, busy, err := j.addMember(firstAddedMember+1, fmt.Sprintf("a member joins while %d write", j.writers), j.writers)
 	if err != nil {
 		return nil, err
 	}
 	copies := func(took float64) string { return fmt.Sprintf("%.1f", 2*took/(before+after)) }
 	return [][]string{
-		{"state of " + formatMiB(j.stateMiB<<20), "time", "writes a second", "CPU time", "memory", "disk ÷ state", "÷ plain copy"},
+		{"state of " + formatMiB(j.stateMiB<<20), "time", "writes a second", "CPU time", "memory", "disk ÷ state: old server", "new member", "÷ plain copy"},
 		append(fill, ""),
-		{"plain copy, before and after the next row", fmt.Sprintf("%.1f and %.1f s", before, after), "", "", "", "", ""},
+		{"plain copy, before and after the next row", fmt.Sprintf("%.1f and %.1f s", before, after), "", "", "", "", "", ""},
 		append(idle, copies(idleTook)),
 		append(busy, copies(busyTook)),
 	}, nil
@@ -221,10 +223,11 @@ func (j *join) awaitAnswer(address string, query []byte, accept func([]byte) boo
 	})
 }
 
-// step times work in seconds, and returns its row. Memory and disk space are the highest of any one server.
+// step times work in seconds, and returns its row. Memory and disk space are the highest of any one server, but the new
+// member's disk space has its own column.
 func (j *join) step(title string, work func() error) (took float64, cells []string, err error) {
 	var m meter
-	var memory, disk int64
+	var memory, disk, newDisk int64
 	began, cpu, done := time.Now(), m.cpu(j.servers), make(chan error, 1)
 	j.writes.Store(0)
 	go func() { done <- work() }()
@@ -238,14 +241,26 @@ func (j *join) step(title string, work func() error) (took float64, cells []stri
 			memory = max(memory, m.usage(processes{p}).residentBytes)
 		}
 		for _, member := range j.config.Members {
-			disk = max(disk, stateBytes(j.config.DataDir(member)))
+			if used := stateBytes(j.config.DataDir(member)); member.ID < firstAddedMember {
+				disk = max(disk, used)
+			} else {
+				newDisk = max(newDisk, used)
+			}
 		}
 	}
 	cells = []string{
 		title, fmt.Sprintf("%.1f s", took), formatCount(float64(j.writes.Load()) / took), fmt.Sprintf("%.1f s", (m.cpu(j.servers) - cpu).Seconds()),
-		formatMiB(memory), fmt.Sprintf("%.2f", float64(disk)/float64(j.stateMiB<<20)),
+		formatMiB(memory), j.formatShare(disk), j.formatShare(newDisk),
 	}
 	return took, cells, cmp.Or(m.err, err)
+}
+
+// formatShare divides disk space by the size of the state.
+func (j *join) formatShare(bytes int64) string {
+	if bytes == 0 {
+		return ""
+	}
+	return fmt.Sprintf("%.2f", float64(bytes)/float64(j.stateMiB<<20))
 }
 
 // stateBytes returns the disk space of a data directory without its log. A file with several links counts once.

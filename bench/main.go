@@ -21,6 +21,7 @@ type bench struct {
 	ctx           context.Context // ends all child processes
 	dir           string          // holds all data files
 	own, before   *checkout       // before is nil without -against
+	release       *checkout       // nil until a system needs it
 	rows, systems []string
 	time, turn    time.Duration
 	profiles      string
@@ -135,13 +136,22 @@ func (b *bench) narrow(t table) (_ table, err error) {
 			t.systems = t.systems[:1]
 		}
 		old := t.systems[0]
-		t.ratios = append([]ratio{{"÷ before", old.name, []string{"before"}}}, t.ratios...)
+		t.ratios = append(t.ratiosToBefore(), t.ratios...)
 		old.name, old.title, old.from = "before", "before", b.before
 		t.systems = append(t.systems, old)
 	}
 	runs := func(name string) bool { return slices.Contains(names(t.systems), name) }
 	t.ratios = slices.DeleteFunc(slices.Clone(t.ratios), func(r ratio) bool { return !runs(r.of) || !slices.ContainsFunc(r.to, runs) })
 	return t, nil
+}
+
+// ratiosToBefore returns the columns that -against adds.
+func (t table) ratiosToBefore() []ratio {
+	figure := ratio{title: "÷ before", of: t.systems[0].name, to: []string{"before"}}
+	if t.offered {
+		figure.kind = ofAllLatencies
+	}
+	return []ratio{figure, {title: "CPU time ÷ before", of: figure.of, to: figure.to, kind: ofCPUTime}}
 }
 
 // runTables continues after a table has failed, and returns all failures.

@@ -26,13 +26,12 @@ type trial struct {
 	name, data string
 	ctx        context.Context
 	running    processes
-	sharded    map[*checkout]*nodes // servers that several systems use
 }
 
 // inTrial calls work, and then ends its processes and deletes their files.
 func (b *bench) inTrial(name string, work func(*trial) error) error {
 	ctx, cancel := context.WithCancel(b.ctx)
-	t := &trial{bench: b, name: name, data: filepath.Join(b.dir, name), ctx: ctx, sharded: map[*checkout]*nodes{}}
+	t := &trial{bench: b, name: name, data: filepath.Join(b.dir, name), ctx: ctx}
 	err := os.Mkdir(t.data, 0o700)
 	if err == nil {
 		err = work(t)
@@ -136,6 +135,28 @@ func execute(ctx context.Context, args ...string) error {
 
 // checkout is a source tree of oarlock, with the paths of the programs that this run has built from it.
 type checkout struct{ root, worker, oarlock, etcd string }
+
+// The table "shards" compares with this release. internal/compat/releases.txt has its commit.
+const (
+	releaseVersion = "0.4.0"
+	releaseCommit  = "ff911f0d"
+)
+
+// releaseCheckout extracts the release from the repository's history, once in each run.
+func (b *bench) releaseCheckout() (*checkout, error) {
+	if b.release != nil {
+		return b.release, nil
+	}
+	root := filepath.Join(b.dir, releaseVersion)
+	if err := execute(b.ctx, "git", "-C", b.own.root, "archive", "--prefix", releaseVersion+"/", "--output", root+".tar", releaseCommit); err != nil {
+		return nil, fmt.Errorf("release %s needs a clone with the full history: %w", releaseVersion, err)
+	}
+	if err := execute(b.ctx, "tar", "-xf", root+".tar", "-C", b.dir); err != nil {
+		return nil, err
+	}
+	b.release = &checkout{root: root}
+	return b.release, nil
+}
 
 // build compiles a package into build/bench, once in each run.
 func (c *checkout) build(ctx context.Context, path *string, name, module, pkg string) error {

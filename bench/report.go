@@ -120,33 +120,51 @@ func (t table) cells(results []result) [][]string {
 	for _, r := range results {
 		row := []string{r.title}
 		for _, s := range t.systems {
-			if turns := r.turns[s.name]; t.offered {
-				row = append(row, fmt.Sprintf("%.1f ms", total(turns).figure()))
-			} else {
-				row = append(row, formatCount(total(turns).figure()))
-			}
+			row = append(row, t.cell(total(r.turns[s.name])))
 		}
 		for _, q := range t.ratios {
-			row = append(row, r.compare(q, t.offered).String())
+			row = append(row, r.ratioCell(q))
 		}
 		rows = append(rows, append(row, fmt.Sprint(len(r.turns[t.systems[0].name]))))
 	}
 	return rows
 }
 
+// cell returns the figure of one system in one row.
+func (t table) cell(sum turn) string {
+	switch {
+	case t.offered:
+		return fmt.Sprintf("%.1f ms", sum.figure())
+	case t.showsCPU:
+		return fmt.Sprintf("%s (%s µs)", formatCount(sum.figure()), formatCount(sum.cpuMicros()))
+	}
+	return formatCount(sum.figure())
+}
+
 // costCells returns what one call has cost each cluster. docs/dev/profiling.md explains the columns.
 func costCells(title string, clusters []*cluster) [][]string {
-	rows := [][]string{{title, "calls", "CPU µs", "allocs", "reads+writes", "switches", "memory", "retries", "deferred", "others"}}
+	rows := [][]string{{
+		title, "calls", "CPU µs", "allocs", "turns", "messages", "hand-offs", "reads+writes", "switches", "memory", "retries",
+		"deferred", "others",
+	}}
 	for _, c := range clusters {
 		sum := total(c.turns)
 		each := func(n int64) string { return fmt.Sprintf("%.2f", float64(n)/float64(sum.AllCalls)) }
-		allocs := "–"
-		if c.serverAllocs > 0 || len(c.servers) == 0 && sum.Allocs > 0 {
-			allocs = each(sum.Allocs + c.serverAllocs)
+		known := sum.work // The worker's counters are complete if it has all servers.
+		if len(c.servers) > 0 {
+			known = c.serverWork
 		}
+		eachIf := func(known, n int64) string {
+			if known <= 0 {
+				return "–"
+			}
+			return each(n)
+		}
+		sum.add(1, c.serverWork)
 		rows = append(rows, []string{
-			c.system.name, formatCount(float64(sum.AllCalls)), each(c.used.cpu.Microseconds()), allocs, each(c.used.transfers),
-			each(c.used.switches), formatMiB(c.used.peakBytes), fmt.Sprint(sum.Retries),
+			c.system.name, formatCount(float64(sum.AllCalls)), each(c.used.cpu.Microseconds()), eachIf(known.Allocs, sum.Allocs),
+			eachIf(known.Turns, sum.Turns), eachIf(known.Turns, sum.Messages), eachIf(known.Turns, sum.HandOffs),
+			each(c.used.transfers), each(c.used.switches), formatMiB(c.used.peakBytes), fmt.Sprint(sum.Retries),
 			fmt.Sprintf("%.0f%%", 100*c.deferred.Seconds()/c.used.cpu.Seconds()), fmt.Sprintf("%.0f%%", 100*c.others.Seconds()/c.ran.Seconds()),
 		})
 	}
@@ -161,7 +179,7 @@ func writeHeadline(root string, t table, results []result) error {
 		own, peer := total(r.turns["oarlock"]).figure(), total(r.turns["etcd"]).figure()
 		c.groups = append(c.groups, chartGroup{r.title, []chartBar{{own / peer, formatCount(own)}, {1, formatCount(peer)}}})
 		if !t.rows[i].Reads {
-			writes = append(writes, r.compare(t.ratios[0], false).median)
+			writes = append(writes, r.compare(t.ratios[0]).median)
 		}
 	}
 	sentence := fmt.Sprintf("With three servers and their clients on one Linux machine with %d cores, oarlock's key-value store executes %.1f to %.1f\n"+

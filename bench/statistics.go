@@ -21,13 +21,17 @@ func (t turn) figure() float64 {
 	return float64(t.Calls) / t.Seconds
 }
 
+// cpuMicros returns the CPU time of one call.
+func (t turn) cpuMicros() float64 { return t.cpu.Seconds() * 1e6 / float64(t.AllCalls) }
+
 // total joins turns. Unlike a median, its figure includes the stalls that only a few turns have.
 func total(turns []turn) (sum turn) {
 	for _, t := range turns {
 		sum.Calls += t.Calls
 		sum.Seconds += t.Seconds
 		sum.AllCalls += t.AllCalls
-		sum.Allocs += t.Allocs
+		sum.add(1, t.work)
+		sum.cpu += t.cpu
 		sum.Retries += t.Retries
 		sum.Latencies = append(sum.Latencies, t.Latencies...)
 	}
@@ -59,11 +63,15 @@ func (e estimate) String() string {
 
 // compare divides the turns of each round. Of several systems, it takes the one that gives the least favourable median.
 // Taking the best turn of each round instead would count noise as speed.
-func (r result) compare(q ratio, lowerIsBetter bool) (worst estimate) {
+func (r result) compare(q ratio) (worst estimate) {
+	figure, lowerIsBetter := turn.figure, q.kind == ofCPUTime
+	if q.kind == ofCPUTime {
+		figure = turn.cpuMicros
+	}
 	for _, other := range q.to {
 		var ratios []float64
 		for round, t := range r.turns[other] {
-			ratios = append(ratios, r.turns[q.of][round].figure()/t.figure())
+			ratios = append(ratios, figure(r.turns[q.of][round])/figure(t))
 		}
 		if ratios == nil {
 			continue
@@ -73,4 +81,21 @@ func (r result) compare(q ratio, lowerIsBetter bool) (worst estimate) {
 		}
 	}
 	return worst
+}
+
+// ratioCell returns the text of a ratio's column.
+func (r result) ratioCell(q ratio) string {
+	switch {
+	case q.omit != "" && q.omit == r.name:
+		return ""
+	case q.kind == ofAllLatencies: // A median of rounds would ignore the rare stalls that decide a percentile.
+		worst := 0.0
+		for _, other := range q.to {
+			if turns := r.turns[other]; turns != nil {
+				worst = max(worst, total(r.turns[q.of]).figure()/total(turns).figure())
+			}
+		}
+		return fmt.Sprintf("%.2f", worst)
+	}
+	return r.compare(q).String()
 }

@@ -139,8 +139,12 @@ func (s site) startPython(kind string, conf *config.Config, id oarlock.ServerID,
 	if _, err := os.Stat(python); err != nil {
 		return nil, fmt.Errorf("run `sh scripts/python.sh venv`: %w", err)
 	}
+	argument := "int"
+	if l.Dataclass {
+		argument = "dataclass"
+	}
 	return s.spawn(s.serverName(id), "env", "OARLOCK_LIBRARY="+lib+"/liboarlock.so.1", "PYTHONPATH="+s.from.root+"/bindings/python",
-		python, "-B", "bindings/worker.py", conf.Path(), fmt.Sprint(l.Clients), fmt.Sprint(l.Async), kind, fmt.Sprintf("%d", id),
+		python, "-B", "bindings/worker.py", conf.Path(), fmt.Sprint(l.Clients), fmt.Sprint(l.Async), argument, kind, fmt.Sprintf("%d", id),
 		conf.Members[0].Address, conf.Members[1].Address, conf.Members[2].Address)
 }
 
@@ -211,22 +215,30 @@ func (n *nodes) createShards(name string, count int) error {
 	return errors.Join(err, c.Close())
 }
 
-// sharded calls servers that have 256 shards, through one client. All systems of one checkout share these servers.
-func sharded(kind string) starter {
-	return func(s site, c *cluster, l load) (err error) {
-		n := s.sharded[s.from]
-		if n == nil {
-			if n, err = s.startNodes(); err != nil {
-				return err
-			}
-			if err := n.createShards(shardSet, 256); err != nil {
-				return err
-			}
-			s.sharded[s.from] = n
+// sharded calls servers through one client. They have a set with that many shards, or with a count of 0 only group 1.
+func sharded(count int) starter {
+	return func(s site, c *cluster, l load) error {
+		n, err := s.startNodes()
+		kind := "store"
+		if err == nil && count > 0 {
+			kind, err = "shards", n.createShards(shardSet, count)
+		}
+		if err != nil {
+			return err
 		}
 		c.servers = n.servers
 		c.worker, err = s.startWorker(s.system, job{Kind: kind, Path: n.config.Path(), Connections: 1, Keys: 16384, load: l})
 		return err
+	}
+}
+
+// released starts a system whose servers and client are built from the release.
+func released(start starter) starter {
+	return func(s site, c *cluster, l load) (err error) {
+		if s.from, err = s.releaseCheckout(); err != nil {
+			return err
+		}
+		return start(s, c, l)
 	}
 }
 

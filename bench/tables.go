@@ -15,6 +15,7 @@ type table struct {
 	ratios     []ratio
 	pace       pace // zero selects usualPace
 	offered    bool // measure latency at a fixed rate, instead of the highest rate
+	showsCPU   bool // a cell also has the CPU time of a call
 	headline   bool // the README quotes this table
 
 	// once measures something that cannot be divided into turns. Such a table uses only the names of its rows and systems.
@@ -31,6 +32,8 @@ type load struct {
 	Clients, Bytes int
 	Reads          bool
 	Async          bool // a client is a callback or a coroutine, if the system has such calls
+	Dataclass      bool // the argument of a Python method is a dataclass, and not an integer
+	Groups         int  // a library runs this many groups; 0 selects its only one
 }
 
 type system struct {
@@ -43,7 +46,17 @@ type system struct {
 type ratio struct {
 	title, of string
 	to        []string
+	kind      ratioKind
+	omit      string // the name of a row in which this comparison would be unfair
 }
+
+type ratioKind int
+
+const (
+	ofRates ratioKind = iota
+	ofCPUTime
+	ofAllLatencies // the percentiles of all turns together
+)
 
 func (t table) String() string  { return t.name }
 func (r row) String() string    { return r.name }
@@ -59,6 +72,11 @@ func clientsTitle(n int) string {
 func writes(bytes, clients int) row {
 	title := formatCount(float64(bytes)) + " B, " + clientsTitle(clients)
 	return row{fmt.Sprintf("%dx%d", bytes, clients), title, load{Clients: clients, Bytes: bytes}}
+}
+
+func groupWrites(groups, clients int) row {
+	title := fmt.Sprintf("%d groups, %s", groups, clientsTitle(clients))
+	return row{fmt.Sprintf("%dx%d", groups, clients), title, load{Clients: clients, Bytes: 128, Groups: groups}}
 }
 
 func reads(clients int) row {
@@ -77,8 +95,12 @@ var (
 	hashicorp      = system{name: "hashicorp", title: "hashicorp/raft", start: library("hashicorp")}
 	dragonboat     = system{name: "dragonboat", title: "dragonboat", start: library("dragonboat")}
 
-	toBestPeer = ratio{"÷ best peer", "oarlock", []string{"etcd", "hashicorp", "dragonboat"}}
-	toBaseline = ratio{"÷ baseline", "oarlock", []string{"baseline"}}
+	toBestPeer = ratio{title: "÷ best peer", of: "oarlock", to: []string{"etcd", "hashicorp", "dragonboat"}}
+	toBaseline = ratio{title: "÷ baseline", of: "oarlock", to: []string{"baseline"}}
+
+	// Groups go quiet about 180 ms after a command. Only a longer lead-in reaches the mix of quiet and awake groups that a
+	// steady load has.
+	groupsPace = pace{lead: 300 * time.Millisecond, turn: 200 * time.Millisecond, time: 10 * time.Second}
 
 	oneThread = row{"wait1", "1 thread", load{Clients: 1, Bytes: 8}}
 	inFlight  = row{"async256", "256 calls in flight", load{Clients: 256, Bytes: 8, Async: true}}
@@ -89,7 +111,7 @@ var tables = []table{
 		name: "servers", unit: "calls a second", headline: true,
 		rows:    []row{calls("put", 1), calls("put", 16), calls("put", 256), calls("get", 1), calls("get", 16), calls("get", 256)},
 		systems: []system{{name: "oarlock", title: "oarlock", start: oarlockServers}, {name: "etcd", title: "etcd", start: etcdServers}},
-		ratios:  []ratio{{"÷ etcd", "oarlock", []string{"etcd"}}},
+		ratios:  []ratio{{title: "÷ etcd", of: "oarlock", to: []string{"etcd"}}},
 	},
 	{
 		name: "writes", unit: "writes a second",
@@ -106,10 +128,10 @@ var tables = []table{
 	{
 		name: "tail", unit: "99th percentile", offered: true,
 		// A percentile needs many batches in each turn.
-		pace:    pace{lead: 60 * time.Millisecond, turn: 500 * time.Millisecond, time: 10 * time.Second},
+		pace:    pace{lead: 60 * time.Millisecond, turn: 2 * time.Second, time: time.Minute},
 		rows:    []row{writes(128, 256), writes(1024, 256)},
-		systems: []system{oarlockLibrary, etcdRaft, hashicorp, dragonboat},
-		ratios:  []ratio{toBestPeer},
+		systems: []system{oarlockLibrary, baseline},
+		ratios:  []ratio{{title: "÷ baseline", of: "oarlock", to: []string{"baseline"}, kind: ofAllLatencies}},
 	},
 	{
 		name: "model", unit: "writes a second",
@@ -118,7 +140,7 @@ var tables = []table{
 			{name: "model", title: "`Model`", start: embedded("model", "")},
 			{name: "oarlock", title: "hand-written", start: oarlockLibrary.start},
 		},
-		ratios: []ratio{{"÷ hand-written", "model", []string{"oarlock"}}},
+		ratios: []ratio{{title: "÷ hand-written", of: "model", to: []string{"oarlock"}}},
 	},
 	{
 		name: "logs", unit: "writes a second",
@@ -127,16 +149,24 @@ var tables = []table{
 			{name: "pebble", title: "`pebble`", start: embedded("node", config.LogPebble)},
 			{name: "oarlock", title: "`segments`", start: oarlockLibrary.start},
 		},
-		ratios: []ratio{{"÷ `segments`", "pebble", []string{"oarlock"}}},
+		ratios: []ratio{{title: "÷ `segments`", of: "pebble", to: []string{"oarlock"}}},
 	},
 	{
-		name: "shards", unit: "calls a second",
-		// Groups go quiet about 180 ms after a command. Only a longer lead-in reaches the mix of quiet and awake groups
-		// that a steady load has.
-		pace:    pace{lead: 300 * time.Millisecond, turn: 200 * time.Millisecond, time: 18 * time.Second},
-		rows:    []row{calls("put", 1), calls("put", 256), calls("put", 2048)},
-		systems: []system{{name: "shards", title: "256 shards", start: sharded("shards")}, {name: "group", title: "one group", start: sharded("store")}},
-		ratios:  []ratio{{"÷ one group", "shards", []string{"group"}}},
+		name: "shards", unit: "calls a second", pace: groupsPace, showsCPU: true,
+		rows: []row{calls("put", 1), calls("put", 256), calls("put", 2048)},
+		systems: []system{
+			{name: "shards", title: "256 shards", start: sharded(256)},
+			{name: "shards32", title: "32 shards", start: sharded(32)},
+			{name: "group", title: "one group", start: sharded(0)},
+			{name: "release", title: "256 in " + releaseVersion, start: released(sharded(256))},
+		},
+		ratios: []ratio{{title: "CPU time of 256 ÷ " + releaseVersion, of: "shards", to: []string{"release"}, kind: ofCPUTime}},
+	},
+	{
+		name: "groups", unit: "writes a second", pace: groupsPace, showsCPU: true,
+		rows:    []row{groupWrites(32, 256), groupWrites(256, 256)},
+		systems: []system{{name: "oarlock", title: "oarlock", start: embedded("groups", "")}, dragonboat},
+		ratios:  []ratio{{title: "÷ dragonboat", of: "oarlock", to: []string{"dragonboat"}}},
 	},
 	{name: "idle", once: measureIdleShards},
 	{
@@ -147,11 +177,20 @@ var tables = []table{
 			{name: "c", title: "C", start: cCounter},
 			{name: "go", title: "Go", start: embedded("server", "")},
 		},
-		ratios: []ratio{{"Python ÷ Go", "python", []string{"go"}}, {"C ÷ Go", "c", []string{"go"}}},
+		ratios: []ratio{
+			{title: "Python ÷ Go", of: "python", to: []string{"go"}},
+			// The kernel needs longer to block and wake a thread than Go needs for the whole write.
+			{title: "C ÷ Go", of: "c", to: []string{"go"}, omit: "wait256"},
+		},
 	},
 	{
 		name: "replicated", unit: "calls a second",
-		rows: []row{oneThread, {"wait64", "64 threads", load{Clients: 64, Bytes: 8}}, inFlight},
+		rows: []row{
+			oneThread,
+			{"wait64", "64 threads", load{Clients: 64, Bytes: 8}},
+			inFlight,
+			{"dataclass256", "the same, with a dataclass", load{Clients: 256, Bytes: 32, Async: true, Dataclass: true}},
+		},
 		systems: []system{
 			{name: "replicated", title: "`@replicated`", start: pythonMembers("replicated")},
 			{name: "go", title: "Go", start: goMembers},
@@ -159,13 +198,17 @@ var tables = []table{
 			{name: "unbatched", title: "no batches", start: pythonMembers("unbatched")},
 			{name: "1ms", title: "1 ms periods", start: pythonMembers("1ms")},
 		},
-		ratios: []ratio{{"÷ Go", "replicated", []string{"go"}}, {"÷ best PySyncObj", "replicated", []string{"pysyncobj", "unbatched", "1ms"}}},
+		ratios: []ratio{
+			{title: "÷ Go", of: "replicated", to: []string{"go"}},
+			// One thread waits for each sync, and PySyncObj has none.
+			{title: "÷ best PySyncObj", of: "replicated", to: []string{"pysyncobj", "unbatched", "1ms"}, omit: oneThread.name},
+		},
 	},
 	{
 		name: "control", unit: "writes a second",
 		rows:    []row{writes(128, 1), writes(128, 256)},
 		systems: []system{oarlockLibrary, {name: "twin", title: "a second oarlock", start: oarlockLibrary.start}},
-		ratios:  []ratio{{"ratio", "oarlock", []string{"twin"}}},
+		ratios:  []ratio{{title: "ratio", of: "oarlock", to: []string{"twin"}}},
 	},
 	{name: "slow", once: measureSlow, rows: slowRows, systems: slowSystems},
 	{name: "join", once: measureJoin},

@@ -19,6 +19,7 @@ import (
 	"github.com/oarlock/oarlock/bench/rivals"
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/costs"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/statemachine/kv"
@@ -29,16 +30,18 @@ import (
 func (j job) open() (target, error) {
 	switch j.Kind {
 	case "baseline":
-		c, err := limit.Start(j.Path, limit.Options{})
+		c, err := limit.Start(j.Path, limit.Options{RetainBytes: j.baselineRetention()})
 		return j.callLibrary(baselineCluster{c}, err)
 	case "etcd-raft":
 		return j.callLibrary(rivals.StartEtcd(j.Path))
 	case "hashicorp":
 		return j.callLibrary(rivals.StartHashicorp(j.Path))
 	case "dragonboat":
-		return j.callLibrary(rivals.StartDragonboat(j.Path))
+		return j.callLibrary(rivals.StartDragonboat(j.Path, max(1, j.Groups)))
 	case "node":
 		return j.openNodes(func() oarlock.StateMachine { return &tallyMachine{} })
+	case "groups":
+		return j.openGroups()
 	case "model":
 		return j.openNodes(func() oarlock.StateMachine { return tallyModel.New() })
 	case "server":
@@ -49,6 +52,19 @@ func (j job) open() (target, error) {
 		return j.callStore(j.connectEtcd)
 	}
 	return target{}, fmt.Errorf("unknown kind of worker %q", j.Kind)
+}
+
+// largeWriteBytes is the size from which the disk's throughput limits the baseline.
+const largeWriteBytes = 1024
+
+// baselineRetention gives large writes as much log as oarlock keeps by default. A small file would be overwritten faster
+// than the machine can copy one. Small writes gain nothing from that, and keep the small file, which is quicker to create.
+func (j job) baselineRetention() int64 {
+	if j.Bytes < largeWriteBytes {
+		return 0
+	}
+	defaults := config.Default().Snapshots
+	return defaults.LogBytes + defaults.KeepBytes
 }
 
 type baselineCluster struct{ *limit.Cluster }
@@ -71,9 +87,26 @@ func (j job) callLibrary(c rivals.Cluster, err error) (target, error) {
 // failed drops the result of a call.
 func failed[T any](_ T, err error) error { return err }
 
+// ownNodes are the nodes that run in a worker's process.
+type ownNodes []*oarlock.Node
+
+func (all ownNodes) close() (err error) {
+	for _, n := range all {
+		err = errors.Join(err, n.Err(), n.Close())
+	}
+	return err
+}
+
+func (all ownNodes) costs() (sum work) {
+	for _, n := range all {
+		sum.add(1, workOf(costs.Of(n.Server())))
+	}
+	return sum
+}
+
 // openNodes opens nodes as the README does, and calls the first.
 func (j job) openNodes(machine func() oarlock.StateMachine) (t target, err error) {
-	all := make([]*oarlock.Node, len(j.IDs))
+	all := make(ownNodes, len(j.IDs))
 	for i, id := range j.IDs {
 		if all[i], err = oarlock.Open(j.Path, id, machine()); err != nil {
 			return t, err
@@ -82,12 +115,7 @@ func (j job) openNodes(machine func() oarlock.StateMachine) (t target, err error
 	n, ctx := all[0], context.Background()
 	t.prepare = func() error { return lead(n) }
 	t.retries = func() uint64 { return n.Status().Term } // A node retries by itself, so elections are counted instead.
-	t.close = func() (err error) {
-		for _, n := range all {
-			err = errors.Join(err, n.Err(), n.Close())
-		}
-		return err
-	}
+	t.close, t.costs = all.close, all.costs
 	switch {
 	case j.Reads:
 		t.call = func(int, []byte) error { return failed(n.Query(ctx, nil)) }

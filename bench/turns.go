@@ -14,13 +14,18 @@ import (
 type pace struct {
 	lead time.Duration // the clients run this long before the measurement begins
 	turn time.Duration // the measured part
-	time time.Duration // a row lasts this long for each of its systems
+	time time.Duration // a row lasts this long for each of its systems; at a fixed rate, this much is measured
 }
+
+func (p pace) warmUp() time.Duration { return min(p.time/5, 2*time.Second) }
 
 var usualPace = pace{lead: 24 * time.Millisecond, turn: 100 * time.Millisecond, time: 5 * time.Second}
 
 // settleTimeMax limits the wait for a system's background work. The column "others" shows what runs beyond it.
 const settleTimeMax = 3 * time.Second
+
+// offeredRateMax is the rate at which latency is measured, unless a system does not reach twice that.
+const offeredRateMax = 12_000
 
 // cluster is a running system.
 type cluster struct {
@@ -34,34 +39,34 @@ type cluster struct {
 
 // account holds what was measured in the turns of a cluster.
 type account struct {
-	turns        []turn
-	used         usage
-	serverAllocs int64         // 0 if unknown
-	ran          time.Duration // elapsed time with calls
-	deferred     time.Duration // the part of used.cpu that came after the last call of a turn
-	others       time.Duration // CPU time of the resting clusters during these turns
+	turns      []turn
+	used       usage
+	serverWork work          // of the processes other than the worker
+	ran        time.Duration // elapsed time with calls
+	deferred   time.Duration // the part of used.cpu that came after the last call of a turn
+	others     time.Duration // CPU time of the resting clusters during these turns
 }
 
 func (c *cluster) processes() processes { return append(processes{c.worker}, c.servers...) }
 
 // result holds the turns of one row by system. Turns with the same index belong to the same round.
 type result struct {
-	title string
-	turns map[string][]turn
+	name, title string
+	turns       map[string][]turn
 }
 
 // measure starts the systems of a table, and lets them take turns with the load of one row.
 func (t *trial) measure(of table, r row) (result, error) {
 	p := cmp.Or(of.pace, usualPace)
 	p.turn, p.time = cmp.Or(t.turn, p.turn), cmp.Or(t.time, p.time)
-	out := result{title: r.title, turns: map[string][]turn{}}
+	out := result{name: r.name, title: r.title, turns: map[string][]turn{}}
 	var clusters []*cluster
 	slowest, rate := math.Inf(1), 0.0
 	for _, s := range of.systems {
 		c := &cluster{system: s}
 		err := s.start(site{t, cmp.Or(s.from, t.own), s.name}, c, r.load)
 		if err == nil { // This turn is the warm-up.
-			err = t.takeTurn(c, pace{lead: p.lead, turn: min(p.time/5, 2*time.Second)}, 0)
+			err = t.takeTurn(c, pace{lead: p.lead, turn: p.warmUp()}, 0)
 		}
 		if err == nil && of.offered { // This one finds the highest rate of the warm system.
 			err = t.takeTurn(c, p, 0)
@@ -73,12 +78,12 @@ func (t *trial) measure(of table, r row) (result, error) {
 		c.account, clusters = account{}, append(clusters, c)
 	}
 	if of.offered {
-		rate = math.Ceil(slowest / 2)
+		rate = min(offeredRateMax, math.Ceil(slowest/2))
 		out.title = fmt.Sprintf("%s B, %s a second", formatCount(float64(r.Bytes)), formatCount(rate))
 	}
 	length := p.time * time.Duration(len(clusters))
 	rounds := func() error { return t.takeRounds(clusters, p, rate, length) }
-	if err := t.profile(length, func() error { return t.countServerAllocs(clusters, rounds) }); err != nil {
+	if err := t.profile(length, func() error { return t.countServerWork(clusters, rounds) }); err != nil {
 		return out, err
 	}
 	for _, c := range clusters {
@@ -92,7 +97,14 @@ func (t *trial) measure(of table, r row) (result, error) {
 }
 
 func (t *trial) takeRounds(clusters []*cluster, p pace, rate float64, length time.Duration) error {
-	for round, began := 0, time.Now(); round == 0 || time.Since(began) < length; round++ {
+	began := time.Now()
+	more := func(round int) bool {
+		if rate > 0 {
+			return time.Duration(round)*p.turn < p.time
+		}
+		return time.Since(began) < length
+	}
+	for round := 0; round == 0 || more(round); round++ {
 		for _, c := range inOrder(clusters, round) {
 			if err := t.takeTurn(c, p, rate); err != nil {
 				return fmt.Errorf("%s: %w", c.system.name, err)
@@ -132,6 +144,7 @@ func (t *trial) takeTurn(c *cluster, p pace, rate float64) error {
 	after := m.usage(own)
 	c.deferred += after.cpu - atLastCall
 	c.used.add(before, after)
+	done.cpu = after.cpu - before.cpu
 	c.turns = append(c.turns, done)
 	return m.err
 }

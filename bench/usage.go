@@ -2,17 +2,19 @@ package main
 
 import (
 	"cmp"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"net/http"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/oarlock/oarlock/internal/costs"
 )
 
 // usage holds the kernel's counters for some processes.
@@ -96,6 +98,8 @@ func (m *meter) settle(all processes, window, limit time.Duration) {
 	}
 }
 
+var errNoProfile = errors.New("no such profile")
+
 func (t *trial) fetchProfile(p *process, route string) ([]byte, error) {
 	request, err := http.NewRequestWithContext(t.ctx, http.MethodGet, "http://"+p.pprof+"/debug/pprof/"+route, nil)
 	if err != nil {
@@ -106,32 +110,63 @@ func (t *trial) fetchProfile(p *process, route string) ([]byte, error) {
 		return nil, err
 	}
 	body, err := io.ReadAll(response.Body)
-	if response.StatusCode != http.StatusOK {
+	if response.StatusCode == http.StatusNotFound {
+		err = fmt.Errorf("%s of %s: %w", route, p.name, errNoProfile)
+	} else if response.StatusCode != http.StatusOK {
 		err = fmt.Errorf("profile of %s: %s: %s", p.name, response.Status, body)
 	}
 	return body, errors.Join(err, response.Body.Close())
 }
 
-// countServerAllocs runs work, and sets serverAllocs of each cluster whose servers are its own and serve profiles.
-func (t *trial) countServerAllocs(clusters []*cluster, work func() error) error {
+// work holds the counters of Go programs. A counter that a program does not have is 0.
+type work struct{ Allocs, Turns, Messages, HandOffs int64 }
+
+func workOf(c costs.Counts) work {
+	return work{Turns: int64(c.Turns), Messages: int64(c.Messages), HandOffs: int64(c.HandOffs)}
+}
+
+func (w *work) add(weight int64, other work) {
+	w.Allocs += weight * other.Allocs
+	w.Turns += weight * other.Turns
+	w.Messages += weight * other.Messages
+	w.HandOffs += weight * other.HandOffs
+}
+
+// fetchWork reads the counters of a process that serves profiles.
+func (t *trial) fetchWork(m *meter, p *process) (w work) {
+	text, err := t.fetchProfile(p, "costs")
+	if err == nil {
+		err = json.Unmarshal(text, &w)
+	}
+	if !errors.Is(err, errNoProfile) { // Earlier releases have only the allocations.
+		m.check(p, err)
+	}
+	text, err = t.fetchProfile(p, "heap?debug=1")
+	m.check(p, err)
+	w.Allocs = m.field(p, text, "# Mallocs =")
+	return w
+}
+
+// countServerWork runs the rounds, and sets serverWork of each cluster whose servers serve profiles.
+func (t *trial) countServerWork(clusters []*cluster, rounds func() error) error {
 	var m meter
-	count := func(weight int64) {
+	count := func(allocsWeight, weight int64) {
 		for _, c := range clusters {
 			for _, p := range c.servers {
-				shares := func(other *cluster) bool { return other != c && slices.Contains(other.servers, p) }
-				if p.pprof != "" && !slices.ContainsFunc(clusters, shares) {
-					text, err := t.fetchProfile(p, "heap?debug=1")
-					m.check(p, err)
-					c.serverAllocs += weight * m.field(p, text, "# Mallocs =")
+				if p.pprof != "" {
+					w := t.fetchWork(&m, p)
+					c.serverWork.Allocs += allocsWeight * w.Allocs
+					w.Allocs = 0
+					c.serverWork.add(weight, w)
 				}
 			}
 		}
 	}
-	// A reading allocates too, so the result is (third - second) - (second - first).
-	count(1)
-	count(-2)
-	err := work()
-	count(1)
+	// A reading allocates too, so the allocations are (third - second) - (second - first).
+	count(1, 0)
+	count(-2, -1)
+	err := rounds()
+	count(1, 1)
 	return cmp.Or(m.err, err)
 }
 

@@ -41,7 +41,10 @@ type turn struct {
 	Latencies []time.Duration // only at a fixed rate
 
 	// These also cover the calls before and after it.
-	AllCalls, Allocs, Retries int64
+	AllCalls, Retries int64
+	work
+
+	cpu time.Duration // of all the system's processes; the parent adds it
 }
 
 // target is a system as its worker sees it. Only call and close are required.
@@ -50,6 +53,7 @@ type target struct {
 	submit  func(command []byte, done completion)
 	prepare func() error // runs before each turn
 	retries func() uint64
+	costs   func() work // of the servers in this process, without allocations
 	close   func() error
 }
 
@@ -67,11 +71,14 @@ func runWorker(argument string) error {
 	if err != nil {
 		return err
 	}
-	go func() { fmt.Fprintln(os.Stderr, http.Serve(listener, nil)) }()
 	t, err := j.open()
 	if err != nil {
 		return err
 	}
+	if t.costs != nil {
+		http.HandleFunc("GET /debug/pprof/costs", t.serveCosts)
+	}
+	go func() { fmt.Fprintln(os.Stderr, http.Serve(listener, nil)) }()
 	commands := make([][]byte, j.Clients)
 	for client := range commands {
 		for i := range j.Bytes {
@@ -91,6 +98,13 @@ func runWorker(argument string) error {
 	return errors.Join(input.Err(), t.close())
 }
 
+// serveCosts answers like `oarlock node`. The parent asks the workers that get no turns.
+func (t target) serveCosts(w http.ResponseWriter, _ *http.Request) {
+	if err := json.NewEncoder(w).Encode(t.costs()); err != nil {
+		fmt.Fprintln(os.Stderr, err)
+	}
+}
+
 func (t target) answer(request string, commands [][]byte) (done turn, err error) {
 	var lead, length, rate float64
 	if _, err = fmt.Sscan(request, &lead, &length, &rate); err == nil && t.prepare != nil {
@@ -100,26 +114,31 @@ func (t target) answer(request string, commands [][]byte) (done turn, err error)
 		return done, err
 	}
 	p := pace{lead: seconds(lead), turn: seconds(length)}
-	allocsBefore, retriesBefore := t.counters()
+	before, retriesBefore := t.counters()
 	if rate > 0 {
 		done, err = t.offer(p, rate, commands[0])
 	} else {
 		done, err = t.saturate(p, commands)
 	}
-	allocs, retries := t.counters()
-	done.Allocs, done.Retries = allocs-allocsBefore, retries-retriesBefore
+	after, retries := t.counters()
+	after.add(-1, before)
+	done.work, done.Retries = after, retries-retriesBefore
 	return done, err
 }
 
 func seconds(s float64) time.Duration { return time.Duration(s * float64(time.Second)) }
 
-func (t target) counters() (allocs, retries int64) {
+func (t target) counters() (sum work, retries int64) {
 	var memory runtime.MemStats
 	runtime.ReadMemStats(&memory)
 	if t.retries != nil {
 		retries = int64(t.retries())
 	}
-	return int64(memory.Mallocs), retries
+	if t.costs != nil {
+		sum = t.costs()
+	}
+	sum.Allocs = int64(memory.Mallocs)
+	return sum, retries
 }
 
 // window finds the measured part of a turn. That part begins and ends when the number of results is a multiple of the

@@ -1,9 +1,10 @@
 """The worker for oarlock's Python package and for PySyncObj. ../worker.go describes the protocol.
 
-    worker.py CONFIG CLIENTS true|false KIND ID ADDRESS...
+    worker.py CONFIG CLIENTS true|false int|dataclass KIND ID ADDRESS...
 
-With true, the clients are callbacks or coroutines instead of threads. The kind "counter" runs all three servers, and the
-other kinds run one. Only member 1 gets turns. PySyncObj uses the addresses, and stores its files beside CONFIG.
+With true, the clients are callbacks or coroutines instead of threads. The next word is the type of a method's argument.
+The kind "counter" runs all three servers, and the other kinds run one. Only member 1 gets turns. PySyncObj uses the
+addresses, and stores its files beside CONFIG.
 """
 
 import asyncio
@@ -28,6 +29,17 @@ PYSYNCOBJ_SETTINGS = {
     "unbatched": {"appendEntriesUseBatch": False},
     "1ms": {"appendEntriesPeriod": 0.001, "autoTickPeriod": 0.001},
 }
+
+
+@dataclass
+class Order:
+    customer: str
+    amount: int
+    price: float
+    tags: list[str]
+
+
+ARGUMENTS = {"int": ("add", 1), "dataclass": ("place", Order("ada", 1, 9.5, ["gift", "express"]))}
 
 
 def fail(reason):
@@ -136,7 +148,7 @@ class Counter:
 
 
 class Replicated:
-    def __init__(self, stack, path, member, asynchronous):
+    def __init__(self, stack, path, member, asynchronous, method, argument):
         import oarlock
         import oarlock.aio
 
@@ -150,6 +162,12 @@ class Replicated:
                 self.value += amount
                 return self.value
 
+            @oarlock.command
+            def place(self, order: Order) -> int:
+                self.value += order.amount
+                return self.value
+
+        self.method, self.argument = method, argument
         if asynchronous:
             self.run = stack.enter_context(contextlib.closing(asyncio.new_event_loop())).run_until_complete
             serving = oarlock.aio.serve(Sum, path, member)
@@ -169,11 +187,11 @@ class Replicated:
         return info.finalized
 
     def add(self):
-        return self.sum.add(1)
+        return getattr(self.sum, self.method)(self.argument)
 
     def start(self, window):
         async def client():
-            while window.count(await self.sum.add(1)):
+            while window.count(await getattr(self.sum, self.method)(self.argument)):
                 pass
 
         async def clients():
@@ -183,7 +201,7 @@ class Replicated:
 
 
 class PySyncObj:
-    def __init__(self, stack, path, member, settings, addresses):
+    def __init__(self, stack, path, member, settings, addresses, method, argument):
         import pysyncobj
 
         class Sum(pysyncobj.SyncObj):
@@ -196,6 +214,12 @@ class PySyncObj:
                 self.value += amount
                 return self.value
 
+            @pysyncobj.replicated
+            def place(self, order):
+                self.value += order.amount
+                return self.value
+
+        self.method, self.argument = method, argument
         logging.disable()  # Under load, a follower logs a line whenever it receives entries that it has executed.
         # Only member 1 starts elections, and no timeout expires while the cluster is suspended. Without the short retry
         # time, a member that starts before its peers would wait 5 s.
@@ -215,29 +239,29 @@ class PySyncObj:
         return self.sum._isLeader() and all(map(self.sum.isNodeConnected, self.sum.otherNodes))
 
     def add(self):
-        return self.sum.add(1, sync=True, timeout=TIMEOUT)
+        return getattr(self.sum, self.method)(self.argument, sync=True, timeout=TIMEOUT)
 
     def start(self, window):
         def completed(result, failure):
             if failure:
                 fail(f"a call failed with the FAIL_REASON {failure}")
             if window.count(result):
-                self.sum.add(1, callback=completed)
+                getattr(self.sum, self.method)(self.argument, callback=completed)
 
         for _ in range(window.clients):
-            self.sum.add(1, callback=completed)
+            getattr(self.sum, self.method)(self.argument, callback=completed)
 
 
-def main(path, clients, asynchronous, kind, member, *addresses):
+def main(path, clients, asynchronous, argument_type, kind, member, *addresses):
     clients, asynchronous, member = int(clients), asynchronous == "true", int(member)
     threading.excepthook = lambda failure: fail(repr(failure.exc_value))
     with contextlib.ExitStack() as stack:
         if kind == "counter":
             system = Counter(stack, path)
         elif kind == "replicated":
-            system = Replicated(stack, path, member, asynchronous)
+            system = Replicated(stack, path, member, asynchronous, *ARGUMENTS[argument_type])
         else:
-            system = PySyncObj(stack, path, member, PYSYNCOBJ_SETTINGS[kind], list(addresses))
+            system = PySyncObj(stack, path, member, PYSYNCOBJ_SETTINGS[kind], list(addresses), *ARGUMENTS[argument_type])
         callers = system if asynchronous or member != 1 else Threads(system.add, clients)
         for line in sys.stdin:
             lead, turn, _ = map(float, line.split())

@@ -15,7 +15,7 @@ import (
 
 // Options configures the baseline's logs.
 type Options struct {
-	// RetainBytes is how much of each log is kept: 32 MiB if zero.
+	// RetainBytes is how much of each log is kept: 32 MiB if zero. Start writes that many zeros to each log.
 	RetainBytes int64
 }
 

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -15,86 +16,122 @@ import (
 	"github.com/lni/dragonboat/v4/statemachine"
 )
 
-// dragonboatRaft is a cluster of github.com/lni/dragonboat with its default log.
+// dragonboatRaft is a cluster of github.com/lni/dragonboat with its default log. Each call goes to a random group.
 type dragonboatRaft struct {
-	dir       string
-	addresses []string
-	hosts     []*dragonboat.NodeHost
-	machines  []*dragonboatMachine
-	leader    atomic.Int64 // index of the leader in hosts
-	session   *client.Session
-	retries   atomic.Uint64
+	hosts   []*dragonboat.NodeHost
+	groups  []*dragonboatGroup
+	retries atomic.Uint64
 }
 
-const (
-	dragonboatShard = 1
-	requestTimeout  = 30 * time.Second
-)
+type dragonboatGroup struct {
+	id       uint64
+	machines [memberCount]dragonboatMachine
+	leader   atomic.Int64 // index of the leader in hosts
+	session  *client.Session
+}
+
+const requestTimeout = 30 * time.Second
 
 var silenceDragonboat = sync.OnceFunc(func() {
 	logger.SetLoggerFactory(func(string) logger.ILogger { return dragonboatLogger{} })
 })
 
-// StartDragonboat starts three members of dragonboat below dir.
-func StartDragonboat(dir string) (Cluster, error) {
+// StartDragonboat starts three members of dragonboat below dir. Each member has a replica of every group.
+func StartDragonboat(dir string, groups int) (Cluster, error) {
 	silenceDragonboat()
-	c := &dragonboatRaft{dir: dir}
-	var err error
-	if c.addresses, err = FreeAddresses(memberCount); err != nil {
+	addresses, err := FreeAddresses(memberCount)
+	if err != nil {
 		return nil, err
 	}
 	founders := map[uint64]dragonboat.Target{}
-	for i := range memberCount {
-		founders[uint64(i+1)] = c.addresses[i]
+	for i, address := range addresses {
+		founders[uint64(i+1)] = address
 	}
-	for i := range memberCount {
-		if err := c.start(i, founders); err != nil {
+	c := &dragonboatRaft{}
+	for i := range groups {
+		c.groups = append(c.groups, &dragonboatGroup{id: uint64(i + 1)})
+	}
+	for i, address := range addresses {
+		if err := c.start(i, dragonboatHost(memberDir(dir, i), address, groups), founders); err != nil {
 			return nil, errors.Join(fmt.Errorf("member %d: %w", i+1, err), c.Close())
 		}
 	}
-	c.session = c.hosts[0].GetNoOPSession(dragonboatShard)
+	for _, g := range c.groups {
+		g.session = c.hosts[0].GetNoOPSession(g.id)
+	}
 	if err := c.AwaitLeader(); err != nil {
 		return nil, errors.Join(err, c.Close())
 	}
 	return c, c.Propose([]byte("first"))
 }
 
+// dragonboatHost returns the settings of a member. The round trip time is the unit of elections and heartbeats. With one
+// group, it equals etcd's tick.
+//
+// By default, many groups are spread over 16 workers and 16 logs, each with its own syncs. On a few cores and one disk,
+// larger batches are faster, so all groups share one of each. They also send fewer heartbeats than one group does.
+func dragonboatHost(dir, address string, groups int) config.NodeHostConfig {
+	host := config.NodeHostConfig{NodeHostDir: dir, RaftAddress: address, RTTMillisecond: 100}
+	if groups > 1 {
+		host.RTTMillisecond = 300
+		host.Expert = config.GetDefaultExpertConfig()
+		host.Expert.Engine.ExecShards = 1
+		host.Expert.Engine.CommitShards = 1
+		host.Expert.Engine.ApplyShards = 1
+		host.Expert.LogDB.Shards = 1
+	}
+	return host
+}
+
 // start starts member i. The settings follow https://github.com/lni/dragonboat-example/blob/master/helloworld/main.go,
-// except for two that depend on the deployment. The round trip time, which is the unit of elections and heartbeats,
-// equals etcd's tick. Snapshots are as frequent as etcd's.
-func (c *dragonboatRaft) start(i int, founders map[uint64]dragonboat.Target) error {
-	host, err := dragonboat.NewNodeHost(config.NodeHostConfig{
-		NodeHostDir: memberDir(c.dir, i), RaftAddress: c.addresses[i], RTTMillisecond: 100,
-	})
+// but snapshots are as frequent as etcd's.
+func (c *dragonboatRaft) start(i int, settings config.NodeHostConfig, founders map[uint64]dragonboat.Target) error {
+	host, err := dragonboat.NewNodeHost(settings)
 	if err != nil {
 		return err
 	}
-	machine := &dragonboatMachine{}
-	c.hosts, c.machines = append(c.hosts, host), append(c.machines, machine)
-	create := func(_, _ uint64) statemachine.IStateMachine { return machine }
-	return host.StartReplica(founders, false, create, config.Config{
-		ReplicaID: uint64(i + 1), ShardID: dragonboatShard, ElectionRTT: 10, HeartbeatRTT: 1, CheckQuorum: true,
-		SnapshotEntries: etcdSnapshotEntries, CompactionOverhead: etcdCatchUpEntries,
+	c.hosts = append(c.hosts, host)
+	for _, g := range c.groups {
+		create := func(_, _ uint64) statemachine.IStateMachine { return &g.machines[i] }
+		err := host.StartReplica(founders, false, create, config.Config{
+			ReplicaID: uint64(i + 1), ShardID: g.id, ElectionRTT: 10, HeartbeatRTT: 1, CheckQuorum: true,
+			SnapshotEntries: etcdSnapshotEntries, CompactionOverhead: etcdCatchUpEntries,
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (c *dragonboatRaft) AwaitLeader() error {
+	for _, g := range c.groups {
+		if err := c.awaitLeaderOf(g); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (c *dragonboatRaft) awaitLeaderOf(g *dragonboatGroup) error {
+	return waitUntil("electing a leader", func() error {
+		for _, h := range c.hosts {
+			id, _, known, err := h.GetLeaderID(g.id)
+			if err == nil && known && id > 0 {
+				g.leader.Store(int64(id - 1))
+				return nil
+			}
+		}
+		return fmt.Errorf("no member is leader of group %d", g.id)
 	})
 }
 
-func (c *dragonboatRaft) AwaitLeader() error { return waitUntil("electing a leader", c.findLeader) }
-
-func (c *dragonboatRaft) findLeader() error {
-	for _, h := range c.hosts {
-		id, _, known, err := h.GetLeaderID(dragonboatShard)
-		if err == nil && known && id > 0 {
-			c.leader.Store(int64(id - 1))
-			return nil
-		}
-	}
-	return errors.New("no member is leader")
-}
+func (c *dragonboatRaft) randomGroup() *dragonboatGroup { return c.groups[rand.IntN(len(c.groups))] }
 
 // request waits for a result, and retries a request that was certainly not executed.
-func (c *dragonboatRaft) request(do func(*dragonboat.NodeHost) (*dragonboat.RequestState, error)) error {
+func (c *dragonboatRaft) request(g *dragonboatGroup, do func(*dragonboat.NodeHost) (*dragonboat.RequestState, error)) error {
 	for {
-		r, err := do(c.hosts[c.leader.Load()])
+		r, err := do(c.hosts[g.leader.Load()])
 		if err == nil {
 			result := <-r.ResultC()
 			switch {
@@ -109,28 +146,30 @@ func (c *dragonboatRaft) request(do func(*dragonboat.NodeHost) (*dragonboat.Requ
 			return err
 		}
 		c.retries.Add(1)
-		if err := c.AwaitLeader(); err != nil {
+		if err := c.awaitLeaderOf(g); err != nil {
 			return err
 		}
 	}
 }
 
 func (c *dragonboatRaft) Propose(command []byte) error {
-	return c.request(func(h *dragonboat.NodeHost) (*dragonboat.RequestState, error) {
-		return h.Propose(c.session, command, requestTimeout)
+	g := c.randomGroup()
+	return c.request(g, func(h *dragonboat.NodeHost) (*dragonboat.RequestState, error) {
+		return h.Propose(g.session, command, requestTimeout)
 	})
 }
 
 // Query works like SyncRead, but avoids creating a context for each read:
 // https://pkg.go.dev/github.com/lni/dragonboat/v4#NodeHost.ReadIndex
 func (c *dragonboatRaft) Query() error {
-	err := c.request(func(h *dragonboat.NodeHost) (*dragonboat.RequestState, error) {
-		return h.ReadIndex(dragonboatShard, requestTimeout)
+	g := c.randomGroup()
+	err := c.request(g, func(h *dragonboat.NodeHost) (*dragonboat.RequestState, error) {
+		return h.ReadIndex(g.id, requestTimeout)
 	})
 	if err != nil {
 		return err
 	}
-	return c.machines[c.leader.Load()].Read()
+	return g.machines[g.leader.Load()].Read()
 }
 
 func (c *dragonboatRaft) Retries() uint64 { return c.retries.Load() }

@@ -12,11 +12,10 @@ import (
 )
 
 // etcdRaft is a cluster of go.etcd.io/raft. Like https://github.com/etcd-io/etcd/tree/main/contrib/raftexample, it uses
-// the etcd server's write-ahead log, snapshot files and transport. As in the etcd server, the leader and the followers
+// the etcd server's write-ahead log and snapshot files. As in the etcd server, the leader and the followers
 // write to disk concurrently, and a separate goroutine applies entries.
 type etcdRaft struct {
 	dir       string
-	addresses []string
 	members   []*etcdMember
 	leader    atomic.Pointer[etcdMember]
 	request   atomic.Uint64 // id of the latest read request
@@ -39,20 +38,36 @@ type etcdReadRound struct {
 func StartEtcd(dir string) (Cluster, error) {
 	c := &etcdRaft{dir: dir, round: newEtcdReadRound(), proposals: newEtcdProposals()}
 	c.wake, c.closed = make(chan struct{}, 1), make(chan struct{})
-	var err error
-	if c.addresses, err = FreeAddresses(memberCount); err != nil {
-		return nil, err
-	}
-	for i := range memberCount {
-		if err := c.start(i); err != nil {
-			return nil, errors.Join(fmt.Errorf("member %d: %w", i+1, err), c.Close())
-		}
+	if err := c.start(); err != nil {
+		return nil, errors.Join(err, c.Close())
 	}
 	if err := c.AwaitLeader(); err != nil {
 		return nil, errors.Join(err, c.Close())
 	}
 	c.running.Go(c.confirmReads)
 	return c, c.Propose([]byte("first"))
+}
+
+// start opens the members, connects each to the others, and runs them.
+func (c *etcdRaft) start() error {
+	for i := range memberCount {
+		if err := c.add(i); err != nil {
+			return fmt.Errorf("member %d: %w", i+1, err)
+		}
+	}
+	for _, m := range c.members {
+		for _, other := range c.members {
+			if other == m {
+				continue
+			}
+			if err := m.connect(other); err != nil {
+				return fmt.Errorf("connect member %d to %d: %w", m.id, other.id, err)
+			}
+		}
+		m.running.Go(m.apply)
+		m.running.Go(m.run)
+	}
+	return nil
 }
 
 func newEtcdReadRound() *etcdReadRound { return &etcdReadRound{done: make(chan struct{})} }

@@ -4,14 +4,10 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
-	"io"
-	"os"
 	"time"
 
-	"go.etcd.io/etcd/server/v3/etcdserver/api/snap"
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
-	"google.golang.org/protobuf/proto"
 )
 
 // apply executes committed entries and wakes the clients that wait for them.
@@ -22,10 +18,7 @@ func (m *etcdMember) apply() {
 		if work.conf != nil {
 			conf = work.conf
 		}
-		switch {
-		case work.send != nil:
-			err = m.sendState(work.send, conf)
-		case work.snapshot != nil:
+		if work.snapshot != nil {
 			conf = work.snapshot.GetMetadata().GetConfState()
 			err = m.restore(work.snapshot)
 		}
@@ -40,8 +33,8 @@ func (m *etcdMember) apply() {
 			<-work.saved
 			err = m.takeSnapshot(conf)
 		}
-		if err != nil && m.failed.CompareAndSwap(nil, &err) {
-			continue // Keep draining the channel, so that the member's loop does not block.
+		if err != nil {
+			m.fail(err) // Keep draining the channel, so that the member's loop does not block.
 		}
 	}
 }
@@ -84,35 +77,9 @@ func (m *etcdMember) takeSnapshot(conf *raftpb.ConfState) error {
 	return nil
 }
 
-// sendState streams the current state to a follower, in the way that the etcd server sends its database.
-func (m *etcdMember) sendState(message *raftpb.Message, conf *raftpb.ConfState) error {
-	index, image := m.applied.Load(), m.machine.Image()
-	term, err := m.memory.Term(index)
-	if err != nil {
-		return err
-	}
-	message.Snapshot = &raftpb.Snapshot{Metadata: &raftpb.SnapshotMetadata{
-		Index: &index, Term: &term, ConfState: proto.Clone(conf).(*raftpb.ConfState),
-	}}
-	m.transport.SendSnapshot(snap.NewMessage(message, io.NopCloser(bytes.NewReader(image)), int64(len(image))))
-	return nil
-}
-
-// restore loads the state from a snapshot, or from the file that was streamed with the snapshot.
-func (m *etcdMember) restore(s *raftpb.Snapshot) (err error) {
+// restore loads the state from a snapshot.
+func (m *etcdMember) restore(s *raftpb.Snapshot) error {
 	m.applied.Store(s.GetMetadata().GetIndex())
 	m.snapshotted = m.applied.Load()
-	if len(s.GetData()) > 0 {
-		return m.machine.Restore(bytes.NewReader(s.GetData()))
-	}
-	path, err := m.snapshots.DBFilePath(m.applied.Load())
-	if err != nil {
-		return err
-	}
-	file, err := os.Open(path)
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, file.Close()) }()
-	return m.machine.Restore(file)
+	return m.machine.Restore(bytes.NewReader(s.GetData()))
 }

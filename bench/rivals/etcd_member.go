@@ -1,13 +1,9 @@
 package rivals
 
 import (
-	"context"
 	"errors"
-	"fmt"
 	"io"
 	"log"
-	"net"
-	"net/http"
 	"os"
 	"path/filepath"
 	"runtime"
@@ -15,10 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"go.etcd.io/etcd/client/pkg/v3/types"
-	"go.etcd.io/etcd/server/v3/etcdserver/api/rafthttp"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/snap"
-	stats "go.etcd.io/etcd/server/v3/etcdserver/api/v2stats"
 	"go.etcd.io/etcd/server/v3/storage"
 	"go.etcd.io/etcd/server/v3/storage/wal"
 	"go.etcd.io/raft/v3"
@@ -34,13 +27,11 @@ type etcdMember struct {
 	inbox     etcdInbox
 	memory    *raft.MemoryStorage
 	disk      storage.Storage
-	snapshots *snap.Snapshotter
-	transport *rafthttp.Transport
-	server    *http.Server
+	links     map[uint64]*etcdLink // by receiver
 	machine   Tally
 	proposals *etcdProposals
 	reads     chan raft.ReadState
-	stop      chan struct{}
+	stop      <-chan struct{}
 	running   sync.WaitGroup
 	failed    atomic.Pointer[error]
 	leading   atomic.Bool
@@ -55,7 +46,6 @@ type etcdApplyWork struct {
 	entries  []*raftpb.Entry
 	conf     *raftpb.ConfState // new membership; nil if unchanged
 	snapshot *raftpb.Snapshot  // snapshot to restore
-	send     *raftpb.Message   // snapshot message to send to a follower
 	saved    chan struct{}     // closed once the entries of this iteration are saved
 }
 
@@ -65,14 +55,14 @@ const (
 	etcdCatchUpEntries  = 5_000
 )
 
-// start opens a member. The raft settings follow https://github.com/etcd-io/etcd/blob/main/contrib/raftexample/raft.go.
+// add opens a member, but does not run it. The raft settings follow https://github.com/etcd-io/etcd/blob/main/contrib/raftexample/raft.go.
 // The heartbeat interval of 100 ms and the election timeout of 1 s are what https://etcd.io/docs/v3.6/tuning/
 // recommends for a local network.
-func (c *etcdRaft) start(i int) error {
+func (c *etcdRaft) add(i int) error {
 	m := &etcdMember{
 		id: uint64(i + 1), proposals: c.proposals,
-		inbox: etcdInbox{wake: make(chan struct{}, 1)}, reads: make(chan raft.ReadState, 16), stop: make(chan struct{}), toApply: make(chan etcdApplyWork, 1024),
-		server: &http.Server{ReadHeaderTimeout: startTimeout, ErrorLog: log.New(io.Discard, "", 0)},
+		inbox: etcdInbox{wake: make(chan struct{}, 1)}, reads: make(chan raft.ReadState, 16), stop: c.closed, toApply: make(chan etcdApplyWork, 1024),
+		links: map[uint64]*etcdLink{},
 	}
 	err := m.open(memberDir(c.dir, i))
 	if err != nil {
@@ -90,27 +80,6 @@ func (c *etcdRaft) start(i int) error {
 	if err := m.raft.Bootstrap([]raft.Peer{{ID: 1}, {ID: 2}, {ID: 3}}); err != nil {
 		return err
 	}
-	m.transport = &rafthttp.Transport{
-		Logger: zap.NewNop(), ID: types.ID(m.id), ClusterID: 1, Raft: m, Snapshotter: m.snapshots,
-		ServerStats: stats.NewServerStats("", ""), LeaderStats: stats.NewLeaderStats(zap.NewNop(), fmt.Sprint(m.id)),
-		ErrorC: make(chan error, 1),
-	}
-	if err := m.transport.Start(); err != nil {
-		return err
-	}
-	m.server.Handler = m.transport.Handler()
-	listener, err := net.Listen("tcp", c.addresses[i])
-	if err != nil {
-		return err
-	}
-	for peer := range memberCount {
-		if peer != i {
-			m.transport.AddPeer(types.ID(peer+1), []string{"http://" + c.addresses[peer]})
-		}
-	}
-	m.running.Go(func() { _ = m.server.Serve(listener) }) // Serve ends with http.ErrServerClosed.
-	m.running.Go(m.apply)
-	m.running.Go(m.run)
 	c.members = append(c.members, m)
 	return nil
 }
@@ -121,12 +90,12 @@ func (m *etcdMember) open(dir string) error {
 	if err := os.MkdirAll(files, 0o700); err != nil {
 		return err
 	}
-	m.snapshots, m.memory = snap.New(quiet, files), raft.NewMemoryStorage()
+	m.memory = raft.NewMemoryStorage()
 	w, err := wal.Create(quiet, logs, nil)
 	if err != nil {
 		return err
 	}
-	m.disk = storage.NewStorage(quiet, w, m.snapshots)
+	m.disk = storage.NewStorage(quiet, w, snap.New(quiet, files))
 	return nil
 }
 
@@ -168,7 +137,7 @@ func (m *etcdMember) run() {
 				}
 			}
 			if err := m.handleReady(ready, leading); err != nil {
-				m.failed.Store(&err)
+				m.fail(err)
 				return
 			}
 			m.raft.Advance(ready)
@@ -223,42 +192,42 @@ func (m *etcdMember) handleReady(ready raft.Ready, leading bool) error {
 	return nil
 }
 
-// send sends messages. It passes snapshot messages to the apply goroutine, which owns the state.
+// send queues messages. A snapshot has only a few bytes, so its message contains it.
 func (m *etcdMember) send(messages []*raftpb.Message) {
-	rest := messages[:0:0]
 	for _, message := range messages {
-		if message.GetType() == raftpb.MsgSnap {
-			m.toApply <- etcdApplyWork{send: message}
-			continue
+		queued, to := m.transmit(message), message.GetTo()
+		if !queued {
+			m.inbox.call(func(r *raft.RawNode) { r.ReportUnreachable(to) })
 		}
-		rest = append(rest, message)
+		if message.GetType() == raftpb.MsgSnap {
+			status := raft.SnapshotFailure
+			if queued {
+				status = raft.SnapshotFinish
+			}
+			m.inbox.call(func(r *raft.RawNode) { r.ReportSnapshot(to, status) })
+		}
 	}
-	m.transport.Send(rest)
 }
 
-func (m *etcdMember) close() error {
-	close(m.stop)
-	m.transport.Stop()
-	err := m.server.Close()
+// fail records the first error that occurs before the cluster is closed.
+func (m *etcdMember) fail(err error) {
+	select {
+	case <-m.stop:
+	default:
+		if err != nil {
+			m.failed.CompareAndSwap(nil, &err)
+		}
+	}
+}
+
+// close waits for the member's goroutines. Close m.stop first.
+func (m *etcdMember) close() (err error) {
+	for _, l := range m.links {
+		l.close()
+	}
 	m.running.Wait()
 	if failed := m.failed.Load(); failed != nil {
-		err = errors.Join(err, *failed)
+		err = *failed
 	}
 	return errors.Join(err, m.disk.Close())
-}
-
-// Process and the following methods implement rafthttp.Raft.
-func (m *etcdMember) Process(_ context.Context, message *raftpb.Message) error {
-	m.inbox.put(func(i *etcdInbox) { i.messages = append(i.messages, message) })
-	return nil
-}
-
-func (m *etcdMember) IsIDRemoved(uint64) bool { return false }
-
-func (m *etcdMember) ReportUnreachable(id uint64) {
-	m.inbox.call(func(r *raft.RawNode) { r.ReportUnreachable(id) })
-}
-
-func (m *etcdMember) ReportSnapshot(id uint64, status raft.SnapshotStatus) {
-	m.inbox.call(func(r *raft.RawNode) { r.ReportSnapshot(id, status) })
 }
