@@ -275,7 +275,8 @@ func (w *world) archiveSignals(behind bool) error {
 func (w *world) neglectArchive() {
 	w.checkHealth()
 	w.require(w.requireCatchUp(), ruleProgress, "the archive does not catch up")
-	w.allow(30 * time.Second) // After an ordinary backup, the servers expect nothing until the archiver reports again.
+	// After an ordinary backup, the servers expect nothing until the archiver reports again. It may first have to take over.
+	w.allow(archiveLagMax)
 	w.require(w.eventually(func() error { return w.archiveSignals(false) }), ruleTruth, "a working archive is reported as behind")
 	began := w.Elapsed()
 	w.service.suspend()
