@@ -28,7 +28,7 @@ func (n *Node) candidacy() Candidacy {
 		return CandidacyNoVoter
 	case n.config.Witness:
 		return CandidacyWitness
-	case n.election.restoring:
+	case n.election.restoring, n.switchingTo != 0:
 		return CandidacyRestoring
 	case n.election.needSnapshot:
 		return CandidacyNeedSnapshot

@@ -88,6 +88,9 @@ func (n *Node) handleAppendRequest(now time.Duration, m *Message) {
 	if n.Erased() {
 		return // Do not acknowledge: the leader could make this server a voter while it has no state.
 	}
+	if n.switchingTo != 0 {
+		return // The log is about to be replaced. The leader sends the entries again.
+	}
 	if n.contradictsCommittedLog(m) {
 		n.trace(Trace{Kind: TraceDropped, Server: m.From, Reason: "an append that contradicts what is committed here"})
 		return

@@ -36,6 +36,9 @@ type Node struct {
 	election   electionState
 	leadership leaderState
 	install    Install
+	// switchingTo is the index of the stream between BeginInstall and its end, or zero.
+	switchingTo    Index
+	acceptsStreams bool
 	// pendingAck is the single response to all appends of this turn. It is sent when the turn ends.
 	pendingAck *Message
 	ackBuffer  Message
@@ -413,6 +416,9 @@ func (n *Node) sendAfterHardState(m Message, wait SaveSeq) {
 // message is not held.
 func (n *Node) queueMessage(m Message, wait SaveSeq) {
 	m.Group, m.From = n.config.Group, n.config.ID
+	if m.Type == MessageAppendResponse || m.Type == MessageHeartbeatResponse {
+		m.Forced = n.acceptsStreams
+	}
 	if member, ok := n.membership().Member(m.To); ok && m.ToStore.IsZero() && m.Type != MessageRefusal {
 		m.ToStore = member.Store
 	}

@@ -65,7 +65,7 @@ type SnapshotDemand struct {
 // alive is a timeout: members that have not answered within it are ignored, so no snapshot is taken for a server that is down.
 func (n *Node) SnapshotDemand(now, alive time.Duration) (d SnapshotDemand) {
 	for _, p := range n.leadership.progress {
-		if !p.needsSnapshot() || !p.responded || now-p.respondedAt > alive || p.lostLog {
+		if !p.needsSnapshot() || n.usesStream(p) || !p.responded || now-p.respondedAt > alive || p.lostLog {
 			continue
 		}
 		d.Behind, d.Index = d.Behind || p.state == ProgressSnapshot, max(d.Index, p.need.index)
@@ -103,13 +103,20 @@ func (n *Node) recordSnapshotRequest(p *progress, m *Message) {
 		// refuses one that is older than its own snapshot pointer.
 		p.need = snapshotNeed{index: max(n.commit, n.leadership.noopIndex)}
 	}
+	if !p.needsSnapshot() || p.stream.offered.Index < p.need.index {
+		n.withdrawStream(p)
+	}
 }
 
 // recordDownload records that a member has read a snapshot up to offset. A download that restarts and fails at the same
 // offset makes no progress.
 func (n *Node) recordDownload(p *progress, meta SnapshotMeta, offset int64) {
-	// Ignore the download if a sync point has replaced the offered snapshot.
-	if p == nil || n.snapshot.IsSyncPoint() {
+	switch {
+	case p == nil:
+		return
+	case p.stream.offered.Same(meta):
+		p.stream.sent = p.stream.sent || offset == meta.Size
+	case meta.IsStream(), !p.stream.offered.IsZero(), n.snapshot.IsSyncPoint(): // The offer has been withdrawn.
 		return
 	}
 	if !p.need.snapshot.Same(meta) || offset > p.need.offset {
@@ -128,6 +135,9 @@ func (n *Node) recordFailedDownload(p *progress, m *Message) {
 // requestedSnapshot returns the snapshot to offer to a member that has lost its state: the one that it is downloading,
 // or else the latest. A newer snapshot, perhaps taken for a backup, thus does not restart a download.
 func (n *Node) requestedSnapshot(p *progress) SnapshotMeta {
+	if !p.stream.offered.IsZero() {
+		return p.stream.offered
+	}
 	if n.isDownloading(p) && p.need.offset < p.need.snapshot.Size {
 		return p.need.snapshot
 	}
@@ -144,6 +154,9 @@ func (n *Node) replacesPointer(meta SnapshotMeta) bool {
 // sync point, which has no file, it withdraws all offers, because the server is about to remove its snapshot files.
 func (n *Node) updateOffers() {
 	for _, p := range n.leadership.progress {
+		if !p.stream.offered.IsZero() {
+			continue // A stream needs no file.
+		}
 		if n.snapshot.IsSyncPoint() {
 			p.need = snapshotNeed{index: p.need.index}
 		}
@@ -179,7 +192,7 @@ func (n *Node) isStateless() bool {
 
 // mayCampaignStateless reports whether a server without a state has waited long enough for others to be elected.
 func (n *Node) mayCampaignStateless() bool {
-	return n.isStateless() && n.election.leaderlessTimeouts >= statelessCampaignTimeouts &&
+	return n.isStateless() && n.switchingTo == 0 && n.election.leaderlessTimeouts >= statelessCampaignTimeouts &&
 		n.candidacy() == CandidacyRestoring && !n.isStorageHung()
 }
 

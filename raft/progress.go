@@ -52,6 +52,7 @@ type progress struct {
 	offeredAt       time.Duration
 	offeredIndex    Index // offeredIndex is the index of the latest snapshot offered, also after the Snapshot state.
 	need            snapshotNeed
+	stream          memberStream
 
 	confirmedRound Round // confirmedRound is the latest round that the member has answered.
 	answeredFirst  bool  // answeredFirst is true if the member had answered the latest confirmed round when that was confirmed.

@@ -338,6 +338,7 @@ func (n *Node) acceptResponse(now time.Duration, m *Message) *progress {
 		if m.FromRun != p.run { // The member has restarted, so its previous applied index is no longer valid.
 			p.run, p.applied = m.FromRun, min(p.applied, 1)
 		}
+		n.recordStreamResponse(now, p, m)
 	}
 	return p
 }
@@ -397,8 +398,10 @@ func (n *Node) updateMatch(now time.Duration, p *progress, m *Message) {
 			n.traceProgress(p)
 		}
 	case ProgressSnapshot:
-		if m.Match >= p.offeredSnapshot.Index {
+		// A member acknowledges a stream late, so a newer one may be on offer by then.
+		if m.Match >= p.offeredSnapshot.Index || news && p.stream.accepted && m.Match >= n.terms.first {
 			p.enterState(ProgressProbe, m.Match+1)
+			n.withdrawStream(p)
 			n.traceProgress(p)
 		}
 	}

@@ -32,6 +32,9 @@ func (n *Node) Compacted(now time.Duration, through Index) {
 	n.sizes.compact(n.terms.first)
 	n.dropOldMemberships()
 	for _, p := range n.leadership.progress {
+		if p.state == ProgressSnapshot && p.stream.offered.Index < through {
+			n.withdrawStream(p)
+		}
 		// A member can wait long before it begins a download. It would need a second snapshot after this one.
 		if p.state == ProgressSnapshot && p.offeredSnapshot.Index < through && !p.need.snapshot.Same(p.offeredSnapshot) {
 			n.offerSnapshot(p, n.snapshot)
@@ -74,6 +77,9 @@ func (n *Node) switchToSnapshot(p *progress) {
 // offerSnapshot tells a member which snapshot to fetch. The leader repeats the same offer until the member has the
 // snapshot, even if a newer one exists. Finishing a download is better than starting over.
 func (n *Node) offerSnapshot(p *progress, meta SnapshotMeta) {
+	if !p.stream.offered.IsZero() {
+		meta = p.stream.offered
+	}
 	if p.state != ProgressSnapshot || !p.offeredSnapshot.Same(meta) {
 		p.enterState(ProgressSnapshot, meta.Index+1)
 		p.offeredSnapshot, p.offeredIndex = meta, meta.Index
@@ -93,7 +99,7 @@ func (n *Node) handleFailedFetch(p *progress, m *Message) {
 }
 
 func (n *Node) sendOffer(p *progress, meta SnapshotMeta) {
-	if n.election.quarantined || meta.IsSyncPoint() {
+	if n.election.quarantined || meta.IsSyncPoint() || n.usesStream(p) && !meta.IsStream() {
 		return
 	}
 	n.queueMessage(Message{
@@ -118,7 +124,7 @@ func (n *Node) Fetched(now time.Duration, peer ServerID, store StoreID, meta Sna
 // handleSnapshotOffer asks the server to fetch the offered snapshot. If the log already covers the snapshot, it
 // acknowledges the entries immediately instead (RATIS-2084).
 func (n *Node) handleSnapshotOffer(now time.Duration, m *Message) {
-	if !n.acceptLeaderMessage(now, m) {
+	if !n.acceptLeaderMessage(now, m) || n.switchingTo != 0 {
 		return
 	}
 	meta := m.Snapshot
@@ -155,21 +161,18 @@ func (n *Node) handleSnapshotOffer(now time.Duration, m *Message) {
 // because the log caught up meanwhile. Otherwise the next save contains the pointer to it, and Actions.Restore is set,
 // except on a witness. The answer to the leader waits for that save.
 func (n *Node) Installed(now time.Duration, meta SnapshotMeta) bool {
-	if !n.beginInput(now) || n.hardState.Lost {
+	if !n.beginInput(now) {
 		return false
 	}
-	if n.install.Snapshot.Same(meta) {
+	switched := n.switchingTo != 0 && n.switchingTo == meta.Index && meta.IsSyncPoint()
+	if switched || n.install.Snapshot.Same(meta) && !n.hardState.Lost {
 		n.install = Install{}
 	}
-	term, known := n.terms.termAt(meta.Index)
-	holds := known && term == meta.Term
-	contradicts := meta.Index <= n.commit && !holds // Installing this snapshot would discard committed entries.
-	// Restoring the same snapshot twice would roll the state machine back.
-	again := n.election.needSnapshot && meta.Index <= n.election.installedIndex
-	needed := n.election.needSnapshot || n.keepsAsWitness(meta)
-	if !needed && (meta.Index <= n.commit || holds) || meta.Index < n.snapshot.Index || contradicts || again {
+	if !switched && (n.switchingTo != 0 || !n.canInstall(meta)) {
 		return false
 	}
+	n.switchingTo = 0
+	holds := n.holds(meta)
 	n.snapshot = meta
 	n.openSave.Snapshot, n.openSave.Installed = &meta, !holds
 	if !holds {
@@ -192,17 +195,39 @@ func (n *Node) Installed(now time.Duration, meta SnapshotMeta) bool {
 		n.wantedSnapshot = 0
 	}
 	n.trace(Trace{Kind: TraceInstalled, Index: meta.Index})
-	if n.role == RoleFollower && n.leader != (peer{}) {
+	if n.role == RoleFollower && n.leader != (peer{}) && !n.hardState.Lost {
 		n.queueAck(&Message{From: n.leader.id, FromStore: n.leader.store}, meta.Index)
 	}
 	return true
+}
+
+// holds reports whether the log has the last entry of a snapshot.
+func (n *Node) holds(meta SnapshotMeta) bool {
+	term, known := n.terms.termAt(meta.Index)
+	return known && term == meta.Term
+}
+
+// canInstall reports whether a fetched snapshot is still needed, and safe to install.
+func (n *Node) canInstall(meta SnapshotMeta) bool {
+	holds := n.holds(meta)
+	contradicts := meta.Index <= n.commit && !holds // Installing this snapshot would discard committed entries.
+	// Restoring the same snapshot twice would roll the state machine back.
+	again := n.election.needSnapshot && meta.Index <= n.election.installedIndex
+	needed := n.election.needSnapshot || n.keepsAsWitness(meta) || meta.Index > n.commit && !holds
+	return needed && !n.hardState.Lost && meta.Index >= n.snapshot.Index && !contradicts && !again
 }
 
 // InstallFailed reports that a fetch was abandoned. The Node informs the leader, which may then offer a newer snapshot.
 // Set spoilt if another attempt is useless, for example because the leader's file is damaged. The leader should then take
 // another snapshot.
 func (n *Node) InstallFailed(now time.Duration, meta SnapshotMeta, spoilt bool) {
-	if !n.beginInput(now) || !n.install.Snapshot.Same(meta) {
+	if !n.beginInput(now) {
+		return
+	}
+	if n.switchingTo == meta.Index {
+		n.switchingTo = 0
+	}
+	if !n.install.Snapshot.Same(meta) {
 		return
 	}
 	from := n.install.From
@@ -234,7 +259,7 @@ func (n *Node) Offered(now, alive time.Duration) (indexes []Index) {
 func (n *Node) KeepFrom(now, alive time.Duration) Index {
 	keep := n.terms.next
 	for _, p := range n.leadership.progress {
-		if !p.responded || now-p.respondedAt > alive || p.lostLog {
+		if !p.responded || now-p.respondedAt > alive && !n.isStreaming(p) || p.lostLog {
 			continue
 		}
 		if p.state == ProgressSnapshot {

@@ -33,7 +33,7 @@ round() {
 	shards) simulate ./sim/internal/shardsim 100 1000 ;;
 	torture)
 		check ./persistentlog/pebblelog ./persistentlog/seglog -run TestRandomFaultsCauseNoSilentDataLoss -v -tortures=200 -seed="$seed" &&
-			check ./internal/node -run TestSnapshotsOnDemandSurvivePowerCuts -powercuts=20 -powercuts.seed="$seed"
+			check ./internal/node -run 'SurvivePowerCuts|SurvivesAPowerCut' -powercuts=20 -powercuts.seed="$seed"
 		;;
 	random)
 		export OARLOCK_SEED="$seed" RAPID_SEED="$seed"

@@ -209,7 +209,7 @@ func describeRunningJobs(groups []*group) []error {
 				all = append(all, selfWaitError(g.id, call))
 			}
 		}
-		if g.snapshotQueue.isRunning() {
+		if g.snapshotQueue.isRunning() || g.sendJobs.Load() > 0 {
 			all = append(all, fmt.Errorf("a snapshot of group %d is still being written", g.id))
 		}
 	}

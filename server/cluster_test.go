@@ -345,6 +345,10 @@ func ledgerOf(m statemachine.StateMachine) *ledger {
 		return &m.ledger
 	case *syncingLedger:
 		return &m.ledger
+	case *streamingLedger:
+		return &m.ledger
+	case embeddingLedger:
+		return &m.ledger
 	case *durableLedger:
 		return &m.ledger
 	case *pausingLedger:

@@ -92,7 +92,11 @@ func (r *diskSpace) cannotHold(bytes int64) bool {
 		return false
 	}
 	state, err := r.measure() // The space monitor reports the error.
-	return err == nil && state.Free+state.Reserve < bytes+state.ReserveMax/4
+	return err == nil && !spaceHolds(state, bytes)
+}
+
+func spaceHolds(state persistentlog.SpaceState, bytes int64) bool {
+	return state.Free+state.Reserve >= bytes+state.ReserveMax/4
 }
 
 // lastKnown returns the last measurement, or nil if there is none.

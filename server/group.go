@@ -26,10 +26,13 @@ type group struct {
 	callers        concurrencyTracker
 	replica        replicaView
 	applyQueue     jobQueue
+	queryQueue     jobQueue // the queries that pass a streamRestoreJob
 	snapshotQueue  jobQueue
 	snapshotCounts snapshotQueueCounts
 	peers          []raft.Member // the other servers that this group connects to; guarded by Server.peersMu
 	fetchDone      chan struct{} // closed when the latest fetchJob has ended; used only in turns
+
+	sendJobs atomic.Int32 // the running jobs of queueStream
 
 	// logWriter.mu guards this field.
 	saves []*saveJob
@@ -195,6 +198,8 @@ func (g *group) startJob(j job) {
 		g.s.fills.push(g, j)
 	case queueFetch:
 		g.s.startFetch(g, j.(*fetchJob))
+	case queueStream:
+		g.startSend(j)
 	}
 }
 
@@ -231,6 +236,7 @@ func (g *group) handleStop(work *work) {
 	g.inbox.mu.Unlock()
 	g.stopErr.Store(&cause)
 	g.applyQueue.close(why)
+	g.queryQueue.close(why)
 	g.snapshotQueue.close(why)
 	g.s.groups.running.Add(-1)
 	close(g.stopped)

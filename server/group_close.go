@@ -129,7 +129,7 @@ func (s *Server) awaitJobs(ctx context.Context, g *group) error {
 			return err
 		}
 	}
-	for g.applyQueue.isRunning() || g.snapshotQueue.isRunning() || g.savesPending.Load() > 0 {
+	for g.applyQueue.isRunning() || g.queryQueue.isRunning() || g.snapshotQueue.isRunning() || g.sendJobs.Load() > 0 || g.savesPending.Load() > 0 {
 		timer, stop := s.clock.NewTimer(jobPollInterval)
 		select {
 		case <-timer:

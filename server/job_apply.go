@@ -86,6 +86,9 @@ func (e *execution) reportProgress(now time.Duration) {
 // dispatchCommitted passes committed entries and their waiters to the apply queue, as far as the queue's limit allows.
 func (e *execution) dispatchCommitted() {
 	r := e.r
+	if r.incoming.keepsOldState() && len(e.jobs) == 0 {
+		r.reads.dispatch()
+	}
 	if !r.hasState() || r.replacement.call != nil {
 		return
 	}

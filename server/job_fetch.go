@@ -4,11 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"syscall"
 	"time"
 
 	"github.com/oarlock/oarlock/internal/panics"
+	"github.com/oarlock/oarlock/internal/statestream"
 	"github.com/oarlock/oarlock/internal/system/errno"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
@@ -24,6 +26,7 @@ type fetchJob struct {
 	jobResult
 	transport transport.Transport
 	snapshots persistentlog.Snapshots
+	stream    *statestream.Receiver // takes the place of snapshots if the leader has offered a stream
 	install   raft.Install
 	space     *diskSpace // tracks free disk space; nil if the log does not report it
 	ctx       context.Context
@@ -37,6 +40,7 @@ type fetchJob struct {
 	missing      []chunkRange // the ranges that remain to be requested, in order
 	outOfOrder   map[int64]transport.Chunk
 	offset       int64      // the number of bytes written to the file
+	size         int64      // the snapshot's size; for a stream, an upper limit until its last chunk has arrived
 	writing      bool       // one goroutine is writing without mu, while the others keep fetching
 	changed      *sync.Cond // signalled when a write, a request or the job ends
 	failures     int        // the number of consecutive failed requests
@@ -47,18 +51,18 @@ type fetchJob struct {
 type chunkRange struct{ from, to int64 }
 
 // fetchFailuresMax is the number of consecutive failed requests after which a fetch is abandoned and the leader is
-// notified. The downloaded data is kept for the next attempt.
+// notified. The downloaded data is kept for the next attempt. A stream has no next attempt, so only a timeout ends it.
 const fetchFailuresMax = 8
 
 // fetchAheadBytesMax limits how far requests run ahead of the file, because the chunks in between are held in memory.
 // The file falls behind while the disk is busy or one chunk is delayed.
-const fetchAheadBytesMax = 8 << 20
+const fetchAheadBytesMax = statestream.WindowBytes
 
 // fetchOutstandingMax is the number of chunk requests that a Server keeps in flight for one fetch.
 const fetchOutstandingMax = 4
 
 func newFetchJob(t transport.Transport, s persistentlog.Snapshots, install raft.Install) *fetchJob {
-	j := &fetchJob{transport: t, snapshots: s, install: install, outOfOrder: make(map[int64]transport.Chunk)}
+	j := &fetchJob{transport: t, snapshots: s, install: install, size: install.Snapshot.Size, outOfOrder: make(map[int64]transport.Chunk)}
 	j.ctx, j.cancel = context.WithCancel(context.Background())
 	j.changed = sync.NewCond(&j.mu)
 	return j
@@ -130,6 +134,10 @@ func (j *fetchJob) wantUpTo(bytesMax int64) (request transport.ChunkRequest, ok 
 }
 
 func (j *fetchJob) openFile(meta raft.SnapshotMeta) error {
+	if j.stream != nil {
+		j.writer, j.missing = streamWriter{j.stream}, []chunkRange{{0, j.size}}
+		return nil
+	}
 	if j.afterNoSpace && j.space.cannotHold(meta.Size) {
 		return persistentlog.ErrNoSpace
 	}
@@ -159,28 +167,40 @@ func (j *fetchJob) Take(request transport.ChunkRequest, chunk transport.Chunk, e
 		return
 	}
 	n, end := int64(len(chunk.Bytes)), request.Offset+int64(request.BytesMax)
+	endsStream := j.stream != nil && chunk.Last
 	switch {
 	case j.ctx.Err() != nil:
 		j.end(j.ctx.Err())
 		return
-	case err == nil && (chunk.Offset != request.Offset || n == 0 || n > int64(request.BytesMax)):
+	case err == nil && (chunk.Offset != request.Offset || n == 0 && !endsStream || n > int64(request.BytesMax)):
 		err = fmt.Errorf("%w: received %d bytes at offset %d, but requested %d at offset %d", transport.ErrChunkRefused, n, chunk.Offset, request.BytesMax, request.Offset)
 	}
 	if err != nil {
-		j.missing = append([]chunkRange{{request.Offset, end}}, j.missing...)
+		j.requestAgain(request.Offset, end)
 		j.failures++
-		if j.failures >= fetchFailuresMax || errors.Is(err, transport.ErrChunkRefused) {
+		if j.failures >= fetchFailuresMax && j.stream == nil || errors.Is(err, transport.ErrChunkRefused) {
 			j.end(err)
 		}
 		return
 	}
 	j.failures = 0
-	if at := request.Offset + n; at < end {
-		j.missing = append([]chunkRange{{at, end}}, j.missing...)
+	if endsStream {
+		j.size = min(j.size, chunk.Offset+n)
+		j.missing = slices.DeleteFunc(j.missing, func(r chunkRange) bool { return r.from >= j.size })
 	}
-	j.outOfOrder[chunk.Offset] = chunk
+	j.requestAgain(request.Offset+n, end)
+	if n > 0 {
+		j.outOfOrder[chunk.Offset] = chunk
+	}
 	j.writeReceived()
 	return
+}
+
+// requestAgain makes a range the next one to be requested, unless it is empty or beyond the end.
+func (j *fetchJob) requestAgain(from, to int64) {
+	if from < min(to, j.size) {
+		j.missing = append([]chunkRange{{from, to}}, j.missing...)
+	}
 }
 
 // writeReceived writes the chunks that continue the file. If another goroutine is already writing, that goroutine also
@@ -205,7 +225,7 @@ func (j *fetchJob) writeReceived() {
 		}
 		j.offset += int64(len(chunk.Bytes))
 	}
-	if j.offset >= j.install.Snapshot.Size {
+	if j.offset >= j.size {
 		j.commitFile()
 	}
 }
@@ -283,8 +303,16 @@ func (f *snapshotFetcher) startJob(install raft.Install) {
 	if f.job != nil {
 		f.job.Cancel()
 	}
-	f.job = newFetchJob(r.shared.options.Transport, r.shared.options.Snapshots, install)
-	f.job.space, f.job.afterNoSpace = r.shared.space, f.lackedSpace
+	r.incoming.cancel(errStreamObsolete)
+	if install.Snapshot.IsStream() {
+		f.job = r.incoming.start(install)
+	} else {
+		f.job = newFetchJob(r.shared.options.Transport, r.shared.options.Snapshots, install)
+		f.job.space, f.job.afterNoSpace = r.shared.space, f.lackedSpace
+	}
+	if f.job == nil {
+		return
+	}
 	r.addJob(f.job)
 	if !f.lackedSpace { // The leader repeats its offer with every heartbeat.
 		r.emitEvent(Event{Kind: EventSnapshotFetch, Server: install.From, Index: install.Snapshot.Index})
@@ -300,6 +328,14 @@ func (f *snapshotFetcher) finishJob(now time.Duration, j *fetchJob) {
 	}
 	if j != f.job {
 		return // a newer fetch has replaced this one
+	}
+	if j.stream != nil {
+		r.incoming.finishFetch(j)
+		return
+	}
+	if r.incoming.job != nil { // Whether a state must be kept is unknown until the cancelled stream has ended.
+		f.postpone(j)
+		return
 	}
 	f.job, f.lackedSpace = nil, errors.Is(j.retryableErr, persistentlog.ErrNoSpace)
 	if j.retryableErr != nil {
@@ -318,19 +354,31 @@ func (f *snapshotFetcher) finishJob(now time.Duration, j *fetchJob) {
 	}
 }
 
-// reportFailure logs a failed fetch. A lack of space is also listed as a problem, because the disk no longer looks full
-// once the partial file is deleted.
+// reportFailure logs the failed fetch of a file.
 func (f *snapshotFetcher) reportFailure(j *fetchJob) {
 	r, why := f.r, j.retryableErr
 	if errors.Is(why, persistentlog.ErrNoSpace) || errno.Is(why, syscall.ENOSPC) {
-		why = fmt.Errorf("group %d needs %s of free disk space for a snapshot, and as much again for a state on disk: %w",
-			r.group.ID, formatMiB(j.install.Snapshot.Size), why)
-		f.unfit = j.install.Snapshot.Index
-		if !r.setProblem(f.problemName(), why) {
-			return
-		}
+		f.reportUnfit(j.install, fmt.Errorf("group %d needs %s of free disk space for a snapshot, and as much again for a state on disk: %w",
+			r.group.ID, formatMiB(j.install.Snapshot.Size), why))
+		return
 	}
 	r.emitEvent(Event{Kind: EventProblem, Server: j.install.From, Err: why})
+}
+
+// reportUnfit lists a lack of space as a problem, because the disk no longer looks full once the partial data is deleted.
+func (f *snapshotFetcher) reportUnfit(install raft.Install, why error) {
+	f.unfit = install.Snapshot.Index
+	if f.r.setProblem(f.problemName(), why) {
+		f.r.emitEvent(Event{Kind: EventProblem, Server: install.From, Err: why})
+	}
+}
+
+// forget cancels a stream's fetch, and ignores its result.
+func (f *snapshotFetcher) forget(j *fetchJob) {
+	j.Cancel()
+	if f.job == j {
+		f.job = nil
+	}
 }
 
 func (f *snapshotFetcher) problemName() string { return fmt.Sprintf("fetch %d", f.r.group.ID) }

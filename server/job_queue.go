@@ -24,6 +24,7 @@ type jobQueue struct {
 	running bool
 	closed  error
 	runFunc func()
+	bypass  bool // a streamRestoreJob holds the queue, and the state machine can answer queries meanwhile
 
 	wait *slotWait // the first job's pending request for a slot, or nil; no goroutine runs meanwhile
 
@@ -48,6 +49,14 @@ func (l *jobQueue) push(j job) {
 		j.Drop(why)
 		l.g.returnJob(j)
 		return
+	}
+	if l.bypass && canPassRestore(j) {
+		l.mu.Unlock()
+		l.g.queryQueue.push(j)
+		return
+	}
+	if restore, ok := j.(*streamRestoreJob); ok {
+		l.bypass = restore.applier.ConcurrentQueries()
 	}
 	l.jobs = append(l.jobs, j)
 	start := !l.running
@@ -141,10 +150,29 @@ func isQuery(j job) bool {
 	return ok
 }
 
-// postponeQueries puts unfinished jobs back, and moves all queries to the end of the queue.
+// canPassRestore reports whether a job only runs queries, none of which waits for a change of the state.
+func canPassRestore(j job) bool {
+	q, ok := j.(*queryJob)
+	if !ok || q.wakes > 0 {
+		return false
+	}
+	for i := range q.queries {
+		if _, waits := q.queries[i].done.(*apply.WaitingQuery); waits {
+			return false
+		}
+	}
+	return true
+}
+
+// postponeQueries puts unfinished jobs back, and moves all queries to the end of the queue, but never behind a stream.
 func (l *jobQueue) postponeQueries(unfinished []job) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	if l.bypass {
+		l.jobs = slices.Concat(unfinished, l.jobs)
+		clear(unfinished)
+		return
+	}
 	all := append(unfinished, l.jobs...)
 	l.jobs = l.jobs[:0]
 	for _, queries := range [...]bool{false, true} {
@@ -224,6 +252,11 @@ func (l *jobQueue) runJob(j job) bool {
 			if !errors.Is(j.err, apply.ErrSnapshotUnusable) {
 				l.closeOnError(j.err)
 			}
+		case *streamRestoreJob:
+			l.closeOnError(j.err)
+			l.mu.Lock()
+			l.bypass = false
+			l.mu.Unlock()
 		case *rollbackJob:
 			l.closeOnError(j.err)
 		case *queryJob:

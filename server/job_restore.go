@@ -71,6 +71,8 @@ func (j *restoreJob) finish(r *replica, now time.Duration) {
 	case j.err != nil:
 		r.fail(j.err)
 		return
+	case j.atStartup && r.incoming.finishStart(now, &j.recovery):
+		return
 	case errors.Is(j.recovery.Lost, apply.ErrErased):
 		r.restoreErr = j.recovery.Lost
 		r.node.NeedSnapshot(now, true)

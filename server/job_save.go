@@ -104,6 +104,14 @@ type pendingSave struct {
 	restore  bool
 }
 
+// lastIssued returns the number of the latest save, whether or not it is done.
+func (q *saveQueue) lastIssued() raft.SaveSeq {
+	if len(q.pending) == 0 {
+		return q.done
+	}
+	return q.pending[len(q.pending)-1].seq
+}
+
 func (q *saveQueue) truncateFrom(from raft.Index) {
 	for k := range q.pending {
 		q.pending[k].next = min(q.pending[k].next, from)

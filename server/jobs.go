@@ -42,7 +42,7 @@ func (r *replica) finishJobs(now time.Duration, finished []job) {
 }
 
 // laneID identifies one of a replica's job queues. Jobs in the same queue must run one at a time and in order, except
-// that jobs in queueFill may run concurrently and in any order. The queues are independent of each other.
+// that jobs in queueFill and queueStream may run concurrently and in any order. The queues are independent of each other.
 type laneID uint8
 
 // The job queues of a replica.
@@ -57,6 +57,8 @@ const (
 	queueSnapshot laneID = 3
 	// queueFetch is for fetchJob. A new fetchJob cancels the running job and starts once that job has stopped.
 	queueFetch laneID = 4
+	// queueStream is for sendJob. Its jobs run concurrently, because each waits for a member. See shared.UseStreams.
+	queueStream laneID = 5
 )
 
 // jobResult is embedded in every job, and holds the job's error.

@@ -118,7 +118,7 @@ func (l *lagWatch) behindAt() time.Duration {
 // A running query is allowed to finish, because that query may itself be the cause of the lag.
 func (l *lagWatch) turn(now time.Duration) {
 	r := l.r
-	if restoring := !r.restoring.IsZero(); restoring != l.restoring {
+	if restoring := !r.restoring.IsZero() || r.incoming.blocksQueries(); restoring != l.restoring {
 		l.restoring, l.restoringSince = restoring, now
 	}
 	if r.role == raft.RoleLeader {

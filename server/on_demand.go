@@ -19,10 +19,11 @@ import (
 
 // onDemandState holds the snapshotter's fields for a state machine that is a statemachine.DurableSyncer.
 type onDemandState struct {
-	syncs   bool // the state machine has opted in to snapshots on demand
-	running bool // the running sync or snapshot was started by startOnDemand
-	syncDue bool // a sync point is needed, so that obsolete snapshot files can be removed
-	stale   bool // a member cannot use the newest snapshot file, and needs a new one
+	syncs     bool // the state machine has opted in to snapshots on demand
+	running   bool // the running sync or snapshot was started by startOnDemand
+	syncDue   bool // a sync point is needed, so that obsolete snapshot files can be removed
+	forMember bool // the running job writes a file for a member
+	stale     bool // a member cannot use the newest snapshot file, and needs a new one
 
 	writtenAt time.Duration // when the pointer to the newest file became durable
 	keepUntil time.Duration // until when to keep a snapshot requested by an operator or for a rollback
@@ -53,6 +54,11 @@ func (s *snapshotter) schedulesOnDemand() bool {
 // hasFile reports whether the log points to a snapshot file, and not to a sync point.
 func (s *snapshotter) hasFile() bool { return !s.pointer.IsZero() && !s.pointer.IsSyncPoint() }
 
+// isWritingForMember reports whether a file is being written for a member, and the previous attempt has not failed.
+func (s *snapshotter) isWritingForMember() bool {
+	return s.running && s.demand.forMember && s.failures == 0
+}
+
 // startOnDemand starts a snapshot or a sync if one is due. Call it only while neither is running.
 func (s *snapshotter) startOnDemand(now time.Duration) {
 	r, d := s.r, &s.demand
@@ -73,10 +79,12 @@ func (s *snapshotter) startOnDemand(now time.Duration) {
 		s.currentCalls, s.nextCalls = s.nextCalls, nil
 		s.running, s.startedAt, d.running = true, now, d.syncs
 		d.stale, d.syncDue, d.retryAt = false, true, now+followerSnapshotInterval
+		d.forMember = forMember
 		r.retention.measureLog()
 		r.addJob(&captureJob{applier: r.applier, syncFirst: d.syncs})
 	case now >= s.nextSyncTime(now):
 		s.running, s.wanted, d.running = true, false, true
+		d.forMember = false
 		r.retention.measureLog()
 		r.addJob(&syncJob{applier: r.applier})
 	}
@@ -159,7 +167,7 @@ func (s *snapshotter) trackDemand(now time.Duration) {
 // returns false for a regular snapshot, for which the caller must call finishSnapshot.
 func (s *snapshotter) finishOnDemand(now time.Duration, meta raft.SnapshotMeta, fetched bool) bool {
 	d := &s.demand
-	s.pointer, d.syncDue = meta, d.syncs && !meta.IsSyncPoint()
+	s.pointer, d.syncDue = meta, d.syncs && (fetched || !meta.IsSyncPoint())
 	if fetched && !s.onDemand() || !fetched && !d.running {
 		return false
 	}

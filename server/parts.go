@@ -59,6 +59,7 @@ func (r *replica) listParts() []part {
 		&r.replay,        // compares replayed entries with the checks of earlier process runs
 		&r.wayBack,       // keeps the data that the previous program needs; follows the two parts that it reads
 		&r.snapshots,     // follows execution, so that a snapshot includes this turn's entries
+		&r.outgoing,      // streams the state to members
 		&r.closing,       // follows snapshots, to see whether the snapshot for Close has started
 		&r.retention,     // compacts the log
 		&r.identity,      // refuses peers with a different history or application
@@ -68,6 +69,7 @@ func (r *replica) listParts() []part {
 		&r.admission,     // lets the state machine check commands
 		&r.saves,         // writes to the log, and the messages that wait for them
 		&r.fetcher,       // downloads a snapshot
+		&r.incoming,      // restores the leader's stream
 		&r.rollbacks,     // steps of a rollback to a backup
 		&r.slowness,      // reports a slow network
 		&r.witnessRules,  // what a group with a witness must not have
@@ -100,6 +102,7 @@ type namedParts struct {
 	replay        replayChecks
 	wayBack       wayBack
 	snapshots     snapshotter
+	outgoing      outgoingStreams
 	closing       closeSnapshot
 	retention     logRetention
 	identity      identityCheck
@@ -109,6 +112,7 @@ type namedParts struct {
 	admission     admission
 	saves         saveQueue
 	fetcher       snapshotFetcher
+	incoming      incomingStream
 	rollbacks     rollbacks
 	slowness      slowness
 	witnessRules  witnessRules

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/appname"
 	"github.com/oarlock/oarlock/internal/panics"
 	"github.com/oarlock/oarlock/internal/restore"
@@ -220,7 +221,7 @@ func (s *shared) DestroyStored(id raft.GroupID) (err error) {
 	if err := s.options.Log.Destroy(id); err != nil {
 		return &logFailure{fmt.Errorf("destroy: %w", err)}
 	}
-	return s.removeGroupFiles(id, appname.RecordName, restore.RecordName, placementRecord)
+	return s.removeGroupFiles(id, appname.RecordName, restore.RecordName, placementRecord, apply.InstallRecord)
 }
 
 // Activate records mark, which identifies the cluster's catalog, in the default group. It must be called on that group's leader.

@@ -44,6 +44,7 @@ type shared struct {
 	// prepareReplay is passed on as apply.Stored.PrepareReplay. Only Open sets it, so that state machines in simulators get
 	// no unexpected Snapshot call.
 	prepareReplay bool
+	streams       bool // see UseStreams
 }
 
 // newShared creates the state shared by all replicas of one server. Open does this automatically, so only programs that
@@ -112,7 +113,7 @@ type replica struct {
 	anchors   anchorState
 
 	parts     []part   // see listParts
-	partSpace [37]part // the backing array of parts; inline for cache locality
+	partSpace [39]part // the backing array of parts; inline for cache locality
 	namedParts
 
 	redirects        int                            // the number of calls to nextRedirectTarget
@@ -222,6 +223,7 @@ func (r *replica) startInitialRestore(state raft.State) {
 		applier: r.applier, atStartup: true, jump: r.newJumpWork(state),
 		stored: apply.Stored{
 			Bootstrap: r.bootstrap, Snapshot: state.Snapshot, First: state.First, Next: state.Next, PrepareReplay: r.shared.prepareReplay,
+			Installing: r.incoming.interrupted,
 		},
 	})
 }
@@ -273,7 +275,7 @@ func (r *replica) peerAddresses() []raft.Member {
 func (r *replica) Group() raft.GroupID { return r.group.ID }
 
 // hasState reports whether the state machine is restored, and no snapshot is about to replace its state.
-func (r *replica) hasState() bool { return r.restored && r.restoring.IsZero() }
+func (r *replica) hasState() bool { return r.restored && r.restoring.IsZero() && r.incoming.job == nil }
 
 func (r *replica) isSelf(m raft.Member) bool {
 	return m.ID == r.shared.identity.Server && m.Store == r.shared.identity.Store

@@ -46,7 +46,7 @@ func (f *feedReaders) refusal() error {
 		return apply.StoppedError(r.stopErr)
 	case r.witness.on:
 		return errWitnessSnapshot
-	case !r.hasState():
+	case !r.hasState() && !r.incoming.keepsOldState():
 		return fmt.Errorf("%w: this server is restoring the state of group %d", ErrNotReady, r.group.ID)
 	}
 	return r.applier.Refusal()

@@ -118,6 +118,7 @@ func (r *replica) stepMessage(now time.Duration, m *raft.Message) {
 	if !r.witness.admitMessage(now, m) || !r.upgrades.exchangeReports(now, m) {
 		return
 	}
+	r.outgoing.noteMessage(now, m)
 	r.quarantine.noteMessage(now, m)
 	r.inspection.noteMessage(m)
 	r.snapshots.noteMessage(m)

@@ -9,6 +9,7 @@ import (
 	"github.com/oarlock/oarlock/internal/system/prefetch"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/transport"
 )
 
 // replicaView is the only way for a Server's goroutines to access a replica. Only this file uses the field core, which a
@@ -197,6 +198,10 @@ func (v *replicaView) snapshotsOnDemand() bool { return v.core.snapshots.onDeman
 func (v *replicaView) replayFrom() raft.Index { return raft.Index(v.core.quarantine.replayFrom.Load()) }
 
 func (v *replicaView) checkServable(index raft.Index) error { return v.core.CheckServable(index) }
+
+func (v *replicaView) readStream(from raft.Member, request transport.ChunkRequest) (transport.Chunk, int64, error) {
+	return v.core.ReadStream(from, request)
+}
 
 func (v *replicaView) committedMembers() []raft.Member {
 	return v.core.CommittedMembership().Membership.Members()

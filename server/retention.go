@@ -154,7 +154,10 @@ func catchUpBytesMax(snapshotBytes int64) int64 { return max(4*snapshotBytes, 64
 
 // trackDownloads makes compaction keep all entries after a snapshot whose download is making progress.
 func (l *logRetention) trackDownloads(now time.Duration) {
-	if index := l.r.node.SnapshotDemand(now, l.r.memberTimeout()).Downloading; index != 0 {
+	for _, index := range [...]raft.Index{l.r.node.SnapshotDemand(now, l.r.memberTimeout()).Downloading, l.r.outgoing.oldestRead()} {
+		if index == 0 {
+			continue
+		}
 		l.catchUpBytes = max(l.catchUpBytes, l.sizes.totalBytes-l.sizes.bytesBefore(index+1))
 		if l.r.shared.space == nil && !l.r.snapshots.schedulesOnDemand() {
 			l.catchUpBytes = min(l.catchUpBytes, catchUpBytesMax(l.r.snapshots.bytes))

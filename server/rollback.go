@@ -102,7 +102,7 @@ func (b *rollbacks) checkStep(s wire.Rollback, state wire.RollbackState) error {
 		return fmt.Errorf("%w: %w", ErrRollback, wire.ErrWitness)
 	case borrowsMachine(s.Op):
 		// After a trial restore, the current state is rebuilt from the newest snapshot and the saved log, so both must be ready.
-		if !r.hasState() || r.snapshots.running || r.snapshots.savingState || r.nextToApply > r.tail.SavedEnd {
+		if !r.hasState() || r.snapshots.running || r.snapshots.savingState || r.outgoing.hasOpenWork() || r.nextToApply > r.tail.SavedEnd {
 			return fmt.Errorf("%w: this server is saving or restoring its state", ErrBusy)
 		}
 		return nil

@@ -103,6 +103,7 @@ func Open(o Options) (*Server, error) {
 		return nil, err
 	}
 	shared.prepareReplay = true
+	shared.UseStreams()
 	shared.UseLinks(slotsMax)
 	s := &Server{shared: shared, options: shared.options, clock: o.Clock, done: make(chan struct{}), loggerDone: make(chan struct{}), opening: make(chan struct{}, 1)}
 	s.costHandle = costs.NewHandle(s.countCosts)
@@ -180,6 +181,7 @@ func (s *Server) openGroup(g GroupOptions) error {
 	opened.inbox.now = s.clock.Now
 	opened.applyQueue.init(opened)
 	opened.snapshotQueue.init(opened)
+	opened.queryQueue.init(opened)
 	opened.applyQueue.watchdog = newWatchdog(&opened.applyQueue)
 	if err := s.registerGroup(opened); err != nil {
 		opened.replica.discard()

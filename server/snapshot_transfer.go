@@ -134,6 +134,25 @@ func (s *Server) cancelIfNoChunkArrives(ctx context.Context, cancel context.Canc
 	context.AfterFunc(ctx, func() { timer.Stop() })
 }
 
+// startSend runs a sendJob. It takes no slot: a chunk request waits for it, and delays the requests for other groups.
+func (g *group) startSend(j job) {
+	g.sendJobs.Add(1)
+	g.s.pool.run(func() {
+		j.Step()
+		g.returnJob(j)
+		g.sendJobs.Add(-1)
+	})
+}
+
+// serveStream answers a chunk request for a stream.
+func (g *group) serveStream(peer raft.Member, request transport.ChunkRequest) (transport.Chunk, error) {
+	chunk, offset, err := g.replica.readStream(peer, request)
+	if err == nil {
+		g.inbox.addFetchProgress(fetched{By: peer, Snapshot: request.Snapshot, Offset: offset})
+	}
+	return chunk, err
+}
+
 // chunkReaders keeps open the snapshots that peers are fetching, each at the offset of the peer's next request. A
 // transfer therefore reads the file only once, and continues even if compaction removes the file.
 type chunkReaders struct {
@@ -226,6 +245,9 @@ func (s *Server) ServeChunk(from raft.Member, request transport.ChunkRequest) (c
 		return chunk, err
 	}
 	key := chunkReaderKey{peer: raft.Member{ID: from.ID, Store: from.Store}, group: meta.Group, index: meta.Index}
+	if meta.IsStream() {
+		return g.serveStream(key.peer, request)
+	}
 	o, err := s.chunks.acquire(key, request)
 	if err != nil {
 		return chunk, err

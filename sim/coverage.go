@@ -129,6 +129,8 @@ const (
 	sawReplay
 	sawSyncPoint
 	sawStateMissing
+	sawStream
+	sawStreamResumed
 	sawQuiet
 	sawWaiter
 	sawWaiterAnswered
@@ -216,6 +218,8 @@ var situationNames = [situationCount]string{
 	sawRivalMessage:      "a message of another history or application arrived",
 	sawSyncPoint:         "a server saved a sync point",
 	sawStateMissing:      "a state machine was behind the sync point of its log",
+	sawStream:            "a state was streamed",
+	sawStreamResumed:     "a start finished the installation of a stream",
 	sawWaiter:            "a server held a waiting query",
 	sawWaiterAnswered:    "a query was answered after it had waited",
 	sawSlowLoad:          "a cluster with slow links or disks ran under load",

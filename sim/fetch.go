@@ -69,6 +69,9 @@ func (r *replica) requestChunk(j *replicacore.FetchJob) {
 			return
 		}
 		answered = true
+		if request.Snapshot.IsStream() && chunk.Last && len(chunk.Bytes) > 0 {
+			r.streamBytes = int(chunk.Offset) + len(chunk.Bytes)
+		}
 		done := j.Take(request, chunk, err)
 		switch {
 		case h.store.lostPower():
@@ -122,46 +125,55 @@ func (w *world) serveChunk(to, peer *host, request transport.ChunkRequest, answe
 		answer(transport.Chunk{}, transport.ErrUnreachable)
 		return
 	}
-	peer.after(peer.diskDelay(randomDuration(w.jobRand, w.plan.StepMax)), func() {
-		chunk, err := peer.readChunk(request)
+	by := raft.Member{ID: to.id, Store: to.identity.Store}
+	serve := func() {
+		chunk, offset, err := peer.readChunk(by, request)
 		if err != nil {
 			err = fmt.Errorf("%w: %w", transport.ErrChunkRefused, err)
 		} else if g := request.Snapshot.Group; g >= 1 && int(g) <= len(peer.replicas) {
 			in := &peer.replicas[g-1].inputs
-			in.Fetched = append(in.Fetched, replicacore.Fetched{
-				By: raft.Member{ID: to.id, Store: to.identity.Store}, Snapshot: request.Snapshot, Offset: chunk.Offset + int64(len(chunk.Bytes)),
-			})
+			in.Fetched = append(in.Fetched, replicacore.Fetched{By: by, Snapshot: request.Snapshot, Offset: offset})
 		}
 		if !w.net.isLost(peer.number, to.number) {
 			answer(chunk, err)
 		}
-	})
+	}
+	peer.after(peer.diskDelay(randomDuration(w.jobRand, w.plan.StepMax)), func() { peer.awaitStream(by, request, serve) })
 }
 
-func (h *host) readChunk(request transport.ChunkRequest) (transport.Chunk, error) {
-	meta := request.Snapshot
+// readChunk returns a chunk, and the offset to report as fetched.
+func (h *host) readChunk(by raft.Member, request transport.ChunkRequest) (chunk transport.Chunk, offset int64, err error) {
+	meta, core := request.Snapshot, h.replicas[request.Snapshot.Group-1].core
 	if request.Offset < 0 || request.Offset >= meta.Size || request.BytesMax <= 0 {
-		return transport.Chunk{}, errors.New("the requested snapshot chunk is out of range")
+		return chunk, 0, errors.New("the requested snapshot chunk is out of range")
 	}
-	if err := h.replicas[meta.Group-1].core.CheckServable(meta.Index); err != nil {
-		return transport.Chunk{}, err
+	if err := core.CheckServable(meta.Index); err != nil {
+		return chunk, 0, err
+	}
+	if meta.IsStream() {
+		request.BytesMax = int(h.chunkSize(request))
+		return core.ReadStream(by, request)
 	}
 	file, err := h.store.files.Open(meta, request.Offset)
 	if err != nil {
-		return transport.Chunk{}, err
+		return chunk, 0, err
 	}
-	most := int64(h.world.plan.chunkBytesMax())
+	bytes := make([]byte, h.chunkSize(request))
+	_, err = io.ReadFull(file, bytes)
+	offset = request.Offset + int64(len(bytes))
+	return transport.Chunk{Offset: request.Offset, Bytes: bytes, Last: offset == meta.Size}, offset, errors.Join(err, file.Close())
+}
+
+// chunkSize chooses how many of the requested bytes a chunk has.
+func (h *host) chunkSize(request transport.ChunkRequest) int64 {
+	size, most := request.Snapshot.Size, int64(h.world.plan.chunkBytesMax())
 	if h.world.userOracle != nil {
-		most = max(most, meta.Size/4) // A user's snapshot can be very large, so limit the number of chunks.
+		most = max(most, size/4) // A user's snapshot can be very large, so limit the number of chunks.
 	}
 	if h.world.load == nil {
 		most = 1 + h.world.netRand.Int64N(most)
 	}
-	size := min(int64(request.BytesMax), most, meta.Size-request.Offset)
-	bytes := make([]byte, size)
-	_, err = io.ReadFull(file, bytes)
-	err = errors.Join(err, file.Close())
-	return transport.Chunk{Offset: request.Offset, Bytes: bytes, Last: request.Offset+size == meta.Size}, err
+	return min(int64(request.BytesMax), most, size-request.Offset)
 }
 
 // endChunkWorker ends one of the transfer's concurrent request loops. The last one ends the transfer.

@@ -248,6 +248,9 @@ func (h *host) openReplicas() error {
 	}
 	h.shared.OnWake(func(group raft.GroupID) { h.replicas[group-1].scheduleTurn() })
 	h.useLinks()
+	if p.streams() {
+		h.shared.UseStreams()
+	}
 	for g := range p.Groups {
 		group := raft.GroupID(g + 1)
 		if err := h.world.oracle.checkStoreAtStart(h, group); err != nil {

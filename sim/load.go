@@ -314,6 +314,9 @@ func (r *replica) recordNeeded(st *replicaState, u *persistentlog.Update) {
 	e := &r.host.economy
 	if u.Installed && !e.awaitsEntries[r.group] {
 		e.neededBytes += int(u.Snapshot.Size)
+		if u.Snapshot.IsSyncPoint() {
+			e.neededBytes += r.streamBytes
+		}
 		e.awaitsEntries[r.group] = true
 	}
 	if len(u.Blocks) > 0 && st.role != raft.RoleLeader {

@@ -52,6 +52,9 @@ func (r *replica) durableMachineFor(store *machineStore) statemachine.StateMachi
 	}
 	mode := w.plan.syncs
 	if r.syncs = mode == syncAlways || mode == syncMostly && chance(w.diskRand, 0.7); r.syncs {
+		if r.host.declaresStreams() {
+			return streamingMachine{syncingMachine{m}}
+		}
 		return syncingMachine{m}
 	}
 	return m

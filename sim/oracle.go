@@ -290,6 +290,7 @@ func (o *groupOracle) checkRequestedSave(r *replica, st *replicaState, u persist
 	}
 	if u.Installed {
 		w.countSituation(sawSnapshotInstalled)
+		r.observeStreamedInstall(u.Snapshot)
 		if !r.host.isAmong(r.seen.membership.Voters) {
 			r.host.installedAsNonVoter = true
 			w.countSituation(sawNewMemberInstalled)

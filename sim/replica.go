@@ -45,6 +45,7 @@ type replica struct {
 	fetches           int                   // number of snapshot transfers started since the last fault
 	snapshotsTaken    int                   // number of snapshots taken since the last fault
 	captured          bool                  // the replica has begun a snapshot since its start
+	streamBytes       int                   // the size of the latest stream that has arrived
 	chunkWorkers      int                   // number of active request loops of the current transfer
 	// nonVoterLeaderSince is the local time since which the replica has led without being a voter, or 0.
 	nonVoterLeaderSince time.Duration
@@ -133,15 +134,13 @@ func (r *replica) setAlarm(deadline time.Duration) {
 }
 
 // startJob adds a job to its queue. Each queue runs one job at a time, except that fill jobs, which read log entries for
-// followers, run concurrently.
+// followers, and the jobs that send streams run concurrently.
 func (r *replica) startJob(j replicacore.Job) {
 	switch lane := j.Lane(); lane {
 	case replicacore.LaneSave: // runTurn has already passed the job to the logWriter.
-	case replicacore.LaneFill:
-		r.host.after(r.stepTime(j), func() { r.runJobStep(j, nil) })
 	case replicacore.LaneFetch:
 		r.startFetch(j.(*replicacore.FetchJob))
-	default:
+	case replicacore.LaneApply, replicacore.LaneSnapshot:
 		if _, ok := j.(*replicacore.RestoreJob); ok {
 			r.pendingRestores++
 		}
@@ -149,6 +148,8 @@ func (r *replica) startJob(j replicacore.Job) {
 		if len(r.jobQueues[lane]) == 1 {
 			r.runJobQueue(lane)
 		}
+	default:
+		r.host.after(r.stepTime(j), func() { r.runJobStep(j, nil) })
 	}
 }
 
@@ -215,6 +216,10 @@ func (h *host) diskDelay(d time.Duration) time.Duration {
 // runJobStep runs one step of a job, and schedules the next step. next is called after the last step.
 func (r *replica) runJobStep(j replicacore.Job, next func()) {
 	h := r.host
+	if r.core.Err() == nil && wouldBlock(j) {
+		h.after(streamPollInterval, func() { r.runJobStep(j, next) })
+		return
+	}
 	if h.countEffect() {
 		return
 	}
@@ -243,6 +248,7 @@ func (r *replica) runJobStep(j replicacore.Job, next func()) {
 		}
 		switch {
 		case !done:
+			r.crashDuringSwitch(j)
 			h.after(d+r.stepTime(j), func() { r.runJobStep(j, next) })
 			return
 		case d > 0:

@@ -14,6 +14,6 @@ type DurableSyncer interface {
 	//
 	// Like the other methods, SyncDurable is never called concurrently with ApplyDurable, so commands wait for it. The
 	// server calls it after about 16 MiB of commands, which keeps each call short. No snapshot is open during the
-	// call. If SyncDurable returns an error, the replica stops and keeps its log.
+	// call, except in a Streamer. If SyncDurable returns an error, the replica stops and keeps its log.
 	SyncDurable(through uint64) error
 }

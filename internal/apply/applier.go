@@ -50,6 +50,7 @@ type Applier struct {
 	membership        raft.MembershipAt
 	executed          raft.Index // the last entry that the machine has executed
 	awaitsRestore     bool       // a snapshot has replaced the entries after index, and Restore has not run yet
+	staleInstall      bool       // an earlier process run has left an InstallRecord
 	upload            uploadState
 	replay            replayFiles
 	emptyStateErr     atomic.Pointer[error] // why this process run could not save the empty state

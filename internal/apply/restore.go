@@ -23,6 +23,8 @@ type Stored struct {
 	First, Next raft.Index        // the range of entries in the log, which excludes Next
 	// PrepareReplay makes Start capture the empty state if needed, and remove the files of an interrupted replay.
 	PrepareReplay bool
+	// Installing is the result of InterruptedInstall, if the caller would install that state.
+	Installing raft.SnapshotMeta
 }
 
 // Recovery reports what Start has found. All errors are nil after a normal start.
@@ -30,6 +32,8 @@ type Recovery struct {
 	Damaged error // why the newest snapshot could not be used
 	Lost    error // why no older state could be used either; only a snapshot from the leader can help
 	Behind  error // set if the machine has lost state that it had reported as durable
+	// Installs is true if the machine has the state of Stored.Installing, which the log must point to next.
+	Installs bool
 	// Empty is a snapshot of the empty state machine. It is set at the first start of a store, even if Start fails. The
 	// caller must call its Store or Close method before taking another snapshot.
 	Empty *EmptyState
@@ -39,7 +43,12 @@ type Recovery struct {
 // has stored, the newest snapshot, an older snapshot, or the empty state. After an error the replica must stop.
 func (a *Applier) Start(stored Stored) (Recovery, error) {
 	s := &startup{a: a, Stored: stored}
-	err := a.replaceState(fmt.Sprintf("restore at %d", stored.Snapshot.Index), s.recoverState)
+	err := a.replaceState(fmt.Sprintf("restore at %d", stored.Snapshot.Index), func() error {
+		if err := s.recoverState(); err != nil {
+			return err
+		}
+		return s.settleInstall()
+	})
 	if !a.feed.marking {
 		a.startFeed(a.index, stored.First, 0)
 	}
@@ -48,7 +57,11 @@ func (a *Applier) Start(stored Stored) (Recovery, error) {
 
 // Restore replaces the state with a snapshot that was fetched from the leader. If the error matches
 // ErrSnapshotUnusable, the state is unchanged. After any other error the replica must stop.
+// If meta is a sync point, RestoreStream has already replaced the state, and only its record is left to delete.
 func (a *Applier) Restore(meta raft.SnapshotMeta) (err error) {
+	if meta.IsSyncPoint() {
+		return a.deleteInstallRecord()
+	}
 	var unusable error
 	a.restartFeed(meta.Index)
 	err = a.replaceState(fmt.Sprintf("restore at %d", meta.Index), func() error {
@@ -175,16 +188,31 @@ func unusableSnapshotError(meta raft.SnapshotMeta, err error) error {
 // restoreStream restores the machine from a snapshot stream.
 func (a *Applier) restoreStream(file io.Reader, meta raft.SnapshotMeta) error {
 	r := bufio.NewReaderSize(cancellableReader{a.ctx, file}, BufferBytes)
-	at, images, err := ReadHeader(r)
+	at, images, err := readHeaderOf(r, meta)
 	if err != nil {
-		return fmt.Errorf("%w: index %d: %w", ErrSnapshotUnusable, meta.Index, err)
-	}
-	if at.Index != uint64(meta.Index) || at.Term != uint64(meta.Term) {
-		return fmt.Errorf("%w: its metadata specifies index %d, term %d, but its first record has index %d, term %d", ErrSnapshotUnusable, meta.Index, meta.Term, at.Index, at.Term)
+		return err
 	}
 	if err := a.restoreMachine(r, at.ActiveRules(), meta.Index, a.durableRecords(at, images)); err != nil {
 		return fmt.Errorf("cannot restore at %d: %w", meta.Index, err)
 	}
+	a.adoptSnapshot(meta, at, images)
+	return nil
+}
+
+// readHeaderOf reads the header of a snapshot stream, and compares it with the metadata.
+func readHeaderOf(r io.Reader, meta raft.SnapshotMeta) (wire.Applied, []SessionImage, error) {
+	at, images, err := ReadHeader(r)
+	if err != nil {
+		return at, nil, fmt.Errorf("%w: index %d: %w", ErrSnapshotUnusable, meta.Index, err)
+	}
+	if at.Index != uint64(meta.Index) || at.Term != uint64(meta.Term) {
+		return at, nil, fmt.Errorf("%w: its metadata specifies index %d, term %d, but its first record has index %d, term %d", ErrSnapshotUnusable, meta.Index, meta.Term, at.Index, at.Term)
+	}
+	return at, images, nil
+}
+
+// adoptSnapshot takes the position, the rules and the sessions of a snapshot that the machine has restored.
+func (a *Applier) adoptSnapshot(meta raft.SnapshotMeta, at wire.Applied, images []SessionImage) {
 	// Drop any record changes that were deferred until the group's first version: the restore has replaced those records.
 	a.recordChanges.records = nil
 	a.setRules(at.ActiveRules())
@@ -195,7 +223,6 @@ func (a *Applier) restoreStream(file io.Reader, meta raft.SnapshotMeta) error {
 	a.index, a.term, a.clusterTime, a.chain = meta.Index, meta.Term, meta.Time, meta.Chain
 	a.membership = raft.MembershipAt{Index: meta.MembershipIndex, Membership: meta.Membership}
 	a.publishApplied()
-	return nil
 }
 
 // storedState is the position and the records that a durable machine has loaded from its own storage.
@@ -225,6 +252,9 @@ func (s *startup) loadMachine() (*storedState, error) {
 		return nil, fmt.Errorf("cannot load the state machine: %w", err)
 	}
 	at, images, err := decodeRecords(records)
+	if err == nil {
+		err = s.resumeInstall(at)
+	}
 	switch end := max(s.Next, s.Snapshot.Index+1); {
 	case err != nil:
 		return nil, fmt.Errorf("cannot load the state machine: %w", err)

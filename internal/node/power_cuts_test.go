@@ -7,6 +7,8 @@ import (
 	"flag"
 	"fmt"
 	"math/rand/v2"
+	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -16,6 +18,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/apply"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/persistentlog/seglog"
 	"github.com/oarlock/oarlock/persistentlog/vfsdir"
@@ -78,15 +82,16 @@ func countNumbers(v *pebblestate.View, _ []byte) ([]byte, error) {
 
 type torturedServer struct {
 	*server.Server
-	files *persistentlog.Files
-	close func() error
+	files    *persistentlog.Files
+	close    func() error
+	wasAhead bool // at the start, the database had a state that the log lacked
 }
 
 func tortureIdentity(id raft.ServerID) persistentlog.Identity {
 	return persistentlog.Identity{Cluster: raft.ClusterID{1}, Server: id, Store: raft.StoreID{byte(id)}}
 }
 
-func openTortured(t *testing.T, fs vfs.FS, net *memnet.Network, id raft.ServerID, run int) *torturedServer {
+func openTortured(t *testing.T, fs vfs.FS, net *memnet.Network, id raft.ServerID, run int, mayLackState bool) *torturedServer {
 	machine, err := pebblestate.Open(fmt.Sprint("state", id), pebblestate.Options{
 		Name: "numbers", Apply: addNumber, Query: countNumbers, FS: fs, CacheBytes: 1 << 20,
 	})
@@ -97,8 +102,9 @@ func openTortured(t *testing.T, fs vfs.FS, net *memnet.Network, id raft.ServerID
 	require.NoError(t, err)
 	files, err := persistentlog.OpenFiles("", persistentlog.FilesOptions{FS: dir, PieceBytes: 4096, SyncBytes: 8192})
 	require.NoError(t, err)
-	if id != 3 { // Another server's snapshot would hide the loss.
-		requireStateAtPointer(t, machine, log, files)
+	isAhead := false
+	if !mayLackState { // Another server's snapshot would hide the loss.
+		isAhead = requireStateAtPointer(t, machine, log, files)
 	}
 	identity := tortureIdentity(id)
 	s, err := server.Open(server.Options{
@@ -110,11 +116,11 @@ func openTortured(t *testing.T, fs vfs.FS, net *memnet.Network, id raft.ServerID
 		},
 	})
 	require.NoError(t, err)
-	return &torturedServer{s, files, func() error { return errors.Join(s.CloseNow(), machine.Close(), files.Close()) }}
+	return &torturedServer{s, files, func() error { return errors.Join(s.CloseNow(), machine.Close(), files.Close()) }, isAhead}
 }
 
 // requireStateAtPointer checks that the database or a snapshot file has the state to which the log points.
-func requireStateAtPointer(t *testing.T, machine statemachine.Durable, log persistentlog.PersistentLog, files *persistentlog.Files) {
+func requireStateAtPointer(t *testing.T, machine statemachine.Durable, log persistentlog.PersistentLog, files *persistentlog.Files) (isAhead bool) {
 	stored, _, err := machine.Load()
 	require.NoError(t, err)
 	loaded, err := log.Load(raft.DefaultGroup)
@@ -124,6 +130,7 @@ func requireStateAtPointer(t *testing.T, machine statemachine.Durable, log persi
 		require.NoError(t, err, "the database is at entry %d, and the log points to entry %d", stored, pointer.Index)
 		require.NoError(t, file.Close())
 	}
+	return stored >= uint64(loaded.Next)
 }
 
 // tortureRun is one process run of a cluster whose servers all lose power at the same moment.
@@ -205,7 +212,7 @@ func (c *tortureRun) runUntilPowerCut(disk *vfs.MemFS, r *rand.Rand, run int) *v
 	}
 	c.servers = nil
 	for id := range raft.ServerID(count) {
-		c.servers = append(c.servers, openTortured(c.t, errorfs.Wrap(disk, power), net, id+1, run))
+		c.servers = append(c.servers, openTortured(c.t, errorfs.Wrap(disk, power), net, id+1, run, id+1 == 3))
 	}
 	var requests sync.WaitGroup
 	defer func() {
@@ -244,6 +251,116 @@ func (c *tortureRun) requireCompactedWithoutFiles() {
 			status, _ := s.GroupStatus(raft.DefaultGroup)
 			if list, err := s.files.List(raft.DefaultGroup); len(list) > 0 || status.First == 1 || err != nil {
 				return errors.Join(err, fmt.Errorf("server %d has %d snapshots and a log from entry %d", status.ID, len(list), status.First))
+			}
+			return nil
+		})
+	}
+}
+
+// switchCut cuts the power of one server at a chosen write, counted from the first one for the record of a stream. All
+// later writes fail.
+type switchCut struct {
+	disk   *vfs.MemFS
+	config vfs.CrashCloneCfg
+
+	mu         sync.Mutex
+	writesLeft int
+	counting   bool
+	isLast     bool // the record was being deleted, so the switch has no later point
+	after      *vfs.MemFS
+}
+
+func (p *switchCut) String() string { return "power cut during a switch" }
+
+func (p *switchCut) MaybeError(op errorfs.Op) error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if op.Kind.ReadOrWrite() != errorfs.OpIsWrite || op.Kind == errorfs.OpFileClose {
+		return nil
+	}
+	isRecord := strings.Contains(op.Path, apply.InstallRecord)
+	p.counting = p.counting || isRecord && op.Kind != errorfs.OpRemove
+	if p.counting && p.after == nil {
+		p.writesLeft--
+		p.isLast = isRecord && op.Kind == errorfs.OpRemove && strings.HasSuffix(op.Path, ".record")
+		if p.writesLeft == 0 || p.isLast {
+			p.after = p.disk.CrashClone(p.config)
+		}
+	}
+	if p.after != nil {
+		return errorfs.ErrInjected
+	}
+	return nil
+}
+
+func (p *switchCut) awaitCut(t *testing.T) {
+	require.Eventually(t, func() bool {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		return p.after != nil
+	}, time.Minute, time.Millisecond)
+}
+
+// Server 3 falls behind, gets a stream, and loses power at each write in turn, from the record to its deletion.
+func TestStreamSurvivesAPowerCutAtEveryWriteOfItsSwitch(t *testing.T) {
+	slowtest.Mark(t)
+	t.Parallel()
+	r, net, c := rand.New(rand.NewPCG(*cutSeed, 141)), memnet.New(*cutSeed), &tortureRun{t: t}
+	var disk *vfs.MemFS
+	for id := raft.ServerID(1); id <= 3; id++ {
+		disk = vfs.NewCrashableMem()
+		require.NoError(t, seglog.Format(fmt.Sprint("log", id), tortureIdentity(id), seglog.Options{FS: disk, SegmentBytes: 64 << 10}))
+		c.servers = append(c.servers, openTortured(t, disk, net, id, 0, false))
+	}
+	defer func() {
+		for _, s := range c.servers {
+			require.NoError(t, s.close())
+		}
+	}()
+	c.write()
+	c.requireAllNumbers()
+	finishedAtStart := 0
+	for round, isLast := 1, false; !isLast; round++ {
+		c.leaveThirdBehind()
+		power := &switchCut{disk: disk, writesLeft: (round + 1) / 2}
+		power.config = vfs.CrashCloneCfg{UnsyncedDataPercent: 100 * (round % 2), RNG: rand.New(rand.NewPCG(r.Uint64(), 0))}
+		cut := openTortured(t, errorfs.Wrap(disk, power), net, 3, 2*round, false)
+		power.awaitCut(t)
+		_ = cut.close() // It reports the power cut.
+		disk, isLast = power.after, power.isLast
+		c.servers = append(c.servers, openTortured(t, disk, net, 3, 2*round+1, false))
+		if c.servers[2].wasAhead {
+			finishedAtStart++
+		}
+		c.write()
+		c.requireAllNumbers()
+	}
+	require.Positive(t, finishedAtStart, "no cut fell between the switch and the pointer")
+}
+
+// leaveThirdBehind stops server 3, and writes until the others have deleted the entries that it needs.
+func (c *tortureRun) leaveThirdBehind() {
+	third := c.servers[2]
+	c.await("a heartbeat response, after which the leader forgets the failed streams", func(context.Context) error {
+		for _, s := range c.servers {
+			status, _ := s.GroupStatus(raft.DefaultGroup)
+			lags := func(p raft.ProgressStatus) bool { return p.Applied < status.Commit }
+			if status.Role == raft.RoleLeader && !slices.ContainsFunc(status.Progress, lags) {
+				return nil
+			}
+		}
+		return errors.New("a member lags")
+	})
+	c.servers = c.servers[:2]
+	require.NoError(c.t, third.close())
+	behind, _ := third.GroupStatus(raft.DefaultGroup)
+	for _, s := range c.servers {
+		c.await("compaction", func(context.Context) error {
+			for range 5 {
+				c.write()
+			}
+			if status, _ := s.GroupStatus(raft.DefaultGroup); status.First <= behind.Next+1 {
+				return fmt.Errorf("server %d still has entry %d", status.ID, behind.Next)
 			}
 			return nil
 		})

@@ -70,6 +70,7 @@ var (
 	_ statemachine.StateMachine      = (*Machine)(nil)
 	_ statemachine.Durable           = (*Machine)(nil)
 	_ statemachine.DurableSyncer     = (*Machine)(nil)
+	_ statemachine.Streamer          = (*Machine)(nil)
 	_ statemachine.Scheduled         = (*Machine)(nil)
 	_ statemachine.ConcurrentQuerier = (*Machine)(nil)
 	_ statemachine.TopicMarker       = (*Machine)(nil)
@@ -326,6 +327,10 @@ func (m *Machine) capture() (*pebble.Snapshot, *View) {
 
 // ConcurrentQuery implements statemachine.ConcurrentQuerier.
 func (m *Machine) ConcurrentQuery() {}
+
+// StreamingMachine implements statemachine.Streamer. A type that embeds Machine needs its own copy of this method, or its
+// members get snapshot files.
+func (m *Machine) StreamingMachine() statemachine.StateMachine { return m }
 
 // AnyThread implements statemachine.ThreadIndependent. Pebble does not bind a batch to a thread.
 func (m *Machine) AnyThread() bool { return true }

@@ -115,6 +115,7 @@ var conditions = map[string]func(shape) bool{
 	"pods":         func(s shape) bool { return s.way == asPod },
 	"replacing":    func(s shape) bool { return s.replaceAfter > 0 },
 	"following":    func(s shape) bool { return s.followVoters && hasShards(s) },
+	"on-disk":      func(s shape) bool { return s.onDisk && s.shortLog },
 	"slow-lookups": func(s shape) bool { return s.lookupTime > time.Second },
 }
 

@@ -37,3 +37,6 @@ func (m *Machine) Application() (name, version string) { return inMemory.Applica
 
 // ResultBytesMax implements statemachine.BoundedResults.
 func (m *Machine) ResultBytesMax() int { return inMemory.ResultBytesMax() }
+
+// StreamingMachine implements statemachine.Streamer.
+func (m *Machine) StreamingMachine() statemachine.StateMachine { return m }
