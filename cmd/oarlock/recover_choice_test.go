@@ -133,7 +133,8 @@ func TestRecoverWarnsOfEveryGroupThatMayLoseWritesWithAnUnreadableDirectory(t *t
 
 	e, _ = c.recoverToNewFile(c.dataDir(1), "--use=1")
 	require.NotContains(t, e.succeeds(t), note)
-	require.Equal(t, compareAdvice+"\n", e.stderr)
+	require.Regexp(t, `^warning: the directories of the servers \[2 3\] are missing.*\n.*\n$`, e.stderr)
+	require.Contains(t, e.stderr, compareAdvice)
 	e, _ = c.recoverToNewFile("--compare", c.dataDir(2), c.dataDir(1))
 	e.fails(t, exitUsage, "is a data directory")
 }
