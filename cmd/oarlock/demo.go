@@ -76,8 +76,8 @@ func newDemoShards(o *demo.Options) *cobra.Command {
 		Short: "Spread 256 shards over servers that join, fail and leave, under load",
 		Long: "Starts three servers, creates a shard set and writes unique keys to it. During the writes, two servers\n" +
 			"join, one is killed and gets a new disk, and one is drained and removed. After each step, the demo checks\n" +
-			"that every server has within 10% of an even share of the replicas and of the leaders. At the end, it reads\n" +
-			"back every key and compares the replicas of every shard.\n\n" +
+			"that every server has within 10% of an even share of the replicas and leaders, or is one leader off.\n" +
+			"At the end, it reads back every key and compares the replicas of every shard.\n\n" +
 			"Exit status 4: a write was lost or executed twice.",
 		Args: exactArgs(),
 	}

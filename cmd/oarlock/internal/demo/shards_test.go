@@ -16,7 +16,9 @@ func TestDemoMeasuresUnevenShares(t *testing.T) {
 	require.Zero(t, replicas+leaders)
 	replicas, leaders = unevenness([]serverShare{{replicas: 90, leaders: 30}, {replicas: 70, leaders: 30}, {replicas: 70, leaders: 30}, {replicas: 70, leaders: 10}}, 100)
 	require.InDelta(t, 0.2, replicas, 1e-9)
-	require.InDelta(t, 0.6, leaders, 1e-9)
+	require.InDelta(t, 0.56, leaders, 1e-9)
+	_, leaders = unevenness([]serverShare{{leaders: 5}, {leaders: 4}, {leaders: 3}}, 12)
+	require.Zero(t, leaders)
 }
 
 func TestDemoOfShardsDetectsAWriteThatWasExecutedTwice(t *testing.T) {

@@ -62,14 +62,16 @@ func (s serverShare) bar(shards int) string {
 }
 
 // unevenness returns the largest deviation of any server from an even share, as a fraction of that share. An even share
-// need not be a whole number, so rounding it up or down counts as no deviation.
+// need not be a whole number, so rounding it up or down counts as no deviation. Neither does one more or fewer leader: a server
+// can pass a shard's leadership only to a member of that shard.
 func unevenness(shares []serverShare, shards int) (replicas, leaders float64) {
-	deviation := func(n, total int) float64 {
+	deviation := func(n, total int, allowed float64) float64 {
 		even := float64(total) / float64(len(shares))
-		return max(0, float64(n)-math.Ceil(even), math.Floor(even)-float64(n)) / even
+		return max(0, float64(n)-math.Ceil(even)-allowed, math.Floor(even)-allowed-float64(n)) / even
 	}
 	for _, s := range shares {
-		replicas, leaders = max(replicas, deviation(s.replicas, demoReplicas*shards)), max(leaders, deviation(s.leaders, shards))
+		replicas = max(replicas, deviation(s.replicas, demoReplicas*shards, 0))
+		leaders = max(leaders, deviation(s.leaders, shards, 1))
 	}
 	return replicas, leaders
 }
