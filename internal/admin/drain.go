@@ -135,6 +135,7 @@ func pendingAfter(pending string, err error) (string, error) {
 
 // successorOf returns the learner that should vote in place of a server, or 0. It prefers a zone with few voters. If
 // shards follow the voters, it prefers the server's own zone, because a vote that changes zones could move every shard.
+// id is 0 if the learner replaces no particular server.
 func successorOf(state *catalog.State, id raft.ServerID) (best raft.ServerID) {
 	voters := make(map[string]int)
 	for _, s := range state.Servers {
@@ -142,8 +143,8 @@ func successorOf(state *catalog.State, id raft.ServerID) (best raft.ServerID) {
 			voters[s.Zone]++
 		}
 	}
-	if state.MainZone() != "" {
-		voters[state.Server(id).Zone] = -1
+	if leaving := state.Server(id); leaving != nil && state.MainZone() != "" {
+		voters[leaving.Zone] = -1
 	}
 	for _, s := range state.Servers {
 		if !s.Voter && s.Registered && !s.Down && !s.Draining && (best == 0 || voters[s.Zone] < voters[state.Server(best).Zone]) {
