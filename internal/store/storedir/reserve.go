@@ -61,7 +61,10 @@ type Reserve struct {
 	fullWrites      atomic.Uint64
 	alarm           chan struct{} // receives a value when a log write hits a full disk
 
+	// growthMu is taken before mu by all but Spend. Look keeps it while it creates a piece without mu.
+	growthMu       sync.Mutex
 	mu             sync.Mutex
+	creating       bool  // a piece is being created; the fields below must not be changed by Spend
 	extraBytes     int64 // the additional space that the latest call to Look asked to reserve
 	loaded         bool
 	targetBytes    int64                // the size that the reserve should have
@@ -115,14 +118,25 @@ func (r *Reserve) IsLow() bool { return r != nil && r.low.Load() }
 // Alarm implements persistentlog.SpaceAlarm.
 func (r *Reserve) Alarm() <-chan struct{} { return r.alarm }
 
+// lock takes mu at a time when no piece is being created.
+func (r *Reserve) lock() {
+	r.growthMu.Lock()
+	r.mu.Lock()
+}
+
+func (r *Reserve) unlock() {
+	r.mu.Unlock()
+	r.growthMu.Unlock()
+}
+
 // recordDiskFull records that a log write hit a full disk, and signals the Alarm channel. It logs one warning, and then
 // no more until the reserve is complete again.
 func (r *Reserve) recordDiskFull(fence *Fence, path string, err error) {
 	r.fullWrites.Add(1)
-	r.mu.Lock()
+	r.lock()
 	first := !r.hitFullDisk
 	r.hitFullDisk = true
-	r.mu.Unlock()
+	r.unlock()
 	if first {
 		fence.logger.Warn(fence.name+": disk full: the log uses its reserve", "path", path, "error", err)
 	}
@@ -135,8 +149,8 @@ func (r *Reserve) recordDiskFull(fence *Fence, path string, err error) {
 
 // releasePiece deletes one piece of the reserve to make space for a log write. It returns false if no piece is left.
 func (r *Reserve) releasePiece() bool {
-	r.mu.Lock()
-	defer r.mu.Unlock()
+	r.lock()
+	defer r.unlock()
 	for k := reservePieces - 1; k >= 0; k-- {
 		there := r.pieceBytes[k] > 0
 		if !r.loaded { // Ask the file system: pieceBytes does not yet include an earlier process's files.
@@ -152,8 +166,8 @@ func (r *Reserve) releasePiece() bool {
 
 // Look implements persistentlog.SpaceManager.
 func (r *Reserve) Look(extraBytes int64) (s persistentlog.SpaceState, err error) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
+	r.lock()
+	defer r.unlock()
 	r.extraBytes = extraBytes
 	// Allow a failed allocation to be retried after the delay.
 	if r.freeAtFailure != 0 && time.Since(r.failedAt) >= allocateRetryDelay {
@@ -166,10 +180,8 @@ func (r *Reserve) Look(extraBytes int64) (s persistentlog.SpaceState, err error)
 // syncs, and a save that waited for them would make a slow disk look hung.
 func (r *Reserve) Spend(bytes int64) error {
 	due := r.spentBytes.Add(bytes) >= r.checkAfterBytes.Load() || time.Now().UnixNano() >= r.nextCheckNanos.Load()
-	if due && r.mu.TryLock() {
-		_, err := r.checkFreeSpace(false)
-		r.mu.Unlock()
-		if err != nil {
+	if due {
+		if err := r.checkBeforeWrite(); err != nil {
 			return err
 		}
 	}
@@ -178,6 +190,31 @@ func (r *Reserve) Spend(bytes int64) error {
 	}
 	return nil
 }
+
+// checkBeforeWrite never skips the check, because a snapshot can fill the disk during one Look.
+func (r *Reserve) checkBeforeWrite() error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if !r.creating {
+		_, err := r.checkFreeSpace(false)
+		return err
+	}
+	free, _, err := r.diskBytes()
+	if err == nil {
+		r.exhausted.Store(free+r.totalBytes() < r.marginBytes())
+	}
+	return err
+}
+
+func (r *Reserve) diskBytes() (free, total int64, err error) {
+	usage, err := r.fs.GetDiskUsage(r.dir)
+	if err != nil {
+		return 0, 0, fmt.Errorf("cannot check the free space in %s: %w", r.dir, err)
+	}
+	return clampToInt64(usage.AvailBytes), clampToInt64(usage.TotalBytes), nil
+}
+
+func (r *Reserve) marginBytes() int64 { return max(r.targetBytes/marginDivisor, marginBytesMin) }
 
 func (r *Reserve) checkFreeSpace(mayGrow bool) (s persistentlog.SpaceState, err error) {
 	began := time.Now()
@@ -189,11 +226,10 @@ func (r *Reserve) checkFreeSpace(mayGrow bool) (s persistentlog.SpaceState, err 
 		}
 		r.nextCheckNanos.Store(time.Now().Add(interval).UnixNano())
 	}()
-	usage, err := r.fs.GetDiskUsage(r.dir)
+	free, total, err := r.diskBytes()
 	if err != nil {
-		return s, fmt.Errorf("cannot check the free space in %s: %w", r.dir, err)
+		return s, err
 	}
-	free, total := clampToInt64(usage.AvailBytes), clampToInt64(usage.TotalBytes)
 	want := min(r.backgroundBytes.Load()+max(r.extraBytes, 0), total/reserveShareDivisor)
 	if !r.loaded {
 		if err := r.loadFromDisk(want, free); err != nil {
@@ -207,15 +243,15 @@ func (r *Reserve) checkFreeSpace(mayGrow bool) (s persistentlog.SpaceState, err 
 	case affordable >= 2*r.targetBytes: // The disk has space to grow the target part of the way.
 		r.targetBytes = affordable
 	}
-	margin := max(r.targetBytes/marginDivisor, marginBytesMin)
+	margin := r.marginBytes()
 	end := r.targetBytes + 2*margin // Once full, the disk counts as full until this much space is available.
 	// Consider hitFullDisk as well as the reported free space, which can mislead: the log may have freed a file since the
 	// failed write, and a disk with an exhausted quota still reports free space although recreating the reserve fails.
 	r.full = available < r.targetBytes+margin || (r.full || r.hitFullDisk) && available < end || r.hitFullDisk && r.freeAtFailure != 0
+	r.checkAfterBytes.Store(margin / 4)
+	r.exhausted.Store(available < margin) // before resize, during which Spend can store a newer value
 	err = r.resize(free, margin, mayGrow)
 	r.hitFullDisk = r.hitFullDisk && r.totalBytes() < r.targetBytes
-	r.checkAfterBytes.Store(margin / 4)
-	r.exhausted.Store(available < margin)
 	s = persistentlog.SpaceState{
 		Path: r.dir, Free: max(0, available-r.totalBytes()), Reserve: r.totalBytes(), ReserveMax: r.targetBytes, Full: r.full, Low: r.full || available < end+r.targetBytes,
 	}
@@ -289,7 +325,7 @@ func (r *Reserve) resize(free, margin int64, mayGrow bool) error {
 		if r.pieceBytes[k] >= each || free < each+2*margin {
 			continue
 		}
-		if err := r.createPiece(k, each); err != nil {
+		if err := r.createPieceUnlocked(k, each); err != nil {
 			r.freeAtFailure, r.failedAt = free, time.Now()
 			return fmt.Errorf("cannot create the reserve %s: %w", r.piecePath(k), err)
 		}
@@ -298,28 +334,44 @@ func (r *Reserve) resize(free, margin int64, mayGrow bool) error {
 	return nil
 }
 
-// createPiece creates piece k of the reserve and makes sure that it occupies size bytes of disk blocks.
-func (r *Reserve) createPiece(k int, size int64) (err error) {
+// createPieceUnlocked releases mu while it creates piece k.
+func (r *Reserve) createPieceUnlocked(k int, size int64) (err error) {
+	var removed bool
+	r.creating = true
+	r.mu.Unlock()
+	defer func() {
+		r.mu.Lock()
+		r.creating = false
+		if removed {
+			r.pieceBytes[k] = 0
+		}
+	}()
+	removed, err = r.createPiece(k, size)
+	return err
+}
+
+// createPiece creates piece k of the reserve and makes sure that it occupies size bytes of disk blocks. removed reports
+// that a failure has also cost the smaller piece that it was to replace.
+func (r *Reserve) createPiece(k int, size int64) (removed bool, err error) {
 	if r.recordedTarget != r.targetBytes {
 		b := binary.BigEndian.AppendUint64([]byte(reserveMagic), uint64(r.targetBytes))
 		if err := WriteFile(r.fs, r.dir, ReserveName, binary.BigEndian.AppendUint32(b, crc32.ChecksumIEEE(b))); err != nil {
-			return err
+			return false, err
 		}
 		r.recordedTarget = r.targetBytes
 	}
 	path := r.piecePath(k)
 	file, err := r.fs.Create(path, vfs.WriteCategoryUnspecified)
 	if err != nil {
-		return err
+		return false, err
 	}
 	if !tryAllocate(file, size) {
 		err = writeRandomBytes(file, size)
 	}
 	if err = errors.Join(err, file.Close()); err != nil {
-		r.pieceBytes[k] = 0
-		err = errors.Join(err, r.fs.Remove(path))
+		return true, errors.Join(err, r.fs.Remove(path))
 	}
-	return err
+	return false, nil
 }
 
 // tryAllocate tries to allocate size bytes of disk blocks for file without writing them. It reports whether the blocks

@@ -155,6 +155,21 @@ func TestWritesDoNotWaitForTheReserveToGrow(t *testing.T) {
 	require.EqualValues(t, 800*kib, mustLook(t, r).Reserve)
 }
 
+// A snapshot is written faster than the reserve grows, and must not fill the disk unnoticed in that time.
+func TestWritesAreCheckedWhileTheReserveGrows(t *testing.T) {
+	d, r := newDiskWithReserve(t, 8000*kib)
+	var spendErr error
+	d.beforeCreate = func() {
+		d.beforeCreate = nil
+		d.usedByOthers = 7900 * kib
+		spendErr = r.Spend(1000 * kib)
+		d.usedByOthers = 0
+	}
+	require.False(t, mustLook(t, r).Full)
+	require.ErrorIs(t, spendErr, persistentlog.ErrNoSpace)
+	require.NoError(t, r.Spend(1000*kib))
+}
+
 // A failed allocation must leave no files behind, and must not be retried until the free space grows.
 func TestFailedReserveAllocationLeavesNoFiles(t *testing.T) {
 	d, r := newDiskWithReserve(t, 8000*kib)
