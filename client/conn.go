@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"runtime"
 	"sync/atomic"
 	"time"
 
@@ -37,6 +38,7 @@ type conn struct {
 
 	receipts     wire.ReceiptPace // used only by the reader
 	owesReceipt  atomic.Bool      // the writer must send a receipt next
+	manyCallers  atomic.Bool      // the latest read had several responses, so several requests are likely to follow
 	writtenBytes int64            // used only by the writer
 }
 
@@ -156,10 +158,11 @@ func (k *conn) deliverResponses(r *wire.ResponseReader) error {
 	}
 	now := k.client.now()
 	k.client.engine.Heard(now, k.id)
-	for {
+	for responses := 0; ; responses++ {
 		response, ok, err := r.Next()
 		k.response = response
 		if !ok {
+			k.manyCallers.Store(responses > 1)
 			k.notePartialResponse(now, r)
 			return err
 		}
@@ -191,6 +194,10 @@ func (k *conn) writeLoop(socket net.Conn) {
 		case <-k.wakeup:
 		case <-k.closing:
 			closing = true
+		}
+		if k.manyCallers.Load() {
+			// Go runs a woken goroutine next, so without a yield each caller's request would get its own write.
+			runtime.Gosched()
 		}
 		out := k.takeOutput(spare)
 		if err := k.send(socket, out); err != nil {
