@@ -51,6 +51,8 @@ type BlockMeta struct {
 type Block struct {
 	meta    BlockMeta
 	encoded []byte // encoded holds the header and the entries. It is nil for a blank.
+	// chainAfter is the result of ChainAfter if digestBlock has provided it, and otherwise 0.
+	chainAfter uint64
 }
 
 // Blank returns a block that has a place in the log, but no bytes yet.
@@ -59,9 +61,10 @@ func Blank(meta BlockMeta) Block { return Block{meta: meta} }
 // NewBlock completes a block in place. buf has BlockHeaderSize free bytes, and then the entries as AppendEntry has
 // written them. NewBlock takes ownership of buf: do not write to it afterwards.
 func NewBlock(meta BlockMeta, buf []byte) Block {
-	b := Block{meta: meta, encoded: buf}
 	putHeader(buf[:BlockHeaderSize], meta, len(buf)-BlockHeaderSize)
-	return b
+	checksum, chainAfter := digestBlock(meta, buf)
+	binary.BigEndian.PutUint32(buf[3:], checksum)
+	return Block{meta: meta, encoded: buf, chainAfter: chainAfter}
 }
 
 // AppendEntry appends the body of one entry to buf, which contains the entries of an unfinished block, and returns the
@@ -92,10 +95,11 @@ func ParseBlock(record []byte) (Block, error) {
 	if len(record) != BlockHeaderSize+size {
 		return Block{}, fmt.Errorf("%w: the block has %d bytes, but its header specifies %d", ErrBadBlock, len(record), BlockHeaderSize+size)
 	}
-	if got, want := crc32.Checksum(record[7:], castagnoli), binary.BigEndian.Uint32(record[3:]); got != want {
+	got, chainAfter := digestBlock(meta, record)
+	if want := binary.BigEndian.Uint32(record[3:]); got != want {
 		return Block{}, fmt.Errorf("%w: group %d index %d: checksum %08x, want %08x", ErrBadBlock, meta.Group, meta.First, got, want)
 	}
-	b := Block{meta: meta, encoded: record}
+	b := Block{meta: meta, encoded: record, chainAfter: chainAfter}
 	rest := record[BlockHeaderSize:]
 	for i := uint32(0); i < meta.Count; i++ {
 		_, next, ok := splitEntry(rest)
@@ -159,6 +163,7 @@ func (m BlockMeta) validate(size int) error {
 	return nil
 }
 
+// putHeader writes all of a header except its checksum.
 func putHeader(h []byte, m BlockMeta, size int) {
 	h[0], h[1] = 0x9b, BlockVersion
 	h[2] = 0xce
@@ -177,9 +182,6 @@ func putHeader(h []byte, m BlockMeta, size int) {
 	put64(58, 0xcf, 0)
 	h[67] = 0xc6
 	binary.BigEndian.PutUint32(h[68:], uint32(size))
-	// The checksum covers the entries too, which follow the header in the same buffer.
-	whole := h[7 : BlockHeaderSize+size : BlockHeaderSize+size]
-	binary.BigEndian.PutUint32(h[3:], crc32.Checksum(whole, castagnoli))
 }
 
 // Meta returns the block's header.
@@ -248,8 +250,11 @@ func (b Block) Clip(from, to Index) Block {
 	return NewBlock(meta, buf)
 }
 
-// ChainAfter returns the chain hash after the block's last entry. It reads every entry.
+// ChainAfter returns the chain hash after the block's last entry. It may read every entry.
 func (b Block) ChainAfter() uint64 {
+	if b.chainAfter != 0 {
+		return b.chainAfter
+	}
 	chain := b.meta.Chain
 	for body := range b.Entries() {
 		chain = ChainNext(chain, b.meta.Term, b.meta.Kind, b.meta.Time, body)
@@ -306,7 +311,12 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 // The hash detects bugs and damage, but not deliberate changes: it contains the CRC32C of each entry, spread by a
 // 64-bit finaliser.
 func ChainNext(chain uint64, term Term, kind Kind, time int64, body []byte) uint64 {
-	x := chain ^ uint64(crc32.Checksum(body, castagnoli)) ^ uint64(len(body))<<32
+	return chainWithChecksum(chain, term, kind, time, crc32.Checksum(body, castagnoli), len(body))
+}
+
+// chainWithChecksum is ChainNext for a body whose checksum is known.
+func chainWithChecksum(chain uint64, term Term, kind Kind, time int64, checksum uint32, size int) uint64 {
+	x := chain ^ uint64(checksum) ^ uint64(size)<<32
 	x = mix64(x + uint64(term)*0x9e3779b97f4a7c15)
 	return mix64(x + uint64(time) + uint64(kind)<<56)
 }

@@ -18,6 +18,7 @@ func FuzzBlock(f *testing.F) {
 	f.Add(whole.Bytes(), uint8(1), uint8(2))
 	f.Add(whole.Bytes()[:40], uint8(0), uint8(0))
 	f.Add(sampleBlock(1, nil).Bytes(), uint8(0), uint8(9))
+	f.Add(sampleBlock(1, nil, make([]byte, 3*largeEntryBytes), []byte("a")).Bytes(), uint8(1), uint8(1))
 	f.Fuzz(func(t *testing.T, record []byte, from, size uint8) {
 		if len(record) >= BlockHeaderSize {
 			// A fuzzer cannot guess checksums, so repair the checksum to reach the checks after it.

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"slices"
 
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
@@ -108,6 +109,12 @@ func padBatch(buf []byte, begin int) []byte {
 // finishBatch fills in the header of a padded batch and returns the batch's checksum. offset is the position in the
 // segment at which the batch will be written.
 func finishBatch(b []byte, salt uint64, offset int64, number uint64, kind batchKind, count int) (sum uint32) {
+	putBatchHeader(b, salt, offset, number, kind, count)
+	return putBatchChecksum(b, nil)
+}
+
+// putBatchHeader fills in all of the header of a padded batch except its checksum.
+func putBatchHeader(b []byte, salt uint64, offset int64, number uint64, kind batchKind, count int) {
 	binary.BigEndian.PutUint32(b[4:], uint32(len(b)))
 	binary.BigEndian.PutUint64(b[8:], salt)
 	binary.BigEndian.PutUint64(b[16:], number)
@@ -115,7 +122,33 @@ func finishBatch(b []byte, salt uint64, offset int64, number uint64, kind batchK
 	binary.BigEndian.PutUint32(b[28:], uint32(offset))
 	binary.BigEndian.PutUint32(b[32:], uint32(count))
 	binary.BigEndian.PutUint32(b[36:], 0)
-	sum = crc32.Checksum(b[4:], castagnoli)
+}
+
+// gap is space in a batch for data that has not been copied there yet.
+type gap struct {
+	offset int
+	data   []byte
+}
+
+// gapPieceBytes is how much of a gap is filled at a time. A piece and its copy fit in a processor's first cache.
+const gapPieceBytes = 12 << 10
+
+// putBatchChecksum fills the gaps of an otherwise complete batch, and then stores and returns its checksum. gaps must be
+// in ascending order. Each piece is checksummed right after it was copied, so a large batch passes through memory once.
+//
+// The blocks' own checksums could replace that work. But a block that has changed in memory would then invalidate its
+// batch, and recovery could mistake an acknowledged save for a torn write.
+func putBatchChecksum(b []byte, gaps []gap) (sum uint32) {
+	summed := 4
+	for _, g := range gaps {
+		end := g.offset
+		for piece := range slices.Chunk(g.data, gapPieceBytes) {
+			end += copy(b[end:], piece)
+			sum = crc32.Update(sum, castagnoli, b[summed:end])
+			summed = end
+		}
+	}
+	sum = crc32.Update(sum, castagnoli, b[summed:])
 	binary.BigEndian.PutUint32(b, sum)
 	return sum
 }

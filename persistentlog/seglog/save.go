@@ -3,6 +3,7 @@ package seglog
 import (
 	"encoding/binary"
 	"fmt"
+	"slices"
 
 	"github.com/oarlock/oarlock/internal/store/storedir"
 	"github.com/oarlock/oarlock/internal/wire"
@@ -21,6 +22,7 @@ type batchBuilder struct {
 	compactions []compaction
 	movedBlocks []movedBlock
 	positions   []blockPos // the positions of the updates' blocks, in order and relative to the start of the batch
+	gaps        []gap      // the large blocks, which commitBatch copies into buf
 }
 
 // compaction is the new first index of a group, as recorded in the batch.
@@ -43,6 +45,7 @@ func (o *batchBuilder) reset(buffer []byte) {
 	}
 	o.buf, o.itemCount = beginBatch(o.buf[:0]), 0
 	o.compactions, o.movedBlocks, o.positions = o.compactions[:0], o.movedBlocks[:0], o.positions[:0]
+	o.gaps = o.gaps[:0]
 }
 
 // addItem appends an item and returns the offset of its data in the batch.
@@ -51,6 +54,19 @@ func (o *batchBuilder) addItem(kind itemKind, group raft.GroupID, data []byte) (
 	o.buf = append(appendItem(o.buf, kind, group), data...)
 	o.finishItem(at)
 	return at + itemHeaderSize
+}
+
+// addBlock is addItem for a block of an update. It leaves a gap for a large block.
+func (o *batchBuilder) addBlock(group raft.GroupID, block []byte) (offset int) {
+	if len(block) < gapPieceBytes {
+		return o.addItem(itemBlock, group, block)
+	}
+	at := len(o.buf)
+	offset = at + itemHeaderSize
+	o.buf = slices.Grow(appendItem(o.buf, itemBlock, group), len(block))[:offset+len(block)]
+	o.finishItem(at)
+	o.gaps = append(o.gaps, gap{offset, block})
+	return offset
 }
 
 // addUint64 appends an item whose data is one integer.
@@ -143,7 +159,7 @@ func (o *batchBuilder) addUpdate(u *persistentlog.Update) {
 	}
 	for i := range u.Blocks {
 		b := &u.Blocks[i]
-		offset := o.addItem(itemBlock, u.Group, b.Bytes())
+		offset := o.addBlock(u.Group, b.Bytes())
 		o.positions = append(o.positions, blockPos{entryCount: uint32(b.Next() - b.First()), offset: uint32(offset), size: uint32(b.Size())})
 	}
 	if u.Commit != 0 {
@@ -168,7 +184,9 @@ func (l *Log) commitBatch() (at int64, err error) {
 		head = l.newestSegment()
 	}
 	number := l.lastSaveNumber.Load() + 1
-	sum := finishBatch(o.buf, head.salt, head.usedBytes, number, batchSave, o.itemCount)
+	putBatchHeader(o.buf, head.salt, head.usedBytes, number, batchSave, o.itemCount)
+	sum := putBatchChecksum(o.buf, o.gaps)
+	clear(o.gaps) // An idle log must not keep the blocks in memory.
 	var written bool
 	err = l.fence.Do("write or sync", head.path, func() (err error) {
 		written, err = l.appendDirect(head, o.buf)
