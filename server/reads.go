@@ -307,6 +307,9 @@ func (p *pendingReads) dispatch() {
 		if r.hang.callsFailed && !p.refuse(&b, r.lag.hangRefusal) {
 			continue
 		}
+		if r.incoming.job != nil && !p.refuse(&b, streamRefusal) {
+			continue
+		}
 		j := &queryJob{
 			ctx: r.ctx, applier: r.applier, answering: r.answering, readIndex: b.index, queries: b.queries, allQueries: b.queries, bytes: b.bytes,
 			limits: [2]*bound{&r.bounds.unapplied, &r.shared.bounds.unapplied},

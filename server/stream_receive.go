@@ -255,6 +255,15 @@ func (s *incomingStream) keepsOldState() bool {
 	return s.job != nil && !s.job.switching && s.r.restored
 }
 
+// streamRefusal returns the error for a waiting query during a stream, and nil for other reads. Such a query cannot pass the
+// restore, so it and the reads of its batch would be held for the whole transfer.
+func streamRefusal(q *query) error {
+	if _, waits := q.done.(*apply.WaitingQuery); waits {
+		return errNotFollowing
+	}
+	return nil
+}
+
 // blocksQueries reports whether queries wait for a stream's restore.
 func (s *incomingStream) blocksQueries() bool {
 	return s.job != nil && (s.job.switching || !s.r.applier.ConcurrentQueries())

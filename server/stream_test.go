@@ -191,6 +191,20 @@ func TestStreamResumesAfterALostConnectionWhileTheOldStateIsRead(t *testing.T) {
 	})
 }
 
+func TestQueryDoesNotWaitBehindAStream(t *testing.T) {
+	inStreamTest(t, func(t *testing.T, c *streamTest) {
+		c.disconnect()
+		c.behind.start()
+		time.Sleep(time.Second)
+		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+		defer cancel()
+		_, err := c.behind.server.Query(ctx, group, []byte("without early"), server.Consistency{Level: server.Stale})
+		require.ErrorIs(t, err, server.ErrBehind, "the caller must be able to wait on another server")
+		c.onChunk.Store(nil)
+		c.requireCaughtUp(1, 0)
+	})
+}
+
 func TestSlowStreamIsNotOvertaken(t *testing.T) {
 	slowtest.Mark(t)
 	inStreamTest(t, func(_ *testing.T, c *streamTest) {
