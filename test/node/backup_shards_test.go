@@ -4,11 +4,13 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -17,11 +19,13 @@ import (
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/node/certs"
 	"github.com/oarlock/oarlock/internal/node/datadir"
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/statemachine/kv"
 	"github.com/oarlock/oarlock/statemachine/kv/diskkv"
 	"github.com/oarlock/oarlock/statemachine/pebblestate"
@@ -91,27 +95,71 @@ func (c *shardCluster) loseAll(name string, tune func(*oarlock.Options)) *shardC
 	})
 }
 
+// largeValueBytes is the size of a value that needs several chunks, and makes a snapshot larger than any other in a test.
+const largeValueBytes = 400 << 10
+
+// streamedStore is a store with a large value. It reports each restore for which its server holds no snapshot file.
+type streamedStore struct {
+	*diskkv.Machine
+	snapshotsDir string
+	onStream     func()
+}
+
+func (s *streamedStore) StreamingMachine() statemachine.StateMachine { return s }
+
+func (s *streamedStore) RestoreDurable(r io.Reader, index uint64, records []statemachine.Record) error {
+	hasFile := false
+	_ = filepath.Walk(s.snapshotsDir, func(_ string, file os.FileInfo, err error) error { // Other groups delete files meanwhile.
+		hasFile = hasFile || err == nil && file.Size() >= largeValueBytes
+		return nil
+	})
+	err := s.Machine.RestoreDurable(r, index, records)
+	if err == nil && !hasFile {
+		s.onStream()
+	}
+	return err
+}
+
+// The restored cluster uses TLS, and its new servers get the shards on disk as streams.
 func TestShardedClusterIsBackedUpLostAndRestoredOnAnotherNumberOfServers(t *testing.T) {
 	slowtest.Mark(t)
 	t.Parallel()
 	c := newShardCluster(t, 3, withStores)
 	counts := make([]int, 12)
 	c.load(c.create("users", 6), counts)()
-	c.putAll(c.createOf("disk", "files", 2), "kept ")
+	large := strings.Repeat("k", largeValueBytes)
+	c.putAll(c.createOf("disk", "files", 2), large)
 	c.create("old", 1)
 	file := filepath.Join(t.TempDir(), "backup")
 	require.Len(t, c.backUpTo(file, oarlock.BackupOptions{}).Shards, 3)
 	require.NoError(t, c.Any().DeleteShards(c.ctx, "old"))
 	require.Len(t, c.backUpTo(file, oarlock.BackupOptions{History: true}).Parts, 2+6+2, "the file is replaced without the deleted set")
 
-	c = c.loseAll("restored", withStores)
-	c.Add(2)(oarlock.Restore(c.options(2), file))
-	c.requireAll("files", "kept ")
+	cluster := raft.ClusterID{7}
+	files := testcluster.NewAuthority(t).Issue("server", certs.ServerURI(cluster))
+	var streams atomic.Int32
+	c = c.loseAll(cluster.String(), func(o *oarlock.Options) {
+		o.TLS, o.ClientAddress = oarlock.TLS(files), freeAddress(t)
+		o.Kinds["disk"] = oarlock.Kind{New: func(g oarlock.GroupInfo) (oarlock.StateMachine, error) {
+			m, err := diskkv.Open(g.Dir, pebblestate.Options{})
+			return &streamedStore{m, datadir.Dir(o.Dir).Path(datadir.SnapshotsName), func() { streams.Add(1) }}, err
+		}}
+	})
+	first := c.options(2)
+	c.Add(2)(oarlock.Restore(first, file))
+	c.requireAll("files", large)
+	for _, group := range c.catalog().Set("files").Groups {
+		testcluster.Wait(t, "the shard is finalized, so that it may stream", func() bool {
+			status, _ := c.Any().Server().GroupStatus(group)
+			return status.Upgrade.Finalized
+		})
+	}
 	stop := c.load(c.existing("users"), counts)
 	for _, id := range []oarlock.ServerID{1, 7, 8} {
-		c.join(id)
+		c.Add(id)(oarlock.Join(c.ctx, c.options(id), first.ClientAddress))
 	}
 	require.Equal(t, map[oarlock.ServerID]int{1: 6, 2: 6, 7: 6, 8: 6}, c.settle())
+	testcluster.Wait(t, "a new server has restored a stream", func() bool { return streams.Load() > 0 })
 	stop()
 	testcluster.Wait(c.t, "the catalog is finalized, although it grew before its first entry", func() bool {
 		status, _ := c.Any().Server().GroupStatus(catalog.Group)
@@ -119,7 +167,7 @@ func TestShardedClusterIsBackedUpLostAndRestoredOnAnotherNumberOfServers(t *test
 	})
 	c.Stop(2)
 	c.load(c.existing("users"), counts)()
-	c.requireAll("files", "kept ")
+	c.requireAll("files", large)
 	c.load(c.create("old", 2), make([]int, 4))()
 }
 
