@@ -240,3 +240,24 @@ func TestLeaderStopsOfferingAnOlderSnapshotThatItCannotDeliver(t *testing.T) {
 	p.h.node.Fetched(p.now, 2, storeOf(2, 1), older, 20)
 	require.EqualValues(t, 4, nextOffer(), "a late chunk does not revive it")
 }
+
+// A witness that restarts during a download asks for a later snapshot, and refuses the earlier one.
+func TestWitnessIsOfferedOnlyASnapshotThatItWants(t *testing.T) {
+	entries := logOf(1, 1, 1, 1)
+	older := SnapshotMeta{Group: DefaultGroup, Index: 2, Term: 1, Chain: entries[1].chain, Size: 100}
+	p := startScripted(t, 3, nil, func(d *disk) {
+		d.hardState, d.commit = HardState{Term: 1}, 4
+		d.log.replaceFrom(1, entries)
+		d.snapshot = SnapshotMeta{Group: DefaultGroup, Index: 4, Term: 1, Chain: entries[3].chain, Membership: d.bootstrap.Membership}
+	})
+	term := p.becomeLeader(2)
+	offerFor := func(wanted Index) Index {
+		p.receive(2, Message{Type: MessageHeartbeatResponse, Term: term, Round: p.h.node.leadership.round, FromWitness: true, HintIndex: wanted})
+		offers := p.takeSentTo(2, MessageSnapshotOffer)
+		require.Len(t, offers, 1)
+		return offers[0].Snapshot.Index
+	}
+	p.h.node.Fetched(p.now, 2, storeOf(2, 1), older, 10)
+	require.EqualValues(t, 2, offerFor(2), "a download continues")
+	require.EqualValues(t, 4, offerFor(3))
+}
