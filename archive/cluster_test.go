@@ -28,6 +28,7 @@ import (
 
 // The other tests use a fake cluster. This one has real servers, and executes what it exports.
 func TestEveryStateOfARealClusterIsRestoredAcrossLeaderChangesAndARollback(t *testing.T) {
+	slowtest.Mark(t)
 	synctest.Test(t, func(t *testing.T) {
 		ctx := t.Context()
 		cluster := servertest.Start(t, servertest.Options{Machine: func(raft.ServerID) statemachine.StateMachine { return kv.New() }})

@@ -10,9 +10,12 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/internal/slowtest"
 )
 
 func TestLaterDamageStopsTheLastGoodBackupUntilAFullBackupHealsIt(t *testing.T) {
+	slowtest.Mark(t)
 	for _, kind := range []string{kindFull, kindLog} {
 		t.Run(kind, func(t *testing.T) {
 			play(t, func(s scene) {

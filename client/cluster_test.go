@@ -328,6 +328,7 @@ func TestStatusAndMembershipCallsWorkAgainstRealServers(t *testing.T) {
 
 // Keep-alives carry an idle session past its expiry. Closing the client closes the session on the servers.
 func TestIdleSessionIsKeptAliveAndClosedAtTheEnd(t *testing.T) {
+	slowtest.Mark(t)
 	withCluster(t, func(t *testing.T, h *testCluster) {
 		c := h.client(client.Options{})
 		_, err := c.Propose(t.Context(), []byte("a"))

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -25,6 +26,7 @@ func heapBytes() int64 {
 }
 
 func TestTenThousandIdleGroupsShareConnectionsAndCostLittle(t *testing.T) {
+	slowtest.Mark(t)
 	withFakeCluster(t, func(t *testing.T, f *fakeCluster) {
 		const groups = 10_000
 		f.leader = "s2"

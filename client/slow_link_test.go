@@ -223,6 +223,7 @@ func TestLogFollowerWaitsForABatchThatKeepsArriving(t *testing.T) {
 }
 
 func TestBackupResumesAfterALossLateInAPart(t *testing.T) {
+	slowtest.Mark(t)
 	l := &slowLink{bytesPerSecond: megabit / 7}
 	withSlowLink(t, l, func(ctx context.Context, t *testing.T) {
 		proposeLarge(ctx, l.cluster, 1<<20)

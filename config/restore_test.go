@@ -15,6 +15,7 @@ import (
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/internal/node/datadir"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine/kv"
@@ -54,6 +55,7 @@ func listFiles(t *testing.T, dir string) (all []string) {
 }
 
 func TestRestoredServerHasTheStateUnderANewIdentity(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	taken, old := makeBackup(t, true)
 	for _, kind := range []string{LogPebble, LogSegments} {

@@ -328,6 +328,7 @@ func TestOldestBackupCoversEveryShardAndSurvivesAMove(t *testing.T) {
 }
 
 func TestPageAccountsForTheWorkAndTheLeaderOfEveryShard(t *testing.T) {
+	slowtest.Mark(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := startShardCluster(t, 4, 1)
 		users := c.create("users", 12)

@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/internal/slowtest"
 )
 
 // startSlow starts three voters with the default timeouts, whose messages and saves take the given times.
@@ -24,6 +26,7 @@ func (c *cluster) awaitLeader(within time.Duration) *host {
 }
 
 func TestSlowGroupElectsKeepsTransfersAndReplacesALeader(t *testing.T) {
+	slowtest.Mark(t)
 	const ms = time.Millisecond
 	for _, slow := range [][2]time.Duration{{2 * ms, 300 * ms}, {700 * ms, ms}, {700 * ms, 500 * ms}, {2 * ms, 1500 * ms}} {
 		t.Run(fmt.Sprint(slow), func(t *testing.T) {

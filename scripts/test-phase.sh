@@ -11,6 +11,10 @@ report=$PWD/build/test/report
 # packages lists all packages but capi, which has no Go tests and which scripts/lib.sh compiles.
 packages() { "$GO" list -f '{{if or .TestGoFiles .XTestGoFiles (not .CgoFiles)}}{{.ImportPath}}{{end}}' ./...; }
 
+# Linking a package's tests takes seconds. So `make test` leaves out the packages that test examples, released programs and
+# the project itself.
+outer='/oarlock/(examples|internal/compat|sim/mutants|test/(edits|names|report|rules|world))(/|$)'
+
 # slow_tests prints "FOLDER TEST" for each test that -short skips or shortens. test/rules checks that it finds them all.
 slow_tests() {
 	files=$("$GO" list -f '{{range .TestGoFiles}}{{$.Dir}}/{{.}}{{"\n"}}{{end}}{{range .XTestGoFiles}}{{$.Dir}}/{{.}}{{"\n"}}{{end}}' ./...) || return 1
@@ -90,13 +94,12 @@ c | python) sh scripts/lib.sh wheel || exit 1 ;;
 slow-c | slow-python | parity | releases) sh scripts/lib.sh || exit 1 ;;
 esac
 
-# shellcheck disable=SC2086
+# shellcheck disable=SC2046,SC2086
 case $phase in
-build) all=$(packages) && GOGC=400 "$GO" list -export $all >/dev/null ;; # It links nothing: the tests link the programs that they run.
+build) all=$(packages) && GOGC=400 "$GO" list -export $(echo "$all" | grep -Ev "$outer") >/dev/null ;; # It links nothing: the tests link the programs that they run.
 library) sh scripts/lib.sh wheel ;;
-packages) all=$(packages) && go_test_short "$(echo "$all" | grep -v '/cmd/oarlock$')" "$@" ;;
+packages) all=$(packages) && go_test_short "$(echo "$all" | grep -Ev "$outer|/cmd/oarlock\$")" "$@" ;;
 command) go_test_short ./cmd/oarlock "$@" ;;
-modules) test_modules "hashicorp internal/compat/aliasdiff" "$@" ;;
 c) sh scripts/c.sh short "$@" ;;
 venv) sh scripts/python.sh venv ;;
 python) sh scripts/python.sh short "$@" ;;
@@ -104,6 +107,8 @@ python) sh scripts/python.sh short "$@" ;;
 whole-library) sh scripts/lib.sh && sh scripts/lib.sh asan ;;
 slow-packages) all=$(slow_tests) && go_test_slow "$(echo "$all" | grep -v '^./cmd/oarlock ')" "$@" ;;
 slow-command) all=$(slow_tests) && go_test_slow "$(echo "$all" | grep '^./cmd/oarlock ')" "$@" ;;
+outer-packages) all=$(packages) && go_test_short "$(echo "$all" | grep -E "$outer")" "$@" ;;
+modules) test_modules "hashicorp internal/compat/aliasdiff" "$@" ;;
 bench) test_modules bench "$@" ;;
 portable) portable "$@" ;;
 race) race "$@" ;;

@@ -19,7 +19,6 @@ short() {
 	run command "the command, with clusters of real processes"
 	run python "Python: the package"
 	run c "C: the functions of the library"
-	run modules "Go: the other modules"
 	await packages "Go: every package (begun after the build)"
 }
 
@@ -28,6 +27,8 @@ slow() {
 	run whole-library "library: archive and address sanitizer"
 	start slow-command
 	run slow-packages "Go: slow tests and longer random runs"
+	run outer-packages "Go: examples, released programs, the project's rules"
+	run modules "Go: the other modules"
 	run bench "Go: the module of the benchmark"
 	run portable "portable: the code for macOS, by a build tag"
 	await slow-command "the command: slow tests (begun earlier)"

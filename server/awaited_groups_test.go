@@ -7,10 +7,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
 )
 
 func TestClientWaitsForAStoredGroupThatRestartedServersHaveYetToOpen(t *testing.T) {
+	slowtest.Mark(t)
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3).start()
 		for _, m := range c.members {

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -133,6 +134,7 @@ func (w *workMeter) backUp(c *cluster, count int, o client.BackupOptions) (worke
 }
 
 func TestBackupsWorkLessThanATenthOfTheTimeOnlyWhileCommandsRun(t *testing.T) {
+	slowtest.Mark(t)
 	for seed := range *backupSeeds {
 		inBubble(t, func(t *testing.T) {
 			random := rand.New(rand.NewPCG(seed, 65))

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
@@ -84,6 +85,7 @@ func (m *member) restore(taken []byte, until raft.Index) error {
 }
 
 func TestBackupOfAnyServerHasEveryAcknowledgedWrite(t *testing.T) {
+	slowtest.Mark(t)
 	forEachMachineKind(t, func(t *testing.T, kind func(*cluster)) {
 		c := newCluster(t, 3, kind).start()
 		for k := range 30 {
@@ -134,6 +136,7 @@ func TestServersCanJoinARestoredCluster(t *testing.T) {
 }
 
 func TestBackupWithHistoryRestoresToAnyEntry(t *testing.T) {
+	slowtest.Mark(t)
 	forEachMachineKind(t, func(t *testing.T, kind func(*cluster)) {
 		old := newCluster(t, 1, kind, withSnapshotLimits(1<<30, 1)).start()
 		old.propose("first")

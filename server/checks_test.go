@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -227,6 +228,7 @@ func TestReleaseLastsAndLetsAVoterFetchTheSnapshot(t *testing.T) {
 }
 
 func TestSlowHashesStayWithinTheirBudget(t *testing.T) {
+	slowtest.Mark(t)
 	inBubble(t, func(t *testing.T) {
 		const hashTime, elapsed = 800 * time.Millisecond, 250 * time.Second // longer than an election timeout
 		c := newCluster(t, 3, func(c *cluster) {

@@ -229,6 +229,7 @@ func TestLowDiskSpaceTriggersASnapshot(t *testing.T) {
 // A disk can become full soon after low space has triggered a snapshot. Only another snapshot allows the entries
 // written in between to be compacted, and nothing else triggers one while commands are refused.
 func TestFullDiskTriggersASnapshotSoonAfterTheLastOne(t *testing.T) {
+	slowtest.Mark(t)
 	for _, size := range []int{1, 3} {
 		inBubble(t, func(t *testing.T) {
 			disks := map[raft.ServerID]*fakeDisk{}

@@ -122,6 +122,7 @@ func TestStalledDownloadDoesNotHoldTheLog(t *testing.T) {
 
 // A download waits like this while other groups use all of the server's slots.
 func TestDownloadThatBeginsLateGetsASnapshotThatTheLogFollows(t *testing.T) {
+	slowtest.Mark(t)
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, withSnapshotLimits(500, 1000)).start()
 		slotFreeAt := time.Now().Add(70 * time.Second)

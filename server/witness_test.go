@@ -266,6 +266,7 @@ func TestLongRestoreOfAWitnessesSnapshotRunsOnlyOnce(t *testing.T) {
 }
 
 func TestWitnessKeepsLittleWhileTheStateGrows(t *testing.T) {
+	slowtest.Mark(t)
 	for name, kind := range map[string]func(*cluster){"in memory": withSnapshotLimits(500, 1000), "on disk": withSyncingLedgers} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/sim"
 	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/statemachine/kv"
@@ -33,6 +34,7 @@ func goroutineID() string {
 }
 
 func TestInlineClustersRunOnTheCallersGoroutine(t *testing.T) {
+	slowtest.Mark(t)
 	home := goroutineID()
 	factory := func() statemachine.StateMachine { return goroutineBoundMachine{kv.New(), home} }
 	o := smtest.Options{Examples: [][]byte{kv.Put([]byte("a"), []byte("1")), kv.Put([]byte("a"), []byte("2"))}}

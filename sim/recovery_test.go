@@ -30,6 +30,7 @@ func threeServerPlan(seed uint64) *Plan {
 // The leader starts a very slow sync shortly before the faults end. The followers commit without the leader's disk, so
 // the group looks healthy until the leader has waited an election timeout and transfers leadership.
 func TestLeaderMayStepDownForASlowSyncThatEndsAfterTheFaultPhase(t *testing.T) {
+	slowtest.Mark(t)
 	lateTransfers := 0
 	for seed := uint64(1); seed <= 10; seed++ {
 		p := threeServerPlan(seed)

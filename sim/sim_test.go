@@ -100,6 +100,7 @@ func runSingleSeed(t *testing.T, seed uint64) {
 }
 
 func TestVerdictCountsPlannedAndInjectedFaults(t *testing.T) {
+	slowtest.Mark(t)
 	plan := NewPlan(17)
 	r := Run(plan, RunOptions{SkipHistories: true})
 	require.Less(t, r.Faults, len(plan.Faults))

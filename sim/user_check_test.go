@@ -328,6 +328,7 @@ func (s spyMachine) Apply(e statemachine.Entry) []byte {
 }
 
 func TestBlockingMachineIsReported(t *testing.T) {
+	slowtest.Mark(t)
 	o := counterOptions()
 	o.Timeout = 2 * time.Second
 	report := runClusters(t, "summed", "blocks", o, Clusters{Runs: 5})
@@ -479,6 +480,7 @@ type failingQueryMachine struct{ *counters }
 func (failingQueryMachine) Query([]byte) ([]byte, error) { return nil, errors.New("never") }
 
 func TestAlwaysFailingQueriesAreReportedOnce(t *testing.T) {
+	slowtest.Mark(t)
 	factory := func() statemachine.StateMachine { return failingQueryMachine{newCounters("")} }
 	for _, check := range []func(func() statemachine.StateMachine, smtest.Options, Clusters) (*MachineReport, error){CheckMachine, CheckClusters} {
 		o := counterOptions()

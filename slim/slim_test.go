@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
@@ -58,6 +59,7 @@ func TestServersReplicateAndKeepDataAcrossRestarts(t *testing.T) {
 }
 
 func TestRunFormsAClusterAndReplacesALostDisk(t *testing.T) {
+	slowtest.Mark(t)
 	cluster, ctx := testcluster.New[*Node](t), testcluster.Context(t)
 	run := func(id raft.ServerID, replaceDisk bool) *Node {
 		listener, err := net.Listen("tcp", cluster.Address(id))

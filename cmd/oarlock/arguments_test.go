@@ -13,6 +13,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/slowtest"
 )
 
 // findCommand returns the command that a command line names, and the command's arguments.
@@ -164,6 +165,7 @@ func TestEveryEmptyFlagIsRefusedReportedOrHarmless(t *testing.T) {
 }
 
 func TestUnsetVariableOfAScriptDoesNotChangeWhatACommandWorksOn(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	dir := t.TempDir()
 	path := filepath.Join(dir, "cluster.toml")

@@ -123,6 +123,7 @@ func backupOfEntries(t *testing.T, kinds ...raft.Kind) string {
 }
 
 func TestJSONOfALargeBackupHasTheLevelWheneverItIsCertain(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	level := func(args ...string) any {
 		return decoded[object](t, oarlock(t, append([]string{"backup", "--json"}, args...)...))["level"]

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/persistentlog"
 )
 
@@ -56,6 +57,7 @@ func TestLogOfAStoppedServerIsReadWithoutChangingIt(t *testing.T) {
 }
 
 func TestLogDiffFindsTheFirstDifferentEntry(t *testing.T) {
+	slowtest.Mark(t)
 	c := formatSingleServer(t, config.LogSegments)
 	data := c.DataDir(c.Members[0])
 	withServer(t, c, data, func(put func(string, string)) {

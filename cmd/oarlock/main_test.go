@@ -20,6 +20,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/slowtest"
 )
 
 // binary is the path of the oarlock executable, which is built once for all tests.
@@ -190,6 +191,7 @@ func TestInvalidArgumentsFailWithAUsageErrorAndAHint(t *testing.T) {
 }
 
 func TestNodeRefusesInvalidLogLevels(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "cluster.toml")
 	oarlock(t, "init", path).succeeds(t)

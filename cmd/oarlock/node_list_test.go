@@ -68,6 +68,7 @@ func (c listCluster) awaitReady(id int) {
 }
 
 func TestNodeRefusesInvalidFlagsOfAListAndWritesNothing(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := newListCluster(t, "shop", 3)
 	for _, mistake := range []struct {

@@ -96,6 +96,7 @@ func fullPipe(t *testing.T) (read, write *os.File) {
 }
 
 func TestCommandExitsAlthoughStderrIsBlocked(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	_, write := fullPipe(t)
 	cmd := exec.Command(binary, "node", "no-such-file", "1")

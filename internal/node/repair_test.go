@@ -184,6 +184,7 @@ func TestDamagedServersRepairThemselves(t *testing.T) {
 }
 
 func TestNothingIsMovedWithoutAMajorityOfOthers(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	r := newRepairCluster(t)
 	random := rand.New(rand.NewPCG(1, 0))
@@ -220,6 +221,7 @@ func TestNothingIsMovedWithoutAMajorityOfOthers(t *testing.T) {
 }
 
 func TestRepairRefusesHealthyRunningAndReplacedStores(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	r := newRepairCluster(t)
 	random := rand.New(rand.NewPCG(1, 0))
@@ -343,6 +345,7 @@ func (r *repairCluster) loseEndOfLog(id raft.ServerID) {
 }
 
 func TestServerThatHasLostDataDoesNotStandInForADamagedOne(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	r := newRepairCluster(t)
 	require.Eventually(t, r.Nodes[3].CanBeSpared, time.Minute, 10*time.Millisecond)
@@ -423,6 +426,7 @@ func TestNodeWithSeveralGroupsStopsForARepairOnlyIfEachCanSpareIt(t *testing.T) 
 }
 
 func TestSolvedProblemsOfAStoreDisappear(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := newConfig(t, 1)
 	c.Log.Repair = true
@@ -444,6 +448,7 @@ func TestSolvedProblemsOfAStoreDisappear(t *testing.T) {
 
 // A log directory that is a mount point cannot be moved. The test uses an immutable directory for the same effect.
 func TestStoreIsMovedAsAWholeOrNotAtAll(t *testing.T) {
+	slowtest.Mark(t)
 	r := newRepairCluster(t)
 	r.Stop(2)
 	dir := r.c.DataDir(r.c.Members[1])
@@ -527,6 +532,7 @@ func (m pausedQuerier) Query(query []byte) ([]byte, error) {
 
 // A repair empties the state machine after closing the server. A query that was still running would read that state.
 func TestCloseWaitsForAConcurrentQuery(t *testing.T) {
+	slowtest.Mark(t)
 	c := newConfig(t, 1)
 	c.Log.Kind, c.Timing.CloseTimeout = config.LogMemory, time.Second
 	machine := pausedQuerier{Machine: kv.New(), entered: make(chan struct{}), proceed: make(chan struct{})}

@@ -12,6 +12,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/vmihailenco/msgpack/v5"
+
+	"github.com/oarlock/oarlock/internal/slowtest"
 )
 
 // cents has functions that are registered with the library. They write it as a string.
@@ -144,6 +146,7 @@ func TestDepthLimitDoesNotReachBackToLegacyEntries(t *testing.T) {
 }
 
 func TestAdmissionLimitsTheMemoryOfACommand(t *testing.T) {
+	slowtest.Mark(t)
 	type page [40 << 20]byte
 	// Each nil stands for a whole page.
 	pages := func(n int) []byte { return append(appendLength(nil, n, arrayCodes), bytes.Repeat([]byte{0xc0}, n)...) }

@@ -88,6 +88,7 @@ func requireLossIsPermanent(t *testing.T, dir, name string) {
 // The test modifies the write-ahead log of a killed process. Pebble alone would mistake each of the refused cases for
 // the end of the log, unless a later 32 KiB block showed otherwise.
 func TestWALDamageIsNotMistakenForTheEndOfTheLog(t *testing.T) {
+	slowtest.Mark(t)
 	const saves = 60
 	dir, wal, ends := writeAndCopyStore(t, saves, 900)
 	original, err := os.ReadFile(wal)

@@ -294,6 +294,7 @@ func TestForeignOrOutdatedFileIsReportedAsDamage(t *testing.T) {
 // Each read call fails once while a store with several segments is opened and read. A temporary read error must not be
 // reported as damage, because a damaged store gets replaced.
 func TestReadErrorIsNotReportedAsDamage(t *testing.T) {
+	slowtest.Mark(t)
 	mem := writeSmallStore(t, true)
 	want, err := dumpStore(mem.CrashClone(vfs.CrashCloneCfg{}))
 	require.NoError(t, err)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/persistentlog/memlog"
 	"github.com/oarlock/oarlock/raft"
@@ -43,6 +44,7 @@ func bootstrapGroup(t *testing.T, w *replicatest.World, group raft.GroupID) serv
 }
 
 func TestNewGroupOfThreeSendsAtMost30MessagesUntilItHasALeader(t *testing.T) {
+	slowtest.Mark(t)
 	for group := raft.GroupID(1); group <= 50; group++ {
 		w := replicatest.New(uint64(group))
 		var sent []raft.MessageType

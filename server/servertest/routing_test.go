@@ -13,6 +13,7 @@ import (
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -37,6 +38,7 @@ func (h *shardCluster) join() raft.ServerID {
 
 // The catalog's voters are the first three servers, and the shard moves to three that the client does not know.
 func TestShardIsFoundOnNewServersWhileTheCatalogHasNoLeader(t *testing.T) {
+	slowtest.Mark(t)
 	synctest.Test(t, func(t *testing.T) {
 		h := startShardCluster(t, 3)
 		group := h.create("users", 1).Shard(0).ChosenGroup()

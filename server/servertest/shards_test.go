@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server/servertest"
 	"github.com/oarlock/oarlock/statemachine"
@@ -25,6 +26,7 @@ func shardedOptions(newShard func() statemachine.StateMachine) servertest.Option
 }
 
 func TestShardsKeepTheirDataWhenServersCrashAndJoin(t *testing.T) {
+	slowtest.Mark(t)
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 		defer cancel()
@@ -83,6 +85,7 @@ func TestPanicOfAShardIsAFailure(t *testing.T) {
 }
 
 func TestTimeoutSaysThatShardsAreStillBeingCreated(t *testing.T) {
+	slowtest.Mark(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := servertest.Start(t, shardedOptions(func() statemachine.StateMachine { return nil }))
 		// A whole number of seconds ends at the same moment as a pause between two lookups.

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -185,6 +186,7 @@ func TestWaitersAboveALimitAreRefused(t *testing.T) {
 }
 
 func TestWaitersLeaveAServerThatCannotFollowTheGroup(t *testing.T) {
+	slowtest.Mark(t)
 	faults := map[string]func(c *servertest.Cluster, id raft.ServerID) error{
 		"isolated": func(c *servertest.Cluster, id raft.ServerID) error { c.Isolate(id); return nil },
 		"stopped":  (*servertest.Cluster).Stop,

@@ -209,6 +209,7 @@ func TestClusterRestoredFromGroupOneAloneCreatesNewShards(t *testing.T) {
 }
 
 func TestRestoredShardsRefuseAnotherApplication(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := newShardCluster(t, 1, withStores)
 	c.putAll(c.createOf("kv", "users", 2), "kept ")

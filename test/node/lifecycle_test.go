@@ -222,6 +222,7 @@ func TestRandomLifecycleKeepsTheCountAndTheMembers(t *testing.T) {
 }
 
 func TestNodeStopsForARepairIfRestoreDoesNotEmptyTheMachine(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := newCodeCluster(t, true)
 	c.write(1)
@@ -268,6 +269,7 @@ func TestCreateRefusesToReplaceALostDisk(t *testing.T) {
 }
 
 func TestFailedCreateAndJoinLeaveNoStore(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := newCodeCluster(t, false)
 	for id, open := range map[oarlock.ServerID]func(oarlock.Options) (*oarlock.Node, error){
@@ -287,6 +289,7 @@ func TestFailedCreateAndJoinLeaveNoStore(t *testing.T) {
 }
 
 func TestStuckNodeRefusesReadsAndForwardsWrites(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := newCodeCluster(t, false)
 	c.Stop(3)
@@ -397,6 +400,7 @@ func TestNodeStopsIfItsStoreCannotBeRepaired(t *testing.T) {
 }
 
 func TestRestartedNodeIsReadyOnlyAfterItHasTheLeadersSnapshot(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := newCodeCluster(t, false)
 	c.write(1)
@@ -437,6 +441,7 @@ func TestJoinRefusesTheStoreOfASeparateClusterWithTheSameName(t *testing.T) {
 }
 
 func TestShortWaitsOfARemovedServerReportTheRemoval(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := newCodeCluster(t, false)
 	require.NoError(t, c.Nodes[1].Remove(c.ctx, 3))

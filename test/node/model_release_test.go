@@ -13,6 +13,7 @@ import (
 	"github.com/vmihailenco/msgpack/v5"
 
 	"github.com/oarlock/oarlock"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/statemachine"
 )
 
@@ -74,6 +75,7 @@ func requireSameSteps(t *testing.T, want, got []depotStep) {
 }
 
 func TestStoreOfTheReleaseReplaysToTheSameStatesAndResults(t *testing.T) {
+	slowtest.Mark(t)
 	steps := releasedSteps(t)
 	for name, replayed := range map[string][]depotStep{"from the snapshot": steps[len(steps)/2:], "from the first entry": steps} {
 		t.Run(name, func(t *testing.T) {

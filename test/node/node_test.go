@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 )
 
@@ -139,6 +140,7 @@ func TestRestartNeverCreatesASecondCluster(t *testing.T) {
 }
 
 func TestWhileLeaderRunsOnceInEachTerm(t *testing.T) {
+	slowtest.Mark(t)
 	ctx := testcluster.Context(t)
 	m := wordsModel()
 	o := testOptions(t, t.TempDir(), 1, freeAddress(t), m.New())

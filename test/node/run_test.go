@@ -16,6 +16,7 @@ import (
 	"github.com/oarlock/oarlock"
 	"github.com/oarlock/oarlock/internal/node/certs"
 	"github.com/oarlock/oarlock/internal/node/datadir"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -119,6 +120,7 @@ func TestRunBeginsNoClusterUnlessAllAgree(t *testing.T) {
 }
 
 func TestEmptyServersNeverOutvoteASilentOne(t *testing.T) {
+	slowtest.Mark(t)
 	c := newListedCluster(t, 3)
 	c.run(1, 2, 3)
 	c.requireOneHistory()
@@ -136,6 +138,7 @@ func TestEmptyServersNeverOutvoteASilentOne(t *testing.T) {
 }
 
 func TestRunReplacesALostDiskOnlyIfAllowed(t *testing.T) {
+	slowtest.Mark(t)
 	c := newListedCluster(t, 3)
 	c.run(1, 2, 3)
 	c.requireOneHistory()
@@ -152,6 +155,7 @@ func TestRunReplacesALostDiskOnlyIfAllowed(t *testing.T) {
 }
 
 func TestNewServersJoinOnceTheOldOnesListThem(t *testing.T) {
+	slowtest.Mark(t)
 	c := newListedCluster(t, 1)
 	c.run(1)
 	c.requireOneHistory()
@@ -172,6 +176,7 @@ func TestNewServersJoinOnceTheOldOnesListThem(t *testing.T) {
 }
 
 func TestRunNotesAListThatLacksAVoter(t *testing.T) {
+	slowtest.Mark(t)
 	c := newListedCluster(t, 1)
 	c.run(1)
 	c.Add(2)(oarlock.Join(c.ctx, c.options(2), c.Address(1)))
@@ -192,6 +197,7 @@ func TestRunRecordsANewAddress(t *testing.T) {
 }
 
 func TestRunBeginsAgainIfAStoreOfTheBootstrapIsGone(t *testing.T) {
+	slowtest.Mark(t)
 	c := newListedCluster(t, 3)
 	c.change = func(o *oarlock.Options) { // Server 3 reports its store, but never receives the record.
 		o.Dial = func(ctx context.Context, address string) (net.Conn, error) {
@@ -220,6 +226,7 @@ func TestRunBeginsAgainIfAStoreOfTheBootstrapIsGone(t *testing.T) {
 }
 
 func TestOnlyAClusterThatAListBeganFinalizesItselfAfterARestart(t *testing.T) {
+	slowtest.Mark(t)
 	c := newListedCluster(t, 1)
 	marker, saved := filepath.Join(c.Dir(1), datadir.ListedName), filepath.Join(t.TempDir(), "marker")
 	isFinalizedAfterStart := func() bool {
@@ -242,6 +249,7 @@ func TestOnlyAClusterThatAListBeganFinalizesItselfAfterARestart(t *testing.T) {
 }
 
 func TestServersBeginOneHistoryFromABackup(t *testing.T) {
+	slowtest.Mark(t)
 	c := newListedCluster(t, 1)
 	c.run(1)
 	c.requireOneHistory()
@@ -295,6 +303,7 @@ func TestWaitingServersAnswerWithTLS(t *testing.T) {
 }
 
 func TestServerThatWasCreatedTooLateCanJoin(t *testing.T) {
+	slowtest.Mark(t)
 	c := newListedCluster(t, 3)
 	c.run(1, 2, 3)
 	c.requireOneHistory()

@@ -43,6 +43,7 @@ func (c *shardCluster) requireVersion(set string, version uint64, held bool) {
 }
 
 func TestSetThatIsCreatedDuringAHoldFollowsTheOthers(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := startHeld(t, 1)
 	c.create("during", 1)

@@ -332,6 +332,7 @@ func TestCatalogFollowsAChangeThatRemovesAllItsVoters(t *testing.T) {
 }
 
 func TestLeaderKeepsTheShardsWhenASingleServerMoves(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c, counts := newShardCluster(t, 1, nil), make([]int, 4)
 	c.load(c.create("users", 2), counts)()

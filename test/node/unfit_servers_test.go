@@ -39,6 +39,7 @@ func (c *shardCluster) firstShard() client.ShardInfo {
 }
 
 func TestJoinReturnsTheErrorOfItsStateMachine(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	c := newShardCluster(t, 3, nil)
 	_, err := c.Any().Propose(c.ctx, []byte("add"))
@@ -52,6 +53,7 @@ func TestJoinReturnsTheErrorOfItsStateMachine(t *testing.T) {
 }
 
 func TestMoveKeepsTheOldReplicaAndEndsWithTheErrorOfTheNewOne(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	replaying, fail := context.WithCancel(t.Context())
 	c := newShardCluster(t, 3, func(o *oarlock.Options) {

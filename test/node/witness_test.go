@@ -10,6 +10,7 @@ import (
 	"github.com/oarlock/oarlock/feed"
 	"github.com/oarlock/oarlock/internal/node/health"
 	"github.com/oarlock/oarlock/internal/node/rollback"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/monitor"
 )
@@ -52,6 +53,7 @@ func TestCallsOnAWitnessGoToTheOthersExceptLocalReads(t *testing.T) {
 }
 
 func TestWitnessReplacesItsDiskAndBecomesAFullMember(t *testing.T) {
+	slowtest.Mark(t)
 	c := newListedCluster(t, 3)
 	c.change = func(o *oarlock.Options) { o.Witness, o.ReplaceDisk = o.ID == 3, true }
 	c.run(1, 2, 3)

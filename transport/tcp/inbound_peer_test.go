@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
@@ -33,6 +34,7 @@ func heartbeatToStore(from, to raft.ServerID) raft.Message {
 }
 
 func TestIdleReplyConnectionsToAnUnlistedServerAreClosed(t *testing.T) {
+	slowtest.Mark(t)
 	a, got := start(t, 1, advertiseListener)
 	b, received := start(t, 2, func(o *tcp.Options) { o.VisitorTimeout = 2 * time.Second })
 	a.SetPeers([]raft.Member{memberWithStore(2, b.Address())})

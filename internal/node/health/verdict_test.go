@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
@@ -186,6 +187,7 @@ func TestVerdictAgreesWithTryingEverySetOfFailures(t *testing.T) {
 // The observer reaches only some servers. Those that it misses are healthy or unreachable for the leader too, because
 // only a server itself reports its other defects.
 func TestPartialVerdictIsNeitherGreenNorWrong(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	seed := testcluster.Seed(t)
 	r := rand.New(rand.NewPCG(seed, 0))

@@ -16,6 +16,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/internal/slowtest"
 )
 
 const testRole = "arn:aws:iam::1:role/archiver"
@@ -115,6 +117,7 @@ func TestKeysComeBeforeAWebIdentity(t *testing.T) {
 }
 
 func TestFailedExchangeSendsNothingToTheBucketAndQuotesNoToken(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	for want, exchange := range map[string]http.HandlerFunc{
 		`"InvalidIdentityToken"; check that the role trusts`: func(w http.ResponseWriter, _ *http.Request) {
@@ -182,6 +185,7 @@ func TestTokenServiceOfABucketAtAmazonIsThatOfItsRegion(t *testing.T) {
 }
 
 func TestUnusableBundleIsReportedOnlyWithARefusedCertificate(t *testing.T) {
+	slowtest.Mark(t)
 	t.Parallel()
 	m := startMockCloud(t)
 	env := m.env.with("AWS_ACCESS_KEY_ID", "id").with("AWS_SECRET_ACCESS_KEY", "secret")
