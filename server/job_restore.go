@@ -71,7 +71,7 @@ func (j *restoreJob) finish(r *replica, now time.Duration) {
 	case j.err != nil:
 		r.fail(j.err)
 		return
-	case j.atStartup && r.incoming.finishStart(now, &j.recovery):
+	case j.atStartup && r.incoming.finishStart(now, j.stored.Installing, &j.recovery):
 		return
 	case errors.Is(j.recovery.Lost, apply.ErrErased):
 		r.restoreErr = j.recovery.Lost

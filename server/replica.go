@@ -223,7 +223,7 @@ func (r *replica) startInitialRestore(state raft.State) {
 		applier: r.applier, atStartup: true, jump: r.newJumpWork(state),
 		stored: apply.Stored{
 			Bootstrap: r.bootstrap, Snapshot: state.Snapshot, First: state.First, Next: state.Next, PrepareReplay: r.shared.prepareReplay,
-			Installing: r.incoming.interrupted,
+			Installing: r.incoming.takeInterrupted(),
 		},
 	})
 }

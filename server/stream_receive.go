@@ -38,8 +38,8 @@ var errStreamObsolete = errors.New("this server no longer needs the stream")
 type incomingStream struct {
 	basePart
 	enabled     bool
-	job         *streamRestoreJob // the running restore, or nil
-	interrupted raft.SnapshotMeta // the installation that the initial restore may have to finish
+	job         *streamRestoreJob  // the running restore, or nil
+	interrupted *raft.SnapshotMeta // the installation that the initial restore may have to finish, or nil
 
 	neededBytes int64         // the free space that the next stream needs, after one that did not fit
 	retryAt     time.Duration // when neededBytes no longer applies
@@ -120,15 +120,21 @@ func (s *incomingStream) load(stored *raft.State) error {
 		return fmt.Errorf("server: load group %d: %w", r.group.ID, err)
 	}
 	if !meta.IsZero() && meta.Term <= stored.Hard.Term && r.node.BeginInstall(r.now, meta) {
-		s.interrupted = meta
+		s.interrupted = new(meta)
 	}
 	return nil
 }
 
-// finishStart handles the initial restore, and reports whether it has found an interrupted installation.
-func (s *incomingStream) finishStart(now time.Duration, recovery *apply.Recovery) bool {
-	meta := s.interrupted
-	s.interrupted = raft.SnapshotMeta{}
+// takeInterrupted returns the installation that load has found, or zero.
+func (s *incomingStream) takeInterrupted() (meta raft.SnapshotMeta) {
+	if s.interrupted != nil {
+		meta, s.interrupted = *s.interrupted, nil
+	}
+	return meta
+}
+
+// finishStart handles the initial restore, and reports whether it has found the state of the interrupted installation meta.
+func (s *incomingStream) finishStart(now time.Duration, meta raft.SnapshotMeta, recovery *apply.Recovery) bool {
 	if recovery.Installs {
 		s.install(now, meta)
 	} else if !meta.IsZero() {
