@@ -20,6 +20,7 @@ type directAppender struct {
 	end      int64                      // the file offset at which the next batch must begin
 	partial  [storedir.DirectBlock]byte // the bytes from the last disk block boundary up to end
 	memory   []byte                     // an aligned buffer, in which a batch is built if it fits
+	huge     *storedir.HugePages        // memory for large batches; never replaced, because Log.batch may still refer to it
 
 	reported, reportedDirect bool // whether reportDirect has ever logged, and the last value that it logged
 }
@@ -43,6 +44,21 @@ func (d *directAppender) batchBuffer() []byte {
 	return d.memory[begin:begin]
 }
 
+// hugeBatchBytesMin is the size of a batch from which the appender uses huge pages. They take at least 2 MiB of memory.
+const hugeBatchBytesMin = 128 << 10
+
+// growMemory replaces d.memory with a buffer of at least the given size.
+func (d *directAppender) growMemory(size int) {
+	if size < hugeBatchBytesMin || size > batchBufferBytesMax {
+		d.memory = storedir.AlignedBytes((size + size/4) &^ (storedir.DirectBlock - 1))
+		return
+	}
+	if d.huge == nil {
+		d.huge = storedir.NewHugePages(batchBufferBytesMax)
+	}
+	d.memory = d.huge.Bytes
+}
+
 // appendDirect durably writes b at the end of the newest segment. If it returns false and no error, the caller must write
 // b through the page cache.
 func (l *Log) appendDirect(head *segment, b []byte) (written bool, err error) {
@@ -58,7 +74,7 @@ func (l *Log) appendDirect(head *segment, b []byte) (written bool, err error) {
 		return false, d.close() // Use buffered writes for this segment: growing it may need reserved space.
 	}
 	if size > len(d.memory) {
-		d.memory = storedir.AlignedBytes((size + size/4) &^ (storedir.DirectBlock - 1))
+		d.growMemory(size)
 	}
 	whole := d.memory[:size]
 	if unsafe.SliceData(b) != &whole[begin] {

@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -101,6 +102,46 @@ func TestReadersSeeEverySaveOnARealDisk(t *testing.T) {
 	blocks, err := l.Blocks(1, 1, w.Next, 1<<30)
 	require.NoError(t, errors.Join(err, l.Close()))
 	require.Len(t, blocks, 601)
+}
+
+// A batch is built in the memory of the previous direct write, and may need other memory for its own. A refused write
+// must then find the batch unchanged.
+func TestBatchesOfAnySizeComeBackFromEachKindOfMemory(t *testing.T) {
+	slowtest.Mark(t)
+	options := testOptions(&directDisk{FS: vfs.NewMem(), t: t, refuseEvery: 23, writes: new(atomic.Int64)})
+	options.PrepareSegments, options.SegmentBytes = 1, 4*batchBufferBytesMax
+	require.NoError(t, Format(storetest.Dir, storetest.Identity, options))
+	l, err := Open(storetest.Dir, options)
+	require.NoError(t, err)
+	w, random := storetest.NewWriter(1), rand.New(rand.NewPCG(3, 4))
+	sizes := []int{100, 9000, hugeBatchBytesMin - 2000, hugeBatchBytesMin, 1 << 20, batchBufferBytesMax - 2000}
+	var saved []raft.Block
+	var ordinary, huge, oversized int
+	for saves := 0; min(ordinary, huge, oversized) < 3; saves++ {
+		require.Less(t, saves, 1000, "the log did not use each kind of memory: %d, %d, %d", ordinary, huge, oversized)
+		update := w.Update(1, sizes[random.IntN(len(sizes))]+random.IntN(8000))
+		require.NoError(t, l.Save([]persistentlog.Update{update}))
+		saved = append(saved, update.Blocks...)
+		switch size := len(l.direct.memory); {
+		case size > batchBufferBytesMax:
+			oversized++
+		case size == batchBufferBytesMax:
+			huge++
+		case size > 0:
+			ordinary++
+		}
+		runtime.GC() // It unmaps huge pages that are unreachable.
+	}
+	require.NoError(t, l.Close())
+
+	l, err = Open(storetest.Dir, options)
+	require.NoError(t, err)
+	for _, want := range saved {
+		got, err := l.Blocks(1, want.First(), want.Next(), 1)
+		require.NoError(t, err)
+		require.True(t, bytes.Equal(want.Bytes(), got[0].Bytes()), "entry %d", want.First())
+	}
+	require.NoError(t, l.Close())
 }
 
 // The log renames a segment that it does not keep as a spare, and a background goroutine deletes the file.

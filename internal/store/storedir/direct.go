@@ -42,7 +42,18 @@ func MayRepeatBuffered(err error) bool { return errors.Is(err, syscall.EINVAL) |
 
 // AlignedBytes returns a zeroed slice of the given size whose memory address is a multiple of DirectBlock.
 func AlignedBytes(size int) []byte {
-	b := make([]byte, size+DirectBlock)
-	skip := int(-uintptr(unsafe.Pointer(unsafe.SliceData(b))) % DirectBlock)
+	return alignedPart(make([]byte, size+DirectBlock), size, DirectBlock)
+}
+
+// alignedPart returns the first size bytes of b that begin at a multiple of alignment.
+func alignedPart(b []byte, size int, alignment uintptr) []byte {
+	skip := int(-uintptr(unsafe.Pointer(unsafe.SliceData(b))) % alignment)
 	return b[skip : skip+size : skip+size]
+}
+
+// HugePages is memory for large direct writes. The disk receives such a write as a list of physically contiguous pieces.
+// Ordinary memory can have one for every 4 KiB, and a long list is split into several requests (decision 95).
+type HugePages struct {
+	// Bytes is aligned to DirectBlock. It and its slices are valid only while the HugePages is reachable.
+	Bytes []byte
 }
