@@ -104,8 +104,8 @@ func TestReadersSeeEverySaveOnARealDisk(t *testing.T) {
 	require.Len(t, blocks, 601)
 }
 
-// A batch is built in the memory of the previous direct write, and may need other memory for its own. A refused write
-// must then find the batch unchanged.
+// A batch is built in the memory of the previous direct write, and may need other memory for its own. Huge pages must
+// stay mapped through all those changes.
 func TestBatchesOfAnySizeComeBackFromEachKindOfMemory(t *testing.T) {
 	slowtest.Mark(t)
 	options := testOptions(&directDisk{FS: vfs.NewMem(), t: t, refuseEvery: 23, writes: new(atomic.Int64)})
