@@ -133,7 +133,8 @@ func (s *incomingStream) takeInterrupted() (meta raft.SnapshotMeta) {
 	return meta
 }
 
-// finishStart handles the initial restore, and reports whether it has found the state of the interrupted installation meta.
+// finishStart handles the initial restore, and reports whether it has found an interrupted installation. meta is the
+// result of takeInterrupted.
 func (s *incomingStream) finishStart(now time.Duration, meta raft.SnapshotMeta, recovery *apply.Recovery) bool {
 	if recovery.Installs {
 		s.install(now, meta)

@@ -11,8 +11,10 @@ import (
 // hugePageBytes is the size of a transparent huge page on amd64, and on arm64 with pages of 4 KiB.
 const hugePageBytes = 2 << 20
 
-// NewHugePages returns size bytes, of which only those that are written use memory. They are outside Go's heap, where
-// the advice would outlive them. If the kernel has no huge pages to give, they are ordinary pages.
+// NewHugePages returns size bytes. A page uses memory only after its first write. Huge pages only add speed, so every
+// failure to get them results in ordinary pages.
+//
+// The bytes are outside Go's heap, because MADV_HUGEPAGE would still apply there after Go has reused the memory.
 func NewHugePages(size int) *HugePages {
 	mapping, err := unix.Mmap(-1, 0, size+hugePageBytes, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE)
 	if err != nil {
