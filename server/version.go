@@ -7,7 +7,7 @@ import (
 )
 
 // release is the version of this source code. It is reported if the build does not name a tagged version.
-const release = "0.5.0-dev"
+const release = "0.6.0-dev"
 
 // modulePath is this module's name in the build information of a program.
 const modulePath = "github.com/oarlock/oarlock"
