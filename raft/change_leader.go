@@ -205,13 +205,20 @@ func (n *Node) syncProgressWithMembers(index Index) {
 	}
 }
 
+// isRemovedBefore reports whether an entry before index has removed the member.
+func (p *progress) isRemovedBefore(index Index) bool {
+	return p.removalIndex != 0 && p.removalIndex < index
+}
+
 // dropRemovedMembers stops replication to removed members that have learned of their removal, or that have been
-// unreachable for JoinTimeout.
+// unreachable for JoinTimeout. It also drops those that only a snapshot from after their removal could inform. They ask
+// once the heartbeats stop (removal.go).
 func (n *Node) dropRemovedMembers() {
 	kept := n.leadership.progress[:0]
 	for _, p := range n.leadership.progress {
 		knows := p.removalRound != 0 && p.confirmedRound >= p.removalRound
-		if knows || p.removalIndex != 0 && n.clock.now-max(p.removedAt, p.respondedAt) > n.config.JoinTimeout {
+		tooLate := p.isRemovedBefore(n.terms.first-1) || p.state == ProgressSnapshot && p.isRemovedBefore(p.offeredSnapshot.Index)
+		if knows || tooLate || p.removalIndex != 0 && n.clock.now-max(p.removedAt, p.respondedAt) > n.config.JoinTimeout {
 			continue
 		}
 		kept = append(kept, p)

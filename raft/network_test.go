@@ -18,6 +18,7 @@ func newNetwork() network {
 
 // transmit sends a message. The save that the message waited for must be durable.
 func (c *cluster) transmit(h *host, m Message) {
+	c.checkNothingFollowsRemoval(h, m)
 	c.history.checkSend(h, m)
 	m.FromStore, m.FromRun, m.FromWitness = h.disk.store, h.run, h.config.Witness
 	way := [2]ServerID{m.From, m.To}

@@ -56,6 +56,54 @@ func TestServerStartsNoElectionAfterARemovalNotice(t *testing.T) {
 	require.True(t, p.grantsVote(3, 2, false), "4.2.3: the others may need its vote to bring the change to its end")
 }
 
+// checkNothingFollowsRemoval fails if a leader sends a former member data from after the entry that removed it.
+func (c *cluster) checkNothingFollowsRemoval(h *host, m Message) {
+	var last Index
+	switch {
+	case m.Type == MessageAppendRequest && m.Next > m.First:
+		last = m.Next - 1
+	case m.Type == MessageSnapshotOffer:
+		last = m.Snapshot.Index
+	default:
+		return
+	}
+	if h.node.role != RoleLeader {
+		return
+	}
+	at := h.node.memberships[len(h.node.memberships)-1]
+	if _, member := at.Membership.Find(m.To, m.ToStore); !member && last > at.Index {
+		c.fail("server %d is sent entry %d, but the membership of entry %d lacks it", m.To, last, at.Index)
+	}
+}
+
+func TestRemovedServerGetsNothingFromAfterItsRemoval(t *testing.T) {
+	for _, compacted := range []bool{false, true} {
+		c := startGroup(t, 3, 3, nil)
+		leader, removed := c.hosts[0], c.hosts[2]
+		removed.crash(0)
+		require.NoError(t, leader.changeMembership(changeRequest(newChange(ChangeRemove, 3))))
+		c.runUntil(electionTimeout, "the removal", func() bool { return len(leader.changeEnds) == 1 })
+		removal := leader.node.commit
+		_, err := leader.propose(3)
+		require.NoError(t, err)
+		leader.endTurn()
+		c.runUntil(electionTimeout, "the later entries", func() bool { return leader.node.applied >= removal+3 })
+		if compacted {
+			meta, ok := leader.takeSnapshot()
+			require.True(t, ok)
+			leader.reportSnapshot(meta)
+			leader.endTurn()
+			c.runFor(electionTimeout / 4)
+			leader.compactTo(removal)
+		}
+		removed.start()
+		c.runUntil(10*electionTimeout, "the server learns of it, and the leader forgets it", func() bool {
+			return removed.node.Status().Refused.Reason == RefusalRemoved && len(leader.node.leadership.progress) == 1
+		})
+		require.LessOrEqual(t, removed.node.terms.last(), removal)
+	}
+}
+
 // The new server that has refused may never send another message: followers do not talk to each other.
 func TestRefusalByANewServerEndsWithALeader(t *testing.T) {
 	p := followerWithoutLeader(t, 1, 1, commandEntry(1, "a"))

@@ -193,7 +193,7 @@ func (n *Node) replicate(p *progress) {
 }
 
 // sendLimit returns the exclusive end of the entries that a member may receive. Voters get the whole log, and other
-// members get only committed entries.
+// members get only committed entries. A removed member gets none after its removal.
 //
 // A non-voter never campaigns. If it had the longest log, it would reject all candidates whose uncommitted membership
 // already counts it as a voter, and the group might never elect a leader.
@@ -206,6 +206,9 @@ func (n *Node) sendLimit(p *progress) Index {
 	}
 	if n.config.Witness {
 		return 0 // Only a server with a state knows whether a new member must begin with a snapshot.
+	}
+	if p.isRemovedBefore(n.commit) {
+		return p.removalIndex + 1
 	}
 	return n.commit + 1
 }

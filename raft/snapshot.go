@@ -102,6 +102,9 @@ func (n *Node) sendOffer(p *progress, meta SnapshotMeta) {
 	if n.election.quarantined || meta.IsSyncPoint() || n.usesStream(p) && !meta.IsStream() {
 		return
 	}
+	if p.isRemovedBefore(meta.Index) {
+		return
+	}
 	n.queueMessage(Message{
 		Type: MessageSnapshotOffer, To: p.member.ID, ToStore: p.member.Store, Term: n.hardState.Term, Snapshot: meta, Time: n.clock.takeTimestamp(),
 		Round: n.leadership.round, Confirmed: n.leadership.confirmedRound, Commit: n.commit,
