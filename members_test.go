@@ -9,15 +9,17 @@ import (
 )
 
 func TestParseMembersReadsIDsAndAddresses(t *testing.T) {
-	members, err := oarlock.ParseMembers("7@a.example:4501, 2@[::1]:4502")
-	require.NoError(t, err)
-	require.Equal(t, []oarlock.Member{{ID: 7, Address: "a.example:4501"}, {ID: 2, Address: "[::1]:4502"}}, members)
+	for _, between := range []string{",", ", ", " ", "\r\n", ",\n\t"} {
+		members, err := oarlock.ParseMembers("7@a.example:4501" + between + "2@[::1]:4502" + between)
+		require.NoError(t, err)
+		require.Equal(t, []oarlock.Member{{ID: 7, Address: "a.example:4501"}, {ID: 2, Address: "[::1]:4502"}}, members)
+	}
 }
 
 func TestParseMembersNamesTheInvalidMember(t *testing.T) {
 	for list, want := range map[string]string{
 		"":                  `member "" is not ID@HOST:PORT`,
-		"1@a:1,":            `member "" is not ID@HOST:PORT`,
+		" ,\n":              `member "" is not ID@HOST:PORT`,
 		"1@a:1,2":           `member "2" is not ID@HOST:PORT`,
 		"1=a:1":             `member "1=a:1" is not ID@HOST:PORT`,
 		"0@a:1":             `member "0@a:1" is not ID@HOST:PORT`,

@@ -74,6 +74,11 @@ type Options struct {
 	// package config.
 	Settings map[string]string
 
+	// SettingsFile is the path of the operator's file, which Run reads and never writes. Its keys win over these options, so
+	// that TLS, a new disk or a restore need no change of the program. Once a server has started with a file, it refuses to
+	// start without one. Only Run accepts it. See docs/starting.md.
+	SettingsFile string `json:",omitempty" msgpack:",omitempty"`
+
 	file *config.Config // the configuration that Load has read
 }
 
@@ -100,6 +105,7 @@ func (o Options) forLaunch() launch.Options {
 		Cluster: o.Cluster, ID: o.ID, Dir: o.Dir, Address: o.Address, Listen: o.Listen, ClientAddress: o.ClientAddress,
 		TLS: config.TLS(o.TLS), Insecure: o.Insecure, ReplaceDisk: o.ReplaceDisk, Settings: o.Settings, Base: o.file, ReuseMachine: true,
 		Name: o.Name, Tags: o.Tags, Listener: o.Listener, Dial: o.Dial, NoBootstrap: o.NoBootstrap, InitialBackup: o.InitialBackup,
+		SettingsFile: o.SettingsFile,
 		Node: node.Options{
 			Machine: o.Machine, Logger: cmp.Or(o.Logger, slog.Default()), DefaultGroupOnly: o.DefaultGroupOnly, OpenGroups: o.groupOpener(),
 			Kinds: markingModels(o.Kinds), Witness: o.Witness,

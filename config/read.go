@@ -34,7 +34,12 @@ func (p keyValue) plainValue() string {
 }
 
 // read fills in c from the contents of a file. The error lists every problem that it found.
-func (c *Config) read(content []byte) error {
+func (c *Config) read(content []byte) error { return c.readWith(content, c.setFromFile) }
+
+// keySetter stores one assignment of a file. It returns an error message, or "" on success.
+type keySetter func(key string, p keyValue) (wrong string)
+
+func (c *Config) readWith(content []byte, set keySetter) error {
 	mistake := refuseOtherFile(content)
 	if mistake == nil {
 		content, mistake = asUTF8(content)
@@ -65,14 +70,14 @@ func (c *Config) read(content []byte) error {
 	for _, p := range top {
 		text := "write each member as [[member]], in double brackets"
 		if p.key != "member" && !strings.HasPrefix(p.key, "member.") {
-			text = c.setFromFile(p.key, p)
+			text = set(p.key, p)
 		}
 		if text != "" {
 			wrong = append(wrong, &Error{File: c.path, Line: p.line, Key: p.key, Text: text})
 		}
 	}
 	for _, m := range members {
-		wrong = append(wrong, c.readMember(m)...)
+		wrong = append(wrong, c.readMember(m, set)...)
 	}
 	for _, key := range copiedKeys {
 		c.markCopied(key)
@@ -192,7 +197,7 @@ func joinKey(parts unstable.Iterator) (key string, offset int) {
 }
 
 // readMember reads one [[member]] table. The id does not have to be its first key.
-func (c *Config) readMember(m memberTable) []error {
+func (c *Config) readMember(m memberTable, set keySetter) []error {
 	var wrong []error
 	fail := func(line int, key, text string) {
 		wrong = append(wrong, &Error{File: c.path, Line: line, Key: key, Text: text})
@@ -227,7 +232,7 @@ func (c *Config) readMember(m memberTable) []error {
 		if p.key == "member.id" {
 			continue
 		}
-		if text := c.setFromFile(memberKey(raft.ServerID(id), strings.TrimPrefix(p.key, "member.")), p); text != "" {
+		if text := set(memberKey(raft.ServerID(id), strings.TrimPrefix(p.key, "member.")), p); text != "" {
 			fail(p.line, p.key, text)
 		}
 	}
@@ -240,6 +245,9 @@ func memberKey(id raft.ServerID, name string) string {
 
 // setFromFile checks the type of a value and then sets the key. It returns an error message, or "" on success.
 func (c *Config) setFromFile(key string, p keyValue) (wrong string) {
+	if _, ok := startKeys[p.key]; ok {
+		return "unknown key; only the settings file of a start from a list may have it"
+	}
 	if k, ok := parseProfileKey(key); ok {
 		return c.setProfileFromFile(key, k, p)
 	}

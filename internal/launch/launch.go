@@ -51,11 +51,10 @@ func (o Options) start(c *config.Config, addresses ...string) (*node.Node, error
 		o.Prepare(c, &o.Node)
 	}
 	if o.list != nil {
-		spec.List, spec.File = o.list, cmp.Or(spec.File, o.dir().ClusterFile())
-		o.list.Record = func() error { return o.recordListed(c, profile) }
+		return o.startListed(c, spec)
 	}
 	n, err := node.Start(spec, o.Node, addresses...)
-	if err == nil && c.Log.Kind != config.LogMemory && o.list == nil {
+	if err == nil && c.Log.Kind != config.LogMemory {
 		n.Server().SetProblem("profile", o.saveProfile(profile)) // Only report a failure, so that a server with a full disk can still start.
 	}
 	return n, err

@@ -5,10 +5,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"slices"
 	"strings"
 
-	"github.com/oarlock/oarlock/archive"
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/internal/node/offline"
@@ -19,7 +19,7 @@ import (
 // Run starts a server from the list of all members, whatever its directory holds. It returns while a server without a
 // store still waits for the others. An empty list stands for a list of only this server.
 func Run(ctx context.Context, o Options, members ...raft.Member) (*node.Node, error) {
-	members, err := o.takeListedAddress(members)
+	members, err := o.prepareList(members)
 	if err != nil {
 		return nil, err
 	}
@@ -28,10 +28,6 @@ func Run(ctx context.Context, o Options, members ...raft.Member) (*node.Node, er
 		return nil, err
 	}
 	o.Node.Context = ctx
-	o.list = &node.List{ReplaceDisk: o.ReplaceDisk, NoBootstrap: o.NoBootstrap}
-	if o.InitialBackup != "" {
-		o.list.Backup = offline.SourceAt(workdir.Absolute(o.InitialBackup), archive.Point{}).Stream
-	}
 	c, err := o.listedConfig(members)
 	if err != nil {
 		return nil, err
@@ -41,12 +37,27 @@ func Run(ctx context.Context, o Options, members ...raft.Member) (*node.Node, er
 
 // ConfigOfRun returns the configuration that Run would use. It needs no state machine, and writes nothing.
 func ConfigOfRun(o Options, members ...raft.Member) (*config.Config, error) {
-	members, err := o.takeListedAddress(members)
+	members, err := o.prepareList(members)
 	if err != nil {
 		return nil, err
 	}
-	o.list = new(node.List)
 	return o.listedConfig(members)
+}
+
+// prepareList completes o from the settings file and from the list, and returns the complete list.
+func (o *Options) prepareList(members []raft.Member) (_ []raft.Member, err error) {
+	if *o, err = o.ReadSettingsFile(); err != nil {
+		return nil, err
+	}
+	o.list = &node.List{ReplaceDisk: o.ReplaceDisk, LostStore: o.lostStore, NoBootstrap: o.NoBootstrap, SettingsFile: o.file.path}
+	if o.InitialBackup != "" {
+		source := offline.SourceAt(workdir.Absolute(o.InitialBackup), o.Until)
+		o.list.Backup = source.Stream
+		o.list.Until, o.list.UntilTime = source.Until()
+	} else if o.Until.Index != 0 || !o.Until.Time.IsZero() {
+		return nil, o.file.invalid("start.until", "needs a backup; set start.from_backup, or remove the key")
+	}
+	return o.takeListedAddress(members)
 }
 
 // takeListedAddress checks the list, sets o.Address from it, and returns the complete list.
@@ -64,7 +75,7 @@ func (o *Options) takeListedAddress(members []raft.Member) ([]raft.Member, error
 	o.Address = cmp.Or(o.Address, listed)
 	if o.Address != listed {
 		return nil, fmt.Errorf("oarlock: server %d has the address %s, but is listed at %s; to listen on another address, "+
-			"set Options.Listen", o.ID, o.Address, listed)
+			"set Options.Listen (member.listen in the settings file)", o.ID, o.Address, listed)
 	}
 	return members, nil
 }
@@ -100,19 +111,38 @@ func shareClientPorts(c *config.Config) {
 	}
 }
 
-// recordListed saves the configuration of a server that was started from a list, for the oarlock command and for Start.
-func (o Options) recordListed(c *config.Config, p config.Profile) error {
-	if o.Base != nil {
-		return nil
+// startListed is the last step of start for a server with a list.
+func (o Options) startListed(c *config.Config, spec *node.Spec) (*node.Node, error) {
+	ofProgram := *o.Node.Profile
+	profile := o.file.overrideProfile(ofProgram, o.ID)
+	if err := profile.Validate(); err != nil {
+		return nil, o.file.invalid("member", "together with the program's name and tags: %v", err)
 	}
-	var text strings.Builder
-	text.WriteString("# The server writes this file at every start, from its options. Do not edit it.\n")
-	err := c.Encode(&text)
-	if err == nil {
-		err = o.dir().SaveClusterFile(text.String())
+	o.Node.Profile = &profile
+	invalid := spec.Invalid
+	spec.Invalid = func(key, format string, args ...any) error { return o.file.locate(invalid(key, format, args...)) }
+	spec.List, spec.File = o.list, cmp.Or(spec.File, o.dir().ClusterFile())
+	logger := cmp.Or(o.Node.Logger, slog.New(slog.DiscardHandler)).With(config.ComponentKey, "server", "server", uint64(o.ID))
+	if o.file.path != "" {
+		used, ignored := o.file.keysFor(c, o.ID)
+		logger.Info("using the settings file", "file", o.file.path, "keys", strings.Join(used, ","), "ignored", strings.Join(ignored, ","))
 	}
-	if err != nil {
-		err = fmt.Errorf("cannot update %s, which the oarlock command reads: %w", o.dir().ClusterFile(), err)
+	generated := &generatedFile{dir: o.dir()}
+	o.list.Notes = generated.notes
+	o.list.Record = func() (err error) {
+		if o.file.path != "" {
+			if err = o.dir().MarkNeedsSettings(); err != nil {
+				err = fmt.Errorf("cannot record that the server needs its settings file: %w", err)
+			}
+		}
+		if o.Base != nil {
+			return err
+		}
+		saveErr := generated.save(c, logger)
+		if saveErr != nil {
+			saveErr = fmt.Errorf("cannot update %s, which the oarlock command reads: %w", o.dir().ClusterFile(), saveErr)
+		}
+		return errors.Join(err, saveErr, o.saveProfile(ofProgram))
 	}
-	return errors.Join(err, o.saveProfile(p))
+	return node.Start(spec, o.Node)
 }

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strconv"
 	"strings"
+	"unicode"
 
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/raft"
@@ -12,8 +13,11 @@ import (
 // ParseMembers reads a list such as "1@10.0.0.1:4501,2@10.0.0.2:4501". Run checks the members against each other.
 func ParseMembers(list string) ([]raft.Member, error) {
 	var members []raft.Member
-	for item := range strings.SplitSeq(list, ",") {
-		item = strings.TrimSpace(item)
+	items := strings.FieldsFunc(list, func(r rune) bool { return r == ',' || unicode.IsSpace(r) })
+	if len(items) == 0 {
+		items = []string{""} // Refuse it below: Run would take an empty list for a cluster of one server.
+	}
+	for _, item := range items {
 		number, address, found := strings.Cut(item, "@")
 		id, err := strconv.ParseUint(number, 10, 64)
 		if !found || err != nil || id == 0 {

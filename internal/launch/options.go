@@ -17,6 +17,7 @@ import (
 	"slices"
 	"strconv"
 
+	"github.com/oarlock/oarlock/archive"
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/internal/node/datadir"
@@ -32,6 +33,8 @@ type Options struct {
 	TLS                                 config.TLS
 	Insecure, ReplaceDisk, NoBootstrap  bool
 	InitialBackup                       string
+	Until                               archive.Point // the state of InitialBackup to restore
+	SettingsFile                        string
 	Settings                            map[string]string
 	Name                                string
 	Tags                                map[string]string
@@ -46,7 +49,9 @@ type Options struct {
 	// Prepare receives the final configuration just before the node starts, and may adjust Node. It may be nil.
 	Prepare func(*config.Config, *node.Options)
 
-	list *node.List // set by Run
+	list      *node.List   // set by Run
+	file      settingsFile // set by ReadSettingsFile
+	lostStore raft.StoreID // see node.List.LostStore
 }
 
 // FromConfig returns the options of one member of a configuration.
@@ -91,12 +96,16 @@ func (o Options) validate(creates bool) error {
 	switch {
 	case creates && o.inPod():
 		return errors.New("oarlock: a pod cannot create or restore a cluster in code; call Start, and see docs/kubernetes.md")
+	case o.SettingsFile != "" && o.list == nil:
+		return errors.New("oarlock: only a start from a list of members reads Options.SettingsFile; call Run")
 	case o.Node.Machine == nil && !o.Node.Witness:
 		return missing("Machine")
 	case o.ID == 0:
 		return missing("ID")
 	case o.Dir == "":
 		return missing("Dir")
+	case o.list != nil && o.Cluster == "":
+		return fmt.Errorf("%w, or cluster.name in the settings file", missing("Cluster"))
 	case creates && o.Cluster == "":
 		return missing("Cluster")
 	case creates && o.Address == "":
@@ -196,6 +205,9 @@ func (o Options) apply(c *config.Config) error {
 			return fmt.Errorf("oarlock: Options.Settings: %w", err)
 		}
 	}
+	if err := o.file.override(c, o.ID); err != nil {
+		return err
+	}
 	if o.list != nil {
 		shareClientPorts(c)
 	}
@@ -203,7 +215,7 @@ func (o Options) apply(c *config.Config) error {
 	if m := &c.Members[at]; o.Listener != nil && c.TLS.Enabled() && m.ClientAddress == "" {
 		m.ClientAddress = m.Address
 	}
-	return errors.Join(c.Validate(), o.checkListener(c))
+	return errors.Join(o.file.locate(c.Validate()), o.checkListener(c))
 }
 
 // absolutePaths makes the paths absolute. The configuration file would resolve relative ones against the data directory.

@@ -29,7 +29,7 @@ func (o Options) checkListener(c *config.Config) error {
 	}
 	if address, ok := o.Listener.Addr().(*net.TCPAddr); ok && !address.IP.IsLoopback() {
 		return fmt.Errorf("oarlock: other machines can reach Options.Listener at %s, but there is no TLS: configure TLS, or set "+
-			"Options.Insecure if everyone on that network is allowed to read and write all data", address)
+			"Options.Insecure (cluster.insecure) if everyone on that network is allowed to read and write all data", address)
 	}
 	return nil
 }
@@ -45,7 +45,7 @@ func (o Options) checkProfile() error {
 // profile returns the server's name and tags for this start. o.Name and o.Tags override the configuration. A server that was
 // created in code stores them in a separate file, because earlier releases would reject them in the configuration file.
 func (o Options) profile(c *config.Config, id raft.ServerID) (p config.Profile, err error) {
-	p = c.Profile(id)
+	p = o.file.withoutProfile(c.Profile(id), id) // The result is stored, and must not outlive a key of the settings file.
 	var stored config.Profile
 	if o.Base == nil {
 		if err := o.dir().Profile(&stored); err != nil && (o.Name == "" || o.Tags == nil) {

@@ -66,6 +66,9 @@ func (s *Server) watchAddresses(ctx context.Context) {
 				notes = append(notes, note)
 			}
 		}
+		if list := s.spec.List; list != nil && list.Notes != nil {
+			notes = append(notes, list.Notes()...)
+		}
 		s.transport.notes.Store(&notes)
 	}
 }

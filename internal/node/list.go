@@ -19,10 +19,19 @@ import (
 type List struct {
 	ReplaceDisk bool // replace the store that the cluster has under this server's id
 	NoBootstrap bool // never begin a cluster, not even from Backup
+	// LostStore, unless it is zero, is the only store that ReplaceDisk may replace.
+	LostStore raft.StoreID
 	// Backup passes the backup from which a new cluster begins to a function that reads it. It may be nil.
 	Backup func(ctx context.Context, use func(io.Reader) error) error
+	// Until and UntilTime select the last entry of Backup to restore, as in RestoreOptions.
+	Until     raft.Index
+	UntilTime time.Time
+	// SettingsFile is the path of the operator's file, if there is one.
+	SettingsFile string
 	// Record is called after each start on a store, to save what the command needs in the data directory. It may be nil.
 	Record func() error
+	// Notes returns what Record has to add to Status.Notes. It may be nil.
+	Notes func() []string
 }
 
 // The pause between two surveys of the listed servers doubles from surveyPauseMin to surveyPauseMax.
@@ -55,6 +64,9 @@ func (n *Node) openFromList(ctx context.Context) (*serverRun, error) {
 	s := n.spec
 	if s.Log.Kind == LogMemory {
 		return nil, s.Invalid("log.kind", "a server that starts from a list of members needs a log on disk")
+	}
+	if err := s.requireSettingsFile(); err != nil { // OpenServer checks that only after a store was created.
+		return nil, err
 	}
 	empty, err := s.isEmpty()
 	if err != nil {

@@ -185,7 +185,7 @@ func (s *Spec) requireAllEmpty(answers listAnswers) error {
 	if own.Begins == "" {
 		why := "it has seen one before; if all data is lost, empty the data directory"
 		if s.List.NoBootstrap {
-			why = "Options.NoBootstrap is set; unset it only for the first start of a new cluster"
+			why = "Options.NoBootstrap (start.no_bootstrap in the settings file) is set; unset it only for the first start of a new cluster"
 		}
 		return &waitError{cause: answers.silent(s.otherMembers(), "start it"), reason: fmt.Sprintf(
 			"%s holds no store, and no listed server has a cluster to join; this server begins none, because %s", s.Self.Dir, why)}
@@ -235,7 +235,7 @@ func (s *Spec) createJoiningStore(ctx context.Context, answers listAnswers) erro
 	if err != nil {
 		return err
 	}
-	if m, exists := membership.Member(s.Self.ID); exists && !s.List.ReplaceDisk {
+	if m, exists := membership.Member(s.Self.ID); exists && !s.List.mayReplace(m.Store) {
 		return s.memberExistsError(m)
 	} else if !exists {
 		if err := s.requireListed(answers, membership); err != nil {
@@ -280,7 +280,7 @@ func (s *Spec) restoreFirstStore(ctx context.Context) error {
 	alone := *s
 	alone.Members = nil // The survey has shown that the others have no cluster.
 	err := s.List.Backup(ctx, func(from io.Reader) error {
-		_, err := Restore(&alone, cancellableReader{ctx, from}, RestoreOptions{BeforeFinish: s.holdCommands})
+		_, err := Restore(&alone, cancellableReader{ctx, from}, RestoreOptions{Until: s.List.Until, UntilTime: s.List.UntilTime, BeforeFinish: s.holdCommands})
 		return err
 	})
 	if err != nil {

@@ -52,7 +52,7 @@ func FetchMembers(ctx context.Context, spec *Spec, addresses []string, replaceDi
 // memberExistsError reports that a member with an empty directory is in the cluster as m.
 func (s *Spec) memberExistsError(m raft.Member) error {
 	return fmt.Errorf("%w: server %d is a member at %s with store %s, but %s holds no store; mount its disk, "+
-		"or, if the disk is lost, set Options.ReplaceDisk", ErrMemberExists, m.ID, m.Address, m.Store, s.Self.Dir)
+		"or, if the disk is lost, %s", ErrMemberExists, m.ID, m.Address, m.Store, s.Self.Dir, s.replaceAdvice(m.Store))
 }
 
 // refuseOtherHistory returns an error if the servers at the addresses were bootstrapped separately from this server (have a
@@ -218,8 +218,9 @@ func (n *Node) requestAddition(ctx context.Context, self raft.Member, replaceDis
 		change.Kind = raft.ChangeAddLearner
 	}
 	if existing, ok := at.Membership.Member(self.ID); ok && existing.Store != self.Store {
-		if !replaceDisk {
-			return fmt.Errorf("%w: server %d has store %s", ErrMemberExists, self.ID, existing.Store)
+		if !replaceDisk || n.spec.List != nil && !n.spec.List.mayReplace(existing.Store) {
+			return fmt.Errorf("%w: server %d has store %s; if that store is lost, %s",
+				ErrMemberExists, self.ID, existing.Store, n.spec.replaceAdvice(existing.Store))
 		}
 		change.Kind = raft.ChangeReplace
 	} else if replaceDisk && staysLearner(at.Membership, self) {

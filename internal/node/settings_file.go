@@ -1,0 +1,39 @@
+package node
+
+import (
+	"fmt"
+
+	"github.com/oarlock/oarlock/internal/node/datadir"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// requireSettingsFile refuses a start that has forgotten the settings file, and would thus run without its TLS and rights.
+func (s *Spec) requireSettingsFile() error {
+	if s.List != nil && s.List.SettingsFile != "" {
+		return nil
+	}
+	// Ignore the error: opening the store reports a directory that cannot be searched, with better advice.
+	if needed, _ := s.Self.Dir.NeedsSettings(); !needed {
+		return nil
+	}
+	return s.Invalid("", "the server in %s has run with a settings file, but this start names none: start it from its list with "+
+		"that file (Options.SettingsFile); to drop the file's settings, including TLS and rights, name an empty file, or delete %s",
+		s.Self.Dir, s.Self.Dir.Path(datadir.NeedsSettingsName))
+}
+
+// mayReplace reports whether the member may take the place of a store that the cluster has under its id.
+func (l *List) mayReplace(store raft.StoreID) bool {
+	return l.ReplaceDisk && (l.LostStore.IsZero() || l.LostStore == store)
+}
+
+// replaceAdvice says how to let the member replace a store.
+func (s *Spec) replaceAdvice(store raft.StoreID) string {
+	key := fmt.Sprintf("replace_store = %q in the [[member]] with id = %d", store, s.Self.ID)
+	switch {
+	case s.List == nil:
+		return "set Options.ReplaceDisk"
+	case s.List.SettingsFile == "":
+		return "set Options.ReplaceDisk, or " + key + " of a settings file"
+	}
+	return "set " + key + " of " + s.List.SettingsFile
+}
