@@ -62,6 +62,7 @@ func renderDocumentation() string {
 	b.WriteString(`# Configuration
 
 One TOML file describes a cluster. ` + "`oarlock init`" + ` writes it, and every server and client reads the same file.
+A server that starts from a list of members takes the same tables from its [settings file](starting.md#the-settings-file).
 
 | Value | Notation |
 |---|---|

@@ -142,7 +142,8 @@ var plan = []importRule{
 		"internal/text/smallfile", "internal/node/rollback",
 	}},
 	{path: "internal/launch", floor: 5, may: []string{
-		"archive", "config", "raft", "persistentlog", "internal/node", "internal/node/datadir", "internal/node/offline", "internal/system/workdir",
+		"internal/text/smallfile", "archive", "config", "raft", "persistentlog",
+		"internal/node", "internal/node/datadir", "internal/node/offline", "internal/system/workdir",
 	}},
 	{path: "slim", floor: 5, may: []string{
 		"internal/system/workdir", "backup", "client", "server", "raft", "statemachine", "persistentlog/seglog", "internal/node", "internal/node/datadir",
