@@ -52,6 +52,7 @@ else
 fi
 if command -v systemd-analyze >/dev/null 2>&1; then
 	part "systemd: the server's unit is valid and hardened" unit oarlock@.service
+	part "systemd: the unit for a list is valid and hardened" unit oarlock-list@.service
 	part "systemd: the archiver's unit is valid and hardened" unit oarlock-archive.service
 else
 	skip "systemd: no systemd-analyze (Debian: apt install systemd)"
