@@ -356,6 +356,13 @@ func (s *Server) CloseSession(ctx context.Context, group raft.GroupID, session u
 // While the program drops an active field, or executes old entries differently from the previous program, backups and
 // feeds use the snapshot, but a restart does not (docs/state-checks.md).
 func (s *Server) TakeSnapshot(ctx context.Context, group raft.GroupID) error {
+	if s.options.Witness && s.group(group) != nil { // A program that calls this on all its servers must not cause a copy of the state.
+		return errWitnessSnapshot
+	}
+	return s.awaitSnapshot(ctx, group)
+}
+
+func (s *Server) awaitSnapshot(ctx context.Context, group raft.GroupID) error {
 	_, err := s.await(ctx, nil, func(w *blockingCall) {
 		g, err := s.findGroup(group)
 		if err == nil {

@@ -156,6 +156,7 @@ func (q *saveQueue) startJob(a *raft.Actions) {
 		r.retention.noteBlock(b)
 		r.oversized.noteBlock(b)
 		r.rollbacks.noteBlock(b)
+		r.witness.noteBlock(b)
 		blocks[i], p.next = b, b.Next()
 	}
 	r.proposals.forgetBuiltBlocks()

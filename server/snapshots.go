@@ -351,11 +351,11 @@ func (s *snapshotter) finishSnapshot(now time.Duration, meta raft.SnapshotMeta) 
 	pace := jobPace{paced: s.paced, routine: s.routine}
 	s.running, s.failures, s.paced, s.routine = false, 0, false, false
 	s.required = s.required && s.wanted
-	s.answerCalls(nil)
 	if r.witness.on {
 		r.witness.finishInstall(now, meta.Index)
 		return
 	}
+	s.answerCalls(nil)
 	if !r.restored {
 		// The initial restore may still need an older snapshot, so compaction waits for the next snapshot.
 		return
@@ -369,6 +369,7 @@ func (s *snapshotter) finishSnapshot(now time.Duration, meta raft.SnapshotMeta) 
 }
 
 // SubmitSnapshot is the asynchronous form of TakeSnapshot. If the snapshot itself fails, the error matches ErrSnapshot.
+// Unlike TakeSnapshot, it makes a witness fetch a snapshot from the leader.
 func (s *Server) SubmitSnapshot(group raft.GroupID, done Completion) {
 	s.pool.run(func() {
 		answer, err := s.takeSnapshotForClient(group)
@@ -381,7 +382,7 @@ func (s *Server) takeSnapshotForClient(group raft.GroupID) (answer []byte, err e
 	if g := s.group(group); g != nil {
 		defer g.pinSnapshot()()
 	}
-	if err := s.TakeSnapshot(context.Background(), group); err != nil { // no timeout needed: closing the server ends the call
+	if err := s.awaitSnapshot(context.Background(), group); err != nil { // no timeout needed: closing the server ends the call
 		if wire.CodeOf(err) == wire.CodeUnknown {
 			err = fmt.Errorf("%w: %s", ErrSnapshot, err.Error())
 		}

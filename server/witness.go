@@ -31,6 +31,11 @@ type witness struct {
 	baseBytes, wantedBytes int64
 	wanted                 raft.Index // the entry that the requested snapshot must cover; 0 if none is requested
 
+	needed     raft.Index    // an entry that the snapshot must cover, however short the log is
+	unsearched raft.Index    // the last entry that may be a change, and that no search covers; see witness_changes.go
+	searching  bool          // a search is running
+	giveUpAt   time.Duration // when the calls for a snapshot fail, unless a download is running
+
 	supporters  map[raft.ServerID]bool // the servers that have reported a release with witnesses
 	earlier     raft.ServerID          // the server that the status lists for its earlier release, or 0
 	askLeaderAt time.Duration          // when to ask the leader for its report again
@@ -43,6 +48,7 @@ func (w *witness) load(stored *raft.State) error {
 		return nil
 	}
 	w.supporters = make(map[raft.ServerID]bool)
+	w.unsearched = stored.Next - 1
 	var why string
 	switch founders := r.group.Founders; {
 	case r.isOnlyVoter():
@@ -79,7 +85,8 @@ func (w *witness) turn(now time.Duration) {
 	}
 	r := w.r
 	r.reads.answerCommitted()
-	r.snapshots.refuseNextCalls(wire.ErrWitness)
+	w.startSearch()
+	w.serveSnapshotCalls(now)
 	// The witness's snapshot may have come from the server whose state an operator has discarded.
 	trustedFrom := r.quarantine.findings.ReplayFrom
 	if uint64(trustedFrom) > r.quarantine.trustedFrom.Load() {
@@ -91,9 +98,33 @@ func (w *witness) turn(now time.Duration) {
 	}
 	// Wait until the log outgrows the snapshot too, so that a large state is not copied more often than it can change.
 	isLong := r.retention.sizes.totalBytes-w.baseBytes > max(r.group.SnapshotLogBytes, r.snapshots.bytes)
-	isDue := required || isLong || r.snapshots.newestIndex < trustedFrom
+	isDue := required || isLong || r.snapshots.newestIndex < max(trustedFrom, w.needed)
 	if index := max(r.commit, trustedFrom); isDue && index > r.snapshots.newestIndex {
 		w.requestSnapshot(index)
+	}
+}
+
+// witnessSnapshotWait limits how long a call waits for the leader to offer a snapshot. A leader with a frozen pointer never does.
+const witnessSnapshotWait = 10 * time.Minute
+
+// serveSnapshotCalls answers an operator's calls once the witness has a snapshot of all entries that were committed before them.
+func (w *witness) serveSnapshotCalls(now time.Duration) {
+	r, s := w.r, &w.r.snapshots
+	if len(s.currentCalls) == 0 && len(s.nextCalls) > 0 {
+		s.currentCalls, s.nextCalls = s.nextCalls, nil
+		w.needed, w.giveUpAt = max(w.needed, r.commit), now+witnessSnapshotWait
+	}
+	switch {
+	case len(s.currentCalls) == 0:
+	case r.leader == 0 || r.role == raft.RoleLeader:
+		s.answerCalls(fmt.Errorf("%w: this server is a witness, and has no leader from which it could fetch a snapshot", ErrSnapshot))
+	case s.newestIndex >= w.needed && w.wanted == 0:
+		s.answerCalls(nil)
+	case r.fetcher.job != nil:
+		w.giveUpAt = now + witnessSnapshotWait
+	case now >= w.giveUpAt:
+		s.answerCalls(fmt.Errorf("%w: this server is a witness, and server %d has offered it no snapshot; see the status of that server",
+			ErrSnapshot, r.leader))
 	}
 }
 

@@ -75,11 +75,25 @@ func (u unclaimed) Send(messages []raft.Message) {
 	u.Transport.Send(messages)
 }
 
+// withoutRequests is the transport of a witness whose requests for a snapshot are lost.
+type withoutRequests struct{ transport.Transport }
+
+func (w withoutRequests) Send(messages []raft.Message) {
+	messages = slices.Clone(messages)
+	for i, m := range messages {
+		if m.Type == raft.MessageHeartbeatResponse {
+			messages[i].HintIndex = 0
+		}
+	}
+	w.Transport.Send(messages)
+}
+
 // witnessCluster is a cluster in which the servers from id 3 on start as witnesses, unless the test says otherwise.
 type witnessCluster struct {
 	*cluster
-	full, earlier map[raft.ServerID]bool
-	latest        transport.Transport // the transport of the latest start
+	full, earlier  map[raft.ServerID]bool
+	latest         transport.Transport // the transport of the latest start
+	getsNoSnapshot bool
 }
 
 func newWitnessCluster(t *testing.T, n int, change ...func(*cluster)) *witnessCluster {
@@ -92,6 +106,9 @@ func newWitnessCluster(t *testing.T, n int, change ...func(*cluster)) *witnessCl
 		c.latest = o.Transport
 		if !c.full[identity.Server] {
 			o.Witness, o.Group.StateMachine = true, forbiddenMachine{t}
+		}
+		if o.Witness && c.getsNoSnapshot {
+			o.Transport = withoutRequests{o.Transport}
 		}
 		if c.earlier[identity.Server] {
 			o.Transport = earlierRelease{o.Transport, t}
@@ -343,6 +360,42 @@ func TestServerChangesBetweenWitnessAndFullMember(t *testing.T) {
 			c.await("the witness has a file again", func() bool { return len(third.snapshotIndexes()) > 0 })
 		}
 	})
+}
+
+func TestWitnessKeepsACopyThatNeedsOnlyTheActiveVersion(t *testing.T) {
+	for name, restarts := range map[string]bool{"while it runs": false, "after a restart": true} {
+		t.Run(name, func(t *testing.T) {
+			forMemoryAndDurable(t, func(t *testing.T, durable bool) {
+				installed := releases{0: releaseOne}
+				c := newWitnessCluster(t, 3, withReleases(installed, durable))
+				c.getsNoSnapshot = restarts
+				_, _, witness := c.startThree()
+				c.mustUpgrade(server.UpgradeHold)
+				installed.install(c.members[0], releaseTwo)
+				installed.install(c.members[1], releaseTwo)
+				c.mustUpgrade(server.UpgradeShow)
+				require.Zero(t, witness.status().Snapshot, "neither the first rules nor a hold are worth a copy of the state")
+
+				c.mustUpgrade(server.UpgradeRelease)
+				require.EqualValues(t, 2, c.mustUpgrade(server.UpgradeShow).Version)
+				if restarts {
+					require.Zero(t, witness.status().Snapshot)
+					witness.stop()
+					c.getsNoSnapshot = false
+					witness.start()
+				}
+				c.await("the witness has a snapshot", func() bool { return witness.status().Snapshot > 0 })
+				c.propose("last")
+				c.await("the witness has the last entry", func() bool { return witness.status().Commit == c.leader().status().Commit })
+
+				c.members[0].stop()
+				c.members[1].stop()
+				c.full[3] = true
+				installed.install(witness, releaseTwoAlone)
+				c.await("the new program has the state", func() bool { return slices.Contains(ledgerOf(witness.machine).commands(), "migrate 2") })
+			})
+		})
+	}
 }
 
 func TestWitnessServesNothingButTheMembers(t *testing.T) {

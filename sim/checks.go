@@ -115,7 +115,7 @@ var (
 
 	checkWitnessIdle     = &check{140, "a witness executes nothing, appends no request, and takes no transfer", witnessExecutesNothing}
 	checkWitnessPassesOn = &check{141, "writes that only witnesses still have reach the remaining server", nil}
-	checkWitnessCompacts = &check{142, "a witness keeps the file of its snapshot, and when nothing fails, a log of limited size after it", nil}
+	checkWitnessCompacts = &check{142, "a witness keeps the file of its snapshot, and when nothing fails, a short log of one version after it", nil}
 )
 
 // allChecks lists all rules.

@@ -169,6 +169,23 @@ func (w *world) longWitnessLog() string {
 		if bytes := h.replicas[0].logBytes(st.Snapshot+1, st.Next); bytes > most {
 			return sprintf("the witness %v has %d bytes of log after its snapshot, but %d are allowed", h, bytes, most)
 		}
+		if change := w.oracle.groups[0].lastChangeOfProgram(); st.Snapshot < change {
+			return sprintf("the witness %v has a snapshot of entry %d, so its copy needs the program from before entry %d", h, st.Snapshot, change)
+		}
 	}
 	return ""
+}
+
+// lastChangeOfProgram returns the last entry that is a rollback, or that changes the version or the schema of a finalized group.
+func (o *groupOracle) lastChangeOfProgram() (last raft.Index) {
+	for _, at := range o.rules {
+		was := o.rulesAfter(at.index - 1)
+		if was.Finalized() && (was.Version != at.Version || !slices.Equal(was.Schema, at.Schema)) {
+			last = at.index
+		}
+	}
+	for _, b := range o.rollbacks {
+		last = max(last, b.index)
+	}
+	return last
 }

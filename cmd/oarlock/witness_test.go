@@ -145,7 +145,6 @@ func TestCommandsSkipTheWitnessAndRecoverFromItsDirectory(t *testing.T) {
 	require.Regexp(t, `(?m)^3 .* witness$`, status.succeeds(t))
 	require.Contains(t, status.stderr, "3 of 3 servers up; the cluster survives one failure")
 	require.NotContains(t, oarlock(t, "snapshot", c.path).succeeds(t), "server 3")
-	oarlock(t, "snapshot", c.path, "3").fails(t, exitFailed, "is a witness")
 	oarlock(t, "backup", c.path, file, "--server", "3").fails(t, exitFailed, "is a witness")
 	oarlock(t, "leader", "transfer", c.path, "3").fails(t, exitFailed, "is a witness")
 	oarlock(t, "backup", c.path, file).succeeds(t)
@@ -171,6 +170,28 @@ func TestCommandsSkipTheWitnessAndRecoverFromItsDirectory(t *testing.T) {
 	oarlock(t, "init", restored.path, "--from-backup", file).succeeds(t)
 	restored.start(1)
 	restored.requireKept(restored.connect(), written)
+}
+
+func TestNamedWitnessFetchesASnapshotAndRecoverPrefersTheNewerOne(t *testing.T) {
+	slowtest.Mark(t)
+	t.Parallel()
+	c := witnessedCluster(t, 3, slowElections)
+	c.write(c.connect(), ackedWrites{}, "key", 4, 10)
+	follower := c.followers()[0]
+	require.Contains(t, oarlock(t, "snapshot", c.path, "3").succeeds(t), "server 3: the newest snapshot includes entry")
+	testcluster.Wait(t, "the logs are equal", func() bool { return c.mustGroup(follower).Next == c.mustGroup(3).Next })
+	c.nodes[follower].kill()
+	c.nodes[3-follower].kill()
+	eventually(t, "the refusal", func() error {
+		if got := oarlock(t, "snapshot", c.path, "3"); !strings.Contains(got.stderr, "has no leader") {
+			return errors.New(got.stderr)
+		}
+		return nil
+	})
+	c.nodes[3].kill()
+	file := filepath.Join(t.TempDir(), "backup")
+	c.runConfirmed("recover", c.dataDir(follower), c.dataDir(3), "--to", file).succeeds(t)
+	require.Contains(t, oarlock(t, "backup", "--info", file).succeeds(t), "server 3")
 }
 
 func TestMemberAddTakesAWitnessOnlyWithoutShards(t *testing.T) {

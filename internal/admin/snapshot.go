@@ -64,7 +64,7 @@ func (a *Admin) SnapshotServers(ctx context.Context, servers map[raft.ServerID]s
 	results = make([]ServerSnapshots, len(servers))
 	var running sync.WaitGroup
 	for i, id := range slices.Sorted(maps.Keys(servers)) {
-		running.Go(func() { results[i] = a.snapshotServer(ctx, id, servers[id]) })
+		running.Go(func() { results[i] = a.snapshotServer(ctx, id, servers[id], named) })
 	}
 	running.Wait()
 	hosted := slices.ContainsFunc(results, func(r ServerSnapshots) bool { return !errors.Is(r.err, errNotHosted) })
@@ -105,14 +105,14 @@ func (a *Admin) awaitOpenShards(ctx context.Context, address string) remote.Answ
 
 // snapshotServer makes one server take its snapshots. It takes them one at a time, so that they do not compete for the
 // disk, and continues after a failure.
-func (a *Admin) snapshotServer(ctx context.Context, id raft.ServerID, address string) ServerSnapshots {
+func (a *Admin) snapshotServer(ctx context.Context, id raft.ServerID, address string, named bool) ServerSnapshots {
 	answer := a.awaitOpenShards(ctx, address)
 	r, status := ServerSnapshots{Server: id}, answer.Status
 	switch {
 	case answer.Err != nil:
 		r.err = fmt.Errorf("%s: %w", address, answer.Err)
 		return r
-	case answer.Replica().Witness:
+	case answer.Replica().Witness && !named:
 		r.err = wire.ErrWitness
 		return r
 	case len(status.UnopenedGroups) > 0:

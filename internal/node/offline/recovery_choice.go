@@ -165,7 +165,9 @@ func (c *Choice) takeNewest() (problems []string) {
 			c.Best = s
 		}
 	}
-	for _, s := range c.Copies {
+	// Try the newest snapshot first: today's program may be unable to execute the entries after an older one.
+	newerSnapshot := func(a, b *Stopped) int { return cmp.Compare(b.snapshotIndex, a.snapshotIndex) }
+	for _, s := range slices.SortedStableFunc(slices.Values(c.Copies), newerSnapshot) {
 		switch {
 		case c.Best == nil:
 			problems = append(problems, fmt.Sprintf("server %d lacks data that it had acknowledged", s.Server))

@@ -51,6 +51,8 @@ type Stopped struct {
 	// compared.
 	History string
 
+	snapshotIndex raft.Index // the snapshot file at which Backup begins, unless it is damaged; 0 if there is none
+
 	copyDir   string // the temporary directory with the copy of the log
 	log       persistentlog.PersistentLog
 	snapshots *persistentlog.Files
@@ -155,8 +157,11 @@ func (s *Stopped) loadGroup() error {
 		}
 	}
 	s.Members = m.Members()
+	files, unusable := apply.SalvageSnapshots(s.log, s.snapshots, s.Group, loaded) // Backup reports the unusable files.
+	if len(files) > 0 {
+		s.snapshotIndex = files[0].Index
+	}
 	if loaded.Snapshot.IsSyncPoint() {
-		files, unusable := apply.SalvageSnapshots(s.log, s.snapshots, s.Group, loaded) // Backup reports the unusable files.
 		s.SyncPoint, s.NeedsSnapshot = loaded.Snapshot.Index, loaded.First > 1 && len(files) == 0 && unusable == nil
 	}
 	return s.loadQuarantine()
