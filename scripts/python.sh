@@ -12,7 +12,10 @@ python=${PYTHON:-python3}
 library=$PWD/build/lib/liboarlock.so.1
 venv=$PWD/build/venv
 wanted="pytest==8.4.2 pytest-xdist==3.8.0 hypothesis==6.141.1 mypy==1.18.2 setuptools==80.9.0 gunicorn==23.0.0" # the last versions for Python 3.9
-wanted="$wanted pydantic==2.12.5 fastapi==0.128.0 uvicorn==0.39.0" # only for tests and examples: oarlock does not need them
+wanted="$wanted fastapi==0.128.0 uvicorn==0.39.0" # only for tests and examples: oarlock does not need them
+# No version of pydantic has wheels for all Pythons.
+wanted="$wanted pydantic==2.12.5;python_version<'3.15' pydantic==2.14.3;python_version>='3.15'"
+wanted="$wanted ruff==0.17.5" # only for scripts/lint.sh
 wanted="$wanted pysyncobj==0.3.17" # only for bench/bindings
 missing=0
 

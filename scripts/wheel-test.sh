@@ -5,7 +5,7 @@
 # A Python is taken from PATH or, if there is micromamba, from conda-forge.
 # `sh scripts/wheel-test.sh arm64` tries the wheel for arm64 under emulation.
 cd "$(dirname "$0")/.." || exit 1
-versions=${*:-3.9 3.10 3.11 3.12 3.13 3.14 3.14t}
+versions=${*:-3.9 3.10 3.11 3.12 3.13 3.14 3.14t 3.15}
 suffix=
 [ "$versions" = arm64 ] && suffix=-arm64
 pythons=$PWD/build/pythons # Interpreters from conda-forge are kept here for the next run.
