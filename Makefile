@@ -25,8 +25,9 @@
 ##
 ## docs/dev/testing.md and docs/dev/world.md describe the tests and their variables.
 
-GO   ?= go
-LINT := $(GO) run github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0
+GO ?= go
+# Each recipe selects the toolchain itself, because `make install` must not run Go.
+TESTED_GO = GO="$(GO)" && . scripts/toolchain.sh && $(GO)
 
 # COUNT is how often `make bench-micro` repeats each benchmark (benchstat wants several).
 COUNT  ?= 6
@@ -34,7 +35,7 @@ PREFIX ?= /usr/local
 LIBDIR ?= $(PREFIX)/lib
 
 .DEFAULT_GOAL := help
-.PHONY: help tools demo demo-grow demo-restart demo-recover demo-shards demo-upgrade test test-all test-slow quick test-c test-python test-parity test-s3 test-wheel test-arm64 test-kubernetes test-systemd test-wine wheel wheel-arm64 check long sim torture mutants bench bench-bindings bench-micro build lib install clean
+.PHONY: help tools bin/oarlock demo demo-grow demo-restart demo-recover demo-shards demo-upgrade test test-all test-slow quick test-c test-python test-parity test-s3 test-wheel test-arm64 test-kubernetes test-systemd test-wine wheel wheel-arm64 check long sim torture mutants bench bench-bindings bench-micro build lib install clean
 
 help:
 	@sed -n 's/^## \{0,1\}//p' $(firstword $(MAKEFILE_LIST))
@@ -42,26 +43,28 @@ help:
 tools:
 	@sh scripts/tools.sh
 
-demo: tools
+# The demos compile with the flags of the tests and the library, which then find most packages in Go's cache.
+bin/oarlock: tools
 	@echo "building oarlock (the first time this fetches and compiles what it needs: a minute or two)"
-	@$(GO) build -trimpath -o bin/oarlock ./cmd/oarlock
+	@GO="$(GO)" && . scripts/flags.sh && "$$GO" build -o $@ ./cmd/oarlock
+
+demo: bin/oarlock
 	@bin/oarlock demo
 
-demo-grow: build
+demo-grow: bin/oarlock
 	@bin/oarlock demo grow --strict
 
-demo-restart: build
+demo-restart: bin/oarlock
 	@bin/oarlock demo restart --strict
 
-demo-recover: build
+demo-recover: bin/oarlock
 	@bin/oarlock demo recover
 
-demo-shards: build
+demo-shards: bin/oarlock
 	@bin/oarlock demo shards
 
 demo-upgrade: lib
-	@GO="$(GO)" sh examples/upgrade/run.sh go
-	@GO="$(GO)" sh examples/upgrade/run.sh python
+	@GO="$(GO)" && . scripts/flags.sh && sh examples/upgrade/run.sh go && sh examples/upgrade/run.sh python
 
 test: tools
 	@GO="$(GO)" sh scripts/test.sh short
@@ -103,7 +106,7 @@ test-wine: tools
 	@GO="$(GO)" sh scripts/wine.sh
 
 check: tools
-	@GO="$(GO)" LINT="$(LINT)" sh scripts/check.sh
+	@GO="$(GO)" sh scripts/check.sh
 
 long: tools
 	@GO="$(GO)" sh scripts/long.sh
@@ -113,29 +116,29 @@ FRESH = $(if $(filter 0% -%,$(RUNS)),$(error RUNS must be a positive number))-co
 SIM   = $(FRESH) -run TestNoSeedBreaksARule -sim.runs=$(or $(RUNS),1000) -sim.from=$(FROM)
 
 sim: tools
-	$(GO) test ./sim $(SIM) $(SEED:%=-sim.seed=%)
-	$(if $(SEED),,$(GO) test ./sim/internal/shardsim $(SIM))
+	$(TESTED_GO) test ./sim $(SIM) $(SEED:%=-sim.seed=%)
+	$(if $(SEED),,$(TESTED_GO) test ./sim/internal/shardsim $(SIM))
 
 torture: RUNS ?= 2000
 torture: tools
-	$(GO) test ./persistentlog/pebblelog ./persistentlog/seglog $(FRESH) -run TestRandomFaultsCauseNoSilentDataLoss -tortures=$(RUNS) -seed=$(FROM)
-	$(GO) test ./internal/node $(FRESH) -run TestSnapshotsOnDemandSurvivePowerCuts -powercuts=$$(($(RUNS) / 10)) -powercuts.seed=$(FROM)
+	$(TESTED_GO) test ./persistentlog/pebblelog ./persistentlog/seglog $(FRESH) -run TestRandomFaultsCauseNoSilentDataLoss -tortures=$(RUNS) -seed=$(FROM)
+	$(TESTED_GO) test ./internal/node $(FRESH) -run TestSnapshotsOnDemandSurvivePowerCuts -powercuts=$$(($(RUNS) / 10)) -powercuts.seed=$(FROM)
 
 mutants: tools
-	$(GO) run ./sim/mutants -go="$(GO)" -only="$(ONLY)" $(if $(RUNS),-runs=$(RUNS))
+	$(TESTED_GO) run ./sim/mutants -go="$(GO)" -only="$(ONLY)" $(if $(RUNS),-runs=$(RUNS))
 
 bench: lib
 	@sh scripts/python.sh venv
-	$(GO) -C bench run . -write $(ONLY)
+	$(TESTED_GO) -C bench run . -write $(ONLY)
 
 bench-bindings: ONLY = languages replicated
 bench-bindings: bench
 
 bench-micro: tools
-	$(GO) test -run '^$$' -bench . -benchmem -count $(COUNT) ./...
+	$(TESTED_GO) test -run '^$$' -bench . -benchmem -count $(COUNT) ./...
 
 build: tools
-	$(GO) build -trimpath -o bin/oarlock ./cmd/oarlock
+	$(TESTED_GO) build -trimpath -o bin/oarlock ./cmd/oarlock
 
 lib: tools
 	@GO="$(GO)" sh scripts/lib.sh

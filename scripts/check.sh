@@ -2,6 +2,7 @@
 # Runs the static checks, and changes no files. With warm caches, it takes less than a minute.
 . scripts/phases.sh
 . scripts/flags.sh
+linters=$PWD/build/linters
 
 tidy() {
 	for module in . bench hashicorp internal/compat/aliasdiff; do
@@ -9,8 +10,16 @@ tidy() {
 	done
 }
 
-# shellcheck disable=SC2086
-lint_module() { (cd "$1" && $LINT run ./...); }
+vet_bench() (for_bench && "$GO" -C bench vet ./...)
+
+# Most of its code is in linters that are turned off.
+build_linter() (
+	without_inlining github.com
+	GOBIN=$linters "$GO" install github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0
+)
+
+# There is no time limit, because CI runs this with the lowest priority.
+lint_module() (cd "$1" && "$linters/golangci-lint" run --timeout 0 ./...)
 
 again="make check"
 echo "oarlock: make check"
@@ -18,12 +27,13 @@ echo
 phase "format: gofmt would change nothing" formatted
 phase "modules: go.mod names what is imported, and no more" tidy
 phase "vet" "$GO" vet ./...
-phase "vet: the benchmark module" "$GO" -C bench vet ./...
+phase "vet: the benchmark module" vet_bench
 phase "vet: the module for hashicorp/raft" "$GO" -C hashicorp vet ./...
 phase "rules: imports, sizes, statements, documents" "$GO" test -short -vet=off ./test/rules
-# shellcheck disable=SC2086
 phase "programs: the Go API of each release is still there" env GO="$GO" sh scripts/compatible.sh
-phase "linters: .golangci.yml" $LINT run ./...
+phase "linters: build golangci-lint" build_linter
+phase "linters: .golangci.yml" lint_module .
 phase "linters: the module for hashicorp/raft" lint_module hashicorp
 phase "linters: the module that compares aliases" lint_module internal/compat/aliasdiff
+phase "linters: new files in Python, shell and C" sh scripts/lint.sh
 finish

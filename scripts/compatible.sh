@@ -2,6 +2,7 @@
 # Checks that programs written for any release still compile. Prints each incompatible change of the Go API, and fails
 # if there is one. The releases come from the history of this repository.
 set -eu
+. scripts/toolchain.sh
 releases=$(cut -d " " -f 1 internal/compat/releases.txt)
 apidiff="${GO:-go} run golang.org/x/exp/cmd/apidiff@v0.0.0-20261211212107-2c960c75c82f"
 module=github.com/oarlock/oarlock

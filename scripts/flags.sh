@@ -1,13 +1,29 @@
 # shellcheck shell=sh
-# Sets the go command's flags for tests and checks, so that they share one build of each package. Read this script with `.` in
-# the root of the module.
+# Sets the go command's flags for demos, tests and checks, so that they share one build of each package. Read this script
+# with `.` in the root of the module.
+. scripts/toolchain.sh
 
 # On a fresh machine, compiling takes longer than testing. So nothing is compiled that no test uses: debug information, and
 # the C version of a compression that the Pebble log turns off. Builds that tests start inherit this.
 lean="$("${GO:-go}" env GOFLAGS) -tags=pebblegozstd -gcflags=all=-dwarf=false -ldflags=-w"
+# The compiler and the linker are faster if they collect garbage only when they have much. This changes no result of theirs.
+lean="$lean '-toolexec=env GOGC=off GOMEMLIMIT=1GiB'"
 # These are the flags with which scripts/lib.sh compiles the library and the command.
 . scripts/overlay.sh
 export GO GOFLAGS="$lean -trimpath -buildmode=pie '-overlay=$overlay'"
+
+# without_inlining PATH... makes the packages below these import paths compile faster, and run slower.
+without_inlining() {
+	for import_path; do
+		GOFLAGS="$GOFLAGS '-gcflags=$import_path/...=-dwarf=false -l'"
+	done
+}
+
+# for_bench sets the flags for checking the module bench, where speed does not matter. With cgo, it would compile Zstandard.
+for_bench() {
+	export CGO_ENABLED=0
+	without_inlining go.etcd.io go.opentelemetry.io go.uber.org google.golang.org github.com/lni github.com/hashicorp github.com/cockroachdb/pebble
+}
 
 # The tests that use package rapid get a fixed seed, like the others. `make long` tries new seeds.
 export RAPID_SEED="${RAPID_SEED:-1}"

@@ -7,6 +7,7 @@
 #   arm64   like wheel, into build/lib-arm64 and build/bin-arm64, with a cross compiler (CC_ARM64)
 #   asan    the shared library, into build/lib-asan, with its C code under AddressSanitizer
 cd "$(dirname "$0")/.." || exit 1
+. scripts/toolchain.sh
 go=${GO:-go}
 
 need() { # need COMMAND WHAT-FOR WHERE-FROM

@@ -3,7 +3,7 @@
 # stops at the first failure. With SEED, it runs once. docs/dev/testing.md describes the runs.
 #
 #   make long [RUN=world] [LONG=5m] [SEED=n]
-GO=${GO:-go}
+. scripts/toolchain.sh
 RUN=${RUN:-world}
 
 wrong() {

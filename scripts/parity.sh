@@ -2,6 +2,7 @@
 # Runs the same scenarios on Go, C and Python servers (bindings/parity), with the library in build/lib. Arguments are
 # passed to `go test`. GO is the go command, and PYTHON is the interpreter.
 cd "$(dirname "$0")/.." || exit 1
+. scripts/toolchain.sh
 export OARLOCK_LIBRARY="$PWD/build/lib/liboarlock.so.1"
 [ -f "$OARLOCK_LIBRARY" ] || { echo "missing: $OARLOCK_LIBRARY. Run make lib" >&2; exit 1; }
 # A version manager's wrapper script can take longer to start than the interpreter, so it runs only once.

@@ -3,6 +3,7 @@
 #   sh scripts/programs.sh             the shell and Python programs, on the current code. Needs `make lib`
 #   sh scripts/programs.sh VERSION...  all programs of these releases, each on its own release
 cd "$(dirname "$0")/.." || exit 1
+. scripts/toolchain.sh
 go=${GO:-go} programs=$PWD/internal/compat/programs
 work=$(mktemp -d) || exit 1
 trap 'rm -rf "$work"' EXIT

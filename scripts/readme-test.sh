@@ -4,6 +4,7 @@
 # Each user has an empty home folder and no network. Builds inherit GOFLAGS and Go's build cache.
 # GO is the go command, PYTHON the interpreter, and PORT the first of three free ports.
 cd "$(dirname "$0")/.." || exit 1
+. scripts/toolchain.sh
 root=$PWD
 python=${PYTHON:-python3}
 work=$(mktemp -d) || exit 1

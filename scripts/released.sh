@@ -6,6 +6,7 @@
 #   mixed          a @replicated class in clusters of a release and the current code; builds each release's C library
 # --quick leaves out the "broken" examples, which only run the state machine checker and need most of the processor time.
 cd "$(dirname "$0")/.." || exit 1
+. scripts/toolchain.sh
 root=$PWD
 quick=
 [ "$1" != --quick ] || { quick=1 && shift; }

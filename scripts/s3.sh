@@ -2,6 +2,7 @@
 # Tests the S3 store and a restore against a real server on the loopback interface. If SeaweedFS is not on the PATH, the script
 # installs it into build/seaweedfs, which needs micromamba. With the argument "install", it does only that.
 set -eu
+. scripts/toolchain.sh
 prefix=$PWD/build/seaweedfs
 if ! command -v weed >/dev/null 2>&1 && [ ! -x "$prefix/bin/weed" ]; then
 	if ! command -v micromamba >/dev/null 2>&1; then

@@ -68,10 +68,8 @@ race() {
 	one="$one|TestLeaderThatFallsSilentCosts|/(RandomCallsAgreeWithAPlainModel|BlocksOfAnySizeComeBack)\$"
 	# The detector needs its own build anyway, so it uses Go's unchanged runtime.
 	GOFLAGS=$lean
-	# Pebble links these packages, but the tests hardly run them. They compile faster without inlining.
-	for unused in net/http html text google.golang.org golang.org/x github.com/gogo github.com/prometheus github.com/getsentry; do
-		GOFLAGS="$GOFLAGS '-gcflags=$unused/...=-dwarf=false -l'"
-	done
+	# Pebble links these packages, but the tests hardly run them.
+	without_inlining net/http html text google.golang.org golang.org/x github.com/gogo github.com/prometheus github.com/getsentry
 	# By default, the detector maps new memory for each large buffer. Clearing the old memory is faster than those page faults.
 	export GORACE="clear_shadow_mmap_threshold=67108864 $GORACE" OARLOCK_SLOW_TESTS=1
 	go_test "-race -short -skip $one" "$concurrent" "$@"
@@ -109,7 +107,7 @@ slow-packages) all=$(slow_tests) && go_test_slow "$(echo "$all" | grep -v '^./cm
 slow-command) all=$(slow_tests) && go_test_slow "$(echo "$all" | grep '^./cmd/oarlock ')" "$@" ;;
 outer-packages) all=$(packages) && go_test_short "$(echo "$all" | grep -E "$outer")" "$@" ;;
 modules) test_modules "hashicorp internal/compat/aliasdiff" "$@" ;;
-bench) test_modules bench "$@" ;;
+bench) for_bench && test_modules bench "$@" ;;
 portable) portable "$@" ;;
 race) race "$@" ;;
 slow-c) sh scripts/c.sh slow "$@" ;;

@@ -5,6 +5,7 @@
 # The script works in a clean clone, and needs neither root nor any network except the package proxies. The short part must
 # take at most 8 minutes on two cores with empty caches, so if one of its phases grows, another must shrink.
 . scripts/phases.sh
+. scripts/toolchain.sh
 
 run() { phase "$2" sh scripts/test-phase.sh "$1"; }
 # The phases in the background use the processors while the others wait for timers.

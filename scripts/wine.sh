@@ -2,6 +2,7 @@
 # Runs the demo and the README's program, built for Windows, under Debian's Wine on amd64. As root, the script installs
 # Wine if it is missing. It uses a temporary Wine prefix, so it leaves ~/.wine and its programs alone.
 . scripts/phases.sh
+. scripts/toolchain.sh
 
 install_wine() {
 	install="apt-get install -y --no-install-recommends wine wine64"

@@ -6,6 +6,7 @@
 # The test edits Go's standard library, so a new version of Go may break it. With the argument "optional", that is no failure,
 # unless CI is set.
 cd "$(dirname "$0")/.." || exit 1
+. scripts/toolchain.sh
 [ "$(uname)" = Linux ] || { echo "skipped: the test of the whole product needs Linux"; exit 0; }
 [ "$1" != bugs ] || exec "${GO:-go}" run ./sim/mutants -go="${GO:-go}" -world="${LONG:-30m}" -only="$ONLY"
 flags="-buildvcs=false -trimpath -tags=pebblegozstd,world -gcflags=all=-dwarf=false -ldflags=-w" # as in scripts/flags.sh

@@ -25,7 +25,7 @@ LICENCES = "LICENSES"  # scripts/licences.sh writes the licences of all linked c
 MODULE = "module github.com/oarlock/oarlock"
 EXTRA_SOURCES = (  # A build needs these files in addition to the Go packages.
     "go.mod", "go.sum", "LICENSE", "scripts/lib.sh", "scripts/licences.sh", "scripts/overlay.sh",
-    "bindings/c/include/oarlock.h",
+    "scripts/toolchain.sh", "bindings/c/include/oarlock.h",
 )  # fmt: skip
 
 # These libraries are part of glibc. A binary that needs no others can have a manylinux tag.
@@ -214,7 +214,8 @@ class SourcesWithLibrary(sdist):
         # The template prints the directories of this module's packages, and the files that they embed.
         template = "{{.Dir}}{{$dir := .Dir}}{{range .EmbedFiles}}\n{{$dir}}/{{.}}{{end}}"
         template = "{{if .Module}}{{if .Module.Main}}" + template + "{{end}}{{end}}"
-        command = ["go", "list", "-deps", "-tags", "pebblegozstd", "-f", template, "./capi", "./cmd/oarlock"]
+        go = ["sh", "-c", '. scripts/toolchain.sh && exec "$GO" "$@"', "go"]
+        command = [*go, "list", "-deps", "-tags", "pebblegozstd", "-f", template, "./capi", "./cmd/oarlock"]
         listed = subprocess.run(command, cwd=root, check=True, stdout=subprocess.PIPE, text=True).stdout.split("\n")
         paths = [root / name for name in EXTRA_SOURCES]
         for path in map(Path, filter(None, listed)):

@@ -3,6 +3,7 @@
 # PORT is the first of three free ports. GO is the go command.
 set -eu
 cd "$(dirname "$0")/../.."
+. scripts/toolchain.sh
 root=$PWD
 work=$(mktemp -d)
 finish() {

@@ -1,7 +1,7 @@
 # Functions for the tests that run the files in deploy/ under real supervisors. Source this file from bash.
 repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 here=$repo/scripts/deployment
-GO=${GO:-go}
+. "$repo/scripts/toolchain.sh"
 
 fail() {
 	echo "FAILED: $*" >&2
