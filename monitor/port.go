@@ -75,20 +75,28 @@ func OpenPort(s *server.Server, address string, h http.Handler, logger *slog.Log
 		ErrorLog:  slog.NewLogLogger(p.logger.Handler(), slog.LevelDebug),
 	}
 	listener := p.listen(address)
-	p.running.Go(func() {
-		for listener == nil {
-			select {
-			case <-time.After(retryInterval):
-				listener = p.listen(address)
-			case <-ctx.Done():
+	p.running.Go(func() { p.serve(ctx, address, listener) })
+	return p, nil
+}
+
+// serve serves until the Port is closed. It opens the port again if listener is nil or fails: package http gives up after
+// some errors that concern only one connection, such as EPROTO.
+func (p *Port) serve(ctx context.Context, address string, listener net.Listener) {
+	for {
+		if listener != nil {
+			err := p.httpServer.Serve(listener)
+			if errors.Is(err, http.ErrServerClosed) {
 				return
 			}
+			p.server.SetProblem(problemName, fmt.Errorf("metrics are not served at %s: %w; the server will open the port again", address, err))
 		}
-		if err := p.httpServer.Serve(listener); !errors.Is(err, http.ErrServerClosed) {
-			s.SetProblem(problemName, fmt.Errorf("metrics are no longer served at %s: %w; restart the server", address, err))
+		select {
+		case <-time.After(retryInterval):
+			listener = p.listen(address)
+		case <-ctx.Done():
+			return
 		}
-	})
-	return p, nil
+	}
 }
 
 // listen opens the port. On failure, it records a problem in the server's status and returns nil.

@@ -22,7 +22,8 @@ const headTimeout = 2 * time.Second
 // A connection that is still undecided after 2 s goes to the application, whose own timeouts then apply. Protocols in
 // which the server sends first therefore work, with that delay.
 //
-// Closing one of the listeners does not affect the other. Closing both closes port, and closing port closes both.
+// Closing one of the listeners does not affect the other. Closing both closes port, and closing port closes both. An error
+// from the Accept method of port closes both only if it is not temporary and repeats for a second.
 func Split(port net.Listener) (node, application net.Listener) {
 	s := &splitter{port: port, node: NewInbox(port.Addr()), application: NewInbox(port.Addr()), open: 2}
 	go s.acceptAll()
@@ -39,7 +40,7 @@ type splitter struct {
 }
 
 func (s *splitter) acceptAll() {
-	err := descriptors.AcceptAll(s.port, func(conn net.Conn) { go s.route(conn) })
+	err := descriptors.AcceptAll(s.port, func(conn net.Conn) { go s.route(conn) }, func(_ error, broken bool) bool { return !broken })
 	s.node.end(err)
 	s.application.end(err)
 }

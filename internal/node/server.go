@@ -282,7 +282,7 @@ func (s *Server) startTasks(options server.Options, o Options) context.Context {
 		s.tasks.Go(s.acceptClients)
 	}
 	if s.spec.lent != nil {
-		s.spec.lent.reportFailure(func(err error) { s.SetProblem("listener", err) })
+		s.spec.lent.reportTo(s.logger, func(err error) { s.SetProblem("listener", err) })
 	}
 	if s.spec.Monitor != nil {
 		// If the monitoring port cannot be opened, report a problem but keep the server running.

@@ -4,9 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net"
 	"reflect"
 	"sync"
+	"time"
 
 	"github.com/oarlock/oarlock/internal/node/certs"
 	"github.com/oarlock/oarlock/internal/system/descriptors"
@@ -17,18 +19,31 @@ import (
 // blocked Accept can be ended only by closing the listener. So one goroutine accepts for as long as the listener is
 // open, and each server gets its connections through an inbox of its own (decision 77).
 
-// lentListeners maps each listener of the program that is still open to its *lentListener.
-var lentListeners sync.Map
+// acceptLogInterval limits the log lines about errors of Accept, because each health check may cause one.
+const acceptLogInterval = time.Minute
 
-// lentListener passes the connections of a program's listener to the server that currently uses it.
-type lentListener struct {
+var (
+	// acceptors holds the running acceptor of each listener.
+	acceptors = make(map[net.Listener]*acceptor)
+	// acceptorsMu guards acceptors, and the fields of each acceptor and lentListener.
+	acceptorsMu sync.Mutex
+)
+
+// acceptor passes the connections of a program's listener to the server that currently uses it.
+type acceptor struct {
 	listener net.Listener
+	inbox    *sharedport.Inbox // receives the connections for the current server; nil if there is no server
+	closed   bool              // the program has closed the listener
+	problem  error             // why the listener accepts nothing, or nil
+	loggedAt time.Time
 
-	mu      sync.Mutex
-	inbox   *sharedport.Inbox // receives the connections for the current server; nil if there is no server
-	failed  error             // why the listener accepts nothing any more
-	onError func(error)       // notifies the current server when failed is set
+	// These belong to the current server. They are nil until it has started.
+	logger *slog.Logger
+	report func(problem error)
 }
+
+// lentListener is a member's reference to the program's listener.
+type lentListener struct{ acceptor *acceptor }
 
 // UsePort makes the member accept connections on the program's listener, and connect with the program's dial function.
 // Either may be nil. The member never closes the listener. From this call on, connections that arrive while no server
@@ -41,11 +56,9 @@ func (s *Spec) UsePort(listener net.Listener, dial certs.Dial) error {
 		if !reflect.ValueOf(listener).Comparable() {
 			return fmt.Errorf("oarlock: Options.Listener has the type %T, whose values cannot be compared: pass a pointer", listener)
 		}
-		stored, known := lentListeners.LoadOrStore(listener, &lentListener{listener: listener})
-		s.lent = stored.(*lentListener)
-		if !known {
-			go s.lent.acceptAll()
-		}
+		acceptorsMu.Lock()
+		s.lent = &lentListener{acceptorOf(listener)}
+		acceptorsMu.Unlock()
 	}
 	if s.Pod != nil && (listener != nil || dial != nil) {
 		reload := s.Pod.Reload
@@ -60,66 +73,110 @@ func (s *Spec) UsePort(listener net.Listener, dial certs.Dial) error {
 	return nil
 }
 
-func (l *lentListener) acceptAll() {
-	err := descriptors.AcceptAll(l.listener, func(conn net.Conn) {
-		l.mu.Lock()
-		inbox := l.inbox
-		l.mu.Unlock()
-		// If no server uses the listener, close the connection, so that the peer retries or tries another server.
-		if inbox == nil {
-			_ = conn.Close()
-		} else {
-			_ = inbox.Hand(conn, nil)
-		}
-	})
-	lentListeners.Delete(l.listener)
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.failed = fmt.Errorf("the program's listener at %s accepts no connections any more: %w; start the node with an open listener",
-		l.listener.Addr(), err)
-	if l.onError != nil {
-		l.onError(l.failed)
+// acceptorOf returns the running acceptor of a listener, and starts one if there is none. The caller holds acceptorsMu.
+func acceptorOf(listener net.Listener) *acceptor {
+	a := acceptors[listener]
+	if a == nil {
+		a = &acceptor{listener: listener}
+		acceptors[listener] = a
+		go a.run()
+	}
+	return a
+}
+
+func (a *acceptor) run() {
+	if err := descriptors.AcceptAll(a.listener, a.pass, a.retry); errors.Is(err, net.ErrClosed) {
+		acceptorsMu.Lock()
+		defer acceptorsMu.Unlock()
+		delete(acceptors, a.listener)
+		a.closed = true
+		a.setProblem(err)
+	}
+}
+
+func (a *acceptor) pass(conn net.Conn) {
+	acceptorsMu.Lock()
+	inbox := a.inbox
+	a.setProblem(nil)
+	acceptorsMu.Unlock()
+	// If no server uses the listener, close the connection, so that the peer retries or tries another server.
+	if inbox == nil {
+		_ = conn.Close()
+	} else {
+		_ = inbox.Hand(conn, nil)
+	}
+}
+
+// retry reports whether to accept again. Without a server, the acceptor ends, because the error may mean that the program
+// has closed its listener. The next server starts another acceptor.
+func (a *acceptor) retry(err error, broken bool) bool {
+	acceptorsMu.Lock()
+	defer acceptorsMu.Unlock()
+	if a.inbox == nil {
+		delete(acceptors, a.listener)
+		return false
+	}
+	if a.logger != nil && time.Since(a.loggedAt) >= acceptLogInterval {
+		a.loggedAt = time.Now()
+		a.logger.Warn("the program's listener has returned an error; retrying", "error", err)
+	}
+	if broken && a.problem == nil {
+		a.setProblem(err)
+	}
+	return true
+}
+
+// setProblem records why the listener accepts nothing, or nil if it works. The caller holds acceptorsMu.
+func (a *acceptor) setProblem(cause error) {
+	a.problem = nil
+	if cause != nil {
+		a.problem = fmt.Errorf("the program's listener at %s accepts no connections any more: %w; start the node with an open listener",
+			a.listener.Addr(), cause)
+	}
+	if a.report != nil {
+		a.report(a.problem)
 	}
 }
 
 // borrow returns a listener for one server. Closing it leaves the program's listener open.
 func (l *lentListener) borrow() (net.Listener, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	switch {
-	case l.failed != nil:
-		return nil, l.failed
-	case l.inbox != nil:
+	acceptorsMu.Lock()
+	defer acceptorsMu.Unlock()
+	if l.acceptor.closed {
+		return nil, l.acceptor.problem
+	}
+	a := acceptorOf(l.acceptor.listener)
+	if a.inbox != nil {
 		return nil, errors.New("another node uses Options.Listener: close that node, or give each node its own listener")
 	}
-	l.inbox = sharedport.NewInbox(l.listener.Addr())
-	return borrowedListener{l.inbox, l}, nil
+	l.acceptor = a
+	a.inbox = sharedport.NewInbox(a.listener.Addr())
+	return borrowedListener{a.inbox, a}, nil
 }
 
-// reportFailure registers report, which is called if the program's listener fails while the current server uses it. If
-// the listener has failed already, report is called at once.
-func (l *lentListener) reportFailure(report func(error)) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.onError = report
-	if l.failed != nil {
-		report(l.failed)
-	}
+// reportTo sends the listener's errors to the server that has borrowed it. report receives the listener's problem, or nil,
+// at once and after each change.
+func (l *lentListener) reportTo(logger *slog.Logger, report func(problem error)) {
+	acceptorsMu.Lock()
+	defer acceptorsMu.Unlock()
+	l.acceptor.logger, l.acceptor.report = logger, report
+	report(l.acceptor.problem)
 }
 
-// borrowedListener is the net.Listener through which one server receives the connections of a lentListener.
+// borrowedListener is the net.Listener through which one server receives the connections of an acceptor.
 type borrowedListener struct {
 	*sharedport.Inbox
-	lender *lentListener
+	from *acceptor
 }
 
 // Close implements net.Listener.
 func (b borrowedListener) Close() error {
-	b.lender.mu.Lock()
-	if b.lender.inbox == b.Inbox {
-		b.lender.inbox, b.lender.onError = nil, nil
+	acceptorsMu.Lock()
+	if b.from.inbox == b.Inbox {
+		b.from.inbox = nil
+		b.from.logger, b.from.report = nil, nil
 	}
-	b.lender.mu.Unlock()
+	acceptorsMu.Unlock()
 	return b.Inbox.Close()
 }
 

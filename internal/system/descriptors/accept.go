@@ -26,21 +26,37 @@ func IsTemporary(err error) bool {
 		errors.As(err, &temporary) && temporary.Temporary()
 }
 
-// AcceptAll accepts connections from listener and passes each to handle. After a temporary error, such as a lack of
-// descriptors, it pauses and retries. It returns the first error that is not temporary.
-func AcceptAll(listener net.Listener, handle func(net.Conn)) error {
-	const pauseMin, pauseMax = 5 * time.Millisecond, time.Second
-	for pause := pauseMin; ; {
+const (
+	// acceptPause follows each error. It does not grow: a listener may return an error for each connection that it rejects,
+	// and a health check would then fill its backlog.
+	acceptPause = 10 * time.Millisecond
+	// brokenErrorsMin is the number of immediate errors in a row after which a listener counts as broken.
+	brokenErrorsMin = 100
+)
+
+// AcceptAll accepts connections from listener and passes each to handle. After an error, it pauses and accepts again. It
+// returns the error if that matches net.ErrClosed, or if retry returns false.
+//
+// An error of a program's own listener can mean that one connection has failed, or that the listener is closed. Only
+// repetition shows which: broken is true once errors that are not temporary have arrived without a wait for about a second.
+func AcceptAll(listener net.Listener, handle func(net.Conn), retry func(err error, broken bool) bool) error {
+	inARow := 0
+	for {
+		began := time.Now()
 		conn, err := listener.Accept()
 		switch {
 		case err == nil:
-			pause = pauseMin
+			inARow = 0
 			handle(conn)
-		case errors.Is(err, net.ErrClosed) || !IsTemporary(err):
-			return err
+			continue
+		case IsTemporary(err) || time.Since(began) > acceptPause:
+			inARow = 0
 		default:
-			time.Sleep(pause)
-			pause = min(2*pause, pauseMax)
+			inARow++
 		}
+		if errors.Is(err, net.ErrClosed) || !retry(err, inARow >= brokenErrorsMin) {
+			return err
+		}
+		time.Sleep(acceptPause)
 	}
 }

@@ -29,28 +29,18 @@ func (c *Service) Serve(listener net.Listener) error {
 		delete(c.listeners, listener)
 		c.mu.Unlock()
 	}()
-	const pauseMin, pauseMax = 5 * time.Millisecond, time.Second
-	for pause := pauseMin; ; {
-		conn, err := listener.Accept()
-		switch {
-		case err == nil:
-			pause = pauseMin
-			go c.ServeConn(conn)
-			continue
-		case c.isClosed():
-			return wire.ErrClosed
-		case !descriptors.IsTemporary(err):
-			return fmt.Errorf("server: accepting clients: %w", err)
+	retry := func(err error, broken bool) bool {
+		if broken || c.isClosed() {
+			return false
 		}
 		c.warnWithAddress("cannot accept client connections, retrying", "listener", listener.Addr, err)
-		timer := time.NewTimer(pause)
-		select {
-		case <-timer.C:
-		case <-c.done:
-			timer.Stop()
-		}
-		pause = min(2*pause, pauseMax)
+		return true
 	}
+	err := descriptors.AcceptAll(listener, func(conn net.Conn) { go c.ServeConn(conn) }, retry)
+	if c.isClosed() {
+		return wire.ErrClosed
+	}
+	return fmt.Errorf("server: accepting clients: %w", err)
 }
 
 const (

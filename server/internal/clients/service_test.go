@@ -486,7 +486,7 @@ func TestServeAfterCloseClosesTheListener(t *testing.T) {
 	require.ErrorIs(t, listener.Close(), net.ErrClosed)
 }
 
-// failingListener returns the given errors from Accept, one after another.
+// failingListener returns the given errors from Accept, one after another. It repeats the last one.
 type failingListener struct {
 	net.Listener
 	errors []error
@@ -494,7 +494,9 @@ type failingListener struct {
 
 func (l *failingListener) Accept() (net.Conn, error) {
 	err := l.errors[0]
-	l.errors = l.errors[1:]
+	if len(l.errors) > 1 {
+		l.errors = l.errors[1:]
+	}
 	return nil, err
 }
 
@@ -507,11 +509,11 @@ func transientErrors(n int) (all []error) {
 	return all
 }
 
-func TestServeRetriesTemporaryAcceptErrorsAndReturnsOthers(t *testing.T) {
+func TestServeReturnsOnlyAnAcceptErrorThatLasts(t *testing.T) {
 	withService(t, Options{}, func(t *testing.T, _ *fakeBackend, c *Service) {
 		broken := errors.New("broken for good")
 		begin := time.Now()
-		err := c.Serve(&failingListener{errors: append(transientErrors(20), broken)})
+		err := c.Serve(&failingListener{errors: append(transientErrors(500), io.EOF, broken)})
 		require.ErrorIs(t, err, broken)
 		require.Greater(t, time.Since(begin), 5*time.Second)
 		require.Less(t, time.Since(begin), 20*time.Second)
@@ -519,7 +521,7 @@ func TestServeRetriesTemporaryAcceptErrorsAndReturnsOthers(t *testing.T) {
 }
 
 // Linux also reports network errors and firewall rejections through accept.
-func TestOnlyABrokenListenerEndsServe(t *testing.T) {
+func TestNetworkErrorsOfAcceptAreTemporary(t *testing.T) {
 	of := func(err error) error {
 		return &net.OpError{Op: "accept", Net: "tcp", Err: os.NewSyscallError("accept4", err)}
 	}
