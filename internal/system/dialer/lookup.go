@@ -64,11 +64,11 @@ func (d *Dialer) lookUp(host string) *lookup {
 func (d *Dialer) run(ctx context.Context, n *name, l *lookup) {
 	defer l.cancel()
 	defer close(l.done)
-	resolve := d.Lookup
-	if resolve == nil {
-		resolve = net.DefaultResolver.LookupIPAddr
+	if d.Lookup != nil {
+		l.addresses, l.err = d.Lookup(ctx, l.host)
+	} else {
+		l.addresses, l.err = l.ask(ctx, net.DefaultResolver)
 	}
-	l.addresses, l.err = resolve(ctx, l.host)
 	if l.err == nil && len(l.addresses) == 0 {
 		l.err = &net.DNSError{Err: "no such host", Name: l.host, IsNotFound: true}
 	}
@@ -84,6 +84,18 @@ func (d *Dialer) run(ctx context.Context, n *name, l *lookup) {
 	if len(d.names) > namesMax {
 		d.forgetOldest()
 	}
+}
+
+// ask looks the name up. If a search domain fails, Go's resolver skips it, and then reports that the bare name does not
+// exist. So a strict resolver must confirm that answer before it deletes addresses. The first lookup is not strict,
+// because a later search domain may have the name.
+func (l *lookup) ask(ctx context.Context, resolver *net.Resolver) ([]net.IPAddr, error) {
+	addresses, err := resolver.LookupIPAddr(ctx, l.host)
+	if err == nil || !isAnswer(err) || len(l.previous) == 0 {
+		return addresses, err
+	}
+	strict := net.Resolver{PreferGo: resolver.PreferGo, Dial: resolver.Dial, StrictErrors: true}
+	return strict.LookupIPAddr(ctx, l.host)
 }
 
 // forgetOldest removes the idle name with the oldest answer. The caller holds mu.
