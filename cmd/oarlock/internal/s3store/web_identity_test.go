@@ -13,6 +13,7 @@ import (
 	"regexp"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -148,6 +149,62 @@ func TestFailedExchangeSendsNothingToTheBucketAndQuotesNoToken(t *testing.T) {
 		require.Len(t, signers, 1, want)
 		m.answer(grant("key", time.Hour))
 		require.Eventually(t, func() bool { return s.Delete(t.Context(), "a") == nil }, time.Minute, 50*time.Millisecond)
+	}
+}
+
+// serviceInMemory is a transport that opens no socket.
+type serviceInMemory http.HandlerFunc
+
+func (s serviceInMemory) RoundTrip(r *http.Request) (*http.Response, error) {
+	response := httptest.NewRecorder()
+	s(response, r)
+	return response.Result(), nil
+}
+
+func TestWebIdentityOutlastsFailuresOfTheTokenService(t *testing.T) {
+	env := startMockCloud(t).env
+	for body, want := range map[string]string{
+		"<ErrorResponse><Error><Code>Throttling</Code></Error></ErrorResponse>": `"Throttling"; try again later`,
+		"<Error><Code>AccessDenied</Code></Error>":                              `"AccessDenied"; check that the role`,
+		"a proxy's page": "the HTTP status 400",
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			failures := attemptsMax - 1
+			identity, err := newWebIdentity(env.get, serviceInMemory(func(w http.ResponseWriter, r *http.Request) {
+				failures--
+				if failures < 0 {
+					grant("key", time.Hour)(w, r)
+				} else {
+					http.Error(w, body, http.StatusBadRequest)
+				}
+			}), nil, "")
+			require.NoError(t, err)
+			for minute := range 59 {
+				keys, err := identity.GetWithContext(nil)
+				require.NoError(t, err, "minute %d", minute)
+				require.Equal(t, "key", keys.AccessKeyID)
+				failures = attemptsMax
+				time.Sleep(time.Minute)
+			}
+			_, err = identity.GetWithContext(nil)
+			require.ErrorContains(t, err, want, "the keys are about to expire")
+			time.Sleep(exchangePause)
+			_, err = identity.GetWithContext(nil)
+			require.NoError(t, err)
+		})
+	}
+}
+
+func TestSessionGetsItsNameUnlessTheServiceWouldRefuseIt(t *testing.T) {
+	env := startMockCloud(t).env
+	for name, want := range map[string]string{"archiver@east": "^archiver@east$", "": `^\d+$`, "two words": `^\d+$`} {
+		identity, err := newWebIdentity(env.with("AWS_ROLE_SESSION_NAME", name).get, serviceInMemory(func(w http.ResponseWriter, r *http.Request) {
+			require.Regexp(t, want, r.PostFormValue("RoleSessionName"))
+			grant("key", time.Hour)(w, r)
+		}), nil, "")
+		require.NoError(t, err)
+		_, err = identity.GetWithContext(nil)
+		require.NoError(t, err)
 	}
 }
 
