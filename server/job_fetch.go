@@ -293,7 +293,8 @@ type snapshotFetcher struct {
 	job       *fetchJob // the fetch that is running or whose snapshot awaits installation, or nil
 	postponed *fetchJob // a finished job whose snapshot could not be installed yet, or nil
 
-	unfit raft.Index // the index of a snapshot that did not fit on the disk, while that is listed as a problem
+	unfit  raft.Index // the index of a snapshot that did not fit on the disk, while that is listed as a problem
+	failed raft.Index // the index of a snapshot whose failed fetch was reported, until the replica has reached it
 	// lackedSpace means that the latest fetch has ended with ErrNoSpace, and so has left no partial file.
 	lackedSpace bool
 }
@@ -362,14 +363,20 @@ func (f *snapshotFetcher) reportFailure(j *fetchJob) {
 			r.group.ID, formatMiB(j.install.Snapshot.Size), why))
 		return
 	}
-	r.emitEvent(Event{Kind: EventProblem, Server: j.install.From, Err: why})
+	f.emitFailure(j.install, why)
+}
+
+// emitFailure reports a failed fetch of a file or a stream. A later turn reports that the problem is resolved.
+func (f *snapshotFetcher) emitFailure(install raft.Install, why error) {
+	f.failed = install.Snapshot.Index
+	f.r.emitEvent(Event{Kind: EventProblem, Server: install.From, Err: why})
 }
 
 // reportUnfit lists a lack of space as a problem, because the disk no longer looks full once the partial data is deleted.
 func (f *snapshotFetcher) reportUnfit(install raft.Install, why error) {
 	f.unfit = install.Snapshot.Index
 	if f.r.setProblem(f.problemName(), why) {
-		f.r.emitEvent(Event{Kind: EventProblem, Server: install.From, Err: why})
+		f.emitFailure(install, why)
 	}
 }
 
@@ -392,6 +399,10 @@ func (f *snapshotFetcher) clearProblem() {
 func (f *snapshotFetcher) turn(time.Duration) {
 	if f.unfit != 0 && f.r.applied >= f.unfit {
 		f.clearProblem()
+	}
+	if f.failed != 0 && f.r.applied >= f.failed && f.r.hasState() && f.r.quarantine.refusal == nil {
+		f.failed = 0
+		f.r.emitEvent(Event{Kind: EventProblem, Err: errors.New("resolved: this server has caught up after a failed snapshot fetch")})
 	}
 }
 

@@ -206,6 +206,7 @@ func (s *incomingStream) turn(now time.Duration) {
 	if received := j.stream.Received(); received > j.received || !j.fetch.Failing() {
 		j.received, j.advancedAt = received, now
 	}
+	s.setNote(fmt.Errorf("group %d has received %s of the state that server %d streams", r.group.ID, formatMiB(j.received), j.fetch.install.From))
 	switch {
 	case r.term != j.term, !s.accepts(), r.restoreErr == nil && r.commit >= j.meta.Index:
 		s.cancel(errStreamObsolete)
@@ -221,9 +222,15 @@ func (s *incomingStream) turn(now time.Duration) {
 	}
 }
 
+// setNote shows the stream's progress in Status.Notes, or removes it if note is nil.
+func (s *incomingStream) setNote(note error) {
+	s.r.shared.notes.setForGroup(s.r.group.ID, fmt.Sprint("stream ", s.r.group.ID), note)
+}
+
 func (s *incomingStream) finishJob(now time.Duration, j *streamRestoreJob) {
 	r := s.r
 	s.job = nil
+	s.setNote(nil)
 	r.fetcher.forget(j.fetch)
 	if j.abandoned == nil {
 		s.retryAt = 0
@@ -243,7 +250,7 @@ func (s *incomingStream) finishJob(now time.Duration, j *streamRestoreJob) {
 		r.fetcher.reportUnfit(j.fetch.install, fmt.Errorf("group %d needs more than %s of free disk space for the leader's state: %w",
 			r.group.ID, formatMiB(s.neededBytes), why))
 	case !obsolete:
-		r.emitEvent(Event{Kind: EventProblem, Server: j.fetch.install.From, Err: why})
+		r.fetcher.emitFailure(j.fetch.install, why)
 	}
 	// A lack of space must not make the leader switch to a file, which needs more.
 	r.node.InstallFailed(now, j.meta, !obsolete && !unfit)
@@ -288,5 +295,6 @@ func (s *incomingStream) hasOpenWork() bool { return s.job != nil }
 func (s *incomingStream) stop(why error) {
 	if s.job != nil {
 		s.job.stream.Close(why)
+		s.setNote(nil)
 	}
 }

@@ -153,6 +153,7 @@ func (c *streamTest) requireCaughtUp(streams, files int) {
 	_, err := c.behind.files.ReadRecord(group, apply.InstallRecord)
 	require.ErrorIs(c.t, err, persistentlog.ErrNoRecord)
 	require.Empty(c.t, c.behind.server.Status().Troubles)
+	require.NotContains(c.t, fmt.Sprint(c.behind.server.Status().Notes), "has received")
 }
 
 func TestStateStreamsToAMemberThatIsBehindOrHasLostIt(t *testing.T) {
@@ -188,6 +189,29 @@ func TestStreamResumesAfterALostConnectionWhileTheOldStateIsRead(t *testing.T) {
 		c.awaitSameState()
 		time.Sleep(10 * time.Minute)
 		c.requireCaughtUp(1, 0)
+	})
+}
+
+func TestStreamReportsItsProgressAndThatItsFailureIsResolved(t *testing.T) {
+	inStreamTest(t, func(t *testing.T, c *streamTest) {
+		c.disconnect()
+		c.behind.start()
+		events := c.behind.server.Events(4096)
+		time.Sleep(3 * time.Second)
+		require.Regexp(t, `group 1 has received 0\.[1-9] MiB`, fmt.Sprint(c.behind.server.Status().Notes))
+		c.setOnChunk(func(context.Context, *transport.Chunk) error {
+			c.onChunk.Store(nil)
+			return transport.ErrChunkRefused
+		})
+		c.requireCaughtUp(2, 0)
+		events.Close()
+		var resolved []bool
+		for e := range events.Events() {
+			if e.Kind == server.EventProblem {
+				resolved = append(resolved, strings.HasPrefix(e.Err.Error(), "resolved: "))
+			}
+		}
+		require.Equal(t, []bool{false, true}, resolved)
 	})
 }
 
