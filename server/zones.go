@@ -1,6 +1,8 @@
 package server
 
 import (
+	"fmt"
+
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/internal/zones"
 	"github.com/oarlock/oarlock/raft"
@@ -29,15 +31,20 @@ func (s *Server) zoneLosses(groups []*group) []ZoneLoss {
 	return zones.Losses(profiles, memberships, s.shared.catalogCopy())
 }
 
-// zoneNotes returns a note if this server is the only member without a zone.
+// zoneNotes returns a note if this server is the only member without a zone, or if its zone may be misspelled.
 func (s *Server) zoneNotes() []string {
 	g := s.group(raft.DefaultGroup)
-	if g == nil || !s.shared.profiles.Any() || s.options.Profile.Tags[wire.ZoneTag] != "" {
+	if g == nil || !s.shared.profiles.Any() {
 		return nil
 	}
 	profiles, membership := make(map[raft.ServerID]Profile), g.status().Membership
 	s.shared.profiles.Collect(membership, profiles)
-	if zones.Untagged(profiles, membership) != s.shared.identity.Server {
+	zone := s.options.Profile.Tags[wire.ZoneTag]
+	if other := zones.Similar(profiles, zone); other != "" {
+		return []string{fmt.Sprintf(`the zones %q and %q differ only in spaces or case, but count as two; `+
+			`if they are one, correct the tag "zone", and restart that server`, min(zone, other), max(zone, other))}
+	}
+	if zone != "" || zones.Untagged(profiles, membership) != s.shared.identity.Server {
 		return nil
 	}
 	return []string{`this is the only server without a zone, so it counts as a zone of its own; give it the tag "zone", and restart it`}

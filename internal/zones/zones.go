@@ -4,6 +4,7 @@ package zones
 import (
 	"maps"
 	"slices"
+	"strings"
 
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/wire"
@@ -89,4 +90,16 @@ func Untagged(profiles map[raft.ServerID]wire.Profile, group raft.Membership) (o
 		return 0
 	}
 	return only
+}
+
+// Similar returns the first zone whose name differs from zone only in spaces or case, or "".
+func Similar(profiles map[raft.ServerID]wire.Profile, zone string) string {
+	withoutSpaces := func(name string) string { return strings.Join(strings.Fields(name), "") }
+	for _, id := range slices.Sorted(maps.Keys(profiles)) {
+		other := profiles[id].Tags[wire.ZoneTag]
+		if other != zone && strings.EqualFold(withoutSpaces(other), withoutSpaces(zone)) {
+			return other
+		}
+	}
+	return ""
 }

@@ -58,3 +58,9 @@ func TestMemberIsUntaggedOnlyIfAllOthersHaveAZone(t *testing.T) {
 	}
 	require.Zero(t, Untagged(inZones("-a"), raft.Membership{Voters: members(1)}))
 }
+
+func TestZonesAreSimilarIfOnlySpacesOrCaseDiffer(t *testing.T) {
+	for zone, want := range map[string]string{"ü": "", "u": "", "": "", "Ü": "ü", "ü ": "ü", "\u00a0Ü": "ü"} {
+		require.Equal(t, want, Similar(inZones("-aü"), zone), "%q", zone)
+	}
+}

@@ -97,3 +97,13 @@ func TestOnlyServerWithoutAZoneHasANote(t *testing.T) {
 		require.Contains(t, fmt.Sprint(c.Server(3).Status().Notes), "the only server without a zone")
 	})
 }
+
+func TestZonesWithSimilarNamesHaveANote(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, ctx := startInZones(t, "aAb", false)
+		require.NoError(t, c.Settle(ctx))
+		time.Sleep(time.Second) // for the heartbeats that spread the tags
+		require.Contains(t, fmt.Sprint(c.Server(1).Status().Notes), `the zones "A" and "a" differ only`)
+		require.Empty(t, c.Server(3).Status().Notes)
+	})
+}
