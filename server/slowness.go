@@ -28,7 +28,8 @@ func (s *Server) slownessNotes() (notes []string) {
 	for _, p := range s.options.Transport.Status().Peers {
 		if p.FullRate > 0 && p.FullRate < narrowRateMax {
 			notes = append(notes, fmt.Sprintf("the link from server %d is full at %.1f Mbit/s, so 1 MB takes %v and later writes wait behind it; "+
-				"use a faster link, write less, or give calls a longer timeout (--timeout)",
+				"use a faster link, write less, or give calls a longer timeout (--timeout); "+
+				"if the link is fast, check both servers for busy processors",
 				p.ID, float64(p.FullRate)*8/1e6, roundDelay(1e6*time.Second/time.Duration(p.FullRate))))
 		}
 	}
