@@ -21,6 +21,7 @@ func NewHugePages(size int) *HugePages {
 		return &HugePages{Bytes: AlignedBytes(size)}
 	}
 	_ = unix.Madvise(mapping, unix.MADV_HUGEPAGE) // It fails if the kernel was built without them.
+	_ = unix.Madvise(mapping, unix.MADV_DONTFORK) // Otherwise the first write after a fork of the host splits the page.
 	pages := &HugePages{Bytes: alignedPart(mapping, size, hugePageBytes)}
 	runtime.AddCleanup(pages, func(mapping []byte) { _ = unix.Munmap(mapping) }, mapping) // It fails only for a wrong address.
 	return pages
