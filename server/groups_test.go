@@ -14,7 +14,9 @@ import (
 
 func TestManyGroupsOfOneServerShareTheirSyncs(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newCluster(t, 3).start()
+		c := newCluster(t, 3)
+		c.options = func(o *server.Options) { o.Log = slowLog{o.Log, 10 * time.Millisecond} }
+		c.start()
 		const groups, each = 20, 20
 		for id := raft.GroupID(2); id <= groups; id++ {
 			for _, m := range c.members {
@@ -31,6 +33,10 @@ func TestManyGroupsOfOneServerShareTheirSyncs(t *testing.T) {
 			}
 		}
 		require.Len(t, leaders, groups)
+		before := make(map[raft.ServerID]uint64)
+		for _, m := range c.members {
+			before[m.id] = m.server.Status().SaveCalls
+		}
 		var wg sync.WaitGroup
 		for id, s := range leaders {
 			for k := range each {
@@ -46,7 +52,7 @@ func TestManyGroupsOfOneServerShareTheirSyncs(t *testing.T) {
 		for _, m := range c.members {
 			st := m.server.Status()
 			require.Len(t, st.Groups, groups)
-			require.Less(t, st.SaveCalls, st.Saves, "saves of several groups go into one call")
+			require.Less(t, st.SaveCalls-before[m.id], uint64(groups/2), "without sharing, each group needs at least one sync")
 			for _, g := range st.Groups {
 				require.EqualValues(t, each, g.Commands, "group %d", g.Group)
 			}
