@@ -115,6 +115,10 @@ func (n *Node) Watch(ctx context.Context) <-chan Status {
 	return out
 }
 
+// Events returns a subscription that buffers up to size events. Unlike that of Server, it continues after the node's first
+// start and after a repair. Its channel is closed when the subscription or the node is closed; no event reports that.
+func (n *Node) Events(size int) *server.Subscription { return n.node.Events(size) }
+
 // equalIgnoringProgress compares two statuses without their log indexes, which change with every write, and without
 // their zones, which change with every move of a shard.
 func equalIgnoringProgress(a, b Status) bool {

@@ -31,8 +31,12 @@ type Options struct {
 // Handler serves a server's monitoring page, metrics, status and health checks. It is read-only and requires neither
 // TLS nor a password, so anyone who can reach it can see the cluster's addresses and errors. Until the server
 // stops, the handler records its events, and asks the other members for their state every few seconds.
-func Handler(s *server.Server, o Options) http.Handler {
-	h := &handler{server: s, history: recordEvents(s), readiness: readinessChecker{server: s}}
+//
+// For the server of a node, use NodeHandler.
+func Handler(s *server.Server, o Options) http.Handler { return newHandler(s, o, s.Err) }
+
+func newHandler(s *server.Server, o Options, stopErr func() error) http.Handler {
+	h := &handler{server: s, stopErr: stopErr, history: recordEvents(s), readiness: readinessChecker{server: s}}
 	h.judge = newJudge(s, h.history)
 	h.samples.before, h.samples.beforeAt = h.samples.status(s), time.Now()
 	go h.observe()
@@ -95,6 +99,7 @@ func readOnlyRoutes(next http.Handler) http.Handler {
 
 type handler struct {
 	server    *server.Server
+	stopErr   func() error // the method Err of the server, or of its node
 	history   *eventHistory
 	readiness readinessChecker
 	judge     *judge
@@ -159,7 +164,7 @@ func (h *handler) serveSamples(w http.ResponseWriter, r *http.Request) {
 // serveLiveness fails only if the server has stopped, because only then does a restart of the process help. The
 // failure of one shard does not count, because a restart would interrupt all the others.
 func (h *handler) serveLiveness(w http.ResponseWriter, _ *http.Request) {
-	if err := h.server.Err(); err != nil {
+	if err := h.stopErr(); err != nil {
 		http.Error(w, "stopped: "+err.Error(), http.StatusServiceUnavailable)
 		return
 	}

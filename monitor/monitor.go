@@ -2,8 +2,8 @@
 // configuration file serves all three at the address in metrics.listen. An application can also serve them on its own
 // port, or add the metrics to its own registry:
 //
-//	http.Handle("/oarlock/", http.StripPrefix("/oarlock", monitor.Handler(node.Server(), monitor.Options{})))
-//	prometheus.MustRegister(monitor.Collector(node.Server()))
+//	http.Handle("/oarlock/", http.StripPrefix("/oarlock", monitor.NodeHandler(node, monitor.Options{})))
+//	prometheus.MustRegister(monitor.NodeCollector(node))
 //
 // Everything is read-only. docs/monitoring.md lists the metrics and the routes.
 package monitor

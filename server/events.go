@@ -36,8 +36,8 @@ const (
 	// EventDropped means that a message from Server was discarded. Err is the reason.
 	EventDropped
 	// EventProblem reports a problem, which Err describes. Either the server retries the operation, or an operator must
-	// intervene. The event is also emitted when a full disk no longer blocks commands; the message then starts with
-	// "resolved:".
+	// intervene. The event is also emitted when a full disk no longer blocks commands, and when a replica has caught up
+	// after a failed snapshot fetch; the message then starts with "resolved:".
 	EventProblem
 	// EventFenced means that the replica has stopped. Err is the failure, or ErrClosed if the server was closed.
 	EventFenced
@@ -148,6 +148,7 @@ type eventHub struct {
 	hasSubscribers atomic.Bool
 	closed         bool
 	counts         eventCounts
+	relay          atomic.Pointer[eventRelay]         // also receives the events; may be nil
 	watcher        atomic.Pointer[func(raft.GroupID)] // called with the group of each event that affects shard placement; see placement.Watch
 }
 
@@ -188,6 +189,9 @@ func (h *eventHub) publish(events []Event) {
 		if changed := h.watcher.Load(); changed != nil && concernsPlacement(events[i].Kind) {
 			(*changed)(events[i].Group)
 		}
+	}
+	if relay := h.relay.Load(); relay != nil {
+		relay.publish(events)
 	}
 	if len(events) == 0 || !h.hasSubscribers.Load() {
 		return

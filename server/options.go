@@ -57,6 +57,7 @@ type Options struct {
 	// Subscription, if not nil, receives all events, including those emitted during Open. Create it with
 	// NewSubscription.
 	Subscription *Subscription
+	relay        *eventRelay // see eventRelay.Follow
 	// Answering, if not nil, is called twice for each batch of commands or queries: Answering(group, true) before the
 	// batch is executed, and Answering(group, false) after the batch's calls have completed. It runs on the goroutine
 	// that executes the batch. Use it to collect a batch's results and forward them together. Some calls, such as

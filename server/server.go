@@ -129,6 +129,7 @@ func Open(o Options) (*Server, error) {
 	}
 	s.shared.problems.detect = s.detectProblems
 	s.clients = clients.New(clientBackend{s}, clients.Options(s.options.Clients), s.withServerID(s.options.Logger))
+	s.hub.relay.Store(o.relay)
 	if o.Subscription != nil {
 		s.hub.add(o.Subscription)
 	}

@@ -96,6 +96,10 @@ func (n *Node) WaitReady(ctx context.Context) error { return n.node.WaitReady(ct
 // Server returns the running server, which the node owns. Call it after WaitReady: until then, the server may be replaced.
 func (n *Node) Server() *server.Server { return n.node.Server() }
 
+// Events returns a subscription that buffers up to size events. Unlike that of Server, it continues after the node's first
+// start and after a repair. Its channel is closed when the subscription or the node is closed; no event reports that.
+func (n *Node) Events(size int) *server.Subscription { return n.node.Events(size) }
+
 // Client returns a client that follows the leader, which the node owns.
 func (n *Node) Client() *client.Client { return n.node.Client() }
 

@@ -44,6 +44,7 @@ type Node struct {
 	current       atomic.Pointer[serverRun]
 	client        *client.Client
 	clientOptions client.Options
+	events        eventRelay
 
 	closing    context.Context // cancelled when Close begins
 	beginClose context.CancelFunc
@@ -194,6 +195,7 @@ func withOwnServer(o client.Options, id raft.ServerID, own func() *server.Server
 // begin creates the node's client and starts to supervise the first server.
 func (n *Node) begin(first *serverRun, o client.Options) (err error) {
 	n.current.Store(first)
+	n.relayEvents(first.Server)
 	o = withOwnServer(o, n.id, n.Server)
 	n.clientOptions = o
 	if n.options.DefaultGroupOnly {
@@ -425,6 +427,7 @@ func (n *Node) Close() error {
 	}
 	<-n.done
 	n.tasks.running.Wait()
+	n.events.Close()
 	n.closed, n.closeErr = true, err
 	return err
 }

@@ -202,7 +202,12 @@ func TestRandomLifecycleKeepsTheCountAndTheMembers(t *testing.T) {
 			require.NoError(t, c.Nodes[id].Server().TakeSnapshot(c.ctx, raft.DefaultGroup))
 		},
 		func(id oarlock.ServerID) { c.addServer(); c.retire(id, pick()) },
-		func(id oarlock.ServerID) { c.loseWrites(id); c.start(id, &counter{}); c.awaitRepair(id) },
+		func(id oarlock.ServerID) {
+			c.loseWrites(id)
+			monitored := monitorNode(t, c.start(id, &counter{}))
+			c.awaitRepair(id)
+			monitored.requireCurrent()
+		},
 		func(id oarlock.ServerID) {
 			c.Stop(id)
 			require.NoError(t, os.WriteFile(filepath.Join(c.Dir(id), "log", "identity"), []byte("damaged\n"), 0o600))
