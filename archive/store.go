@@ -49,7 +49,7 @@ type Object struct {
 
 // Directory returns the Store that keeps each object as a file in a directory. The first Put creates the directory, but
 // not its parent, so that a missing mount is noticed. Only their owner can read the files.
-func Directory(path string) Store { return directory(workdir.Absolute(path)) }
+func Directory(path string) Store { return directory(workdir.Pin(path)) }
 
 // IsDirectory reports whether path is a directory. Callers use it to distinguish an archive from a backup file.
 func IsDirectory(path string) bool {
@@ -76,7 +76,9 @@ const (
 
 func (d directory) String() string { return string(d) }
 
-func (d directory) path(name string) string { return filepath.Join(string(d), name) }
+func (d directory) located() string { return workdir.Locate(string(d)) }
+
+func (d directory) path(name string) string { return filepath.Join(d.located(), name) }
 
 func (d directory) Put(ctx context.Context, name string, from io.Reader, _ int64) (err error) {
 	file, err := d.createPartial(name)
@@ -85,33 +87,33 @@ func (d directory) Put(ctx context.Context, name string, from io.Reader, _ int64
 	}
 	defer func() {
 		if err != nil {
-			err = errors.Join(err, ignoreMissing(os.Remove(file.Name())))
+			err = errors.Join(err, ignoreMissing(os.Remove(workdir.Locate(file.Name()))))
 		}
 	}()
 	if err := errors.Join(copyAndSync(ctx, file, from), file.Close()); err != nil {
 		return err
 	}
-	if err := os.Rename(file.Name(), d.path(name)); err != nil {
+	if err := os.Rename(workdir.Locate(file.Name()), d.path(name)); err != nil {
 		return err
 	}
-	return syncDir(string(d))
+	return syncDir(d.located())
 }
 
 func (d directory) createPartial(name string) (*os.File, error) {
 	pattern := "." + name + ".*" + partialSuffix
-	file, err := os.CreateTemp(string(d), pattern)
+	file, err := os.CreateTemp(d.located(), pattern)
 	if !errors.Is(err, fs.ErrNotExist) {
 		return file, err
 	}
-	if err := os.Mkdir(string(d), 0o700); errors.Is(err, fs.ErrNotExist) {
+	if err := os.Mkdir(d.located(), 0o700); errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("%w; mount or create the parent directory", err)
 	} else if err != nil && !errors.Is(err, fs.ErrExist) {
 		return nil, err
 	}
-	if err := syncDir(filepath.Dir(filepath.Clean(string(d)))); err != nil {
+	if err := syncDir(filepath.Dir(filepath.Clean(d.located()))); err != nil {
 		return nil, err
 	}
-	return os.CreateTemp(string(d), pattern)
+	return os.CreateTemp(d.located(), pattern)
 }
 
 func copyAndSync(ctx context.Context, file *os.File, from io.Reader) error {
@@ -161,7 +163,7 @@ func (d directory) List(_ context.Context, prefix string) (objects []Object, err
 }
 
 func (d directory) eachFile(prefix string, use func(fs.FileInfo) error) error {
-	entries, err := os.ReadDir(string(d))
+	entries, err := os.ReadDir(d.located())
 	if err != nil {
 		return err
 	}
@@ -211,7 +213,7 @@ func mountPointOf(store Store) string {
 		store = group.whole
 	}
 	d, ok := store.(directory)
-	path, err := filepath.Abs(string(d))
+	path, err := filepath.Abs(d.located())
 	for ; ok && err == nil && path != filepath.Dir(path); path = filepath.Dir(path) {
 		if resolved, err := filepath.EvalSymlinks(path); err == nil { // the directory may not exist yet
 			path = resolved

@@ -309,6 +309,7 @@ func (c *Config) setPath(path string) {
 	c.path, c.origin = path, ""
 	if path != "" && !filepath.IsAbs(path) {
 		c.origin = workdir.Current()
+		workdir.Pin(path)
 	}
 }
 
@@ -317,11 +318,29 @@ func (c *Config) fromOrigin(path string) string {
 	if c.origin == "" || c.origin == workdir.Current() {
 		return path
 	}
+	if workdir.Locate(c.origin.Resolve(c.path)) == c.path {
+		return path // It is the same directory under a new name.
+	}
 	original := c.origin.Resolve(path)
 	if !exists(original) && exists(path) {
 		return path // Up to 0.4.0, such a program kept its files in the new working directory.
 	}
 	return original
+}
+
+// unusedDataDir returns what the member's data directory would be in the current working directory, if that exists and is
+// not the one in use.
+func (c *Config) unusedDataDir(m Member) string {
+	if c.origin == "" || filepath.IsAbs(m.Data) {
+		return ""
+	}
+	path := filepath.Join(filepath.Dir(c.path), m.Data)
+	here, hereErr := os.Stat(path)
+	used, usedErr := os.Stat(c.DataDir(m))
+	if hereErr != nil || usedErr != nil || os.SameFile(here, used) {
+		return ""
+	}
+	return workdir.Absolute(path)
 }
 
 func exists(path string) bool {

@@ -89,13 +89,13 @@ func (c *Config) withSpec(id raft.ServerID, use func(*node.Spec) error) error {
 func (c *Config) spec(m Member) *node.Spec {
 	c = c.Clone()
 	describe := func(m Member) node.Member {
-		dir := datadir.Dir(workdir.Absolute(c.DataDir(m)))
+		dir := datadir.Dir(workdir.Pin(c.DataDir(m)))
 		return node.Member{ID: m.ID, Address: m.Address, Listen: m.Listen, ClientAddress: m.ClientAddress, Dir: dir, Spare: m.Spare}
 	}
 	usualDir := workdir.Absolute(c.resolvePath(filepath.Join("data", strconv.FormatUint(uint64(m.ID), 10))))
 	s := &node.Spec{
 		Cluster: c.Cluster, Self: describe(m), Server: c.ServerOptions(m, nil), Log: c.logSpec(), Network: c.network,
-		File: c.path, UsualDir: datadir.Dir(usualDir), Invalid: c.invalid,
+		File: c.path, UsualDir: datadir.Dir(usualDir), UnusedDir: datadir.Dir(c.unusedDataDir(m)), Invalid: c.invalid,
 	}
 	if s.Network == nil {
 		s.Network = new(node.TCP)
@@ -107,7 +107,7 @@ func (c *Config) spec(m Member) *node.Spec {
 	s.Archive = c.archiver()
 	c.describePod(s)
 	if c.TLS.Enabled() {
-		paths := c.TLSFor(m).absolute()
+		paths := c.TLSFor(m).pinned()
 		s.ServerTLS = func() (*certs.Files, error) { return c.openServerTLS(m, paths) }
 		s.ClientTLS = func() (*certs.Files, error) { return openClientTLS(paths) }
 	}

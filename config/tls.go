@@ -32,7 +32,7 @@ func (c *Config) ServerTLS(m Member) (accept, dial, clients *tls.Config, err err
 	if !c.TLS.Enabled() {
 		return nil, nil, nil, nil
 	}
-	files, err := c.openServerTLS(m, c.TLSFor(m).absolute())
+	files, err := c.openServerTLS(m, c.TLSFor(m).pinned())
 	if err != nil {
 		return nil, nil, nil, err
 	}
@@ -40,9 +40,13 @@ func (c *Config) ServerTLS(m Member) (accept, dial, clients *tls.Config, err err
 	return accept, dial, clients, nil
 }
 
-// absolute returns paths that stay valid if the working directory changes. Every handshake reads the files again.
-func (t TLS) absolute() TLS {
-	return TLS{Certificate: workdir.Absolute(t.Certificate), Key: workdir.Absolute(t.Key), Authorities: workdir.Absolute(t.Authorities)}
+// pinned returns paths that stay valid if the working directory changes. Every handshake reads the files again.
+func (t TLS) pinned() TLS {
+	if !t.Enabled() {
+		return t
+	}
+	workdir.Pin(t.Authorities + certs.RevokedSuffix)
+	return TLS{Certificate: workdir.Pin(t.Certificate), Key: workdir.Pin(t.Key), Authorities: workdir.Pin(t.Authorities)}
 }
 
 func (c *Config) openServerTLS(m Member, paths TLS) (*certs.Files, error) {
@@ -75,7 +79,7 @@ func (c *Config) certificateOwner(m Member) certs.Owner {
 // A renewed certificate takes effect for new connections. ClientTLS reads the certificate authorities only once,
 // whereas ClientDial also reloads them.
 func ClientTLS(t TLS) (*tls.Config, error) {
-	files, err := openClientTLS(t)
+	files, err := openClientTLS(t.pinned())
 	if err != nil || files == nil {
 		return nil, err
 	}
@@ -94,7 +98,7 @@ func ClientDial(t TLS) (func(ctx context.Context, address string) (net.Conn, err
 
 // ClientDial is like the package-level ClientDial, but uses the Network set by UseNetwork, if any.
 func (c *Config) ClientDial(t TLS) (func(ctx context.Context, address string) (net.Conn, error), error) {
-	files, err := openClientTLS(t)
+	files, err := openClientTLS(t.pinned())
 	switch {
 	case err != nil:
 		return nil, err
@@ -106,7 +110,7 @@ func (c *Config) ClientDial(t TLS) (func(ctx context.Context, address string) (n
 	return nil, nil
 }
 
-// openClientTLS loads a client's TLS files. It returns nil if t is empty.
+// openClientTLS loads a client's TLS files from pinned paths. It returns nil if t is empty.
 func openClientTLS(t TLS) (*certs.Files, error) {
 	if t == (TLS{}) {
 		return nil, nil
@@ -116,7 +120,7 @@ func openClientTLS(t TLS) (*certs.Files, error) {
 			"(%q): specify all three",
 			t.Certificate, t.Key, t.Authorities)}
 	}
-	return certs.Open(certs.Paths(t.absolute()), certs.Owner{}, func(_ string, err error) error {
+	return certs.Open(certs.Paths(t), certs.Owner{}, func(_ string, err error) error {
 		return &Error{Text: err.Error(), Err: err} // The paths may come from flags, so the error names no configuration key.
 	})
 }

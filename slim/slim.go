@@ -59,7 +59,7 @@ func Format(dir string, cluster raft.ClusterID, id raft.ServerID) error {
 func (o Options) spec(cluster raft.ClusterID, id raft.ServerID) *node.Spec {
 	driver := node.SegmentsDriver(seglog.Options{CloseTimeout: o.Server.CloseTimeout})
 	return &node.Spec{
-		Cluster: cluster, Self: node.Member{ID: id, Dir: datadir.Dir(workdir.Absolute(o.Dir))}, Server: o.Server,
+		Cluster: cluster, Self: node.Member{ID: id, Dir: datadir.Dir(workdir.Pin(o.Dir))}, Server: o.Server,
 		Log:     node.LogSpec{Kind: node.LogSegments, Drivers: map[string]node.LogDriver{node.LogSegments: driver}},
 		Invalid: func(_, format string, args ...any) error { return fmt.Errorf("slim: "+format, args...) },
 	}

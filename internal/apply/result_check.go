@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/system/workdir"
 	"github.com/oarlock/oarlock/internal/text/smallfile"
 	"github.com/oarlock/oarlock/statemachine"
 )
@@ -87,7 +88,7 @@ func (c *ResultCheck) Load() {
 	}
 }
 
-func (c *ResultCheck) path() string { return filepath.Join(c.logDir, c.file) }
+func (c *ResultCheck) path() string { return filepath.Join(workdir.Locate(c.logDir), c.file) }
 
 // Restoring must be called before each restore. Every restore except the one at startup disables the comparison of
 // results, because a rollback may then execute another cluster's entries at the same indexes.

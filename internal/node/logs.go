@@ -143,6 +143,7 @@ func (s *Spec) openLog(logger *slog.Logger) (persistentlog.PersistentLog, error)
 	if err != nil {
 		return nil, err
 	}
+	s.warnOfUnusedStore(logger)
 	log, err := driver.Open(s.Self.Dir.Log(), s.componentLogger(logger, driver.Component))
 	if errors.Is(err, persistentlog.ErrNotFormatted) {
 		if misplaced := s.refuseMisplacedStore(); misplaced != nil {
@@ -153,4 +154,14 @@ func (s *Spec) openLog(logger *slog.Logger) (persistentlog.PersistentLog, error)
 		return nil, err
 	}
 	return log, nil
+}
+
+func (s *Spec) warnOfUnusedStore(logger *slog.Logger) {
+	if s.UnusedDir == "" {
+		return
+	}
+	if found, err := s.UnusedDir.HasStore(); err == nil && found {
+		s.componentLogger(logger, "server").Warn("the working directory has changed since the configuration was loaded, and the new one "+
+			"has a store too; to use that store, load the configuration after the change", "data", string(s.Self.Dir), "unused", string(s.UnusedDir))
+	}
 }

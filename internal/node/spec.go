@@ -53,6 +53,9 @@ type Spec struct {
 	File string
 	// UsualDir is where `oarlock init` would have put the member's data directory. It may be empty.
 	UsualDir datadir.Dir
+	// UnusedDir is another directory that the program may mean, because it has changed its working directory since it
+	// loaded File. It may be empty.
+	UnusedDir datadir.Dir
 	// Invalid returns an error that reports the given configuration key as invalid.
 	Invalid func(key, format string, args ...any) error
 }

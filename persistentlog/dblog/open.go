@@ -125,7 +125,7 @@ func createDatabase(open Opener, place Place, first Record) (err error) {
 func Open(dir string, open Opener, options Options) (_ *Log, err error) {
 	private := options.FS == nil
 	if private {
-		dir = workdir.Absolute(dir)
+		dir = workdir.Pin(dir)
 	}
 	options = options.withDefaults()
 	if err := storeKind.CheckFormatted(options.FS, dir); err != nil {

@@ -157,7 +157,7 @@ func Open(dir string, options Options) (_ *Log, err error) {
 	}
 	private := options.FS == nil
 	if private {
-		dir = workdir.Absolute(dir)
+		dir = workdir.Pin(dir)
 	}
 	options = options.withDefaults()
 	l := &Log{

@@ -95,7 +95,7 @@ func Open(dir string, o Options) (*Machine, error) {
 		return nil, fmt.Errorf("pebblestate: CacheBytes is %d, must be at least %d", o.CacheBytes, cacheBytesMin)
 	}
 	if o.FS == nil {
-		dir = workdir.Absolute(dir)
+		dir = workdir.Pin(dir)
 	}
 	db, err := openDatabase(dir, o)
 	if err != nil {

@@ -46,7 +46,7 @@ var plan = []importRule{
 	{path: "internal/text/loglevels", floor: 2, may: []string{"internal/text/spelling"}},
 	{path: "internal/store/storefile", floor: 2, may: []string{"raft"}},
 	{path: "internal/statestream", floor: 2},
-	{path: "internal/apply", floor: 3, may: []string{"feed", "internal/statestream", "internal/topics", "internal/text/smallfile", "raft", "statemachine", "persistentlog", "backup", "internal/wire", "internal/panics", "internal/appname", "internal/system/descriptors", "internal/system/prefetch"}},
+	{path: "internal/apply", floor: 3, may: []string{"internal/system/workdir", "feed", "internal/statestream", "internal/topics", "internal/text/smallfile", "raft", "statemachine", "persistentlog", "backup", "internal/wire", "internal/panics", "internal/appname", "internal/system/descriptors", "internal/system/prefetch"}},
 	{path: "internal/appname", floor: 3, may: []string{"raft", "statemachine", "persistentlog", "internal/wire"}},
 	{path: "internal/system/dialer", floor: 2, may: []string{"internal/system/forks"}},
 	{path: "internal/system/forks", floor: 1},
@@ -56,7 +56,7 @@ var plan = []importRule{
 	{path: "internal/system/prefetch", floor: 1},
 	{path: "internal/system/progress", floor: 1},
 	{path: "internal/store/owndir", floor: 3, may: []string{"internal/system/forks", "internal/system/eintr", "internal/store/storefile"}},
-	{path: "internal/store/storedir", floor: 3, may: []string{"raft", "persistentlog", "internal/wire", "internal/store/storefile", "internal/store/owndir", "internal/system/eintr", "internal/system/errno"}},
+	{path: "internal/store/storedir", floor: 3, may: []string{"internal/system/workdir", "raft", "persistentlog", "internal/wire", "internal/store/storefile", "internal/store/owndir", "internal/system/eintr", "internal/system/errno"}},
 	{path: "internal/store/pebblefence", floor: 3, may: []string{"persistentlog", "internal/store/storedir"}},
 	{path: "internal/store/storetest", floor: 3, may: []string{"raft", "persistentlog", "internal/store/storedir"}},
 	{path: "internal/panics", floor: 2, may: []string{"statemachine"}},
@@ -118,8 +118,8 @@ var plan = []importRule{
 	{path: "sim/mutants", floor: 6}, // This command compiles package sim's tests and imports nothing
 	{path: "internal/node/health", floor: 5, may: []string{"server", "raft", "internal/wire", "internal/catalog"}},
 	{path: "monitor", floor: 5, may: []string{"internal/system/forks", "server", "raft", "internal/node/health", "internal/wire", "internal/catalog", "internal/costs"}},
-	{path: "internal/node/datadir", floor: 3, may: []string{"raft", "backup", "persistentlog", "internal/store/storefile", "internal/text/smallfile", "internal/system/errno"}},
-	{path: "internal/node/certs", floor: 5, may: []string{"internal/system/progress", "raft", "server", "internal/wire", "internal/text/units", "internal/text/smallfile"}},
+	{path: "internal/node/datadir", floor: 3, may: []string{"internal/system/workdir", "raft", "backup", "persistentlog", "internal/store/storefile", "internal/text/smallfile", "internal/system/errno"}},
+	{path: "internal/node/certs", floor: 5, may: []string{"internal/system/workdir", "internal/system/progress", "raft", "server", "internal/wire", "internal/text/units", "internal/text/smallfile"}},
 	{path: "internal/node", floor: 5, may: []string{
 		"internal/system/forks", "feed", "internal/admin", "internal/remote", "internal/system/dialer", "internal/system/progress",
 		"backup", "server", "client", "raft", "statemachine", "persistentlog", "persistentlog/seglog", "persistentlog/memlog", "persistentlog/dblog",

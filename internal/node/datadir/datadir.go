@@ -14,6 +14,7 @@ import (
 	"strings"
 
 	"github.com/oarlock/oarlock/internal/store/storefile"
+	"github.com/oarlock/oarlock/internal/system/workdir"
 	"github.com/oarlock/oarlock/internal/text/smallfile"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -51,11 +52,13 @@ const (
 	damageBytesMax = 1000
 )
 
-// Dir is the path of a data directory.
+// Dir is the path of a data directory. Reach its files through the methods, which follow a renamed working directory.
 type Dir string
 
+func (d Dir) located() string { return workdir.Locate(string(d)) }
+
 // Path returns the path of a name in the directory.
-func (d Dir) Path(name string) string { return filepath.Join(string(d), name) }
+func (d Dir) Path(name string) string { return filepath.Join(d.located(), name) }
 
 // Log returns the path of the log's directory.
 func (d Dir) Log() string { return d.Path(LogName) }
@@ -76,7 +79,7 @@ func (d Dir) ClusterFile() string { return d.Path(ClusterFileName) }
 func (d Dir) IdentityFile() string { return filepath.Join(d.Log(), storefile.IdentityName) }
 
 // Create creates the directory and its parents, if necessary.
-func (d Dir) Create() error { return os.MkdirAll(string(d), 0o700) }
+func (d Dir) Create() error { return os.MkdirAll(d.located(), 0o700) }
 
 // HasStore reports whether the directory contains a completely formatted store.
 func (d Dir) HasStore() (bool, error) { return exists(d.IdentityFile()) }
@@ -181,7 +184,7 @@ func (d Dir) Sync() error {
 	if runtime.GOOS == "windows" { // Windows cannot sync a directory; its file systems journal names by themselves.
 		return nil
 	}
-	dir, err := os.Open(string(d))
+	dir, err := workdir.Use(string(d), os.Open)
 	if err != nil {
 		return err
 	}

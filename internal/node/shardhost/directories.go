@@ -13,7 +13,7 @@ import (
 
 func (h *Host) withDir(info statemachine.GroupInfo) statemachine.GroupInfo {
 	if h.options.Dir != "" {
-		info.Dir = filepath.Join(h.options.Dir, strconv.FormatUint(info.ID, 10))
+		info.Dir = datadir.Dir(h.options.Dir).Path(strconv.FormatUint(info.ID, 10))
 	}
 	return info
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/oarlock/oarlock/internal/store/owndir"
+	"github.com/oarlock/oarlock/internal/system/workdir"
 	"github.com/oarlock/oarlock/persistentlog"
 )
 
@@ -29,7 +30,7 @@ func (k Kind) Lock(f vfs.FS, dir string) (io.Closer, error) {
 // loses that lock as soon as it reads the lock file. The error is an *owndir.InUseError if the lock is already held.
 func LockDir(f vfs.FS, dir string) (io.Closer, error) {
 	if isOSFileSystem(f) {
-		lock, err := owndir.Acquire(dir)
+		lock, err := workdir.Use(dir, owndir.Acquire)
 		if err != nil {
 			return nil, err
 		}

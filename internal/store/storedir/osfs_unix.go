@@ -14,6 +14,7 @@ import (
 
 	"github.com/oarlock/oarlock/internal/store/owndir"
 	"github.com/oarlock/oarlock/internal/system/eintr"
+	"github.com/oarlock/oarlock/internal/system/workdir"
 )
 
 // Permissions for the files and directories that a store creates. Only the owner has access.
@@ -28,8 +29,8 @@ const (
 type privateFS struct{ vfs.FS }
 
 // PrivateFS wraps inner so that new files and directories are accessible only to their owner, and so that no call fails
-// with EINTR.
-func PrivateFS(inner vfs.FS) vfs.FS { return privateFS{inner} }
+// with EINTR. The result follows the paths from workdir.Pin.
+func PrivateFS(inner vfs.FS) vfs.FS { return privateFS{pinnedFS{inner}} }
 
 func (p privateFS) Unwrap() vfs.FS { return p.FS }
 
@@ -63,7 +64,7 @@ func makePrivate(name string, file vfs.File, err error) (vfs.File, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := os.Chmod(name, FileMode); err != nil {
+	if err := workdir.Do(name, func(name string) error { return os.Chmod(name, FileMode) }); err != nil {
 		return nil, errors.Join(err, file.Close())
 	}
 	return retryingFile{file}, nil
