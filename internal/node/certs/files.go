@@ -208,7 +208,7 @@ func (s *fileSet) readIfChanged(now time.Time) (contents [][]byte, changed bool)
 	var failed error
 	readError := ""
 	for _, path := range s.paths {
-		content, err := smallfile.Read(path, fileBytesMax)
+		content, err := readFile(path)
 		if err != nil && failed == nil {
 			failed, readError = err, err.Error()
 		}

@@ -16,8 +16,6 @@ import (
 	"sync"
 	"time"
 	"unicode/utf8"
-
-	"github.com/oarlock/oarlock/internal/text/smallfile"
 )
 
 const (
@@ -65,7 +63,7 @@ func (r *revocations) reload() error {
 }
 
 func (r *revocations) reloadLocked() error {
-	content, err := smallfile.Read(r.path, fileBytesMax)
+	content, err := readFile(r.path)
 	if errors.Is(err, fs.ErrNotExist) {
 		err = nil
 	} else if err == nil && (!utf8.Valid(content) || bytes.IndexByte(content, 0) >= 0) {
