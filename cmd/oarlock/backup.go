@@ -121,9 +121,10 @@ func (f *backupFlags) run(c *cobra.Command, given []string) error {
 }
 
 // notes returns the destination of remarks that are not warnings. Outside a terminal, --check and --info drop them,
-// because cron sends mail about any output on standard error.
+// because cron sends mail about any output on standard error. A script that reads the text with 2>&1 gets them.
 func (f *backupFlags) notes() io.Writer {
-	if (f.check || f.info) && !stderrIsTerminal() {
+	wanted := stderrIsTerminal() || outputsShareAPipe() && !f.json
+	if (f.check || f.info) && !wanted {
 		return io.Discard
 	}
 	return stderr
