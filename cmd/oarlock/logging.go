@@ -19,8 +19,8 @@ var logComponents = []string{"raft", "server", "tcp", "pebble", "seglog", "archi
 // serverLog is the logger of the servers in this process. Its levels can be changed while they run.
 type serverLog struct {
 	*slog.Logger
-	path   string                        // the configuration file, from which reload reads the levels
-	levels atomic.Pointer[config.Levels] // the current levels
+	load   func() (*config.Config, error) // reads the configuration again, for reload
+	levels atomic.Pointer[config.Levels]  // the current levels
 }
 
 // openLog creates the logger that conf describes. OARLOCK_LOG overrides logging.levels, so that an operator can get
@@ -41,7 +41,7 @@ func openLog(conf *config.Config, to io.Writer) (*serverLog, error) {
 	if conf.Logging.Format == config.LogJSON {
 		lines = slog.NewJSONHandler(to, options)
 	}
-	l := &serverLog{path: conf.Path()}
+	l := &serverLog{load: func() (*config.Config, error) { return config.Load(conf.Path()) }}
 	l.levels.Store(&levels)
 	l.Logger = slog.New(&levelSwitch{levels: &l.levels, next: lines})
 	return l, nil
@@ -62,7 +62,7 @@ func fileLevels(conf *config.Config) (config.Levels, error) {
 
 // reload reads the levels from the configuration file again. If the file is invalid, the levels stay unchanged.
 func (l *serverLog) reload() {
-	conf, err := config.Load(l.path)
+	conf, err := l.load()
 	var levels config.Levels
 	if err == nil {
 		levels, err = fileLevels(conf)

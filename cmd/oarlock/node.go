@@ -125,7 +125,7 @@ func notifyHangups() (hangups chan os.Signal, ignore func()) {
 type process struct {
 	conf    *config.Config
 	members []config.Member
-	file    string // SIGHUP reloads the log levels from this configuration file
+	reload  func() (*config.Config, error) // where SIGHUP gets the log levels; if nil, from the file of conf
 	witness bool
 	open    func(config.Member, node.Options) (*node.Node, error)
 }
@@ -139,7 +139,7 @@ func runMembers(ctx context.Context, conf *config.Config, members []config.Membe
 		}
 		return n, err
 	}
-	return process{conf: conf, members: members, file: conf.Path(), witness: witness, open: open}.run(ctx)
+	return process{conf: conf, members: members, witness: witness, open: open}.run(ctx)
 }
 
 // start starts one server of the key-value store, or a witness.
@@ -181,7 +181,9 @@ func (p process) run(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	log.path = p.file
+	if p.reload != nil {
+		log.load = p.reload
+	}
 	config.OwnProcess()
 	hangups, ignore := notifyHangups()
 	defer ignore()

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"github.com/oarlock/oarlock/archive"
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/cmd/oarlock/internal/service"
 	"github.com/oarlock/oarlock/config"
@@ -26,13 +27,15 @@ const listHelp = "With --members, the server needs no CONFIG and no `oarlock ini
 	"  oarlock node 1 --cluster shop --data data/1 --members 1@127.0.0.1:4501,2@127.0.0.1:4502,3@127.0.0.1:4503\n\n" +
 	"A server with a store restarts. A server with an empty directory joins the cluster of the others. If all\n" +
 	"servers answer and are empty, they create the cluster. Each server then writes a CONFIG for the other\n" +
-	"commands: cluster.toml in its data directory. See docs/starting.md."
+	"commands: cluster.toml in its data directory. Do not edit it: put TLS, rights and other settings into a file\n" +
+	"of your own, and pass that with --settings. See docs/starting.md."
 
 // listFlags are the flags with which `oarlock node` starts from a list of members.
 type listFlags struct {
 	flags    *pflag.FlagSet
 	options  launch.Options
-	members  string
+	lists    []string // each value of --members
+	until    string
 	settings []string
 }
 
@@ -40,7 +43,7 @@ type listFlags struct {
 func withListFlags(c *cobra.Command, witness *bool) *cobra.Command {
 	l := &listFlags{flags: pflag.NewFlagSet("list", pflag.ContinueOnError)}
 	f, o := l.flags, &l.options
-	f.StringVar(&l.members, "members", "", "all servers, this one included, as ID@HOST:PORT,…; replaces CONFIG")
+	f.StringArrayVar(&l.lists, "members", nil, "all servers, this one included, as ID@HOST:PORT,…; replaces CONFIG")
 	f.StringVar(&o.Cluster, "cluster", "", "unique name of the cluster (required with --members)")
 	f.StringVar(&o.Dir, "data", "", "data directory of this server (required with --members)")
 	f.StringVar(&o.Listen, "listen", "", "address to listen on, if it differs from the one in --members")
@@ -49,6 +52,8 @@ func withListFlags(c *cobra.Command, witness *bool) *cobra.Command {
 	f.BoolVar(&o.ReplaceDisk, "replace-disk", false, "replace this server's lost store with an empty one (with --members)")
 	f.StringVar(&o.InitialBackup, "from-backup", "", "backup or archive that a new cluster starts from (with --members)")
 	f.StringArrayVar(&l.settings, "set", nil, "set a key of the configuration file, as KEY=VALUE; repeatable (with --members)")
+	f.StringVar(&l.until, "until", "", "with --from-backup: "+untilHelp)
+	f.StringVar(&o.SettingsFile, "settings", "", "settings file, whose keys win over these flags (with --members)")
 	c.Flags().AddFlagSet(f)
 	fromFile := c.RunE
 	c.RunE = func(c *cobra.Command, given []string) error {
@@ -79,13 +84,22 @@ func (l *listFlags) parse(c *cobra.Command, given []string) ([]raft.Member, erro
 		return nil, errors.New("--members replaces CONFIG and --init; pass only the server's ID")
 	case slices.ContainsFunc([]string{"tls-certificate", "tls-key", "tls-authorities"}, c.Flags().Changed):
 		return nil, errors.New("the flags --tls-… are for clients; give a server its files with --set tls.certificate=FILE, " +
-			"--set tls.key=FILE and --set tls.authorities=FILE")
-	case o.Cluster == "" || o.Dir == "":
+			"--set tls.key=FILE and --set tls.authorities=FILE, or with [tls] in the file of --settings")
+	case l.flags.Changed("settings") && o.SettingsFile == "":
+		return nil, errors.New("--settings is empty; name a file, or leave the flag out")
+	case o.Cluster == "" && o.SettingsFile == "" || o.Dir == "":
 		return nil, errors.New("--members needs --cluster NAME and --data DIR")
+	case l.until != "" && o.InitialBackup == "":
+		return nil, errors.New("--until needs --from-backup; in a settings file, set start.until")
 	}
-	members, err := launch.ParseMembers(l.members)
+	until, err := parseUntil(l.until)
 	if err != nil {
-		return nil, fmt.Errorf("--members: %w", err)
+		return nil, err
+	}
+	o.Until = archive.Point{Index: until.Until, Time: until.UntilTime}
+	members, err := l.lastList()
+	if err != nil {
+		return nil, err
 	}
 	id, err := strconv.ParseUint(given[0], 10, 64)
 	o.ID = raft.ServerID(id)
@@ -103,6 +117,32 @@ func (l *listFlags) parse(c *cobra.Command, given []string) ([]raft.Member, erro
 	return members, nil
 }
 
+// lastList returns the members of the last --members. Lists that share no id were meant to add up, and each server would
+// begin a cluster of its own with the last one.
+func (l *listFlags) lastList() ([]raft.Member, error) {
+	last := l.lists[len(l.lists)-1]
+	members, err := launch.ParseMembers(last)
+	if err != nil {
+		return nil, fmt.Errorf("--members: %w", err)
+	}
+	if len(l.lists) == 1 {
+		return members, nil
+	}
+	inLast := func(m raft.Member) bool {
+		return slices.ContainsFunc(members, func(other raft.Member) bool { return other.ID == m.ID })
+	}
+	stored, storeErr := datadir.Dir(l.options.Dir).HasStore() // The start reports the error.
+	for _, list := range l.lists {
+		earlier, err := launch.ParseMembers(list)
+		if err == nil && !slices.ContainsFunc(earlier, inLast) && !stored && storeErr == nil {
+			return nil, errors.New("--members is repeated with lists that share no id, but only the last one counts; " +
+				"nothing was written: pass all servers in one --members")
+		}
+	}
+	fmt.Fprintf(stderr, "warning: --members is repeated, and only the last list counts: %s\n", last)
+	return members, nil
+}
+
 // run runs the server until a signal arrives or it stops by itself.
 func (l *listFlags) run(c *cobra.Command, given []string, witness bool) error {
 	survivePipeErrors()
@@ -110,7 +150,13 @@ func (l *listFlags) run(c *cobra.Command, given []string, witness bool) error {
 	if err != nil {
 		return withCode(exitUsage, err)
 	}
-	o := l.options
+	o, err := l.options.ReadSettingsFile()
+	if err != nil {
+		return withCode(exitServerConfig, err)
+	}
+	if o.Cluster == "" {
+		return withCode(exitUsage, errors.New("--members needs --cluster NAME, or cluster.name in the settings file"))
+	}
 	conf, err := launch.ConfigOfRun(o, members...)
 	if err != nil {
 		return withCode(exitServerConfig, flagNamesError{err})
@@ -125,7 +171,13 @@ func (l *listFlags) run(c *cobra.Command, given []string, witness bool) error {
 	ctx, stop := signalContext(c.Context())
 	defer stop()
 	dir := datadir.Dir(o.Dir)
-	p := process{conf: conf, members: []config.Member{m}, file: dir.ClusterFile(), witness: witness}
+	p := process{conf: conf, members: []config.Member{m}, witness: witness}
+	p.reload = func() (*config.Config, error) {
+		if l.options.SettingsFile == "" {
+			return config.Load(dir.ClusterFile())
+		}
+		return launch.ConfigOfRun(l.options, members...)
+	}
 	p.open = func(_ config.Member, options node.Options) (*node.Node, error) {
 		o.Node = options
 		o.Node.Started = func(s *server.Server) {
@@ -161,6 +213,7 @@ func (e flagNamesError) Unwrap() error { return e.error }
 
 func (e flagNamesError) Error() string {
 	return strings.NewReplacer(
+		"Options.SettingsFile", "--settings", // This must precede its prefix.
 		"Options.Cluster", "--cluster", "Options.Dir", "--data", "Options.Settings", "--set", "Options.ReplaceDisk", "--replace-disk",
 		"Options.NoBootstrap", "--no-bootstrap", "Options.InitialBackup", "--from-backup",
 	).Replace(e.error.Error())

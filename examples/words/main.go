@@ -26,19 +26,21 @@ var words = oarlock.NewModel(&state{Counts: map[string]int{}}, func(s *state, _ 
 func main() {
 	id := flag.Uint64("id", 1, "this server's id")
 	list := flag.String("members", "1@127.0.0.1:4501,2@127.0.0.1:4502,3@127.0.0.1:4503", "all servers")
+	settings := flag.String("settings", "", "the operator's file, for TLS, metrics, a restore and more")
 	flag.Parse()
 	members, err := oarlock.ParseMembers(*list)
 	if err != nil {
 		log.Fatal(err)
 	}
 	running, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
+	defer stop()
 	o := oarlock.Options{Cluster: "words", ID: oarlock.ServerID(*id), Dir: fmt.Sprint("data/", *id), Machine: words.New()}
+	o.SettingsFile = *settings
 	node, err := oarlock.Run(running, o, members...)
 	if err != nil {
 		log.Fatal(err)
 	}
 	go func() {
-		defer stop()
 		word := ""
 		for n, _ := fmt.Scan(&word); n == 1; n, _ = fmt.Scan(&word) {
 			r, err := words.Propose(running, node, command{Word: word})

@@ -7,7 +7,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"testing"
 	"time"
 
@@ -21,17 +20,14 @@ import (
 // waitingLine is in the log of a server that has no store and waits for the others.
 const waitingLine = "waiting for server"
 
-// withMoreFlags adds flags for the two options that the README's program leaves out.
-func withMoreFlags(t *testing.T, program string) string {
-	for old, extended := range map[string]string{
-		"\tflag.Parse()\n": `replace, backup := flag.Bool("replace-disk", false, ""), flag.String("backup", "", ""); flag.Parse();`,
-		"oarlock.Options{": "oarlock.Options{ReplaceDisk: *replace, InitialBackup: *backup, ",
-		`Cluster: "words"`: `Cluster: "words" + *backup`, // A restored cluster needs a new name.
-	} {
-		require.Equal(t, 1, strings.Count(program, old))
-		program = strings.Replace(program, old, extended, 1)
-	}
-	return program
+// useSettings writes the settings file for all later starts.
+func (c *cluster) useSettings(text string) {
+	require.NoError(c.t, os.WriteFile(filepath.Join(c.dir, "settings.toml"), []byte(text), 0o600))
+	c.settingsFile = "settings.toml"
+}
+
+func replacing(lost raft.Member) string {
+	return fmt.Sprintf("[[member]]\nid = %d\nreplace_store = %q\n", lost.ID, lost.Store)
 }
 
 func TestReadmeProgramKeepsOneHistoryThroughEveryKindOfStart(t *testing.T) {
@@ -39,7 +35,7 @@ func TestReadmeProgramKeepsOneHistoryThroughEveryKindOfStart(t *testing.T) {
 		t.Skip("slow: make test-all runs it")
 	}
 	t.Parallel()
-	program := build(t, withMoreFlags(t, readmeProgram(t)))
+	program := build(t, readmeProgram(t))
 	run := func(name string, story func(*cluster)) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -75,12 +71,12 @@ func startInOrder(c *cluster, order []int) {
 func loseDiskAndStartTogether(c *cluster, lost int) {
 	c.startAll()
 	c.writeOnEveryServer()
-	oldStore := c.awaitVoters()[lost-1].Store
+	old := c.awaitVoters()[lost-1]
 	c.kill(1, 2, 3)
 	require.NoError(c.t, os.RemoveAll(c.data(lost)))
 
 	c.startAll()
-	c.servers[lost].awaitLog(c.t, "ReplaceDisk")
+	c.servers[lost].awaitLog(c.t, fmt.Sprintf("replace_store = %q", old.Store))
 	exit, err := c.servers[lost].process.Wait()
 	require.NoError(c.t, err)
 	require.Equal(c.t, 1, exit.ExitCode())
@@ -89,9 +85,10 @@ func loseDiskAndStartTogether(c *cluster, lost int) {
 	c.writeOnEveryServer()
 
 	c.kill(lost%3+1, (lost+1)%3+1)
-	c.startAll("-replace-disk")
+	c.useSettings(replacing(old))
+	c.startAll()
 	c.writeOnEveryServer()
-	c.awaitSettled(func(voters []raft.Member) bool { return len(voters) == 3 && voters[lost-1].Store != oldStore })
+	c.awaitSettled(func(voters []raft.Member) bool { return len(voters) == 3 && voters[lost-1].Store != old.Store })
 	c.requireEachServerIsDispensable()
 }
 
@@ -142,13 +139,16 @@ func startFromOneBackup(c *cluster) {
 	c.kill(1, 2, 3)
 
 	c.dir, c.count = c.t.TempDir(), saved
-	c.startAll("-backup", file)
+	restoring := fmt.Sprintf("cluster.name = 'restored'\nstart.from_backup = %q\n", file)
+	c.useSettings(restoring)
+	c.startAll()
 	c.writeOnEveryServer()
-	c.awaitVoters()
+	first := c.awaitVoters()[0]
 	// The first server must not restore the backup again, even with an empty directory.
 	c.kill(1, 2, 3)
 	require.NoError(c.t, os.RemoveAll(c.data(1)))
-	c.startAll("-backup", file, "-replace-disk")
+	c.useSettings(restoring + replacing(first))
+	c.startAll()
 	c.writeOnEveryServer()
 }
 
@@ -157,6 +157,7 @@ func startFromOneBackup(c *cluster) {
 type cluster struct {
 	t            *testing.T
 	program, dir string
+	settingsFile string
 	addresses    []string // the list of members for the next start
 	servers      map[int]*serverProcess
 	count        int // the number of acknowledged writes
@@ -165,7 +166,7 @@ type cluster struct {
 func (c *cluster) data(id int) string { return filepath.Join(c.dir, "data", fmt.Sprint(id)) }
 
 func (c *cluster) start(id int, flags ...string) *serverProcess {
-	c.servers[id] = start(c.t, c.dir, id, append([]string{c.program, "-members", memberList(c.addresses)}, flags...))
+	c.servers[id] = start(c.t, c.dir, id, append([]string{c.program, "-members", memberList(c.addresses), "-settings", c.settingsFile}, flags...))
 	return c.servers[id]
 }
 

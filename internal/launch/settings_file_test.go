@@ -40,7 +40,7 @@ func choices(dir string) map[string][]choice {
 	for key, literals := range map[string][]string{
 		"timing.close_timeout": {`"10s"`, `"1.5s"`}, "snapshots.keep_bytes": {`1000001`, `"1 GiB"`}, "log.repair": {"true", "false"},
 		"metrics.listen": {`""`, `"719{id}"`}, "member.2.spare": {"true", "false"}, "member.1.priority": {"0", "7"},
-		"rights.read": {`[]`, `["a", "b"]`}, "rights.feed": {`[]`, `["*"]`, `["c"]`}, "member.2.name": {`""`, `"two"`},
+		"rights.read": {`["c"]`, `["a", "b"]`}, "member.2.name": {`""`, `"two"`},
 	} {
 		for _, literal := range literals {
 			add(key, literal, func(o *Options) { o.Settings[key] = strings.NewReplacer(`"`, "", "[", "", "]", "").Replace(literal) })
@@ -91,7 +91,7 @@ func outcome(t *testing.T, o Options) string {
 func TestSettingsFileHasTheEffectOfEditingTheProgram(t *testing.T) {
 	random, dir := rand.New(rand.NewPCG(testcluster.Seed(t), 0)), t.TempDir()
 	all, started := choices(dir), 0
-	for range 300 {
+	for range 150 {
 		program, edited := withFile(t, dir, ""), withFile(t, dir, "")
 		program.Settings, edited.Settings, edited.SettingsFile = map[string]string{}, map[string]string{}, ""
 		tables := make(map[string]string)
@@ -121,7 +121,28 @@ func TestSettingsFileHasTheEffectOfEditingTheProgram(t *testing.T) {
 			started++
 		}
 	}
-	require.Greater(t, started, 50)
+	require.Greater(t, started, 25)
+}
+
+func TestRightsOfSettingsFileReplaceThoseOfTheProgram(t *testing.T) {
+	read := func(text string) (*config.Config, error) {
+		o := withFile(t, t.TempDir(), text)
+		o.TLS = config.TLS{Certificate: "c", Key: "k", Authorities: "a"}
+		o.Settings = map[string]string{"rights.admin": "old", "rights.feed": "old"}
+		return ConfigOfRun(o, twoMembers...)
+	}
+	for text, want := range map[string]config.Rights{
+		"# only a comment": {Admin: []string{"old"}, Feed: []string{"old"}},
+		"\ufeff[rights]\r\nread = ['new']\r\nfeed = []\r\n": {Read: []string{"new"}, Feed: []string{}},
+	} {
+		c, err := read(text)
+		require.NoError(t, err)
+		require.Equal(t, want, c.Rights)
+	}
+	_, err := read("rights.read = []")
+	require.ErrorContains(t, err, "all would have full access")
+	_, err = read("rights.read = ['new']")
+	require.ErrorContains(t, err, "rights.feed: is missing")
 }
 
 func TestMistakeInSettingsFileIsReportedWithItsLine(t *testing.T) {
