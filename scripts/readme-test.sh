@@ -74,8 +74,8 @@ new_module() { # new_module NAME: the program comes from standard input
 	mkdir "$HOME/$1" && cd "$HOME/$1" && cat >main.go || exit 1
 }
 
-# three_servers types one word into each server. A server runs until its input ends, which is when the FIFO `running`
-# is closed. The timeout only ends a server that hangs.
+# three_servers types one word into each server. A server must outlast its input. timeout passes the signal that stops
+# it to both `go run` and the program, which then prints the result of Close.
 three_servers() {
 	block README.md "## A program" 1 | sed 's/ *#.*//' >"$work/commands"
 	read -r run <"$work/commands" || fail "README.md does not say how to start the servers"
@@ -83,25 +83,24 @@ three_servers() {
 	members=1@127.0.0.1:$port,2@127.0.0.1:$((port + 1)),3@127.0.0.1:$((port + 2))
 	run=${run% 1}
 	$run 1 -h 2>usage || fail "README.md: $run 1: $(cat usage)" # This compiles the program once for all three.
-	mkfifo running answers.1 answers.2 answers.3 || exit 1
+	mkfifo answers.1 answers.2 answers.3 || exit 1
 	servers=
 	for id in 1 2 3; do
 		# shellcheck disable=SC2086
-		{ echo hello && cat; } <running | timeout 600 $run "$id" -members "$members" >"answers.$id" 2>"log.$id" &
+		echo hello | timeout 600 $run "$id" -members "$members" >"answers.$id" 2>"log.$id" &
 		servers="$servers $!"
 	done
-	exec 4>running 5<answers.1 6<answers.2 7<answers.3
+	exec 5<answers.1 6<answers.2 7<answers.3
 	read -r first <&5
 	read -r second <&6
 	read -r third <&7
-	exec 4>&-
-	status=0
 	for server in $servers; do
-		wait "$server" || status=$?
+		kill -INT "$server" || fail "a server has ended with its input: $(cat log.1 log.2 log.3)"
 	done
+	closed=$({ cat <&5 && cat <&6 && cat <&7; } | tr -d '\n')
 	counts=$(printf '%s\n' "$first" "$second" "$third" | sort | tr '\n' ' ')
-	[ "$status: $counts" = "0: 1 <nil> 2 <nil> 3 <nil> " ] ||
-		fail "the servers counted $counts and exited with $status: $(cat log.1 log.2 log.3)"
+	[ "$closed: $counts" = "<nil><nil><nil>: 1 <nil> 2 <nil> 3 <nil> " ] ||
+		fail "the servers counted $counts and closed with $closed: $(cat log.1 log.2 log.3)"
 }
 
 check_go() { # check_go HEADING
