@@ -37,6 +37,7 @@ func (s *Server) Connect() net.Conn { return s.clients.Connect() }
 // server refuses the application's commands.
 func (p placement) SetList(list wire.ClientList) {
 	p.s.shared.beganFromList.Store(list.Began)
+	p.s.shared.hasList.Store(len(list.Members) > 0)
 	if len(list.Members) == 0 && !list.Held {
 		p.s.list.Store(nil)
 	} else {

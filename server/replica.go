@@ -31,6 +31,7 @@ type shared struct {
 	waiters       apply.WaiterLimit
 	levelLimit    levelLimit
 	beganFromList atomic.Bool // see wire.ClientList.Began
+	hasList       atomic.Bool // the server was started from a list of members
 	held          heldGroups
 	gate          catalogGate
 	profiles      profiles.Exchange // empty unless a Server has started it

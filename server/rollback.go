@@ -168,7 +168,7 @@ func (b *rollbacks) checkBackupFits(state wire.RollbackState) error {
 	if err := b.checkBackupVersion(state); err != nil {
 		return err
 	}
-	now, advice := b.r.node.Status(), "make a new cluster from the backup with `oarlock init --from-backup`"
+	now, advice := b.r.node.Status(), "make a new cluster from the backup (start.from_backup in the settings file, or `oarlock init --from-backup`)"
 	switch {
 	case state.Index >= uint64(now.Next) || state.Term > uint64(now.Term):
 	case state.Time > now.ClusterTime:

@@ -197,23 +197,28 @@ func (r *replica) Status() GroupStatus {
 	return st
 }
 
-// replaceDiskAdvice is the way to a new store for a server that a program starts in code.
-const replaceDiskAdvice = "; a program without a cluster file starts on the empty directory with Options.ReplaceDisk instead"
+// These tell the operator how to replace a store.
+const (
+	newStoreAdvice = "stop the server, move its data directory away, run `oarlock join`, start the server, and run " +
+		"`oarlock member replace`; a program without a cluster file starts on the empty directory with Options.ReplaceDisk instead"
+	listedNewStoreAdvice = "stop the server, move its data directory away, and start it with Options.ReplaceDisk " +
+		"(member.replace_store in the settings file)"
+	lostDataAdvice = "this store has lost data; " + newStoreAdvice
+)
 
-// lostDataAdvice tells the operator how to replace a store that has lost data.
-const lostDataAdvice = "this store has lost data; stop the server, move its data directory away, run `oarlock join`, start the server, and run " +
-	"`oarlock member replace`" + replaceDiskAdvice
-
-// explainRefusal is like refusalText, but does not advise the only voter to join. The advice has a condition, because the
-// lost entries may have added voters.
+// explainRefusal is like refusalText, with advice that fits this server. The only voter cannot join; its advice has a
+// condition, because the lost entries may have added voters.
 func (r *replica) explainRefusal(by raft.ServerID, why raft.Refusal) string {
 	self := r.shared.identity.Server
 	text := refusalText(self, by, why)
-	if by != self || !r.isOnlyVoter() {
-		return text
+	switch {
+	case by == self && r.isOnlyVoter():
+		return strings.Replace(text, lostDataAdvice, "this store has lost data; stop the server, and keep its data directory; unless the "+
+			"group has another voter, restore a backup, or save what is left: see `oarlock recover --help`", 1)
+	case r.shared.hasList.Load():
+		return strings.Replace(text, newStoreAdvice, listedNewStoreAdvice, 1)
 	}
-	return strings.Replace(text, lostDataAdvice, "this store has lost data; stop the server, and keep its data directory; unless the "+
-		"group has another voter, restore a backup, or save what is left: see `oarlock recover --help`", 1)
+	return text
 }
 
 // refusalText explains a peer's refusal of this server, and what the operator can do about it.
@@ -230,8 +235,8 @@ func refusalText(self, by raft.ServerID, why raft.Refusal) string {
 		return id(by) + " reports: " + id(self) + " is new, or has lost the bootstrap record of the group, which exists already; " +
 			"stop the server, move its data directory away, and let it join the cluster"
 	case raft.RefusalUnrecognizedStore:
-		return id(by) + " reports: unrecognized store: " + id(self) + " is registered with a different store id; if its disk was lost, stop the server, " +
-			"run `oarlock join` with an empty data directory, start it, and run `oarlock member replace`" + replaceDiskAdvice
+		return id(by) + " reports: unrecognized store: " + id(self) + " is registered with a different store id; if its disk was lost, " +
+			newStoreAdvice
 	case raft.RefusalRemoved:
 		removed := id(self) + " was removed from the group; if it is in no other group, stop it, " +
 			"and keep its data directory until the data is no longer needed"

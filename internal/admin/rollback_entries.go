@@ -141,7 +141,7 @@ func (s *rollback) chooseReplayServer(ctx context.Context, servers []remote.Answ
 		reasons = errors.Join(reasons, fmt.Errorf("server %d: %w", server.Server, err))
 	}
 	return remote.Answer{}, fmt.Errorf("no server can execute the backup's log entries:\n%w\nalternatively, set RollbackOptions.Machine "+
-		"in Go, or create a temporary cluster with `oarlock init --from-backup` and roll back to a backup of that cluster", reasons)
+		"in Go, or start a temporary cluster from the backup, and roll back to a backup of that cluster", reasons)
 }
 
 // replayOn makes a server execute the backup's entries, and sets s.state and s.wanted to the result.

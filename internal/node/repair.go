@@ -216,8 +216,7 @@ func askRepairPermission(ctx context.Context, c *client.Client, r *raft.Repair, 
 		return fmt.Errorf("%w: server %d is not a member", ErrUnknownStore, r.Server)
 	}
 	if !slices.Contains(stores, member.Store) {
-		return fmt.Errorf("%w: the recorded store is %s. If server %d is not running on that store, "+
-			"replace the store by hand (`oarlock join`, then `oarlock member replace`)",
+		return fmt.Errorf("%w: the recorded store is %s. If server %d is not running on that store, "+replaceByHandAdvice,
 			ErrUnknownStore, member.Store, r.Server)
 	}
 	r.Old = member.Store
@@ -233,3 +232,7 @@ func askRepairPermission(ctx context.Context, c *client.Client, r *raft.Repair, 
 	}
 	return errors.New("another membership change is in progress")
 }
+
+// replaceByHandAdvice names both ways, because `oarlock repair` does not know how the server starts.
+const replaceByHandAdvice = "replace the store by hand (with a list of members: member.replace_store in the settings file; " +
+	"otherwise `oarlock join`, then `oarlock member replace`)"

@@ -40,8 +40,7 @@ func (s *Spec) groupsToRepair(ctx context.Context, stores []raft.StoreID) ([]raf
 		return nil, err
 	} else if _, listed := os.Stat(dir.Path(datadir.HostedName)); several && listed != nil {
 		return nil, fmt.Errorf("the store in %s has several groups, but an earlier version has not listed them, and its log "+
-			"does not name them; confirm that every group has a majority without this server, then replace the store by hand "+
-			"(`oarlock join`, then `oarlock member replace`)", dir)
+			"does not name them; confirm that every group has a majority without this server, then "+replaceByHandAdvice, dir)
 	}
 	for _, status := range s.probeOthers(ctx) {
 		for _, g := range status.Groups {

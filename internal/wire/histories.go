@@ -32,7 +32,7 @@ func ChooseHistory(histories map[raft.ServerID]string) (string, error) {
 	slices.Sort(sets)
 	return "", Reword(ErrCluster, "servers %s run different histories, because they were created or restored separately under "+
 		"the same cluster id. Start any server that is down. Save each history with `oarlock backup --server ID`; then keep "+
-		"one, stop the servers of the others, and let them join it with empty data directories (`oarlock join`)", strings.Join(sets, " and "))
+		"one, stop the servers of the others, and let them join it with empty data directories", strings.Join(sets, " and "))
 }
 
 // Reword returns an error that matches class with errors.Is, but whose message is only the formatted text. Do not send it
