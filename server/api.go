@@ -53,7 +53,8 @@ func (s *Server) enqueueProposal(p Proposal, done Completion) *group {
 	case len(p.Command) > s.options.CommandBytesMax:
 		err = s.tooLargeError("a command", p.Command)
 	case s.holds(&p):
-		err = fmt.Errorf("%w: the restored cluster accepts no command until a majority of its listed servers are voters", ErrNotReady)
+		err = fmt.Errorf("%w: the restored cluster accepts no command until a majority of its listed servers are voters, "+
+			"and a shard until it has a majority of its replicas", ErrNotReady)
 	default:
 		wake, err = g.inbox.addProposal(p, done)
 	}

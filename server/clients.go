@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server/internal/clients"
@@ -34,21 +35,35 @@ func (s *Server) ServeConn(conn net.Conn) { s.clients.ServeConn(conn) }
 func (s *Server) Connect() net.Conn { return s.clients.Connect() }
 
 // SetList sets what the server reports about the list of members from which it was started. While list.Held is true, the
-// server refuses the application's commands.
+// server refuses the application's commands, and with list.HeldShards those of some shards.
 func (p placement) SetList(list wire.ClientList) {
 	p.s.shared.beganFromList.Store(list.Began)
 	p.s.shared.hasList.Store(len(list.Members) > 0)
-	if len(list.Members) == 0 && !list.Held {
+	if len(list.Members) == 0 && !list.Held && !list.HeldShards {
 		p.s.list.Store(nil)
 	} else {
 		p.s.list.Store(&list)
 	}
 }
 
-// holds reports whether a restored cluster refuses a proposal. New members need the catalog to join, so it is exempt.
-func (s *Server) holds(p *Proposal) bool {
+// holds reports whether a restored cluster refuses a proposal.
+func (s *Server) holds(p *Proposal) bool { return p.Kind != raft.KindSession && s.holdsGroup(p.Group) }
+
+func (s *Server) holdsGroup(id raft.GroupID) bool {
 	list := s.list.Load()
-	return list != nil && list.Held && p.Kind != raft.KindSession && p.Group != wire.CatalogGroup
+	if list == nil || id == wire.CatalogGroup { // New members need the catalog to join.
+		return false
+	}
+	if list.Held || !list.HeldShards || !s.shared.catalogOwns(id) {
+		return list.Held
+	}
+	if state := s.shared.catalogCopy(); state != nil {
+		if r := state.Record(id); r != nil && r.Phase == catalog.Recovering {
+			return false // The shard gets more voters only after it has received its data. No client knows it yet.
+		}
+	}
+	_, released := slices.BinarySearch(list.Released, id)
+	return !released
 }
 
 // clientBackend adapts a Server to the interface that package clients needs.

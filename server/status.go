@@ -157,6 +157,7 @@ func (s *Server) GroupStatus(id raft.GroupID) (st GroupStatus, ok bool) {
 
 func (g *group) status() GroupStatus {
 	st := g.replica.status()
+	st.CommandsHeld = g.s.holdsGroup(g.id)
 	g.inbox.mu.Lock()
 	st.Lost = g.inbox.droppedMessages
 	g.inbox.mu.Unlock()

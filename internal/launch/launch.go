@@ -88,6 +88,9 @@ func Create(o Options, members ...raft.Member) (*node.Node, error) {
 	} else if err != nil {
 		return nil, err
 	}
+	if err := node.CheckFormat(spec); err != nil { // The file may belong to a store whose log is not mounted.
+		return nil, err
+	}
 	// Save the configuration file before formatting: both Create and Start would refuse a store without that file.
 	if err := o.saveConfig(c); err != nil {
 		return nil, err
@@ -212,6 +215,9 @@ func (o Options) formatForJoin(ctx context.Context, addresses []string) (*config
 	}
 	others, err := node.FetchMembers(ctx, spec, addresses, o.ReplaceDisk)
 	if err != nil {
+		return nil, err
+	}
+	if err := node.RefuseFormerState(spec); err != nil {
 		return nil, err
 	}
 	c, err := o.newConfig(others, false)

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
 
@@ -11,10 +12,7 @@ import (
 
 // Format creates the store of an initial member. It refuses if there are signs that the member already has data.
 func Format(s *Spec) error {
-	if s.Log.Kind == LogMemory {
-		return nil
-	}
-	if err := s.refuseExistingData(); err != nil {
+	if err := CheckFormat(s); err != nil {
 		return err
 	}
 	return FormatStore(s, raft.StoreID{})
@@ -29,6 +27,9 @@ func FormatJoining(s *Spec) error {
 		} else if formatted {
 			return FormatStore(s, raft.StoreID{}) // Let FormatStore report the existing store. Do not mark that store as joined.
 		}
+	}
+	if err := RefuseFormerState(s); err != nil {
+		return err
 	}
 	if err := dir.Create(); err != nil {
 		return err
@@ -52,9 +53,49 @@ func FormatStore(s *Spec, store raft.StoreID) error {
 	return driver.Format(s.Self.Dir.Log(), persistentlog.Identity{Cluster: s.Cluster, Server: s.Self.ID, Store: store})
 }
 
-// refuseExistingData returns an error if a new store for an initial member would hide the member's data or complete an
+// RefuseFormerState returns an error if the member has the database of a state machine, but no log. A server with a new
+// log would either fail on that database, or overwrite it.
+func RefuseFormerState(s *Spec) error {
+	dir := s.Self.Dir
+	if s.Log.Kind == LogMemory {
+		return nil
+	}
+	if found, err := dir.HasFiles(datadir.StateName); err != nil || !found {
+		return err
+	}
+	return s.invalidDir("%s holds the keys of a former store, but there is no log: %s", dir.State(), missingLogAdvice)
+}
+
+const missingLogAdvice = "check that the disk with the log is mounted (to start with a new store, move the directory away)"
+
+// hasServed reports whether the snapshots or the shards show that the directory was part of a bootstrapped cluster. A
+// server records its application's name only once there is a leader.
+func (s *Spec) hasServed() (bool, error) {
+	dir := s.Self.Dir
+	snapshots, err := dir.HasSnapshots()
+	shards, shardsErr := dir.HasFiles(datadir.ShardsName)
+	application, applicationErr := RecordedApplication(dir, raft.DefaultGroup)
+	return snapshots || shards || application != nil, errors.Join(err, shardsErr, applicationErr)
+}
+
+// refuseUsedDirectory is a stricter CheckFormat for a member with a list. Nobody has asked it for a new cluster: it
+// concludes that from an empty directory.
+func (s *Spec) refuseUsedDirectory() error {
+	if err := CheckFormat(s); err != nil {
+		return err
+	}
+	if served, err := s.hasServed(); err != nil || !served {
+		return err
+	}
+	return s.invalidDir("%s contains files of a former store but no log: %s", s.Self.Dir, missingLogAdvice)
+}
+
+// CheckFormat returns an error if a new store for an initial member would hide the member's data or complete an
 // interrupted join. It accepts a directory that has a store, because formatting reports that case.
-func (s *Spec) refuseExistingData() error {
+func CheckFormat(s *Spec) error {
+	if s.Log.Kind == LogMemory {
+		return nil
+	}
 	dir := s.Self.Dir
 	if formatted, err := dir.HasStore(); err != nil || formatted {
 		return err
@@ -68,11 +109,17 @@ func (s *Spec) refuseExistingData() error {
 	if err := s.refuseMisplacedStore(); err != nil {
 		return err
 	}
-	if found, err := dir.HasSnapshots(); err != nil || !found {
+	return s.refuseRemains()
+}
+
+// refuseRemains returns an error if a directory without a log has snapshots, or the database of a state machine.
+func (s *Spec) refuseRemains() error {
+	if found, err := s.Self.Dir.HasSnapshots(); err != nil {
 		return err
+	} else if found {
+		return s.invalidDir("%s contains snapshots but no log: %s", s.Self.Dir, missingLogAdvice)
 	}
-	return s.invalidDir("%s contains snapshots but no log: check that the disk with the log is "+
-		"mounted (to start with a new store, move the directory away)", dir)
+	return RefuseFormerState(s)
 }
 
 // nearbyDirsMax limits how many entries of one directory refuseMisplacedStore examines.

@@ -71,6 +71,9 @@ func (s *Spec) confirmedMembership(ctx context.Context) (raft.Membership, error)
 
 // beginJoin formats a store that can never bootstrap a cluster, and that asks to be added at every start until it is.
 func (s *Spec) beginJoin() error {
+	if err := RefuseFormerState(s); err != nil {
+		return err
+	}
 	if err := s.Self.Dir.Create(); err != nil {
 		return err
 	}

@@ -181,7 +181,7 @@ func (n *Node) discardAndWait(ctx context.Context, closed *serverRun) (*serverRu
 	if answers.showCluster() && findClusterWithout(answers, n.id, closed.opened.store, status.Membership) == nil {
 		return n.openStored(ctx)
 	}
-	if discarded, err := n.spec.discardUnbootstrapped(); err != nil {
+	if discarded, err := n.spec.discardUnbootstrapped(n.options); err != nil {
 		return nil, err
 	} else if !discarded {
 		return n.openStored(ctx)
@@ -232,15 +232,13 @@ func (n *Node) followList(ctx context.Context) {
 		err = n.joinUntilMember(ctx, n.spec.List.ReplaceDisk)
 	}
 	if err == nil {
+		n.startTask(n.recordAddress) // Held shards may need the address.
 		err = n.awaitRelease(ctx)
 	}
 	if ctx.Err() != nil {
 		return
 	}
 	n.tasks.endJoin(err)
-	if err == nil {
-		n.recordAddress(ctx)
-	}
 }
 
 // listNotes reports members that this server would not ask before it begins a new cluster.

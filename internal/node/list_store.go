@@ -164,7 +164,7 @@ func (s *Spec) createStore(ctx context.Context, o Options) error {
 // formatListed formats a store for a new cluster. Without the marker, a restart before the first election would leave the
 // cluster unfinalized, because it could not be told from one that oarlock 0.2.0 has created.
 func (s *Spec) formatListed() error {
-	if err := s.refuseExistingData(); err != nil {
+	if err := s.refuseUsedDirectory(); err != nil {
 		return err
 	}
 	if !s.Server.Group.ManualFinalize {
@@ -183,7 +183,7 @@ func (s *Spec) requireAllEmpty(answers listAnswers) error {
 		return err
 	}
 	if own.Begins == "" {
-		why := "it has seen one before; if all data is lost, empty the data directory"
+		why := "it has seen one before; mount its disks, or, if all data is lost, move the data directory away"
 		if s.List.NoBootstrap {
 			why = "Options.NoBootstrap (start.no_bootstrap in the settings file) is set; unset it only for the first start of a new cluster"
 		}
@@ -250,10 +250,8 @@ func (s *Spec) createJoiningStore(ctx context.Context, answers listAnswers) erro
 			return err
 		}
 	}
-	if slices.ContainsFunc(answers, func(a remote.Answer) bool { return a.List.Held }) {
-		if err := s.holdCommands(); err != nil {
-			return err
-		}
+	if err := s.copyHold(answers); err != nil {
+		return err
 	}
 	return s.beginJoin()
 }

@@ -143,6 +143,9 @@ func (s *Spec) resumeRepair() error {
 	if err := dir.MoveStoreAside(); err != nil {
 		return fmt.Errorf("moving the damaged store: %w", err)
 	}
+	if err := s.refuseRemains(); err != nil { // The replacement has already run, and only its log is missing.
+		return err
+	}
 	if err := s.keepApplication(); err != nil {
 		return err
 	}

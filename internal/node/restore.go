@@ -51,9 +51,13 @@ func Restore(s *Spec, from io.Reader, o RestoreOptions) (backup.Info, error) {
 	}
 	r := &restoration{spec: s, options: o, until: make(map[raft.GroupID]raft.Index), hasCatalog: set.HasCatalog()}
 	dir := s.Self.Dir
+	if err := dir.DeleteRestoredFiles(); err != nil {
+		return backup.Info{}, err
+	}
+	_, _ = rand.Read(r.store[:]) // rand.Read never returns an error.
 	missing := dir.MissingDirs()
 	var info backup.Info
-	if err = dir.BeginRestore(); err == nil {
+	if err = dir.BeginRestore(r.store); err == nil {
 		info, err = r.writeStore(set)
 	}
 	if err == nil {
@@ -112,6 +116,7 @@ func PreviewRestore(from io.Reader, o RestoreOptions) (backup.Info, error) {
 // restoration holds the state of one call of Restore.
 type restoration struct {
 	spec       *Spec
+	store      raft.StoreID
 	options    RestoreOptions
 	until      map[raft.GroupID]raft.Index // the last entry of each restored group
 	hasCatalog bool
@@ -155,7 +160,7 @@ func (r *restoration) finish(info backup.Info) (backup.Info, error) {
 			old.Servers[fmt.Sprint(uint64(m.ID))] = m.Address
 		}
 	}
-	return r.shortened(info), r.spec.Self.Dir.EndRestore(origin, old)
+	return r.shortened(info), r.spec.Self.Dir.EndRestore(r.store, origin, old)
 }
 
 // shortened sets each Last to the last entry that is restored.
@@ -198,7 +203,7 @@ func (s *Spec) checkRestoreTarget(cluster raft.ClusterID, firstGroup raft.GroupI
 				"server, and let the others join it", s.Cluster, other.Dir, found.Server)
 		}
 	}
-	if err := s.refuseExistingData(); err != nil {
+	if err := CheckFormat(s); err != nil {
 		return err
 	}
 	return dir.RequireNoStoreFiles()
@@ -207,7 +212,7 @@ func (s *Spec) checkRestoreTarget(cluster raft.ClusterID, firstGroup raft.GroupI
 // writeStore formats a store, restores the backup into it, and returns a description of what was restored.
 func (r *restoration) writeStore(from *backup.SetReader) (info backup.Info, err error) {
 	s := r.spec
-	if err := FormatStore(s, raft.StoreID{}); err != nil {
+	if err := FormatStore(s, r.store); err != nil {
 		return info, err
 	}
 	log, err := s.openLog(discardLogger)

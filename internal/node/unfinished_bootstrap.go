@@ -6,11 +6,13 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/oarlock/oarlock/internal/node/datadir"
 	"github.com/oarlock/oarlock/internal/node/health"
 	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
+	"github.com/oarlock/oarlock/statemachine"
 )
 
 // This file handles a store that was formatted for a bootstrap that can never finish. Such a store has acknowledged
@@ -69,13 +71,15 @@ func (s *Spec) requireAbandoned(ctx context.Context, running *server.Server) err
 	return &waitError{reason: "the bootstrap has not finished"}
 }
 
-// discardUnbootstrapped deletes the store of a stopped server, unless it has ever been part of a bootstrapped group.
-func (s *Spec) discardUnbootstrapped() (discarded bool, err error) {
+// discardUnbootstrapped deletes the store of a stopped server, unless it has ever been part of a bootstrapped group. The
+// log proves that only for itself: it may have been formatted while the disk of the real one was not mounted.
+func (s *Spec) discardUnbootstrapped(o Options) (discarded bool, err error) {
 	log, err := s.openLog(discardLogger)
 	if err != nil {
 		return false, err
 	}
 	var used []raft.GroupID
+	identity, identityErr := log.Identity()
 	groups, err := log.Groups()
 	for _, group := range groups {
 		state, loadErr := log.Load(group)
@@ -84,14 +88,43 @@ func (s *Spec) discardUnbootstrapped() (discarded bool, err error) {
 			used = append(used, group)
 		}
 	}
-	if err := errors.Join(err, log.Close()); err != nil || slices.Contains(used, raft.DefaultGroup) {
+	if err := errors.Join(err, identityErr, log.Close()); err != nil || slices.Contains(used, raft.DefaultGroup) {
 		return false, err
 	}
 	if len(used) > 0 {
 		return false, s.invalidDir("the bootstrap of group 1 cannot finish, but %s has data of groups %s: move that directory "+
 			"away if the data is not needed", s.Self.Dir, wire.NameGroups(used))
 	}
-	return true, s.Self.Dir.Discard()
+	served, err := s.hasServed()
+	empty, stateErr := s.hasEmptyState(o)
+	if err := errors.Join(err, stateErr); err != nil {
+		return false, err
+	}
+	var parts []string
+	if empty {
+		parts = append(parts, datadir.StateName)
+	}
+	if empty && !served {
+		parts = append(parts, datadir.SnapshotsName)
+	}
+	return true, s.Self.Dir.Discard(identity.Store, parts...)
+}
+
+// hasEmptyState reports whether the state machine's database is known to have executed nothing.
+func (s *Spec) hasEmptyState(o Options) (empty bool, err error) {
+	if found, err := s.Self.Dir.HasFiles(datadir.StateName); err != nil || !found || o.OpenMachine == nil {
+		return !found, err
+	}
+	machine, err := o.OpenMachine(s.Self.Dir.State(), discardLogger)
+	if err != nil {
+		return false, err
+	}
+	if durable, ok := machine.(statemachine.Durable); ok {
+		var index uint64
+		index, _, err = durable.Load()
+		empty = index == 0
+	}
+	return empty, errors.Join(err, machine.Close())
 }
 
 // DiscardUnusedStore deletes the store of a stopped initial member if it was never bootstrapped, and the servers at the
@@ -111,7 +144,7 @@ func DiscardUnusedStore(ctx context.Context, s *Spec, addresses []string) error 
 		return err
 	}
 	if findClusterWithout(probe(ctx, dial, addresses, s.Cluster), s.Self.ID, ids[0], raft.Membership{}) != nil {
-		_, err = s.discardUnbootstrapped()
+		_, err = s.discardUnbootstrapped(Options{})
 	}
 	return err
 }

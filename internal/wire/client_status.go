@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/vmihailenco/msgpack/v5"
+
+	"github.com/oarlock/oarlock/raft"
 )
 
 // The results of infrequent requests are MessagePack maps with string keys. They are easy to read with any library, and
@@ -54,6 +56,10 @@ type ClientList struct {
 	Waiting bool `msgpack:"waiting,omitempty"`
 	// Held is true while a restored cluster refuses commands, because too few of the listed servers are voters.
 	Held bool `msgpack:"held,omitempty"`
+	// HeldShards is true while shards of a restored cluster may refuse commands, because they have too few voters.
+	HeldShards bool `msgpack:"held_shards,omitempty"`
+	// Released lists the groups to which HeldShards no longer applies, in ascending order. It is not sent.
+	Released []raft.GroupID `msgpack:"-"`
 	// Began is true if a list has begun the cluster with this store, so that its groups finalize themselves. It is not sent.
 	Began bool `msgpack:"-"`
 }
@@ -156,6 +162,8 @@ type GroupDetails struct {
 	// of the default group reports them.
 	Spares      int `json:"spares,omitempty" msgpack:"spares,omitempty"`
 	SparesReady int `json:"spares_ready,omitempty" msgpack:"spares_ready,omitempty"`
+	// CommandsHeld is true while this replica refuses commands, because a list has restored the group and it has too few voters.
+	CommandsHeld bool `json:"commands_held,omitempty" msgpack:"commands_held,omitempty"`
 }
 
 // ClientProgress is a leader's view of one other server.

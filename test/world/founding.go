@@ -52,6 +52,9 @@ func (w *world) found(first state) {
 	}
 	w.start(slices.DeleteFunc(slices.Clone(c.servers), func(s *server) bool { return s.process != nil })...)
 	lostDisk := w.disturbFounding()
+	if c.initialBackup != "" && hasShards(w.shape) {
+		w.allow(w.upTo(time.Minute)) // The shards are copied last.
+	}
 	stopWriting()
 	if lostDisk && (c.initialBackup != "" || w.groups > 1) && w.isStuckAsDocumented() {
 		w.logf("  emptying all directories")
@@ -153,6 +156,9 @@ func (w *world) isStuckAsDocumented() bool {
 func (w *world) writeWhileFounding() (stop func()) {
 	var writer sync.WaitGroup
 	stopped := false
+	for shard := 0; shard < w.shards && w.cluster.initialBackup != ""; shard++ {
+		writer.Go(func() { w.writeToRestoredShard(shard, &stopped) })
+	}
 	writer.Go(func() {
 		for pause := 10 * time.Millisecond; !stopped; pause += pause / 8 {
 			time.Sleep(pause)

@@ -76,6 +76,8 @@ var moves = []move{
 	{"new-cluster", 4, startsItself, (*world).beginAnew},
 	{"damage", 2, nil, (*world).damageStore},
 	{"lost-state", 2, func(s shape) bool { return s.onDisk }, (*world).unmountStates},
+	{"missing-logs", 3, nil, (*world).missLogs},
+	{"missing-part", 2, nil, (*world).missPart},
 	{"backup", 4, nil, (*world).backUp},
 	{"bad-backup", 1, nil, (*world).misleadBackupSignals},
 	{"history", 3, nil, (*world).backUpHistory},

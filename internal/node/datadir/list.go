@@ -1,34 +1,47 @@
 package datadir
 
 import (
-	"errors"
-	"os"
+	"slices"
 
 	"github.com/oarlock/oarlock/internal/text/smallfile"
+	"github.com/oarlock/oarlock/raft"
 )
 
-// heldRecord is the content of the file HeldName.
-type heldRecord struct {
-	Voters int `json:"voters"`
+// Hold says which groups of a restored cluster refuse commands. It is the content of the file HeldName.
+type Hold struct {
+	Voters   int            `json:"voters"`             // the voters that the default group needs; 0 if nothing is held
+	Released []raft.GroupID `json:"released,omitempty"` // the groups that have had enough voters, in ascending order
 }
 
-// HoldCommands records that the server must refuse commands until its cluster has the given number of voters.
-func (d Dir) HoldCommands(voters int) error {
+// Holds reports whether the default group, or a shard, has yet to be released.
+func (h Hold) Holds(group raft.GroupID) bool {
+	_, released := slices.BinarySearch(h.Released, group)
+	return h.Voters > 0 && !released
+}
+
+// Without returns a copy in which the groups are released.
+func (h Hold) Without(groups []raft.GroupID) Hold {
+	h.Released = slices.Concat(h.Released, groups)
+	slices.Sort(h.Released)
+	return h
+}
+
+// SaveHold durably replaces the hold.
+func (d Dir) SaveHold(hold Hold) error {
 	if err := d.Create(); err != nil {
 		return err
 	}
-	return d.writeJSON(HeldName, heldRecord{Voters: voters})
+	return d.writeJSON(HeldName, hold)
 }
 
-// HeldCommands returns the number passed to HoldCommands, or 0 after ReleaseCommands.
-func (d Dir) HeldCommands() (voters int, err error) {
-	var record heldRecord
-	_, err = d.readJSON(HeldName, &record)
-	return record.Voters, err
+// Hold returns the value passed to SaveHold, or the zero value after EndHold.
+func (d Dir) Hold() (hold Hold, err error) {
+	_, err = d.readJSON(HeldName, &hold)
+	return hold, err
 }
 
-// ReleaseCommands undoes HoldCommands.
-func (d Dir) ReleaseCommands() error { return d.remove(HeldName) }
+// EndHold releases all groups.
+func (d Dir) EndHold() error { return d.remove(HeldName) }
 
 // MarkListed records that the directory's next store belongs to a new cluster that a list of members begins.
 func (d Dir) MarkListed() error {
@@ -40,25 +53,6 @@ func (d Dir) MarkListed() error {
 
 // Listed reports whether MarkListed was called for the present store.
 func (d Dir) Listed() (bool, error) { return exists(d.Path(ListedName)) }
-
-// Discard deletes a store that holds no data. If it is interrupted, ResumeDiscard finishes it.
-func (d Dir) Discard() error {
-	if err := d.write(DiscardingName, "This store was never bootstrapped, and is being deleted.\n"); err != nil {
-		return err
-	}
-	return d.ResumeDiscard()
-}
-
-// ResumeDiscard finishes a Discard that has begun. Otherwise it does nothing.
-func (d Dir) ResumeDiscard() error {
-	if begun, err := exists(d.Path(DiscardingName)); !begun {
-		return err
-	}
-	if err := errors.Join(d.deleteStoreFiles(), d.forgetGroups(), os.RemoveAll(d.State()), d.remove(TimesName), d.remove(ListedName)); err != nil {
-		return err
-	}
-	return d.remove(DiscardingName)
-}
 
 // SaveClusterFile replaces the configuration file in the directory. It writes only if the text has changed.
 func (d Dir) SaveClusterFile(text string) error { return d.writeIfChanged(ClusterFileName, text) }

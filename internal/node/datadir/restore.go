@@ -1,12 +1,14 @@
 package datadir
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 
-	"github.com/oarlock/oarlock/internal/store/storefile"
+	"github.com/oarlock/oarlock/internal/text/smallfile"
+	"github.com/oarlock/oarlock/raft"
 )
 
 // Origin describes the backup that a directory is restored from.
@@ -23,25 +25,24 @@ type OldCluster struct {
 	Servers map[string]string `json:"servers"` // addresses by server id
 }
 
-// lostAndFound is the directory that many file systems have at their root.
-const lostAndFound = "lost+found"
+// restoreRecord is the content of the file RestoringName.
+type restoreRecord struct {
+	Origin
+	Store string `json:"store,omitempty"` // the store that the restore writes; empty before release 0.6.0
+}
 
 // Restoring reports whether a restore has begun and not finished.
 func (d Dir) Restoring() (bool, error) { return exists(d.Path(RestoringName)) }
 
-// RequireNoStoreFiles returns an error if the log or snapshot directory contains files, which BeginRestore would
-// delete. They may belong to a store that has only lost its identity file.
+// RequireNoStoreFiles returns an error if the log, the snapshots or the state machine's database have files. They may
+// belong to a store that has only lost its identity file.
 func (d Dir) RequireNoStoreFiles() error {
-	for _, dir := range []string{d.Log(), d.Snapshots()} {
-		entries, err := os.ReadDir(dir)
-		if ignoreMissing(err) != nil {
+	for _, part := range []string{LogName, SnapshotsName, StateName} {
+		if names, err := d.contents(part); err != nil {
 			return err
-		}
-		for _, entry := range entries {
-			if entry.Name() != storefile.LockName && entry.Name() != lostAndFound {
-				return fmt.Errorf("%s is not empty (it contains %s): move its contents away, or restore "+
-					"into a different directory", dir, entry.Name())
-			}
+		} else if len(names) > 0 {
+			return fmt.Errorf("%s is not empty (it contains %s): move its contents away, or restore "+
+				"into a different directory", d.Path(part), names[0])
 		}
 	}
 	return nil
@@ -61,15 +62,15 @@ func (d Dir) MissingDirs() (missing []string) {
 	return missing
 }
 
-// BeginRestore marks the directory as being restored, and deletes the files of an interrupted restore.
-func (d Dir) BeginRestore() error {
-	if err := d.Create(); err != nil {
+// BeginRestore marks the directory as being restored into the given store. The directory must have no store files.
+func (d Dir) BeginRestore(store raft.StoreID) error {
+	if err := Dir(d.Snapshots()).Create(); err != nil {
 		return err
 	}
-	if err := d.writeJSON(RestoringName, Origin{}); err != nil {
+	if err := d.writeJSON(RestoringName, restoreRecord{Store: store.String()}); err != nil {
 		return err
 	}
-	if err := errors.Join(d.deleteStoreFiles(), d.forgetGroups()); err != nil {
+	if err := errors.Join(d.tag(SnapshotsName, store.String()), d.forgetGroups()); err != nil {
 		return err
 	}
 	// Mark the directory as joined: a store that lacks its data must not bootstrap an empty cluster, even if an older
@@ -80,8 +81,8 @@ func (d Dir) BeginRestore() error {
 // UndoRestore deletes the partly restored store. The markers are removed last, because a partial store without them
 // could bootstrap an empty cluster. UndoRestore then removes the directories that MissingDirs returned before the restore.
 func (d Dir) UndoRestore(created ...string) error {
-	if err := errors.Join(d.deleteStoreFiles(), d.forgetGroups()); err != nil {
-		return fmt.Errorf("%s holds an unfinished restore: repeat the restore: %w", d, err)
+	if err := d.DeleteRestoredFiles(); err != nil {
+		return err
 	}
 	if err := d.remove(JoinedName); err != nil {
 		return err
@@ -98,30 +99,33 @@ func (d Dir) UndoRestore(created ...string) error {
 	return nil
 }
 
-// deleteStoreFiles empties the log and snapshot directories. It keeps the directories, which may be mount points.
-func (d Dir) deleteStoreFiles() error {
-	for _, dir := range []string{d.Log(), d.Snapshots()} {
-		entries, err := os.ReadDir(dir)
-		if ignoreMissing(err) != nil {
-			return err
-		}
-		for _, entry := range entries {
-			if entry.Name() == lostAndFound {
-				continue
-			}
-			if err := os.RemoveAll(filepath.Join(dir, entry.Name())); err != nil {
+// DeleteRestoredFiles deletes the files of an unfinished restore, and keeps its markers. It deletes nothing if it finds
+// the files of another store.
+func (d Dir) DeleteRestoredFiles() error {
+	var record restoreRecord
+	text, err := smallfile.Read(d.Path(RestoringName), markerBytesMax)
+	if err != nil {
+		return ignoreMissing(err)
+	}
+	// Earlier releases name no store, and could leave a torn marker. Their restores must stay repeatable.
+	if json.Unmarshal(text, &record) == nil && record.Store != "" {
+		for _, part := range []string{LogName, SnapshotsName, StateName} {
+			if disposable, err := d.isDisposable(part, record.Store); err != nil {
 				return err
+			} else if !disposable {
+				return fmt.Errorf("%s has files that the unfinished restore has not written, so nothing was deleted: to use them, "+
+					"mount all disks of their store and remove the file %s; to restore, move them away", d.Path(part), d.Path(RestoringName))
 			}
 		}
-		if err := ignoreMissing(Dir(dir).Sync()); err != nil {
-			return err
-		}
+	}
+	if err := errors.Join(d.empty(LogName, record.Store), d.empty(SnapshotsName, record.Store), d.forgetGroups()); err != nil {
+		return fmt.Errorf("%s holds an unfinished restore: repeat the restore: %w", d, err)
 	}
 	return nil
 }
 
 // EndRestore marks the restore as complete, so that the server can start.
-func (d Dir) EndRestore(origin Origin, old OldCluster) error {
+func (d Dir) EndRestore(store raft.StoreID, origin Origin, old OldCluster) error {
 	// Remove the commit times of any earlier log: they would make a point-in-time restore select the wrong entries.
 	if err := d.remove(TimesName); err != nil {
 		return err
@@ -129,10 +133,17 @@ func (d Dir) EndRestore(origin Origin, old OldCluster) error {
 	if err := d.writeJSON(ReplacedName, old); err != nil {
 		return err
 	}
-	if origin.Application == "" {
+	if err := d.markRestored(restoreRecord{Origin: origin, Store: store.String()}); err != nil {
+		return err
+	}
+	return d.untag(SnapshotsName, store.String())
+}
+
+func (d Dir) markRestored(record restoreRecord) error {
+	if record.Application == "" {
 		return d.remove(RestoringName)
 	}
-	if err := d.writeJSON(RestoringName, origin); err != nil {
+	if err := d.writeJSON(RestoringName, record); err != nil {
 		return err
 	}
 	if err := os.Rename(d.Path(RestoringName), d.Path(RestoredName)); err != nil {

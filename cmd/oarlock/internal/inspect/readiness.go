@@ -299,6 +299,8 @@ func obstacle(g client.GroupStatus, targetArgs string) (reason, detail string) {
 		return "has not joined the cluster yet", ""
 	case problem != "":
 		return "is not ready", ": " + problem
+	case g.CommandsHeld:
+		return "accepts no command yet", ": the restored group needs more voters; keep all listed servers running"
 	case g.Checks.ReplayPending:
 		return "is still executing its log", ": it has not compared its state with its last check yet"
 	}

@@ -5,13 +5,10 @@ package join
 import (
 	"errors"
 	"fmt"
-	"os"
-	"slices"
 	"time"
 
 	"github.com/oarlock/oarlock/cmd/oarlock/internal/service"
 	"github.com/oarlock/oarlock/config"
-	"github.com/oarlock/oarlock/internal/node/datadir"
 	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
@@ -90,10 +87,7 @@ func Run(r Request) (Result, error) {
 
 // formatJoining formats the store of a joining server, and adds advice if the directory already has a store.
 func formatJoining(conf *config.Config, m config.Member) error {
-	err := refuseLeftoverKeys(conf, m)
-	if err == nil {
-		err = service.Run(conf, m, func() error { return conf.FormatJoining(m.ID) })
-	}
+	err := service.Run(conf, m, func() error { return conf.FormatJoining(m.ID) })
 	if errors.Is(err, persistentlog.ErrFormatted) {
 		err = fmt.Errorf("%w; nothing was changed. If the directory contains the store that you are replacing, move "+
 			"the directory away; if it belongs to another server, choose a different data directory", err)
@@ -102,15 +96,4 @@ func formatJoining(conf *config.Config, m config.Member) error {
 		return fmt.Errorf("server %d: %w", m.ID, err)
 	}
 	return nil
-}
-
-// refuseLeftoverKeys fails if the keys of a former store are still in a data directory that is about to be formatted. The
-// server could not start with them. An empty directory is allowed, because it may be a mount point.
-func refuseLeftoverKeys(conf *config.Config, m config.Member) error {
-	dir := datadir.Dir(conf.DataDir(m))
-	names, _ := os.ReadDir(dir.State()) // Ignore the error: the server will report it when it starts.
-	if formatted, _ := dir.HasStore(); formatted || !slices.ContainsFunc(names, func(e os.DirEntry) bool { return e.Name() != "lost+found" }) {
-		return nil
-	}
-	return fmt.Errorf("%s holds the keys of a former store; nothing was changed. Move that directory away", dir.State())
 }

@@ -1,0 +1,41 @@
+//go:build linux
+
+package world
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// writeToRestoredShard writes to one shard of a cluster that a list restores, until a write succeeds or stopped is set.
+// The shard must then have more than one voter.
+func (w *world) writeToRestoredShard(shard int, stopped *bool) {
+	for pause := 10 * time.Millisecond; !*stopped; pause += pause / 16 {
+		time.Sleep(pause)
+		var at raft.MembershipAt
+		err := w.asClient(time.Second+w.slack(), func(ctx context.Context) (err error) {
+			c := w.newClient(w.cluster, serviceName, func(o *client.Options) { o.Sessionless = true })
+			defer func() { err = errors.Join(err, c.Close()) }()
+			set, err := c.Shards(ctx, setName)
+			if err != nil {
+				return err
+			}
+			if _, err = w.write(ctx, w.ledgers[w.groups+shard], set.Shard(shard)); err == nil {
+				at, err = set.Shard(shard).Members(ctx)
+			}
+			return err
+		})
+		if err != nil {
+			continue
+		}
+		if len(at.Membership.Voters) < min(2, len(w.cluster.regulars())) {
+			w.fail(rulePolicy, "a restored shard acknowledges a write on one disk", fmt.Sprintf("shard %d has %v", shard, at.Membership))
+		}
+		return
+	}
+}
