@@ -22,7 +22,7 @@ type Options struct {
 	Machine StateMachine // each node needs a new instance
 
 	Listen        string       // address to listen on, if different from Address
-	ClientAddress string       // host:port where clients connect instead of Address; with TLS, required unless Listener is set
+	ClientAddress string       // host:port where clients connect instead of Address; TLS needs it, except with Run or Listener
 	TLS           TLS          // the zero value means plain TCP
 	Insecure      bool         // accept connections from other machines without TLS
 	Logger        *slog.Logger // slog.Default() if nil; slog.New(slog.DiscardHandler) silences it

@@ -35,7 +35,7 @@ var tableDocs = map[string]string{
 	"tls": "Set either all three keys or none. Without TLS, a server refuses to start if any member listens on a non-loopback\n" +
 		"address, unless `cluster.insecure = true`.\n\n" +
 		"With TLS, a member's `address` accepts only other servers, and clients must connect to its `client_address`,\n" +
-		"unless both are equal.\n" +
+		"unless both are equal. A start from a list makes them equal by default.\n" +
 		"`oarlock node` therefore requires at least one member to have a `client_address`.\n\n" +
 		"[A cluster with TLS](tls.md#a-cluster-with-tls) describes the certificate requirements, and how to create and\n" +
 		"renew certificates. To shut out a leaked certificate, [revoke it](tls.md#revoke-a-certificate).",

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/oarlock/oarlock/client"
@@ -13,6 +14,7 @@ import (
 	"github.com/oarlock/oarlock/internal/appname"
 	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/internal/node/datadir"
+	"github.com/oarlock/oarlock/internal/node/offline"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -20,6 +22,8 @@ import (
 // for the built-in store, because that command would execute another application's commands as key-value commands.
 func startAdvice(servers, configPath string, id any) string {
 	switch record := localApplication(configPath); {
+	case isGenerated(configPath) || addressesIn(configPath) != nil:
+		return fmt.Sprintf("start %s with the usual program and options", servers)
 	case record == nil:
 		return fmt.Sprintf("start %s with your application (for the built-in key-value store: `oarlock node %s %v`)",
 			servers, configPath, id)
@@ -30,6 +34,34 @@ func startAdvice(servers, configPath string, id any) string {
 	default:
 		return fmt.Sprintf("start %s with %s", servers, appname.Describe(record.Name))
 	}
+}
+
+// emptyStartAdvice tells the user how to start a server whose data directory is empty, so that it can be added.
+func emptyStartAdvice(configPath string, id raft.ServerID) string {
+	switch {
+	case isGenerated(configPath):
+		return "start it"
+	case addressesIn(configPath) != nil:
+		return "start it (after `oarlock join`, unless it starts from a list of members)"
+	}
+	return fmt.Sprintf("run `oarlock join %s %d`, start it", configPath, id)
+}
+
+// restoreHelp ends the help of the commands that write or read a backup.
+const restoreHelp = "To create a new cluster from a backup or an archive, start its servers with start.from_backup in their settings\n" +
+	"file (see docs/starting.md). Servers without a list of members need `oarlock init CONFIG --from-backup FILE`."
+
+// restoreAdvice tells the user how to create a new cluster from source, in the way that the recovered servers have started.
+func restoreAdvice(r *offline.Recovery, source string, partial bool) string {
+	flag, key := "", ""
+	if partial {
+		flag, key = " --partial", ", with start.partial = true"
+	}
+	if slices.ContainsFunc(r.Stores, func(s *offline.Stopped) bool { return isGenerated(s.Dir) }) {
+		return fmt.Sprintf("start all servers with empty directories, a new cluster name, and %s as Options.InitialBackup "+
+			"(start.from_backup in the settings file%s)", source, key)
+	}
+	return "oarlock init CONFIG --from-backup " + source + flag
 }
 
 // describeApplication names an application, with its version if it declares one.
@@ -44,7 +76,7 @@ func describeApplication(name, version string) string {
 // localApplication returns the application that the cluster's stores on this machine have recorded, or nil. The result
 // only selects advice, so a file that cannot be read counts as having no record.
 func localApplication(configPath string) *appname.Record {
-	conf, err := config.Load(configPath)
+	conf, err := config.Load(configFileOf(configPath))
 	if err != nil {
 		return nil
 	}
@@ -128,7 +160,7 @@ func (g *adminCall) refuseIncompatible(status client.Status) error {
 	case added.History != "" && leader.History != "" && added.History != leader.History:
 		return fmt.Errorf("server %d has a different history than server %d, because it was created or restored separately "+
 			"under the same cluster id; nothing was changed. Back up its data if you need it, stop it, move its data directory "+
-			"away, run `oarlock join %s %d`, start it, and repeat the command", status.Server, current.ID, g.conf.Path(), status.Server)
+			"away, %s, and repeat the command", status.Server, current.ID, emptyStartAdvice(g.conf.Path(), status.Server))
 	case added.Witness:
 		return node.RefuseWitness(g.ctx, g.client, status.Server)
 	case !appname.Match(added.Applications, leader.Applications):

@@ -31,9 +31,8 @@ func newArchive() *cobra.Command {
 			"continues an existing archive, and keeps retrying while the cluster or DESTINATION is unavailable.\n\n" +
 			"An archive holds all groups of one cluster, unencrypted. These commands read it:\n" +
 			"  oarlock backup --info DESTINATION\n" +
-			"  oarlock init CONFIG --from-backup DESTINATION --until TIME\n" +
 			"  oarlock rollback CONFIG DESTINATION --until TIME\n" +
-			"  oarlock backup --from-archive DESTINATION --until TIME FILE\n\n" +
+			"  oarlock backup --from-archive DESTINATION --until TIME FILE\n\n" + restoreHelp + "\n\n" +
 			"For S3, set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or use ~/.aws/credentials or a web identity. Set\n" +
 			"AWS_ENDPOINT_URL for a service other than Amazon's, and AWS_REGION for Amazon's.",
 		Args: func(c *cobra.Command, given []string) error {
@@ -47,7 +46,7 @@ func newArchive() *cobra.Command {
 			if err := prepareTarget(c, path); err != nil {
 				return err
 			}
-			conf, err := loadConfig(path)
+			conf, err := target{path: path, redirects: true}.load(c.Context())
 			if err != nil {
 				return err
 			}

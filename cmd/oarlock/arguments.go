@@ -15,7 +15,11 @@ import (
 // defaultConfig is the configuration file that a command uses if the user names none.
 const defaultConfig = "cluster.toml"
 
-const configHelp = "CONFIG is the cluster's configuration file. If it is omitted, the command uses --config,\n$OARLOCK_CONFIG or " + defaultConfig + "."
+const (
+	configFileHelp = "CONFIG is the cluster's configuration file. If it is omitted, the command uses --config,\n$OARLOCK_CONFIG or " + defaultConfig + "."
+	configHelp     = "CONFIG is the HOST:PORT of a server (or several, with commas), a data directory, or the cluster's configuration\n" +
+		"file. If it is omitted, the command uses --config, $OARLOCK_CONFIG, " + defaultConfig + " or $" + serversVariable + "."
+)
 
 // describeConfig appends an explanation of CONFIG to the help of every command that accepts it.
 func describeConfig(c *cobra.Command) {
@@ -26,7 +30,11 @@ func describeConfig(c *cobra.Command) {
 		if c.Long == "" {
 			c.Long = c.Short + "."
 		}
-		c.Long += "\n\n" + configHelp
+		help := configHelp
+		if needsFile(c) {
+			help = configFileHelp
+		}
+		c.Long += "\n\n" + help
 	}
 }
 
@@ -123,7 +131,7 @@ func splitConfig(c *cobra.Command, given []string) (path string, rest []string, 
 		complete = !serverWord.MatchString(given[0]) || !errors.Is(statErr, os.ErrNotExist)
 	}
 	path, rest = configFlag(c), given
-	if len(given) > 0 && (complete || named && strings.HasSuffix(given[0], ".toml") || !named && (!isServerOrChange(given[0]) || isFile(given[0]))) {
+	if len(given) > 0 && (complete || named && (strings.HasSuffix(given[0], ".toml") || addressesIn(given[0]) != nil) || !named && (!isServerOrChange(given[0]) || isFile(given[0]))) {
 		path, rest = given[0], given[1:]
 	}
 	switch {

@@ -66,7 +66,7 @@ func newBackup() *cobra.Command {
 			"  oarlock backup CONFIG - | age -r RECIPIENT >FILE\n\n" +
 			"With --info and --check, FILE can also be an archive: a directory or s3://BUCKET/PREFIX. A terminal\n" +
 			"shows one line for each of its shard sets, and --group SET/NUMBER shows one shard.\n\n" +
-			"`oarlock init CONFIG --from-backup FILE` creates the first server of a new cluster from the backup.",
+			restoreHelp,
 		Args: func(c *cobra.Command, given []string) error {
 			if (f.check || f.info || f.archive != "") && len(given) > 1 {
 				return exactArgs("FILE")(c, given)
@@ -137,7 +137,7 @@ func (f *backupFlags) showsOneGroup() bool {
 
 // takeBackup writes a backup to a file, or to standard output.
 func takeBackup(ctx context.Context, configPath, path string, f backupFlags) (err error) {
-	conf, err := loadConfig(configPath)
+	conf, err := target{path: configPath, observes: f.server != 0}.load(ctx) // --server can save a minority's history.
 	if err != nil {
 		return err
 	}

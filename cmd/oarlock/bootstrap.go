@@ -35,6 +35,8 @@ func notFormattedError(conf *config.Config, m config.Member) error {
 	replace := fmt.Sprintf("`oarlock member replace %s %d`", conf.Path(), m.ID)
 	joined, _ := datadir.Dir(conf.DataDir(m)).Joined() // Best effort: the marker only selects the advice.
 	switch {
+	case isGenerated(conf.Path()):
+		return fmt.Errorf("%w; %s belongs to a server that starts from a list of members: start this one with that list too", err, conf.Path())
 	case joined:
 		return fmt.Errorf("%w; an earlier `oarlock join` did not finish formatting the directory: repeat %s", err, join)
 	case !m.Founder:

@@ -5,10 +5,11 @@ import (
 	"os"
 	"strings"
 
+	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/raft"
 )
 
-// confirmWithClusterID makes the user confirm an action by typing the cluster's id, unless --confirm has supplied the id.
+// confirmWithClusterID makes the user confirm an action by typing the cluster's id or name, unless --confirm has it.
 func confirmWithClusterID(action string, cluster raft.ClusterID, given string) error {
 	return confirmID(action, "the cluster", "nothing was changed", cluster, given)
 }
@@ -30,10 +31,5 @@ func confirmID(action, name, outcome string, cluster raft.ClusterID, given strin
 	return nil
 }
 
-// normalizeID returns the printed form of a cluster id. It returns any other text unchanged.
-func normalizeID(text string) string {
-	if id, err := raft.ParseClusterID(text); err == nil {
-		return id.String()
-	}
-	return text
-}
+// normalizeID returns the printed id of the cluster that has the given name or id.
+func normalizeID(text string) string { return node.ClusterNamed(text).String() }

@@ -26,7 +26,7 @@ func variableOf(flag string) string {
 
 // addGlobalFlags adds the flags that say how to reach the cluster.
 func addGlobalFlags(root *cobra.Command) {
-	root.PersistentFlags().StringP("config", "c", defaultConfig, "the cluster's configuration file")
+	root.PersistentFlags().StringP("config", "c", defaultConfig, "a server's HOST:PORT, a data directory, or the cluster's configuration file")
 	addTLSFlags(root)
 	for _, name := range flagsFromEnvironment {
 		flag := root.PersistentFlags().Lookup(name)
@@ -36,12 +36,27 @@ func addGlobalFlags(root *cobra.Command) {
 	}
 }
 
-// configFlag returns the configuration file of a command that was given no argument CONFIG.
-func configFlag(c *cobra.Command) string { return c.Flag("config").Value.String() }
+// configFlag returns the CONFIG of a command that was given no such argument.
+func configFlag(c *cobra.Command) string {
+	_, err := os.Lstat(defaultConfig)
+	if offersServers(c) && os.Getenv(variableOf("config")) == "" && errors.Is(err, os.ErrNotExist) {
+		return os.Getenv(serversVariable)
+	}
+	return c.Flag("config").Value.String()
+}
+
+// offersServers reports whether the environment has addresses that the command would use if it found no file.
+func offersServers(c *cobra.Command) bool {
+	return os.Getenv(serversVariable) != "" && !c.Flag("config").Changed && !needsFile(c)
+}
 
 // warnOfHiddenConfig warns if path comes from $OARLOCK_CONFIG, and the default file may describe another cluster. A script
-// for 0.3.0 may export that variable for its own use, and still mean the default file.
+// for 0.3.0 may export that variable for its own use, and still mean the default file. It also warns if either of them hides
+// $OARLOCK_SERVERS.
 func warnOfHiddenConfig(c *cobra.Command, path string) {
+	if offersServers(c) && path != os.Getenv(serversVariable) && c.Flags().Arg(0) != path {
+		fmt.Fprintf(stderr, "warning: the command uses %s, and ignores $%s; pass -c with the one that you mean\n", path, serversVariable)
+	}
 	variable := variableOf("config")
 	if path != os.Getenv(variable) || c.Flag("config").Changed || c.Flags().Arg(0) == path {
 		return
@@ -53,7 +68,7 @@ func warnOfHiddenConfig(c *cobra.Command, path string) {
 	if err != nil {
 		return // No command could have used this file.
 	}
-	used, err := config.Load(path)
+	used, err := config.Load(configFileOf(path))
 	if err == nil && isSameCluster(used, hidden) {
 		return
 	}

@@ -65,11 +65,11 @@ func (f *groupFlag) findInCluster(c *cobra.Command, path string) error {
 	if f.shard == "" {
 		return nil
 	}
-	conf, err := loadConfig(path)
+	timeout, _ := c.Flags().GetDuration("timeout") // 0 if the command has no such flag
+	conf, err := target{path: path, timeout: max(timeout, 0), redirects: true}.load(c.Context())
 	if err != nil {
 		return err
 	}
-	timeout, _ := c.Flags().GetDuration("timeout") // 0 if the command has no such flag
 	ctx, stop := signalContext(c.Context())
 	defer stop()
 	ctx, cancel := context.WithTimeout(ctx, cmp.Or(max(timeout, 0), time.Minute))

@@ -37,6 +37,12 @@ func TestCommandsDoNotGuessBetweenHistories(t *testing.T) {
 	oarlock(t, "backup", c.path, file).succeeds(t)
 	require.NotContains(t, oarlock(t, "backup", "--info", file).succeeds(t), "from server 1")
 
+	// An address stands for the history of its server.
+	one, two := c.member(1).Address, c.member(2).Address
+	oarlock(t, "kv", "-c", one+","+two, "put", "k", "v").fails(t, exitNoResult, "different histories")
+	oarlock(t, "kv", "-c", two, "put", "k", "v").succeeds(t)
+	require.Equal(t, exitFailed, oarlock(t, "kv", "-c", one, "get", "k").code)
+
 	for _, n := range pair.nodes {
 		n.kill()
 	}

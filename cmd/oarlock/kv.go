@@ -160,7 +160,7 @@ func (f *kvFlags) runWithKeyspace(call func(context.Context, keyspace.Space, []s
 			return err
 		}
 		warnOfHiddenConfig(cmd, configFlag(cmd))
-		conf, err := loadConfig(configFlag(cmd))
+		conf, err := target{path: configFlag(cmd), timeout: f.timeout, redirects: true, exit: exitNoResult}.load(cmd.Context())
 		if err != nil {
 			return err
 		}

@@ -54,7 +54,7 @@ func newTail(group *groupFlag) *cobra.Command {
 		if err = errors.Join(err, checkDurationFlags(c)); err != nil {
 			return err
 		}
-		conf, err := loadConfig(path)
+		conf, err := target{path: path, timeout: t.timeout, redirects: true, exit: exitNoResult}.load(c.Context())
 		if err != nil {
 			return err
 		}

@@ -12,8 +12,6 @@ import (
 	"github.com/agnivade/levenshtein"
 	"github.com/spf13/cobra"
 
-	"github.com/oarlock/oarlock/config"
-	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/internal/system/workdir"
 	"github.com/oarlock/oarlock/server"
 )
@@ -49,9 +47,10 @@ func newRoot() *cobra.Command {
 	root := &cobra.Command{
 		Use:   "oarlock",
 		Short: "Run and manage the servers of a replicated log",
-		Long: "Runs the servers of a replicated key-value store, and manages clusters. One TOML file describes all\n" +
-			"members of a cluster. `oarlock init` writes this file and formats the data directories. A server\n" +
-			"that starts with `oarlock node --members` does both itself.\n\n" +
+		Long: "Runs the servers of a replicated key-value store, and manages clusters. A command finds a cluster from\n" +
+			"the address of one server, from a data directory, or from a configuration file:\n\n" +
+			"  oarlock status -c 10.0.0.1:4501\n\n" +
+			"Servers that start from a list of members, as with `oarlock node --members`, need neither `init` nor `join`.\n\n" +
 			"OARLOCK_LOG sets the log level of a server, globally or per component: OARLOCK_LOG=raft=debug,info",
 		Version: server.Version(), SilenceUsage: true, SilenceErrors: true,
 		Args: rejectUnknownSubcommand, PersistentPreRunE: checkEmptyFlags, RunE: showHelp,
@@ -65,13 +64,14 @@ func newRoot() *cobra.Command {
 			root.AddCommand(c)
 		}
 	}
-	addTask("Start servers", withTimeout(newInit()), newJoin(), newNode(), newCluster(), newDemo())
+	addTask("Start servers", withTimeout(newInit()), newJoin(), newNode(), newCluster(), newCerts(), newDemo())
 	addTask("Use the key-value store", newKV(), newLock())
 	addTask("Check a cluster", newStatus(), newVerify(), newLog())
 	addTask("Maintain a cluster", newMember(), newLeader(), newUpgrade(), newSnapshot())
 	addTask("Manage shards", newShards(), newGroup(), newBalance())
 	addTask("Keep copies of the data", withTimeout(newBackup()), newArchive())
 	addTask("Get data back", withTimeout(newRollback()), withTimeout(newRecover()), newRepair(), newState())
+	root.AddCommand(newVersion())
 	acceptDays(root)
 	describeConfig(root)
 	return root
@@ -113,18 +113,9 @@ func rejectUnknownSubcommand(c *cobra.Command, given []string) error {
 
 func showHelp(c *cobra.Command, _ []string) error { return c.Help() }
 
-// loadConfig reads the configuration file of a command.
-func loadConfig(path string) (*config.Config, error) {
-	c, err := config.Load(path)
-	if isStrayVerb(path) {
-		err = fmt.Errorf("%q is neither a subcommand nor a configuration file; --help shows the usage: %w", path, err)
-	} else if errors.Is(err, os.ErrNotExist) && !strings.ContainsAny(path, `./\`) {
-		err = fmt.Errorf("%w; %q was read as the cluster's configuration file; --help shows the usage", err, path)
-	} else if errors.Is(err, os.ErrNotExist) {
-		err = fmt.Errorf("%w; specify the cluster's configuration file, or create a new cluster with `oarlock init %s`", err, path)
+func newVersion() *cobra.Command {
+	return &cobra.Command{
+		Use: "version", Short: "Print the version of this command", Args: exactArgs(),
+		Run: func(*cobra.Command, []string) { fmt.Fprintln(stdout, "oarlock version", server.Version()) },
 	}
-	if err == nil {
-		c.UseNetwork(new(node.TCP)) // All connections of the command share their lookups of host names.
-	}
-	return c, withCode(exitUsage, err)
 }

@@ -174,7 +174,7 @@ func TestInvalidArgumentsFailWithAUsageErrorAndAHint(t *testing.T) {
 		{[]string{"node", path, "1", "--inti"}, []string{"unknown flag: --inti"}},
 		{[]string{"node", path, "first"}, []string{`ID "first" is not a number`, "the id of a member"}},
 		{[]string{"cluster", path, "4"}, []string{`N "4" is not a number from 1 to 3`, "the number of members"}},
-		{[]string{"status", filepath.Join(dir, "none.toml")}, []string{"none.toml: no such file", "create a new cluster with `oarlock init"}},
+		{[]string{"status", filepath.Join(dir, "none.toml")}, []string{"none.toml: no such file", "-c HOST:PORT"}},
 		{[]string{"init", filepath.Join(dir, "new.toml"), "--member", "2"}, []string{"new.toml does not exist", "--member needs an existing file"}},
 		{[]string{"init", path, "--port", "99"}, []string{"exists", "--port applies only when creating a new file"}},
 		{[]string{"init", filepath.Join(dir, "big.toml"), "--members", "100"}, []string{"100 members", "3 or 5 is typical"}},

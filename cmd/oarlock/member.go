@@ -35,7 +35,11 @@ func (f *memberFlags) newAdminCommand(use, short, groupHelp string, run func(g *
 		if err := checkDurationFlags(c); err != nil {
 			return err
 		}
-		conf, err := loadConfig(path)
+		deadline, cluster := time.Now().Add(f.timeout), target{path: path, timeout: f.timeout}
+		if c.Name() == "verify" { // Its status 1 means that replicas differ.
+			cluster.exit = exitNoResult
+		}
+		conf, err := cluster.load(c.Context())
 		if err != nil {
 			return err
 		}
@@ -45,7 +49,7 @@ func (f *memberFlags) newAdminCommand(use, short, groupHelp string, run func(g *
 		}
 		ctx, stop := signalContext(c.Context())
 		defer stop()
-		ctx, cancel := context.WithTimeout(ctx, f.timeout)
+		ctx, cancel := context.WithDeadline(ctx, deadline)
 		defer cancel()
 		g := &adminCall{flags: f, conf: conf, cluster: inspectCluster(conf), client: cl, ctx: ctx, group: f.group.orDefault()}
 		g.cluster.Limit, g.cluster.AwaitsLookups = f.timeout, f.timeout >= 2*remote.LookupWait
@@ -144,7 +148,8 @@ var memberVerbs = []memberVerb{
 		long: "Records the address at which the other servers reach server ID.\n\n" +
 			"First change the server's `address` in its configuration file, and start the server at the new address.\n" +
 			"The other servers try both the old and the new address until this command has recorded the new one.\n" +
-			"Afterwards, update the configuration file on every machine.",
+			"Afterwards, update the configuration file on every machine.\n\n" +
+			"A server that starts from a list of members records its new address by itself.",
 		forceHelp: "record the address even if the server does not answer there",
 	},
 }

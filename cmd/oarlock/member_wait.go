@@ -24,6 +24,9 @@ func newMemberWait() *cobra.Command {
 			Cluster: g.cluster, Client: g.client, Servers: ids, Timeout: f.timeout,
 			Waiting: func(reason error) { fmt.Fprintf(stderr, "waiting: %v\n", reason) },
 		}.Wait(g.ctx)
+		if err != nil && len(ids) == 0 {
+			return g.cluster.ExplainSilentLearners(err)
+		}
 		if err != nil {
 			return err
 		}

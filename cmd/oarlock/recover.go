@@ -42,8 +42,7 @@ func newRecover() *cobra.Command {
 		Short: "Recover the data of a cluster or a shard that has lost its majority",
 		Long: "Reads the data directories of stopped servers and shows which server has the newest log. The directories\n" +
 			"are not modified. With --to, the command writes all of that server's data to a backup file, after you\n" +
-			"have confirmed that the old servers will never start again. Then create a new cluster from the file with\n" +
-			"`oarlock init CONFIG --from-backup FILE`.\n\n" +
+			"have confirmed that the old servers will never start again.\n\n" + restoreHelp + "\n\n" +
 			"Use this command only if a majority of the servers is permanently lost. Copy the data directories of all\n" +
 			"remaining servers to one machine, and pass them all as arguments. The command copies each log to the\n" +
 			"--scratch directory and reads the copy. It refuses to write a backup while any server of the cluster\n" +
@@ -55,7 +54,7 @@ func newRecover() *cobra.Command {
 			"the writes that are only there.\n\n" +
 			"By default, the copies go into the directory that contains the --to file. Without --to, they go into\n" +
 			"the system's temporary directory.\n\n" +
-			"If the cluster runs, but one shard has lost its majority for good, pass the configuration file instead:\n" +
+			"If the cluster runs, but one shard has lost its majority for good, pass an address or the file instead:\n" +
 			"  oarlock recover CONFIG --group SET/NUMBER\n" +
 			"The shard gets a new group with the newest copy that a running server has, or with the data that --from-backup\n" +
 			"or --empty chooses. The replicas of the old group are stopped, and kept until you delete them with --discard.",
@@ -72,7 +71,7 @@ func newRecover() *cobra.Command {
 		"directory for temporary copies of the logs, or of an archive's state (default: see above)")
 	c.Flags().Uint64Var(&f.useServer, "use",
 		0, "recover from the server with this id, even if its log is not the newest or it has lost data")
-	c.Flags().StringVar(&f.confirm, "confirm", "", "the old cluster's id; skips the confirmation prompt")
+	c.Flags().StringVar(&f.confirm, "confirm", "", "the old cluster's name or id; skips the confirmation prompt")
 	c.Flags().BoolVar(&f.force, "force", false, forceBackupHelp)
 	c.Flags().BoolVar(&f.partial, "partial", false, "leave out groups without a usable copy, instead of failing")
 	c.Flags().StringVar(&f.fromBackup, "from-backup", "", "with CONFIG: take the shard's data from this backup `FILE` or archive")
@@ -114,10 +113,15 @@ func (f recoverFlags) run(c *cobra.Command, given []string) error {
 		return withCode(exitUsage, errors.New("--from-backup, --other-cluster, --empty and --discard are for a shard of a running "+
 			"cluster: pass CONFIG instead of data directories"))
 	}
-	if f.compare == "" { // The configuration then names the archive to compare with.
+	path := configFileOf(configFlag(c)) // Without --compare, the configuration names the archive to compare with.
+	if !isFile(path) {
+		at := slices.IndexFunc(given, func(dir string) bool { return isFile(configFileOf(dir)) })
+		path = configFileOf(given[max(at, 0)])
+	}
+	if f.compare == "" {
 		warnOfHiddenConfig(c, configFlag(c))
 	}
-	return recoverCluster(c.Context(), given, configFlag(c), f)
+	return recoverCluster(c.Context(), given, path, f)
 }
 
 func recoverCluster(ctx context.Context, dirs []string, configPath string, f recoverFlags) (err error) {

@@ -168,7 +168,7 @@ func (f recoverFlags) compareDirectories(ctx context.Context, path string, r *of
 	case r.IsShard():
 		fmt.Fprintf(stderr, "to keep those writes, run instead:\n  oarlock recover CONFIG --group %d --from-backup %s\n", newer[0], source)
 	case older == 0:
-		fmt.Fprintf(stderr, "to keep those writes, restore that source instead:\n  oarlock init CONFIG --from-backup %s\n", source)
+		fmt.Fprintf(stderr, "to keep those writes, restore that source instead:\n  %s\n", restoreAdvice(r, source, false))
 	default:
 		fmt.Fprintf(stderr, "the directories are newer for %d other groups\n", older)
 		for _, group := range newer {

@@ -16,9 +16,9 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// isRunningRecovery reports whether the arguments name a configuration file instead of data directories.
+// isRunningRecovery reports whether the arguments name a configuration file or addresses instead of data directories.
 func (f recoverFlags) isRunningRecovery(given []string) bool {
-	return len(given) == 0 && f.group.isSet() || len(given) == 1 && isRegular(given[0])
+	return len(given) == 0 && f.group.isSet() || len(given) == 1 && (isRegular(given[0]) || addressesIn(given[0]) != nil)
 }
 
 // recoverShard recovers one shard of a running cluster, or deletes the group that such a recovery has replaced. It adds
@@ -28,7 +28,7 @@ func recoverShard(ctx context.Context, path string, f recoverFlags, view object)
 		return withCode(exitUsage, errors.New("with CONFIG, the command recovers one shard of a running cluster: it needs --group N, "+
 			"and takes neither --to nor --partial; to recover a stopped cluster, pass its data directories"))
 	}
-	conf, err := loadConfig(path)
+	conf, err := target{path: path}.load(ctx)
 	if err != nil {
 		return err
 	}

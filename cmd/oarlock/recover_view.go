@@ -115,9 +115,7 @@ func printRecovered(out io.Writer, r *offline.Recovery, info backup.Info, file s
 	case first.Group != raft.DefaultGroup:
 		fmt.Fprintf(out, "`oarlock init --from-backup` needs group 1; the application must read the state of group %d "+
 			"from the file with server.Replay, or restore the file into a separate, empty store with server.Restore\n", first.Group)
-	case len(info.Missing) > 0:
-		fmt.Fprintf(out, "create a new cluster from it: oarlock init CONFIG --from-backup %s --partial\n", file)
 	default:
-		fmt.Fprintf(out, "create a new cluster from it: oarlock init CONFIG --from-backup %s\n", file)
+		fmt.Fprintf(out, "create a new cluster from it: %s\n", restoreAdvice(r, file, len(info.Missing) > 0))
 	}
 }

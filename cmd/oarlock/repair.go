@@ -28,7 +28,8 @@ func newRepair() *cobra.Command {
 			"repair deletes nothing: it moves the old store to the `damaged` subdirectory of the data directory.\n\n" +
 			"If the server has several groups, the leader of each must agree, and the new store joins all of them.\n" +
 			"That includes its shards, whose storage in the data directory moves with the old store.\n\n" +
-			"With log.repair = true in CONFIG, servers repair their stores automatically.",
+			"With the setting log.repair = true, servers repair their stores automatically.\n\n" +
+			"For a server that starts from a list of members, pass its data directory as CONFIG.",
 	}, func(c *cobra.Command, path string, rest []string) error {
 		if err := checkDurationFlags(c); err != nil {
 			return err

@@ -52,7 +52,7 @@ func newRollback() *cobra.Command {
 			"If it is interrupted, it says which groups were rolled back. --group takes one group out of FILE, and\n" +
 			"--shards one shard set. With --shards, a deleted set is created again. A rollback deletes no set.\n" +
 			"If an archive's newest state lacks the set, the last deleted set of that name returns with all archived writes.\n\n" +
-			"If the cluster is no longer running, create a new one: `oarlock init CONFIG --from-backup FILE`.",
+			restoreHelp,
 		Args: configAndFileArgs,
 		RunE: func(c *cobra.Command, a []string) error {
 			if f.json && f.confirm == "" && !f.options.DryRun {
@@ -72,7 +72,7 @@ func newRollback() *cobra.Command {
 	}
 	c.Flags().StringVar(&f.until, "until", "", untilHelp)
 	c.Flags().BoolVar(&f.options.DryRun, "dry-run", false, "verify FILE and check that the leader would accept it, but change nothing")
-	c.Flags().StringVar(&f.confirm, "confirm", "", "the cluster's id (cluster.id in CONFIG); skips the confirmation prompt")
+	c.Flags().StringVar(&f.confirm, "confirm", "", confirmHelp)
 	c.Flags().BoolVar(&f.options.OtherCluster, "other-cluster", false, "accept a backup from a different cluster")
 	c.Flags().StringVar(&f.options.Scratch, "scratch", "", "directory for a temporary copy of the backup's state (default: the "+
 		"system's temporary directory)")
@@ -94,7 +94,7 @@ func runRollback(ctx context.Context, configPath, path string, f rollbackFlags) 
 	if f.setID != 0 && (source.Archive == nil || f.options.Shards == "" || f.until != "") {
 		return withCode(exitUsage, errors.New("--set-id needs an archive and --shards, and cannot be used with --until"))
 	}
-	conf, err := loadConfig(configPath)
+	conf, err := target{path: configPath}.load(ctx)
 	if err != nil {
 		return err
 	}
@@ -135,6 +135,8 @@ func runRollback(ctx context.Context, configPath, path string, f rollbackFlags) 
 	switch {
 	case errors.Is(err, client.ErrUnknown):
 		return withCode(exitNoResult, err)
+	case errors.Is(err, client.ErrBusy):
+		return inspectCluster(conf).ExplainSilentLearners(err)
 	case errors.Is(err, rollback.ErrNoShardMatches):
 		return err
 	case errors.Is(err, backup.ErrMissing) && source.Archive != nil && o.Shards != "" && f.until == "" && f.setID == 0:

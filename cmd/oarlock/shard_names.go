@@ -2,6 +2,7 @@ package main
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"io"
 	"maps"
@@ -54,7 +55,7 @@ func nameShardsByCluster(c *cobra.Command, path string) {
 		return
 	}
 	nameShardsBy(loadWithin(givenTimeout(c), func() []backup.ShardSet {
-		conf, err := loadConfig(path)
+		conf, err := target{path: path, observes: true, redirects: true}.load(context.Background())
 		if err != nil {
 			return nil // The command reports this error itself.
 		}

@@ -22,13 +22,14 @@ func newSnapshot() *cobra.Command {
 		Use: "snapshot [CONFIG] [ID...]", Short: "Take a snapshot now",
 		Long: "Makes the servers take a snapshot of each of their groups now. This is useful before a planned restart,\n" +
 			"because it shortens the log replay. If no ID is given, every server in CONFIG takes snapshots. A server\n" +
-			"does nothing if its latest snapshot is already up to date. No leader is needed. A witness takes none.\n\n" +
+			"does nothing if its latest snapshot is already up to date. No leader is needed. A witness is skipped,\n" +
+			"unless you give its ID: it then fetches a snapshot from the leader.\n\n" +
 			"A server with snapshots on demand deletes the file again after ten minutes, unless it has no leader.",
 	}, func(c *cobra.Command, path string, rest []string) error {
 		if err := checkDurationFlags(c); err != nil {
 			return err
 		}
-		conf, err := loadConfig(path)
+		conf, err := target{path: path, timeout: timeout}.load(c.Context())
 		if err != nil {
 			return err
 		}
@@ -86,7 +87,7 @@ func takeSnapshots(ctx context.Context, conf *config.Config, servers map[raft.Se
 		}
 	}
 	if len(missed) > 0 {
-		err = errors.Join(err, fmt.Errorf("the shards on servers %v were missed, because %s does not list those servers; add them", missed, conf.Path()))
+		err = errors.Join(err, fmt.Errorf("the shards on servers %v were missed, because %s does not list those servers; pass a server's address as CONFIG", missed, conf.Path()))
 	}
 	return errors.Join(err, printJSONIf(asJSON, taken), c.Close())
 }

@@ -37,12 +37,12 @@ func newStatus() *cobra.Command {
 			"elected.\n\n" +
 			"The exit status is 1 if any of these is true: a group or a shard has no leader; two servers report\n" +
 			"themselves as leader of a group; a server runs on a store that the others do not recognize; no server has\n" +
-			"the state; a witness leads.\n\n" + statusJSONHelp + shardsJSONHelp + zonesJSONHelp,
+			"the state; a witness leads; the servers have several histories.\n\n" + statusJSONHelp + shardsJSONHelp + zonesJSONHelp,
 	}, func(c *cobra.Command, path string, _ []string) error {
 		if err := checkDurationFlags(c); err != nil {
 			return err
 		}
-		conf, err := loadConfig(path)
+		conf, err := target{path: path, timeout: givenTimeout(c), observes: true}.load(c.Context())
 		if err != nil {
 			return err
 		}
@@ -61,9 +61,13 @@ func newStatus() *cobra.Command {
 // reportUnasked warns about members that the configuration file does not list, if TLS is on. They cannot be queried
 // without their client addresses.
 func reportUnasked(conf *config.Config, listed []inspect.Answer) {
+	advice := "add it with its client_address to see its state"
+	if isGenerated(conf.Path()) {
+		advice = "to see its state, pass the data directory or an address instead of the file"
+	}
 	if conf.TLS.Enabled() {
 		for _, m := range inspect.UnlistedMembers(listed) {
-			reportUnlisted(conf, m, "add it with its client_address to see its state")
+			reportUnlisted(conf, m, advice)
 		}
 	}
 }

@@ -22,7 +22,6 @@ func TestStatusDetectsTwoClustersWithTheSameID(t *testing.T) {
 	c.join(2)
 	c.join(3)
 	oarlock(t, "member", "add", c.path, "2", "3").succeeds(t)
-	store := c.asMember(1).Store
 	c.nodes[1].kill()
 	c.reformat(1)
 	eventually(t, "one of the others leads", func() error {
@@ -39,8 +38,8 @@ func TestStatusDetectsTwoClustersWithTheSameID(t *testing.T) {
 	eventually(t, "status says so", func() error {
 		notes, code := c.statusNotes()
 		other := notes["2"] + notes["3"]
-		if code != exitFailed || !containsAll(notes["1"], "report themselves as leader", "server 1 in term", "unrecognized store", "to have store "+store.String(), "keep its data directory") ||
-			!containsAll(other, "report themselves as leader", "server 1 in term") || strings.Contains(other, "unrecognized store") {
+		if code != exitFailed || !containsAll(notes["1"], "there are 2 histories", "servers [1]", "servers [2 3]") ||
+			!containsAll(other, "there are 2 histories") || strings.Contains(notes["1"]+other, "replace") {
 			return fmt.Errorf("exit status %d, notes %q", code, notes)
 		}
 		return nil

@@ -84,7 +84,7 @@ func (g *adminCall) finalize(level uint64, hold bool, confirm string) error {
 	return g.upgradeGroups(client.UpgradeLevel2)
 }
 
-const confirmHelp = "the cluster's id (cluster.id in CONFIG); skips the confirmation prompt"
+const confirmHelp = "the cluster's name or id; skips the confirmation prompt"
 
 // confirmCluster fails unless the user confirms with the cluster's id. It prompts for the id if given is empty.
 func (g *adminCall) confirmCluster(given string) error {

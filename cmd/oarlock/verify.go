@@ -41,7 +41,11 @@ func newVerify() *cobra.Command {
 		if err != nil {
 			return withCode(exitNoResult, err)
 		}
-		return g.reportChecks(a.CheckGroups(g.ctx, groups, action))
+		err = g.reportChecks(a.CheckGroups(g.ctx, groups, action))
+		if exitStatus("", err) == exitNoResult {
+			return g.cluster.ExplainSilentLearners(err)
+		}
+		return err
 	})
 	c.Long = "Compares the replicas of every group at one log entry. The exit status is 0 if every member was compared\n" +
 		"and nothing differs, 1 if replicas differ, and 5 if none differ but some member was not compared.\n" +

@@ -6,7 +6,6 @@ package launch
 import (
 	"cmp"
 	"context"
-	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -81,15 +80,6 @@ func (o *Options) pinDir() {
 	}
 }
 
-// clusterID returns the id for a cluster name. A name that is already an id is used as it is.
-func clusterID(name string) raft.ClusterID {
-	if id, err := raft.ParseClusterID(name); err == nil {
-		return id
-	}
-	sum := sha256.Sum256([]byte("oarlock cluster " + name))
-	return raft.ClusterID(sum[:16])
-}
-
 // validate checks that the required fields are set. Creating a store requires more fields than opening one.
 func (o Options) validate(creates bool) error {
 	missing := func(name string) error { return fmt.Errorf("oarlock: Options.%s is required", name) }
@@ -130,7 +120,7 @@ func (o Options) checkInitialMembers(members []raft.Member) error {
 // newConfig returns the configuration for a server that has no store yet. It lists the server and the given members.
 func (o Options) newConfig(members []raft.Member, initial bool) (*config.Config, error) {
 	c := config.Default()
-	c.Cluster = clusterID(o.Cluster)
+	c.Cluster = node.ClusterNamed(o.Cluster)
 	if o.Base != nil {
 		c = o.Base.Clone()
 		c.Members = nil
@@ -163,7 +153,7 @@ func (o Options) loadConfig() (*config.Config, error) {
 		}
 		c = loaded
 	}
-	if o.Cluster != "" && clusterID(o.Cluster) != c.Cluster {
+	if o.Cluster != "" && node.ClusterNamed(o.Cluster) != c.Cluster {
 		return nil, fmt.Errorf("oarlock: %s belongs to cluster %s, but Options.Cluster is %q", cmp.Or(c.Path(), o.Dir), c.Cluster, o.Cluster)
 	}
 	c = c.Clone()

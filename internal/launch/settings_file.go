@@ -14,6 +14,7 @@ import (
 
 	"github.com/oarlock/oarlock/archive"
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/internal/text/smallfile"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -72,7 +73,7 @@ func (o *Options) setStartOption(key, value string) (err error) {
 		if value == "" {
 			return errors.New("is empty; name the cluster, or remove the key")
 		}
-		if id, set := o.file.values["cluster.id"]; set && clusterID(id) != clusterID(value) {
+		if id, set := o.file.values["cluster.id"]; set && node.ClusterNamed(id) != node.ClusterNamed(value) {
 			return errors.New("names another cluster than cluster.id; remove one of the two keys")
 		}
 		o.Cluster = value
@@ -138,7 +139,7 @@ func (f settingsFile) overrideKey(c *config.Config, key string) error {
 	case strings.HasPrefix(key, "pod."):
 		return f.invalid(key, "a server that starts from a list is not a pod; remove the table [pod]")
 	case key == "cluster.name":
-		return c.Set("cluster.id", clusterID(value).String())
+		return c.Set("cluster.id", node.ClusterNamed(value).String())
 	case name == "address", name == "data":
 		own, err := c.Value(key)
 		if err != nil || value == own || name == "data" && samePlace(f.resolve(value), own) {

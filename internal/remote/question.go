@@ -50,6 +50,8 @@ type Answer struct {
 	Status  Status // the server's status; zero if Err is set
 	Err     error
 	Dialed  bool // the dial has succeeded
+	// Settings are the shared settings. Only an administrator gets them, with the status of the default group.
+	Settings map[string]string
 
 	// These fields are set if the server has responded to hello, even if the request has then failed.
 	Server  raft.ServerID
@@ -57,6 +59,8 @@ type Answer struct {
 	Members []wire.ClientAddress // the servers that this server knows, including itself
 	List    wire.ClientList      // zero unless the server was started from a list of members
 	Paged   bool                 // the server has so many groups that it sends them in pages
+	// PeerAddress is where other servers reach this one, according to its own configuration. It may be empty.
+	PeerAddress string
 	// Took is the time from the dial to the status or the error.
 	Took time.Duration
 	// ClockAhead is the least by which the server's clock is ahead of the local one, or behind it if negative.
@@ -107,6 +111,7 @@ func (q Question) askWithinTimeout(ctx context.Context, address string, onPaged 
 		}
 		a.Dialed = server.responses != nil
 		a.Server, a.Cluster, a.Members = raft.ServerID(server.Hello.Server), server.Cluster, server.Hello.Members
+		a.PeerAddress = server.Hello.PeerAddress
 		if list := server.Hello.List; list != nil {
 			a.List = *list
 		}
@@ -114,7 +119,7 @@ func (q Question) askWithinTimeout(ctx context.Context, address string, onPaged 
 			onPaged()
 			a.Status, a.Err = q.readPages(ctx, server)
 		} else if a.Err == nil {
-			a.Status, a.Err = q.read(limited, server)
+			a.Status, a.Settings, a.Err = q.read(limited, server)
 		}
 		a.Took = time.Since(began)
 		server.Close()
@@ -147,7 +152,7 @@ func (q Question) withTimeout(ctx context.Context, factor time.Duration) (contex
 }
 
 // read requests a status that fits into one response.
-func (q Question) read(ctx context.Context, server *Stream) (Status, error) {
+func (q Question) read(ctx context.Context, server *Stream) (_ Status, settings map[string]string, _ error) {
 	response, err := server.Call(ctx, wire.ClientRequest{Method: wire.MethodStatus, Group: q.Group})
 	if errors.Is(err, wire.ErrNoGroup) && !q.NeedsGroup {
 		request := wire.ClientRequest{Method: wire.MethodStatus}
@@ -156,15 +161,19 @@ func (q Question) read(ctx context.Context, server *Stream) (Status, error) {
 		}
 		response, err = server.Call(ctx, request)
 	}
-	if err != nil {
-		return Status{}, err
+	var answer wire.ClientStatus
+	if err == nil {
+		err = response.ClientValue(&answer)
 	}
-	status, err := ParseStatus(response.Result)
+	if err != nil {
+		return Status{}, nil, err
+	}
+	status, err := statusOf(&answer)
 	if q.Group != 0 {
 		status.Groups = slices.DeleteFunc(status.Groups, func(g GroupStatus) bool { return g.Group != q.Group })
 		status.UnopenedGroups = slices.DeleteFunc(status.UnopenedGroups, func(id raft.GroupID) bool { return id != q.Group })
 	}
-	return status, err
+	return status, answer.Settings, err
 }
 
 // readPages requests the status of all groups, one page at a time.

@@ -1310,7 +1310,7 @@ typedef struct oar_node_options {
     const char *data_dir;        /* never share it between processes or start a server from a copy */
     const char *address;         /* host:port where the other servers reach this one */
     const char *listen;          /* address to listen on, if different from `address` */
-    const char *client_address;  /* host:port where clients connect instead of `address`; required with TLS */
+    const char *client_address;  /* host:port where clients connect instead of `address`; required with TLS, unless started from a list */
     const char *tls_certificate; /* paths of three PEM files; leave all three NULL for plain TCP */
     const char *tls_key;
     const char *tls_authorities;

@@ -53,6 +53,8 @@ type Answer struct {
 	Status  client.Status
 	Err     error
 	Waiting bool // the server has no store yet, and waits for the other servers of its list
+	// FromList is true if the server was started from a list of members.
+	FromList bool
 
 	ClockAhead, Took time.Duration // as in remote.Answer
 }
@@ -111,7 +113,11 @@ func (c Cluster) newMemberSurvey(addresses map[raft.ServerID]string, group raft.
 func (s *memberSurvey) each(yield func(Answer) bool) {
 	for a := range s.Answers(context.Background()) {
 		for id, address := range s.members {
-			if address == a.Address && !yield(Answer{ID: id, Address: address, Status: a.Status, Err: a.Err, Waiting: a.List.Waiting, ClockAhead: a.ClockAhead, Took: a.Took}) {
+			answer := Answer{
+				ID: id, Address: address, Status: a.Status, Err: a.Err,
+				Waiting: a.List.Waiting, FromList: len(a.List.Members) > 0, ClockAhead: a.ClockAhead, Took: a.Took,
+			}
+			if address == a.Address && !yield(answer) {
 				return
 			}
 		}

@@ -2,6 +2,7 @@ package inspect
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/oarlock/oarlock/client"
@@ -19,6 +20,8 @@ type replicaAnswer struct {
 	ReplicaKey
 	store  raft.StoreID
 	Status client.GroupStatus
+
+	fromList bool
 }
 
 // FindConflicts looks for signs that a group has diverged into two histories, and returns notes for the affected
@@ -28,16 +31,44 @@ func FindConflicts(answers []Answer) map[ReplicaKey][]string {
 	for _, a := range answers {
 		for _, g := range a.Status.Groups {
 			if a.Err == nil && g.Born && !g.Removed {
-				groups[g.Group] = append(groups[g.Group], replicaAnswer{ReplicaKey{a.ID, g.Group}, a.Status.Store, g})
+				groups[g.Group] = append(groups[g.Group], replicaAnswer{ReplicaKey{a.ID, g.Group}, a.Status.Store, g, a.FromList})
 			}
 		}
 	}
 	notes := make(map[ReplicaKey][]string)
 	for _, replicas := range groups {
+		if noteHistories(replicas, notes) {
+			continue
+		}
 		noteTwoLeaders(replicas, notes)
 		noteUnrecognizedStores(replicas, notes)
 	}
 	return notes
+}
+
+// noteHistories reports whether the replicas have several histories, and lists those on each replica. It blames none: the
+// history with more servers, more entries or a leader may be the one that was created by mistake.
+func noteHistories(replicas []replicaAnswer, notes map[ReplicaKey][]string) bool {
+	servers, commit := make(map[string][]raft.ServerID), make(map[string]raft.Index)
+	for _, r := range replicas {
+		if history := r.Status.History; history != "" {
+			servers[history] = append(servers[history], r.Server)
+			commit[history] = max(commit[history], r.Status.Commit)
+		}
+	}
+	if len(servers) < 2 {
+		return false
+	}
+	var listed []string
+	for history, ids := range servers {
+		listed = append(listed, fmt.Sprintf("one on servers %v (committed up to entry %d)", ids, commit[history]))
+	}
+	slices.Sort(listed)
+	for _, r := range replicas {
+		notes[r.ReplicaKey] = append(notes[r.ReplicaKey], fmt.Sprintf("there are %d histories: %s; keep all data directories, "+
+			"and check that each server runs on its own disk", len(servers), strings.Join(listed, ", ")))
+	}
+	return true
 }
 
 func noteTwoLeaders(replicas []replicaAnswer, notes map[ReplicaKey][]string) {
@@ -80,7 +111,7 @@ func noteUnrecognizedStores(replicas []replicaAnswer, notes map[ReplicaKey][]str
 		}
 		notes[r.ReplicaKey] = append(notes[r.ReplicaKey], fmt.Sprintf(
 			"unrecognized store: server %d expects server %d to have store %s, not %s; stop the server, and move its data "+
-				"directory away without deleting it; then run `oarlock join`, start the server, and run `oarlock member replace`",
-			newest.Server, r.Server, other, r.store))
+				"directory away without deleting it; then %s",
+			newest.Server, r.Server, other, r.store, newStoreAdvice(r.fromList, other)))
 	}
 }

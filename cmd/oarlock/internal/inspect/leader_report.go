@@ -21,6 +21,7 @@ type LeaderReport struct {
 	// recentSilence is the time between AskLeader's since argument and this report. A member that has been silent for
 	// longer counts as unreachable.
 	recentSilence time.Duration
+	fromList      bool // the leader was started from a list, so no file need have all members
 }
 
 // AskLeader finds the leader and asks it for the members, which confirms its leadership. If that fails, it returns the
@@ -47,6 +48,7 @@ func (c Cluster) queryLeader(ctx context.Context, group raft.GroupID, leader *An
 		return at, err
 	}
 	defer cl.Close() //nolint:errcheck // The client has no session to close.
+	at.fromList = leader.FromList
 	electionTimeout := c.ElectionTimeout(*leader)
 	ctx, cancel := context.WithTimeout(ctx, electionTimeout+StatusTimeout+leader.distanceAllowance())
 	defer cancel()

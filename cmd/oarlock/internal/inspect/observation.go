@@ -78,12 +78,12 @@ func (c Cluster) Failure(o Observation, group raft.GroupID) error {
 		return fmt.Errorf("no server of %s that answers has group %d", c.Config.Path(), cmp.Or(group, raft.DefaultGroup))
 	case len(stateless) > 0:
 		return fmt.Errorf("no server of %s that answers has the state of groups %v, so they serve nothing: start a voter that "+
-			"has it, put a state machine's storage back, or restore a backup with `oarlock init --from-backup`", c.Config.Path(), stateless)
+			"has it, put a state machine's storage back, or restore a backup with %s", c.Config.Path(), stateless, restoreAdvice(o.All))
 	case len(leaderless) > 0 && onlyDefault:
-		return fmt.Errorf("no server of %s knows a leader: writes and linearizable reads are unavailable", c.Config.Path())
+		return fmt.Errorf("no server of %s knows a leader: writes and linearizable reads are unavailable%s", c.Config.Path(), noLeaderAdvice(o.Listed))
 	case len(leaderless) > 0:
-		return fmt.Errorf("no server of %s knows a leader of groups %s: their writes and linearizable reads are unavailable",
-			c.Config.Path(), wire.NameGroups(leaderless))
+		return fmt.Errorf("no server of %s knows a leader of groups %s: their writes and linearizable reads are unavailable%s",
+			c.Config.Path(), wire.NameGroups(leaderless), noLeaderAdvice(o.Listed))
 	case len(o.Conflicts) > 0:
 		return fmt.Errorf("the servers of %s may have diverged into two histories: see the NOTE column for what to do", c.Config.Path())
 	}

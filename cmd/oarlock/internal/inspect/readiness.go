@@ -61,6 +61,7 @@ func (r Readiness) Wait(ctx context.Context) ([]ReadyMember, error) {
 	var printed notReadyError
 	var last *notReadyError
 	for confirmed := false; ; {
+		r.Follow(ctx, true) // A server announces its client address only once it runs.
 		ready, why := r.checkAllGroups(ctx)
 		if why == nil {
 			if confirmed || !remote.Sleep(ctx, r.Config.Timing.ElectionTimeoutMax) && errors.Is(ctx.Err(), context.DeadlineExceeded) {
@@ -248,7 +249,7 @@ func (r Readiness) checkMember(ctx context.Context, at *LeaderReport, m raft.Mem
 	notReady := func(what, format string, args ...any) (ReadyMember, *notReadyError) {
 		return ReadyMember{}, &notReadyError{server: m.ID, reason: what, detail: fmt.Sprintf(format, args...)}
 	}
-	if listed, err := r.Config.Member(m.ID); r.Config.TLS.Enabled() && (err != nil || listed.ClientAddress == "") {
+	if listed, err := r.Config.Member(m.ID); r.Config.TLS.Enabled() && !at.fromList && (err != nil || listed.ClientAddress == "") {
 		_, why := notReady("cannot be queried", ": with TLS, clients need its client_address, which is missing from %s", r.Config.Path())
 		why.permanent = true
 		return one, why
@@ -259,7 +260,7 @@ func (r Readiness) checkMember(ctx context.Context, at *LeaderReport, m raft.Mem
 			return notReady("is not running", ": %v", CheckServerIdentity(m.ID, address, status, err))
 		}
 		if refusesClient(err) {
-			return notReady("refuses this client", ": %v", err)
+			return notReady("refuses this client", " at %s, which may not be its client address: %v", address, err)
 		}
 		if err != nil {
 			return notReady("does not answer", " at %s: %v", address, err)

@@ -84,7 +84,7 @@ func decodeText(file *bufio.Reader) (io.RuneReader, error) {
 	}
 	switch start := string(head) + "\x01\x01\x01\x01"; {
 	case strings.HasPrefix(start, "oarbkup"):
-		return nil, errors.New("the file is a backup, not an export; use it with `oarlock rollback` or `oarlock init --from-backup`")
+		return nil, errors.New("the file is a backup, not an export; use it with `oarlock rollback`, or start a new cluster from it")
 	case start[:4] == "\xff\xfe\x00\x00" || start[:4] == "\x00\x00\xfe\xff":
 		return nil, errors.New("the file is in UTF-32; save it as UTF-8")
 	case start[:2] == "\xff\xfe" || start[0] != 0 && start[1] == 0:

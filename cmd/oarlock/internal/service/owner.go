@@ -19,7 +19,7 @@ import (
 
 // User returns the user who runs a member's server.
 func User(conf *config.Config, m config.Member) datadir.Owner {
-	if conf.Log.Kind == config.LogMemory {
+	if conf.Log.Kind == config.LogMemory || m.Data == "" { // A member that was found by its address has no directory.
 		return datadir.Owner{}
 	}
 	return datadir.Dir(conf.DataDir(m)).Owner()

@@ -1,0 +1,137 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/oarlock/oarlock/cmd/oarlock/internal/authority"
+	"github.com/oarlock/oarlock/internal/launch"
+	"github.com/oarlock/oarlock/internal/node"
+	"github.com/oarlock/oarlock/transport"
+)
+
+type certsFlags struct {
+	cluster, members string
+	hosts, clients   []string
+	valid            durationFlag
+	renew            bool
+}
+
+func newCerts() *cobra.Command {
+	f := certsFlags{valid: durationFlag(365 * 24 * time.Hour)}
+	c := &cobra.Command{
+		Use:   "certs DIR",
+		Short: "Create and renew the certificates for TLS",
+		Long: "Creates the certificates that DIR lacks, each with a .key file: an authority (ca.crt), one for each server\n" +
+			"(server-ID.crt), and one for each client (client-NAME.crt).\n\n" +
+			"  oarlock certs tls --cluster shop --members 1@10.0.0.1:4501,2@10.0.0.2:4501 --client admin\n\n" +
+			"Give each server and client its own two files and ca.crt. Keep ca.key off the servers.\n\n" +
+			"--renew replaces the keys and certificates that --members and --client name, or else all in DIR. The\n" +
+			"authority is never replaced. See docs/tls.md.",
+		Args: exactArgs("DIR"),
+		RunE: func(c *cobra.Command, given []string) error {
+			requests, err := f.requests(c)
+			if err != nil {
+				return withCode(exitUsage, err)
+			}
+			return f.write(given[0], requests)
+		},
+	}
+	c.Flags().StringVar(&f.cluster, "cluster", "", "name or id of the cluster (required with --members)")
+	c.Flags().StringVar(&f.members, "members", "", "servers that need a certificate, as ID@HOST:PORT,…")
+	c.Flags().StringArrayVar(&f.hosts, "host", nil, "further host name or IP address of these servers; repeatable")
+	c.Flags().StringArrayVar(&f.clients, "client", nil, "`NAME` of a client that needs a certificate, as in [rights]; repeatable")
+	c.Flags().Var(&f.valid, "valid", "lifetime of the new certificates")
+	c.Flags().BoolVar(&f.renew, "renew", false, "replace existing keys and certificates")
+	return c
+}
+
+// requests returns the certificates that the flags name.
+func (f *certsFlags) requests(c *cobra.Command) (requests []authority.Request, err error) {
+	servers := slices.ContainsFunc([]string{"cluster", "members", "host"}, c.Flags().Changed)
+	switch {
+	case f.valid <= 0:
+		return nil, errors.New("--valid must be a positive duration, such as 90d")
+	case servers && (f.cluster == "" || f.members == ""):
+		return nil, errors.New("the certificates of servers need both --cluster NAME and --members LIST")
+	case servers:
+		if requests, err = f.serverRequests(); err != nil {
+			return nil, err
+		}
+	case len(f.clients) == 0 && !f.renew:
+		return nil, errors.New("no certificate is named; pass --cluster and --members, --client, or --renew")
+	}
+	for _, name := range f.clients {
+		r, err := authority.Client(name)
+		if err != nil {
+			return nil, err
+		}
+		requests = append(requests, r)
+	}
+	return requests, nil
+}
+
+func (f *certsFlags) serverRequests() (requests []authority.Request, err error) {
+	members, err := launch.ParseMembers(f.members)
+	if err == nil {
+		_, err = node.CheckList(members[0].ID, members)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("--members: %w", err)
+	}
+	for _, m := range members {
+		host, err := transport.HostOf(m.Address)
+		if err != nil {
+			return nil, err
+		}
+		r, err := authority.Server(node.ClusterNamed(f.cluster), m.ID, append([]string{host}, f.hosts...))
+		if err != nil {
+			return nil, err
+		}
+		requests = append(requests, r)
+	}
+	return requests, nil
+}
+
+// write signs the requested certificates that dir lacks, or with --renew all of them.
+func (f *certsFlags) write(dir string, requests []authority.Request) error {
+	ca, created, err := authority.Open(dir, !f.renew)
+	if err != nil {
+		return err
+	}
+	if created {
+		fmt.Fprintf(stdout, "created the authority %s.crt; keep %[1]s.key secret, and off the servers\n", ca.Path(authority.Name))
+	}
+	if len(requests) == 0 {
+		if requests, err = ca.Existing(); err != nil {
+			return err
+		}
+	}
+	if len(requests) == 0 {
+		return fmt.Errorf("%s has no certificate to renew; name the certificates with --members or --client", dir)
+	}
+	kept := make(map[string]bool)
+	if !f.renew {
+		for _, r := range requests {
+			if kept[r.Name], err = ca.Has(r); err != nil {
+				return err
+			}
+		}
+	}
+	for _, r := range requests {
+		if kept[r.Name] {
+			fmt.Fprintf(stdout, "kept %s.crt\n", ca.Path(r.Name))
+			continue
+		}
+		expires, err := ca.Sign(r, time.Duration(f.valid))
+		if err != nil {
+			return err
+		}
+		fmt.Fprintf(stdout, "wrote %s.crt and its key, valid until %s\n", ca.Path(r.Name), expires.UTC().Format(time.DateOnly))
+	}
+	return nil
+}

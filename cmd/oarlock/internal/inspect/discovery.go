@@ -1,0 +1,219 @@
+package inspect
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"slices"
+	"time"
+
+	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// ErrNoAnswer means that no server has answered at the given addresses, and that a later attempt may succeed.
+var ErrNoAnswer = errors.New("no server answers")
+
+// Discovery has the answers of the servers at some addresses, and of the servers that those lead to.
+type Discovery struct {
+	given   []remote.Answer // from the given addresses; never empty
+	answers []remote.Answer // given, followed by the others
+}
+
+// Discover finds the servers of a cluster from the client addresses of some of them.
+func (c Cluster) Discover(ctx context.Context, addresses []string) (*Discovery, error) {
+	d := new(Discovery)
+	var failures []remote.Answer
+	first := remote.Survey{Question: c.question(raft.DefaultGroup, cmp.Or(min(c.Limit, StatusTimeout), StatusTimeout)), Addresses: addresses}
+	for a := range first.Answers(ctx) {
+		if a.Err != nil {
+			failures = append(failures, a)
+			continue
+		}
+		d.given = append(d.given, a)
+		if other := d.given[0]; a.Cluster != other.Cluster {
+			return nil, fmt.Errorf("%s belongs to cluster %s, and %s to cluster %s; give the addresses of one cluster",
+				other.Address, other.Cluster, a.Address, a.Cluster)
+		}
+		first.EndWithin(nonMemberWait)
+	}
+	if len(d.given) == 0 {
+		return nil, explainSilence(failures)
+	}
+	c.Dialer.Cluster, d.answers = d.given[0].Cluster, slices.Clone(d.given)
+	for asked := slices.Clone(addresses); ; {
+		next := slices.DeleteFunc(d.namedAddresses(), func(address string) bool { return slices.Contains(asked, address) })
+		if len(next) == 0 {
+			return d, nil
+		}
+		asked = append(asked, next...)
+		answers := c.briefSurvey(next).All(ctx)
+		d.answers = append(d.answers, slices.DeleteFunc(answers, func(a remote.Answer) bool { return a.Err != nil })...)
+	}
+}
+
+// briefSurvey prepares a survey that a command can do without, so that a hung server must not use up its time.
+func (c Cluster) briefSurvey(addresses []string) *remote.Survey {
+	c.Limit, c.AwaitsLookups = c.Limit/4, false
+	return &remote.Survey{Question: c.question(raft.DefaultGroup, cmp.Or(min(c.Limit, time.Second), time.Second)), Addresses: addresses}
+}
+
+// Source returns the answer of one of the given servers.
+func (d *Discovery) Source() remote.Answer { return d.given[0] }
+
+// isStray reports whether a server has another history than each of the given servers.
+func (d *Discovery) isStray(a remote.Answer) bool {
+	given, history := slices.Collect(maps.Values(historiesOf(d.given))), a.Replica().History
+	return history != "" && len(given) > 0 && !slices.Contains(given, history)
+}
+
+func historiesOf(answers []remote.Answer) map[raft.ServerID]string {
+	histories := make(map[raft.ServerID]string)
+	for _, a := range answers {
+		if history := a.Replica().History; history != "" {
+			histories[a.Server] = history
+		}
+	}
+	return histories
+}
+
+func (d *Discovery) namedAddresses() (addresses []string) {
+	for _, a := range d.answers {
+		for _, m := range slices.Concat(a.Members, a.List.Members) {
+			if m.Address != "" && !d.isStray(a) {
+				addresses = append(addresses, m.Address)
+			}
+		}
+	}
+	return addresses
+}
+
+// Members returns the members in the newest membership, the given servers, and those that wait to become members. Before
+// the bootstrap, it returns the listed servers.
+func (d *Discovery) Members() []config.Member {
+	own := slices.DeleteFunc(slices.Clone(d.answers), d.isStray)
+	newest := own[0]
+	for _, a := range own {
+		if g, best := a.Replica(), newest.Replica(); g.Born && (!best.Born || g.Commit > best.Commit) {
+			newest = a
+		}
+	}
+	addresses := make(map[raft.ServerID]string)
+	named := newest.Members
+	if !newest.Replica().Born {
+		named = slices.Concat(newest.List.Members, named)
+	}
+	for _, m := range named {
+		addresses[raft.ServerID(m.ID)] = m.Address
+	}
+	// Later answers win, because a given address may be that of a load balancer.
+	answered := make(map[raft.ServerID]remote.Answer)
+	for i, a := range own {
+		_, isMember := addresses[a.Server]
+		earlier, born := answered[a.Server], a.Replica().Born
+		if (isMember || i < len(d.given) || !born) && (born || !earlier.Replica().Born) {
+			addresses[a.Server], answered[a.Server] = a.Address, a
+		}
+	}
+	var members []config.Member
+	for _, id := range slices.Sorted(maps.Keys(addresses)) {
+		recorded, _ := newest.Replica().Membership.Membership.Member(id)
+		m := config.Member{ID: id, Address: cmp.Or(answered[id].PeerAddress, recorded.Address, addresses[id])}
+		if addresses[id] != m.Address {
+			m.ClientAddress = addresses[id]
+		}
+		members = append(members, m)
+	}
+	return members
+}
+
+// OwnMembers is like Members, but leaves out the servers with another history. It fails if those are the majority, because
+// a search for the leader would end at them. It also fails if the given servers have several histories.
+func (d *Discovery) OwnMembers() ([]config.Member, error) {
+	if given := slices.Sorted(maps.Values(historiesOf(d.given))); len(slices.Compact(given)) > 1 {
+		return nil, errors.New("the servers at these addresses run different histories; `oarlock status` lists them. " +
+			"Give only addresses of the history that you mean")
+	}
+	majority, _ := wire.ChooseHistory(historiesOf(d.answers)) // The search for the leader reports a tie.
+	members := d.Members()
+	for _, a := range d.answers {
+		if !d.isStray(a) {
+			continue
+		}
+		if a.Replica().History == majority {
+			return nil, fmt.Errorf("the server at %s has a different history than most of its members, such as server %d at %s; "+
+				"`oarlock status %[1]s` lists the histories", d.Source().Address, a.Server, a.Address)
+		}
+		members = slices.DeleteFunc(members, func(m config.Member) bool { return cmp.Or(m.ClientAddress, m.Address) == a.Address })
+	}
+	return members, nil
+}
+
+// Follow corrects the client addresses in c.Config. It follows a server that does not answer at its configured address, if
+// that server answers where the others report it, and has their history. If unlisted is true, it also adds such servers
+// that the configuration lacks.
+func (c Cluster) Follow(ctx context.Context, unlisted bool) {
+	configured := c.Config.ClientAddresses()
+	isKnown := func(m wire.ClientAddress) bool {
+		address, listed := configured[raft.ServerID(m.ID)]
+		return address == m.Address || !listed && !unlisted
+	}
+	var answers []remote.Answer
+	for a := range c.briefSurvey(slices.Collect(maps.Values(configured))).Answers(ctx) {
+		if a.Err != nil {
+			continue
+		}
+		a.Members = slices.DeleteFunc(slices.Clone(a.Members), isKnown)
+		if len(a.Members) == 0 && a.Replica().Leader != 0 {
+			return // Nothing has moved, so do not wait for the other servers.
+		}
+		answers = append(answers, a)
+	}
+	history, _ := wire.ChooseHistory(historiesOf(answers)) // After a tie, no server is followed.
+	isMissing := func(id raft.ServerID) bool {
+		return !slices.ContainsFunc(answers, func(a remote.Answer) bool { return a.Server == id && a.Address == configured[id] })
+	}
+	reported := make(map[string]raft.ServerID)
+	for _, a := range answers {
+		for _, m := range a.Members {
+			if id := raft.ServerID(m.ID); history != "" && a.Replica().History == history && isMissing(id) {
+				reported[m.Address], c.Dialer.Cluster = id, a.Cluster
+			}
+		}
+	}
+	for a := range c.briefSurvey(slices.Collect(maps.Keys(reported))).Answers(ctx) {
+		if a.Server != reported[a.Address] || a.Replica().History != history {
+			continue
+		}
+		if at := slices.IndexFunc(c.Config.Members, func(m config.Member) bool { return m.ID == a.Server }); at >= 0 {
+			c.Config.Members[at].ClientAddress = a.Address
+		} else {
+			c.Config.Members = append(c.Config.Members, config.Member{ID: a.Server, Address: cmp.Or(a.PeerAddress, a.Address), ClientAddress: a.Address})
+		}
+	}
+}
+
+// explainSilence returns the error for addresses at which every request has failed.
+func explainSilence(failures []remote.Answer) error {
+	for _, a := range failures {
+		_, untrusted := errors.AsType[*tls.CertificateVerificationError](a.Err)
+		switch {
+		case untrusted || remote.RefusesClient(a.Err):
+			return fmt.Errorf("%s: %w", a.Address, a.Err)
+		case refusesClient(a.Err):
+			return fmt.Errorf("the server at %s refuses this client: %w; use its client address if it has a separate one, "+
+				"and a certificate that it accepts", a.Address, a.Err)
+		}
+	}
+	a, advice := failures[0], "check that the server runs, or give the address of another one"
+	if failed, ok := errors.AsType[*net.OpError](a.Err); (!ok || failed.Op != "dial") && !errors.Is(a.Err, context.DeadlineExceeded) {
+		advice = "pass --tls-certificate, --tls-key and --tls-authorities if the cluster uses TLS, and only then"
+	}
+	return fmt.Errorf("%w: %s: %w; %s", ErrNoAnswer, a.Address, a.Err, advice)
+}
