@@ -19,6 +19,7 @@ import (
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/launch"
 	"github.com/oarlock/oarlock/internal/node"
+	"github.com/oarlock/oarlock/internal/system/workdir"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 )
@@ -70,7 +71,7 @@ func oargo_server_open_node(
 		key, value, _ := strings.Cut(C.GoString(setting), "=")
 		member.Settings[key] = value
 	}
-	member.Name = C.GoString(n.name)
+	member.Name, member.SettingsFile = C.GoString(n.name), workdir.Absolute(C.GoString(n.settings_file))
 	member.NoBootstrap, member.InitialBackup = n.flags&C.OAR_NODE_NO_BOOTSTRAP != 0, C.GoString(n.initial_backup)
 	if n.tags != nil {
 		member.Tags = make(map[string]string)
@@ -134,7 +135,7 @@ func (s *serverBinding) run(members []raft.Member, replaceDisk bool) error {
 	if s.options.Base != nil {
 		return fmt.Errorf("%w: the server was opened with a configuration; call oar_server_start", errWrongState)
 	}
-	if s.options.Cluster == "" {
+	if s.options.Cluster == "" && s.options.SettingsFile == "" {
 		return fmt.Errorf("%w: oar_node_options.cluster is required with a list of members", errArgument)
 	}
 	return s.start(func(o launch.Options) (*node.Node, error) {
@@ -248,6 +249,7 @@ var cAdvice = strings.NewReplacer(
 	"set Options.Listen", "set oar_node_options.listen",
 	"Options.Kinds", "oar_server_register_kind",
 	"Options.Cluster", "oar_node_options.cluster",
+	"Options.SettingsFile", "oar_node_options.settings_file", // This must precede its prefix.
 	"Options.Settings", "oar_node_options.settings",
 	"Options.Name", "oar_node_options.name",
 	"Options.Tags", "oar_node_options.tags",

@@ -68,7 +68,7 @@ extern "C" {
 /* The ABI version that this header describes. A library is compatible with a header if their major versions are equal
  * and the library's minor version is at least the header's. */
 #define OAR_ABI_MAJOR 1
-#define OAR_ABI_MINOR 6
+#define OAR_ABI_MINOR 7
 
 /* ---- Statuses ---------------------------------------------------------------------------------------------------- */
 
@@ -1324,6 +1324,9 @@ typedef struct oar_node_options {
     /* Since ABI 1.6. The path of a backup that oar_server_run starts a new cluster from. Set it on all servers, with a
      * new cluster name. It is ignored once the cluster exists. */
     const char *initial_backup;
+    /* Since ABI 1.7. The path of the operator's file, whose keys win over these options; see docs/starting.md. Only
+     * oar_server_run accepts it. Once a server has started with a file, it refuses to start without one. */
+    const char *settings_file;
 } oar_node_options;
 
 #define OAR_NODE_INSECURE 1u /* accept connections from other machines without TLS */

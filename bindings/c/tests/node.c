@@ -290,10 +290,17 @@ static void one_call_starts_three_servers_from_a_backup(void) {
     OK(oar_client_backup(members[0].client, "one.backup", WAIT_MAX));
     free_members();
     CHECK(system("rm -r data") == 0);
+    FILE *file = fopen("settings.toml", "w");
+    CHECK(file != NULL);
+    CHECK(fputs("cluster.name = 'restored sums'\nstart.from_backup = 'one.backup'\n", file) >= 0 && fclose(file) == 0);
     for (long sum = 2; sum < 2 + 2 * N;) { /* The second start ignores the backup. */
         for (int i = 0; i < N; i++) {
             oar_node_options n = node_options(i);
             n.cluster = "restored sums", n.initial_backup = "one.backup";
+            if (i == 0) { /* This server gets the same options from a file. */
+                n.cluster = n.initial_backup = NULL;
+                n.settings_file = "settings.toml";
+            }
             run_member(i, n, 0);
         }
         for (int i = 0; i < N; i++) CHECK(increment_through(i) == sum++);

@@ -26,7 +26,7 @@ class NodeOptionsStruct(SizedStruct):
             "client_address text, tls_certificate text, tls_key text, tls_authorities text"
         ),
         ("settings", POINTER(c_char_p)),
-        *struct_fields("setting_count size, name text, tags texts, tag_count size, initial_backup text"),
+        *struct_fields("setting_count size, name text, tags texts, tag_count size, initial_backup text, settings_file text"),
     ]
 
 

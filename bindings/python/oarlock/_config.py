@@ -185,8 +185,13 @@ class NodeOptions:
     replace_disk: bool = False
     """Whether a server without a store replaces the store that the cluster has under its id. Set it only if the old disk
     is lost, not if it is merely unmounted: the old store must never be used again."""
+    settings_file: Optional[Path] = None
+    """The operator's file, whose keys win over these options, so that TLS, a new disk or a restore need no change of the
+    program. It requires ``members``. Once a server has started with a file, it refuses to start without one."""
 
     def __post_init__(self) -> None:
+        if self.members is None and self.settings_file is not None:
+            raise UsageError("settings_file of NodeOptions requires members")
         if self.members is None and (self.no_bootstrap or self.initial_backup is not None or self.replace_disk):
             raise UsageError("no_bootstrap, initial_backup and replace_disk of NodeOptions require members")
         if self.members is not None and not isinstance(self.members, Mapping):
@@ -221,6 +226,8 @@ def open_server(config: Union[Config, NodeOptions, Path], server_id: int, option
     )  # fmt: skip
     if config.initial_backup is not None:
         node.initial_backup = path_bytes(config.initial_backup)
+    if config.settings_file is not None:
+        node.settings_file = path_bytes(config.settings_file)
     if config.name is not None:
         node.name = _abi.checked_text(config.name, "name")
     if config.tags is not None:
