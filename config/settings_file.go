@@ -16,6 +16,7 @@ var startKeys = map[string]Kind{
 	"cluster.name":         Text,
 	"start.no_bootstrap":   Flag,
 	"start.from_backup":    Text,
+	"start.partial":        Flag,
 	"start.until":          Text,
 	"member.replace_store": Text,
 }

@@ -89,6 +89,10 @@ func TestGroupThatCannotBeBackedUpIsNeverLeftOutSilently(t *testing.T) {
 	oarlock(t, "init", restored.path, "--from-backup", partial).fails(t, exitFailed, "lacks group 3", "--partial")
 	require.NoDirExists(t, restored.dataDir(1))
 	oarlock(t, "init", restored.path, "--from-backup", partial, "--partial").succeeds(t)
+
+	listed := newListCluster(t, "listed", 1)
+	oarlock(t, listed.args(1, "--from-backup", partial)...).fails(t, exitFailed, "lacks group 3", "start.partial = true")
+	listed.start(1, "--from-backup", partial, listed.settings("start.partial = true")).awaitLog("data in")
 	restored.open(1)
 	require.Equal(t, []raft.GroupID{2}, restored.servers[1].Status().UnopenedGroups)
 	restored.openGroup(1, config.Group{ID: 2})

@@ -51,9 +51,10 @@ func (o *Options) prepareList(members []raft.Member) (_ []raft.Member, err error
 	}
 	o.list = &node.List{ReplaceDisk: o.ReplaceDisk, LostStore: o.lostStore, NoBootstrap: o.NoBootstrap, SettingsFile: o.file.path}
 	if o.InitialBackup != "" {
+		o.Until.Partial = o.file.values["start.partial"] == "true"
 		source := offline.SourceAt(workdir.Absolute(o.InitialBackup), o.Until)
-		o.list.Backup = source.Stream
-		o.list.Until, o.list.UntilTime = source.Until()
+		o.list.Backup, o.list.Restore.Partial = source.Stream, o.Until.Partial
+		o.list.Restore.Until, o.list.Restore.UntilTime = source.Until()
 	} else if o.Until.Index != 0 || !o.Until.Time.IsZero() {
 		return nil, o.file.invalid("start.until", "needs a backup; set start.from_backup, or remove the key")
 	}
@@ -129,20 +130,15 @@ func (o Options) startListed(c *config.Config, spec *node.Spec) (*node.Node, err
 	}
 	generated := &generatedFile{dir: o.dir()}
 	o.list.Notes = generated.notes
-	o.list.Record = func() (err error) {
-		if o.file.path != "" {
-			if err = o.dir().MarkNeedsSettings(); err != nil {
-				err = fmt.Errorf("cannot record that the server needs its settings file: %w", err)
-			}
-		}
+	o.list.Record = func() error {
 		if o.Base != nil {
-			return err
+			return nil
 		}
-		saveErr := generated.save(c, logger)
-		if saveErr != nil {
-			saveErr = fmt.Errorf("cannot update %s, which the oarlock command reads: %w", o.dir().ClusterFile(), saveErr)
+		err := generated.save(c, logger)
+		if err != nil {
+			err = fmt.Errorf("cannot update %s, which the oarlock command reads: %w", o.dir().ClusterFile(), err)
 		}
-		return errors.Join(err, saveErr, o.saveProfile(ofProgram))
+		return errors.Join(err, o.saveProfile(ofProgram))
 	}
 	return node.Start(spec, o.Node)
 }

@@ -23,9 +23,8 @@ type List struct {
 	LostStore raft.StoreID
 	// Backup passes the backup from which a new cluster begins to a function that reads it. It may be nil.
 	Backup func(ctx context.Context, use func(io.Reader) error) error
-	// Until and UntilTime select the last entry of Backup to restore, as in RestoreOptions.
-	Until     raft.Index
-	UntilTime time.Time
+	// Restore selects what to take from Backup. The node sets BeforeFinish.
+	Restore RestoreOptions
 	// SettingsFile is the path of the operator's file, if there is one.
 	SettingsFile string
 	// Record is called after each start on a store, to save what the command needs in the data directory. It may be nil.

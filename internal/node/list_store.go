@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
@@ -277,10 +278,15 @@ func (s *Spec) requireListed(answers listAnswers, membership raft.Membership) er
 func (s *Spec) restoreFirstStore(ctx context.Context) error {
 	alone := *s
 	alone.Members = nil // The survey has shown that the others have no cluster.
+	o := s.List.Restore
+	o.BeforeFinish = s.holdCommands
 	err := s.List.Backup(ctx, func(from io.Reader) error {
-		_, err := Restore(&alone, cancellableReader{ctx, from}, RestoreOptions{Until: s.List.Until, UntilTime: s.List.UntilTime, BeforeFinish: s.holdCommands})
+		_, err := Restore(&alone, cancellableReader{ctx, from}, o)
 		return err
 	})
+	if errors.Is(err, backup.ErrMissing) && !o.Partial {
+		err = fmt.Errorf("%w; with start.partial = true in the settings file, any group but %d may be missing", err, raft.DefaultGroup)
+	}
 	if err != nil {
 		return fmt.Errorf("cannot begin the cluster from its backup: %w", err)
 	}

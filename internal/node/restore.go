@@ -143,6 +143,8 @@ func (r *restoration) checkComplete(info backup.Info) error {
 	switch {
 	case info.Snapshot.Group != raft.DefaultGroup:
 		return fmt.Errorf("%w: the backup lacks group %d, which a new cluster needs: use another backup", backup.ErrMissing, raft.DefaultGroup)
+	case len(info.Missing) > 0 && !r.options.Partial && r.spec.List != nil: // restoreFirstStore adds its own advice.
+		return fmt.Errorf("%w: the backup lacks %s: use another backup", backup.ErrMissing, backup.DescribeMissing(info.Missing))
 	case len(info.Missing) > 0 && !r.options.Partial:
 		return fmt.Errorf("%w: the backup lacks %s: use another backup, or restore the other groups with "+
 			"`oarlock init --from-backup FILE --partial` (in Go, config.RestoreOptions.Partial)", backup.ErrMissing, backup.DescribeMissing(info.Missing))

@@ -149,6 +149,9 @@ func OpenServer(ctx context.Context, spec *Spec, o Options) (_ *Server, err erro
 	if s.list, s.heldVoters, err = spec.readList(); err != nil {
 		return nil, err
 	}
+	if err := spec.markSettingsFile(); err != nil {
+		return nil, err
+	}
 	log, snapshots, err := s.openOrRepairStore(ctx, o.Machine, logger)
 	if err != nil {
 		return nil, err

@@ -21,6 +21,17 @@ func (s *Spec) requireSettingsFile() error {
 		s.Self.Dir, s.Self.Dir.Path(datadir.NeedsSettingsName))
 }
 
+// markSettingsFile is like requireSettingsFile, but also records the need for a file. Call it before a store serves.
+func (s *Spec) markSettingsFile() error {
+	if s.List == nil || s.List.SettingsFile == "" || s.waiting {
+		return s.requireSettingsFile()
+	}
+	if err := s.Self.Dir.MarkNeedsSettings(); err != nil {
+		return fmt.Errorf("cannot record that the server needs its settings file: %w", err)
+	}
+	return nil
+}
+
 // mayReplace reports whether the member may take the place of a store that the cluster has under its id.
 func (l *List) mayReplace(store raft.StoreID) bool {
 	return l.ReplaceDisk && (l.LostStore.IsZero() || l.LostStore == store)
