@@ -13,7 +13,10 @@ def definition_of(function: Any) -> Optional[ast.AST]:
     """Returns the syntax tree of a function or a lambda, or None if its source is missing or ambiguous."""
     code = function.__code__
     linecache.checkcache(code.co_filename)
-    source = "".join(linecache.getlines(code.co_filename, function.__globals__))
+    # The globals only lead linecache to the module's loader. Python 3.15 warns if there is none.
+    module = function.__globals__
+    loader = module.get("__loader__") or getattr(module.get("__spec__"), "loader", None)
+    source = "".join(linecache.getlines(code.co_filename, module if loader else None))
     found = _definitions(source).get((code.co_name, code.co_firstlineno), [])
     return found[0] if len(found) == 1 else None
 
