@@ -6,7 +6,7 @@
 # On a fresh machine, compiling takes longer than testing. So nothing is compiled that no test uses: debug information, and
 # the C version of a compression that the Pebble log turns off. Builds that tests start inherit this.
 lean="$("${GO:-go}" env GOFLAGS) -tags=pebblegozstd -gcflags=all=-dwarf=false -ldflags=-w"
-# The compiler and the linker are faster if they collect garbage only when they have much. This changes no result of theirs.
+# The compiler is faster if it collects garbage only when it has much. Its results, and their keys in the cache, stay the same.
 lean="$lean '-toolexec=env GOGC=off GOMEMLIMIT=1GiB'"
 # These are the flags with which scripts/lib.sh compiles the library and the command.
 . scripts/overlay.sh
