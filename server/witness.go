@@ -110,8 +110,7 @@ const witnessSnapshotWait = 10 * time.Minute
 // serveSnapshotCalls answers an operator's calls once the witness has a snapshot of all entries that were committed before them.
 func (w *witness) serveSnapshotCalls(now time.Duration) {
 	r, s := w.r, &w.r.snapshots
-	if len(s.currentCalls) == 0 && len(s.nextCalls) > 0 {
-		s.currentCalls, s.nextCalls = s.nextCalls, nil
+	if s.beginNextCalls() {
 		w.needed, w.giveUpAt = max(w.needed, r.commit), now+witnessSnapshotWait
 	}
 	switch {
@@ -180,6 +179,16 @@ func (s *snapshotter) takeRequest() bool {
 	wanted := s.wanted
 	s.wanted, s.required = false, false
 	return wanted
+}
+
+// beginNextCalls makes the queued calls the current ones, unless others still are, and reports whether it has. Only a
+// witness calls it.
+func (s *snapshotter) beginNextCalls() bool {
+	if len(s.currentCalls) > 0 || len(s.nextCalls) == 0 {
+		return false
+	}
+	s.currentCalls, s.nextCalls = s.nextCalls, nil
+	return true
 }
 
 // readRefusal returns the error for a read that needs a state. A client is redirected, whatever its consistency, because
