@@ -3,6 +3,7 @@ package oarlock
 import (
 	"context"
 	"reflect"
+	"slices"
 
 	"github.com/oarlock/oarlock/internal/node/health"
 	"github.com/oarlock/oarlock/internal/zones"
@@ -32,6 +33,8 @@ type Status struct {
 	// Zones says for each zone whether its loss would stop the default group, and how many shards. It is empty if no member
 	// has the tag "zone".
 	Zones []ZoneLoss `json:"zones,omitempty" msgpack:",omitempty"`
+	// Voters has the ids of the members that vote, in ascending order. The others are learners, or still catch up.
+	Voters []ServerID `json:"voters,omitempty" msgpack:",omitempty"`
 }
 
 // A ZoneLoss says what the loss of one zone would stop. See [server.ZoneLoss] for its fields.
@@ -52,7 +55,11 @@ func (n *Node) Status() Status {
 	s.Version, s.Finalized, s.Held, s.Quarantined = g.Upgrade.Version, g.Upgrade.Finalized, g.Upgrade.Held, g.Checks.Quarantined
 	for _, m := range g.Membership.Members() {
 		s.Members[m.ID] = m.Address
+		if g.Membership.IsVoter(m.ID, m.Store) && !slices.Contains(s.Voters, m.ID) {
+			s.Voters = append(s.Voters, m.ID)
+		}
 	}
+	slices.Sort(s.Voters)
 	if profiles := n.Server().Profiles(raft.DefaultGroup); len(profiles) > 0 {
 		s.Profiles = profiles
 		s.Zones = zones.Losses(profiles, map[raft.GroupID]raft.Membership{raft.DefaultGroup: g.Membership}, health.Catalog(n.Server()))

@@ -6,11 +6,14 @@ package main
 import "C"
 
 import (
+	"context"
 	"encoding/binary"
 	"fmt"
 	"math"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/admin"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 )
@@ -44,6 +47,28 @@ func decodeChange(body []byte) (c raft.MembershipChange, err error) {
 		err = fmt.Errorf("%w: the encoded change is truncated after %d bytes", server.ErrMalformed, len(body))
 	}
 	return c, err
+}
+
+// invites reports whether a request makes or plans a change that names a new server without its store.
+func invites(op C.enum_oar_op, body []byte) bool {
+	if op != C.OAR_OP_CHANGE && op != C.OAR_OP_PLAN {
+		return false
+	}
+	change, err := decodeChange(body)
+	return err == nil && admin.Invites(change)
+}
+
+// planChange plans an encoded membership change. Its result is that of client.OpPlanMembership.
+func planChange(ctx context.Context, c *client.Client, body []byte) ([]byte, error) {
+	change, err := decodeChange(body)
+	if err != nil {
+		return nil, err
+	}
+	plan, err := c.PlanMembership(ctx, change)
+	if err != nil {
+		return nil, err
+	}
+	return wire.EncodeClientValue(wire.ClientPlanOf(plan, plan.Refused))
 }
 
 // byteReader reads integers and bytes from the start of a buffer. It sets truncated if the buffer ends too early.

@@ -136,14 +136,14 @@ func (b *clientBinding) acceptCall(call *C.struct_oar_call_object) {
 	b.calls[call] = k
 	k.cancelled = cmp.Or(k.cancelled, abandonedWith(call))
 	b.mu.Unlock()
-	if r.op != C.OAR_OP_CHANGE {
+	if r.op != C.OAR_OP_CHANGE && !invites(r.op, unsafe.Slice((*byte)(r.body), int(r.body_len))) {
 		b.submitCall(k)
 	} else if !b.tasks.start(func(ctx context.Context) { b.changeEveryGroup(ctx, k) }) {
 		k.Complete(nil, server.ErrClosed)
 	}
 }
 
-// changeEveryGroup makes a membership change in all groups that it concerns. Finding the groups
+// changeEveryGroup makes a membership change in all groups that it concerns, or plans one that invites a server. That
 // takes a request to each server, so the function runs on its own goroutine.
 func (b *clientBinding) changeEveryGroup(ctx context.Context, k *clientCall) {
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -154,10 +154,15 @@ func (b *clientBinding) changeEveryGroup(ctx context.Context, k *clientCall) {
 		cancel(k.cancelled)
 	}
 	b.mu.Unlock()
+	r := &k.call.request
+	body := unsafe.Slice((*byte)(r.body), int(r.body_len))
+	if k.op == C.OAR_OP_PLAN {
+		k.Complete(planChange(ctx, k.client, body))
+		return
+	}
 	switch err := requireSingleGroup(ctx, k.client); {
-	case errors.Is(err, client.ErrSeveralGroups):
-		r := &k.call.request
-		k.Complete(changeAllGroups(ctx, k.client, unsafe.Slice((*byte)(r.body), int(r.body_len))))
+	case errors.Is(err, client.ErrSeveralGroups), err == nil && invites(k.op, body):
+		k.Complete(changeAllGroups(ctx, k.client, body))
 	case err != nil:
 		k.Complete(nil, err)
 	default:

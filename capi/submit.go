@@ -245,7 +245,7 @@ func (s *serverBinding) changeEveryGroup(n *node.Node, r C.struct_oar_request, b
 			defer cancel()
 		}
 		switch err := requireSingleGroup(ctx, n.Client()); {
-		case errors.Is(err, client.ErrSeveralGroups):
+		case errors.Is(err, client.ErrSeveralGroups), err == nil && invites(r.op, body):
 			membershipCompletion{done}.Complete(changeAllGroups(ctx, n.Client(), body))
 		case err != nil:
 			done.Complete(nil, err)

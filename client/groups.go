@@ -70,6 +70,10 @@ type GroupChange = admin.GroupChange
 // server has not opened it, the error matches ErrSeveralGroups. Every other change concerns the groups that have the server as a
 // member. A new store must have opened all groups in which it replaces an old one. MembershipChange.From needs a single group.
 //
+// An addition or a replacement without a store id names a server that has started from a list of members, and waits. The
+// call invites that server to create a store, and waits for other changes to end. An addition fails with ErrChangeImpossible
+// unless each member that answers lists the new server, or may not bootstrap. A spare becomes a learner.
+//
 // The call also waits until the catalog and the shards reflect the default group's change; a new server gets its shards
 // afterwards. With a catalog, an added voter becomes a learner of the default group if the group already has five voters.
 // If the change only adds voters, such a learner may then take over a vote from a zone that could stop the cluster.

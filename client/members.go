@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/binary"
 
+	"github.com/oarlock/oarlock/internal/admin"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -12,12 +13,21 @@ import (
 // atomic and continues if the leader fails. It can take a long time, because new voters must catch up on the log before
 // they may vote. It is safe to retry the call with the same change.
 //
+// A change that adds or replaces a server without its store id is made by ChangeAllGroups.
+//
 // Check errors in this order:
 //
 //   - ErrUnknown: the change may have started, in which case it continues. Call Members to see the outcome.
 //   - ErrChangeAborted: a new server did not catch up, or the change was cancelled. The members are unchanged.
 //   - ErrChangeImpossible, ErrChangeOpen, ErrChangeMoved, ErrChangeUnsafe, ErrNotSent: nothing was changed.
 func (c *Client) ChangeMembership(ctx context.Context, change raft.MembershipChange) (raft.MembershipAt, error) {
+	if admin.Invites(change) {
+		parts, err := c.ChangeAllGroups(ctx, change, AllGroupsOptions{})
+		if err != nil {
+			return raft.MembershipAt{}, err
+		}
+		return parts[0].Members, nil
+	}
 	raw, err := c.call(ctx, OpChangeMembership, AppendChange(nil, change))
 	if err != nil {
 		return raft.MembershipAt{}, err
@@ -29,6 +39,13 @@ func (c *Client) ChangeMembership(ctx context.Context, change raft.MembershipCha
 // leader would refuse the change, the plan's Refused field holds the reason. If Refused matches ErrBusy, the refusal is
 // temporary: try again.
 func (c *Client) PlanMembership(ctx context.Context, change raft.MembershipChange) (raft.MembershipPlan, error) {
+	if admin.Invites(change) {
+		parts, err := c.PlanAllGroups(ctx, change, AllGroupsOptions{})
+		if err != nil {
+			return raft.MembershipPlan{}, err
+		}
+		return parts[0].Plan, nil
+	}
 	raw, err := c.call(ctx, OpPlanMembership, AppendChange(nil, change))
 	if err != nil {
 		return raft.MembershipPlan{}, err

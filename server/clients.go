@@ -208,6 +208,8 @@ func (b clientBackend) dispatch(r *wire.ClientRequest, c *clients.Call) {
 		b.SubmitRelease(r.Group, c)
 	case wire.MethodReplaceState:
 		b.SubmitReplace(r.Group, r.Force, c)
+	case wire.MethodInvite:
+		b.submitInvitation(r.Body, c)
 	case wire.MethodForceStart:
 		c.Complete(nil, b.forceGate(r.Group))
 	default:

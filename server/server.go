@@ -65,6 +65,9 @@ type Server struct {
 	backupTimes   atomic.Pointer[BackupTimes]
 	backupPacer   backupPacer
 	list          atomic.Pointer[wire.ClientList] // see placement.SetList
+
+	answerInvitation func(wire.Invitation, Completion) // see placement.OnInvitation; may be nil
+
 	feeds         feedLimits
 	feedSnapshots downloads.Registry
 	executing     atomic.Int32 // the number of groups that are executing entries

@@ -169,6 +169,9 @@ func (g *adminCall) resolveNewMember(n changeArg) (m raft.Member, status client.
 		return m, status, withCode(exitUsage, fmt.Errorf("%w; %s", err, advice))
 	}
 	m.Address = cmp.Or(m.Address, listed.Address)
+	if listed.ClientAddress != "" && listed.ClientAddress == listed.Address {
+		listed.ClientAddress = m.Address // One port serves servers and clients, also at a new address.
+	}
 	dialAddress := cmp.Or(listed.ClientAddress, m.Address)
 	if g.flags.store != "" {
 		if m.Store, err = raft.ParseStoreID(g.flags.store); err != nil {
@@ -185,6 +188,12 @@ func (g *adminCall) resolveNewMember(n changeArg) (m raft.Member, status client.
 	status, err = g.probeServer(n.id, m.Address, listed.ClientAddress, "give the id of its store with --store")
 	if err != nil {
 		return m, status, err
+	}
+	if status.Store.IsZero() { // The server waits, and the change invites it.
+		if err := g.awaitLeader(); err != nil {
+			return m, status, withCode(exitFailed, fmt.Errorf("server %d has no store yet; nothing was changed: %w", n.id, err))
+		}
+		return m, status, nil
 	}
 	if c, ok := inspect.FindGroup(status, g.group); ok && c.LostData {
 		return m, status, g.lostDataError(n, status.Store)
@@ -220,10 +229,7 @@ func (g *adminCall) probeServer(id raft.ServerID, address, clientAddress, advice
 	case err != nil:
 		return status, fmt.Errorf("server %d does not answer at %s: %w; %s, or %s",
 			id, dialAddress, err, startAdvice("the server", g.conf.Path(), id), advice)
-	case answer.List.Waiting:
-		return status, fmt.Errorf("server %d has no store yet; nothing was changed: it starts from a list of members, "+
-			"and joins by itself; its log says what it waits for", id)
-	case len(status.Groups) == 0:
+	case len(status.Groups) == 0 && !answer.List.Waiting:
 		return status, fmt.Errorf("server %d has not opened group %d; its application must open the group first", id, g.group)
 	}
 	return status, nil
@@ -251,11 +257,22 @@ func (g *adminCall) checkNewAddress(n changeArg) error {
 	}
 	listed, _ := g.conf.Member(n.id) // A server that the file does not list has no client address, so the error is ignored.
 	status, err := g.probeServer(n.id, n.address, listed.ClientAddress, "use --force if the server cannot be reached from here")
+	if err == nil && status.Store.IsZero() {
+		return fmt.Errorf("server %d at %s has no store; mount its disk, or use `oarlock member replace` if the disk is lost", n.id, n.address)
+	}
 	if err == nil && status.Store != own.Store {
 		err = fmt.Errorf("server %d at %s runs on store %s, but the membership lists store %s; correct the address, "+
 			"or use `oarlock member replace` if the server has lost its disk", n.id, n.address, status.Store, own.Store)
 	}
 	return err
+}
+
+// noteUnchecked names the members whose lists the addition of a waiting server could not check.
+func noteUnchecked(parts []client.GroupChange) {
+	if len(parts) > 0 && len(parts[0].Unchecked) > 0 {
+		fmt.Fprintf(stderr, "note: servers %v did not answer, or run oarlock 0.5.0; if they stay members, make sure that they have %s\n",
+			parts[0].Unchecked, wire.NoBootstrapOption)
+	}
 }
 
 // withStoppedMembers adds to the error of a change why a new member has stopped, if that server still answers. If the change

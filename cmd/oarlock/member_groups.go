@@ -83,6 +83,7 @@ func (g *adminCall) changeAllGroups(c raft.MembershipChange, several bool) error
 		return withGroupFlag(err)
 	}
 	noteVoterLimit(stderr, c, parts)
+	noteUnchecked(parts)
 	var groups []raft.GroupID
 	for _, p := range parts {
 		groups = append(groups, p.Group)
@@ -127,6 +128,7 @@ func (g *adminCall) planChange(c raft.MembershipChange) error {
 		return withGroupFlag(err)
 	}
 	noteVoterLimit(stderr, c, parts)
+	noteUnchecked(parts)
 	if g.printsOneGroup(parts, several) {
 		return g.reportPlan(parts[0].Plan)
 	}

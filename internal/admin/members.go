@@ -20,10 +20,16 @@ type GroupChange struct {
 	Plan raft.MembershipPlan
 	// Members is the membership after the change. PlanAllGroups leaves it zero.
 	Members raft.MembershipAt
+	// Unchecked is set in the first group of a change that adds a waiting server. It names the members that have not shown
+	// that they list that server or may not bootstrap, usually because they did not answer.
+	Unchecked []raft.ServerID
 }
 
 // ChangeAllGroups implements client.Client.ChangeAllGroups.
 func (a *Admin) ChangeAllGroups(ctx context.Context, change raft.MembershipChange, o AllGroupsOptions) ([]GroupChange, error) {
+	if Invites(change) {
+		return a.admit(ctx, change, o)
+	}
 	parts, hasCatalog, err := a.planGroups(ctx, change, o, true)
 	if err != nil {
 		return nil, err
@@ -57,6 +63,9 @@ func (a *Admin) ChangeAllGroups(ctx context.Context, change raft.MembershipChang
 
 // PlanAllGroups implements client.Client.PlanAllGroups.
 func (a *Admin) PlanAllGroups(ctx context.Context, change raft.MembershipChange, o AllGroupsOptions) ([]GroupChange, error) {
+	if Invites(change) {
+		return a.planAdmission(ctx, change, o)
+	}
 	parts, _, err := a.planGroups(ctx, change, o, false)
 	return parts, err
 }
@@ -177,6 +186,13 @@ func (d *divider) prepare(ctx context.Context, a *Admin, census groupCensus) err
 	d.opened = census.opened
 	for _, one := range d.whole.Changes {
 		if !bringsStore(one) || d.opened[one.Member.Store] != nil {
+			continue
+		}
+		if one.Member.Store == plannedStore(one.Member.ID) { // A waiting server opens its groups once it has a store.
+			d.opened[one.Member.Store] = make(map[raft.GroupID]bool)
+			for _, group := range census.groups {
+				d.opened[one.Member.Store][group] = true
+			}
 			continue
 		}
 		answer := remote.Question{Dialer: a.Servers().Dialer, Timeout: a.Servers().Timeout()}.Ask(ctx, one.Member.Address)

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/system/errno"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/transport"
 	"github.com/oarlock/oarlock/transport/tcp"
@@ -69,8 +70,26 @@ func (s *Server) watchAddresses(ctx context.Context) {
 		if list := s.spec.List; list != nil && list.Notes != nil {
 			notes = append(notes, list.Notes()...)
 		}
+		notes = append(notes, w.bootstrapNotes(ctx)...)
 		s.transport.notes.Store(&notes)
 	}
+}
+
+// bootstrapNotes reports that a cluster on several machines could begin again.
+func (w *addressWatch) bootstrapNotes(ctx context.Context) []string {
+	if w.spec.List == nil || w.spec.List.NoBootstrap {
+		return nil
+	}
+	own, _ := hostOf(w.spec.Self.Address)
+	elsewhere := func(m raft.Member) bool {
+		host, _ := hostOf(m.Address)
+		return m.ID != w.spec.Self.ID && host != own && w.isRemote(ctx, m.Address)
+	}
+	if status, _ := w.GroupStatus(raft.DefaultGroup); !status.Born || !slices.ContainsFunc(status.Membership.Members(), elsewhere) {
+		return nil
+	}
+	return []string{"the server may begin a second, empty cluster if all listed servers start without their disks; set " +
+		wire.NoBootstrapOption + " on every server"}
 }
 
 // movedNotes reports that the cluster has recorded another address for this server. That does no harm while the server

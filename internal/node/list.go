@@ -108,6 +108,7 @@ func (n *Node) finishListedStart() error {
 			}
 		}
 	}
+	n.groupsOpen.Store(true)
 	n.startTask(n.followList)
 	return nil
 }
@@ -120,7 +121,7 @@ func (n *Node) settle() error {
 		run := n.current.Load()
 		var err error
 		if run.waiting.Load() {
-			if err = n.spec.createStore(n.closing, n.options); err == nil {
+			if err = n.createListedStore(); err == nil {
 				err = n.switchServer(run, n.openStored)
 			}
 		} else if unfinished, failed := n.hasUnfinishedBootstrap(run); !unfinished {
@@ -256,7 +257,7 @@ func (s *Server) listNotes() []string {
 		return nil
 	}
 	return []string{fmt.Sprintf("the server's list of members lacks the voters %v, so the listed servers would begin a second "+
-		"cluster if they lost their disks; complete the list, or forbid bootstrapping", unlisted)}
+		"cluster if they lost their disks; complete the list, or set %s", unlisted, wire.NoBootstrapOption)}
 }
 
 // recordAddress changes the address that the cluster has for this server to the one in its list.

@@ -43,7 +43,7 @@ func (s *Spec) announcedList() (list wire.ClientList, err error) {
 			list.Spares = append(list.Spares, uint64(m.ID))
 		}
 	}
-	list.Waiting = s.waiting
+	list.Waiting, list.NoBootstrap = s.waiting, &s.List.NoBootstrap
 	joined, err := s.Self.Dir.Joined()
 	restoring, restoringErr := s.Self.Dir.Restoring()
 	listed, listedErr := s.Self.Dir.Listed()
@@ -154,10 +154,13 @@ func (s *Spec) createStore(ctx context.Context, o Options) error {
 		return &waitError{reason: "all listed servers are spares, so none begins a cluster: mark only those that should not vote"}
 	case s.Self.Spare:
 		return &waitError{reason: fmt.Sprintf("waiting for servers %v to begin the cluster, which this spare then joins", voters)}
-	case s.List.Backup == nil:
-		return s.formatListed()
-	case voters[0] != s.Self.ID:
+	case s.List.Backup != nil && voters[0] != s.Self.ID:
 		return &waitError{reason: fmt.Sprintf("waiting for server %d to restore the backup", voters[0])}
+	}
+	s.componentLogger(cmp.Or(o.Logger, discardLogger), "server").Info("bootstrapping a new cluster, because no listed server has one",
+		"cluster", s.Cluster, "voters", s.listedVoters(), "from_backup", s.List.Backup != nil)
+	if s.List.Backup == nil {
+		return s.formatListed()
 	}
 	return s.restoreFirstStore(ctx)
 }
@@ -186,7 +189,8 @@ func (s *Spec) requireAllEmpty(answers listAnswers) error {
 	if own.Begins == "" {
 		why := "it has seen one before; mount its disks, or, if all data is lost, move the data directory away"
 		if s.List.NoBootstrap {
-			why = "Options.NoBootstrap (start.no_bootstrap in the settings file) is set; unset it only for the first start of a new cluster"
+			why = wire.NoBootstrapOption + " is set; unset it only for the first start of a new cluster, " +
+				"or add this server to a running one with " + s.addAdvice()
 		}
 		return &waitError{cause: answers.silent(s.otherMembers(), "start it"), reason: fmt.Sprintf(
 			"%s holds no store, and no listed server has a cluster to join; this server begins none, because %s", s.Self.Dir, why)}
@@ -219,8 +223,8 @@ func sameElements[T comparable](a, b []T) bool {
 	return len(a) == len(b) && !slices.ContainsFunc(a, func(one T) bool { return !slices.Contains(b, one) })
 }
 
-// createJoiningStore formats a store for the cluster that some of the answers show.
-func (s *Spec) createJoiningStore(ctx context.Context, answers listAnswers) error {
+// requireOneHistory returns a *waitError if the servers belong to separate clusters.
+func (answers listAnswers) requireOneHistory() error {
 	var first *remote.Answer
 	for i, a := range answers {
 		switch history := a.Replica().History; {
@@ -231,6 +235,14 @@ func (s *Spec) createJoiningStore(ctx context.Context, answers listAnswers) erro
 			return &waitError{reason: fmt.Sprintf("servers %d and %d belong to separate clusters with the same name: stop the servers "+
 				"of the wrong one, and empty their data directories", first.Status.Server, a.Status.Server)}
 		}
+	}
+	return nil
+}
+
+// createJoiningStore formats a store for the cluster that some of the answers show.
+func (s *Spec) createJoiningStore(ctx context.Context, answers listAnswers) error {
+	if err := answers.requireOneHistory(); err != nil {
+		return err
 	}
 	membership, err := s.confirmedMembership(ctx)
 	if err != nil {
@@ -243,6 +255,14 @@ func (s *Spec) createJoiningStore(ctx context.Context, answers listAnswers) erro
 			return err
 		}
 	}
+	if err := s.prepareJoin(answers); err != nil {
+		return err
+	}
+	return s.beginJoin()
+}
+
+// prepareJoin readies the data directory for a store of the cluster that the answers show.
+func (s *Spec) prepareJoin(answers listAnswers) error {
 	dir := s.Self.Dir
 	if restoring, err := dir.Restoring(); err != nil {
 		return err
@@ -254,13 +274,13 @@ func (s *Spec) createJoiningStore(ctx context.Context, answers listAnswers) erro
 	if err := s.copyHold(answers); err != nil {
 		return err
 	}
-	return s.beginJoin()
+	return nil
 }
 
 // requireListed returns a *waitError if a member could lose its disk, and then bootstrap without asking this server. A
 // silent learner does not count: it may be a dead server whose successor this server is.
 func (s *Spec) requireListed(answers listAnswers, membership raft.Membership) error {
-	const advice = "a new server joins only when all voters answer; start them, or remove those that are gone"
+	advice := "a new server joins by itself only when all voters answer; start them, or run " + s.addAdvice()
 	if err := answers.silent(membership.Voters, advice); err != nil {
 		return err
 	}
@@ -268,7 +288,7 @@ func (s *Spec) requireListed(answers listAnswers, membership raft.Membership) er
 	for _, m := range membership.Members() {
 		if a := answers.of(m.ID); a != nil && len(a.List.Members) > 0 && !slices.ContainsFunc(a.List.Members, isSelf) {
 			return &waitError{reason: fmt.Sprintf("waiting for server %d, whose list of members lacks server %d: "+
-				"restart it with the new list", m.ID, s.Self.ID)}
+				"restart it with the new list, or run %s", m.ID, s.Self.ID, s.addAdvice())}
 		}
 	}
 	return nil

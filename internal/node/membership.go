@@ -276,6 +276,18 @@ func (s *Server) watchJoin(ctx context.Context) {
 	}
 }
 
+// Add adds servers to all groups in one change. It invites those that have no store id.
+func (n *Node) Add(ctx context.Context, members ...raft.Member) error {
+	if len(members) == 0 {
+		return fmt.Errorf("%w: name at least one server to add", wire.ErrChangeImpossible)
+	}
+	var changes []raft.Change
+	for _, m := range members {
+		changes = append(changes, raft.Change{Kind: raft.ChangeAddVoter, Member: m})
+	}
+	return n.changeAllGroups(ctx, n.client, changes...)
+}
+
 // Remove permanently removes a server from all groups of the cluster.
 func (n *Node) Remove(ctx context.Context, id raft.ServerID) error {
 	return n.changeAllGroups(ctx, n.client, raft.Change{Kind: raft.ChangeRemove, Member: raft.Member{ID: id}})
@@ -286,21 +298,24 @@ const progressLogInterval = 5 * time.Second
 
 // changeAllGroups makes a change in every group that it concerns. The default group comes last, so its membership shows
 // whether an interrupted change must be repeated.
-func (n *Node) changeAllGroups(ctx context.Context, through *client.Client, c raft.Change) error {
-	change := raft.MembershipChange{Changes: []raft.Change{c}}
+func (n *Node) changeAllGroups(ctx context.Context, through *client.Client, changes ...raft.Change) error {
+	logger := cmp.Or(n.options.Logger, discardLogger)
 	logged := time.Now()
 	o := client.AllGroupsOptions{Progress: func(done, total int) {
 		if total > 1 && time.Since(logged) >= progressLogInterval {
 			logged = time.Now()
-			cmp.Or(n.options.Logger, discardLogger).Info("changing the members of all groups",
-				"change", c.Kind.String(), "member", c.Member.ID, "done", done, "groups", total)
+			logger.Info("changing the members of all groups",
+				"change", changes[0].Kind.String(), "member", changes[0].Member.ID, "done", done, "groups", total)
 		}
 	}}
 	if n.spec != nil {
 		local, _ := n.Server().GroupStatus(raft.DefaultGroup)
 		o.RetryTime = 2 * max(n.spec.Server.Group.ElectionTimeoutMax, local.RaisedTimeout)
 	}
-	_, err := through.ChangeAllGroups(ctx, change, o)
+	parts, err := through.ChangeAllGroups(ctx, raft.MembershipChange{Changes: changes}, o)
+	if len(parts) > 0 && len(parts[0].Unchecked) > 0 {
+		logger.Warn("cannot check that some members list the new servers, or have NoBootstrap", "members", parts[0].Unchecked)
+	}
 	return err
 }
 

@@ -56,6 +56,9 @@ type Node struct {
 	tasks nodeTasks
 	// groupsOpened receives one value from Start. It is false if the additional groups must wait for a store or a bootstrap.
 	groupsOpened chan bool
+	groupsOpen   atomic.Bool // a member with a list has opened its store and its additional groups
+	// invited passes the survey behind an accepted invitation to the goroutine that creates the store. It has capacity 1.
+	invited chan listAnswers
 
 	closeMu  sync.Mutex
 	closed   bool
@@ -112,6 +115,7 @@ func Start(spec *Spec, o Options, addresses ...string) (_ *Node, err error) {
 	open := n.openStored
 	if spec.List != nil {
 		open, n.tasks.joined = n.openFromList, make(chan struct{})
+		n.invited, n.options.beforeClients = make(chan listAnswers, 1), n.acceptInvitations
 	}
 	first, err := open(ctx)
 	if err != nil {

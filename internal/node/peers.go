@@ -31,6 +31,11 @@ func (s *Spec) otherClientAddresses() (addresses []string) {
 			addresses = append(addresses, m.Address)
 		}
 	}
+	for _, m := range s.invitedBy {
+		if m.ID != uint64(s.Self.ID) {
+			addresses = append(addresses, m.Address)
+		}
+	}
 	if s.Pod != nil {
 		addresses = append(addresses, s.Pod.Join)
 	}

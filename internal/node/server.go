@@ -60,6 +60,8 @@ type Options struct {
 	// beforeOpen, if not nil, runs after the store is opened and before the server uses the state machine. If the machine
 	// panics during the call, beforeOpen returns the panic as an error.
 	beforeOpen func(persistentlog.Snapshots) error
+	// beforeClients, if not nil, runs after the server is opened and before it serves a client.
+	beforeClients func(*Server)
 }
 
 // StoredMachine is a state machine with storage that must be closed.
@@ -182,6 +184,9 @@ func OpenServer(ctx context.Context, spec *Spec, o Options) (_ *Server, err erro
 		s.InternalSurvivedPanic(panicked)
 	}
 	s.InternalPlacement().SetList(s.list) // No client is served before this.
+	if o.beforeClients != nil {
+		o.beforeClients(s)
+	}
 	close(s.opened)
 	s.startShards(options, o, logger) // Start the shards first, because the other tasks read the catalog.
 	s.startArchiver(s.startTasks(options, o), o, logger)

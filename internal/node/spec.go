@@ -19,6 +19,7 @@ import (
 	"github.com/oarlock/oarlock/internal/system/dialer"
 	"github.com/oarlock/oarlock/internal/system/forks"
 	"github.com/oarlock/oarlock/internal/text/loglevels"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 )
@@ -48,6 +49,8 @@ type Spec struct {
 	// List has the settings of a member that starts from the list in Members. It is nil for other members.
 	List    *List
 	waiting bool // describes the server that stands in for such a member while it has no store
+	// invitedBy has the members of the cluster, in the copy of a Spec that checks an invitation.
+	invitedBy []wire.ClientAddress
 
 	// File is the path of the configuration file, for advice in errors. It may be empty.
 	File string

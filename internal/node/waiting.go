@@ -54,6 +54,7 @@ func (n *Node) openWaiting(ctx context.Context) (*serverRun, error) {
 	spec := *n.spec
 	spec.waiting, spec.Log.Kind, spec.Archive, spec.Server.Group.Founders = true, LogMemory, nil, nil
 	o := Options{Machine: noMachine{}, Logger: n.options.Logger, Profile: n.options.Profile, Kinds: n.options.Kinds, Witness: n.options.Witness}
+	o.beforeClients = n.options.beforeClients
 	o.Tune = func(options *server.Options) {
 		if n.options.Tune != nil {
 			n.options.Tune(options)

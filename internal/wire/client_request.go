@@ -60,10 +60,12 @@ const (
 	MethodForceStart Method = 41 // the group of the catalog
 
 	MethodArchiveRecord Method = 42 // as MethodBackupRecord, and the longest lag
+
+	MethodInvite Method = 43 // group, an encoded Invitation
 )
 
 // MethodLast is the highest method number.
-const MethodLast = MethodArchiveRecord
+const MethodLast = MethodInvite
 
 var methodNames = [...]string{
 	MethodHello: "hello", MethodPropose: "propose", MethodQuery: "query", MethodSessionOpen: "session_open",
@@ -78,7 +80,7 @@ var methodNames = [...]string{
 	MethodLogRead:  "log_read",
 	MethodFeedRead: "feed_read", MethodFeedSnapshot: "feed_snapshot", MethodFeedSnapshotRead: "feed_snapshot_read",
 	MethodWait: "wait", MethodWaitCancel: "wait_cancel",
-	MethodStatusPage: "status_page", MethodForceStart: "force_start",
+	MethodStatusPage: "status_page", MethodForceStart: "force_start", MethodInvite: "invite",
 }
 
 // methodParams is how many parameters each method takes.
@@ -92,7 +94,7 @@ var methodParams = [...]int{
 	MethodLogRead:  5,
 	MethodFeedRead: 4, MethodFeedSnapshot: 2, MethodFeedSnapshotRead: 3,
 	MethodWait: 3, MethodWaitCancel: 1,
-	MethodStatusPage: 1, MethodForceStart: 1,
+	MethodStatusPage: 1, MethodForceStart: 1, MethodInvite: 2,
 }
 
 // String returns the method's name on the wire.
@@ -221,7 +223,7 @@ func (r *ClientRequest) appendParams(buf []byte) []byte {
 	case MethodSessionOpen, MethodBarrier, MethodMembers, MethodStepDown, MethodSnapshot, MethodUpgradeStatus, MethodReleaseQuarantine,
 		MethodStatusPage, MethodForceStart:
 		return appendUint(buf, uint64(r.Group))
-	case MethodRollback:
+	case MethodRollback, MethodInvite:
 		return rpcAppendBytes(appendUint(buf, uint64(r.Group)), r.Body)
 	case MethodBackupOpen, MethodBackupOpenPaced:
 		return appendBool(appendUint(buf, uint64(r.Group)), r.History)
@@ -327,7 +329,7 @@ func (r *ClientRequest) parseParams(c *rpcCursor) error {
 		r.To = raft.ServerID(c.uint())
 	case MethodBackupOpen, MethodBackupOpenPaced:
 		r.History = c.bool()
-	case MethodRollback:
+	case MethodRollback, MethodInvite:
 		r.Body = c.bytes()
 	case MethodBackupRecord, MethodArchiveRecord:
 		return r.parseBackupRecord(c)

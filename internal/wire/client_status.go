@@ -52,6 +52,9 @@ type ClientList struct {
 	Spares []uint64 `msgpack:"spares,omitempty"`
 	// Begins is how the server would begin a new cluster: BeginsEmpty or BeginsFromBackup. It is empty if it never would.
 	Begins string `msgpack:"begins,omitempty"`
+	// NoBootstrap is true if the server would begin no cluster even after the loss of its disk. It is nil for release
+	// 0.5.0, which also accepts no invitation.
+	NoBootstrap *bool `msgpack:"no_bootstrap,omitempty"`
 	// Waiting is true while the server has no store. Its status then has a zero store id.
 	Waiting bool `msgpack:"waiting,omitempty"`
 	// Held is true while a restored cluster refuses commands, because too few of the listed servers are voters.

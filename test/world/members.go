@@ -53,9 +53,12 @@ func (w *world) growTo(count int) {
 }
 
 func (w *world) growBy(count int) {
-	if startsItself(w.shape) && !w.oneIn(6) {
+	switch {
+	case w.cluster.way == fromList && w.oneIn(2):
+		w.growByInvitation(count)
+	case startsItself(w.shape) && !w.oneIn(6):
 		w.growByItself(count)
-	} else {
+	default:
 		w.add(w.prepare(count)...)
 	}
 }
@@ -260,6 +263,10 @@ func (w *world) loseDisk() {
 func (w *world) replaceDisk(s *server) {
 	w.wipe(s)
 	time.Sleep(w.upTo(time.Minute))
+	if s.way == fromList && w.cluster.noBootstrap && w.oneIn(2) {
+		w.replaceByInvitation(s)
+		return
+	}
 	if s.way != fromFile {
 		w.replaceByItself(s)
 		return

@@ -1138,7 +1138,9 @@ OAR_API oar_status oar_work_abandon(oar_server *server);
 
 /* A change to one member. The changes in one oar_order are atomic: either all of them take effect or none does. A new
  * voter first receives the log, and starts voting once it has caught up. A change in progress survives a leader
- * failure. */
+ * failure.
+ *
+ * To add or replace a server that waits in oar_server_run, leave `store` zero, and use a client (oar_server_client). */
 typedef struct oar_change {
     uint32_t struct_size;      /* must be the same for every element of an array */
     uint32_t kind;             /* an OAR_CHANGE_ value */

@@ -84,8 +84,8 @@ class AdminCaller(Caller):
         return self._request_future(admin_request(_abi_admin.ORDER_MEMBERS), decode_membership, timeout)
 
     def add_voter(self, member: Member, timeout: Optional[float] = None) -> Membership:
-        """Adds a server, which becomes a voter once it has caught up. Before you call this, prepare the server with
-        ``oarlock.format_joining`` and start it."""
+        """Adds a server, which becomes a voter once it has caught up. Start the server first. If it starts from a
+        list of members, ``Member(id, address)`` is enough. Otherwise, prepare it with ``oarlock.format_joining``."""
         return self.change_membership([Change.add_voter(member)], timeout)
 
     def add_learner(self, member: Member, timeout: Optional[float] = None) -> Membership:

@@ -19,7 +19,7 @@ class Member(NamedTuple):
     """The address at which other servers reach this server."""
     store: bytes = b""
     """The 16-byte id of the server's store; ``store.hex()`` gives its text form. To get the store id of a running
-    server, call ``Server.member``."""
+    server, call ``Server.member``. Leave it empty to add a server that has started from a list, and waits."""
 
 
 class Profile(NamedTuple):
@@ -149,12 +149,12 @@ class Change(NamedTuple):
         return Change(ChangeKind.ADDRESS, Member(server_id, address))
 
 
-NEEDS_STORE = (ChangeKind.ADD_VOTER, ChangeKind.ADD_LEARNER, ChangeKind.REPLACE)
+ADDITIONS = (ChangeKind.ADD_VOTER, ChangeKind.ADD_LEARNER)
 
 
 def _encode_change(change: Change) -> tuple[int, int, bytes, Optional[bytes]]:
     member = change.member
-    if len(member.store) not in ((16,) if change.kind in NEEDS_STORE else (0, 16)):
+    if len(member.store) not in ((16,) if change.kind in ADDITIONS and not member.address else (0, 16)):
         raise UsageError(f"the store id of server {member.id} is {len(member.store)} bytes long: it must be 16 bytes")
     return int(change.kind), _abi.checked_int(member.id, "a server's id"), member.store or bytes(16), member.address.encode() if member.address else None
 

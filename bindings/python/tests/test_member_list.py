@@ -60,6 +60,25 @@ def test_no_bootstrap_keeps_empty_servers_waiting(options):
     assert not (options(1).data_dir / "log").exists()
 
 
+def test_a_node_adds_servers_that_wait(options):
+    members = {i: oarlock.Member(i, address) for i, address in options(1).members.items()}
+
+    def alone(i: int, no_bootstrap: bool = True) -> oarlock.Node:
+        own = oarlock.NodeOptions(options(i).data_dir, "shop", members={i: members[i].address}, no_bootstrap=no_bootstrap)
+        return oarlock.Node(own, i, Counter())
+
+    with alone(2) as second, alone(3):
+        with alone(1, no_bootstrap=False) as first:
+            assert first.propose(b"5", TIMEOUT) == b"5"
+            with pytest.raises(oarlock.Error, match="no_bootstrap"):
+                first.add_voter(members[2], TIMEOUT)
+        with alone(1) as first:
+            assert first.plan_membership([oarlock.Change.add_voter(members[2])], TIMEOUT).refused is None
+            assert [m.id for m in first.add_voter(members[2], TIMEOUT).voters] == [1, 2]
+            assert [m.id for m in first.server.add_learner(members[3], TIMEOUT).learners] == [3]
+            assert second.propose(b"1", TIMEOUT) == b"6"
+
+
 def test_serve_creates_a_cluster_and_aio_serve_restarts_it(options):
     kind = oarlock.collections.Counter
     with contextlib.ExitStack() as stack:

@@ -93,6 +93,8 @@ func (f *fakeBackend) Do(r wire.ClientRequest, done *Call) {
 			return
 		}
 		done.Complete([]byte("oar")[min(r.Offset, 3):], nil)
+	case wire.MethodInvite:
+		done.Complete([]byte("RRRRRRRRRRRRRRRR"), nil)
 	case wire.MethodRollback:
 		done.Complete(wire.AppendRollbackResult(nil, 3), nil)
 	case wire.MethodFeedRead:

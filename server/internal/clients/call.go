@@ -147,7 +147,7 @@ func (c *Call) appendResponse(out, result []byte, err error) []byte {
 		return wire.AppendClientBytes(out, c.id, result)
 	case wire.MethodFeedRead:
 		return append(wire.AppendClientFeedHead(out, c.id), result...)
-	case wire.MethodBackupRead, wire.MethodFeedSnapshotRead:
+	case wire.MethodBackupRead, wire.MethodFeedSnapshotRead, wire.MethodInvite:
 		return wire.AppendClientBytes(out, c.id, result)
 	case wire.MethodBackupOpen, wire.MethodBackupOpenPaced, wire.MethodSnapshot, wire.MethodRollback, wire.MethodLogRead,
 		wire.MethodUpgradeStatus, wire.MethodUpgrade, wire.MethodCheck, wire.MethodSavedStateOpen, wire.MethodReplaceState,

@@ -1,0 +1,18 @@
+package wire
+
+// Invitation is the body of the invite method. It asks a server that starts from a list for a store that the caller can
+// add to the cluster. The result is the id of that store.
+type Invitation struct {
+	Cluster []byte `msgpack:"cluster"`
+	Server  uint64 `msgpack:"server"` // the invited server
+	// History and Applications are those in the status of the default group on a member.
+	History      string   `msgpack:"history"`
+	Applications []string `msgpack:"applications"`
+	// Members has the client addresses of the members, which the server's own list may lack.
+	Members []ClientAddress `msgpack:"members"`
+	// Replace is true if the store will replace the one that the cluster has under the server's id.
+	Replace bool `msgpack:"replace"`
+}
+
+// NoBootstrapOption is how advice names the option that ClientList.NoBootstrap reports.
+const NoBootstrapOption = "Options.NoBootstrap (start.no_bootstrap in the settings file)"
