@@ -70,20 +70,26 @@ func (r *serverRun) awaitCatchUp(ctx context.Context) error {
 		return nil
 	}
 	r.confirmOnce.Do(func() { go r.confirmCatchUp() })
-	select {
-	case <-r.caughtUp:
-		return nil
-	case <-r.Done():
-		if err := r.Err(); !errors.Is(err, wire.ErrClosed) {
-			return fmt.Errorf("%w: %w", wire.ErrFenced, err)
+	for {
+		select {
+		case <-time.After(joinCheckInterval): // A removed server can briefly follow a leader, but its barrier never ends.
+			if err := r.lastingRefusal(raft.DefaultGroup); err != nil {
+				return err
+			}
+		case <-r.caughtUp:
+			return nil
+		case <-r.Done():
+			if err := r.Err(); !errors.Is(err, wire.ErrClosed) {
+				return fmt.Errorf("%w: %w", wire.ErrFenced, err)
+			}
+			return wire.ErrClosed
+		case <-ctx.Done():
+			cause := context.Cause(ctx)
+			if errors.Is(cause, context.DeadlineExceeded) {
+				cause = health.ErrTimeout
+			}
+			return fmt.Errorf("%w: this server has not caught up with the leader yet", cause)
 		}
-		return wire.ErrClosed
-	case <-ctx.Done():
-		cause := context.Cause(ctx)
-		if errors.Is(cause, context.DeadlineExceeded) {
-			cause = health.ErrTimeout
-		}
-		return fmt.Errorf("%w: this server has not caught up with the leader yet", cause)
 	}
 }
 

@@ -271,10 +271,7 @@ func (s *Spec) prepareJoin(answers listAnswers) error {
 			return err
 		}
 	}
-	if err := s.copyHold(answers); err != nil {
-		return err
-	}
-	return nil
+	return s.copyHold(answers)
 }
 
 // requireListed returns a *waitError if a member could lose its disk, and then bootstrap without asking this server. A
