@@ -89,7 +89,7 @@ func TestHelpOfEveryCommandNamesTheDefaultConfig(t *testing.T) {
 			count += check(sub)
 		}
 		if strings.Contains(c.Use, "CONFIG") {
-			require.Contains(t, c.Long, configHelp, c.CommandPath())
+			require.Contains(t, c.Long, map[bool]string{false: configHelp, true: configFileHelp}[needsFile(c)], c.CommandPath())
 			count++
 		}
 		return count
@@ -142,7 +142,7 @@ func TestMistypedFlagIsNeverStoredAsAValue(t *testing.T) {
 func TestEveryEmptyFlagIsRefusedReportedOrHarmless(t *testing.T) {
 	t.Parallel()
 	harmless := slices.Concat(
-		[]string{"config", "consistency", "kind", "cluster", "members"}, // The command fails.
+		[]string{"config", "consistency", "kind", "cluster", "members", "host", "client"}, // The command fails.
 		[]string{"confirm"}, // The command asks.
 		[]string{"after", "scratch", "dir", "data", "listen", "zone"},      // The default applies.
 		[]string{"from", "address", "client-address", "store"},             // The value comes from the file or the server.

@@ -24,8 +24,8 @@ import (
 // commandKinds lists every command under the flags that it needs: json if it prints facts, timeout if it waits for a result,
 // dry-run if it destroys data, and group if it can work on one group.
 var commandKinds = map[string]string{
-	// These run until they are stopped.
-	"":                   "node, cluster, demo grow, demo recover, demo restart, demo shards",
+	// These run until they are stopped, or ask no server.
+	"":                   "node, cluster, demo grow, demo recover, demo restart, demo shards, certs, version",
 	"json dry-run group": "archive",
 	// repair keeps the old store, and kv export prints nothing but JSON.
 	"timeout":         "lock, kv put, kv append, kv cas, kv export",

@@ -86,7 +86,7 @@ func TestErrorLeadsOutOfATieBetweenTwoHistories(t *testing.T) {
 		}
 		return nil
 	})
-	oarlock(t, "leader", "show", c.path).fails(t, exitFailed, "`oarlock backup --server ID`", "stop the servers", "`oarlock join`")
+	oarlock(t, "leader", "show", c.path).fails(t, exitFailed, "`oarlock backup --server ID`", "stop the servers", "empty data directories")
 
 	oarlock(t, "backup", c.path, filepath.Join(t.TempDir(), "stray"), "--server", "2").succeeds(t)
 	stray.nodes[2].kill()

@@ -66,12 +66,11 @@ func newRoot() *cobra.Command {
 	}
 	addTask("Start servers", withTimeout(newInit()), newJoin(), newNode(), newCluster(), newCerts(), newDemo())
 	addTask("Use the key-value store", newKV(), newLock())
-	addTask("Check a cluster", newStatus(), newVerify(), newLog())
+	addTask("Check a cluster", newStatus(), newVerify(), newLog(), newVersion())
 	addTask("Maintain a cluster", newMember(), newLeader(), newUpgrade(), newSnapshot())
 	addTask("Manage shards", newShards(), newGroup(), newBalance())
 	addTask("Keep copies of the data", withTimeout(newBackup()), newArchive())
 	addTask("Get data back", withTimeout(newRollback()), withTimeout(newRecover()), newRepair(), newState())
-	root.AddCommand(newVersion())
 	acceptDays(root)
 	describeConfig(root)
 	return root

@@ -134,10 +134,11 @@ func (d *Discovery) Members() []config.Member {
 }
 
 // OwnMembers is like Members, but leaves out the servers with another history. It fails if those are the majority, because
-// a search for the leader would end at them. It also fails if the given servers have several histories.
+// a search for the leader would end at them. It also fails if the given servers lead to several histories.
 func (d *Discovery) OwnMembers() ([]config.Member, error) {
-	if given := slices.Sorted(maps.Values(historiesOf(d.given))); len(slices.Compact(given)) > 1 {
-		return nil, errors.New("the servers at these addresses run different histories; `oarlock status` lists them. " +
+	own := historiesOf(slices.DeleteFunc(slices.Clone(d.answers), d.isStray))
+	if len(slices.Compact(slices.Sorted(maps.Values(own)))) > 1 {
+		return nil, errors.New("these addresses lead to servers with different histories; `oarlock status` lists them. " +
 			"Give only addresses of the history that you mean")
 	}
 	majority, _ := wire.ChooseHistory(historiesOf(d.answers)) // The search for the leader reports a tie.
