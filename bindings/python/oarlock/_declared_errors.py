@@ -15,6 +15,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import inspect
+import logging
 import sys
 import types
 import typing
@@ -29,6 +30,8 @@ from ._msgpack import pack
 from ._schema import Schema, items_of
 from ._topics import NotYet
 from ._types import SCALARS, Describer, Type
+
+log = logging.getLogger("oarlock")
 
 VALUES_BYTES_MAX = 64 << 10  # Larger values could make the result too large, and no caller would get the text.
 DEPTH_MAX = 20  # A list may contain itself.
@@ -189,11 +192,9 @@ class DeclaredErrors:
         name = text.partition(": ")[0]
         if name in self.classes:
             return _advised(text, f"{name} arrives as its class when the group is finalized and every member lists it in errors")
-        error = CommandError(text)
-        if name != text and name.isidentifier() and _names_exception(name):
-            # Programs compare and display str(error), so the advice is a note. Tracebacks show it from Python 3.11 on.
-            vars(error)["__notes__"] = [f"to catch it as {name}, pass errors=[{name}] to @oarlock.replicated"]
-        return error
+        if name != text and name.isidentifier():
+            _advise_declaring(name)
+        return CommandError(text)
 
 
 def _advised(text: str, advice: str) -> CommandError:
@@ -203,6 +204,12 @@ def _advised(text: str, advice: str) -> CommandError:
 
 
 @functools.lru_cache(maxsize=256)
+def _advise_declaring(name: str) -> None:
+    """Logs the advice once. It is no part of the error, whose text and notes programs and their tests compare."""
+    if _names_exception(name):
+        log.info("%s has arrived as a CommandError: to catch it as its class, pass errors=[%s] to @oarlock.replicated", name, name)
+
+
 def _names_exception(name: str) -> bool:
     """Distinguishes the name of a class from the first word of an application's own CommandError."""
     classes = [Exception]

@@ -42,6 +42,12 @@ def _alias_value(hint: Any) -> Any:
     return value[tuple(arguments.get(parameter, parameter) for parameter in parameters)] if parameters else value
 
 
+def without_parameters(hint: Any) -> Any:
+    """Returns ``Jobs`` for ``Jobs[int]`` if that is a replicated class or a subclass of one. Other types stay as they are."""
+    origin = typing.get_origin(hint)
+    return origin if hasattr(origin, "__oarlock_model__") else hint
+
+
 def alternatives(hint: Any, module: str) -> list[Any]:
     """Returns the members of a union, or else the type alone, without aliases and marks. Names that are still strings
     are looked up in ``module``: before Python 3.11, ``get_type_hints`` leaves the one in ``list["Node"]``."""
@@ -62,7 +68,7 @@ def alternatives(hint: Any, module: str) -> list[Any]:
     elif isinstance(hint, type) and hint.__module__.startswith("pydantic.") and hint.__name__ in _VALIDATED:
         return [_VALIDATED[hint.__name__]]
     else:
-        return [type(None) if hint is None else hint]
+        return [type(None) if hint is None else without_parameters(hint)]
     return [member for item in inner for member in alternatives(item, module)]
 
 

@@ -34,6 +34,8 @@ def _slots(cls: type) -> tuple[str, ...]:
 def attributes_of(instance: Any) -> dict[str, Any]:
     """Returns what an instance holds itself, in its ``__dict__`` or in slots. Do not change the result."""
     own: dict[str, Any] = getattr(instance, "__dict__", {})
+    if "__orig_class__" in own:  # Python records the parameters of a call such as Jobs[int](). They are not state.
+        own = {name: value for name, value in own.items() if name != "__orig_class__"}
     slots = _slots(instance.__class__)
     if not slots:
         return own

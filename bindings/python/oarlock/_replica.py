@@ -276,7 +276,7 @@ class Replica(Versioned, Layer, Admitter):
         """Executes a method call. If the method raises an exception, the exception is encoded as the result."""
         if not self._has_rules:
             self._follow_wrapper()
-        results = self._execute_usual([entry], 0.0)
+        results = self._execute_usual([(entry.index, 0, entry.time, entry.command)], 0.0)  # It may be a FeedItem.
         return results[0] if results else self._apply_any(entry)
 
     def _apply_usual(self, entries: Sequence[EntryFields], end: float) -> list[bytes]:

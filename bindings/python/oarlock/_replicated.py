@@ -20,6 +20,7 @@ from ._changed_results import ChangedResults
 from ._codecs import Convert, Rules, decoder, encoder, initial_value
 from ._declared_errors import DeclaredErrors
 from ._generated import SUCCESS_HEAD, answer_reader, answer_writer, call_writer
+from ._hints import without_parameters
 from ._initial import InitialStates
 from ._inner_calls import dispatch_versions
 from ._machine import CommandError
@@ -138,6 +139,7 @@ def part(kind: type[T]) -> T:
 
     A command of the outer class can change several parts atomically, by calling their methods.
     """
+    kind = without_parameters(kind)
     if get_model(kind).versions != (1, 1):
         raise TypeError(f"{kind.__name__} has a version, so it cannot be a part: give the version and migrations to the outer class")
     declared: T = dataclasses.field(default_factory=kind, metadata={_PART: kind})
@@ -167,7 +169,7 @@ class Part:
 def _parts_of(kind: type) -> dict[str, type]:
     parts = {field.name: field.metadata[_PART] for field in dataclasses.fields(kind) if _PART in field.metadata}
     for name, inner in parts.items():
-        if typing.get_type_hints(kind)[name] is not inner:
+        if without_parameters(typing.get_type_hints(kind)[name]) is not inner:
             raise TypeError(f"{kind.__name__}.{name} is a part of type {inner.__name__}, and must be annotated as {inner.__name__}")
     return parts
 
@@ -409,6 +411,7 @@ class Model:
 
 def get_model(kind: Any) -> Model:
     """Returns the Model of a ``replicated`` class. Raises TypeError for any other class."""
+    kind = without_parameters(kind)
     model = kind.__dict__.get("__oarlock_model__") if isinstance(kind, type) else None
     if not isinstance(model, Model):
         raise TypeError(f"{getattr(kind, '__name__', kind)!s} is not a class with @oarlock.replicated")

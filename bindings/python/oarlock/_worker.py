@@ -258,7 +258,30 @@ def decode_records(records: int, count: int) -> list[tuple[bytes, Optional[bytes
     ]
 
 
-def warn_of_dropped_context(inherited: decimal.Context) -> None:
+def warn_of_dropped_context(inherited: contextvars.Context) -> None:
+    """Logs a warning for the variables that have another value in the current context than in ``inherited``."""
+    names = []
+    for variable, value in inherited.items():
+        if variable.name in ("current_context", "decimal_context") and isinstance(value, decimal.Context):  # In C and in Python.
+            _warn_of_decimal_context(value)
+        elif not _is_current(variable, value):
+            names.append(variable.name)
+    if names:
+        log.warning(
+            "the state machine ignores these context variables of the thread that started it: %s; if a method reads one, "
+            "set it in that method, or its results will differ from those of oarlock 0.4.0",
+            ", ".join(sorted(names)),
+        )
+
+
+def _is_current(variable: contextvars.ContextVar[Any], value: Any) -> bool:
+    try:
+        return variable.get() is value  # A comparison would run the application's code.
+    except LookupError:
+        return False
+
+
+def _warn_of_decimal_context(inherited: decimal.Context) -> None:
     """Logs a warning if the current decimal context calculates differently from ``inherited``."""
     own, settings = decimal.getcontext(), ("prec", "rounding", "Emin", "Emax", "capitals", "clamp", "traps")
     if different := [name for name in settings if getattr(inherited, name) != getattr(own, name)]:
@@ -309,9 +332,9 @@ class Worker(threading.Thread):
 
     def run(self) -> None:
         # From Python 3.14 a thread can inherit context variables. A state machine must not depend on its starter's.
-        contextvars.Context().run(self._run, decimal.getcontext())
+        contextvars.Context().run(self._run, contextvars.copy_context())
 
-    def _run(self, inherited: decimal.Context) -> None:
+    def _run(self, inherited: contextvars.Context) -> None:
         machine_threads.add(threading.get_ident())
         try:
             if self._kinds == MAIN_WORK:

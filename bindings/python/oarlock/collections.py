@@ -20,6 +20,7 @@ import itertools
 import math
 import operator
 import sys
+import types
 from collections.abc import Callable, Iterable, Iterator, Mapping, MutableMapping, MutableSequence, MutableSet
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Generic, Optional, TypeVar, Union, overload
@@ -49,10 +50,14 @@ else:
     _V = Any  # The schemas of the collections have this type.
 
     class _Holds:
-        """Accepts and ignores a parameter, so that ``Queue[str]`` is the same replicated class as ``Queue``."""
+        """Accepts and ignores a parameter, so that ``Queue[str]`` is the same replicated class as ``Queue``. Type
+        variables stay, and so do the parameters of a subclass that declares its own."""
 
         def __class_getitem__(cls, parameters):
-            return cls
+            if getattr(cls, "__parameters__", ()):
+                return super().__class_getitem__(parameters)
+            alias = types.GenericAlias(cls, parameters)
+            return alias if alias.__parameters__ else cls
 
 
 # The fields of Dict, Set, Queue, Counter and Lock are what oarlock 0.2.0 reads from a snapshot, so they must not change.

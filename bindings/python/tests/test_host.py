@@ -100,8 +100,8 @@ class Thirds(Counter):
         return str(decimal.Decimal(1) / 3).encode()
 
 
-@pytest.mark.parametrize("precision", [4, 28])
-def test_a_state_machine_does_not_inherit_the_decimal_context(serve, monkeypatch, caplog, precision):
+@pytest.fixture
+def inheriting_threads(monkeypatch):
     start = threading.Thread.start
 
     def start_with_context(thread):  # Python 3.14 without the GIL does this by itself.
@@ -110,6 +110,22 @@ def test_a_state_machine_does_not_inherit_the_decimal_context(serve, monkeypatch
         start(thread)
 
     monkeypatch.setattr(threading.Thread, "start", start_with_context)
+
+
+def test_a_warning_names_the_context_variables_that_a_state_machine_loses(serve, inheriting_threads, caplog):
+    def start():
+        contextvars.ContextVar("tenant").set("secret")
+        contextvars.ContextVar("rate", default=1).set(3)
+        contextvars.ContextVar("debug", default=False).set(False)
+        decimal.getcontext()
+        serve(Thirds()).query(b"", TIMEOUT)
+
+    contextvars.Context().run(start)
+    assert caplog.text.count("started it: rate, tenant; ") == 1 and "secret" not in caplog.text
+
+
+@pytest.mark.parametrize("precision", [4, 28])
+def test_a_state_machine_does_not_inherit_the_decimal_context(serve, inheriting_threads, caplog, precision):
     with decimal.localcontext() as context:
         context.prec = precision
         assert serve(Thirds()).query(b"", TIMEOUT) == b"0." + b"3" * 28

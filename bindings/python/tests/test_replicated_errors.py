@@ -217,15 +217,18 @@ def test_a_value_whose_class_the_caller_lacks_is_named():
     assert type(error) is oarlock.CommandError and "0 types with the name Shelf" in str(error)
 
 
-def test_an_undeclared_exception_keeps_its_class_and_payload_and_gains_advice(stock):
+def test_an_undeclared_exception_keeps_its_class_and_payload_and_the_log_gets_advice_once(stock, caplog):
+    caplog.set_level("INFO", "oarlock")
+    oarlock._declared_errors._advise_declaring.cache_clear()
+    raised(stock.fail, "undeclared")
     error = raised(stock.fail, "undeclared")
     assert (type(error), error.args, error.payload, error.applied) == (oarlock.CommandError, ("Undeclared: no",), b"Undeclared: no", True)
     assert str(error) == "Undeclared: no"
-    assert error.__notes__ == ["to catch it as Undeclared, pass errors=[Undeclared] to @oarlock.replicated"]
+    assert not hasattr(error, "__notes__")
     assert str(pickle.loads(pickle.dumps(error))) == str(error)
     assert answer_of(Stock, Stock, "undeclared") == pack(["Undeclared: no", None])
     assert str(raised(stock.fail, "own text")) == "Sorry: no"
-    assert not hasattr(raised(stock.fail, "own text"), "__notes__")
+    assert caplog.text.count("pass errors=[") == caplog.text.count("pass errors=[Undeclared]") == 1
     assert contents(raised(stock.fail, "built in")) == contents(ValueError("no"))
 
 
