@@ -137,7 +137,7 @@ def test_a_failed_call_has_the_machine_exception_as_its_cause():
         with pytest.raises(oarlock.StateMachineError, match="no such thing") as caught:
             cluster.settle()
         assert isinstance(caught.value.__cause__, LookupError)
-        assert all(isinstance(failure, LookupError) for failure in cluster.failures())
+        assert {type(failure) for failure in cluster.failures()} == {LookupError}
 
 
 def test_an_unreported_machine_exception_is_raised_on_leaving_the_block():

@@ -70,14 +70,15 @@ def test_a_stuck_machine_does_not_prevent_exit(script):
     process = script(
         SETUP
         + """
+stuck = threading.Event()
 class Stuck(Counter):
     def apply(self, entry):
-        print("stuck", flush=True)
-        time.sleep(1000)
+        stuck.set()
+        threading.Event().wait()
 server = oarlock.Server(config, 1, Stuck()).start()
 server.wait_ready(TIMEOUT)
 server.propose_future(b"1")
-time.sleep(0.3)
+assert stuck.wait(TIMEOUT)
 sys.exit(4)
 """
     )
