@@ -22,11 +22,12 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// These releases lack features that some tests are about. compat.Releases lists all releases.
+// These releases lack or introduce features that some tests are about. compat.Releases lists all releases.
 const (
 	release010 = "0.1.0"
 	release020 = "0.2.0"
 	release030 = "0.3.0"
+	release050 = "0.5.0"
 )
 
 // releaseBuilds maps a version to the function that builds its command, at most once for all tests.

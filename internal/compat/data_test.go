@@ -19,7 +19,7 @@ import (
 // forRecordedReleases runs a parallel subtest for each release that wrote test data.
 func forRecordedReleases(t *testing.T, test func(t *testing.T, version string)) {
 	t.Parallel()
-	for _, version := range []string{"0.3.0", "0.4.0"} {
+	for _, version := range []string{"0.3.0", "0.4.0", "0.5.0"} {
 		t.Run(version, func(t *testing.T) {
 			t.Parallel()
 			test(t, version)
@@ -156,4 +156,19 @@ func continueFaultyModel(t *testing.T, version string) {
 			require.Equal(t, want, got)
 		})
 	}
+}
+
+func TestListedClusterOfTheReleaseGetsItsLastWriteFromTheWitness(t *testing.T) {
+	slowtest.Mark(t)
+	t.Parallel()
+	dir, stored := unpack[[]string](t, "0.5.0", "list")
+	c := newListedCluster(t, dir)
+	behind, witness := c.run(2), c.run(listedWitness)
+	require.Equal(t, append(stored, "upgraded"), c.write(behind, "upgraded"))
+	first := c.run(1)
+	for _, n := range []*oarlock.Node{first, behind, witness} {
+		require.NoError(t, n.WaitReady(c.ctx))
+	}
+	require.NoError(t, behind.Close())
+	require.Equal(t, append(stored, "upgraded", "again"), c.write(first, "again"))
 }

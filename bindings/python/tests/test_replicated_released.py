@@ -25,7 +25,7 @@ from test_replicated_types import Expression, Point
 import oarlock
 
 DATA = HERE.parents[2] / "internal" / "compat" / "testdata"
-LEVELS = {"0.3.0": 1, "0.4.0": 2}  # The releases that wrote test data, and the level of their new groups.
+LEVELS = {"0.3.0": 1, "0.4.0": 2, "0.5.0": 2}  # The releases that wrote test data, and the level of their new groups.
 
 
 def histories(release, name):
@@ -42,12 +42,16 @@ def recorded(release):
     return json.loads((DATA / release / "shop.json").read_text())
 
 
+def unpacked(archive, directory):
+    shutil.unpack_archive(archive, directory)
+    for path in directory.rglob("*"):  # The server refuses a directory that other users can write to.
+        path.chmod(0o700)
+    return directory
+
+
 @pytest.fixture
 def files(release, tmp_path):
-    shutil.unpack_archive(DATA / release / "shop.zip", tmp_path)
-    for path in tmp_path.rglob("*"):  # The server refuses a directory that other users can write to.
-        path.chmod(0o700)
-    return tmp_path
+    return unpacked(DATA / release / "shop.zip", tmp_path)
 
 
 def test_a_store_of_the_release_replays_and_continues(files, recorded):
@@ -79,6 +83,14 @@ def test_a_store_of_the_release_continues_at_level_2(release, files, recorded):
     with serving(files / "data", port) as (_, shop):
         assert run(shop, 3) == recorded["third"]
         assert shop.show() == recorded["final"]
+
+
+def test_a_store_with_the_types_of_0_5_0_replays_and_continues(tmp_path):
+    pytest.importorskip("pydantic")
+    import released_types
+
+    recorded = json.loads((DATA / "0.5.0" / "types.json").read_text())
+    assert released_types.continued(unpacked(DATA / "0.5.0" / "types.zip", tmp_path), free_ports(1)) == recorded
 
 
 def test_each_level_keeps_the_results_hashes_and_snapshots_of_its_release(release):
@@ -211,7 +223,7 @@ def test_generated_classes_have_the_hashes_and_snapshots_of_the_release(release,
     assert output_of(HERE.parent, program).splitlines() == output_of(package_of_the_release, program).splitlines()
 
 
-@pytest.mark.parametrize("release", ["0.4.0"], indirect=True)
+@pytest.mark.parametrize("release", ["0.4.0", "0.5.0"], indirect=True)
 def test_generated_calls_have_the_bytes_results_and_errors_of_the_release_at_each_level(package_of_the_release):
     program = f"import generated_calls; generated_calls.print_history({os.environ.get('OARLOCK_PYTHON_SEEDS', 5)})"
     lines = output_of(HERE.parent, program).splitlines()
