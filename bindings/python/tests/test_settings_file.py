@@ -87,7 +87,8 @@ def test_serve_reads_the_file_and_needs_it_from_then_on(tmp_path: Path) -> None:
         assert counter.add() == 1
         wait_until(lambda: any(tmp_path.glob("archive/*")))
     forgetful = oarlock.NodeOptions(options.data_dir, "shop", members=options.members)
-    with pytest.raises(oarlock.ConfigError, match=r"NodeOptions\.settings_file"):
-        oarlock.serve(oarlock.collections.Counter, forgetful, 1, timeout=TIMEOUT)
+    serving = oarlock.serve(oarlock.collections.Counter, forgetful, 1, timeout=TIMEOUT)
+    with pytest.raises(oarlock.ConfigError, match=r"NodeOptions\.settings_file"), serving:
+        pass
     with pytest.raises(oarlock.UsageError, match="requires members"):
         oarlock.NodeOptions(options.data_dir, settings_file=options.settings_file)
