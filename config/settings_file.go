@@ -7,6 +7,7 @@ import (
 
 	"github.com/pelletier/go-toml/v2/unstable"
 
+	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/internal/text/spelling"
 )
 
@@ -21,9 +22,9 @@ var startKeys = map[string]Kind{
 	"member.replace_store": Text,
 }
 
-// InternalSettings parses a settings file, which may leave out any key. It returns the values in the format of Set, and their
-// lines. It is public only for oarlock's own use.
-func InternalSettings(path string, content []byte) (values map[string]string, lines map[string]int, err error) {
+func init() { node.ParseSettings = parseSettings }
+
+func parseSettings(path string, content []byte) (values map[string]string, lines map[string]int, err error) {
 	c := Default()
 	c.path, values = path, make(map[string]string)
 	set := func(key string, p keyValue) string { return c.setFromSettings(key, p, values) }

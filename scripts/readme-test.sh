@@ -95,7 +95,7 @@ three_servers() {
 	read -r second <&6
 	read -r third <&7
 	for server in $servers; do
-		kill -INT "$server" || fail "a server has ended with its input: $(cat log.1 log.2 log.3)"
+		kill "$server" || fail "a server has ended with its input: $(cat log.1 log.2 log.3)"
 	done
 	closed=$({ cat <&5 && cat <&6 && cat <&7; } | tr -d '\n')
 	counts=$(printf '%s\n' "$first" "$second" "$third" | sort | tr '\n' ' ')

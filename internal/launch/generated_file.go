@@ -13,6 +13,7 @@ import (
 	"sync"
 
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/internal/node/datadir"
 	"github.com/oarlock/oarlock/internal/text/smallfile"
 )
@@ -72,8 +73,8 @@ func (g *generatedFile) isEdited(c *config.Config, encoded string) bool {
 // droppedKeys names the keys in which a file differs from c, whose text is encoded. It returns "" if there are none.
 func droppedKeys(path string, c *config.Config, encoded string) string {
 	content, readErr := smallfile.Read(path, fileBytesMax)
-	old, _, parseErr := config.InternalSettings("", content)
-	current, _, err := config.InternalSettings("", []byte(encoded))
+	old, _, parseErr := node.ParseSettings("", content)
+	current, _, err := node.ParseSettings("", []byte(encoded))
 	if err := errors.Join(readErr, parseErr, err); err != nil {
 		return fmt.Sprintf("unknown keys (%s)", smallfile.Excerpt(err.Error()))
 	}

@@ -48,7 +48,7 @@ func (o Options) ReadSettingsFile() (_ Options, err error) {
 	if samePlace(o.SettingsFile, o.dir().ClusterFile()) {
 		return o, f.invalid("", "every start overwrites this file, so it cannot be the settings file; copy it out of the data directory")
 	}
-	if f.values, f.lines, err = config.InternalSettings(f.path, content); err != nil {
+	if f.values, f.lines, err = node.ParseSettings(f.path, content); err != nil {
 		return o, err
 	}
 	for _, key := range pathKeys {

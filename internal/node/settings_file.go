@@ -7,6 +7,10 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
+// ParseSettings parses a settings file, which may leave out any key. It returns the values in the format of Config.Set, and
+// their lines. Package config sets it, so that its parser needs no public name.
+var ParseSettings func(path string, content []byte) (values map[string]string, lines map[string]int, err error)
+
 // requireSettingsFile refuses a start that has forgotten the settings file, and would thus run without its TLS and rights.
 func (s *Spec) requireSettingsFile() error {
 	if s.List != nil && s.List.SettingsFile != "" {
