@@ -163,7 +163,9 @@ func (g *adminCall) resolveNewMember(n changeArg) (m raft.Member, status client.
 	listed, err := g.conf.Member(n.id)
 	if err != nil && m.Address == "" {
 		advice := fmt.Sprintf("give its address as %d@HOST:PORT, or list it in the file", n.id)
-		if g.conf.TLS.Enabled() && g.flags.store == "" {
+		if !g.hasEditableFile() {
+			advice = fmt.Sprintf("give its address as %d@HOST:PORT", n.id)
+		} else if g.conf.TLS.Enabled() && g.flags.store == "" {
 			advice = "list it in the file, with its client_address"
 		}
 		return m, status, withCode(exitUsage, fmt.Errorf("%w; %s", err, advice))
@@ -202,6 +204,11 @@ func (g *adminCall) resolveNewMember(n changeArg) (m raft.Member, status client.
 	return m, status, g.refuseIncompatible(status)
 }
 
+// hasEditableFile reports whether CONFIG is a file that belongs to the operator.
+func (g *adminCall) hasEditableFile() bool {
+	return !isGenerated(g.conf.Path()) && addressesIn(g.conf.Path()) == nil
+}
+
 // lostDataError returns the error for a new member whose store has lost data. Such a store never acknowledges entries,
 // so the change could not complete.
 func (g *adminCall) lostDataError(n changeArg, store raft.StoreID) error {
@@ -210,7 +217,7 @@ func (g *adminCall) lostDataError(n changeArg, store raft.StoreID) error {
 		what = "the store that is to be replaced, which has lost data"
 	}
 	return fmt.Errorf("server %d runs on %s (%s); nothing was changed. Stop it, move its data directory away, "+
-		"run `oarlock join %s %d`, start it, and repeat the command", n.id, what, store, g.conf.Path(), n.id)
+		"%s, and repeat the command", n.id, what, store, emptyStartAdvice(g.conf.Path(), n.id))
 }
 
 // probeServer returns the status of a server that must be running. It connects to the client address, if there is one.
@@ -223,7 +230,7 @@ func (g *adminCall) probeServer(id raft.ServerID, address, clientAddress, advice
 	switch wrong := inspect.CheckServerIdentity(id, dialAddress, status, err); {
 	case wrong != nil:
 		return status, wrong
-	case err != nil && g.conf.TLS.Enabled() && clientAddress == "":
+	case err != nil && g.conf.TLS.Enabled() && clientAddress == "" && g.hasEditableFile():
 		return status, fmt.Errorf("server %d does not answer at %s: %w; with TLS, add its client_address to the file, or %s",
 			id, dialAddress, err, advice)
 	case err != nil:
