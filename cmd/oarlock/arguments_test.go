@@ -142,7 +142,7 @@ func TestMistypedFlagIsNeverStoredAsAValue(t *testing.T) {
 func TestEveryEmptyFlagIsRefusedReportedOrHarmless(t *testing.T) {
 	t.Parallel()
 	harmless := slices.Concat(
-		[]string{"config", "consistency", "kind", "cluster", "members", "host", "client"}, // The command fails.
+		[]string{"config", "consistency", "kind", "cluster", "members", "host", "client", "settings"}, // The command fails.
 		[]string{"confirm"}, // The command asks.
 		[]string{"after", "scratch", "dir", "data", "listen", "zone"},      // The default applies.
 		[]string{"from", "address", "client-address", "store"},             // The value comes from the file or the server.

@@ -14,6 +14,7 @@ import (
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/node/offline"
 	"github.com/oarlock/oarlock/internal/node/rollback"
 	"github.com/oarlock/oarlock/internal/text/units"
 	"github.com/oarlock/oarlock/raft"
@@ -85,6 +86,17 @@ func newRollback() *cobra.Command {
 	return c
 }
 
+// checkBackupHeader reports a wrong file before the command waits for a leader.
+func checkBackupHeader(ctx context.Context, source offline.Source) error {
+	if source.Archive != nil {
+		return nil
+	}
+	return source.Stream(ctx, func(from io.Reader) error {
+		_, err := backup.NewSetReader(from)
+		return err
+	})
+}
+
 func runRollback(ctx context.Context, configPath, path string, f rollbackFlags) (err error) {
 	source, err := openSource(path, f.until)
 	if err != nil {
@@ -99,13 +111,8 @@ func runRollback(ctx context.Context, configPath, path string, f rollbackFlags) 
 		return err
 	}
 	o := f.options
-	if source.Archive == nil { // Report a wrong file before waiting for the cluster.
-		if err := source.Stream(ctx, func(from io.Reader) error {
-			_, err := backup.NewSetReader(from)
-			return err
-		}); err != nil {
-			return err
-		}
+	if err := checkBackupHeader(ctx, source); err != nil {
+		return err
 	}
 	c, err := newAdminClient(conf, f.group.id)
 	if err != nil {
