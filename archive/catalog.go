@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 
 	"github.com/oarlock/oarlock/raft"
 )
@@ -15,8 +16,8 @@ type catalog struct {
 	owner owner // the archived cluster and group; zero if there are no objects
 	// fulls and segments are the usable objects, in log order. The field all also includes the unusable objects.
 	fulls, segments, all []object
-	runs                 []span // the parts of the log that have no gap, in ascending order
-	otherFile            string // the name of some object that is not part of an archive, if there is one
+	runs                 []span   // the parts of the log that have no gap, in ascending order
+	otherFiles           []string // the names of the objects that are not part of an archive
 	// replaced has the first entry after each forced replacement of the state. No restore executes such an entry.
 	replaced   []raft.Index
 	retentions []Object // the notes of the retention
@@ -52,7 +53,7 @@ func (l *listing) catalog(group raft.GroupID, unusable map[string]error) (*catal
 			}
 			continue
 		case !ok:
-			c.otherFile = stored.Name
+			c.otherFiles = append(c.otherFiles, stored.Name)
 			continue
 		case len(c.all) > 0 && o.owner != c.owner:
 			return nil, fmt.Errorf("%w: %s has objects of %s and of %s; their names end with the cluster id and the group: "+
@@ -183,3 +184,17 @@ func newestOf(segments []object) object {
 }
 
 func compareEnds(a, b object) int { return cmp.Or(cmp.Compare(a.last, b.last), a.to.Compare(b.to)) }
+
+// describeOthers names the first few of otherFiles. They may be the archives of several clusters, among which the
+// operator must choose.
+func (c *catalog) describeOthers() string {
+	const shownMax = 10
+	var names []string
+	for _, name := range c.otherFiles[:min(len(c.otherFiles), shownMax)] {
+		names = append(names, fmt.Sprintf("%q", name))
+	}
+	if more := len(c.otherFiles) - shownMax; more > 0 {
+		names = append(names, fmt.Sprintf("and %d more", more))
+	}
+	return strings.Join(names, ", ")
+}

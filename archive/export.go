@@ -215,8 +215,8 @@ func openReader(l *listing, group raft.GroupID) (r *reader, err error) {
 	}
 	if len(r.catalog.all) == 0 {
 		var other string
-		if name := r.catalog.otherFile; name != "" {
-			other = fmt.Sprintf(", but it contains %q", name)
+		if len(r.catalog.otherFiles) > 0 {
+			other = ", but it contains " + r.catalog.describeOthers()
 		}
 		return nil, fmt.Errorf("%w: %s holds no archive%s; specify the destination that `oarlock archive` writes to", ErrEmpty, from, other)
 	}

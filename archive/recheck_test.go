@@ -84,8 +84,9 @@ func TestDirectoryOfDirectoriesIsNoArchiveButAnEmptyFileSystemIs(t *testing.T) {
 	require.Empty(t, listed)
 
 	require.NoError(t, os.Mkdir(filepath.Join(dir, "inner"), 0o700))
+	require.NoError(t, os.Mkdir(filepath.Join(dir, "other"), 0o700))
 	_, err = Describe(t.Context(), Directory(dir))
-	require.ErrorContains(t, err, `but it contains "inner/"`)
+	require.ErrorContains(t, err, `but it contains "inner/", "other/"`)
 	require.ErrorIs(t, run(t.Context(), newFakeCluster(), Directory(dir), Options{}), ErrForeign)
 }
 

@@ -228,8 +228,8 @@ func (a *archiver) list(ctx context.Context, unusable map[string]error) (*catalo
 	switch {
 	case err != nil:
 		return nil, err
-	case len(c.all) == 0 && c.otherFile != "":
-		return nil, fmt.Errorf("%w: %s is not an archive, and it contains %q; choose a new or empty destination", ErrForeign, a.store, c.otherFile)
+	case len(c.all) == 0 && len(c.otherFiles) > 0:
+		return nil, fmt.Errorf("%w: %s is not an archive, and it contains %s; choose a new or empty destination", ErrForeign, a.store, c.describeOthers())
 	case len(c.all) > 0:
 		return c, a.checkOwner(c.owner, a.owner)
 	}
