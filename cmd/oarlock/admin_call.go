@@ -19,6 +19,7 @@ import (
 type adminCall struct {
 	flags   *memberFlags
 	conf    *config.Config
+	written []config.Member // the members in the file, before any was followed to another address
 	cluster inspect.Cluster
 	client  *client.Client
 	ctx     context.Context
@@ -27,6 +28,21 @@ type adminCall struct {
 	sharded bool
 	// answers are those of awaitLeader's last search.
 	answers []inspect.Answer
+}
+
+// intendedMember returns a member as the operator has described it. A change must probe the place that it is about to
+// record, not the one where the server was found. newAddress may be empty.
+func (g *adminCall) intendedMember(id raft.ServerID, newAddress string) (config.Member, error) {
+	m, err := g.conf.Member(id)
+	for _, written := range g.written {
+		if written.ID == id {
+			m = written
+		}
+	}
+	if newAddress != "" && m.ClientAddress != "" && m.ClientAddress == m.Address {
+		m.ClientAddress = newAddress // One port serves servers and clients, also at a new address.
+	}
+	return m, err
 }
 
 // targetArgs returns the command-line arguments that select this cluster and group, for use in suggested commands.

@@ -53,15 +53,22 @@ const restoreHelp = "To create a new cluster from a backup or an archive, start 
 
 // restoreAdvice tells the user how to create a new cluster from source, in the way that the recovered servers have started.
 func restoreAdvice(r *offline.Recovery, source string, partial bool) string {
-	flag, key := "", ""
+	key := ""
 	if partial {
-		flag, key = " --partial", ", with start.partial = true"
+		key = ", with start.partial = true"
 	}
 	if slices.ContainsFunc(r.Stores, func(s *offline.Stopped) bool { return isGenerated(s.Dir) }) {
-		return fmt.Sprintf("start all servers with empty directories, a new cluster name, and %s as Options.InitialBackup "+
+		return fmt.Sprintf("start all servers with empty directories, the same list, a new cluster name, and %s as Options.InitialBackup "+
 			"(start.from_backup in the settings file%s)", source, key)
 	}
-	return "oarlock init CONFIG --from-backup " + source + flag
+	return initCommand(source, partial)
+}
+
+func initCommand(source string, partial bool) string {
+	if partial {
+		source += " --partial"
+	}
+	return "oarlock init CONFIG --from-backup " + source
 }
 
 // describeApplication names an application, with its version if it declares one.

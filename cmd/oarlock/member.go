@@ -39,7 +39,7 @@ func (f *memberFlags) newAdminCommand(use, short, groupHelp string, run func(g *
 		if c.Name() == "verify" { // Its status 1 means that replicas differ.
 			cluster.exit = exitNoResult
 		}
-		conf, err := cluster.load(c.Context())
+		conf, written, err := cluster.loadWithOriginal(c.Context())
 		if err != nil {
 			return err
 		}
@@ -51,7 +51,7 @@ func (f *memberFlags) newAdminCommand(use, short, groupHelp string, run func(g *
 		defer stop()
 		ctx, cancel := context.WithDeadline(ctx, deadline)
 		defer cancel()
-		g := &adminCall{flags: f, conf: conf, cluster: inspectCluster(conf), client: cl, ctx: ctx, group: f.group.orDefault()}
+		g := &adminCall{flags: f, conf: conf, written: written, cluster: inspectCluster(conf), client: cl, ctx: ctx, group: f.group.orDefault()}
 		g.cluster.Limit, g.cluster.AwaitsLookups = f.timeout, f.timeout >= 2*remote.LookupWait
 		defer func() { _ = g.client.Close() }() // The client has no session to close.
 		err = run(g, words)

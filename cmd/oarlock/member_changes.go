@@ -160,7 +160,7 @@ func parseServerID(word string) (raft.ServerID, error) {
 // asks the server for its store id, which also proves that the server runs. status is zero if the server has not answered.
 func (g *adminCall) resolveNewMember(n changeArg) (m raft.Member, status client.Status, err error) {
 	m = raft.Member{ID: n.id, Address: cmp.Or(n.address, g.flags.address)}
-	listed, err := g.conf.Member(n.id)
+	listed, err := g.intendedMember(n.id, m.Address)
 	if err != nil && m.Address == "" {
 		advice := fmt.Sprintf("give its address as %d@HOST:PORT, or list it in the file", n.id)
 		if !g.hasEditableFile() {
@@ -171,9 +171,6 @@ func (g *adminCall) resolveNewMember(n changeArg) (m raft.Member, status client.
 		return m, status, withCode(exitUsage, fmt.Errorf("%w; %s", err, advice))
 	}
 	m.Address = cmp.Or(m.Address, listed.Address)
-	if listed.ClientAddress != "" && listed.ClientAddress == listed.Address {
-		listed.ClientAddress = m.Address // One port serves servers and clients, also at a new address.
-	}
 	dialAddress := cmp.Or(listed.ClientAddress, m.Address)
 	if g.flags.store != "" {
 		if m.Store, err = raft.ParseStoreID(g.flags.store); err != nil {
@@ -262,7 +259,7 @@ func (g *adminCall) checkNewAddress(n changeArg) error {
 	if g.flags.force || !known || own.Address == n.address {
 		return nil
 	}
-	listed, _ := g.conf.Member(n.id) // A server that the file does not list has no client address, so the error is ignored.
+	listed, _ := g.intendedMember(n.id, n.address) // A server that the file does not list has no client address, so the error is ignored.
 	status, err := g.probeServer(n.id, n.address, listed.ClientAddress, "use --force if the server cannot be reached from here")
 	if err == nil && status.Store.IsZero() {
 		return fmt.Errorf("server %d at %s has no store; mount its disk, or use `oarlock member replace` if the disk is lost", n.id, n.address)
@@ -277,7 +274,7 @@ func (g *adminCall) checkNewAddress(n changeArg) error {
 // noteUnchecked names the members whose lists the addition of a waiting server could not check.
 func noteUnchecked(parts []client.GroupChange) {
 	if len(parts) > 0 && len(parts[0].Unchecked) > 0 {
-		fmt.Fprintf(stderr, "note: servers %v did not answer, or run oarlock 0.5.0; if they stay members, make sure that they have %s\n",
+		fmt.Fprintf(stderr, "note: servers %v did not answer; if they stay members, make sure that they have %s\n",
 			parts[0].Unchecked, wire.NoBootstrapOption)
 	}
 }

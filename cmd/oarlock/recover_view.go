@@ -116,6 +116,12 @@ func printRecovered(out io.Writer, r *offline.Recovery, info backup.Info, file s
 		fmt.Fprintf(out, "`oarlock init --from-backup` needs group 1; the application must read the state of group %d "+
 			"from the file with server.Replay, or restore the file into a separate, empty store with server.Restore\n", first.Group)
 	default:
-		fmt.Fprintf(out, "create a new cluster from it: %s\n", restoreAdvice(r, file, len(info.Missing) > 0))
+		partial := len(info.Missing) > 0
+		advice := restoreAdvice(r, file, partial)
+		if command := initCommand(file, partial); advice != command && !outputIsTerminal() { // Scripts may read the command.
+			fmt.Fprintf(stderr, "note: servers that start from a list need no `oarlock init`: %s\n", advice)
+			advice = command
+		}
+		fmt.Fprintf(out, "create a new cluster from it: %s\n", advice)
 	}
 }

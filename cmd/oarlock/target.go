@@ -79,25 +79,33 @@ type target struct {
 
 // load returns a configuration with the servers' current client addresses.
 func (t target) load(ctx context.Context) (*config.Config, error) {
+	conf, _, err := t.loadWithOriginal(ctx)
+	return conf, err
+}
+
+// loadWithOriginal also returns the members as they are written, if CONFIG is a file.
+func (t target) loadWithOriginal(ctx context.Context) (conf *config.Config, written []config.Member, err error) {
 	if addresses := addressesIn(t.path); addresses != nil {
-		return t.loadFromServers(ctx, addresses)
+		conf, err = t.loadFromServers(ctx, addresses)
+		return conf, nil, err
 	}
-	conf, err := loadConfig(t.path)
+	conf, err = loadConfig(t.path)
 	if err != nil || t.redirects {
-		return conf, err
+		return conf, nil, err
 	}
 	cluster := inspectCluster(conf)
 	cluster.Limit = t.timeout
 	if conf.Path() == t.path {
+		written = slices.Clone(conf.Members)
 		cluster.Follow(ctx, false)
-		return conf, nil
+		return conf, written, nil
 	}
 	// A data directory stands for its cluster, whose members may have changed since the file was written.
 	found, err := cluster.Discover(ctx, slices.Sorted(maps.Values(conf.ClientAddresses())))
 	if err != nil {
-		return conf, nil // The command waits for the servers in the file, or reports why they do not answer.
+		return conf, nil, nil // The command waits for the servers in the file, or reports why they do not answer.
 	}
-	return conf, t.takeMembers(conf, found)
+	return conf, nil, t.takeMembers(conf, found)
 }
 
 func (t target) loadFromServers(ctx context.Context, addresses []string) (*config.Config, error) {

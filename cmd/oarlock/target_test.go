@@ -170,6 +170,18 @@ func TestCommandsFollowAMovedServerAndExplainADeadLearner(t *testing.T) {
 	oarlock(t, "rollback", c.address(1), file, "--confirm", c.name).fails(t, exitFailed, advice)
 }
 
+func TestChangeProbesTheAddressInTheFileAndNotTheFollowedServer(t *testing.T) {
+	slowtest.Mark(t)
+	t.Parallel()
+	c := startedCluster(t, 3)
+	text, err := os.ReadFile(c.path)
+	require.NoError(t, err)
+	unused := testcluster.Address(t)
+	require.NoError(t, os.WriteFile(c.path, []byte(strings.Replace(string(text), c.member(3).Address, unused, 1)), 0o600))
+	oarlock(t, "member", "address", c.path, "3", unused).fails(t, exitFailed, "does not answer at "+unused)
+	oarlock(t, "member", "replace", c.path, "3").fails(t, exitFailed, "does not answer at "+unused)
+}
+
 func TestAddressNeverLeadsIntoAnotherHistoryOrCluster(t *testing.T) {
 	slowtest.Mark(t)
 	t.Parallel()
@@ -183,8 +195,9 @@ func TestAddressNeverLeadsIntoAnotherHistoryOrCluster(t *testing.T) {
 			server.kill()
 		}
 	}
-	recovered := oarlock(t, "recover", c.data(1), "--to", filepath.Join(t.TempDir(), "b"), "--confirm", c.name).succeeds(t)
-	require.Contains(t, recovered, "start.from_backup")
+	recovered := oarlock(t, "recover", c.data(1), "--to", filepath.Join(t.TempDir(), "b"), "--confirm", c.name)
+	require.Contains(t, recovered.succeeds(t), "create a new cluster from it: oarlock init CONFIG", "scripts read this line")
+	require.Contains(t, recovered.stderr, "start.from_backup")
 	require.NotContains(t, oarlock(t, "status", c.data(1)).stderr, "oarlock node")
 
 	unmounted.start(1)
