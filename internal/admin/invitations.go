@@ -134,6 +134,10 @@ func (a *Admin) prepareAdmission(ctx context.Context, change raft.MembershipChan
 		c.Member.Store = plannedStore(id)
 		known, used := at.Membership.Member(id)
 		server, err := a.findInvited(ctx, id, cmp.Or(c.Member.Address, known.Address))
+		// A program may ask for its addition at every start, which must not undo a removal.
+		if err == nil && server.Replica().History == d.invitation.History && wasRemoved(server, at) {
+			err = fmt.Errorf("it was removed; to add it back, run `oarlock member add`, or pass the id of its store, %s", server.Status.Store)
+		}
 		if ctx.Err() != nil {
 			return d, fmt.Errorf("%w: %w", wire.ErrNotSent, context.Cause(ctx))
 		} else if err != nil {
@@ -197,12 +201,18 @@ func (a *Admin) findInvited(ctx context.Context, id raft.ServerID, address strin
 		err = errors.New("it runs oarlock 0.5.0, which only joins by itself; upgrade it")
 	case server.List.NoBootstrap == nil:
 		err = fmt.Errorf("it accepts no invitation; pass the id of its store, %s", server.Status.Store)
-	case server.Replica().Removed: // A program may ask for its addition at every start, which must not undo a removal.
-		err = fmt.Errorf("it was removed; to add it back, run `oarlock member add`, or pass the id of its store, %s", server.Status.Store)
 	case server.Replica().LostData:
 		err = errors.New("its store has lost data; stop it, move its data directory away, and start it again")
 	}
 	return server, err
+}
+
+// wasRemoved reports whether a server's store has left the group whose members are at. It may not have learned that yet.
+func wasRemoved(server remote.Answer, at raft.MembershipAt) bool {
+	own := server.Replica().Membership
+	isSelf := func(m raft.Member) bool { return m.ID == server.Server && m.Store == server.Status.Store }
+	wasMember := own.Index < at.Index && slices.ContainsFunc(slices.Concat(own.Membership.Voters, own.Membership.Learners), isSelf)
+	return server.Replica().Removed || wasMember && !slices.ContainsFunc(at.Membership.Members(), isSelf)
 }
 
 // checkLists refuses the change if members could lose their disks, and then bootstrap without asking the new server.
@@ -217,16 +227,15 @@ func (d *admission) checkLists(answers []remote.Answer, m raft.Membership, added
 		listed := slices.ContainsFunc(list.Members, func(m wire.ClientAddress) bool { return m.ID == uint64(added) })
 		switch {
 		case listed, at >= 0 && len(list.Members) == 0, list.NoBootstrap != nil && *list.NoBootstrap:
-		case list.NoBootstrap != nil || list.Begins != "":
+		case at >= 0: // This includes release 0.5.0, which does not report NoBootstrap.
 			lacking = append(lacking, member.ID)
 		case !slices.Contains(d.unchecked, member.ID):
-			// The member is silent, or it runs 0.5.0, which reports the same for NoBootstrap as for a store that has joined.
 			d.unchecked = append(d.unchecked, member.ID)
 		}
 	}
 	if lacking != nil && d.refusal == nil {
 		d.refusal = fmt.Errorf("%w: servers %v do not list server %d, so they could begin a second cluster if they lost their disks; nothing "+
-			"was changed: restart them one at a time with %s, or with the new list", wire.ErrChangeImpossible, lacking, added, wire.NoBootstrapOption)
+			"was changed: restart them one at a time with this release and %s, or with the new list", wire.ErrChangeImpossible, lacking, added, wire.NoBootstrapOption)
 	}
 }
 

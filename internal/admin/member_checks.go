@@ -80,7 +80,7 @@ func refuseRemoval(state *catalog.State, changes []raft.Change) error {
 		}
 		advice := fmt.Sprintf("move them first with `oarlock member drain %d` (Drain)", id)
 		if _, err := state.After(catalog.Command{Drain: &catalog.Drain{Server: id}}); err != nil {
-			advice = fmt.Sprintf("too few servers would remain for them, so add a server, and then run `oarlock member drain %d` (Drain); "+
+			advice = fmt.Sprintf("too few servers would remain for them, so add a server in a separate change, and then run `oarlock member drain %d` (Drain); "+
 				"a forced removal leaves them with fewer replicas", id)
 		}
 		return fmt.Errorf("%w: server %d has replicas of %d shards: %s", wire.ErrChangeImpossible, id, count, advice)

@@ -21,7 +21,7 @@ type GroupChange struct {
 	// Members is the membership after the change. PlanAllGroups leaves it zero.
 	Members raft.MembershipAt
 	// Unchecked is set in the first group of a change that adds a waiting server. It names the members that have not shown
-	// that they list that server or may not bootstrap, usually because they did not answer.
+	// that they list that server or may not bootstrap, because they did not answer.
 	Unchecked []raft.ServerID
 }
 

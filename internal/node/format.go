@@ -73,7 +73,7 @@ const missingLogAdvice = "check that the disk with the log is mounted (to start 
 func (s *Spec) hasServed() (bool, error) {
 	dir := s.Self.Dir
 	snapshots, err := dir.HasSnapshots()
-	shards, shardsErr := dir.HasFiles(datadir.ShardsName)
+	shards, shardsErr := dir.HasShards()
 	application, applicationErr := RecordedApplication(dir, raft.DefaultGroup)
 	return snapshots || shards || application != nil, errors.Join(err, shardsErr, applicationErr)
 }

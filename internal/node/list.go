@@ -71,6 +71,10 @@ func (n *Node) openFromList(ctx context.Context) (*serverRun, error) {
 	if err != nil {
 		return nil, err
 	}
+	if !empty && s.List.Backup != nil {
+		s.componentLogger(cmp.Or(n.options.Logger, discardLogger), "server").
+			Info("the backup is not restored, because the data directory has a store", "data", string(s.Self.Dir))
+	}
 	if empty && len(s.Members) == 1 { // Nobody else has to answer, so the caller learns the outcome at once.
 		err := s.createStore(ctx, n.options)
 		if _, empty = errors.AsType[*waitError](err); err != nil && !empty {

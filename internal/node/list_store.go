@@ -156,13 +156,21 @@ func (s *Spec) createStore(ctx context.Context, o Options) error {
 		return &waitError{reason: fmt.Sprintf("waiting for servers %v to begin the cluster, which this spare then joins", voters)}
 	case s.List.Backup != nil && voters[0] != s.Self.ID:
 		return &waitError{reason: fmt.Sprintf("waiting for server %d to restore the backup", voters[0])}
+	case s.List.Backup != nil && s.List.SettingsFile != "" && len(s.Members) == 1 && s.Self.ID != 1:
+		// Servers that were added with a list of only themselves share the file. Each would restore a cluster of its own.
+		return &waitError{reason: "this server lists only itself, and with a settings file only server 1 restores a backup alone: " +
+			"start all servers with the same complete list, or add this one to the restored cluster with " + s.addAdvice()}
 	}
-	s.componentLogger(cmp.Or(o.Logger, discardLogger), "server").Info("bootstrapping a new cluster, because no listed server has one",
-		"cluster", s.Cluster, "voters", s.listedVoters(), "from_backup", s.List.Backup != nil)
 	if s.List.Backup == nil {
-		return s.formatListed()
+		err = s.formatListed()
+	} else {
+		err = s.restoreFirstStore(ctx)
 	}
-	return s.restoreFirstStore(ctx)
+	if err == nil {
+		s.componentLogger(cmp.Or(o.Logger, discardLogger), "server").Info("bootstrapping a new cluster, because no listed server has one",
+			"cluster", s.Cluster, "voters", s.listedVoters(), "from_backup", s.List.Backup != nil)
+	}
+	return err
 }
 
 // formatListed formats a store for a new cluster. Without the marker, a restart before the first election would leave the
@@ -188,9 +196,11 @@ func (s *Spec) requireAllEmpty(answers listAnswers) error {
 	}
 	if own.Begins == "" {
 		why := "it has seen one before; mount its disks, or, if all data is lost, move the data directory away"
-		if s.List.NoBootstrap {
-			why = wire.NoBootstrapOption + " is set; unset it only for the first start of a new cluster, " +
-				"or add this server to a running one with " + s.addAdvice()
+		if s.List.NoBootstrap && s.List.Backup != nil {
+			why = wire.NoBootstrapOption + " also forbids the restore of the backup; unset it only if the cluster's disks are lost"
+		} else if s.List.NoBootstrap {
+			why = wire.NoBootstrapOption + " is set; unset it only for the first start of a new cluster. If this server was a member, " +
+				fmt.Sprintf("mount its disk, or run `oarlock member replace %d` if that is lost. If it is new, run %s", s.Self.ID, s.addAdvice())
 		}
 		return &waitError{cause: answers.silent(s.otherMembers(), "start it"), reason: fmt.Sprintf(
 			"%s holds no store, and no listed server has a cluster to join; this server begins none, because %s", s.Self.Dir, why)}

@@ -179,6 +179,10 @@ func (s *Spec) checkRestoreTarget(cluster raft.ClusterID, firstGroup raft.GroupI
 	if s.Log.Kind == LogMemory {
 		return s.Invalid("log.kind", "cannot restore into an in-memory log: choose %q or %q", LogPebble, LogSegments)
 	}
+	if cluster == s.Cluster && s.List != nil {
+		return s.Invalid("cluster", "%s is the id of the cluster that was backed up, whose servers may still be "+
+			"running: a restored cluster needs a new name, as Options.Cluster (cluster.name in the settings file)", s.Cluster)
+	}
 	if cluster == s.Cluster {
 		var suggestion raft.ClusterID
 		_, _ = rand.Read(suggestion[:]) // rand.Read never returns an error.

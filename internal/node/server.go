@@ -267,9 +267,12 @@ func (s *Spec) checkIdentity(log persistentlog.PersistentLog) error {
 	if err != nil || found.Cluster == s.Cluster && found.Server == s.Self.ID {
 		return err
 	}
-	return s.invalidDir("%s belongs to server %d of cluster %s, but this is server %d of cluster %s: "+
-		"set data to the directory of this server, or use the configuration that belongs to that directory",
-		s.Self.Dir, found.Server, found.Cluster, s.Self.ID, s.Cluster)
+	advice := "set data to the directory of this server, or use the configuration that belongs to that directory"
+	if s.List != nil {
+		advice = "check the server's id, its directory and the cluster's name; for a restore, move the old directory away"
+	}
+	return s.invalidDir("%s belongs to server %d of cluster %s, but this is server %d of cluster %s: %s",
+		s.Self.Dir, found.Server, found.Cluster, s.Self.ID, s.Cluster, advice)
 }
 
 // startTasks starts everything that runs alongside the server. The returned context ends when the server stops.

@@ -3,6 +3,8 @@ package oarlock_test
 import (
 	"context"
 	"net"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -202,4 +204,37 @@ func TestClusterOnSeveralMachinesNotesThatItMayBootstrap(t *testing.T) {
 	testcluster.Wait(t, "the note", func() bool {
 		return strings.Contains(strings.Join(c.Nodes[1].Server().Status().Notes, "\n"), "without their disks; set Options.NoBootstrap")
 	})
+}
+
+func TestServerThatListsOnlyItselfDoesNotRestoreFromASharedSettingsFile(t *testing.T) {
+	slowtest.Mark(t)
+	c := newListedCluster(t, 1)
+	require.NoError(t, os.MkdirAll(filepath.Join(c.Dir(1), "shards", "of the application"), 0o700)) // This is no sign of a store.
+	c.run(1)
+	c.requireOneHistory()
+	backup := filepath.Join(t.TempDir(), "backup")
+	_, err := c.Nodes[1].BackupFile(c.ctx, backup, oarlock.BackupOptions{})
+	require.NoError(t, err)
+	c.Stop(1)
+	c.loseDisks(1)
+
+	file := settingsFile(t, "[cluster]\nname = 'restored'\n[start]\nfrom_backup = '"+backup+"'")
+	c.change = func(o *oarlock.Options) { o.SettingsFile = file }
+	c.run(1)
+	c.requireOneHistory()
+	c.Add(2)(oarlock.Run(c.ctx, c.options(2)))
+	c.requireWaiting(2, "lists only itself")
+}
+
+func TestAddDoesNotUndoARemovalThatTheServerHasMissed(t *testing.T) {
+	slowtest.Mark(t)
+	c := newListedCluster(t, 3)
+	c.beginForProduction(1, 2, 3)
+	c.Stop(3)
+	testcluster.Retry(t, "the removal", func() error { return c.Nodes[1].Remove(c.ctx, 3) })
+	c.Stop(1, 2) // The next leader sends nothing to server 3.
+	c.run(1, 2)
+	c.requireVoters(1, 2)
+	c.run(3)
+	require.ErrorContains(t, c.Nodes[1].Add(c.ctx, c.members[2]), "it was removed")
 }

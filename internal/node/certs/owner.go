@@ -62,7 +62,7 @@ func (o Owner) parsePair(paths Paths, contents [][]byte) (*keyPair, error) {
 	p.certificate.Leaf = p.chain[0] // crypto/tls leaves Leaf unset under GODEBUG=x509keypairleaf=0.
 	if o.isServer() {
 		if err := verifyServerURI(p.certificate.Leaf, o.Cluster); err != nil {
-			return nil, fmt.Errorf("%s: %w; use a certificate that has this URI", paths.Certificate, err)
+			return nil, fmt.Errorf("%s: %w; use a certificate that has this URI (see `oarlock certs --renew`)", paths.Certificate, err)
 		}
 	}
 	return p, nil

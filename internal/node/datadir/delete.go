@@ -38,6 +38,18 @@ func (d Dir) HasFiles(part string) (bool, error) {
 	return len(names) > 0, err
 }
 
+// HasShards reports whether any store has kept shards here. An application's own files in that folder do not count.
+func (d Dir) HasShards() (bool, error) {
+	if info, err := os.Stat(d.Path(ShardsName)); err != nil || !info.IsDir() {
+		return false, ignoreMissing(err)
+	}
+	names, err := d.contents(ShardsName)
+	return slices.ContainsFunc(names, func(name string) bool {
+		_, err := raft.ParseStoreID(name)
+		return err == nil
+	}), err
+}
+
 // tag records in a part that it may be deleted together with the given store. It ignores a part that does not exist.
 func (d Dir) tag(part, store string) error {
 	return ignoreMissing(Dir(d.Path(part)).write(tagPrefix+store, ""))
