@@ -130,8 +130,11 @@ func (w *world) disturbFounding() (lostDisk bool) {
 }
 
 // isStuckAsDocumented reports whether a new cluster has lost a disk at a time at which docs/starting.md says that it must
-// begin again: before a restored cluster had three voters, or before all further groups were bootstrapped.
+// begin again: before all restored groups had three voters, or before all further groups were bootstrapped.
 func (w *world) isStuckAsDocumented() bool {
+	if w.hasLostUncopiedShard() {
+		return true
+	}
 	if w.eventually(func() error { return w.areMembers(w.cluster.servers...) }) == nil {
 		return false
 	}

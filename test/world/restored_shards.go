@@ -39,3 +39,28 @@ func (w *world) writeToRestoredShard(shard int, stopped *bool) {
 		return
 	}
 }
+
+// hasLostUncopiedShard reports whether a restored cluster does not become ready, and its catalog or one of its shards has
+// never had three voters.
+func (w *world) hasLostUncopiedShard() bool {
+	if w.cluster.initialBackup == "" || !hasShards(w.shape) {
+		return false
+	}
+	if w.eventually(func() error { _, err := w.try("member", "wait", w.cluster.file); return err }) == nil {
+		return false
+	}
+	copied := map[raft.GroupID]bool{}
+	for _, s := range w.cluster.servers {
+		_ = w.asClient(w.callMax(), func(ctx context.Context) error { // A server that does not answer shows nothing.
+			c := w.newClient(w.cluster, serviceName, only(s))
+			status, err := c.ServerStatus(ctx, s.address())
+			for _, g := range status.Groups {
+				if at := g.Membership; len(at.Membership.Voters) >= 3 && !at.Membership.Joint() && at.Index <= g.Commit {
+					copied[g.Group] = true
+				}
+			}
+			return errors.Join(err, c.Close())
+		})
+	}
+	return len(copied) < w.groups+1+w.shards // with the catalog
+}
