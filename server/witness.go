@@ -109,20 +109,20 @@ const witnessSnapshotWait = 10 * time.Minute
 
 // serveSnapshotCalls answers an operator's calls once the witness has a snapshot of all entries that were committed before them.
 func (w *witness) serveSnapshotCalls(now time.Duration) {
-	r, s := w.r, &w.r.snapshots
-	if s.beginNextCalls() {
+	r := w.r
+	if r.snapshots.beginNextCalls() {
 		w.needed, w.giveUpAt = max(w.needed, r.commit), now+witnessSnapshotWait
 	}
 	switch {
-	case len(s.currentCalls) == 0:
+	case len(r.snapshots.currentCalls) == 0:
 	case r.leader == 0 || r.role == raft.RoleLeader:
-		s.answerCalls(fmt.Errorf("%w: this server is a witness, and has no leader from which it could fetch a snapshot", ErrSnapshot))
-	case s.newestIndex >= w.needed && w.wanted == 0:
-		s.answerCalls(nil)
+		r.snapshots.answerCalls(fmt.Errorf("%w: this server is a witness, and has no leader from which it could fetch a snapshot", ErrSnapshot))
+	case r.snapshots.newestIndex >= w.needed && w.wanted == 0:
+		r.snapshots.answerCalls(nil)
 	case r.fetcher.job != nil:
 		w.giveUpAt = now + witnessSnapshotWait
 	case now >= w.giveUpAt:
-		s.answerCalls(fmt.Errorf("%w: this server is a witness, and server %d has offered it no snapshot; see the status of that server",
+		r.snapshots.answerCalls(fmt.Errorf("%w: this server is a witness, and server %d has offered it no snapshot; see the status of that server",
 			ErrSnapshot, r.leader))
 	}
 }

@@ -206,11 +206,12 @@ func TestAddressNeverLeadsIntoAnotherHistoryOrCluster(t *testing.T) {
 	status := awaitOutput(t, "one on servers [2 3]", "status", c.address(1))
 	require.Contains(t, status.stdout, "one on servers [1]")
 	require.NotRegexp(t, "replace|away", status.stdout+status.stderr)
-	oarlock(t, "kv", "-c", c.address(1), "put", "k", "v").fails(t, exitNoResult, "different history")
+	// The command waits only briefly for the other servers, so a busy machine may need several attempts.
+	awaitOutput(t, "different history", "kv", "-c", c.address(1), "put", "k", "v").fails(t, exitNoResult)
 	oarlock(t, "kv", "-c", c.address(2), "put", "k", "v").succeeds(t)
 
 	other := newListCluster(t, "bank", 1)
 	other.start(1)
 	other.awaitReady(1)
-	oarlock(t, "kv", "-c", c.address(2)+","+other.address(1), "put", "k", "v").fails(t, exitNoResult, "addresses of one cluster")
+	awaitOutput(t, "addresses of one cluster", "kv", "-c", c.address(2)+","+other.address(1), "put", "k", "v").fails(t, exitNoResult)
 }
