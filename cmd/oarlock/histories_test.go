@@ -39,7 +39,7 @@ func TestCommandsDoNotGuessBetweenHistories(t *testing.T) {
 
 	// An address stands for the history of its server.
 	one, two := c.member(1).Address, c.member(2).Address
-	oarlock(t, "kv", "-c", one+","+two, "put", "k", "v").fails(t, exitNoResult, "different histories")
+	awaitOutput(t, "different histories", "kv", "-c", one+","+two, "put", "probe", "v").fails(t, exitNoResult)
 	oarlock(t, "kv", "-c", two, "put", "k", "v").succeeds(t)
 	require.Equal(t, exitFailed, oarlock(t, "kv", "-c", one, "get", "k").code)
 
