@@ -16,6 +16,8 @@ func (w *world) growByInvitation(count int) {
 	old := slices.Clone(c.servers)
 	if !c.noBootstrap {
 		w.requireNoBootstrap()
+	} else { // The option may have been chosen after the servers' last start.
+		w.restartEach(startingAs(fromList, old), func(*server) {})
 	}
 	for _, s := range old {
 		s.ownList = listOf(old)
