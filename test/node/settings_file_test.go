@@ -97,6 +97,8 @@ func TestDroppedEditOfGeneratedFileIsANoteAndNotAProblem(t *testing.T) {
 	require.NoError(t, os.WriteFile(filepath.Join(c.Dir(1), "cluster.toml"), []byte("[rights]\nread = ['a']"), 0o600))
 	c.run(1)
 	c.requireOneHistory()
-	testcluster.Wait(t, "the note", func() bool { return strings.Contains(strings.Join(c.Nodes[1].Server().Status().Notes, ""), "rights.read") })
+	testcluster.Wait(t, "the note", func() bool {
+		return strings.Contains(strings.Join(c.Nodes[1].Server().Status().Notes, ""), "rights.read")
+	})
 	require.Empty(t, c.Nodes[1].Status().Problems)
 }
