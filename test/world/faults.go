@@ -120,6 +120,7 @@ func (w *world) failFiles(fails func(op, path string, end int64) bool) (end func
 // fillDisk fills the disk of s until end is called. The server must keep running, unless its state machine has a database
 // on that disk, or may not have created its store or its reserve yet.
 func (w *world) fillDisk(s *server, _ time.Duration) (end func()) {
+	w.hadFullDisk = true
 	empty := s.machine.FillDisk(w.random.Int64N(pick[int64](w, 1, 1<<16)))
 	s.mayEnd = w.onDisk || s.arriving || w.Elapsed()-s.started < time.Second && !s.hasReserve()
 	return func() {

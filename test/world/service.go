@@ -298,7 +298,7 @@ func (v *service) follow(ctx context.Context, group int) {
 		}
 		if shard := group - v.w.groups; shard >= 0 && len(items) == 0 && errors.Is(lastErr, client.ErrNoGroup) {
 			of = v.writer.set.Shard(shard) // The rollback before this feed has given the shard a new group.
-		} else if !errors.Is(lastErr, feed.ErrGone) || !v.w.shortLog {
+		} else if !errors.Is(lastErr, feed.ErrGone) || !v.w.shortLog && !v.w.hadFullDisk {
 			return
 		}
 		time.Sleep(time.Second)

@@ -46,6 +46,8 @@ type world struct {
 	words   int
 	// ballasted is the position in ledgers of the group that varyBallast has given a large value, or nil.
 	ballasted *int
+	// hadFullDisk is true once a server may have deleted its log for lack of space, which ends a feed that is behind.
+	hadFullDisk bool
 
 	backups []backup // verified backups of this cluster, and the one that it was restored from
 	// The test never tries a point-in-time restore within a dubious period. Within an excused period it does, but accepts a
