@@ -37,7 +37,7 @@ func TestEmptyLogProvesNothingAboutTheOtherParts(t *testing.T) {
 		"a database with data":           {"kv-state/table", at(7), true},
 		"a database that cannot be read": {"kv-state/table", Options{}, true},
 		"a snapshot":                     {"snapshots/0000000000000001/0000000000000005-1.snapshot", at(0), true},
-		"a shard":                        {"shards/store/group/table", at(0), true},
+		"a shard":                        {"shards/" + raft.StoreID{7}.String() + "/group/table", at(0), true},
 	} {
 		dir := datadir.Dir(t.TempDir())
 		s := &Spec{
