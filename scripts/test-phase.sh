@@ -11,9 +11,11 @@ report=$PWD/build/test/report
 # packages lists all packages but capi, which has no Go tests and which scripts/lib.sh compiles.
 packages() { "$GO" list -f '{{if or .TestGoFiles .XTestGoFiles (not .CgoFiles)}}{{.ImportPath}}{{end}}' ./...; }
 
-# Linking a package's tests takes seconds. So `make test` leaves out the packages that test examples, released programs and
-# the project itself.
-outer='/oarlock/(examples|internal/compat|sim/mutants|test/(edits|names|report|rules|world))(/|$)'
+# Linking a package's tests takes seconds. So `make test` leaves out the packages that test examples, released programs, the
+# tools for tests, S3, and the project itself.
+outer='examples|internal/compat|test/(edits|names|report|rules|world)|cmd/oarlock/internal/(demo|s3store)'
+outer="$outer|bindings/parity|internal/testcluster|sim/(mutants|internal/shardsim)|[a-z]+/(sm|server|replica|log|transport)test"
+outer="/oarlock/($outer)(/|\$)"
 
 # slow_tests prints "FOLDER TEST" for each test that -short skips or shortens. test/rules checks that it finds them all.
 slow_tests() {

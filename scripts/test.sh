@@ -28,7 +28,7 @@ slow() {
 	run whole-library "library: archive and address sanitizer"
 	start slow-command
 	run slow-packages "Go: slow tests and longer random runs"
-	run outer-packages "Go: examples, released programs, the project's rules"
+	run outer-packages "Go: examples, released programs, test tools, rules"
 	run modules "Go: the other modules"
 	run bench "Go: the module of the benchmark"
 	run portable "portable: the code for macOS, by a build tag"
