@@ -113,8 +113,10 @@ func (o *operator) replaceLostDisk() {
 func (o *operator) restoreAfterLostMajority() {
 	archive := o.awaitArchive()
 	o.destroy(1, 2, 4)
-	_, err := o.try("status", o.addresses[4])
-	require.Error(o.t, err)
+	testcluster.Wait(o.t, "a remaining leader has stepped down", func() bool {
+		_, err := o.try("status", o.addresses[4])
+		return err != nil
+	})
 
 	o.destroy(5, 6)
 	o.run("certs", "tls", "--cluster", "words-2", "--members", o.list(1, 2, 3), "--client", "operator", "--renew")
