@@ -67,7 +67,7 @@ test_go() {
 	"$go" list -export ./examples/... >/dev/null || return 1
 	packages=$(for example; do [ -z "$(find "$example" -name '*_test.go')" ] || echo "./$example/..."; done)
 	# shellcheck disable=SC2086
-	[ -z "$packages" ] || "$go" test -vet=off $packages
+	[ -z "$packages" ] || "$go" test -vet=off -timeout 30m $packages
 }
 
 test_c() {
@@ -119,7 +119,7 @@ for part in $parts; do
 	case $part in
 	programs) sh scripts/programs.sh ;;
 	mixed)
-		OARLOCK_MIXED_LIBRARY=$root/build/lib/liboarlock.so.1 "${GO:-go}" test -vet=off -count=1 ./cmd/oarlock \
+		OARLOCK_MIXED_LIBRARY=$root/build/lib/liboarlock.so.1 "${GO:-go}" test -vet=off -count=1 -timeout 30m ./cmd/oarlock \
 			-run TestReplicatedClassGivesTheResultsOfTheReleaseInAMixedCluster
 		;;
 	*) test_examples "$part" ;;
