@@ -460,7 +460,7 @@ static void one_call_serves_every_start() {
     servers.clear();
     members = {{1, members[1]}};
     node.settings_file = "missing.toml";
-    CHECK(has(expect_error([&] { run(1); }, OAR_ERR_CONFIG).what(), "missing.toml"));
+    CHECK(has(expect_error([&] { run(1); }, OAR_ERR_NOT_FOUND).what(), "missing.toml"));
     node.settings_file.clear();
     node.cluster = "forbidden", node.no_bootstrap = true;
     const oarlock::Server waiting = run(1);
