@@ -45,7 +45,9 @@ def _alias_value(hint: Any) -> Any:
 def without_parameters(hint: Any) -> Any:
     """Returns ``Jobs`` for ``Jobs[int]`` if that is a replicated class or a subclass of one. Other types stay as they are."""
     origin = typing.get_origin(hint)
-    return origin if hasattr(origin, "__oarlock_model__") else hint
+    # Set[str] has no type variables, and stays refused: its parameter would have no effect.
+    has_variables = getattr(origin, "__parameters__", ()) or getattr(hint, "__parameters__", ())
+    return origin if hasattr(origin, "__oarlock_model__") and has_variables else hint
 
 
 def alternatives(hint: Any, module: str) -> list[Any]:
