@@ -6,7 +6,8 @@ from . import collections
 from ._backup import BackupInfo, restore
 from ._backup_machine import backup_machine
 from ._calls import CallFuture, OrderFuture
-from ._caller_defaults import from_caller
+from ._classes._caller_defaults import from_caller
+from ._classes._replicated import active_version, cluster_time, command, log_index, migration, part, query, replicated
 from ._client import Client
 from ._config import TLS, Config, NodeOptions, format, format_joining
 from ._consistency import Consistency
@@ -88,7 +89,6 @@ from ._node import Node
 from ._operate import CheckResult, Difference, ReplicaCheck, UpgradeAction, UpgradeBlocker, UpgradeStatus
 from ._proxy import connect, node_of, serve, using
 from ._replica import Replica
-from ._replicated import active_version, cluster_time, command, log_index, migration, part, query, replicated
 from ._server import GroupInfo, Leadership, Server
 from ._session import Session
 from ._shards import Shards, ShardSetInfo, shard_of

@@ -13,6 +13,7 @@ from . import _client
 from ._acquisitions import finish
 from ._aio_client import Client, Node
 from ._blocking import start_thread
+from ._classes._replicated import Model, get_model
 from ._config import Config, NodeOptions, Path
 from ._connection import Connection
 from ._consistency import Consistency
@@ -20,7 +21,6 @@ from ._kinds import Kinds
 from ._lifecycle import forbid_after_fork
 from ._links import Deadline, Link, Signal, Work, call_soon
 from ._proxy import check_node, node_factory, report_versions, root_proxy, target_of
-from ._replicated import Model, get_model
 from ._server import Server
 from ._shards import Shards
 

@@ -12,7 +12,7 @@ from typing import Any, Generic, Optional, Union, cast
 from . import _abi, _abi_admin, _abi_node, _abi_testing, _lifecycle
 from ._blocking import BytesLike, forbid_on_machine_thread, run_interruptibly, wait_in_intervals
 from ._calls import CallFuture
-from ._changed_results import show_warning
+from ._classes._changed_results import show_warning
 from ._client import Client, client_flags
 from ._config import Config
 from ._consistency import Consistency

@@ -14,12 +14,12 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Optional
 
 from ._acquisitions import take
-from ._collection_values import ITEM_STAYS, in_order
+from ._classes._collection_values import ITEM_STAYS, in_order
+from ._classes._replicated import Part
 from ._connection import Target
 from ._errors import NotSentTimeout, TimeoutError
 from ._hold import RETRY_SECONDS, Hold
 from ._links import Deadline
-from ._replicated import Part
 
 Procedures = dict[str, Callable[..., Any]]
 

@@ -8,19 +8,19 @@ import time
 from collections.abc import Coroutine
 from typing import Any, NamedTuple, Optional, Union, cast
 
-from ._collection_values import ITEM_STAYS
+from ._classes._collection_values import ITEM_STAYS
+from ._classes._declared_errors import DeclaredErrors
+from ._classes._pages import PAGE_BYTES_MAX, PAGE_BYTES_MIN, as_page
+from ._classes._replicated import Method, Model, Part, decode_answer
 from ._consistency import Consistency
-from ._declared_errors import DeclaredErrors
 from ._errors import AnswerTooLarge, Busy, Error, NotSentTimeout, RejectedError, TimeoutError
 from ._links import Deadline, Link, Requests, StopIterationResult
 from ._machine import CommandError
 from ._msgpack import pack, unpack
 from ._node import Node
-from ._pages import PAGE_BYTES_MAX, PAGE_BYTES_MIN, as_page
 from ._replica import NOT_ACTIVE, NOTHING_ACTIVE
-from ._replicated import Method, Model, Part, decode_answer
-from ._schema import Schema
 from ._status import Level
+from ._values._schema import Schema
 
 SCHEMA_SECONDS = 1.0  # A caller uses a schema for this long before it sends every value again.
 LOCAL_RETRY_SECONDS = 0.02  # The pause before a local query is repeated, for example while there is no leader.

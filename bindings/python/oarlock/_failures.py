@@ -53,6 +53,11 @@ def _raised_by_application(error: BaseException, packages: frozenset[str]) -> bo
     return is_application(str(at.tb_frame.f_globals.get("__name__")), code.co_filename, packages)
 
 
+def is_ours(module: object) -> bool:
+    """Reports whether the name of a module is in this package."""
+    return f"{module}.".startswith(f"{__package__}.")
+
+
 def is_application(module: str, file: str, packages: frozenset[str]) -> bool:
     """Reports whether code is in one of ``packages``, or is neither installed nor part of Python."""
     if module.partition(".")[0] in packages:

@@ -32,7 +32,7 @@ def build_hash() -> int:
     if not hasattr(sys.modules.get("__main__"), "__file__"):
         return unknown
     standard, package = Path(sysconfig.get_path("stdlib")), Path(__file__).parent
-    files = set(package.glob("*.py"))
+    files = set(package.rglob("*.py"))
     for file in map(Path, _module_files()):
         if not file.is_relative_to(standard) or {"site-packages", "dist-packages"} & set(file.parts):
             files.add(file)

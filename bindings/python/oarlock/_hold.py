@@ -18,7 +18,7 @@ from ._errors import NotSentTimeout, TimeoutError, UsageError
 from ._links import BlockingLink, Deadline, Link, Signal, call_soon, run
 from ._locks import Mutex
 from ._topics import NotYet
-from ._types import SentAsInt
+from ._values._types import SentAsInt
 
 if TYPE_CHECKING:
     import asyncio

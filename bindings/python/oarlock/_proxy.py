@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Generic, NoReturn, Optional, TypeVar, Uni
 from ._acquisitions import finish
 from ._blocking import to_nanoseconds
 from ._calls import query_options
+from ._classes._replicated import Method, Model, Part, get_model
 from ._client import Client
 from ._config import Config, NodeOptions, Path, as_config
 from ._connection import Connection, Outcome, Target
@@ -26,7 +27,6 @@ from ._links import BlockingLink, BlockingRequests, Signal, run
 from ._machine import CommandError
 from ._node import Node
 from ._replica import Replica
-from ._replicated import Method, Model, Part, get_model
 from ._shards import Shards
 
 log = logging.getLogger("oarlock")

@@ -9,28 +9,29 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Any, BinaryIO, Optional
 
-from . import _lower_levels, _state
 from ._abi import PARTIAL_RESULT_BYTES
-from ._active_methods import ActiveMethod, AdmittedCalls
 from ._blocking import on_machine_thread
-from ._declared_errors import ActiveErrors
+from ._classes import _lower_levels
+from ._classes._active_methods import ActiveMethod, AdmittedCalls
+from ._classes._declared_errors import ActiveErrors
+from ._classes._inactive import InactiveWrites, inactive_values, nested_initial_values, watching
+from ._classes._inner_calls import dispatch_versions
+from ._classes._pages import HeldAnswers
+from ._classes._replicated import get_model
+from ._classes._snapshots import Snapshot, decode_snapshot, encode_legacy_snapshot, encode_snapshot, require_legacy_types
 from ._errors import RejectedError
 from ._failures import is_local_failure
-from ._generated import UsualCall, Values
-from ._inactive import InactiveWrites, inactive_values, nested_initial_values, watching
-from ._inner_calls import dispatch_versions
 from ._machine import Admitter, CommandError, Entry, EntryFields, Layer, Versioned
 from ._msgpack import pack, unpack
-from ._objects import RESOURCES, attributes_of, defaultdicts_in, settings_of
-from ._pages import HeldAnswers
-from ._replicated import get_model
 from ._running import LEVEL_MAX, Group, following, running
-from ._schema import STRICT_ITEM, ProgramMismatch, Schema, lacks_version
-from ._snapshots import Snapshot, decode_snapshot, encode_legacy_snapshot, encode_snapshot, require_legacy_types
-from ._state_hash import Hasher
-from ._subclasses import own_names, with_moved
 from ._topics import NotYet
-from ._types import SCALARS, Type
+from ._values import _state
+from ._values._generated import UsualCall, Values
+from ._values._objects import RESOURCES, attributes_of, defaultdicts_in, settings_of
+from ._values._schema import STRICT_ITEM, ProgramMismatch, Schema, lacks_version
+from ._values._state_hash import Hasher
+from ._values._subclasses import own_names, with_moved
+from ._values._types import SCALARS, Type
 
 log = logging.getLogger("oarlock")
 

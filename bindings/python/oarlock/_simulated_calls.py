@@ -10,7 +10,7 @@ import uuid
 from collections.abc import Callable, Iterable
 from typing import Any, NoReturn, Optional, cast
 
-from ._codecs import encoder
+from ._classes._replicated import Method, Model
 from ._connection import Connection, Options, Target
 from ._decoded_calls import decode_call
 from ._links import BlockingRequests
@@ -18,9 +18,9 @@ from ._machine import Entry
 from ._msgpack import pack
 from ._proxy import new_proxy
 from ._replica import Replica
-from ._replicated import Method, Model
 from ._report import Finding
-from ._types import SCALARS, Type
+from ._values._codecs import encoder
+from ._values._types import SCALARS, Type
 
 MakeCall = Callable[[Any, random.Random], object]
 

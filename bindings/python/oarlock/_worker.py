@@ -494,7 +494,7 @@ def format_traceback(error: BaseException) -> str:
     if isinstance(error, Explained):
         return str(error)
     at = error.__traceback__
-    while at is not None and at.tb_next is not None and os.path.dirname(at.tb_frame.f_code.co_filename) == PACKAGE_DIR:
+    while at is not None and at.tb_next is not None and at.tb_frame.f_code.co_filename.startswith(PACKAGE_DIR + os.sep):
         at = at.tb_next
     return "".join(traceback.format_exception(type(error), error, at)).rstrip()
 

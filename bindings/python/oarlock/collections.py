@@ -26,11 +26,11 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Generic, Optional, TypeVar, Union, overload
 
 from . import _collection_calls
+from ._classes._collection_values import equal_as_sent, require_sendable, sorted_if_set
+from ._classes._replicated import after_finalizing, cluster_time, command, log_index, query, replicated, sent_as, topic_of
 from ._collection_calls import NO_WAIT, Empty
-from ._collection_values import equal_as_sent, require_sendable, sorted_if_set
 from ._errors import UsageError
 from ._hold import Hold, LocalCalls, LockLost, Token
-from ._replicated import after_finalizing, cluster_time, command, log_index, query, replicated, sent_as, topic_of
 from ._running import running
 from ._topics import NotYet, changed
 

@@ -326,8 +326,8 @@ def test_an_iteration_sees_one_state_while_others_write_and_servers_restart(seed
 
 def test_a_replica_frees_answers_that_nobody_reads(monkeypatch):
     now, replica = [0.0], oarlock.Replica(List)
-    monkeypatch.setattr("oarlock._pages.time.monotonic", lambda: now[0])
-    monkeypatch.setattr("oarlock._pages.HELD_BYTES_MAX", 2500)
+    monkeypatch.setattr("oarlock._classes._pages.time.monotonic", lambda: now[0])
+    monkeypatch.setattr("oarlock._classes._pages.HELD_BYTES_MAX", 2500)
     digests = []
     for letter in "abc":
         replica.state.items = [letter * 1000]

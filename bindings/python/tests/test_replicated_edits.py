@@ -21,9 +21,10 @@ from hypothesis import strategies as st
 from one_replica import snapshot_of, start
 
 import oarlock
-from oarlock import _declared_errors, _initial, _lower_levels, _records, _replicated, _schema, _state
+from oarlock._classes import _declared_errors, _initial, _lower_levels, _replicated
+from oarlock._classes._replicated import decode_answer
 from oarlock._msgpack import pack
-from oarlock._replicated import decode_answer
+from oarlock._values import _records, _schema, _state
 from oarlock.testing import Cluster
 
 SEED = int(os.environ.get("OARLOCK_SEED", "0"))
@@ -329,11 +330,11 @@ BUGS = {
     "a field that moves into a base class is reset": (oarlock._replica, "own_names", lambda root: {}),
     "a new member of a union does not wait for the schema": (oarlock._replica, "ActiveMethod", _TrustingMethod),
     "a validator runs on the replicas": (_records.ModelRecord, "build", _validating_build),
-    "an activation discards values in silence": (oarlock._inactive.InactiveWrites, "find", lambda *_: None),
+    "an activation discards values in silence": (oarlock._classes._inactive.InactiveWrites, "find", lambda *_: None),
     "a declared exception does not wait for the schema": (
         _declared_errors.ActiveErrors, "_is_active", lambda self, cls: cls in self._declared.classes.values()
     ),
-    "a read shows an inactive field": (oarlock._inactive, "_is_initial", lambda *_: True),
+    "a read shows an inactive field": (oarlock._classes._inactive, "_is_initial", lambda *_: True),
 }
 
 

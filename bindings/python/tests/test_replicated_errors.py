@@ -21,8 +21,8 @@ from one_replica import OneReplica, start
 import oarlock
 import oarlock.aio
 import oarlock.testing
+from oarlock._classes._replicated import decode_answer, get_model
 from oarlock._msgpack import pack, unpack
-from oarlock._replicated import decode_answer, get_model
 
 
 class Size(enum.Enum):
@@ -219,7 +219,7 @@ def test_a_value_whose_class_the_caller_lacks_is_named():
 
 def test_an_undeclared_exception_keeps_its_class_and_payload_and_the_log_gets_advice_once(stock, caplog):
     caplog.set_level("INFO", "oarlock")
-    oarlock._declared_errors._advise_declaring.cache_clear()
+    oarlock._classes._declared_errors._advise_declaring.cache_clear()
     raised(stock.fail, "undeclared")
     error = raised(stock.fail, "undeclared")
     assert (type(error), error.args, error.payload, error.applied) == (oarlock.CommandError, ("Undeclared: no",), b"Undeclared: no", True)

@@ -17,8 +17,8 @@ from one_replica import OneReplica, holder, start
 
 import oarlock
 import oarlock.aio
+from oarlock._classes._replicated import get_model
 from oarlock._msgpack import pack, unpack
-from oarlock._replicated import get_model
 from oarlock.collections import Set
 
 

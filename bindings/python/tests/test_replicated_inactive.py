@@ -16,8 +16,8 @@ from conftest import TIMEOUT, wait_until
 from one_replica import snapshot_of, start
 
 import oarlock
+from oarlock._classes._replicated import decode_answer
 from oarlock._msgpack import pack
-from oarlock._replicated import decode_answer
 from oarlock.testing import Cluster
 
 

@@ -14,8 +14,8 @@ import pytest
 from generated_classes import RARE, Program, random_root
 
 import oarlock
-from oarlock._codecs import encoder
 from oarlock._msgpack import pack, unpack
+from oarlock._values._codecs import encoder
 
 SEEDS = range(int(os.environ.get("OARLOCK_PYTHON_SEEDS", "5")))
 GENERATIONS = 3

@@ -18,7 +18,7 @@ from one_replica import OneReplica, generated_values, holder, snapshot_of, start
 from pydantic import BaseModel, Field, PrivateAttr
 
 import oarlock
-from oarlock._schema import ProgramMismatch
+from oarlock._values._schema import ProgramMismatch
 
 T = TypeVar("T")
 ran = []  # The names of the models' functions that have run.

@@ -16,7 +16,7 @@ from one_replica import start
 from released_faults import execute
 
 import oarlock
-from oarlock._changed_results import ITEMS_MAX
+from oarlock._classes._changed_results import ITEMS_MAX
 
 HEAD = """
 import collections, datetime, decimal, threading, uuid

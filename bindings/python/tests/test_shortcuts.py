@@ -15,8 +15,8 @@ from test_msgpack import random_value
 
 import oarlock
 from oarlock import _abi, _worker
+from oarlock._classes._replicated import decode_answer, get_model
 from oarlock._msgpack import Reader, pack, unpack, unpack_at
-from oarlock._replicated import decode_answer, get_model
 from oarlock.testing import Cluster
 
 SEEDS = range(int(os.environ.get("OARLOCK_PYTHON_SEEDS", "6")))

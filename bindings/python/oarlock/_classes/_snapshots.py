@@ -14,11 +14,11 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple, Optional
 
-from ._codecs import encoder
-from ._msgpack import Reader, pack, pack_header, unpack
+from .._msgpack import Reader, pack, pack_header, unpack
+from .._values._codecs import encoder
+from .._values._state import EXTRA_DEPTH, PACK_DEPTH, Unstorable, Written
+from .._values._types import Type
 from ._replicated import Model
-from ._state import EXTRA_DEPTH, PACK_DEPTH, Unstorable, Written
-from ._types import Type
 
 FORMAT = 2
 _SUBCLASSES = -1

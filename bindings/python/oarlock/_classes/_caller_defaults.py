@@ -8,7 +8,7 @@ import inspect
 from collections.abc import Callable
 from typing import Any, TypeVar, cast
 
-from ._running import running
+from .._running import running
 
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])

@@ -11,12 +11,12 @@ import typing
 from collections.abc import Iterable
 from typing import Any, Optional
 
+from .._values._hints import refusal
+from .._values._objects import RESOURCES, attributes_of
+from .._values._records import is_model, record_of
+from .._values._types import SCALARS, has_form
 from ._call_search import visible_names
-from ._hints import refusal
-from ._objects import RESOURCES, attributes_of
-from ._records import is_model, record_of
 from ._source import definition_of
-from ._types import SCALARS, has_form
 
 _EXAMPLES: dict[type, str] = {
     dict: "dict[..., ...]", list: "list[...]", tuple: "tuple[...]", type(None): "Optional[...]",

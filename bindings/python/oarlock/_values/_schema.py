@@ -30,6 +30,8 @@ import functools
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Optional
 
+from .._failures import Explained
+from .._msgpack import pack, unpack
 from ._codecs import (
     Convert,
     dict_converter,
@@ -44,9 +46,7 @@ from ._codecs import (
     union_converter,
     unknown_field,
 )
-from ._failures import Explained
 from ._forms import FORMS, member_names
-from ._msgpack import pack, unpack
 from ._records import EXTRA, RECORD_KINDS
 from ._types import RECURSIVE, SCALARS, UNION, Field, Type, assigned_names, go_name, repeated_path
 

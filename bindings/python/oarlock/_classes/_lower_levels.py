@@ -8,11 +8,11 @@ import sys
 from collections.abc import Callable
 from typing import Any
 
-from . import _state_hash
-from ._codecs import Rules, decoder, encoder
-from ._forms import Form
-from ._running import Group, following
-from ._types import ANY, Type
+from .._running import Group, following
+from .._values import _state_hash
+from .._values._codecs import Rules, decoder, encoder
+from .._values._forms import Form
+from .._values._types import ANY, Type
 
 
 def initial_state(root: Type, observe: Callable[[Any], None] = lambda constructed: None) -> Any:

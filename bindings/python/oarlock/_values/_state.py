@@ -38,17 +38,17 @@ from collections.abc import Callable, Iterable
 from operator import length_hint
 from typing import Any, NamedTuple, Optional
 
+from .._failures import LOCAL_FAILURES, Explained
+from .._msgpack import DEPTH_MAX, Tagged, pack
 from ._codecs import Rules, adopt_extra, decoder, form_decoder, initial_value, new_container, split_variant, type_mismatch
 from ._factories import Factories
-from ._failures import LOCAL_FAILURES, Explained
 from ._forms import FORMS, member_names, write_exactly, zone_name
-from ._msgpack import DEPTH_MAX, Tagged, pack
 from ._objects import RESOURCES, Undo, attributes_of, set_attribute
 from ._records import is_model
-from ._schema import lacks_attribute, lacks_field, lacks_member
-from ._subclasses import Subclasses, class_name, find_class
 from ._records import EXTRA
+from ._schema import lacks_attribute, lacks_field, lacks_member
 from ._schema import ProgramMismatch
+from ._subclasses import Subclasses, class_name, find_class
 from ._types import ANY, KEYS, SCALARS, Field, Type, assigned_names, go_name, mentions
 
 log = logging.getLogger("oarlock")

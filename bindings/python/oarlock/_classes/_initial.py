@@ -9,13 +9,13 @@ import sys
 import weakref
 from typing import Any
 
+from .._running import LEVEL_MAX, Group, following
+from .._values._codecs import Rules, decoder, encoder
+from .._values._factories import Factories
+from .._values._objects import attributes_of, set_attribute
+from .._values._state import Reader, Writer, fingerprints
+from .._values._types import Field, Type
 from . import _lower_levels
-from ._codecs import Rules, decoder, encoder
-from ._factories import Factories
-from ._objects import attributes_of, set_attribute
-from ._running import LEVEL_MAX, Group, following
-from ._state import Reader, Writer, fingerprints
-from ._types import Field, Type
 
 log = logging.getLogger("oarlock")
 

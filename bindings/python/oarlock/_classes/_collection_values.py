@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
-from ._codecs import encoder
-from ._msgpack import pack
-from ._running import running
-from ._types import ANY
+from .._msgpack import pack
+from .._running import running
+from .._values._codecs import encoder
+from .._values._types import ANY
 
 # This text can be part of a replicated result: do not reword it.
 ITEM_STAYS = "the first item stays in the queue, because it cannot be sent ({}): add a command that removes it with get(), or discard all items with clear()"

@@ -20,8 +20,8 @@ from collections.abc import Iterable
 from operator import length_hint
 from typing import Any
 
+from .._msgpack import DEPTH_MAX
 from ._forms import write_exactly
-from ._msgpack import DEPTH_MAX
 from ._state import EXTRA_DEPTH, VALUES, Attribute, classes_in, element_types
 from ._subclasses import Subclasses
 from ._types import ANY, KEYS, SCALARS, Type

@@ -14,22 +14,22 @@ import warnings
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple, Optional, TypeVar, Union, overload
 
+from .._machine import CommandError
+from .._msgpack import pack, unpack, unpack_at
+from .._running import prefix_of, running
+from .._values._codecs import Convert, Rules, decoder, encoder, initial_value
+from .._values._generated import SUCCESS_HEAD, answer_reader, answer_writer, call_writer
+from .._values._hints import without_parameters
+from .._values._schema import STRICT_ITEM, items_of, unknown_argument
+from .._values._state import Writer
+from .._values._types import ANY, Describer, Field, Type, go_name, unannotated
 from . import _lower_levels
 from ._caller_defaults import CallerDefault, evaluated, with_caller_defaults
 from ._changed_results import ChangedResults
-from ._codecs import Convert, Rules, decoder, encoder, initial_value
 from ._declared_errors import DeclaredErrors
-from ._generated import SUCCESS_HEAD, answer_reader, answer_writer, call_writer
-from ._hints import without_parameters
 from ._initial import InitialStates
 from ._inner_calls import dispatch_versions
-from ._machine import CommandError
-from ._msgpack import pack, unpack, unpack_at
 from ._plain_classes import declare_fields, is_plain, no_initial_state
-from ._running import prefix_of, running
-from ._schema import STRICT_ITEM, items_of, unknown_argument
-from ._state import Writer
-from ._types import ANY, Describer, Field, Type, go_name, unannotated
 
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])

@@ -13,15 +13,16 @@ import warnings
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple, Optional
 
+from .._failures import is_ours
+from .._running import LEVEL_MAX
+from .._values._forms import FORMS
+from .._values._objects import attributes_of
+from .._values._state import Writer
+from .._values._subclasses import class_name, find_class
+from .._values._types import ANY, SCALARS, Type
 from . import _lower_levels
 from ._call_search import find_redirections
 from ._determinism import varying_values
-from ._forms import FORMS
-from ._objects import attributes_of
-from ._running import LEVEL_MAX
-from ._state import Writer
-from ._subclasses import class_name, find_class
-from ._types import ANY, SCALARS, Type
 
 log = logging.getLogger("oarlock")
 
@@ -85,7 +86,7 @@ def show_warning(text: str) -> None:
     """Issues a warning at the application's line. A filter can hide it, but cannot turn it into an exception."""
     frame = inspect.currentframe()
     assert frame is not None
-    while frame.f_back is not None and frame.f_globals.get("__package__") == __package__:
+    while frame.f_back is not None and is_ours(frame.f_globals.get("__package__")):
         frame = frame.f_back
     file, line = frame.f_code.co_filename, frame.f_lineno
     try:

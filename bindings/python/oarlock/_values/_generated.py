@@ -14,8 +14,8 @@ from collections.abc import Callable, Iterable, Sequence
 from types import CodeType, FunctionType
 from typing import Any, NamedTuple, Optional, Union
 
+from .._msgpack import NUMBERS_BY_CLASS, SCALAR_PACKERS, pack, pack_header, unpack_at
 from ._codecs import Convert, Rules, decoder, encoder, type_mismatch
-from ._msgpack import NUMBERS_BY_CLASS, SCALAR_PACKERS, pack, pack_header, unpack_at
 from ._types import RECURSIVE, SCALARS, Field, Type
 
 SUCCESS_HEAD = pack(["", None])[:-1]  # The answer to a successful call continues with the result.

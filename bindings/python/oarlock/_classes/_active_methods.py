@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Any, Generic, Optional, TypeVar
 
-from ._codecs import Rules, decoder, encoder, initial_value
-from ._generated import UsualCall, answer_writer, has_distinct_keys, usual_call
+from .._values._codecs import Rules, decoder, encoder, initial_value
+from .._values._generated import UsualCall, answer_writer, has_distinct_keys, usual_call
+from .._values._schema import ProgramMismatch, Schema, items_of, lacks_version
+from .._values._types import Field
 from ._replicated import Method, Model
-from ._schema import ProgramMismatch, Schema, items_of, lacks_version
-from ._types import Field
 
 T = TypeVar("T")
 

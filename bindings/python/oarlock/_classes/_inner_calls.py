@@ -8,9 +8,9 @@ import weakref
 from collections.abc import Callable, Container
 from typing import Any
 
+from .._running import prefix_of, running
+from .._values._schema import lacks_version
 from ._caller_defaults import evaluated
-from ._running import prefix_of, running
-from ._schema import lacks_version
 
 # Each wrapper, with the newer versions that it overrides.
 _dispatchers: weakref.WeakKeyDictionary[Callable[..., Any], set[int]] = weakref.WeakKeyDictionary()

@@ -12,8 +12,8 @@ import threading
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple, Optional
 
+from .._msgpack import DEPTH_MAX
 from ._forms import Form
-from ._msgpack import DEPTH_MAX
 from ._objects import Undo, set_attribute
 from ._records import EXTRA
 from ._types import KEYS, RECURSIVE, SCALARS, Field, SentAsInt, Type

@@ -12,12 +12,12 @@ from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from typing import Any
 
-from ._codecs import initial_value
-from ._locks import Mutex
-from ._objects import RESOURCES, attributes_of
-from ._records import MODEL_SLOTS, ModelRecord
-from ._state import Writer
-from ._types import Type, default_of
+from .._locks import Mutex
+from .._values._codecs import initial_value
+from .._values._objects import RESOURCES, attributes_of
+from .._values._records import MODEL_SLOTS, ModelRecord
+from .._values._state import Writer
+from .._values._types import Type, default_of
 
 _lock = Mutex()  # The servers of one process share their classes.
 

@@ -16,10 +16,10 @@ from collections.abc import Iterable, Iterator, Mapping
 from types import BuiltinFunctionType, ClassMethodDescriptorType, FunctionType, MethodType, ModuleType
 from typing import Any, Optional
 
+from .._values._types import Type
 from ._call_search import CONTAINER_METHODS, functions_in, is_own, namespace, unwrap, visible_names
 from ._caller_defaults import from_caller
 from ._source import definition_of
-from ._types import Type
 
 _CLOCKS = ((datetime.datetime, "now"), (datetime.datetime, "utcnow"), (datetime.date, "today"))
 _VARYING = {

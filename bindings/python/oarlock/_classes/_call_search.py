@@ -16,9 +16,9 @@ from collections.abc import Mapping
 from types import CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple, Optional
 
-from ._failures import is_application
+from .._failures import is_application, is_ours
+from .._values._types import Type
 from ._inner_calls import dispatches, newest_version, runs_instead
-from ._types import Type
 
 CONTAINER_METHODS = frozenset(name for cls in (list, set, dict, str, collections.deque, collections.Counter) for name in dir(cls))
 
@@ -91,7 +91,7 @@ def visible_names(function: Any) -> dict[str, Any]:
 def is_own(function: Any, packages: frozenset[str]) -> bool:
     """Reports whether the application defines a function."""
     module = str(function.__module__)
-    return module.partition(".")[0] != __package__ and is_application(module, function.__code__.co_filename, packages)
+    return not is_ours(module) and is_application(module, function.__code__.co_filename, packages)
 
 
 def _is_element(t: Type) -> bool:

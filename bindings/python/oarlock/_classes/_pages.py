@@ -15,7 +15,7 @@ import time
 from dataclasses import dataclass
 from typing import Any, NamedTuple, Optional
 
-from ._msgpack import pack, unpack
+from .._msgpack import pack, unpack
 
 PAGE_BYTES_MAX = 1 << 20  # This is half the default limit of a result.
 PAGE_BYTES_MIN = 256

@@ -22,14 +22,14 @@ import typing
 from collections.abc import Iterable, Iterator
 from typing import Any, Optional
 
-from ._codecs import Convert, Rules, decoder, encoder, type_mismatch
-from ._errors import Error
-from ._forms import FORMS
-from ._machine import CommandError
-from ._msgpack import pack
-from ._schema import Schema, items_of
-from ._topics import NotYet
-from ._types import SCALARS, Describer, Type
+from .._errors import Error
+from .._machine import CommandError
+from .._msgpack import pack
+from .._topics import NotYet
+from .._values._codecs import Convert, Rules, decoder, encoder, type_mismatch
+from .._values._forms import FORMS
+from .._values._schema import Schema, items_of
+from .._values._types import SCALARS, Describer, Type
 
 log = logging.getLogger("oarlock")
 
