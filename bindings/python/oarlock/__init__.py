@@ -94,6 +94,7 @@ from ._session import Session
 from ._shards import Shards, ShardSetInfo, shard_of
 from ._status import EventKind, Level, ReadFrom, Role, Status
 from ._topics import NotYet, changed
+from ._values._after_restore import after_restore
 from ._version import VERSION as __version__
 
 # A library must not print. This handler discards log messages unless the program installs a handler of its own.
@@ -110,7 +111,7 @@ __all__ = [
     "Pending", "PlanMember", "ProposalTimeout", "QueryError", "ReadFrom", "Refused", "Replica", "ResultTooLarge",
     "Role", "Server", "Session", "SessionError", "SnapshotError", "StateMachine", "StateMachineError", "Status",
     "StorageError", "TLS", "TimeoutError", "TooLarge", "TransferError", "TransferFailed", "TransferOpen",
-    "TransferTarget", "UnknownOutcome", "Unsupported", "UsageError", "WouldDeadlock", "__version__", "active_version",
+    "TransferTarget", "UnknownOutcome", "Unsupported", "UsageError", "WouldDeadlock", "__version__", "active_version", "after_restore",
     "cluster_time", "command", "connect", "debug_counts", "format", "format_joining", "log_index", "migration",
     "node_of", "query", "replicated", "restore", "runtime_configure", "serve", "version",
     "Admitter", "CheckResult", "Difference", "RejectedError", "ReplicaCheck", "Typed", "UpgradeAction",

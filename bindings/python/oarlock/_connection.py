@@ -74,7 +74,7 @@ def _decode(answer: bytes, errors: DeclaredErrors) -> Any:
         raise StopIterationResult(f"the method raised {error!r}") from error
 
 
-def _mark_applied(error: BaseException) -> None:
+def mark_applied(error: BaseException) -> None:
     """Records that the command was executed, in the attribute that an Error has for this."""
     vars(error).setdefault("applied", True)  # Keep a value that the application has set.
 
@@ -84,9 +84,9 @@ def _decode_command(answer: bytes, errors: DeclaredErrors) -> Any:
         return _decode(answer, errors)
     except Exception as error:
         if _NOT_EXECUTED.fullmatch(str(error)) is None:
-            _mark_applied(error)
+            mark_applied(error)
         if error.__cause__ is not None:  # A blocking caller gets the cause of a StopIterationResult.
-            _mark_applied(error.__cause__)
+            mark_applied(error.__cause__)
         raise
 
 
@@ -167,7 +167,7 @@ class Connection:
             return method.decode_result(result)
         except Exception as error:
             if is_command:
-                _mark_applied(error)
+                mark_applied(error)
             raise
 
     # ---- Commands ----

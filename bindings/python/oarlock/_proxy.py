@@ -19,7 +19,7 @@ from ._calls import query_options
 from ._classes._replicated import Method, Model, Part, get_model
 from ._client import Client
 from ._config import Config, NodeOptions, Path, as_config
-from ._connection import Connection, Outcome, Target
+from ._connection import Connection, Outcome, Target, mark_applied
 from ._consistency import Consistency
 from ._errors import Error, RejectedError, UsageError
 from ._kinds import Kinds
@@ -100,8 +100,12 @@ def _command_call(method: Method, is_async: bool) -> Callable[..., Any]:
         except RejectedError as rejection:
             outcomes: list[Outcome] = [rejection]
         else:
-            if (result := read_answer(answer)) is not None:
-                return result[0]
+            try:
+                if (result := read_answer(answer)) is not None:
+                    return result[0]
+            except Exception as error:
+                mark_applied(error)
+                raise
             outcomes = [answer]
         return run(connection.complete(method, arguments, named, options, call, outcomes))
 
@@ -113,8 +117,12 @@ def _command_call(method: Method, is_async: bool) -> Callable[..., Any]:
         except RejectedError as rejection:
             outcomes: list[Outcome] = [rejection]
         else:
-            if (result := read_answer(answer)) is not None:
-                return result[0]
+            try:
+                if (result := read_answer(answer)) is not None:
+                    return result[0]
+            except Exception as error:
+                mark_applied(error)
+                raise
             outcomes = [answer]
         return await connection.complete(method, arguments, named, options, call, outcomes)
 

@@ -26,6 +26,7 @@ from ._msgpack import pack, unpack
 from ._running import LEVEL_MAX, Group, following, running
 from ._topics import NotYet
 from ._values import _state
+from ._values._codecs import ADVICE
 from ._values._generated import UsualCall, Values
 from ._values._objects import RESOURCES, attributes_of, defaultdicts_in, settings_of
 from ._values._schema import STRICT_ITEM, ProgramMismatch, Schema, lacks_version
@@ -78,12 +79,12 @@ class Replica(Versioned, Layer, Admitter):
 
     def __init__(self, kind: type) -> None:
         self.model = get_model(kind)
-        self.model.before_replica()
         self._replicated_name = self.model.options.application
         self._group = Group(LEVEL_MAX)
         # A state machine that wraps a Replica passes on no level, so that Replica keeps the rules of level 1.
         self._next_level, self._has_rules = 1, False
         self.state: Any = self.model.initial.create(LEVEL_MAX)
+        self.model.before_replica(self.state)
         self._created = self.state  # It differs from ``state`` if the program has assigned its own object.
         self._initial = _state.fingerprints(self.model.state, self.state)
         self._settings = settings_of(self.state)  # A restore loses none of them while they are unchanged.
@@ -408,8 +409,9 @@ class Replica(Versioned, Layer, Admitter):
                 raise
             # Without a schema, the members may declare different exceptions. Only a query's answer is not replicated,
             # and the first query of a new group can come before its schema.
-            sends_details = self._schema is not None or index is None
-            return pack([_refusal_text(error), self._errors.details(error) if sends_details else None])
+            if index is None:
+                return pack([_refusal_text(error) + vars(error).get(ADVICE, ""), self._errors.details(error, is_query=True)])
+            return pack([_refusal_text(error), None if self._schema is None else self._errors.details(error)])
         finally:
             local["group"], local["now"], local["root"] = outer, None, None
             if local.get("mismatch") is not None:

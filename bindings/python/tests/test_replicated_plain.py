@@ -185,6 +185,7 @@ def token(depth):
 
 
 ONE = uuid.UUID(int=1)
+newest_uuid = getattr(uuid, "uuid7", uuid.uuid4)
 
 # Each has the body of a command, and the start of each warning after the command's name.
 BODIES = {
@@ -207,8 +208,20 @@ BODIES = {
     "a method of the state": (
         lambda self: self.age(), ["calls time()"],
     ),
+    "values that a dict may lack": (
+        lambda self: (Ticket(**{}), Order.model_validate({})), ["takes Ticket.number ", "takes Order.id ", "takes Order.created "],
+    ),
+    "functions that vary without an argument": (
+        lambda self: (time.localtime(), time.strftime("%Y"), random.Random()), ["calls localtime()", "calls strftime()", "calls Random()"],
+    ),
+    "other clocks and generators": (
+        lambda self: (time.perf_counter_ns(), secrets.choice("ab"), newest_uuid()), ["calls perf_counter_ns()", "calls Random.choice()", "calls uuid"],
+    ),
+    "a given time": (
+        lambda self: time.strftime("%Y", time.gmtime(0)), [],
+    ),
     "given values": (
-        lambda self: (Order(id=ONE, at=None), Ticket(1), Order(**{}), isinstance(self, Order)), [],
+        lambda self: (Order(id=ONE, at=None), Ticket(1), Order(id=ONE, at=None, **{}), isinstance(self, Order)), [],
     ),
     "a default that the caller evaluates": (
         lambda self, now=oarlock.from_caller(lambda: time.time()): now, [],
@@ -265,6 +278,7 @@ def test_a_closing_cluster_names_the_fields_that_differ(step):
         with Cluster(lambda: oarlock.Replica(Shop)) as cluster, oarlock.connect(Shop, cluster.client(), timeout=TIMEOUT) as shop:
             shop.run()
         cluster.close()
+    assert "Shop.run changes numbers" in str(caught.pop(0).message)
     assert [str(warning.message).partition(", first")[0] for warning in caught] == ["servers 1, 2, 3 of the test cluster differ in Shop.last"] * step
 
 

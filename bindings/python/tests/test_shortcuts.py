@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import os
 import random
-from dataclasses import dataclass, field, make_dataclass
+import warnings
+from dataclasses import dataclass, field, is_dataclass, make_dataclass
 from decimal import Decimal
 from typing import Any, Optional
 
@@ -16,6 +17,7 @@ from test_msgpack import random_value
 import oarlock
 from oarlock import _abi, _worker
 from oarlock._classes._replicated import decode_answer, get_model
+from oarlock._classes._sent_values import checking_calls
 from oarlock._msgpack import Reader, pack, unpack, unpack_at
 from oarlock.testing import Cluster
 
@@ -134,10 +136,44 @@ def test_readers_agree_with_the_general_code_on_generated_types(seed):
         if observed[1] != "RecursionError":
             answer = general.apply(oarlock.Entry(index, 1, index, command))
             for tried in (answer, damaged(calls.rng, answer), pack(changed(calls.rng, unpack(answer)))):
-                if (result := method.read_answer(tried)) is not None:
+                if (read := outcome(method.read_answer, tried)) != "None" and not read.startswith("("):
+                    assert read == outcome(method.decode_result, decode_answer(tried))
+                elif (result := method.read_answer(tried)) is not None:
                     assert calls.program.describe(result[0]) == calls.program.describe(method.decode_result(decode_answer(tried)))
                     read_answers += 1
     assert read_calls > 50 and read_answers > 50
+
+
+def spoil(rng, program, value):
+    """Gives some objects an attribute that is not a field, and makes some lists hold their first item twice."""
+    records = {cls: record for record, cls in program.classes.items()}
+    record = records.get(type(value))
+    if record is not None:
+        inner = [getattr(value, member.name(0)) for member in program.members(record)]
+    else:
+        inner = list(value.values() if type(value) is dict else value if type(value) in (list, tuple) else ())
+    for item in inner:
+        spoil(rng, program, item)
+    if rng.random() < 0.15 and is_dataclass(value) and hasattr(value, "__dict__"):
+        vars(value)["extra"] = rng.choice([None, 0, [], "a"])
+    if rng.random() < 0.3 and type(value) is list and value and type(value[0]).__hash__ in (None, object.__hash__):
+        value.append(value[0])
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_a_generated_argument_gets_a_warning_exactly_if_it_arrives_changed(seed):
+    calls = Calls(seed, domain=seed % 2 == 1)
+    program, methods, outcomes = calls.program, get_model(calls.kind).methods, set()
+    for step in range(80):
+        number = step % len(calls.shapes)
+        method, value = methods[f"put{number}"], program.value(calls.shapes[number], str(step), 0)
+        spoil(calls.rng, program, value)
+        with warnings.catch_warnings(record=True) as caught:  # Add a new check, because each shows a warning only once.
+            call = checking_calls(method.encode_call, method.arguments, True)((value,), {})
+        is_changed = program.describe(method.decode_arguments(unpack(call)["Args"])["value"]) != program.describe(value)
+        assert bool(caught) == is_changed, value
+        outcomes.add(is_changed)
+    assert seed > 5 or outcomes == {False, True}
 
 
 def test_a_batch_of_usual_calls_ends_at_its_limits():

@@ -9,6 +9,7 @@ from .._values._generated import UsualCall, answer_writer, has_distinct_keys, us
 from .._values._schema import ProgramMismatch, Schema, items_of, lacks_version
 from .._values._types import Field
 from ._replicated import Method, Model
+from ._sent_values import result_check
 
 T = TypeVar("T")
 
@@ -29,7 +30,8 @@ class ActiveMethod:
             # Encode only the active fields of the result, so that all replicas return the same bytes. That is possible
             # only if this program has all of those fields.
             self._result = schema.restrict(result) if schema.below(result.path) <= own else result
-            self._write_answer = answer_writer(self._result)
+            self._check_result = result_check(self._result)
+            self._write_answer = answer_writer(self._result, self._check_result)
 
     def require(self, checked: dict[str, Any]) -> Method:
         """Raises ProgramMismatch unless this program can execute a call that ``check`` has returned."""
@@ -60,7 +62,9 @@ class ActiveMethod:
         if method is None or schema.below(method.call.path) != set(items_of(method.call)) or not has_distinct_keys(method.call):
             return {}
         find = method.owner.find if method.owner.attributes else None
-        usual = usual_call(method.call_head, self._call, lambda t: schema.checker(t.path, labels), method.function, find, self._result)
+        usual = usual_call(
+            method.call_head, self._call, lambda t: schema.checker(t.path, labels), method.function, find, self._result, self._check_result
+        )
         return {method.call_head: usual}
 
 

@@ -1,5 +1,5 @@
-"""Warns of the results of a replicated class that differ between servers, or between oarlock 0.3.0 and a new cluster
-(decision 108)."""
+"""Warns of the results of a replicated class that differ between servers, after a restore, or between oarlock 0.3.0 and
+a new cluster (decision 108)."""
 
 from __future__ import annotations
 
@@ -23,6 +23,7 @@ from .._values._types import ANY, SCALARS, Type
 from . import _lower_levels
 from ._call_search import find_redirections
 from ._determinism import varying_values
+from ._outside_state import Methods, broken_locals, changed_variables
 
 log = logging.getLogger("oarlock")
 
@@ -48,6 +49,11 @@ class ChangedResults:
     def warn_of_varying_values(self, commands: Iterable[tuple[type, Any]]) -> None:
         """Names each command that reads a clock or random numbers. ``commands`` holds their classes and functions."""
         self._warn(lambda: varying_values(self._root, commands, self._packages), "between servers")
+
+    def warn_of_outside_state(self, commands: Methods, queries: Methods, state: Any) -> None:
+        """Names the data outside the fields that a restore loses. ``state`` is a new state."""
+        self._warn(lambda: broken_locals(self._root, state), "before and after a restore")
+        self._warn(lambda: changed_variables(self._root, commands, queries, self._packages), "before and after a restore")
 
     def create_initial_state(self) -> None:
         """Creates the initial state of level 1, and names each field whose value that converts.

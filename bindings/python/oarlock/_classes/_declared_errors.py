@@ -13,6 +13,7 @@ Its text has all of these, so they add no dependence on pydantic's version.
 from __future__ import annotations
 
 import contextlib
+import enum
 import functools
 import inspect
 import logging
@@ -159,7 +160,8 @@ class DeclaredErrors:
         if "Unsent" in details:
             return _advised(
                 text, f"{cls.__name__}.{details['Unsent']} cannot be sent: keep the values of an exception below "
-                f"{VALUES_BYTES_MAX >> 10} KiB, use only the types that arguments can have, and annotate your own classes",
+                f"{VALUES_BYTES_MAX >> 10} KiB, use only the types that arguments can have, and annotate your own classes. "
+                "For an enum such as HTTPStatus, pass its value",
             )  # fmt: skip
         try:
             error = _with_args(cls, self._decode(details["Args"]))
@@ -224,7 +226,7 @@ class ActiveErrors:
     def __init__(self, declared: DeclaredErrors, schema: Schema) -> None:
         self._declared, self._schema = declared, schema
 
-    def details(self, error: Exception) -> Optional[dict[str, Any]]:
+    def details(self, error: Exception, is_query: bool = False) -> Optional[dict[str, Any]]:
         """Returns the second item of the answer."""
         names = [cls.__name__ for cls in type(error).__mro__ if self._is_active(cls)]
         if not names:
@@ -232,7 +234,7 @@ class ActiveErrors:
         encoded, size = {}, 0
         for name, value in sorted({**_attributes_of(error), "args": _args_of(error)}.items()):
             try:
-                encoded[name] = self._encode(value, DEPTH_MAX)
+                encoded[name] = self._encode(value, DEPTH_MAX, is_query)
                 size += len(pack(encoded[name], -3))
             except (AttributeError, TypeError, ValueError, OverflowError):
                 return {"Classes": names, "Unsent": name}
@@ -244,13 +246,16 @@ class ActiveErrors:
         # A program that lacks an active declaration goes by the name, so its results equal those of the other members.
         return _item_of(cls) in self._schema.items and self._declared.classes.get(cls.__name__, cls) is cls and _is_declarable(cls)
 
-    def _encode(self, value: Any, depth: int) -> Any:
+    def _encode(self, value: Any, depth: int, is_query: bool) -> Any:
         cls = type(value)
         if cls in SCALARS:
             return value
         if cls in (list, tuple, dict) and depth > 0:
-            return [cls.__name__, [self._encode(item, depth - 1) for item in (value.items() if cls is dict else value)]]
+            return [cls.__name__, [self._encode(item, depth - 1, is_query) for item in (value.items() if cls is dict else value)]]
         if cls not in self._encoders:
+            # A command's answer must keep its size, which decides when a session refuses further commands.
+            if is_query and isinstance(value, enum.Enum) and isinstance(value, (int, str)):
+                return self._encode(value.value, 0, is_query)
             raise type_mismatch(value, "a declared type")
         return [cls.__name__, self._encoders[cls](value)]
 

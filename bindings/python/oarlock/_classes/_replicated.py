@@ -9,6 +9,7 @@ import functools
 import inspect
 import operator
 import time
+import traceback
 import typing
 import warnings
 from collections.abc import Callable, Iterable, Mapping
@@ -30,6 +31,7 @@ from ._declared_errors import DeclaredErrors
 from ._initial import InitialStates
 from ._inner_calls import dispatch_versions
 from ._plain_classes import declare_fields, is_plain, no_initial_state
+from ._sent_values import checking_calls, result_check
 
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])
@@ -201,14 +203,15 @@ class Method:
         result_path = f"result {self.kind} {self.name}/{self.version}"
         self.result = types.describe(hints.get("return"), result_path, f"the return value of {where}")
         self.decode_result = decoder(self.result, Rules.RESULT)
-        self.write_answer, self.read_answer = answer_writer(self.result), answer_reader(self.result)
+        self.write_answer, self.read_answer = answer_writer(self.result, result_check(self.result)), answer_reader(self.result)
         self._decoders = {field.key: (field.name, decoder(field.type, Rules.LEGACY)) for field in self.call.fields}
         parameters = list(self.signature.parameters.values())[1:]
         self._positional = [p.name for p in parameters if p.kind is p.POSITIONAL_OR_KEYWORD]
         self._defaults = {p.name: p.default for p in parameters if p.default is not p.empty}
         self.call_head = pack({"Method": self.name, "Args": None})[:-1]  # A call continues with the dict of its arguments.
+        write_call = call_writer(self.call_head, list(self.arguments.values()), len(self._positional) == len(parameters), self._in_order)
         # It takes the positional and the named arguments of a call.
-        self.encode_call = call_writer(self.call_head, list(self.arguments.values()), len(self._positional) == len(parameters), self._in_order)
+        self.encode_call = checking_calls(write_call, self.arguments, self.kind == "command")
 
     def _in_order(self, arguments: tuple[Any, ...], named: dict[str, Any]) -> tuple[Any, ...]:
         """Returns a value for each argument. Defaults are filled in here, so a logged command keeps its meaning if the
@@ -334,12 +337,15 @@ class Model:
         if self._compares_with_0_3_0:
             self._changed_results.warn_of_inner_calls()
 
-    def before_replica(self) -> None:
+    def before_replica(self, state: Any) -> None:
         """Searches the code before the first replica, because functions that follow the class in its module exist only now."""
         if self._has_replica:
             return
         self._has_replica = True
-        self._changed_results.warn_of_varying_values((method.owner.kind, method.function) for method in self.newest_commands.values())
+        commands = [(method.owner.kind, method.function) for method in self.newest_commands.values()]
+        queries = [(method.owner.kind, method.function) for method in self.methods.values() if method.kind == "query"]
+        self._changed_results.warn_of_varying_values(commands)
+        self._changed_results.warn_of_outside_state(commands, queries, state)
         if self._compares_with_0_3_0:
             self._changed_results.warn_of_inner_calls()
 
@@ -451,7 +457,7 @@ def replicated(kind: Optional[type[T]] = None, **options: Any) -> Union[type[T],
     - ``renamed`` maps the first name of a field or an attribute to its present one:
       ``{"total": "sum", "Shelf.room": "number"}``. It is still stored and sent under the first name.
     - ``local`` lists attributes that belong to one server, such as caches and connections. A restore runs the
-      constructor to create them. Loggers and locks need no entry.
+      constructor to create them, and then the methods marked with ``after_restore``. Loggers and locks need no entry.
     - ``strict`` makes all other attributes part of the state. One that a snapshot cannot store is then an error, and
       not only a problem in the status. A class without ``strict`` gets a RuntimeWarning for each initial value that
       oarlock 0.3.0 converted, and for each inner call that runs another version on a new cluster than it did there.
@@ -477,7 +483,12 @@ def replicated(kind: Optional[type[T]] = None, **options: Any) -> Union[type[T],
             raise TypeError(f"replicated needs a class, not {marked!r}: pass a name as application=...")
         base = getattr(marked, "__oarlock_model__", None)
         inherited = _Options() if base is None else base.options
-        marked.__oarlock_model__ = Model(marked, inherited._replace(**options))  # type: ignore[attr-defined]
+        try:
+            marked.__oarlock_model__ = Model(marked, inherited._replace(**options))  # type: ignore[attr-defined]
+        except NameError as error:
+            if any(frame.f_code.co_name in ("get_type_hints", "get_annotations") for frame, _ in traceback.walk_tb(error.__traceback__)):
+                error.args = (f"{error}, but an annotation uses it: define or import it at the top level of its module, before {marked.__name__}",)
+            raise
         return marked
 
     return decorate if kind is None else decorate(kind)

@@ -7,18 +7,22 @@ import collections
 import contextlib
 import decimal
 import enum
+import itertools
 import re
 import threading
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple, Optional
 
 from .._msgpack import DEPTH_MAX
+from ._after_restore import marked_names, rebuilt
 from ._forms import Form
 from ._objects import Undo, set_attribute
 from ._records import EXTRA
 from ._types import KEYS, RECURSIVE, SCALARS, Field, SentAsInt, Type
 
 Convert = Callable[[Any], Any]
+
+ADVICE = "__oarlock_advice__"  # This attribute of an error continues its text, where that is not a replicated result.
 
 
 class Rules(enum.Enum):
@@ -27,6 +31,28 @@ class Rules(enum.Enum):
     LEGACY = 1  # It passes the fields to the constructor. The results of old log entries depend on this.
     CALL = 2  # The instance has exactly the values that were sent. A missing field gets its initial value.
     RESULT = 3  # As CALL, and it ignores fields that only a newer program has.
+
+
+class _Progress(threading.local):
+    """What the encoders of one thread share with each other, and with the checks of sent values."""
+
+    levels = 0  # Those of the recursions that it is encoding.
+    has_first_values = False  # It has encoded one of the first values of a class.
+    check_size: Optional[Callable[[], None]] = None  # It raises an exception if the arguments are too large.
+
+
+progress = _Progress()
+_containers = itertools.count()
+
+FIRST_VALUES = 10
+CONTAINERS_PER_CHECK = 100_000
+
+
+def _count_container() -> None:
+    """Checks the size of a call once if it takes long. All threads share the counter, which is faster than their own."""
+    if next(_containers) % CONTAINERS_PER_CHECK == 0 and progress.check_size is not None:
+        progress.check_size()
+        progress.check_size = None
 
 
 def type_mismatch(value: Any, wanted: str) -> TypeError:
@@ -104,6 +130,8 @@ class _Decoders(_Converters):
 
     def _build(self, t: Type, default: Optional[Callable[[], Any]]) -> Convert:
         convert = _codec(t).decoder(t, self)
+        if t.has_fields and (names := marked_names(t.cls)):
+            return lambda value: rebuilt(convert(value), names)
         if t.container is None or t.form is not None:
             return convert
         return lambda value: new_container(t, convert(value), default and default())
@@ -150,6 +178,7 @@ def _encode_any(value: Any) -> Any:
     """Converts a value declared as Any, which must consist of plain values only. Tuples become lists."""
     if type(value) in SCALARS:
         return value
+    _count_container()
     if type(value) in (list, tuple):
         return [_encode_any(element) for element in value]
     if type(value) is dict and all(type(key) in KEYS for key in value):
@@ -296,10 +325,15 @@ def _pairs_decoder(t: Type, decoders: _Decoders) -> Convert:
 
 def _object_encoder(t: Type, encoders: _Encoders) -> Convert:
     cls, fields = t.cls, [(field.name, field.key, encoders.of(field.type)) for field in t.fields]
+    count = 0
 
     def encode(value: Any) -> Any:
+        nonlocal count
         if type(value) is not cls:
             raise type_mismatch(value, cls.__name__)
+        if count < FIRST_VALUES:
+            count += 1
+            progress.has_first_values = True
         return {key: convert(getattr(value, name)) for name, key, convert in fields}
 
     return encode
@@ -331,6 +365,16 @@ def _object_decoder(t: Type, decoders: _Decoders) -> Convert:
     return decode
 
 
+def _record_mismatch(t: Type, value: Any) -> TypeError:
+    error = type_mismatch(value, t.cls.__name__)
+    if type(value) is dict and t.kind == "BaseModel":
+        vars(error)[ADVICE] = (
+            f" (in {t.where}; model_copy(update=...) and assignments do not turn a dict from model_dump() back into a model: "
+            f"pass the {t.cls.__name__} itself, or use model_validate)"
+        )
+    return error
+
+
 def _record_encoder(t: Type, encoders: _Encoders) -> Convert:
     record, keys, fields = t.record, t.keys, {field.name: encoders.of(field.type) for field in t.fields}
     required = {field.name for field in t.fields if not field.omissible}
@@ -338,7 +382,7 @@ def _record_encoder(t: Type, encoders: _Encoders) -> Convert:
 
     def encode(value: Any) -> Any:
         if type(value) is not t.cls and not (record.built_in and isinstance(value, record.built_in)):
-            raise type_mismatch(value, t.cls.__name__)
+            raise _record_mismatch(t, value)
         values = record.values(value, keys)
         if encoders.arguments:
             if unknown := set(record.names(value)) - keys.keys() - t.local:
@@ -418,27 +462,21 @@ def _union_encoder(t: Type, encoders: _Encoders) -> Convert:
     return encode
 
 
-class _Nesting(threading.local):
-    levels = 0  # Those of the recursions that this thread is encoding.
-
-
-_nesting = _Nesting()
-
-
 def _recursion_encoder(t: Type, encoders: _Encoders) -> Convert:
     """Counts the levels itself, because a RecursionError depends on the server and would stop the replica."""
     convert, levels = encoders.repeated(t), len(re.findall(r"[.\[|]", t.kind))
 
     def encode(value: Any) -> Any:
-        outer = _nesting.levels
+        _count_container()
+        outer = progress.levels
         if outer + levels > DEPTH_MAX:
             # This text can be part of a replicated result: do not reword it.
             raise TypeError(f"a value that contains itself, or has more than {DEPTH_MAX} levels of nesting: refer to its parts by key")
         try:
-            _nesting.levels = outer + levels
+            progress.levels = outer + levels
             return convert(value)
         finally:
-            _nesting.levels = outer
+            progress.levels = outer
 
     return encode
 

@@ -15,6 +15,7 @@ from types import CodeType, FunctionType
 from typing import Any, NamedTuple, Optional, Union
 
 from .._msgpack import NUMBERS_BY_CLASS, SCALAR_PACKERS, pack, pack_header, unpack_at
+from ._after_restore import marked_names
 from ._codecs import Convert, Rules, decoder, encoder, type_mismatch
 from ._types import RECURSIVE, SCALARS, Field, Type
 
@@ -133,15 +134,16 @@ def call_writer(head: bytes, arguments: Sequence[Field], positional: bool, bind:
     return write
 
 
-def _answer_lines(source: _Source, result: Type) -> list[str]:
+def _answer_lines(source: _Source, result: Type, check: Optional[Convert]) -> list[str]:
     writer = _Writer(source, arguments=False)
-    return writer.returning([SUCCESS_HEAD, *writer.convert(result, "result", 1)])
+    *lines, last = writer.returning([SUCCESS_HEAD, *writer.convert(result, "result", 1)])
+    return [*lines, last] if check is None else ["returned = result", *lines, f"{source.constant(check)}(returned)", last]
 
 
-def answer_writer(result: Type) -> Callable[[Any], bytes]:
-    """Returns a function that encodes the answer to a successful call."""
+def answer_writer(result: Type, check: Optional[Convert]) -> Callable[[Any], bytes]:
+    """Returns a function that encodes the answer to a successful call. It shows each valid result to ``check``."""
     source = _Source()
-    write: Callable[[Any], bytes] = source.function("write_answer", "result", _answer_lines(source, result))
+    write: Callable[[Any], bytes] = source.function("write_answer", "result", _answer_lines(source, result, check))
     return write
 
 
@@ -187,7 +189,7 @@ class _Reader:
     def read(self, t: Type, depth: int, default: Optional[Callable[[], Any]] = None) -> str:
         """Adds the lines that read a value. Returns an expression for the typed value."""
         constant = self._source.constant
-        if _is_inline(t) and not t.constructed and all(field.init for field in t.fields):
+        if _is_inline(t) and not t.constructed and all(field.init for field in t.fields) and not marked_names(t.cls):
             return f"{constant(t.cls)}{_listed(self.read_fields(t, depth, _only_constructor(t.cls)))}"
         self._check_expected()
         self.values.append(value := self._source.variable())
@@ -231,8 +233,9 @@ class _Reader:
         """Returns a function that returns the expressions. For any other data it returns None, and leaves it to the
         general code to accept that data or to explain what is wrong."""
         self._check_expected()
-        body = [*self._lines, f"return {_listed(expressions)} if at == len(data) else None"]
-        lines = ["try:", *(f"    {line}" for line in body), "except Exception:", "    return None"]
+        lines = ["try:", *(f"    {line}" for line in self._lines), "except Exception:", "    return None"]
+        # The expressions may raise: the general code would run their constructors again.
+        lines.append(f"return {_listed(expressions)} if at == len(data) else None")
         read: Callable[[bytes], Optional[Values]] = self._source.function(name, "data", lines)
         return read
 
@@ -252,8 +255,9 @@ class UsualCall(NamedTuple):
 
 
 def usual_call(
-    head: bytes, call: Type, checker: Callable[[Type], Convert], function: Callable[..., Any], find: Optional[Convert], result: Type
-) -> UsualCall:
+    head: bytes, call: Type, checker: Callable[[Type], Convert], function: Callable[..., Any], find: Optional[Convert], result: Type,
+    check_result: Optional[Convert],
+) -> UsualCall:  # fmt: skip
     """``checker`` returns the schema's check for an argument or a field. ``find`` returns the object of a part."""
     source = _Source()
     reader = _Reader(source, head, Rules.CALL, checker)
@@ -262,6 +266,6 @@ def usual_call(
     lines = [
         f"{_listed(reader.values)} = values",
         f"result = {source.constant(function)}{_listed([owner, *arguments])}",
-        *_answer_lines(source, result),
+        *_answer_lines(source, result, check_result),
     ]
     return UsualCall(reader.function("read_call", reader.values), source.function("execute", "state, values", lines), not reader.has_converters)

@@ -40,6 +40,7 @@ from typing import Any, NamedTuple, Optional
 
 from .._failures import LOCAL_FAILURES, Explained
 from .._msgpack import DEPTH_MAX, Tagged, pack
+from ._after_restore import rebuild_state
 from ._codecs import Rules, adopt_extra, decoder, form_decoder, initial_value, new_container, split_variant, type_mismatch
 from ._factories import Factories
 from ._forms import FORMS, member_names, write_exactly, zone_name
@@ -464,6 +465,7 @@ class Reader:
             undo.run()
             for where, error in failed.items():
                 log.warning("%s was restored although its constructor failed for the stored fields: %r", where, error)
+        rebuild_state(self._root, state)
         return state
 
     def _value(self, t: Type, plain: Any, initial: Any = None, number: Optional[int] = None) -> Any:

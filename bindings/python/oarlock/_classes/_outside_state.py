@@ -1,0 +1,181 @@
+"""Warns of data that a class keeps outside its fields, and that a restore therefore loses (decision 138).
+
+Like ``_determinism``, it runs no code of the application.
+"""
+
+from __future__ import annotations
+
+import ast
+import collections
+import gc
+from collections.abc import Iterable, Iterator
+from types import FunctionType, MethodWrapperType, ModuleType
+from typing import Any, NamedTuple, Optional
+
+from .._values._objects import RESOURCES, attributes_of
+from .._values._types import SCALARS, Type, assigned_names, set_by_post_init
+from ._call_search import namespace
+from ._constructors import functions_from, is_cached, is_set_after_restore, mangled, mention, resets
+from ._determinism import CONSTRUCTORS, Body, Search, member_of, resolve
+
+VALUES_MAX = 10_000  # The search from one attribute ends after so many values.
+
+_FILLING = frozenset(("add", "append", "appendleft", "extend", "extendleft", "insert", "setdefault", "update"))
+_IN_FIELD = "keep its data in a field"
+_REBUILD = "set it in a method that is marked with @oarlock.after_restore"
+
+Methods = Iterable[tuple[type, Any]]  # The class and the function of each method.
+
+
+class _Place(NamedTuple):
+    """A variable that no snapshot holds."""
+
+    name: str
+    cure: str = _IN_FIELD
+
+
+def changed_variables(root: Type, commands: Methods, queries: Methods, packages: frozenset[str]) -> Iterator[str]:
+    """Explains each variable outside the state that a command changes and a method reads. One that nothing reads is a
+    metric or a log, and one that a query changes is a cache."""
+    by_commands, by_queries = _Uses(root, commands, packages), _Uses(root, queries, packages)
+    for place, command in by_commands.changed.items():
+        if place in by_commands.read | by_queries.read and place not in by_queries.changed:
+            yield f"the command {command} changes {place.name}, which no snapshot holds, so a restart resets it: {place.cure}"
+
+
+class _Uses:
+    """What some methods do with the variables outside the state."""
+
+    def __init__(self, root: Type, methods: Methods, packages: frozenset[str]) -> None:
+        self._types = {t.cls: t for t in root.walk() if t.has_fields}
+        self.changed: dict[_Place, str] = {}  # The values are the names of methods.
+        self.read: set[_Place] = set()
+        search = Search(list(self._types), packages, every_object=True)
+        for cls, function in methods:
+            method = f"{cls.__name__}.{function.__name__}"
+            for called, _, field in search.call(function, cls):
+                if field and (called is next or type(called) is MethodWrapperType):
+                    self.read.add(place := _Place(f"the iterator in the default factory of {field}"))
+                    self.changed.setdefault(place, method)
+            while search.bodies:
+                self._add(search.bodies.pop(), method)
+
+    def _add(self, body: Body, method: str) -> None:
+        parents = {child: node for node in body.nodes for child in ast.iter_child_nodes(node)}
+        for node in body.nodes:
+            if (place := self._place(node, body)) is not None:
+                changes, reads = _effects(node, parents)
+                if changes:
+                    self.changed.setdefault(place, method)
+                if reads:
+                    self.read.add(place)
+
+    def _place(self, node: ast.AST, body: Body) -> Optional[_Place]:
+        code = body.function.__code__
+        if isinstance(node, ast.Name):
+            is_outer = node.id in body.names and node.id not in body.variables
+            name = node.id if node.id in code.co_freevars else f"{body.function.__module__}.{node.id}"
+            return _variable(name, body.names[node.id]) if is_outer else None
+        if not isinstance(node, ast.Attribute):
+            return None
+        owner, name = resolve(node.value, body.names), mangled(body.function, node.attr)
+        if owner is None:  # It may be any object of the state.
+            types = [t for t in self._types.values() if name in t.keys or name in t.local or is_cached(t.cls, name)]
+            return _local(types[0], name) if len(types) == 1 else None
+        if issubclass(type(owner), ModuleType):
+            return _variable(f"{namespace(owner, ModuleType).get('__name__')}.{name}", member_of(owner, name))
+        if not issubclass(type(owner), type):
+            return _Place(f"{_class_name(type(owner))}.{name} of a global object")
+        if isinstance(node.value, ast.Name) and node.value.id in body.variables and not body.takes_class:
+            t = next((t for t in self._types.values() if t.cls is owner), None)
+            if t is not None and (name in t.keys or name in t.local or is_cached(t.cls, name)):
+                return None if code.co_name in CONSTRUCTORS else _local(t, name)
+            # Through self, an assignment creates an attribute of the object, which snapshots hold.
+            is_own = name in assigned_names(owner) and (type(member_of(owner, name)) not in SCALARS or not isinstance(node.ctx, ast.Load))
+            if is_own or member_of(owner, name) is None:
+                return None
+        return _variable(f"{_class_name(owner)}.{name}", member_of(owner, name))
+
+
+def _class_name(cls: Any) -> str:
+    return str(vars(type)["__name__"].__get__(cls))  # A metaclass may be lazy.
+
+
+def _variable(name: str, value: Any) -> Optional[_Place]:
+    is_data = type(value) in SCALARS or issubclass(type(value), (list, dict, set, tuple, collections.deque)) or member_of(type(value), "__next__")
+    return _Place(name) if is_data else None
+
+
+def _local(t: Type, name: str) -> Optional[_Place]:
+    if name in t.keys or resets(t, name) is None:
+        return None
+    return _Place(f"{t.cls.__name__}.{name}", f"{_IN_FIELD}, or if the fields determine it, {_REBUILD}")
+
+
+def _effects(variable: Any, parents: dict[ast.AST, Any]) -> tuple[bool, bool]:
+    """Returns whether one use of a variable adds data to it, and whether it reads it."""
+    node = variable
+    while isinstance(parents[node], ast.Subscript) and parents[node].value is node:
+        node = parents[node]
+    parent = parents[node]
+    if isinstance(node.ctx, ast.Store):
+        return not _maintains_cache(variable, parent, parents[parent]), False
+    if isinstance(parent, ast.Attribute) and isinstance(call := parents[parent], ast.Call) and call.func is parent:
+        return parent.attr in _FILLING, not isinstance(parents[call], ast.Expr)
+    return isinstance(parent, ast.Call) and ast.unparse(parent.func) == "next" and parent.args[:1] == [node], True
+
+
+def _maintains_cache(variable: ast.AST, statement: ast.AST, around: ast.AST) -> bool:
+    """Reports whether a statement empties a variable, or only supplies a missing value."""
+    if not isinstance(statement, ast.Assign):
+        return False
+    if variable in statement.targets and ast.unparse(statement.value) in ("None", "{}", "[]"):
+        return True
+    name = ast.unparse(variable)
+    return isinstance(around, ast.If) and around.body == [statement] and ast.unparse(around.test).endswith((f"not in {name}", f"{name} is None"))
+
+
+def broken_locals(root: Type, state: Any) -> Iterator[str]:
+    """Explains each local attribute that a restore leaves unset, or that refers to an object of a new ``state`` which a
+    restore replaces."""
+    types = {t.cls: t for t in root.walk() if t.local}
+    for t in types.values():
+        for name in sorted(t.local):
+            if not t.constructed and mention(functions_from(t.cls, CONSTRUCTORS), name) and not is_set_after_restore(t.cls, name):
+                yield f"a restore does not run the constructor that sets the local attribute {t.cls.__name__}.{name}: {_REBUILD}"
+    by_id = {id(t.cls): t for t in types.values() if t.constructed}
+    for value in _reachable(state, None) if by_id else ():
+        if id(type(value)) in by_id:
+            yield from _orphans(by_id[id(type(value))], value)
+
+
+def _orphans(t: Type, instance: Any) -> Iterator[str]:
+    own, classes = attributes_of(instance), {inner.cls for inner in t.walk() if inner.has_fields and inner.kind != "NamedTuple"}
+    kept = {field.name for field in t.fields if field.init} - set_by_post_init(t.cls)  # The constructor gets the stored values.
+    replaced = {
+        id(value): name
+        for name in sorted(own.keys() - t.local - kept)
+        for value in _reachable(own[name], instance)
+        if issubclass(type(value), (list, dict, set, collections.deque, *(cls for cls in classes if not issubclass(cls, dict))))
+    }
+    for name in sorted(t.local & own.keys()):
+        field = next((replaced[id(value)] for value in _reachable(own[name], instance) if id(value) in replaced), None)
+        if field is not None and not is_set_after_restore(t.cls, name):
+            yield (
+                f"the local attribute {t.cls.__name__}.{name} refers to an object of {t.cls.__name__}.{field}, which a restore "
+                f"replaces, so it then reads old data and its writes are lost: {_REBUILD}"
+            )
+
+
+def _reachable(start: Any, barrier: Any) -> list[Any]:
+    """Returns a value and the nearest values inside it, without passing ``barrier`` or entering the program's globals."""
+    seen, found = {id(barrier)}, []
+    pending = [start]
+    for value in pending:
+        if id(value) in seen or issubclass(type(value), (type, ModuleType, *SCALARS, *RESOURCES)):
+            continue
+        seen.add(id(value))
+        found.append(value)
+        inner = [value.__closure__, value.__defaults__] if type(value) is FunctionType else gc.get_referents(value)
+        pending += inner[: min(VALUES_MAX // 10, VALUES_MAX - len(pending))]
+    return found

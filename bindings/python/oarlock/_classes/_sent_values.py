@@ -1,0 +1,207 @@
+"""Warns of what the arguments and results of a method lose on their way (decision 138).
+
+It compares a value with its declared type. Decoding it would be exact, but would run constructors once more.
+"""
+
+from __future__ import annotations
+
+import ast
+import collections
+import datetime
+import functools
+import itertools
+import logging
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from types import FunctionType
+from typing import Any, Optional
+
+from .._errors import TooLarge
+from .._values._codecs import new_container, progress
+from .._values._objects import RESOURCES, attributes_of, settings_of
+from .._values._types import ANY, SCALARS, Field, Type
+from ._changed_results import show_warning
+from ._constructors import resets
+from ._determinism import member_of
+
+log = logging.getLogger("oarlock")
+
+VALUES_MAX = 1000  # One check ends after so many values.
+ITEMS_MAX = 100  # It takes so many from each container.
+CALLS_PER_VALUE = 100  # After the first VALUES_MAX values, each value that was checked exempts so many calls.
+COMMAND_BYTES_MAX = 1 << 30  # No setting allows a larger command. A caller does not know the servers' own limit.
+
+_MUTABLE = (list, dict, set, collections.deque)
+_PURE_NAMES = frozenset(("collections", "deque", "defaultdict", "Counter", "list", "dict", "int", "float", "str"))
+
+_Item = tuple[Type, Any, Optional[Callable[[], Any]]]  # A declared type, a value, and the default of its field.
+_Encode = Callable[[tuple[Any, ...], dict[str, Any]], bytes]
+
+
+def checking_calls(encode: _Encode, fields: Mapping[str, Field], is_command: bool) -> _Encode:
+    """Adds the checks to a function that encodes positional and named arguments."""
+    if all(field.type.cls in SCALARS for field in fields.values()):
+        return encode
+    sample = _Sample(is_stored=is_command)
+
+    def items(arguments: tuple[Any, ...], named: dict[str, Any]) -> list[_Item]:
+        return [(fields[name].type, value, None) for name, value in (*zip(fields, arguments), *named.items()) if name in fields]
+
+    def checking(arguments: tuple[Any, ...], named: dict[str, Any]) -> bytes:
+        if not named and SCALARS.issuperset(map(type, arguments)):
+            return encode(arguments, named)
+        try:
+            progress.check_size = lambda: _require_sendable(items(arguments, named))
+            call = encode(arguments, named)
+        finally:
+            progress.check_size = None
+        if sample.is_due():
+            sample.check(items(arguments, named))
+        return call
+
+    return checking
+
+
+def result_check(t: Type) -> Optional[Callable[[Any], None]]:
+    """Returns a function that checks a result after its conversion, or None if the type needs none."""
+    sample = _Sample(is_stored=False)
+
+    def check(result: Any) -> None:
+        if sample.is_due():
+            sample.check([(t, result, None)])
+
+    if any(inner.inactive for inner in t.walk()):  # Reading such an object's attributes would make a query copy the state.
+        return None
+    return check if any(inner.has_fields for inner in t.walk()) else None
+
+
+class _Sample:
+    """Checks the first values of a method and of each class in them, and then a few. Unless a value ``is_stored``, its
+    receiver only reads it, so only missing data counts."""
+
+    def __init__(self, is_stored: bool) -> None:
+        self._is_stored = is_stored
+        self._credit = VALUES_MAX * CALLS_PER_VALUE
+        self._shown: set[str] = set()
+
+    def is_due(self) -> bool:
+        self._credit += 1
+        return self._credit > 0 or progress.has_first_values
+
+    def check(self, items: list[_Item]) -> None:
+        progress.has_first_values = False
+        try:
+            for text in self._losses(items):
+                if text not in self._shown and len(self._shown) < ITEMS_MAX:
+                    self._shown.add(text)
+                    show_warning(text)
+        except Exception:  # Servers check different results, so a failure must not change one.
+            log.warning("cannot check what %s loses in a call", items[0][0].where, exc_info=True)
+            self._credit -= VALUES_MAX * CALLS_PER_VALUE
+        self._credit -= (len(items) + 1) * CALLS_PER_VALUE
+
+    def _losses(self, items: list[_Item]) -> Iterator[str]:
+        seen: dict[int, str] = {}
+        for declared, value, default in items:
+            if type(value) in SCALARS:
+                continue
+            t = _type_of(declared, value)
+            if self._is_stored and _is_mutable(t, value) and id(value) in seen:
+                first = "twice" if seen[id(value)] == t.where else f"as {seen[id(value)]}"
+                yield f"{t.where} holds the same {type(value).__name__} {first}, but servers get separate copies: refer to it by key, or pass copies"
+                continue
+            seen[id(value)] = t.where
+            for name in _lost_attributes(t, value):
+                yield (
+                    f"{t.where} loses {type(value).__name__}.{name}, because a call carries only fields: "
+                    "declare it as a field, with an annotation in the body of the class"
+                )
+            if self._is_stored and (lost := _lost_behaviour(t, value, default)):
+                yield f"{t.where} loses {lost}, which a call does not carry: set it in the command"
+            items += itertools.islice(_inside(t, value), max(0, min(ITEMS_MAX, VALUES_MAX - len(items))))
+
+
+def _type_of(t: Type, value: Any) -> Type:
+    t = t.target or t
+    variant = t.by_class.get(type(value)) or next((variant for variant in t.variants if isinstance(value, variant.cls)), None)
+    return t if variant is None else variant.type.target or variant.type
+
+
+def _inside(t: Type, value: Any) -> Iterable[_Item]:
+    """Returns the values that a call carries inside a value. It skips those that only the application's code can read."""
+    if t.has_fields and isinstance(value, t.record and t.record.built_in or t.cls):
+        own = attributes_of(value) if t.record is None else t.record.values(value, t.keys)
+        return [(field.type, own[field.name], field.default) for field in t.fields if field.name in own]
+    base: Any = next((base for base in (dict, list, tuple, collections.deque) if isinstance(value, base)), None)
+    if base is None or not (t.children or t.kind == ANY.kind):
+        return ()
+    types = t.children if t.fixed else itertools.repeat(t.children[0] if t.children else t)
+    return zip(types, dict.values(value) if base is dict else base.__iter__(value), itertools.repeat(None))
+
+
+def _is_mutable(t: Type, value: Any) -> bool:
+    if not t.has_fields or isinstance(value, tuple):
+        return isinstance(value, _MUTABLE)
+    return not getattr(member_of(t.cls, "__dataclass_params__"), "frozen", False) and not getattr(t.cls, "model_config", {}).get("frozen")
+
+
+def _lost_attributes(t: Type, value: Any) -> list[str]:
+    if not t.has_fields:
+        return sorted(attributes_of(value)) if t.children and isinstance(value, (*_MUTABLE, tuple)) else []
+    own = attributes_of(value)
+    others = own.keys() - t.keys.keys() - t.local - t.inactive - settings_of(value).keys()
+    return [name for name in sorted(others) if not name.startswith("__") and not _comes_back(t, name, own[name])]
+
+
+def _comes_back(t: Type, name: str, value: Any) -> bool:
+    """Reports whether the receiver's own code gives an attribute this value, as far as the source shows."""
+    statements = resets(t, name)
+    if statements is None or isinstance(value, RESOURCES):
+        return True
+    try:
+        initial = ast.literal_eval(getattr(statements[-1], "value", "...")) if statements else getattr(t.cls, name, ...)
+    except (TypeError, ValueError):  # The value is that of a call, such as deque().
+        return isinstance(value, _MUTABLE) and not value
+    return initial is value or (type(initial) is type(value) and type(value) in (*SCALARS, *_MUTABLE, tuple) and initial == value)
+
+
+def _lost_behaviour(t: Type, value: Any, default: Any) -> str:
+    if isinstance(value, datetime.datetime) and value.tzinfo is not None and value.tzinfo.utcoffset(None) is None:
+        return "the rules of its time zone"
+    if not isinstance(value, (collections.deque, collections.defaultdict)) or t.container is None or not _is_pure(default):
+        return ""
+    arriving = new_container(t, value if isinstance(value, Sequence) else (), default and default())
+    name = "maxlen" if isinstance(value, Sequence) else "default_factory"
+    return "" if _outline(getattr(value, name)) == _outline(getattr(arriving, name, None)) else f"the {name} of its {type(value).__name__}"
+
+
+def _is_pure(default: Any) -> bool:
+    """Reports whether the default of a field is known to do nothing but create a container."""
+    if type(default) is functools.partial:
+        return _is_pure(default.func)
+    if type(default) is FunctionType and default.__module__ != "copy":
+        return _PURE_NAMES.issuperset(default.__code__.co_names + default.__code__.co_freevars)
+    return default is None or getattr(default, "__module__", "") in ("collections", "copy")
+
+
+def _outline(value: Any) -> Any:
+    """Returns equal values for two lambdas with the same text."""
+    code = getattr(value, "__code__", value)
+    return (code.co_code, code.co_names, list(map(_outline, code.co_consts))) if hasattr(code, "co_code") else value
+
+
+def _require_sendable(items: list[_Item]) -> None:
+    """Refuses an argument whose shared values would be copied for ever. It visits each of them once."""
+    sizes: dict[tuple[Type, int], tuple[Any, int]] = {}  # It holds the values, so that their ids are not reused.
+
+    def least_bytes(t: Type, value: Any) -> int:
+        if type(value) in SCALARS:
+            return 1 + (len(value) if isinstance(value, (str, bytes)) else 0)
+        key = t, id(value)
+        if key not in sizes:
+            sizes[key] = value, 1  # The encoder refuses a cycle itself.
+            sizes[key] = value, 1 + sum(least_bytes(inner, item) for inner, item, _ in _inside(_type_of(t, value), value))
+        return sizes[key][1]
+
+    for t, value, _ in items:
+        if least_bytes(t, value) > COMMAND_BYTES_MAX:
+            raise TooLarge(f"{t.where} exceeds 1 GiB, because a call has a copy for each reference to a value: refer to shared values by key")
