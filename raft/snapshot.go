@@ -278,7 +278,9 @@ func (n *Node) KeepFrom(now, alive time.Duration) Index {
 // after it. Keep the log for such a member (see KeepFrom), or it will need another snapshot.
 func (n *Node) CatchingUp() bool {
 	for _, p := range n.leadership.progress {
-		behind := p.offeredIndex != 0 && (p.state != ProgressStream || p.next <= n.commit)
+		// The first entries after the snapshot count until they have arrived, because their connection may not be up yet.
+		awaitsFirst := p.match <= p.offeredIndex && p.match < n.commit
+		behind := p.offeredIndex != 0 && (p.state != ProgressStream || p.next <= n.commit || awaitsFirst)
 		if behind && (n.isDownloading(p) || n.isRecentProgress(p.advancedAt)) {
 			return true
 		}

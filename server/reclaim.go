@@ -92,7 +92,7 @@ func (l *logRetention) reclaimLimit(now time.Duration) raft.Index {
 	through := min(l.due, r.applied)
 	// Keep the entries that members still need, unless the logs are far over budget. Keep them even then if a member is
 	// catching up from a snapshot, so that it need not fetch a large state again.
-	if through > 0 && (!r.shared.logBudget.overdrawn() || l.catchUpAllowance() > 0) {
+	if through > 0 && (!r.shared.logBudget.overdrawn() || r.node.CatchingUp()) {
 		through = min(through, r.node.KeepFrom(now, r.memberTimeout())-1)
 	}
 	return max(through, l.lastUnreadable())

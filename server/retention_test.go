@@ -3,8 +3,10 @@ package server_test
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -168,6 +170,44 @@ func TestBudgetOfSeveralGroupsWaitsForADownloadOnlyWhileItAdvances(t *testing.T)
 			}
 		})
 	}
+}
+
+// withoutEntries is a transport whose connection for entries to one server is not up yet.
+type withoutEntries struct {
+	transport.Transport
+	to *atomic.Uint64
+}
+
+func (w withoutEntries) Send(messages []raft.Message) {
+	w.Transport.Send(slices.DeleteFunc(slices.Clone(messages), func(m raft.Message) bool {
+		return len(m.Blocks) > 0 && uint64(m.To) == w.to.Load()
+	}))
+}
+
+func TestBudgetOfSeveralGroupsKeepsTheFirstEntriesAfterAQuickDownload(t *testing.T) {
+	slowtest.Mark(t)
+	inBubble(t, func(t *testing.T) {
+		var cut atomic.Uint64
+		downloads := &slowDownloads{begun: make(map[raft.Index]bool), before: func(context.Context, int) error { return nil }}
+		c := newGroupCluster(t, 3, 2, smallBudget)
+		c.wrap = func(_ *member, o *server.Options) { o.Transport = withoutEntries{o.Transport, &cut} }
+		away := c.startAll().others(c.leader())[0]
+		away.stop()
+		time.Sleep(10 * time.Second)
+		c.write(1, 1, 120_000)
+		time.Sleep(10 * time.Second)
+
+		cut.Store(uint64(away.id))
+		c.wrap = func(_ *member, o *server.Options) { downloads.Transport, o.Transport = o.Transport, downloads }
+		c.startMember(away)
+		time.Sleep(2 * time.Second)
+		require.Equal(t, 1, downloads.snapshots())
+		c.write(1, 1, 120_000)
+		time.Sleep(2 * time.Second)
+		cut.Store(0)
+		c.requireNothingLost()
+		require.Equal(t, 1, downloads.snapshots())
+	})
 }
 
 // lateChunks is a transport whose chunks arrive long after the leader has read them.
