@@ -12,9 +12,11 @@ report=$PWD/build/test/report
 packages() { "$GO" list -f '{{if or .TestGoFiles .XTestGoFiles (not .CgoFiles)}}{{.ImportPath}}{{end}}' ./...; }
 
 # Linking a package's tests takes seconds. So `make test` leaves out the packages that test examples, released programs, the
-# tools for tests, S3, and the project itself.
-outer='examples|internal/compat|test/(edits|names|report|rules|world)|cmd/oarlock/internal/(demo|s3store)'
+# tools for tests and the project itself. It also leaves out optional parts and small utilities, which the tests of the
+# command use.
+outer='examples|internal/compat|test/(edits|names|report|rules|world)|(cmd/oarlock|capi)/internal'
 outer="$outer|bindings/parity|internal/testcluster|sim/(mutants|internal/shardsim)|[a-z]+/(sm|server|replica|log|transport)test"
+outer="$outer|archive|monitor|slim|persistentlog/(dblog|pebblelog)|internal/(system|text)"
 outer="/oarlock/($outer)(/|\$)"
 
 # slow_tests prints "FOLDER TEST" for each test that -short skips or shortens. test/rules checks that it finds them all.

@@ -13,14 +13,14 @@ start() { begin "$1" sh scripts/test-phase.sh "$1"; }
 
 short() {
 	start venv
-	run build "build: every package"
+	run build "build: the main packages"
 	start packages
 	run library "library: liboarlock"
 	await venv "Python: the tools of its tests"
 	run command "the command, with clusters of real processes"
 	run python "Python: the package"
 	run c "C: the functions of the library"
-	await packages "Go: every package (begun after the build)"
+	await packages "Go: the main packages (begun after the build)"
 }
 
 slow() {
@@ -28,7 +28,7 @@ slow() {
 	run whole-library "library: archive and address sanitizer"
 	start slow-command
 	run slow-packages "Go: slow tests and longer random runs"
-	run outer-packages "Go: examples, released programs, test tools, rules"
+	run outer-packages "Go: optional parts, examples, test tools, rules"
 	run modules "Go: the other modules"
 	run bench "Go: the module of the benchmark"
 	run portable "portable: the code for macOS, by a build tag"
