@@ -18,7 +18,8 @@ class Tagged(list[Any]):
 
 
 class _Extended(bytearray):
-    """Output in the extended encoding, which snapshots use. It adds Tagged, and strings with lone surrogates."""
+    """Output in the extended encoding, which snapshots use. It adds Tagged, and strings with lone surrogates. A
+    bytearray stands for a value that is packed already."""
 
 
 def pack(value: Any, extra_depth: int = 0, extended: bool = False) -> bytes:
@@ -87,6 +88,8 @@ def _pack(value: Any, out: bytearray, depth: int) -> None:
         out.append(0xC3 if value else 0xC2)
     elif kind is int:
         out += _int_bytes(value)
+    elif kind is bytearray and type(out) is _Extended:
+        out += value
     elif kind is float:
         out += struct.pack(">Bd", 0xCB, value)
     elif kind is str:
@@ -103,8 +106,12 @@ def _pack(value: Any, out: bytearray, depth: int) -> None:
     elif kind is dict:
         _pack_header("dict", len(value), out, 0x80, 15)
         for key, item in value.items():
-            _pack(key, out, depth + 1)
-            _pack(item, out, depth + 1)
+            if type(item) is bytearray and type(key) is int and type(out) is _Extended:  # Shared values can be many.
+                out += _int_bytes(key)
+                out += item
+            else:
+                _pack(key, out, depth + 1)
+                _pack(item, out, depth + 1)
     elif kind is Tagged and type(out) is _Extended:
         out.append(_TAGGED)
         _pack(list(value), out, depth)

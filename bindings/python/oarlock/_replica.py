@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import functools
 import logging
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 from typing import Any, BinaryIO, Optional
 
 from ._abi import PARTIAL_RESULT_BYTES
@@ -28,6 +29,9 @@ from ._topics import NotYet
 from ._values import _state
 from ._values._codecs import ADVICE
 from ._values._generated import UsualCall, Values
+from ._values._generated_hasher import GeneratedHasher
+from ._values._generated_reader import GeneratedReader
+from ._values._generated_writer import GeneratedWriter
 from ._values._objects import RESOURCES, attributes_of, defaultdicts_in, settings_of
 from ._values._schema import STRICT_ITEM, ProgramMismatch, Schema, lacks_version
 from ._values._state_hash import Hasher
@@ -37,6 +41,7 @@ from ._values._types import SCALARS, Type
 log = logging.getLogger("oarlock")
 
 WARNINGS_MAX = 100  # A warning can quote a value, so there may be any number of different ones.
+LARGE_SNAPSHOT_BYTES = 1 << 17  # A probe of such a state delays calls.
 
 # These texts can be part of a replicated result: do not reword them.
 NOTHING_ACTIVE = "no command is active yet"  # A group returns this refusal until its first versions are activated.
@@ -162,11 +167,12 @@ class Replica(Versioned, Layer, Admitter):
     def _reset_inactive(self, fields: Type) -> None:
         """Gives initial values to what is inactive in ``fields``, and notes the data that this discards."""
         # Use a copy, because changing the objects in place would also change constants that a command has stored.
-        old, unchanged = self._writer(fields, copying=True), self._initial
-        self._set_state(old.write(self.state), legacy=False)
+        unchanged = self._initial
+        old, written, active = self._copy_fields(fields, lists_objects=True)
+        self._set_state(written, active)
         new = [self.state]
         if any(t is not fields for t, _ in old.partly_active):
-            writer = self._writer(fields, copying=True)
+            writer = self._writer(fields, copying=True, general=True)
             writer.write(self.state)
             new = [instance for _, instance in writer.partly_active]
         # Compare with the new objects, because only a constructor knows the initial value of an attribute.
@@ -388,7 +394,8 @@ class Replica(Versioned, Layer, Admitter):
                     raise
         if self._readable is None:
             with following(self._group):
-                self._readable = self._reader(self.model.initial.create(self._group.level)).read(self._copy_fields(self._fields))
+                _, written, active = self._copy_fields(self._fields)
+                self._readable = self._reader(self._root, self.model.initial.create(self._group.level), active).read(written)
         return self._keeping_keys(self._readable, lambda: self._execute(None, self._call_active, self._readable, call))
 
     def _call_active(self, state: Any, call: _ActiveCall) -> bytes:
@@ -459,16 +466,35 @@ class Replica(Versioned, Layer, Admitter):
 
     # ---- Snapshots ----
 
+    @property
+    def _generates(self) -> bool:
+        """Whether generated code handles the state."""
+        return self._group.level >= 2
+
     def state_hash(self) -> int:
         """Returns a hash of the fields of the active schema. Raises TypeError, which names the field, if a snapshot
         would fail. The state checks then show a problem in the status, long before the next snapshot is due."""
         self._follow_wrapper()
         self._attribute_hash, level = 0, self._group.level
-        attributes = self._require_storable().attributes
-        hasher = (_lower_levels.Hasher if level < 2 or self._pinned_hash else Hasher)(self._fields)
+        rest = [self._time, self.active, self.has] if self._schema is None else self._time
+        hasher: Hasher
+        if self._generates and not self._pinned_hash:
+            hasher = GeneratedHasher(self._fields)
+            result = hasher.hash_fields(self.state, rest)
+            attributes = self._require_storable(() if self._attributes_may_share() else hasher.usual).attributes
+        else:
+            attributes = self._require_storable().attributes
+            hasher = (_lower_levels.Hasher if level < 2 or self._pinned_hash else Hasher)(self._fields)
+            result = hasher.hash_fields(self.state, rest)
         if level >= 2 and not self._dropped:
             self._attribute_hash = hasher.hash_attributes(self.state, attributes)
-        return hasher.hash_fields(self.state, [self._time, self.active, self.has] if self._schema is None else self._time)
+        return result
+
+    def _attributes_may_share(self) -> bool:
+        """Reports whether a Writer must see every value, to tell whether an unchanged attribute shares one with a field."""
+        own = attributes_of(self.state)
+        names = own.keys() - self._fields.keys.keys() - self._fields.local - self._fields.inactive
+        return any(self._initial.get(name) and type(own[name]) not in SCALARS for name in names)
 
     def _field_hashes(self) -> dict[str, int]:
         """Returns a hash of each active field, by its name in messages."""
@@ -483,20 +509,22 @@ class Replica(Versioned, Layer, Admitter):
         if self._schema is None or written is None:
             writer.write(encode_legacy_snapshot(self.model, self.state, written, converter.tagged, self.active, self.has, self._time))
             return
-        self._require_restorable(written, converter)
-        writer.write(encode_snapshot(written, self._time, own_names(self._fields) if self._group.level >= 2 else {}))
+        data = encode_snapshot(written, self._time, own_names(self._fields) if self._group.level >= 2 else {})
+        self._require_restorable(data, written, converter)
+        writer.write(data)
 
-    def _require_restorable(self, written: _state.Written, converter: _state.Writer) -> None:
+    def _require_restorable(self, data: bytes, written: _state.Written, converter: _state.Writer) -> None:
         try:
-            if converter.tagged:  # Without tags, every value has its declared type, and reading it cannot fail.
-                _state.Reader(self._fields, self.state, self._group.level, self.model.initial.factories).check(written)
+            if converter.may_be_unreadable:
+                active = self._fields if self._generates else None
+                self._reader(self._fields, self.state, active).check(written if active is None else decode_snapshot(data, active).written)
         except _state.Unstorable as error:
             self._report("snapshot", [str(error)])
             raise
         self._report("snapshot", [])
 
-    def _require_storable(self) -> _state.Writer:
-        written, converter = self._write_state()
+    def _require_storable(self, omitted: Container[int] = ()) -> _state.Writer:
+        written, converter = self._write_state(scans=True, omitted=omitted)
         if self._schema is None and (written is None or converter.tagged):
             require_legacy_types(self.model, self.state, written)
         return converter
@@ -509,24 +537,38 @@ class Replica(Versioned, Layer, Admitter):
             self._require_storable()
         except Exception as error:  # The probe runs at different entries on each server, so it must never stop one.
             self._warn_once(f"snapshots and backups fail: {error}", f" (noticed after entry {index})")
-        took = time.thread_time() - started
-        self._probe_at = time.monotonic() + took * (100 if took < 0.01 else 10_000)
+        self._postpone_probe(started)
         self._answers.drop_abandoned()
 
-    def _writer(self, fields: Type, copying: bool = False) -> _state.Writer:
+    def _postpone_probe(self, started: float) -> None:
+        took = time.thread_time() - started
+        self._probe_at = time.monotonic() + took * (100 if took < 0.01 else 10_000)
+
+    def _writer(self, fields: Type, copying: bool = False, general: bool = False) -> _state.Writer:
         level, initial = self._group.level, self._initial
         if level >= 2 and self._schema is not None and STRICT_ITEM in self._schema.items:
             initial = dict.fromkeys(initial, b"")  # No attribute counts as unchanged.
-        return _state.Writer(fields, initial, level, self.model.initial.factories, copying)
+        kind = GeneratedWriter if self._generates and not general else _state.Writer
+        return kind(fields, initial, level, self.model.initial.factories, copying)
 
-    def _copy_fields(self, fields: Type) -> _state.Written:
-        """Returns what a snapshot with these fields would hold, even if it could not be stored."""
-        return self._writer(fields, copying=True).write(self.state)
+    def _copy_fields(self, fields: Type, lists_objects: bool = False) -> tuple[_state.Writer, _state.Written, Optional[Type]]:
+        """Returns what a snapshot with these fields would hold, even if it could not be stored, and the ``active`` type for
+        its Reader. With ``lists_objects``, the Writer lists all partly active objects if an inner one was written."""
+        if self._generates:
+            with contextlib.suppress(_state.Unstorable):
+                writer = self._writer(fields, copying=True)
+                written = writer.write(self.state)
+                if not lists_objects or all(t is fields for t, _ in writer.partly_active):
+                    return writer, decode_snapshot(encode_snapshot(written, 0, {}), fields).written, fields
+        writer = self._writer(fields, copying=True, general=True)
+        return writer, writer.write(self.state), None
 
-    def _write_state(self) -> tuple[Optional[_state.Written], _state.Writer]:
+    def _write_state(self, scans: bool = False, omitted: Container[int] = ()) -> tuple[Optional[_state.Written], _state.Writer]:
         """Returns the state as plain values, and the Writer that has converted it. In a group that is not finalized,
-        the state is None if it cannot be written exactly."""
+        the state is None if it cannot be written exactly. The arguments are those of a GeneratedWriter."""
         converter = self._writer(self._fields)
+        if isinstance(converter, GeneratedWriter):
+            converter.scans, converter.omitted = scans, omitted
         try:
             return self._write_exact_state(converter), converter
         except _state.Unstorable as error:
@@ -564,15 +606,18 @@ class Replica(Versioned, Layer, Admitter):
         """Restores a snapshot. Raises TypeError, which names the field, if the class cannot hold its state."""
         self._follow_wrapper()
         data = reader.read()
-        snapshot = decode_snapshot(data)
+        started, active = time.thread_time(), self._fields if self._generates else None
+        snapshot = decode_snapshot(data, active)
         if self._schema is None:
             self._require_versions(snapshot.active)
-        stored = {} if self._is_initial_state(data, snapshot) else self._set_state(snapshot.written, snapshot.legacy)
+        stored = {} if self._is_initial_state(data, snapshot) else self._set_state(snapshot.written, active, snapshot.legacy)
         self._inactive_writes.discard()
         for cls, names in snapshot.subclasses.items():
             stored.setdefault(cls, set()).update(names)
         self._fields = with_moved(self._fields, stored)
         self.active, self.has, self._time = snapshot.active, snapshot.has, snapshot.time
+        if len(data) >= LARGE_SNAPSHOT_BYTES:
+            self._postpone_probe(started)
 
     def _is_initial_state(self, data: bytes, snapshot: Snapshot) -> bool:
         """Reports whether a snapshot holds the state with which this replica began. A new group restores such a snapshot
@@ -584,13 +629,16 @@ class Replica(Versioned, Layer, Admitter):
         except _state.Unstorable:
             return False
 
-    def _reader(self, initial: Any, legacy: bool = False) -> _state.Reader:
-        return _state.Reader(self._root, initial, self._group.level, self.model.initial.factories, legacy)
+    def _reader(self, root: Type, initial: Any, active: Optional[Type], legacy: bool = False) -> _state.Reader:
+        """``active`` is what ``decode_snapshot`` was given."""
+        if active is None or legacy:
+            return _state.Reader(root, initial, self._group.level, self.model.initial.factories, legacy)
+        return GeneratedReader(root, initial, self._group.level, self.model.initial.factories, active)
 
-    def _set_state(self, written: _state.Written, legacy: bool) -> dict[str, set[str]]:
+    def _set_state(self, written: _state.Written, active: Optional[Type], legacy: bool = False) -> dict[str, set[str]]:
         """Replaces the state. Returns the names that were stored for each subclass."""
         initial = self.model.initial.create(self._group.level)
-        fingerprints, reader = _state.fingerprints(self.model.state, initial), self._reader(initial, legacy)
+        fingerprints, reader = _state.fingerprints(self.model.state, initial), self._reader(self._root, initial, active, legacy)
         with following(self._group):
             state = reader.read(written)
         if self._group.level >= 2 and reader.has_used_defaults():

@@ -16,6 +16,7 @@ from typing import Any, NamedTuple, Optional
 
 from .._msgpack import Reader, pack, pack_header, unpack
 from .._values._codecs import encoder
+from .._values._generated_reader import unpack_state
 from .._values._state import EXTRA_DEPTH, PACK_DEPTH, Unstorable, Written
 from .._values._types import Type
 from ._replicated import Model
@@ -94,12 +95,14 @@ def _find_culprit(t: Type, value: Any) -> str:
     return t.where
 
 
-def decode_snapshot(data: bytes) -> Snapshot:
-    """Decodes either format. Raises ValueError if the data is damaged."""
+def decode_snapshot(data: bytes, active: Optional[Type] = None) -> Snapshot:
+    """Decodes either format. Raises ValueError if the data is damaged. With the ``active`` type, only a GeneratedReader
+    can read the state of the newer format."""
     reader = Reader(data, extended=True)
     length, first = reader.read_length("list"), reader.read_value(-PACK_DEPTH)
     if length == 3 and first == FORMAT:
-        snapshot = Snapshot(_as_written(reader.read_value(-PACK_DEPTH)), False, {}, {}, reader.read_value())
+        parts = reader.read_value(-PACK_DEPTH) if active is None else unpack_state(reader, active)
+        snapshot = Snapshot(_as_written(parts), False, {}, {}, reader.read_value())
     elif length == 4 and type(first) is dict:
         entries = [(reader.read_value(), reader.read_value()) for _ in range(reader.read_length("dict"))]
         exact = entries.pop(0)[1] if entries and type(entries[0][1]) is bytes else None

@@ -1,60 +1,26 @@
 """Generates the functions that write and read the calls and results of one method (decision 140).
 
-The source refers to every name, class and function of the application through a constant, so it depends only on the
-structure of the types. Scalars and dataclasses are handled inline, and all other types by their converters.
+Scalars and dataclasses are handled inline, and all other types by their converters.
 """
 
 from __future__ import annotations
 
-import functools
 import inspect
-import itertools
-import os
 from collections.abc import Callable, Iterable, Sequence
-from types import CodeType, FunctionType
+from types import FunctionType
 from typing import Any, NamedTuple, Optional, Union
 
-from .._msgpack import NUMBERS_BY_CLASS, SCALAR_PACKERS, pack, pack_header, unpack_at
+from .._msgpack import SCALAR_PACKERS, pack, pack_header
 from ._after_restore import marked_names
-from ._codecs import Convert, Rules, decoder, encoder, type_mismatch
+from ._codecs import Convert, Rules, decoder, encoder
+from ._generator import Source, listed, scalar_classes, unpacking_lines
 from ._types import RECURSIVE, SCALARS, Field, Type
 
 SUCCESS_HEAD = pack(["", None])[:-1]  # The answer to a successful call continues with the result.
 INLINE_TYPES_MAX = 90  # A dataclass with more types inside is not inlined. So no inlined value reaches DEPTH_MAX.
 
-_FILE = os.path.join(os.path.dirname(os.path.abspath(__file__)), "<generated>")  # Tracebacks omit this package's frames.
-_GLOBALS = {"__name__": __name__, "__package__": __package__, "pack": pack, "unpack_at": unpack_at, "type_mismatch": type_mismatch}
-
 Values = tuple[Any, ...]
 Bind = Callable[[Values, dict[str, Any]], Values]
-
-
-@functools.lru_cache(maxsize=1024)
-def _compiled(source: str) -> CodeType:
-    return compile(source, _FILE, "exec")
-
-
-class _Source:
-    """The constants and variables of the functions for one method."""
-
-    def __init__(self) -> None:
-        self._globals, self._numbers = dict(_GLOBALS), itertools.count()
-
-    def constant(self, value: Any) -> str:
-        name = f"c{next(self._numbers)}"
-        self._globals[name] = value
-        return name
-
-    def variable(self) -> str:
-        return f"v{next(self._numbers)}"
-
-    def function(self, name: str, parameters: str, lines: Iterable[str]) -> Any:
-        exec(_compiled("\n    ".join([f"def {name}({parameters}):", *lines])), self._globals)
-        return self._globals.pop(name)
-
-
-def _listed(expressions: Iterable[str]) -> str:
-    return f"({''.join(f'{expression}, ' for expression in expressions)})"
 
 
 def _is_scalar(t: Type) -> bool:
@@ -81,7 +47,7 @@ _Piece = Union[bytes, str]  # Bytes of the output, or an expression that returns
 class _Writer:
     """Writes code that converts all values before it packs any. Which error comes first can be part of a result."""
 
-    def __init__(self, source: _Source, arguments: bool) -> None:
+    def __init__(self, source: Source, arguments: bool) -> None:
         self._source, self._arguments = source, arguments
         self._lines: list[str] = []
 
@@ -115,13 +81,13 @@ class _Writer:
             else:
                 merged.append(piece)
         expressions = [self._source.constant(piece) if isinstance(piece, bytes) else piece for piece in merged]
-        return [*self._lines, f"return b''.join({_listed(expressions)})"]
+        return [*self._lines, f"return b''.join({listed(expressions)})"]
 
 
 def call_writer(head: bytes, arguments: Sequence[Field], positional: bool, bind: Bind) -> Callable[[Values, dict[str, Any]], bytes]:
     """Returns a function that encodes a call. ``bind`` returns a value for each of ``arguments``. It is skipped if a call
     gives them all by position, and ``positional`` allows that."""
-    source = _Source()
+    source = Source()
     writer, values = _Writer(source, arguments=True), [source.variable() for _ in arguments]
     # If two arguments share a key, the later one supplies the value.
     by_key = {field.key: writer.convert(field.type, value, 2) for field, value in zip(arguments, values)}
@@ -129,12 +95,12 @@ def call_writer(head: bytes, arguments: Sequence[Field], positional: bool, bind:
     for key, output in by_key.items():
         pieces += pack(key), *output
     binding = f"arguments = {source.constant(bind)}(arguments, named)"
-    lines = [f"if named or len(arguments) != {len(values)}: {binding}" if positional else binding, f"{_listed(values)} = arguments"]
+    lines = [f"if named or len(arguments) != {len(values)}: {binding}" if positional else binding, f"{listed(values)} = arguments"]
     write: Callable[[Values, dict[str, Any]], bytes] = source.function("write_call", "arguments, named", [*lines, *writer.returning(pieces)])
     return write
 
 
-def _answer_lines(source: _Source, result: Type, check: Optional[Convert]) -> list[str]:
+def _answer_lines(source: Source, result: Type, check: Optional[Convert]) -> list[str]:
     writer = _Writer(source, arguments=False)
     *lines, last = writer.returning([SUCCESS_HEAD, *writer.convert(result, "result", 1)])
     return [*lines, last] if check is None else ["returned = result", *lines, f"{source.constant(check)}(returned)", last]
@@ -142,7 +108,7 @@ def _answer_lines(source: _Source, result: Type, check: Optional[Convert]) -> li
 
 def answer_writer(result: Type, check: Optional[Convert]) -> Callable[[Any], bytes]:
     """Returns a function that encodes the answer to a successful call. It shows each valid result to ``check``."""
-    source = _Source()
+    source = Source()
     write: Callable[[Any], bytes] = source.function("write_answer", "result", _answer_lines(source, result, check))
     return write
 
@@ -168,7 +134,7 @@ def _takes_by_position(method: Any, names: list[str]) -> bool:
 class _Reader:
     """Writes code that reads the usual encoding of a value from ``data``: each field, in order, with its exact type."""
 
-    def __init__(self, source: _Source, head: bytes, rules: Rules, checker: Optional[Callable[[Type], Convert]] = None) -> None:
+    def __init__(self, source: Source, head: bytes, rules: Rules, checker: Optional[Callable[[Type], Convert]] = None) -> None:
         self._source, self._rules, self._checker = source, rules, checker
         self._expected = head  # These bytes must come next, and no line has checked them yet.
         self._lines = ["at = 0"]
@@ -190,12 +156,13 @@ class _Reader:
         """Adds the lines that read a value. Returns an expression for the typed value."""
         constant = self._source.constant
         if _is_inline(t) and not t.constructed and all(field.init for field in t.fields) and not marked_names(t.cls):
-            return f"{constant(t.cls)}{_listed(self.read_fields(t, depth, _only_constructor(t.cls)))}"
+            return f"{constant(t.cls)}{listed(self.read_fields(t, depth, _only_constructor(t.cls)))}"
         self._check_expected()
         self.values.append(value := self._source.variable())
         unpacking = f"{value}, at = unpack_at(data, at, {depth})"
         if _is_scalar(t):
-            self._read_scalar(t, value, unpacking)
+            classes = scalar_classes(t)
+            self._lines += unpacking_lines(self._source, classes, value, [unpacking, f"if type({value}) not in {constant(classes)}: return None"])
             return value
         self._lines.append(unpacking)
         if t.kind == "any":
@@ -204,24 +171,6 @@ class _Reader:
         if self._checker is not None:
             self._lines.append(f"{value} = {constant(self._checker(t))}({value})")
         return f"{constant(decoder(t, self._rules, default))}({value})"
-
-    def _read_scalar(self, t: Type, value: str, unpacking: str) -> None:
-        """Adds a branch for each frequent encoding, and one for all others."""
-        constant, branches = self._source.constant, []
-        if t.cls is int:
-            branches.append(f"code < 0x80: {value}, at = code, at + 1")
-        if t.cls in NUMBERS_BY_CLASS:
-            forms = constant(NUMBERS_BY_CLASS[t.cls])
-            branches.append(f"form := {forms}.get(code): ({value},), at = form.unpack_from(data, at + 1), at + 1 + form.size")
-        if t.cls is str:
-            branches.append(f"0xA0 <= code < 0xC0: {value}, at = data[at + 1 : at + code - 0x9F].decode(), at + code - 0x9F")
-        if t.cls is bool:
-            branches.append(f"0xC2 <= code <= 0xC3: {value}, at = code == 0xC3, at + 1")
-        general = [unpacking, f"if type({value}) not in {constant((t.cls, type(None)) if t.optional else (t.cls,))}: return None"]
-        if branches:
-            first, *others = branches
-            general = ["code = data[at]", f"if {first}", *(f"elif {branch}" for branch in others), "else:", *(f"    {line}" for line in general)]
-        self._lines += general
 
     def _check_expected(self) -> None:
         if self._expected:
@@ -235,14 +184,14 @@ class _Reader:
         self._check_expected()
         lines = ["try:", *(f"    {line}" for line in self._lines), "except Exception:", "    return None"]
         # The expressions may raise: the general code would run their constructors again.
-        lines.append(f"return {_listed(expressions)} if at == len(data) else None")
+        lines.append(f"return {listed(expressions)} if at == len(data) else None")
         read: Callable[[bytes], Optional[Values]] = self._source.function(name, "data", lines)
         return read
 
 
 def answer_reader(result: Type) -> Callable[[bytes], Optional[Values]]:
     """Returns a function that returns a tuple with the result if it is given the usual answer to a successful call."""
-    reader = _Reader(_Source(), SUCCESS_HEAD, Rules.RESULT)
+    reader = _Reader(Source(), SUCCESS_HEAD, Rules.RESULT)
     return reader.function("read_answer", [reader.read(result, 1)])
 
 
@@ -259,13 +208,13 @@ def usual_call(
     check_result: Optional[Convert],
 ) -> UsualCall:  # fmt: skip
     """``checker`` returns the schema's check for an argument or a field. ``find`` returns the object of a part."""
-    source = _Source()
+    source = Source()
     reader = _Reader(source, head, Rules.CALL, checker)
     arguments = reader.read_fields(call, 1, function)
     owner = "state" if find is None else f"{source.constant(find)}(state)"
     lines = [
-        f"{_listed(reader.values)} = values",
-        f"result = {source.constant(function)}{_listed([owner, *arguments])}",
+        f"{listed(reader.values)} = values",
+        f"result = {source.constant(function)}{listed([owner, *arguments])}",
         *_answer_lines(source, result, check_result),
     ]
     return UsualCall(reader.function("read_call", reader.values), source.function("execute", "state, values", lines), not reader.has_converters)

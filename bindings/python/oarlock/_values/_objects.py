@@ -26,7 +26,8 @@ RESOURCES = (
 
 
 @functools.lru_cache(maxsize=1024)
-def _slots(cls: type) -> tuple[str, ...]:
+def slots_of(cls: type) -> tuple[str, ...]:
+    """Returns the names of the slots of a class and its bases."""
     own = (base for base in cls.__mro__ if "__slots__" in vars(base))
     return tuple(name for base in own for name, value in vars(base).items() if isinstance(value, types.MemberDescriptorType))
 
@@ -36,7 +37,7 @@ def attributes_of(instance: Any) -> dict[str, Any]:
     own: dict[str, Any] = getattr(instance, "__dict__", {})
     if "__orig_class__" in own:  # Python records the parameters of a call such as Jobs[int](). They are not state.
         own = {name: value for name, value in own.items() if name != "__orig_class__"}
-    slots = _slots(instance.__class__)
+    slots = slots_of(instance.__class__)
     if not slots:
         return own
     return {**own, **{name: getattr(instance, name) for name in slots if hasattr(instance, name)}}

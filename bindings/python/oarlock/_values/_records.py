@@ -102,7 +102,7 @@ class TypedDictRecord(Record):
         return given
 
 
-_FIELDS_SET, EXTRA, _PRIVATE = MODEL_SLOTS = "__pydantic_fields_set__", "__pydantic_extra__", "__pydantic_private__"
+FIELDS_SET, EXTRA, _PRIVATE = MODEL_SLOTS = "__pydantic_fields_set__", "__pydantic_extra__", "__pydantic_private__"
 
 
 class ModelRecord(Record):
@@ -120,7 +120,7 @@ class ModelRecord(Record):
             found.append(Declared(name, hints.get(name, Any), default, default is None and info.default_factory is None, "_"))
         if self.cls.model_config.get("extra") == "allow":
             found.append(Declared(EXTRA, dict[str, Any], dict, suffix="__"))
-        return [*found, Declared(_FIELDS_SET, list[str], omissible=True, suffix="__")]
+        return [*found, Declared(FIELDS_SET, list[str], omissible=True, suffix="__")]
 
     def values(self, instance: Any, keys: Keys) -> dict[str, Any]:
         fields_set, extra = instance.__pydantic_fields_set__, instance.__pydantic_extra__
@@ -129,7 +129,7 @@ class ModelRecord(Record):
             listed += [f".{name}" for name in fields_set if name in extra]
         if extra and (assigned := extra.keys() & vars(instance).keys() - keys.keys()):
             extra = {**extra, **{name: vars(instance)[name] for name in assigned}}  # An older program assigns to the extra field.
-        own = {**vars(instance), **(instance.__pydantic_private__ or {}), EXTRA: extra, _FIELDS_SET: sorted(listed)}
+        own = {**vars(instance), **(instance.__pydantic_private__ or {}), EXTRA: extra, FIELDS_SET: sorted(listed)}
         return {name: own[name] for name in keys if name in own}
 
     def chosen(self, instance: Any, keys: Keys) -> dict[str, Any]:
@@ -141,7 +141,7 @@ class ModelRecord(Record):
 
     def has_defaults(self, instance: Any, names: Iterable[str]) -> bool:
         """Reports whether fields are known to be unset and unchanged. It bypasses ``__getattribute__``."""
-        own, fields_set = (object.__getattribute__(instance, slot) for slot in ("__dict__", _FIELDS_SET))
+        own, fields_set = (object.__getattribute__(instance, slot) for slot in ("__dict__", FIELDS_SET))
         for name in names:
             default = _constant_default(self.cls.model_fields[name]) if name in own and name not in fields_set else None
             if default is None or repr(own[name]) != repr(default()):
@@ -154,7 +154,7 @@ class ModelRecord(Record):
     def build(self, blank: Any, given: dict[str, Any], defaults: dict[str, Any], keys: Keys) -> Any:
         values, public, attributes = {**defaults, **given}, self.cls.model_fields, self.cls.__private_attributes__
         fields_set = given.keys() & public.keys()
-        if (listed := given.get(_FIELDS_SET)) is not None:
+        if (listed := given.get(FIELDS_SET)) is not None:
             fields_set = {name for name in fields_set if keys[name] in listed} | {key[1:] for key in listed if key[:1] == "."}
         private = {name: values[name] for name in attributes if name in values}
         for name, info in attributes.items():
@@ -162,7 +162,7 @@ class ModelRecord(Record):
                 private[name] = info.get_default() if info.default_factory is None else info.default_factory()
         extra = values.get(EXTRA) or ()  # The default of an inactive field must not hide an extra field.
         object.__setattr__(blank, "__dict__", {name: values[name] for name in public if name in given or (name in values and name not in extra)})
-        object.__setattr__(blank, _FIELDS_SET, fields_set)
+        object.__setattr__(blank, FIELDS_SET, fields_set)
         if not self.cls.__pydantic_root_model__:
             object.__setattr__(blank, EXTRA, values.get(EXTRA))
         if self.cls.__pydantic_post_init__ or not self.cls.__pydantic_root_model__:

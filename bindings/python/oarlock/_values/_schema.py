@@ -185,6 +185,7 @@ class Schema:
             fields=tuple(active),
             variants=tuple(variant for variant in t.variants if variant.name in self._values(t.path, "member")),
             inactive=(t.attributes | {field.name for field in t.fields}) - names,
+            inactive_defaults={field.name: field.default for field in t.fields if field.constant and field.name not in names},
         ).with_inner(self._restrict)
 
     def require_state(self, t: Type) -> None:

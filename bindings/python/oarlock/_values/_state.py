@@ -30,7 +30,6 @@ import decimal
 import enum
 import functools
 import itertools
-import logging
 import random
 import sys
 import uuid
@@ -38,21 +37,20 @@ from collections.abc import Callable, Iterable
 from operator import length_hint
 from typing import Any, NamedTuple, Optional
 
-from .._failures import LOCAL_FAILURES, Explained
+from .._failures import Explained
 from .._msgpack import DEPTH_MAX, Tagged, pack
 from ._after_restore import rebuild_state
 from ._codecs import Rules, adopt_extra, decoder, form_decoder, initial_value, new_container, split_variant, type_mismatch
+from ._constructors import Unconstructed, run_constructors
 from ._factories import Factories
 from ._forms import FORMS, member_names, write_exactly, zone_name
-from ._objects import RESOURCES, Undo, attributes_of, set_attribute
+from ._objects import RESOURCES, attributes_of, set_attribute
 from ._records import is_model
 from ._records import EXTRA
 from ._schema import lacks_attribute, lacks_field, lacks_member
 from ._schema import ProgramMismatch
 from ._subclasses import Subclasses, class_name, find_class
-from ._types import ANY, KEYS, SCALARS, Field, Type, assigned_names, go_name, mentions
-
-log = logging.getLogger("oarlock")
+from ._types import ANY, KEYS, SCALARS, Type, assigned_names, go_name, mentions
 
 # A state may nest this many levels deeper than a call, because it stores arguments inside its own containers.
 EXTRA_DEPTH = 50
@@ -186,6 +184,15 @@ class Writer:
             if len(self._numbers) == known:  # Write again if a value has turned out to be shared after it was written.
                 return Written(plain, self._shared)
 
+    @property
+    def may_be_unreadable(self) -> bool:
+        """Whether reading the result can fail. Without tags, every value has its declared type."""
+        return self.tagged
+
+    def _shortcut(self, t: Type, value: Any, where: str, depth: int) -> Optional[bytearray]:
+        """A subclass may return the packed result of ``_contents``."""
+        return None
+
     def _tag(self, *items: Any) -> Tagged:
         self.tagged = True
         return Tagged(items)
@@ -232,6 +239,8 @@ class Writer:
     def _contents(self, t: Type, value: Any, cls: Any, where: str, depth: int) -> Any:
         if cls in SCALARS:
             return value if cls is t.cls or t.kind == "any" else self._tag("is", value)
+        if (packed := self._shortcut(t, value, where, depth)) is not None:
+            return packed
         if cls is t.cls and t.kind == "object":
             return self._object(t, value, where, depth)
         if cls is t.cls and t.record is not None:
@@ -405,6 +414,8 @@ class Reader:
     """Builds one state. ``initial`` is a new state, which supplies what the snapshot lacks. A ``legacy`` snapshot is
     one that oarlock 0.2.0 could have written."""
 
+    _shortcuts: frozenset[type] = frozenset()  # The classes of the plain values that ``_shortcut`` gets.
+
     def __init__(self, root: Type, initial: Any, level: int, factories: Factories, legacy: bool = False) -> None:
         self._root, self._initial, self._level, self._factories, self._legacy = root, initial, level, factories, legacy
         self._subclasses = Subclasses(classes_in(root))
@@ -416,7 +427,7 @@ class Reader:
         self._names = {cls.__name__: t for cls, t in classes_in(root).items()}
         self._shared: dict[int, Any] = {}
         self._built: dict[int, Any] = {}
-        self._unconstructed: list[tuple[Type, Any, dict[str, Any], list[Field]]] = []
+        self._unconstructed: list[Unconstructed] = []
 
     def check(self, written: Written) -> None:
         """Raises Unstorable, which names the field, if ``read`` would fail. It runs no constructor, and changes nothing."""
@@ -457,19 +468,18 @@ class Reader:
         state = self._value(self._root, written.state, self._initial)
         if type(state) is not self._root.cls:
             raise Unreadable(f"the snapshot does not hold a {self._root.where}")
-        if self._unconstructed:
-            undo, failed = Undo([state]), {}
-            for t, instance, values, missing in self._unconstructed:
-                if (error := self._construct(t, instance, values, missing)) is not None:
-                    failed[t.where] = error
-            undo.run()
-            for where, error in failed.items():
-                log.warning("%s was restored although its constructor failed for the stored fields: %r", where, error)
+        run_constructors(self._unconstructed)
         rebuild_state(self._root, state)
         return state
 
+    def _shortcut(self, t: Type, plain: Any, initial: Any, number: Optional[int]) -> Any:
+        """A subclass may return the result of ``_value``."""
+        return NotImplemented
+
     def _value(self, t: Type, plain: Any, initial: Any = None, number: Optional[int] = None) -> Any:
         cls = type(plain)
+        if cls in self._shortcuts and (value := self._shortcut(t, plain, initial, number)) is not NotImplemented:
+            return value
         if t.indirect and plain is not None:
             t = t.target or t
             if t.kind == "union" and cls is not Tagged:
@@ -690,23 +700,3 @@ class Reader:
         taken = {field.name for field in t.fields if field.stored in stored} if t.renamed else ()
         names = {first: first if t.present_name(first) in taken else t.present_name(first) for first in attributes}
         return {name: attributes[first] for first, name in names.items() if name not in t.local and first not in t.discarded}
-
-    @staticmethod
-    def _construct(t: Type, instance: Any, values: dict[str, Any], missing: list[Field]) -> Optional[Exception]:
-        """Runs a constructor for the attributes and fields that the snapshot lacks. Returns its exception: commands may
-        have given the fields values that the constructor refuses, and the snapshot must still open."""
-        arguments = {field.name: values[field.name] for field in t.fields if field.init and field.name in values}
-        arguments.update((field.name, initial_value(field)) for field in missing if field.init and field.default is None)
-        failure = None
-        try:
-            instance.__init__(**arguments)
-        except LOCAL_FAILURES:
-            raise
-        except Exception as error:
-            failure = error
-        for name, item in values.items():
-            set_attribute(instance, name, item)
-        for field in missing:
-            if not hasattr(instance, field.name):
-                set_attribute(instance, field.name, initial_value(field))
-        return failure

@@ -44,6 +44,7 @@ class Hasher:
     """Computes the 64-bit hashes of one state. It accepts every state."""
 
     bytes_max = 256  # A longer value is replaced with its digest, so each further reference to it costs little.
+    uncounted_levels = 0  # Above this depth ``_shortcut`` applies, and a digest is used again only at the same depth.
 
     def __init__(self, root: Type) -> None:
         self._root, self._classes = root, classes_in(root)
@@ -52,7 +53,7 @@ class Hasher:
         self._fields = {t: [(f.name, f.type) for f in sorted(t.fields, key=lambda f: f.stored)] for t in root.walk()}
         self._open: set[int] = set()
         # Each entry has a digest, the levels of nesting below it, and the value, whose id must not be reused.
-        self._digests: dict[tuple[int, Type], tuple[Any, int, Any]] = {}
+        self._digests: dict[tuple[int, Type, int], tuple[Any, int, Any]] = {}
         self._deepest = 0
 
     def hash_fields(self, state: Any, rest: Any) -> int:
@@ -91,18 +92,23 @@ class Hasher:
         self._open.remove(id(value))
         return normal
 
+    def _shortcut(self, t: Type, value: Any, depth: int) -> Any:
+        """A subclass may return the result of ``_condensed``."""
+        return None
+
     def _condensed(self, t: Type, value: Any, depth: int) -> Any:
-        outer, known = self._deepest, self._digests.get((id(value), t))
+        key = id(value), t, depth if depth < self.uncounted_levels else -1
+        outer, known = self._deepest, self._digests.get(key)
         if known is not None:
             normal, self._deepest = known[0], depth + known[1]
             if self._deepest > DEPTH_MAX + EXTRA_DEPTH:  # Fail as for a copy of the value.
                 raise _Cycle
-        else:
+        elif depth >= self.uncounted_levels or (normal := self._shortcut(t, value, depth)) is None:
             self._deepest = depth
             normal = self._contents(t, value, type(value), depth + 1)
             if len(data := _encode(normal)) > self.bytes_max:
                 normal = "digest", hashlib.sha256(data).digest()
-                self._digests[id(value), t] = normal, self._deepest - depth, value
+                self._digests[key] = normal, self._deepest - depth, value
         if outer > self._deepest:
             self._deepest = outer
         return normal

@@ -80,6 +80,7 @@ class Type:
     discarded: frozenset[str] = frozenset()  # The dropped names, which a restore also removes from the attributes.
     renamed: Mapping[str, str] = dataclasses.field(default_factory=dict)  # The first names, by present name.
     inactive: frozenset[str] = frozenset()  # Fields and attributes that are outside the active schema.
+    inactive_defaults: Mapping[str, Any] = dataclasses.field(default_factory=dict)  # Their constant ``default``, by name.
     awaited: frozenset[str] = frozenset()  # Inactive fields of a model, in a type that still lists them.
     moved: Mapping[str, set[str]] = dataclasses.field(default_factory=dict)  # The inactive names that each subclass keeps.
     constructed: bool = False  # The constructor runs code of the application.
@@ -113,6 +114,11 @@ class Type:
     def by_name(self) -> dict[str, Type]:
         """The types of the members of a union."""
         return {variant.name: variant.type for variant in self.variants}
+
+    @functools.cached_property
+    def generated(self) -> dict[Any, Any]:
+        """The cache of the generator."""
+        return {}
 
     @property
     def fixed(self) -> bool:

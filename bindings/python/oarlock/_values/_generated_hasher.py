@@ -1,0 +1,128 @@
+"""Hashes the usual lists, dicts and objects of a state with generated code."""
+
+from __future__ import annotations
+
+import decimal
+import hashlib
+import marshal
+from collections.abc import Callable
+from typing import Any, Optional
+
+from ._generator import (
+    LEVELS_MAX, Source, first_of, form_cases, is_class, is_container, loading_lines, own_fields, per_type, scalar_classes, set_fields,
+)  # fmt: skip
+from ._records import FIELDS_SET
+from ._state import VALUES
+from ._state_hash import Hasher
+from ._types import ANY, SCALARS, Type
+
+PIECE_ITEMS = 256  # A longer container exceeds Hasher.bytes_max. It is hashed in pieces, so that its normal form never exists.
+_LIST_HEAD_BYTES = 5  # marshal writes a list as "[", its length, and its items.
+
+
+def _condensed(normal: Any) -> Any:
+    data = marshal.dumps(normal, 2)
+    return ("digest", hashlib.sha256(data).digest()) if len(data) > Hasher.bytes_max else normal
+
+
+def _digest_in_pieces(keys: Optional[list[Any]], items: list[Any], normalize: Callable[..., Any], *context: Any) -> Any:
+    digest = hashlib.sha256(b"" if keys is None else marshal.dumps((keys, []), 2)[:-_LIST_HEAD_BYTES])
+    digest.update(b"[" + len(items).to_bytes(4, "little"))
+    for at in range(0, len(items), PIECE_ITEMS):
+        digest.update(marshal.dumps(normalize(items[at : at + PIECE_ITEMS], *context), 2)[_LIST_HEAD_BYTES:])
+    return "digest", digest.digest()
+
+
+def _normal_form(source: Source, t: Type, value: str, general: Optional[Type] = None) -> str:
+    """Returns an expression with the result of ``Hasher.normalize``, which gets the type ``general`` if it is given."""
+    constant = source.constant
+    cases = form_cases(source, t, value, lambda name: _condensed(("member", name)), f"{constant(t.kind)}, {{}}")
+    if normalize := _normalizer_of(t):
+        cases.append((f"type({value}) is {constant(t.cls)} and (normal := {constant(normalize)}({value}, hasher, depth + 1)) is not None", "normal"))
+    for cls in scalar_classes(t):
+        is_short = f" and len({value}) <= {Hasher.bytes_max}" if cls in (str, bytes) else ""
+        cases.append((f"type({value}) is {constant(cls)}{is_short}", value))
+    return first_of(cases, f"hasher.normalize_unusual({constant(general or t)}, {value}, depth)")
+
+
+def _class_lines(source: Source, t: Type) -> list[str]:
+    values = {field.name: source.variable() for field in own_fields(t)}
+    parts = [
+        set_fields(source, t, _condensed) if field.name == FIELDS_SET else _normal_form(source, field.type, values[field.name])
+        for field in sorted(t.fields, key=lambda field: field.stored)
+    ]
+    return [*loading_lines(source, t, values, "hasher.unusual += 1"), f"return {source.constant(_condensed)}([{', '.join(parts)}])"]
+
+
+def _items_normalizer(source: Source, t: Type, general: Optional[Type] = None) -> str:
+    lines = ["found = []", f"for item in items: found.append({_normal_form(source, t, 'item', general)})", "return found"]
+    return source.constant(source.function("hash_items", "items, hasher, depth", lines))
+
+
+def _container_lines(source: Source, t: Type) -> list[str]:
+    constant, normalize = source.constant, _items_normalizer(source, t.children[0])
+    items, lines = f"{normalize}(items, hasher, depth)", []
+    if t.cls is dict:
+        lines.append(f"if not {constant({t.key})}.issuperset(map(type, value)): return None")
+    if t.children[0].cls is decimal.Decimal:  # Whether an int counts as a Decimal depends on the other items.
+        lines.append(f"if int in map(type, {'value' if t.cls is list else 'value.values()'}): return None")
+    if t.key_type is not None:
+        pairs = f"zip({_items_normalizer(source, t.key_type, ANY)}(value, hasher, depth), {items})"
+        normal = f"('dict', sorted([{constant(marshal.dumps)}(pair, 2) for pair in {pairs}]))"
+        lines += "items = value.values()", f"normal = {constant(_condensed)}({normal})"
+    else:
+        lines += ["keys, items = None, value"] if t.cls is list else ["keys = sorted(value)", "items = list(map(value.get, keys))"]
+        lines.append(f"if len(items) > {PIECE_ITEMS}: normal = {constant(_digest_in_pieces)}(keys, items, {normalize}, hasher, depth)")
+        lines.append(f"else: normal = {constant(_condensed)}({items if t.cls is list else f'(keys, {items})'})")
+    # Remember digests, because a container may have any number of references.
+    key = f"id(value), {constant(id(t))}, depth"
+    return [
+        f"if not value: return {'[]' if t.cls is list else '[], []'}",
+        f"if known := hasher.containers.get(({key})):",
+        "    hasher.unusual += known[1]",
+        "    return known[0]",
+        "before = hasher.unusual",
+        *lines,
+        "if type(normal) is tuple and normal[0] == 'digest':",
+        f"    hasher.containers[{key}] = normal, hasher.unusual != before, value",
+        "return normal",
+    ]
+
+
+@per_type
+def _normalizer_of(t: Type) -> Any:
+    """Returns a function that gives the normal form of a value of the declared class, whose parts are at ``depth``. For
+    an unusual value, that function returns None."""
+    if not is_class(t) and not is_container(t):
+        return None
+    source = Source()
+    return source.function("hash_state", "value, hasher, depth", _class_lines(source, t) if t.has_fields else _container_lines(source, t))
+
+
+class GeneratedHasher(Hasher):
+    """A Hasher that also finds the values in which a Writer would have nothing to refuse or to report."""
+
+    # Generated code does not count its levels. It cannot follow a cycle either: each leads through the general code.
+    uncounted_levels = LEVELS_MAX
+
+    def __init__(self, root: Type) -> None:
+        super().__init__(root)
+        self.usual: dict[int, Any] = {}  # Those values, by id.
+        self.unusual = 0  # It counts the values that a Writer must see.
+        self.containers: dict[tuple[int, int, int], tuple[Any, bool, Any]] = {}
+
+    def _shortcut(self, t: Type, value: Any, depth: int) -> Any:
+        if type(value) is not t.cls or (normalize := _normalizer_of(t)) is None:
+            return None
+        before = self.unusual
+        normal = normalize(value, self, depth + 1)
+        if normal is not None and self.unusual == before:
+            self.usual[id(value)] = value
+        return normal
+
+    def normalize_unusual(self, t: Type, value: Any, depth: int) -> Any:
+        """Passes a value to the general code."""
+        cls = type(value)
+        if cls not in SCALARS and (cls not in VALUES or VALUES[cls][0](value) is None):
+            self.unusual += 1
+        return self.normalize(t, value, depth)

@@ -1,0 +1,208 @@
+"""The generated code for a state has the results of the general code. OARLOCK_PYTHON_SEEDS sets the number of seeds."""
+
+from __future__ import annotations
+
+import collections
+import dataclasses
+import datetime
+import decimal
+import io
+import os
+import random
+import sys
+import uuid
+from typing import Any, Optional
+
+import pydantic
+import pytest
+from generated_classes import RARE, SCALARS, Colour, Member, Program, Record, random_root
+from one_replica import snapshot_of, start
+
+import oarlock
+from oarlock._msgpack import pack
+from oarlock._values import _constructors, _objects, _state, _state_hash
+
+SEEDS = range(int(os.environ.get("OARLOCK_PYTHON_SEEDS", "3")))
+
+# These are at the edges of the generated cases.
+EDGES = [
+    127, 128, 256, 65535, 65536, 2**30 - 1, 2**30, -1, -32, *("x" * n for n in (31, 32, 230, 251, 255, 256, 257, 1025)), "é" * 128, "\ud800",
+    b"x" * 255, b"x" * 256, b"x" * 257, decimal.Decimal("NaN"), decimal.Decimal("1" * 199), decimal.Decimal("1" * 250), decimal.Decimal("1E-9"),
+    datetime.datetime(2030, 1, 1, tzinfo=datetime.timezone.utc), datetime.datetime(2030, 1, 1, tzinfo=datetime.timezone(datetime.timedelta(), "Z")),
+]  # fmt: skip
+UNSTORABLE = [object(), datetime.datetime(2030, 1, 1, fold=1)]
+
+
+class General(oarlock.Replica):
+    _generates = False
+
+
+def outcome(work, *arguments):
+    try:
+        return work(*arguments)
+    except Exception as error:
+        return type(error), str(error)
+
+
+def observed(replica):
+    return outcome(replica.state_hash), replica._inspection(), outcome(snapshot_of, replica)
+
+
+def places_in(program, state):
+    """Returns the lists, dicts and objects of a state with each of their keys and values."""
+    places, pending, seen = [], [state], set()
+    for owner in pending:
+        if id(owner) not in seen:
+            seen.add(id(owner))
+            items = enumerate(owner) if type(owner) is list else owner.items() if type(owner) is dict else ()
+            if type(owner) in program.classes.values():
+                items = [pair for pair in _objects.attributes_of(owner).items() if not pair[0].startswith("__")]
+            for key, value in items:
+                places.append((owner, key, value))
+                pending.append(value)
+    return places
+
+
+def disturb(rng, program, state):
+    """Shares a value, closes a cycle, makes a container long, or stores an unusual value."""
+    places = places_in(program, state)
+    (owner, key, old), values = rng.choice(places), [value for _, _, value in places]
+    choices = [value for value in rng.choice([EDGES, values]) if type(value) is type(old)] or [old]
+    if type(old) is list:
+        choices = [rng.choice(choices), (old * 300)[: rng.choice([16, 256, 257])], collections.deque(old)]
+    if type(old) is dict and old:
+        long = {rng.choice([n, str(n)]) if n == 0 else n: rng.choice(list(old.values())) for n in range(rng.choice([16, 257]))}
+        choices = [rng.choice(choices), long, collections.defaultdict(list, old), collections.OrderedDict(old)]
+    if rng.random() < 0.1:
+        choices = [rng.choice(RARE)(old), rng.choice(values), rng.choice(UNSTORABLE), owner, 2, None]
+    if type(owner) in (list, dict):
+        owner[key] = rng.choice(choices)
+    elif rng.random() < 0.02 and owner is not state:
+        object.__delattr__(owner, key)
+    else:
+        object.__setattr__(owner, key, rng.choice(choices))
+
+
+def damaged(rng, data):
+    at = rng.randrange(len(data))
+    byte = bytes([rng.choice([data[at] ^ 1 << rng.randrange(8), rng.choice(data), *b"\xc0\xc1\x90\x809"])])
+    return data[:at] + rng.choice([b"", data[at + 1 :], byte + data[at:], *[byte + data[at + 1 :]] * 5])
+
+
+def program_pair(rng):
+    root, rare, plain = random_root(rng, 2, domain=rng.random() < 0.5), rng.choice([0, 0, 0.05]), rng.random() < 0.5
+    shapes = [*SCALARS, Any, ("list", str), ("list", decimal.Decimal), ("optional", int), ("dict", uuid.UUID, float)]
+    members = [Member(f"cell{n}", shape, added=int(n == 2)) for n, shape in enumerate(rng.sample(shapes, 5))]
+    row = Record("Row", members, {}, False, rng.choice([None, pydantic.BaseModel]))
+    root.members += Member("rows", ("dict", int, row)), Member("index", ("dict", str, ("list", row))), Member("order", ("list", row))
+    return [Program(root, generation, rare, plain=plain) for generation in range(2)]
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_generated_and_general_code_agree_on_states_and_on_damaged_snapshots(seed):
+    rng = random.Random(seed)
+    old, program = program_pair(rng)
+    items = oarlock.Replica(rng.choice([old, program]).kind).schema()
+    generated, general, *restored = (start(kind(program.kind), items) for kind in (oarlock.Replica, General) * 2)
+
+    def described(replica):
+        return outcome(program.describe, replica.state), observed(replica)
+
+    def require_same_restore(data):
+        first, second = (outcome(replica.restore, io.BytesIO(data)) or described(replica) for replica in restored)
+        assert first == second
+
+    general.state = state = generated.state
+    for step in range(8):
+        for _ in range(3):
+            if step < 2:
+                state.change(rng.randrange(1 << 30))
+            else:
+                disturb(rng, program, state)
+        *_, data = expected = observed(general)
+        assert observed(generated) == expected
+        if type(data) is bytes:
+            for variant in (data, damaged(rng, data), damaged(rng, data)):
+                require_same_restore(variant)
+    first, second = (outcome(replica.change_schema, replica.schema()) or described(replica) for replica in (generated, general))
+    assert first == second
+
+
+FIELDS = {
+    "name": (str, "ada"), "total": (decimal.Decimal, decimal.Decimal("1.50")), "colour": (Colour, Colour.RED),
+    "at": (Optional[datetime.datetime], datetime.datetime(2030, 1, 1)),
+}  # fmt: skip
+
+
+def dataclass_of(fields, **options):
+    return dataclasses.make_dataclass("Order", [(name, *field) for name, field in fields.items()], **options)
+
+
+CLASSES = {
+    "dataclass": dataclass_of,
+    "frozen": lambda fields: dataclass_of(fields, frozen=True, **({"slots": True} if sys.version_info >= (3, 10) else {})),
+    "constructed": lambda fields: dataclass_of(fields, namespace={"__post_init__": lambda self: None}),
+    "model": lambda fields: pydantic.create_model("Order", **fields),
+}
+
+
+def shop_of(order):
+    class Shop:
+        def __init__(self):
+            self.orders, self.index = {}, {}
+
+        @oarlock.command
+        def add(self, count: int) -> None:
+            for n in range(count):
+                self.orders[n] = order(name=str(n))
+                self.index.setdefault(str(n % 50), []).extend([self.orders[n]] * (n % 3))
+
+    Shop.__annotations__ = {"orders": dict[int, order], "index": dict[str, list[order]]}
+    return oarlock.replicated(Shop)
+
+
+@pytest.mark.parametrize("name", CLASSES)
+def test_the_general_code_sees_no_usual_object_even_during_an_upgrade(name, monkeypatch):
+    old, new = (shop_of(CLASSES[name](fields)) for fields in (FIELDS, {**FIELDS, "note": (str, "none")}))
+    general, replica = (start(kind(new), oarlock.Replica(old).schema()) for kind in (General, oarlock.Replica))
+    general.state.add(300)
+    before = observed(general)
+    general.change_schema(general.schema())
+    after, calls = observed(general), []
+    for owner, method in ((_state.Writer, "_value"), (_state.Reader, "_value"), (_state_hash.Hasher, "normalize")):
+        original = getattr(owner, method)
+        monkeypatch.setattr(owner, method, lambda *arguments, original=original: calls.append(1) or original(*arguments))
+    replica.restore(io.BytesIO(before[-1]))
+    assert observed(replica) == before
+    replica.change_schema(replica.schema())
+    assert observed(replica) == after
+    assert len(calls) < 100
+
+
+@pytest.mark.parametrize("value", UNSTORABLE)
+def test_the_hash_finds_one_unstorable_value_among_many_objects(value):
+    replica = oarlock.Replica(shop_of(dataclass_of(FIELDS)))
+    replica.state.add(300)
+    replica.state.orders[297].at = value
+    with pytest.raises(TypeError, match=r"Shop\.orders\.at holds"):
+        replica.state_hash()
+
+
+def test_an_object_without_one_of_its_fields_is_restored_so():
+    replica = oarlock.Replica(shop_of(dataclass_of(FIELDS)))
+    replica.state.add(2)
+    del replica.state.orders[0].total, replica.state.orders[1].total, type(replica.state.orders[0]).total
+    replica.restore(io.BytesIO(snapshot_of(replica).replace(b"2030", b"2031")))
+    assert [(order.at.year, hasattr(order, "total")) for order in replica.state.orders.values()] == [(2031, False)] * 2
+
+
+def test_a_restart_neither_copies_nor_probes_a_large_state(monkeypatch):
+    source = oarlock.Replica(kind := shop_of(dataclass_of(FIELDS)))
+    source.state.add(2000)
+    visited = []
+    monkeypatch.setattr(_constructors, "Undo", lambda values: visited.extend(values) or _objects.Undo(values))
+    monkeypatch.setattr(oarlock.Replica, "_probe_snapshot", visited.append)
+    monkeypatch.setattr("time.monotonic", lambda: 1.0)
+    replica = start(oarlock.Replica(kind), source.schema(), source=source)
+    replica.apply(oarlock.Entry(1, 1, 5, pack({"Method": "add", "Args": {"Count": 1}})))
+    assert len(replica.state.orders) == 2000 and not visited
