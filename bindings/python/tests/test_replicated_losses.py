@@ -58,6 +58,11 @@ class Gauge(pydantic.BaseModel):
     credit: defaultdict[str, int] = pydantic.Field(default_factory=lambda: defaultdict(lambda: 7))
 
 
+class Dial(pydantic.BaseModel):
+    last: deque[int] = deque(maxlen=2)
+    credit: defaultdict[str, int] = defaultdict(lambda: 7)
+
+
 class Seasons(datetime.tzinfo):
     def utcoffset(self, when):
         return when and datetime.timedelta(hours=when.month // 6)
@@ -92,6 +97,7 @@ VALUES = [
     (Window, Window(), of_containers, None),
     (Window, Window(credit=defaultdict(lambda: 7)), of_containers, None),
     (Window, Window(last=deque(maxlen=3)), of_containers, "maxlen"),
+    (Dial, Dial(), of_containers, None),
     (Gauge, Gauge.model_construct(last=deque()), of_containers, "default_factory"),
     (Gauge, Gauge.model_construct(credit=defaultdict(int)), of_containers, "maxlen"),
     (datetime.datetime, datetime.datetime(2030, 1, 1, tzinfo=Seasons()), lambda time: time.replace(month=7), "time zone"),
