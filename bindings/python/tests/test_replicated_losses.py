@@ -1,7 +1,5 @@
 """A caller learns what its values lose on their way, and why a value cannot be sent."""
 
-from __future__ import annotations
-
 import datetime
 import functools
 import threading
@@ -162,7 +160,7 @@ def test_the_check_runs_no_constructor_and_no_factory():
 
 @dataclass
 class Fork:
-    ways: list[Fork]
+    ways: list["Fork"]
 
 
 @pytest.mark.parametrize(("hint", "wrap"), [(Any, list), (Optional[Fork], Fork)])

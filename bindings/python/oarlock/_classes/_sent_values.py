@@ -18,7 +18,7 @@ from typing import Any, Optional
 from .._errors import TooLarge
 from .._values._codecs import new_container, progress
 from .._values._objects import RESOURCES, attributes_of, settings_of
-from .._values._types import ANY, SCALARS, Field, Type
+from .._values._types import SCALARS, Field, Type
 from ._changed_results import show_warning
 from ._constructors import resets
 from ._determinism import member_of
@@ -47,18 +47,22 @@ def checking_calls(encode: _Encode, fields: Mapping[str, Field], is_command: boo
         return [(fields[name].type, value, None) for name, value in (*zip(fields, arguments), *named.items()) if name in fields]
 
     def checking(arguments: tuple[Any, ...], named: dict[str, Any]) -> bytes:
-        if not named and SCALARS.issuperset(map(type, arguments)):
-            return encode(arguments, named)
-        try:
-            progress.check_size = lambda: _require_sendable(items(arguments, named))
-            call = encode(arguments, named)
-        finally:
-            progress.check_size = None
+        call = encode(arguments, named)
         if sample.is_due():
             sample.check(items(arguments, named))
         return call
 
-    return checking
+    def limiting(arguments: tuple[Any, ...], named: dict[str, Any]) -> bytes:
+        if not named and SCALARS.issuperset(map(type, arguments)):
+            return encode(arguments, named)
+        try:
+            progress.check_size = lambda: _require_sendable(items(arguments, named))
+            return checking(arguments, named)
+        finally:
+            progress.check_size = None
+
+    has_any_depth = any(t.target or t.kind == "any" for field in fields.values() for t in field.type.walk())
+    return limiting if has_any_depth else checking
 
 
 def result_check(t: Type) -> Optional[Callable[[Any], None]]:
@@ -132,7 +136,7 @@ def _inside(t: Type, value: Any) -> Iterable[_Item]:
         own = attributes_of(value) if t.record is None else t.record.values(value, t.keys)
         return [(field.type, own[field.name], field.default) for field in t.fields if field.name in own]
     base: Any = next((base for base in (dict, list, tuple, collections.deque) if isinstance(value, base)), None)
-    if base is None or not (t.children or t.kind == ANY.kind):
+    if base is None or not (t.children or t.kind == "any"):
         return ()
     types = t.children if t.fixed else itertools.repeat(t.children[0] if t.children else t)
     return zip(types, dict.values(value) if base is dict else base.__iter__(value), itertools.repeat(None))
