@@ -43,7 +43,7 @@ round() {
 		check $(echo "$found" | sed 's|[^/]*=.*||; s|^|./|' | sort -u) -run "$tests" && (cd hashicorp && check ./...)
 		;;
 	edits) OARLOCK_SEED=$seed check ./test/edits -edits.series=24 -edits.rollouts=6 ;;
-	python) "${MAKE:-make}" -s lib && OARLOCK_SEED=$seed TEST_JOBS=${TEST_JOBS:-2} sh scripts/python.sh -o faulthandler_timeout=0 -k test_replicated_edits ;;
+	python) "${MAKE:-make}" -s lib && OARLOCK_SEED=$seed TEST_JOBS=${TEST_JOBS:-2} sh scripts/python.sh -o faulthandler_timeout=0 -k "test_replicated_edits or test_generated_programs" ;;
 	bindings)
 		export OARLOCK_SEED="$seed"
 		"${MAKE:-make}" -s lib && sh scripts/c.sh node.random waiting.waiters_and_feed && sh scripts/python.sh -m seeded &&

@@ -14,6 +14,7 @@ from ._classes._pages import PAGE_BYTES_MAX, PAGE_BYTES_MIN, as_page
 from ._classes._replicated import Method, Model, Part, decode_answer
 from ._consistency import Consistency
 from ._errors import AnswerTooLarge, Busy, Error, NotSentTimeout, RejectedError, TimeoutError
+from ._failures import text_of
 from ._links import Deadline, Link, Requests, StopIterationResult
 from ._machine import CommandError
 from ._msgpack import pack, unpack
@@ -83,7 +84,7 @@ def _decode_command(answer: bytes, errors: DeclaredErrors) -> Any:
     try:
         return _decode(answer, errors)
     except Exception as error:
-        if _NOT_EXECUTED.fullmatch(str(error)) is None:
+        if _NOT_EXECUTED.fullmatch(text_of(error)) is None:
             mark_applied(error)
         if error.__cause__ is not None:  # A blocking caller gets the cause of a StopIterationResult.
             mark_applied(error.__cause__)
@@ -145,12 +146,12 @@ class Connection:
                     _raise_if_built_in(str(error))
                     raise
             except CommandError as refusal:
-                if not may_activate or refusal.payload != NOTHING_ACTIVE.encode():
+                if not may_activate or getattr(refusal, "payload", None) != NOTHING_ACTIVE.encode():
                     raise
                 may_activate = False
                 await self._activate(options)
             except AttributeError as error:
-                if is_command and str(error) == NOT_ACTIVE.format(method.name):
+                if is_command and text_of(error) == NOT_ACTIVE.format(method.name):
                     error.args = (f"{error}{self._activation_advice(method)}",)
                 raise
             except TypeError as error:

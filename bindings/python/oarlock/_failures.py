@@ -18,6 +18,16 @@ class Explained(Exception):
     """A failure whose message names its cause, so it is reported without a traceback."""
 
 
+def text_of(error: BaseException) -> str:
+    """Returns the message of an exception, even if its ``__str__`` is faulty."""
+    try:
+        return f"{error}"
+    except MemoryError:
+        raise
+    except Exception:
+        return "<exception str() failed>"  # This text can be part of a replicated result: do not reword it.
+
+
 def is_local_failure(error: BaseException, packages: frozenset[str]) -> bool:
     """Reports whether an exception must stop the replica. An OSError need not, if every replica gets it: a ``raise``
     statement of the application created it, or it reports a value that is too large, such as a timestamp.

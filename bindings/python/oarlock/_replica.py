@@ -21,7 +21,7 @@ from ._classes._pages import HeldAnswers
 from ._classes._replicated import get_model
 from ._classes._snapshots import Snapshot, decode_snapshot, encode_legacy_snapshot, encode_snapshot, require_legacy_types
 from ._errors import RejectedError
-from ._failures import is_local_failure
+from ._failures import is_local_failure, text_of
 from ._machine import Admitter, CommandError, Entry, EntryFields, Layer, Versioned
 from ._msgpack import pack, unpack
 from ._running import LEVEL_MAX, Group, following, running
@@ -32,6 +32,7 @@ from ._values._generated import UsualCall, Values
 from ._values._generated_hasher import GeneratedHasher
 from ._values._generated_reader import GeneratedReader
 from ._values._generated_writer import GeneratedWriter
+from ._values._hints import local_advice
 from ._values._objects import RESOURCES, attributes_of, defaultdicts_in, settings_of
 from ._values._schema import STRICT_ITEM, ProgramMismatch, Schema, lacks_version
 from ._values._state_hash import Hasher
@@ -66,10 +67,10 @@ def parse_call(command: bytes) -> Optional[tuple[str, dict[str, Any]]]:
 
 
 def _refusal_text(error: Exception) -> str:
-    if isinstance(error, CommandError):
+    if isinstance(error, CommandError) and isinstance(getattr(error, "payload", None), (bytes, bytearray)):
         return error.payload.decode(errors="replace") or "refused"
     # Replace lone surrogates: an argument in JSON can contain one, and UTF-8 cannot encode it.
-    return f"{type(error).__name__}: {error}".encode(errors="replace").decode()
+    return f"{type(error).__name__}: {text_of(error)}".encode(errors="replace").decode()
 
 
 class Replica(Versioned, Layer, Admitter):
@@ -584,16 +585,15 @@ class Replica(Versioned, Layer, Admitter):
         changed = self.model.changed_class_attribute()
         if changed is not None:
             raise _state.Unstorable(
-                f"{changed} has changed, but it has no annotation and so belongs to the class: annotate it as a field, "
-                "or as a ClassVar if it is not part of the state"
+                f"{changed} has changed, but it has no annotation and so belongs to the class: annotate it as a field. "
+                "Only if a restart may discard its contents, annotate it as a ClassVar"
             )
         written = converter.write(self.state)
         objects = ((t, instance, self._initial_values.get(t.path, {})) for t, instance in converter.partly_active)
         self._inactive_writes.find(self._root, objects, self._initial)
         unchanged = {name for name, value in settings_of(self.state).items() if value == self._settings.get(name)}
         lost = [
-            f"a snapshot cannot store {where}, so a restore resets it: keep its data in a field, or pass "
-            f'local=["{name}"] to @oarlock.replicated if it is not part of the state'
+            f"a snapshot cannot store {where}, so a restore resets it: keep its data in a field. {local_advice(name)}"
             for where, name in sorted(converter.recreated.items())
             if name not in unchanged or self.model.options.strict
         ]

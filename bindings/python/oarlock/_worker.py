@@ -22,7 +22,7 @@ from . import _abi
 from ._abi_queue import length_array
 from ._blocking import machine_threads, require_system_threads
 from ._errors import Error, QueryError, RejectedError
-from ._failures import Explained
+from ._failures import Explained, text_of
 from ._kinds import Machines
 from ._machine import (
     Admitter,
@@ -180,7 +180,7 @@ def call_inspection(machine: StateMachine) -> bytes:
 
 def rejection_reason(error: BaseException) -> bytes:
     """Returns the text that the caller receives for an exception from ``admit``. It is never empty."""
-    text = str(error) if isinstance(error, RejectedError) else format_error_line(error)
+    text = text_of(error) if isinstance(error, RejectedError) else format_error_line(error)
     return text.encode(errors="replace")
 
 
@@ -378,7 +378,7 @@ class Worker(threading.Thread):
                 report_changed(marked)
             return Status.OK, data
         except QueryError as error:
-            text = str(error) if work.kind == _abi.WORK_QUERY else format_traceback(error)
+            text = text_of(error) if work.kind == _abi.WORK_QUERY else format_traceback(error)
             return Status.ERR_STATE_MACHINE, text.encode(errors="replace")
         except BaseException as error:
             text = format_error_line(error) if work.kind & ONE_LINE_WORK else format_traceback(error)

@@ -6,6 +6,7 @@ Each release exists twice: as a replicated class, and as a plain class that uses
 from __future__ import annotations
 
 import functools
+import linecache
 import sys
 import threading
 import types
@@ -47,6 +48,7 @@ SHAPES = {
     "TypedDict": Shape("Line", "{'count': N}", "X['count'] += n; X['point'] = Point(n)", "shown(X)"),
     "Mapping": Shape("Final[Mapping[tuple[int, str], Sequence[int]]]", "{(0, 'a'): (N,)}", "X[len(X), 'a'] = [n]"),
     "tree": Shape("Tree", "Tree(N)", "X.kids = [Tree(n, X.kids)]", "shown(X)"),
+    "ordinary": Shape("Account", "Account(N)", "X.n += n; X.others = [Savings(n), *X.others[:1] * 2]", "shown(X)"),
     "set": Shape("", "{N}", "X.add(max(X) + abs(n) + 1)", "sorted(X)"),
     "iterator": Shape("", "itertools.count(N)", "next(X)"),
 }
@@ -65,7 +67,7 @@ PLACES = {
 # The members that the union Payment can have, with a value of each. A release lists their first and present names.
 PAYMENTS = {
     "Card": "Card(N)", "Cash": "Cash(N)", "int": "N", "str": "str(N)", "Point": "Point(N)", "Tree": "Tree(0, [Tree(N)])",
-    "Line": "{'point': Point(N), 'count': N}", "Order": "Order(tags=[N])", "Stamped": "Stamped(text='N')",
+    "Line": "{'point': Point(N), 'count': N}", "Order": "Order(tags=[N])", "Stamped": "Stamped(text='N')", "Account": "Account(N)",
 }  # fmt: skip
 
 
@@ -96,7 +98,7 @@ class Release(NamedTuple):
     commands: tuple[str, ...] = ("change",)  # Callers use the last one.
     unused: int = 0  # The number of further fields in the subclass, which no command changes.
     late: str = "last"  # The name of an attribute that only a command sets.
-    members: tuple[tuple[str, str], ...] = (("Card", "Card"), ("int", "int"), ("Stamped", "Stamped"))  # See PAYMENTS.
+    members: tuple[tuple[str, str], ...] = (("Card", "Card"), ("int", "int"), ("Stamped", "Stamped"), ("Account", "Account"))  # See PAYMENTS.
     errors: frozenset[str] = frozenset()  # The exceptions that it declares.
     cause: Optional[str] = None  # The manual forbids this release. Its refusal or problem must match this pattern.
 
@@ -175,7 +177,7 @@ class Set(dict):
     def __ior__(self, other):
         return Set.fromkeys([*self, *sorted(other)])
 """
-# FIELDS stands for further fields, which these classes gain whenever the subclass does.
+# FIELDS and ATTRIBUTES stand for further fields, which these classes gain whenever the subclass does.
 DOMAIN = """
 import uuid
 from collections.abc import Mapping, Sequence
@@ -210,6 +212,15 @@ class Card:
 class Cash:
     n: int
     def show(self): return 'Cash', self.n
+class Account:
+    def __init__(self, n: int):
+        self.n: int = 2 * n; self.others: list[Account] = []; self.lock = threading.Lock() ATTRIBUTES
+    def __eq__(self, other): return self.n == other.n
+    def show(self): return 'Account', self.n, shown(self.others), self.lock.locked()
+class Savings(Account):
+    def __init__(self, n, rate=3):
+        super().__init__(n + 1); self.rate = rate * n
+    def show(self): return super().show(), self.rate
 def shown(value):
     if type(value) is dict:
         return {key: shown(item) for key, item in value.items()}
@@ -285,6 +296,7 @@ def _class_source(release, owner, plain):
 
 def _domain_source(release):
     source = DOMAIN.replace(" FIELDS", "".join(f"; unused{i}: int = 0" for i in range(release.unused)))
+    source = source.replace(" ATTRIBUTES", "".join(f"; self.unused{i} = 7" for i in range(release.unused)))
     union = ", ".join(first for first, _ in release.members)
     return f"{source}Card.__name__ = {dict(release.members).get('Card', 'Card')!r}\nPayment = TypeAliasType('Payment', Union[{union}])"
 
@@ -298,7 +310,10 @@ def _module(release, plain):
     parts += [f"    @command\n    def {name}(self, n: int) -> int: self.{release.late} = n; return self.change_all(n)" for name in release.commands]
     module = types.ModuleType(MODULE)
     sys.modules.setdefault(MODULE, module)  # Python 3.9 looks for the module of a class.
-    exec(compile("\n".join(parts), MODULE, "exec", dont_inherit=True), vars(module))
+    source = "\n".join(parts)
+    file = f"{MODULE}{hash(source)}"
+    linecache.cache[file] = 0, None, source.splitlines(keepends=True), file
+    exec(compile(source, file, "exec", dont_inherit=True), vars(module))
     return module
 
 

@@ -183,7 +183,7 @@ def random_root(rng: random.Random, generations: int, domain: bool = False) -> R
 def _define_without_dataclass(name, base, fields):
     defaults = {field: value.default_factory() if isinstance(value, dataclasses.Field) else value for field, _, value in fields}
     if base is pydantic.BaseModel:
-        return pydantic.create_model(name, **{field: (hint, defaults[field]) for field, hint, _ in fields})
+        return pydantic.create_model(name, __config__={"arbitrary_types_allowed": True}, **{field: (hint, defaults[field]) for field, hint, _ in fields})
     cls = collections.namedtuple(name, defaults, defaults=defaults.values())
     cls.__annotations__ = {field: hint for field, hint, _ in fields}
     return cls
@@ -203,13 +203,30 @@ def _define_plain(name, fields):
     return names[name]
 
 
+def _define_ordinary(name, fields, options):
+    """Returns the class and its globals, which still lack the types and the initial values. The fields get their types
+    from a parameter and an assignment in turn."""
+    names, body, parameters, assignments = {"__name__": __name__}, ["weight: int"], ["weight=1"], ["self.weight = weight"]
+    for number, field in enumerate(fields):
+        parameters.append(f"{field}: 'hint_{field}' = {field.upper()}" if number % 2 == 0 else f"{field}={field.upper()}")
+        assignments.append(f"self.{field}: hint_{field} = {field}" if number % 2 else f"self.{field} = {field}")
+        names.update({field.upper(): None, f"hint_{field}": None})
+    body += [f"__slots__ = {['weight', *fields]}"] * ("slots" in options)
+    body += ["def __eq__(self, other): return True", "def __len__(self): return 0"] * ("frozen" in options)
+    body.append(f"def __init__(self, {', '.join(parameters)}): {'; '.join(assignments)}")
+    lines, file = [f"class {name}:\n", *(f"    {line}\n" for line in body)], f"generated_{name}.py"
+    linecache.cache[file] = 0, None, lines, file
+    exec(compile("".join(lines), file, "exec", dont_inherit=True), names)
+    return names[name], names
+
+
 class Program:
     """One generation of a class. ``rare`` is the share of values that do not have their declared type. ``loose`` is the
     share of initial values that have another type, which a call would convert. With ``plain``, the outermost class is
-    not a dataclass."""
+    not a dataclass. With ``ordinary``, most nested dataclasses are ordinary classes instead."""
 
-    def __init__(self, root: Record, generation: int, rare: float, loose: float = 0, plain: bool = False) -> None:
-        self._plain = plain
+    def __init__(self, root: Record, generation: int, rare: float, loose: float = 0, plain: bool = False, ordinary: bool = False) -> None:
+        self._plain, self._ordinary = plain, ordinary
         self.root, self.generation, self._rare, self._loose = root, generation, rare, loose
         self.classes: dict[Record, type] = {}
         self._dropped: list[str] = []
@@ -257,6 +274,12 @@ class Program:
             return self.classes[record]
         if record.base is not None:
             self.classes[record] = _define_without_dataclass(name, record.base, fields)
+            return self.classes[record]
+        if self._ordinary and record is not self.root and not record.doubles:
+            self.classes[record], names = _define_ordinary(name, [field for field, *_ in fields[1:]], record.options)
+            for member, (field, hint, _) in zip(self.members(record), fields[1:]):
+                names[f"hint_{field}"] = list[self.classes[record]] if member.shape == ("recursion", record) else hint
+                names[field.upper()] = self.initial(member)
             return self.classes[record]
         namespace = {"__post_init__": lambda self: object.__setattr__(self, "weight", self.weight * 2)} if record.doubles else {}
         self.classes[record] = dataclasses.make_dataclass(name, fields, namespace=namespace, **record.options)
@@ -334,7 +357,8 @@ class Program:
 
         def visit(value):
             cls = type(value)
-            if dataclasses.is_dataclass(cls) or isinstance(value, (list, dict, set, collections.deque, bytearray, pydantic.BaseModel)):
+            is_object = dataclasses.is_dataclass(cls) or (cls in records and records[cls].base is None)
+            if is_object or isinstance(value, (list, dict, set, collections.deque, bytearray, pydantic.BaseModel)):
                 if id(value) in seen:
                     return "again", seen[id(value)]
                 seen[id(value)] = len(seen)

@@ -183,3 +183,21 @@ def test_an_exception_of_the_application_keeps_its_own_applied():
     with OneReplica(Shop).connect() as shop, pytest.raises(ValueError) as raised:
         shop.offer()
     assert raised.value.applied == 200
+
+
+@pytest.mark.parametrize("base", [Exception, AttributeError, oarlock.CommandError])
+@pytest.mark.parametrize("text", [lambda self: None, lambda self: {}["missing"], lambda self: f"{self}"])
+@pytest.mark.parametrize("declared", [False, True])
+def test_an_exception_with_a_faulty_text_reaches_the_caller(base, text, declared):
+    faulty = type("Faulty", (base,), {"__init__": lambda self: None, "__str__": text})
+
+    @oarlock.replicated(errors=[faulty] * declared)
+    @dataclass
+    class Shop:
+        @oarlock.command
+        def buy(self) -> None:
+            raise faulty()
+
+    with OneReplica(Shop).connect() as shop, pytest.raises(faulty if declared else oarlock.CommandError) as raised:
+        shop.buy()
+    assert raised.value.applied and (declared or raised.value.payload == b"Faulty: <exception str() failed>")

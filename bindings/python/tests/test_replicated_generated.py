@@ -95,7 +95,7 @@ def program_pair(rng):
     members = [Member(f"cell{n}", shape, added=int(n == 2)) for n, shape in enumerate(rng.sample(shapes, 5))]
     row = Record("Row", members, {}, False, rng.choice([None, pydantic.BaseModel]))
     root.members += Member("rows", ("dict", int, row)), Member("index", ("dict", str, ("list", row))), Member("order", ("list", row))
-    return [Program(root, generation, rare, plain=plain) for generation in range(2)]
+    return [Program(root, generation, rare, plain=plain, ordinary=plain) for generation in range(2)]
 
 
 @pytest.mark.parametrize("seed", SEEDS)
@@ -138,7 +138,18 @@ def dataclass_of(fields, **options):
     return dataclasses.make_dataclass("Order", [(name, *field) for name, field in fields.items()], **options)
 
 
+def ordinary_class_of(fields):
+    def __init__(self, name):
+        self.name = name
+        for other in list(fields)[1:]:
+            setattr(self, other, fields[other][1])
+
+    body = {name: default for name, (_, default) in fields.items()}
+    return type("Order", (), {**body, "__annotations__": {name: hint for name, (hint, _) in fields.items()}, "__init__": __init__})
+
+
 CLASSES = {
+    "ordinary": ordinary_class_of,
     "dataclass": dataclass_of,
     "frozen": lambda fields: dataclass_of(fields, frozen=True, **({"slots": True} if sys.version_info >= (3, 10) else {})),
     "constructed": lambda fields: dataclass_of(fields, namespace={"__post_init__": lambda self: None}),
@@ -200,7 +211,7 @@ def test_a_restart_neither_copies_nor_probes_a_large_state(monkeypatch):
     source = oarlock.Replica(kind := shop_of(dataclass_of(FIELDS)))
     source.state.add(2000)
     visited = []
-    monkeypatch.setattr(_constructors, "Undo", lambda values: visited.extend(values) or _objects.Undo(values))
+    monkeypatch.setattr(_constructors, "Undo", lambda values, ordinary: visited.extend(values) or _objects.Undo(values, ordinary))
     monkeypatch.setattr(oarlock.Replica, "_probe_snapshot", visited.append)
     monkeypatch.setattr("time.monotonic", lambda: 1.0)
     replica = start(oarlock.Replica(kind), source.schema(), source=source)

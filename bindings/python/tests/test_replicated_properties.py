@@ -41,7 +41,8 @@ def change(rng, *replicas):
 @pytest.mark.parametrize("domain", [False, True])
 def test_a_restored_replica_equals_one_that_replayed(seed, level, domain):
     rng, legacy = random.Random(seed), level == 0
-    program = Program(random_root(rng, GENERATIONS, domain), 0, rng.choice([0, 0.02] if legacy else [0.1, 0.4]), plain=seed % 2 == 1)
+    root, rare = random_root(rng, GENERATIONS, domain), rng.choice([0, 0.02] if legacy else [0.1, 0.4])
+    program = Program(root, 0, rare, plain=seed % 2 == 1, ordinary=seed % 3 == 0)
     items = None if legacy else oarlock.Replica(program.kind).schema()
     replayed, restored = start(program.kind, items, level=level), start(program.kind, items, level=level)
     for replica in (replayed, restored):
@@ -65,7 +66,7 @@ def test_a_restored_replica_equals_one_that_replayed(seed, level, domain):
 def test_replicas_agree_through_rolling_upgrades(seed, level, domain):
     rng = random.Random(seed)
     root, rare = random_root(rng, GENERATIONS, domain), rng.choice([0, 0.1])
-    programs = [Program(root, generation, rare, plain=seed >> generation & 1 == 1) for generation in range(GENERATIONS)]
+    programs = [Program(root, generation, rare, plain=seed >> generation & 1 == 1, ordinary=(seed + generation) % 4 < 2) for generation in range(GENERATIONS)]
     items = oarlock.Replica(programs[0].kind).schema()
     current = start(programs[0].kind, items, level=level)
     for old, new in zip(programs, programs[1:]):
@@ -105,7 +106,7 @@ def test_replicas_agree_through_rolling_upgrades(seed, level, domain):
 def test_a_plain_class_has_the_schema_and_the_states_of_its_dataclass(seed, level):
     rng = random.Random(seed)
     root = random_root(rng, GENERATIONS, domain=True)
-    programs = [Program(root, 1, 0.1 * (seed % 2), plain=plain) for plain in (False, True)]
+    programs = [Program(root, 1, 0.1 * (seed % 2), plain=plain, ordinary=plain) for plain in (False, True)]
     first, second = (start(program.kind, oarlock.Replica(program.kind).schema(), level=level) for program in programs)
     assert first.schema() == second.schema()
     for _ in range(5):

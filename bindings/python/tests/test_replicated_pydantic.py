@@ -275,3 +275,34 @@ def test_a_stored_extra_field_that_does_not_fit_stops_the_activation():
     replica = start(oarlock.Replica(advised), client.replica.schema(), source=client.replica)
     replica.change_schema(items)
     assert replica.state.items[0].model_dump() == {"number": 0, "count": "xx"}
+
+
+@pytest.mark.parametrize("rules", ["finalized", "level 1"])
+@pytest.mark.parametrize("cls, text", [(datetime.datetime, "2031-05-06T07:08:09Z"), (datetime.time, "07:08-03:30")])
+def test_a_parsed_time_survives_a_snapshot(cls, text, rules):
+    client, parse = OneReplica(holder(dict[cls, cls], {}), rules), pydantic.TypeAdapter(cls).validate_python
+    client.replica.state.value = {parse(text): parse(text)}
+    stored = client.snapshot()
+    client.restart()
+    assert client.snapshot() == stored
+    for value in client.replica.state.value.popitem():
+        assert str(value) == str(parse(text)) and (value.tzname() == parse(text).tzname() or rules == "level 1")
+
+
+class Scores(pydantic.RootModel[list[int]]):
+    pass
+
+
+class RankedScores(Scores):
+    _rank: int = 3
+
+
+@pytest.mark.parametrize("cls", [Scores, RankedScores])
+def test_a_root_model_is_unchanged_by_the_constructor_around_it(cls):
+    game = dataclasses.make_dataclass("Game", [("scores", cls)], namespace={"__post_init__": lambda self: None})
+    client = OneReplica(holder(list[game], []))
+    with client.connect() as remote:
+        remote.put(remote.put([game(cls([1]))]))
+    for _ in range(2):
+        client.restart()
+        assert vars(client.replica.state.value[0].scores) == vars(cls([1]))

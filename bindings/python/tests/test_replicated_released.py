@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import datetime
 import gzip
 import io
 import json
@@ -13,8 +14,10 @@ import sys
 from collections.abc import Mapping, Sequence
 from typing import Union
 
+import pydantic
 import pytest
-from conftest import HERE, TIMEOUT, free_ports
+from conftest import HERE, SEED, TIMEOUT, free_ports, wait_until
+from generated_restarts import GENERATIONS, program_of
 from one_replica import announce, snapshot_of, start
 from released_edits import EDITS, history_of_edit
 from released_faults import CALLS, Cinema, execute, started
@@ -86,7 +89,6 @@ def test_a_store_of_the_release_continues_at_level_2(release, files, recorded):
 
 
 def test_a_store_with_the_types_of_0_5_0_replays_and_continues(tmp_path):
-    pytest.importorskip("pydantic")
     import released_types
 
     recorded = json.loads((DATA / "0.5.0" / "types.json").read_text())
@@ -221,6 +223,44 @@ for seed in range(int(os.environ.get("OARLOCK_PYTHON_SEEDS", "5"))):
 def test_generated_classes_have_the_hashes_and_snapshots_of_the_release(release, package_of_the_release):
     program = f"LEVEL = {LEVELS[release]}{GENERATED}"
     assert output_of(HERE.parent, program).splitlines() == output_of(package_of_the_release, program).splitlines()
+
+
+@pytest.mark.parametrize("release", ["0.5.0"], indirect=True)
+def test_generated_programs_restart_in_new_processes_with_the_bytes_and_hashes_of_the_release(package_of_the_release):
+    stored = dict.fromkeys(range(SEED, SEED + (200 if SEED else 6)))
+    for generation in range(GENERATIONS):
+        ours, theirs = (
+            json.loads(output_of(package, f"import generated_restarts as g; g.run_generation({generation}, {ordinary})", json.dumps(stored).encode()))
+            for package, ordinary in ((HERE.parent, True), (package_of_the_release, False))
+        )
+        assert ours and not [seed for seed in ours if ours[seed] != theirs[seed]], f"generation {generation}"
+        stored = {seed: steps[-1] for seed, steps in ours.items() if steps}
+
+
+@pytest.mark.parametrize("release", ["0.5.0"], indirect=True)
+def test_generated_programs_agree_in_a_mixed_cluster(package_of_the_release, make_config, tmp_path):
+    config, kind = make_config(2), program_of(SEED, 0, True).kind  # Each entry needs both servers.
+    config.write(path := tmp_path / "cluster.toml")
+    command = [sys.executable, "-c", f"import generated_restarts as g; g.serve({SEED}, {str(path)!r}, 2)"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, cwd=HERE, env={**os.environ, "PYTHONPATH": str(package_of_the_release)}):
+        with oarlock.serve(kind, path, 1, timeout=TIMEOUT) as state, oarlock.Client(config) as client:
+            wait_until(lambda: client.upgrade(timeout=TIMEOUT).level == 2)
+            for step in range(4):
+                state.change(step)
+                assert not client.verify(timeout=TIMEOUT).differences
+            oarlock.node_of(state).machine.state.weight += 1  # Show that the check compares the two.
+            assert client.verify(timeout=TIMEOUT).differences
+
+
+@pytest.mark.parametrize("release", ["0.5.0"], indirect=True)
+def test_the_release_restores_a_time_that_pydantic_has_parsed(package_of_the_release):
+    replica = oarlock.Replica(oarlock.collections.Dict)
+    replica.state["due"] = due = pydantic.TypeAdapter(datetime.datetime).validate_python("2031-05-06T07:08:09+05:30")
+    program = (
+        "import sys, oarlock.collections; r = oarlock.Replica(oarlock.collections.Dict); r.restore(sys.stdin.buffer); "
+        "print(r.state['due'], r.state['due'].tzname(), r.state_hash(), end='')"
+    )
+    assert output_of(package_of_the_release, program, snapshot_of(replica)).decode() == f"{due} {due.tzname()} {replica.state_hash()}"
 
 
 @pytest.mark.parametrize("release", ["0.4.0", "0.5.0"], indirect=True)

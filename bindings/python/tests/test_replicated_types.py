@@ -384,7 +384,7 @@ class Untidy:
     file: pathlib.Path
 
 
-class Plain:
+class Plain(Exception):
     pass
 
 
@@ -406,7 +406,7 @@ def test_all_refusals_come_at_once_with_the_types_to_use():
     head, *lines = str(caught.value).split("\n- ")
     expected = [
         ("Shop.first.tags", "use oarlock.collections.Set"), ("Shop.first.file", "use str"), ("Shop.prices", "keys of a dict must be"),
-        ("Shop.prices", "use a dataclass"), ("Shop.either", "use dataclasses"), ("Shop.loose", "use Any alone"),
+        ("Shop.prices", "use a class of your own"), ("Shop.either", "use classes"), ("Shop.loose", "use Any alone"),
         ("Shop.bare", "use dict[..., ...]"), ("Shop.add(items)", "use list[...]"), ("Shop.add", "count needs a type"),
         ("Shop.add(hook)", "use an Enum"), ("Shop.add", "needs a return type"), ("Shop", "no class Gone"),
     ]  # fmt: skip

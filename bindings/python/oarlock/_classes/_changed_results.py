@@ -136,8 +136,9 @@ class _Outline:
     def __init__(self, root: Type, state: Any) -> None:
         self.items: dict[tuple[Any, ...], _Item] = {}  # A key is a field's name, followed by names and positions inside it.
         self.unstorable: set[str] = set()  # These fields are converted at every level, because a snapshot cannot store them.
-        # Leave out each Sequence and Mapping, because oarlock 0.3.0 refused them.
-        self._fields = {t.cls: [f for f in t.fields if not any(part.abstract for part in f.type.walk())] for t in root.walk() if t.kind == "object"}
+        # Leave out each ordinary class, Sequence and Mapping, because oarlock 0.3.0 refused them.
+        objects = (t for t in root.walk() if t.kind == "object" and t.layout is None)
+        self._fields = {t.cls: [f for f in t.fields if not any(part.abstract for part in f.type.walk())] for t in objects}
         self._seen: dict[int, str] = {}
         self._visit((), root.where, state)
 

@@ -27,7 +27,7 @@ from .._errors import Error
 from .._machine import CommandError
 from .._msgpack import pack
 from .._topics import NotYet
-from .._values._codecs import Convert, Rules, decoder, encoder, type_mismatch
+from .._values._codecs import Convert, Rules, decoder, encoder
 from .._values._forms import FORMS
 from .._values._schema import Schema, items_of
 from .._values._types import SCALARS, Describer, Type
@@ -256,7 +256,7 @@ class ActiveErrors:
             # A command's answer must keep its size, which decides when a session refuses further commands.
             if is_query and isinstance(value, enum.Enum) and isinstance(value, (int, str)):
                 return self._encode(value.value, 0, is_query)
-            raise type_mismatch(value, "a declared type")
+            raise TypeError(f"{cls.__name__} is not a declared type")  # Omit the value, whose __repr__ may be faulty.
         return [cls.__name__, self._encoders[cls](value)]
 
     @functools.cached_property

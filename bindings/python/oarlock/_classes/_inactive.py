@@ -17,7 +17,8 @@ from .._values._codecs import initial_value
 from .._values._objects import RESOURCES, attributes_of
 from .._values._records import MODEL_SLOTS, ModelRecord
 from .._values._state import Writer
-from .._values._types import Type, default_of
+from .._values._types import SCALARS, Type, default_of
+from ._ordinary_classes import is_ordinary
 
 _lock = Mutex()  # The servers of one process share their classes.
 
@@ -78,7 +79,7 @@ def _is_initial(t: Type, initial: dict[str, Any], name: str, value: Any) -> bool
         return all(inner in value and _is_initial(t, initial, inner, value[inner]) for inner in t.inactive)
     if name in initial and _is_equal(value, initial[name]):
         return True
-    field = t.cls.__dataclass_fields__.get(name)
+    field = t.cls.__dataclass_fields__.get(name) if t.layout is None else None
     if field is None:
         return isinstance(value, RESOURCES) or value is getattr(t.cls, name, dataclasses.MISSING)
     default, constant = default_of(field)
@@ -87,7 +88,8 @@ def _is_initial(t: Type, initial: dict[str, Any], name: str, value: Any) -> bool
 
 def _is_equal(first: Any, second: Any) -> bool:
     try:
-        if type(first) is type(second) and hasattr(type(first), "__dataclass_fields__"):  # Its == may ignore some data.
+        cls = type(first)
+        if cls is type(second) and cls not in SCALARS and (dataclasses.is_dataclass(cls) or is_ordinary(cls)):  # Its == may ignore some data.
             ours, theirs = attributes_of(first), attributes_of(second)
             return ours.keys() == theirs.keys() and all(_is_equal(ours[name], theirs[name]) for name in ours)
         return type(first) is type(second) and (isinstance(first, RESOURCES) or bool(first == second))

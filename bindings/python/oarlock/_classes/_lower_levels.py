@@ -54,4 +54,6 @@ class Hasher(_state_hash.Hasher):
         return self._contents(t, value, type(value), depth + 1)
 
     def _undeclared(self, value: Any, depth: int) -> Any:
+        if not dataclasses.is_dataclass(value):
+            return super()._undeclared(value, depth)
         return [self.normalize(ANY, getattr(value, field.name, None), depth) for field in dataclasses.fields(value)]

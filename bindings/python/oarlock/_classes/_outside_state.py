@@ -141,7 +141,8 @@ def broken_locals(root: Type, state: Any) -> Iterator[str]:
     types = {t.cls: t for t in root.walk() if t.local}
     for t in types.values():
         for name in sorted(t.local):
-            if not t.constructed and mention(functions_from(t.cls, CONSTRUCTORS), name) and not is_set_after_restore(t.cls, name):
+            is_created = t.constructed or (t.layout is not None and t.layout.local.get(name) is not None)
+            if not is_created and mention(functions_from(t.cls, CONSTRUCTORS), name) and not is_set_after_restore(t.cls, name):
                 yield f"a restore does not run the constructor that sets the local attribute {t.cls.__name__}.{name}: {_REBUILD}"
     by_id = {id(t.cls): t for t in types.values() if t.constructed}
     for value in _reachable(state, None) if by_id else ():

@@ -11,11 +11,12 @@ import typing
 from collections.abc import Iterable
 from typing import Any, Optional
 
-from .._values._hints import refusal
+from .._values._hints import local_advice, refusal
 from .._values._objects import RESOURCES, attributes_of
 from .._values._records import is_model, record_of
 from .._values._types import SCALARS, has_form
 from ._call_search import visible_names
+from ._ordinary_classes import is_ordinary
 from ._source import definition_of
 
 _EXAMPLES: dict[type, str] = {
@@ -61,7 +62,7 @@ def declare_fields(kind: Any, local: Iterable[str]) -> list[str]:
                 raise TypeError(f"{where} needs an initial value for each instance: add `self.{name} = ...` to __init__")
             hint = declared[name] if name in declared else _type_of(kind, name, own[name], assigned)
         except TypeError as error:
-            refusals.append(f'{error}, or pass local=["{name}"] to @oarlock.replicated if it is not part of the state')
+            refusals.append(str(error))
         else:
             fields.append((name, hint, dataclasses.field(init=False, default_factory=functools.partial(_initial_value, kind, name))))
     if not fields and not refusals:
@@ -123,6 +124,6 @@ def _type_of(kind: type, name: str, value: Any, assigned: Optional[_Annotations]
             raise TypeError(f"{where}: cannot evaluate `{text}` ({error}): define or import its types before the class") from None
     if cls in _EXAMPLES:
         raise TypeError(f"{where} needs a type: {advice}")
-    if cls in SCALARS or has_form(cls) or dataclasses.is_dataclass(cls) or record_of(cls) is not None:
+    if cls in SCALARS or has_form(cls) or dataclasses.is_dataclass(cls) or record_of(cls) is not None or is_ordinary(cls):
         return cls
-    raise TypeError(refusal(cls, where))
+    raise TypeError(f"{refusal(cls, where)}. {local_advice(name)}")

@@ -23,6 +23,7 @@ from .._values._generated import SUCCESS_HEAD, answer_reader, answer_writer, cal
 from .._values._hints import without_parameters
 from .._values._schema import STRICT_ITEM, items_of, unknown_argument
 from .._values._state import Writer
+from .._values._subclasses import own_names
 from .._values._types import ANY, Describer, Field, Type, go_name, unannotated
 from . import _lower_levels
 from ._caller_defaults import CallerDefault, evaluated, with_caller_defaults
@@ -30,6 +31,7 @@ from ._changed_results import ChangedResults
 from ._declared_errors import DeclaredErrors
 from ._initial import InitialStates
 from ._inner_calls import dispatch_versions
+from ._ordinary_classes import layout_of
 from ._plain_classes import declare_fields, is_plain, no_initial_state
 from ._sent_values import checking_calls, result_check
 
@@ -285,7 +287,7 @@ class Model:
     def __init__(self, kind: type, options: _Options) -> None:
         refusals = declare_fields(kind, options.local) if is_plain(kind) else []
         dispatch_versions(kind)
-        types = Describer(kind, options.dropped, options.renamed, options.local)
+        types = Describer(kind, options.dropped, options.renamed, options.local, layout_of)
         for text in refusals:
             types.refuse(text)
         pending = [kind]
@@ -342,6 +344,7 @@ class Model:
         if self._has_replica:
             return
         self._has_replica = True
+        own_names(self.state)  # Read the source of ordinary subclasses now, because a deployment may replace the files.
         commands = [(method.owner.kind, method.function) for method in self.newest_commands.values()]
         queries = [(method.owner.kind, method.function) for method in self.methods.values() if method.kind == "query"]
         self._changed_results.warn_of_varying_values(commands)

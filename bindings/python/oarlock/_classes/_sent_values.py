@@ -22,6 +22,7 @@ from .._values._types import SCALARS, Field, Type
 from ._changed_results import show_warning
 from ._constructors import resets
 from ._determinism import member_of
+from ._ordinary_classes import copy_constant
 
 log = logging.getLogger("oarlock")
 
@@ -181,7 +182,7 @@ def _lost_behaviour(t: Type, value: Any, default: Any) -> str:
 def _is_pure(default: Any) -> bool:
     """Reports whether the default of a field is known to do nothing but create a container."""
     if type(default) is functools.partial:
-        return _is_pure(default.func)
+        return default.func is copy_constant or _is_pure(default.func)
     if type(default) is FunctionType and default.__module__ != "copy":
         return _PURE_NAMES.issuperset(default.__code__.co_names + default.__code__.co_freevars)
     return default is None or getattr(default, "__module__", "") in ("collections", "copy")

@@ -7,6 +7,7 @@ import collections
 import contextlib
 import decimal
 import enum
+import functools
 import itertools
 import re
 import threading
@@ -16,7 +17,7 @@ from typing import Any, NamedTuple, Optional
 from .._msgpack import DEPTH_MAX
 from ._after_restore import marked_names, rebuilt
 from ._forms import Form
-from ._objects import Undo, set_attribute
+from ._objects import Undo, attributes_of, set_attribute
 from ._records import EXTRA
 from ._types import KEYS, RECURSIVE, SCALARS, Field, SentAsInt, Type
 
@@ -339,6 +340,23 @@ def _object_encoder(t: Type, encoders: _Encoders) -> Convert:
     return encode
 
 
+def _ordinary_encoder(t: Type, encoders: _Encoders) -> Convert:
+    cls, convert, known = t.cls, _object_encoder(t, encoders), t.local.union(t.keys, t.inactive)
+
+    def encode(value: Any) -> Any:
+        if type(value) is not cls:
+            # This text can be part of a replicated result: do not reword it. It omits the value, whose repr may be an address.
+            advice = ": declare a union of the subclasses" if isinstance(value, cls) else ""
+            raise TypeError(f"{type(value).__name__} where {cls.__name__} is needed{advice}")
+        for name in sorted(attributes_of(value).keys() - known):
+            if not isinstance(getattr(cls, name, None), functools.cached_property):
+                # This text can be part of a replicated result: do not reword it.
+                raise TypeError(f"{cls.__name__}.{name} is not a field, so the call would lose it: add `self.{name} = ...` to __init__")
+        return convert(value)
+
+    return encode
+
+
 def _object_decoder(t: Type, decoders: _Decoders) -> Convert:
     cls, fields = t.cls, [(field.name, field.key, decoders.of(field.type, field.default)) for field in t.fields]
     rules, known = decoders.rules, t.dropped | {field.key for field in t.fields}
@@ -351,11 +369,16 @@ def _object_decoder(t: Type, decoders: _Decoders) -> Convert:
         if rules is not Rules.RESULT and not value.keys() <= known:
             raise unknown_field(cls.__name__, value.keys() - known)
         values = {name: convert(value[key]) for name, key, convert in fields if key in value}
+        if t.layout is not None:
+            instance = t.layout.blank()
+            for field in t.fields:
+                set_attribute(instance, field.name, values[field.name] if field.name in values else initial_value(field))
+            return instance
         if rules is Rules.LEGACY or (len(values) == len(fields) and not late and not t.constructed):
             return cls(**values)
         arguments = {name: item for name, item in values.items() if name not in late}
         arguments.update((field.name, initial_value(field)) for field in required if field.name not in values)
-        undo = Undo(values.values())
+        undo = Undo(values.values(), t.ordinary_classes)
         instance = cls(**arguments)
         undo.run()
         for name, item in values.items():
@@ -506,6 +529,7 @@ _CODECS = {
     "dict": _Codec(_dict_encoder, _dict_decoder, lambda t: {}),
     "pairs": _Codec(_pairs_encoder, _pairs_decoder, lambda t: {}),
     "object": _Codec(_object_encoder, _object_decoder, lambda t: decoder(t, Rules.CALL)({})),
+    "ordinary": _Codec(_ordinary_encoder, _object_decoder, lambda t: decoder(t, Rules.CALL)({})),
     "record": _Codec(_record_encoder, _record_decoder, lambda t: decoder(t, Rules.CALL)({})),
     # No member of a union can supply the empty value, because a later program may have other members.
     "union": _Codec(
@@ -518,6 +542,8 @@ _CODECS = {
 
 
 def _codec(t: Type) -> _Codec:
+    if t.layout is not None:
+        return _CODECS["ordinary"]
     if t.kind in ("any", "object", "union"):
         return _CODECS[t.kind]
     if t.kind.startswith(RECURSIVE):

@@ -15,14 +15,14 @@ log = logging.getLogger("oarlock")
 Unconstructed = tuple[Type, Any, dict[str, Any], list[Field]]  # An instance with its stored values and its missing fields.
 
 
-def run_constructors(objects: list[Unconstructed]) -> None:
-    """The outermost object comes last, if it has a constructor."""
+def run_constructors(objects: list[Unconstructed], ordinary: tuple[type, ...]) -> None:
+    """The outermost object comes last, if it has a constructor. ``ordinary`` is as for Undo."""
     if not objects:
         return
     t, last, values, _ = objects[-1]
     hidden = _assigned_first(t, values)
     reachable = [value for name, value in values.items() if name not in hidden]
-    undo, failed = Undo([*(instance for _, instance, _, _ in objects[:-1]), *reachable]), {}
+    undo, failed = Undo([*(instance for _, instance, _, _ in objects[:-1]), *reachable], ordinary), {}
     for t, instance, values, missing in objects:
         for name in hidden if instance is last else ():
             instance.__dict__.pop(name, None)

@@ -12,6 +12,7 @@ import enum
 import functools
 import operator
 import re
+import sys
 import uuid
 from collections.abc import Callable
 from typing import Any, NamedTuple, Optional
@@ -131,10 +132,22 @@ def enum_form(cls: type[enum.Enum]) -> Form:
     return Form(str, write, read, cls(0) if is_flag else next(iter(members.values())))
 
 
+def _is_fixed(zone: Optional[datetime.tzinfo]) -> bool:
+    """Reports whether a zone is only an offset with a name. pydantic has its own class for the times that it parses."""
+    return type(zone) is datetime.timezone or type(zone) is getattr(sys.modules.get("pydantic_core._pydantic_core"), "TzInfo", None)
+
+
+def is_simple_time(value: Any) -> bool:
+    """Reports whether the written value and the ``zone_name`` describe a time completely."""
+    return not value.fold and (value.tzinfo is None or _is_fixed(value.tzinfo))
+
+
 def zone_name(value: Any) -> Optional[str]:
-    """Returns the name that the ``datetime.timezone`` of a time was given, if any. Written values lack it."""
-    if not isinstance(value, (datetime.datetime, datetime.time)) or type(value.tzinfo) is not datetime.timezone:
+    """Returns the name that the fixed zone of a time was given, if any. Written values lack it."""
+    if not isinstance(value, (datetime.datetime, datetime.time)) or not _is_fixed(value.tzinfo):
         return None
+    if type(value.tzinfo) is not datetime.timezone:
+        return value.tzname()
     zone: Any = value.tzinfo
     _, *name = zone.__getinitargs__()
     return name[0] if name else None
@@ -142,9 +155,8 @@ def zone_name(value: Any) -> Optional[str]:
 
 def write_exactly(form: Form, value: Any) -> Optional[Any]:
     """Returns the written value, or None if reading it would not give the same value back."""
-    if isinstance(value, (datetime.datetime, datetime.time)):
-        if value.fold or not (value.tzinfo is None or type(value.tzinfo) is datetime.timezone):
-            return None
+    if isinstance(value, (datetime.datetime, datetime.time)) and not is_simple_time(value):
+        return None
     try:
         return form.write(value)
     except ValueError:

@@ -33,7 +33,7 @@ def has_distinct_keys(t: Type) -> bool:
 
 
 def _is_inline(t: Type) -> bool:
-    if t.kind != "object" or t.optional or not has_distinct_keys(t):
+    if t.kind != "object" or t.layout is not None or t.optional or not has_distinct_keys(t):
         return False
     inner = list(t.walk())
     return len(inner) <= INLINE_TYPES_MAX and not any(part.kind.startswith(RECURSIVE) for part in inner)

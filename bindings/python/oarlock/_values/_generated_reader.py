@@ -211,6 +211,8 @@ def _class_builder(t: Type, stored: tuple[str, ...]) -> Any:
     source = Source()
     constant, values = source.constant, {name: source.variable() for name in stored}
     new = f"{constant(t.cls.__new__ if t.record is None else object.__new__)}({constant(t.cls)})"
+    if t.layout is not None and t.layout.local:
+        new = f"{constant(t.layout.blank)}()"
     lines = [f"_, {', '.join(values.values())} = row", f"value = {new}", "if number is not None: reader._built[number] = value"]
     missing = [field for field in t.fields if field.name not in stored]
     for field in own_fields(t):

@@ -25,6 +25,23 @@ _VALIDATED: dict[str, type] = {
 }  # fmt: skip
 
 
+def annotations_of(owner: Any) -> dict[str, Any]:
+    """Returns the own annotations of a class or a function, even if they name something that is not defined."""
+    if sys.version_info >= (3, 14):
+        import annotationlib
+
+        return annotationlib.get_annotations(owner, format=annotationlib.Format.FORWARDREF)
+    return dict(vars(owner).get("__annotations__", {}) if isinstance(owner, type) else owner.__annotations__)
+
+
+def local_advice(name: str) -> str:
+    """Offers ``local`` for an attribute, together with its cost."""
+    return (
+        f'Only if it holds no data of its own, pass local=["{name}"] to @oarlock.replicated, and create it in a method with '
+        "@oarlock.after_restore: a restore discards its value"
+    )
+
+
 def qualifiers(hint: Any) -> list[str]:
     """Returns the names of the marks around a type, such as Final. It compares names, because typing_extensions has
     objects of its own."""
@@ -111,11 +128,14 @@ def _replacement(hint: Any) -> Optional[str]:
         return "a type without type variables"
     if not isinstance(cls, type) or cls is object:
         return None
+    if getattr(cls, "_is_protocol", False):
+        return "a union of the classes that implement it"
     if any(base.__module__.startswith("pydantic") and base.__name__ == "BaseModel" for base in cls.__mro__):
         return "a BaseModel of pydantic 2"
     if cls.__module__.startswith(("pydantic", "ipaddress", "fractions")):
         return "str"
-    return next((name for bases, name in _REPLACEMENTS if issubclass(cls, bases)), "a dataclass, or a union of dataclasses")
+    own = "a class of your own that keeps all its data in attributes, without __new__ or a base class from Python's library"
+    return next((name for bases, name in _REPLACEMENTS if issubclass(cls, bases)), own)
 
 
 def refusal(hint: Any, where: str) -> str:
@@ -124,11 +144,12 @@ def refusal(hint: Any, where: str) -> str:
         return (
             f"{where}: the order of a set differs between servers: use oarlock.collections.Set for strings, or "
             "dict[..., None], which both keep the order of insertion. Write Set without [str], and change the default and "
-            "all other values too: Set() for set(), and Set(dict.fromkeys(['a'])) for {'a'}. In a dataclass, use default_factory=Set"
+            "all other values too: Set() for set(), and Set(dict.fromkeys(['a'])) for {'a'}. In a dataclass, use default_factory=Set. "
+            "Keep objects in a list, or in a dict by their ids"
         )
     if (replacement := _replacement(hint)) is not None:
         return f"{where} is of type {hint!r}: use {replacement}"
     return (
         f"{where} is of type {hint!r}: it must be int, float, str, bytes, bool, list[...], dict[...], tuple[...], Any, "
-        f"{FORM_NAMES}, a dataclass, or another type from docs/python-types.md"
+        f"{FORM_NAMES}, a class of your own, or another type from docs/python-types.md"
     )

@@ -14,7 +14,7 @@ from collections import defaultdict, deque
 from collections.abc import Iterable, Iterator
 from typing import Any
 
-from ._records import is_model
+from ._records import MODEL_SLOTS, is_model
 from ._types import SCALARS, Type
 
 set_attribute = object.__setattr__  # It also works for frozen dataclasses.
@@ -65,14 +65,15 @@ def defaultdicts_in(t: Type, instance: Any, attributes: bool) -> Iterator[defaul
 
 
 class Undo:
-    """Records the contents of all containers, dataclass instances and models that are reachable from some values.
+    """Records the contents of all containers, dataclass instances, models and instances of the ``ordinary`` classes that
+    are reachable from some values.
     ``run`` puts the contents back in place, so that references to those values stay valid.
 
     Decoding must call constructors, because ``__post_init__`` may check the fields or create a resource. But the values
     have passed through the constructor once already, and a second pass must not change them.
     """
 
-    def __init__(self, values: Iterable[Any]) -> None:
+    def __init__(self, values: Iterable[Any], ordinary: tuple[type, ...]) -> None:
         self._saved: dict[int, tuple[Any, Any]] = {}
         pending = list(values)
         while pending:
@@ -83,7 +84,7 @@ class Undo:
             if isinstance(value, (list, tuple, set, deque)):
                 contents = list(value)
                 pending += contents
-            elif isinstance(value, dict) or (dataclasses.is_dataclass(value) and not isinstance(value, type)) or is_model(type(value)):
+            elif isinstance(value, (dict, *ordinary)) or (dataclasses.is_dataclass(value) and not isinstance(value, type)) or is_model(type(value)):
                 contents = dict(value if isinstance(value, dict) else attributes_of(value))
                 pending += contents.values()
             self._saved[id(value)] = value, contents
@@ -105,4 +106,5 @@ class Undo:
                     value[key] = item
             else:
                 for name, item in contents.items():
-                    set_attribute(value, name, item)
+                    if name not in MODEL_SLOTS or getattr(value, name) is not item:  # A RootModel's class hides two slots.
+                        set_attribute(value, name, item)

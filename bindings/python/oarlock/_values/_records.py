@@ -137,7 +137,8 @@ class ModelRecord(Record):
 
     def names(self, instance: Any) -> Iterable[Any]:
         allowed = self.cls.model_config.get("extra") == "allow"  # One validation can override the configuration.
-        return [*super().names(instance), *(() if allowed else instance.__pydantic_extra__ or ())]
+        own = (name for name in super().names(instance) if name not in MODEL_SLOTS)  # A RootModel can have them in its dict.
+        return [*own, *(() if allowed else instance.__pydantic_extra__ or ())]
 
     def has_defaults(self, instance: Any, names: Iterable[str]) -> bool:
         """Reports whether fields are known to be unset and unchanged. It bypasses ``__getattribute__``."""

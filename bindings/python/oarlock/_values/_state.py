@@ -10,7 +10,7 @@ a dict with tuples as keys is tagged. Python does not enforce annotations, so an
     object FIELDS ATTRIBUTES      a dataclass instance with attributes that are not fields
     at PATHS NAME VALUE           an instance of the class declared at one of PATHS, or else called NAME
     enum CLASS VALUE
-    instance CLASS BASE ATTRIBUTES  another dataclass, or a subclass of a built-in type whose contents are BASE
+    instance CLASS BASE ATTRIBUTES  another dataclass, or a subclass of an ordinary class or of a built-in type whose contents are BASE
     shared NUMBER                 a value with several references, which is in the table of shared values
     initial                       an attribute that still has its value from the initial state
     unset                         a field without a value
@@ -43,7 +43,7 @@ from ._after_restore import rebuild_state
 from ._codecs import Rules, adopt_extra, decoder, form_decoder, initial_value, new_container, split_variant, type_mismatch
 from ._constructors import Unconstructed, run_constructors
 from ._factories import Factories
-from ._forms import FORMS, member_names, write_exactly, zone_name
+from ._forms import FORMS, is_simple_time, member_names, write_exactly, zone_name
 from ._objects import RESOURCES, attributes_of, set_attribute
 from ._records import is_model
 from ._records import EXTRA
@@ -68,8 +68,7 @@ def _new_random(state: list[Any]) -> random.Random:
 
 
 def _datetime_text(value: datetime.datetime) -> Optional[str]:
-    simple = not value.fold and (value.tzinfo is None or type(value.tzinfo) is datetime.timezone)
-    return value.isoformat() if simple else None
+    return value.isoformat() if is_simple_time(value) else None
 
 
 # For each class, a function that returns a plain value (or None if it cannot), and its inverse.
@@ -261,7 +260,7 @@ class Writer:
                 return self._tag("enum", name, self._value(ANY, value.value, where, depth + 1))
             if base in SCALARS:
                 return self._tag("instance", name, base.__getnewargs__(value)[0], self._attributes(value, where, depth))
-            if base is None and dataclasses.is_dataclass(value) and self._level >= 2:
+            if base is None and self._subclasses.describes(cls) and (self._level >= 2 or self._subclasses[cls].layout):
                 return self._tag("instance", name, None, self._undeclared(value, where, depth))
             if base is not None or dataclasses.is_dataclass(cls):
                 contents = None if base is None else self._contents(t, value, base, where, depth + 1)
@@ -320,7 +319,8 @@ class Writer:
     def _undeclared(self, value: Any, where: str, depth: int) -> dict[str, Any]:
         plain = self._object(self._subclasses[type(value)], value, where, depth + 1)
         values = {**plain[2], **plain[1]} if type(plain) is Tagged else plain
-        return {name: item for name, item in values.items() if not _is_tag(item, "unset")}
+        keeps_unset = self._subclasses[type(value)].layout is not None  # Otherwise a restore would fill in the default.
+        return {name: item for name, item in values.items() if keeps_unset or not _is_tag(item, "unset")}
 
     def _object(self, t: Type, value: Any, where: str, depth: int) -> Any:
         if t.inactive:
@@ -398,7 +398,7 @@ class Writer:
     def mutable_values(self, state: Any) -> dict[int, Any]:
         """Returns the containers, dataclass instances and models that a snapshot of a state would hold, by id."""
         self.write(state)
-        mutable = (list, dict, set, collections.deque)
+        mutable = (list, dict, set, collections.deque, *self._root.ordinary_classes)
         return {
             key: value for key, value in self._seen.items()
             if isinstance(value, mutable) or dataclasses.is_dataclass(value) or (type(value) in self._classes and is_model(type(value)))
@@ -468,7 +468,7 @@ class Reader:
         state = self._value(self._root, written.state, self._initial)
         if type(state) is not self._root.cls:
             raise Unreadable(f"the snapshot does not hold a {self._root.where}")
-        run_constructors(self._unconstructed)
+        run_constructors(self._unconstructed, self._root.ordinary_classes)
         rebuild_state(self._root, state)
         return state
 
@@ -637,12 +637,12 @@ class Reader:
             if type(contents) is dict:
                 contents = list(itertools.chain.from_iterable(contents.items()))
             instance = self._container(t, cls, base, contents[1:] if type(contents) is Tagged else contents, number)
-        elif hasattr(cls, "__dataclass_fields__"):
-            if self._level >= 2:
+        elif self._subclasses.describes(cls):
+            if self._level >= 2 or self._subclasses[cls].layout:
                 return self._undeclared(self._subclasses[cls], dict(items[2]), number)
             instance = self._keep(object.__new__(cls), number)
         else:
-            raise Unreadable(f"the snapshot has a value of class {items[0]}, which is not a dataclass or a container")
+            raise Unreadable(f"the snapshot has a value of class {items[0]}, which is not a dataclass, a container or a subclass of a declared class")
         for name, item in items[2].items():
             set_attribute(instance, name, self._value(ANY, item))
         return instance
@@ -650,10 +650,12 @@ class Reader:
     def _undeclared(self, t: Type, values: dict[str, Any], number: Optional[int]) -> Any:
         self.subclass_names[class_name(t.cls)].update(values)
         fields = {f.stored: values.pop(f.stored, Tagged(["unset"])) for f in t.fields if f.stored in values or not (f.init or f.default)}
-        return self._object(t, fields, values, None, number)
+        attributes = {name: item for name, item in values.items() if not _is_tag(item, "unset")}
+        return self._object(t, fields, attributes, None, number)
 
     def _object(self, t: Type, stored: dict[Any, Any], attributes: dict[str, Any], initial: Any, number: Optional[int]) -> Any:
-        instance, where = self._keep((t.cls if t.path else object).__new__(t.cls), number), self._where
+        blank = (t.cls if t.path else object).__new__(t.cls) if t.layout is None else t.layout.blank()
+        instance, where = self._keep(blank, number), self._where
         attributes = attributes and self._present_attributes(t, stored, attributes)
         if type(initial) is not t.cls or (self._legacy and initial is not self._initial):
             initial = None

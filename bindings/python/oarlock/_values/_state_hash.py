@@ -11,7 +11,6 @@ Attributes that are not fields are often caches. They have a hash of their own, 
 from __future__ import annotations
 
 import collections
-import dataclasses
 import decimal
 import enum
 import hashlib
@@ -148,7 +147,7 @@ class Hasher:
             return cls.__name__, VALUES[cls][0](value)
         if isinstance(value, enum.Enum):
             return "enum", self.normalize(ANY, value.value, depth)
-        if dataclasses.is_dataclass(cls):
+        if self._subclasses.describes(cls):
             return self._undeclared(value, depth)
         base: Any = next((base for base in (int, float, str, bytes) if isinstance(value, base)), None)
         return ... if base is None else base.__getnewargs__(value)[0]

@@ -1,4 +1,4 @@
-"""Describes dataclasses that a state holds although no annotation names them. Most are subclasses of declared ones."""
+"""Describes classes that a state holds although no annotation names them. Most are subclasses of declared ones."""
 
 from __future__ import annotations
 
@@ -7,10 +7,10 @@ import dataclasses
 import functools
 import sys
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, Optional
 
 from ._codecs import initial_value
-from ._types import Field, Type, default_of, set_by_post_init
+from ._types import Field, Layout, Type, set_by_post_init, untyped_fields
 
 
 def class_name(cls: type) -> str:
@@ -27,6 +27,12 @@ def find_class(name: str) -> Any:
     return found if isinstance(found, type) else None
 
 
+def _layout(base: Type, cls: type) -> Optional[Layout]:
+    """Returns None unless a subclass is an ordinary class whose fields are known."""
+    layout = None if base.layout is None or dataclasses.is_dataclass(cls) else base.layout.of_subclass(cls)
+    return layout if layout is not None and layout.has_source else None
+
+
 def own_names(root: Type) -> dict[str, list[str]]:
     """Returns the fields and attributes that each imported subclass adds to a declared class. Snapshots list them, so
     that a later program can distinguish a new field of the base class from one that has moved there."""
@@ -37,9 +43,13 @@ def own_names(root: Type) -> dict[str, list[str]]:
         if cls not in declared:
             pending += [(base, child) for child in cls.__subclasses__()]
             if find_class(name := class_name(cls)) is cls:
-                names = {*cls.__dataclass_fields__, *set_by_post_init(cls)}.difference(base.cls.__dataclass_fields__, base.attributes)
+                names = (_field_names(cls, _layout(base, cls)) | set_by_post_init(cls)) - _field_names(base.cls, base.layout) - base.attributes
                 found[name] = names.union(found.get(name, ()))
     return {name: sorted(found[name]) for name in sorted(found) if found[name]}
+
+
+def _field_names(cls: type, layout: Optional[Layout]) -> set[str]:
+    return set(getattr(cls, "__dataclass_fields__", ())) if layout is None else {field.name for field in layout.fields}
 
 
 def with_moved(root: Type, own: Mapping[str, set[str]]) -> Type:
@@ -56,13 +66,22 @@ class Subclasses(dict[type, Type]):
     def __init__(self, declared: dict[type, Type]) -> None:
         self._declared = declared
 
+    def describes(self, cls: type) -> bool:
+        """Reports whether a class is a dataclass, or an ordinary subclass of a declared class."""
+        return cls in self or dataclasses.is_dataclass(cls) or _layout(self._base(cls), cls) is not None
+
+    def _base(self, cls: type) -> Type:
+        return next((self._declared[base] for base in cls.__mro__ if base in self._declared), Type("object", "", ""))
+
     def __missing__(self, cls: type) -> Type:
-        base = next((self._declared[base] for base in cls.__mro__ if base in self._declared), Type("object", "", ""))
+        base = self._base(cls)
+        layout = _layout(base, cls)
+        declared = untyped_fields(cls, layout)
         inherited, fields = {field.name: field for field in base.fields}, []
-        own = {field.name for field in dataclasses.fields(cls)} - inherited.keys()
+        own = {field.name for field in declared} - inherited.keys()
         inactive = frozenset(name for name in base.inactive if base.first_name(name) not in base.moved.get(class_name(cls), ()))
-        for field in dataclasses.fields(cls):
-            name, (default, constant) = field.name, default_of(field)
+        for field in declared:
+            name, default, constant = field.name, field.default, field.constant
             if name in inactive:
                 continue
             if default is None and field.init and name in inherited:
@@ -71,5 +90,8 @@ class Subclasses(dict[type, Type]):
             constant = name in own and (constant or default in (set, collections.deque, collections.Counter))
             t = Type("any", inherited[name].type.path if name in inherited else "", f"{cls.__name__}.{name}")
             fields.append(Field(name, stored, stored, t, default, constant, field.init))
-        self[cls] = dataclasses.replace(base, path="", where=cls.__name__, cls=cls, fields=tuple(fields), inactive=inactive)
+        local = base.local if layout is None else base.local.union(layout.local)
+        if base.layout is not None and layout is None:  # Only __post_init__ can give a dataclass the locals of its base.
+            base = dataclasses.replace(base, constructed=hasattr(cls, "__post_init__"))
+        self[cls] = dataclasses.replace(base, path="", where=cls.__name__, cls=cls, fields=tuple(fields), inactive=inactive, local=local, layout=layout)
         return self[cls]

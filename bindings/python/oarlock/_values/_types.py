@@ -15,8 +15,8 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, NamedTuple, Optional
 
 from ._forms import FORMS, Form, enum_form, enum_members
-from ._hints import ABSTRACT, FORM_NAMES, alternatives, by_class, refusal
-from ._records import Record, record_of
+from ._hints import ABSTRACT, FORM_NAMES, alternatives, annotations_of, by_class, refusal
+from ._records import Declared, Record, record_of
 
 SCALARS = frozenset((int, float, str, bytes, bool, type(None)))
 KEYS = (str, int, bytes)
@@ -46,6 +46,29 @@ class Field(NamedTuple):
     constant: bool = True  # The default is known to be the same at each use.
     init: bool = True
     omissible: bool = False  # A value may lack the field, and then gets no default.
+
+
+class Layout(NamedTuple):
+    """The attributes of an ordinary class: one that is neither a dataclass nor a Record."""
+
+    cls: type
+    fields: list[Declared]
+    local: dict[str, Optional[Callable[[], Any]]]  # Each has a function that creates its value, if that is a constant.
+    refusals: list[str]
+    of_subclass: Callable[[type], Optional[Layout]]
+    has_source: bool  # Otherwise fields may be missing.
+
+    def blank(self) -> Any:
+        """Returns an instance without fields. It runs no code of the class."""
+        instance: Any = object.__new__(self.cls)
+        for name, make in self.local.items():
+            if make is not None:
+                object.__setattr__(instance, name, make())
+        return instance
+
+
+# It takes a type, its local names, and the classes around it. It returns None unless the type is an ordinary class.
+FindLayout = Callable[[Any, frozenset[str], dict[str, type]], Optional[Layout]]
 
 
 class Variant(NamedTuple):
@@ -86,6 +109,7 @@ class Type:
     constructed: bool = False  # The constructor runs code of the application.
     abstract: bool = False  # It is declared as a Sequence or a Mapping.
     record: Optional[Record] = None  # How the fields are read and set, if the class is not a dataclass.
+    layout: Optional[Layout] = None  # It is set for an ordinary class, whose kind is "object" too.
     variants: tuple[Variant, ...] = ()  # The members of a union, sorted by name.
     target: Optional[Type] = dataclasses.field(default=None, repr=False)  # The enclosing type that this one repeats.
     indirect: bool = False  # A state stores the values under another type: this is a union, a TypedDict or a recursion.
@@ -119,6 +143,12 @@ class Type:
     def generated(self) -> dict[Any, Any]:
         """The cache of the generator."""
         return {}
+
+    @functools.cached_property
+    def ordinary_classes(self) -> tuple[type, ...]:
+        """The ordinary classes that a value can hold."""
+        outer = (t.target for t in self.walk() if t.target is not None and len(t.target.path) < len(self.path))
+        return tuple({t.cls for t in self.walk() if t.layout is not None}.union(*(t.ordinary_classes for t in outer)))
 
     @property
     def fixed(self) -> bool:
@@ -204,8 +234,12 @@ class Describer:
     It collects what it must refuse, and ``check_declarations`` reports all of that at once.
     """
 
-    def __init__(self, root: type, dropped: Iterable[str], renamed: Mapping[str, str], local: Iterable[str] = ()) -> None:
-        self._root = root
+    def __init__(
+        self, root: type, dropped: Iterable[str], renamed: Mapping[str, str], local: Iterable[str] = (), find_layout: Optional[FindLayout] = None
+    ) -> None:
+        self._root, self._find_layout = root, find_layout
+        self._layouts: dict[type, Layout] = {}
+        self._is_trial = False
         self._assigned = assigned_names(root) - {field.name for field in dataclasses.fields(root)}  # Maybe on nested objects.
         self._dropped: set[tuple[str, str]] = set()
         self._local: set[tuple[str, str]] = set()
@@ -242,6 +276,7 @@ class Describer:
         """Tries a description on a copy, and returns what it refuses."""
         trial = copy.deepcopy(self)
         trial._refusals.clear()
+        trial._is_trial = True
         try:
             describe(trial)
         except (AttributeError, NameError, SyntaxError, TypeError) as error:  # An annotation cannot be evaluated.
@@ -261,7 +296,7 @@ class Describer:
             return self.refuse(f"{self._root.__name__} has too many classes that contain each other: keep them in dicts, and refer to them by key")
         members = alternatives(hint, self._owner().__module__)
         if (members, len(self._open)) in self._around:
-            return self.refuse(f"{where} has an alias that contains itself: use a dataclass or a union for the repeated part", where)
+            return self.refuse(f"{where} has an alias that contains itself: use a class or a union for the repeated part", where)
         self._around.append((members, len(self._open)))
         t = self._describe_members(members, path, where)
         self._around.pop()
@@ -307,6 +342,8 @@ class Describer:
             return self._enclosing(hint, path, where, self._describe_dataclass)
         if (record := record_of(hint)) is not None:
             return self._enclosing(hint, path, where, lambda *_: self._describe_record(record, path, where))
+        if (layout := self._layout_of(hint)) is not None:
+            return self._enclosing(hint, path, where, lambda *_: self._describe_ordinary(layout, path, where))
         t = self._describe_container(ABSTRACT.get(origin, origin), parameters, path, where) if parameters else None
         if t is None:
             return self.refuse(refusal(hint, where), where)
@@ -346,7 +383,7 @@ class Describer:
                 if member is Any:
                     self.refuse(f"{where}: a union cannot have the member Any: use Any alone", where)
                 elif any(variant.name == other.name or variant.cls is other.cls for other in variants):
-                    text = "its members must differ in their names and in the classes of their values: use dataclasses with different names"
+                    text = "its members must differ in their names and in the classes of their values: use classes with different names"
                     self.refuse(f"{where}: the union cannot tell {member!r} from another member; {text}", where)
                 variants.append(variant)
         dropped = frozenset(name for owner, name in self._dropped if owner == UNION)
@@ -365,7 +402,8 @@ class Describer:
             if name in local and suffix == "_":
                 continue
             if name in local:
-                self.refuse(f"{inner} is a field, so it cannot be local: use a private attribute of a BaseModel", inner)
+                advice = "remove it from local. Only if a restore may discard its value, use a private attribute of a BaseModel"
+                self.refuse(f"{inner} is a field, so it cannot be local: {advice}", inner)
             if key in dropped or any(key == other.key for other in fields) or not re.fullmatch(r"[\w-]+", key):
                 self.refuse(f"{inner} would be sent as {key!r}, which is taken or has other characters than a name: use another name", inner)
             t = self._describe(hint, f"{path}.{key}", inner)
@@ -389,7 +427,38 @@ class Describer:
         return Type(kind, path, where, cls, form=enum_form(cls), members=members, dropped=dropped)
 
     def _describe_dataclass(self, cls: type, path: str, where: str) -> Type:
-        hints, declared = typing.get_type_hints(cls), dataclasses.fields(cls)
+        hints = typing.get_type_hints(cls)
+        declared = {field.name: hints.get(field.name, field.type) for field in dataclasses.fields(cls)}
+        return self._describe_object(Type("object", path, where, cls, constructed=_runs_own_code(cls)), declared)
+
+    def _layout_of(self, hint: Any) -> Optional[Layout]:
+        if self._find_layout is None or not isinstance(hint, type):
+            return None
+        if hint not in self._layouts:
+            local = frozenset(name for owner, name in self._local if owner in {base.__name__ for base in hint.__mro__})
+            around = {key.__name__: key for key, _ in self._open if isinstance(key, type)}
+            if (layout := self._find_layout(hint, local, around)) is None:
+                return None
+            if self._is_trial:  # oarlock 0.5.0 has accepted the program without this class, so its schema must stay.
+                self.refuse(f"only a property names the class {hint.__name__}: use a method")
+            self._layouts[hint] = layout
+        return self._layouts[hint]
+
+    def _describe_ordinary(self, layout: Layout, path: str, where: str) -> Type:
+        for text in layout.refusals:
+            self.refuse(text)
+        hints = {field.name: field.hint for field in layout.fields}
+        t = self._describe_object(Type("object", path, where, layout.cls, layout=layout), hints)
+        for field in t.fields:
+            if field.stored != field.key:
+                self.refuse(f"{t.cls.__name__}.{field.name} and another field would both be sent as {field.key!r}: use another name")
+        # A schema has no attributes for a result, so they would stay inactive there, and be omitted in silence.
+        attributes = t.attributes.difference(layout.local) if path.startswith("state") else frozenset()
+        return dataclasses.replace(t, local=t.local.union(layout.local), attributes=attributes)
+
+    def _describe_object(self, t: Type, hints: dict[str, Any]) -> Type:
+        cls, path, where = t.cls, t.path, t.where
+        declared = untyped_fields(cls, t.layout)
         former = {field.name: self.first_name(cls, field.name) for field in declared}
         dropped = frozenset(go_name(name) for owner, name in self._dropped if owner == cls.__name__)
         fields = []
@@ -399,9 +468,9 @@ class Describer:
             if key in dropped or (len(rivals) > 1 and former[field.name] != field.name):
                 self.refuse(f"{where}.{field.name}: the name of a dropped or renamed field cannot be used again", f"{where}.{field.name}")
             stored = key if field.name == min(rivals, key=lambda name: (len(name), name)) else "_" + field.name
-            inner = self._describe(hints.get(field.name, field.type), f"{path}.{stored}", f"{where}.{field.name}")
-            fields.append(Field(field.name, key, stored, inner, *default_of(field), field.init))
-        return self._with_attributes(Type("object", path, where, cls, fields=tuple(fields), dropped=dropped, constructed=_runs_own_code(cls)))
+            inner = self._describe(hints[field.name], f"{path}.{stored}", f"{where}.{field.name}")
+            fields.append(field._replace(key=key, stored=stored, type=inner))
+        return self._with_attributes(dataclasses.replace(t, fields=tuple(fields), dropped=dropped))
 
     def _with_attributes(self, t: Type) -> Type:
         owner, fields = t.cls.__name__, {field.name for field in t.fields}
@@ -411,7 +480,8 @@ class Describer:
         used = declared | (assigned_names(t.cls) - fields) if dropped or renamed else declared
         self._classes[owner] = fields | used | self._assigned
         for name in sorted(local & fields):
-            self.refuse(f"{t.where}.{name} is a field, so it cannot be local: remove its annotation", f"{t.where}.{name}")
+            advice = "remove it from local. Only if a restore may discard its value, remove its annotation instead"
+            self.refuse(f"{t.where}.{name} is a field, so it cannot be local: {advice}", f"{t.where}.{name}")
         for name in sorted(renamed.keys() & used):
             if renamed[name] in declared:
                 self.refuse(f"{t.where}.{renamed[name]}: the name of a renamed attribute cannot be used again", f"{t.where}.{renamed[name]}")
@@ -434,6 +504,13 @@ class Describer:
             raise TypeError(texts[0] if len(texts) == 1 else "\n- ".join([f"{root} cannot be replicated, for {len(texts)} reasons:", *texts]))
 
 
+def untyped_fields(cls: type, layout: Optional[Layout]) -> list[Field]:
+    """Returns the fields of a dataclass or an ordinary class, without their keys and types."""
+    if layout is not None:
+        return [Field(field.name, "", "", ANY, field.default) for field in layout.fields]
+    return [Field(field.name, "", "", ANY, *default_of(field), field.init) for field in dataclasses.fields(cls)]
+
+
 def default_of(field: dataclasses.Field[Any]) -> tuple[Optional[Callable[[], Any]], bool]:
     """Returns the ``default`` and ``constant`` of a Field."""
     if field.default is not dataclasses.MISSING:
@@ -445,7 +522,7 @@ def default_of(field: dataclasses.Field[Any]) -> tuple[Optional[Callable[[], Any
 
 def unannotated(cls: type) -> dict[str, Any]:
     """Returns the data attributes of a class that have no annotation, and so are neither fields nor ClassVars."""
-    annotated = typing.get_type_hints(cls)
+    annotated = {name for base in cls.__mro__ for name in annotations_of(base)}
     found = {name: value for base in reversed(cls.__mro__) for name, value in vars(base).items()}
     return {
         name: value
