@@ -254,6 +254,10 @@ def test_only_a_method_without_arguments_can_be_marked(method):
         oarlock.after_restore(method)
 
 
+def test_pydantic_is_not_searched_wherever_it_is_installed():
+    assert not oarlock._classes._call_search.is_own(pydantic.BaseModel.__setattr__, frozenset(["pydantic"]))
+
+
 def example_programs():
     top = HERE.parents[2]
     yield from (file.read_text(encoding="utf-8") for file in top.glob("examples/*/*.py"))

@@ -91,6 +91,8 @@ def visible_names(function: Any) -> dict[str, Any]:
 def is_own(function: Any, packages: frozenset[str]) -> bool:
     """Reports whether the application defines a function."""
     module = str(function.__module__)
+    if module.startswith("pydantic."):  # Models inherit its methods, and `pip install --target` hides that it is a library.
+        return False
     return not is_ours(module) and is_application(module, function.__code__.co_filename, packages)
 
 
