@@ -109,12 +109,15 @@ func (m hostMachine) Inspect() statemachine.Inspection {
 		Problems      []string `json:"problems"`
 		Notes         []string `json:"notes"`
 		Dropped       []string `json:"dropped"`
+		Unhashed      []string `json:"unhashed"`
 		AttributeHash uint64   `json:"attribute_hash"`
 	}
 	if err := json.Unmarshal(text, &report); err != nil {
 		panicIfFailed(fmt.Errorf("the report of inspect is invalid: %w", err))
 	}
-	return statemachine.Inspection{Problems: report.Problems, Notes: report.Notes, Dropped: report.Dropped, AttributeHash: report.AttributeHash}
+	return statemachine.Inspection{
+		Problems: report.Problems, Notes: report.Notes, Dropped: report.Dropped, Unhashed: report.Unhashed, AttributeHash: report.AttributeHash,
+	}
 }
 
 // ChangeSchema implements statemachine.Typed.

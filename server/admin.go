@@ -136,6 +136,7 @@ type adminRequest struct {
 
 	successorTimeout time.Duration // how long to wait for a ready successor; zero means one election timeout
 	deadline         time.Duration // the end of the current wait; zero until the wait begins
+	budget           *closeBudget  // for adminClose
 }
 
 type adminKind uint8
@@ -210,7 +211,7 @@ func (r *replica) startAdminRequests(now time.Duration, in *inputs) {
 		case adminShutdown:
 			r.transfers.startForShutdown(now, o)
 		case adminClose:
-			r.closing.start(now, o)
+			r.closing.start(o)
 		case adminCheck:
 			r.checkLeader.queueCall(o)
 		case adminRelease:

@@ -239,12 +239,22 @@ func (l *checkLeader) handleReply(now time.Duration, from wire.CheckReplica, rep
 func (l *checkLeader) handleWanted(w *wire.CheckWanted) {
 	r := l.r
 	switch {
+	case w.Now:
+		if !l.hasOpenWork() { // The member asks again if the running check does not serve it.
+			l.queueCall(adminRequest{check: CheckNow, done: unreadResult{}})
+		}
 	case w.Snapshot == 0:
 		l.wanted, l.hashWanted = true, true
 	case r.snapshots.newestIndex < w.Snapshot && r.applied >= w.Snapshot && !r.snapshots.running:
 		r.snapshots.requestNewer()
 	}
 }
+
+// unreadResult completes a check that a member has asked for. That member draws its own conclusions from the reports.
+type unreadResult struct{}
+
+// Complete implements Completion.
+func (unreadResult) Complete([]byte, error) {}
 
 // advanceRound takes the next steps of one check. It publishes new reports, resends the request to members that have not
 // confirmed it, and answers the waiting Check call once the check is over.
@@ -277,7 +287,8 @@ func (l *checkLeader) sendRound(now time.Duration, round *checkRound, fresh bool
 			continue
 		}
 		unconfirmed := p.seen < len(round.request.Reports)
-		if open && (!reported || unconfirmed) || unconfirmed && (fresh || reported && round == l.rounds[len(l.rounds)-1]) {
+		// A requested check keeps sending, so that a member that waits for a slow peer knows that the check still runs.
+		if round.call != nil || open && (!reported || unconfirmed) || unconfirmed && (fresh || reported && round == l.rounds[len(l.rounds)-1]) {
 			r.sendNotice(p.member, topicCheck, wire.CheckNotice{Request: &round.request})
 			round.resendAt = now + r.timeoutMin()/2
 			if !open {

@@ -144,6 +144,9 @@ func (c *stateChecks) receiveNotice(now time.Duration, m *raft.Message, body []b
 
 func (c *stateChecks) handleRequest(now time.Duration, request *wire.CheckRequest) {
 	reply := wire.CheckReply{ID: request.ID, Seen: len(request.Reports)}
+	if request.Action != "" {
+		c.r.replay.peers.keepWaiting(now)
+	}
 	if compare.ReportOf(request.Reports, c.self) == nil {
 		own := c.findOwn(request.ID)
 		if own == nil {
@@ -289,6 +292,12 @@ func (c *stateChecks) recordObservation(own *ownCheck, o apply.Observation) {
 	own.membership = c.r.withoutWitnesses(o.Membership)
 	report.Hashed, report.StateHash, report.Declared = o.Hashed, o.Hash, o.Declared
 	report.AttributeHash = o.AttributeHash
+	if own.request.Action != "" {
+		report.Unchecked = unhashedNotes(c.r.applier.Inspection().Unhashed)
+		if c.r.replay.peers.stage == peersMissing {
+			report.Unchecked = append(report.Unchecked, fmt.Sprintf("on server %d, %s", c.self.Server, c.r.replay.peers.unchecked()))
+		}
+	}
 	if !c.sumsResults {
 		return
 	}
@@ -353,6 +362,7 @@ func (c *stateChecks) conclude(check *wire.CheckRequest) {
 	if c.r.inspection.isLayer {
 		c.r.inspection.compareAttributes(report, check.Reports)
 	}
+	c.r.replay.peers.conclude(check, report, own.membership.Voters)
 	c.r.quarantine.applyVerdict(compare.VerdictFor(report, check.Reports, own.membership), check.Index)
 }
 
@@ -423,6 +433,20 @@ func (c *stateChecks) reportProblem(topic string, problem error) {
 	if c.setProblem(topic, problem) {
 		c.r.emitEvent(Event{Kind: EventProblem, Err: problem})
 	}
+}
+
+// reportNote shows in Status.Notes what was not checked, or removes the note if text is empty. The status and the log show
+// a text that many groups have once.
+func (c *stateChecks) reportNote(topic, text string) {
+	r := c.r
+	var note error
+	if text != "" {
+		note = errors.New(text)
+		if !r.shared.notes.hasMessage(text) {
+			r.emitEvent(Event{Kind: EventProblem, Err: note})
+		}
+	}
+	r.shared.notes.setForGroup(r.group.ID, fmt.Sprintf("checks of group %d: %s", r.group.ID, topic), note)
 }
 
 // reportFailure sets a problem and logs its cause, or removes the problem if cause is nil. The status omits the

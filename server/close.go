@@ -16,8 +16,8 @@ var ErrStuck = errors.New("server: close: shutdown did not complete in time")
 // Close shuts the server down within Options.CloseTimeout. A leader first transfers leadership to the most suitable
 // other voter, so that clients with sessions see no errors. The time limit for the transfer is twice the maximum
 // election timeout, but at most half of CloseTimeout. If all other voters are still catching up after a restart, the
-// limit is three quarters of CloseTimeout instead. Close then spends up to a second on snapshots of state machines that
-// implement statemachine.Inspector.
+// limit is three quarters of CloseTimeout instead. Close uses the rest of those three quarters for snapshots of state
+// machines that implement statemachine.Inspector, and logs a warning if one does not fit.
 //
 // Proposals in progress then fail with ErrUnknown, and calls that have not started are rejected. Close cancels long
 // jobs, such as writing, fetching, verifying or restoring a snapshot, a backup and a rollback. The state machine gets an
@@ -51,8 +51,9 @@ func (s *Server) close(closeParts, transfer bool) error {
 		}
 	} else {
 		if transfer {
+			until := s.clock.Now() + s.options.CloseTimeout - s.options.CloseTimeout/4
 			s.transferBeforeClose(c)
-			s.snapshotBeforeClose(c)
+			s.snapshotBeforeClose(c, until)
 		}
 		s.closeErr = s.shutDown(c, closeParts)
 	}

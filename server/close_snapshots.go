@@ -2,8 +2,10 @@ package server
 
 import (
 	"cmp"
+	"errors"
+	"fmt"
 	"slices"
-	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/oarlock/oarlock/internal/apply"
@@ -13,85 +15,149 @@ import (
 // The next start may run a new release, which could execute old entries differently. So Close takes a snapshot of each
 // statemachine.Inspector. Where it cannot, it stores a state hash, which the next start compares (decision 108).
 const (
-	// closeSnapshotTimeMax limits the time that Close spends on this, for all groups together.
-	closeSnapshotTimeMax = time.Second
 	// closeSnapshotsMax is the number of groups that work at once. It bounds the work that is left when the time is up.
 	closeSnapshotsMax = 8
-	// A snapshot is assumed to take as long as hashesPerSnapshot state hashes.
+	// A snapshot that has not been measured is assumed to take as long as hashesPerSnapshot state hashes.
 	hashesPerSnapshot = 3
 	// snapshotTimePerByte is the assumed speed of a state machine that has not been measured: 4 MiB a second.
 	snapshotTimePerByte = time.Second / (4 << 20)
+	// syncsPerFile is the number of syncs for one snapshot file or record. Writing a snapshot includes the feed's record.
+	syncsPerFile = 3
 )
 
-// snapshotBeforeClose lets the replicas protect their latest entries, and waits for them for a limited time.
-func (s *Server) snapshotBeforeClose(c *shutdownWaiter) {
+// closeBudget is the time that the groups of a server have for their last snapshots.
+type closeBudget struct {
+	until    time.Duration
+	syncTime time.Duration
+	// reserved is the estimated duration of the running steps. They add up, because the groups may share a lock or a processor.
+	reserved atomic.Int64
+}
+
+var errNoTimeForSnapshot = errors.New("timing.close_timeout has left no time for the last snapshot")
+
+// closeAnswer tells Close whether a group has had enough time.
+type closeAnswer struct {
+	group raft.GroupID
+	err   error
+	to    chan<- closeAnswer
+}
+
+// Complete implements Completion.
+func (a closeAnswer) Complete(_ []byte, err error) {
+	a.err = err
+	a.to <- a
+}
+
+// snapshotBeforeClose lets the replicas protect their latest entries, and warns of those for which the time is too short.
+// It begins with the groups that a restart would replay the most entries for.
+func (s *Server) snapshotBeforeClose(c *shutdownWaiter, until time.Duration) {
 	groups := slices.DeleteFunc(slices.Clone(s.sortedGroups()), func(g *group) bool { return !g.replica.applier.Program().IsLayer() })
-	if len(groups) == 0 || c.timedOut {
+	replayBytes := make(map[raft.GroupID]int64, len(groups))
+	measure := func() {
+		for _, g := range groups {
+			replayBytes[g.id] = g.replica.replayBytes()
+		}
+	}
+	if len(groups) == 0 || !c.waitFor(runAsync(measure), "a group is still processing events") {
 		return
 	}
-	timeout := min(closeSnapshotTimeMax, s.options.CloseTimeout/4)
-	deadline := s.clock.Now() + timeout
-	timer, stop := s.clock.NewTimer(timeout)
-	defer stop()
-	select {
-	case <-runAsync(func() { s.requestCloseSnapshots(groups, deadline) }):
-	case <-timer: // the remaining requests are completed when their replicas stop
-	case <-c.timeout:
-		c.timedOut = true
+	slices.SortStableFunc(groups, func(a, b *group) int { return cmp.Compare(replayBytes[b.id], replayBytes[a.id]) })
+	inTime := s.requestCloseSnapshots(groups, &closeBudget{until: until, syncTime: s.writer.recentSyncTime()})
+	skipped := slices.DeleteFunc(groups, func(g *group) bool {
+		ok, asked := inTime[g.id]
+		return ok || !asked && replayBytes[g.id] == 0
+	})
+	if len(skipped) > 0 {
+		s.hub.publish([]Event{{Kind: EventProblem, Group: skipped[0].id, Err: fmt.Errorf("%w in %d of %d groups, so the next program "+
+			"executes their latest entries again; raise that setting, or run `oarlock snapshot` before an upgrade",
+			errNoTimeForSnapshot, len(skipped), len(replayBytes))}})
 	}
 }
 
-// requestCloseSnapshots begins with the groups that a restart would replay the most entries for.
-func (s *Server) requestCloseSnapshots(groups []*group, deadline time.Duration) {
-	replayBytes := make(map[*group]int64, len(groups))
-	for _, g := range groups {
-		replayBytes[g] = g.replica.replayBytes()
-	}
-	slices.SortStableFunc(groups, func(a, b *group) int { return cmp.Compare(replayBytes[b], replayBytes[a]) })
+// requestCloseSnapshots reports, for each group that it has asked, whether the time was enough.
+func (s *Server) requestCloseSnapshots(groups []*group, budget *closeBudget) map[raft.GroupID]bool {
+	inTime, answers := make(map[raft.GroupID]bool), make(chan closeAnswer, closeSnapshotsMax)
+	timer, stop := s.clock.NewTimer(max(0, budget.until-s.clock.Now()))
+	defer stop()
 	for batch := range slices.Chunk(groups, closeSnapshotsMax) {
-		var left sync.WaitGroup
-		left.Add(len(batch))
 		for _, g := range batch {
-			s.submitAdmin(g.id, adminRequest{kind: adminClose, deadline: deadline, done: waitGroupCompletion{&left}})
+			inTime[g.id] = false
+			s.submitAdmin(g.id, adminRequest{kind: adminClose, budget: budget, done: closeAnswer{group: g.id, to: answers}})
 		}
-		left.Wait()
-		if s.clock.Now() >= deadline {
-			return
+		for range batch {
+			select {
+			case a := <-answers:
+				inTime[a.group] = !errors.Is(a.err, errNoTimeForSnapshot)
+			case <-timer: // the remaining requests are completed when their replicas stop
+				return inTime
+			}
 		}
 	}
+	return inTime
 }
 
 // closeSnapshot is a replica's side of snapshotBeforeClose.
 type closeSnapshot struct {
 	basePart
-	begun  bool // the server is closing, so compaction is left to the next start
-	done   Completion
-	until  time.Duration
-	index  raft.Index // the last entry to protect
-	ending bool       // no snapshot is awaited any more
+	begun    bool // the server is closing, so compaction and routine hashes are left to the next start
+	done     Completion
+	budget   *closeBudget
+	reserved time.Duration // this replica's part of budget.reserved
+	index    raft.Index    // the last entry to protect
+	skipped  error         // set if the time was too short
+
+	tried          bool // the last snapshot was started or left out
+	starting       bool // it is being started
+	hashesSnapshot bool // the time also suffices for its hash
+	ending         bool // no snapshot is awaited any more
 
 	compactionDue bool
 }
 
-func (c *closeSnapshot) start(now time.Duration, o adminRequest) {
-	r := c.r
-	c.begun, c.done, c.until, c.index = true, o.done, o.deadline, r.nextToApply-1
-	if r.hasState() && r.applier.Rules().Level >= 2 && c.hasTimeFor(now, hashesPerSnapshot) {
-		r.snapshots.suggest(c.index)
-	}
+func (c *closeSnapshot) start(o adminRequest) {
+	c.begun, c.done, c.budget, c.index = true, o.done, o.budget, c.r.nextToApply-1
 }
 
-// hasTimeFor reports whether the time that is left suffices for a number of state hashes. It must estimate that, because
-// a call to the state machine cannot be cancelled. The state may have grown since it was measured, but encoding the growth
-// is unlikely to take much longer than executing it did.
-func (c *closeSnapshot) hasTimeFor(now time.Duration, hashes int) bool {
+// allowsSnapshot keeps other snapshots from starting during Close, because they may not fit into its time.
+func (c *closeSnapshot) allowsSnapshot() bool { return !c.begun || c.starting }
+
+func (c *closeSnapshot) syncTime() time.Duration {
+	return max(c.budget.syncTime, c.r.node.Status().SyncTime)
+}
+
+// estimate returns generous durations of a snapshot and of a state hash, without syncs. The state may have grown since it
+// was measured, but encoding the growth is unlikely to take much longer than executing it did.
+func (c *closeSnapshot) estimate() (snapshot, hash time.Duration) {
 	r := c.r
-	cost, executed := r.hashes.lastTook, r.hashes.executedSince
-	if cost == 0 {
-		cost = max(r.snapshots.duration, time.Duration(r.snapshots.bytes)*snapshotTimePerByte) / hashesPerSnapshot
-		executed = r.snapshots.replayTime
+	snapshot = time.Duration(r.snapshots.bytes) * snapshotTimePerByte
+	if r.snapshots.measured {
+		snapshot = max(0, r.snapshots.duration-2*syncsPerFile*c.syncTime())
 	}
-	return now+time.Duration(hashes)*cost < c.until && executed < r.shared.options.CloseTimeout/4
+	hash, executed := snapshot, r.snapshots.replayTime
+	if r.hashes.lastTook > 0 && (!r.snapshots.measured || r.hashes.executedSince <= executed+r.hashes.lastTook) {
+		hash, executed = r.hashes.lastTook, r.hashes.executedSince
+	}
+	if r.hashes.lastTook > 0 && !r.snapshots.measured || snapshot < hash/2 { // A much slower hash means that the state has grown.
+		snapshot = hashesPerSnapshot * hash
+	}
+	return snapshot*3/2 + 2*executed, hash*3/2 + 2*executed
+}
+
+// reserve reports whether some work, and the syncs of a number of files, fit into the time that is left. A step must not
+// begin otherwise, because neither a call to the state machine nor a sync can be cancelled.
+func (c *closeSnapshot) reserve(now, work time.Duration, files int) bool {
+	all := time.Duration(c.budget.reserved.Add(int64(work)))
+	if now+all+time.Duration(files*syncsPerFile)*c.syncTime() >= c.budget.until {
+		c.budget.reserved.Add(-int64(work))
+		return false
+	}
+	c.reserved += work
+	return true
+}
+
+func (c *closeSnapshot) release() {
+	c.budget.reserved.Add(-int64(c.reserved))
+	c.reserved = 0
 }
 
 func (c *closeSnapshot) turn(now time.Duration) {
@@ -103,15 +169,48 @@ func (c *closeSnapshot) turn(now time.Duration) {
 	case c.done == nil || c.ending:
 	case !r.hasState() || newest >= c.index:
 		c.finish(now)
-	case r.applied < c.index, r.snapshots.running && c.hasTimeFor(now, hashesPerSnapshot):
-	case r.replay.enabled && c.hasTimeFor(now, 1):
+	case r.applied < c.index || r.snapshots.running || len(r.hashes.running) > 0:
+	case !c.startSnapshot(now):
+		c.storeHash(now)
+	}
+}
+
+// startSnapshot starts the last snapshot if that is possible, and reports whether it has.
+func (c *closeSnapshot) startSnapshot(now time.Duration) bool {
+	if c.tried || c.r.applier.Rules().Level < 2 {
+		return false
+	}
+	c.tried = true
+	const files = 3 // the snapshot, the feed's record, and the record of the snapshot's hash
+	snapshot, hash := c.estimate()
+	if !c.reserve(now, snapshot, files) {
+		c.skipped = errNoTimeForSnapshot
+		return false
+	}
+	c.starting = true
+	c.hashesSnapshot = now >= c.r.hashes.readyAt[hashForSnapshot] && c.reserve(now, hash, files)
+	c.r.snapshots.suggest(c.index)
+	c.r.snapshots.turn(now)
+	c.starting = false
+	return c.r.snapshots.running
+}
+
+// storeHash records a state hash in place of a snapshot.
+func (c *closeSnapshot) storeHash(now time.Duration) {
+	r := c.r
+	c.release()
+	switch _, hash := c.estimate(); {
+	case !r.replay.enabled:
+		c.finish(now)
+	case !c.reserve(now, hash, 1):
+		c.skipped = errNoTimeForSnapshot
+		c.finish(now)
+	default:
 		c.ending = true
 		r.hashes.addObserveJob(true, hashOnRequest, func(now time.Duration, o apply.Observation) {
 			r.replay.add(now, o)
 			c.finish(now)
 		})
-	default:
-		c.finish(now)
 	}
 }
 
@@ -120,9 +219,9 @@ func (c *closeSnapshot) finish(now time.Duration) {
 	c.ending = true
 	c.r.replay.flush(now, func(time.Duration) {
 		if c.r.wayBack.detached > c.r.snapshots.newestIndex {
-			c.r.wayBack.detach(0, func() { c.stop(nil) }) // Remove the file, because release 0.3.0 would give it to the readers of a feed.
+			c.r.wayBack.detach(0, func() { c.stop(c.skipped) }) // Remove the file, because release 0.3.0 would give it to the readers of a feed.
 		} else {
-			c.stop(nil)
+			c.stop(c.skipped)
 		}
 	})
 }
@@ -130,6 +229,7 @@ func (c *closeSnapshot) finish(now time.Duration) {
 func (c *closeSnapshot) stop(why error) {
 	if done := c.done; done != nil {
 		c.done = nil
+		c.release()
 		c.r.answer(done, nil, why)
 	}
 }

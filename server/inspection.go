@@ -20,6 +20,7 @@ type inspection struct {
 	dropped  []string // the active fields that the program drops
 
 	callProblems, notes []string // the machine's texts that the status shows as notes
+	unhashed            []string // what the state hash leaves out
 
 	rulesChange raft.Index // the latest change of the rules for which a snapshot was requested
 	refused     raft.Index // the latest snapshot that a member could not fetch
@@ -43,10 +44,28 @@ func (p *inspection) turn(time.Duration) {
 	p.relist(&r.shared.notes, p.notes, found.Notes)
 	p.dropped, p.problems = found.Dropped, found.Problems
 	p.callProblems, p.notes = found.CallProblems, found.Notes
+	if !slices.Equal(p.unhashed, found.Unhashed) {
+		p.relist(&r.shared.notes, unhashedNotes(p.unhashed), unhashedNotes(found.Unhashed))
+		p.unhashed = found.Unhashed
+	}
 	if at := r.applier.LastRulesChange(); at > p.rulesChange && at <= r.applied {
 		p.rulesChange = at
 		r.snapshots.suggest(at)
 	}
+}
+
+// unhashedNotesMax keeps the reports of a check small.
+const unhashedNotesMax = 16
+
+// unhashedNotes describes statemachine.Inspection.Unhashed for the operator.
+func unhashedNotes(parts []string) (notes []string) {
+	for i, part := range parts {
+		if i == unhashedNotesMax {
+			return append(notes, fmt.Sprintf("the state checks do not compare %d more parts of the state", len(parts)-i))
+		}
+		notes = append(notes, "the state checks do not compare "+part)
+	}
+	return notes
 }
 
 // relist replaces the machine's texts in a list of the status. They name no group, so that the status and the log show a

@@ -82,7 +82,7 @@ func (j *writeJob) Step() (done bool) {
 	defer j.closeImage()
 	if j.meta, j.retryableErr = j.writeFile(); j.retryableErr != nil {
 		j.retryableErr = fmt.Errorf("cannot write snapshot at %d: %w", j.image.Meta.Index, j.retryableErr)
-	} else if j.applier != nil {
+	} else if j.applier != nil && j.ctx.Err() == nil { // A stopped replica does not use the snapshot, and Close waits.
 		j.applier.SaveFeedRecord()
 	}
 	return done
@@ -258,6 +258,7 @@ func (s *snapshotter) finishCapture(j *captureJob) {
 
 func (s *snapshotter) finishWrite(j *writeJob) {
 	s.duration += j.elapsed - j.paused
+	s.measured = j.retryableErr == nil
 	if j.routine {
 		s.stagger.writeTime = j.elapsed
 	}
@@ -266,9 +267,21 @@ func (s *snapshotter) finishWrite(j *writeJob) {
 		s.r.fail(j.err)
 	case j.retryableErr != nil:
 		s.fail(j.retryableErr)
-	default: // Inspect again, because a layer may find a problem only while it writes.
+	default:
+		s.noteStateBytes(j.image.StateBytes)
+		// Inspect again, because a layer may find a problem only while it writes.
 		s.r.inspection.refresh(func() { s.useWritten(j.meta, j.origin) })
 	}
+}
+
+// noteStateBytes warns of a state machine that has executed commands, but writes nothing to its snapshot.
+func (s *snapshotter) noteStateBytes(bytes int64) {
+	note := ""
+	if bytes == 0 && s.r.applier.Commands() > 0 {
+		note = "the state machine has executed commands, but its snapshot has no bytes; unless its state is empty, restarts, " +
+			"new members and backups lose that state: make the snapshot contain all of it"
+	}
+	s.r.checks.reportNote("empty snapshot", note)
 }
 
 // useWritten lets the log point to a written snapshot, or detaches the snapshot if a restart from it could lose data.

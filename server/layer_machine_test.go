@@ -25,6 +25,8 @@ type tillProgram struct {
 	unstorable bool   // the till finds a problem when it writes its state after a sale
 	garbles    bool   // the till has a problem with a call
 	attributes uint64
+	unhashed   string        // a part that the hash leaves out
+	release    int           // changes only the build
 	slowness   time.Duration // how long a hash or a capture takes
 }
 
@@ -101,6 +103,9 @@ func (m *till) Inspect() statemachine.Inspection {
 	found := statemachine.Inspection{AttributeHash: m.attributes}
 	if m.dropsTips && slices.Contains(m.active, "tips") {
 		found.Dropped = []string{"tips"}
+	}
+	if m.unhashed != "" {
+		found.Unhashed = []string{m.unhashed}
 	}
 	if m.garbles {
 		found.CallProblems = []string{"a receipt arrives changed"}

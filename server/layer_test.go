@@ -6,6 +6,7 @@ import (
 	"errors"
 	"log/slog"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -80,7 +81,7 @@ func TestCloseTakesASnapshotAtLevelTwoAndTheNextStartCompacts(t *testing.T) {
 func TestCloseDoesNotWaitForASlowStateMachine(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := startTills(t, 1, 2, longLog)
-		c.restart(c.members[0], byKill, tillProgram{slowness: 3 * time.Second})
+		c.restart(c.members[0], byKill, tillProgram{slowness: 8 * time.Second})
 		c.sell(1)
 		c.check(server.CheckNow)
 		c.sell(1)
@@ -438,9 +439,13 @@ func TestPreviousProgramAlwaysFindsItsData(t *testing.T) {
 
 // tryFaultyProgram starts a program whose command has changed, and goes back. Any command that it replays must be reported.
 func (c *tills) tryFaultyProgram(m *member, end func(*server.Server) error) {
-	c.check(server.CheckNow)
+	// Without a peer that runs the same program, only a stored hash protects the entries.
+	if !slices.ContainsFunc(c.others(m), func(other *member) bool { return c.programs[other.id] == c.programs[m.id] }) {
+		c.check(server.CheckNow)
+	}
+	time.Sleep(time.Second) // The server records its build.
 	c.restart(m, end, tillProgram{surcharge: 1})
-	require.Equal(c.t, m.executedSales() > 0, m.checks().ReplayDiffers != "")
+	require.Equal(c.t, m.executedSales() > 0, m.awaitReplay().ReplayDiffers != "")
 	require.NoError(c.t, m.server.TakeSnapshot(c.t.Context(), group))
 	c.restart(m, end, tillProgram{})
 	c.check(server.CheckDismiss)

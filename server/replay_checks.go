@@ -19,6 +19,7 @@ type replayChecks struct {
 	basePart
 	enabled bool
 	record  wire.ReplayRecord
+	peers   peerReplay
 
 	pending   []wire.CheckHash // the stored hashes that this run has yet to compare, oldest first
 	queued    int              // how many of the pending hashes have a job
@@ -41,7 +42,7 @@ const (
 
 func (c *replayChecks) load(*raft.State) error {
 	r := c.r
-	c.writeAt = raft.Never
+	c.writeAt, c.peers.r = raft.Never, r
 	c.enabled = r.checks.hasHasher && r.applier.Program().Declared() && !r.applier.Durable() &&
 		r.group.CheckInterval >= 0 && r.shared.records() != nil
 	if !c.enabled && !r.inspection.isLayer {
@@ -88,6 +89,10 @@ func (c *replayChecks) reportBackup(gaps apply.Gaps) {
 	} else if gaps.LackedItem != "" {
 		c.r.emitEvent(Event{Kind: EventProblem, Err: lackedByProgramError(gaps.LackedItem)})
 	}
+	if gaps.MaybeNotEmpty {
+		c.r.checks.reportNote("emptied", "a rollback could not confirm that Restore has emptied the state machine before a backup's "+
+			"entries; if Restore keeps old data, the state is wrong: restore the backup to a new cluster; "+dismissAdvice)
+	}
 	if gaps.InitialValues {
 		c.r.emitEvent(Event{Kind: EventProblem, Err: errors.New("the backup's entries take initial values from this program, so the " +
 			"restored state is wrong if those values have changed; " + restoreAdvice)})
@@ -103,7 +108,10 @@ func lackedByProgramError(what string) error {
 func (c *replayChecks) restart(j *restoreJob) {
 	c.pending, c.queued, c.agreed = nil, 0, j.restoredIndex
 	if !j.atStartup {
+		c.peers.end(peersNotNeeded)
 		c.forget(func(wire.CheckHash) bool { return true })
+	} else if c.enabled {
+		c.peers.begin(&c.record)
 	}
 	for _, h := range c.record.Hashes {
 		if c.enabled && h.Index > j.restoredIndex && (h.Declared || h.Build == c.r.checks.build) {
@@ -175,7 +183,8 @@ func (c *replayChecks) rejectsProgram() bool {
 
 // doubtsProgram reports whether the running build differs from an earlier one, or has yet to be compared with it.
 func (c *replayChecks) doubtsProgram() bool {
-	return c.rejectsProgram() || slices.ContainsFunc(c.pending, func(h wire.CheckHash) bool { return h.Build != c.r.checks.build })
+	return c.rejectsProgram() || c.peers.isPending() ||
+		slices.ContainsFunc(c.pending, func(h wire.CheckHash) bool { return h.Build != c.r.checks.build })
 }
 
 const (
@@ -208,6 +217,8 @@ func (c *replayChecks) problem() error {
 // dismiss ends the reports. It forgets the hashes that have differed, or the next start would report them again.
 func (c *replayChecks) dismiss() {
 	c.r.checks.setProblem("replayed attributes", nil)
+	c.r.checks.reportNote("emptied", "")
+	c.peers.end(peersNotNeeded)
 	switch {
 	case c.record.Difference.Last != 0:
 		c.changeFindings(func(f *wire.ReplayRecord) { *f = wire.ReplayRecord{Store: f.Store} })
@@ -223,8 +234,18 @@ func (c *replayChecks) add(now time.Duration, o apply.Observation) {
 	if !c.enabled || !o.Hashed || c.rejectsProgram() || len(hashes) > 0 && hashes[len(hashes)-1].Index >= h.Index {
 		return
 	}
+	if c.peers.isPending() {
+		c.peers.held = o
+		return
+	}
 	keep := min(len(hashes), checkHashesMax-1, int(replayHashTimeMax/c.r.hashes.cost))
 	c.record.Hashes = append(slices.Delete(hashes, 0, len(hashes)-keep), h)
+	c.recordBuild(now)
+}
+
+// recordBuild marks the record as this build's, and schedules its write.
+func (c *replayChecks) recordBuild(now time.Duration) {
+	c.record.Build = c.r.checks.build
 	if c.writeAt == raft.Never {
 		c.writeAt = c.r.shared.reserveHashRecord(now)
 	}
@@ -273,7 +294,11 @@ func (c *replayChecks) forgetDiverged() {
 func (c *replayChecks) turn(now time.Duration) {
 	r := c.r
 	c.forgetDiverged()
-	if now < c.deadline() {
+	c.peers.turn(now)
+	if c.enabled && c.record.Build != r.checks.build && r.restored && r.applier.Commands() > 0 && !c.doubtsProgram() {
+		c.recordBuild(now) // The next build must notice the change even if this run never hashes its state.
+	}
+	if c.writing || now < c.writeAt {
 		return
 	}
 	waiting := c.onWritten
@@ -292,13 +317,14 @@ func (c *replayChecks) turn(now time.Duration) {
 
 func (c *replayChecks) deadline() time.Duration {
 	if c.writing {
-		return raft.Never
+		return c.peers.deadline()
 	}
-	return c.writeAt
+	return min(c.writeAt, c.peers.deadline())
 }
 
 func (c *replayChecks) addStatus(st *GroupStatus) {
-	st.Checks.ReplayPending = len(c.pending) > 0
+	st.Checks.ReplayPending = len(c.pending) > 0 || c.peers.isPending()
+	st.Checks.ReplayUnchecked = c.peers.unchecked()
 	if c.rejectsProgram() {
 		st.Checks.ReplayDiffers = c.problem().Error()
 	}

@@ -23,6 +23,7 @@ type snapshotter struct {
 	replayTime           time.Duration     // the time that executing those entries took
 	startedAt            time.Duration     // when the last snapshot was started
 	duration             time.Duration     // how long capturing and writing the last snapshot took
+	measured             bool              // duration describes a whole snapshot, and no other state was installed since
 	wanted               bool
 	required             bool       // the wanted or running snapshot must move even a frozen pointer; see wayBack
 	suggested            raft.Index // an entry that an optional snapshot should cover
@@ -145,6 +146,7 @@ func (s *snapshotter) turn(now time.Duration) {
 	r := s.r
 	if !r.restoring.IsZero() {
 		s.logBytes, s.replayTime = 0, 0 // a restart would replay only the entries after the installed snapshot
+		s.measured = false
 	}
 	if s.demand.syncs {
 		s.trackDemand(now)
@@ -183,7 +185,9 @@ func (s *snapshotter) turn(now time.Duration) {
 }
 
 // canStart reports whether a snapshot could start now.
-func (s *snapshotter) canStart() bool { return !s.running && s.r.hasState() && !s.isHeld() }
+func (s *snapshotter) canStart() bool {
+	return !s.running && s.r.hasState() && !s.isHeld() && s.r.closing.allowsSnapshot()
+}
 
 // isHeld reports whether snapshots are blocked, by a quarantine or by a running saveState. The latter blocks them because
 // a state machine never has two open snapshots.
@@ -194,7 +198,7 @@ func (s *snapshotter) isHeld() bool { return s.r.quarantine.refusal != nil || s.
 func (s *snapshotter) needsQueue() bool {
 	r := s.r
 	return s.isWanted() || !allPaced(s.nextCalls) || s.logBytes/2 >= r.group.logBytesPerSnapshot() || r.space.Low || r.space.Full ||
-		r.fetcher.job != nil || !r.restoring.IsZero() || r.isUploading() || s.isHeld() || r.upgrades.leader.polling ||
+		r.fetcher.job != nil || !r.restoring.IsZero() || r.isUploading() || s.isHeld() || r.upgrades.leader.polling || r.closing.begun ||
 		r.node.SnapshotDemand(r.now, r.memberTimeout()) != raft.SnapshotDemand{} && s.onDemand()
 }
 

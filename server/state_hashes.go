@@ -48,6 +48,9 @@ type runningHash struct {
 }
 
 func (h *stateHashes) allows(now time.Duration, purpose hashPurpose) bool {
+	if h.r.closing.begun && !(purpose == hashForSnapshot && h.r.closing.hashesSnapshot) {
+		return false
+	}
 	return now >= h.readyAt[purpose] && !slices.ContainsFunc(h.running, func(one runningHash) bool { return one.purpose == purpose })
 }
 
@@ -65,7 +68,18 @@ func (h *stateHashes) charge(now time.Duration, purpose hashPurpose, took time.D
 	all := h.r.shared.hashWeight.Add(weight - h.weight)
 	h.cost, h.weight = max(took, 1), weight
 	h.readyAt[purpose] = now + time.Duration(hashPauseFactors[purpose]*float64(weight)*float64(all))
+	if purpose == hashForCheck {
+		note := ""
+		if h.readyAt[purpose]-now > rareHashPause {
+			note = "hashing the state is slow, so the replicas' states are compared only minutes apart, and most restored snapshots " +
+				"are not compared with their original state; `oarlock verify` compares the replicas now"
+		}
+		h.r.checks.reportNote("rare hashes", note)
+	}
 }
+
+// rareHashPause is the pause between the hashes of checks above which the status has a note.
+const rareHashPause = 2 * time.Minute
 
 func (h *stateHashes) noteExecuted(took time.Duration) { h.executedSince += took }
 

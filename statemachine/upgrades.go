@@ -102,6 +102,9 @@ type Inspection struct {
 	// Notes describes events that a correct program can cause too, such as a write to a field that is not active yet.
 	// The server logs them as warnings and shows them as notes. Unlike CallProblems, they do not fail a test of smtest.
 	Notes []string
+	// Unhashed names the parts of the state that the latest StateHash has left out, each with the reason. The status and
+	// `oarlock verify` show them.
+	Unhashed []string
 }
 
 // SchemaBytesMax is the maximum total length of the items of a schema.

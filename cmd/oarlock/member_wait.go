@@ -58,6 +58,9 @@ func (g *adminCall) printReady(ready []inspect.ReadyMember) error {
 		default:
 			fmt.Fprintf(stdout, "server %d is ready: %s, entry %d executed\n", m.ID, m.Role, m.Applied)
 		}
+		for _, text := range m.Unchecked {
+			fmt.Fprintf(stderr, "note for server %d: %s\n", m.ID, tableCell(text))
+		}
 	}
 	return nil
 }

@@ -62,6 +62,7 @@ type checkView struct {
 	Compared    comparison         `json:"compared,omitempty"`
 	Replicas    []replicaCheckView `json:"replicas"`
 	Differences []differenceView   `json:"differences"`
+	Unchecked   []string           `json:"unchecked,omitempty"`
 }
 
 type replicaCheckView struct {
@@ -108,7 +109,7 @@ func comparisonOf(r client.CheckResult) comparison {
 }
 
 func newCheckView(group raft.GroupID, r client.CheckResult) checkView {
-	v := checkView{Group: group, Index: r.Index, Agrees: r.Agrees(), Compared: comparisonOf(r), Differences: []differenceView{}}
+	v := checkView{Group: group, Index: r.Index, Agrees: r.Agrees(), Compared: comparisonOf(r), Differences: []differenceView{}, Unchecked: r.Unchecked}
 	for _, one := range r.Replicas {
 		v.Replicas = append(v.Replicas, replicaCheckView{one.Server, one.Outcome, one.Reason, one.Quarantined})
 	}
@@ -135,6 +136,9 @@ func (v checkView) print() {
 	if v.Compared != "" {
 		fmt.Fprintln(stdout, "  "+comparisonTexts[v.Compared])
 	}
+	for _, text := range v.Unchecked {
+		fmt.Fprintln(stdout, "  note: "+tableCell(text))
+	}
 	for _, d := range v.Differences {
 		fmt.Fprintln(stdout, "  "+tableCell(d.Text))
 	}
@@ -157,6 +161,9 @@ func (g *adminCall) reportChecks(results []admin.Result[client.CheckResult]) (er
 			err = errors.Join(err, fmt.Errorf("%s: not every member was compared", r.Name))
 		case r.Set != "" && !g.flags.json && !slices.ContainsFunc(r.Value.Replicas, hasRemark):
 			shards.add(r.Set + ": all replicas agree (" + comparisonTexts[comparisonOf(r.Value)] + ")")
+			for _, text := range r.Value.Unchecked {
+				shards.add(r.Set + ": note: " + tableCell(text))
+			}
 			continue
 		}
 		views = append(views, newCheckView(r.Group, r.Value))

@@ -72,6 +72,9 @@ func SummarizeChecks(results []Result[wire.CheckResult]) (sum wire.CheckResult, 
 				worst[replica.Server] = replica
 			}
 		}
+		for _, text := range r.Value.Unchecked {
+			sum.Unchecked = append(sum.Unchecked, r.Name+": "+text)
+		}
 		for _, d := range r.Value.Differences {
 			d.Text = r.Name + ": " + d.Text
 			sum.Differences = append(sum.Differences, d)

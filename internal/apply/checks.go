@@ -13,9 +13,11 @@ import (
 
 // checkState holds what the Applier needs for the checks that compare replicas (decision 58).
 type checkState struct {
-	sumsResults bool
-	resultSum   uint64
-	refusal     atomic.Pointer[error] // why queries are refused; nil while they are served
+	sumsResults   bool
+	resultSum     uint64
+	lastExecution raft.Index            // see Observation
+	emptyState    *Observation          // of the saved empty state, if this process run has captured it
+	refusal       atomic.Pointer[error] // why queries are refused; nil while they are served
 }
 
 // SumResults makes the Applier keep a running sum of the hashes of all results. Call it before Start.
@@ -42,6 +44,8 @@ type Observation struct {
 	Index      raft.Index // the last executed entry; zero if the state machine is unusable
 	Membership raft.Membership
 	ResultSum  uint64
+	// LastExecution is the last entry since New for which the machine has run a command or a timer.
+	LastExecution raft.Index
 
 	Hashed   bool
 	Hash     uint64
@@ -59,7 +63,7 @@ func (a *Applier) Observe(hash bool) (o Observation) {
 	if a.restoreErr != nil || a.awaitsRestore {
 		return o
 	}
-	o = Observation{Index: a.executed, Membership: a.membership.Membership, ResultSum: a.checks.resultSum}
+	o = Observation{Index: a.executed, Membership: a.membership.Membership, ResultSum: a.checks.resultSum, LastExecution: a.checks.lastExecution}
 	if hasher, ok := a.machine.(statemachine.Hasher); ok && hash {
 		defer func() {
 			if panics.Happened(o.HashErr) {

@@ -120,6 +120,7 @@ func (s *startup) captureEmptyState() *EmptyState {
 	if e.state == nil {
 		return nil
 	}
+	a.checks.emptyState = new(a.Observe(s.HashEmpty && !a.program.IsLayer()))
 	return e
 }
 

@@ -1,7 +1,6 @@
 package apply
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"io"
@@ -193,17 +192,28 @@ func (a *Applier) replayStoredBackup(r RollbackRequest, failure *error) (refused
 	if err != nil {
 		return err
 	}
+	emptied := &emptying{empty: empty, captured: a.checks.emptyState}
 	err = a.replaceState("execute a backup's entries", func() error {
-		replayer, err := a.executeBackup(source, empty)
+		replayer, err := a.executeBackup(source, emptied)
+		if err == nil {
+			refused = a.saveReplayResult(replayer, r.Limit)
+			err = emptied.confirm(replayer)
+		}
 		switch {
+		case errors.Is(err, errNotEmptied):
+			a.DiscardReplay()
+			refused = err
+			if err := a.rebuildCurrentState(own); err != nil {
+				return errors.Join(refused, err)
+			}
+			return emptied.checkUndone(a)
 		case errors.Is(err, errVersionRetired):
 			// Refuse the request but keep the replica running, because the unsupported entry has not reached the machine.
 			refused = err
 		case err != nil:
 			return err
-		default:
-			refused = a.saveReplayResult(replayer, r.Limit)
 		}
+		a.replay.gaps.MaybeNotEmpty = emptied.unproven && refused == nil
 		return a.rebuildCurrentState(own)
 	})
 	if err != nil {
@@ -236,7 +246,7 @@ func (a *Applier) scanBackup(file io.ReaderAt) (*wire.ReplayNeeds, error) {
 
 // executeBackup brings the machine to the state after a backup's last entry. A second Applier does that, with the
 // backup's own sessions, limits, rules and cluster time, so that each entry has its original effect.
-func (a *Applier) executeBackup(file io.ReaderAt, empty []byte) (*Applier, error) {
+func (a *Applier) executeBackup(file io.ReaderAt, emptied *emptying) (*Applier, error) {
 	r, err := readBackupAt(file)
 	if err != nil {
 		return nil, err
@@ -247,10 +257,9 @@ func (a *Applier) executeBackup(file io.ReaderAt, empty []byte) (*Applier, error
 		replayer.durable = markedDurable{a.durable}
 	}
 	if r.Info().Snapshot.Index == 0 {
-		if err := replayer.restoreMachine(bytes.NewReader(empty), wire.Rules{Version: a.program.VersionMin}, 0, nil); err != nil {
-			return nil, fmt.Errorf("cannot restore the empty state: %w", err)
+		if err := emptied.run(replayer); err != nil {
+			return nil, err
 		}
-		replayer.touched.Store(false)
 	}
 	return replayer, replayer.executeBackupUntil(r, r.Info().Last)
 }

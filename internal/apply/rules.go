@@ -212,6 +212,7 @@ func (a *Applier) retiredError(i raft.Index, version uint64) error {
 // touch records that the state machine is in use. Call it before the machine executes entry i. It returns an error if
 // the program no longer implements the version of that entry.
 func (a *Applier) touch(i raft.Index) error {
+	a.checks.lastExecution = i
 	if a.touched.Load() {
 		a.noteExecution()
 		return nil

@@ -16,6 +16,8 @@ import (
 // Image is a captured state that has not been written yet. Its methods may run while the Applier executes commands.
 type Image struct {
 	Meta raft.SnapshotMeta // the snapshot's metadata, still without Size and Checksum
+	// StateBytes is the number of bytes that the state machine has written. Write sets it.
+	StateBytes int64
 
 	applied  wire.Applied
 	sessions []SessionImage
@@ -68,14 +70,25 @@ func (a *Applier) snapshotRecord() wire.Applied {
 // Write writes the snapshot stream: the header, and then the state machine's bytes. Call it at most once. After
 // ctx is cancelled, the state machine gets an error from its writer within BufferBytes.
 func (m *Image) Write(ctx context.Context, to io.Writer) error {
-	buffered := bufio.NewWriterSize(cancellableWriter{ctx, to}, BufferBytes)
+	var flushed byteCounter
+	buffered := bufio.NewWriterSize(cancellableWriter{ctx, io.MultiWriter(to, &flushed)}, BufferBytes)
 	if err := WriteHeader(buffered, m.applied, m.sessions); err != nil {
 		return err
 	}
+	headerBytes := int64(flushed) + int64(buffered.Buffered())
 	if _, err := m.state.WriteTo(buffered); err != nil {
 		return err
 	}
+	m.StateBytes = int64(flushed) + int64(buffered.Buffered()) - headerBytes
 	return buffered.Flush()
+}
+
+type byteCounter int64
+
+// Write implements io.Writer.
+func (c *byteCounter) Write(p []byte) (int, error) {
+	*c += byteCounter(len(p))
+	return len(p), nil
 }
 
 // Close releases the state machine's snapshot. Further calls, and calls on a nil Image, do nothing.

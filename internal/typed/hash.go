@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"math"
 	"reflect"
+	"slices"
 	"strings"
 
 	"github.com/cespare/xxhash/v2"
@@ -23,6 +24,9 @@ type hasher struct {
 	inKey      bool     // true while hashing a map's key
 	unstorable bool     // the hasher has met a value that may make a snapshot fail
 	leafSums   []uint64 // the hash of each of tree.leaves; nil if they are not wanted
+
+	skipped bool           // the current opaque value has data behind a pointer or an interface
+	partial []reflect.Type // the opaque types with such values
 }
 
 // leavesMax limits the fields that have their own hash, because a server stores those hashes at every check.
@@ -80,6 +84,7 @@ func (h *hasher) value(n *node, v reflect.Value) uint64 {
 	case reflect.Uint, reflect.Uint8, reflect.Uint16, reflect.Uint32, reflect.Uint64:
 		return v.Uint()
 	}
+	h.skipped = h.skipped || !v.IsZero()
 	return 0
 }
 
@@ -146,8 +151,12 @@ func (h *hasher) normalForm(n *node, v reflect.Value) uint64 {
 		}
 	}
 	h.normalized, h.unstorable = true, h.unstorable || !survives
+	h.skipped = false
 	sum := h.value(n, v)
 	h.normalized = false
+	if h.skipped && !slices.Contains(h.partial, n.typ) {
+		h.partial = append(h.partial, n.typ)
+	}
 	return sum
 }
 

@@ -308,6 +308,18 @@ func TestHashOfAnOpaqueTypeCoversItsDataAndNotItsCaches(t *testing.T) {
 	require.NotEqual(t, hash(map[int]decimal{1: {big.NewInt(12)}}), hash(map[int]decimal{1: {big.NewInt(21)}}))
 }
 
+func TestDataThatTheHashLeavesOutIsNamed(t *testing.T) {
+	for _, user := range []*url.Userinfo{nil, url.User("u")} {
+		s := newState(t, reflect.ValueOf(map[netip.Addr]url.URL{netip.IPv6Loopback(): {Scheme: "s", Host: "h", User: user}}), stringType)
+		s.Hash()
+		if user == nil {
+			require.Empty(t, s.Inspect().Unhashed)
+		} else {
+			require.Equal(t, []string{"the data behind the pointers and interfaces in url.URL"}, s.Inspect().Unhashed)
+		}
+	}
+}
+
 func TestRemovedCommandAndRenamedResultAreNotedUntilTheyAreActive(t *testing.T) {
 	empty, before := reflect.ValueOf(map[int]int{}), reflect.TypeFor[struct{ Sum int }]()
 	old, err := NewCodec(empty, before, before)

@@ -42,6 +42,10 @@ func (s *State) Inspect() statemachine.Inspection {
 		found.CallProblems = append(found.CallProblems, text.(string))
 	}
 	slices.Sort(found.CallProblems)
+	for _, t := range s.partlyHashed {
+		found.Unhashed = append(found.Unhashed, fmt.Sprintf("the data behind the pointers and interfaces in %s", t))
+	}
+	slices.Sort(found.Unhashed)
 	return found
 }
 

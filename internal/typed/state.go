@@ -22,8 +22,9 @@ type State struct {
 	view  any           // the cached result of Read if the state has inactive fields; nil after any change
 	used  bool          // root may differ from the empty state
 
-	unstorable  error             // why snapshots fail, if Hash or ChangeSchema has found that they do
-	fieldHashes map[string]uint64 // from the last Hash, by schema item
+	unstorable   error             // why snapshots fail, if Hash or ChangeSchema has found that they do
+	partlyHashed []reflect.Type    // see hasher.partial
+	fieldHashes  map[string]uint64 // from the last Hash, by schema item
 
 	written   []string // the paths of the inactive fields in which a walk has found data
 	discarded []string // the paths of the fields that have lost such data
@@ -162,7 +163,7 @@ func (s *State) Hash() uint64 {
 	for i, item := range leaves {
 		s.fieldHashes[item] = h.leafSums[i]
 	}
-	s.unstorable = nil
+	s.unstorable, s.partlyHashed = nil, h.partial
 	if h.unstorable {
 		s.unstorable = s.trySnapshot()
 	}

@@ -47,6 +47,8 @@ type CheckReply struct {
 // entry.
 type CheckWanted struct {
 	Snapshot raft.Index `msgpack:"snapshot,omitempty"`
+	// Now asks for a check like that of CheckNow. A leader of 0.5.0 schedules an automatic one instead.
+	Now bool `msgpack:"now,omitempty"`
 }
 
 // CheckReplica identifies a replica.
@@ -78,6 +80,8 @@ type CheckReport struct {
 
 	// AttributeHash is that of statemachine.Inspection. It never decides a verdict.
 	AttributeHash uint64 `msgpack:"attribute_hash,omitempty"`
+	// Unchecked is this replica's part of CheckResult.Unchecked. Automatic checks leave it out.
+	Unchecked []string `msgpack:"unchecked,omitempty"`
 
 	// Marks are running sums of the hashes of command results, sorted by index. The replica has executed all entries
 	// between the first and the last mark.
@@ -156,6 +160,9 @@ type ReplayRecord struct {
 	Difference   ReplayDifference `msgpack:"difference"`    // zero if there is none
 	LostFields   string           `msgpack:"lost_fields"`   // the active fields that a required snapshot has left out
 	BackupFields string           `msgpack:"backup_fields"` // the fields without which a program has executed a backup's entries
+
+	// Build is the last build whose results this replica has accepted. If it is zero, that of the last hash counts.
+	Build uint64 `msgpack:"build,omitempty"`
 }
 
 // CheckHash describes a replica's state at one check. CheckReport explains the fields.

@@ -77,9 +77,12 @@ type CheckStatus struct {
 	Replacing   bool `msgpack:"replacing"` // the state is being replaced with the leader's
 
 	// ReplayPending is true until the replica has compared the entries that it executes again with its earlier checks.
+	// After a change of program, it also covers the comparison with a server that still runs the previous one.
 	ReplayPending bool `json:",omitempty" msgpack:"replay_pending,omitempty"`
 	// ReplayDiffers describes the entries that the running program executes differently from the previous one, if any.
 	ReplayDiffers string `json:",omitempty" msgpack:"replay_differs,omitempty"`
+	// ReplayUnchecked describes the entries for which the running program was not compared with the previous one, if any.
+	ReplayUnchecked string `json:",omitempty" msgpack:"replay_unchecked,omitempty"`
 }
 
 // CheckOutcome is the outcome of a state check for one replica.
@@ -119,6 +122,8 @@ type CheckResult struct {
 	Index       raft.Index     `msgpack:"index"`       // the entry after which the replicas were compared
 	Replicas    []ReplicaCheck `msgpack:"replicas"`    // all members, by id
 	Differences []Difference   `msgpack:"differences"` // all current differences, including those found earlier
+	// Unchecked describes what the check could not compare, such as a field that the state hash leaves out. Agrees ignores it.
+	Unchecked []string `json:",omitempty" msgpack:"unchecked,omitempty"`
 }
 
 // Agrees reports whether every member was compared and there is no difference. It is false for the zero value,

@@ -511,6 +511,7 @@ typedef struct oar_state_machine {
      *   - "notes": texts that the server logs as warnings and shows as notes. Libraries up to 0.4.0 ignore them.
      *   - "dropped": the names of the active schema's state fields that this program does not store.
      *   - "attribute_hash": a 64-bit hash of data that the last state_hash left out. A difference is only reported.
+     *   - "unhashed": the parts of the state that no hash covers, for the status and `oarlock verify`. Since ABI 1.7.
      *
      * inspect must be quick, and must not change the state. A failure can stop the replica. With this callback and a
      * schema, but without load, the server takes the additional snapshots that docs/state-checks.md describes. */

@@ -99,6 +99,7 @@ class Replica(Versioned, Layer, Admitter):
         self._problems: dict[str, list[str]] = {}  # The keys are the steps that find them.
         self._inactive_writes = InactiveWrites()
         self._attribute_hash = 0
+        self._unhashed: set[str] = set()
         self._time, self._version = 0, self.model.versions[1]
         # Until a group is finalized, commands without a method name maintain these two tables.
         self.active: dict[str, int] = {}  # The version of each command that the group executes.
@@ -489,6 +490,7 @@ class Replica(Versioned, Layer, Admitter):
             result = hasher.hash_fields(self.state, rest)
         if level >= 2 and not self._dropped:
             self._attribute_hash = hasher.hash_attributes(self.state, attributes)
+        self._unhashed = hasher.skipped
         return result
 
     def _attributes_may_share(self) -> bool:
@@ -658,6 +660,7 @@ class Replica(Versioned, Layer, Admitter):
             "notes": self._inactive_writes.notes(),
             "dropped": self._dropped,
             "attribute_hash": self._attribute_hash,
+            "unhashed": [f"{name}, because it contains a cycle: refer to objects by their ids" for name in sorted(self._unhashed)],
         }
 
     def _report(self, step: str, problems: list[str]) -> None:

@@ -86,6 +86,22 @@ func differentState(a, b *wire.CheckReport) bool {
 	return a.Hashed && b.Hashed && a.StateHash != b.StateHash && (a.Build == b.Build || a.Declared && b.Declared)
 }
 
+// WithBuild compares a replica with those that run another build. It agrees if any of them has its state. It differs if
+// all of them have one other state: a build whose replicas diverge from each other proves nothing.
+func WithBuild(build uint64, own *wire.CheckReport, reports []wire.CheckReport) (agrees, differs bool) {
+	others := make(map[uint64]bool)
+	for i := range reports {
+		switch other := &reports[i]; {
+		case other.Build != build || other.Quarantined:
+		case SameState(own, other):
+			return true, false
+		case differentState(own, other):
+			others[other.StateHash] = true
+		}
+	}
+	return false, len(others) == 1 && !own.Quarantined
+}
+
 // AttributesDiffer compares two values of statemachine.Inspection.AttributeHash.
 func AttributesDiffer(a, b uint64) bool { return a != 0 && b != 0 && a != b }
 
@@ -333,12 +349,15 @@ func (f *Findings) Result(check *wire.CheckRequest, m raft.Membership) wire.Chec
 			one.Outcome, one.Reason = wire.OutcomeNoAnswer, "it has stopped, is unreachable or far behind, or its version of oarlock has no state checks"
 		} else {
 			one.Build, one.Hashed, one.StateHash, one.Saved, one.SaveError = r.Build, r.Hashed, r.StateHash, r.Saved, r.SaveError
+			result.Unchecked = append(result.Unchecked, r.Unchecked...)
 			v := VerdictFor(r, check.Reports, m)
 			one.Quarantined = v == VerdictMinority && !r.Released || v == VerdictNone && r.Quarantined
 			one.Outcome, one.Reason = outcomeOf(r, check.Reports, result.Differences, len(members))
 		}
 		result.Replicas = append(result.Replicas, one)
 	}
+	slices.Sort(result.Unchecked)
+	result.Unchecked = slices.Compact(result.Unchecked)
 	return result
 }
 

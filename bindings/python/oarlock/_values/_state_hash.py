@@ -54,6 +54,7 @@ class Hasher:
         # Each entry has a digest, the levels of nesting below it, and the value, whose id must not be reused.
         self._digests: dict[tuple[int, Type, int], tuple[Any, int, Any]] = {}
         self._deepest = 0
+        self.skipped: set[str] = set()  # The fields and attributes that a hash has left out.
 
     def hash_fields(self, state: Any, rest: Any) -> int:
         """Returns a hash of the fields, and of the plain value ``rest``."""
@@ -64,6 +65,7 @@ class Hasher:
                 fields.append(self.normalize(t, getattr(state, name, None), 1))
             except _Cycle:
                 fields.append(...)
+                self.skipped.add(f"{type(state).__name__}.{name}")
         return _hash([fields, self.normalize(ANY, rest, 0)])
 
     def hash_attributes(self, state: Any, attributes: Iterable[Attribute]) -> int:
@@ -76,6 +78,7 @@ class Hasher:
                     hashes.add((name, _hash([self.normalize(ANY, item, 1) for item in (None if owner is state else owner, value)])))
             except _Cycle:
                 cyclic.add(name)
+                self.skipped.add(f"{type(owner).__name__}.{name}")
         return _hash(sorted(pair for pair in hashes if pair[0] not in cyclic)) or 1
 
     def normalize(self, t: Type, value: Any, depth: int) -> Any:

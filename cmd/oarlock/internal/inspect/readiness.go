@@ -29,6 +29,8 @@ type Readiness struct {
 	Timeout time.Duration
 	// Waiting is called with each new reason why the servers are not ready, once Wait has run for waitQuietTime.
 	Waiting func(reason error)
+
+	checked *sync.Map // the groups for which Wait has requested a state check
 }
 
 // notReadyError says why a server is not ready yet.
@@ -58,6 +60,7 @@ const waitQuietTime = 2 * time.Second
 // enough, because a process that has just received SIGTERM keeps answering for a moment.
 func (r Readiness) Wait(ctx context.Context) ([]ReadyMember, error) {
 	began := time.Now()
+	r.checked = new(sync.Map)
 	var printed notReadyError
 	var last *notReadyError
 	for confirmed := false; ; {
@@ -96,6 +99,15 @@ type ReadyMember struct {
 	// Groups lists the groups in which the server is ready, unless only the default group was checked. Role and Applied
 	// describe the first of them.
 	Groups []raft.GroupID `json:"groups,omitempty"`
+	// Unchecked names the entries for which a new program could not be compared with the previous one.
+	Unchecked []string `json:"unchecked,omitempty"`
+}
+
+func uncheckedEntries(g *client.GroupStatus) []string {
+	if g.Checks.ReplayUnchecked == "" {
+		return nil
+	}
+	return []string{fmt.Sprintf("group %d: %s", g.Group, g.Checks.ReplayUnchecked)}
 }
 
 // checkAllGroups checks once whether the servers are ready. Each group's leader supplies the members, so the check also
@@ -142,6 +154,8 @@ func (r Readiness) checkAllGroups(ctx context.Context) ([]ReadyMember, *notReady
 			at := indexOfServer(ready, m.ID)
 			if at < 0 {
 				at, ready = len(ready), append(ready, m)
+			} else {
+				ready[at].Unchecked = append(ready[at].Unchecked, m.Unchecked...)
 			}
 			if nameGroups {
 				ready[at].Groups = append(ready[at].Groups, group)
@@ -276,16 +290,28 @@ func (r Readiness) checkMember(ctx context.Context, at *LeaderReport, m raft.Mem
 				"if its disk was lost, run `oarlock member replace %s %d`", status.Store, m.Store, r.targetArgs(at.Group.Group), m.ID)
 		case !open:
 			return notReady("has not opened the group", ": its application must open the group after every start")
+		case group.Checks.ReplayUnchecked != "" && at.Status.Version != status.Version && r.requestCheck(ctx, group.Group):
+			// Ask for the status again.
 		case reason != "":
 			_, why := notReady(reason, "%s", detail)
 			why.permanent = group.Checks.ReplayDiffers != ""
 			return one, why
 		case ReplicaHealth(group).NotReady(at.Group.Commit) == "":
-			return ReadyMember{ID: m.ID, Role: group.Role, Applied: group.Applied, Witness: group.Witness}, nil
+			return ReadyMember{ID: m.ID, Role: group.Role, Applied: group.Applied, Witness: group.Witness, Unchecked: uncheckedEntries(&group)}, nil
 		case time.Since(began) > max(r.Config.Timing.ElectionTimeoutMax, at.Group.RaisedTimeout) || ctx.Err() != nil:
 			return notReady("is still executing its log", ": it is at entry %d, and the leader has committed entry %d", group.Applied, at.Group.Commit)
 		}
 	}
+}
+
+// requestCheck runs one state check for each group, and reports whether this call has run it. A server with a new program
+// asks for that check itself, but a leader of 0.5.0 may postpone it for minutes. If the check fails, for example because
+// this client lacks the right, the server's status still names the unchecked entries.
+func (r Readiness) requestCheck(ctx context.Context, group raft.GroupID) bool {
+	if _, repeated := r.checked.LoadOrStore(group, true); repeated {
+		return false
+	}
+	return admin.Of(r.Client).CheckGroups(ctx, admin.GroupList{IDs: []raft.GroupID{group}}, client.CheckNow)[0].Err == nil
 }
 
 // obstacle returns a reason, other than lag, why a replica is not ready, or "". If detail suggests a command, targetArgs
@@ -302,6 +328,8 @@ func obstacle(g client.GroupStatus, targetArgs string) (reason, detail string) {
 		return "is not ready", ": " + problem
 	case g.CommandsHeld:
 		return "accepts no command yet", ": the restored group needs more voters; keep all listed servers running"
+	case g.Checks.ReplayPending && g.Checks.ReplayUnchecked != "":
+		return "is comparing its state with the servers that run the previous program", ""
 	case g.Checks.ReplayPending:
 		return "is still executing its log", ": it has not compared its state with its last check yet"
 	}

@@ -68,7 +68,8 @@ func judgeReady(earlier, later replicaStates, required requiredServers, silenceM
 					continue
 				}
 				if all = all && follows(m); all {
-					members = append(members, ReadyMember{ID: m.ID, Role: later[m.Store][group].Role, Applied: later[m.Store][group].Applied})
+					g := later[m.Store][group]
+					members = append(members, ReadyMember{ID: m.ID, Role: g.Role, Applied: g.Applied, Unchecked: uncheckedEntries(g)})
 				}
 			}
 			if all {

@@ -123,7 +123,7 @@ func (o *rollout) deploy(next int) {
 // tryForbidden rolls out a forbidden edit until a server names the cause. It makes no calls, because their results are
 // undefined.
 func (o *rollout) tryForbidden(next int) {
-	time.Sleep(pause) // Entries after the last state check are unprotected.
+	time.Sleep(pause) // After the last state check, only a peer with a comparable hash protects an entry.
 	cause := regexp.MustCompile(o.series[next].cause)
 	for _, id := range append(o.shuffled(), 1) { // The last restart follows the activation.
 		err := o.restart(id, next)

@@ -1,0 +1,124 @@
+package apply
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"hash/crc32"
+
+	"github.com/oarlock/oarlock/internal/wire"
+)
+
+// A replay empties the state machine by restoring the snapshot of the empty state. If Restore merges, the backup's entries
+// would be executed on top of the current state. Equal states may have different snapshots, so only a proof refuses the
+// replay (decision 68).
+
+var errNotEmptied = errors.New("restoring the snapshot of the empty state did not empty the state machine: " +
+	"make Restore discard the previous state, or restore the backup to a new cluster")
+
+// fingerprint describes a state by its snapshot and, if the machine has one, its hash.
+type fingerprint struct {
+	Observation
+	snapshot checksumWriter
+	err      error // why there is no snapshot
+}
+
+func (a *Applier) fingerprint() fingerprint {
+	f := fingerprint{Observation: a.Observe(true)}
+	state, err := a.machine.Snapshot()
+	if err == nil {
+		_, err = state.WriteTo(cancellableWriter{a.ctx, &f.snapshot})
+		err = errors.Join(err, state.Close())
+	}
+	f.err = err
+	return f
+}
+
+// matches reports whether two states are known to be equal.
+func (f fingerprint) matches(other fingerprint) bool {
+	switch {
+	case f.err != nil || other.err != nil:
+		return false
+	case f.Hashed && other.Hashed:
+		return f.Hash == other.Hash && f.snapshot.bytes == other.snapshot.bytes
+	}
+	return f.snapshot == other.snapshot
+}
+
+// differs reports whether two states are known to differ.
+func (f fingerprint) differs(other fingerprint) bool {
+	return f.Hashed && other.Hashed && f.Hash != other.Hash && f.snapshot != other.snapshot
+}
+
+// emptying empties the machine for one replay, and checks the result.
+type emptying struct {
+	empty    []byte       // the snapshot of the empty state
+	captured *Observation // of that state; nil if an earlier process run, and so perhaps another program, has saved it
+
+	before, after fingerprint
+	unproven      bool // the machine may not have been empty
+}
+
+func (e *emptying) restore(replayer *Applier) error {
+	if err := replayer.restoreMachine(bytes.NewReader(e.empty), wire.Rules{Version: replayer.program.VersionMin}, 0, nil); err != nil {
+		return fmt.Errorf("cannot restore the empty state: %w", err)
+	}
+	replayer.touched.Store(false)
+	return nil
+}
+
+// run empties the machine. It returns errNotEmptied if that has provably failed.
+func (e *emptying) run(replayer *Applier) error {
+	if replayer.program.IsLayer() { // Its Restore is not the application's.
+		return e.restore(replayer)
+	}
+	e.before = replayer.fingerprint()
+	if err := e.restore(replayer); err != nil {
+		return err
+	}
+	e.after = replayer.fingerprint()
+	switch {
+	case e.captured != nil && e.captured.Hashed && e.after.Hashed:
+		e.unproven = e.captured.Hash != e.after.Hash
+		if e.unproven && e.looksFull() { // The hash alone is no proof, because it may cover a cache.
+			return errNotEmptied
+		}
+	case e.captured != nil && e.after.matches(e.before) && e.looksFull():
+		return errNotEmptied
+	default:
+		e.unproven = e.after.snapshot != checksumWriter{int64(len(e.empty)), crc32.Checksum(e.empty, castagnoli)}
+	}
+	return nil
+}
+
+func (e *emptying) looksFull() bool { return e.after.snapshot.bytes > int64(len(e.empty)) }
+
+// confirm empties the machine again after the backup's entries, if run has left a doubt. It returns errNotEmptied if the
+// two empty states differ, or if Restore has had no effect both times.
+func (e *emptying) confirm(replayer *Applier) error {
+	if !e.unproven {
+		return nil
+	}
+	before := replayer.fingerprint()
+	if err := e.restore(replayer); err != nil {
+		return err
+	}
+	after := replayer.fingerprint()
+	noEffect := e.after.matches(e.before) && after.matches(before)
+	if after.differs(e.after) || noEffect && (e.looksFull() || !after.matches(e.after)) {
+		return errNotEmptied
+	}
+	return nil
+}
+
+// checkUndone returns an error unless the machine provably has its original state again. The way back has used the same
+// faulty Restore.
+func (e *emptying) checkUndone(a *Applier) error {
+	switch {
+	case a.fingerprint().matches(e.before):
+		return nil
+	case a.durable != nil:
+		return fmt.Errorf("%w; this server's stored state may now be wrong, so empty the state machine's storage before the next start", errNotEmptied)
+	}
+	return errNotEmptied
+}

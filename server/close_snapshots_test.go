@@ -1,0 +1,98 @@
+package server_test
+
+import (
+	"bytes"
+	"log/slog"
+	"math/rand/v2"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/internal/testcluster"
+	"github.com/oarlock/oarlock/persistentlog"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server"
+	"github.com/oarlock/oarlock/statemachine"
+)
+
+// slowSyncFiles takes the time of three syncs for each snapshot and record.
+type slowSyncFiles struct {
+	*spoilableFiles
+	sync time.Duration
+}
+
+func (f slowSyncFiles) Create(meta raft.SnapshotMeta) (persistentlog.SnapshotWriter, error) {
+	time.Sleep(3 * f.sync)
+	return f.spoilableFiles.Create(meta)
+}
+
+func (f slowSyncFiles) WriteRecord(group raft.GroupID, name string, value []byte) error {
+	time.Sleep(3 * f.sync)
+	return f.spoilableFiles.WriteRecord(group, name, value)
+}
+
+// lockedTill takes its snapshots under a lock that all groups share, as Python does.
+type lockedTill struct {
+	till
+	lock chan struct{}
+	cost time.Duration
+}
+
+func (m *lockedTill) Snapshot() (statemachine.Snapshot, error) {
+	if m.state.Sales > 0 {
+		m.lock <- struct{}{}
+		time.Sleep(m.cost)
+		<-m.lock
+	}
+	return m.till.Snapshot()
+}
+
+func TestCloseTakesTheSnapshotsThatFitAndWarnsOfTheOthers(t *testing.T) {
+	type load struct {
+		groups     int
+		cost, sync time.Duration
+		fits       bool
+	}
+	loads := []load{
+		{1, 4 * time.Second, 0, true}, {5, 0, 500 * time.Millisecond, true}, {1, 12 * time.Second, 0, false},
+		{8, 4 * time.Second, 0, false}, {2, 0, 2 * time.Second, false},
+	}
+	random := rand.New(rand.NewPCG(testcluster.Seed(t), 0))
+	for range 4 {
+		loads = append(loads, load{1 + random.IntN(12), time.Duration(random.Int64N(3e9)), time.Duration(random.Int64N(8e8)), false})
+	}
+	for _, l := range loads {
+		inBubble(t, func(t *testing.T) {
+			var log bytes.Buffer
+			c, lock := newGroupCluster(t, 1, l.groups, server.GroupOptions{}), make(chan struct{}, 1)
+			m := c.members[0]
+			c.machineOf = func(*member, raft.GroupID) statemachine.StateMachine { return &lockedTill{lock: lock, cost: l.cost} }
+			c.wrap = func(m *member, o *server.Options) {
+				o.Log, o.Snapshots = slowLog{o.Log, l.sync}, slowSyncFiles{c.stores[m.id], l.sync}
+				o.Logger = slog.New(slog.NewTextHandler(&log, nil))
+			}
+			c.startAll()
+			time.Sleep(time.Minute)
+			applied := map[raft.GroupID]raft.Index{}
+			for id := raft.GroupID(1); int(id) <= l.groups; id++ {
+				c.write(id, 1, 16)
+				require.NoError(t, m.server.TakeSnapshot(t.Context(), id))
+				c.write(id, 1, 16)
+				st, _ := m.server.GroupStatus(id)
+				applied[id] = st.Commit
+			}
+			time.Sleep(time.Minute)
+			m.stop()
+			complete := true
+			for id, index := range applied {
+				stored, err := m.log.Load(id)
+				require.NoError(t, err)
+				complete = complete && stored.Snapshot.Index >= index
+			}
+			require.True(t, complete || !l.fits, "%+v", l)
+			require.Equal(t, !complete, strings.Contains(log.String(), "no time for the last snapshot"), "%+v", l)
+		})
+	}
+}

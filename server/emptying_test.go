@@ -1,0 +1,166 @@
+package server_test
+
+import (
+	"encoding/json"
+	"fmt"
+	"hash/crc32"
+	"io"
+	"strings"
+	"testing"
+	"testing/synctest"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/slowtest"
+	"github.com/oarlock/oarlock/statemachine"
+)
+
+// stock counts its commands by name.
+type stock struct {
+	Items map[string]int
+	Total int `json:",omitempty"`
+
+	stockProgram
+	snapshots, restores int
+}
+
+type stockProgram struct {
+	merges  bool   // Restore keeps the items that the snapshot lacks
+	resets  bool   // even so, it resets the total
+	hashed  bool   // there is a state hash
+	varies  bool   // each snapshot is longer than the previous one
+	noisy   bool   // the hash counts the restores
+	padding string // changes the snapshots and the hash
+}
+
+func (p stockProgram) runOn(c *cluster) {
+	c.machine = func(*member) statemachine.StateMachine {
+		s := &stock{Items: map[string]int{}, stockProgram: p}
+		if p.hashed {
+			return hashedStock{s}
+		}
+		return s
+	}
+}
+
+func (s *stock) Apply(e statemachine.Entry) []byte {
+	s.Items[string(e.Command)]++
+	s.Total++
+	if string(e.Command) == "clear" {
+		s.Items, s.Total = map[string]int{}, 0
+	}
+	return nil
+}
+
+func (s *stock) Query([]byte) ([]byte, error) { return fmt.Append(nil, s.Items, s.Total), nil }
+
+func (s *stock) Snapshot() (statemachine.Snapshot, error) {
+	if s.varies {
+		s.snapshots++
+	}
+	data, err := json.Marshal(s)
+	return ledgerImage{append(data, s.padding+strings.Repeat(" ", s.snapshots)...)}, err
+}
+
+func (s *stock) Restore(r io.Reader) error {
+	if s.noisy {
+		s.restores++
+	}
+	if !s.merges {
+		clear(s.Items)
+	}
+	if !s.merges || s.resets {
+		s.Total = 0
+	}
+	return json.NewDecoder(r).Decode(s)
+}
+
+type hashedStock struct{ *stock }
+
+func (s hashedStock) StateHash() uint64 {
+	return uint64(crc32.ChecksumIEEE(fmt.Append(nil, s.Items, s.Total, s.padding, s.restores)))
+}
+
+func (m *member) noteText() string { return strings.Join(m.server.Status().Notes, "\n") }
+
+func TestRollbackIsRefusedOnlyOnProofThatRestoreKeepsOldData(t *testing.T) {
+	slowtest.Mark(t)
+	for bits := range 1 << 6 {
+		p := stockProgram{merges: bits&1 != 0, resets: bits&2 != 0, hashed: bits&4 != 0, varies: bits&8 != 0}
+		upgraded, cleared := bits&16 != 0, bits&32 != 0
+		p.noisy = p.resets && !p.merges
+		if p.noisy && (p.varies || !p.hashed) || cleared && p.merges {
+			continue
+		}
+		t.Run(fmt.Sprintf("%+v upgraded %t cleared %t", p, upgraded, cleared), func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				c := newCluster(t, 1, p.runOn).start()
+				m := c.leader()
+				state := func() string {
+					answer, err := c.leader().server.Query(t.Context(), group, nil)
+					require.NoError(t, err)
+					return string(answer)
+				}
+				c.propose("nail")
+				file, want := m.takeBackup(true), state()
+				c.propose("screw")
+				if cleared {
+					c.propose("clear")
+				}
+				if upgraded {
+					m.stop()
+					p.padding = "  "
+					p.runOn(c)
+					m.start()
+				}
+				before := state()
+				err := c.rollBackTo(file, 0, client.RollbackOptions{})
+				synctest.Wait()
+				switch {
+				case !p.merges:
+					require.NoError(t, err)
+					require.Equal(t, want, state())
+					require.True(t, upgraded || p.noisy || p.varies && !p.hashed || m.noteText() == "")
+				case !p.hashed && (p.resets || p.varies):
+					require.NoError(t, err)
+					require.Contains(t, m.noteText(), "could not confirm that Restore has emptied")
+				default:
+					require.ErrorContains(t, err, "did not empty the state machine")
+					require.Equal(t, p.varies, m.server.Err() != nil, "the replica stops unless its state is provably as before")
+					if p.varies {
+						m.crash(0)
+						m.start()
+					}
+					require.Equal(t, before, state())
+					require.Empty(t, m.replayFiles())
+				}
+			})
+		})
+	}
+}
+
+// hollowLedger writes no snapshot until it has two commands.
+type hollowLedger struct{ ledger }
+
+func (l *hollowLedger) Snapshot() (statemachine.Snapshot, error) {
+	if len(l.commands()) < 2 {
+		return ledgerImage{}, nil
+	}
+	return l.ledger.Snapshot()
+}
+
+func TestSnapshotWithoutBytesAfterCommandsGetsANote(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newCluster(t, 1, func(c *cluster) {
+			c.machine = func(*member) statemachine.StateMachine { return new(hollowLedger) }
+		}).start()
+		m := c.leader()
+		for commands := range 3 {
+			require.NoError(t, m.server.TakeSnapshot(t.Context(), group))
+			require.Equal(t, commands == 1, strings.Contains(m.noteText(), "its snapshot has no bytes"))
+			require.Empty(t, m.problems())
+			c.propose("one")
+		}
+	})
+}

@@ -1,0 +1,92 @@
+package server_test
+
+import (
+	"math/rand/v2"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/internal/slowtest"
+	"github.com/oarlock/oarlock/internal/testcluster"
+	"github.com/oarlock/oarlock/server"
+)
+
+// awaitReplay waits as `oarlock member wait` does.
+func (m *member) awaitReplay() server.CheckStatus {
+	for began := time.Now(); m.checks().ReplayPending; time.Sleep(100 * time.Millisecond) {
+		require.Less(m.cluster.t, time.Since(began), time.Minute, "the comparison does not end")
+	}
+	return m.checks()
+}
+
+// No automatic check runs, so no stored hash covers the sales.
+func TestRolloutComparesUnhashedEntriesWithThePreviousProgramOrNamesThem(t *testing.T) {
+	slowtest.Mark(t)
+	random := rand.New(rand.NewPCG(testcluster.Seed(t), 0))
+	for round := range 8 {
+		inBubble(t, func(t *testing.T) {
+			c := startTills(t, 1+round%4, 2, longLog)
+			c.options = func(o *server.Options) { o.Group.CheckInterval = time.Hour }
+			old := tillProgram{slowness: time.Duration(round/4) * 8 * time.Second}
+			for _, m := range c.members {
+				c.restart(m, byKill, old)
+			}
+			c.sell(1 + random.IntN(3))
+			time.Sleep(time.Second)
+			order := random.Perm(len(c.members))
+			if len(order) == 4 {
+				c.members[order[0]].stopBy(byKill)
+				order = order[1:]
+			}
+			for i, k := range order {
+				m, last := c.members[k], i == len(order)-1
+				if !last && (i == 0 || random.IntN(2) == 0) {
+					c.restart(m, byKill, tillProgram{surcharge: 1})
+					require.NoError(t, m.server.TakeSnapshot(t.Context(), group))
+					require.Contains(t, m.awaitReplay().ReplayDiffers, "start the previous program again")
+				}
+				c.sell(1)
+				c.restart(m, byKill, tillProgram{release: 2})
+				found := m.awaitReplay()
+				c.requireAllSales(m)
+				require.Empty(t, found.ReplayDiffers)
+				require.Equal(t, last, found.ReplayUnchecked != "", "round %d, step %d", round, i)
+				require.Equal(t, last, strings.Contains(m.noteText(), "a new program has executed entries"))
+				require.Equal(t, last, len(c.check(server.CheckNow).Unchecked) == 1)
+				require.Empty(t, c.check(server.CheckDismiss).Unchecked)
+				require.Empty(t, m.noteText()+m.problems())
+				c.sell(1)
+			}
+		})
+	}
+}
+
+func TestRolloutWithLastSnapshotsLeavesNothingUnchecked(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := startTills(t, 3, 2, longLog)
+		c.sell(2)
+		time.Sleep(time.Second)
+		for _, m := range c.members {
+			c.restart(m, byClose, tillProgram{surcharge: 1})
+			require.False(t, m.checks().ReplayPending)
+			require.Empty(t, m.noteText())
+		}
+	})
+}
+
+func TestChecksNameWhatTheyLeaveOut(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := startTills(t, 2, 2, longLog)
+		m := c.members[0]
+		c.restart(m, byKill, tillProgram{unhashed: "the drawer", slowness: 2 * time.Second})
+		time.Sleep(20 * time.Second)
+		result := c.check(server.CheckNow)
+		require.True(t, result.Agrees())
+		require.Equal(t, []string{"the state checks do not compare the drawer"}, result.Unchecked)
+		require.Contains(t, m.noteText(), result.Unchecked[0])
+		require.Contains(t, m.noteText(), "compared only minutes apart")
+		require.Empty(t, m.problems()+c.members[1].noteText())
+	})
+}
