@@ -64,6 +64,18 @@ func (s *Server) connectedAddresses() map[raft.ServerID]string {
 	return at
 }
 
+// RecordedAddress returns a member's address in the first group that has it, or "". Package tcp needs it to tell a
+// server from its copy, because SetPeers also lists addresses that may be outdated.
+func (s peerHandler) RecordedAddress(peer raft.ServerID, store raft.StoreID) string {
+	for _, g := range s.sortedGroups() {
+		st := g.status()
+		if m, ok := st.Membership.Find(peer, store); ok && !st.Removed && st.Fenced == nil {
+			return s.shared.withUsableAddress(m, g.replica.options.Founders).Address
+		}
+	}
+	return ""
+}
+
 // redirectTo returns an error that sends a client to the member m.
 func (r *replica) redirectTo(m raft.Member) error {
 	return &NotLeaderError{Leader: m.ID, Address: r.shared.withUsableAddress(m, r.group.Founders).Address}

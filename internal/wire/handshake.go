@@ -98,6 +98,8 @@ const (
 	RefusedBusy RefusalCode = 6
 	// RefusedStore: the acceptor does not have the expected store.
 	RefusedStore RefusalCode = 7
+	// RefusedCopy: another process run with the dialler's store has answered at the recorded address.
+	RefusedCopy RefusalCode = 8
 )
 
 // Refused is the error of a declined handshake, on both sides of the connection.

@@ -91,6 +91,11 @@ func (l *stream) dial(ctx context.Context, store raft.StoreID, address string) (
 	stop := context.AfterFunc(ctx, func() { conn.Close() }) //nolint:errcheck // the handshake reports the error
 	defer stop()
 	reader, welcome, err := l.performHandshake(conn, store)
+	if err == nil { // A copy must not win against the peer's other addresses.
+		t.mu.Lock()
+		err = t.checkRun(welcome.From)
+		t.mu.Unlock()
+	}
 	if err != nil {
 		conn.Close() //nolint:errcheck // the handshake error is more useful
 		return nil, fmt.Errorf("tcp: handshake with server %d at %s: %w", l.peer.id, address, err)
@@ -132,6 +137,11 @@ func (l *stream) runConnection(ctx context.Context, c *outboundConn) error {
 	defer cancel()
 	stop := context.AfterFunc(ctx, func() { c.Close() }) //nolint:errcheck // the reader and the writer report the error
 	defer stop()
+	if err := l.peer.transport.trackOutbound(c); err != nil {
+		c.Close() //nolint:errcheck // the connection was never used
+		return err
+	}
+	defer l.peer.transport.untrackRun(c.remote, c)
 	if !l.markUp(c, cancel) {
 		c.Close() //nolint:errcheck // the connection was never used
 		return fmt.Errorf("tcp: server %d with store %s at %s is not a peer any more", l.peer.id, c.remote.Store, c.address)

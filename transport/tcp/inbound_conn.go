@@ -20,6 +20,7 @@ type inboundConn struct {
 	conn      net.Conn
 	reader    *connReader
 	peer      wire.PeerIdentity
+	run       *peerRun
 	lane      wire.Lane
 
 	// writing is a lock for the writing of keepalives and chunks. It is a channel, because virtual time stands still while
@@ -117,6 +118,9 @@ func (s *inboundConn) readLoop() error {
 			return err
 		}
 		clear(messages)
+		if s.lane == wire.LaneControl {
+			s.run.markActive(s.transport)
+		}
 	}
 }
 

@@ -38,6 +38,16 @@ func (t *Transport) addInbound(h wire.Hello) {
 	}
 	v.conns++
 	v.addConn(h.Lane)
+	t.adoptAddresses(h)
+}
+
+// adoptAddresses records the addresses from a handshake, if its sender is still connected. The caller holds mu.
+func (t *Transport) adoptAddresses(h wire.Hello) {
+	w := peerKey{h.From.Server, h.From.Store}
+	v := t.inboundPeers[w]
+	if v == nil {
+		return
+	}
 	t.handshakeSeq++
 	v.clientAddress, v.handshakeSeq = h.ClientAddress, t.handshakeSeq
 	if h.Address == "" || h.Address == v.address {

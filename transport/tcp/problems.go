@@ -49,6 +49,7 @@ type peerHistory struct {
 	inboundDownSince  time.Time // when the inbound connection was lost; zero if it is up or never existed
 	hadInbound        bool      // hadInbound is true if the peer has ever connected to this server.
 	problem           problemKind
+	copies            string
 	stillListed       bool
 }
 
@@ -64,6 +65,8 @@ type peerObservation struct {
 	bulkErr               error
 	inboundUp             bool // inboundUp is true if the peer has a control connection to this server.
 	inboundEntriesStalled bool // inboundEntriesStalled is true if the peer's entries connections keep timing out.
+
+	copies string // copies is the result of describeCopies.
 }
 
 // problemLoop checks the peers for persistent network problems until the transport closes.
@@ -94,8 +97,8 @@ func (t *Transport) checkPeers(known map[*peer]*peerHistory, now time.Time) {
 			}
 			w.stillListed = true
 			v := t.observePeer(e.peer)
-			if kind := w.diagnose(&v, now); kind != w.problem {
-				w.problem = kind
+			if kind := w.diagnose(&v, now); kind != w.problem || v.copies != w.copies {
+				w.problem, w.copies = kind, v.copies
 				t.reportProblem(e.peer, &v, kind)
 			}
 		}
@@ -104,7 +107,7 @@ func (t *Transport) checkPeers(known map[*peer]*peerHistory, now time.Time) {
 	for _, p := range slices.SortedFunc(maps.Keys(known), func(a, b *peer) int { return cmp.Compare(a.id, b.id) }) {
 		if w := known[p]; !w.stillListed { // The server has been removed from the peer list.
 			delete(known, p)
-			if w.problem != problemNone {
+			if w.problem != problemNone || w.copies != "" {
 				t.reportProblem(p, &peerObservation{id: p.id}, problemNone)
 			}
 		}
@@ -130,6 +133,7 @@ func (t *Transport) observePeer(p *peer) peerObservation {
 	store := p.key().store
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	v.copies = t.describeCopies(peerKey{p.id, s.Store})
 	for w, inbound := range t.inboundPeers {
 		if w.id != p.id || !store.IsZero() && w.store != store {
 			continue
@@ -212,6 +216,11 @@ func errorOnOneLine(err error) string {
 // reportProblem reports that a problem has started, changed or ended.
 func (t *Transport) reportProblem(p *peer, v *peerObservation, kind problemKind) {
 	problem := v.describeProblem(kind)
+	if v.copies != "" && problem != nil {
+		problem = fmt.Errorf("%s; %w", v.copies, problem)
+	} else if v.copies != "" {
+		problem = errors.New(v.copies)
+	}
 	t.mu.Lock()
 	if problem == nil {
 		delete(t.problems, p)
