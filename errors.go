@@ -19,6 +19,9 @@ var (
 	// ErrRejected reports that the state machine did not admit a command; the message gives its reason. Nothing was
 	// executed.
 	ErrRejected = wire.ErrRejected
+	// ErrNotLeader reports that ProposeAsLeader was called on a node that is not the leader, or after the term of its
+	// context. Nothing was executed.
+	ErrNotLeader = wire.ErrNotLeader
 	// ErrClosed reports a call on a node that was closed.
 	ErrClosed = wire.ErrClosed
 	// ErrStopped reports that this node stopped because its disk or its state machine failed; the message gives the

@@ -197,6 +197,11 @@ func (m *Model[S, C, R]) ProposeIndexed(ctx context.Context, to interface {
 	return m.unnamed.ProposeIndexed(ctx, to, command)
 }
 
+// ProposeAsLeader is like Propose, but fails unless the node is the leader. See Node.ProposeAsLeader.
+func (m *Model[S, C, R]) ProposeAsLeader(ctx context.Context, node *Node, command C) (R, error) {
+	return m.unnamed.ProposeAsLeader(ctx, node, command)
+}
+
 // Encode returns the bytes that Propose sends. See Command.Encode.
 func (m *Model[S, C, R]) Encode(command C) []byte { return m.unnamed.Encode(command) }
 

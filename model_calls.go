@@ -126,6 +126,18 @@ func (c *Command[S, C, R]) ProposeIndexed(ctx context.Context, to interface {
 	return result, index, err
 }
 
+// ProposeAsLeader is like Propose, but fails unless the node is the leader. See Node.ProposeAsLeader.
+func (c *Command[S, C, R]) ProposeAsLeader(ctx context.Context, node *Node, command C) (R, error) {
+	return c.Propose(ctx, asLeader{node}, command)
+}
+
+// asLeader is a node that never forwards a command.
+type asLeader struct{ node *Node }
+
+func (l asLeader) Propose(ctx context.Context, command []byte) ([]byte, error) {
+	return l.node.ProposeAsLeader(ctx, command)
+}
+
 func (c *Command[S, C, R]) encode(v *commandValues[C, R]) ([]byte, error) {
 	encoded, err := c.model.codec.Append(v.buffer, c.call, &v.command)
 	if err != nil {
@@ -139,7 +151,7 @@ func (c *Command[S, C, R]) finish(v *commandValues[C, R], to any, encoded, answe
 	defer c.release(v)
 	v.buffer = nil
 	switch to.(type) {
-	case *Node, *client.Client: // Any other type may have kept the bytes.
+	case *Node, asLeader, *client.Client: // Any other type may have kept the bytes.
 		if cap(encoded) <= keptCommandBytesMax {
 			v.buffer = encoded[:0]
 		}

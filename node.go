@@ -118,6 +118,16 @@ func (n *Node) ProposeIndexed(ctx context.Context, command []byte) (result []byt
 	return n.node.ProposeIndexed(ctx, command)
 }
 
+// ProposeAsLeader is like Propose, but never forwards the command, and never retries it in another term. The error matches
+// ErrNotLeader if this node is not the leader. If it loses leadership after it has appended the command, the outcome is
+// unknown; see NotApplied.
+//
+// If ctx derives from the context that WhileLeader has passed, the call is bound to that term. Only that protects earlier
+// reads: with any other context, another leader may have written between the read and the call.
+func (n *Node) ProposeAsLeader(ctx context.Context, command []byte) ([]byte, error) {
+	return n.node.ProposeAsLeader(ctx, command)
+}
+
 // Feed returns the commands that the state machine has executed, starting at index from, and then waits for new ones. It
 // reads from this server, and switches to another server if necessary, without skipping or repeating a command. The
 // iteration ends with an error, for example when ctx is done or the log no longer has the index. See package feed.

@@ -138,6 +138,7 @@ func equalIgnoringProgress(a, b Status) bool {
 // run's context when the node loses leadership. WhileLeader returns when ctx is done, when the node stops, or when run
 // fails while the node is leader. Because run may briefly be active on two nodes, use term as a fencing token: send it
 // with each request to an external system, and have that system reject older terms.
+// For a write to the cluster, pass run's context to ProposeAsLeader.
 func (n *Node) WhileLeader(ctx context.Context, run func(ctx context.Context, term uint64) error) error {
 	return n.node.WhileLeader(ctx, run)
 }

@@ -6,6 +6,8 @@
 //	result, err := machine.Apply(ctx, node, data) // result.Response is what fsm.Apply has returned on this node
 //	err = machine.Read(ctx, node, func() { value = fsm.Get(key) })
 //
+// Apply forwards a command to the leader. [Machine.ApplyAsLeader] fails on any other node, as that library's Apply does.
+//
 // [Import] turns the old servers' directories into a backup file for oarlock.Restore. Everything else is a method of
 // oarlock.Node; docs/hashicorp.md maps the calls.
 package hashicorp

@@ -58,6 +58,8 @@ func (m *Machine) StateMachine() oarlock.StateMachine { return adapter{m} }
 // Apply executes a command on the cluster, at most once, and returns when this node's FSM has executed it. node must be
 // the node that runs m; it need not be the leader. If the error matches ErrNoResponse, Result.Index is set. Other
 // errors are those of oarlock.Node.Propose.
+//
+// Unlike raft.Raft.Apply, it also succeeds on a deposed leader. If the leader decides what to write, use ApplyAsLeader.
 func (m *Machine) Apply(ctx context.Context, node *oarlock.Node, data []byte) (Result, error) {
 	return m.ApplyLog(ctx, node, raft.Log{Data: data})
 }
@@ -65,10 +67,27 @@ func (m *Machine) Apply(ctx context.Context, node *oarlock.Node, data []byte) (R
 // ApplyLog is like Apply, but also passes log.Extensions. It ignores the other fields. Every FSM receives the time of
 // this call, by this machine's clock, as AppendedAt.
 func (m *Machine) ApplyLog(ctx context.Context, node *oarlock.Node, log raft.Log) (Result, error) {
+	return m.apply(ctx, node, log, node.Propose)
+}
+
+// ApplyAsLeader is like Apply, but fails if node is not the leader or loses leadership, as raft.Raft.Apply does. See
+// oarlock.Node.ProposeAsLeader for its errors, and for how to bind it to the term of an earlier read.
+func (m *Machine) ApplyAsLeader(ctx context.Context, node *oarlock.Node, data []byte) (Result, error) {
+	return m.ApplyLogAsLeader(ctx, node, raft.Log{Data: data})
+}
+
+// ApplyLogAsLeader is like ApplyAsLeader, but takes a log as ApplyLog does.
+func (m *Machine) ApplyLogAsLeader(ctx context.Context, node *oarlock.Node, log raft.Log) (Result, error) {
+	return m.apply(ctx, node, log, node.ProposeAsLeader)
+}
+
+func (m *Machine) apply(ctx context.Context, node *oarlock.Node, log raft.Log,
+	propose func(context.Context, []byte) ([]byte, error),
+) (Result, error) {
 	id, c := m.register(nil)
 	defer m.take(id)
 	log.AppendedAt = time.Now()
-	encoded, err := node.Propose(ctx, encode(log, id))
+	encoded, err := propose(ctx, encode(log, id))
 	if err != nil {
 		return Result{}, err
 	}

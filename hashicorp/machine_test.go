@@ -4,15 +4,19 @@ import (
 	"bytes"
 	"context"
 	"encoding/hex"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
+	"maps"
+	"math/rand/v2"
 	"net"
 	"os"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
+	"unicode/utf8"
 
 	"github.com/hashicorp/raft"
 	"github.com/stretchr/testify/assert"
@@ -23,6 +27,7 @@ import (
 	"github.com/oarlock/oarlock/hashicorp"
 	oarlockraft "github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine"
+	"github.com/oarlock/oarlock/statemachine/smtest"
 )
 
 func TestEveryNodeGetsTheResponseOfItsOwnFSM(t *testing.T) {
@@ -172,6 +177,83 @@ func TestCommandThatArrivesInASnapshotHasNoResponse(t *testing.T) {
 	require.ErrorIs(t, err, hashicorp.ErrNoResponse)
 	require.False(t, oarlock.NotApplied(err))
 	require.Equal(t, "1", cut.read(ctx, t).Values["a"])
+}
+
+func TestLeaderThatIsCutOffDoesNotForwardItsOwnWrite(t *testing.T) {
+	t.Parallel()
+	ctx, port := testContext(t), new(deafListener)
+	members := startMembers(ctx, t, false, func(o oarlock.Options) (*oarlock.Node, error) {
+		port.Listener, o.Listener = o.Listener, port
+		return create(o)
+	})
+	old := members[0]
+	require.Eventually(t, func() bool { // A busy machine may cause elections.
+		result, err := old.machine.ApplyLogAsLeader(ctx, old.Node, raft.Log{Data: []byte("a=1"), Extensions: []byte("x")})
+		if err != nil {
+			t.Log(err, old.TransferLeadership(ctx, old.Status().ID))
+			return false
+		}
+		return string(result.Response.(*receipt).log.Extensions) == "x"
+	}, time.Minute, time.Millisecond)
+
+	port.deaf.Store(true) // Its entries still reach the others, but their responses are lost.
+	_, lost := old.machine.ApplyAsLeader(ctx, old.Node, []byte("b=1"))
+	require.Error(t, lost)
+	_, err := old.machine.ApplyAsLeader(ctx, old.Node, []byte("c=1"))
+	require.ErrorIs(t, err, oarlock.ErrNotLeader)
+	port.deaf.Store(false)
+	values := old.read(ctx, t).Values
+	require.NotContains(t, values, "c")
+	require.False(t, values["b"] != "" && oarlock.NotApplied(lost), "%v", lost)
+}
+
+// lenientJournal ignores invalid commands, and keeps its state if a snapshot is damaged.
+type lenientJournal struct{ *journal }
+
+func (j lenientJournal) Apply(log *raft.Log) any {
+	if !bytes.Contains(log.Data, []byte("=")) || !utf8.Valid(log.Data) {
+		return nil
+	}
+	return j.journal.Apply(log)
+}
+
+func (j lenientJournal) Restore(from io.ReadCloser) error {
+	data, err := io.ReadAll(from)
+	if err != nil || !bytes.HasSuffix(data, []byte("\n")) {
+		return errors.Join(io.ErrUnexpectedEOF, err)
+	}
+	if err := json.Unmarshal(data, new(journalState)); err != nil {
+		return err
+	}
+	return j.journal.Restore(io.NopCloser(bytes.NewReader(data)))
+}
+
+// mergingJournal keeps its keys in Restore.
+type mergingJournal struct{ lenientJournal }
+
+func (j mergingJournal) Restore(from io.ReadCloser) error {
+	old := j.current().Values
+	err := j.lenientJournal.Restore(from)
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	maps.Copy(old, j.state.Values)
+	j.state.Values = old
+	return err
+}
+
+func TestSuiteOfStateMachinesChecksAnFSM(t *testing.T) {
+	check := func(newFSM func() raft.FSM) error {
+		report, err := smtest.Check(func() oarlock.StateMachine { return hashicorp.NewMachine("journal", newFSM()).StateMachine() }, smtest.Options{
+			Command: func(r *rand.Rand) []byte {
+				return hashicorp.Encode(raft.Log{Data: fmt.Append(nil, r.IntN(1000), "=1")})
+			},
+			SnapshotsUnchecked: true, Commands: 50,
+		})
+		require.NoError(t, err)
+		return report.Err()
+	}
+	require.NoError(t, check(func() raft.FSM { return lenientJournal{newJournal()} }))
+	require.Error(t, check(func() raft.FSM { return mergingJournal{lenientJournal{newJournal()}} }))
 }
 
 // snapshotFSM is a journal with a snapshot of the test's choice.

@@ -82,6 +82,9 @@ type ProgressStatus struct {
 // TermAt returns the term of an entry. ok is false if the entry is not in the log, unless it is the last one compacted.
 func (n *Node) TermAt(i Index) (term Term, ok bool) { return n.terms.termAt(i) }
 
+// Term returns the current term. It may differ from the term in the last Actions.
+func (n *Node) Term() Term { return n.hardState.Term }
+
 // Role returns the current role. It may differ from the role in the last Actions.
 func (n *Node) Role() Role { return n.role }
 

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -22,6 +23,12 @@ type admittingLedger struct {
 	ledger
 	strict atomic.Bool
 	stuck  chan struct{} // the admission of the command "stuck" blocks on this channel
+	terms  sync.Map      // the term of each executed command
+}
+
+func (l *admittingLedger) Apply(e statemachine.Entry) []byte {
+	l.terms.Store(string(e.Command), raft.Term(e.Term))
+	return l.ledger.Apply(e)
 }
 
 func (l *admittingLedger) Admit(command []byte) error {
@@ -94,7 +101,7 @@ func TestLeaderWithABlockedAdmissionTransfersLeadership(t *testing.T) {
 }
 
 // The oracle: a rejected or refused command is never in the ledger, an acknowledged one always is, and each leader's
-// commands keep the order in which they were submitted.
+// commands keep the order in which they were submitted. A command that is bound to a term is executed in no other.
 func TestAdmissionKeepsOrderAndOutcomesAcrossLeaderChanges(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		seed := testcluster.Seed(t)
@@ -102,12 +109,16 @@ func TestAdmissionKeepsOrderAndOutcomesAcrossLeaderChanges(t *testing.T) {
 		c := newCluster(t, 3, withAdmission).start()
 		var commands []string
 		var outcomes []resultChannel
+		bound := map[string]raft.Term{}
 		for range 20 {
 			m := c.leader()
+			term := m.status().Term
 			for range random.IntN(100) {
 				command := fmt.Sprintf("%s%05d", [...]string{"bad", "yes", "yes"}[random.IntN(3)], len(commands))
 				commands, outcomes = append(commands, command), append(outcomes, make(resultChannel, 1))
-				m.server.Submit(server.Proposal{Group: group, Kind: raft.KindCommand, Command: []byte(command)}, outcomes[len(outcomes)-1])
+				bound[command] = [...]raft.Term{0, 0, term, term, term - 1, term + 1}[random.IntN(6)]
+				p := server.Proposal{Group: group, Kind: raft.KindCommand, Command: []byte(command), Term: bound[command]}
+				m.server.Submit(p, outcomes[len(outcomes)-1])
 				if random.IntN(60) == 0 {
 					m.server.SubmitStepDown(group, make(resultChannel, 1))
 				}
@@ -117,6 +128,14 @@ func TestAdmissionKeepsOrderAndOutcomesAcrossLeaderChanges(t *testing.T) {
 		executed := c.agreedCommands()
 		require.NotEmpty(t, executed)
 		require.IsIncreasing(t, executed)
+		machine, inTerm := c.leader().machine.(*admittingLedger), 0
+		for command, term := range bound {
+			if got, ok := machine.terms.Load(command); ok && term != 0 {
+				require.Equal(t, term, got, command)
+				inTerm++
+			}
+		}
+		require.Positive(t, inTerm)
 		for i, command := range commands {
 			switch err := (<-outcomes[i]).err; {
 			case err == nil:

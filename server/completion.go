@@ -53,6 +53,9 @@ type Proposal struct {
 	Keep     bool   // with KindSession, keeps the session alive instead of closing it
 	// Command must not change until Complete is called.
 	Command []byte
+	// Term, if not 0, is the only term in which the entry may be appended; see GroupStatus.Term. In any other term, the
+	// error matches ErrNotLeader or ErrNoLeader. Use it for a command that depends on what this server has read as leader.
+	Term raft.Term
 }
 
 // blockingCall is the Completion on which a synchronous call waits. It returns to a pool, with its buffer, once the

@@ -66,19 +66,16 @@ func (q *proposalQueue) handle(now time.Duration, in *inputs) {
 	blockBytesMax := min(r.shared.options.BlockBytesMax, blockBytesTarget)
 	for turn := 0; in.proposalsHandled < len(in.proposals) && (turn < turnBytesMax || !in.maySplit); {
 		ps := in.proposals[in.proposalsHandled:]
+		if r.missesTerm(&ps[0]) {
+			r.refuseProposals(in, 1, r.missedTermError(&ps[0]))
+			continue
+		}
 		if ps[0].Kind == raft.KindRollback && !r.rollbacks.admitStep(in) {
 			continue
 		}
 		n, bytes := 1, raft.BlockHeaderSize
 		if ps[0].Kind == raft.KindCommand {
-			n = 0
-			for ; n < len(ps) && ps[n].Kind == raft.KindCommand; n++ {
-				size := entrySize(commandOf(&ps[n]).Size())
-				if n > 0 && bytes+size > blockBytesMax {
-					break
-				}
-				bytes += size
-			}
+			n, bytes = q.measureCommands(ps, blockBytesMax)
 		} else {
 			q.drawSessionID(now, &ps[0])
 			bytes += entrySize(len(ps[0].body()))
@@ -100,6 +97,19 @@ func (q *proposalQueue) handle(now time.Duration, in *inputs) {
 		q.buildBlock(first, ps[:n], bytes)
 		turn += bytes
 	}
+}
+
+// measureCommands returns how many of the first proposals form one block of commands, and the size of that block.
+func (q *proposalQueue) measureCommands(ps []proposal, blockBytesMax int) (n, bytes int) {
+	bytes = raft.BlockHeaderSize
+	for ; n < len(ps) && ps[n].Kind == raft.KindCommand && !q.r.missesTerm(&ps[n]); n++ {
+		size := entrySize(commandOf(&ps[n]).Size())
+		if n > 0 && bytes+size > blockBytesMax {
+			break
+		}
+		bytes += size
+	}
+	return n, bytes
 }
 
 // appendOrHold appends proposals to the log, unless they should wait for a larger batch.

@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/oarlock/oarlock/internal/apply"
@@ -18,6 +19,8 @@ type replicaView struct {
 	turnMu   sync.Mutex // held during a turn, and until its work has been started
 	core     *replica
 	coreNode *raft.Node // core.node, copied here so that it can be prefetched without first loading core
+
+	leaderTerm atomic.Uint64 // see placement.LeaderTerm
 
 	// These fields never change, and their values are safe for concurrent use.
 	options    *GroupOptions
@@ -60,6 +63,7 @@ func (v *replicaView) turn(now time.Duration, in *inputs) (*work, turnSummary) {
 	}
 	r.borrowBuffers()
 	w := r.turnWithRecover(now, in)
+	v.leaderTerm.Store(uint64(r.leaderTerm()))
 	if r.borrowed != nil {
 		in.returnMessages()
 	}

@@ -121,7 +121,7 @@ func (n *Node) WhileLeader(ctx context.Context, work func(ctx context.Context, t
 // workDuringTerm calls work and returns when the term has ended. It ignores an error that work returns after the end of
 // the term, because the loss of leadership is the likely cause.
 func (n *Node) workDuringTerm(ctx context.Context, term raft.Term, work func(context.Context, uint64) error) error {
-	leading, stop := context.WithCancel(ctx)
+	leading, stop := context.WithCancel(context.WithValue(ctx, termKey{}, boundTerm{n.clientOptions.Cluster, term}))
 	defer stop()
 	go func() {
 		defer stop()

@@ -135,9 +135,41 @@ func (c *codeCluster) verify() {
 	}
 }
 
+// after returns the running server that follows id.
+func (c *codeCluster) after(id oarlock.ServerID) oarlock.ServerID {
+	return c.Running()[(slices.Index(c.Running(), id)+1)%len(c.Nodes)]
+}
+
+// restartBesideCopy restarts a server while an older copy of it runs at another address. The server must keep its store.
+func (c *codeCluster) restartBesideCopy(id oarlock.ServerID) {
+	other, store := c.after(id), c.Nodes[id].Server().Status().Identity.Store
+	o := testOptions(c.t, c.t.TempDir(), id, freeAddress(c.t), &counter{})
+	c.Stop(id)
+	require.NoError(c.t, os.CopyFS(o.Dir, os.DirFS(c.Dir(id))))
+	c.start(id, &counter{})
+	c.write(other)
+	c.verify()
+	copied, err := oarlock.Start(o)
+	require.NoError(c.t, err)
+	closeAtCleanup(c.t, copied)
+	testcluster.Wait(c.t, "all other servers refuse the copy", func() bool {
+		refusals := 0
+		for _, p := range copied.Server().Status().Transport.Peers {
+			refusals += min(1, strings.Count(p.Error, "stop the copy"))
+		}
+		return refusals == len(c.Nodes)-1
+	})
+	c.Stop(id)
+	c.write(other)
+	require.NoError(c.t, c.start(id, &counter{}).WaitReady(c.ctx))
+	require.NoError(c.t, copied.Close())
+	c.verify()
+	require.Equal(c.t, store, c.Nodes[id].Server().Status().Identity.Store)
+}
+
 // loseWrites puts an old copy of a follower's data directory in place, as a disk that ignores syncs would.
 func (c *codeCluster) loseWrites(id oarlock.ServerID) {
-	other := c.Running()[(slices.Index(c.Running(), id)+1)%len(c.Nodes)]
+	other := c.after(id)
 	dir, image := c.Dir(id), filepath.Join(c.t.TempDir(), "image")
 	c.Stop(id)
 	require.NoError(c.t, os.CopyFS(image, os.DirFS(dir)))
@@ -202,6 +234,8 @@ func TestRandomLifecycleKeepsTheCountAndTheMembers(t *testing.T) {
 			require.NoError(t, c.Nodes[id].Server().TakeSnapshot(c.ctx, raft.DefaultGroup))
 		},
 		func(id oarlock.ServerID) { c.addServer(); c.retire(id, pick()) },
+		c.restartBesideCopy,
+		c.leadTwice,
 		func(id oarlock.ServerID) {
 			c.loseWrites(id)
 			monitored := monitorNode(t, c.start(id, &counter{}))
