@@ -43,7 +43,7 @@ func newLog() *cobra.Command {
 			"If the content of an entry cannot be decoded, the \"error\" field gives the reason and the \"body\"\n" +
 			"field contains the content in base64.",
 		RunE: func(_ *cobra.Command, a []string) error {
-			return f.withStopped(a, func(s []*offline.Stopped) error { return dumpLog(s[0], f) })
+			return f.withIntactParts(a, func(s *offline.Stopped) error { return dumpLog(s, f) })
 		},
 	}
 	dump.Flags().Uint64Var(&f.from, "from", 0, "first entry to print (default: the first in the log)")
@@ -54,7 +54,7 @@ func newLog() *cobra.Command {
 		Long: "Reads the whole log and all snapshots of a server, and verifies their checksums.\n\n" + serverMustBeStoppedHelp +
 			"\n\nExit status 1: data is damaged or missing. The output shows which data.",
 		RunE: func(_ *cobra.Command, a []string) error {
-			return f.withStopped(a, func(s []*offline.Stopped) error { return verifyStopped(s[0], f.asJSON) })
+			return f.withIntactParts(a, func(s *offline.Stopped) error { return verifyStopped(s, f.asJSON) })
 		},
 	}
 	diff := &cobra.Command{
@@ -62,7 +62,7 @@ func newLog() *cobra.Command {
 		Long: "Compares the logs of two servers of a cluster, and prints the first entry at which they differ. It is\n" +
 			"normal for uncommitted entries to differ. Committed entries must never differ.\n\n" + serverMustBeStoppedHelp + "\n\nExit status 1: the logs differ.",
 		RunE: func(_ *cobra.Command, a []string) error {
-			return f.withStopped(a, func(s []*offline.Stopped) error { return diffLogs(s[0], s[1], f.asJSON) })
+			return f.withStopped(a, strictOpener(f.scratch), func(s []*offline.Stopped) error { return diffLogs(s[0], s[1], f.asJSON) })
 		},
 	}
 	verify.Flags().BoolVar(&f.asJSON, "json", false, "print JSON")
@@ -71,31 +71,38 @@ func newLog() *cobra.Command {
 	return c
 }
 
-// openStopped opens one group of a data directory, with any kind of log that a configuration can name.
-func openStopped(dir, scratch string, group raft.GroupID) (*offline.Stopped, error) {
-	s, err := config.OpenStoppedGroup(dir, scratch, group)
-	return (*offline.Stopped)(s), err
-}
-
-func storesOpener(scratch string) func(string, raft.GroupID) (*offline.Stopped, error) {
+// strictOpener opens a data directory as a server does, with any kind of log that a configuration can name.
+func strictOpener(scratch string) offline.Opener {
 	return func(dir string, group raft.GroupID) (*offline.Stopped, error) {
-		return openStopped(dir, scratch, group)
+		s, err := config.OpenStoppedGroup(dir, scratch, group)
+		return (*offline.Stopped)(s), err
 	}
 }
 
+// storesOpener also opens damaged directories.
+func storesOpener(scratch string) offline.Opener { return offline.Tolerant(strictOpener(scratch)) }
+
+// withIntactParts calls run for a directory that may be damaged. If a server would refuse it, the command fails afterwards.
+func (f *logFlags) withIntactParts(dirs []string, run func(*offline.Stopped) error) error {
+	return f.withStopped(dirs, storesOpener(f.scratch), func(s []*offline.Stopped) error { return run(s[0]) })
+}
+
 // withStopped opens the chosen group in each data directory, calls run, and closes the directories again.
-func (f *logFlags) withStopped(dirs []string, run func([]*offline.Stopped) error) (err error) {
+func (f *logFlags) withStopped(dirs []string, opener offline.Opener, run func([]*offline.Stopped) error) (err error) {
 	if err := f.group.findInStores(dirs, f.scratch); err != nil {
 		return err
 	}
 	var open []*offline.Stopped
 	defer func() {
 		for _, s := range slices.Backward(open) {
+			if s.Refusal() != nil {
+				err = withCode(exitFailed, errors.Join(fmt.Errorf("%w; nothing was changed", s.Refusal()), err))
+			}
 			err = errors.Join(err, s.Close())
 		}
 	}()
 	for _, dir := range dirs {
-		s, err := openStopped(dir, f.scratch, f.group.orDefault())
+		s, err := opener(dir, f.group.orDefault())
 		if err != nil {
 			return fmt.Errorf("%w; nothing was changed", err)
 		}
@@ -105,6 +112,36 @@ func (f *logFlags) withStopped(dirs []string, run func([]*offline.Stopped) error
 		return err
 	}
 	return run(open)
+}
+
+// verifyEntries checks the whole log. If that fails, it also reports each damaged place and each range of intact entries.
+func verifyEntries(s *offline.Stopped, first raft.Index, report func(what string, err error)) error {
+	if s.Refusal() == nil {
+		what := "the log is empty"
+		if first <= s.Last {
+			what = fmt.Sprintf("entries %d to %d", first, s.Last)
+		}
+		damage := s.Blocks(first, s.Last+1, func(raft.Block) error { return nil })
+		report(what, damage)
+		if damage == nil {
+			return nil
+		}
+	}
+	var ranges [][2]raft.Index
+	err := s.IntactBlocks(first, s.Last+1, func(b raft.Block) error {
+		if len(ranges) == 0 || ranges[len(ranges)-1][1] != b.First() {
+			ranges = append(ranges, [2]raft.Index{b.First()})
+		}
+		ranges[len(ranges)-1][1] = b.Next()
+		return nil
+	})
+	for _, text := range s.Damage() {
+		report("the log", errors.New(text))
+	}
+	for _, r := range ranges {
+		report(fmt.Sprintf("entries %d to %d", r[0], r[1]-1), nil)
+	}
+	return err
 }
 
 // verifyStopped reads the group's whole log and all its snapshots, and prints the result of each check.
@@ -125,11 +162,9 @@ func verifyStopped(s *offline.Stopped, asJSON bool) error {
 	if err != nil {
 		return err
 	}
-	what := "the log is empty"
-	if first <= s.Last {
-		what = fmt.Sprintf("entries %d to %d", first, s.Last)
+	if err := verifyEntries(s, first, report); err != nil {
+		return err
 	}
-	report(what, s.Blocks(first, s.Last+1, func(raft.Block) error { return nil }))
 	if s.Lost {
 		report("the end of the log", errors.New("acknowledged entries are missing, so the server no longer votes; replace its store"))
 	}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/oarlock/oarlock/internal/node/offline"
 	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -213,7 +214,16 @@ func dumpLog(s *offline.Stopped, f logFlags) (err error) {
 	if from > to {
 		return nil
 	}
-	return s.Blocks(from, to+1, func(b raft.Block) error { return viewEntries(b, show) })
+	showBlock := func(b raft.Block) error {
+		from = b.Next()
+		return viewEntries(b, show)
+	}
+	if s.Refusal() == nil {
+		if err = s.Blocks(from, to+1, showBlock); !errors.Is(err, persistentlog.ErrDamaged) {
+			return err
+		}
+	}
+	return errors.Join(err, s.IntactBlocks(from, to+1, showBlock))
 }
 
 func describeStopped(out *bufio.Writer, s *offline.Stopped, first raft.Index) error {

@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/internal/node/datadir"
 	"github.com/oarlock/oarlock/internal/node/offline"
 	"github.com/oarlock/oarlock/raft"
@@ -47,6 +48,8 @@ func newRecover() *cobra.Command {
 			"remaining servers to one machine, and pass them all as arguments. The command copies each log to the\n" +
 			"--scratch directory and reads the copy. It refuses to write a backup while any server of the cluster\n" +
 			"still responds.\n\n" +
+			"Pass damaged directories too: the command joins their intact parts. If the damage may hide acknowledged\n" +
+			"writes, it names the last entry that it can save, and needs --use.\n\n" +
 			"If the servers have several groups, the command takes the newest log of each group, and writes all groups to\n" +
 			"the file. It lists the groups without a usable copy, and fails for them unless you pass --partial. --use then\n" +
 			"decides only for groups whose best copy has lost data, is quarantined or cannot be read.\n\n" +
@@ -137,13 +140,16 @@ func recoverCluster(ctx context.Context, dirs []string, configPath string, f rec
 	if err := f.group.findInStores(dirs, f.scratch); err != nil {
 		return err
 	}
-	r, err := offline.OpenRecovery(dirs, offline.RecoveryOptions{
-		Group: f.group.id, Use: raft.ServerID(f.useServer), Partial: f.partial, Open: storesOpener(f.scratch),
-	})
+	o := offline.RecoveryOptions{Group: f.group.id, Use: raft.ServerID(f.useServer), Partial: f.partial, Open: storesOpener(f.scratch)}
+	if f.confirm != "" {
+		o.Cluster = node.ClusterNamed(f.confirm)
+	}
+	r, err := offline.OpenRecovery(dirs, o)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, r.Close()) }()
+	warnOfDamage(r)
 	if f.json && f.outputFile == "" {
 		if f.compare != "" {
 			f.compareDirectories(ctx, configPath, r)

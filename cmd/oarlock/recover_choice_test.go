@@ -162,5 +162,8 @@ func TestRecoverNamesTheDamagedFileAndNotItsTemporaryCopy(t *testing.T) {
 	c.stop()
 	segment := filepath.Join(c.dataDir(1), "log", "segments", "0000000000000001.segment")
 	flipBit(t, segment, 20)
-	c.requireRecoveryRefused(segment, c.dataDir(1), "--scratch", t.TempDir()+"/.")
+	e, _ := c.recoverToNewFile(c.dataDir(1), "--scratch", t.TempDir()+"/.")
+	e.succeeds(t)
+	require.Contains(t, e.stderr, segment)
+	require.NotContains(t, e.stderr, "oarlock-recover-")
 }

@@ -3,6 +3,7 @@ package main
 import (
 	"fmt"
 	"io"
+	"strings"
 	"text/tabwriter"
 
 	"github.com/oarlock/oarlock/backup"
@@ -31,16 +32,34 @@ func printRecovery(out io.Writer, r *offline.Recovery) error {
 	return nil
 }
 
+// warnOfDamage reports the damage, how the recovery bridges it, and what may be missing.
+func warnOfDamage(r *offline.Recovery) {
+	for _, text := range r.Damage() {
+		fmt.Fprintln(stderr, "damaged:", text)
+	}
+	for _, c := range r.Choices {
+		if len(c.Joined) > 0 {
+			fmt.Fprintf(stderr, "group %d is joined from intact parts: %s\n", c.Group, strings.Join(c.Joined, ", "))
+		}
+		if c.Doubt != "" && c.Source != nil {
+			fmt.Fprintf(stderr, "warning: group %d: %s\n", c.Group, c.Doubt)
+		}
+	}
+}
+
 func recoveryObject(r *offline.Recovery) object {
 	var groups []object
 	for _, c := range r.Choices {
-		group := object{"group": c.Group, "copies": len(c.Copies), "note": c.Note}
+		group := object{"group": c.Group, "copies": len(c.Copies), "note": c.Note, "doubt": c.Doubt, "joined": append([]string{}, c.Joined...)}
 		if s := c.Source; s != nil {
 			group["source"] = object{"server": s.Server, "directory": s.Dir, "term": s.LastTerm, "last": s.Last, "commit": c.Commit()}
 		}
 		groups = append(groups, group)
 	}
-	return object{"cluster": r.Cluster.String(), "groups": groups, "unreadable": append([]string{}, r.Unreadable...)}
+	return object{
+		"cluster": r.Cluster.String(), "groups": groups,
+		"unreadable": append([]string{}, r.Unreadable...), "damage": append([]string{}, r.Damage()...),
+	}
 }
 
 func writeRecoveryServers(w io.Writer, r *offline.Recovery) (remarks string) {

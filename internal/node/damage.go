@@ -47,8 +47,8 @@ func (s *Server) openOrRepairStore(
 	case !spec.Log.Repair && spec.Log.inDatabase():
 		return nil, nil, fmt.Errorf("%w. To replace the store and fetch its data from the other servers: set log.repair = true", damage)
 	case !spec.Log.Repair:
-		return nil, nil, fmt.Errorf("%w. To replace the store and fetch its data from the other servers: oarlock repair %s %d",
-			damage, spec.fileName(), spec.Self.ID)
+		return nil, nil, fmt.Errorf("%w. %s. To replace the store and fetch its data from the other servers: oarlock repair %s %d",
+			damage, recoverAdvice, spec.fileName(), spec.Self.ID)
 	}
 	s.logger.Warn("the store is damaged; asking the leader whether it may be replaced", "error", damage)
 	var failed error
@@ -82,10 +82,17 @@ func (s *Server) openOrRepairStore(
 		return s.openStore(false, logger)
 	case errors.Is(failed, ErrNotRepaired):
 		//nolint:errorlint // The error must not match ErrDamaged, which tells a supervisor that a restart is useless.
-		return nil, nil, fmt.Errorf("%w (%v)", failed, damage)
+		failed = fmt.Errorf("%w (%v)", failed, damage)
+	default:
+		failed = fmt.Errorf("%w; %w", damage, failed)
 	}
-	return nil, nil, fmt.Errorf("%w; %w", damage, failed)
+	if spec.Log.inDatabase() {
+		return nil, nil, failed
+	}
+	return nil, nil, fmt.Errorf("%w. %s", failed, recoverAdvice)
 }
+
+const recoverAdvice = "If no majority of the servers can start, keep all data directories: `oarlock recover DATA_DIR...` joins their intact parts"
 
 func hasOwnStorage(machine statemachine.StateMachine) bool {
 	_, durable := machine.(statemachine.Durable)

@@ -43,7 +43,7 @@ func Salvage(
 	if loaded.Birth.Complete {
 		info.History = wire.HistoryText(wire.HistoryOf(loaded.Birth))
 	}
-	if err := nameSalvagedBackup(&info, snapshots); err != nil {
+	if err := NameBackup(&info, snapshots); err != nil {
 		return info, err
 	}
 	w, err := backup.NewWriter(to, info)
@@ -104,17 +104,19 @@ func EmptyState(group raft.GroupID, bootstrap raft.Birth) raft.SnapshotMeta {
 	return raft.SnapshotMeta{Group: group, Membership: bootstrap.Membership, Limits: bootstrap.Limits}
 }
 
-// nameSalvagedBackup copies the recorded application into the description of a stopped server's backup. A damaged record
-// must not prevent a recovery, so the backup then has no name.
-func nameSalvagedBackup(info *backup.Info, store persistentlog.Snapshots) error {
-	record, err := appname.Read(store, info.Snapshot.Group)
-	if record != nil {
-		info.Application, info.Version, info.Unnamed = record.Name, record.Version, record.Name == ""
+// NameBackup copies the application that the first of the stores records into the description of a stopped server's backup.
+// A damaged record must not prevent a recovery, so it counts as missing.
+func NameBackup(info *backup.Info, stores ...persistentlog.Snapshots) error {
+	for _, store := range stores {
+		switch record, err := appname.Read(store, info.Snapshot.Group); {
+		case record != nil:
+			info.Application, info.Version, info.Unnamed = record.Name, record.Version, record.Name == ""
+			return nil
+		case err != nil && !errors.Is(err, persistentlog.ErrDamaged):
+			return err
+		}
 	}
-	if errors.Is(err, persistentlog.ErrDamaged) {
-		return nil
-	}
-	return err
+	return nil
 }
 
 // BackupMachine writes the state of a state machine to a backup file, with the given last index and version.

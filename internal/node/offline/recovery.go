@@ -27,8 +27,9 @@ type RecoveryOptions struct {
 	Use raft.ServerID
 	// Partial leaves out the groups that have no usable copy.
 	Partial bool
-	// Open opens one group of a data directory.
-	Open func(dir string, group raft.GroupID) (*Stopped, error)
+	// Cluster is the cluster's id according to the operator. It is used only if every identity file is damaged.
+	Cluster raft.ClusterID
+	Open    Opener
 }
 
 // Recovery writes one backup from the data directories of a cluster that has lost its majority.
@@ -81,6 +82,9 @@ func (r *Recovery) openStores(dirs []string) error {
 			r.Stores = append(r.Stores, s)
 		}
 	}
+	if err := r.identify(); err != nil {
+		return err
+	}
 	if len(r.Stores) == 0 {
 		return fmt.Errorf("none of the directories can be read: %s", strings.Join(slices.Concat(r.Unreadable, r.Skipped), "; "))
 	}
@@ -131,6 +135,9 @@ func (r *Recovery) Members() (members []raft.Member) {
 		if !r.IsSet() { // Include the stores without entries, which may list a server that the others do not.
 			copies = r.Stores
 		}
+		if c.Source != nil { // Its own directory may lack the last change of members.
+			copies = append(slices.Clip(copies), c.Source)
+		}
 		for _, s := range copies {
 			for _, m := range s.Members {
 				if m := (raft.Member{ID: m.ID, Address: m.Address}); !slices.Contains(members, m) {
@@ -153,6 +160,20 @@ func (r *Recovery) Absent() (absent []raft.ServerID) {
 	return slices.Compact(absent)
 }
 
+// Damage describes the damaged places that the recovery has found.
+func (r *Recovery) Damage() (places []string) {
+	for _, s := range r.Stores {
+		places = append(places, s.damage...)
+	}
+	for _, c := range r.Choices {
+		for _, s := range c.Copies {
+			places = append(places, s.damage...)
+		}
+	}
+	slices.Sort(places)
+	return slices.Compact(places)
+}
+
 // CheckSources runs the checks that apply even to a dry run. With several groups, a group without a usable copy is not an
 // error here, because Partial can leave it out.
 func (r *Recovery) CheckSources() error {
@@ -161,11 +182,20 @@ func (r *Recovery) CheckSources() error {
 		return fmt.Errorf("none of the directories belongs to server %d", use)
 	case r.IsSet():
 	case use == 0 && !slices.ContainsFunc(r.Stores, func(s *Stopped) bool { return !s.Lost }):
-		return errors.New("every store lacks data that its server had acknowledged; to use one anyway, give its server's id with --use")
-	case first.Best != nil && first.Best.NeedsSnapshot:
+		return errors.New("every store lacks data that its server had acknowledged; to use one anyway, give its server's id with --use" +
+			describeNewest(first.Copies))
+	case first.Source == nil && first.Best != nil && first.Best.NeedsSnapshot:
 		return fmt.Errorf("nothing was written: server %d has no snapshot: %s", first.Best.Server, apply.SnapshotAdvice)
 	}
 	return nil
+}
+
+func describeNewest(copies []*Stopped) string {
+	s := bestOf(copies)
+	if s == nil {
+		return ""
+	}
+	return fmt.Sprintf(" (--use %d takes the newest log, which ends with entry %d)", s.Server, s.Last)
 }
 
 // CheckLosses fails if the backup would lose data that the operator has not agreed to lose. If it succeeds, the first
@@ -179,6 +209,12 @@ func (r *Recovery) CheckLosses() error {
 	case len(missing) > 0 && !r.options.Partial:
 		return fmt.Errorf("%w: there is no usable copy of %s; nothing was written: pass more directories, "+
 			"or accept a server's copy with --use ID", backup.ErrMissing, backup.DescribeMissing(missing))
+	}
+	for _, c := range r.Choices {
+		if c.needsUse && c.Source != nil {
+			return fmt.Errorf("nothing was written: group %d: %s; pass more directories, or accept that with --use %d",
+				c.Group, c.Doubt, c.Source.Server)
+		}
 	}
 	return nil
 }
@@ -239,7 +275,7 @@ func (r *Recovery) Planned() (info backup.Info) {
 // Backup writes a backup from the chosen copy of each group. Call it after CheckLosses.
 func (r *Recovery) Backup(to io.Writer) (_ backup.Info, err error) {
 	if !r.IsSet() {
-		return r.Choices[0].Source.Backup(to)
+		return r.Choices[0].log.backup(to)
 	}
 	choices, groups := r.Choices, make([]raft.GroupID, len(r.Choices))
 	for i, c := range choices {
@@ -259,7 +295,7 @@ func (r *Recovery) Backup(to io.Writer) (_ backup.Info, err error) {
 		var part backup.Info
 		if c.Source == nil {
 			err = set.Omit(c.Group, c.Note)
-		} else if part, err = c.Source.Backup(set); err == nil {
+		} else if part, err = c.log.backup(set); err == nil {
 			err = set.EndPart(part)
 		}
 		if err != nil {

@@ -4,11 +4,11 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"io"
 	"slices"
 	"strings"
 
 	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 )
@@ -16,10 +16,17 @@ import (
 // Choice says from which directory a recovery takes one group.
 type Choice struct {
 	Group  raft.GroupID
-	Copies []*Stopped // the group's logs that have entries
-	Source *Stopped   // the chosen copy; nil if the group has no usable copy
+	Copies []*Stopped // the group's logs that have entries, or may have had some
+	Source *Stopped   // the chosen copy, with the last entry of the backup; nil if the group has no usable copy
 	Best   *Stopped   // Source, or else the copy that came closest to being chosen; may be nil
 	Note   string     // why there is no source, or what the operator must know about it
+	// Doubt says why the backup may lack acknowledged writes of the given directories, and names its last entry.
+	Doubt string
+	// Joined says what each directory contributes. It is empty unless damage was bridged.
+	Joined []string
+
+	log      *joined
+	needsUse bool // the operator has yet to accept the Doubt
 }
 
 // Commit returns the highest commit index that any copy knows.
@@ -74,7 +81,7 @@ func (r *Recovery) chooseShards() error {
 			"accept a server's copy with --use ID, or recover single groups with --group N", own.Note)
 	}
 	if err == nil {
-		r.Catalog, err = own.Source.readCatalog()
+		r.Catalog, err = own.log.readCatalog()
 	}
 	if err != nil {
 		return fmt.Errorf("the catalog of shards: %w", err)
@@ -105,8 +112,8 @@ func (r *Recovery) chooseShards() error {
 	return nil
 }
 
-// choose selects the newest log of a group, and reads it completely. If that log is unusable and no other one is as new,
-// the group has no source unless the operator has named a server. shard may be nil.
+// choose selects the newest log of a group, and completes it from the other copies. If that is impossible, the group has
+// no source unless the operator has named a server. shard may be nil.
 func (r *Recovery) choose(group raft.GroupID, shard *catalog.Record) (Choice, error) {
 	copies, problems := r.loadCopies(group)
 	c := Choice{Group: group, Copies: copies}
@@ -115,14 +122,16 @@ func (r *Recovery) choose(group raft.GroupID, shard *catalog.Record) (Choice, er
 	}
 	// Choose nothing automatically if a log could not be loaded, because that log may be the newest.
 	if len(problems) == 0 && !r.useOverrides {
-		problems = c.takeNewest()
+		problems = r.takeNewest(&c)
 	}
-	if c.Source != nil && hasMovedAway(c.Source, shard) {
-		c.Source, problems = nil, []string{fmt.Sprintf("server %d has only an outdated or incomplete copy from a move", c.Source.Server)}
+	if c.log != nil && hasMovedAway(c.Best, shard) {
+		c.log, problems = nil, []string{fmt.Sprintf("server %d has only an outdated or incomplete copy from a move", c.Best.Server)}
 	}
-	if named := ofServer(copies, r.options.Use); c.Source == nil && named != nil {
-		c.Best = named
-		problems = append(problems, cmp.Or(c.take(named), "chosen with --use"))
+	if named := ofServer(withEnd(copies), r.options.Use); named != nil && (c.log == nil || c.log.hole != "") {
+		problems = append(problems, c.takeNamed(named)...)
+	}
+	if c.log != nil {
+		problems = append(problems, r.settle(&c)...)
 	}
 	switch s := c.Source; {
 	case s != nil && !slices.ContainsFunc(s.Members, func(m raft.Member) bool { return m.ID == s.Server && m.Store == s.Store }):
@@ -146,57 +155,29 @@ func (r *Recovery) loadCopies(group raft.GroupID) (copies []*Stopped, problems [
 		if !slices.Contains(store.Groups, group) {
 			continue
 		}
-		switch s, err := store.OfGroup(group); {
+		switch s, err := store.copyOf(group); {
 		case errors.Is(err, server.ErrNoGroup): // Skip a replica that was erased.
 		case err != nil:
 			problems = append(problems, fmt.Sprintf("server %d: %v", store.Server, err))
-		case s.Last > 0:
+		case s.Last > 0 || s.refusal != nil:
 			copies = append(copies, s)
 		}
 	}
 	return copies, problems
 }
 
-// takeNewest sets c.Source to a copy with the newest log, ignoring copies that have lost data. That log has every
-// acknowledged write of the other intact copies. If no such copy is usable, takeNewest returns the reasons.
-func (c *Choice) takeNewest() (problems []string) {
-	for _, s := range c.Copies {
-		if !s.Lost && (c.Best == nil || isBetter(s, c.Best)) {
-			c.Best = s
-		}
+// copyOf is like OfGroup, but tolerates damage, and finds the intact blocks.
+func (s *Stopped) copyOf(group raft.GroupID) (*Stopped, error) {
+	view, err := s.OfGroup(group)
+	if errors.Is(err, persistentlog.ErrDamaged) {
+		view.refusal = err
+		err = view.loadGroup()
 	}
-	// Try the newest snapshot first: today's program may be unable to execute the entries after an older one.
-	newerSnapshot := func(a, b *Stopped) int { return cmp.Compare(b.snapshotIndex, a.snapshotIndex) }
-	for _, s := range slices.SortedStableFunc(slices.Values(c.Copies), newerSnapshot) {
-		switch {
-		case c.Best == nil:
-			problems = append(problems, fmt.Sprintf("server %d lacks data that it had acknowledged", s.Server))
-		case s.Lost || c.Best.NewerThan(s):
-		case s.Quarantined:
-			problems = append(problems, fmt.Sprintf("server %d is quarantined: its state may be wrong", s.Server))
-		default:
-			problem := c.take(s)
-			if problem == "" {
-				return nil
-			}
-			problems = append(problems, problem)
-		}
+	if err != nil {
+		return nil, err
 	}
-	return problems
-}
-
-// isBetter prefers the newer log. Among equal logs, it prefers one that is not quarantined, and then one with a snapshot.
-func isBetter(s, than *Stopped) bool {
-	return s.NewerThan(than) || !than.NewerThan(s) && (than.Quarantined || than.NeedsSnapshot && !s.NeedsSnapshot && !s.Quarantined)
-}
-
-// take makes a copy the source if all of it can be read. Otherwise it returns the reason.
-func (c *Choice) take(s *Stopped) (problem string) {
-	if _, err := s.Backup(io.Discard); err != nil {
-		return fmt.Sprintf("server %d: %v", s.Server, err)
-	}
-	c.Source, c.Best = s, s
-	return ""
+	view.extendToSnapshot()
+	return view, view.findBlocks()
 }
 
 // ofServer returns the first copy that belongs to a server, or nil.
@@ -218,7 +199,7 @@ func hasMovedAway(s *Stopped, r *catalog.Record) bool {
 }
 
 // ReadCatalog returns the newest catalog of shards in the directories. open is as in RecoveryOptions.
-func ReadCatalog(dirs []string, open func(string, raft.GroupID) (*Stopped, error)) (_ *catalog.State, err error) {
+func ReadCatalog(dirs []string, open Opener) (_ *catalog.State, err error) {
 	r, err := OpenRecovery(dirs, RecoveryOptions{Group: catalog.Group, Open: open})
 	if err != nil {
 		return nil, err
@@ -227,5 +208,5 @@ func ReadCatalog(dirs []string, open func(string, raft.GroupID) (*Stopped, error
 	if c := r.Choices[0]; c.Source == nil {
 		return nil, fmt.Errorf("there is no usable copy of the catalog: %s", c.Note)
 	}
-	return r.Choices[0].Source.readCatalog()
+	return r.Choices[0].log.readCatalog()
 }

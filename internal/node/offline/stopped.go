@@ -17,6 +17,7 @@ import (
 	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/internal/node/datadir"
+	"github.com/oarlock/oarlock/internal/store/storedir"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
@@ -52,8 +53,13 @@ type Stopped struct {
 	History string
 
 	snapshotIndex raft.Index // the snapshot file at which Backup begins, unless it is damaged; 0 if there is none
+	replayFrom    raft.Index // see wire.CheckRecord
+	stored        storedir.GroupRemains
+	refusal       error
+	damage        []string
 
-	copyDir   string // the temporary directory with the copy of the log
+	scan      func() (*storedir.Remains, error) // reads the original log tolerantly, once for all groups
+	copyDir   string                            // the temporary directory with the copy of the log
 	log       persistentlog.PersistentLog
 	snapshots *persistentlog.Files
 	locks     []io.Closer
@@ -97,6 +103,7 @@ func Open(dir datadir.Dir, scratch string, group raft.GroupID, logs node.LogSpec
 		return nil, fmt.Errorf("the log of %s: %w", dir, s.withOriginalPath(err))
 	}
 	s.log = log
+	s.prepareScan(found.Kind)
 	if s.snapshots, err = persistentlog.OpenFiles("", persistentlog.FilesOptions{FS: dir.ReadOnlySnapshots()}); err != nil {
 		return nil, err
 	}
@@ -111,6 +118,7 @@ func Open(dir datadir.Dir, scratch string, group raft.GroupID, logs node.LogSpec
 func (s *Stopped) OfGroup(group raft.GroupID) (*Stopped, error) {
 	view := &Stopped{
 		Identity: s.Identity, Dir: s.Dir, Group: group, Groups: s.Groups, copyDir: s.copyDir, log: s.log, snapshots: s.snapshots, shared: true,
+		refusal: s.refusal, scan: s.scan,
 	}
 	return view, view.loadGroup()
 }
@@ -130,18 +138,16 @@ func (s *Stopped) loadGroup() error {
 	if s.Group != raft.DefaultGroup && !slices.Contains(s.Groups, s.Group) {
 		return fmt.Errorf("%w: %s has no group %d; its groups are %v", server.ErrNoGroup, s.Dir, s.Group, s.Groups)
 	}
-	loaded, err := s.log.Load(s.Group)
+	err := s.loadLog()
 	if err != nil {
-		return s.withOriginalPath(err)
+		return err
 	}
+	loaded := s.stored.State
 	if loaded.Snapshot.IsErased() {
 		return fmt.Errorf("%w: %s has erased its replica of group %d", server.ErrNoGroup, s.Dir, s.Group)
 	}
 	s.Last, s.Commit, s.Lost = loaded.Next-1, max(loaded.Commit, loaded.Snapshot.Index), loaded.Hard.Lost
-	s.LastTerm = loaded.Snapshot.Term
-	if len(loaded.Trail) > 0 {
-		s.LastTerm = loaded.Trail[len(loaded.Trail)-1].Term
-	}
+	s.LastTerm = s.stored.LastTerm
 	if loaded.Birth.Complete {
 		s.History = wire.HistoryText(wire.HistoryOf(loaded.Birth))
 	}
@@ -157,13 +163,18 @@ func (s *Stopped) loadGroup() error {
 		}
 	}
 	s.Members = m.Members()
+	if loaded.Snapshot.IsSyncPoint() {
+		s.SyncPoint = loaded.Snapshot.Index
+	}
+	if s.refusal != nil {
+		s.extendToSnapshot()
+		return s.loadQuarantine()
+	}
 	files, unusable := apply.SalvageSnapshots(s.log, s.snapshots, s.Group, loaded) // Backup reports the unusable files.
 	if len(files) > 0 {
 		s.snapshotIndex = files[0].Index
 	}
-	if loaded.Snapshot.IsSyncPoint() {
-		s.SyncPoint, s.NeedsSnapshot = loaded.Snapshot.Index, loaded.First > 1 && len(files) == 0 && unusable == nil
-	}
+	s.NeedsSnapshot = s.SyncPoint != 0 && loaded.First > 1 && len(files) == 0 && unusable == nil
 	return s.loadQuarantine()
 }
 
@@ -176,8 +187,10 @@ func (s *Stopped) loadQuarantine() error {
 		s.Quarantined = true
 	case err != nil:
 		return fmt.Errorf("%s: %w", s.Dir, err)
-	default:
-		s.Quarantined = wire.DecodeClientValue(value, &findings) != nil || findings.Store == s.Store && findings.Quarantine != 0
+	case wire.DecodeClientValue(value, &findings) != nil:
+		s.Quarantined = true
+	case findings.Store == s.Store || s.Store.IsZero():
+		s.Quarantined, s.replayFrom = findings.Quarantine != 0, findings.ReplayFrom
 	}
 	return nil
 }
@@ -220,8 +233,7 @@ const readBytesMax = 1 << 20
 
 // First returns the index of the first entry still in the log, or Last + 1 if the log is empty.
 func (s *Stopped) First() (raft.Index, error) {
-	loaded, err := s.log.Load(s.Group)
-	return loaded.First, s.withOriginalPath(err)
+	return s.stored.First, nil
 }
 
 // Blocks passes the blocks of log entries in the range [from, to) to the callback, one at a time and in order. It
@@ -257,11 +269,15 @@ func (s *Stopped) Snapshots() ([]raft.SnapshotMeta, error) {
 // VerifySnapshot reads a snapshot completely, and returns an error that matches persistentlog.ErrDamaged if a checksum is
 // wrong.
 func (s *Stopped) VerifySnapshot(meta raft.SnapshotMeta) error {
+	return s.copySnapshot(io.Discard, meta)
+}
+
+func (s *Stopped) copySnapshot(to io.Writer, meta raft.SnapshotMeta) error {
 	file, err := s.snapshots.Open(meta, 0)
 	if err != nil {
 		return err
 	}
-	_, err = io.Copy(io.Discard, file)
+	_, err = io.Copy(to, file)
 	return errors.Join(err, file.Close())
 }
 

@@ -20,9 +20,9 @@ func (s *Stopped) hasCatalog() bool {
 }
 
 // readCatalog returns the state at the end of a log of the catalog's group.
-func (s *Stopped) readCatalog() (*catalog.State, error) {
+func (j *joined) readCatalog() (*catalog.State, error) {
 	var file bytes.Buffer
-	info, err := s.Backup(&file)
+	info, err := j.backup(&file)
 	if err != nil {
 		return nil, err
 	}

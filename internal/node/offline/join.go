@@ -1,0 +1,208 @@
+package offline
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"time"
+
+	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/apply"
+	"github.com/oarlock/oarlock/internal/restore"
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/persistentlog"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// base is a state at which a backup can begin: a snapshot file, or the empty state at index 0.
+type base struct {
+	raft.SnapshotMeta
+	owner *Stopped
+}
+
+// joined is one server's log, or the beginning of it, as a state and all entries after that state.
+type joined struct {
+	source     *Stopped
+	copies     []*Stopped // the directories that were searched
+	alone      bool       // the source's store opens, and has all of it
+	base       base
+	parts      []part
+	end        wire.Position
+	membership raft.Membership // in force at the end
+	hole       string          // why it ends before the source's last entry; empty if it does not
+}
+
+// join follows the log of source backwards to the newest intact base. At an entry without an intact copy, it discards
+// the later entries.
+func join(source *Stopped, copies []*Stopped, bases []base) (*joined, error) {
+	j := &joined{source: source, copies: copies}
+	slices.SortStableFunc(bases, func(a, b base) int { return cmp.Compare(b.Index, a.Index) })
+	w := newWalk(source, copies)
+	for {
+		for ; len(bases) > 0 && bases[0].Index >= w.at; bases = bases[1:] {
+			if w.canEndAt(bases[0]) {
+				return j, j.finish(bases[0], w.parts)
+			}
+		}
+		if w.at == 0 {
+			return nil, errors.New(cmp.Or(j.hole, "there is no readable snapshot, and no usable bootstrap record"))
+		}
+		wanted, floor := w.at, raft.Index(0)
+		if len(bases) > 0 {
+			floor = bases[0].Index
+		}
+		w.step(floor)
+		if !w.linked && (j.hole == "" || len(w.parts) > 0) {
+			j.hole, w.parts = source.describeHole(wanted), nil
+		}
+	}
+}
+
+func (s *Stopped) describeHole(at raft.Index) string {
+	text := fmt.Sprintf("entry %d has no intact copy, and no readable snapshot covers it", at)
+	if at <= s.SyncPoint {
+		text += " (the state machine's own storage does, but only the application can read that)"
+	}
+	return text
+}
+
+// canEndAt reports whether b is intact, and the entries found so far can be executed on it.
+func (w *walk) canEndAt(b base) bool {
+	switch {
+	case b.Index != w.at, w.linked && b.Chain != w.chain, !w.linked && !w.trusts(b.owner):
+		return false
+	case b.Index == 0:
+		return w.linked
+	case b.Group != w.source.Group && slices.ContainsFunc(w.parts, part.mayFinishRollback): // See apply.RecoveryGroup.
+		return false
+	}
+	err := b.owner.VerifySnapshot(b.SnapshotMeta)
+	if err != nil {
+		b.owner.noteDamage(fmt.Errorf("%s: %w", b.owner.Dir, err))
+	}
+	return err == nil
+}
+
+func (p part) mayFinishRollback() bool {
+	if p.Kind != raft.KindRollback {
+		return false
+	}
+	step, err := decodeEntry(p, wire.DecodeRollback)
+	return err != nil || step.Op == wire.RollbackFinish
+}
+
+// decodeEntry decodes the only entry of a block that holds no commands.
+func decodeEntry[T any](p part, decode func([]byte) (T, error)) (value T, err error) {
+	b, err := p.Read()
+	for body := range b.Entries() {
+		value, err = decode(body)
+	}
+	return value, err
+}
+
+func (j *joined) finish(b base, newestFirst []part) (err error) {
+	j.base, j.parts = b, newestFirst
+	slices.Reverse(j.parts)
+	j.end, j.membership = wire.Position{Term: b.Term, Index: b.Index}, b.Membership
+	for _, p := range j.parts {
+		j.end = wire.Position{Term: p.Term, Index: p.last}
+		if p.Kind != raft.KindMembership {
+			continue
+		}
+		if j.membership, err = decodeEntry(p, wire.DecodeMembership); err != nil {
+			return fmt.Errorf("%s: entry %d: %w", p.owner.Dir, p.first, err)
+		}
+	}
+	if j.end.Term != j.source.LastTerm { // A committed entry has taken the place of a last entry that is damaged.
+		j.hole = cmp.Or(j.hole, j.source.describeHole(j.source.Last))
+	}
+	return nil
+}
+
+// ownBases returns the states from which the server itself could start. Its log must have opened.
+func (s *Stopped) ownBases() (bases []base) {
+	files, err := apply.SalvageSnapshots(s.log, s.snapshots, s.Group, s.stored.State)
+	if err != nil {
+		s.noteDamage(fmt.Errorf("%s: %w", s.Dir, s.withOriginalPath(err)))
+	}
+	if s.stored.First == 1 {
+		files = append(files, restore.EmptyState(s.Group, s.stored.Birth))
+	}
+	for _, meta := range files {
+		bases = append(bases, base{meta, s})
+	}
+	return bases
+}
+
+// allBases returns the states of all copies, except those that a state check or an operator has rejected.
+func allBases(source *Stopped, copies []*Stopped) (bases []base) {
+	var replayFrom raft.Index
+	for _, s := range copies {
+		replayFrom = max(replayFrom, s.replayFrom)
+		if !s.stored.Birth.IsZero() {
+			bases = append(bases, base{restore.EmptyState(s.Group, s.stored.Birth), s})
+		}
+		if s.Quarantined && s != source {
+			continue
+		}
+		for _, group := range []raft.GroupID{s.Group, apply.RecoveryGroup(s.Group)} {
+			files, err := s.snapshots.List(group)
+			if err != nil {
+				s.noteDamage(fmt.Errorf("%s: %w", s.Dir, err))
+			}
+			for _, meta := range files {
+				bases = append(bases, base{meta, s})
+			}
+		}
+	}
+	return slices.DeleteFunc(bases, func(b base) bool { return b.Index+1 < replayFrom })
+}
+
+// describe reports what each directory contributes.
+func (j *joined) describe() (lines []string) {
+	if j.base.Index > 0 {
+		lines = append(lines, fmt.Sprintf("the snapshot of entry %d from %s", j.base.Index, j.base.owner.Dir))
+	}
+	counts := make(map[*Stopped]raft.Index)
+	for _, p := range j.parts {
+		counts[p.owner] += p.last + 1 - p.first
+	}
+	for _, s := range j.copies {
+		if counts[s] > 0 {
+			lines = append(lines, fmt.Sprintf("%d of the entries %d to %d from %s", counts[s], j.base.Index+1, j.end.Index, s.Dir))
+		}
+	}
+	return lines
+}
+
+func (j *joined) backup(to io.Writer) (backup.Info, error) {
+	info := backup.Info{Cluster: j.source.Cluster, Server: j.source.Server, Taken: time.Now(), Snapshot: j.base.SnapshotMeta, Last: j.end.Index}
+	info.Snapshot.Group = j.source.Group
+	var stores []persistentlog.Snapshots
+	for _, s := range j.copies {
+		info.History = cmp.Or(info.History, s.History)
+		stores = append(stores, s.snapshots)
+	}
+	if err := restore.NameBackup(&info, stores...); err != nil {
+		return info, err
+	}
+	w, err := backup.NewWriter(to, info)
+	if err == nil && j.base.Index > 0 {
+		err = j.base.owner.copySnapshot(w, j.base.SnapshotMeta)
+	}
+	if err != nil {
+		return info, err
+	}
+	for _, p := range j.parts {
+		b, err := p.Read()
+		if err != nil {
+			return info, err
+		}
+		if err := w.WriteBlock(b.Clip(p.first, p.last+1)); err != nil {
+			return info, err
+		}
+	}
+	return w.Close()
+}
