@@ -344,6 +344,7 @@ func (w *world) recoverCluster() {
 	w.cutPower(w.cluster.servers...)
 	ended := w.Elapsed()
 	w.service.suspend()
+	w.recoverDamaged(ended, lost)
 	file := w.newBackupFile()
 	args := []string{"recover", "--to", file, "--confirm", w.cluster.id.String()}
 	for _, s := range shuffled(w, w.cluster.servers)[lost:] {

@@ -1,7 +1,6 @@
 package offline
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -152,14 +151,15 @@ func (r *Recovery) choose(group raft.GroupID, shard *catalog.Record) (Choice, er
 // loadCopies returns the logs of a group that have entries, and describes those that cannot be loaded.
 func (r *Recovery) loadCopies(group raft.GroupID) (copies []*Stopped, problems []string) {
 	for _, store := range r.Stores {
-		if !slices.Contains(store.Groups, group) {
+		listed := slices.Contains(store.Groups, group)
+		if !listed && store.refusal == nil {
 			continue
 		}
 		switch s, err := store.copyOf(group); {
 		case errors.Is(err, server.ErrNoGroup): // Skip a replica that was erased.
 		case err != nil:
 			problems = append(problems, fmt.Sprintf("server %d: %v", store.Server, err))
-		case s.Last > 0 || s.refusal != nil:
+		case s.Last > 0 || listed && s.refusal != nil:
 			copies = append(copies, s)
 		}
 	}

@@ -135,7 +135,7 @@ func (s *Stopped) loadState() (err error) {
 }
 
 func (s *Stopped) loadGroup() error {
-	if s.Group != raft.DefaultGroup && !slices.Contains(s.Groups, s.Group) {
+	if s.Group != raft.DefaultGroup && !slices.Contains(s.Groups, s.Group) && s.refusal == nil { // Damage can hide a group.
 		return fmt.Errorf("%w: %s has no group %d; its groups are %v", server.ErrNoGroup, s.Dir, s.Group, s.Groups)
 	}
 	err := s.loadLog()
