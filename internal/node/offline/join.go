@@ -140,7 +140,7 @@ func (s *Stopped) ownBases() (bases []base) {
 func allBases(source *Stopped, copies []*Stopped) (bases []base) {
 	var replayFrom raft.Index
 	for _, s := range copies {
-		replayFrom = max(replayFrom, s.replayFrom)
+		replayFrom = max(replayFrom, s.findings.ReplayFrom)
 		if !s.stored.Birth.IsZero() {
 			bases = append(bases, base{restore.EmptyState(s.Group, s.stored.Birth), s})
 		}
@@ -157,7 +157,7 @@ func allBases(source *Stopped, copies []*Stopped) (bases []base) {
 			}
 		}
 	}
-	return slices.DeleteFunc(bases, func(b base) bool { return b.Index+1 < replayFrom })
+	return slices.DeleteFunc(bases, func(b base) bool { return b.Index+1 < replayFrom || b.Index > 0 && b.Index < b.owner.findings.Replaced })
 }
 
 // describe reports what each directory contributes.

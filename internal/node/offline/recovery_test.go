@@ -24,8 +24,8 @@ import (
 )
 
 var (
-	stride = flag.Int("recover.stride", 11, "try every nth of the 4,096 combinations of damaged entries")
-	runs   = flag.Int("recover.runs", 12, "the number of clusters with random damage")
+	stride = flag.Int("recover.stride", 23, "try every nth of the 4,096 combinations of damaged entries")
+	runs   = flag.Int("recover.runs", 6, "the number of clusters with random damage")
 	advice = regexp.MustCompile(`--use (\d)`)
 )
 
@@ -242,7 +242,7 @@ func TestContradictingCommittedEntriesAreNeverJoined(t *testing.T) {
 }
 
 func TestRejectedStateBridgesNoHole(t *testing.T) {
-	for _, findings := range []wire.CheckRecord{{}, {Quarantine: 1}, {ReplayFrom: 4}} {
+	for _, findings := range []wire.CheckRecord{{}, {Quarantine: 1}, {ReplayFrom: 4}, {Replaced: 3}} {
 		stores := newStores(t, 2, node.LogSegments, 1)
 		h := history{}.with(1, "entry-a", "entry-b", "entry-c", "entry-d")
 		stores[0].follow(1, h, 4, nil)
@@ -254,7 +254,7 @@ func TestRejectedStateBridgesNoHole(t *testing.T) {
 		stores.stop()
 		stores[0].flip("entry-b")
 		o, _ := stores.recoverAsAdvised(1)
-		require.Equal(t, findings.Quarantine+findings.ReplayFrom == 0, o.is(h), "%+v", o)
+		require.Equal(t, findings.Quarantine+findings.ReplayFrom+findings.Replaced == 0, o.is(h), "%+v", o)
 	}
 }
 

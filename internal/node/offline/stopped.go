@@ -53,7 +53,7 @@ type Stopped struct {
 	History string
 
 	snapshotIndex raft.Index // the snapshot file at which Backup begins, unless it is damaged; 0 if there is none
-	replayFrom    raft.Index // see wire.CheckRecord
+	findings      wire.CheckRecord
 	stored        storedir.GroupRemains
 	refusal       error
 	damage        []string
@@ -190,7 +190,7 @@ func (s *Stopped) loadQuarantine() error {
 	case wire.DecodeClientValue(value, &findings) != nil:
 		s.Quarantined = true
 	case findings.Store == s.Store || s.Store.IsZero():
-		s.Quarantined, s.replayFrom = findings.Quarantine != 0, findings.ReplayFrom
+		s.Quarantined, s.findings = findings.Quarantine != 0, findings
 	}
 	return nil
 }
