@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/oarlock/oarlock/internal/apply"
+	"github.com/oarlock/oarlock/internal/appname"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -100,6 +101,9 @@ func (c *Choice) read(sources []*Stopped) (*joined, error) {
 		}
 		if log, err := join(s, []*Stopped{s}, s.ownBases()); err == nil && log.hole == "" {
 			log.alone = true
+			if _, err := appname.Read(s.snapshots, s.Group); err != nil { // Another directory may have the application's name.
+				log.copies = c.Copies
+			}
 			return log, nil
 		}
 	}
