@@ -91,10 +91,6 @@ func (n *Node) handleAppendRequest(now time.Duration, m *Message) {
 	if n.switchingTo != 0 {
 		return // The log is about to be replaced. The leader sends the entries again.
 	}
-	if n.contradictsCommittedLog(m) {
-		n.trace(Trace{Kind: TraceDropped, Server: m.From, Reason: "an append that contradicts what is committed here"})
-		return
-	}
 	if m.PrevIndex > n.commit {
 		// Above the commit index, the previous entry must match. Committed entries need no check, even if they are
 		// compacted, because the leader is guaranteed to have them (Leader Completeness).
@@ -114,27 +110,6 @@ func (n *Node) handleAppendRequest(now time.Duration, m *Message) {
 	// could come from another leader (copycat#265).
 	n.commitTo(min(m.Commit, m.Next-1))
 	n.queueAck(m, verified)
-}
-
-// contradictsCommittedLog reports whether an append has a different term for a committed entry. A correct leader never
-// sends such an append (Leader Completeness, dissertation 3.6.3). Accepting it could produce a log with decreasing
-// terms, which could not be loaded again.
-func (n *Node) contradictsCommittedLog(m *Message) bool {
-	differs := func(i Index, term Term) bool {
-		own, ok := n.terms.termAt(i)
-		return ok && own != term
-	}
-	if m.PrevIndex <= n.commit && differs(m.PrevIndex, m.PrevTerm) {
-		return true
-	}
-	for k := range m.Blocks {
-		if b := m.Blocks[k]; b.First() > n.commit {
-			break
-		} else if differs(b.First(), b.Term()) || differs(min(b.Next()-1, n.commit), b.Term()) {
-			return true
-		}
-	}
-	return false
 }
 
 // mergeBlock appends the entries of b that the log does not have yet, and truncates conflicting entries first. It

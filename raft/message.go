@@ -152,6 +152,7 @@ type Message struct {
 	Reject bool
 	// Forced marks a VoteRequest of a leadership transfer. Voters grant it even if they have a leader (dissertation
 	// 3.10). In an append or heartbeat response, it reports that the sender accepts a stream (Node.AcceptStreams).
+	// In a leader's other messages, the server sets it to report that it compares logs on request.
 	Forced bool
 	// FromWitness is true if the sender is a witness. It has no field on the wire: the receiving server derives it from
 	// Application.

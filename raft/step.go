@@ -60,6 +60,10 @@ func (n *Node) Step(now time.Duration, m *Message) {
 		// refused: it may be a follower by now, and send none.
 		n.refusal = Refused{}
 	}
+	if index := n.contradictedEntry(m); index != 0 {
+		n.trace(Trace{Kind: TraceDropped, Server: m.From, Index: index, Reason: "it contradicts what is committed here"})
+		return
+	}
 	n.dispatch(now, m)
 }
 

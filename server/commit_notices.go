@@ -126,7 +126,7 @@ func (c *commitNotices) receive(m *raft.Message, body []byte) error {
 
 // passLatest passes the newest notice to the Node. It runs after the turn's messages.
 func (c *commitNotices) passLatest(now time.Duration) {
-	if n := c.latest; n.Index > c.r.commit {
+	if n := c.latest; n.Index > c.r.commit && !c.r.comparison.pending {
 		c.r.node.Committed(now, n.Index, n.Term)
 	}
 }

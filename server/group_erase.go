@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/oarlock/oarlock/internal/apply"
+	"github.com/oarlock/oarlock/internal/contradiction"
 	"github.com/oarlock/oarlock/internal/panics"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
@@ -127,6 +128,9 @@ func (s *shared) EraseStored(id raft.GroupID, removed bool, save func(persistent
 	if !removed && !stored.Birth.IsZero() && !s.provesRemoval(stored) {
 		return errStillMember
 	}
+	if err := contradiction.Check(s.records(), id, s.identity.Store); err != nil {
+		return err
+	}
 	pointer, err := erasedPointer(log, id, stored)
 	if err != nil {
 		return err
@@ -157,7 +161,8 @@ func (s *shared) removeGroupFiles(id raft.GroupID, names ...string) error {
 		}
 	}
 	if records, ok := snapshots.(persistentlog.Records); ok {
-		for _, name := range slices.Concat(apply.StateRecords(), []string{wire.CheckRecordName, snapshotHashesRecord, checkHashesRecord, lastBackupRecord}, names) {
+		own := []string{wire.CheckRecordName, snapshotHashesRecord, checkHashesRecord, lastBackupRecord, contradiction.RecordName}
+		for _, name := range slices.Concat(apply.StateRecords(), own, names) {
 			if err := records.DeleteRecord(id, name); err != nil {
 				return err
 			}

@@ -96,6 +96,8 @@ func (e *execution) dispatchCommitted() {
 	if r.applier.Durable() {
 		// Execute only saved entries, so that after a crash a durable state machine is not ahead of the log.
 		limit = min(limit, r.tail.SavedEnd)
+		// It must not be ahead of the term either, or a deposed leader would seem to contradict a committed entry.
+		limit = min(limit, r.saves.savedTermsCommitEnd())
 	}
 	if r.rollbacks.lastAppended >= r.tail.SavedEnd || r.isUploading() {
 		limit = min(limit, r.tail.SavedEnd) // a rollback and its trial restore read executed entries from the log

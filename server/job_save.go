@@ -102,6 +102,8 @@ type pendingSave struct {
 	next     raft.Index // after this save, the log is durable below this index; zero if it adds no entries
 	snapshot *raft.SnapshotMeta
 	restore  bool
+	// commitEnd is the end of the entries that were committed before the term of this save began; zero if it has no new term.
+	commitEnd raft.Index
 }
 
 // lastIssued returns the number of the latest save, whether or not it is done.
@@ -110,6 +112,16 @@ func (q *saveQueue) lastIssued() raft.SaveSeq {
 		return q.done
 	}
 	return q.pending[len(q.pending)-1].seq
+}
+
+// savedTermsCommitEnd returns the end of the entries that were committed in a term which this server has saved.
+func (q *saveQueue) savedTermsCommitEnd() raft.Index {
+	for _, p := range q.pending {
+		if p.commitEnd != 0 {
+			return p.commitEnd
+		}
+	}
+	return q.r.commit + 1
 }
 
 func (q *saveQueue) truncateFrom(from raft.Index) {
@@ -123,6 +135,9 @@ func (q *saveQueue) startJob(a *raft.Actions) {
 	r := q.r
 	s := &a.Save
 	p := pendingSave{seq: s.Seq, snapshot: s.Snapshot, restore: !a.Restore.IsZero() && s.Snapshot != nil}
+	if a.Term != r.term {
+		p.commitEnd = r.commit + 1
+	}
 	if s.Birth != nil {
 		r.bootstrap = s.Birth
 	}

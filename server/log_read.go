@@ -120,7 +120,7 @@ func (l *logRead) read() (result wire.ClientLog, err error) {
 // timelineAtCursor checks the cursor against the log, and returns a timeline that ends at the cursor's entry.
 func (l *logRead) timelineAtCursor() (*timeline, error) {
 	c := l.cursor
-	entry, err := l.entryAtCursor()
+	entry, err := readEntryMeta(&l.g.s.options, l.g.id, l.cursor.Index)
 	if err != nil || entry.Index == 0 {
 		return &timeline{index: c.Index, anchor: l.givenAnchor()}, err
 	}
@@ -141,14 +141,13 @@ func (l *logRead) givenAnchor() anchor {
 	return anchor{term: l.cursor.Term, epoch: int64(l.cursor.Epoch)}
 }
 
-// entryAtCursor returns the index, term, cluster time and chain hash of the cursor's entry. It returns zero if the log
+// readEntryMeta returns the index, term, cluster time and chain hash of a saved entry. It returns zero if the log
 // begins after that entry and no snapshot ends at it.
-func (l *logRead) entryAtCursor() (raft.SnapshotMeta, error) {
-	index, o := l.cursor.Index, &l.g.s.options
+func readEntryMeta(o *Options, group raft.GroupID, index raft.Index) (raft.SnapshotMeta, error) {
 	if index == 0 {
 		return raft.SnapshotMeta{}, nil
 	}
-	blocks, err := o.Log.Blocks(l.g.id, index, index+1, 1)
+	blocks, err := o.Log.Blocks(group, index, index+1, 1)
 	if err == nil {
 		b := blocks[0]
 		return raft.SnapshotMeta{Index: index, Term: b.Term(), Time: b.Time(), Chain: b.ChainAfter()}, nil
@@ -156,7 +155,7 @@ func (l *logRead) entryAtCursor() (raft.SnapshotMeta, error) {
 	if !errors.Is(err, persistentlog.ErrCompacted) {
 		return raft.SnapshotMeta{}, err
 	}
-	list, _ := o.Snapshots.List(l.g.id) // ignore the error: it only reports files that List omits
+	list, _ := o.Snapshots.List(group) // ignore the error: it only reports files that List omits
 	for _, meta := range list {
 		if meta.Index == index {
 			return meta, nil

@@ -19,6 +19,8 @@ const (
 	topicStopped        noticeTopic = 3  // a string: why the replica of a new member has stopped
 	topicCheck          noticeTopic = 8  // a wire.CheckNotice
 	topicProbe          noticeTopic = 16 // no value and no handler; sent only to convey the sender's history and application
+	topicLogQuestion    noticeTopic = 17 // a logQuestion
+	topicLogAnswer      noticeTopic = 18 // a logAnswer
 	topicLastBackup     noticeTopic = 24 // a backupMark
 	topicSurvey         noticeTopic = 32 // a wire.SurveyRequest
 	topicReport         noticeTopic = 33 // a wire.SurveyResponse
@@ -35,6 +37,8 @@ var replicaNotices = map[noticeTopic]func(r *replica, m *raft.Message, body []by
 	topicProgram:        func(r *replica, m *raft.Message, b []byte) error { return r.upgrades.receiveReport(r.now, m, b) },
 	topicStopped:        func(r *replica, m *raft.Message, b []byte) error { return r.changes.receiveStop(m, b) },
 	topicCheck:          func(r *replica, m *raft.Message, b []byte) error { return r.checks.receiveNotice(r.now, m, b) },
+	topicLogQuestion:    func(r *replica, m *raft.Message, b []byte) error { return r.comparison.receiveQuestion(m, b) },
+	topicLogAnswer:      func(r *replica, m *raft.Message, b []byte) error { return r.comparison.receiveAnswer(m, b) },
 	topicLastBackup:     func(r *replica, m *raft.Message, b []byte) error { return r.lastBackup.receive(m, b) },
 	topicCommitRequest: func(r *replica, m *raft.Message, _ []byte) error {
 		r.commitNotices.receiveRequest(r.now, m)

@@ -63,6 +63,8 @@ func (r *replica) listParts() []part {
 		&r.closing,       // follows snapshots, to see whether the snapshot for Close has started
 		&r.retention,     // compacts the log
 		&r.identity,      // refuses peers with a different history or application
+		&r.contradicted,  // stops a replica whose log belongs to another history
+		&r.comparison,    // compares the log with the leader's after a start
 		&r.feed,          // the readers of the feed
 		&r.upgrades,      // versions and schemas
 		&r.proposals,     // packs proposals into blocks
@@ -106,6 +108,8 @@ type namedParts struct {
 	closing       closeSnapshot
 	retention     logRetention
 	identity      identityCheck
+	contradicted  contradictions
+	comparison    logComparison
 	feed          feedReaders
 	upgrades      upgrades
 	proposals     proposalQueue

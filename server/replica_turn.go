@@ -105,14 +105,22 @@ func (r *replica) reportPeerUpdates(now time.Duration, in *inputs) {
 	}
 }
 
-// stepMessage passes a message to the Node. The Node never sees the contents of entries, so stepMessage first decodes
-// membership entries and checks the chain hashes of the received blocks against the tail.
+// stepMessage handles a message from a peer, unless that peer has another history or application.
 func (r *replica) stepMessage(now time.Duration, m *raft.Message) {
 	if r.stopErr != nil || !r.identity.admitMessage(now, m) || r.gate.barred && m.Type == raft.MessageTransferRequest {
 		return
 	}
 	if m.Type == raft.MessageNotice {
 		r.handleNotice(m)
+		return
+	}
+	r.stepRaftMessage(now, m)
+}
+
+// stepRaftMessage passes a message to the Node. The Node never sees the contents of entries, so stepRaftMessage first
+// decodes membership entries and checks the chain hashes of the received blocks against the tail.
+func (r *replica) stepRaftMessage(now time.Duration, m *raft.Message) {
+	if !r.contradicted.admitMessage(m) || !r.comparison.admitMessage(now, m) {
 		return
 	}
 	if !r.witness.admitMessage(now, m) || !r.upgrades.exchangeReports(now, m) {
@@ -142,10 +150,13 @@ func (r *replica) stepMessage(now time.Duration, m *raft.Message) {
 
 func (r *replica) checkAppend(m *raft.Message) error {
 	first := m.Blocks[0]
-	chain, term, ok := r.tail.ChainBefore(first.First())
 	// Compare chain hashes only if the terms match. Otherwise the logs diverge before these blocks, and the Node rejects
 	// the request itself.
-	if ok && term == m.PrevTerm && chain != first.Chain() {
+	previous := raft.Mark{Term: m.PrevTerm, Index: first.First() - 1}
+	if chain := r.comparison.cachedChain(previous); chain != 0 && chain != first.Chain() {
+		if m.Term > r.term || m.Term == r.term && r.role != raft.RoleLeader {
+			r.contradicted.stopReplica(m, previous.Index)
+		}
 		return fmt.Errorf("entries starting at index %d do not follow entry %d of this log, although index and term match: chain hash %016x, want %016x",
 			first.First(), m.PrevIndex, first.Chain(), chain)
 	}

@@ -142,6 +142,7 @@ const (
 	sawWitnessOffer
 	sawWitnessCompaction
 	sawWitnessEnded
+	sawContradiction
 	situationCount
 )
 
@@ -230,6 +231,7 @@ var situationNames = [situationCount]string{
 	sawWitnessOffer:      "a witness offered its snapshot",
 	sawWitnessCompaction: "a witness compacted its log",
 	sawWitnessEnded:      "the application started on the store of a witness",
+	sawContradiction:     "a replica stopped with an abandoned history",
 	sawQuiet:             "a replica went quiet",
 	sawQuarantine:        "a server was quarantined",
 }

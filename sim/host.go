@@ -11,6 +11,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/server/replicacore"
+	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
 // host is one simulated server. It has a clock, a store that outlives its processes and, while it is up, one replica
@@ -271,6 +272,8 @@ func (h *host) openReplicas() error {
 			o.CheckInterval = -1
 		}
 		switch {
+		case h.world.volumes != nil:
+			o.StateMachine = kv.New()
 		case p.Durable:
 			h.store.machineStores[g].lacksFeed = h.lacksFeed()
 			r.machineStoreIndex = h.store.machineStores[g].open(r.machine)
@@ -383,6 +386,9 @@ func (h *host) handleReplicaStop(r *replica, why error, store bool) {
 	w.traceBoth("server %v group %d has stopped: %s", h, r.group, firstLine(why))
 	damaged := isDamage(why)
 	switch {
+	case w.volumes != nil:
+		w.volumes.handleStop(r, why)
+		return
 	case damaged && h.damageExpected:
 		h.handleDamagedStore(why)
 	case w.plan.Durable && (h.losesWrites || h.logCorrupted) && strings.Contains(firstLine(why), "the log was replaced with an older copy"):

@@ -152,6 +152,7 @@ func (h *host) encodes(m *raft.Message) bool {
 		return true
 	}
 	m.KindMax, m.History, m.Application = min(m.KindMax, raft.KindRollback), 0, ""
+	m.Forced = m.Forced && (m.Type == raft.MessageVoteRequest || m.Type == raft.MessageAppendResponse || m.Type == raft.MessageHeartbeatResponse)
 	return m.Type != raft.MessageNotice && m.Refusal != raft.RefusalIncompatible
 }
 

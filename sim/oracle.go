@@ -179,6 +179,9 @@ func (o *oracle) recordFormat(h *host) {
 // checkStoreAtStart compares a store with its log model after a restart. The store must contain every completed save.
 // It may also contain a prefix of the saves that were in progress, each of them in full.
 func (o *oracle) checkStoreAtStart(h *host, group raft.GroupID) error {
+	if o.world.volumes != nil {
+		return nil
+	}
 	g := o.groups[group-1]
 	m := g.logs[h.number-1]
 	if m.needsReload {
@@ -224,6 +227,9 @@ func (h *host) writeSaves(call []queuedSave) error {
 
 // recordDurableSave records that a save has become durable.
 func (o *groupOracle) recordDurableSave(r *replica, j *replicacore.SaveJob) {
+	if o.world.volumes != nil {
+		return
+	}
 	u := j.Update()
 	r.log.durable.apply(o, &u)
 	r.log.pending = r.log.pending[1:]
@@ -231,7 +237,7 @@ func (o *groupOracle) recordDurableSave(r *replica, j *replicacore.SaveJob) {
 
 // recordIncomingMessages records the index up to which the messages of the coming turn verify the replica's log.
 func (o *groupOracle) recordIncomingMessages(r *replica) {
-	r.seen.verifiedIndex = 0
+	r.seen.verifiedIndex = r.heldIndex
 	for i := range r.inputs.Messages {
 		m := &r.inputs.Messages[i]
 		r.recordContact(m)
@@ -248,6 +254,9 @@ func (o *groupOracle) recordIncomingMessages(r *replica) {
 			r.seen.verifiedIndex = max(r.seen.verifiedIndex, m.Snapshot.Index)
 		}
 	}
+	if !r.hasAcknowledged {
+		r.heldIndex = r.seen.verifiedIndex
+	}
 }
 
 // checkTurn checks a replica after a turn.
@@ -258,6 +267,9 @@ func (o *groupOracle) checkTurn(r *replica, work *replicacore.Work) {
 			w.fail(checkStoppedSendsNothing, "server %v group %d sends %d messages", r.host, o.group, len(work.Sends))
 		}
 		r.seen.stopped = true
+		return
+	}
+	if o.world.volumes != nil {
 		return
 	}
 	st := r.currentState()

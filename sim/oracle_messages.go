@@ -25,6 +25,9 @@ func (r *replica) recordEndedVotes(st *replicaState) {
 
 // checkSentMessage checks, at the moment of sending, that the sender has durably saved all the state that a message reports.
 func (o *groupOracle) checkSentMessage(r *replica, m *raft.Message) {
+	if o.world.volumes != nil {
+		return
+	}
 	w, hard := o.world, r.log.durable.hard
 	o.messages++
 	if m.Type == raft.MessagePreVoteRequest {
@@ -84,6 +87,7 @@ func (o *groupOracle) checkSentMessage(r *replica, m *raft.Message) {
 	switch {
 	case m.Type == raft.MessageAppendResponse && !m.Reject, m.Type == raft.MessageHeartbeatResponse && m.Match > 0:
 		o.checkAcknowledgement(r, m)
+		r.hasAcknowledged, r.heldIndex = true, 0
 	}
 }
 

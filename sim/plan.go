@@ -74,6 +74,8 @@ type Plan struct {
 	witnesses   []raft.ServerID // the servers that start as witnesses
 	user        *userPlan       // the user's state machine under test; nil if there is none
 	environment *environment    // nil if links and disks are fast
+
+	restoresVolumes bool // the run ends with the cluster of volumes.go
 }
 
 // ClientPlan is one client.
@@ -128,6 +130,7 @@ func NewPlan(seed uint64) *Plan {
 	p := newFastPlan(seed)
 	p.chooseEnvironment(rand.New(rand.NewPCG(seed, 130)))
 	p.addWitnesses(rand.New(rand.NewPCG(seed, 140)))
+	p.restoresVolumes = mixHash(seed, 150)%4 == 0
 	return p
 }
 

@@ -26,6 +26,10 @@ type replica struct {
 	feed           feedReader
 	quiet          quietWatch
 
+	// Until its first acknowledgement, a replica may hold messages for a later turn. They verify the log up to heldIndex.
+	hasAcknowledged bool
+	heldIndex       raft.Index
+
 	pendingCalls  map[*serverCall]bool // client requests that are not answered yet
 	pendingWrites int                  // number of unanswered requests that wait for a log entry
 
@@ -293,7 +297,9 @@ func (r *replica) returnJob(j replicacore.Job) {
 		r.captured = true
 	}
 	r.oracle.observeFinishedJob(r, j)
-	r.oracle.checkRecoverable(r, j)
+	if r.host.world.volumes == nil {
+		r.oracle.checkRecoverable(r, j)
+	}
 	r.inputs.Finished = append(r.inputs.Finished, j)
 	r.scheduleTurn()
 }

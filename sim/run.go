@@ -64,6 +64,9 @@ func Run(p *Plan, o RunOptions) *Result {
 	if w.failure == nil && !o.SkipHistories {
 		w.checkHistories()
 	}
+	if w.failure == nil && p.restoresVolumes {
+		w.runRestoredVolumes()
+	}
 	return w.result()
 }
 

@@ -40,6 +40,7 @@ type world struct {
 	failure    *Failure
 	onSend     func(raft.Message) // gets a copy of each sent message; set only in a rival cluster (rival.go)
 	userOracle *userOracle        // checks the user's state machine; nil if the run tests none
+	volumes    *volumeRun         // takes the place of the oracle in a cluster with restored volumes; otherwise nil
 
 	// delayedUntil is the time by which all saves, applies and queries that faults have delayed will be complete.
 	delayedUntil time.Duration

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/contradiction"
 	"github.com/oarlock/oarlock/internal/node/datadir"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
@@ -37,6 +38,9 @@ const (
 // Repair replaces the damaged store of a stopped server. It asks the leader for permission until ctx is done.
 func Repair(ctx context.Context, s *Spec) error {
 	if err := s.resumeRepair(); err != nil {
+		return err
+	}
+	if err := s.refuseContradiction(); err != nil {
 		return err
 	}
 	switch err := s.findDamage(); {
@@ -97,6 +101,9 @@ func withDefaultGroup(groups []raft.GroupID) []raft.GroupID {
 
 // replaceStore gets the permission of each group's leader, moves the damaged store aside and formats a new one.
 func (s *Spec) replaceStore(ctx context.Context) error {
+	if err := s.refuseContradiction(); err != nil {
+		return err
+	}
 	dir := s.Self.Dir
 	if kept, err := dir.KeepsDamagedStore(); err != nil {
 		return err
@@ -124,6 +131,26 @@ func (s *Spec) replaceStore(ctx context.Context) error {
 		return err
 	}
 	return s.resumeRepair()
+}
+
+// refuseContradiction returns an error if the log of a group is known to contradict its leader's. It skips what it cannot
+// read, because a repair must work on a damaged disk.
+func (s *Spec) refuseContradiction() error {
+	dir := s.Self.Dir
+	files, err := persistentlog.OpenFiles("", persistentlog.FilesOptions{FS: dir.ReadOnlySnapshots()})
+	if err != nil {
+		return nil //nolint:nilerr // See above.
+	}
+	defer files.Close() //nolint:errcheck // The files were only read.
+	// The repair itself reports these two errors.
+	stores, _ := dir.StoreIDs()
+	groups, _ := dir.RecordedGroups()
+	for _, group := range withDefaultGroup(groups) {
+		if err := contradiction.Check(files, group, stores...); errors.Is(err, contradiction.ErrFound) {
+			return fmt.Errorf("%s is not repaired: %w", dir, err)
+		}
+	}
+	return nil
 }
 
 // resumeRepair completes the local steps of a pending repair: it moves the old store aside and formats the new one.

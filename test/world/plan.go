@@ -85,6 +85,7 @@ var moves = []move{
 	{"rollback", 4, nil, (*world).rollBack},
 	{"restore", 2, nil, (*world).restoreCluster},
 	{"recover", 1, nil, (*world).recoverCluster},
+	{"restored-volumes", 2, nil, (*world).restoreVolumes},
 	{"archived-time", 5, hasArchive, (*world).restoreArchivedTime},
 	{"archive-end", 2, hasArchive, (*world).restoreArchiveEnd},
 	{"lost-object", 1, hasArchive, (*world).loseObject},

@@ -1,0 +1,294 @@
+package server
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/persistentlog"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// Raft assumes that an index and a term identify an entry. If stores are restored from different moments, a term can
+// have two leaders, and only chain hashes tell their entries apart. So a replica compares the log with which it has
+// started with a leader's, once in each process run (decision 60). Until then it votes and answers heartbeats, but
+// acknowledges nothing, commits nothing and uses no read index.
+
+// logQuestion asks the leader of Term for its last entry that can be in a log which ends with From.
+type logQuestion struct {
+	Term raft.Term `msgpack:"term"`
+	Last raft.Mark `msgpack:"last"` // the last entry of the log in question
+	From raft.Mark `msgpack:"from"` // the last of its entries that the leader may have
+}
+
+// logAnswer states facts that stay true, so it does no harm if it is late or repeated.
+type logAnswer struct {
+	Question logQuestion `msgpack:"question"`
+	Match    raft.Mark   `msgpack:"match"` // zero if there is no such entry from First on
+	Chain    uint64      `msgpack:"chain"` // the chain hash after Match, or 0 if it is compacted
+	First    raft.Index  `msgpack:"first"` // the first entry of the leader's log
+	Round    raft.Round  `msgpack:"round"` // the leader's latest heartbeat round
+}
+
+// termRound is a heartbeat round of one leader.
+type termRound struct {
+	term  raft.Term
+	round raft.Round
+}
+
+// chainReadsMax limits a replica's concurrent reads of chain hashes. A question that finds no capacity is repeated.
+const chainReadsMax = 8
+
+// logComparison asks for the comparison on a follower, and answers on a leader.
+type logComparison struct {
+	basePart
+	pending   bool      // the log has not been compared yet
+	noted     bool      // a note reports that only terms were compared
+	last      raft.Mark // the last entry at the start
+	lastChain uint64    // the chain hash after that entry
+
+	held      []raft.Message // the leader's messages that wait for the comparison
+	heldBytes int
+
+	askedTerm       raft.Term
+	firstAt, nextAt time.Duration // when the leader of askedTerm was first asked, and may be asked again
+	getsNotices     bool          // the transport is known to deliver notices
+	outdated        termRound     // the first answer of a leader whose term is older than this log's last entry
+
+	sent  termRound // the latest round that this replica has sent as a leader
+	reads int
+}
+
+func (c *logComparison) load(*raft.State) error {
+	st := c.r.node.Status()
+	c.last, c.lastChain = lastEntry(&st), c.r.tail.Chain
+	c.pending = c.last.Index > 0
+	return nil
+}
+
+func lastEntry(st *raft.Status) raft.Mark { return raft.Mark{Term: st.LastTerm, Index: st.Next - 1} }
+
+// isFromLeader reports whether a message is one that relies on the receiver's log matching the leader's.
+func isFromLeader(m *raft.Message) bool {
+	switch m.Type {
+	case raft.MessageAppendRequest, raft.MessageHeartbeatRequest, raft.MessageSnapshotOffer, raft.MessageReadIndexResponse:
+		return true
+	}
+	return false
+}
+
+// admitMessage reports whether a Raft message may be handled now.
+func (c *logComparison) admitMessage(now time.Duration, m *raft.Message) bool {
+	r := c.r
+	if !c.pending || !isFromLeader(m) || m.Group != r.group.ID || m.To != r.shared.identity.Server {
+		return true
+	}
+	st := r.node.Status()
+	current := m.Term >= st.Term
+	// A transport that omits History was written before notices existed.
+	c.getsNotices = c.getsNotices || m.History != 0
+	answers := m.Forced && (c.getsNotices || m.Term != c.askedTerm || now < c.firstAt+r.timeoutMax())
+	switch {
+	case !current && (!answers || m.Term > st.LastTerm):
+		// The Node deposes this leader, and this log cannot win the election against its entries.
+		return m.Type != raft.MessageReadIndexResponse
+	case m.Term == c.outdated.term && c.outdated.round != 0 && m.Confirmed > c.outdated.round:
+		// A quorum still follows this leader, although a quorum has elected the later leader that wrote this log.
+		r.contradicted.stopReplica(m, st.Next-1)
+		return false
+	case len(m.Blocks) > 0 && m.Blocks[0].Chain() == r.tail.Chain:
+		c.finish(true)
+		return true
+	case !answers:
+		c.finish(false)
+		return true
+	}
+	c.ask(now, m, lastEntry(&st))
+	c.hold(m)
+	if m.Type != raft.MessageHeartbeatRequest || !current {
+		return false
+	}
+	m.PrevIndex, m.PrevTerm = 0, 0 // Without them, the heartbeat commits nothing.
+	return true
+}
+
+func (c *logComparison) ask(now time.Duration, m *raft.Message, last raft.Mark) {
+	if m.Term != c.askedTerm {
+		c.askedTerm, c.firstAt, c.nextAt = m.Term, now, now
+	}
+	if now >= c.nextAt {
+		c.nextAt = now + c.r.group.HeartbeatInterval/2
+		c.r.sendNotice(senderOf(m), topicLogQuestion, logQuestion{Term: m.Term, Last: last, From: last})
+	}
+}
+
+// hold keeps a message, so that the leader need not send it again. Of the messages without entries, it keeps only the
+// latest of each type.
+func (c *logComparison) hold(m *raft.Message) {
+	if len(m.Blocks) == 0 {
+		c.held = slices.DeleteFunc(c.held, func(old raft.Message) bool { return old.Type == m.Type && len(old.Blocks) == 0 })
+	} else if c.heldBytes >= c.r.shared.options.InflightBytesMax {
+		return
+	}
+	c.held = append(c.held, *m)
+	for i := range m.Blocks {
+		c.heldBytes += m.Blocks[i].Size()
+	}
+}
+
+// finish ends the comparison, and handles the messages that have waited for it.
+func (c *logComparison) finish(byChain bool) {
+	held := c.held
+	c.pending, c.held = false, nil
+	if !byChain {
+		c.setNote(errComparedByTerms)
+	}
+	for i := range held {
+		c.r.stepRaftMessage(c.r.now, &held[i])
+	}
+}
+
+var errComparedByTerms = errors.New("the log with which this server started was compared with the leader's only by terms, " +
+	"because the leader runs an older release or has compacted those entries; this note ends with the next entry")
+
+func (c *logComparison) setNote(note error) {
+	c.noted = note != nil
+	c.r.shared.notes.setForGroup(c.r.group.ID, fmt.Sprint("log comparison ", c.r.group.ID), note)
+}
+
+// turn completes the turn's messages. It marks a leader's, and removes acknowledgements that are not justified yet.
+func (c *logComparison) turn(time.Duration) {
+	r := c.r
+	if c.pending && r.role == raft.RoleLeader {
+		if term, _ := r.node.TermAt(r.commit); term == r.term { // A quorum has compared its logs with this one.
+			c.pending, c.held = false, nil
+		}
+	}
+	if c.noted && r.tail.Chain != c.lastChain {
+		c.setNote(nil)
+	}
+	for i := range r.work.Sends {
+		switch m := &r.work.Sends[i]; {
+		case isFromLeader(m):
+			m.Forced = true
+			if m.Type != raft.MessageReadIndexResponse && (m.Term > c.sent.term || m.Round > c.sent.round) {
+				c.sent = termRound{m.Term, m.Round}
+			}
+		case c.pending && m.Type == raft.MessageHeartbeatResponse:
+			m.Match = 0
+		}
+	}
+}
+
+func (c *logComparison) stop(error) { c.held = nil }
+
+// receiveQuestion answers a logQuestion, if this replica leads the term that it names.
+func (c *logComparison) receiveQuestion(m *raft.Message, body []byte) error {
+	var q logQuestion
+	if err := wire.DecodeClientValue(body, &q); err != nil {
+		return err
+	}
+	r, to := c.r, senderOf(m)
+	st := r.node.Status()
+	if st.Role != raft.RoleLeader || st.Term != q.Term || c.sent.term != q.Term {
+		return nil
+	}
+	answer := logAnswer{Question: q, Match: r.node.LastPossibleMatch(q.From), First: st.First, Round: c.sent.round}
+	c.withChain(answer.Match, func(chain uint64) {
+		answer.Chain = chain
+		r.sendNotice(to, topicLogAnswer, answer)
+	})
+	return nil
+}
+
+// receiveAnswer judges a logAnswer, or asks for an earlier entry.
+func (c *logComparison) receiveAnswer(m *raft.Message, body []byte) error {
+	var a logAnswer
+	if err := wire.DecodeClientValue(body, &a); err != nil || !c.pending {
+		return err
+	}
+	r, q := c.r, a.Question
+	st := r.node.Status()
+	needed := st.Commit // the last entry that the leader must have too
+	if q.Term == st.LastTerm {
+		needed = q.Last.Index
+	}
+	switch own := r.node.LastPossibleMatch(a.Match); {
+	case q.Last != lastEntry(&st), st.LastTerm < q.Term && q.Term < st.Term:
+		// The answer is obsolete.
+	case q.Term < st.LastTerm:
+		if c.outdated.term != q.Term {
+			c.outdated = termRound{q.Term, a.Round}
+		}
+	case a.Match.Index < needed && needed >= a.First:
+		r.contradicted.stopReplica(m, needed)
+	case own != a.Match:
+		q.From = own
+		r.sendNotice(senderOf(m), topicLogQuestion, q)
+	case own != q.Last && q.Last.Index >= a.First && r.applier.Durable() && !r.restored && r.restoreErr == nil:
+		// The leader would replace entries, and the state machine may yet show that they were committed. Ask again later.
+	default:
+		c.compareChains(*m, a)
+	}
+	return nil
+}
+
+// compareChains compares the logs at the last entry that has the same index and term in both.
+func (c *logComparison) compareChains(m raft.Message, a logAnswer) {
+	c.withChain(a.Match, func(chain uint64) {
+		known := chain != 0 && a.Chain != 0
+		switch {
+		case known && chain != a.Chain:
+			c.r.contradicted.stopReplica(&m, a.Match.Index)
+		case c.pending:
+			c.finish(known)
+		}
+	})
+}
+
+// cachedChain returns the chain hash after an entry, or 0 if that entry is not in memory.
+func (c *logComparison) cachedChain(entry raft.Mark) uint64 {
+	if entry == c.last {
+		return c.lastChain
+	}
+	if chain, term, ok := c.r.tail.ChainBefore(entry.Index + 1); ok && term == entry.Term {
+		return chain
+	}
+	return 0
+}
+
+// withChain passes the chain hash after an entry to use, in this turn or a later one. It passes 0 if the entry is
+// compacted. It does not call use if the entry cannot be read now.
+func (c *logComparison) withChain(entry raft.Mark, use func(chain uint64)) {
+	r, chain := c.r, c.cachedChain(entry)
+	if chain != 0 || entry.Index == 0 {
+		use(chain)
+		return
+	}
+	if c.reads == chainReadsMax || entry.Index >= r.tail.SavedEnd {
+		return
+	}
+	c.reads++
+	options, group := &r.shared.options, r.group.ID
+	var stored raft.SnapshotMeta
+	r.addJob(&funcJob{
+		what: "read a chain hash", lane: queueFill,
+		run: func() (err error) {
+			stored, err = readEntryMeta(options, group, entry.Index)
+			return err
+		},
+		then: func(_ time.Duration, j *funcJob) {
+			c.reads--
+			switch {
+			case errors.Is(j.failure, persistentlog.ErrUnavailable): // The entry was replaced during the read.
+			case j.failure != nil:
+				r.emitEvent(Event{Kind: EventProblem, Err: fmt.Errorf("read entry %d to compare two logs: %w", entry.Index, j.failure)})
+				r.failIfDamaged(j.failure)
+			case stored.IsZero() || stored.Term == entry.Term:
+				use(stored.Chain)
+			}
+		},
+	})
+}
