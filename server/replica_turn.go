@@ -154,7 +154,8 @@ func (r *replica) checkAppend(m *raft.Message) error {
 	// the request itself.
 	previous := raft.Mark{Term: m.PrevTerm, Index: first.First() - 1}
 	if chain := r.comparison.cachedChain(previous); chain != 0 && chain != first.Chain() {
-		if m.Term > r.term || m.Term == r.term && r.role != raft.RoleLeader {
+		// A leader that contradicts what it has sent to this process is the one at fault, for example a reverted virtual machine.
+		if m.Term >= r.term && (m.PrevTerm < m.Term || previous == r.comparison.last) {
 			r.contradicted.stopReplica(m, previous.Index)
 		}
 		return fmt.Errorf("entries starting at index %d do not follow entry %d of this log, although index and term match: chain hash %016x, want %016x",

@@ -20,11 +20,13 @@ import (
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/contradiction"
 	"github.com/oarlock/oarlock/internal/launch"
 	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/internal/node/datadir"
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -218,6 +220,22 @@ func TestNothingIsMovedWithoutAMajorityOfOthers(t *testing.T) {
 	for _, m := range r.c.Members {
 		r.awaitHealthy(m.ID, "nothing")
 	}
+}
+
+func TestStoreWithAContradictionIsNotRepaired(t *testing.T) {
+	t.Parallel()
+	c := newConfig(t, 3)
+	require.NoError(t, c.Format(1))
+	dir := datadir.Dir(c.DataDir(c.Members[0]))
+	stores, err := dir.StoreIDs()
+	require.NoError(t, err)
+	record, err := wire.EncodeClientValue(contradiction.Record{Store: stores[0], Leader: 2, Index: 7})
+	require.NoError(t, err)
+	files, err := persistentlog.OpenFiles(dir.Snapshots(), persistentlog.FilesOptions{})
+	require.NoError(t, err)
+	require.NoError(t, errors.Join(files.WriteRecord(raft.DefaultGroup, contradiction.RecordName, record), files.Close()))
+	require.NoError(t, dir.RecordDamage(errors.New("a flipped bit")))
+	require.ErrorIs(t, c.Repair(t.Context(), 1), contradiction.ErrFound)
 }
 
 func TestRepairRefusesHealthyRunningAndReplacedStores(t *testing.T) {

@@ -47,6 +47,7 @@ var plan = []importRule{
 	{path: "internal/store/storefile", floor: 2, may: []string{"raft"}},
 	{path: "internal/statestream", floor: 2},
 	{path: "internal/apply", floor: 3, may: []string{"internal/system/workdir", "feed", "internal/statestream", "internal/topics", "internal/text/smallfile", "raft", "statemachine", "persistentlog", "backup", "internal/wire", "internal/panics", "internal/appname", "internal/system/descriptors", "internal/system/prefetch"}},
+	{path: "internal/contradiction", floor: 3, may: []string{"raft", "persistentlog", "internal/wire"}},
 	{path: "internal/appname", floor: 3, may: []string{"raft", "statemachine", "persistentlog", "internal/wire"}},
 	{path: "internal/system/dialer", floor: 2, may: []string{"internal/system/forks"}},
 	{path: "internal/system/forks", floor: 1},
@@ -90,7 +91,7 @@ var plan = []importRule{
 	{path: "server/internal/downloads", floor: 3, may: []string{"raft", "internal/wire", "internal/panics"}},
 	{path: "server", floor: 4, may: []string{
 		"server/internal/tail", "server/internal/compare", "server/internal/profiles", "internal/restore", "server/internal/downloads",
-		"feed", "internal/feedread", "server/internal/links", "internal/catalog", "internal/spares", "internal/zones",
+		"feed", "internal/feedread", "server/internal/links", "internal/catalog", "internal/spares", "internal/zones", "internal/contradiction",
 		"backup", "raft", "statemachine", "persistentlog", "transport", "server/internal/clients", "internal/wire", "internal/text/logqueue", "internal/system/descriptors",
 		"internal/apply", "internal/panics", "internal/appname", "internal/system/prefetch", "internal/system/errno", "internal/statestream", "internal/costs",
 	}},
@@ -106,7 +107,7 @@ var plan = []importRule{
 	{path: "client", floor: 4, may: []string{"internal/system/progress", "internal/system/dialer", "internal/admin", "internal/remote", "feed", "internal/feedread", "backup", "raft", "transport", "internal/wire", "internal/catalog"}},
 	{path: "archive", floor: 5, may: []string{"internal/system/workdir", "backup", "client", "raft", "statemachine", "internal/wire", "internal/apply", "internal/catalog", "internal/admin"}},
 	{path: "sim", floor: 5, may: []string{
-		"feed", "internal/apply",
+		"feed", "internal/apply", "internal/contradiction",
 		"server", "client", "raft", "statemachine", "statemachine/kv", "statemachine/smtest", "statemachine/smtest/parts", "persistentlog", "transport",
 		"persistentlog/memlog", "persistentlog/seglog", "persistentlog/vfsdir", "transport/memnet", "internal/wire",
 		"server/replicacore", "client/clientcore", "backup",
@@ -121,7 +122,7 @@ var plan = []importRule{
 	{path: "internal/node/datadir", floor: 3, may: []string{"internal/system/workdir", "raft", "backup", "persistentlog", "internal/store/storefile", "internal/text/smallfile", "internal/system/errno"}},
 	{path: "internal/node/certs", floor: 5, may: []string{"internal/system/workdir", "internal/system/progress", "raft", "server", "internal/wire", "internal/text/units", "internal/text/smallfile"}},
 	{path: "internal/node", floor: 5, may: []string{
-		"internal/system/forks", "feed", "internal/admin", "internal/remote", "internal/system/dialer", "internal/system/progress",
+		"internal/system/forks", "feed", "internal/admin", "internal/remote", "internal/contradiction", "internal/system/dialer", "internal/system/progress",
 		"backup", "server", "client", "raft", "statemachine", "persistentlog", "persistentlog/seglog", "persistentlog/memlog", "persistentlog/dblog",
 		"persistentlog/vfsdir", "transport", "transport/tcp", "internal/apply", "internal/wire", "internal/text/logqueue", "internal/node/datadir", "internal/node/certs", "internal/node/health", "internal/text/loglevels",
 		"internal/appname", "internal/system/descriptors", "internal/panics", "sharedport", "internal/node/shardhost", "internal/catalog", "internal/system/errno",

@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/client"
-	"github.com/oarlock/oarlock/internal/contradiction"
 )
 
 // restoreVolumes puts all servers back to images of their disks. One image is newer than the others, and its server starts
@@ -44,7 +43,7 @@ func (w *world) restoreVolumes() {
 	late.mayEnd = true
 	w.start(late)
 	w.readFromAnyServer()
-	if strings.Contains(late.process.Output(), contradiction.ErrFound.Error()) {
+	if strings.Contains(late.process.Output(), "log contradicts the leader's") {
 		w.logf("  server %v has found the contradiction", late)
 		w.kill(late)
 		w.refused("repair", c.file, late.String())
