@@ -79,9 +79,16 @@ func TestOnlyATableOfAPartialRunHasItsOwnLineOnTheMachine(t *testing.T) {
 		t.Fatal(err)
 	}
 	var all []table
-	for _, name := range names(tables) {
+	for _, of := range tables {
+		name := of.name
+		if of.page != "" {
+			section := fmt.Appendf(nil, "<!-- bench %s --><!-- bench end %[1]s -->", name)
+			if err := os.WriteFile(filepath.Join(b.own.root, of.page), section, 0o600); err != nil {
+				t.Fatal(err)
+			}
+		}
 		once := func(*trial, *checkout) ([][]string, error) { return [][]string{{name}}, nil }
-		all = append(all, table{name: name, once: once})
+		all = append(all, table{name: name, once: once, page: of.page})
 	}
 	for i, chosen := range [][]table{all, all[:1]} {
 		if err := b.runTables(chosen); err != nil {
@@ -97,7 +104,12 @@ func TestOnlyATableOfAPartialRunHasItsOwnLineOnTheMachine(t *testing.T) {
 }
 
 func TestPagesHaveASectionForEachTableAndNoOther(t *testing.T) {
-	for path, wanted := range map[string][]string{"../docs/performance.md": append(names(tables), machineSection), "../README.md": {"servers"}} {
+	sections := map[string][]string{"../docs/performance.md": {machineSection}, "../README.md": {"servers"}}
+	for _, of := range tables {
+		path := "../" + cmp.Or(of.page, "docs/performance.md")
+		sections[path] = append(sections[path], of.name)
+	}
+	for path, wanted := range sections {
 		page, err := os.ReadFile(path)
 		if err != nil {
 			t.Fatal(err)
@@ -242,7 +254,7 @@ func TestCostsAreShownOnlyIfAllServersAreCounted(t *testing.T) {
 func TestWholeRunStaysWithinFortyMinutes(t *testing.T) {
 	const start = 2 * time.Second // of one system, with its election
 	// These tables take no turns. Their durations on two cores are rounded up.
-	once := map[string]time.Duration{"idle": 80 * time.Second, "slow": 350 * time.Second, "join": 480 * time.Second}
+	once := map[string]time.Duration{"idle": 80 * time.Second, "state": 160 * time.Second, "slow": 350 * time.Second, "join": 480 * time.Second}
 	sum := time.Minute // to build the release, and to create the baseline's large files
 	for _, of := range tables {
 		if of.once != nil {

@@ -29,6 +29,7 @@ type bench struct {
 	stateMiB      int64
 	writers       int
 	idleShards    int
+	objects       int
 }
 
 func main() {
@@ -67,10 +68,11 @@ func (b *bench) flags() *flag.FlagSet {
 	f.DurationVar(&b.time, "time", 0, "time for each system in each row (default: 5s in most tables)")
 	f.DurationVar(&b.turn, "turn", 0, "measured time of a turn (default: 100ms in most tables)")
 	f.StringVar(&b.profiles, "profile", "", "write CPU and allocation profiles to this `directory`")
-	f.BoolVar(&b.write, "write", false, "write each finished table to docs/performance.md and README.md")
+	f.BoolVar(&b.write, "write", false, "write each finished table to its page in docs, and to README.md")
 	f.Int64Var(&b.stateMiB, "state", joinStateMiB, "size of the state in MiB (table join)")
 	f.IntVar(&b.writers, "writers", 4, "clients that write during the second join (table join)")
 	f.IntVar(&b.idleShards, "shards", 4096, "number of shards (table idle)")
+	f.IntVar(&b.objects, "objects", 100_000, "number of objects (table state)")
 	f.Usage = func() {
 		rows := [][]string{{"table", "rows", "systems"}}
 		for _, t := range tables {
@@ -93,8 +95,8 @@ func (b *bench) parse(args []string) ([]table, error) {
 			break
 		}
 	}
-	if b.time < 0 || b.turn < 0 || b.writers < 0 || b.stateMiB < 1 || b.idleShards < 1 {
-		return nil, errors.New("-time, -turn and -writers must not be negative, and -state and -shards must be positive")
+	if b.time < 0 || b.turn < 0 || b.writers < 0 || b.stateMiB < 1 || b.idleShards < 1 || b.objects < 1 {
+		return nil, errors.New("-time, -turn and -writers must not be negative, and -state, -shards and -objects must be positive")
 	}
 	if b.write && (b.rows != nil || b.systems != nil || b.before != nil || b.profiles != "" || b.turn != 0) {
 		return nil, errors.New("-write cannot be combined with -rows, -systems, -against, -profile or -turn")
@@ -203,7 +205,11 @@ func (b *bench) runTable(t table) (string, error) {
 	if !b.write {
 		return markdown, nil
 	}
-	err = rewriteSection(b.page(), t.name, markdown+"\n"+machine)
+	page := b.page()
+	if t.page != "" {
+		page = filepath.Join(b.own.root, t.page)
+	}
+	err = rewriteSection(page, t.name, markdown+"\n"+machine)
 	if t.headline {
 		err = errors.Join(err, writeHeadline(b.own.root, t, results))
 	}
@@ -220,6 +226,9 @@ func (b *bench) writeWholeRun(markdown map[string]string) error {
 		return err
 	}
 	for _, t := range tables {
+		if t.page != "" {
+			continue
+		}
 		if err := rewriteSection(b.page(), t.name, markdown[t.name]); err != nil {
 			return err
 		}

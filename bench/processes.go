@@ -143,19 +143,22 @@ const (
 )
 
 // releaseCheckout extracts the release from the repository's history, once in each run.
-func (b *bench) releaseCheckout() (*checkout, error) {
-	if b.release != nil {
-		return b.release, nil
+func (b *bench) releaseCheckout() (_ *checkout, err error) {
+	if b.release == nil {
+		b.release, err = b.extract(releaseVersion, releaseCommit)
 	}
-	root := filepath.Join(b.dir, releaseVersion)
-	if err := execute(b.ctx, "git", "-C", b.own.root, "archive", "--prefix", releaseVersion+"/", "--output", root+".tar", releaseCommit); err != nil {
-		return nil, fmt.Errorf("release %s needs a clone with the full history: %w", releaseVersion, err)
+	return b.release, err
+}
+
+func (b *bench) extract(version, commit string) (*checkout, error) {
+	root := filepath.Join(b.dir, version)
+	if err := execute(b.ctx, "git", "-C", b.own.root, "archive", "--prefix", version+"/", "--output", root+".tar", commit); err != nil {
+		return nil, fmt.Errorf("release %s needs a clone with the full history: %w", version, err)
 	}
 	if err := execute(b.ctx, "tar", "-xf", root+".tar", "-C", b.dir); err != nil {
 		return nil, err
 	}
-	b.release = &checkout{root: root}
-	return b.release, nil
+	return &checkout{root: root}, nil
 }
 
 // build compiles a package into build/bench, once in each run.

@@ -131,6 +131,16 @@ func pythonCounter(s site, c *cluster, l load) error {
 }
 
 func (s site) startPython(kind string, conf *config.Config, id oarlock.ServerID, l load) (*process, error) {
+	argument := "int"
+	if l.Dataclass {
+		argument = "dataclass"
+	}
+	return s.spawnPython(s.serverName(id), s.from, "bindings/worker.py", conf.Path(), fmt.Sprint(l.Clients), fmt.Sprint(l.Async),
+		argument, kind, fmt.Sprintf("%d", id), conf.Members[0].Address, conf.Members[1].Address, conf.Members[2].Address)
+}
+
+// spawnPython runs a script with the Python package of the checkout pkg.
+func (s site) spawnPython(name string, pkg *checkout, args ...string) (*process, error) {
 	lib, err := s.from.libraryDir()
 	if err != nil {
 		return nil, err
@@ -139,13 +149,8 @@ func (s site) startPython(kind string, conf *config.Config, id oarlock.ServerID,
 	if _, err := os.Stat(python); err != nil {
 		return nil, fmt.Errorf("run `sh scripts/python.sh venv`: %w", err)
 	}
-	argument := "int"
-	if l.Dataclass {
-		argument = "dataclass"
-	}
-	return s.spawn(s.serverName(id), "env", "OARLOCK_LIBRARY="+lib+"/liboarlock.so.1", "PYTHONPATH="+s.from.root+"/bindings/python",
-		python, "-B", "bindings/worker.py", conf.Path(), fmt.Sprint(l.Clients), fmt.Sprint(l.Async), argument, kind, fmt.Sprintf("%d", id),
-		conf.Members[0].Address, conf.Members[1].Address, conf.Members[2].Address)
+	command := []string{"env", "OARLOCK_LIBRARY=" + lib + "/liboarlock.so.1", "PYTHONPATH=" + pkg.root + "/bindings/python", python, "-B"}
+	return s.spawn(name, append(command, args...)...)
 }
 
 func cCounter(s site, c *cluster, l load) error {

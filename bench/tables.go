@@ -18,6 +18,8 @@ type table struct {
 	showsCPU   bool // a cell also has the CPU time of a call
 	headline   bool // the README quotes this table
 
+	page string // the page that has this table instead, always with its own line on the machine
+
 	// once measures something that cannot be divided into turns. Such a table uses only the names of its rows and systems.
 	once func(*trial, *checkout) ([][]string, error)
 }
@@ -210,6 +212,7 @@ var tables = []table{
 		systems: []system{oarlockLibrary, {name: "twin", title: "a second oarlock", start: oarlockLibrary.start}},
 		ratios:  []ratio{{title: "ratio", of: "oarlock", to: []string{"twin"}}},
 	},
+	{name: "state", once: measureState, rows: stateRows, page: "docs/python-size.md"},
 	{name: "slow", once: measureSlow, rows: slowRows, systems: slowSystems},
 	{name: "join", once: measureJoin},
 }

@@ -1,0 +1,153 @@
+"""The Python side of the table "state". It prints one JSON object for each measurement.
+
+    state.py passes KIND COUNT    times a snapshot, a hash and a restore; KIND may end with "+index"
+    state.py member CONFIG ID     runs a server, and executes the requests on its standard input
+"""
+
+import gc
+import io
+import json
+import pickle
+import statistics
+import sys
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from typing import Any
+
+import pydantic
+
+import oarlock
+
+TIMEOUT = 120
+BATCH = 1000
+
+
+@dataclass
+class Order:
+    number: int
+    customer: str
+    price: float
+    paid: bool
+    note: str
+
+
+class OrderModel(pydantic.BaseModel):
+    number: int
+    customer: str
+    price: float
+    paid: bool
+    note: str
+
+
+class PlainOrder:
+    def __init__(self, number: int, customer: str, price: float, paid: bool, note: str) -> None:
+        self.number = number
+        self.customer = customer
+        self.price = price
+        self.paid = paid
+        self.note = note
+
+
+def shop_of(order: Any, indexed: bool) -> Any:
+    @oarlock.replicated(application="shop", strict=True)
+    class Shop:
+        orders: dict[int, order]
+        by_customer: dict[str, list[order]]
+
+        def __init__(self) -> None:
+            self.orders = {}
+            self.by_customer = {}
+
+        @oarlock.command
+        def add(self, count: int) -> int:
+            for n in range(len(self.orders), len(self.orders) + count):
+                new = self.orders[n] = order(number=n, customer=f"customer {n // 10}", price=n / 4, paid=n % 2 == 0, note=f"order {n}")
+                if indexed:
+                    self.by_customer.setdefault(new.customer, []).append(new)
+            return len(self.orders)
+
+    return Shop
+
+
+def peak_bytes() -> int:
+    with open("/proc/self/status", encoding="ascii") as status:
+        return next(int(line.split()[1]) << 10 for line in status if line.startswith("VmHWM:"))
+
+
+def measure_passes(kind: str, count: int) -> dict[str, float]:
+    """Returns medians of processor seconds. Each restore fills an empty process, as in a restart."""
+    name, _, index = kind.partition("+")
+    shop = shop_of({"dataclass": Order, "pydantic": OrderModel, "ordinary": PlainOrder}[name], bool(index))
+    seconds: dict[str, list[float]] = {}
+
+    def timed(step: str, work: Callable[..., Any], *arguments: Any) -> Any:
+        gc.collect()
+        began = time.process_time()
+        result = work(*arguments)
+        seconds.setdefault(step, []).append(time.process_time() - began)
+        return result
+
+    replica, empty, rounds = oarlock.Replica(shop), peak_bytes(), range(3 if count < 500_000 else 1)
+    replica.state.add(count)
+    state_bytes, hashes = peak_bytes() - empty, set()
+    for _ in rounds:
+        hashes.add(timed("Hash", replica.state_hash))
+        snapshot = io.BytesIO(timed("Snapshot", replica.prepare_snapshot))
+        replica = oarlock.Replica(shop)
+        timed("Restore", replica.restore, snapshot)
+        del snapshot
+    if hashes != {replica.state_hash()}:
+        raise RuntimeError("a restore has changed the state")
+    memory = {"StateBytes": state_bytes, "PeakBytes": peak_bytes() - empty}
+    fields = vars(replica.state)
+    for _ in rounds:
+        pickled = timed("Dump", pickle.dumps, fields)
+        fields.clear()
+        fields = timed("Load", pickle.loads, pickled)
+    return {**memory, **{step: statistics.median(times) for step, times in seconds.items()}}
+
+
+def longest_call(shop: Any, work: Callable[[float], Any]) -> float:
+    """Sends one command after another while ``work`` runs."""
+    longest = 0.0
+    with ThreadPoolExecutor(1) as pool:
+        running = pool.submit(work, TIMEOUT)
+        while not running.done():
+            began = time.monotonic()
+            shop.add(0)
+            longest = max(longest, time.monotonic() - began)
+        if not running.result():
+            raise RuntimeError(f"the state check has failed: {running.result()}")
+    return longest
+
+
+def run_member(config: str, server_id: int) -> None:
+    kind, began = shop_of(Order, indexed=False), time.monotonic()
+    with oarlock.serve(kind, config, server_id, timeout=TIMEOUT) as shop:
+        node = oarlock.node_of(shop)
+        for request, *arguments in map(str.split, sys.stdin):
+            answer = {}
+            if request == "fill":
+                while shop.add(BATCH) < int(arguments[0]):
+                    pass
+            elif request == "check":
+                answer["Hash"] = statistics.median(longest_call(shop, node.verify) for _ in range(3))
+            elif request == "snapshot":
+                node.server.snapshot(TIMEOUT)
+            elif request == "follow":
+                node.transfer_leadership(int(arguments[0]), TIMEOUT)
+            elif request == "ready":  # A start ends when this server has executed a new command.
+                shop.add(0)
+                while node.server.group_info().applied_index < node.seen:
+                    time.sleep(0.005)
+                answer["Restore"] = time.monotonic() - began
+            print(json.dumps(answer), flush=True)
+
+
+if sys.argv[1] == "passes":
+    print(json.dumps(measure_passes(sys.argv[2], int(sys.argv[3]))), flush=True)
+    sys.stdin.read()
+else:
+    run_member(sys.argv[2], int(sys.argv[3]))

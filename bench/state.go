@@ -1,0 +1,191 @@
+package main
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/oarlock/oarlock"
+	"github.com/oarlock/oarlock/config"
+)
+
+// The table "state" compares with the Python package of this release, which runs on today's library.
+const (
+	stateReleaseVersion = "0.5.0"
+	stateReleaseCommit  = "db27038b"
+)
+
+// The name of a Python row is the KIND of bindings/state.py, and may end with "*10" for ten times as many objects.
+var stateRows = []row{
+	{name: "dataclass", title: "dataclasses"},
+	{name: "dataclass+index", title: "dataclasses in two indexes"},
+	{name: "dataclass*10", title: "dataclasses"},
+	{name: "pydantic", title: "pydantic models"},
+	{name: "pydantic+index", title: "pydantic models in two indexes"},
+	{name: "ordinary", title: "ordinary objects"},
+	{name: "model", title: "structs in Go's `Model`"},
+	{name: "servers", title: "dataclasses on three servers"},
+}
+
+// stateCost has times in seconds. Dump and Load are those of pickle.
+type stateCost struct {
+	Snapshot, Hash, Restore, Dump, Load float64
+	StateBytes, PeakBytes               int64
+}
+
+// cells leaves out what was not measured.
+func (c stateCost) cells(base stateCost, baseName string) []string {
+	cells := make([]string, 5)
+	for i, pair := range [][2]float64{{c.Snapshot, base.Snapshot}, {c.Hash, base.Hash}, {c.Restore, base.Restore}} {
+		if pair[0] > 0 {
+			cells[i] = fmt.Sprintf("%.3f s", pair[0])
+		}
+		if pair[1] > 0 {
+			cells[i] += fmt.Sprintf(" (%.2f)", pair[0]/pair[1])
+			cells[3] = baseName
+		}
+	}
+	if c.StateBytes > 0 {
+		cells[4] = fmt.Sprintf("%s (%.1f)", formatMiB(c.PeakBytes), float64(c.PeakBytes)/float64(c.StateBytes))
+	}
+	return cells
+}
+
+func measureState(t *trial, from *checkout) ([][]string, error) {
+	rows, err := choose("row", stateRows, t.rows)
+	if err != nil {
+		return nil, err
+	}
+	cells := [][]string{{"state", "snapshot", "state check", "restore", "(divided by)", "peak memory (÷ state)"}}
+	costs := make(map[string]stateCost)
+	for _, r := range rows {
+		var cost, base stateCost
+		s, count, baseName := site{t, from, r.name}, t.objects, "`pickle`"
+		switch kind, tenfold := strings.CutSuffix(r.name, "*10"); {
+		case kind == "model":
+			cost, err = measureModelState(count)
+		case kind == "servers":
+			cost, base, err = s.compareStateServers()
+			baseName = stateReleaseVersion
+		case tenfold:
+			count *= 10
+			cost, err = s.measurePasses(kind, count)
+			base, baseName = costs[kind], formatCount(float64(t.objects))
+		default:
+			cost, err = s.measurePasses(kind, count)
+			base = stateCost{Snapshot: cost.Dump, Hash: cost.Dump, Restore: cost.Load}
+		}
+		if err != nil {
+			return cells, err
+		}
+		costs[r.name] = cost
+		cells = append(cells, append([]string{formatCount(float64(count)) + " " + r.title}, cost.cells(base, baseName)...))
+	}
+	return cells, nil
+}
+
+// askCost sends a request to bindings/state.py, and adds the answer to cost.
+func (p *process) askCost(cost *stateCost, request ...any) error {
+	defer time.AfterFunc(5*answerTimeout, p.kill).Stop()
+	_, err := fmt.Fprintln(p.input, request...)
+	if err == nil {
+		err = p.output.Decode(cost)
+	}
+	if err != nil {
+		return p.failure(fmt.Errorf("no answer: %w", err))
+	}
+	return nil
+}
+
+func (s site) measurePasses(kind string, count int) (cost stateCost, err error) {
+	p, err := s.spawnPython(s.system, s.from, "bindings/state.py", "passes", kind, fmt.Sprint(count))
+	if err != nil {
+		return cost, err
+	}
+	if err := p.askCost(&cost); err != nil {
+		return cost, err
+	}
+	return cost, p.finish()
+}
+
+func (s site) compareStateServers() (own, old stateCost, err error) {
+	release, err := s.extract(stateReleaseVersion, stateReleaseCommit)
+	if err != nil {
+		return own, old, err
+	}
+	if own, err = s.measureStateServers(s.from); err != nil {
+		return own, old, err
+	}
+	s.system = stateReleaseVersion
+	old, err = s.measureStateServers(release)
+	return own, old, err
+}
+
+// measureStateServers returns the longest call during a state check as Hash, and the restart of a follower as Restore.
+func (s site) measureStateServers(pkg *checkout) (cost stateCost, err error) {
+	conf, err := s.newConfig(func(c *config.Config) { c.Checks.Interval, c.Snapshots.ReplayTime = 0, time.Hour })
+	if err != nil {
+		return cost, err
+	}
+	all := make(processes, len(conf.Members))
+	start := func(i int) (err error) {
+		all[i], err = s.spawnPython(s.serverName(conf.Members[i].ID), pkg, "bindings/state.py", "member", conf.Path(), fmt.Sprint(i+1))
+		return err
+	}
+	if err := cmp.Or(start(0), start(1), start(2)); err != nil {
+		return cost, err
+	}
+	for _, request := range [][]any{{"fill", s.objects}, {"follow", 2}, {"check"}, {"snapshot"}} {
+		if err := all[0].askCost(&cost, request...); err != nil {
+			return cost, err
+		}
+	}
+	if err := cmp.Or(all[0].finish(), start(0)); err != nil {
+		return cost, err
+	}
+	err = all[0].askCost(&cost, "ready")
+	return cost, cmp.Or(err, all[0].finish(), all[2].finish(), all[1].finish())
+}
+
+type shopOrder struct {
+	Number   int64
+	Customer string
+	Price    float64
+	Paid     bool
+	Note     string
+}
+
+type shopState struct{ Orders map[int64]shopOrder }
+
+func measureModelState(count int) (cost stateCost, err error) {
+	model := oarlock.ModelOf(&shopState{})
+	machine := model.NewWith(func(s *shopState) {
+		s.Orders = make(map[int64]shopOrder)
+		for n := range int64(count) {
+			s.Orders[n] = shopOrder{n, fmt.Sprint("customer ", n/10), float64(n) / 4, n%2 == 0, fmt.Sprint("order ", n)}
+		}
+	})
+	began := time.Now()
+	machine.(interface{ StateHash() uint64 }).StateHash()
+	cost.Hash = time.Since(began).Seconds()
+
+	began = time.Now()
+	snapshot, err := machine.Snapshot()
+	if err != nil {
+		return cost, err
+	}
+	var data bytes.Buffer
+	_, err = snapshot.WriteTo(&data)
+	if err = errors.Join(err, snapshot.Close()); err != nil {
+		return cost, err
+	}
+	cost.Snapshot = time.Since(began).Seconds()
+
+	began = time.Now()
+	err = model.New().Restore(&data)
+	cost.Restore = time.Since(began).Seconds()
+	return cost, err
+}
