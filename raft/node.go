@@ -50,6 +50,7 @@ type Node struct {
 	forwarded       forwardedReads
 
 	transferBackoff transferBackoff
+	decline         declinePeriod
 	diskFull        bool // diskFull is true if this server's disk has no space left except the reserve.
 	busy            bool // busy is true while other groups wait for the processor.
 	execution       applyProgress

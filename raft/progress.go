@@ -28,6 +28,7 @@ type progress struct {
 	// lossReported is true if the transport may have lost one of the unanswered appends. No entries follow them then.
 	lossReported bool
 	window       int // window, if it is not zero, lowers the limit on the bytes in flight (Node.LimitInflight).
+	delivery     delivery
 
 	// progressedAt is when match last increased, or when an append was sent while none was in flight.
 	progressedAt time.Duration
@@ -42,6 +43,7 @@ type progress struct {
 	roundTrip  delaySamples
 	timedRound Round // timedRound is the heartbeat that measures the next round trip, or zero. It was sent at timedAt.
 	timedAt    time.Duration
+	measuredAt time.Duration // measuredAt is when the last timed heartbeat was answered, or zero.
 	sync       time.Duration // sync is the time of a save, as the member last reported it.
 
 	fillSeq     uint64 // fillSeq identifies the Fill in progress, or is zero.
@@ -57,6 +59,7 @@ type progress struct {
 	confirmedRound Round // confirmedRound is the latest round that the member has answered.
 	answeredFirst  bool  // answeredFirst is true if the member had answered the latest confirmed round when that was confirmed.
 	priority       uint8
+	declinesUntil  time.Duration // declinesUntil is the end of the time that Node.Declined has reported.
 	// applied is the last executed entry that the member reported, or zero if its version does not report one.
 	applied   Index
 	appliedAt time.Duration // appliedAt is when applied last changed.
@@ -113,6 +116,7 @@ func (p *progress) recordAck(now time.Duration, match Index) bool {
 	if match <= p.match {
 		return false
 	}
+	p.recordArrival(now)
 	p.checks = 0
 	p.match, p.progressedAt, p.advancedAt, p.snapshotBytesFetched = match, now, now, 0
 	return true

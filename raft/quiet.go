@@ -317,6 +317,7 @@ func (n *Node) quietDeadline() time.Duration {
 	consider(n.leadership.idle.learnerAt)
 	consider(n.priorityTransferAt())
 	for _, p := range n.leadership.progress {
+		consider(p.declinesUntil)
 		if !p.asleep && p.responded { // Wake up when the member becomes unreachable, to update the status.
 			consider(p.respondedAt + n.silenceTimeout(p) + 1)
 		}

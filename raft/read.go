@@ -189,6 +189,9 @@ func (n *Node) handleHeartbeatResponse(now time.Duration, m *Message) {
 	if m.Match > p.match || p.state == ProgressProbe && m.Match+1 >= p.next && m.Match > 0 {
 		n.updateMatch(now, p, m) // The response to an append was lost or has not arrived yet.
 	}
+	if p.awaitsAnswer() && m.LastTerm == n.hardState.Term && m.LastIndex > p.match {
+		p.recordArrival(now) // Entries wait for the member's disk.
+	}
 	n.recordSnapshotRequest(p, m)
 	n.offerToWitness(p, m)
 	if m.WantSnapshot && p.state != ProgressSnapshot && !n.snapshot.IsZero() {

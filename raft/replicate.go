@@ -51,6 +51,7 @@ type leaderState struct {
 	heartbeatDue    bool // heartbeatDue is true if this turn must start a heartbeat round.
 	reads           []pendingRead
 	idle            idleState
+	slow            slowPeriod
 }
 
 // progressOf returns the progress of a member, or nil if no member has this id and store.
@@ -426,6 +427,11 @@ func (n *Node) handleReject(p *progress, m *Message) {
 	if stale || p.state == ProgressStream && p.mayPrecedeProbe(m.Round) {
 		return
 	}
+	if p.state == ProgressProbe && m.PrevIndex == p.next-1 {
+		p.recordArrival(n.clock.now) // The member rejects the probe itself.
+	} else {
+		n.recordLoss(p)
+	}
 	hint, _ := n.terms.lastPossibleMatch(min(m.HintIndex, m.PrevIndex-1), m.HintTerm)
 	n.trace(Trace{Kind: TraceAppendRejected, Server: m.From, Index: hint})
 	n.startProbing(p, max(hint, p.match)+1)
@@ -457,5 +463,6 @@ func (n *Node) Unreachable(now time.Duration, peer ServerID, store StoreID) {
 		}
 		p.disconnected, p.disconnectedRound = true, n.leadership.round
 		p.lossReported, p.checks = p.awaitsAnswer(), 0
+		n.recordLoss(p)
 	}
 }

@@ -77,6 +77,11 @@ type ProgressStatus struct {
 	RoundTrip time.Duration
 	// Witness is true if the member has responded as a witness. Applied is then zero, and Ready is false.
 	Witness bool
+	// Stalled is true if the member lacks entries, and those that are sent to it keep getting lost.
+	Stalled bool
+	// Distant is true if the member was last measured to be slow, and much slower than a quorum. Declines is true while it
+	// declines leadership (Node.Declined). In both cases, it should not be made leader for a mere preference.
+	Distant, Declines bool
 }
 
 // TermAt returns the term of an entry. ok is false if the entry is not in the log, unless it is the last one compacted.
@@ -127,6 +132,7 @@ func (n *Node) Status() Status {
 			LostLog: p.lostLog, Priority: p.priority, CaughtUp: p.isCaughtUp(n.clock.now, n.memberTimeoutMin(p)), SlowRounds: p.slowRounds, Left: p.removalIndex,
 			Full:    p.diskFull,
 			Applied: applied, Ready: p.responded && !p.witness && n.isReadyToLead(p), RoundTrip: p.roundTrip.median(), Witness: p.witness,
+			Stalled: n.isStalled(p), Distant: n.isDistant(p), Declines: n.declines(p),
 		})
 	}
 	return s

@@ -32,6 +32,8 @@ type delaySamples [3]time.Duration
 
 func (d *delaySamples) add(sample time.Duration) { *d = delaySamples{d[1], d[2], max(sample, 1)} }
 
+func (d *delaySamples) latest() time.Duration { return d[2] }
+
 // median returns the estimate, which is zero until there are two samples.
 func (d *delaySamples) median() time.Duration {
 	return max(min(d[0], d[1]), min(max(d[0], d[1]), d[2]))
@@ -196,6 +198,7 @@ func (n *Node) measureMember(p *progress, m *Message) {
 	}
 	if m.Round == p.timedRound { // Otherwise that heartbeat or its response was lost.
 		p.roundTrip.add(n.clock.now - p.timedAt)
+		p.measuredAt = n.clock.now
 	}
 	p.timedRound = 0
 }
@@ -249,6 +252,7 @@ func (n *Node) Congested(now, at time.Duration, id ServerID, store StoreID) {
 	}
 	if p := n.leadership.progressOf(id, store); p != nil && at-max(p.answeredAt, p.addedAt) < CongestionMax {
 		p.respondedAt, p.congestedUntil = max(p.respondedAt, at), at+CongestionGrace
+		p.recordArrival(at)
 	}
 }
 

@@ -337,7 +337,6 @@ func (n *Node) updateTransferBackoff() {
 // a voter with a higher priority has caught up. This server stays leader if no other voter is reachable, because stepping
 // down would only cause an outage.
 func (n *Node) maybeStartTransfer() {
-	now := n.clock.now
 	if n.leadership.transfer != nil || n.isOnlyMember() {
 		return
 	}
@@ -353,18 +352,45 @@ func (n *Node) maybeStartTransfer() {
 	if n.leadership.transfer != nil {
 		return
 	}
-	at := n.memberships[len(n.memberships)-1]
+	n.transferByPriority()
+}
+
+// isMembershipSettled reports whether this leader has committed an entry, and no membership change is under way.
+func (n *Node) isMembershipSettled() bool {
+	at := &n.memberships[len(n.memberships)-1]
+	return !at.Membership.Changing() && at.Index <= n.commit && n.ownTermCommitted()
+}
+
+// canTakeOver reports whether a member could lead and serve clients at once.
+func (n *Node) canTakeOver(p *progress) bool {
+	return !p.diskFull && n.isEligibleSuccessor(p) && n.isReachable(p.member) && p.reportedState() == ProgressStream && n.isReadyToLead(p)
+}
+
+// transferByPriority starts a transfer to the voter with the highest priority among those that would lead well.
+func (n *Node) transferByPriority() {
+	now := n.clock.now
 	// The timeout may have fallen since the delay was chosen, for example after an election during a disk stall.
 	n.leadership.nextPriorityTransferAt = min(n.leadership.nextPriorityTransferAt, now+n.priorityTransferDelay())
-	if now < n.leadership.nextPriorityTransferAt || at.Membership.Changing() || at.Index > n.commit || !n.ownTermCommitted() {
+	if now < n.leadership.nextPriorityTransferAt || !n.isMembershipSettled() {
 		return
 	}
 	best := (*progress)(nil)
+	awaited, unfit := false, false
 	for _, p := range n.leadership.progress {
-		if p.priority > n.config.Priority && !p.diskFull && n.isEligibleSuccessor(p) && n.isReachable(p.member) && p.reportedState() == ProgressStream && p.match >= n.commit &&
-			n.isReadyToLead(p) && (best == nil || p.priority > best.priority) {
+		switch {
+		case p.priority <= n.config.Priority || !n.canTakeOver(p):
+		case !n.hasFreshRoundTrip(p):
+			awaited = true
+		case n.isDistant(p) || n.declines(p):
+			unfit = true
+		case p.match < n.commit:
+			awaited = true
+		case best == nil || p.priority > best.priority:
 			best = p
 		}
+	}
+	if unfit && !awaited { // Let an idle group go quiet until the next attempt.
+		n.leadership.nextPriorityTransferAt = now + n.priorityTransferDelay()
 	}
 	if best != nil {
 		n.transferBackoff.transferred, n.transferBackoff.transferredAt = true, now

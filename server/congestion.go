@@ -55,6 +55,16 @@ func (q *quietMode) shareWindows() {
 	}
 }
 
+// othersInflight returns the bytes that the other groups have in flight to this group's members.
+func (q *quietMode) othersInflight() (bytes int) {
+	if q.hasLinks() {
+		for _, others := range q.seat.OthersInflight {
+			bytes += others
+		}
+	}
+	return bytes
+}
+
 // inflight returns the bytes that the group has in flight to a peer. They are rounded down, so that small commands do not
 // touch the counter that all groups share.
 func (q *quietMode) inflight(peer links.Peer) int {

@@ -74,6 +74,7 @@ func (r *replica) listParts() []part {
 		&r.incoming,      // restores the leader's stream
 		&r.rollbacks,     // steps of a rollback to a backup
 		&r.slowness,      // reports a slow network
+		&r.successor,     // finds a faster successor for a slow leader
 		&r.witnessRules,  // what a group with a witness must not have
 		&r.witness,       // the work of a witness; must be last, because it corrects the status
 	}
@@ -119,6 +120,7 @@ type namedParts struct {
 	incoming      incomingStream
 	rollbacks     rollbacks
 	slowness      slowness
+	successor     successorSearch
 	witnessRules  witnessRules
 	witness       witness
 }

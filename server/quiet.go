@@ -240,8 +240,8 @@ func (q *quietMode) hasOpenWork() bool {
 	return q.r.role == raft.RoleLeader && q.claim != q.r.identity.encoded
 }
 
-// addStatus sets st.Quiet. For a quiet leader, it also updates how long each follower has been silent, because the Node
-// has not seen the beats since its last turn.
+// addStatus sets st.Quiet. For a quiet leader, it also updates how long each follower has been silent and whether it is
+// still distant, because the Node has not seen the beats since its last turn.
 func (q *quietMode) addStatus(st *GroupStatus) {
 	if st.Quiet = q.seat != nil && q.r.node.Quiet(); !st.Quiet {
 		return
@@ -249,6 +249,7 @@ func (q *quietMode) addStatus(st *GroupStatus) {
 	for i := range st.Progress {
 		p := &st.Progress[i]
 		p.Silent = q.seat.Silence(raft.Member{ID: p.ID, Store: p.Store}, p.Silent)
+		p.Distant = p.Distant && q.seat.RoundTrip(raft.Member{ID: p.ID, Store: p.Store}) > q.r.node.SlowRoundTrip()
 	}
 }
 

@@ -114,7 +114,7 @@ type replica struct {
 	anchors   anchorState
 
 	parts     []part   // see listParts
-	partSpace [41]part // the backing array of parts; inline for cache locality
+	partSpace [42]part // the backing array of parts; inline for cache locality
 	namedParts
 
 	redirects        int                            // the number of calls to nextRedirectTarget

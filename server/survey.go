@@ -196,7 +196,7 @@ func (r *replica) report() wire.ReplicaReport {
 		}
 		report.Followers = append(report.Followers, wire.FollowerReport{
 			Server: uint64(p.ID), Store: p.Store, Silent: p.Silent >= r.timeoutMax(),
-			Fetching: p.State == raft.ProgressSnapshot, LostData: p.LostLog, DiskFull: p.Full,
+			Fetching: p.State == raft.ProgressSnapshot, LostData: p.LostLog, DiskFull: p.Full, Stalled: p.Stalled,
 			Old: program != nil && program.old, Behind: uint64(max(st.Next-1, match) - match),
 			Witness: r.isWitness(raft.Member{ID: p.ID, Store: p.Store}),
 		})

@@ -154,7 +154,7 @@ func (r *Reconciler) yield(state *catalog.State, record *catalog.Record, status 
 		return
 	}
 	ready := slices.ContainsFunc(status.Progress, func(p raft.ProgressStatus) bool {
-		return p.ID == record.Leader && r.canLead(p)
+		return p.ID == record.Leader && r.canLead(p) && !p.Distant && !p.Declines
 	})
 	// A server that has restarted cannot lead without the catalog, and each failed transfer delays the shard's writes.
 	ready = ready && r.server.Replica(catalog.Group).Status.Leader != 0

@@ -138,6 +138,8 @@ type Progress struct {
 	// a restart.
 	Applied   raft.Index
 	Executing bool
+	// Stalled is true if the member lacks entries, and those that are sent to it keep getting lost.
+	Stalled bool
 }
 
 // ParseStatus decodes the result of a status request.
@@ -211,7 +213,7 @@ func groupStatus(g wire.ClientGroup) (s GroupStatus, err error) {
 func progressOf(p wire.ClientProgress) (Progress, error) {
 	m := Progress{
 		ID: raft.ServerID(p.ID), State: p.State, Match: raft.Index(p.Match), Silent: time.Duration(p.Silent), CaughtUp: p.CaughtUp, Left: p.Left,
-		Applied: raft.Index(p.Applied), Executing: p.Executing,
+		Applied: raft.Index(p.Applied), Executing: p.Executing, Stalled: p.Stalled,
 	}
 	if p.Silent < 0 {
 		m.Silent = raft.Never

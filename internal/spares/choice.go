@@ -45,7 +45,7 @@ func (g Group) isDraining(id raft.ServerID) bool {
 func (g Group) canVote(p raft.ProgressStatus) bool {
 	learns := slices.ContainsFunc(g.Leader.Membership.Learners, func(m raft.Member) bool { return m.ID == p.ID && m.Store == p.Store })
 	executes := p.Ready && p.Applied > 1 // A member that is quarantined or restoring reports 1.
-	return learns && executes && p.Silent < g.Leader.ElectionTimeoutMax && p.State != raft.ProgressSnapshot && !p.Full && !p.LostLog
+	return learns && executes && p.Silent < g.Leader.ElectionTimeoutMax && p.State != raft.ProgressSnapshot && !p.Full && !p.LostLog && !p.Stalled
 }
 
 // Successor returns the spare that should take the vote of a dead server. It returns 0 if the server has no vote, or no

@@ -182,6 +182,7 @@ type ClientProgress struct {
 	// Applied is below the commit index of one election timeout ago.
 	Applied   uint64 `msgpack:"applied,omitempty"`
 	Executing bool   `msgpack:"executing,omitempty"`
+	Stalled   bool   `msgpack:"stalled,omitempty"` // the entries that are sent to the server keep getting lost
 }
 
 // ClientBackup is the result of backup_open.

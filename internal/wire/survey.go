@@ -51,6 +51,7 @@ type FollowerReport struct {
 	Store    [16]byte `msgpack:"store"`
 	Silent   bool     `msgpack:"silent,omitempty"`   // the member has not responded for an election timeout
 	Fetching bool     `msgpack:"fetching,omitempty"` // the member needs the leader's snapshot before it can store entries
+	Stalled  bool     `msgpack:"stalled,omitempty"`  // the entries that are sent to the member keep getting lost
 	LostData bool     `msgpack:"lost_data,omitempty"`
 	DiskFull bool     `msgpack:"disk_full,omitempty"`
 	Old      bool     `msgpack:"old,omitempty"`    // the member runs release 0.2.0 or earlier, which does not answer a SurveyRequest

@@ -142,14 +142,17 @@ func outage(own *wire.ReplicaReport, seen *wire.FollowerReport) string {
 // judgeRunning marks m as up, and records its defect, if any, and whether it can store writes and serve clients.
 func (m *Member) judgeRunning(own *wire.ReplicaReport, seen *wire.FollowerReport, answered bool) {
 	full := own.DiskFull || seen.DiskFull
-	m.Up, m.stores = true, !full && !seen.Fetching
+	receives := !seen.Fetching && !seen.Stalled
+	m.Up, m.stores = true, !full && receives
 	m.witness = own.Witness || !answered && seen.Witness
-	m.serves = !m.witness && !seen.Fetching && !own.NoSnapshot && !own.Quarantined && !own.ApplyHung
+	m.serves = !m.witness && receives && !own.NoSnapshot && !own.Quarantined && !own.ApplyHung
 	switch {
 	case full:
 		m.Defect = "has a full disk, so it stores no new writes"
 	case seen.Fetching:
 		m.Defect = "is fetching a snapshot, and stores no new writes until it has caught up"
+	case seen.Stalled:
+		m.Defect = "answers the leader, but receives no entries, so it stores no new writes"
 	case own.Quarantined:
 		m.Defect = "is quarantined: it votes, but serves no clients"
 	case own.NoSnapshot:

@@ -62,6 +62,17 @@ func (s *Seat) RoundTrips(now time.Duration, report func(raft.ServerID, raft.Sto
 	}
 }
 
+// RoundTrip returns the time after which a member has lately acknowledged beats, or zero if that is not known.
+func (s *Seat) RoundTrip(m raft.Member) time.Duration {
+	t := s.table
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if l := t.links[peerOf(m)]; l != nil {
+		return l.roundTrip()
+	}
+	return 0
+}
+
 // OthersInflight yields each member, with the bytes that the other groups have in flight to it.
 func (s *Seat) OthersInflight(yield func(Peer, int) bool) {
 	for k, l := range s.links {

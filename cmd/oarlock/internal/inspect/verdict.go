@@ -58,7 +58,7 @@ func replicaReport(s client.Status, g client.GroupStatus, electionTimeout time.D
 	for _, p := range g.Progress {
 		r.Followers = append(r.Followers, wire.FollowerReport{
 			Server: uint64(p.ID), Store: p.Store, Silent: p.Silent >= max(electionTimeout, g.RaisedTimeout), Fetching: p.State == raft.ProgressSnapshot.String(),
-			Witness: s.Profiles[p.ID].Mark == wire.MarkWitness,
+			Witness: s.Profiles[p.ID].Mark == wire.MarkWitness, Stalled: p.Stalled,
 		})
 	}
 	return r
