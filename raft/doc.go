@@ -97,7 +97,7 @@ Code, messages and documents use these terms:
 	3.5, 3.6  replication, log matching, commitment    replicate.go, follow.go, term_index.go
 	3.6.2     only own-term entries commit by counting replicate.go
 	3.8       persisted state before answering         saves.go
-	3.10      leadership transfer                      transfer.go
+	3.10      leadership transfer                      transfer.go, slow_leader.go, stall.go
 	4         membership, joint consensus              membership.go, quorum.go, plan.go, change.go, change_leader.go
 	4.2.2     leaders and servers that were removed    election.go (mayLead), removal.go
 	5         snapshots                                snapshot.go

@@ -136,6 +136,7 @@ var allChecks = []*check{
 	checkSynced, checkOnDemand, checkFilesRemoved, checkStateRegained,
 	checkLogBudget,
 	checkFollowerWakes, checkLeaderWakes, checkGoesQuiet, checkQuietTime, checkQuietStays, checkQuietStatus, checkQuietDisk, checkSlotsRotate,
+	checkStallReported, checkSickGivesWay, checkSickStaysOut,
 	checkWakeUp, checkWaiterForward, checkWaiterLeaves,
 	checkSlowElects, checkSlowKeeps, checkSlowServes, checkSlowCatchUp, checkSlowTransfer, checkEconomy,
 	checkWitnessIdle, checkWitnessPassesOn, checkWitnessCompacts,

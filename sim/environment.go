@@ -123,6 +123,16 @@ func (p *Plan) slowness(number int) float64 {
 	return pick(r, 0.01, 0.1+0.9*r.Float64())
 }
 
+// distance returns a host's share of the longest round trip. Under a load no leader may change, so no host is then both slow
+// enough and far enough from the others to give way (decision 27).
+func (p *Plan) distance(number int) float64 {
+	share := p.slowness(2<<16 + number)
+	if e := p.environment; e.load != nil && e.roundTrip > p.ElectionTimeoutMin*3/2 {
+		return max(share, 1.0/3)
+	}
+	return share
+}
+
 // syncTimeOf returns the time that the environment adds to each sync of a host's disk.
 func (p *Plan) syncTimeOf(number int) time.Duration {
 	if p.environment == nil {

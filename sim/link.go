@@ -101,7 +101,7 @@ func (h *host) linkTo(to *host) *link {
 	}
 	p := h.world.plan
 	// Distance belongs to a host, so that no detour is shorter than the direct link.
-	e, distance := p.environment, max(p.slowness(2<<16+h.number), p.slowness(2<<16+to.number))
+	e, distance := p.environment, max(p.distance(h.number), p.distance(to.number))
 	l := &link{
 		from: h, to: to, bytesPerSecond: int(float64(e.bytesPerSecond) / p.slowness(1<<16+h.number<<8+to.number)),
 		delay: p.DelayMax/20 + time.Duration(float64(e.roundTrip/2)*distance),
@@ -210,7 +210,7 @@ func (l *link) reportCongestion() {
 func (n *network) carry(from, to *host, s stream, payloadBytes int, arrive, lose func()) {
 	w := n.world
 	if w.plan.environment == nil {
-		w.after(n.delay(), arrive)
+		w.after(n.delay()+n.sick.delayFrom(from), arrive)
 		return
 	}
 	from.linkTo(to).send(s, payloadBytes, func() {

@@ -17,6 +17,7 @@ type network struct {
 	garbageRate  float64
 	cuts         []linkCut // the active partitions; an element is nil after its fault has ended
 	scenario     scenario  // the scenario that may intercept messages; nil if none is running
+	sick         sickLink
 }
 
 // linkCut reports whether messages from one host to another are blocked. The arguments are host numbers.
@@ -60,7 +61,7 @@ func (n *network) send(from *host, m *raft.Message) {
 			to = w.findHost(member.ID, member.Store)
 		}
 	}
-	lost := to != nil && n.isLost(from.number, to.number)
+	lost := to != nil && (n.isLost(from.number, to.number) || n.sick.drops(from, to, m))
 	if w.fullTrace != nil {
 		w.traceFull("%d to %d: group %d %s", m.From, m.To, m.Group, describeMessage(m, lost))
 	}

@@ -98,6 +98,7 @@ func (w *world) runCalmScenarios(within time.Duration) {
 	w.checkCalmUpgrade()
 	w.checkCalmRollback()
 	w.checkSingleFault()
+	w.checkSickLink()
 	w.checkWaiterOnMutedFollower()
 	w.checkHungMachines()
 	w.checkFullDisks()
@@ -249,7 +250,7 @@ func (w *world) wrongLeaderPriority() string {
 			return sprintf("the leader of group %d changes again and again", o.group)
 		}
 		for _, v := range r.seen.membership.Voters {
-			if h := w.hostOf(v); h.hasIntactLog(o) && !h.witness && w.plan.priority(h.number) > w.plan.priority(r.host.number) {
+			if h := w.hostOf(v); h.hasIntactLog(o) && !h.witness && !h.isFarFromOthers() && w.plan.priority(h.number) > w.plan.priority(r.host.number) {
 				return sprintf("the leader of group %d is server %v, but server %v has a higher priority", o.group, r.host, h)
 			}
 		}

@@ -108,6 +108,7 @@ func (w *world) runWitnessScenarios(within time.Duration) {
 	w.checkCalmRollback()
 	if w.allMembersHealthy(0) && len(w.fullVoters()) > 1 {
 		w.checkSingleFault()
+		w.checkSickLink()
 		w.checkLossOfAllButOneFullVoter()
 	}
 	w.checkTimerAcrossRestarts()

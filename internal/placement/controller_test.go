@@ -59,6 +59,18 @@ func TestRemovedLeaderGivesAShardToAVoterThatStaysAfterAPause(t *testing.T) {
 	require.Equal(t, []Step{{Action: Transfer, Group: shard.id, To: sound}}, r.steps)
 }
 
+func TestShardDoesNotReturnToAPreferredLeaderWithABadLink(t *testing.T) {
+	for p, transfers := range map[raft.ProgressStatus]int{{}: 1, {Distant: true}: 0, {Declines: true}: 0} {
+		r, state := removedLeader()
+		r.server.(*catalogLeader).status.Leader = self
+		p.ID, p.Ready = sound, true
+		r.now = time.Minute
+		shard := &task{id: catalog.Group + 1, transferAt: r.now}
+		r.yield(state, &catalog.Record{Leader: sound}, &raft.Status{Progress: []raft.ProgressStatus{p}}, shard)
+		require.Len(t, r.steps, transfers, "%+v", p)
+	}
+}
+
 func TestRemovedLeaderGivesTheCatalogToAVoterThatStays(t *testing.T) {
 	r, state := removedLeader()
 	r.control(state)

@@ -160,9 +160,11 @@ func (w *world) stopSomeServers() {
 var survivalClaim = regexp.MustCompile(`survives (one|\d+)`)
 
 // toleratedFailures returns how many failures every group survives, according to `oarlock status`.
-func (w *world) toleratedFailures() int {
+func (w *world) toleratedFailures() int { return w.claimedFailures(w.must("status", w.cluster.file)) }
+
+func (w *world) claimedFailures(status string) int {
 	var counts []int
-	for _, m := range survivalClaim.FindAllStringSubmatch(w.must("status", w.cluster.file), -1) {
+	for _, m := range survivalClaim.FindAllStringSubmatch(status, -1) {
 		count, err := strconv.Atoi(strings.Replace(m[1], "one", "1", 1))
 		w.own(err)
 		counts = append(counts, count)

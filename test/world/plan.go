@@ -51,6 +51,7 @@ func hasArchiver(s shape) bool  { return s.archive == archiveByCommand }
 func hasModel(s shape) bool     { return s.model }
 func hasTLS(s shape) bool       { return s.tls }
 func isSlow(s shape) bool       { return s.slow }
+func isFast(s shape) bool       { return !s.slow }
 func hasNames(s shape) bool     { return s.hostNames }
 func hasList(s shape) bool      { return s.way == fromList }
 func startsItself(s shape) bool { return s.way != fromFile }
@@ -105,6 +106,8 @@ var moves = []move{
 	{"certificates", 2, hasTLS, (*world).changeCertificates},
 	{"saturation", 8, isSlow, (*world).saturate},
 	{"catch-up", 6, isSlow, (*world).catchUp},
+	{"wrong-mtu", 2, isFast, (*world).dropLargePackets},
+	{"slow-server", 2, isFast, (*world).slowDownLeader},
 	{"name-servers", 2, hasNames, (*world).loseNameServers},
 	{"renumber", 2, hasNames, (*world).renumber},
 }

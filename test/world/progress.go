@@ -114,7 +114,7 @@ func (w *world) requireEconomy(s *server, received, needed int) {
 func (w *world) keepLeaders(servers ...*server) (check func()) {
 	before := w.gaugeValues(servers, "oarlock_term")
 	return func() {
-		if after := w.gaugeValues(servers, "oarlock_term"); !slices.Equal(before, after) {
+		if after := w.gaugeValues(servers, "oarlock_term"); !slices.Equal(before, after) && !w.hasSlowAmongFast() {
 			w.fail(ruleProgress, "a leader is replaced without a fault", fmt.Sprintf("terms %v, then %v", before, after))
 		}
 	}

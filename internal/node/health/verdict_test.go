@@ -28,6 +28,7 @@ const (
 	fateDiskHung
 	fateDiskFull
 	fateFetching
+	fateStalled
 	fateQuarantined
 	fateApplyHung
 	fateNoSnapshot
@@ -82,7 +83,7 @@ func randomWorld(r *rand.Rand) world {
 		}
 	}
 	candidates := slices.DeleteFunc(slices.Concat(m.Voters, m.Outgoing), func(v raft.Member) bool {
-		return !w.fate[v].up() || w.fate[v] == fateFetching
+		return !w.fate[v].up() || w.fate[v] == fateFetching || w.fate[v] == fateStalled
 	})
 	if len(candidates) > 0 && w.hasQuorum(func(v raft.Member) bool { return w.fate[v].responds() }) {
 		w.leader = candidates[r.IntN(len(candidates))]
@@ -147,6 +148,7 @@ func (w world) reports(group raft.GroupID, hidden ...raft.ServerID) (reports []w
 			if of := w.fate[o]; m == w.leader && o != m {
 				r.Followers = append(r.Followers, wire.FollowerReport{
 					Server: uint64(o.ID), Store: o.Store, Silent: !of.responds(), Fetching: of == fateFetching, Witness: of == fateWitness,
+					Stalled: of == fateStalled,
 				})
 			}
 		}

@@ -25,6 +25,8 @@ type link struct {
 	system  *System
 	freeAt  time.Duration // when the last byte in the queue will have left
 	waiting []*conn       // the connections with unsent data, in the order of their turns
+
+	dropsLarge bool
 }
 
 // A segment is the data that arrives at once. It occupies its link for segmentTime. Real packets are smaller, but would

@@ -26,6 +26,7 @@ const (
 	wireDelay   = 100 * time.Microsecond // minimum one-way latency; each connection adds a random amount
 	windowBytes = 1 << 20                // A write blocks while the peer has at least this many unread bytes.
 	backlog     = 4096
+	smallBytes  = 1400 // the largest write that passes despite DropLargePackets
 	never       = time.Duration(math.MaxInt64)
 )
 
@@ -39,6 +40,19 @@ func (m *Machine) Block(others ...*Machine) (unblock func()) {
 	}
 	add(1)
 	return func() { add(-1) }
+}
+
+// DropLargePackets holds back large writes between m and the given machines, and all that follows them on their
+// connections, until end is called. That is what TCP makes of a wrong MTU.
+func (m *Machine) DropLargePackets(others ...*Machine) (end func()) {
+	set := func(drops bool) {
+		for _, other := range others {
+			m.linkTo(other).dropsLarge, other.linkTo(m).dropsLarge = drops, drops
+		}
+		m.system.wakeConns()
+	}
+	set(true)
+	return func() { set(false) }
 }
 
 func (m *Machine) reaches(other *Machine) bool {
@@ -240,6 +254,9 @@ func (c *conn) failure(op string, w *waiter) error {
 // nextArrival returns the time at which the next packet can be read, or the constant never if no packet can arrive.
 func (c *conn) nextArrival() time.Duration {
 	if len(c.inbox) == 0 || !c.peer.owner.Machine.reaches(c.owner.Machine) {
+		return never
+	}
+	if c.link.dropsLarge && len(c.inbox[0].data) > smallBytes {
 		return never
 	}
 	return c.inbox[0].due
