@@ -245,11 +245,6 @@ func (n *Node) tickLeader(now time.Duration) {
 		n.stepDownAndDelayCampaign("it is a witness, and no full voter makes progress")
 		return
 	}
-	if n.isLeaderStalled() {
-		n.declineLeadership()
-		n.stepDownAndDelayCampaign("its heartbeats reach a quorum, but its entries do not; check the MTU")
-		return
-	}
 	if now >= l.nextHeartbeatAt {
 		l.heartbeatDue = true
 	}

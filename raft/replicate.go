@@ -125,6 +125,12 @@ func (n *Node) finishLeaderTurn() {
 	if n.role != RoleLeader {
 		return
 	}
+	// Check this in every turn: steady reads replace the heartbeats, so that no Tick becomes due.
+	if n.isLeaderStalled() {
+		n.declineLeadership()
+		n.stepDownAndDelayCampaign("its heartbeats reach a quorum, but its entries do not; check the MTU")
+		return
+	}
 	if n.mayPaceRound() {
 		n.startPacedRound()
 	} else {

@@ -74,6 +74,14 @@ func TestLeaderWhoseEntriesKeepGettingLostStepsDown(t *testing.T) {
 	require.Greater(t, l.node.DeclinesUntil(), l.now)
 }
 
+func TestStalledLeaderStepsDownWithoutATick(t *testing.T) {
+	l := startLinkedLeader(t)
+	l.write()
+	l.loseAppends(2, 5*time.Second)
+	l.loseAppends(1, 0)
+	require.NotEqual(t, RoleLeader, l.node.role)
+}
+
 func TestOneBrokenConnectionStallsNobodyForMinutes(t *testing.T) {
 	l := startLinkedLeader(t)
 	l.write()

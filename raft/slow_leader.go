@@ -1,6 +1,9 @@
 package raft
 
-import "time"
+import (
+	"slices"
+	"time"
+)
 
 // A leader whose own link is slow would raise the election timeout to fit itself, and stay. It cannot tell that from a
 // network that is slow for all, so its server asks the other voters for their round trips (decision 27).
@@ -83,7 +86,8 @@ func (n *Node) ownQueueTime(otherBytes int) time.Duration {
 // server's other groups have in flight to the members.
 func (n *Node) SeekSuccessor(otherBytes int) bool {
 	s, now := &n.leadership.slow, n.clock.now
-	if !n.acceptsRequests() || n.delays.network <= n.config.ElectionTimeoutMin {
+	isSlow := func(p *progress) bool { return p.roundTrip.latest() > n.SlowRoundTrip() }
+	if !n.acceptsRequests() || !slices.ContainsFunc(n.leadership.progress, isSlow) {
 		*s = slowPeriod{}
 		return false
 	}

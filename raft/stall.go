@@ -1,6 +1,9 @@
 package raft
 
-import "time"
+import (
+	"slices"
+	"time"
+)
 
 // A member is stalled if it answers heartbeats, but its entries do not arrive, for example because large packets are
 // dropped. Time alone cannot tell that from a narrow link, on which one append takes many seconds. But a narrow link
@@ -53,5 +56,7 @@ func (n *Node) isLeaderStalled() bool {
 	if n.commit == n.terms.last() || n.quorum().isReached(receives) {
 		return false
 	}
-	return n.bestSuccessor(nil) != nil && n.quorum().isReached(func(m Member) bool { return !n.isSelf(m) && n.isReachable(m) })
+	canLead := func(p *progress) bool { return n.isEligibleSuccessor(p) && n.isReachable(p.member) }
+	return slices.ContainsFunc(n.leadership.progress, canLead) &&
+		n.quorum().isReached(func(m Member) bool { return !n.isSelf(m) && n.isReachable(m) })
 }
