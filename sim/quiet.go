@@ -133,7 +133,8 @@ func (h *host) checkWakeUps() {
 	timeoutMin, timeoutMax := p.longestTimeouts()
 	limit := int(2*timeoutMin/p.HeartbeatInterval) + 3
 	for _, r := range h.replicas {
-		if !r.seen.quiet || r.seen.stopped || r.hasReasonToBeQuiet() {
+		// On a sick link, a single beat takes longer than the limit.
+		if !r.seen.quiet || r.seen.stopped || r.hasReasonToBeQuiet() || w.net.sick.delay > 0 {
 			r.quiet.orphanedBeats = 0
 			continue
 		}
