@@ -47,10 +47,11 @@ from ._forms import FORMS, is_simple_time, member_names, write_exactly, zone_nam
 from ._objects import RESOURCES, attributes_of, set_attribute
 from ._records import is_model
 from ._records import EXTRA
-from ._schema import lacks_attribute, lacks_field, lacks_member
+from ._schema import lacks_field, lacks_member
 from ._schema import ProgramMismatch
+from ._stored_attributes import StoredAttributes, is_used
 from ._subclasses import Subclasses, class_name, find_class
-from ._types import ANY, KEYS, SCALARS, Type, assigned_names, go_name, mentions
+from ._types import ANY, KEYS, SCALARS, Type, go_name
 
 # A state may nest this many levels deeper than a call, because it stores arguments inside its own containers.
 EXTRA_DEPTH = 50
@@ -142,11 +143,6 @@ def _is_long(value: tuple[Any, ...]) -> bool:
             return True
         tuples += [item for item in inner if type(item) is tuple]
     return False
-
-
-def _is_used(root: Type, t: Type, name: str) -> bool:
-    """Reports whether the program is known to assign an attribute. Others may be left over from an earlier program."""
-    return name in t.attributes or name in assigned_names(t.cls) or name in assigned_names(root.cls)
 
 
 class Writer:
@@ -345,7 +341,7 @@ class Writer:
             plain = self._attribute(t, value is self._top, name, own[name], f"{where}.{name}", depth)
             if not _is_tag(plain, "unset"):
                 attributes[t.first_name(name)] = plain
-                if not _is_tag(plain, "initial") and _is_used(self._root, t, name):
+                if not _is_tag(plain, "initial") and is_used(self._root, t, name):
                     self.attributes.append(Attribute(value, t.first_name(name), own[name]))
         return self._tag("object", fields, attributes) if attributes else fields
 
@@ -421,8 +417,7 @@ class Reader:
         self._subclasses = Subclasses(classes_in(root))
         self.subclass_names: dict[str, set[str]] = collections.defaultdict(set)  # The stored fields and attributes.
         self._where = root.where  # The field that is being read.
-        self._unused: list[tuple[Type, Any, str, set[str]]] = []  # Objects with an unused attribute, and their stored names.
-        self._attribute_names: set[str] = set()  # Those of all stored objects.
+        self._attributes = StoredAttributes(root, initial, self._subclasses)
         self._paths = {t.path: t for t in root.walk() if t.has_fields or t.members}
         self._names = {cls.__name__: t for cls, t in classes_in(root).items()}
         self._shared: dict[int, Any] = {}
@@ -442,25 +437,8 @@ class Reader:
         return any(missing for *_, missing in self._unconstructed)
 
     def undeclared_renames(self) -> list[str]:
-        """Explains each stored attribute that the program does not use, if a constructor or a command sets a new one.
-        This covers the names that are not in the schema."""
-        found, set_later = set(), functools.cache(self._set_by_commands)
-        for t, instance, old, stored in self._unused:
-            known, own = stored | t.attributes | t.local | {field.name for field in t.fields if field.type.path}, attributes_of(instance)
-            added = [name for name, value in own.items() if name not in known and not isinstance(value, RESOURCES)]
-            added += [name for name in set_later(t, old) if name not in own]
-            if added:
-                found.add(lacks_attribute("the snapshot", t, old, added[0]))
-        return sorted(found)
-
-    def _set_by_commands(self, t: Type, old: str) -> list[str]:
-        """Returns the attributes that may replace ``old``: methods assign them, but no class or stored object has them."""
-        if go_name(old) in t.dropped or mentions(t.cls, old) or mentions(self._root.cls, old):
-            return []
-        types = (*self._root.walk(), *self._subclasses.values())
-        declared = (name for other in types for name in (*other.attributes, *other.local, *(field.name for field in other.fields)))
-        assigned = (assigned_names(t.cls) | assigned_names(self._root.cls)).difference(declared, self._attribute_names, attributes_of(self._initial))
-        return sorted(filter(str.isidentifier, assigned))
+        """Explains each attribute that ``read`` has restored and that the program seems to have renamed."""
+        return self._attributes.undeclared_renames()
 
     def read(self, written: Written) -> Any:
         """Raises Unreadable, which names the field, if the values do not fit the program."""
@@ -679,12 +657,12 @@ class Reader:
                 raise Unreadable(lacks_field("the snapshot", t, str(key)))
             values[name] = self._value(ANY, stored[key])
         for name, item in attributes.items():
-            self._attribute_names.add(name)
+            self._attributes.names.add(name)
             if not _is_tag(item, "initial"):
                 self._where = f"{t.where}.{name}"
                 values[name] = self._value(ANY, item)
-                if not _is_used(self._root, t, name) and not hasattr(initial, name):
-                    self._unused.append((t, instance, name, {*values, *attributes}))
+                if not is_used(self._root, t, name) and not hasattr(initial, name):
+                    self._attributes.unused.append((t, instance, name, {*values, *attributes}))
             elif hasattr(initial, name):
                 values[name] = getattr(initial, name)
         if t.constructed:
