@@ -306,3 +306,12 @@ def test_a_root_model_is_unchanged_by_the_constructor_around_it(cls):
     for _ in range(2):
         client.restart()
         assert vars(client.replica.state.value[0].scores) == vars(cls([1]))
+
+
+def test_an_initial_value_with_a_parsed_time_is_converted_as_existing_logs_expect():
+    class Tariff(BaseModel):
+        since: datetime.datetime
+        fee: float = 0
+
+    tariff = OneReplica(holder(Tariff, Tariff(since="2020-01-01T00:00:00+02:00"))).replica.state.value
+    assert f"{tariff.since:%Z} {tariff.fee}" == "UTC+02:00 0.0"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import datetime
 import functools
 import logging
 import sys
@@ -18,6 +19,15 @@ from .._values._types import Field, Type
 from . import _lower_levels
 
 log = logging.getLogger("oarlock")
+
+
+class _StandardZoneWriter(Writer):
+    """Refuses the times that pydantic has parsed. Existing logs start from an initial state in which those are converted."""
+
+    def _contents(self, t: Type, value: Any, cls: Any, where: str, depth: int) -> Any:
+        if cls in (datetime.datetime, datetime.time) and value.tzinfo is not None and type(value.tzinfo) is not datetime.timezone:
+            return self._refuse(value, f"{where} holds the time zone of a library")
+        return super()._contents(t, value, cls, where, depth)
 
 
 class InitialStates:
@@ -48,7 +58,7 @@ class InitialStates:
 
     def _stored(self, value: Any) -> bytes:
         """Returns a fingerprint that also covers the values which only level 2 can store."""
-        return Writer(self._root, {}, LEVEL_MAX, self.factories).fingerprint(value)
+        return _StandardZoneWriter(self._root, {}, LEVEL_MAX, self.factories).fingerprint(value)
 
     def without_constants(self, state: Any) -> Any:
         """Returns a state, or a copy of it if the defaults of its fields refer to mutable constants of the program."""
