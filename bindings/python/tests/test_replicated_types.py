@@ -341,11 +341,12 @@ def ring():
 
 
 @pytest.mark.parametrize("make", [lambda: chain(5000), ring])
-def test_a_deep_or_cyclic_value_is_an_error_and_stops_no_replica(make):
+def test_a_deep_or_cyclic_value_is_an_error_and_stops_no_replica(make, monkeypatch):
     client = OneReplica(holder(Node, Node()))
     with client.connect() as proxy:
         assert proxy.put(chain(95)) == chain(95)
         client.restart()
+        monkeypatch.setattr("oarlock._values._codecs.CONTAINERS_PER_CHECK", 1)  # Any call may be the one whose size is checked.
         with pytest.raises(TypeError, match="contains itself, or has more than 100 levels"):
             proxy.put(make())
         client.replica.state.value = make()

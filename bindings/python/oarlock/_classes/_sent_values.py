@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import ast
 import collections
+import contextlib
 import datetime
 import functools
 import itertools
@@ -208,5 +209,6 @@ def _require_sendable(items: list[_Item]) -> None:
         return sizes[key][1]
 
     for t, value, _ in items:
-        if least_bytes(t, value) > COMMAND_BYTES_MAX:
-            raise TooLarge(f"{t.where} exceeds 1 GiB, because a call has a copy for each reference to a value: refer to shared values by key")
+        with contextlib.suppress(RecursionError):  # The encoder refuses such a depth itself.
+            if least_bytes(t, value) > COMMAND_BYTES_MAX:
+                raise TooLarge(f"{t.where} exceeds 1 GiB, because a call has a copy for each reference to a value: refer to shared values by key")
