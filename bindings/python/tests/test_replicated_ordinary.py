@@ -294,6 +294,18 @@ def test_a_derived_local_is_rebuilt_or_reported(define, mark):
     assert [getattr(copy, "index", None) for copy in copies + client.replica.state.value] == [[4] if mark else None] * 2
 
 
+@pytest.mark.parametrize("mark", ["", "@oarlock.after_restore"])
+def test_the_logger_of_an_undeclared_subclass_is_rebuilt_or_reported(define, mark):
+    source = "class Base: pass\nclass Item(Base):\n def __init__(self): self.open()\n"
+    cls = define(f"{source} {mark}\n def open(self): self.log = logging.getLogger(type(self).__name__)")
+    with warnings.catch_warnings(record=True) as caught:
+        client = OneReplica(holder(list[cls.__base__], []))
+    client.replica.state.value.append(cls())
+    client.restart()
+    assert ["Item.log" in str(warning.message) for warning in caught] == ([] if mark else [True])
+    assert hasattr(client.replica.state.value[0], "log") == bool(mark)
+
+
 class Priced(Protocol):
     price: int
 

@@ -13,6 +13,8 @@ from types import FunctionType, MethodWrapperType, ModuleType
 from typing import Any, NamedTuple, Optional
 
 from .._values._objects import RESOURCES, attributes_of
+from .._values._state import classes_in
+from .._values._subclasses import Subclasses
 from .._values._types import SCALARS, Type, assigned_names, set_by_post_init
 from ._call_search import namespace
 from ._constructors import functions_from, is_cached, is_set_after_restore, mangled, mention, resets
@@ -139,7 +141,7 @@ def broken_locals(root: Type, state: Any) -> Iterator[str]:
     """Explains each local attribute that a restore leaves unset, or that refers to an object of a new ``state`` which a
     restore replaces."""
     types = {t.cls: t for t in root.walk() if t.local}
-    for t in types.values():
+    for t in (*types.values(), *_ordinary_subclasses(root)):
         for name in sorted(t.local):
             is_created = t.constructed or (t.layout is not None and t.layout.local.get(name) is not None)
             if not is_created and mention(functions_from(t.cls, CONSTRUCTORS), name) and not is_set_after_restore(t.cls, name):
@@ -148,6 +150,15 @@ def broken_locals(root: Type, state: Any) -> Iterator[str]:
     for value in _reachable(state, None) if by_id else ():
         if id(type(value)) in by_id:
             yield from _orphans(by_id[id(type(value))], value)
+
+
+def _ordinary_subclasses(root: Type) -> list[Type]:
+    """Returns the imported subclasses of ordinary classes that a state can hold although no annotation names them."""
+    declared, classes = classes_in(root), list(root.ordinary_classes)
+    for cls in classes:
+        classes += type.__subclasses__(cls)
+    subclasses = Subclasses(declared)
+    return [subclasses[cls] for cls in classes if cls not in declared and subclasses.describes(cls)]
 
 
 def _orphans(t: Type, instance: Any) -> Iterator[str]:

@@ -35,7 +35,7 @@ def after_restore(method: F) -> F:
 
 def marked_names(cls: type) -> list[str]:
     """Returns the methods of a class that ``after_restore`` marks, those of its bases first."""
-    members = (item for base in reversed(cls.__mro__) for item in vars(base).items())
+    members = (item for base in reversed(cls.__mro__) for item in vars(base).copy().items())  # Another replica's query may change the class.
     return list(dict.fromkeys(name for name, member in members if type(member) is FunctionType and _MARK in vars(member)))
 
 
