@@ -22,6 +22,7 @@ from .._values._subclasses import class_name, find_class
 from .._values._types import ANY, SCALARS, Type
 from . import _lower_levels
 from ._call_search import find_redirections
+from ._changing_queries import changed_fields
 from ._determinism import varying_values
 from ._outside_state import Methods, broken_locals, changed_variables
 
@@ -49,6 +50,10 @@ class ChangedResults:
     def warn_of_varying_values(self, commands: Iterable[tuple[type, Any]]) -> None:
         """Names each command that reads a clock or random numbers. ``commands`` holds their classes and functions."""
         self._warn(lambda: varying_values(self._root, commands, self._packages), "between servers")
+
+    def warn_of_changing_queries(self, queries: Methods) -> None:
+        """Names each field that a query changes."""
+        self._warn(lambda: changed_fields(self._root, queries), "between servers")
 
     def warn_of_outside_state(self, commands: Methods, queries: Methods, state: Any) -> None:
         """Names the data outside the fields that a restore loses. ``state`` is a new state."""

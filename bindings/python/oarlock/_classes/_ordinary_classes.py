@@ -194,7 +194,7 @@ def _type_of(name: str, hints: tuple[Any, ...]) -> Any:
     if any(reasons):
         raise TypeError(f": {max(reasons)}")
     if reasons or all(hint is type(None) for hint in hints):
-        raise TypeError(f" needs a type: annotate it in __init__, as in `self.{name}: list[str] = ...`, or in the body of the class")
+        raise TypeError(f" needs a type: annotate it in __init__, as in `self.{name}: TYPE = ...`, or in the body of the class")
     union: Any = Union
     return hints[0] if len(hints) == 1 else union[hints]
 

@@ -348,6 +348,7 @@ class Model:
         commands = [(method.owner.kind, method.function) for method in self.newest_commands.values()]
         queries = [(method.owner.kind, method.function) for method in self.methods.values() if method.kind == "query"]
         self._changed_results.warn_of_varying_values(commands)
+        self._changed_results.warn_of_changing_queries(queries)
         self._changed_results.warn_of_outside_state(commands, queries, state)
         if self._compares_with_0_3_0:
             self._changed_results.warn_of_inner_calls()
