@@ -366,7 +366,7 @@ class Program:
                 members = [m for m in self.members(records[cls]) if wanted(m)]
                 fields = {m.first_name: visit(getattr(value, m.name(self.generation))) for m in members}
                 given = [m.first_name for m in members if m.name(self.generation) in getattr(value, "model_fields_set", ())]
-                return records[cls].name, value.weight, fields, visit(getattr(value, "extra", "none")), given
+                return records[cls].name, visit(value.weight), fields, visit(getattr(value, "extra", "none")), given
             if isinstance(value, dict):
                 contents = [(visit(key), visit(item)) for key, item in value.items()]
             elif isinstance(value, (list, tuple, collections.deque)):

@@ -70,6 +70,9 @@ def disturb(rng, program, state):
     choices = [value for value in rng.choice([EDGES, values]) if type(value) is type(old)] or [old]
     if type(old) is list:
         choices = [rng.choice(choices), (old * 300)[: rng.choice([16, 256, 257])], collections.deque(old)]
+    if type(old) is tuple:
+        edged = tuple(rng.choice([edge for edge in EDGES if type(edge) is type(item)] or [item]) for item in old)
+        choices = [rng.choice(choices), edged, edged, (old * 33)[: rng.choice([1, 15, 16, 32, 33])], (*old[:-1], rng.choice([2, *values]))]
     if type(old) is dict and old:
         long = {rng.choice([n, str(n)]) if n == 0 else n: rng.choice(list(old.values())) for n in range(rng.choice([16, 257]))}
         choices = [rng.choice(choices), long, collections.defaultdict(list, old), collections.OrderedDict(old)]
@@ -93,6 +96,8 @@ def program_pair(rng):
     root, rare, plain = random_root(rng, 2, domain=rng.random() < 0.5), rng.choice([0, 0, 0.05]), rng.random() < 0.5
     shapes = [*SCALARS, Any, ("list", str), ("list", decimal.Decimal), ("optional", int), ("dict", uuid.UUID, float)]
     members = [Member(f"cell{n}", shape, added=int(n == 2)) for n, shape in enumerate(rng.sample(shapes, 5))]
+    flat = rng.sample([*SCALARS, ("optional", int)], 3)
+    members += Member("pair", ("pair", *flat[:2])), Member("several", ("tuple", flat[2]))
     row = Record("Row", members, {}, False, rng.choice([None, pydantic.BaseModel]))
     root.members += Member("rows", ("dict", int, row)), Member("index", ("dict", str, ("list", row))), Member("order", ("list", row))
     return [Program(root, generation, rare, plain=plain, ordinary=plain) for generation in range(2)]
@@ -131,6 +136,7 @@ def test_generated_and_general_code_agree_on_states_and_on_damaged_snapshots(see
 FIELDS = {
     "name": (str, "ada"), "total": (decimal.Decimal, decimal.Decimal("1.50")), "colour": (Colour, Colour.RED),
     "at": (Optional[datetime.datetime], datetime.datetime(2030, 1, 1)),
+    "place": (tuple[float, Colour], (1.5, Colour.RED)), "tags": (Optional[tuple[str, ...]], ("new", "gift")),
 }  # fmt: skip
 
 

@@ -7,7 +7,7 @@ from typing import Any, Optional
 
 from .._failures import LOCAL_FAILURES
 from ._codecs import initial_value
-from ._objects import Undo, set_attribute
+from ._objects import Undo, set_attribute, set_attributes
 from ._types import Field, Type
 
 log = logging.getLogger("oarlock")
@@ -45,7 +45,8 @@ def _construct(t: Type, instance: Any, values: dict[str, Any], missing: list[Fie
     """Runs a constructor for the attributes and fields that the snapshot lacks. Returns its exception: commands may
     have given the fields values that the constructor refuses, and the snapshot must still open."""
     arguments = {field.name: values[field.name] for field in t.fields if field.init and field.name in values}
-    arguments.update((field.name, initial_value(field)) for field in missing if field.init and field.default is None)
+    if missing:
+        arguments.update((field.name, initial_value(field)) for field in missing if field.init and field.default is None)
     failure = None
     try:
         instance.__init__(**arguments)
@@ -53,8 +54,7 @@ def _construct(t: Type, instance: Any, values: dict[str, Any], missing: list[Fie
         raise
     except Exception as error:
         failure = error
-    for name, item in values.items():
-        set_attribute(instance, name, item)
+    set_attributes(instance, values)
     for field in missing:
         if not hasattr(instance, field.name):
             set_attribute(instance, field.name, initial_value(field))

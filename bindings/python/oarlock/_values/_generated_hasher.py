@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import decimal
+import functools
 import hashlib
 import marshal
 from collections.abc import Callable
 from typing import Any, Optional
 
 from ._generator import (
-    LEVELS_MAX, Source, first_of, form_cases, is_class, is_container, loading_lines, own_fields, per_type, scalar_classes, set_fields,
+    LEVELS_MAX, Case, Source, first_of, form_cases, is_class, is_container, loading_lines, own_fields, per_type, scalar_classes, set_fields,
+    tuple_cases,
 )  # fmt: skip
 from ._records import FIELDS_SET
 from ._state import VALUES
@@ -33,15 +35,21 @@ def _digest_in_pieces(keys: Optional[list[Any]], items: list[Any], normalize: Ca
     return "digest", digest.digest()
 
 
-def _normal_form(source: Source, t: Type, value: str, general: Optional[Type] = None) -> str:
-    """Returns an expression with the result of ``Hasher.normalize``, which gets the type ``general`` if it is given."""
+def _flat_cases(source: Source, t: Type, value: str) -> list[Case]:
+    """Gives the normal form of a usual scalar, form or flat tuple."""
     constant = source.constant
     cases = form_cases(source, t, value, lambda name: _condensed(("member", name)), f"{constant(t.kind)}, {{}}")
-    if normalize := _normalizer_of(t):
-        cases.append((f"type({value}) is {constant(t.cls)} and (normal := {constant(normalize)}({value}, hasher, depth + 1)) is not None", "normal"))
     for cls in scalar_classes(t):
         is_short = f" and len({value}) <= {Hasher.bytes_max}" if cls in (str, bytes) else ""
         cases.append((f"type({value}) is {constant(cls)}{is_short}", value))
+    return cases + tuple_cases(source, t, value, tuple, functools.partial(_flat_cases, source), f"{constant(_condensed)}(parts)")
+
+
+def _normal_form(source: Source, t: Type, value: str, general: Optional[Type] = None) -> str:
+    """Returns an expression with the result of ``Hasher.normalize``, which gets the type ``general`` if it is given."""
+    constant, cases = source.constant, _flat_cases(source, t, value)
+    if normalize := _normalizer_of(t):
+        cases.append((f"type({value}) is {constant(t.cls)} and (normal := {constant(normalize)}({value}, hasher, depth + 1)) is not None", "normal"))
     return first_of(cases, f"hasher.normalize_unusual({constant(general or t)}, {value}, depth)")
 
 

@@ -16,8 +16,8 @@ from ._codecs import initial_value
 from ._factories import Factories
 from ._generated_writer import REFERENCE_HEAD, shared_classes
 from ._generator import (
-    LEVELS_MAX, Source, first_of, indented, is_class, is_container, key_type, listed, own_fields, parsing_cases, per_type, scalar_classes,
-    unpacking_lines,
+    LEVELS_MAX, Case, Source, first_of, indented, is_class, is_container, is_flat_tuple, key_type, listed, own_fields, parsing_cases, per_type,
+    scalar_classes, tuple_cases, unpacking_lines,
 )  # fmt: skip
 from ._objects import set_attribute
 from ._records import FIELDS_SET, MODEL_SLOTS
@@ -34,11 +34,20 @@ _Reference = complex
 # ---- Unpacking ----
 
 
+def _plain_classes(t: Type) -> list[type]:
+    return scalar_classes(t) + ([t.form.plain] if t.form else [])
+
+
 def _unpacking_lines(source: Source, t: Type, value: str, if_unset: str = "pass") -> list[str]:
     constant, unpack = source.constant, _unpacker_of(t)
     general = [f"{value}, at = unpacker.read_at({constant(t)}, at, depth)", f"if {value} == ['unset']: {if_unset}"]
+    if is_flat_tuple(t):
+        classes = [cls for inner in t.children for cls in _plain_classes(inner)]
+        part = unpacking_lines(source, classes, "part", [f"part, at = unpacker.read_at({constant(ANY)}, at, depth + 1)"])
+        loop = [f"{value}, at = [], at + 1", "for _ in range(length):", *indented([*part, f"{value}.append(part)"])]
+        general = [f"if 0 <= (length := data[at] - {_FIRST_CODES[list]}) < 16:", *indented(loop), "else:", *indented(general)]
     if unpack is None:
-        return unpacking_lines(source, scalar_classes(t) + ([t.form.plain] if t.form else []), value, general)
+        return unpacking_lines(source, _plain_classes(t), value, general)
     end = f"at + {len(REFERENCE_HEAD)}"
     return [
         f"if (code := data[at]) == {REFERENCE_HEAD[0]} and data[at : {end}] == {constant(REFERENCE_HEAD)} and data[{end}] < 0xCF:",
@@ -173,13 +182,19 @@ def unpack_state(reader: _msgpack.Reader, active: Type) -> Any:
 # ---- Building ----
 
 
+def _flat_cases(source: Source, t: Type, value: str) -> list[Case]:
+    """Gives the value of a usual scalar, form or flat tuple. It can raise ValueError, like ``parsing_cases``."""
+    cases = parsing_cases(source, t, value) + [(f"type({value}) is {source.constant(cls)}", value) for cls in scalar_classes(t)]
+    return cases + tuple_cases(source, t, value, list, functools.partial(_flat_cases, source), "tuple(parts)")
+
+
 def _building_lines(source: Source, t: Type, value: str) -> list[str]:
     """Replaces a plain value in a variable with the result of ``Reader._value``."""
     constant = source.constant
     general = f"reader.build_unusual({constant(t)}, {value})"
-    cases = [(f"type({value}) is {constant(cls)}", value) for cls in scalar_classes(t)]
-    if parsing := parsing_cases(source, t, value):
-        return [f"try: {value} = {first_of(parsing + cases, general)}", f"except ValueError: {value} = {general}"]
+    cases = _flat_cases(source, t, value)
+    if t.form or is_flat_tuple(t):
+        return [f"try: {value} = {first_of(cases, general)}", f"except ValueError: {value} = {general}"]
     if t.has_fields:
         cases.append((f"type({value}) is tuple", f"reader.builders[{value}[0]]({value}, reader, None)"))
         cases.append((f"type({value}) is {constant(_Reference)}", f"reader.build_shared({value}, None)"))

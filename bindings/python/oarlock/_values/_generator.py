@@ -23,6 +23,7 @@ from .._msgpack import NUMBERS_BY_CLASS, pack, pack_header, unpack_at
 from ._codecs import type_mismatch
 from ._objects import slots_of
 from ._records import EXTRA, FIELDS_SET
+from ._state import COPIED_TUPLE_MAX
 from ._types import SCALARS, Field, Type
 
 # Generated code for a state starts only above this depth, and covers so many levels. It thus meets no limit of nesting.
@@ -33,6 +34,7 @@ _GLOBALS = {
     "__name__": __name__, "__package__": __package__, "UTC": datetime.timezone.utc,
     "pack": pack, "pack_header": pack_header, "unpack_at": unpack_at, "type_mismatch": type_mismatch,
     "SMALL": [pack(number) for number in range(256)], "TEXT_HEADS": [pack("x" * n).removesuffix(b"x" * n) for n in range(256)],
+    "TUPLE_HEADS": [pack_header("list", length) for length in range(COPIED_TUPLE_MAX + 1)],
     "uint16": struct.Struct(">BH").pack, "uint32": struct.Struct(">BI").pack, "float64": struct.Struct(">Bd").pack,
 }  # fmt: skip
 
@@ -101,7 +103,7 @@ def per_type(generate: Callable[..., Any]) -> Callable[..., Any]:
     return cached
 
 
-# ---- Scalars and forms ----
+# ---- Scalars, forms, and tuples of them ----
 
 
 class _Text(NamedTuple):
@@ -156,9 +158,29 @@ def form_cases(source: Source, t: Type, value: str, of_member: Callable[[str], A
     return [(f"type({value}) is {source.constant(t.cls)} and {text.condition.format(value)}", of_text.format(text.expression.format(value)))]
 
 
+def is_flat_tuple(t: Type) -> bool:
+    """Reports whether a type is a tuple of scalars and forms that is short enough never to count as shared."""
+    return t.cls is tuple and 0 < len(t.children) <= COPIED_TUPLE_MAX and all(inner.cls in SCALARS or inner.form for inner in t.children)
+
+
+def tuple_cases(source: Source, t: Type, value: str, cls: type, cases_of: Callable[[Type, str], list[Case]], result: str) -> list[Case]:
+    """Converts a flat tuple, given as a ``cls``, if each item has a case. ``result`` combines the converted ``parts``."""
+    if not is_flat_tuple(t):
+        return []
+    steps = [[f"if (item := {first_of(cases_of(inner, 'item'), '...')}) is ...: return None", "items.append(item)"] for inner in t.children]
+    if t.fixed:
+        length, body = f"== {len(steps)}", [line for index, step in enumerate(steps) for line in (f"item = value[{index}]", *step)]
+    else:
+        length, body = f"<= {COPIED_TUPLE_MAX}", ["for item in value:", *indented(steps[0])]
+    convert = source.constant(source.function("convert_tuple", "value", ["items = []", *body, "return items"]))
+    return [(f"type({value}) is {cls.__name__} and len({value}) {length} and (parts := {convert}({value})) is not None", result)]
+
+
 def packing_cases(source: Source, t: Type, value: str, errors: str) -> list[Case]:
-    """Gives the bytes of a usual scalar or form. ``errors`` is the handler for lone surrogates."""
+    """Gives the bytes of a usual scalar, form or flat tuple. ``errors`` is the handler for lone surrogates."""
     cases = form_cases(source, t, value, pack, "TEXT_HEADS[len(raw := {}.encode())] + raw")
+    joined = "TUPLE_HEADS[len(parts)] + b''.join(parts)"
+    cases += tuple_cases(source, t, value, tuple, functools.partial(packing_cases, source, errors=errors), joined)
     for cls in scalar_classes(t):
         condition, expression = (template.format(value, errors) for template in _PACKED_SCALARS[cls])
         cases.append((f"type({value}) is {source.constant(cls)} and {condition}", expression))

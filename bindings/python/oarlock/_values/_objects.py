@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 import datetime
 import functools
+import inspect
 import logging
 import pathlib
 import re
@@ -12,7 +13,7 @@ import threading
 import types
 from collections import defaultdict, deque
 from collections.abc import Iterable, Iterator
-from typing import Any
+from typing import Any, Optional
 
 from ._records import MODEL_SLOTS, is_model
 from ._types import SCALARS, Type
@@ -41,6 +42,26 @@ def attributes_of(instance: Any) -> dict[str, Any]:
     if not slots:
         return own
     return {**own, **{name: getattr(instance, name) for name in slots if hasattr(instance, name)}}
+
+
+@functools.lru_cache(maxsize=1024)
+def _special_names(cls: type) -> Optional[frozenset[str]]:
+    """For a dataclass that keeps all its data in ``__dict__``, returns the names that are not simply entries there."""
+    if not dataclasses.is_dataclass(cls) or slots_of(cls) or not cls.__dictoffset__:
+        return None
+    if issubclass(cls, (list, tuple, set, deque, dict)) or cls.__getattribute__ is not object.__getattribute__:
+        return None
+    members = (item for base in cls.__mro__ for item in vars(base).items())
+    return frozenset(["__orig_class__", *(name for name, member in members if inspect.isdatadescriptor(member))])
+
+
+def set_attributes(instance: Any, values: dict[str, Any]) -> None:
+    """Has the effect of ``set_attribute`` for each value."""
+    if (special := _special_names(instance.__class__)) and values.keys().isdisjoint(special):
+        instance.__dict__.update(values)
+    else:
+        for name, item in values.items():
+            set_attribute(instance, name, item)
 
 
 def settings_of(instance: Any) -> dict[str, Any]:
@@ -75,10 +96,20 @@ class Undo:
 
     def __init__(self, values: Iterable[Any], ordinary: tuple[type, ...]) -> None:
         self._saved: dict[int, tuple[Any, Any]] = {}
+        # Simple dataclass instances can be many, so they get no pair that the garbage collector would have to visit.
+        self._instances: dict[int, Any] = {}
+        self._dicts: list[dict[str, Any]] = []
         pending = list(values)
         while pending:
             value = pending.pop()
-            if type(value) in SCALARS or id(value) in self._saved:
+            cls: type = type(value)
+            if cls in SCALARS or (identity := id(value)) in self._saved or identity in self._instances:
+                continue
+            if (special := _special_names(cls)) and (own := value.__dict__).keys().isdisjoint(special):
+                self._instances[identity] = value
+                self._dicts.append(own.copy())
+                if not SCALARS.issuperset(map(type, own.values())):
+                    pending += own.values()
                 continue
             contents: Any = None
             if isinstance(value, (list, tuple, set, deque)):
@@ -87,10 +118,12 @@ class Undo:
             elif isinstance(value, (dict, *ordinary)) or (dataclasses.is_dataclass(value) and not isinstance(value, type)) or is_model(type(value)):
                 contents = dict(value if isinstance(value, dict) else attributes_of(value))
                 pending += contents.values()
-            self._saved[id(value)] = value, contents
+            self._saved[identity] = value, contents
 
     def run(self) -> None:
         """Puts the recorded contents back. Attributes that were added in the meantime stay."""
+        for value, own in zip(self._instances.values(), self._dicts):
+            value.__dict__.update(own)
         for value, contents in self._saved.values():
             if contents is None or isinstance(value, tuple):
                 continue
