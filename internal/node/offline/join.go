@@ -22,6 +22,12 @@ type base struct {
 	owner *Stopped
 }
 
+// isDetached reports whether no readable save points to the snapshot, or to a later one. A server leaves such a file if its
+// program drops a field or executes entries differently (decision 108).
+func (b base) isDetached() bool {
+	return b.Group == b.owner.Group && b.Index > b.owner.stored.Snapshot.Index
+}
+
 // joined is one server's log, or the beginning of it, as a state and all entries after that state.
 type joined struct {
 	source     *Stopped
@@ -58,6 +64,21 @@ func join(source *Stopped, copies []*Stopped, bases []base) (*joined, error) {
 			j.hole, w.parts = source.describeHole(wanted), nil
 		}
 	}
+}
+
+// joinAll is join with the bases of all copies. It takes a detached snapshot only to save more entries, and only if damage
+// may hide the pointer to it.
+func joinAll(source *Stopped, copies []*Stopped) (*joined, error) {
+	bases := allBases(source, copies)
+	j, err := join(source, copies, slices.DeleteFunc(slices.Clone(bases), base.isDetached))
+	if err == nil && j.hole == "" {
+		return j, nil
+	}
+	bases = slices.DeleteFunc(bases, func(b base) bool { return b.isDetached() && !isRefused(b.owner) && b.owner.stored.EndIntact })
+	if longer, failed := join(source, copies, bases); failed == nil && (err != nil || j.end.Before(longer.end)) {
+		return longer, nil
+	}
+	return j, err
 }
 
 func (s *Stopped) describeHole(at raft.Index) string {
@@ -164,6 +185,9 @@ func allBases(source *Stopped, copies []*Stopped) (bases []base) {
 func (j *joined) describe() (lines []string) {
 	if j.base.Index > 0 {
 		lines = append(lines, fmt.Sprintf("the snapshot of entry %d from %s", j.base.Index, j.base.owner.Dir))
+	}
+	if j.base.isDetached() {
+		lines[0] += " (no readable log confirms that snapshot, so check the state if an upgrade was under way)"
 	}
 	counts := make(map[*Stopped]raft.Index)
 	for _, p := range j.parts {

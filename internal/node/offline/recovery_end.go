@@ -108,7 +108,7 @@ func (c *Choice) read(sources []*Stopped) (*joined, error) {
 		}
 	}
 	s := sources[0]
-	log, err := join(s, c.Copies, allBases(s, c.Copies))
+	log, err := joinAll(s, c.Copies)
 	if s.NeedsSnapshot && (err != nil || log.hole != "") {
 		return nil, fmt.Errorf("server %d: the store has no snapshot: %s", s.Server, apply.SnapshotAdvice)
 	} else if err != nil {

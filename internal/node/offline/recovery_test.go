@@ -258,6 +258,22 @@ func TestRejectedStateBridgesNoHole(t *testing.T) {
 	}
 }
 
+func TestJoinAvoidsASnapshotThatTheLogDoesNotPointTo(t *testing.T) {
+	stores := newStores(t, 2, node.LogSegments, 1)
+	h := history{}.with(1, "entry-a", "entry-b", "entry-c", "entry-d")
+	for i, s := range stores {
+		s.follow(1, h, 4, nil)
+		w, err := s.files.Create(raft.SnapshotMeta{Group: 1, Index: 3, Term: 1, Chain: h[:3].chain(), Membership: s.members})
+		require.NoError(t, err)
+		fmt.Fprint(w, "the state of a faulty program")
+		_, err = w.Commit()
+		require.NoError(t, err)
+		testStores{s}.stop()
+		s.flip(h[i].body)
+	}
+	require.True(t, stores.recoverGroup(1, 0).is(h))
+}
+
 func TestSingleServerSurvivesTheLossOfAFileWithoutEntries(t *testing.T) {
 	for _, name := range []string{"witness", "identity"} {
 		for _, lose := range []func(string) error{os.Remove, func(path string) error { return os.Truncate(path, 0) }} {
@@ -299,6 +315,7 @@ func TestPebbleLogThatDoesNotOpenStillLendsItsSnapshot(t *testing.T) {
 	o := stores.recoverGroup(1, 0)
 	require.True(t, o.is(h), "%+v", o)
 	require.Contains(t, o.Joined[0], stores[2].dir)
+	require.Contains(t, o.Joined[0], "no readable log confirms")
 	o, withUse := stores[2:].recoverAsAdvised(1)
 	require.True(t, withUse && o.is(h[:2]), "%+v", o)
 }
