@@ -140,6 +140,44 @@ func TestRollbackIsRefusedOnlyOnProofThatRestoreKeepsOldData(t *testing.T) {
 	}
 }
 
+// lockingStock holds its lock for as long as a snapshot is open.
+type lockingStock struct {
+	hashedStock
+	lock chan struct{}
+}
+
+type lockingImage struct {
+	statemachine.Snapshot
+	lock chan struct{}
+}
+
+func (s lockingStock) Snapshot() (statemachine.Snapshot, error) {
+	s.lock <- struct{}{}
+	image, err := s.hashedStock.Snapshot()
+	return lockingImage{image, s.lock}, err
+}
+
+func (i lockingImage) Close() error {
+	<-i.lock
+	return nil
+}
+
+func (s lockingStock) StateHash() uint64 {
+	s.lock <- struct{}{}
+	defer func() { <-s.lock }()
+	return s.hashedStock.StateHash()
+}
+
+func TestMachineWhoseSnapshotHoldsItsLockStarts(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		newCluster(t, 1, func(c *cluster) {
+			c.machine = func(*member) statemachine.StateMachine {
+				return lockingStock{hashedStock{&stock{Items: map[string]int{}}}, make(chan struct{}, 1)}
+			}
+		}).start().propose("nail")
+	})
+}
+
 // hollowLedger writes no snapshot until it has two commands.
 type hollowLedger struct{ ledger }
 

@@ -109,6 +109,8 @@ func (s *startup) captureEmptyState() *EmptyState {
 		a.emptyStateErr.Store(&err)
 		return nil
 	}
+	// Hash first, because a snapshot may hold the machine's lock until it is closed.
+	observed := a.Observe(s.HashEmpty && !a.program.IsLayer())
 	e := &EmptyState{a: a}
 	e.runMachine(func() error {
 		state, err := a.machine.Snapshot()
@@ -120,7 +122,7 @@ func (s *startup) captureEmptyState() *EmptyState {
 	if e.state == nil {
 		return nil
 	}
-	a.checks.emptyState = new(a.Observe(s.HashEmpty && !a.program.IsLayer()))
+	a.checks.emptyState = &observed
 	return e
 }
 
