@@ -2,6 +2,7 @@ package server_test
 
 import (
 	"fmt"
+	"log/slog"
 	"slices"
 	"strings"
 	"testing"
@@ -130,12 +131,18 @@ func TestRestartedFollowerServesAndNotesAComparisonByTerms(t *testing.T) {
 				c.awaitSameState()
 				follower := c.others(c.leader())[0]
 				follower.crash(0)
+				var log strings.Builder
+				c.options = func(o *server.Options) {
+					o.Transport, o.Logger = editingTransport{o.Transport, edit}, slog.New(slog.NewTextHandler(&log, nil))
+				}
 				follower.start()
 				require.NoError(t, follower.server.Barrier(t.Context(), group))
 				require.Contains(t, strings.Join(follower.server.Status().Notes, "\n"), "only by terms")
 				c.propose("two")
 				c.awaitSameState()
 				require.Empty(t, follower.server.Status().Notes)
+				follower.stop()
+				require.Equal(t, 1, strings.Count(log.String(), "only by terms"))
 			})
 		})
 	}

@@ -274,6 +274,7 @@ func (s *Server) wrapLoggers() {
 	o := &s.options
 	o.Logger, s.logQueue = logqueue.Wrap(o.Logger)
 	o.TraceLogger = logqueue.Of(o.Logger).Wrap(o.TraceLogger)
+	s.shared.logger = s.withServerID(o.Logger)
 }
 
 // withServerID returns a logger that adds the server's id to each line. It returns nil if log is nil.

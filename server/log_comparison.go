@@ -144,6 +144,7 @@ func (c *logComparison) finish(byChain bool) {
 	c.pending, c.held = false, nil
 	if !byChain {
 		c.setNote(errComparedByTerms)
+		c.logNote()
 	}
 	for i := range held {
 		c.r.stepRaftMessage(c.r.now, &held[i])
@@ -152,6 +153,14 @@ func (c *logComparison) finish(byChain bool) {
 
 var errComparedByTerms = errors.New("the log with which this server started was compared with the leader's only by terms, " +
 	"because the leader runs an older release or has compacted those entries; this note ends with the next entry")
+
+// logNote emits no EventProblem, because a healthy server that needs a snapshot has the note too.
+func (c *logComparison) logNote() {
+	defer func() { _ = recover() }() // If the logger panics, only this line is lost.
+	if s := c.r.shared; s.logger != nil && !s.loggedTerms.Swap(true) {
+		s.logger.Info(errComparedByTerms.Error(), "group", uint64(c.r.group.ID))
+	}
+}
 
 func (c *logComparison) setNote(note error) {
 	c.noted = note != nil

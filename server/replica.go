@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -46,6 +47,9 @@ type shared struct {
 	// no unexpected Snapshot call.
 	prepareReplay bool
 	streams       bool // see UseStreams
+
+	logger      *slog.Logger // never blocks; may be nil
+	loggedTerms atomic.Bool  // a comparison by terms was logged, which happens once for all groups
 }
 
 // newShared creates the state shared by all replicas of one server. Open does this automatically, so only programs that
