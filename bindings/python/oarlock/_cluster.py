@@ -40,16 +40,20 @@ class _ReportingWorker(Worker):
     def __init__(self, record_failure: Callable[[BaseException, int], None], *arguments: Any) -> None:
         super().__init__(*arguments)
         self._record_failure = record_failure
+        self._begun: set[int] = set()  # The groups that are past the hash of their empty state, which is allowed to fail.
         self._handlers = {kind: handler if kind == _abi.WORK_QUERY else self._with_reporting(handler) for kind, handler in self._handlers.items()}
 
     def _with_reporting(self, handler: Callable[[_abi.Work], bytes]) -> Callable[[_abi.Work], bytes]:
         def run(work: _abi.Work) -> bytes:
+            if work.kind in (_abi.WORK_APPLY, _abi.WORK_SNAPSHOT_PREPARE, _abi.WORK_RESTORE):
+                self._begun.add(work.group)
             try:
                 return handler(work)
             except Error:
                 raise  # The library aborted a snapshot because its server is stopping.
             except BaseException as error:
-                self._record_failure(error, work.kind)
+                if work.kind != _abi.WORK_STATE_HASH or work.group in self._begun:
+                    self._record_failure(error, work.kind)
                 raise
 
         return run
