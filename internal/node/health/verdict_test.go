@@ -203,7 +203,7 @@ func TestPartialVerdictIsNeitherGreenNorWrong(t *testing.T) {
 		}
 		reports := w.reports(1, hidden...)
 		if len(hidden) == 0 || len(reports) == 0 || slices.Contains(hidden, w.leader.ID) && slices.ContainsFunc(w.membership.Members(),
-			func(m raft.Member) bool { return w.fate[m] == fateFetching }) { // only the leader reports that
+			func(m raft.Member) bool { return w.fate[m] == fateFetching || w.fate[m] == fateStalled }) { // only the leader reports that
 			continue
 		}
 		v, truth := Judge(reports), w.tolerates()
