@@ -106,6 +106,15 @@ func TestFormatRefusesSnapshotsWithoutALog(t *testing.T) {
 	require.NoError(t, c.FormatJoining(1), "the data of a server that joins comes from the others")
 }
 
+func TestMissingIdentityFileIsNoReasonToUseAnOlderCopy(t *testing.T) {
+	c := writeConfig(t, t.TempDir(), "")
+	require.NoError(t, c.Format(1))
+	data := c.DataDir(c.Members[0])
+	require.NoError(t, os.CopyFS(data+".copy", os.DirFS(data)))
+	require.NoError(t, os.Remove(filepath.Join(data, "log", "identity")))
+	require.ErrorContains(t, c.Format(1), "oarlock recover "+data+"`")
+}
+
 // A file without log.kind comes from an older version, which had a different default.
 func TestNewStoreCopiesTheLogKindOfOtherMembers(t *testing.T) {
 	for _, kind := range []string{LogPebble, LogSegments} {

@@ -49,7 +49,7 @@ func newRecover() *cobra.Command {
 			"--scratch directory and reads the copy. It refuses to write a backup while any server of the cluster\n" +
 			"still responds.\n\n" +
 			"Pass damaged directories too: the command joins their intact parts. If the damage may hide acknowledged\n" +
-			"writes, it names the last entry that it can save, and needs --use.\n\n" +
+			"writes, it names the last entry that it can save, and the --use that it needs, if any.\n\n" +
 			"If the servers have several groups, the command takes the newest log of each group, and writes all groups to\n" +
 			"the file. It lists the groups without a usable copy, and fails for them unless you pass --partial. --use then\n" +
 			"decides only for groups whose best copy has lost data, is quarantined or cannot be read.\n\n" +
@@ -210,7 +210,7 @@ func (f recoverFlags) approve(ctx context.Context, r *offline.Recovery) error {
 			return withForceAdvice(err)
 		}
 	}
-	if r.IsShard() {
+	if r.IsShard() || r.IsAbandoned() {
 		return nil
 	}
 	if err := r.CheckStopped(ctx); err != nil || f.dryRun {

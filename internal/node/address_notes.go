@@ -105,7 +105,8 @@ func (w *addressWatch) movedNotes() []string {
 		return nil // Without a configuration, the address may be the listener's, which is never a name.
 	}
 	return []string{fmt.Sprintf("the server's address is %s, but the cluster has recorded %s; before another server moves, run "+
-		"`oarlock member address %s %d %s`", self.Address, recorded.Address, w.spec.fileName(), self.ID, self.Address)}
+		"`oarlock member address %s %d %s`, unless this is a copy of a running server",
+		self.Address, recorded.Address, w.spec.fileName(), self.ID, self.Address)}
 }
 
 // loopbackNotes reports a listener on a loopback address in a cluster that has servers on other machines.

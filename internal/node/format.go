@@ -63,10 +63,22 @@ func RefuseFormerState(s *Spec) error {
 	if found, err := dir.HasFiles(datadir.StateName); err != nil || !found {
 		return err
 	}
-	return s.invalidDir("%s holds the keys of a former store, but there is no log: %s", dir.State(), missingLogAdvice)
+	return s.noLog("%s holds the keys of a former store, but there is no log: %s", dir.State(), missingLogAdvice)
 }
 
 const missingLogAdvice = "check that the disk with the log is mounted (to start with a new store, move the directory away)"
+
+// noLog returns the error for a directory without a store. If only the identity file is missing, the usual advice would lose
+// the log's entries.
+func (s *Spec) noLog(format string, args ...any) error {
+	dir := s.Self.Dir
+	files, filesErr := dir.HasFiles(datadir.LogName)
+	if identity, err := dir.HasStore(); err == nil && filesErr == nil && files && !identity {
+		return s.invalidDir("%s is missing, but the log has other files: keep the directory, and replace the disk as if it were "+
+			"lost; if no other server has the data, run `oarlock recover %s`", dir.IdentityFile(), dir)
+	}
+	return s.invalidDir(format, args...)
+}
 
 // hasServed reports whether the snapshots or the shards show that the directory was part of a bootstrapped cluster. A
 // server records its application's name only once there is a leader.
@@ -87,7 +99,7 @@ func (s *Spec) refuseUsedDirectory() error {
 	if served, err := s.hasServed(); err != nil || !served {
 		return err
 	}
-	return s.invalidDir("%s contains files of a former store but no log: %s", s.Self.Dir, missingLogAdvice)
+	return s.noLog("%s contains files of a former store but no log: %s", s.Self.Dir, missingLogAdvice)
 }
 
 // CheckFormat returns an error if a new store for an initial member would hide the member's data or complete an
@@ -117,7 +129,7 @@ func (s *Spec) refuseRemains() error {
 	if found, err := s.Self.Dir.HasSnapshots(); err != nil {
 		return err
 	} else if found {
-		return s.invalidDir("%s contains snapshots but no log: %s", s.Self.Dir, missingLogAdvice)
+		return s.noLog("%s contains snapshots but no log: %s", s.Self.Dir, missingLogAdvice)
 	}
 	return RefuseFormerState(s)
 }
@@ -146,7 +158,7 @@ func (s *Spec) refuseMisplacedStore() error {
 	for _, dir := range candidates {
 		found, err := datadir.Dir(dir).Store()
 		if err == nil && found.Exists && dir != configured && found.Cluster == s.Cluster && found.Server == s.Self.ID {
-			return s.invalidDir("there is no store in %s, but %s holds the store of server %d: set data "+
+			return s.noLog("there is no store in %s, but %s holds the store of server %d: set data "+
 				"to that directory (if that store is no longer needed, move it away first)", configured, dir, s.Self.ID)
 		}
 	}

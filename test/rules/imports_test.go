@@ -129,6 +129,7 @@ var plan = []importRule{
 	}},
 	{path: "internal/node/pebbledriver", floor: 5, may: []string{"internal/node", "internal/system/descriptors", "persistentlog", "persistentlog/pebblelog"}},
 	{path: "internal/node/offline", floor: 5, may: []string{
+		"internal/contradiction",
 		"archive", "internal/apply", "internal/appname", "internal/catalog", "internal/restore",
 		"persistentlog/seglog", "internal/store/storedir", "internal/store/storefile", "internal/system/errno",
 		"backup", "server", "raft", "persistentlog", "internal/wire", "internal/node/datadir", "internal/node",

@@ -207,14 +207,7 @@ func (o outcome) is(h history) bool { return o.refused == nil && o.last == len(h
 
 func (stores testStores) recoverGroup(group raft.GroupID, use raft.ServerID) (o outcome) {
 	t := stores[0].t
-	var dirs []string
-	for _, s := range stores {
-		dirs = append(dirs, string(s.dir))
-	}
-	open := Tolerant(func(dir string, group raft.GroupID) (*Stopped, error) {
-		return Open(datadir.Dir(dir), filepath.Dir(dir), group, testLogs)
-	})
-	r, err := OpenRecovery(dirs, RecoveryOptions{Group: group, Use: use, Cluster: testCluster, Open: open})
+	r, err := stores.openRecovery(group, use)
 	if err != nil {
 		return outcome{refused: err}
 	}
@@ -241,4 +234,24 @@ func (stores testStores) recoverGroup(group raft.GroupID, use raft.ServerID) (o 
 		o.chain = b.ChainAfter()
 	}
 	return o
+}
+
+func (stores testStores) openRecovery(group raft.GroupID, use raft.ServerID) (*Recovery, error) {
+	var dirs []string
+	for _, s := range stores {
+		dirs = append(dirs, string(s.dir))
+	}
+	open := Tolerant(func(dir string, group raft.GroupID) (*Stopped, error) {
+		return Open(datadir.Dir(dir), filepath.Dir(dir), group, testLogs)
+	})
+	return OpenRecovery(dirs, RecoveryOptions{Group: group, Use: use, Cluster: testCluster, Open: open})
+}
+
+// open returns a recovery of all groups, which stays open until the end of the test.
+func (stores testStores) open(use raft.ServerID) *Recovery {
+	t := stores[0].t
+	r, err := stores.openRecovery(0, use)
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, r.Close()) })
+	return r
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/contradiction"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -125,6 +126,15 @@ func (r *Recovery) IsSet() bool { return len(r.Choices) > 1 }
 // cluster may keep running. Call it after CheckLosses.
 func (r *Recovery) IsShard() bool {
 	return r.options.Group > catalog.Group && r.Choices[0].Source.hasCatalog()
+}
+
+// IsAbandoned reports whether the recovery covers only one directory, whose log contradicted its leader's. The cluster has
+// continued without those writes, so it may keep running.
+func (r *Recovery) IsAbandoned() bool {
+	s := r.Stores[0]
+	return len(r.Stores) == 1 && slices.ContainsFunc(s.Groups, func(group raft.GroupID) bool {
+		return errors.Is(contradiction.Check(s.snapshots, group, s.Store), contradiction.ErrFound)
+	})
 }
 
 // Members returns every server that any copy lists as a member, sorted by id. Only ID and Address are set, and a server

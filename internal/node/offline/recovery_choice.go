@@ -129,6 +129,10 @@ func (r *Recovery) choose(group raft.GroupID, shard *catalog.Record) (Choice, er
 	if named := ofServer(withEnd(copies), r.options.Use); named != nil && (c.log == nil || c.log.hole != "") {
 		problems = append(problems, c.takeNamed(named)...)
 	}
+	// One server cannot have the newest copy of every group, so Use accepts the damaged ends of all servers.
+	if newer := r.newerDamaged(&c); newer != nil && r.options.Use != 0 && !r.useOverrides && !hasMovedAway(newer, shard) {
+		problems = append(problems, c.takeNamed(newer)...)
+	}
 	if c.log != nil {
 		problems = append(problems, r.settle(&c)...)
 	}

@@ -140,6 +140,17 @@ func (r *Recovery) isEndProven(c *Choice) bool {
 	return !damagedEnd || hasMajority(m.Voters) && (!m.Joint() || hasMajority(m.Outgoing))
 }
 
+// newerDamaged returns the newest copy that was passed over for its damaged end, if it may have acknowledged writes that
+// c.log lacks. Otherwise it returns nil.
+func (r *Recovery) newerDamaged(c *Choice) *Stopped {
+	if c.log == nil || r.isEndProven(c) {
+		return nil
+	}
+	return bestOf(slices.DeleteFunc(withEnd(c.Copies), func(s *Stopped) bool {
+		return s.stored.EndIntact || s.Quarantined || !s.NewerThan(c.Best)
+	}))
+}
+
 // settle derives the other fields of c from c.log. If it leaves the group without a source, it returns the reason.
 func (r *Recovery) settle(c *Choice) (problems []string) {
 	log := c.log
@@ -149,6 +160,9 @@ func (r *Recovery) settle(c *Choice) (problems []string) {
 	}
 	if c.Doubt != "" {
 		c.Doubt += fmt.Sprintf("; the backup ends with entry %d, and acknowledged writes may be missing", log.end.Index)
+	}
+	if s := r.newerDamaged(c); s != nil {
+		c.Doubt += fmt.Sprintf("; --use %d takes a newer log, which ends with entry %d", s.Server, s.Last)
 	}
 	c.needsUse = c.Doubt != "" && r.options.Use == 0 && r.bridgesDamage(c)
 	if c.needsUse && !slices.ContainsFunc(r.Stores, isRefused) { // Only this group is damaged, so Partial may leave it out.

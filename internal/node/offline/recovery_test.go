@@ -15,6 +15,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/contradiction"
 	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
@@ -239,6 +240,37 @@ func TestContradictingCommittedEntriesAreNeverJoined(t *testing.T) {
 	require.True(t, stores.recoverGroup(1, 1).is(ours))
 	stores[0].flip("ours-b", "ours-c")
 	require.True(t, stores.recoverGroup(1, 1).is(ours[:2]))
+}
+
+func TestNewerLogWithADamagedEndIsNamedAndUseTakesItInEveryGroup(t *testing.T) {
+	stores := newStores(t, 3, node.LogSegments, 1, 2)
+	h := history{}.with(1, "entry-a", "entry-b", "entry-c", "entry-d")
+	for i, last := range []int{4, 3, 1} {
+		stores[i].follow(2, history{}.with(1, "other"), 1, nil)
+		for n := range last {
+			stores[i].follow(1, h[:n+1], n, nil)
+		}
+	}
+	stores.stop()
+	stores[0].flip("entry-d")
+	stores[1].flip("entry-c")
+	require.Contains(t, stores.recoverGroup(1, 0).Doubt, "--use 1 takes a newer log, which ends with entry 3")
+	r := stores.open(2)
+	require.NoError(t, r.CheckLosses())
+	require.EqualValues(t, 3, r.Choices[0].Source.Last)
+}
+
+func TestOnlyAContradictedDirectoryIsRecoveredBesideItsCluster(t *testing.T) {
+	stores := newStores(t, 2, node.LogSegments, 1)
+	for _, s := range stores {
+		s.follow(1, history{}.with(1, "entry"), 1, nil)
+	}
+	record, err := wire.EncodeClientValue(contradiction.Record{Store: raft.StoreID{1}, Leader: 2, Index: 1})
+	require.NoError(t, err)
+	require.NoError(t, stores[0].files.WriteRecord(1, contradiction.RecordName, record))
+	stores.stop()
+	require.True(t, stores[:1].open(0).IsAbandoned())
+	require.False(t, stores[1:].open(0).IsAbandoned())
 }
 
 func TestRejectedStateBridgesNoHole(t *testing.T) {
