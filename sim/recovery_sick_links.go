@@ -11,9 +11,9 @@ import (
 // The checks in this file give one server of a recovered cluster a link that passes heartbeats, but is of little use.
 
 var (
-	checkStallReported = &check{140, "a leader reports exactly those members as stalled that receive no entries", nil}
-	checkSickGivesWay  = &check{141, "a leader whose link alone is slow, or drops large messages, is replaced", nil}
-	checkSickStaysOut  = &check{142, "leadership does not return to a server with such a link", nil}
+	checkStallReported = &check{160, "a leader reports exactly those members as stalled that receive no entries", nil}
+	checkSickGivesWay  = &check{161, "a leader whose link alone is slow, or drops large messages, is replaced", nil}
+	checkSickStaysOut  = &check{162, "leadership does not return to a server with such a link", nil}
 )
 
 const (
