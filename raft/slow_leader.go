@@ -92,7 +92,9 @@ func (n *Node) SeekSuccessor(otherBytes int) bool {
 		return false
 	}
 	roundTrip := n.quorumRoundTrip(n.hasFreshRoundTrip)
-	if roundTrip == Never {
+	// A quiet leader measures only the members that are awake. Those that sleep may still form a fast quorum with it.
+	mayAnswer := func(p *progress) bool { return p.asleep || n.isReachable(p.member) }
+	if roundTrip == Never || n.quorumRoundTrip(mayAnswer) < roundTrip {
 		return false
 	}
 	roundTrip -= n.ownQueueTime(otherBytes)
