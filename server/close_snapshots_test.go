@@ -56,8 +56,11 @@ func TestCloseTakesTheSnapshotsThatFitAndWarnsOfTheOthers(t *testing.T) {
 		fits       bool
 	}
 	loads := []load{
-		{1, 4 * time.Second, 0, true}, {5, 0, 500 * time.Millisecond, true}, {1, 12 * time.Second, 0, false},
-		{8, 4 * time.Second, 0, false}, {2, 0, 2 * time.Second, false},
+		{1, 4 * time.Second, 0, true},
+		{5, 0, 500 * time.Millisecond, true},
+		{1, 12 * time.Second, 0, false},
+		{8, 4 * time.Second, 0, false},
+		{2, 0, 2 * time.Second, false},
 	}
 	random := rand.New(rand.NewPCG(testcluster.Seed(t), 0))
 	for range 4 {
