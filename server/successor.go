@@ -34,9 +34,10 @@ type successorNotice struct {
 // successorSearch is the part of a replica that finds a faster successor for a slow leader.
 type successorSearch struct {
 	basePart
-	search   time.Duration // the latest search that this replica has begun as leader, or has joined as follower
-	pingedAt time.Duration
-	echoes   []raft.Member // the voters that have answered this follower's pings
+	search     time.Duration // the latest search that this replica has begun as leader, or has joined as follower
+	pingedAt   time.Duration
+	echoes     []raft.Member // the voters that have answered this follower's pings
+	toMajority time.Duration // the time until they were a majority
 
 	declinedTerm raft.Term
 	declinedAt   time.Duration
@@ -75,7 +76,11 @@ func (s *successorSearch) receive(now time.Duration, m *raft.Message, body []byt
 	case notice.Step == successorEcho && notice.Search == s.search && !slices.Contains(s.echoes, senderOf(m)):
 		s.echoes = append(s.echoes, senderOf(m))
 		if len(s.echoes) == len(r.membership.Voters)/2 { // With this server, they are a majority.
-			s.sendToLeader(successorNotice{Step: successorOffer, Search: s.search, Time: now - s.pingedAt})
+			s.toMajority = now - s.pingedAt
+		}
+		// The leader's own measurement may be from a queue that has drained since, so its echo must be slow too.
+		if m.From == r.leader && len(s.echoes) > len(r.membership.Voters)/2 && now-s.pingedAt > r.node.SlowRoundTrip() {
+			s.sendToLeader(successorNotice{Step: successorOffer, Search: s.search, Time: s.toMajority})
 		}
 	case notice.Step == successorOffer && notice.Search == s.search:
 		r.node.OfferSuccessor(now, m.From, m.FromStore, notice.Time)

@@ -8,8 +8,11 @@ import (
 	"github.com/oarlock/oarlock/internal/slowtest"
 )
 
-// In this run, an idle group's fast follower sleeps, while a new member answers over a full link.
-func TestQuietLeaderIsNotSlowBecauseOnlyItsSlowMemberIsAwake(t *testing.T) {
+// In the first run, an idle group's fast follower sleeps, while a new member answers over a full link. In the second, another
+// group's entries fill the link until just before the followers measure it.
+func TestHealthyLeaderDoesNotGiveWayForAFullLink(t *testing.T) {
 	slowtest.Mark(t)
-	require.Nil(t, Run(NewPlan(73190400165), RunOptions{}).Failure)
+	for _, seed := range []uint64{73190400165, 73190400845} {
+		require.Nil(t, Run(NewPlan(seed), RunOptions{}).Failure, "seed %d", seed)
+	}
 }
