@@ -328,3 +328,16 @@ func TestServerAcceptsMessagesFromAnotherStoreWithItsID(t *testing.T) {
 	require.Equal(t, storeOf(1, 2), answer.ToStore)
 	p.h.endTurn()
 }
+
+func TestOfferOfAStreamBelowTheMatchIndexKeepsTheLeaderRunning(t *testing.T) {
+	p := startFollower(t, 3, 1, 1, 2, 2, 3, 3)
+	term := p.becomeLeader(2, 3)
+	n := p.h.node
+	of := n.leadership.progressOf(2, storeOf(2, 1))
+	of.stream.offered = SnapshotMeta{Index: 4, Term: 2}
+	n.offerSnapshot(of, n.snapshot)
+	require.EqualValues(t, 8, of.next)
+	n.updateMatch(n.clock.now, of, &Message{Type: MessageAppendResponse, Term: term, Match: 4})
+	require.Equal(t, ProgressProbe, of.state)
+	require.EqualValues(t, 8, of.next)
+}

@@ -410,7 +410,7 @@ func (n *Node) updateMatch(now time.Duration, p *progress, m *Message) {
 	case ProgressSnapshot:
 		// A member acknowledges a stream late, so a newer one may be on offer by then.
 		if m.Match >= p.offeredSnapshot.Index || news && p.stream.accepted && m.Match >= n.terms.first {
-			p.enterState(ProgressProbe, m.Match+1)
+			p.enterState(ProgressProbe, p.match+1)
 			n.withdrawStream(p)
 			n.traceProgress(p)
 		}

@@ -81,7 +81,8 @@ func (n *Node) offerSnapshot(p *progress, meta SnapshotMeta) {
 		meta = p.stream.offered
 	}
 	if p.state != ProgressSnapshot || !p.offeredSnapshot.Same(meta) {
-		p.enterState(ProgressSnapshot, meta.Index+1)
+		// A member that has lost only its state keeps acknowledging entries, so it may be past the stream that it was offered.
+		p.enterState(ProgressSnapshot, max(meta.Index, p.match)+1)
 		p.offeredSnapshot, p.offeredIndex = meta, meta.Index
 		n.trace(Trace{Kind: TraceSnapshotOffered, Server: p.member.ID, Index: meta.Index})
 	}
