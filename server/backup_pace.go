@@ -111,7 +111,7 @@ type snapshotQueueCounts struct {
 // jobPace throttles a job that writes or reads a whole snapshot. Such jobs embed it.
 type jobPace struct {
 	paced   bool          // only paced backups need the job
-	routine bool          // nobody waits for the job; see routine_snapshots.go
+	routine bool          // nobody waits for the job; see snapshot_routine.go
 	paused  time.Duration // the total time for which the job has paused
 
 	g          *group        // the job's group; nil if the replica runs without a Server

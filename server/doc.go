@@ -30,4 +30,21 @@
 // A replica is one server's copy of a Raft group. Its event loop never blocks on the disk, the network or the state
 // machine. If a write to the log fails, all replicas on the server stop. If a state machine panics, only its replica
 // stops. In both cases, the process keeps running.
+//
+// # Source files
+//
+// The name of each file begins with its topic:
+//
+//	api       the Server, its options, errors and events, and the calls that open and close it
+//	runtime   goroutines, queues and timers, which run the turns and jobs of all groups
+//	replica   one group's event loop: its turn, its list of parts, and its messages
+//	write     a command's way from the proposal through the log to the state machine
+//	read      queries, barriers, waiting queries and the feed
+//	snapshot  taking, sending and restoring snapshots; compaction and disk space
+//	backup    backups, log reads for archives, restores and rollbacks
+//	member    membership, identity, leadership, spares and witnesses
+//	shard     what package shardhost needs from a server
+//	upgrade   levels, versions and schemas
+//	check     comparisons of states and logs, and the quarantine
+//	status    the status, problems and measurements
 package server

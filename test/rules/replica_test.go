@@ -14,7 +14,7 @@ import (
 
 const (
 	replicaViewFile = "server/replica_view.go"
-	partsFile       = "server/parts.go"
+	partsFile       = "server/replica_parts.go"
 )
 
 // viewBypasses returns the places that take the replica out of a replicaView.

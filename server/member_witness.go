@@ -10,7 +10,7 @@ import (
 )
 
 // A witness stores the log and the snapshots, and has no state machine (decision 137). Its replica is never restored, so
-// the parts that wait for a state stay idle. This file has the witness's own work, and witness_rules.go that of the others.
+// the parts that wait for a state stay idle. This file has the witness's own work, and member_witness_rules.go that of the others.
 
 var (
 	errWitnessRead     = fmt.Errorf("%w: %w", ErrBehind, wire.ErrWitness)
@@ -32,7 +32,7 @@ type witness struct {
 	wanted                 raft.Index // the entry that the requested snapshot must cover; 0 if none is requested
 
 	needed     raft.Index    // an entry that the snapshot must cover, however short the log is
-	unsearched raft.Index    // the last entry that may be a change, and that no search covers; see witness_changes.go
+	unsearched raft.Index    // the last entry that may be a change, and that no search covers; see member_witness_changes.go
 	searching  bool          // a search is running
 	giveUpAt   time.Duration // when the calls for a snapshot fail, unless a download is running
 

@@ -84,7 +84,7 @@ func TestStateMachineThatWaitsForItselfIsReported(t *testing.T) {
 				if test.want == "" {
 					require.NotContains(t, problems, "waits for itself")
 				} else {
-					require.Regexp(t, `group 1 is blocked in `+test.want+`, called at \S*watchdog_test.go:\d+: .* waits for itself`, problems)
+					require.Regexp(t, `group 1 is blocked in `+test.want+`, called at \S*runtime_watchdog_test.go:\d+: .* waits for itself`, problems)
 				}
 				cancel()
 				require.NoError(t, (<-done).err)
