@@ -41,7 +41,7 @@ type MachineBackupOptions = server.MachineBackupOptions
 
 // BackupMachine writes the state of a state machine to a new backup file. This is how existing data enters a cluster:
 // fill a machine that no node uses, call BackupMachine, and pass the file to Restore with a new, empty machine. The
-// file appears only when it is complete, verified and durable. See docs/moving-in.md.
+// file appears only when it is complete, verified and durable. See docs/build/moving-in.md.
 func BackupMachine(ctx context.Context, path string, machine StateMachine, o MachineBackupOptions) (backup.Info, error) {
 	if model, ok := machine.(interface{ ready() *typed.State }); ok {
 		if _, highest := machine.(statemachine.Versioned).Versions(); o.Version != 0 && o.Version != max(highest, 1) {

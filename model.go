@@ -14,7 +14,7 @@ import (
 // encoded as MessagePack, keyed by exported field name, so programs in other languages can propose commands too.
 // NewCommand and NewQuery add commands and queries with other types.
 //
-// In a finalized group, you can add fields and commands in a rolling upgrade. docs/models.md describes other changes.
+// In a finalized group, you can add fields and commands in a rolling upgrade. docs/go/models.md describes other changes.
 type Model[S, C, R any] struct {
 	// Query handles the queries that do not come from Read, Wait or a named query. It is optional.
 	Query func(state S, query []byte) ([]byte, error)
@@ -64,7 +64,7 @@ func (c *modelCore[S]) requireUnused(declaration string) {
 //
 // NewModel panics if S, C or R contains anything that a snapshot would lose: unexported fields, interfaces, functions
 // or channels. It also panics if there is a pointer inside S. A time.Time is allowed, and is decoded in UTC. A type
-// with its own encoding and decoding methods, such as big.Int, may have unexported fields; see docs/models.md.
+// with its own encoding and decoding methods, such as big.Int, may have unexported fields; see docs/go/models.md.
 func NewModel[S, C, R any](empty S, apply func(state S, entry Entry, command C) (R, error)) *Model[S, C, R] {
 	codec, err := typed.NewCodec(reflect.ValueOf(&empty).Elem(), reflect.TypeFor[C](), reflect.TypeFor[R]())
 	if err != nil {

@@ -51,7 +51,7 @@ func withGroupAdvice(err error) error {
 // Open reads a cluster file and starts the server that has the given id. It calls Load, sets Machine, and calls Start.
 //
 // If the file has a [pod] table, pass the id 0. If the pod's volume is empty, Open then waits until there is a cluster to
-// join. To be able to cancel that wait, call Load and Join instead. See docs/kubernetes.md.
+// join. To be able to cancel that wait, call Load and Join instead. See docs/operate/kubernetes.md.
 func Open(file string, id ServerID, machine StateMachine) (*Node, error) {
 	o, err := Load(file, id)
 	if err != nil {
@@ -63,7 +63,7 @@ func Open(file string, id ServerID, machine StateMachine) (*Node, error) {
 
 // Run starts a server from the ids and addresses of all members, this one included. Call it at every start, with the same
 // list on all servers. If Dir has a store, the server restarts. Otherwise it joins the cluster of the listed servers, or
-// begins a new one with them if all of them answer that they are empty. docs/starting.md has the rules.
+// begins a new one with them if all of them answer that they are empty. docs/reference/starting.md has the rules.
 //
 // Run returns while the server still waits for the others, and ctx limits only this call. WaitReady waits for the cluster.
 // If the start fails later, the node stops, and WaitReady and Err report why. The error matches ErrMemberExists if the
@@ -113,7 +113,7 @@ func (n *Node) Propose(ctx context.Context, command []byte) ([]byte, error) {
 }
 
 // ProposeIndexed is like Propose, but also returns the command's Entry.Index, even if the node had to retry. The index is
-// 0 after an error, and in rare cases before the group is finalized (see docs/feed.md).
+// 0 after an error, and in rare cases before the group is finalized (see docs/build/feed.md).
 func (n *Node) ProposeIndexed(ctx context.Context, command []byte) (result []byte, index uint64, err error) {
 	return n.node.ProposeIndexed(ctx, command)
 }
@@ -137,7 +137,7 @@ func (n *Node) Feed(ctx context.Context, from uint64, o feed.Options) iter.Seq2[
 
 // Query reads from this node's state machine. The answer includes all writes acknowledged before the call, unless you
 // pass a weaker Consistency. If there is no leader, Query waits for one until ctx is done. A failed query is always
-// safe to retry. If the state machine returns NotYet, Query waits until it has an answer (see docs/waiting.md).
+// safe to retry. If the state machine returns NotYet, Query waits until it has an answer (see docs/build/waiting.md).
 //
 // If this node's state machine is behind, Query waits for it; the query is never forwarded to another server. The error matches
 // ErrBehind if the machine is stuck or quarantined, if the disk is full, or if this node is a witness. Client().Query sends

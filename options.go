@@ -54,13 +54,13 @@ type Options struct {
 
 	// Witness makes this server vote and store the log, but execute nothing: Machine and Kinds are ignored. Its Query fails,
 	// and it never does the work of WhileLeader; the other calls work. A start without this option makes the server a full
-	// member. The cluster must have only one group. See docs/two-sites.md.
+	// member. The cluster must have only one group. See docs/operate/two-sites.md.
 	Witness bool `json:",omitempty" msgpack:",omitempty"`
 
 	// Kinds names the state machines that this server can run as shards. See Node.CreateShards.
 	Kinds map[string]Kind `json:"-" msgpack:"-"`
 
-	// OpenGroups opens additional groups at every start, so that Join can add the server to them; see docs/groups.md. Call
+	// OpenGroups opens additional groups at every start, so that Join can add the server to them; see docs/build/groups.md. Call
 	// open once for each group. The initial argument lists the group's initial members. That list is ignored on a server
 	// that was added with Join or already has the group, so it may name servers that have left. Run calls OpenGroups once
 	// the cluster exists, which may be after Run has returned.
@@ -76,14 +76,14 @@ type Options struct {
 
 	// SettingsFile is the path of the operator's file, which Run reads and never writes. Its keys win over these options, so
 	// that TLS, a new disk or a restore need no change of the program. Once a server has started with a file, it refuses to
-	// start without one. Only Run accepts it. See docs/starting.md.
+	// start without one. Only Run accepts it. See docs/reference/starting.md.
 	SettingsFile string `json:",omitempty" msgpack:",omitempty"`
 
 	file *config.Config // the configuration that Load has read
 }
 
 // TLS holds the paths of three PEM files: the node's certificate, its key, and the CA certificates used to verify all
-// servers and clients. docs/tls.md lists the names that a certificate must contain.
+// servers and clients. docs/operate/tls.md lists the names that a certificate must contain.
 type TLS struct{ Certificate, Key, Authorities string }
 
 // Load reads a cluster file and returns the options of one of its servers. Set Machine before you pass the options to

@@ -22,7 +22,7 @@ type GroupInfo = statemachine.GroupInfo
 type ShardOptions = client.ShardOptions
 
 // Shards routes keys to the shards of one set: users.For(key).Propose(ctx, command). See [client.Shards] and
-// docs/shards.md.
+// docs/build/shards.md.
 type Shards = client.Shards
 
 // CreateShards creates a shard set, and waits until all its shards are available. It is safe to call at every start, on

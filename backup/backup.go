@@ -1,7 +1,7 @@
 // Package backup reads and writes backups. A backup is a single file or stream that contains one group's state and the
 // metadata that identifies it. A backup set contains one such backup for each of several groups. Use
 // client.Client.Backup to back up a running cluster, and config.Config.Restore to create the first server of a new
-// cluster from a backup. docs/format.md describes the format.
+// cluster from a backup. docs/reference/formats.md describes the format.
 package backup
 
 import (
@@ -75,7 +75,7 @@ var (
 	ErrVersion = errors.New("backup: written by a newer version of oarlock")
 )
 
-// A backup consists of a magic number and a version, followed by frames (docs/format.md).
+// A backup consists of a magic number and a version, followed by frames (docs/reference/formats.md).
 const (
 	magic         = "oarbkup"
 	formatVersion = 1
@@ -108,7 +108,7 @@ type descriptionFrame struct {
 	Application string     `msgpack:"application,omitempty"`
 	Version     string     `msgpack:"version,omitempty"`
 	Unnamed     bool       `msgpack:"unnamed,omitempty"`
-	Snapshot    []byte     `msgpack:"snapshot"` // a snapshot description, as in docs/format.md
+	Snapshot    []byte     `msgpack:"snapshot"` // a snapshot description, as in docs/reference/formats.md
 	Last        uint64     `msgpack:"last"`
 	Times       [][2]int64 `msgpack:"times,omitempty"`   // index, and nanoseconds since 1970, UTC
 	Moments     []byte     `msgpack:"moments,omitempty"` // see EncodeMoments; readers that support this field ignore Times

@@ -45,7 +45,7 @@ func TestEveryLibraryIsMeasured(t *testing.T) {
 
 func TestFailedTableKeepsItsSectionAndTheOthersAreWritten(t *testing.T) {
 	b := &bench{ctx: t.Context(), dir: t.TempDir(), own: &checkout{root: t.TempDir()}, write: true}
-	page, path, broken := "", filepath.Join(b.own.root, "docs/performance.md"), errors.New("broken")
+	page, path, broken := "", filepath.Join(b.own.root, "docs/reference/performance.md"), errors.New("broken")
 	var all []table
 	for i, err := range []error{nil, broken, nil} {
 		page += fmt.Sprintf("<!-- bench %d -->old%[1]d<!-- bench end %[1]d -->text%[1]d", i)
@@ -71,7 +71,7 @@ func TestFailedTableKeepsItsSectionAndTheOthersAreWritten(t *testing.T) {
 
 func TestOnlyATableOfAPartialRunHasItsOwnLineOnTheMachine(t *testing.T) {
 	b := &bench{ctx: t.Context(), dir: t.TempDir(), own: &checkout{root: t.TempDir()}, write: true}
-	page, err := os.ReadFile("../docs/performance.md")
+	page, err := os.ReadFile("../docs/reference/performance.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -104,9 +104,9 @@ func TestOnlyATableOfAPartialRunHasItsOwnLineOnTheMachine(t *testing.T) {
 }
 
 func TestPagesHaveASectionForEachTableAndNoOther(t *testing.T) {
-	sections := map[string][]string{"../docs/performance.md": {machineSection}, "../README.md": {"servers"}}
+	sections := map[string][]string{"../docs/reference/performance.md": {machineSection}, "../README.md": {"servers"}}
 	for _, of := range tables {
-		path := "../" + cmp.Or(of.page, "docs/performance.md")
+		path := "../" + cmp.Or(of.page, "docs/reference/performance.md")
 		sections[path] = append(sections[path], of.name)
 	}
 	for path, wanted := range sections {

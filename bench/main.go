@@ -1,4 +1,4 @@
-// Command bench measures the figures of docs/performance.md, which also describes the method. It runs on Linux, in this
+// Command bench measures the figures of docs/reference/performance.md, which also describes the method. It runs on Linux, in this
 // directory. docs/dev/profiling.md shows how to measure and profile a single row.
 package main
 
@@ -239,7 +239,7 @@ func (b *bench) writeWholeRun(markdown map[string]string) error {
 // machineSection is the section of the page that describes the machine of the last whole run.
 const machineSection = "machine"
 
-func (b *bench) page() string { return filepath.Join(b.own.root, "docs/performance.md") }
+func (b *bench) page() string { return filepath.Join(b.own.root, "docs/reference/performance.md") }
 
 // measureRows returns the results of the rows that did not fail.
 func (b *bench) measureRows(t table) (results []result, failures error) {

@@ -183,7 +183,7 @@ func writeHeadline(root string, t table, results []result) error {
 		}
 	}
 	sentence := fmt.Sprintf("With three servers and their clients on one Linux machine with %d cores, oarlock's key-value store executes %.1f to %.1f\n"+
-		"times as many synced writes a second as etcd ([method and all figures](docs/performance.md)).", runtime.NumCPU(), slices.Min(writes), slices.Max(writes))
-	return errors.Join(os.WriteFile(filepath.Join(root, "docs/performance-servers.svg"), []byte(c.svg()), 0o644),
+		"times as many synced writes a second as etcd ([method and all figures](docs/reference/performance.md)).", runtime.NumCPU(), slices.Min(writes), slices.Max(writes))
+	return errors.Join(os.WriteFile(filepath.Join(root, "docs/reference/performance-servers.svg"), []byte(c.svg()), 0o644),
 		rewriteSection(filepath.Join(root, "README.md"), t.name, sentence))
 }

@@ -7,7 +7,7 @@ import (
 	"github.com/oarlock/oarlock/config"
 )
 
-// table is one generated section of docs/performance.md.
+// table is one generated section of docs/reference/performance.md.
 type table struct {
 	name, unit string
 	rows       []row
@@ -212,7 +212,7 @@ var tables = []table{
 		systems: []system{oarlockLibrary, {name: "twin", title: "a second oarlock", start: oarlockLibrary.start}},
 		ratios:  []ratio{{title: "ratio", of: "oarlock", to: []string{"twin"}}},
 	},
-	{name: "state", once: measureState, rows: stateRows, page: "docs/python-size.md"},
+	{name: "state", once: measureState, rows: stateRows, page: "docs/reference/python-size.md"},
 	{name: "slow", once: measureSlow, rows: slowRows, systems: slowSystems},
 	{name: "join", once: measureJoin},
 }

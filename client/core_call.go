@@ -21,7 +21,7 @@ const (
 	// OpBarrier corresponds to Client.Barrier. It takes no body.
 	OpBarrier Op = 4
 	// OpStatus corresponds to Client.Status. It takes no body. The result is the encoded status map described in
-	// docs/client-protocol.md.
+	// docs/reference/client-protocol.md.
 	OpStatus Op = 5
 	// OpMembers corresponds to Client.Members. It takes no body. Decode the result with ParseMembership.
 	OpMembers Op = 6

@@ -10,7 +10,7 @@ import (
 // Consistency sets how up to date the result of a query must be. The zero value is Linearizable.
 type Consistency = raft.Consistency
 
-// The levels of consistency. docs/reads.md compares them.
+// The levels of consistency. docs/build/reads.md compares them.
 const (
 	// Linearizable reads reflect every write that was acknowledged before the query began. This is the default.
 	Linearizable = raft.Linearizable

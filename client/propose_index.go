@@ -10,7 +10,7 @@ import (
 // index in a feed. If the client had to retry, that is the index of the one attempt that reached the state machine.
 //
 // The index is 0 after an error. It is also 0 if the command was executed, but the server that answered a retry knows
-// only the result. This happens only for commands executed before the group is finalized; see docs/feed.md.
+// only the result. This happens only for commands executed before the group is finalized; see docs/build/feed.md.
 func (c *Client) ProposeIndexed(ctx context.Context, command []byte) (result []byte, index uint64, err error) {
 	return c.callIndexed(ctx, OpPropose, command)
 }

@@ -7,6 +7,6 @@
 //
 // [Generate] creates the configuration for a new cluster, and [Config.Format] creates its data directories.
 //
-// [Keys] lists all settings with their defaults; docs/configuration.md has the same list. Errors refer to a setting by
+// [Keys] lists all settings with their defaults; docs/reference/settings.md has the same list. Errors refer to a setting by
 // its key in the file. [Load] reports all problems in a file together, each as an *[Error].
 package config

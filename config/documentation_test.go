@@ -10,13 +10,13 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-var update = flag.Bool("update", false, "write docs/configuration.md anew")
+var update = flag.Bool("update", false, "write docs/reference/settings.md anew")
 
-const documentationPath = "../docs/configuration.md"
+const documentationPath = "../docs/reference/settings.md"
 
 var tableDocs = map[string]string{
 	"cluster": "",
-	"timing": "Servers raise the election timeout while [disks or links are too slow](machines.md) for it.\n" +
+	"timing": "Servers raise the election timeout while [disks or links are too slow](../operate/machines.md) for it.\n" +
 		"Set the heartbeat interval to a fifth of the election timeout.",
 	"log":     "",
 	"logging": "",
@@ -37,8 +37,8 @@ var tableDocs = map[string]string{
 		"With TLS, a member's `address` accepts only other servers, and clients must connect to its `client_address`,\n" +
 		"unless both are equal. A start from a list makes them equal by default.\n" +
 		"`oarlock node` therefore requires at least one member to have a `client_address`.\n\n" +
-		"[A cluster with TLS](tls.md#a-cluster-with-tls) describes the certificate requirements, and how to create and\n" +
-		"renew certificates. To shut out a leaked certificate, [revoke it](tls.md#revoke-a-certificate).",
+		"[A cluster with TLS](../operate/tls.md#a-cluster-with-tls) describes the certificate requirements, and how to create and\n" +
+		"renew certificates. To shut out a leaked certificate, [revoke it](../operate/tls.md#revoke-a-certificate).",
 	"rights": "These lists grant access to clients based on the names in their certificates. **If no client is listed, every client has\n" +
 		"full access.** Otherwise, a client that is not listed can connect but do nothing else. `\"*\"` matches all clients.\n\n" +
 		"A listed name must match one of the certificate's subject alternative names (`DNS`, `URI`, `email`, `IP`) in full. The\n" +
@@ -50,13 +50,13 @@ var tableDocs = map[string]string{
 		"`openssl x509 -in FILE -noout -subject -ext subjectAltName` shows the names of a certificate.\n\n" +
 		"**Update the configuration file on every server,** because each server enforces the rights in its own copy. Then restart\n" +
 		"the servers one by one.",
-	"pod": "This table replaces the `[[member]]` tables for servers that [run as pods](kubernetes.md). The pod NAME-0 runs server 1,\n" +
+	"pod": "This table replaces the `[[member]]` tables for servers that [run as pods](../operate/kubernetes.md). The pod NAME-0 runs server 1,\n" +
 		"and so on. The name is `OARLOCK_NAME`, or else the host name. `OARLOCK_METRICS` overrides `metrics.listen`. Without TLS,\n" +
 		"`cluster.id` is optional: the first pod generates it, and the others ask for it.",
 	"member": "Add one `[[member]]` table for each server.",
 }
 
-// renderDocumentation writes docs/configuration.md from the table of keys.
+// renderDocumentation writes docs/reference/settings.md from the table of keys.
 func renderDocumentation() string {
 	var b strings.Builder
 	b.WriteString(`# Configuration

@@ -10,7 +10,7 @@
 //	}
 //
 // A feed omits retries and all other entries that did not reach the state machine. It includes neither command results
-// nor timer events. Servers do not keep their log for a reader. See docs/feed.md.
+// nor timer events. Servers do not keep their log for a reader. See docs/build/feed.md.
 package feed
 
 import (

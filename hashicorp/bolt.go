@@ -67,7 +67,7 @@ func findBoltLog(dir string) (found *boltLog, err error) {
 	// a log that is missing or unrecognizable.
 	if found, err = openBoltLog(filepath.Join(dir, usualLogName)); errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("no bolt file in %s holds log entries: if the log is elsewhere or empty, set ImportOptions.LogFile; "+
-			"if it is a log of raft-wal, convert it first (see docs/hashicorp.md)", dir)
+			"if it is a log of raft-wal, convert it first (see docs/go/hashicorp.md)", dir)
 	}
 	return found, err
 }

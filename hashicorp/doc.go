@@ -9,5 +9,5 @@
 // Apply forwards a command to the leader. [Machine.ApplyAsLeader] fails on any other node, as that library's Apply does.
 //
 // [Import] turns the old servers' directories into a backup file for oarlock.Restore. Everything else is a method of
-// oarlock.Node; docs/hashicorp.md maps the calls.
+// oarlock.Node; docs/go/hashicorp.md maps the calls.
 package hashicorp

@@ -63,5 +63,5 @@ require (
 )
 
 // The version of oarlock above is a placeholder. A replacement applies only in this directory, so users choose the
-// version themselves (docs/hashicorp.md).
+// version themselves (docs/go/hashicorp.md).
 replace github.com/oarlock/oarlock => ../

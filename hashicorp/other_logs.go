@@ -89,7 +89,7 @@ func (l logSearch) visit(ctx context.Context, dir string) error {
 		return l.unreadable(err)
 	}
 	return fmt.Errorf("%s has no entry after %d, but the raft-wal log in %s ends at entry %d: convert that log to a bolt file "+
-		"(see docs/hashicorp.md), or move it away if it is not this server's log", l.path, l.last, dir, last)
+		"(see docs/go/hashicorp.md), or move it away if it is not this server's log", l.path, l.last, dir, last)
 }
 
 func (l logSearch) checkBolt(path string) error {

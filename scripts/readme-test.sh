@@ -1,5 +1,5 @@
 #!/bin/sh
-# Runs the install commands of README.md and docs/hashicorp.md as a new user would, from a clone and from a git URL, and
+# Runs the install commands of README.md and docs/go/hashicorp.md as a new user would, from a clone and from a git URL, and
 # then the README's program on three servers. The URL is that of a temporary repository with the working tree's files.
 # Each user has an empty home folder and no network. Builds inherit GOFLAGS and Go's build cache.
 # GO is the go command, PYTHON the interpreter, and PORT the first of three free ports.
@@ -124,7 +124,7 @@ check_hashicorp() { # check_hashicorp BLOCK
 		func main() { println(hashicorp.ID("node-a")) }
 	END
 	go mod init orders || exit 1
-	follow docs/hashicorp.md "# From hashicorp/raft" "$1"
+	follow docs/go/hashicorp.md "# From hashicorp/raft" "$1"
 	go list -export . || fail "a program with the module hashicorp does not compile"
 	got=$(go list -m -f '{{.Dir}}' github.com/oarlock/oarlock) || exit 1
 	[ "$got" = "$wanted" ] || fail "the module hashicorp uses $got, not $wanted"

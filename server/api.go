@@ -261,7 +261,7 @@ func (r *replica) newLocalQueryJob(local query) *queryJob {
 }
 
 // QueryLocal reads this server's local state, which may be arbitrarily stale. It works without a leader. On a server
-// that is not the leader, it fails with ErrBehind if the state machine is stuck (see docs/reads.md).
+// that is not the leader, it fails with ErrBehind if the state machine is stuck (see docs/build/reads.md).
 func (s *Server) QueryLocal(ctx context.Context, group raft.GroupID, q []byte) ([]byte, error) {
 	result, err := s.await(ctx, ErrNotSent, func(w *blockingCall) { s.SubmitLocal(group, w.copyIfCancellable(ctx, q), w) })
 	return s.awaitAnswer(ctx, group, q, result, err)
@@ -355,7 +355,7 @@ func (s *Server) CloseSession(ctx context.Context, group raft.GroupID, session u
 // minutes, unless the group has no leader.
 //
 // While the program drops an active field, or executes old entries differently from the previous program, backups and
-// feeds use the snapshot, but a restart does not (docs/state-checks.md).
+// feeds use the snapshot, but a restart does not (docs/failures/state-checks.md).
 func (s *Server) TakeSnapshot(ctx context.Context, group raft.GroupID) error {
 	if s.options.Witness && s.group(group) != nil { // A program that calls this on all its servers must not cause a copy of the state.
 		return errWitnessSnapshot

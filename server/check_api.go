@@ -7,7 +7,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// The types of the state checks (docs/state-checks.md). Package client has the same types.
+// The types of the state checks (docs/failures/state-checks.md). Package client has the same types.
 type (
 	// CheckAction selects what Check does besides comparing the replicas.
 	CheckAction = wire.CheckAction

@@ -8,7 +8,7 @@ import (
 
 // ProposeIndexed is like ProposeIn, but also returns the index at which the command was executed, as in a feed. For a
 // retry, that is the index of the first execution. The index is 0 after an error, and for a retry if the server has kept
-// the original result but not its index (see docs/feed.md).
+// the original result but not its index (see docs/build/feed.md).
 func (s *Server) ProposeIndexed(ctx context.Context, p Proposal) (result []byte, index uint64, err error) {
 	call := new(indexedCall)
 	result, err = s.await(ctx, ErrUnknown, func(w *blockingCall) {

@@ -8,7 +8,7 @@
 //		}, sim.Clusters{})
 //	}
 //
-// CheckMachine returns a report instead, and CheckClusters runs only the clusters. docs/simulation.md describes what
+// CheckMachine returns a report instead, and CheckClusters runs only the clusters. docs/build/tests.md describes what
 // they find and how to read a failure.
 //
 // # The simulator

@@ -107,7 +107,7 @@ func TestVerdictCountsPlannedAndInjectedFaults(t *testing.T) {
 	verdict := r.Verdict(plan)
 	require.Contains(t, verdict, "seed 17 broke no rule")
 	require.Contains(t, verdict, fmt.Sprintf("%d faults planned, of which %d occurred", len(plan.Faults), r.Faults))
-	require.Contains(t, verdict, "docs/simulation.md")
+	require.Contains(t, verdict, "docs/build/tests.md")
 }
 
 func TestReportOfFewRunsDoesNotTreatMissedCoverageAsFailure(t *testing.T) {

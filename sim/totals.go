@@ -172,7 +172,7 @@ func (r *Result) Verdict(p *Plan) string {
 		passed = fmt.Sprintf("%d occurred (see the lines with FAULT), and %d had no effect", r.Faults, n)
 	}
 	return fmt.Sprintf("seed %d broke no rule.\n", p.Seed) +
-		"This tested oarlock itself, with the simulator's own state machine. To test your state machine, see docs/simulation.md.\n" +
+		"This tested oarlock itself, with the simulator's own state machine. To test your state machine, see docs/build/tests.md.\n" +
 		fmt.Sprintf("%v of virtual time, %d events; %d calls planned, %d made including those of servers and other clients; %d faults planned, of which %s; digest %016x", r.Virtual, r.Steps, len(p.Calls), r.Calls, len(p.Faults), passed, r.Digest)
 }
 

@@ -41,7 +41,7 @@ type Options struct {
 	Address string
 	// Dial connects to another server. It defaults to TCP.
 	Dial func(ctx context.Context, address string) (net.Conn, error)
-	// Kinds names the state machines that this server can run as shards (see docs/shards.md).
+	// Kinds names the state machines that this server can run as shards (see docs/build/shards.md).
 	Kinds map[string]statemachine.Kind
 	// Server holds all other options. Open fills in the fields Log, Snapshots and Transport.
 	Server server.Options

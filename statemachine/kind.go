@@ -1,7 +1,7 @@
 package statemachine
 
 // Kind creates the state machines of shards. A server is given only shards of the kinds that it has registered. The
-// functions may be called concurrently for different groups. See docs/shards.md.
+// functions may be called concurrently for different groups. See docs/build/shards.md.
 type Kind struct {
 	// New returns a new state machine for this server's replica of a shard. The server calls it after every start, and when
 	// a shard moves here. If New fails, the server reports a problem and retries later. If the state machine is an

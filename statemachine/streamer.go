@@ -1,7 +1,7 @@
 package statemachine
 
 // Streamer is an optional interface for a DurableSyncer. If the machines of both servers implement it, a member restores
-// the leader's snapshot while the leader writes it, and neither server stores a snapshot file. See docs/large-states.md.
+// the leader's snapshot while the leader writes it, and neither server stores a snapshot file. See docs/build/large-states.md.
 //
 // A transfer can take hours, and can break off at any byte. So the state machine promises more than a Durable one:
 //

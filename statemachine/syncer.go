@@ -3,7 +3,7 @@ package statemachine
 // DurableSyncer is an optional interface for a Durable state machine whose state is too large to be copied regularly.
 // The server then takes no snapshots in order to compact its log. It calls SyncDurable instead, and deletes the entries
 // that the state machine has made durable. It still calls Snapshot when a member, a backup, a rollback or an operator
-// needs one, and deletes the file afterwards. See docs/large-states.md.
+// needs one, and deletes the file afterwards. See docs/build/large-states.md.
 //
 // The state machine's storage is then this server's only copy of the state. If it is lost, the server fetches the state
 // from another member. The interface has no effect on a state machine that is not Durable.

@@ -31,7 +31,7 @@ func newCerts() *cobra.Command {
 			"  oarlock certs tls --cluster shop --members 1@10.0.0.1:4501,2@10.0.0.2:4501 --client admin\n\n" +
 			"Give each server and client its own two files and ca.crt. Keep ca.key off the servers.\n\n" +
 			"--renew replaces the keys and certificates that --members and --client name, or else all in DIR. The\n" +
-			"authority is never replaced. See docs/tls.md.",
+			"authority is never replaced. See docs/operate/tls.md.",
 		Args: exactArgs("DIR"),
 		RunE: func(c *cobra.Command, given []string) error {
 			requests, err := f.requests(c)

@@ -27,20 +27,23 @@ grep -q '^election_timeout_max' cluster.toml
 const longerTimeoutFlags = " --set timing.election_timeout_min=1s --set timing.election_timeout_max=1500ms"
 
 // threeServersLink marks a page whose examples need the cluster that the first two blocks of starting.md start.
-const threeServersLink = "[three local servers](starting.md#start-from-a-file)"
+const threeServersLink = "[three local servers]("
 
 // Each page runs alone in an empty directory, so a page cannot depend on the commands of another.
 func TestCommandsOfTheOperatorPagesPrintWhatThePagesShow(t *testing.T) {
 	slowtest.Mark(t)
 	t.Parallel()
 	port := testPorts(t, 12)
-	for _, name := range []string{"operations", "starting", "membership", "lost-disk", "backup", "archive", "recovery", "tls", "scripting", "logging", "two-sites"} {
+	for _, name := range []string{
+		"operate/running", "operate/members", "operate/backup", "operate/archive", "operate/tls", "operate/two-sites",
+		"failures/lost-disk", "failures/lost-majority", "reference/starting", "reference/scripting", "reference/logging",
+	} {
 		t.Run(name, func(t *testing.T) {
 			page := readPage(t, name, port)
 			blocks := shellBlock.FindAllStringSubmatch(page, -1)
 			require.NotEmpty(t, blocks)
 			if strings.Contains(page, threeServersLink) {
-				blocks = append(shellBlock.FindAllStringSubmatch(readPage(t, "starting", port), 2), blocks...)
+				blocks = append(shellBlock.FindAllStringSubmatch(readPage(t, "reference/starting", port), 2), blocks...)
 			}
 			runBlocks(t, blocks)
 		})

@@ -1,5 +1,5 @@
 # Three servers of the key-value store on one machine: docker compose up --wait
-# They use no TLS, so no port is published. See docs/deployment.md.
+# They use no TLS, so no port is published. See docs/operate/deployment.md.
 name: oarlock
 
 x-server: &server

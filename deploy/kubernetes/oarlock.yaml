@@ -1,12 +1,12 @@
 # A cluster of three servers. An empty volume joins the cluster by itself. To bootstrap it, run found.sh once.
-# Without TLS, the servers trust everybody whom the NetworkPolicy admits. docs/kubernetes.md has the procedures.
+# Without TLS, the servers trust everybody whom the NetworkPolicy admits. docs/operate/kubernetes.md has the procedures.
 apiVersion: v1
 kind: ConfigMap
 metadata:
   name: oarlock
   labels: {app: oarlock}
 data:
-  # docs/configuration.md lists all settings. For TLS, remove "insecure" and each "#tls ", and use port 4502 in "join".
+  # docs/reference/settings.md lists all settings. For TLS, remove "insecure" and each "#tls ", and use port 4502 in "join".
   cluster.toml: |
     [cluster]
     # id = "required for TLS and for a restore"

@@ -1,6 +1,6 @@
 #!/bin/sh
 # Replaces the cluster of oarlock.yaml by a new one with the state of a backup file. The ConfigMap must already have
-# the new cluster's id: see docs/kubernetes.md. Nothing is deleted: each volume keeps its old contents in /data/old-TIME.
+# the new cluster's id: see docs/operate/kubernetes.md. Nothing is deleted: each volume keeps its old contents in /data/old-TIME.
 # Further arguments go to kubectl: sh restore.sh FILE --namespace NAME
 set -eu
 fail() {

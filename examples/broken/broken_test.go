@@ -103,17 +103,17 @@ func TestReadmeNamesEveryMistakeWithItsMessage(t *testing.T) {
 	}
 }
 
-// The test checks that docs/simulation.md shows the code in this folder, and the reports that the checks really print.
+// The test checks that docs/build/tests.md shows the code in this folder, and the reports that the checks really print.
 func TestSimulationPageMatchesThisExample(t *testing.T) {
-	chapter, err := os.ReadFile("../../docs/simulation.md")
+	chapter, err := os.ReadFile("../../docs/build/tests.md")
 	require.NoError(t, err)
 	for _, name := range []string{"raffle_test.go", "cluster_test.go"} {
 		code, err := os.ReadFile(name)
 		require.NoError(t, err)
 		_, tests, _ := strings.Cut(string(code), "\nfunc Test")
-		require.Contains(t, string(chapter), "```go\nfunc Test"+tests+"```\n", "docs/simulation.md and %s differ", name)
+		require.Contains(t, string(chapter), "```go\nfunc Test"+tests+"```\n", "docs/build/tests.md and %s differ", name)
 	}
 	report, err := sim.CheckMachine(func() statemachine.StateMachine { return Forgetful{New()} }, raffleOptions(), sim.Clusters{})
 	require.NoError(t, err)
-	require.Contains(t, string(chapter), "```\n"+report.Findings[0].String()+"\n```\n", "docs/simulation.md shows another failure")
+	require.Contains(t, string(chapter), "```\n"+report.Findings[0].String()+"\n```\n", "docs/build/tests.md shows another failure")
 }

@@ -15,7 +15,7 @@ import (
 )
 
 func TestPageShowsThisCode(t *testing.T) {
-	exampletest.RequirePageShows(t, "../../docs/models.md", "service.go", "main.go")
+	exampletest.RequirePageShows(t, "../../docs/go/models.md", "service.go", "main.go")
 }
 
 func TestServiceIsDeterministic(t *testing.T) {

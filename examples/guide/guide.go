@@ -1,4 +1,4 @@
-// Package guide contains the code that docs/go.md shows.
+// Package guide contains the code that docs/go/guide.md shows.
 package guide
 
 import (

@@ -15,7 +15,7 @@ import (
 )
 
 func TestPageShowsThisCode(t *testing.T) {
-	exampletest.RequirePageShows(t, "../../docs/go.md", "guide.go", "guide_test.go")
+	exampletest.RequirePageShows(t, "../../docs/go/guide.md", "guide.go", "guide_test.go")
 }
 
 func TestCounterIsDeterministic(t *testing.T) {

@@ -1,4 +1,4 @@
-// Package plugins has a small log and a small network for oarlock's servers. docs/plugins.md explains them.
+// Package plugins has a small log and a small network for oarlock's servers. docs/go/plugins.md explains them.
 package plugins
 
 import (

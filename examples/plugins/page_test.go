@@ -7,5 +7,5 @@ import (
 )
 
 func TestPageShowsThisCode(t *testing.T) {
-	exampletest.RequirePageShows(t, "../../docs/plugins.md", "journal.go", "sockets.go", "plugins_test.go")
+	exampletest.RequirePageShows(t, "../../docs/go/plugins.md", "journal.go", "sockets.go", "plugins_test.go")
 }

@@ -18,7 +18,7 @@ import (
 )
 
 func TestGuideShowsThisProgram(t *testing.T) {
-	page, err := os.ReadFile("../../docs/shards.md")
+	page, err := os.ReadFile("../../docs/build/shards.md")
 	require.NoError(t, err)
 	_, section, _ := strings.Cut(string(page), "## Use shards in Go\n")
 	section, _, _ = strings.Cut(section, "\n## ")

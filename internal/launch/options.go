@@ -85,7 +85,7 @@ func (o Options) validate(creates bool) error {
 	missing := func(name string) error { return fmt.Errorf("oarlock: Options.%s is required", name) }
 	switch {
 	case creates && o.inPod():
-		return errors.New("oarlock: a pod cannot create or restore a cluster in code; call Start, and see docs/kubernetes.md")
+		return errors.New("oarlock: a pod cannot create or restore a cluster in code; call Start, and see docs/operate/kubernetes.md")
 	case o.SettingsFile != "" && o.list == nil:
 		return errors.New("oarlock: only a start from a list of members reads Options.SettingsFile; call Run")
 	case o.Node.Machine == nil && !o.Node.Witness:

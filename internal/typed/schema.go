@@ -470,7 +470,7 @@ func (r *tree) activateNode(n *node, active activeItems, seen map[*node]bool) er
 
 func (n *node) missingFieldError(subject, name string) error {
 	return fmt.Errorf("%s the field %s.%s, which %s lacks; this is probably an older program: start the newer one, which has the field. "+
-		"If you renamed the field, tag it `oarlock:\"was=%s\"`. \"Change a model\" in docs/models.md covers other edits",
+		"If you renamed the field, tag it `oarlock:\"was=%s\"`. \"Change a model\" in docs/go/models.md covers other edits",
 		subject, n.place(), name, n.typ, name)
 }
 

@@ -1,5 +1,5 @@
 #!/bin/bash
-# Runs the commands of docs/kubernetes.md on a real kubelet. A writer keeps a ledger of its writes, and after each step
+# Runs the commands of docs/operate/kubernetes.md on a real kubelet. A writer keeps a ledger of its writes, and after each step
 # the cluster must have all that were acknowledged. ONLY=a,b selects steps; a step first runs those that it needs.
 set -euo pipefail
 . "$(dirname "$0")/common.sh"
@@ -47,7 +47,7 @@ report_failure() {
 # follow HEADING: runs the commands of a section of the page.
 follow() {
 	local commands
-	commands=$(documented kubernetes.md "$1")
+	commands=$(documented operate/kubernetes.md "$1")
 	timeout 900 bash -euxo pipefail -c "$commands"
 }
 

@@ -16,7 +16,7 @@
 //	node, err := oarlock.Open("cluster.toml", 1, machine)
 //
 // Close the machine after the node. Snapshots, restores, the state hash and restarts need no code. The server copies the
-// database only when a member or a backup needs it (docs/large-states.md).
+// database only when a member or a backup needs it (docs/build/large-states.md).
 //
 // The methods of Tx and View return no errors. If the disk fails or a file is damaged, they stop the replica, so that a
 // local failure never becomes the result of a command.

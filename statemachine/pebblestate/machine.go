@@ -25,7 +25,7 @@ type Options struct {
 	// deleted or expires, return statemachine.NotYet(string(key)): every key is a topic.
 	Query func(view *View, query []byte) (result []byte, err error)
 	// Migrations lets a later release of the application change its data or its behaviour
-	// (docs/upgrade-application.md). The first function converts version 1 to version 2, and so on. Each runs once, as one
+	// (docs/build/upgrade-application.md). The first function converts version 1 to version 2, and so on. Each runs once, as one
 	// transaction, once every server runs a release that includes it. An error stops the replica. So do writes of more
 	// than 4 GiB. Never remove a function from the list.
 	Migrations []func(tx *Tx) error
@@ -175,7 +175,7 @@ func (m *Machine) execute(entry statemachine.Entry) []byte {
 }
 
 // Fill changes the state without a server, in one transaction. Use it to load existing data, a few MiB per call, and then write a
-// backup from the machine (docs/moving-in.md). A server refuses a database that was changed in this way, because the other
+// backup from the machine (docs/build/moving-in.md). A server refuses a database that was changed in this way, because the other
 // servers would lack the changes. If fill returns an error, nothing is changed. Fill fails if a node has loaded the machine.
 //
 // A new database first runs all of Options.Migrations, so write the data in the highest version. For data in version 1,

@@ -132,7 +132,7 @@ func (m *Machine) restore(snapshot io.Reader, next meta, records []statemachine.
 	})
 	if errors.Is(err, items.ErrOtherHeader) {
 		return fmt.Errorf("pebblestate: the snapshot is probably from another state machine, such as a Model with the same name: "+
-			"start that program again, and move its data as in docs/large-states.md (%w)", err)
+			"start that program again, and move its data as in docs/build/large-states.md (%w)", err)
 	}
 	if err != nil {
 		return errors.Join(err, m.dropUnfinishedRestore())

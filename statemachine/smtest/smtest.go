@@ -9,7 +9,7 @@
 //
 // The checks take milliseconds, so run them after every change. Run them with -race too, to detect memory that a
 // snapshot or a query shares with Apply. Before a release, also run sim.Check, which tests the state machine in
-// simulated clusters. docs/simulation.md describes both suites.
+// simulated clusters. docs/build/tests.md describes both suites.
 //
 // The package does not import testing, so it can also be used outside of go test.
 package smtest

@@ -2,7 +2,7 @@
 // of the one before, and rolls them out on a cluster under faults. A plain value, which never restarts, executes the same
 // calls.
 //
-// After an edit that docs/models.md allows, every replica must equal the plain value, and no server may list a problem. After
+// After an edit that docs/go/models.md allows, every replica must equal the plain value, and no server may list a problem. After
 // any other edit, a replica must either equal the plain value or name the cause.
 //
 // While a new field is not active, a note must name it if commands write to it. Otherwise reads must not copy the state.

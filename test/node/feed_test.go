@@ -61,7 +61,7 @@ func (s *failingSink) Commit(effect []byte, from, next, chain uint64) error {
 
 func TestRelayOfTheFeedPagePassesEachCommandOnce(t *testing.T) {
 	t.Parallel()
-	page, err := os.ReadFile("../../docs/feed.md")
+	page, err := os.ReadFile("../../docs/build/feed.md")
 	require.NoError(t, err)
 	source, err := os.ReadFile("feed_test.go")
 	require.NoError(t, err)

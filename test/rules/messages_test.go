@@ -13,7 +13,7 @@ import (
 )
 
 // troubleshootingPage quotes the program's messages, so that users can search for them.
-const troubleshootingPage = "docs/troubleshooting.md"
+const troubleshootingPage = "docs/failures/messages.md"
 
 // foreignMessages are quoted on the page and come from the operating system or Go's standard library.
 var foreignMessages = []string{"no space left on device", "private key does not match"}

@@ -21,7 +21,7 @@ func pageFaults(all map[string]string) (faults []string) {
 		listed[path.Join("docs", m[1])]++
 	}
 	for _, name := range slices.Sorted(maps.Keys(all)) {
-		if dir := path.Dir(name); (dir == "docs" || dir == "docs/dev") && listed[name] != 1 {
+		if dir := path.Dir(name); (dir == "docs" || path.Dir(dir) == "docs") && listed[name] != 1 {
 			faults = append(faults, fmt.Sprintf("%s is listed %d times", name, listed[name]))
 		}
 	}
@@ -51,9 +51,9 @@ const (
 
 var (
 	// longReferences are looked up, not read, so they may have any length.
-	longReferences = []string{"docs/client-protocol.md", "docs/configuration.md", "docs/format.md", "docs/troubleshooting.md"}
+	longReferences = []string{"docs/reference/client-protocol.md", "docs/reference/settings.md", "docs/reference/formats.md", "docs/failures/messages.md"}
 	// releasePages have the differences between releases as a topic.
-	releasePages = []string{"docs/upgrades.md", "docs/upgrade-notes.md", "docs/format.md", "docs/client-protocol.md"}
+	releasePages = []string{"docs/operate/upgrades.md", "docs/reference/upgrade-notes.md", "docs/reference/formats.md", "docs/reference/client-protocol.md"}
 	dottedNumber = regexp.MustCompile(`\d+(?:\.\d+)+(?:-dev)?`)
 	release      = regexp.MustCompile(`^0\.[1-9]\d*\.0$`)
 )
@@ -62,7 +62,8 @@ var (
 func guideFaults(all map[string]string) (faults []string) {
 	var mentions []string
 	for _, name := range slices.Sorted(maps.Keys(all)) {
-		if path.Dir(name) != "docs" && !strings.HasPrefix(name, "bindings/") && !strings.HasPrefix(name, "examples/") {
+		inManual := strings.HasPrefix(name, "docs/") && !strings.HasPrefix(name, "docs/dev/")
+		if !inManual && !strings.HasPrefix(name, "bindings/") && !strings.HasPrefix(name, "examples/") {
 			continue
 		}
 		words := len(strings.Fields(all[name]))
@@ -71,7 +72,7 @@ func guideFaults(all map[string]string) (faults []string) {
 		}
 		for _, number := range dottedNumber.FindAllString(all[name], -1) {
 			if release.MatchString(number) && !slices.Contains(releasePages, name) {
-				mentions = append(mentions, fmt.Sprintf("%s names %s; move that to docs/upgrade-notes.md", name, number))
+				mentions = append(mentions, fmt.Sprintf("%s names %s; move that to docs/reference/upgrade-notes.md", name, number))
 			}
 		}
 	}
@@ -88,10 +89,10 @@ func TestGuidesAreShortAndRarelyNameOldReleases(t *testing.T) {
 func TestGuideRuleFindsLongPagesAndOldReleases(t *testing.T) {
 	long := strings.Repeat("0.3.0 ", guideWordsMax+1)
 	all := map[string]string{
-		"docs/a.md":      strings.Repeat("word ", guideWordsMax),
-		"docs/b.md":      strings.Repeat("Since 0.2.0. ", oldReleasesMax) + "10.0.1.0 0.5.0-dev 0.4 ms",
-		"docs/format.md": long,
-		"docs/dev/c.md":  long,
+		"docs/a.md":                 strings.Repeat("word ", guideWordsMax),
+		"docs/b.md":                 strings.Repeat("Since 0.2.0. ", oldReleasesMax) + "10.0.1.0 0.5.0-dev 0.4 ms",
+		"docs/reference/formats.md": long,
+		"docs/dev/c.md":             long,
 	}
 	if got := guideFaults(all); len(got) != 0 {
 		t.Errorf("pages at the limits were refused: %q", got)

@@ -112,7 +112,7 @@ func testingFaults(page string, tests map[string]bool, read func(string) string)
 		if !held && !strings.HasPrefix(last, "later: ") && !strings.HasPrefix(last, "*by construction*: ") {
 			faults = append(faults, m[1]+" is held by nothing")
 		}
-		if strings.HasPrefix(last, "*by construction*: ") && !regexp.MustCompile("`[a-z/]+\\.go`").MatchString(last) && !held {
+		if strings.HasPrefix(last, "*by construction*: ") && !regexp.MustCompile("`[a-z_/]+\\.go`").MatchString(last) && !held {
 			faults = append(faults, m[1]+" names no place in the code")
 		}
 	}
@@ -129,7 +129,7 @@ func TestEveryTestThatThePageNamesExists(t *testing.T) {
 		return string(b)
 	}
 	faults, rows := testingFaults(documents(t)["docs/dev/testing.md"], testNames(t), read)
-	for _, m := range regexp.MustCompile("`([a-z/]+\\.go)`").FindAllStringSubmatch(documents(t)["docs/dev/testing.md"], -1) {
+	for _, m := range regexp.MustCompile("`([a-z_/]+\\.go)`").FindAllStringSubmatch(documents(t)["docs/dev/testing.md"], -1) {
 		if strings.Contains(m[1], "/") && read(m[1]) == "" {
 			faults = append(faults, m[1]+": no such file")
 		}

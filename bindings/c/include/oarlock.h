@@ -347,7 +347,7 @@ typedef struct oar_record {
 } oar_record;
 
 /* Since ABI 1.4. Declares the versions and the schema that a state machine implements, so that the program can be
- * upgraded one server at a time (see docs/upgrades.md). The library copies the struct and its strings.
+ * upgraded one server at a time (see docs/operate/upgrades.md). The library copies the struct and its strings.
  *
  * A group has one active version. The leader raises it by one, with a log entry, when every member implements the next
  * version. A new, empty state machine is in version_min. A server stops before an entry or a snapshot whose version is
@@ -363,7 +363,7 @@ typedef struct oar_declaration {
     const char *const *schema; /* the items, in any order; the library does not interpret them */
     size_t schema_count;       /* 0 if the state machine has no schema */
     uint64_t level_max;        /* since ABI 1.5: the highest level of oarlock's rules that a state machine with a schema
-                                * implements (see docs/upgrades.md). 0 means any, and leaves OAR_SCHEMA_LEVEL at 0 */
+                                * implements (see docs/operate/upgrades.md). 0 means any, and leaves OAR_SCHEMA_LEVEL at 0 */
 } oar_declaration;
 
 /* The callbacks that implement the application's state machine.
@@ -434,7 +434,7 @@ typedef struct oar_state_machine {
 
     /* Optional. Returns a hash of the state. Servers that have executed the same entries must return the same hash.
      * Running servers compare their hashes every few seconds, and quarantine a replica that differs from the majority
-     * (see docs/state-checks.md). Commands are blocked until this callback returns. */
+     * (see docs/failures/state-checks.md). Commands are blocked until this callback returns. */
     uint64_t (*state_hash)(void *user_data);
 
     /* Optional. Releases user_data. Called exactly once, after all other callbacks, during the successful call to
@@ -501,7 +501,7 @@ typedef struct oar_state_machine {
 
     /* Since ABI 1.4. Optional; requires load, commit and snapshots. Makes every commit up to `index` survive a power
      * failure, including the state that load has found. With this callback, the server cuts its log behind that index,
-     * and takes a snapshot only when a member or a backup needs one (see docs/large-states.md). If it fails, the
+     * and takes a snapshot only when a member or a backup needs one (see docs/build/large-states.md). If it fails, the
      * replica stops. */
     oar_status (*sync)(void *user_data, uint64_t index);
 
@@ -514,7 +514,7 @@ typedef struct oar_state_machine {
      *   - "unhashed": the parts of the state that no hash covers, for the status and `oarlock verify`. Since ABI 1.7.
      *
      * inspect must be quick, and must not change the state. A failure can stop the replica. With this callback and a
-     * schema, but without load, the server takes the additional snapshots that docs/state-checks.md describes. */
+     * schema, but without load, the server takes the additional snapshots that docs/failures/state-checks.md describes. */
     oar_status (*inspect)(void *user_data, oar_buf *report);
 } oar_state_machine;
 
@@ -546,7 +546,7 @@ OAR_API oar_status oar_results_end(oar_results *results);
 /* Appends bytes to an answer. */
 OAR_API oar_status oar_buf_append(oar_buf *buf, const void *bytes, size_t bytes_len);
 
-/* Since ABI 1.4. Waiting queries (see docs/waiting.md). A query that has no answer yet calls oar_wait_for once for each
+/* Since ABI 1.4. Waiting queries (see docs/build/waiting.md). A query that has no answer yet calls oar_wait_for once for each
  * topic that its answer depends on, and returns OAR_ERR_NOT_YET. The server holds the query, and runs it again after a
  * batch that has marked one of those topics with oar_changed. A query without topics runs again after every batch. All
  * queries run again after a restore or a migration. A topic is any sequence of bytes, and is not part of the state.
@@ -634,7 +634,7 @@ typedef struct oar_server_options {
 #define OAR_SERVER_PULL 1u /* pull mode: application threads run the state machine; see oar_work_next */
 /* Since ABI 1.4. The application listens on the server's address, and passes connections to oar_server_accept. */
 #define OAR_SERVER_SHARED_PORT 2u
-/* Since ABI 1.6. The server votes and stores the log, but executes nothing (docs/two-sites.md). `machine` may be NULL;
+/* Since ABI 1.6. The server votes and stores the log, but executes nothing (docs/operate/two-sites.md). `machine` may be NULL;
  * of its callbacks, only `destroy` is called. oar_query and oar_barrier fail with OAR_ERR_BEHIND, so use
  * oar_server_client. A start without this flag makes the server a full member. */
 #define OAR_SERVER_WITNESS 4u
@@ -701,7 +701,7 @@ typedef struct oar_backup_source {
 } oar_backup_source;
 
 /* Since ABI 1.4. Writes the state of a state machine to a new backup file, without a server. This is how existing data
- * enters a cluster: pass the file to oar_server_create_from_backup or oar_server_restore (see docs/moving-in.md).
+ * enters a cluster: pass the file to oar_server_create_from_backup or oar_server_restore (see docs/build/moving-in.md).
  *
  * Never start a server with the filled state machine or its storage: the other servers would not get the data.
  *
@@ -714,7 +714,7 @@ OAR_API oar_status oar_backup_machine(const oar_backup_source *source, const cha
  * until oar_server_start.
  *
  * Since ABI 1.4: if the configuration has a [pod] table, pass 0 as `server_id`. oar_server_start then waits for a
- * cluster while the pod's volume is empty, and oar_server_close ends that wait. See docs/kubernetes.md. */
+ * cluster while the pod's volume is empty, and oar_server_close ends that wait. See docs/operate/kubernetes.md. */
 OAR_API oar_status oar_server_open(oar_config *config, uint64_t server_id, const oar_server_options *options,
                                    oar_server **server);
 
@@ -832,7 +832,7 @@ OAR_API oar_status oar_server_identity(oar_server *server, oar_identity *identit
 /* Returns the server's full status as JSON, including groups, queues and their limits, counters and network state. */
 OAR_API oar_status oar_server_status_json(oar_server *server, char **json);
 
-/* Returns the server's metrics in the Prometheus text format (see docs/monitoring.md). */
+/* Returns the server's metrics in the Prometheus text format (see docs/operate/monitoring.md). */
 OAR_API oar_status oar_server_metrics(oar_server *server, char **text);
 
 /* Takes a snapshot of this server's state, and waits until the snapshot is durable. Errors:
@@ -1327,7 +1327,7 @@ typedef struct oar_node_options {
     /* Since ABI 1.6. The path of a backup that oar_server_run starts a new cluster from. Set it on all servers, with a
      * new cluster name. It is ignored once the cluster exists. */
     const char *initial_backup;
-    /* Since ABI 1.7. The path of the operator's file, whose keys win over these options; see docs/starting.md. Only
+    /* Since ABI 1.7. The path of the operator's file, whose keys win over these options; see docs/reference/starting.md. Only
      * oar_server_run accepts it. Once a server has started with a file, it refuses to start without one. */
     const char *settings_file;
 } oar_node_options;
@@ -1557,10 +1557,10 @@ typedef struct oar_upgrade_info {
 
 /* Since ABI 1.4, like the next three functions. They wait up to 15 s for a group's leader, even if the timeout is longer.
  * Without oar_client_options.group, this function and oar_client_verify cover all groups and shards, and combine the
- * results as docs/shards.md describes. Listing the shards may take the whole timeout.
+ * results as docs/build/shards.md describes. Listing the shards may take the whole timeout.
  * The other two require that option in a cluster with several groups.
  *
- * Has the leader perform an OAR_UPGRADE_ action (see docs/upgrades.md), and describes the group afterwards. Every
+ * Has the leader perform an OAR_UPGRADE_ action (see docs/operate/upgrades.md), and describes the group afterwards. Every
  * action is safe to repeat. *report is a JSON object that names the members that prevent the next step, as
  * "blockers": [{"server", "reason"}]. Release it with oar_free. info and report may be NULL. Errors:
  *   - OAR_ERR_UPGRADE: the leader has refused the action.
@@ -1574,7 +1574,7 @@ OAR_API oar_status oar_client_upgrade(oar_client *client, uint32_t action, int64
 #define OAR_VERDICT_DIFFERENT 2u  /* replicas differ, or a replica is quarantined */
 #define OAR_VERDICT_INCOMPLETE 3u /* no difference was found, but some member was not compared */
 
-/* Compares the replicas now (see docs/state-checks.md). `flags` is OAR_VERIFY_DISMISS or 0. Neither a difference nor an
+/* Compares the replicas now (see docs/failures/state-checks.md). `flags` is OAR_VERIFY_DISMISS or 0. Neither a difference nor an
  * unreachable member is an error: check *verdict, which is an OAR_VERDICT_ value, or 0 if the call fails. `report` may
  * be NULL. Otherwise, release *report with oar_free. It is a JSON object with these keys:
  *   - "index": the entry after which the replicas were compared.
@@ -1605,7 +1605,7 @@ OAR_API oar_status oar_client_free(oar_client *client);
 /* ---- The feed ---------------------------------------------------------------------------------------------------- */
 
 /* Since ABI 1.4, like this whole section. A feed delivers the commands that a group's state machine has executed, in
- * order, from a given index (see docs/feed.md). It omits retries and other entries that were not executed, so indexes
+ * order, from a given index (see docs/build/feed.md). It omits retries and other entries that were not executed, so indexes
  * have gaps. A feed that is not read holds at most two batches, and delays nothing. A callback may not
  * open, read or free a feed. */
 typedef struct oar_feed_options {
@@ -1710,7 +1710,7 @@ OAR_API const char *oar_profile_tag(const oar_profile *profile, const char *key)
 /* ---- Sharing the application's port ------------------------------------------------------------------------------ */
 
 /* Since ABI 1.4, like this whole section. With OAR_SERVER_SHARED_PORT, the application accepts every connection, reads
- * or peeks at its first bytes, and passes those of oarlock to the server (see docs/moving-in.md). */
+ * or peeks at its first bytes, and passes those of oarlock to the server (see docs/build/moving-in.md). */
 #define OAR_OWNER_UNDECIDED 0u   /* more bytes are needed */
 #define OAR_OWNER_OARLOCK 1u
 #define OAR_OWNER_APPLICATION 2u
@@ -1874,7 +1874,7 @@ OAR_API oar_status oar_server_wait_group_ready(oar_server *server, uint64_t grou
 /* ---- Shards ------------------------------------------------------------------------------------------------------ */
 
 /* Since ABI 1.4, like this whole section. A shard set divides keys among many groups, and the cluster spreads those
- * over its servers (see docs/shards.md). A kind creates the state machines of shards.
+ * over its servers (see docs/build/shards.md). A kind creates the state machines of shards.
  *
  * This struct identifies one shard. It is valid until the callback returns or the work item is done. */
 typedef struct oar_shard {

@@ -64,13 +64,13 @@ static void written_config_loads_unchanged(void) {
     OK(oar_config_free(read));
 }
 
-/* Every key in docs/configuration.md, which is generated from the table of keys, can be set and read. */
+/* Every key in docs/reference/settings.md, which is generated from the table of keys, can be set and read. */
 static void every_documented_key_can_be_set(void) {
     static const char *const values[][2] = {{"duration", "7s"}, {"size", "7 MiB"}, {"count", "7"}, {"flag", "true"}, {"list", "a"}, {"text", "a"}};
     char line[2048], table[32] = "", name[64], kind[16], key[128];
     int count = 0;
     oar_config *config = cluster_config(1, true);
-    FILE *page = fopen(SOURCE_DIR "/docs/configuration.md", "r");
+    FILE *page = fopen(SOURCE_DIR "/docs/reference/settings.md", "r");
     CHECK(page != NULL);
     while (fgets(line, sizeof line, page) != NULL) {
         size_t i = 0;

@@ -26,11 +26,11 @@ dialects clang c c89 c99 c11 c17 c2x
 dialects g++ c++ c++98 c++11 c++14 c++17 c++20
 dialects clang++ c++ c++98 c++11 c++14 c++17 c++20
 
-snippet() { # snippet COMPILER FENCE LANGUAGE: compiles that block of docs/shards.md
+snippet() { # snippet COMPILER FENCE LANGUAGE: compiles that block of docs/build/shards.md
 	command -v "$1" >/dev/null 2>&1 || return 0
-	awk -v "fence=\`\`\`$2" '$0 == fence { on = 1; next } /^```$/ { on = 0 } on' docs/shards.md >"$work/snippet"
+	awk -v "fence=\`\`\`$2" '$0 == fence { on = 1; next } /^```$/ { on = 0 } on' docs/build/shards.md >"$work/snippet"
 	[ -s "$work/snippet" ] && "$1" -x "$3" -Wall -Werror -Ibindings/c/include -Ibindings/cpp/include -fsyntax-only "$work/snippet" ||
-		fail "the $2 block of docs/shards.md does not compile"
+		fail "the $2 block of docs/build/shards.md does not compile"
 }
 snippet gcc c c
 snippet g++ cpp c++

@@ -2,7 +2,7 @@
 # Runs the counters from the docs on three processes. One process is killed, the counter keeps working, the restarted
 # process catches up, and a backup is taken. `readme.sh c` and `readme.sh cpp` extract the program from the README, which
 # needs no file. With `rust`, `node` or `java`, it runs an example, and also restores the backup. PORT is the first of
-# three ports. `readme.sh c` first runs the code under "Other ways to start" in docs/c-clusters.md.
+# three ports. `readme.sh c` first runs the code under "Other ways to start" in docs/c/clusters.md.
 cd "$(dirname "$0")/../../.." || exit 1
 lib=$PWD/build/lib
 work=$(mktemp -d) || exit 1
@@ -31,7 +31,7 @@ first_node() { # prints counter.c with the first code under "Other ways to start
 	sed '/^static volatile sig_atomic_t/,$d' "$work/counter.c"
 	echo 'int main(void) { static long counter;'
 	sed -n '/oar_state_machine machine =/,/};/p' "$work/counter.c"
-	awk '$0 == "## Other ways to start" { on = 1 } on && /^    / { code = 1; print } code && /^[^ ]/ { exit }' docs/c-clusters.md |
+	awk '$0 == "## Other ways to start" { on = 1 } on && /^    / { code = 1; print } code && /^[^ ]/ { exit }' docs/c/clusters.md |
 		sed "s/:7101/:$port/" | patient
 	echo '}'
 }

@@ -152,7 +152,7 @@ class Client(AdminCaller):
 
     def propose_indexed(self, command: BytesLike, timeout: Optional[float] = None) -> tuple[bytes, int]:
         """Like ``propose``, but returns the result and the log index at which a feed delivers the command. In rare
-        cases the index of a retried command is not known, and is 0; see docs/feed.md."""
+        cases the index of a retried command is not known, and is 0; see docs/build/feed.md."""
         return self._propose_indexed(command, timeout)
 
     def feed(self, start: int, timeout: Optional[float] = None, *, chain: int = 0, snapshots: bool = False) -> Feed:
@@ -219,7 +219,7 @@ class Client(AdminCaller):
         leader.
 
         Unless the client names a group, ``upgrade`` and ``verify`` cover all groups and shards, and combine the results
-        as docs/shards.md describes."""
+        as docs/build/shards.md describes."""
         return self._run_blocking(lambda: _operate.upgrade(self._handle.number, action, to_nanoseconds(timeout)))
 
     def verify(self, timeout: Optional[float] = None, *, dismiss: bool = False) -> CheckResult:

@@ -184,7 +184,7 @@ class Durable(StateMachine):
 class DurableSyncer(Durable):
     """A ``Durable`` whose storage replaces the server's regular snapshots. The server calls ``sync`` and then discards
     the log up to that index. It takes a snapshot only when another member, a backup or a rollback needs one, so the
-    state may be much larger than memory. See docs/large-states.md.
+    state may be much larger than memory. See docs/build/large-states.md.
 
     If the storage is lost, the server fetches the state from another member. It never starts with an empty state.
     """

@@ -11,7 +11,7 @@ from ._errors import UsageError
 
 
 class UpgradeAction(enum.IntEnum):
-    """What ``Client.upgrade`` does. docs/upgrades.md describes the procedures."""
+    """What ``Client.upgrade`` does. docs/operate/upgrades.md describes the procedures."""
 
     SHOW = 0
     """Changes nothing."""
@@ -49,7 +49,7 @@ class _UpgradeItems(NamedTuple):
 
 
 class UpgradeStatus(_UpgradeItems):
-    """The state of a group's upgrade, as the leader sees it. docs/shards.md says how several groups are combined. The
+    """The state of a group's upgrade, as the leader sees it. docs/build/shards.md says how several groups are combined. The
     levels are not items of the tuple, because programs may unpack it."""
 
     level: int = 0

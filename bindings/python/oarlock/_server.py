@@ -316,10 +316,10 @@ class Server(AdminCaller):
 
     ``kinds`` lets the server run shards. It maps each name to a ``Kind``, or to a function that takes a ``ShardInfo`` and
     returns a new state machine. ``machine`` is that of group 1. All state machines share one thread, and all snapshots
-    another, so a slow call delays the other shards of this server. See docs/shards.md.
+    another, so a slow call delays the other shards of this server. See docs/build/shards.md.
 
     With ``witness``, the server votes and stores the log, but executes nothing: ``machine`` stays empty, and ``query``
-    and ``barrier`` raise Behind. A start without it makes the server a full member. See docs/two-sites.md.
+    and ``barrier`` raise Behind. A start without it makes the server a full member. See docs/operate/two-sites.md.
     """
 
     witness = False
@@ -543,7 +543,7 @@ class Server(AdminCaller):
         return status
 
     def metrics(self) -> str:
-        """Returns the server's metrics in Prometheus text format. See docs/monitoring.md."""
+        """Returns the server's metrics in Prometheus text format. See docs/operate/monitoring.md."""
         return self._translate_errors(lambda: _abi.call_for_text(_abi.library().server_metrics, self._handle.number))
 
     def group_info(self) -> GroupInfo:

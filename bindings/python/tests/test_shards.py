@@ -303,7 +303,7 @@ def test_invalid_kinds_and_clusters_in_memory_are_refused(config):
 
 
 def test_the_program_in_the_docs_runs(config, tmp_path: Path, script):
-    page = (Path(__file__).resolve().parents[3] / "docs" / "shards.md").read_text()
+    page = (Path(__file__).resolve().parents[3] / "docs/build/shards.md").read_text()
     section = page.split("## C, C++ and Python\n")[1].split("\n## ")[0]
     [program] = re.findall(r"```python\n(.*?)```", section, flags=re.S)
     config.write(tmp_path / "cluster.toml")

@@ -1,4 +1,4 @@
-/* The feed: a range over the commands that a group has executed. See docs/feed.md. */
+/* The feed: a range over the commands that a group has executed. See docs/build/feed.md. */
 #ifndef OARLOCK_FEED_HPP
 #define OARLOCK_FEED_HPP
 

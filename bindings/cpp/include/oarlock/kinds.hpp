@@ -1,4 +1,4 @@
-/* Kinds, which create the state machines of shards. See docs/shards.md. */
+/* Kinds, which create the state machines of shards. See docs/build/shards.md. */
 #ifndef OARLOCK_KINDS_HPP
 #define OARLOCK_KINDS_HPP
 

@@ -66,7 +66,7 @@ class Reader {
 using Snapshot = std::function<void(Writer &)>;
 
 /* A query throws this to make its caller wait: `throw oarlock::NotYet{key}`. The server runs the query again after a
- * command has passed one of the topics to mark_changed, or after every batch if there are none. See docs/waiting.md. */
+ * command has passed one of the topics to mark_changed, or after every batch if there are none. See docs/build/waiting.md. */
 class NotYet : public std::exception {
   public:
     NotYet() = default;
@@ -227,7 +227,7 @@ class Durable {
 };
 
 /* A Durable state machine whose state is too large to be copied regularly. The server cuts its log after each sync, and
- * takes a snapshot only when a member or a backup needs one. See docs/large-states.md. */
+ * takes a snapshot only when a member or a backup needs one. See docs/build/large-states.md. */
 class DurableSyncer : public Durable {
   public:
     /* Makes every commit up to `index` survive a power failure, including the state that load has found. If it throws,

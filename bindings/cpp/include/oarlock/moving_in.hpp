@@ -1,4 +1,4 @@
-/* Existing data, the application's port, and the names and tags of members. See docs/moving-in.md. */
+/* Existing data, the application's port, and the names and tags of members. See docs/build/moving-in.md. */
 #ifndef OARLOCK_MOVING_IN_HPP
 #define OARLOCK_MOVING_IN_HPP
 

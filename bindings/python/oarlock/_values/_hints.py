@@ -151,5 +151,5 @@ def refusal(hint: Any, where: str) -> str:
         return f"{where} is of type {hint!r}: use {replacement}"
     return (
         f"{where} is of type {hint!r}: it must be int, float, str, bytes, bool, list[...], dict[...], tuple[...], Any, "
-        f"{FORM_NAMES}, a class of your own, or another type from docs/python-types.md"
+        f"{FORM_NAMES}, a class of your own, or another type from docs/python/types.md"
     )

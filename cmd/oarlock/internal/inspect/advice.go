@@ -26,7 +26,7 @@ func restoreAdvice(answers []Answer) string {
 
 // noLeaderAdvice returns what to append to the error for groups without a leader, or "".
 func noLeaderAdvice(answers []Answer) string {
-	const failedCommand = "`oarlock log dump` shows that command, and docs/troubleshooting.md says how to continue"
+	const failedCommand = "`oarlock log dump` shows that command, and docs/failures/messages.md says how to continue"
 	var stopped, waiting, silent []raft.ServerID
 	for _, a := range answers {
 		switch {

@@ -140,7 +140,7 @@ func startArchiver(s *depotServer, dir string) (stop func(), await func() time.T
 	}
 }
 
-// writeZip leaves out the disk reserve, as docs/data-directory.md allows.
+// writeZip leaves out the disk reserve, as docs/reference/data-directory.md allows.
 func writeZip(t *testing.T, dir, path string) {
 	require.NoError(t, filepath.WalkDir(dir, func(name string, _ fs.DirEntry, err error) error {
 		if err == nil && strings.HasPrefix(filepath.Base(name), "reserve") {
