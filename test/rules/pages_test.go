@@ -50,13 +50,14 @@ const (
 )
 
 var (
-	// longReferences are looked up, not read, so they may have any length.
-	longReferences = []string{"docs/reference/client-protocol.md", "docs/reference/settings.md", "docs/reference/formats.md", "docs/failures/messages.md"}
 	// releasePages have the differences between releases as a topic.
 	releasePages = []string{"docs/operate/upgrades.md", "docs/reference/upgrade-notes.md", "docs/reference/formats.md", "docs/reference/client-protocol.md"}
 	dottedNumber = regexp.MustCompile(`\d+(?:\.\d+)+(?:-dev)?`)
 	release      = regexp.MustCompile(`^0\.[1-9]\d*\.0$`)
 )
+
+// isReference reports whether a page is looked up, not read. Such a page may have any length.
+func isReference(name string) bool { return strings.HasPrefix(name, "docs/reference/") }
 
 // guideFaults returns the guides that are too long. If the guides name releases too often, it also returns each mention.
 func guideFaults(all map[string]string) (faults []string) {
@@ -67,7 +68,7 @@ func guideFaults(all map[string]string) (faults []string) {
 			continue
 		}
 		words := len(strings.Fields(all[name]))
-		if words > guideWordsMax && !slices.Contains(longReferences, name) {
+		if words > guideWordsMax && !isReference(name) && name != troubleshootingPage {
 			faults = append(faults, fmt.Sprintf("%s has %d words; split it by reader", name, words))
 		}
 		for _, number := range dottedNumber.FindAllString(all[name], -1) {
