@@ -63,7 +63,7 @@ func Open(file string, id ServerID, machine StateMachine) (*Node, error) {
 
 // Run starts a server from the ids and addresses of all members, this one included. Call it at every start, with the same
 // list on all servers. If Dir has a store, the server restarts. Otherwise it joins the cluster of the listed servers, or
-// begins a new one with them if all of them answer that they are empty. docs/reference/starting.md has the rules.
+// begins a new one with them if all of them answer that they are empty. docs/operate/running.md has the rules.
 //
 // Run returns while the server still waits for the others, and ctx limits only this call. WaitReady waits for the cluster.
 // If the start fails later, the node stops, and WaitReady and Err report why. The error matches ErrMemberExists if the

@@ -76,7 +76,7 @@ type Options struct {
 
 	// SettingsFile is the path of the operator's file, which Run reads and never writes. Its keys win over these options, so
 	// that TLS, a new disk or a restore need no change of the program. Once a server has started with a file, it refuses to
-	// start without one. Only Run accepts it. See docs/reference/starting.md.
+	// start without one. Only Run accepts it. See docs/operate/running.md.
 	SettingsFile string `json:",omitempty" msgpack:",omitempty"`
 
 	file *config.Config // the configuration that Load has read

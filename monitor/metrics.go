@@ -12,7 +12,7 @@ type metric struct {
 	labels []string             // in addition to "server", which every metric has
 }
 
-// metrics lists all metrics, in the order of docs/operate/monitoring.md.
+// metrics lists all metrics, in the order of docs/reference/metrics.md.
 var metrics []*metric
 
 func (m *metric) desc(server string) *prometheus.Desc {

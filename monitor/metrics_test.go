@@ -13,7 +13,7 @@ import (
 // If the documented table differs from the metrics, this test prints the rows that the table should have.
 func TestEveryMetricIsDocumented(t *testing.T) {
 	t.Parallel()
-	page, err := os.ReadFile("../docs/operate/monitoring.md")
+	page, err := os.ReadFile("../docs/reference/metrics.md")
 	require.NoError(t, err)
 	var rows strings.Builder
 	for _, m := range metrics {
@@ -30,13 +30,13 @@ func TestEveryMetricIsDocumented(t *testing.T) {
 		fmt.Fprintf(&rows, "| `%s` | %s |\n", name, strings.TrimSuffix(m.help, "."))
 	}
 	if !strings.Contains(string(page), rows.String()) {
-		t.Errorf("the table in docs/operate/monitoring.md should be:\n%s", rows.String())
+		t.Errorf("the table in docs/reference/metrics.md should be:\n%s", rows.String())
 	}
 	known := make(map[string]bool)
 	for _, m := range metrics {
 		known[m.name] = true
 	}
-	for _, path := range []string{"../docs/operate/monitoring.md", "../deploy/prometheus/alerts.yml", "../deploy/grafana/oarlock.json"} {
+	for _, path := range []string{"../docs/reference/metrics.md", "../docs/operate/monitoring.md", "../deploy/prometheus/alerts.yml", "../deploy/grafana/oarlock.json"} {
 		content, err := os.ReadFile(path)
 		require.NoError(t, err)
 		names := regexp.MustCompile(`\boarlock_[a-z_]+`).FindAllString(string(content), -1)

@@ -5,7 +5,7 @@
 //	http.Handle("/oarlock/", http.StripPrefix("/oarlock", monitor.NodeHandler(node, monitor.Options{})))
 //	prometheus.MustRegister(monitor.NodeCollector(node))
 //
-// Everything is read-only. docs/operate/monitoring.md lists the metrics and the routes.
+// Everything is read-only. docs/reference/metrics.md lists the metrics and the routes.
 package monitor
 
 import (

@@ -40,7 +40,7 @@ type Node struct {
 }
 
 // Run starts a server from the ids and addresses of all members, this one included. It bootstraps or joins the cluster if
-// Dir is empty, so it needs no Format. It returns while the server still waits for the others. docs/reference/starting.md has the rules.
+// Dir is empty, so it needs no Format. It returns while the server still waits for the others. docs/operate/running.md has the rules.
 func Run(ctx context.Context, o RunOptions, members ...raft.Member) (*Node, error) {
 	if o.Listener == nil {
 		return nil, errors.New("slim: Options.Listener is missing")

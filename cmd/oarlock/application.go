@@ -49,7 +49,7 @@ func emptyStartAdvice(configPath string, id raft.ServerID) string {
 
 // restoreHelp ends the help of the commands that write or read a backup.
 const restoreHelp = "To create a new cluster from a backup or an archive, start its servers with start.from_backup in their settings\n" +
-	"file (see docs/reference/starting.md). Servers without a list of members need `oarlock init CONFIG --from-backup FILE`."
+	"file (see docs/operate/backup.md). Servers without a list of members need `oarlock init CONFIG --from-backup FILE`."
 
 // restoreAdvice tells the user how to create a new cluster from source, in the way that the recovered servers have started.
 func restoreAdvice(r *offline.Recovery, source string, partial bool) string {

@@ -28,7 +28,7 @@ const listHelp = "With --members, the server needs no CONFIG and no `oarlock ini
 	"A server with a store restarts. A server with an empty directory joins the cluster of the others. If all\n" +
 	"servers answer and are empty, they create the cluster. Each server then writes a CONFIG for the other\n" +
 	"commands: cluster.toml in its data directory. Do not edit it: put TLS, rights and other settings into a file\n" +
-	"of your own, and pass that with --settings. See docs/reference/starting.md."
+	"of your own, and pass that with --settings. See docs/operate/running.md."
 
 // listFlags are the flags with which `oarlock node` starts from a list of members.
 type listFlags struct {

@@ -129,7 +129,7 @@ func (w *world) disturbFounding() (lostDisk bool) {
 	return lostDisk
 }
 
-// isStuckAsDocumented reports whether a new cluster has lost a disk at a time at which docs/reference/starting.md says that it must
+// isStuckAsDocumented reports whether a new cluster has lost a disk at a time at which docs/reference/limits.md says that it must
 // begin again: before all restored groups had three voters, or before all further groups were bootstrapped.
 func (w *world) isStuckAsDocumented() bool {
 	if w.hasLostUncopiedShard() {

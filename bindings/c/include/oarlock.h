@@ -832,7 +832,7 @@ OAR_API oar_status oar_server_identity(oar_server *server, oar_identity *identit
 /* Returns the server's full status as JSON, including groups, queues and their limits, counters and network state. */
 OAR_API oar_status oar_server_status_json(oar_server *server, char **json);
 
-/* Returns the server's metrics in the Prometheus text format (see docs/operate/monitoring.md). */
+/* Returns the server's metrics in the Prometheus text format (see docs/reference/metrics.md). */
 OAR_API oar_status oar_server_metrics(oar_server *server, char **text);
 
 /* Takes a snapshot of this server's state, and waits until the snapshot is durable. Errors:
@@ -1327,7 +1327,7 @@ typedef struct oar_node_options {
     /* Since ABI 1.6. The path of a backup that oar_server_run starts a new cluster from. Set it on all servers, with a
      * new cluster name. It is ignored once the cluster exists. */
     const char *initial_backup;
-    /* Since ABI 1.7. The path of the operator's file, whose keys win over these options; see docs/reference/starting.md. Only
+    /* Since ABI 1.7. The path of the operator's file, whose keys win over these options; see docs/operate/running.md. Only
      * oar_server_run accepts it. Once a server has started with a file, it refuses to start without one. */
     const char *settings_file;
 } oar_node_options;

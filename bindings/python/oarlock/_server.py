@@ -543,7 +543,7 @@ class Server(AdminCaller):
         return status
 
     def metrics(self) -> str:
-        """Returns the server's metrics in Prometheus text format. See docs/operate/monitoring.md."""
+        """Returns the server's metrics in Prometheus text format. See docs/reference/metrics.md."""
         return self._translate_errors(lambda: _abi.call_for_text(_abi.library().server_metrics, self._handle.number))
 
     def group_info(self) -> GroupInfo:
