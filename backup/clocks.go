@@ -7,7 +7,8 @@ import (
 )
 
 // A clock that is wrong for a while makes two steps. The step back contradicts the log's order. The jump ahead looks like an
-// idle period, so any state that lasts long enough, and across the right time, is suspected of being that jump (decision 109).
+// idle period, so any state that lasts long enough, and across the right time, is suspected of being that jump
+// (design/backups.md#anchors).
 
 // stepMin is the smallest step back that divides the Moments into runs. A smaller one costs all times that it crosses.
 const stepMin = 10 * time.Second

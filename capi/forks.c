@@ -1,5 +1,5 @@
-/* A forked child closes the library's sockets and lock files (decision 133). The handlers of fork may do only what a
- * signal handler may do, so this file uses no lock and no malloc. It makes its system calls directly: the wrappers of
+/* A forked child closes the library's sockets and lock files (design/bindings.md#forks). The handlers of fork may do only
+ * what a signal handler may do, so this file uses no lock and no malloc. It makes its system calls directly: the wrappers of
  * close and nanosleep are cancellation points, and glibc 2.28 has no symbol for fstat. */
 #include "forks.h"
 

@@ -11,8 +11,9 @@ import (
 )
 
 // With thousands of blocked callers, the core's locking and bookkeeping cost more than the rest of a proposal. So while
-// the server in this process executes the client's proposals, the core lends its sessions to those callers (decision 94).
-// A caller takes a sequence number, passes its command to the server, and gives the number back after a success.
+// the server in this process executes the client's proposals, the core lends its sessions to those callers
+// (design/clients.md#local-path). A caller takes a sequence number, passes its command to the server, and gives the
+// number back after a success.
 //
 // Any other outcome makes the core recall the loan. The pending proposals then become ordinary calls in flight, as if the
 // core had sent them. A loan therefore needs no rules for errors, retries or cancellation.

@@ -8,7 +8,7 @@ import (
 )
 
 // The group limits how many proposals one session may have in flight. A client with more proposals opens extra sessions,
-// one at a time, and closes them when they are no longer used (decision 94).
+// one at a time, and closes them when they are no longer used (design/clients.md#local-path).
 
 const (
 	// sessionsMax is the most sessions that a client has in one group.
@@ -278,7 +278,7 @@ func (w *window) slot(sequence uint64) **call { return &w.slots[sequence&uint64(
 func (w *window) isFull() bool { return w.next >= w.floor+w.size }
 
 // provesRefusal is called when the session has refused k because its cache of results is full. It reports whether this
-// proves that no attempt with k's sequence number is ever executed (decision 102).
+// proves that no attempt with k's sequence number is ever executed (design/clients.md#full-caches).
 //
 // No attempt was executed before, or the session would have returned its result. The floor is the client's lowest pending
 // sequence number. If no number from k.floor up to k.sequence has a result, then only later commands fill the cache. It

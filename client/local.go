@@ -9,7 +9,7 @@ import (
 )
 
 // localPath carries the proposals of a connection to a server in the same process. For the core they are requests on that
-// connection like any other, so sessions, retries and failover need no second implementation (decision 94).
+// connection like any other, so sessions, retries and failover need no second implementation (design/clients.md#local-path).
 //
 // The server completes a proposal in its event loop or between two commands, where it must not wait for the client's lock or for
 // the application. So a blocked caller reports its own response to the core, and reportLoop reports those of Submit.

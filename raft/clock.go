@@ -17,7 +17,7 @@ type clock struct {
 
 	// clusterTime is the highest known cluster time of the leader of term, which is the term of the log's last entry.
 	// The times of other leaders do not count. A leader without a majority keeps counting, so it gets ahead of its
-	// successor, and the successor's timers would fire early by its time (decision 113).
+	// successor, and the successor's timers would fire early by its time (design/consensus.md#cluster-time).
 	clusterTime int64
 	term        Term
 	// On a leader, cluster time was baseClusterTime at the monotonic time baseAt, and has advanced with the monotonic

@@ -105,8 +105,8 @@ Code, messages and documents use these terms:
 	6.4.1     leases                                   lease.go
 	9.6       pre-vote                                 election.go
 	10.2.1    leader writes while it replicates        saves.go, replicate.go
-	none      witnesses (decision 137)                 witness.go
-	none      streamed snapshots (decision 141)        stream.go
+	none      witnesses (design/members.md#witnesses)  witness.go
+	none      streams (design/snapshots.md#streams)    stream.go
 
 docs/dev/divergence.md lists the differences from the dissertation.
 */

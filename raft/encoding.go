@@ -8,7 +8,7 @@ import (
 
 // Ids and enumerations are strings in JSON and other text formats, as they are in logs. In MessagePack and gob they are
 // bytes and numbers. Applications store these encodings, so every decoder also accepts the forms that earlier releases
-// wrote (docs/dev/decisions/0051-encodings-of-public-types.md).
+// wrote (design/upgrades.md#public-types).
 //
 // The MessagePack methods exist because github.com/vmihailenco/msgpack would otherwise use MarshalText. Do not add
 // MarshalBinary: gob would use it, and could no longer read stored values.

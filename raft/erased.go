@@ -2,7 +2,7 @@ package raft
 
 import "math"
 
-// A server that has left a group may erase its state and its committed entries (decision 84). It keeps what Raft
+// A server that has left a group may erase its state and its committed entries (design/shards.md#erasure). It keeps what Raft
 // requires it to remember: the bootstrap record, its term and vote, and the position of its log. So it never bootstraps
 // the group again, and it votes as it would have with all its entries. Until it has installed a snapshot, it starts no
 // election and accepts no entries. A leader therefore cannot make it a voter while it has no state.

@@ -5,9 +5,9 @@ import (
 	"time"
 )
 
-// A server whose state machine has its own storage need not keep snapshots (decision 76). Its snapshot pointer is then a
-// sync point: it shows that the state machine has made an index durable, and refers to no snapshot file. As leader, such
-// a server takes a snapshot only when a member needs one.
+// A server whose state machine has its own storage need not keep snapshots (design/snapshots.md#on-demand). Its snapshot
+// pointer is then a sync point: it shows that the state machine has made an index durable, and refers to no snapshot
+// file. As leader, such a server takes a snapshot only when a member needs one.
 
 // syncPointChecksum marks a sync point, together with a size of zero. The checksum of an empty stream is zero, so no
 // snapshot has this combination.

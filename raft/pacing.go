@@ -2,8 +2,8 @@ package raft
 
 import "time"
 
-// A server with many groups limits how many of them campaign or bootstrap at once, and spreads their leaders (decision
-// 82).
+// A server with many groups limits how many of them campaign or bootstrap at once, and spreads their leaders
+// (design/server.md#slots).
 
 // CampaignDue reports whether Tick would now ask for pre-votes or send bootstrap requests.
 func (n *Node) CampaignDue(now time.Duration) bool {

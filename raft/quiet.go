@@ -2,9 +2,9 @@ package raft
 
 import "time"
 
-// An idle group can go quiet (decision 82): its leader sends no heartbeats, and its followers run no election timers.
-// The server then watches the other servers for all its groups together, and reports what it sees through KeepQuiet.
-// Those reports only postpone elections. No vote, commit, read or lease depends on them.
+// An idle group can go quiet (design/server.md#quiet-groups): its leader sends no heartbeats, and its followers run no
+// election timers. The server then watches the other servers for all its groups together, and reports what it sees
+// through KeepQuiet. Those reports only postpone elections. No vote, commit, read or lease depends on them.
 
 // LinkState is what a server knows about its exchange of beats with another server.
 type LinkState uint8

@@ -131,8 +131,8 @@ func (n *Node) startRound() {
 	n.confirmRounds()
 }
 
-// mayNarrowRound reports whether the next round may go only to the quorum that has confirmed the previous one (decision
-// 119). A member that has forwarded a read needs its heartbeat, to learn the commit index.
+// mayNarrowRound reports whether the next round may go only to the quorum that has confirmed the previous one
+// (design/reads.md#rounds). A member that has forwarded a read needs its heartbeat, to learn the commit index.
 func (n *Node) mayNarrowRound() bool {
 	l := &n.leadership
 	follows := l.readRound == l.round && l.confirmedRound == l.round && n.clock.now-l.readRoundSentAt < narrowRoundWait

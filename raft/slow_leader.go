@@ -6,7 +6,7 @@ import (
 )
 
 // A leader whose own link is slow would raise the election timeout to fit itself, and stay. It cannot tell that from a
-// network that is slow for all, so its server asks the other voters for their round trips (decision 27).
+// network that is slow for all, so its server asks the other voters for their round trips (design/consensus.md#bad-links).
 
 const (
 	// slowRoundTripMin is the least value of SlowRoundTrip, however short the configured timeouts are.

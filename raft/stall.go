@@ -7,7 +7,7 @@ import (
 
 // A member is stalled if it answers heartbeats, but its entries do not arrive, for example because large packets are
 // dropped. Time alone cannot tell that from a narrow link, on which one append takes many seconds. But a narrow link
-// loses nothing, so the leader counts losses (decision 126).
+// loses nothing, so the leader counts losses (design/consensus.md#slow-links).
 
 const (
 	// stallLosses is the number of losses without an arrival after which a member is stalled.

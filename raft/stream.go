@@ -2,8 +2,9 @@ package raft
 
 import "time"
 
-// A stream is a snapshot that the leader's state machine writes while the member's restores it (decision 141). It is
-// offered and fetched like a file, but belongs to one member, and no snapshot pointer ever names it.
+// A stream is a snapshot that the leader's state machine writes while the member's restores it
+// (design/snapshots.md#streams). It is offered and fetched like a file, but belongs to one member, and no snapshot
+// pointer ever names it.
 
 // streamSize marks a stream, whose size is unknown until its end.
 const streamSize = 1 << 62

@@ -2,9 +2,9 @@ package raft
 
 import "time"
 
-// The election timeout in force is the configured one, unless the network or the disks are too slow for it (decision
-// 126). A leader measures its members and passes the result on in its heartbeats. A server without a leader measures the
-// answers to its pre-votes. Only answers count, so a dead or unreachable server raises nothing.
+// The election timeout in force is the configured one, unless the network or the disks are too slow for it
+// (design/consensus.md#timeouts). A leader measures its members and passes the result on in its heartbeats. A server
+// without a leader measures the answers to its pre-votes. Only answers count, so a dead or unreachable server raises nothing.
 //
 // Promises and leases always use the configured minimum, because a restart forgets what was measured.
 

@@ -2,9 +2,9 @@ package raft
 
 import "time"
 
-// A witness is an ordinary voter that executes nothing (Config.Witness, decision 137). The other voters are *full*. The
-// witness may be the only running server with an acknowledged entry, so it can be elected. It then accepts no requests,
-// passes on its log or its snapshot, and transfers leadership to a full voter.
+// A witness is an ordinary voter that executes nothing (Config.Witness, design/members.md#witnesses). The other voters
+// are *full*. The witness may be the only running server with an acknowledged entry, so it can be elected. It then
+// accepts no requests, passes on its log or its snapshot, and transfers leadership to a full voter.
 
 // witnessCampaignTimeouts is the number of election timeouts without a leader after which a witness starts an election
 // unasked. The full voter that needs it may start no elections, or may not know yet that the witness is a member.

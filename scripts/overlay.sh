@@ -4,7 +4,7 @@
 #
 # Go's runtime unblocks SIGCHLD, SIGPROF, SIGRTMIN and SIGSTKFLT in all its threads, even if the host has blocked them.
 # A host that waits for one of them would lose it to a thread of the library. The overlay replaces the runtime's signal
-# table with a copy that treats these four like other signals (docs/dev/decisions/0016).
+# table with a copy that treats these four like other signals (design/bindings.md#signals).
 GO=${GO:-go}
 goroot=$("$GO" env GOROOT) && module_cache=$("$GO" env GOMODCACHE) || exit 1
 mkdir -p build/runtime || exit 1

@@ -79,8 +79,8 @@ race() {
 	go_test "-race -short -skip $one" "$concurrent" "$@"
 }
 
-# portable tests the locks, syncs and writes of macOS, and then the README's program with them (decision 123). It skips
-# slow tests that concern only the contents of files.
+# portable tests the locks, syncs and writes of macOS, and then the README's program with them
+# (design/testing.md#other-systems). It skips slow tests that concern only the contents of files.
 portable() {
 	export GOFLAGS="$GOFLAGS -tags=pebblegozstd,oarlock_portable" OARLOCK_SLOW_TESTS=1
 	go_test "-short -skip FlippedBit|WrongLength|NotMistakenFor|RandomCrashes|TestPebbleLogPasses" "./examples/words ./transport/tcp

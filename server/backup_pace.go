@@ -12,8 +12,8 @@ import (
 )
 
 // While a server is executing commands, it spends at most 1/paceShare of the time on paced (throttled) backups. So commands lose
-// at most that fraction, even if backup work blocks them completely (decision 65). Backup work includes writing a snapshot,
-// verifying the previous one, reading each part of the download, and the client's time between two parts.
+// at most that fraction, even if backup work blocks them completely (design/backups.md#pacing). Backup work includes
+// writing a snapshot, verifying the previous one, reading each part of the download, and the client's time between two parts.
 const (
 	paceShare = 16
 	// paceSlice is how long a snapshot job works between two pauses.

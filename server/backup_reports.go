@@ -15,7 +15,7 @@ import (
 
 // A client reports each backup that it has stored to the servers that it can reach. The leader and its followers
 // exchange the newest report regularly, so a server that was down or has just joined learns it too. The report is not
-// part of the replicated state (decision 65).
+// part of the replicated state (design/backups.md#reports).
 
 const (
 	// lastBackupRecord is the name of the local record that holds a backupMark.
@@ -28,7 +28,7 @@ const (
 type backupMark struct {
 	Index raft.Index `msgpack:"index"` // the backup's last entry
 	Time  int64      `msgpack:"time"`  // the backup has all writes acknowledged before this Unix time, in nanoseconds
-	// LagMax is set by an archiver, which promises a newer mark before Time is this old (decision 139).
+	// LagMax is set by an archiver, which promises a newer mark before Time is this old (design/backups.md#reports).
 	LagMax time.Duration `msgpack:"lag_max,omitempty"`
 }
 

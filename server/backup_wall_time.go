@@ -10,7 +10,7 @@ import (
 // Every entry has a cluster time, and within a term cluster time follows the leader's monotonic clock. The leader writes
 // its wall time into each no-op and clock entry. Such an entry is an *anchor*: it gives the later entries of its term a
 // wall time too. The leader adds an anchor before a proposal whenever the latest one would give a wrong time. Anchors
-// are in the log, so no crash, partition or downtime can separate an entry from its time (decision 66).
+// are in the log, so no crash, partition or downtime can separate an entry from its time (design/backups.md#anchors).
 const (
 	// anchorTolerance is the maximum difference between an entry's wall time, as derived from an anchor, and the leader's clock.
 	anchorTolerance = 50 * time.Millisecond

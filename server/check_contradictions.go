@@ -10,8 +10,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// contradictions acts on proof that the group has two histories with one bootstrap record (decision 60). A follower stops
-// for good. A leader reports the other server, and ignores it.
+// contradictions acts on proof that the group has two histories with one bootstrap record (design/members.md#histories).
+// A follower stops for good. A leader reports the other server, and ignores it.
 type contradictions struct {
 	basePart
 	found   bool // this replica stops as soon as its record is written

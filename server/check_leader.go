@@ -11,7 +11,8 @@ import (
 )
 
 // The leader starts a state check at the index of its last log entry. No replica can have executed a later one, so each can pause
-// at that index and report its state. The leader collects the reports and sends all of them to every member (decision 58).
+// at that index and report its state. The leader collects the reports and sends all of them to every member
+// (design/upgrades.md#state-checks).
 //
 // Checks need their own timers only while the group is quiet or has one member. Otherwise every heartbeat causes a turn on
 // the leader and on its followers.

@@ -13,8 +13,8 @@ import (
 
 // Raft assumes that an index and a term identify an entry. If stores are restored from different moments, a term can
 // have two leaders, and only chain hashes tell their entries apart. So a replica compares the log with which it has
-// started with a leader's, once in each process run (decision 60). Until then it votes and answers heartbeats, but
-// acknowledges nothing, commits nothing and uses no read index.
+// started with a leader's, once in each process run (design/members.md#histories). Until then it votes and answers
+// heartbeats, but acknowledges nothing, commits nothing and uses no read index.
 
 // logQuestion asks the leader of Term for its last entry that can be in a log which ends with From.
 type logQuestion struct {

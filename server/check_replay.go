@@ -14,7 +14,8 @@ import (
 )
 
 // replayChecks stores the state hashes of the latest checks, and compares them when a later process run executes the same
-// entries. Comparing replicas is not enough: after a rolling restart, all of them have the same wrong state (decision 108).
+// entries. Comparing replicas is not enough: after a rolling restart, all of them have the same wrong state
+// (design/upgrades.md#replays).
 type replayChecks struct {
 	basePart
 	enabled bool

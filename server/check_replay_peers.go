@@ -13,7 +13,7 @@ import (
 
 // peerReplay protects the entries that a new build has executed after the last stored hash. It compares the state with a
 // peer that still runs the previous build. That cannot wait for the next automatic check, which may follow the last restart
-// of a rollout (decision 108).
+// of a rollout (design/upgrades.md#replays).
 type peerReplay struct {
 	r        *replica
 	stage    peerStage

@@ -53,7 +53,7 @@ func (l slowLog) Save(updates []persistentlog.Update) error {
 }
 
 // A write needs a round trip and a follower's sync. It can also wait for one save on the leader and one on the follower.
-// Waiting for a larger batch (decision 49) must add nothing to that.
+// Waiting for a larger batch (design/server.md#batching) must add nothing to that.
 func TestWritesAtADistanceOrWithASlowSyncWaitForAtMostTwoSaves(t *testing.T) {
 	slowtest.Mark(t)
 	const us = time.Microsecond

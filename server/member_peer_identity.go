@@ -13,10 +13,10 @@ import (
 	"github.com/oarlock/oarlock/transport"
 )
 
-// Every message carries its sender's history (the hash of its bootstrap record) and application name (decisions 59 and
-// 60). If either conflicts with this replica's, the Node never sees the message, and the sender receives a refusal
-// without a term, from which it learns of the conflict too. The verdict depends only on the message, so loss and
-// reordering cannot let a message through.
+// Every message carries its sender's history (the hash of its bootstrap record) and application name
+// (design/members.md#application-names and design/members.md#histories). If either conflicts with this replica's, the
+// Node never sees the message, and the sender receives a refusal without a term, from which it learns of the conflict
+// too. The verdict depends only on the message, so loss and reordering cannot let a message through.
 
 // identityCheck is what a replica knows about its own history and application, and about those of its peers.
 type identityCheck struct {

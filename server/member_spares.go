@@ -13,8 +13,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// A server gives the vote of a dead voter to a spare, in each group that it leads (decision 135). The catalog then follows the
-// default group, and package placement moves the shards.
+// A server gives the vote of a dead voter to a spare, in each group that it leads (design/members.md#spares). The catalog
+// then follows the default group, and package placement moves the shards.
 
 const (
 	// The server checks its groups sparesChecks times within Options.ReplaceAfter, if these intervals allow that.

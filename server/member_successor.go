@@ -8,7 +8,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Followers exchange no messages, so they measure their round trips only when a slow leader asks for it (decision 27).
+// Followers exchange no messages, so they measure their round trips only when a slow leader asks for it
+// (design/consensus.md#bad-links).
 
 // successorStep is the kind of a successorNotice. The numbers are part of the protocol between servers.
 type successorStep uint8

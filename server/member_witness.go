@@ -9,8 +9,9 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// A witness stores the log and the snapshots, and has no state machine (decision 137). Its replica is never restored, so
-// the parts that wait for a state stay idle. This file has the witness's own work, and member_witness_rules.go that of the others.
+// A witness stores the log and the snapshots, and has no state machine (design/members.md#witnesses). Its replica is
+// never restored, so the parts that wait for a state stay idle. This file has the witness's own work, and
+// member_witness_rules.go that of the others.
 
 var (
 	errWitnessRead     = fmt.Errorf("%w: %w", ErrBehind, wire.ErrWitness)

@@ -11,7 +11,7 @@ import (
 )
 
 // These are the rules for a group that has a witness: it keeps a full voter, it is the cluster's only group, and no
-// member runs an earlier release (decision 137).
+// member runs an earlier release (design/members.md#witnesses).
 
 const (
 	noFullVoterReason = "no voter would be known to run the application, and a witness executes nothing; first add or start a voter that runs it"

@@ -8,9 +8,10 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// A follower normally learns of a commit from the next append or heartbeat (decision 15). That is too slow if a caller on
-// the follower is waiting for the commit. The follower then asks the leader for a separate notice of each commit that is
-// not reported in an append (decision 72). It asks only while it has uncommitted entries, so an idle group sends nothing.
+// A follower normally learns of a commit from the next append or heartbeat (design/consensus.md#commit-index). That is
+// too slow if a caller on the follower is waiting for the commit. The follower then asks the leader for a separate notice
+// of each commit that is not reported in an append (design/reads.md#waiting). It asks only while it has uncommitted
+// entries, so an idle group sends nothing.
 
 const (
 	// commitRequestInterval is how often a follower renews its request for commit notices. A request stays valid on the

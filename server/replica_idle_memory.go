@@ -3,7 +3,7 @@ package server
 import "reflect"
 
 // A replica reuses its buffers, so each one keeps the largest size that it has ever needed. A quiet replica frees them.
-// Otherwise every group of a server would keep the memory of its busiest moment (decision 83).
+// Otherwise every group of a server would keep the memory of its busiest moment (design/server.md#budgets).
 
 // idleBufferBytesMax is the size of the largest empty buffer that a quiet replica keeps, so that an occasional command
 // allocates little.

@@ -6,9 +6,10 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// A part is a component of a replica that handles one topic, such as reads, and has its own state (decision 105). It may
-// read the fields of other parts, but changes them only through their methods. Like the replica, it starts no goroutine
-// and reads no clock, and after load it leaves all I/O to jobs, usually to a funcJob. It logs through replica.emitEvent.
+// A part is a component of a replica that handles one topic, such as reads, and has its own state
+// (design/server.md#parts). It may read the fields of other parts, but changes them only through their methods. Like the
+// replica, it starts no goroutine and reads no clock, and after load it leaves all I/O to jobs, usually to a funcJob. It
+// logs through replica.emitEvent.
 //
 // To add a part, embed basePart in a new type, write the methods that it needs, and add new(yourType) to listParts.
 // Periodic work needs turn and deadline. The methods are never called concurrently.

@@ -7,9 +7,9 @@ import (
 	"github.com/oarlock/oarlock/server/internal/links"
 )
 
-// This file connects a replica to its server's links (decision 82). A quiet replica has a turn only when it has input or
-// a deadline. A part that relies on heartbeats to trigger its turns must return true from hasOpenWork, or set a deadline
-// with whileQuiet.
+// This file connects a replica to its server's links (design/server.md#quiet-groups). A quiet replica has a turn only
+// when it has input or a deadline. A part that relies on heartbeats to trigger its turns must return true from
+// hasOpenWork, or set a deadline with whileQuiet.
 
 // quietMode is the part of a replica that stops heartbeats while the group is idle, and resumes them when needed.
 type quietMode struct {

@@ -10,7 +10,7 @@ import (
 
 // On a narrow link, heartbeats can wait behind entries or a snapshot for longer than any timeout. Only the receiver
 // knows that those bytes arrive, so it sends the other server a receipt. Both then postpone the timers of all groups
-// that wait for the other (decision 126).
+// that wait for the other (design/consensus.md#congestion).
 
 var _ transport.CongestionHandler = peerHandler{}
 

@@ -6,7 +6,8 @@ import (
 )
 
 // A server limits how many of its groups use files at the same time. Otherwise all groups would restore at once after a restart,
-// and the process would run out of file descriptors (decision 83). A server with only one group never reaches these limits.
+// and the process would run out of file descriptors (design/server.md#budgets). A server with only one group never
+// reaches these limits.
 const (
 	restoresMax       = 8
 	snapshotWritesMax = 8 // this includes the verification before a compaction

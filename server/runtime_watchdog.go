@@ -29,8 +29,9 @@ const (
 )
 
 // watchdog reports a state machine that calls into oarlock and waits, which usually means that it waits for itself
-// (decision 52). It also reports a state machine that waits for a lock after a panic (decision 101). The timer runs only
-// while the apply queue is busy. The queue's mutex guards all fields but labels.
+// (design/server.md#applier). It also reports a state machine that waits for a lock after a panic
+// (design/backups.md#empty-state). The timer runs only while the apply queue is busy. The queue's mutex guards all fields
+// but labels.
 type watchdog struct {
 	labels context.Context // identifies the queue's goroutine in a sample
 

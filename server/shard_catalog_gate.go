@@ -13,7 +13,7 @@ import (
 )
 
 // A recovery may replace a shard's group while this server is down or paused. So after a start or a pause, no replica of
-// a shard leads until the server has read the catalog linearizably (decision 114).
+// a shard leads until the server has read the catalog linearizably (design/shards.md#absences).
 
 const (
 	// pauseTimeouts is the shortest pause that closes the gate, in election timeouts. The catalog's leader waits as long

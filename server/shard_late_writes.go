@@ -13,8 +13,9 @@ import (
 )
 
 // A majority that is cut off keeps serving a group that a recovery has replaced. The operator must learn of those writes
-// before discarding the group. The two groups share no log, so only wall time can order their events (decision 114).
-// A lost server may also return with earlier writes that the recovery's source lacked (decision 118).
+// before discarding the group. The two groups share no log, so only wall time can order their events
+// (design/shards.md#recovery). A lost server may also return with earlier writes that the recovery's source lacked
+// (design/shards.md#recovery).
 
 // lastWrite is the last command of a retired replica. If the log has none, it is the last entry that was compacted.
 type lastWrite struct {
@@ -63,7 +64,7 @@ func (s *Server) lateWriteNotes() (notes []string) {
 		if old == nil || old.Phase != catalog.Retired || state.Set(old.Set) == nil {
 			continue
 		}
-		// The terms of a recovered group begin at the time of its recovery, in microseconds (decision 61).
+		// The terms of a recovered group begin at the time of its recovery, in microseconds (design/backups.md#jumps).
 		term := state.Record(state.Set(old.Set).Groups[old.Shard]).At.Term
 		if last := value.(lastWrite); term != 0 && last.time.After(time.UnixMicro(int64(term))) {
 			late = append(late, old.ID)

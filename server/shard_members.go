@@ -12,7 +12,7 @@ import (
 const deadAfterTimeouts = 5
 
 // removal describes what a change of the default group would do to the shards, by this server's copy of the catalog
-// (decision 111).
+// (design/shards.md#hints).
 type removal struct {
 	state             *catalog.State
 	removed, replaced []raft.ServerID

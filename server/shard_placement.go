@@ -16,7 +16,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// placement holds the calls with which package shardhost runs the catalog and the shards on a server (decision 86).
+// placement holds the calls with which package shardhost runs the catalog and the shards on a server
+// (design/shards.md#catalog).
 type placement struct{ s *Server }
 
 // placementRecord names the local record that identifies a group's shard, so that the server can open the group without

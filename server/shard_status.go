@@ -10,7 +10,7 @@ import (
 )
 
 // A server can have thousands of shards, which are added and removed while it runs. So no single shard determines whether
-// the server is ready or has failed, and routine events of shards are not logged (decision 93).
+// the server is ready or has failed, and routine events of shards are not logged (design/shards.md#health).
 
 // shardHost is the part of package shardhost that replicas, health checks and monitoring use. A turn may call Catalog,
 // so it must not block.

@@ -13,7 +13,7 @@ import (
 )
 
 // The next start may run a new release, which could execute old entries differently. So Close takes a snapshot of each
-// statemachine.Inspector. Where it cannot, it stores a state hash, which the next start compares (decision 108).
+// statemachine.Inspector. Where it cannot, it stores a state hash, which the next start compares (design/upgrades.md#replays).
 const (
 	// closeSnapshotsMax is the number of groups that work at once. It bounds the work that is left when the time is up.
 	closeSnapshotsMax = 8

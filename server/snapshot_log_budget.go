@@ -9,9 +9,10 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// logBudget limits the total size of the logs of a server with several groups (decision 83). It only chooses the logs that must
-// shrink, and snapshot_reclaim.go compacts them. Entries stop counting towards the limit once their group is asked to delete them. A group
-// that cannot compact, for example in quarantine, therefore does not force the others to shrink further.
+// logBudget limits the total size of the logs of a server with several groups (design/server.md#budgets). It only chooses
+// the logs that must shrink, and snapshot_reclaim.go compacts them. Entries stop counting towards the limit once their
+// group is asked to delete them. A group that cannot compact, for example in quarantine, therefore does not force the
+// others to shrink further.
 type logBudget struct {
 	several atomic.Bool  // more than one replica is running
 	limit   atomic.Int64 // the largest SnapshotLogBytes plus the largest SnapshotKeepBytes

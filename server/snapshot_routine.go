@@ -8,7 +8,7 @@ import (
 )
 
 // A routine snapshot is triggered only by the growth of the log. Nobody waits for it, so it must not delay commands: its
-// jobs work in short slices, and the members take their routine snapshots at different times (decision 96).
+// jobs work in short slices, and the members take their routine snapshots at different times (design/snapshots.md#pacing).
 const (
 	// routineSlice is how long a job works between two pauses.
 	routineSlice = time.Millisecond

@@ -9,7 +9,7 @@ import (
 )
 
 // A server works on slow disks and links, but its operator must learn which part is slow. That is a note, not a problem,
-// so it changes no verdict (decision 126).
+// so it changes no verdict (design/consensus.md#slow-links).
 
 const (
 	// slowDelayMin is the shortest sync or round trip that gets a note, however short the configured timeouts are.

@@ -13,8 +13,9 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// A survey asks the other members for the state of their replicas, so that every server can assess the cluster's health (decision
-// 70). The server answers, not the replica, because a replica that has stopped or is not open handles no message.
+// A survey asks the other members for the state of their replicas, so that every server can assess the cluster's health
+// (design/operations.md#verdict). The server answers, not the replica, because a replica that has stopped or is not open
+// handles no message.
 
 const (
 	// surveyTimeout is how long a survey waits for a server whose connection seems to work.

@@ -10,7 +10,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// heldGroups lists a server's groups whose upgrades are on hold, so that new shards can follow them (decision 111).
+// heldGroups lists a server's groups whose upgrades are on hold, so that new shards can follow them (design/shards.md#holds).
 type heldGroups struct {
 	mu     sync.Mutex
 	groups map[raft.GroupID]heldGroup

@@ -12,7 +12,7 @@ import (
 )
 
 // inspection acts on what a statemachine.Inspector reports. It also makes such a machine start from snapshots, because
-// a new release may execute old entries differently (decision 108).
+// a new release may execute old entries differently (design/upgrades.md#replays).
 type inspection struct {
 	basePart
 	isLayer  bool

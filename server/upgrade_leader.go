@@ -9,7 +9,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// upgrades is the part of a replica that manages the group's rules: its level, version and schema (decision 57).
+// upgrades is the part of a replica that manages the group's rules: its level, version and schema
+// (design/upgrades.md#versions).
 //
 // An upgrade entry contains the complete new rules, so a leader must know the current ones to write it. The leader
 // therefore decides only after it has executed the first entry of its term, and has at most one upgrade entry pending.

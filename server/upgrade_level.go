@@ -10,7 +10,7 @@ import (
 )
 
 // levelLimit is the highest level at which a server starts a new group. It follows the default group, so that creating
-// a group never keeps a server from going back to an older release (decision 107).
+// a group never keeps a server from going back to an older release (design/upgrades.md#levels).
 type levelLimit struct {
 	level   atomic.Uint64 // 0 if there is no limit
 	mayRise atomic.Bool   // the default group is new, or is replaying its log

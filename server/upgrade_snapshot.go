@@ -13,9 +13,9 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// upgradeSnapshot is a snapshot that the leader of a layer takes before an upgrade entry, and does not store (decision
-// 108). It provides the initial state for the log, or is a trial that shows that the state can survive a change of the
-// schema.
+// upgradeSnapshot is a snapshot that the leader of a layer takes before an upgrade entry, and does not store
+// (design/upgrades.md#inspection). It provides the initial state for the log, or is a trial that shows that the state can
+// survive a change of the schema.
 type upgradeSnapshot struct {
 	end      raft.Index // inflight.end when the snapshot began
 	complete bool       // all proposals before end had been executed

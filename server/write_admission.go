@@ -96,8 +96,8 @@ func (a *admission) takeProposals(now time.Duration, in *inputs) {
 }
 
 // waitsForJob reports whether to delay the admitted proposals until the running admitJob ends, so that its proposals
-// join the same batch. A small batch waits for new commands from the previous batch's callers (decision 49), and the
-// job may be checking just those commands. A batch waits for at most one job.
+// join the same batch. A small batch waits for new commands from the previous batch's callers
+// (design/server.md#batching), and the job may be checking just those commands. A batch waits for at most one job.
 func (a *admission) waitsForJob(now time.Duration) bool {
 	if a.job == nil || len(a.ready.proposals) == 0 || !a.ready.mayHold || a.r.proposals.resumeParked || now >= a.r.batching.holdUntil || a.r.Holds() {
 		a.waits, a.hasWaited = false, false

@@ -38,7 +38,7 @@ type movingAverage float64
 func (a *movingAverage) add(value float64) { *a += (movingAverage(value) - *a) / 8 }
 
 // batchStats measures a leader's recent batches, to decide whether the next batch waits for the results of the previous
-// one (decision 49). Waiting changes when commands are appended, but never their order or their results.
+// one (design/server.md#batching). Waiting changes when commands are appended, but never their order or their results.
 type batchStats struct {
 	entries, bytes                  movingAverage
 	saveTime, commitTime, applyTime movingAverage // in nanoseconds; saveTime and commitTime start at the append

@@ -82,7 +82,8 @@ func (e *environment) busyStepTime() time.Duration {
 	return e.stepTime() + 2*timeOnLink(e.bufferBytes, e.bytesPerSecond)
 }
 
-// longestTimeouts returns the longest bounds of the election timeout that the environment justifies (decision 126).
+// longestTimeouts returns the longest bounds of the election timeout that the environment justifies
+// (design/consensus.md#timeouts).
 func (p *Plan) longestTimeouts() (minimum, maximum time.Duration) {
 	if p.environment == nil {
 		return p.ElectionTimeoutMin, p.ElectionTimeoutMax
@@ -124,7 +125,7 @@ func (p *Plan) slowness(number int) float64 {
 }
 
 // distance returns a host's share of the longest round trip. Under a load no leader may change, so no host is then both slow
-// enough and far enough from the others to give way (decision 27).
+// enough and far enough from the others to give way (design/consensus.md#bad-links).
 func (p *Plan) distance(number int) float64 {
 	share := p.slowness(2<<16 + number)
 	if e := p.environment; e.load != nil && e.roundTrip > p.ElectionTimeoutMin*3/2 {

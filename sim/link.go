@@ -46,7 +46,7 @@ type link struct {
 	noticedAt time.Duration
 }
 
-// These values and streamReader.receive mirror how package tcp detects congestion (decision 126).
+// These values and streamReader.receive mirror how package tcp detects congestion (design/consensus.md#congestion).
 const (
 	fullWait         = 50 * time.Millisecond
 	congestedSilence = 100 * time.Millisecond

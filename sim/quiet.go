@@ -9,7 +9,7 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// The rules of quiet groups (decision 82).
+// The rules of quiet groups (design/server.md#quiet-groups).
 var (
 	checkFollowerWakes = &check{110, "a quiet follower wakes within two election timeouts after its leader has ceased to be quiet", nil}
 	checkLeaderWakes   = &check{111, "a quiet leader wakes if no majority follows it", nil}

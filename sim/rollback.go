@@ -16,8 +16,8 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// rollbackPlan is one attempt to roll a group back to a backup. The simulator sends the steps of decision 47 directly to
-// the replicas, in the order in which client.Client.Rollback sends them.
+// rollbackPlan is one attempt to roll a group back to a backup. The simulator sends the steps of
+// design/backups.md#rollbacks directly to the replicas, in the order in which client.Client.Rollback sends them.
 type rollbackPlan struct {
 	backupAt, at time.Duration // when the backup is taken, and when the rollback starts
 	group        int           // zero-based index of the group

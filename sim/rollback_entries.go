@@ -10,8 +10,8 @@ import (
 )
 
 // In half of the rollbacks, the backup also has the entries that were committed after its snapshot, and a server
-// executes them (decision 68). The oracle compares each of those changes with its first execution, as it does after a
-// restart.
+// executes them (design/backups.md#replays). The oracle compares each of those changes with its first execution, as it
+// does after a restart.
 
 // backupEntriesMax limits the entries of a backup.
 const backupEntriesMax = 200

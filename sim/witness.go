@@ -9,8 +9,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// In some plans with one group, servers are witnesses (decision 137). All rules of consensus apply to them unchanged. A
-// restart sometimes starts the application on a witness's store, which tests what the witness has stored.
+// In some plans with one group, servers are witnesses (design/members.md#witnesses). All rules of consensus apply to them
+// unchanged. A restart sometimes starts the application on a witness's store, which tests what the witness has stored.
 
 // addWitnesses gives witnesses to a third of the plans that allow them.
 func (p *Plan) addWitnesses(r *rand.Rand) {

@@ -22,7 +22,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// A backup can have acknowledged writes that the remaining replicas lack. The comparison only warns (decision 118).
+// A backup can have acknowledged writes that the remaining replicas lack. The comparison only warns
+// (design/shards.md#recovery).
 
 // configuredArchiveWait limits how long a recovery reads an archive that only the configuration file names.
 const configuredArchiveWait = 10 * time.Second

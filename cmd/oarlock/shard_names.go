@@ -20,7 +20,7 @@ import (
 )
 
 // Servers of every release, logs and backups know a shard only by its group's id. The command therefore names shards
-// where it prints their messages (decision 116).
+// where it prints their messages (design/operations.md#output).
 
 // shardNames maps the decimal id of a group to SET/NUMBER, or to catalogName. A group that was replaced or deleted has no
 // name, because the name may stand for its successor.

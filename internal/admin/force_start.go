@@ -12,8 +12,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// ForceStartShards lets every server that answers lead its shards without a read of the catalog (decision 114). It returns
-// those servers, also after an error. A dry run only lists them.
+// ForceStartShards lets every server that answers lead its shards without a read of the catalog
+// (design/shards.md#absences). It returns those servers, also after an error. A dry run only lists them.
 func (a *Admin) ForceStartShards(ctx context.Context, dryRun bool) (started []raft.ServerID, err error) {
 	servers := a.group(catalog.Group).Servers()
 	var silent error

@@ -18,7 +18,7 @@ import (
 )
 
 // A rollback *refills* a shard that has no group that could take the backup: it gives the shard a new group, as a
-// recovery does (decision 115).
+// recovery does (design/shards.md#refills).
 
 // ErrNeedsLevel2 means that the catalog cannot create a set with missing shards, or a group that is ahead of the clock.
 var ErrNeedsLevel2 = errors.New("the cluster is not at level 2: run `oarlock upgrade finalize --level 2`")

@@ -11,7 +11,7 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// checkState holds what the Applier needs for the checks that compare replicas (decision 58).
+// checkState holds what the Applier needs for the checks that compare replicas (design/upgrades.md#state-checks).
 type checkState struct {
 	sumsResults   bool
 	resultSum     uint64

@@ -1,4 +1,4 @@
-// Package apply contains everything between a committed log entry and the state machine (decision 52).
+// Package apply contains everything between a committed log entry and the state machine (design/server.md#applier).
 //
 // An [Applier] owns one state machine and the replicated state that advances with it: sessions, cluster time, the
 // membership and the upload of a rollback. No other code in a server calls a method that reads or changes the

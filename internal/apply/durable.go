@@ -29,7 +29,7 @@ var errChangesNotCalled = errors.New("ApplyDurable returned without calling chan
 
 // PinThread keeps the calling goroutine on its thread until unpin is called, if m is durable and does not decline that.
 // It must enclose all calls of a transaction, because a database such as LMDB ends a transaction only on the thread that
-// began it (decision 132).
+// began it (design/bindings.md#transactions).
 func PinThread(m statemachine.Durable) (unpin func()) {
 	if free, ok := m.(statemachine.ThreadIndependent); m == nil || ok && free.AnyThread() {
 		return func() {}

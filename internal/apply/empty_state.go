@@ -15,15 +15,15 @@ import (
 )
 
 // The entries of a backup may begin at the empty state. A running server cannot create an empty state machine, so it
-// keeps a snapshot of the empty state machine that it started with (decision 68).
+// keeps a snapshot of the empty state machine that it started with (design/backups.md#empty-state).
 
 // emptyStateRecord names the record that holds the snapshot of the empty state. Its value is the emptyStateKey, a byte
 // that is 1 if the state fits into a record, and the state machine's bytes.
 const emptyStateRecord = "empty_state"
 
 // emptyStatePanicRecord names the record that holds the text of a panic during a snapshot of the empty state. If it
-// exists, later starts skip that snapshot, because the panic may leave a lock held until the process ends (decision
-// 101).
+// exists, later starts skip that snapshot, because the panic may leave a lock held until the process ends
+// (design/backups.md#empty-state).
 const emptyStatePanicRecord = "empty_state_panic"
 
 // RecordEmptyStatePanic records that the snapshot of the empty state has panicked, if the store can keep records.

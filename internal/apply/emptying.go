@@ -11,7 +11,7 @@ import (
 
 // A replay empties the state machine by restoring the snapshot of the empty state. If Restore merges, the backup's entries
 // would be executed on top of the current state. Equal states may have different snapshots, so only a proof refuses the
-// replay (decision 68).
+// replay (design/backups.md#empty-state).
 
 var errNotEmptied = errors.New("restoring the snapshot of the empty state did not empty the state machine: " +
 	"make Restore discard the previous state, or restore the backup to a new cluster")

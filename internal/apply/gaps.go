@@ -7,7 +7,7 @@ import (
 )
 
 // Gaps describes how the result of executed entries depends on the program, which may be later than the one that wrote
-// them. A backup has no state hashes, so a server reports the gaps of its entries instead (decision 108).
+// them. A backup has no state hashes, so a server reports the gaps of its entries instead (design/upgrades.md#replays).
 type Gaps struct {
 	Dropped       []string // state fields that were active for a command, timer or migration, but that the program drops
 	LackedItem    string   // likewise, any schema item that the program lacks

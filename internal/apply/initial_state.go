@@ -9,7 +9,7 @@ import (
 )
 
 // From level 2 on, the log of a layer holds its initial state, so that a replay does not start from the initial value of
-// a later program (decision 108).
+// a later program (design/upgrades.md#replays).
 
 // AwaitsInitialState reports whether the leader has yet to log the initial state. Commands and timers wait meanwhile,
 // because that state would undo them. It is safe for concurrent use.

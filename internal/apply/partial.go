@@ -10,8 +10,8 @@ import (
 )
 
 // PartialApplier is a statemachine.BatchApplier that can end a batch early. The Applier therefore need not split batches
-// in advance in case results are large (decision 39). The interface is ignored for a machine that is durable or declares
-// a maximum result size.
+// in advance in case results are large (design/clients.md#sessions). The interface is ignored for a machine that is
+// durable or declares a maximum result size.
 type PartialApplier interface {
 	// PartialResultBytes returns the limit for ApplyPartial, or 0 if that method must not be called. It never changes.
 	PartialResultBytes() int

@@ -13,8 +13,8 @@ import (
 )
 
 // For a rollback, one server executes the entries of a backup on its own state machine, and then returns to its current
-// state (decision 68). Nothing here is replicated. The backup and the resulting state are temporary files, which belong
-// to the open upload.
+// state (design/backups.md#replays). Nothing here is replicated. The backup and the resulting state are temporary files,
+// which belong to the open upload.
 
 // replayGroup returns the group id under which the snapshot store keeps the temporary files of a replay. The separate
 // id hides them from restores, transfers and compactions.

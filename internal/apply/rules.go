@@ -58,7 +58,7 @@ func ProgramOf(m statemachine.StateMachine) Program {
 	return p
 }
 
-// IsLayer reports whether the machine is typed, is an Inspector and is not Durable, so that decision 108 covers it.
+// IsLayer reports whether the machine is typed, is an Inspector and is not Durable (design/upgrades.md#replays).
 func (p *Program) IsLayer() bool { return p.inspector != nil }
 
 // Validate returns an error if the state machine has declared an impossible range of versions.

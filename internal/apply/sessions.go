@@ -57,7 +57,7 @@ func (t *sessionTable) find(id uint64) *session {
 
 // admit decides whether a command in a session is executed. If both the result and the error are nil, the caller must
 // execute the command and then call storeResult. A result is the cached outcome of an earlier attempt. An error means
-// that no replica executes this entry. Clients rely on the order of the checks (decision 102).
+// that no replica executes this entry. Clients rely on the order of the checks (design/clients.md#full-caches).
 func (t *sessionTable) admit(c wire.Command, index raft.Index, time int64) (*session, *wire.Result, error) {
 	s := t.find(c.Session)
 	if s == nil {

@@ -17,8 +17,8 @@ import (
 )
 
 // A machine that restores a stream switches to the new state before the log points to that state. InstallRecord is the
-// local record that explains such a machine after a crash (decision 141). It has the id of the store, and then the
-// stream's metadata.
+// local record that explains such a machine after a crash (design/snapshots.md#streams). It has the id of the store, and
+// then the stream's metadata.
 const InstallRecord = "installing"
 
 // Streams reports whether a state machine has declared itself, and not only a part of itself, a statemachine.Streamer.

@@ -14,9 +14,9 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// uploadState tracks a backup that arrives in log entries for a rollback (decision 47). The backup's bytes exist only
-// in the log. No snapshot is taken while the upload is open, so a log that contains the last part also contains the
-// first.
+// uploadState tracks a backup that arrives in log entries for a rollback (design/backups.md#rollbacks). The backup's
+// bytes exist only in the log. No snapshot is taken while the upload is open, so a log that contains the last part also
+// contains the first.
 type uploadState struct {
 	wire.Upload                // the replicated part of the state
 	openID       atomic.Uint64 // a copy of ID for the event loop

@@ -14,7 +14,7 @@ import (
 )
 
 // A query that may wait always runs in the apply queue, even on a ConcurrentQuerier. So no batch can run after the
-// machine answers "not yet" and before the query is added to the WaitList (decision 72).
+// machine answers "not yet" and before the query is added to the WaitList (design/reads.md#waiting).
 
 // WaiterLimit bounds the waiting queries of all groups of a server. It is safe for concurrent use.
 type WaiterLimit struct {

@@ -1,6 +1,6 @@
-// Package appname decides which application may use a store, a backup or a group (decision 59). An unnamed application
-// has the empty name, which is compared like any other name. A nil *Record means that no name was recorded, and matches
-// every application.
+// Package appname decides which application may use a store, a backup or a group (design/members.md#application-names).
+// An unnamed application has the empty name, which is compared like any other name. A nil *Record means that no name was
+// recorded, and matches every application.
 package appname
 
 import (

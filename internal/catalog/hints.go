@@ -7,8 +7,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Hint asks the planner to keep replicas away from a server (decision 111). With a Kind, new replicas of that kind have
-// failed there. Without one, the server's removal waits for its shards to leave.
+// Hint asks the planner to keep replicas away from a server (design/shards.md#hints). With a Kind, new replicas of that
+// kind have failed there. Without one, the server's removal waits for its shards to leave.
 //
 // A server registers its hints after its kinds. No kind can have such a name, so hints affect no command of the catalog.
 type Hint struct {

@@ -9,8 +9,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Recover gives a shard that has lost its majority a new group on one server, and retires its old group (decision 89). If
-// Group is Recovering already, the earlier recovery is abandoned.
+// Recover gives a shard that has lost its majority a new group on one server, and retires its old group
+// (design/shards.md#recovery). If Group is Recovering already, the earlier recovery is abandoned.
 type Recover struct {
 	Group  raft.GroupID  `msgpack:"group"`
 	Server raft.ServerID `msgpack:"server"`

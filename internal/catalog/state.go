@@ -1,6 +1,6 @@
-// Package catalog is the replicated record of a cluster's shard sets, and of the servers that hold each shard (decision
-// 86). It decides nothing: package placement chooses the servers that each shard should have, and each shard's leader
-// reports the actual members.
+// Package catalog is the replicated record of a cluster's shard sets, and of the servers that hold each shard
+// (design/shards.md#catalog). It decides nothing: package placement chooses the servers that each shard should have, and
+// each shard's leader reports the actual members.
 //
 // The encodings of State and Command are stored in logs and snapshots, and Request and Answer are part of the client
 // protocol. A change to what a command does needs a new version of the Machine.

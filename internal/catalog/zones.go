@@ -2,8 +2,8 @@ package catalog
 
 import "slices"
 
-// FollowVoters is the element of Register.Kinds by which a server asks for shards that follow the voters (decision 136).
-// Like a Hint, it cannot be the name of a kind.
+// FollowVoters is the element of Register.Kinds by which a server asks for shards that follow the voters
+// (design/shards.md#zones). Like a Hint, it cannot be the name of a kind.
 const FollowVoters = "!shards_follow_voters"
 
 // MainZone returns the zone in which each shard should have its majority, or "". That is the zone with a majority of the

@@ -1,5 +1,6 @@
-// Package contradiction defines the local record of a replica whose log contradicts its leader's (decision 60). Such a
-// log may be the only copy of some writes, so nothing may run on it, repair it or erase it.
+// Package contradiction defines the local record of a replica whose log contradicts its leader's
+// (design/members.md#histories). Such a log may be the only copy of some writes, so nothing may run on it, repair it or
+// erase it.
 package contradiction
 
 import (

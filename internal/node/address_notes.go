@@ -18,7 +18,7 @@ import (
 	"github.com/oarlock/oarlock/transport/tcp"
 )
 
-// This file finds addresses that keep other machines away from a server. It only reports them (decision 127).
+// This file finds addresses that keep other machines away from a server. It only reports them (design/node.md#addresses).
 
 const (
 	addressCheckInterval = time.Second

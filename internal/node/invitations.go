@@ -13,8 +13,8 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// This file has the invited server's part of an addition; package admin has the caller's (decision 134). The caller
-// repeats its invitation until the answer is a store id or a refusal.
+// This file has the invited server's part of an addition; package admin has the caller's (design/node.md#invitations).
+// The caller repeats its invitation until the answer is a store id or a refusal.
 
 var errOpeningStore = fmt.Errorf("%w: the server is opening its new store", wire.ErrBusy)
 

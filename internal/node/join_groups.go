@@ -15,7 +15,7 @@ import (
 
 // If a program does not set Options.OpenGroups, it can open its additional groups only after Join has returned. Join
 // skips those groups, because a voter that has not opened a group could cost the group its majority. The server reports
-// these "missed" groups as a problem until it is a member of them (decision 101).
+// these "missed" groups as a problem until it is a member of them (design/operations.md#all-groups).
 
 // joinGroups applies c, the change that adds this server, to the cluster's groups. Without Options.OpenGroups it
 // changes only the default group, and records the application's other groups as missed unless DefaultGroupOnly is set.

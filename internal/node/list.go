@@ -14,7 +14,7 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// List describes a member that creates its own store, and bootstraps or joins its cluster by itself (decision 134).
+// List describes a member that creates its own store, and bootstraps or joins its cluster by itself (design/node.md#lists).
 // Spec.Members is then the list of all servers.
 type List struct {
 	ReplaceDisk bool // replace the store that the cluster has under this server's id

@@ -23,7 +23,7 @@ func ReadCatalog(file []byte, until raft.Index) (*catalog.State, error) {
 
 // shardedParts supplies the parts to restore from a backup that has a catalog. It uses that catalog to select the
 // shards, and supplies an updated catalog as the last part. The restored catalog must match the shards in the store, or
-// it would assign their ids again (decision 89).
+// it would assign their ids again (design/shards.md#backups).
 type shardedParts struct {
 	*backup.SetReader
 	restoration *restoration

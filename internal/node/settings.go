@@ -13,5 +13,5 @@ func IsSharedSetting(key string) bool {
 }
 
 // CopiedMark is the line directly above a shared setting that `oarlock join` has copied into a file. The file may set
-// that key again. Users' files have this text, so it must never change (decision 125).
+// that key again. Users' files have this text, so it must never change (design/operations.md#shared-settings).
 const CopiedMark = "# copied by oarlock join"

@@ -11,7 +11,8 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// A witness stores the log and the snapshots, and runs no application (decision 137). This file has what differs for its node.
+// A witness stores the log and the snapshots, and runs no application (design/members.md#witnesses). This file has what
+// differs for its node.
 
 // forRole returns the options without the application if they describe a witness, and otherwise unchanged.
 func (o Options) forRole() Options {

@@ -1,5 +1,5 @@
-// Package placement decides where shards belong, and what each server must do to get them there (decision 86). It does
-// no I/O, reads no clock and starts no goroutines, so that a simulator can drive it. Package shardhost runs it.
+// Package placement decides where shards belong, and what each server must do to get them there (design/shards.md#moves).
+// It does no I/O, reads no clock and starts no goroutines, so that a simulator can drive it. Package shardhost runs it.
 //
 // Plan computes wishes from the catalog. A Reconciler runs on every server, compares its replicas with the catalog, and
 // returns the Steps that remove the difference. On the catalog's leader it is also the *controller*, which calls Plan.

@@ -1,5 +1,5 @@
-// Package spares decides when a server counts as dead, and which spare takes its vote (decision 135). It does no I/O and
-// reads no clock. Package server moves the votes, and package placement the shards.
+// Package spares decides when a server counts as dead, and which spare takes its vote (design/members.md#spares). It does
+// no I/O and reads no clock. Package server moves the votes, and package placement the shards.
 package spares
 
 import (

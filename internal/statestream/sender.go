@@ -1,5 +1,6 @@
-// Package statestream carries a snapshot from one server's state machine into another's, without a file (decision 141).
-// A stream is the snapshot's bytes, followed by a trailer with their number (8 bytes) and CRC32C (4 bytes), big-endian.
+// Package statestream carries a snapshot from one server's state machine into another's, without a file
+// (design/snapshots.md#streams). A stream is the snapshot's bytes, followed by a trailer with their number (8 bytes) and
+// CRC32C (4 bytes), big-endian.
 package statestream
 
 import (

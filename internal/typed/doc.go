@@ -1,5 +1,5 @@
 // Package typed holds the part of oarlock.Model that depends on Go types: the MessagePack codec, the schema and the
-// state hash. Decisions 62 and 74 give the reasons for its rules.
+// state hash. The reasons for its rules are in design/upgrades.md#models.
 //
 // A Codec describes the types of a model. A State is one replica's value of the state type, together with the
 // schema that is active in its group. Shapes lets the C library recognize calls that a typed layer has admitted before.

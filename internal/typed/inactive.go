@@ -10,7 +10,8 @@ import (
 // a view of the state in which the field has its initial value. Resetting the state itself would make later results depend
 // on which replica has served a read.
 //
-// Go has no way to notice a write to a field, so finding one takes a walk. Commands never walk (decision 131).
+// Go has no way to notice a write to a field, so finding one takes a walk. Commands never walk
+// (design/upgrades.md#inactive-fields).
 
 // markInactive sets reachesInactive in the given nodes. It repeats until nothing changes, because types can be recursive.
 func markInactive(nodes map[*node]bool) {

@@ -6,9 +6,9 @@ import (
 	"github.com/vmihailenco/msgpack/v5/msgpcode"
 )
 
-// Shapes is a set of the shapes of commands (decision 140). Two MessagePack maps have the same shape if their bytes
-// differ only in scalar values of inner maps, and those have the same types. A command has no shape if it contains an
-// array, an extension or a string that is not valid UTF-8.
+// Shapes is a set of the shapes of commands (design/python.md#generated-code). Two MessagePack maps have the same shape
+// if their bytes differ only in scalar values of inner maps, and those have the same types. A command has no shape if it
+// contains an array, an extension or a string that is not valid UTF-8.
 //
 // The zero value is an empty set. It is not safe for concurrent use.
 type Shapes struct {

@@ -6,8 +6,9 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Beat is the notice that two servers with several groups exchange in every heartbeat interval (decision 82). Its
-// timestamps use a server's running time: the time since the server started, excluding periods when it was paused.
+// Beat is the notice that two servers with several groups exchange in every heartbeat interval
+// (design/server.md#quiet-groups). Its timestamps use a server's running time: the time since the server started,
+// excluding periods when it was paused.
 type Beat struct {
 	Run     uint64        `msgpack:"run"`     // a random id that changes each time the sender restarts
 	Epoch   uint64        `msgpack:"epoch"`   // changes when the sender resets the link

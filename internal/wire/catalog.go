@@ -10,7 +10,7 @@ import (
 // CatalogGroup is the id of the catalog's group. Once a cluster has a catalog, all higher group ids are reserved for its shards.
 const CatalogGroup raft.GroupID = 1 << 40
 
-// CatalogMark is the part of the default group's Rules that says which catalog the cluster has (decision 86).
+// CatalogMark is the part of the default group's Rules that says which catalog the cluster has (design/shards.md#catalog).
 type CatalogMark struct {
 	Cluster raft.ClusterID // the cluster that the catalog belongs to; after a restore, still the old cluster
 	Founder raft.StoreID   // the one store that bootstraps the catalog

@@ -138,7 +138,7 @@ type CheckRecord struct {
 	Replaced   raft.Index  `msgpack:"replaced"`
 	Restore    raft.Index  `msgpack:"restore"`
 	// ReplayFrom is the first entry after an operator last overruled the majority's state, or zero. Executing the log from
-	// an earlier state may give the discarded state (decision 109).
+	// an earlier state may give the discarded state (design/backups.md#replaced-states).
 	ReplayFrom raft.Index `msgpack:"replay_from,omitempty"`
 }
 

@@ -2,7 +2,7 @@ package wire
 
 import "strings"
 
-// LevelMax is the highest level of rules that this release implements (decision 107).
+// LevelMax is the highest level of rules that this release implements (design/upgrades.md#levels).
 const LevelMax = 2
 
 // From level 2 on, a record of rules keeps the format of release 0.3.0, so that its clients can still handle backups. The

@@ -3,7 +3,7 @@ package wire
 import "github.com/oarlock/oarlock/raft"
 
 // LocalServer is implemented by a connection to a server in the same process. A client passes its proposals to the
-// server as values, and sends all other requests over the connection (decision 94).
+// server as values, and sends all other requests over the connection (design/clients.md#local-path).
 type LocalServer interface {
 	// Enqueue queues a proposal as if it had arrived over the connection. Call it only after the server has answered a
 	// request on that connection. It never blocks, and calls done exactly once, possibly before it returns. If the returned

@@ -30,7 +30,7 @@ type ZoneLoss struct {
 	StoppedShards int             `json:"stopped_shards" msgpack:"stopped_shards"`
 }
 
-// Mark gives a member a special task. It is not a tag, because programs may already use any key (decision 135).
+// Mark gives a member a special task. It is not a tag, because programs may already use any key (design/members.md#profiles).
 type Mark string
 
 // The marks. Most members have none.

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// RollbackOp identifies a step of a rollback to a backup (decision 47).
+// RollbackOp identifies a step of a rollback to a backup (design/backups.md#rollbacks).
 type RollbackOp uint8
 
 // The steps, each with the fields of Rollback that it uses. The first four are log entries.
@@ -17,7 +17,8 @@ const (
 	RollbackCheck  RollbackOp = 5 // Upload: the id of the caller's upload, or 0; Data: a RollbackState
 	RollbackTry    RollbackOp = 6 // Upload; Data: a RollbackState
 
-	// The remaining steps make one server replay a backup's log entries, to produce the state to roll back to (decision 68).
+	// The remaining steps make one server replay a backup's log entries, to produce the state to roll back to
+	// (design/backups.md#replays).
 
 	RollbackCanReplay RollbackOp = 7  // Data: a ReplayNeeds
 	RollbackStore     RollbackOp = 8  // Upload, Offset, Data: a part of the backup

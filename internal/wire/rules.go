@@ -5,10 +5,10 @@ import (
 	"slices"
 )
 
-// Rules are the part of a group's replicated state that decides how later entries are executed (decision 57). The body
-// of an upgrade entry is the group's new Rules.
+// Rules are the part of a group's replicated state that decides how later entries are executed
+// (design/upgrades.md#versions). The body of an upgrade entry is the group's new Rules.
 type Rules struct {
-	// Level selects oarlock's own behaviour (decision 107). It is 0 until the group's first upgrade entry.
+	// Level selects oarlock's own behaviour (design/upgrades.md#levels). It is 0 until the group's first upgrade entry.
 	Level   uint64
 	Initial Initial  // always InitialAbsent below level 2
 	Held    bool     // upgrades are on hold: the leader activates no new version or schema
@@ -18,7 +18,7 @@ type Rules struct {
 	Catalog CatalogMark
 }
 
-// Initial tells whether the log holds the group's initial state (decision 108). The numbers are stored.
+// Initial tells whether the log holds the group's initial state (design/upgrades.md#replays). The numbers are stored.
 type Initial uint8
 
 // The values of Rules.Initial.

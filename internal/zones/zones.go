@@ -1,4 +1,4 @@
-// Package zones works out what the loss of a zone would stop (decision 136). It does no I/O.
+// Package zones works out what the loss of a zone would stop (design/shards.md#zones). It does no I/O.
 package zones
 
 import (

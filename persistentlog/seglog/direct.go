@@ -10,7 +10,7 @@ import (
 // directAppender writes batches with direct I/O, bypassing the page cache, as long as they fit into the newest
 // segment's file. A direct write must cover whole disk blocks. The appender therefore rewrites the durable bytes that
 // precede the batch in its first disk block, as the kernel does for a page, and pads the last one with zeros. Direct
-// and buffered writes thus produce the same format (decision 95).
+// and buffered writes thus produce the same format (design/storage.md#direct-writes).
 //
 // Log.writeMu guards the appender.
 type directAppender struct {

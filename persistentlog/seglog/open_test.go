@@ -234,7 +234,7 @@ func TestSegmentFormatMatchesTheGoldenFile(t *testing.T) {
 	}
 	want, err := os.ReadFile(golden)
 	require.NoError(t, err)
-	require.Equal(t, string(want), text.String(), "the format changed: a decision, a new version, and -update")
+	require.Equal(t, string(want), text.String(), "the format changed: a reason in the design, a new version, and -update")
 }
 
 // The disk hangs while syncing a segment or the sync marker, either during a save or during Close itself.

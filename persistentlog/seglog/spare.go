@@ -148,7 +148,7 @@ func (s *sparePool) recordWrite(bytes int64) {
 
 // zeroFillSaveBytesMax is the average size of a save up to which spare files are zero-filled. Zero-filling avoids the
 // fixed delay that a save pays for the first write to a disk block, but it writes every byte twice. For larger saves,
-// writing twice costs more than the delay (decision 95).
+// writing twice costs more than the delay (design/storage.md#direct-writes).
 const zeroFillSaveBytesMax = 32 << 10
 
 func (s *sparePool) needsSpare() bool {

@@ -25,8 +25,8 @@ const (
 // syncs for long.
 const stagedSyncBytes = 4 << 20
 
-// stagedTables writes sorted keys into tables, and then adds those to the database (decision 122). Each byte reaches the
-// disk once. In a batch, it would pass through the write-ahead log, a flush and compactions.
+// stagedTables writes sorted keys into tables, and then adds those to the database (design/snapshots.md#pebble). Each
+// byte reaches the disk once. In a batch, it would pass through the write-ahead log, a flush and compactions.
 type stagedTables struct {
 	db     *database
 	paths  []string        // the tables that are not ingested yet

@@ -13,7 +13,8 @@ import (
 )
 
 // Pebble's engine depends on cockroachdb/swiss, which refuses to compile with a Go release that it does not know. The
-// tag nopebble must remove both from every front end. Only Pebble's file system interface stays (decision 54).
+// tag nopebble must remove both from every front end. Only Pebble's file system interface stays
+// (design/storage.md#without-pebble).
 func TestBuildTagNopebbleLeavesOutThePebbleEngine(t *testing.T) {
 	const pebble = "github.com/cockroachdb/pebble/v2"
 	allowed := []string{pebble + "/vfs", pebble + "/internal/invariants", pebble + "/internal/buildtags"}

@@ -57,7 +57,7 @@ func TestEveryPackageCompilesForOtherSystems(t *testing.T) {
 	}
 }
 
-// `make test-all` runs the code for macOS on Linux, with a build tag (decision 123).
+// `make test-all` runs the code for macOS on Linux, with a build tag (design/testing.md#other-systems).
 func TestPortableTagSelectsTheFilesOfMacOS(t *testing.T) {
 	root, macOS, tagged := moduleRoot(t), build.Default, build.Default
 	macOS.GOOS, tagged.GOOS, tagged.BuildTags = "darwin", "linux", []string{"oarlock_portable"}

@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// The rules in this file keep the borders of a replica and of its parts (decision 105). They work on names: package
+// The rules in this file keep the borders of a replica and of its parts (design/server.md#parts). They work on names: package
 // server always calls a replica r.
 
 const (

@@ -12,7 +12,7 @@ import (
 )
 
 // A copy of a server has the same server id and store id as its original, but another run id. So has a server that has
-// restarted or moved, while bytes of its last run may still arrive. This file tells the two apart (decision 9).
+// restarted or moved, while bytes of its last run may still arrive. This file tells the two apart (design/members.md#copies).
 
 // refusedRunsMax limits the refused runs that are remembered for one store.
 const refusedRunsMax = 64

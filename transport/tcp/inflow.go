@@ -11,7 +11,7 @@ import (
 )
 
 // A link is full if a reader spends most of its time waiting for the rest of a frame. Small messages on the other
-// connections may then wait in the same queue, for example in a tunnel or a proxy (decision 126).
+// connections may then wait in the same queue, for example in a tunnel or a proxy (design/consensus.md#congestion).
 
 const (
 	// fullWait is how long a reader must have waited inside frames before it reports a full link.

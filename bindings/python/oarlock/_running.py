@@ -10,7 +10,7 @@ from typing import Any, NamedTuple, Optional
 
 from ._blocking import on_machine_thread
 
-LEVEL_MAX = 2  # The highest level of rules that this package implements (decision 107).
+LEVEL_MAX = 2  # The highest level of rules that this package implements (design/upgrades.md#levels).
 
 
 class Group(NamedTuple):

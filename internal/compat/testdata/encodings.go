@@ -48,7 +48,7 @@ var codecs = map[string]codec{
 	},
 }
 
-// otherForm names the recording whose form a codec no longer has; see docs/dev/decisions/0051-encodings-of-public-types.md.
+// otherForm names the recording whose form a codec no longer has; see design/upgrades.md#public-types.
 var otherForm = map[string]string{"json": "0.1.0.golden", "msgpack": "0.2.0.golden"}
 
 // sample is a value whose exported fields are all set, at every depth. Each field's value depends only on the path to

@@ -20,7 +20,8 @@ import (
 
 const (
 	// RevokedSuffix is appended to the path of the authorities file to name the file of revoked names. That path is not
-	// a setting, so that an operator can revoke a leaked certificate without preparation or a restart (decision 69).
+	// a setting, so that an operator can revoke a leaked certificate without preparation or a restart
+	// (design/operations.md#revocation).
 	RevokedSuffix = ".revoked"
 	// revokedInterval is how often the file of revoked names is read while there are open connections.
 	revokedInterval = time.Second

@@ -1,7 +1,7 @@
 package datadir
 
-// Owner is the user who must own the files that a command creates when it is run as root (decision 69). The zero value
-// means that the process keeps its own user id.
+// Owner is the user who must own the files that a command creates when it is run as root (design/operations.md#root). The
+// zero value means that the process keeps its own user id.
 //
 // Its methods change the user of the whole process, so only a command-line program may call them, never a library.
 type Owner struct {

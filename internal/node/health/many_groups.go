@@ -9,7 +9,8 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// GroupsListedMax is the largest number of groups that tables, metrics and probes treat one by one (decision 84).
+// GroupsListedMax is the largest number of groups that tables, metrics and probes treat one by one
+// (design/operations.md#monitoring).
 const GroupsListedMax = 100
 
 // OwnGroupCount returns the number of open groups, without shards and their catalog.

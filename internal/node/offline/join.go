@@ -23,7 +23,7 @@ type base struct {
 }
 
 // isDetached reports whether no readable save points to the snapshot, or to a later one. A server leaves such a file if its
-// program drops a field or executes entries differently (decision 108).
+// program drops a field or executes entries differently (design/upgrades.md#replays).
 func (b base) isDetached() bool {
 	return b.Group == b.owner.Group && b.Index > b.owner.stored.Snapshot.Index
 }

@@ -19,8 +19,8 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// A group refuses a backup of a higher level (decision 107). The key-value store has the same state at levels 1 and 2, so
-// the command, which knows that store, converts its backups before a server sees them.
+// A group refuses a backup of a higher level (design/upgrades.md#levels). The key-value store has the same state at
+// levels 1 and 2, so the command, which knows that store, converts its backups before a server sees them.
 
 // IsBelowLevel2 reports whether the servers that answer show group 1 below level 2. No shard has a higher level than group 1.
 func IsBelowLevel2(ctx context.Context, c *client.Client) (below bool) {

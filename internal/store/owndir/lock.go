@@ -81,7 +81,7 @@ func (d *openDir) unregister() error {
 }
 
 // Lock is an exclusive lock on a directory, effective both within this process and across processes. The lock stays in
-// force when this process opens and closes the lock file, for example to copy the directory (decision 54).
+// force when this process opens and closes the lock file, for example to copy the directory (design/storage.md#locks).
 type Lock struct {
 	dir    *openDir
 	unlock func() error // releases the lock on the lock file

@@ -12,7 +12,7 @@ import (
 	"github.com/oarlock/oarlock/internal/system/forks"
 )
 
-// On Linux the lock file carries two locks on separate byte ranges (decision 54):
+// On Linux the lock file carries two locks on separate byte ranges (design/storage.md#locks):
 //
 //   - An open file description (OFD) lock excludes other processes. Unlike a POSIX lock, it stays in force when this
 //     process closes another descriptor of the file.

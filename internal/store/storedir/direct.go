@@ -12,8 +12,8 @@ import (
 // DirectBlock is the alignment of a direct write's offset, length and memory.
 const DirectBlock = 4096
 
-// DirectFile is a file whose writes bypass the page cache (decision 95). WriteAt returns when the bytes are durable. Its
-// arguments must be aligned to DirectBlock.
+// DirectFile is a file whose writes bypass the page cache (design/storage.md#direct-writes). WriteAt returns when the
+// bytes are durable. Its arguments must be aligned to DirectBlock.
 type DirectFile interface {
 	io.WriterAt
 	io.Closer
@@ -52,7 +52,8 @@ func alignedPart(b []byte, size int, alignment uintptr) []byte {
 }
 
 // HugePages is memory for large direct writes. The disk receives such a write as a list of physically contiguous pieces.
-// Ordinary memory can have one for every 4 KiB, and a long list is split into several requests (decision 95).
+// Ordinary memory can have one for every 4 KiB, and a long list is split into several requests
+// (design/storage.md#direct-writes).
 type HugePages struct {
 	// Bytes is aligned to DirectBlock. It and its slices are valid only while the HugePages is reachable.
 	Bytes []byte

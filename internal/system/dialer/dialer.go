@@ -1,5 +1,5 @@
 // Package dialer opens TCP connections while name servers are slow or down. Every default dial function uses it
-// (decision 127).
+// (design/node.md#lookups).
 package dialer
 
 import (

@@ -1,6 +1,6 @@
-// Package forks keeps oarlock's ports, connections and locks out of a child that the host forks without exec (decision
-// 133). A Go program cannot fork in that way, so the defaults take no precautions. The C library replaces the variables
-// when it is loaded.
+// Package forks keeps oarlock's ports, connections and locks out of a child that the host forks without exec
+// (design/bindings.md#forks). A Go program cannot fork in that way, so the defaults take no precautions. The C library
+// replaces the variables when it is loaded.
 package forks
 
 import (

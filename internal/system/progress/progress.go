@@ -1,5 +1,5 @@
 // Package progress lets a wait end because nothing has moved for a while, instead of because the whole has taken long.
-// The code that sees the movement reports it through its context (decision 128).
+// The code that sees the movement reports it through its context (design/clients.md#receipts).
 package progress
 
 import (

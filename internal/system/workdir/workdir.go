@@ -1,5 +1,5 @@
 // Package workdir makes paths independent of the working directory, which the host program may change at any time
-// (decision 133).
+// (design/bindings.md#working-directory).
 package workdir
 
 import (

@@ -1,4 +1,4 @@
-// Package compare draws conclusions from the reports of a state check (decision 58). It does no I/O.
+// Package compare draws conclusions from the reports of a state check (design/upgrades.md#state-checks). It does no I/O.
 //
 // Every replica receives all reports of a check, and compares them itself. It keeps its findings for each pair of
 // replicas, so a difference ends only when the same two replicas agree.

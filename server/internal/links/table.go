@@ -1,5 +1,5 @@
 // Package links watches the other servers on behalf of all quiet groups of one server, and paces their elections
-// (decision 82). It starts no goroutines, reads no clock and performs no I/O.
+// (design/server.md#quiet-groups). It starts no goroutines, reads no clock and performs no I/O.
 //
 // The server calls Table.Tick and Table.Receive, sends the beats, and runs a turn of each group that Table.TakeDue
 // returns. Each replica has a Seat, from which it reads its state during a turn. Nothing is queued for a replica, so

@@ -1,4 +1,5 @@
-// Package profiles spreads the names, tags and marks of members among the servers, and stores them (decisions 77 and 135).
+// Package profiles spreads the names, tags and marks of members among the servers, and stores them
+// (design/members.md#profiles).
 //
 // Profiles are not in the log, so they work before a group is finalized and without a quorum. Every server passes the
 // entries that it knows to the servers from which it receives messages, until they confirm them. Of two entries for one

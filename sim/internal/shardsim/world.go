@@ -1,5 +1,5 @@
-// Package shardsim simulates clusters with a catalog of shards (decision 86). It runs the production code of replicas,
-// of the catalog and of package placement in virtual time, on one goroutine. A run depends only on its seed.
+// Package shardsim simulates clusters with a catalog of shards (design/shards.md#catalog). It runs the production code of
+// replicas, of the catalog and of package placement in virtual time, on one goroutine. A run depends only on its seed.
 //
 // In the first phase of a run, an operator creates and deletes sets and changes the cluster, clients write, and faults
 // are injected. The rules in oracle.go are checked as things happen. Then the faults end, and the cluster must reach the

@@ -1,4 +1,4 @@
-"""Defaults of arguments that the caller evaluates for each call (decision 138)."""
+"""Defaults of arguments that the caller evaluates for each call (design/python.md#common-mistakes)."""
 
 from __future__ import annotations
 

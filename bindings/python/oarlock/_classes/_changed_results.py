@@ -1,5 +1,5 @@
 """Warns of the results of a replicated class that differ between servers, after a restore, or between oarlock 0.3.0 and
-a new cluster (decision 108)."""
+a new cluster (design/python.md#levels)."""
 
 from __future__ import annotations
 

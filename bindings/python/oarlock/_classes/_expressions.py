@@ -1,4 +1,4 @@
-"""Finds the type and the constant value of an expression in a constructor (decision 138).
+"""Finds the type and the constant value of an expression in a constructor (design/python.md#plain-classes).
 
 Schemas depend on these types, and the results of old entries on these values. A later release may infer a type that is
 unknown today, and must change nothing else.

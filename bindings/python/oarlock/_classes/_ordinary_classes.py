@@ -1,4 +1,4 @@
-"""Finds the fields of an ordinary class inside a state, an argument or a result (decision 138).
+"""Finds the fields of an ordinary class inside a state, an argument or a result (design/python.md#plain-classes).
 
 Its constructor takes arguments and may read a clock, so this module reads the source and creates no instance.
 """

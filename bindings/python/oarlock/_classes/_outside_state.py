@@ -1,4 +1,4 @@
-"""Warns of data that a class keeps outside its fields, and that a restore therefore loses (decision 138).
+"""Warns of data that a class keeps outside its fields, which a restore loses (design/python.md#common-mistakes).
 
 Like ``_determinism``, it runs no code of the application.
 """

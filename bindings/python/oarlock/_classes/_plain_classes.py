@@ -1,4 +1,4 @@
-"""Finds the fields of a replicated class that is not a dataclass (decision 138)."""
+"""Finds the fields of a replicated class that is not a dataclass (design/python.md#plain-classes)."""
 
 from __future__ import annotations
 

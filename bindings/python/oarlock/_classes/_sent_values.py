@@ -1,4 +1,4 @@
-"""Warns of what the arguments and results of a method lose on their way (decision 138).
+"""Warns of what the arguments and results of a method lose on their way (design/python.md#common-mistakes).
 
 It compares a value with its declared type. Decoding it would be exact, but would run constructors once more.
 """

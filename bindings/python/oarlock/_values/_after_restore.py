@@ -1,4 +1,4 @@
-"""Runs the methods that rebuild local attributes (decision 138)."""
+"""Runs the methods that rebuild local attributes (design/python.md#common-mistakes)."""
 
 from __future__ import annotations
 

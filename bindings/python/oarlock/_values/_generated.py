@@ -1,4 +1,4 @@
-"""Generates the functions that write and read the calls and results of one method (decision 140).
+"""Generates the functions that write and read the calls and results of one method (design/python.md#generated-code).
 
 Scalars and dataclasses are handled inline, and all other types by their converters.
 """

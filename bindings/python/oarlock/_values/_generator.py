@@ -1,4 +1,4 @@
-"""The parts from which the code for calls and for states is generated (decision 140).
+"""The parts from which the code for calls and for states is generated (design/python.md#generated-code).
 
 The source refers to every name, class and function of the application through a constant, so it depends only on the
 structure of the types. Generated code handles *usual* values, which have exactly their declared types and need no tag.

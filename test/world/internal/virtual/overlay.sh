@@ -3,7 +3,7 @@
 # It sets `overlay` to the path of that file, and GO to the go command that must be used with it.
 #
 # The overlay makes Go's runtime repeatable, and lets package virtual answer the calls for sockets, names, signals, the
-# wall clock and changes of files (docs/dev/decisions/0097). No program that oarlock ships is built with it.
+# wall clock and changes of files (design/testing.md#whole-product). No program that oarlock ships is built with it.
 . scripts/overlay.sh
 overlay=$PWD/build/virtual/overlay.json
 (
