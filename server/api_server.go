@@ -106,6 +106,8 @@ func Open(o Options) (*Server, error) {
 		return nil, err
 	}
 	shared.prepareReplay = true
+	_, builtIn := o.Transport.(transport.InboundTracker)
+	shared.mayDropNotices.Store(!builtIn)
 	shared.UseStreams()
 	shared.UseLinks(slotsMax)
 	s := &Server{shared: shared, options: shared.options, clock: o.Clock, done: make(chan struct{}), loggerDone: make(chan struct{}), opening: make(chan struct{}, 1)}

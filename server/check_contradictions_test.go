@@ -121,8 +121,9 @@ func TestLeaderReportsAndIgnoresAFollowerWithEntriesThatItNeverHad(t *testing.T)
 
 func TestRestartedFollowerServesAndNotesAComparisonByTerms(t *testing.T) {
 	for name, edit := range map[string]func(*raft.Message){
-		"an old leader":    withoutComparison,
-		"an old transport": func(m *raft.Message) { m.Notice, m.History, m.Application = nil, 0, "" },
+		"an old leader":               withoutComparison,
+		"an old transport":            func(m *raft.Message) { m.Notice, m.History, m.Application = nil, 0, "" },
+		"a transport without notices": func(m *raft.Message) { m.Notice = nil },
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
@@ -153,8 +154,8 @@ func TestRestartedFollowerAsksUntilItsLogIsCompared(t *testing.T) {
 		from := time.Now().Add(5 * time.Second)
 		until := from.Add(10 * time.Second)
 		c := newCluster(t, 3, editingSends(func(m *raft.Message) {
-			if now := time.Now(); now.After(from) && now.Before(until) {
-				m.Notice = nil
+			if now := time.Now(); now.After(from) && now.Before(until) && m.Type == raft.MessageNotice {
+				m.Notice = []byte{255} // No server knows this topic.
 			}
 		})).start()
 		c.propose("one")

@@ -88,7 +88,7 @@ func (c *logComparison) admitMessage(now time.Duration, m *raft.Message) bool {
 	st := r.node.Status()
 	current := m.Term >= st.Term
 	// A transport that omits History was written before notices existed.
-	c.getsNotices = c.getsNotices || m.History != 0
+	c.getsNotices = c.getsNotices || m.History != 0 && !r.shared.mayDropNotices.Load()
 	answers := m.Forced && (c.getsNotices || m.Term != c.askedTerm || now < c.firstAt+r.timeoutMax())
 	switch {
 	case !current && (!answers || m.Term > st.LastTerm):

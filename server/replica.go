@@ -50,6 +50,8 @@ type shared struct {
 
 	logger      *slog.Logger // never blocks; may be nil
 	loggedTerms atomic.Bool  // a comparison by terms was logged, which happens once for all groups
+	// mayDropNotices is set for a program's own transport until it delivers a notice. It may know only Raft's messages.
+	mayDropNotices atomic.Bool
 }
 
 // newShared creates the state shared by all replicas of one server. Open does this automatically, so only programs that

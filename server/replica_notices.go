@@ -95,6 +95,9 @@ func (s *Server) handleNotice(m *raft.Message) bool {
 	if m.Type != raft.MessageNotice {
 		return false
 	}
+	if len(m.Notice) > 0 {
+		s.shared.mayDropNotices.Store(false)
+	}
 	handle := serverNotices[topicOf(m)]
 	if handle != nil && m.To == s.shared.identity.Server {
 		if err := handle(s, m); err != nil {
