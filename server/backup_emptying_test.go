@@ -140,6 +140,39 @@ func TestRollbackIsRefusedOnlyOnProofThatRestoreKeepsOldData(t *testing.T) {
 	}
 }
 
+// wornStock writes longer snapshots once it has executed a command, also if it is empty again.
+type wornStock struct {
+	*stock
+	extraBytes int
+}
+
+func (s wornStock) Apply(e statemachine.Entry) []byte {
+	s.padding = strings.Repeat(" ", s.extraBytes)
+	return s.stock.Apply(e)
+}
+
+func TestRollbackAcceptsAnEmptiedStateThatIsLongerThanANewOne(t *testing.T) {
+	for _, test := range []struct {
+		command, want string
+		extraBytes    int
+	}{{"nail", "map[nail:1] 1", 4096}, {"clear", "map[] 0", 20}} {
+		inBubble(t, func(t *testing.T) {
+			c := newCluster(t, 1, func(c *cluster) {
+				c.machine = func(*member) statemachine.StateMachine {
+					return wornStock{&stock{Items: map[string]int{}}, test.extraBytes}
+				}
+			}).start()
+			c.propose(test.command)
+			file := c.leader().takeBackup(true)
+			c.propose("clear")
+			require.NoError(t, c.rollBackTo(file, 0, client.RollbackOptions{}))
+			state, err := c.leader().server.Query(t.Context(), group, nil)
+			require.NoError(t, err)
+			require.Equal(t, test.want, string(state))
+		})
+	}
+}
+
 // lockingStock holds its lock for as long as a snapshot is open.
 type lockingStock struct {
 	hashedStock

@@ -77,21 +77,19 @@ func (e *emptying) run(replayer *Applier) error {
 		return err
 	}
 	e.after = replayer.fingerprint()
-	switch {
-	case e.captured != nil && e.captured.Hashed && e.after.Hashed:
-		e.unproven = e.captured.Hash != e.after.Hash
-		if e.unproven && e.looksFull() { // The hash alone is no proof, because it may cover a cache.
-			return errNotEmptied
-		}
-	case e.captured != nil && e.after.matches(e.before) && e.looksFull():
-		return errNotEmptied
-	default:
+	if e.captured == nil || !e.captured.Hashed || !e.after.Hashed {
 		e.unproven = e.after.snapshot != checksumWriter{int64(len(e.empty)), crc32.Checksum(e.empty, castagnoli)}
+		return nil
+	}
+	e.unproven = e.captured.Hash != e.after.Hash
+	if e.unproven && e.after.snapshot.bytes > int64(len(e.empty)) { // The hash alone is no proof, because it may cover a cache.
+		return errNotEmptied
 	}
 	return nil
 }
 
-func (e *emptying) looksFull() bool { return e.after.snapshot.bytes > int64(len(e.empty)) }
+// looksFull allows for an emptied state that is written at greater length than a new one, such as {"items":[]} for {}.
+func (e *emptying) looksFull() bool { return e.after.snapshot.bytes > 2*int64(len(e.empty))+256 }
 
 // confirm empties the machine again after the backup's entries, if run has left a doubt. It returns errNotEmptied if the
 // two empty states differ, or if Restore has had no effect both times.
