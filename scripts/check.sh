@@ -26,6 +26,7 @@ echo "oarlock: make check"
 echo
 phase "format: gofmt would change nothing" formatted
 phase "modules: go.mod names what is imported, and no more" tidy
+phase "version: the constants match VERSION" sh scripts/version.sh --check
 phase "vet" "$GO" vet ./...
 phase "vet: the benchmark module" vet_bench
 phase "vet: the module for hashicorp/raft" "$GO" -C hashicorp vet ./...
@@ -35,5 +36,5 @@ phase "linters: build golangci-lint" build_linter
 phase "linters: .golangci.yml" lint_module .
 phase "linters: the module for hashicorp/raft" lint_module hashicorp
 phase "linters: the module that compares aliases" lint_module internal/compat/aliasdiff
-phase "linters: new files in Python, shell and C" sh scripts/lint.sh
+phase "linters: new files in Python, shell, C; workflows" sh scripts/lint.sh
 finish

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Lints the Python, shell, C and C++ files that were added after release 0.5.0, or the files given as arguments. Older
+# Lints the Python, shell, C, C++ and workflow files that were added after release 0.5.0, or the files given as arguments. Older
 # files are exempt, also after a move. A linter is installed in build/ when a file first needs it.
 cd "$(dirname "$0")/.." || exit 1
 exempt=db27038b
@@ -27,7 +27,7 @@ provide() {
 	fi
 	PATH=$prefix/bin:$PATH
 	command -v "$1" >/dev/null 2>&1 && return
-	echo "missing: $1. Install micromamba, which fetches version $2, or on Debian: apt install $1" >&2
+	echo "missing: $1. Install it, or install micromamba, which fetches version $2" >&2
 	return 1
 }
 
@@ -44,6 +44,8 @@ check_types() {
 
 lint_shell() (provide shellcheck 0.11.0 && shellcheck --external-sources "$1")
 
+lint_workflow() (provide actionlint 1.7.12 && actionlint "$1")
+
 # Only findings in the file itself count, because it may include older headers.
 lint_c() (
 	provide cppcheck 2.20.1 || exit 1
@@ -59,6 +61,7 @@ while IFS= read -r file <&3; do
 	"") ;;
 	*.py | *.pyi) lint_python "$file" && check_types "$file" ;;
 	*.c | *.h | *.cpp | *.hpp) lint_c "$file" ;;
+	.github/workflows/*) lint_workflow "$file" ;;
 	*.sh) lint_shell "$file" ;;
 	*) if head -n 1 "$file" | grep -Eq '^#!.*[/ ](ba)?sh( |$)'; then lint_shell "$file"; fi ;;
 	esac || failed=1

@@ -1,8 +1,6 @@
 package server
 
 import (
-	"os"
-	"regexp"
 	"runtime/debug"
 	"testing"
 	"time"
@@ -56,13 +54,4 @@ func TestVersionComesFromTheBuildInfo(t *testing.T) {
 	require.Equal(t, "v1.2.3", of(app, &debug.Module{Path: modulePath, Version: "v1.2.3"}))
 	replaced := debug.Module{Path: modulePath, Version: "v1.2.3", Replace: &debug.Module{Path: "../oarlock"}}
 	require.Equal(t, release, of(app, &replaced), "the commit is the application's")
-}
-
-func TestCLibraryAndServerHaveTheSameVersion(t *testing.T) {
-	t.Parallel()
-	header, err := os.ReadFile("../capi/internal.h")
-	require.NoError(t, err)
-	found := regexp.MustCompile(`#define OAR_VERSION "(.*)"`).FindSubmatch(header)
-	require.Len(t, found, 2)
-	require.Equal(t, release, string(found[1]))
 }

@@ -6,8 +6,8 @@ import (
 	"sync"
 )
 
-// release is the version of this source code. It is reported if the build does not name a tagged version.
-const release = "0.6.0-dev"
+// release is written by scripts/version.sh. It is reported if the build does not name a tagged version.
+const release = "0.6.0"
 
 // modulePath is this module's name in the build information of a program.
 const modulePath = "github.com/oarlock/oarlock"

@@ -1,3 +1,3 @@
-"""The package version. It is the version of the library, in the form that pip requires."""
+"""The version, in the form that pip requires. scripts/version.sh writes it."""
 
-VERSION = "0.6.0.dev0"
+VERSION = "0.6.0"
