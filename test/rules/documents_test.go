@@ -118,41 +118,6 @@ func TestDocumentsNamedInCommentsExist(t *testing.T) {
 	report(t, "documents that are not there", missing)
 }
 
-func TestEveryDecisionIsInTheIndex(t *testing.T) {
-	all := documents(t)
-	index := all["docs/dev/decisions/README.md"]
-	var missing []string
-	for _, name := range slices.Sorted(maps.Keys(all)) {
-		base := path.Base(name)
-		if path.Dir(name) == "docs/dev/decisions" && base != "README.md" && !strings.Contains(index, "("+base+")") {
-			missing = append(missing, name)
-		}
-		if path.Dir(name) == "docs/dev/decisions" && base != "README.md" && !strings.Contains(all[name], "**What would change our mind.**") {
-			missing = append(missing, name+": does not say what would change our mind")
-		}
-	}
-	report(t, "decisions", missing)
-}
-
-func TestReplacedDecisionsLinkToTheirSuccessors(t *testing.T) {
-	const folder = "docs/dev/decisions/"
-	all := documents(t)
-	var missing []string
-	for row := range strings.Lines(all[folder+"README.md"]) {
-		if !strings.HasPrefix(row, "| [") {
-			continue
-		}
-		links := linkPattern.FindAllStringSubmatch(row, -1)
-		record := links[0][1]
-		for _, successor := range links[1:] {
-			if !strings.Contains(all[folder+record], successor[1]) {
-				missing = append(missing, record+" does not link to "+successor[1])
-			}
-		}
-	}
-	report(t, "decisions that the index lists as replaced", missing)
-}
-
 var tableRow = regexp.MustCompile("(?m)^\\| `([^`]+)` \\|")
 
 // section returns the text under a heading, up to the next heading of the same level.

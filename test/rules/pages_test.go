@@ -36,7 +36,7 @@ func TestDocsCheckFindsMissingAndRepeatedPages(t *testing.T) {
 	all := map[string]string{
 		indexPage:   "[a](a.md) [b](b.md) [b](b.md) [d](dev/d.md)",
 		"docs/a.md": "", "docs/b.md": "", "docs/c.md": "",
-		"docs/dev/d.md": "", "docs/dev/e.md": "", "docs/dev/decisions/f.md": "",
+		"docs/dev/d.md": "", "docs/dev/e.md": "", "docs/dev/topic/f.md": "",
 	}
 	want := []string{"docs/b.md is listed 2 times", "docs/c.md is listed 0 times", "docs/dev/e.md is listed 0 times"}
 	if got := pageFaults(all); !slices.Equal(got, want) {
