@@ -34,9 +34,8 @@ var tableDocs = map[string]string{
 		"`uncommitted_bytes_max`. Blocks and frames need a little extra room for headers.",
 	"tls": "Set either all three keys or none. Without TLS, a server refuses to start if any member listens on a non-loopback\n" +
 		"address, unless `cluster.insecure = true`.\n\n" +
-		"With TLS, a member's `address` accepts only other servers, and clients must connect to its `client_address`,\n" +
-		"unless both are equal. A start from a list makes them equal by default.\n" +
-		"`oarlock node` therefore requires at least one member to have a `client_address`.\n\n" +
+		"With a list of members, one port serves servers and clients. Servers that start in another way\n" +
+		"[need a `client_address`](starting.md#tls-with-a-file).\n\n" +
 		"[A cluster with TLS](../operate/tls.md#a-cluster-with-tls) describes the certificate requirements, and how to create and\n" +
 		"renew certificates. To shut out a leaked certificate, [revoke it](../operate/tls.md#revoke-a-certificate).",
 	"rights": "These lists grant access to clients based on the names in their certificates. **If no client is listed, every client has\n" +
@@ -48,21 +47,43 @@ var tableDocs = map[string]string{
 		"**Set `feed` whenever you list clients.** Without that key, every client with read access can see all commands in the\n" +
 		"log, including values that were deleted since, and `oarlock status` prints a note.\n\n" +
 		"`openssl x509 -in FILE -noout -subject -ext subjectAltName` shows the names of a certificate.\n\n" +
-		"**Update the configuration file on every server,** because each server enforces the rights in its own copy. Then restart\n" +
+		"Update the settings on every server, because each server enforces the rights in its own copy. Then restart\n" +
 		"the servers one by one.",
 	"pod": "This table replaces the `[[member]]` tables for servers that [run as pods](../operate/kubernetes.md). The pod NAME-0 runs server 1,\n" +
 		"and so on. The name is `OARLOCK_NAME`, or else the host name. `OARLOCK_METRICS` overrides `metrics.listen`. Without TLS,\n" +
 		"`cluster.id` is optional: the first pod generates it, and the others ask for it.",
-	"member": "Add one `[[member]]` table for each server.",
+	"member": "A configuration file has one such table for each server. In a settings file, a table needs only `id` and the\n" +
+		"keys that you want to set.",
 }
+
+// settingsFileDoc describes the keys that are not in the table of keys.
+const settingsFileDoc = "\n" +
+	"## Only in a settings file\n" +
+	"\n" +
+	"A settings file takes all tables below except `[pod]`, and these keys:\n" +
+	"\n" +
+	"| Key | Meaning |\n" +
+	"|---|---|\n" +
+	"| `cluster.name` | the cluster's name |\n" +
+	"| `start.no_bootstrap` | `true` [forbids a new cluster](../operate/running.md#forbid-a-new-cluster-in-production) |\n" +
+	"| `start.from_backup` | the backup file or the archive's directory that a new cluster [starts from](../operate/backup.md#restore-a-cluster) |\n" +
+	"| `start.until` | the state to restore: a log index, or a time with a zone, such as `\"2026-01-31T14:05:00Z\"` |\n" +
+	"| `start.partial` | `true` accepts a backup that lacks shards or other groups. **Their data is not restored** |\n" +
+	"| `replace_store` in a `[[member]]` | the id of that server's [lost store](../failures/lost-disk.md#replace-the-lost-disk) |\n" +
+	"\n" +
+	"- Each key wins over the program's option, and the log names the keys. `[rights]` replaces all of the program's rights.\n" +
+	"- The file cannot change the list or the data directory: a different `address` or `data` is refused. Unlisted members\n" +
+	"    and the key `founder` are ignored.\n" +
+	"- A server that has run with a settings file refuses to start without one. An empty file is enough. To change to another\n" +
+	"    way of starting, delete `needs-settings` in the data directory.\n"
 
 // renderDocumentation writes docs/reference/settings.md from the table of keys.
 func renderDocumentation() string {
 	var b strings.Builder
-	b.WriteString(`# Configuration
+	b.WriteString(`# Settings
 
-One TOML file describes a cluster. ` + "`oarlock init`" + ` writes it, and every server and client reads the same file.
-A server that starts from a list of members takes the same tables from its [settings file](starting.md#the-settings-file).
+A server takes these settings from its [settings file](../operate/running.md#the-settings-file), which is in TOML. The
+[other ways to start](starting.md) take the same keys from a program's options or from a configuration file.
 
 | Value | Notation |
 |---|---|
@@ -76,6 +97,7 @@ The environment variable ` + "`OARLOCK_LOG`" + ` sets [what is logged](logging.m
 
 This page is generated from the table of keys in package ` + "`config`" + `: ` + "`go test ./config -run Documentation -update`" + `.
 `)
+	b.WriteString(settingsFileDoc)
 	table := ""
 	for _, key := range Keys() {
 		name, bare, _ := strings.Cut(key.Name, ".")

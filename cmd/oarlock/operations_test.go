@@ -6,6 +6,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -26,24 +27,35 @@ grep -q '^election_timeout_max' cluster.toml
 // longerTimeoutFlags does the same for servers that start from a list.
 const longerTimeoutFlags = " --set timing.election_timeout_min=1s --set timing.election_timeout_max=1500ms"
 
-// threeServersLink marks a page whose examples need the cluster that the first two blocks of starting.md start.
+// threeServersLink marks a page whose examples need the cluster that the first three blocks of running.md start.
 const threeServersLink = "[three local servers]("
 
-// Each page runs alone in an empty directory, so a page cannot depend on the commands of another.
+// Each case runs in an empty directory, so a page cannot depend on the commands of another. One case follows several pages, as
+// an operator does whose cluster has TLS.
 func TestCommandsOfTheOperatorPagesPrintWhatThePagesShow(t *testing.T) {
 	slowtest.Mark(t)
 	t.Parallel()
 	port := testPorts(t, 12)
-	for _, name := range []string{
-		"operate/running", "operate/members", "operate/backup", "operate/archive", "operate/tls", "operate/two-sites",
+	for _, names := range []string{
+		"operate/running", "operate/members", "operate/backup", "operate/archive", "operate/two-sites",
+		"operate/tls operate/members operate/backup",
 		"failures/lost-disk", "failures/lost-majority", "reference/starting", "reference/scripting", "reference/logging",
 	} {
-		t.Run(name, func(t *testing.T) {
-			page := readPage(t, name, port)
-			blocks := shellBlock.FindAllStringSubmatch(page, -1)
+		t.Run(names, func(t *testing.T) {
+			var pages strings.Builder
+			for name := range strings.FieldsSeq(names) {
+				pages.WriteString(readPage(t, name, port))
+			}
+			blocks := shellBlock.FindAllStringSubmatch(pages.String(), -1)
+			// `make test-systemd` runs the block that needs systemd.
+			blocks = slices.DeleteFunc(blocks, func(b []string) bool { return strings.Contains(b[1], "systemctl") })
 			require.NotEmpty(t, blocks)
-			if strings.Contains(page, threeServersLink) {
-				blocks = append(shellBlock.FindAllStringSubmatch(readPage(t, "reference/starting", port), 2), blocks...)
+			if strings.Contains(pages.String(), threeServersLink) {
+				start := shellBlock.FindAllStringSubmatch(readPage(t, "operate/running", port), 3)
+				// The procedures fit any application, so they write no data themselves.
+				write := [][]string{{"", "oarlock kv put earlier survived\noarlock member wait\n", ""}}
+				read := [][]string{{"", "oarlock kv get earlier\n", "survived"}}
+				blocks = slices.Concat(start, write, blocks, read)
 			}
 			runBlocks(t, blocks)
 		})

@@ -1,5 +1,5 @@
 #!/bin/bash
-# Follows docs/operate/deployment.md inside the container of systemd.sh, and checks how the unit reacts to failures.
+# Follows the manual inside the container of systemd.sh, and checks how the unit reacts to failures.
 set -euo pipefail
 . "$(dirname "$0")/common.sh"
 [ "$(systemd-detect-virt --container)" = systemd-nspawn ] || fail "run this script only through make test-systemd"
@@ -25,7 +25,7 @@ healthy() {
 
 bin/oarlock init cluster.toml --data /root/unused
 sed -i 's|/root/unused|/var/lib/oarlock|' cluster.toml
-commands=$(documented operate/deployment.md systemd)
+commands=$(documented operate/deployment.md "Install the command" && documented reference/starting.md "systemd with a file")
 bash -euxc "$commands"
 shows 1 ActiveState active || fail "server 1 is not active"
 ok "the commands of the page start a server, without waiting for a leader"

@@ -11,7 +11,7 @@ if [ $$ != 1 ]; then
 fi
 
 root=$work/root
-mkdir -p "$root"/{usr,var,etc/pam.d,etc/systemd/system,local/bin,root/bin,root/docs/operate,root/scripts}
+mkdir -p "$root"/{usr,var,etc/pam.d,etc/systemd/system,local/bin,root/bin,root/scripts}
 for name in bin sbin lib lib64; do ln -s usr/$name "$root/$name"; done
 cp -a /usr/lib/os-release /etc/alternatives /etc/login.defs "$root/etc/"
 printf '%s\n' root:x:0:0::/root:/bin/bash nobody:x:65534:65534::/:/bin/false >"$root/etc/passwd"
@@ -23,7 +23,7 @@ tr -d - </proc/sys/kernel/random/uuid >"$root/etc/machine-id"
 cp "$repo"/build/systemd/* "$root/root/bin/"
 cp -r "$repo/deploy" "$root/root/"
 cp -r "$here" "$root/root/scripts/"
-cp "$repo/docs/operate/deployment.md" "$root/root/docs/operate/"
+cp -r "$repo/docs" "$root/root/"
 
 # The machine's own services must not start, so the boot consists of the journal and the test.
 printf '%s\n' '[Unit]' DefaultDependencies=no >"$root/etc/systemd/system/sysinit.target"

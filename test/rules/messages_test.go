@@ -94,7 +94,11 @@ func TestMessagesOnTheTroubleshootingPageExist(t *testing.T) {
 			texts.WriteString(messageTexts(s))
 		}
 	}
-	quoted := quotedMessages(documents(t)[troubleshootingPage])
+	all := documents(t)
+	_, withFile, found := strings.Cut(all["docs/reference/starting.md"], "# Messages of servers with a file")
+	require.True(t, found)
+	withFile, _, _ = strings.Cut(withFile, "\n#")
+	quoted := quotedMessages(all[troubleshootingPage] + withFile)
 	require.Greater(t, len(quoted), 50)
 	quoted = slices.DeleteFunc(quoted, func(q string) bool { return slices.Contains(foreignMessages, q) })
 	require.Empty(t, missingMessages(quoted, texts.String()),
