@@ -55,7 +55,7 @@ types() {
 }
 
 # These files need most of the processor time, so the short part leaves them out.
-slow_files='checks|collections|collections_interrupts|documents|durable|host|lifecycle|member_list|moving_in|mypy_plugin|pod|production|settings_file|shards|shortcuts|web_workers|wheel'
+slow_files='checks|collections|collections_interrupts|documents|durable|host|lifecycle|member_list|moving_in|mypy_plugin|pod|production|project_readme|settings_file|shards|shortcuts|web_workers|wheel'
 slow_files="/test_($slow_files|replicated_(calls|clusters|edits|errors|generated|habits|inactive|objects|ordinary|plain|properties|pydantic|released|types)).py"
 files() { (cd bindings/python && printf '%s\n' tests/test_*.py | grep -E "$1" "$slow_files"); }
 examples="../../examples/python-jobs ../../examples/python-broken ../../examples/python-sqlite"

@@ -1,6 +1,7 @@
 #!/bin/sh
-# Runs the install commands of README.md and docs/go/hashicorp.md as a new user would, from a clone and from a git URL, and
-# then the README's program on three servers. The URL is that of a temporary repository with the working tree's files.
+# Runs the install commands of docs/start/install.md and docs/go/hashicorp.md as a new user would, from a clone and from a
+# git URL, and then the README's program on three servers.
+# The URL is that of a temporary repository with the working tree's files.
 # Each user has an empty home folder and no network. Builds inherit GOFLAGS and Go's build cache.
 # GO is the go command, PYTHON the interpreter, and PORT the first of three free ports.
 cd "$(dirname "$0")/.." || exit 1
@@ -36,7 +37,7 @@ create_repository() (
 download() {
 	go mod tidy -diff && go -C hashicorp mod tidy -diff || return 1
 	if ! "$python" -c 'import ensurepip, venv' 2>/dev/null; then
-		echo "skipped: the README's pip commands: no $python with venv (Debian: apt install python3-venv)"
+		echo "skipped: the pip commands: no $python with venv (Debian: apt install python3-venv)"
 		python=
 		return
 	fi
@@ -109,7 +110,7 @@ check_go() { # check_go HEADING
 	new_module words <"$work/main.go"
 	init=$(grep -o '`go mod init [^`]*`' "$root/README.md" | tr -d '`')
 	$init || fail "README.md: $init"
-	follow README.md "$1" 2
+	follow docs/start/install.md "$1" 2
 	three_servers
 }
 
@@ -150,20 +151,20 @@ check_c() {
 
 from_a_clone() (
 	new_user clone
-	follow README.md "### From a clone" 1
+	follow docs/start/install.md "## From a clone" 1
 	# shellcheck disable=SC2034
 	CLONE=$PWD
 	check_c
 	check_python
-	check_go "### From a clone"
+	check_go "## From a clone"
 	check_hashicorp 1
 )
 
 from_a_url() (
 	new_user url
-	follow README.md "### From a git URL" 1
+	follow docs/start/install.md "## From a git URL" 1
 	check_python
-	check_go "### From a git URL"
+	check_go "## From a git URL"
 	check_hashicorp 2
 )
 

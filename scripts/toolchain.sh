@@ -14,7 +14,7 @@ chosen_go() (
 
 # An untested Go is never refused, because a build without Pebble may work.
 select_tested_go() {
-	tested_go=go1.27.5 # README.md names these versions too.
+	tested_go=go1.27.5 # docs/start/install.md names these versions too.
 	installed_go=$(cd / && GOTOOLCHAIN=local go env GOVERSION)
 	case $installed_go in go1.26.* | go1.27.*) return ;; esac
 	untested="oarlock is not tested with $installed_go"

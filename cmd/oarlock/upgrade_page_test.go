@@ -15,6 +15,7 @@ import (
 // bankCluster starts the cluster that the pages on upgrades assume: version 1 of the bank, not finalized, with one euro.
 const bankCluster = `oarlock init cluster.toml >/dev/null --port $port
 sed 's/^# manual_finalize.*/manual_finalize = true/' cluster.toml >edited && mv edited cluster.toml
+cluster=$(sed -n 's/^id = "\(.*\)"/\1/p' cluster.toml)
 for id in 1 2 3; do bank-v1 node $id 2>>server-$id.log & echo $! >server-$id.pid; done
 oarlock member wait cluster.toml
 bank-v1 deposit

@@ -10,17 +10,19 @@ import (
 	"fmt"
 	"log"
 	"net/http"
+	"os"
 	"time"
 
 	"github.com/oarlock/oarlock"
 )
 
 func main() {
-	id := flag.Uint64("id", 1, "this server's id in cluster.toml")
+	id := flag.Uint64("id", 1, "this server's id")
+	list := flag.String("members", "1@127.0.0.1:4501,2@127.0.0.1:4502,3@127.0.0.1:4503", "all servers")
 	address := flag.String("http", "127.0.0.1:8001", "address of the HTTP service")
 	hook := flag.String("hook", "", "URL that receives every change; without it, changes stay in the outbox")
 	flag.Parse()
-	node, err := oarlock.Open("cluster.toml", oarlock.ServerID(*id), service.New())
+	node, err := start(context.Background(), oarlock.ServerID(*id), *list)
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -40,6 +42,19 @@ func main() {
 		<-ctx.Done()
 		return nil
 	}))
+}
+
+// start runs a server of the list. If the folder has a cluster.toml, that file describes the cluster instead.
+func start(ctx context.Context, id oarlock.ServerID, list string) (*oarlock.Node, error) {
+	if _, err := os.Stat("cluster.toml"); !errors.Is(err, os.ErrNotExist) {
+		return oarlock.Open("cluster.toml", id, service.New())
+	}
+	members, err := oarlock.ParseMembers(list)
+	if err != nil {
+		return nil, err
+	}
+	o := oarlock.Options{Cluster: "coordinator", ID: id, Dir: fmt.Sprint("data/", id), Machine: service.New()}
+	return oarlock.Run(ctx, o, members...)
 }
 
 func awaitLock(ctx context.Context, node *oarlock.Node, l lease) (lock, error) {

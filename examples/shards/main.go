@@ -1,4 +1,4 @@
-// Command shards counts the words that are typed into it, in 32 shards that spread over the servers of cluster.toml.
+// Command shards counts the words that are typed into it, in 32 shards that spread over the servers of a list.
 package main
 
 import (
@@ -27,9 +27,10 @@ var kinds = map[string]oarlock.Kind{
 }
 
 func main() {
-	id := flag.Uint64("id", 1, "this server's id in cluster.toml")
+	id := flag.Uint64("id", 1, "this server's id")
+	list := flag.String("members", "1@127.0.0.1:4501,2@127.0.0.1:4502,3@127.0.0.1:4503", "all servers")
 	flag.Parse()
-	node, err := start("cluster.toml", oarlock.ServerID(*id))
+	node, err := start(context.Background(), oarlock.ServerID(*id), *list)
 	if err == nil {
 		err = errors.Join(count(context.Background(), node, os.Stdin, os.Stdout), node.Close())
 	}
@@ -38,7 +39,21 @@ func main() {
 	}
 }
 
-func start(file string, id oarlock.ServerID) (*oarlock.Node, error) {
+// start runs a server of the list. If the folder has a cluster.toml, that file describes the cluster instead.
+func start(ctx context.Context, id oarlock.ServerID, list string) (*oarlock.Node, error) {
+	if _, err := os.Stat("cluster.toml"); !errors.Is(err, os.ErrNotExist) {
+		return startFromFile("cluster.toml", id)
+	}
+	members, err := oarlock.ParseMembers(list)
+	if err != nil {
+		return nil, err
+	}
+	return oarlock.Run(ctx, oarlock.Options{
+		Cluster: "words", ID: id, Dir: fmt.Sprint("data/", id), Machine: words.New(), Kinds: kinds,
+	}, members...)
+}
+
+func startFromFile(file string, id oarlock.ServerID) (*oarlock.Node, error) {
 	o, err := oarlock.Load(file, id)
 	if err != nil {
 		return nil, err

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -12,7 +13,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock"
-	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/examples/internal/exampletest"
 	"github.com/oarlock/oarlock/server/servertest"
 )
@@ -24,23 +24,19 @@ func TestGuideShowsThisProgram(t *testing.T) {
 	section, _, _ = strings.Cut(section, "\n## ")
 	file := filepath.Join(t.TempDir(), "shards.md")
 	require.NoError(t, os.WriteFile(file, []byte(section), 0o600))
-	exampletest.RequirePageShows(t, file, "main.go", "main_test.go")
+	exampletest.RequirePageShows(t, file, "main.go")
 }
 
 func TestEveryServerCountsTheSameWordsAlsoWhenOneHasStopped(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow: make test-all runs it")
 	}
-	t.Parallel()
-	dir := t.TempDir()
-	file := filepath.Join(dir, "cluster.toml")
-	conf, err := config.Generate(3, dir, exampletest.FreePorts(t, 3))
-	require.NoError(t, err)
-	require.NoError(t, conf.Write(file))
+	t.Chdir(t.TempDir())
+	port := exampletest.FreePorts(t, 3)
+	list := fmt.Sprintf("1@127.0.0.1:%d,2@127.0.0.1:%d,3@127.0.0.1:%d", port, port+1, port+2)
 	var nodes []*oarlock.Node
-	for _, m := range conf.Members {
-		require.NoError(t, conf.Format(m.ID))
-		node, err := start(file, m.ID)
+	for id := oarlock.ServerID(1); id <= 3; id++ {
+		node, err := start(t.Context(), id, list)
 		require.NoError(t, err)
 		t.Cleanup(func() { require.NoError(t, node.Close()) })
 		nodes = append(nodes, node)
@@ -52,6 +48,17 @@ func TestEveryServerCountsTheSameWordsAlsoWhenOneHasStopped(t *testing.T) {
 	require.NoError(t, nodes[0].Close())
 	require.NoError(t, count(ctx, nodes[1], strings.NewReader("boat oar"), &out))
 	require.Equal(t, "oar 1\nlock 1\noar 2\n2 distinct words\nboat 1\noar 3\n3 distinct words\n", out.String())
+}
+
+func TestFolderWithAClusterFileNeedsNoList(t *testing.T) {
+	exampletest.EnterFormattedFolder(t)
+	node, err := start(t.Context(), 1, "not a list")
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, node.Close()) })
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	defer cancel()
+	_, err = node.CreateShards(ctx, "words", oarlock.ShardOptions{Kind: "counts", Count: 1})
+	require.NoError(t, err)
 }
 
 func TestCountSurvivesACrash(t *testing.T) { synctest.Test(t, countAndCrash) }

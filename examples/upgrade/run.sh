@@ -41,10 +41,19 @@ active() { oarlock upgrade status | grep -q "version $1 is active"; }
 compacted() { oarlock snapshot 1 3 >/dev/null && [ "$(column 1 7)" -gt "$1" ] && [ "$(column 3 7)" -gt "$1" ]; }
 
 step "three servers run version 1 in $1, and two clients of version 1 deposit euros"
-oarlock init cluster.toml --port "${PORT:-4661}" >/dev/null
-sed -e 's/^# keep_bytes.*/keep_bytes = "1 KiB"/' -e 's/^# election_timeout_min.*/election_timeout_min = "1s"/' \
-	-e 's/^# election_timeout_max.*/election_timeout_max = "1500ms"/' cluster.toml >edited && mv edited cluster.toml
+port=${PORT:-4661}
+export BANK_MEMBERS="1@127.0.0.1:$port,2@127.0.0.1:$((port + 1)),3@127.0.0.1:$((port + 2))"
+export BANK_SETTINGS=settings.toml OARLOCK_CONFIG=data/1
+cat >settings.toml <<'END'
+[snapshots]
+keep_bytes = "1 KiB"
+
+[timing]
+election_timeout_min = "1s"
+election_timeout_max = "1500ms"
+END
 for id in 1 2 3; do start "$id" v1; done
+retry test -e data/1/cluster.toml
 ready
 v1 deposit >/dev/null
 for n in 1 2; do v1 load >"load-$n.count" 2>"load-$n.log" & echo $! >"load-$n.pid"; done

@@ -21,12 +21,12 @@ var unpublishedAddress = regexp.MustCompile(`(?i)` + strings.Join([]string{
 	`security advisor`,
 }, "|"))
 
-// goFetch matches a command that works only after the README's setup for a git URL.
+// goFetch matches a command that works only after the manual's setup for a git URL.
 var goFetch = regexp.MustCompile(`\bgo (get|install|run) +(-\S+ +)*github\.com/oarlock`)
 
 // addressFaults returns the lines of a file that send a reader to an address that does not exist.
 func addressFaults(name, content string) (faults []string) {
-	explained := strings.Contains(content, "#from-a-git-url") || strings.Contains(content, "### From a git URL")
+	explained := strings.Contains(content, "#from-a-git-url") || strings.Contains(content, "## From a git URL")
 	for i, line := range strings.Split(content, "\n") {
 		// The patterns are slow, and few lines can match.
 		if !strings.Contains(line, "oarlock") && !strings.Contains(line, "dvisor") {
@@ -57,7 +57,7 @@ func TestNoFileNamesAnAddressThatDoesNotExist(t *testing.T) {
 	}
 	walk(t, check)
 	walkModule(t, filepath.Join(moduleRoot(t), "hashicorp"), func(name, full string) { check("hashicorp/"+name, full) })
-	report(t, "the project is not published; link to README.md#install", faults)
+	report(t, "the project is not published; link to docs/start/install.md", faults)
 }
 
 func TestAddressRuleTellsAddressesFromImportPaths(t *testing.T) {

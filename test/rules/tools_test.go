@@ -32,10 +32,10 @@ const fakeGo = `
 `
 
 func TestBuildsSelectATestedGoUnlessTheUserHasChosen(t *testing.T) {
-	readme, err := os.ReadFile(filepath.Join(moduleRoot(t), "README.md"))
+	page, err := os.ReadFile(filepath.Join(moduleRoot(t), "docs/start/install.md"))
 	require.NoError(t, err)
-	named := regexp.MustCompile(`GOTOOLCHAIN=(go[0-9.]+)`).FindSubmatch(readme)
-	require.NotNil(t, named, "the README must tell importers which Go to select")
+	named := regexp.MustCompile(`GOTOOLCHAIN=(go[0-9.]+)`).FindSubmatch(page)
+	require.NotNil(t, named, "the page must tell importers which Go to select")
 	tested := string(named[1])
 	for _, c := range []struct{ installed, setup, want string }{
 		{"go1.26.0", "", "go1.26.0"},

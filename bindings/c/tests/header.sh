@@ -26,14 +26,15 @@ dialects clang c c89 c99 c11 c17 c2x
 dialects g++ c++ c++98 c++11 c++14 c++17 c++20
 dialects clang++ c++ c++98 c++11 c++14 c++17 c++20
 
-snippet() { # snippet COMPILER FENCE LANGUAGE: compiles that block of docs/build/shards.md
+snippet() { # snippet COMPILER FENCE LANGUAGE PAGE: compiles that block of the page
 	command -v "$1" >/dev/null 2>&1 || return 0
-	awk -v "fence=\`\`\`$2" '$0 == fence { on = 1; next } /^```$/ { on = 0 } on' docs/build/shards.md >"$work/snippet"
+	awk -v "fence=\`\`\`$2" '$0 == fence { on = 1; next } /^```$/ { on = 0 } on' "$4" >"$work/snippet"
 	[ -s "$work/snippet" ] && "$1" -x "$3" -Wall -Werror -Ibindings/c/include -Ibindings/cpp/include -fsyntax-only "$work/snippet" ||
-		fail "the $2 block of docs/build/shards.md does not compile"
+		fail "the $2 block of $4 does not compile"
 }
-snippet gcc c c
-snippet g++ cpp c++
+snippet gcc c c README.md
+snippet gcc c c docs/build/shards.md
+snippet g++ cpp c++ docs/build/shards.md
 
 # The library, the archive and the linker's version script must list exactly the functions of the header.
 tr '\n' ' ' <bindings/c/include/oarlock.h | sed 's/;/;\n/g' | sed -n 's/.*OAR_API \([^(]*[ *]\)\(oar_[a-z_]*\)(.*/\2/p' | sort >"$work/declared"

@@ -302,10 +302,10 @@ def test_invalid_kinds_and_clusters_in_memory_are_refused(config):
             cluster.client().create_shards("votes", TIMEOUT, kind="tally", count=0)
 
 
-def test_the_program_in_the_docs_runs(config, tmp_path: Path, script):
+def test_the_program_in_the_docs_runs(tmp_path: Path, script):
     page = (Path(__file__).resolve().parents[3] / "docs/build/shards.md").read_text()
     section = page.split("## C, C++ and Python\n")[1].split("\n## ")[0]
     [program] = re.findall(r"```python\n(.*?)```", section, flags=re.S)
-    config.write(tmp_path / "cluster.toml")
-    program = program.replace('"cluster.toml"', repr(str(tmp_path / "cluster.toml"))).replace("timeout=60", f"timeout={TIMEOUT}")
+    program = program.replace('"data/1"', repr(str(tmp_path / "data")))
+    program = program.replace(":7101", f":{free_ports(1)}").replace("timeout=60", f"timeout={TIMEOUT}")
     assert script(program).communicate(timeout=2 * TIMEOUT) == ("3\n3\n", "")

@@ -9,6 +9,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/config"
 )
 
 // RequirePageShows fails the test unless every Go block of the Markdown page appears verbatim in one of the files.
@@ -30,6 +32,17 @@ func RequirePageShows(t *testing.T, page string, files ...string) {
 			t.Errorf("%s shows code that is not in %v:\n%s", page, files, block)
 		}
 	}
+}
+
+// EnterFormattedFolder changes to a new folder with the cluster.toml and the store of one server, as `oarlock init`
+// writes them.
+func EnterFormattedFolder(t *testing.T) {
+	dir := t.TempDir()
+	t.Chdir(dir)
+	conf, err := config.Generate(1, dir, FreePorts(t, 1))
+	require.NoError(t, err)
+	require.NoError(t, conf.Write("cluster.toml"))
+	require.NoError(t, conf.Format(1))
 }
 
 // FreePorts returns the first of count consecutive free ports. They are below the range that the kernel assigns to
