@@ -12,7 +12,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -26,14 +25,20 @@ func TestMain(m *testing.M) {
 	m.Run()
 }
 
-// These tables need no other program than the test itself.
+// These systems need no other program than the test itself.
 func TestEveryLibraryIsMeasured(t *testing.T) {
 	if testing.Short() {
 		t.Skip("takes seconds")
 	}
 	dir := t.TempDir()
 	t.Setenv("TMPDIR", dir)
-	for _, args := range []string{"writes model logs -rows 128x1", "reads -rows 1", "groups -rows 32x256"} {
+	for _, args := range []string{
+		"writes -rows 128x1 -systems oarlock,baseline,etcd,hashicorp,dragonboat",
+		"reads -rows 1 -systems oarlock,baseline,etcd,dragonboat",
+		"model -rows write256,read1 -systems model",
+		"languages -rows query256 -systems go",
+		"groups -systems oarlock,dragonboat",
+	} {
 		if err := run(strings.Fields(args + " -time 10ms")); err != nil {
 			t.Error(err)
 		}
@@ -52,7 +57,7 @@ func TestFailedTableKeepsItsSectionAndTheOthersAreWritten(t *testing.T) {
 		once := func(*trial, *checkout) ([][]string, error) { return [][]string{{fmt.Sprint("new", i)}}, err }
 		all = append(all, table{name: fmt.Sprint(i), once: once})
 	}
-	if err := errors.Join(os.Mkdir(filepath.Dir(path), 0o700), os.WriteFile(path, []byte(page), 0o600)); err != nil {
+	if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, []byte(page), 0o600)); err != nil {
 		t.Fatal(err)
 	}
 	if err := b.runTables(all); !errors.Is(err, broken) {
@@ -75,7 +80,7 @@ func TestOnlyATableOfAPartialRunHasItsOwnLineOnTheMachine(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := errors.Join(os.Mkdir(filepath.Dir(b.page()), 0o700), os.WriteFile(b.page(), page, 0o600)); err != nil {
+	if err := errors.Join(os.MkdirAll(filepath.Dir(b.page()), 0o700), os.WriteFile(b.page(), page, 0o600)); err != nil {
 		t.Fatal(err)
 	}
 	var all []table
@@ -99,6 +104,19 @@ func TestOnlyATableOfAPartialRunHasItsOwnLineOnTheMachine(t *testing.T) {
 		}
 		if got := strings.Count(string(page), "; fdatasync "); got != i+1 {
 			t.Errorf("after a run of %d tables, the page describes %d machines, want %d", len(chosen), got, i+1)
+		}
+	}
+	broken := errors.New("broken")
+	all[1].once = func(*trial, *checkout) ([][]string, error) { return nil, broken }
+	if err := b.runTables(all); !errors.Is(err, broken) {
+		t.Fatal(err)
+	}
+	if page, err = os.ReadFile(b.page()); err != nil {
+		t.Fatal(err)
+	}
+	for text, want := range map[string]int{"; fdatasync ": 1, "Not measured": 1, "| " + all[1].name + " |": 0, "| " + all[2].name + " |": 1} {
+		if got := strings.Count(string(page), text); got != want {
+			t.Errorf("after a whole run with a failed table, the page has %q %d times, want %d", text, got, want)
 		}
 	}
 }
@@ -155,20 +173,8 @@ func TestRateDependsNeitherOnBatchesNorOnASlowWakeUp(t *testing.T) {
 
 func TestFailedCallFailsTheTurn(t *testing.T) {
 	broken := errors.New("broken")
-	for _, request := range []string{"0 3600 0", "0 0.01 1000"} {
-		if _, err := (target{call: func(int, []byte) error { return broken }}).answer(request, make([][]byte, 3)); !errors.Is(err, broken) {
-			t.Errorf("%s: %v", request, err)
-		}
-	}
-}
-
-func TestStallCountsForEveryOfferedCall(t *testing.T) {
-	var calls sync.WaitGroup
-	calls.Add(100)
-	stalled := target{call: func(int, []byte) error { calls.Done(); calls.Wait(); return nil }}
-	got, err := stalled.offer(pace{turn: 100 * time.Millisecond}, 1000, nil)
-	if err != nil || median(got.Latencies) < 45*time.Millisecond || got.figure() < 90 {
-		t.Fatal(got, err)
+	if _, err := (target{call: func(int, []byte) error { return broken }}).answer("0 3600", make([][]byte, 3)); !errors.Is(err, broken) {
+		t.Error(err)
 	}
 }
 
@@ -212,7 +218,7 @@ func TestCellsOfARow(t *testing.T) {
 		return slices.Repeat([]turn{{Calls: 1000, Seconds: 1, AllCalls: 2000, cpu: cpu}}, 6)
 	}
 	r := result{name: "row", title: "title", turns: map[string][]turn{"own": rounds(time.Second), "a": rounds(2 * time.Second), "b": rounds(4 * time.Second)}}
-	of := table{showsCPU: true, systems: []system{{name: "own"}}, ratios: []ratio{
+	of := table{showsCPU: true, systems: []system{{name: "own"}, {name: "a", ratioOnly: true}}, ratios: []ratio{
 		{of: "own", to: []string{"a"}, omit: "another row"},
 		{of: "own", to: []string{"a"}, omit: "row"},
 		{of: "own", to: []string{"b", "a"}, kind: ofCPUTime},
@@ -220,16 +226,6 @@ func TestCellsOfARow(t *testing.T) {
 	want := []string{"title", "1,000 (500 µs)", "1.00 (1.00–1.00)", "", "0.50 (0.50–0.50)", "6"}
 	if got := of.cells([]result{r})[1]; !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
-	}
-}
-
-func TestRatioOfPercentilesCountsAStallInOneRound(t *testing.T) {
-	steady := slices.Repeat([]turn{{Latencies: slices.Repeat([]time.Duration{time.Millisecond}, 100)}}, 10)
-	stalled := slices.Clone(steady)
-	stalled[3] = turn{Latencies: slices.Repeat([]time.Duration{7 * time.Millisecond}, 100)}
-	r := result{turns: map[string][]turn{"own": stalled, "other": steady}}
-	if got := r.ratioCell(ratio{of: "own", to: []string{"other"}, kind: ofAllLatencies}); got != "7.00" {
-		t.Errorf("the ratio is %s, want 7.00", got)
 	}
 }
 
@@ -251,11 +247,11 @@ func TestCostsAreShownOnlyIfAllServersAreCounted(t *testing.T) {
 	}
 }
 
-func TestWholeRunStaysWithinFortyMinutes(t *testing.T) {
+func TestWholeRunStaysWithinTwentyFiveMinutes(t *testing.T) {
 	const start = 2 * time.Second // of one system, with its election
 	// These tables take no turns. Their durations on two cores are rounded up.
-	once := map[string]time.Duration{"idle": 80 * time.Second, "state": 160 * time.Second, "slow": 350 * time.Second, "join": 480 * time.Second}
-	sum := time.Minute // to build the release, and to create the baseline's large files
+	once := map[string]time.Duration{"idle": 45 * time.Second, "state": 130 * time.Second, "slow": 190 * time.Second, "join": 110 * time.Second}
+	sum := 20 * time.Second // to check the builds, and to create the baseline's large files
 	for _, of := range tables {
 		if of.once != nil {
 			if once[of.name] == 0 {
@@ -264,15 +260,17 @@ func TestWholeRunStaysWithinFortyMinutes(t *testing.T) {
 			sum += once[of.name]
 			continue
 		}
-		p := cmp.Or(of.pace, usualPace)
-		each := start + p.warmUp() + p.time
-		if of.offered {
-			each += p.turn + 2*p.lead*(p.time/p.turn)
+		var took time.Duration
+		for _, r := range of.rows {
+			p := cmp.Or(of.pace, usualPace)
+			p.time = cmp.Or(r.time, p.time)
+			took += (start + p.warmUp() + p.time) * time.Duration(len(of.systems))
 		}
-		sum += each * time.Duration(len(of.rows)*len(of.systems))
+		t.Log(of.name, took)
+		sum += took
 	}
 	t.Log("the budget is", sum)
-	if sum > 40*time.Minute {
+	if sum > 25*time.Minute {
 		t.Error("shorten a table, or remove a row")
 	}
 }

@@ -25,8 +25,9 @@ import (
 
 const (
 	joinValueBytes = 4 << 10
-	joinStateMiB   = 4096
 	joinTimeout    = 20 * time.Minute
+	// From fullLogStateMiB on, the log has its default size.
+	fullLogStateMiB = 4096
 	// joinSpaceFactor times the state is the disk space for four states, two snapshots, the logs and the reserves.
 	joinSpaceFactor = 8
 
@@ -52,9 +53,9 @@ func measureJoin(t *trial, from *checkout) (cells [][]string, err error) {
 	j := &join{ctx: ctx, keys: t.stateMiB << 20 / joinValueBytes}
 	j.nodes, err = site{t, from, "oarlock"}.startNodes(func(c *config.Config) {
 		c.KV.Storage = config.KVDisk
-		if t.stateMiB < joinStateMiB { // Shrink the log too, or the new member would replay it and need no snapshot.
-			c.Snapshots.LogBytes = c.Snapshots.LogBytes / joinStateMiB * t.stateMiB
-			c.Snapshots.KeepBytes = c.Snapshots.KeepBytes / joinStateMiB * t.stateMiB
+		if t.stateMiB < fullLogStateMiB { // Shrink the log too, or the new member would replay it and need no snapshot.
+			c.Snapshots.LogBytes = c.Snapshots.LogBytes / fullLogStateMiB * t.stateMiB
+			c.Snapshots.KeepBytes = c.Snapshots.KeepBytes / fullLogStateMiB * t.stateMiB
 		}
 	})
 	if err != nil {

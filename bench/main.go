@@ -1,8 +1,9 @@
-// Command bench measures the figures of docs/reference/performance.md, which also describes the method. It runs on Linux, in this
-// directory. docs/dev/profiling.md shows how to measure and profile a single row.
+// Command bench measures the figures of docs/reference/performance.md, which also describes the method. It runs on
+// Linux, through scripts/bench.sh. docs/dev/profiling.md shows how to measure and profile a single row.
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -65,20 +66,20 @@ func (b *bench) flags() *flag.FlagSet {
 	f.Func("rows", "measure only the rows in this comma-separated `list`", func(s string) error { b.rows = strings.Split(s, ","); return nil })
 	f.Func("systems", "run only the systems in this comma-separated `list`", func(s string) error { b.systems = strings.Split(s, ","); return nil })
 	f.Func("against", "compare with the oarlock in this `checkout`", func(s string) error { b.before = &checkout{root: s}; return nil })
-	f.DurationVar(&b.time, "time", 0, "time for each system in each row (default: 5s in most tables)")
+	f.DurationVar(&b.time, "time", 0, "time for each system in each row (default: 5s in most rows)")
 	f.DurationVar(&b.turn, "turn", 0, "measured time of a turn (default: 100ms in most tables)")
 	f.StringVar(&b.profiles, "profile", "", "write CPU and allocation profiles to this `directory`")
 	f.BoolVar(&b.write, "write", false, "write each finished table to its page in docs, and to README.md")
-	f.Int64Var(&b.stateMiB, "state", joinStateMiB, "size of the state in MiB (table join)")
+	f.Int64Var(&b.stateMiB, "state", 1024, "size of the state in MiB (table join)")
 	f.IntVar(&b.writers, "writers", 4, "clients that write during the second join (table join)")
-	f.IntVar(&b.idleShards, "shards", 4096, "number of shards (table idle)")
+	f.IntVar(&b.idleShards, "shards", 1024, "number of shards (table idle)")
 	f.IntVar(&b.objects, "objects", 100_000, "number of objects (table state)")
 	f.Usage = func() {
 		rows := [][]string{{"table", "rows", "systems"}}
 		for _, t := range tables {
 			rows = append(rows, []string{t.name, strings.Join(names(t.rows), ","), strings.Join(names(t.systems), ",")})
 		}
-		fmt.Fprintf(f.Output(), "usage: go run . [TABLE...] [flags]\n\n%s\n", textTable(rows))
+		fmt.Fprintf(f.Output(), "usage: sh scripts/bench.sh [TABLE...] [flags]\n\n%s\n", textTable(rows))
 		f.PrintDefaults()
 	}
 	return f
@@ -150,9 +151,6 @@ func (b *bench) narrow(t table) (_ table, err error) {
 // ratiosToBefore returns the columns that -against adds.
 func (t table) ratiosToBefore() []ratio {
 	figure := ratio{title: "÷ before", of: t.systems[0].name, to: []string{"before"}}
-	if t.offered {
-		figure.kind = ofAllLatencies
-	}
 	return []ratio{figure, {title: "CPU time ÷ before", of: figure.of, to: figure.to, kind: ofCPUTime}}
 }
 
@@ -173,7 +171,7 @@ func (b *bench) runTables(chosen []table) (failures error) {
 		}
 		fmt.Printf("%s took %s\n\n", t.name, time.Since(began).Round(time.Second))
 	}
-	if b.write && len(finished) == len(tables) {
+	if b.write && len(chosen) == len(tables) && len(finished) > 0 {
 		return errors.Join(failures, b.writeWholeRun(finished))
 	}
 	return failures
@@ -216,7 +214,8 @@ func (b *bench) runTable(t table) (string, error) {
 	return markdown, err
 }
 
-// writeWholeRun describes the machine once, and writes all tables again without their own lines on it.
+// writeWholeRun describes the machine once, and writes all tables again without their own lines on it. A table
+// that has failed loses its old figures, because they are not from that machine.
 func (b *bench) writeWholeRun(markdown map[string]string) error {
 	machine, err := describeMachine(b.dir)
 	if err != nil {
@@ -229,7 +228,8 @@ func (b *bench) writeWholeRun(markdown map[string]string) error {
 		if t.page != "" {
 			continue
 		}
-		if err := rewriteSection(b.page(), t.name, markdown[t.name]); err != nil {
+		missing := fmt.Sprintf("Not measured in this run. To measure it, run `make bench ONLY=%s`.", t.name)
+		if err := rewriteSection(b.page(), t.name, cmp.Or(markdown[t.name], missing)); err != nil {
 			return err
 		}
 	}

@@ -103,9 +103,9 @@ func (p *process) failure(err error) error {
 }
 
 // requestTurn kills a worker that does not answer in time.
-func (p *process) requestTurn(at pace, rate float64) (done turn, err error) {
+func (p *process) requestTurn(at pace) (done turn, err error) {
 	defer time.AfterFunc(answerTimeout+at.turn, p.kill).Stop()
-	if _, err = fmt.Fprintln(p.input, at.lead.Seconds(), at.turn.Seconds(), rate); err == nil {
+	if _, err = fmt.Fprintln(p.input, at.lead.Seconds(), at.turn.Seconds()); err == nil {
 		err = p.output.Decode(&done)
 	}
 	if err != nil {
@@ -135,31 +135,6 @@ func execute(ctx context.Context, args ...string) error {
 
 // checkout is a source tree of oarlock, with the paths of the programs that this run has built from it.
 type checkout struct{ root, worker, oarlock, etcd string }
-
-// The table "shards" compares with this release. internal/compat/releases.txt has its commit.
-const (
-	releaseVersion = "0.4.0"
-	releaseCommit  = "ff911f0d"
-)
-
-// releaseCheckout extracts the release from the repository's history, once in each run.
-func (b *bench) releaseCheckout() (_ *checkout, err error) {
-	if b.release == nil {
-		b.release, err = b.extract(releaseVersion, releaseCommit)
-	}
-	return b.release, err
-}
-
-func (b *bench) extract(version, commit string) (*checkout, error) {
-	root := filepath.Join(b.dir, version)
-	if err := execute(b.ctx, "git", "-C", b.own.root, "archive", "--prefix", version+"/", "--output", root+".tar", commit); err != nil {
-		return nil, fmt.Errorf("release %s needs a clone with the full history: %w", version, err)
-	}
-	if err := execute(b.ctx, "tar", "-xf", root+".tar", "-C", b.dir); err != nil {
-		return nil, err
-	}
-	return &checkout{root: root}, nil
-}
 
 // build compiles a package into build/bench, once in each run.
 func (c *checkout) build(ctx context.Context, path *string, name, module, pkg string) error {

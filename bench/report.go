@@ -109,8 +109,9 @@ func formatMiB(bytes int64) string { return formatCount(float64(bytes)/(1<<20)) 
 
 // cells returns the headings and the rows of a table.
 func (t table) cells(results []result) [][]string {
+	shown := slices.DeleteFunc(slices.Clone(t.systems), func(s system) bool { return s.ratioOnly })
 	heading := []string{t.unit}
-	for _, s := range t.systems {
+	for _, s := range shown {
 		heading = append(heading, s.title)
 	}
 	for _, r := range t.ratios {
@@ -119,7 +120,7 @@ func (t table) cells(results []result) [][]string {
 	rows := [][]string{append(heading, "rounds")}
 	for _, r := range results {
 		row := []string{r.title}
-		for _, s := range t.systems {
+		for _, s := range shown {
 			row = append(row, t.cell(total(r.turns[s.name])))
 		}
 		for _, q := range t.ratios {
@@ -132,10 +133,7 @@ func (t table) cells(results []result) [][]string {
 
 // cell returns the figure of one system in one row.
 func (t table) cell(sum turn) string {
-	switch {
-	case t.offered:
-		return fmt.Sprintf("%.1f ms", sum.figure())
-	case t.showsCPU:
+	if t.showsCPU {
 		return fmt.Sprintf("%s (%s µs)", formatCount(sum.figure()), formatCount(sum.cpuMicros()))
 	}
 	return formatCount(sum.figure())

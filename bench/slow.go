@@ -15,7 +15,7 @@ import (
 
 const (
 	slowWarmUp = 3 * time.Second
-	slowTime   = 20 * time.Second
+	slowTime   = 10 * time.Second
 	// slowTimeout limits the wait for the first leader, for each write, and for a new member.
 	slowTimeout = time.Minute
 )

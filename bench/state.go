@@ -12,19 +12,12 @@ import (
 	"github.com/oarlock/oarlock/config"
 )
 
-// The table "state" compares with the Python package of this release, which runs on today's library.
-const (
-	stateReleaseVersion = "0.5.0"
-	stateReleaseCommit  = "db27038b"
-)
-
 // The name of a Python row is the KIND of bindings/state.py, and may end with "*10" for ten times as many objects.
 var stateRows = []row{
 	{name: "dataclass", title: "dataclasses"},
 	{name: "dataclass+index", title: "dataclasses in two indexes"},
 	{name: "dataclass*10", title: "dataclasses"},
 	{name: "pydantic", title: "pydantic models"},
-	{name: "pydantic+index", title: "pydantic models in two indexes"},
 	{name: "ordinary", title: "ordinary objects"},
 	{name: "model", title: "structs in Go's `Model`"},
 	{name: "servers", title: "dataclasses on three servers"},
@@ -69,7 +62,7 @@ func measureState(t *trial, from *checkout) ([][]string, error) {
 			cost, err = measureModelState(count)
 		case kind == "servers":
 			cost, base, err = s.compareStateServers()
-			baseName = stateReleaseVersion
+			baseName = releaseVersion
 		case tenfold:
 			count *= 10
 			cost, err = s.measurePasses(kind, count)
@@ -101,7 +94,7 @@ func (p *process) askCost(cost *stateCost, request ...any) error {
 }
 
 func (s site) measurePasses(kind string, count int) (cost stateCost, err error) {
-	p, err := s.spawnPython(s.system, s.from, "bindings/state.py", "passes", kind, fmt.Sprint(count))
+	p, err := s.spawnPython(s.system, "bindings/state.py", "passes", kind, fmt.Sprint(count))
 	if err != nil {
 		return cost, err
 	}
@@ -112,27 +105,27 @@ func (s site) measurePasses(kind string, count int) (cost stateCost, err error) 
 }
 
 func (s site) compareStateServers() (own, old stateCost, err error) {
-	release, err := s.extract(stateReleaseVersion, stateReleaseCommit)
+	release, err := s.releaseCheckout()
 	if err != nil {
 		return own, old, err
 	}
-	if own, err = s.measureStateServers(s.from); err != nil {
+	if own, err = s.measureStateServers(); err != nil {
 		return own, old, err
 	}
-	s.system = stateReleaseVersion
-	old, err = s.measureStateServers(release)
+	s.from, s.system = release, releaseVersion
+	old, err = s.measureStateServers()
 	return own, old, err
 }
 
 // measureStateServers returns the longest call during a state check as Hash, and the restart of a follower as Restore.
-func (s site) measureStateServers(pkg *checkout) (cost stateCost, err error) {
+func (s site) measureStateServers() (cost stateCost, err error) {
 	conf, err := s.newConfig(func(c *config.Config) { c.Checks.Interval, c.Snapshots.ReplayTime = 0, time.Hour })
 	if err != nil {
 		return cost, err
 	}
 	all := make(processes, len(conf.Members))
 	start := func(i int) (err error) {
-		all[i], err = s.spawnPython(s.serverName(conf.Members[i].ID), pkg, "bindings/state.py", "member", conf.Path(), fmt.Sprint(i+1))
+		all[i], err = s.spawnPython(s.serverName(conf.Members[i].ID), "bindings/state.py", "member", conf.Path(), fmt.Sprint(i+1))
 		return err
 	}
 	if err := cmp.Or(start(0), start(1), start(2)); err != nil {

@@ -7,19 +7,10 @@ import (
 	"slices"
 )
 
-func quantile[T cmp.Ordered](values []T, part float64) T {
-	return slices.Sorted(slices.Values(values))[int(part*float64(len(values)))]
-}
+func median[T cmp.Ordered](values []T) T { return slices.Sorted(slices.Values(values))[len(values)/2] }
 
-func median[T cmp.Ordered](values []T) T { return quantile(values, 0.5) }
-
-// figure returns the calls per second. For calls at a fixed rate, it returns the 99th percentile in milliseconds.
-func (t turn) figure() float64 {
-	if t.Latencies != nil {
-		return quantile(t.Latencies, 0.99).Seconds() * 1000
-	}
-	return float64(t.Calls) / t.Seconds
-}
+// figure returns the calls per second.
+func (t turn) figure() float64 { return float64(t.Calls) / t.Seconds }
 
 // cpuMicros returns the CPU time of one call.
 func (t turn) cpuMicros() float64 { return t.cpu.Seconds() * 1e6 / float64(t.AllCalls) }
@@ -33,7 +24,6 @@ func total(turns []turn) (sum turn) {
 		sum.add(1, t.work)
 		sum.cpu += t.cpu
 		sum.Retries += t.Retries
-		sum.Latencies = append(sum.Latencies, t.Latencies...)
 	}
 	return sum
 }
@@ -85,17 +75,8 @@ func (r result) compare(q ratio) (worst estimate) {
 
 // ratioCell returns the text of a ratio's column.
 func (r result) ratioCell(q ratio) string {
-	switch {
-	case q.omit != "" && q.omit == r.name:
+	if q.omit != "" && q.omit == r.name {
 		return ""
-	case q.kind == ofAllLatencies: // A median of rounds would ignore the rare stalls that decide a percentile.
-		worst := 0.0
-		for _, other := range q.to {
-			if turns := r.turns[other]; turns != nil {
-				worst = max(worst, total(r.turns[q.of]).figure()/total(turns).figure())
-			}
-		}
-		return fmt.Sprintf("%.2f", worst)
 	}
 	return r.compare(q).String()
 }

@@ -80,10 +80,10 @@ func library(kind string) starter {
 	}
 }
 
-// embedded runs three nodes of oarlock in one worker. An empty log selects the default.
-func embedded(kind, log string) starter {
+// embedded runs three nodes of oarlock in one worker.
+func embedded(kind string) starter {
 	return func(s site, c *cluster, l load) error {
-		conf, err := s.newConfig(func(c *config.Config) { c.Log.Kind = cmp.Or(log, c.Log.Kind) })
+		conf, err := s.newConfig()
 		if err == nil {
 			c.worker, err = s.startWorker(s.system, job{Kind: kind, Path: conf.Path(), IDs: []oarlock.ServerID{1, 2, 3}, load: l})
 		}
@@ -91,56 +91,30 @@ func embedded(kind, log string) starter {
 	}
 }
 
-// startMembers starts a worker for each member. Only the first gets turns.
-func (s site) startMembers(c *cluster, start func(*config.Config, oarlock.ServerID) (*process, error)) error {
-	conf, err := s.newConfig()
-	if err != nil {
-		return err
-	}
-	all := make(processes, len(conf.Members))
-	for i, m := range conf.Members {
-		if all[i], err = start(conf, m.ID); err != nil {
-			return err
-		}
-	}
-	c.worker, c.servers = all[0], all[1:]
-	return nil
-}
-
-func goMembers(s site, c *cluster, l load) error {
-	return s.startMembers(c, func(conf *config.Config, id oarlock.ServerID) (*process, error) {
-		return s.startWorker(s.serverName(id), job{Kind: "node", Path: conf.Path(), IDs: []oarlock.ServerID{id}, load: l})
-	})
-}
-
+// pythonMembers starts a worker for each member. Only the first gets turns.
 func pythonMembers(kind string) starter {
 	return func(s site, c *cluster, l load) error {
-		c.polls = kind != "replicated"
-		return s.startMembers(c, func(conf *config.Config, id oarlock.ServerID) (*process, error) {
-			return s.startPython(kind, conf, id, l)
-		})
+		text, textErr := json.Marshal(l)
+		conf, err := s.newConfig()
+		if err = cmp.Or(textErr, err); err != nil {
+			return err
+		}
+		all := make(processes, len(conf.Members))
+		for i, m := range conf.Members {
+			all[i], err = s.spawnPython(s.serverName(m.ID), "bindings/worker.py", conf.Path(), string(text), kind, fmt.Sprintf("%d", m.ID),
+				conf.Members[0].Address, conf.Members[1].Address, conf.Members[2].Address)
+			if err != nil {
+				return err
+			}
+		}
+		c.worker, c.servers = all[0], all[1:]
+		c.polls = kind == "pysyncobj"
+		return nil
 	}
 }
 
-func pythonCounter(s site, c *cluster, l load) error {
-	conf, err := s.newConfig()
-	if err == nil {
-		c.worker, err = s.startPython("counter", conf, 1, l)
-	}
-	return err
-}
-
-func (s site) startPython(kind string, conf *config.Config, id oarlock.ServerID, l load) (*process, error) {
-	argument := "int"
-	if l.Dataclass {
-		argument = "dataclass"
-	}
-	return s.spawnPython(s.serverName(id), s.from, "bindings/worker.py", conf.Path(), fmt.Sprint(l.Clients), fmt.Sprint(l.Async),
-		argument, kind, fmt.Sprintf("%d", id), conf.Members[0].Address, conf.Members[1].Address, conf.Members[2].Address)
-}
-
-// spawnPython runs a script with the Python package of the checkout pkg.
-func (s site) spawnPython(name string, pkg *checkout, args ...string) (*process, error) {
+// spawnPython runs a script with the library and the Python package of the site's checkout.
+func (s site) spawnPython(name string, args ...string) (*process, error) {
 	lib, err := s.from.libraryDir()
 	if err != nil {
 		return nil, err
@@ -149,7 +123,10 @@ func (s site) spawnPython(name string, pkg *checkout, args ...string) (*process,
 	if _, err := os.Stat(python); err != nil {
 		return nil, fmt.Errorf("run `sh scripts/python.sh venv`: %w", err)
 	}
-	command := []string{"env", "OARLOCK_LIBRARY=" + lib + "/liboarlock.so.1", "PYTHONPATH=" + pkg.root + "/bindings/python", python, "-B"}
+	command := []string{
+		"env", "OARLOCK_LIBRARY=" + lib + "/liboarlock.so.1", "PYTHONPATH=" + s.from.root + "/bindings/python",
+		"PYTHONDONTWRITEBYTECODE=", "PYTHONPYCACHEPREFIX=" + s.own.root + "/build/bench/bytecode", python,
+	}
 	return s.spawn(name, append(command, args...)...)
 }
 
@@ -162,7 +139,7 @@ func cCounter(s site, c *cluster, l load) error {
 	err = execute(s.ctx, "gcc", "-std=gnu11", "-O2", "-pthread", "-I"+s.from.root+"/bindings/c/include", "bindings/worker.c",
 		"-L"+lib, "-loarlock", "-Wl,-rpath,"+lib, "-o", s.path("worker"))
 	if err == nil {
-		c.worker, err = s.spawn(s.system, s.path("worker"), conf.Path(), fmt.Sprint(l.Clients), fmt.Sprint(l.Async))
+		c.worker, err = s.spawn(s.system, s.path("worker"), conf.Path(), fmt.Sprint(l.Clients), fmt.Sprint(l.Async), fmt.Sprint(l.Reads))
 	}
 	return err
 }
@@ -234,16 +211,6 @@ func sharded(count int) starter {
 		c.servers = n.servers
 		c.worker, err = s.startWorker(s.system, job{Kind: kind, Path: n.config.Path(), Connections: 1, Keys: 16384, load: l})
 		return err
-	}
-}
-
-// released starts a system whose servers and client are built from the release.
-func released(start starter) starter {
-	return func(s site, c *cluster, l load) (err error) {
-		if s.from, err = s.releaseCheckout(); err != nil {
-			return err
-		}
-		return start(s, c, l)
 	}
 }
 

@@ -25,7 +25,7 @@ import (
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
-// open starts or connects to the system of a worker. Nothing here has a timeout or cleans up after an error, because the
+// open starts or connects to the system of a worker. It has no timeout and does not clean up after an error, because the
 // parent ends a worker that hangs or fails.
 func (j job) open() (target, error) {
 	switch j.Kind {
@@ -79,9 +79,20 @@ func (j job) callLibrary(c rivals.Cluster, err error) (target, error) {
 	t := target{prepare: c.AwaitLeader, retries: c.Retries, close: c.Close}
 	t.call = func(_ int, command []byte) error { return c.Propose(command) }
 	if j.Reads {
-		t.call = func(int, []byte) error { return c.Query() }
+		t.call = withDeadline(c.Query)
 	}
 	return t, nil
+}
+
+const readTimeout = 10 * time.Second
+
+// withDeadline gives each read its own context with a deadline, as the handler of a request does.
+func withDeadline(read func(context.Context) error) func(int, []byte) error {
+	return func(int, []byte) error {
+		ctx, cancel := context.WithTimeout(context.Background(), readTimeout)
+		defer cancel()
+		return read(ctx)
+	}
 }
 
 // failed drops the result of a call.
@@ -116,22 +127,44 @@ func (j job) openNodes(machine func() oarlock.StateMachine) (t target, err error
 	t.prepare = func() error { return lead(n) }
 	t.retries = func() uint64 { return n.Status().Term } // A node retries by itself, so elections are counted instead.
 	t.close, t.costs = all.close, all.costs
-	switch {
-	case j.Reads:
-		t.call = func(int, []byte) error { return failed(n.Query(ctx, nil)) }
-		err = failed(n.Propose(ctx, []byte("first")))
-	case j.Kind == "node":
+	var read func(context.Context) error
+	switch j.Kind {
+	case "node":
 		t.call = func(_ int, c []byte) error { return failed(n.Propose(ctx, c)) }
-	case j.Kind == "model":
+		read = func(ctx context.Context) error { return failed(n.Query(ctx, nil)) }
+	case "model":
 		t.call = func(_ int, c []byte) error { return failed(tallyModel.Propose(ctx, n, tallyCommand{1, c})) }
-	case j.Async:
-		t.submit = func(c []byte, done completion) {
-			n.Server().Submit(server.Proposal{Group: raft.DefaultGroup, Kind: raft.KindCommand, Command: c}, done)
-		}
+		read = func(ctx context.Context) error { return readModel(ctx, n) }
 	default:
 		t.call = func(_ int, c []byte) error { return failed(n.Server().Propose(ctx, raft.DefaultGroup, c)) }
+		read = func(ctx context.Context) error { return failed(n.Server().Query(ctx, raft.DefaultGroup, nil)) }
+	}
+	if j.Async {
+		t.submit = j.submitTo(n.Server())
+	}
+	if j.Reads { // The readers expect one write.
+		err = cmp.Or(lead(n), t.call(0, make([]byte, 8)))
+		t.call = withDeadline(read)
 	}
 	return t, err
+}
+
+func (j job) submitTo(s *server.Server) func([]byte, completion) {
+	if j.Reads {
+		return func(_ []byte, done completion) { s.SubmitQuery(raft.DefaultGroup, nil, done) }
+	}
+	return func(c []byte, done completion) {
+		s.Submit(server.Proposal{Group: raft.DefaultGroup, Kind: raft.KindCommand, Command: c}, done)
+	}
+}
+
+func readModel(ctx context.Context, n *oarlock.Node) error {
+	var count uint64
+	err := tallyModel.Read(ctx, n, func(s *tallyState) { count = s.Count })
+	if err == nil && count != 1 {
+		return fmt.Errorf("a read has seen %d writes instead of 1", count)
+	}
+	return err
 }
 
 // lead makes a node the leader. It also waits until the group is finalized, which allows more calls in flight.
@@ -181,7 +214,7 @@ var tallyModel = oarlock.NewModel(&tallyState{}, func(s *tallyState, _ oarlock.E
 	return s.Count, nil
 })
 
-// sumMachine is the counter of the workers in C and Python.
+// sumMachine is the counter of the worker in C.
 type sumMachine struct{ sum uint64 }
 
 func (m *sumMachine) Apply(e oarlock.Entry) []byte {
@@ -203,7 +236,7 @@ func (m *sumMachine) Restore(r io.Reader) error           { return binary.Read(r
 // store is a connection to a key-value store. A get is linearizable.
 type store struct {
 	put   func(key string, value []byte) error
-	get   func(key string) ([]byte, error)
+	get   func(ctx context.Context, key string) ([]byte, error)
 	close func() error
 	// findLeader runs before each turn. It is nil if the client follows the leader by itself.
 	findLeader func() error
@@ -226,7 +259,9 @@ func (j job) callStore(connect func() (store, error)) (t target, err error) {
 		if !j.Reads {
 			return s.put(key, value)
 		}
-		got, err := s.get(key)
+		ctx, cancel := context.WithTimeout(context.Background(), readTimeout)
+		defer cancel()
+		got, err := s.get(ctx, key)
 		if err == nil && len(got) != j.Bytes {
 			err = fmt.Errorf("key %s has %d bytes instead of %d", key, len(got), j.Bytes)
 		}
@@ -262,7 +297,7 @@ func (j job) connectOarlock() (store, error) {
 	put := func(key string, value []byte) error {
 		return failed(route(key).Propose(ctx, kv.Put([]byte(key), value)))
 	}
-	get := func(key string) ([]byte, error) {
+	get := func(ctx context.Context, key string) ([]byte, error) {
 		answer, queryErr := route(key).Query(ctx, kv.Get([]byte(key)))
 		value, _, err := kv.DecodeGet(answer)
 		return value, cmp.Or(queryErr, err)
@@ -294,7 +329,7 @@ func (j job) connectEtcd() (store, error) {
 		}
 	}
 	put := func(key string, value []byte) error { return failed(c.Put(ctx, key, string(value))) }
-	get := func(key string) ([]byte, error) {
+	get := func(ctx context.Context, key string) ([]byte, error) {
 		answer, err := c.Get(ctx, key)
 		if err != nil || len(answer.Kvs) == 0 {
 			return nil, err

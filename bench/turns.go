@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"math"
 	"slices"
 	"syscall"
 	"time"
@@ -14,7 +13,7 @@ import (
 type pace struct {
 	lead time.Duration // the clients run this long before the measurement begins
 	turn time.Duration // the measured part
-	time time.Duration // a row lasts this long for each of its systems; at a fixed rate, this much is measured
+	time time.Duration // a row lasts this long for each of its systems
 }
 
 func (p pace) warmUp() time.Duration { return min(p.time/5, 2*time.Second) }
@@ -23,9 +22,6 @@ var usualPace = pace{lead: 24 * time.Millisecond, turn: 100 * time.Millisecond, 
 
 // settleTimeMax limits the wait for a system's background work. The column "others" shows what runs beyond it.
 const settleTimeMax = 3 * time.Second
-
-// offeredRateMax is the rate at which latency is measured, unless a system does not reach twice that.
-const offeredRateMax = 12_000
 
 // cluster is a running system.
 type cluster struct {
@@ -58,31 +54,22 @@ type result struct {
 // measure starts the systems of a table, and lets them take turns with the load of one row.
 func (t *trial) measure(of table, r row) (result, error) {
 	p := cmp.Or(of.pace, usualPace)
-	p.turn, p.time = cmp.Or(t.turn, p.turn), cmp.Or(t.time, p.time)
+	p.turn, p.time = cmp.Or(t.turn, p.turn), cmp.Or(t.time, r.time, p.time)
 	out := result{name: r.name, title: r.title, turns: map[string][]turn{}}
 	var clusters []*cluster
-	slowest, rate := math.Inf(1), 0.0
 	for _, s := range of.systems {
 		c := &cluster{system: s}
 		err := s.start(site{t, cmp.Or(s.from, t.own), s.name}, c, r.load)
 		if err == nil { // This turn is the warm-up.
-			err = t.takeTurn(c, pace{lead: p.lead, turn: p.warmUp()}, 0)
-		}
-		if err == nil && of.offered { // This one finds the highest rate of the warm system.
-			err = t.takeTurn(c, p, 0)
+			err = t.takeTurn(c, pace{lead: p.lead, turn: p.warmUp()})
 		}
 		if err != nil {
 			return out, fmt.Errorf("%s: %w", s.name, err)
 		}
-		slowest = min(slowest, c.turns[len(c.turns)-1].figure())
 		c.account, clusters = account{}, append(clusters, c)
 	}
-	if of.offered {
-		rate = min(offeredRateMax, math.Ceil(slowest/2))
-		out.title = fmt.Sprintf("%s B, %s a second", formatCount(float64(r.Bytes)), formatCount(rate))
-	}
 	length := p.time * time.Duration(len(clusters))
-	rounds := func() error { return t.takeRounds(clusters, p, rate, length) }
+	rounds := func() error { return t.takeRounds(clusters, p, length) }
 	if err := t.profile(length, func() error { return t.countServerWork(clusters, rounds) }); err != nil {
 		return out, err
 	}
@@ -96,17 +83,11 @@ func (t *trial) measure(of table, r row) (result, error) {
 	return out, nil
 }
 
-func (t *trial) takeRounds(clusters []*cluster, p pace, rate float64, length time.Duration) error {
+func (t *trial) takeRounds(clusters []*cluster, p pace, length time.Duration) error {
 	began := time.Now()
-	more := func(round int) bool {
-		if rate > 0 {
-			return time.Duration(round)*p.turn < p.time
-		}
-		return time.Since(began) < length
-	}
-	for round := 0; round == 0 || more(round); round++ {
+	for round := 0; round == 0 || time.Since(began) < length; round++ {
 		for _, c := range inOrder(clusters, round) {
-			if err := t.takeTurn(c, p, rate); err != nil {
+			if err := t.takeTurn(c, p); err != nil {
 				return fmt.Errorf("%s: %w", c.system.name, err)
 			}
 		}
@@ -125,7 +106,7 @@ func inOrder[T any](all []T, round int) []T {
 }
 
 // takeTurn runs the clients of a cluster once, and then waits until the cluster has finished its background work.
-func (t *trial) takeTurn(c *cluster, p pace, rate float64) error {
+func (t *trial) takeTurn(c *cluster, p pace) error {
 	own := c.processes()
 	resting := slices.DeleteFunc(slices.Clone(t.running), func(p *process) bool { return slices.Contains(own, p) })
 	var m meter
@@ -133,7 +114,7 @@ func (t *trial) takeTurn(c *cluster, p pace, rate float64) error {
 	if err := c.signalIfPolling(syscall.SIGCONT); err != nil {
 		return err
 	}
-	done, err := c.worker.requestTurn(p, rate)
+	done, err := c.worker.requestTurn(p)
 	if err = cmp.Or(err, c.signalIfPolling(syscall.SIGSTOP)); err != nil {
 		return err
 	}

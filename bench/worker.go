@@ -18,9 +18,9 @@ import (
 	"github.com/oarlock/oarlock"
 )
 
-// workerCommand is the subcommand that makes the calls to one system. A worker reads lines of the form "LEAD TURN RATE",
-// in seconds and calls per second, and answers each with a turn in JSON. A rate of 0 requests the highest rate. At the end
-// of its input, it closes the system. The programs in bindings/ follow the same protocol, but ignore the rate.
+// workerCommand is the subcommand that makes the calls to one system. A worker reads lines of the form "LEAD TURN",
+// in seconds, and answers each with a turn in JSON. At the end of its input, it closes the system. The programs in
+// bindings/ follow the same protocol.
 const workerCommand = "worker"
 
 // job is the argument of a worker.
@@ -36,9 +36,8 @@ type job struct {
 // turn is the answer of a worker.
 type turn struct {
 	// These fields cover the measured part.
-	Calls     int64
-	Seconds   float64
-	Latencies []time.Duration // only at a fixed rate
+	Calls   int64
+	Seconds float64
 
 	// These also cover the calls before and after it.
 	AllCalls, Retries int64
@@ -106,8 +105,8 @@ func (t target) serveCosts(w http.ResponseWriter, _ *http.Request) {
 }
 
 func (t target) answer(request string, commands [][]byte) (done turn, err error) {
-	var lead, length, rate float64
-	if _, err = fmt.Sscan(request, &lead, &length, &rate); err == nil && t.prepare != nil {
+	var lead, length float64
+	if _, err = fmt.Sscan(request, &lead, &length); err == nil && t.prepare != nil {
 		err = t.prepare()
 	}
 	if err != nil {
@@ -115,11 +114,7 @@ func (t target) answer(request string, commands [][]byte) (done turn, err error)
 	}
 	p := pace{lead: seconds(lead), turn: seconds(length)}
 	before, retriesBefore := t.counters()
-	if rate > 0 {
-		done, err = t.offer(p, rate, commands[0])
-	} else {
-		done, err = t.saturate(p, commands)
-	}
+	done, err = t.saturate(p, commands)
 	after, retries := t.counters()
 	after.add(-1, before)
 	done.work, done.Retries = after, retries-retriesBefore
@@ -200,47 +195,6 @@ func (t target) saturate(p pace, commands [][]byte) (turn, error) {
 	clients.Wait()
 	w.measured.AllCalls = w.calls.Load()
 	return w.measured, w.err
-}
-
-const (
-	// offerCallersMax limits the calls in flight. Further calls wait, and the wait counts towards their latency.
-	offerCallersMax = 2048
-	// offerTick is the minimum interval at which offer wakes up to start the calls that are due.
-	offerTick = 200 * time.Microsecond
-)
-
-// offer makes calls at a fixed rate, whether or not the earlier ones have returned. The latency of a call counts from
-// the time at which it was due, so a stall counts for every call that it delays.
-func (t target) offer(p pace, rate float64, command []byte) (turn, error) {
-	timer, err := newExactTimer()
-	if err != nil {
-		return turn{}, err
-	}
-	// The margin also follows the measured calls, so that the exit of the callers does not delay them.
-	margin, measured := int(rate*p.lead.Seconds()), max(1, int(rate*p.turn.Seconds()))
-	latencies := make([]time.Duration, measured+2*margin)
-	dueAt := func(call int) time.Duration { return seconds(float64(call) / rate) }
-	due, called, began := make(chan int, len(latencies)), make(chan error), time.Now()
-	go func() {
-		called <- inParallel(offerCallersMax, func(client int) error {
-			for call := range due {
-				if err := t.call(client, command); err != nil {
-					return err
-				}
-				latencies[call] = time.Since(began) - dueAt(call)
-			}
-			return nil
-		})
-	}()
-	for call := 0; call < len(latencies) && err == nil; {
-		now := time.Since(began)
-		for ; call < len(latencies) && dueAt(call) <= now; call++ {
-			due <- call
-		}
-		err = timer.sleep(max(dueAt(call), now+offerTick) - time.Since(began))
-	}
-	close(due)
-	return turn{Latencies: latencies[margin:][:measured], AllCalls: int64(len(latencies))}, errors.Join(err, <-called, timer.Close())
 }
 
 // inParallel calls do on n goroutines, waits for all, and returns one of their errors.

@@ -1,8 +1,8 @@
 /* The worker for the C library, which runs three servers. ../worker.go describes the protocol.
  *
- *     worker CONFIG CLIENTS true|false
+ *     worker CONFIG CLIENTS ASYNC READS
  *
- * With true, the clients are callbacks instead of threads. */
+ * If ASYNC is "true", the clients are callbacks instead of threads. If READS is "true", they send queries. */
 #include <pthread.h>
 #include <semaphore.h>
 #include <stdatomic.h>
@@ -20,6 +20,7 @@ static oar_server *servers[SERVERS];
 static oar_server *leader;
 static const uint64_t one = 1;
 static int clients;
+static bool reads;
 static sem_t started, stopped; /* each is posted once for each client in a turn */
 
 /* Finds the measured part of a turn, like the type window in ../worker.go. */
@@ -104,16 +105,29 @@ static void *client(void *unused) {
         do {
             void *result;
             size_t result_len;
-            must(oar_propose(leader, NULL, &one, sizeof one, 10 * OAR_SECOND, &result, &result_len), "propose");
+            if (reads) {
+                must(oar_query(leader, NULL, NULL, 0, 10 * OAR_SECOND, &result, &result_len), "query");
+            } else {
+                must(oar_propose(leader, NULL, &one, sizeof one, 10 * OAR_SECOND, &result, &result_len), "propose");
+            }
             oar_free(result);
         } while (count());
     }
     return unused;
 }
 
+static void submit(oar_completion_callback callback) {
+    if (reads) {
+        must(oar_query_async(leader, NULL, NULL, 0, callback, NULL), "query");
+    } else {
+        must(oar_propose_async(leader, NULL, &one, sizeof one, callback, NULL), "propose");
+    }
+}
+
 static void completed(void *unused, const oar_completion *completion) {
+    (void)unused;
     must(completion->status, "result");
-    if (count()) must(oar_propose_async(leader, NULL, &one, sizeof one, completed, unused), "propose");
+    if (count()) submit(completed);
 }
 
 static void take_turn(double lead, double turn, bool async) {
@@ -121,7 +135,7 @@ static void take_turn(double lead, double turn, bool async) {
     w = (struct window){.lead = lead, .turn = turn, .since = now()};
     for (int i = 0; i < clients; i++) {
         if (async) {
-            must(oar_propose_async(leader, NULL, &one, sizeof one, completed, NULL), "propose");
+            submit(completed);
         } else {
             sem_post(&started);
         }
@@ -134,9 +148,10 @@ static void take_turn(double lead, double turn, bool async) {
 int main(int argc, char **argv) {
     static uint64_t counters[SERVERS];
     oar_config *config;
-    if (argc != 4) return 2;
+    if (argc != 5) return 2;
     clients = atoi(argv[2]);
     bool async = strcmp(argv[3], "true") == 0;
+    reads = strcmp(argv[4], "true") == 0;
     must(OAR_CHECK_ABI(), "ABI");
     must(oar_config_load_file(argv[1], &config), "config");
     for (int i = 0; i < SERVERS; i++) {
@@ -161,7 +176,7 @@ int main(int argc, char **argv) {
             return 1;
         }
     }
-    for (double lead, turn; scanf("%lf %lf %*f", &lead, &turn) == 2;) take_turn(lead, turn, async);
+    for (double lead, turn; scanf("%lf %lf", &lead, &turn) == 2;) take_turn(lead, turn, async);
     for (int i = 0; i < SERVERS; i++) must(oar_server_free(servers[i]), "close");
     must(oar_config_free(config), "config");
     return 0;

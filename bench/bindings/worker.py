@@ -1,10 +1,9 @@
 """The worker for oarlock's Python package and for PySyncObj. ../worker.go describes the protocol.
 
-    worker.py CONFIG CLIENTS true|false int|dataclass KIND ID ADDRESS...
+    worker.py CONFIG LOAD replicated|pysyncobj ID ADDRESS...
 
-With true, the clients are callbacks or coroutines instead of threads. The next word is the type of a method's argument.
-The kind "counter" runs all three servers, and the other kinds run one. Only member 1 gets turns. PySyncObj uses the
-addresses, and stores its files beside CONFIG.
+LOAD is the type load of ../tables.go, in JSON. Each worker runs one member, and only member 1 gets turns. PySyncObj uses
+the addresses, and stores its files beside CONFIG.
 """
 
 import asyncio
@@ -13,22 +12,20 @@ import itertools
 import json
 import logging
 import os
-import struct
 import sys
 import threading
 import time
-from dataclasses import dataclass
+from collections.abc import Iterator
+from dataclasses import asdict, dataclass
+
+import pydantic
 
 TIMEOUT = 10
-ONE = struct.pack("<Q", 1)
+INITIAL_VALUE = 7
 
-# The documentation of appendEntriesUseBatch recommends batches for throughput, and none for a single call.
-# The default periods send a batch only every 100 ms, so the third variant shortens them.
-PYSYNCOBJ_SETTINGS = {
-    "pysyncobj": {},
-    "unbatched": {"appendEntriesUseBatch": False},
-    "1ms": {"appendEntriesPeriod": 0.001, "autoTickPeriod": 0.001},
-}
+# The default periods send a batch only every 100 ms. With many callers, these are several times as fast as the defaults,
+# and as appendEntriesUseBatch=False.
+PYSYNCOBJ_SETTINGS = {"appendEntriesPeriod": 0.001, "autoTickPeriod": 0.001}
 
 
 @dataclass
@@ -39,7 +36,17 @@ class Order:
     tags: list[str]
 
 
-ARGUMENTS = {"int": ("add", 1), "dataclass": ("place", Order("ada", 1, 9.5, ["gift", "express"]))}
+class OrderModel(pydantic.BaseModel):
+    customer: str
+    amount: int
+    price: float
+    tags: list[str]
+
+
+ORDER = Order("ada", 1, 9.5, ["gift", "express"])
+# Each call is the name of a method and its argument.
+COMMANDS = {"": ("add", 1), "dataclass": ("place", ORDER), "pydantic": ("place_model", OrderModel(**asdict(ORDER)))}
+QUERY = ("plus", 1)
 
 
 def fail(reason):
@@ -72,10 +79,12 @@ class Window:
             return False
         return True
 
-    def answer(self):
+    def answer(self, reads):
         for _ in range(self.clients):
             self.stopped.acquire()
-        if len(set(self.results)) != len(self.results):
+        if reads and set(self.results) != {INITIAL_VALUE + 1}:
+            fail("a query had a wrong result")
+        if not reads and len(set(self.results)) != len(self.results):
             fail("two calls of the counter had the same result")
         return json.dumps({**self.measured, "AllCalls": len(self.results)})
 
@@ -83,16 +92,16 @@ class Window:
 class Threads:
     """Blocking clients. They outlive a turn, because the kernel's counters of a thread end with it."""
 
-    def __init__(self, add, clients):
+    def __init__(self, call, clients):
         self.begin = threading.Barrier(clients + 1)
         for _ in range(clients):
-            threading.Thread(target=self.client, args=(add,), daemon=True).start()
+            threading.Thread(target=self.client, args=(call,), daemon=True).start()
 
-    def client(self, add):
+    def client(self, call):
         while True:
             self.begin.wait()
             count = self.window.count
-            while count(add()):
+            while count(call()):
                 pass
 
     def start(self, window):
@@ -100,51 +109,22 @@ class Threads:
         self.begin.wait()
 
 
-class Counter:
-    def __init__(self, stack, path):
-        import oarlock
+@contextlib.contextmanager
+def computing_thread() -> Iterator[None]:
+    """Runs a thread that releases the GIL only when the interpreter forces it to."""
+    stop = threading.Event()
 
-        class Machine(oarlock.StateMachine):
-            result_bytes_max = 8
-            value = 0
+    def compute() -> None:
+        while not stop.is_set():
+            sum(n * n for n in range(100))
 
-            def apply_batch(self, entries):
-                results = []
-                for entry in entries:
-                    self.value += struct.unpack("<Q", entry.command)[0]
-                    results.append(struct.pack("<Q", self.value))
-                return results
-
-            def query(self, request):
-                return struct.pack("<Q", self.value)
-
-            def snapshot(self, writer):
-                writer.write(struct.pack("<Q", self.value))
-
-            def restore(self, reader):
-                self.value = struct.unpack("<Q", reader.read(8))[0]
-
-        config = oarlock.Config.load(path)
-        self.servers = [oarlock.Server(config, member, Machine()).start() for member in config.members]
-        for server in self.servers:
-            stack.callback(server.close)
-
-    def ready(self):
-        self.leader = next((s for s in self.servers if s.group_info().role.name == "LEADER"), None)
-        return self.leader is not None
-
-    def add(self):
-        return self.leader.propose(ONE, timeout=TIMEOUT)
-
-    def start(self, window):
-        def completed(future):
-            if future.exception():
-                fail(repr(future.exception()))
-            if window.count(future.result()):
-                self.leader.propose_future(ONE).add_done_callback(completed)
-
-        for _ in range(window.clients):
-            self.leader.propose_future(ONE).add_done_callback(completed)
+    thread = threading.Thread(target=compute)
+    thread.start()
+    try:
+        yield
+    finally:
+        stop.set()
+        thread.join()
 
 
 class Replicated:
@@ -155,7 +135,7 @@ class Replicated:
         @oarlock.replicated
         @dataclass
         class Sum:
-            value: int = 0
+            value: int = INITIAL_VALUE
 
             @oarlock.command
             def add(self, amount: int) -> int:
@@ -166,6 +146,15 @@ class Replicated:
             def place(self, order: Order) -> int:
                 self.value += order.amount
                 return self.value
+
+            @oarlock.command
+            def place_model(self, order: OrderModel) -> int:
+                self.value += order.amount
+                return self.value
+
+            @oarlock.query
+            def plus(self, amount: int) -> int:
+                return self.value + amount
 
         self.method, self.argument = method, argument
         if asynchronous:
@@ -186,7 +175,7 @@ class Replicated:
             return False
         return info.finalized
 
-    def add(self):
+    def call(self):
         return getattr(self.sum, self.method)(self.argument)
 
     def start(self, window):
@@ -201,7 +190,7 @@ class Replicated:
 
 
 class PySyncObj:
-    def __init__(self, stack, path, member, settings, addresses, method, argument):
+    def __init__(self, stack, path, member, addresses, method, argument):
         import pysyncobj
 
         class Sum(pysyncobj.SyncObj):
@@ -219,6 +208,11 @@ class PySyncObj:
                 self.value += order.amount
                 return self.value
 
+            @pysyncobj.replicated
+            def place_model(self, order):
+                self.value += order.amount
+                return self.value
+
         self.method, self.argument = method, argument
         logging.disable()  # Under load, a follower logs a line whenever it receives entries that it has executed.
         # Only member 1 starts elections, and no timeout expires while the cluster is suspended. Without the short retry
@@ -230,7 +224,7 @@ class PySyncObj:
         own = addresses.pop(member - 1)
         # By default it listens on all interfaces, and silently waits for ever if the port is taken on any of them.
         conf = pysyncobj.SyncObjConf(
-            bindAddress=own, maxBindRetries=1, journalFile=files + ".journal", fullDumpFile=files + ".dump", **timeouts, **settings
+            bindAddress=own, maxBindRetries=1, journalFile=files + ".journal", fullDumpFile=files + ".dump", **timeouts, **PYSYNCOBJ_SETTINGS
         )
         self.sum = Sum(own, addresses, conf)
         stack.callback(self.sum.destroy_synchronous)
@@ -238,7 +232,7 @@ class PySyncObj:
     def ready(self):
         return self.sum._isLeader() and all(map(self.sum.isNodeConnected, self.sum.otherNodes))
 
-    def add(self):
+    def call(self):
         return getattr(self.sum, self.method)(self.argument, sync=True, timeout=TIMEOUT)
 
     def start(self, window):
@@ -252,24 +246,26 @@ class PySyncObj:
             getattr(self.sum, self.method)(self.argument, callback=completed)
 
 
-def main(path, clients, asynchronous, argument_type, kind, member, *addresses):
-    clients, asynchronous, member = int(clients), asynchronous == "true", int(member)
+def main(path, load, kind, member, *addresses):
+    load, member = json.loads(load), int(member)
+    clients, asynchronous = load["Clients"], load["Async"]
+    call = QUERY if load["Reads"] else COMMANDS[load["Argument"]]
     threading.excepthook = lambda failure: fail(repr(failure.exc_value))
     with contextlib.ExitStack() as stack:
-        if kind == "counter":
-            system = Counter(stack, path)
-        elif kind == "replicated":
-            system = Replicated(stack, path, member, asynchronous, *ARGUMENTS[argument_type])
+        if kind == "replicated":
+            system = Replicated(stack, path, member, asynchronous, *call)
         else:
-            system = PySyncObj(stack, path, member, PYSYNCOBJ_SETTINGS[kind], list(addresses), *ARGUMENTS[argument_type])
-        callers = system if asynchronous or member != 1 else Threads(system.add, clients)
+            system = PySyncObj(stack, path, member, list(addresses), *call)
+        callers = system if asynchronous or member != 1 else Threads(system.call, clients)
         for line in sys.stdin:
-            lead, turn, _ = map(float, line.split())
+            lead, turn = map(float, line.split())
             while not system.ready():
                 time.sleep(0.01)
-            window = Window(clients, lead, turn)
-            callers.start(window)
-            print(window.answer(), flush=True)
+            with computing_thread() if load["Busy"] else contextlib.nullcontext():
+                window = Window(clients, lead, turn)
+                callers.start(window)
+                answer = window.answer(load["Reads"])
+            print(answer, flush=True)
 
 
 main(*sys.argv[1:])

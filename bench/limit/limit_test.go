@@ -32,7 +32,7 @@ func TestEveryProposalIsAppliedOnceAndStoredByAMajority(t *testing.T) {
 		})
 		group.Go(func() {
 			for range 20 {
-				if err := c.Query(); err != nil {
+				if err := c.Query(t.Context()); err != nil {
 					t.Error(err)
 				}
 			}
@@ -76,7 +76,7 @@ func TestProposalsReturnDuringAndAfterClose(t *testing.T) {
 			}
 		})
 		group.Go(func() {
-			for c.Query() == nil {
+			for c.Query(t.Context()) == nil {
 			}
 		})
 	}

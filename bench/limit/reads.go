@@ -1,8 +1,10 @@
 package limit
 
+import "context"
+
 // Query performs a linearizable read. The primary waits for a confirmation from one backup, because the two form a
 // majority. Only one confirmation round is in flight at a time; reads that arrive during it share the next round.
-func (c *Cluster) Query() error {
+func (c *Cluster) Query(ctx context.Context) error {
 	r := c.requests.Get().(*request)
 	c.readMu.Lock()
 	if err := c.readErr; err != nil {
@@ -15,7 +17,13 @@ func (c *Cluster) Query() error {
 	if err != nil {
 		c.stop(err)
 	}
-	return c.wait(r)
+	select {
+	case err := <-r.done:
+		c.requests.Put(r)
+		return err
+	case <-ctx.Done(): // A round still refers to r, so it is not reused.
+		return ctx.Err()
+	}
 }
 
 // startRound sends a confirmation request to the backups if reads are waiting and no round is in flight. Committed

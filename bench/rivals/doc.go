@@ -5,6 +5,7 @@
 package rivals
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"net"
@@ -18,8 +19,8 @@ import (
 type Cluster interface {
 	// Propose returns when the command was applied.
 	Propose(command []byte) error
-	// Query returns when a linearizable read was answered.
-	Query() error
+	// Query returns when a linearizable read was answered. ctx must have a deadline.
+	Query(ctx context.Context) error
 	// AwaitLeader directs later calls to the current leader. A former leader would forward them, which is slower.
 	AwaitLeader() error
 	// Retries returns the number of operations that were retried because the leader had changed or was busy.

@@ -1,6 +1,7 @@
 package rivals
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -159,12 +160,13 @@ func (c *dragonboatRaft) Propose(command []byte) error {
 	})
 }
 
-// Query works like SyncRead, but avoids creating a context for each read:
+// Query works like SyncRead, but leaves the deadline to the library's own clock, which is faster:
 // https://pkg.go.dev/github.com/lni/dragonboat/v4#NodeHost.ReadIndex
-func (c *dragonboatRaft) Query() error {
+func (c *dragonboatRaft) Query(ctx context.Context) error {
 	g := c.randomGroup()
 	err := c.request(g, func(h *dragonboat.NodeHost) (*dragonboat.RequestState, error) {
-		return h.ReadIndex(g.id, requestTimeout)
+		deadline, _ := ctx.Deadline()
+		return h.ReadIndex(g.id, time.Until(deadline))
 	})
 	if err != nil {
 		return err

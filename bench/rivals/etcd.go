@@ -1,6 +1,7 @@
 package rivals
 
 import (
+	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -97,7 +98,7 @@ func (c *etcdRaft) Propose(command []byte) error {
 }
 
 // Query waits for the next read index, like a read in the etcd server.
-func (c *etcdRaft) Query() error {
+func (c *etcdRaft) Query(ctx context.Context) error {
 	c.readMu.Lock()
 	round := c.round
 	c.readMu.Unlock()
@@ -105,7 +106,11 @@ func (c *etcdRaft) Query() error {
 	case c.wake <- struct{}{}:
 	default:
 	}
-	<-round.done
+	select {
+	case <-round.done:
+	case <-ctx.Done():
+		return ctx.Err()
+	}
 	if round.err != nil {
 		return round.err
 	}

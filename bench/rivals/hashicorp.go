@@ -1,6 +1,7 @@
 package rivals
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -119,7 +120,8 @@ func (c *hashicorpRaft) Propose(command []byte) error {
 }
 
 // Query confirms the leader and reads its state: https://pkg.go.dev/github.com/hashicorp/raft#Raft.VerifyLeader
-func (c *hashicorpRaft) Query() error {
+// That call takes no deadline.
+func (c *hashicorpRaft) Query(_ context.Context) error {
 	return c.callLeader(func(leader *raft.Raft) error {
 		if err := leader.VerifyLeader().Error(); err != nil {
 			return err
