@@ -37,7 +37,7 @@ func TestCommandsOfTheOperatorPagesPrintWhatThePagesShow(t *testing.T) {
 	t.Parallel()
 	port := testPorts(t, 12)
 	for _, names := range []string{
-		"operate/running", "operate/members", "operate/backup", "operate/archive", "operate/two-sites",
+		"operate/running", "operate/archive", "operate/two-sites",
 		"operate/tls operate/members operate/backup",
 		"failures/lost-disk", "failures/lost-majority", "reference/starting", "reference/scripting", "reference/logging",
 	} {
