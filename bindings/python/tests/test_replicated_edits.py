@@ -24,7 +24,7 @@ import oarlock
 from oarlock._classes import _declared_errors, _initial, _lower_levels, _replicated
 from oarlock._classes._replicated import decode_answer
 from oarlock._msgpack import pack
-from oarlock._values import _records, _schema, _state
+from oarlock._values import _records, _schema, _state, _stored_attributes
 from oarlock.testing import Cluster
 
 SEED = int(os.environ.get("OARLOCK_SEED", "0"))
@@ -326,7 +326,7 @@ BUGS = {
     "a renamed attribute is accepted": (_schema.Schema, "undeclared_renames", lambda *_: []),
     "a reset attribute is not listed": (_state, "RESOURCES", object),
     "a renamed field of a subclass is not listed": (_state.Reader, "undeclared_renames", lambda self: []),
-    "a renamed attribute of a command is not listed": (_state, "mentions", lambda *_: True),
+    "a renamed attribute of a command is not listed": (_stored_attributes, "mentions", lambda *_: True),
     "a field that moves into a base class is reset": (oarlock._replica, "own_names", lambda root: {}),
     "a new member of a union does not wait for the schema": (oarlock._replica, "ActiveMethod", _TrustingMethod),
     "a validator runs on the replicas": (_records.ModelRecord, "build", _validating_build),
@@ -336,6 +336,10 @@ BUGS = {
     ),
     "a read shows an inactive field": (oarlock._classes._inactive, "_is_initial", lambda *_: True),
 }
+
+
+def test_every_known_bug_replaces_something_that_exists():
+    assert [bug for bug, (owner, name, _) in BUGS.items() if not hasattr(owner, name)] == []
 
 
 @pytest.mark.skipif(not SEED, reason="only for `make long RUN=python`")
