@@ -225,11 +225,11 @@ func (n *Node) requestVotes(t MessageType, term Term, forced bool) {
 			LastIndex: n.terms.last(), LastTerm: n.terms.lastTerm(),
 		}
 		if t == MessagePreVoteRequest {
-			m.Round = Round(max(n.clock.now, 0))
+			m.setAskedAt(max(n.clock.now, 0))
 			n.queueMessage(m, 0) // A pre-vote only proposes a term, so it need not wait for a save.
 			continue
 		}
-		m.Promise = n.announce(n.delays.needed)
+		m.setNeededTimeout(n.announce(n.delays.needed))
 		n.sendAfterHardState(m, 0)
 	}
 }
@@ -250,9 +250,10 @@ func (n *Node) handlePreVoteRequest(now time.Duration, m *Message) {
 	case !n.isLogUpToDate(m.LastIndex, m.LastTerm):
 		n.rejectVote(m, MessagePreVoteResponse, "its log is behind")
 	default:
-		n.queueMessage(Message{
-			Type: MessagePreVoteResponse, To: m.From, ToStore: m.FromStore, Term: m.Term, Round: m.Round, Time: int64(n.delays.sync.median()),
-		}, 0)
+		response := Message{Type: MessagePreVoteResponse, To: m.From, ToStore: m.FromStore, Term: m.Term}
+		response.setAskedAt(m.askedAt())
+		response.setSyncTime(n.delays.sync.median())
+		n.queueMessage(response, 0)
 	}
 }
 
@@ -284,7 +285,7 @@ func (n *Node) handleVoteRequest(now time.Duration, m *Message) {
 	default:
 		n.setHardState(HardState{Term: m.Term, Vote: m.From, VoteStore: m.FromStore})
 		n.restartElectionTimer(now)
-		n.learnTimeout(m.From, max(m.Promise, n.delays.needed), n.delays.network)
+		n.learnTimeout(m.From, max(m.neededTimeout(), n.delays.needed), n.delays.network)
 		n.trace(Trace{Kind: TraceVoteGranted, Server: m.From})
 		n.election.votedAt = now
 		n.sendAfterHardState(Message{Type: MessageVoteResponse, To: m.From, ToStore: m.FromStore, Term: m.Term}, 0)

@@ -38,16 +38,17 @@ func (n *Node) handleHeartbeatRequest(now time.Duration, m *Message) {
 	if !n.acceptLeaderMessage(now, m) {
 		return
 	}
-	n.learnTimeout(m.From, m.Promise, m.Promise)
+	n.learnTimeout(m.From, m.neededTimeout(), m.neededTimeout())
 	if term, ok := n.terms.termAt(m.PrevIndex); m.Commit > 0 && m.Commit == m.PrevIndex && ok && term == m.PrevTerm {
 		n.commitTo(m.Commit)
 	}
 	response := Message{
 		Type: MessageHeartbeatResponse, To: m.From, ToStore: m.FromStore, Term: n.hardState.Term, Round: m.Round,
 		LastIndex: n.terms.last(), LastTerm: n.terms.lastTerm(), WantSnapshot: n.asksForSnapshot(), Promise: n.promiseDuration(),
-		Applied: n.reportedExecutedIndex(), Full: n.diskFull, KindMax: kindMax, Time: int64(n.delays.sync.median()),
-		HintIndex: n.wantedSnapshot,
+		Applied: n.reportedExecutedIndex(), Full: n.diskFull, KindMax: kindMax,
 	}
+	response.setSyncTime(n.delays.sync.median())
+	response.setWitnessNeeds(n.wantedSnapshot)
 	if n.canCampaign() {
 		response.Priority = n.config.Priority
 	}

@@ -123,6 +123,9 @@ func (r Refusal) String() string {
 
 // Message is what the servers of a group send to each other. All types share this struct: the comment of a field names
 // the types that use it. The Node sends messages through Actions and receives them through Step.
+//
+// In other types, Forced, HintIndex, Round, Time and Promise carry unrelated values, for which Message has methods. A
+// transport must therefore deliver these fields in every type.
 type Message struct {
 	Type  MessageType
 	Group GroupID
@@ -151,8 +154,7 @@ type Message struct {
 	// Reject is true in a vote, pre-vote or append response that rejects the request.
 	Reject bool
 	// Forced marks a VoteRequest of a leadership transfer. Voters grant it even if they have a leader (dissertation
-	// 3.10). In an append or heartbeat response, it reports that the sender accepts a stream (Node.AcceptStreams).
-	// In a leader's other messages, the server sets it to report that it compares logs on request.
+	// 3.10).
 	Forced bool
 	// FromWitness is true if the sender is a witness. It has no field on the wire: the receiving server derives it from
 	// Application.
@@ -183,21 +185,16 @@ type Message struct {
 	//
 	// In an AppendResponse that rejects, Match is zero, and HintIndex and HintTerm are where the leader should look:
 	// the last entry of the follower's log at or below PrevIndex whose term is at most PrevTerm.
-	//
-	// In the HeartbeatResponse of a witness, HintIndex is the index of Node.WantSnapshot.
 	Match     Index
 	HintIndex Index
 	HintTerm  Term
 
-	// Round is the round that a heartbeat or append request opens or repeats, and that the response confirms. In a
-	// ReadIndexRequest it is the number of the request, and in a PreVoteRequest the time on the sender's clock. A
-	// ReadIndexResponse and a granted pre-vote repeat it.
+	// Round is the round that a heartbeat or append request opens or repeats, and that the response confirms.
 	Round Round
 	// Confirmed is the latest heartbeat round that a quorum has answered. While it keeps increasing, the follower knows
 	// that the leader still has a quorum, and refuses to vote for other servers.
 	Confirmed Round
-	// Time is the leader's cluster time, in nanoseconds. In a HeartbeatResponse or a granted pre-vote it is how long the
-	// sender's saves take.
+	// Time is the leader's cluster time, in nanoseconds.
 	Time int64
 
 	// WantSnapshot, in a HeartbeatResponse, asks the leader for its snapshot even if the logs match, because the sender
@@ -208,8 +205,7 @@ type Message struct {
 	// Priority, in a HeartbeatResponse, is the sender's priority (Config.Priority), or zero if the sender cannot lead now.
 	Priority uint8
 	// Promise, in a HeartbeatResponse, is how long the sender will vote for no other server, by its own clock. Zero: no
-	// promise. See Node.Lease. In a HeartbeatRequest, VoteRequest or TransferRequest it is the ElectionTimeoutMin that the
-	// receiver should use, or zero if the configured one is long enough. No lease depends on that.
+	// promise. See Node.Lease.
 	Promise time.Duration
 	// Applied, in a HeartbeatRequest or HeartbeatResponse, is the last entry that the sender's state machine has
 	// executed, and at least 1. Zero: the sender's version does not report it.
@@ -237,6 +233,40 @@ type Message struct {
 	History     uint64
 	Application string
 }
+
+// AcceptsStreams reports whether the sender of an append or heartbeat response accepts a stream (Node.AcceptStreams).
+func (m *Message) AcceptsStreams() bool { return m.Forced }
+
+// SetAcceptsStreams sets the result of AcceptsStreams.
+func (m *Message) SetAcceptsStreams(accepts bool) { m.Forced = accepts }
+
+// ComparesLogs reports whether the leader that has sent an append, a heartbeat, an offer or a read index compares logs
+// on request. The server sets it, and the Node ignores it.
+func (m *Message) ComparesLogs() bool { return m.Forced }
+
+// SetComparesLogs sets the result of ComparesLogs.
+func (m *Message) SetComparesLogs(compares bool) { m.Forced = compares }
+
+// WitnessNeeds returns the index of Node.WantSnapshot from the HeartbeatResponse of a witness, or zero.
+func (m *Message) WitnessNeeds() Index         { return m.HintIndex }
+func (m *Message) setWitnessNeeds(index Index) { m.HintIndex = index }
+
+// readNumber returns the number of a ReadIndexRequest. The response repeats it.
+func (m *Message) readNumber() uint64          { return uint64(m.Round) }
+func (m *Message) setReadNumber(number uint64) { m.Round = Round(number) }
+
+// askedAt returns when a PreVoteRequest was sent, by the candidate's clock. A granted pre-vote repeats it.
+func (m *Message) askedAt() time.Duration      { return time.Duration(m.Round) }
+func (m *Message) setAskedAt(at time.Duration) { m.Round = Round(at) }
+
+// syncTime returns how long saves take on the sender of a HeartbeatResponse or of a granted pre-vote.
+func (m *Message) syncTime() time.Duration     { return time.Duration(m.Time) }
+func (m *Message) setSyncTime(d time.Duration) { m.Time = int64(d) }
+
+// neededTimeout returns the ElectionTimeoutMin that the receiver of a heartbeat, vote or transfer request should use, or
+// zero if the configured one is long enough. No lease depends on it.
+func (m *Message) neededTimeout() time.Duration     { return m.Promise }
+func (m *Message) setNeededTimeout(d time.Duration) { m.Promise = d }
 
 // peer identifies another server by the id and the store that it presented in the handshake.
 type peer struct {

@@ -418,7 +418,7 @@ func (n *Node) sendAfterHardState(m Message, wait SaveSeq) {
 func (n *Node) queueMessage(m Message, wait SaveSeq) {
 	m.Group, m.From = n.config.Group, n.config.ID
 	if m.Type == MessageAppendResponse || m.Type == MessageHeartbeatResponse {
-		m.Forced = n.acceptsStreams
+		m.SetAcceptsStreams(n.acceptsStreams)
 	}
 	if member, ok := n.membership().Member(m.To); ok && m.ToStore.IsZero() && m.Type != MessageRefusal {
 		m.ToStore = member.Store

@@ -92,9 +92,9 @@ func (n *Node) TakingSnapshot() {
 func (n *Node) recordSnapshotRequest(p *progress, m *Message) {
 	switch {
 	case !n.config.SnapshotsOnDemand || m.Round < p.confirmedRound:
-	case m.HintIndex != 0: // A witness names the index that it needs.
-		if m.HintIndex != p.need.index {
-			p.need = snapshotNeed{index: m.HintIndex}
+	case m.WitnessNeeds() != 0:
+		if m.WitnessNeeds() != p.need.index {
+			p.need = snapshotNeed{index: m.WitnessNeeds()}
 		}
 	case !m.WantSnapshot:
 		p.need.index = 0

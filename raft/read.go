@@ -24,10 +24,10 @@ const (
 
 type pendingRead struct {
 	id            ReadID
-	requester     peer  // requester is the server that forwarded the read, or zero for a local read.
-	run           RunID // run is the requester's process run.
-	requestNumber Round // requestNumber is the number of the requester's ReadIndexRequest.
-	round         Round // round is the heartbeat round that confirms the read, or zero if none is assigned yet.
+	requester     peer   // requester is the server that forwarded the read, or zero for a local read.
+	run           RunID  // run is the requester's process run.
+	requestNumber uint64 // requestNumber is the number of the requester's ReadIndexRequest.
+	round         Round  // round is the heartbeat round that confirms the read, or zero if none is assigned yet.
 	index         Index
 }
 
@@ -152,8 +152,9 @@ func (n *Node) sendHeartbeat(p *progress) {
 	m := Message{
 		Type: MessageHeartbeatRequest, To: p.member.ID, ToStore: p.member.Store, Term: n.hardState.Term,
 		Round: n.leadership.round, Confirmed: n.leadership.confirmedRound, Time: n.clock.takeTimestamp(),
-		Applied: n.reportedExecutedIndex(), Promise: n.announce(n.delays.network),
+		Applied: n.reportedExecutedIndex(),
 	}
+	m.setNeededTimeout(n.announce(n.delays.network))
 	if p.timedRound == 0 {
 		p.timedRound, p.timedAt = m.Round, n.clock.now
 	}
@@ -284,9 +285,9 @@ func (n *Node) answerRead(r pendingRead) {
 		n.reportRead(Read{ID: r.id, Index: r.index})
 		return
 	}
-	n.queueMessage(Message{
-		Type: MessageReadIndexResponse, To: r.requester.id, ToStore: r.requester.store, Term: n.hardState.Term, Round: r.requestNumber, Run: r.run, Commit: r.index,
-	}, 0)
+	m := Message{Type: MessageReadIndexResponse, To: r.requester.id, ToStore: r.requester.store, Term: n.hardState.Term, Run: r.run, Commit: r.index}
+	m.setReadNumber(r.requestNumber)
+	n.queueMessage(m, 0)
 }
 
 // failPendingReads fails every pending local read with ErrNotLeader, so that no caller waits forever (tikv#4688).

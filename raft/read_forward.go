@@ -53,9 +53,9 @@ func (n *Node) sendForwardedReads() {
 		a.inflight, a.waiting = a.waiting, a.inflight[:0]
 	}
 	a.sentAt = now
-	n.queueMessage(Message{
-		Type: MessageReadIndexRequest, To: n.leader.id, ToStore: n.leader.store, Term: n.hardState.Term, Round: Round(a.requestNumber), Run: n.config.Run,
-	}, n.saves.pendingSeq(n.saves.hardStateSeq))
+	m := Message{Type: MessageReadIndexRequest, To: n.leader.id, ToStore: n.leader.store, Term: n.hardState.Term, Run: n.config.Run}
+	m.setReadNumber(a.requestNumber)
+	n.queueMessage(m, n.saves.pendingSeq(n.saves.hardStateSeq))
 }
 
 // expireReads fails the reads that have timed out with ErrNotLeader, and returns the remaining reads.
@@ -116,7 +116,7 @@ func (n *Node) handleReadIndexRequest(now time.Duration, m *Message) {
 		return
 	}
 	n.wake()
-	question := pendingRead{requester: m.sender(), run: m.Run, requestNumber: m.Round}
+	question := pendingRead{requester: m.sender(), run: m.Run, requestNumber: m.readNumber()}
 	count, oldest := 0, -1
 	for k, r := range n.leadership.reads {
 		if r.requester == question.requester {
@@ -140,7 +140,7 @@ func (n *Node) handleReadIndexRequest(now time.Duration, m *Message) {
 // earlier process run is ignored.
 func (n *Node) handleReadIndexResponse(m *Message) {
 	a := &n.forwarded
-	if m.Run != n.config.Run || uint64(m.Round) != a.requestNumber || len(a.inflight) == 0 {
+	if m.Run != n.config.Run || m.readNumber() != a.requestNumber || len(a.inflight) == 0 {
 		return
 	}
 	for _, r := range a.inflight {

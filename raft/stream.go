@@ -21,7 +21,7 @@ func (m SnapshotMeta) IsStream() bool { return m.Size == streamSize }
 
 // memberStream is what a leader knows about streams to one member.
 type memberStream struct {
-	accepted bool         // accepted is true if the member's latest response had Message.Forced.
+	accepted bool         // accepted is true if the member's latest response had Message.AcceptsStreams.
 	offered  SnapshotMeta // offered is the stream on offer, or zero.
 	sent     bool         // sent is true once the member has fetched the end of that stream.
 }
@@ -92,7 +92,7 @@ func (n *Node) withdrawStream(p *progress) {
 // after its state machine has finished, so until then each response counts as progress.
 func (n *Node) recordStreamResponse(now time.Duration, p *progress, m *Message) {
 	if m.Round >= p.confirmedRound {
-		p.stream.accepted = m.Forced
+		p.stream.accepted = m.AcceptsStreams()
 	}
 	if !p.stream.accepted {
 		n.withdrawStream(p)

@@ -135,7 +135,7 @@ func (p *progress) neededTimeout() time.Duration { return NeededTimeout(p.roundT
 
 func (p *progress) networkTimeout() time.Duration { return NeededTimeout(p.roundTrip.median(), 0) }
 
-// announce returns the value of Message.Promise in a request whose receiver needs the given timeout.
+// announce returns the value of Message.neededTimeout in a request whose receiver needs the given timeout.
 func (n *Node) announce(needed time.Duration) time.Duration {
 	if needed <= n.config.ElectionTimeoutMin {
 		return 0
@@ -177,11 +177,11 @@ func (n *Node) adjustElectionTimer(before time.Duration) {
 // measurePreVote learns from a granted pre-vote. The slowest voter counts, because the election may
 // need its vote. Its latest answer replaces its earlier ones, which may have waited during a pause.
 func (n *Node) measurePreVote(now time.Duration, m *Message) {
-	askedAt := time.Duration(m.Round)
+	askedAt := m.askedAt()
 	if m.Reject || n.leader != (peer{}) || askedAt == 0 || askedAt < n.delays.validFrom || askedAt > now {
 		return
 	}
-	needed := NeededTimeout(now-askedAt, max(time.Duration(m.Time), n.delays.sync.median()))
+	needed := NeededTimeout(now-askedAt, max(m.syncTime(), n.delays.sync.median()))
 	// An answer for an earlier election raises nothing: that election did not need it, and no later answer may replace it.
 	raises := needed > n.delays.needed && m.Term == n.hardState.Term+1
 	lowers := needed < n.delays.needed && m.From == n.delays.source
@@ -192,7 +192,7 @@ func (n *Node) measurePreVote(now time.Duration, m *Message) {
 
 // measureMember learns from a heartbeat response. The leader times one round at a time for each member.
 func (n *Node) measureMember(p *progress, m *Message) {
-	p.sync = time.Duration(m.Time)
+	p.sync = m.syncTime()
 	if p.timedRound == 0 || m.Round < p.timedRound {
 		return
 	}

@@ -263,10 +263,12 @@ func (n *Node) advanceTransfer() {
 	}
 	t.requestSent, t.sentAt = true, now
 	// The successor has no pre-vote that would measure its link and this server's disk, so the request carries a timeout.
-	n.queueMessage(Message{
+	m := Message{
 		Type: MessageTransferRequest, To: t.target.id, ToStore: t.target.store, Term: n.hardState.Term,
-		LastIndex: n.terms.last(), LastTerm: n.terms.lastTerm(), Promise: n.announce(n.memberTimeoutMin(p)),
-	}, 0)
+		LastIndex: n.terms.last(), LastTerm: n.terms.lastTerm(),
+	}
+	m.setNeededTimeout(n.announce(n.memberTimeoutMin(p)))
+	n.queueMessage(m, 0)
 }
 
 // transferAttemptTime returns how long the leader waits for a successor of its own choice before it tries another. A
@@ -407,7 +409,7 @@ func (n *Node) handleTransferRequest(now time.Duration, m *Message) {
 		n.trace(Trace{Kind: TraceDropped, Server: m.From, Reason: "a leadership transfer that has ended, or that this server cannot accept"})
 		return
 	}
-	n.learnTimeout(m.From, max(m.Promise, n.delays.needed), n.delays.network)
+	n.learnTimeout(m.From, max(m.neededTimeout(), n.delays.needed), n.delays.network)
 	n.startElection(now, true)
 }
 

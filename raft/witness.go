@@ -55,11 +55,11 @@ func (n *Node) isWitnessLeaderIdle() bool {
 // offerToWitness offers the snapshot that a witness's heartbeat response asks for, once the leader has it. The witness
 // keeps receiving entries meanwhile.
 func (n *Node) offerToWitness(p *progress, m *Message) {
-	if m.HintIndex == 0 || m.HintIndex > n.snapshot.Index || p.state == ProgressSnapshot {
+	if m.WitnessNeeds() == 0 || m.WitnessNeeds() > n.snapshot.Index || p.state == ProgressSnapshot {
 		return
 	}
 	meta := n.requestedSnapshot(p)
-	if meta.Index < m.HintIndex { // The witness has restarted during a download, and no longer wants that snapshot.
+	if meta.Index < m.WitnessNeeds() { // The witness has restarted during a download, and no longer wants that snapshot.
 		meta = n.snapshot
 	}
 	n.sendOffer(p, meta)

@@ -89,7 +89,7 @@ func (c *logComparison) admitMessage(now time.Duration, m *raft.Message) bool {
 	current := m.Term >= st.Term
 	// A transport that omits History was written before notices existed.
 	c.getsNotices = c.getsNotices || m.History != 0 && !r.shared.mayDropNotices.Load()
-	answers := m.Forced && (c.getsNotices || m.Term != c.askedTerm || now < c.firstAt+r.timeoutMax())
+	answers := m.ComparesLogs() && (c.getsNotices || m.Term != c.askedTerm || now < c.firstAt+r.timeoutMax())
 	switch {
 	case !current && (!answers || m.Term > st.LastTerm):
 		// The Node deposes this leader, and this log cannot win the election against its entries.
@@ -181,7 +181,7 @@ func (c *logComparison) turn(time.Duration) {
 	for i := range r.work.Sends {
 		switch m := &r.work.Sends[i]; {
 		case isFromLeader(m):
-			m.Forced = true
+			m.SetComparesLogs(true)
 			if m.Type != raft.MessageReadIndexResponse && (m.Term > c.sent.term || m.Round > c.sent.round) {
 				c.sent = termRound{m.Term, m.Round}
 			}

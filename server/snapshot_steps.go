@@ -87,9 +87,9 @@ func (s *snapshotter) suggest(index raft.Index) { s.suggested = index }
 
 // noteMessage records a witness's request for a snapshot. It never moves a frozen pointer: the witness can wait.
 func (s *snapshotter) noteMessage(m *raft.Message) {
-	if m.Type == raft.MessageHeartbeatResponse && m.HintIndex > s.forWitness {
+	if m.Type == raft.MessageHeartbeatResponse && m.WitnessNeeds() > s.forWitness {
 		// A new request is no retry, even if it follows the previous one without a pause.
-		s.forWitness, s.demand.retryAt = m.HintIndex, 0
+		s.forWitness, s.demand.retryAt = m.WitnessNeeds(), 0
 	}
 }
 

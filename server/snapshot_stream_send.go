@@ -97,7 +97,7 @@ func (o *outgoingStreams) noteMessage(now time.Duration, m *raft.Message) {
 		return
 	}
 	if !o.enabled {
-		m.Forced = false
+		m.SetAcceptsStreams(false)
 		return
 	}
 	from := senderOf(m)
@@ -114,7 +114,7 @@ func (o *outgoingStreams) noteMessage(now time.Duration, m *raft.Message) {
 	if m.Type == raft.MessageHeartbeatResponse && !m.WantSnapshot && m.Match > o.r.retention.compacted { // It has caught up.
 		o.failures = slices.DeleteFunc(o.failures, func(f streamFailures) bool { return f.of == from })
 	}
-	m.Forced = m.Forced && o.serves(from)
+	m.SetAcceptsStreams(m.AcceptsStreams() && o.serves(from))
 }
 
 // turn ends the streams that cannot succeed, and begins one for each member that needs it.
