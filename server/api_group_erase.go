@@ -200,9 +200,5 @@ func removeAllSnapshots(snapshots persistentlog.Snapshots, id raft.GroupID) erro
 	if err := snapshots.Remove(raft.SnapshotMeta{Group: id, Index: math.MaxUint64}.AsSyncPoint()); err != nil {
 		return err
 	}
-	list, err := snapshots.List(id)
-	for _, meta := range list {
-		err = errors.Join(err, snapshots.Remove(meta))
-	}
-	return err
+	return removeSnapshots(snapshots, id, func(raft.SnapshotMeta) bool { return true })
 }

@@ -69,6 +69,9 @@ type jobResult struct {
 // Err returns the error that the job failed with, or nil.
 func (o *jobResult) Err() error { return o.err }
 
+// Drop implements job for the jobs that have nothing to release.
+func (o *jobResult) Drop(why error) { o.err = why }
+
 // funcJob runs a function whose failure does not stop the replica. Define a separate job type instead if the work takes
 // several steps, is part of executing commands, or changes the state machine or the log.
 type funcJob struct {

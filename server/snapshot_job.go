@@ -49,9 +49,6 @@ func (j *captureJob) Step() (done bool) {
 	return done
 }
 
-// Drop implements job.
-func (j *captureJob) Drop(why error) { j.err = why }
-
 func (j *captureJob) finish(r *replica, _ time.Duration) { r.snapshots.finishCapture(j) }
 
 // writeJob writes the state captured by a captureJob to a snapshot file and makes it durable. Commands continue to be
@@ -219,9 +216,6 @@ func (j *compactJob) selectSnapshots(list []raft.SnapshotMeta) (kept, drop []raf
 	}
 	return kept, drop
 }
-
-// Drop implements job.
-func (j *compactJob) Drop(why error) { j.err = why }
 
 func (j *compactJob) finish(r *replica, now time.Duration) {
 	if r.stopErr == nil {

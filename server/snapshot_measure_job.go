@@ -61,9 +61,6 @@ func (j *measureJob) Step() (done bool) {
 	return done
 }
 
-// Drop implements job.
-func (j *measureJob) Drop(why error) { j.err = why }
-
 func (j *measureJob) finish(r *replica, _ time.Duration) {
 	if r.stopErr == nil {
 		r.retention.finishMeasure(j)

@@ -51,9 +51,6 @@ func (j *restoreJob) Step() (done bool) {
 	return done
 }
 
-// Drop implements job.
-func (j *restoreJob) Drop(why error) { j.err = why }
-
 // startRestoreJob restores the machine from a fetched snapshot, once the log's pointer to it is durable.
 func (r *replica) startRestoreJob(meta raft.SnapshotMeta) {
 	r.addJob(&restoreJob{applier: r.applier, stored: apply.Stored{Snapshot: meta}})

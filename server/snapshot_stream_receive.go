@@ -85,9 +85,6 @@ func (j *streamRestoreJob) Step() (done bool) {
 	return !j.restored
 }
 
-// Drop implements job.
-func (j *streamRestoreJob) Drop(why error) { j.err = why }
-
 func (j *streamRestoreJob) finish(r *replica, now time.Duration) {
 	r.fail(j.err)
 	if r.stopErr == nil {

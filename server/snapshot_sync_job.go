@@ -29,9 +29,6 @@ func (j *syncJob) Step() (done bool) {
 	return done
 }
 
-// Drop implements job.
-func (j *syncJob) Drop(why error) { j.err = why }
-
 func (j *syncJob) finish(r *replica, now time.Duration) { r.snapshots.finishSync(now, j) }
 
 func (s *snapshotter) finishSync(now time.Duration, j *syncJob) {

@@ -51,9 +51,6 @@ func (j *admitJob) Step() (done bool) {
 	return true
 }
 
-// Drop implements job.
-func (j *admitJob) Drop(why error) { j.err = why }
-
 func (j *admitJob) finish(r *replica, _ time.Duration) { r.admission.finishJob(j) }
 
 // takeProposals handles the proposals of a turn, and those that earlier turns have kept back.
