@@ -27,17 +27,6 @@ type basePolicy struct {
 	sizes     logSizeIndex
 }
 
-// basePolicy returns the policy for the next compaction. If disk space is low, the policy keeps no older snapshots for
-// backups with history.
-func (l *logRetention) basePolicy() basePolicy {
-	r := l.r
-	if r.space.Low || r.space.Full {
-		return basePolicy{}
-	}
-	sizes := logSizeIndex{marks: slices.Clone(l.sizes.marks)}
-	return basePolicy{keepBytes: r.group.SnapshotKeepBytes, first: r.node.Status().First, sizes: sizes}
-}
-
 // withoutBases returns the obsolete snapshots that may be deleted, newest first. It leaves out those kept as starting
 // points (bases) for backups with history. through is the last compacted index, and fallback is the index of a snapshot
 // that is kept in any case.

@@ -68,14 +68,9 @@ func (w *witness) load(stored *raft.State) error {
 // may have prevented, and which verifies the snapshot.
 func (w *witness) start() {
 	r := w.r
-	r.retention.measureLog()
-	r.addJob(&funcJob{
-		what: "wait for the size of the log", lane: queueSnapshot, smallWrite: true,
-		run: func() error { return nil },
-		then: func(now time.Duration, _ *funcJob) {
-			w.baseBytes = r.retention.sizes.bytesBefore(r.snapshots.newestIndex + 1)
-			r.retention.compactAsWitness(now)
-		},
+	r.retention.afterMeasuring(func(now time.Duration, _ *funcJob) {
+		w.baseBytes = r.retention.sizes.bytesBefore(r.snapshots.newestIndex + 1)
+		w.compact(now)
 	})
 }
 
@@ -95,7 +90,7 @@ func (w *witness) turn(now time.Duration) {
 	}
 	required := r.snapshots.takeRequest()
 	if required {
-		r.retention.compactAsWitness(now) // On a full disk, the next snapshot needs this space.
+		w.compact(now) // On a full disk, the next snapshot needs this space.
 	}
 	// Wait until the log outgrows the snapshot too, so that a large state is not copied more often than it can change.
 	isLong := r.retention.sizes.totalBytes-w.baseBytes > max(r.group.SnapshotLogBytes, r.snapshots.bytes)
@@ -145,7 +140,7 @@ func (w *witness) finishInstall(now time.Duration, index raft.Index) {
 		r.node.WantSnapshot(0)
 	}
 	r.setProblem(w.snapshotProblemName(), nil)
-	r.retention.compactAsWitness(now)
+	w.compact(now)
 }
 
 // replaceSnapshot fetches another snapshot, because the given one is damaged or has no file.
@@ -161,18 +156,11 @@ func (w *witness) snapshotProblemName() string {
 	return fmt.Sprintf("witness snapshot %d", w.r.group.ID)
 }
 
-// compactAsWitness verifies the snapshot that the log points to, and then deletes the entries and the snapshots that it has
-// made unnecessary.
-func (l *logRetention) compactAsWitness(now time.Duration) {
-	r := l.r
-	pointer, alive := r.snapshots.pointer, r.memberTimeout()
-	if pointer.IsZero() {
-		return
+// compact verifies the witness's snapshot, and then deletes what that snapshot has made unnecessary.
+func (w *witness) compact(now time.Duration) {
+	if pointer := w.r.snapshots.pointer; !pointer.IsZero() {
+		w.r.retention.compact(now, compactWitness, pointer.Index, jobPace{})
 	}
-	l.addCompactJob(&compactJob{
-		compactLimit: min(l.compactionLimit(now, alive, pointer.Index), pointer.Index), only: pointer,
-		oldestKept: max(l.fallback, l.compacted), offered: r.node.Offered(now, alive),
-	})
 }
 
 // takeRequest reports whether another part has requested a snapshot, and forgets that. Only a witness calls it.

@@ -157,7 +157,7 @@ func TestCompactionStopsAtTheOlderOfTwoSnapshots(t *testing.T) {
 			for _, index := range c.list {
 				s.list = append(s.list, raft.SnapshotMeta{Group: 1, Index: index})
 			}
-			j := &compactJob{ctx: t.Context(), log: l, snapshots: s, group: 1, newest: 60, compactLimit: c.upTo, offered: c.offered}
+			j := &compactJob{ctx: t.Context(), log: l, snapshots: s, group: 1, compaction: compaction{newest: 60, limit: c.upTo, offered: c.offered}}
 			require.True(t, j.Step())
 			require.NoError(t, j.Err())
 			require.Equal(t, c.through, l.through)

@@ -244,14 +244,9 @@ func (c *closeSnapshot) compact() {
 	if r.applier.Rules().Level < 2 {
 		return
 	}
-	r.retention.measureLog()
-	r.addJob(&funcJob{
-		what: "wait for the size of the log", lane: queueSnapshot, smallWrite: true,
-		run: func() error { return nil },
-		then: func(now time.Duration, _ *funcJob) {
-			if r.snapshots.canStart() {
-				r.retention.startCompaction(now, r.snapshots.newestIndex, jobPace{routine: true})
-			}
-		},
+	r.retention.afterMeasuring(func(now time.Duration, _ *funcJob) {
+		if r.snapshots.canStart() {
+			r.retention.compact(now, compactToFallback, r.snapshots.newestIndex, jobPace{routine: true})
+		}
 	})
 }

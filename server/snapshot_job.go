@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/oarlock/oarlock/internal/apply"
@@ -122,104 +121,6 @@ func (j *writeJob) Drop(why error) {
 func (j *writeJob) finish(r *replica, _ time.Duration) {
 	if r.stopErr == nil {
 		r.snapshots.finishWrite(j)
-	}
-}
-
-// compactJob deletes the log entries and snapshots that are no longer needed.
-type compactJob struct {
-	jobResult
-	jobPace
-	ctx              context.Context
-	log              persistentlog.PersistentLog
-	snapshots        persistentlog.Snapshots
-	group            raft.GroupID
-	newest           raft.Index   // the snapshot that the log points to
-	compactLimit     raft.Index   // the last entry that may be deleted; later ones are kept for followers
-	compactedThrough raft.Index   // the last entry that the job deleted
-	offered          []raft.Index // snapshots that reachable followers are fetching or were offered
-	bases            basePolicy
-	synced           raft.SnapshotMeta // the log's snapshot pointer, if the state machine is durable up to its index
-	only             raft.SnapshotMeta // the log's snapshot pointer, if the job keeps no older snapshot
-	oldestKept       raft.Index        // with only: older snapshots are removed even if the log continues from them
-	retryableErr     error
-}
-
-// snapshotsKept is the number of intact snapshots that a replica keeps: the newest one and one fallback.
-const snapshotsKept = 2
-
-// Lane implements job.
-func (j *compactJob) Lane() laneID { return queueSnapshot }
-
-// Step implements job. It verifies the older of the two retained snapshots and compacts the log no further than that
-// snapshot. If the newer snapshot turns out to be damaged, the state can therefore still be rebuilt from the older
-// snapshot and the log. Obsolete snapshot files are removed last.
-func (j *compactJob) Step() (done bool) {
-	done = true
-	defer panics.Recover(func() string { return "compact" }, &j.err)
-	if !j.synced.IsZero() {
-		j.compactSynced()
-		return done
-	}
-	if !j.only.IsZero() {
-		j.compactBehindOnly()
-		return done
-	}
-	list, err := j.snapshots.List(j.group)
-	if err != nil {
-		j.retryableErr = fmt.Errorf("list snapshots: %w", err)
-	}
-	kept, drop := j.selectSnapshots(list)
-	if len(kept) < snapshotsKept {
-		return done
-	}
-	if through := min(kept[1].Index, j.compactLimit); through > 0 {
-		if err := j.log.Compact(j.group, through); err != nil {
-			j.err = fmt.Errorf("compact through %d: %w", through, err)
-			return done
-		}
-		j.compactedThrough = through
-	}
-	for _, meta := range j.bases.withoutBases(drop, j.compactedThrough, kept[1].Index) {
-		if err := j.snapshots.Remove(meta); err != nil {
-			j.retryableErr = errors.Join(j.retryableErr, fmt.Errorf("cannot remove snapshot at %d: %w", meta.Index, err))
-		}
-	}
-	return done
-}
-
-// selectSnapshots chooses the two snapshots to keep: the newest one, and the next older one that is intact. The second
-// result lists the older and the damaged snapshots, which may be removed only if two are kept.
-func (j *compactJob) selectSnapshots(list []raft.SnapshotMeta) (kept, drop []raft.SnapshotMeta) {
-	for _, meta := range list {
-		switch {
-		case meta.Index > j.newest: // an unused fetched snapshot, or one whose pointer was never saved
-		case len(kept) == 0: // the newest one was just written or restored, so it needs no check
-			kept = append(kept, meta)
-		case meta.Index == kept[0].Index:
-			// Two files have this index: one taken locally and one fetched from the leader. Their bytes may differ, and the
-			// snapshot pointer may refer to either. Keep both until newer snapshots make them obsolete.
-		case len(kept) == snapshotsKept && slices.Contains(j.offered, meta.Index):
-			// A follower is fetching this snapshot. If each new snapshot restarted the transfer, a slow transfer would
-			// never finish. A later compaction removes the file.
-		case len(kept) == snapshotsKept:
-			drop = append(drop, meta)
-		default:
-			if err := apply.VerifySnapshot(j.ctx, pacedSnapshots{j.snapshots, &j.jobPace}, meta); err != nil {
-				j.retryableErr = errors.Join(j.retryableErr, verificationError(meta, err))
-				if errors.Is(err, persistentlog.ErrDamaged) {
-					drop = append(drop, meta)
-				}
-				continue
-			}
-			kept = append(kept, meta)
-		}
-	}
-	return kept, drop
-}
-
-func (j *compactJob) finish(r *replica, now time.Duration) {
-	if r.stopErr == nil {
-		r.retention.finishCompact(now, j)
 	}
 }
 

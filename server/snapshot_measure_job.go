@@ -76,6 +76,12 @@ func (l *logRetention) measureLog() {
 	sizes.unmeasuredFrom, sizes.unmeasuredTo = 0, 0
 }
 
+// afterMeasuring calls then in a later turn, once the size of the whole log is known.
+func (l *logRetention) afterMeasuring(then func(time.Duration, *funcJob)) {
+	l.measureLog()
+	l.r.addJob(&funcJob{what: "wait for the size of the log", lane: queueSnapshot, smallWrite: true, run: func() error { return nil }, then: then})
+}
+
 func (l *logRetention) finishMeasure(j *measureJob) {
 	switch {
 	case errors.Is(j.err, persistentlog.ErrDamaged) && l.r.shared.logBudget.several.Load():
@@ -87,5 +93,5 @@ func (l *logRetention) finishMeasure(j *measureJob) {
 		l.r.failRead(j.err)
 		return
 	}
-	l.sizes.prependMarks(j.marks)
+	l.sizes.marks = append(j.marks, l.sizes.marks...)
 }

@@ -187,7 +187,11 @@ func (s *snapshotter) finishOnDemand(now time.Duration, meta raft.SnapshotMeta, 
 	}
 	s.running, s.paced, d.running = false, false, false
 	s.answerOnDemand(now)
-	s.compactOnDemand(now)
+	if s.r.quarantine.refusal != nil {
+		d.syncDue = true
+		return true // a quarantined replica keeps its whole log
+	}
+	s.r.retention.compact(now, compactSynced, meta.Index, jobPace{})
 	return true
 }
 
@@ -220,23 +224,6 @@ func (g *group) pinSnapshot() (release func()) {
 		g.replica.addSnapshotPins(-1)
 		g.requestTurn()
 	}
-}
-
-// compactOnDemand deletes the entries and files that the log's snapshot pointer has made unnecessary. The state machine
-// must have been synced up to the pointer's index.
-func (s *snapshotter) compactOnDemand(now time.Duration) {
-	r := s.r
-	d, alive := &s.demand, r.memberTimeout()
-	if r.quarantine.refusal != nil {
-		d.syncDue = true
-		return // a quarantined replica keeps its whole log
-	}
-	through := min(r.retention.compactionLimit(now, alive, s.pointer.Index), s.pointer.Index)
-	j := &compactJob{compactLimit: through, synced: s.pointer}
-	if s.hasFile() {
-		j.offered = r.node.Offered(now, alive)
-	}
-	r.retention.addCompactJob(j)
 }
 
 // updateReserve updates the disk space that is reserved for the next snapshot. With snapshots on demand it reserves

@@ -1,12 +1,10 @@
 package server
 
 import (
-	"errors"
 	"fmt"
 	"slices"
 	"time"
 
-	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
@@ -86,18 +84,6 @@ func (l *logRetention) lastUnreadable() raft.Index {
 	return 0
 }
 
-// reclaimLimit returns the last over-budget or unreadable entry that may be deleted now, provided that snapshots cover it.
-func (l *logRetention) reclaimLimit(now time.Duration) raft.Index {
-	r := l.r
-	through := min(l.due, r.applied)
-	// Keep the entries that members still need, unless the logs are far over budget. Keep them even then if a member is
-	// catching up from a snapshot, so that it need not fetch a large state again.
-	if through > 0 && (!r.shared.logBudget.overdrawn() || r.node.CatchingUp()) {
-		through = min(through, r.node.KeepFrom(now, r.memberTimeout())-1)
-	}
-	return max(through, l.lastUnreadable())
-}
-
 // mustFreeLog reports whether entries after the newest snapshot must be deleted even if that snapshot is still wanted.
 // That is the case if they are unreadable, or if they exceed the budget while the logs are over twice their limit.
 func (l *logRetention) mustFreeLog() bool {
@@ -132,7 +118,7 @@ func (l *logRetention) reclaim(now time.Duration) {
 		return
 	}
 	l.retryAt = now + r.group.ElectionTimeoutMax
-	through := l.reclaimLimit(now)
+	through := l.facts(now).reclaimLimit()
 	switch {
 	case l.isLogHeld() || r.isUploading() || r.identity.mayBeWrongProgram():
 	case r.snapshots.schedulesOnDemand():
@@ -142,11 +128,11 @@ func (l *logRetention) reclaim(now time.Duration) {
 	case through <= l.compacted: // a member still needs the entries
 	case through <= l.fallback:
 		l.fallback = 0 // if the fallback snapshot is damaged or gone, the next call takes a new one
-		l.startCompaction(now, r.snapshots.newestIndex, jobPace{})
+		l.compact(now, compactToFallback, r.snapshots.newestIndex, jobPace{})
 	case r.applied > r.snapshots.newestIndex:
 		l.requestSnapshot()
 	case !r.isOnlyVoter() && l.damaged != r.snapshots.newestIndex && r.CheckServable(r.snapshots.newestIndex) == nil:
-		l.compactToNewest(now, through)
+		l.compact(now, compactToNewest, min(through, r.snapshots.newestIndex), jobPace{})
 	case r.node.Role() == raft.RoleLeader && r.tail.Next == r.applied+1:
 		// Append a no-op: compaction requires a second snapshot, which requires a new entry. If Propose fails, the next call
 		// tries again.
@@ -176,7 +162,7 @@ func (l *logRetention) dropRefill(now time.Duration) {
 		r.snapshots.noteRollback() // The snapshot for the other voters is no longer needed either.
 	case r.CheckServable(r.snapshots.newestIndex) == nil:
 		l.refilledAt = 0
-		l.compactToNewest(now, through)
+		l.compact(now, compactToNewest, through, jobPace{})
 	}
 }
 
@@ -188,58 +174,6 @@ func (l *logRetention) requestSnapshot() {
 		r.snapshots.require()
 	default:
 		r.snapshots.request()
-	}
-}
-
-// compactToNewest compacts the log of an idle group without keeping a second snapshot. If the remaining snapshot is
-// damaged later, the replica can fetch one from another voter.
-func (l *logRetention) compactToNewest(now time.Duration, through raft.Index) {
-	r := l.r
-	l.passesFallback = true
-	l.addCompactJob(&compactJob{
-		compactLimit: min(through, r.snapshots.newestIndex), only: r.snapshots.pointer, offered: r.node.Offered(now, r.memberTimeout()),
-	})
-}
-
-// compactBehindOnly verifies the snapshot j.only, compacts the log, and removes the snapshots that are then obsolete.
-func (j *compactJob) compactBehindOnly() {
-	if err := apply.VerifySnapshot(j.ctx, pacedSnapshots{j.snapshots, &j.jobPace}, j.only); err != nil {
-		j.retryableErr = verificationError(j.only, err)
-		return
-	}
-	if j.compactLimit > 0 {
-		if err := j.log.Compact(j.group, j.compactLimit); err != nil {
-			j.err = fmt.Errorf("compact through %d: %w", j.compactLimit, err)
-			return
-		}
-	}
-	j.compactedThrough = j.compactLimit
-	err := removeSnapshots(j.snapshots, j.group, func(meta raft.SnapshotMeta) bool {
-		return meta.Index < max(j.compactLimit, j.oldestKept) && !slices.Contains(j.offered, meta.Index)
-	})
-	if err != nil {
-		j.retryableErr = fmt.Errorf("cannot remove the snapshots that are no longer needed: %w", err)
-	}
-}
-
-func verificationError(meta raft.SnapshotMeta, err error) error {
-	if errors.Is(err, persistentlog.ErrDamaged) {
-		return fmt.Errorf("snapshot at %d is damaged: %w", meta.Index, err)
-	}
-	return fmt.Errorf("cannot verify the snapshot at %d: %w", meta.Index, err)
-}
-
-// noteCompaction records the result of a compactJob.
-func (l *logRetention) noteCompaction(now time.Duration, j *compactJob) {
-	switch {
-	case j.compactedThrough > l.compacted:
-		l.noteShorterLog(j.compactedThrough)
-	case j.only.IsZero() || j.retryableErr == nil:
-	case errors.Is(j.retryableErr, persistentlog.ErrDamaged) || errors.Is(j.retryableErr, persistentlog.ErrNoSnapshot):
-		l.damaged = j.only.Index
-		l.r.witness.replaceSnapshot(j.only)
-	default:
-		l.retryAt = now + snapshotRetryDelay
 	}
 }
 

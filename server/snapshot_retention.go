@@ -1,7 +1,6 @@
 package server
 
 import (
-	"fmt"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -38,9 +37,6 @@ func (l *logSizeIndex) recordBlock(b raft.Block, distance int64) {
 	}
 	l.totalBytes += int64(b.Size())
 }
-
-// prependMarks adds the marks that a measureJob has produced.
-func (l *logSizeIndex) prependMarks(older []logMark) { l.marks = append(older, l.marks...) }
 
 // compactionIndex returns the last entry that can be deleted while about keep bytes remain below the snapshot at index.
 // It returns zero if there is too little to delete to be worth a compaction.
@@ -92,7 +88,7 @@ func (l *logSizeIndex) beginAfter(through, next raft.Index) {
 	}
 }
 
-// logRetention decides how much of its log a replica keeps, and compacts the rest.
+// logRetention tracks how much of a replica's log is needed, and starts the compactions.
 type logRetention struct {
 	basePart
 	sizes             logSizeIndex
@@ -119,35 +115,6 @@ type logRetention struct {
 	retryAt  time.Duration // the earliest time for the next attempt of reclaim
 }
 
-// compactionLimit returns the last entry that may be deleted after the snapshot at index. If disk space is low, only
-// the entries that reachable followers need are retained. If the disk is full, none are.
-func (l *logRetention) compactionLimit(now, alive time.Duration, index raft.Index) raft.Index {
-	r := l.r
-	reclaimed, needed := min(index, l.reclaimLimit(now)), r.node.KeepFrom(now, alive)-1
-	through := max(l.sizes.compactionIndex(index, r.group.SnapshotKeepBytes), reclaimed)
-	switch {
-	case r.space.Full:
-		return index
-	case r.space.Low:
-		through = max(through, needed)
-	case l.isLogHeld():
-		return 0
-	}
-	if !l.keepsExtraLog() {
-		return through
-	}
-	// Without this limit, a member that is slower than the clients would fill the disk.
-	lagMax := r.group.SnapshotKeepBytes + r.group.logBytesPerSnapshot() + l.catchUpAllowance()
-	return min(through, max(needed, l.sizes.compactionIndex(index, lagMax), reclaimed))
-}
-
-// keepsExtraLog reports whether compaction waits for reachable members that lag. If even one entry that a member needs is
-// deleted, it must fetch the whole state. With regular snapshots, only a member that has just needed one is worth that
-// space, and the wait ends before the disk is full, because the next compaction needs space for a snapshot.
-func (l *logRetention) keepsExtraLog() bool {
-	return l.r.snapshots.schedulesOnDemand() || l.r.node.CatchingUp() && !l.r.space.Low
-}
-
 // catchUpBytesMax limits the entries that a download keeps if the log does not report its free space. A member that is at
 // least as fast as the clients needs only as many as the snapshot has bytes.
 func catchUpBytesMax(snapshotBytes int64) int64 { return max(4*snapshotBytes, 64<<20) }
@@ -165,14 +132,6 @@ func (l *logRetention) trackDownloads(now time.Duration) {
 	}
 }
 
-// catchUpAllowance returns catchUpBytes, or zero if every member has caught up or stalled.
-func (l *logRetention) catchUpAllowance() int64 {
-	if !l.r.node.CatchingUp() {
-		return 0
-	}
-	return l.catchUpBytes
-}
-
 func (l *logRetention) load(stored *raft.State) error {
 	l.compacted, l.sizes.unmeasuredFrom, l.sizes.unmeasuredTo = stored.First-1, stored.First, stored.Next
 	return nil
@@ -184,42 +143,26 @@ func (l *logRetention) noteBlock(b raft.Block) { l.sizes.recordBlock(b, l.markDi
 // noteFallback records the index of the second-newest snapshot, and lets reclaim continue at once.
 func (l *logRetention) noteFallback(index raft.Index) { l.fallback, l.retryAt = index, 0 }
 
-// addCompactJob sets j's context, storage and group, and queues the job.
-func (l *logRetention) addCompactJob(j *compactJob) {
-	r := l.r
-	j.ctx, j.log, j.snapshots, j.group = r.ctx, r.shared.options.Log, r.shared.options.Snapshots, r.group.ID
-	l.compactingThrough, l.compactions = max(l.compactingThrough, j.compactLimit), l.compactions+1
-	l.catchUpBytes = l.catchUpAllowance()
-	r.addJob(j)
+// facts collects what the decisions in snapshot_compaction.go depend on.
+func (l *logRetention) facts(now time.Duration) retentionFacts {
+	r, alive := l.r, l.r.memberTimeout()
+	return retentionFacts{
+		pointer: r.snapshots.pointer, fallback: l.fallback, onDemand: r.snapshots.schedulesOnDemand(),
+		first: r.node.Status().First, compacted: l.compacted, sizes: l.sizes, keepBytes: r.group.SnapshotKeepBytes,
+		neededFrom: r.node.KeepFrom(now, alive), offered: r.node.Offered(now, alive), catchingUp: r.node.CatchingUp(),
+		lagBytes: r.group.logBytesPerSnapshot() + l.catchUpBytes, held: l.isLogHeld(), space: r.space.SpaceState,
+		overBudget: min(l.due, r.applied), overdrawn: r.shared.logBudget.overdrawn(), unreadable: l.lastUnreadable(),
+	}
 }
 
-// startCompaction deletes the entries and snapshots that the snapshot at newest has made unnecessary.
-func (l *logRetention) startCompaction(now time.Duration, newest raft.Index, pace jobPace) {
-	alive := l.r.memberTimeout()
-	l.addCompactJob(&compactJob{
-		newest: newest, compactLimit: l.compactionLimit(now, alive, newest), offered: l.r.node.Offered(now, alive),
-		bases: l.basePolicy(), jobPace: pace,
-	})
-}
-
-func (l *logRetention) finishCompact(now time.Duration, j *compactJob) {
-	r := l.r
-	l.compactions--
-	if l.compactions == 0 {
-		l.compactingThrough, l.passesFallback = 0, false
+// compact starts the job that deletes what planCompaction allows.
+func (l *logRetention) compact(now time.Duration, kind compactionKind, covered raft.Index, pace jobPace) {
+	r, o := l.r, &l.r.shared.options
+	if !r.node.CatchingUp() { // Every member has caught up or stalled.
+		l.catchUpBytes = 0
 	}
-	if j.retryableErr != nil {
-		r.emitEvent(Event{Kind: EventProblem, Err: j.retryableErr})
-	}
-	if j.err != nil {
-		r.failStore(fmt.Errorf("compact: %w", j.err))
-		return
-	}
-	l.noteCompaction(now, j)
-	if j.compactedThrough > 0 {
-		r.node.Compacted(now, j.compactedThrough)
-		l.sizes.dropThrough(j.compactedThrough)
-		r.applier.TrimFeed(j.compactedThrough + 1)
-		r.emitEvent(Event{Kind: EventCompacted, Index: j.compactedThrough})
-	}
+	plan := planCompaction(kind, covered, l.facts(now))
+	l.compactingThrough, l.compactions = max(l.compactingThrough, plan.limit), l.compactions+1
+	l.passesFallback = l.passesFallback || kind == compactToNewest
+	r.addJob(&compactJob{compaction: plan, jobPace: pace, ctx: r.ctx, log: o.Log, snapshots: o.Snapshots, group: r.group.ID})
 }

@@ -368,7 +368,7 @@ func (s *snapshotter) finishSnapshot(now time.Duration, meta raft.SnapshotMeta) 
 		return // a quarantined replica keeps its whole log
 	}
 	if !r.closing.begun {
-		r.retention.startCompaction(now, meta.Index, pace)
+		r.retention.compact(now, compactToFallback, meta.Index, pace)
 	}
 }
 

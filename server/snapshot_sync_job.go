@@ -1,9 +1,7 @@
 package server
 
 import (
-	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/oarlock/oarlock/internal/apply"
@@ -45,29 +43,4 @@ func (s *snapshotter) finishSync(now time.Duration, j *syncJob) {
 	default:
 		s.logBytes, s.written = 0, &j.point
 	}
-}
-
-// compactSynced removes old snapshots and compacts the log after the state machine has made j.synced durable. It
-// removes the snapshots first, so that the log still has the entries after every snapshot that can be listed.
-func (j *compactJob) compactSynced() {
-	j.retryableErr = j.snapshots.Remove(j.synced.AsSyncPoint()) // removes abandoned transfers and unreadable files
-	j.retryableErr = errors.Join(j.retryableErr, removeSnapshots(j.snapshots, j.group, func(meta raft.SnapshotMeta) bool {
-		// Keep any snapshot with a higher index, because its installation may be in progress. If it is never used, a later
-		// compaction removes it.
-		return meta.Index <= j.synced.Index && !meta.Same(j.synced) && (meta.Index == j.synced.Index || !slices.Contains(j.offered, meta.Index))
-	}))
-	j.retryableErr = errors.Join(j.retryableErr, removeSnapshots(j.snapshots, apply.RecoveryGroup(j.group), func(meta raft.SnapshotMeta) bool {
-		return meta.Index <= j.synced.Index
-	}))
-	if j.retryableErr != nil {
-		j.retryableErr = fmt.Errorf("cannot remove the snapshots that are no longer needed: %w", j.retryableErr)
-	}
-	if j.compactLimit == 0 {
-		return
-	}
-	if err := j.log.Compact(j.group, j.compactLimit); err != nil {
-		j.err = fmt.Errorf("compact through %d: %w", j.compactLimit, err)
-		return
-	}
-	j.compactedThrough = j.compactLimit
 }
