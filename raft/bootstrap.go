@@ -1,6 +1,9 @@
 package raft
 
-import "time"
+import (
+	"slices"
+	"time"
+)
 
 // bootstrapState tracks this server's progress in bootstrapping its group. A group is bootstrapped only once:
 //   - The initial member with the lowest id proposes the first membership, with the store ids that it learned from
@@ -17,14 +20,7 @@ type bootstrapState struct {
 	confirmedBy []ServerID    // confirmedBy lists the voters that are known to have saved the record.
 }
 
-func (b *bootstrapState) hasConfirmed(id ServerID) bool {
-	for _, a := range b.confirmedBy {
-		if a == id {
-			return true
-		}
-	}
-	return false
-}
+func (b *bootstrapState) hasConfirmed(id ServerID) bool { return slices.Contains(b.confirmedBy, id) }
 
 func (b *bootstrapState) storeOf(id ServerID) (StoreID, bool) {
 	for _, m := range b.knownStores {

@@ -58,7 +58,6 @@ func (m Membership) After(changes []Change) (Membership, error) {
 			return Membership{}, withReason(ErrChange, "%s server %d: %w", c.Kind, c.Member.ID, err)
 		}
 	}
-	byID := func(a, b Member) int { return compareIDs(a.ID, b.ID) }
 	slices.SortFunc(w.Voters, byID)
 	slices.SortFunc(w.Learners, byID)
 	if err := w.Validate(); err != nil {

@@ -203,7 +203,7 @@ func decodeMembership(body []byte) Membership {
 			}
 			members = append(members, Member{ID: ServerID(atoi(id)), Store: storeOf(ServerID(atoi(id)), atoi(processRun))})
 		}
-		slices.SortFunc(members, func(a, b Member) int { return compareIDs(a.ID, b.ID) })
+		slices.SortFunc(members, byID)
 		return members
 	}
 	parts := strings.Split(string(body)+"////", "/")

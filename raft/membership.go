@@ -1,6 +1,7 @@
 package raft
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -96,7 +97,7 @@ func (m Membership) Members() []Member {
 			}
 		}
 	}
-	slices.SortStableFunc(all, func(a, b Member) int { return compareIDs(a.ID, b.ID) })
+	slices.SortStableFunc(all, byID)
 	return all
 }
 
@@ -214,12 +215,4 @@ func (b Birth) Same(o Birth) bool {
 // IsZero reports whether there is no bootstrap record.
 func (b Birth) IsZero() bool { return len(b.Membership.Voters) == 0 }
 
-func compareIDs(a, b ServerID) int {
-	switch {
-	case a < b:
-		return -1
-	case a > b:
-		return 1
-	}
-	return 0
-}
+func byID(a, b Member) int { return cmp.Compare(a.ID, b.ID) }

@@ -102,7 +102,7 @@ func (n *Node) addMembersToPlan(plan *MembershipPlan, end Membership) {
 			}
 		}
 	}
-	slices.SortStableFunc(all, func(a, b Member) int { return compareIDs(a.ID, b.ID) })
+	slices.SortStableFunc(all, byID)
 	for _, member := range all {
 		is := func(list []Member) bool { return slices.ContainsFunc(list, member.sameIdentity) }
 		p := PlanMember{
