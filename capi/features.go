@@ -17,6 +17,8 @@ type machineFeatures struct {
 	partial                                           bool // the application may apply only the first part of a batch
 	pulled                                            bool // the application's threads fetch the work
 	resultsRepeat                                     bool // a replayed command must return the same result
+
+	querier *pullHost // nil unless the application accepts batches of queries
 	machineMetadata
 }
 
@@ -88,7 +90,7 @@ func (s withStateHash) StateHash() uint64 {
 func (withConcurrentQuery) ConcurrentQuery() {}
 
 func newStateMachine(h host, has machineFeatures) statemachine.StateMachine {
-	m := hostMachine{h, has.scheduled, has.admits, has.inspects, has.partial, has.pulled, !has.resultsRepeat, has.machineMetadata}
+	m := hostMachine{h, has.scheduled, has.admits, has.inspects, has.partial, has.pulled, !has.resultsRepeat, has.querier, has.machineMetadata}
 	x, c := withStateHash{h}, withConcurrentQuery{}
 	d := durableMachine{m}
 	switch {

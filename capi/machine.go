@@ -52,6 +52,7 @@ type hostMachine struct {
 	pulled      bool // the application's threads fetch the work
 	resultsVary bool // the application does not promise that a replayed command returns the same result
 
+	querier *pullHost // nil unless the application accepts batches of queries
 	machineMetadata
 }
 

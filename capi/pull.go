@@ -43,6 +43,9 @@ func newPullHost(q *C.struct_oar_work_queue, group C.uint64_t, entries *entryBuf
 	if features.partial {
 		p.applyFlags = C.OAR_APPLY_PARTIAL
 	}
+	if flags&C.OAR_PULL_QUERY_BATCH != 0 {
+		features.querier = p
+	}
 	return p, features
 }
 
@@ -152,9 +155,9 @@ func (p *pullHost) admit(commands []statemachine.Entry, reasons [][]byte) error 
 	return p.runBatch(C.OAR_WORK_ADMIT, 0, commands, func(lengths []uint32, bytes []byte) {
 		lengths = slices.Clone(lengths) // the application owns the memory
 		for i := range lengths {
-			if lengths[i] == C.OAR_ADMIT_ALIKE {
+			if arrays := lengths[i] == C.OAR_ADMIT_ALIKE_ARRAYS; arrays || lengths[i] == C.OAR_ADMIT_ALIKE {
 				lengths[i] = 0
-				p.admitted.Add(commands[i].Command)
+				p.admitted.Add(commands[i].Command, arrays)
 			}
 		}
 		resultsFromC(reasons, lengths, bytes)

@@ -41,6 +41,8 @@ oar_status oar_check_pull_flags(uint32_t flags) {
         return oar_failed(OAR_ERR_FLAGS, "OAR_PULL_SYNC requires OAR_PULL_DURABLE and snapshots");
     if ((flags & OAR_PULL_PARTIAL) && (flags & OAR_PULL_DURABLE))
         return oar_failed(OAR_ERR_FLAGS, "OAR_PULL_PARTIAL cannot be combined with OAR_PULL_DURABLE");
+    if ((flags & OAR_PULL_QUERY_BATCH) && (flags & OAR_PULL_CONCURRENT_QUERIES))
+        return oar_failed(OAR_ERR_FLAGS, "OAR_PULL_QUERY_BATCH cannot be combined with OAR_PULL_CONCURRENT_QUERIES");
     return OAR_OK;
 }
 
@@ -246,7 +248,7 @@ static bool valid_apply_output(const struct oar_work_item *item, const void *dat
             ended = true;
         } else if (ended) {
             return false;
-        } else if (length != OAR_ADMIT_ALIKE || item->work.kind != OAR_WORK_ADMIT) {
+        } else if ((length != OAR_ADMIT_ALIKE && length != OAR_ADMIT_ALIKE_ARRAYS) || item->work.kind != OAR_WORK_ADMIT) {
             sum += length;
         }
     }
@@ -266,11 +268,25 @@ static bool valid_load_output(const unsigned char *data, size_t data_len) {
     return true;
 }
 
+/* Reports whether the output of a batch of queries has complete outcomes: at least one, and at most one for each query. */
+static bool valid_query_output(size_t queries, const unsigned char *data, size_t data_len) {
+    size_t outcomes = 0;
+    for (size_t at = 0, left; (left = data_len - at) > 0; outcomes++) {
+        uint32_t head[2]; /* the status and the length */
+        if (left < sizeof head) return false;
+        memcpy(head, data + at, sizeof head);
+        if (left - sizeof head < head[1]) return false;
+        at += sizeof head + head[1];
+    }
+    return outcomes > 0 && outcomes <= queries;
+}
+
 static bool valid_output(const struct oar_work_item *item, oar_status status, const void *data, size_t data_len) {
     if (status != OAR_OK) return true;
     switch (item->work.kind) {
     case OAR_WORK_ADMIT:
     case OAR_WORK_APPLY: return valid_apply_output(item, data, data_len);
+    case OAR_WORK_QUERY: return item->work.entry_count == 0 || valid_query_output(item->work.entry_count, data, data_len);
     case OAR_WORK_STATE_HASH: return data_len == 8;
     case OAR_WORK_NEXT_DUE: return data_len == 8 || data_len == 0;
     case OAR_WORK_LOAD: return valid_load_output(data, data_len);

@@ -11,6 +11,7 @@ import (
 	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/panics"
 	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/statemachine"
 )
 
 // queryJob runs queries against the state machine once their consistency requirements are met.
@@ -63,25 +64,10 @@ func (j *queryJob) Step() (done bool) {
 			j.err = context.Cause(j.ctx)
 			return done
 		}
-		q := &j.queries[0]
-		var result []byte
-		var err error
-		waiting, waits := q.done.(*apply.WaitingQuery)
-		switch {
-		case atomic.LoadUint32(&q.claimed) != 0: // the query was refused while it was queued
-		case applied < j.readIndex:
-			// A snapshot has replaced the entries up to the read index, and has not been restored yet.
-			err = behindError(j.readIndex, applied)
-		case waits:
-			j.parked = true
-			j.runWaiting(q, waiting)
-		case !q.barrierOnly:
-			result, err = j.applier.Query(q.query)
-		}
-		j.queries = j.queries[1:]
-		j.notePanic(err)
-		if claimAnswer(&q.claimed) {
-			apply.CompleteAt(q.done, applied, result, err)
+		if n := j.batchLength(applied); n > 1 {
+			j.runBatch(n, applied)
+		} else {
+			j.runNext(applied)
 		}
 		if j.err != nil {
 			return done
@@ -95,6 +81,73 @@ func (j *queryJob) Step() (done bool) {
 	j.queries = nil
 	j.runDue()
 	return done
+}
+
+// runNext runs one query.
+func (j *queryJob) runNext(applied raft.Index) {
+	q := &j.queries[0]
+	var result []byte
+	var err error
+	waiting, waits := q.done.(*apply.WaitingQuery)
+	switch {
+	case atomic.LoadUint32(&q.claimed) != 0: // the query was refused while it was queued
+	case applied < j.readIndex:
+		// A snapshot has replaced the entries up to the read index, and has not been restored yet.
+		err = behindError(j.readIndex, applied)
+	case waits:
+		j.parked = true
+		j.runWaiting(q, waiting)
+	case !q.barrierOnly:
+		result, err = j.applier.Query(q.query)
+	}
+	j.completeNext(applied, result, err)
+}
+
+func (j *queryJob) completeNext(applied raft.Index, result []byte, err error) {
+	q := &j.queries[0]
+	j.queries = j.queries[1:]
+	j.notePanic(err)
+	if claimAnswer(&q.claimed) {
+		apply.CompleteAt(q.done, applied, result, err)
+	}
+}
+
+// These limits bound what is copied in vain if the state machine runs only the first query of a batch.
+const (
+	queriesPerBatchMax = 256
+	queryBatchBytesMax = 256 << 10
+)
+
+// batchLength returns how many of the next queries can share one call of the state machine.
+func (j *queryJob) batchLength(applied raft.Index) int {
+	if !j.applier.BatchesQueries() || applied < j.readIndex {
+		return 0
+	}
+	bytes := 0
+	for i := range j.queries {
+		q := &j.queries[i]
+		bytes += len(q.query)
+		_, waits := q.done.(*apply.WaitingQuery)
+		if waits || q.barrierOnly || atomic.LoadUint32(&q.claimed) != 0 || i == queriesPerBatchMax || bytes > queryBatchBytesMax {
+			return i
+		}
+	}
+	return len(j.queries)
+}
+
+// runBatch offers the next n queries to the state machine, and completes those that it has run.
+func (j *queryJob) runBatch(n int, applied raft.Index) {
+	batch := make([]statemachine.Entry, n)
+	for i := range batch {
+		batch[i].Command = j.queries[i].query
+	}
+	limit := querySliceTime // also in an extended slice, because a long batch would count as a hang
+	if j.clock != nil {
+		limit = min(limit, max(j.pauseAt-j.clock.Now(), 0))
+	}
+	for _, outcome := range j.applier.QueryBatch(batch, limit) {
+		j.completeNext(applied, outcome.Answer, outcome.Err)
+	}
 }
 
 // notePanic reports whether err comes from a panic in a query. If so, it records the panic for the replica to handle.

@@ -32,6 +32,7 @@ type Applier struct {
 
 	partial      PartialApplier // if not nil, it executes batches instead of batcher
 	partialBytes int
+	querier      BatchQuerier // nil unless the machine accepts batches of queries
 
 	rules           atomic.Pointer[wire.Rules] // never nil
 	touched         atomic.Bool                // the machine has executed an entry or restored a state
@@ -129,6 +130,9 @@ func New(ctx context.Context, c Config) *Applier {
 	a.batcher, _ = m.(statemachine.BatchApplier)
 	a.scheduled, _ = m.(statemachine.Scheduled)
 	_, a.concurrent = m.(statemachine.ConcurrentQuerier)
+	if querier, ok := m.(BatchQuerier); ok && querier.BatchesQueries() {
+		a.querier = querier
+	}
 	if a.durable, _ = m.(statemachine.Durable); a.durable != nil {
 		a.sessions.changes, a.transaction.collect = &a.recordChanges, a.collectRecords
 		return a
@@ -443,30 +447,44 @@ func (a *Applier) applyClockEntry(b raft.Block, i raft.Index) error {
 // *wire.NotYetError. If ConcurrentQueries is true, Query is safe for concurrent use.
 func (a *Applier) Query(q []byte) ([]byte, error) {
 	result, err := a.runQuery(q)
+	return result, a.withoutTopics(err)
+}
+
+// withoutTopics converts the machine's "not yet" into that of a query's first run, and returns any other error unchanged.
+func (a *Applier) withoutTopics(err error) error {
 	if err != nil && errors.As(err, new(*statemachine.NotYetError)) {
-		return nil, &wire.NotYetError{Index: a.Applied()}
+		return &wire.NotYetError{Index: a.Applied()}
 	}
-	return result, err
+	return err
 }
 
 func (a *Applier) runQuery(q []byte) ([]byte, error) {
 	a.stateMu.RLock()
 	defer a.stateMu.RUnlock()
+	if err := a.queryRefusal(); err != nil {
+		return nil, err
+	}
+	return a.queryMachine(q)
+}
+
+// queryRefusal returns the reason why no query may run now, or nil. The caller holds stateMu.
+func (a *Applier) queryRefusal() error {
 	if a.queriesEnded {
-		return nil, wire.ErrClosed
+		return wire.ErrClosed
 	}
 	if a.restoreErr != nil {
-		return nil, StoppedError(a.restoreErr)
+		return StoppedError(a.restoreErr)
 	}
 	if a.Applied() < a.syncedBefore {
-		return nil, ErrRebuildingState
+		return ErrRebuildingState
 	}
-	if err := a.Refusal(); err != nil {
-		return nil, err
-	}
-	result, err := a.queryMachine(q)
+	return a.Refusal()
+}
+
+// checkAnswer converts what the machine has returned for a query into the outcome for its caller.
+func (a *Applier) checkAnswer(result []byte, err error) ([]byte, error) {
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("%w: %w", wire.ErrQuery, err)
 	}
 	if most := a.sessions.limits.ResultBytesMax; len(result) > int(most) {
 		return nil, fmt.Errorf("%w: it has %d bytes, but limits.result_bytes_max is %d", wire.ErrAnswerTooLarge, len(result), most)

@@ -39,10 +39,7 @@ func (a *Applier) queryMachine(q []byte) (result []byte, err error) {
 		}
 		a.queryPanics.Add(1)
 	}()
-	if result, err = a.machine.Query(q); err != nil {
-		return nil, fmt.Errorf("%w: %w", wire.ErrQuery, err)
-	}
-	return result, nil
+	return a.checkAnswer(a.machine.Query(q))
 }
 
 // QueryPanics returns the number of queries that have panicked since New. It is safe for concurrent use.

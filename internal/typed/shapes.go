@@ -1,19 +1,22 @@
 package typed
 
 import (
+	"bytes"
 	"unicode/utf8"
 
 	"github.com/vmihailenco/msgpack/v5/msgpcode"
 )
 
 // Shapes is a set of the shapes of commands (design/python.md#generated-code). Two MessagePack maps have the same shape
-// if their bytes differ only in scalar values of inner maps, and those have the same types. A command has no shape if it
-// contains an array, an extension or a string that is not valid UTF-8.
+// if their bytes differ only in scalar values of inner maps, and those have the same types. Arrays in inner maps may also
+// differ in length, unless one is empty. A command has no shape if it contains any other array, an array with items of
+// different shapes, an extension or a string that is not valid UTF-8.
 //
 // The zero value is an empty set. It is not safe for concurrent use.
 type Shapes struct {
-	known  map[string]struct{}
-	buffer []byte
+	known    map[string]struct{}
+	buffer   []byte
+	hasArray bool // the shape in the buffer contains an array
 }
 
 // These limits bound the memory of a set. The second one also bounds the depth of a shape.
@@ -31,11 +34,14 @@ const (
 	floatScalar
 	stringScalar
 	bytesScalar
+	emptyArray
+	filledArray // the shape of the items follows
 )
 
-// Add adds the shape of a command, if it has one. A full set is emptied first.
-func (s *Shapes) Add(command []byte) {
-	if !s.readShape(command) {
+// Add adds the shape of a command, if it has one. It adds a shape with an array only if arrays is true. A full set is
+// emptied first.
+func (s *Shapes) Add(command []byte, arrays bool) {
+	if !s.readShape(command) || s.hasArray && !arrays {
 		return
 	}
 	if s.known == nil || len(s.known) == shapesMax {
@@ -58,7 +64,7 @@ func (s *Shapes) Clear() { s.known = nil }
 
 // readShape writes the shape of a command into the buffer, and reports whether the command has one.
 func (s *Shapes) readShape(command []byte) bool {
-	s.buffer = s.buffer[:0]
+	s.buffer, s.hasArray = s.buffer[:0], false
 	r := reader{data: command}
 	return r.isAtMap() && s.appendMap(&r, false) && r.remaining() == 0
 }
@@ -68,20 +74,42 @@ func (s *Shapes) appendMap(r *reader, isInner bool) bool {
 	tokens, err := r.skipToken()
 	ok := err == nil && s.appendBytes(r.data[start:r.at])
 	for i := int64(0); ok && i < tokens; i++ {
-		isValue := i%2 == 1
-		if isValue && r.isAtMap() {
-			ok = s.appendMap(r, true)
+		if isValue := i%2 == 1; isValue && (isInner || r.isAtMap()) {
+			ok = s.appendValue(r)
 			continue
 		}
 		start = r.at
-		switch scalar := r.skipScalar(); {
-		case scalar == noScalar:
-			return false
-		case isValue && isInner:
-			ok = s.appendBytes([]byte{scalar})
-		default:
-			ok = s.appendBytes(r.data[start:r.at])
-		}
+		ok = r.skipScalar() != noScalar && s.appendBytes(r.data[start:r.at])
+	}
+	return ok
+}
+
+func (s *Shapes) appendValue(r *reader) bool {
+	switch {
+	case r.isAtMap():
+		return s.appendMap(r, true)
+	case r.remaining() > 0 && isArray(r.data[r.at]):
+		return s.appendArray(r)
+	}
+	scalar := r.skipScalar()
+	return scalar != noScalar && s.appendBytes([]byte{scalar})
+}
+
+func (s *Shapes) appendArray(r *reader) bool {
+	s.hasArray = true
+	count, err := r.skipToken()
+	if err != nil {
+		return false
+	}
+	if count == 0 {
+		return s.appendBytes([]byte{emptyArray})
+	}
+	start := len(s.buffer) + 1
+	ok := s.appendBytes([]byte{filledArray}) && s.appendValue(r)
+	end := len(s.buffer)
+	for i := int64(1); ok && i < count; i++ {
+		ok = s.appendValue(r) && bytes.Equal(s.buffer[start:end], s.buffer[end:])
+		s.buffer = s.buffer[:end]
 	}
 	return ok
 }

@@ -27,10 +27,16 @@ func TestCommandsHaveOneShapeOnlyIfTheirValuesHaveOneType(t *testing.T) {
 		{"\x81\xa1a\x01", "\x81\xa1a\xcc\x80"},
 		{"\x81\xa1b\x01"},
 		{"\x81\xa1a\xc0"},
+		{"\x90", "\xdc\x00\x00"},
+		{"\x91\x01", "\x92\x02\xcc\x80", "\xdc\x10\x00" + strings.Repeat("\x01", 0x1000)},
+		{"\x91\xa0"},
+		{"\x91\x90"},
+		{"\x91\x91\x01", "\x92\x91\x01\x92\x01\x02"},
+		{"\x91\x81\xa1a\x01", "\x92\x81\xa1a\x01\x81\xa1a\x02"},
 	}
 	for i, values := range types {
 		var shapes typed.Shapes
-		shapes.Add(callWith("A", values[0]))
+		shapes.Add(callWith("A", values[0]), true)
 		for j, others := range types {
 			for _, other := range others {
 				require.Equal(t, i == j, shapes.Has(callWith("A", other)), "%q and %q", values[0], other)
@@ -46,15 +52,17 @@ func TestCommandsHaveOneShapeOnlyIfTheirValuesHaveOneType(t *testing.T) {
 func TestDamagedAndUnusualCommandsHaveNoShape(t *testing.T) {
 	commands := [][]byte{nil, []byte("\x01"), callWith(strings.Repeat("k", 2000), "\x01")}
 	for _, value := range []string{
-		"", "\x01\x01", "\xcd\x01", "\xa2a", "\xc1", "\x90", "\xd4\x00\x00", "\xa1\xff", "\xa3\xed\xa0\x80", "\xa4\xf4\x90\x80\x80",
+		"", "\x01\x01", "\xcd\x01", "\xa2a", "\xc1", "\xd4\x00\x00", "\xa1\xff", "\xa3\xed\xa0\x80", "\xa4\xf4\x90\x80\x80",
 		"\x81\x80\x01", "\xdf\xff\xff\xff\xff", strings.Repeat("\x81\x01", 1000) + "\x01",
+		"\x91", "\x92\x01", "\x92\x01\xc0", "\x93\xa0\xa0\xa1\xff", "\x92\x90\x91\x01", "\x81\x90\x01", "\xdd\xff\xff\xff\xff\x01",
+		strings.Repeat("\x91", 2000) + "\x01",
 	} {
 		commands = append(commands, callWith("A", value))
 	}
 	for _, command := range commands {
 		var shapes typed.Shapes
-		shapes.Add(callWith("A", "\xa1a"))
-		shapes.Add(command)
+		shapes.Add(callWith("A", "\xa1a"), true)
+		shapes.Add(command, true)
 		require.False(t, shapes.Has(command), "%q", command)
 	}
 }
@@ -62,7 +70,7 @@ func TestDamagedAndUnusualCommandsHaveNoShape(t *testing.T) {
 func TestSetOfShapesIsBounded(t *testing.T) {
 	var shapes typed.Shapes
 	for i := range 1000 {
-		shapes.Add(callWith(fmt.Sprint(i), "\x01"))
+		shapes.Add(callWith(fmt.Sprint(i), "\x01"), true)
 	}
 	require.False(t, shapes.Has(callWith("0", "\x01")))
 	require.True(t, shapes.Has(callWith("999", "\x01")))

@@ -1063,6 +1063,13 @@ OAR_API oar_status oar_queue_free(oar_queue *queue);
 #define OAR_PULL_INSPECT 512u          /* since ABI 1.5: enables INSPECT work. Another thread must then keep fetching work
                                         * during oar_server_close, which takes a snapshot */
 
+/* Since ABI 1.7. With this flag, a QUERY item whose entry_count is not 0 is a batch: each of its `entries` has one query
+ * as its command. Run the queries in order, and return their outcomes (see oar_work_done). You may stop after any query;
+ * the others come in a later item. Commands wait meanwhile, so stop once the item has taken `time` nanoseconds, or its
+ * output has OAR_PARTIAL_RESULT_BYTES. oar_wait_for has no effect in a batch: a query that must wait comes again alone.
+ * The flag cannot be combined with OAR_PULL_CONCURRENT_QUERIES. */
+#define OAR_PULL_QUERY_BATCH 1024u
+
 /* Since ABI 1.4. You may end an APPLY item with this flag after any entry; the other entries come again in a later
  * item. You must not begin another entry once the item's results total OAR_PARTIAL_RESULT_BYTES, or the replica stops.
  * In return, an item can hold hundreds of one client's commands instead of 16, even without result_bytes_max. */
@@ -1077,6 +1084,10 @@ OAR_API oar_status oar_queue_free(oar_queue *queue);
  * with an array or an extension has no shape. */
 #define OAR_ADMIT_ALIKE 0xfffffffeu
 
+/* Since ABI 1.7. Like OAR_ADMIT_ALIKE, but an array in an inner map has a shape too, if all its items have the same type
+ * or shape. The number of items does not matter, except that an empty array has a shape of its own. */
+#define OAR_ADMIT_ALIKE_ARRAYS 0xfffffffdu
+
 struct oar_shard;
 
 /* A work item. Each field's comment begins with the OAR_WORK_ kinds that use the field. */
@@ -1087,9 +1098,9 @@ typedef struct oar_work {
     uint64_t group;
     const oar_entry *entries;  /* APPLY: the entries. In memory, the array is directly followed by the bytes of all its
                                 * commands, concatenated in order. MIGRATE, ADMIT: the same; for ADMIT, the index, term
-                                * and time are 0 */
+                                * and time are 0. QUERY: as for ADMIT, if the item is a batch (OAR_PULL_QUERY_BATCH) */
     size_t entry_count;
-    const void *data;          /* QUERY: the query. APPLY, MIGRATE, ADMIT: the entries and then their commands */
+    const void *data;          /* QUERY: the query. Any item with entries: the entries and then their commands */
     size_t data_len;
     uint64_t snapshot;         /* SNAPSHOT_WRITE, SNAPSHOT_RELEASE: id of the item that captured the snapshot */
     oar_writer *writer;        /* SNAPSHOT_WRITE: the output stream, valid until oar_work_done */
@@ -1097,7 +1108,7 @@ typedef struct oar_work {
     uint64_t index;            /* EXPIRE: index of the entry that advanced cluster time.
                                 * COMMIT: the index to store, which a later LOAD must return
                                 * SYNC: the index to make durable */
-    int64_t time;              /* EXPIRE: cluster time */
+    int64_t time;              /* EXPIRE: cluster time. QUERY: the time limit of a batch, in nanoseconds */
     const oar_record *records; /* COMMIT: the records to store. This and the following fields require ABI 1.2 */
     size_t record_count;
     uint32_t flags;            /* COMMIT: OAR_COMMIT_ALL or 0. SET_SCHEMA: OAR_SCHEMA_LEGACY and OAR_SCHEMA_LEVEL.
@@ -1118,14 +1129,16 @@ typedef struct oar_work {
 OAR_API oar_status oar_work_next(oar_server *server, uint32_t kinds, int64_t timeout, oar_work *work);
 
 /* Completes a work item. Call it once, on the thread that fetched the item. If `status` is OAR_OK, `data` contains the
- * output that the item's kind requires. Three kinds have structured output, with integers in native byte order:
+ * output that the item's kind requires. Four kinds have structured output, with integers in native byte order:
  *   - OAR_WORK_APPLY: the lengths of all results as 32-bit integers, followed by the concatenated results.
  *   - OAR_WORK_ADMIT: like OAR_WORK_APPLY. An empty result admits the command; any other is the reason to reject it.
+ *   - OAR_WORK_QUERY, for a batch: one outcome for each query that you have run, without padding. An outcome consists of
+ *     a 32-bit status, a 32-bit length and the data. They mean what this function's arguments mean for a single query.
  *   - OAR_WORK_LOAD: the stored index as a 64-bit integer, followed by the records. Each record consists of a 32-bit
  *     key length, a 32-bit value length, the key and the value.
  *
  * For any other `status`, `data` is the error message, and the effect is the same as if the corresponding callback had
- * failed. A failed OAR_WORK_ADMIT item rejects all its commands.
+ * failed. A failed OAR_WORK_ADMIT item rejects all its commands, and a failed batch fails all its queries.
  *
  * Returns OAR_ERR_ARGUMENT if `data` is invalid; you must then call this function again for the same item. Returns
  * OAR_ERR_ORDER if this thread has no unfinished item with this id. */
