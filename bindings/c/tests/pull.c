@@ -228,6 +228,140 @@ static void commands_like_an_admitted_one_need_no_item(void) {
     OK(oar_server_free(server));
 }
 
+static void only_the_code_for_arrays_covers_arrays(void) {
+    char commands[][8] = {"\x81\x01\x81\x02\x91\x03", "\x81\x01\x81\x02\x91\x03", "\x81\x01\x81\x02\x92\x04\x05", "\x81\x01\x81\x02\x92\x04\xc3"};
+    set_up(OAR_PULL_NO_SNAPSHOTS | OAR_PULL_ADMIT);
+    for (int i = -1; i < 4; i++) {
+        const uint32_t alike = i < 1 ? OAR_ADMIT_ALIKE : OAR_ADMIT_ALIKE_ARRAYS;
+        if (i >= 0) proposer = spawn(propose_thread, commands[i]);
+        oar_work w = fetch_item(OAR_WORK_ADMIT | OAR_WORK_APPLY);
+        CHECK((w.kind == OAR_WORK_ADMIT) == (i != 2));
+        if (w.kind == OAR_WORK_ADMIT) {
+            OK(oar_work_done(server, w.id, OAR_OK, &alike, 4));
+            w = fetch_item(OAR_WORK_APPLY);
+        }
+        IS(oar_work_done(server, w.id, OAR_OK, &alike, 4), OAR_ERR_ARGUMENT);
+        perform_work(&w);
+        join(proposer);
+        IS(proposed, OAR_OK);
+    }
+    OK(oar_server_free(server));
+}
+
+/* ---- Batches of queries ---- */
+
+enum { QUERIES = 100 };
+
+static oar_queue *set_up_queries(uint32_t flags) {
+    oar_queue *queue;
+    set_up(OAR_PULL_NO_SNAPSHOTS | flags);
+    oar_work w = fetch_item(OAR_WORK_APPLY);
+    perform_work(&w);
+    join(proposer);
+    OK(oar_queue_new(&queue));
+    return queue;
+}
+
+/* Each query is one byte, which is also its tag. */
+static void submit_queries(oar_queue *queue) {
+    for (unsigned char i = 0; i < QUERIES; i++) OK(oar_query_queued(server, NULL, &i, 1, queue, i));
+}
+
+static oar_completion next_completion(oar_queue *queue) {
+    oar_completion c;
+    size_t count;
+    OK(oar_queue_next(queue, WAIT_MAX, &c, sizeof c, 1, &count));
+    return c;
+}
+
+/* Runs some of an item's queries with random outcomes, which it records. Returns how many have a final outcome. */
+static int answer_some(const oar_work *w, int outcomes[QUERIES]) {
+    const oar_status choices[] = {OAR_OK, OAR_ERR_QUERY, OAR_ERR_NOT_YET};
+    unsigned char output[9 * (QUERIES + 1)] = {0};
+    if (w->entry_count == 0) {
+        int *outcome = &outcomes[*(const unsigned char *)w->data];
+        CHECK(*outcome == -1 || *outcome == OAR_ERR_NOT_YET);
+        *outcome = OAR_OK;
+        OK(oar_work_done(server, w->id, OAR_OK, w->data, 1));
+        return 1;
+    }
+    CHECK(w->time >= 0 && w->time <= 10 * OAR_MILLISECOND);
+    IS(oar_work_done(server, w->id, OAR_OK, NULL, 0), OAR_ERR_ARGUMENT);
+    IS(oar_work_done(server, w->id, OAR_OK, output, 8 * (w->entry_count + 1)), OAR_ERR_ARGUMENT);
+    const bool all_fail = rand() % 8 == 0;
+    const size_t count = all_fail ? w->entry_count : 1 + (size_t)rand() % w->entry_count;
+    int ended = 0;
+    for (size_t i = 0; i < count; i++) {
+        const unsigned char query = *(const unsigned char *)w->entries[i].command;
+        CHECK(outcomes[query] == -1);
+        outcomes[query] = all_fail ? OAR_ERR_QUERY : choices[rand() % 3];
+        const int32_t head[2] = {outcomes[query], 1};
+        memcpy(output + 9 * i, head, sizeof head);
+        output[9 * i + 8] = outcomes[query] == OAR_OK ? query : '#';
+        ended += outcomes[query] != OAR_ERR_NOT_YET;
+    }
+    for (size_t cut = 1; cut < 9; cut++) IS(oar_work_done(server, w->id, OAR_OK, output, 9 * count - cut), OAR_ERR_ARGUMENT);
+    OK(all_fail ? oar_work_done(server, w->id, OAR_ERR_QUERY, "#", 1) : oar_work_done(server, w->id, OAR_OK, output, 9 * count));
+    return ended;
+}
+
+/* Returns the number of batches in which the queries have come. */
+static int run_queries(oar_queue *queue) {
+    int outcomes[QUERIES], batches = 0;
+    for (int i = 0; i < QUERIES; i++) outcomes[i] = -1;
+    submit_queries(queue);
+    for (int ended = 0; ended < QUERIES;) {
+        oar_work w = fetch_item(OAR_WORK_QUERY);
+        batches += w.entry_count > 0;
+        ended += answer_some(&w, outcomes);
+    }
+    for (int i = 0; i < QUERIES; i++) {
+        oar_completion c = next_completion(queue);
+        CHECK(c.status == outcomes[c.tag] && c.index > 0);
+        CHECK(c.status == OAR_OK ? c.result_len == 1 && *(const unsigned char *)c.result == c.tag : strchr(c.text, '#') != NULL);
+    }
+    return batches;
+}
+
+static void each_query_of_a_batch_has_its_own_outcome(void) {
+    oar_queue *queue = set_up_queries(OAR_PULL_QUERY_BATCH);
+    srand(test_seed());
+    for (int batches = 0; batches < 50;) batches += run_queries(queue);
+    OK(oar_server_free(server));
+    OK(oar_queue_free(queue));
+}
+
+static void queries_come_alone_without_the_flag(void) {
+    oar_queue *queue = set_up_queries(0);
+    CHECK(run_queries(queue) == 0);
+    OK(oar_server_free(server));
+    OK(oar_queue_free(queue));
+}
+
+static void batch_outlives_a_cancelled_query_and_can_be_abandoned(void) {
+    oar_queue *queue = set_up_queries(OAR_PULL_QUERY_BATCH);
+    oar_work w;
+    int left = 0;
+    for (;; left--) {
+        if (left == 0) {
+            submit_queries(queue);
+            left = QUERIES;
+        }
+        w = fetch_item(OAR_WORK_QUERY);
+        if (w.entry_count > 0) break;
+        perform_work(&w);
+        OK(next_completion(queue).status);
+    }
+    const unsigned char first = *(const unsigned char *)w.entries[0].command;
+    OK(oar_queue_cancel(queue, first));
+    CHECK(*(const unsigned char *)w.entries[0].command == first);
+    OK(oar_work_abandon(server));
+    IS(oar_work_done(server, w.id, OAR_OK, NULL, 0), OAR_ERR_ORDER);
+    OK(oar_server_free(server));
+    for (; left > 0; left--) CHECK(next_completion(queue).status != OAR_OK);
+    OK(oar_queue_free(queue));
+}
+
 static void failed_item_stops_the_replica(void) {
     set_up(0);
     oar_work w = fetch_item(OAR_WORK_ALL);
@@ -387,6 +521,10 @@ const struct test pull_tests[] = {
     TEST(pull, invalid_output_is_rejected),
     TEST(pull, entries_that_were_not_executed_come_again),
     TEST(pull, commands_like_an_admitted_one_need_no_item),
+    TEST(pull, only_the_code_for_arrays_covers_arrays),
+    TEST(pull, each_query_of_a_batch_has_its_own_outcome),
+    TEST(pull, queries_come_alone_without_the_flag),
+    TEST(pull, batch_outlives_a_cancelled_query_and_can_be_abandoned),
     TEST(pull, failed_item_stops_the_replica),
     TEST(pull, close_discards_unfetched_items),
     TEST(pull, server_closes_without_any_fetched_item),

@@ -290,7 +290,9 @@ static void check_server_option_fields(void) {
     IS(take_server(&o), OAR_ERR_FLAGS);
     o.reserved = 0, o.pull_flags = OAR_PULL_STATE_HASH; /* without OAR_SERVER_PULL */
     IS(take_server(&o), OAR_ERR_FLAGS);
-    o.flags = OAR_SERVER_PULL, o.pull_flags = 1024, o.machine = NULL;
+    o.flags = OAR_SERVER_PULL, o.pull_flags = 2048, o.machine = NULL;
+    IS(take_server(&o), OAR_ERR_FLAGS);
+    o.pull_flags = OAR_PULL_QUERY_BATCH | OAR_PULL_CONCURRENT_QUERIES;
     IS(take_server(&o), OAR_ERR_FLAGS);
     o.pull_flags = 0, o.machine = &m;
     FAILS_WITH(take_server(&o), OAR_ERR_ARGUMENT, "must be NULL with");

@@ -91,11 +91,10 @@ class AsyncRequests:
             return client._submit(loop, command, timeout)
         return client.propose(command, timeout)
 
-    async def query(self, server: Optional[Server], request: bytes, timeout: Optional[float], consistency: Consistency) -> bytes:
+    def query(self, server: Optional[Server], request: bytes, timeout: Optional[float], consistency: Consistency) -> Awaitable[bytes]:
         if server is None and not _in_acquisition():
-            return await self.aio_client.query(request, timeout, consistency)
-        answer: bytes = await asyncio.wrap_future((server or self.client).query_future(request, timeout, consistency))
-        return answer
+            return self.aio_client.query(request, timeout, consistency)
+        return asyncio.wrap_future((server or self.client).query_future(request, timeout, consistency))
 
 
 def connect(

@@ -5,12 +5,12 @@ from __future__ import annotations
 import dataclasses
 import re
 import time
-from collections.abc import Coroutine
+from collections.abc import Awaitable, Coroutine
 from typing import Any, NamedTuple, Optional, Union, cast
 
 from ._classes._collection_values import ITEM_STAYS
 from ._classes._declared_errors import DeclaredErrors
-from ._classes._pages import PAGE_BYTES_MAX, PAGE_BYTES_MIN, as_page
+from ._classes._pages import PAGE_BYTES_MAX, PAGE_BYTES_MIN, as_page, with_page_size
 from ._classes._replicated import Method, Model, Part, decode_answer
 from ._consistency import Consistency
 from ._errors import AnswerTooLarge, Busy, Error, NotSentTimeout, RejectedError, TimeoutError
@@ -26,7 +26,6 @@ from ._values._schema import Schema
 SCHEMA_SECONDS = 1.0  # A caller uses a schema for this long before it sends every value again.
 LOCAL_RETRY_SECONDS = 0.02  # The pause before a local query is repeated, for example while there is no leader.
 PAGED_ATTEMPTS = 10  # An answer in pages is started this many times at most.
-_PAGE_KEY = pack("Page")
 
 
 class RejectedMethod(RejectedError, AttributeError):
@@ -58,13 +57,13 @@ class Options(NamedTuple):
     local: bool = False
 
 
-Outcome = Union[bytes, RejectedError]  # The outcome of a proposal.
+Outcome = Union[bytes, RejectedError, AnswerTooLarge]  # The outcome of the first request of a call.
 
 
 def _take_answer(outcomes: list[Outcome]) -> bytes:
-    """Returns an answer or raises a rejection. No variable keeps the exception, because that would be a reference cycle."""
-    if isinstance(outcomes[-1], RejectedError):
-        raise cast(RejectedError, outcomes.pop())
+    """Returns an answer or raises an error. No variable keeps the exception, because that would be a reference cycle."""
+    if isinstance(outcomes[-1], Error):
+        raise cast(Error, outcomes.pop())
     return cast(bytes, outcomes.pop())
 
 
@@ -78,6 +77,15 @@ def _decode(answer: bytes, errors: DeclaredErrors) -> Any:
 def mark_applied(error: BaseException) -> None:
     """Records that the command was executed, in the attribute that an Error has for this."""
     vars(error).setdefault("applied", True)  # Keep a value that the application has set.
+
+
+def read_usual_answer(method: Method, answer: bytes) -> Optional[tuple[Any, ...]]:
+    """Returns a tuple with the result of a command, or None if the answer needs ``Connection.complete``."""
+    try:
+        return method.read_answer(answer)
+    except Exception as error:
+        mark_applied(error)
+        raise
 
 
 def _decode_command(answer: bytes, errors: DeclaredErrors) -> Any:
@@ -102,11 +110,6 @@ def _without_inactive_defaults(method: Method, call: bytes, schema: Schema) -> b
     return pack(plain)
 
 
-def _with_page_size(call: bytes, size: int) -> bytes:
-    """Adds an item to a call, whose first byte counts its items."""
-    return b"".join((bytes((call[0] + 1,)), call[1:], _PAGE_KEY, pack(size)))
-
-
 class Connection:
     """What all proxies of one ``connect`` or ``serve`` share."""
 
@@ -126,17 +129,19 @@ class Connection:
 
     def call(self, method: Method, arguments: tuple[Any, ...], named: dict[str, Any], options: Options) -> Coroutine[Any, Any, Any]:
         """Executes a command or a query, and returns its result."""
+        if method.kind == "query":
+            return self._call_query(method, arguments, named, options)
         return self.complete(method, arguments, named, options, self.encode(method, arguments, named), [])
 
     async def complete(
         self, method: Method, arguments: tuple[Any, ...], named: dict[str, Any], options: Options, call: bytes, outcomes: list[Outcome]
     ) -> Any:
-        """Like ``call``, after ``encode``. ``outcomes`` is empty, or has the outcome of the command's first proposal."""
+        """Like ``call``, after ``encode``. ``outcomes`` is empty, or has the outcome of the first request."""
         is_command = may_activate = method.kind == "command"
         while True:
             try:
                 if not is_command:
-                    result = await self._query(method.name, call, options)
+                    result = await self._query(method.name, call, options, outcomes)
                     break
                 try:
                     answer = _take_answer(outcomes) if outcomes else await self.requests.propose(call, options.timeout)
@@ -187,11 +192,27 @@ class Connection:
 
     # ---- Queries ----
 
-    async def _query(self, name: str, call: bytes, options: Options) -> Any:
-        size, attempts = self._page_bytes, 0
+    async def _call_query(self, method: Method, arguments: tuple[Any, ...], named: dict[str, Any], options: Options) -> Any:
+        """Executes a query. It leaves all outcomes but the usual answer to ``complete``."""
+        call = self.encode(method, arguments, named)
+        outcomes: list[Outcome] = []
+        if self._page_bytes == PAGE_BYTES_MAX:
+            try:
+                answer = await self._query_once(with_page_size(call, PAGE_BYTES_MAX), options)
+            except AnswerTooLarge as error:
+                outcomes.append(error)
+            else:
+                if (result := method.read_answer(answer)) is not None:
+                    return result[0]
+                outcomes.append(answer)
+        return await self.complete(method, arguments, named, options, call, outcomes)
+
+    async def _query(self, name: str, call: bytes, options: Options, outcomes: Optional[list[Outcome]] = None) -> Any:
+        size, attempts = PAGE_BYTES_MAX if outcomes else self._page_bytes, 0
         while attempts < PAGED_ATTEMPTS:
             try:
-                answer = await self._query_pages(call, size, options)
+                first = _take_answer(outcomes) if outcomes else await self._query_once(with_page_size(call, size), options)
+                answer = await self._query_pages(first, size, options)
             except AnswerTooLarge:
                 if size == PAGE_BYTES_MIN:
                     raise
@@ -206,9 +227,8 @@ class Connection:
             "run fewer large queries at a time"
         )
 
-    async def _query_pages(self, call: bytes, size: int, options: Options) -> Optional[bytes]:
-        """Returns None if the server has changed, or has dropped the answer."""
-        answer = await self._query_once(_with_page_size(call, size), options)
+    async def _query_pages(self, answer: bytes, size: int, options: Options) -> Optional[bytes]:
+        """Fetches the rest of an answer. Returns None if the server has changed, or has dropped the answer."""
         first = as_page(answer)
         if first is None:
             return answer
@@ -221,18 +241,21 @@ class Connection:
             data += page.data
         return bytes(data)
 
-    async def _query_once(self, request: bytes, options: Options) -> bytes:
+    def _query_once(self, request: bytes, options: Options) -> Awaitable[bytes]:
+        if options.local and isinstance(self.client, Node):
+            return self._query_locally(self.client, request, options)
+        return self.requests.query(None, request, options.timeout, options.consistency)
+
+    async def _query_locally(self, node: Node, request: bytes, options: Options) -> bytes:
         consistency = options.consistency
-        if not options.local or not isinstance(self.client, Node):
-            return await self.requests.query(None, request, options.timeout, consistency)
         if consistency.level == Level.BOUNDED:  # Include the caller's own writes, as a query through a client does.
-            consistency = dataclasses.replace(consistency, min_index=max(consistency.min_index, self.client.seen))
+            consistency = dataclasses.replace(consistency, min_index=max(consistency.min_index, node.seen))
         deadline = Deadline(options.timeout)
         while True:
             try:
-                return await self.requests.query(self.client.server, request, deadline.left(), consistency)
+                return await self.requests.query(node.server, request, deadline.left(), consistency)
             except Error as error:
-                if isinstance(error, TimeoutError) or not error.retryable or self.client.server.witness:
+                if isinstance(error, TimeoutError) or not error.retryable or node.server.witness:
                     raise
                 await self.requests.link.sleep(deadline.left(LOCAL_RETRY_SECONDS))
                 if deadline.left() == 0:

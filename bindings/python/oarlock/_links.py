@@ -161,7 +161,7 @@ class Requests(Protocol):
 
     def propose(self, command: bytes, timeout: Optional[float]) -> Awaitable[bytes]: ...
 
-    async def query(self, server: Optional[Server], request: bytes, timeout: Optional[float], consistency: Consistency) -> bytes:
+    def query(self, server: Optional[Server], request: bytes, timeout: Optional[float], consistency: Consistency) -> Awaitable[bytes]:
         """Asks ``server``, or the client if it is None."""
 
 

@@ -363,7 +363,7 @@ def applies_singly(machine: StateMachine) -> bool:
 
 def worker_flags(machine: StateMachine) -> int:
     """Like ``pull_flags``, for a state machine that a Worker runs."""
-    flags = pull_flags(machine)
+    flags = pull_flags(machine) | _abi.PULL_QUERY_BATCH
     partial = applies_singly(machine) and machine.result_bytes_max is None and not isinstance(machine, Durable)
     return flags | _abi.PULL_PARTIAL if partial else flags
 

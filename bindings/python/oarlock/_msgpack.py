@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import functools
 import struct
-from collections.abc import Callable
-from typing import Any
+from typing import Any, Optional
 
 _TYPE_CODES = {"bytes": (0xC4, 0xC5, 0xC6), "str": (0xD9, 0xDA, 0xDB), "list": (None, 0xDC, 0xDD), "dict": (None, 0xDE, 0xDF)}
 _BIG_INT = 0xC9
@@ -69,12 +67,6 @@ def _int_bytes(value: int) -> bytes:
                 return code + value.to_bytes(size, "big", signed=True)
     data = value.to_bytes(value.bit_length() // 8 + 1, "big", signed=True)
     return struct.pack(">BIb", _BIG_INT, len(data), 0) + data
-
-
-# Each function has the result of ``pack`` for a value of exactly its class.
-SCALAR_PACKERS: dict[type, Callable[[Any], bytes]] = {
-    int: _int_bytes, float: functools.partial(struct.Struct(">Bd").pack, 0xCB), bool: {False: b"\xc2", True: b"\xc3"}.__getitem__,
-}  # fmt: skip
 
 
 def _pack(value: Any, out: bytearray, depth: int) -> None:
@@ -233,6 +225,12 @@ def unpack_at(data: bytes, offset: int, depth: int) -> tuple[Any, int]:
     reader = Reader(data)
     reader.offset = offset
     return reader.read_value(depth), reader.offset
+
+
+def length_at(data: bytes, offset: int, kind: str) -> Optional[tuple[int, int]]:
+    """Decodes the long header of a "list" or a "dict", and returns its length and its end, or None for any other code."""
+    found, form = _LENGTH_FORMATS.get(data[offset], ("", ""))
+    return (struct.unpack_from(form, data, offset + 1)[0], offset + 1 + struct.calcsize(form)) if found == kind else None
 
 
 def unpack(data: bytes, extra_depth: int = 0, extended: bool = False) -> Any:

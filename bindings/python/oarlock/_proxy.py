@@ -19,7 +19,7 @@ from ._calls import query_options
 from ._classes._replicated import Method, Model, Part, get_model
 from ._client import Client
 from ._config import Config, NodeOptions, Path, as_config
-from ._connection import Connection, Outcome, Target, mark_applied
+from ._connection import Connection, Outcome, Target, read_usual_answer
 from ._consistency import Consistency
 from ._errors import Error, RejectedError, UsageError
 from ._kinds import Kinds
@@ -90,7 +90,6 @@ def _proxy_class(owner: Part, is_async: bool) -> type:
 def _command_call(method: Method, is_async: bool) -> Callable[..., Any]:
     """Both functions propose the command themselves, because each level of coroutines slows every call down. They leave
     all outcomes but the usual answer to ``Connection.complete``."""
-    read_answer = method.read_answer
 
     def blocking(self: Any, /, *arguments: Any, **named: Any) -> Any:
         connection, _, options = self.__oarlock__
@@ -100,12 +99,8 @@ def _command_call(method: Method, is_async: bool) -> Callable[..., Any]:
         except RejectedError as rejection:
             outcomes: list[Outcome] = [rejection]
         else:
-            try:
-                if (result := read_answer(answer)) is not None:
-                    return result[0]
-            except Exception as error:
-                mark_applied(error)
-                raise
+            if (result := read_usual_answer(method, answer)) is not None:
+                return result[0]
             outcomes = [answer]
         return run(connection.complete(method, arguments, named, options, call, outcomes))
 
@@ -117,12 +112,8 @@ def _command_call(method: Method, is_async: bool) -> Callable[..., Any]:
         except RejectedError as rejection:
             outcomes: list[Outcome] = [rejection]
         else:
-            try:
-                if (result := read_answer(answer)) is not None:
-                    return result[0]
-            except Exception as error:
-                mark_applied(error)
-                raise
+            if (result := read_usual_answer(method, answer)) is not None:
+                return result[0]
             outcomes = [answer]
         return await connection.complete(method, arguments, named, options, call, outcomes)
 

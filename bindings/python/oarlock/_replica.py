@@ -17,7 +17,7 @@ from ._classes._active_methods import ActiveMethod, AdmittedCalls
 from ._classes._declared_errors import ActiveErrors
 from ._classes._inactive import InactiveWrites, inactive_values, nested_initial_values, watching
 from ._classes._inner_calls import dispatch_versions
-from ._classes._pages import HeldAnswers
+from ._classes._pages import USUAL_PAGE, HeldAnswers
 from ._classes._replicated import get_model
 from ._classes._snapshots import Snapshot, decode_snapshot, encode_legacy_snapshot, encode_snapshot, require_legacy_types
 from ._errors import RejectedError
@@ -211,6 +211,7 @@ class Replica(Versioned, Layer, Admitter):
         self._report("schema", renames)
         self._methods: dict[tuple[str, str], ActiveMethod] = {}
         self._usual: dict[bytes, UsualCall] = {}  # The keys are the heads of calls.
+        self._usual_queries: dict[bytes, UsualCall] = {}
         self._admitted_values: AdmittedCalls[Values] = AdmittedCalls()
 
     def _guard_outdated_commands(self, schema: Schema) -> None:
@@ -239,6 +240,8 @@ class Replica(Versioned, Layer, Admitter):
             method = self._methods[kind, name] = ActiveMethod(self.model, schema, kind, name)
             if kind == "command":
                 self._usual.update(method.usual_calls())
+            elif not self._partly_active:  # Otherwise _read must watch the query.
+                self._usual_queries.update(method.usual_calls())
         return method
 
     # ---- Calls ----
@@ -260,7 +263,7 @@ class Replica(Versioned, Layer, Admitter):
         if usual is None or (values := usual.read(command)) is None:
             self._admit_any(command)
             return False
-        if usual.checks_only_types and SCALARS.issuperset(map(type, values)):
+        if usual.checks_only_types and (not usual.has_free_shape or SCALARS.issuperset(map(type, values))):
             return True
         self._admitted_values.keep(command, values)
         return False
@@ -351,6 +354,10 @@ class Replica(Versioned, Layer, Admitter):
     def query(self, request: bytes) -> bytes:
         """Executes a query method. If the method name is empty, returns what callers need to know about the group."""
         self._follow_wrapper()
+        usual = self._usual_queries.get(request[: request.find(_ARGUMENTS_KEY) + 5]) if type(request) is bytes else None
+        if usual is not None and (values := usual.read(request)) is not None:
+            answer = self._keeping_keys(self.state, lambda: self._execute(None, usual.execute, self.state, values))
+            return self._answers.first_page(answer, USUAL_PAGE)
         call = unpack(request)
         if "Answer" in call:
             return self._answers.next_page(call)

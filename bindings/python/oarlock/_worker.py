@@ -46,7 +46,7 @@ log = logging.getLogger("oarlock.machine")
 SNAPSHOT_WORK = _abi.WORK_SNAPSHOT_WRITE | _abi.WORK_SNAPSHOT_RELEASE
 MAIN_WORK = _abi.WORK_ALL & ~SNAPSHOT_WORK
 # A failure of this work does not stop a replica, and is reported without a traceback.
-ONE_LINE_WORK = _abi.WORK_QUERY | _abi.WORK_CREATE | _abi.WORK_DESTROY | _abi.WORK_DROP
+ONE_LINE_WORK = _abi.WORK_CREATE | _abi.WORK_DESTROY | _abi.WORK_DROP
 
 # A slow state machine returns its results after this time, so that callers get them and it does not count as hung.
 PARTIAL_SECONDS = 0.02
@@ -184,6 +184,12 @@ def rejection_reason(error: BaseException) -> bytes:
     return text.encode(errors="replace")
 
 
+def query_failure(error: BaseException) -> bytes:
+    """Returns the text that the caller receives for an exception from ``query``."""
+    text = text_of(error) if isinstance(error, QueryError) else format_error_line(error)
+    return text.encode(errors="replace")
+
+
 def report_changed(marked: set[bytes]) -> None:
     """Passes the topics that a batch has marked to the library, and empties the set."""
     topics = list(marked)
@@ -222,6 +228,30 @@ def apply_partially(machine: StateMachine, entries: list[EntryFields]) -> list[b
         results.append(result)
         size += len(result)
     return results
+
+
+OUTCOME_HEAD = struct.Struct("=iI")  # The outcome of a query in a batch begins with its status and its length.
+
+
+def answer_queries(machine: StateMachine, queries: list[EntryFields], seconds: float) -> bytes:
+    """Runs queries until the batch must end, and returns their outcomes."""
+    head, ok, now = OUTCOME_HEAD.pack, Status.OK, time.monotonic
+    output: list[bytes] = []
+    size, end = 0, now() + seconds
+    for _, _, _, request in queries:
+        try:
+            answer = machine.query(request)
+            data = answer if type(answer) is bytes else as_result(answer, "query")
+            output += head(ok, len(data)), data
+        except NotYet:
+            output += head(Status.ERR_NOT_YET, 0), b""
+        except BaseException as error:
+            data = query_failure(error)
+            output += head(Status.ERR_STATE_MACHINE, len(data)), data
+        size += len(output[-1])
+        if size >= _abi.PARTIAL_RESULT_BYTES or now() >= end:
+            break
+    return b"".join(output)
 
 
 def decode_entries(work: _abi.Work) -> list[EntryFields]:
@@ -377,11 +407,10 @@ class Worker(threading.Thread):
             if marked:
                 report_changed(marked)
             return Status.OK, data
-        except QueryError as error:
-            text = text_of(error) if work.kind == _abi.WORK_QUERY else format_traceback(error)
-            return Status.ERR_STATE_MACHINE, text.encode(errors="replace")
         except BaseException as error:
-            text = format_error_line(error) if work.kind & ONE_LINE_WORK else format_traceback(error)
+            if work.kind == _abi.WORK_QUERY:
+                return Status.ERR_STATE_MACHINE, query_failure(error)
+            text = format_error_line(error) if work.kind & ONE_LINE_WORK and not isinstance(error, QueryError) else format_traceback(error)
             if work.kind == _abi.WORK_DESTROY:  # Log the error, because a closing server does not wait for this item.
                 log.error("cannot close the state machine of group %d: %s", work.group, format_traceback(error))
             status = error.code if isinstance(error, Error) and work.kind == _abi.WORK_SNAPSHOT_WRITE else Status.ERR_STATE_MACHINE
@@ -403,6 +432,8 @@ class Worker(threading.Thread):
         return encode_results([r if type(r) is bytes else as_result(r, "apply") for r in results], work.entry_count - count)
 
     def _query(self, work: _abi.Work) -> bytes:
+        if work.entry_count:
+            return answer_queries(self._machines[work.group], decode_entries(work), work.time / 1e9)
         request = _abi.string_at(work.data, work.data_len) if work.data_len else b""
         return as_result(self._machines[work.group].query(request), "query")
 
@@ -476,7 +507,7 @@ class Worker(threading.Thread):
         for _, _, _, command in decode_entries(work):
             try:
                 if isinstance(machine, Layer):
-                    lengths.append(_abi.ADMIT_ALIKE if machine._admit_alike(command) else 0)
+                    lengths.append(_abi.ADMIT_ALIKE_ARRAYS if machine._admit_alike(command) else 0)
                 else:
                     cast(Admitter, machine).admit(command)
                     lengths.append(0)

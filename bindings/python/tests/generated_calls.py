@@ -2,17 +2,27 @@
 
 from __future__ import annotations
 
+import copy
 import dataclasses
+import datetime
+import decimal
 import functools
 import random
 import re
 
-from generated_classes import Program, random_root
+import pydantic
+from generated_classes import SCALARS, Member, Program, Record, random_root
 
 import oarlock
 from oarlock._msgpack import pack, unpack
 
 OTHERS = [None, True, 0, -40, 1 << 40, 1 << 70, 2.0, "", "ä" * 20, b"", [1, 2], {"a": None}]
+# These are at the edges of the generated cases.
+EDGES = [
+    127, 128, 256, 65535, 65536, 2**30 - 1, 2**30, -1, -32, *("x" * n for n in (31, 32, 230, 251, 255, 256, 257, 1025)), "é" * 128, "\ud800",
+    b"x" * 255, b"x" * 256, b"x" * 257, decimal.Decimal("NaN"), decimal.Decimal("1" * 199), decimal.Decimal("1" * 250), decimal.Decimal("1E-9"),
+    datetime.datetime(2030, 1, 1, tzinfo=datetime.timezone.utc), datetime.datetime(2030, 1, 1, tzinfo=datetime.timezone(datetime.timedelta(), "Z")),
+]  # fmt: skip
 
 
 def outcome(function, *arguments):
@@ -36,7 +46,7 @@ def changed(rng: random.Random, plain):
     if rng.random() < 0.05:
         return rng.choice(OTHERS)
     if type(plain) is list:
-        return [changed(rng, item) for item in plain]
+        return [changed(rng, item) for item in plain * rng.choice([1] * 12 + [0, 2])]
     if type(plain) is not dict:
         return plain
     items = [(key, changed(rng, item)) for key, item in plain.items() if rng.random() < 0.95]
@@ -45,10 +55,45 @@ def changed(rng: random.Random, plain):
     return dict(items + [("Other", 1)] * (rng.random() < 0.05))
 
 
-def _commands(program, shape, by_name):
+def edged(rng: random.Random, program: Program, value):
+    """Returns a copy with values at the edges, long containers, unset fields, and perhaps several errors."""
+    if rng.random() < 0.03:
+        return rng.choice(OTHERS)
+    if type(value) in (list, tuple):
+        return type(value)(edged(rng, program, item) for item in value) * (16 if rng.random() < 0.1 else 1)
+    if type(value) is dict:
+        return {rng.choice([key] * 20 + [True, "\ud800"]): edged(rng, program, item) for key, item in value.items()}
+    if type(value) in program.classes.values() and hasattr(value, "__dict__"):
+        value = copy.copy(value)
+        vars(value).update({name: edged(rng, program, item) for name, item in vars(value).items()}, **{"other": 1} if rng.random() < 0.05 else {})
+        getattr(value, "model_fields_set", set()).discard(rng.choice(list(vars(value))))
+        return value
+    if type(value) is str and rng.random() < 0.2:
+        return "\udc80"
+    return rng.choice([edge for edge in EDGES if type(edge) is type(value)] + [value])
+
+
+def as_query(command: bytes) -> bytes:
+    """Turns a call of putN into one of the query getN."""
+    return b"\x83" + command[1:].replace(b"put", b"get", 1) + pack({"Page": 1 << 20})[1:]
+
+
+def _root(rng: random.Random, domain: bool) -> Record:
+    """Adds containers of a class with common types, which a random root seldom has."""
+    root, shapes = random_root(rng, 2, domain), [str, *rng.sample(list(SCALARS), 3), ("optional", ("list", str))]
+    row = Record("Row", [Member(f"cell{n}", shape) for n, shape in enumerate(shapes)], {}, False, pydantic.BaseModel if domain else None)
+    key = rng.choice([cls for cls in SCALARS if cls not in (float, bool)])
+    root.members += Member("rows", ("list", row)), Member("index", ("dict", key, ("optional", row)))
+    return root
+
+
+def _methods(program, shape, by_name):
     def put(self, value, count=1):
         self.last = repr((program.describe(value), count))
         return value
+
+    def get(self, value, count=1):
+        return repr((program.describe(value), count)), value
 
     def make(self, key):
         return program.value(shape, key, 0.2)
@@ -59,20 +104,21 @@ def _commands(program, shape, by_name):
 
     hint = program._hint(shape)
     put.__annotations__ = wrapper.__annotations__ = {"value": hint, "count": int, "return": hint}
+    get.__annotations__ = {**put.__annotations__, "return": tuple[str, hint]}
     make.__annotations__ = {"key": str, "return": hint}
-    return oarlock.command(wrapper if by_name else put), oarlock.command(make)
+    return oarlock.command(wrapper if by_name else put), oarlock.query(get), oarlock.command(make)
 
 
 class Calls:
-    """A class with two commands for each type of a generated program: putN takes such a value, and makeN returns one."""
+    """A class with three methods for each type of a generated program: putN and getN take such a value, and makeN returns one."""
 
-    def __init__(self, seed: int, domain: bool = False) -> None:
+    def __init__(self, seed: int, domain: bool = False, ordinary: bool = False) -> None:
         self.rng = random.Random(seed)
-        self.program = Program(random_root(self.rng, 2, domain), 0, 0)
+        self.program = Program(_root(self.rng, domain), 0, 0, ordinary=ordinary)
         self.shapes = [*self.program.classes, *(member.shape for member in self.program.members(self.program.root))]
         namespace = {}
         for number, shape in enumerate(self.shapes):
-            namespace[f"put{number}"], namespace[f"make{number}"] = _commands(self.program, shape, by_name=number % 3 == 2)
+            namespace[f"put{number}"], namespace[f"get{number}"], namespace[f"make{number}"] = _methods(self.program, shape, by_name=number % 3 == 2)
         self.kind = oarlock.replicated(dataclasses.make_dataclass("Calls", [("last", str, "")], namespace=namespace))
 
     def replica(self, level: int):
@@ -93,7 +139,9 @@ class Calls:
             if rng.random() < 0.2:
                 method, arguments = methods[f"make{number}"], (str(step),)
             else:
-                value = self.program.value(self.shapes[number], str(step), rng.choice([0, 0, 0.2]))
+                value = self.program.value(self.shapes[number], str(step), rare := rng.choice([0, 0, 0, 0.2]))
+                if not rare and rng.random() < 0.4:
+                    value = edged(rng, self.program, value)
                 method, arguments = methods[f"put{number}"], rng.choice([(value,), (value, step * 99), (value, step * 99), (value, "one")])
             encoded, command = outcome(method.encode_call, arguments, {}), None
             if encoded.startswith(("b'", 'b"')):
@@ -104,13 +152,14 @@ class Calls:
 
 
 def execute(replica, index: int, command: bytes):
-    """Returns all that can be observed of the admission and the execution of a command."""
-    return outcome(replica.admit, command), outcome(replica.apply, oarlock.Entry(index, 1, index, command)), replica.state.last, replica._time
+    """Returns all that can be observed of the admission and the execution of a command, and of the same call as a query."""
+    admitted, result = outcome(replica.admit, command), outcome(replica.apply, oarlock.Entry(index, 1, index, command))
+    return admitted, result, outcome(replica.query, as_query(command)), replica.state.last, replica._time
 
 
-def print_history(seeds: int) -> None:
+def print_history(seeds: int, domain: bool) -> None:
     for seed in range(seeds):
-        calls = Calls(seed)
+        calls = Calls(seed, domain and seed % 2 == 1)
         replicas = [calls.replica(level) for level in (0, 1, 2)]
         for index, (_, encoded, command) in enumerate(calls.generate(150), 2):
             print(ascii([seed, encoded, command and [execute(replica, index, command) for replica in replicas]]))

@@ -15,6 +15,7 @@ from typing import Any, Optional
 
 import pydantic
 import pytest
+from generated_calls import EDGES
 from generated_classes import RARE, SCALARS, Colour, Member, Program, Record, random_root
 from one_replica import snapshot_of, start
 
@@ -24,12 +25,6 @@ from oarlock._values import _constructors, _objects, _state, _state_hash
 
 SEEDS = range(int(os.environ.get("OARLOCK_PYTHON_SEEDS", "3")))
 
-# These are at the edges of the generated cases.
-EDGES = [
-    127, 128, 256, 65535, 65536, 2**30 - 1, 2**30, -1, -32, *("x" * n for n in (31, 32, 230, 251, 255, 256, 257, 1025)), "é" * 128, "\ud800",
-    b"x" * 255, b"x" * 256, b"x" * 257, decimal.Decimal("NaN"), decimal.Decimal("1" * 199), decimal.Decimal("1" * 250), decimal.Decimal("1E-9"),
-    datetime.datetime(2030, 1, 1, tzinfo=datetime.timezone.utc), datetime.datetime(2030, 1, 1, tzinfo=datetime.timezone(datetime.timedelta(), "Z")),
-]  # fmt: skip
 UNSTORABLE = [object(), datetime.datetime(2030, 1, 1, fold=1)]
 
 

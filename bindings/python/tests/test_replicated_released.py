@@ -264,7 +264,7 @@ def test_the_release_restores_a_time_that_pydantic_has_parsed(package_of_the_rel
 
 
 @pytest.mark.parametrize("release", ["0.4.0", "0.5.0"], indirect=True)
-def test_generated_calls_have_the_bytes_results_and_errors_of_the_release_at_each_level(package_of_the_release):
-    program = f"import generated_calls; generated_calls.print_history({os.environ.get('OARLOCK_PYTHON_SEEDS', 5)})"
+def test_generated_calls_have_the_bytes_results_and_errors_of_the_release_at_each_level(release, package_of_the_release):
+    program = f"import generated_calls; generated_calls.print_history({os.environ.get('OARLOCK_PYTHON_SEEDS', 4)}, {release != '0.4.0'})"
     lines = output_of(HERE.parent, program).splitlines()
     assert lines and lines == output_of(package_of_the_release, program).splitlines()

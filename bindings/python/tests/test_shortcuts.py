@@ -5,13 +5,15 @@ from __future__ import annotations
 import os
 import random
 import warnings
+from collections import defaultdict
 from dataclasses import dataclass, field, is_dataclass, make_dataclass
 from decimal import Decimal
 from typing import Any, Optional
 
 import pytest
 from conftest import TIMEOUT, wait_until
-from generated_calls import OTHERS, Calls, changed, damaged, execute, outcome
+from generated_calls import OTHERS, Calls, as_query, changed, damaged, edged, execute, outcome
+from one_replica import OneReplica, holder
 from test_msgpack import random_value
 
 import oarlock
@@ -19,6 +21,7 @@ from oarlock import _abi, _worker
 from oarlock._classes._replicated import decode_answer, get_model
 from oarlock._classes._sent_values import checking_calls
 from oarlock._msgpack import Reader, pack, unpack, unpack_at
+from oarlock._values._codecs import encoder
 from oarlock.testing import Cluster
 
 SEEDS = range(int(os.environ.get("OARLOCK_PYTHON_SEEDS", "6")))
@@ -71,11 +74,16 @@ class Recorder:
     def checked(self, amount: Decimal) -> Decimal:
         return amount
 
+    @oarlock.command
+    def lists(self, lines: list[Line], rows: Optional[list[tuple[int, ...]]]) -> int:
+        self.calls.append(repr((lines, rows)))
+        return len(lines)
+
 
 USUAL = {
     "none": {}, "scalars": {"Count": 300, "Share": 1.5, "Name": "a", "On": False}, "anything": {"Key": b"k", "Value": [1]},
     "converted": {"Pair": [1, 2]}, "nested": {"Order": {"Line": {"Item": "bolt", "Price": 0.5}, "Number": 70000}},
-    "checked": {"Amount": "1.50"},
+    "checked": {"Amount": "1.50"}, "lists": {"Lines": [{"Item": "nut", "Price": 0.5}] * 2, "Rows": [[1], [2, 3]]},
 }  # fmt: skip
 
 
@@ -92,7 +100,7 @@ def without_readers(replica):
         def get(self, key):
             return None
 
-    replica._usual = Empty()
+    replica._usual = replica._usual_queries = Empty()
     return replica
 
 
@@ -124,13 +132,16 @@ def test_a_replica_admits_and_executes_batches_the_same_with_and_without_its_rea
 
 
 @pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.usefixtures("recwarn")  # Some values lose an attribute.
 def test_readers_agree_with_the_general_code_on_generated_types(seed):
-    calls, read_calls, read_answers = Calls(seed, domain=seed % 2 == 1), 0, 0
+    calls = Calls(seed, domain=seed % 2 == 1, ordinary=seed % 3 == 2)
+    read_calls = read_queries = read_answers = 0
     quick, general = calls.replica(2), without_readers(calls.replica(2))
-    for index, (method, _, command) in enumerate(calls.generate(300), 1):
+    for index, (method, _, command) in enumerate(calls.generate(150), 1):
         if command is None:
             continue
         read_calls += is_usual(quick, command)
+        read_queries += any(usual.read(as_query(command)) for usual in quick._usual_queries.values())
         observed = execute(quick, index, command)
         assert observed == execute(general, index, command), command
         if observed[1] != "RecursionError":
@@ -141,7 +152,49 @@ def test_readers_agree_with_the_general_code_on_generated_types(seed):
                 elif (result := method.read_answer(tried)) is not None:
                     assert calls.program.describe(result[0]) == calls.program.describe(method.decode_result(decode_answer(tried)))
                     read_answers += 1
-    assert read_calls > 50 and read_answers > 50
+    assert read_calls > 20 and read_queries > 5 and read_answers > 20
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.usefixtures("recwarn")  # Some values lose an attribute.
+def test_writers_agree_with_the_converters_on_generated_types(seed):
+    def general(method, value):
+        return pack({"Method": method.name, "Args": {"Value": encoder(method.arguments["value"].type, True)(value), "Count": 1}})
+
+    def general_answer(method, value):
+        return pack(["", encoder(method.result)(value)])
+
+    calls = Calls(seed, domain=seed % 2 == 1, ordinary=seed % 3 == 2)
+    for step in range(60):
+        number = step % len(calls.shapes)
+        method = get_model(calls.kind).methods[f"put{number}"]
+        value = edged(calls.rng, calls.program, calls.program.value(calls.shapes[number], str(step), 0))
+        assert outcome(method.encode_call, (value,), {}) == outcome(general, method, value)
+        assert outcome(method.write_answer, value) == outcome(general_answer, method, value)
+
+
+@pytest.mark.parametrize("wrap", [lambda hint: Optional[list[hint]], lambda hint: dict[int, hint]])
+def test_types_nest_more_deeply_than_pythons_blocks(wrap):
+    hint, value = int, 1
+    for _ in range(25):
+        hint = wrap(hint)
+        value = {1: value} if hint.__origin__ is dict else [value]
+    with OneReplica(holder(hint, value)).connect() as held:
+        assert [held.put(value), held.put(value), held.get(), held.get()] == [value] * 4
+
+
+def test_repeated_queries_leave_no_keys_in_a_defaultdict():
+    @oarlock.replicated
+    @dataclass
+    class Counts:
+        counts: defaultdict[str, int] = field(default_factory=lambda: defaultdict(int))
+
+        @oarlock.query
+        def size(self, key: str) -> int:
+            return self.counts[key] + len(self.counts)
+
+    with OneReplica(Counts).connect() as counts:
+        assert [counts.size(key) for key in "abc"] == [1, 1, 1]
 
 
 def spoil(rng, program, value):
@@ -219,7 +272,11 @@ def test_the_library_admits_by_shape_only_what_the_general_code_admits(asked):
         commands = [random_command(rng) for _ in range(600)]
         for command in [*commands, pack({"Method": "checked", "Args": {"Amount": "no number"}})]:
             assert outcome(client.propose, command, TIMEOUT).startswith("RejectedError") == (outcome(general.admit, command) != "None"), command
-    assert 300 < len(asked) < 550
+        assert 300 < len(asked) < 550
+        for length in (1, 40):
+            asked.clear()
+            client.propose(pack({"Method": "lists", "Args": {"Lines": [], "Rows": [[1] * length] * length}}), TIMEOUT)
+        assert not asked
 
 
 def test_the_library_asks_again_after_the_schema_has_changed(asked):

@@ -5,9 +5,11 @@ from __future__ import annotations
 from typing import Any, Generic, Optional, TypeVar
 
 from .._values._codecs import Rules, decoder, encoder, initial_value
-from .._values._generated import UsualCall, answer_writer, has_distinct_keys, usual_call
+from .._values._generated import UsualCall, answer_writer, usual_call
+from .._values._generated_packers import has_distinct_keys
 from .._values._schema import ProgramMismatch, Schema, items_of, lacks_version
 from .._values._types import Field
+from ._pages import PAGE_BYTES_MAX, USUAL_TAIL, with_page_size
 from ._replicated import Method, Model
 from ._sent_values import result_check
 
@@ -62,10 +64,13 @@ class ActiveMethod:
         if method is None or schema.below(method.call.path) != set(items_of(method.call)) or not has_distinct_keys(method.call):
             return {}
         find = method.owner.find if method.owner.attributes else None
+        head, tail = method.call_head, b""
+        if method.kind == "query":
+            head, tail = with_page_size(head, PAGE_BYTES_MAX).removesuffix(USUAL_TAIL), USUAL_TAIL
         usual = usual_call(
-            method.call_head, self._call, lambda t: schema.checker(t.path, labels), method.function, find, self._result, self._check_result
+            head, tail, self._call, lambda t: schema.checker(t.path, labels), method.function, find, self._result, self._check_result
         )
-        return {method.call_head: usual}
+        return {head: usual}
 
 
 def _copy_default(field: Field) -> Any:

@@ -22,6 +22,15 @@ PAGE_BYTES_MIN = 256
 HELD_BYTES_MAX = 256 << 20  # The newest answer is held even if it is larger.
 HELD_SECONDS = 60.0  # An answer is dropped if no page of it has been requested for this long.
 
+_PAGE_KEY = pack("Page")
+USUAL_PAGE = {"Page": PAGE_BYTES_MAX}
+USUAL_TAIL = _PAGE_KEY + pack(PAGE_BYTES_MAX)  # The usual query ends with these bytes.
+
+
+def with_page_size(call: bytes, size: int) -> bytes:
+    """Adds an item to a call, whose first byte counts its items."""
+    return b"%c%b%b" % (call[0] + 1, call[1:], USUAL_TAIL if size == PAGE_BYTES_MAX else _PAGE_KEY + pack(size))
+
 
 class Page(NamedTuple):
     """A part of an answer."""

@@ -16,16 +16,14 @@ from ._codecs import initial_value
 from ._factories import Factories
 from ._generated_writer import REFERENCE_HEAD, shared_classes
 from ._generator import (
-    LEVELS_MAX, Case, Source, first_of, indented, is_class, is_container, is_flat_tuple, key_type, listed, own_fields, parsing_cases, per_type,
-    scalar_classes, tuple_cases, unpacking_lines,
+    LEVELS_MAX, Case, Source, counting_lines, dict_of, first_of, indented, is_class, is_container, is_flat_tuple, key_type, listed, own_fields,
+    parsing_cases, per_type, scalar_classes, setting_lines, tuple_cases, unpacking_lines,
 )  # fmt: skip
-from ._objects import set_attribute
-from ._records import FIELDS_SET, MODEL_SLOTS
+from ._records import FIELDS_SET
 from ._state import PACK_DEPTH, Reader
 from ._types import ANY, SCALARS, Type
 
-_FIRST_CODES = {dict: 0x80, list: 0x90}  # Up to 15 items are counted in the code.
-_CLASSES = {**{first + count: cls for cls, first in _FIRST_CODES.items() for count in range(16)}, 0xDC: list, 0xDD: list, 0xDE: dict, 0xDF: dict}
+_DICT_CODES = frozenset((*range(0x80, 0x90), 0xDE, 0xDF))
 
 # It holds the number of a shared value. No plain value has this class, and the garbage collector does not track it.
 _Reference = complex
@@ -45,7 +43,7 @@ def _unpacking_lines(source: Source, t: Type, value: str, if_unset: str = "pass"
         classes = [cls for inner in t.children for cls in _plain_classes(inner)]
         part = unpacking_lines(source, classes, "part", [f"part, at = unpacker.read_at({constant(ANY)}, at, depth + 1)"])
         loop = [f"{value}, at = [], at + 1", "for _ in range(length):", *indented([*part, f"{value}.append(part)"])]
-        general = [f"if 0 <= (length := data[at] - {_FIRST_CODES[list]}) < 16:", *indented(loop), "else:", *indented(general)]
+        general = ["if 0 <= (length := data[at] - 0x90) < 16:", *indented(loop), "else:", *indented(general)]
     if unpack is None:
         return unpacking_lines(source, _plain_classes(t), value, general)
     end = f"at + {len(REFERENCE_HEAD)}"
@@ -79,11 +77,7 @@ def _items_lines(source: Source, t: Type) -> list[str]:
     body = _unpacking_lines(source, t.children[0], "item")
     body = [*body, "value.append(item)"] if t.cls is list else [*_unpacking_lines(source, key_type(t), "key"), *body, "value[key] = item"]
     return [
-        f"if 0 <= (count := data[at] - {_FIRST_CODES[t.cls]}) < 16: at += 1",
-        f"elif {source.constant(_CLASSES)}.get(data[at]) is not {t.cls.__name__}: return None",
-        "else:",
-        "    unpacker.offset = at",
-        f"    count, at = unpacker.read_length({t.cls.__name__!r}), unpacker.offset",
+        *counting_lines(t),
         f"value = {t.cls()}",
         "for _ in range(count):",
         *indented(body),
@@ -127,7 +121,7 @@ class _Unpacker(_msgpack.Reader):
             if (unpack := _unpacker_of(t)) and (found := unpack(self.data, self.offset, self, depth + 1)):
                 self.offset = found[1]
                 return found[0]
-            if t.kind == "object" and _CLASSES.get(code) is dict:
+            if t.kind == "object" and code in _DICT_CODES:
                 return self._read_fields(t, depth + 1)
             if code == REFERENCE_HEAD[0]:
                 return self._read_tagged(t, depth + 1)
@@ -235,18 +229,10 @@ def _class_builder(t: Type, stored: tuple[str, ...]) -> Any:
             lines += _building_lines(source, field.type, values[field.name])
     if not t.constructed:
         values.update((field.name, f"{constant(initial_value)}({constant(field)})") for field in missing)
-    by_name = f"{{{', '.join(f'{constant(field.name)}: {values[field.name]}' for field in own_fields(t) if field.name in values)}}}"
-    if t.record is not None:
-        names = functools.lru_cache(256)(lambda *keys: {name for name in stored if name != FIELDS_SET and t.keys[name] in keys})
-        values = {"__dict__": by_name, **dict.fromkeys(MODEL_SLOTS, "None"), FIELDS_SET: f"{constant(names)}(*{values[FIELDS_SET]}).copy()"}
     if t.constructed:
+        by_name = dict_of(source, {field.name: values[field.name] for field in own_fields(t) if field.name in values})
         lines.append(f"reader._unconstructed.append(({constant(t)}, value, {by_name}, {constant(missing)}))")
-    for name, value in values.items():
-        if t.cls.__setattr__ is set_attribute:
-            lines.append(f"value.{source.attribute(name)} = {value}")
-        else:
-            lines.append(f"{constant(set_attribute)}(value, {constant(name)}, {value})")
-    return source.function("build_state", "row, reader, number", [*lines, "return value"])
+    return source.function("build_state", "row, reader, number", [*lines, *setting_lines(source, t, values, stored), "return value"])
 
 
 class GeneratedReader(Reader):

@@ -8,8 +8,8 @@ from typing import Any, Optional
 
 from .._msgpack import Tagged, pack, pack_header
 from ._generator import (
-    LEVELS_MAX, Source, first_of, indented, is_class, is_container, key_type, listed, loading_lines, own_fields, packing_cases, per_type,
-    set_fields,
+    LEVELS_MAX, Source, first_of, header_of, indented, is_class, is_container, key_type, listed, loading_lines, own_fields, packing_cases,
+    per_type, set_fields,
 )  # fmt: skip
 from ._records import EXTRA, FIELDS_SET
 from ._state import COPIED_STRING_MAX, PACK_DEPTH, Unstorable, Writer, Written, classes_in
@@ -87,13 +87,11 @@ def _class_lines(source: Source, t: Type) -> list[str]:
 
 
 def _container_lines(source: Source, t: Type) -> list[str]:
-    kind = t.cls.__name__
-    heads = source.constant([pack_header(kind, length) for length in range(16)])
     scan = [f"for item in {'value' if t.cls is list else 'value.values()'}:", *indented(_scanning_lines(source, t.children[0], "item"))]
     start = [
         "if writer.scans:",
         *indented([*scan, "return b'?'"]),
-        f"out = bytearray({heads}[len(value)] if len(value) < 16 else pack_header({kind!r}, len(value)))",
+        f"out = bytearray({header_of(source, t, 'len(value)')})",
     ]
     body = [*_packing_lines(source, t.children[0], "item"), "out += item"]
     if t.cls is list:

@@ -19,10 +19,10 @@ from collections.abc import Callable, Iterable
 from types import CodeType
 from typing import Any, NamedTuple
 
-from .._msgpack import NUMBERS_BY_CLASS, pack, pack_header, unpack_at
-from ._codecs import type_mismatch
-from ._objects import slots_of
-from ._records import EXTRA, FIELDS_SET
+from .._msgpack import NUMBERS_BY_CLASS, length_at, pack, pack_header, unpack_at
+from ._forms import write_exactly
+from ._objects import set_attribute, slots_of
+from ._records import EXTRA, FIELDS_SET, MODEL_SLOTS
 from ._state import COPIED_TUPLE_MAX
 from ._types import SCALARS, Field, Type
 
@@ -32,7 +32,7 @@ LEVELS_MAX = 16
 _FILE = os.path.join(os.path.dirname(os.path.abspath(__file__)), "<generated>")  # Tracebacks omit this package's frames.
 _GLOBALS = {
     "__name__": __name__, "__package__": __package__, "UTC": datetime.timezone.utc,
-    "pack": pack, "pack_header": pack_header, "unpack_at": unpack_at, "type_mismatch": type_mismatch,
+    "pack": pack, "pack_header": pack_header, "unpack_at": unpack_at, "length_at": length_at,
     "SMALL": [pack(number) for number in range(256)], "TEXT_HEADS": [pack("x" * n).removesuffix(b"x" * n) for n in range(256)],
     "TUPLE_HEADS": [pack_header("list", length) for length in range(COPIED_TUPLE_MAX + 1)],
     "uint16": struct.Struct(">BH").pack, "uint32": struct.Struct(">BI").pack, "float64": struct.Struct(">Bd").pack,
@@ -151,7 +151,7 @@ def form_cases(source: Source, t: Type, value: str, of_member: Callable[[str], A
     """Converts a usual value that has a form. ``of_member`` gets the name of an enum's member, and ``of_text`` is a
     template for the text of any other value."""
     if t.kind == "enum" and t.form is not None:
-        members = {id(member): of_member(t.form.write(member)) for member in t.cls}
+        members = {id(member): of_member(name) for member in t.cls if (name := write_exactly(t.form, member))}
         return [(f"(member := {source.constant(members)}.get(id({value})))", "member")]
     if (text := _TEXTS.get(t.cls)) is None:
         return []
@@ -206,6 +206,7 @@ def unpacking_lines(source: Source, classes: list[type], value: str, general: li
         branches.append(f"code < 0x80: {value}, at = code, at + 1")
         branches.append(f"code == 0xCD: {value}, at = data[at + 1] * 256 + data[at + 2], at + 3")
         branches.append(f"code == 0xCE: {value}, at = {source.constant(NUMBERS_BY_CLASS[int][0xCE].unpack_from)}(data, at + 1)[0], at + 5")
+        branches.append(f"code >= 0xE0: {value}, at = code - 256, at + 1")
     if float in classes:
         branches.append(f"code == 0xCB: {value}, at = {source.constant(NUMBERS_BY_CLASS[float][0xCB].unpack_from)}(data, at + 1)[0], at + 9")
     if str in classes:
@@ -241,6 +242,23 @@ def is_container(t: Type) -> bool:
 def key_type(t: Type) -> Type:
     """Returns the type of a dict's keys."""
     return t.key_type or Type(t.key.__name__, t.path, t.where, t.key)
+
+
+def header_of(source: Source, t: Type, count: str) -> str:
+    """Returns an expression for the header of a container with ``count`` items."""
+    kind = "dict" if t.cls is dict else "list"
+    heads = source.constant([pack_header(kind, length) for length in range(16)])
+    return f"{heads}[{count}] if {count} < 16 else pack_header({kind!r}, {count})"
+
+
+def counting_lines(t: Type) -> list[str]:
+    """Reads the header of a container into ``count``, or returns None if ``data`` has another value there."""
+    kind = "dict" if t.cls is dict else "list"
+    return [
+        f"if 0 <= (count := data[at] - {pack_header(kind, 0)[0]}) < 16: at += 1",
+        f"elif found := length_at(data, at, {kind!r}): count, at = found",
+        "else: return None",
+    ]
 
 
 @per_type
@@ -292,3 +310,20 @@ def set_fields(source: Source, t: Type, convert: Callable[[list[str]], Any]) -> 
     """Returns an expression that converts the list of the set fields of the model ``value``."""
     converted = functools.lru_cache(256)(lambda *names: convert(sorted(t.keys[name] for name in names if name in t.keys)))
     return f"{source.constant(converted)}(*value.{FIELDS_SET})"
+
+
+def dict_of(source: Source, values: dict[str, str]) -> str:
+    """Returns the source of a dict with these names as its keys."""
+    return f"{{{', '.join(f'{source.constant(name)}: {value}' for name, value in values.items())}}}"
+
+
+def setting_lines(source: Source, t: Type, values: dict[str, str], given: Iterable[str]) -> list[str]:
+    """Sets the fields of the new instance ``value``. In a model, only those that were ``given`` can count as set."""
+    constant = source.constant
+    if t.record is not None:
+        own = dict_of(source, {field.name: values[field.name] for field in own_fields(t) if field.name in values})
+        names = functools.lru_cache(256)(lambda *keys: {name for name in given if name != FIELDS_SET and t.keys[name] in keys})
+        values = {"__dict__": own, **dict.fromkeys(MODEL_SLOTS, "None"), FIELDS_SET: f"{constant(names)}(*{values[FIELDS_SET]}).copy()"}
+    if t.cls.__setattr__ is set_attribute:
+        return [f"value.{source.attribute(name)} = {value}" for name, value in values.items()]
+    return [f"{constant(set_attribute)}(value, {constant(name)}, {value})" for name, value in values.items()]
