@@ -79,19 +79,28 @@ func (j job) callLibrary(c rivals.Cluster, err error) (target, error) {
 	t := target{prepare: c.AwaitLeader, retries: c.Retries, close: c.Close}
 	t.call = func(_ int, command []byte) error { return c.Propose(command) }
 	if j.Reads {
-		t.call = withDeadline(c.Query)
+		t.readWithDeadline(j.Clients, func(ctx context.Context, _ int) error { return c.Query(ctx) })
 	}
 	return t, nil
 }
 
-const readTimeout = 10 * time.Second
+// readerTimeout outlasts any row.
+const readerTimeout = 24 * time.Hour
 
-// withDeadline gives each read its own context with a deadline, as the handler of a request does.
-func withDeadline(read func(context.Context) error) func(int, []byte) error {
-	return func(int, []byte) error {
-		ctx, cancel := context.WithTimeout(context.Background(), readTimeout)
-		defer cancel()
-		return read(ctx)
+// readWithDeadline turns the clients into readers, each with its own context that has a deadline. A new context for each
+// read would cost about as much as the read itself, and hide the differences between the systems.
+func (t *target) readWithDeadline(clients int, read func(ctx context.Context, client int) error) {
+	contexts, cancels := make([]context.Context, clients), make([]context.CancelFunc, clients)
+	for i := range contexts {
+		contexts[i], cancels[i] = context.WithTimeout(context.Background(), readerTimeout)
+	}
+	t.call = func(client int, _ []byte) error { return read(contexts[client], client) }
+	closeSystem := t.close
+	t.close = func() error {
+		for _, cancel := range cancels {
+			cancel()
+		}
+		return closeSystem()
 	}
 }
 
@@ -127,24 +136,24 @@ func (j job) openNodes(machine func() oarlock.StateMachine) (t target, err error
 	t.prepare = func() error { return lead(n) }
 	t.retries = func() uint64 { return n.Status().Term } // A node retries by itself, so elections are counted instead.
 	t.close, t.costs = all.close, all.costs
-	var read func(context.Context) error
+	var read func(context.Context, int) error
 	switch j.Kind {
 	case "node":
 		t.call = func(_ int, c []byte) error { return failed(n.Propose(ctx, c)) }
-		read = func(ctx context.Context) error { return failed(n.Query(ctx, nil)) }
+		read = func(ctx context.Context, _ int) error { return failed(n.Query(ctx, nil)) }
 	case "model":
 		t.call = func(_ int, c []byte) error { return failed(tallyModel.Propose(ctx, n, tallyCommand{1, c})) }
-		read = func(ctx context.Context) error { return readModel(ctx, n) }
+		read = func(ctx context.Context, _ int) error { return readModel(ctx, n) }
 	default:
 		t.call = func(_ int, c []byte) error { return failed(n.Server().Propose(ctx, raft.DefaultGroup, c)) }
-		read = func(ctx context.Context) error { return failed(n.Server().Query(ctx, raft.DefaultGroup, nil)) }
+		read = func(ctx context.Context, _ int) error { return failed(n.Server().Query(ctx, raft.DefaultGroup, nil)) }
 	}
 	if j.Async {
 		t.submit = j.submitTo(n.Server())
 	}
 	if j.Reads { // The readers expect one write.
 		err = cmp.Or(lead(n), t.call(0, make([]byte, 8)))
-		t.call = withDeadline(read)
+		t.readWithDeadline(j.Clients, read)
 	}
 	return t, err
 }
@@ -255,17 +264,17 @@ func (j job) callStore(connect func() (store, error)) (t target, err error) {
 		t.prepare = func() error { return inParallel(len(stores), func(i int) error { return stores[i].findLeader() }) }
 	}
 	t.call = func(client int, value []byte) error {
-		s, key := stores[client%len(stores)], keys[rand.IntN(len(keys))]
-		if !j.Reads {
-			return s.put(key, value)
-		}
-		ctx, cancel := context.WithTimeout(context.Background(), readTimeout)
-		defer cancel()
-		got, err := s.get(ctx, key)
-		if err == nil && len(got) != j.Bytes {
-			err = fmt.Errorf("key %s has %d bytes instead of %d", key, len(got), j.Bytes)
-		}
-		return err
+		return stores[client%len(stores)].put(keys[rand.IntN(len(keys))], value)
+	}
+	if j.Reads {
+		t.readWithDeadline(j.Clients, func(ctx context.Context, client int) error {
+			key := keys[rand.IntN(len(keys))]
+			got, err := stores[client%len(stores)].get(ctx, key)
+			if err == nil && len(got) != j.Bytes {
+				err = fmt.Errorf("key %s has %d bytes instead of %d", key, len(got), j.Bytes)
+			}
+			return err
+		})
 	}
 	const writers = 256
 	return t, inParallel(writers, func(i int) (err error) {
