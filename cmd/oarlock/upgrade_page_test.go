@@ -13,12 +13,22 @@ import (
 )
 
 // bankCluster starts the cluster that the pages on upgrades assume: version 1 of the bank, not finalized, with one euro.
-const bankCluster = `oarlock init cluster.toml >/dev/null --port $port
-sed 's/^# manual_finalize.*/manual_finalize = true/' cluster.toml >edited && mv edited cluster.toml
-cluster=$(sed -n 's/^id = "\(.*\)"/\1/p' cluster.toml)
+const bankCluster = `export BANK_MEMBERS=1@127.0.0.1:$port,2@127.0.0.1:$((port + 1)),3@127.0.0.1:$((port + 2))
+export BANK_SETTINGS=settings.toml OARLOCK_CONFIG=data/1
+cluster=bank
+printf '[upgrade]\nmanual_finalize = true\n' >settings.toml
 for id in 1 2 3; do bank-v1 node $id 2>>server-$id.log & echo $! >server-$id.pid; done
+until [ -e data/1/cluster.toml ]; do sleep 0.1; done
+oarlock member wait
+bank-v1 deposit
+`
+
+// bankFromAFile runs the bank in a folder that `oarlock init` has prepared.
+const bankFromAFile = `oarlock init cluster.toml >/dev/null --port $port
+for id in 1 2 3; do bank-v1 node $id 2>>server-$id.log & done
 oarlock member wait cluster.toml
 bank-v1 deposit
+bank-v1 show
 `
 
 func TestCommandsOfTheUpgradePagePrintWhatThePageShows(t *testing.T) {
@@ -32,8 +42,9 @@ func TestCommandsOfTheUpgradePagePrintWhatThePageShows(t *testing.T) {
 	}
 	blocks := shellBlock.FindAllStringSubmatch(readPage(t, "operate/upgrades", port)+readPage(t, "build/upgrade-application", port), -1)
 	require.NotEmpty(t, blocks)
-	start := fmt.Sprintf("PATH='%s':$PATH port=%d\n%s", programs, port, bankCluster)
+	setup := fmt.Sprintf("PATH='%s':$PATH port=%d\n", programs, port)
 	// The bank is a Model, so its saved state must also be readable as text.
-	save := []string{"", "oarlock state save cluster.toml\ncat states/*-server-3.txt\n", `state["Balance"] = 75`}
-	runBlocks(t, slices.Concat([][]string{{"", start, ""}}, blocks, [][]string{save}))
+	save := []string{"", "oarlock state save\ncat states/*-server-3.txt\n", `state["Balance"] = 75`}
+	runBlocks(t, slices.Concat([][]string{{"", setup + bankCluster, ""}}, blocks, [][]string{save}))
+	runBlocks(t, [][]string{{"", setup + bankFromAFile, "balance 1"}})
 }
