@@ -1,9 +1,12 @@
 /* counters: named counters in C, replicated over three processes, with snapshots.
  *
- *   counters FILE init PORT       make a cluster of three on this machine: FILE, and its data directories beside it
- *   counters FILE ID              run a server
- *   counters FILE add NAME N      add to a counter and print its value
- *   counters FILE get NAME        print it
+ *   counters ID              run a server, with its data in data/ID
+ *   counters add NAME N      add to a counter and print its value
+ *   counters get NAME        print it
+ *   counters lead ID         transfer leadership, and print the members
+ *
+ * A configuration file before these arguments takes the place of the list of members. `counters FILE init PORT` writes
+ * such a file, and formats three data directories beside it.
  */
 #include <oarlock.h>
 #include <signal.h>
@@ -144,7 +147,13 @@ static void destroy(void *user_data) {
     free(c);
 }
 
-/* ---- The program ---- */
+/* ---- The program. Its `config` is NULL unless a file takes the place of this list. ---- */
+
+static const oar_member members[] = {{.struct_size = sizeof(oar_member), .id = 1, .address = "127.0.0.1:4601"},
+                                     {.struct_size = sizeof(oar_member), .id = 2, .address = "127.0.0.1:4602"},
+                                     {.struct_size = sizeof(oar_member), .id = 3, .address = "127.0.0.1:4603"}};
+static const oar_client_options to_members = {.struct_size = sizeof to_members,
+                                              .servers = "127.0.0.1:4601,127.0.0.1:4602,127.0.0.1:4603"};
 
 static void check(oar_status status) {
     if (status == OAR_OK) return;
@@ -165,6 +174,23 @@ static volatile sig_atomic_t stopping;
 
 static void request_stop(int number) { stopping = number; }
 
+static oar_server *start_server(oar_config *config, uint64_t id, const oar_server_options *options) {
+    oar_server *server;
+    if (config != NULL) {
+        check(oar_server_open(config, id, options, &server));
+        check(oar_server_start(server));
+        return server;
+    }
+    const char *settings[] = {"snapshots.log_bytes=64KiB"}; /* small, so that snapshots occur soon */
+    char data_dir[32];
+    snprintf(data_dir, sizeof data_dir, "data/%llu", (unsigned long long)id);
+    oar_node_options node = {.struct_size = sizeof node, .cluster = "counters", .id = id, .data_dir = data_dir,
+                             .settings = settings, .setting_count = 1};
+    check(oar_server_open_node(&node, options, &server));
+    check(oar_server_run(server, members, sizeof members / sizeof *members, 0));
+    return server;
+}
+
 static void run_server(oar_config *config, uint64_t id) {
     oar_state_machine machine;
     oar_server_options options;
@@ -181,8 +207,7 @@ static void run_server(oar_config *config, uint64_t id) {
     options.machine = &machine;
     options.machine_user_data = calloc(1, sizeof(struct counters));
     options.application = "counters";
-    check(oar_server_open(config, id, &options, &server));
-    check(oar_server_start(server));
+    server = start_server(config, id, &options);
     check(oar_server_wait_ready(server, 60 * OAR_SECOND));
     signal(SIGTERM, request_stop);
     oar_group_info info;
@@ -202,7 +227,7 @@ static void send_request(oar_config *config, const char *name, const char *add) 
     void *answer;
     size_t answer_len;
     int64_t value;
-    check(oar_client_open(config, NULL, &client));
+    check(oar_client_open(config, config == NULL ? &to_members : NULL, &client));
     if (add != NULL) {
         struct counter command = {"", strtoll(add, NULL, 10)};
         strncpy(command.name, name, NAME_MAX_BYTES);
@@ -227,7 +252,7 @@ static void transfer_and_list_members(oar_config *config, uint64_t to) {
     size_t answer_len;
     OAR_INIT(&all);
     OAR_INIT(&one);
-    check(oar_client_open(config, NULL, &client));
+    check(oar_client_open(config, config == NULL ? &to_members : NULL, &client));
     check(oar_client_transfer_leadership(client, to, 10 * OAR_SECOND));
     check(oar_client_members(client, 10 * OAR_SECOND, &answer, &answer_len));
     check(oar_membership_read(answer, answer_len, &all));
@@ -239,24 +264,32 @@ static void transfer_and_list_members(oar_config *config, uint64_t to) {
     check(oar_client_free(client));
 }
 
+static int is_request(const char *word) {
+    return strcmp(word, "add") == 0 || strcmp(word, "get") == 0 || strcmp(word, "lead") == 0;
+}
+
 int main(int argc, char **argv) {
-    oar_config *config;
+    oar_config *config = NULL;
     check(OAR_CHECK_ABI());
-    if (argc < 3) {
-        fprintf(stderr, "usage: counters FILE init PORT | FILE ID | FILE add NAME N | FILE get NAME | FILE lead ID\n");
+    if (argc < 2 || (argc == 2 && atoi(argv[1]) <= 0)) {
+        fprintf(stderr, "usage: counters ID | add NAME N | get NAME | lead ID\n");
         return 2;
     }
-    if (argc == 4 && strcmp(argv[2], "init") == 0) {
-        make_cluster(argv[1], (uint16_t)atoi(argv[3]));
-        return 0;
+    if (argc > 2 && !is_request(argv[1])) {
+        if (argc == 4 && strcmp(argv[2], "init") == 0) {
+            make_cluster(argv[1], (uint16_t)atoi(argv[3]));
+            return 0;
+        }
+        check(oar_config_load_file(argv[1], &config));
+        argc--;
+        argv++;
     }
-    check(oar_config_load_file(argv[1], &config));
-    if (argc == 4 && strcmp(argv[2], "lead") == 0) {
-        transfer_and_list_members(config, strtoull(argv[3], NULL, 10));
-    } else if (argc == 3) {
-        run_server(config, strtoull(argv[2], NULL, 10));
+    if (argc == 2) {
+        run_server(config, strtoull(argv[1], NULL, 10));
+    } else if (strcmp(argv[1], "lead") == 0) {
+        transfer_and_list_members(config, strtoull(argv[2], NULL, 10));
     } else {
-        send_request(config, argv[3], argc > 4 ? argv[4] : NULL);
+        send_request(config, argv[2], argc > 3 ? argv[3] : NULL);
     }
     check(oar_config_free(config));
     return 0;

@@ -38,7 +38,25 @@ static void print_log(void *unused, const oar_log_record *record) {
     fprintf(stderr, "%s\n", record->text);
 }
 
-static void serve(const char *id, const char *address, const char *members, char **settings, int setting_count) {
+/* Starts the server from a list such as "1@host:7101,2@host:7102", which it cuts into pieces. */
+static void start_from_list(oar_server *server, char *list) {
+    enum { MEMBERS_MAX = 16 };
+    oar_member members[MEMBERS_MAX];
+    size_t count = 0;
+    for (char *item = strtok(list, ","); item != NULL; item = strtok(NULL, ",")) {
+        char *at;
+        uint64_t id = strtoull(item, &at, 10);
+        if (*at != '@' || count == MEMBERS_MAX) {
+            fprintf(stderr, "cannot use %s: list at most %d members, each as ID@HOST:PORT\n", item, MEMBERS_MAX);
+            exit(2);
+        }
+        members[count++] = (oar_member){.struct_size = sizeof(oar_member), .id = id, .address = at + 1};
+    }
+    check(oar_server_run(server, members, count, 0));
+}
+
+/* If `address` is NULL, `members` is the list of all members. Otherwise it is "create", or the addresses to join. */
+static void serve(const char *id, const char *address, char *members, char **settings, int setting_count) {
     char data_dir[64], database[64];
     snprintf(data_dir, sizeof data_dir, "data-%s", id);
     snprintf(database, sizeof database, "lmdb-%s", id);
@@ -52,7 +70,8 @@ static void serve(const char *id, const char *address, const char *members, char
     };
     oar_server *server;
     check(oar_server_open_node(&node, &options, &server));
-    if (strcmp(members, "create") == 0) check(oar_server_create(server, NULL, 0));
+    if (address == NULL) start_from_list(server, members);
+    else if (strcmp(members, "create") == 0) check(oar_server_create(server, NULL, 0));
     else check(oar_server_join(server, members, 0, 120 * OAR_SECOND));
     check(oar_server_wait_ready(server, 120 * OAR_SECOND));
     signal(SIGINT, request_stop);
@@ -152,12 +171,13 @@ int main(int argc, char **argv) {
     const char *command = argc > 1 ? argv[1] : "";
     setvbuf(stdout, NULL, _IOLBF, 0);
     check(OAR_CHECK_ABI());
-    if (strcmp(command, "serve") == 0 && argc >= 5) serve(argv[2], argv[3], argv[4], argv + 5, argc - 5);
+    if (strcmp(command, "serve") == 0 && argc >= 4 && strchr(argv[3], '@')) serve(argv[2], NULL, argv[3], argv + 4, argc - 4);
+    else if (strcmp(command, "serve") == 0 && argc >= 5) serve(argv[2], argv[3], argv[4], argv + 5, argc - 5);
     else if (strcmp(command, "add") == 0 && argc == 5) add(argv[2], argv[3], atol(argv[4]));
     else if (strcmp(command, "dump") == 0 && argc == 3) dump(argv[2]);
     else if (strcmp(command, "check") == 0 && argc == 2) check_machine();
     else {
-        fputs("usage: counters serve ID ADDRESS create|MEMBERS [KEY=VALUE...] | add SERVERS NAME TIMES | dump DIR | check\n", stderr);
+        fputs("usage: counters serve ID 1@HOST:PORT,... [KEY=VALUE...] | add SERVERS NAME TIMES | dump DIR | check\n", stderr);
         return 2;
     }
     return 0;

@@ -15,6 +15,7 @@ cd "$work" && "$counters" check && rm -r check-* || exit 1
 fail() { echo "LMDB: FAILED: $*"; tail -n 10 out.*; exit 1; }
 address() { echo "127.0.0.1:$((port + $1 - 1))"; }
 servers=$(address 1),$(address 2),$(address 3)
+list=1@$(address 1),2@$(address 2),3@$(address 3)
 
 eventually() { # eventually WHAT COMMAND...: waits up to three minutes
 	what=$1 tries=1800
@@ -31,20 +32,23 @@ is_ready() {
 	grep -qx ready "out.$1"
 }
 
-start() { # start ID create|MEMBERS. The log is short, so that servers need snapshots.
+launch() { # launch ID. The log is short, so that servers need snapshots. Server 4 joins without a list.
+	if [ "$1" = 4 ]; then set -- 4 "$(address 4)" "$servers"; else set -- "$1" "$list"; fi
 	: >"out.$1"
-	"$counters" serve "$1" "$(address "$1")" "$2" snapshots.log_bytes=64KiB snapshots.keep_bytes=1KiB >>"out.$1" 2>&1 &
+	"$counters" serve "$@" snapshots.log_bytes=64KiB snapshots.keep_bytes=1KiB >>"out.$1" 2>&1 &
 	echo $! >"pid.$1"
-	eventually "server $1 is not ready" is_ready "$1"
+}
+
+start() { # start ID...
+	for id; do launch "$id"; done
+	for id; do eventually "server $id is not ready" is_ready "$id"; done
 }
 
 commits_of() { timeout 60 "$counters" dump "lmdb-$1" | sed -n '1s/ commits//p'; }
 has_enough() { [ "$(commits_of "$1")" -ge "$commits" ]; }
 agrees() { timeout 60 "$counters" dump "lmdb-$1" | sed 1d | cmp -s - expected; }
 
-start 1 create
-start 2 "$(address 1)"
-start 3 "$(address 1)"
+start 1 2 3
 mkfifo results || exit 1
 round=0 members=3 times=$((commits / 8 + 2))
 until [ "$round" -ge 8 ] && has_enough 1 && has_enough 2 && has_enough 3; do
@@ -57,7 +61,7 @@ until [ "$round" -ge 8 ] && has_enough 1 && has_enough 2 && has_enough 3; do
 		[ "$count" = $((times / 2)) ] || continue
 		kill -9 "$(cat "pid.$victim")" || fail "server $victim has stopped"
 		wait "$(cat "pid.$victim")" 2>/dev/null
-		start "$victim" "$servers" >&2
+		start "$victim" >&2
 	done <results >counted
 	wait "$(cat pid.client)" || fail "the client, in round $round"
 	rm pid.client
@@ -65,7 +69,7 @@ until [ "$round" -ge 8 ] && has_enough 1 && has_enough 2 && has_enough 3; do
 	echo "$name $times" >>expected
 	if [ "$round" = 6 ]; then
 		members=4
-		start 4 "$servers"
+		start 4
 		eventually "the new member has installed no snapshot" grep -q '^installed' out.4
 	fi
 done

@@ -11,8 +11,14 @@ import java.nio.ByteOrder;
 import java.util.Map;
 import java.util.concurrent.ConcurrentHashMap;
 
-/** A replicated counter. `Counter FILE ID` runs a server, and `Counter FILE add N` is a client. */
+/**
+ * A replicated counter. `Counter ID` runs a server, and `Counter add N` is a client. A configuration file before these
+ * arguments takes the place of MEMBERS.
+ */
 public class Counter {
+    /** The addresses of servers 1, 2 and 3. */
+    static final String[] MEMBERS = {"127.0.0.1:7101", "127.0.0.1:7102", "127.0.0.1:7103"};
+
     /** The part of oarlock.h that this program uses. On 64-bit Linux, a size_t is a long. */
     public interface Oarlock extends Library {
         int OK = 0, ERR_STATE_MACHINE = 400, SERVER_PULL = 1, ENTRY_BYTES = 48;
@@ -23,6 +29,8 @@ public class Counter {
         int oar_check_abi(int major, int minor);
         String oar_last_error();
         void oar_free(Pointer memory);
+        int oar_server_open_node(NodeOptions node, ServerOptions options, PointerByReference server);
+        int oar_server_run(Pointer server, Member[] members, long count, int flags);
         int oar_config_load_file(String path, PointerByReference config);
         int oar_server_open(Pointer config, long id, ServerOptions options, PointerByReference server);
         int oar_server_start(Pointer server);
@@ -31,7 +39,7 @@ public class Counter {
         int oar_work_done(Pointer server, long id, int status, byte[] data, long length);
         int oar_writer_write(Pointer writer, byte[] bytes, long length);
         int oar_reader_read(Pointer reader, byte[] buffer, long length, LongByReference got);
-        int oar_client_open(Pointer config, Pointer options, PointerByReference client);
+        int oar_client_open(Pointer config, ClientOptions options, PointerByReference client);
         int oar_client_propose(Pointer client, Pointer options, byte[] command, long length, long timeout,
                                PointerByReference result, LongByReference resultLength);
     }
@@ -53,6 +61,31 @@ public class Counter {
         public int structSize, kind;
         public long id, group, entryCount, dataLength, snapshot, index, time;
         public Pointer entries, data, writer, reader;
+    }
+
+    @Structure.FieldOrder({"structSize", "flags", "id", "cluster", "dataDir", "address", "listen", "clientAddress",
+                           "tlsCertificate", "tlsKey", "tlsAuthorities", "settings", "settingCount"})
+    public static class NodeOptions extends Structure {
+        public int structSize, flags;
+        public long id, settingCount;
+        public String cluster, dataDir, address, listen, clientAddress, tlsCertificate, tlsKey, tlsAuthorities;
+        public Pointer settings;
+    }
+
+    @Structure.FieldOrder({"structSize", "roles", "id", "store", "address"})
+    public static class Member extends Structure {
+        public int structSize, roles;
+        public long id;
+        public byte[] store = new byte[16];
+        public String address;
+    }
+
+    @Structure.FieldOrder({"structSize", "flags", "servers", "group", "outstandingMax", "reserved", "outstandingBytesMax",
+                           "responseBytesMax", "dialTimeout", "silenceMax", "backoffMin", "backoffMax", "closeTimeout"})
+    public static class ClientOptions extends Structure {
+        public int structSize, flags, outstandingMax, reserved;
+        public long group, outstandingBytesMax, responseBytesMax, dialTimeout, silenceMax, backoffMin, backoffMax, closeTimeout;
+        public String servers;
     }
 
     static final Oarlock OAR = Native.load("oarlock", Oarlock.class);
@@ -125,24 +158,48 @@ public class Counter {
         }
     }
 
+    static NodeOptions node(long id) {
+        NodeOptions node = new NodeOptions();
+        node.structSize = node.size();
+        node.id = id;
+        node.cluster = "counters";
+        node.dataDir = "data/" + id;
+        return node;
+    }
+
+    static Member[] members() {
+        Member[] members = (Member[]) new Member().toArray(MEMBERS.length); // C needs them in one block of memory.
+        for (int i = 0; i < members.length; i++) {
+            members[i].structSize = members[i].size();
+            members[i].id = i + 1;
+            members[i].address = MEMBERS[i];
+        }
+        return members;
+    }
+
     void serve(Pointer config, long id) {
         ServerOptions options = new ServerOptions();
         options.structSize = options.size();
         options.flags = Oarlock.SERVER_PULL;
         options.application = "counter";
         PointerByReference opened = new PointerByReference();
-        check(OAR.oar_server_open(config, id, options, opened));
+        if (config == null) check(OAR.oar_server_open_node(node(id), options, opened));
+        else check(OAR.oar_server_open(config, id, options, opened));
         Pointer server = opened.getValue();
         new Thread(() -> work(server, Oarlock.APPLY | Oarlock.QUERY | Oarlock.SNAPSHOT_PREPARE | Oarlock.RESTORE)).start();
         new Thread(() -> work(server, Oarlock.SNAPSHOT_WRITE | Oarlock.SNAPSHOT_RELEASE)).start();
-        check(OAR.oar_server_start(server));
+        if (config == null) check(OAR.oar_server_run(server, members(), MEMBERS.length, 0));
+        else check(OAR.oar_server_start(server));
         check(OAR.oar_server_wait_stopped(server, Oarlock.FOREVER));
     }
 
     static long add(Pointer config, long amount) {
         PointerByReference client = new PointerByReference(), result = new PointerByReference();
         LongByReference length = new LongByReference();
-        check(OAR.oar_client_open(config, null, client));
+        ClientOptions options = new ClientOptions();
+        options.structSize = options.size();
+        if (config == null) options.servers = String.join(",", MEMBERS);
+        check(OAR.oar_client_open(config, options, client));
         check(OAR.oar_client_propose(client.getValue(), null, encode(amount), Long.BYTES, 10 * Oarlock.SECOND, result, length));
         long sum = decode(result.getValue().getByteArray(0, (int) length.getValue()));
         OAR.oar_free(result.getValue());
@@ -155,11 +212,13 @@ public class Counter {
             e.printStackTrace();
             System.exit(1);
         });
-        if (arguments.length < 2) throw new IllegalArgumentException("usage: Counter FILE ID | Counter FILE add N");
+        if (arguments.length == 0) throw new IllegalArgumentException("usage: Counter [FILE] ID | Counter [FILE] add N");
+        check(OAR.oar_check_abi(1, 6));
+        boolean adds = arguments.length == 3 || arguments[0].equals("add");
         PointerByReference config = new PointerByReference();
-        check(OAR.oar_check_abi(1, 2));
-        check(OAR.oar_config_load_file(arguments[0], config));
-        if (arguments.length == 3) System.out.println(add(config.getValue(), Long.parseLong(arguments[2])));
-        else new Counter().serve(config.getValue(), Long.parseLong(arguments[1]));
+        if (arguments.length > (adds ? 2 : 1)) check(OAR.oar_config_load_file(arguments[0], config));
+        long number = Long.parseLong(arguments[arguments.length - 1]);
+        if (adds) System.out.println(add(config.getValue(), number));
+        else new Counter().serve(config.getValue(), number);
     }
 }

@@ -1,7 +1,9 @@
 // A counter on several servers, with members in Node.js.
 //
-//     node counter.js FILE ID      run a server
-//     node counter.js FILE add N   add to the counter and print its value
+//     node counter.js ID      run a server
+//     node counter.js add N   add to the counter and print its value
+//
+// A configuration file before these arguments takes the place of the list of members in oarlock.c.
 'use strict';
 
 const { Worker, MessageChannel, isMainThread, receiveMessageOnPort, workerData } = require('node:worker_threads');
@@ -79,13 +81,16 @@ function serve(file, id) {
   });
   start('snapshots', port2);
   for (const signal of ['SIGINT', 'SIGTERM']) process.once(signal, () => oarlock.close(server));
-  oarlock.start(server);
+  if (file) oarlock.start(server);
+  else oarlock.run(server);
 }
 
-async function main([file, what, n]) {
-  if (n !== undefined && what === 'add') console.log((await oarlock.propose(file, n)).toString());
-  else if (what !== undefined) serve(file, what);
-  else throw new Error('usage: counter.js FILE ID, or counter.js FILE add N');
+async function main(args) {
+  const adds = args.at(-2) === 'add';
+  const file = args.length > (adds ? 2 : 1) ? args[0] : '';
+  if (adds) console.log((await oarlock.propose(file, args.at(-1))).toString());
+  else if (args.length > 0) serve(file, args.at(-1));
+  else throw new Error('usage: counter.js [FILE] ID, or counter.js [FILE] add N');
 }
 
 if (!isMainThread) ({ machine, snapshots })[workerData.part](workerData);

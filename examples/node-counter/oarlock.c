@@ -3,7 +3,14 @@
 #define NAPI_VERSION 8
 #include <node_api.h>
 #include <oarlock.h>
+#include <stdio.h>
 #include <stdlib.h>
+
+static const oar_member members[] = {{.struct_size = sizeof(oar_member), .id = 1, .address = "127.0.0.1:7101"},
+                                     {.struct_size = sizeof(oar_member), .id = 2, .address = "127.0.0.1:7102"},
+                                     {.struct_size = sizeof(oar_member), .id = 3, .address = "127.0.0.1:7103"}};
+static const oar_client_options to_members = {.struct_size = sizeof to_members,
+                                              .servers = "127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103"};
 
 /* ---- Values -------------------------------------------------------------------------------------------------------- */
 
@@ -37,7 +44,16 @@ static void set(napi_env env, napi_value object, const char *name, napi_value va
 
 /* ---- A server ------------------------------------------------------------------------------------------------------ */
 
-/* open(file, id) returns a server that has not started yet. */
+static napi_value open_member(napi_env env, uint64_t id, const oar_server_options *options) {
+    char data_dir[32];
+    snprintf(data_dir, sizeof data_dir, "data/%llu", (unsigned long long)id);
+    oar_node_options node = {.struct_size = sizeof node, .cluster = "counters", .id = id, .data_dir = data_dir};
+    oar_server *server;
+    oar_status status = oar_server_open_node(&node, options, &server);
+    return status == OAR_OK ? new_bigint(env, (uintptr_t)server) : failed(env, status);
+}
+
+/* open(file, id) returns a server that has not started yet. An empty file name means the list of members. */
 static napi_value open_server(napi_env env, napi_callback_info info) {
     napi_value a[2];
     char file[4096];
@@ -52,6 +68,7 @@ static napi_value open_server(napi_env env, napi_callback_info info) {
     options.application = "counter";
     options.flags = OAR_SERVER_PULL, options.pull_flags = OAR_PULL_RESULTS_REPEAT;
     options.program = 1; /* the library cannot see script changes: raise this if results change */
+    if (len == 0) return open_member(env, id, &options);
     oar_status status = oar_config_load_file(file, &config);
     if (status != OAR_OK) return failed(env, status);
     status = oar_server_open(config, id, &options, &server);
@@ -60,7 +77,13 @@ static napi_value open_server(napi_env env, napi_callback_info info) {
     return made;
 }
 
-/* start(server), close(server) */
+/* run(server) starts a server from the list, and start(server) from its file. close(server) stops it. */
+static napi_value run(napi_env env, napi_callback_info info) {
+    napi_value server;
+    read_arguments(env, info, &server, 1);
+    oar_status status = oar_server_run(handle(env, server), members, sizeof members / sizeof *members, 0);
+    return status == OAR_OK ? NULL : failed(env, status);
+}
 static napi_value start(napi_env env, napi_callback_info info) {
     napi_value server;
     read_arguments(env, info, &server, 1);
@@ -159,8 +182,8 @@ static void run_on_worker_thread(napi_env env, void *data) {
     oar_config *config = NULL;
     oar_client *client = NULL;
     (void)env;
-    p->status = oar_config_load_file(p->file, &config);
-    if (p->status == OAR_OK) p->status = oar_client_open(config, NULL, &client);
+    p->status = p->file[0] == '\0' ? OAR_OK : oar_config_load_file(p->file, &config);
+    if (p->status == OAR_OK) p->status = oar_client_open(config, config == NULL ? &to_members : NULL, &client);
     if (p->status == OAR_OK) p->status = oar_client_propose(client, NULL, p->command, p->command_len, 10 * OAR_SECOND, &p->result, &p->result_len);
     if (p->status != OAR_OK) p->text = strdup(oar_last_error());
     (void)oar_client_free(client), (void)oar_config_free(config);
@@ -182,7 +205,7 @@ static void finish_on_main_thread(napi_env env, napi_status ended, void *data) {
     oar_free(p->result), free(p->text), free(p);
 }
 
-/* propose(file, command) returns a Promise of the result. */
+/* propose(file, command) returns a Promise of the result. An empty file name means the list of members. */
 static napi_value propose(napi_env env, napi_callback_info info) {
     napi_value a[2], promise, name;
     size_t len;
@@ -204,8 +227,8 @@ NAPI_MODULE_INIT() { /* runs once in each thread, with env and exports */
     const struct {
         const char *name;
         napi_callback call;
-    } functions[] = {{"open", open_server}, {"start", start}, {"close", close_server}, {"reason", reason}, {"next", next},
-                     {"done", done}, {"write", write_snapshot}, {"read", read_snapshot}, {"propose", propose}};
+    } functions[] = {{"open", open_server}, {"run", run}, {"start", start}, {"close", close_server}, {"reason", reason},
+                     {"next", next}, {"done", done}, {"write", write_snapshot}, {"read", read_snapshot}, {"propose", propose}};
     for (size_t i = 0; i < sizeof functions / sizeof functions[0]; i++) {
         napi_value function;
         napi_create_function(env, functions[i].name, NAPI_AUTO_LENGTH, functions[i].call, NULL, &function);

@@ -1,15 +1,18 @@
 """A replicated job queue. Idle workers wait on the servers, and the job of a killed worker runs again.
 
-    python jobs.py init CONFIG          writes a config for three servers on this machine
-    python jobs.py serve CONFIG ID      runs one server
-    python jobs.py work CONFIG          runs one worker
-    python jobs.py run CONFIG NUMBER    submits a job that counts the primes below NUMBER, and prints its result
+    python jobs.py serve MEMBERS ID      runs one server, with its data in data/ID
+    python jobs.py work MEMBERS          runs one worker
+    python jobs.py run MEMBERS NUMBER    submits a job that counts the primes below NUMBER, and prints its result
+
+MEMBERS is a list such as 1@127.0.0.1:7201,2@127.0.0.1:7202,3@127.0.0.1:7203. It can also be a configuration file, which
+`python jobs.py init FILE` writes for three servers on this machine.
 """
 
 from __future__ import annotations
 
 import contextlib
 import math
+import re
 import signal
 import sys
 from collections.abc import Callable
@@ -107,6 +110,19 @@ def count_primes(task: str) -> str:
     return str(sum(all(n % d for d in range(2, math.isqrt(n) + 1)) for n in range(2, int(task))))
 
 
+def parse_members(text: str) -> dict[int, str]:
+    """Returns the members in a list, or none if the text is the path of a configuration file."""
+    if not re.match(r"\d+@.*:", text):
+        return {}
+    pairs = (member.split("@") for member in text.split(","))
+    return {int(server): address for server, address in pairs}
+
+
+def open_client(config: str) -> oarlock.Client:
+    members = parse_members(config)
+    return oarlock.Client(servers=members.values()) if members else oarlock.Client(config)
+
+
 def main(action: str, config: str, argument: str = "") -> None:
     if action == "init":
         cluster = oarlock.Config.generate(3, "data", int(argument or 7201))
@@ -115,13 +131,15 @@ def main(action: str, config: str, argument: str = "") -> None:
             oarlock.format(config, member)
     elif action == "serve":
         signal.signal(signal.SIGTERM, lambda *_: sys.exit())  # Leaving the block transfers leadership.
-        with oarlock.serve(Jobs, config, int(argument)) as jobs:
+        members = parse_members(config)
+        options = oarlock.NodeOptions(f"data/{argument}", cluster="jobs", members=members)
+        with oarlock.serve(Jobs, options if members else config, int(argument)) as jobs:
             oarlock.node_of(jobs).wait_stopped()
     elif action == "work":
-        with oarlock.connect(Jobs, config, timeout=None) as jobs:
+        with open_client(config) as client, oarlock.connect(Jobs, client, timeout=None) as jobs:
             work(jobs, count_primes)
     elif action == "run":
-        with oarlock.connect(Jobs, config, timeout=None) as jobs:
+        with open_client(config) as client, oarlock.connect(Jobs, client, timeout=None) as jobs:
             id = jobs.submit(argument)
             print(jobs.result(id))
             jobs.forget(id)

@@ -7,6 +7,7 @@ import copy
 import os
 import random
 import select
+import shutil
 import socket
 import subprocess
 import sys
@@ -17,7 +18,7 @@ import pytest
 HERE = Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE))
 import oarlock  # noqa: E402
-from jobs import Jobs  # noqa: E402
+from jobs import Jobs, open_client  # noqa: E402
 
 TIMEOUT = 120  # The timeout is in seconds. Only a failing test waits that long.
 
@@ -64,7 +65,7 @@ def free_ports(count: int) -> int:
 # This worker reports each job that it begins. The test then tells it the result, or kills it.
 WORKER = """
 import sys, oarlock, jobs
-with oarlock.connect(jobs.Jobs, sys.argv[1], timeout=None) as queue:
+with jobs.open_client(sys.argv[1]) as client, oarlock.connect(jobs.Jobs, client, timeout=None) as queue:
     jobs.work(queue, lambda task: print(task, flush=True) or input(), lease=0.5)
 """
 
@@ -75,12 +76,13 @@ def read_line(process: subprocess.Popen[str]) -> str:
 
 
 @pytest.fixture
-def start():
+def start(tmp_path: Path):
+    shutil.copy(HERE / "jobs.py", tmp_path)
     with contextlib.ExitStack() as stack:
 
         def run(*arguments: str) -> subprocess.Popen[str]:
             command = [sys.executable, *arguments]
-            process = subprocess.Popen(command, cwd=HERE, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+            process = subprocess.Popen(command, cwd=tmp_path, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
             stack.enter_context(process)
             stack.callback(process.kill)
             return process
@@ -90,14 +92,14 @@ def start():
 
 @pytest.mark.long
 @pytest.mark.seeded
-def test_every_job_gets_the_result_of_a_living_worker_although_workers_and_the_leader_are_killed(start, tmp_path: Path):
-    config, seed = str(tmp_path / "cluster.toml"), int(os.environ.get("OARLOCK_SEED", "0")) % 1000
+def test_every_job_gets_the_result_of_a_living_worker_although_workers_and_the_leader_are_killed(start):
+    port, seed = free_ports(3), int(os.environ.get("OARLOCK_SEED", "0")) % 1000
     print("seed", seed)
-    assert start("jobs.py", "init", config, str(free_ports(3))).wait(TIMEOUT) == 0
+    config = ",".join(f"{id}@127.0.0.1:{port + id - 1}" for id in (1, 2, 3))
     servers = {id: start("jobs.py", "serve", config, str(id)) for id in (1, 2, 3)}
     rng, expected = random.Random(seed), {}
     kills = dict(zip(rng.sample(range(12), 4), ["worker", "worker", "leader", "both"]))
-    with oarlock.Client(config) as client, oarlock.connect(Jobs, client, timeout=TIMEOUT) as jobs:
+    with open_client(config) as client, oarlock.connect(Jobs, client, timeout=TIMEOUT) as jobs:
         worker, killed_server = start("-c", WORKER, config), None
         for number in range(12):
             id, kill = jobs.submit(f"task {number}"), kills.get(number)
@@ -120,3 +122,12 @@ def test_every_job_gets_the_result_of_a_living_worker_although_workers_and_the_l
     start("jobs.py", "work", config)
     assert read_line(start("jobs.py", "run", config, "1000")) == "168\n"
     assert read_line(start("jobs.py", "run", config, "many")).startswith("failed: ValueError")
+
+
+@pytest.mark.long
+def test_a_file_can_take_the_place_of_the_list(start) -> None:
+    assert start("jobs.py", "init", "cluster.toml", str(free_ports(3))).wait(TIMEOUT) == 0
+    for id in "123":
+        start("jobs.py", "serve", "cluster.toml", id)
+    start("jobs.py", "work", "cluster.toml")
+    assert read_line(start("jobs.py", "run", "cluster.toml", "1000")) == "168\n"

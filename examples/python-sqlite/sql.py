@@ -1,8 +1,10 @@
 """A replicated SQLite: every server has the whole database in a file of its own.
 
-    python sql.py init CONFIG           writes a config for three servers on this machine
-    python sql.py CONFIG ID             runs one server, with its database in CONFIG's folder
-    python sql.py CONFIG 'SQL' VALUE…   executes a statement, with values for its question marks
+    python sql.py MEMBERS ID             runs one server, with its log in data/ID and its database in ID.db
+    python sql.py MEMBERS 'SQL' VALUE…   executes a statement, with values for its question marks
+
+MEMBERS is a list such as 1@127.0.0.1:7301,2@127.0.0.1:7302,3@127.0.0.1:7303. It can also be a configuration file, which
+`python sql.py init FILE` writes for three servers on this machine. The databases are then beside that file.
 """
 
 from __future__ import annotations
@@ -10,6 +12,7 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import re
 import shutil
 import signal
 import sqlite3
@@ -166,7 +169,16 @@ class Database(oarlock.DurableSyncer, oarlock.Versioned, oarlock.Admitter):
         return Path(f"{self.path}.new")
 
 
+def parse_members(text: str) -> dict[int, str]:
+    """Returns the members in a list, or none if the text is the path of a configuration file."""
+    if not re.match(r"\d+@.*:", text):
+        return {}
+    pairs = (member.split("@") for member in text.split(","))
+    return {int(server): address for server, address in pairs}
+
+
 def main(config: str, what: str, *values: str) -> None:
+    members = parse_members(config)
     if config == "init":
         cluster = oarlock.Config.generate(3, "data", 7301)
         cluster.write(what)
@@ -174,10 +186,14 @@ def main(config: str, what: str, *values: str) -> None:
             oarlock.format(what, member)
     elif what.isdigit():
         signal.signal(signal.SIGTERM, lambda *_: sys.exit())  # Leaving the block transfers leadership.
-        with oarlock.Server(config, int(what), Database(Path(config).with_name(f"{what}.db")), application="sqlite example") as server:
+        options = oarlock.NodeOptions(f"data/{what}", cluster="sql", members=members)
+        folder = Path.cwd() if members else Path(config).parent
+        database = Database(folder / f"{what}.db")
+        with oarlock.Server(options if members else config, int(what), database, application="sqlite example") as server:
             server.wait_stopped()
     else:
-        with oarlock.Client(config) as client:
+        client = oarlock.Client(servers=members.values()) if members else oarlock.Client(config)
+        with client:
             call: Any = client.query if what.lstrip().lower().startswith(("select", "with")) else client.propose
             print(call(json.dumps([what, values]).encode(), timeout=10).decode())
 

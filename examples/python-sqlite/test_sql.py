@@ -170,6 +170,21 @@ def test_a_deleted_database_is_fetched_again_and_the_last_server_can_be_recovere
         assert run(node(options, 1, "new.db").create_from_backup(tmp_path / "left.backup"), ALL)["rows"] == expected
 
 
+@pytest.mark.long
+def test_a_server_starts_and_restarts_from_a_list(tmp_path: Path) -> None:
+    program = [sys.executable, str(HERE / "sql.py"), f"1@127.0.0.1:{free_ports(1)}"]
+    for statement in "create table t as select 7", "select * from t":
+        with subprocess.Popen([*program, "1"], cwd=tmp_path) as server:
+            try:
+                with oarlock.Client(servers=sql.parse_members(program[-1]).values()) as client:
+                    client.barrier(timeout=TIMEOUT)
+                answer = subprocess.check_output([*program, statement], timeout=TIMEOUT)
+            finally:
+                server.kill()
+    assert json.loads(answer)["rows"] == [[7]]
+    assert (tmp_path / "1.db").exists()
+
+
 def wait_until(condition) -> None:
     end = time.monotonic() + TIMEOUT
     while not condition():

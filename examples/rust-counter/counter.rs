@@ -1,7 +1,9 @@
 //! A counter on several servers, with members in Rust.
 //!
-//!     counter FILE ID      run a server
-//!     counter FILE add N   add to the counter and print its value
+//!     counter ID      run a server
+//!     counter add N   add to the counter and print its value
+//!
+//! A configuration file before these arguments takes the place of `MEMBERS`.
 
 mod oarlock;
 
@@ -12,6 +14,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
 use std::{env, process, ptr, slice, str, thread};
 
+const MEMBERS: [(u64, &str); 3] = [(1, "127.0.0.1:7101"), (2, "127.0.0.1:7102"), (3, "127.0.0.1:7103")];
+
 type Outcome<T> = Result<T, String>;
 
 /// Converts a status into a Result that carries the library's error message.
@@ -20,6 +24,10 @@ fn check(status: i32) -> Outcome<()> {
         return Ok(());
     }
     Err(unsafe { CStr::from_ptr(oar_last_error()) }.to_string_lossy().into_owned())
+}
+
+fn c_string(text: &str) -> Outcome<CString> {
+    CString::new(text).map_err(|e| e.to_string())
 }
 
 unsafe fn bytes<'a>(data: *const u8, len: usize) -> &'a [u8] {
@@ -75,12 +83,28 @@ fn restore(reader: Opaque) -> Outcome<i64> {
     text.strip_suffix('\n').and_then(|n| n.parse().ok()).ok_or(format!("{text:?} is not a snapshot of a counter"))
 }
 
-fn serve(config: Opaque, id: u64) -> Outcome<()> {
+fn open(config: Option<Opaque>, id: u64) -> Outcome<Server> {
     let mut handle = ptr::null_mut();
     let application = b"counter\0".as_ptr().cast();
     let options = ServerOptions { flags: SERVER_PULL, pull_flags: PULL_RESULTS_REPEAT, application, ..init() };
-    check(unsafe { oar_server_open(config, id, &options, &mut handle) })?;
-    let server = Server(handle);
+    let (cluster, data_dir) = (c_string("counters")?, c_string(&format!("data/{id}"))?);
+    let node = NodeOptions { id, cluster: cluster.as_ptr(), data_dir: data_dir.as_ptr(), ..init() };
+    check(match config {
+        None => unsafe { oar_server_open_node(&node, &options, &mut handle) },
+        Some(config) => unsafe { oar_server_open(config, id, &options, &mut handle) },
+    })?;
+    Ok(Server(handle))
+}
+
+fn start_from_list(server: Server) -> Outcome<()> {
+    let addresses = MEMBERS.iter().map(|(_, address)| c_string(address)).collect::<Outcome<Vec<_>>>()?;
+    let members: Vec<Member> =
+        MEMBERS.iter().zip(&addresses).map(|(&(id, _), address)| Member { id, address: address.as_ptr(), ..init() }).collect();
+    check(unsafe { oar_server_run(server.0, members.as_ptr(), members.len(), 0) })
+}
+
+fn serve(config: Option<Opaque>, id: &str) -> Outcome<()> {
+    let server = open(config, id.parse().map_err(|_| format!("{id} is not a valid server id"))?)?;
     let captured = Mutex::new(HashMap::new()); // the values of snapshots that are still to be written
 
     thread::scope(|threads| {
@@ -107,8 +131,12 @@ fn serve(config: Opaque, id: u64) -> Outcome<()> {
                 Ok(Vec::new())
             })
         });
+        let started = match config {
+            None => start_from_list(server),
+            Some(_) => check(unsafe { oar_server_start(server.0) }),
+        };
         // An error ends the process, and its threads with it.
-        if let Err(text) = check(unsafe { oar_server_start(server.0) }).and_then(|()| check(unsafe { oar_server_wait_stopped(server.0, FOREVER) })) {
+        if let Err(text) = started.and_then(|()| check(unsafe { oar_server_wait_stopped(server.0, FOREVER) })) {
             eprintln!("{text}");
             process::exit(1);
         }
@@ -116,10 +144,15 @@ fn serve(config: Opaque, id: u64) -> Outcome<()> {
     Ok(())
 }
 
-fn add(config: Opaque, n: &str) -> Outcome<()> {
+fn add(config: Option<Opaque>, n: &str) -> Outcome<()> {
+    let servers = c_string(&MEMBERS.map(|(_, address)| address).join(","))?;
+    let options = ClientOptions { servers: servers.as_ptr(), ..init() };
     let (mut client, mut result, mut len) = (ptr::null_mut(), ptr::null_mut(), 0);
     unsafe {
-        check(oar_client_open(config, ptr::null_mut(), &mut client))?;
+        check(match config {
+            None => oar_client_open(ptr::null_mut(), &options, &mut client),
+            Some(config) => oar_client_open(config, ptr::null(), &mut client),
+        })?;
         check(oar_client_propose(client, ptr::null_mut(), n.as_ptr(), n.len(), 10 * SECOND, &mut result, &mut len))?;
         println!("{}", String::from_utf8_lossy(bytes(result.cast(), len)));
         oar_free(result);
@@ -127,14 +160,19 @@ fn add(config: Opaque, n: &str) -> Outcome<()> {
     Ok(())
 }
 
+fn load(file: &str) -> Outcome<Opaque> {
+    let (path, mut config) = (c_string(file)?, ptr::null_mut());
+    check(unsafe { oar_config_load_file(path.as_ptr(), &mut config) })?;
+    Ok(config)
+}
+
 fn run(arguments: &[String]) -> Outcome<()> {
-    let mut config = ptr::null_mut();
-    let file = arguments.get(1).ok_or("usage: counter FILE ID, or counter FILE add N")?;
-    check(unsafe { oar_config_load_file(CString::new(file.as_str()).map_err(|e| e.to_string())?.as_ptr(), &mut config) })?;
-    match &arguments[2..] {
-        [id] => serve(config, id.parse().map_err(|_| format!("{id} is not a valid server id"))?),
-        [what, n] if what == "add" => add(config, n),
-        _ => Err("usage: counter FILE ID, or counter FILE add N".into()),
+    match arguments {
+        [_, id] => serve(None, id),
+        [_, what, n] if what == "add" => add(None, n),
+        [_, file, id] => serve(Some(load(file)?), id),
+        [_, file, what, n] if what == "add" => add(Some(load(file)?), n),
+        _ => Err("usage: counter [FILE] ID, or counter [FILE] add N".into()),
     }
 }
 

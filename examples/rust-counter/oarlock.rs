@@ -68,6 +68,49 @@ pub struct ServerOptions {
     pub application: *const c_char,
 }
 
+#[repr(C)]
+pub struct NodeOptions {
+    pub struct_size: u32,
+    pub flags: u32,
+    pub id: u64,
+    pub cluster: *const c_char,
+    pub data_dir: *const c_char,
+    pub address: *const c_char,
+    pub listen: *const c_char,
+    pub client_address: *const c_char,
+    pub tls_certificate: *const c_char,
+    pub tls_key: *const c_char,
+    pub tls_authorities: *const c_char,
+    pub settings: *const *const c_char,
+    pub setting_count: usize,
+}
+
+#[repr(C)]
+pub struct Member {
+    pub struct_size: u32,
+    pub roles: u32,
+    pub id: u64,
+    pub store: [u8; 16],
+    pub address: *const c_char,
+}
+
+#[repr(C)]
+pub struct ClientOptions {
+    pub struct_size: u32,
+    pub flags: u32,
+    pub servers: *const c_char,
+    pub group: u64,
+    pub outstanding_max: u32,
+    pub reserved: u32,
+    pub outstanding_bytes_max: u64,
+    pub response_bytes_max: u64,
+    pub dial_timeout: i64,
+    pub silence_max: i64,
+    pub backoff_min: i64,
+    pub backoff_max: i64,
+    pub close_timeout: i64,
+}
+
 /// Returns a zeroed struct with its size set, like `OAR_INIT`. All structs above begin with their size.
 pub fn init<T>() -> T {
     unsafe {
@@ -81,6 +124,8 @@ pub fn init<T>() -> T {
 extern "C" {
     pub fn oar_last_error() -> *const c_char;
     pub fn oar_free(memory: Opaque);
+    pub fn oar_server_open_node(node: *const NodeOptions, options: *const ServerOptions, server: *mut Opaque) -> i32;
+    pub fn oar_server_run(server: Opaque, members: *const Member, member_count: usize, flags: u32) -> i32;
     pub fn oar_config_load_file(path: *const c_char, config: *mut Opaque) -> i32;
     pub fn oar_server_open(config: Opaque, id: u64, options: *const ServerOptions, server: *mut Opaque) -> i32;
     pub fn oar_server_start(server: Opaque) -> i32;
@@ -89,6 +134,6 @@ extern "C" {
     pub fn oar_work_done(server: Opaque, id: u64, status: i32, data: *const u8, data_len: usize) -> i32;
     pub fn oar_writer_write(writer: Opaque, bytes: *const u8, len: usize) -> i32;
     pub fn oar_reader_read(reader: Opaque, buffer: *mut u8, len: usize, got: *mut usize) -> i32;
-    pub fn oar_client_open(config: Opaque, options: Opaque, client: *mut Opaque) -> i32;
+    pub fn oar_client_open(config: Opaque, options: *const ClientOptions, client: *mut Opaque) -> i32;
     pub fn oar_client_propose(client: Opaque, options: Opaque, command: *const u8, len: usize, timeout: i64, result: *mut Opaque, result_len: *mut usize) -> i32;
 }

@@ -1,8 +1,9 @@
 #!/bin/sh
 # Runs the counters from the docs on three processes. One process is killed, the counter keeps working, the restarted
-# process catches up, and a backup is taken. `readme.sh c` and `readme.sh cpp` extract the program from the README, which
-# needs no file. With `rust`, `node` or `java`, it runs an example, and also restores the backup. PORT is the first of
-# three ports. `readme.sh c` first runs the code under "Other ways to start" in docs/c/clusters.md.
+# process catches up, and a backup is taken and restored. `readme.sh c` and `readme.sh cpp` extract the program from its
+# guide, and restore with a settings file. With `rust`, `node` or `java`, it runs an example, and restores into a cluster
+# that starts from a configuration file. PORT is the first of three ports. `readme.sh c` first runs the C code of
+# docs/reference/starting.md.
 cd "$(dirname "$0")/../../.." || exit 1
 lib=$PWD/build/lib
 work=$(mktemp -d) || exit 1
@@ -17,27 +18,31 @@ need() { # need WHAT WHERE-FROM COMMAND...: without it, the test is skipped
 }
 
 # The examples' timeout of ten seconds is too short for a busy test machine.
-patient() { sed 's/10 [*] OAR_SECOND/60 * OAR_SECOND/; s/10 [*] SECOND/60 * SECOND/; s/10 [*] Oarlock/60 * Oarlock/; s/10s/60s/' "$@"; }
-printed() { # prints the program in a README
-	awk -v "fence=\`\`\`$language" '$0 == fence { on = 1; next } /^```$/ && on { exit } on' "bindings/$language/README.md" |
-		sed "s/:7101/:$port/g; s/:7102/:$((port + 1))/g; s/:7103/:$((port + 2))/g" | patient >"$1"
+adapted() {
+	sed -e 's/10 [*] OAR_SECOND/60 * OAR_SECOND/; s/10 [*] SECOND/60 * SECOND/; s/10 [*] Oarlock/60 * Oarlock/; s/10s/60s/' \
+		-e "s/:7101/:$port/g; s/:7102/:$((port + 1))/g; s/:7103/:$((port + 2))/g" "$@"
+}
+code_of() { # code_of PAGE: prints its first block in this language
+	awk -v "fence=\`\`\`$language" '$0 == fence { on = 1; next } /^```$/ && on { exit } on' "$1" | adapted
+}
+printed() { # printed FILE PAGE: writes the program of a guide
+	code_of "$2" >"$1"
 	lines=$(wc -l <"$1")
 	[ "$lines" -ge 30 ] && [ "$lines" -le 75 ] || fail "the program has $lines lines, not 30 to 75"
 }
 linked() { # linked COMPILER ARGUMENTS...
 	"$@" -Wall -Wextra -Werror -Ibindings/c/include -Ibindings/cpp/include -L"$lib" -loarlock "-Wl,-rpath,$lib" || fail "it does not compile"
 }
-first_node() { # prints counter.c with the first code under "Other ways to start" as its main function
+first_node() { # prints counter.c with the code of the separate calls as its main function
 	sed '/^static volatile sig_atomic_t/,$d' "$work/counter.c"
 	echo 'int main(void) { static long counter;'
 	sed -n '/oar_state_machine machine =/,/};/p' "$work/counter.c"
-	awk '$0 == "## Other ways to start" { on = 1 } on && /^    / { code = 1; print } code && /^[^ ]/ { exit }' docs/c/clusters.md |
-		sed "s/:7101/:$port/" | patient
+	code_of docs/reference/starting.md
 	echo '}'
 }
 case $language in
 c)
-	printed "$work/counter.c"
+	printed "$work/counter.c" docs/c/guide.md
 	linked gcc "$work/counter.c" -o "$work/counter"
 	mkdir "$work/first" && first_node >"$work/first/node.c" || exit 1
 	linked gcc "$work/first/node.c" -o "$work/first/node"
@@ -45,19 +50,19 @@ c)
 	[ "$sum" = 5 ] || fail "the first node printed $sum, not 5"
 	;;
 cpp)
-	printed "$work/counter.cpp"
+	printed "$work/counter.cpp" docs/c/cpp.md
 	linked g++ -std=c++17 "$work/counter.cpp" -o "$work/counter"
 	;;
 rust)
 	need "Rust 1.80" "https://rustup.rs" rustc --edition 2021 --version
-	cp examples/rust-counter/oarlock.rs "$work/" && patient examples/rust-counter/counter.rs >"$work/counter.rs" || exit 1
+	cp examples/rust-counter/oarlock.rs "$work/" && adapted examples/rust-counter/counter.rs >"$work/counter.rs" || exit 1
 	rustc --edition 2021 -O -D warnings -L "$lib" -C "link-arg=-Wl,-rpath,$lib" "$work/counter.rs" -o "$work/counter" || fail "it does not compile"
 	;;
 node)
 	need "Node.js 18" "https://nodejs.org" node -e 'process.exit(parseInt(process.versions.node) < 18 ? 1 : 0)'
 	headers=${NODE_HEADERS:-$(node -p 'require("path").resolve(process.execPath, "../../include/node")')}
 	need "$headers/node_api.h" "Debian: apt install libnode-dev; or set NODE_HEADERS" test -f "$headers/node_api.h"
-	patient examples/node-counter/oarlock.c >"$work/oarlock.c" && cp examples/node-counter/counter.js "$work/" || exit 1
+	adapted examples/node-counter/oarlock.c >"$work/oarlock.c" && cp examples/node-counter/counter.js "$work/" || exit 1
 	linked gcc -shared -fPIC -I"$headers" "$work/oarlock.c" -o "$work/oarlock.node"
 	printf '#!/bin/sh\nexec node counter.js "$@"\n' >"$work/counter" && chmod +x "$work/counter" || exit 1
 	;;
@@ -65,26 +70,19 @@ java)
 	jna=${JNA_JAR:-/usr/share/java/jna.jar}
 	need "Java 17" "Debian: apt install default-jdk-headless" javac --release 17 --version
 	need "$jna" "Debian: apt install libjna-java; or set JNA_JAR" test -f "$jna"
-	patient examples/java-counter/Counter.java >"$work/Counter.java" || exit 1
+	adapted examples/java-counter/Counter.java >"$work/Counter.java" || exit 1
 	javac --release 17 -Xlint:all,-path -Werror -cp "$jna" "$work/Counter.java" || fail "it does not compile"
 	printf '#!/bin/sh\nexec java -cp "%s:." "-Djna.library.path=%s" Counter "$@"\n' "$jna" "$lib" >"$work/counter" && chmod +x "$work/counter" || exit 1
 	;;
 esac
 cp build/bin/oarlock "$work/oarlock" && cd "$work" || exit 1
-case $language in
-c | cpp) file='' ;;
-*)
-	file=cluster.toml
-	./oarlock init "$file" --port "$port" >out.init 2>&1 || fail "oarlock init"
-	;;
-esac
+file='' settings=''
 
 start() { # start ID
-	if [ -n "$file" ]; then
-		./counter "$file" "$1" >"out.$1" 2>&1 &
-	else
-		./counter "$1" "data/$1" >"out.$1" 2>&1 &
-	fi
+	case $language in
+	c | cpp) ./counter "$1" "data/$1" ${settings:+"$settings"} >"out.$1" 2>&1 & ;;
+	*) ./counter ${file:+"$file"} "$1" >"out.$1" 2>&1 & ;;
+	esac
 	echo $! >"pid.$1"
 }
 
@@ -94,7 +92,7 @@ add() { # add N EXPECTED: the client may have to wait for a leader
 }
 
 leader() { # prints the leader's id, or 1 if there is none
-	id=$(./oarlock status "${file:-data/1/cluster.toml}" 2>/dev/null | awk '$4 == "leader" { print $1; exit }')
+	id=$(./oarlock status data/1/cluster.toml 2>/dev/null | awk '$4 == "leader" { print $1; exit }')
 	echo "${id:-1}"
 }
 
@@ -118,14 +116,24 @@ for id in 1 2 3; do
 done
 echo "$language: it comes back and catches up"
 
-timeout 120 ./oarlock backup "${file:-data/$first/cluster.toml}" saved >out.backup 2>&1 || fail "oarlock backup"
-if [ -z "$file" ]; then
-	kill "$(cat "pid.$first")" && wait "$(cat "pid.$first")" || fail "SIGTERM has not closed the server"
-	exit 0
-fi
+timeout 120 ./oarlock backup "data/$first/cluster.toml" saved >out.backup 2>&1 || fail "oarlock backup"
+case $language in
+c | cpp) kill "$(cat "pid.$first")" && wait "$(cat "pid.$first")" || fail "SIGTERM has not closed the server" ;;
+esac
 kill -9 $(cat pid.*) 2>/dev/null
 wait 2>/dev/null
-mkdir new && ./oarlock init new/cluster.toml --port "$port" --from-backup saved >out.new 2>&1 || fail "oarlock init --from-backup"
-rm -rf data cluster.toml && mv new/* . && start 1
+rm -r data
+case $language in
+c | cpp)
+	settings=settings.toml
+	printf '[cluster]\nname = "restored"\n[start]\nfrom_backup = "saved"\n' >"$settings"
+	start 1 && start 2 && start 3
+	;;
+*)
+	file=cluster.toml
+	./oarlock init "$file" --port "$port" --from-backup saved >out.new 2>&1 || fail "oarlock init --from-backup"
+	start 1
+	;;
+esac
 add 1 21
 echo "$language: a new cluster begins with the backup"
