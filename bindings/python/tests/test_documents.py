@@ -1,30 +1,32 @@
-"""The program in the README behaves as the README describes."""
+"""The programs in the README and in docs/python behave as those pages describe."""
 
 from __future__ import annotations
 
+import contextlib
 import os
 import re
+import runpy
+import shutil
 import signal
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
-from conftest import TIMEOUT, free_ports
+from conftest import TIMEOUT, free_ports, wait_until
 
 import oarlock.testing
 
 PACKAGE = Path(__file__).resolve().parents[1]
+PAGES = PACKAGE.parents[1] / "docs" / "python"
+COMMAND = PACKAGE.parents[1] / "build" / "bin" / "oarlock"
 
 
 @pytest.fixture
 def counter(tmp_path: Path):
     """Runs the README's program."""
     blocks = re.findall(r"```python\n(.*?)```", (PACKAGE / "README.md").read_text(), flags=re.S)
-    assert "timeout=10" in blocks[0]  # The test replaces this timeout, which is too short for a busy test machine.
-    port = free_ports(3)
-    program = re.sub(r":710(\d)", lambda match: f":{port + int(match[1]) - 1}", blocks[0])
-    (tmp_path / "counter.py").write_text(program.replace("timeout=10", f"timeout={TIMEOUT}"))
+    (tmp_path / "counter.py").write_text(adapted(blocks[0], free_ports(3)))
     assert len(blocks) == 1 and blocks[0].count("\n") <= 31
     environment = {**os.environ, "PYTHONPATH": str(PACKAGE)}
     servers = []
@@ -60,10 +62,81 @@ def test_the_readme_counter_survives_killed_servers(counter):
     assert counter.servers[3].wait(TIMEOUT) == 0
 
 
-def test_the_readme_counter_passes_the_state_machine_checks():
-    blocks = re.findall(r"```python\n(.*?)```", (PACKAGE / "README.md").read_text(), flags=re.S)
+def adapted(program: str, port: int) -> str:
+    """Gives a program free ports, and a timeout that is long enough for a busy test machine."""
+    program = re.sub(r":710(\d)", lambda match: f":{port + int(match[1]) - 1}", program)
+    return program.replace("timeout=10", f"timeout={TIMEOUT}")
+
+
+def test_the_raw_counter_runs_and_passes_the_state_machine_checks(tmp_path: Path, monkeypatch, capsys):
+    blocks = re.findall(r"```python\n(.*?)```", (PAGES / "state-machines.md").read_text(), flags=re.S)
     names: dict[str, object] = {}
-    exec(blocks[0].split("if sys.argv")[0], names)
+    monkeypatch.chdir(tmp_path)
+    exec(adapted(blocks[0], free_ports(1)), names)
+    assert capsys.readouterr().out == "5\n"
     # The last example is too long for int().
     examples = [b"%d" % number for number in range(100)] + [b"9" * 18, b"9" * 5000]
     oarlock.testing.simulate(names["Counter"], examples, clusters=3, snapshots_unchecked=True)
+
+
+def write_files(directory: Path, port: int) -> None:
+    """Writes each block of the pages that begins with the name of its file."""
+    for page in PAGES.glob("*.md"):
+        for name, text in re.findall(r"```py(?:thon)?\n# (\w+\.py)\n(.*?)```", page.read_text(), flags=re.S):
+            (directory / name).write_text(adapted(text, port))
+
+
+@pytest.mark.long
+def test_the_tests_of_the_manual_pass(tmp_path: Path, monkeypatch) -> None:
+    write_files(tmp_path, free_ports(3))
+    monkeypatch.syspath_prepend(tmp_path)
+    runpy.run_path(str(tmp_path / "test_stock.py"))["test_no_count_is_negative"]()
+    runpy.run_path(str(tmp_path / "test_cluster.py"))["test_nothing_is_lost"]()
+
+
+RESTORED_WITH_TLS = """
+[cluster]
+name = "shop-2"
+[start]
+from_backup = "shop.backup"
+[tls]
+certificate = "tls/server-{id}.crt"
+key = "tls/server-{id}.key"
+authorities = "tls/ca.crt"
+"""
+
+
+@pytest.mark.long
+def test_the_service_of_the_guide_is_restored_with_tls_by_a_settings_file(tmp_path: Path, monkeypatch) -> None:
+    port = free_ports(3)
+    write_files(tmp_path, port)
+    members = ",".join(f"{server}@127.0.0.1:{port + server - 1}" for server in (1, 2, 3))
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("PYTHONPATH", str(PACKAGE))
+
+    def run(*command: str | Path) -> str:
+        return subprocess.check_output(command, text=True, timeout=TIMEOUT)
+
+    def start(server: str, *options: str) -> subprocess.Popen[bytes]:
+        command = [sys.executable, "service.py", server, "--members", members, "--data", f"data/{server}", *options]
+        process = stack.enter_context(subprocess.Popen(command))
+        stack.callback(process.kill)
+        return process
+
+    with contextlib.ExitStack() as stack:
+        servers = [start(server) for server in "123"]
+        assert run(sys.executable, "client.py") == "3\n"
+        run(COMMAND, "backup", "data/1/cluster.toml", "shop.backup")
+        for process in servers:
+            process.send_signal(signal.SIGHUP)
+            process.terminate()
+            assert process.wait(TIMEOUT) == 0
+        shutil.rmtree("data")
+
+        run(COMMAND, "certs", "tls", "--cluster", "shop-2", "--members", members, "--client", "app")
+        Path("settings.toml").write_text(RESTORED_WITH_TLS)
+        for server in "123":
+            start(server, "--settings", "settings.toml")
+        wait_until(Path("data/1/cluster.toml").exists)
+        shutil.copy("data/1/cluster.toml", ".")
+        assert run(sys.executable, "tls_client.py") == "6\n"

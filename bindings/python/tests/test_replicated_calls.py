@@ -407,17 +407,13 @@ def examples_of(page, monkeypatch):
 
 
 def test_the_examples_of_the_guides_work(monkeypatch):
-    classes = examples_of("python/guide.md", monkeypatch)
-    classes.test_amounts_stay_positive()
-    with OneReplica(classes.Shop).connect() as shop:
-        shop.billing.bill("17", Decimal("9.90"))
-        shop.settle("17")
-        assert shop.billing.paid("17").amount == Decimal("9.90") and shop.parcels.get(timeout=5) == "17"
-    collections = examples_of("python/collections.md", monkeypatch)
-    with OneReplica(collections.Mailer).connect() as mailer:
+    examples = examples_of("python/types.md", monkeypatch)
+    with OneReplica(examples.Mailer).connect() as mailer:
         mailer.jobs.put("a")
-        collections.work(mailer)
+        examples.work(mailer)
         assert mailer.sent["a"] > 0
+        mailer.resend("a")
+        assert "a" not in mailer.sent and mailer.jobs.get(timeout=5) == "a"
 
 
 def test_mistakes_with_a_proxy_fail_and_name_the_way_out():

@@ -6,7 +6,6 @@ import ast
 import linecache
 import re
 import sys
-import textwrap
 import types
 import warnings
 from dataclasses import dataclass, field
@@ -261,10 +260,8 @@ def test_pydantic_is_not_searched_wherever_it_is_installed():
 def example_programs():
     top = HERE.parents[2]
     yield from (file.read_text(encoding="utf-8") for file in top.glob("examples/*/*.py"))
-    for page in top.glob("docs/*/*.md"):
+    for page in [*top.glob("docs/*/*.md"), HERE.parent / "README.md"]:
         yield "".join(re.findall(r"```python\n(.*?)```", page.read_text(encoding="utf-8"), flags=re.S))
-    for block in re.findall(r"\n\n((?:    .*\n|\n)+)", (HERE.parent / "README.md").read_text(encoding="utf-8")):
-        yield "import oarlock\nfrom dataclasses import *\nfrom typing import *\n" + textwrap.dedent(block)
 
 
 def test_the_examples_get_no_warning(load, monkeypatch, caplog):

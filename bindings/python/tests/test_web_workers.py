@@ -1,4 +1,4 @@
-"""The README's web services: FastAPI under uvicorn, and web workers under gunicorn."""
+"""The manual's web services: FastAPI under uvicorn, and web workers under gunicorn."""
 
 from __future__ import annotations
 
@@ -11,7 +11,6 @@ import signal
 import socket
 import subprocess
 import sys
-import textwrap
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -24,11 +23,12 @@ PACKAGE = Path(__file__).resolve().parents[1]
 @pytest.fixture
 def start(tmp_path: Path):
     """Writes the files of the recipe, and starts Python processes beside them."""
-    files = re.findall(r"^    # (\w+\.py)\n((?:    .*\n|\n)+)", (PACKAGE / "README.md").read_text(), flags=re.M)
+    page = (PACKAGE.parents[1] / "docs/python/services-and-tests.md").read_text()
+    files = re.findall(r"```python\n# (\w+\.py)\n(.*?)```", page, flags=re.S)
     assert [name for name, _ in files] == ["shop.py", "node.py", "web.py"]
     port = free_ports(1)
     for name, text in files:  # The recipe's timeout is too short for a busy test machine.
-        (tmp_path / name).write_text(textwrap.dedent(text).replace("timeout=10", f"timeout={TIMEOUT}").replace(":7101", f":{port}"))
+        (tmp_path / name).write_text(text.replace("timeout=10", f"timeout={TIMEOUT}").replace(":7101", f":{port}"))
     with contextlib.ExitStack() as stack:
 
         def run(*arguments: str, **options) -> subprocess.Popen:

@@ -397,7 +397,7 @@ def lacks_attribute(source: str, t: Type, old: str, new: str) -> str:
 def _rename_advice(t: Type, old: str, new: str) -> str:
     return (
         f'If you renamed it, pass renamed={{"{t.option_name(old)}": "{new}"}} to @oarlock.replicated. For other changes, see '
-        '"Upgrade a class" in docs/python/guide.md'
+        "docs/python/changing-a-class.md"
     )
 
 
