@@ -31,10 +31,11 @@
  *   - fork(): in a forked child, every function returns OAR_ERR_FORKED. exec and posix_spawn work normally. A child
  *     closes the library's listeners, connections and locks, and none of your descriptors.
  *   - chdir(): relative paths are resolved at the start, so you may change the working directory later.
- *   - Process: the library prints nothing, and reads no environment variables except those of the Go runtime. The Go
- *     runtime installs handlers for SIGSEGV, SIGBUS, SIGFPE, SIGPIPE and SIGURG. If a signal is not meant for the
- *     runtime, the runtime forwards it to the handler that was installed before the library was loaded. If you install
- *     a handler for one of these signals later, use SA_ONSTACK.
+ *   - Environment: the library reads the variables of the Go runtime. A server reads OARLOCK_NOTIFY and NOTIFY_SOCKET, to
+ *     report its start to systemd. A configuration with [pod] reads the variables in docs/operate/kubernetes.md.
+ *   - Process: the library prints nothing. The Go runtime installs handlers for SIGSEGV, SIGBUS, SIGFPE, SIGPIPE and
+ *     SIGURG. If a signal is not meant for the runtime, the runtime forwards it to the handler that was installed before
+ *     the library was loaded. If you install a handler for one of these signals later, use SA_ONSTACK.
  *
  * Terms used in this file:
  *
