@@ -128,7 +128,6 @@ def test_the_service_of_the_guide_is_restored_with_tls_by_a_settings_file(tmp_pa
         assert run(sys.executable, "client.py") == "3\n"
         run(COMMAND, "backup", "data/1/cluster.toml", "shop.backup")
         for process in servers:
-            process.send_signal(signal.SIGHUP)
             process.terminate()
             assert process.wait(TIMEOUT) == 0
         shutil.rmtree("data")
@@ -138,5 +137,5 @@ def test_the_service_of_the_guide_is_restored_with_tls_by_a_settings_file(tmp_pa
         for server in "123":
             start(server, "--settings", "settings.toml")
         wait_until(Path("data/1/cluster.toml").exists)
-        shutil.copy("data/1/cluster.toml", ".")
+        shutil.copy("data/1/cluster.toml", "client.toml")
         assert run(sys.executable, "tls_client.py") == "6\n"
