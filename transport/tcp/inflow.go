@@ -102,6 +102,8 @@ type connReader struct {
 	flow    *inflow // flow is nil during the handshake, which has its own deadline.
 	control bool    // control is true if the connection carries the server's heartbeats.
 
+	deadline time.Time // the read deadline that conn has
+
 	// The reader has waited inside frames for the time waited, and received bytes, since the time since.
 	since, waited time.Duration
 	bytes         int64
@@ -157,8 +159,15 @@ func (r *connReader) Read(p []byte) (int, error) {
 // because this one's keepalives may wait behind their frames. No queue holds more than the server may have in flight.
 func (r *connReader) readWhileMoving(p []byte, start time.Time) (int, error) {
 	t := r.flow.transport
+	// Moving the deadline for each message is costly. If an earlier one ends this read, the loop waits for the rest.
+	if r.deadline.Sub(start) > t.options.IdleTimeout/2 {
+		if n, err := r.conn.Read(p); n > 0 || err == nil || !isTimeout(err) || time.Now().Before(r.deadline) {
+			return n, err
+		}
+	}
 	bytesMax := int64(-1)
 	for deadline := start.Add(t.options.IdleTimeout); ; {
+		r.deadline = deadline
 		if err := r.conn.SetReadDeadline(deadline); err != nil {
 			return 0, err
 		}
