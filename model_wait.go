@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/rand"
 	"fmt"
+	mathrand "math/rand/v2"
 	"sync"
 	"sync/atomic"
 
@@ -52,7 +53,10 @@ func (m *Model[S, C, R]) Wait(ctx context.Context, node *Node, ready func(state 
 // localReads holds the callbacks of pending Read and Wait calls, each under a random key that a remote client cannot
 // guess. The call sends the key as an ordinary query, so it works even if another state machine wraps the model's.
 type localReads[S any] struct {
-	pending sync.Map    // from readKey to *localRead[S]
+	mu      sync.Mutex // guards the next two fields, which the first call sets
+	pending map[readKey]*localRead[S]
+	random  *mathrand.ChaCha8 // cryptographically strong, and much cheaper than the system's generator
+
 	sharded atomic.Bool // the model also runs as a shard, which these calls do not reach
 	warning sync.Once
 }
@@ -65,6 +69,7 @@ type readKey [len(localReadMark) + 16]byte
 const localReadMark = "\xc1\xa0local"
 
 type localRead[S any] struct {
+	key  readKey
 	mu   sync.Mutex    // held while read runs, because it may write to the caller's variables
 	read func(S) error // the callback; nil once it has succeeded, or Read or Wait has returned
 }
@@ -75,17 +80,15 @@ func (l *localReads[S]) run(ctx context.Context, node *Node, consistency []Consi
 			node.logger.Warn("Model.Read and Model.Wait see only group 1, not this model's shards: to read a shard, use NewQuery")
 		})
 	}
-	var key readKey
-	_, _ = rand.Read(key[copy(key[:], localReadMark):]) // rand.Read never fails.
 	r := &localRead[S]{read: read}
-	l.pending.Store(key, r)
+	l.add(r)
 	defer func() {
-		l.pending.Delete(key)
+		l.remove(r)
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		r.read = nil
 	}()
-	if _, err := node.Query(ctx, key[:], consistency...); err != nil {
+	if _, err := node.Query(ctx, r.key[:], consistency...); err != nil {
 		return err
 	}
 	r.mu.Lock()
@@ -96,6 +99,27 @@ func (l *localReads[S]) run(ctx context.Context, node *Node, consistency []Consi
 	return nil
 }
 
+// add gives a call a new key. No key is used twice: the query of a cancelled call may still be queued, and would run the
+// next callback before its read is confirmed.
+func (l *localReads[S]) add(r *localRead[S]) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.pending == nil {
+		var seed [32]byte
+		_, _ = rand.Read(seed[:]) // rand.Read never fails.
+		l.pending = make(map[readKey]*localRead[S])
+		l.random = mathrand.NewChaCha8(seed)
+	}
+	_, _ = l.random.Read(r.key[copy(r.key[:], localReadMark):]) // This never fails either.
+	l.pending[r.key] = r
+}
+
+func (l *localReads[S]) remove(r *localRead[S]) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	delete(l.pending, r.key)
+}
+
 var errOtherModel = fmt.Errorf("%w: the node does not run this Model: call the Model whose New has made the node's state machine", wire.ErrQuery)
 
 // answer runs the Read or Wait callback whose key is query. local is false if the query does not come from Read or Wait.
@@ -103,11 +127,12 @@ func (l *localReads[S]) answer(query []byte, state S) (local bool, err error) {
 	if len(query) != len(readKey{}) || string(query[:len(localReadMark)]) != localReadMark {
 		return false, nil
 	}
-	found, ok := l.pending.Load(readKey(query))
-	if !ok { // Read or Wait has already returned, or was called on another Model.
+	l.mu.Lock()
+	r := l.pending[readKey(query)]
+	l.mu.Unlock()
+	if r == nil { // Read or Wait has already returned, or was called on another Model.
 		return true, nil
 	}
-	r := found.(*localRead[S])
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.read != nil {

@@ -196,22 +196,32 @@ func (s *Server) queryOnce(ctx context.Context, group raft.GroupID, q []byte, co
 		return nil, err
 	}
 	g := s.group(group)
-	if g == nil || !g.replica.applier.ConcurrentQueries() || c.Level == raft.Stale || len(q) > s.options.CommandBytesMax {
+	if g == nil || c.Level == raft.Stale || len(q) > s.options.CommandBytesMax {
 		return s.await(ctx, ErrNotSent, func(w *blockingCall) { s.SubmitQuery(group, w.copyIfCancellable(ctx, q), w, c) })
+	}
+	if !g.replica.applier.ConcurrentQueries() {
+		return s.awaitQuery(ctx, group, query{query: q, consistency: c})
 	}
 	if c == (Consistency{}) {
 		err = g.awaitLinearizable(ctx)
 	} else {
-		_, err = s.await(ctx, ErrNotSent, func(w *blockingCall) {
-			if g := s.enqueueQuery(group, query{consistency: c, barrierOnly: true, inProcess: true, done: w}); g != nil {
-				g.runForBlockedCaller()
-			}
-		})
+		_, err = s.awaitQuery(ctx, group, query{consistency: c, barrierOnly: true})
 	}
 	if err != nil {
 		return nil, err
 	}
 	return g.queryInline(q)
+}
+
+// awaitQuery passes the query of a caller in this process to the replica, and waits for its outcome.
+func (s *Server) awaitQuery(ctx context.Context, group raft.GroupID, q query) ([]byte, error) {
+	return s.await(ctx, ErrNotSent, func(w *blockingCall) {
+		q.query = w.copyIfCancellable(ctx, q.query)
+		q.inProcess, q.done = true, w
+		if g := s.enqueueQuery(group, q); g != nil {
+			g.runForBlockedCaller()
+		}
+	})
 }
 
 // SubmitLocal is SubmitQuery with the consistency Stale. Do not modify q until done has received the result. The error

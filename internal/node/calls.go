@@ -1,7 +1,6 @@
 package node
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -21,36 +20,49 @@ func (n *Node) Propose(ctx context.Context, command []byte) ([]byte, error) {
 // the state machine to catch up. If the replica cannot answer, the error matches wire.ErrBehind.
 //
 // The query is never forwarded: callers may rely on the local state machine being up to date when Query returns.
-func (n *Node) Query(ctx context.Context, query []byte, consistency ...raft.Consistency) (result []byte, err error) {
-	var final error
-	err = retry(ctx, func() (err error) {
+func (n *Node) Query(ctx context.Context, query []byte, consistency ...raft.Consistency) ([]byte, error) {
+	// This loop does not use retry, because each call that is open while a goroutine waits slows down concurrent readers.
+	for delay := retryDelayMin; ; delay = min(2*delay, retryDelayMax) {
 		run := n.current.Load()
-		if run.waiting.Load() {
-			final = n.Err()
-			if final == nil {
-				return errWaiting
-			}
-			return nil
+		var result []byte
+		err := errWaiting
+		if !run.waiting.Load() {
+			result, err = run.Query(ctx, raft.DefaultGroup, query, consistency...)
+		} else if stopped := n.Err(); stopped != nil {
+			return nil, stopped
 		}
-		result, err = run.Query(ctx, raft.DefaultGroup, query, consistency...)
-		if err != nil && len(consistency) == 1 {
+		if err == nil {
+			if len(consistency) == 0 || consistency[0].Level == raft.Linearizable {
+				run.markCaughtUp()
+			}
+			return result, nil
+		}
+		if len(consistency) == 1 {
 			consistency = []raft.Consistency{wire.ResumeAfter(consistency[0], err)}
 		}
-		switch {
-		case err == nil && (len(consistency) == 0 || consistency[0].Level == raft.Linearizable):
-			run.markCaughtUp()
-		case errors.Is(err, wire.ErrStalled), errors.Is(err, wire.ErrQuarantined), errors.Is(err, wire.ErrWitness): // waiting does not help
-			final = fmt.Errorf("%w; Node.Client().Query asks the leader", err)
-			return nil
-		case (errors.Is(err, wire.ErrClosed) || errors.Is(err, wire.ErrFenced)) && n.replacing(run):
-			if stopped := n.Err(); stopped != nil && n.current.Load() == run {
-				return stopped
-			}
-			return fmt.Errorf("%w: the server is replacing its damaged store", wire.ErrNotReady)
+		if final := n.awaitQueryRetry(ctx, run, delay, err); final != nil {
+			return result, final
 		}
+	}
+}
+
+// awaitQueryRetry waits until a query that has failed with err may be repeated, or returns the caller's error.
+func (n *Node) awaitQueryRetry(ctx context.Context, run *serverRun, delay time.Duration, err error) error {
+	switch {
+	case errors.Is(err, wire.ErrStalled), errors.Is(err, wire.ErrQuarantined), errors.Is(err, wire.ErrWitness): // waiting does not help
+		return fmt.Errorf("%w; Node.Client().Query asks the leader", err)
+	case (errors.Is(err, wire.ErrClosed) || errors.Is(err, wire.ErrFenced)) && n.replacing(run):
+		if err = n.Err(); err == nil || n.current.Load() != run {
+			err = fmt.Errorf("%w: the server is replacing its damaged store", wire.ErrNotReady)
+		}
+	}
+	if !isTemporary(err) {
 		return err
-	})
-	return result, cmp.Or(final, err)
+	}
+	if !sleep(ctx, delay) {
+		return fmt.Errorf("%w: %w", err, context.Cause(ctx))
+	}
+	return nil
 }
 
 func (r *serverRun) hasCaughtUp() bool {
