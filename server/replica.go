@@ -121,6 +121,7 @@ type replica struct {
 
 	parts     []part   // see listParts
 	partSpace [42]part // the backing array of parts; inline for cache locality
+	short     shortTurns
 	namedParts
 
 	redirects        int                            // the number of calls to nextRedirectTarget
@@ -315,11 +316,7 @@ func (r *replica) Deadline() time.Duration {
 	if r.stopErr != nil {
 		return raft.Never
 	}
-	at := r.node.Deadline()
-	for _, p := range r.parts {
-		at = min(at, p.deadline())
-	}
-	return at
+	return min(r.node.Deadline(), earliestDeadline(r.parts), r.short.deadline())
 }
 
 // Err returns the error that stopped the replica, or nil if the replica is running.

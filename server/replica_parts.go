@@ -19,7 +19,8 @@ type part interface {
 	// load prepares the part before the first turn, and may read records. An error keeps the group from opening.
 	load(stored *raft.State) error
 	// turn does the work that is due. It runs after the Node's actions, so the role, term and commit index are current. A
-	// step that must give the Node a request in the same turn belongs in replica.feedNode instead.
+	// step that must give the Node a request in the same turn belongs in replica.feedNode instead. Short turns omit
+	// that function, but no turn is short once a part's deadline has passed.
 	turn(now time.Duration)
 	// deadline returns when the part needs a turn even if no input arrives, or raft.Never. The turn method must advance an
 	// expired deadline, or the replica runs turns in a busy loop.
@@ -138,6 +139,14 @@ func (r *replica) loadParts(stored *raft.State) error {
 		}
 	}
 	return nil
+}
+
+func earliestDeadline(parts []part) time.Duration {
+	at := raft.Never
+	for _, p := range parts {
+		at = min(at, p.deadline())
+	}
+	return at
 }
 
 // hasOpenWork reports whether the replica needs heartbeats for a reason that the Node does not know.

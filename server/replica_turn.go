@@ -13,6 +13,7 @@ func (r *replica) Turn(now time.Duration, in *inputs) *work {
 	if r.started {
 		r.work.reset()
 	}
+	r.short.noteGap(now - r.now)
 	r.started, r.now, r.anchors.wall = true, now, in.wall
 	r.quiet.beginTurn(now, in)
 	r.gate.beginTurn(now)
@@ -28,24 +29,34 @@ func (r *replica) Turn(now time.Duration, in *inputs) *work {
 		r.refuseInputs(in)
 		return r.finishStoppedTurn()
 	}
-	r.feedNode(now, in)
+	if r.mayShorten(now, in) {
+		r.short.count++
+		r.feedReads(now, in)
+	} else {
+		r.short.count, r.short.fullAt = 0, now+fullTurnGapMax
+		r.feedNode(now, in)
+	}
+	r.node.SnapshotFirst(r.inspection.sendsSnapshotFirst())
+	r.node.CacheFrom(r.oversized.cacheStart())
 	actions := r.node.Actions()
+	commitMoved := actions.Commit != r.commit
 	r.changes.recordAbortDetail(actions.GaveUp)
 	r.performActions(actions)
 	r.takeActionBuffer()
 	if r.stopErr != nil {
 		return r.finishStoppedTurn()
 	}
-	for _, p := range r.parts {
+	parts := r.partsOfTurn(commitMoved)
+	for _, p := range parts {
 		p.turn(now)
 	}
 	if r.stopErr != nil {
 		return r.finishStoppedTurn()
 	}
-	return r.finishTurn(now, in)
+	return r.finishTurn(now, in, parts)
 }
 
-// feedNode passes the timers and requests of a turn to the Node, so that one set of actions covers all of them.
+// feedNode passes the timers and requests of a full turn to the Node, so that one set of actions covers all of them.
 func (r *replica) feedNode(now time.Duration, in *inputs) {
 	r.gate.stepDownIfBarred(now) // An election from before a pause may have ended in this turn.
 	r.commitNotices.passLatest(now)
@@ -67,17 +78,34 @@ func (r *replica) feedNode(now time.Duration, in *inputs) {
 	r.retention.reclaim(now)
 	r.quarantine.appendAfterReplacement(now)
 	r.gate.recordCommit(now)
-	in.queriesHandled = true
-	r.reads.handle(now, in.queries)
+	r.feedReads(now, in)
 	r.changes.startDeferred(now)
 	r.startAdminRequests(now, in)
 	r.snapshots.queueCalls(in)
-	r.node.SnapshotFirst(r.inspection.sendsSnapshotFirst())
-	r.node.CacheFrom(r.oversized.cacheStart())
 }
 
-// finishTurn trims the tail, lets the replica go quiet or wake, and completes the turn's work.
-func (r *replica) finishTurn(now time.Duration, in *inputs) *work {
+func (r *replica) feedReads(now time.Duration, in *inputs) {
+	in.queriesHandled = true
+	r.reads.handle(now, in.queries)
+}
+
+// finishTurn completes the work of a turn that has called the given parts.
+func (r *replica) finishTurn(now time.Duration, in *inputs, parts []part) *work {
+	if len(parts) == len(r.parts) {
+		r.tidyUp(now, in)
+	}
+	r.identity.stampSends()
+	due := earliestDeadline(parts)
+	r.short.fullAt = min(r.short.fullAt, due) // This keeps the deadlines of the parts that later turns leave out.
+	r.work.Deadline = min(r.node.Deadline(), due, r.short.deadline())
+	if r.quiet.bonded {
+		r.releaseIdleMemory()
+	}
+	return &r.work
+}
+
+// tidyUp publishes the election timeout, trims the tail, and lets the replica go quiet or wake.
+func (r *replica) tidyUp(now time.Duration, in *inputs) {
 	timeout := r.timeoutMax()
 	if r.raisedTimeout.Load() != int64(timeout) {
 		r.raisedTimeout.Store(int64(timeout))
@@ -85,12 +113,6 @@ func (r *replica) finishTurn(now time.Duration, in *inputs) *work {
 	r.tail.Evict()
 	r.tail.DropUnneeded(min(r.nextToApply, r.node.KeepFrom(now, timeout)))
 	r.quiet.endTurn(now, in)
-	r.identity.stampSends()
-	r.work.Deadline = r.Deadline()
-	if r.quiet.bonded {
-		r.releaseIdleMemory()
-	}
-	return &r.work
 }
 
 // reportPeerUpdates passes unreachable peers and the progress of their snapshot fetches to the Node.

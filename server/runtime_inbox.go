@@ -410,8 +410,13 @@ func (in *inputs) failUnhandled(why error) {
 }
 
 func (in *inputs) isEmpty() bool {
-	requests := len(in.proposals) + len(in.queries) + len(in.snapshots) + len(in.adminRequests)
-	return len(in.Finished)+len(in.Messages)+len(in.Unreachable)+len(in.Fetched)+requests == 0 && in.stopErr == nil && in.space == nil
+	return len(in.Messages)+len(in.Finished)+len(in.queries) == 0 && !in.hasOtherKinds()
+}
+
+// hasOtherKinds reports whether there is any input besides messages, finished jobs and queries.
+func (in *inputs) hasOtherKinds() bool {
+	requests := len(in.proposals) + len(in.snapshots) + len(in.adminRequests)
+	return len(in.Unreachable)+len(in.Fetched)+requests > 0 || in.stopErr != nil || in.space != nil
 }
 
 // Propose queues a proposal. Only programs that drive a replica directly need this method.

@@ -23,6 +23,8 @@ func (r *replica) recordEndedVotes(st *replicaState) {
 	}
 }
 
+var checkOffersComparison = &check{154, "each heartbeat offers a comparison of logs, so that no restarted follower omits it", nil}
+
 // checkSentMessage checks, at the moment of sending, that the sender has durably saved all the state that a message reports.
 func (o *groupOracle) checkSentMessage(r *replica, m *raft.Message) {
 	if o.world.volumes != nil {
@@ -63,6 +65,8 @@ func (o *groupOracle) checkSentMessage(r *replica, m *raft.Message) {
 	switch {
 	case m.Type == raft.MessageTransferRequest:
 		o.transferTargets[castVote{voterTerm{term: m.Term}, storeRef{m.To, m.ToStore}}] = true
+	case m.Type == raft.MessageHeartbeatRequest && !m.ComparesLogs():
+		w.fail(checkOffersComparison, "server %v group %d sends server %d a heartbeat without the offer", r.host, o.group, m.To)
 	case m.Type == raft.MessageVoteRequest && m.Forced && !o.transferTargets[castVote{voterTerm{term: m.Term - 1}, me}]:
 		w.fail(checkTransfer, "server %v group %d asks for votes in term %d as the successor of a leader, but no leader has chosen it", r.host, o.group, m.Term)
 	}

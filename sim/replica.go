@@ -25,6 +25,7 @@ type replica struct {
 	contacts       []contact
 	feed           feedReader
 	quiet          quietWatch
+	bursts         readBursts
 
 	// Until its first acknowledgement, a replica may hold messages for a later turn. They verify the log up to heldIndex.
 	hasAcknowledged bool
@@ -110,6 +111,7 @@ func (r *replica) runTurn() {
 		r.startJob(j)
 	}
 	r.checkWaits()
+	r.startReadBurst(work)
 	r.setAlarm(work.Deadline)
 	h.serveLinks()
 }
