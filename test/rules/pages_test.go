@@ -56,6 +56,12 @@ var (
 	release      = regexp.MustCompile(`^0\.[1-9]\d*\.0$`)
 )
 
+// inManual reports whether a page is written for users.
+func inManual(name string) bool {
+	top, _, _ := strings.Cut(name, "/")
+	return slices.Contains([]string{"docs", "bindings", "examples"}, top) && !strings.HasPrefix(name, "docs/dev/")
+}
+
 // isReference reports whether a page is looked up, not read. Such a page may have any length.
 func isReference(name string) bool { return strings.HasPrefix(name, "docs/reference/") }
 
@@ -63,8 +69,7 @@ func isReference(name string) bool { return strings.HasPrefix(name, "docs/refere
 func guideFaults(all map[string]string) (faults []string) {
 	var mentions []string
 	for _, name := range slices.Sorted(maps.Keys(all)) {
-		inManual := strings.HasPrefix(name, "docs/") && !strings.HasPrefix(name, "docs/dev/")
-		if !inManual && !strings.HasPrefix(name, "bindings/") && !strings.HasPrefix(name, "examples/") {
+		if !inManual(name) {
 			continue
 		}
 		words := len(strings.Fields(all[name]))
@@ -102,6 +107,35 @@ func TestGuideRuleFindsLongPagesAndOldReleases(t *testing.T) {
 	all["examples/d/README.md"] = "0.4.0"
 	if got := guideFaults(all); len(got) != 1+oldReleasesMax+1 {
 		t.Errorf("want one long page and every mention, got %q", got)
+	}
+}
+
+var olderStart = regexp.MustCompile(`oarlock\s+(?:init|join)\b`)
+
+// olderStarts returns the guides that format a data directory with a command, instead of starting from a list.
+func olderStarts(all map[string]string) (faults []string) {
+	for _, name := range slices.Sorted(maps.Keys(all)) {
+		if !inManual(name) || isReference(name) || name == "docs/operate/kubernetes.md" {
+			continue
+		}
+		if command := olderStart.FindString(all[name]); command != "" {
+			faults = append(faults, fmt.Sprintf("%s uses %q; move that to docs/reference/starting.md", name, command))
+		}
+	}
+	return faults
+}
+
+func TestGuidesStartServersFromAList(t *testing.T) {
+	report(t, "guides", olderStarts(documents(t)))
+}
+
+func TestStartRuleFindsInitAndJoinOnlyInGuides(t *testing.T) {
+	all := map[string]string{
+		"docs/go/a.md": "`oarlock init`", "examples/b/README.md": "`oarlock\njoin`", "docs/go/c.md": "oarlock joins",
+		"docs/reference/d.md": "oarlock init", "docs/dev/e.md": "oarlock init",
+	}
+	if got := olderStarts(all); len(got) != 2 {
+		t.Errorf("want a and b, got %q", got)
 	}
 }
 
