@@ -8,6 +8,7 @@
 ## make lib      build liboarlock (for C and Python) in build/lib/, and the command in build/bin/
 ## make install  install the files built by `make lib` under PREFIX (/usr/local)
 ## make wheel    build the Python wheel for this platform in dist/; wheel-arm64 cross-compiles it
+## make docs     build the manual as a site with search and references, in build/site/
 ## make clean    remove bin/, build/ and dist/
 ##
 ## make quick    run the checks and short tests that your changes since main (or BASE) affect
@@ -22,7 +23,6 @@
 ## make mutants  check that the simulator finds each known bug; ONLY=pattern selects bugs
 ## make bench    compare with etcd and other libraries (25 min); rewrites docs/reference/performance.md
 ##               ONLY='writes reads' or bench-bindings selects tables; bench-micro runs Go's benchmarks
-##
 ## docs/dev/testing.md and docs/dev/world.md describe the tests and their variables.
 
 GO ?= go
@@ -35,7 +35,7 @@ PREFIX ?= /usr/local
 LIBDIR ?= $(PREFIX)/lib
 
 .DEFAULT_GOAL := help
-.PHONY: help tools bin/oarlock demo demo-grow demo-restart demo-recover demo-shards demo-upgrade test test-all test-slow quick test-c test-python test-parity test-s3 test-wheel test-arm64 test-kubernetes test-systemd test-wine wheel wheel-arm64 check long sim torture mutants bench bench-bindings bench-micro build lib install clean
+.PHONY: help tools bin/oarlock demo demo-grow demo-restart demo-recover demo-shards demo-upgrade test test-all test-slow quick test-c test-python test-parity test-s3 test-wheel test-arm64 test-kubernetes test-systemd test-wine wheel wheel-arm64 check long sim torture mutants bench bench-bindings bench-micro build lib docs install clean
 
 help:
 	@sed -n 's/^## \{0,1\}//p' $(firstword $(MAKEFILE_LIST))
@@ -142,6 +142,9 @@ build: tools
 
 lib: tools
 	@GO="$(GO)" sh scripts/lib.sh
+
+docs: lib
+	@sh scripts/docs.sh
 
 wheel: tools
 	@GO="$(GO)" sh scripts/lib.sh wheel

@@ -2,6 +2,7 @@
 # Lints the Python, shell, C, C++ and workflow files that were added after release 0.5.0, or the files given as arguments. Older
 # files are exempt, also after a move. A linter is installed in build/ when a file first needs it.
 cd "$(dirname "$0")/.." || exit 1
+. scripts/provide.sh
 exempt=db27038b
 failed=0
 
@@ -17,19 +18,6 @@ else
 	fi
 	files=$(sh scripts/added.sh "$exempt") || exit 1
 fi
-
-# provide NAME VERSION puts a program from conda-forge on the PATH. Without micromamba, an installed version will do.
-provide() {
-	prefix=$PWD/build/$1-$2
-	if [ ! -x "$prefix/bin/$1" ] && command -v micromamba >/dev/null 2>&1; then
-		rm -rf "$prefix"
-		micromamba create -q -y -p "$prefix" -c conda-forge "$1=$2" || return 1
-	fi
-	PATH=$prefix/bin:$PATH
-	command -v "$1" >/dev/null 2>&1 && return
-	echo "missing: $1. Install it, or install micromamba, which fetches version $2" >&2
-	return 1
-}
 
 lint_python() {
 	sh scripts/python.sh venv && build/venv/bin/ruff check -q --no-cache --config bindings/python/pyproject.toml "$1"

@@ -16,6 +16,7 @@ wanted="$wanted fastapi==0.128.0 uvicorn==0.39.0" # only for tests and examples:
 # No version of pydantic has wheels for all Pythons.
 wanted="$wanted pydantic==2.12.5;python_version<'3.15' pydantic==2.14.3;python_version>='3.15'"
 wanted="$wanted ruff==0.17.5" # only for scripts/lint.sh
+wanted="$wanted griffe==1.14.0" # only for scripts/docs.sh
 wanted="$wanted pysyncobj==0.3.17" # only for bench/bindings
 missing=0
 

@@ -92,7 +92,7 @@ if [ -z "$OARLOCK_BUILT" ] || [ "$phase" = build ] || [ "$phase" = whole-library
 	"$GO" build -o "$report" ./test/report || exit 1
 fi
 case $OARLOCK_BUILT$phase in
-c | python) sh scripts/lib.sh wheel || exit 1 ;;
+c | python | docs) sh scripts/lib.sh wheel || exit 1 ;;
 slow-c | slow-python | parity | releases) sh scripts/lib.sh || exit 1 ;;
 esac
 
@@ -119,6 +119,7 @@ slow-python) sh scripts/python.sh slow "$@" ;;
 parity) sh scripts/parity.sh "$@" ;;
 deploy) sh scripts/deploy.sh ;;
 releases) sh scripts/released.sh --quick "$@" ;;
+docs) sh scripts/docs.sh test ;;
 readme) sh scripts/readme-test.sh ;;
 world) LONG='' SEED='' STEPS='' ONLY='' nice -n 19 sh scripts/world.sh optional ;;
 *) echo "there is no phase \"$phase\": the end of scripts/test-phase.sh lists them" >&2 && exit 2 ;;

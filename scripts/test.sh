@@ -41,6 +41,7 @@ slow() {
 	run parity "parity: the same scenarios in Go, C and Python"
 	await slow-python "Python: types, slow tests, the wheel (begun with C)"
 	run releases "releases: their programs, unchanged, with this code"
+	run docs "manual: the site, its links and its references"
 	run readme "README: its commands, outside the checkout"
 	await world "the whole product, in virtual time (begun with C)"
 }
