@@ -1067,8 +1067,8 @@ OAR_API oar_status oar_queue_free(oar_queue *queue);
 /* Since ABI 1.7. With this flag, a QUERY item whose entry_count is not 0 is a batch: each of its `entries` has one query
  * as its command. Run the queries in order, and return their outcomes (see oar_work_done). You may stop after any query;
  * the others come in a later item. Commands wait meanwhile, so stop once the item has taken `time` nanoseconds, or its
- * output has OAR_PARTIAL_RESULT_BYTES. oar_wait_for has no effect in a batch: a query that must wait comes again alone.
- * The flag cannot be combined with OAR_PULL_CONCURRENT_QUERIES. */
+ * output has OAR_PARTIAL_RESULT_BYTES. Run at least one. A query whose outcome is OAR_ERR_NOT_YET comes again alone, so
+ * oar_wait_for has no effect in a batch. The flag cannot be combined with OAR_PULL_CONCURRENT_QUERIES. */
 #define OAR_PULL_QUERY_BATCH 1024u
 
 /* Since ABI 1.4. You may end an APPLY item with this flag after any entry; the other entries come again in a later
