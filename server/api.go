@@ -2,6 +2,7 @@ package server
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	"github.com/oarlock/oarlock/internal/wire"
@@ -186,7 +187,24 @@ func (s *Server) ProposeIn(ctx context.Context, p Proposal) ([]byte, error) {
 // different server. If ctx is done first, the error matches ErrNotSent and ctx.Err(), and also ErrBehind if the state
 // machine is far behind.
 func (s *Server) Query(ctx context.Context, group raft.GroupID, q []byte, consistency ...Consistency) ([]byte, error) {
-	result, err := s.queryOnce(ctx, group, q, consistency)
+	g := s.group(group)
+	if g == nil || !g.canShareRead(q, consistency) {
+		result, err := s.queryOnce(ctx, group, q, consistency)
+		return s.awaitAnswer(ctx, group, q, result, err)
+	}
+	read, err := g.startSharedRead(ctx)
+	if err == nil {
+		select { // Waiting in a deeper call would slow down concurrent readers.
+		case <-read.answered:
+			err = read.err
+		case <-ctx.Done():
+			err = errors.Join(ErrNotSent, context.Cause(ctx))
+		}
+	}
+	var result []byte
+	if err == nil {
+		result, err = g.queryInline(q)
+	}
 	return s.awaitAnswer(ctx, group, q, result, err)
 }
 
@@ -202,12 +220,7 @@ func (s *Server) queryOnce(ctx context.Context, group raft.GroupID, q []byte, co
 	if !g.replica.applier.ConcurrentQueries() {
 		return s.awaitQuery(ctx, group, query{query: q, consistency: c})
 	}
-	if c == (Consistency{}) {
-		err = g.awaitLinearizable(ctx)
-	} else {
-		_, err = s.awaitQuery(ctx, group, query{consistency: c, barrierOnly: true})
-	}
-	if err != nil {
+	if _, err := s.awaitQuery(ctx, group, query{consistency: c, barrierOnly: true}); err != nil {
 		return nil, err
 	}
 	return g.queryInline(q)

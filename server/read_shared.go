@@ -2,7 +2,6 @@ package server
 
 import (
 	"context"
-	"errors"
 	"fmt"
 )
 
@@ -47,26 +46,21 @@ func (b *inbox) joinSharedRead() (_ *sharedRead, wake bool, err error) {
 	return b.pending.sharedRead, !b.holdsReads, nil
 }
 
-// awaitLinearizable waits until the state machine includes every write that was acknowledged before the call.
-func (g *group) awaitLinearizable(ctx context.Context) error {
+// canShareRead reports whether a query is valid and linearizable, and may run on its caller's goroutine.
+func (g *group) canShareRead(q []byte, consistency []Consistency) bool {
+	linearizable := len(consistency) == 0 || len(consistency) == 1 && consistency[0] == Consistency{}
+	return linearizable && g.replica.applier.ConcurrentQueries() && len(q) <= g.s.options.CommandBytesMax
+}
+
+// startSharedRead returns a read that is answered once the state machine includes every write that was acknowledged
+// before the call.
+func (g *group) startSharedRead(ctx context.Context) (*sharedRead, error) {
 	if ctx.Err() != nil {
-		return fmt.Errorf("%w: %w", ErrNotSent, context.Cause(ctx))
+		return nil, fmt.Errorf("%w: %w", ErrNotSent, context.Cause(ctx))
 	}
 	read, wake, err := g.inbox.joinSharedRead()
-	if err != nil {
-		return err
-	}
 	if wake {
 		g.runForBlockedCaller()
 	}
-	if ctx.Done() == nil {
-		<-read.answered
-		return read.err
-	}
-	select {
-	case <-read.answered:
-		return read.err
-	case <-ctx.Done():
-		return errors.Join(ErrNotSent, context.Cause(ctx))
-	}
+	return read, err
 }
