@@ -80,7 +80,8 @@ func (s *successorSearch) receive(now time.Duration, m *raft.Message, body []byt
 			s.toMajority = now - s.pingedAt
 		}
 		// The leader's own measurement may be from a queue that has drained since, so its echo must be slow too.
-		if m.From == r.leader && len(s.echoes) > len(r.membership.Voters)/2 && now-s.pingedAt > r.node.SlowRoundTrip() {
+		slow := now-s.pingedAt > max(r.node.SlowRoundTrip(), 2*s.toMajority)
+		if m.From == r.leader && len(s.echoes) > len(r.membership.Voters)/2 && slow {
 			s.sendToLeader(successorNotice{Step: successorOffer, Search: s.search, Time: s.toMajority})
 		}
 	case notice.Step == successorOffer && notice.Search == s.search:
