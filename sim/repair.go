@@ -201,6 +201,10 @@ func (p *repair) requestReplacement(g int, r *replica, at raft.MembershipAt) {
 	case raft.RepairStop:
 		p.done[g], p.abandoned[g] = true, true
 	default:
+		if p.needsSavedMarks(at.Membership) {
+			p.done[g], p.abandoned[g] = true, true
+			return
+		}
 		c := p.Change(at)
 		after, ok := r.possibleMemberships(c.Changes)
 		if !ok {
@@ -216,6 +220,13 @@ func (p *repair) requestReplacement(g int, r *replica, at raft.MembershipAt) {
 		r.inputs.ChangeMembership(c, p.newCompletion(g, then))
 		r.scheduleTurn()
 	}
+}
+
+// needsSavedMarks reports whether a witness would join while another member is damaged. The leader must know that member's
+// release. A real one has it from the saved marks, which simulated servers lack.
+func (p *repair) needsSavedMarks(m raft.Membership) bool {
+	isDamaged := func(other raft.Member) bool { return other.ID != p.Server && !p.world.hostOf(other).hasIntactStore() }
+	return p.replacement.witness && slices.ContainsFunc(m.Members(), isDamaged)
 }
 
 // hasJoined reports whether a completed change has made the new store a member of group g.
