@@ -1,4 +1,4 @@
-"""A replicated log for applications. Write a StateMachine, then run it in a Node on each host."""
+"""A replicated log for applications. Mark a class with ``replicated``, then ``serve`` it on each host."""
 
 import logging
 
