@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -40,21 +41,35 @@ func (w *world) restoreVolumes() {
 	w.beginEras(imaged)
 	w.start(early...)
 	w.writeInNewTerms(early)
-	late.mayEnd = true
+	for _, s := range c.servers {
+		s.mayEnd = true
+	}
 	w.start(late)
 	w.readFromAnyServer()
-	if strings.Contains(late.process.Output(), "log contradicts the leader's") {
+	if slices.ContainsFunc(early, (*server).isContradicted) {
+		w.logf("  server %v has won an election with its later term", late)
+		w.cutPower(c.servers...)
+		w.recoverFrom(early, w.Elapsed())
+		return
+	}
+	if late.isContradicted() {
 		w.logf("  server %v has found the contradiction", late)
 		w.kill(late)
 		w.refused("repair", c.file, late.String())
 		w.replaceDisk(late)
 	}
-	late.mayEnd = false
+	for _, s := range c.servers {
+		s.mayEnd = false
+	}
 	w.must("member", "wait", c.file)
 	w.must("verify", c.file)
 	w.service.connect()
 	w.service.resume()
 	w.beginAnew() // The archive may have the abandoned history.
+}
+
+func (s *server) isContradicted() bool {
+	return strings.Contains(s.process.Output(), "log contradicts the leader's")
 }
 
 // takeImage copies a server's disk at one moment, like a snapshot of its volume.
