@@ -50,6 +50,10 @@ func (p *Plan) chooseEnvironment(r *rand.Rand) {
 	e.scale = 16
 	p.environment, p.InflightMessagesMax = e, 256
 	p.stretch(1 + min(2, e.stepTime()/p.ElectionTimeoutMax))
+	if e.bytesPerSecond > 0 { // A session's first command may wait behind all uncommitted entries.
+		queued := time.Duration(p.UncommittedBytesMax*e.scale) * time.Second / time.Duration(e.bytesPerSecond)
+		p.Limits.SessionExpiryNanos = max(p.Limits.SessionExpiryNanos, int64(min(2*queued, 30*time.Second)))
+	}
 }
 
 // stretch makes the fault phase longer by a factor, so that a slow cluster gets as far between two faults as a fast one.
