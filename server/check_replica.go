@@ -222,6 +222,8 @@ func (c *stateChecks) dispatch(now time.Duration) {
 			own.report.Missed, own.report.Retry = "it had already executed later entries", true
 		case index+1 == r.nextToApply:
 			c.observe(now, own)
+		case r.role != raft.RoleLeader && r.node.Status().LostLog: // It never reaches the index.
+			own.report.Missed = "it has lost log entries"
 		default:
 			continue
 		}
