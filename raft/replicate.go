@@ -448,6 +448,7 @@ func (n *Node) handleReject(p *progress, m *Message) {
 func (n *Node) startProbing(p *progress, next Index) {
 	was := p.state
 	p.enterState(ProgressProbe, next)
+	p.probeRound = n.leadership.round // A heartbeat response may end this state before a probe is sent.
 	if was != ProgressProbe {
 		n.traceProgress(p)
 	}

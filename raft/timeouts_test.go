@@ -133,6 +133,11 @@ func TestRaisedTimeoutHasALimitAndLeavesPromisesAlone(t *testing.T) {
 
 // With a long round trip, the leader asks for a lost append several times before the first rejection arrives.
 func TestLateRejectionsDoNotSendEntriesAgain(t *testing.T) {
+	t.Run("the probe is sent", func(t *testing.T) { rejectTwoChecks(t, true) })
+	t.Run("a heartbeat response comes first", func(t *testing.T) { rejectTwoChecks(t, false) })
+}
+
+func rejectTwoChecks(t *testing.T, probeIsSent bool) {
 	p := startScripted(t, 3, nil, nil)
 	term := p.becomeLeader(2, 3)
 	match := p.h.node.terms.last()
@@ -151,10 +156,14 @@ func TestLateRejectionsDoNotSendEntriesAgain(t *testing.T) {
 	require.Len(t, checks, 2)
 	var resent []Message
 	for _, check := range checks {
-		p.receive(2, Message{
+		p.h.step(Message{
+			Group: DefaultGroup, From: 2, FromStore: storeOf(2, 1), FromRun: 2, To: 1,
 			Type: MessageAppendResponse, Term: term, Reject: true, PrevIndex: check.PrevIndex, Round: check.Round,
 			HintIndex: match, HintTerm: term, LastIndex: match,
 		})
+		if probeIsSent {
+			p.h.endTurn()
+		}
 		answerHeartbeat(check.Round)
 		resent = append(resent, p.takeSentTo(2, MessageAppendRequest)...)
 	}
