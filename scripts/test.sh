@@ -1,6 +1,6 @@
 #!/bin/sh
-# Runs the tests; scripts/check.sh runs the static checks. The arguments are "short" (make test), "slow" (make test-slow), or
-# both. No test is in both parts, except in a longer form or another build. scripts/test-phase.sh has the phases.
+# Runs the tests; scripts/check.sh runs the static checks. The arguments are "short" (make test), "slow" (make test-slow) and
+# "builds" (make test-builds). No test is in two parts, except in a longer form or another build. scripts/test-phase.sh has the phases.
 #
 # The script works in a clean clone, and needs neither root nor any network except the package proxies. The short part must
 # take at most 8 minutes on two cores with empty caches, so if one of its phases grows, another must shrink.
@@ -30,11 +30,8 @@ slow() {
 	run slow-packages "Go: slow tests and longer random runs"
 	run outer-packages "Go: optional parts, examples, test tools, rules"
 	run modules "Go: the other modules"
-	run bench "Go: the module of the benchmark"
-	run portable "portable: the code for macOS, by a build tag"
 	await slow-command "the command: slow tests (begun earlier)"
 	await deploy "deploy: alerts and units, checked by their own tools" # It also installs the tools of Python's tests.
-	run race "race: what has goroutines, under the race detector"
 	start world
 	start slow-python
 	run slow-c "C and C++: header, sanitizers, examples, installation"
@@ -42,12 +39,20 @@ slow() {
 	await slow-python "Python: types, slow tests, the wheel (begun with C)"
 	run releases "releases: their programs, unchanged, with this code"
 	run docs "manual: the site, its links and its references"
-	run readme "README: its commands, outside the checkout"
 	await world "the whole product, in virtual time (begun with C)"
 }
 
+# Each of these phases compiles the product again, with other flags or in another place.
+builds() {
+	run build "build: the main packages"
+	run race "race: what has goroutines, under the race detector"
+	run portable "portable: the code for macOS, by a build tag"
+	run bench "Go: the module of the benchmark"
+	run readme "README: its commands, outside the checkout"
+}
+
 export OARLOCK_BUILT=1 # The phases that use the library begin after the phase that builds it.
-echo "oarlock: $* tests ($("$GO" env GOVERSION), $(uname -sm))" | sed 's/short slow/all/'
+echo "oarlock: $* tests ($("$GO" env GOVERSION), $(uname -sm))" | sed 's/short slow builds/all/'
 echo
 for part; do "$part"; done
 finish
