@@ -24,3 +24,6 @@ func (n *Node) InjectDamage(damage error) { n.current.Load().opened.reportScrubD
 func (n *Node) RefuseHopelessRepair(ctx context.Context) error {
 	return n.spec.refuseHopelessRepair(ctx)
 }
+
+// HasCaughtUp reports whether a leader has confirmed that the node's state was current.
+func (n *Node) HasCaughtUp() bool { return n.current.Load().hasCaughtUp() }

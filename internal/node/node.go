@@ -374,6 +374,7 @@ func (n *Node) Problems() []string {
 // WaitReady waits until the node follows a leader and has applied what that leader had committed. Group 0 means all
 // groups. The wait continues across a repair. For the errors, see health.WaitReady.
 func (n *Node) WaitReady(ctx context.Context, group raft.GroupID) error {
+	polling := ctx.Err() != nil // Such a caller cannot wait for a round trip to the leader.
 	if err := n.WaitJoined(ctx); err != nil {
 		return err
 	}
@@ -383,8 +384,7 @@ func (n *Node) WaitReady(ctx context.Context, group raft.GroupID) error {
 		if err == nil {
 			err = health.WaitReady(ctx, run.Server, group)
 		}
-		// If ctx is already done, the caller is only polling, so skip the round trip to the leader.
-		if err == nil && group <= raft.DefaultGroup && ctx.Err() == nil {
+		if err == nil && group <= raft.DefaultGroup && !polling {
 			err = run.awaitCatchUp(ctx)
 		}
 		if err == nil || !n.replacing(run) && !n.awaitsRepair(run) {
