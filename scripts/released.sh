@@ -40,6 +40,8 @@ while read -r release commit; do
 done <internal/compat/releases.txt
 # The script of 0.2.0 can start a client before the servers have created its group. That of 0.3.0 waits for the group.
 cp "$work/0.3.0/examples/c-parts/run.sh" "$work/0.2.0/examples/c-parts/" || exit 1
+# The script of 0.5.0 can take the output of a killed server for that of its restart, and then stops it too early.
+sed -i 's/^start 2$/: >out.2; start 2/' "$work/0.5.0/examples/c-counter/run.sh" || exit 1
 
 same() { diff -r -q -x '*.md' -x __pycache__ "$1" "$2" >/dev/null 2>&1; }
 

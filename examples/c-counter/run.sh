@@ -16,6 +16,7 @@ say() { printf 'c-counter: %s\n' "$*"; }
 fail() { say "FAILED: $*"; cat out.*; exit 1; }
 
 start() { # start ID
+	: >"out.$1" # Otherwise `ready` could read the output of the previous run.
 	./counters ${file:+"$file"} "$1" >"out.$1" 2>&1 &
 	echo $! >"pid.$1"
 }
