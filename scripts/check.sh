@@ -1,5 +1,6 @@
 #!/bin/sh
-# Runs the static checks, and changes no files. With warm caches, it takes less than a minute.
+# Runs the static checks, and changes no files. With warm caches, it takes a few minutes.
+# No check has a time limit, because CI runs them with the lowest priority: a second of work can then take minutes.
 . scripts/phases.sh
 . scripts/flags.sh
 linters=$PWD/build/linters
@@ -18,7 +19,6 @@ build_linter() (
 	GOBIN=$linters "$GO" install github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0
 )
 
-# There is no time limit, because CI runs this with the lowest priority.
 lint_module() (cd "$1" && "$linters/golangci-lint" run --timeout 0 ./...)
 
 again="make check"
@@ -30,7 +30,7 @@ phase "version: the constants match VERSION" sh scripts/version.sh --check
 phase "vet" "$GO" vet ./...
 phase "vet: the benchmark module" vet_bench
 phase "vet: the module for hashicorp/raft" "$GO" -C hashicorp vet ./...
-phase "rules: imports, sizes, statements, documents" "$GO" test -short -vet=off ./test/rules
+phase "rules: imports, sizes, statements, documents" "$GO" test -short -vet=off -timeout 0 ./test/rules
 phase "programs: the Go API of each release is still there" env GO="$GO" sh scripts/compatible.sh
 phase "linters: build golangci-lint" build_linter
 phase "linters: .golangci.yml" lint_module .
