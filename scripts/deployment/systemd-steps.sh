@@ -5,7 +5,7 @@ set -euo pipefail
 [ "$(systemd-detect-virt --container)" = systemd-nspawn ] || fail "run this script only through make test-systemd"
 config=/etc/oarlock/cluster.toml
 exec 3>&1 >/root/commands 2>&1
-trap '[ -e passed ] || { tail -n 20 /root/commands; journalctl --unit "oarlock@*" --lines 30 --output cat; } >&3' EXIT
+trap '[ -e passed ] || { tail -n 20 /root/commands; journalctl --unit "oarlock*" --lines 30 --output cat; } >&3' EXIT
 
 ok() { echo "ok: $1" >&3; }
 as_service() { runuser -u oarlock -- "$@"; }
@@ -77,4 +77,46 @@ as_service oarlock init $config --member 1
 timeout 120 systemctl start oarlock@1
 shows 1 ActiveState active || fail "the application is not active"
 ok "an application reports its start, and a failed start fails"
+
+systemctl stop oarlock@1
+rm -r cluster.toml /var/lib/oarlock /etc/oarlock /mnt/archive/*
+
+# The three machines of the page become addresses of the loopback interface.
+on_loopback() { documented operate/deployment.md "$1" | sed 's/10\.0\.0\./127.0.0./g'; }
+
+start_from_list() {
+	local id commands
+	commands=$(on_loopback "Start the servers")
+	for id in 1 2 3; do bash -euxc "$(sed "s/^id=1/id=$id/; /^export/,\$d" <<<"$commands")"; done
+	eval "$(sed -n '/^export/,$p' <<<"$commands")"
+}
+
+commands=$(on_loopback "Create the certificates and the settings")
+bash -euxc "$commands"
+start_from_list
+oarlock kv --timeout 2m put greeting hello
+systemctl restart oarlock-list@{1,2,3}
+[ "$(oarlock kv --timeout 2m get greeting)" = hello ] || fail "the write is lost"
+ok "the commands of the page start a cluster from a list, with TLS"
+
+install -m 644 /var/lib/oarlock/data/1/cluster.toml /etc/oarlock/
+install -m 600 -o oarlock tls/client-admin.* /etc/oarlock/tls/
+env | sed -n '/^OARLOCK_TLS_/s|=|=/etc/oarlock/|p' >/etc/oarlock/archive.env
+systemctl start oarlock-archive
+soon 120 archived
+ok "the archiver reaches that cluster"
+
+systemctl stop oarlock-archive oarlock-list@{1,2,3}
+rm -r /var/lib/oarlock
+for program in service.py tls_client.py; do
+	sed -n "/^# $program/"',/^```/p' docs/python/guide.md | sed '$d' >$program
+done
+commands=$(documented operate/deployment.md "Your application under systemd")
+bash -euxc "$commands"
+start_from_list
+cp /var/lib/oarlock/data/1/cluster.toml client.toml
+[ "$(env -i /opt/shop/bin/python tls_client.py)" = 3 ] || fail "the Python client has not got its result"
+systemctl stop oarlock-list@1
+[ "$(systemctl show oarlock-list@1 --property Result --value)" = success ] || fail "the Python service has not stopped cleanly"
+ok "the commands of the page start the Python service"
 touch passed

@@ -6,6 +6,9 @@ set -euo pipefail
 if [ $$ != 1 ]; then
 	require systemd-nspawn=systemd-container /lib/systemd/systemd=systemd useradd=passwd
 	(cd "$repo" && "$GO" build -trimpath -o build/systemd/ ./cmd/oarlock ./examples/pod)
+	/usr/bin/python3 -c 'import ensurepip' || fail "a package is missing; on Debian: apt-get install python3-venv"
+	rm -rf "$repo/build/systemd-wheel"
+	(cd "$repo" && sh scripts/lib.sh wheel && sh scripts/wheel.sh build/lib build/bin build/systemd-wheel) >/dev/null
 	sandboxed bash "$here/systemd.sh"
 	exit
 fi
@@ -21,8 +24,9 @@ tr -d - </proc/sys/kernel/random/uuid >"$root/etc/machine-id"
 
 # /root looks like a checkout, because the commands of the page run in one.
 cp "$repo"/build/systemd/* "$root/root/bin/"
+cp "$repo"/build/systemd-wheel/*.whl "$root/root/"
 cp -r "$repo/deploy" "$root/root/"
-cp -r "$here" "$root/root/scripts/"
+cp -r "$here" "$repo/scripts/toolchain.sh" "$root/root/scripts/"
 cp -r "$repo/docs" "$root/root/"
 
 # The machine's own services must not start, so the boot consists of the journal and the test.
