@@ -63,7 +63,7 @@ test_modules() {
 # package replicatest; `make long RUN=race` includes them. The slowest packages start first, so that no core idles.
 race() {
 	concurrent=$("$GO" list ./persistentlog/pebblelog ./persistentlog/seglog ./server/... ./client/... ./internal/admin ./internal/remote \
-		./transport/... ./archive ./sharedport \
+		./transport/... ./archive ./sharedport . \
 		./persistentlog/... ./internal/store/storedir ./internal/store/owndir | grep -v '/replicatest$') || return 1
 	one='TestRandomFaultsCauseNoSilentDataLoss|TestEveryFlippedBit|TestEveryCorruptByte|TestAnyFailedFileSystemCall|TestEveryEntryIsAnsweredAsByTheReleasedVersion'
 	one="$one|TestWithoutFaultsEveryCall|TestInASessionOnlyExpiry|TestSameSeedMakesTheSameRun|TestModelTriggersEachKindOfFault"
