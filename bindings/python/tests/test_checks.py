@@ -500,6 +500,7 @@ def test_a_seed_or_count_of_zero_is_refused():
         simulate(Sum, random_command, clusters=2, clusters_from=2**64 - 1)
 
 
+@pytest.mark.filterwarnings("ignore:This process .* is multi-threaded:DeprecationWarning")
 def test_a_check_in_a_forked_child_raises_forked_error():
     pid = os.fork()
     if pid == 0:
