@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 
+	"github.com/oarlock/oarlock/internal/appname"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -81,7 +82,8 @@ func (w *world) receiveFromRival(m raft.Message) {
 	if st.History == "" || w.plan.rival == rivalApplication && !st.ApplicationRecorded {
 		return
 	}
-	if w.plan.rival == rivalApplication {
+	// A witness may not know the name of its application, so only its history id reveals it.
+	if w.plan.rival == rivalApplication && !appname.DecodeClaim(m.Application).Witness {
 		m.History = 0
 	}
 	m.Term, m.ToStore, m.FromStore[2] = m.Term+rivalTerms, to.identity.Store, 1

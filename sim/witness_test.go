@@ -35,3 +35,11 @@ func TestWitnessesBreakNoRule(t *testing.T) {
 		}
 	}
 }
+
+// In this run, a witness of a cluster with another application sends messages to a full member.
+func TestWitnessOfAnotherApplicationIsIgnored(t *testing.T) {
+	slowtest.Mark(t)
+	if r := Run(NewPlan(5444), RunOptions{}); r.Failure != nil {
+		t.Error(r.Failure)
+	}
+}
