@@ -502,6 +502,7 @@ def test_a_seed_or_count_of_zero_is_refused():
 
 @pytest.mark.filterwarnings("ignore:This process .* is multi-threaded:DeprecationWarning")
 def test_a_check_in_a_forked_child_raises_forked_error():
+    check(Sum)  # A child may use the library if its parent has not loaded it.
     pid = os.fork()
     if pid == 0:
         try:
