@@ -3,8 +3,8 @@ package sim
 import (
 	"fmt"
 	"math/rand/v2"
+	"slices"
 
-	"github.com/oarlock/oarlock/internal/appname"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -83,7 +83,7 @@ func (w *world) receiveFromRival(m raft.Message) {
 		return
 	}
 	// A witness may not know the name of its application, so only its history id reveals it.
-	if w.plan.rival == rivalApplication && !appname.DecodeClaim(m.Application).Witness {
+	if w.plan.rival == rivalApplication && !slices.Contains(w.plan.witnesses, m.From) {
 		m.History = 0
 	}
 	m.Term, m.ToStore, m.FromStore[2] = m.Term+rivalTerms, to.identity.Store, 1
