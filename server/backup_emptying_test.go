@@ -9,6 +9,7 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
@@ -104,7 +105,7 @@ func TestRollbackIsRefusedOnlyOnProofThatRestoreKeepsOldData(t *testing.T) {
 				}
 				c.propose("nail")
 				file, want := m.takeBackup(true), state()
-				c.propose("screw")
+				c.propose(strings.Repeat("screw", 100))
 				if cleared {
 					c.propose("clear")
 				}
@@ -121,7 +122,7 @@ func TestRollbackIsRefusedOnlyOnProofThatRestoreKeepsOldData(t *testing.T) {
 				case !p.merges:
 					require.NoError(t, err)
 					require.Equal(t, want, state())
-					require.True(t, upgraded || p.noisy || p.varies && !p.hashed || m.noteText() == "")
+					require.Empty(t, m.noteText())
 				case !p.hashed && (p.resets || p.varies):
 					require.NoError(t, err)
 					require.Contains(t, m.noteText(), "could not confirm that Restore has emptied")
@@ -173,9 +174,10 @@ func TestRollbackAcceptsAnEmptiedStateThatIsLongerThanANewOne(t *testing.T) {
 	}
 }
 
-// lockingStock holds its lock for as long as a snapshot is open.
-type lockingStock struct {
+// pickyStock holds its lock for as long as a snapshot is open, and cannot hash an empty state.
+type pickyStock struct {
 	hashedStock
+	t    *testing.T
 	lock chan struct{}
 }
 
@@ -184,7 +186,7 @@ type lockingImage struct {
 	lock chan struct{}
 }
 
-func (s lockingStock) Snapshot() (statemachine.Snapshot, error) {
+func (s pickyStock) Snapshot() (statemachine.Snapshot, error) {
 	s.lock <- struct{}{}
 	image, err := s.hashedStock.Snapshot()
 	return lockingImage{image, s.lock}, err
@@ -195,19 +197,75 @@ func (i lockingImage) Close() error {
 	return nil
 }
 
-func (s lockingStock) StateHash() uint64 {
+func (s pickyStock) StateHash() uint64 {
 	s.lock <- struct{}{}
 	defer func() { <-s.lock }()
+	assert.NotEmpty(s.t, s.Items, "the server has hashed an empty state")
 	return s.hashedStock.StateHash()
 }
 
-func TestMachineWhoseSnapshotHoldsItsLockStarts(t *testing.T) {
+func TestNeitherStartNorRollbackHashesTheEmptyState(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		newCluster(t, 1, func(c *cluster) {
+		c := newCluster(t, 1, func(c *cluster) {
 			c.machine = func(*member) statemachine.StateMachine {
-				return lockingStock{hashedStock{&stock{Items: map[string]int{}}}, make(chan struct{}, 1)}
+				return pickyStock{hashedStock{&stock{Items: map[string]int{}}}, t, make(chan struct{}, 1)}
 			}
-		}).start().propose("nail")
+		}).start()
+		c.propose("nail")
+		file := c.leader().takeBackup(true)
+		c.propose("screw")
+		require.NoError(t, c.rollBackTo(file, 0, client.RollbackOptions{}))
+	})
+}
+
+// markedStock is like a database into which the server writes after each Restore: its snapshot and hash show that.
+type markedStock struct{ hashedStock }
+
+func (s markedStock) Restore(r io.Reader) error {
+	s.padding = strings.Repeat(" ", 40)
+	return s.hashedStock.Restore(r)
+}
+
+func TestRollbackAcceptsAnEmptiedStateWithAnotherHashThanANewOne(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newCluster(t, 1, func(c *cluster) {
+			c.machine = func(*member) statemachine.StateMachine {
+				return markedStock{hashedStock{&stock{Items: map[string]int{}}}}
+			}
+		}).start()
+		m := c.leader()
+		c.propose("nail")
+		file := m.takeBackup(true)
+		c.propose("screw")
+		require.NoError(t, c.rollBackTo(file, 0, client.RollbackOptions{}))
+		state, err := m.server.Query(t.Context(), group, nil)
+		require.NoError(t, err)
+		require.Equal(t, "map[nail:1] 1", string(state))
+		require.Empty(t, m.noteText())
+	})
+}
+
+// setStock stores each name once, so that a repeated command changes nothing.
+type setStock struct{ *stock }
+
+func (s setStock) Apply(e statemachine.Entry) []byte {
+	s.Items[string(e.Command)] = 1
+	return nil
+}
+
+func TestRollbackGetsANoteIfRestoreHasNoEffectOnASmallState(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newCluster(t, 1, func(c *cluster) {
+			c.machine = func(*member) statemachine.StateMachine {
+				return setStock{&stock{Items: map[string]int{}, stockProgram: stockProgram{merges: true}}}
+			}
+		}).start()
+		c.propose("nail")
+		file := c.leader().takeBackup(true)
+		c.propose("screw")
+		require.NoError(t, c.rollBackTo(file, 0, client.RollbackOptions{}))
+		synctest.Wait()
+		require.Contains(t, c.leader().noteText(), "could not confirm that Restore has emptied")
 	})
 }
 

@@ -231,7 +231,6 @@ func (r *replica) startInitialRestore(state raft.State) {
 		applier: r.applier, atStartup: true, jump: r.newJumpWork(state),
 		stored: apply.Stored{
 			Bootstrap: r.bootstrap, Snapshot: state.Snapshot, First: state.First, Next: state.Next, PrepareReplay: r.shared.prepareReplay,
-			HashEmpty:  r.group.CheckInterval >= 0,
 			Installing: r.incoming.takeInterrupted(),
 		},
 	})

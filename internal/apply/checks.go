@@ -16,7 +16,6 @@ type checkState struct {
 	sumsResults   bool
 	resultSum     uint64
 	lastExecution raft.Index            // see Observation
-	emptyState    *Observation          // of the saved empty state, if this process run has captured it
 	refusal       atomic.Pointer[error] // why queries are refused; nil while they are served
 }
 

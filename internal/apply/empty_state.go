@@ -109,8 +109,6 @@ func (s *startup) captureEmptyState() *EmptyState {
 		a.emptyStateErr.Store(&err)
 		return nil
 	}
-	// Hash first, because a snapshot may hold the machine's lock until it is closed.
-	observed := a.Observe(s.HashEmpty && !a.program.IsLayer())
 	e := &EmptyState{a: a}
 	e.runMachine(func() error {
 		state, err := a.machine.Snapshot()
@@ -122,7 +120,6 @@ func (s *startup) captureEmptyState() *EmptyState {
 	if e.state == nil {
 		return nil
 	}
-	a.checks.emptyState = &observed
 	return e
 }
 

@@ -23,14 +23,17 @@ type fingerprint struct {
 	err      error // why there is no snapshot
 }
 
-func (a *Applier) fingerprint() fingerprint {
-	f := fingerprint{Observation: a.Observe(true)}
+// fingerprint hashes only a state that is longer than the empty one. A program need not allow for a hash of its empty
+// state, and in C such a call can end the process.
+func (e *emptying) fingerprint(a *Applier) fingerprint {
+	var f fingerprint
 	state, err := a.machine.Snapshot()
 	if err == nil {
 		_, err = state.WriteTo(cancellableWriter{a.ctx, &f.snapshot})
 		err = errors.Join(err, state.Close())
 	}
 	f.err = err
+	f.Observation = a.Observe(f.snapshot.bytes > int64(len(e.empty)))
 	return f
 }
 
@@ -52,11 +55,11 @@ func (f fingerprint) differs(other fingerprint) bool {
 
 // emptying empties the machine for one replay, and checks the result.
 type emptying struct {
-	empty    []byte       // the snapshot of the empty state
-	captured *Observation // of that state; nil if an earlier process run, and so perhaps another program, has saved it
+	empty []byte // the snapshot of the empty state
 
 	before, after fingerprint
-	unproven      bool // the machine may not have been empty
+	unproven      bool // the emptied machine has another snapshot than a new one
+	suspect       bool // see Gaps.MaybeNotEmpty
 }
 
 func (e *emptying) restore(replayer *Applier) error {
@@ -67,24 +70,17 @@ func (e *emptying) restore(replayer *Applier) error {
 	return nil
 }
 
-// run empties the machine. It returns errNotEmptied if that has provably failed.
+// run empties the machine before the backup's entries.
 func (e *emptying) run(replayer *Applier) error {
 	if replayer.program.IsLayer() { // Its Restore is not the application's.
 		return e.restore(replayer)
 	}
-	e.before = replayer.fingerprint()
+	e.before = e.fingerprint(replayer)
 	if err := e.restore(replayer); err != nil {
 		return err
 	}
-	e.after = replayer.fingerprint()
-	if e.captured == nil || !e.captured.Hashed || !e.after.Hashed {
-		e.unproven = e.after.snapshot != checksumWriter{int64(len(e.empty)), crc32.Checksum(e.empty, castagnoli)}
-		return nil
-	}
-	e.unproven = e.captured.Hash != e.after.Hash
-	if e.unproven && e.after.snapshot.bytes > int64(len(e.empty)) { // The hash alone is no proof, because it may cover a cache.
-		return errNotEmptied
-	}
+	e.after = e.fingerprint(replayer)
+	e.unproven = e.after.snapshot != checksumWriter{int64(len(e.empty)), crc32.Checksum(e.empty, castagnoli)}
 	return nil
 }
 
@@ -97,15 +93,16 @@ func (e *emptying) confirm(replayer *Applier) error {
 	if !e.unproven {
 		return nil
 	}
-	before := replayer.fingerprint()
+	before := e.fingerprint(replayer)
 	if err := e.restore(replayer); err != nil {
 		return err
 	}
-	after := replayer.fingerprint()
+	after := e.fingerprint(replayer)
 	noEffect := e.after.matches(e.before) && after.matches(before)
 	if after.differs(e.after) || noEffect && (e.looksFull() || !after.matches(e.after)) {
 		return errNotEmptied
 	}
+	e.suspect = noEffect || e.looksFull()
 	return nil
 }
 
@@ -113,7 +110,7 @@ func (e *emptying) confirm(replayer *Applier) error {
 // faulty Restore.
 func (e *emptying) checkUndone(a *Applier) error {
 	switch {
-	case a.fingerprint().matches(e.before):
+	case e.fingerprint(a).matches(e.before):
 		return nil
 	case a.durable != nil:
 		return fmt.Errorf("%w; this server's stored state may now be wrong, so empty the state machine's storage before the next start", errNotEmptied)

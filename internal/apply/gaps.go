@@ -12,7 +12,7 @@ type Gaps struct {
 	Dropped       []string // state fields that were active for a command, timer or migration, but that the program drops
 	LackedItem    string   // likewise, any schema item that the program lacks
 	InitialValues bool     // the empty state or an added field has come from the program
-	MaybeNotEmpty bool     // nothing proves that Restore has emptied the machine before the entries
+	MaybeNotEmpty bool     // there are signs, but no proof, that Restore has kept data before the entries
 }
 
 // Gaps returns the gaps of all entries since New. It is zero unless the machine is a layer.

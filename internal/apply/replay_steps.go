@@ -192,7 +192,7 @@ func (a *Applier) replayStoredBackup(r RollbackRequest, failure *error) (refused
 	if err != nil {
 		return err
 	}
-	emptied := &emptying{empty: empty, captured: a.checks.emptyState}
+	emptied := &emptying{empty: empty}
 	err = a.replaceState("execute a backup's entries", func() error {
 		replayer, err := a.executeBackup(source, emptied)
 		if err == nil {
@@ -213,7 +213,7 @@ func (a *Applier) replayStoredBackup(r RollbackRequest, failure *error) (refused
 		case err != nil:
 			return err
 		}
-		a.replay.gaps.MaybeNotEmpty = emptied.unproven && refused == nil
+		a.replay.gaps.MaybeNotEmpty = emptied.suspect && refused == nil
 		return a.rebuildCurrentState(own)
 	})
 	if err != nil {

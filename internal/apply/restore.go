@@ -23,8 +23,6 @@ type Stored struct {
 	First, Next raft.Index        // the range of entries in the log, which excludes Next
 	// PrepareReplay makes Start capture the empty state if needed, and remove the files of an interrupted replay.
 	PrepareReplay bool
-	// HashEmpty makes Start also hash the empty state that it captures.
-	HashEmpty bool
 	// Installing is the result of InterruptedInstall, if the caller would install that state.
 	Installing raft.SnapshotMeta
 }

@@ -40,7 +40,7 @@ class _ReportingWorker(Worker):
     def __init__(self, record_failure: Callable[[BaseException, int], None], *arguments: Any) -> None:
         super().__init__(*arguments)
         self._record_failure = record_failure
-        self._begun: set[int] = set()  # The groups that are past the hash of their empty state, which is allowed to fail.
+        self._begun: set[int] = set()  # The groups that may have a state. The hash of an empty state is allowed to fail.
         self._handlers = {kind: handler if kind == _abi.WORK_QUERY else self._with_reporting(handler) for kind, handler in self._handlers.items()}
 
     def _with_reporting(self, handler: Callable[[_abi.Work], bytes]) -> Callable[[_abi.Work], bytes]:
