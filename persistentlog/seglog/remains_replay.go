@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"sort"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
+
 	"github.com/oarlock/oarlock/internal/store/storedir"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
@@ -15,6 +17,19 @@ type groupRemains struct {
 	storedir.GroupRemains
 	// These are the values of remainsReader.gaps at the group's last item, and at the last one that has set the log's end.
 	gapsAtItem, gapsAtEnd int
+	lastRun               *runBlocks // where the last of Runs is stored
+}
+
+// runBlocks locates the blocks of a run, which are all in one file.
+type runBlocks struct {
+	fs     vfs.FS
+	path   string
+	blocks []foundBlock
+}
+
+type foundBlock struct {
+	next         raft.Index
+	offset, size uint32
 }
 
 // group returns the group for the next item.
@@ -95,11 +110,14 @@ func (r *remainsReader) addBlock(it batchItem, path string, at int64, loose bool
 	if err != nil {
 		return err
 	}
-	size := b.Size()
-	found := storedir.NewFoundBlock(b, func() (raft.Block, error) { return r.readBlock(path, at, size) })
-	found.Loose = loose
 	g := r.group(it.group)
-	g.Blocks = append(g.Blocks, found)
+	if loose || g.lastRun == nil || g.lastRun.path != path || !g.Runs[len(g.Runs)-1].Extend(b) {
+		g.lastRun = &runBlocks{fs: r.fs, path: path}
+		run := storedir.NewRun(b)
+		run.Loose, run.Read = loose, g.lastRun.read
+		g.Runs = append(g.Runs, run)
+	}
+	g.lastRun.blocks = append(g.lastRun.blocks, foundBlock{next: b.Next(), offset: uint32(at), size: uint32(b.Size())})
 	if loose || it.kind == itemMovedBlock {
 		return nil
 	}
@@ -116,18 +134,27 @@ func (r *remainsReader) addBlock(it batchItem, path string, at int64, loose bool
 	return nil
 }
 
-func (r *remainsReader) readBlock(path string, at int64, size int) (raft.Block, error) {
-	file, err := r.fs.Open(path)
+// read implements storedir.Run.Read.
+func (r *runBlocks) read(from, to raft.Index, each func(raft.Block) error) (err error) {
+	file, err := r.fs.Open(r.path)
 	if err != nil {
-		return raft.Block{}, err
+		return err
 	}
-	record := make([]byte, size)
-	_, err = zeroingFile{file}.ReadAt(record, at)
-	b, invalid := persistentlog.OpenBlock(record)
-	if err := errors.Join(err, invalid, file.Close()); err != nil {
-		return raft.Block{}, fmt.Errorf("seglog: %s: offset %d: %w", path, at, err)
+	defer func() { err = errors.Join(err, file.Close()) }()
+	for i := sort.Search(len(r.blocks), func(i int) bool { return r.blocks[i].next > from }); from < to; i++ {
+		at := r.blocks[i]
+		record := make([]byte, at.size)
+		_, err := zeroingFile{file}.ReadAt(record, int64(at.offset))
+		b, invalid := persistentlog.OpenBlock(record)
+		if err := errors.Join(err, invalid); err != nil {
+			return fmt.Errorf("seglog: %s: offset %d: %w", r.path, at.offset, err)
+		}
+		if err := each(b.Clip(from, to)); err != nil {
+			return err
+		}
+		from = at.next
 	}
-	return b, nil
+	return nil
 }
 
 // addRecord replays an item of a save or a checkpoint that adds no entries.

@@ -106,7 +106,11 @@ func TestSavesAfterAnUnreadableHeaderAreFound(t *testing.T) {
 	}
 	require.NoError(t, l.Close())
 	g := remainsOn(t, badSectorFS{mem}).Groups[1]
-	require.Len(t, g.Blocks, 2)
+	intact := raft.Index(0)
+	for _, run := range g.Runs {
+		intact += run.Last + 1 - run.First
+	}
+	require.EqualValues(t, 2, intact)
 	require.True(t, g.EndIntact)
 }
 
@@ -142,10 +146,16 @@ func FuzzRemains(f *testing.F) {
 		}
 		require.NoError(t, err)
 		for _, g := range remains.Groups {
-			for _, found := range g.Blocks {
-				b, err := found.Read()
-				require.NoError(t, err)
-				require.Equal(t, b.ChainAfter(), found.ChainAfter(found.Last()))
+			for _, run := range g.Runs {
+				next := run.First
+				require.NoError(t, run.Read(run.First, run.Last+1, func(b raft.Block) error {
+					require.Equal(t, next, b.First())
+					next = b.Next()
+					chain, err := run.ChainAfter(next - 1)
+					require.Equal(t, b.ChainAfter(), chain)
+					return err
+				}))
+				require.Equal(t, run.Last+1, next)
 			}
 		}
 	})

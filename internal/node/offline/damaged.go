@@ -125,7 +125,7 @@ func (s *Stopped) scanGroup() (storedir.GroupRemains, error) {
 	return storedir.GroupRemains{State: persistentlog.State{First: 1, Next: 1}, EndIntact: remains.AllGroups}, nil
 }
 
-// loadLog sets s.stored, except for the blocks of a log that opens.
+// loadLog sets s.stored, except for the runs of a log that opens.
 func (s *Stopped) loadLog() (err error) {
 	if s.refusal != nil {
 		s.noteDamage(s.refusal)
@@ -167,9 +167,9 @@ func (s *Stopped) hasProvenEnd() bool {
 	return err == nil && s.stored.EndIntact && (remains.Groups[s.Group] == nil || remains.Groups[s.Group].EndIntact)
 }
 
-// findBlocks sets s.stored.Blocks for a log that opens, which does not prove that its older entries are intact.
-func (s *Stopped) findBlocks() error {
-	if s.refusal != nil || s.stored.Blocks != nil {
+// findRuns sets s.stored.Runs for a log that opens, which does not prove that its older entries are intact.
+func (s *Stopped) findRuns() error {
+	if s.refusal != nil || s.stored.Runs != nil {
 		return nil
 	}
 	bytesMax := readBytesMax
@@ -178,9 +178,12 @@ func (s *Stopped) findBlocks() error {
 		switch {
 		case err == nil:
 			for _, b := range blocks {
-				first, end := b.First(), b.Next()
-				s.stored.Blocks = append(s.stored.Blocks, storedir.NewFoundBlock(b, func() (raft.Block, error) { return s.readBlock(first, end) }))
-				next = end
+				if n := len(s.stored.Runs); n == 0 || !s.stored.Runs[n-1].Extend(b) {
+					run := storedir.NewRun(b)
+					run.Read = s.Blocks
+					s.stored.Runs = append(s.stored.Runs, run)
+				}
+				next = b.Next()
 			}
 		case bytesMax > 1:
 			s.noteDamage(s.withOriginalPath(err))
@@ -193,23 +196,15 @@ func (s *Stopped) findBlocks() error {
 		return nil
 	}
 	scanned, err := s.scanGroup()
-	s.stored.Blocks = append(s.stored.Blocks, scanned.Blocks...)
+	s.stored.Runs = append(s.stored.Runs, scanned.Runs...)
 	return err
-}
-
-func (s *Stopped) readBlock(from, to raft.Index) (raft.Block, error) {
-	blocks, err := s.log.Blocks(s.Group, from, to, 1)
-	if err != nil {
-		return raft.Block{}, s.withOriginalPath(err)
-	}
-	return blocks[0], nil
 }
 
 // readableAfter skips unreadable entries. It doubles its steps, because each attempt reads a whole block.
 func (s *Stopped) readableAfter(damaged raft.Index) raft.Index {
 	readable := func(distance int) bool {
 		at := damaged + raft.Index(distance)
-		_, err := s.readBlock(at, at+1)
+		_, err := s.log.Blocks(s.Group, at, at+1, 1)
 		return err == nil || at >= s.stored.Next
 	}
 	step := 1
@@ -221,22 +216,20 @@ func (s *Stopped) readableAfter(damaged raft.Index) raft.Index {
 
 // IntactBlocks is like Blocks, but skips the damaged entries, and those that a damaged save may have replaced.
 func (s *Stopped) IntactBlocks(from, to raft.Index, each func(raft.Block) error) error {
-	if err := s.findBlocks(); err != nil {
+	if err := s.findRuns(); err != nil {
 		return err
 	}
 	w := newWalk(s, []*Stopped{s})
-	for w.at >= max(from, 1) {
-		w.step(0)
+	for floor := max(from, 1) - 1; w.at > floor; {
+		if err := w.step(floor); err != nil {
+			return err
+		}
 	}
 	for _, p := range slices.Backward(w.parts) {
 		if p.first >= to {
 			break
 		}
-		b, err := p.Read()
-		if err != nil {
-			return err
-		}
-		if err := each(b.Clip(p.first, min(p.last+1, to))); err != nil {
+		if err := p.Read(p.first, min(p.last+1, to), each); err != nil {
 			return err
 		}
 	}

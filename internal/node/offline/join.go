@@ -59,7 +59,9 @@ func join(source *Stopped, copies []*Stopped, bases []base) (*joined, error) {
 		if len(bases) > 0 {
 			floor = bases[0].Index
 		}
-		w.step(floor)
+		if err := w.step(floor); err != nil {
+			return nil, err
+		}
 		if !w.linked && (j.hole == "" || len(w.parts) > 0) {
 			j.hole, w.parts = source.describeHole(wanted), nil
 		}
@@ -114,12 +116,14 @@ func (p part) mayFinishRollback() bool {
 	return err != nil || step.Op == wire.RollbackFinish
 }
 
-// decodeEntry decodes the only entry of a block that holds no commands.
+// decodeEntry decodes the only entry of a membership's or a rollback's run.
 func decodeEntry[T any](p part, decode func([]byte) (T, error)) (value T, err error) {
-	b, err := p.Read()
-	for body := range b.Entries() {
-		value, err = decode(body)
-	}
+	err = p.Read(p.first, p.last+1, func(b raft.Block) (err error) {
+		for body := range b.Entries() {
+			value, err = decode(body)
+		}
+		return err
+	})
 	return value, err
 }
 
@@ -220,11 +224,7 @@ func (j *joined) backup(to io.Writer) (backup.Info, error) {
 		return info, err
 	}
 	for _, p := range j.parts {
-		b, err := p.Read()
-		if err != nil {
-			return info, err
-		}
-		if err := w.WriteBlock(b.Clip(p.first, p.last+1)); err != nil {
+		if err := p.Read(p.first, p.last+1, w.WriteBlock); err != nil {
 			return info, err
 		}
 	}

@@ -170,7 +170,7 @@ func (r *Recovery) loadCopies(group raft.GroupID) (copies []*Stopped, problems [
 	return copies, problems
 }
 
-// copyOf is like OfGroup, but tolerates damage, and finds the intact blocks.
+// copyOf is like OfGroup, but tolerates damage, and finds the intact entries.
 func (s *Stopped) copyOf(group raft.GroupID) (*Stopped, error) {
 	view, err := s.OfGroup(group)
 	if errors.Is(err, persistentlog.ErrDamaged) {
@@ -181,7 +181,7 @@ func (s *Stopped) copyOf(group raft.GroupID) (*Stopped, error) {
 		return nil, err
 	}
 	view.extendToSnapshot()
-	return view, view.findBlocks()
+	return view, view.findRuns()
 }
 
 // ofServer returns the first copy that belongs to a server, or nil.

@@ -200,6 +200,9 @@ func (g *groupModel) check(t *testing.T, stores testStores, damaged int, random 
 	complete := slices.ContainsFunc(g.written, func(h history) bool { return o.isPrefixOf(h) && h[:o.last].shared(g.committed) == len(g.committed) })
 	require.True(t, complete || damaged > len(stores)/2, "a majority is intact: %+v", o)
 	require.False(t, damaged == 0 && (withUse || o.Doubt != "" || o.refused != nil), "a false alarm: %+v", o)
+	for _, s := range o.Copies {
+		require.True(t, damaged > 0 || len(s.stored.Runs) <= len(s.stored.Trail), "an intact log needs one run for each term")
+	}
 	switch {
 	case o.refused != nil:
 		return "nothing"
@@ -350,6 +353,22 @@ func TestPebbleLogThatDoesNotOpenStillLendsItsSnapshot(t *testing.T) {
 	require.Contains(t, o.Joined[0], "no readable log confirms")
 	o, withUse := stores[2:].recoverAsAdvised(1)
 	require.True(t, withUse && o.is(h[:2]), "%+v", o)
+}
+
+func TestIntactLogsNeedNoMemoryForEachEntry(t *testing.T) {
+	for _, kind := range []string{node.LogSegments, node.LogPebble} {
+		stores := newStores(t, 2, kind, 1)
+		h := history{}.with(1, slices.Repeat([]string{"entry"}, 20)...).with(2, slices.Repeat([]string{"entry"}, 20)...)
+		stores[0].follow(1, h, 30, nil)
+		stores[1].follow(1, h[:35], 30, rand.New(rand.NewPCG(1, 1)))
+		stores.stop()
+		require.True(t, stores.recoverGroup(1, 0).is(h))
+		c := stores.open(0).Choices[0]
+		require.Len(t, c.log.parts, 2, "one for each term")
+		for _, s := range c.Copies {
+			require.Len(t, s.stored.Runs, 2)
+		}
+	}
 }
 
 // BenchmarkRecovery must show about the same time per entry for both sizes.

@@ -2,22 +2,23 @@ package offline
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"slices"
+	"sort"
 
 	"github.com/oarlock/oarlock/internal/store/storedir"
 	"github.com/oarlock/oarlock/raft"
 )
 
-// part is the entries first to last of a block in one directory.
+// part is the entries first to last of a run in one directory.
 type part struct {
-	*storedir.FoundBlock
+	*storedir.Run
 	owner       *Stopped
 	first, last raft.Index
 }
 
-// walk follows one server's log backwards by its chain hashes, through the blocks of any directory. It goes entry by
-// entry, because the servers divide the same entries into different blocks.
+// walk follows one server's log backwards by its chain hashes, through the runs of any directory.
 type walk struct {
 	source *Stopped
 	at     raft.Index // the entry to find next
@@ -27,7 +28,7 @@ type walk struct {
 
 	proven       storedir.TermEnds // entries that are committed, or in the source's log
 	contradicted bool              // the directories have different histories, so a term and an index do not identify an entry
-	earlier      []part            // the blocks that the walk has not reached, in descending order of their last entries
+	earlier      []part            // the runs that the walk has not reached, in descending order of their last entries
 	current      []part
 }
 
@@ -41,97 +42,143 @@ func newWalk(source *Stopped, copies []*Stopped) *walk {
 				w.proven[term] = max(w.proven[term], last)
 			}
 		}
-		for i := range s.stored.Blocks {
-			w.earlier = append(w.earlier, part{FoundBlock: &s.stored.Blocks[i], owner: s})
+		for i := range s.stored.Runs {
+			w.earlier = append(w.earlier, part{Run: &s.stored.Runs[i], owner: s})
 		}
 	}
-	slices.SortFunc(w.earlier, func(a, b part) int { return cmp.Compare(b.Last(), a.Last()) })
+	slices.SortFunc(w.earlier, func(a, b part) int { return cmp.Compare(b.Last, a.Last) })
 	return w
 }
 
 // trusts reports whether the committed entries of s count without a chain hash that leads to them.
 func (w *walk) trusts(s *Stopped) bool { return s == w.source || !w.contradicted }
 
-// step adds the entry w.at. If that has no intact copy, step moves to the next lower index that has a block, but not below floor.
-func (w *walk) step(floor raft.Index) {
-	if !w.linked || w.parts[len(w.parts)-1].First > w.at {
-		found := w.find()
-		w.linked = found.owner != nil
-		if !w.linked {
-			if len(w.current) > 0 {
-				floor = w.at - 1
-			} else if len(w.earlier) > 0 {
-				floor = max(floor, w.earlier[0].Last())
-			}
-			w.at = floor
-			return
-		}
-		found.last = w.at
-		w.parts = append(w.parts, found)
-		w.proven[found.Term] = max(w.proven[found.Term], w.at)
+// step adds the entry w.at, and the earlier ones of its run. If that entry has no intact copy, step moves to the next lower
+// index that has a run. It never moves below floor.
+func (w *walk) step(floor raft.Index) error {
+	found, err := w.find()
+	if err != nil {
+		return err
 	}
-	p := &w.parts[len(w.parts)-1]
-	p.first = w.at
-	w.at--
-	w.chain = p.ChainAfter(w.at)
+	w.linked = found.owner != nil
+	if !w.linked {
+		if len(w.current) > 0 {
+			floor = w.at - 1
+		} else if len(w.earlier) > 0 {
+			floor = max(floor, w.earlier[0].Last)
+		}
+		w.at = floor
+		return nil
+	}
+	floor = max(floor, found.First-1)
+	for _, p := range w.earlier { // Borrow only the entries that the source lacks.
+		if p.Last <= floor || found.owner == w.source {
+			break
+		} else if p.owner == w.source {
+			floor = p.Last
+		}
+	}
+	found.first, found.last = floor+1, w.at
+	w.parts = append(w.parts, found)
+	w.proven[found.Term] = max(w.proven[found.Term], w.at)
+	w.at = floor
+	w.chain, err = found.ChainAfter(floor)
+	return err
 }
 
-// find returns a block with the entry w.at. It prefers an intact save, and then the source's directory.
-func (w *walk) find() (found part) {
-	for len(w.earlier) > 0 && w.earlier[0].Last() >= w.at {
+// find returns a run with the entry w.at. It prefers an intact save, and then the source's directory.
+func (w *walk) find() (found part, err error) {
+	for len(w.earlier) > 0 && w.earlier[0].Last >= w.at {
 		w.current, w.earlier = append(w.current, w.earlier[0]), w.earlier[1:]
 	}
 	w.current = slices.DeleteFunc(w.current, func(p part) bool { return p.First > w.at })
 	for _, p := range w.current {
-		fits := p.ChainAfter(w.at) == w.chain
-		if !w.linked {
-			fits = !p.Loose && w.trusts(p.owner) && w.at <= w.proven[p.Term]
+		if found.owner != nil && !found.Loose && (p.Loose || p.owner != w.source) {
+			continue
 		}
-		if fits && (found.owner == nil || found.Loose || !p.Loose && p.owner == w.source) {
+		fits := !p.Loose && w.trusts(p.owner) && w.at <= w.proven[p.Term]
+		if w.linked {
+			chain, err := p.ChainAfter(w.at)
+			if err != nil {
+				return part{}, err
+			}
+			fits = chain == w.chain
+		}
+		if fits {
 			found = p
 		}
 	}
-	return found
+	return found, nil
+}
+
+// span has the chain hashes after the entries first to last, according to one directory.
+type span struct {
+	dir         string
+	first, last raft.Index
+	chainAfter  func(raft.Index) (uint64, error)
+}
+
+func (s *Stopped) spanOfState(meta raft.SnapshotMeta) span {
+	return span{s.Dir, meta.Index, meta.Index, func(raft.Index) (uint64, error) { return meta.Chain, nil }}
+}
+
+// committedSpans returns the chain hashes that the snapshots and the committed entries of s prove.
+func (s *Stopped) committedSpans() (spans []span) {
+	files, _ := s.Snapshots() // A join reports the damaged files.
+	for _, meta := range append(files, s.stored.Snapshot) {
+		spans = append(spans, s.spanOfState(meta))
+	}
+	for i := range s.stored.Runs {
+		run := &s.stored.Runs[i]
+		if last := min(run.Last, s.stored.Committed[run.Term]); last >= run.First && !run.Loose {
+			spans = append(spans, span{s.Dir, run.First - 1, last, run.ChainAfter})
+		}
+	}
+	return spans
 }
 
 // findContradiction compares the committed entries of the copies with each other, and with the chosen entries. It
-// describes a difference, or returns "".
+// describes a difference or a failure to compare, or returns "".
 func findContradiction(copies []*Stopped, chosen []part) string {
-	type span struct {
-		dir    string
-		first  raft.Index
-		chains []uint64 // the chain hashes after the entries from first on
-	}
 	var spans []span
-	add := func(s *Stopped, b *storedir.FoundBlock, last raft.Index) {
-		spans = append(spans, span{s.Dir, b.First - 1, b.Chains[:last-b.First+2]})
-	}
 	for _, p := range chosen {
-		add(p.owner, p.FoundBlock, p.last)
+		spans = append(spans, span{p.owner.Dir, p.first - 1, p.last, p.ChainAfter})
 	}
 	for _, s := range copies {
-		files, _ := s.Snapshots() // A join reports the damaged files.
-		for _, meta := range append(files, s.stored.Snapshot) {
-			spans = append(spans, span{s.Dir, meta.Index, []uint64{meta.Chain}})
-		}
-		for _, b := range s.stored.Blocks {
-			if last := min(b.Last(), s.stored.Committed[b.Term]); last >= b.First && !b.Loose {
-				add(s, &b, last)
-			}
-		}
+		spans = append(spans, s.committedSpans()...)
 	}
-	slices.SortFunc(spans, func(a, b span) int { return cmp.Compare(a.first, b.first) })
+	slices.SortStableFunc(spans, func(a, b span) int { return cmp.Compare(a.first, b.first) })
 	var farthest span
-	for _, s := range spans {
-		known := farthest.chains[min(s.first-farthest.first, raft.Index(len(farthest.chains))):]
-		for i := range min(len(known), len(s.chains)) {
-			if known[i] != s.chains[i] {
-				return fmt.Sprintf("%s and %s contradict each other at the committed entry %d", farthest.dir, s.dir, s.first+raft.Index(i))
+	for i, s := range spans {
+		if i > 0 && s.first <= farthest.last {
+			if difference := farthest.compare(s); difference != "" {
+				return difference
 			}
 		}
-		if len(s.chains) > len(known) {
+		if i == 0 || s.last > farthest.last {
 			farthest = s
 		}
 	}
 	return ""
+}
+
+// compare describes the first difference from a span that begins within s, or returns "".
+func (s span) compare(later span) string {
+	var failed error
+	differs := func(distance int) bool {
+		at := later.first + raft.Index(distance)
+		ours, ourErr := s.chainAfter(at)
+		theirs, theirErr := later.chainAfter(at)
+		failed = cmp.Or(failed, errors.Join(ourErr, theirErr))
+		return ours != theirs
+	}
+	last := int(min(s.last, later.last) - later.first)
+	if !differs(last) && failed == nil { // A chain hash covers all earlier entries.
+		return ""
+	}
+	at := later.first + raft.Index(sort.Search(last, differs))
+	if failed != nil {
+		return fmt.Sprintf("%s and %s cannot be compared: %v", s.dir, later.dir, failed)
+	}
+	return fmt.Sprintf("%s and %s contradict each other at the committed entry %d", s.dir, later.dir, at)
 }

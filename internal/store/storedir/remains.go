@@ -25,8 +25,8 @@ type GroupRemains struct {
 	EndIntact bool
 	// Committed has the entries that are proven to be committed.
 	Committed TermEnds
-	// Blocks has all intact blocks, including those that the server has replaced or compacted.
-	Blocks []FoundBlock
+	// Runs has all intact entries, including those that the server has replaced or compacted.
+	Runs []Run
 }
 
 // TermEnds describes entries of one log by the highest known index of each term. A leader only appends, so the log also
@@ -46,31 +46,50 @@ func (t TermEnds) Add(s *persistentlog.State, through raft.Index) {
 	}
 }
 
-// FoundBlock describes an intact block, without keeping its entries in memory.
-type FoundBlock struct {
-	First raft.Index
-	Term  raft.Term
-	Kind  raft.Kind
-	// Loose is true if the save around the block is damaged. Only a later entry's chain hash can then prove that the block
-	// was ever part of the log.
+// Run describes consecutive intact entries of one term, without keeping them in memory.
+type Run struct {
+	First, Last raft.Index
+	Term        raft.Term
+	// Kind is that of the first entry. A membership or a step of a rollback has a run of its own.
+	Kind raft.Kind
+	// Loose is true if the run is one block, and the save around it is damaged. Only a later entry's chain hash can then
+	// prove that the block was ever part of the log.
 	Loose bool
-	// Chains has the chain hash before the first entry, and after each entry.
-	Chains []uint64
-	// Read reads the block again.
-	Read func() (raft.Block, error)
+	// Read reads the entries in the range [from, to) again, which must lie in the run.
+	Read func(from, to raft.Index, each func(raft.Block) error) error
+
+	chainBefore, chainAfter uint64
 }
 
-// NewFoundBlock describes b, and keeps no reference to it.
-func NewFoundBlock(b raft.Block, read func() (raft.Block, error)) FoundBlock {
-	chains := append(make([]uint64, 0, b.Meta().Count+1), b.Chain())
-	for body := range b.Entries() {
-		chains = append(chains, raft.ChainNext(chains[len(chains)-1], b.Term(), b.Kind(), b.Time(), body))
+// NewRun returns a run of the entries of b, and keeps no reference to b. The caller sets Read.
+func NewRun(b raft.Block) Run {
+	return Run{First: b.First(), Last: b.Next() - 1, Term: b.Term(), Kind: b.Kind(), chainBefore: b.Chain(), chainAfter: b.ChainAfter()}
+}
+
+// Extend adds the entries of b if they continue the run, and reports whether they do.
+func (r *Run) Extend(b raft.Block) bool {
+	if r.Loose || standsAlone(r.Kind) || standsAlone(b.Kind()) || b.First() != r.Last+1 || b.Term() != r.Term || b.Chain() != r.chainAfter {
+		return false
 	}
-	return FoundBlock{First: b.First(), Term: b.Term(), Kind: b.Kind(), Chains: chains, Read: read}
+	r.Last, r.chainAfter = b.Next()-1, b.ChainAfter()
+	return true
 }
 
-// Last returns the index of the last entry.
-func (b *FoundBlock) Last() raft.Index { return b.First + raft.Index(len(b.Chains)-2) }
+func standsAlone(kind raft.Kind) bool {
+	return kind == raft.KindMembership || kind == raft.KindRollback
+}
 
-// ChainAfter returns the chain hash after an index from First - 1 to Last.
-func (b *FoundBlock) ChainAfter(index raft.Index) uint64 { return b.Chains[index+1-b.First] }
+// ChainAfter returns the chain hash after an index from First - 1 to Last. Between those, it reads a block.
+func (r *Run) ChainAfter(index raft.Index) (chain uint64, err error) {
+	switch index {
+	case r.First - 1:
+		return r.chainBefore, nil
+	case r.Last:
+		return r.chainAfter, nil
+	}
+	err = r.Read(index, index+1, func(b raft.Block) error {
+		chain = b.ChainAfter()
+		return nil
+	})
+	return chain, err
+}
