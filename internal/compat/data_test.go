@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -16,10 +17,11 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// forRecordedReleases runs a parallel subtest for each release that wrote test data.
-func forRecordedReleases(t *testing.T, test func(t *testing.T, version string)) {
+// forRecordedReleases runs a parallel subtest for the release first and for each later one.
+func forRecordedReleases(t *testing.T, first string, test func(t *testing.T, version string)) {
 	t.Parallel()
-	for _, version := range []string{"0.3.0", "0.4.0", "0.5.0"} {
+	all := Releases()
+	for _, version := range all[slices.Index(all, first):] {
 		t.Run(version, func(t *testing.T) {
 			t.Parallel()
 			test(t, version)
@@ -66,7 +68,7 @@ func removeStates(t *testing.T, dir string) {
 }
 
 func TestStoresOfTheReleaseReplayToTheSameResultsAndContinue(t *testing.T) {
-	forRecordedReleases(t, replayStores)
+	forRecordedReleases(t, "0.3.0", replayStores)
 }
 
 func replayStores(t *testing.T, version string) {
@@ -99,7 +101,7 @@ func replayStores(t *testing.T, version string) {
 
 func TestBackupsAndTheArchiveOfTheReleaseAreRestored(t *testing.T) {
 	slowtest.Mark(t)
-	forRecordedReleases(t, restoreBackups)
+	forRecordedReleases(t, "0.3.0", restoreBackups)
 }
 
 func restoreBackups(t *testing.T, version string) {
@@ -118,7 +120,7 @@ func restoreBackups(t *testing.T, version string) {
 
 func TestStoreOfTheReleaseIsRolledBackToItsArchiveAndItsBackup(t *testing.T) {
 	slowtest.Mark(t)
-	forRecordedReleases(t, rollBackStore)
+	forRecordedReleases(t, "0.3.0", rollBackStore)
 }
 
 func rollBackStore(t *testing.T, version string) {
@@ -133,7 +135,7 @@ func rollBackStore(t *testing.T, version string) {
 }
 
 func TestFaultyModelOfTheReleaseKeepsItsResultsAndRisesALevel(t *testing.T) {
-	forRecordedReleases(t, continueFaultyModel)
+	forRecordedReleases(t, "0.3.0", continueFaultyModel)
 }
 
 func continueFaultyModel(t *testing.T, version string) {
@@ -160,8 +162,11 @@ func continueFaultyModel(t *testing.T, version string) {
 
 func TestListedClusterOfTheReleaseGetsItsLastWriteFromTheWitness(t *testing.T) {
 	slowtest.Mark(t)
-	t.Parallel()
-	dir, stored := unpack[[]string](t, "0.5.0", "list")
+	forRecordedReleases(t, "0.5.0", continueListedCluster)
+}
+
+func continueListedCluster(t *testing.T, version string) {
+	dir, stored := unpack[[]string](t, version, "list")
 	c := newListedCluster(t, dir)
 	behind, witness := c.run(2), c.run(listedWitness)
 	require.Equal(t, append(stored, "upgraded"), c.write(behind, "upgraded"))

@@ -28,7 +28,7 @@ from test_replicated_types import Expression, Point
 import oarlock
 
 DATA = HERE.parents[2] / "internal" / "compat" / "testdata"
-LEVELS = {"0.3.0": 1, "0.4.0": 2, "0.5.0": 2}  # The releases that wrote test data, and the level of their new groups.
+LEVELS = {"0.3.0": 1, "0.4.0": 2, "0.5.0": 2, "0.6.0": 2}  # The releases that wrote test data, and the level of their new groups.
 
 
 def histories(release, name):
@@ -88,11 +88,20 @@ def test_a_store_of_the_release_continues_at_level_2(release, files, recorded):
         assert shop.show() == recorded["final"]
 
 
-def test_a_store_with_the_types_of_0_5_0_replays_and_continues(tmp_path):
+@pytest.mark.parametrize("release", ["0.5.0", "0.6.0"], indirect=True)
+def test_a_store_with_the_types_of_0_5_0_replays_and_continues(release, tmp_path):
     import released_types
 
-    recorded = json.loads((DATA / "0.5.0" / "types.json").read_text())
-    assert released_types.continued(unpacked(DATA / "0.5.0" / "types.zip", tmp_path), free_ports(1)) == recorded
+    recorded = json.loads((DATA / release / "types.json").read_text())
+    assert released_types.continued(unpacked(DATA / release / "types.zip", tmp_path), free_ports(1)) == recorded
+
+
+@pytest.mark.parametrize("release", ["0.6.0"], indirect=True)
+def test_a_store_with_ordinary_classes_and_a_settings_file_replays_and_continues(release, tmp_path):
+    import released_ordinary
+
+    recorded = json.loads((DATA / release / "ordinary.json").read_text())
+    assert released_ordinary.continued(unpacked(DATA / release / "ordinary.zip", tmp_path), free_ports(1)) == recorded
 
 
 def test_each_level_keeps_the_results_hashes_and_snapshots_of_its_release(release):
@@ -225,19 +234,19 @@ def test_generated_classes_have_the_hashes_and_snapshots_of_the_release(release,
     assert output_of(HERE.parent, program).splitlines() == output_of(package_of_the_release, program).splitlines()
 
 
-@pytest.mark.parametrize("release", ["0.5.0"], indirect=True)
-def test_generated_programs_restart_in_new_processes_with_the_bytes_and_hashes_of_the_release(package_of_the_release):
+@pytest.mark.parametrize("release", ["0.5.0", "0.6.0"], indirect=True)
+def test_generated_programs_restart_in_new_processes_with_the_bytes_and_hashes_of_the_release(release, package_of_the_release):
     stored = dict.fromkeys(range(SEED, SEED + (200 if SEED else 6)))
     for generation in range(GENERATIONS):
         ours, theirs = (
             json.loads(output_of(package, f"import generated_restarts as g; g.run_generation({generation}, {ordinary})", json.dumps(stored).encode()))
-            for package, ordinary in ((HERE.parent, True), (package_of_the_release, False))
+            for package, ordinary in ((HERE.parent, True), (package_of_the_release, release != "0.5.0"))
         )
         assert ours and not [seed for seed in ours if ours[seed] != theirs[seed]], f"generation {generation}"
         stored = {seed: steps[-1] for seed, steps in ours.items() if steps}
 
 
-@pytest.mark.parametrize("release", ["0.5.0"], indirect=True)
+@pytest.mark.parametrize("release", ["0.5.0", "0.6.0"], indirect=True)
 def test_generated_programs_agree_in_a_mixed_cluster(package_of_the_release, make_config, tmp_path):
     config, kind = make_config(2), program_of(SEED, 0, True).kind  # Each entry needs both servers.
     config.write(path := tmp_path / "cluster.toml")
@@ -252,7 +261,7 @@ def test_generated_programs_agree_in_a_mixed_cluster(package_of_the_release, mak
             assert client.verify(timeout=TIMEOUT).differences
 
 
-@pytest.mark.parametrize("release", ["0.5.0"], indirect=True)
+@pytest.mark.parametrize("release", ["0.5.0", "0.6.0"], indirect=True)
 def test_the_release_restores_a_time_that_pydantic_has_parsed(package_of_the_release):
     replica = oarlock.Replica(oarlock.collections.Dict)
     replica.state["due"] = due = pydantic.TypeAdapter(datetime.datetime).validate_python("2031-05-06T07:08:09+05:30")
@@ -263,7 +272,7 @@ def test_the_release_restores_a_time_that_pydantic_has_parsed(package_of_the_rel
     assert output_of(package_of_the_release, program, snapshot_of(replica)).decode() == f"{due} {due.tzname()} {replica.state_hash()}"
 
 
-@pytest.mark.parametrize("release", ["0.4.0", "0.5.0"], indirect=True)
+@pytest.mark.parametrize("release", ["0.4.0", "0.5.0", "0.6.0"], indirect=True)
 def test_generated_calls_have_the_bytes_results_and_errors_of_the_release_at_each_level(release, package_of_the_release):
     program = f"import generated_calls; generated_calls.print_history({os.environ.get('OARLOCK_PYTHON_SEEDS', 4)}, {release != '0.4.0'})"
     lines = output_of(HERE.parent, program).splitlines()
