@@ -47,6 +47,18 @@ func TestOpenNeverCreatesAStore(t *testing.T) {
 	require.Empty(t, names, "Open left something behind")
 }
 
+// A log on a disk of its own is formatted at the root of a new file system.
+func TestFormatAcceptsLostAndFoundAndKeepsIt(t *testing.T) {
+	dir := t.TempDir()
+	kept := filepath.Join(dir, "lost+found", "#12")
+	require.NoError(t, os.MkdirAll(kept, 0o700))
+	require.NoError(t, Format(dir, storetest.Identity, diskOptions()))
+	l, err := Open(dir, diskOptions())
+	require.NoError(t, err)
+	require.NoError(t, l.Close())
+	require.DirExists(t, kept)
+}
+
 func TestFormatRefusesANonEmptyDirectory(t *testing.T) {
 	dir := formatTempDir(t, diskOptions())
 	require.ErrorIs(t, Format(dir, storetest.Identity, diskOptions()), persistentlog.ErrFormatted)

@@ -16,16 +16,13 @@ import (
 // data directory never permits a deletion by itself. It names a store, and each part must show that it belongs to that
 // store: the log by its id, and any other part by a tag, which is an empty file with the id in its name.
 
-const (
-	tagPrefix    = "disposable-"
-	lostAndFound = "lost+found" // many file systems have this directory at their root
-)
+const tagPrefix = "disposable-"
 
 // contents returns the names in a part of the store, without those that hold no data.
 func (d Dir) contents(part string) (names []string, err error) {
 	entries, err := os.ReadDir(d.Path(part))
 	for _, entry := range entries {
-		if name := entry.Name(); name != storefile.LockName && name != lostAndFound && !strings.HasPrefix(name, tagPrefix) {
+		if name := entry.Name(); name != storefile.LockName && name != storefile.LostAndFoundName && !strings.HasPrefix(name, tagPrefix) {
 			names = append(names, name)
 		}
 	}

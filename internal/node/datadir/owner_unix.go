@@ -13,6 +13,8 @@ import (
 	"syscall"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/oarlock/oarlock/internal/store/storefile"
 )
 
 // linksMax limits how many symbolic links OwnerOf follows, because links may form a loop.
@@ -219,7 +221,7 @@ func (o Owner) giveData(names []string) error {
 		if err != nil || path == "." || !entry.IsDir() && !entry.Type().IsRegular() {
 			return ignoreMissing(err)
 		}
-		if first, _, _ := strings.Cut(path, "/"); !slices.Contains(names, first) || entry.Name() == lostAndFound {
+		if first, _, _ := strings.Cut(path, "/"); !slices.Contains(names, first) || entry.Name() == storefile.LostAndFoundName {
 			if entry.IsDir() {
 				return fs.SkipDir
 			}

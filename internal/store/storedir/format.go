@@ -11,6 +11,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/oarlock/oarlock/internal/store/owndir"
+	"github.com/oarlock/oarlock/internal/store/storefile"
 	"github.com/oarlock/oarlock/persistentlog"
 )
 
@@ -58,7 +59,7 @@ func (k Kind) checkEmpty(dir string, names, own []string) error {
 			return fmt.Errorf("%w: %s (start the server with the existing store, or use another directory)", persistentlog.ErrFormatted, dir)
 		case IdentityTempName:
 			unfinished = true
-		case LockName:
+		case LockName, storefile.LostAndFoundName:
 		default:
 			if !slices.Contains(own, name) || foreign == "" {
 				foreign = name

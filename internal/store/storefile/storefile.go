@@ -24,6 +24,8 @@ const (
 	IdentityName = "identity"
 	// LockName is the name of the file that is locked while the directory is in use.
 	LockName = "LOCK"
+	// LostAndFoundName is a directory that many file systems have at their root. It is no part of a store.
+	LostAndFoundName = "lost+found"
 	// SyncMarkerName is the name of the sync marker, which records the last acknowledged save.
 	SyncMarkerName = "witness"
 	// ReserveName is the name of the file that records the size of the disk reserve. The files that occupy the reserved
