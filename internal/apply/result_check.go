@@ -112,7 +112,9 @@ func (c *ResultCheck) Compare(entries []statemachine.Entry, results [][]byte) er
 			c.stopSaving()
 			return fmt.Errorf("entry %d has a different result than before the restart: the state machine did not start empty, or its results depend "+
 				"on more than the commands. The log is replayed at each start, which requires an empty state. A state machine that keeps its state in a "+
-				"file or a database must be durable (load and commit in C, oarlock.Durable in Python). To start once without this check, delete %s",
+				"file or a database must be durable (load and commit in C, oarlock.Durable in Python). If the difference is harmless, set "+
+				"OAR_MACHINE_RESULTS_VARY in C (in pull mode, clear OAR_PULL_RESULTS_REPEAT) or results_vary in Python. To start once "+
+				"without this check, delete %s",
 				index, c.path())
 		}
 		if n := len(c.saved.Results); n == 0 || c.saved.Results[n-1].Index < index {

@@ -44,6 +44,7 @@ func TestResultCheckRejectsAChangedResultOnlyForTheSameStoreAndProgram(t *testin
 			}
 			if err := run(check, c.identity, c.result); c.rejected {
 				require.ErrorContains(t, err, "entry 3 has a different result")
+				require.ErrorContains(t, err, "results_vary", "a way out that changes no file")
 			} else {
 				require.NoError(t, err)
 			}
