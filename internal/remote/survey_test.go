@@ -112,6 +112,31 @@ func TestQuestionWaitsForASlowLookupUnlessItIsStrict(t *testing.T) {
 	}
 }
 
+func TestQuestionReachesADistantServerWheneverItsLookupEnds(t *testing.T) {
+	for _, timeout := range []time.Duration{0, 2 * time.Second, 5 * time.Second} {
+		for lookupTime := 50 * time.Millisecond; lookupTime < LookupWait; lookupTime += 200 * time.Millisecond {
+			synctest.Test(t, func(t *testing.T) {
+				connect := surveyOf(t, map[string]*fakeServer{"192.0.2.1:1": {}}).Dialer.Dial
+				tcp := &dialer.Dialer{
+					Connect: func(ctx context.Context, address string) (net.Conn, error) {
+						if !Sleep(ctx, 700*time.Millisecond) {
+							return nil, ctx.Err()
+						}
+						return connect(ctx, address)
+					},
+					Lookup: func(ctx context.Context, _ string) ([]net.IPAddr, error) {
+						Sleep(ctx, lookupTime)
+						return []net.IPAddr{{IP: net.IPv4(192, 0, 2, 1)}}, nil
+					},
+				}
+				defer tcp.CancelLookups()
+				q := Question{Dialer: Dialer{Dial: tcp.Dial}, Timeout: timeout}
+				require.NoError(t, q.Ask(t.Context(), "one.test:1").Err, "timeout %v, lookup of %v", timeout, lookupTime)
+			})
+		}
+	}
+}
+
 func TestEachAnswerRestartsTheTimeoutUpToTheUsersLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		q := surveyOf(t, map[string]*fakeServer{"far": {helloDelay: 1500 * time.Millisecond, delay: 1500 * time.Millisecond}}).Question

@@ -49,7 +49,7 @@ var plan = []importRule{
 	{path: "internal/apply", floor: 3, may: []string{"internal/system/workdir", "feed", "internal/statestream", "internal/topics", "internal/text/smallfile", "raft", "statemachine", "persistentlog", "backup", "internal/wire", "internal/panics", "internal/appname", "internal/system/descriptors", "internal/system/prefetch"}},
 	{path: "internal/contradiction", floor: 3, may: []string{"raft", "persistentlog", "internal/wire"}},
 	{path: "internal/appname", floor: 3, may: []string{"raft", "statemachine", "persistentlog", "internal/wire"}},
-	{path: "internal/system/dialer", floor: 2, may: []string{"internal/system/forks"}},
+	{path: "internal/system/dialer", floor: 2, may: []string{"internal/system/forks", "internal/system/progress"}},
 	{path: "internal/system/forks", floor: 1},
 	{path: "internal/system/workdir", floor: 1},
 	{path: "internal/system/eintr", floor: 1},

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/system/forks"
+	"github.com/oarlock/oarlock/internal/system/progress"
 )
 
 const (
@@ -94,6 +95,7 @@ func (d *Dialer) cancelOnChange(ctx context.Context, cancel func(), l *lookup) *
 // connectAny tries the addresses in order, with overlapping attempts, and returns the first connection. If all fail, it
 // returns the error of the first address.
 func (d *Dialer) connectAny(ctx context.Context, addresses []net.IPAddr, port string) (conn net.Conn, err error) {
+	progress.Note(ctx) // The lookup may have used most of the caller's timeout.
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	type outcome struct {

@@ -6,6 +6,8 @@ import (
 	"net"
 	"slices"
 	"time"
+
+	"github.com/oarlock/oarlock/internal/system/progress"
 )
 
 const (
@@ -178,7 +180,7 @@ type unfinishedError struct {
 func (e *unfinishedError) Unwrap() error { return e.error }
 
 // AwaitLookup is for callers that dial only once. If err is from a dial that ended before its lookup, AwaitLookup waits
-// for that lookup. It returns true if the lookup has found addresses that the dial did not try.
+// for that lookup. It returns true if the lookup has found addresses that the dial did not try, which counts as progress.
 //
 // It waits for at most limit, and leaves half of ctx's remaining time to the caller, who may have other servers to ask.
 func AwaitLookup(ctx context.Context, err error, limit time.Duration) bool {
@@ -192,5 +194,9 @@ func AwaitLookup(ctx context.Context, err error, limit time.Duration) bool {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	addresses, err := unfinished.lookup.wait(ctx)
-	return err == nil && !sameAddresses(addresses, unfinished.lookup.previous)
+	if err != nil || sameAddresses(addresses, unfinished.lookup.previous) {
+		return false
+	}
+	progress.Note(ctx)
+	return true
 }
