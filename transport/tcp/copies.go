@@ -9,6 +9,7 @@ import (
 
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/transport"
 )
 
 // A copy of a server has the same server id and store id as its original, but another run id. So has a server that has
@@ -40,6 +41,30 @@ type peerRun struct {
 	since     time.Duration // since is when the run first connected, or when it was refused.
 	activeAt  atomic.Int64  // activeAt is when it last sent a control frame or, once refused, a handshake.
 	refusal   *wire.Refused
+	released  chan struct{} // released is closed when the run's messages need not wait any more.
+}
+
+func (r *peerRun) release() {
+	select {
+	case <-r.released:
+	default:
+		close(r.released)
+	}
+}
+
+// awaitRelease waits until a run's messages may be delivered. It returns an error if they must be dropped.
+func (t *Transport) awaitRelease(r *peerRun) error {
+	select {
+	case <-r.released:
+	case <-t.ctx.Done():
+		return transport.ErrClosed
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if r.refusal != nil {
+		return r.refusal
+	}
+	return nil
 }
 
 func findRun(runs []*peerRun, id raft.RunID) *peerRun {
@@ -90,15 +115,24 @@ func (t *Transport) trackRun(from wire.PeerIdentity, conn net.Conn) (*peerRun, e
 	s := t.runs[w]
 	r := findRun(s.connected, from.Run)
 	if r == nil {
-		r = &peerRun{id: from.Run, since: time.Since(t.createdAt)}
+		r = &peerRun{id: from.Run, since: time.Since(t.createdAt), released: make(chan struct{})}
 		s.connected = append(s.connected, r)
 	}
 	r.conns = append(r.conns, conn)
+	s.releaseSoleRun()
 	if len(s.connected) > 1 && !s.judging {
 		s.judging = true
 		t.wg.Go(func() { t.judgeRuns(w, s) })
 	}
 	return r, nil
+}
+
+// releaseSoleRun releases a run that has no rival. So a server that has moved waits at most until the connections of its last
+// run time out.
+func (s *storeRuns) releaseSoleRun() {
+	if len(s.connected) == 1 {
+		s.connected[0].release()
+	}
 }
 
 // trackOutbound is trackRun for a connection that this server has dialled. It locks mu.
@@ -122,12 +156,14 @@ func (t *Transport) untrackRun(from wire.PeerIdentity, conn net.Conn) {
 		r.conns = slices.DeleteFunc(r.conns, func(c net.Conn) bool { return c == conn })
 	}
 	s.connected = slices.DeleteFunc(s.connected, func(r *peerRun) bool { return len(r.conns) == 0 })
+	s.releaseSoleRun()
 	if len(s.connected)+len(s.refused) == 0 {
 		delete(t.runs, w)
 	}
 }
 
-// judgeRuns looks for the original for as long as several runs of a store are connected.
+// judgeRuns looks for the original for as long as several runs of a store are connected. The messages of a later run wait
+// for the first attempt, because a single message of a copy can depose a leader or mark a log as lost.
 func (t *Transport) judgeRuns(w peerKey, s *storeRuns) {
 	for t.ctx.Err() == nil {
 		t.mu.Lock()
@@ -142,6 +178,11 @@ func (t *Transport) judgeRuns(w peerKey, s *storeRuns) {
 				conn.Close() //nolint:errcheck // the connection is no longer needed
 			}
 		}
+		t.mu.Lock()
+		for _, r := range earlier {
+			r.release()
+		}
+		t.mu.Unlock()
 		sleep(t.ctx, t.options.KeepaliveInterval)
 	}
 }
@@ -189,6 +230,7 @@ func (t *Transport) refuseOthers(s *storeRuns, earlier []*peerRun, original *out
 		s.refused = append(s.refused, r)
 	}
 	s.connected = slices.DeleteFunc(s.connected, func(r *peerRun) bool { return r.refusal != nil })
+	s.releaseSoleRun()
 	s.refused = slices.Delete(s.refused, 0, max(0, len(s.refused)-refusedRunsMax))
 	if r := findRun(s.connected, original.remote.Run); r != nil && r.hello != nil {
 		t.adoptAddresses(*r.hello) // Otherwise clients would still be redirected to the copy.

@@ -24,6 +24,7 @@ type copyScene struct {
 	network *virtualNetwork
 	server  *tcp.Transport
 	named   atomic.Uint64 // named is the machine that recordedName stands for.
+	hangs   atomic.Bool   // hangs is true if nothing answers at recordedName.
 	lastRun raft.RunID
 }
 
@@ -48,6 +49,10 @@ func inCopyScene(t *testing.T, test func(*testing.T, *copyScene)) {
 func (s *copyScene) startServer() {
 	o := tcp.Options{Local: localOf(1), Listener: s.network.listen(s.t, 1)}
 	o.Dial = func(ctx context.Context, address string) (net.Conn, error) {
+		if address == recordedName && s.hangs.Load() {
+			<-ctx.Done()
+			return nil, ctx.Err()
+		}
 		if address == recordedName {
 			time.Sleep(10 * time.Millisecond) // Any other address answers first.
 			return s.network.Dial(ctx, raft.ServerID(s.named.Load()))
@@ -123,6 +128,37 @@ func TestCopyIsRefusedAlsoWhileItsOriginalRestarts(t *testing.T) {
 			s.requireContact(s.boot(machine, memnet.Address(machine), 2*time.Second), true)
 		})
 	}
+}
+
+// sendUntil sends a heartbeat of the process every millisecond, until done returns true.
+func (p process) sendUntil(done func() bool) {
+	for !done() {
+		p.Send([]raft.Message{heartbeat(2, 1)})
+		time.Sleep(time.Millisecond)
+	}
+}
+
+func TestNoMessageOfACopyPassesBeforeItIsRefused(t *testing.T) {
+	inCopyScene(t, func(t *testing.T, s *copyScene) {
+		s.boot(2, recordedName, 2*time.Second)
+		copied := s.boot(4, memnet.Address(4), 0)
+		copied.sendUntil(func() bool { return s.problem() != "" })
+		require.Zero(t, s.count())
+	})
+}
+
+func TestMovedServerWaitsOnlyForTheConnectionsOfItsLastRun(t *testing.T) {
+	inCopyScene(t, func(t *testing.T, s *copyScene) {
+		ended := s.boot(9, recordedName, time.Second)
+		s.hangs.Store(true)
+		moved := s.boot(4, memnet.Address(4), 0)
+		until := time.Now().Add(100 * time.Millisecond)
+		moved.sendUntil(func() bool { return time.Now().After(until) })
+		require.Zero(t, s.count())
+		require.NoError(t, ended.Close())
+		time.Sleep(100 * time.Millisecond)
+		require.NotZero(t, s.count(), "the held messages have not arrived")
+	})
 }
 
 func TestLateBytesOfAnEndedRunAreNotACopy(t *testing.T) {

@@ -97,6 +97,9 @@ func (s *inboundConn) send(parts ...[]byte) error {
 
 // readLoop reads frames until the connection ends. Messages that arrive together are delivered in one call.
 func (s *inboundConn) readLoop() error {
+	if err := s.transport.awaitRelease(s.run); err != nil {
+		return err
+	}
 	var messages []raft.Message
 	for {
 		messages = messages[:0]
