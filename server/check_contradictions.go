@@ -1,7 +1,6 @@
 package server
 
 import (
-	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -11,28 +10,28 @@ import (
 )
 
 // contradictions acts on proof that the group has two histories with one bootstrap record (design/members.md#histories).
-// A follower stops for good. A leader reports the other server, and ignores it.
+// That proof does not show which history was abandoned. So a replica first disputes the leader, and stops only if that
+// leader commits. A leader reports a follower with another history, and ignores it.
 type contradictions struct {
 	basePart
-	found   bool // this replica stops as soon as its record is written
-	ignored []ignoredPeer
+	found    bool // this replica stops as soon as its record is written
+	disputes []dispute
+	ignored  []peerTerm // the process runs whose logs contradict this leader's, and that have not stopped by themselves
 }
 
-// ignoredPeer is a process run whose log contradicts this leader's, and that has not stopped by itself.
-type ignoredPeer struct {
+// peerTerm is one process run of another server, in one term.
+type peerTerm struct {
 	member raft.Member // only ID and Store are set
 	run    raft.RunID
 	term   raft.Term
 }
 
-func (c *contradictions) load(*raft.State) error {
-	r := c.r
-	err := contradiction.Check(r.shared.records(), r.group.ID, r.shared.identity.Store)
-	if errors.Is(err, contradiction.ErrFound) {
-		r.fail(err) // The server's other groups can still run.
-		return nil
-	}
-	return err
+// dispute is a leader that lacks an entry of this replica, and is not known to have committed in its own term.
+type dispute struct {
+	peerTerm
+	index   raft.Index    // the entry that the leader lacks
+	heardAt time.Duration // when it last acted as the leader, or asked for a vote
+	askAt   time.Duration // when it may be asked again
 }
 
 // isEvidence reports whether a message is meant for this replica, and comes from its own group. A stray server of another
@@ -43,15 +42,20 @@ func (r *replica) isEvidence(m *raft.Message) bool {
 }
 
 // admitMessage reports whether a Raft message may be handled.
-func (c *contradictions) admitMessage(m *raft.Message) bool {
+func (c *contradictions) admitMessage(now time.Duration, m *raft.Message) bool {
 	r := c.r
 	if index := r.node.Contradiction(m); index != 0 {
-		c.stopReplica(m, index)
+		c.dispute(m, m.Term, index)
+	}
+	if d := c.findDispute(m); d != nil && d.covers(m) {
+		d.heardAt = now
+		c.ask(d)
+		return false
 	}
 	if r.role != raft.RoleLeader || m.Term != r.term {
 		return !c.found
 	}
-	from := ignoredPeer{member: senderOf(m), run: m.FromRun, term: m.Term}
+	from := peerTerm{member: senderOf(m), run: m.FromRun, term: m.Term}
 	if slices.Contains(c.ignored, from) {
 		return false
 	}
@@ -66,14 +70,79 @@ func (c *contradictions) admitMessage(m *raft.Message) bool {
 	return false
 }
 
-// stopReplica records that the leader which has sent m lacks this replica's entry at index, and then stops the replica.
-func (c *contradictions) stopReplica(m *raft.Message, index raft.Index) {
-	r := c.r
-	if c.found || !r.isEvidence(m) {
+// admitNotice reports whether a notice may be handled. The commits and state hashes of another history mean nothing here.
+func (c *contradictions) admitNotice(m *raft.Message) bool {
+	topic := topicOf(m)
+	return topic == topicLogQuestion || topic == topicLogAnswer || !c.r.suspension.isActive() && c.findDispute(m) == nil
+}
+
+func (c *contradictions) findDispute(m *raft.Message) *dispute {
+	for i := range c.disputes {
+		if d := &c.disputes[i]; d.member == senderOf(m) && d.run == m.FromRun {
+			return d
+		}
+	}
+	return nil
+}
+
+// covers reports whether a message of the disputed run relies on the disputed log. A later leader may have replaced that
+// log, so anything from a later term is judged anew. The run may also follow this replica, and then compares the logs itself.
+func (d *dispute) covers(m *raft.Message) bool {
+	switch m.Type {
+	case raft.MessagePreVoteRequest, raft.MessageVoteRequest:
+		return m.LastTerm <= d.term
+	case raft.MessageTransferRequest, raft.MessageRefusal:
+		return m.Term <= d.term
+	}
+	return isFromLeader(m) && m.Term <= d.term
+}
+
+// dispute records that the sender of m, as the leader of term, lacks this replica's entry at index.
+func (c *contradictions) dispute(m *raft.Message, term raft.Term, index raft.Index) {
+	r, d := c.r, c.findDispute(m)
+	if !r.isEvidence(m) || d != nil && d.term >= term {
 		return
 	}
+	if d == nil {
+		c.disputes = append(c.disputes, dispute{})
+		d = &c.disputes[len(c.disputes)-1]
+	}
+	*d = dispute{peerTerm: peerTerm{member: senderOf(m), run: m.FromRun, term: term}, index: index, heardAt: r.now}
+	r.comparison.dropHeld()
+	c.ask(d)
+	problem := fmt.Errorf("server %d does not follow or elect server %d in group %d, because their logs differ at entry %d or "+
+		"earlier; they were probably restored from copies of different moments: start all other servers, and keep both data "+
+		"directories; the majority then continues", r.shared.identity.Server, m.From, r.group.ID, index)
+	if r.setProblem(c.disputeName(d), problem) {
+		r.emitEvent(Event{Kind: EventProblem, Server: m.From, Err: problem})
+	}
+}
+
+// ask sends a question that names no entry, because only the answer's field Committed matters.
+func (c *contradictions) ask(d *dispute) {
+	if r := c.r; r.now >= d.askAt {
+		d.askAt = r.now + r.group.HeartbeatInterval/2
+		r.sendNotice(d.member, topicLogQuestion, logQuestion{Term: d.term})
+	}
+}
+
+// receiveAnswer reports whether an answer comes from a disputed leader. It stops the replica if that leader has committed.
+func (c *contradictions) receiveAnswer(m *raft.Message, a *logAnswer) bool {
+	d := c.findDispute(m)
+	if d == nil || d.term != a.Question.Term {
+		return false
+	}
+	if a.Committed && !c.found {
+		c.stopReplica(d)
+	}
+	return true
+}
+
+// stopReplica records the contradiction, and then stops the replica.
+func (c *contradictions) stopReplica(d *dispute) {
+	r := c.r
 	c.found = true
-	record := contradiction.Record{Store: r.shared.identity.Store, Leader: m.From, Index: index}
+	record := contradiction.Record{Store: r.shared.identity.Store, Leader: d.member.ID, Index: d.index}
 	r.addRecordJob(queueFill, contradiction.RecordName, record, func(_ time.Duration, err error) {
 		why := record.Err(r.group.ID)
 		if err != nil {
@@ -84,7 +153,11 @@ func (c *contradictions) stopReplica(m *raft.Message, index raft.Index) {
 	})
 }
 
-func (c *contradictions) ignore(p ignoredPeer, evidence string) {
+func (c *contradictions) disputeName(d *dispute) string {
+	return fmt.Sprintf("group %d dispute %s %d", c.r.group.ID, d.member.Store, d.run)
+}
+
+func (c *contradictions) ignore(p peerTerm, evidence string) {
 	c.ignored = append(c.ignored, p)
 	problem := fmt.Errorf("the log of server %d contradicts the leader's in group %d: it %s; it may have the only copy of some writes: "+
 		"stop it, move its data directory aside, and replace its disk as if it were lost", p.member.ID, c.r.group.ID, evidence)
@@ -92,13 +165,14 @@ func (c *contradictions) ignore(p ignoredPeer, evidence string) {
 	c.r.emitEvent(Event{Kind: EventProblem, Server: p.member.ID, Err: problem})
 }
 
-func (c *contradictions) problemName(p ignoredPeer) string {
+func (c *contradictions) problemName(p peerTerm) string {
 	return fmt.Sprintf("group %d contradiction %s", c.r.group.ID, p.member.Store)
 }
 
-// turn ends the reports about stores that have left the group.
-func (c *contradictions) turn(time.Duration) {
-	c.ignored = slices.DeleteFunc(c.ignored, func(p ignoredPeer) bool {
+// turn ends the disputes with silent runs, and the reports about stores that have left the group.
+func (c *contradictions) turn(now time.Duration) {
+	c.endDisputes(now)
+	c.ignored = slices.DeleteFunc(c.ignored, func(p peerTerm) bool {
 		_, member := c.r.membership.Find(p.member.ID, p.member.Store)
 		if !member {
 			c.r.setProblem(c.problemName(p), nil)
@@ -106,3 +180,24 @@ func (c *contradictions) turn(time.Duration) {
 		return !member
 	})
 }
+
+// endDisputes ends the disputes that are over at the given time.
+func (c *contradictions) endDisputes(at time.Duration) {
+	c.disputes = slices.DeleteFunc(c.disputes, func(d dispute) bool {
+		over := at >= d.heardAt+c.r.identity.conflictLifetime()
+		if over {
+			c.r.setProblem(c.disputeName(&d), nil)
+		}
+		return over
+	})
+}
+
+func (c *contradictions) deadline() time.Duration {
+	at := raft.Never
+	for i := range c.disputes {
+		at = min(at, c.disputes[i].heardAt+c.r.identity.conflictLifetime())
+	}
+	return at
+}
+
+func (c *contradictions) stop(error) { c.endDisputes(raft.Never) }

@@ -1,16 +1,19 @@
 package server_test
 
 import (
+	"bytes"
 	"fmt"
 	"log/slog"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/internal/contradiction"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -69,7 +72,7 @@ func (c *cluster) abandonThirdLog(terms int) *member {
 	return c.members[2]
 }
 
-func TestReplicaWithAnAbandonedHistoryStopsForGood(t *testing.T) {
+func TestReplicaWithAnAbandonedHistoryStopsAtEachStart(t *testing.T) {
 	unchanged := func(*raft.Message) {}
 	for name, test := range map[string]struct {
 		terms, writes int
@@ -99,11 +102,114 @@ func TestReplicaWithAnAbandonedHistoryStopsForGood(t *testing.T) {
 
 				c.crashAll()
 				late.start()
+				require.ErrorContains(t, late.server.Barrier(t.Context(), group), "waits for a leader that has the same log")
+				require.Contains(t, late.problems(), "oarlock repair --help")
+				c.members[0].start()
+				c.members[1].start()
 				<-late.server.Done()
 				require.ErrorContains(t, late.status().Fenced, "move the directory aside")
 				shared, err := replicacore.NewShared(server.Options{Log: late.log, Snapshots: late.files, Transport: editingTransport{}})
 				require.NoError(t, err)
 				require.ErrorIs(t, shared.EraseStored(group, true, nil), contradiction.ErrFound)
+			})
+		})
+	}
+}
+
+func TestMajorityContinuesAfterItHasElectedAnAbandonedHistory(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		var two atomic.Bool // server 2 takes part
+		c := newCluster(t, 3, editingSends(func(m *raft.Message) {
+			if m.From == 2 && !two.Load() {
+				m.Group++
+			}
+		}))
+		two.Store(true)
+		late := c.abandonThirdLog(3)
+		c.propose("saves the commit")
+		c.members[0].crash(0)
+		c.members[1].crash(0)
+		two.Store(false)
+		c.start()
+		one := c.members[0]
+		require.Error(t, one.server.Barrier(t.Context(), group))
+		time.Sleep(time.Minute)
+		term := late.status().Term
+		require.Contains(t, one.problems(), "server 1 does not follow or elect server 3")
+		time.Sleep(time.Minute)
+		require.Equal(t, term, late.status().Term, "server 3 was elected again")
+
+		two.Store(true)
+		<-late.server.Done()
+		require.ErrorIs(t, late.status().Fenced, contradiction.ErrFound)
+		c.propose("continued")
+		time.Sleep(time.Minute)
+		for _, m := range c.members[:2] {
+			require.NoError(t, m.server.Barrier(t.Context(), group))
+			require.NotContains(t, m.problems(), "does not follow")
+		}
+	})
+}
+
+// A leader of release 0.6.0 answers questions about its log, but does not state whether it has committed.
+func TestReplicaDoesNotStopForALeaderThatStatesNoCommit(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newCluster(t, 3, editingSends(func(m *raft.Message) {
+			m.Notice = bytes.ReplaceAll(m.Notice, []byte("committed"), []byte("unknown-k"))
+		}))
+		late := c.abandonThirdLog(1)
+		late.start()
+		time.Sleep(time.Minute)
+		require.Error(t, late.server.Barrier(t.Context(), group))
+		require.NoError(t, late.status().Fenced)
+		require.Contains(t, late.problems(), "server 3 does not follow or elect")
+		require.NoError(t, contradiction.Check(late.files, group, raft.StoreID{3}))
+	})
+}
+
+func TestRecordOfAContradictionEndsOnlyWithAnEqualChainHash(t *testing.T) {
+	for name, test := range map[string]struct {
+		record  func(last raft.Index) any
+		edit    func(*raft.Message)
+		resumes bool
+	}{
+		"the last entry":   {func(last raft.Index) any { return last }, func(*raft.Message) {}, true},
+		"an earlier entry": {func(raft.Index) any { return 1 }, func(*raft.Message) {}, true},
+		"a damaged record": {func(raft.Index) any { return "no index" }, func(*raft.Message) {}, true},
+		"a later entry":    {func(last raft.Index) any { return last + 1 }, func(*raft.Message) {}, false},
+		"only equal terms": {func(last raft.Index) any { return last }, func(m *raft.Message) {
+			m.Notice = bytes.ReplaceAll(m.Notice, []byte("chain"), []byte("other"))
+		}, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				c := newCluster(t, 3, editingSends(test.edit)).start()
+				c.propose("one")
+				c.awaitSameState()
+				marked := c.members[2]
+				store := raft.StoreID{3}
+				record, err := wire.EncodeClientValue(map[string]any{"store": store, "leader": 1, "index": test.record(marked.status().Next - 1)})
+				require.NoError(t, err)
+				require.NoError(t, marked.files.WriteRecord(group, contradiction.RecordName, record))
+				c.crashAll()
+				marked.start()
+				c.members[0].start()
+				time.Sleep(time.Minute)
+				require.Zero(t, c.members[0].status().Leader, "server 3 has voted")
+				require.Contains(t, marked.status().Refusal, "waits for a leader")
+
+				c.members[1].start()
+				c.propose("two")
+				if !test.resumes {
+					<-marked.server.Done()
+					require.ErrorIs(t, marked.status().Fenced, contradiction.ErrFound)
+					return
+				}
+				c.awaitSameState()
+				require.NoError(t, marked.server.Barrier(t.Context(), group))
+				require.NoError(t, contradiction.Check(marked.files, group, store))
+				require.Empty(t, marked.problems())
+				require.Empty(t, marked.status().Refusal)
 			})
 		})
 	}
@@ -115,7 +221,7 @@ func TestLeaderReportsAndIgnoresAFollowerWithEntriesThatItNeverHad(t *testing.T)
 		late := c.abandonThirdLog(1)
 		late.start()
 		require.Error(t, late.server.Barrier(t.Context(), group))
-		require.Contains(t, strings.Join(c.leader().server.Status().Troubles, "\n"), "the log of server 3 contradicts the leader's")
+		require.Contains(t, c.leader().problems(), "the log of server 3 contradicts the leader's")
 	})
 }
 

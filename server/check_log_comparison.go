@@ -30,12 +30,19 @@ type logAnswer struct {
 	Chain    uint64      `msgpack:"chain"` // the chain hash after Match, or 0 if it is compacted
 	First    raft.Index  `msgpack:"first"` // the first entry of the leader's log
 	Round    raft.Round  `msgpack:"round"` // the leader's latest heartbeat round
+	// Committed is true if the leader has committed an entry of its own term. Release 0.6.0 omits it.
+	Committed bool `msgpack:"committed"`
 }
 
 // termRound is a heartbeat round of one leader.
 type termRound struct {
 	term  raft.Term
 	round raft.Round
+}
+
+// isConfirmedBy reports whether m shows that a quorum has answered a later round of the same leader.
+func (t termRound) isConfirmedBy(m *raft.Message) bool {
+	return t.round != 0 && m.Term == t.term && m.Confirmed > t.round
 }
 
 // chainReadsMax limits a replica's concurrent reads of chain hashes. A question that finds no capacity is repeated.
@@ -86,19 +93,17 @@ func (c *logComparison) admitMessage(now time.Duration, m *raft.Message) bool {
 		return true
 	}
 	st := r.node.Status()
-	current := m.Term >= st.Term
-	// A transport that omits History was written before notices existed.
-	c.getsNotices = c.getsNotices || m.History != 0 && !r.shared.mayDropNotices.Load()
-	answers := m.ComparesLogs() && (c.getsNotices || m.Term != c.askedTerm || now < c.firstAt+r.timeoutMax())
+	isCurrent, isNewerThanLog := m.Term >= st.Term, m.Term > st.LastTerm
+	answers := c.expectsAnswer(now, m)
 	switch {
-	case !current && (!answers || m.Term > st.LastTerm):
+	case !isCurrent && (!answers || isNewerThanLog):
 		// The Node deposes this leader, and this log cannot win the election against its entries.
 		return m.Type != raft.MessageReadIndexResponse
-	case m.Term == c.outdated.term && c.outdated.round != 0 && m.Confirmed > c.outdated.round:
+	case c.outdated.isConfirmedBy(m):
 		// A quorum still follows this leader, although a quorum has elected the later leader that wrote this log.
-		r.contradicted.stopReplica(m, st.Next-1)
+		r.contradicted.dispute(m, m.Term, st.Next-1)
 		return false
-	case len(m.Blocks) > 0 && m.Blocks[0].Chain() == r.tail.Chain:
+	case len(m.Blocks) > 0 && m.Blocks[0].Chain() == r.tail.Chain: // The entries continue this log.
 		c.finish(true)
 		return true
 	case !answers:
@@ -107,11 +112,20 @@ func (c *logComparison) admitMessage(now time.Duration, m *raft.Message) bool {
 	}
 	c.ask(now, m, lastEntry(&st))
 	c.hold(m)
-	if m.Type != raft.MessageHeartbeatRequest || !current {
+	if m.Type != raft.MessageHeartbeatRequest || !isCurrent {
 		return false
 	}
 	m.PrevIndex, m.PrevTerm = 0, 0 // Without them, the heartbeat commits nothing.
 	return true
+}
+
+// expectsAnswer reports whether the leader that has sent m may still answer a question. Unless the transport is known to
+// deliver notices, the leader has one election timeout.
+func (c *logComparison) expectsAnswer(now time.Duration, m *raft.Message) bool {
+	// A transport that omits History was written before notices existed.
+	c.getsNotices = c.getsNotices || m.History != 0 && !c.r.shared.mayDropNotices.Load()
+	hasTimedOut := m.Term == c.askedTerm && now >= c.firstAt+c.r.timeoutMax()
+	return m.ComparesLogs() && (c.getsNotices || !hasTimedOut)
 }
 
 func (c *logComparison) ask(now time.Duration, m *raft.Message, last raft.Mark) {
@@ -122,6 +136,12 @@ func (c *logComparison) ask(now time.Duration, m *raft.Message, last raft.Mark) 
 		c.nextAt = now + c.r.group.HeartbeatInterval/2
 		c.r.sendNotice(senderOf(m), topicLogQuestion, logQuestion{Term: m.Term, Last: last, From: last})
 	}
+}
+
+// askFrom repeats a question to the sender of its answer, for an earlier entry.
+func (c *logComparison) askFrom(answer *raft.Message, q logQuestion, from raft.Mark) {
+	q.From = from
+	c.r.sendNotice(senderOf(answer), topicLogQuestion, q)
 }
 
 // hold keeps a message, so that the leader need not send it again. Of the messages without entries, it keeps only the
@@ -136,6 +156,14 @@ func (c *logComparison) hold(m *raft.Message) {
 	for i := range m.Blocks {
 		c.heldBytes += m.Blocks[i].Size()
 	}
+}
+
+func (c *logComparison) dropHeld() { c.held, c.heldBytes = nil, 0 }
+
+// hasCommittedInTerm reports whether an entry of the current term is committed.
+func (r *replica) hasCommittedInTerm() bool {
+	term, _ := r.node.TermAt(r.commit)
+	return term == r.term
 }
 
 // finish ends the comparison, and handles the messages that have waited for it.
@@ -170,10 +198,8 @@ func (c *logComparison) setNote(note error) {
 // turn completes the turn's messages. It marks a leader's, and removes acknowledgements that are not justified yet.
 func (c *logComparison) turn(time.Duration) {
 	r := c.r
-	if c.pending && r.role == raft.RoleLeader {
-		if term, _ := r.node.TermAt(r.commit); term == r.term { // A quorum has compared its logs with this one.
-			c.pending, c.held = false, nil
-		}
+	if c.pending && r.role == raft.RoleLeader && r.hasCommittedInTerm() { // A quorum has compared its logs with this one.
+		c.pending, c.held = false, nil
 	}
 	if c.noted && r.tail.Chain != c.lastChain {
 		c.setNote(nil)
@@ -204,7 +230,10 @@ func (c *logComparison) receiveQuestion(m *raft.Message, body []byte) error {
 	if st.Role != raft.RoleLeader || st.Term != q.Term || c.sent.term != q.Term {
 		return nil
 	}
-	answer := logAnswer{Question: q, Match: r.node.LastPossibleMatch(q.From), First: st.First, Round: c.sent.round}
+	answer := logAnswer{
+		Question: q, Match: r.node.LastPossibleMatch(q.From), First: st.First, Round: c.sent.round,
+		Committed: r.term == q.Term && r.hasCommittedInTerm(),
+	}
 	c.withChain(answer.Match, func(chain uint64) {
 		answer.Chain = chain
 		r.sendNotice(to, topicLogAnswer, answer)
@@ -212,36 +241,47 @@ func (c *logComparison) receiveQuestion(m *raft.Message, body []byte) error {
 	return nil
 }
 
-// receiveAnswer judges a logAnswer, or asks for an earlier entry.
+// receiveAnswer passes a logAnswer to the part that has asked for it.
 func (c *logComparison) receiveAnswer(m *raft.Message, body []byte) error {
 	var a logAnswer
-	if err := wire.DecodeClientValue(body, &a); err != nil || !c.pending {
+	if err := wire.DecodeClientValue(body, &a); err != nil {
 		return err
 	}
+	if c.r.suspension.isActive() {
+		c.r.suspension.receiveAnswer(m, &a)
+	} else if disputed := c.r.contradicted.receiveAnswer(m, &a); !disputed && c.pending {
+		c.judgeAnswer(m, a)
+	}
+	return nil
+}
+
+// judgeAnswer disputes the leader, asks for an earlier entry, or compares the chain hashes.
+func (c *logComparison) judgeAnswer(m *raft.Message, a logAnswer) {
 	r, q := c.r, a.Question
-	st := r.node.Status()
+	st, own := r.node.Status(), r.node.LastPossibleMatch(a.Match)
 	needed := st.Commit // the last entry that the leader must have too
 	if q.Term == st.LastTerm {
 		needed = q.Last.Index
 	}
-	switch own := r.node.LastPossibleMatch(a.Match); {
-	case q.Last != lastEntry(&st), st.LastTerm < q.Term && q.Term < st.Term:
-		// The answer is obsolete.
+	isObsolete := q.Last != lastEntry(&st) || st.LastTerm < q.Term && q.Term < st.Term
+	leaderLacksNeeded := a.Match.Index < needed && needed >= a.First
+	leaderReplacesEntries := own != q.Last && q.Last.Index >= a.First
+	commitMayRise := r.applier.Durable() && !r.restored && r.restoreErr == nil
+	switch {
+	case isObsolete:
 	case q.Term < st.LastTerm:
 		if c.outdated.term != q.Term {
 			c.outdated = termRound{q.Term, a.Round}
 		}
-	case a.Match.Index < needed && needed >= a.First:
-		r.contradicted.stopReplica(m, needed)
+	case leaderLacksNeeded:
+		r.contradicted.dispute(m, q.Term, needed)
 	case own != a.Match:
-		q.From = own
-		r.sendNotice(senderOf(m), topicLogQuestion, q)
-	case own != q.Last && q.Last.Index >= a.First && r.applier.Durable() && !r.restored && r.restoreErr == nil:
-		// The leader would replace entries, and the state machine may yet show that they were committed. Ask again later.
+		c.askFrom(m, q, own)
+	case leaderReplacesEntries && commitMayRise:
+		// The state machine may yet show that those entries were committed. The next message repeats the question.
 	default:
 		c.compareChains(*m, a)
 	}
-	return nil
 }
 
 // compareChains compares the logs at the last entry that has the same index and term in both.
@@ -250,7 +290,7 @@ func (c *logComparison) compareChains(m raft.Message, a logAnswer) {
 		known := chain != 0 && a.Chain != 0
 		switch {
 		case known && chain != a.Chain:
-			c.r.contradicted.stopReplica(&m, a.Match.Index)
+			c.r.contradicted.dispute(&m, a.Question.Term, a.Match.Index)
 		case c.pending:
 			c.finish(known)
 		}

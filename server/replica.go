@@ -120,7 +120,7 @@ type replica struct {
 	anchors   anchorState
 
 	parts     []part   // see listParts
-	partSpace [42]part // the backing array of parts; inline for cache locality
+	partSpace [43]part // the backing array of parts; inline for cache locality
 	short     shortTurns
 	namedParts
 
@@ -220,6 +220,7 @@ func newReplica(s *shared, g GroupOptions, now time.Duration) (*replica, error) 
 	} else {
 		r.startInitialRestore(state)
 	}
+	r.suspension.holdJobs()
 	r.work.Members = r.peerAddresses()
 	return r, nil
 }
@@ -314,6 +315,9 @@ func (r *replica) memberTimeout() time.Duration { return 10 * r.timeoutMax() }
 func (r *replica) Deadline() time.Duration {
 	if r.stopErr != nil {
 		return raft.Never
+	}
+	if r.suspension.isActive() {
+		return r.suspension.deadline()
 	}
 	return min(r.node.Deadline(), earliestDeadline(r.parts), r.short.deadline())
 }

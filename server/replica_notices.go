@@ -80,7 +80,7 @@ func newNotice(group raft.GroupID, from raft.ServerID, to raft.Member, topic not
 
 // handleNotice passes a notice to the handler of its topic.
 func (r *replica) handleNotice(m *raft.Message) {
-	if len(m.Notice) == 0 || m.To != r.shared.identity.Server || m.Group != r.group.ID {
+	if len(m.Notice) == 0 || m.To != r.shared.identity.Server || m.Group != r.group.ID || !r.contradicted.admitNotice(m) {
 		return
 	}
 	if handle := replicaNotices[topicOf(m)]; handle != nil {

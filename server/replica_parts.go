@@ -66,6 +66,7 @@ func (r *replica) listParts() []part {
 		&r.retention,     // compacts the log
 		&r.identity,      // refuses peers with a different history or application
 		&r.contradicted,  // stops a replica whose log belongs to another history
+		&r.suspension,    // holds back a replica that starts with the record of that
 		&r.comparison,    // compares the log with the leader's after a start
 		&r.feed,          // the readers of the feed
 		&r.upgrades,      // versions and schemas
@@ -112,6 +113,7 @@ type namedParts struct {
 	retention     logRetention
 	identity      identityCheck
 	contradicted  contradictions
+	suspension    suspension
 	comparison    logComparison
 	feed          feedReaders
 	upgrades      upgrades

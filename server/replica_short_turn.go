@@ -22,7 +22,7 @@ const (
 func isBackground(p part) bool {
 	switch p.(type) {
 	case *membershipChanges, *leadershipTransfers, *successorSearch, *witnessRules, *identityCheck,
-		*stateReplacement, *stateChecks, *checkLeader, *stateHashes, *quarantine, *replayChecks, *contradictions,
+		*stateReplacement, *stateChecks, *checkLeader, *stateHashes, *quarantine, *replayChecks, *contradictions, *suspension,
 		*snapshotter, *closeSnapshot, *snapshotFetcher, *outgoingStreams, *logRetention, *spaceWatch,
 		*upgrades, *inspection, *wayBack, *lastBackup, *rollbacks,
 		*quietMode, *gateCheck, *inflightProposals, *saveQueue, *oversizedEntries, *feedReaders, *slowness:

@@ -85,9 +85,8 @@ func (r *replica) finishStoppedTurn() *work {
 	return &r.work
 }
 
-// refuseInputs fails the requests that arrive at a stopped replica. None of them has been appended.
-func (r *replica) refuseInputs(in *inputs) {
-	why := apply.StoppedError(r.stopErr)
+// refuseInputs fails the requests that arrive at a stopped or suspended replica. None of them has been appended.
+func (r *replica) refuseInputs(in *inputs, why error) {
 	for i := range in.proposals {
 		r.answer(in.proposals[i].done, nil, why)
 	}

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -26,8 +27,11 @@ func (r *replica) Turn(now time.Duration, in *inputs) *work {
 		r.fail(in.stopErr)
 	}
 	if r.stopErr != nil {
-		r.refuseInputs(in)
+		r.refuseInputs(in, apply.StoppedError(r.stopErr))
 		return r.finishStoppedTurn()
+	}
+	if r.suspension.isActive() {
+		return r.suspension.finishTurn(in)
 	}
 	if r.mayShorten(now, in) {
 		r.short.count++
@@ -132,17 +136,20 @@ func (r *replica) stepMessage(now time.Duration, m *raft.Message) {
 	if r.stopErr != nil || !r.identity.admitMessage(now, m) || r.gate.barred && m.Type == raft.MessageTransferRequest {
 		return
 	}
-	if m.Type == raft.MessageNotice {
+	switch {
+	case m.Type == raft.MessageNotice:
 		r.handleNotice(m)
-		return
+	case r.suspension.isActive():
+		r.suspension.receiveMessage(now, m)
+	default:
+		r.stepRaftMessage(now, m)
 	}
-	r.stepRaftMessage(now, m)
 }
 
 // stepRaftMessage passes a message to the Node. The Node never sees the contents of entries, so stepRaftMessage first
 // decodes membership entries and checks the chain hashes of the received blocks against the tail.
 func (r *replica) stepRaftMessage(now time.Duration, m *raft.Message) {
-	if !r.contradicted.admitMessage(m) || !r.comparison.admitMessage(now, m) {
+	if !r.contradicted.admitMessage(now, m) || !r.comparison.admitMessage(now, m) {
 		return
 	}
 	if !r.witness.admitMessage(now, m) || !r.upgrades.exchangeReports(now, m) {
@@ -178,7 +185,7 @@ func (r *replica) checkAppend(m *raft.Message) error {
 	if chain := r.comparison.cachedChain(previous); chain != 0 && chain != first.Chain() {
 		// A leader that contradicts what it has sent to this process is the one at fault, for example a reverted virtual machine.
 		if m.Term >= r.term && (m.PrevTerm < m.Term || previous == r.comparison.last) {
-			r.contradicted.stopReplica(m, previous.Index)
+			r.contradicted.dispute(m, m.Term, previous.Index)
 		}
 		return fmt.Errorf("entries starting at index %d do not follow entry %d of this log, although index and term match: chain hash %016x, want %016x",
 			first.First(), m.PrevIndex, first.Chain(), chain)

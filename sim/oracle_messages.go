@@ -28,6 +28,7 @@ var checkOffersComparison = &check{154, "each heartbeat offers a comparison of l
 // checkSentMessage checks, at the moment of sending, that the sender has durably saved all the state that a message reports.
 func (o *groupOracle) checkSentMessage(r *replica, m *raft.Message) {
 	if o.world.volumes != nil {
+		o.world.volumes.checkSentMessage(r, m)
 		return
 	}
 	w, hard := o.world, r.log.durable.hard

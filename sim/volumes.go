@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/contradiction"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/statemachine/kv"
@@ -20,7 +21,7 @@ var (
 	checkRestoredRead    = &check{150, "after volumes were restored, a linearizable read includes the writes that were acknowledged since", nil}
 	checkRestoredSettles = &check{151, "after volumes were restored, each replica either serves or has stopped", nil}
 	checkRestoredStop    = &check{152, "only a replica with an abandoned history stops after a contradiction", nil}
-	checkStaysStopped    = &check{153, "a replica that has found a contradiction stays stopped after a restart", nil}
+	checkRecordHolds     = &check{153, "with the record of a contradiction, a replica does not vote, answer or change its log", nil}
 )
 
 var volumeKey = []byte("words")
@@ -32,6 +33,15 @@ type volumeRun struct {
 	words   int
 	written [][]byte // by group, the latest word that was acknowledged
 	late    []*host  // the minority whose volumes are newer
+	// recorded has the stored state of each replica that has started with the record of a contradiction.
+	recorded map[*replica]logSummary
+}
+
+// logSummary is what a replica has stored.
+type logSummary struct {
+	hard                  raft.HardState
+	first, next, snapshot raft.Index
+	chain                 uint64
 }
 
 // runRestoredVolumes runs the second cluster, with the timing, sizes and witnesses of the first.
@@ -56,6 +66,7 @@ func (v *volumeRun) run() {
 	w := v.world
 	v.write(1 + v.rand.IntN(5))
 	v.settle(w.hosts)
+	v.recordFalseContradiction(pick(v.rand, w.hosts...))
 	hosts := slices.Clone(w.hosts)
 	v.rand.Shuffle(len(hosts), func(i, k int) { hosts[i], hosts[k] = hosts[k], hosts[i] })
 	minority := 1 + v.rand.IntN((len(hosts)-1)/2)
@@ -64,9 +75,13 @@ func (v *volumeRun) run() {
 	for _, h := range early {
 		images[h] = h.store.crash()
 	}
+	shared, isComparable := v.lowestCommits(early), true
 	for _, h := range late {
 		v.advance(hosts)
 		images[h] = h.store.crash()
+		for g, r := range h.replicas {
+			isComparable = isComparable && r.core.Status().First <= shared[g]
+		}
 	}
 	v.powerOff(hosts)
 	w.traceBoth("all volumes are restored; those of %v are newer", late)
@@ -77,11 +92,47 @@ func (v *volumeRun) run() {
 	v.powerOn(early)
 	v.advance(early)
 	w.net.repeatRate = pick(v.rand, 0, 0.3)
+	// If all start together, a late host may win the election. A log that it has compacted proves no contradiction.
+	if isComparable && v.rand.IntN(2) == 0 {
+		v.write(2) // A log stores that an entry is committed only with a later entry.
+		v.settle(early)
+		v.powerOff(early)
+		v.powerOn(early)
+	}
 	v.powerOn(late)
 	v.settle(hosts)
 	v.write(2)
 	v.settle(hosts)
-	v.restartAlone()
+	v.restartLate(early)
+}
+
+// lowestCommits returns, by group, the last entry that all the hosts know to be committed.
+func (v *volumeRun) lowestCommits(hosts []*host) []raft.Index {
+	commits := make([]raft.Index, v.world.plan.Groups)
+	for g := range commits {
+		commits[g] = hosts[0].replicas[g].core.Status().Commit
+		for _, h := range hosts {
+			commits[g] = min(commits[g], h.replicas[g].core.Status().Commit)
+		}
+	}
+	return commits
+}
+
+// recordFalseContradiction restarts a healthy host with a record, as a copy of the cluster could have caused it. The host
+// must continue by itself, because no entry is written meanwhile that would let a leader compact the shared entries.
+func (v *volumeRun) recordFalseContradiction(h *host) {
+	for _, r := range h.replicas {
+		record, err := wire.EncodeClientValue(contradiction.Record{Store: h.store.identity.Store, Leader: 99, Index: 1 + raft.Index(v.rand.IntN(2))})
+		if err == nil {
+			err = h.store.files.WriteRecord(r.group, contradiction.RecordName, record)
+		}
+		if err != nil {
+			v.world.fail(checkStart, "cannot write a record: %v", err)
+		}
+	}
+	v.powerOff([]*host{h})
+	v.powerOn([]*host{h})
+	v.settle(v.world.hosts)
 }
 
 // advance lets the running hosts write, often in new terms.
@@ -184,18 +235,48 @@ func (v *volumeRun) handleStop(r *replica, why error) {
 	}
 }
 
-// restartAlone restarts the late hosts without a leader that could show them the contradiction again.
-func (v *volumeRun) restartAlone() {
+// restartLate restarts the late hosts, at first without a leader that could show them the contradiction again.
+func (v *volumeRun) restartLate(early []*host) {
 	w := v.world
-	var before []*replica
+	var stopped []*replica
 	for _, h := range v.late {
-		before = append(before, h.replicas...)
+		stopped = append(stopped, slices.DeleteFunc(slices.Clone(h.replicas), func(r *replica) bool { return r.core.Err() == nil })...)
 	}
 	v.powerOff(w.hosts)
 	v.powerOn(v.late)
-	for _, r := range before {
-		if w.failure == nil && r.core.Err() != nil && r.host.replicas[r.group-1].core.Err() == nil {
-			w.fail(checkStaysStopped, "server %v group %d runs again", r.host, r.group)
+	v.recorded = map[*replica]logSummary{}
+	for _, old := range stopped {
+		r := old.host.replicas[old.group-1]
+		v.recorded[r] = v.summarizeLog(r)
+		r.inputs.Query(kv.Get(volumeKey), raft.Consistency{Level: raft.Stale}, false, completionFunc(func(_ []byte, err error) {
+			if err == nil {
+				w.fail(checkRecordHolds, "server %v group %d answers a read", r.host, r.group)
+			}
+		}))
+		r.scheduleTurn()
+	}
+	w.runUntil(w.now + 3*w.plan.ElectionTimeoutMax)
+	v.powerOn(early)
+	v.write(1)
+	v.settle(w.hosts)
+	for _, old := range stopped {
+		r := old.host.replicas[old.group-1]
+		if after := v.summarizeLog(r); w.failure == nil && (r.core.Err() == nil || after != v.recorded[r]) {
+			w.fail(checkRecordHolds, "server %v group %d has stored %v and then %v; its error is %v", r.host, r.group, v.recorded[r], after, r.core.Err())
 		}
+	}
+}
+
+func (v *volumeRun) summarizeLog(r *replica) logSummary {
+	stored, err := r.host.store.log().Load(r.group)
+	if err != nil {
+		v.world.fail(checkStart, "server %v cannot load group %d: %v", r.host, r.group, err)
+	}
+	return logSummary{hard: stored.Hard, first: stored.First, next: stored.Next, snapshot: stored.Snapshot.Index, chain: stored.Chain}
+}
+
+func (v *volumeRun) checkSentMessage(r *replica, m *raft.Message) {
+	if _, recorded := v.recorded[r]; recorded && m.Type != raft.MessageNotice {
+		v.world.fail(checkRecordHolds, "server %v group %d sends a %v", r.host, r.group, m.Type)
 	}
 }

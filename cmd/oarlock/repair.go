@@ -12,11 +12,14 @@ import (
 	"github.com/oarlock/oarlock/cmd/oarlock/internal/service"
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/node"
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
 )
 
 func newRepair() *cobra.Command {
 	var timeout time.Duration
-	var asJSON bool
+	var asJSON, keepLog bool
+	var confirm string
 	c := withConfigArg(&cobra.Command{
 		Use:   "repair [CONFIG] ID",
 		Short: "Replace the damaged store of a stopped server",
@@ -29,6 +32,10 @@ func newRepair() *cobra.Command {
 			"If the server has several groups, the leader of each must agree, and the new store joins all of them.\n" +
 			"That includes its shards, whose storage in the data directory moves with the old store.\n\n" +
 			"With the setting log.repair = true, servers repair their stores automatically.\n\n" +
+			"A server whose log has contradicted a leader's records that, and is never repaired. At its next start, it\n" +
+			"waits for a leader that has the same log. If a majority of the servers has such records, no leader can be\n" +
+			"elected. Choose the servers whose data you want to keep, stop them, and run this command with --keep-log\n" +
+			"on each. It deletes only the records, and needs no leader.\n\n" +
 			"For a server that starts from a list of members, pass its data directory as CONFIG.",
 	}, func(c *cobra.Command, path string, rest []string) error {
 		if err := checkDurationFlags(c); err != nil {
@@ -41,6 +48,12 @@ func newRepair() *cobra.Command {
 		m, err := parseMember(conf, rest[0])
 		if err != nil {
 			return err
+		}
+		if keepLog {
+			return keepContradictedLog(conf, path, m, confirm, asJSON)
+		}
+		if c.Flags().Changed("confirm") {
+			return withCode(exitUsage, errors.New("--confirm needs --keep-log"))
 		}
 		ctx, stop := signalContext(c.Context())
 		defer stop()
@@ -64,5 +77,30 @@ func newRepair() *cobra.Command {
 	})
 	c.Flags().DurationVar(&timeout, "timeout", 30*time.Second, "how long to wait for the leader to allow the repair")
 	c.Flags().BoolVar(&asJSON, "json", false, "print the result as JSON")
+	c.Flags().BoolVar(&keepLog, "keep-log", false, "let the server use a log again that has contradicted a leader's")
+	c.Flags().StringVar(&confirm, "confirm", "", "the cluster's id or name, instead of the prompt of --keep-log")
 	return c
+}
+
+func keepContradictedLog(conf *config.Config, path string, m config.Member, confirm string, asJSON bool) error {
+	spec, err := conf.InternalSpec(m.ID)
+	if err != nil {
+		return err
+	}
+	if err := confirmWithClusterID(fmt.Sprintf("to let server %d vote with its log again", m.ID), conf.Cluster, confirm); err != nil {
+		return err
+	}
+	var groups []raft.GroupID
+	err = service.Run(conf, m, func() (err error) {
+		groups, err = node.KeepLog(spec)
+		return err
+	})
+	if err != nil {
+		return fmt.Errorf("server %d: %w", m.ID, err)
+	}
+	out, view := noticeOutput(asJSON), initObject(conf, m)
+	view["groups"] = groups
+	fmt.Fprintf(out, "server %d keeps its log; deleted the record of a contradiction in these groups: %s\n", m.ID, wire.NameGroups(groups))
+	fmt.Fprintln(out, startAdvice("the server", path, m.ID))
+	return printJSONIf(asJSON, view)
 }

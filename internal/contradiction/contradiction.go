@@ -1,6 +1,6 @@
 // Package contradiction defines the local record of a replica whose log contradicts its leader's
 // (design/members.md#histories). Such a log may be the only copy of some writes, so nothing may run on it, repair it or
-// erase it.
+// erase it while the record exists.
 package contradiction
 
 import (
@@ -33,14 +33,23 @@ type Record struct {
 
 // Err describes the contradiction, and the way out.
 func (r Record) Err(group raft.GroupID) error {
+	if r.Leader == 0 {
+		return fmt.Errorf("%w: in group %d, whose record of the details is damaged; %s", ErrFound, group, advice)
+	}
 	return fmt.Errorf("%w: in group %d, the log of server %d differs at entry %d or earlier; %s", ErrFound, group, r.Leader, r.Index, advice)
 }
 
 // Check returns an error that matches ErrFound if one of the stores has recorded a contradiction in a group. Any other
 // error means that the record could not be read. records may be nil.
 func Check(records persistentlog.Records, group raft.GroupID, stores ...raft.StoreID) error {
+	_, err := Read(records, group, stores...)
+	return err
+}
+
+// Read is like Check, and also returns the record. A damaged record is zero.
+func Read(records persistentlog.Records, group raft.GroupID, stores ...raft.StoreID) (Record, error) {
 	if records == nil {
-		return nil
+		return Record{}, nil
 	}
 	var record Record
 	value, err := records.ReadRecord(group, RecordName)
@@ -49,13 +58,13 @@ func Check(records persistentlog.Records, group raft.GroupID, stores ...raft.Sto
 	}
 	switch {
 	case errors.Is(err, persistentlog.ErrNoRecord):
-		return nil
+		return Record{}, nil
 	case errors.Is(err, persistentlog.ErrDamaged), errors.Is(err, wire.ErrMalformed):
-		return fmt.Errorf("%w: in group %d, whose record of the details is damaged; %s", ErrFound, group, advice)
+		return Record{}, Record{}.Err(group)
 	case err != nil:
-		return fmt.Errorf("read the record %q of group %d: %w", RecordName, group, err)
+		return Record{}, fmt.Errorf("read the record %q of group %d: %w", RecordName, group, err)
 	case slices.Contains(stores, record.Store):
-		return record.Err(group)
+		return record, record.Err(group)
 	}
-	return nil
+	return Record{}, nil
 }

@@ -87,7 +87,10 @@ func TestEveryBugStillAppliesAndCompiles(t *testing.T) {
 		require.NoError(t, err)
 		bugs = append(bugs, more...)
 	}
-	byDir, byPath := listPackages(t, root)
+	var byDir, byPath map[string]listedPackage
+	if !testing.Short() { // Listing the packages compiles them.
+		byDir, byPath = listPackages(t, root)
+	}
 	for i := range bugs {
 		b := &bugs[i]
 		t.Run(b.name, func(t *testing.T) {

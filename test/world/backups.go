@@ -345,14 +345,9 @@ func (w *world) recoverCluster() {
 	ended := w.Elapsed()
 	w.service.suspend()
 	w.recoverDamaged(ended, lost)
-	w.recoverFrom(shuffled(w, w.cluster.servers)[lost:], ended)
-}
-
-// recoverFrom continues with a new cluster from the stores of some servers, which stopped at the given time.
-func (w *world) recoverFrom(servers []*server, ended time.Duration) {
 	file := w.newBackupFile()
 	args := []string{"recover", "--to", file, "--confirm", w.cluster.id.String()}
-	for _, s := range servers {
+	for _, s := range shuffled(w, w.cluster.servers)[lost:] {
 		args = append(args, s.dir())
 	}
 	w.must(args...)

@@ -7,7 +7,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"time"
 
@@ -41,35 +40,21 @@ func (w *world) restoreVolumes() {
 	w.beginEras(imaged)
 	w.start(early...)
 	w.writeInNewTerms(early)
-	for _, s := range c.servers {
-		s.mayEnd = true
-	}
+	late.mayEnd = true
 	w.start(late)
 	w.readFromAnyServer()
-	if slices.ContainsFunc(early, (*server).isContradicted) {
-		w.logf("  server %v has won an election with its later term", late)
-		w.cutPower(c.servers...)
-		w.recoverFrom(early, w.Elapsed())
-		return
-	}
-	if late.isContradicted() {
+	if strings.Contains(late.process.Output(), "log contradicts the leader's") {
 		w.logf("  server %v has found the contradiction", late)
 		w.kill(late)
 		w.refused("repair", c.file, late.String())
 		w.replaceDisk(late)
 	}
-	for _, s := range c.servers {
-		s.mayEnd = false
-	}
+	late.mayEnd = false
 	w.must("member", "wait", c.file)
 	w.must("verify", c.file)
 	w.service.connect()
 	w.service.resume()
 	w.beginAnew() // The archive may have the abandoned history.
-}
-
-func (s *server) isContradicted() bool {
-	return strings.Contains(s.process.Output(), "log contradicts the leader's")
 }
 
 // takeImage copies a server's disk at one moment, like a snapshot of its volume.
