@@ -234,6 +234,10 @@ func (c *core) silenceDeadline(l *link) time.Duration {
 func (c *core) checkLinks() {
 	for i := 0; i < len(c.links); i++ {
 		l := c.links[i]
+		if l.draining && c.now >= l.drainDeadline && l.awaitsOnlyQueries() {
+			// A former leader refuses the queries that it has not begun. One that it has begun would take as long elsewhere.
+			l.drainDeadline = never
+		}
 		if c.now < c.linkDeadline(l) {
 			continue
 		}
@@ -254,6 +258,17 @@ func (c *core) checkLinks() {
 		c.handleLinkLoss(l, why)
 		i--
 	}
+}
+
+// awaitsOnlyQueries reports whether queries are in flight on l, and nothing else but the pings that check its server.
+func (l *link) awaitsOnlyQueries() (found bool) {
+	for k := l.inFlight.first; k != nil; k = k.next {
+		if !k.op.isQuery() && k.op != opPing {
+			return false
+		}
+		found = found || k.op.isQuery()
+	}
+	return found
 }
 
 // startDraining stops sending calls on l. The link stays open for the responses that are still pending.

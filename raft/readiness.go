@@ -128,6 +128,15 @@ func (n *Node) CanServe() bool {
 	return n.role == RoleLeader && !hangs && n.ownTermCommitted() && n.executedIndex() >= n.leadership.noopIndex
 }
 
+// ExcuseApplyLag tells a leader that its state machine is in a call that a successor would have to repeat. A machine that
+// hangs or is behind then causes no transfer for an election timeout, which leaves it time to catch up after the call.
+// Call it in each turn while the call lasts.
+func (n *Node) ExcuseApplyLag(now time.Duration) {
+	if n.beginInput(now) && n.role == RoleLeader {
+		n.leadership.applyLagExcusedUntil = n.clock.now + n.hangTimeout()
+	}
+}
+
 // transferIfApplyLags starts a transfer if this leader's state machine cannot serve clients but another server's can.
 // If the state machine hangs, the successor must be past the stuck batch. If it is still executing entries from earlier
 // terms, the successor must have executed them all. Servers that do not report their executed index are not considered.
@@ -149,6 +158,8 @@ func (n *Node) transferIfApplyLags() {
 		past, reason = l.noopIndex, "its state machine has no state"
 	case n.config.Witness:
 		past, reason = l.noopIndex, "it is a witness"
+	case now < l.applyLagExcusedUntil:
+		return
 	case hangs:
 	case n.executedIndex() >= l.noopIndex || now-l.electedAt < n.applyLagTimeout():
 		return

@@ -29,6 +29,7 @@ type leaderState struct {
 	nextPriorityTransferAt time.Duration
 	nextDiskFullTransferAt time.Duration
 	nextApplyLagTransferAt time.Duration
+	applyLagExcusedUntil   time.Duration // see Node.ExcuseApplyLag
 	commitSamples          commitSamples
 	// caughtUpAt is when all new voters of a membership change had caught up, or zero while one is behind or
 	// unreachable. From then on, the change waits at most JoinTimeout for a majority of the future voters to be

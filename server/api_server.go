@@ -180,7 +180,7 @@ func (s *Server) openGroup(g GroupOptions) error {
 		return err
 	}
 	opened := &group{s: s, id: g.ID, stopped: make(chan struct{})}
-	if err := opened.replica.load(s.shared, g, s.clock.Now()); err != nil {
+	if err := opened.replica.load(s.shared, g, s.clock.Now(), opened.applyQueue.currentStep); err != nil {
 		return err
 	}
 	opened.inbox = newInbox(opened.replica.bounds, &s.shared.bounds)

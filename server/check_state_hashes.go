@@ -101,12 +101,14 @@ func (h *stateHashes) isHashing(now time.Duration) bool {
 func (h *stateHashes) addObserveJob(hash bool, purpose hashPurpose, finish func(now time.Duration, o apply.Observation)) {
 	r := h.r
 	applier := r.applier
+	what := "check the state"
 	if hash {
+		what = "hash the state"
 		h.running = append(h.running, runningHash{purpose: purpose, index: r.nextToApply - 1, queuedAt: r.now})
 	}
 	var o apply.Observation
 	r.addJob(&funcJob{
-		what: "check the state", lane: queueApply,
+		what: what, lane: queueApply,
 		run: func() error { o = applier.Observe(hash); return nil },
 		then: func(now time.Duration, j *funcJob) {
 			if hash {

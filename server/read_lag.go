@@ -62,8 +62,8 @@ func (l *lagWatch) noteLeaderProgress(now time.Duration, executed raft.Index) {
 }
 
 // A state machine is stuck after this many maximum election timeouts without progress. The longer time applies while
-// long pauses are normal: during the catch-up after a start, a snapshot, and the trial restore of a rollback. It also
-// applies if no leader has reported that it has finished the same entries.
+// long pauses are normal: during the catch-up after a start, a snapshot, a query, and the trial restore of a rollback. It
+// also applies if no leader has reported that it has finished the same entries.
 const (
 	stuckTimeouts     = 8
 	stuckTimeoutsLong = 100
@@ -81,7 +81,7 @@ func (l *lagWatch) stuckAt() time.Duration {
 	limit := stuckTimeouts * r.group.ElectionTimeoutMax
 	// Compare with 1, not 0, because a leader that has executed nothing reports entry 1.
 	catchingUp := l.catchUpTo > 1 && h.Next <= l.catchUpTo
-	if catchingUp || l.leaderExecuted < h.Until || r.snapshots.running || r.rollbacks.runningTrials > 0 {
+	if catchingUp || l.leaderExecuted < h.Until || r.snapshots.running || r.rollbacks.runningTrials > 0 || isQuery(r.hang.step().job) {
 		limit = stuckTimeoutsLong * r.group.ElectionTimeoutMax
 	}
 	leaderTook := max(l.leaderBusyAt, l.ledAt, h.Since) - h.Since

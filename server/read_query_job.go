@@ -33,6 +33,7 @@ type queryJob struct {
 	panicked error // the first panic of a query that did not stop the replica
 
 	started atomic.Bool // the job is not waiting in the apply queue
+	waiter  atomic.Bool // the job is running a waiting query
 
 	// If clock is set, a step ends with the first query that returns at or after pauseAt.
 	clock   Clock
@@ -98,6 +99,7 @@ func (j *queryJob) runNext(applied raft.Index) {
 		j.parked = true
 		j.runWaiting(q, waiting)
 	case !q.barrierOnly:
+		atomic.StoreUint32(&q.running, 1)
 		result, err = j.applier.Query(q.query)
 	}
 	j.completeNext(applied, result, err)
@@ -140,12 +142,17 @@ func (j *queryJob) runBatch(n int, applied raft.Index) {
 	batch := make([]statemachine.Entry, n)
 	for i := range batch {
 		batch[i].Command = j.queries[i].query
+		atomic.StoreUint32(&j.queries[i].running, 1) // Only the state machine knows which of them it has begun.
 	}
 	limit := querySliceTime // also in an extended slice, because a long batch would count as a hang
 	if j.clock != nil {
 		limit = min(limit, max(j.pauseAt-j.clock.Now(), 0))
 	}
-	for _, outcome := range j.applier.QueryBatch(batch, limit) {
+	outcomes := j.applier.QueryBatch(batch, limit)
+	for i := len(outcomes); i < n; i++ {
+		atomic.StoreUint32(&j.queries[i].running, 0)
+	}
+	for _, outcome := range outcomes {
 		j.completeNext(applied, outcome.Answer, outcome.Err)
 	}
 }

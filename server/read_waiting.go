@@ -312,7 +312,9 @@ func (w *waitingQueries) addStatus(st *GroupStatus) {
 
 // runWaiting runs a waiting query for the first time. The applier then completes it, so the job must not.
 func (j *queryJob) runWaiting(q *query, w *apply.WaitingQuery) {
+	j.waiter.Store(true)
 	j.notePanic(j.applier.RunWaiting(w))
+	j.waiter.Store(false)
 	claimAnswer(&q.claimed)
 }
 
@@ -323,6 +325,7 @@ func (j *queryJob) runDue() {
 		if w == nil {
 			return
 		}
+		j.waiter.Store(true)
 		j.notePanic(j.applier.RunWaiting(w))
 		j.applier.NoteQueryEnd()
 	}

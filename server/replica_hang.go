@@ -4,20 +4,97 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"sync/atomic"
 	"time"
 
 	"github.com/oarlock/oarlock/raft"
 )
 
+// Nobody can tell a slow call into the state machine from one that never returns. So a leader transfers leadership once, which
+// lets the writes continue, but the call itself runs to its end (design/consensus.md#slow-calls).
+
 // hangWatch reports a state machine that does not return, and fails the calls that wait for it.
 type hangWatch struct {
 	basePart
+	currentStep func() jobStep // of the apply queue; nil if a program runs the jobs itself
+	handover    handover
+
+	releaseAt    time.Duration // when a former leader lets a client repeat the running query elsewhere; zero if it does not
 	nextReportAt time.Duration // when the hang is reported again; zero if there is no hang
 	callsFailed  bool          // the calls that waited for the hung machine have been failed
 }
 
+// handover is the latest transfer of leadership to this server.
+type handover struct {
+	from     raft.ServerID
+	at       time.Duration
+	last     raft.Index    // the former leader's last entry
+	behindAt time.Duration // when the former leader last reported that it had executed no later entry
+}
+
 // hangReportIntervalMax is the longest interval between two reports of the same hang.
 const hangReportIntervalMax = time.Minute
+
+func (w *hangWatch) step() jobStep {
+	if w.currentStep == nil {
+		return jobStep{}
+	}
+	return w.currentStep()
+}
+
+// noteMessage records a transfer to this server, and for how long the former leader's state machine stays behind.
+func (w *hangWatch) noteMessage(now time.Duration, m *raft.Message) {
+	switch h := &w.handover; {
+	case m.Type == raft.MessageTransferRequest && m.Term == w.r.term:
+		*h = handover{from: m.From, at: now, last: m.LastIndex, behindAt: now}
+	case m.Type == raft.MessageHeartbeatResponse && m.From == h.from && m.Applied != 0 && m.Applied <= h.last:
+		h.behindAt = now
+	}
+}
+
+// judgeLeader keeps a leader from transferring leadership for a call that would follow it to the successor. After
+// stuckTimeoutsLong, the call counts as a real hang.
+func (w *hangWatch) judgeLeader(now time.Duration) {
+	r := w.r
+	if r.role != raft.RoleLeader || r.node.CanServe() {
+		return
+	}
+	step := w.step()
+	follows := w.followsLeadership(step)
+	limit := step.began + stuckTimeoutsLong*r.group.ElectionTimeoutMax
+	if follows && now < limit {
+		r.node.ExcuseApplyLag(now)
+	}
+	w.releaseAt = 0
+	if isQuery(step.job) && !follows {
+		w.releaseAt = limit
+	}
+}
+
+// followsLeadership reports whether the next leader would probably have to repeat a step.
+func (w *hangWatch) followsLeadership(step jobStep) bool {
+	switch j := step.job.(type) {
+	case *queryJob:
+		if j.waiter.Load() { // It moves to each new leader, and runs there after each change.
+			return true
+		}
+	case *captureJob, *syncJob, *admitJob, *funcJob:
+	case *applyJob: // The successor has executed the entry, but the entry may only wait for a snapshot's lock.
+		if !w.writesState() {
+			return false
+		}
+	default:
+		return false
+	}
+	// The former leader's call comes here while it still runs there, or soon afterwards.
+	h := &w.handover
+	return h.from != 0 && h.at <= step.began && step.began < h.behindAt+stuckTimeouts*w.r.timeoutMax()
+}
+
+// writesState reports whether the state machine has an open snapshot.
+func (w *hangWatch) writesState() bool {
+	return w.r.snapshots.running || w.r.snapshots.savingState || w.r.outgoing.hasOpenWork()
+}
 
 // turn reports a hung state machine. The first report comes after an election timeout, and another one each time
 // the duration has doubled.
@@ -28,6 +105,7 @@ func (w *hangWatch) turn(now time.Duration) {
 		return
 	}
 	w.failCalls()
+	w.releaseQuery(now)
 	if now < w.nextReportAt {
 		return
 	}
@@ -40,7 +118,7 @@ func (w *hangWatch) turn(now time.Duration) {
 
 // end removes the hang from the server's status.
 func (w *hangWatch) end() {
-	w.callsFailed = false
+	w.callsFailed, w.releaseAt = false, 0
 	if w.nextReportAt != 0 {
 		w.nextReportAt = 0
 		w.r.setProblem(w.problemName(), nil)
@@ -61,21 +139,54 @@ func (w *hangWatch) describe(h raft.Hang, duration time.Duration) error {
 	text := fmt.Sprintf("the state machine has executed nothing for more than %v, entry %d is next: "+
 		"a call into the state machine has not returned",
 		duration.Round(time.Millisecond), h.Next)
+	step := w.step()
+	if task := w.describeTask(step.job); task != "" {
+		text += "; its task is to " + task
+	}
 	st := w.r.node.Status()
 	switch {
 	case st.Role != raft.RoleLeader || len(st.Membership.Voters) == 1:
 	case st.Transferring:
 		text += "; leadership is being transferred to a server that has executed the entry"
+	case w.followsLeadership(step):
+		text += "; the next leader would repeat the call, so this server stays leader for now and new commands are blocked"
 	default:
 		text += "; no other server is known to have executed the entry, so this server stays leader and new commands are blocked"
 	}
 	return errors.New(text)
 }
 
+// describeTask returns what a job of the apply queue asks of the state machine, or "" if that is not known.
+func (w *hangWatch) describeTask(running job) string {
+	switch j := running.(type) {
+	case *applyJob:
+		if w.r.applier.Migrating() {
+			return "migrate the state"
+		}
+		if w.writesState() {
+			return "execute a command, which may wait for a snapshot that is being written"
+		}
+		return "execute a command"
+	case *queryJob:
+		return "answer a query"
+	case *captureJob:
+		return "take a snapshot"
+	case *syncJob:
+		return "sync its storage"
+	case *admitJob:
+		return "admit a command"
+	case *restoreJob, *streamRestoreJob, *rollbackJob:
+		return "restore a snapshot"
+	case *funcJob:
+		return j.what
+	}
+	return ""
+}
+
 // failCalls fails all calls that wait for a hung state machine, once this server is no longer the leader.
 // The calls would otherwise wait for as long as the hang lasts, although another server can serve them. The apply queue
 // still holds the calls, so each one is claimed before it is completed. Commands fail with ErrUnknown, and a client
-// with a session gets the result from the next leader.
+// with a session gets the result from the next leader. A running query is left alone, because it may be as slow everywhere.
 func (w *hangWatch) failCalls() {
 	r := w.r
 	if r.role == raft.RoleLeader {
@@ -87,5 +198,25 @@ func (w *hangWatch) failCalls() {
 	}
 	w.callsFailed = true
 	r.execution.failCalls(errUnknownHung)
-	r.reads.failDispatched(r.lag.hangRefusal)
+	r.reads.failDispatched(func(q *query) error {
+		if atomic.LoadUint32(&q.running) != 0 {
+			return nil
+		}
+		return r.lag.hangRefusal(q)
+	})
+}
+
+// releaseQuery fails a client's query that has cost this server its leadership, and still has not returned. The client
+// repeats it only once: on the next leader it follows leadership, and a follower releases no query.
+func (w *hangWatch) releaseQuery(now time.Duration) {
+	if !w.callsFailed || w.releaseAt == 0 || now < w.releaseAt {
+		return
+	}
+	w.releaseAt = 0
+	w.r.reads.failDispatched(func(q *query) error {
+		if q.inProcess {
+			return nil
+		}
+		return errMachineHung
+	})
 }

@@ -159,6 +159,7 @@ func (r *replica) stepRaftMessage(now time.Duration, m *raft.Message) {
 	r.quarantine.noteMessage(now, m)
 	r.inspection.noteMessage(m)
 	r.snapshots.noteMessage(m)
+	r.hang.noteMessage(now, m)
 	if r.replacement.noteMessage(now, m) {
 		return
 	}

@@ -30,10 +30,11 @@ type replicaView struct {
 	ctx        context.Context // cancelled when the replica stops
 }
 
-// load loads the replica from the log.
-func (v *replicaView) load(s *shared, g GroupOptions, now time.Duration) error {
+// load loads the replica from the log. currentStep is that of the group's apply queue.
+func (v *replicaView) load(s *shared, g GroupOptions, now time.Duration, currentStep func() jobStep) error {
 	r, err := newReplica(s, g, now)
 	if err == nil {
+		r.hang.currentStep = currentStep
 		*v = replicaView{
 			core: r, coreNode: r.node, options: &r.group, applier: r.applier, bounds: &r.bounds, readCounts: &r.reads.counts, ctx: r.ctx,
 		}

@@ -32,6 +32,7 @@ type query struct {
 	inProcess bool
 	done      Completion
 	claimed   uint32 // 1 once the call is being completed; see claimAnswer
+	running   uint32 // 1 while the state machine has the query; accessed atomically
 }
 
 // A message without blocks counts as messageOverhead bytes, and an inbox holds controlBytesMax of such messages. If the

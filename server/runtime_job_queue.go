@@ -32,8 +32,21 @@ type jobQueue struct {
 	// starve queries. Only the queue's goroutine uses the field.
 	queryTimeLeft time.Duration
 
+	current  jobStep   // the latest step, until the goroutine has run the jobs that it has taken
 	steps    uint64    // the number of steps that have begun
 	watchdog *watchdog // detects blocked state machine calls; nil unless this is the apply queue
+}
+
+// jobStep is one step of a job. The job may be running, so only its constant fields may be read.
+type jobStep struct {
+	job   job // nil if there is no step
+	began time.Duration
+}
+
+func (l *jobQueue) currentStep() jobStep {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.current
 }
 
 func (l *jobQueue) init(g *group) {
@@ -104,7 +117,7 @@ func (l *jobQueue) run() {
 			return
 		}
 		l.mu.Lock()
-		l.spare = jobs[:0]
+		l.spare, l.current = jobs[:0], jobStep{}
 		l.mu.Unlock()
 		if turn {
 			l.g.runInline()
@@ -201,7 +214,7 @@ func (l *jobQueue) takeSlot(jobs []job) (held *slots, ok bool) {
 	if l.wait = held.acquire(limit, func() { l.g.s.pool.run(l.runFunc) }); l.wait == nil {
 		return held, true
 	}
-	l.jobs = slices.Concat(jobs, l.jobs)
+	l.jobs, l.current = slices.Concat(jobs, l.jobs), jobStep{}
 	l.stopWatchdog()
 	return nil, false
 }
@@ -222,15 +235,16 @@ func (l *jobQueue) step(j job) (done bool, executing int32) {
 // end of their slice.
 func (l *jobQueue) runJob(j job) bool {
 	for {
+		began := l.g.s.clock.Now()
 		l.mu.Lock()
 		why := l.closed
 		l.steps++
+		l.current = jobStep{j, began}
 		l.mu.Unlock()
 		if why != nil {
 			j.Drop(why)
 			return true
 		}
-		began := l.g.s.clock.Now()
 		if q, ok := j.(*queryJob); ok {
 			q.clock, q.pauseAt = l.g.s.clock, began+l.queryTimeLeft
 		}

@@ -81,6 +81,7 @@ func (e *execution) reportProgress(now time.Duration) {
 		e.r.node.Executing(now, e.r.applier.Applied(), 0)
 	}
 	e.r.node.Executing(now, e.r.applier.Applied(), until)
+	e.r.hang.judgeLeader(now)
 }
 
 // dispatchCommitted passes committed entries and their waiters to the apply queue, as far as the queue's limit allows.

@@ -82,6 +82,7 @@ type Applier struct {
 	allCommands    *atomic.Uint64 // an additional counter of executed commands; may be nil
 	queryPanics    atomic.Uint64
 	queryEnded     atomic.Bool // see NoteQueryEnd
+	migrating      atomic.Bool
 }
 
 // pendingCommand is a command in the pending batch, with its waiter and the session that will cache its result.

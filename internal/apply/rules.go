@@ -247,6 +247,8 @@ func (a *Applier) applyUpgradeEntry(b raft.Block, i raft.Index, body []byte) err
 	from := a.stateRules()
 	to.Initial = nextInitial(from, to)
 	a.gaps.InitialValues = a.gaps.InitialValues || a.takesInitialValues(from, to)
+	a.migrating.Store(true)
+	defer a.migrating.Store(false)
 	return a.replaceState(fmt.Sprintf("upgrade at entry %d", i), func() error {
 		a.advanceTo(b, i)
 		if a.touched.Swap(true) || from.Finalized() {
@@ -260,6 +262,9 @@ func (a *Applier) applyUpgradeEntry(b raft.Block, i raft.Index, body []byte) err
 		return a.finishMigration(from, to)
 	})
 }
+
+// Migrating reports whether an upgrade entry is being executed. It is safe for concurrent use.
+func (a *Applier) Migrating() bool { return a.migrating.Load() }
 
 // noteRulesChange updates LastMigration and LastRulesChange at an upgrade entry for an existing state.
 func (a *Applier) noteRulesChange(from, to wire.Rules) {
