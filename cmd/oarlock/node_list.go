@@ -117,8 +117,8 @@ func (l *listFlags) parse(c *cobra.Command, given []string) ([]raft.Member, erro
 	return members, nil
 }
 
-// lastList returns the members of the last --members. Lists that share no id were meant to add up, and each server would
-// begin a cluster of its own with the last one.
+// lastList returns the members of the last --members. If that has only one server, which an earlier list lacks, the lists
+// were meant to add up, and each server would begin a cluster of its own.
 func (l *listFlags) lastList() ([]raft.Member, error) {
 	last := l.lists[len(l.lists)-1]
 	members, err := launch.ParseMembers(last)
@@ -128,13 +128,11 @@ func (l *listFlags) lastList() ([]raft.Member, error) {
 	if len(l.lists) == 1 {
 		return members, nil
 	}
-	inLast := func(m raft.Member) bool {
-		return slices.ContainsFunc(members, func(other raft.Member) bool { return other.ID == m.ID })
-	}
+	inLast := func(m raft.Member) bool { return m.ID == members[0].ID }
 	stored, storeErr := datadir.Dir(l.options.Dir).HasStore() // The start reports the error.
 	for _, list := range l.lists {
 		earlier, err := launch.ParseMembers(list)
-		if err == nil && !slices.ContainsFunc(earlier, inLast) && !stored && storeErr == nil {
+		if err == nil && len(members) == 1 && !slices.ContainsFunc(earlier, inLast) && !stored && storeErr == nil {
 			return nil, errors.New("--members is repeated with lists that share no id, but only the last one counts; " +
 				"nothing was written: pass all servers in one --members")
 		}

@@ -55,6 +55,18 @@ func TestRepeatedMembersFlagBeginsNoClusterFromHalfAList(t *testing.T) {
 	}
 }
 
+func TestLaterListOfSeveralServersOverridesADefault(t *testing.T) {
+	slowtest.Mark(t)
+	t.Parallel()
+	c := newListCluster(t, "shop", 2)
+	withDefault := c
+	withDefault.members = "9@127.0.0.1:1"
+	for id := 1; id <= 2; id++ {
+		withDefault.start(id, "--members", c.members).awaitLog("only the last list counts")
+	}
+	c.awaitReady(2)
+}
+
 func TestNodeOfAListRestoresAnEarlierState(t *testing.T) {
 	slowtest.Mark(t)
 	t.Parallel()
