@@ -53,11 +53,11 @@ func FormatStore(s *Spec, store raft.StoreID) error {
 	return driver.Format(s.Self.Dir.Log(), persistentlog.Identity{Cluster: s.Cluster, Server: s.Self.ID, Store: store})
 }
 
-// RefuseFormerState returns an error if the member has the database of a state machine, but no log. A server with a new
-// log would either fail on that database, or overwrite it.
+// RefuseFormerState returns an error if the database that the node opens has files, but there is no log. A server with a
+// new log would either fail on that database, or overwrite it.
 func RefuseFormerState(s *Spec) error {
 	dir := s.Self.Dir
-	if s.Log.Kind == LogMemory {
+	if s.Log.Kind == LogMemory || !s.OpensState {
 		return nil
 	}
 	if found, err := dir.HasFiles(datadir.StateName); err != nil || !found {

@@ -172,7 +172,7 @@ func (s *Spec) formatToJoin(ctx context.Context, logger *slog.Logger) error {
 		return err
 	}
 	dir := s.Self.Dir
-	if remains := dir.RequireNoStoreFiles(); remains != nil {
+	if remains := cmp.Or(dir.RequireNoStoreFiles(), RefuseFormerState(s)); remains != nil {
 		if err := s.expireDamagedStore(logger); err != nil {
 			return err
 		}

@@ -195,8 +195,10 @@ func (s *Spec) checkRestoreTarget(cluster raft.ClusterID, firstGroup raft.GroupI
 			firstGroup, raft.DefaultGroup, firstGroup)
 	}
 	dir := s.Self.Dir
-	if interrupted, err := dir.Restoring(); err != nil || interrupted {
+	if interrupted, err := dir.Restoring(); err != nil {
 		return err
+	} else if interrupted {
+		return RefuseFormerState(s)
 	}
 	if formatted, err := dir.HasStore(); err != nil {
 		return err

@@ -35,6 +35,8 @@ type Spec struct {
 	// and the loggers.
 	Server server.Options
 	Log    LogSpec
+	// OpensState is true if the node opens a database in Dir.State itself. Otherwise that folder may be the application's.
+	OpensState bool
 
 	Network Network       // opens listeners and connections; nil means TCP
 	lent    *lentListener // replaces the Network's listener for the peer address; see UsePort

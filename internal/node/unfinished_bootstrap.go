@@ -104,7 +104,7 @@ func (s *Spec) discardUnbootstrapped(o Options) (discarded bool, err error) {
 	if empty {
 		parts = append(parts, datadir.StateName)
 	}
-	if empty && !served {
+	if (empty || !s.OpensState) && !served {
 		parts = append(parts, datadir.SnapshotsName)
 	}
 	return true, s.Self.Dir.Discard(identity.Store, parts...)

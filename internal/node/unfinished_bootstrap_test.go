@@ -41,7 +41,7 @@ func TestEmptyLogProvesNothingAboutTheOtherParts(t *testing.T) {
 	} {
 		dir := datadir.Dir(t.TempDir())
 		s := &Spec{
-			Cluster: raft.ClusterID{1}, Self: Member{ID: 1, Dir: dir},
+			Cluster: raft.ClusterID{1}, Self: Member{ID: 1, Dir: dir}, OpensState: true,
 			Log:     LogSpec{Kind: LogSegments, Drivers: map[string]LogDriver{LogSegments: SegmentsDriver(seglog.Options{})}},
 			Invalid: func(string, string, ...any) error { return os.ErrExist },
 		}

@@ -38,12 +38,34 @@ func TestNoStartFormatsALogBesideADatabase(t *testing.T) {
 		}
 	}
 	self := oarlock.Member{ID: 2, Address: c.Address(2)}
+	keysOnDisk := map[string]string{"kv.storage": "disk"}
+	c.change = func(o *oarlock.Options) { o.Settings = keysOnDisk }
 	refused(oarlock.Create(c.options(2)))
 	refused(oarlock.Join(c.ctx, c.options(2), c.Address(1)))
 	refused(oarlock.Run(c.ctx, c.options(2), self))
-	c.change = func(o *oarlock.Options) { o.Cluster = "restored" }
+	c.change = func(o *oarlock.Options) { o.Settings, o.Cluster = keysOnDisk, "restored" }
 	refused(oarlock.Restore(c.options(2), backup))
 	o := c.options(2)
 	o.InitialBackup = backup
 	refused(oarlock.Run(c.ctx, o, self))
+}
+
+func TestEveryFirstStartLeavesTheApplicationsOwnDatabaseAlone(t *testing.T) {
+	c := newListedCluster(t, 1)
+	backup := filepath.Join(t.TempDir(), "backup")
+	start := func(id oarlock.ServerID, open func(oarlock.Options) (*oarlock.Node, error)) {
+		t.Helper()
+		state := datadir.Dir(c.Dir(id)).State()
+		require.NoError(t, os.MkdirAll(state, 0o700))
+		require.NoError(t, os.WriteFile(filepath.Join(state, "table"), nil, 0o600))
+		c.Add(id)(open(c.options(id)))
+		require.NoError(t, c.Nodes[id].WaitReady(c.ctx))
+		require.FileExists(t, filepath.Join(state, "table"))
+	}
+	start(1, func(o oarlock.Options) (*oarlock.Node, error) { return oarlock.Run(c.ctx, o, c.members...) })
+	_, err := c.Nodes[1].BackupFile(c.ctx, backup, oarlock.BackupOptions{})
+	require.NoError(t, err)
+	start(2, func(o oarlock.Options) (*oarlock.Node, error) { return oarlock.Join(c.ctx, o, c.Address(1)) })
+	c.change = func(o *oarlock.Options) { o.Cluster = "restored" }
+	start(3, func(o oarlock.Options) (*oarlock.Node, error) { return oarlock.Restore(o, backup) })
 }

@@ -40,6 +40,9 @@ func TestInterruptedDeletionSparesADiskThatWasMountedSince(t *testing.T) {
 			require.Equal(t, part == mounted, kept, "%s, after %s was mounted", part, mounted)
 		}
 
+		if mounted == StateName { // A restore neither writes nor deletes it.
+			continue
+		}
 		d = Dir(t.TempDir())
 		require.NoError(t, d.BeginRestore(own))
 		fillPart(t, d, LogName, own)

@@ -34,10 +34,10 @@ type restoreRecord struct {
 // Restoring reports whether a restore has begun and not finished.
 func (d Dir) Restoring() (bool, error) { return exists(d.Path(RestoringName)) }
 
-// RequireNoStoreFiles returns an error if the log, the snapshots or the state machine's database have files. They may
-// belong to a store that has only lost its identity file.
+// RequireNoStoreFiles returns an error if the log or the snapshots have files. They may belong to a store that has only lost
+// its identity file.
 func (d Dir) RequireNoStoreFiles() error {
-	for _, part := range []string{LogName, SnapshotsName, StateName} {
+	for _, part := range []string{LogName, SnapshotsName} {
 		if names, err := d.contents(part); err != nil {
 			return err
 		} else if len(names) > 0 {
@@ -109,7 +109,7 @@ func (d Dir) DeleteRestoredFiles() error {
 	}
 	// Earlier releases name no store, and could leave a torn marker. Their restores must stay repeatable.
 	if json.Unmarshal(text, &record) == nil && record.Store != "" {
-		for _, part := range []string{LogName, SnapshotsName, StateName} {
+		for _, part := range []string{LogName, SnapshotsName} {
 			if disposable, err := d.isDisposable(part, record.Store); err != nil {
 				return err
 			} else if !disposable {
