@@ -463,6 +463,8 @@ struct oar_work_item {
     uintptr_t go; /* the Go handle to notify on completion, or 0 */
     bool taken;
     pthread_t worker; /* the thread that has fetched the item */
+    size_t answered;           /* the number of calls of oar_work_answer */
+    struct oar_bytes outcomes; /* of those calls, until Go takes them */
     struct oar_work_item *next;
 };
 
@@ -493,6 +495,8 @@ void oar_work_begin_close(struct oar_work_queue *q);
 /* These functions change the fields `shards` and `freeing`, and wake the threads that depend on them. */
 void oar_work_add_shards(struct oar_work_queue *q, int count);
 void oar_work_begin_free(struct oar_work_queue *q);
+/* Removes the outcomes that oar_work_answer has added to an unfinished item. The caller frees them. */
+struct oar_bytes oar_work_take_outcomes(struct oar_work_queue *q, uint64_t id);
 
 #define OAR_PULL_ALL                                                                                                   \
     (OAR_PULL_CONCURRENT_QUERIES | OAR_PULL_NO_SNAPSHOTS | OAR_PULL_STATE_HASH | OAR_PULL_SCHEDULED | OAR_PULL_DURABLE | \

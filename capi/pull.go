@@ -59,11 +59,14 @@ type pendingWork struct {
 }
 
 //export oargo_work_done
-func oargo_work_done(h C.uintptr_t, with C.oar_status, data unsafe.Pointer, n C.size_t, topics *C.struct_oar_bytes) (status C.oar_status) {
+func oargo_work_done(h C.uintptr_t, with C.oar_status, data unsafe.Pointer, n C.size_t, topics, outcomes *C.struct_oar_bytes) (status C.oar_status) {
 	defer recoverAsStatus(&status)
 	w := cgo.Handle(h).Value().(*pendingWork)
 	if w.release != nil {
 		w.release()
+	}
+	if outcomes.len > 0 { // These precede the output of a batch of queries, and also count if the batch has failed.
+		w.copyOutput(unsafe.Slice((*byte)(outcomes.at), int(outcomes.len)))
 	}
 	answer := unsafe.Slice((*byte)(data), int(n))
 	if with == C.OAR_ERR_NOT_YET && w.query && topics != nil {
@@ -89,6 +92,13 @@ const ruleChangingWork = C.OAR_WORK_RESTORE | C.OAR_WORK_SET_VERSION | C.OAR_WOR
 
 // submitAndWait queues a work item, waits until the application has completed it, and returns the item's id.
 func (p *pullHost) submitAndWait(item *C.struct_oar_work_item, copyOutput func(data []byte)) (id C.uint64_t, err error) {
+	return p.submit(item, copyOutput, func(_ C.uint64_t, done <-chan error) error { return <-done })
+}
+
+// submit is like submitAndWait, but waits by calling wait, which must return what it receives from done.
+func (p *pullHost) submit(item *C.struct_oar_work_item, copyOutput func(data []byte),
+	wait func(id C.uint64_t, done <-chan error) error,
+) (id C.uint64_t, err error) {
 	p.firstItem.Do(func() {})
 	if p.awaitFirst != nil {
 		_ = p.awaitFirst() // The snapshot's WriteTo returns this error.
@@ -103,7 +113,7 @@ func (p *pullHost) submitAndWait(item *C.struct_oar_work_item, copyOutput func(d
 	if id = C.oar_work_push(p.queue, item); id == 0 {
 		return 0, callbackError(C.OAR_ERR_NO_MEMORY, "")
 	}
-	return id, <-w.done
+	return id, wait(id, w.done)
 }
 
 // prepareWithoutWaiting queues a work item that captures a snapshot, and returns immediately. All later work items wait

@@ -24,12 +24,18 @@ struct oar_work_queue *oar_work_queue_new(void) {
     return q;
 }
 
+/* Frees an item that is in no queue, and fails it. */
+static void discard_item(struct oar_work_item *item) {
+    if (item->go != 0) OAR_GO(oargo_work_done(item->go, OAR_ERR_CLOSED, NULL, 0, NULL, &item->outcomes));
+    oar_bytes_free(&item->outcomes);
+    oar_release(item, sizeof *item);
+}
+
 void oar_work_queue_free(struct oar_work_queue *q) {
     if (q == NULL) return;
     while (q->first != NULL) {
         struct oar_work_item *next = q->first->next;
-        if (q->first->go != 0) OAR_GO(oargo_work_done(q->first->go, OAR_ERR_CLOSED, NULL, 0, NULL));
-        oar_release(q->first, sizeof *q->first);
+        discard_item(q->first);
         q->first = next;
     }
     (void)pthread_mutex_destroy(&q->mutex);
@@ -81,8 +87,7 @@ uint64_t oar_work_push(struct oar_work_queue *q, const struct oar_work_item *ite
     }
     pthread_mutex_unlock(&q->mutex);
     if (!rejected) return id;
-    if (queued->go != 0) OAR_GO(oargo_work_done(queued->go, OAR_ERR_CLOSED, NULL, 0, NULL));
-    oar_release(queued, sizeof *queued);
+    discard_item(queued);
     return id;
 }
 
@@ -104,8 +109,7 @@ static void fail_rejected_items(struct oar_work_queue *q, bool fetched) {
     pthread_mutex_unlock(&q->mutex);
     while (out != NULL) {
         struct oar_work_item *next = out->next;
-        if (out->go != 0) OAR_GO(oargo_work_done(out->go, OAR_ERR_CLOSED, NULL, 0, NULL));
-        oar_release(out, sizeof *out);
+        discard_item(out);
         out = next;
     }
 }
@@ -286,7 +290,7 @@ static bool valid_output(const struct oar_work_item *item, oar_status status, co
     switch (item->work.kind) {
     case OAR_WORK_ADMIT:
     case OAR_WORK_APPLY: return valid_apply_output(item, data, data_len);
-    case OAR_WORK_QUERY: return item->work.entry_count == 0 || valid_query_output(item->work.entry_count, data, data_len);
+    case OAR_WORK_QUERY: return item->work.entry_count == 0 || valid_query_output(item->work.entry_count - item->answered, data, data_len);
     case OAR_WORK_STATE_HASH: return data_len == 8;
     case OAR_WORK_NEXT_DUE: return data_len == 8 || data_len == 0;
     case OAR_WORK_LOAD: return valid_load_output(data, data_len);
@@ -294,14 +298,69 @@ static bool valid_output(const struct oar_work_item *item, oar_status status, co
     }
 }
 
+/* Returns the link to an item, or to NULL if the queue lacks it. The caller holds the mutex. */
+static struct oar_work_item **find_item(struct oar_work_queue *q, uint64_t id) {
+    struct oar_work_item **at = &q->first;
+    while (*at != NULL && (*at)->work.id != id) at = &(*at)->next;
+    return at;
+}
+
+static bool is_fetched_here(const struct oar_work_item *item) {
+    return item != NULL && item->taken && pthread_equal(item->worker, pthread_self());
+}
+
+static oar_status not_fetched_error(uint64_t id) {
+    return oar_failed(OAR_ERR_ORDER, "this thread has no unfinished work with id %llu", (unsigned long long)id);
+}
+
+/* The caller holds the mutex. */
+static oar_status add_outcome(struct oar_work_item *item, oar_status status, const void *data, size_t data_len) {
+    if (item->work.kind != OAR_WORK_QUERY || item->answered + 1 >= item->work.entry_count)
+        return oar_failed(OAR_ERR_ARGUMENT, "work item %llu has no later query: call oar_work_done", (unsigned long long)item->work.id);
+    if (data_len > UINT32_MAX) return oar_failed(OAR_ERR_ARGUMENT, "an outcome of %zu bytes is too large for a batch", data_len);
+    const uint32_t head[2] = {(uint32_t)status, (uint32_t)data_len};
+    const size_t before = item->outcomes.len;
+    oar_status outcome = oar_bytes_append(&item->outcomes, head, sizeof head);
+    if (outcome == OAR_OK) outcome = oar_bytes_append(&item->outcomes, data, data_len);
+    if (outcome == OAR_OK) item->answered++;
+    else item->outcomes.len = before;
+    return outcome;
+}
+
+oar_status oar_work_answer(oar_server *server, uint64_t id, oar_status status, const void *data, size_t data_len) {
+    OAR_ENTER();
+    struct oar_server_object *s = oar_handle_enter(server, OAR_SERVER);
+    if (s == NULL) return OAR_ERR_HANDLE;
+    oar_status outcome = s->work == NULL ? not_pull_mode_error() : OAR_OK;
+    if (outcome == OAR_OK) {
+        pthread_mutex_lock(&s->work->mutex);
+        struct oar_work_item *item = *find_item(s->work, id);
+        outcome = is_fetched_here(item) ? add_outcome(item, status, data, data_len) : not_fetched_error(id);
+        pthread_mutex_unlock(&s->work->mutex);
+    }
+    oar_handle_leave(server);
+    return outcome;
+}
+
+struct oar_bytes oar_work_take_outcomes(struct oar_work_queue *q, uint64_t id) {
+    struct oar_bytes taken = {0};
+    pthread_mutex_lock(&q->mutex);
+    struct oar_work_item *item = *find_item(q, id);
+    if (item != NULL) {
+        taken = item->outcomes;
+        item->outcomes = (struct oar_bytes){0};
+    }
+    pthread_mutex_unlock(&q->mutex);
+    return taken;
+}
+
 /* Removes an item that this thread has fetched from the queue, provided that the item's output is valid. */
 static oar_status remove_fetched_item(struct oar_work_queue *q, uint64_t id, oar_status status, const void *data, size_t data_len,
                            struct oar_work_item **out) {
     oar_status outcome = OAR_OK;
     pthread_mutex_lock(&q->mutex);
-    struct oar_work_item **at = &q->first;
-    while (*at != NULL && (*at)->work.id != id) at = &(*at)->next;
-    if (*at == NULL || !(*at)->taken || !pthread_equal((*at)->worker, pthread_self())) {
+    struct oar_work_item **at = find_item(q, id);
+    if (!is_fetched_here(*at)) {
         outcome = OAR_ERR_ORDER;
     } else if (!valid_output(*at, status, data, data_len)) {
         outcome = OAR_ERR_ARGUMENT;
@@ -310,8 +369,7 @@ static oar_status remove_fetched_item(struct oar_work_queue *q, uint64_t id, oar
         if ((*out)->work.kind == OAR_WORK_SNAPSHOT_RELEASE && q->first != NULL) wake_workers(q, OAR_WORK_ALL);
     }
     pthread_mutex_unlock(&q->mutex);
-    if (outcome == OAR_ERR_ORDER)
-        return oar_failed(outcome, "this thread has no unfinished work with id %llu", (unsigned long long)id);
+    if (outcome == OAR_ERR_ORDER) return not_fetched_error(id);
     if (outcome != OAR_OK)
         return oar_failed(outcome, "work item %llu: the data (%zu bytes) is not valid output for this kind of work", (unsigned long long)id, data_len);
     return OAR_OK;
@@ -338,7 +396,8 @@ static oar_status complete_item(const oar_server *server, struct oar_work_queue 
     if (status == OAR_OK && item->writer.failed != OAR_OK) status = item->writer.failed;
     struct oar_thread *t = oar_current_thread();
     struct oar_bytes *topics = t == NULL ? NULL : &t->work_topics;
-    if (item->go != 0) outcome = OAR_GO(oargo_work_done(item->go, status, (void *)(uintptr_t)data, data_len, topics));
+    if (item->go != 0) outcome = OAR_GO(oargo_work_done(item->go, status, (void *)(uintptr_t)data, data_len, topics, &item->outcomes));
+    oar_bytes_free(&item->outcomes);
     oar_release(item, sizeof *item);
     return outcome;
 }

@@ -148,12 +148,13 @@ func (j *queryJob) runBatch(n int, applied raft.Index) {
 	if j.clock != nil {
 		limit = min(limit, max(j.pauseAt-j.clock.Now(), 0))
 	}
-	outcomes := j.applier.QueryBatch(batch, limit)
-	for i := len(outcomes); i < n; i++ {
+	left := n
+	j.applier.QueryBatch(batch, limit, func(answer []byte, err error) {
+		left--
+		j.completeNext(applied, answer, err)
+	})
+	for i := range left {
 		atomic.StoreUint32(&j.queries[i].running, 0)
-	}
-	for _, outcome := range outcomes {
-		j.completeNext(applied, outcome.Answer, outcome.Err)
 	}
 }
 

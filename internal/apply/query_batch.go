@@ -16,36 +16,34 @@ type QueryOutcome struct {
 type BatchQuerier interface {
 	// BatchesQueries reports whether QueryBatch may be called. It never changes, and is false for a ConcurrentQuerier.
 	BatchesQueries() bool
-	// QueryBatch runs the first queries, at least one, and returns their outcomes. It should begin no further query after
-	// the time limit. Each query is the Command of an entry. An error is the outcome of all queries.
-	QueryBatch(queries []statemachine.Entry, limit time.Duration) ([]QueryOutcome, error)
+	// QueryBatch runs the first queries, at least one, and passes their outcomes to complete, in order and on the caller's
+	// goroutine. It should begin no further query after the time limit. Each query is the Command of an entry. An error is
+	// the outcome of all remaining queries.
+	QueryBatch(queries []statemachine.Entry, limit time.Duration, complete func(QueryOutcome)) error
 }
 
 // BatchesQueries reports whether QueryBatch may be called.
 func (a *Applier) BatchesQueries() bool { return a.querier != nil }
 
-// QueryBatch runs the first queries, at least one, and returns for each what Query would return.
-func (a *Applier) QueryBatch(queries []statemachine.Entry, limit time.Duration) []QueryOutcome {
+// QueryBatch runs the first queries, at least one. For each in turn, it passes what Query would return to complete, which
+// must not call the state machine. That can happen while a later query runs.
+func (a *Applier) QueryBatch(queries []statemachine.Entry, limit time.Duration, complete func(answer []byte, err error)) {
 	a.stateMu.RLock()
 	defer a.stateMu.RUnlock()
 	if err := a.queryRefusal(); err != nil {
-		return failedQueries(len(queries), err)
+		for range queries {
+			complete(nil, err)
+		}
+		return
 	}
-	outcomes, err := a.querier.QueryBatch(queries, limit)
-	if err != nil {
-		outcomes = failedQueries(len(queries), err)
-	}
-	for i, outcome := range outcomes {
+	left := len(queries)
+	checkAndComplete := func(outcome QueryOutcome) {
+		left--
 		answer, err := a.checkAnswer(outcome.Answer, outcome.Err)
-		outcomes[i] = QueryOutcome{answer, a.withoutTopics(err)}
+		complete(answer, a.withoutTopics(err))
 	}
-	return outcomes
-}
-
-func failedQueries(count int, err error) []QueryOutcome {
-	outcomes := make([]QueryOutcome, count)
-	for i := range outcomes {
-		outcomes[i].Err = err
+	err := a.querier.QueryBatch(queries, limit, checkAndComplete)
+	for err != nil && left > 0 {
+		checkAndComplete(QueryOutcome{Err: err})
 	}
-	return outcomes
 }

@@ -69,7 +69,7 @@ extern "C" {
 /* The ABI version that this header describes. A library is compatible with a header if their major versions are equal
  * and the library's minor version is at least the header's. */
 #define OAR_ABI_MAJOR 1
-#define OAR_ABI_MINOR 7
+#define OAR_ABI_MINOR 8
 
 /* ---- Statuses ---------------------------------------------------------------------------------------------------- */
 
@@ -1139,11 +1139,19 @@ OAR_API oar_status oar_work_next(oar_server *server, uint32_t kinds, int64_t tim
  *     key length, a 32-bit value length, the key and the value.
  *
  * For any other `status`, `data` is the error message, and the effect is the same as if the corresponding callback had
- * failed. A failed OAR_WORK_ADMIT item rejects all its commands, and a failed batch fails all its queries.
+ * failed. A failed OAR_WORK_ADMIT item rejects all its commands, and a failed batch fails its remaining queries.
  *
  * Returns OAR_ERR_ARGUMENT if `data` is invalid; you must then call this function again for the same item. Returns
  * OAR_ERR_ORDER if this thread has no unfinished item with this id. */
 OAR_API oar_status oar_work_done(oar_server *server, uint64_t id, oar_status status, const void *data, size_t data_len);
+
+/* Since ABI 1.8. Hands over the outcome of the next query of a batch, and leaves the item open. Call it before you begin
+ * another query: if that one is slow, the caller of this one then need not wait for it. `status` and `data` are as for
+ * the oar_work_done of a single query. The function copies the data, and never blocks.
+ *
+ * oar_work_done then takes only the later outcomes, and needs at least one. So this function returns OAR_ERR_ARGUMENT
+ * for the last query of a batch, and for any other item. It returns OAR_ERR_ORDER as oar_work_done does. */
+OAR_API oar_status oar_work_answer(oar_server *server, uint64_t id, oar_status status, const void *data, size_t data_len);
 
 /* Abandons all of the server's work items, as if the server had been closed. Use it when the program is exiting and its
  * worker threads are no longer running. */

@@ -73,6 +73,7 @@ static oar_status server_work(void *h) {
     return oar_work_next(h, OAR_WORK_ALL, 0, &work);
 }
 static oar_status server_done(void *h) { return oar_work_done(h, 1, OAR_OK, NULL, 0); }
+static oar_status server_answer(void *h) { return oar_work_answer(h, 1, OAR_OK, NULL, 0); }
 static oar_status server_abandon(void *h) { return oar_work_abandon(h); }
 static oar_status server_events(void *h) { return oar_events_open(h, NULL, (oar_events **)&out.result); }
 static oar_status server_identity(void *h) {
@@ -137,7 +138,7 @@ static const handle_function server_functions[] = {
     server_stopped, server_close, server_info, server_json, server_snapshot, server_propose, server_query,
     server_barrier, server_open, server_keep, server_end, server_propose_async, server_query_async,
     server_propose_queued, server_query_queued, server_propose_start, server_query_start, server_work, server_done,
-    server_abandon, server_events, server_free, NULL,
+    server_answer, server_abandon, server_events, server_free, NULL,
 };
 
 static oar_status client_propose(void *h) { return oar_client_propose(h, NULL, "+1", 2, OAR_SECOND, ANSWER); }

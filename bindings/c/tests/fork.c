@@ -97,6 +97,7 @@ static void call_server_functions(void) {
     FORKED(oar_query_start(server, NULL, NULL, 0, &call));
     FORKED(oar_work_next(server, OAR_WORK_ALL, OAR_FOREVER, &w));
     FORKED(oar_work_done(server, 1, OAR_OK, NULL, 0));
+    FORKED(oar_work_answer(server, 1, OAR_OK, NULL, 0));
     FORKED(oar_work_abandon(server));
     oar_identity identity;
     oar_order order;

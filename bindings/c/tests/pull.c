@@ -282,6 +282,7 @@ static int answer_some(const oar_work *w, int outcomes[QUERIES]) {
         int *outcome = &outcomes[*(const unsigned char *)w->data];
         CHECK(*outcome == -1 || *outcome == OAR_ERR_NOT_YET);
         *outcome = OAR_OK;
+        IS(oar_work_answer(server, w->id, OAR_OK, w->data, 1), OAR_ERR_ARGUMENT);
         OK(oar_work_done(server, w->id, OAR_OK, w->data, 1));
         return 1;
     }
@@ -290,18 +291,24 @@ static int answer_some(const oar_work *w, int outcomes[QUERIES]) {
     IS(oar_work_done(server, w->id, OAR_OK, output, 8 * (w->entry_count + 1)), OAR_ERR_ARGUMENT);
     const bool all_fail = rand() % 8 == 0;
     const size_t count = all_fail ? w->entry_count : 1 + (size_t)rand() % w->entry_count;
+    const size_t early = (size_t)rand() % count; /* so many go to oar_work_answer */
     int ended = 0;
     for (size_t i = 0; i < count; i++) {
         const unsigned char query = *(const unsigned char *)w->entries[i].command;
         CHECK(outcomes[query] == -1);
-        outcomes[query] = all_fail ? OAR_ERR_QUERY : choices[rand() % 3];
+        outcomes[query] = all_fail && i >= early ? OAR_ERR_QUERY : choices[rand() % 3];
         const int32_t head[2] = {outcomes[query], 1};
         memcpy(output + 9 * i, head, sizeof head);
         output[9 * i + 8] = outcomes[query] == OAR_OK ? query : '#';
         ended += outcomes[query] != OAR_ERR_NOT_YET;
+        if (i < early) OK(oar_work_answer(server, w->id, outcomes[query], output + 9 * i + 8, 1));
     }
-    for (size_t cut = 1; cut < 9; cut++) IS(oar_work_done(server, w->id, OAR_OK, output, 9 * count - cut), OAR_ERR_ARGUMENT);
-    OK(all_fail ? oar_work_done(server, w->id, OAR_ERR_QUERY, "#", 1) : oar_work_done(server, w->id, OAR_OK, output, 9 * count));
+    const unsigned char *rest = output + 9 * early;
+    const size_t rest_len = 9 * (count - early);
+    if (early + 1 == w->entry_count) IS(oar_work_answer(server, w->id, OAR_OK, NULL, 0), OAR_ERR_ARGUMENT);
+    if (count == w->entry_count && early > 0) IS(oar_work_done(server, w->id, OAR_OK, output, 9 * count), OAR_ERR_ARGUMENT);
+    for (size_t cut = 1; cut < 9; cut++) IS(oar_work_done(server, w->id, OAR_OK, rest, rest_len - cut), OAR_ERR_ARGUMENT);
+    OK(all_fail ? oar_work_done(server, w->id, OAR_ERR_QUERY, "#", 1) : oar_work_done(server, w->id, OAR_OK, rest, rest_len));
     return ended;
 }
 
@@ -355,7 +362,9 @@ static void batch_outlives_a_cancelled_query_and_can_be_abandoned(void) {
     const unsigned char first = *(const unsigned char *)w.entries[0].command;
     OK(oar_queue_cancel(queue, first));
     CHECK(*(const unsigned char *)w.entries[0].command == first);
+    OK(oar_work_answer(server, w.id, OAR_ERR_QUERY, "#", 1));
     OK(oar_work_abandon(server));
+    IS(oar_work_answer(server, w.id, OAR_OK, NULL, 0), OAR_ERR_ORDER);
     IS(oar_work_done(server, w.id, OAR_OK, NULL, 0), OAR_ERR_ORDER);
     OK(oar_server_free(server));
     for (; left > 0; left--) CHECK(next_completion(queue).status != OAR_OK);

@@ -26,7 +26,7 @@ from ._errors import AbiError, Error, Failure, error_from_failure
 from ._status import Status
 
 ABI_MAJOR = 1
-ABI_MINOR = 7
+ABI_MINOR = 8
 FOREVER = -1
 SERVER_PULL = 1
 SERVER_SHARED_PORT = 2
@@ -235,6 +235,7 @@ FUNCTIONS: dict[str, tuple[Any, tuple[Any, ...]]] = {
     "oar_queue_free": (c_int32, (HANDLE,)),
     "oar_work_next": (c_int32, (HANDLE, c_uint32, c_int64, POINTER(Work))),
     "oar_work_done": (c_int32, (HANDLE, c_uint64, c_int32, *DATA)),
+    "oar_work_answer": (c_int32, (HANDLE, c_uint64, c_int32, *DATA)),
     "oar_work_abandon": (c_int32, (HANDLE,)),
     "oar_client_open": (c_int32, (HANDLE, POINTER(ClientOptions), HANDLE_OUT)),
     "oar_client_propose": (c_int32, (*PROPOSAL, c_int64, *ANSWER)),
@@ -266,7 +267,7 @@ FUNCTIONS: dict[str, tuple[Any, tuple[Any, ...]]] = {
 # than the call.
 NON_BLOCKING = frozenset({
     "oar_last_error", "oar_last_error_detail", "oar_free", "oar_propose_queued", "oar_query_queued", "oar_client_propose_queued",
-    "oar_client_query_queued", "oar_propose_start", "oar_query_start", "oar_work_done", "oar_fail",
+    "oar_client_query_queued", "oar_propose_start", "oar_query_start", "oar_work_done", "oar_work_answer", "oar_fail",
     "oar_client_propose_batch", "oar_client_query_batch", "oar_results_add", "oar_buf_append", "oar_client_seen",
     "oar_wait_for", "oar_changed_batch", "oar_call_index", "oar_shard_of",
     "oar_call_free",  # It waits only for other threads in oar_call_wait, and each call has one thread.

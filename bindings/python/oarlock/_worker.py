@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextvars
 import decimal
+import functools
 import io
 import json
 import logging
@@ -233,25 +234,25 @@ def apply_partially(machine: StateMachine, entries: list[EntryFields]) -> list[b
 OUTCOME_HEAD = struct.Struct("=iI")  # The outcome of a query in a batch begins with its status and its length.
 
 
-def answer_queries(machine: StateMachine, queries: list[EntryFields], seconds: float) -> bytes:
-    """Runs queries until the batch must end, and returns their outcomes."""
-    head, ok, now = OUTCOME_HEAD.pack, Status.OK, time.monotonic
-    output: list[bytes] = []
-    size, end = 0, now() + seconds
+def answer_queries(machine: StateMachine, queries: list[EntryFields], seconds: float, hand_over: Callable[[int, bytes, int], int]) -> bytes:
+    """Runs queries until the batch must end, and returns the outcome of the last one. Each earlier one goes to
+    ``hand_over`` at once, because the next query may be slow."""
+    ok, now = Status.OK, time.monotonic
+    size, end, left = 0, now() + seconds, len(queries)
     for _, _, _, request in queries:
         try:
             answer = machine.query(request)
-            data = answer if type(answer) is bytes else as_result(answer, "query")
-            output += head(ok, len(data)), data
+            status, data = ok, answer if type(answer) is bytes else as_result(answer, "query")
         except NotYet:
-            output += head(Status.ERR_NOT_YET, 0), b""
+            status, data = Status.ERR_NOT_YET, b""
         except BaseException as error:
-            data = query_failure(error)
-            output += head(Status.ERR_STATE_MACHINE, len(data)), data
-        size += len(output[-1])
-        if size >= _abi.PARTIAL_RESULT_BYTES or now() >= end:
+            status, data = Status.ERR_STATE_MACHINE, query_failure(error)
+        size += len(data)
+        left -= 1
+        # If the library refuses the outcome, it is the last one, and oar_work_done decides about it.
+        if not left or size >= _abi.PARTIAL_RESULT_BYTES or now() >= end or hand_over(status, data, len(data)) != ok:
             break
-    return b"".join(output)
+    return OUTCOME_HEAD.pack(status, len(data)) + data
 
 
 def decode_entries(work: _abi.Work) -> list[EntryFields]:
@@ -433,7 +434,8 @@ class Worker(threading.Thread):
 
     def _query(self, work: _abi.Work) -> bytes:
         if work.entry_count:
-            return answer_queries(self._machines[work.group], decode_entries(work), work.time / 1e9)
+            hand_over = functools.partial(_abi.library().work_answer, self._server, work.id)
+            return answer_queries(self._machines[work.group], decode_entries(work), work.time / 1e9, hand_over)
         request = _abi.string_at(work.data, work.data_len) if work.data_len else b""
         return as_result(self._machines[work.group].query(request), "query")
 
