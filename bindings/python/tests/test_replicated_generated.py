@@ -218,3 +218,63 @@ def test_a_restart_neither_copies_nor_probes_a_large_state(monkeypatch):
     replica = start(oarlock.Replica(kind), source.schema(), source=source)
     replica.apply(oarlock.Entry(1, 1, 5, pack({"Method": "add", "Args": {"Count": 1}})))
     assert len(replica.state.orders) == 2000 and not visited
+
+
+class Seeded:
+    def __init__(self):
+        self.__dict__.setdefault("names", []).append("seed")
+
+
+def seed(owner):
+    Seeded.__init__(owner)
+    return len(owner.names)
+
+
+def by_function(self):
+    self.count = seed(self)
+
+
+def by_closure(self):
+    self.count = (lambda: seed(self))()
+
+
+def by_locals(self):
+    self.count = seed(locals()["self"])
+
+
+def by_alias(self):
+    other = self
+    self.count = seed(other)
+
+
+def by_arguments(*arguments):
+    arguments[0].count = seed(arguments[0])
+
+
+def by_attribute(self):
+    try:
+        self.names.append("seed")
+    except AttributeError:
+        self.names = ["seed"]
+    self.count = len(self.names)
+
+
+@pytest.mark.parametrize("constructor", [by_function, by_closure, by_locals, by_alias, by_arguments, by_attribute, None])
+def test_a_constructor_sees_the_stored_fields_and_cannot_change_them(constructor):
+    class Roll(Seeded):
+        names: list[str]
+
+        def __init__(self):
+            super().__init__()
+
+        @oarlock.command
+        def add(self, name: str) -> None:
+            self.names.append(name)
+
+    Roll.__init__ = constructor or Roll.__init__
+    source = oarlock.Replica(kind := oarlock.replicated(local=["count"] if constructor else [])(Roll))
+    source.state.add("ada")
+    replica = oarlock.Replica(kind)
+    replica.restore(io.BytesIO(snapshot_of(source)))
+    assert replica.state.names == ["seed", "ada"]
+    assert constructor is None or replica.state.count == 3

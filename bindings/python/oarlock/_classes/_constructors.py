@@ -53,8 +53,11 @@ def resets(t: Type, name: str) -> Optional[list[ast.stmt]]:
     if is_set_after_restore(t.cls, name):
         return None
     cached = is_cached(t.cls, name)
-    fields, found = {field.name for field in t.fields if field.init or cached}, []
-    for function in functions_from(t.cls, [name] if cached else CONSTRUCTORS if t.constructed else []):
+    functions, found = functions_from(t.cls, [name] if cached else CONSTRUCTORS if t.constructed else []), []
+    # A constructor finds the stored fields on its object, and may ask for them, as in getattr(self, "names", []).
+    strings = {constant for function in functions for constant in function.__code__.co_consts if type(constant) is str}
+    fields = {field.name for field in t.fields if field.init or cached or field.name in strings}
+    for function in functions:
         if not cached and not mention([function], name):
             continue
         code, definition = function.__code__, definition_of(function)

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import dis
+import inspect
 import logging
+from types import FunctionType
 from typing import Any, Optional
 
 from .._failures import LOCAL_FAILURES
@@ -12,6 +15,8 @@ from ._types import Field, Type
 
 log = logging.getLogger("oarlock")
 
+_REACH_SELF = frozenset(("super", "locals", "vars", "eval", "exec", "f_locals"))  # These find self without naming it.
+
 Unconstructed = tuple[Type, Any, dict[str, Any], list[Field]]  # An instance with its stored values and its missing fields.
 
 
@@ -19,13 +24,10 @@ def run_constructors(objects: list[Unconstructed], ordinary: tuple[type, ...]) -
     """The outermost object comes last, if it has a constructor. ``ordinary`` is as for Undo."""
     if not objects:
         return
-    t, last, values, _ = objects[-1]
-    hidden = _assigned_first(t, values)
-    reachable = [value for name, value in values.items() if name not in hidden]
+    t, _, values, _ = objects[-1]
+    reachable = () if _only_assigns(t) else values.values()
     undo, failed = Undo([*(instance for _, instance, _, _ in objects[:-1]), *reachable], ordinary), {}
     for t, instance, values, missing in objects:
-        for name in hidden if instance is last else ():
-            instance.__dict__.pop(name, None)
         if (error := _construct(t, instance, values, missing)) is not None:
             failed[t.where] = error
     undo.run()
@@ -33,12 +35,25 @@ def run_constructors(objects: list[Unconstructed], ordinary: tuple[type, ...]) -
         log.warning("%s was restored although its constructor failed for the stored fields: %r", where, error)
 
 
-def _assigned_first(t: Type, values: dict[str, Any]) -> set[str]:
-    """Returns the fields that the constructor of a plain outermost class cannot read before it assigns them. It runs
-    without their stored values, so these need no copy."""
-    if t.path != "state" or hasattr(t.cls, "__post_init__") or any(field.init for field in t.fields):
-        return set()
-    return {name for name in t.keys if name in values and not hasattr(t.cls, name)}
+def _only_assigns(t: Type) -> bool:
+    """Reports whether a constructor uses its object only as in ``self.name = value``. It then cannot reach the stored
+    values, so these need no copy, which would double the time of a restore."""
+    cls: Any = t.cls
+    if type(cls.__init__) is not FunctionType or cls.__setattr__ is not object.__setattr__ or any(field.init for field in t.fields):
+        return False
+    code = cls.__init__.__code__
+    if not code.co_argcount or code.co_varnames[0] in code.co_cellvars or _REACH_SELF.intersection(code.co_names):
+        return False
+    own, instructions = code.co_varnames[0], list(dis.get_instructions(code))
+    for instruction, following in zip(instructions, instructions[1:]):
+        names = instruction.argval if type(instruction.argval) is tuple else (instruction.argval,)  # Python 3.13 joins two loads.
+        if "FAST" not in instruction.opname or own not in names:
+            continue
+        if own in names[:-1] or following.opname != "STORE_ATTR":
+            return False
+        if inspect.isdatadescriptor(inspect.getattr_static(cls, following.argval, None)):
+            return False
+    return True
 
 
 def _construct(t: Type, instance: Any, values: dict[str, Any], missing: list[Field]) -> Optional[Exception]:
