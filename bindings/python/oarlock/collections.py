@@ -21,6 +21,7 @@ import math
 import operator
 import sys
 import types
+import typing
 from collections.abc import Callable, Iterable, Iterator, Mapping, MutableMapping, MutableSequence, MutableSet
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Generic, Optional, TypeVar, Union, overload
@@ -57,7 +58,8 @@ else:
             if getattr(cls, "__parameters__", ()):
                 return super().__class_getitem__(parameters)
             alias = types.GenericAlias(cls, parameters)
-            return alias if alias.__parameters__ else cls
+            # get_type_hints rebuilds a types.GenericAlias through this method, and fails if it gets a class.
+            return typing._GenericAlias(cls, alias.__args__) if alias.__parameters__ else cls
 
 
 # The fields of Dict, Set, Queue, Counter and Lock are what oarlock 0.2.0 reads from a snapshot, so they must not change.

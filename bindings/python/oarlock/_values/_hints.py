@@ -64,7 +64,8 @@ def without_parameters(hint: Any) -> Any:
     origin = typing.get_origin(hint)
     # Set[str] has no type variables, and stays refused: its parameter would have no effect.
     has_variables = getattr(origin, "__parameters__", ()) or getattr(hint, "__parameters__", ())
-    return origin if hasattr(origin, "__oarlock_model__") and has_variables else hint
+    had_variables = not isinstance(hint, types.GenericAlias)  # Such as Table[str], where Table is Dict[list[T]].
+    return origin if hasattr(origin, "__oarlock_model__") and (has_variables or had_variables) else hint
 
 
 def alternatives(hint: Any, module: str) -> list[Any]:
