@@ -21,21 +21,31 @@ duration() { # seconds, as people say them
 	fi
 }
 
-# outcome STATUS SECONDS COMMAND ends the line of the phase whose output is in $log.
+# timed LOG COMMAND... runs a command with its output in LOG, and writes the time that it took into LOG.time.
+timed() {
+	output=$1 since=$(date +%s)
+	shift
+	"$@" >"$output" 2>&1
+	status=$?
+	duration $(($(date +%s) - since)) >"$output.time"
+	return "$status"
+}
+
+# outcome STATUS COMMAND ends the line of the phase whose output is in $log.
 outcome() {
 	skips=$(printf '%s\n' "$skips" && grep '^skipped: ' "$log")
 	if [ "$1" = 0 ]; then
-		printf 'ok    %8s\n' "$(duration "$2")"
+		printf 'ok    %8s\n' "$(cat "$log.time")"
 		return
 	fi
-	printf 'FAILED %7s\n\n' "$(duration "$2")"
+	printf 'FAILED %7s\n\n' "$(cat "$log.time")"
 	# Omit the packages that passed. The log file has the full output.
 	grep -v -e '^ok  	' -e '\[no test files\]$' -e '^skipped: ' -e '^repeat: ' "$log" | tail -n 200 | cut -c 1-1000
 	echo
 	failed_phases=$((failed_phases + 1))
 	failures=$(
 		printf '%s\n  FAILED %s (output: %s). To repeat:\n' "$failures" "$title" "$log"
-		awk -v command="    ${again:-$3}" 'sub(/^repeat:/, "") { print command $0; n++ } END { if (!n) print command }' "$log"
+		awk -v command="    ${again:-$2}" 'sub(/^repeat:/, "") { print command $0; n++ } END { if (!n) print command }' "$log"
 	)
 	return 1
 }
@@ -44,16 +54,14 @@ heading() { # heading TITLE
 	phases=$((phases + 1))
 	title=$1
 	printf '  %-56s ' "$title"
-	since=$(date +%s)
 }
 
 phase() {
 	heading "$1"
 	shift
 	log=$logs/$(printf '%s' "$title" | tr -cs 'a-zA-Z0-9' - | cut -c 1-32).log
-	"$@" >"$log" 2>&1
-	status=$?
-	outcome "$status" $(($(date +%s) - since)) "$*"
+	timed "$log" "$@"
+	outcome $? "$*"
 }
 
 # A shell makes commands in the background ignore Ctrl-C. GNU env can undo that.
@@ -61,11 +69,12 @@ interruptible="env --default-signal=INT"
 $interruptible true 2>/dev/null || interruptible=
 
 # `begin NAME COMMAND...` starts a phase in the background. `await NAME TITLE` waits for the phase, and prints its
-# result and the time spent waiting.
+# result and the time that it ran.
 begin() {
 	name=$1
 	shift
-	$interruptible "$@" >"$logs/$name.log" 2>&1 &
+	# shellcheck disable=SC2086
+	timed "$logs/$name.log" $interruptible "$@" &
 	variable=$(echo "$name" | tr - _)
 	eval "process_$variable=\$! command_$variable=\$*"
 }
@@ -76,8 +85,7 @@ await() {
 	variable=$(echo "$1" | tr - _)
 	eval "process=\$process_$variable command=\$command_$variable"
 	wait "$process"
-	status=$?
-	outcome "$status" $(($(date +%s) - since)) "$command"
+	outcome $? "$command"
 }
 
 finish() {
