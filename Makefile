@@ -14,7 +14,7 @@
 ## make quick    run the checks and short tests that your changes since main (or BASE) affect
 ## make check    check formatting, imports and documents, and run vet and the linters
 ## make test     run the short tests of Go, C and Python, with real processes (at most 8 minutes)
-## make test-all run all tests; parts: test-slow test-builds test-c test-python test-parity
+## make test-all run all tests; parts: test-race test-slow test-builds test-c test-python test-parity
 ##               not included: test-s3 test-wheel test-arm64 test-kubernetes test-systemd test-wine
 ## make long     run a randomized test with new seeds for LONG (5m); SEED=n repeats a failure
 ##               RUN=world bugs sim shards torture random edits python bindings soak fuzz race
@@ -35,7 +35,7 @@ PREFIX ?= /usr/local
 LIBDIR ?= $(PREFIX)/lib
 
 .DEFAULT_GOAL := help
-.PHONY: help tools bin/oarlock demo demo-grow demo-restart demo-recover demo-shards demo-upgrade test test-all test-slow test-builds quick test-c test-python test-parity test-s3 test-wheel test-arm64 test-kubernetes test-systemd test-wine wheel wheel-arm64 check long sim torture mutants bench bench-bindings bench-micro build lib docs install clean
+.PHONY: help tools bin/oarlock demo demo-grow demo-restart demo-recover demo-shards demo-upgrade test test-all test-race test-slow test-builds quick test-c test-python test-parity test-s3 test-wheel test-arm64 test-kubernetes test-systemd test-wine wheel wheel-arm64 check long sim torture mutants bench bench-bindings bench-micro build lib docs install clean
 
 help:
 	@sed -n 's/^## \{0,1\}//p' $(firstword $(MAKEFILE_LIST))
@@ -70,7 +70,10 @@ test: tools
 	@GO="$(GO)" sh scripts/test.sh short
 
 test-all: tools
-	@GO="$(GO)" sh scripts/test.sh short slow builds
+	@GO="$(GO)" sh scripts/test.sh all
+
+test-race: tools
+	@GO="$(GO)" sh scripts/test.sh race
 
 test-slow: tools
 	@GO="$(GO)" sh scripts/test.sh slow

@@ -3,9 +3,9 @@
 # symbols, the tests in bindings/c/tests with and without AddressSanitizer, the programs in the docs, the examples, and
 # the installation.
 #
-#   sh scripts/c.sh pull                      only the C tests whose names begin with "pull"
-#   sh scripts/c.sh cpp                       only the C++ tests
-#   sh scripts/c.sh short|slow [STEP [TEST]]  the part of `make test`, or the rest; or only one of their steps
+#   sh scripts/c.sh pull                             only the C tests whose names begin with "pull"
+#   sh scripts/c.sh cpp                              only the C++ tests
+#   sh scripts/c.sh short|slow|builds [STEP [TEST]]  one part of scripts/test.sh, or only one of its steps
 #
 # GO is the go command. TEST_JOBS is the number of tests that run at once.
 cd "$(dirname "$0")/.." || exit 1
@@ -21,7 +21,7 @@ need() { # need WHAT WHERE-FROM
 command -v gcc >/dev/null 2>&1 || need gcc "Debian: apt install gcc"
 command -v nm >/dev/null 2>&1 || need nm "Debian: apt install binutils"
 [ -f build/lib/liboarlock.so.1 ] || need build/lib/liboarlock.so.1 "make lib"
-[ -f build/lib/liboarlock.a ] || [ "$1" = short ] || need build/lib/liboarlock.a "make lib"
+[ -f build/lib/liboarlock.a ] || [ "$1" = short ] || [ "$1" = cpp ] || need build/lib/liboarlock.a "make lib"
 [ "$missing" -eq 0 ] || exit 1
 mkdir -p "$logs" || exit 1
 
@@ -76,13 +76,13 @@ sanitized() {
 		TEST_JOBS=$jobs ASAN_OPTIONS=detect_leaks=1:abort_on_error=0 build/c-asan/tests "$@"
 }
 
-# The C++ tests always run with AddressSanitizer, because the wrapper manages memory.
-cpp() {
+cpp() { # cpp FOLDER LIBRARY-FOLDER FLAGS
 	command -v g++ >/dev/null 2>&1 || { echo "C++ is skipped: there is no g++ (Debian: apt install g++)"; return; }
-	mkdir -p build/cpp || return 1
-	g++ -std=c++17 -Wall -Wextra -Wpedantic -Wshadow -Wconversion -Werror -g1 -fsanitize=address -Ibindings/c/include \
-		-Ibindings/cpp/include bindings/cpp/tests/tests.cpp -Lbuild/lib-asan -loarlock "-Wl,-rpath,$PWD/build/lib-asan" -lpthread -o build/cpp/tests &&
-		ASAN_OPTIONS=detect_leaks=1 build/cpp/tests && PORT=4621 sh bindings/c/tests/readme.sh cpp
+	mkdir -p "$1" || return 1
+	# shellcheck disable=SC2086
+	g++ -std=c++17 -Wall -Wextra -Wpedantic -Wshadow -Wconversion -Werror -g1 $3 -Ibindings/c/include -Ibindings/cpp/include \
+		bindings/cpp/tests/tests.cpp -L"$2" -loarlock "-Wl,-rpath,$PWD/$2" -lpthread -o "$1/tests" &&
+		ASAN_OPTIONS=detect_leaks=1 "$1/tests"
 }
 
 short() { step tests some -v; }
@@ -90,14 +90,22 @@ short() { step tests some -v; }
 linking() {
 	step slow-tests some -e
 	step static static
+}
+
+interfaces() {
 	step header sh bindings/c/tests/header.sh
+	step abi sh bindings/c/tests/abi.sh
 	step glibc sh bindings/c/tests/glibc.sh
+	step cpp cpp build/cpp build/lib ""
+}
+
+installation() {
 	step toolchain sh bindings/c/tests/toolchain.sh
 	step install sh scripts/install-test.sh
 }
 
 examples() {
-	for language in c rust node java; do
+	for language in c cpp rust node java; do
 		step "counter-$language" env PORT=4611 sh bindings/c/tests/readme.sh "$language"
 	done
 	step example sh examples/c-counter/run.sh
@@ -108,20 +116,19 @@ examples() {
 sanitizer() {
 	# shellcheck disable=SC2086
 	step asan sanitized $only_test
-	step abi sh bindings/c/tests/abi.sh
+	step abi-asan sh bindings/c/tests/abi.sh asan
 	step broken sh examples/c-broken/run.sh
 }
 
 other_languages() {
-	step cpp cpp
+	step cpp-asan cpp build/cpp-asan build/lib-asan -fsanitize=address
 	step languages sh examples/languages/run.sh
 }
 
-# Most tests wait for timers and processes, so four lanes run at the same time.
-slow() {
-	sh scripts/lib.sh asan || exit 1
+# Most tests wait for timers and processes, so several lanes run at the same time.
+together() { # together LANE...
 	lanes=
-	for lane in linking examples sanitizer other_languages; do
+	for lane; do
 		("$lane" && exit "$failed") &
 		lanes="$lanes $!"
 	done
@@ -130,16 +137,24 @@ slow() {
 	done
 }
 
+slow() { together linking interfaces; }
+
+builds() {
+	sh scripts/lib.sh asan || exit 1
+	together installation examples sanitizer other_languages
+}
+
 failed=0 only_step='' only_test=''
 case $1 in
-cpp) sh scripts/lib.sh asan && cpp || failed=1 ;;
-short | slow)
+cpp) cpp build/cpp build/lib "" || failed=1 ;;
+short | slow | builds)
 	only_step=$2 only_test=$3
 	"$1"
 	;;
 "")
 	short
 	slow
+	builds
 	;;
 *) plain "$@" && sh scripts/lib.sh asan && sanitized "$@" || failed=1 ;;
 esac

@@ -11,8 +11,6 @@ tidy() {
 	done
 }
 
-vet_bench() (for_bench && "$GO" -C bench vet ./...)
-
 # Most of its code is in linters that are turned off.
 build_linter() (
 	without_inlining github.com
@@ -27,13 +25,10 @@ echo
 phase "format: gofmt would change nothing" formatted
 phase "modules: go.mod names what is imported, and no more" tidy
 phase "version: the constants match VERSION" sh scripts/version.sh --check
-phase "vet" "$GO" vet ./...
-phase "vet: the benchmark module" vet_bench
-phase "vet: the module for hashicorp/raft" "$GO" -C hashicorp vet ./...
 phase "rules: imports, sizes, statements, documents" "$GO" test -short -vet=off -timeout 0 ./test/rules
-phase "programs: the Go API of each release is still there" env GO="$GO" sh scripts/compatible.sh
+phase "programs: the Go API of the last release is still there" env OARLOCK_ONLY_LAST_RELEASE=1 sh scripts/compatible.sh
 phase "linters: build golangci-lint" build_linter
-phase "linters: .golangci.yml" lint_module .
+phase "linters: vet and the others in .golangci.yml" lint_module .
 phase "linters: the module for hashicorp/raft" lint_module hashicorp
 phase "linters: the module that compares aliases" lint_module internal/compat/aliasdiff
 phase "linters: new files in Python, shell, C; workflows" sh scripts/lint.sh

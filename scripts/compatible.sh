@@ -1,9 +1,10 @@
 #!/bin/sh
 # Checks that programs written for any release still compile. Prints each incompatible change of the Go API, and fails
-# if there is one. The releases come from the history of this repository.
+# if there is one. The releases come from the history of this repository. OARLOCK_ONLY_LAST_RELEASE leaves out the older ones.
 set -eu
 . scripts/toolchain.sh
 releases=$(cut -d " " -f 1 internal/compat/releases.txt)
+[ -z "${OARLOCK_ONLY_LAST_RELEASE:-}" ] || releases=$(echo "$releases" | tail -n 1)
 apidiff="${GO:-go} run golang.org/x/exp/cmd/apidiff@v0.0.0-20261211212107-2c960c75c82f"
 module=github.com/oarlock/oarlock
 build=$PWD/build

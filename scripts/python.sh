@@ -4,9 +4,9 @@
 # later). Most tests wait for processes or elections, so TEST_JOBS workers (default 4, at most 8) run them in parallel;
 # 0 runs them in one process.
 #
-#   sh scripts/python.sh [PYTEST-FLAG...]   everything
-#   sh scripts/python.sh short|slow [TEST]  the part of `make test`, or the rest; or only one of their tests
-#   sh scripts/python.sh venv               only creates the environment
+#   sh scripts/python.sh [PYTEST-FLAG...]          everything
+#   sh scripts/python.sh short|slow|builds [TEST]  one part of scripts/test.sh, or only one of its tests
+#   sh scripts/python.sh venv                      only creates the environment
 cd "$(dirname "$0")/.." || exit 1
 python=${PYTHON:-python3}
 library=$PWD/build/lib/liboarlock.so.1
@@ -56,22 +56,25 @@ types() {
 }
 
 # These files need most of the processor time, so the short part leaves them out.
-slow_files='checks|collections|collections_interrupts|documents|durable|host|lifecycle|member_list|moving_in|mypy_plugin|pod|production|project_readme|settings_file|shards|shortcuts|web_workers|wheel'
+slow_files='checks|collections|collections_interrupts|durable|host|lifecycle|member_list|moving_in|mypy_plugin|pod|production|settings_file|shards|shortcuts|web_workers'
 slow_files="/test_($slow_files|replicated_(calls|clusters|edits|errors|generated|habits|inactive|objects|ordinary|plain|properties|pydantic|released|types)).py"
-files() { (cd bindings/python && printf '%s\n' tests/test_*.py | grep -E "$1" "$slow_files"); }
+# These test the wheel and the code in the documents.
+build_files='/test_(documents|project_readme|wheel).py'
+files() { (cd bindings/python && printf '%s\n' tests/test_*.py | grep -E "$@"); }
 examples="../../examples/python-jobs ../../examples/python-broken ../../examples/python-sqlite"
 
 part=
-case $1 in short | slow) part=$1 && shift ;; esac
+case $1 in short | slow | builds) part=$1 && shift ;; esac
 case $part in
-short) tests=$(files -v) ;;
-slow) tests="$(files -e) $examples" ;;
+short) tests=$(files -v "$slow_files|$build_files") ;;
+slow) tests=$(files "$slow_files") ;;
+builds) tests="$(files "$build_files") $examples" ;;
 *) tests="tests $examples" ;;
 esac
 failed=0
 if [ -n "$part" ] && [ $# -gt 0 ]; then
 	tests=
-elif [ "$part" != short ]; then
+elif [ "${part:-slow}" = slow ]; then
 	(types) || failed=1
 fi
 cd bindings/python || exit 1

@@ -5,6 +5,7 @@
 #   programs       the shell and Python programs in internal/compat/programs
 #   mixed          a @replicated class in clusters of a release and the current code; builds each release's C library
 # --quick leaves out the "broken" examples, which only run the state machine checker and need most of the processor time.
+# OARLOCK_ONLY_LAST_RELEASE leaves out the older releases, except in the part "programs", which builds nothing.
 cd "$(dirname "$0")/.." || exit 1
 . scripts/toolchain.sh
 root=$PWD
@@ -24,6 +25,7 @@ trap 'rm -rf "$work"' EXIT
 # Each release gets a tree with the current code, and with its own examples and documents.
 releases=
 while read -r release commit; do
+	[ -z "$OARLOCK_ONLY_LAST_RELEASE" ] || [ "$release $commit" = "$(tail -n 1 internal/compat/releases.txt)" ] || continue
 	if ! git cat-file -e "$commit^{commit}" 2>/dev/null; then
 		echo "skipped: the programs of the releases: commit $commit is not in this history (git fetch --unshallow)"
 		exit 0
@@ -38,22 +40,25 @@ while read -r release commit; do
 	done
 	git archive --output "$tree.tar" "$commit" examples docs README.md && tar -xf "$tree.tar" -C "$tree" || exit 1
 done <internal/compat/releases.txt
-# The script of 0.2.0 can start a client before the servers have created its group. That of 0.3.0 waits for the group.
-cp "$work/0.3.0/examples/c-parts/run.sh" "$work/0.2.0/examples/c-parts/" || exit 1
-# The script of 0.5.0 can take the output of a killed server for that of its restart, and then stops it too early.
-sed -i 's/^start 2$/: >out.2; start 2/' "$work/0.5.0/examples/c-counter/run.sh" || exit 1
+if [ -z "$OARLOCK_ONLY_LAST_RELEASE" ]; then
+	# The script of 0.2.0 can start a client before the servers have created its group. That of 0.3.0 waits for the group.
+	cp "$work/0.3.0/examples/c-parts/run.sh" "$work/0.2.0/examples/c-parts/" || exit 1
+	# The script of 0.5.0 can take the output of a killed server for that of its restart, and then stops it too early.
+	sed -i 's/^start 2$/: >out.2; start 2/' "$work/0.5.0/examples/c-counter/run.sh" || exit 1
+fi
 
 same() { diff -r -q -x '*.md' -x __pycache__ "$1" "$2" >/dev/null 2>&1; }
 
-# examples RELEASE prints the examples that this release must run. It leaves out those that the current code or a later
-# release has too, because they run there. The "broken" examples of 0.1.0 compare the wording of the checker's reports.
+# examples RELEASE prints the examples that this release must run. `make test-all` leaves out those that the current code or
+# a later release has too, because they run there.
+# The "broken" examples of 0.1.0 compare the wording of the checker's reports.
 examples() {
 	for example in examples/*; do
 		case $example in
 		examples/internal) continue ;;
 		*broken) [ "$1" != 0.1.0 ] && [ -z "$quick" ] || continue ;;
 		esac
-		same "$example" "$root/$example" && continue
+		[ -z "$OARLOCK_ONLY_LAST_RELEASE" ] && same "$example" "$root/$example" && continue
 		for later in ${releases#* "$1"}; do
 			same "$example" "$work/$later/$example" && continue 2
 		done

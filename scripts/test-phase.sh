@@ -19,6 +19,10 @@ outer="$outer|bindings/parity|internal/testcluster|sim/(mutants|internal/shardsi
 outer="$outer|archive|monitor|slim|persistentlog/(dblog|pebblelog)|internal/(system|text)"
 outer="/oarlock/($outer)(/|\$)"
 
+# `make test-slow` leaves the slow tests of these packages to `make test-builds`, because they build examples, other systems'
+# code and known bugs.
+builders='examples|test/rules|sim/mutants'
+
 # slow_tests prints "FOLDER TEST" for each test that -short skips or shortens. test/rules checks that it finds them all.
 slow_tests() {
 	files=$("$GO" list -f '{{range .TestGoFiles}}{{$.Dir}}/{{.}}{{"\n"}}{{end}}{{range .XTestGoFiles}}{{$.Dir}}/{{.}}{{"\n"}}{{end}}' ./...) || return 1
@@ -59,24 +63,43 @@ test_modules() {
 	return "$failed"
 }
 
-# The race detector runs on the packages that use goroutines. It skips slow tests that use a single goroutine, such as
-# package replicatest; `make long RUN=race` includes them. The slowest packages start first, so that no core idles.
+# The race detector leaves out only these packages.
+unraced='raft|sim|server/replicatest' # They run the product on a single goroutine.
+unraced="$unraced|examples|test/(edits|names|report|rules|world)" # They test examples, generated programs and the project's tools.
+unraced="$unraced|bindings/parity" # Its servers run in the C library, which has no detector.
+unraced="/oarlock/($unraced)(/|\$)"
+
+# race PACKAGES [PACKAGE [TEST]] runs short tests under the race detector. It skips expensive tests that use a single goroutine;
+# `make long RUN=race` includes them.
 race() {
-	concurrent=$("$GO" list ./persistentlog/pebblelog ./persistentlog/seglog ./server/... ./client/... ./internal/admin ./internal/remote \
-		./transport/... ./archive ./sharedport . \
-		./persistentlog/... ./internal/store/storedir ./internal/store/owndir | grep -v '/replicatest$') || return 1
 	one='TestRandomFaultsCauseNoSilentDataLoss|TestEveryFlippedBit|TestEveryCorruptByte|TestAnyFailedFileSystemCall|TestEveryEntryIsAnsweredAsByTheReleasedVersion'
 	one="$one|TestWithoutFaultsEveryCall|TestInASessionOnlyExpiry|TestSameSeedMakesTheSameRun|TestModelTriggersEachKindOfFault"
 	one="$one|TestSegmentLogMatchesTheMemoryLogOnRandomCalls|TestSuiteFailsALogThatHidesDamage|TestTortureFindsEveryKindOfBug"
 	one="$one|TestEveryReachableStateIsRestored"
 	one="$one|TestLeaderThatFallsSilentCosts|/(RandomCallsAgreeWithAPlainModel|BlocksOfAnySizeComeBack)\$"
-	# The detector needs its own build anyway, so it uses Go's unchanged runtime.
-	GOFLAGS=$lean
+	# The detector needs its own build anyway, so it uses Go's unchanged runtime. Programs that the tests build get it too.
+	GOFLAGS="$lean -race"
 	# Pebble links these packages, but the tests hardly run them.
 	without_inlining net/http html text google.golang.org golang.org/x github.com/gogo github.com/prometheus github.com/getsentry
 	# By default, the detector maps new memory for each large buffer. Clearing the old memory is faster than those page faults.
-	export GORACE="clear_shadow_mmap_threshold=67108864 $GORACE" OARLOCK_SLOW_TESTS=1
-	go_test "-race -short -skip $one" "$concurrent" "$@"
+	# It would also delay the exit of each command by a second. The reports go to files, because tests kill their servers.
+	races=$PWD/build/test/races
+	rm -rf "$races" && mkdir -p "$races" || return 1
+	export GORACE="clear_shadow_mmap_threshold=67108864 atexit_sleep_ms=0 log_path='$races/process' $GORACE"
+	(go_test "-short -count=1 -skip $one" "$@") # A cached result would hide the report of a server.
+	status=$?
+	[ -n "$(ls "$races")" ] || return "$status"
+	cat "$races"/*
+	return 1
+}
+
+# slow_race adds the slow tests of the packages with the most goroutines. The slowest start first, so that no core idles.
+slow_race() {
+	concurrent=$("$GO" list ./persistentlog/pebblelog ./persistentlog/seglog ./server/... ./client/... ./internal/admin ./internal/remote \
+		./transport/... ./archive ./sharedport . \
+		./persistentlog/... ./internal/store/storedir ./internal/store/owndir | grep -Ev "$unraced") || return 1
+	export OARLOCK_SLOW_TESTS=1
+	race "$concurrent" "$@"
 }
 
 # portable tests the locks, syncs and writes of macOS, and then the README's program with them
@@ -88,12 +111,12 @@ portable() {
 }
 
 # Each phase has what it needs also when it runs alone.
-if [ -z "$OARLOCK_BUILT" ] || [ "$phase" = build ] || [ "$phase" = whole-library ]; then
+if [ -z "$OARLOCK_BUILT" ] || [ "$phase" = build ] || [ "$phase" = race ] || [ "$phase" = whole-library ]; then
 	"$GO" build -o "$report" ./test/report || exit 1
 fi
 case $OARLOCK_BUILT$phase in
 c | python | docs) sh scripts/lib.sh wheel || exit 1 ;;
-slow-c | slow-python | parity | releases) sh scripts/lib.sh || exit 1 ;;
+slow-c | slow-python | c-builds | python-builds | parity | releases) sh scripts/lib.sh || exit 1 ;;
 esac
 
 # shellcheck disable=SC2046,SC2086
@@ -106,21 +129,28 @@ c) sh scripts/c.sh short "$@" ;;
 venv) sh scripts/python.sh venv ;;
 python) sh scripts/python.sh short "$@" ;;
 
-whole-library) sh scripts/lib.sh && sh scripts/lib.sh asan ;;
-slow-packages) all=$(slow_tests) && go_test_slow "$(echo "$all" | grep -v '^./cmd/oarlock ')" "$@" ;;
+race) all=$(packages) && race "$(echo "$all" | grep -Ev "$unraced")" "$@" ;;
+
+whole-library) sh scripts/lib.sh ;;
+slow-packages) all=$(slow_tests) && go_test_slow "$(echo "$all" | grep -Ev "^./(cmd/oarlock |$builders)")" "$@" ;;
 slow-command) all=$(slow_tests) && go_test_slow "$(echo "$all" | grep '^./cmd/oarlock ')" "$@" ;;
-outer-packages) all=$(packages) && go_test_short "$(echo "$all" | grep -E "$outer")" "$@" ;;
+outer-packages) all=$(packages) && go_test_short "$(echo "$all" | grep -E "$outer" | grep -v /oarlock/examples/)" "$@" ;;
 modules) test_modules "hashicorp internal/compat/aliasdiff" "$@" ;;
-bench) for_bench && test_modules bench "$@" ;;
-portable) portable "$@" ;;
-race) race "$@" ;;
 slow-c) sh scripts/c.sh slow "$@" ;;
 slow-python) sh scripts/python.sh slow "$@" ;;
 parity) sh scripts/parity.sh "$@" ;;
-deploy) sh scripts/deploy.sh ;;
 releases) sh scripts/released.sh --quick "$@" ;;
-docs) sh scripts/docs.sh test ;;
-readme) sh scripts/readme-test.sh ;;
 world) LONG='' SEED='' STEPS='' ONLY='' nice -n 19 sh scripts/world.sh optional ;;
+
+deploy) sh scripts/deploy.sh ;;
+c-builds) sh scripts/c.sh builds "$@" ;;
+python-builds) sh scripts/python.sh builds "$@" ;;
+go-builds) all=$(packages) && go_test "" "$(echo "$all" | grep -E "/oarlock/($builders)")" "$@" ;;
+api) OARLOCK_ONLY_LAST_RELEASE='' sh scripts/compatible.sh ;;
+docs) sh scripts/docs.sh test ;;
+slow-race) slow_race "$@" ;;
+portable) portable "$@" ;;
+bench) for_bench && "$GO" -C bench vet ./... && test_modules bench "$@" ;;
+readme) sh scripts/readme-test.sh ;;
 *) echo "there is no phase \"$phase\": the end of scripts/test-phase.sh lists them" >&2 && exit 2 ;;
 esac

@@ -11,11 +11,7 @@ permissions:
 jobs:
   test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
-    strategy:
-      fail-fast: false
-      matrix:
-        command: [.ci/run, make test-builds]
+    timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
         with:
@@ -29,4 +25,4 @@ jobs:
           python-version: "3.11"
       - uses: mamba-org/setup-micromamba@v2 # It fetches the linters and an S3 server.
       # As root, the script installs the programs that some tests need, and those tests can create network namespaces.
-      - run: sudo env "PATH=$PATH" ${{ matrix.command }}
+      - run: sudo env "PATH=$PATH" .ci/run

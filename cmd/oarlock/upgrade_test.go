@@ -33,10 +33,19 @@ const (
 // releaseBuilds maps a version to the function that builds its command, at most once for all tests.
 var releaseBuilds sync.Map
 
+// skipOlderRelease keeps the time of CI from growing with each release, which is another build of the product.
+func skipOlderRelease(t *testing.T, version string) {
+	t.Helper()
+	if all := compat.Releases(); os.Getenv("OARLOCK_ONLY_LAST_RELEASE") != "" && version != all[len(all)-1] {
+		t.Skip("an older release: make test-all runs it")
+	}
+}
+
 // releasedBinary returns the path of a release's command, which lies in the root of that release's source. It skips the
 // test if the release is not in the Git history.
 func releasedBinary(t *testing.T, version string) string {
 	t.Helper()
+	skipOlderRelease(t, version)
 	source := filepath.Join(filepath.Dir(binary), version)
 	path := filepath.Join(source, "oarlock-"+version)
 	build, _ := releaseBuilds.LoadOrStore(version, sync.OnceValues(func() ([]byte, error) {
@@ -77,6 +86,7 @@ func forReleasesSince(t *testing.T, first string, test func(t *testing.T, versio
 	all := compat.Releases()
 	for _, version := range all[slices.Index(all, first):] {
 		t.Run(version, func(t *testing.T) {
+			skipOlderRelease(t, version)
 			t.Parallel()
 			test(t, version)
 		})

@@ -1,8 +1,9 @@
 #!/bin/sh
 # Programs that were compiled for a release work with this library: every function, member and number of its header is
-# unchanged, and a program for ABI 1.1 runs. PORT is a free port.
+# unchanged, and a program for ABI 1.1 runs. PORT is a free port. With the argument "asan", it runs under AddressSanitizer.
 cd "$(dirname "$0")/../../.." || exit 1
-lib=$PWD/build/lib-asan
+lib=$PWD/build/lib sanitize=-fno-sanitize=all
+[ "$1" != asan ] || lib=$lib-asan sanitize=-fsanitize=address
 work=$(mktemp -d) || exit 1
 trap 'rm -rf "$work"' EXIT
 fail() { printf 'abi: %s\n' "$*"; exit 1; }
@@ -47,5 +48,5 @@ while read -r version commit; do
 	fi
 done <internal/compat/releases.txt
 
-gcc -Wall -Wextra -Werror -g -fsanitize=address bindings/c/tests/abi-1.1/program.c -L"$lib" -loarlock "-Wl,-rpath,$lib" -o "$work/program" &&
+gcc -Wall -Wextra -Werror -g "$sanitize" bindings/c/tests/abi-1.1/program.c -L"$lib" -loarlock "-Wl,-rpath,$lib" -o "$work/program" &&
 	"$work/program" "$work/data" "${PORT:-4631}"

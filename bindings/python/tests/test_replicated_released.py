@@ -130,7 +130,10 @@ def test_raising_the_level_keeps_the_state_and_ends_the_faults():
 @pytest.fixture(scope="module")
 def package_of_the_release(release, tmp_path_factory):
     directory = tmp_path_factory.mktemp("release")
-    commit = dict(map(str.split, (DATA.parent / "releases.txt").read_text().splitlines()))[release]
+    commits = dict(map(str.split, (DATA.parent / "releases.txt").read_text().splitlines()))
+    if os.environ.get("OARLOCK_ONLY_LAST_RELEASE") and release != list(commits)[-1]:
+        pytest.skip("an older release: make test-all runs it")
+    commit = commits[release]
     if not shutil.which("git") or subprocess.run(["git", "cat-file", "-e", commit], cwd=HERE, capture_output=True).returncode != 0:
         pytest.skip(f"the history lacks release {release}")
     subprocess.run(["git", "archive", "--output", directory / "source.zip", commit, "oarlock"], cwd=HERE.parent, check=True)

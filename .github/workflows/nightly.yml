@@ -1,0 +1,30 @@
+name: All tests
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  push:
+    tags: ["v*"]
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  test:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0 # The tests build earlier releases from the history.
+          persist-credentials: false
+      - uses: actions/setup-go@v5
+        with:
+          go-version: "1.26"
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.11"
+      - uses: mamba-org/setup-micromamba@v2 # It fetches mdBook and an S3 server.
+      # As root, the script installs the programs that some tests need, and those tests can create network namespaces.
+      - run: sudo env "PATH=$PATH" .ci/run all
