@@ -1,6 +1,7 @@
 #!/bin/sh
-# Runs the checks for a commit: formatting, vet, the repository's rules, and the short tests of the changed packages and
-# their dependents. With warm caches, it takes less than two minutes. BASE is the commit to compare with. The default is
+# Runs the checks for a commit: syntax, formatting, vet, the repository's rules, the short tests of the changed Go packages and
+# their dependents, and those of each other language that has changed.
+# With warm caches, one language takes less than two minutes. BASE is the commit to compare with. The default is
 # the point where the branch left main or, on main, the last commit.
 . scripts/phases.sh
 . scripts/flags.sh
@@ -58,13 +59,29 @@ short_tests() {
 	[ ! -s "$logs/affected" ] || GOGC=400 "$GO" test -short -vet=off -p 4 -timeout 5m $(cat "$logs/affected")
 }
 
+touches() { printf '%s\n' "$changed" | grep -v '\.md$' | grep -Eq "^($1)/"; }
+
+syntax() { printf '%s\n' "$changed" | sh scripts/syntax.sh; }
+
+# The C++ wrapper and the Python package use the C interface, so a change of that tests them too.
+bindings() {
+	c='capi|bindings/c'
+	touches "$c|bindings/cpp|bindings/python" || return 0
+	phase "library: liboarlock" sh scripts/lib.sh wheel || return
+	! touches "$c" || phase "C: the short tests" sh scripts/c.sh short
+	! touches "$c|bindings/cpp" || phase "C++: the tests" sh scripts/c.sh cpp
+	! touches "$c|bindings/python" || phase "Python: the short tests" sh scripts/python.sh short
+}
+
 again="make quick"
 echo "oarlock: make quick (changes since $(git log -1 --format='%h %s' "$base"))"
 echo
+phase "syntax: changed files in Python, shell, C and C++" syntax || finish
 phase "format: gofmt would change nothing" formatted
 phase "rules: imports, sizes, documents" "$GO" test -short -vet=off ./test/rules
 begin vet nice -n 19 env GOGC=400 "$GO" vet ./...
 affected || exit 1
 phase "tests: short ones of $(wc -l <"$logs/affected" | tr -d ' ') packages that the change touches" short_tests
-await vet "vet (begun with the tests)"
+bindings
+await vet vet
 finish

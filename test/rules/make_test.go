@@ -186,3 +186,56 @@ func TestWholeProductIsSkippedForAnotherGoExceptInCI(t *testing.T) {
 		t.Errorf("the test is skipped in CI: %s", printed)
 	}
 }
+
+func TestPhaseInTheBackgroundPrintsItsOwnTime(t *testing.T) {
+	printed, failed := runScript(t, `
+		date() { cat clock; }
+		echo 5 >clock
+		. scripts/phases.sh
+		begin early sh -c 'echo 75 >clock'
+		while kill -0 $! 2>/dev/null; do sleep 0.01; done
+		phase front sh -c 'echo 200 >clock'
+		await early back
+		finish`, "scripts")
+	const want = "front ok 2m 05s back ok 1m 10s all 2 phases passed in 3m 15s"
+	if failed || strings.Join(strings.Fields(printed), " ") != want {
+		t.Errorf("want %q, but the script printed:\n%s", want, printed)
+	}
+}
+
+// quickAfter runs `make quick` after a file has been written. Go and the scripts that build or test do nothing.
+func quickAfter(t *testing.T, file, content string) (printed string, failed bool) {
+	t.Helper()
+	return runScript(t, newRepository+`
+		for script in flags lib c python; do : >scripts/$script.sh; done
+		mkdir -p sim/mutants/bugs && : >sim/mutants/bugs/none.patch && echo build >.gitignore && commit
+		mkdir -p `+filepath.Dir(file)+` && printf '%s\n' '`+content+`' >`+file+`
+		GO=true BASE=HEAD sh scripts/quick.sh`, "scripts")
+}
+
+func TestQuickChecksAndTestsTheLanguageThatHasChanged(t *testing.T) {
+	for _, tool := range []string{"python3", "g++", "bash"} {
+		if _, err := exec.LookPath(tool); err != nil {
+			t.Skipf("there is no %s", tool)
+		}
+	}
+	tested := regexp.MustCompile(`(?m)^  (?:C|C\+\+|Python):`)
+	for _, c := range []struct{ file, right, wrong, tests string }{
+		{"bindings/python/oarlock/a.py", "x = 1", "def x(:", "  Python:"},
+		{"bindings/c/include/a.h", "int x;", "int x", "  C:  C++:  Python:"},
+		{"bindings/cpp/include/a.hpp", "class x {};", "class x {", "  C++:"},
+		{"examples/a/a.c", "int x;", "int x", ""},
+		{"scripts/a.sh", "if :; then :; fi", "if :; then :", ""},
+		{".ci/run", "#!/usr/bin/env bash\nx=(1)", "#!/usr/bin/env bash\nx=(1", ""},
+	} {
+		t.Run(c.file, func(t *testing.T) {
+			t.Parallel()
+			if printed, failed := quickAfter(t, c.file, c.right); failed || strings.Join(tested.FindAllString(printed, -1), "") != c.tests {
+				t.Errorf("it must pass, with the tests %q:\n%s", c.tests, printed)
+			}
+			if printed, failed := quickAfter(t, c.file, c.wrong); !failed || !strings.Contains(printed, c.file) {
+				t.Errorf("it must fail, and name the file:\n%s", printed)
+			}
+		})
+	}
+}
