@@ -305,11 +305,22 @@ func (s *Server) startLogger() {
 		for e := range sub.Events() {
 			if e.Kind == EventTrace {
 				logEvent(traces, e, false)
+				if !s.isShardRoutine(&e) {
+					logGivingWay(log, e)
+				}
 				continue
 			}
 			logEvent(log, e, s.isShardRoutine(&e))
 		}
 	}()
+}
+
+// logGivingWay logs the reason if a trace event shows that a leader gives way without having been asked to.
+func logGivingWay(log *slog.Logger, e Event) {
+	defer func() { _ = recover() }() // If the logger panics, only this line is lost.
+	if t := e.Trace; (t.Kind == raft.TraceTransfer || t.Kind == raft.TraceSteppedDown) && t.Reason != "requested" {
+		log.Info("the leader gives way", "group", uint64(e.Group), "term", uint64(e.Term), "reason", t.Reason)
+	}
 }
 
 // logsDebug reports whether a logger has the debug level enabled. It returns false if the logger panics.

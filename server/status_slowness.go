@@ -1,6 +1,7 @@
 package server
 
 import (
+	"errors"
 	"fmt"
 	"strings"
 	"time"
@@ -50,26 +51,64 @@ func timeoutAdvice(needed time.Duration) string {
 }
 
 // slowness is the part of a replica that reports a raised election timeout. The leader of the default group also names the
-// members that are far away.
+// members that are far away, and every leader names those whose priority has no effect.
 type slowness struct {
 	basePart
-	noted  bool
+	noted  bool // the server's status has a note of this part
 	nextAt time.Duration
 }
 
 func (s *slowness) turn(now time.Duration) {
 	r := s.r
-	if r.group.ID != raft.DefaultGroup || now < s.nextAt || !s.noted && r.timeoutMin() == r.group.ElectionTimeoutMin {
+	if r.role != raft.RoleLeader {
+		s.setNotes(nil, nil)
+		return
+	}
+	if now < s.nextAt || r.shared.catalogOwns(r.group.ID) {
 		return
 	}
 	s.nextAt = now + time.Second
-	note := s.distanceNote()
-	s.noted = note != nil
-	r.shared.notes.setForGroup(r.group.ID, "distance", note)
+	st := r.node.Status()
+	s.setNotes(s.distanceNote(&st), priorityNote(&st))
 }
 
-func (s *slowness) distanceNote() error {
-	st := s.r.node.Status()
+func (s *slowness) setNotes(distance, priority error) {
+	noted := distance != nil || priority != nil
+	if !noted && !s.noted {
+		return
+	}
+	s.noted = noted
+	id := s.r.group.ID
+	s.r.shared.notes.setForGroup(id, fmt.Sprintf("distance in group %d", id), distance)
+	s.r.shared.notes.setForGroup(id, fmt.Sprintf("priority in group %d", id), priority)
+}
+
+// priorityNote explains why a leader does not transfer leadership to a voter with a higher priority. It names no group, so
+// that the equal notes of many groups appear once.
+func priorityNote(st *raft.Status) error {
+	var notes []string
+	for _, p := range st.Progress {
+		switch {
+		case p.Priority <= st.Priority || !st.Membership.IsVoter(p.ID, p.Store):
+		case p.Declines:
+			notes = append(notes, fmt.Sprintf("the priority of server %d has no effect for now, "+
+				"because that server has given up leadership for a slow or faulty link; check its network", p.ID))
+		case p.Distant:
+			notes = append(notes, fmt.Sprintf("the priority of server %d has no effect, "+
+				"because that server is far from a majority, and each write would wait for a round trip; to let it lead anyway, %s",
+				p.ID, timeoutAdvice(p.RoundTrip)))
+		}
+	}
+	if len(notes) == 0 {
+		return nil
+	}
+	return errors.New(strings.Join(notes, "; "))
+}
+
+func (s *slowness) distanceNote(st *raft.Status) error {
+	if s.r.group.ID != raft.DefaultGroup {
+		return nil
+	}
 	var distant []string
 	for _, p := range st.Progress {
 		if p.RoundTrip >= slowDelayMin && raft.NeededTimeout(p.RoundTrip, 0) > s.r.group.ElectionTimeoutMin && p.Silent < st.ElectionTimeoutMax {
@@ -89,8 +128,4 @@ func (s *slowness) addStatus(st *GroupStatus) {
 	}
 }
 
-func (s *slowness) stop(error) {
-	if s.noted {
-		s.r.shared.notes.set("distance", nil)
-	}
-}
+func (s *slowness) stop(error) { s.setNotes(nil, nil) }

@@ -1,6 +1,8 @@
 package server_test
 
 import (
+	"bytes"
+	"log/slog"
 	"slices"
 	"testing"
 	"time"
@@ -75,5 +77,41 @@ func TestNarrowLinkThatIsFullGetsANote(t *testing.T) {
 		notes := c.leader().server.Status().Notes
 		require.Len(t, notes, 1)
 		require.Contains(t, notes[0], "the link from server 2 is full at 2.0 Mbit/s, so 1 MB takes 4s")
+	})
+}
+
+func TestLeaderSaysWhyAPriorityHasNoEffectAndWhyItGivesWay(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		var log bytes.Buffer
+		handler := slog.NewTextHandler(&log, nil)
+		c := newCluster(t, 3, func(c *cluster) {
+			c.options = func(o *server.Options) {
+				o.Logger = slog.New(handler)
+				if o.Log == c.members[0].log {
+					o.Group.Priority = 10
+				}
+			}
+		})
+		setDelay := func(d time.Duration) {
+			for _, m := range c.members[1:] {
+				require.NoError(t, c.net.SetFaultsBetween(1, m.id, memnet.Faults{DelayMin: d, DelayMax: d}))
+			}
+		}
+		setDelay(400 * time.Millisecond)
+		leader := c.start().writeSlowly()
+		require.NotSame(t, c.members[0], leader)
+		st := leader.server.Status()
+		require.Empty(t, st.Troubles)
+		require.Len(t, st.Notes, 1)
+		require.Regexp(t, `the priority of server 1 has no effect, .* timing.election_timeout_min to 1s`, st.Notes[0])
+
+		setDelay(0)
+		require.Same(t, c.members[0], c.writeSlowly())
+		require.Empty(t, leader.server.Status().Notes)
+		for _, m := range c.members {
+			m.stop()
+		}
+		require.Regexp(t, `msg="the leader gives way" .* reason="the successor has a higher priority"`, log.String())
+		require.NotContains(t, log.String(), "reason=requested")
 	})
 }
