@@ -445,3 +445,15 @@ def test_old_entries_keep_their_results_until_the_migration(tmp_path: Path):
     assert result(machine, "select v from t")["rows"] == [["oarlock_"]], "the trigger is gone"
     assert result(machine, "select date from days")["rows"] == []
     assert "datetime()" in str(result(machine, "insert into stamps(v) values(1)")["error"])
+
+
+def test_a_rollback_to_a_backup_with_history_leaves_no_note(tmp_path: Path) -> None:
+    options = oarlock.NodeOptions(tmp_path / "data", cluster="sql", members={1: f"127.0.0.1:{free_ports(1)}"})
+    with oarlock.Node(options, 1, sql.Database(tmp_path / "1.db")) as node:
+        node.propose(entry("create table t as select 7").command, TIMEOUT)
+        node.backup(tmp_path / "backup", history=True, timeout=TIMEOUT)
+        node.propose(entry("insert into t values(8)").command, TIMEOUT)
+        rollback = ["rollback", tmp_path / "backup", "-c", tmp_path / "data", "--confirm", "sql", "--timeout", f"{TIMEOUT}s"]
+        subprocess.run([HERE.parents[1] / "build" / "bin" / "oarlock", *rollback], check=True)
+        assert json.loads(node.query(entry("select * from t").command, TIMEOUT))["rows"] == [[7]]
+        assert "emptied" not in json.dumps(node.status())
