@@ -113,13 +113,20 @@ func (o Options) forLaunch() launch.Options {
 	}
 }
 
-func (o Options) groupOpener() func(*node.Node) error {
+func (o Options) groupOpener() func(func(node.Group) error) error {
 	if o.OpenGroups == nil {
 		return nil
 	}
-	return func(n *node.Node) error {
-		return o.OpenGroups(func(group uint64, machine StateMachine, initial ...ServerID) error {
-			return n.OpenGroup(node.Group{ID: raft.GroupID(group), StateMachine: machine, Founders: initial})
+	return func(open func(node.Group) error) error {
+		var stopped error
+		err := o.OpenGroups(func(group uint64, machine StateMachine, initial ...ServerID) error {
+			err := open(node.Group{ID: raft.GroupID(group), StateMachine: machine, Founders: initial})
+			if node.StopsStore(err) {
+				stopped = cmp.Or(stopped, err)
+				return nil
+			}
+			return err
 		})
+		return cmp.Or(stopped, err)
 	}
 }

@@ -6,6 +6,7 @@ package main
 import "C"
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -77,7 +78,7 @@ func (s *serverBinding) openGroup(id raft.GroupID, o *C.oar_group_options, m *C.
 	}
 	if pending := (pendingGroup{g, extra.resultCheck}); atStart {
 		s.groupsAtStart = append(s.groupsAtStart, pending)
-	} else if err := pending.open(n); err != nil {
+	} else if err := pending.open(n.OpenGroup); err != nil {
 		return err
 	}
 	s.extraGroups = append(s.extraGroups, extra)
@@ -127,25 +128,27 @@ type pendingGroup struct {
 	resultCheck *apply.ResultCheck
 }
 
-func (g pendingGroup) open(n *node.Node) error {
+func (g pendingGroup) open(open func(node.Group) error) error {
 	g.resultCheck.Load()
-	return n.OpenGroup(g.Group)
+	return open(g.Group)
 }
 
 // groupOpener returns the function that opens the groups with OAR_OPEN_AT_START, or nil if there are none.
-func (s *serverBinding) groupOpener() func(*node.Node) error {
+func (s *serverBinding) groupOpener() func(func(node.Group) error) error {
 	groups := s.groupsAtStart
 	if len(groups) == 0 {
 		return nil
 	}
-	return func(n *node.Node) error {
+	return func(open func(node.Group) error) (err error) {
 		for _, g := range groups {
-			if err := g.open(n); err != nil {
-				s.beginClose() // Close the server, because another start would repeat any commands that were executed.
-				return err
+			if err == nil || node.StopsStore(err) {
+				err = cmp.Or(err, g.open(open))
 			}
 		}
-		return nil
+		if err != nil {
+			s.beginClose() // Close the server, because another start would repeat any commands that were executed.
+		}
+		return err
 	}
 }
 

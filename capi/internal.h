@@ -477,6 +477,7 @@ struct oar_work_queue {
     int shards;       /* the shards for which a DESTROY item may still come. They delay OAR_WORK_CLOSED */
     bool closed;    /* OAR_WORK_CLOSED follows the remaining items */
     bool inspected; /* a thread has fetched an INSPECT item */
+    bool served;    /* a thread has asked for an item */
     bool abandoned; /* every item fails at once */
     bool freeing;   /* the server's handle is about to end, so no thread may wait for another one's item */
 };
@@ -492,6 +493,8 @@ void oar_work_close(struct oar_work_queue *q);
 /* Like oar_work_close, but leaves the queue open for a state machine that is inspected, because closing the server takes
  * a snapshot of it. */
 void oar_work_begin_close(struct oar_work_queue *q);
+/* Returns the field `served`. */
+bool oar_work_is_served(struct oar_work_queue *q);
 /* These functions change the fields `shards` and `freeing`, and wake the threads that depend on them. */
 void oar_work_add_shards(struct oar_work_queue *q, int count);
 void oar_work_begin_free(struct oar_work_queue *q);

@@ -7,10 +7,12 @@ import "C"
 
 import (
 	"encoding/binary"
+	"errors"
 	"io"
 	"runtime/cgo"
 	"slices"
 	"sync"
+	"time"
 	"unsafe"
 
 	"github.com/oarlock/oarlock/internal/typed"
@@ -47,6 +49,28 @@ func newPullHost(q *C.struct_oar_work_queue, group C.uint64_t, entries *entryBuf
 		features.querier = p
 	}
 	return p, features
+}
+
+// workerTimeout is how long a start that needs a state machine waits for the first call of oar_work_next.
+const workerTimeout = 5 * time.Second
+
+// workerAwaiter returns node.Options.AwaitMachines for one start. A program may fetch work only after that start.
+func (s *serverBinding) workerAwaiter() func() error {
+	q := s.object.work
+	if q == nil {
+		return nil
+	}
+	var waited time.Duration
+	return func() error {
+		for !C.oar_work_is_served(q) {
+			if waited >= workerTimeout || s.closing.Err() != nil {
+				return errors.New("no thread fetches work: call oar_work_next on another thread while the server starts")
+			}
+			time.Sleep(workerTimeout / 500)
+			waited += workerTimeout / 500
+		}
+		return nil
+	}
 }
 
 // pendingWork is a work item whose completion a goroutine is waiting for.

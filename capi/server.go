@@ -212,7 +212,7 @@ func (s *serverBinding) nodeOptions() node.Options {
 	var events *server.Subscription
 	return node.Options{
 		Machine: s.machine, Logger: slog.New(s.logHandler()), DefaultGroupOnly: s.options.Node.DefaultGroupOnly,
-		OpenGroups: s.groupOpener(), Kinds: s.kinds, Witness: s.options.Node.Witness,
+		OpenGroups: s.groupOpener(), Kinds: s.kinds, Witness: s.options.Node.Witness, AwaitMachines: s.workerAwaiter(),
 		Tune: func(o *server.Options) {
 			events = server.NewSubscription(eventBufferSize)
 			o.Subscription = events

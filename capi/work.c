@@ -128,6 +128,13 @@ void oar_work_begin_close(struct oar_work_queue *q) {
     if (!inspected) oar_work_close(q);
 }
 
+bool oar_work_is_served(struct oar_work_queue *q) {
+    pthread_mutex_lock(&q->mutex);
+    bool served = q->served;
+    pthread_mutex_unlock(&q->mutex);
+    return served;
+}
+
 void oar_work_add_shards(struct oar_work_queue *q, int count) {
     pthread_mutex_lock(&q->mutex);
     if ((q->shards += count) == 0) wake_workers(q, OAR_WORK_ALL);
@@ -182,6 +189,7 @@ static oar_status wait_for_item(struct oar_work_queue *q, uint32_t kinds, int64_
     struct oar_idle_worker self = {.kinds = kinds}, **link = &q->idle;
     oar_cond_init(&self.changed);
     pthread_mutex_lock(&q->mutex);
+    q->served = true;
     self.next = q->idle;
     q->idle = &self;
     for (;;) {

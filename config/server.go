@@ -59,6 +59,10 @@ func (s *Server) Close() error { return s.opened.Close() }
 // CloseNow is like Close but does not transfer leadership.
 func (s *Server) CloseNow() error { return s.opened.CloseNow() }
 
+// OpenGroup is like server.Server.OpenGroup. If the group's log has lost entries or contradicts the leader's, it first writes
+// the snapshot that `oarlock recover` needs of a state on disk.
+func (s *Server) OpenGroup(g server.GroupOptions) error { return s.opened.OpenGroup(g) }
+
 // Damaged returns a channel that is closed when the running server needs a repair: its store is damaged or has lost
 // acknowledged data, and the other servers have a majority without it. To repair the store, close the server and open
 // it again. The channel is nil if log.repair is off, or if the state machine has its own storage.

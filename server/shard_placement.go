@@ -9,6 +9,7 @@ import (
 
 	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/appname"
+	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/panics"
 	"github.com/oarlock/oarlock/internal/restore"
 	"github.com/oarlock/oarlock/internal/wire"
@@ -19,10 +20,6 @@ import (
 // placement holds the calls with which package shardhost runs the catalog and the shards on a server
 // (design/shards.md#catalog).
 type placement struct{ s *Server }
-
-// placementRecord names the local record that identifies a group's shard, so that the server can open the group without
-// the catalog.
-const placementRecord = "placement"
 
 // InternalPlacement returns the calls that manage this server's shards. It is public only for oarlock's own use.
 func (s *Server) InternalPlacement() placement { return placement{s} } //nolint:revive // Other programs must not name the type.
@@ -82,7 +79,7 @@ func (s *shared) readLabel(id raft.GroupID) ([]byte, error) {
 	if !ok {
 		return nil, nil
 	}
-	label, err := records.ReadRecord(id, placementRecord)
+	label, err := records.ReadRecord(id, catalog.LabelRecord)
 	if errors.Is(err, persistentlog.ErrNoRecord) {
 		return nil, nil
 	}
@@ -103,7 +100,7 @@ func (p placement) Open(g GroupOptions, label []byte) error {
 // WriteLabel replaces a group's label, unless the new one is nil.
 func (s *shared) WriteLabel(id raft.GroupID, label []byte) error {
 	if records, ok := s.options.Snapshots.(persistentlog.Records); ok && label != nil {
-		return records.WriteRecord(id, placementRecord, label)
+		return records.WriteRecord(id, catalog.LabelRecord, label)
 	}
 	return nil
 }
@@ -193,7 +190,7 @@ func (s *shared) EraseAbsent(id raft.GroupID, at wire.Position, save func(persis
 		return err
 	}
 	if records, ok := s.options.Snapshots.(persistentlog.Records); ok {
-		return records.DeleteRecord(id, placementRecord) // See wasErasedEarly.
+		return records.DeleteRecord(id, catalog.LabelRecord) // See wasErasedEarly.
 	}
 	return nil
 }
@@ -222,7 +219,7 @@ func (s *shared) DestroyStored(id raft.GroupID) (err error) {
 	if err := s.options.Log.Destroy(id); err != nil {
 		return &logFailure{fmt.Errorf("destroy: %w", err)}
 	}
-	return s.removeGroupFiles(id, appname.RecordName, restore.RecordName, placementRecord, apply.InstallRecord)
+	return s.removeGroupFiles(id, appname.RecordName, restore.RecordName, catalog.LabelRecord, apply.InstallRecord)
 }
 
 // Activate records mark, which identifies the cluster's catalog, in the default group. It must be called on that group's leader.

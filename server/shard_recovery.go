@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/panics"
 	"github.com/oarlock/oarlock/internal/restore"
 	"github.com/oarlock/oarlock/internal/wire"
@@ -22,7 +23,7 @@ func (p placement) Retire(ctx context.Context, id raft.GroupID) error {
 			}
 		}
 		if records, ok := s.options.Snapshots.(persistentlog.Records); ok {
-			if err := records.DeleteRecord(id, placementRecord); err != nil {
+			if err := records.DeleteRecord(id, catalog.LabelRecord); err != nil {
 				return err
 			}
 		}

@@ -14,6 +14,7 @@
 //	Applier.Capture, Image.Write     produce a snapshot                     snapshot.go, records.go
 //	Applier.Sync                     make a Durable machine's state durable sync.go
 //	SalvageSnapshots                 find the state of a stopped server     recovery.go
+//	Rescue                           save a stored state without its log    rescue.go
 //	Applier.AnswerRollback, Replay   roll back to a backup                  rollback.go, upload.go, replay.go
 //	EmptyState                       execute a backup's entries first    replay_steps.go, empty_state.go
 //	ResultCheck                      compare the results of a replay        result_check.go

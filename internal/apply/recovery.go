@@ -13,7 +13,8 @@ import (
 // recovered. If the majority was lost during the upload of a rollback, that upload never ends, and no regular snapshot is
 // possible. The server then saves its state without the upload. Only an offline backup reads such a file.
 
-// RecoveryGroup returns the id under which the snapshot store keeps a state that was saved without its open upload.
+// RecoveryGroup returns the id under which the snapshot store keeps a state that was saved without its open upload,
+// or by Rescue.
 func RecoveryGroup(group raft.GroupID) raft.GroupID { return ^group ^ 1<<60 }
 
 // CaptureWithoutUpload is like Capture, but ignores an open upload. A replica that restored the image would refuse the
@@ -78,4 +79,5 @@ func checkNoRollback(log persistentlog.PersistentLog, group raft.GroupID, from, 
 
 // SnapshotAdvice tells an operator how to get the state out of a store that has only a sync point.
 const SnapshotAdvice = "its state is in the storage of the application's state machine, which only the application can read: " +
-	"start the application on this server, run `oarlock snapshot CONFIG ID` (no leader is needed), stop the application, and try again"
+	"start the application on this server, and run `oarlock snapshot CONFIG ID` (no leader is needed). If the server reports a " +
+	"damaged or contradicting log, restart it instead, and wait for the log line \"saved the state\". Then stop it, and try again"

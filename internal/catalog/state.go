@@ -21,6 +21,10 @@ import (
 // Group is the id of the catalog's own group. The groups of shards have higher ids.
 const Group = wire.CatalogGroup
 
+// LabelRecord names the local record that identifies a group's shard, so that a server can open the group without the
+// catalog.
+const LabelRecord = "placement"
+
 // The defaults and limits of a set.
 const (
 	CountDefault    = 256

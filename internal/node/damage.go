@@ -7,8 +7,10 @@ import (
 	"log/slog"
 	"math"
 	"slices"
+	"syscall"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/system/errno"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -27,10 +29,11 @@ const (
 	damageRetryInterval = 10 * time.Minute
 )
 
-// openOrRepairStore opens the member's store. If the store is damaged and repairs are on, it is replaced first.
+// openOrRepairStore opens the member's store. If the store is damaged and repairs are on, it is replaced first. If
+// it stays unusable, the states on disk are rescued.
 func (s *Server) openOrRepairStore(
-	ctx context.Context, machine statemachine.StateMachine, logger *slog.Logger,
-) (persistentlog.PersistentLog, persistentlog.Snapshots, error) {
+	ctx context.Context, o Options, logger *slog.Logger,
+) (persistentlog.PersistentLog, *persistentlog.Files, error) {
 	spec, dir := s.spec, s.spec.Self.Dir
 	if spec.waiting {
 		return s.openWaitingStore()
@@ -42,13 +45,16 @@ func (s *Server) openOrRepairStore(
 	}
 	log, snapshots, damage := s.openStore(spec.Log.Repair, logger)
 	switch {
+	case !errors.Is(damage, persistentlog.ErrDamaged) && errno.Is(damage, syscall.EIO):
+		return nil, nil, s.rescueWithoutLog(ctx, o, damage)
 	case !errors.Is(damage, persistentlog.ErrDamaged):
 		return log, snapshots, damage
 	case !spec.Log.Repair && spec.Log.inDatabase():
 		return nil, nil, fmt.Errorf("%w. To replace the store and fetch its data from the other servers: set log.repair = true", damage)
 	case !spec.Log.Repair:
-		return nil, nil, fmt.Errorf("%w. %s. To replace the store and fetch its data from the other servers: oarlock repair %s %d",
-			damage, recoverAdvice, spec.fileName(), spec.Self.ID)
+		return nil, nil, s.rescueWithoutLog(ctx, o, fmt.Errorf(
+			"%w. %s. To replace the store and fetch its data from the other servers: oarlock repair %s %d",
+			damage, recoverAdvice, spec.fileName(), spec.Self.ID))
 	}
 	s.logger.Warn("the store is damaged; asking the leader whether it may be replaced", "error", damage)
 	var failed error
@@ -56,7 +62,7 @@ func (s *Server) openOrRepairStore(
 		failed = spec.refuseHopelessRepair(ctx)
 	}
 	if failed == nil {
-		failed = spec.repairAtStart(ctx, machine)
+		failed = spec.repairAtStart(ctx, o.Machine)
 	}
 	if failed == nil {
 		s.logger.Warn("the damaged store was replaced; the new store will receive its data from the other servers", "data", string(dir))
@@ -89,7 +95,7 @@ func (s *Server) openOrRepairStore(
 	if spec.Log.inDatabase() {
 		return nil, nil, failed
 	}
-	return nil, nil, fmt.Errorf("%w. %s", failed, recoverAdvice)
+	return nil, nil, s.rescueWithoutLog(ctx, o, fmt.Errorf("%w. %s", failed, recoverAdvice))
 }
 
 const recoverAdvice = "If no majority of the servers can start, keep all data directories: `oarlock recover DATA_DIR...` joins their intact parts"

@@ -2,10 +2,12 @@ package node
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"slices"
 
 	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/statemachine"
@@ -95,5 +97,19 @@ func (n *Node) OpenGroup(g Group) error {
 	if err != nil {
 		return err
 	}
-	return n.Server().OpenGroup(options)
+	return n.current.Load().opened.OpenGroup(options)
+}
+
+// OpenGroup is like that of the embedded server, but first rescues the group's state if that is necessary.
+func (s *Server) OpenGroup(g server.GroupOptions) error {
+	if s.rescue != nil {
+		s.rescue.saveGroup(g.ID, g.StateMachine)
+	}
+	return s.Server.OpenGroup(g)
+}
+
+// StopsStore reports whether a group could not be opened because the store has failed. A start should still pass its other
+// groups to Node.OpenGroup, which rescues their states.
+func StopsStore(err error) bool {
+	return errors.Is(err, server.ErrFenced) || errors.Is(err, persistentlog.ErrDamaged)
 }

@@ -107,7 +107,7 @@ func (n *Node) finishListedStart() error {
 			return n.giveUp(err)
 		}
 		if n.isSettled() && n.options.OpenGroups != nil {
-			if err := n.options.OpenGroups(n); err != nil {
+			if err := n.options.OpenGroups(n.OpenGroup); err != nil {
 				return n.giveUp(err)
 			}
 		}

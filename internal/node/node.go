@@ -132,7 +132,7 @@ func Start(spec *Spec, o Options, addresses ...string) (_ *Node, err error) {
 	}
 	settled := n.isSettled()
 	if settled && o.OpenGroups != nil {
-		err = o.OpenGroups(n)
+		err = o.OpenGroups(n.OpenGroup)
 	}
 	n.groupsOpened <- settled
 	if err == nil && spec.Pod != nil {

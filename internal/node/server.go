@@ -38,6 +38,8 @@ type Options struct {
 	Kinds map[string]statemachine.Kind
 	// Tune adjusts the server's options before every start, including the restart after a repair. It may be nil.
 	Tune func(*server.Options)
+	// AwaitMachines, if not nil, returns an error unless the state machines can be called before the start has returned.
+	AwaitMachines func() error
 
 	// The remaining fields apply only to a Node.
 
@@ -50,8 +52,9 @@ type Options struct {
 	Renew Renew
 	// ReuseMachine replaces a nil Renew with RenewFromSnapshot, if LogSpec.Repair is set.
 	ReuseMachine bool
-	// OpenGroups opens the groups other than the default group at the node's start, before it joins. It may be nil.
-	OpenGroups func(*Node) error
+	// OpenGroups opens the groups other than the default group at the node's start, before it joins. It may be nil. If
+	// the log is damaged, open only saves a group's state. The function should continue after an error that StopsStore matches.
+	OpenGroups func(open func(Group) error) error
 	// DefaultGroupOnly lets Join, Remove and Leave change only the default group of a cluster that has several groups.
 	DefaultGroupOnly bool
 
@@ -87,6 +90,7 @@ type Server struct {
 	watcherDone            chan struct{}  // closed when the certificate watcher has ended; nil without TLS
 
 	missed missedGroups
+	rescue *rescue // nil unless the start has found a group whose state must be saved
 
 	list       wire.ClientList // what the server has reported about its list of members at its start
 	heldVoters int             // the number of voters that commands had to wait for at the start, or 0
@@ -154,8 +158,11 @@ func OpenServer(ctx context.Context, spec *Spec, o Options) (_ *Server, err erro
 	if err := spec.markSettingsFile(); err != nil {
 		return nil, err
 	}
-	log, snapshots, err := s.openOrRepairStore(ctx, o.Machine, logger)
+	log, snapshots, err := s.openOrRepairStore(ctx, o, logger)
 	if err != nil {
+		return nil, err
+	}
+	if err := s.rescueWithLog(ctx, o, log, snapshots); err != nil {
 		return nil, err
 	}
 	options, err := spec.serverOptions(o, logger)
@@ -215,7 +222,7 @@ func (s *Spec) serverOptions(o Options, logger *slog.Logger) (server.Options, er
 }
 
 // openStore opens the log and the snapshots. With refuseDamage, it also fails for damage that does not prevent opening.
-func (s *Server) openStore(refuseDamage bool, logger *slog.Logger) (persistentlog.PersistentLog, persistentlog.Snapshots, error) {
+func (s *Server) openStore(refuseDamage bool, logger *slog.Logger) (persistentlog.PersistentLog, *persistentlog.Files, error) {
 	log, err := s.spec.openLog(logger)
 	if err != nil {
 		return nil, nil, err
@@ -234,7 +241,7 @@ func (s *Server) openStore(refuseDamage bool, logger *slog.Logger) (persistentlo
 
 // openMemoryStore creates an in-memory log. Its snapshots go to a temporary directory: snapshots that outlived the log
 // would not match the empty log of the next process.
-func (s *Server) openMemoryStore() (persistentlog.PersistentLog, persistentlog.Snapshots, error) {
+func (s *Server) openMemoryStore() (persistentlog.PersistentLog, *persistentlog.Files, error) {
 	if kind, err := s.spec.kindOfStore(); err != nil {
 		return nil, nil, err
 	} else if kind != LogMemory {
@@ -253,7 +260,7 @@ func (s *Server) openMemoryStore() (persistentlog.PersistentLog, persistentlog.S
 // server. If it fails, it closes log at once.
 func (s *Server) openSnapshots(
 	log persistentlog.PersistentLog, dir string, fs persistentlog.FS,
-) (persistentlog.PersistentLog, persistentlog.Snapshots, error) {
+) (persistentlog.PersistentLog, *persistentlog.Files, error) {
 	files, err := persistentlog.OpenFiles(dir, persistentlog.FilesOptions{Logger: s.logger, FS: fs})
 	if err != nil {
 		return nil, nil, errors.Join(err, log.Close())

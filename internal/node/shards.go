@@ -8,6 +8,7 @@ import (
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/node/datadir"
 	"github.com/oarlock/oarlock/internal/node/shardhost"
+	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 )
 
@@ -26,11 +27,15 @@ func (s *Server) startShards(options server.Options, o Options, logger *slog.Log
 		},
 	}
 	if dir := s.spec.Self.Dir; s.spec.Log.Kind != LogMemory {
-		// Include the store's id in the path, so that a replacement store does not reuse the old store's state machine files.
-		host.Dir = filepath.Join(dir.Path(datadir.ShardsName), s.StatusFrom(0, 0).Identity.Store.String())
+		host.Dir = s.spec.shardsDir(s.StatusFrom(0, 0).Identity.Store)
 		host.Forget = dir.ForgetGroup
 	}
 	s.shards = shardhost.Start(host)
+}
+
+// shardsDir includes the store's id, so that a replacement store does not reuse the old store's state machine files.
+func (s *Spec) shardsDir(store raft.StoreID) string {
+	return filepath.Join(s.Self.Dir.Path(datadir.ShardsName), store.String())
 }
 
 func (s *Server) closeShards() error {

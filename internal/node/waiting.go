@@ -76,7 +76,7 @@ func (n *Node) openWaiting(ctx context.Context) (*serverRun, error) {
 }
 
 // openWaitingStore creates the log and the snapshots of a waiting server in memory.
-func (s *Server) openWaitingStore() (persistentlog.PersistentLog, persistentlog.Snapshots, error) {
+func (s *Server) openWaitingStore() (persistentlog.PersistentLog, *persistentlog.Files, error) {
 	dir, err := vfsdir.New(vfs.NewMem(), "snapshots")
 	if err != nil {
 		return nil, nil, err

@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/internal/node/datadir"
 	"github.com/oarlock/oarlock/internal/node/pebbledriver"
@@ -157,6 +158,19 @@ func (s *testStore) snapshot(group raft.GroupID, h history, installed bool) {
 	if installed {
 		s.has[group] = h
 	}
+}
+
+// rescue writes the snapshot that a start takes of a database with the state after h.
+func (s *testStore) rescue(group raft.GroupID, h history, members raft.Membership) {
+	files, err := persistentlog.OpenFiles(s.dir.Snapshots(), persistentlog.FilesOptions{})
+	require.NoError(s.t, err)
+	w, err := files.Create(raft.SnapshotMeta{
+		Group: apply.RecoveryGroup(group), Index: raft.Index(len(h)), Term: h[len(h)-1].term, Chain: h.chain(), Membership: members,
+	})
+	require.NoError(s.t, err)
+	fmt.Fprint(w, "state ", h.chain())
+	_, err = w.Commit()
+	require.NoError(s.t, errors.Join(err, files.Close()))
 }
 
 func (stores testStores) stop() {

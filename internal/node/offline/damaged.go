@@ -147,9 +147,11 @@ func (s *Stopped) loadLog() (err error) {
 // extendToSnapshot moves a damaged end of the log to the newest snapshot file, if that is later.
 func (s *Stopped) extendToSnapshot() {
 	files, _ := s.Snapshots() // A join reports the damaged files.
+	files = append(files, slices.DeleteFunc(s.rescued(), func(meta raft.SnapshotMeta) bool { return !s.sharesStoreWith(meta) })...)
 	if len(files) == 0 {
 		return
 	}
+	slices.SortStableFunc(files, func(a, b raft.SnapshotMeta) int { return cmp.Compare(b.Index, a.Index) })
 	later := !s.stored.EndIntact && (files[0].Index > s.Last || files[0].Term > s.LastTerm)
 	if later {
 		s.Last, s.LastTerm = files[0].Index, files[0].Term

@@ -38,6 +38,7 @@ type joined struct {
 	end        wire.Position
 	membership raft.Membership // in force at the end
 	hole       string          // why it ends before the source's last entry; empty if it does not
+	unchecked  bool            // the base is a rescued snapshot, and no log has its chain hash
 }
 
 // join follows the log of source backwards to the newest intact base. At an entry without an intact copy, it discards
@@ -48,7 +49,7 @@ func join(source *Stopped, copies []*Stopped, bases []base) (*joined, error) {
 	w := newWalk(source, copies)
 	for {
 		for ; len(bases) > 0 && bases[0].Index >= w.at; bases = bases[1:] {
-			if w.canEndAt(bases[0]) {
+			if j.canEndAt(w, bases[0]) {
 				return j, j.finish(bases[0], w.parts)
 			}
 		}
@@ -68,11 +69,11 @@ func join(source *Stopped, copies []*Stopped, bases []base) (*joined, error) {
 	}
 }
 
-// joinAll is join with the bases of all copies. It takes a detached snapshot only to save more entries, and only if damage
-// may hide the pointer to it.
+// joinAll is join with the bases of all copies. It takes a rescued or detached snapshot only to save more entries, and a
+// detached one only if damage may hide the pointer to it.
 func joinAll(source *Stopped, copies []*Stopped) (*joined, error) {
 	bases := allBases(source, copies)
-	j, err := join(source, copies, slices.DeleteFunc(slices.Clone(bases), base.isDetached))
+	j, err := join(source, copies, slices.DeleteFunc(slices.Clone(bases), func(b base) bool { return b.isDetached() || b.isRescued() }))
 	if err == nil && j.hole == "" {
 		return j, nil
 	}
@@ -84,28 +85,33 @@ func joinAll(source *Stopped, copies []*Stopped) (*joined, error) {
 }
 
 func (s *Stopped) describeHole(at raft.Index) string {
-	text := fmt.Sprintf("entry %d has no intact copy, and no readable snapshot covers it", at)
-	if at <= s.SyncPoint {
-		text += " (the state machine's own storage does, but only the application can read that)"
-	}
-	return text
+	return fmt.Sprintf("entry %d has no intact copy, and no readable snapshot covers it", at) + s.rescueAdvice()
 }
 
-// canEndAt reports whether b is intact, and the entries found so far can be executed on it.
-func (w *walk) canEndAt(b base) bool {
+// canEndAt reports whether b is intact, and the entries that w has found can be executed on it. If so, it sets j.unchecked.
+func (j *joined) canEndAt(w *walk, b base) bool {
 	switch {
-	case b.Index != w.at, w.linked && b.Chain != w.chain, !w.linked && !w.trusts(b.owner):
+	case b.Index != w.at, !w.linked && !w.trusts(b.owner), w.linked && b.Chain != w.chain && !b.isRescued():
 		return false
 	case b.Index == 0:
 		return w.linked
-	case b.Group != w.source.Group && slices.ContainsFunc(w.parts, part.mayFinishRollback): // See apply.RecoveryGroup.
+	case b.isRescued() && slices.ContainsFunc(w.parts, part.mayFinishRollback): // See apply.RecoveryGroup.
 		return false
 	}
-	err := b.owner.VerifySnapshot(b.SnapshotMeta)
-	if err != nil {
-		b.owner.noteDamage(fmt.Errorf("%s: %w", b.owner.Dir, err))
+	confirmed := true
+	var err error
+	if b.isRescued() {
+		if confirmed, err = w.checkRescued(b); err != nil {
+			b.owner.noteDamage(err)
+			return false
+		}
 	}
-	return err == nil
+	if err = b.owner.VerifySnapshot(b.SnapshotMeta); err != nil {
+		b.owner.noteDamage(fmt.Errorf("%s: %w", b.owner.Dir, err))
+		return false
+	}
+	j.unchecked = !confirmed
+	return true
 }
 
 func (p part) mayFinishRollback() bool {
@@ -190,7 +196,9 @@ func (j *joined) describe() (lines []string) {
 	if j.base.Index > 0 {
 		lines = append(lines, fmt.Sprintf("the snapshot of entry %d from %s", j.base.Index, j.base.owner.Dir))
 	}
-	if j.base.isDetached() {
+	if j.base.isRescued() {
+		lines[0] += " (taken of the state machine's storage)"
+	} else if j.base.isDetached() {
 		lines[0] += " (no readable log confirms that snapshot, so check the state if an upgrade was under way)"
 	}
 	counts := make(map[*Stopped]raft.Index)
@@ -207,7 +215,9 @@ func (j *joined) describe() (lines []string) {
 
 func (j *joined) backup(to io.Writer) (backup.Info, error) {
 	info := backup.Info{Cluster: j.source.Cluster, Server: j.source.Server, Taken: time.Now(), Snapshot: j.base.SnapshotMeta, Last: j.end.Index}
-	info.Snapshot.Group = j.source.Group
+	if j.base.isRescued() {
+		info.Snapshot.Group, info.Snapshot.Limits = j.source.Group, j.limits()
+	}
 	var stores []persistentlog.Snapshots
 	for _, s := range j.copies {
 		info.History = cmp.Or(info.History, s.History)

@@ -194,7 +194,7 @@ func (r *Recovery) CheckSources() error {
 	case use == 0 && !slices.ContainsFunc(r.Stores, func(s *Stopped) bool { return !s.Lost }):
 		return errors.New("every store lacks data that its server had acknowledged; to use one anyway, give its server's id with --use" +
 			describeNewest(first.Copies))
-	case first.Source == nil && first.Best != nil && first.Best.NeedsSnapshot:
+	case first.Source == nil && first.Best != nil && first.Best.NeedsSnapshot && len(first.Best.rescued()) == 0:
 		return fmt.Errorf("nothing was written: server %d has no snapshot: %s", first.Best.Server, apply.SnapshotAdvice)
 	}
 	return nil

@@ -145,6 +145,9 @@ func (r *Recovery) choose(group raft.GroupID, shard *catalog.Record) (Choice, er
 	default:
 		problems = []string{"no directory has any of its entries"}
 	}
+	if c.Best == nil && len(copies) > 0 {
+		problems[len(problems)-1] += copies[0].rescueAdvice()
+	}
 	if absent := c.membersWithoutCopy(); len(r.Unreadable) > 0 && len(absent) > 0 {
 		problems = append(problems, fmt.Sprintf("the servers %v may have newer writes", absent))
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/appname"
@@ -109,7 +110,7 @@ func (c *Choice) read(sources []*Stopped) (*joined, error) {
 	}
 	s := sources[0]
 	log, err := joinAll(s, c.Copies)
-	if s.NeedsSnapshot && (err != nil || log.hole != "") {
+	if s.NeedsSnapshot && len(s.rescued()) == 0 && (err != nil || log.hole != "") {
 		return nil, fmt.Errorf("server %d: the store has no snapshot: %s", s.Server, apply.SnapshotAdvice)
 	} else if err != nil {
 		return nil, fmt.Errorf("server %d: %w", s.Server, err)
@@ -155,6 +156,10 @@ func (r *Recovery) newerDamaged(c *Choice) *Stopped {
 func (r *Recovery) settle(c *Choice) (problems []string) {
 	log := c.log
 	c.Doubt = cmp.Or(findContradiction(c.Copies, log.parts), log.hole)
+	if log.unchecked {
+		c.Doubt = strings.TrimPrefix(fmt.Sprintf("%s; no readable log confirms the snapshot of the state machine's storage in %s, "+
+			"which may lag or be an old copy", c.Doubt, log.base.owner.Dir), "; ")
+	}
 	if c.Doubt == "" && !r.isEndProven(c) {
 		c.Doubt = "the end of a log is damaged, and no majority of intact ends confirms the last entry"
 	}

@@ -184,9 +184,42 @@ func TestRandomDamageGivesOnlyAHistoryThatAServerHad(t *testing.T) {
 					damaged[s] = true
 				}
 			}
+			for _, g := range groups {
+				g.checkRescue(t, stores, len(damaged), random)
+			}
 		})
 	}
 	t.Log(counts)
+}
+
+// checkRescue gives the stores the snapshots of their databases, which may lag or belong to another cluster.
+func (g *groupModel) checkRescue(t *testing.T, stores testStores, damaged int, random *rand.Rand) {
+	for _, s := range stores {
+		executed := s.has[g.id].shared(g.committed) - random.IntN(3)
+		if executed <= 0 {
+			continue
+		}
+		server := raft.ServerID(slices.Index(stores, s) + 1)
+		before := stores.recoverGroup(g.id, server)
+		if random.IntN(4) == 0 {
+			foreign := history{}.with(g.committed[executed-1].term, slices.Repeat([]string{"foreign"}, executed+random.IntN(5))...)
+			s.rescue(g.id, foreign, raft.Membership{Voters: []raft.Member{{ID: server, Store: raft.StoreID{99}}}})
+			executed = 0
+		} else {
+			s.rescue(g.id, g.committed[:executed], s.members)
+		}
+		o := stores.recoverGroup(g.id, server)
+		require.True(t, slices.ContainsFunc(g.written, o.isPrefixOf), "no server had %+v", o)
+		if slices.ContainsFunc(o.Copies, func(c *Stopped) bool { return c.Server == server && c.Dir == string(s.dir) }) {
+			require.GreaterOrEqual(t, o.last, executed, "the database was not saved: %+v", o)
+		}
+		kept := func(o outcome) int {
+			h := g.written[slices.IndexFunc(g.written, o.isPrefixOf)]
+			return h[:o.last].shared(g.committed)
+		}
+		require.GreaterOrEqual(t, kept(o), kept(before), "the snapshot has cost committed entries: %+v", o)
+	}
+	g.check(t, stores, damaged, random)
 }
 
 // check recovers the group, and returns the kind of result.
@@ -353,6 +386,33 @@ func TestPebbleLogThatDoesNotOpenStillLendsItsSnapshot(t *testing.T) {
 	require.Contains(t, o.Joined[0], "no readable log confirms")
 	o, withUse := stores[2:].recoverAsAdvised(1)
 	require.True(t, withUse && o.is(h[:2]), "%+v", o)
+}
+
+func TestRescuedSnapshotIsCheckedAgainstTheLog(t *testing.T) {
+	h := history{}.with(1, "entry-a", "entry-b", "entry-c", "entry-d")
+	for _, c := range []struct {
+		database history
+		damaged  []string
+		want     history
+		doubt    string
+	}{
+		{h[:2], []string{"entry-b"}, h, ""},
+		{h, []string{"entry-b"}, h, ""},
+		{h[:2], []string{"entry-a", "entry-c"}, h[:2], "entry 3 has no intact copy"},
+		{h, []string{"entry-b", "entry-d"}, h, "no readable log confirms"},
+		{h[:1].with(1, "other"), []string{"entry-b"}, h[:1], "entry 2 has no intact copy"},
+		{h[:3].with(1, "other"), []string{"entry-b"}, h[:1], "entry 2 has no intact copy"},
+	} {
+		stores := newStores(t, 1, node.LogSegments, 1)
+		stores[0].follow(1, h, 3, nil)
+		stores.stop()
+		stores[0].flip(c.damaged...)
+		stores[0].rescue(1, c.database, stores[0].members)
+		o, withUse := stores.recoverAsAdvised(1)
+		require.True(t, o.is(c.want), "%+v: %+v", c, o)
+		require.Contains(t, o.Doubt, c.doubt)
+		require.Equal(t, c.doubt != "", withUse, "%+v", c)
+	}
 }
 
 func TestIntactLogsNeedNoMemoryForEachEntry(t *testing.T) {

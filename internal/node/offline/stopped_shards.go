@@ -12,7 +12,7 @@ import (
 
 // hasCatalog reports whether a store has a catalog of shards, and not an application's group with that id.
 func (s *Stopped) hasCatalog() bool {
-	if _, err := s.snapshots.ReadRecord(catalog.Group, "placement"); !errors.Is(err, persistentlog.ErrNoRecord) {
+	if _, err := s.snapshots.ReadRecord(catalog.Group, catalog.LabelRecord); !errors.Is(err, persistentlog.ErrNoRecord) {
 		return true
 	}
 	record, _ := appname.Read(s.snapshots, catalog.Group) // A restored store has only this record before its first start.

@@ -21,6 +21,7 @@ type part struct {
 // walk follows one server's log backwards by its chain hashes, through the runs of any directory.
 type walk struct {
 	source *Stopped
+	copies []*Stopped
 	at     raft.Index // the entry to find next
 	linked bool       // the entry after it was found, so chain is known
 	chain  uint64     // the chain hash after the entry to find
@@ -33,7 +34,7 @@ type walk struct {
 }
 
 func newWalk(source *Stopped, copies []*Stopped) *walk {
-	w := &walk{source: source, at: source.Last, proven: storedir.TermEnds{source.LastTerm: source.Last}}
+	w := &walk{source: source, copies: copies, at: source.Last, proven: storedir.TermEnds{source.LastTerm: source.Last}}
 	w.contradicted = len(copies) > 1 && findContradiction(copies, nil) != ""
 	w.proven.Add(&source.stored.State, source.Last)
 	for _, s := range copies {
@@ -122,15 +123,20 @@ func (s *Stopped) spanOfState(meta raft.SnapshotMeta) span {
 	return span{s.Dir, meta.Index, meta.Index, func(raft.Index) (uint64, error) { return meta.Chain, nil }}
 }
 
-// committedSpans returns the chain hashes that the snapshots and the committed entries of s prove.
-func (s *Stopped) committedSpans() (spans []span) {
+// committedSpans returns the chain hashes that the snapshots and the committed entries of s prove. The last entry
+// of the state executed, which may be zero, counts as committed.
+func (s *Stopped) committedSpans(executed raft.SnapshotMeta) (spans []span) {
 	files, _ := s.Snapshots() // A join reports the damaged files.
 	for _, meta := range append(files, s.stored.Snapshot) {
 		spans = append(spans, s.spanOfState(meta))
 	}
 	for i := range s.stored.Runs {
 		run := &s.stored.Runs[i]
-		if last := min(run.Last, s.stored.Committed[run.Term]); last >= run.First && !run.Loose {
+		last := s.stored.Committed[run.Term]
+		if run.Term == executed.Term {
+			last = max(last, executed.Index)
+		}
+		if last = min(last, run.Last); last >= run.First && !run.Loose {
 			spans = append(spans, span{s.Dir, run.First - 1, last, run.ChainAfter})
 		}
 	}
@@ -145,7 +151,7 @@ func findContradiction(copies []*Stopped, chosen []part) string {
 		spans = append(spans, span{p.owner.Dir, p.first - 1, p.last, p.ChainAfter})
 	}
 	for _, s := range copies {
-		spans = append(spans, s.committedSpans()...)
+		spans = append(spans, s.committedSpans(raft.SnapshotMeta{})...)
 	}
 	slices.SortStableFunc(spans, func(a, b span) int { return cmp.Compare(a.first, b.first) })
 	var farthest span

@@ -194,6 +194,21 @@ func (h *Host) open(id raft.GroupID, info statemachine.GroupInfo, founders []raf
 	return nil
 }
 
+// WithMachine creates the state machine of a stored shard that is not open, calls use, and closes the machine. It needs
+// only o.Kinds and o.Dir. label is the value of the group's catalog.LabelRecord.
+func WithMachine(o Options, id raft.GroupID, label []byte, use func(statemachine.StateMachine) error) error {
+	var info statemachine.GroupInfo
+	if err := msgpack.Unmarshal(label, &info); err != nil {
+		return err
+	}
+	h := &Host{options: o, machines: make(map[raft.GroupID]statemachine.StateMachine), inUse: make(map[uintptr]bool)}
+	m, err := h.newMachine(id, h.withDir(info))
+	if err != nil {
+		return err
+	}
+	return errors.Join(use(m), h.closeMachine(id))
+}
+
 func (h *Host) newMachine(id raft.GroupID, info statemachine.GroupInfo) (m statemachine.StateMachine, err error) {
 	defer panics.Recover(func() string { return "Kind.New" }, &err)
 	kind, ok := h.options.Kinds[info.Kind]
