@@ -2,6 +2,7 @@ package oarlock_test
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"io"
 	"io/fs"
@@ -14,7 +15,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock"
-	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/contradiction"
 	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/internal/node/datadir"
@@ -35,14 +35,15 @@ import (
 // diskServer is a single server with a state on disk in group 1, in two additional groups and in two shards.
 type diskServer struct {
 	t         *testing.T
+	random    *rand.Rand
 	dir       datadir.Dir
 	options   oarlock.Options
 	databases []io.Closer
 	written   map[raft.GroupID][]string // each key is its own value
 }
 
-func newDiskServer(t *testing.T, logKind string) *diskServer {
-	s := &diskServer{t: t, options: testOptions(t, t.TempDir(), 1, freeAddress(t), nil), written: map[raft.GroupID][]string{}}
+func newDiskServer(t *testing.T, logKind string, random *rand.Rand) *diskServer {
+	s := &diskServer{t: t, random: random, options: testOptions(t, t.TempDir(), 1, freeAddress(t), nil), written: map[raft.GroupID][]string{}}
 	o := &s.options
 	s.dir, o.Kinds = datadir.Dir(o.Dir), map[string]oarlock.Kind{}
 	withStores(o)
@@ -78,29 +79,79 @@ func (s *diskServer) run(start func(oarlock.Options) (*oarlock.Node, error), use
 	return err
 }
 
-// fill writes until every log is compacted, and then a few more keys. It returns those.
-func (s *diskServer) fill(n *oarlock.Node, random *rand.Rand) (latest []string) {
-	t, ctx := s.t, testcluster.Context(s.t)
-	set, err := n.CreateShards(ctx, "set", oarlock.ShardOptions{Kind: "disk", Count: 2})
-	require.NoError(t, err)
-	clients := []*client.Client{n.Client().Group(1), n.Client().Group(7), n.Client().Group(8), set.Shard(0), set.Shard(1)}
-	groups := []raft.GroupID{1, 7, 8, wire.CatalogGroup + 1, wire.CatalogGroup + 2}
-	put := func(i, padding int) string {
-		key := fmt.Sprintf("key-%016x", random.Uint64())
-		_, err := clients[i].Propose(ctx, kv.Put([]byte(key), []byte(key+strings.Repeat(" ", padding))))
-		require.NoError(t, err)
-		s.written[groups[i]] = append(s.written[groups[i]], key)
-		return key
-	}
-	for i, group := range groups {
-		for status := (server.GroupStatus{}); status.First <= 1; status, _ = n.Server().GroupStatus(group) {
-			put(i, 16<<10)
+var diskGroups = []raft.GroupID{1, 7, 8, wire.CatalogGroup + 1, wire.CatalogGroup + 2}
+
+// put writes a new key, and returns it.
+func (s *diskServer) put(n *oarlock.Node, group raft.GroupID, padding int) string {
+	key := fmt.Sprintf("key-%016x", s.random.Uint64())
+	_, err := n.Client().Group(group).Propose(testcluster.Context(s.t), kv.Put([]byte(key), []byte(key+strings.Repeat(" ", padding))))
+	require.NoError(s.t, err)
+	s.written[group] = append(s.written[group], key)
+	return key
+}
+
+func (s *diskServer) anyGroup() raft.GroupID { return diskGroups[s.random.IntN(len(diskGroups))] }
+
+// create starts the cluster, writes until every log is compacted, and calls then.
+func (s *diskServer) create(then func(*oarlock.Node)) {
+	create := func(o oarlock.Options) (*oarlock.Node, error) { return oarlock.Create(o) }
+	require.NoError(s.t, s.run(create, func(n *oarlock.Node) {
+		_, err := n.CreateShards(testcluster.Context(s.t), "set", oarlock.ShardOptions{Kind: "disk", Count: 2})
+		require.NoError(s.t, err)
+		for _, group := range diskGroups {
+			for status := (server.GroupStatus{}); status.First <= 1; status, _ = n.Server().GroupStatus(group) {
+				s.put(n, group, 16<<10)
+			}
 		}
+		then(n)
+	}))
+}
+
+func (s *diskServer) damageEntry() {
+	var keys []string
+	s.create(func(n *oarlock.Node) {
+		for range 1 + s.random.IntN(6) {
+			keys = append(keys, s.put(n, s.anyGroup(), 0))
+		}
+	})
+	s.flip(keys[s.random.IntN(len(keys))])
+}
+
+// damageOldSegment leaves a log that opens, and the marker of a server that has found the damage.
+func (s *diskServer) damageOldSegment() {
+	var key string
+	s.options.Settings["log.segment_bytes"], s.options.Settings["snapshots.log_bytes"] = "64 KiB", "64 KiB"
+	s.create(func(n *oarlock.Node) {
+		groups := s.random.Perm(len(diskGroups))
+		key = s.put(n, diskGroups[groups[0]], 0)
+		s.put(n, diskGroups[groups[0]], 0)
+		for range 10 {
+			s.put(n, diskGroups[groups[1]], 16<<10)
+		}
+	})
+	s.flip(key)
+	require.NoError(s.t, s.dir.RecordDamage(persistentlog.ErrDamaged))
+}
+
+// loseEnd leaves a log that opens, and ends before the databases.
+func (s *diskServer) loseEnd() {
+	s.create(func(*oarlock.Node) {})
+	data := filepath.Join(s.dir.Log(), s.options.Settings["log.kind"])
+	old := filepath.Join(s.t.TempDir(), "old")
+	require.NoError(s.t, os.CopyFS(old, os.DirFS(data)))
+	require.NoError(s.t, s.run(oarlock.Start, func(n *oarlock.Node) { s.put(n, s.anyGroup(), 0) }))
+	require.NoError(s.t, errors.Join(os.RemoveAll(data), os.Rename(old, data)))
+}
+
+func (s *diskServer) damageSyncMarker() {
+	s.create(func(*oarlock.Node) {})
+	require.NoError(s.t, os.Truncate(filepath.Join(s.dir.Log(), "witness"), 0))
+	require.ErrorIs(s.t, s.run(oarlock.Start, nil), persistentlog.ErrDamaged)
+	before := s.files(s.dir.Snapshots())
+	require.ErrorIs(s.t, s.run(oarlock.Start, nil), persistentlog.ErrDamaged)
+	for path, info := range s.files(s.dir.Snapshots()) {
+		require.True(s.t, before[path] != nil && os.SameFile(before[path], info), "%s was written again", path)
 	}
-	for range 1 + random.IntN(6) {
-		latest = append(latest, put(random.IntN(len(groups)), 0))
-	}
-	return latest
 }
 
 func (s *diskServer) files(dir string) map[string]fs.FileInfo {
@@ -129,6 +180,7 @@ func (s *diskServer) flip(text string) {
 }
 
 func (s *diskServer) contradict() {
+	s.create(func(n *oarlock.Node) { s.put(n, s.anyGroup(), 0) })
 	stores, err := s.dir.StoreIDs()
 	require.NoError(s.t, err)
 	record, err := wire.EncodeClientValue(contradiction.Record{Store: stores[0], Leader: 2, Index: 1})
@@ -172,37 +224,23 @@ func TestStartWithARefusedLogSavesEveryDatabase(t *testing.T) {
 	slowtest.Mark(t)
 	t.Parallel()
 	seed := testcluster.Seed(t)
-	troubles := []string{"damaged entry", "damaged sync marker", "contradiction"}
-	for i, logKind := range []string{node.LogSegments, node.LogPebble} {
-		for k, trouble := range troubles {
-			t.Run(fmt.Sprint(logKind, k), func(t *testing.T) {
-				random := rand.New(rand.NewPCG(seed, uint64(i*len(troubles)+k)))
-				s := newDiskServer(t, logKind)
-				var latest []string
-				create := func(o oarlock.Options) (*oarlock.Node, error) { return oarlock.Create(o) }
-				require.NoError(t, s.run(create, func(n *oarlock.Node) { latest = s.fill(n, random) }))
-				switch trouble {
-				case "damaged entry":
-					s.flip(latest[random.IntN(len(latest))])
-				case "damaged sync marker":
-					require.NoError(t, os.Truncate(filepath.Join(s.dir.Log(), "witness"), 0))
-				default:
-					s.contradict()
-				}
-				refusal := s.run(oarlock.Start, func(*oarlock.Node) {})
-				t.Logf("%s: %v", trouble, refusal)
-				if trouble == "damaged sync marker" {
-					require.ErrorIs(t, refusal, persistentlog.ErrDamaged)
-					before := s.files(s.dir.Snapshots())
-					require.ErrorIs(t, s.run(oarlock.Start, nil), persistentlog.ErrDamaged)
-					for path, info := range s.files(s.dir.Snapshots()) {
-						require.True(t, before[path] != nil && os.SameFile(before[path], info), "%s was written again", path)
-					}
-				}
-				for group := range s.written {
-					s.requireRecovered(group)
-				}
-			})
-		}
+	for i, c := range []struct {
+		logKind string
+		prepare func(*diskServer)
+	}{
+		{node.LogSegments, (*diskServer).damageEntry}, {node.LogPebble, (*diskServer).damageEntry},
+		{node.LogSegments, (*diskServer).loseEnd}, {node.LogPebble, (*diskServer).loseEnd},
+		{node.LogSegments, (*diskServer).damageSyncMarker}, {node.LogPebble, (*diskServer).damageSyncMarker},
+		{node.LogSegments, (*diskServer).contradict}, {node.LogPebble, (*diskServer).contradict},
+		{node.LogSegments, (*diskServer).damageOldSegment},
+	} {
+		t.Run(fmt.Sprint(i), func(t *testing.T) {
+			s := newDiskServer(t, c.logKind, rand.New(rand.NewPCG(seed, uint64(i))))
+			c.prepare(s)
+			t.Logf("the start ends with: %v", s.run(oarlock.Start, func(*oarlock.Node) {}))
+			for _, group := range diskGroups {
+				s.requireRecovered(group)
+			}
+		})
 	}
 }
