@@ -63,7 +63,8 @@ type Options struct {
 	// OpenGroups opens additional groups at every start, so that Join can add the server to them; see docs/build/groups.md. Call
 	// open once for each group. The initial argument lists the group's initial members. That list is ignored on a server
 	// that was added with Join or already has the group, so it may name servers that have left. Run calls OpenGroups once
-	// the cluster exists, which may be after Run has returned.
+	// the cluster exists, which may be after Run has returned. A start that fails for a damaged log calls it too, and
+	// open then only saves a state on disk for `oarlock recover`.
 	OpenGroups func(open func(group uint64, machine StateMachine, initial ...ServerID) error) error `json:"-" msgpack:"-"`
 
 	// DefaultGroupOnly limits the calls that manage the cluster to the default group. Otherwise they cover all groups,

@@ -108,8 +108,8 @@ func (s *Server) OpenGroup(g server.GroupOptions) error {
 	return s.Server.OpenGroup(g)
 }
 
-// StopsStore reports whether a group could not be opened because the store has failed. A start should still pass its other
-// groups to Node.OpenGroup, which rescues their states.
+// StopsStore reports whether a group could not be opened because the store has failed. A start should still try to open its
+// other groups, because that rescues their states.
 func StopsStore(err error) bool {
 	return errors.Is(err, server.ErrFenced) || errors.Is(err, persistentlog.ErrDamaged)
 }

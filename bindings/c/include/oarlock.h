@@ -723,6 +723,9 @@ OAR_API oar_status oar_server_open(oar_config *config, uint64_t server_id, const
  * be restored. In pull mode (OAR_SERVER_PULL), your threads may call oar_work_next before the server is started. If
  * oar_server_start fails, you may retry it.
  *
+ * If the log is damaged or contradicts the leader's, the function first saves each durable state machine for `oarlock
+ * recover`, by its load and snapshot callbacks. In pull mode, that needs a thread that already calls oar_work_next.
+ *
  * With log.repair, a server that finds its store damaged replaces the store while it runs, and its handle stays valid.
  * The new store needs an empty state machine. The library therefore takes a snapshot before the first command, and
  * passes that snapshot to `restore` during a repair. A state machine without snapshots cannot be reset in this way;

@@ -105,6 +105,29 @@ def test_a_syncing_machine_takes_no_snapshots_survives_power_cuts_and_never_star
     assert refusal.value.fatal
 
 
+def test_a_start_with_a_damaged_log_saves_the_database_if_a_thread_fetches_work(make_config, tmp_path):
+    config, path = make_config(kind="segments"), tmp_path / "ledger"
+    with oarlock.Node(config, 1, SyncedLedger(path)) as node:
+        node.propose(b"123456789", TIMEOUT)
+    next(tmp_path.rglob("witness")).write_bytes(b"")
+    stored = path.read_text()
+
+    def saved():
+        return [file for file in tmp_path.rglob("*.snapshot") if b"123456789" in file.read_bytes()]
+
+    server = oarlock.Server(config, 1, SyncedLedger(path))
+    try:
+        with pytest.raises(oarlock.Error, match="no thread fetches work"):  # A C program may start its threads later.
+            oarlock._abi.check(server._core.starter(server._core.handle.number))
+        assert not saved()
+        with pytest.raises(oarlock.Error, match="oarlock recover"):
+            server.start()
+    finally:
+        server.close()
+    assert len(saved()) == 1
+    assert path.read_text() == stored
+
+
 @pytest.mark.parametrize("syncs", [True, False])
 def test_the_check_finds_a_sync_that_does_nothing(syncs):
     class InMemory(oarlock.DurableSyncer, Counter):
