@@ -158,11 +158,8 @@ func OpenServer(ctx context.Context, spec *Spec, o Options) (_ *Server, err erro
 	if err := spec.markSettingsFile(); err != nil {
 		return nil, err
 	}
-	log, snapshots, err := s.openOrRepairStore(ctx, o, logger)
+	log, snapshots, err := s.prepareStore(ctx, o, logger)
 	if err != nil {
-		return nil, err
-	}
-	if err := s.rescueWithLog(ctx, o, log, snapshots); err != nil {
 		return nil, err
 	}
 	options, err := spec.serverOptions(o, logger)
@@ -219,6 +216,15 @@ func (s *Spec) serverOptions(o Options, logger *slog.Logger) (server.Options, er
 		o.Tune(&options)
 	}
 	return options, err
+}
+
+// prepareStore opens the member's store, and repairs it or rescues its states if that is necessary.
+func (s *Server) prepareStore(ctx context.Context, o Options, logger *slog.Logger) (persistentlog.PersistentLog, *persistentlog.Files, error) {
+	log, snapshots, err := s.openOrRepairStore(ctx, o, logger)
+	if err != nil {
+		return nil, nil, err
+	}
+	return log, snapshots, s.rescueWithLog(ctx, o, log, snapshots)
 }
 
 // openStore opens the log and the snapshots. With refuseDamage, it also fails for damage that does not prevent opening.
