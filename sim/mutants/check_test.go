@@ -88,7 +88,8 @@ func TestEveryBugStillAppliesAndCompiles(t *testing.T) {
 		bugs = append(bugs, more...)
 	}
 	var byDir, byPath map[string]listedPackage
-	if !testing.Short() { // Listing the packages compiles them.
+	short := testing.Short()
+	if !short { // Listing the packages compiles them.
 		byDir, byPath = listPackages(t, root)
 	}
 	for i := range bugs {
@@ -96,7 +97,7 @@ func TestEveryBugStillAppliesAndCompiles(t *testing.T) {
 		t.Run(b.name, func(t *testing.T) {
 			changed, err := b.apply(root)
 			require.NoError(t, err)
-			if testing.Short() { // Most stale patches fail to apply, and checking the types takes much longer.
+			if short { // Most stale patches fail to apply, and checking the types takes much longer.
 				return
 			}
 			for file := range changed {
