@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"os/signal"
 	"syscall"
@@ -13,7 +14,10 @@ import (
 
 	"github.com/oarlock/oarlock"
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine/kv"
+	"github.com/oarlock/oarlock/statemachine/kv/diskkv"
+	"github.com/oarlock/oarlock/statemachine/pebblestate"
 	"github.com/oarlock/oarlock/test/world/internal/virtual"
 )
 
@@ -105,7 +109,14 @@ func (s shape) kind() string {
 func (w *world) embed(s *server) (status int) {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
-	node, err := w.startNode(ctx, s, func(o *oarlock.Options) { w.setApplication(s, o) })
+	machine := w.newStateMachine(s, raft.DefaultGroup, s.databaseDir())
+	if database, ok := machine.(io.Closer); ok {
+		defer func() { w.own(database.Close()) }()
+	}
+	node, err := w.startNode(ctx, s, func(o *oarlock.Options) {
+		o.Machine = machine
+		w.setApplication(s, o)
+	})
 	if err != nil && s.way == asPod && ctx.Err() != nil { // The pod was still waiting.
 		return 0
 	}
@@ -129,32 +140,46 @@ func (w *world) embed(s *server) (status int) {
 	return 0
 }
 
-// setApplication sets the options that belong to the program of s.
-func (w *world) setApplication(s *server, o *oarlock.Options) {
-	machine := func() oarlock.StateMachine { return kv.New() }
+// isSlowed reports whether the application on s has slow calls.
+func (w *world) isSlowed(s *server) bool { return w.faultless && !s.cluster.temporary }
+
+// newStateMachine returns the application of s for one group. With keys on disk, it opens the database in dir.
+func (w *world) newStateMachine(s *server, group raft.GroupID, dir string) oarlock.StateMachine {
+	var machine oarlock.StateMachine = kv.New()
 	if w.model {
-		machine = func() oarlock.StateMachine {
-			return newRelease(s.release, w.edit, &s.defects).machine()
-		}
+		machine = newRelease(s.release, w.edit, &s.defects).machine()
+	} else if w.onDisk && !s.isWitness() {
+		var err error
+		machine, err = diskkv.Open(dir, pebblestate.Options{CacheBytes: 1 << 20})
+		w.own(err)
 	}
+	if w.isSlowed(s) {
+		return w.slowed(machine, group)
+	}
+	return machine
+}
+
+// setApplication sets the options that belong to the program of s, except for the state machine of group 1.
+func (w *world) setApplication(s *server, o *oarlock.Options) {
 	levels, err := config.LevelsFromEnvironment()
 	w.own(err)
-	o.Machine, o.Logger = machine(), slog.New(levels.Handler(slog.NewTextHandler(virtual.Output{}, &slog.HandlerOptions{Level: slog.LevelDebug})))
+	o.Logger = slog.New(levels.Handler(slog.NewTextHandler(virtual.Output{}, &slog.HandlerOptions{Level: slog.LevelDebug})))
 	o.Witness = s.isWitness()
-	o.Kinds = map[string]oarlock.Kind{w.kind(): {New: func(oarlock.GroupInfo) (oarlock.StateMachine, error) {
+	o.Kinds = map[string]oarlock.Kind{w.kind(): {New: func(info oarlock.GroupInfo) (oarlock.StateMachine, error) {
 		if s.refusesShards {
 			return nil, errors.New("too many open files")
 		}
+		machine := w.newStateMachine(s, raft.GroupID(info.ID), info.Dir)
 		if s.failsInShards {
-			return failingMachine{machine()}, nil
+			return failingMachine{machine}, nil
 		}
-		return machine(), nil
+		return machine, nil
 	}}}
 	if w.groups > 1 {
 		initial := s.initialMembers()
 		o.OpenGroups = func(open func(uint64, oarlock.StateMachine, ...oarlock.ServerID) error) (err error) {
 			for group := 2; group <= w.groups; group++ {
-				err = errors.Join(err, open(uint64(group), machine(), initial...))
+				err = errors.Join(err, open(uint64(group), w.newStateMachine(s, raft.GroupID(group), ""), initial...))
 			}
 			return err
 		}

@@ -249,7 +249,7 @@ func (w *world) rollBack() {
 	case choice == 0:
 		w.must(append(args, "--dry-run")...)
 		return
-	case choice == 1 && hasShards(w.shape): // Pass an empty --shards, as a script with an unset variable would.
+	case choice == 1 && hasShards(w.shape) && !w.faultless: // Pass an empty --shards, as a script with an unset variable would.
 		w.service.suspend()
 		w.refused(append(args, "--shards", "")...)
 		w.service.resume()

@@ -46,6 +46,9 @@ func (w *world) check() {
 		w.checkHold()
 	}
 	w.requireRunning(w.cluster.servers...)
+	if w.faultless {
+		w.checkElections()
+	}
 }
 
 // callNode writes and reads through the oarlock.Node of server s, from within that server's process.
@@ -199,9 +202,9 @@ func (w *world) checkSignals(running []*server) {
 	}
 }
 
-// checkRest requires that a cluster without faults comes to rest: a minute passes without an election, a move or an
-// unscheduled full backup.
-func (w *world) checkRest() {
+// checkRest requires that a cluster without faults comes to rest: the given time passes without an election, a move or
+// an unscheduled full backup.
+func (w *world) checkRest(length time.Duration) {
 	activity := func() string {
 		seen := fmt.Sprint("terms ", w.gaugeValues(w.cluster.servers, "oarlock_term"))
 		if hasShards(w.shape) {
@@ -214,7 +217,7 @@ func (w *world) checkRest() {
 	}
 	w.require(w.eventually(func() error {
 		before := activity()
-		time.Sleep(time.Minute)
+		time.Sleep(length)
 		if after := activity(); after != before {
 			return fmt.Errorf("%s; then %s", before, after)
 		}

@@ -37,6 +37,8 @@ type cluster struct {
 	began     moment // when the client workload started on this cluster
 	history   string // the history in which it acknowledges writes
 
+	terms map[raft.GroupID]raft.Term // at the last checkElections
+
 	way           way  // how its initial members start
 	temporary     bool // it only verifies a backup
 	noBootstrap   bool // the options of all servers that start from a list
@@ -74,6 +76,9 @@ type server struct {
 
 func (s *server) String() string { return fmt.Sprint(s.id) }
 func (s *server) disk() string   { return filepath.Join(s.machine.Dir, "data") }
+
+// databaseDir returns where a program keeps its keys on disk. The command uses the data directory instead.
+func (s *server) databaseDir() string { return filepath.Join(s.machine.Dir, "database") }
 
 // dir returns the server's data directory, which is on its disk.
 func (s *server) dir() string {
@@ -320,8 +325,18 @@ func (w *world) start(servers ...*server) {
 		if s.way == asPod {
 			w.createPod(s)
 		}
+		w.noteServer("start", s)
 		s.started = w.Elapsed()
 		s.process = s.machine.Start(name, func() int { return w.serve(s) })
+	}
+	for _, s := range servers {
+		if w.isSlowed(s) && s.way != asPod { // No command is repeated, so the operator waits until the server answers.
+			w.require(w.eventually(func() error {
+				w.requireRunning(s)
+				_, _, err := w.ask(s)
+				return err
+			}), ruleProgress, "a server does not answer after its start")
+		}
 	}
 }
 
@@ -335,9 +350,9 @@ func (w *world) requireRunning(servers ...*server) {
 }
 
 // stop shuts servers down.
-func (w *world) stop(servers ...*server) {
-	w.end(servers, func(s *server) { s.process.Signal(syscall.SIGTERM) })
-}
+func (w *world) stop(servers ...*server) { w.end(servers, (*server).terminate) }
+
+func (s *server) terminate() { s.process.Signal(syscall.SIGTERM) }
 
 func (w *world) kill(servers ...*server) { w.end(servers, func(s *server) { s.process.Kill() }) }
 
@@ -346,11 +361,15 @@ func (w *world) cutPower(servers ...*server) {
 }
 
 // end stops the given servers at the same moment by calling how, and waits for them to exit. It skips servers that are
-// already stopped.
+// already stopped. In a run without faults, it always shuts them down.
 func (w *world) end(servers []*server, how func(*server)) {
+	if w.faultless {
+		how = (*server).terminate
+	}
 	servers = slices.DeleteFunc(slices.Clone(servers), func(s *server) bool { return s.process == nil })
 	w.requireRunning(servers...)
 	for _, s := range servers {
+		w.noteServer("stop", s)
 		s.stopping = true
 		how(s)
 	}

@@ -21,6 +21,7 @@ func (w *world) launch(m *virtual.Machine, name string, args ...string) *virtual
 
 func (w *world) begin(args ...string) *virtual.Process {
 	w.result.Commands++
+	w.noteCommand(args)
 	w.logf("  oarlock %s", strings.Join(args, " "))
 	return w.launch(w.operator, args[0], args...)
 }
@@ -81,8 +82,14 @@ func (w *world) repeat(args ...string) (output string, err error) {
 	return output, err
 }
 
-// must retries a command as repeat does, and fails the run if the command never succeeds.
+// must retries a command as repeat does, and fails the run if the command never succeeds. In a run without
+// faults, the first attempt must succeed.
 func (w *world) must(args ...string) (output string) {
+	if w.faultless {
+		output, err := w.try(args...)
+		w.require(err, ruleCalm, taskOf(args))
+		return output
+	}
 	output, err := w.repeat(args...)
 	w.require(err, ruleProgress, taskOf(args))
 	return output
@@ -90,6 +97,12 @@ func (w *world) must(args ...string) (output string) {
 
 // attempt runs a command once, usually during a fault, and sometimes interrupts it.
 func (w *world) attempt(args ...string) error {
+	if w.faultless {
+		w.service.stir()
+		time.Sleep(w.upTo(time.Second))
+		w.must(args...)
+		return nil
+	}
 	calm := make(chan struct{})
 	go func() {
 		defer close(calm)
@@ -118,7 +131,7 @@ func (w *world) attempt(args ...string) error {
 func (w *world) perform(args ...string) {
 	if w.attempt(args...) != nil {
 		w.must(args...)
-	} else if w.oneIn(8) {
+	} else if w.mishap(8) {
 		_, _ = w.try(args...) // The second run may be refused. Later checks detect any harm that it does.
 	}
 }

@@ -22,6 +22,7 @@ type environment struct {
 	hostNames    bool
 	lookupTime   time.Duration
 	seed         uint64
+	callTime     time.Duration // of a slow call into the application; 0 in a run with faults
 }
 
 const (
@@ -119,9 +120,9 @@ func (e environment) transferTime(bytes int) time.Duration {
 func (e environment) exchangeTime() time.Duration { return e.link.RoundTrip + 2*e.syncTime }
 
 // slack is what the environment adds to the time limit of a task: time for an election, new connections and a call, each
-// of which may wait for a large command.
+// of which may wait for a large command or a slow call.
 func (e environment) slack() time.Duration {
-	return 20*e.exchangeTime() + 2*e.lookupTime + 3*e.transferTime(e.commandBytes)
+	return 20*e.exchangeTime() + 2*e.lookupTime + 3*(e.transferTime(e.commandBytes)+e.callTime)
 }
 
 // callMax is how long a client waits for one call.

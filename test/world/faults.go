@@ -156,7 +156,7 @@ func (w *world) setClockWrong(s *server, length time.Duration) (end func()) {
 func (w *world) injectFault() { w.hit(pick(w, w.cluster.servers...)) }
 
 func (w *world) hit(s *server) {
-	if s.faulty || s.process == nil {
+	if w.faultless || s.faulty || s.process == nil {
 		return
 	}
 	f, length := pick(w, w.faults...), w.between(0, pick(w, 200*time.Millisecond, 3*time.Second, 15*time.Second))

@@ -80,7 +80,7 @@ func (w *world) startAllButOne() {
 	for _, s := range order {
 		s.arriving = true
 	}
-	if c.way == fromList && w.oneIn(4) {
+	if c.way == fromList && w.mishap(4) {
 		why := "founding is forbidden"
 		if len(order) >= 3 && w.oneIn(2) {
 			why, order[0].ownList = "the lists differ", listOf(without(c.servers, order[1]))
@@ -104,6 +104,9 @@ func (w *world) startAllButOne() {
 
 // disturbFounding crashes servers soon after one has begun to write. It reports whether a disk was lost.
 func (w *world) disturbFounding() (lostDisk bool) {
+	if w.faultless {
+		return false
+	}
 	c := w.cluster
 	for range w.random.IntN(5) {
 		s := pick(w, c.servers...)

@@ -79,7 +79,7 @@ func (w *world) checkOneHistory() {
 
 // wipe destroys the disk of a stopped server.
 func (w *world) wipe(s *server) {
-	w.own(os.RemoveAll(s.disk()))
+	w.own(errors.Join(os.RemoveAll(s.disk()), os.RemoveAll(s.databaseDir())))
 	s.history = ""
 }
 

@@ -33,7 +33,7 @@ func (w *world) growByInvitation(count int) {
 	}
 	w.awaitMembership(added...)
 	w.announce(added)
-	if w.oneIn(2) {
+	if w.faultless || w.oneIn(2) {
 		w.restartAtOnce(c.servers)
 	} else if listed := startingAs(fromList, old); len(listed) > 0 {
 		for _, s := range listed {
@@ -62,7 +62,7 @@ func (w *world) requireNoBootstrap() {
 	w.must("member", "wait", c.file)
 	listed := startingAs(fromList, c.servers)
 	c.noBootstrap = true
-	if len(listed) > 0 && c.spareID <= c.lastID && c.witnessID <= c.lastID { // The next id may be reserved for a role.
+	if !w.faultless && len(listed) > 0 && c.spareID <= c.lastID && c.witnessID <= c.lastID { // The next id may be reserved for a role.
 		s := w.startWaiting(nil)
 		w.allow(5 * time.Second)
 		w.refused(w.member("add", s)...)

@@ -32,7 +32,7 @@ func (w *world) growByItself(count int) {
 		added = append(added, s)
 	}
 	order := shuffled(w, slices.Concat(old, added))
-	if alone && len(old) == 1 && !w.oneIn(4) { // The list of the first server lets it found a cluster.
+	if alone && len(old) == 1 && !w.faultless && !w.oneIn(4) { // The list of the first server lets it found a cluster.
 		w.start(added...)
 		w.allow(10 * time.Second)
 		w.missDisks(old, nil)

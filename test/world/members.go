@@ -83,7 +83,7 @@ func (w *world) remove(servers ...*server) {
 	}
 	w.perform(w.member("remove", servers...)...)
 	time.Sleep(w.upTo(time.Minute))
-	if startsItself(w.shape) && w.oneIn(2) {
+	if startsItself(w.shape) && w.mishap(2) {
 		w.restartRemoved(servers)
 	}
 	w.retire(servers...)
@@ -95,7 +95,7 @@ func (w *world) shrink() {
 		least = 3 // A drain is refused if too few servers would remain.
 	}
 	w.growTo(least + 1)
-	if len(w.cluster.regulars()) > 3 && w.oneIn(3) {
+	if len(w.cluster.regulars()) > 3 && w.mishap(3) {
 		dead := pick(w, w.cluster.servers...)
 		w.checkHealth()
 		w.awaitClientsKnowOthers(dead)
@@ -113,7 +113,7 @@ func (w *world) relocate() {
 	defer partial.close()
 	w.requireServed(idle, "a new client")
 	old := slices.Clone(w.cluster.servers)
-	forced := hasShards(w.shape) && w.oneIn(3)
+	forced := hasShards(w.shape) && w.mishap(3)
 	if forced && w.oneIn(2) {
 		defer w.pauseBalancing()()
 	}
@@ -179,9 +179,12 @@ func (w *world) moveWithDisks(moved ...*server) {
 		w.killArchiver()
 	}
 	for _, s := range moved {
-		old := s.dir()
+		old, oldDatabase := s.dir(), s.databaseDir()
 		s.machine = w.newServerMachine()
 		w.own(os.Rename(old, s.dir()))
+		if err := os.Rename(oldDatabase, s.databaseDir()); !errors.Is(err, os.ErrNotExist) {
+			w.own(err)
+		}
 		if w.tls {
 			w.certify(s)
 		}

@@ -26,6 +26,7 @@ type shape struct {
 	replaceAfter            time.Duration
 	archive                 archiveKind
 	faults                  []fault
+	faultless               bool // nothing fails, and the operator makes no mistake, but the application is slow
 	environment
 }
 
@@ -52,6 +53,7 @@ func hasModel(s shape) bool     { return s.model }
 func hasTLS(s shape) bool       { return s.tls }
 func isSlow(s shape) bool       { return s.slow }
 func isFast(s shape) bool       { return !s.slow }
+func isFaultless(s shape) bool  { return s.faultless }
 func hasNames(s shape) bool     { return s.hostNames }
 func hasList(s shape) bool      { return s.way == fromList }
 func startsItself(s shape) bool { return s.way != fromFile }
@@ -110,10 +112,24 @@ var moves = []move{
 	{"slow-server", 2, isFast, (*world).slowDownLeader},
 	{"name-servers", 2, hasNames, (*world).loseNameServers},
 	{"renumber", 2, hasNames, (*world).renumber},
+	{"slow-call", 8, isFaultless, (*world).callSlowly},
+	{"overload", 3, isFaultless, (*world).overload},
+}
+
+// routineMoves are the moves that need no fault and no mistake.
+var routineMoves = []string{
+	"chores", "restart", "grow", "shrink", "relocate", "new-address", "full-member", "backup", "rollback", "restore", "archived-time",
+	"passing-set", "move-shards", "upgrade", "level", "certificates", "saturation", "renumber", "slow-call", "overload",
+}
+
+func (m move) appliesTo(s shape) bool {
+	return (m.fits == nil || m.fits(s)) && (!s.faultless || slices.Contains(routineMoves, m.name))
 }
 
 // conditions are the words of ONLY that name no move, but a kind of run.
 var conditions = map[string]func(shape) bool{
+	"faultless":    isFaultless,
+	"faulty":       func(s shape) bool { return !s.faultless },
 	"slow":         isSlow,
 	"fast":         func(s shape) bool { return !s.slow },
 	"file":         func(s shape) bool { return s.way == fromFile },
@@ -125,7 +141,7 @@ var conditions = map[string]func(shape) bool{
 	"slow-lookups": func(s shape) bool { return s.lookupTime > time.Second },
 }
 
-// A slow environment gets fewer steps, because each costs more processor time.
+// A slow environment or application gets fewer steps, because each costs more processor time.
 const stepsPerRun, stepsPerSlowRun = 10, 5
 
 // step is one move in a plan. It has its own seed, so that it makes the same choices if other steps are left out.
@@ -149,13 +165,16 @@ func newPlan(seed uint64, words []string) (plan, error) {
 		if (seed+attempt)%3 == 0 {
 			p.slowDown(surroundings)
 		}
+		if ((seed-1)/faultyShortSeeds+attempt)%2 == 1 {
+			p.faultless, p.callTime = true, oneOf(surroundings, 700*time.Millisecond, 2*time.Second, 5*time.Second, 10*time.Second)
+		}
 		p.useHostNames()
 		if slices.ContainsFunc(words, func(word string) bool { return conditions[word] != nil && !conditions[word](p.shape) }) {
 			continue
 		}
 		var chosen []move
 		for _, m := range moves {
-			if (m.fits == nil || m.fits(p.shape)) && (slices.Contains(only, m.name) || len(only) == 0 && random.IntN(2) == 0) {
+			if m.appliesTo(p.shape) && (slices.Contains(only, m.name) || len(only) == 0 && random.IntN(2) == 0) {
 				chosen = append(chosen, m)
 			}
 		}
@@ -169,7 +188,7 @@ func newPlan(seed uint64, words []string) (plan, error) {
 		for range stepsPerRun {
 			p.steps = append(p.steps, step{weighted[random.IntN(len(weighted))], random.Uint64()})
 		}
-		if p.slow {
+		if p.slow || p.faultless {
 			p.steps = p.steps[:stepsPerSlowRun]
 		}
 		return p, nil
@@ -231,6 +250,7 @@ func (s shape) String() string {
 		has  bool
 		name string
 	}{
+		{s.faultless, fmt.Sprint("no faults, slow calls of ", s.callTime)},
 		{s.model, "a Model whose second release has " + string(s.edit)},
 		{!s.model, "the key-value store"},
 		{s.onDisk, "keys on disk"},

@@ -69,7 +69,7 @@ func (w *world) settle() {
 	}
 	w.checkHealth()
 	if len(w.ledgers) > 1 { // The servers spread the leaderships.
-		w.checkRest()
+		w.checkRest(time.Minute)
 	}
 }
 

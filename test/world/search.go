@@ -37,8 +37,8 @@ var (
 	dirFlag     = flag.String("world.dir", "", "be the process of one run, with its files in this directory")
 )
 
-// shortSeeds is the number of seeds in the short run.
-const shortSeeds = 12
+// The short run has shortSeeds seeds. Runs with and without faults alternate in blocks of faultyShortSeeds.
+const shortSeeds, faultyShortSeeds = 17, 12
 
 // Test is the entry point of the test. It starts the test binary as a subprocess for each run.
 func Test(t *testing.T, command Command) {

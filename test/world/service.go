@@ -31,6 +31,7 @@ type service struct {
 	stirredAt        moment
 	stirred          chan struct{}
 	lastAcknowledged map[*era]*write
+	slowCallsLeft    int // how many slow queries or commands keepCallingSlowly may still send in this step
 }
 
 func (w *world) newService() *service {
@@ -73,6 +74,9 @@ func (v *service) resume() {
 					v.workers.Go(func() { work(ctx) })
 				}
 			}
+		}
+		if ctx := v.ctx; v.w.faultless {
+			v.workers.Go(func() { v.keepCallingSlowly(ctx) })
 		}
 	})
 	for _, s := range v.w.cluster.servers {

@@ -62,7 +62,7 @@ func (w *world) serve(s *server) (status int) {
 		// All processes share the environment, but no other goroutine runs until this one has read its file.
 		w.own(os.Setenv("OARLOCK_NAME", s.machine.Name))
 	}
-	if (w.model || w.groups > 1) && !(s.isWitness() && w.oneIn(2)) { // A witness needs only the command.
+	if (w.model || w.groups > 1 || w.isSlowed(s)) && !(s.isWitness() && w.oneIn(2)) { // A witness needs only the command.
 		return w.embed(s)
 	}
 	args := []string{"node", s.file, s.String()}

@@ -56,6 +56,10 @@ type world struct {
 	behind           []period // the times that clocks have shown while they were behind
 	crossed          []period // the times that clocks have jumped across
 	upgrade          upgradeStage
+
+	slowCalls  callKind        // the calls that take callTime in this step
+	slowHashes map[uint64]bool // whether the state with this hash is slow to hash
+	causes     []cause         // since the last checkElections
 }
 
 type period struct{ from, to moment }
@@ -70,6 +74,7 @@ const (
 	ruleProgress = "progress" // without faults, a documented task does not end, or a client is not served
 	ruleEconomy  = "economy"  // without faults, a follower receives much more than it needs
 	ruleTruth    = "truth"    // the product reports something that the test knows to be false
+	ruleCalm     = "calm"     // without faults, a command or a slow call fails, or an election has no cause
 	ruleHistory  = "history"  // two servers of a cluster acknowledge writes in different histories
 	rulePolicy   = "policy"   // an access right or upgrade hold is not enforced, or a mistake is accepted
 	ruleCrash    = "crash"    // a virtual process, or the test process itself, has exited unexpectedly
@@ -101,7 +106,7 @@ const resultPrefix = "result: "
 // run executes the plan, skipping the steps for which keep returns false, and then exits the process.
 func run(s *virtual.System, command Command, p plan, seed uint64, keep func(number int) bool) {
 	w := &world{shape: p.shape, System: s, command: command, random: rand.New(rand.NewPCG(seed, 1)), move: "start"}
-	w.VaryingPort = metricsPort
+	w.VaryingPort, w.slowHashes = metricsPort, map[uint64]bool{}
 	w.apply(s)
 	w.logf("seed %d: %v", seed, p.shape)
 	w.operator, w.storage, w.scratch = w.newMachine("operator"), w.newMachine("storage"), w.newMachine("scratch")
@@ -114,13 +119,16 @@ func run(s *virtual.System, command Command, p plan, seed uint64, keep func(numb
 			w.logf("step %d: %s, with servers %v", i+1, step.name, ids(w.cluster.servers))
 			w.result.Steps++
 			w.varyBallast()
+			if w.faultless {
+				w.chooseSlowCalls()
+			}
 			step.run(w)
 			w.check()
 		}
 	}
 	w.move = "end"
 	w.checkHealth()
-	w.checkRest()
+	w.checkRest(time.Minute)
 	w.check()
 	w.exit()
 }
