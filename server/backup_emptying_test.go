@@ -245,28 +245,38 @@ func TestRollbackAcceptsAnEmptiedStateWithAnotherHashThanANewOne(t *testing.T) {
 	})
 }
 
-// setStock stores each name once, so that a repeated command changes nothing.
-type setStock struct{ *stock }
+// setStock stores each name once, so that a repeated command adds no item.
+type setStock struct {
+	hashedStock
+	counts bool
+}
 
 func (s setStock) Apply(e statemachine.Entry) []byte {
 	s.Items[string(e.Command)] = 1
+	if s.counts {
+		s.Total++
+	}
 	return nil
 }
 
-func TestRollbackGetsANoteIfRestoreHasNoEffectOnASmallState(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		c := newCluster(t, 1, func(c *cluster) {
-			c.machine = func(*member) statemachine.StateMachine {
-				return setStock{&stock{Items: map[string]int{}, stockProgram: stockProgram{merges: true}}}
-			}
-		}).start()
-		c.propose("nail")
-		file := c.leader().takeBackup(true)
-		c.propose("screw")
-		require.NoError(t, c.rollBackTo(file, 0, client.RollbackOptions{}))
-		synctest.Wait()
-		require.Contains(t, c.leader().noteText(), "could not confirm that Restore has emptied")
-	})
+// The second Restore proves nothing here, because the backup's entries add no item that the first one has not kept.
+func TestRollbackGetsANoteIfRestoreKeepsASmallState(t *testing.T) {
+	for _, resetsTotal := range []bool{false, true} {
+		inBubble(t, func(t *testing.T) {
+			c := newCluster(t, 1, func(c *cluster) {
+				c.machine = func(*member) statemachine.StateMachine {
+					s := &stock{Items: map[string]int{}, stockProgram: stockProgram{merges: true, resets: resetsTotal}}
+					return setStock{hashedStock{s}, resetsTotal}
+				}
+			}).start()
+			c.propose("nail")
+			file := c.leader().takeBackup(true)
+			c.propose("screw")
+			require.NoError(t, c.rollBackTo(file, 0, client.RollbackOptions{}))
+			synctest.Wait()
+			require.Contains(t, c.leader().noteText(), "could not confirm that Restore has emptied")
+		})
+	}
 }
 
 // hollowLedger writes no snapshot until it has two commands.

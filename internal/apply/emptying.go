@@ -87,6 +87,12 @@ func (e *emptying) run(replayer *Applier) error {
 // looksFull allows for an emptied state that is written at greater length than a new one, such as {"items":[]} for {}.
 func (e *emptying) looksFull() bool { return e.after.snapshot.bytes > 2*int64(len(e.empty))+256 }
 
+// keptMostOfIt reports whether Restore has changed the state, but removed less than half of what the state had beyond a new one.
+func (e *emptying) keptMostOfIt() bool {
+	had, kept := e.before.snapshot.bytes-int64(len(e.empty)), e.after.snapshot.bytes-int64(len(e.empty))
+	return e.after.snapshot != e.before.snapshot && kept <= had && 2*kept > had
+}
+
 // confirm empties the machine again after the backup's entries, if run has left a doubt. It returns errNotEmptied if the
 // two empty states differ, or if Restore has had no effect both times.
 func (e *emptying) confirm(replayer *Applier) error {
@@ -102,7 +108,7 @@ func (e *emptying) confirm(replayer *Applier) error {
 	if after.differs(e.after) || noEffect && (e.looksFull() || !after.matches(e.after)) {
 		return errNotEmptied
 	}
-	e.suspect = noEffect || e.looksFull()
+	e.suspect = noEffect || e.looksFull() || e.keptMostOfIt()
 	return nil
 }
 
