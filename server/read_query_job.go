@@ -142,19 +142,23 @@ func (j *queryJob) runBatch(n int, applied raft.Index) {
 	batch := make([]statemachine.Entry, n)
 	for i := range batch {
 		batch[i].Command = j.queries[i].query
-		atomic.StoreUint32(&j.queries[i].running, 1) // Only the state machine knows which of them it has begun.
 	}
 	limit := querySliceTime // also in an extended slice, because a long batch would count as a hang
 	if j.clock != nil {
 		limit = min(limit, max(j.pauseAt-j.clock.Now(), 0))
 	}
+	// The first query without an outcome counts as running.
 	left := n
+	atomic.StoreUint32(&j.queries[0].running, 1)
 	j.applier.QueryBatch(batch, limit, func(answer []byte, err error) {
-		left--
 		j.completeNext(applied, answer, err)
+		left--
+		if left > 0 {
+			atomic.StoreUint32(&j.queries[0].running, 1)
+		}
 	})
-	for i := range left {
-		atomic.StoreUint32(&j.queries[i].running, 0)
+	if left > 0 {
+		atomic.StoreUint32(&j.queries[0].running, 0)
 	}
 }
 

@@ -47,8 +47,11 @@ func (w *hangWatch) noteMessage(now time.Duration, m *raft.Message) {
 	switch h := &w.handover; {
 	case m.Type == raft.MessageTransferRequest && m.Term == w.r.term:
 		*h = handover{from: m.From, at: now, last: m.LastIndex, behindAt: now}
-	case m.Type == raft.MessageHeartbeatResponse && m.From == h.from && m.Applied != 0 && m.Applied <= h.last:
-		h.behindAt = now
+	case m.Type == raft.MessageHeartbeatResponse && m.From == h.from && m.Applied <= h.last:
+		// A witness, and a server without a usable state, report at most 1. A real hang is no reason to stay for ever.
+		if m.Applied > 1 && now < h.at+stuckTimeoutsLong*w.r.group.ElectionTimeoutMax {
+			h.behindAt = now
+		}
 	}
 }
 

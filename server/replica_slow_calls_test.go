@@ -9,12 +9,14 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
@@ -343,6 +345,77 @@ func TestWritesAndOtherQueriesPassASlowQuery(t *testing.T) {
 		require.Len(t, answers, 1)
 		require.NoError(t, <-answers)
 		require.Greater(t, w.written.Load(), written+10)
+	})
+}
+
+// batchingLedger runs each batch of queries to its end, and hands over each outcome at once.
+type batchingLedger struct{ *sluggishLedger }
+
+func (batchingLedger) BatchesQueries() bool { return true }
+
+func (l batchingLedger) QueryBatch(queries []statemachine.Entry, _ time.Duration, complete func(apply.QueryOutcome)) error {
+	for _, q := range queries {
+		answer, err := l.Query(q.Command)
+		complete(apply.QueryOutcome{Answer: answer, Err: err})
+	}
+	return nil
+}
+
+func TestQueriesPassASlowOneOfTheirBatch(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		w := &slowWorld{takes: []time.Duration{time.Hour, time.Hour, time.Hour}, ended: make(chan struct{})}
+		defer close(w.ended)
+		w.cluster = newCluster(t, 3, func(c *cluster) {
+			c.machine = func(m *member) statemachine.StateMachine {
+				return batchingLedger{&sluggishLedger{world: w, id: m.id, version: 1}}
+			}
+		}).start()
+		k := w.connect(client.Options{})
+		require.NoError(t, errorOf(k.Propose(t.Context(), []byte("x"))))
+		w.method.Store(new("Query slow"))
+		// The queries that arrive during the first one's heartbeat round form one batch.
+		require.NoError(t, w.net.SetFaults(memnet.Faults{DelayMin: time.Millisecond, DelayMax: time.Millisecond}))
+		answers := make(chan error, 9)
+		for _, q := range []string{"a", "b", "c", "d", "slow", "e", "f", "g", "h"} {
+			go func() { answers <- errorOf(k.Query(t.Context(), []byte(q))) }()
+			synctest.Wait()
+		}
+		time.Sleep(100 * time.Millisecond)
+		require.NoError(t, errorOf(k.Propose(t.Context(), []byte("x"))))
+		time.Sleep(5 * electionTimeoutMax)
+		require.Len(t, answers, 8)
+		for range 8 {
+			require.NoError(t, <-answers)
+		}
+		require.EqualValues(t, 1, w.runs.Load())
+	})
+}
+
+func TestLeaderThatTookOverFromAWitnessStillGivesWayForASlowQuery(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		w := &slowWorld{takes: []time.Duration{time.Hour, time.Hour, time.Hour}, ended: make(chan struct{})}
+		defer close(w.ended)
+		w.cluster = newWitnessCluster(t, 3, func(c *cluster) {
+			c.machine = func(m *member) statemachine.StateMachine { return &sluggishLedger{world: w, id: m.id, version: 1} }
+		}).start()
+		first := w.leader()
+		second := w.members[2-int(first.id)]
+		second.crash(0)
+		w.propose("only the witness has this too")
+		first.crash(0)
+		second.start()
+		require.Equal(t, second, w.leader())
+		first.start()
+		time.Sleep(20 * electionTimeoutMax)
+
+		w.method.Store(new("Query slow"))
+		k := w.connect(client.Options{})
+		require.NoError(t, errorOf(k.Propose(t.Context(), []byte("x"))))
+		go k.Query(t.Context(), []byte("slow")) //nolint:errcheck // It ends with the test.
+		time.Sleep(100 * time.Millisecond)
+		ctx, cancel := context.WithTimeout(t.Context(), 5*electionTimeoutMax)
+		defer cancel()
+		require.NoError(t, errorOf(k.Propose(ctx, []byte("x"))))
 	})
 }
 
