@@ -14,6 +14,7 @@ const (
 	CandidacyNeedSnapshot    Candidacy = 6 // The state machine needs a snapshot from another server.
 	CandidacyStorageHung     Candidacy = 7 // The server's disk does not respond.
 	CandidacyWitness         Candidacy = 8 // The server is a witness, which is elected only to pass on its log.
+	CandidacySuspended       Candidacy = 9 // The server's log has contradicted a leader's. The server reports that, not the Node.
 )
 
 func (n *Node) candidacy() Candidacy {

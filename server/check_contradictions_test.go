@@ -197,6 +197,7 @@ func TestRecordOfAContradictionEndsOnlyWithAnEqualChainHash(t *testing.T) {
 				time.Sleep(time.Minute)
 				require.Zero(t, c.members[0].status().Leader, "server 3 has voted")
 				require.Contains(t, marked.status().Refusal, "waits for a leader")
+				require.Equal(t, raft.CandidacySuspended, marked.status().Candidacy)
 
 				c.members[1].start()
 				c.propose("two")

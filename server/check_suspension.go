@@ -141,7 +141,11 @@ func (s *suspension) deadline() time.Duration {
 }
 
 func (s *suspension) addStatus(st *GroupStatus) {
-	if s.isActive() && s.r.now >= s.overdueAt && s.r.stopErr == nil {
+	if !s.isActive() || s.r.stopErr != nil {
+		return
+	}
+	st.Candidacy = raft.CandidacySuspended
+	if s.r.now >= s.overdueAt {
 		st.Refusal = s.refusal.Error()
 	}
 }

@@ -328,6 +328,8 @@ func candidacyText(c raft.Candidacy) string {
 		return "its state machine cannot be restored without a leader's snapshot"
 	case raft.CandidacyStorageHung:
 		return "its disk does not respond"
+	case raft.CandidacySuspended:
+		return "its log has contradicted a leader's, and it waits for a leader that has the same log"
 	case raft.CandidacyWitness:
 		return "it is a witness, and leads only to pass on its log"
 	}

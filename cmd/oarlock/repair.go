@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"path/filepath"
 	"time"
 
@@ -87,7 +88,11 @@ func keepContradictedLog(conf *config.Config, path string, m config.Member, conf
 	if err != nil {
 		return err
 	}
-	if err := confirmWithClusterID(fmt.Sprintf("to let server %d vote with its log again", m.ID), conf.Cluster, confirm); err != nil {
+	if err := refuseOtherDirectory(path, conf.DataDir(m), m.ID); err != nil {
+		return err
+	}
+	action := fmt.Sprintf("to let server %d vote again with the log in %s", m.ID, conf.DataDir(m))
+	if err := confirmWithClusterID(action, conf.Cluster, confirm); err != nil {
 		return err
 	}
 	var groups []raft.GroupID
@@ -100,7 +105,22 @@ func keepContradictedLog(conf *config.Config, path string, m config.Member, conf
 	}
 	out, view := noticeOutput(asJSON), initObject(conf, m)
 	view["groups"] = groups
-	fmt.Fprintf(out, "server %d keeps its log; deleted the record of a contradiction in these groups: %s\n", m.ID, wire.NameGroups(groups))
+	fmt.Fprintf(out, "server %d keeps its log in %s; deleted the record of a contradiction in these groups: %s\n",
+		m.ID, conf.DataDir(m), wire.NameGroups(groups))
 	fmt.Fprintln(out, startAdvice("the server", path, m.ID))
 	return printJSONIf(asJSON, view)
+}
+
+// refuseOtherDirectory fails if CONFIG is a directory, but not the one that its file names for the server. That happens with
+// a wrong id, and with a copy of a directory.
+func refuseOtherDirectory(path, dataDir string, id raft.ServerID) error {
+	given, err := os.Stat(path)
+	if err != nil || !given.IsDir() {
+		return err
+	}
+	if named, err := os.Stat(dataDir); err == nil && os.SameFile(given, named) {
+		return nil
+	}
+	return withCode(exitUsage, fmt.Errorf("the data directory of server %d is %s, not %s, so nothing was changed; "+
+		"check the id, or move the directory to that place", id, dataDir, path))
 }

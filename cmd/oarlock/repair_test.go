@@ -2,6 +2,7 @@ package main
 
 import (
 	"errors"
+	"os"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -33,6 +34,9 @@ func TestRepairKeepsAContradictedLogOnlyAfterAConfirmation(t *testing.T) {
 
 	oarlock(t, "repair", c.path, "1", "--keep-log", "--confirm", "another").fails(t, exitUsage, "nothing was changed")
 	oarlock(t, "repair", c.path, "1", "--confirm", "another").fails(t, exitUsage, "--confirm needs --keep-log")
+	copied := t.TempDir()
+	require.NoError(t, os.Symlink(c.path, datadir.Dir(copied).ClusterFile()))
+	oarlock(t, "repair", copied, "1", "--keep-log").fails(t, exitUsage, "the data directory of server 1 is")
 	require.Contains(t, oarlock(t, keepLog...).succeeds(t), "server 1 keeps its log")
 	c.start(1)
 	require.Contains(t, oarlock(t, "kv", "get", "--config", c.path, "key").succeeds(t), "kept")

@@ -186,5 +186,6 @@ func (s span) compare(later span) string {
 	if failed != nil {
 		return fmt.Sprintf("%s and %s cannot be compared: %v", s.dir, later.dir, failed)
 	}
-	return fmt.Sprintf("%s and %s contradict each other at the committed entry %d", s.dir, later.dir, at)
+	return fmt.Sprintf("%s and %s contradict each other at the committed entry %d, so recover each history from only its own "+
+		"directories", s.dir, later.dir, at)
 }
