@@ -89,7 +89,7 @@ type Options struct {
 	// client starts trying other servers well before this timeout. A long request or result that keeps moving is not
 	// silence. If round trips take over a quarter of this time, the client waits up to four times as long. Default: 3 s.
 	SilenceMax time.Duration
-	// BackoffMin and BackoffMax bound the delay between retries. The delay grows each time all servers have been tried
+	// BackoffMin and BackoffMax bound the delay between retries. The delay grows while all servers are tried
 	// without success. Default: 10 ms and 250 ms.
 	BackoffMin, BackoffMax time.Duration
 	// CloseTimeout is how long Close waits for connections to shut down. Default: 1 s.

@@ -99,8 +99,8 @@ type coreOptions struct {
 	// client starts trying other servers well before this timeout. A long request or result that keeps moving is not
 	// silence. If round trips take over a quarter of this time, the client waits up to four times as long. Default: 3 s.
 	SilenceMax time.Duration
-	// BackoffMin and BackoffMax bound the delay between retries. The delay includes random jitter and doubles each time
-	// all servers have been tried without success. Default: 10 ms and 250 ms.
+	// BackoffMin and BackoffMax bound the delay between retries. The delay includes random jitter and grows while
+	// all servers are tried without success. Default: 10 ms and 250 ms.
 	BackoffMin, BackoffMax time.Duration
 	// Seed determines all random choices.
 	Seed uint64

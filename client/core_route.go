@@ -138,10 +138,13 @@ func (c *core) selectAddress(r *route, will func(address string) bool) bool {
 	return false
 }
 
-// nextRetryDelay counts a failure and returns the delay before the next attempt. The delay doubles after each pass
+// passesPerDoubling keeps the delay short compared with the time that a call has waited, so that it oversleeps no election.
+const passesPerDoubling = 4
+
+// nextRetryDelay counts a failure and returns the delay before the next attempt. The delay doubles after a few passes
 // through all servers. It has jitter, so that the clients of a failed leader do not all retry at the same moment.
 func (c *core) nextRetryDelay(r *route) time.Duration {
-	rounds := r.failures / len(c.addresses)
+	rounds := r.failures / (passesPerDoubling * len(c.addresses))
 	r.failures++
 	if c.shared != nil {
 		c.shared.noteFailure(r)

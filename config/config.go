@@ -100,6 +100,8 @@ type Timing struct {
 	// ReplaceAfter is how long a server may be silent before a spare takes its vote, and other servers take its shards. With
 	// zero, no server is replaced.
 	ReplaceAfter time.Duration `json:",omitempty" msgpack:",omitempty"`
+	// EarlyElections is "on" or "off", or empty for the default of server.GroupOptions.EarlyElections.
+	EarlyElections string `json:",omitempty" msgpack:",omitempty"`
 }
 
 // Log selects and tunes a server's log implementation. It corresponds to the [log] table.

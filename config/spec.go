@@ -54,7 +54,7 @@ func (c *Config) ServerOptions(m Member, machine statemachine.StateMachine) serv
 			ID: raft.DefaultGroup, StateMachine: machine, Founders: c.Founders(m), Limits: c.Limits,
 			ElectionTimeoutMin: c.Timing.ElectionTimeoutMin, ElectionTimeoutMax: c.Timing.ElectionTimeoutMax,
 			HeartbeatInterval: c.Timing.HeartbeatInterval, Priority: m.Priority, ClockDriftPPM: c.Timing.ClockDriftPPM,
-			JoinTimeout: c.Timing.JoinTimeout, SnapshotReplayTime: c.Snapshots.ReplayTime,
+			EarlyElections: c.Timing.earlyElections(), JoinTimeout: c.Timing.JoinTimeout, SnapshotReplayTime: c.Snapshots.ReplayTime,
 			SnapshotLogBytes: c.Snapshots.LogBytes, SnapshotKeepBytes: c.Snapshots.KeepBytes,
 			ManualFinalize: c.Upgrade.ManualFinalize, CheckInterval: cmp.Or(c.Checks.Interval, -1), // -1 turns the checks off; 0 would select the server's default
 		},
@@ -166,4 +166,12 @@ func (c *Config) pebbleSettings() pebbledriver.Settings {
 func (c *Config) namesLogKind() bool {
 	_, named := c.lines["log.kind"]
 	return named || c.Log.Kind != Default().Log.Kind
+}
+
+// earlyElections returns the value for server.GroupOptions.
+func (t Timing) earlyElections() *bool {
+	if t.EarlyElections != "on" && t.EarlyElections != "off" {
+		return nil
+	}
+	return new(t.EarlyElections == "on")
 }

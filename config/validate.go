@@ -114,6 +114,9 @@ func (c *Config) checkConflicts() []error {
 	if join := "timing.join_timeout"; c.Timing.JoinTimeout < c.Timing.ElectionTimeoutMax {
 		found = append(found, c.invalid(join, "%s must be at least %s, so that a short delay does not abort a membership change", c.describeKey(join), c.describeKey(high)))
 	}
+	if early := c.Timing.EarlyElections; early != "" && c.Timing.earlyElections() == nil {
+		found = append(found, c.invalid("timing.early_elections", "%q is neither \"on\" nor \"off\"", early))
+	}
 	if c.database != nil && c.Log.Kind == LogMemory {
 		found = append(found, c.invalid("log.kind", "the application keeps the log in its database, not in memory: remove this key"))
 	}

@@ -215,6 +215,8 @@ func (n *Node) Tick(now time.Duration) {
 	case n.role == RoleLeader:
 		n.tickLeader(now)
 	case now < n.electionDueAt():
+	case now < n.election.timerEnd():
+		n.campaignEarly(now)
 	case n.canCampaign():
 		if !n.delayCampaignIfBehind(now) {
 			n.startPreVote(now)

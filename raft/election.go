@@ -6,6 +6,7 @@ import "time"
 type electionState struct {
 	randomState uint64
 	timeoutAt   time.Duration // timeoutAt is the time at which the election timer expires. See electionDueAt.
+	early       earlyCampaign
 	// postponedUntil is until when congestion explains the leader's silence, and leaderMessageAt is when that began.
 	postponedUntil, leaderMessageAt time.Duration
 	held                            bool // held is true while the server postpones an election that is due.
@@ -83,6 +84,7 @@ func (e *electionState) hasVoted(m Member, granted bool) bool {
 func (n *Node) restartElectionTimer(now time.Duration) {
 	e := &n.election
 	e.pauseGraceUsed, e.executedAtTimerStart = false, n.executedIndex()
+	e.early = earlyCampaign{}
 	e.randomState += 0x9e3779b97f4a7c15
 	e.timeoutAt = now + n.randomTimeout()
 }
@@ -105,10 +107,14 @@ func (e *electionState) timerEnd() time.Duration { return max(e.timeoutAt, e.pos
 // promise, whatever has set the timer. Only a transfer request starts an election earlier (lease.go).
 func (n *Node) electionDueAt() time.Duration {
 	e := &n.election
-	if n.hasActivePromise(e.timerEnd()) {
+	at := e.timerEnd()
+	if e.early.isScheduled() && n.canCampaign() {
+		at = min(at, max(e.early.at, n.clock.now))
+	}
+	if n.hasActivePromise(at) {
 		return e.promisedAt + n.config.ElectionTimeoutMin
 	}
-	return e.timerEnd()
+	return at
 }
 
 // mayLead reports whether this server is a voter, or was a voter before a membership that may still be uncommitted. A
@@ -254,6 +260,7 @@ func (n *Node) handlePreVoteRequest(now time.Duration, m *Message) {
 		response.setAskedAt(m.askedAt())
 		response.setSyncTime(n.delays.sync.median())
 		n.queueMessage(response, 0)
+		n.yieldEarlyCampaign(now, m)
 	}
 }
 
@@ -365,12 +372,17 @@ func (n *Node) countVotes(now time.Duration) {
 	n.maybeLoseElection(now)
 }
 
-// maybeLoseElection makes this server a follower again if it can no longer get a majority. The election timer keeps its
-// current deadline.
+// maybeLoseElection makes this server a follower again if it can no longer get a majority.
 func (n *Node) maybeLoseElection(now time.Duration) {
 	if n.quorum().isUnreachable(func(v Member) bool { return n.election.hasVoted(v, false) }) {
-		at := n.election.timeoutAt
-		n.becomeFollower(now, n.hardState.Term, peer{})
-		n.election.timeoutAt = at
+		n.followNobody(now)
 	}
+}
+
+// followNobody makes this server a follower without a leader, and keeps its timers running.
+func (n *Node) followNobody(now time.Duration) {
+	e := &n.election
+	timeoutAt, early := e.timeoutAt, e.early
+	n.becomeFollower(now, n.hardState.Term, peer{})
+	e.timeoutAt, e.early = timeoutAt, early
 }

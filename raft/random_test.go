@@ -530,7 +530,9 @@ func (r *randomDriver) injectFault() {
 	c := r.c
 	h := c.hosts[c.rng.IntN(len(c.hosts))]
 	other := c.hosts[c.rng.IntN(len(c.hosts))]
-	switch c.rng.IntN(19) {
+	switch c.rng.IntN(21) {
+	case 19, 20:
+		r.reportLeaderGone()
 	case 18:
 		r.expireTimerEarly(h)
 	case 16, 17:
@@ -603,6 +605,31 @@ func (r *randomDriver) expireTimerEarly(h *host) {
 	if h.node != nil && c.now >= h.pausedUntil {
 		c.logf("%d: the election timer expires early", h.id)
 		h.expireElectionTimer()
+	}
+}
+
+// reportLeaderGone reports the leader as gone to most servers. The report is true, or false with or without a cut.
+func (r *randomDriver) reportLeaderGone() {
+	c := r.c
+	leader := c.leader()
+	if leader == nil {
+		return
+	}
+	switch c.rng.IntN(3) {
+	case 0:
+		r.crashes++
+		c.logf("%d: crash", leader.id)
+		leader.crash(c.rng.IntN(len(leader.pendingSaves) + 1))
+	case 1:
+		for _, other := range c.hosts {
+			c.net.cutLinks[[2]ServerID{leader.id, other.id}], c.net.cutLinks[[2]ServerID{other.id, leader.id}] = true, true
+		}
+	}
+	c.runFor(c.randomDuration(c.timing.networkDelay))
+	for _, h := range c.hosts {
+		if c.chance(0.8) {
+			c.reportGone(leader, h)
+		}
 	}
 }
 

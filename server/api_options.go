@@ -147,6 +147,9 @@ type GroupOptions struct {
 	ElectionTimeoutMax time.Duration
 	// HeartbeatInterval is the time between the leader's heartbeats. Default: a fifth of ElectionTimeoutMin (60 ms).
 	HeartbeatInterval time.Duration
+	// EarlyElections lets followers elect a leader at once if the transport reports that the leader's process has ended.
+	// Default: true, unless ElectionTimeoutMin is above its default. Set the same value on all servers.
+	EarlyElections *bool `json:",omitempty" msgpack:",omitempty"`
 
 	// Priority is this server's leadership priority; 0 is the lowest. A leader transfers leadership to a voter with a
 	// higher priority once that voter has caught up. Priorities do not affect elections.
@@ -291,8 +294,10 @@ func (o Options) Validate() error {
 	return nil
 }
 
+const electionTimeoutMinDefault = 300 * time.Millisecond
+
 func (g GroupOptions) withDefaults() GroupOptions {
-	setDefault(&g.ElectionTimeoutMin, 300*time.Millisecond)
+	setDefault(&g.ElectionTimeoutMin, electionTimeoutMinDefault)
 	setDefault(&g.ElectionTimeoutMax, 2*g.ElectionTimeoutMin)
 	setDefault(&g.HeartbeatInterval, g.ElectionTimeoutMin/5)
 	setDefault(&g.SnapshotReplayTime, time.Second)

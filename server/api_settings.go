@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"hash/crc32"
@@ -75,7 +76,7 @@ func (s *Server) compareSettings(leader raft.ServerID, theirs map[string]string)
 		case strings.HasPrefix(key, "rights."):
 			rights = append(rights, key)
 		default:
-			others = append(others, fmt.Sprintf("%s is %s instead of %s", key, own[key], value))
+			others = append(others, fmt.Sprintf("%s is %s instead of %s", key, cmp.Or(own[key], "empty"), cmp.Or(value, "empty")))
 		}
 	}
 	var problem, note error

@@ -119,10 +119,13 @@ func (r *replica) tidyUp(now time.Duration, in *inputs) {
 	r.quiet.endTurn(now, in)
 }
 
-// reportPeerUpdates passes unreachable peers and the progress of their snapshot fetches to the Node.
+// reportPeerUpdates passes unreachable and ended peers, and the progress of snapshot fetches, to the Node.
 func (r *replica) reportPeerUpdates(now time.Duration, in *inputs) {
 	for _, peer := range in.Unreachable {
 		r.node.Unreachable(now, peer.ID, peer.Store)
+	}
+	for _, peer := range in.Gone {
+		r.node.PeerGone(now, peer.ID, peer.Store)
 	}
 	for i := range in.Fetched {
 		f := &in.Fetched[i]

@@ -360,6 +360,7 @@ type inputs struct {
 	Messages      []raft.Message
 	Finished      []job
 	Unreachable   []raft.Member // unreachable peers, by ID and Store; a zero Store matches any store with that ID
+	Gone          []raft.Member // the peers whose process has probably ended, by ID and Store
 	Fetched       []fetched
 	proposals     []proposal
 	queries       []query
@@ -417,7 +418,7 @@ func (in *inputs) isEmpty() bool {
 // hasOtherKinds reports whether there is any input besides messages, finished jobs and queries.
 func (in *inputs) hasOtherKinds() bool {
 	requests := len(in.proposals) + len(in.snapshots) + len(in.adminRequests)
-	return len(in.Unreachable)+len(in.Fetched)+requests > 0 || in.stopErr != nil || in.space != nil
+	return len(in.Unreachable)+len(in.Gone)+len(in.Fetched)+requests > 0 || in.stopErr != nil || in.space != nil
 }
 
 // Propose queues a proposal. Only programs that drive a replica directly need this method.

@@ -359,6 +359,9 @@ func (h *host) endProcess(downFor time.Duration) {
 	}
 	h.conns, h.localCalls = nil, nil
 	h.replicas = nil
+	for _, other := range w.hosts {
+		other.reportGone(h)
+	}
 	incarnation := h.incarnation
 	w.after(downFor, func() {
 		if h.incarnation == incarnation {

@@ -115,6 +115,9 @@ func (n *network) reportUnreachable(from *host, m *raft.Message) {
 	if !chance(n.world.netRand, 0.2) {
 		return
 	}
+	if to := n.world.findHost(m.To, m.ToStore); to != nil && n.isCut(from.number, to.number) && n.isCut(to.number, from.number) {
+		from.reportGone(to) // The report is false, as after the end of a proxy.
+	}
 	peer, group := raft.Member{ID: m.To, Store: m.ToStore}, m.Group
 	from.after(n.delay(), func() {
 		if group < 1 || int(group) > len(from.replicas) {
@@ -127,6 +130,21 @@ func (n *network) reportUnreachable(from *host, m *raft.Message) {
 		r := from.replicas[group-1]
 		r.inputs.Unreachable = append(r.inputs.Unreachable, peer)
 		r.scheduleTurn()
+	})
+}
+
+// reportGone usually reports to this host that another's process has ended. It does nothing in half of the seeds, as with
+// a transport that has no such reports.
+func (h *host) reportGone(gone *host) {
+	w, peer := h.world, raft.Member{ID: gone.identity.Server, Store: gone.identity.Store}
+	if w.plan.Seed/4%2 == 0 || h == gone || !h.up || !chance(w.goneRand, 0.9) {
+		return
+	}
+	h.after(randomDuration(w.goneRand, 2*w.plan.DelayMax), func() {
+		for _, r := range h.replicas {
+			r.inputs.Gone = append(r.inputs.Gone, peer)
+			r.scheduleTurn()
+		}
 	})
 }
 

@@ -39,6 +39,9 @@ func (w *world) startClockSkewScenario(f *Fault) bool {
 		}
 		who := leader.number
 		end := w.net.addCut(func(from, to int) bool { return from == who || to == who })
+		for _, h := range w.hosts {
+			h.reportGone(leader) // No promise may end because of this false report.
+		}
 		w.after(min(f.For, 3*w.plan.ElectionTimeoutMax), func() {
 			if !w.faultsEnded {
 				end()

@@ -47,7 +47,7 @@ type world struct {
 
 	// Each part of the simulation has its own random stream, so that removing a fault from one part changes the other
 	// parts as little as possible.
-	jobRand, diskRand, netRand, clientRand, waitRand *rand.Rand
+	jobRand, diskRand, netRand, clientRand, waitRand, goneRand *rand.Rand
 }
 
 // startTime is the virtual time at which a run starts. It is not zero, because a zero time means "not set".
@@ -57,7 +57,7 @@ func newWorld(p *Plan) *world {
 	stream := func(n uint64) *rand.Rand { return rand.New(rand.NewPCG(p.Seed, n)) }
 	w := &world{
 		plan: p, now: startTime, digest: p.Seed, jobRand: stream(11), diskRand: stream(12), netRand: stream(13), clientRand: stream(14),
-		waitRand: stream(93),
+		waitRand: stream(93), goneRand: stream(94),
 	}
 	w.net = &network{world: w}
 	w.oracle = newOracle(w)

@@ -87,6 +87,15 @@ type CongestionHandler interface {
 	Congested(peer raft.ServerID, store raft.StoreID)
 }
 
+// GoneHandler is an optional interface of a Handler. A Transport that does not call it works too, but a failover then takes
+// an election timeout.
+type GoneHandler interface {
+	// PeerGone is called once when no connection from a peer remains, and its machine has refused a new connection. The
+	// peer's messages must have been delivered before, and store must not be zero. A false report is safe, but can cause an
+	// election if a majority gets it. PeerGone does not block.
+	PeerGone(peer raft.ServerID, store raft.StoreID)
+}
+
 // Local describes the server that a Transport belongs to. The Transport sends this description to other servers when it
 // connects.
 type Local struct {

@@ -100,7 +100,7 @@ func (l *stream) wakeWriter() {
 // run keeps the stream connected until the peer is removed or the transport closes.
 func (l *stream) run() {
 	ctx, o := l.peer.ctx, l.peer.transport.options
-	pause := o.BackoffMin
+	pause, watch := o.BackoffMin, l.newGoneWatch()
 	for ctx.Err() == nil {
 		l.mu.Lock()
 		l.state = streamConnecting
@@ -114,11 +114,14 @@ func (l *stream) run() {
 			l.connectedAt = since
 			l.mu.Unlock()
 			err = l.runConnection(ctx, c)
+			watch.noteConnectionEnd(c.remote)
 			if lasted = time.Since(since); lasted >= o.BackoffMax {
-				pause = o.BackoffMin
+				pause = watch.firstPause()
 			}
 		} else if attempt.Err() != nil {
 			continue // The peer's addresses have changed, so try the new ones immediately.
+		} else {
+			watch.noteFailedDial(err)
 		}
 		if ctx.Err() != nil {
 			break

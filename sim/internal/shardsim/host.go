@@ -84,6 +84,11 @@ func (h *host) crash(downFor time.Duration) {
 	h.process.alive, h.process = false, nil
 	h.store, h.labels = h.store.afterPowerCut(h.world), maps.Clone(h.labels)
 	h.world.after(downFor, h.start)
+	for _, other := range h.world.hosts {
+		if other.process != nil && h.world.chance(0.5) {
+			other.process.reportGone(h)
+		}
+	}
 }
 
 // process is one run of a server. It implements transport.Transport for snapshots only, because send delivers messages.
@@ -267,6 +272,9 @@ func (p *process) send(m raft.Message) {
 		if p.shared.LinksActive() && w.chance(0.2) {
 			p.shared.MessagesLost(to.member())
 		}
+		if to.process != nil && w.chance(0.05) {
+			p.reportGone(to) // The report is false.
+		}
 		return
 	}
 	m.FromStore, m.FromRun = p.self.ID, p.run
@@ -280,6 +288,19 @@ func (p *process) send(m raft.Message) {
 	if w.misfortune(w.late / 20) {
 		receiver.after(w.upTo(lateMax), deliver)
 	}
+}
+
+// reportGone reports to all replicas that the process of a host has ended.
+func (p *process) reportGone(gone *host) {
+	peer := raft.Member{ID: gone.member().ID, Store: gone.member().Store}
+	p.after(p.world.upTo(2*p.world.delay), func() {
+		for _, id := range slices.Sorted(maps.Keys(p.replicas)) {
+			if r := p.replicas[id]; !r.closing {
+				r.inputs.Gone = append(r.inputs.Gone, peer)
+				r.scheduleTurn()
+			}
+		}
+	})
 }
 
 func (p *process) receive(m raft.Message) {
