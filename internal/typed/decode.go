@@ -38,7 +38,7 @@ type decoder struct {
 	snapshot bool  // the input is a state, and was written by a server
 	typed    bool  // the snapshot has a schema, so use a type's own decoding method only if node.paired
 	query    bool  // the input is a query, whose fields are checked against the program, not the schema
-	discards bool  // only check the input: store no strings, byte slices or map entries
+	discards bool  // only check the input: store no strings, byte slices or map entries, and of a snapshot no slices
 	budget   int64 // bytes of memory that decoded values may still allocate; 0 means no limit, also for exponents
 
 	depth     int
@@ -48,6 +48,21 @@ type decoder struct {
 	safe      *bytes.Reader // the input of d.library; a pointer, so that the decoder does not escape to the heap
 	safeBytes int           // the cached result of safeLength; 0 until computed
 	scanned   bool          // whether the rest of the input is known to be complete
+
+	// A decoder that discards a snapshot can read it in chunks. d.data is then a window, which refill moves.
+	chunks    [][]byte // the input after the window
+	lookahead int64    // the size of the window's last chunk
+}
+
+// refill must follow each element of a slice, array or map, because a chunk may end there. It stays a chunk ahead, so that
+// a decoding method which peeks beyond its value sees what it would see in a restore.
+func (d *decoder) refill() {
+	for len(d.chunks) > 0 && d.remaining() <= d.lookahead {
+		next := d.chunks[0]
+		unread := append(d.data[:0], d.data[d.at:]...)
+		d.reader = reader{data: append(unread, next...)}
+		d.chunks, d.lookahead = d.chunks[1:], int64(len(next))
+	}
 }
 
 func (d *decoder) decode(n *node, v reflect.Value) error {
@@ -280,6 +295,8 @@ func (d *decoder) sequence(n *node, v reflect.Value) error {
 		if n.elem.typ != stringType { // For a repeated []string field, keep the earlier value, as the msgpack library does.
 			v.SetZero()
 		}
+	case d.discards && d.snapshot:
+		return d.discardElements(n, length)
 	case v.IsNil():
 		v.Set(reflect.MakeSlice(n.typ, 0, d.room(n, length)))
 	default:
@@ -296,6 +313,23 @@ func (d *decoder) sequence(n *node, v reflect.Value) error {
 		if err := d.value(n.elem, v.Index(i)); err != nil {
 			return err
 		}
+		d.refill()
+	}
+	return nil
+}
+
+// discardElements decodes the elements of the slice n into one variable.
+func (d *decoder) discardElements(n *node, length int64) error {
+	if length == 0 {
+		return nil
+	}
+	element := reflect.New(n.elem.typ).Elem()
+	for range length {
+		if err := d.value(n.elem, element); err != nil {
+			return err
+		}
+		element.SetZero()
+		d.refill()
 	}
 	return nil
 }
@@ -344,6 +378,7 @@ func (d *decoder) mapping(n *node, v reflect.Value) error {
 		}
 		key.SetZero()
 		value.SetZero()
+		d.refill()
 	}
 	return nil
 }

@@ -39,10 +39,32 @@ type encoder struct {
 	// ancestors holds the values that are being written, from cycleCheckDepth on.
 	ancestors   map[identity]bool
 	library     *msgpack.Encoder
-	requiresUTC bool    // refuse a time.Time that is not in UTC or has a monotonic reading
-	losses      []*node // the types of which the receiver will get another value
+	buffer      *bytes.Buffer // the output of library; passing e itself to msgpack would move every encoder to the heap
+	requiresUTC bool          // refuse a time.Time that is not in UTC or has a monotonic reading
+	losses      []*node       // the types of which the receiver will get another value
 	// unplaced is true after an encoding method has failed in a snapshot, until the error has the path of the field.
 	unplaced bool
+
+	plainAddresses bool // see addressesArePlain
+	// chunkBytes is the size at which out moves to chunks, or 0 for never. Only the formats of states allow that, because the
+	// others go back to earlier output.
+	chunkBytes int
+	chunks     [][]byte // the output before out
+}
+
+// endElement follows each element of a slice, array or map. A chunk ends only there, which decoder.refill relies on.
+func (e *encoder) endElement() {
+	if e.chunkBytes > 0 && len(e.out) >= e.chunkBytes {
+		e.endChunk()
+	}
+}
+
+// endChunk is not inlined, because stackDepthMax frames of its caller must fit on the stack.
+//
+//go:noinline
+func (e *encoder) endChunk() {
+	e.chunks = append(e.chunks, bytes.Clone(e.out))
+	e.out = e.out[:0]
 }
 
 func encode(f format, n *node, v reflect.Value) ([]byte, error) {
@@ -52,12 +74,16 @@ func encode(f format, n *node, v reflect.Value) ([]byte, error) {
 }
 
 func (e *encoder) callLibrary(v reflect.Value) (err error) {
-	if e.library == nil {
-		e.library = msgpack.NewEncoder(nil)
+	if e.plainAddresses && v.Type() == addressType {
+		e.out = appendAddress(e.out, v)
+		return nil
 	}
-	out := bytes.NewBuffer(e.out) // Use a separate buffer: passing e to msgpack would move every encoder to the heap.
-	defer func() { e.out = out.Bytes() }()
-	e.library.Reset(out)
+	if e.library == nil {
+		e.library, e.buffer = msgpack.NewEncoder(nil), new(bytes.Buffer)
+	}
+	*e.buffer = *bytes.NewBuffer(e.out)
+	defer func() { e.out = e.buffer.Bytes() }()
+	e.library.Reset(e.buffer)
 	e.library.SetSortMapKeys(true) // This affects only maps that a type's own encoding method passes to msgpack.
 	defer func() {
 		if p := recover(); p != nil {
@@ -121,6 +147,7 @@ func (e *encoder) write(n *node, v reflect.Value, plain bool) (err error) {
 		e.out = appendLength(e.out, v.Len(), arrayCodes)
 		for i := 0; i < v.Len() && err == nil; i++ {
 			err = e.value(n.elem, v.Index(i))
+			e.endElement()
 		}
 	}
 	e.depth--
@@ -192,19 +219,18 @@ func (e *encoder) mapping(n *node, v reflect.Value) error {
 	// Do not sort the keys in a snapshot: snapshots are never compared, and sorting would block commands for longer.
 	sorted := e.format != typedState && e.format != untypedState && v.Len() > 1
 	var starts []int
-	key, value := reflect.New(n.key.typ).Elem(), reflect.New(n.elem.typ).Elem()
-	for entries := v.MapRange(); entries.Next(); {
+	var entries mapEntries
+	for entries.start(n, v); entries.next(); {
 		if sorted {
 			starts = append(starts, len(e.out))
 		}
-		key.SetIterKey(entries)
-		value.SetIterValue(entries)
-		if err := e.key(n, key); err != nil {
+		if err := e.key(n, entries.key); err != nil {
 			return err
 		}
-		if err := e.value(n.elem, value); err != nil {
+		if err := e.value(n.elem, entries.value); err != nil {
 			return err
 		}
+		e.endElement()
 	}
 	if sorted {
 		e.sortEntries(starts)

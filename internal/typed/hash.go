@@ -123,14 +123,12 @@ func (h *hasher) mapping(n *node, v reflect.Value) (sum uint64) {
 	if v.Len() == 0 {
 		return 0
 	}
-	key, value := reflect.New(n.key.typ).Elem(), reflect.New(n.elem.typ).Elem()
-	for entries := v.MapRange(); entries.Next(); {
-		key.SetIterKey(entries)
-		value.SetIterValue(entries)
+	var entries mapEntries
+	for entries.start(n, v); entries.next(); {
 		h.inKey = true
-		keyHash := h.value(n.key, key)
+		keyHash := h.value(n.key, entries.key)
 		h.inKey = false
-		sum += combine(keyHash, h.value(n.elem, value))
+		sum += combine(keyHash, h.value(n.elem, entries.value))
 	}
 	return sum
 }

@@ -37,8 +37,8 @@ func (s *State) detectLegacyEmpty(next *tree) error {
 	return nil
 }
 
-// legacySnapshot encodes the state of a group without a schema.
-func (s *State) legacySnapshot() ([]byte, error) {
+// legacyRoot returns the value to encode for the state of a group without a schema.
+func (s *State) legacyRoot() reflect.Value {
 	n, root := s.trees.state.root, s.root
 	switch { // Write nil as an empty value, because 0.2.0 does not restore nil.
 	case n.kind == reflect.Slice && root.IsNil():
@@ -46,5 +46,5 @@ func (s *State) legacySnapshot() ([]byte, error) {
 	case n.kind == reflect.Map && root.IsNil():
 		root = clone(reflect.MakeMap(n.typ))
 	}
-	return encode(untypedState, n, root)
+	return root
 }

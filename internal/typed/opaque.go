@@ -1,6 +1,7 @@
 package typed
 
 import (
+	"bytes"
 	"fmt"
 	"math/big"
 	"net/netip"
@@ -79,6 +80,34 @@ func zeroEncodingOf(t reflect.Type) []byte {
 		return nil
 	}
 	return e.out
+}
+
+// sampleAddresses has an address of each form.
+var sampleAddresses = []netip.Addr{
+	{},
+	netip.MustParseAddr("192.0.2.1"),
+	netip.MustParseAddr("::ffff:192.0.2.1"),
+	netip.MustParseAddr("2001:db8::1"),
+	netip.MustParseAddr("fe80::1%eth0"),
+}
+
+// addressesArePlain reports whether appendAddress can replace the library for the addresses in r. It cannot if the program
+// has registered another encoder for them, which only the library's output shows.
+func (r *tree) addressesArePlain() bool {
+	differs := func(address netip.Addr) bool {
+		var e encoder
+		v := reflect.ValueOf(&address).Elem()
+		return e.callLibrary(v) != nil || !bytes.Equal(e.out, appendAddress(nil, v))
+	}
+	return r.hasAddress && !slices.ContainsFunc(sampleAddresses, differs)
+}
+
+// appendAddress writes a netip.Addr as the library does, but does not allocate.
+func appendAddress(out []byte, v reflect.Value) []byte {
+	address, _ := reflect.TypeAssert[netip.Addr](v)
+	out = appendLength(out, address.BitLen()/8+len(address.Zone()), binCodes)
+	out, _ = address.AppendBinary(out) // It never fails.
+	return out
 }
 
 // roundTrip passes v, which is addressable, through its encoding and decoding methods.

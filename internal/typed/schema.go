@@ -150,6 +150,7 @@ type tree struct {
 
 	hasTime, hasDecoder, hasOpaque bool // whether any type in the tree is a time, has a decoding method, or is opaque
 	hasMethods                     bool // whether any type has an encoding or a decoding method
+	hasAddress                     bool // whether any type is netip.Addr
 
 	risky    []*node  // the nodes that have a risk
 	dropped  []string // the paths of the active fields that the program declares as dropped
@@ -184,6 +185,7 @@ func (r *tree) newNode(t reflect.Type, path string) *node {
 	n.ignoresEncoder = r.strict && r.role == resultRoot && n.isEnum()
 	n.expandsExponent = n.decoder != noMethod && reaches(t, parsesExponent, map[reflect.Type]bool{})
 	r.hasDecoder = r.hasDecoder || n.decoder != noMethod
+	r.hasAddress = r.hasAddress || t == addressType
 	r.hasMethods = r.hasMethods || n.any()
 	r.hasOpaque = r.hasOpaque || n.paired && isOpaque(t)
 	return n

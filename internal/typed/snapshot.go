@@ -1,6 +1,7 @@
 package typed
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"io"
@@ -11,41 +12,69 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
+// snapshotChunkBytes is the size of the pieces in which a snapshot is encoded. Growing one buffer instead would allocate five
+// times the snapshot's size.
+const snapshotChunkBytes = 256 << 10
+
 // Snapshot encodes the active fields of the state.
 func (s *State) Snapshot() ([]byte, error) {
+	chunks, err := s.encodeChunks(snapshotChunkBytes)
+	return bytes.Join(chunks, nil), err
+}
+
+func (s *State) encodeChunks(chunkBytes int) ([][]byte, error) {
+	e := encoder{format: typedState, chunkBytes: chunkBytes, plainAddresses: s.trees.state.addressesArePlain()}
+	root := s.root
 	if s.items == nil {
-		return s.legacySnapshot()
+		e.format, root = untypedState, s.legacyRoot()
 	}
-	return encode(typedState, s.trees.state.root, s.root)
+	if err := e.value(s.trees.state.root, root); err != nil {
+		return nil, err
+	}
+	return append(e.chunks, e.out), nil
 }
 
 // Capture is like Snapshot, but the result refuses to write bytes that Restore would reject. It decodes them only when it
 // is written, so commands do not wait for that.
-func (s *State) Capture() (statemachine.Snapshot, error) {
+func (s *State) Capture() (statemachine.Snapshot, error) { return s.capture(snapshotChunkBytes) }
+
+func (s *State) capture(chunkBytes int) (statemachine.Snapshot, error) {
 	s.findInactiveWrites()
-	data, err := s.Snapshot()
+	chunks, err := s.encodeChunks(chunkBytes)
 	if err != nil {
 		return nil, err
 	}
-	if s.isLegacy() || !s.trees.state.hasDecoder { // Only a type's own decoding method can reject the encoder's output.
-		return statemachine.Encoded(data), nil
-	}
-	return &checkedSnapshot{data, State{codec: s.codec, level: s.level, items: s.items, trees: s.trees}}, nil
+	return &checkedSnapshot{chunks, State{codec: s.codec, level: s.level, items: s.items, trees: s.trees}}, nil
 }
 
-// checkedSnapshot is a snapshot that restores its data before it writes it.
+// checkedSnapshot is a snapshot that decodes its data before it writes it.
 type checkedSnapshot struct {
-	data  []byte
-	blank State // has the rules of the captured state, and no value
+	chunks [][]byte
+	blank  State // has the rules of the captured state, and no value
 }
 
 // WriteTo implements statemachine.Snapshot.
-func (c *checkedSnapshot) WriteTo(w io.Writer) (int64, error) {
-	scratch := c.blank
-	if err := scratch.Restore(c.data); err != nil {
+func (c *checkedSnapshot) WriteTo(w io.Writer) (written int64, err error) {
+	if err := c.check(); err != nil {
 		return 0, fmt.Errorf("no server could restore the state: %w; make the type's decoding method accept that value", err)
 	}
-	return statemachine.Encoded(c.data).WriteTo(w)
+	for _, chunk := range c.chunks {
+		n, err := w.Write(chunk)
+		written += int64(n)
+		if err != nil {
+			return written, err
+		}
+	}
+	return written, nil
+}
+
+// check returns the error that Restore would return, but builds no second state.
+func (c *checkedSnapshot) check() error {
+	if c.blank.isLegacy() || !c.blank.trees.state.hasDecoder { // Only a type's own decoding method can reject the encoder's output.
+		return nil
+	}
+	_, err := c.blank.decodeSnapshot(&decoder{chunks: c.chunks, discards: true})
+	return err
 }
 
 // Close implements statemachine.Snapshot.
@@ -62,21 +91,30 @@ func (s *State) trySnapshot() error {
 
 // Restore replaces the state with a snapshot. After an error, the state is unchanged.
 func (s *State) Restore(snapshot []byte) error {
-	n := s.trees.state.root
-	canBeNil := s.codec.state.Kind() == reflect.Pointer && (n.kind == reflect.Slice || n.kind == reflect.Map || n.paired)
-	if len(snapshot) > 0 && snapshot[0] == msgpcode.Nil && !canBeNil {
-		return errors.New("it contains no state")
-	}
-	finalized := !s.isLegacy()
-	d := decoder{reader: reader{data: snapshot}, depthMax: stackDepthMax, snapshot: true, checked: finalized, closed: finalized, typed: s.items != nil}
-	root := reflect.New(n.typ).Elem()
-	if err := d.decode(n, root); err != nil {
-		return d.explain(err)
+	root, err := s.decodeSnapshot(&decoder{reader: reader{data: snapshot}})
+	if err != nil {
+		return err
 	}
 	s.setRoot(root)
 	s.discardInactiveWrites()
 	s.used, s.unstorable = true, nil
 	return nil
+}
+
+// decodeSnapshot decodes the input of d under the rules of s.
+func (s *State) decodeSnapshot(d *decoder) (reflect.Value, error) {
+	finalized := !s.isLegacy()
+	d.depthMax, d.snapshot, d.typed = stackDepthMax, true, s.items != nil
+	d.checked, d.closed = finalized, finalized
+	d.refill()
+	n := s.trees.state.root
+	canBeNil := s.codec.state.Kind() == reflect.Pointer && (n.kind == reflect.Slice || n.kind == reflect.Map || n.paired)
+	if len(d.data) > 0 && d.data[0] == msgpcode.Nil && !canBeNil {
+		return reflect.Value{}, errors.New("it contains no state")
+	}
+	root := reflect.New(n.typ).Elem()
+	err := d.decode(n, root)
+	return root, d.explain(err)
 }
 
 // reload takes a snapshot and restores it, so that the state equals that of a replica which starts from the snapshot.

@@ -157,6 +157,7 @@ func has(sorted []string, item string) bool {
 func (s *State) Hash() uint64 {
 	s.findInactiveWrites()
 	h := newHasher()
+	h.encoder.plainAddresses = s.trees.state.addressesArePlain()
 	leaves := s.trees.state.leaves
 	h.leafSums, s.fieldHashes = make([]uint64, len(leaves)), make(map[string]uint64, len(leaves))
 	sum := h.value(s.trees.state.root, s.root)
