@@ -233,3 +233,17 @@ func (s *serverProcess) leader(t *testing.T) (id int) {
 		}
 	}
 }
+
+// A single dependency that looks up methods by a computed name makes the linker keep all exported methods, which adds megabytes.
+func TestLinkerDropsUnusedMethods(t *testing.T) {
+	const text = "the text of a method that nothing calls"
+	program, err := os.ReadFile(build(t, readmeProgram(t)+`
+type unused int
+
+func (unused) Method() { println("`+text+`") }
+
+func init() { _ = fmt.Sprint(unused(1)) }
+`))
+	require.NoError(t, err)
+	require.False(t, strings.Contains(string(program), text))
+}
