@@ -26,7 +26,11 @@ func (w *world) chooseSlowCalls() {
 	if w.move == "upgrade" && w.oneIn(2) {
 		w.slowCalls = migrationCalls
 	}
-	w.service.slowCallsLeft = 2 // More would make the replay of the log take minutes.
+	w.service.slowCallsLeft = 2                         // More would make the replay of the log take minutes.
+	if w.move == "saturation" || w.move == "catch-up" { // These allow no election at all, but a slow call may cause one.
+		w.slowCalls, w.service.slowCallsLeft = queryCalls, 0
+		return
+	}
 	w.logf("  %s take %v", w.slowCalls, w.callTime)
 }
 
