@@ -14,14 +14,15 @@ packages() { "$GO" list -f '{{if or .TestGoFiles .XTestGoFiles (not .CgoFiles)}}
 # Linking a package's tests takes seconds. So `make test` leaves out the packages that test examples, released programs, the
 # tools for tests and the project itself. It also leaves out optional parts and small utilities, which the tests of the
 # command use.
+kits='[a-z]+/(sm|server|replica|log|transport)test'
 outer='examples|internal/compat|test/(edits|names|report|rules|world)|(cmd/oarlock|capi)/internal'
-outer="$outer|bindings/parity|internal/testcluster|sim/(mutants|internal/shardsim)|[a-z]+/(sm|server|replica|log|transport)test"
+outer="$outer|bindings/parity|internal/testcluster|sim/(mutants|internal/shardsim)|$kits"
 outer="$outer|archive|monitor|slim|persistentlog/(dblog|pebblelog)|internal/(system|text)"
 outer="/oarlock/($outer)(/|\$)"
 
-# `make test-slow` leaves the slow tests of these packages to `make test-builds`, because they build examples, other systems'
-# code and known bugs.
-builders='examples|test/rules|sim/mutants'
+# `make test-slow` leaves the slow tests of these packages to `make test-builds`. They build examples, generated programs and
+# other systems' code, or test the simulators and the kits for tests.
+builders="examples|test/(edits|rules)|sim|$kits"
 
 # slow_tests prints "FOLDER TEST" for each test that -short skips or shortens. test/rules checks that it finds them all.
 slow_tests() {
@@ -64,10 +65,12 @@ test_modules() {
 }
 
 # The race detector leaves out only these packages.
-unraced='raft|sim|server/replicatest' # They run the product on a single goroutine.
-unraced="$unraced|examples|test/(edits|names|report|rules|world)" # They test examples, generated programs and the project's tools.
+unraced='raft|sim|server/replicatest|internal/wire' # They run the product on a single goroutine.
+unraced="$unraced|examples|internal/compat|test/(edits|names|report|rules|world)" # They test other programs, and the project's tools.
 unraced="$unraced|bindings/parity" # Its servers run in the C library, which has no detector.
 unraced="/oarlock/($unraced)(/|\$)"
+# These take minutes under the detector, so only the phase slow-race has them.
+raced_at_night='/oarlock/(persistentlog/pebblelog|server/servertest|statemachine/smtest)$'
 
 # race PACKAGES [PACKAGE [TEST]] runs short tests under the race detector. It skips expensive tests that use a single goroutine;
 # `make long RUN=race` includes them.
@@ -96,7 +99,7 @@ race() {
 # slow_race adds the slow tests of the packages with the most goroutines. The slowest start first, so that no core idles.
 slow_race() {
 	concurrent=$("$GO" list ./persistentlog/pebblelog ./persistentlog/seglog ./server/... ./client/... ./internal/admin ./internal/remote \
-		./transport/... ./archive ./sharedport . \
+		./transport/... ./archive ./sharedport . ./statemachine/smtest \
 		./persistentlog/... ./internal/store/storedir ./internal/store/owndir | grep -Ev "$unraced") || return 1
 	export OARLOCK_SLOW_TESTS=1
 	race "$concurrent" "$@"
@@ -129,7 +132,7 @@ c) sh scripts/c.sh short "$@" ;;
 venv) sh scripts/python.sh venv ;;
 python) sh scripts/python.sh short "$@" ;;
 
-race) all=$(packages) && race "$(echo "$all" | grep -Ev "$unraced")" "$@" ;;
+race) all=$(packages) && race "$(echo "$all" | grep -Ev "$unraced|$raced_at_night")" "$@" ;;
 
 whole-library) sh scripts/lib.sh ;;
 slow-packages) all=$(slow_tests) && go_test_slow "$(echo "$all" | grep -Ev "^./(cmd/oarlock |$builders)")" "$@" ;;
@@ -140,12 +143,12 @@ slow-c) sh scripts/c.sh slow "$@" ;;
 slow-python) sh scripts/python.sh slow "$@" ;;
 parity) sh scripts/parity.sh "$@" ;;
 releases) sh scripts/released.sh --quick "$@" ;;
-world) LONG='' SEED='' STEPS='' ONLY='' nice -n 19 sh scripts/world.sh optional ;;
 
+world) LONG='' SEED='' STEPS='' ONLY='' nice -n 19 sh scripts/world.sh optional ;;
 deploy) sh scripts/deploy.sh ;;
 c-builds) sh scripts/c.sh builds "$@" ;;
 python-builds) sh scripts/python.sh builds "$@" ;;
-go-builds) all=$(packages) && go_test "" "$(echo "$all" | grep -E "/oarlock/($builders)")" "$@" ;;
+go-builds) all=$(packages) && go_test "" "$(echo "$all" | grep -E "/oarlock/($builders)(/|\$)")" "$@" ;;
 api) OARLOCK_ONLY_LAST_RELEASE='' sh scripts/compatible.sh ;;
 docs) sh scripts/docs.sh test ;;
 slow-race) slow_race "$@" ;;

@@ -34,13 +34,11 @@ slow() {
 	run modules "Go: the other modules"
 	await slow-command "the command: slow tests"
 	await venv "Python: the tools of its tests"
-	start world
 	start slow-python
 	run slow-c "C and C++: slow tests, header, ABI"
 	run parity "parity: the same scenarios in Go, C and Python"
 	await slow-python "Python: types, slow tests, stored data"
 	run releases "releases: their programs, unchanged, with this code"
-	await world "the whole product, in virtual time"
 }
 
 # These phases build other things than the product, or build it again with other flags or in another place.
@@ -48,12 +46,14 @@ builds() {
 	start deploy
 	run whole-library "library: the archive"
 	await deploy "deploy: alerts and units, checked by their own tools" # It also installs the tools of Python's tests.
+	start world
 	start python-builds
 	run c-builds "C and C++: sanitizers, examples, installation"
 	await python-builds "Python: the wheel, examples, documents"
-	run go-builds "Go: examples, other systems, known bugs"
+	run go-builds "Go: examples, simulators, test kits, other systems"
 	run api "releases: the Go API of each is still there"
 	run docs "manual: the site, its links and its references"
+	await world "the whole product, in virtual time"
 	run slow-race "race: slow tests of what has the most goroutines"
 	run portable "portable: the code for macOS, by a build tag"
 	run bench "Go: the module of the benchmark"
