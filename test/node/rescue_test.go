@@ -228,10 +228,14 @@ func TestStartWithARefusedLogSavesEveryDatabase(t *testing.T) {
 		logKind string
 		prepare func(*diskServer)
 	}{
-		{node.LogSegments, (*diskServer).damageEntry}, {node.LogPebble, (*diskServer).damageEntry},
-		{node.LogSegments, (*diskServer).loseEnd}, {node.LogPebble, (*diskServer).loseEnd},
-		{node.LogSegments, (*diskServer).damageSyncMarker}, {node.LogPebble, (*diskServer).damageSyncMarker},
-		{node.LogSegments, (*diskServer).contradict}, {node.LogPebble, (*diskServer).contradict},
+		{node.LogSegments, (*diskServer).damageEntry},
+		{node.LogPebble, (*diskServer).damageEntry},
+		{node.LogSegments, (*diskServer).loseEnd},
+		{node.LogPebble, (*diskServer).loseEnd},
+		{node.LogSegments, (*diskServer).damageSyncMarker},
+		{node.LogPebble, (*diskServer).damageSyncMarker},
+		{node.LogSegments, (*diskServer).contradict},
+		{node.LogPebble, (*diskServer).contradict},
 		{node.LogSegments, (*diskServer).damageOldSegment},
 	} {
 		t.Run(fmt.Sprint(i), func(t *testing.T) {
