@@ -82,7 +82,6 @@ func TestWrongArgumentOrderSuggestsTheRightOrder(t *testing.T) {
 }
 
 func TestHelpOfEveryCommandNamesTheDefaultConfig(t *testing.T) {
-	t.Parallel()
 	var check func(c *cobra.Command) int
 	check = func(c *cobra.Command) (count int) {
 		for _, sub := range c.Commands() {
@@ -140,7 +139,6 @@ func TestMistypedFlagIsNeverStoredAsAValue(t *testing.T) {
 
 // A new flag that accepts an empty value needs an entry in emptyFlags, or a reason here.
 func TestEveryEmptyFlagIsRefusedReportedOrHarmless(t *testing.T) {
-	t.Parallel()
 	harmless := slices.Concat(
 		[]string{"config", "consistency", "kind", "cluster", "members", "host", "client", "settings"}, // The command fails.
 		[]string{"confirm"}, // The command asks.

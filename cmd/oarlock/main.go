@@ -43,6 +43,7 @@ func withoutPrefixes(message string) string {
 	return regexp.MustCompile(`("(?:[^"\\]|\\.)*")|(^|: |\()(?:oarlock: )+`).ReplaceAllString(message, "$1$2")
 }
 
+// newRoot binds flags to variables of the package, so a test that calls it must not run in parallel.
 func newRoot() *cobra.Command {
 	root := &cobra.Command{
 		Use:   "oarlock",
