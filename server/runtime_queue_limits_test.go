@@ -96,7 +96,8 @@ func TestLeaderWithoutAQuorumRespectsTheUncommittedLimit(t *testing.T) {
 		}
 		busy, rest := submitMany(leader.server, 200)
 		require.Positive(t, busy)
-		require.LessOrEqual(t, leader.server.Status().Uncommitted.Bytes, int64(40_000))
+		const estimateError = 4 << 10 // The Node estimates the size of a range of entries (raft/size_index.go).
+		require.LessOrEqual(t, leader.server.Status().Uncommitted.Bytes, int64(40_000+estimateError))
 		time.Sleep(5 * time.Second)
 		for range 200 - busy {
 			err := <-rest

@@ -200,6 +200,8 @@ func TestStreamReportsItsProgressAndThatItsFailureIsResolved(t *testing.T) {
 		time.Sleep(3 * time.Second)
 		require.Regexp(t, `group 1 has received 0\.[1-9] MiB`, fmt.Sprint(c.behind.server.Status().Notes))
 		c.setOnChunk(func(context.Context, *transport.Chunk) error {
+			// The virtual clock aligns retries with heartbeats. An offer in the same instant would begin the old stream again.
+			time.Sleep(time.Millisecond)
 			c.onChunk.Store(nil)
 			return transport.ErrChunkRefused
 		})
