@@ -66,6 +66,9 @@ type logComparison struct {
 
 	sent  termRound // the latest round that this replica has sent as a leader
 	reads int
+
+	read      raft.Mark // the entry whose chain hash was last read from the disk
+	readChain uint64    // the chain hash after that entry, or 0 if it is compacted
 }
 
 func (c *logComparison) load(*raft.State) error {
@@ -305,6 +308,9 @@ func (c *logComparison) cachedChain(entry raft.Mark) uint64 {
 	if chain, term, ok := c.r.tail.ChainBefore(entry.Index + 1); ok && term == entry.Term {
 		return chain
 	}
+	if entry == c.read {
+		return c.readChain
+	}
 	return 0
 }
 
@@ -336,6 +342,7 @@ func (c *logComparison) withChain(entry raft.Mark, use func(chain uint64)) {
 				r.emitEvent(Event{Kind: EventProblem, Err: fmt.Errorf("read entry %d to compare two logs: %w", entry.Index, j.failure)})
 				r.failIfDamaged(j.failure)
 			case stored.IsZero() || stored.Term == entry.Term:
+				c.read, c.readChain = entry, stored.Chain
 				use(stored.Chain)
 			}
 		},

@@ -1,11 +1,9 @@
 package server
 
 import (
-	"fmt"
 	"time"
 
 	"github.com/oarlock/oarlock/internal/apply"
-	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -149,8 +147,7 @@ func (r *replica) stepMessage(now time.Duration, m *raft.Message) {
 	}
 }
 
-// stepRaftMessage passes a message to the Node. The Node never sees the contents of entries, so stepRaftMessage first
-// decodes membership entries and checks the chain hashes of the received blocks against the tail.
+// stepRaftMessage passes a message to the Node, if all checks admit it.
 func (r *replica) stepRaftMessage(now time.Duration, m *raft.Message) {
 	if !r.contradicted.admitMessage(now, m) || !r.comparison.admitMessage(now, m) {
 		return
@@ -166,11 +163,8 @@ func (r *replica) stepRaftMessage(now time.Duration, m *raft.Message) {
 	if r.replacement.noteMessage(now, m) {
 		return
 	}
-	if m.Type == raft.MessageAppendRequest && len(m.Blocks) > 0 {
-		if err := r.checkAppend(m); err != nil {
-			r.emitEvent(Event{Kind: EventDropped, Server: m.From, Err: err})
-			return
-		}
+	if m.Type == raft.MessageAppendRequest && len(m.Blocks) > 0 && !r.admitAppend(m) {
+		return
 	}
 	if m.WantSnapshot && (m.Type != raft.MessageAppendResponse && !r.snapshots.onDemand() || m.PrevIndex >= r.snapshots.newestIndex) {
 		r.snapshots.requestForFollower(now)
@@ -179,36 +173,4 @@ func (r *replica) stepRaftMessage(now time.Duration, m *raft.Message) {
 		r.waiting.noteHeartbeat(now, m)
 	}
 	r.node.Step(now, m)
-}
-
-func (r *replica) checkAppend(m *raft.Message) error {
-	first := m.Blocks[0]
-	// Compare chain hashes only if the terms match. Otherwise the logs diverge before these blocks, and the Node rejects
-	// the request itself.
-	previous := raft.Mark{Term: m.PrevTerm, Index: first.First() - 1}
-	if chain := r.comparison.cachedChain(previous); chain != 0 && chain != first.Chain() {
-		// A leader that contradicts what it has sent to this process is the one at fault, for example a reverted virtual machine.
-		if m.Term >= r.term && (m.PrevTerm < m.Term || previous == r.comparison.last) {
-			r.contradicted.dispute(m, m.Term, previous.Index)
-		}
-		return fmt.Errorf("entries starting at index %d do not follow entry %d of this log, although index and term match: chain hash %016x, want %016x",
-			first.First(), m.PrevIndex, first.Chain(), chain)
-	}
-	m.Memberships = nil
-	for i, b := range m.Blocks {
-		if i+1 < len(m.Blocks) && b.ChainAfter() != m.Blocks[i+1].Chain() {
-			return fmt.Errorf("inconsistent append message: entries starting at index %d do not follow the preceding entries (chain hash mismatch)", m.Blocks[i+1].First())
-		}
-		if b.Kind() != raft.KindMembership {
-			continue
-		}
-		for body := range b.Entries() {
-			decoded, err := wire.DecodeMembership(body)
-			if err != nil {
-				return err
-			}
-			m.Memberships = append(m.Memberships, raft.MembershipAt{Index: b.First(), Membership: decoded})
-		}
-	}
-	return nil
 }

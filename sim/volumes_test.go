@@ -22,3 +22,12 @@ func TestRestoredVolumesServeNoAbandonedHistory(t *testing.T) {
 	}
 	require.NotZero(t, stops)
 }
+
+// A follower has compared its log with a leader that never commits. The next leader has the other history, and appends after
+// an entry that has left the follower's cache.
+func TestAppendOfTheOtherHistoryIsNoticedWithoutTheCache(t *testing.T) {
+	w := newWorld(NewPlan(7310421109))
+	w.runRestoredVolumes()
+	require.Nil(t, w.failure)
+	require.NotZero(t, w.counts.situations[sawContradiction])
+}

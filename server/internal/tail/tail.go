@@ -30,6 +30,10 @@ type Tail struct {
 	blocks []apply.ChainedBlock // the cached blocks are blocks[head:]
 	head   int
 
+	// dropped is the entry before the cached blocks, if it has been cached. An append to an empty cache is compared with it.
+	dropped      raft.Mark
+	droppedChain uint64
+
 	Next     raft.Index // the index after the last log entry, even if the cache is empty
 	Chain    uint64     // the chain hash at the end of the log
 	SavedEnd raft.Index // all entries below this index are durable; the replica raises it after a save
@@ -56,6 +60,7 @@ func (t *Tail) Reset(next raft.Index, chain uint64) {
 	clear(t.blocks)
 	t.blocks, t.head = t.blocks[:0], 0
 	t.Next, t.Chain = next, chain
+	t.dropped, t.droppedChain = raft.Mark{}, 0
 }
 
 func (t *Tail) addBytes(bytes int64) {
@@ -101,6 +106,9 @@ func (t *Tail) truncate(from raft.Index, chain uint64) bool {
 	}
 	t.Next, t.Chain = from, chain
 	t.SavedEnd = min(t.SavedEnd, from)
+	if from <= t.dropped.Index {
+		t.dropped, t.droppedChain = raft.Mark{}, 0
+	}
 	if n := len(t.blocks); n > t.head {
 		return t.blocks[n-1].ChainAfter == chain
 	}
@@ -144,6 +152,9 @@ func (t *Tail) Slice(dst []raft.Block, from, to raft.Index) ([]raft.Block, bool)
 // ChainBefore returns the chain hash and the term of the entry before index. ok is false if that entry is not cached.
 func (t *Tail) ChainBefore(index raft.Index) (chain uint64, term raft.Term, ok bool) {
 	k := t.find(index - 1)
+	if k < 0 && t.dropped.Index != 0 && t.dropped.Index == index-1 {
+		return t.droppedChain, t.dropped.Term, true
+	}
 	if k < 0 {
 		return 0, 0, false
 	}
@@ -201,6 +212,7 @@ func (t *Tail) dropFront(before raft.Index) bool {
 		return false
 	}
 	t.addBytes(-int64(front.Block.Size()))
+	t.dropped, t.droppedChain = raft.Mark{Term: front.Block.Term(), Index: front.Block.Next() - 1}, front.ChainAfter
 	*front = apply.ChainedBlock{}
 	t.head++
 	if t.head > 32 && t.head > len(t.blocks)/2 {
