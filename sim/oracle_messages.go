@@ -25,6 +25,13 @@ func (r *replica) recordEndedVotes(st *replicaState) {
 
 var checkOffersComparison = &check{154, "each heartbeat offers a comparison of logs, so that no restarted follower omits it", nil}
 
+// mustPostponeStream reports whether an offered stream cannot begin, because its receiver is still restoring after a start.
+// The leader offers a newer stream each time that it compacts its log meanwhile.
+func (w *world) mustPostponeStream(m *raft.Message) bool {
+	h := w.findHost(m.To, m.ToStore)
+	return m.Snapshot.IsStream() && h != nil && h.up && h.replicas[m.Group-1].fetches == 0 && h.replicas[m.Group-1].pendingRestores > 0
+}
+
 // checkSentMessage checks, at the moment of sending, that the sender has durably saved all the state that a message reports.
 func (o *groupOracle) checkSentMessage(r *replica, m *raft.Message) {
 	if o.world.volumes != nil {
@@ -36,7 +43,7 @@ func (o *groupOracle) checkSentMessage(r *replica, m *raft.Message) {
 	if m.Type == raft.MessagePreVoteRequest {
 		r.preVotesSent++
 	}
-	if w.faultsEnded && m.Type == raft.MessageSnapshotOffer {
+	if w.faultsEnded && m.Type == raft.MessageSnapshotOffer && !w.mustPostponeStream(m) {
 		o.offers[snapshotOffer{storeRef{m.To, m.ToStore}, m.Snapshot.Index}] = true
 	}
 	if hard.Lost {
