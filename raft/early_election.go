@@ -62,15 +62,3 @@ func (n *Node) campaignEarly(now time.Duration) {
 		e.early = earlyCampaign{at: now + gap, gap: 2 * gap}
 	}
 }
-
-// yieldEarlyCampaign pauses the early attempts after this server has granted a pre-vote. If two requests cross, only the
-// server with the longer log or the higher rank continues.
-func (n *Node) yieldEarlyCampaign(now time.Duration, request *Message) {
-	e := &n.election
-	hasSameLog := request.LastIndex == n.terms.last() && request.LastTerm == n.terms.lastTerm()
-	goesFirst := n.role == RolePreCandidate && hasSameLog && !n.ranksBelow(request.From)
-	if e.early.isScheduled() && !goesFirst {
-		n.followNobody(now)
-		e.early.at = max(e.early.at, now+2*n.config.HeartbeatInterval)
-	}
-}

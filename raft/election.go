@@ -260,7 +260,22 @@ func (n *Node) handlePreVoteRequest(now time.Duration, m *Message) {
 		response.setAskedAt(m.askedAt())
 		response.setSyncTime(n.delays.sync.median())
 		n.queueMessage(response, 0)
-		n.yieldEarlyCampaign(now, m)
+		n.yieldCampaign(now, m)
+	}
+}
+
+// yieldCampaign ends this server's pre-vote, and pauses its early attempts, after it has granted a pre-vote. If two requests
+// cross, only the server with the longer log or the higher rank continues. Otherwise they would split the vote.
+func (n *Node) yieldCampaign(now time.Duration, request *Message) {
+	e := &n.election
+	hasSameLog := request.LastIndex == n.terms.last() && request.LastTerm == n.terms.lastTerm()
+	isAsking := n.role == RolePreCandidate
+	if isAsking && hasSameLog && (request.FromWitness || !n.ranksBelow(request.From)) {
+		return
+	}
+	if isAsking || e.early.isScheduled() {
+		n.followNobody(now)
+		e.early.at = max(e.early.at, now+2*n.config.HeartbeatInterval)
 	}
 }
 

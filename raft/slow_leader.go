@@ -73,7 +73,8 @@ func (n *Node) isDistant(p *progress) bool {
 func (n *Node) ownQueueTime(otherBytes int) time.Duration {
 	bytes := otherBytes
 	for _, p := range n.leadership.progress {
-		if n.clock.now < p.congestedUntil || p.state == ProgressSnapshot && n.isDownloading(p) {
+		measuredInCongestion := n.hasFreshRoundTrip(p) && p.congestedUntil != 0 && p.measuredAt-p.roundTrip.latest() < p.congestedUntil
+		if n.clock.now < p.congestedUntil || measuredInCongestion || p.state == ProgressSnapshot && n.isDownloading(p) {
 			return Never
 		}
 		bytes += n.Inflight(p.member.ID, p.member.Store)

@@ -252,6 +252,7 @@ func (n *Node) advanceTransfer() {
 		}
 		t.target, t.requestSent, t.nextTargetAt = peer{p.member.ID, p.member.Store}, false, now+n.transferAttemptTime(p)
 		t.triedTargets = append(t.triedTargets, t.target)
+		t.timeout = max(t.timeout, n.memberTimeoutMax(p))
 	}
 	if p.match < n.terms.last() || t.requestSent && now-t.sentAt < n.config.HeartbeatInterval {
 		return

@@ -11,9 +11,19 @@ import (
 // In the first run, an idle group's fast follower sleeps, while a new member answers over a full link. In the second, another
 // group's entries fill the link until just before the followers measure it. The third is alike, but all links are long.
 // In the fourth, heartbeats pass steadily through a full buffer, so no congestion is reported.
+// In the fifth, a quiet leader's last measurement is from a congestion that has ended.
 func TestHealthyLeaderDoesNotGiveWayForAFullLink(t *testing.T) {
 	slowtest.Mark(t)
-	for _, seed := range []uint64{73190400165, 73190400845, 72000173, 1221} {
+	for _, seed := range []uint64{73190400165, 73190400845, 72000173, 1221, 7310421440} {
+		require.Nil(t, Run(NewPlan(seed), RunOptions{}).Failure, "seed %d", seed)
+	}
+}
+
+// In the first run, the pre-vote requests of two servers keep crossing. In the second, a leader chooses a successor that is
+// more distant than its quorum.
+func TestLongRoundTripsCostNoExtraElection(t *testing.T) {
+	slowtest.Mark(t)
+	for _, seed := range []uint64{7310420772, 7310420042} {
 		require.Nil(t, Run(NewPlan(seed), RunOptions{}).Failure, "seed %d", seed)
 	}
 }
