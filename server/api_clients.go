@@ -396,6 +396,9 @@ func (s *Server) notes() []string {
 	if t, ok := s.options.Transport.(interface{ AddressNotes() []string }); ok { // See package internal/node.
 		notes = append(notes, t.AddressNotes()...)
 	}
+	if t, ok := s.options.Transport.(tlsTransport); ok {
+		notes = append(notes, t.TLSNotes()...)
+	}
 	if a, ok := s.options.Clients.Authorizer.(interface{ Notes() []string }); ok {
 		notes = append(notes, a.Notes()...)
 	}

@@ -11,6 +11,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/node/certs"
 	"github.com/oarlock/oarlock/internal/system/errno"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
@@ -27,9 +28,10 @@ const (
 	addressChecksMin = 3
 )
 
-// watchedTransport is a transport that also supplies the notes of watchAddresses to its server.
+// watchedTransport is a transport that also supplies the notes of watchAddresses, and its TLS files, to its server.
 type watchedTransport struct {
 	*tcp.Transport
+	files *certs.Files // nil without TLS
 	notes atomic.Pointer[[]string]
 }
 

@@ -92,7 +92,7 @@ func (s *Server) openTransport(log persistentlog.PersistentLog, logger *slog.Log
 		return nil, err
 	}
 	s.components = append(s.components, t.Close)
-	s.transport, s.store = &watchedTransport{Transport: t}, identity.Store
+	s.transport, s.store = &watchedTransport{Transport: t, files: files}, identity.Store
 	if len(spec.Members) == 0 || spec.waiting {
 		return s.transport, nil
 	}
@@ -103,6 +103,17 @@ func (s *Server) openTransport(log persistentlog.PersistentLog, logger *slog.Log
 		}
 	}
 	return book, nil
+}
+
+// TLSNotes returns the part of server.Status.Notes that concerns the TLS files.
+func (t *watchedTransport) TLSNotes() []string { return t.files.Notes() }
+
+// TLSDigests returns what the server compares with other servers. Without TLS, both are empty.
+func (t *watchedTransport) TLSDigests() (revoked, authorities string) {
+	if t.files == nil {
+		return "", ""
+	}
+	return t.files.Digests()
 }
 
 // listen returns a listener, with TLS if files is not nil. It uses the program's listener if lent is not nil, and

@@ -41,7 +41,8 @@ type ReplicaReport struct {
 	Witness     bool `msgpack:"witness,omitempty"`
 
 	Host *HostReport `msgpack:"host,omitempty"`
-	// Settings has the server.Options.SharedSettings that the request lacks. Releases before 0.4.0 omit it.
+	// Settings has the server.Options.SharedSettings that the request lacks. Releases before 0.4.0 omit it. Releases after
+	// 0.6.0 treat the digests of their revocations and authorities as two more settings.
 	Settings map[string]string `msgpack:"settings,omitempty"`
 }
 

@@ -3,6 +3,7 @@ package certs
 import (
 	"context"
 	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"net"
@@ -85,6 +86,11 @@ func (f *Files) Over(plain Dial) Dial {
 		conn, err := dialTLS(ctx, plain, address, f.latest().dial, f.revoked)
 		if err == nil {
 			return conn, nil
+		}
+		if _, unknown := errors.AsType[x509.UnknownAuthorityError](err); unknown {
+			if skipped := f.active.Load().trust.skipped; skipped != "" {
+				err = fmt.Errorf("%w; %s", err, skipped)
+			}
 		}
 		if f.readMu.TryLock() {
 			defer f.readMu.Unlock()

@@ -37,12 +37,14 @@ type credentials struct {
 type keyPair struct {
 	certificate tls.Certificate     // with Leaf set
 	chain       []*x509.Certificate // the leaf and its intermediate authorities
+	skipped     string              // see skippedBlocks
 }
 
 // authorities are the certificates that may sign the other side's certificate.
 type authorities struct {
-	pool  *x509.CertPool
-	certs []*x509.Certificate
+	pool    *x509.CertPool
+	certs   []*x509.Certificate
+	skipped string // see skippedBlocks
 }
 
 // Files are the TLS files of a running server or client. Each handshake reads them again, because tools that renew
@@ -229,9 +231,9 @@ func (s *fileSet) readIfChanged(now time.Time) (contents [][]byte, changed bool)
 func parseAuthorities(path string, content []byte) (*authorities, error) {
 	a := &authorities{pool: x509.NewCertPool()}
 	var invalid error
-	for {
+	for rest := content; ; {
 		var block *pem.Block
-		if block, content = pem.Decode(content); block == nil {
+		if block, rest = pem.Decode(rest); block == nil {
 			break
 		}
 		if block.Type != "CERTIFICATE" {
@@ -245,7 +247,11 @@ func parseAuthorities(path string, content []byte) (*authorities, error) {
 		a.certs = append(a.certs, cert)
 		a.pool.AddCert(cert)
 	}
+	a.skipped = skippedBlocks(path, content, len(a.certs))
 	if len(a.certs) == 0 {
+		if invalid == nil && a.skipped != "" {
+			invalid = errors.New(a.skipped)
+		}
 		return nil, errors.Join(fmt.Errorf("authorities: %s contains no certificate in PEM format", path), invalid)
 	}
 	return a, nil

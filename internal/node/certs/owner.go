@@ -6,6 +6,7 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"regexp"
 	"time"
 
 	"github.com/oarlock/oarlock/internal/text/smallfile"
@@ -43,15 +44,28 @@ func verifyServerURI(certificate *x509.Certificate, cluster raft.ClusterID) erro
 		certificate.Subject.CommonName, want)
 }
 
+var encryptedKey = regexp.MustCompile(`BEGIN ENCRYPTED PRIVATE KEY|Proc-Type: *4,ENCRYPTED`)
+
+// ParseKeyPair is like tls.X509KeyPair, but its error is short, and says if the key is encrypted.
+func ParseKeyPair(certificate, key []byte) (tls.Certificate, error) {
+	pair, err := tls.X509KeyPair(certificate, key)
+	switch {
+	case err == nil:
+		return pair, nil
+	case encryptedKey.Match(key):
+		return pair, errors.New("the key is encrypted; decrypt it with `openssl pkey -in FILE -out NEW_FILE`")
+	}
+	// Shorten the error, because it may list the type of every PEM block in the files.
+	return pair, errors.New(smallfile.FirstLine(err.Error(), 2*smallfile.ExcerptBytesMax))
+}
+
 // parsePair parses a certificate chain and its key. A server's certificate must contain the cluster's ServerURI.
 func (o Owner) parsePair(paths Paths, contents [][]byte) (*keyPair, error) {
-	certificate, err := tls.X509KeyPair(contents[0], contents[1])
+	certificate, err := ParseKeyPair(contents[0], contents[1])
 	if err != nil {
-		// Shorten the error, because it may list the type of every PEM block in the files.
-		return nil, fmt.Errorf("certificate %s with key %s: %s", paths.Certificate, paths.Key,
-			smallfile.FirstLine(err.Error(), 2*smallfile.ExcerptBytesMax))
+		return nil, fmt.Errorf("certificate %s with key %s: %w", paths.Certificate, paths.Key, err)
 	}
-	p := &keyPair{certificate: certificate}
+	p := &keyPair{certificate: certificate, skipped: skippedBlocks(paths.Certificate, contents[0], len(certificate.Certificate))}
 	for _, der := range certificate.Certificate {
 		cert, err := x509.ParseCertificate(der)
 		if err != nil {
@@ -62,7 +76,8 @@ func (o Owner) parsePair(paths Paths, contents [][]byte) (*keyPair, error) {
 	p.certificate.Leaf = p.chain[0] // crypto/tls leaves Leaf unset under GODEBUG=x509keypairleaf=0.
 	if o.isServer() {
 		if err := verifyServerURI(p.certificate.Leaf, o.Cluster); err != nil {
-			return nil, fmt.Errorf("%s: %w; use a certificate that has this URI (see `oarlock certs --renew`)", paths.Certificate, err)
+			return nil, fmt.Errorf("%s: %w; use a certificate that has this URI, as from `oarlock certs DIR --renew --keep "+
+				"--cluster NAME --members LIST` with this cluster's name", paths.Certificate, err)
 		}
 	}
 	return p, nil

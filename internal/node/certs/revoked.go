@@ -9,10 +9,7 @@ import (
 	"io/fs"
 	"log/slog"
 	"maps"
-	"math/big"
 	"net"
-	"regexp"
-	"strings"
 	"sync"
 	"time"
 	"unicode/utf8"
@@ -36,9 +33,8 @@ type revocations struct {
 	content []byte
 
 	mu         sync.Mutex
-	names      map[string]bool // the revoked names, normalized by canonicalName
-	unreadable error           // why the last read failed; the earlier names stay in force
-	badLine    error           // describes the first invalid line; the valid lines still apply
+	list       revokedList
+	unreadable error // why the last read failed; the earlier list stays in force
 	conns      map[*revocableConn][]*x509.Certificate
 	timer      *time.Timer  // triggers the next read of the file; nil while conns is empty
 	logger     *slog.Logger // logs changes of the file; nil until report is called
@@ -83,21 +79,28 @@ func (r *revocations) reloadLocked() error {
 	return err
 }
 
-func (r *revocations) activate(names map[string]bool, badLine error) {
+func (r *revocations) activate(list revokedList) {
 	r.mu.Lock()
-	r.names, r.badLine = names, badLine
+	r.list = list
 	logger, conns := r.logger, maps.Clone(r.conns)
 	r.mu.Unlock()
 	if logger == nil {
 		logger = slog.New(slog.DiscardHandler)
 	}
-	logger.Info("revoked names in use", "file", r.path, "names", len(names))
+	logger.Info("revoked names in use", "file", r.path, "names", len(list.names))
 	for conn, chain := range conns {
 		if err := r.check(chain); err != nil {
 			logger.Warn("closing the connection of a revoked certificate", "remote", conn.RemoteAddr(), "error", err)
 			_ = conn.Close() // The connection's user gets the error at its next read or write.
 		}
 	}
+}
+
+// current returns the list that is in force.
+func (r *revocations) current() revokedList {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.list
 }
 
 // check returns an error if a certificate of the chain is revoked.
@@ -111,7 +114,7 @@ func (r *revocations) checkLocked(chain []*x509.Certificate) error {
 	for _, c := range chain {
 		// Always check the common name too: it may be the only name that distinguishes two servers.
 		for _, name := range append(clientNames(c), c.Subject.CommonName, serialPrefix+c.SerialNumber.Text(16)) {
-			if r.names[strings.ToLower(name)] {
+			if r.list.has(name) {
 				return fmt.Errorf("%s is revoked: %s lists %q", describe(c), r.path, name)
 			}
 		}
@@ -123,8 +126,8 @@ func (r *revocations) checkLocked(chain []*x509.Certificate) error {
 // this server's certificate chain. Later changes of the file are written to logger.
 func (r *revocations) report(logger *slog.Logger, own []*x509.Certificate) error {
 	r.mu.Lock()
-	if r.logger == nil && len(r.names) > 0 {
-		logger.Info("revoked names in use", "file", r.path, "names", len(r.names))
+	if r.logger == nil && len(r.list.names) > 0 {
+		logger.Info("revoked names in use", "file", r.path, "names", len(r.list.names))
 	}
 	r.logger = logger
 	r.mu.Unlock()
@@ -135,7 +138,7 @@ func (r *revocations) report(logger *slog.Logger, own []*x509.Certificate) error
 	if ownRevoked != nil {
 		ownRevoked = fmt.Errorf("%w; this server uses it, so replace the certificate and its key", ownRevoked)
 	}
-	return errors.Join(r.unreadable, r.badLine, ownRevoked)
+	return errors.Join(r.unreadable, r.list.badLine, ownRevoked)
 }
 
 // watch refuses a revoked peer. Otherwise it remembers the connection until it is closed.
@@ -170,55 +173,6 @@ func (r *revocations) forget(conn *revocableConn) {
 		r.timer.Stop()
 		r.timer = nil
 	}
-}
-
-const serialPrefix = "serial="
-
-var (
-	comment = regexp.MustCompile(`(^|\s)#.*`)
-	// nameLabel matches what openssl prints before a name.
-	nameLabel = regexp.MustCompile(`^((dns|uri|email|ip|ip address):|(subject=\s*/?)?cn\s*=)\s*`)
-	serial    = regexp.MustCompile(`^serial( number)?\s*[=:]\s*(0x)?`)
-	// severalNames matches a whole subject or a whole list of alternative names.
-	severalNames = regexp.MustCompile(`^subject=|,\s*((dns|uri|email|ip|ip address):|[a-z]+\s*=)`)
-	serverURI    = regexp.MustCompile(`^oarlock://.*/server$`)
-)
-
-// parseRevoked returns the names in the file, and an error for the first line that it cannot use.
-func parseRevoked(path, content string) (names map[string]bool, badLine error) {
-	names = make(map[string]bool)
-	content = strings.NewReplacer("\r\n", "\n", "\r", "\n", "\ufeff", "").Replace(content)
-	for i, line := range strings.Split(content, "\n") {
-		name, err := canonicalName(line)
-		if err != nil && badLine == nil {
-			badLine = fmt.Errorf("%s:%d: the line revokes nothing: %w", path, i+1, err)
-		} else if err == nil && name != "" {
-			names[name] = true
-		}
-	}
-	return names, badLine
-}
-
-// canonicalName returns the name in a line in lower case, or "" if the line has none.
-func canonicalName(line string) (string, error) {
-	line = strings.ToLower(strings.TrimSpace(comment.ReplaceAllString(line, "")))
-	name := strings.Trim(nameLabel.ReplaceAllString(line, ""), `"`)
-	switch {
-	case serial.MatchString(name):
-		number, ok := new(big.Int).SetString(strings.ReplaceAll(serial.ReplaceAllString(name, ""), ":", ""), 16)
-		if !ok {
-			return "", errors.New("write the serial number in hexadecimal, as `openssl x509 -noout -serial` prints it")
-		}
-		return serialPrefix + number.Text(16), nil
-	case name == AnyClient || serverURI.MatchString(name):
-		return "", errors.New("it would shut out every server; write the common name or the serial number of one certificate")
-	case strings.HasPrefix(name, "-----") || severalNames.MatchString(name):
-		return "", errors.New("write one name or serial number on each line")
-	}
-	if ip := net.ParseIP(name); ip != nil {
-		return ip.String(), nil
-	}
-	return name, nil
 }
 
 // revocableConn is the connection below TLS. Closing it never blocks, unlike closing a tls.Conn.

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"strconv"
 	"sync"
 	"time"
@@ -33,6 +34,7 @@ type Watcher struct {
 
 	mu     sync.Mutex
 	logged *credentials // the credentials that were last written to the log
+	notes  []string     // the notes of the last check
 }
 
 // LogProblems watches the files of a client that runs for a long time, until stop is closed. It logs each problem when it
@@ -87,6 +89,7 @@ func (w *Watcher) Check() {
 	w.reportValidity("tls.authorities", firstToExpire(trusted))
 	w.SetProblem("tls.client_address", f.owner.NoClients)
 	w.SetProblem("tls.revoked", f.revoked.report(w.Logger, active.pair.chain))
+	w.logNotes(f.Notes())
 	w.SetProblem("tls.files", errors.Join(rejected...))
 	faults := f.owner.faults(active.pair, active.trust, now)
 	for i, err := range faults {
@@ -102,6 +105,15 @@ func (w *Watcher) Check() {
 	w.SetProblem("tls.authorities.end", expiryWarning(f.paths.Authorities, trusted, now,
 		"add a new authority to the file on all servers and clients, then sign certificates with it; or remove "+
 			"this authority if no certificate needs it"))
+}
+
+func (w *Watcher) logNotes(notes []string) {
+	for _, note := range notes {
+		if !slices.Contains(w.notes, note) {
+			w.Logger.Warn("check the TLS files", "note", note)
+		}
+	}
+	w.notes = notes
 }
 
 func (w *Watcher) reportValidity(name string, c *x509.Certificate) {
