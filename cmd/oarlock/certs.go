@@ -18,27 +18,33 @@ type certsFlags struct {
 	cluster, members string
 	hosts, clients   []string
 	valid            durationFlag
-	renew            bool
+	renew, keep      bool
 }
 
 func newCerts() *cobra.Command {
-	f := certsFlags{valid: durationFlag(365 * 24 * time.Hour)}
+	f := certsFlags{valid: durationFlag(authority.DefaultLifetime)}
 	c := &cobra.Command{
 		Use:   "certs DIR",
 		Short: "Create and renew the certificates for TLS",
 		Long: "Creates the certificates that DIR lacks, each with a .key file: an authority (ca.crt), one for each server\n" +
 			"(server-ID.crt), and one for each client (client-NAME.crt).\n\n" +
 			"  oarlock certs tls --cluster shop --members 1@10.0.0.1:4501,2@10.0.0.2:4501 --client admin\n\n" +
-			"Give each server and client its own two files and ca.crt. Keep ca.key off the servers.\n\n" +
+			"Give each server and client its own two files, ca.crt, and ca.crt.revoked if it exists. Keep ca.key off the\n" +
+			"servers.\n\n" +
 			"--renew replaces the keys and certificates that --members and --client name, or else all in DIR. The\n" +
-			"authority is never replaced. See docs/operate/tls.md.",
+			"authority is never replaced. An old certificate stays valid until you revoke it: DIR/serials.txt lists the\n" +
+			"serial numbers. See docs/operate/tls.md.",
 		Args: exactArgs("DIR"),
 		RunE: func(c *cobra.Command, given []string) error {
 			requests, err := f.requests(c)
 			if err != nil {
 				return withCode(exitUsage, err)
 			}
-			return f.write(given[0], requests)
+			terms := authority.Terms{Keep: f.keep}
+			if c.Flags().Changed("valid") {
+				terms.Valid = time.Duration(f.valid)
+			}
+			return f.write(given[0], requests, terms)
 		},
 	}
 	c.Flags().StringVar(&f.cluster, "cluster", "", "name or id of the cluster (required with --members)")
@@ -47,6 +53,7 @@ func newCerts() *cobra.Command {
 	c.Flags().StringArrayVar(&f.clients, "client", nil, "`NAME` of a client that needs a certificate, as in [rights]; repeatable")
 	c.Flags().Var(&f.valid, "valid", "lifetime of the new certificates")
 	c.Flags().BoolVar(&f.renew, "renew", false, "replace existing keys and certificates")
+	c.Flags().BoolVar(&f.keep, "keep", false, "keep the host names and the lifetime of each certificate (with --renew)")
 	return c
 }
 
@@ -56,6 +63,8 @@ func (f *certsFlags) requests(c *cobra.Command) (requests []authority.Request, e
 	switch {
 	case f.valid <= 0:
 		return nil, errors.New("--valid must be a positive duration, such as 90d")
+	case f.keep && !f.renew:
+		return nil, errors.New("--keep needs --renew")
 	case servers && (f.cluster == "" || f.members == ""):
 		return nil, errors.New("the certificates of servers need both --cluster NAME and --members LIST")
 	case servers:
@@ -98,7 +107,7 @@ func (f *certsFlags) serverRequests() (requests []authority.Request, err error) 
 }
 
 // write signs the requested certificates that dir lacks, or with --renew all of them.
-func (f *certsFlags) write(dir string, requests []authority.Request) error {
+func (f *certsFlags) write(dir string, requests []authority.Request, terms authority.Terms) error {
 	ca, created, err := authority.Open(dir, !f.renew)
 	if err != nil {
 		return err
@@ -127,11 +136,14 @@ func (f *certsFlags) write(dir string, requests []authority.Request) error {
 			fmt.Fprintf(stdout, "kept %s.crt\n", ca.Path(r.Name))
 			continue
 		}
-		expires, err := ca.Sign(r, time.Duration(f.valid))
+		expires, warnings, err := ca.Sign(r, terms)
 		if err != nil {
 			return err
 		}
 		fmt.Fprintf(stdout, "wrote %s.crt and its key, valid until %s\n", ca.Path(r.Name), expires.UTC().Format(time.DateOnly))
+		for _, warning := range warnings {
+			fmt.Fprintf(stderr, "warning: %s\n", warning)
+		}
 	}
 	return nil
 }

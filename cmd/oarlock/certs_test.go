@@ -40,6 +40,10 @@ func TestCertsReplacesACertificateOnlyOnRequestAndNeverTheAuthority(t *testing.T
 	require.NoError(t, renewed.VerifyHostname("::1"))
 	require.NoError(t, renewed.CheckSignatureFrom(ca))
 	require.False(t, renewed.NotAfter.After(ca.NotAfter))
+	require.NoError(t, runCerts(t, dir, "--renew --keep --cluster bank --members 1@one.example:1"))
+	kept := readCertificate(t, dir, "server-1")
+	require.NoError(t, kept.VerifyHostname("::1"))
+	require.Equal(t, renewed.NotAfter, kept.NotAfter)
 	require.True(t, ca.Equal(readCertificate(t, dir, "ca")))
 	for _, name := range []string{"ca.key", "server-1.key"} {
 		info, err := os.Stat(filepath.Join(dir, name))
@@ -63,6 +67,7 @@ func TestCertsRefusesInvalidFlagsAndWritesNothing(t *testing.T) {
 		"--members 1@a:1":                        "need both",
 		"--cluster s --members 1@a:1,1@b:1":      "its own id",
 		"--cluster s --members 1@a:1 --host b:1": "without a port",
+		"--client a --keep":                      "needs --renew",
 		"--client ../ca":                         "not a valid name",
 		"--client a --valid 0s":                  "positive",
 	} {

@@ -2,6 +2,7 @@
 package authority
 
 import (
+	"cmp"
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
@@ -17,12 +18,15 @@ import (
 	"strings"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/node/certs"
 	"github.com/oarlock/oarlock/internal/node/datadir"
 )
 
 const (
 	// Name is the name of the authority's files, without .crt and .key.
 	Name = "ca"
+	// DefaultLifetime is the lifetime of a server's or a client's certificate.
+	DefaultLifetime = 365 * 24 * time.Hour
 
 	lifetime = 10 * 365 * 24 * time.Hour
 	// clockAllowance backdates a certificate, so that a machine whose clock is behind accepts it.
@@ -77,7 +81,12 @@ func (a *Authority) names() (map[string]bool, error) {
 }
 
 func (a *Authority) read(name string) (tls.Certificate, error) {
-	pair, err := tls.LoadX509KeyPair(a.Path(name)+".crt", a.Path(name)+".key")
+	certificate, err := os.ReadFile(a.Path(name) + ".crt")
+	key, keyErr := os.ReadFile(a.Path(name) + ".key")
+	if err := cmp.Or(err, keyErr); err != nil {
+		return tls.Certificate{}, err
+	}
+	pair, err := certs.ParseKeyPair(certificate, key)
 	if err == nil { // crypto/tls leaves Leaf unset under GODEBUG=x509keypairleaf=0.
 		pair.Leaf, err = x509.ParseCertificate(pair.Certificate[0])
 	}
@@ -89,59 +98,90 @@ func (a *Authority) create() error {
 		return err
 	}
 	// Each authority has its own name, because two of them share a file while one replaces the other.
-	return a.signAndWrite(Name, "", &x509.Certificate{
-		Subject: pkix.Name{CommonName: "oarlock authority " + rand.Text()[:8]}, NotAfter: time.Now().Add(lifetime),
-		IsCA: true, MaxPathLenZero: true, KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
+	_, err := a.signAndWrite(Name, "", lifetime, &x509.Certificate{
+		Subject: pkix.Name{CommonName: "oarlock authority " + rand.Text()[:8]},
+		IsCA:    true, MaxPathLenZero: true, KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
 	})
+	return err
 }
 
-// Sign writes a new key and certificate, which replace any with that name. It returns when the certificate expires, which
-// is no later than the authority does.
-func (a *Authority) Sign(r Request, valid time.Duration) (time.Time, error) {
+// Terms say how Sign makes a certificate.
+type Terms struct {
+	// Valid is the lifetime. If it is 0, that is DefaultLifetime, or with Keep the lifetime of the replaced certificate.
+	Valid time.Duration
+	// Keep adds the names of the replaced certificate, apart from its cluster.
+	Keep bool
+}
+
+// Sign writes a new key and certificate, which replace any with that name, and records both serial numbers. It returns
+// when the certificate expires, which is no later than the authority does, and warnings about what was lost.
+func (a *Authority) Sign(r Request, terms Terms) (expires time.Time, warnings []string, err error) {
 	c := &x509.Certificate{
 		Subject: r.subject.Subject, DNSNames: r.subject.DNSNames, IPAddresses: r.subject.IPAddresses, URIs: r.subject.URIs,
 		EmailAddresses: r.subject.EmailAddresses, ExtKeyUsage: r.subject.ExtKeyUsage, KeyUsage: x509.KeyUsageDigitalSignature,
-		NotAfter: time.Now().Add(min(valid, time.Until(a.own.Leaf.NotAfter))),
 	}
 	path, suffix := a.Path(r.Name), ".new-"+rand.Text()[:8]
-	if err := a.signAndWrite(r.Name, suffix, c); err != nil {
-		return time.Time{}, err
+	old, err := readCertificate(path + ".crt")
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		warnings = append(warnings, fmt.Sprintf("the serial number and the names of the old %s.crt are lost: %v", path, err))
+	}
+	valid := terms.Valid
+	if terms.Keep && old != nil && old.CheckSignatureFrom(a.own.Leaf) == nil { // A stray file may claim any name.
+		addNames(c, old)
+		valid = cmp.Or(valid, lifetimeOf(old))
+	}
+	if c, err = a.signAndWrite(r.Name, suffix, cmp.Or(valid, DefaultLifetime), c); err != nil {
+		return time.Time{}, nil, err
+	}
+	if old != nil {
+		warnings = a.losses(path+".crt", old, c, terms)
+	}
+	// Record first, because the renaming destroys the old number.
+	if err := a.record(r.Name, old, c); err != nil {
+		warnings = append(warnings, err.Error())
 	}
 	for _, file := range []string{path + ".key", path + ".crt"} { // Servers keep the old pair until both files match.
 		if err := os.Rename(file+suffix, file); err != nil {
-			return time.Time{}, err
+			return time.Time{}, nil, err
 		}
 	}
-	return c.NotAfter, datadir.Dir(a.dir).Sync()
+	return c.NotAfter, warnings, datadir.Dir(a.dir).Sync()
 }
 
 // signAndWrite creates the files of a new key and its certificate, with a suffix after their names. It overwrites nothing.
-func (a *Authority) signAndWrite(name, suffix string, c *x509.Certificate) error {
+func (a *Authority) signAndWrite(name, suffix string, valid time.Duration, c *x509.Certificate) (*x509.Certificate, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	c.NotBefore, c.BasicConstraintsValid = time.Now().Add(-clockAllowance), true
+	now := time.Now()
+	c.NotBefore, c.NotAfter, c.BasicConstraintsValid = now.Add(-clockAllowance), now.Add(valid), true
 	signer := a.own
 	if c.IsCA {
 		signer = tls.Certificate{Leaf: c, PrivateKey: key}
 	}
+	if c.NotAfter.After(signer.Leaf.NotAfter) {
+		c.NotAfter = signer.Leaf.NotAfter
+	}
 	certificate, err := x509.CreateCertificate(rand.Reader, c, signer.Leaf, key.Public(), signer.PrivateKey)
+	if err == nil {
+		c, err = x509.ParseCertificate(certificate)
+	}
 	if err != nil {
-		return fmt.Errorf("sign %s.crt: %w", a.Path(name), err)
+		return nil, fmt.Errorf("sign %s.crt: %w", a.Path(name), err)
 	}
 	encodedKey, err := x509.MarshalPKCS8PrivateKey(key)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	keyFile := a.Path(name) + ".key" + suffix
 	if err := createFile(keyFile, 0o600, &pem.Block{Type: "PRIVATE KEY", Bytes: encodedKey}); err != nil {
-		return err
+		return nil, err
 	}
 	if err := createFile(a.Path(name)+".crt"+suffix, 0o644, &pem.Block{Type: "CERTIFICATE", Bytes: certificate}); err != nil {
-		return errors.Join(err, os.Remove(keyFile))
+		return nil, errors.Join(err, os.Remove(keyFile))
 	}
-	return datadir.Dir(a.dir).Sync()
+	return c, datadir.Dir(a.dir).Sync()
 }
 
 func createFile(path string, mode fs.FileMode, content *pem.Block) error {

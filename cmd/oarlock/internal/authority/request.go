@@ -89,7 +89,7 @@ func (a *Authority) Has(r Request) (bool, error) {
 		return false, err
 	}
 	if err := a.check(r); err != nil {
-		return true, fmt.Errorf("cannot keep %s.crt: %w; nothing was changed. To replace it, add --renew", a.Path(r.Name), err)
+		return true, fmt.Errorf("cannot keep %s.crt: %w; nothing was changed. To replace it, add --renew --keep", a.Path(r.Name), err)
 	}
 	return true, nil
 }
@@ -111,12 +111,16 @@ func (a *Authority) check(r Request) error {
 }
 
 func namesOf(c *x509.Certificate) []string {
-	names := append([]string{c.Subject.CommonName}, c.DNSNames...)
+	names := slices.Concat([]string{c.Subject.CommonName}, c.DNSNames, c.EmailAddresses)
 	for _, ip := range c.IPAddresses {
 		names = append(names, ip.String())
 	}
 	for _, uri := range c.URIs {
-		names = append(names, "the cluster "+uri.Host)
+		if isCluster(uri) {
+			names = append(names, "the cluster "+uri.Host)
+		} else {
+			names = append(names, uri.String())
+		}
 	}
 	return names
 }
