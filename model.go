@@ -123,6 +123,17 @@ func (m *Model[S, C, R]) Strict() *Model[S, C, R] {
 	return m
 }
 
+// ShowInactiveFields lets reads and queries see the state as it is, also while a new field is not active yet. Without it,
+// they see that field's initial value, so each read after a write must scan all records that have the field.
+//
+// Write a new field only in a new version. Otherwise reads show values that differ between replicas, and that a restart
+// or the activation discards. Call ShowInactiveFields before the model's first use. It returns m.
+func (m *Model[S, C, R]) ShowInactiveFields() *Model[S, C, R] {
+	m.core.requireUnused("Model.ShowInactiveFields")
+	m.core.codec.ShowsInactive = true
+	return m
+}
+
 // Version declares the next version of the application; the state and function passed to NewModel are version 1. Once
 // every member supports the version, all replicas call migrate at the same log entry, and execute later commands with
 // apply. A nil migrate leaves the state as it is, and a nil apply keeps the previous function. An error from migrate

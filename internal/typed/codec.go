@@ -14,6 +14,8 @@ import (
 type Codec struct {
 	// Strict makes results ignore the lone encoding method of an enum. Set it before the first use.
 	Strict bool
+	// ShowsInactive makes State.Read return the state itself, even if it has inactive fields. Set it before the first use.
+	ShowsInactive bool
 
 	state  reflect.Type
 	empty  reflect.Value // a copy of the empty state, dereferenced if the state is a pointer

@@ -26,16 +26,17 @@ func markInactive(nodes map[*node]bool) {
 	}
 }
 
-// Read returns the state as a value of the model's state type, with initial values in its inactive fields. The caller
-// must not change it.
+// Read returns the state as a value of the model's state type, with initial values in its inactive fields unless
+// Codec.ShowsInactive is set. The caller must not change it.
 func (s *State) Read() any {
 	n := s.trees.state.root
-	if !n.reachesInactive {
+	if !n.reachesInactive || s.codec.ShowsInactive {
 		return s.value
 	}
 	if s.view != nil {
 		return s.view
 	}
+	s.hides = true
 	if hasOnlyInitial(n, s.root) {
 		s.view = s.value
 		return s.view
@@ -110,6 +111,8 @@ type inactiveWalk struct {
 	found func(n *node, f *field, value reflect.Value) bool
 	// spare holds an unused variable for the elements of each map, or the walk would allocate one for every nested map.
 	spare map[*node]reflect.Value
+	// elements counts the elements of the maps, slices and arrays that the walk has entered.
+	elements int
 }
 
 // hasOnlyInitial reports whether all inactive fields in v have their initial values.
@@ -126,8 +129,10 @@ func (w *inactiveWalk) value(n *node, v reflect.Value) bool {
 		return w.structure(n, v)
 	case v.Len() == 0:
 	case n.kind == reflect.Map:
+		w.elements += v.Len()
 		return w.mapping(n, v)
 	default:
+		w.elements += v.Len()
 		for i := range v.Len() {
 			if !w.value(n.elem, v.Index(i)) {
 				return false
@@ -228,7 +233,7 @@ func (s *State) findInactiveWrites() {
 		return true
 	}}
 	w.value(s.trees.state.root, s.root)
-	s.written = sortedSet(s.written)
+	s.written, s.scanned = sortedSet(s.written), w.elements
 }
 
 // discardInactiveWrites records that the fields in s.written were reset.
@@ -242,9 +247,16 @@ func sortedSet(paths []string) []string {
 	return slices.Compact(paths)
 }
 
-// inactiveNotes describes the writes to inactive fields. They are not problems, because a program may fill a new field
-// in existing commands, and need only the later values.
+// slowScanElements is the number of elements from which hiding inactive fields takes milliseconds.
+const slowScanElements = 20_000
+
+// inactiveNotes describes slow reads, and the writes to inactive fields. Those are not problems, because a program may fill
+// a new field in existing commands, and need only the later values.
 func (s *State) inactiveNotes() (notes []string) {
+	if s.hides && s.scanned >= slowScanElements && s.trees.state.root.reachesInactive {
+		notes = append(notes, "reads are slow until the new fields are active, because each read after a write scans all records "+
+			"to hide those fields; call Model.ShowInactiveFields, and write the fields only in a new version")
+	}
 	for _, path := range s.written {
 		notes = append(notes, fmt.Sprintf("commands have written to %s, which is not active yet, so a restart or its activation discards "+
 			"the values; if you need them, declare a version with Model.Version, and write the field only in that version", path))

@@ -3,6 +3,7 @@ package typed
 import (
 	"math"
 	"reflect"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -100,4 +101,30 @@ func TestDiscardedValuesAreNotedWithoutAStateCheck(t *testing.T) {
 		require.Empty(t, found.Problems, name)
 		require.Empty(t, found.CallProblems, name)
 	}
+}
+
+func TestNoteNamesTheOptionWhileReadsScanManyElements(t *testing.T) {
+	noted := func(s *State) bool {
+		s.Hash()
+		return strings.Contains(strings.Join(s.Inspect().Notes, "\n"), "Model.ShowInactiveFields")
+	}
+	grow := func(s *State) {
+		for i := range slowScanElements {
+			s.Modify().(*newShop).Shelves[0][i] = blankItem()
+		}
+	}
+	s, _ := shopInRollout(t)
+	s.Read()
+	require.False(t, noted(s), "a small state")
+	grow(s)
+	require.True(t, noted(s))
+	require.NoError(t, s.ChangeSchema(s.codec.Schema()))
+	require.Empty(t, s.Inspect().Notes, "after the activation")
+
+	s, _ = shopInRollout(t)
+	grow(s)
+	require.False(t, noted(s), "without a read")
+	s.codec.ShowsInactive = true
+	s.Read()
+	require.False(t, noted(s), "with the option")
 }

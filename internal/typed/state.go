@@ -28,6 +28,8 @@ type State struct {
 
 	written   []string // the paths of the inactive fields in which a walk has found data
 	discarded []string // the paths of the fields that have lost such data
+	hides     bool     // Read has had to look for such data
+	scanned   int      // the number of elements that the last complete walk for such data has visited
 
 	timers []*Timers            // the Timers fields of root, in the order of Codec.timers
 	topics *statemachine.Topics // the Topics field of root, or nil if it has none

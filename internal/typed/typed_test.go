@@ -144,6 +144,11 @@ func TestRestoredStateEqualsReplayedStateAcrossSchemaChanges(t *testing.T) {
 			written := clone(replayed.root).Addr().Interface()
 			require.Equal(t, restored.Modify(), replayed.Read(), "a read shows no inactive field")
 			require.Equal(t, written, replayed.Modify(), "a read changes nothing")
+			if seed%2 == 0 {
+				replayed.codec.ShowsInactive = true
+				require.Same(t, replayed.Modify(), replayed.Read(), "a read shows the state itself")
+				transfer(t, replayed, old)
+			}
 			restored.Hash()
 			require.Empty(t, restored.Inspect().Notes)
 			next := replayed.codec.Schema()

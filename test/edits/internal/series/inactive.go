@@ -40,9 +40,9 @@ func (o *rollout) checkInactiveFields(next int) map[raft.ServerID]string {
 		o.t.Logf("server %d has the inactive field %s: copied %v, noted %v", id, added.stored, copied, noted)
 		if !p.versions[len(active.versions)-1].writes(added.stored) {
 			require.False(o.t, noted || o.hasNote(id, discardedNote, added.stored), "violation: a false note on server %d", id)
-			// A row that a command creates has a nil map, and a read must show an empty one.
-			hasNilMap := added.inRow && added.kind == "Map" && p.container == "map[int]"
-			require.True(o.t, !copied || hasNilMap, "violation: a read on server %d copies the state", id)
+			// A row that a command creates has a nil map, and a read that hides the field must show an empty one.
+			hidesNilMap := added.inRow && added.kind == "Map" && p.container == "map[int]" && !p.showsInactive
+			require.True(o.t, !copied || hidesNilMap, "violation: a read on server %d copies the state", id)
 		} else if copied { // Without a copy, the written value is the initial one, or compare fails.
 			require.True(o.t, noted, "violation: server %d does not report the write to %s", id, added.stored)
 			written[id] = added.stored

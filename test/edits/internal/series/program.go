@@ -23,6 +23,7 @@ type program struct {
 	// removes is true if the edit removes something that entries in earlier backups need. forgets is true once that holds
 	// for later backups too.
 	removes, forgets bool
+	showsInactive    bool // the model has ShowInactiveFields
 
 	lossy           bool   // an encoding method has changed the argument of a query, which must not weaken any protection
 	container       string // the Go type that holds the rows, without its element type

@@ -38,6 +38,8 @@ func newSeries(seed uint64) []*program {
 		e.addField()
 	case 2:
 		e.addFieldInVersion()
+	case 3:
+		e.addShownField()
 	}
 	for range 1 + r.IntN(3) {
 		pick(r, e.addField, e.addCommand, e.renameField, e.changeInitialValues, e.changeCommand, e.retypeField,
@@ -53,6 +55,7 @@ func pick[T any](r *rand.Rand, from ...T) T { return from[r.IntN(len(from))] }
 func (e *editor) release(edit string) {
 	e.program = e.clone()
 	e.removes, e.forgets = false, e.forgets || e.removes && e.level == 1
+	e.showsInactive = false
 	e.edit, e.series = edit, append(e.series, e.program)
 	if e.r.IntN(6) == 0 {
 		e.level = 2
@@ -123,6 +126,12 @@ func (e *editor) addField() {
 
 func (e *editor) addFieldInVersion() {
 	e.releaseVersion("add a field that the commands of a new version fill")
+	e.fillNewField()
+}
+
+func (e *editor) addShownField() {
+	e.releaseVersion("add a field that reads show at once, and the commands of a new version fill")
+	e.showsInactive = true
 	e.fillNewField()
 }
 

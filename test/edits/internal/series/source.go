@@ -66,6 +66,9 @@ func (s *source) model() {
 	} else {
 		s.line("m.Strict()")
 	}
+	if s.showsInactive {
+		s.line("m.ShowInactiveFields()")
+	}
 	if s.lowest > 1 {
 		s.line("m.Since(%d)", s.lowest)
 	}
