@@ -40,13 +40,19 @@ type modelCore[S any] struct {
 	lowest     uint64                 // the lowest supported application version; 0 if the program declares no versions
 	migrations []func(S, Entry) error // element i migrates the state to version lowest+i+1, and may be nil
 	commands   []modelCommand         // indexed by typed.Call; nil for a query
-	queries    map[typed.Call]func(state *typed.State, query []byte) ([]byte, error)
+	queries    map[typed.Call]modelQuery
 }
 
 // modelCommand is a Command with any types.
 type modelCommand interface {
 	admit(state *typed.State, command []byte) error
 	execute(state *typed.State, version uint64, entry Entry) []byte
+}
+
+// modelQuery holds the functions of a Query with any types.
+type modelQuery interface {
+	add(version uint64, answer any)
+	answer(state *typed.State, version uint64, query []byte) ([]byte, error)
 }
 
 func (c *modelCore[S]) highest() uint64 { return c.lowest + uint64(len(c.migrations)) }
@@ -72,7 +78,7 @@ func NewModel[S, C, R any](empty S, apply func(state S, entry Entry, command C) 
 	}
 	core := &modelCore[S]{
 		modelTypes: modelTypes{codec: codec},
-		queries:    map[typed.Call]func(*typed.State, []byte) ([]byte, error){},
+		queries:    map[typed.Call]modelQuery{},
 	}
 	return &Model[S, C, R]{
 		core: core, unnamed: newCommand(core, typed.Unnamed, apply),
@@ -137,7 +143,7 @@ func (m *Model[S, C, R]) ShowInactiveFields() *Model[S, C, R] {
 // Version declares the next version of the application; the state and function passed to NewModel are version 1. Once
 // every member supports the version, all replicas call migrate at the same log entry, and execute later commands with
 // apply. A nil migrate leaves the state as it is, and a nil apply keeps the previous function. An error from migrate
-// stops the replica. For a named command, see Command.Version.
+// stops the replica. For a named command or query, see Command.Version and Query.Version.
 //
 // Version returns m. Call it before New. It panics if version is not the previous version plus one.
 func (m *Model[S, C, R]) Version(version uint64, migrate func(state S, entry Entry) error,
@@ -149,7 +155,7 @@ func (m *Model[S, C, R]) Version(version uint64, migrate func(state S, entry Ent
 	}
 	m.core.migrations = append(m.core.migrations, migrate)
 	if apply != nil {
-		m.unnamed.versions = append(m.unnamed.versions, commandVersion[S, C, R]{version, apply})
+		m.unnamed.versions = append(m.unnamed.versions, functionVersion[func(S, Entry, C) (R, error)]{version, apply})
 	}
 	return m
 }

@@ -19,8 +19,8 @@ import (
 type Command[S, C, R any] struct {
 	model    *modelCore[S]
 	call     typed.Call
-	versions []commandVersion[S, C, R] // the apply functions, sorted by ascending version
-	idle     *sync.Pool                // of *commandValues[C, R]
+	versions functionVersions[func(S, Entry, C) (R, error)]
+	idle     *sync.Pool // of *commandValues[C, R]
 }
 
 // commandValues holds the variables of one call. Reflection moves them to the heap, so calls reuse them.
@@ -49,10 +49,32 @@ func (c *Command[S, C, R]) release(v *commandValues[C, R]) {
 	}
 }
 
-// commandVersion holds a command's apply function, and the first application version that uses it.
-type commandVersion[S, C, R any] struct {
-	since uint64
-	apply func(S, Entry, C) (R, error)
+// functionVersions holds the functions of a command or query, sorted by ascending version. The first has version 0.
+type functionVersions[F any] []functionVersion[F]
+
+// functionVersion holds a function, and the first application version that uses it.
+type functionVersion[F any] struct {
+	since    uint64
+	function F
+}
+
+// at returns the function for an application version.
+func (v functionVersions[F]) at(version uint64) F {
+	i := len(v) - 1
+	for v[i].since > version {
+		i--
+	}
+	return v[i].function
+}
+
+// addVersion adds a function to versions. It panics, and names the declaration, if the model cannot have that version.
+func addVersion[S, F any](model *modelCore[S], declaration string, versions *functionVersions[F], version uint64, function F) {
+	model.requireUnused(declaration)
+	if last := (*versions)[len(*versions)-1]; version <= max(model.lowest, last.since) || version > model.highest() {
+		panic(fmt.Sprintf("oarlock: %s: cannot add version %d; declare it with Model.Version first, "+
+			"and add the versions in ascending order", declaration, version))
+	}
+	*versions = append(*versions, functionVersion[F]{version, function})
 }
 
 // NewCommand adds a named command to a model. The apply function follows the rules of NewModel. Call NewCommand before
@@ -71,7 +93,7 @@ func NewCommand[S, C, R, C0, R0 any](model *Model[S, C0, R0], name string,
 }
 
 func newCommand[S, C, R any](model *modelCore[S], call typed.Call, apply func(S, Entry, C) (R, error)) *Command[S, C, R] {
-	c := &Command[S, C, R]{model, call, []commandVersion[S, C, R]{{0, apply}}, new(sync.Pool)}
+	c := &Command[S, C, R]{model, call, functionVersions[func(S, Entry, C) (R, error)]{{0, apply}}, new(sync.Pool)}
 	model.commands = append(model.commands, c)
 	return c
 }
@@ -79,12 +101,7 @@ func newCommand[S, C, R any](model *modelCore[S], call typed.Call, apply func(S,
 // Version sets the apply function for the given application version and later ones. Declare that version with
 // Model.Version first. Version returns c.
 func (c *Command[S, C, R]) Version(version uint64, apply func(state S, entry Entry, command C) (R, error)) *Command[S, C, R] {
-	c.model.requireUnused("Command.Version")
-	if version <= max(c.model.lowest, c.versions[len(c.versions)-1].since) || version > c.model.highest() {
-		panic(fmt.Sprintf("oarlock: Command.Version: cannot add version %d; declare it with Model.Version first, "+
-			"and add a command's versions in ascending order", version))
-	}
-	c.versions = append(c.versions, commandVersion[S, C, R]{version, apply})
+	addVersion(c.model, "Command.Version", &c.versions, version, apply)
 	return c
 }
 
@@ -199,11 +216,7 @@ func (c *Command[S, C, R]) execute(state *typed.State, version uint64, entry Ent
 	} else if err != nil {
 		err = undecodableError[C](err)
 	} else {
-		i := len(c.versions) - 1
-		for c.versions[i].since > version {
-			i--
-		}
-		values.result, err = c.versions[i].apply(state.Modify().(S), entry, values.command)
+		values.result, err = c.versions.at(version)(state.Modify().(S), entry, values.command)
 	}
 	answer, err := encodeAnswer(&c.model.modelTypes, state, c.call, &values.result, err)
 	if err != nil {
@@ -219,8 +232,16 @@ func brokenAt(entry Entry, cause error) *statemachine.Broken {
 
 // A Query is one kind of query of a model. Its argument has the type Q, and its answer the type A.
 type Query[Q, A any] struct {
-	model *modelTypes
-	call  typed.Call
+	model     *modelTypes
+	call      typed.Call
+	functions modelQuery
+}
+
+// queryFunctions is the part of a Query that depends on the type of the state.
+type queryFunctions[S, Q, A any] struct {
+	model    *modelCore[S]
+	call     typed.Call
+	versions functionVersions[func(S, Q) (A, error)]
 }
 
 // NewQuery adds a named query to a model. Unlike Model.Read, it also serves remote clients. The answer function must not
@@ -229,24 +250,43 @@ type Query[Q, A any] struct {
 //
 // Call NewQuery before the model's first use. It panics if the name is taken or a type cannot be encoded.
 func NewQuery[S, Q, A, C0, R0 any](model *Model[S, C0, R0], name string, answer func(state S, query Q) (A, error)) *Query[Q, A] {
-	types := &model.core.modelTypes
-	call, err := types.codec.AddQuery(name, reflect.TypeFor[Q](), reflect.TypeFor[A]())
+	call, err := model.core.codec.AddQuery(name, reflect.TypeFor[Q](), reflect.TypeFor[A]())
 	if err != nil {
 		panic("oarlock: NewQuery: " + err.Error())
 	}
+	functions := &queryFunctions[S, Q, A]{model.core, call, functionVersions[func(S, Q) (A, error)]{{0, answer}}}
 	model.core.commands = append(model.core.commands, nil)
-	model.core.queries[call] = func(state *typed.State, encoded []byte) ([]byte, error) {
-		var query Q
-		if err := types.codec.DecodeQuery(call, encoded, &query); err != nil {
-			return nil, fmt.Errorf("the query cannot be decoded as %T: %w", query, err)
-		}
-		result, err := answer(state.Read().(S), query)
-		if errors.As(err, new(*statemachine.NotYetError)) {
-			return nil, err
-		}
-		return encodeAnswer(types, state, call, &result, err)
+	model.core.queries[call] = functions
+	return &Query[Q, A]{&model.core.modelTypes, call, functions}
+}
+
+// Version sets the answer function for the given application version and later ones. Use it if a migration changes the
+// data that the query reads. Declare that version with Model.Version first. Version returns q.
+//
+// It panics unless answer is a func(S, Q) (A, error), like the function passed to NewQuery.
+func (q *Query[Q, A]) Version(version uint64, answer any) *Query[Q, A] {
+	q.functions.add(version, answer)
+	return q
+}
+
+func (f *queryFunctions[S, Q, A]) add(version uint64, answer any) {
+	function, ok := answer.(func(S, Q) (A, error))
+	if !ok || function == nil {
+		panic(fmt.Sprintf("oarlock: Query.Version: got a %T; pass a %T that is not nil", answer, function))
 	}
-	return &Query[Q, A]{types, call}
+	addVersion(f.model, "Query.Version", &f.versions, version, function)
+}
+
+func (f *queryFunctions[S, Q, A]) answer(state *typed.State, version uint64, encoded []byte) ([]byte, error) {
+	var query Q
+	if err := f.model.codec.DecodeQuery(f.call, encoded, &query); err != nil {
+		return nil, fmt.Errorf("the query cannot be decoded as %T: %w", query, err)
+	}
+	result, err := f.versions.at(version)(state.Read().(S), query)
+	if errors.As(err, new(*statemachine.NotYetError)) {
+		return nil, err
+	}
+	return encodeAnswer(&f.model.modelTypes, state, f.call, &result, err)
 }
 
 // Ask sends the query to a *Node or a *client.Client. It waits until the query has an answer or ctx is done.

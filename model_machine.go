@@ -51,7 +51,7 @@ func (m *modelMachine[S, C, R]) Query(query []byte) ([]byte, error) {
 	}
 	switch call, name, known := m.model.core.codec.QueryOf(query); {
 	case known:
-		return m.model.core.queries[call](m.state, query)
+		return m.model.core.queries[call].answer(m.state, m.active, query)
 	case m.model.Query != nil:
 		return m.model.Query(state, query)
 	case name != nil:

@@ -13,6 +13,8 @@ type Release struct {
 	New      func() statemachine.StateMachine
 	Commands map[string]Caller
 	Reads    *Reads
+	// VersionQuery is an encoded query that has a function for each version. Its answer ends with "version N".
+	VersionQuery []byte
 }
 
 // Reads counts the queries that get a state which no command has seen. After a command, such a state is a copy.

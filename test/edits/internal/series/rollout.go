@@ -193,6 +193,9 @@ func (o *rollout) compareStates() {
 		got, err := o.read(id)
 		require.NoError(o.t, err, "violation: server %d serves no read: %q", id, o.reports())
 		require.Equal(o.t, fmt.Sprint(o.plain.view(o.series[o.runs[id]])), string(got), "violation: the state of server %d: %q", id, o.reports())
+		got, err = o.cluster.Server(id).QueryLocal(o.ctx, raft.DefaultGroup, o.releases[o.runs[id]].VersionQuery)
+		require.NoError(o.t, err)
+		require.Regexp(o.t, fmt.Sprintf("version %d$", len(o.plain.active.versions)), string(got), "violation: the query of server %d", id)
 	}
 }
 

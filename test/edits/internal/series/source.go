@@ -91,7 +91,19 @@ func (s *source) model() {
 	for _, name := range s.commands {
 		s.command(name)
 	}
-	s.line("}}},")
+	s.line("},")
+	s.versionQuery()
+	s.line("}},")
+}
+
+// versionQuery writes the field Release.VersionQuery. It must come last, because nothing can be declared after the encoding.
+func (s *source) versionQuery() {
+	const function = `func(*state, int) (string, error) { return "version %d", nil }`
+	s.line(`VersionQuery: oarlock.NewQuery(m, "version", `+function+").", s.lowest)
+	for v := s.lowest + 1; v <= len(s.versions); v++ {
+		s.line("Version(%d, "+function+").", v, v)
+	}
+	s.line("Encode(0),")
 }
 
 func (s *source) declareFields(inRow bool) {
