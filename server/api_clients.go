@@ -392,7 +392,8 @@ type Client = clients.Client
 
 // notes collects the remarks for Status.Notes.
 func (s *Server) notes() []string {
-	notes := slices.Concat(s.shared.notes.messages(), s.lateWriteNotes(), s.slownessNotes(), s.zoneNotes(), s.archiveNotes())
+	notes := slices.Concat(s.shared.notes.messages(), s.lateWriteNotes(), s.slownessNotes(), s.zoneNotes(), s.archiveNotes(),
+		s.rejectionNotes())
 	if t, ok := s.options.Transport.(interface{ AddressNotes() []string }); ok { // See package internal/node.
 		notes = append(notes, t.AddressNotes()...)
 	}

@@ -37,6 +37,7 @@ type shared struct {
 	gate          catalogGate
 	profiles      profiles.Exchange // empty unless a Server has started it
 	shardHost     atomic.Pointer[shardHost]
+	rejection     atomic.Pointer[rejection]
 	hasCatalog    atomic.Bool   // group ids from wire.CatalogGroup upwards are reserved for the catalog and shards
 	archived      atomic.Bool   // some replica has had a report from an archiver
 	storedCatalog atomic.Bool   // the log contained group wire.CatalogGroup when the server started

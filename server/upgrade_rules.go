@@ -72,10 +72,10 @@ func hasItem(schema []string, item string) bool {
 	return found
 }
 
-// upgradeBlockers returns the members that prevent finalizing or, in a finalized group, the activation of a version or
-// schema item that another member supports.
-func upgradeBlockers(active wire.Rules, programs []memberProgram) (blockers []UpgradeBlocker) {
-	wantedVersion, wantedItems := active.Version, []string(nil)
+// wantedRules returns the next version if any member of a finalized group has it, or else the active one. It also returns
+// the schema items that such a member has, and that are not active.
+func wantedRules(active wire.Rules, programs []memberProgram) (wantedVersion uint64, wantedItems []string) {
+	wantedVersion = active.Version
 	for _, p := range programs {
 		if p.report == nil || !active.Finalized() {
 			continue
@@ -89,6 +89,13 @@ func upgradeBlockers(active wire.Rules, programs []memberProgram) (blockers []Up
 			}
 		}
 	}
+	return wantedVersion, wantedItems
+}
+
+// upgradeBlockers returns the members that prevent finalizing or, in a finalized group, the activation of a version or
+// schema item that another member supports.
+func upgradeBlockers(active wire.Rules, programs []memberProgram) (blockers []UpgradeBlocker) {
+	wantedVersion, wantedItems := wantedRules(active, programs)
 	pending := !active.Finalized() || wantedVersion > active.Version || len(wantedItems) > 0
 	for _, p := range programs {
 		var reason string

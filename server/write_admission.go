@@ -25,6 +25,7 @@ type admission struct {
 	idleJob          *admitJob     // a finished job, for reuse
 	waits, hasWaited bool          // whether ready is held back until job ends, and whether it was held back before
 	probeAt          time.Duration // when probeBlockedJob treats the job as blocked; zero if there is no job, or afterwards
+	nextRejectionAt  time.Duration // noteRejection does nothing before this time
 }
 
 // hasAdmitted reports whether any proposals have passed or are undergoing the admission check, and are not appended yet.
@@ -165,6 +166,7 @@ func (a *admission) sortChecked(refusals []error) {
 		}
 		if size := proposalSize(len(p.Command)); refusal != nil {
 			a.r.proposals.addKeptBytes(-size)
+			a.noteRejection(refusal)
 			a.r.answer(p.done, nil, refusal)
 		} else {
 			a.ready.proposals, a.readyBytes = append(a.ready.proposals, p), a.readyBytes+size
