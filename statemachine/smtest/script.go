@@ -92,15 +92,17 @@ func mixExamples(r *rand.Rand, examples [][]byte) []byte {
 // queriesMax is the number of queries that a suite generates.
 const queriesMax = 200
 
-// newQueries generates n queries, and damages some of them.
-func newQueries(o Options, n int) [][]byte {
+// newQueries generates n queries, and damages some of them. It also returns those that it has not damaged.
+func newQueries(o Options, n int) (queries, intact [][]byte) {
 	r := rand.New(rand.NewPCG(o.Seed, 1))
-	queries := make([][]byte, n)
+	queries = make([][]byte, n)
 	for i := range queries {
 		queries[i] = bytes.Clone(o.query(r))
 		if r.IntN(8) == 0 {
 			queries[i], _ = parts.Damage(r, queries[i])
+		} else {
+			intact = append(intact, queries[i])
 		}
 	}
-	return queries
+	return queries, intact
 }

@@ -178,7 +178,7 @@ func Check(factory func() statemachine.StateMachine, options Options) (*Report, 
 	err := parts.Generated(func() {
 		s.script = newScript(options)
 		s.damagedSteps = newDamagedSteps(s.script)
-		s.queries = newQueries(options, queriesMax)
+		s.queries, s.intactQueries = newQueries(options, queriesMax)
 	})
 	if err != nil {
 		return nil, err
@@ -218,12 +218,14 @@ type suite struct {
 	script            []step
 	damagedSteps      []step // damaged commands that some checks append to the script
 	queries           [][]byte
+	intactQueries     [][]byte     // the queries that are not damaged
 	comparesEveryStep bool         // compare states after every command, even if that requires a snapshot
 	shrinking         bool         // a failure is being shrunk, so risky and slow parts of the checks are skipped
 	emptyState        state        // the state of a new state machine
 	reference         recording    // the first run, with which all other runs are compared
 	hashBlindSpot     string       // describes a change that StateHash did not reflect, if one was found
 	problems          []string     // the problems that a server would list after the first run
+	upgradeGaps       []string     // see upgrade.listGaps
 	failedAt          failurePoint // the position of the latest failure, if it has one
 	queryStats        queryStats
 	watchdog          *callWatchdog
@@ -243,6 +245,7 @@ func (s *suite) listUnchecked() (list []string) {
 	if o.Previous != nil && o.Reopen != nil && o.ReopenPrevious == nil {
 		list = append(list, "the new program on the storage of the previous one: provide Options.ReopenPrevious")
 	}
+	list = append(list, s.upgradeGaps...)
 	if len(s.problems) > 0 {
 		list = append(list, "data that the state machine cannot keep, which a server lists as a problem: "+strings.Join(s.problems, "; "))
 	}

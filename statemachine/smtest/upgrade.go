@@ -19,6 +19,8 @@ type upgrade struct {
 	previous    func() statemachine.StateMachine
 	first, last groupRules
 	log         []upgradeEntry
+	activation  int        // the number of entries in log that precede the activation
+	skipped     []step     // the commands that both programs have rejected before the activation
 	subjects    []*subject // all machines, for closing
 	// older runs the previous program, and newer the new one. Both execute the log from its start.
 	older, newer *subject
@@ -50,7 +52,13 @@ func (s *suite) checkUpgrade() error {
 		return err
 	}
 	half := s.failurePointOr("upgrade", len(s.script)/2)
-	return s.recordFailurePoint("upgrade", half, half, u.run(half))
+	if err := u.run(half); err != nil {
+		return s.recordFailurePoint("upgrade", half, half, err)
+	}
+	if s.options.Previous != nil && !s.shrinking {
+		s.upgradeGaps = u.listGaps(half)
+	}
+	return nil
 }
 
 // start determines the version and schema before and after the upgrade, and starts one machine of each program.
@@ -107,14 +115,14 @@ func (u *upgrade) run(half int) error {
 	if err != nil {
 		return err
 	}
-	activation := len(u.log)
+	u.activation = len(u.log)
 	if err := u.activate(); err != nil {
 		return err
 	}
-	if err := u.restoreAfterActivation(before, activation); err != nil {
+	if err := u.restoreAfterActivation(before); err != nil {
 		return err
 	}
-	shift := 2 * uint64(len(u.log)-activation)
+	shift := 2 * uint64(len(u.log)-u.activation)
 	for _, st := range script[half:] {
 		st.entry.Index += shift
 		admitted, err := u.newer.admits(st)
@@ -132,8 +140,12 @@ func (u *upgrade) run(half int) error {
 func (u *upgrade) executeOnBothPrograms(st step) error {
 	byOlder, olderErr := u.older.admits(st)
 	byNewer, newerErr := u.newer.admits(st)
-	if err := errors.Join(olderErr, newerErr); err != nil || !byOlder && !byNewer {
+	if err := errors.Join(olderErr, newerErr); err != nil {
 		return err
+	}
+	if !byOlder && !byNewer {
+		u.skipped = append(u.skipped, st)
+		return nil
 	}
 	u.log = append(u.log, upgradeEntry{step: st, rules: u.first})
 	var results [2][]byte
@@ -203,9 +215,9 @@ func (u *upgrade) activate() error {
 }
 
 // restoreAfterActivation adds followers that get the migrated state from a snapshot or from their storage. If the
-// machine is not Durable, it also rolls one follower back and replays u.log[activation:] on it. The argument before is
+// machine is not Durable, it also rolls one follower back and replays u.log[u.activation:] on it. The argument before is
 // the snapshot for that rollback.
-func (u *upgrade) restoreAfterActivation(before []byte, activation int) error {
+func (u *upgrade) restoreAfterActivation(before []byte) error {
 	if err := u.addRestored(u.newer, "was restored from a snapshot taken after the activation"); err != nil {
 		return err
 	}
@@ -225,7 +237,7 @@ func (u *upgrade) restoreAfterActivation(before []byte, activation int) error {
 		m.rules, u.followers[0].history = u.first, "migrated, was set back to an earlier snapshot, and migrated again"
 		failed, err := m.restore(bytes.NewReader(before), 0, nil)
 		if err = errors.Join(err, failed); err == nil {
-			err = u.executeEntries(m, u.log[activation:])
+			err = u.executeEntries(m, u.log[u.activation:])
 		}
 		if err != nil {
 			return fmt.Errorf("a machine in version %d restores a snapshot of version %d: %w", u.last.version, u.first.version, err)

@@ -3,7 +3,9 @@ package oarlock_test
 import (
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"net"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -88,4 +90,28 @@ func TestSuiteReportsAProblemWithoutFailing(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, report.Err())
 	require.Regexp(t, "result: .*endpoint .* omits the field Port", report.Unchecked)
+}
+
+func TestSuiteListsCommandsWhoseNewFieldIsAlwaysSet(t *testing.T) {
+	type (
+		oldCommand struct{ Key int }
+		command    struct{ Key, Count int }
+	)
+	before := oarlock.NewModel(map[int]int{}, func(s map[int]int, _ oarlock.Entry, c oldCommand) (int, error) {
+		s[c.Key]++
+		return s[c.Key], nil
+	})
+	after := oarlock.NewModel(map[int]int{}, func(s map[int]int, _ oarlock.Entry, c command) (int, error) {
+		s[c.Key] += max(c.Count, 1)
+		return s[c.Key], nil
+	})
+	for count := range 2 {
+		report, err := smtest.Check(after.New, smtest.Options{
+			Previous: before.New, Commands: 40, SnapshotsUnchecked: true,
+			Command: func(r *rand.Rand) []byte { return after.Encode(command{r.IntN(5), count}) },
+		})
+		require.NoError(t, err)
+		require.NoError(t, report.Err())
+		require.Equal(t, count > 0, strings.Contains(fmt.Sprint(report.Unchecked), "rejected until the activation"), "%q", report.Unchecked)
+	}
 }

@@ -1,0 +1,126 @@
+package smtest
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+
+	"github.com/oarlock/oarlock/statemachine"
+	"github.com/oarlock/oarlock/statemachine/smtest/parts"
+)
+
+// A correct release may add commands and queries, or fields to them. So what this file finds is listed in
+// Report.Unchecked, and is never a finding (design/upgrades.md#the-test-of-an-upgrade).
+
+// listGaps describes what callers would notice during an upgrade that has passed its check. steps is the number of commands
+// that were generated for the time before the activation.
+func (u *upgrade) listGaps(steps int) (gaps []string) {
+	rejected, err := u.rejectedUntilActivation()
+	switch {
+	case err != nil:
+		gaps = append(gaps, fmt.Sprintf("commands before the activation: %v", err))
+	case len(rejected) > 0:
+		gaps = append(gaps, fmt.Sprintf("commands that are rejected until the activation: %d of %d were not compared with the previous "+
+			"program, such as %s; such calls fail during a rollout; also generate them as the previous program sends them",
+			len(rejected), steps, rejected[0]))
+	}
+	if err := u.compareQueries(); err != nil {
+		gaps = append(gaps, fmt.Sprintf("queries before the activation: %v", err))
+	}
+	return gaps
+}
+
+// rejectedUntilActivation returns the undamaged commands that were skipped, and that the activation would let in.
+func (u *upgrade) rejectedUntilActivation() (rejected []step, err error) {
+	if len(u.skipped) == 0 {
+		return nil, nil
+	}
+	before, beforeErr := u.keep(u.suite.newSubjectOf(u.suite.factory, &u.first))
+	after, afterErr := u.keep(u.suite.newSubjectOf(u.suite.factory, &u.last))
+	if err := errors.Join(beforeErr, afterErr); err != nil {
+		return nil, err
+	}
+	for _, st := range u.skipped {
+		early, earlyErr := before.admits(st)
+		late, lateErr := after.admits(st)
+		if err := errors.Join(earlyErr, lateErr); err != nil {
+			return nil, err
+		}
+		if late && !early && st.damage == "" {
+			rejected = append(rejected, st)
+		}
+	}
+	return rejected, nil
+}
+
+// compareQueries returns an error unless both programs give the same answers just before the activation.
+func (u *upgrade) compareQueries() error {
+	s := u.suite
+	if s.options.Query == nil && s.options.QueryExamples == nil {
+		return nil
+	}
+	older, err := u.answersBeforeActivation(u.previous)
+	if err != nil {
+		return fmt.Errorf("in the previous program, %w", err)
+	}
+	newer, err := u.answersBeforeActivation(s.factory)
+	if err != nil {
+		return fmt.Errorf("in the new program, %w", err)
+	}
+	var differing []int
+	for i := range older {
+		if !older[i].equals(newer[i]) {
+			differing = append(differing, i)
+		}
+	}
+	if len(differing) == 0 {
+		return nil
+	}
+	i := differing[0]
+	return fmt.Errorf("%d of %d get different answers; for example, the query %s returns %s in the previous program, and %s in the new one; "+
+		"unless the release adds that query or a field of its answer, keep the old answer until the new version is active",
+		len(differing), len(older), parts.Shown(s.intactQueries[i]), older[i], newer[i])
+}
+
+// queryOutcome is what a query has returned.
+type queryOutcome struct {
+	answer []byte
+	err    error
+}
+
+// equals ignores the texts of errors, which a release may change.
+func (q queryOutcome) equals(other queryOutcome) bool {
+	if q.err != nil || other.err != nil {
+		return q.err != nil && other.err != nil
+	}
+	return bytes.Equal(q.answer, other.answer)
+}
+
+func (q queryOutcome) String() string {
+	if q.err != nil {
+		return fmt.Sprintf("the error %q", q.err)
+	}
+	return parts.Shown(q.answer)
+}
+
+// answersBeforeActivation executes the log up to the activation on a new machine of a program, and queries it. It leaves
+// suite.queryStats alone, which describes the checks.
+func (u *upgrade) answersBeforeActivation(program func() statemachine.StateMachine) (all []queryOutcome, err error) {
+	m, err := u.keep(u.suite.newSubjectOf(program, &u.first))
+	if err != nil {
+		return nil, err
+	}
+	if err := u.executeEntries(m, u.log[:u.activation]); err != nil {
+		return nil, err
+	}
+	for _, q := range u.suite.intactQueries {
+		what := "Query of " + parts.Shown(q)
+		u.suite.recordCall(what)
+		var got queryOutcome
+		if err := catchPanic(what, func() { got.answer, got.err = m.machine.Query(bytes.Clone(q)) }); err != nil {
+			return nil, err
+		}
+		all = append(all, queryOutcome{bytes.Clone(got.answer), got.err})
+	}
+	return all, nil
+}
