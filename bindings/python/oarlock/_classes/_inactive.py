@@ -15,7 +15,7 @@ from typing import Any
 from .._locks import Mutex
 from .._values._codecs import initial_value
 from .._values._objects import RESOURCES, attributes_of
-from .._values._records import MODEL_SLOTS, ModelRecord
+from .._values._records import FIELDS_SET, MODEL_SLOTS, ModelRecord, watched_fields
 from .._values._state import Writer
 from .._values._types import SCALARS, Type, default_of
 from ._ordinary_classes import is_ordinary
@@ -44,7 +44,9 @@ def watching(types: list[Type], initial: dict[str, dict[str, Any]]) -> Iterator[
     holds the known initial values, by path and name."""
     read: set[str] = set()
     with _lock, ExitStack() as stack:
+        stack.callback(watched_fields.clear)
         for t in types:
+            watched_fields[t.cls] = t.inactive.union(watched_fields.get(t.cls, ()))
             if t.kind == "NamedTuple":  # Indexing and unpacking cannot be watched.
                 read.update(t.inactive)
             elif t.kind != "TypedDict":  # A state holds all keys of a TypedDict, so none is reset.
@@ -56,11 +58,16 @@ def watching(types: list[Type], initial: dict[str, dict[str, Any]]) -> Iterator[
 def _watching_class(t: Type, initial: dict[str, Any], read: set[str]) -> Iterator[None]:
     own, get, thread = vars(t.cls).get("__getattribute__"), t.cls.__getattribute__, threading.get_ident()
     names = t.inactive | {"__dict__", *MODEL_SLOTS}
+    is_element = "[" in t.path  # A copy of any other model takes its inactive fields from the initial state.
 
     def watch(instance: Any, name: str) -> Any:
         value = get(instance, name)
         if name in names and threading.get_ident() == thread:
-            if not (t.record.has_defaults(instance, t.inactive) if isinstance(t.record, ModelRecord) else _is_initial(t, initial, name, value)):
+            if isinstance(t.record, ModelRecord):
+                is_initial = t.record.has_defaults(instance, t.inactive, may_be_set=is_element and name != FIELDS_SET)
+            else:
+                is_initial = _is_initial(t, initial, name, value)
+            if not is_initial:
                 read.add(name)
         return value
 

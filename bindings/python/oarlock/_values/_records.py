@@ -13,6 +13,7 @@ import typing
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, ClassVar, NamedTuple, Optional
 
+from ._forms import FORMS
 from ._hints import qualifiers
 
 Keys = Mapping[str, str]  # The keys of the fields in calls, by name. Inactive fields may be absent.
@@ -104,6 +105,8 @@ class TypedDictRecord(Record):
 
 FIELDS_SET, EXTRA, _PRIVATE = MODEL_SLOTS = "__pydantic_fields_set__", "__pydantic_extra__", "__pydantic_private__"
 
+watched_fields: dict[type, frozenset[str]] = {}  # The inactive fields of each class whose reads are being watched.
+
 
 class ModelRecord(Record):
     """A model of pydantic 2. Its private attributes, its extra fields and ``model_fields_set`` count as fields, because
@@ -123,7 +126,10 @@ class ModelRecord(Record):
         return [*found, Declared(FIELDS_SET, list[str], omissible=True, suffix="__")]
 
     def values(self, instance: Any, keys: Keys) -> dict[str, Any]:
-        fields_set, extra = instance.__pydantic_fields_set__, instance.__pydantic_extra__
+        # A watcher must notice this read only if the values tell whether one of its fields is set.
+        bypasses = (watched := watched_fields.get(self.cls)) is not None and watched.isdisjoint(keys)
+        fields_set = object.__getattribute__(instance, FIELDS_SET) if bypasses else instance.__pydantic_fields_set__
+        extra = instance.__pydantic_extra__
         listed = [keys[name] for name in fields_set if name in keys]
         if extra and EXTRA in keys:
             listed += [f".{name}" for name in fields_set if name in extra]
@@ -140,12 +146,17 @@ class ModelRecord(Record):
         own = (name for name in super().names(instance) if name not in MODEL_SLOTS)  # A RootModel can have them in its dict.
         return [*own, *(() if allowed else instance.__pydantic_extra__ or ())]
 
-    def has_defaults(self, instance: Any, names: Iterable[str]) -> bool:
-        """Reports whether fields are known to be unset and unchanged. It bypasses ``__getattribute__``."""
+    def has_defaults(self, instance: Any, names: Iterable[str], may_be_set: bool) -> bool:
+        """Reports whether fields are known to be unchanged, and unset unless ``may_be_set``. It bypasses ``__getattribute__``."""
         own, fields_set = (object.__getattribute__(instance, slot) for slot in ("__dict__", FIELDS_SET))
         for name in names:
-            default = _constant_default(self.cls.model_fields[name]) if name in own and name not in fields_set else None
-            if default is None or repr(own[name]) != repr(default()):
+            default = _constant_default(self.cls.model_fields[name]) if name in own else None
+            if default is None:
+                return False
+            if name in fields_set:
+                if not may_be_set or name in (object.__getattribute__(instance, EXTRA) or ()) or not _is_same(own[name], default()):
+                    return False
+            elif repr(own[name]) != repr(default()):
                 return False
         return True
 
@@ -176,6 +187,20 @@ RECORD_KINDS = frozenset(record.kind for record in (ModelRecord, NamedTupleRecor
 
 def _copier(value: Any) -> Callable[[], Any]:
     return functools.partial(copy.deepcopy, value)
+
+
+def _is_same(first: Any, second: Any) -> bool:
+    """Reports whether two values are known to behave alike. Equal models need not, because other fields may be set."""
+    cls = type(first)
+    if cls is not type(second):
+        return False
+    if cls is dict:
+        return _is_same(list(first.items()), list(second.items()))
+    if cls in (list, tuple):
+        return len(first) == len(second) and all(map(_is_same, first, second))
+    if cls is float or cls in FORMS:
+        return repr(first) == repr(second)
+    return bool(first == second) if cls in (int, str, bytes) else first is second
 
 
 def _constant_default(info: Any) -> Optional[Callable[[], Any]]:
