@@ -15,7 +15,7 @@ from ._blocking import on_machine_thread
 from ._classes import _lower_levels
 from ._classes._active_methods import ActiveMethod, AdmittedCalls
 from ._classes._declared_errors import ActiveErrors
-from ._classes._inactive import InactiveWrites, inactive_values, nested_initial_values, watching
+from ._classes._inactive import HiddenFields, InactiveWrites, inactive_values, nested_initial_values
 from ._classes._inner_calls import dispatch_versions
 from ._classes._pages import USUAL_PAGE, HeldAnswers
 from ._classes._replicated import get_model
@@ -202,8 +202,9 @@ class Replica(Versioned, Layer, Admitter):
         self._schema = schema  # It is None while the group is not finalized.
         self._root, self._group = root, Group(level, {} if schema is None else schema.versions)
         self._fields = root if schema is None else with_moved(schema.restrict(root), self._fields.moved)
-        self._partly_active, self._readable = [t for t in self._fields.walk() if t.inactive], None
-        self._initial_values = nested_initial_values(root, self._partly_active)
+        partly_active = [t for t in self._fields.walk() if t.inactive]
+        self._hidden, self._readable = HiddenFields([] if self.model.options.show_inactive_fields else partly_active), None
+        self._initial_values = nested_initial_values(root, partly_active)
         if self._fields.inactive:
             self._initial_values[root.path] = attributes_of(self.model.initial.create(level))
         self._dropped = [] if schema is None else schema.dropped(root)
@@ -240,7 +241,7 @@ class Replica(Versioned, Layer, Admitter):
             method = self._methods[kind, name] = ActiveMethod(self.model, schema, kind, name)
             if kind == "command":
                 self._usual.update(method.usual_calls())
-            elif not self._partly_active:  # Otherwise _read must watch the query.
+            elif not self._hidden.types:  # Otherwise _read must watch the query.
                 self._usual_queries.update(method.usual_calls())
         return method
 
@@ -391,9 +392,9 @@ class Replica(Versioned, Layer, Admitter):
 
     def _read(self, call: _ActiveCall) -> bytes:
         """Runs a query. If it reads a value that the next schema will reset, runs it again on a copy without those."""
-        if not self._partly_active:
+        if not self._hidden.types:
             return self._execute(None, self._call_active, self.state, call)
-        with watching(self._partly_active, self._initial_values) as inactive:
+        with self._hidden.watching(self._initial_values) as inactive:
             try:
                 answer = self._execute(None, self._call_active, self.state, call)
                 if not inactive:
@@ -402,7 +403,7 @@ class Replica(Versioned, Layer, Admitter):
                 if not inactive:
                     raise
         if self._readable is None:
-            with following(self._group):
+            with following(self._group), self._hidden.copying():
                 _, written, active = self._copy_fields(self._fields)
                 self._readable = self._reader(self._root, self.model.initial.create(self._group.level), active).read(written)
         return self._keeping_keys(self._readable, lambda: self._execute(None, self._call_active, self._readable, call))
@@ -664,7 +665,7 @@ class Replica(Versioned, Layer, Admitter):
         problems = [text for texts in self._problems.values() for text in texts]
         return {
             "problems": problems[:WARNINGS_MAX],
-            "notes": self._inactive_writes.notes(),
+            "notes": self._inactive_writes.notes() + self._hidden.notes(),
             "dropped": self._dropped,
             "attribute_hash": self._attribute_hash,
             "unhashed": [f"{name}, because it contains a cycle: refer to objects by their ids" for name in sorted(self._unhashed)],

@@ -100,6 +100,7 @@ class Release(NamedTuple):
     late: str = "last"  # The name of an attribute that only a command sets.
     members: tuple[tuple[str, str], ...] = (("Card", "Card"), ("int", "int"), ("Stamped", "Stamped"), ("Account", "Account"))  # See PAYMENTS.
     errors: frozenset[str] = frozenset()  # The exceptions that it declares.
+    shows: bool = False  # Its queries see inactive fields.
     cause: Optional[str] = None  # The manual forbids this release. Its refusal or problem must match this pattern.
 
 
@@ -139,7 +140,7 @@ def allowed_edits(draw, release, name):
     if slot.place == "field" or (slot.place == "attribute" and release.strict):
         edits += [_replaced(release, slot, slot._replace(number=slot.number + 100))] * 2
     edits += [_replaced(release, own, own._replace(place="inner field")) for own in release.slots if own.owner == "Special"] * 2
-    return draw(st.sampled_from(edits))
+    return draw(st.sampled_from(edits))._replace(shows=draw(st.booleans()))
 
 
 @st.composite
@@ -325,7 +326,8 @@ class Application:
         renamed = {f"{slot.owner}.{slot.first}": slot.name for slot in release.slots if slot.name != slot.first and slot.declared}
         renamed.update({f"Union.{first}": name for first, name in release.members if name != first})
         errors = [getattr(self.module, name) for name in sorted(release.errors)]
-        self.kind = oarlock.replicated(strict=release.strict, dropped=release.dropped, renamed=renamed, errors=errors)(self.module.State)
+        options = {"strict": release.strict, "dropped": release.dropped, "show_inactive_fields": release.shows}
+        self.kind = oarlock.replicated(renamed=renamed, errors=errors, **options)(self.module.State)
 
     def payment(self, member, n):
         """Returns a value of a member of the union."""

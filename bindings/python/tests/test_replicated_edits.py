@@ -250,9 +250,17 @@ class Rollouts:
         self.pay(n)
         assert decode_answer(self.group.propose(pack({"Method": name, "Args": {"N": n}}))) == getattr(self.plain, name)(n)
         for server, application in self.running.items():
-            assert decode_answer(self.group.query(server, SHOW)) == application.adopt(self.plain, self.active.release).show()
+            self.check_state(server, application)
         self.refuse(n)
         self.refuse(-n)
+
+    def check_state(self, server, application):
+        found, expected = decode_answer(self.group.query(server, SHOW)), application.adopt(self.plain, self.active.release).show()
+        if application.release.shows:  # What its inactive fields hold depends on its restarts.
+            active = {(slot.owner, slot.first) for slot in self.active.release.slots}
+            inactive = {slot.first for slot in application.release.slots if (slot.owner, slot.first) not in active}
+            found, expected = ([{key: values[key] for key in values.keys() - inactive} for values in shown] for shown in (found, expected))
+        assert found == expected
 
     def refuse(self, n):
         """A caller gets the nearest class that both its own release and the active one declare."""

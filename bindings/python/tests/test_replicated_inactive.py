@@ -16,6 +16,8 @@ from conftest import TIMEOUT, wait_until
 from one_replica import snapshot_of, start
 
 import oarlock
+from oarlock._classes import _inactive
+from oarlock._classes._pages import PAGE_BYTES_MAX, with_page_size
 from oarlock._classes._replicated import decode_answer
 from oarlock._msgpack import pack
 from oarlock.testing import Cluster
@@ -76,7 +78,7 @@ WRITES = {
 }
 
 
-def shop_class(place):
+def shop_class(place, **options):
     default = place()
 
     @dataclass
@@ -100,7 +102,7 @@ def shop_class(place):
             return repr([(item.sales, item.label.text) for item in self.items])
 
     Shop.__annotations__["place"] = place.__name__
-    return oarlock.replicated(application="shop")(Shop)
+    return oarlock.replicated(application="shop", **options)(Shop)
 
 
 Shop = shop_class(Place)
@@ -146,6 +148,44 @@ def test_query_copies_the_state_only_to_hide_a_value(verb):
     replica = in_rollout(shop_class(OldPlace), verb)
     assert decode_answer(replica.query(call("show"))) == repr([(Counter(), "")] * 2)
     assert (replica._readable is not None) == (verb in WRITES)
+
+
+def test_a_class_that_shows_inactive_fields_differs_only_in_its_queries():
+    hiding, showing = (in_rollout(shop_class(Place, show_inactive_fields=shows), "Shop.items.sales") for shows in (False, True))
+    for _ in range(2):  # The second query runs generated code.
+        answer = showing.query(with_page_size(call("show"), PAGE_BYTES_MAX))
+        assert decode_answer(answer) == repr([(Counter(), ""), (Counter("a"), "")])
+    assert showing._readable is None and showing._usual_queries
+    assert (showing.schema(), showing.state_hash(), snapshot_of(showing)) == (hiding.schema(), hiding.state_hash(), snapshot_of(hiding))
+    assert noted(showing, WRITTEN) == ["Shop.items.sales"]
+    showing.change_schema(showing.schema())
+    assert decode_answer(showing.query(call("show"))) == repr([(Counter(), "")] * 2)
+
+
+def names_the_option(replica):
+    return any(re.search(r"Shop\.items\.sales.*show_inactive_fields=True", note) for note in replica._inspection()["notes"])
+
+
+def test_repeated_slow_copies_cause_a_note_until_the_activation(monkeypatch):
+    replica, found = in_rollout(Shop, "nothing"), []
+    for index, is_slow in enumerate([True, True, False, True, True, True, False], 3):
+        monkeypatch.setattr(_inactive, "COPY_SECONDS_MAX", -1 if is_slow else float("inf"))
+        replica.apply(oarlock.Entry(index, 1, 0, call("run", Verb="nothing")))
+        replica.query(call("show"))
+        found.append(names_the_option(replica))
+    assert found == [False] * 5 + [True] * 2
+    replica.change_schema(replica.schema())
+    assert not names_the_option(replica)
+
+
+@pytest.mark.parametrize("shows", [False, True])
+def test_a_query_that_watches_many_objects_causes_a_note(shows):
+    replica = in_rollout(shop_class(OldPlace, show_inactive_fields=shows), "nothing")
+    replica.query(call("show"))
+    assert not names_the_option(replica)
+    replica.state.items *= _inactive.WATCHED_READS_MAX // 2
+    replica.query(call("show"))
+    assert names_the_option(replica) != shows and replica._readable is None
 
 
 def test_status_has_the_note():

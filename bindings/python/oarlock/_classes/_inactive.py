@@ -7,7 +7,9 @@ long as a rolling upgrade lasts.
 from __future__ import annotations
 
 import dataclasses
+import itertools
 import threading
+import time
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from typing import Any
@@ -21,6 +23,11 @@ from .._values._types import SCALARS, Type, default_of
 from ._ordinary_classes import is_ordinary
 
 _lock = Mutex()  # The servers of one process share their classes.
+
+# Above these figures, hiding the inactive fields costs more than a few milliseconds.
+COPY_SECONDS_MAX = 0.005
+WATCHED_READS_MAX = 20_000
+SLOW_COPIES_MIN = 3  # One slow copy may be due to generating code, or to the garbage collector.
 
 
 def nested_initial_values(root: Type, types: list[Type]) -> dict[str, dict[str, Any]]:
@@ -38,29 +45,57 @@ def nested_initial_values(root: Type, types: list[Type]) -> dict[str, dict[str, 
     return found
 
 
-@contextmanager
-def watching(types: list[Type], initial: dict[str, dict[str, Any]]) -> Iterator[set[str]]:
-    """Yields a set that receives each inactive name that this thread reads, unless it has its default. ``initial``
-    holds the known initial values, by path and name."""
-    read: set[str] = set()
-    with _lock, ExitStack() as stack:
-        stack.callback(watched_fields.clear)
-        for t in types:
-            watched_fields[t.cls] = t.inactive.union(watched_fields.get(t.cls, ()))
-            if t.kind == "NamedTuple":  # Indexing and unpacking cannot be watched.
-                read.update(t.inactive)
-            elif t.kind != "TypedDict":  # A state holds all keys of a TypedDict, so none is reset.
-                stack.enter_context(_watching_class(t, initial[t.path], read))
-        yield read
+class HiddenFields:
+    """The ``types`` whose inactive fields queries must not see, and what hiding them costs."""
+
+    def __init__(self, types: list[Type]) -> None:
+        self.types = types
+        self._slow_copies, self._is_slow = 0, False
+
+    @contextmanager
+    def watching(self, initial: dict[str, dict[str, Any]]) -> Iterator[set[str]]:
+        """Yields a set that receives each inactive name that this thread reads, unless it has its default. ``initial``
+        holds the known initial values, by path and name."""
+        read: set[str] = set()
+        counter = itertools.count()
+        with _lock, ExitStack() as stack:
+            stack.callback(watched_fields.clear)
+            for t in self.types:
+                watched_fields[t.cls] = t.inactive.union(watched_fields.get(t.cls, ()))
+                if t.kind == "NamedTuple":  # Indexing and unpacking cannot be watched.
+                    read.update(t.inactive)
+                elif t.kind != "TypedDict":  # A state holds all keys of a TypedDict, so none is reset.
+                    stack.enter_context(_watching_class(t, initial[t.path], read, counter))
+            yield read
+        self._is_slow |= next(counter) > WATCHED_READS_MAX
+
+    @contextmanager
+    def copying(self) -> Iterator[None]:
+        """Measures a block that copies the state."""
+        started = time.thread_time()
+        yield
+        self._slow_copies = self._slow_copies + 1 if time.thread_time() - started > COPY_SECONDS_MAX else 0
+        self._is_slow |= self._slow_copies >= SLOW_COPIES_MIN
+
+    def notes(self) -> list[str]:
+        """Returns the texts for the server's status."""
+        if not self._is_slow:
+            return []
+        names = ", ".join(sorted(f"{t.where}.{name}" for t in self.types for name in t.inactive))
+        return [
+            f"hiding the fields that are not active yet ({names}) slows queries down; if commands write them only in a new "
+            "method, or in a new version of a method, pass show_inactive_fields=True to @oarlock.replicated"
+        ]
 
 
 @contextmanager
-def _watching_class(t: Type, initial: dict[str, Any], read: set[str]) -> Iterator[None]:
+def _watching_class(t: Type, initial: dict[str, Any], read: set[str], counter: Iterator[int]) -> Iterator[None]:
     own, get, thread = vars(t.cls).get("__getattribute__"), t.cls.__getattribute__, threading.get_ident()
     names = t.inactive | {"__dict__", *MODEL_SLOTS}
     is_element = "[" in t.path  # A copy of any other model takes its inactive fields from the initial state.
 
     def watch(instance: Any, name: str) -> Any:
+        next(counter)
         value = get(instance, name)
         if name in names and threading.get_ident() == thread:
             if isinstance(t.record, ModelRecord):

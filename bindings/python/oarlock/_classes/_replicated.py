@@ -276,6 +276,7 @@ class _Options(NamedTuple):
     local: Iterable[str] = ()
     strict: bool = False
     errors: Iterable[type[Exception]] = ()
+    show_inactive_fields: bool = False
 
 
 class Model:
@@ -433,7 +434,7 @@ def replicated(kind: type[T]) -> type[T]: ...
 @overload
 def replicated(
     *, application: str = ..., version: int = ..., dropped: Iterable[str] = ..., renamed: Mapping[str, str] = ...,
-    local: Iterable[str] = ..., strict: bool = ..., errors: Iterable[type[Exception]] = ...,
+    local: Iterable[str] = ..., strict: bool = ..., errors: Iterable[type[Exception]] = ..., show_inactive_fields: bool = ...,
 ) -> Callable[[type[T]], type[T]]: ...  # fmt: skip
 def replicated(kind: Optional[type[T]] = None, **options: Any) -> Union[type[T], Callable[[type[T]], type[T]]]:
     """Allows ``serve`` to replicate a class. The class can still be used without a cluster, for example in tests::
@@ -467,6 +468,9 @@ def replicated(kind: Optional[type[T]] = None, **options: Any) -> Union[type[T],
       oarlock 0.3.0 converted, and for each inner call that runs another version on a new cluster than it did there.
     - ``errors`` lists the application's exceptions that callers receive as their own class, with their arguments and
       attributes. Other exceptions that are not built in arrive as CommandError.
+    - ``show_inactive_fields`` lets queries read a new field as it is while its release is not active. Otherwise they
+      see its initial value, which can take a copy of the state after each command. Use it only if commands leave new
+      fields unchanged until then, because a restart or the activation discards what they write.
 
     A subclass that is decorated too inherits the arguments that it does not give.
     """
