@@ -197,7 +197,7 @@ class Replica(Versioned, Layer, Admitter):
             if renames and self.model.options.strict:
                 raise ProgramMismatch(renames[0])
             if level >= 2:
-                self._guard_outdated_commands(schema)
+                self._guard_outdated_methods(schema)
         self._adapt_initial_state(level)
         self._schema = schema  # It is None while the group is not finalized.
         self._root, self._group = root, Group(level, {} if schema is None else schema.versions)
@@ -215,11 +215,11 @@ class Replica(Versioned, Layer, Admitter):
         self._usual_queries: dict[bytes, UsualCall] = {}
         self._admitted_values: AdmittedCalls[Values] = AdmittedCalls()
 
-    def _guard_outdated_commands(self, schema: Schema) -> None:
-        """Makes an inner call stop the replica if this program has only older versions than the active one."""
-        for name, method in self.model.newest_commands.items():
-            if schema.versions.get(("command", name), 0) > method.version:
-                dispatch_versions(method.owner.kind, [name.removeprefix(method.owner.prefix)])
+    def _guard_outdated_methods(self, schema: Schema) -> None:
+        """Makes an inner call raise ProgramMismatch if this program has only older versions than the active one."""
+        for method in (*self.model.newest_commands.values(), *self.model.newest_queries.values()):
+            if schema.versions.get((method.kind, method.name), 0) > method.version:
+                dispatch_versions(method.owner.kind, [(method.kind, method.name.removeprefix(method.owner.prefix))])
 
     def _adapt_initial_state(self, level: int) -> None:
         """Switches to the initial state of another level. Only an empty state moves between levels 0 and 2 without a
@@ -383,8 +383,9 @@ class Replica(Versioned, Layer, Admitter):
             if call.get("Schema"):
                 known.update(Newest=self.model.newest, Schema=None if self._schema is None else sorted(self._schema.items))
             return pack(["", known])
-        method = self.model.methods.get(name)
-        if method is None or method.kind != "query":
+        # Without a schema, nothing activates a version. A group with no active command is new, and will get the newest.
+        method = (self.model.oldest_queries if self.active else self.model.newest_queries).get(name)
+        if method is None:
             return pack([f"AttributeError: {self.model.kind.__name__} on this server has no query {name}", None])
         if self._schema is not None:
             return self._read((self._schema, "query", name, call["Args"]))

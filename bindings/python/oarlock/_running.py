@@ -26,7 +26,7 @@ class _Running(threading.local):
     now: Optional[tuple[int, int, int]] = None
     root: Optional[tuple[Any, Any]] = None  # The Model and the state, while this thread executes a method.
     group: Optional[Group] = None
-    entered: tuple[tuple[int, str], ...] = ()  # The object's id and the name of each running command that has versions.
+    entered: tuple[tuple[int, str, str], ...] = ()  # The object's id, the kind and the name of each running method that has versions.
     mismatch: Optional[Exception] = None  # The error of an inner call whose active version this program lacks.
 
     def end_method(self) -> None:

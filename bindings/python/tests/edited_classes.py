@@ -94,7 +94,7 @@ class Release(NamedTuple):
     slots: tuple[Slot, ...]
     strict: bool
     dropped: tuple[str, ...] = ()
-    factors: tuple[int, ...] = (1,)  # What each version of the command add does.
+    factors: tuple[int, ...] = (1,)  # What each version of the command add and of the query rate does.
     commands: tuple[str, ...] = ("change",)  # Callers use the last one.
     unused: int = 0  # The number of further fields in the subclass, which no command changes.
     late: str = "last"  # The name of an attribute that only a command sets.
@@ -270,7 +270,7 @@ STATE = """
         self.items = [*self.items[-3:], Item(), Special()]
         for owner in (self, *self.items):
             owner.change_values(n)
-        return self.add(n)
+        return self.add(n) + self.rate()
 """
 
 
@@ -306,8 +306,12 @@ def _module(release, plain):
     parts = [HEAD, PLAIN if plain else REPLICATED, _domain_source(release)]
     parts += [*(_class_source(release, owner, plain) for owner in ("Item", "Special", "State")), STATE]
     for version, factor in enumerate(release.factors, 1):
-        mark, name = ("command", "add") if plain or version == 1 else (f"command(replaces='add', version={version})", f"add{version}")
-        parts.append(f"    @{mark}\n    def {name}(self, n: int) -> int: self.total += n * {factor}; return self.total")
+        for kind, name, rest in [
+            ("command", "add", f"(self, n: int) -> int: self.total += n * {factor}; return self.total"),
+            ("query", "rate", f"(self) -> int: return {factor}"),
+        ]:
+            mark, attribute = (kind, name) if plain or version == 1 else (f"{kind}(replaces={name!r}, version={version})", f"{name}{version}")
+            parts.append(f"    @{mark}\n    def {attribute}{rest}")
     parts += [f"    @command\n    def {name}(self, n: int) -> int: self.{release.late} = n; return self.change_all(n)" for name in release.commands]
     module = types.ModuleType(MODULE)
     sys.modules.setdefault(MODULE, module)  # Python 3.9 looks for the module of a class.

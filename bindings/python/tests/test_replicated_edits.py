@@ -30,6 +30,7 @@ from oarlock.testing import Cluster
 SEED = int(os.environ.get("OARLOCK_SEED", "0"))
 SERVERS = (1, 2, 3)
 SHOW = pack({"Method": "show", "Args": {}})
+RATE = pack({"Method": "rate", "Args": {}})
 
 
 class BareGroup:
@@ -251,6 +252,7 @@ class Rollouts:
         assert decode_answer(self.group.propose(pack({"Method": name, "Args": {"N": n}}))) == getattr(self.plain, name)(n)
         for server, application in self.running.items():
             self.check_state(server, application)
+            assert decode_answer(self.group.query(server, RATE)) == self.plain.rate()
         self.refuse(n)
         self.refuse(-n)
 
@@ -328,7 +330,7 @@ def _validating_build(record, blank, given, defaults, keys, build=_records.Model
 BUGS = {
     "the constructor acts twice": (_initial.InitialStates, "create", lambda self, level: _lower_levels.initial_state(self._root)),
     "an inner call runs version 1": (_replicated, "dispatch_versions", lambda kind: None),
-    "an older program runs its own version": (oarlock.Replica, "_guard_outdated_commands", lambda *_: None),
+    "an older program runs its own version": (oarlock.Replica, "_guard_outdated_methods", lambda *_: None),
     "copy returns the live dict": (oarlock.collections.Dict, "copy", lambda self: self.entries),
     "a Set keeps the order of a set": (oarlock.collections, "sorted_if_set", lambda members: members),
     "a renamed attribute is accepted": (_schema.Schema, "undeclared_renames", lambda *_: []),

@@ -1,4 +1,4 @@
-"""Makes a plain Python call of a command run the same version as a call through a proxy."""
+"""Makes a plain Python call of a command or a query run the same version as a call through a proxy."""
 
 from __future__ import annotations
 
@@ -12,14 +12,16 @@ from .._running import prefix_of, running
 from .._values._schema import lacks_version
 from ._caller_defaults import evaluated
 
+_Key = tuple[str, str]  # "command" or "query", and the name that callers use.
+
 # Each wrapper, with the newer versions that it overrides.
 _dispatchers: weakref.WeakKeyDictionary[Callable[..., Any], set[int]] = weakref.WeakKeyDictionary()
 
 
-def dispatch_versions(kind: type, outdated: Container[str] = ()) -> None:
-    """Wraps each command of a class that has several versions, or whose active version is newer than the class's."""
-    for name, attributes in _versions_of(kind).items():
-        if len(attributes) == 1 and name not in outdated:
+def dispatch_versions(kind: type, outdated: Container[_Key] = ()) -> None:
+    """Wraps each method of a class that has several versions, or whose active version is newer than the class's."""
+    for key, attributes in _versions_of(kind).items():
+        if len(attributes) == 1 and key not in outdated:
             continue
         for version, attribute in attributes.items():
             # Wrap the method in the class that defines it, so that super() finds the wrapper too.
@@ -27,28 +29,28 @@ def dispatch_versions(kind: type, outdated: Container[str] = ()) -> None:
             function = vars(owner)[attribute]
             if inspect.isfunction(function) and function not in _dispatchers:
                 inherited = {v for v, other in attributes.items() if v > version and hasattr(owner, other) and other not in vars(owner)}
-                setattr(owner, attribute, _dispatcher(function, name, version, inherited))
+                setattr(owner, attribute, _dispatcher(function, key, version, inherited))
 
 
 @functools.lru_cache(maxsize=1024)
-def _versions_of(kind: type) -> dict[str, dict[int, str]]:
-    """Returns the attribute of each version of each command."""
-    found: dict[str, dict[int, str]] = {}
+def _versions_of(kind: type) -> dict[_Key, dict[int, str]]:
+    """Returns the attribute of each version of each command and query."""
+    found: dict[_Key, dict[int, str]] = {}
     for attribute, function in inspect.getmembers(kind, inspect.isfunction):
         mark = getattr(function, "__oarlock__", None)
-        if mark is not None and mark.kind == "command":
-            found.setdefault(mark.name or attribute, {})[mark.version] = attribute
+        if mark is not None and mark.kind in ("command", "query"):
+            found.setdefault((mark.kind, mark.name or attribute), {})[mark.version] = attribute
     return found
 
 
 def dispatches(function: Any) -> bool:
-    """Reports whether a call of ``function`` may run another version of its command."""
+    """Reports whether a call of ``function`` may run another version of its method."""
     return function in _dispatchers
 
 
 def newest_version(kind: type, name: str) -> str:
     """Returns the attribute with the newest version of a command, or an empty string if the class lacks the command."""
-    attributes = _versions_of(kind).get(name)
+    attributes = _versions_of(kind).get(("command", name))
     return attributes[max(attributes)] if attributes else ""
 
 
@@ -60,24 +62,25 @@ def runs_instead(active: Any, function: Any) -> bool:
     return version > function.__oarlock__.version and version not in _dispatchers[function]
 
 
-def _active_version(instance: Any, name: str) -> int:
+def _active_version(instance: Any, kind: str, name: str) -> int:
     """Another instance of a part's class, such as a copy, follows that part. An object of any other class is not in the
     schema, and runs its newest version."""
     if running.root is not None and running.group is not None:
         prefix = prefix_of(instance)
         prefixes = [p.prefix for p in running.root[0].parts if p.kind is type(instance)] if prefix is None else [prefix]
-        active = max((running.group.versions.get(("command", p + name), 0) for p in prefixes), default=0)
+        active = max((running.group.versions.get((kind, p + name), 0) for p in prefixes), default=0)
         if active or prefix is not None:  # Ignore an inactive part for other instances, because older programs lack it.
             return active
-    return max(_versions_of(instance.__class__).get(name, {}), default=0)
+    return max(_versions_of(instance.__class__).get((kind, name), {}), default=0)
 
 
-def _dispatcher(function: Callable[..., Any], name: str, version: int, inherited: set[int]) -> Callable[..., Any]:
+def _dispatcher(function: Callable[..., Any], key: _Key, version: int, inherited: set[int]) -> Callable[..., Any]:
     """``inherited`` holds the newer versions in base classes. The function overrides them, and reaches them by super()."""
     signature = inspect.signature(getattr(function, "__oarlock_sent_as__", function))
+    kind, name = key
 
     def run_active(self: Any, active: int, arguments: tuple[Any, ...], named: dict[str, Any]) -> Any:
-        attributes = _versions_of(self.__class__).get(name, {})
+        attributes = _versions_of(self.__class__).get(key, {})
         if active <= version:
             return function(self, *arguments, **named)
         if active not in attributes:
@@ -88,17 +91,17 @@ def _dispatcher(function: Callable[..., Any], name: str, version: int, inherited
         except TypeError:  # No proxy could send these arguments, so only the method itself can accept or refuse them.
             return function(self, *arguments, **named)
         bound.apply_defaults()  # A proxy also sends these defaults, and all arguments by name.
-        return getattr(self, attributes[active])(**{key: evaluated(key, value) for key, value in list(bound.arguments.items())[1:]})
+        return getattr(self, attributes[active])(**{each: evaluated(each, value) for each, value in list(bound.arguments.items())[1:]})
 
     @functools.wraps(function)
     def dispatch(self: Any, /, *arguments: Any, **named: Any) -> Any:
         outer = running.entered
-        if running.level < 2 or (id(self), name) in outer:  # A new version may call the one that it replaces.
+        if running.level < 2 or (id(self), kind, name) in outer:  # A new version may call the one that it replaces.
             return function(self, *arguments, **named)
-        if (active := _active_version(self, name)) in inherited:
+        if (active := _active_version(self, kind, name)) in inherited:
             return function(self, *arguments, **named)
         try:
-            running.entered = (*outer, (id(self), name))
+            running.entered = (*outer, (id(self), kind, name))
             return run_active(self, active, arguments, named)
         finally:
             running.entered = outer

@@ -63,8 +63,7 @@ def command(method: Optional[F] = None, *, replaces: Optional[str] = None, versi
     that includes the new version, all servers switch to it at the same log entry. The new version must accept every
     call that the previous version accepts. ``self.add()`` runs the active version too, except inside that version.
     """
-    if isinstance(version, bool) or not isinstance(version, int) or version < 1 or (replaces is None) != (version == 1):
-        raise TypeError(f"command(replaces={replaces!r}, version={version!r}): version must be 2 or more, and replaces must name a method")
+    _check_version("command", replaces, version)
 
     def mark(marked: F) -> F:
         marked = with_caller_defaults(marked)
@@ -74,19 +73,36 @@ def command(method: Optional[F] = None, *, replaces: Optional[str] = None, versi
     return mark if method is None else mark(method)
 
 
-def query(method: F) -> F:
+@overload
+def query(method: F) -> F: ...
+@overload
+def query(*, replaces: Optional[str] = None, version: int = 1) -> Callable[[F], F]: ...
+def query(method: Optional[F] = None, *, replaces: Optional[str] = None, version: int = 1) -> Union[F, Callable[[F], F]]:
     """Marks a method of a ``replicated`` class as a query, which is linearizable unless the caller chooses another
     consistency with ``using``. The method must not change the state.
 
     To make the caller wait, raise ``NotYet(topic)``. The method runs again after a command has called ``changed(topic)``.
 
-    It can mark a property too, which callers can then read.
+    ``@query(replaces="count", version=2)`` marks a new version of the query ``count``, with the same rules as for a
+    ``command``. Use it if the new code needs a field or a migration that is not active during the rollout.
+
+    It can mark a property too, which callers can then read. A property cannot have versions.
     """
-    if isinstance(method, property) and method.fget is not None:
-        return method.getter(query(method.fget))
-    method = with_caller_defaults(method)
-    method.__dict__["__oarlock__"] = _MethodMark("query", None, 1)
-    return method
+    _check_version("query", replaces, version)
+
+    def mark(marked: F) -> F:
+        if isinstance(marked, property) and marked.fget is not None:
+            return marked.getter(mark(marked.fget))
+        marked = with_caller_defaults(marked)
+        marked.__dict__["__oarlock__"] = _MethodMark("query", replaces, version)
+        return marked
+
+    return mark if method is None else mark(method)
+
+
+def _check_version(kind: str, replaces: Optional[str], version: int) -> None:
+    if isinstance(version, bool) or not isinstance(version, int) or version < 1 or (replaces is None) != (version == 1):
+        raise TypeError(f"{kind}(replaces={replaces!r}, version={version!r}): version must be 2 or more, and replaces must name a method")
 
 
 def migration(*, to: int) -> Callable[[F], F]:
@@ -300,6 +316,7 @@ class Model:
         self.kind, self.options, self.state = kind, options, types.describe(kind, "state", kind.__name__)
         self.methods: dict[str, Method] = {}  # The keys are attribute names, after the prefix of a part.
         self.commands: dict[tuple[str, int], Method] = {}
+        self.queries: dict[tuple[str, int], Method] = {}
         self.migrations: dict[int, Callable[[Any], object]] = {}
         self.parts: list[Part] = []
         self.root = self._add_part(Part(kind, "", ()), types)
@@ -311,9 +328,12 @@ class Model:
         legacy = sorted(key for key, method in self.commands.items() if method.legacy)
         self.newest = {name: max(v for n, v in legacy if n == name) for name, _ in self.commands if name in dict(legacy)}
         self.newest_commands = {name: self.commands[name, version] for name, version in sorted(self.commands)}
-        for name, version in self.commands:
-            if version > 1:
-                self._check_successor(name, version)
+        self.newest_queries = {name: self.queries[name, version] for name, version in sorted(self.queries)}
+        self.oldest_queries = {name: self.queries[name, version] for name, version in sorted(self.queries, reverse=True)}
+        for methods in (self.commands, self.queries):
+            for name, version in methods:
+                if version > 1:
+                    self._check_successor(methods, name, version)
         items = {item for root in roots for item in items_of(root)} | self.errors.items
         self.items = sorted(items | ({STRICT_ITEM} if options.strict else set()))
         self.labels = {t.path: t.cls.__name__ if t.cls else t.where for root in roots for t in root.walk() if t.has_fields or t.members}
@@ -372,6 +392,9 @@ class Model:
         for attribute, member in inspect.getmembers(owner.kind, lambda member: isinstance(member, property)):
             mark = getattr(member.fget, "__oarlock__", None)
             if mark is not None and mark.kind == "query":
+                if mark.version > 1 or any(name == owner.prefix + attribute for name, _ in self.queries):
+                    advice = "use oarlock.active_version(self) in it, or add a query with a new name"
+                    raise TypeError(f"{owner.kind.__name__}.{attribute} is a property, which cannot have versions: {advice}")
                 self._add_property(owner, attribute, functools.partial(Method, owner, attribute, member.fget, mark), types)
         for name, inner in _parts_of(owner.kind).items():
             prefix = f"{owner.prefix}{types.first_name(owner.kind, name)}."
@@ -405,16 +428,16 @@ class Model:
 
     def _add_method(self, attribute: str, method: Method) -> None:
         self.methods[attribute] = method
-        if method.kind == "command":
-            if (method.name, method.version) in self.commands:
-                raise TypeError(f"{self.kind.__name__} has two methods marked as version {method.version} of {method.name}")
-            self.commands[method.name, method.version] = method
+        methods = self.commands if method.kind == "command" else self.queries
+        if (method.name, method.version) in methods:
+            raise TypeError(f"{self.kind.__name__} has two methods marked as version {method.version} of {method.name}")
+        methods[method.name, method.version] = method
 
-    def _check_successor(self, name: str, version: int) -> None:
-        before = max((v for n, v in self.commands if n == name and v < version), default=0)
+    def _check_successor(self, methods: dict[tuple[str, int], Method], name: str, version: int) -> None:
+        before = max((v for n, v in methods if n == name and v < version), default=0)
         if before == 0:
             return  # The older versions were removed from the program after no log contained them any more.
-        old, new = self.commands[name, before], self.commands[name, version]
+        old, new = methods[name, before], methods[name, version]
         extra = [field for field in new.arguments.values() if field.name not in old.arguments and field.default is None]
         if extra or not set(old.arguments) <= set(new.arguments):
             raise TypeError(f"{self.kind.__name__}: version {version} of {name} must accept every call of version {before}")
