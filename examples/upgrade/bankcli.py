@@ -5,6 +5,8 @@ import os
 import signal
 import sys
 import time
+from collections.abc import Callable
+from typing import Any
 
 import oarlock
 
@@ -30,7 +32,7 @@ def new_client() -> oarlock.Client:
     return oarlock.Client(servers=members().values())
 
 
-def main(kind: type) -> None:
+def main(kind: type, deposit: Callable[[Any], int] = lambda bank: bank.deposit()) -> None:
     stopped = []
     signal.signal(signal.SIGTERM, lambda *_: stopped.append(True))
     if sys.argv[1] == "node":
@@ -42,10 +44,10 @@ def main(kind: type) -> None:
         return
     with new_client() as client, oarlock.connect(kind, client, timeout=120) as bank:
         if sys.argv[1] != "load":
-            print(getattr(bank, sys.argv[1])())
+            print(deposit(bank) if sys.argv[1] == "deposit" else getattr(bank, sys.argv[1])())
             return
         done = 0
         while not os.path.exists("stop"):
-            bank.deposit()
+            deposit(bank)
             done += 1
         print(done)

@@ -21,4 +21,5 @@ class Bank:
         return f"balance {self.balance}"
 
 
-bankcli.main(Bank)
+if __name__ == "__main__":
+    bankcli.main(Bank)

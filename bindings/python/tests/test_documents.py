@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import importlib
 import os
 import re
 import runpy
@@ -10,6 +11,7 @@ import shutil
 import signal
 import subprocess
 import sys
+import textwrap
 from pathlib import Path
 
 import pytest
@@ -92,6 +94,31 @@ def test_the_tests_of_the_manual_pass(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.syspath_prepend(tmp_path)
     runpy.run_path(str(tmp_path / "test_stock.py"))["test_no_count_is_negative"]()
     runpy.run_path(str(tmp_path / "test_cluster.py"))["test_nothing_is_lost"]()
+
+
+def test_no_deposit_fails_while_the_bank_gains_a_field(monkeypatch) -> None:
+    example = PACKAGE.parents[1] / "examples" / "upgrade"
+    section = (PAGES / "changing-a-class.md").read_text().partition("## Add a field without a failed call")[2].partition("\n## ")[0]
+    command, caller = re.findall(r"```py\n(.*?)```", section, flags=re.S)
+    assert all(block in (example / "v2.py").read_text() for block in (textwrap.indent(command, "    "), caller))
+    monkeypatch.syspath_prepend(example)
+    v1, v2 = map(importlib.import_module, ("v1", "v2"))
+    with oarlock.testing.Cluster(lambda: oarlock.Replica(v1.Bank)) as cluster:
+        client = cluster.client()
+        with oarlock.connect(v2.Bank, client, timeout=TIMEOUT) as bank:
+            wait_until(lambda: client.upgrade(timeout=TIMEOUT).level == 2)
+            client.upgrade(oarlock.UpgradeAction.HOLD, TIMEOUT)
+            cluster.set_machine(lambda: oarlock.Replica(v2.Bank))
+            for server in (1, 2, 3):
+                cluster.stop(server)
+                cluster.start(server)
+                assert (v2.deposit(bank, 1, "ada"), bank.show()) == (server, f"balance {server}")
+                cluster.settle(TIMEOUT)
+            client.upgrade(oarlock.UpgradeAction.RELEASE, TIMEOUT)
+            wait_until(lambda: bank.show() == "balance 300, savings 0")
+            assert v2.deposit(bank, 1, "bob") == 400
+            cluster.settle(TIMEOUT)
+            assert cluster.machine(1).state.payer == "bob"
 
 
 RESTORED_WITH_TLS = """
