@@ -108,6 +108,7 @@ func (m hostMachine) Inspect() statemachine.Inspection {
 	var report struct {
 		Problems      []string `json:"problems"`
 		Notes         []string `json:"notes"`
+		Advice        []string `json:"advice"`
 		Dropped       []string `json:"dropped"`
 		Unhashed      []string `json:"unhashed"`
 		AttributeHash uint64   `json:"attribute_hash"`
@@ -116,7 +117,8 @@ func (m hostMachine) Inspect() statemachine.Inspection {
 		panicIfFailed(fmt.Errorf("the report of inspect is invalid: %w", err))
 	}
 	return statemachine.Inspection{
-		Problems: report.Problems, Notes: report.Notes, Dropped: report.Dropped, Unhashed: report.Unhashed, AttributeHash: report.AttributeHash,
+		Problems: report.Problems, Notes: report.Notes, Advice: report.Advice, Dropped: report.Dropped,
+		Unhashed: report.Unhashed, AttributeHash: report.AttributeHash,
 	}
 }
 

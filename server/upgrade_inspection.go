@@ -19,8 +19,8 @@ type inspection struct {
 	problems []string // the machine's problems that the status lists
 	dropped  []string // the active fields that the program drops
 
-	callProblems, notes []string // the machine's texts that the status shows as notes
-	unhashed            []string // what the state hash leaves out
+	callProblems, notes, advice []string // the machine's texts that the status shows as notes
+	unhashed                    []string // what the state hash leaves out
 
 	rulesChange raft.Index // the latest change of the rules for which a snapshot was requested
 	refused     raft.Index // the latest snapshot that a member could not fetch
@@ -42,6 +42,8 @@ func (p *inspection) turn(time.Duration) {
 	p.relist(&r.shared.problems, p.problems, found.Problems)
 	p.relist(&r.shared.notes, p.callProblems, found.CallProblems)
 	p.relist(&r.shared.notes, p.notes, found.Notes)
+	p.relistUnlogged(&r.shared.notes, p.advice, found.Advice)
+	p.advice = found.Advice
 	p.dropped, p.problems = found.Dropped, found.Problems
 	p.callProblems, p.notes = found.CallProblems, found.Notes
 	if !slices.Equal(p.unhashed, found.Unhashed) {
@@ -68,20 +70,28 @@ func unhashedNotes(parts []string) (notes []string) {
 	return notes
 }
 
-// relist replaces the machine's texts in a list of the status. They name no group, so that the status and the log show a
-// problem of all shards once.
+// relist replaces the machine's texts in a list of the status, and logs the new ones. They name no group, so that the
+// status and the log show a problem of all shards once.
 func (p *inspection) relist(list *problemSet, before, after []string) {
+	if slices.Equal(before, after) {
+		return
+	}
+	for i, text := range after {
+		if !list.hasMessage(text) && !slices.Contains(after[:i], text) {
+			p.r.emitEvent(Event{Kind: EventProblem, Err: errors.New(text)})
+		}
+	}
+	p.relistUnlogged(list, before, after)
+}
+
+func (p *inspection) relistUnlogged(list *problemSet, before, after []string) {
 	if slices.Equal(before, after) {
 		return
 	}
 	group := p.r.group.ID
 	name := func(text string) string { return fmt.Sprintf("state machine %d: %s", group, text) }
 	for _, text := range after {
-		problem := errors.New(text)
-		if !list.hasMessage(text) {
-			p.r.emitEvent(Event{Kind: EventProblem, Err: problem})
-		}
-		list.setForGroup(group, name(text), problem)
+		list.setForGroup(group, name(text), errors.New(text))
 	}
 	for _, text := range before {
 		if !slices.Contains(after, text) {

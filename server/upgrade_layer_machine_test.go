@@ -24,6 +24,7 @@ type tillProgram struct {
 	extra      string // an additional schema item
 	unstorable bool   // the till finds a problem when it writes its state after a sale
 	garbles    bool   // the till has a problem with a call
+	advice     string
 	attributes uint64
 	unhashed   string        // a part that the hash leaves out
 	release    int           // changes only the build
@@ -106,6 +107,9 @@ func (m *till) Inspect() statemachine.Inspection {
 	}
 	if m.unhashed != "" {
 		found.Unhashed = []string{m.unhashed}
+	}
+	if m.advice != "" {
+		found.Advice = []string{m.advice}
 	}
 	if m.garbles {
 		found.CallProblems = []string{"a receipt arrives changed"}

@@ -287,6 +287,19 @@ func TestProblemOfACallKeepsTheSnapshotAtClose(t *testing.T) {
 	})
 }
 
+func TestAdviceOfAMachineIsANoteThatFiresNoAlert(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := startTills(t, 1, 2, longLog)
+		m := c.members[0]
+		c.restart(m, byClose, tillProgram{advice: "open a second till"})
+		c.sell(2)
+		status := m.server.Status()
+		require.Contains(t, status.Notes, "open a second till")
+		require.Empty(t, status.Troubles)
+		require.Zero(t, status.Events[server.EventProblem])
+	})
+}
+
 func TestBackupWhoseEntriesHadARemovedFieldIsReported(t *testing.T) {
 	atBothLevels(t, func(t *testing.T, level uint64) {
 		c := startTills(t, 1, level, longLog)

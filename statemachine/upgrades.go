@@ -105,6 +105,8 @@ type Inspection struct {
 	// Unhashed names the parts of the state that the latest StateHash has left out, each with the reason. The status and
 	// `oarlock verify` show them.
 	Unhashed []string
+	// Advice says how a correct program could work better. The server shows it as notes, but logs nothing, so no alert fires.
+	Advice []string `json:",omitempty" msgpack:",omitempty"`
 }
 
 // SchemaBytesMax is the maximum total length of the items of a schema.

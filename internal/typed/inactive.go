@@ -250,13 +250,18 @@ func sortedSet(paths []string) []string {
 // slowScanElements is the number of elements from which hiding inactive fields takes milliseconds.
 const slowScanElements = 20_000
 
-// inactiveNotes describes slow reads, and the writes to inactive fields. Those are not problems, because a program may fill
-// a new field in existing commands, and need only the later values.
-func (s *State) inactiveNotes() (notes []string) {
-	if s.hides && s.scanned >= slowScanElements && s.trees.state.root.reachesInactive {
-		notes = append(notes, "reads are slow until the new fields are active, because each read after a write scans all records "+
-			"to hide those fields; call Model.ShowInactiveFields, and write the fields only in a new version")
+// slowReadAdvice names the option that helps if hiding the inactive fields is slow.
+func (s *State) slowReadAdvice() []string {
+	if !s.hides || s.scanned < slowScanElements || !s.trees.state.root.reachesInactive {
+		return nil
 	}
+	return []string{"reads are slow until the new fields are active, because each read after a write scans all records " +
+		"to hide those fields; call Model.ShowInactiveFields, and write the fields only in a new version"}
+}
+
+// inactiveNotes describes the writes to inactive fields. They are not problems, because a program may fill a new field
+// in existing commands, and need only the later values.
+func (s *State) inactiveNotes() (notes []string) {
 	for _, path := range s.written {
 		notes = append(notes, fmt.Sprintf("commands have written to %s, which is not active yet, so a restart or its activation discards "+
 			"the values; if you need them, declare a version with Model.Version, and write the field only in that version", path))

@@ -106,7 +106,8 @@ func TestDiscardedValuesAreNotedWithoutAStateCheck(t *testing.T) {
 func TestNoteNamesTheOptionWhileReadsScanManyElements(t *testing.T) {
 	noted := func(s *State) bool {
 		s.Hash()
-		return strings.Contains(strings.Join(s.Inspect().Notes, "\n"), "Model.ShowInactiveFields")
+		require.NotContains(t, strings.Join(s.Inspect().Notes, "\n"), "ShowInactiveFields", "the server would log a warning")
+		return strings.Contains(strings.Join(s.Inspect().Advice, "\n"), "Model.ShowInactiveFields")
 	}
 	grow := func(s *State) {
 		for i := range slowScanElements {
@@ -119,7 +120,7 @@ func TestNoteNamesTheOptionWhileReadsScanManyElements(t *testing.T) {
 	grow(s)
 	require.True(t, noted(s))
 	require.NoError(t, s.ChangeSchema(s.codec.Schema()))
-	require.Empty(t, s.Inspect().Notes, "after the activation")
+	require.Empty(t, s.Inspect().Advice, "after the activation")
 
 	s, _ = shopInRollout(t)
 	grow(s)

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock"
+	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/server/servertest"
 )
 
@@ -25,6 +26,7 @@ func TestStatusNamesARejectedFieldOnlyDuringARollout(t *testing.T) {
 				for _, id := range cluster.IDs() {
 					status := cluster.Server(id).Status()
 					require.Empty(t, status.Troubles)
+					require.Zero(t, status.Events[server.EventProblem])
 					for _, note := range status.Notes {
 						if strings.Contains(note, "has rejected commands") {
 							all = append(all, note)

@@ -510,6 +510,7 @@ typedef struct oar_state_machine {
      * which every key is optional:
      *   - "problems": texts for the server's status. Each names a field that a snapshot cannot keep, and a remedy.
      *   - "notes": texts that the server logs as warnings and shows as notes. Libraries up to 0.4.0 ignore them.
+     *   - "advice": texts that the server shows as notes, and does not log. Libraries up to 0.6.0 ignore them.
      *   - "dropped": the names of the active schema's state fields that this program does not store.
      *   - "attribute_hash": a 64-bit hash of data that the last state_hash left out. A difference is only reported.
      *   - "unhashed": the parts of the state that no hash covers, for the status and `oarlock verify`. Since ABI 1.7.

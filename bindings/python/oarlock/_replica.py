@@ -666,7 +666,8 @@ class Replica(Versioned, Layer, Admitter):
         problems = [text for texts in self._problems.values() for text in texts]
         return {
             "problems": problems[:WARNINGS_MAX],
-            "notes": self._inactive_writes.notes() + self._hidden.notes(),
+            "notes": self._inactive_writes.notes(),
+            "advice": self._hidden.advice(),
             "dropped": self._dropped,
             "attribute_hash": self._attribute_hash,
             "unhashed": [f"{name}, because it contains a cycle: refer to objects by their ids" for name in sorted(self._unhashed)],

@@ -163,7 +163,7 @@ def test_a_class_that_shows_inactive_fields_differs_only_in_its_queries():
 
 
 def names_the_option(replica):
-    return any(re.search(r"Shop\.items\.sales.*show_inactive_fields=True", note) for note in replica._inspection()["notes"])
+    return any(re.search(r"Shop\.items\.sales.*show_inactive_fields=True", note) for note in replica._inspection()["advice"])
 
 
 def test_repeated_slow_copies_cause_a_note_until_the_activation(monkeypatch):
@@ -188,7 +188,8 @@ def test_a_query_that_watches_many_objects_causes_a_note(shows):
     assert names_the_option(replica) != shows and replica._readable is None
 
 
-def test_status_has_the_note():
+def test_status_has_the_note(monkeypatch):
+    monkeypatch.setattr(_inactive, "WATCHED_READS_MAX", -1)
     with Cluster(lambda: oarlock.Replica(OldShop), 1) as cluster:
         client = cluster.client()
         wait_until(lambda: client.upgrade(timeout=TIMEOUT).level == 2)
@@ -198,8 +199,10 @@ def test_status_has_the_note():
         cluster.start(1)
         cluster.settle(TIMEOUT)
         client.propose(call("run", Verb="Shop.members"), TIMEOUT)
+        client.query(call("show"), TIMEOUT)
         cluster.server(1).snapshot(TIMEOUT)
-        wait_until(lambda: "written to Shop.members" in str(cluster.server(1).status()))
+        for note in ("written to Shop.members", "show_inactive_fields=True"):
+            wait_until(lambda note=note: note in str(cluster.server(1).status()))
         assert not cluster.server(1).problems()
 
 

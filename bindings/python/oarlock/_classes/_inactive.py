@@ -77,7 +77,7 @@ class HiddenFields:
         self._slow_copies = self._slow_copies + 1 if time.thread_time() - started > COPY_SECONDS_MAX else 0
         self._is_slow |= self._slow_copies >= SLOW_COPIES_MIN
 
-    def notes(self) -> list[str]:
+    def advice(self) -> list[str]:
         """Returns the texts for the server's status."""
         if not self._is_slow:
             return []
