@@ -208,6 +208,9 @@ func Check(factory func() statemachine.StateMachine, options Options) (*Report, 
 		report.Final = fmt.Sprintf("%016x", sum)
 	}
 	report.Unchecked = append(report.Unchecked, s.listUnchecked()...)
+	if len(report.Findings) == 0 && s.passedUpgrade != nil {
+		report.Unchecked = append(report.Unchecked, s.listUpgradeGaps()...)
+	}
 	return report, nil
 }
 
@@ -225,7 +228,7 @@ type suite struct {
 	reference         recording    // the first run, with which all other runs are compared
 	hashBlindSpot     string       // describes a change that StateHash did not reflect, if one was found
 	problems          []string     // the problems that a server would list after the first run
-	upgradeGaps       []string     // see upgrade.listGaps
+	passedUpgrade     *upgrade     // the upgrade from Options.Previous, once it has passed its check
 	failedAt          failurePoint // the position of the latest failure, if it has one
 	queryStats        queryStats
 	watchdog          *callWatchdog
@@ -245,7 +248,6 @@ func (s *suite) listUnchecked() (list []string) {
 	if o.Previous != nil && o.Reopen != nil && o.ReopenPrevious == nil {
 		list = append(list, "the new program on the storage of the previous one: provide Options.ReopenPrevious")
 	}
-	list = append(list, s.upgradeGaps...)
 	if len(s.problems) > 0 {
 		list = append(list, "data that the state machine cannot keep, which a server lists as a problem: "+strings.Join(s.problems, "; "))
 	}

@@ -43,11 +43,7 @@ type follower struct {
 
 func (s *suite) checkUpgrade() error {
 	u := &upgrade{suite: s, previous: s.options.Previous}
-	defer func() {
-		for _, m := range u.subjects {
-			m.close()
-		}
-	}()
+	defer u.closeAll()
 	if applies, err := u.start(); err != nil || !applies {
 		return err
 	}
@@ -56,9 +52,16 @@ func (s *suite) checkUpgrade() error {
 		return s.recordFailurePoint("upgrade", half, half, err)
 	}
 	if s.options.Previous != nil && !s.shrinking {
-		s.upgradeGaps = u.listGaps(half)
+		s.passedUpgrade = u
 	}
 	return nil
+}
+
+func (u *upgrade) closeAll() {
+	for _, m := range u.subjects {
+		m.close()
+	}
+	u.subjects = nil
 }
 
 // start determines the version and schema before and after the upgrade, and starts one machine of each program.

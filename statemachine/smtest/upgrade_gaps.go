@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/oarlock/oarlock/internal/typed"
 	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
@@ -12,9 +13,22 @@ import (
 // A correct release may add commands and queries, or fields to them. So what this file finds is listed in
 // Report.Unchecked, and is never a finding (design/upgrades.md#the-test-of-an-upgrade).
 
-// listGaps describes what callers would notice during an upgrade that has passed its check. steps is the number of commands
-// that were generated for the time before the activation.
-func (u *upgrade) listGaps(steps int) (gaps []string) {
+// listUpgradeGaps has a timeout of its own, so that a query which hangs or is slow in the previous program fails no check.
+func (s *suite) listUpgradeGaps() []string {
+	var gaps []string
+	err := s.runWithTimeout(check{run: func(*suite) error {
+		gaps = s.passedUpgrade.listGaps()
+		return nil
+	}})
+	if err != nil {
+		return []string{fmt.Sprintf("calls before the activation: %v", err)}
+	}
+	return gaps
+}
+
+// listGaps describes what callers would notice during an upgrade that has passed its check.
+func (u *upgrade) listGaps() (gaps []string) {
+	defer u.closeAll()
 	rejected, err := u.rejectedUntilActivation()
 	switch {
 	case err != nil:
@@ -22,7 +36,7 @@ func (u *upgrade) listGaps(steps int) (gaps []string) {
 	case len(rejected) > 0:
 		gaps = append(gaps, fmt.Sprintf("commands that are rejected until the activation: %d of %d were not compared with the previous "+
 			"program, such as %s; such calls fail during a rollout; also generate them as the previous program sends them",
-			len(rejected), steps, rejected[0]))
+			len(rejected), len(u.suite.script)/2, rejected[0]))
 	}
 	if err := u.compareQueries(); err != nil {
 		gaps = append(gaps, fmt.Sprintf("queries before the activation: %v", err))
@@ -53,7 +67,7 @@ func (u *upgrade) rejectedUntilActivation() (rejected []step, err error) {
 	return rejected, nil
 }
 
-// compareQueries returns an error unless both programs give the same answers just before the activation.
+// compareQueries returns an error unless the new program keeps the answers of the previous one until the activation.
 func (u *upgrade) compareQueries() error {
 	s := u.suite
 	if s.options.Query == nil && s.options.QueryExamples == nil {
@@ -69,7 +83,7 @@ func (u *upgrade) compareQueries() error {
 	}
 	var differing []int
 	for i := range older {
-		if !older[i].equals(newer[i]) {
+		if !older[i].isKeptBy(newer[i]) {
 			differing = append(differing, i)
 		}
 	}
@@ -78,7 +92,7 @@ func (u *upgrade) compareQueries() error {
 	}
 	i := differing[0]
 	return fmt.Errorf("%d of %d get different answers; for example, the query %s returns %s in the previous program, and %s in the new one; "+
-		"unless the release adds that query or a field of its answer, keep the old answer until the new version is active",
+		"if callers rely on it, keep the old answer until the new version is active",
 		len(differing), len(older), parts.Shown(s.intactQueries[i]), older[i], newer[i])
 }
 
@@ -88,12 +102,9 @@ type queryOutcome struct {
 	err    error
 }
 
-// equals ignores the texts of errors, which a release may change.
-func (q queryOutcome) equals(other queryOutcome) bool {
-	if q.err != nil || other.err != nil {
-		return q.err != nil && other.err != nil
-	}
-	return bytes.Equal(q.answer, other.answer)
+// isKeptBy allows what a correct release may do: add a query, for which the previous program fails, or a field of an answer.
+func (q queryOutcome) isKeptBy(next queryOutcome) bool {
+	return q.err != nil || next.err == nil && typed.KeepsAnswer(q.answer, next.answer)
 }
 
 func (q queryOutcome) String() string {

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"math/rand/v2"
+	"runtime"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -31,7 +32,9 @@ func (q quirkyLedger) Query(query []byte) ([]byte, error) {
 	switch {
 	case q.quirk == "panics":
 		panic("no such query")
-	case q.quirk == "fails":
+	case q.quirk == "exits":
+		runtime.Goexit()
+	case q.quirk == "fails", q.quirk == "fails in version 1" && q.active == 1:
 		return nil, errors.New("no such query")
 	case q.quirk == "answers otherwise",
 		q.quirk == "answers otherwise in version 2" && q.active == 2,
@@ -55,7 +58,9 @@ func TestUpgradeListsSkippedCommandsAndDifferingQueriesWithoutFailing(t *testing
 		{"", "answers otherwise", `^queries before the activation: \d+ of \d+ get different answers; for example, the query "everything"`},
 		{"", "answers otherwise in version 2", ""},
 		{"", "answers damaged queries otherwise", ""},
-		{"fails", "", `returns the error "no such query" in the previous program`},
+		{"fails", "", ""},
+		{"", "fails in version 1", `the error "no such query" in the new one`},
+		{"exits", "", `^calls before the activation: Query of "everything" did not return`},
 		{"panics", "", `^queries before the activation: in the previous program, .* panicked`},
 	} {
 		t.Run(c.previous+", then "+c.next, func(t *testing.T) {

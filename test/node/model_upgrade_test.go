@@ -115,3 +115,33 @@ func TestSuiteListsCommandsWhoseNewFieldIsAlwaysSet(t *testing.T) {
 		require.Equal(t, count > 0, strings.Contains(fmt.Sprint(report.Unchecked), "rejected until the activation"), "%q", report.Unchecked)
 	}
 }
+
+func TestSuiteListsAChangedAnswerButNoNewQueryOrField(t *testing.T) {
+	type (
+		oldRow struct{ Count int }
+		row    struct{ Added, Count int }
+	)
+	count := func(s map[int]int, _ oarlock.Entry, key int) (int, error) {
+		s[key]++
+		return s[key], nil
+	}
+	before := oarlock.NewModel(map[int]int{}, count)
+	oarlock.NewQuery(before, "get", func(s map[int]int, key int) ([]oldRow, error) { return []oldRow{{s[key]}}, nil })
+	for factor := range 3 {
+		after := oarlock.NewModel(map[int]int{}, count)
+		get := oarlock.NewQuery(after, "get", func(s map[int]int, key int) ([]row, error) { return []row{{7, factor * s[key]}}, nil })
+		has := oarlock.NewQuery(after, "has", func(s map[int]int, key int) (bool, error) { return s[key] > 0, nil })
+		report, err := smtest.Check(after.New, smtest.Options{
+			Previous: before.New, Commands: 40, SnapshotsUnchecked: true,
+			Command: func(r *rand.Rand) []byte { return after.Encode(r.IntN(5)) },
+			Query:   func(r *rand.Rand) []byte { return [][]byte{get.Encode(r.IntN(5)), has.Encode(0)}[r.IntN(2)] },
+		})
+		require.NoError(t, err)
+		require.NoError(t, report.Err())
+		if factor == 1 {
+			require.Empty(t, report.Unchecked)
+		} else {
+			require.Regexp(t, "get different answers", report.Unchecked)
+		}
+	}
+}

@@ -73,7 +73,7 @@ var plan = []importRule{
 	{path: "transport", floor: 3, may: []string{"raft"}},
 	{path: "transport/tcp", floor: 3, may: []string{"raft", "transport", "internal/wire", "internal/text/logqueue", "internal/system/descriptors", "internal/system/dialer", "internal/system/errno"}},
 	{path: "transport/memnet", floor: 3, may: []string{"raft", "transport", "internal/wire"}},
-	{path: "statemachine/smtest", floor: 3, may: []string{"statemachine", "statemachine/smtest/parts", "internal/topics", "internal/apply"}, never: []string{"testing"}},
+	{path: "statemachine/smtest", floor: 3, may: []string{"statemachine", "statemachine/smtest/parts", "internal/topics", "internal/apply", "internal/typed"}, never: []string{"testing"}},
 	{path: "statemachine/smtest/parts", floor: 3, may: []string{"statemachine"}, never: []string{"testing"}},
 	{path: "statemachine/internal/items", floor: 3},
 	{path: "statemachine/kv", floor: 3, may: []string{"statemachine", "statemachine/internal/items"}},

@@ -10,7 +10,7 @@ from one_replica import OneReplica, start, upgraded
 
 import oarlock
 from oarlock._values._schema import ProgramMismatch
-from oarlock.testing import Cluster
+from oarlock.testing import Cluster, simulate_calls
 
 
 def first_release():
@@ -152,3 +152,33 @@ def test_wrong_versions_are_refused():
             oarlock.replicated(type("Bank", (first_release(),), members))
     with pytest.raises(TypeError, match="version must be 2 or more"):
         oarlock.query(replaces="balance")
+
+
+def test_the_check_of_an_upgrade_lists_only_what_callers_would_notice():
+    @oarlock.replicated
+    @dataclass
+    class WithQuery(first_release()):
+        @oarlock.query
+        def is_empty(self) -> bool:
+            return self.euros == 0
+
+    @oarlock.replicated
+    @dataclass
+    class WithOtherAnswer(first_release()):
+        @oarlock.query
+        def statement(self) -> str:
+            return "none"
+
+    @oarlock.replicated
+    @dataclass
+    class WithCommand(first_release()):
+        @oarlock.command
+        def close(self) -> None:
+            self.euros = 0
+
+    def unchecked(kind):
+        return simulate_calls(kind, previous=first_release(), clusters=0, commands=30).unchecked
+
+    assert unchecked(WithQuery) == []
+    assert ["get different answers" in line for line in unchecked(WithOtherAnswer)] == [True]
+    assert ["rejected until the activation" in line for line in unchecked(WithCommand)] == [True]
