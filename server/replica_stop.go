@@ -81,7 +81,7 @@ func (r *replica) finishStoppedTurn() *work {
 	for _, p := range r.parts {
 		p.stop(why)
 	}
-	r.tail.Reset(r.tail.Next, r.tail.Chain)
+	r.tail.Reset(raft.Mark{Index: r.tail.Next - 1}, r.tail.Chain)
 	return &r.work
 }
 

@@ -143,7 +143,7 @@ func (q *saveQueue) startJob(a *raft.Actions) {
 	}
 	if s.Installed {
 		q.truncateFrom(0)
-		r.tail.Reset(s.Snapshot.Index+1, s.Snapshot.Chain)
+		r.tail.Reset(raft.Mark{Term: s.Snapshot.Term, Index: s.Snapshot.Index}, s.Snapshot.Chain)
 		r.tail.SavedEnd = 0
 		r.installedIndex = s.Snapshot.Index
 		r.retention.noteShorterLog(s.Snapshot.Index)

@@ -30,7 +30,7 @@ type Tail struct {
 	blocks []apply.ChainedBlock // the cached blocks are blocks[head:]
 	head   int
 
-	// dropped is the entry before the cached blocks, if it has been cached. An append to an empty cache is compared with it.
+	// dropped is the entry before the cached blocks, or zero if unknown. An append to an empty cache is compared with it.
 	dropped      raft.Mark
 	droppedChain uint64
 
@@ -54,13 +54,13 @@ func (t *Tail) First() raft.Index {
 	return t.blocks[t.head].Block.First()
 }
 
-// Reset empties the tail, and sets the index and chain hash at which the log continues.
-func (t *Tail) Reset(next raft.Index, chain uint64) {
+// Reset empties the tail, and sets the entry and the chain hash after which the log continues.
+func (t *Tail) Reset(last raft.Mark, chain uint64) {
 	t.addBytes(-t.Bytes)
 	clear(t.blocks)
 	t.blocks, t.head = t.blocks[:0], 0
-	t.Next, t.Chain = next, chain
-	t.dropped, t.droppedChain = raft.Mark{}, 0
+	t.Next, t.Chain = last.Index+1, chain
+	t.dropped, t.droppedChain = last, chain
 }
 
 func (t *Tail) addBytes(bytes int64) {
