@@ -431,12 +431,22 @@ void oar_callback_message(char **text, char *message, oar_status status, const c
 /* Calls the host's factory, which creates the user_data for a new state machine. */
 oar_status oar_call_factory(oar_machine_factory factory, void *user_data, uint64_t number, void **machine_user_data);
 
+/* The outcome of the callback query. A short answer is returned by value, so that Go need not enter C again to free it.
+ * The caller frees the pointers that belong to the status; the others are NULL. */
+struct oar_query_outcome {
+    oar_status status;
+    char *text;               /* unless the status is OAR_OK */
+    struct oar_bytes awaited; /* with OAR_ERR_NOT_YET */
+    void *long_answer;        /* with OAR_OK, unless the answer fits into short_answer */
+    size_t answer_len;
+    unsigned char short_answer[128];
+};
+
 /* Each of these functions calls the callback of the same name. *text is set to the error message, which the caller
  * frees, or to NULL. `snapshot` points to the host's pointer, because that pointer may be any number and Go must not
  * hold it. */
 oar_status oar_machine_apply(struct oar_machine *m, const oar_entry *entries, size_t count, char **text);
-oar_status oar_machine_query(struct oar_machine *m, const void *query, size_t query_len, struct oar_buf *answer,
-                             struct oar_bytes *awaited, char **text);
+struct oar_query_outcome oar_machine_query(struct oar_machine *m, const char *query, size_t query_len);
 oar_status oar_machine_prepare(struct oar_machine *m, void **snapshot, char **text);
 oar_status oar_machine_write(struct oar_machine *m, void **snapshot, uintptr_t go, char **text);
 void oar_machine_release(struct oar_machine *m, void **snapshot);

@@ -145,9 +145,20 @@ oar_status oar_machine_apply(struct oar_machine *m, const oar_entry *entries, si
     return status;
 }
 
-oar_status oar_machine_query(struct oar_machine *m, const void *query, size_t query_len, struct oar_buf *answer,
-                             struct oar_bytes *awaited, char **text) {
-    return CALL_WITH_TOPICS("query", NULL, awaited, m->vtable.query(m->user_data, query, query_len, answer));
+struct oar_query_outcome oar_machine_query(struct oar_machine *m, const char *query, size_t query_len) {
+    struct oar_query_outcome out = {0};
+    struct oar_buf answer = {0};
+    char **text = &out.text;
+    out.status = CALL_WITH_TOPICS("query", NULL, &out.awaited, m->vtable.query(m->user_data, query, query_len, &answer));
+    if (out.status != OAR_ERR_NOT_YET) oar_bytes_free(&out.awaited);
+    if (out.status == OAR_OK) out.answer_len = answer.bytes.len;
+    if (out.answer_len > sizeof out.short_answer) {
+        out.long_answer = answer.bytes.at;
+        return out;
+    }
+    if (out.answer_len > 0) memcpy(out.short_answer, answer.bytes.at, out.answer_len);
+    oar_bytes_free(&answer.bytes);
+    return out;
 }
 
 oar_status oar_machine_prepare(struct oar_machine *m, void **snapshot, char **text) {

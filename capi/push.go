@@ -6,6 +6,7 @@ package main
 import "C"
 
 import (
+	"bytes"
 	"fmt"
 	"io"
 	"runtime/cgo"
@@ -61,26 +62,21 @@ func (p *pushHost) takeResults(results [][]byte) {
 }
 
 func (p *pushHost) query(query []byte) ([]byte, error) {
-	var out struct {
-		answer  C.struct_oar_buf
-		awaited C.struct_oar_bytes
-		text    *C.char
-	}
-	defer func() {
-		C.oar_bytes_free(&out.answer.bytes)
-		if out.awaited.at != nil {
-			C.oar_bytes_free(&out.awaited)
-		}
-	}()
-	status := C.oar_machine_query(p.m, unsafe.Pointer(unsafe.SliceData(query)), C.size_t(len(query)), &out.answer, &out.awaited, &out.text)
-	if status == C.OAR_ERR_NOT_YET {
+	out := C.oar_machine_query(p.m, (*C.char)(unsafe.Pointer(unsafe.SliceData(query))), C.size_t(len(query)))
+	switch {
+	case out.status == C.OAR_ERR_NOT_YET:
 		C.free(unsafe.Pointer(out.text))
-		return nil, notYet(&out.awaited)
+		awaited := out.awaited // The copy keeps out off the heap.
+		defer C.oar_bytes_free(&awaited)
+		return nil, notYet(&awaited)
+	case out.status != C.OAR_OK:
+		return nil, takeCallbackError(out.status, out.text)
+	case out.long_answer != nil:
+		answer := bytes.Clone(unsafe.Slice((*byte)(out.long_answer), int(out.answer_len)))
+		C.free(out.long_answer)
+		return answer, nil
 	}
-	if err := takeCallbackError(status, out.text); err != nil {
-		return nil, err
-	}
-	return append([]byte(nil), unsafe.Slice((*byte)(out.answer.bytes.at), int(out.answer.bytes.len))...), nil
+	return append([]byte(nil), unsafe.Slice((*byte)(&out.short_answer[0]), int(out.answer_len))...), nil
 }
 
 func (p *pushHost) prepare() (statemachine.Snapshot, error) {

@@ -19,8 +19,8 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// pendingQueries are the queries of one server that have no result yet. A query can wait for ever, so the server must
-// learn when its caller has given up.
+// pendingQueries are the queries of one server that have no result yet, and can be cancelled. A query can wait for ever,
+// so the server must learn when its caller has given up.
 type pendingQueries struct {
 	mu     sync.Mutex
 	byCall map[*C.struct_oar_call_object]*pendingQuery
@@ -39,6 +39,10 @@ type pendingQuery struct {
 func (s *serverBinding) submitQuery(to *server.Server, call *C.struct_oar_call_object) {
 	r := call.request
 	body := bytes.Clone(unsafe.Slice((*byte)(r.body), int(r.body_len)))
+	if call.mode == C.OAR_CALLED_BACK && r.timeout <= 0 { // Such a call has no handle and no queue, so nothing can cancel it.
+		to.SubmitQueryContext(context.Background(), raft.GroupID(r.group), body, &queryCompletion{s, call}, consistencyOf(&r))
+		return
+	}
 	ctx, stop := context.WithCancel(context.Background())
 	q := &pendingQuery{result: queryCompletion{s, call}, stop: stop}
 	s.queries.mu.Lock()

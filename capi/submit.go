@@ -191,6 +191,13 @@ func (s *serverBinding) acceptCall(call *C.struct_oar_call_object) {
 			s.results.add(callResult{call: call, failure: &f})
 		}
 	}()
+	n, err := s.startedNode()
+	if err == nil && call.request.op == C.OAR_OP_QUERY { // This comes first, to spare queries the allocations below.
+		submitted = true
+		s.submitProposals()
+		s.submitQuery(n.Server(), call)
+		return
+	}
 	request := call.request // Copy the request, because a timeout can free the call while this function runs.
 	r := &request
 	query := isReadOnly(r.op)
@@ -198,16 +205,9 @@ func (s *serverBinding) acceptCall(call *C.struct_oar_call_object) {
 	if query {
 		done = &queryCompletion{s, call}
 	}
-	n, err := s.startedNode()
 	if err != nil {
 		submitted = true
 		done.Complete(nil, err)
-		return
-	}
-	if r.op == C.OAR_OP_QUERY {
-		submitted = true
-		s.submitProposals()
-		s.submitQuery(n.Server(), call)
 		return
 	}
 	body := unsafe.Slice((*byte)(r.body), int(r.body_len))

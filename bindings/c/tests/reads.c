@@ -177,9 +177,34 @@ static void client_reads_its_own_writes_on_any_server(void) {
     OK(oar_cluster_free(c));
 }
 
+static oar_status echo(void *unused, const void *query, size_t query_len, oar_buf *answer) {
+    (void)unused;
+    return oar_buf_append(answer, query, query_len);
+}
+
+/* Short and long answers leave C in different ways. */
+static void answers_of_every_length_arrive_whole(void) {
+    static struct machine m;
+    unsigned char sent[300];
+    oar_state_machine callbacks = machine_plain;
+    callbacks.query = echo;
+    machine_init(&m);
+    oar_server *s = start_single(&callbacks, &m);
+    for (size_t length = 0; length <= sizeof sent; length++) {
+        void *got;
+        size_t len;
+        for (size_t i = 0; i < length; i++) sent[i] = (unsigned char)(length + i);
+        OK(oar_query(s, NULL, length > 0 ? sent : NULL, length, WAIT_MAX, &got, &len));
+        CHECK(len == length && (len == 0 || memcmp(got, sent, len) == 0));
+        oar_free(got);
+    }
+    OK(oar_server_free(s));
+}
+
 const struct test reads_tests[] = {
     TEST(reads, every_server_answers_at_every_level),
     TEST(reads, partitioned_server_answers_only_weak_reads),
     TEST(reads, client_reads_its_own_writes_on_any_server),
+    TEST(reads, answers_of_every_length_arrive_whole),
     {NULL, NULL},
 };

@@ -143,6 +143,32 @@ static void closing_ends_waiting_queries(void) {
     }
 }
 
+struct outcome {
+    int called;
+    oar_status status;
+};
+
+static void record_outcome(void *user_data, const oar_completion *c) {
+    struct outcome *o = user_data;
+    o->status = c->status;
+    ADD(o->called);
+}
+
+/* Such a call cannot be cancelled, and takes a shorter path. */
+static void callback_without_a_timeout_waits_for_its_answer_or_the_close(void) {
+    static struct outcome answered, closed;
+    const struct goal next = {0, 1};
+    start(false);
+    OK(oar_query_async(server, NULL, &next, sizeof next, record_outcome, &answered));
+    OK(oar_query_async(server, NULL, &unreached, sizeof unreached, record_outcome, &closed));
+    EVENTUALLY(waiters_of(server) == 2);
+    (void)increment(client, 0);
+    EVENTUALLY(GET(answered.called) == 1);
+    CHECK(answered.status == OAR_OK && GET(closed.called) == 0);
+    stop();
+    CHECK(answered.called == 1 && closed.called == 1 && closed.status == OAR_ERR_CLOSED);
+}
+
 /* The timer of this state machine increments counter 1 once counter 0 is positive. */
 static int timer_due(void *b, int64_t *time) { return *time = 1, ((struct board *)b)->counters[0] > ((struct board *)b)->counters[1]; }
 static oar_status timer_expires(void *b, uint64_t index, int64_t time) {
@@ -386,6 +412,7 @@ const struct test waiting_tests[] = {
     TEST(waiting, client_drops_a_query_whose_caller_gave_up),
     TEST(waiting, timeout_reaches_a_query_that_was_not_accepted_yet),
     TEST(waiting, closing_ends_waiting_queries),
+    TEST(waiting, callback_without_a_timeout_waits_for_its_answer_or_the_close),
     TEST(waiting, timer_marks_topics),
     TEST(waiting, checks_find_a_topic_that_is_not_marked),
     TEST(waiting, waiters_and_feed_match_the_oracle_through_crashes),
