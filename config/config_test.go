@@ -233,6 +233,25 @@ func TestGeneratedFileIsReadBackAndNeverOverwritten(t *testing.T) {
 	}
 }
 
+// An earlier release refuses a file with that key.
+func TestEarlyElectionsReachTheFileAndTheServerOnlyIfSet(t *testing.T) {
+	for value, want := range map[string]*bool{"": nil, "on": new(true), "off": new(false)} {
+		c, err := Generate(3, "data", 7101)
+		require.NoError(t, err)
+		if value != "" {
+			require.NoError(t, c.Set("timing.early_elections", value))
+		}
+		var file strings.Builder
+		require.NoError(t, c.Encode(&file))
+		require.Equal(t, want != nil, strings.Contains(file.String(), "\nearly_elections"), file.String())
+		read, err := Parse("cluster.toml", []byte(file.String()))
+		require.NoError(t, err)
+		require.Equal(t, want, read.ServerOptions(read.Members[0], nil).Group.EarlyElections)
+	}
+	_, err := Parse("cluster.toml", []byte(strings.Replace(threeMemberFile, "[timing]", "[timing]\nearly_elections = 'yes'", 1)))
+	require.ErrorContains(t, err, `"yes" is neither "on" nor "off"`)
+}
+
 func TestMissingFileMatchesErrNotExist(t *testing.T) {
 	_, err := Load(filepath.Join(t.TempDir(), "none.toml"))
 	require.ErrorIs(t, err, os.ErrNotExist)
