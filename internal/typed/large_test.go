@@ -10,6 +10,7 @@ import (
 	"net/netip"
 	"reflect"
 	"runtime"
+	"slices"
 	"testing"
 	"time"
 
@@ -96,6 +97,15 @@ func TestLargeStatesKeepTheirReleasedHashesAndBytes(t *testing.T) {
 	data, err := written(deviceList(t, count, nthAddress), snapshotChunkBytes)
 	require.NoError(t, err)
 	require.Equal(t, uint64(0xbeef2610d3dc9b11), xxhash.Sum64(data))
+
+	// The entries of a map have any order.
+	data, err = written(deviceMap(t, count, nthAddress), snapshotChunkBytes)
+	require.NoError(t, err)
+	var sum uint64
+	for entry := range slices.Chunk(childrenOf(data), 2) {
+		sum += xxhash.Sum64(slices.Concat(entry...))
+	}
+	require.Equal(t, [2]uint64{687_243, 0x780d6567d8024c64}, [2]uint64{uint64(len(data)), sum})
 }
 
 func TestBatchesVisitEachEntryOnce(t *testing.T) {
