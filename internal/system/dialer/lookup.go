@@ -88,16 +88,38 @@ func (d *Dialer) run(ctx context.Context, n *name, l *lookup) {
 	}
 }
 
-// ask looks the name up. If a search domain fails, Go's resolver skips it, and then reports that the bare name does not
-// exist. So a strict resolver must confirm that answer before it deletes addresses. The first lookup is not strict,
-// because a later search domain may have the name.
+// ask looks the name up. Go's resolver hides the failure of a search domain, and that of one address family: it then reports
+// the other family, or that the name does not exist. So a strict lookup of that one family must confirm an answer before it
+// deletes the family's addresses. The first lookup is not strict, because a later search domain may have the name.
 func (l *lookup) ask(ctx context.Context, resolver *net.Resolver) ([]net.IPAddr, error) {
 	addresses, err := resolver.LookupIPAddr(ctx, l.host)
-	if err == nil || !isAnswer(err) || len(l.previous) == 0 {
-		return addresses, err
+	if !isAnswer(err) {
+		return nil, err
 	}
 	strict := net.Resolver{PreferGo: resolver.PreferGo, Dial: resolver.Dial, StrictErrors: true}
-	return strict.LookupIPAddr(ctx, l.host)
+	var unconfirmed []net.IPAddr
+	for _, family := range []string{"ip4", "ip6"} {
+		previous := ofFamily(l.previous, family)
+		if len(previous) == 0 || len(ofFamily(addresses, family)) > 0 {
+			continue
+		}
+		found, strictErr := strict.LookupIP(ctx, family, l.host)
+		for _, ip := range found {
+			addresses = append(addresses, net.IPAddr{IP: ip})
+		}
+		// If the hosts file has only the other family, the error is a net.AddrError.
+		if _, isDNS := errors.AsType[*net.DNSError](strictErr); isDNS && !isAnswer(strictErr) {
+			unconfirmed, err = append(unconfirmed, previous...), strictErr
+		}
+	}
+	if len(addresses) == 0 {
+		return nil, err
+	}
+	return slices.Concat(addresses, unconfirmed), nil
+}
+
+func ofFamily(addresses []net.IPAddr, family string) []net.IPAddr {
+	return slices.DeleteFunc(slices.Clone(addresses), func(a net.IPAddr) bool { return (a.IP.To4() != nil) != (family == "ip4") })
 }
 
 // forgetOldest removes the idle name with the oldest answer. The caller holds mu.
