@@ -22,6 +22,8 @@ func (s *Server) submitInvitation(body []byte, done Completion) {
 	case !bytes.Equal(invitation.Cluster, own.Cluster[:]) || invitation.Server != uint64(own.Server):
 		done.Complete(nil, fmt.Errorf("%w: the invitation is not for server %d of cluster %s; check the address and the cluster's name",
 			ErrChangeImpossible, own.Server, own.Cluster))
+	case len(invitation.Members) > wire.MembersMax: // The server would dial them all.
+		done.Complete(nil, fmt.Errorf("%w: the invitation names %d members, but the limit is %d", ErrMalformed, len(invitation.Members), wire.MembersMax))
 	case s.answerInvitation == nil:
 		done.Complete(nil, fmt.Errorf("%w: server %d does not start from a list of members; pass its store id", ErrChangeImpossible, own.Server))
 	default:

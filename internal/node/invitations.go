@@ -16,6 +16,9 @@ import (
 // This file has the invited server's part of an addition; package admin has the caller's (design/node.md#invitations).
 // The caller repeats its invitation until the answer is a store id or a refusal.
 
+// shownFailuresMax limits the unreachable members that the refusal of an invitation names.
+const shownFailuresMax = 7
+
 var errOpeningStore = fmt.Errorf("%w: the server is opening its new store", wire.ErrBusy)
 
 // acceptInvitations makes one of the node's servers answer invitations.
@@ -82,10 +85,9 @@ func (s *Spec) checkInvitation(ctx context.Context, answers listAnswers, invitat
 	}
 	if !slices.ContainsFunc(answers, func(a remote.Answer) bool { return a.Replica().Born && a.Replica().History == invitation.History }) {
 		err := errors.New("it reaches no member of the cluster; check its network and its certificate")
-		for _, a := range answers {
-			if a.Err != nil {
-				err = fmt.Errorf("%w (%s: %w)", err, a.Address, a.Err)
-			}
+		failed := slices.DeleteFunc(slices.Clone(answers), func(a remote.Answer) bool { return a.Err == nil })
+		for _, a := range failed[:min(len(failed), shownFailuresMax)] {
+			err = fmt.Errorf("%w (%s: %w)", err, a.Address, a.Err)
 		}
 		return none, err
 	}

@@ -174,6 +174,7 @@ func TestServerRefusesAnInvitationThatDoesNotFit(t *testing.T) {
 	for reason, invitation := range map[string]wire.Invitation{
 		"is not for server 2": {Server: 2, History: group.History, Members: members},
 		"reaches no member":   {Cluster: cluster[:], Server: 2, History: "another", Members: members},
+		"names 1025 members":  {Cluster: cluster[:], Server: 2, Members: slices.Repeat(members, wire.MembersMax+1)},
 		"a different store":   {Cluster: cluster[:], Server: 2, History: group.History, Members: members},
 	} {
 		body, err := wire.EncodeClientValue(invitation)
