@@ -12,6 +12,8 @@ oar_status oar_client_copy_options(oar_client_options *o, const oar_client_optio
         return oar_failed(OAR_ERR_FLAGS, "oar_client_options: unknown bit in flags (%#x), or reserved is not 0", o->flags);
     if (o->dial_timeout < 0 || o->silence_max < 0 || o->backoff_min < 0 || o->backoff_max < 0 || o->close_timeout < 0)
         return oar_failed(OAR_ERR_ARGUMENT, "durations in oar_client_options must not be negative");
+    if (o->cluster != NULL && o->cluster[0] == 0)
+        return oar_failed(OAR_ERR_ARGUMENT, "oar_client_options.cluster is empty; pass the cluster's name, or NULL");
     return OAR_OK;
 }
 

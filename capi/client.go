@@ -20,6 +20,7 @@ import (
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/monitor"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -269,6 +270,9 @@ func openClient(
 	}
 	if err := selectCluster(&options); err != nil {
 		return fail(err, C.OAR_ERR_CONFIG)
+	}
+	if o.cluster != nil {
+		options.Cluster = node.ClusterNamed(C.GoString(o.cluster))
 	}
 	c, err := client.New(options)
 	if err != nil {

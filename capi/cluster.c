@@ -368,6 +368,7 @@ oar_status oar_cluster_client(oar_cluster *cluster, const oar_client_options *op
     oar_client_options o;
     OAR_TRY(oar_client_copy_options(&o, options));
     if (o.servers != NULL) return oar_failed(OAR_ERR_ARGUMENT, "oar_client_options.servers must be NULL for a client of an oar_cluster");
+    if (o.cluster != NULL) return oar_failed(OAR_ERR_ARGUMENT, "oar_client_options.cluster must be NULL for a client of an oar_cluster");
     OAR_TRY(oar_check_may_wait());
     struct oar_cluster_object *c = oar_handle_enter(cluster, OAR_CLUSTER);
     if (c == NULL) return OAR_ERR_HANDLE;

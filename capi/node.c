@@ -124,6 +124,7 @@ oar_status oar_server_client(oar_server *server, const oar_client_options *optio
     uintptr_t go;
     OAR_TRY(oar_client_copy_options(&o, options));
     if (o.servers != NULL) return oar_failed(OAR_ERR_ARGUMENT, "oar_client_options.servers must be NULL for the client of a server");
+    if (o.cluster != NULL) return oar_failed(OAR_ERR_ARGUMENT, "oar_client_options.cluster must be NULL for the client of a server");
     OAR_TRY(oar_server_enter(server, &go));
     struct oar_client_object *c = oar_alloc(sizeof *c);
     if (c != NULL) c->waiting_bytes_max = o.waiting_bytes_max;

@@ -1448,6 +1448,9 @@ typedef struct oar_client_options {
     /* Since ABI 1.2. Maximum memory used by pending _async, _queued and _start calls. Default: 256 MiB. At the limit,
      * these functions return OAR_ERR_BUSY. Blocking functions are not subject to the limit; they simply wait. */
     uint64_t waiting_bytes_max;
+    /* Since ABI 1.8. The cluster's name or id; the client refuses servers of other clusters. With NULL, it expects the
+     * cluster of the configuration, or else that of the first server that responds. Only oar_client_open accepts it. */
+    const char *cluster;
 } oar_client_options;
 
 #define OAR_CLIENT_SESSIONLESS 1u /* do not use a session; if the connection is lost, the outcome of pending proposals

@@ -176,6 +176,13 @@ static void client_options_select_cluster_and_session(void) {
     OK(oar_client_open(NULL, &o, &client));
     client_add(client, 1);
     OK(oar_client_free(client));
+    o.cluster = "";
+    FAILS_WITH(oar_client_open(NULL, &o, &client), OAR_ERR_ARGUMENT, "cluster is empty");
+    o.cluster = "another";
+    OK(oar_client_open(NULL, &o, &client));
+    FAILS_WITH(oar_client_barrier(client, WAIT_MAX), OAR_ERR_CLUSTER, "different cluster");
+    OK(oar_client_free(client));
+    o.cluster = NULL;
     OK(oar_config_generate(1, "x", 7000, &other)); /* has a different cluster id */
     OK(oar_client_open(other, &o, &client));
     oar_status status = oar_client_propose(client, NULL, "+1", 2, 20 * OAR_SECOND, NULL, NULL);

@@ -83,6 +83,9 @@ class Client(AdminCaller):
     With TLS, the client needs a certificate: set ``config["tls.certificate"]`` and ``config["tls.key"]``. If you renew
     these files, the client uses the new ones for its next connection.
 
+    With ``cluster``, the cluster's name or id, the client refuses the servers of other clusters. Without it, the client
+    expects the cluster of the configuration, or else that of the first server that responds.
+
     ``read_from`` selects which servers answer queries. Durations are in seconds; None selects the default.
 
     The client calls group 1 unless you set ``group``. In a cluster with several groups, membership changes and backups
@@ -106,6 +109,7 @@ class Client(AdminCaller):
         close_timeout: Optional[float] = None,
         waiting_bytes_max: int = 0,
         group: int = 0,
+        cluster: Optional[str] = None,
     ) -> None:
         def duration(seconds: Optional[float]) -> int:
             return 0 if seconds is None else to_nanoseconds(seconds)
@@ -125,6 +129,7 @@ class Client(AdminCaller):
             close_timeout=duration(close_timeout),
             waiting_bytes_max=waiting_bytes_max,
             group=group,
+            cluster=None if cluster is None else _abi.checked_text(cluster, "cluster"),
         )
         loaded = None if config is None else as_config(config)
         number = _abi.call_for_handle(_abi.library().client_open, None if loaded is None else loaded.handle, _abi.byref(options))

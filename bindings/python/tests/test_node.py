@@ -265,3 +265,12 @@ def test_cancelling_an_aio_join_closes_the_node(options):
     with socket.create_server(("127.0.0.1", 0)) as silent:
         silent.settimeout(TIMEOUT)
         asyncio.run(run(silent))
+
+
+def test_a_client_that_names_its_cluster_refuses_others(options):
+    with oarlock.Node(options(1), 1, Counter()).create():
+        servers = [options(1).address]
+        with oarlock.Client(servers=servers, cluster="shop") as client:
+            client.barrier(TIMEOUT)
+        with oarlock.Client(servers=servers, cluster="bank") as client, pytest.raises(oarlock.Error, match="different cluster"):
+            client.barrier(TIMEOUT)
