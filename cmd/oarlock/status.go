@@ -42,14 +42,15 @@ func newStatus() *cobra.Command {
 		if err := checkDurationFlags(c); err != nil {
 			return err
 		}
-		conf, err := target{path: path, timeout: givenTimeout(c), observes: true}.load(c.Context())
+		var clash error
+		conf, err := target{path: path, timeout: givenTimeout(c), observes: true, onClash: func(err error) { clash = err }}.load(c.Context())
 		if err != nil {
 			return err
 		}
 		cluster := inspectCluster(conf)
 		cluster.AwaitsLookups = !c.Flags().Changed("timeout")
 		cluster.Limit = givenTimeout(c)
-		return printStatus(cluster, group.id, timeout, asJSON, everyGroup)
+		return errors.Join(printStatus(cluster, group.id, timeout, asJSON, everyGroup), clash)
 	})
 	c.Flags().DurationVar(&timeout, "timeout", 2*time.Second, "how long to wait for each server")
 	c.Flags().BoolVar(&asJSON, "json", false, "print JSON")

@@ -215,3 +215,29 @@ func TestAddressNeverLeadsIntoAnotherHistoryOrCluster(t *testing.T) {
 	other.awaitReady(1)
 	awaitOutput(t, "addresses of one cluster", "kv", "-c", c.address(2)+","+other.address(1), "put", "k", "v").fails(t, exitNoResult)
 }
+
+func TestCommandsStayOnTheGivenCopy(t *testing.T) {
+	slowtest.Mark(t)
+	t.Parallel()
+	c, copied, separate := newListCluster(t, "shop", 1), newListCluster(t, "shop", 1), newListCluster(t, "shop", 1)
+	server := c.start(1)
+	c.awaitReady(1)
+	file := filepath.Join(t.TempDir(), "backup")
+	oarlock(t, "backup", c.address(1), file).succeeds(t)
+	oarlock(t, "kv", "-c", c.address(1), "put", "k", "v").succeeds(t)
+	require.Zero(t, server.terminate())
+	require.NoError(t, os.CopyFS(copied.data(1), os.DirFS(c.data(1))))
+	for _, one := range []listCluster{c, copied, separate} {
+		one.start(1)
+		oarlock(t, "member", "wait", one.address(1)).succeeds(t)
+	}
+	oarlock(t, "rollback", copied.address(1), file, "--confirm", c.name).succeeds(t)
+	oarlock(t, "kv", "-c", copied.address(1), "get", "k").fails(t, exitFailed)
+	require.Equal(t, "v\n", oarlock(t, "kv", "-c", c.address(1), "get", "k").succeeds(t))
+
+	// The command waits only briefly for the second address, so a busy machine may need several attempts.
+	awaitOutput(t, "copies of one data directory", "snapshot", c.address(1)+","+copied.address(1)).fails(t, exitFailed)
+	both := c.address(1) + "," + separate.address(1)
+	awaitOutput(t, "different histories", "snapshot", both).fails(t, exitFailed)
+	awaitOutput(t, "different histories", "status", both).fails(t, exitFailed, "server 1 at "+c.address(1), "server 1 at "+separate.address(1))
+}

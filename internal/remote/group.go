@@ -37,7 +37,11 @@ func (g Group) Survey(ctx context.Context) []Answer {
 			Question:  Question{Dialer: g.Dialer, Group: g.ID, NeedsGroup: true, Timeout: g.Timeout()},
 			Addresses: addresses(), Skip: g.Skip, Discover: EveryMember, earlier: found,
 		}
-		found = append(found, s.All(ctx)...)
+		for _, a := range s.All(ctx) {
+			if !slices.ContainsFunc(found, a.IsCopyOf) { // A copy names the address of its original, which is asked later.
+				found = append(found, a)
+			}
+		}
 		if at := slices.IndexFunc(found, func(a Answer) bool { return a.IsLeader() }); at >= 0 {
 			g.OnLeader(&found[at])
 			break

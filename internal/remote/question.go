@@ -82,6 +82,12 @@ func (a *Answer) IsLeader() bool {
 	return slices.ContainsFunc(a.Status.Groups, func(g GroupStatus) bool { return g.Leader == a.Server })
 }
 
+// IsCopyOf reports whether two answers come from two processes that run on copies of one data directory. One process announces
+// the same peer address, at whichever address it is asked.
+func (a *Answer) IsCopyOf(other Answer) bool {
+	return !a.Status.Store.IsZero() && a.Status.Store == other.Status.Store && a.PeerAddress != other.PeerAddress
+}
+
 // Ask asks the server at a client address. It needs no leader.
 func (q Question) Ask(ctx context.Context, address string) Answer {
 	return q.ask(ctx, address, func() {})

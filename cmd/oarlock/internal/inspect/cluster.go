@@ -145,6 +145,26 @@ func (c Cluster) askAllMembers(group raft.GroupID, timeout time.Duration) []Answ
 	return sortAnswers(slices.Collect(c.AskEach(c.Config.ClientAddresses(), group, timeout)))
 }
 
+// creditAnswers gives each status to the server that has sent it, which behind a load balancer may not be the one that was asked.
+func creditAnswers(answers []Answer) []Answer {
+	credited := make(map[raft.ServerID]Answer)
+	var misplaced []Answer
+	for _, a := range answers {
+		if a.Err == nil && a.Status.Server != a.ID {
+			misplaced = append(misplaced, a)
+			a = Answer{ID: a.ID, Address: a.Address, Err: fmt.Errorf("server %d answers at this address", a.Status.Server)}
+		}
+		credited[a.ID] = a
+	}
+	for _, a := range misplaced {
+		a.ID = a.Status.Server
+		if direct, asked := credited[a.ID]; !asked || direct.Err != nil {
+			credited[a.ID] = a
+		}
+	}
+	return sortAnswers(slices.Collect(maps.Values(credited)))
+}
+
 func sortAnswers(answers []Answer) []Answer {
 	slices.SortFunc(answers, func(a, b Answer) int { return cmp.Compare(a.ID, b.ID) })
 	return answers

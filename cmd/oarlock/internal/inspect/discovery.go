@@ -9,6 +9,7 @@ import (
 	"maps"
 	"net"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/oarlock/oarlock/config"
@@ -24,6 +25,8 @@ var ErrNoAnswer = errors.New("no server answers")
 type Discovery struct {
 	given   []remote.Answer // from the given addresses; never empty
 	answers []remote.Answer // given, followed by the others
+	// twins were found later than another server with the same store. One of the two runs on a copy of the data directory.
+	twins []remote.Answer
 }
 
 // Discover finds the servers of a cluster from the client addresses of some of them.
@@ -53,8 +56,20 @@ func (c Cluster) Discover(ctx context.Context, addresses []string) (*Discovery, 
 			return d, nil
 		}
 		asked = append(asked, next...)
-		answers := c.briefSurvey(next).All(ctx)
-		d.answers = append(d.answers, slices.DeleteFunc(answers, func(a remote.Answer) bool { return a.Err != nil })...)
+		for _, a := range c.briefSurvey(next).All(ctx) {
+			d.add(a)
+		}
+	}
+}
+
+// add records the answer from a discovered address.
+func (d *Discovery) add(a remote.Answer) {
+	switch {
+	case a.Err != nil:
+	case slices.ContainsFunc(d.answers, a.IsCopyOf):
+		d.twins = append(d.twins, a)
+	default:
+		d.answers = append(d.answers, a)
 	}
 }
 
@@ -67,10 +82,52 @@ func (c Cluster) briefSurvey(addresses []string) *remote.Survey {
 // Source returns the answer of one of the given servers.
 func (d *Discovery) Source() remote.Answer { return d.given[0] }
 
+// CheckGiven fails if two of the given addresses have different servers with one id. Members returns only one of them.
+func (d *Discovery) CheckGiven() error {
+	for i, a := range d.given {
+		for _, other := range d.given[:i] {
+			switch {
+			case a.IsCopyOf(other):
+				return fmt.Errorf("server %d runs at %s and at %s, on copies of one data directory; stop the copy, or give only "+
+					"the addresses that you mean", a.Server, min(a.Address, other.Address), max(a.Address, other.Address))
+			case a.Server == other.Server && len(distinctHistories(a, other)) > 1:
+				return severalHistoriesError(d.given)
+			}
+		}
+	}
+	return nil
+}
+
+func severalHistoriesError(answers []remote.Answer) error {
+	var listed []string
+	for _, history := range distinctHistories(answers...) {
+		var servers []string
+		for _, a := range answers {
+			if a.Replica().History == history {
+				servers = append(servers, fmt.Sprintf("server %d at %s", a.Server, a.Address))
+			}
+		}
+		slices.Sort(servers)
+		listed = append(listed, "one on "+strings.Join(servers, " and "))
+	}
+	slices.Sort(listed)
+	return fmt.Errorf("these addresses lead to servers with different histories: %s; give only addresses of the history that you mean",
+		strings.Join(listed, ", "))
+}
+
 // isStray reports whether a server has another history than each of the given servers.
 func (d *Discovery) isStray(a remote.Answer) bool {
-	given, history := slices.Collect(maps.Values(historiesOf(d.given))), a.Replica().History
+	given, history := distinctHistories(d.given...), a.Replica().History
 	return history != "" && len(given) > 0 && !slices.Contains(given, history)
+}
+
+func distinctHistories(answers ...remote.Answer) (histories []string) {
+	for _, a := range answers {
+		if history := a.Replica().History; history != "" && !slices.Contains(histories, history) {
+			histories = append(histories, history)
+		}
+	}
+	return histories
 }
 
 func historiesOf(answers []remote.Answer) map[raft.ServerID]string {
@@ -116,8 +173,10 @@ func (d *Discovery) Members() []config.Member {
 	answered := make(map[raft.ServerID]remote.Answer)
 	for i, a := range own {
 		_, isMember := addresses[a.Server]
-		earlier, born := answered[a.Server], a.Replica().Born
-		if (isMember || i < len(d.given) || !born) && (born || !earlier.Replica().Born) {
+		earlier := answered[a.Server]
+		isGiven, isWaiting := i < len(d.given), !a.Replica().Born
+		hidesRunning := isWaiting && earlier.Replica().Born
+		if (isMember || isGiven || isWaiting) && !hidesRunning {
 			addresses[a.Server], answered[a.Server] = a.Address, a
 		}
 	}
@@ -134,12 +193,14 @@ func (d *Discovery) Members() []config.Member {
 }
 
 // OwnMembers is like Members, but leaves out the servers with another history. It fails if those are the majority, because
-// a search for the leader would end at them. It also fails if the given servers lead to several histories.
+// a search for the leader would end at them. It also fails if the given servers lead to several histories, or
+// to both copies and originals.
 func (d *Discovery) OwnMembers() ([]config.Member, error) {
-	own := historiesOf(slices.DeleteFunc(slices.Clone(d.answers), d.isStray))
-	if len(slices.Compact(slices.Sorted(maps.Values(own)))) > 1 {
-		return nil, errors.New("these addresses lead to servers with different histories; `oarlock status` lists them. " +
-			"Give only addresses of the history that you mean")
+	if own := slices.DeleteFunc(slices.Clone(d.answers), d.isStray); len(distinctHistories(own...)) > 1 {
+		return nil, severalHistoriesError(own)
+	}
+	if err := d.checkTwins(); err != nil {
+		return nil, err
 	}
 	majority, _ := wire.ChooseHistory(historiesOf(d.answers)) // The search for the leader reports a tie.
 	members := d.Members()
@@ -154,6 +215,20 @@ func (d *Discovery) OwnMembers() ([]config.Member, error) {
 		members = slices.DeleteFunc(members, func(m config.Member) bool { return cmp.Or(m.ClientAddress, m.Address) == a.Address })
 	}
 	return members, nil
+}
+
+// checkTwins fails if a discovered server works with a twin. A command could then find its leader on the wrong side.
+func (d *Discovery) checkTwins() error {
+	for _, twin := range d.twins {
+		isTwin := func(m wire.ClientAddress) bool { return m.Address == twin.Address }
+		for _, a := range d.answers[len(d.given):] {
+			if a.Server != twin.Server && slices.ContainsFunc(a.Members, isTwin) {
+				return fmt.Errorf("server %d runs twice, on copies of one data directory, and server %d at %s works with the one at %s; "+
+					"stop the copy, or start all servers of the copied cluster", twin.Server, a.Server, a.Address, twin.Address)
+			}
+		}
+	}
+	return nil
 }
 
 // Follow corrects the client addresses in c.Config. It follows a server that does not answer at its configured address, if

@@ -43,7 +43,7 @@ func (c Cluster) Observe(group raft.GroupID, timeout time.Duration, unlisted boo
 }
 
 func (c Cluster) observeOnce(group raft.GroupID, timeout time.Duration) (o Observation) {
-	o.Listed = c.askAllMembers(group, timeout)
+	o.Listed = creditAnswers(c.askAllMembers(group, timeout))
 	if group == 0 && showsCatalog(o.Listed, true) {
 		withUnlisted := func() []Answer {
 			return sortAnswers(slices.Concat(o.Listed, c.askUnlistedMembers(withoutShards(o.Listed), group, timeout)))
@@ -54,7 +54,7 @@ func (c Cluster) observeOnce(group raft.GroupID, timeout time.Duration) (o Obser
 		o.ShardAnswers = withUnlisted()
 		if showsCatalog(o.Listed, false) {
 			o.Shards, o.ShardAnswers = observeShards(o.ShardAnswers, func() []Answer {
-				o.Listed = c.askAllMembers(group, timeout)
+				o.Listed = creditAnswers(c.askAllMembers(group, timeout))
 				return withUnlisted()
 			}, load, c.ElectionTimeout(o.ShardAnswers...))
 		}
