@@ -231,6 +231,7 @@ func oargo_server_client(
 		return nil
 	})
 	if status == C.OAR_OK {
+		node.BindClient(clientOf(*out).client(), n.Server)
 		clientOf(*out).parts = s.parts.retain() // The client may outlive the server, and still needs the application's network.
 		clientOf(*out).inMemory = bool(s.object.in_cluster)
 	}

@@ -57,7 +57,8 @@ type Options struct {
 	// the default, also makes RequireSingleGroup succeed.
 	Group raft.GroupID
 	// Cluster is the expected cluster id. The client rejects servers that belong to a different cluster. If Cluster is
-	// zero, the client adopts the cluster id of the first server that responds.
+	// zero, the client adopts the cluster id of the first server that responds. Among separate clusters with the same id,
+	// the client stays with the one that has served it, for as long as one of that cluster's voters answers.
 	Cluster raft.ClusterID
 	// Dial opens a connection to address. It is called on a separate goroutine and must return when ctx is done.
 	// Default: plain TCP, which tries the last known addresses of a host name while its lookups fail or are slow. For
@@ -210,7 +211,7 @@ func newWithDirectory(o Options, d *directory) (*Client, error) {
 	}
 	c := newClient(o, d, core)
 	c.core, core.directory = core, d
-	c.tcp = tcp
+	c.tcp, core.guard = tcp, d.guard
 	c.open, c.endOpen = context.WithCancelCause(context.Background())
 	return c, nil
 }

@@ -109,26 +109,32 @@ type testServer struct {
 
 func withCluster(t *testing.T, story func(t *testing.T, h *testCluster), change ...func(*testCluster)) {
 	synctest.Test(t, func(t *testing.T) {
-		h := &testCluster{t: t, net: memnet.New(1)}
+		h := newStoppedCluster(t, 0)
 		for _, f := range change {
 			f(h)
-		}
-		for id := raft.ServerID(1); id <= 3; id++ {
-			identity := persistentlog.Identity{Cluster: raft.ClusterID{1}, Server: id, Store: raft.StoreID{byte(id)}}
-			h.servers = append(h.servers, &testServer{id: id, log: memlog.New(identity), dir: t.TempDir()})
 		}
 		for _, r := range h.servers {
 			h.start(r)
 		}
-		t.Cleanup(func() {
-			for _, r := range h.servers {
-				h.stop(r)
-			}
-			h.serving.Wait()
-			require.NoError(t, h.net.Err())
-		})
 		story(t, h)
 	})
+}
+
+// newStoppedCluster formats the servers. All clusters have the same id, but each installation has its own history.
+func newStoppedCluster(t *testing.T, installation byte) *testCluster {
+	h := &testCluster{t: t, net: memnet.New(1)}
+	for id := raft.ServerID(1); id <= 3; id++ {
+		identity := persistentlog.Identity{Cluster: raft.ClusterID{1}, Server: id, Store: raft.StoreID{byte(id), installation}}
+		h.servers = append(h.servers, &testServer{id: id, log: memlog.New(identity), dir: t.TempDir()})
+	}
+	t.Cleanup(func() {
+		for _, r := range h.servers {
+			h.stop(r)
+		}
+		h.serving.Wait()
+		require.NoError(t, h.net.Err())
+	})
+	return h
 }
 
 func (h *testCluster) start(r *testServer) {

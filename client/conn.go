@@ -86,6 +86,9 @@ func (k *conn) run(address string) {
 		k.client.engine.Disconnected(k.client.now(), k.id, why)
 	})
 	_ = err // the error reports a panic, which Close also returns
+
+	// The core may have hung up because of the server's history. It does no I/O, so this goroutine does the review.
+	k.client.directory.guard.Review(k.client.open, k.client.dialer())
 }
 
 func (k *conn) connectAndRead(address string) (err error) {

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -57,6 +58,7 @@ type core struct {
 	cluster         raft.ClusterID
 	seenIndex       raft.Index // the highest log index reported in any response
 	history         historyState
+	guard           *remote.HistoryGuard // the directory's guard; nil unless a Client runs this core
 
 	lastConnID  connID
 	links       []*link // open connections and pending dials, oldest first

@@ -41,6 +41,9 @@ type link struct {
 	lastActivityAt time.Duration // when bytes were last sent or received, or when the link stopped being idle
 	pingPending    bool          // a ping was sent after lastActivityAt
 
+	// hello is the server's first response to hello; nil until the link is ready. Later responses update its HistoryID.
+	hello *wire.ClientHello
+
 	server       raft.ServerID // the id that the server reported in hello
 	roundTrip    time.Duration // the recent time from hello or a ping to the next bytes from the server
 	idlePings    int           // pings answered since the last successful call

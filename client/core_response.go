@@ -80,6 +80,10 @@ func (c *core) handleResponse(l *link, k *call, r *wire.ClientResponse) {
 		}
 		c.seenIndex = max(c.seenIndex, index)
 		exact = k.exactIndex(index, k.indexed && r.ClientInexact())
+		// Any stray server answers a stale query. The catalog is also read by commands that can save each history.
+		if k.consistency.Level != Stale && c.options.Group != wire.CatalogGroup {
+			c.guard.Keep(l.hello)
+		}
 	}
 	c.recordSuccess(k)
 	if err := remote.CheckResultSize(r, c.options.ResponseBytesMax, k.op.hasEffect()); err != nil {
@@ -301,6 +305,13 @@ func (c *core) handleMemberRefresh(l *link, r *wire.ClientResponse) {
 	if r.Err != nil || r.ClientValue(&hello) != nil {
 		return
 	}
+	c.guard.Refresh(l.hello, &hello)
+	if c.guard.Check(&hello) != nil { // The server or this client has got its history since the first hello.
+		if l.route.active == l {
+			c.leaveServer(l)
+		}
+		return
+	}
 	c.recordHello(l, &hello)
 	if isOutsider(&hello) && l.route.active == l && l.inFlight.length == 0 {
 		c.leaveServer(l)
@@ -319,6 +330,11 @@ func (c *core) handleHello(l *link, r *wire.ClientResponse) {
 		c.handleHelloError(l, why)
 		return
 	}
+	// Another history counts as an unreachable server, so that calls outlast an election in the client's own cluster.
+	if why := c.guard.Check(&hello); why != nil {
+		c.abortLink(l, why)
+		return
+	}
 	l.setReady(&hello)
 	delete(c.failedAt, l.address)
 	c.rememberAddress(l.server, l.address)
@@ -328,6 +344,7 @@ func (c *core) handleHello(l *link, r *wire.ClientResponse) {
 }
 
 func (l *link) setReady(hello *wire.ClientHello) {
+	l.hello = hello
 	l.ready, l.reportsIndexes, l.server = true, hello.Indexes, raft.ServerID(hello.Server)
 	l.checksHistory, l.exactIndexes, l.commandBytesMax = hello.History, hello.Feed, hello.CommandBytesMax
 }

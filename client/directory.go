@@ -6,6 +6,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -22,6 +23,7 @@ type directory struct {
 	version    atomic.Uint64            // incremented whenever the addresses that the methods return may change
 	// usesAllMembers is set once a call of Client.Group's clients has enabled discovery. See core.enableDiscoveryFor.
 	usesAllMembers atomic.Bool
+	guard          *remote.HistoryGuard
 
 	mu         sync.Mutex
 	cluster    raft.ClusterID
@@ -41,6 +43,7 @@ func newDirectory(o coreOptions) *directory {
 	for _, id := range slices.Sorted(maps.Keys(o.ByID)) {
 		d.configured, d.identified[o.ByID[id]] = appendNew(d.configured, o.ByID[id]), true
 	}
+	d.guard = remote.NewHistoryGuard(d.all)
 	d.noteChange()
 	return d
 }

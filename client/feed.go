@@ -133,6 +133,7 @@ func (f *remoteFeed) callAny(ctx context.Context, call func() error) error {
 		f.learnMembers()
 		if err == nil {
 			f.goneSince = time.Time{}
+			f.stream.KeepHistory()
 			return nil
 		}
 		asked[f.stream.Address] = true

@@ -123,6 +123,7 @@ func (f *LogFollower) readFromAny(ctx context.Context, sources []remote.Answer) 
 		f.stream = &remote.Stream{Dialer: f.client.dialer(), Address: s.Address, Cluster: f.cluster}
 		batch, err := f.read(ctx)
 		if err == nil {
+			f.stream.KeepHistory()
 			return batch, nil
 		}
 		f.Close()

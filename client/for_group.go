@@ -93,7 +93,9 @@ func (c *Client) group() raft.GroupID { return cmp.Or(c.options.Group, raft.Defa
 
 func (c *Client) dialer() remote.Dialer {
 	o := &c.options
-	return remote.Dialer{Dial: o.Dial, Cluster: o.Cluster, DialTimeout: o.DialTimeout, ResponseBytesMax: o.ResponseBytesMax}
+	return remote.Dialer{
+		Dial: o.Dial, Cluster: o.Cluster, DialTimeout: o.DialTimeout, ResponseBytesMax: o.ResponseBytesMax, History: c.directory.guard,
+	}
 }
 
 // servers returns a remote.Group for the client's group. It serves the calls that open their own connection.

@@ -106,6 +106,7 @@ func (g *groupCore) touch() *core {
 		o.Group, o.Seed, o.Addresses, o.ByID = g.id, m.random.Uint64(), m.directory.configured[:1], nil
 		g.core = newValidCore(o)
 		g.core.options.ByID, g.core.shared = m.options.ByID, g
+		g.core.guard = m.directory.guard
 		g.updateAddresses()
 		g.chooseFirstServers()
 	}

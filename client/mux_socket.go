@@ -369,6 +369,10 @@ func (s *socket) handleHello(r *wire.ClientResponse) {
 		s.lose(why)
 		return
 	}
+	if why := m.directory.guard.Check(hello); why != nil { // As in core.handleHello, this is no permanent refusal.
+		s.lose(why)
+		return
+	}
 	m.directory.noteHello(s.address, hello)
 	wasOutsider := s.isOutsider
 	if s.isOutsider = isOutsider(hello); !s.isOutsider {
@@ -382,6 +386,7 @@ func (s *socket) handleHello(r *wire.ClientResponse) {
 		s.roundTrip = m.now - s.pingedAt
 		s.answerListeners()
 	}
+	m.directory.guard.Refresh(s.hello, hello)
 }
 
 // lose closes a socket, and ends all links on it.

@@ -40,6 +40,6 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 // own, and needs no leader. Status.Groups lists all groups that the server has opened. If Options.Group is set, it
 // lists only that group, and is empty if the server has not opened it.
 func (c *Client) ServerStatus(ctx context.Context, address string) (Status, error) {
-	a := remote.Question{Dialer: c.dialer(), Group: c.options.Group}.Ask(ctx, address)
+	a := remote.Question{Dialer: c.dialer().AnyHistory(), Group: c.options.Group}.Ask(ctx, address)
 	return a.Status, a.Err
 }

@@ -74,7 +74,7 @@ func (b clientBackend) Hello() wire.ClientHello {
 	return wire.ClientHello{
 		Cluster: id.Cluster[:], Server: uint64(id.Server), CommandBytesMax: b.options.CommandBytesMax, Members: b.memberAddresses(),
 		History: true, Feed: true, StatusPages: b.GroupCount() > statusPageGroups, Time: b.wallTime(),
-		PeerAddress: b.options.Addresses[id.Server], List: b.list.Load(),
+		PeerAddress: b.options.Addresses[id.Server], List: b.list.Load(), HistoryID: b.announcedHistory(),
 	}
 }
 

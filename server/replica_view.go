@@ -21,6 +21,7 @@ type replicaView struct {
 	coreNode *raft.Node // core.node, copied here so that it can be prefetched without first loading core
 
 	leaderTerm atomic.Uint64 // see placement.LeaderTerm
+	history    atomic.Uint64 // the hash of the complete bootstrap record, or 0
 
 	// These fields never change, and their values are safe for concurrent use.
 	options    *GroupOptions
@@ -38,8 +39,18 @@ func (v *replicaView) load(s *shared, g GroupOptions, now time.Duration, current
 		*v = replicaView{
 			core: r, coreNode: r.node, options: &r.group, applier: r.applier, bounds: &r.bounds, readCounts: &r.reads.counts, ctx: r.ctx,
 		}
+		v.publishHistory()
 	}
 	return err
+}
+
+func (v *replicaView) publishHistory() {
+	if v.history.Load() != 0 {
+		return
+	}
+	if record := v.coreNode.Bootstrap(); record.Complete {
+		v.history.Store(wire.HistoryOf(record))
+	}
 }
 
 // discard removes a replica that has had no turn from the server's budgets.
@@ -65,6 +76,7 @@ func (v *replicaView) turn(now time.Duration, in *inputs) (*work, turnSummary) {
 	r.borrowBuffers()
 	w := r.turnWithRecover(now, in)
 	v.leaderTerm.Store(uint64(r.leaderTerm()))
+	v.publishHistory()
 	if r.borrowed != nil {
 		in.returnMessages()
 	}

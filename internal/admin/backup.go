@@ -92,6 +92,9 @@ func (b groupBackup) writeTo(ctx context.Context, to io.Writer) (backup.Info, er
 		download, err := b.openAnywhere(ctx)
 		if err == nil {
 			defer download.Stream.Close()
+			if b.options.Server == 0 { // A caller that names the servers may save each history in turn.
+				download.Stream.KeepHistory()
+			}
 			return download.CopyBackup(to)
 		}
 		if !errors.Is(err, wire.ErrNoLeader) || ctx.Err() != nil || time.Since(began) >= backupLeaderMax {

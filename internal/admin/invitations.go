@@ -179,7 +179,7 @@ func (a *Admin) findInvited(ctx context.Context, id raft.ServerID, address strin
 	if err != nil {
 		return server, err
 	}
-	question := remote.Question{Dialer: a.Servers().Dialer, Group: raft.DefaultGroup, Timeout: a.Servers().Timeout()}
+	question := remote.Question{Dialer: a.Servers().Dialer.AnyHistory(), Group: raft.DefaultGroup, Timeout: a.Servers().Timeout()}
 	// A server that joins by itself closes its port for a moment.
 	for began := time.Now(); ; {
 		server = question.Ask(ctx, address)
@@ -246,7 +246,7 @@ func (a *Admin) invite(ctx context.Context, address string, invitation wire.Invi
 	if err != nil {
 		return none, err
 	}
-	server := &remote.Stream{Dialer: a.Servers().Dialer, Address: address}
+	server := &remote.Stream{Dialer: a.Servers().Dialer.AnyHistory(), Address: address}
 	defer server.Close()
 	for answeredAt := time.Now(); ; {
 		var store []byte

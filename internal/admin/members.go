@@ -195,7 +195,7 @@ func (d *divider) prepare(ctx context.Context, a *Admin, census groupCensus) err
 			}
 			continue
 		}
-		answer := remote.Question{Dialer: a.Servers().Dialer, Timeout: a.Servers().Timeout()}.Ask(ctx, one.Member.Address)
+		answer := remote.Question{Dialer: a.Servers().Dialer.AnyHistory(), Timeout: a.Servers().Timeout()}.Ask(ctx, one.Member.Address)
 		status, err := answer.Status, answer.Err
 		if err == nil && status.Store != one.Member.Store {
 			err = fmt.Errorf("it runs on store %s, not %s", status.Store, one.Member.Store)

@@ -9,7 +9,6 @@ import (
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/raft"
-	"github.com/oarlock/oarlock/server"
 )
 
 // Archiver archives the cluster until ctx is done, as archive.Run does. It is a function so that package slim does not
@@ -57,15 +56,11 @@ func (s *Server) startArchiver(ctx context.Context, o Options, logger *slog.Logg
 }
 
 func (s *Server) runArchiver(ctx context.Context, o Options, logger *slog.Logger) error {
-	dial, err := s.spec.clientDial()
-	if err != nil {
-		return err
-	}
-	options := client.Options{Servers: s.spec.otherClientAddresses(), Cluster: s.spec.Cluster, Dial: dial, Sessionless: true}
+	var group raft.GroupID
 	if o.DefaultGroupOnly {
-		options.Group = raft.DefaultGroup
+		group = raft.DefaultGroup
 	}
-	c, err := client.New(withOwnServer(options, s.spec.Self.ID, func() *server.Server { return s.Server }))
+	c, err := s.newOwnClient(group)
 	if err != nil {
 		return err
 	}

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/admin"
 	"github.com/oarlock/oarlock/internal/node/health"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
@@ -196,6 +197,27 @@ func withOwnServer(o client.Options, id raft.ServerID, own func() *server.Server
 	return o
 }
 
+// BindClient keeps a new client in the history of its own server, so that no call reaches another cluster with the same name.
+func BindClient(c *client.Client, own func() *server.Server) {
+	admin.Of(c).Servers().History.Bind(func() string { return own().InternalPlacement().History() })
+}
+
+// newOwnClient returns a client for the server's background work.
+func (s *Server) newOwnClient(group raft.GroupID) (*client.Client, error) {
+	dial, err := s.spec.clientDial()
+	if err != nil {
+		return nil, err
+	}
+	own := func() *server.Server { return s.Server }
+	others := client.Options{Servers: s.spec.otherClientAddresses(), Cluster: s.spec.Cluster, Dial: dial, Group: group, Sessionless: true}
+	c, err := client.New(withOwnServer(others, s.spec.Self.ID, own))
+	if err != nil {
+		return nil, err
+	}
+	BindClient(c, own)
+	return c, nil
+}
+
 // begin creates the node's client and starts to supervise the first server.
 func (n *Node) begin(first *serverRun, o client.Options) (err error) {
 	n.current.Store(first)
@@ -208,6 +230,7 @@ func (n *Node) begin(first *serverRun, o client.Options) (err error) {
 	if n.client, err = client.New(o); err != nil {
 		return err
 	}
+	BindClient(n.client, n.Server)
 	n.closing, n.beginClose = context.WithCancel(context.Background())
 	n.switching, n.done = make(chan struct{}, 1), make(chan struct{})
 	if n.options.Started != nil {
@@ -318,7 +341,8 @@ func (n *Node) Server() *server.Server { return n.current.Load().Server }
 // Client returns the node's client, which starts at the node's own server and follows the leader. The node closes it.
 func (n *Node) Client() *client.Client { return n.client }
 
-// ClientOptions returns the options for an additional client that reaches the cluster as the node's own client does.
+// ClientOptions returns the options for an additional client that reaches the cluster as the node's own client does. Pass
+// that client to BindClient.
 func (n *Node) ClientOptions() client.Options {
 	o := n.clientOptions
 	o.Servers, o.Addresses = slices.Clone(o.Servers), maps.Clone(o.Addresses)

@@ -17,14 +17,7 @@ func (s *Server) startShards(options server.Options, o Options, logger *slog.Log
 	host := shardhost.Options{
 		Server: s.Server, Kinds: o.Kinds, Zone: options.Profile.Tags[shardhost.ZoneTag], Group: options.Group,
 		ReplaceAfter: options.ReplaceAfter, FollowVoters: options.ShardsFollowVoters, Logger: s.spec.componentLogger(logger, "server"),
-		Connect: func() (*client.Client, error) {
-			dial, err := s.spec.clientDial()
-			if err != nil {
-				return nil, err
-			}
-			others := client.Options{Servers: s.spec.otherClientAddresses(), Cluster: s.spec.Cluster, Dial: dial, Sessionless: true}
-			return client.New(withOwnServer(others, s.spec.Self.ID, func() *server.Server { return s.Server }))
-		},
+		Connect: func() (*client.Client, error) { return s.newOwnClient(0) },
 	}
 	if dir := s.spec.Self.Dir; s.spec.Log.Kind != LogMemory {
 		host.Dir = s.spec.shardsDir(s.StatusFrom(0, 0).Identity.Store)

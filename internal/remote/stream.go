@@ -33,6 +33,14 @@ type Dialer struct {
 	Cluster          raft.ClusterID
 	DialTimeout      time.Duration
 	ResponseBytesMax int
+	// History refuses the servers of another cluster with the same id. It may be nil.
+	History *HistoryGuard
+}
+
+// AnyHistory returns a dialer that also reaches other histories. Use it to ask a server that the caller has named by its address.
+func (d Dialer) AnyHistory() Dialer {
+	d.History = nil
+	return d
 }
 
 // Timeout returns DialTimeout or its default.
@@ -164,9 +172,15 @@ func (s *Stream) connectOnce(ctx context.Context, address string) (err error) {
 	if !s.Cluster.IsZero() && cluster != s.Cluster {
 		return fmt.Errorf("%w: %s belongs to cluster %s, expected %s", wire.ErrCluster, address, cluster, s.Cluster)
 	}
+	if err := s.Dialer.History.admit(ctx, s.Dialer, &hello); err != nil {
+		return err
+	}
 	s.Hello, s.Cluster = hello, cluster
 	return nil
 }
+
+// KeepHistory reports that the server has served the application's data. See HistoryGuard.Keep.
+func (s *Stream) KeepHistory() { s.Dialer.History.Keep(&s.Hello) }
 
 // Close closes the connection, if there is one. The next call opens a new one.
 func (s *Stream) Close() {

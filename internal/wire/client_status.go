@@ -43,7 +43,13 @@ type ClientHello struct {
 	Members []ClientAddress `msgpack:"members,omitempty"`
 	// List is omitted unless the server was started from a list of members, or refuses commands after such a start.
 	List *ClientList `msgpack:"list,omitempty"`
+	// HistoryID is the history of the default group, as in its status. It is "" while no group of the server has a history.
+	// It is nil for releases before 0.7.0, and for a server that is a member of other groups only.
+	HistoryID *string `msgpack:"history_id,omitempty"`
 }
+
+// HasHistory reports whether the server has named its history.
+func (h *ClientHello) HasHistory() bool { return h.HistoryID != nil && *h.HistoryID != "" }
 
 // ClientList is what a server reports about the list of members from which it was started.
 type ClientList struct {

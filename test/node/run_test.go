@@ -3,6 +3,7 @@ package oarlock_test
 import (
 	"context"
 	"errors"
+	"io"
 	"net"
 	"os"
 	"path/filepath"
@@ -10,10 +11,12 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock"
+	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/node/certs"
 	"github.com/oarlock/oarlock/internal/node/datadir"
 	"github.com/oarlock/oarlock/internal/slowtest"
@@ -360,4 +363,28 @@ func TestLearnerStaysALearnerIfItsReplacementIsRepeated(t *testing.T) {
 	c.run(3)
 	c.requireOneHistory()
 	c.requireOnlyLearner(3)
+}
+
+func TestMemberNeverCallsAnotherClusterAtAFreedAddress(t *testing.T) {
+	c := newListedCluster(t, 3)
+	c.run(1, 2, 3)
+	for _, id := range c.Running() {
+		require.NoError(t, c.Nodes[id].WaitReady(c.ctx))
+	}
+	c.Stop(2, 3)
+	c.loseDisks(3)
+	c.members = c.members[2:]
+	c.run(3)
+	require.NoError(t, c.Nodes[3].WaitReady(c.ctx))
+
+	// The member has made no call yet, and only the other cluster has a leader.
+	ctx, cancel := context.WithTimeout(c.ctx, time.Second)
+	defer cancel()
+	_, err := c.model.Propose(ctx, c.Nodes[1], "hello")
+	require.ErrorIs(t, err, context.DeadlineExceeded)
+	_, err = c.Nodes[1].Client().Backup(c.ctx, io.Discard, client.BackupOptions{Server: 3})
+	require.ErrorContains(t, err, "different history")
+	count, err := c.model.Propose(c.ctx, c.Nodes[3], "hello")
+	require.NoError(t, err)
+	require.Equal(t, 1, count)
 }

@@ -1,0 +1,149 @@
+package client_test
+
+import (
+	"context"
+	"io"
+	"math/rand/v2"
+	"net"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/slowtest"
+	"github.com/oarlock/oarlock/internal/testcluster"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/transport/memnet"
+)
+
+// twoClusters have the same id and the same addresses. An address leads to the first cluster until it is freed.
+type twoClusters struct {
+	first, second *testCluster
+	freed         sync.Map
+}
+
+func withTwoClusters(t *testing.T, story func(*testing.T, *twoClusters)) {
+	withCluster(t, func(t *testing.T, h *testCluster) {
+		story(t, &twoClusters{first: h, second: newStoppedCluster(t, 1)})
+	})
+}
+
+func (w *twoClusters) client(o client.Options) *client.Client {
+	o.Servers = []string{memnet.Address(1), memnet.Address(2), memnet.Address(3)}
+	o.Dial = func(ctx context.Context, address string) (net.Conn, error) {
+		if _, freed := w.freed.Load(address); freed {
+			return w.second.net.DialAddress(ctx, address)
+		}
+		return w.first.net.DialAddress(ctx, address)
+	}
+	return openClient(w.first.t, o)
+}
+
+func (w *twoClusters) free(r *testServer) {
+	w.first.stop(r)
+	w.freed.Store(memnet.Address(r.id), true)
+}
+
+// startSecond starts the second cluster, and makes the given server its leader.
+func (w *twoClusters) startSecond(leader raft.ServerID) {
+	h := w.second
+	for _, r := range h.servers {
+		if r.server == nil {
+			h.start(r)
+		}
+	}
+	time.Sleep(5 * time.Second)
+	if h.leader().id != leader {
+		require.NoError(h.t, h.client(client.Options{}).TransferLeadership(h.t.Context(), leader))
+	}
+}
+
+func proposeWithin(limit time.Duration, c *client.Client, command string) error {
+	ctx, cancel := context.WithTimeout(context.Background(), limit)
+	defer cancel()
+	_, err := c.Propose(ctx, []byte(command))
+	return err
+}
+
+func TestClientStaysInItsHistoryWhileAVoterAnswers(t *testing.T) {
+	slowtest.Mark(t)
+	seed := testcluster.Seed(t)
+	for run := range uint64(8) {
+		withTwoClusters(t, func(t *testing.T, w *twoClusters) {
+			random := rand.New(rand.NewPCG(seed, run))
+			root := w.client(client.Options{Seed: random.Uint64(), ReadFrom: client.ReadFrom(random.IntN(2))})
+			c := []*client.Client{root, root.Group(raft.DefaultGroup)}[run%2]
+			require.NoError(t, proposeWithin(time.Minute, c, "before"))
+			time.Sleep(time.Minute) // The client has connected before the bootstrap, so it learns the history from a later hello.
+
+			order := random.Perm(3)
+			gone, stopped, last := w.first.servers[order[0]], w.first.servers[order[1]], w.first.servers[order[2]]
+			w.free(gone)
+			w.first.stop(stopped)
+			w.second.start(w.second.servers[order[0]]) // It has no history until the other two start.
+			outcome := make(chan error, 1)
+			go func() { outcome <- proposeWithin(time.Hour, c, "during") }()
+			time.Sleep(time.Duration(random.IntN(3)) * time.Second)
+			w.startSecond(gone.id)
+			time.Sleep(10 * time.Second)
+			require.Empty(t, outcome, "the call must wait for its own cluster")
+			_, err := c.Backup(t.Context(), io.Discard, client.BackupOptions{Server: gone.id})
+			require.ErrorContains(t, err, "different history")
+			_, err = c.ServerStatus(t.Context(), memnet.Address(gone.id))
+			require.NoError(t, err)
+
+			w.first.start(stopped)
+			require.NoError(t, <-outcome)
+			require.Empty(t, w.second.leader().machine.copyCounts())
+
+			w.free(stopped)
+			w.free(last)
+			if err := proposeWithin(time.Minute, c, "first"); err != nil {
+				require.ErrorIs(t, err, client.ErrHistoryLost)
+			}
+			require.NoError(t, proposeWithin(time.Minute, c, "rebuilt"))
+			require.Equal(t, 1, w.second.leader().machine.copyCounts()["rebuilt"])
+		})
+	}
+}
+
+func TestBackupsLeaveAHistoryOfWhichOnlyALearnerAnswers(t *testing.T) {
+	withTwoClusters(t, func(t *testing.T, w *twoClusters) {
+		w.startSecond(1)
+		w.second.stop(w.second.servers[2])
+		c := w.client(client.Options{})
+		require.NoError(t, w.first.client(client.Options{}).Barrier(t.Context()))
+		_, err := c.Backup(t.Context(), io.Discard, client.BackupOptions{})
+		require.NoError(t, err)
+		demote := raft.MembershipChange{Changes: []raft.Change{{Kind: raft.ChangeDemote, Member: raft.Member{ID: 3}}}}
+		_, err = c.ChangeMembership(t.Context(), demote)
+		require.NoError(t, err)
+		time.Sleep(time.Second)
+
+		w.free(w.first.servers[0])
+		_, err = c.Backup(t.Context(), io.Discard, client.BackupOptions{Server: 1})
+		require.ErrorContains(t, err, "different history")
+		w.free(w.first.servers[1])
+		time.Sleep(2 * time.Second)
+		_, err = c.Backup(t.Context(), io.Discard, client.BackupOptions{Server: 1})
+		require.NoError(t, err)
+	})
+}
+
+func TestClientLeavesAStrayServerThatHasOnlyAnswered(t *testing.T) {
+	withTwoClusters(t, func(t *testing.T, w *twoClusters) {
+		w.startSecond(1)
+		w.second.stop(w.second.servers[1])
+		w.second.stop(w.second.servers[2])
+		w.free(w.first.servers[0])
+		time.Sleep(10 * time.Second)
+		for seed := range uint64(10) {
+			c := w.client(client.Options{Seed: 1 + seed})
+			_, err := c.QueryLocal(t.Context(), []byte("any"))
+			require.NoError(t, err)
+			require.NoError(t, proposeWithin(time.Minute, c, "write"))
+		}
+	})
+}

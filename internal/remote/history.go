@@ -1,0 +1,156 @@
+package remote
+
+import (
+	"context"
+	"sync/atomic"
+	"time"
+
+	"github.com/oarlock/oarlock/internal/system/progress"
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// reviewPause is the least time between two searches for a voter. During a failover, a client meets the same server of
+// another cluster many times a second.
+const reviewPause = time.Second
+
+var (
+	errOtherHistory = wire.Reword(wire.ErrCluster, "the server has a different history than this client's cluster: "+
+		"it was created or restored separately under the same name")
+	errNoHistory = wire.Reword(wire.ErrNotReady, "the server is waiting for a cluster")
+)
+
+// HistoryGuard keeps all connections of a client in one history, because two clusters can have the same name
+// (design/clients.md#histories). It is safe for concurrent use. A nil guard accepts every server.
+type HistoryGuard struct {
+	addresses func() []string // all servers that the client knows
+	own       func() string   // see Bind; nil unless the client belongs to a member
+
+	bound   atomic.Pointer[string] // the latest history that own has reported; it overrides kept
+	kept    atomic.Pointer[string] // the history in which the client has worked, or nil
+	doubted atomic.Bool            // a server was refused because of kept, and no review has followed yet
+	// early identifies a connection that has served data, but whose hello was answered before the cluster had a history.
+	early atomic.Pointer[wire.ClientHello]
+
+	reviewing   chan struct{} // a lock in the form of a channel with capacity 1
+	confirmedAt time.Time     // when a review last found a voter; guarded by reviewing
+}
+
+// NewHistoryGuard returns a guard that has no history yet. addresses returns all servers that the client knows.
+func NewHistoryGuard(addresses func() []string) *HistoryGuard {
+	return &HistoryGuard{addresses: addresses, reviewing: make(chan struct{}, 1)}
+}
+
+// Bind makes the guard accept only the history of a member's own server. own must not block, and returns "" while that
+// server has no history. Call Bind before the client's first call.
+func (g *HistoryGuard) Bind(own func() string) {
+	g.own = own
+	g.boundHistory()
+}
+
+// boundHistory returns the history of the member's own server, or nil. It outlasts a repair, which empties the store.
+func (g *HistoryGuard) boundHistory() *string {
+	if g.own != nil {
+		if history := g.own(); history != "" {
+			g.bound.Store(&history)
+		}
+	}
+	return g.bound.Load()
+}
+
+// Keep records that a server has served the application's data. A mere answer does not count, because the client must still
+// be able to leave a stray server that has no leader.
+func (g *HistoryGuard) Keep(hello *wire.ClientHello) {
+	switch {
+	case g == nil || hello.HistoryID == nil || g.kept.Load() != nil:
+	case hello.HasHistory():
+		history := *hello.HistoryID
+		g.kept.CompareAndSwap(nil, &history)
+	default:
+		g.early.Store(hello)
+	}
+}
+
+// Refresh copies the history from a later response to hello into the first one on the same connection.
+func (g *HistoryGuard) Refresh(first, later *wire.ClientHello) {
+	first.HistoryID = later.HistoryID
+	if g != nil && g.early.CompareAndSwap(first, nil) {
+		g.Keep(first)
+	}
+}
+
+// Check returns an error if no call may go to a server now. It does not block. After an error, call Review, and ask the
+// server again later.
+func (g *HistoryGuard) Check(hello *wire.ClientHello) error {
+	if g == nil || hello.HistoryID == nil {
+		return nil
+	}
+	if bound := g.boundHistory(); bound != nil {
+		return compareHistories(bound, hello)
+	}
+	err := compareHistories(g.kept.Load(), hello)
+	if err != nil {
+		g.doubted.Store(true)
+	}
+	return err
+}
+
+func compareHistories(expected *string, hello *wire.ClientHello) error {
+	switch {
+	case expected == nil || *expected == *hello.HistoryID:
+		return nil
+	case !hello.HasHistory():
+		return errNoHistory
+	}
+	return errOtherHistory
+}
+
+// admit is Check and Review for a Stream. It accepts a server without a history, whose status an administrator needs.
+func (g *HistoryGuard) admit(ctx context.Context, d Dialer, hello *wire.ClientHello) error {
+	if !hello.HasHistory() {
+		return nil
+	}
+	err := g.Check(hello)
+	if err == nil || g.bound.Load() != nil {
+		return err
+	}
+	g.Review(ctx, d)
+	return compareHistories(g.kept.Load(), hello)
+}
+
+// Review gives up the history in which the client has worked if none of its voters answers, so that a program outlives a
+// cluster that was built again. It returns at once unless Check has refused a server.
+func (g *HistoryGuard) Review(ctx context.Context, d Dialer) {
+	if !g.doubted.Load() {
+		return
+	}
+	select {
+	case g.reviewing <- struct{}{}:
+		defer func() { <-g.reviewing }()
+	case <-ctx.Done():
+		return
+	}
+	defer g.doubted.Store(false)
+	switch kept := g.kept.Load(); {
+	case kept == nil || time.Since(g.confirmedAt) < reviewPause:
+	case g.findsVoter(ctx, d, *kept):
+		g.confirmedAt = time.Now()
+	case ctx.Err() == nil:
+		g.kept.CompareAndSwap(kept, nil)
+	}
+}
+
+// findsVoter reports whether a voter of the history answers. A removed server or a learner may be a leftover.
+func (g *HistoryGuard) findsVoter(ctx context.Context, d Dialer, history string) bool {
+	d.ResponseBytesMax = 0
+	// The search must end before the timeout of the connection that waits for it.
+	progress.Note(ctx)
+	question := Question{Dialer: d.AnyHistory(), Group: raft.DefaultGroup, NeedsGroup: true, Timeout: d.Timeout() * 2 / 3, Repeat: true}
+	survey := Survey{Question: question, Addresses: g.addresses()}
+	for a := range survey.Answers(ctx) {
+		if a.history() == history && a.Replica().Membership.Membership.IsVoter(a.Server, a.Status.Store) {
+			return true
+		}
+	}
+	return false
+}

@@ -1,0 +1,29 @@
+package server
+
+import (
+	"slices"
+
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// History returns GroupStatus.History of the default group. Unlike GroupStatus, it does not wait for a running turn.
+func (p placement) History() string {
+	if g := p.s.group(raft.DefaultGroup); g != nil && g.hasHistory() {
+		return wire.HistoryText(g.replica.history.Load())
+	}
+	return ""
+}
+
+func (g *group) hasHistory() bool { return g.replica.history.Load() != 0 }
+
+// announcedHistory returns wire.ClientHello.HistoryID. A server that is a member of other groups only must not report that
+// it has no history, because clients would then wait for one.
+func (s *Server) announcedHistory() *string {
+	history := s.InternalPlacement().History()
+	servesOtherGroup := func(g *group) bool { return g.id != raft.DefaultGroup && g.hasHistory() }
+	if history == "" && slices.ContainsFunc(s.sortedGroups(), servesOtherGroup) {
+		return nil
+	}
+	return &history
+}
