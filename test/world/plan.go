@@ -69,6 +69,7 @@ var moves = []move{
 	{"shrink", 2, nil, (*world).shrink},
 	{"relocate", 1, nil, (*world).relocate},
 	{"new-address", 1, nil, (*world).changeAddresses},
+	{"freed-address", 3, func(s shape) bool { return s.way != asPod }, (*world).reuseAddress},
 	{"join-from", 1, nil, (*world).joinFromServer},
 	{"lost-disk", 2, nil, (*world).loseDisk},
 	{"dead-server", 6, func(s shape) bool { return s.way != asPod }, (*world).loseServer},
