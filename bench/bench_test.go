@@ -2,6 +2,7 @@ package main
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -38,6 +39,8 @@ func TestEveryLibraryIsMeasured(t *testing.T) {
 		"model -rows write256,read1 -systems model",
 		"languages -rows query256 -systems go",
 		"groups -systems oarlock,dragonboat",
+		"pauses -systems model -objects 10",
+		"records -systems oarlock -objects 10",
 	} {
 		if err := run(strings.Fields(args + " -time 10ms")); err != nil {
 			t.Error(err)
@@ -52,7 +55,7 @@ func TestFailedTableKeepsItsSectionAndTheOthersAreWritten(t *testing.T) {
 	b := &bench{ctx: t.Context(), dir: t.TempDir(), own: &checkout{root: t.TempDir()}, write: true}
 	page, path, broken := "", filepath.Join(b.own.root, "docs/reference/performance.md"), errors.New("broken")
 	var all []table
-	for i, err := range []error{nil, broken, nil} {
+	for i, err := range []error{nil, broken, nil, incomplete(broken)} {
 		page += fmt.Sprintf("<!-- bench %d -->old%[1]d<!-- bench end %[1]d -->text%[1]d", i)
 		once := func(*trial, *checkout) ([][]string, error) { return [][]string{{fmt.Sprint("new", i)}}, err }
 		all = append(all, table{name: fmt.Sprint(i), once: once})
@@ -67,7 +70,7 @@ func TestFailedTableKeepsItsSectionAndTheOthersAreWritten(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for word, want := range map[string]bool{"new0": true, "old0": false, "text0": true, "old1": true, "new1": false, "new2": true} {
+	for word, want := range map[string]bool{"new0": true, "old0": false, "text0": true, "old1": true, "new1": false, "new2": true, "new3": true} {
 		if strings.Contains(string(got), word) != want {
 			t.Errorf("%s: want %t in\n%s", word, want, got)
 		}
@@ -171,6 +174,27 @@ func TestRateDependsNeitherOnBatchesNorOnASlowWakeUp(t *testing.T) {
 	}
 }
 
+func TestPauseDelaysEveryCallThatIsDueInIt(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		began, broken := time.Now(), errors.New("broken")
+		call := func(_ context.Context, client int) error {
+			if since := time.Since(began); since >= time.Second && since < 9*time.Second {
+				time.Sleep(9*time.Second - since)
+			}
+			if client == 7 {
+				return broken
+			}
+			return nil
+		}
+		running, stop := context.WithTimeout(t.Context(), 10*time.Second-time.Millisecond)
+		defer stop()
+		got := target{read: call, write: call}.keepRate(running, job{Rate: 1000}, time.Sleep)
+		if got.Calls < 9999 || got.Longest != 8 || got.Failed != 1 || got.Error != "broken" || min(got.Read, got.Write) < 2 {
+			t.Errorf("a pause of 8 s in 10 s gives %+v", got)
+		}
+	})
+}
+
 func TestFailedCallFailsTheTurn(t *testing.T) {
 	broken := errors.New("broken")
 	if _, err := (target{call: func(int, []byte) error { return broken }}).answer("0 3600", make([][]byte, 3)); !errors.Is(err, broken) {
@@ -247,10 +271,13 @@ func TestCostsAreShownOnlyIfAllServersAreCounted(t *testing.T) {
 	}
 }
 
-func TestWholeRunStaysWithinTwentyFiveMinutes(t *testing.T) {
+func TestWholeRunStaysWithinThirtyTwoMinutes(t *testing.T) {
 	const start = 2 * time.Second // of one system, with its election
 	// These tables take no turns. Their durations on two cores are rounded up.
-	once := map[string]time.Duration{"idle": 45 * time.Second, "state": 130 * time.Second, "slow": 190 * time.Second, "join": 110 * time.Second}
+	once := map[string]time.Duration{
+		"pauses": 200 * time.Second, "crashes": 160 * time.Second, "records": 60 * time.Second,
+		"idle": 45 * time.Second, "state": 130 * time.Second, "slow": 190 * time.Second, "join": 110 * time.Second,
+	}
 	sum := 20 * time.Second // to check the builds, and to create the baseline's large files
 	for _, of := range tables {
 		if of.once != nil {
@@ -270,7 +297,7 @@ func TestWholeRunStaysWithinTwentyFiveMinutes(t *testing.T) {
 		sum += took
 	}
 	t.Log("the budget is", sum)
-	if sum > 25*time.Minute {
+	if sum > 32*time.Minute {
 		t.Error("shorten a table, or remove a row")
 	}
 }

@@ -31,6 +31,7 @@ type bench struct {
 	writers       int
 	idleShards    int
 	objects       int
+	rounds        int
 }
 
 func main() {
@@ -73,7 +74,8 @@ func (b *bench) flags() *flag.FlagSet {
 	f.Int64Var(&b.stateMiB, "state", 1024, "size of the state in MiB (table join)")
 	f.IntVar(&b.writers, "writers", 4, "clients that write during the second join (table join)")
 	f.IntVar(&b.idleShards, "shards", 1024, "number of shards (table idle)")
-	f.IntVar(&b.objects, "objects", 100_000, "number of objects (table state)")
+	f.IntVar(&b.objects, "objects", 100_000, "number of objects (table state); a model has ten times as many (tables pauses and records)")
+	f.IntVar(&b.rounds, "rounds", 0, "number of rounds (tables crashes and records; default: up to 20)")
 	f.Usage = func() {
 		rows := [][]string{{"table", "rows", "systems"}}
 		for _, t := range tables {
@@ -96,8 +98,8 @@ func (b *bench) parse(args []string) ([]table, error) {
 			break
 		}
 	}
-	if b.time < 0 || b.turn < 0 || b.writers < 0 || b.stateMiB < 1 || b.idleShards < 1 || b.objects < 1 {
-		return nil, errors.New("-time, -turn and -writers must not be negative, and -state, -shards and -objects must be positive")
+	if b.time < 0 || b.turn < 0 || b.writers < 0 || b.rounds < 0 || b.stateMiB < 1 || b.idleShards < 1 || b.objects < 1 {
+		return nil, errors.New("-time, -turn, -writers and -rounds must not be negative, and -state, -shards and -objects must be positive")
 	}
 	if b.write && (b.rows != nil || b.systems != nil || b.before != nil || b.profiles != "" || b.turn != 0) {
 		return nil, errors.New("-write cannot be combined with -rows, -systems, -against, -profile or -turn")
@@ -154,6 +156,16 @@ func (t table) ratiosToBefore() []ratio {
 	return []ratio{figure, {title: "CPU time ÷ before", of: figure.of, to: figure.to, kind: ofCPUTime}}
 }
 
+// errIncomplete means that a table shows its failed rows as not measured. Such a table is written all the same.
+var errIncomplete = errors.New("some rows were not measured")
+
+func incomplete(failures error) error {
+	if failures == nil {
+		return nil
+	}
+	return errors.Join(errIncomplete, failures)
+}
+
 // runTables continues after a table has failed, and returns all failures.
 func (b *bench) runTables(chosen []table) (failures error) {
 	finished := make(map[string]string)
@@ -166,7 +178,8 @@ func (b *bench) runTables(chosen []table) (failures error) {
 		if err != nil {
 			fmt.Printf("FAILED: %v\n", err)
 			failures = errors.Join(failures, fmt.Errorf("table %s: %w", t.name, err))
-		} else {
+		}
+		if markdown != "" {
 			finished[t.name] = markdown
 		}
 		fmt.Printf("%s took %s\n\n", t.name, time.Since(began).Round(time.Second))
@@ -196,18 +209,18 @@ func (b *bench) runTable(t table) (string, error) {
 	if len(cells) > 1 {
 		fmt.Println(textTable(cells))
 	}
-	if err != nil {
+	if err != nil && (!errors.Is(err, errIncomplete) || b.ctx.Err() != nil) {
 		return "", err
 	}
 	markdown := markdownTable(cells)
 	if !b.write {
-		return markdown, nil
+		return markdown, err
 	}
 	page := b.page()
 	if t.page != "" {
 		page = filepath.Join(b.own.root, t.page)
 	}
-	err = rewriteSection(page, t.name, markdown+"\n"+machine)
+	err = errors.Join(err, rewriteSection(page, t.name, markdown+"\n"+machine))
 	if t.headline {
 		err = errors.Join(err, writeHeadline(b.own.root, t, results))
 	}

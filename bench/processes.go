@@ -114,6 +114,19 @@ func (p *process) requestTurn(at pace) (done turn, err error) {
 	return done, nil
 }
 
+// ask sends a line, and adds the fields of the process's answer to answer.
+func (p *process) ask(answer any, request ...any) error {
+	defer time.AfterFunc(5*answerTimeout, p.kill).Stop()
+	_, err := fmt.Fprintln(p.input, request...)
+	if err == nil {
+		err = p.output.Decode(answer)
+	}
+	if err != nil {
+		return p.failure(fmt.Errorf("no answer: %w", err))
+	}
+	return nil
+}
+
 // finish lets a worker close its servers. It fails if one of them had stopped, which makes the turns invalid.
 func (p *process) finish() error {
 	defer time.AfterFunc(answerTimeout, p.kill).Stop()

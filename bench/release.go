@@ -11,8 +11,8 @@ import (
 
 // The tables compare with this release. internal/compat/releases.txt has its commit.
 const (
-	releaseVersion = "0.5.0"
-	releaseCommit  = "db27038b"
+	releaseVersion = "0.6.0"
+	releaseCommit  = "337b9fb0"
 )
 
 // released returns a system whose servers, client, C library and Python package are those of the release.
@@ -25,8 +25,23 @@ func released(start starter) system {
 	}}
 }
 
+// ownAndRelease are the systems of a table that has a series for each.
+var ownAndRelease = []system{{name: "oarlock"}, {name: "release"}}
+
 func toRelease(of string) ratio {
 	return ratio{title: "÷ " + releaseVersion, of: of, to: []string{"release"}}
+}
+
+// chooseSites applies -systems to ownAndRelease.
+func (t *trial) chooseSites(from *checkout) (sites []site, err error) {
+	systems, err := choose("system", ownAndRelease, t.systems)
+	for i := 0; i < len(systems) && err == nil; i++ {
+		sites = append(sites, site{t, from, systems[i].name})
+		if systems[i].name == "release" {
+			sites[i].from, err = t.releaseCheckout()
+		}
+	}
+	return sites, err
 }
 
 // releaseCheckout returns the release with today's benchmark in it, so that both sides of a ratio make the same calls.

@@ -107,6 +107,26 @@ func formatCount(v float64) string {
 
 func formatMiB(bytes int64) string { return formatCount(float64(bytes)/(1<<20)) + " MiB" }
 
+// formatMemory also divides by the size of the state, unless that is 0.
+func formatMemory(bytes, stateBytes int64) string {
+	if stateBytes <= 0 {
+		return formatMiB(bytes)
+	}
+	return fmt.Sprintf("%s (%.1f)", formatMiB(bytes), float64(bytes)/float64(stateBytes))
+}
+
+func formatMillis(seconds float64) string {
+	if seconds < 0.01 {
+		return fmt.Sprintf("%.1f ms", 1000*seconds)
+	}
+	return formatCount(1000*seconds) + " ms"
+}
+
+// notMeasured returns a row that has failed.
+func notMeasured(columns int, titles ...string) []string {
+	return slices.Concat(titles, []string{"not measured"}, make([]string, columns-len(titles)-1))
+}
+
 // cells returns the headings and the rows of a table.
 func (t table) cells(results []result) [][]string {
 	shown := slices.DeleteFunc(slices.Clone(t.systems), func(s system) bool { return s.ratioOnly })

@@ -42,7 +42,7 @@ func (c stateCost) cells(base stateCost, baseName string) []string {
 		}
 	}
 	if c.StateBytes > 0 {
-		cells[4] = fmt.Sprintf("%s (%.1f)", formatMiB(c.PeakBytes), float64(c.PeakBytes)/float64(c.StateBytes))
+		cells[4] = formatMemory(c.PeakBytes, c.StateBytes)
 	}
 	return cells
 }
@@ -80,25 +80,12 @@ func measureState(t *trial, from *checkout) ([][]string, error) {
 	return cells, nil
 }
 
-// askCost sends a request to bindings/state.py, and adds the answer to cost.
-func (p *process) askCost(cost *stateCost, request ...any) error {
-	defer time.AfterFunc(5*answerTimeout, p.kill).Stop()
-	_, err := fmt.Fprintln(p.input, request...)
-	if err == nil {
-		err = p.output.Decode(cost)
-	}
-	if err != nil {
-		return p.failure(fmt.Errorf("no answer: %w", err))
-	}
-	return nil
-}
-
 func (s site) measurePasses(kind string, count int) (cost stateCost, err error) {
 	p, err := s.spawnPython(s.system, "bindings/state.py", "passes", kind, fmt.Sprint(count))
 	if err != nil {
 		return cost, err
 	}
-	if err := p.askCost(&cost); err != nil {
+	if err := p.ask(&cost); err != nil {
 		return cost, err
 	}
 	return cost, p.finish()
@@ -132,14 +119,14 @@ func (s site) measureStateServers() (cost stateCost, err error) {
 		return cost, err
 	}
 	for _, request := range [][]any{{"fill", s.objects}, {"follow", 2}, {"check"}, {"snapshot"}} {
-		if err := all[0].askCost(&cost, request...); err != nil {
+		if err := all[0].ask(&cost, request...); err != nil {
 			return cost, err
 		}
 	}
 	if err := cmp.Or(all[0].finish(), start(0)); err != nil {
 		return cost, err
 	}
-	err = all[0].askCost(&cost, "ready")
+	err = all[0].ask(&cost, "ready")
 	return cost, cmp.Or(err, all[0].finish(), all[2].finish(), all[1].finish())
 }
 

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"strings"
 )
 
 func median[T cmp.Ordered](values []T) T { return slices.Sorted(slices.Values(values))[len(values)/2] }
@@ -28,7 +29,10 @@ func total(turns []turn) (sum turn) {
 	return sum
 }
 
-// estimate is a median with its 95% confidence interval. With fewer than six values, low and high are 0.
+// roundsMin is the fewest values that give an interval.
+const roundsMin = 6
+
+// estimate is a median with its 95% confidence interval. With fewer than roundsMin values, low and high are 0.
 type estimate struct{ median, low, high float64 }
 
 // estimateMedian assumes no distribution: the number of values below the true median is binomial, as in the sign test.
@@ -71,6 +75,39 @@ func (r result) compare(q ratio) (worst estimate) {
 		}
 	}
 	return worst
+}
+
+// series holds the figure of each round for one system, or for oarlock and the release.
+type series [][]float64
+
+func seriesHeading(title string, sites []site) []string {
+	heading := []string{title}
+	for _, s := range sites {
+		heading = append(heading, strings.Replace(s.system, "release", releaseVersion, 1))
+	}
+	if len(sites) == 2 {
+		heading = append(heading, "÷ "+releaseVersion)
+	}
+	return heading
+}
+
+// cells returns the median of each system, and the median of the rounds' ratios.
+func (s series) cells(title string, format func(float64) string) []string {
+	cells := []string{title}
+	for _, figures := range s {
+		cells = append(cells, format(median(figures)))
+	}
+	if len(s) < 2 {
+		return cells
+	}
+	var ratios []float64
+	for round, own := range s[0] {
+		ratios = append(ratios, own/s[1][round])
+	}
+	if len(ratios) == 1 {
+		return append(cells, fmt.Sprintf("%.2f", ratios[0]))
+	}
+	return append(cells, estimateMedian(ratios).String())
 }
 
 // ratioCell returns the text of a ratio's column.

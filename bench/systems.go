@@ -177,8 +177,13 @@ func (n *nodes) start(id oarlock.ServerID) error {
 	return err
 }
 
+// newClient uses the first server's certificate, if the cluster has TLS.
 func newClient(c *config.Config) (*client.Client, error) {
-	return client.New(client.Options{Addresses: c.ClientAddresses(), Cluster: c.Cluster})
+	dial, err := config.ClientDial(c.TLSFor(c.Members[0]))
+	if err != nil {
+		return nil, err
+	}
+	return client.New(client.Options{Addresses: c.ClientAddresses(), Cluster: c.Cluster, Dial: dial})
 }
 
 // shardSet is the name of the set that the workers call.
@@ -232,7 +237,16 @@ func (t *trial) buildEtcd() error {
 	return t.own.build(t.ctx, &t.own.etcd, "etcd", "bench", "go.etcd.io/etcd/server/v3")
 }
 
-// etcdServers starts etcd with default settings, as in https://etcd.io/docs/v3.6/op-guide/clustering/#static.
+// startEtcd starts one of three members with default settings, as in
+// https://etcd.io/docs/v3.6/op-guide/clustering/#static. Three addresses for peers are followed by three for clients.
+func (s site) startEtcd(a []string, i int) (*process, error) {
+	members := fmt.Sprintf("m0=http://%s,m1=http://%s,m2=http://%s", a[0], a[1], a[2])
+	name, peers, clients := fmt.Sprint("m", i), "http://"+a[i], "http://"+a[i+3]
+	return s.spawn(name, s.own.etcd, "--name", name, "--data-dir", s.path(name), "--log-level", "error",
+		"--listen-peer-urls", peers, "--initial-advertise-peer-urls", peers, "--listen-client-urls", clients,
+		"--advertise-client-urls", clients, "--initial-cluster", members, "--initial-cluster-state", "new")
+}
+
 func etcdServers(s site, c *cluster, l load) error {
 	if err := s.buildEtcd(); err != nil {
 		return err
@@ -241,12 +255,8 @@ func etcdServers(s site, c *cluster, l load) error {
 	if err != nil {
 		return err
 	}
-	members := fmt.Sprintf("m0=http://%s,m1=http://%s,m2=http://%s", a[0], a[1], a[2])
 	for i := range 3 {
-		name, peers, clients := fmt.Sprint("m", i), "http://"+a[i], "http://"+a[i+3]
-		p, err := s.spawn(name, s.own.etcd, "--name", name, "--data-dir", s.path(name), "--log-level", "error",
-			"--listen-peer-urls", peers, "--initial-advertise-peer-urls", peers, "--listen-client-urls", clients,
-			"--advertise-client-urls", clients, "--initial-cluster", members, "--initial-cluster-state", "new")
+		p, err := s.startEtcd(a, i)
 		if err != nil {
 			return err
 		}

@@ -48,6 +48,8 @@ func (j job) open() (target, error) {
 		return j.openNodes(func() oarlock.StateMachine { return &sumMachine{} })
 	case "store", "shards":
 		return j.callStore(j.connectOarlock)
+	case "fleet":
+		return j.callStore(j.connectFleet)
 	case "etcd":
 		return j.callStore(j.connectEtcd)
 	}
@@ -244,12 +246,14 @@ func (m *sumMachine) Restore(r io.Reader) error           { return binary.Read(r
 
 // store is a connection to a key-value store. A get is linearizable.
 type store struct {
-	put   func(key string, value []byte) error
+	put   func(ctx context.Context, key string, value []byte) error
 	get   func(ctx context.Context, key string) ([]byte, error)
 	close func() error
 	// findLeader runs before each turn. It is nil if the client follows the leader by itself.
 	findLeader func() error
 }
+
+func storeKey(n int) string { return fmt.Sprintf("%08d", n) }
 
 // callStore writes every key once, and returns a target that calls random keys.
 func (j job) callStore(connect func() (store, error)) (t target, err error) {
@@ -264,34 +268,42 @@ func (j job) callStore(connect func() (store, error)) (t target, err error) {
 		t.prepare = func() error { return inParallel(len(stores), func(i int) error { return stores[i].findLeader() }) }
 	}
 	t.call = func(client int, value []byte) error {
-		return stores[client%len(stores)].put(keys[rand.IntN(len(keys))], value)
+		return stores[client%len(stores)].put(context.Background(), keys[rand.IntN(len(keys))], value)
+	}
+	t.write = func(ctx context.Context, client int) error {
+		return stores[client%len(stores)].put(ctx, keys[rand.IntN(len(keys))], make([]byte, j.Bytes))
+	}
+	t.read = func(ctx context.Context, client int) error {
+		key := keys[rand.IntN(len(keys))]
+		got, err := stores[client%len(stores)].get(ctx, key)
+		if err == nil && len(got) != j.Bytes {
+			err = fmt.Errorf("key %s has %d bytes instead of %d", key, len(got), j.Bytes)
+		}
+		return err
 	}
 	if j.Reads {
-		t.readWithDeadline(j.Clients, func(ctx context.Context, client int) error {
-			key := keys[rand.IntN(len(keys))]
-			got, err := stores[client%len(stores)].get(ctx, key)
-			if err == nil && len(got) != j.Bytes {
-				err = fmt.Errorf("key %s has %d bytes instead of %d", key, len(got), j.Bytes)
-			}
-			return err
-		})
+		t.readWithDeadline(j.Clients, t.read)
 	}
 	const writers = 256
 	return t, inParallel(writers, func(i int) (err error) {
 		for ; i < len(keys) && err == nil; i += writers {
-			keys[i] = fmt.Sprintf("%08d", i)
-			err = stores[i%len(stores)].put(keys[i], make([]byte, j.Bytes))
+			keys[i] = storeKey(i)
+			err = stores[i%len(stores)].put(context.Background(), keys[i], make([]byte, j.Bytes))
 		}
 		return err
 	})
 }
 
-func (j job) connectOarlock() (store, error) {
-	conf, err := config.Load(j.Path)
+func loadClient(path string) (*client.Client, error) {
+	conf, err := config.Load(path)
 	if err != nil {
-		return store{}, err
+		return nil, err
 	}
-	c, err := newClient(conf)
+	return newClient(conf)
+}
+
+func (j job) connectOarlock() (store, error) {
+	c, err := loadClient(j.Path)
 	if err != nil {
 		return store{}, err
 	}
@@ -303,7 +315,7 @@ func (j job) connectOarlock() (store, error) {
 		}
 		route = set.For
 	}
-	put := func(key string, value []byte) error {
+	put := func(ctx context.Context, key string, value []byte) error {
 		return failed(route(key).Propose(ctx, kv.Put([]byte(key), value)))
 	}
 	get := func(ctx context.Context, key string) ([]byte, error) {
@@ -314,9 +326,13 @@ func (j job) connectOarlock() (store, error) {
 	return store{put, get, c.Close, nil}, nil
 }
 
-// connectEtcd connects only to the leader, as etcd's own benchmarks do.
+// connectEtcd connects only to the leader, as etcd's own benchmarks do. At a steady rate, servers fail, so it connects to all.
 func (j job) connectEtcd() (store, error) {
-	c, err := clientv3.New(clientv3.Config{Endpoints: j.Endpoints[:1], DialTimeout: answerTimeout, Logger: zap.NewNop()})
+	endpoints := j.Endpoints[:1]
+	if j.Rate > 0 {
+		endpoints = j.Endpoints
+	}
+	c, err := clientv3.New(clientv3.Config{Endpoints: endpoints, DialTimeout: answerTimeout, Logger: zap.NewNop()})
 	if err != nil {
 		return store{}, err
 	}
@@ -337,7 +353,9 @@ func (j job) connectEtcd() (store, error) {
 			time.Sleep(10 * time.Millisecond)
 		}
 	}
-	put := func(key string, value []byte) error { return failed(c.Put(ctx, key, string(value))) }
+	put := func(ctx context.Context, key string, value []byte) error {
+		return failed(c.Put(ctx, key, string(value)))
+	}
 	get := func(ctx context.Context, key string) ([]byte, error) {
 		answer, err := c.Get(ctx, key)
 		if err != nil || len(answer.Kvs) == 0 {

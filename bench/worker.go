@@ -3,6 +3,7 @@ package main
 import (
 	"bufio"
 	"cmp"
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -31,6 +32,9 @@ type job struct {
 	IDs               []oarlock.ServerID // nodes to run in this process
 	Endpoints         []string           // of etcd
 	Connections, Keys int                // of a key-value store
+	Rate              int                // calls a second; if it is not 0, the worker has the protocol of callSteadily
+	Records           int                // of the fleet
+	Upgraded          bool               // the fleet's second release runs
 }
 
 // turn is the answer of a worker.
@@ -54,6 +58,8 @@ type target struct {
 	retries func() uint64
 	costs   func() work // of the servers in this process, without allocations
 	close   func() error
+
+	read, write func(ctx context.Context, client int) error // of a key-value store
 }
 
 type completion func(error)
@@ -70,14 +76,23 @@ func runWorker(argument string) error {
 	if err != nil {
 		return err
 	}
+	go func() { fmt.Fprintln(os.Stderr, http.Serve(listener, nil)) }()
+	switch j.Kind {
+	case "fleet-server":
+		return j.serveFleet()
+	case "fleet-walks":
+		return j.walkFleet()
+	}
 	t, err := j.open()
 	if err != nil {
 		return err
 	}
+	if j.Rate > 0 {
+		return t.callSteadily(j)
+	}
 	if t.costs != nil {
 		http.HandleFunc("GET /debug/pprof/costs", t.serveCosts)
 	}
-	go func() { fmt.Fprintln(os.Stderr, http.Serve(listener, nil)) }()
 	commands := make([][]byte, j.Clients)
 	for client := range commands {
 		for i := range j.Bytes {

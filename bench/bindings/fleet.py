@@ -1,0 +1,137 @@
+"""The Python side of the table "pauses": an application with many records, whose second release adds a field to each.
+
+    fleet.py JOB
+
+JOB is the type job of ../worker.go, in JSON. With an id, the program runs that server until SIGTERM. Without one, it
+calls the servers at a steady rate, with the protocol of ../steady.go.
+"""
+
+import json
+import random
+import signal
+import statistics
+import sys
+import threading
+import time
+from concurrent.futures import Future, ThreadPoolExecutor
+from dataclasses import dataclass
+from typing import NamedTuple
+
+import oarlock
+
+JOB = json.loads(sys.argv[1])
+UPGRADED: bool = JOB["Upgraded"]
+TIMEOUT = 30
+GROWTH_MAX = 1000
+THREADS = 64
+
+
+@dataclass
+class Device:
+    address: str
+    name: str
+    owner: str
+    seen: float
+    rack: int
+    if UPGRADED:
+        place: str = ""
+
+
+@oarlock.replicated(application="fleet", strict=True, show_inactive_fields=UPGRADED)
+class Fleet:
+    def __init__(self) -> None:
+        self.devices: dict[int, Device] = {}
+
+    @oarlock.command
+    def grow(self, total: int) -> int:
+        for n in range(len(self.devices), min(total, len(self.devices) + GROWTH_MAX)):
+            address = f"10.{n >> 16}.{n >> 8 & 255}.{n & 255}"
+            self.devices[n] = Device(address, f"device number {n}", f"owner-{n // 10}@example.com", float(n), n % 1000)
+        return len(self.devices)
+
+    @oarlock.command
+    def rename(self, key: int, name: str) -> None:
+        self.devices[key].name = name
+
+    if UPGRADED:
+
+        @oarlock.command(replaces="rename", version=2)
+        def rename_at(self, key: int, name: str, place: str = "") -> None:
+            self.devices[key].place = place
+            self.rename(key, name)
+
+    @oarlock.query
+    def name(self, key: int) -> str:
+        return self.devices[key].name
+
+
+def write(fleet: Fleet, key: int, name: str) -> None:
+    if not UPGRADED:
+        return fleet.rename(key, name)
+    try:
+        return fleet.rename_at(key, name, "hall")
+    except oarlock.RejectedError:  # The place is not active yet.
+        return fleet.rename(key, name)
+
+
+class Call(NamedTuple):
+    reads: bool
+    seconds: float
+    error: str
+
+
+def call(fleet: Fleet, due: float) -> Call:
+    reads, key, error = random.random() < 0.5, random.randrange(JOB["Keys"]), ""
+    try:
+        if reads:
+            fleet.name(key)
+        else:
+            write(fleet, key, "x" * JOB["Bytes"])
+    except Exception as failure:
+        error = repr(failure)
+    return Call(reads, time.monotonic() - due, error)
+
+
+def keep_rate(fleet: Fleet, threads: ThreadPoolExecutor, stop: threading.Event) -> dict[str, object]:
+    """Returns the type period of ../steady.go. A call's time includes its wait for a free thread."""
+    started: list[Future[Call]] = []
+    due = time.monotonic()
+    while not stop.is_set():
+        started.append(threads.submit(call, fleet, due))
+        due += 1 / JOB["Rate"]
+        time.sleep(max(0, due - time.monotonic()))
+    calls = [one.result() for one in started]
+    errors = [one.error for one in calls if one.error]
+    return {
+        "Calls": len(calls),
+        "Failed": len(errors),
+        "Error": errors[-1] if errors else "",
+        "Longest": max((one.seconds for one in calls), default=0),
+        "Read": statistics.median([one.seconds for one in calls if one.reads] or [0]),
+        "Write": statistics.median([one.seconds for one in calls if not one.reads] or [0]),
+    }
+
+
+def call_steadily() -> None:
+    with oarlock.connect(Fleet, JOB["Path"], timeout=TIMEOUT) as fleet, ThreadPoolExecutor(1 + THREADS) as threads:
+        while fleet.grow(JOB["Records"]) < JOB["Records"]:
+            pass
+        while sys.stdin.readline():
+            stop = threading.Event()
+            period = threads.submit(keep_rate, fleet, threads, stop)
+            print("{}", flush=True)
+            sys.stdin.readline()
+            stop.set()
+            print(json.dumps(period.result()), flush=True)
+
+
+def serve(server: int) -> None:
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+    with oarlock.serve(Fleet, JOB["Path"], server, timeout=TIMEOUT) as fleet:
+        oarlock.node_of(fleet).wait_stopped()
+
+
+if JOB["IDs"]:
+    serve(JOB["IDs"][0])
+else:
+    call_steadily()
