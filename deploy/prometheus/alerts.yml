@@ -112,10 +112,12 @@ groups:
         annotations:
           summary: "No spare is ready, so the next dead voter will not be replaced. `oarlock status` says why."
       # Every shard that is created or moved has an election, so a cluster with shards counts only those of group 1.
+      # A rolling restart moves leaderships. It excuses the elections, unless a server has restarted more than twice.
       - alert: OarlockManyElections
         expr: >-
-          (sum by (job) (increase(oarlock_elections_total[15m])) > 5 unless on (job) oarlock_shard_servers)
-          or (max by (job) (changes(oarlock_term{group="1"}[15m])) > 5 and on (job) oarlock_shard_servers)
+          ((sum by (job) (increase(oarlock_elections_total[15m])) > 5 unless on (job) oarlock_shard_servers)
+          or (max by (job) (changes(oarlock_term{group="1"}[15m])) > 5 and on (job) oarlock_shard_servers))
+          unless on (job) (max by (job) (changes(process_start_time_seconds[20m])) > 0 <= 2)
         labels: {severity: warning}
         annotations:
           summary: "Leadership does not settle: {{ $value | humanize }} elections in 15 minutes. Check network, disks and CPU."

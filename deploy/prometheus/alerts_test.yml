@@ -211,6 +211,11 @@ tests:
     interval: 1m
     input_series:
       - {series: 'oarlock_elections_total{job="oarlock", server="1"}', values: '0+1x15'}
+      - {series: 'process_start_time_seconds{job="oarlock"}', values: '1x15'}
+      - {series: 'oarlock_elections_total{job="rollout", server="1"}', values: '0+1x15'}
+      - {series: 'process_start_time_seconds{job="rollout"}', values: '1x5 300x9'}
+      - {series: 'oarlock_elections_total{job="crashing", server="1"}', values: '0+1x15'}
+      - {series: 'process_start_time_seconds{job="crashing"}', values: '0+60x15'}
       - {series: 'oarlock_elections_total{job="shards", server="1"}', values: '0+100x15'}
       - {series: 'oarlock_shard_servers{job="shards", server="1", state="up"}', values: '3x15'}
       - {series: 'oarlock_term{job="shards", server="1", group="1"}', values: '1x15'}
@@ -219,6 +224,8 @@ tests:
         alertname: OarlockManyElections
         exp_alerts:
           - exp_labels: {job: "oarlock", severity: "warning"}
+            exp_annotations: {summary: "Leadership does not settle: 15 elections in 15 minutes. Check network, disks and CPU."}
+          - exp_labels: {job: "crashing", severity: "warning"}
             exp_annotations: {summary: "Leadership does not settle: 15 elections in 15 minutes. Check network, disks and CPU."}
   - name: OarlockCommandsRefused
     interval: 1m
