@@ -185,6 +185,9 @@ func (w *logWriter) add(batch client.LogBatch) {
 		w.replaced = from
 		w.requireBase(from)
 	}
+	if at := batch.Replaced; at != 0 && at < batch.End.Index && at >= w.load().fullDue {
+		w.requireFull(at + 1)
+	}
 	for _, m := range batch.Moments {
 		if m.Index > p.start.Index || w.from.IsZero() {
 			w.cover(m.Time)

@@ -223,7 +223,7 @@ func (s *shift) watch(ctx context.Context, seen tailSet) error {
 		// Repeat the report for a shard that has stopped. Its remaining replica may have been down, and a recovery asks it.
 		if state := s.load(); err == nil && (!state.through.Equal(reported) || s.isShard() && !reported.IsZero()) {
 			var done bool
-			if done, err = s.reportProgress(ctx, &objects, state); done {
+			if done, err = s.reportProgress(ctx, &objects, state); done && err == nil {
 				reported = state.through
 			}
 		}

@@ -60,6 +60,9 @@ type LogBatch struct {
 	// ReplayFrom is the first entry after the latest forced ReplaceState, or zero. The states from that entry on must not be
 	// computed from a backup with a lower index. A server may report it some seconds after it has served the entry.
 	ReplayFrom raft.Index `json:",omitempty" msgpack:",omitempty"`
+	// Replaced is the index of the latest ReplaceState, forced or not, or zero. A backup up to that index may have come from the
+	// replaced server, and hold its wrong state. It is reported as late as ReplayFrom.
+	Replaced raft.Index `json:",omitempty" msgpack:",omitempty"`
 }
 
 // LogFollower reads a group's committed log. It is not safe for concurrent use.
@@ -183,7 +186,7 @@ func (f *LogFollower) read(ctx context.Context) (LogBatch, error) {
 func (f *LogFollower) parseBatch(result *wire.ClientLog) (batch LogBatch, err error) {
 	batch = LogBatch{
 		Cluster: f.stream.Cluster, Application: result.Application, Version: result.Version, ReplayFrom: raft.Index(result.ReplayFrom),
-		End: LogPosition{Index: f.cursor.Index, Term: f.cursor.Term, Chain: f.cursor.Chain},
+		End: LogPosition{Index: f.cursor.Index, Term: f.cursor.Term, Chain: f.cursor.Chain}, Replaced: raft.Index(result.Replaced),
 	}
 	for _, encoded := range result.Blocks {
 		b, err := raft.ParseBlock(encoded)

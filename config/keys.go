@@ -82,7 +82,7 @@ var settings = []setting{
 	{name: "metrics.profiles", kind: Flag, doc: "Serves Go profiles at `/debug/pprof/` on the monitoring port.", field: func(c *Config) any { return &c.Metrics.Profiles }},
 
 	{name: "logging.format", kind: Text, doc: "Format of the log output of `oarlock node`: `text`, or `json` for one JSON object per line.", field: func(c *Config) any { return &c.Logging.Format }},
-	{name: "logging.levels", kind: Text, doc: "Log levels, in the same format as `OARLOCK_LOG`, for example `\"raft=debug,info\"`. At startup, `OARLOCK_LOG` overrides this key. On SIGHUP, `oarlock node` rereads this key and applies it, even if `OARLOCK_LOG` is set.", field: func(c *Config) any { return &c.Logging.Levels }},
+	{name: "logging.levels", kind: Text, doc: "Log levels of `oarlock node`, in the same format as `OARLOCK_LOG`, for example `\"raft=debug,info\"`. At startup, `OARLOCK_LOG` overrides this key. On SIGHUP, `oarlock node` rereads this key and applies it, even if `OARLOCK_LOG` is set.", field: func(c *Config) any { return &c.Logging.Levels }},
 
 	{name: "limits.sessions_max", kind: Count, doc: "Maximum number of open client sessions. A busy client has up to 16. When the limit is exceeded, the least recently used session is closed.", field: func(c *Config) any { return &c.Limits.SessionsMax }},
 	{name: "limits.session_results_max", kind: Count, doc: "Maximum number of command results that a session retains, and thus of its commands in flight. Clients use at most 256. If a client retries a command, it receives the retained result, and the command is not executed again.", field: func(c *Config) any { return &c.Limits.SessionResultsMax }},

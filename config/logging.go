@@ -23,6 +23,17 @@ const (
 	LogJSON = "json"
 )
 
+// keys returns the keys that differ from their defaults.
+func (l Logging) keys() (keys []string) {
+	if l.Format == LogJSON {
+		keys = append(keys, "logging.format")
+	}
+	if l.Levels != "" {
+		keys = append(keys, "logging.levels")
+	}
+	return keys
+}
+
 // checkLogging validates the [logging] table.
 func (c *Config) checkLogging() error {
 	var format, levels error

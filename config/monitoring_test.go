@@ -77,3 +77,16 @@ func TestInvalidMetricsSettingsAreReported(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, "127.0.0.1:7193", address)
 }
+
+func TestEmbeddedServerNotesThatItIgnoresTheLoggingTable(t *testing.T) {
+	t.Parallel()
+	c := newTestConfig(t, 1)
+	c.Log.Kind, c.Logging.Levels = LogMemory, "raft=debug,info"
+	s, err := c.OpenServer(1, kv.New(), nil)
+	require.NoError(t, err)
+	defer func() { require.NoError(t, s.Close()) }()
+	testcluster.Wait(t, "the status has the note", func() bool {
+		return strings.Contains(strings.Join(s.Status().Notes, "\n"), "logging.levels affects only the oarlock command")
+	})
+	require.Empty(t, s.Status().Troubles)
+}

@@ -96,7 +96,7 @@ func (c *Config) spec(m Member) *node.Spec {
 	s := &node.Spec{
 		Cluster: c.Cluster, Self: describe(m), Server: c.ServerOptions(m, nil), Log: c.logSpec(), Network: c.network,
 		File: c.path, UsualDir: datadir.Dir(usualDir), UnusedDir: datadir.Dir(c.unusedDataDir(m)), Invalid: c.invalid,
-		OpensState: c.KV.Storage == KVDisk,
+		OpensState: c.KV.Storage == KVDisk, LoggingKeys: c.Logging.keys(),
 	}
 	if s.Network == nil {
 		s.Network = new(node.TCP)

@@ -59,4 +59,6 @@ type RoomState struct {
 	Missing int64
 	// Low is true if the disk may soon be full.
 	Low bool
+	// Deleted is true if the log's files were deleted while it is open. Full must then be true too.
+	Deleted bool `json:",omitempty" msgpack:",omitempty"`
 }

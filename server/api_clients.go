@@ -294,7 +294,7 @@ func (b clientBackend) clientStatus(unopened []raft.GroupID, groups []*group) wi
 	for _, g := range groups {
 		st.Groups = append(st.Groups, b.clientGroup(g, connected))
 	}
-	st.Profiles = b.clientProfiles(st.Groups)
+	st.Profiles, st.BrokenLinks = b.clientProfiles(st.Groups), b.brokenLinks()
 	return st
 }
 

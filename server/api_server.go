@@ -75,6 +75,7 @@ type Server struct {
 	hub           eventHub
 	expiries      expiries
 	surveys       surveyState
+	linkWatch     linkWatch
 	stacks        stackSampler
 	callPool      sync.Pool
 	loggerDone    chan struct{}
@@ -133,6 +134,7 @@ func Open(o Options) (*Server, error) {
 		shared.levelLimit.level.Store(1) // Assume that the stored groups can go back, until the default group is open.
 	}
 	s.shared.problems.detect = s.detectProblems
+	s.shared.problems.ended = s.shared.logResolved
 	s.clients = clients.New(clientBackend{s}, clients.Options(s.options.Clients), s.withServerID(s.options.Logger))
 	s.hub.relay.Store(o.relay)
 	if o.Subscription != nil {
@@ -151,6 +153,7 @@ func Open(o Options) (*Server, error) {
 	if len(o.SharedSettings) > 0 {
 		go s.watchSettings()
 	}
+	go s.watchStatus()
 	s.startSpares()
 	return s, nil
 }

@@ -76,7 +76,7 @@ func (l *logRead) respond() (answer []byte, err error) {
 		return nil, err
 	}
 	result.Application, result.Version = apply.Application(l.g.replica.options.StateMachine)
-	result.ReplayFrom = uint64(l.g.replica.replayFrom())
+	result.ReplayFrom, result.Replaced = uint64(l.g.replica.replayFrom()), l.g.replica.replacedAt()
 	return wire.EncodeClientValue(result)
 }
 

@@ -27,6 +27,7 @@ type quarantine struct {
 
 	trustedFrom    atomic.Uint64 // the index below which snapshots may contain a wrong state
 	replayFrom     atomic.Uint64 // a copy of findings.ReplayFrom for other goroutines
+	replaced       atomic.Uint64 // the highest index at which the checks have shown any replica's state to be replaced
 	refusal        error         // why the replica serves nothing; nil while it serves
 	purging        bool          // snapshots from before trustedFrom still have to be removed
 	snapshotAsker  raft.ServerID // the last server that asked this leader for a snapshot
@@ -282,11 +283,24 @@ func (q *quarantine) turn(now time.Duration) {
 	q.purgeSnapshots()
 }
 
-// appendAfterReplacement makes the leader of an idle group append the entry at ReplayFrom. Until then, the discarded state and
+// noteReplacements records the replacements that a check shows, so that an archiver learns of them from any server.
+func (q *quarantine) noteReplacements(reports []wire.CheckReport) {
+	for i := range reports {
+		q.replaced.Store(max(q.replaced.Load(), uint64(reports[i].Replaced)))
+	}
+}
+
+// endsAtReplacement reports whether no entry is committed after the latest replacement of a state.
+func (q *quarantine) endsAtReplacement() bool {
+	commit := q.r.commit
+	return q.findings.ReplayFrom == commit+1 || commit != 0 && q.replaced.Load() == uint64(commit)
+}
+
+// appendAfterReplacement makes the leader of an idle group append an entry. Until then, the discarded state and
 // the new one have the same index, so an archive cannot tell them apart.
 func (q *quarantine) appendAfterReplacement(now time.Duration) {
 	r := q.r
-	if from := q.findings.ReplayFrom; r.role == raft.RoleLeader && from == r.commit+1 && r.node.Status().Next == from {
+	if r.role == raft.RoleLeader && q.endsAtReplacement() && r.node.Status().Next == r.commit+1 {
 		// After a refusal, a later turn tries again, or a new leader appends its own entry.
 		_, _ = r.node.Propose(now, raft.KindNoOp, 1, raft.BlockHeaderSize+entrySize(wire.WallTimeBytes))
 	}
@@ -297,7 +311,7 @@ func (q *quarantine) deadline() time.Duration { return q.r.quiet.whileQuiet(q.re
 // hasOpenWork keeps a quarantined leader awake, so that it can transfer leadership. It also wakes a leader for
 // appendAfterReplacement.
 func (q *quarantine) hasOpenWork() bool {
-	return q.r.role == raft.RoleLeader && (q.refusal != nil || q.findings.ReplayFrom == q.r.commit+1)
+	return q.r.role == raft.RoleLeader && (q.refusal != nil || q.endsAtReplacement())
 }
 
 func (q *quarantine) addStatus(st *GroupStatus) {

@@ -343,6 +343,7 @@ func (c *stateChecks) conclude(check *wire.CheckRequest) {
 		f.Compare(check)
 		f.DropFormerMembers(c.r.withoutWitnesses(c.r.membership))
 	})
+	c.r.quarantine.noteReplacements(check.Reports)
 	// Continue only if the leader's copy of this replica's report is current. It may describe the state before a restart or
 	// a restore.
 	own, report := c.findOwn(check.ID), compare.ReportOf(check.Reports, c.self)

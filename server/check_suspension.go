@@ -156,6 +156,6 @@ func (s *suspension) stop(why error) {
 	}
 	s.jobs = nil
 	if s.isActive() {
-		s.r.setProblem(s.problemName(), nil)
+		s.r.shared.problems.withdraw(s.problemName())
 	}
 }

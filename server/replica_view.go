@@ -214,6 +214,9 @@ func (v *replicaView) snapshotsOnDemand() bool { return v.core.snapshots.onDeman
 
 func (v *replicaView) replayFrom() raft.Index { return raft.Index(v.core.quarantine.replayFrom.Load()) }
 
+// replacedAt returns wire.ClientLog.Replaced.
+func (v *replicaView) replacedAt() uint64 { return v.core.quarantine.replaced.Load() }
+
 func (v *replicaView) checkServable(index raft.Index) error { return v.core.CheckServable(index) }
 
 func (v *replicaView) readStream(from raft.Member, request transport.ChunkRequest) (transport.Chunk, int64, error) {

@@ -198,7 +198,7 @@ func (w *spaceMonitor) checkSpace() {
 	case state.Full != before.Full && !state.Full:
 		s.hub.publish([]Event{{Kind: EventProblem, Err: fmt.Errorf("resolved: disk space is available on %s again, and this server accepts new commands", state.Path)}})
 	// Emit an event only if the problem is new or Full has changed, because the numbers in the message change all the time.
-	case changed && (state.Full != before.Full || !wasReported):
+	case changed && (state.Full != before.Full || state.Deleted != before.Deleted || !wasReported):
 		s.hub.publish([]Event{{Kind: EventProblem, Err: text}})
 	}
 	// Skip the replicas while there is enough space, which they assume from the start. A changed amount to free matters to
@@ -206,9 +206,13 @@ func (w *spaceMonitor) checkSpace() {
 	if !state.Full && !state.Low && !before.Full && !before.Low {
 		return
 	}
+	level := spaceLevel{Full: state.Full, Low: state.Low, Deleted: state.Deleted}
+	if state.Full {
+		level.Missing = state.Missing
+	}
 	for _, g := range s.sortedGroups() {
-		if told := &g.spaceTold; told.Full != state.Full || told.Low != state.Low || state.Full && told.Missing != state.Missing {
-			*told = spaceLevel{state.Full, state.Low, state.Missing}
+		if g.spaceTold != level {
+			g.spaceTold = level
 			g.inbox.setSpace(state)
 			g.wake()
 		}
@@ -225,13 +229,17 @@ func (s *Server) logBytes() (total int64) {
 
 // spaceLevel is the part of a disk space measurement that a replica acts on.
 type spaceLevel struct {
-	Full, Low bool
-	Missing   int64
+	Full, Low, Deleted bool
+	Missing            int64
 }
 
 // spaceProblem returns an error that says how much space to free, or nil if there is enough space.
 func spaceProblem(s persistentlog.SpaceState) error {
 	switch {
+	case s.Deleted:
+		return fmt.Errorf("files of the store in %s were deleted, and this server acts as on a full disk; do not restart it, because "+
+			"that loses its data; first save the data with `oarlock backup --history`; then replace its store, or restore the backup "+
+			"if no majority has its files", s.Path)
 	case s.Full:
 		return fmt.Errorf("disk full: free up %s on the file system of %s; until then this server uses its reserve of %s, and new commands are refused unless a majority of servers has free space",
 			formatMiB(s.Missing), s.Path, formatMiB(s.Reserve))

@@ -524,3 +524,26 @@ func TestReserveCountsAGroupOnceAndOnlyUntilItIsErased(t *testing.T) {
 		require.Equal(t, without, reserve())
 	})
 }
+
+func TestServerOnDeletedFilesKeepsRunningButAcknowledgesNoCommand(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		disks := map[raft.ServerID]*fakeDisk{}
+		c := newCluster(t, 1, withFakeDisks(disks)).start()
+		leader := c.leader()
+		c.propose("a")
+		snapshots := leader.server.Status().Events[server.EventSnapshot]
+		disks[1].setAndWait(persistentlog.SpaceState{Full: true, Deleted: true})
+		require.Regexp(t, "were deleted.*do not restart it.*backup --history", problemsText(leader))
+		_, err := leader.server.Propose(t.Context(), group, []byte("refused"))
+		require.ErrorIs(t, err, server.ErrDiskFull)
+		require.ErrorContains(t, err, "its files were deleted")
+		reports, err := leader.server.InternalSurvey(t.Context())
+		require.NoError(t, err)
+		require.True(t, reports[0].StoreDeleted)
+		require.Equal(t, snapshots, leader.server.Status().Events[server.EventSnapshot])
+
+		disks[1].setAndWait(emptyDisk)
+		require.Empty(t, problemsText(leader))
+		c.propose("b")
+	})
+}

@@ -96,6 +96,7 @@ func (j *restoreJob) finish(r *replica, now time.Duration) {
 		r.emitEvent(Event{Kind: EventProblem, Err: fmt.Errorf("%w; the server executes its log again from entry %d", j.recovery.Behind, j.restoredIndex+1)})
 	}
 	if r.restoreErr != nil {
+		r.shared.logResolved(r.restoreErr)
 		r.restoreErr = nil
 		r.node.NeedSnapshot(now, false)
 	}

@@ -47,6 +47,8 @@ func (w *spaceWatch) needsSecondSnapshot() bool {
 // deadline returns when low disk space triggers the next snapshot.
 func (w *spaceWatch) deadline() time.Duration {
 	switch {
+	case w.Deleted: // A snapshot frees nothing, and a compaction would fail and stop the server.
+		return raft.Never
 	case !w.snapshotDue && !w.needsSecondSnapshot() && !(w.Full && w.r.snapshots.failed):
 		return raft.Never
 	case w.snapshotTriedAt == 0:
@@ -55,6 +57,8 @@ func (w *spaceWatch) deadline() time.Duration {
 		return w.snapshotTriedAt + lowSpaceSnapshotInterval
 	}
 }
+
+func (w *spaceWatch) addStatus(st *GroupStatus) { st.StoreDeleted = w.Deleted }
 
 // turn reports when this leader starts or stops refusing commands because disks are full.
 func (w *spaceWatch) turn(time.Duration) {
@@ -84,7 +88,9 @@ func (w *spaceWatch) diskFullError() error {
 func (w *spaceWatch) describeFullServers() string {
 	var full []string
 	s := w.r.node.Status()
-	if s.Full {
+	if w.Deleted {
+		full = append(full, fmt.Sprintf("server %d (its files were deleted; do not restart it)", s.ID))
+	} else if s.Full {
 		full = append(full, fmt.Sprintf("server %d (free up %s on the file system of %s)", s.ID, formatMiB(w.Missing), w.Path))
 	}
 	for _, p := range s.Progress {

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -24,7 +25,15 @@ type listedProblem struct {
 type problemSet struct {
 	mu     sync.Mutex
 	byName map[string]listedProblem
-	detect func() []string // finds further problems on demand; set before the first use, and may be nil
+	// These functions are set before the first use, and may be nil.
+	detect func() []detectedProblem // finds further problems on demand
+	ended  func(problem error)      // is called with mu held when a problem's message has left the list
+}
+
+// detectedProblem is a problem that is found on demand. Its name stays the same while its message changes.
+type detectedProblem struct {
+	name string
+	err  error
 }
 
 // set records a problem, or removes it if the error is nil. It reports whether the problem is new or its message has
@@ -36,7 +45,7 @@ func (t *problemSet) setForGroup(group raft.GroupID, name string, problem error)
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if problem == nil {
-		delete(t.byName, name)
+		t.remove(name)
 		return false
 	}
 	if old := t.byName[name].err; old != nil && old.Error() == problem.Error() {
@@ -49,10 +58,38 @@ func (t *problemSet) setForGroup(group raft.GroupID, name string, problem error)
 	return true
 }
 
+// remove ends a problem. The caller holds mu.
+func (t *problemSet) remove(name string) {
+	old := t.byName[name].err
+	delete(t.byName, name)
+	if old != nil && t.ended != nil && !t.lists(old.Error()) {
+		t.ended(old)
+	}
+}
+
+// withdraw removes a problem that has not ended, because a worse report takes its place.
+func (t *problemSet) withdraw(name string) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	delete(t.byName, name)
+}
+
+// logResolved logs the end of a problem. It emits no event, because users count and alert on EventProblem.
+func (s *shared) logResolved(problem error) {
+	defer func() { _ = recover() }() // If the logger panics, only this line is lost.
+	if s.logger != nil {
+		s.logger.Info("resolved: "+EventProblem.String(), "error", problem)
+	}
+}
+
 // hasMessage reports whether any recorded problem has the given message.
 func (t *problemSet) hasMessage(message string) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	return t.lists(message)
+}
+
+func (t *problemSet) lists(message string) bool {
 	for _, p := range t.byName {
 		if p.err.Error() == message {
 			return true
@@ -65,7 +102,11 @@ func (t *problemSet) hasMessage(message string) bool {
 func (t *problemSet) clearGroup(id raft.GroupID) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	maps.DeleteFunc(t.byName, func(_ string, p listedProblem) bool { return p.group == id })
+	for name, p := range t.byName {
+		if p.group == id {
+			t.remove(name)
+		}
+	}
 }
 
 // problemsListedMax limits the problems listed in a status, in case thousands of groups have one each.
@@ -74,7 +115,11 @@ const problemsListedMax = 200
 // messages returns the recorded problems, sorted by name, followed by the detected ones. Equal messages appear once.
 func (t *problemSet) messages() (all []string) {
 	if t.detect != nil {
-		defer func() { all = append(all, t.detect()...) }()
+		defer func() {
+			for _, p := range t.detect() {
+				all = append(all, p.err.Error())
+			}
+		}()
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -97,8 +142,8 @@ func (r *replica) setProblem(name string, problem error) bool {
 
 // SetProblem reports an ongoing problem that the server cannot detect on its own, such as an expiring certificate.
 // Status lists the problem until you call SetProblem with the same name and a nil error. A new or changed message is
-// also logged and emitted as an event. The message should identify the affected file or address and say what to do.
-// SetProblem is safe for concurrent use.
+// also logged and emitted as an event, and the end is logged. The message should identify the affected file or address
+// and say what to do. SetProblem is safe for concurrent use.
 func (s *Server) SetProblem(name string, problem error) {
 	if s.shared.problems.set(name, problem) {
 		s.hub.publish([]Event{{Kind: EventProblem, Err: problem}})
@@ -130,27 +175,54 @@ func (s *Server) sharesGroupWith(peer raft.ServerID) bool {
 }
 
 // detectProblems returns the current problems of the logger and of the connections to peers, and any unopened groups.
-func (s *Server) detectProblems() (all []string) {
+func (s *Server) detectProblems() (all []detectedProblem) {
+	add := func(name string, err error) { all = append(all, detectedProblem{name, err}) }
 	if stopped := s.stoppedShardsProblem(); stopped != "" {
-		all = append(all, stopped)
+		add("shards", errors.New(stopped))
 	}
 	if s.shared.gate.isStuck() {
-		all = append(all, errGateClosed.Error())
+		add("gate", errGateClosed)
 	}
 	// Leave out shards: package shardhost reports the ones that it cannot open.
 	if unopened := slices.DeleteFunc(s.unopenedGroups(), s.shared.catalogOwns); len(unopened) > 0 {
-		all = append(all, fmt.Sprintf("groups %s are in this server's store, but not open, so this server does not count "+
+		add("unopened", fmt.Errorf("groups %s are in this server's store, but not open, so this server does not count "+
 			"towards their majorities; the application must open them after every start", wire.NameGroups(unopened)))
 	}
 	if err := logqueue.Of(s.options.Logger).Problem(); err != nil {
-		all = append(all, err.Error())
+		add("logger", err)
 	}
 	for _, p := range s.options.Transport.Status().Peers {
 		if p.Trouble != "" && s.sharesGroupWith(p.ID) {
-			all = append(all, p.Trouble)
+			add(fmt.Sprint("peer ", p.ID), errors.New(p.Trouble))
 		}
 	}
 	return all
+}
+
+// statusWatchInterval is the time between two rounds of watchStatus.
+const statusWatchInterval = time.Second
+
+// watchStatus notices what no event reports, until the server stops: since when a link is broken, and that a detected
+// problem has ended.
+func (s *Server) watchStatus() {
+	ticker := time.NewTicker(statusWatchInterval)
+	defer ticker.Stop()
+	var before []detectedProblem
+	for {
+		select {
+		case <-ticker.C:
+		case <-s.Done():
+			return
+		}
+		s.brokenLinks()
+		now := s.detectProblems()
+		for _, old := range before {
+			if !slices.ContainsFunc(now, func(p detectedProblem) bool { return p.name == old.name }) && !s.isStopping() {
+				s.shared.logResolved(old.err)
+			}
+		}
+		before = now
+	}
 }
 
 // listStoredGroups reads the ids of the groups in the log. It runs once, before any group is open, so that Status never

@@ -2,6 +2,8 @@ package server
 
 import (
 	"errors"
+	"log/slog"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -30,4 +32,23 @@ func TestProblemIsListedUntilClearedAndEmittedOnce(t *testing.T) {
 	s.SetProblem("a", nil)
 	require.Empty(t, reported())
 	require.Empty(t, s.shared.problems.messages())
+}
+
+func TestEndOfAProblemIsLoggedWhenItsMessageLeavesTheStatus(t *testing.T) {
+	var log strings.Builder
+	s := &shared{logger: slog.New(slog.NewTextHandler(&log, nil))}
+	s.problems.ended = s.logResolved
+	s.problems.set("never set", nil)
+	s.problems.set("port", errors.New("taken"))
+	s.problems.set("port", errors.New("still taken"))
+	s.problems.set("worse", errors.New("withdrawn"))
+	s.problems.withdraw("worse")
+	s.problems.setForGroup(2, "group 2", errors.New("shared"))
+	s.problems.setForGroup(3, "group 3", errors.New("shared"))
+	s.problems.clearGroup(2)
+	require.Empty(t, log.String())
+	s.problems.set("port", nil)
+	s.problems.set("port", nil)
+	s.problems.clearGroup(3)
+	require.Regexp(t, `^\S+ level=INFO msg="resolved: trouble" error="still taken"\n\S+ level=INFO msg="resolved: trouble" error=shared\n$`, log.String())
 }

@@ -76,7 +76,7 @@ func (v *survey) ask(ctx context.Context, groups []*group) error {
 	id := rand.Uint64()
 	var requests []raft.Message
 	for _, g := range groups {
-		own := g.replica.report()
+		own := g.report()
 		if len(v.reports) == 0 && v.settings == nil {
 			own.Host = v.s.hostReport()
 		}
@@ -136,7 +136,7 @@ func (s *Server) answerSurvey(m *raft.Message) error {
 	}
 	response := wire.SurveyResponse{Survey: request.Survey, Report: wire.ReplicaReport{NotOpen: true}}
 	if g := s.group(m.Group); g != nil {
-		response.Report = g.replica.report()
+		response.Report = g.report()
 	}
 	if raft.ServerID(response.Report.Leader) == m.To {
 		response.Membership = new(wire.ClientMembershipOf(response.Report.Membership))
@@ -187,7 +187,7 @@ func (r *replica) report() wire.ReplicaReport {
 		Term:       uint64(st.Term), Leader: uint64(st.Leader),
 		Stopped: st.Fenced != nil, LostData: st.LostData, StorageHung: st.StorageHung, DiskFull: st.Full,
 		ApplyHung: st.ApplyHung > 0, NoSnapshot: st.NoSnapshot != nil, Quarantined: st.Checks.Quarantined || st.Checks.Replacing,
-		Witness: st.Witness,
+		Witness: st.Witness, StoreDeleted: st.StoreDeleted,
 	}
 	for _, p := range st.Progress {
 		program := r.upgrades.findProgram(p.ID, p.Store)

@@ -39,7 +39,9 @@ func newMemberWait() *cobra.Command {
 		"the next server. The command therefore also waits for shards that are moving.\n\n" +
 		"Exit status 1: a server was not ready within --timeout, or there is no leader. If so, do not restart\n" +
 		"another server. The error shows which server is not ready; see that server's log for the reason.\n" +
-		"The command fails at once if a new program executes old entries differently from the previous one.\n\n" +
+		"Voters that run but cannot reach each other are not ready, if the cluster then survives fewer failures.\n" +
+		"The command fails at once if the state of a new program differs from that of the previous one, or if a\n" +
+		"server's files were deleted.\n\n" +
 		"When you restart a server, stop its old process before you run this command. Otherwise the command\n" +
 		"reports the old process as ready."
 	return c

@@ -150,7 +150,7 @@ func (p process) start(ctx context.Context, m config.Member, logger *slog.Logger
 			return nil, err
 		}
 	}
-	o.Logger, o.Context = logger, ctx
+	o.Logger, o.AppliesLogging, o.Context = logger, true, ctx
 	o.Started = func(s *server.Server) {
 		cluster := s.Status().Identity.Cluster // In a pod, conf may lack the cluster id, so ask the server.
 		printWithin(stdout, startMessageWait, fmt.Sprintf("server %d of cluster %s at %s, data in %s", m.ID, cluster, m.Address, conf.DataDir(m)))

@@ -31,7 +31,7 @@ func printVerdict(answers []inspect.Answer, shards *inspect.Shards, electionTime
 }
 
 // printLastBackups prints the newest backup time that any server knows, for each group that has one. With several groups
-// or shards, the cluster's last good backup follows: that of the worst group. It prints nothing if no group has a backup.
+// or shards, the cluster's last good backup follows: that of the worst group.
 func printLastBackups(to io.Writer, answers []inspect.Answer, shards *inspect.Shards, now time.Time) {
 	newest := make(map[raft.GroupID]time.Time)
 	for _, a := range answers {
@@ -56,10 +56,12 @@ func printLastBackups(to io.Writer, answers []inspect.Answer, shards *inspect.Sh
 	} else if shards != nil {
 		all = append(all, shards.Backups...)
 	}
-	if !slices.ContainsFunc(all, func(b inspect.Backup) bool { return !b.Time.IsZero() }) {
+	if len(all) == 0 {
 		return
 	}
 	switch worst := slices.MinFunc(all, func(a, b inspect.Backup) int { return a.Time.Compare(b.Time) }); {
+	case !slices.ContainsFunc(all, func(b inspect.Backup) bool { return !b.Time.IsZero() }):
+		fmt.Fprintln(to, "no backup or archive of this cluster is known")
 	case worst.Unseen:
 		fmt.Fprintf(to, "the last good backup is unknown: no server of %s was asked\n", worst.Of)
 	case worst.Time.IsZero():

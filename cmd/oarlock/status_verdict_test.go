@@ -35,6 +35,7 @@ func TestStatusShowsTheLastGoodBackup(t *testing.T) {
 	before := oarlock(t, "status", c.path, "--json")
 	require.NotContains(t, before.succeeds(t), "last_backup")
 	require.NotContains(t, before.stderr, "last good backup")
+	require.Contains(t, before.stderr, "no backup or archive of this cluster is known")
 
 	oarlock(t, "backup", c.path, filepath.Join(t.TempDir(), "daily.backup")).succeeds(t)
 	after := oarlock(t, "status", c.path, "--json")

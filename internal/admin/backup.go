@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/fitness"
 	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/internal/system/workdir"
 	"github.com/oarlock/oarlock/internal/wire"
@@ -27,6 +28,9 @@ type BackupOptions struct {
 	AllGroups         bool
 	Partial           bool
 }
+
+// WarningPrefix begins a notice of a single group's backup that casts doubt on the result.
+const WarningPrefix = "warning: "
 
 func (o BackupOptions) notify(format string, args ...any) {
 	if o.Notice != nil {
@@ -129,6 +133,9 @@ func (b groupBackup) openAnywhere(ctx context.Context) (*remote.Download, error)
 			err = refuseShards(ctx, download.Stream)
 		}
 		if err == nil {
+			if j := s.Judge(); j.Source == fitness.Suspect {
+				b.options.notify("%sthe backup may hold a wrong state: server %d %s; run `oarlock verify`", WarningPrefix, s.Server, j.SourceReason)
+			}
 			return download, nil
 		}
 		download.Stream.Close()

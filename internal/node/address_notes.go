@@ -50,8 +50,9 @@ type addressWatch struct {
 	loopbackNames map[string]bool        // whether a peer's host name stands for a loopback address
 }
 
-// watchAddresses keeps the notes about addresses up to date until ctx ends, and logs each new one.
-func (s *Server) watchAddresses(ctx context.Context) {
+// watchAddresses keeps the notes about addresses up to date until ctx ends, and logs each new one. It appends the
+// constant notes.
+func (s *Server) watchAddresses(ctx context.Context, constant []string) {
 	w := addressWatch{Server: s, reachedBy: make(map[raft.ServerID]bool), loopbackNames: make(map[string]bool)}
 	var streaks map[string]int
 	for sleep(ctx, addressCheckInterval) {
@@ -72,7 +73,7 @@ func (s *Server) watchAddresses(ctx context.Context) {
 		if list := s.spec.List; list != nil && list.Notes != nil {
 			notes = append(notes, list.Notes()...)
 		}
-		notes = append(notes, w.bootstrapNotes(ctx)...)
+		notes = slices.Concat(notes, w.bootstrapNotes(ctx), constant)
 		s.transport.notes.Store(&notes)
 	}
 }

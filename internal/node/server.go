@@ -29,6 +29,8 @@ type Options struct {
 	// Witness makes the server store the log and execute nothing. The state machines and the kinds are then ignored.
 	Witness bool
 	Logger  *slog.Logger // receives diagnostic messages; nil discards them
+	// AppliesLogging is true if Logger follows the table [logging], as that of the oarlock command does.
+	AppliesLogging bool
 	// Profile replaces the name and the tags in the Spec. It may be nil.
 	Profile *server.Profile
 	// OpenMachine, if not nil, opens a state machine whose storage is part of the store, so that a repair replaces both.
@@ -325,7 +327,8 @@ func (s *Server) startTasks(options server.Options, o Options) context.Context {
 		}()
 	}
 	s.startMissedGroupsWatch(ctx)
-	s.tasks.Go(func() { s.watchAddresses(ctx) })
+	settingsNotes := s.reportUnusedLogging(o)
+	s.tasks.Go(func() { s.watchAddresses(ctx, settingsNotes) })
 	if s.spec.Log.Kind == LogMemory {
 		return ctx
 	}

@@ -36,6 +36,19 @@ func (s *Spec) markSettingsFile() error {
 	return nil
 }
 
+// reportUnusedLogging logs and returns a note for each key of the table [logging] that has no effect.
+func (s *Server) reportUnusedLogging(o Options) (notes []string) {
+	if o.AppliesLogging {
+		return nil
+	}
+	for _, key := range s.spec.LoggingKeys {
+		note := key + " affects only the oarlock command; configure this program's own logging instead"
+		s.logger.Warn("a setting has no effect", "note", note)
+		notes = append(notes, note)
+	}
+	return notes
+}
+
 // mayReplace reports whether the member may take the place of a store that the cluster has under its id.
 func (l *List) mayReplace(store raft.StoreID) bool {
 	return l.ReplaceDisk && (l.LostStore.IsZero() || l.LostStore == store)

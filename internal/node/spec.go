@@ -37,6 +37,8 @@ type Spec struct {
 	Log    LogSpec
 	// OpensState is true if the node opens a database in Dir.State itself. Otherwise that folder may be the application's.
 	OpensState bool
+	// LoggingKeys lists the keys of the table [logging] that are set. See Options.AppliesLogging.
+	LoggingKeys []string
 
 	Network Network       // opens listeners and connections; nil means TCP
 	lent    *lentListener // replaces the Network's listener for the peer address; see UsePort

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/oarlock/oarlock/internal/fitness"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -89,7 +90,8 @@ func (g Group) Sources(ctx context.Context, wanted raft.ServerID) ([]Answer, err
 		}
 	}
 	slices.SortStableFunc(fit, func(a, b Answer) int {
-		return cmp.Or(cmp.Compare(a.rank(), b.rank()), cmp.Compare(b.Replica().Applied, a.Replica().Applied))
+		return cmp.Or(cmp.Compare(a.Judge().Source, b.Judge().Source), cmp.Compare(a.rank(), b.rank()),
+			cmp.Compare(b.Replica().Applied, a.Replica().Applied))
 	})
 	if len(fit) == 0 {
 		return nil, noSourceError(found, wanted)
@@ -117,16 +119,16 @@ func markStrays(found []Answer) error {
 	return err
 }
 
-// rank sorts the leader after the followers, because followers are less busy. A quarantined server comes last: it
-// refuses backups and snapshots, but may be the leader that an admin request needs.
+// Judge judges the replica that the answer describes.
+func (a *Answer) Judge() fitness.Judgement { return Judge(a.Server, a.Replica()) }
+
+// rank orders servers whose states are equally suitable. Followers come first, because they are less busy. Among suspect
+// states the leader's comes first, because the clients got their results from it.
 func (a *Answer) rank() int {
-	switch {
-	case a.Replica().Checks.Quarantined:
-		return 2
-	case a.IsLeader():
-		return 1
+	if a.IsLeader() == (a.Judge().Source == fitness.Suspect) {
+		return 0
 	}
-	return 0
+	return 1
 }
 
 // checkSameCluster fails if the servers belong to different clusters, because the client cannot tell which one is
@@ -165,23 +167,16 @@ func noSourceError(found []Answer, wanted raft.ServerID) error {
 
 // unfitReason returns why a server that has answered has no usable state of the group, or "".
 func (a *Answer) unfitReason() string {
-	switch g := a.Replica(); {
+	switch g, j := a.Replica(), a.Judge(); {
 	case a.stray:
 		return "runs a different history than most servers"
-	case g.Fenced != "":
-		return "has stopped: " + g.Fenced
-	case !g.Born:
-		return "is waiting for the other initial members"
-	case g.Removed:
-		return "was removed from the cluster"
-	case g.LostData:
-		return "has lost data that it had acknowledged"
-	case g.Witness:
-		return "is a witness, which runs no application"
-	case g.NoSnapshot != "":
-		return "has no state yet: " + g.NoSnapshot
+	case j.Source != fitness.Unfit:
+		return ""
+	case g.Fenced != "" || g.NoSnapshot != "":
+		return j.SourceReason + ": " + cmp.Or(g.Fenced, g.NoSnapshot)
+	default:
+		return j.SourceReason
 	}
-	return ""
 }
 
 // history returns the server's GroupStatus.History, which identifies its bootstrap record. It returns "" if the server

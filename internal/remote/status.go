@@ -5,6 +5,7 @@ import (
 	"math"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/fitness"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -38,6 +39,9 @@ type Status struct {
 	// Zones says for each zone which of Groups, and how many shards, its loss would stop. It is empty unless Groups has the
 	// default group. Servers older than 0.5.0 report none.
 	Zones []wire.ZoneLoss `json:",omitempty" msgpack:",omitempty"`
+	// BrokenLinks lists the peers with which the server lacks a connection, including those that are down. Servers older than
+	// 0.7.0 report none.
+	BrokenLinks []wire.BrokenLink `json:"-" msgpack:"-"`
 }
 
 // GroupStatus is what one server knows about one group. On a server that is not the leader, it may be out of date.
@@ -118,6 +122,18 @@ type GroupStatus struct {
 	wire.GroupDetails
 }
 
+// Judge judges the replica of the given server by its own status.
+func Judge(server raft.ServerID, g GroupStatus) fitness.Judgement {
+	c := &g.Checks
+	return fitness.Judge(fitness.Replica{
+		Stopped: g.Fenced != "", Unborn: !g.Born, Removed: g.Removed, LostData: g.LostData, StorageHung: g.StorageHung,
+		StoreDeleted: g.StoreDeleted, DiskFull: g.DiskFull, NoSnapshot: g.NoSnapshot != "", ApplyHung: g.ApplyHung,
+		Witness: g.Witness, NoLeader: g.Leader == 0, CommandsHeld: g.CommandsHeld, Refused: g.Refusal != "",
+		Quarantined: c.Quarantined, Replacing: c.Replacing, StateDiffers: fitness.Deviates(server, c.Differences),
+		ReplayDiffers: c.ReplayDiffers != "", ReplayPending: c.ReplayPending, AwaitsPeers: c.ReplayPending && c.ReplayUnchecked != "",
+	})
+}
+
 // Progress is the leader's view of a member's replication progress.
 type Progress struct {
 	ID    raft.ServerID
@@ -153,7 +169,7 @@ func ParseStatus(raw []byte) (Status, error) {
 
 func statusOf(answer *wire.ClientStatus) (Status, error) {
 	s := Status{Server: raft.ServerID(answer.Server), Troubles: answer.Troubles, Notes: answer.Notes, Stopping: answer.Stopping, Version: answer.Version}
-	s.Zones = answer.Zones
+	s.Zones, s.BrokenLinks = answer.Zones, answer.BrokenLinks
 	copy(s.Cluster[:], answer.Cluster)
 	copy(s.Store[:], answer.Store)
 	for _, id := range answer.Unopened {

@@ -104,6 +104,8 @@ type ClientStatus struct {
 	Profiles []ClientProfile `msgpack:"profiles,omitempty"`
 	// Zones is set in the status of the default group or of all groups, and on the first page; omitted by old servers.
 	Zones []ZoneLoss `msgpack:"zones,omitempty"`
+	// BrokenLinks is omitted if empty, and by old servers.
+	BrokenLinks []BrokenLink `msgpack:"broken_links,omitempty"`
 	// Next is the first group id of the next page. It is set only in answers to status_page, and not on the last page.
 	Next uint64 `msgpack:"next,omitempty"`
 }
@@ -173,6 +175,8 @@ type GroupDetails struct {
 	SparesReady int `json:"spares_ready,omitempty" msgpack:"spares_ready,omitempty"`
 	// CommandsHeld is true while this replica refuses commands, because a list has restored the group and it has too few voters.
 	CommandsHeld bool `json:"commands_held,omitempty" msgpack:"commands_held,omitempty"`
+	// StoreDeleted is true if the files of this server's log were deleted while it runs. It then acts as on a full disk.
+	StoreDeleted bool `json:"store_deleted,omitempty" msgpack:"store_deleted,omitempty"`
 }
 
 // ClientProgress is a leader's view of one other server.

@@ -56,4 +56,6 @@ type ClientLog struct {
 	Version     string `msgpack:"version,omitempty"`
 	// ReplayFrom is the server's CheckRecord.ReplayFrom.
 	ReplayFrom uint64 `msgpack:"replay_from,omitempty"`
+	// Replaced is the highest CheckReport.Replaced that the server has seen since it started.
+	Replaced uint64 `msgpack:"replaced,omitempty"`
 }

@@ -1,6 +1,10 @@
 package wire
 
-import "github.com/oarlock/oarlock/raft"
+import (
+	"time"
+
+	"github.com/oarlock/oarlock/raft"
+)
 
 // SurveyRequest is the notice that asks a server for the report of one replica.
 type SurveyRequest struct {
@@ -40,10 +44,35 @@ type ReplicaReport struct {
 	Quarantined bool `msgpack:"quarantined,omitempty"`
 	Witness     bool `msgpack:"witness,omitempty"`
 
+	StoreDeleted bool     `msgpack:"store_deleted,omitempty"`
+	BrokenLinks  []uint64 `msgpack:"broken_links,omitempty"` // the result of LastingLinks
+
 	Host *HostReport `msgpack:"host,omitempty"`
 	// Settings has the server.Options.SharedSettings that the request lacks. Releases before 0.4.0 omit it. Releases after
 	// 0.6.0 treat the digests of their revocations and authorities as two more settings.
 	Settings map[string]string `msgpack:"settings,omitempty"`
+}
+
+// BrokenLink says that a server lacks a connection to a peer, or from it. The peer may simply be down.
+type BrokenLink struct {
+	Server uint64        `msgpack:"server"`
+	Age    time.Duration `msgpack:"age"`
+}
+
+// A link counts as broken after brokenLinkTimeouts election timeouts, but not before a healthy peer would have dialled again.
+const (
+	brokenLinkTimeouts = 3
+	brokenLinkAgeMin   = 5 * time.Second
+)
+
+// LastingLinks returns the peers of the links that have been broken for long enough to count in the verdict.
+func LastingLinks(links []BrokenLink, electionTimeout time.Duration) (peers []uint64) {
+	for _, l := range links {
+		if l.Age >= max(brokenLinkTimeouts*electionTimeout, brokenLinkAgeMin) {
+			peers = append(peers, l.Server)
+		}
+	}
+	return peers
 }
 
 // FollowerReport is a leader's view of another member.

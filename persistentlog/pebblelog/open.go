@@ -89,6 +89,7 @@ func Open(dir string, options Options) (_ *Log, err error) {
 	if l.lock, err = storeKind.Lock(options.FS, dir); err != nil {
 		return nil, err
 	}
+	reserve.Watch(l.lock)
 	if err := l.openLocked(); err != nil {
 		l.closed.Store(true)
 		return nil, errors.Join(fence.RootCause(err), l.closeWithTimeout())

@@ -183,6 +183,7 @@ func Open(dir string, options Options) (_ *Log, err error) {
 	if l.lock, err = storeKind.Lock(l.fs, dir); err != nil {
 		return nil, err
 	}
+	l.reserve.Watch(l.lock)
 	if err := l.openLocked(); err != nil {
 		l.closed.Store(true)
 		return nil, errors.Join(err, l.closeWithTimeout())

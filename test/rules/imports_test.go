@@ -28,6 +28,7 @@ var plan = []importRule{
 	{path: "feed", floor: 2, may: []string{"statemachine"}},
 	{path: "internal/feedread", floor: 3, may: []string{"feed", "internal/wire"}},
 	{path: "internal/wire", floor: 2, may: []string{"feed", "raft"}},
+	{path: "internal/fitness", floor: 3, may: []string{"raft", "internal/wire"}},
 	{path: "internal/typed", floor: 2, may: []string{"statemachine"}},
 	{path: "internal/catalog", floor: 3, may: []string{"backup", "raft", "statemachine", "internal/wire"}},
 	{path: "internal/spares", floor: 3, may: []string{"raft", "internal/wire", "internal/catalog"}},
@@ -102,8 +103,8 @@ var plan = []importRule{
 		"feed", "internal/catalog", "internal/placement", "internal/node/shardhost",
 		"server", "client", "raft", "statemachine", "persistentlog", "persistentlog/memlog", "persistentlog/vfsdir", "transport", "transport/memnet",
 	}},
-	{path: "internal/remote", floor: 3, may: []string{"internal/system/progress", "internal/system/dialer", "backup", "raft", "internal/wire"}},
-	{path: "internal/admin", floor: 4, may: []string{"internal/system/workdir", "internal/system/progress", "backup", "raft", "internal/wire", "internal/remote", "internal/catalog", "internal/placement"}},
+	{path: "internal/remote", floor: 3, may: []string{"internal/fitness", "internal/system/progress", "internal/system/dialer", "backup", "raft", "internal/wire"}},
+	{path: "internal/admin", floor: 4, may: []string{"internal/fitness", "internal/system/workdir", "internal/system/progress", "backup", "raft", "internal/wire", "internal/remote", "internal/catalog", "internal/placement"}},
 	{path: "client", floor: 4, may: []string{"internal/system/progress", "internal/system/dialer", "internal/admin", "internal/remote", "feed", "internal/feedread", "backup", "raft", "transport", "internal/wire", "internal/catalog"}},
 	{path: "archive", floor: 5, may: []string{"internal/system/workdir", "backup", "client", "raft", "statemachine", "internal/wire", "internal/apply", "internal/catalog", "internal/admin"}},
 	{path: "sim", floor: 5, may: []string{
@@ -117,7 +118,7 @@ var plan = []importRule{
 		"internal/catalog", "internal/placement",
 	}},
 	{path: "sim/mutants", floor: 6}, // This command compiles package sim's tests and imports nothing
-	{path: "internal/node/health", floor: 5, may: []string{"server", "raft", "internal/wire", "internal/catalog"}},
+	{path: "internal/node/health", floor: 5, may: []string{"internal/fitness", "server", "raft", "internal/wire", "internal/catalog"}},
 	{path: "monitor", floor: 5, may: []string{"internal/system/forks", "server", "raft", "internal/node/health", "internal/wire", "internal/catalog", "internal/costs"}},
 	{path: "internal/node/datadir", floor: 3, may: []string{"internal/system/workdir", "raft", "backup", "persistentlog", "internal/store/storefile", "internal/text/smallfile", "internal/system/errno"}},
 	{path: "internal/node/certs", floor: 5, may: []string{"internal/system/workdir", "internal/system/progress", "raft", "server", "internal/wire", "internal/text/units", "internal/text/smallfile"}},
@@ -135,7 +136,7 @@ var plan = []importRule{
 		"backup", "server", "raft", "persistentlog", "internal/wire", "internal/node/datadir", "internal/node",
 	}},
 	{path: "internal/node/rollback", floor: 5, may: []string{
-		"archive", "internal/admin", "internal/apply", "internal/catalog", "internal/restore",
+		"archive", "internal/admin", "internal/remote", "internal/apply", "internal/catalog", "internal/restore",
 		"backup", "server", "client", "raft", "statemachine", "internal/wire", "internal/node/offline",
 	}},
 	{path: "config", floor: 5, may: []string{

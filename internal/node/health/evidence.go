@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 
+	"github.com/oarlock/oarlock/internal/fitness"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -82,7 +83,7 @@ func (e *evidence) isLeader(m raft.Member) bool {
 }
 
 func (e *evidence) judgeMember(member raft.Member) Member {
-	m := Member{ID: member.ID, Address: member.Address, Role: "joining", store: member.Store}
+	m := Member{ID: member.ID, Address: member.Address, Role: "joining", store: member.Store, lacks: fitness.Down}
 	var own wire.ReplicaReport
 	answered, replaced := false, false
 	for i := range e.reports {
@@ -108,8 +109,10 @@ func (e *evidence) judgeMember(member raft.Member) Member {
 		}
 	}
 	follows := raft.ServerID(own.Leader) == e.leader && own.Term == e.term
-	switch m.Defect = outage(&own, &seen); {
-	case m.Defect != "":
+	witness := own.Witness || !answered && seen.Witness
+	switch j := judgeReports(&own, &seen, witness); {
+	case j.Count == fitness.Down:
+		m.Defect = j.CountReason
 	case answered && (seen.Silent || e.view == nil && e.leader != 0 && !leads && !follows):
 		m.Defect = "runs, but has no contact with the leader"
 	case !answered && replaced && (seen.Silent || e.view == nil && !leads):
@@ -119,49 +122,29 @@ func (e *evidence) judgeMember(member raft.Member) Member {
 	case !answered && e.view == nil && !leads:
 		m.Defect, m.Unknown = "is silent: it is down, cannot be reached from here, or is too old to report", true
 	default:
-		m.judgeRunning(&own, &seen, answered)
+		m.Up, m.witness, m.lacks, m.brokenLinks = true, witness, j.Count, own.BrokenLinks
+		m.Defect = cmp.Or(j.CountReason, m.describeMissingReport(answered))
 	}
 	return m
 }
 
-// outage returns why a running server does not count as up for the group, or "".
-func outage(own *wire.ReplicaReport, seen *wire.FollowerReport) string {
-	switch {
-	case own.NotOpen:
-		return "has not opened the group"
-	case own.Stopped:
-		return "has stopped"
-	case own.LostData || seen.LostData && !seen.Silent:
-		return "has lost data, and does not count until its store is replaced"
-	case own.StorageHung:
-		return "has a disk that does not respond"
-	}
-	return ""
+// judgeReports judges a member by its own report and by the leader's view of it. Either may be empty.
+func judgeReports(own *wire.ReplicaReport, seen *wire.FollowerReport, witness bool) fitness.Judgement {
+	return fitness.Judge(fitness.Replica{
+		NotOpen: own.NotOpen, Stopped: own.Stopped, LostData: own.LostData || seen.LostData && !seen.Silent,
+		StorageHung: own.StorageHung, StoreDeleted: own.StoreDeleted, DiskFull: own.DiskFull || seen.DiskFull,
+		Fetching: seen.Fetching, Stalled: seen.Stalled, Quarantined: own.Quarantined, NoSnapshot: own.NoSnapshot,
+		ApplyHung: own.ApplyHung, Witness: witness,
+	})
 }
 
-// judgeRunning marks m as up, and records its defect, if any, and whether it can store writes and serve clients.
-func (m *Member) judgeRunning(own *wire.ReplicaReport, seen *wire.FollowerReport, answered bool) {
-	full := own.DiskFull || seen.DiskFull
-	receives := !seen.Fetching && !seen.Stalled
-	m.Up, m.stores = true, !full && receives
-	m.witness = own.Witness || !answered && seen.Witness
-	m.serves = !m.witness && receives && !own.NoSnapshot && !own.Quarantined && !own.ApplyHung
+// describeMissingReport returns the defect of a member that is up, but has not answered the caller.
+func (m Member) describeMissingReport(answered bool) string {
 	switch {
-	case full:
-		m.Defect = "has a full disk, so it stores no new writes"
-	case seen.Fetching:
-		m.Defect = "is fetching a snapshot, and stores no new writes until it has caught up"
-	case seen.Stalled:
-		m.Defect = "answers the leader, but receives no entries, so it stores no new writes"
-	case own.Quarantined:
-		m.Defect = "is quarantined: it votes, but serves no clients"
-	case own.NoSnapshot:
-		m.Defect = "waits for a snapshot: it votes, but serves no clients"
-	case own.ApplyHung:
-		m.Defect = "has a state machine that hangs: it votes, but serves no clients"
 	case !answered && m.Role == "leader":
-		m.Defect = "leads, but sent no report: it cannot be reached from here, or is too old to report"
-	case !answered && !seen.Old:
-		m.Defect = "answers the leader, but sent no report"
+		return "leads, but sent no report: it cannot be reached from here, or is too old to report"
+	case !answered && !m.Old:
+		return "answers the leader, but sent no report"
 	}
+	return ""
 }

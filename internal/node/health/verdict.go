@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/oarlock/oarlock/internal/fitness"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -57,12 +58,14 @@ type Member struct {
 	Old     bool    // the member runs release 0.2.0 or earlier, according to the leader
 	Defect  string  // what is wrong with the member, such as "has stopped"; empty if it is healthy
 	Behind  *uint64 // how many of the leader's entries the member lacks; nil if unknown
+	// LinkDefect is like Defect, and is set if the member's broken links lower the group's tolerance.
+	LinkDefect string
 
-	store   raft.StoreID
-	voter   bool
-	stores  bool // the member counts towards the majority for a new write
-	serves  bool // the member could lead and return results
-	witness bool // the member is up as a witness
+	store       raft.StoreID
+	voter       bool
+	lacks       fitness.Count
+	witness     bool     // the member is up as a witness
+	brokenLinks []uint64 // see wire.ReplicaReport
 }
 
 // Note returns the member's defect as a sentence without a full stop.
@@ -153,7 +156,7 @@ func judgeGroup(id raft.GroupID, reports []wire.ReplicaReport) GroupVerdict {
 	e := gatherEvidence(reports)
 	g := GroupVerdict{Group: id, Leader: e.leader, Tolerates: -1}
 	voters, up := make(map[raft.ServerID]bool), make(map[raft.ServerID]bool)
-	unknown, defect := false, false
+	unknown := false
 	for _, member := range e.membership.Members() {
 		m := e.judgeMember(member)
 		g.Members = append(g.Members, m)
@@ -163,11 +166,11 @@ func judgeGroup(id raft.GroupID, reports []wire.ReplicaReport) GroupVerdict {
 		if m.voter && m.Up {
 			up[m.ID] = true
 		}
-		unknown, defect = unknown || m.voter && m.Unknown, defect || m.Defect != ""
+		unknown = unknown || m.voter && m.Unknown
 	}
 	g.Voters, g.Up = len(voters), len(up)
 	if e.leader != 0 && !g.witnessLeads() {
-		g.Tolerates = tolerance(e.membership, g.Members)
+		g.Tolerates = e.discountBrokenLinks(g.Members, tolerance(e.membership, g.Members))
 	}
 	othersMayLead := spareVoters(e.membership, having(g.Members, func(m Member) bool { return m.Unknown })) >= 0
 	switch {
@@ -175,7 +178,7 @@ func judgeGroup(id raft.GroupID, reports []wire.ReplicaReport) GroupVerdict {
 		g.Level = LevelUnknown
 	case g.Tolerates < 0:
 		g.Level = LevelDown
-	case defect:
+	case slices.ContainsFunc(g.Members, func(m Member) bool { return m.Defect != "" }):
 		g.Level = LevelDegraded
 	}
 	return g
@@ -185,11 +188,12 @@ func judgeGroup(id raft.GroupID, reports []wire.ReplicaReport) GroupVerdict {
 func tolerance(membership raft.Membership, members []Member) int {
 	serving := make(map[raft.ServerID]bool)
 	for _, m := range members {
-		if m.voter && m.serves {
+		if m.voter && m.lacks&fitness.NotServing == 0 {
 			serving[m.ID] = true
 		}
 	}
-	return max(-1, min(len(serving)-1, spareVoters(membership, having(members, func(m Member) bool { return m.stores }))))
+	stores := having(members, func(m Member) bool { return m.lacks&fitness.NotStoring == 0 })
+	return max(-1, min(len(serving)-1, spareVoters(membership, stores)))
 }
 
 // having returns a predicate that looks up a raft.Member in members, and reports whether it has the property.

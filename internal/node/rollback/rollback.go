@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -16,6 +17,7 @@ import (
 	"github.com/oarlock/oarlock/internal/admin"
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/node/offline"
+	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine"
@@ -114,7 +116,7 @@ func (r *Rolling) warnOfAbsentMembers(ctx context.Context) {
 	for _, answer := range working {
 		available[answer.Server] = true
 	}
-	leader := working[len(working)-1] // The leader is sorted last.
+	leader := working[max(0, slices.IndexFunc(working, func(a remote.Answer) bool { return a.IsLeader() }))]
 	for _, m := range leader.Replica().Membership.Membership.Members() {
 		if !available[m.ID] && leader.Status.Profiles[m.ID].Mark != wire.MarkWitness { // A witness never counts as working.
 			r.notify("warning: server %d is not available; start it now, because a group refuses a rollback without all its members", m.ID)

@@ -45,6 +45,18 @@ func lockFile(path string) (unlock func() error, err error) {
 	return nil, errors.Join(err, file.Close())
 }
 
+// Lacks reports whether the locked directory certainly has no file with the given name. It asks the open directory, so a
+// rename of it or of a parent makes no difference.
+func (l *Lock) Lacks(name string) (lacks bool) {
+	dir, err := l.dir.file.SyscallConn()
+	if err == nil {
+		err = dir.Control(func(fd uintptr) {
+			lacks = errors.Is(unix.Fstatat(int(fd), name, new(unix.Stat_t), unix.AT_SYMLINK_NOFOLLOW), unix.ENOENT)
+		})
+	}
+	return err == nil && lacks
+}
+
 func openLockFile(path string) (*os.File, error) {
 	return os.OpenFile(path, os.O_RDWR|os.O_CREATE|unix.O_NOFOLLOW, fileMode)
 }

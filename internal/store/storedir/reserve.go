@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"io"
 	"io/fs"
 	"math/rand/v2"
 	"sync"
@@ -51,7 +52,8 @@ type Reserve struct {
 	fs              vfs.FS
 	dir             string
 	path            string
-	backgroundBytes atomic.Int64 // the space that the log's background work may need
+	directory       openDirectory // nil if the file system cannot tell that the store was deleted
+	backgroundBytes atomic.Int64  // the space that the log's background work may need
 
 	spentBytes      atomic.Int64 // the bytes written since the last free space check
 	checkAfterBytes atomic.Int64 // the value of spentBytes that forces the next check
@@ -85,6 +87,16 @@ func NewReserve(f vfs.FS, dir string, backgroundBytes int64) *Reserve {
 	r := &Reserve{fs: f, dir: dir, path: f.PathJoin(dir, ReserveName), alarm: make(chan struct{}, 1)}
 	r.backgroundBytes.Store(backgroundBytes)
 	return r
+}
+
+// openDirectory is implemented by the result of LockDir on systems that can delete open files.
+type openDirectory interface{ Lacks(name string) bool }
+
+// Watch makes Look report the deletion of the store, whose directory has the given lock. Call it before the first Look.
+func (r *Reserve) Watch(lock io.Closer) {
+	if r != nil {
+		r.directory, _ = lock.(openDirectory)
+	}
 }
 
 // SetBackgroundBytes sets the number of bytes that the store's background work may need. The new value takes effect at
@@ -166,6 +178,9 @@ func (r *Reserve) releasePiece() bool {
 
 // Look implements persistentlog.SpaceManager.
 func (r *Reserve) Look(extraBytes int64) (s persistentlog.SpaceState, err error) {
+	if r.directory != nil && r.directory.Lacks(IdentityName) { // No store opens without that file.
+		return persistentlog.SpaceState{Path: r.dir, Full: true, Deleted: true}, nil
+	}
 	r.lock()
 	defer r.unlock()
 	r.extraBytes = extraBytes

@@ -84,3 +84,27 @@ func TestReserveIsIncompressibleDataWhereFallocateAllocatesNothing(t *testing.T)
 	require.NoError(t, compressor.Close())
 	require.GreaterOrEqual(t, compressed.Len(), size)
 }
+
+func TestReserveReportsADeletedStoreButNotARenamedOne(t *testing.T) {
+	f, dir := PrivateFS(vfs.Default), filepath.Join(t.TempDir(), "store")
+	create := func() {
+		require.NoError(t, f.MkdirAll(dir, DirMode))
+		require.NoError(t, WriteFile(f, dir, IdentityName, nil))
+	}
+	create()
+	lock, err := LockDir(f, dir)
+	require.NoError(t, err)
+	defer func() { require.NoError(t, lock.Close()) }()
+	r := NewReserve(f, dir, 0)
+	r.Watch(lock)
+
+	require.NoError(t, f.Rename(dir, dir+".moved"))
+	state, _ := r.Look(0) // It cannot measure the free space.
+	require.False(t, state.Deleted)
+
+	require.NoError(t, f.RemoveAll(dir+".moved"))
+	create() // Another store at the same path does not bring the files back.
+	state, err = r.Look(0)
+	require.NoError(t, err)
+	require.True(t, state.Deleted && state.Full)
+}

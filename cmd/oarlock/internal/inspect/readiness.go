@@ -13,8 +13,10 @@ import (
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/admin"
+	"github.com/oarlock/oarlock/internal/fitness"
 	"github.com/oarlock/oarlock/internal/node/health"
 	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -30,7 +32,10 @@ type Readiness struct {
 	// Waiting is called with each new reason why the servers are not ready, once Wait has run for waitQuietTime.
 	Waiting func(reason error)
 
-	checked *sync.Map // the groups for which Wait has requested a state check
+	checked  *sync.Map // the groups for which Wait has requested a state check because of unchecked entries
+	compared *sync.Map // from a group whose builds differ to whether a new state check has succeeded
+	// patientUntil is when Wait stops waiting for links that are too new to count in the verdict.
+	patientUntil time.Time
 }
 
 // notReadyError says why a server is not ready yet.
@@ -60,7 +65,7 @@ const waitQuietTime = 2 * time.Second
 // enough, because a process that has just received SIGTERM keeps answering for a moment.
 func (r Readiness) Wait(ctx context.Context) ([]ReadyMember, error) {
 	began := time.Now()
-	r.checked = new(sync.Map)
+	r.checked, r.compared, r.patientUntil = new(sync.Map), new(sync.Map), began.Add(r.Timeout/2)
 	var printed notReadyError
 	var last *notReadyError
 	for confirmed := false; ; {
@@ -101,6 +106,8 @@ type ReadyMember struct {
 	Groups []raft.GroupID `json:"groups,omitempty"`
 	// Unchecked names the entries for which a new program could not be compared with the previous one.
 	Unchecked []string `json:"unchecked,omitempty"`
+
+	brokenLinks []wire.BrokenLink
 }
 
 func uncheckedEntries(g *client.GroupStatus) []string {
@@ -248,18 +255,28 @@ func (r Readiness) checkGroup(ctx context.Context, group raft.GroupID, ids []raf
 		return nil, &notReadyError{reason: err.Error()}
 	}
 	for _, m := range members {
-		state := at.DescribeMember(m)
-		if state != at.Group.Role && !strings.HasPrefix(state, "follows") {
-			return nil, &notReadyError{server: m.ID, reason: "answers this command, but does not answer the leader", detail: fmt.Sprintf(": leader %d reports %q", at.Status.Server, state)}
+		if !at.isInContact(m) {
+			detail := fmt.Sprintf(": leader %d reports %q", at.Status.Server, at.DescribeMember(m))
+			return nil, &notReadyError{server: m.ID, reason: "answers this command, but does not answer the leader", detail: detail}
 		}
 	}
-	return ready, nil
+	return ready, r.checkTogether(ctx, &at, ready)
+}
+
+// isInContact reports whether a member is the leader, or follows it.
+func (at *LeaderReport) isInContact(m raft.Member) bool {
+	state := at.DescribeMember(m)
+	return state == at.Group.Role || strings.HasPrefix(state, "follows")
+}
+
+func (r Readiness) clientAddress(m raft.Member) string {
+	return cmp.Or(r.Config.ClientAddresses()[m.ID], m.Address)
 }
 
 // checkMember waits until a member has applied the entries that the leader had committed. It gives up after an election
 // timeout, because the caller should then get a newer commit index from the leader.
 func (r Readiness) checkMember(ctx context.Context, at *LeaderReport, m raft.Member) (one ReadyMember, why *notReadyError) {
-	address := cmp.Or(r.Config.ClientAddresses()[m.ID], m.Address)
+	address := r.clientAddress(m)
 	notReady := func(what, format string, args ...any) (ReadyMember, *notReadyError) {
 		return ReadyMember{}, &notReadyError{server: m.ID, reason: what, detail: fmt.Sprintf(format, args...)}
 	}
@@ -280,7 +297,7 @@ func (r Readiness) checkMember(ctx context.Context, at *LeaderReport, m raft.Mem
 			return notReady("does not answer", " at %s: %v", address, err)
 		}
 		group, open := FindGroup(status, at.Group.Group)
-		switch reason, detail := obstacle(group, r.targetArgs(at.Group.Group)); {
+		switch j := remote.Judge(m.ID, group); {
 		case status.Stopping:
 			return notReady("is stopping, but still answers", "")
 		case status.Store.IsZero() && open && !group.Born:
@@ -292,12 +309,15 @@ func (r Readiness) checkMember(ctx context.Context, at *LeaderReport, m raft.Mem
 			return notReady("has not opened the group", ": its application must open the group after every start")
 		case group.Checks.ReplayUnchecked != "" && at.Status.Version != status.Version && r.requestCheck(ctx, group.Group):
 			// Ask for the status again.
-		case reason != "":
-			_, why := notReady(reason, "%s", detail)
-			why.permanent = group.Checks.ReplayDiffers != ""
+		case j.Gate != fitness.Proceed:
+			_, why := notReady(j.GateReason, "%s", r.explain(group))
+			why.permanent = j.Gate == fitness.Stop
 			return one, why
-		case ReplicaHealth(group).NotReady(at.Group.Commit) == "":
-			return ReadyMember{ID: m.ID, Role: group.Role, Applied: group.Applied, Witness: group.Witness, Unchecked: uncheckedEntries(&group)}, nil
+		case group.Applied >= at.Group.Commit:
+			return ReadyMember{
+				ID: m.ID, Role: group.Role, Applied: group.Applied, Witness: group.Witness, Unchecked: uncheckedEntries(&group),
+				brokenLinks: status.BrokenLinks,
+			}, nil
 		case time.Since(began) > max(r.Config.Timing.ElectionTimeoutMax, at.Group.RaisedTimeout) || ctx.Err() != nil:
 			return notReady("is still executing its log", ": it is at entry %d, and the leader has committed entry %d", group.Applied, at.Group.Commit)
 		}
@@ -308,32 +328,25 @@ func (r Readiness) checkMember(ctx context.Context, at *LeaderReport, m raft.Mem
 // asks for that check itself, but a leader of 0.5.0 may postpone it for minutes. If the check fails, for example because
 // this client lacks the right, the server's status still names the unchecked entries.
 func (r Readiness) requestCheck(ctx context.Context, group raft.GroupID) bool {
-	if _, repeated := r.checked.LoadOrStore(group, true); repeated {
-		return false
-	}
-	return admin.Of(r.Client).CheckGroups(ctx, admin.GroupList{IDs: []raft.GroupID{group}}, client.CheckNow)[0].Err == nil
+	_, repeated := r.checked.LoadOrStore(group, true)
+	return !repeated && r.runCheck(ctx, group)
 }
 
-// obstacle returns a reason, other than lag, why a replica is not ready, or "". If detail suggests a command, targetArgs
-// are that command's arguments.
-func obstacle(g client.GroupStatus, targetArgs string) (reason, detail string) {
-	switch problem := ReplicaHealth(g).NotReady(0); {
+// explain returns the details and the advice for a replica that is not ready, to be appended to the reason.
+func (r Readiness) explain(g client.GroupStatus) string {
+	switch {
+	case g.StoreDeleted:
+		return "; do not restart it; `oarlock status` says how to save the data"
 	case g.Checks.ReplayDiffers != "":
-		return "has changed its state", "; do not restart another server: " + g.Checks.ReplayDiffers
+		return "; do not restart another server: " + g.Checks.ReplayDiffers
+	case g.Fenced != "" || g.Born && cmp.Or(g.Refusal, g.NoSnapshot) != "":
+		return ": " + cmp.Or(g.Fenced, g.Refusal, g.NoSnapshot)
 	case g.Checks.Quarantined:
-		return "is quarantined", fmt.Sprintf(": its state differs from the majority's; see `oarlock verify %s`", targetArgs)
-	case !g.Born:
-		return "has not joined the cluster yet", ""
-	case problem != "":
-		return "is not ready", ": " + problem
+		return fmt.Sprintf("; its state differs from the majority's; see `oarlock verify %s`", r.targetArgs(g.Group))
 	case g.CommandsHeld:
-		return "accepts no command yet", ": the restored group needs more voters; keep all listed servers running"
-	case g.Checks.ReplayPending && g.Checks.ReplayUnchecked != "":
-		return "is comparing its state with the servers that run the previous program", ""
-	case g.Checks.ReplayPending:
-		return "is still executing its log", ": it has not compared its state with its last check yet"
+		return ": the restored group needs more voters; keep all listed servers running"
 	}
-	return "", ""
+	return ""
 }
 
 func (r Readiness) targetArgs(group raft.GroupID) string {

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/fitness"
 	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -39,8 +40,12 @@ func (r Readiness) readyByStatus(ctx context.Context, required requiredServers) 
 	timeout := min(manyGroupsStatusTimeout, r.Timeout)
 	earlier := indexReplicas(r.askAllMembers(0, timeout))
 	remote.Sleep(ctx, 2*r.Config.Timing.HeartbeatInterval) // Let the followers learn the commit index.
-	later := indexReplicas(r.askAllMembers(0, timeout))
-	return judgeReady(earlier, later, required, r.Config.Timing.ElectionTimeoutMax)
+	later := r.askAllMembers(0, timeout)
+	ready := judgeReady(earlier, indexReplicas(later), required, r.Config.Timing.ElectionTimeoutMax)
+	for group := range r.obstaclesOfGroups(later) {
+		delete(ready, group)
+	}
+	return ready
 }
 
 // judgeReady compares two rounds of statuses, and returns the groups that are ready. The leader must have stayed in its
@@ -58,7 +63,7 @@ func judgeReady(earlier, later replicaStates, required requiredServers, silenceM
 				heard := m.Store == store || slices.ContainsFunc(now.Progress, func(p client.Progress) bool {
 					return p.Store == m.Store && p.Silent < max(silenceMax, now.RaisedTimeout)
 				})
-				return heard && hasCaughtUp(later[m.Store][group], now, then.Next-1)
+				return heard && hasCaughtUp(m.ID, later[m.Store][group], now, then.Next-1)
 			}
 			voters := now.Membership.Membership.Voters
 			all := len(slices.DeleteFunc(slices.Clone(voters), follows)) < (len(voters)+1)/2
@@ -88,10 +93,9 @@ func isSteadyLeader(then, now *client.GroupStatus) bool {
 }
 
 // hasCaughtUp reports whether a replica is healthy, follows the leader, and has executed the log up to index.
-func hasCaughtUp(r, leader *client.GroupStatus, index raft.Index) bool {
+func hasCaughtUp(id raft.ServerID, r, leader *client.GroupStatus, index raft.Index) bool {
 	if r == nil || r.Term != leader.Term || r.Leader != leader.Leader {
 		return false
 	}
-	reason, _ := obstacle(*r, "")
-	return reason == "" && !r.LostData && ReplicaHealth(*r).NotReady(index) == ""
+	return remote.Judge(id, *r).Gate == fitness.Proceed && r.Applied >= index
 }

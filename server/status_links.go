@@ -1,0 +1,57 @@
+package server
+
+import (
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/transport"
+)
+
+// Followers send each other nothing until an election, so only the transport shows whether they could hold one
+// (design/operations.md#links-between-followers).
+
+// linkWatch remembers since when each link to a peer has been seen broken.
+type linkWatch struct {
+	mu    sync.Mutex
+	since map[raft.ServerID]time.Time
+}
+
+// brokenLinks returns the peers with which this server lacks a connection in one direction or in both.
+func (s *Server) brokenLinks() (broken []wire.BrokenLink) {
+	inbound, knowsInbound := s.options.Transport.(transport.InboundTracker)
+	var ids, linked []raft.ServerID // An id has two peers while its store is being replaced.
+	for _, p := range s.options.Transport.Status().Peers {
+		if p.Connected && (!knowsInbound || inbound.VisitedBy(p.ID, p.Store)) {
+			linked = append(linked, p.ID)
+		} else if !p.Visitor {
+			ids = append(ids, p.ID)
+		}
+	}
+	w, now := &s.linkWatch, time.Now()
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	before := w.since
+	w.since = make(map[raft.ServerID]time.Time)
+	for _, id := range slices.Compact(ids) {
+		if slices.Contains(linked, id) {
+			continue
+		}
+		since, known := before[id]
+		if !known {
+			since = now
+		}
+		w.since[id] = since
+		broken = append(broken, wire.BrokenLink{Server: uint64(id), Age: now.Sub(since)})
+	}
+	return broken
+}
+
+// report returns a replica's part of a survey.
+func (g *group) report() wire.ReplicaReport {
+	report := g.replica.report()
+	report.BrokenLinks = wire.LastingLinks(g.s.brokenLinks(), g.replica.electionTimeout())
+	return report
+}
