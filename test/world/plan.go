@@ -110,6 +110,7 @@ var moves = []move{
 	{"saturation", 8, isSlow, (*world).saturate},
 	{"catch-up", 6, isSlow, (*world).catchUp},
 	{"wrong-mtu", 2, isFast, (*world).dropLargePackets},
+	{"follower-links", 3, nil, (*world).cutFollowerLinks},
 	{"slow-server", 2, isFast, (*world).slowDownLeader},
 	{"name-servers", 2, hasNames, (*world).loseNameServers},
 	{"renumber", 2, hasNames, (*world).renumber},
