@@ -3,6 +3,7 @@ package client
 import (
 	"context"
 	"fmt"
+	"io"
 	"net"
 	"testing"
 
@@ -66,6 +67,16 @@ func TestErrUnknownIncludesTheLastFailure(t *testing.T) {
 		s.core.Disconnected(s.now, id, net.ErrClosed)
 		s.collectActions()
 		require.EqualError(t, s.expireCall(h, "a"), "oarlock: outcome unknown: context deadline exceeded (connection to one: use of closed network connection)")
+	})
+	t.Run("a connection that was closed before the first response", func(t *testing.T) {
+		s := newCoreDriver(t, coreOptions{})
+		h := s.start(OpPropose, "a")
+		id := s.dials[0].Conn
+		s.core.Connected(s.now, id)
+		s.collectActions()
+		s.core.Disconnected(s.now, id, io.EOF)
+		s.collectActions()
+		require.ErrorContains(t, s.expireCall(h, "a"), "EOF before the first response; if the server uses TLS")
 	})
 	t.Run("nothing", func(t *testing.T) {
 		s := newCoreDriver(t, coreOptions{})

@@ -3,6 +3,7 @@ package client
 import (
 	"errors"
 	"fmt"
+	"io"
 	"maps"
 	"slices"
 	"time"
@@ -150,6 +151,9 @@ func (c *core) handleLinkLoss(l *link, why error) {
 	}
 	c.scheduleRefreshAfterLoss(l)
 	why = fmt.Errorf("connection to %s: %w", l.address, why)
+	if !l.ready && errors.Is(why, io.EOF) {
+		why = fmt.Errorf("%w before the first response; if the server uses TLS, the client needs TLS files too", why)
+	}
 	if wasActive && r.lastError == nil { // an earlier error from a server is more informative
 		r.lastError = why
 	}

@@ -5,11 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"syscall"
 	"time"
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/panics"
+	"github.com/oarlock/oarlock/internal/system/errno"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
@@ -163,6 +165,9 @@ func (s *Server) beginBackup(group raft.GroupID, history, paced bool, watch *bac
 	}
 	watch.enter(stageSnapshot)
 	if err := g.takeBackupSnapshot(paced); err != nil {
+		if !history && (errors.Is(err, persistentlog.ErrNoSpace) || errno.Is(err, syscall.ENOSPC)) {
+			err = fmt.Errorf("%w; a backup with history (`oarlock backup --history`) needs no new snapshot", err)
+		}
 		return nil, fmt.Errorf("%w: taking a snapshot: %w", ErrBackup, err)
 	}
 	watch.enter(stageDisk)

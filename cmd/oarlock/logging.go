@@ -21,6 +21,7 @@ type serverLog struct {
 	*slog.Logger
 	load   func() (*config.Config, error) // reads the configuration again, for reload
 	levels atomic.Pointer[config.Levels]  // the current levels
+	rights config.Rights                  // those of the start, which a reload cannot change
 }
 
 // openLog creates the logger that conf describes. OARLOCK_LOG overrides logging.levels, so that an operator can get
@@ -41,7 +42,7 @@ func openLog(conf *config.Config, to io.Writer) (*serverLog, error) {
 	if conf.Logging.Format == config.LogJSON {
 		lines = slog.NewJSONHandler(to, options)
 	}
-	l := &serverLog{load: func() (*config.Config, error) { return config.Load(conf.Path()) }}
+	l := &serverLog{rights: conf.Rights, load: func() (*config.Config, error) { return config.Load(conf.Path()) }}
 	l.levels.Store(&levels)
 	l.Logger = slog.New(&levelSwitch{levels: &l.levels, next: lines})
 	return l, nil
@@ -66,6 +67,9 @@ func (l *serverLog) reload() {
 	var levels config.Levels
 	if err == nil {
 		levels, err = fileLevels(conf)
+		if !sameRights(l.rights, conf.Rights) {
+			l.Warn("the changed [rights] take effect only after a restart of the server", config.ComponentKey, "server")
+		}
 	}
 	if err != nil {
 		l.Warn("cannot reload the log levels; keeping the current levels", config.ComponentKey, "server", "error", err)
@@ -73,6 +77,11 @@ func (l *serverLog) reload() {
 	}
 	l.levels.Store(&levels)
 	l.Info("log levels were reloaded from the file", config.ComponentKey, "server", "levels", conf.Logging.Levels)
+}
+
+func sameRights(a, b config.Rights) bool {
+	return slices.Equal(a.Read, b.Read) && slices.Equal(a.Write, b.Write) && slices.Equal(a.Admin, b.Admin) &&
+		slices.Equal(a.Feed, b.Feed) && (a.Feed == nil) == (b.Feed == nil)
 }
 
 // levelSwitch is a slog.Handler that filters each line by the levels that are current when the line is written.

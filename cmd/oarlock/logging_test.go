@@ -54,6 +54,19 @@ func TestLogLevelsChangeWhileAServerRuns(t *testing.T) {
 	require.Equal(t, "r-debug r-info", written())
 }
 
+func TestReloadSaysThatChangedRightsNeedARestart(t *testing.T) {
+	for want, rights := range map[bool]config.Rights{false: {Read: []string{}, Admin: []string{"a"}}, true: {Admin: []string{"b"}}} {
+		running, edited := config.Default(), config.Default()
+		running.Rights.Admin, edited.Rights = []string{"a"}, rights
+		var out bytes.Buffer
+		log, err := openLog(running, &out)
+		require.NoError(t, err)
+		log.load = func() (*config.Config, error) { return edited, nil }
+		log.reload()
+		require.Equal(t, want, strings.Contains(out.String(), "only after a restart"))
+	}
+}
+
 func TestLogFormatCanBeSetToJSON(t *testing.T) {
 	conf, err := config.Generate(1, "data", 4501)
 	require.NoError(t, err)

@@ -27,7 +27,7 @@ type changeArg struct {
 // resolveChanges turns arguments such as `add 4 5@10.0.0.5:4501 remove 1` into changes, and checks the servers that
 // they name.
 func (g *adminCall) resolveChanges(words []string) ([]raft.Change, error) {
-	named, err := parseChangeArgs(words)
+	named, err := parseChangeArgs(splitLists(words))
 	if err == nil {
 		err = g.flags.checkFlagsApply(named)
 	}
@@ -61,6 +61,14 @@ func (g *adminCall) resolveChanges(words []string) ([]raft.Change, error) {
 		list = append(list, c)
 	}
 	return list, nil
+}
+
+// splitLists turns a list such as 4@a:4501,5@b:4501 into one word for each server. An empty item stays, and is refused.
+func splitLists(words []string) (split []string) {
+	for _, word := range words {
+		split = append(split, strings.Split(word, ",")...)
+	}
+	return split
 }
 
 func parseChangeArgs(words []string) (list []changeArg, err error) {
@@ -184,13 +192,18 @@ func (g *adminCall) resolveNewMember(n changeArg) (m raft.Member, status client.
 		}
 		return m, status, g.refuseIncompatible(status)
 	}
-	status, err = g.probeServer(n.id, m.Address, listed.ClientAddress, "give the id of its store with --store")
+	advice := "give the id of its store with --store"
+	if n.verb.kind == raft.ChangeReplace && !g.hasEditableFile() {
+		advice += "; a server that lists other members exits without its disk, and needs replace_store in its settings file instead"
+	}
+	status, err = g.probeServer(n.id, m.Address, listed.ClientAddress, advice)
 	if err != nil {
 		return m, status, err
 	}
 	if status.Store.IsZero() { // The server waits, and the change invites it.
 		if err := g.awaitLeader(); err != nil {
-			return m, status, withCode(exitFailed, fmt.Errorf("server %d has no store yet; nothing was changed: %w", n.id, err))
+			return m, status, withCode(exitFailed, fmt.Errorf("server %d has no store yet; nothing was changed: %w; %s",
+				n.id, err, wire.LostMajorityAdvice))
 		}
 		return m, status, nil
 	}

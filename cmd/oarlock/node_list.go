@@ -125,6 +125,10 @@ func (l *listFlags) lastList() ([]raft.Member, error) {
 	if err != nil {
 		return nil, fmt.Errorf("--members: %w", err)
 	}
+	if len(members) == 1 && strings.Contains(last, ",") {
+		fmt.Fprintf(stderr, "warning: --members %q has a comma but only one server, which can begin a cluster of its own; "+
+			"check for an empty variable\n", last)
+	}
 	if len(l.lists) == 1 {
 		return members, nil
 	}

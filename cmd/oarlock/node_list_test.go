@@ -178,9 +178,47 @@ func TestCommandsSayThatAWaitingServerHasNoStore(t *testing.T) {
 	second.kill()
 	first.kill()
 	require.NoError(t, os.RemoveAll(c.data(2)))
-	c.start(2).awaitLog("waiting for server 1")
+	second = c.start(2)
+	second.awaitLog("waiting for server 1")
 	status := oarlock(t, "status", c.config(1))
 	require.Contains(t, status.stdout, "has no store yet; waiting for server 1")
 	require.NotContains(t, status.stdout, "oarlock member")
-	oarlock(t, "member", "replace", c.config(1), "2").fails(t, exitFailed, "server 2 has no store yet; nothing was changed")
+	oarlock(t, "member", "replace", c.config(1), "2").fails(t, exitFailed, "server 2 has no store yet; nothing was changed", "oarlock recover")
+
+	second.kill()
+	oarlock(t, "member", "replace", c.config(1), "2").fails(t, exitFailed, "needs replace_store")
+	second = c.start(2, "--no-bootstrap")
+	second.awaitLog("oarlock recover")
+	require.NotContains(t, oarlock(t, "status", c.config(1)).stdout, "member replace")
+}
+
+func TestServersThatListOnlyThemselvesAreAddedAndReplacedByCommands(t *testing.T) {
+	slowtest.Mark(t)
+	t.Parallel()
+	c := newListCluster(t, "shop", 3)
+	members := strings.Split(c.members, ",")
+	start := func(id int) *testNode {
+		alone := c
+		alone.members = members[id-1] + ","
+		n := alone.start(id, "--no-bootstrap")
+		n.awaitLog("has a comma but only one server")
+		n.awaitLog(fmt.Sprintf("run `oarlock member replace %d`", id))
+		return n
+	}
+	c.members = members[0]
+	first := c.start(1)
+	c.awaitReady(1)
+	require.Zero(t, first.terminate())
+	c.start(1, "--no-bootstrap")
+	start(2)
+	third := start(3)
+	c.awaitReady(1)
+	oarlock(t, "member", "add", c.address(1), members[1]+",").fails(t, exitUsage, `ID ""`)
+	oarlock(t, "member", "add", "-c", c.address(1), members[1]+","+members[2]).succeeds(t)
+	oarlock(t, "member", "wait", c.address(1)).succeeds(t)
+
+	third.kill()
+	require.NoError(t, os.RemoveAll(c.data(3)))
+	start(3)
+	awaitOutput(t, "settled", "member", "replace", c.address(1), "3")
 }

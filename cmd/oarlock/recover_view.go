@@ -138,8 +138,9 @@ func printRecovered(out io.Writer, r *offline.Recovery, info backup.Info, file s
 		partial := len(info.Missing) > 0
 		advice := restoreAdvice(r, file, partial)
 		if command := initCommand(file, partial); advice != command && !outputIsTerminal() { // Scripts may read the command.
-			fmt.Fprintf(stderr, "note: servers that start from a list need no `oarlock init`: %s\n", advice)
-			advice = command
+			fmt.Fprintf(out, "create a new cluster from it: %s\n", command)
+			fmt.Fprintf(stderr, "note: `oarlock init` is for servers without a list; for these servers, instead %s\n", advice)
+			return
 		}
 		fmt.Fprintf(out, "create a new cluster from it: %s\n", advice)
 	}

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -71,6 +72,9 @@ func newDialerWith(conf *config.Config, files config.TLS) (func(context.Context,
 	}
 	return func(ctx context.Context, address string) (net.Conn, error) {
 		conn, err := dial(ctx, address)
+		if invalid, ok := errors.AsType[x509.CertificateInvalidError](err); ok && invalid.Reason == x509.Expired {
+			return nil, fmt.Errorf("%w; renew the server's certificate, or correct the clock", err)
+		}
 		if failed, ok := errors.AsType[*net.OpError](err); err != nil && (!ok || failed.Op != "dial") {
 			err = withTLSVariables(err, files) // The handshake has failed, so the server may not use TLS at all.
 		}

@@ -21,6 +21,9 @@ import (
 // generatedHeader begins the first line of a generated file. The checksum of the other lines follows.
 const generatedHeader = "# The server writes this file at every start, and drops edits: use a settings file. Checksum "
 
+// earlierHeader is the first line of a file that a release without the checksum has generated.
+const earlierHeader = "# The server writes this file at every start, from its options."
+
 // generatedFile is the cluster.toml that a start from a list writes for the oarlock command and for Start.
 type generatedFile struct {
 	dir   datadir.Dir
@@ -80,6 +83,9 @@ func droppedKeys(path string, c *config.Config, encoded string) string {
 	}
 	dropped := make(map[string]bool)
 	for key, value := range old {
+		if strings.HasPrefix(string(content), earlierHeader) && comesFromList(key, old, current) {
+			continue
+		}
 		if inEffect, err := c.Value(key); err != nil || inEffect != value {
 			dropped[key] = true
 		}
@@ -94,6 +100,16 @@ func droppedKeys(path string, c *config.Config, encoded string) string {
 	// NoBootstrap and InitialBackup decide this key, and no operator can set it.
 	maps.DeleteFunc(dropped, func(key string, _ bool) bool { return strings.HasSuffix(key, ".founder") })
 	return strings.Join(slices.Sorted(maps.Keys(dropped)), ", ")
+}
+
+// comesFromList reports whether a change of the list of members explains why a key of the old file differs.
+func comesFromList(key string, old, current map[string]string) bool {
+	parts := strings.SplitN(key, ".", 3)
+	if len(parts) < 3 || parts[0] != "member" {
+		return false
+	}
+	address := "member." + parts[1] + ".address"
+	return current[address] == "" || key == address || parts[2] == "client_address" && old[key] == old[address]
 }
 
 // notes returns the reports of save for the copies that the operator has not deleted.

@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/raft"
 )
 
 func TestEditOfGeneratedFileIsKeptAndNamed(t *testing.T) {
@@ -63,5 +65,23 @@ func TestEditOfGeneratedFileIsKeptAndNamed(t *testing.T) {
 			}
 			require.Empty(t, g.notes())
 		})
+	}
+}
+
+func TestChangedListIsNoEditOfAFileWithoutAChecksum(t *testing.T) {
+	for edit, want := range map[string]string{"# repair = false": "", "repair = true": "log.repair"} {
+		o := Options{Cluster: "shop", ID: 1, Dir: t.TempDir()}
+		before, err := ConfigOfRun(o, twoMembers[0], raft.Member{ID: 2, Address: "127.0.0.1:7002"}, raft.Member{ID: 3, Address: "127.0.0.1:7003"})
+		require.NoError(t, err)
+		after, err := ConfigOfRun(o, twoMembers...)
+		require.NoError(t, err)
+		var old, current strings.Builder
+		require.NoError(t, before.Encode(&old))
+		require.NoError(t, after.Encode(&current))
+		content := "# The server writes this file at every start, from its options. Do not edit it.\n" +
+			strings.Replace(old.String(), "# repair = false", edit, 1)
+		require.NoError(t, os.WriteFile(o.dir().ClusterFile(), []byte(content), 0o600))
+		require.Equal(t, want != "", (&generatedFile{dir: o.dir()}).isEdited(after, current.String()))
+		require.Equal(t, want, droppedKeys(o.dir().ClusterFile(), after, current.String()))
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/node/health"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -64,7 +65,7 @@ func (s *Spec) confirmedMembership(ctx context.Context) (raft.Membership, error)
 			place = string(s.Pod.Volume)
 		}
 		return raft.Membership{}, &waitError{cause: err, reason: fmt.Sprintf("%s holds no usable store, and cluster %s has no leader: "+
-			"start its other servers, or recover it if a majority of the volumes is lost", place, s.Cluster)}
+			"start its other servers, or, %s", place, s.Cluster, wire.LostMajorityAdvice)}
 	}
 	return at.Membership, nil
 }

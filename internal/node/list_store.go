@@ -200,7 +200,7 @@ func (s *Spec) requireAllEmpty(answers listAnswers) error {
 			why = wire.NoBootstrapOption + " also forbids the restore of the backup; unset it only if the cluster's disks are lost"
 		} else if s.List.NoBootstrap {
 			why = wire.NoBootstrapOption + " is set; unset it only for the first start of a new cluster. If this server was a member, " +
-				fmt.Sprintf("mount its disk, or run `oarlock member replace %d` if that is lost. If it is new, run %s", s.Self.ID, s.addAdvice())
+				fmt.Sprintf("mount its disk; if that is lost, %s. If it is new, run %s", s.lostDiskAdvice(), s.addAdvice())
 		}
 		return &waitError{cause: answers.silent(s.otherMembers(), "start it"), reason: fmt.Sprintf(
 			"%s holds no store, and no listed server has a cluster to join; this server begins none, because %s", s.Self.Dir, why)}
@@ -227,6 +227,15 @@ func (s *Spec) requireAllEmpty(answers listAnswers) error {
 		return &waitError{reason: fmt.Sprintf("waiting for server %d at %s, which %s", m.ID, m.Address, why)}
 	}
 	return nil
+}
+
+// lostDiskAdvice says how a waiting server gets a new store. Only one that lists no other server keeps waiting for an
+// invitation; the others exit as soon as they find their cluster, and then name replace_store.
+func (s *Spec) lostDiskAdvice() string {
+	if len(s.Members) > 1 {
+		return "start the other members, or, " + wire.LostMajorityAdvice
+	}
+	return fmt.Sprintf("run `oarlock member replace %d` (replace_store needs other servers in the list)", s.Self.ID)
 }
 
 func sameElements[T comparable](a, b []T) bool {

@@ -60,6 +60,8 @@ func (s *Spec) replaceAdvice(store raft.StoreID) string {
 	switch {
 	case s.List == nil:
 		return "set Options.ReplaceDisk"
+	case s.invitedBy != nil: // The server waits, so its list does not lead to the cluster.
+		return fmt.Sprintf("run `oarlock member replace %d`", s.Self.ID)
 	case s.List.SettingsFile == "":
 		return "set Options.ReplaceDisk, or " + key + " of a settings file"
 	}

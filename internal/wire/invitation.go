@@ -16,3 +16,6 @@ type Invitation struct {
 
 // NoBootstrapOption is how advice names the option that ClientList.NoBootstrap reports.
 const NoBootstrapOption = "Options.NoBootstrap (start.no_bootstrap in the settings file)"
+
+// LostMajorityAdvice ends the messages about a cluster that may never elect a leader again.
+const LostMajorityAdvice = "if a majority has lost its disks, save what is left with `oarlock recover DATA_DIR...`"

@@ -77,3 +77,8 @@ func TestDigestsDependOnlyOnWhatTheFilesMean(t *testing.T) {
 	require.NotEqual(t, revoked, otherRevoked)
 	require.NotEqual(t, trusted, otherTrusted)
 }
+
+func TestCertificateOfAnotherClusterGetsAdviceThatChangesTheCluster(t *testing.T) {
+	_, err := Open(newServerFixture(t).names, Owner{Cluster: [16]byte{9}}, keepError)
+	require.ErrorContains(t, err, "--renew --keep --cluster NAME --members LIST")
+}

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -41,10 +42,13 @@ func noLeaderAdvice(answers []Answer) string {
 	switch {
 	case len(stopped) > 0:
 		return fmt.Sprintf("; servers %v have stopped after the failure in the NOTE column. If the state machine has failed at a command, %s", stopped, failedCommand)
+	case len(waiting) > 0 && len(waiting)+len(silent) < len(answers):
+		return fmt.Sprintf("; servers %v have no store yet, and the NOTE column says what they wait for; %s", waiting, wire.LostMajorityAdvice)
 	case len(waiting) > 0:
 		return fmt.Sprintf("; servers %v have no store yet, and the NOTE column says what they wait for", waiting)
 	case len(silent) > 0:
-		return fmt.Sprintf("; servers %v do not answer: read their logs. If the state machine has failed at a command, %s", silent, failedCommand)
+		return fmt.Sprintf("; servers %v do not answer: start them, because a shorter list removes no member; %s. "+
+			"If their logs say that the state machine has failed at a command, %s", silent, wire.LostMajorityAdvice, failedCommand)
 	}
 	return ""
 }

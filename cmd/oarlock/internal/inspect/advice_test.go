@@ -21,6 +21,14 @@ func TestFailureWithoutALeaderPointsToTheCommandThatStoppedTheServers(t *testing
 	}
 }
 
+func TestFailureWithoutAMajorityNamesRecoverOnlyIfAServerHasAStore(t *testing.T) {
+	running, waiting := newAnswer(1, 1, raft.RoleFollower, 1, 0), Answer{ID: 2, Waiting: true}
+	silent := Answer{ID: 3, Err: errors.New("refused")}
+	require.Contains(t, noLeaderAdvice([]Answer{running, waiting}), "oarlock recover DATA_DIR")
+	require.Regexp(t, "a shorter list removes no member.*oarlock recover DATA_DIR", noLeaderAdvice([]Answer{running, silent}))
+	require.NotContains(t, noLeaderAdvice([]Answer{waiting, silent}), "recover", "this may be a first start")
+}
+
 func TestServerOfAListIsNotToldToRunJoin(t *testing.T) {
 	recorded := raft.Member{ID: 2, Store: raft.StoreID{2}}
 	old := newAnswer(2, 3, raft.RoleFollower, 1, 0)
