@@ -17,6 +17,7 @@ import (
 
 // The parser of release 0.6.0. Operators rely on each line that it understands, so never change this copy.
 var (
+	releasedLineEnd = regexp.MustCompile(`\r\n|\r|\n`)
 	releasedComment = regexp.MustCompile(`(^|\s)#.*`)
 	releasedLabel   = regexp.MustCompile(`^((dns|uri|email|ip|ip address):|(subject=\s*/?)?cn\s*=)\s*`)
 	releasedSerial  = regexp.MustCompile(`^serial( number)?\s*[=:]\s*(0x)?`)
@@ -78,28 +79,33 @@ func TestListRevokesWhatItDidInTheReleaseAndTheSerialsOfBareNumbers(t *testing.T
 			content += pick("", "", "", " \t", "serial=", "Serial Number: ", "CN = ", "DNS:", "subject=", "#") + quote + pick(words...) + quote +
 				pick("", "", " ", " # leaked", "#1") + pick("\n", "\n", "\r\n", "\r", "")
 		}
-
-		r := newRevocations("list")
-		r.activate(parseRevoked("list", content))
-		lines := regexp.MustCompile(`\r\n|\r|\n`).Split(strings.TrimPrefix(content, "\ufeff"), -1)
-		for _, c := range certificates {
-			names := append(clientNames(c), strings.ToLower(c.Subject.CommonName), "serial="+c.SerialNumber.Text(16))
-			revoked := slices.ContainsFunc(lines, func(line string) bool {
-				text, name, valid := releasedName(line)
-				return valid && name != "" && slices.Contains(names, name) || printsNumber(strings.Trim(text, `"`), c.SerialNumber)
-			})
-			require.Equal(t, revoked, r.check([]*x509.Certificate{c}) != nil, "%q, serial %x, list %q", c.Subject.CommonName, c.SerialNumber, content)
-		}
-		invalid := slices.IndexFunc(lines, func(line string) bool {
-			_, _, valid := releasedName(line)
-			return !valid
-		})
-		if invalid < 0 {
-			require.NoError(t, r.list.badLine, "a new problem would fire alerts")
-		} else {
-			require.ErrorContains(t, r.list.badLine, fmt.Sprintf("list:%d:", invalid+1))
+		for _, list := range append(words, content) {
+			requireReleasedEffect(t, list, certificates)
 		}
 	})
+}
+
+func requireReleasedEffect(t *rapid.T, content string, certificates []*x509.Certificate) {
+	r := newRevocations("list")
+	r.activate(parseRevoked("list", content))
+	lines := releasedLineEnd.Split(strings.TrimPrefix(content, "\ufeff"), -1)
+	for _, c := range certificates {
+		names := append(clientNames(c), strings.ToLower(c.Subject.CommonName), "serial="+c.SerialNumber.Text(16))
+		revoked := slices.ContainsFunc(lines, func(line string) bool {
+			text, name, valid := releasedName(line)
+			return valid && name != "" && slices.Contains(names, name) || printsNumber(strings.Trim(text, `"`), c.SerialNumber)
+		})
+		require.Equal(t, revoked, r.check([]*x509.Certificate{c}) != nil, "%q, serial %x, list %q", c.Subject.CommonName, c.SerialNumber, content)
+	}
+	invalid := slices.IndexFunc(lines, func(line string) bool {
+		_, _, valid := releasedName(line)
+		return !valid
+	})
+	if invalid < 0 {
+		require.NoError(t, r.list.badLine, "a new problem would fire alerts")
+	} else {
+		require.ErrorContains(t, r.list.badLine, fmt.Sprintf("list:%d:", invalid+1))
+	}
 }
 
 func TestOnlyADoubtfulLineGetsANote(t *testing.T) {
