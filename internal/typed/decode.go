@@ -298,7 +298,7 @@ func (d *decoder) sequence(n *node, v reflect.Value) error {
 	case d.discards && d.snapshot:
 		return d.discardElements(n, length)
 	case v.IsNil():
-		v.Set(reflect.MakeSlice(n.typ, 0, d.room(n, length)))
+		makeSlice(v, d.room(n, length))
 	default:
 		v.SetLen(0)
 	}
@@ -316,6 +316,16 @@ func (d *decoder) sequence(n *node, v reflect.Value) error {
 		d.refill()
 	}
 	return nil
+}
+
+// makeSlice gives the nil slice v exactly that capacity. reflect.MakeSlice would also allocate a header.
+func makeSlice(v reflect.Value, capacity int) {
+	if capacity == 0 {
+		v.Set(reflect.MakeSlice(v.Type(), 0, 0))
+		return
+	}
+	v.Grow(capacity)
+	v.SetCap(capacity)
 }
 
 // discardElements decodes the elements of the slice n into one variable.
@@ -490,8 +500,8 @@ func (d *decoder) fieldNamed(n *node, name []byte) (*field, error) {
 func (d *decoder) storedFields(n *node, v reflect.Value, length int64) error {
 	base := len(d.seen)
 	d.seen = append(d.seen, make([]bool, 1+len(n.stored))...)
-	for range length {
-		f, err := d.nextField(n)
+	for i := range length {
+		f, err := d.nextStoredField(n, i)
 		if f != nil {
 			d.seen[base+f.position] = true
 			if err = d.value(f.node, f.of(v)); err != nil && d.failedAt == "" && n.path != "" {
@@ -513,6 +523,18 @@ func (d *decoder) storedFields(n *node, v reflect.Value, length int64) error {
 	}
 	d.seen = d.seen[:base]
 	return nil
+}
+
+// nextStoredField is like nextField for field i of a snapshot's struct. It needs no lookup if the writer had the same fields.
+func (d *decoder) nextStoredField(n *node, i int64) (*field, error) {
+	name, err := d.bytes()
+	if err != nil {
+		return nil, err
+	}
+	if i < int64(len(n.stored)) && n.stored[i].name == string(name) {
+		return n.stored[i], nil
+	}
+	return d.fieldNamed(n, name)
 }
 
 // callLibrary uses the msgpack library to decode a value whose type has its own decoding method.

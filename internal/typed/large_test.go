@@ -10,7 +10,9 @@ import (
 	"net/netip"
 	"reflect"
 	"runtime"
+	"runtime/debug"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -203,6 +205,8 @@ func TestCheckOfASnapshotAgreesWithRestore(t *testing.T) {
 			continue
 		}
 		require.Equal(t, data, stored.Bytes())
+		list := restored.root.Field(0)
+		require.Equal(t, list.Len(), list.Cap(), "spare capacity would let the results of two appends share memory")
 		whole, err := s.encodeChunks(0)
 		require.NoError(t, err)
 		require.NoError(t, s.Restore(whole[0]))
@@ -302,12 +306,29 @@ func TestSnapshotFailsIfARegisteredDecoderRejectsAnAddress(t *testing.T) {
 	require.ErrorContains(t, err, "no server could restore the state: state[].ID: no address")
 }
 
-// BenchmarkMillionRecords measures a hash and the capture of a snapshot, which block commands, and a whole snapshot, which
-// includes the check in the background.
+// BenchmarkMillionRecords measures a hash, the capture of a snapshot and an activation, which block commands, and a whole
+// snapshot, which includes the check in the background.
 func BenchmarkMillionRecords(b *testing.B) {
 	const count = 1_000_000
 	b.Run("address", func(b *testing.B) { benchmarkWalks(b, deviceMap(b, count, nthAddress)) })
 	b.Run("uuid", func(b *testing.B) { benchmarkWalks(b, deviceMap(b, count, nthUUID)) })
+	b.Run("activation", func(b *testing.B) { benchmarkActivation(b, count) })
+}
+
+// benchmarkActivation measures what each replica does at the entry that activates a new field of the records.
+func benchmarkActivation(b *testing.B, count int) {
+	s := deviceMap(b, count, nthAddress)
+	next := s.items
+	before := slices.DeleteFunc(slices.Clone(next), func(item string) bool { return strings.Contains(item, "Requests") })
+	require.NoError(b, s.SetSchema(2, before))
+	require.NoError(b, s.reload())
+	for b.Loop() {
+		b.StopTimer()
+		require.NoError(b, s.SetSchema(2, before))
+		debug.FreeOSMemory() // A server has no spare memory of that size.
+		b.StartTimer()
+		require.NoError(b, s.ChangeSchema(next))
+	}
 }
 
 func benchmarkWalks(b *testing.B, s *State) {

@@ -93,7 +93,7 @@ func (d *decoder) time(v reflect.Value) error {
 	if nanos >= uint64(time.Second) {
 		return fmt.Errorf("a timestamp has %d nanoseconds, which is more than a second", nanos)
 	}
-	v.Set(reflect.ValueOf(time.Unix(int64(seconds), int64(nanos)).UTC()))
+	*v.Addr().Interface().(*time.Time) = time.Unix(int64(seconds), int64(nanos)).UTC() // Value.Set would allocate a copy.
 	return nil
 }
 
