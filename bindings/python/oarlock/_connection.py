@@ -21,7 +21,7 @@ from ._msgpack import pack, unpack
 from ._node import Node
 from ._replica import NOT_ACTIVE, NOTHING_ACTIVE
 from ._status import Level
-from ._values._schema import Schema
+from ._values._schema import Schema, may_hold_default
 
 SCHEMA_SECONDS = 1.0  # A caller uses a schema for this long before it sends every value again.
 LOCAL_RETRY_SECONDS = 0.02  # The pause before a local query is repeated, for example while there is no leader.
@@ -163,9 +163,8 @@ class Connection:
                 # The call may contain a default that is not active yet. It can be repeated only if it had no effect.
                 if is_command and not isinstance(error, RejectedError):
                     raise
-                refused_bytes, schema = len(call), await self._query_schema(options)
-                call = method.encode_call(arguments, named)
-                if schema is not None:
+                refused_bytes, call = len(call), method.encode_call(arguments, named)
+                if may_hold_default(method.call, unpack(call)["Args"]) and (schema := await self._query_schema(options)) is not None:
                     call = _without_inactive_defaults(method, call, schema)
                 if len(call) >= refused_bytes:
                     raise

@@ -13,7 +13,7 @@ from typing import Any, Optional
 import pytest
 from conftest import TIMEOUT, wait_until
 from generated_calls import OTHERS, Calls, as_query, changed, damaged, edged, execute, outcome
-from one_replica import OneReplica, holder
+from one_replica import OneReplica, holder, upgraded
 from test_msgpack import random_value
 
 import oarlock
@@ -22,6 +22,7 @@ from oarlock._classes._replicated import decode_answer, get_model
 from oarlock._classes._sent_values import checking_calls
 from oarlock._msgpack import Reader, pack, unpack, unpack_at
 from oarlock._values._codecs import encoder
+from oarlock._values._schema import Schema, items_of, may_hold_default
 from oarlock.testing import Cluster
 
 SEEDS = range(int(os.environ.get("OARLOCK_PYTHON_SEEDS", "6")))
@@ -171,6 +172,33 @@ def test_writers_agree_with_the_converters_on_generated_types(seed):
         value = edged(calls.rng, calls.program, calls.program.value(calls.shapes[number], str(step), 0))
         assert outcome(method.encode_call, (value,), {}) == outcome(general, method, value)
         assert outcome(method.write_answer, value) == outcome(general_answer, method, value)
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.usefixtures("recwarn")  # Some values lose an attribute.
+def test_a_call_that_holds_no_default_is_the_same_under_every_schema(seed):
+    calls, outcomes = Calls(seed, domain=seed % 2 == 1, ordinary=seed % 3 == 2), set()
+    for step in range(60):
+        number = step % len(calls.shapes)
+        method = get_model(calls.kind).methods[f"put{number}"]
+        call = method.encode_call((calls.program.value(calls.shapes[number], str(step), 0), step % 5), {})
+        sent, shortened = unpack(call)["Args"], unpack(call)["Args"]
+        Schema(item for item in items_of(method.call) if " field=" not in item).omit_defaults(method.call, shortened, method.call.path)
+        outcomes.add(may_hold := may_hold_default(method.call, sent))
+        assert may_hold or pack(shortened) == pack(sent), call
+    assert outcomes == {False, True}
+
+
+def test_a_rejected_call_asks_for_the_schema_only_if_it_can_omit_a_default():
+    old, new = make_dataclass("Point", [("x", int)]), make_dataclass("Point", [("x", int), ("y", int, 0)])
+    client, queries = OneReplica(holder(list[old], [])), []
+    with upgraded(client, holder(list[new], [])) as held:
+        client.before_query = queries.append
+        with pytest.raises(oarlock.RejectedError, match="Y"):
+            held.put([new(1, 2)])
+        assert not queries
+        assert held.put([new(1)]) == [new(1)]
+        assert len(queries) == 1
 
 
 @pytest.mark.parametrize("wrap", [lambda hint: Optional[list[hint]], lambda hint: dict[int, hint]])

@@ -309,6 +309,16 @@ class Schema:
             self.omit_defaults(inner, item, repeated_path(path, t.kind) if inner is t.target else path + inner.path[len(t.path) :])
 
 
+def may_hold_default(t: Type, value: Any) -> bool:
+    """Returns False if ``omit_defaults`` removes nothing under any schema. It runs no factory of the application."""
+    if value is None:
+        return False
+    for field in t.fields:
+        if field.default is not None and field.key in value and (not field.constant or pack(value[field.key]) == _packed_default(field)):
+            return True
+    return any(may_hold_default(inner, item) for inner, item in _parts(t, value))
+
+
 def _parts(t: Type, value: Any) -> Iterable[tuple[Type, Any]]:
     """Returns the plain values directly inside a plain value, with their types."""
     if t.target is not None:
