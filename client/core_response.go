@@ -192,9 +192,9 @@ func (c *core) cancellationError(k *call, cause error) error {
 	case k.state == callParked:
 		return fmt.Errorf("%w: %w (the query had no answer yet)", outcome, cause)
 	case k.lastError != nil && (errors.Is(outcome, ErrUnknown) || wire.ClassOf(k.lastError) == wire.ClassRefused):
-		return fmt.Errorf("%w: %w (%w)", outcome, cause, k.lastError)
+		return c.guard.Explain(fmt.Errorf("%w: %w (%w)", outcome, cause, k.lastError))
 	case r.lastError != nil:
-		return fmt.Errorf("%w: %w (%s)", outcome, cause, r.lastError.Error())
+		return c.guard.Explain(fmt.Errorf("%w: %w (%s)", outcome, cause, r.lastError.Error()))
 	case errors.Is(outcome, ErrNotSent) && (r.active == nil || !r.active.ready):
 		return fmt.Errorf("%w: %w (no server answered)", ErrNotSent, cause)
 	}

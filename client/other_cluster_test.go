@@ -147,3 +147,27 @@ func TestClientLeavesAStrayServerThatHasOnlyAnswered(t *testing.T) {
 		}
 	})
 }
+
+func TestTimeoutNamesTheVoterThatHoldsTheClient(t *testing.T) {
+	withTwoClusters(t, func(t *testing.T, w *twoClusters) {
+		w.startSecond(1)
+		c := w.client(client.Options{})
+		require.NoError(t, proposeWithin(time.Minute, c, "before"))
+		w.free(w.first.servers[0])
+		w.first.stop(w.first.servers[1])
+		time.Sleep(10 * time.Second)
+		err := proposeWithin(time.Minute, c, "held")
+		rebuilt, _ := w.second.leader().server.GroupStatus(raft.DefaultGroup)
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		require.ErrorContains(t, err, "has history "+rebuilt.History)
+		require.ErrorContains(t, err, "the voter at "+memnet.Address(3))
+
+		w.freed.Clear()
+		w.first.start(w.first.servers[1])
+		require.NoError(t, proposeWithin(time.Minute, c, "served"))
+		w.first.stop(w.first.servers[1])
+		err = proposeWithin(time.Minute, c, "later")
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		require.NotContains(t, err.Error(), "the voter at")
+	})
+}

@@ -2,6 +2,7 @@ package remote
 
 import (
 	"context"
+	"fmt"
 	"sync/atomic"
 	"time"
 
@@ -28,7 +29,8 @@ type HistoryGuard struct {
 
 	bound   atomic.Pointer[string] // the latest history that own has reported; it overrides kept
 	kept    atomic.Pointer[string] // the history in which the client has worked, or nil
-	doubted atomic.Bool            // a server was refused because of kept, and no review has followed yet
+	doubted atomic.Pointer[string] // the history of a server that was refused because of kept; nil after the review
+	hold    atomic.Pointer[string] // why a review has kept the history; nil once a server has served data
 	// early identifies a connection that has served data, but whose hello was answered before the cluster had a history.
 	early atomic.Pointer[wire.ClientHello]
 
@@ -61,6 +63,9 @@ func (g *HistoryGuard) boundHistory() *string {
 // Keep records that a server has served the application's data. A mere answer does not count, because the client must still
 // be able to leave a stray server that has no leader.
 func (g *HistoryGuard) Keep(hello *wire.ClientHello) {
+	if g != nil && g.hold.Load() != nil {
+		g.hold.Store(nil)
+	}
 	switch {
 	case g == nil || hello.HistoryID == nil || g.kept.Load() != nil:
 	case hello.HasHistory():
@@ -90,7 +95,7 @@ func (g *HistoryGuard) Check(hello *wire.ClientHello) error {
 	}
 	err := compareHistories(g.kept.Load(), hello)
 	if err != nil {
-		g.doubted.Store(true)
+		g.doubted.Store(hello.HistoryID)
 	}
 	return err
 }
@@ -121,7 +126,8 @@ func (g *HistoryGuard) admit(ctx context.Context, d Dialer, hello *wire.ClientHe
 // Review gives up the history in which the client has worked if none of its voters answers, so that a program outlives a
 // cluster that was built again. It returns at once unless Check has refused a server.
 func (g *HistoryGuard) Review(ctx context.Context, d Dialer) {
-	if !g.doubted.Load() {
+	other := g.doubted.Load()
+	if other == nil {
 		return
 	}
 	select {
@@ -130,18 +136,37 @@ func (g *HistoryGuard) Review(ctx context.Context, d Dialer) {
 	case <-ctx.Done():
 		return
 	}
-	defer g.doubted.Store(false)
-	switch kept := g.kept.Load(); {
-	case kept == nil || time.Since(g.confirmedAt) < reviewPause:
-	case g.findsVoter(ctx, d, *kept):
+	defer g.doubted.Store(nil)
+	kept := g.kept.Load()
+	if kept == nil || time.Since(g.confirmedAt) < reviewPause {
+		return
+	}
+	switch voter := g.findVoter(ctx, d, *kept); {
+	case voter != "":
 		g.confirmedAt = time.Now()
+		if *other != "" {
+			hold := fmt.Sprintf("another cluster with this name has history %s, but the client stays with history %s while the voter "+
+				"at %s answers; if that voter is left over from a cluster that was replaced, stop it", *other, *kept, voter)
+			g.hold.Store(&hold)
+		}
 	case ctx.Err() == nil:
 		g.kept.CompareAndSwap(kept, nil)
+		g.hold.Store(nil)
 	}
 }
 
-// findsVoter reports whether a voter of the history answers. A removed server or a learner may be a leftover.
-func (g *HistoryGuard) findsVoter(ctx context.Context, d Dialer, history string) bool {
+// Explain adds to the error of a call that has waited in vain which voter keeps the client from another history, if one does.
+func (g *HistoryGuard) Explain(err error) error {
+	if g != nil {
+		if hold := g.hold.Load(); hold != nil {
+			return fmt.Errorf("%w; %s", err, *hold)
+		}
+	}
+	return err
+}
+
+// findVoter returns the address of a voter of the history that answers, or "". A removed server or a learner may be a leftover.
+func (g *HistoryGuard) findVoter(ctx context.Context, d Dialer, history string) string {
 	d.ResponseBytesMax = 0
 	// The search must end before the timeout of the connection that waits for it.
 	progress.Note(ctx)
@@ -149,8 +174,8 @@ func (g *HistoryGuard) findsVoter(ctx context.Context, d Dialer, history string)
 	survey := Survey{Question: question, Addresses: g.addresses()}
 	for a := range survey.Answers(ctx) {
 		if a.history() == history && a.Replica().Membership.Membership.IsVoter(a.Server, a.Status.Store) {
-			return true
+			return a.Address
 		}
 	}
-	return false
+	return ""
 }
