@@ -99,15 +99,30 @@ func (t target) loadWithOriginal(ctx context.Context) (conf *config.Config, writ
 	cluster.Limit = t.timeout
 	if conf.Path() == t.path {
 		written = slices.Clone(conf.Members)
-		cluster.Follow(ctx, false)
-		return conf, written, nil
+		return conf, written, t.followFile(ctx, cluster)
 	}
 	// A data directory stands for its cluster, whose members may have changed since the file was written.
-	found, err := cluster.Discover(ctx, slices.Sorted(maps.Values(conf.ClientAddresses())))
+	stores, _ := datadir.Dir(t.path).StoreIDs() // A user who may not read them gets all servers in the file.
+	found, err := cluster.Discover(ctx, slices.Sorted(maps.Values(conf.ClientAddresses())), stores...)
 	if err != nil {
 		return conf, nil, nil // The command waits for the servers in the file, or reports why they do not answer.
 	}
 	return conf, nil, t.takeMembers(conf, found)
+}
+
+// followFile follows the servers of a file that have moved. It fails if that leads from a copy to the originals.
+func (t target) followFile(ctx context.Context, cluster inspect.Cluster) error {
+	written := slices.Sorted(maps.Values(cluster.Config.ClientAddresses()))
+	if differs := cluster.Follow(ctx, false); !differs || t.observes {
+		return nil
+	}
+	// If no server answers any more, the command waits for them or reports why.
+	if found, silence := cluster.Discover(ctx, written); silence == nil {
+		if err := found.CheckTwins(); err != nil {
+			return withCode(cmp.Or(t.exit, exitFailed), err)
+		}
+	}
+	return nil
 }
 
 func (t target) loadFromServers(ctx context.Context, addresses []string) (*config.Config, error) {

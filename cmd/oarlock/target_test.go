@@ -241,3 +241,47 @@ func TestCommandsStayOnTheGivenCopy(t *testing.T) {
 	awaitOutput(t, "different histories", "snapshot", both).fails(t, exitFailed)
 	awaitOutput(t, "different histories", "status", both).fails(t, exitFailed, "server 1 at "+c.address(1), "server 1 at "+separate.address(1))
 }
+
+func TestFileOfACopyNeverLeadsToTheOriginals(t *testing.T) {
+	slowtest.Mark(t)
+	t.Parallel()
+	c, copied := newListCluster(t, "shop", 3), newListCluster(t, "shop", 3)
+	first := c.start(1)
+	c.start(2)
+	third := c.start(3)
+	c.awaitReady(1)
+	file := filepath.Join(t.TempDir(), "backup")
+	oarlock(t, "backup", c.address(1), file).succeeds(t)
+	require.Zero(t, first.terminate())
+	require.NoError(t, os.CopyFS(copied.data(1), os.DirFS(c.data(1))))
+	c.start(1)
+	c.awaitReady(1)
+	copied.start(1)
+	awaitOutput(t, copied.address(1), "status", copied.config(1))
+	// The command waits only briefly for the originals, so a busy machine may need several attempts.
+	awaitOutput(t, "server 1 runs twice", "rollback", copied.config(1), file, "--confirm", c.name, "--timeout", "10s").fails(t, exitFailed)
+	third.kill()
+	oarlock(t, "leader", "show", c.config(1)).succeeds(t)
+}
+
+func TestDataDirectoryKeepsItsHistoryBesideAStray(t *testing.T) {
+	slowtest.Mark(t)
+	t.Parallel()
+	c, stray := newListCluster(t, "shop", 3), newListCluster(t, "shop", 1)
+	c.start(1)
+	c.start(2)
+	third := c.start(3)
+	c.awaitReady(1)
+	require.Zero(t, third.terminate())
+	awaitOutput(t, "2 of 3", "status", c.config(1))
+	stray.members = "1@" + c.address(3)
+	stray.start(1)
+	stray.awaitReady(1)
+	for _, config := range []string{c.address(1), c.config(1), c.data(1), c.data(3)} {
+		awaitOutput(t, "one on servers [1 2]", "status", config).fails(t, exitFailed, "two histories")
+	}
+	// The command waits only briefly for the other servers, so a busy machine may need several attempts.
+	for _, config := range []string{c.config(1), c.data(1), c.data(3)} {
+		awaitOutput(t, "is leader in term", "leader", "show", config).succeeds(t)
+	}
+}

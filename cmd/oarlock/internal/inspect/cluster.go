@@ -146,7 +146,11 @@ func (c Cluster) askAllMembers(group raft.GroupID, timeout time.Duration) []Answ
 }
 
 // creditAnswers gives each status to the server that has sent it, which behind a load balancer may not be the one that was asked.
+// It changes nothing if there are several histories, because an id then does not identify a server.
 func creditAnswers(answers []Answer) []Answer {
+	if haveSeveralHistories(answers) {
+		return answers
+	}
 	credited := make(map[raft.ServerID]Answer)
 	var misplaced []Answer
 	for _, a := range answers {
@@ -163,6 +167,22 @@ func creditAnswers(answers []Answer) []Answer {
 		}
 	}
 	return sortAnswers(slices.Collect(maps.Values(credited)))
+}
+
+func haveSeveralHistories(answers []Answer) bool {
+	histories := make(map[raft.GroupID]string)
+	for _, a := range answers {
+		for _, g := range a.Status.Groups {
+			if g.History == "" || g.Removed {
+				continue
+			}
+			if known, ok := histories[g.Group]; ok && known != g.History {
+				return true
+			}
+			histories[g.Group] = g.History
+		}
+	}
+	return false
 }
 
 func sortAnswers(answers []Answer) []Answer {

@@ -29,8 +29,9 @@ type Discovery struct {
 	twins []remote.Answer
 }
 
-// Discover finds the servers of a cluster from the client addresses of some of them.
-func (c Cluster) Discover(ctx context.Context, addresses []string) (*Discovery, error) {
+// Discover finds the servers of a cluster from the client addresses of some of them. If the addresses come from a data
+// directory, stores has the ids that its files record.
+func (c Cluster) Discover(ctx context.Context, addresses []string, stores ...raft.StoreID) (*Discovery, error) {
 	d := new(Discovery)
 	var failures []remote.Answer
 	first := remote.Survey{Question: c.question(raft.DefaultGroup, cmp.Or(min(c.Limit, StatusTimeout), StatusTimeout)), Addresses: addresses}
@@ -50,6 +51,7 @@ func (c Cluster) Discover(ctx context.Context, addresses []string) (*Discovery, 
 		return nil, explainSilence(failures)
 	}
 	c.Dialer.Cluster, d.answers = d.given[0].Cluster, slices.Clone(d.given)
+	d.keepHistoryOf(stores)
 	for asked := slices.Clone(addresses); ; {
 		next := slices.DeleteFunc(d.namedAddresses(), func(address string) bool { return slices.Contains(asked, address) })
 		if len(next) == 0 {
@@ -60,6 +62,31 @@ func (c Cluster) Discover(ctx context.Context, addresses []string) (*Discovery, 
 			d.add(a)
 		}
 	}
+}
+
+// keepHistoryOf turns the given servers into strays unless they have the history to which a store belongs. The store's own
+// server tells that history, or else those that have it as a member. If they do not, nothing changes.
+func (d *Discovery) keepHistoryOf(stores []raft.StoreID) {
+	isOwn := func(m raft.Member) bool { return !m.Store.IsZero() && slices.Contains(stores, m.Store) }
+	var related []remote.Answer
+	for _, a := range d.given {
+		if slices.Contains(stores, a.Status.Store) || slices.ContainsFunc(a.Replica().Membership.Membership.Members(), isOwn) {
+			related = append(related, a)
+		}
+	}
+	histories := distinctHistories(related...)
+	if len(histories) != 1 {
+		return
+	}
+	var own, strays []remote.Answer
+	for _, a := range d.given {
+		if history := a.Replica().History; history == "" || history == histories[0] {
+			own = append(own, a)
+		} else {
+			strays = append(strays, a)
+		}
+	}
+	d.given, d.answers = own, slices.Concat(own, strays)
 }
 
 // add records the answer from a discovered address.
@@ -130,11 +157,12 @@ func distinctHistories(answers ...remote.Answer) (histories []string) {
 	return histories
 }
 
+// historiesOf takes the first answer for each id, so that a stray does not hide the given server with its id.
 func historiesOf(answers []remote.Answer) map[raft.ServerID]string {
 	histories := make(map[raft.ServerID]string)
 	for _, a := range answers {
 		if history := a.Replica().History; history != "" {
-			histories[a.Server] = history
+			histories[a.Server] = cmp.Or(histories[a.Server], history)
 		}
 	}
 	return histories
@@ -199,7 +227,7 @@ func (d *Discovery) OwnMembers() ([]config.Member, error) {
 	if own := slices.DeleteFunc(slices.Clone(d.answers), d.isStray); len(distinctHistories(own...)) > 1 {
 		return nil, severalHistoriesError(own)
 	}
-	if err := d.checkTwins(); err != nil {
+	if err := d.CheckTwins(); err != nil {
 		return nil, err
 	}
 	majority, _ := wire.ChooseHistory(historiesOf(d.answers)) // The search for the leader reports a tie.
@@ -217,8 +245,8 @@ func (d *Discovery) OwnMembers() ([]config.Member, error) {
 	return members, nil
 }
 
-// checkTwins fails if a discovered server works with a twin. A command could then find its leader on the wrong side.
-func (d *Discovery) checkTwins() error {
+// CheckTwins fails if a discovered server works with a twin. A command could then find its leader on the wrong side.
+func (d *Discovery) CheckTwins() error {
 	for _, twin := range d.twins {
 		isTwin := func(m wire.ClientAddress) bool { return m.Address == twin.Address }
 		for _, a := range d.answers[len(d.given):] {
@@ -233,8 +261,8 @@ func (d *Discovery) checkTwins() error {
 
 // Follow corrects the client addresses in c.Config. It follows a server that does not answer at its configured address, if
 // that server answers where the others report it, and has their history. If unlisted is true, it also adds such servers
-// that the configuration lacks.
-func (c Cluster) Follow(ctx context.Context, unlisted bool) {
+// that the configuration lacks. It reports whether the servers name other addresses than the configuration.
+func (c Cluster) Follow(ctx context.Context, unlisted bool) (differs bool) {
 	configured := c.Config.ClientAddresses()
 	isKnown := func(m wire.ClientAddress) bool {
 		address, listed := configured[raft.ServerID(m.ID)]
@@ -247,8 +275,9 @@ func (c Cluster) Follow(ctx context.Context, unlisted bool) {
 		}
 		a.Members = slices.DeleteFunc(slices.Clone(a.Members), isKnown)
 		if len(a.Members) == 0 && a.Replica().Leader != 0 {
-			return // Nothing has moved, so do not wait for the other servers.
+			return differs // Nothing has moved, so do not wait for the other servers.
 		}
+		differs = differs || len(a.Members) > 0
 		answers = append(answers, a)
 	}
 	history, _ := wire.ChooseHistory(historiesOf(answers)) // After a tie, no server is followed.
@@ -273,6 +302,7 @@ func (c Cluster) Follow(ctx context.Context, unlisted bool) {
 			c.Config.Members = append(c.Config.Members, config.Member{ID: a.Server, Address: cmp.Or(a.PeerAddress, a.Address), ClientAddress: a.Address})
 		}
 	}
+	return differs
 }
 
 // explainSilence returns the error for addresses at which every request has failed.

@@ -67,3 +67,12 @@ func TestStatusIsCreditedToTheServerThatSentIt(t *testing.T) {
 		require.Empty(t, FindConflicts(answers))
 	}
 }
+
+func TestStatusOfAnotherHistoryStaysAtItsAddress(t *testing.T) {
+	t.Parallel()
+	own, stray := newAnswer(1, 1, raft.RoleLeader, 1, 1), newAnswer(1, 9, raft.RoleLeader, 1, 1)
+	own.Status.Groups[0].History, stray.Status.Groups[0].History, stray.ID = "own", "other", 3
+	answers := creditAnswers([]Answer{own, stray})
+	require.Equal(t, []Answer{own, stray}, answers)
+	require.Len(t, FindConflicts(answers), 2)
+}
