@@ -352,3 +352,27 @@ func benchmarkWalks(b *testing.B, s *State) {
 		}
 	})
 }
+
+// selfDecoding has a decoding method, but is encoded field by field.
+type selfDecoding struct{ Rows []string }
+
+func (s *selfDecoding) DecodeMsgpack(d *msgpack.Decoder) error {
+	type plain selfDecoding
+	return d.Decode((*plain)(s))
+}
+
+type tenOf[T any] struct{ A, B, C, D, E, F, G, H, I, J T }
+
+func TestStateWithTooManyPathsForASchemaWritesLargeValuesThatDecodeThemselves(t *testing.T) {
+	type state struct {
+		Large selfDecoding
+		Wide  tenOf[tenOf[tenOf[tenOf[bool]]]]
+	}
+	s := newState(t, reflect.ValueOf(&state{}), stringType)
+	require.NoError(t, s.SetSchema(1, nil))
+	s.Modify().(*state).Large.Rows = slices.Repeat([]string{"row"}, 1000)
+	data, err := written(s, 100)
+	require.NoError(t, err)
+	require.NoError(t, s.Restore(data))
+	require.Len(t, s.Read().(*state).Large.Rows, 1000)
+}

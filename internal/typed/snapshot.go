@@ -27,6 +27,7 @@ func (s *State) encodeChunks(chunkBytes int) ([][]byte, error) {
 	root := s.root
 	if s.items == nil {
 		e.format, root = untypedState, s.legacyRoot()
+		e.chunkBytes = 0 // In this format, a chunk could end inside a value that its type's decoding method must read whole.
 	}
 	if err := e.value(s.trees.state.root, root); err != nil {
 		return nil, err
