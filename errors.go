@@ -17,7 +17,7 @@ var (
 	// ErrTooLarge reports a command or query larger than sizes.command_bytes_max (default 2 MiB). Nothing was executed.
 	ErrTooLarge = wire.ErrTooLarge
 	// ErrRejected reports that the state machine did not admit a command; the message gives its reason. Nothing was
-	// executed.
+	// executed, unless the error also matches ErrUnknown because of an earlier attempt.
 	ErrRejected = wire.ErrRejected
 	// ErrNotLeader reports that ProposeAsLeader was called on a node that is not the leader, or after the term of its
 	// context. Nothing was executed.

@@ -50,10 +50,10 @@ func applyV2(b *bank, _ oarlock.Entry, c command) (int64, error) {
 var model = oarlock.NewModel(&bank{}, applyV1).Named("bank").Strict().
 	ShowInactiveFields().Version(2, toCents, applyV2)
 
-// deposit works during the rollout too. A rejected command was not executed, so it is safe to send another.
+// deposit works during the rollout too. If the command was not executed, it is safe to send another.
 func deposit(ctx context.Context, c *client.Client, euros int64, payer string) error {
 	_, err := model.Propose(ctx, c, command{Deposit: euros, Payer: payer})
-	if errors.Is(err, oarlock.ErrRejected) { // Payer is not active yet.
+	if errors.Is(err, oarlock.ErrRejected) && oarlock.NotApplied(err) { // Payer is not active yet.
 		_, err = model.Propose(ctx, c, command{Deposit: euros})
 	}
 	return err
