@@ -21,6 +21,10 @@ type suspension struct {
 	space     *persistentlog.SpaceState // the latest report on the disk, which waits too
 	overdueAt time.Duration             // from when the status shows a refusal, so that WaitReady fails and names the cause
 	deleting  bool
+
+	// leader is the latest leader that has sent a message. A quiet leader sends no more, so the replica asks it again at askAt.
+	leader peerTerm
+	askAt  time.Duration
 }
 
 func (s *suspension) isActive() bool { return s.refusal != nil }
@@ -58,6 +62,7 @@ func (s *suspension) holdJobs() {
 func (s *suspension) receiveMessage(now time.Duration, m *raft.Message) {
 	if isFromLeader(m) && s.r.isEvidence(m) {
 		s.r.comparison.ask(now, m, s.r.comparison.last)
+		s.leader, s.askAt = peerTerm{member: senderOf(m), term: m.Term}, now+s.r.timeoutMax()
 	}
 }
 
@@ -127,6 +132,10 @@ func (s *suspension) finishTurn(in *inputs) *work {
 	if in.space != nil {
 		s.space = in.space
 	}
+	if last := r.comparison.last; s.leader.term != 0 && r.now >= s.askAt {
+		s.askAt = r.now + r.timeoutMax()
+		r.sendNotice(s.leader.member, topicLogQuestion, logQuestion{Term: s.leader.term, Last: last, From: last})
+	}
 	r.refuseInputs(in, s.refusal)
 	r.identity.stampSends()
 	r.work.Deadline = s.deadline()
@@ -134,10 +143,14 @@ func (s *suspension) finishTurn(in *inputs) *work {
 }
 
 func (s *suspension) deadline() time.Duration {
+	at := raft.Never
 	if s.isActive() && s.r.now < s.overdueAt {
-		return s.overdueAt
+		at = s.overdueAt
 	}
-	return raft.Never
+	if s.isActive() && s.leader.term != 0 {
+		at = min(at, s.askAt)
+	}
+	return at
 }
 
 func (s *suspension) addStatus(st *GroupStatus) {

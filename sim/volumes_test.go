@@ -31,3 +31,11 @@ func TestAppendOfTheOtherHistoryIsNoticedWithoutTheCache(t *testing.T) {
 	require.Nil(t, w.failure)
 	require.NotZero(t, w.counts.situations[sawContradiction])
 }
+
+// The leader answers before it has committed, and then goes quiet.
+func TestSuspendedReplicaAsksAQuietLeaderAgain(t *testing.T) {
+	w := newWorld(NewPlan(8401181042))
+	w.runRestoredVolumes()
+	require.Nil(t, w.failure)
+	require.NotZero(t, w.counts.situations[sawContradiction])
+}
