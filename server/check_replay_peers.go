@@ -24,6 +24,9 @@ type peerReplay struct {
 	giveUpAt time.Duration
 	differs  raft.Index        // the index of a check in which the previous build had another state
 	held     apply.Observation // the latest hash, which is stored only after the comparison
+
+	// checkBegan outlasts the list of recent checks. Each further request would extend the wait of all replicas, without an end.
+	checkBegan bool
 }
 
 type peerStage uint8
@@ -99,12 +102,14 @@ func (p *peerReplay) keepWaiting(now time.Duration) {
 func (p *peerReplay) ask(now time.Duration) {
 	r, wanted := p.r, &wire.CheckWanted{Now: true}
 	p.askAt = now + r.timeoutMax()
+	isWanted := func(own *ownCheck) bool { return own.request.Action != "" && own.request.Index >= p.last }
+	p.checkBegan = p.checkBegan || slices.ContainsFunc(r.checks.own, isWanted)
 	switch {
 	case r.checkLeader.hasOpenWork() || len(r.hashes.running) > 0:
 		p.keepWaiting(now)
 	case now >= p.giveUpAt:
 		p.decide()
-	case slices.ContainsFunc(r.checks.own, func(own *ownCheck) bool { return own.request.Action != "" && own.request.Index >= p.last }):
+	case p.checkBegan:
 	case r.role == raft.RoleLeader:
 		r.checkLeader.handleWanted(wanted)
 	default:

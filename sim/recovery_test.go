@@ -85,3 +85,9 @@ func TestRepairNeedNotFinishIfItsNewStoreIsDamagedToo(t *testing.T) {
 	}
 	require.NotZero(t, damagedEarly, "no run damaged the new store before it had joined")
 }
+
+// Several new builds wait for a voter that never reports, while automatic checks are frequent. Their logs must not stay frozen.
+func TestComparisonWithThePreviousBuildEnds(t *testing.T) {
+	slowtest.Mark(t)
+	require.Nil(t, Run(NewPlan(8401181125), RunOptions{}).Failure)
+}
