@@ -68,7 +68,7 @@ func (w *world) runRecoveryPhase() {
 	probes := w.probeAllGroups()
 	w.waitForProbes(probes)
 	w.finishWaiters()
-	w.waitFor(w.answerTimeout(), checkAnswered, func() string { return describeUnanswered(w.oracle.ops) })
+	w.waitFor(w.answerTimeout()+w.fullCacheAllowance(), checkAnswered, func() string { return describeUnanswered(w.oracle.ops) })
 	w.waitFor(within, checkConverges, w.convergenceCondition())
 	w.waitFor(within, checkRemovalKnown, w.wrongRemovalStatus)
 	switch {
@@ -285,6 +285,20 @@ func (w *world) answerTimeout() time.Duration {
 		return baseAnswerTimeout
 	}
 	return baseAnswerTimeout + 60*w.plan.ElectionTimeoutMax
+}
+
+// fullCacheAllowance returns the time that slow links add if a few results fill a session's cache. A round of retries may then
+// settle only one command (design/clients.md#full-caches).
+func (w *world) fullCacheAllowance() (total time.Duration) {
+	if w.plan.Limits.SessionResultBytes >= w.plan.Limits.ResultBytesMax {
+		return 0
+	}
+	for _, k := range w.oracle.ops {
+		if !k.ended {
+			total += w.plan.longestTimeout() - w.plan.ElectionTimeoutMax
+		}
+	}
+	return total
 }
 
 // probeCompletion is the Completion of a probe, which is a call that goes directly to a replica, without a client.
