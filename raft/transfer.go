@@ -262,6 +262,9 @@ func (n *Node) advanceTransfer() {
 	if n.commit < n.terms.last() && now-t.startedAt < max(n.config.HeartbeatInterval, n.announce(n.delays.needed)/2) {
 		return
 	}
+	if t.sentAt == 0 { // An entry that this leader appended before the successor's election arrives would make that election fail.
+		t.timeout = max(t.timeout, now-t.startedAt+p.neededTimeout())
+	}
 	t.requestSent, t.sentAt = true, now
 	// The successor has no pre-vote that would measure its link and this server's disk, so the request carries a timeout.
 	m := Message{

@@ -20,10 +20,10 @@ func TestHealthyLeaderDoesNotGiveWayForAFullLink(t *testing.T) {
 }
 
 // In the first run, the pre-vote requests of two servers keep crossing. In the second, a leader chooses a successor that is
-// more distant than its quorum.
+// more distant than its quorum. In the third, the successor catches up just before the transfer's timeout.
 func TestLongRoundTripsCostNoExtraElection(t *testing.T) {
 	slowtest.Mark(t)
-	for _, seed := range []uint64{7310420772, 7310420042} {
+	for _, seed := range []uint64{7310420772, 7310420042, 8401180898} {
 		require.Nil(t, Run(NewPlan(seed), RunOptions{}).Failure, "seed %d", seed)
 	}
 }
