@@ -73,7 +73,7 @@ func Open(dir string, options Options) (_ *Log, err error) {
 	options = options.withDefaults()
 	fence := pebblefence.New(storeKind, options.Logger)
 	reserve := storedir.NewReserve(options.FS, dir, options.backgroundBytes())
-	wal := &walFS{FS: storedir.WithReserve(options.FS, reserve, fence.Fence), fence: fence}
+	wal := &walFS{FS: storedir.WithReserve(options.FS, reserve, fence.Fence), fence: fence, reserve: reserve}
 	l := &Log{
 		dir: dir, options: options, fence: fence, reserve: reserve, wal: wal, fs: fence.Guard(wal),
 		groups: make(map[raft.GroupID]*groupState), pendingCompactions: make(map[raft.GroupID]compaction),

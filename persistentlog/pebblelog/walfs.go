@@ -8,6 +8,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/oarlock/oarlock/internal/store/pebblefence"
+	"github.com/oarlock/oarlock/internal/store/storedir"
 	"github.com/oarlock/oarlock/persistentlog"
 )
 
@@ -21,6 +22,7 @@ type walFS struct {
 	fence           *pebblefence.Fence
 	preparer        *walPreparer // prepares write-ahead log files in advance; nil if that is disabled
 	guard           *walGuard
+	reserve         *storedir.Reserve
 	sizer           *reserveSizer // grows the reserved disk space; nil if all of it is reserved from the start
 	syncs           atomic.Uint64
 	walBytesWritten atomic.Int64                               // the bytes written to the newest write-ahead log file
@@ -41,9 +43,12 @@ func (f *walFS) onNewWAL() error {
 	return nil
 }
 
-func (f *walFS) wrap(file vfs.File, category vfs.DiskWriteCategory, err error) (vfs.File, error) {
+func (f *walFS) wrap(file vfs.File, name string, category vfs.DiskWriteCategory, err error) (vfs.File, error) {
 	if err != nil {
 		return nil, err
+	}
+	if category == walCategory {
+		f.reserve.WatchActive(file, f.PathJoin(pebbleDirName, f.PathBase(name)))
 	}
 	return &countedFile{File: file, fs: f, isWAL: category == walCategory}, nil
 }
@@ -57,11 +62,11 @@ func (f *walFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, e
 			return nil, err
 		}
 		if file, ok := f.preparer.takeFile(name); ok {
-			return f.wrap(file, category, nil)
+			return f.wrap(file, name, category, nil)
 		}
 	}
 	file, err := f.FS.Create(name, category)
-	return f.wrap(file, category, err)
+	return f.wrap(file, name, category, err)
 }
 
 // ReuseForWrite recycles an old write-ahead log file. If a larger prepared file is ready, it uses that one instead,
@@ -76,18 +81,18 @@ func (f *walFS) ReuseForWrite(oldname, newname string, category vfs.DiskWriteCat
 	}
 	if stays {
 		file, err := f.FS.Create(newname, category)
-		return f.wrap(file, category, err)
+		return f.wrap(file, newname, category, err)
 	}
 	if info, err := f.FS.Stat(oldname); err == nil && f.preparer.hasFileLargerThan(info.Size()) {
 		if file, ok := f.preparer.takeFile(newname); ok {
 			if err := f.FS.Remove(oldname); err != nil {
 				return nil, errors.Join(err, file.Close())
 			}
-			return f.wrap(file, category, nil)
+			return f.wrap(file, newname, category, nil)
 		}
 	}
 	file, err := f.FS.ReuseForWrite(oldname, newname, category)
-	return f.wrap(file, category, err)
+	return f.wrap(file, newname, category, err)
 }
 
 func (f *walFS) Remove(name string) error {

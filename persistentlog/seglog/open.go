@@ -188,6 +188,7 @@ func Open(dir string, options Options) (_ *Log, err error) {
 		l.closed.Store(true)
 		return nil, errors.Join(err, l.closeWithTimeout())
 	}
+	l.watchNewest(l.newestSegment())
 	l.opened = true
 	return l, nil
 }

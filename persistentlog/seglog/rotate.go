@@ -51,8 +51,14 @@ func (l *Log) rotate() error {
 	l.mu.Lock()
 	l.segments = append(l.segments, seg)
 	l.mu.Unlock()
+	l.watchNewest(seg)
 	l.lastSaveNumber.Store(number + 2)
 	return err
+}
+
+// watchNewest makes the store count as deleted if seg is deleted while it is the newest segment.
+func (l *Log) watchNewest(seg *segment) {
+	l.reserve.WatchActive(seg.file, l.fs.PathJoin(segmentDirName, segmentName(seg.number)))
 }
 
 // buildSeal returns the closing record (seal) for the old segment. The seal identifies the next segment and lists the

@@ -96,6 +96,12 @@ func allocatedBytes(info fs.FileInfo) int64 {
 	return info.Size()
 }
 
+// hasNoLinks reports whether the link count of an open file is zero.
+func hasNoLinks(info fs.FileInfo) bool {
+	stat, ok := info.Sys().(*syscall.Stat_t)
+	return ok && stat.Nlink == 0
+}
+
 // CheckModes checks the permissions of dir. It makes a group-writable directory private, returns an error if that would
 // not make the directory safe, and logs a warning if other users can read the directory.
 func (k Kind) CheckModes(dir string, logger *slog.Logger) error {

@@ -25,6 +25,9 @@ func (k Kind) CheckModes(string, *slog.Logger) error { return nil }
 // allocatedBytes returns the size of the file. Files on Windows are not sparse unless their creator asks for it.
 func allocatedBytes(info fs.FileInfo) int64 { return info.Size() }
 
+// hasNoLinks returns false, because Windows reports no link count in a FileInfo.
+func hasNoLinks(fs.FileInfo) bool { return false }
+
 func isLockConflict(err error) bool {
 	return errors.Is(err, windows.ERROR_SHARING_VIOLATION)
 }

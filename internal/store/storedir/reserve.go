@@ -52,8 +52,11 @@ type Reserve struct {
 	fs              vfs.FS
 	dir             string
 	path            string
-	directory       openDirectory // nil if the file system cannot tell that the store was deleted
-	backgroundBytes atomic.Int64  // the space that the log's background work may need
+	backgroundBytes atomic.Int64 // the space that the log's background work may need
+
+	directory  openDirectory // nil if the file system cannot tell that the store was deleted
+	active     atomic.Pointer[activeFile]
+	activeLost atomic.Bool // never cleared, because a deleted file cannot get its name back
 
 	spentBytes      atomic.Int64 // the bytes written since the last free space check
 	checkAfterBytes atomic.Int64 // the value of spentBytes that forces the next check
@@ -97,6 +100,42 @@ func (r *Reserve) Watch(lock io.Closer) {
 	if r != nil {
 		r.directory, _ = lock.(openDirectory)
 	}
+}
+
+// activeFile is the open file to which the log appends.
+type activeFile struct {
+	file vfs.File
+	name string // relative to the store's directory
+}
+
+// WatchActive makes Look also report the deletion of the file to which the log appends from now on. name is relative to
+// the store's directory. The log must not rename or remove the file before it has called WatchActive with the next one.
+func (r *Reserve) WatchActive(file vfs.File, name string) {
+	if r != nil && r.directory != nil {
+		r.checkActive() // The previous file may have been deleted since the last Look.
+		r.active.Store(&activeFile{file, name})
+	}
+}
+
+// checkActive needs two proofs of a deletion, because a name can be moved, and some file systems count no links.
+func (r *Reserve) checkActive() {
+	a := r.active.Load()
+	if a == nil || !r.directory.Lacks(a.name) {
+		return
+	}
+	// A closed file proves nothing. Nor does one that the log has left meanwhile, because the log may have removed it.
+	if info, err := a.file.Stat(); err == nil && hasNoLinks(info) && r.active.Load() == a {
+		r.activeLost.Store(true)
+	}
+}
+
+// isDeleted reports whether a file is gone without which the store cannot open again.
+func (r *Reserve) isDeleted() bool {
+	if r.directory == nil {
+		return false
+	}
+	r.checkActive()
+	return r.activeLost.Load() || r.directory.Lacks(IdentityName)
 }
 
 // SetBackgroundBytes sets the number of bytes that the store's background work may need. The new value takes effect at
@@ -178,7 +217,7 @@ func (r *Reserve) releasePiece() bool {
 
 // Look implements persistentlog.SpaceManager.
 func (r *Reserve) Look(extraBytes int64) (s persistentlog.SpaceState, err error) {
-	if r.directory != nil && r.directory.Lacks(IdentityName) { // No store opens without that file.
+	if r.isDeleted() {
 		return persistentlog.SpaceState{Path: r.dir, Full: true, Deleted: true}, nil
 	}
 	r.lock()
