@@ -101,7 +101,7 @@ func (q *quarantine) changeFindings(change func(*compare.Findings)) {
 	change(f)
 	all := f.Differences(r.checks.self.Server)
 	q.differences = all
-	changed := !slices.EqualFunc(old, all, func(a, b Difference) bool { return a.Text == b.Text })
+	changed := !slices.EqualFunc(old, all, func(a, b Difference) bool { return a.Text == b.Text && a.AcrossBuilds == b.AcrossBuilds })
 	q.record.dirty = q.record.dirty || changed || before.Quarantine != f.Quarantine || before.Released != f.Released ||
 		before.Dismissed != f.Dismissed || before.Replaced != f.Replaced || before.ReplayFrom != f.ReplayFrom
 	q.replayFrom.Store(uint64(f.ReplayFrom))

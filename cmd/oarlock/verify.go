@@ -79,6 +79,8 @@ type differenceView struct {
 	First   raft.Index            `json:"first"`
 	Last    raft.Index            `json:"last"`
 	Text    string                `json:"text"`
+
+	AcrossBuilds bool `json:"-"` // only `member wait` uses it
 }
 
 // A comparison says what was compared between the replicas that agree. It is empty if none agrees.

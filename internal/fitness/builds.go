@@ -16,11 +16,11 @@ func Deviates(server raft.ServerID, differences []wire.Difference) bool {
 }
 
 // BetweenBuilds returns the servers of each build if the builds explain a difference of states, and otherwise nil. They
-// explain nothing if replicas of one build differ from each other: the rollout may then be the cure. builds has the build
-// that each server runs now, if it is known.
+// explain nothing if replicas of one build differ from each other, or did so earlier: the rollout may then be the cure.
+// builds has the build that each server runs now, if it is known.
 func BetweenBuilds(differences []wire.Difference, builds map[raft.ServerID]uint64) (sides [][]raft.ServerID) {
 	at := slices.IndexFunc(differences, func(d wire.Difference) bool { return d.Kind == wire.DifferenceState })
-	if at < 0 {
+	if at < 0 || !differences[at].AcrossBuilds {
 		return nil
 	}
 	d := differences[at]

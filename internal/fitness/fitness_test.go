@@ -102,6 +102,8 @@ func TestOnlyADifferenceOfStatesThatFollowsTheBuildsIsBetweenBuilds(t *testing.T
 			builds[raft.ServerID(i+1)] = build
 		}
 		d := []wire.Difference{{Kind: wire.DifferenceState, Servers: c.servers, Others: c.others}}
+		require.Nil(t, BetweenBuilds(d, builds), "%s, but the difference may be older than the rollout", name)
+		d[0].AcrossBuilds = true
 		require.Equal(t, c.want, BetweenBuilds(d, builds), name)
 		require.True(t, Deviates(c.servers[0], d), name)
 		d[0].Kind = wire.DifferenceResults

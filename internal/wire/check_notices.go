@@ -125,6 +125,8 @@ type CheckPair struct {
 	StateCheck      CheckID    `msgpack:"state_check"`      // the latest check that compared the states of A and B
 	StateAgreed     raft.Index `msgpack:"state_agreed"`     // the latest index at which the states of A and B were equal
 	ResultsCompared raft.Index `msgpack:"results_compared"` // the end of the latest range of results that was compared
+	// AcrossBuilds is true if A and B ran different builds, and neither was quarantined, in every check that State covers.
+	AcrossBuilds bool `msgpack:"across_builds,omitempty"`
 }
 
 // CheckRecord is the local record in which a replica keeps the findings of the checks across restarts.

@@ -58,6 +58,9 @@ type Difference struct {
 	First raft.Index `msgpack:"first"`
 	Last  raft.Index `msgpack:"last"`
 	Text  string     `msgpack:"text"` // a description for the operator, with the next step
+	// AcrossBuilds is true if the states have differed only between replicas of different builds, from the first finding on.
+	// It is false if that is unknown.
+	AcrossBuilds bool `json:",omitempty" msgpack:"across_builds,omitempty"`
 }
 
 // CheckStatus is what one replica knows from the state checks of its group.

@@ -122,9 +122,11 @@ func compareStates(p *wire.CheckPair, check *wire.CheckRequest, a, b *wire.Check
 	switch {
 	case check.ID.Compare(p.StateCheck) < 0: // a delayed report must not undo a later check
 	case SameState(a, b):
-		p.StateCheck, p.StateAgreed, p.State = check.ID, check.Index, wire.CheckRange{}
+		p.StateCheck, p.StateAgreed, p.State, p.AcrossBuilds = check.ID, check.Index, wire.CheckRange{}, false
 	case differentState(a, b):
 		p.StateCheck = check.ID
+		// A quarantine proves a difference within one build, even if this replica has missed the check that found it.
+		p.AcrossBuilds = (p.AcrossBuilds || p.State.Through == 0) && a.Build != b.Build && !a.Quarantined && !b.Quarantined
 		widen(&p.State, wire.CheckRange{After: p.StateAgreed, Through: check.Index, Latest: check.Index})
 	}
 }
@@ -265,6 +267,7 @@ func (f *Findings) Differences(self raft.ServerID) (all []wire.Difference) {
 func (f *Findings) difference(kind wire.DifferenceKind) (d wire.Difference, ok bool) {
 	counts := make(map[raft.ServerID]int)
 	var first wire.CheckRange
+	acrossBuilds := kind == wire.DifferenceState
 	for _, p := range f.Pairs {
 		r := p.State
 		if kind == wire.DifferenceResults {
@@ -275,6 +278,7 @@ func (f *Findings) difference(kind wire.DifferenceKind) (d wire.Difference, ok b
 		}
 		counts[p.A.Server]++
 		counts[p.B.Server]++
+		acrossBuilds = acrossBuilds && p.AcrossBuilds
 		if first.Through == 0 || r.Through < first.Through || r.Through == first.Through && r.After > first.After {
 			first = r
 		}
@@ -282,7 +286,7 @@ func (f *Findings) difference(kind wire.DifferenceKind) (d wire.Difference, ok b
 	if len(counts) == 0 {
 		return d, false
 	}
-	d = wire.Difference{Kind: kind, First: min(first.After+1, first.Through), Last: first.Through}
+	d = wire.Difference{Kind: kind, First: min(first.After+1, first.Through), Last: first.Through, AcrossBuilds: acrossBuilds}
 	fewest := slices.Min(slices.Collect(maps.Values(counts)))
 	for _, id := range slices.Sorted(maps.Keys(counts)) {
 		if counts[id] > fewest {

@@ -55,6 +55,9 @@ func TestRolloutStopsOnlyWhileBuildsDiffer(t *testing.T) {
 	answers[0].Status.Groups[0].Checks.Differences = []wire.Difference{
 		{Kind: wire.DifferenceState, Servers: []raft.ServerID{3}, Others: []raft.ServerID{1, 2}},
 	}
+	require.Empty(t, r.obstaclesOfGroups(answers), "the new build may be the cure for an older difference")
+
+	answers[0].Status.Groups[0].Checks.Differences[0].AcrossBuilds = true
 	why := r.obstaclesOfGroups(answers)[7]
 	require.Regexp(t, `servers \[3\] and servers \[1 2\] run different builds.*finish going back`, why.Error())
 	require.True(t, why.permanent)
