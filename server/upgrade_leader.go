@@ -150,7 +150,7 @@ func (u *upgrades) startRequest(o adminRequest) {
 	case len(l.requests) >= adminRequestsMax:
 		r.answer(o.done, nil, fmt.Errorf("%w: too many callers (%d) are already waiting for an upgrade of this group", ErrBusy, adminRequestsMax))
 	default:
-		o.deadline = r.now + r.timeoutMax()
+		o.deadline = r.now + u.responseTimeout()
 		l.requests = append(l.requests, o)
 		if o.action != UpgradeShow {
 			l.trial.retryAt = 0
@@ -261,7 +261,7 @@ func (u *upgrades) planAction(now time.Duration, active wire.Rules, programs []m
 	case !complete && now < l.waitUntil:
 		l.waiting = true
 		return
-	case now <= deadline && !u.allRespondedSince(deadline-u.r.timeoutMax()):
+	case now <= deadline && !u.allRespondedSince(deadline-u.responseTimeout()):
 		// Wait for a fresh response from every member. A level never falls, and a member that was stopped a moment
 		// ago still counts as reachable.
 		l.waiting, l.waitUntil = true, max(l.waitUntil, deadline+1)
@@ -281,6 +281,16 @@ func (u *upgrades) planAction(now time.Duration, active wire.Rules, programs []m
 		next.Held = action != UpgradeRelease
 	}
 	l.due, l.dueAction = &next, true
+}
+
+// responseTimeout returns how long a request waits for a response from every member. The election timeout fits only the
+// nearest quorum.
+func (u *upgrades) responseTimeout() time.Duration {
+	timeout := u.r.timeoutMax()
+	for _, p := range u.r.node.Status().Progress {
+		timeout = max(timeout, raft.NeededTimeout(p.RoundTrip, 0))
+	}
+	return timeout
 }
 
 // answerRequest completes the first request with an error or with the status.

@@ -14,6 +14,7 @@ import (
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
+	"github.com/oarlock/oarlock/transport/memnet"
 )
 
 var (
@@ -138,6 +139,21 @@ func TestExistingGroupIsFinalizedOnlyOnRequest(t *testing.T) {
 		c.propose("held")
 		require.EqualValues(t, 2, c.mustUpgrade(server.UpgradeRelease).Version)
 		require.Equal(t, []string{"legacy v1 []", "schema a,b", "held v1 [a,b]", "migrate 2"}, c.agreedCommands())
+	})
+}
+
+func TestFinalizingWaitsForAMemberThatIsMoreDistantThanTheQuorum(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newGroupCluster(t, 3, 2, server.GroupOptions{ManualFinalize: true})
+		c.startAll()
+		time.Sleep(3 * time.Second)
+		leader := c.leaderOf(2)
+		slow := memnet.Faults{DelayMin: 2 * time.Second, DelayMax: 2 * time.Second}
+		require.NoError(t, c.net.SetFaultsBetween(c.others(leader)[0].id, leader.id, slow))
+		time.Sleep(time.Minute)
+		require.True(t, leader.statusOf(2).Quiet, "no response is under way")
+		_, err := leader.server.Upgrade(t.Context(), 2, server.UpgradeFinalize)
+		require.NoError(t, err)
 	})
 }
 
