@@ -113,6 +113,7 @@ func (w *world) embed(s *server) (status int) {
 	if database, ok := machine.(io.Closer); ok {
 		defer func() { w.own(database.Close()) }()
 	}
+	w.namePod(s)
 	node, err := w.startNode(ctx, s, func(o *oarlock.Options) {
 		o.Machine = machine
 		w.setApplication(s, o)

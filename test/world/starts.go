@@ -56,12 +56,16 @@ func startingAs(way way, servers []*server) []*server {
 	return slices.DeleteFunc(slices.Clone(servers), func(s *server) bool { return s.way != way })
 }
 
-// serve is the main function of a server's process.
-func (w *world) serve(s *server) (status int) {
+// namePod must come just before a pod reads its file. All processes share the environment, but no other goroutine runs until
+// this one waits.
+func (w *world) namePod(s *server) {
 	if s.way == asPod {
-		// All processes share the environment, but no other goroutine runs until this one has read its file.
 		w.own(os.Setenv("OARLOCK_NAME", s.machine.Name))
 	}
+}
+
+// serve is the main function of a server's process.
+func (w *world) serve(s *server) (status int) {
 	if (w.model || w.groups > 1 || w.isSlowed(s)) && !(s.isWitness() && w.oneIn(2)) { // A witness needs only the command.
 		return w.embed(s)
 	}
@@ -72,6 +76,7 @@ func (w *world) serve(s *server) (status int) {
 	case asPod:
 		args = []string{"node", s.podFile(), "0"}
 	}
+	w.namePod(s)
 	return w.command(append(args, fmt.Sprint("--witness=", s.isWitness())))
 }
 
