@@ -121,14 +121,27 @@ func (s *diskServer) damageEntry() {
 func (s *diskServer) damageOldSegment() {
 	var key string
 	s.options.Settings["log.segment_bytes"], s.options.Settings["snapshots.log_bytes"] = "64 KiB", "64 KiB"
-	s.create(func(n *oarlock.Node) {
-		groups := s.random.Perm(len(diskGroups))
-		key = s.put(n, diskGroups[groups[0]], 0)
-		s.put(n, diskGroups[groups[0]], 0)
-		for range 10 {
-			s.put(n, diskGroups[groups[1]], 16<<10)
-		}
-	})
+	s.create(func(*oarlock.Node) {})
+	groups := s.random.Perm(len(diskGroups))
+	damaged, other := diskGroups[groups[0]], diskGroups[groups[1]]
+	// The budget of the logs may cause a sync point after the key. No start would need its entry then, so the writes are repeated.
+	for isNeeded := false; !isNeeded; {
+		var closed *server.Server
+		var before server.GroupStatus
+		require.NoError(s.t, s.run(oarlock.Start, func(n *oarlock.Node) {
+			s.put(n, damaged, 0)
+			closed = n.Server()
+			before, _ = closed.GroupStatus(damaged)
+			key = s.put(n, damaged, 0)
+			s.put(n, damaged, 0)
+			for range 10 {
+				s.put(n, other, 16<<10)
+			}
+		}))
+		after, ok := closed.GroupStatus(damaged)
+		require.True(s.t, ok)
+		isNeeded = after.Snapshot <= before.Next
+	}
 	s.flip(key)
 	require.NoError(s.t, s.dir.RecordDamage(persistentlog.ErrDamaged))
 }
