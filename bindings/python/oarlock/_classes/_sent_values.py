@@ -55,7 +55,8 @@ def checking_calls(encode: _Encode, fields: Mapping[str, Field], is_command: boo
         return call
 
     def limiting(arguments: tuple[Any, ...], named: dict[str, Any]) -> bytes:
-        if not named and SCALARS.issuperset(map(type, arguments)):
+        has_only_scalars = not named and SCALARS.issuperset(map(type, arguments))
+        if has_only_scalars:
             return encode(arguments, named)
         try:
             progress.check_size = lambda: _require_sendable(items(arguments, named))
@@ -111,7 +112,8 @@ class _Sample:
             if type(value) in SCALARS:
                 continue
             t = _type_of(declared, value)
-            if self._is_stored and _is_mutable(t, value) and id(value) in seen:
+            is_shared = id(value) in seen and _is_mutable(t, value)
+            if self._is_stored and is_shared:
                 first = "twice" if seen[id(value)] == t.where else f"as {seen[id(value)]}"
                 yield f"{t.where} holds the same {type(value).__name__} {first}, but servers get separate copies: refer to it by key, or pass copies"
                 continue
@@ -123,7 +125,8 @@ class _Sample:
                 )
             if self._is_stored and (lost := _lost_behaviour(t, value, default)):
                 yield f"{t.where} loses {lost}, which a call does not carry: set it in the command"
-            items += itertools.islice(_inside(t, value), max(0, min(ITEMS_MAX, VALUES_MAX - len(items))))
+            capacity = max(0, VALUES_MAX - len(items))
+            items += itertools.islice(_inside(t, value), min(ITEMS_MAX, capacity))
 
 
 def _type_of(t: Type, value: Any) -> Type:
@@ -134,11 +137,13 @@ def _type_of(t: Type, value: Any) -> Type:
 
 def _inside(t: Type, value: Any) -> Iterable[_Item]:
     """Returns the values that a call carries inside a value. It skips those that only the application's code can read."""
-    if t.has_fields and isinstance(value, t.record and t.record.built_in or t.cls):
+    built_in = t.record.built_in if t.record else None
+    if t.has_fields and isinstance(value, built_in or t.cls):
         own = attributes_of(value) if t.record is None else t.record.values(value, t.keys)
         return [(field.type, own[field.name], field.default) for field in t.fields if field.name in own]
     base: Any = next((base for base in (dict, list, tuple, collections.deque) if isinstance(value, base)), None)
-    if base is None or not (t.children or t.kind == "any"):
+    may_have_items = bool(t.children) or t.kind == "any"
+    if base is None or not may_have_items:
         return ()
     types = t.children if t.fixed else itertools.repeat(t.children[0] if t.children else t)
     return zip(types, dict.values(value) if base is dict else base.__iter__(value), itertools.repeat(None))
@@ -147,12 +152,15 @@ def _inside(t: Type, value: Any) -> Iterable[_Item]:
 def _is_mutable(t: Type, value: Any) -> bool:
     if not t.has_fields or isinstance(value, tuple):
         return isinstance(value, _MUTABLE)
-    return not getattr(member_of(t.cls, "__dataclass_params__"), "frozen", False) and not getattr(t.cls, "model_config", {}).get("frozen")
+    is_frozen_dataclass = getattr(member_of(t.cls, "__dataclass_params__"), "frozen", False)
+    is_frozen_model = getattr(t.cls, "model_config", {}).get("frozen")
+    return not (is_frozen_dataclass or is_frozen_model)
 
 
 def _lost_attributes(t: Type, value: Any) -> list[str]:
     if not t.has_fields:
-        return sorted(attributes_of(value)) if t.children and isinstance(value, (*_MUTABLE, tuple)) else []
+        is_container = bool(t.children) and isinstance(value, (*_MUTABLE, tuple))
+        return sorted(attributes_of(value)) if is_container else []
     own = attributes_of(value)
     others = own.keys() - t.keys.keys() - t.local - t.inactive - settings_of(value).keys()
     return [name for name in sorted(others) if not name.startswith("__") and not _comes_back(t, name, own[name])]
@@ -167,17 +175,22 @@ def _comes_back(t: Type, name: str, value: Any) -> bool:
         initial = ast.literal_eval(getattr(statements[-1], "value", "...")) if statements else getattr(t.cls, name, ...)
     except (TypeError, ValueError):  # The value is that of a call, such as deque().
         return isinstance(value, _MUTABLE) and not value
-    return initial is value or (type(initial) is type(value) and type(value) in (*SCALARS, *_MUTABLE, tuple) and initial == value)
+    is_comparable = type(initial) is type(value) and type(value) in (*SCALARS, *_MUTABLE, tuple)
+    return initial is value or (is_comparable and initial == value)
 
 
 def _lost_behaviour(t: Type, value: Any, default: Any) -> str:
-    if isinstance(value, datetime.datetime) and value.tzinfo is not None and value.tzinfo.utcoffset(None) is None:
+    zone = value.tzinfo if isinstance(value, datetime.datetime) else None
+    has_varying_offset = zone is not None and zone.utcoffset(None) is None
+    if has_varying_offset:
         return "the rules of its time zone"
-    if not isinstance(value, (collections.deque, collections.defaultdict)) or t.container is None or not _is_pure(default):
+    has_setting = t.container is not None and isinstance(value, (collections.deque, collections.defaultdict))
+    if not has_setting or not _is_pure(default):
         return ""
     arriving = new_container(t, value if isinstance(value, Sequence) else (), default and default())
     name = "maxlen" if isinstance(value, Sequence) else "default_factory"
-    return "" if _outline(getattr(value, name)) == _outline(getattr(arriving, name, None)) else f"the {name} of its {type(value).__name__}"
+    is_kept = _outline(getattr(value, name)) == _outline(getattr(arriving, name, None))
+    return "" if is_kept else f"the {name} of its {type(value).__name__}"
 
 
 def _is_pure(default: Any) -> bool:
