@@ -48,7 +48,7 @@ func newRecover() *cobra.Command {
 			"remaining servers to one machine, and pass them all as arguments. The command copies each log to the\n" +
 			"--scratch directory and reads the copy. It refuses to write a backup while any server of the cluster\n" +
 			"still responds.\n\n" +
-			"Pass damaged directories too: the command joins their intact parts. If the damage may hide acknowledged\n" +
+			"Pass damaged directories too: the command merges their intact parts. If the damage may hide acknowledged\n" +
 			"writes, it names the last entry that it can save, and the --use that it needs, if any.\n\n" +
 			"If the servers have several groups, the command takes the newest log of each group, and writes all groups to\n" +
 			"the file. It lists the groups without a usable copy, and fails for them unless you pass --partial. --use then\n" +

@@ -12,7 +12,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-func TestRecoverJoinsStoresThatNoServerOpens(t *testing.T) {
+func TestRecoverMergesStoresThatNoServerOpens(t *testing.T) {
 	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 3)
@@ -46,7 +46,7 @@ func TestRecoverJoinsStoresThatNoServerOpens(t *testing.T) {
 	c.requireRecoveryRefused("accept that with --use 2", dirs[1])
 	e, file := c.recoverToNewFile(dirs...)
 	e.succeeds(t)
-	require.Contains(t, e.stderr, "group 1 is joined from intact parts")
+	require.Contains(t, e.stderr, "group 1 is merged from intact parts")
 	require.NotContains(t, e.stderr, "warning")
 	restored := restoredCluster(t, file)
 	restored.requireKept(restored.connect(), acked)

@@ -38,8 +38,8 @@ func warnOfDamage(r *offline.Recovery) {
 		fmt.Fprintln(stderr, "damaged:", text)
 	}
 	for _, c := range r.Choices {
-		if len(c.Joined) > 0 {
-			fmt.Fprintf(stderr, "group %d is joined from intact parts: %s\n", c.Group, strings.Join(c.Joined, ", "))
+		if len(c.Merged) > 0 {
+			fmt.Fprintf(stderr, "group %d is merged from intact parts: %s\n", c.Group, strings.Join(c.Merged, ", "))
 		}
 		if c.Doubt != "" && c.Source != nil {
 			fmt.Fprintf(stderr, "warning: group %d: %s\n", c.Group, c.Doubt)
@@ -50,7 +50,7 @@ func warnOfDamage(r *offline.Recovery) {
 func recoveryObject(r *offline.Recovery) object {
 	var groups []object
 	for _, c := range r.Choices {
-		group := object{"group": c.Group, "copies": len(c.Copies), "note": c.Note, "doubt": c.Doubt, "joined": append([]string{}, c.Joined...)}
+		group := object{"group": c.Group, "copies": len(c.Copies), "note": c.Note, "doubt": c.Doubt, "joined": append([]string{}, c.Merged...)}
 		if s := c.Source; s != nil {
 			group["source"] = object{"server": s.Server, "directory": s.Dir, "term": s.LastTerm, "last": s.Last, "commit": c.Commit()}
 		}

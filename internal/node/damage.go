@@ -98,7 +98,7 @@ func (s *Server) openOrRepairStore(
 	return nil, nil, s.rescueWithoutLog(ctx, o, fmt.Errorf("%w. %s", failed, recoverAdvice))
 }
 
-const recoverAdvice = "If no majority of the servers can start, keep all data directories: `oarlock recover DATA_DIR...` joins their intact parts"
+const recoverAdvice = "If no majority of the servers can start, keep all data directories: `oarlock recover DATA_DIR...` merges their intact parts"
 
 func hasOwnStorage(machine statemachine.StateMachine) bool {
 	_, durable := machine.(statemachine.Durable)

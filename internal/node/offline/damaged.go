@@ -146,7 +146,7 @@ func (s *Stopped) loadLog() (err error) {
 
 // extendToSnapshot moves a damaged end of the log to the newest snapshot file, if that is later.
 func (s *Stopped) extendToSnapshot() {
-	files, _ := s.Snapshots() // A join reports the damaged files.
+	files, _ := s.Snapshots() // A merge reports the damaged files.
 	files = append(files, slices.DeleteFunc(s.rescued(), func(meta raft.SnapshotMeta) bool { return !s.sharesStoreWith(meta) })...)
 	if len(files) == 0 {
 		return

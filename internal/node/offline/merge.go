@@ -28,8 +28,8 @@ func (b base) isDetached() bool {
 	return b.Group == b.owner.Group && b.Index > b.owner.stored.Snapshot.Index
 }
 
-// joined is one server's log, or the beginning of it, as a state and all entries after that state.
-type joined struct {
+// merged is one server's log, or the beginning of it, as a state and all entries after that state.
+type merged struct {
 	source     *Stopped
 	copies     []*Stopped // the directories that were searched
 	alone      bool       // the source's store opens, and has all of it
@@ -41,20 +41,20 @@ type joined struct {
 	unchecked  bool            // the base is a rescued snapshot, and no log has its chain hash
 }
 
-// join follows the log of source backwards to the newest intact base. At an entry without an intact copy, it discards
+// merge follows the log of source backwards to the newest intact base. At an entry without an intact copy, it discards
 // the later entries.
-func join(source *Stopped, copies []*Stopped, bases []base) (*joined, error) {
-	j := &joined{source: source, copies: copies}
+func merge(source *Stopped, copies []*Stopped, bases []base) (*merged, error) {
+	m := &merged{source: source, copies: copies}
 	slices.SortStableFunc(bases, func(a, b base) int { return cmp.Compare(b.Index, a.Index) })
 	w := newWalk(source, copies)
 	for {
 		for ; len(bases) > 0 && bases[0].Index >= w.at; bases = bases[1:] {
-			if j.canEndAt(w, bases[0]) {
-				return j, j.finish(bases[0], w.parts)
+			if m.canEndAt(w, bases[0]) {
+				return m, m.finish(bases[0], w.parts)
 			}
 		}
 		if w.at == 0 {
-			return nil, errors.New(cmp.Or(j.hole, "there is no readable snapshot, and no usable bootstrap record"))
+			return nil, errors.New(cmp.Or(m.hole, "there is no readable snapshot, and no usable bootstrap record"))
 		}
 		wanted, floor := w.at, raft.Index(0)
 		if len(bases) > 0 {
@@ -63,33 +63,33 @@ func join(source *Stopped, copies []*Stopped, bases []base) (*joined, error) {
 		if err := w.step(floor); err != nil {
 			return nil, err
 		}
-		if !w.linked && (j.hole == "" || len(w.parts) > 0) {
-			j.hole, w.parts = source.describeHole(wanted), nil
+		if !w.linked && (m.hole == "" || len(w.parts) > 0) {
+			m.hole, w.parts = source.describeHole(wanted), nil
 		}
 	}
 }
 
-// joinAll is join with the bases of all copies. It takes a rescued or detached snapshot only to save more entries, and a
+// mergeAll is merge with the bases of all copies. It takes a rescued or detached snapshot only to save more entries, and a
 // detached one only if damage may hide the pointer to it.
-func joinAll(source *Stopped, copies []*Stopped) (*joined, error) {
+func mergeAll(source *Stopped, copies []*Stopped) (*merged, error) {
 	bases := allBases(source, copies)
-	j, err := join(source, copies, slices.DeleteFunc(slices.Clone(bases), func(b base) bool { return b.isDetached() || b.isRescued() }))
-	if err == nil && j.hole == "" {
-		return j, nil
+	m, err := merge(source, copies, slices.DeleteFunc(slices.Clone(bases), func(b base) bool { return b.isDetached() || b.isRescued() }))
+	if err == nil && m.hole == "" {
+		return m, nil
 	}
 	bases = slices.DeleteFunc(bases, func(b base) bool { return b.isDetached() && !isRefused(b.owner) && b.owner.stored.EndIntact })
-	if longer, failed := join(source, copies, bases); failed == nil && (err != nil || j.end.Before(longer.end)) {
+	if longer, failed := merge(source, copies, bases); failed == nil && (err != nil || m.end.Before(longer.end)) {
 		return longer, nil
 	}
-	return j, err
+	return m, err
 }
 
 func (s *Stopped) describeHole(at raft.Index) string {
 	return fmt.Sprintf("entry %d has no intact copy, and no readable snapshot covers it", at) + s.rescueAdvice()
 }
 
-// canEndAt reports whether b is intact, and the entries that w has found can be executed on it. If so, it sets j.unchecked.
-func (j *joined) canEndAt(w *walk, b base) bool {
+// canEndAt reports whether b is intact, and the entries that w has found can be executed on it. If so, it sets m.unchecked.
+func (m *merged) canEndAt(w *walk, b base) bool {
 	switch {
 	case b.Index != w.at, !w.linked && !w.trusts(b.owner), w.linked && b.Chain != w.chain && !b.isRescued():
 		return false
@@ -110,7 +110,7 @@ func (j *joined) canEndAt(w *walk, b base) bool {
 		b.owner.noteDamage(fmt.Errorf("%s: %w", b.owner.Dir, err))
 		return false
 	}
-	j.unchecked = !confirmed
+	m.unchecked = !confirmed
 	return true
 }
 
@@ -133,21 +133,21 @@ func decodeEntry[T any](p part, decode func([]byte) (T, error)) (value T, err er
 	return value, err
 }
 
-func (j *joined) finish(b base, newestFirst []part) (err error) {
-	j.base, j.parts = b, newestFirst
-	slices.Reverse(j.parts)
-	j.end, j.membership = wire.Position{Term: b.Term, Index: b.Index}, b.Membership
-	for _, p := range j.parts {
-		j.end = wire.Position{Term: p.Term, Index: p.last}
+func (m *merged) finish(b base, newestFirst []part) (err error) {
+	m.base, m.parts = b, newestFirst
+	slices.Reverse(m.parts)
+	m.end, m.membership = wire.Position{Term: b.Term, Index: b.Index}, b.Membership
+	for _, p := range m.parts {
+		m.end = wire.Position{Term: p.Term, Index: p.last}
 		if p.Kind != raft.KindMembership {
 			continue
 		}
-		if j.membership, err = decodeEntry(p, wire.DecodeMembership); err != nil {
+		if m.membership, err = decodeEntry(p, wire.DecodeMembership); err != nil {
 			return fmt.Errorf("%s: entry %d: %w", p.owner.Dir, p.first, err)
 		}
 	}
-	if j.end.Term != j.source.LastTerm { // A committed entry has taken the place of a last entry that is damaged.
-		j.hole = cmp.Or(j.hole, j.source.describeHole(j.source.Last))
+	if m.end.Term != m.source.LastTerm { // A committed entry has taken the place of a last entry that is damaged.
+		m.hole = cmp.Or(m.hole, m.source.describeHole(m.source.Last))
 	}
 	return nil
 }
@@ -192,34 +192,34 @@ func allBases(source *Stopped, copies []*Stopped) (bases []base) {
 }
 
 // describe reports what each directory contributes.
-func (j *joined) describe() (lines []string) {
-	if j.base.Index > 0 {
-		lines = append(lines, fmt.Sprintf("the snapshot of entry %d from %s", j.base.Index, j.base.owner.Dir))
+func (m *merged) describe() (lines []string) {
+	if m.base.Index > 0 {
+		lines = append(lines, fmt.Sprintf("the snapshot of entry %d from %s", m.base.Index, m.base.owner.Dir))
 	}
-	if j.base.isRescued() {
+	if m.base.isRescued() {
 		lines[0] += " (taken of the state machine's storage)"
-	} else if j.base.isDetached() {
+	} else if m.base.isDetached() {
 		lines[0] += " (no readable log confirms that snapshot, so check the state if an upgrade was under way)"
 	}
 	counts := make(map[*Stopped]raft.Index)
-	for _, p := range j.parts {
+	for _, p := range m.parts {
 		counts[p.owner] += p.last + 1 - p.first
 	}
-	for _, s := range j.copies {
+	for _, s := range m.copies {
 		if counts[s] > 0 {
-			lines = append(lines, fmt.Sprintf("%d of the entries %d to %d from %s", counts[s], j.base.Index+1, j.end.Index, s.Dir))
+			lines = append(lines, fmt.Sprintf("%d of the entries %d to %d from %s", counts[s], m.base.Index+1, m.end.Index, s.Dir))
 		}
 	}
 	return lines
 }
 
-func (j *joined) backup(to io.Writer) (backup.Info, error) {
-	info := backup.Info{Cluster: j.source.Cluster, Server: j.source.Server, Taken: time.Now(), Snapshot: j.base.SnapshotMeta, Last: j.end.Index}
-	if j.base.isRescued() {
-		info.Snapshot.Group, info.Snapshot.Limits = j.source.Group, j.limits()
+func (m *merged) backup(to io.Writer) (backup.Info, error) {
+	info := backup.Info{Cluster: m.source.Cluster, Server: m.source.Server, Taken: time.Now(), Snapshot: m.base.SnapshotMeta, Last: m.end.Index}
+	if m.base.isRescued() {
+		info.Snapshot.Group, info.Snapshot.Limits = m.source.Group, m.limits()
 	}
 	var stores []persistentlog.Snapshots
-	for _, s := range j.copies {
+	for _, s := range m.copies {
 		info.History = cmp.Or(info.History, s.History)
 		stores = append(stores, s.snapshots)
 	}
@@ -227,13 +227,13 @@ func (j *joined) backup(to io.Writer) (backup.Info, error) {
 		return info, err
 	}
 	w, err := backup.NewWriter(to, info)
-	if err == nil && j.base.Index > 0 {
-		err = j.base.owner.copySnapshot(w, j.base.SnapshotMeta)
+	if err == nil && m.base.Index > 0 {
+		err = m.base.owner.copySnapshot(w, m.base.SnapshotMeta)
 	}
 	if err != nil {
 		return info, err
 	}
-	for _, p := range j.parts {
+	for _, p := range m.parts {
 		if err := p.Read(p.first, p.last+1, w.WriteBlock); err != nil {
 			return info, err
 		}

@@ -21,10 +21,10 @@ type Choice struct {
 	Note   string     // why there is no source, or what the operator must know about it
 	// Doubt says why the backup may lack acknowledged writes of the given directories, and names its last entry.
 	Doubt string
-	// Joined says what each directory contributes. It is empty unless damage was bridged.
-	Joined []string
+	// Merged says what each directory contributes. It is empty unless damage was bridged.
+	Merged []string
 
-	log      *joined
+	log      *merged
 	needsUse bool // the operator has yet to accept the Doubt
 }
 

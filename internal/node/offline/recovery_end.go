@@ -95,12 +95,12 @@ func (c *Choice) takeNamed(s *Stopped) []string {
 }
 
 // read returns the log of one of the sources, which have the same last entry. It prefers one that needs no other directory.
-func (c *Choice) read(sources []*Stopped) (*joined, error) {
+func (c *Choice) read(sources []*Stopped) (*merged, error) {
 	for _, s := range sources {
 		if s.refusal != nil {
 			continue
 		}
-		if log, err := join(s, []*Stopped{s}, s.ownBases()); err == nil && log.hole == "" {
+		if log, err := merge(s, []*Stopped{s}, s.ownBases()); err == nil && log.hole == "" {
 			log.alone = true
 			if _, err := appname.Read(s.snapshots, s.Group); err != nil { // Another directory may have the application's name.
 				log.copies = c.Copies
@@ -109,7 +109,7 @@ func (c *Choice) read(sources []*Stopped) (*joined, error) {
 		}
 	}
 	s := sources[0]
-	log, err := joinAll(s, c.Copies)
+	log, err := mergeAll(s, c.Copies)
 	if s.NeedsSnapshot && len(s.rescued()) == 0 && (err != nil || log.hole != "") {
 		return nil, fmt.Errorf("server %d: the store has no snapshot: %s", s.Server, apply.SnapshotAdvice)
 	} else if err != nil {
@@ -176,7 +176,7 @@ func (r *Recovery) settle(c *Choice) (problems []string) {
 	source := *log.source
 	source.Last, source.LastTerm = log.end.Index, log.end.Term
 	if !log.alone {
-		source.Members, c.Joined = log.membership.Members(), log.describe()
+		source.Members, c.Merged = log.membership.Members(), log.describe()
 	}
 	c.Source, c.Best = &source, &source
 	return nil

@@ -241,7 +241,7 @@ func (g *groupModel) check(t *testing.T, stores testStores, damaged int, random 
 		return "nothing"
 	case o.Doubt == "" && !withUse:
 		require.True(t, complete, "a silent loss: %+v", o)
-		return fmt.Sprint("certain, joined ", len(o.Joined) > 0)
+		return fmt.Sprint("certain, merged ", len(o.Merged) > 0)
 	case o.log.hole != "":
 		chosen := func(h history) bool {
 			end := o.log.source
@@ -264,7 +264,7 @@ func TestReplacedEntriesDoNotComeBackThroughAHole(t *testing.T) {
 	require.True(t, withUse && o.is(common), "%+v", o)
 }
 
-func TestContradictingCommittedEntriesAreNeverJoined(t *testing.T) {
+func TestContradictingCommittedEntriesAreNeverMerged(t *testing.T) {
 	stores := newStores(t, 2, node.LogSegments, 1)
 	ours := history{}.with(1, "common", "ours-a", "ours-b", "ours-c", "ours-d")
 	stores[0].follow(1, ours, 5, nil)
@@ -326,7 +326,7 @@ func TestRejectedStateBridgesNoHole(t *testing.T) {
 	}
 }
 
-func TestJoinAvoidsASnapshotThatTheLogDoesNotPointTo(t *testing.T) {
+func TestMergeAvoidsASnapshotThatTheLogDoesNotPointTo(t *testing.T) {
 	stores := newStores(t, 2, node.LogSegments, 1)
 	h := history{}.with(1, "entry-a", "entry-b", "entry-c", "entry-d")
 	for i, s := range stores {
@@ -382,8 +382,8 @@ func TestPebbleLogThatDoesNotOpenStillLendsItsSnapshot(t *testing.T) {
 	require.NoError(t, os.Truncate(filepath.Join(stores[2].dir.Log(), "witness"), 0))
 	o := stores.recoverGroup(1, 0)
 	require.True(t, o.is(h), "%+v", o)
-	require.Contains(t, o.Joined[0], stores[2].dir)
-	require.Contains(t, o.Joined[0], "no readable log confirms")
+	require.Contains(t, o.Merged[0], stores[2].dir)
+	require.Contains(t, o.Merged[0], "no readable log confirms")
 	o, withUse := stores[2:].recoverAsAdvised(1)
 	require.True(t, withUse && o.is(h[:2]), "%+v", o)
 }

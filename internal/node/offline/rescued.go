@@ -13,7 +13,7 @@ import (
 
 // rescued returns the rescued snapshots, newest first.
 func (s *Stopped) rescued() []raft.SnapshotMeta {
-	files, _ := s.snapshots.List(apply.RecoveryGroup(s.Group)) // A join reports the damaged files.
+	files, _ := s.snapshots.List(apply.RecoveryGroup(s.Group)) // A merge reports the damaged files.
 	return files
 }
 
@@ -71,13 +71,13 @@ func (s *Stopped) rescueAdvice() string {
 }
 
 // limits returns the group's limits according to the logs. A rescue without a log could only assume them.
-func (j *joined) limits() raft.GroupLimits {
-	for _, s := range append([]*Stopped{j.source}, j.copies...) {
+func (m *merged) limits() raft.GroupLimits {
+	for _, s := range append([]*Stopped{m.source}, m.copies...) {
 		if !s.stored.Snapshot.IsZero() {
 			return s.stored.Snapshot.Limits
 		} else if !s.stored.Birth.IsZero() {
 			return apply.LimitsWithDefaults(s.stored.Birth.Limits)
 		}
 	}
-	return j.base.Limits
+	return m.base.Limits
 }

@@ -20,9 +20,9 @@ func (s *Stopped) hasCatalog() bool {
 }
 
 // readCatalog returns the state at the end of a log of the catalog's group.
-func (j *joined) readCatalog() (*catalog.State, error) {
+func (m *merged) readCatalog() (*catalog.State, error) {
 	var file bytes.Buffer
-	info, err := j.backup(&file)
+	info, err := m.backup(&file)
 	if err != nil {
 		return nil, err
 	}

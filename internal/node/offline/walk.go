@@ -126,7 +126,7 @@ func (s *Stopped) spanOfState(meta raft.SnapshotMeta) span {
 // committedSpans returns the chain hashes that the snapshots and the committed entries of s prove. The last entry
 // of the state executed, which may be zero, counts as committed.
 func (s *Stopped) committedSpans(executed raft.SnapshotMeta) (spans []span) {
-	files, _ := s.Snapshots() // A join reports the damaged files.
+	files, _ := s.Snapshots() // A merge reports the damaged files.
 	for _, meta := range append(files, s.stored.Snapshot) {
 		spans = append(spans, s.spanOfState(meta))
 	}
