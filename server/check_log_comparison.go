@@ -89,27 +89,33 @@ func isFromLeader(m *raft.Message) bool {
 	return false
 }
 
+func (c *logComparison) isForThisReplica(m *raft.Message) bool {
+	return m.Group == c.r.group.ID && m.To == c.r.shared.identity.Server
+}
+
 // admitMessage reports whether a Raft message may be handled now.
 func (c *logComparison) admitMessage(now time.Duration, m *raft.Message) bool {
 	r := c.r
-	if !c.pending || !isFromLeader(m) || m.Group != r.group.ID || m.To != r.shared.identity.Server {
+	if !c.pending || !isFromLeader(m) || !c.isForThisReplica(m) {
 		return true
 	}
 	st := r.node.Status()
 	isCurrent, isNewerThanLog := m.Term >= st.Term, m.Term > st.LastTerm
-	answers := c.expectsAnswer(now, m)
+	mayAnswer := c.expectsAnswer(now, m)
+	mayDepose := !isCurrent && (!mayAnswer || isNewerThanLog)
+	continuesLog := len(m.Blocks) > 0 && m.Blocks[0].Chain() == r.tail.Chain
 	switch {
-	case !isCurrent && (!answers || isNewerThanLog):
+	case mayDepose:
 		// The Node deposes this leader, and this log cannot win the election against its entries.
 		return m.Type != raft.MessageReadIndexResponse
 	case c.outdated.isConfirmedBy(m):
 		// A quorum still follows this leader, although a quorum has elected the later leader that wrote this log.
 		r.contradicted.dispute(m, m.Term, st.Next-1)
 		return false
-	case len(m.Blocks) > 0 && m.Blocks[0].Chain() == r.tail.Chain: // The entries continue this log.
+	case continuesLog:
 		c.finish(true)
 		return true
-	case !answers:
+	case !mayAnswer:
 		c.finish(false)
 		return true
 	}
@@ -126,7 +132,8 @@ func (c *logComparison) admitMessage(now time.Duration, m *raft.Message) bool {
 // deliver notices, the leader has one election timeout.
 func (c *logComparison) expectsAnswer(now time.Duration, m *raft.Message) bool {
 	// A transport that omits History was written before notices existed.
-	c.getsNotices = c.getsNotices || m.History != 0 && !c.r.shared.mayDropNotices.Load()
+	deliversNotices := m.History != 0 && !c.r.shared.mayDropNotices.Load()
+	c.getsNotices = c.getsNotices || deliversNotices
 	hasTimedOut := m.Term == c.askedTerm && now >= c.firstAt+c.r.timeoutMax()
 	return m.ComparesLogs() && (c.getsNotices || !hasTimedOut)
 }
@@ -211,7 +218,8 @@ func (c *logComparison) turn(time.Duration) {
 		switch m := &r.work.Sends[i]; {
 		case isFromLeader(m):
 			m.SetComparesLogs(true)
-			if m.Type != raft.MessageReadIndexResponse && (m.Term > c.sent.term || m.Round > c.sent.round) {
+			isLaterRound := m.Term > c.sent.term || m.Round > c.sent.round
+			if isLaterRound && m.Type != raft.MessageReadIndexResponse {
 				c.sent = termRound{m.Term, m.Round}
 			}
 		case c.pending && m.Type == raft.MessageHeartbeatResponse:
@@ -230,7 +238,9 @@ func (c *logComparison) receiveQuestion(m *raft.Message, body []byte) error {
 	}
 	r, to := c.r, senderOf(m)
 	st := r.node.Status()
-	if st.Role != raft.RoleLeader || st.Term != q.Term || c.sent.term != q.Term {
+	leadsTerm := st.Role == raft.RoleLeader && st.Term == q.Term
+	hasSentRound := c.sent.term == q.Term
+	if !leadsTerm || !hasSentRound {
 		return nil
 	}
 	answer := logAnswer{
@@ -266,19 +276,22 @@ func (c *logComparison) judgeAnswer(m *raft.Message, a logAnswer) {
 	if q.Term == st.LastTerm {
 		needed = q.Last.Index
 	}
-	isObsolete := q.Last != lastEntry(&st) || st.LastTerm < q.Term && q.Term < st.Term
+	logHasChanged := q.Last != lastEntry(&st)
+	leaderIsSuperseded := st.LastTerm < q.Term && q.Term < st.Term
+	leaderIsOlderThanLog := q.Term < st.LastTerm
 	leaderLacksNeeded := a.Match.Index < needed && needed >= a.First
+	logLacksMatch := own != a.Match
 	leaderReplacesEntries := own != q.Last && q.Last.Index >= a.First
 	commitMayRise := r.applier.Durable() && !r.restored && r.restoreErr == nil
 	switch {
-	case isObsolete:
-	case q.Term < st.LastTerm:
+	case logHasChanged, leaderIsSuperseded: // The answer is obsolete.
+	case leaderIsOlderThanLog:
 		if c.outdated.term != q.Term {
 			c.outdated = termRound{q.Term, a.Round}
 		}
 	case leaderLacksNeeded:
 		r.contradicted.dispute(m, q.Term, needed)
-	case own != a.Match:
+	case logLacksMatch:
 		c.askFrom(m, q, own)
 	case leaderReplacesEntries && commitMayRise:
 		// The state machine may yet show that those entries were committed. The next message repeats the question.
@@ -322,7 +335,7 @@ func (c *logComparison) withChain(entry raft.Mark, use func(chain uint64)) {
 		use(chain)
 		return
 	}
-	if c.reads == chainReadsMax || entry.Index >= r.tail.SavedEnd {
+	if isSaved := entry.Index < r.tail.SavedEnd; !isSaved || c.reads == chainReadsMax {
 		return
 	}
 	c.reads++

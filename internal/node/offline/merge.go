@@ -28,6 +28,9 @@ func (b base) isDetached() bool {
 	return b.Group == b.owner.Group && b.Index > b.owner.stored.Snapshot.Index
 }
 
+// mayHaveLostPointer reports whether damage may hide a save that points to the snapshot.
+func (b base) mayHaveLostPointer() bool { return isRefused(b.owner) || !b.owner.stored.EndIntact }
+
 // merged is one server's log, or the beginning of it, as a state and all entries after that state.
 type merged struct {
 	source     *Stopped
@@ -63,7 +66,8 @@ func merge(source *Stopped, copies []*Stopped, bases []base) (*merged, error) {
 		if err := w.step(floor); err != nil {
 			return nil, err
 		}
-		if !w.linked && (m.hole == "" || len(w.parts) > 0) {
+		continuesHole := m.hole != "" && len(w.parts) == 0
+		if !w.linked && !continuesHole {
 			m.hole, w.parts = source.describeHole(wanted), nil
 		}
 	}
@@ -73,13 +77,16 @@ func merge(source *Stopped, copies []*Stopped, bases []base) (*merged, error) {
 // detached one only if damage may hide the pointer to it.
 func mergeAll(source *Stopped, copies []*Stopped) (*merged, error) {
 	bases := allBases(source, copies)
-	m, err := merge(source, copies, slices.DeleteFunc(slices.Clone(bases), func(b base) bool { return b.isDetached() || b.isRescued() }))
+	ordinary := slices.DeleteFunc(slices.Clone(bases), func(b base) bool { return b.isDetached() || b.isRescued() })
+	m, err := merge(source, copies, ordinary)
 	if err == nil && m.hole == "" {
 		return m, nil
 	}
-	bases = slices.DeleteFunc(bases, func(b base) bool { return b.isDetached() && !isRefused(b.owner) && b.owner.stored.EndIntact })
-	if longer, failed := merge(source, copies, bases); failed == nil && (err != nil || m.end.Before(longer.end)) {
-		return longer, nil
+	bases = slices.DeleteFunc(bases, func(b base) bool { return b.isDetached() && !b.mayHaveLostPointer() })
+	fallback, fallbackErr := merge(source, copies, bases)
+	savesMore := fallbackErr == nil && (err != nil || m.end.Before(fallback.end))
+	if savesMore {
+		return fallback, nil
 	}
 	return m, err
 }
@@ -90,8 +97,10 @@ func (s *Stopped) describeHole(at raft.Index) string {
 
 // canEndAt reports whether b is intact, and the entries that w has found can be executed on it. If so, it sets m.unchecked.
 func (m *merged) canEndAt(w *walk, b base) bool {
+	mayBeOtherHistory := !w.linked && !w.trusts(b.owner)
+	breaksChain := w.linked && b.Chain != w.chain && !b.isRescued()
 	switch {
-	case b.Index != w.at, !w.linked && !w.trusts(b.owner), w.linked && b.Chain != w.chain && !b.isRescued():
+	case b.Index != w.at, mayBeOtherHistory, breaksChain:
 		return false
 	case b.Index == 0:
 		return w.linked
@@ -188,7 +197,11 @@ func allBases(source *Stopped, copies []*Stopped) (bases []base) {
 			}
 		}
 	}
-	return slices.DeleteFunc(bases, func(b base) bool { return b.Index+1 < replayFrom || b.Index > 0 && b.Index < b.owner.findings.Replaced })
+	return slices.DeleteFunc(bases, func(b base) bool {
+		isTooOldToReplay := b.Index+1 < replayFrom
+		wasReplaced := b.Index > 0 && b.Index < b.owner.findings.Replaced
+		return isTooOldToReplay || wasReplaced
+	})
 }
 
 // describe reports what each directory contributes.

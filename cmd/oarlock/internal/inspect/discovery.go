@@ -70,7 +70,9 @@ func (d *Discovery) keepHistoryOf(stores []raft.StoreID) {
 	isOwn := func(m raft.Member) bool { return !m.Store.IsZero() && slices.Contains(stores, m.Store) }
 	var related []remote.Answer
 	for _, a := range d.given {
-		if slices.Contains(stores, a.Status.Store) || slices.ContainsFunc(a.Replica().Membership.Membership.Members(), isOwn) {
+		runsOnStore := slices.Contains(stores, a.Status.Store)
+		hasStoreAsMember := slices.ContainsFunc(a.Replica().Membership.Membership.Members(), isOwn)
+		if runsOnStore || hasStoreAsMember {
 			related = append(related, a)
 		}
 	}
@@ -185,7 +187,9 @@ func (d *Discovery) Members() []config.Member {
 	own := slices.DeleteFunc(slices.Clone(d.answers), d.isStray)
 	newest := own[0]
 	for _, a := range own {
-		if g, best := a.Replica(), newest.Replica(); g.Born && (!best.Born || g.Commit > best.Commit) {
+		g, best := a.Replica(), newest.Replica()
+		isNewer := g.Born && (!best.Born || g.Commit > best.Commit)
+		if isNewer {
 			newest = a
 		}
 	}
@@ -250,7 +254,8 @@ func (d *Discovery) CheckTwins() error {
 	for _, twin := range d.twins {
 		isTwin := func(m wire.ClientAddress) bool { return m.Address == twin.Address }
 		for _, a := range d.answers[len(d.given):] {
-			if a.Server != twin.Server && slices.ContainsFunc(a.Members, isTwin) {
+			worksWithTwin := a.Server != twin.Server && slices.ContainsFunc(a.Members, isTwin)
+			if worksWithTwin {
 				return fmt.Errorf("server %d runs twice, on copies of one data directory, and server %d at %s works with the one at %s; "+
 					"stop the copy, or start all servers of the copied cluster", twin.Server, a.Server, a.Address, twin.Address)
 			}
@@ -260,20 +265,21 @@ func (d *Discovery) CheckTwins() error {
 }
 
 // Follow corrects the client addresses in c.Config. It follows a server that does not answer at its configured address, if
-// that server answers where the others report it, and has their history. If unlisted is true, it also adds such servers
+// that server answers where the others report it, and has their history. If addUnlisted is true, it also adds such servers
 // that the configuration lacks. It reports whether the servers name other addresses than the configuration.
-func (c Cluster) Follow(ctx context.Context, unlisted bool) (differs bool) {
+func (c Cluster) Follow(ctx context.Context, addUnlisted bool) (differs bool) {
 	configured := c.Config.ClientAddresses()
-	isKnown := func(m wire.ClientAddress) bool {
+	needsNoChange := func(m wire.ClientAddress) bool {
 		address, listed := configured[raft.ServerID(m.ID)]
-		return address == m.Address || !listed && !unlisted
+		isIgnored := !listed && !addUnlisted
+		return address == m.Address || isIgnored
 	}
 	var answers []remote.Answer
 	for a := range c.briefSurvey(slices.Collect(maps.Values(configured))).Answers(ctx) {
 		if a.Err != nil {
 			continue
 		}
-		a.Members = slices.DeleteFunc(slices.Clone(a.Members), isKnown)
+		a.Members = slices.DeleteFunc(slices.Clone(a.Members), needsNoChange)
 		if len(a.Members) == 0 && a.Replica().Leader != 0 {
 			return differs // Nothing has moved, so do not wait for the other servers.
 		}
@@ -286,14 +292,16 @@ func (c Cluster) Follow(ctx context.Context, unlisted bool) (differs bool) {
 	}
 	reported := make(map[string]raft.ServerID)
 	for _, a := range answers {
+		hasChosenHistory := history != "" && a.Replica().History == history
 		for _, m := range a.Members {
-			if id := raft.ServerID(m.ID); history != "" && a.Replica().History == history && isMissing(id) {
+			if id := raft.ServerID(m.ID); hasChosenHistory && isMissing(id) {
 				reported[m.Address], c.Dialer.Cluster = id, a.Cluster
 			}
 		}
 	}
 	for a := range c.briefSurvey(slices.Collect(maps.Keys(reported))).Answers(ctx) {
-		if a.Server != reported[a.Address] || a.Replica().History != history {
+		confirmsReport := a.Server == reported[a.Address] && a.Replica().History == history
+		if !confirmsReport {
 			continue
 		}
 		if at := slices.IndexFunc(c.Config.Members, func(m config.Member) bool { return m.ID == a.Server }); at >= 0 {
@@ -318,7 +326,9 @@ func explainSilence(failures []remote.Answer) error {
 		}
 	}
 	a, advice := failures[0], "check that the server runs, or give the address of another one"
-	if failed, ok := errors.AsType[*net.OpError](a.Err); (!ok || failed.Op != "dial") && !errors.Is(a.Err, context.DeadlineExceeded) {
+	failed, ok := errors.AsType[*net.OpError](a.Err)
+	dialFailed, timedOut := ok && failed.Op == "dial", errors.Is(a.Err, context.DeadlineExceeded)
+	if !dialFailed && !timedOut {
 		advice = "pass --tls-certificate, --tls-key and --tls-authorities if the cluster uses TLS, and only then"
 	}
 	return fmt.Errorf("%w: %s: %w; %s", ErrNoAnswer, a.Address, a.Err, advice)
