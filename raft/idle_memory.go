@@ -30,7 +30,7 @@ func release[T any](s *[]T, kept int) {
 }
 
 // LendSends gives the Node an empty buffer for the messages of this turn, unless the Node has already queued messages.
-// TakeSends takes the buffer back. The groups of a server can thus share a buffer that stays in the processor's cache.
+// TakeSends takes the buffer back. Several Nodes can thus share one buffer. Both calls are optional.
 func (n *Node) LendSends(buffer []Send) {
 	if a := n.pendingActions(); len(a.Sends) == 0 {
 		a.Sends = buffer

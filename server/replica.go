@@ -129,8 +129,7 @@ type replica struct {
 	removalReported  bool                           // EventRemoved has been emitted
 	reportedRefusals map[raft.ServerID]raft.Refusal // the last refusal of each peer that was emitted as an event
 
-	work     work
-	borrowed *turnBuffers // the buffers lent to the current turn; nil between turns and with only one group
+	work work
 }
 
 // work lists the actions that the caller of replica.Turn must perform. It is valid until the next call to Turn.

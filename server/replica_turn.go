@@ -44,7 +44,6 @@ func (r *replica) Turn(now time.Duration, in *inputs) *work {
 	commitMoved := actions.Commit != r.commit
 	r.changes.recordAbortDetail(actions.GaveUp)
 	r.performActions(actions)
-	r.takeActionBuffer()
 	if r.stopErr != nil {
 		return r.finishStoppedTurn()
 	}

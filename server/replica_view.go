@@ -73,13 +73,9 @@ func (v *replicaView) turn(now time.Duration, in *inputs) (*work, turnSummary) {
 	if r.shared.logBudget.several.Load() {
 		r.prefetchTurn(in)
 	}
-	r.borrowBuffers()
 	w := r.turnWithRecover(now, in)
 	v.leaderTerm.Store(uint64(r.leaderTerm()))
 	v.publishHistory()
-	if r.borrowed != nil {
-		in.returnMessages()
-	}
 	r.feed.wake()
 	kinds, settled := r.inputsThatMayWait(w.Deadline)
 	return w, turnSummary{
@@ -87,9 +83,6 @@ func (v *replicaView) turn(now time.Duration, in *inputs) (*work, turnSummary) {
 		holdsReads: r.reads.awaitsQuorum(), refusals: r.lag.readRefusals, lazyKinds: kinds, settled: settled,
 	}
 }
-
-// returnBuffers gives back the buffers of a turn, once its messages have been sent. The caller holds turnMu.
-func (v *replicaView) returnBuffers() { v.core.returnBuffers() }
 
 // stopNotice returns the last message of a replica that has stopped, if any. The caller holds turnMu.
 func (v *replicaView) stopNotice() []raft.Message { return v.core.changes.stopNotice() }

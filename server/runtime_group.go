@@ -161,7 +161,6 @@ func (g *group) runTurn() {
 		}
 	}
 	g.s.send(work.Sends)
-	g.replica.returnBuffers()
 	for _, j := range work.Jobs {
 		g.startJob(j)
 	}

@@ -272,7 +272,7 @@ func (b *inbox) addMessage(m raft.Message, mayWait bool) bool {
 			return true
 		}
 		b.controlBytes += messageOverhead
-		b.pending.appendMessage(&m)
+		b.pending.Messages = append(b.pending.Messages, m)
 		return true
 	}
 	for b.closed == nil && b.pending.bytes > 0 && (b.groupLimits.inbox.isFull(bytes) || b.serverLimits.inbox.isFull(bytes)) {
@@ -289,7 +289,7 @@ func (b *inbox) addMessage(m raft.Message, mayWait bool) bool {
 	b.groupLimits.inbox.add(bytes)
 	b.serverLimits.inbox.add(bytes)
 	b.pending.bytes += bytes
-	b.pending.appendMessage(&m)
+	b.pending.Messages = append(b.pending.Messages, m)
 	return true
 }
 
@@ -370,8 +370,7 @@ type inputs struct {
 	space         *persistentlog.SpaceState // a new measurement of the free disk space, or nil
 	bytes         int64                     // the size of the proposals, queries and blocks
 
-	sharedRead *sharedRead     // the one query that concurrent linearizable readers share, or nil
-	borrowed   *[]raft.Message // the pooled buffer that Messages uses and that must be returned, or nil
+	sharedRead *sharedRead // the one query that concurrent linearizable readers share, or nil
 
 	busy             bool // other groups wait for a turn
 	mayHold          bool // the turn may keep all proposals for a larger batch
@@ -464,6 +463,5 @@ func (in *inputs) Reset() {
 	*in = inputs{
 		Messages: in.Messages[:0], Finished: in.Finished[:0], Unreachable: in.Unreachable[:0], Fetched: in.Fetched[:0],
 		proposals: in.proposals[:0], queries: in.queries[:0], snapshots: in.snapshots[:0], adminRequests: in.adminRequests[:0],
-		borrowed: in.borrowed,
 	}
 }

@@ -55,7 +55,7 @@ func TestBusyGroupsNeverWaitForAHeartbeat(t *testing.T) {
 	})
 }
 
-// Bursts over many groups queue their turns, so inputs wait, buffers are borrowed and memory is prefetched. The pauses
+// Bursts over many groups queue their turns, so inputs wait and memory is prefetched. The pauses
 // between the bursts let some groups go quiet.
 func TestRandomBurstsOverManyGroupsMissNoTurnAndLoseNothing(t *testing.T) {
 	slowtest.Mark(t)
