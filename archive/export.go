@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -94,7 +95,7 @@ func prepareExport(ctx context.Context, l *listing, group raft.GroupID, at Point
 		if !errors.As(err, &refusal) || !expectsObject(ctx, l, e.reader.catalog, refusal) {
 			return e, err
 		}
-		if !sleep(ctx, relistPause) {
+		if !clock.Sleep(ctx, relistPause) {
 			return nil, context.Cause(ctx)
 		}
 		renewed, err := listAll(ctx, l.store)

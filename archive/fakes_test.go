@@ -21,6 +21,7 @@ import (
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -126,7 +127,7 @@ func (c *fakeCluster) Backup(ctx context.Context, to io.Writer, _ client.BackupO
 	if err != nil {
 		return info, err
 	}
-	if !sleep(ctx, duration) || cut {
+	if !clock.Sleep(ctx, duration) || cut {
 		return info, fmt.Errorf("lost the connection: %w", io.EOF)
 	}
 	if _, err := w.Write(state); err != nil {
@@ -148,7 +149,7 @@ type fakeFollower struct {
 func (f *fakeFollower) Close() {}
 
 func (f *fakeFollower) Next(ctx context.Context) (client.LogBatch, error) {
-	if !sleep(ctx, f.pause) {
+	if !clock.Sleep(ctx, f.pause) {
 		return client.LogBatch{}, context.Cause(ctx)
 	}
 	c := f.c

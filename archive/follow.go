@@ -11,6 +11,7 @@ import (
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -145,7 +146,7 @@ func (w *logWriter) follow(ctx context.Context) error {
 		}
 		idleShard := w.isShard() && w.caughtUp && len(batch.Blocks) == 0
 		w.problems.note(task, readErr)
-		if (readErr != nil || idleShard) && !sleep(ctx, w.Interval) {
+		if (readErr != nil || idleShard) && !clock.Sleep(ctx, w.Interval) {
 			return errStopped
 		}
 	}

@@ -14,6 +14,7 @@ import (
 	"sync"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -105,7 +106,7 @@ func runCluster(ctx context.Context, c *client.Client, to Store, o Options) erro
 	}
 	a.start(func() error { return a.archiverOf(raft.DefaultGroup, clientSource{c, nil}, to).run(ctx) })
 	problems := newProblems(a.optionsOf(0))
-	for known := map[raft.GroupID]bool{raft.DefaultGroup: true}; ctx.Err() == nil; sleep(ctx, watchIntervals*o.Interval) {
+	for known := map[raft.GroupID]bool{raft.DefaultGroup: true}; ctx.Err() == nil; clock.Sleep(ctx, watchIntervals*o.Interval) {
 		// Do not report an unreachable cluster or a wrong destination here: the default group's archiver does that.
 		if err := a.addGroups(ctx, known); ctx.Err() == nil && !isFinal(err) && !errors.Is(err, client.ErrNotSent) {
 			problems.note("look for new groups", err)

@@ -16,6 +16,8 @@ import (
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/admin"
+	"github.com/oarlock/oarlock/internal/system/clock"
+	"github.com/oarlock/oarlock/internal/system/osfile"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -52,7 +54,7 @@ func (s *shift) keep(ctx context.Context, damaged map[string]error) error {
 			return errStopped
 		}
 		if err != nil { // back off and ignore wakeKeeper: each attempt can cost the cluster a snapshot
-			if !sleep(ctx, pause) {
+			if !clock.Sleep(ctx, pause) {
 				return errStopped
 			}
 			pause = min(2*pause, retryIntervals*s.Interval)
@@ -140,7 +142,7 @@ func (k *keeper) verifyNewest(ctx context.Context, c *catalog) error {
 			return nil
 		}
 		if _, err := k.objects.describeFull(ctx, newest); !isDamaged(err) && !isUnavailable(err) {
-			return ignoreMissing(err)
+			return osfile.IgnoreMissing(err)
 		}
 	}
 	k.change(func(state *shiftState) { state.base = object{} })
@@ -152,7 +154,7 @@ func (k *keeper) verifyNewest(ctx context.Context, c *catalog) error {
 		if k.noteDamage(k.damaged, err) {
 			return nil
 		}
-		return ignoreMissing(err)
+		return osfile.IgnoreMissing(err)
 	}
 	k.noteFull(info)
 	k.unverified = false

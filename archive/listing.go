@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/system/osfile"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -52,7 +53,7 @@ func listConsistently(ctx context.Context, store Store, tailPrefixes ...string) 
 func eachObject(ctx context.Context, store Store, prefixes []string, tails bool, use func(raft.GroupID, Object)) error {
 	for _, prefix := range prefixes {
 		listed, err := store.List(ctx, prefix)
-		if ignoreMissing(err) != nil {
+		if osfile.IgnoreMissing(err) != nil {
 			return fmt.Errorf("archive: cannot list %s: %w", store, err)
 		}
 		for _, o := range listed {

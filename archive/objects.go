@@ -12,6 +12,7 @@ import (
 	"github.com/klauspost/compress/zstd"
 
 	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/system/clock"
 )
 
 const (
@@ -84,7 +85,7 @@ func (s *storedStream) Read(p []byte) (int, error) {
 		case retries == readRetries:
 			s.err, r.failing = err, true
 		case !r.failing:
-			sleep(s.ctx, cmp.Or(r.pause, readPause)<<retries)
+			clock.Sleep(s.ctx, cmp.Or(r.pause, readPause)<<retries)
 		}
 	}
 	return 0, s.err

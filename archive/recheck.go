@@ -5,6 +5,9 @@ import (
 	"fmt"
 	"slices"
 	"time"
+
+	"github.com/oarlock/oarlock/internal/system/clock"
+	"github.com/oarlock/oarlock/internal/system/osfile"
 )
 
 const (
@@ -64,7 +67,7 @@ func (k *keeper) reread(ctx context.Context, c *catalog) error {
 			signal(k.wakeKeeper)
 		case isUnavailable(err):
 			k.bypass(o, err)
-		case !k.noteDamage(k.damaged, err) && ignoreMissing(err) != nil:
+		case !k.noteDamage(k.damaged, err) && osfile.IgnoreMissing(err) != nil:
 			return err
 		}
 		if isDamaged(err) && o.kind == kindFull {
@@ -83,7 +86,7 @@ func (s *shift) findGaps(ctx context.Context) error {
 		if s.isShard() {
 			wait = s.gapRounds.untilNext()
 		}
-		if !sleep(ctx, wait) {
+		if !clock.Sleep(ctx, wait) {
 			return errStopped
 		}
 		err := s.retry(ctx, "look for lost objects", func() error {

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/system/osfile"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -116,7 +117,7 @@ func (k *keeper) prune(ctx context.Context, c *catalog) error {
 		return k.noteDamage(k.damaged, err), err
 	})
 	if len(obsolete) == 0 {
-		return ignoreMissing(err)
+		return osfile.IgnoreMissing(err)
 	}
 	// Do not log the expiry of a shard's idle times, which happens in every round.
 	if !k.isShard() || slices.ContainsFunc(obsolete, func(o object) bool { return o.kind == kindFull || o.after < o.last }) {

@@ -14,6 +14,8 @@ import (
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/admin"
+	"github.com/oarlock/oarlock/internal/system/clock"
+	"github.com/oarlock/oarlock/internal/system/osfile"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -205,20 +207,9 @@ func (a *archiver) retry(ctx context.Context, task string, do func() error) erro
 		if err == nil {
 			return nil
 		}
-		if !sleep(ctx, a.Interval) {
+		if !clock.Sleep(ctx, a.Interval) {
 			return errStopped
 		}
-	}
-}
-
-func sleep(ctx context.Context, d time.Duration) bool {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return ctx.Err() == nil
-	case <-ctx.Done():
-		return false
 	}
 }
 
@@ -308,7 +299,7 @@ func (a *archiver) standBy(ctx context.Context) error {
 	a.problems.clear()
 	var seen tailSet
 	for silent := 0; silent < 2; {
-		if !sleep(ctx, watchIntervals*a.Interval) {
+		if !clock.Sleep(ctx, watchIntervals*a.Interval) {
 			return errStopped
 		}
 		writers, err := seen.update(ctx, a.store)
@@ -326,7 +317,7 @@ type tailSet map[string]bool
 // update lists the tail objects again, and returns the writer ids of those that were not in s before.
 func (s *tailSet) update(ctx context.Context, store Store) (writers []string, err error) {
 	listed, err := store.List(ctx, kindTail)
-	if ignoreMissing(err) != nil {
+	if osfile.IgnoreMissing(err) != nil {
 		return nil, err
 	}
 	now := tailSet{}

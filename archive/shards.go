@@ -9,6 +9,7 @@ import (
 
 	"github.com/oarlock/oarlock/client"
 	shards "github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -55,7 +56,7 @@ func (a *clusterArchiver) followShards(ctx context.Context, s *shift, c *client.
 		}
 	}()
 	rounds, gapRounds := newShardRounds(a.store, s.upkeepPeriod(shardUpkeepIntervals)), newShardRounds(a.store, gapIntervals*s.Interval)
-	for pruned := rounds.current(); ctx.Err() == nil; sleep(ctx, catalogIntervals*s.Interval) {
+	for pruned := rounds.current(); ctx.Err() == nil; clock.Sleep(ctx, catalogIntervals*s.Interval) {
 		state, err := shards.Load(ctx, shards.Limited{Caller: c.Group(shards.Group)})
 		if ctx.Err() != nil {
 			break
@@ -90,7 +91,7 @@ func (a *clusterArchiver) startShard(ctx context.Context, c *client.Client, roun
 	go func() {
 		defer close(shard.done)
 		// Start after a random delay to spread out the shards' requests. A server reads its log for only a few clients at a time.
-		if !sleep(ctx, rand.N(a.options.Interval)) {
+		if !clock.Sleep(ctx, rand.N(a.options.Interval)) {
 			return
 		}
 		one := a.archiverOf(group, clientSource{c, a.fulls}, groupStore{a.store, group})

@@ -11,6 +11,7 @@ import (
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -203,7 +204,7 @@ func (s *shift) watch(ctx context.Context, seen tailSet) error {
 	objects := s.newObjectReader()
 	var reported time.Time
 	var checks int
-	for sleep(ctx, s.period(shardWatchIntervals, watchIntervals)) {
+	for clock.Sleep(ctx, s.period(shardWatchIntervals, watchIntervals)) {
 		var writers []string
 		var err error
 		if !s.isShard() {

@@ -8,10 +8,10 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"runtime"
 	"strings"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/system/osfile"
 	"github.com/oarlock/oarlock/internal/system/workdir"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -87,7 +87,7 @@ func (d directory) Put(ctx context.Context, name string, from io.Reader, _ int64
 	}
 	defer func() {
 		if err != nil {
-			err = errors.Join(err, ignoreMissing(os.Remove(workdir.Locate(file.Name()))))
+			err = errors.Join(err, osfile.IgnoreMissing(os.Remove(workdir.Locate(file.Name()))))
 		}
 	}()
 	if err := errors.Join(copyAndSync(ctx, file, from), file.Close()); err != nil {
@@ -96,7 +96,7 @@ func (d directory) Put(ctx context.Context, name string, from io.Reader, _ int64
 	if err := os.Rename(workdir.Locate(file.Name()), d.path(name)); err != nil {
 		return err
 	}
-	return syncDir(d.located())
+	return osfile.SyncDir(d.located())
 }
 
 func (d directory) createPartial(name string) (*os.File, error) {
@@ -110,7 +110,7 @@ func (d directory) createPartial(name string) (*os.File, error) {
 	} else if err != nil && !errors.Is(err, fs.ErrExist) {
 		return nil, err
 	}
-	if err := syncDir(filepath.Dir(filepath.Clean(d.located()))); err != nil {
+	if err := osfile.SyncDir(filepath.Dir(filepath.Clean(d.located()))); err != nil {
 		return nil, err
 	}
 	return os.CreateTemp(d.located(), pattern)
@@ -127,17 +127,6 @@ func copyAndSync(ctx context.Context, file *os.File, from io.Reader) error {
 		}
 	}
 	return context.Cause(ctx)
-}
-
-func syncDir(path string) error {
-	if runtime.GOOS == "windows" { // Windows cannot sync a directory, and journals renames itself
-		return nil
-	}
-	dir, err := os.Open(path)
-	if err != nil {
-		return err
-	}
-	return errors.Join(dir.Sync(), dir.Close())
 }
 
 func (d directory) Get(_ context.Context, name string) (io.ReadCloser, error) {
@@ -175,7 +164,7 @@ func (d directory) eachFile(prefix string, use func(fs.FileInfo) error) error {
 		if err == nil {
 			err = use(file)
 		}
-		if ignoreMissing(err) != nil {
+		if osfile.IgnoreMissing(err) != nil {
 			return err
 		}
 	}
@@ -183,11 +172,11 @@ func (d directory) eachFile(prefix string, use func(fs.FileInfo) error) error {
 }
 
 func (d directory) Delete(_ context.Context, name string) error {
-	return ignoreMissing(os.Remove(d.path(name)))
+	return osfile.IgnoreMissing(os.Remove(d.path(name)))
 }
 
 func (d directory) Sweep(context.Context) error {
-	return ignoreMissing(d.eachFile(".", func(file fs.FileInfo) error {
+	return osfile.IgnoreMissing(d.eachFile(".", func(file fs.FileInfo) error {
 		name := file.Name()
 		if _, ours := NameTime(name[1:]); !ours || !strings.HasSuffix(name, partialSuffix) || time.Since(file.ModTime()) < partialIdleMax {
 			return nil
@@ -197,13 +186,6 @@ func (d directory) Sweep(context.Context) error {
 		}
 		return nil
 	}))
-}
-
-func ignoreMissing(err error) error {
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	return err
 }
 
 // mountPointOf returns where the file system of a Directory is mounted. It returns "" for the root file system, and for any

@@ -7,10 +7,10 @@ import (
 	"io"
 	"os"
 	"path/filepath"
-	"runtime"
 	"syscall"
 
 	"github.com/oarlock/oarlock/internal/system/errno"
+	"github.com/oarlock/oarlock/internal/system/osfile"
 	"github.com/oarlock/oarlock/internal/system/workdir"
 )
 
@@ -116,7 +116,7 @@ func writeFile(path string, write func(to io.Writer) error, accept func(written 
 	made := file.Name()
 	defer func() {
 		if err != nil {
-			err = errors.Join(err, ignoreMissing(os.Remove(made)))
+			err = errors.Join(err, osfile.IgnoreMissing(os.Remove(made)))
 		}
 	}()
 	buffered := bufio.NewWriterSize(&syncingFile{file: file}, stateFrameBytesMax)
@@ -138,7 +138,10 @@ func writeFile(path string, write func(to io.Writer) error, accept func(written 
 	if err = os.Rename(made, path); err != nil {
 		return fmt.Errorf("backup: %w", err)
 	}
-	return syncDir(filepath.Dir(path))
+	if err = osfile.SyncDir(filepath.Dir(path)); err != nil {
+		return fmt.Errorf("backup: %w", err)
+	}
+	return nil
 }
 
 // syncBytes is how much data is written between two syncs. A single sync of gigabytes would stall a log on the same
@@ -157,25 +160,4 @@ func (f *syncingFile) Write(p []byte) (int, error) {
 		f.unsynced, err = 0, f.file.Sync()
 	}
 	return n, err
-}
-
-func ignoreMissing(err error) error {
-	if errors.Is(err, os.ErrNotExist) {
-		return nil
-	}
-	return err
-}
-
-func syncDir(path string) error {
-	if runtime.GOOS == "windows" { // Windows cannot sync a directory, and journals renames itself
-		return nil
-	}
-	dir, err := os.Open(path)
-	if err != nil {
-		return fmt.Errorf("backup: %w", err)
-	}
-	if err := errors.Join(dir.Sync(), dir.Close()); err != nil {
-		return fmt.Errorf("backup: %s: %w", path, err)
-	}
-	return nil
 }

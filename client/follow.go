@@ -8,6 +8,7 @@ import (
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/system/progress"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
@@ -96,7 +97,7 @@ func (f *LogFollower) Close() {
 // Next tries each server once. After an error the position is unchanged, and you can call Next again after a pause. The
 // error matches errors.ErrUnsupported if all servers that were reached run a version that cannot serve the log.
 func (f *LogFollower) Next(ctx context.Context) (LogBatch, error) {
-	if wait := time.Until(f.nextAt); wait > 0 && !remote.Sleep(ctx, wait) {
+	if wait := time.Until(f.nextAt); wait > 0 && !clock.Sleep(ctx, wait) {
 		return LogBatch{}, context.Cause(ctx)
 	}
 	if f.stream != nil {

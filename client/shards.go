@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/catalog"
-	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -144,7 +144,7 @@ func (c *Client) changeCatalog(ctx context.Context, command catalog.Command) err
 		err := catalog.Do(ctx, c.Group(catalog.Group), command)
 		unknown = unknown || errors.Is(err, ErrUnknown)
 		mayPass := errors.Is(err, ErrUnknown) && !errors.Is(err, ErrMalformed) || errors.Is(err, catalog.ErrEarly)
-		if mayPass && c.open.Err() == nil && remote.Sleep(ctx, catalogPause) {
+		if mayPass && c.open.Err() == nil && clock.Sleep(ctx, catalogPause) {
 			continue
 		}
 		if mayPass && ctx.Err() != nil && !errors.Is(err, context.Cause(ctx)) {
@@ -179,7 +179,7 @@ func (c *Client) startCatalog(ctx context.Context) error {
 		if c.open.Err() != nil {
 			return ErrClosed
 		}
-		if !remote.Sleep(ctx, catalogPause) {
+		if !clock.Sleep(ctx, catalogPause) {
 			return fmt.Errorf("%w: %w: the cluster's first set needs all voters, and one has not joined the catalog; check `oarlock status`",
 				ErrNotSent, context.Cause(ctx))
 		}
@@ -225,7 +225,7 @@ func (c *Client) Shards(ctx context.Context, name string) (*Shards, error) {
 			return nil, ErrClosed
 		}
 		creating = a.Map
-		if !remote.Sleep(ctx, catalogPause) {
+		if !clock.Sleep(ctx, catalogPause) {
 			return nil, stillCreating(ctx, name, creating)
 		}
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -131,7 +132,7 @@ func (s *Shards) reloadWhileDoubted() {
 		if changed {
 			pause = reloadPauseMin
 		}
-		if !remote.Sleep(h.open, pause) {
+		if !clock.Sleep(h.open, pause) {
 			return
 		}
 	}
@@ -165,7 +166,7 @@ func (h *hub) verify(g *groupCore) {
 	h.mu.Unlock()
 	exists, err := h.groupExists(ctx, g.id)
 	if exists || err != nil {
-		remote.Sleep(h.open, h.mux.options.BackoffMax)
+		clock.Sleep(h.open, h.mux.options.BackoffMax)
 	}
 	h.change(func() {
 		if !exists && (err == nil || errors.Is(err, ErrDenied)) && g.missing != nil && g.ended == nil {

@@ -20,6 +20,7 @@ import (
 	"github.com/google/pprof/profile"
 
 	"github.com/oarlock/oarlock/internal/costs"
+	"github.com/oarlock/oarlock/internal/system/clock"
 )
 
 // profilesRoute is the prefix of the routes that `go tool pprof` expects.
@@ -87,7 +88,7 @@ func serveRecording(w http.ResponseWriter, r *http.Request, length time.Duration
 		return
 	}
 	defer stop()
-	sleep(r.Context(), length)
+	clock.Sleep(r.Context(), length)
 }
 
 // serveNamedProfile serves a profile of package runtime/pprof, such as heap or goroutine.
@@ -129,7 +130,7 @@ func profileChange(ctx context.Context, p *pprof.Profile, length time.Duration) 
 		return nil, err
 	}
 	began := time.Now()
-	sleep(ctx, length)
+	clock.Sleep(ctx, length)
 	if ctx.Err() != nil {
 		return nil, ctx.Err()
 	}
@@ -181,11 +182,4 @@ func extendWriteDeadline(w http.ResponseWriter, r *http.Request, by time.Duratio
 func profileError(w http.ResponseWriter, code int, text string) {
 	w.Header().Set("X-Go-Pprof", "1")
 	http.Error(w, text, code)
-}
-
-func sleep(ctx context.Context, length time.Duration) {
-	select {
-	case <-time.After(length):
-	case <-ctx.Done():
-	}
 }

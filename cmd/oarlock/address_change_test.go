@@ -12,8 +12,8 @@ import (
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
-	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/internal/slowtest"
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
@@ -81,7 +81,7 @@ func TestClientFollowsServersThatMoveOneAfterTheOther(t *testing.T) {
 		oarlock(t, "member", "address", c.path, formatID(id), c.member(id).Address).succeeds(t)
 		for n := range 20 {
 			c.write(cl, p, fmt.Sprint(id, "/", n), 1, 10)
-			remote.Sleep(t.Context(), 100*time.Millisecond)
+			clock.Sleep(t.Context(), 100*time.Millisecond)
 		}
 	}
 	c.requireKept(cl, p)

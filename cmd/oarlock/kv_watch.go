@@ -12,7 +12,7 @@ import (
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/cmd/oarlock/internal/keyspace"
-	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
@@ -88,7 +88,7 @@ const outageProbe = 3 * time.Second
 
 // reportOutages prints when the servers stop and resume answering, until ctx is done. A waiting query does not show that.
 func reportOutages(ctx context.Context, c *client.Client) {
-	for wasDown := false; remote.Sleep(ctx, outageProbe); {
+	for wasDown := false; clock.Sleep(ctx, outageProbe); {
 		limited, cancel := context.WithTimeout(ctx, outageProbe)
 		_, err := c.Status(limited)
 		cancel()

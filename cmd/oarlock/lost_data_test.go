@@ -11,8 +11,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/internal/slowtest"
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
@@ -163,7 +163,7 @@ func requireNever(t *testing.T, d time.Duration, happened func() string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), d)
 	defer cancel()
-	for remote.Sleep(ctx, 20*time.Millisecond) {
+	for clock.Sleep(ctx, 20*time.Millisecond) {
 		require.Empty(t, happened())
 	}
 }

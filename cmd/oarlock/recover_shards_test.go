@@ -21,8 +21,8 @@ import (
 	"github.com/oarlock/oarlock/internal/admin"
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/node/datadir"
-	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/internal/slowtest"
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog/seglog"
@@ -118,7 +118,7 @@ func TestRestoreOfAnEarlierTimeNamesADeletedSetAndOmitsALaterOne(t *testing.T) {
 	c.createKeyValueShards("earlier", 1)
 	c.appendToShards("users", "a")
 	then := time.Now().Add(2 * backup.Accuracy)
-	remote.Sleep(t.Context(), time.Until(then.Add(2*backup.Accuracy)))
+	clock.Sleep(t.Context(), time.Until(then.Add(2*backup.Accuracy)))
 	c.appendToShards("users", "b")
 	c.createKeyValueShards("later", 1)
 	c.appendToShards("later", "b")
@@ -315,7 +315,7 @@ func TestShardsThatARestoreLeavesOutComeFromAnEarlierTimeOfAFileOrAnArchive(t *t
 	})
 	then := time.Now().Add(2 * backup.Accuracy)
 	until := "--until=" + formatExactTime(then)
-	remote.Sleep(t.Context(), time.Until(then.Add(2*backup.Accuracy)))
+	clock.Sleep(t.Context(), time.Until(then.Add(2*backup.Accuracy)))
 	old.appendToShards("users", "b")
 	old.appendToShards("orders", "b")
 	oarlock(t, "backup", old.path, file, "--history").succeeds(t)

@@ -22,8 +22,8 @@ import (
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/cmd/oarlock/internal/s3store/s3test"
 	"github.com/oarlock/oarlock/config"
-	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/internal/slowtest"
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
@@ -129,7 +129,7 @@ func (d drill) repeat(pause time.Duration, work func()) (stop func()) {
 	ctx, cancel := context.WithCancel(d.ctx)
 	var running sync.WaitGroup
 	running.Go(func() {
-		for work(); remote.Sleep(ctx, pause); {
+		for work(); clock.Sleep(ctx, pause); {
 			work()
 		}
 	})
@@ -174,7 +174,7 @@ func (d drill) fillAndLose(data []byte) {
 		archiver := d.begin("archive", d.path, drillBucket)
 		defer archiver.kill()
 		for !done(oarlock(d.t, "backup", "--from-archive", drillBucket, "-")) {
-			require.True(d.t, remote.Sleep(d.ctx, 5*time.Second), "%s", archiver.log)
+			require.True(d.t, clock.Sleep(d.ctx, 5*time.Second), "%s", archiver.log)
 		}
 	}
 	archiveUntil(func(r commandResult) bool {

@@ -16,7 +16,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine/kv"
@@ -115,13 +115,13 @@ func (s *soak) fillDisks(ids ...raft.ServerID) (heal func()) {
 	var all sync.WaitGroup
 	s.t.Cleanup(all.Wait)
 	all.Go(func() {
-		for remote.Sleep(ctx, 10*time.Millisecond) {
+		for clock.Sleep(ctx, 10*time.Millisecond) {
 			_, _ = cl.Propose(ctx, kv.Put([]byte("glut"), make([]byte, 128<<10))) // Full disks refuse it.
 		}
 	})
 	for _, id := range ids {
 		all.Go(func() {
-			for remote.Sleep(ctx, 20*time.Millisecond) {
+			for clock.Sleep(ctx, 20*time.Millisecond) {
 				if err := s.disks[id].fill(); err != nil {
 					s.t.Error(err)
 					return

@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
-	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/testcluster"
 )
 
@@ -42,7 +42,7 @@ func startSoakLoad(c *testCluster, seed uint64) *soakLoad {
 			}
 		})
 		workers.Go(func() {
-			for n := 0; remote.Sleep(ctx, time.Duration(r.Int64N(int64(20*time.Millisecond)))); n++ {
+			for n := 0; clock.Sleep(ctx, time.Duration(r.Int64N(int64(20*time.Millisecond)))); n++ {
 				l.call(cl, number, n, r)
 			}
 		})

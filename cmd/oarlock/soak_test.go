@@ -15,8 +15,8 @@ import (
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
-	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/internal/slowtest"
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -34,7 +34,7 @@ func TestHistoryIsLinearizableUnderEveryKindOfFault(t *testing.T) {
 		id, duration := s.chooseServer(), time.Duration(s.random.Int64N(int64(2*time.Second)))
 		t.Logf("%s (chosen: server %d, %s)", f.name, id, duration.Round(time.Millisecond))
 		heal := f.inject(id)
-		remote.Sleep(t.Context(), duration)
+		clock.Sleep(t.Context(), duration)
 		heal()
 		s.settle()
 	}

@@ -19,6 +19,7 @@ import (
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/internal/slowtest"
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/system/dialer"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -119,7 +120,7 @@ func TestSearchForTheLeaderOutlastsASlowLookup(t *testing.T) {
 		}
 		tcp := &dialer.Dialer{
 			Lookup: func(ctx context.Context, _ string) ([]net.IPAddr, error) {
-				remote.Sleep(ctx, 5*time.Second)
+				clock.Sleep(ctx, 5*time.Second)
 				return []net.IPAddr{{IP: net.IPv4(192, 0, 2, 1)}}, nil
 			},
 			Connect: func(_ context.Context, address string) (net.Conn, error) {

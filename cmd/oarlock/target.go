@@ -18,7 +18,7 @@ import (
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/internal/node/datadir"
-	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/text/smallfile"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -167,7 +167,7 @@ func (t target) awaitServers(ctx context.Context, cluster inspect.Cluster, addre
 	cluster.Limit, cluster.AwaitsLookups = t.timeout, t.timeout == 0
 	for began, reported := time.Now(), false; ; {
 		found, err := cluster.Discover(ctx, addresses)
-		if !errors.Is(err, inspect.ErrNoAnswer) || t.observes || !remote.Sleep(ctx, pause) || t.timeout != 0 && time.Since(began) >= t.timeout {
+		if !errors.Is(err, inspect.ErrNoAnswer) || t.observes || !clock.Sleep(ctx, pause) || t.timeout != 0 && time.Since(began) >= t.timeout {
 			return found, err
 		}
 		if !reported && time.Since(began) > probeTimeout {

@@ -17,8 +17,8 @@ import (
 	library "github.com/oarlock/oarlock"
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/compat"
-	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/internal/slowtest"
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine/kv"
@@ -173,7 +173,7 @@ func (l *ledgerLoad) add(c *client.Client) {
 	count := new(atomic.Int64)
 	l.clients, l.counts = append(l.clients, c), append(l.counts, count)
 	l.writers.Go(func() {
-		for ; !l.stopped.Load(); remote.Sleep(l.ctx, 10*time.Millisecond) {
+		for ; !l.stopped.Load(); clock.Sleep(l.ctx, 10*time.Millisecond) {
 			if _, err := c.Propose(l.ctx, kv.Append([]byte("ledger"), fmt.Appendf(nil, "%d ", count.Load()))); err != nil {
 				l.t.Errorf("a write has failed: %v", err)
 				return

@@ -18,8 +18,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
-	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/internal/slowtest"
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine"
 )
@@ -102,7 +102,7 @@ func TestReplicaThatReadsTheClockIsReportedSavedAndReplaced(t *testing.T) {
 			for ctx.Err() == nil {
 				_, _ = cl.Propose(ctx, []byte("+")) // Only the load matters here.
 				if faulty.readAt.Load() != 0 {
-					remote.Sleep(ctx, 50*time.Millisecond) // to save the test machine's processors
+					clock.Sleep(ctx, 50*time.Millisecond) // to save the test machine's processors
 				}
 			}
 		})

@@ -11,6 +11,7 @@ import (
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/internal/fitness"
 	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/system/workdir"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
@@ -104,7 +105,7 @@ func (b groupBackup) writeTo(ctx context.Context, to io.Writer) (backup.Info, er
 		if !errors.Is(err, wire.ErrNoLeader) || ctx.Err() != nil || time.Since(began) >= backupLeaderMax {
 			return backup.Info{}, err
 		}
-		remote.Sleep(ctx, backupRetryPause)
+		clock.Sleep(ctx, backupRetryPause)
 	}
 }
 

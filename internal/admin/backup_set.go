@@ -13,6 +13,7 @@ import (
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -201,7 +202,7 @@ func (d *setDownload) addGroup(ctx context.Context, group raft.GroupID) (written
 	}
 	d.report(func() { d.finished++ })
 	if rate := d.options.BytesPerSecondMax; rate != 0 { // Pause between groups too, to keep within the rate limit.
-		remote.Sleep(ctx, time.Until(began.Add(time.Duration(float64(info.Bytes)/float64(rate)*float64(time.Second)))))
+		clock.Sleep(ctx, time.Until(began.Add(time.Duration(float64(info.Bytes)/float64(rate)*float64(time.Second)))))
 	}
 	return true, nil
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -49,7 +50,7 @@ func (a *Admin) registeredCatalog(ctx context.Context) (*catalog.State, error) {
 		if err != nil || state.Cluster == cluster && !slices.ContainsFunc(state.Servers, silent) || time.Now().After(end) {
 			return state, err
 		}
-		if !remote.Sleep(ctx, watchPauseMin) {
+		if !clock.Sleep(ctx, watchPauseMin) {
 			return nil, context.Cause(ctx)
 		}
 	}
@@ -90,7 +91,7 @@ func (a *Admin) watchCatalog(ctx context.Context, check func(*catalog.State) (pe
 			return err
 		}
 		// Pause longer after a slow read, so that a large catalog does not keep its leader busy.
-		if !remote.Sleep(ctx, min(max(watchPauseMin, 4*time.Since(began)), watchPauseMax)) {
+		if !clock.Sleep(ctx, min(max(watchPauseMin, 4*time.Since(began)), watchPauseMax)) {
 			return fmt.Errorf("%w: %s", context.Cause(ctx), last)
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -55,7 +56,7 @@ func (a *Admin) takeCensus(ctx context.Context) (groupCensus, error) {
 			return census, err
 		case time.Since(began) >= groupsWaitMax:
 			return census, fmt.Errorf("%w: cannot list the cluster's groups: %w", wire.ErrNotSent, err)
-		case !remote.Sleep(ctx, groupsRetryPause):
+		case !clock.Sleep(ctx, groupsRetryPause):
 			return census, fmt.Errorf("%w: %w (cannot list the cluster's groups: %w)", wire.ErrNotSent, context.Cause(ctx), err)
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -97,7 +98,7 @@ func awaitTurn(ctx context.Context, change raft.MembershipChange, request func()
 		parts, err := request()
 		begun = begun || errors.Is(err, wire.ErrUnknown)
 		if errors.Is(err, wire.ErrChangeOpen) || errors.Is(err, wire.ErrBusy) || errors.Is(err, wire.ErrChangeMoved) && change.From == 0 {
-			if remote.Sleep(ctx, groupsRetryPause) {
+			if clock.Sleep(ctx, groupsRetryPause) {
 				continue
 			}
 			err = fmt.Errorf("%w: %w", err, context.Cause(ctx))
@@ -188,7 +189,7 @@ func (a *Admin) findInvited(ctx context.Context, id raft.ServerID, address strin
 				server = other
 			}
 		}
-		if server.Err == nil || remote.RefusesClient(server.Err) || time.Since(began) >= retryTimeDefault || !remote.Sleep(ctx, groupsRetryPause) {
+		if server.Err == nil || remote.RefusesClient(server.Err) || time.Since(began) >= retryTimeDefault || !clock.Sleep(ctx, groupsRetryPause) {
 			break
 		}
 	}
@@ -263,7 +264,7 @@ func (a *Admin) invite(ctx context.Context, address string, invitation wire.Invi
 		case time.Since(answeredAt) >= invitedSilenceMax: // The cause is not wrapped: it describes the invitation, not the change.
 			return none, fmt.Errorf("%w: %s; see the server's log, and repeat the request", wire.ErrNotSent, err.Error())
 		}
-		if !remote.Sleep(ctx, groupsRetryPause) {
+		if !clock.Sleep(ctx, groupsRetryPause) {
 			return none, fmt.Errorf("%w: %w (%s)", wire.ErrNotSent, context.Cause(ctx), err.Error())
 		}
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -449,7 +450,7 @@ func (r *recovery) awaitLeader(ctx context.Context) error {
 				return fmt.Errorf("server %d: %s", r.Server, problem)
 			}
 		}
-		if !remote.Sleep(ctx, recoveryPause) {
+		if !clock.Sleep(ctx, recoveryPause) {
 			return context.Cause(ctx)
 		}
 		// A group that has ended never gets a leader. A failed read proves nothing, so the wait continues.

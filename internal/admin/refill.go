@@ -13,6 +13,7 @@ import (
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -230,7 +231,7 @@ func (r *recovery) awaitStopped(ctx context.Context, holders []catalog.Store) er
 			return nil
 		case time.Now().After(end):
 			return fmt.Errorf("servers %v have not stopped the shard's old group %d", serversOf(holders), r.Old)
-		case !remote.Sleep(ctx, recoveryPause):
+		case !clock.Sleep(ctx, recoveryPause):
 			return context.Cause(ctx)
 		}
 	}

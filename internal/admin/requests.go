@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -38,7 +39,7 @@ func (a *Admin) callRepeatedly(ctx context.Context, s *remote.Stream, request wi
 		case code != wire.CodeBusy:
 			s.Close() // the next attempt looks for the leader again
 		}
-		if !remote.Sleep(ctx, stepPause) {
+		if !clock.Sleep(ctx, stepPause) {
 			return fmt.Errorf("%w: %w", context.Cause(ctx), err)
 		}
 	}

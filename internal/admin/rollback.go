@@ -13,6 +13,7 @@ import (
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/system/progress"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
@@ -221,7 +222,7 @@ func (s *rollback) prepareTrialServer(ctx context.Context, trier remote.Answer) 
 	// earlier upload.
 	for began := time.Now(); ; {
 		_, err := s.admin.TakeSnapshot(ctx, trier.Address)
-		if !errors.Is(err, wire.ErrSnapshot) || time.Since(began) >= time.Second || !remote.Sleep(ctx, stepPause) {
+		if !errors.Is(err, wire.ErrSnapshot) || time.Since(began) >= time.Second || !clock.Sleep(ctx, stepPause) {
 			return err
 		}
 	}
@@ -259,7 +260,7 @@ func (s *rollback) keepUploadOpen(ctx context.Context) (stop func()) {
 	var running sync.WaitGroup
 	running.Go(func() {
 		defer link.Close()
-		for remote.Sleep(ctx, every) {
+		for clock.Sleep(ctx, every) {
 			brief, end := progress.WithTimeout(ctx, every)
 			// Errors are ignored here. If the upload expires because of them, the next step reports that.
 			_, _ = s.runStep(brief, link, every, wire.Rollback{Op: wire.RollbackPart, Upload: s.uploadID})
@@ -318,7 +319,7 @@ func (s *rollback) runStepInto(ctx context.Context, to *remote.Stream, retryFor 
 		case !busy:
 			to.Close() // the next attempt looks for the leader again
 		}
-		if !remote.Sleep(ctx, stepPause) {
+		if !clock.Sleep(ctx, stepPause) {
 			return fmt.Errorf("%w: %w", context.Cause(ctx), err)
 		}
 	}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -97,7 +98,7 @@ func (a *Admin) awaitOpenShards(ctx context.Context, address string) remote.Answ
 		}
 		// Pause longer after a large status, and leave time for the snapshots of the open groups.
 		pause := max(groupsRetryPause, 4*time.Since(began))
-		if end, ok := ctx.Deadline(); ok && time.Until(end) < time.Since(progress)+pause || !remote.Sleep(ctx, pause) {
+		if end, ok := ctx.Deadline(); ok && time.Until(end) < time.Since(progress)+pause || !clock.Sleep(ctx, pause) {
 			return answer
 		}
 	}

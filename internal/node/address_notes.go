@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/node/certs"
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/system/errno"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
@@ -55,7 +56,7 @@ type addressWatch struct {
 func (s *Server) watchAddresses(ctx context.Context, constant []string) {
 	w := addressWatch{Server: s, reachedBy: make(map[raft.ServerID]bool), loopbackNames: make(map[string]bool)}
 	var streaks map[string]int
-	for sleep(ctx, addressCheckInterval) {
+	for clock.Sleep(ctx, addressCheckInterval) {
 		peers := s.transport.Status().Peers
 		found := slices.Concat(w.movedNotes(), w.listNotes(), w.loopbackNotes(ctx, peers), w.refusalNotes(peers))
 		before := streaks

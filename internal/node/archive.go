@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -40,7 +41,7 @@ func (s *Server) startArchiver(ctx context.Context, o Options, logger *slog.Logg
 				return
 			}
 			s.SetProblem("archive", fmt.Errorf("this server does not archive: %w", err))
-			if !sleep(ctx, archiveRetryInterval) {
+			if !clock.Sleep(ctx, archiveRetryInterval) {
 				return
 			}
 		}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/node/health"
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -59,7 +60,7 @@ func (n *Node) awaitQueryRetry(ctx context.Context, run *serverRun, delay time.D
 	if !isTemporary(err) {
 		return err
 	}
-	if !sleep(ctx, delay) {
+	if !clock.Sleep(ctx, delay) {
 		return fmt.Errorf("%w: %w", err, context.Cause(ctx))
 	}
 	return nil

@@ -10,6 +10,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/system/errno"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
@@ -133,7 +134,7 @@ func (s *Server) startRepairTasks(ctx context.Context, log persistentlog.Persist
 		s.SetProblem("repair", err)
 	} else if s.reportKeptStore() {
 		s.tasks.Go(func() {
-			for sleep(ctx, damageCheckInterval) && s.reportKeptStore() { //nolint:revive // The condition does all the work.
+			for clock.Sleep(ctx, damageCheckInterval) && s.reportKeptStore() { //nolint:revive // The condition does all the work.
 			}
 		})
 	}
@@ -166,7 +167,7 @@ func (s *Server) Damaged() <-chan struct{} { return s.damaged }
 
 // watchDamage closes s.damaged when the store is damaged and the cluster can spare this server.
 func (s *Server) watchDamage(ctx context.Context) {
-	for pause := s.damageInterval; sleep(ctx, pause); {
+	for pause := s.damageInterval; clock.Sleep(ctx, pause); {
 		groups := s.Status().Groups
 		if s.needsRepair(groups) && s.canBeSpared(ctx, groups) {
 			close(s.damaged)

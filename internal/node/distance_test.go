@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
-	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server/servertest"
 	"github.com/oarlock/oarlock/statemachine"
@@ -27,7 +27,7 @@ type distantNetwork struct {
 }
 
 func (n distantNetwork) Dial(ctx context.Context, address string) (net.Conn, error) {
-	remote.Sleep(ctx, n.delay)
+	clock.Sleep(ctx, n.delay)
 	conn, err := n.dial(ctx, address)
 	return distantConn{conn, ctx, n.delay}, err
 }
@@ -40,7 +40,7 @@ type distantConn struct {
 
 func (c distantConn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
-	remote.Sleep(c.ctx, c.delay)
+	clock.Sleep(c.ctx, c.delay)
 	return n, err
 }
 

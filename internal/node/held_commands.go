@@ -9,6 +9,7 @@ import (
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/node/datadir"
 	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -82,7 +83,7 @@ func (s *Server) releaseCommands(ctx context.Context) {
 			problem = heldError(hold)
 		}
 		s.SetProblem(datadir.HeldName, problem)
-		if !sleep(ctx, joinCheckInterval) {
+		if !clock.Sleep(ctx, joinCheckInterval) {
 			return
 		}
 	}
@@ -157,7 +158,7 @@ func (n *Node) awaitRelease(ctx context.Context) error {
 		}
 		err = heldError(hold)
 		n.tasks.joinErr.Store(&err)
-		if !sleep(ctx, joinCheckInterval) {
+		if !clock.Sleep(ctx, joinCheckInterval) {
 			return context.Cause(ctx)
 		}
 	}

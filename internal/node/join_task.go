@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/node/health"
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -101,7 +102,7 @@ func (n *Node) joinUntilMember(ctx context.Context, replaceDisk bool) error {
 		err = fmt.Errorf("the server has not joined the cluster yet, and keeps trying: %w", err)
 		n.tasks.joinErr.Store(&err)
 		n.Server().SetProblem("join", err)
-		if !sleep(ctx, repairRetryDelay) {
+		if !clock.Sleep(ctx, repairRetryDelay) {
 			return context.Cause(ctx)
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -41,7 +42,7 @@ func (n *Node) ProposeAsLeader(ctx context.Context, command []byte) (result []by
 		if err == nil || wire.ClassOf(err) != wire.ClassRefused {
 			return result, err
 		}
-		again := isTemporary(err) && sleep(ctx, delay)
+		again := isTemporary(err) && clock.Sleep(ctx, delay)
 		switch {
 		case n.leaderTerm() != term:
 			return nil, n.notLeaderError(term)

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -176,7 +177,7 @@ func (n *Node) hasUnfinishedBootstrap(run *serverRun) (bool, error) {
 // the bootstrap has finished in the meantime.
 func (n *Node) discardAndWait(ctx context.Context, closed *serverRun) (*serverRun, error) {
 	// Ask again: this server's last confirmation may have let another server finish the bootstrap.
-	sleep(ctx, surveyPauseMax)
+	clock.Sleep(ctx, surveyPauseMax)
 	answers, err := n.spec.surveyList(ctx)
 	if err = cmp.Or(err, ctx.Err()); err != nil {
 		return nil, err
@@ -289,7 +290,7 @@ func (n *Node) recordAddress(ctx context.Context) {
 				}
 			}
 		}
-		if !sleep(ctx, pause) {
+		if !clock.Sleep(ctx, pause) {
 			return
 		}
 	}

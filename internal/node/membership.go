@@ -10,6 +10,7 @@ import (
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/apply"
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -266,7 +267,7 @@ func (s *Server) watchJoin(ctx context.Context) {
 				err = self.Dir.EndJoin()
 				break
 			}
-			if !sleep(ctx, joinCheckInterval) {
+			if !clock.Sleep(ctx, joinCheckInterval) {
 				break
 			}
 		}

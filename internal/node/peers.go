@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/transport"
 )
@@ -68,7 +69,7 @@ func (s *Server) recordPeers(ctx context.Context, t transport.ClientAddresser) {
 				failing = err != nil
 			}
 		}
-		if !sleep(ctx, peersInterval) {
+		if !clock.Sleep(ctx, peersInterval) {
 			return
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -48,7 +49,7 @@ func (n *Node) maintainVolume(ctx context.Context) {
 			err = fmt.Errorf("cannot update the volume %s: %w", n.spec.Pod.Volume, err)
 		}
 		run.SetProblem("volume", err)
-		if !sleep(ctx, peersInterval) {
+		if !clock.Sleep(ctx, peersInterval) {
 			return
 		}
 	}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/node/datadir"
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 )
@@ -59,7 +60,7 @@ func (s *Spec) awaitStore(ctx context.Context, logger *slog.Logger) (_ *Spec, er
 			}
 			logger.Warn("the pod is waiting", attributes...)
 		}
-		if !sleep(ctx, s.Server.Group.ElectionTimeoutMax) {
+		if !clock.Sleep(ctx, s.Server.Group.ElectionTimeoutMax) {
 			return nil, fmt.Errorf("%w while the pod was waiting: %s: %w", server.ErrClosed, wait.reason, context.Cause(ctx))
 		}
 	}

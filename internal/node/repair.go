@@ -11,6 +11,7 @@ import (
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/contradiction"
 	"github.com/oarlock/oarlock/internal/node/datadir"
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -222,7 +223,7 @@ func (s *Spec) awaitRepairPermission(ctx context.Context, r *raft.Repair, stores
 		if err == nil || errors.Is(err, ErrUnknownStore) {
 			return err
 		}
-		if !sleep(ctx, repairRetryDelay) {
+		if !clock.Sleep(ctx, repairRetryDelay) {
 			if refusal != nil {
 				return fmt.Errorf("%w: %w. Nothing was changed. Each group needs a majority without this server: start its other "+
 					"servers, or save its last copy with `oarlock recover --group N` and replace the store by hand. "+

@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -67,7 +68,7 @@ func (s *Server) replaceInDefaultGroup(ctx context.Context, c *client.Client, r 
 		case ctx.Err() == nil:
 			s.logger.Info("the repaired store is not a member yet", "error", err)
 		}
-		if !sleep(ctx, repairRetryDelay) {
+		if !clock.Sleep(ctx, repairRetryDelay) {
 			return false
 		}
 	}
@@ -104,7 +105,7 @@ func (s *Server) repeatRepairStep(ctx context.Context, step func() error) bool {
 		if round > 0 { // Ignore the first failure, because the program opens its groups just after the start.
 			s.SetProblem(problem, fmt.Errorf("the repaired store is not a member of every group yet: %w", err))
 		}
-		if !sleep(ctx, repairRetryDelay) {
+		if !clock.Sleep(ctx, repairRetryDelay) {
 			return false
 		}
 	}

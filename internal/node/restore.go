@@ -17,6 +17,7 @@ import (
 	"github.com/oarlock/oarlock/internal/appname"
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/node/datadir"
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -308,7 +309,7 @@ func (s *Server) watchOldCluster(ctx context.Context) {
 				cluster, strings.Join(running, " and "))
 		}
 		s.SetProblem("old cluster", problem)
-		if !sleep(ctx, oldClusterInterval) {
+		if !clock.Sleep(ctx, oldClusterInterval) {
 			return
 		}
 	}

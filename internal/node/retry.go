@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/wire"
 )
 
@@ -22,7 +23,7 @@ func retry(ctx context.Context, call func() error) error {
 		if !isTemporary(err) {
 			return err
 		}
-		if !sleep(ctx, delay) {
+		if !clock.Sleep(ctx, delay) {
 			return fmt.Errorf("%w: %w", err, context.Cause(ctx))
 		}
 	}
@@ -36,16 +37,4 @@ func isTemporary(err error) bool {
 		}
 	}
 	return false
-}
-
-// sleep waits for the given time. It returns false if ctx is done first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return ctx.Err() == nil
-	case <-ctx.Done():
-		return false
-	}
 }

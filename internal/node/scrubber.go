@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -48,9 +49,9 @@ func startScrubber(log persistentlog.PersistentLog, first func() raft.Index, rep
 				s.cleanPasses.Add(1)
 			}
 			if !damaged {
-				sleep(ctx, scrubInterval)
+				clock.Sleep(ctx, scrubInterval)
 			}
-			for damaged && sleep(ctx, damageCheckInterval) && first() == from { //nolint:revive // The condition does all the work.
+			for damaged && clock.Sleep(ctx, damageCheckInterval) && first() == from { //nolint:revive // The condition does all the work.
 			}
 		}
 	}()
@@ -86,7 +87,7 @@ func readGroupLog(ctx context.Context, log persistentlog.PersistentLog, group ra
 		} else if next < now.First || errors.Is(err, persistentlog.ErrCompacted) {
 			next, err = max(next+1, now.First), nil
 		}
-		if !sleep(ctx, scrubPauseFactor*time.Since(began)) {
+		if !clock.Sleep(ctx, scrubPauseFactor*time.Since(began)) {
 			return ctx.Err()
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/system/progress"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
@@ -102,7 +103,7 @@ func (d *Download) fetchThrottled() ([]byte, error) {
 	if rate == 0 {
 		return d.fetchPart()
 	}
-	if !Sleep(d.Context, time.Until(d.nextPartAt)) {
+	if !clock.Sleep(d.Context, time.Until(d.nextPartAt)) {
 		return nil, context.Cause(d.Context)
 	}
 	began := time.Now()
@@ -142,6 +143,6 @@ func (d *Download) fetchPart() ([]byte, error) {
 		case time.Since(lostAt) >= resumeMax:
 			return nil, fmt.Errorf("the connection was lost after %d bytes, and reconnecting failed: %w", d.offset, err)
 		}
-		Sleep(ctx, resumePause)
+		clock.Sleep(ctx, resumePause)
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/system/dialer"
 	"github.com/oarlock/oarlock/internal/system/progress"
 	"github.com/oarlock/oarlock/internal/wire"
@@ -130,7 +131,7 @@ func (q Question) askWithinTimeout(ctx context.Context, address string, onPaged 
 		a.Took = time.Since(began)
 		server.Close()
 		mayPass := a.Err != nil && !a.Paged && a.Dialed && !RefusesClient(a.Err) && !errors.Is(a.Err, wire.ErrNoGroup)
-		if !q.Repeat || !mayPass || !Sleep(limited, repeatPause) || q.Timeout != 0 && !time.Now().Before(repeatUntil) {
+		if !q.Repeat || !mayPass || !clock.Sleep(limited, repeatPause) || q.Timeout != 0 && !time.Now().Before(repeatUntil) {
 			return a
 		}
 	}

@@ -262,16 +262,6 @@ func IsUnknownMethod(err error) bool {
 	return errors.As(err, &refusal) && refusal.Code == wire.CodeMalformed && strings.Contains(refusal.Text, "no method")
 }
 
-// Sleep waits for d. It returns false if ctx is done first.
-func Sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-time.After(d):
-		return true
-	case <-ctx.Done():
-		return false
-	}
-}
-
 // RecoverAsError turns a panic in the application's code, such as its Dial function, into an error. It must be deferred.
 func RecoverAsError(err *error) {
 	if r := recover(); r != nil {

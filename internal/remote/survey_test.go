@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/system/dialer"
 	"github.com/oarlock/oarlock/internal/wire"
 )
@@ -32,10 +33,10 @@ func (s *fakeServer) serve(ctx context.Context, conn net.Conn) {
 			Cluster: make([]byte, 16), Server: 1, StatusPages: s.pages > 0, Members: []wire.ClientAddress{{ID: 2, Address: s.knows}},
 		}
 		if page := uint64(request.Group); request.Method != wire.MethodHello {
-			Sleep(ctx, s.delay)
+			clock.Sleep(ctx, s.delay)
 			result = wire.ClientStatus{Groups: []wire.ClientGroup{{Group: page}}, Next: (page + 1) % (s.pages + 1)}
 		} else {
-			Sleep(ctx, s.helloDelay)
+			clock.Sleep(ctx, s.helloDelay)
 		}
 		out, _ := wire.AppendClientValue(nil, request.ID, result)
 		conn.Write(out)
@@ -100,7 +101,7 @@ func TestQuestionWaitsForASlowLookupUnlessItIsStrict(t *testing.T) {
 			tcp := &dialer.Dialer{
 				Connect: surveyOf(t, map[string]*fakeServer{"192.0.2.1:1": {}}).Dialer.Dial,
 				Lookup: func(ctx context.Context, _ string) ([]net.IPAddr, error) {
-					Sleep(ctx, 5*time.Second)
+					clock.Sleep(ctx, 5*time.Second)
 					return []net.IPAddr{{IP: net.IPv4(192, 0, 2, 1)}}, nil
 				},
 			}
@@ -119,13 +120,13 @@ func TestQuestionReachesADistantServerWheneverItsLookupEnds(t *testing.T) {
 				connect := surveyOf(t, map[string]*fakeServer{"192.0.2.1:1": {}}).Dialer.Dial
 				tcp := &dialer.Dialer{
 					Connect: func(ctx context.Context, address string) (net.Conn, error) {
-						if !Sleep(ctx, 700*time.Millisecond) {
+						if !clock.Sleep(ctx, 700*time.Millisecond) {
 							return nil, ctx.Err()
 						}
 						return connect(ctx, address)
 					},
 					Lookup: func(ctx context.Context, _ string) ([]net.IPAddr, error) {
-						Sleep(ctx, lookupTime)
+						clock.Sleep(ctx, lookupTime)
 						return []net.IPAddr{{IP: net.IPv4(192, 0, 2, 1)}}, nil
 					},
 				}

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/transport"
@@ -183,7 +184,7 @@ func (t *Transport) judgeRuns(w peerKey, s *storeRuns) {
 			r.release()
 		}
 		t.mu.Unlock()
-		sleep(t.ctx, t.options.KeepaliveInterval)
+		clock.Sleep(t.ctx, t.options.KeepaliveInterval)
 	}
 }
 

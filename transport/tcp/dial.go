@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -75,7 +76,7 @@ func (l *stream) dialRepeatedly(ctx context.Context, store raft.StoreID, number 
 				c.Close() //nolint:errcheck // another address has already connected
 			}
 		}
-		sleep(ctx, pause/2+rand.N(pause/2+1))
+		clock.Sleep(ctx, pause/2+rand.N(pause/2+1))
 	}
 }
 

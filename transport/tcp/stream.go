@@ -1,13 +1,13 @@
 package tcp
 
 import (
-	"context"
 	"fmt"
 	"math/rand/v2"
 	"net"
 	"sync"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/transport"
@@ -130,19 +130,10 @@ func (l *stream) run() {
 		l.markDown(err)
 		l.peer.logDisconnect(l.kind, err)
 		l.peer.closeIfIdle()
-		sleep(attempt, pause/2+rand.N(pause/2+1))
+		clock.Sleep(attempt, pause/2+rand.N(pause/2+1))
 		pause = min(2*pause, o.BackoffMax)
 	}
 	l.markDown(transport.ErrClosed)
-}
-
-func sleep(ctx context.Context, d time.Duration) {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-ctx.Done():
-	case <-timer.C:
-	}
 }
 
 // writeLoop writes queued frames in batches, and sends keepalives while the stream is idle. It returns a write error,

@@ -7,13 +7,13 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"runtime"
 	"strings"
 
 	"github.com/oarlock/oarlock/internal/store/storefile"
+	"github.com/oarlock/oarlock/internal/system/osfile"
 	"github.com/oarlock/oarlock/internal/system/workdir"
 	"github.com/oarlock/oarlock/internal/text/smallfile"
 	"github.com/oarlock/oarlock/raft"
@@ -128,7 +128,7 @@ func (d Dir) RecordedDamage() (description string, found bool, err error) {
 	if errors.Is(err, smallfile.ErrTooLarge) {
 		err = nil
 	}
-	return smallfile.FirstLine(string(bytes.TrimSpace(text)), damageBytesMax), err == nil, ignoreMissing(err)
+	return smallfile.FirstLine(string(bytes.TrimSpace(text)), damageBytesMax), err == nil, osfile.IgnoreMissing(err)
 }
 
 // ForgetDamage removes the description saved by RecordDamage, if there is one.
@@ -163,7 +163,7 @@ func (d Dir) writeJSON(name string, value any) error {
 func (d Dir) readJSON(name string, value any) (found bool, err error) {
 	text, err := smallfile.Read(d.Path(name), markerBytesMax)
 	if err != nil {
-		return false, ignoreMissing(err)
+		return false, osfile.IgnoreMissing(err)
 	}
 	if err := json.Unmarshal(text, value); err != nil {
 		return false, fmt.Errorf("%s: %s", d.Path(name), smallfile.Excerpt(err.Error())) // Shorten the error, because it may quote the file.
@@ -174,7 +174,7 @@ func (d Dir) readJSON(name string, value any) (found bool, err error) {
 // remove durably removes a file or an empty directory. A missing name is not an error.
 func (d Dir) remove(name string) error {
 	if err := os.Remove(d.Path(name)); err != nil {
-		return ignoreMissing(err)
+		return osfile.IgnoreMissing(err)
 	}
 	return d.Sync()
 }
@@ -193,12 +193,5 @@ func (d Dir) Sync() error {
 
 func exists(path string) (bool, error) {
 	_, err := os.Lstat(path)
-	return err == nil, ignoreMissing(err)
-}
-
-func ignoreMissing(err error) error {
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	return err
+	return err == nil, osfile.IgnoreMissing(err)
 }

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/oarlock/oarlock/internal/store/storefile"
+	"github.com/oarlock/oarlock/internal/system/osfile"
 	"github.com/oarlock/oarlock/internal/text/smallfile"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -26,7 +27,7 @@ func (d Dir) contents(part string) (names []string, err error) {
 			names = append(names, name)
 		}
 	}
-	return names, ignoreMissing(err)
+	return names, osfile.IgnoreMissing(err)
 }
 
 // HasFiles reports whether a part of the store, such as StateName, is more than an empty mount point.
@@ -38,7 +39,7 @@ func (d Dir) HasFiles(part string) (bool, error) {
 // HasShards reports whether any store has kept shards here. An application's own files in that folder do not count.
 func (d Dir) HasShards() (bool, error) {
 	if info, err := os.Stat(d.Path(ShardsName)); err != nil || !info.IsDir() {
-		return false, ignoreMissing(err)
+		return false, osfile.IgnoreMissing(err)
 	}
 	names, err := d.contents(ShardsName)
 	return slices.ContainsFunc(names, func(name string) bool {
@@ -49,7 +50,7 @@ func (d Dir) HasShards() (bool, error) {
 
 // tag records in a part that it may be deleted together with the given store. It ignores a part that does not exist.
 func (d Dir) tag(part, store string) error {
-	return ignoreMissing(Dir(d.Path(part)).write(tagPrefix+store, ""))
+	return osfile.IgnoreMissing(Dir(d.Path(part)).write(tagPrefix+store, ""))
 }
 
 func (d Dir) untag(part, store string) error { return Dir(d.Path(part)).remove(tagPrefix + store) }
@@ -79,7 +80,7 @@ func (d Dir) empty(part, store string) error {
 		}
 	}
 	if err := dir.Sync(); err != nil {
-		return ignoreMissing(err)
+		return osfile.IgnoreMissing(err)
 	}
 	return d.untag(part, store)
 }
@@ -102,7 +103,7 @@ func (d Dir) Discard(store raft.StoreID, parts ...string) error {
 func (d Dir) ResumeDiscard() error {
 	text, err := smallfile.Read(d.Path(DiscardingName), markerBytesMax)
 	if err != nil {
-		return ignoreMissing(err)
+		return osfile.IgnoreMissing(err)
 	}
 	// The marker of release 0.5.0 names no store, so it proves nothing.
 	if store, err := raft.ParseStoreID(strings.TrimSpace(string(text))); err == nil {

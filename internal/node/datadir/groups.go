@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"sync"
 
+	"github.com/oarlock/oarlock/internal/system/osfile"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -69,7 +70,7 @@ func (d Dir) HasGroup(group raft.GroupID) (bool, error) {
 func (d Dir) ForgetGroup(group raft.GroupID) error {
 	groupsMu.Lock()
 	defer groupsMu.Unlock()
-	return ignoreMissing(os.Remove(Dir(d.Path(HostedName)).Path(strconv.FormatUint(uint64(group), 10))))
+	return osfile.IgnoreMissing(os.Remove(Dir(d.Path(HostedName)).Path(strconv.FormatUint(uint64(group), 10))))
 }
 
 // RecordedGroups returns the groups that were passed to RecordGroups, in ascending order.
@@ -83,7 +84,7 @@ func (d Dir) RecordedGroups() (groups []raft.GroupID, err error) {
 		groups = append(groups, raft.GroupID(id))
 	}
 	slices.Sort(groups)
-	return groups, ignoreMissing(err)
+	return groups, osfile.IgnoreMissing(err)
 }
 
 // SetMissedGroups durably replaces the list of the groups that a join has left out.

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/oarlock/oarlock/internal/store/storefile"
+	"github.com/oarlock/oarlock/internal/system/osfile"
 )
 
 // linksMax limits how many symbolic links OwnerOf follows, because links may form a loop.
@@ -163,7 +164,7 @@ func (o Owner) RunAsRoot(write func() error) error {
 	}
 	writeErr := write()
 	entries, err := os.ReadDir(string(o.data))
-	err = ignoreMissing(err)
+	err = osfile.IgnoreMissing(err)
 	names := slices.Clone(ownNames)
 	for _, entry := range entries {
 		if !slices.Contains(before, entry.Name()) {
@@ -173,7 +174,7 @@ func (o Owner) RunAsRoot(write func() error) error {
 	// Change the ownership of the parent directories last, so that the owner cannot modify the tree while root walks it.
 	err = errors.Join(err, o.giveData(names))
 	for _, dir := range slices.Backward(missing) {
-		err = errors.Join(err, ignoreMissing(o.Give(dir)))
+		err = errors.Join(err, osfile.IgnoreMissing(o.Give(dir)))
 	}
 	return errors.Join(writeErr, err)
 }
@@ -188,11 +189,11 @@ func (o Owner) linkError(path string) error {
 func (o Owner) checkLinks() (names []string, err error) {
 	err = fs.WalkDir(os.DirFS(string(o.data)), ".", func(path string, entry fs.DirEntry, err error) error {
 		if err != nil || path == "." {
-			return ignoreMissing(err)
+			return osfile.IgnoreMissing(err)
 		}
 		info, err := entry.Info()
 		if err != nil {
-			return ignoreMissing(err)
+			return osfile.IgnoreMissing(err)
 		}
 		stat := info.Sys().(*syscall.Stat_t)
 		if path == entry.Name() && (stat.Uid == 0 || info.IsDir()) {
@@ -214,12 +215,12 @@ func (o Owner) giveData(names []string) error {
 	}
 	root, err := os.OpenRoot(string(o.data))
 	if err != nil {
-		return ignoreMissing(err)
+		return osfile.IgnoreMissing(err)
 	}
 	defer root.Close() //nolint:errcheck // Nothing was written through it.
 	return fs.WalkDir(root.FS(), ".", func(path string, entry fs.DirEntry, err error) error {
 		if err != nil || path == "." || !entry.IsDir() && !entry.Type().IsRegular() {
-			return ignoreMissing(err)
+			return osfile.IgnoreMissing(err)
 		}
 		if first, _, _ := strings.Cut(path, "/"); !slices.Contains(names, first) || entry.Name() == storefile.LostAndFoundName {
 			if entry.IsDir() {
@@ -227,7 +228,7 @@ func (o Owner) giveData(names []string) error {
 			}
 			return nil
 		}
-		return ignoreMissing(o.giveOpened(root.OpenFile(path, openForChown, 0)))
+		return osfile.IgnoreMissing(o.giveOpened(root.OpenFile(path, openForChown, 0)))
 	})
 }
 

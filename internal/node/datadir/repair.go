@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"os"
 
+	"github.com/oarlock/oarlock/internal/system/osfile"
 	"github.com/oarlock/oarlock/internal/text/smallfile"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
@@ -90,7 +91,7 @@ func moveStoreParts(from, to Dir) error {
 	for _, name := range storeParts {
 		moved, err := exists(to.Path(name))
 		if err == nil && !moved {
-			err = ignoreMissing(os.Rename(from.Path(name), to.Path(name)))
+			err = osfile.IgnoreMissing(os.Rename(from.Path(name), to.Path(name)))
 		}
 		if err != nil {
 			return err

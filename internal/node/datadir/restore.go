@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/oarlock/oarlock/internal/system/osfile"
 	"github.com/oarlock/oarlock/internal/text/smallfile"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -92,7 +93,7 @@ func (d Dir) UndoRestore(created ...string) error {
 	}
 	for _, dir := range created {
 		// ErrExist means that the directory is not empty: another member's directory may have been created in it.
-		if err := ignoreMissing(os.Remove(dir)); err != nil && !errors.Is(err, os.ErrExist) {
+		if err := osfile.IgnoreMissing(os.Remove(dir)); err != nil && !errors.Is(err, os.ErrExist) {
 			return err
 		}
 	}
@@ -105,7 +106,7 @@ func (d Dir) DeleteRestoredFiles() error {
 	var record restoreRecord
 	text, err := smallfile.Read(d.Path(RestoringName), markerBytesMax)
 	if err != nil {
-		return ignoreMissing(err)
+		return osfile.IgnoreMissing(err)
 	}
 	// Earlier releases name no store, and could leave a torn marker. Their restores must stay repeatable.
 	if json.Unmarshal(text, &record) == nil && record.Store != "" {

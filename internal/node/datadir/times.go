@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/system/osfile"
 	"github.com/oarlock/oarlock/internal/text/smallfile"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -29,5 +30,5 @@ func (d Dir) CommitTimes(first, last raft.Index) (found []backup.Moment, err err
 			found = append(found, backup.Moment{Index: index, Time: time.Unix(0, nanos).UTC()})
 		}
 	}
-	return found, ignoreMissing(err)
+	return found, osfile.IgnoreMissing(err)
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/store/storefile"
+	"github.com/oarlock/oarlock/internal/system/osfile"
 	"github.com/oarlock/oarlock/internal/text/smallfile"
 )
 
@@ -61,7 +62,7 @@ func (d Dir) IntactStore() (storefile.Info, error) {
 		return storefile.Info{}, nil
 	}
 	if err != nil {
-		return storefile.Info{}, ignoreMissing(err)
+		return storefile.Info{}, osfile.IgnoreMissing(err)
 	}
 	checksum := bytes.LastIndex(text, []byte(storefile.KeyChecksum+" "))
 	if checksum < 0 || string(text[checksum:]) != storefile.ChecksumLine(text[:checksum]) {
@@ -75,7 +76,7 @@ func (d Dir) IntactStore() (storefile.Info, error) {
 func (d Dir) DeleteDamagedStore(before time.Time) (deleted bool, err error) {
 	info, err := os.Lstat(string(d.Damaged()))
 	if err != nil || !info.ModTime().Before(before) {
-		return false, ignoreMissing(err)
+		return false, osfile.IgnoreMissing(err)
 	}
 	for _, marker := range []string{RepairName, JoiningName} {
 		if pending, err := exists(d.Path(marker)); pending || err != nil {

@@ -16,6 +16,7 @@ import (
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
@@ -217,7 +218,7 @@ func (c *cluster) awaitCaughtUp(ctx context.Context, p *process) error {
 			if err == nil && g.Applied >= at.Commit {
 				return true
 			}
-			if !sleep(ctx, 20*time.Millisecond) {
+			if !clock.Sleep(ctx, 20*time.Millisecond) {
 				return false
 			}
 		}
@@ -267,23 +268,11 @@ func (c *cluster) collectStates(ctx context.Context) ([]serverState, error) {
 // poll calls ok repeatedly until it returns true or ctx is done.
 func poll(ctx context.Context, ok func() bool) error {
 	for !ok() {
-		if !sleep(ctx, 10*time.Millisecond) {
+		if !clock.Sleep(ctx, 10*time.Millisecond) {
 			return context.Cause(ctx)
 		}
 	}
 	return nil
-}
-
-// sleep waits for the given time. It returns false if ctx is done first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return true
-	case <-ctx.Done():
-		return false
-	}
 }
 
 // findFreePorts finds n consecutive unused ports. They are below the ephemeral range, because an outgoing connection

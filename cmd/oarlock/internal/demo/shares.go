@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -89,7 +90,7 @@ func (d *shardsDemo) checkShares(ctx context.Context) error {
 		return max(replicas, leaders) <= demoUnevenMax && !slices.ContainsFunc(d.shares, func(s serverShare) bool { return s.down })
 	}
 	even := isEven()
-	for began := time.Now(); !even && time.Since(began) < demoLeadersWait && sleep(ctx, time.Second); {
+	for began := time.Now(); !even && time.Since(began) < demoLeadersWait && clock.Sleep(ctx, time.Second); {
 		even = isEven()
 	}
 	d.view.print("", "")
@@ -112,7 +113,7 @@ func (d *shardsDemo) showShares(ctx context.Context) (stop func()) {
 	var drawing sync.WaitGroup
 	load := d.load // nil in the first step
 	drawing.Go(func() {
-		for d.view.tty && sleep(ctx, 200*time.Millisecond) {
+		for d.view.tty && clock.Sleep(ctx, 200*time.Millisecond) {
 			lines := []string{""}
 			for _, s := range d.cluster.countShares(ctx, []raft.ServerID{1, 2, 3, 4, 5}) {
 				lines = append(lines, "             "+s.bar(d.count))

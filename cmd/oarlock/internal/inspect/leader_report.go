@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/client"
-	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/text/units"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -38,7 +38,7 @@ func (c Cluster) AskLeader(ctx context.Context, group raft.GroupID, waitMax time
 		if time.Since(began) >= waitMax || ctx.Err() != nil {
 			return at, o, fmt.Errorf("server %d reports itself as leader but did not confirm it: %w", o.Leader.ID, err)
 		}
-		remote.Sleep(ctx, retryPause)
+		clock.Sleep(ctx, retryPause)
 	}
 }
 
@@ -52,7 +52,7 @@ func (c Cluster) queryLeader(ctx context.Context, group raft.GroupID, leader *An
 	electionTimeout := c.ElectionTimeout(*leader)
 	ctx, cancel := context.WithTimeout(ctx, electionTimeout+StatusTimeout+leader.distanceAllowance())
 	defer cancel()
-	for began := time.Now(); ; remote.Sleep(ctx, c.Config.Timing.HeartbeatInterval/2) {
+	for began := time.Now(); ; clock.Sleep(ctx, c.Config.Timing.HeartbeatInterval/2) {
 		// Request the members before the status. The status reflects the leader's last turn, and Members forces a new turn,
 		// so the status is newer than the time recorded here.
 		asked := time.Now()

@@ -12,6 +12,7 @@ import (
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/system/dialer"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
@@ -231,7 +232,7 @@ func (c Cluster) FindLeader(ctx context.Context, group raft.GroupID, waitMax tim
 		if o.IsHopeless() || expired || ctx.Err() != nil {
 			return o, o.explainNoLeader(c)
 		}
-		remote.Sleep(ctx, retryPause)
+		clock.Sleep(ctx, retryPause)
 	}
 }
 

@@ -16,6 +16,7 @@ import (
 	"github.com/oarlock/oarlock/internal/fitness"
 	"github.com/oarlock/oarlock/internal/node/health"
 	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -72,7 +73,7 @@ func (r Readiness) Wait(ctx context.Context) ([]ReadyMember, error) {
 		r.Follow(ctx, true) // A server announces its client address only once it runs.
 		ready, why := r.checkAllGroups(ctx)
 		if why == nil {
-			if confirmed || !remote.Sleep(ctx, r.Config.Timing.ElectionTimeoutMax) && errors.Is(ctx.Err(), context.DeadlineExceeded) {
+			if confirmed || !clock.Sleep(ctx, r.Config.Timing.ElectionTimeoutMax) && errors.Is(ctx.Err(), context.DeadlineExceeded) {
 				return ready, nil
 			}
 			confirmed = true
@@ -91,7 +92,7 @@ func (r Readiness) Wait(ctx context.Context) ([]ReadyMember, error) {
 			printed = *why
 		}
 		last = why
-		remote.Sleep(ctx, retryPause)
+		clock.Sleep(ctx, retryPause)
 	}
 }
 
@@ -285,7 +286,7 @@ func (r Readiness) checkMember(ctx context.Context, at *LeaderReport, m raft.Mem
 		why.permanent = true
 		return one, why
 	}
-	for began := time.Now(); ; remote.Sleep(ctx, r.Config.Timing.HeartbeatInterval) {
+	for began := time.Now(); ; clock.Sleep(ctx, r.Config.Timing.HeartbeatInterval) {
 		status, err := r.Ask(address, at.Group.Group, StatusTimeout)
 		if errors.Is(err, client.ErrCluster) || err == nil && status.Server != m.ID {
 			return notReady("is not running", ": %v", CheckServerIdentity(m.ID, address, status, err))

@@ -8,6 +8,7 @@ import (
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/fitness"
 	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -39,7 +40,7 @@ func indexReplicas(answers []Answer) replicaStates {
 func (r Readiness) readyByStatus(ctx context.Context, required requiredServers) map[raft.GroupID][]ReadyMember {
 	timeout := min(manyGroupsStatusTimeout, r.Timeout)
 	earlier := indexReplicas(r.askAllMembers(0, timeout))
-	remote.Sleep(ctx, 2*r.Config.Timing.HeartbeatInterval) // Let the followers learn the commit index.
+	clock.Sleep(ctx, 2*r.Config.Timing.HeartbeatInterval) // Let the followers learn the commit index.
 	later := r.askAllMembers(0, timeout)
 	ready := judgeReady(earlier, indexReplicas(later), required, r.Config.Timing.ElectionTimeoutMax)
 	for group := range r.obstaclesOfGroups(later) {
