@@ -13,7 +13,6 @@ import (
 	"github.com/vmihailenco/msgpack/v5"
 	"pgregory.net/rapid"
 
-	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -350,34 +349,42 @@ func TestReaderRejectsAnOversizedLengthBeforeTheDataArrives(t *testing.T) {
 	require.EqualValues(t, 5, id)
 }
 
+// Short messages share a chunk, so the limit applies to buffers that are larger than one.
 func TestReaderBuffersAtMostTwiceTheReceivedBytes(t *testing.T) {
-	claim := "\x94\x00\x01\xa7propose\x95\x01\x01\x01\x01\xc6\x00\x10\x00\x00"
-	r := NewClientReader(io.MultiReader(strings.NewReader(claim), bytes.NewReader(make([]byte, 100_000))), 2<<20, true)
-	for {
-		_, err := r.Buffered()
-		require.NoError(t, err)
-		if err := r.Fill(); err != nil {
-			require.ErrorIs(t, err, io.ErrUnexpectedEOF)
-			break
+	const claim = "\x94\x00\x01\xa7propose\x95\x01\x01\x01\x01\xc6\x00\x10\x00\x00"
+	sent := append([]byte(claim), make([]byte, 300_000)...)
+	for _, keep := range []bool{false, true} {
+		// A longer read would fill a new buffer at once, and hide its size.
+		r := NewClientReader(iotest.OneByteReader(bytes.NewReader(sent)), 2<<20, keep)
+		for received := 1; received <= len(sent); received++ {
+			filled := r.Fill()
+			_, err := r.Buffered()
+			if err = errors.Join(filled, err); err != nil || cap(r.buf) > max(clientChunkMax, 2*received) {
+				t.Fatalf("keep=%v: after %d bytes, the buffer has %d; error: %v", keep, received, cap(r.buf), err)
+			}
 		}
-		require.LessOrEqual(t, cap(r.buf), max(clientChunkMax, 4*r.Partial()))
+		require.ErrorIs(t, r.Fill(), io.ErrUnexpectedEOF)
 	}
 }
 
-// The scanner must resume where it stopped. Rescanning after each byte would take quadratic time on this message.
+// Rescanning after each byte would take quadratic time. The test overwrites each value that the reader has seen with an
+// invalid one, so a second scan fails. The message outgrows several buffers.
 func TestTrickledMessageIsScannedOnce(t *testing.T) {
-	slowtest.Mark(t)
-	raw := append([]byte("\x94\x00\x01\xa4ping\xdd\x00\x0f\x00\x00"), bytes.Repeat([]byte{rpcNil}, 0xf0000)...)
-	var s messageScanner
-	for n := range raw {
-		before := s.pos
-		done, err := s.advance(raw[:n+1], 1<<20)
-		require.NoError(t, err)
-		require.Equal(t, n+1 == len(raw), done)
-		if s.pos < before {
-			t.Fatal("scanned again")
+	const header, values, invalid = "\x94\x00\x01\xa4ping\xdc\x50\x00", 0x5000, 0xc1
+	sent := append([]byte(header), bytes.Repeat([]byte{rpcNil}, values)...)
+	r := NewClientReader(iotest.OneByteReader(bytes.NewReader(sent)), 1<<20, true)
+	var message []byte
+	for received := range len(sent) {
+		if received > len(header) {
+			r.Rest()[received-1] = invalid
 		}
+		require.NoError(t, r.Fill())
+		var err error
+		message, err = r.Buffered()
+		require.NoError(t, err, "a value was scanned again")
 	}
+	require.Len(t, message, len(sent))
+	require.Equal(t, values-1, bytes.Count(message, []byte{invalid}), "the test must overwrite the reader's own buffer")
 }
 
 func TestHotRequestsAndResponsesAllocateNothing(t *testing.T) {
