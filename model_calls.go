@@ -318,6 +318,8 @@ func (q *Query[Q, A]) Encode(query Q) []byte {
 // Refused reports that a model's function returned an error. A refused command was executed. The model does not undo
 // changes that apply made before it returned the error; package smtest reports them. To test for a certain error with
 // errors.Is, declare it with Model.Errors.
+//
+// The caller gets a zero result, even if the function returned another one with its error.
 type Refused struct{ Reason string }
 
 // Error returns the reason why the command was refused.
