@@ -170,6 +170,9 @@ func (h *host) endTurn() {
 		}
 		c.transmit(h, s.Message)
 	}
+	if h.id%2 == 0 { // Lending a buffer is optional, so only some servers do it.
+		h.node.LendSends(h.node.TakeSends())
+	}
 	for _, f := range a.Fills {
 		c.history.totals.fills++
 		c.schedule(c.now+c.timing.fillDelay+c.randomDuration(c.timing.diskDelay), h.id, h.run, func(h *host) { h.runFill(f) })
