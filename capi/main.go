@@ -18,7 +18,7 @@
 //	feed.c, feed.go                        feeds
 //	admin.c, admin.go, membership.c        membership changes and leadership transfers
 //	server.c, server.go, status.go         opening, starting, inspecting and closing servers
-//	node.c, node.go                        creating, joining and leaving a cluster
+//	node.c, node.go, member_list.go        creating, joining and leaving a cluster; lists of members
 //	port.c, port.go, profile.*             sharing the application's port; names and tags of members
 //	group.c, group.go                      additional groups
 //	kinds.c, kinds.go                      creating and releasing the state machines of shards

@@ -3,7 +3,7 @@
 
 #include "_cgo_export.h"
 
-enum { MEMBERS_MAX = 256, PAIRS_MAX = 4096 };
+enum { MEMBERS_MAX = 256, MEMBER_BYTES_MAX = 4096, PAIRS_MAX = 4096 };
 
 /* ---- Opening and starting ---- */
 
@@ -54,6 +54,17 @@ static oar_status copy_members(oar_member *to, const oar_member *members, size_t
         if (to[i].id == 0 || to[i].address == NULL) return oar_failed(OAR_ERR_ARGUMENT, "members[%zu] needs an id and an address", i);
     }
     return OAR_OK;
+}
+
+oar_status oar_parse_members(const char *list, size_t member_size, oar_member **members, size_t *member_count) {
+    if (members != NULL) *members = NULL;
+    if (member_count != NULL) *member_count = 0;
+    OAR_ENTER();
+    if (list == NULL || members == NULL || member_count == NULL) return oar_failed(OAR_ERR_ARGUMENT, "list, members or member_count is NULL");
+    const size_t size_min = offsetof(oar_member, address) + sizeof(const char *); /* stays the same if the struct grows */
+    if (member_size < size_min || member_size > MEMBER_BYTES_MAX || member_size % _Alignof(oar_member) != 0)
+        return oar_failed(OAR_ERR_STRUCT_SIZE, "member_size is %zu, but must be sizeof(oar_member)", member_size);
+    return OAR_GO(oargo_parse_members((char *)(uintptr_t)list, member_size, members, member_count));
 }
 
 oar_status oar_server_run(oar_server *server, const oar_member *members, size_t member_count, uint32_t flags) {

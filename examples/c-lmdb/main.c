@@ -38,21 +38,13 @@ static void print_log(void *unused, const oar_log_record *record) {
     fprintf(stderr, "%s\n", record->text);
 }
 
-/* Starts the server from a list such as "1@host:7101,2@host:7102", which it cuts into pieces. */
-static void start_from_list(oar_server *server, char *list) {
-    enum { MEMBERS_MAX = 16 };
-    oar_member members[MEMBERS_MAX];
-    size_t count = 0;
-    for (char *item = strtok(list, ","); item != NULL; item = strtok(NULL, ",")) {
-        char *at;
-        uint64_t id = strtoull(item, &at, 10);
-        if (*at != '@' || count == MEMBERS_MAX) {
-            fprintf(stderr, "cannot use %s: list at most %d members, each as ID@HOST:PORT\n", item, MEMBERS_MAX);
-            exit(2);
-        }
-        members[count++] = (oar_member){.struct_size = sizeof(oar_member), .id = id, .address = at + 1};
-    }
+/* Starts the server from a list such as "1@host:7101,2@host:7102". */
+static void start_from_list(oar_server *server, const char *list) {
+    oar_member *members;
+    size_t count;
+    check(oar_parse_members(list, sizeof *members, &members, &count));
     check(oar_server_run(server, members, count, 0));
+    oar_free(members);
 }
 
 /* If `address` is NULL, `members` is the list of all members. Otherwise it is "create", or the addresses to join. */

@@ -114,8 +114,7 @@ def parse_members(text: str) -> dict[int, str]:
     """Returns the members in a list, or none if the text is the path of a configuration file."""
     if not re.match(r"\d+@.*:", text):
         return {}
-    pairs = (member.split("@") for member in text.split(","))
-    return {int(server): address for server, address in pairs}
+    return oarlock.parse_members(text)
 
 
 def open_client(config: str) -> oarlock.Client:

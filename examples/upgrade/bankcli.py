@@ -15,8 +15,7 @@ CLUSTER_FILE = "cluster.toml"  # It takes the place of the list of members, if i
 
 def members() -> dict[int, str]:
     listed = os.environ.get("BANK_MEMBERS") or "1@127.0.0.1:4501,2@127.0.0.1:4502,3@127.0.0.1:4503"
-    pairs = (member.split("@") for member in listed.split(","))
-    return {int(server): address for server, address in pairs}
+    return oarlock.parse_members(listed)
 
 
 def node_options(server: int) -> "oarlock.NodeOptions | str":

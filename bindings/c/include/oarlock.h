@@ -1370,6 +1370,14 @@ typedef struct oar_node_options {
 OAR_API oar_status oar_server_open_node(const oar_node_options *node, const oar_server_options *options,
                                         oar_server **server);
 
+/* Since ABI 1.8. Reads a list such as "1@10.0.0.1:4501,2@10.0.0.2:4501" into an array for oar_server_run or
+ * oar_server_create. Commas, spaces and line breaks all separate members. Pass sizeof(oar_member) as member_size.
+ *
+ * The array keeps the order of the list, and does not point into it. One call of oar_free releases the array and its
+ * addresses. After a failure, *members is NULL and *member_count is 0. Returns OAR_ERR_CONFIG if the list is empty or
+ * malformed, or repeats an id. */
+OAR_API oar_status oar_parse_members(const char *list, size_t member_size, oar_member **members, size_t *member_count);
+
 /* Since ABI 1.6. Starts a server that comes from oar_server_open_node. Call it at every start of every server, in any
  * order. `members` lists all servers, including this one; only their id and address are used. `flags` is 0 or
  * OAR_JOIN_REPLACE_DISK.

@@ -578,7 +578,50 @@ static void configured_server_can_join_but_not_create(void) {
     free_members();
 }
 
+static void parsed_list_has_the_struct_size_of_the_caller(void) {
+    struct newer_member {
+        oar_member known;
+        uint64_t added[3];
+    };
+    char text[128];
+    oar_member *list;
+    size_t count;
+    assign_addresses();
+    (void)snprintf(text, sizeof text, "2@%s,\n1@%s", members[1].address, members[0].address);
+    OK(oar_parse_members(text, sizeof(struct newer_member), &list, &count));
+    memset(text, 0, sizeof text);
+    CHECK(count == 2);
+    for (size_t i = 0; i < count; i++) {
+        const struct newer_member *m = (const struct newer_member *)list + i;
+        CHECK(m->known.struct_size == sizeof *m && m->known.id == 2 - i && m->known.roles == 0);
+        CHECK(strcmp(m->known.address, members[1 - i].address) == 0);
+        CHECK(m->added[0] == 0 && m->added[1] == 0 && m->added[2] == 0);
+    }
+    const oar_node_options node = node_options(0);
+    const oar_server_options options = {.struct_size = sizeof options, .machine = &machine_full, .machine_user_data = &members[0].machine};
+    machine_init(&members[0].machine);
+    OK(oar_server_open_node(&node, &options, &members[0].server));
+    OK(oar_server_run(members[0].server, list, count, 0));
+    oar_free(list);
+    free_members();
+}
+
+static void refused_list_returns_no_members(void) {
+    oar_member stale, *list = &stale;
+    size_t count = 1;
+    FAILS_WITH(oar_parse_members("1@a:1,b:2", sizeof *list, &list, &count), OAR_ERR_CONFIG, "b:2");
+    CHECK(list == NULL && count == 0);
+    FAILS_WITH(oar_parse_members("1@a:1,1@b:2", sizeof *list, &list, &count), OAR_ERR_CONFIG, "member 1 is listed twice");
+    IS(oar_parse_members(NULL, sizeof *list, &list, &count), OAR_ERR_ARGUMENT);
+    IS(oar_parse_members("1@a:1", sizeof *list, NULL, &count), OAR_ERR_ARGUMENT);
+    IS(oar_parse_members("1@a:1", sizeof *list, &list, NULL), OAR_ERR_ARGUMENT);
+    const size_t sizes[] = {0, sizeof(oar_member *), sizeof *list - 8, sizeof *list + 1, SIZE_MAX - 7};
+    for (size_t i = 0; i < sizeof sizes / sizeof *sizes; i++) IS(oar_parse_members("1@a:1", sizes[i], &list, &count), OAR_ERR_STRUCT_SIZE);
+}
+
 const struct test node_tests[] = {
+    TEST(node, parsed_list_has_the_struct_size_of_the_caller),
+    TEST(node, refused_list_returns_no_members),
     TEST(node, cluster_grows_and_shrinks),
     TEST(node, removed_server_cannot_join_again),
     TEST(node, failed_create_can_be_continued),

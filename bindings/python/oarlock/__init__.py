@@ -9,7 +9,7 @@ from ._calls import CallFuture, OrderFuture
 from ._classes._caller_defaults import from_caller
 from ._classes._replicated import active_version, cluster_time, command, log_index, migration, part, query, replicated
 from ._client import Client
-from ._config import TLS, Config, NodeOptions, format, format_joining
+from ._config import TLS, Config, NodeOptions, format, format_joining, parse_members
 from ._consistency import Consistency
 from ._debug import Counts, debug_counts, runtime_configure, version
 from ._decoded_calls import Call, decode_call
@@ -116,7 +116,7 @@ __all__ = [
     "node_of", "query", "replicated", "restore", "runtime_configure", "serve", "version",
     "Admitter", "CheckResult", "Difference", "RejectedError", "ReplicaCheck", "Typed", "UpgradeAction",
     "UpgradeBlocker", "UpgradeError", "UpgradeStatus", "Versioned",
-    "Call", "decode_call", "from_caller", "part", "using",
+    "Call", "decode_call", "from_caller", "parse_members", "part", "using",
     "DurableSyncer", "Feed", "FeedAhead", "FeedGone", "FeedHistoryLost", "FeedItem", "FeedKind", "NotYet", "Profile",
     "TooManyWaiters", "backup_machine", "changed",
     "Kind", "NoShards", "PlacementError", "ShardInfo", "ShardSetInfo", "Shards", "ShardsExist", "shard_of",

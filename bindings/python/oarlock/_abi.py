@@ -382,6 +382,16 @@ def call_for_text(function: Any, *arguments: Any) -> str:
     return take_text(pointer)
 
 
+def parse_members(text: bytes) -> dict[int, str]:
+    """Calls oar_parse_members, and returns the address of each id."""
+    pointer, count = POINTER(_abi_admin.MemberStruct)(), c_size_t()
+    try:
+        check(library().parse_members(text, ctypes.sizeof(_abi_admin.MemberStruct), byref(pointer), byref(count)))
+        return {member.id: member.address.decode() for member in pointer[: count.value]}
+    finally:
+        library().free(pointer)
+
+
 def take_text(pointer: Any) -> str:
     """Returns a copy of a string that the library allocated, and frees the original."""
     try:

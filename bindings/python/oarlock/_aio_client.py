@@ -7,7 +7,7 @@ import copy
 import socket
 import time
 import weakref
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from functools import partial
 from typing import Any, Optional, TypeVar, Union
 
@@ -441,7 +441,7 @@ class Node(Client):
         """Starts the server. See ``oarlock.Node.start``."""
         return await self._start(self._client.start)
 
-    async def create(self, members: Iterable[Member] = ()) -> Node:
+    async def create(self, members: Union[Iterable[Member], Mapping[int, str]] = ()) -> Node:
         """Starts an initial member of a new cluster. See ``oarlock.Node.create``."""
         return await self._start(partial(self._client.create, members))
 

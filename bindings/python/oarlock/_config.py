@@ -198,6 +198,14 @@ class NodeOptions:
             raise TypeError(f"members must map ids to addresses, as in {{1: 'host:7101'}}, not be a {type(self.members).__name__}")
 
 
+def parse_members(text: str) -> dict[int, str]:
+    """Reads a list such as "1@10.0.0.1:4501,2@10.0.0.2:4501" for ``NodeOptions.members``. Commas, spaces and line breaks
+    all separate members. Raises ConfigError, a ValueError, if the list is empty or malformed, or repeats an id.
+
+    The call loads the library, so a program that forks workers must make it after the fork."""
+    return _abi.parse_members(_abi.checked_text(text, "a list of members"))
+
+
 def _tag_text(key: str, value: str) -> bytes:
     encoded = _abi.checked_text(key, "the key of a tag")
     if "=" in key:

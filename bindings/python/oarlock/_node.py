@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import Future
 from typing import Any, Optional, Union, cast
 
@@ -83,7 +83,7 @@ class Node(Client):
         creates or joins the cluster of ``NodeOptions.members``. Without that list, it raises NotFormatted."""
         return self._start(cast(_ServerCore, self.server._core).starter)
 
-    def create(self, members: Iterable[Member] = ()) -> Node:
+    def create(self, members: Union[Iterable[Member], Mapping[int, str]] = ()) -> Node:
         """Starts an initial member of a new cluster. Call it once on each initial member, with the same ``members``.
         Without members, it creates a one-server cluster that others can join. Requires NodeOptions. Raises
         AlreadyFormatted if the data directory contains a store.
@@ -92,7 +92,9 @@ class Node(Client):
         """
 
         def create(server: int) -> Any:
-            pairs = [(member.id, _abi.checked_text(member.address, "a member's address")) for member in members]
+            addresses = cast(Mapping[int, str], members)  # Iterating over a result of parse_members gives ids.
+            listed = [Member(item, addresses[item]) if isinstance(item, int) else item for item in members]
+            pairs = [(member.id, _abi.checked_text(member.address, "a member's address")) for member in listed]
             return _abi.library().server_create(server, _abi_node.member_array(pairs) if pairs else None, len(pairs))
 
         return self._start_without_members(create)

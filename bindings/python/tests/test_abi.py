@@ -116,6 +116,7 @@ C_TYPES = {
     "char **": ctypes.POINTER(ctypes.c_void_p),
     "void **": ctypes.POINTER(ctypes.c_void_p),
     "oar_profile **": ctypes.POINTER(ctypes.c_void_p),
+    "oar_member **": ctypes.POINTER(ctypes.POINTER(STRUCTS["oar_member"])),
     "int *": ctypes.POINTER(ctypes.c_int),
     "uint32_t *": ctypes.POINTER(ctypes.c_uint32),
     "uint64_t *": ctypes.POINTER(ctypes.c_uint64),

@@ -31,7 +31,7 @@ class Visits:
 
 _, directory, own, *listed = sys.argv
 os.chdir(directory)
-members = {int(item.split("@")[0]): item.split("@")[1] for item in listed}
+members = oarlock.parse_members(" ".join(listed))
 options = oarlock.NodeOptions(f"data/{own}", cluster="visits", members=members, settings_file="settings.toml")
 with oarlock.serve(Visits, options, int(own), timeout=120) as visits:
     oarlock.node_of(visits).wait_ready(timeout=120)
