@@ -182,6 +182,14 @@ class Client:
         self._client = _client.Client(*arguments, **options)
         self._reset()
 
+    @classmethod
+    def _from_client(cls, blocking: _client.Client) -> Client:
+        """Wraps a client of a test cluster."""
+        client = cls.__new__(cls)
+        client._client = blocking
+        client._reset()
+        return client
+
     def _reset(self) -> None:
         """Sets the state of a client that has not made a call yet."""
         self._queue: Optional[_LoopQueue] = None

@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Any, Generic, Optional, Union, cast
 
-from . import _abi, _abi_admin, _abi_node, _abi_testing, _lifecycle
+from . import _abi, _abi_admin, _abi_node, _abi_testing, _aio_client, _lifecycle
 from ._blocking import BytesLike, forbid_on_machine_thread, run_interruptibly, wait_in_intervals
 from ._calls import CallFuture
 from ._classes._changed_results import show_warning
@@ -387,6 +387,10 @@ class Cluster(Generic[Machine]):
         client = Client._from_handle(number)
         self._core.clients.append(client)
         return client
+
+    def aio_client(self, *, sessionless: bool = False, read_from: ReadFrom = ReadFrom.LEADER) -> _aio_client.Client:
+        """Like ``client``, but returns an ``oarlock.aio.Client``. It belongs to the event loop that first uses it."""
+        return _aio_client.Client._from_client(self.client(sessionless=sessionless, read_from=read_from))
 
     def _shared_client(self) -> Client:
         _lifecycle.forbid_after_fork()

@@ -11,6 +11,7 @@ import pytest
 from conftest import TIMEOUT, Counter
 
 import oarlock
+import oarlock.testing
 from oarlock.aio import Client
 
 
@@ -151,3 +152,21 @@ def test_a_client_refuses_a_second_event_loop(make_config):
         with pytest.raises(oarlock.UsageError, match="another event loop"):
             asyncio.run(use(client))
         asyncio.run(client.close())
+
+
+def test_the_client_of_a_test_cluster_survives_a_crash_and_closes_with_the_cluster():
+    async def main():
+        with oarlock.testing.Cluster(Counter) as cluster:
+            client = cluster.aio_client()
+            assert await client.propose(b"1", TIMEOUT) == b"1"
+            cluster.crash(cluster.leader(TIMEOUT))
+            assert await client.propose(b"1", TIMEOUT) == b"2"
+            cluster.stop()
+            pending = asyncio.ensure_future(client.query(b""))
+            with pytest.raises(oarlock.TimeoutError):
+                await client.query(b"", 0.01)
+        for call in (pending, client.propose(b"1")):
+            with pytest.raises(oarlock.Closed):
+                await asyncio.wait_for(call, TIMEOUT)
+
+    asyncio.run(main())
