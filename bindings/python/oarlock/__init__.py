@@ -2,7 +2,7 @@
 
 import logging
 
-from . import collections
+from . import _stops, collections
 from ._backup import BackupInfo, restore
 from ._backup_machine import backup_machine
 from ._calls import CallFuture, OrderFuture
@@ -97,8 +97,8 @@ from ._topics import NotYet, changed
 from ._values._after_restore import after_restore
 from ._version import VERSION as __version__
 
-# A library must not print. This handler discards log messages unless the program installs a handler of its own.
-logging.getLogger("oarlock").addHandler(logging.NullHandler())
+# Without a handler, Python would print every warning. Only the error that stops a server is printed.
+logging.getLogger("oarlock").addHandler(_stops.DEFAULT_HANDLER)
 
 __all__ = [
     "AbiError", "AddressError", "AlreadyFormatted", "AnswerTooLarge", "BackupInfo", "Behind", "Busy", "CallFuture",

@@ -11,6 +11,7 @@ from ._blocking import forbid_on_machine_thread, wait_in_intervals
 from ._errors import Closed, Error
 from ._lifecycle import Handle, pickling_error
 from ._status import EventKind, Role, Status
+from ._stops import StopPrinter
 
 
 class Event(NamedTuple):
@@ -125,8 +126,9 @@ class Events:
 class LogThread(threading.Thread):
     """Forwards a server's log messages to the "oarlock" logger and its children, until the server is closed."""
 
-    def __init__(self, server: int, log_levels: str, name: str) -> None:
+    def __init__(self, server: int, log_levels: str, name: str, stops: StopPrinter) -> None:
         super().__init__(name=name, daemon=True)
+        self._stops = stops
         self._events = subscribe(server, log_levels)
 
     def run(self) -> None:
@@ -146,6 +148,9 @@ class LogThread(threading.Thread):
             logging.getLogger(f"oarlock.{event.component}" if event.component else "oarlock").log(event.level, "%s", event.text)
         elif event.kind == EventKind.DROPPED_EVENTS:
             logging.getLogger("oarlock").warning("%d log lines and events were dropped: the log handler is slow", event.dropped)
+            self._stops.events_dropped()
+        elif event.kind == EventKind.FENCED:
+            self._stops.group_stopped(event.group, event.text)
 
     def free_subscription(self) -> None:
         """Frees the subscription. This also works if the thread was never started."""

@@ -8,7 +8,7 @@ from concurrent.futures import Future
 from typing import Any, Optional, Union, cast
 
 from . import _abi, _abi_node, _lifecycle, _shared_port
-from ._blocking import forbid_on_machine_thread, to_nanoseconds
+from ._blocking import forbid_on_machine_thread, run_interruptibly, to_nanoseconds
 from ._calls import call_functions
 from ._client import Client
 from ._config import Config, NodeOptions, Path, path_bytes
@@ -141,8 +141,10 @@ class Node(Client):
                 raise UsageError("a node can be started only once: make a new node with a new state machine")
             self._start_called = True
         try:
-            server = cast(_ServerCore, self.server._core).start_threads()
+            core = cast(_ServerCore, self.server._core)
+            server = core.start_threads()
             self.server._run_blocking(lambda: _abi.check(function(server)))
+            run_interruptibly(core.watch_for_stop)
             with self._lock:
                 if self._handle.closed:
                     raise Closed("this node was closed while it was starting")

@@ -38,6 +38,7 @@ from ._machine import StateMachine, declaration, worker_flags
 from ._members import Member, Profile, call_for_profile
 from ._session import Session
 from ._status import ReadFrom, Role, Status
+from ._stops import StopPrinter
 from ._worker import MAIN_WORK, SNAPSHOT_WORK, Worker
 
 log = logging.getLogger("oarlock")
@@ -144,11 +145,12 @@ class _ServerCore:
             Worker(number, machines, captures, work, f"{self.name}{suffix}")
             for work, suffix in ((MAIN_WORK, ""), (SNAPSHOT_WORK, " snapshots"))
         ]
+        self._stops = StopPrinter(number, self.name)
         self._log_thread: Optional[LogThread] = None
         try:
             machines.register_kinds(number)
             if log_levels is not None:
-                self._log_thread = LogThread(number, log_levels, f"{self.name} log")
+                self._log_thread = LogThread(number, log_levels, f"{self.name} log", self._stops)
                 self._threads.append(self._log_thread)
         except BaseException:
             _abi.library().server_free(number)
@@ -157,6 +159,15 @@ class _ServerCore:
 
     def start(self) -> None:
         _abi.check(self.starter(self.start_threads()))
+        run_interruptibly(self.watch_for_stop)
+
+    def watch_for_stop(self) -> None:
+        """Starts the thread that prints why the server has stopped. The library can wait only for a started server."""
+        with self._lock:
+            if self._log_thread is not None and not self.handle.closed:
+                thread = threading.Thread(target=self._stops.watch_server, name=f"{self.name} stop", daemon=True)
+                self._threads.append(thread)
+                thread.start()
 
     def start_threads(self) -> int:
         """Starts the threads that run the state machine and forward log messages. Returns the server's C handle."""
@@ -304,7 +315,8 @@ class Server(AdminCaller):
     A Server accepts commands only while it is leader. To propose on any member, use a ``Node``.
 
     The server logs to the "oarlock" logger. ``log`` sets the log levels, such as "raft=debug,tcp=off,info"; None
-    disables logging. Methods may be called from any thread.
+    disables logging. Otherwise, if the program has set up no logging, an error that stops the server or one of its
+    shards goes to standard error. Methods may be called from any thread.
 
     ``application`` and ``application_version`` are recorded in backups. A server restored from such a backup refuses to
     start if its application name differs from the backup's. If the server must replay log entries from the backup, the

@@ -1,0 +1,68 @@
+"""Prints why a server has stopped, if the program has set up no logging. See docs/dev/design/bindings.md#stops."""
+
+from __future__ import annotations
+
+import logging
+
+from . import _abi
+from ._errors import translate_advice
+from ._locks import Mutex
+from ._status import Status
+
+DEFAULT_HANDLER = logging.NullHandler()
+"""Discards the log of a program that has no handler of its own."""
+
+_DEFAULT_GROUP = 1
+_STOPPED_SHARDS = "have stopped after a failure"  # These words identify that problem among those of a server.
+
+log = logging.getLogger("oarlock.server")
+
+
+def _is_logging_set_up() -> bool:
+    """Reports whether the program handles the errors that servers log, or has turned them off."""
+    logger: logging.Logger | None = log
+    while logger is not None:
+        if not logger.propagate or any(handler is not DEFAULT_HANDLER for handler in logger.handlers):
+            return True
+        logger = logger.parent
+    return not log.isEnabledFor(logging.ERROR)
+
+
+class StopPrinter:
+    """Prints each error that stops one server or its shards, once."""
+
+    def __init__(self, server: int, name: str) -> None:
+        self._server, self._name = server, name
+        self._printed: list[str] = []
+        self._lock = Mutex()
+
+    def watch_server(self) -> None:
+        """Waits until the started server stops or is closed."""
+        lib = _abi.library()
+        status = lib.server_wait_stopped(self._server, _abi.FOREVER)
+        if status != Status.ERR_CLOSED:
+            self._print(f"{self._name} has stopped", str(_abi.last_failure(status, lib)))
+
+    def group_stopped(self, group: int, error: str) -> None:
+        """Handles the stop of a replica. The default group is left to ``watch_server``, because a repair may follow."""
+        if group != _DEFAULT_GROUP:
+            self._print(f"{self._name} has stopped group {group}", translate_advice(error))
+
+    def events_dropped(self) -> None:
+        """Looks for stopped shards, whose events may be among the dropped ones."""
+        if _is_logging_set_up():
+            return
+        for problem in _abi.call_for_text(_abi.library().server_problems, self._server).split("\n"):
+            if _STOPPED_SHARDS in problem:
+                self._print(self._name, translate_advice(problem))
+
+    def _print(self, subject: str, error: str) -> None:
+        if _is_logging_set_up() or logging.lastResort is None:
+            return
+        # A failed disk stops all groups and the server. Their errors differ only in prefixes and line breaks.
+        line = " ".join(error.split())
+        with self._lock:
+            if any(line.endswith(earlier) or earlier.endswith(line) for earlier in self._printed):
+                return
+            self._printed.append(line)
+        logging.lastResort.handle(log.makeRecord(log.name, logging.ERROR, __file__, 0, "%s: %s", (subject, error.rstrip()), None))
