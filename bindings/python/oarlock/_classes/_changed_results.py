@@ -24,7 +24,9 @@ from . import _lower_levels
 from ._call_search import find_redirections
 from ._changing_queries import changed_fields
 from ._determinism import varying_values
-from ._outside_state import Methods, broken_locals, changed_variables
+from ._inference import Program
+from ._outside_state import broken_locals, changed_variables
+from ._references import fragile_references
 
 log = logging.getLogger("oarlock")
 
@@ -47,18 +49,13 @@ class ChangedResults:
         """Names each call that runs another version of a command than it did."""
         self._warn(lambda: _inner_calls(self._root, self._packages))
 
-    def warn_of_varying_values(self, commands: Iterable[tuple[type, Any]]) -> None:
-        """Names each command that reads a clock or random numbers. ``commands`` holds their classes and functions."""
-        self._warn(lambda: varying_values(self._root, commands, self._packages), "between servers")
-
-    def warn_of_changing_queries(self, queries: Methods) -> None:
-        """Names each field that a query changes."""
-        self._warn(lambda: changed_fields(self._root, queries), "between servers")
-
-    def warn_of_outside_state(self, commands: Methods, queries: Methods, state: Any) -> None:
-        """Names the data outside the fields that a restore loses. ``state`` is a new state."""
-        self._warn(lambda: broken_locals(self._root, state), "before and after a restore")
-        self._warn(lambda: changed_variables(self._root, commands, queries, self._packages), "before and after a restore")
+    def warn_of_mistakes(self, program: Program) -> None:
+        """Names what differs between servers, and what a restore loses (design/python.md#common-mistakes)."""
+        self._warn(lambda: fragile_references(program), "before and after a restore")
+        self._warn(lambda: varying_values(program), "between servers")
+        self._warn(lambda: changed_fields(program), "between servers")
+        self._warn(lambda: broken_locals(self._root, program.state), "before and after a restore")
+        self._warn(lambda: changed_variables(program), "before and after a restore")
 
     def create_initial_state(self) -> None:
         """Creates the initial state of level 1, and names each field whose value that converts.

@@ -1,4 +1,4 @@
-"""Warns of queries that write to a field, usually a cache. Like ``_determinism``, it runs no code of the application."""
+"""Warns of queries that write to a field, usually a cache. Like ``_search``, it runs no code of the application."""
 
 from __future__ import annotations
 
@@ -8,18 +8,17 @@ from typing import Any, Optional
 
 from .._values._types import Type
 from ._call_search import functions_in, unwrap
-from ._constructors import mangled
-from ._determinism import member_of
-from ._outside_state import Methods
+from ._inference import Program, member_of
+from ._search import mangled
 from ._source import definition_of
 
 _CHANGING = frozenset(("append", "appendleft", "clear", "extend", "insert", "pop", "popleft", "remove", "setdefault", "sort", "update"))
 
 
-def changed_fields(root: Type, queries: Methods) -> Iterator[str]:
+def changed_fields(program: Program) -> Iterator[str]:
     """Explains each field of its own object that a query changes."""
-    fields = {t.cls: {field.name: field.type for field in t.fields} for t in root.walk() if t.has_fields}
-    for cls, query in queries:
+    fields = {t.cls: {field.name: field.type for field in t.fields} for t in program.stored.values()}
+    for cls, query, *_ in program.queries:
         for name in _changed_by(query, cls, fields.get(cls, {})):
             yield (
                 f"the query {cls.__name__}.{query.__name__} changes the field {name} on one server, which can then be quarantined: "

@@ -10,7 +10,8 @@ from typing import Any, Optional
 from .._values._after_restore import marked_names
 from .._values._types import Type
 from ._call_search import functions_in, unwrap
-from ._determinism import CONSTRUCTORS, member_of
+from ._inference import Program, Value, member_of
+from ._search import CONSTRUCTORS, Search, mangled
 from ._source import definition_of
 
 
@@ -40,10 +41,13 @@ def is_set_after_restore(cls: type, name: str) -> bool:
     return mention(functions_from(cls, marked_names(cls)), name)
 
 
-def mangled(function: Any, name: str) -> str:
-    """Returns the name that an attribute in the source of a method has at run time."""
-    is_private = name.startswith("__") and not name.endswith("__")
-    return next((full for full in function.__code__.co_names if is_private and full.endswith(name)), name)
+def run_after_restore(program: Program) -> list[Any]:
+    """Returns the functions that the methods with ``after_restore`` run, on any object."""
+    search = Search(program, every_object=True)
+    for cls in list(program.types):
+        for name in marked_names(cls):
+            search.method(member_of(cls, name), Value(cls), {})
+    return [body.function for body in search.bodies]
 
 
 @functools.lru_cache(maxsize=1024)

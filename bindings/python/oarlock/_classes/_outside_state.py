@@ -1,6 +1,6 @@
 """Warns of data that a class keeps outside its fields, which a restore loses (design/python.md#common-mistakes).
 
-Like ``_determinism``, it runs no code of the application.
+Like ``_search``, it runs no code of the application.
 """
 
 from __future__ import annotations
@@ -8,25 +8,24 @@ from __future__ import annotations
 import ast
 import collections
 import gc
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from types import FunctionType, MethodWrapperType, ModuleType
 from typing import Any, NamedTuple, Optional
 
 from .._values._objects import RESOURCES, attributes_of
-from .._values._state import classes_in
+from .._values._state import Writer, classes_in
 from .._values._subclasses import Subclasses
-from .._values._types import SCALARS, Type, assigned_names, set_by_post_init
+from .._values._types import ANY, SCALARS, Type, assigned_names, set_by_post_init
 from ._call_search import namespace
-from ._constructors import functions_from, is_cached, is_set_after_restore, mangled, mention, resets
-from ._determinism import CONSTRUCTORS, Body, Search, member_of, resolve
+from ._constructors import functions_from, is_cached, is_set_after_restore, mention, resets, run_after_restore
+from ._inference import Entrance, Program, member_of, resolve
+from ._search import CONSTRUCTORS, Body, Search, mangled
 
 VALUES_MAX = 10_000  # The search from one attribute ends after so many values.
 
 _FILLING = frozenset(("add", "append", "appendleft", "extend", "extendleft", "insert", "setdefault", "update"))
 _IN_FIELD = "keep its data in a field"
 _REBUILD = "set it in a method that is marked with @oarlock.after_restore"
-
-Methods = Iterable[tuple[type, Any]]  # The class and the function of each method.
 
 
 class _Place(NamedTuple):
@@ -36,26 +35,34 @@ class _Place(NamedTuple):
     cure: str = _IN_FIELD
 
 
-def changed_variables(root: Type, commands: Methods, queries: Methods, packages: frozenset[str]) -> Iterator[str]:
+def changed_variables(program: Program) -> Iterator[str]:
     """Explains each variable outside the state that a command changes and a method reads. One that nothing reads is a
     metric or a log, and one that a query changes is a cache."""
-    by_commands, by_queries = _Uses(root, commands, packages), _Uses(root, queries, packages)
+    by_commands, by_queries = _Uses(program, program.commands), _Uses(program, program.queries)
     for place, command in by_commands.changed.items():
         if place in by_commands.read | by_queries.read and place not in by_queries.changed:
             yield f"the command {command} changes {place.name}, which no snapshot holds, so a restart resets it: {place.cure}"
+    only_used = (by_commands.used | by_queries.used) - by_commands.written - by_queries.written
+    for t, name in _filled_locals(program) if only_used else ():
+        if _local(t, name) in only_used and not mention(run_after_restore(program), name):
+            yield f"the initial state has a value in the local attribute {t.cls.__name__}.{name}, which a restore resets: {_REBUILD}"
 
 
 class _Uses:
     """What some methods do with the variables outside the state."""
 
-    def __init__(self, root: Type, methods: Methods, packages: frozenset[str]) -> None:
-        self._types = {t.cls: t for t in root.walk() if t.has_fields}
+    def __init__(self, program: Program, methods: list[Entrance]) -> None:
+        self._types = program.stored
         self.changed: dict[_Place, str] = {}  # The values are the names of methods.
         self.read: set[_Place] = set()
-        search = Search(list(self._types), packages, every_object=True)
-        for cls, function in methods:
-            method = f"{cls.__name__}.{function.__name__}"
-            for called, _, field in search.call(function, cls):
+        self.used: set[_Place] = set()
+        self.written: set[_Place] = set()  # Unlike ``changed``, it includes caches.
+        search = Search(program, every_object=True)
+        for entrance in methods:
+            method = str(entrance)
+            search.reached.clear()
+            search.enter(entrance)
+            for called, _, field, _ in search.reached:
                 if field and (called is next or type(called) is MethodWrapperType):
                     self.read.add(place := _Place(f"the iterator in the default factory of {field}"))
                     self.changed.setdefault(place, method)
@@ -63,10 +70,12 @@ class _Uses:
                 self._add(search.bodies.pop(), method)
 
     def _add(self, body: Body, method: str) -> None:
-        parents = {child: node for node in body.nodes for child in ast.iter_child_nodes(node)}
         for node in body.nodes:
             if (place := self._place(node, body)) is not None:
-                changes, reads = _effects(node, parents)
+                changes, reads = _effects(node, body.parents)
+                self.used.add(place)
+                if changes or any(isinstance(getattr(use, "ctx", None), ast.Store) for use in (node, body.parents[node])):
+                    self.written.add(place)
                 if changes:
                     self.changed.setdefault(place, method)
                 if reads:
@@ -150,6 +159,39 @@ def broken_locals(root: Type, state: Any) -> Iterator[str]:
     for value in _reachable(state, None) if by_id else ():
         if id(type(value)) in by_id:
             yield from _orphans(by_id[id(type(value))], value)
+
+
+def _filled_locals(program: Program) -> Iterator[tuple[Type, str]]:
+    """Yields the locals of inner objects whose value in a new state is not that after a restore. It does not restore the
+    state, because that would run constructors once more."""
+    types = {id(t.cls): t for t in program.stored.values() if t.local and t is not program.root}
+    # These constructors get the restored objects. What they put into a local stays, if that did not exist before.
+    refilled = {inner.cls for t in program.stored.values() if t.constructed for field in t.fields if field.init for inner in field.type.walk()}
+    for instance in _reachable(program.state, None) if types else ():
+        t = types.get(id(type(instance)))
+        if t is None or (t.cls in refilled and t.layout is None and t.record is None):
+            continue
+        own = attributes_of(instance) if t.record is None else t.record.values(instance, {name: name for name in t.local})
+        for name in sorted(t.local & own.keys()):
+            restored = _restored_local(t, name)
+            if restored is not ... and Writer(ANY, {}).fingerprint(restored) != Writer(ANY, {}).fingerprint(own[name]):
+                yield t, name
+
+
+def _restored_local(t: Type, name: str) -> Any:
+    """Returns the value of a local after a restore, or the ellipsis if only the application's code can tell."""
+    if t.layout is not None:
+        return attributes_of(t.layout.blank()).get(name, ...)
+    if t.record is not None:
+        is_reported = mention(functions_from(t.cls, CONSTRUCTORS), name)  # See broken_locals.
+        return next((field.default() for field in t.record.fields() if field.name == name and field.default and not is_reported), ...)
+    statements = resets(t, name)
+    if statements is None or len(statements) > 1:
+        return ...
+    try:
+        return ast.literal_eval(getattr(statements[-1], "value", "...")) if statements else member_of(t.cls, name)
+    except (TypeError, ValueError):
+        return ...
 
 
 def _ordinary_subclasses(root: Type) -> list[Type]:

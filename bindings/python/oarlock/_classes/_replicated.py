@@ -29,6 +29,7 @@ from . import _lower_levels
 from ._caller_defaults import CallerDefault, evaluated, with_caller_defaults
 from ._changed_results import ChangedResults
 from ._declared_errors import DeclaredErrors
+from ._inference import Entrance, Program
 from ._initial import InitialStates
 from ._inner_calls import dispatch_versions
 from ._ordinary_classes import layout_of
@@ -366,11 +367,10 @@ class Model:
             return
         self._has_replica = True
         own_names(self.state)  # Read the source of ordinary subclasses now, because a deployment may replace the files.
-        commands = [(method.owner.kind, method.function) for method in self.newest_commands.values()]
-        queries = [(method.owner.kind, method.function) for method in self.methods.values() if method.kind == "query"]
-        self._changed_results.warn_of_varying_values(commands)
-        self._changed_results.warn_of_changing_queries(queries)
-        self._changed_results.warn_of_outside_state(commands, queries, state)
+        entrances = {method: Entrance(method.owner.kind, method.function, method.arguments, method.result) for method in self.methods.values()}
+        commands = [entrances[method] for method in self.newest_commands.values()]
+        queries = [entrance for method, entrance in entrances.items() if method.kind == "query"]
+        self._changed_results.warn_of_mistakes(Program(self.state, state, commands, queries, self.packages))
         if self._compares_with_0_3_0:
             self._changed_results.warn_of_inner_calls()
 

@@ -9,6 +9,7 @@ import ast
 import collections
 import contextlib
 import datetime
+import enum
 import functools
 import itertools
 import logging
@@ -19,10 +20,13 @@ from typing import Any, Optional
 from .._errors import TooLarge
 from .._values._codecs import new_container, progress
 from .._values._objects import RESOURCES, attributes_of, settings_of
+from .._values._records import watched_fields
 from .._values._types import SCALARS, Field, Type
 from ._changed_results import show_warning
 from ._constructors import resets
-from ._determinism import member_of
+from ._derived import has_changed
+from ._implicit import called_name
+from ._inference import member_of
 from ._ordinary_classes import copy_constant
 
 log = logging.getLogger("oarlock")
@@ -73,10 +77,10 @@ def result_check(t: Type) -> Optional[Callable[[Any], None]]:
     sample = _Sample(is_stored=False)
 
     def check(result: Any) -> None:
-        if sample.is_due():
+        if sample.is_due() and not watched_fields:  # Reading a watched object's attributes would make a query copy the state.
             sample.check([(t, result, None)])
 
-    if any(inner.inactive for inner in t.walk()):  # Reading such an object's attributes would make a query copy the state.
+    if any(inner.inactive - inner.attributes for inner in t.walk()):  # Attributes are never active in a result.
         return None
     return check if any(inner.has_fields for inner in t.walk()) else None
 
@@ -162,18 +166,28 @@ def _lost_attributes(t: Type, value: Any) -> list[str]:
         is_container = bool(t.children) and isinstance(value, (*_MUTABLE, tuple))
         return sorted(attributes_of(value)) if is_container else []
     own = attributes_of(value)
-    others = own.keys() - t.keys.keys() - t.local - t.inactive - settings_of(value).keys()
-    return [name for name in sorted(others) if not name.startswith("__") and not _comes_back(t, name, own[name])]
+    others = own.keys() - t.keys.keys() - t.local - settings_of(value).keys()
+    return [name for name in sorted(others) if not name.startswith("__") and not _comes_back(t, name, own)]
 
 
-def _comes_back(t: Type, name: str, value: Any) -> bool:
-    """Reports whether the receiver's own code gives an attribute this value, as far as the source shows."""
-    statements = resets(t, name)
-    if statements is None or isinstance(value, RESOURCES):
+def _comes_back(t: Type, name: str, own: dict[str, Any]) -> bool:
+    """Reports whether the receiver's own code gives an attribute its present value, as far as the source shows."""
+    statements, value = resets(t, name), own[name]
+    if isinstance(value, RESOURCES):
         return True
+    is_in_result = name in t.inactive
+    is_assigned_once = statements is not None and [type(statement) for statement in statements] in ([], [ast.Assign], [ast.AnnAssign])
+    if statements is None or (is_in_result and not is_assigned_once):
+        return not has_changed(t, name, own)
+    expression: Any = getattr(statements[-1], "value", "...") if statements else None
+    if isinstance(value, enum.Enum) and getattr(expression, "attr", "") in type(value).__members__:
+        return type(value)[expression.attr] is value
     try:
-        initial = ast.literal_eval(getattr(statements[-1], "value", "...")) if statements else getattr(t.cls, name, ...)
+        initial = ast.literal_eval(expression) if statements else getattr(t.cls, name, ...)
     except (TypeError, ValueError):  # The value is that of a call, such as deque().
+        starts_empty = isinstance(expression, ast.Call) and not expression.args and called_name(expression) in ("list", "set", "deque")
+        if is_in_result and not starts_empty:
+            return not has_changed(t, name, own)
         return isinstance(value, _MUTABLE) and not value
     is_comparable = type(initial) is type(value) and type(value) in (*SCALARS, *_MUTABLE, tuple)
     return initial is value or (is_comparable and initial == value)

@@ -1,0 +1,116 @@
+"""Warns of objects that work in a unit test, but not after a restore, in a large snapshot or in a result."""
+
+from __future__ import annotations
+
+import ast
+import itertools
+from collections.abc import Iterator
+
+from .._values._types import Type
+from ._constructors import mention, run_after_restore
+from ._implicit import called_name
+from ._inference import REBUILT, Program, member_of
+from ._search import Body, Search, read_commands
+
+
+def fragile_references(program: Program) -> Iterator[str]:
+    """Explains each such use. It also finds the subclasses that other searches need, so run it first."""
+    bodies = read_commands(program)
+    yield from _undeclared_subclasses(program)
+    for first, second in sorted({*_linked_types(program), *_mutual_links(program, bodies)}):
+        yield (
+            f"{first} and {second} link many objects to each other. A snapshot follows the links, and can exceed its limit "
+            "of nesting with about 50 objects: keep the objects in dicts, and refer to them by key"
+        )
+    search = Search(program)
+    for query in program.queries:
+        search.enter(query)
+    for body in (*bodies, *search.bodies):
+        yield from _compared_constants(program, body)
+
+
+def _comparisons(node: ast.AST) -> Iterator[tuple[ast.AST, ast.AST, bool]]:
+    """Yields two expressions whose values or items are compared, and whether that ignores ``__eq__``."""
+    if isinstance(node, ast.Compare):
+        for left, operator, right in zip([node.left, *node.comparators], node.ops, node.comparators):
+            if not isinstance(operator, (ast.Lt, ast.LtE, ast.Gt, ast.GtE)):
+                yield left, right, isinstance(operator, (ast.Is, ast.IsNot))
+    elif isinstance(node, ast.Subscript):
+        yield node.value, node.slice, False
+    elif isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute) and node.func.attr in ("get", "count", "index", "remove") and node.args:
+        yield node.func.value, node.args[0], False
+
+
+def _compared_constants(program: Program, body: Body) -> Iterator[str]:
+    for left, right, ignores_eq in itertools.chain.from_iterable(map(_comparisons, body.nodes)):
+        for one, other in itertools.permutations((body.of(left), body.of(right))):
+            copied = {value.cls for value in one if value.origin == REBUILT and value.cls in program.types}
+            for cls, _, name in sorted((value for value in other if value.cls in copied and value.origin not in ("", REBUILT)), key=str):
+                by_identity = ignores_eq or member_of(cls, "__eq__") is object.__eq__
+                holders = (field for owner in program.stored for field, held, _ in _links(program, owner) if held is cls)
+                if by_identity and not any(mention(run_after_restore(program), field) for field in holders):
+                    yield (
+                        f"{body.function.__qualname__} compares a {cls.__name__} with {name} by identity, but a restore or a call "
+                        f"makes a copy, which is another object: compare a field of it, or give {cls.__name__} an __eq__ and use =="
+                    )
+
+
+def _links(program: Program, cls: type) -> list[tuple[str, type, bool]]:
+    """Returns each field of a class that holds objects, with their class and whether they are in a container."""
+    values = ((field.name, value) for field in program.stored[cls].fields for value in program.declared(field.type, ""))
+    return [(name, value.cls, bool(value.around)) for name, value in values if value.cls in program.stored]
+
+
+def _linked_types(program: Program) -> Iterator[tuple[str, ...]]:
+    """Yields the fields of two classes that list each other, or that both list a third class which refers to both. The
+    state must hold each class outside the other, because the classes of a tree can alternate too."""
+    links = {cls: _links(program, cls) for cls in program.stored}
+    held = {cls: {inner for _, inner, _ in links[cls]} for cls in links}
+    lists = [(cls, name, inner) for cls in links for name, inner, is_many in links[cls] if is_many and inner is not cls and cls in held[inner]]
+    for (first, name, item), (second, other_name, other_item) in itertools.combinations(lists, 2):
+        is_direct = item is second and other_item is first
+        is_through_third = item is other_item and first not in held[second] and second not in held[first]
+        is_linked = is_direct or (is_through_third and sum(not is_many for _, inner, is_many in links[item] if inner in (first, second)) > 1)
+        if is_linked and _occurs_outside(program.root, first, second) and _occurs_outside(program.root, second, first):
+            yield tuple(sorted((f"{first.__name__}.{name}", f"{second.__name__}.{other_name}")))
+
+
+def _occurs_outside(t: Type, cls: type, other: type) -> bool:
+    return t.cls is cls or (t.cls is not other and any(_occurs_outside(inner, cls, other) for inner in t.inner))
+
+
+def _mutual_links(program: Program, bodies: list[Body]) -> Iterator[tuple[str, ...]]:
+    """Yields the fields in ``a.friends.append(b)`` and ``b.friends.append(a)``."""
+    for body in bodies:
+        added = {}
+        for node in body.nodes:
+            if isinstance(node, ast.Call) and called_name(node) in ("append", "add") and node.args:
+                container, item = getattr(node.func, "value", None), node.args[0]
+            elif isinstance(node, ast.Assign) and isinstance(node.targets[0], ast.Subscript):
+                container, item = node.targets[0].value, node.value
+            else:
+                continue
+            if isinstance(container, ast.Attribute):
+                for cls in (cls for cls, t in program.stored.items() if container.attr in t.keys):
+                    if any(value.cls is cls for value in body.of(container.value)):
+                        added[ast.unparse(container.value), ast.unparse(item)] = f"{cls.__name__}.{container.attr}"
+        yield from (tuple(sorted((field, added[b, a]))) for (a, b), field in added.items() if a != b and (b, a) in added)
+
+
+def _undeclared_subclasses(program: Program) -> Iterator[str]:
+    """Explains each subclass that commands name or take in a union, if it would fail in the place of its base."""
+    results = [t for method in (*program.commands, *program.queries) for t in method.result.walk()]
+    in_unions = {cls for method in program.commands for field in method.arguments.values() for t in field.type.walk() for cls in t.by_class}
+    returned = {t.cls for t in results}
+    for cls, t in program.types.items():
+        base = next((program.stored[base] for base in cls.__mro__ if base in program.stored), None)
+        may_be_stored = cls in in_unions or (cls is not t.cls and cls not in returned)
+        if base is None or base.cls is cls or not may_be_stored:
+            continue
+        accepting = {variant.type for t in results if cls in t.by_class for variant in t.variants}
+        failing = [f"a snapshot of {base.where}"] if base.kind == "BaseModel" else [t.where for t in results if t.cls is base.cls and t not in accepting]
+        if failing:
+            yield (
+                f"{failing[0]} fails once it holds a {cls.__name__}, because only its base {base.cls.__name__} is declared: declare "
+                "a union of the classes. If a cluster already has the method or the field, give the corrected one a new name"
+            )
