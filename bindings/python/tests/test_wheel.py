@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import email
 import faulthandler
 import os
 import re
@@ -144,6 +145,45 @@ def test_a_wheel_includes_the_licence_of_every_linked_module(wheel):
     headings = set(re.findall(r"^======== (.*): [^:/]*$", texts, flags=re.M))
     assert {"github.com/oarlock/oarlock", "Go"} | {f"{name} {version}" for name, version in modules} <= headings
     assert (ROOT / "LICENSE").read_text() in texts
+
+
+def read_dist_info(wheel: Path, name: str) -> str:
+    with zipfile.ZipFile(wheel) as archive:
+        (path,) = (path for path in archive.namelist() if path.endswith(f".dist-info/{name}"))
+        return archive.read(path).decode()
+
+
+def licences_in(text: str) -> set[str]:
+    """Returns the SPDX names of the known licences in a file, which may have several."""
+    text = " ".join(text.split())
+    found = set()
+    if "Permission is hereby granted, free of charge" in text:
+        found.add("MIT")
+    if re.search(r"Apache License,? Version 2\.0", text):
+        found.add("Apache-2.0")
+    for clauses in text.split("Redistribution and use in source and binary forms")[1:]:
+        found.add("BSD-3-Clause" if "endorse or promote" in clauses else "BSD-2-Clause")
+    return found
+
+
+def test_the_licence_expression_names_exactly_the_licences_of_the_linked_code(wheel: Path) -> None:
+    linked: set[str] = set()
+    for section in re.split(r"^======== ", read_dist_info(wheel, "licenses/LICENSES"), flags=re.M)[1:]:
+        heading, _, text = section.partition("\n")
+        # Go links BoringSSL only with GOEXPERIMENT=boringcrypto.
+        if heading.endswith(("NOTICE", "PATENTS", "crypto/internal/boring/LICENSE")):
+            continue
+        found = licences_in(text)
+        assert found, f"{heading} has an unknown licence: read it, and add it to licences_in and to pyproject.toml"
+        linked |= found
+    metadata = email.message_from_string(read_dist_info(wheel, "METADATA"))
+    assert metadata["License-Expression"] == " AND ".join(sorted(linked))
+
+
+def test_the_description_has_no_link_that_works_only_in_the_repository(wheel: Path) -> None:
+    description = read_dist_info(wheel, "METADATA").partition("\n\n")[2]
+    assert description.startswith("# oarlock")
+    assert not re.findall(r"\]\((?!https://).*?\)", description)
 
 
 def test_a_module_without_a_licence_fails_the_build(tmp_path):
