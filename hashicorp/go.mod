@@ -62,6 +62,6 @@ require (
 	google.golang.org/protobuf v1.36.12 // indirect
 )
 
-// The version of oarlock above is a placeholder. A replacement applies only in this directory, so users choose the
-// version themselves (docs/go/hashicorp.md).
+// The version of oarlock above is a placeholder, except at this module's tags. A replacement applies only in this
+// directory, so users of other commits choose the version themselves (docs/go/hashicorp.md).
 replace github.com/oarlock/oarlock => ../

@@ -1,6 +1,6 @@
 #!/bin/sh
 # Runs the install commands of docs/start/install.md and docs/go/hashicorp.md as a new user would, from a clone and from a
-# git URL, and then the README's program on three servers.
+# git URL, and then the README's program on three servers. Last, it tags a release as CONTRIBUTING.md describes.
 # The URL is that of a temporary repository with the working tree's files.
 # Each user has an empty home folder and no network. Builds inherit GOFLAGS and Go's build cache.
 # GO is the go command, PYTHON the interpreter, and PORT the first of three free ports.
@@ -168,6 +168,26 @@ from_a_url() (
 	check_hashicorp 2
 )
 
+tag_a_release() (
+	new_user maintainer
+	git config --global user.name test && git config --global user.email test@example.com || exit 1
+	git clone -q "$URL" oarlock && cd oarlock || exit 1
+	follow CONTRIBUTING.md "## Publish a release" 1
+)
+
+# A user who names only the module hashicorp must get the release of both modules.
+from_tags() (
+	new_user tags
+	git config --global url."$URL".insteadOf https://github.com/oarlock/oarlock || exit 1
+	export GOPRIVATE=github.com/oarlock
+	mkdir orders && cd orders && go mod init orders || exit 1
+	go get github.com/oarlock/oarlock/hashicorp || fail "cannot get the released module hashicorp"
+	for module in github.com/oarlock/oarlock github.com/oarlock/oarlock/hashicorp; do
+		selected=$(go list -m -f '{{.Version}}' "$module") || exit 1
+		[ "$selected" = "v$(cat "$root/VERSION")" ] || fail "$module has version $selected, which is not the release"
+	done
+)
+
 # shellcheck disable=SC2046
 unset $(git rev-parse --local-env-vars) # A git hook sets them to the real repository.
 goroot=$("${GO:-go}" env GOROOT) || exit 1
@@ -181,3 +201,5 @@ from_a_clone || exit 1
 echo "from a clone: ok"
 from_a_url || exit 1
 echo "from a git URL: ok"
+tag_a_release && from_tags || exit 1
+echo "from the tags of a release: ok"
