@@ -158,7 +158,7 @@ class NodeOptions:
     listen: str = ""
     """The address to listen on, if different from ``address``."""
     client_address: str = ""
-    """The host:port at which clients connect instead of ``address``. Required with TLS."""
+    """The host:port at which clients connect instead of ``address``. Required with TLS, unless ``members`` is set."""
     tls: Optional[TLS] = None
     insecure: bool = False
     """Whether to accept connections from other machines without TLS."""
