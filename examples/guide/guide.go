@@ -1,4 +1,4 @@
-// Package guide contains the code that docs/go/guide.md shows.
+// Package guide contains the code that docs/go/guide.md and docs/build/retries.md show.
 package guide
 
 import (
@@ -10,6 +10,7 @@ import (
 
 	"github.com/oarlock/oarlock"
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/config"
 )
 
 type counter struct{ value int64 }
@@ -49,6 +50,16 @@ func addRemotely(ctx context.Context, servers ...string) ([]byte, error) {
 	}
 	value, err := c.Propose(ctx, []byte("1"))
 	return value, errors.Join(err, c.Close())
+}
+
+func connectWithTLS(servers ...string) (*client.Client, error) {
+	dial, err := config.ClientDial(config.TLS{
+		Certificate: "tls/client-app.crt", Key: "tls/client-app.key", Authorities: "tls/ca.crt",
+	})
+	if err != nil {
+		return nil, err
+	}
+	return client.New(client.Options{Servers: servers, Dial: dial})
 }
 
 func backUp(ctx context.Context, node *oarlock.Node, path string) error {

@@ -60,3 +60,8 @@ func TestGuideCodeRunsOnThreeServers(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, "41", string(value))
 }
+
+func TestClientWithTLSNamesItsMissingFile(t *testing.T) {
+	_, err := connectWithTLS("127.0.0.1:4501")
+	require.ErrorContains(t, err, "client-app.crt")
+}
