@@ -125,7 +125,7 @@ func TestOnlyATableOfAPartialRunHasItsOwnLineOnTheMachine(t *testing.T) {
 }
 
 func TestPagesHaveASectionForEachTableAndNoOther(t *testing.T) {
-	sections := map[string][]string{"../docs/reference/performance.md": {machineSection}, "../README.md": {"servers"}}
+	sections := map[string][]string{"../docs/reference/performance.md": {machineSection}, "../README.md": {"servers", "pauses"}}
 	for _, of := range tables {
 		path := "../" + cmp.Or(of.page, "docs/reference/performance.md")
 		sections[path] = append(sections[path], of.name)
@@ -193,6 +193,39 @@ func TestPauseDelaysEveryCallThatIsDueInIt(t *testing.T) {
 			t.Errorf("a pause of 8 s in 10 s gives %+v", got)
 		}
 	})
+}
+
+func TestPauseLastsUntilAnyWriteSucceeds(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		began := time.Now()
+		read := func(context.Context, int) error { return nil }
+		write := func(_ context.Context, client int) error {
+			if since := time.Since(began); since < time.Second || since >= 3*time.Second {
+				return nil
+			}
+			time.Sleep(time.Duration(client%2) * 7 * time.Second)
+			return errors.New("no leader")
+		}
+		running, stop := context.WithTimeout(t.Context(), 4*time.Second)
+		defer stop()
+		got := target{read: read, write: write}.keepRate(running, job{Rate: 1000}, time.Sleep)
+		if math.Round(got.Pause) != 2 || got.Longest != 7 {
+			t.Errorf("2 s in which writes fail, at once or after 7 s, give %+v", got)
+		}
+	})
+}
+
+func TestReadmeQuotesThePausesOfBothStores(t *testing.T) {
+	got := pausesHeadline([][]string{
+		pauseHeading,
+		{ownStore.title, killRow.title, "700", "1 ms", "4 ms"},
+		{ownStore.title, freezeRow.title, "700", "2 ms", "5 ms"},
+		{etcdStore.title, killRow.title, "700", "3 ms", "6 ms"},
+		notMeasured(len(pauseHeading), etcdStore.title, freezeRow.title),
+	})
+	if !strings.Contains(got, "crashes | 1 ms | 3 ms |") || !strings.Contains(got, "failed | 2 ms | not measured |") {
+		t.Error(got)
+	}
 }
 
 func TestFailedCallFailsTheTurn(t *testing.T) {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"path/filepath"
 	"slices"
 	"syscall"
 	"time"
@@ -19,10 +20,16 @@ const (
 )
 
 var (
+	// The README quotes these rows and systems.
+	killRow   = row{name: "kill", title: "the leader is killed"}
+	freezeRow = row{name: "freeze", title: "the leader is frozen"}
+	ownStore  = system{name: "store", title: "key-value store"}
+	etcdStore = system{name: "etcd", title: "etcd"}
+
 	pauseRows = []row{
 		{name: "nothing", title: "nothing"},
-		{name: "kill", title: "the leader is killed"},
-		{name: "freeze", title: "the leader is frozen"},
+		killRow,
+		freezeRow,
 		{name: "restart", title: "a rolling restart"},
 		{name: "backup", title: "a backup"},
 		{name: "snapshot", title: "a snapshot on each server"},
@@ -32,9 +39,9 @@ var (
 	// largeStateRows concern only the systems with records.
 	largeStateRows = []string{"snapshot", "check", "rollout"}
 	pauseSystems   = []system{
-		{name: "store", title: "key-value store"}, {name: "etcd", title: "etcd"}, {name: "model", title: "`Model`"}, {name: "python", title: "`@replicated`"},
+		ownStore, etcdStore, {name: "model", title: "`Model`"}, {name: "python", title: "`@replicated`"},
 	}
-	pauseHeading = []string{"system", "event", "calls", "longest", "failed", "elections", "median read", "median write", "peak memory"}
+	pauseHeading = []string{"system", "event", "calls", "pause", "longest", "failed", "elections", "median read", "median write", "peak memory"}
 )
 
 // steadyJob returns a job for the keys and values of the table "servers".
@@ -86,7 +93,23 @@ func measurePauses(t *trial, from *checkout) (cells [][]string, failures error) 
 		}
 		cells = append(cells, p.cells...)
 	}
+	if t.write && t.ctx.Err() == nil {
+		failures = errors.Join(failures, rewriteSection(filepath.Join(from.root, "README.md"), "pauses", pausesHeadline(cells)))
+	}
 	return cells, incomplete(failures)
+}
+
+// pausesHeadline returns the README's excerpt of the table.
+func pausesHeadline(cells [][]string) string {
+	pause := func(of system, event row) string {
+		i := slices.IndexFunc(cells, func(line []string) bool { return line[0] == of.title && line[1] == event.title })
+		return cmp.Or(cells[i][slices.Index(pauseHeading, "pause")], "not measured")
+	}
+	return markdownTable([][]string{
+		{"Pause of writes", "oarlock", "etcd"},
+		{"the leader's process crashes", pause(ownStore, killRow), pause(etcdStore, killRow)},
+		{"the leader freezes, as if its machine had failed", pause(ownStore, freezeRow), pause(etcdStore, freezeRow)},
+	})
 }
 
 // skipFailed marks the first of the remaining rows as not measured, or all of them, and returns the rest.
@@ -168,8 +191,8 @@ func (p *pauses) observe(title string, event func(leader int) error) error {
 	}
 	p.last = calls
 	p.cells = append(p.cells, []string{
-		p.title, title, formatCount(float64(calls.Calls)), formatMillis(calls.Longest), formatCount(float64(calls.Failed)),
-		fmt.Sprint(after.terms - before.terms), read, write, formatMemory(peak, p.stateBytes),
+		p.title, title, formatCount(float64(calls.Calls)), formatMillis(calls.Pause), formatMillis(calls.Longest),
+		formatCount(float64(calls.Failed)), fmt.Sprint(after.terms - before.terms), read, write, formatMemory(peak, p.stateBytes),
 	})
 	fmt.Printf("%s, %s: the longest call took %s in %s\n", p.system, title, formatMillis(calls.Longest), formatSeconds(time.Since(began)))
 	return m.err

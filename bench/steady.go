@@ -7,6 +7,7 @@ import (
 	"errors"
 	"math/rand/v2"
 	"os"
+	"slices"
 	"sync"
 	"time"
 
@@ -20,6 +21,7 @@ const callTimeout = 30 * time.Second
 type period struct {
 	Calls, Failed int
 	Longest       float64 // of all calls, also the failed ones
+	Pause         float64 // the longest time from a write that was due until any write succeeded
 	Read, Write   float64 // medians
 	Error         string  // of a failed call
 }
@@ -57,10 +59,13 @@ func (t target) keepRate(running context.Context, j job, sleep func(time.Duratio
 	var calls sync.WaitGroup
 	var mu sync.Mutex
 	var reads, writes []float64
+	var writesDue, successes []time.Time
 	for due := time.Now(); running.Err() == nil; p.Calls++ {
 		call, times, client, since := t.read, &reads, p.Calls, due
-		if rand.IntN(2) == 0 {
+		isWrite := rand.IntN(2) == 0
+		if isWrite {
 			call, times = t.write, &writes
+			writesDue = append(writesDue, due)
 		}
 		calls.Go(func() {
 			ctx, cancel := context.WithDeadline(context.Background(), since.Add(callTimeout))
@@ -72,14 +77,26 @@ func (t target) keepRate(running context.Context, j job, sleep func(time.Duratio
 			*times, p.Longest = append(*times, took), max(p.Longest, took)
 			if err != nil {
 				p.Failed, p.Error = p.Failed+1, err.Error()
+			} else if isWrite {
+				successes = append(successes, time.Now())
 			}
 		})
 		due = due.Add(time.Second / time.Duration(j.Rate))
 		sleep(time.Until(due))
 	}
 	calls.Wait()
+	p.Pause = longestPause(writesDue, append(successes, time.Now())).Seconds()
 	if reads != nil && writes != nil {
 		p.Read, p.Write = median(reads), median(writes)
 	}
 	return p
+}
+
+// longestPause returns the longest time from a start to the next end. The ends are sorted, and no start is after the last.
+func longestPause(starts, ends []time.Time) (longest time.Duration) {
+	for _, start := range starts {
+		next, _ := slices.BinarySearchFunc(ends, start, time.Time.Compare)
+		longest = max(longest, ends[next].Sub(start))
+	}
+	return longest
 }

@@ -6,6 +6,7 @@ JOB is the type job of ../worker.go, in JSON. With an id, the program runs that 
 calls the servers at a steady rate, with the protocol of ../steady.go.
 """
 
+import bisect
 import json
 import random
 import signal
@@ -76,6 +77,7 @@ def write(fleet: Fleet, key: int, name: str) -> None:
 
 class Call(NamedTuple):
     reads: bool
+    due: float
     seconds: float
     error: str
 
@@ -89,7 +91,12 @@ def call(fleet: Fleet, due: float) -> Call:
             write(fleet, key, "x" * JOB["Bytes"])
     except Exception as failure:
         error = repr(failure)
-    return Call(reads, time.monotonic() - due, error)
+    return Call(reads, due, time.monotonic() - due, error)
+
+
+def longest_pause(writes: list[Call]) -> float:
+    ends = [*sorted(one.due + one.seconds for one in writes if not one.error), time.monotonic()]
+    return max((ends[bisect.bisect_left(ends, one.due)] - one.due for one in writes), default=0)
 
 
 def keep_rate(fleet: Fleet, threads: ThreadPoolExecutor, stop: threading.Event) -> dict[str, object]:
@@ -107,6 +114,7 @@ def keep_rate(fleet: Fleet, threads: ThreadPoolExecutor, stop: threading.Event) 
         "Failed": len(errors),
         "Error": errors[-1] if errors else "",
         "Longest": max((one.seconds for one in calls), default=0),
+        "Pause": longest_pause([one for one in calls if not one.reads]),
         "Read": statistics.median([one.seconds for one in calls if one.reads] or [0]),
         "Write": statistics.median([one.seconds for one in calls if not one.reads] or [0]),
     }
