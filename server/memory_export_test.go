@@ -8,6 +8,7 @@ import (
 )
 
 // MemoryOfGroup adds up the structs and slices that belong to one idle group. It also returns those of at least 1 KiB.
+// It leaves out the small, empty buffers that a quiet replica may keep, because the order of goroutines decides their size.
 func MemoryOfGroup(s *Server, id raft.GroupID) (bytes int, largest map[string]int) {
 	w := memoryWalk{seen: make(map[uintptr]bool), largest: make(map[string]int)}
 	for _, serverWide := range []any{s, s.shared, &s.shared.tailBudget, &s.shared.bounds, &s.shared.waiters, s.shared.links, s.shared.space} {
@@ -42,7 +43,9 @@ func (w *memoryWalk) walk(path string, v reflect.Value) {
 			w.walk(path, v.Elem())
 		}
 	case reflect.Slice:
-		if w.add(path, v.Pointer(), v.Cap()*int(v.Type().Elem().Size())) {
+		bytes := v.Cap() * int(v.Type().Elem().Size())
+		isSmallSpare := v.Len() == 0 && bytes <= 256
+		if !isSmallSpare && w.add(path, v.Pointer(), bytes) {
 			w.walkElements(path, v)
 		}
 	case reflect.Array:

@@ -53,7 +53,7 @@ func TestQuietReplicaDoesNotKeepTheMemoryOfABurst(t *testing.T) {
 			require.Zero(t, m.server.Status().TailBytes, "server %d", m.id)
 			bytes, largest := server.MemoryOfGroup(m.server, 2)
 			t.Logf("server %d: %d bytes", m.id, bytes)
-			require.Less(t, bytes, 26<<10, "server %d: %v", m.id, largest)
+			require.Less(t, bytes, 25<<10, "server %d: %v", m.id, largest)
 		}
 		c.write(2, 1, 100)
 		c.requireNothingLost()
