@@ -6,6 +6,7 @@ import collections
 import dataclasses
 import datetime
 import decimal
+import enum
 import io
 import os
 import random
@@ -15,6 +16,7 @@ from typing import Any, Optional
 
 import pydantic
 import pytest
+import random_objects
 from generated_calls import EDGES
 from generated_classes import RARE, SCALARS, Colour, Member, Program, Record, random_root
 from one_replica import snapshot_of, start
@@ -128,6 +130,107 @@ def test_generated_and_general_code_agree_on_states_and_on_damaged_snapshots(see
     assert first == second
 
 
+@pytest.mark.parametrize("seed", range(2 * len(SEEDS)))
+def test_generated_and_general_code_agree_on_subclasses_attributes_and_class_defaults(seed):
+    assert list(random_objects.history(seed)) == list(random_objects.history(seed, General))
+
+
+RARE_EVENTS = {
+    "a class without a global name": lambda program: program.hidden(),
+    "a class that a restore cannot create": lambda program: program.Failure(),
+    "a member of an enum": lambda program: Offer.FREE,
+    "a default with an attribute": lambda program: program.Drag(unit=None),
+}
+
+
+@pytest.mark.parametrize("name", RARE_EVENTS)
+def test_generated_and_general_code_agree_on_a_rare_subclass(name):
+    _, program = random_objects.programs(random.Random(0))
+    general, replica = General(program.State), oarlock.Replica(program.State)
+    general.state.events = replica.state.events = [RARE_EVENTS[name](program)]
+    assert observed(replica) == observed(general)
+
+
+def general_calls(monkeypatch):
+    """Returns a list that grows whenever the general code sees a value."""
+    calls = []
+    for owner, method in ((_state.Writer, "_value"), (_state.Reader, "_value"), (_state_hash.Hasher, "normalize")):
+        original = getattr(owner, method)
+        monkeypatch.setattr(owner, method, lambda *arguments, original=original: calls.append(1) or original(*arguments))
+    return calls
+
+
+@dataclasses.dataclass
+class Sale:
+    name: str
+
+
+@dataclasses.dataclass
+class Refund(Sale):
+    reason: Any = "broken"
+    total: decimal.Decimal = decimal.Decimal("1.50")
+
+
+@dataclasses.dataclass
+class Labelled(Sale):
+    def __post_init__(self):
+        self.label = self.name.upper()
+
+
+@dataclasses.dataclass
+class Price:
+    cents: int
+
+
+class Offer(Price, enum.Enum):
+    FREE = 0
+
+
+class Task:
+    done: bool = False
+
+    def __init__(self, name: str):
+        self.name = name
+
+
+class Chore(Task):
+    room: str = "hall"
+
+
+@pytest.mark.parametrize(("declared", "cls"), [(Sale, Refund), (Sale, Labelled), (Labelled, Labelled), (Task, Task), (Task, Chore)])
+def test_the_general_code_neither_writes_nor_hashes_subclasses_attributes_and_class_defaults(declared, cls, monkeypatch):
+    general, replica = (kind(shop_of(declared)) for kind in (General, oarlock.Replica))
+    orders = {n: cls(str(n)) for n in range(300)}
+    for state in (general.state, replica.state):
+        state.orders, state.index = orders, {"odd": list(orders.values())[1::2]}
+    expected, calls = observed(general), general_calls(monkeypatch)
+    assert observed(replica) == expected and type(expected[-1]) is bytes
+    assert len(calls) < 100
+
+
+def test_the_hash_does_not_follow_every_path_through_shared_instances_of_a_subclass(monkeypatch):
+    replica, refund = oarlock.Replica(shop_of(Sale)), None
+    for _ in range(14):
+        refund = Refund("x" * 256, refund, refund)
+    replica.state.orders[0], calls = refund, general_calls(monkeypatch)
+    replica.state_hash()
+    assert len(calls) < 1000
+
+
+def test_an_attribute_is_hashed_as_in_the_general_code_while_two_classes_become_one():
+    def kind_of(first, second):
+        def touch(self) -> None: ...
+
+        fields = [(name, list[cls], dataclasses.field(default_factory=list)) for name, cls in (("first", first), ("second", second))]
+        return oarlock.replicated(dataclasses.make_dataclass("Shop", fields, namespace={"touch": oarlock.command(touch)}))
+
+    wide = dataclasses.make_dataclass("Wide", [("size", int, 0)], bases=(Labelled,))
+    items = oarlock.Replica(kind_of(Labelled, wide)).schema()
+    general, replica = (start(kind(kind_of(wide, wide)), items) for kind in (General, oarlock.Replica))
+    general.state.second = replica.state.second = [wide("ada", 3)]
+    assert observed(replica) == observed(general)
+
+
 FIELDS = {
     "name": (str, "ada"), "total": (decimal.Decimal, decimal.Decimal("1.50")), "colour": (Colour, Colour.RED),
     "at": (Optional[datetime.datetime], datetime.datetime(2030, 1, 1)),
@@ -180,10 +283,7 @@ def test_the_general_code_sees_no_usual_object_even_during_an_upgrade(name, monk
     general.state.add(300)
     before = observed(general)
     general.change_schema(general.schema())
-    after, calls = observed(general), []
-    for owner, method in ((_state.Writer, "_value"), (_state.Reader, "_value"), (_state_hash.Hasher, "normalize")):
-        original = getattr(owner, method)
-        monkeypatch.setattr(owner, method, lambda *arguments, original=original: calls.append(1) or original(*arguments))
+    after, calls = observed(general), general_calls(monkeypatch)
     replica.restore(io.BytesIO(before[-1]))
     assert observed(replica) == before
     replica.change_schema(replica.schema())

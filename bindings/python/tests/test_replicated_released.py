@@ -237,6 +237,13 @@ def test_generated_classes_have_the_hashes_and_snapshots_of_the_release(release,
     assert output_of(HERE.parent, program).splitlines() == output_of(package_of_the_release, program).splitlines()
 
 
+@pytest.mark.parametrize("release", ["0.6.0"], indirect=True)
+def test_subclasses_attributes_and_class_defaults_have_the_bytes_hashes_and_problems_of_the_release(package_of_the_release):
+    program = f"import random_objects; random_objects.print_histories(range({SEED}, {SEED} + {os.environ.get('OARLOCK_PYTHON_SEEDS', 4)}))"
+    lines = output_of(HERE.parent, program).splitlines()
+    assert lines and lines == output_of(package_of_the_release, program).splitlines()
+
+
 @pytest.mark.parametrize("release", ["0.5.0", "0.6.0"], indirect=True)
 def test_generated_programs_restart_in_new_processes_with_the_bytes_and_hashes_of_the_release(release, package_of_the_release):
     stored = dict.fromkeys(range(SEED, SEED + (200 if SEED else 6)))

@@ -2,21 +2,23 @@
 
 from __future__ import annotations
 
+import collections
 import decimal
 import functools
 import hashlib
 import marshal
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any, Optional
 
+from ._codecs import initial_value
 from ._generator import (
-    LEVELS_MAX, Case, Source, first_of, form_cases, is_class, is_container, loading_lines, own_fields, per_type, scalar_classes, set_fields,
-    tuple_cases,
+    LEVELS_MAX, TEXT_TYPES, Case, Source, attribute_names, first_of, form_cases, is_class, is_container, loading_lines, own_fields,
+    per_type, scalar_classes, set_fields, tuple_cases, type_of_class,
 )  # fmt: skip
 from ._records import FIELDS_SET
-from ._state import VALUES
-from ._state_hash import Hasher
-from ._types import ANY, SCALARS, Type
+from ._state import VALUES, Attribute, classes_in
+from ._state_hash import Hasher, _Cycle, _hash
+from ._types import ANY, SCALARS, Field, Type
 
 PIECE_ITEMS = 256  # A longer container exceeds Hasher.bytes_max. It is hashed in pieces, so that its normal form never exists.
 _LIST_HEAD_BYTES = 5  # marshal writes a list as "[", its length, and its items.
@@ -42,6 +44,8 @@ def _flat_cases(source: Source, t: Type, value: str) -> list[Case]:
     for cls in scalar_classes(t):
         is_short = f" and len({value}) <= {Hasher.bytes_max}" if cls in (str, bytes) else ""
         cases.append((f"type({value}) is {constant(cls)}{is_short}", value))
+    if t.kind == "any":
+        cases += (case for text in TEXT_TYPES for case in _flat_cases(source, text, value))
     return cases + tuple_cases(source, t, value, tuple, functools.partial(_flat_cases, source), f"{constant(_condensed)}(parts)")
 
 
@@ -50,16 +54,46 @@ def _normal_form(source: Source, t: Type, value: str, general: Optional[Type] = 
     constant, cases = source.constant, _flat_cases(source, t, value)
     if normalize := _normalizer_of(t):
         cases.append((f"type({value}) is {constant(t.cls)} and (normal := {constant(normalize)}({value}, hasher, depth + 1)) is not None", "normal"))
-    return first_of(cases, f"hasher.normalize_unusual({constant(general or t)}, {value}, depth)")
+    method = "normalize_instance" if t.kind == "object" else "normalize_unusual"
+    return first_of(cases, f"hasher.{method}({constant(general or t)}, {value}, depth)")
 
 
 def _class_lines(source: Source, t: Type) -> list[str]:
     values = {field.name: source.variable() for field in own_fields(t)}
-    parts = [
-        set_fields(source, t, _condensed) if field.name == FIELDS_SET else _normal_form(source, field.type, values[field.name])
-        for field in sorted(t.fields, key=lambda field: field.stored)
+    fields = sorted(t.fields, key=lambda field: field.stored)
+    parts = [set_fields(source, t, _condensed) if field.name == FIELDS_SET else _normal_form(source, field.type, values[field.name]) for field in fields]
+    return [
+        *loading_lines(source, t, values, "hasher.unusual += 1"),
+        *([f"whole = [{', '.join(parts)}]"] if t.path else _undeclared_lines(source, fields, parts)),
+        f"whole = {source.constant(_condensed)}(whole)",
+        *_attribute_lines(source, t),
+        "return whole",
     ]
-    return [*loading_lines(source, t, values, "hasher.unusual += 1"), f"return {source.constant(_condensed)}([{', '.join(parts)}])"]
+
+
+def _attribute_lines(source: Source, t: Type) -> list[str]:
+    """Hashes flat attributes while their owner's normal form is in ``whole``. A Writer must list all others."""
+    digest = f"{source.constant(hashlib.sha256)}({source.constant(marshal.dumps)}([whole, part], 2)).digest()[:8]"
+    return [
+        "if not has_attributes: pass",
+        f"elif not hasher._adds_attributes or (names := {attribute_names(source, t, 'hasher._root')}) is None: hasher.unusual += 1",
+        "else:",
+        "    for name, first, _, used in names:",
+        "        item = own[name]",
+        f"        if (part := {first_of(_flat_cases(source, ANY, 'item'), '...')}) is ...: hasher.unusual += 1",
+        f"        elif used: hasher._attribute_hashes[first].add({source.constant(int.from_bytes)}({digest}, 'big'))",
+    ]
+
+
+def _undeclared_lines(source: Source, fields: list[Field], parts: list[str]) -> list[str]:
+    """Gives ``whole`` the result of ``Hasher._undeclared``."""
+    constant, lines = source.constant, ["whole = []"]
+    for field, part in zip(fields, parts):
+        add = f"whole.append(({constant(field.stored)}, part))"
+        if field.constant and field.default is not None:
+            add = f"if {constant(marshal.dumps)}(part, 2) != hasher.encoded_default({constant(field)}, depth): {add}"
+        lines += f"part = {part}", add
+    return lines
 
 
 def _items_normalizer(source: Source, t: Type, general: Optional[Type] = None) -> str:
@@ -107,6 +141,17 @@ def _normalizer_of(t: Type) -> Any:
     return source.function("hash_state", "value, hasher, depth", _class_lines(source, t) if t.has_fields else _container_lines(source, t))
 
 
+@per_type
+def _positions_agree(root: Type) -> bool:
+    """Reports whether an object has the same normal form and attributes at each position of its class."""
+
+    def shape(t: Type) -> list[Any]:
+        return [(inner.kind, inner.cls, inner.inactive, inner.renamed) for inner in t.walk()]
+
+    shapes = {cls: shape(t) for cls, t in classes_in(root).items()}
+    return all(shape(t) == shapes[t.cls] for t in root.walk() if t.has_fields)
+
+
 class GeneratedHasher(Hasher):
     """A Hasher that also finds the values in which a Writer would have nothing to refuse or to report."""
 
@@ -118,15 +163,67 @@ class GeneratedHasher(Hasher):
         self.usual: dict[int, Any] = {}  # Those values, by id.
         self.unusual = 0  # It counts the values that a Writer must see.
         self.containers: dict[tuple[int, int, int], tuple[Any, bool, Any]] = {}
+        self._defaults: dict[tuple[Type, int], bytes] = {}
+        self._normalizers: Callable[[type], Any] = functools.cache(lambda cls: (t := type_of_class(root, cls)) and _normalizer_of(t))
+        self._attribute_hashes: dict[str, set[int]] = collections.defaultdict(set)
+        self._adds_attributes = _positions_agree(root)
+
+    def hash_attributes(self, state: Any, attributes: Iterable[Attribute]) -> int:
+        """Includes the attributes that ``hash_fields`` has added."""
+        hashes, cyclic = self._attribute_hashes, set()
+        self._adds_attributes = False
+        for owner, name, value in attributes:
+            self._open = set()
+            try:
+                if name not in cyclic:
+                    hashes[name].add(_hash([self.normalize(ANY, item, 1) for item in (None if owner is state else owner, value)]))
+            except _Cycle:
+                cyclic.add(name)
+                self.skipped.add(f"{type(owner).__name__}.{name}")
+        return _hash([(name, number) for name in sorted(hashes.keys() - cyclic) for number in sorted(hashes[name])]) or 1
 
     def _shortcut(self, t: Type, value: Any, depth: int) -> Any:
-        if type(value) is not t.cls or (normalize := _normalizer_of(t)) is None:
+        if type(value) is not t.cls:
+            return self._normalize_by_class(t, value, depth)
+        if (normalize := _normalizer_of(t)) is None:
             return None
         before = self.unusual
         normal = normalize(value, self, depth + 1)
         if normal is not None and self.unusual == before:
             self.usual[id(value)] = value
         return normal
+
+    def _normalize_by_class(self, t: Type, value: Any, depth: int) -> Any:
+        if (normalize := self._normalizers(type(value))) is None or (t.indirect and type(value) in self._classes):
+            return None
+        normal = normalize(value, self, depth + 1)
+        if type(normal) is tuple:  # Remember the digest, because no type limits the number of paths to this value.
+            self._digests[id(value), t, depth] = normal, 0, value
+        return normal
+
+    def encoded_default(self, field: Field, depth: int) -> bytes:
+        """Returns the encoded normal form of a field's constant default."""
+        if (key := (field.type, depth)) not in self._defaults:
+            self._defaults[key] = marshal.dumps(self._without_attributes(self.normalize, ANY, initial_value(field), depth), 2)
+        return self._defaults[key]
+
+    def _undeclared(self, value: Any, depth: int) -> Any:
+        return self._without_attributes(super()._undeclared, value, depth)
+
+    def _without_attributes(self, normalize: Callable[..., Any], *arguments: Any) -> Any:
+        """Runs a function that visits defaults, whose attributes are not part of the state."""
+        adds, self._adds_attributes = self._adds_attributes, False
+        try:
+            return normalize(*arguments)
+        finally:
+            self._adds_attributes = adds
+
+    def normalize_instance(self, t: Type, value: Any, depth: int) -> Any:
+        """Like ``normalize_unusual``, but an instance of a subclass can be usual. Its fields count as Any, so a cycle
+        through it still leads through the general code."""
+        normalize = None if type(value) in self._classes else self._normalizers(type(value))
+        normal = normalize and normalize(value, self, depth + 1)
+        return self.normalize_unusual(t, value, depth) if normal is None else normal
 
     def normalize_unusual(self, t: Type, value: Any, depth: int) -> Any:
         """Passes a value to the general code."""

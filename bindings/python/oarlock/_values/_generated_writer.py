@@ -3,19 +3,22 @@
 from __future__ import annotations
 
 import functools
-from collections.abc import Container
+from collections.abc import Callable, Container
 from typing import Any, Optional
 
 from .._msgpack import Tagged, pack, pack_header
 from ._generator import (
-    LEVELS_MAX, Source, first_of, header_of, indented, is_class, is_container, key_type, listed, loading_lines, own_fields, packing_cases,
-    per_type, set_fields,
+    LEVELS_MAX, TEXT_TYPES, Source, attribute_names, first_of, header_of, indented, is_class, is_container, key_type, listed, loading_lines,
+    own_fields, packing_cases, per_type, set_fields, type_of_class,
 )  # fmt: skip
 from ._records import EXTRA, FIELDS_SET
-from ._state import COPIED_STRING_MAX, PACK_DEPTH, Unstorable, Writer, Written, classes_in
+from ._state import COPIED_STRING_MAX, PACK_DEPTH, Attribute, Unstorable, Writer, Written, classes_in
+from ._subclasses import class_name
 from ._types import ANY, SCALARS, Type
 
 _INT = Type("int", "", "", int)
+_DICT = Type("dict[str]", "", "", dict)
+_OBJECT_HEAD = pack(Tagged(["object", None, None]), extended=True)[:-2]
 
 
 def head_of(*items: Any) -> bytes:
@@ -44,7 +47,8 @@ def _may_have_second_index(root: Type) -> bool:
 def _packing_lines(source: Source, t: Type, value: str, scans: bool = False) -> list[str]:
     """Replaces a variable with its bytes. The lines follow ``Writer._value``."""
     constant, write = source.constant, _writer_of(t)
-    general = f"{value} = " + first_of(packing_cases(source, t, value, "surrogatepass"), f"writer.pack_value({constant(t)}, {value}, depth)")
+    method = "pack_instance" if t.kind in ("object", "any") else "pack_value"
+    general = f"{value} = " + first_of(packing_cases(source, t, value, "surrogatepass"), f"writer.{method}({constant(t)}, {value}, depth)")
     if write is None:
         return [general]
     ((_, number),) = packing_cases(source, _INT, "number", "")
@@ -64,26 +68,45 @@ def _packing_lines(source: Source, t: Type, value: str, scans: bool = False) -> 
 
 def _scanning_lines(source: Source, t: Type, value: str) -> list[str]:
     """Has the effects of ``_packing_lines`` on the Writer."""
+    if t.kind == "any":
+        is_short = f"type({value}) in {source.constant(SCALARS - {str, bytes})} or type({value}) is str and len({value}) <= {COPIED_STRING_MAX}"
+        return [f"if not ({is_short}): writer.pack_instance({source.constant(t)}, {value}, depth)"]
     if t.cls not in SCALARS:
         return _packing_lines(source, t, value, scans=True)
     is_long = f" or len({value}) > {COPIED_STRING_MAX}" if t.cls in (str, bytes) else ""
     return [f"if (type({value}) is not {source.constant(t.cls)}{is_long}) and {value} is not None: writer.pack_value({source.constant(t)}, {value}, depth)"]
 
 
+def _attribute_lines(source: Source, t: Type, statement: str) -> list[str]:
+    """Runs a statement for each attribute that the snapshot stores."""
+    packed = first_of(packing_cases(source, ANY, "item", "surrogatepass"), f"writer.pack_attribute({source.constant(t)}, name, item, where, depth)")
+    body = ["item = own[name]", f"if (packed := {packed}) is None: continue", "writer.tagged = True", statement]
+    return ["for name, first, key, used in names:", *indented(body)]
+
+
 def _class_lines(source: Source, t: Type) -> list[str]:
-    values = {field.name: source.variable() for field in own_fields(t)}
-    lines = loading_lines(source, t, values, f"writer.partly_active.append(({source.constant(t)}, value))")
+    """The lines follow ``Writer._object``, and ``Writer._undeclared`` for a type without a path."""
+    constant, values = source.constant, {field.name: source.variable() for field in own_fields(t)}
+    if_attributes = [f"if (names := {attribute_names(source, t, 'writer._root')}) is None: return None", "depth += 1"]
+    lines = loading_lines(source, t, values, f"writer.partly_active.append(({constant(t)}, value))", if_attributes)
+    listing = _attribute_lines(source, t, f"if used: writer.attributes.append({constant(Attribute)}(value, first, item))")
     scan = (line for field in own_fields(t) for line in _scanning_lines(source, field.type, values[field.name]))
-    lines += "if writer.scans:", *indented([*scan, "return b'?'"])
-    pieces: list[str] = []
+    lines += "if writer.scans:", *indented([*scan, "if has_attributes:", *indented(listing), "return b'?'"])
+    header, pieces = constant(pack_header("dict", len(t.fields))), []
     for field in t.fields:
-        pieces.append(source.constant((b"" if pieces else pack_header("dict", len(t.fields))) + pack(field.stored)))
+        pieces.append(constant(pack(field.stored)))
         if field.name == FIELDS_SET:
             pieces.append(set_fields(source, t, pack))
         else:
             lines += _packing_lines(source, field.type, values[field.name])
             pieces.append(values[field.name])
-    return [*lines, f"return b''.join({listed(pieces)})"]
+    if t.path:
+        extended = [constant(_OBJECT_HEAD), header, *pieces, header_of(source, _DICT, "len(entries)"), "*entries"]
+    else:
+        extended = [header_of(source, _DICT, f"len(entries) + {len(t.fields)}"), "*entries", *pieces]
+    packing = ["entries = []", *_attribute_lines(source, t, "entries.append(key + packed)"), f"if entries: return b''.join({listed(extended)})"]
+    lines += "if has_attributes:", *indented(packing)
+    return [*lines, f"return b''.join({listed([header, *pieces])})"]
 
 
 def _container_lines(source: Source, t: Type) -> list[str]:
@@ -113,12 +136,28 @@ def _writer_of(t: Type) -> Any:
         return None
     source = Source()
     lines = _class_lines(source, t) if t.has_fields else _container_lines(source, t)
-    return source.function("write_state", "value, writer, seen, numbers, depth", lines)
+    return source.function("write_state", f"value, writer, seen, numbers, depth, where={source.constant(t.where)}", lines)
+
+
+def _text_writer(t: Type) -> Any:
+    """Like ``_writer_of``, for one of TEXT_TYPES."""
+    source = Source()
+    return source.function("write_state", "value, *_", [f"return {first_of(packing_cases(source, t, 'value', 'surrogatepass'), 'None')}"])
+
+
+_TEXT_WRITERS = {t.cls: (bytearray(head_of(t.kind)), _text_writer(t)) for t in TEXT_TYPES}
+
+
+def _tagged_writer(root: Type, cls: type) -> tuple[bytearray, Any]:
+    """Returns the head and the function for an instance that is shared, or that is not of the declared class."""
+    if (t := type_of_class(root, cls)) is None:
+        return _TEXT_WRITERS.get(cls, (bytearray(), None))
+    return bytearray(shared_classes(root)[cls][0] if t.path else head_of("instance", class_name(cls), None)), _writer_of(t)
 
 
 class GeneratedWriter(Writer):
     """A Writer for level 2 whose result is only for ``pack``, because its bytearrays are packed already.
-    ``partly_active`` may lack the objects whose inactive fields have their defaults."""
+    ``partly_active`` may lack the objects whose inactive fields have their defaults. Only a scan lists all ``attributes``."""
 
     scans = False  # Only what the Writer finds matters, and its result is no snapshot.
     omitted: Container[int] = ()  # The ids of values that a scan skips, because they are usual throughout.
@@ -144,8 +183,10 @@ class GeneratedWriter(Writer):
         if depth >= LEVELS_MAX:
             self._doubtful = True
         elif type(value) is t.cls and (t.has_fields or where == t.where) and (write := _writer_of(t)):
-            if packed := write(value, self, self._seen, self._numbers, depth + 1):
+            if packed := write(value, self, self._seen, self._numbers, depth + 1, where):
                 return packed if type(packed) is bytearray else bytearray(packed)
+        elif type(value) is not t.cls and (tagged := self._pack_tagged(value, where, depth)):
+            return tagged
         if isinstance(value, (dict, set, frozenset)) and not SCALARS.issuperset(map(type, value)):
             self._doubtful = True
         return None
@@ -160,16 +201,36 @@ class GeneratedWriter(Writer):
         return super()._refuse(value, problem, *advice)
 
     @functools.cached_property
-    def _shared_writers(self) -> dict[type, tuple[bytearray, Any]]:
-        return {cls: (bytearray(head), _writer_of(t)) for cls, (head, t) in shared_classes(self._root).items()}
+    def _tagged_writers(self) -> Callable[[type], tuple[bytearray, Any]]:
+        return functools.cache(functools.partial(_tagged_writer, self._root))
+
+    def _pack_tagged(self, value: Any, where: str, depth: int) -> Optional[bytearray]:
+        head, write = self._tagged_writers(type(value))
+        if write and depth < LEVELS_MAX and (packed := write(value, self, self._seen, self._numbers, depth + 2, where)):
+            self.tagged = True
+            tagged: bytearray = head + packed
+            return tagged
+        return None
 
     def share(self, t: Type, value: Any, number: int, depth: int) -> None:
         """Adds a value to the table of shared values."""
-        head, write = self._shared_writers.get(t.cls, (None, None))
-        if write and depth < LEVELS_MAX and (packed := write(value, self, self._seen, self._numbers, depth + 2)):
-            self._shared[number] = head + packed
-        else:
-            self._shared[number] = self._contents(ANY, value, t.cls, t.where, depth)
+        self._shared[number] = self._pack_tagged(value, t.where, depth) or self._contents(ANY, value, type(value), t.where, depth)
+
+    def pack_instance(self, t: Type, value: Any, depth: int) -> bytes | bytearray:
+        """Like ``pack_value``, but faster for a value that ``_pack_tagged`` knows."""
+        if type(value) is t.cls or self._tagged_writers(type(value))[1] is None:
+            return self.pack_value(t, value, depth)
+        if (identity := id(value)) not in self._seen:
+            self._seen[identity] = value
+            if identity not in self._numbers:
+                return self._pack_tagged(value, t.where, depth) or self.pack_contents(t, value, depth)
+            self.share(t, value, self._numbers[identity], depth)
+        return REFERENCE_HEAD + pack(self._numbers.setdefault(identity, len(self._numbers)))
+
+    def pack_attribute(self, t: Type, name: str, value: Any, where: str, depth: int) -> Optional[bytes]:
+        """Packs an attribute with the general code. Returns None if the snapshot leaves it out."""
+        plain = self._attribute(t, False, name, value, f"{where}.{name}", depth)
+        return None if type(plain) is Tagged and plain == ["unset"] else pack(plain, PACK_DEPTH, extended=True)
 
     def pack_value(self, t: Type, value: Any, depth: int) -> bytes:
         """Packs a value with the general code."""
@@ -177,4 +238,4 @@ class GeneratedWriter(Writer):
 
     def pack_contents(self, t: Type, value: Any, depth: int) -> bytes:
         """Like ``pack_value``, for a value that was just recorded as seen."""
-        return pack(self._contents(t, value, t.cls, t.where, depth), PACK_DEPTH, extended=True)
+        return pack(self._contents(t, value, type(value), t.where, depth), PACK_DEPTH, extended=True)

@@ -17,13 +17,15 @@ import struct
 import uuid
 from collections.abc import Callable, Iterable
 from types import CodeType
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Optional
 
 from .._msgpack import NUMBERS_BY_CLASS, length_at, pack, pack_header, unpack_at
 from ._forms import write_exactly
 from ._objects import set_attribute, slots_of
 from ._records import EXTRA, FIELDS_SET, MODEL_SLOTS
-from ._state import COPIED_TUPLE_MAX
+from ._state import COPIED_TUPLE_MAX, classes_in
+from ._stored_attributes import is_used
+from ._subclasses import Subclasses, class_name, find_class
 from ._types import SCALARS, Field, Type
 
 # Generated code for a state starts only above this depth, and covers so many levels. It thus meets no limit of nesting.
@@ -128,6 +130,7 @@ _TEXTS = {
     ),
     uuid.UUID: _Text("True", "str({0})", "[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}", uuid.UUID),
 }  # fmt: skip
+TEXT_TYPES = [Type(cls.__name__, "", "", cls) for cls in _TEXTS]
 
 _PACKED_SCALARS: dict[type, Case] = {
     str: ("len(raw := {0}.encode() if {0}.isascii() else {0}.encode('utf-8', {1!r})) < 256", "TEXT_HEADS[len(raw)] + raw"),
@@ -264,7 +267,7 @@ def counting_lines(t: Type) -> list[str]:
 @per_type
 def is_class(t: Type) -> bool:
     """Reports whether code is generated for a class. The outermost one has only one instance, and so gets none."""
-    if t.kind not in ("object", "BaseModel") or t.path in ("", "state") or not own_fields(t) or _levels(t) > LEVELS_MAX:
+    if t.kind not in ("object", "BaseModel") or t.path == "state" or not own_fields(t) or _levels(t) > LEVELS_MAX:
         return False
     if t.record is not None:
         return FIELDS_SET in t.keys and not (t.cls.__private_attributes__ or t.cls.__pydantic_root_model__ or t.cls.model_config.get("extra") == "allow")
@@ -274,27 +277,79 @@ def is_class(t: Type) -> bool:
     return not computed and t.cls.__getattribute__ is object.__getattribute__
 
 
+def type_of_class(root: Type, cls: Any) -> Optional[Type]:
+    """Returns the type that instances have where their class is not the declared one, if code is generated for it. Its
+    path is empty for a subclass, or another class that the state does not declare."""
+    t: Optional[Type] = _declared_classes(root).get(cls)
+    # A Reader can always create an instance of such a class, which is neither a container nor an enum.
+    if t is None and cls.__new__ is object.__new__ and not inspect.isabstract(cls) and find_class(class_name(cls)) is cls:
+        t = _subclass_type(root, cls)
+    return t if t is not None and is_class(t) else None
+
+
+_declared_classes = per_type(classes_in)
+
+
+@per_type
+def _subclass_type(root: Type, cls: type) -> Optional[Type]:
+    subclasses = Subclasses(_declared_classes(root))
+    if not subclasses.describes(cls):
+        return None
+    t = subclasses[cls]
+    return t if t.kind == "object" and len({field.stored for field in t.fields}) == len(t.fields) else None
+
+
 def own_fields(t: Type) -> list[Field]:
     """Returns the fields without the list of a model's set fields."""
     return [field for field in t.fields if field.name != FIELDS_SET]
 
 
-def loading_lines(source: Source, t: Type, values: dict[str, str], written: str) -> list[str]:
-    """Loads the fields of ``value`` into the variables ``values``, or returns None if it has other data or lacks some.
-    The statement ``written`` runs unless all inactive fields are known to have their defaults."""
+def loading_lines(source: Source, t: Type, values: dict[str, str], written: str, if_attributes: Iterable[str] = ("pass",)) -> list[str]:
+    """Loads the fields of ``value`` into the variables ``values``, or returns None if it lacks some. The lines
+    ``if_attributes`` run if its dict ``own`` has other data. The statement ``written`` then runs, unless a restore is
+    known to keep the values of all inactive fields."""
     constant, has_dict = source.constant, t.record is not None or not slots_of(t.cls)
-    load = "own[{}]" if has_dict else "getattr(value, {})"
-    loads = [f"{variable} = {load.format(constant(name))}" for name, variable in values.items()]
+    members = {name: member for base in reversed(t.cls.__mro__) for name, member in vars(base).items()}
+    defaults = {name for name in values if name in members and not hasattr(members[name], "__get__")}
+    if t.layout is None and not t.constructed:  # A generated constructor copies the defaults of its arguments.
+        defaults -= {field.name for field in t.fields if field.init}
+    loads = [
+        f"{variable} = own[{constant(name)}]" if has_dict and name not in defaults else f"{variable} = value.{source.attribute(name)}"
+        for name, variable in values.items()
+    ]
     lines = ["try:", *indented(["own = value.__dict__"] * has_dict + loads), "except (KeyError, AttributeError): return None"]
-    if has_dict:
-        members = {name: member for base in reversed(t.cls.__mro__) for name, member in vars(base).items()}
-        cached = (name for name, member in members.items() if isinstance(member, functools.cached_property))
-        lines.append(f"if len(own) != {len(values)} and not {constant({*values, *t.inactive, *t.local, *cached})}.issuperset(own): return None")
+    cached = (name for name, member in members.items() if t.path and isinstance(member, functools.cached_property))
+    has_more = f"not {constant({*values, *t.inactive, *t.local, *cached})}.issuperset(own)" if has_dict else "False"
+    if has_dict and not defaults:
+        has_more = f"len(own) != {len(values)} and {has_more}"
+    lines += f"if has_attributes := {has_more}:", *indented(if_attributes if t.record is None else ["return None"])
     if t.record is not None:
         lines.append(f"if value.{EXTRA} or value.__pydantic_private__: return None")
     if t.inactive:
-        lines.append(f"if not ({' and '.join(_has_default(source, t, name) for name in sorted(t.inactive))}): {written}")
+        unchanged = " and ".join(_has_default(source, t, name) for name in sorted(t.inactive))
+        lines.append(f"if has_attributes or not ({unchanged}): {written}" if t.path else written)  # A subclass may have other defaults.
     return lines
+
+
+def attribute_names(source: Source, t: Type, root: str) -> str:
+    """Returns an expression for the ``_stored_names`` of the dict ``own``."""
+    return f"{source.constant(functools.lru_cache(256)(functools.partial(_stored_names, t)))}({root}, *own)"
+
+
+def _stored_names(t: Type, root: Type, *own: Any) -> Optional[list[tuple[str, str, bytes, bool]]]:
+    """Returns the name, the first name, its bytes and ``is_used`` for each attribute that a snapshot stores. Returns None
+    if two would share a key, or if a Reader could fail to set one."""
+    if "__orig_class__" in own or not all(type(name) is str for name in own):
+        return None
+    found, taken = [], {field.stored for field in t.fields}
+    for name in sorted(set(own) - t.keys.keys() - t.inactive - t.local):
+        first = t.first_name(name)
+        if first in taken or inspect.isdatadescriptor(getattr(t.cls, t.present_name(first), None)):
+            return None
+        if not isinstance(getattr(t.cls, name, None), functools.cached_property):
+            taken.add(first)
+            found.append((name, first, pack(first, extended=True), is_used(root, t, name)))
+    return found
 
 
 def _has_default(source: Source, t: Type, name: str) -> str:
