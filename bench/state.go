@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -19,6 +20,9 @@ var stateRows = []row{
 	{name: "dataclass*10", title: "dataclasses"},
 	{name: "pydantic", title: "pydantic models"},
 	{name: "ordinary", title: "ordinary objects"},
+	{name: "subclass", title: "instances of a subclass"},
+	{name: "attribute", title: "dataclasses with an attribute from `__post_init__`"},
+	{name: "defaults", title: "ordinary objects with defaults in their class"},
 	{name: "model", title: "structs in Go's `Model`"},
 	{name: "servers", title: "dataclasses on three servers"},
 }
@@ -52,10 +56,11 @@ func measureState(t *trial, from *checkout) ([][]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	cells := [][]string{{"state", "snapshot", "state check", "restore", "(divided by)", "peak memory (÷ state)"}}
+	cells := [][]string{{"state", "snapshot", "state check", "restore", "(divided by)", "peak memory (÷ state)", "÷ " + releaseVersion}}
 	costs := make(map[string]stateCost)
 	for _, r := range rows {
 		var cost, base stateCost
+		var againstRelease string
 		s, count, baseName := site{t, from, r.name}, t.objects, "`pickle`"
 		switch kind, tenfold := strings.CutSuffix(r.name, "*10"); {
 		case kind == "model":
@@ -70,12 +75,16 @@ func measureState(t *trial, from *checkout) ([][]string, error) {
 		default:
 			cost, err = s.measurePasses(kind, count)
 			base = stateCost{Snapshot: cost.Dump, Hash: cost.Dump, Restore: cost.Load}
+			if err == nil {
+				againstRelease, err = s.comparePasses(kind, max(count/20, 1))
+			}
 		}
 		if err != nil {
 			return cells, err
 		}
 		costs[r.name] = cost
-		cells = append(cells, append([]string{formatCount(float64(count)) + " " + r.title}, cost.cells(base, baseName)...))
+		title := formatCount(float64(count)) + " " + r.title
+		cells = append(cells, slices.Concat([]string{title}, cost.cells(base, baseName), []string{againstRelease}))
 	}
 	return cells, nil
 }
@@ -89,6 +98,34 @@ func (s site) measurePasses(kind string, count int) (cost stateCost, err error) 
 		return cost, err
 	}
 	return cost, p.finish()
+}
+
+// comparePasses divides the times of a snapshot, a hash and a restore by those of the release. The two take short
+// turns, because the speed of a machine drifts.
+func (s site) comparePasses(kind string, count int) (string, error) {
+	const turns = 9
+	release, err := s.releaseCheckout()
+	if err != nil {
+		return "", err
+	}
+	var both [2]*process
+	for i, side := range []site{s, {s.trial, release, s.system + "-release"}} {
+		if both[i], err = side.spawnPython(side.system+"-turns", "bindings/state.py", "turns", kind, fmt.Sprint(count)); err != nil {
+			return "", err
+		}
+	}
+	var snapshots, hashes, restores []float64
+	for range turns {
+		var own, old stateCost
+		if err := cmp.Or(both[0].ask(&own, "turn"), both[1].ask(&old, "turn")); err != nil {
+			return "", err
+		}
+		snapshots = append(snapshots, own.Snapshot/old.Snapshot)
+		hashes = append(hashes, own.Hash/old.Hash)
+		restores = append(restores, own.Restore/old.Restore)
+	}
+	ratios := fmt.Sprintf("%.2f, %.2f, %.2f", median(snapshots), median(hashes), median(restores))
+	return ratios, cmp.Or(both[0].finish(), both[1].finish())
 }
 
 func (s site) compareStateServers() (own, old stateCost, err error) {

@@ -1,6 +1,7 @@
 """The Python side of the table "state". It prints one JSON object for each measurement.
 
     state.py passes KIND COUNT    times a snapshot, a hash and a restore; KIND may end with "+index"
+    state.py turns KIND COUNT     times them once for each line on its standard input
     state.py member CONFIG ID     runs a server, and executes the requests on its standard input
 """
 
@@ -50,11 +51,51 @@ class PlainOrder:
         self.note = note
 
 
-def shop_of(order: Any, indexed: bool) -> Any:
+@dataclass
+class Sale:
+    number: int
+    customer: str
+    price: float
+
+
+@dataclass
+class OnlineSale(Sale):
+    paid: bool = False
+    note: str = ""
+
+
+@dataclass
+class TaxedOrder(Order):
+    def __post_init__(self) -> None:
+        self.tax = self.price / 5
+
+
+class SparseOrder:
+    paid: bool = False
+    note: str = ""
+
+    def __init__(self, number: int, customer: str, price: float, paid: bool, note: str) -> None:
+        self.number = number
+        self.customer = customer
+        self.price = price
+        if paid:
+            self.paid = True
+
+
+CLASSES = {
+    "dataclass": Order, "pydantic": OrderModel, "ordinary": PlainOrder, "subclass": OnlineSale, "attribute": TaxedOrder, "defaults": SparseOrder,
+}  # fmt: skip
+
+
+def shop_of(kind: str) -> Any:
+    name, _, indexed = kind.partition("+")
+    order = CLASSES[name]
+    declared: Any = Sale if order is OnlineSale else order
+
     @oarlock.replicated(application="shop", strict=True)
     class Shop:
-        orders: dict[int, order]
-        by_customer: dict[str, list[order]]
+        orders: dict[int, declared]
+        by_customer: dict[str, list[declared]]
 
         def __init__(self) -> None:
             self.orders = {}
@@ -76,37 +117,63 @@ def peak_bytes() -> int:
         return next(int(line.split()[1]) << 10 for line in status if line.startswith("VmHWM:"))
 
 
-def measure_passes(kind: str, count: int) -> dict[str, float]:
-    """Returns medians of processor seconds. Each restore fills an empty process, as in a restart."""
-    name, _, index = kind.partition("+")
-    shop = shop_of({"dataclass": Order, "pydantic": OrderModel, "ordinary": PlainOrder}[name], bool(index))
-    seconds: dict[str, list[float]] = {}
+class Stopwatch:
+    """Collects the processor seconds of each step."""
 
-    def timed(step: str, work: Callable[..., Any], *arguments: Any) -> Any:
+    def __init__(self) -> None:
+        self._seconds: dict[str, list[float]] = {}
+
+    def time(self, step: str, work: Callable[..., Any], *arguments: Any) -> Any:
         gc.collect()
         began = time.process_time()
         result = work(*arguments)
-        seconds.setdefault(step, []).append(time.process_time() - began)
+        self._seconds.setdefault(step, []).append(time.process_time() - began)
         return result
 
-    replica, empty, rounds = oarlock.Replica(shop), peak_bytes(), range(3 if count < 500_000 else 1)
+    def medians(self) -> dict[str, float]:
+        return {step: statistics.median(times) for step, times in self._seconds.items()}
+
+
+def filled(shop: Any, count: int) -> Any:
+    """A restored state cannot replace this one, because its objects hold the defaults of their class themselves."""
+    replica = oarlock.Replica(shop)
+    replica.state.add(count)
+    return replica
+
+
+def measure_passes(shop: Any, count: int) -> dict[str, float]:
+    """Each restore fills an empty process, as in a restart."""
+    watch, rounds = Stopwatch(), range(3 if count < 500_000 else 1)
+    replica, empty = oarlock.Replica(shop), peak_bytes()
     replica.state.add(count)
     state_bytes, hashes = peak_bytes() - empty, set()
     for _ in rounds:
-        hashes.add(timed("Hash", replica.state_hash))
-        snapshot = io.BytesIO(timed("Snapshot", replica.prepare_snapshot))
+        snapshot = None
+        hashes.add(watch.time("Hash", replica.state_hash))
+        snapshot = bytes(watch.time("Snapshot", replica.prepare_snapshot))
+    for _ in rounds:
         replica = oarlock.Replica(shop)
-        timed("Restore", replica.restore, snapshot)
-        del snapshot
+        watch.time("Restore", replica.restore, io.BytesIO(snapshot))
     if hashes != {replica.state_hash()}:
         raise RuntimeError("a restore has changed the state")
     memory = {"StateBytes": state_bytes, "PeakBytes": peak_bytes() - empty}
-    fields = vars(replica.state)
+    del replica
+    fields = vars(filled(shop, count).state)
     for _ in rounds:
-        pickled = timed("Dump", pickle.dumps, fields)
+        pickled = watch.time("Dump", pickle.dumps, fields)
         fields.clear()
-        fields = timed("Load", pickle.loads, pickled)
-    return {**memory, **{step: statistics.median(times) for step, times in seconds.items()}}
+        fields = watch.time("Load", pickle.loads, pickled)
+    return {**memory, **watch.medians()}
+
+
+def take_turns(shop: Any, count: int) -> None:
+    replica = filled(shop, count)
+    for _ in sys.stdin:
+        watch = Stopwatch()
+        watch.time("Hash", replica.state_hash)
+        snapshot = io.BytesIO(watch.time("Snapshot", replica.prepare_snapshot))
+        watch.time("Restore", oarlock.Replica(shop).restore, snapshot)
+        print(json.dumps(watch.medians()), flush=True)
 
 
 def longest_call(shop: Any, work: Callable[[float], Any]) -> float:
@@ -124,7 +191,7 @@ def longest_call(shop: Any, work: Callable[[float], Any]) -> float:
 
 
 def run_member(config: str, server_id: int) -> None:
-    kind, began = shop_of(Order, indexed=False), time.monotonic()
+    kind, began = shop_of("dataclass"), time.monotonic()
     with oarlock.serve(kind, config, server_id, timeout=TIMEOUT) as shop:
         node = oarlock.node_of(shop)
         for request, *arguments in map(str.split, sys.stdin):
@@ -147,7 +214,9 @@ def run_member(config: str, server_id: int) -> None:
 
 
 if sys.argv[1] == "passes":
-    print(json.dumps(measure_passes(sys.argv[2], int(sys.argv[3]))), flush=True)
+    print(json.dumps(measure_passes(shop_of(sys.argv[2]), int(sys.argv[3]))), flush=True)
     sys.stdin.read()
+elif sys.argv[1] == "turns":
+    take_turns(shop_of(sys.argv[2]), int(sys.argv[3]))
 else:
     run_member(sys.argv[2], int(sys.argv[3]))
