@@ -26,7 +26,7 @@ import oarlock.aio
 from oarlock import Consistency
 from oarlock._msgpack import pack, unpack
 from oarlock._values._codecs import Rules, decoder, encoder
-from oarlock._values._types import Describer
+from oarlock._values._describer import Describer
 from oarlock.collections import Counter, Dict, Queue, Set
 from oarlock.testing import CheckFailed, Cluster, simulate_calls
 

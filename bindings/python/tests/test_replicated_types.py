@@ -416,7 +416,7 @@ def test_all_refusals_come_at_once_with_the_types_to_use():
 
 
 def test_classes_that_all_contain_each_other_are_refused_in_time(monkeypatch):
-    monkeypatch.setattr(oarlock._values._types, "POSITIONS_MAX", 100)
+    monkeypatch.setattr(oarlock._values._describer, "POSITIONS_MAX", 100)
     classes = [dataclasses.make_dataclass(f"Class{i}", [(f"to{j}", Any, None) for j in range(20)]) for i in range(20)]
     for cls in classes:
         cls.__annotations__.update({f"to{j}": Optional[other] for j, other in enumerate(classes)})

@@ -28,9 +28,10 @@ from .._machine import CommandError
 from .._msgpack import pack
 from .._topics import NotYet
 from .._values._codecs import Convert, Rules, decoder, encoder
+from .._values._describer import Describer
 from .._values._forms import FORMS
 from .._values._schema import Schema, items_of
-from .._values._types import SCALARS, Describer, Type
+from .._values._types import SCALARS, Type
 
 log = logging.getLogger("oarlock")
 

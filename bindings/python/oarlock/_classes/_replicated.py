@@ -19,12 +19,13 @@ from .._machine import CommandError
 from .._msgpack import pack, unpack, unpack_at
 from .._running import prefix_of, running
 from .._values._codecs import Convert, Rules, decoder, encoder, initial_value
+from .._values._describer import Describer
 from .._values._generated import SUCCESS_HEAD, answer_reader, answer_writer, call_writer
 from .._values._hints import without_parameters
 from .._values._schema import STRICT_ITEM, items_of, unknown_argument
 from .._values._state import Writer
 from .._values._subclasses import own_names
-from .._values._types import ANY, Describer, Field, Type, go_name, unannotated
+from .._values._types import ANY, Field, Type, go_name, unannotated
 from . import _lower_levels
 from ._caller_defaults import CallerDefault, evaluated, with_caller_defaults
 from ._changed_results import ChangedResults
