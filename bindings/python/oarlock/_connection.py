@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
+import functools
 import re
 import time
-from collections.abc import Awaitable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, NamedTuple, Optional, Union, cast
 
 from ._classes._collection_values import ITEM_STAYS
@@ -21,10 +23,14 @@ from ._msgpack import pack, unpack
 from ._node import Node
 from ._replica import NOT_ACTIVE, NOTHING_ACTIVE
 from ._status import Level
+from ._values._active_types import ActiveTypes
+from ._values._loose import MARK, NOT_LOOSE
 from ._values._schema import Schema, may_hold_default
+from ._values._types import Type
 
 SCHEMA_SECONDS = 1.0  # A caller uses a schema for this long before it sends every value again.
 LOCAL_RETRY_SECONDS = 0.02  # The pause before a local query is repeated, for example while there is no leader.
+RETYPINGS_MAX = 2  # A call may need the old types, and then the new ones again if their activation came first.
 PAGED_ATTEMPTS = 10  # An answer in pages is started this many times at most.
 
 
@@ -43,6 +49,7 @@ class RejectedNumber(RejectedError, OverflowError):
 # A caller gets the same built-in exception whether the leader rejects a call or the replicas refuse it.
 _REJECTIONS = {"AttributeError": RejectedMethod, "TypeError": RejectedArguments, "OverflowError": RejectedNumber}
 _REJECTION = re.compile(f"({'|'.join(_REJECTIONS)}): (.*)", re.DOTALL)
+_OLDER_TYPE = re.compile(f"float where int is needed|{NOT_LOOSE}")  # The caller has a correction that is not active.
 # The replicas give these answers before the method has any effect.
 _NOT_EXECUTED = re.compile(
     "|".join([NOTHING_ACTIVE, NOT_ACTIVE.format(".*"), r".* in this cluster, which has no argument .*", ITEM_STAYS.partition("(")[0] + ".*"])
@@ -82,7 +89,7 @@ def mark_applied(error: BaseException) -> None:
 def read_usual_answer(method: Method, answer: bytes) -> Optional[tuple[Any, ...]]:
     """Returns a tuple with the result of a command, or None if the answer needs ``Connection.complete``."""
     try:
-        return method.read_answer(answer)
+        return None if MARK in answer else method.read_answer(answer)
     except Exception as error:
         mark_applied(error)
         raise
@@ -104,9 +111,24 @@ def _raise_if_built_in(rejection: str) -> None:
         raise _REJECTIONS[found[1]](found[2]) from None
 
 
-def _without_inactive_defaults(method: Method, call: bytes, schema: Schema) -> bytes:
-    plain, version = unpack(call), schema.versions.get((method.kind, method.name))
-    schema.omit_defaults(method.call, plain["Args"], f"{method.kind} {method.name}/{version}")
+@functools.lru_cache(maxsize=64)
+def _active_encoder(model: Model, method: Method, schema: Schema, path: str) -> tuple[Type, Callable[[tuple[Any, ...], dict[str, Any]], bytes]]:
+    t = ActiveTypes(schema, model.classes).of(method.call, path)
+    if t is method.call:
+        return t, method.encode_call
+    types = {field.key: field.type for field in t.fields}
+    return t, method.call_encoder({name: field._replace(type=types[field.key]) for name, field in method.arguments.items()})
+
+
+def _for_schema(model: Model, method: Method, arguments: tuple[Any, ...], named: dict[str, Any], call: bytes, schema: Schema) -> bytes:
+    """Returns a call without the defaults and the corrections of types that are not active."""
+    path = f"{method.kind} {method.name}/{schema.versions.get((method.kind, method.name))}"
+    t, (active, encode) = method.call, _active_encoder(model, method, schema, path)
+    if active is not t:
+        with contextlib.suppress(TypeError):  # The value needs the new type. Let the leader decide, who may have it by now.
+            t, call = active, encode(arguments, named)
+    plain = unpack(call)
+    schema.omit_defaults(t, plain["Args"], path)
     return pack(plain)
 
 
@@ -125,7 +147,7 @@ class Connection:
         if self._schema is not None and time.monotonic() >= self._schema_expires:
             self._schema = None
         schema = self._schema
-        return call if schema is None else _without_inactive_defaults(method, call, schema)
+        return call if schema is None else _for_schema(self.model, method, arguments, named, call, schema)
 
     def call(self, method: Method, arguments: tuple[Any, ...], named: dict[str, Any], options: Options) -> Coroutine[Any, Any, Any]:
         """Executes a command or a query, and returns its result."""
@@ -138,10 +160,12 @@ class Connection:
     ) -> Any:
         """Like ``call``, after ``encode``. ``outcomes`` is empty, or has the outcome of the first request."""
         is_command = may_activate = method.kind == "command"
+        retypings = RETYPINGS_MAX
         while True:
             try:
                 if not is_command:
-                    result = await self._query(method.name, call, options, outcomes)
+                    answer = await self._query_answer(method.name, call, options, outcomes)
+                    result = _decode(answer, self.model.errors)
                     break
                 try:
                     answer = _take_answer(outcomes) if outcomes else await self.requests.propose(call, options.timeout)
@@ -160,16 +184,19 @@ class Connection:
                     error.args = (f"{error}{self._activation_advice(method)}",)
                 raise
             except TypeError as error:
-                # The call may contain a default that is not active yet. It can be repeated only if it had no effect.
+                # The call may have a default or a type that is not active yet. It can be repeated only if it had no effect.
                 if is_command and not isinstance(error, RejectedError):
                     raise
-                refused_bytes, call = len(call), method.encode_call(arguments, named)
-                if may_hold_default(method.call, unpack(call)["Args"]) and (schema := await self._query_schema(options)) is not None:
-                    call = _without_inactive_defaults(method, call, schema)
-                if len(call) >= refused_bytes:
+                refused, call = call, method.encode_call(arguments, named)
+                has_other_type = retypings > 0 and (MARK in refused or _OLDER_TYPE.match(text_of(error)) is not None)
+                may_fit = has_other_type or may_hold_default(method.call, unpack(call)["Args"])
+                if may_fit and (schema := await self._query_schema(options)) is not None:
+                    call = _for_schema(self.model, method, arguments, named, call, schema)
+                if call == refused or (len(call) >= len(refused) and not has_other_type):
                     raise
+                retypings -= 1
         try:
-            return method.decode_result(result)
+            return method.decode_loose_result(result) if MARK in answer else method.decode_result(result)
         except Exception as error:
             if is_command:
                 mark_applied(error)
@@ -201,12 +228,15 @@ class Connection:
             except AnswerTooLarge as error:
                 outcomes.append(error)
             else:
-                if (result := method.read_answer(answer)) is not None:
+                if MARK not in answer and (result := method.read_answer(answer)) is not None:
                     return result[0]
                 outcomes.append(answer)
         return await self.complete(method, arguments, named, options, call, outcomes)
 
-    async def _query(self, name: str, call: bytes, options: Options, outcomes: Optional[list[Outcome]] = None) -> Any:
+    async def _query(self, name: str, call: bytes, options: Options) -> Any:
+        return _decode(await self._query_answer(name, call, options, []), self.model.errors)
+
+    async def _query_answer(self, name: str, call: bytes, options: Options, outcomes: list[Outcome]) -> bytes:
         size, attempts = PAGE_BYTES_MAX if outcomes else self._page_bytes, 0
         while attempts < PAGED_ATTEMPTS:
             try:
@@ -219,7 +249,7 @@ class Connection:
                 continue
             if answer is not None:
                 self._page_bytes = size
-                return _decode(answer, self.model.errors)
+                return answer
             attempts += 1
         raise Busy(
             f"the answer of {name} was dropped {attempts} times before all its pages were read: "

@@ -14,6 +14,7 @@ from ._abi import PARTIAL_RESULT_BYTES
 from ._blocking import on_machine_thread
 from ._classes import _lower_levels
 from ._classes._active_methods import ActiveMethod, AdmittedCalls
+from ._classes._changed_results import show_warning
 from ._classes._declared_errors import ActiveErrors
 from ._classes._inactive import HiddenFields, InactiveWrites, inactive_values, nested_initial_values
 from ._classes._inner_calls import dispatch_versions
@@ -27,6 +28,7 @@ from ._msgpack import pack, unpack
 from ._running import LEVEL_MAX, Group, following, running
 from ._topics import NotYet
 from ._values import _state
+from ._values._active_types import ActiveTypes
 from ._values._codecs import ADVICE
 from ._values._generated import UsualCall, Values
 from ._values._generated_hasher import GeneratedHasher
@@ -156,22 +158,24 @@ class Replica(Versioned, Layer, Admitter):
 
     def change_schema(self, items: list[str]) -> None:
         """Activates a schema. Each field that it adds gets its initial value, unless it is the group's first schema."""
-        first, before, level = self._awaits_first_schema, self._fields, self._group.level
+        first, before, level, types = self._awaits_first_schema, self._fields, self._group.level, self._types
         if level >= 2 and self._problems["schema"]:  # Keep listing a replaced attribute, which the new schema lacks.
             self._report("activation", self._problems["schema"])
         self.set_schema(items, legacy=False)
         if not first and {t.path: t.inactive for t in before.walk()} != {t.path: t.inactive for t in self._fields.walk()}:
+            # Read the copy with the types that it is written with. A corrected type then takes the values as they are.
+            root = self._types.schema.with_awaited(types.with_classes(types.of(self._root)))
             if level >= 2:  # Write each respelled attribute under the name that the new schema has.
-                renamed = {t.path: t.renamed for t in self._root.walk()}
+                renamed = {t.path: t.renamed for t in root.walk()}
                 before = before.map(lambda t: dataclasses.replace(t, renamed=renamed[t.path]))
-            self._reset_inactive(before)
+            self._reset_inactive(before, root)
 
-    def _reset_inactive(self, fields: Type) -> None:
+    def _reset_inactive(self, fields: Type, root: Type) -> None:
         """Gives initial values to what is inactive in ``fields``, and notes the data that this discards."""
         # Use a copy, because changing the objects in place would also change constants that a command has stored.
         unchanged = self._initial
         old, written, active = self._copy_fields(fields, lists_objects=True)
-        self._set_state(written, active)
+        self._set_state(root, written, active)
         new = [self.state]
         if any(t is not fields for t, _ in old.partly_active):
             writer = self._writer(fields, copying=True, general=True)
@@ -187,7 +191,10 @@ class Replica(Versioned, Layer, Admitter):
     def _use_rules(self, level: int, schema: Optional[Schema]) -> None:
         root = self.model.state if level >= 2 else self.model.lower_state
         renames = []
+        types = ActiveTypes(_schema_of(tuple(self.model.items)) if schema is None else schema, self.model.classes)
         if schema is not None:
+            # Below level 2 the initial state depends on the types, so a replay allows no correction.
+            root = types.with_classes(types.of(root) if level >= 2 else root)
             schema.require_state(root)
             root = schema.with_awaited(root)
             if level >= 2 and not self.model.options.strict and schema.dropped(root):
@@ -208,7 +215,7 @@ class Replica(Versioned, Layer, Admitter):
         if self._fields.inactive:
             self._initial_values[root.path] = attributes_of(self.model.initial.create(level))
         self._dropped = [] if schema is None else schema.dropped(root)
-        self._errors = ActiveErrors(self.model.errors, Schema(self.model.items) if schema is None else schema)
+        self._types, self._errors = types, ActiveErrors(self.model.errors, types)
         self._report("schema", renames)
         self._methods: dict[tuple[str, str], ActiveMethod] = {}
         self._usual: dict[bytes, UsualCall] = {}  # The keys are the heads of calls.
@@ -238,7 +245,7 @@ class Replica(Versioned, Layer, Admitter):
         if method is None:
             if (kind, name) not in schema.versions:
                 raise AttributeError(NOT_ACTIVE.format(f"{name:.100}"))
-            method = self._methods[kind, name] = ActiveMethod(self.model, schema, kind, name)
+            method = self._methods[kind, name] = ActiveMethod(self.model, self._types, kind, name)
             if kind == "command":
                 self._usual.update(method.usual_calls())
             elif not self._hidden.types:  # Otherwise _read must watch the query.
@@ -584,6 +591,9 @@ class Replica(Versioned, Layer, Admitter):
         try:
             return self._write_exact_state(converter), converter
         except _state.Unstorable as error:
+            # The decorator cannot check a loose value, so show its fault also to a program without logging.
+            if self._root.holds_loose_values and self._problems.get("state") != [str(error)]:
+                show_warning(f"snapshots and backups fail: {error}")
             self._problems["state"] = [str(error)]
             if self._schema is not None:
                 raise
@@ -621,7 +631,7 @@ class Replica(Versioned, Layer, Admitter):
         snapshot = decode_snapshot(data, active)
         if self._schema is None:
             self._require_versions(snapshot.active)
-        stored = {} if self._is_initial_state(data, snapshot) else self._set_state(snapshot.written, active, snapshot.legacy)
+        stored = {} if self._is_initial_state(data, snapshot) else self._set_state(self._root, snapshot.written, active, snapshot.legacy)
         self._inactive_writes.discard()
         for cls, names in snapshot.subclasses.items():
             stored.setdefault(cls, set()).update(names)
@@ -646,10 +656,10 @@ class Replica(Versioned, Layer, Admitter):
             return _state.Reader(root, initial, self._group.level, self.model.initial.factories, legacy)
         return GeneratedReader(root, initial, self._group.level, self.model.initial.factories, active)
 
-    def _set_state(self, written: _state.Written, active: Optional[Type], legacy: bool = False) -> dict[str, set[str]]:
+    def _set_state(self, root: Type, written: _state.Written, active: Optional[Type], legacy: bool = False) -> dict[str, set[str]]:
         """Replaces the state. Returns the names that were stored for each subclass."""
         initial = self.model.initial.create(self._group.level)
-        fingerprints, reader = _state.fingerprints(self.model.state, initial), self._reader(self._root, initial, active, legacy)
+        fingerprints, reader = _state.fingerprints(self.model.state, initial), self._reader(root, initial, active, legacy)
         with following(self._group):
             state = reader.read(written)
         if self._group.level >= 2 and reader.has_used_defaults():

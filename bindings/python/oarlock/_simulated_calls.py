@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 import datetime
 import decimal
+import pathlib
 import random
 import uuid
 from collections.abc import Callable, Iterable
@@ -20,7 +21,8 @@ from ._proxy import new_proxy
 from ._replica import Replica
 from ._report import Finding
 from ._values._codecs import encoder
-from ._values._types import SCALARS, Type
+from ._values._forms import DECLARED_FORMS
+from ._values._types import LOOSE, SCALARS, Type
 
 MakeCall = Callable[[Any, random.Random], object]
 
@@ -36,6 +38,8 @@ _VALUES: dict[Any, list[Any]] = {
     datetime.timedelta: [datetime.timedelta(seconds=seconds) for seconds in (0, 1.5, 86400, -1)],
     decimal.Decimal: [decimal.Decimal(text) for text in ("0", "0.10", "19.99", "-1")],
     uuid.UUID: [uuid.UUID(int=number) for number in (1, 2, 3)],
+    bytearray: [bytearray(), bytearray(b"a")],
+    **{cls: [cls(f"/{number}" if issubclass(cls, pathlib.PurePath) else number) for number in (1, 2, 3)] for cls in DECLARED_FORMS},
 }  # fmt: skip
 
 
@@ -52,6 +56,8 @@ def _random_plain(t: Type, rng: random.Random, recursions: int = 0) -> Any:
         return None if recursions > 2 * _RECURSIONS_MAX else _random_plain(dataclasses.replace(t.target, optional=False), rng, recursions + 1)
     if t.kind == "any":
         return rng.choice([None, 0, 1, 1.5, "a", "b", [1, "a"], {"a": 1}])
+    if t.kind == LOOSE:
+        return encoder(t)(rng.choice([0, 1, 2, 1.5, "a", "b", "c", (1, "a")]))
     if t.has_fields:
         return {field.key: inner(field.type) for field in t.fields if not field.omissible or rng.random() < 0.5}
     if t.variants:

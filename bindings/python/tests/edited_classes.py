@@ -7,11 +7,13 @@ from __future__ import annotations
 
 import functools
 import linecache
+import re
 import sys
 import threading
 import types
 from typing import NamedTuple, Optional
 
+import loose_calls
 from hypothesis import strategies as st
 
 import oarlock
@@ -27,6 +29,7 @@ class Shape(NamedTuple):
     change: str
     show: str = "X"
     post_init: str = "pass"
+    corrected: str = ""  # An edit can replace the hint with this one.
 
 
 SHAPES = {
@@ -49,6 +52,17 @@ SHAPES = {
     "Mapping": Shape("Final[Mapping[tuple[int, str], Sequence[int]]]", "{(0, 'a'): (N,)}", "X[len(X), 'a'] = [n]"),
     "tree": Shape("Tree", "Tree(N)", "X.kids = [Tree(n, X.kids)]", "shown(X)"),
     "ordinary": Shape("Account", "Account(N)", "X.n += n; X.others = [Savings(n), *X.others[:1] * 2]", "shown(X)"),
+    "guessed": Shape("int", "N", "X = X + 0.5 if n == 1 else int(X) + n", corrected="float"),
+    "guessed items": Shape("dict[str, list[int]]", "{'a': [N]}", "X['a'] = [X['a'][-1], n, n / 2]", corrected="dict[str, list[float]]"),
+    "bare list": Shape("list", "[Account(N)]", "X = [*X[-1:] * 2, Account(n), Savings(n)]", "exact(X)", corrected="list[Account]"),
+    "bare dict": Shape("dict", "{0: N}", "X[n] = [n, str(n), (Cell(n), Size.S)][n - 1]", "exact(X)", corrected="dict[int, float]"),
+    "object": Shape("object", "None", "X = [None, date(n, 1, 1), Tree(n)][n - 1]", "exact(X)", corrected="Optional[date]"),
+    "generic": Shape("Box[date]", "Box(date(N, 1, 1))", "X = Box(date(n, 1, 1), Box(X.item))", "exact(X)"),
+    "Path": Shape("Path", "Path('N')", "X = Path(X.name) / str(n)"),
+    "address": Shape("dict[IPv4Address, Fraction]", "{}", "X[IPv4Address(n)] = sum(X.values()) + Fraction(1, n + 1)"),
+    "bytearray": Shape("list[bytearray]", "[bytearray(N)] * 2", "X[0].append(n)"),
+    "OrderedDict": Shape("OrderedDict[float, int]", "OrderedDict({0.5: N})", "X[n / 2] = n; X.move_to_end(n / 2, last=False)"),
+    "frozen keys": Shape("dict[Cell, int]", "{Cell(1): N}", "X[type(next(iter(X)))(n)] = sum(X.values())", "exact(X)"),
     "set": Shape("", "{N}", "X.add(max(X) + abs(n) + 1)", "sorted(X)"),
     "iterator": Shape("", "itertools.count(N)", "next(X)"),
 }
@@ -80,6 +94,7 @@ class Slot(NamedTuple):
     shape: str
     number: int = 1
     declared: bool = True  # A new name is listed in ``renamed``.
+    hint: str = "hint"  # The part of its Shape that is its annotation.
 
     @property
     def owner(self):
@@ -87,7 +102,7 @@ class Slot(NamedTuple):
 
     def source(self, part, plain=False):
         text = getattr(SHAPES[self.shape], part).replace("CONSTANT", "{'a': []}" if plain else f"constants[{self.first!r}]")
-        return text.replace("X", f"self.{self.name}").replace("N", str(self.number))
+        return re.sub(r"\bN\b", str(self.number), text.replace("X", f"self.{self.name}"))
 
 
 class Release(NamedTuple):
@@ -101,6 +116,8 @@ class Release(NamedTuple):
     members: tuple[tuple[str, str], ...] = (("Card", "Card"), ("int", "int"), ("Stamped", "Stamped"), ("Account", "Account"))  # See PAYMENTS.
     errors: frozenset[str] = frozenset()  # The exceptions that it declares.
     shows: bool = False  # Its queries see inactive fields.
+    loose: str = "never"  # It has the loose methods "always", or only those that are "correctable".
+    corrections: frozenset[str] = frozenset()  # See loose_calls.
     cause: Optional[str] = None  # The manual forbids this release. Its refusal or problem must match this pattern.
 
 
@@ -114,7 +131,8 @@ def slots(draw, name, places):
 def first_releases(draw):
     places = [*PLACES, *draw(st.lists(st.sampled_from(["field", "inner field"]), max_size=3))]
     errors = draw(st.frozensets(st.sampled_from(ERRORS)))
-    return Release(tuple(draw(slots(f"first{i}", [place])) for i, place in enumerate(places)), draw(st.booleans()), errors=errors)
+    first = tuple(draw(slots(f"first{i}", [place])) for i, place in enumerate(places))
+    return Release(first, draw(st.booleans()), errors=errors, loose=draw(st.sampled_from(["always", "correctable", "never"])))
 
 
 def _replaced(release, slot, *new, **changes):
@@ -140,7 +158,11 @@ def allowed_edits(draw, release, name):
     if slot.place == "field" or (slot.place == "attribute" and release.strict):
         edits += [_replaced(release, slot, slot._replace(number=slot.number + 100))] * 2
     edits += [_replaced(release, own, own._replace(place="inner field")) for own in release.slots if own.owner == "Special"] * 2
-    return draw(st.sampled_from(edits))._replace(shows=draw(st.booleans()))
+    edited = draw(st.sampled_from(edits))._replace(shows=draw(st.booleans()))
+    if edited.dropped != release.dropped or draw(st.booleans()):
+        return edited
+    corrected = tuple(slot._replace(hint="corrected") if SHAPES[slot.shape].corrected else slot for slot in edited.slots)
+    return edited._replace(slots=corrected, corrections=edited.corrections | draw(st.frozensets(st.sampled_from(loose_calls.CORRECTIONS))))
 
 
 @st.composite
@@ -154,12 +176,14 @@ def forbidden_edits(draw, release, replays_checked):
     ]
     if slot.place in ("field", "inner field"):
         edits.append(_replaced(release, slot, cause=slot.first))
-        edits.append(_replaced(release, slot, slot._replace(shape="deque" if slot.shape == "int" else "int"), cause=slot.name))
+        if slot.source(slot.hint) not in ("list", "dict", "object"):  # These can get any annotation.
+            other = slot._replace(shape="deque" if slot.source(slot.hint) == "int" else "int", hint="hint")
+            edits.append(_replaced(release, slot, other, cause=slot.name))
     if len(release.factors) > 1:
         edits += [release._replace(factors=release.factors[:-1], cause=f"version {len(release.factors)} of add")] * 2
     if replays_checked:
         edits += [release._replace(factors=(*release.factors[:-1], -1), cause="entr(y|ies) .* differently")] * 2
-        if slot.owner != "State" and "N" in SHAPES[slot.shape].default:
+        if slot.owner != "State" and slot.source("default") != slot._replace(number=0).source("default"):
             edits += [_replaced(release, slot, slot._replace(number=slot.number + 100), cause="initial (value|state)")] * 2
     return draw(st.sampled_from(edits))
 
@@ -279,7 +303,7 @@ def _class_source(release, owner, plain):
     lines, constructor = [], ["super().__post_init__()" if is_subclass else "self.log, self.lock = logging.getLogger(), threading.Lock()"]
     for slot in own:
         if PLACES[slot.place][1]:
-            lines.append(f"{slot.name}: {slot.source('hint')} = field(default_factory=lambda: {slot.source('default', plain)})")
+            lines.append(f"{slot.name}: {slot.source(slot.hint)} = field(default_factory=lambda: {slot.source('default', plain)})")
         else:
             constructor.append(f"self.{slot.name} = {slot.source('default', plain)}")
         constructor.append(slot.source("post_init"))
@@ -296,7 +320,7 @@ def _class_source(release, owner, plain):
 
 
 def _domain_source(release):
-    source = DOMAIN.replace(" FIELDS", "".join(f"; unused{i}: int = 0" for i in range(release.unused)))
+    source = (DOMAIN + loose_calls.CLASSES).replace(" FIELDS", "".join(f"; unused{i}: int = 0" for i in range(release.unused)))
     source = source.replace(" ATTRIBUTES", "".join(f"; self.unused{i} = 7" for i in range(release.unused)))
     union = ", ".join(first for first, _ in release.members)
     return f"{source}Card.__name__ = {dict(release.members).get('Card', 'Card')!r}\nPayment = TypeAliasType('Payment', Union[{union}])"
@@ -305,6 +329,7 @@ def _domain_source(release):
 def _module(release, plain):
     parts = [HEAD, PLAIN if plain else REPLICATED, _domain_source(release)]
     parts += [*(_class_source(release, owner, plain) for owner in ("Item", "Special", "State")), STATE]
+    parts += [loose_calls.CORRECTABLE * (release.loose != "never"), loose_calls.LOOSE * (release.loose == "always")]
     for version, factor in enumerate(release.factors, 1):
         for kind, name, rest in [
             ("command", "add", f"(self, n: int) -> int: self.total += n * {factor}; return self.total"),
@@ -315,7 +340,7 @@ def _module(release, plain):
     parts += [f"    @command\n    def {name}(self, n: int) -> int: self.{release.late} = n; return self.change_all(n)" for name in release.commands]
     module = types.ModuleType(MODULE)
     sys.modules.setdefault(MODULE, module)  # Python 3.9 looks for the module of a class.
-    source = "\n".join(parts)
+    source = loose_calls.corrected("\n".join(parts), release.corrections)
     file = f"{MODULE}{hash(source)}"
     linecache.cache[file] = 0, None, source.splitlines(keepends=True), file
     exec(compile(source, file, "exec", dont_inherit=True), vars(module))
@@ -347,7 +372,7 @@ class Application:
             if hasattr(old, names.get(slot.first, "")):
                 setattr(new, slot.name, getattr(old, names[slot.first]))
         if hasattr(old, "items"):
-            new.payments = old.payments
+            vars(new).update({name: getattr(old, name) for name in ("payments", "tanks", "kept") if hasattr(old, name)})
             new.total, new.items = old.total, [self.adopt(item, release) for item in old.items]
         return new
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import io
 import json
 from dataclasses import dataclass, field
-from typing import Any, Optional
+from typing import Any, NoReturn, Optional
 
 import pytest
 from conftest import TIMEOUT, new_config
@@ -220,18 +220,12 @@ def test_the_decorator_refuses_invalid_classes():
         with pytest.raises(TypeError, match=match):
             oarlock.replicated(kind)
 
-    def untyped(self, item) -> None: ...
-    def no_return_type(self, item: int): ...
-    def variadic(self, *items: int) -> None: ...
     def fine(self, item: int) -> None: ...
     def narrower(self, other: int) -> None: ...
 
-    refused("needs a type", {"untyped": oarlock.command(untyped)})
-    refused("needs a return type", {"silent": oarlock.command(no_return_type)})
-    refused("sent by name", {"open_ended": oarlock.command(variadic)})
     refused("order of a set", {}, {"names": set[str]})
-    refused("must be int, float", {}, {"names": object})
-    refused("keys of a dict", {}, {"names": dict[float, str]})
+    refused("must be int, float", {}, {"names": NoReturn})
+    refused("keys of a dict", {}, {"names": dict[list[int], str]})
     refused("initial state", {"number": None}, {"number": int})
     refused(
         "must accept every call",

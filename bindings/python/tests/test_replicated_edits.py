@@ -18,13 +18,15 @@ import pytest
 from conftest import TIMEOUT, free_ports, wait_until
 from edited_classes import Application, Release, Slot, allowed_edits, first_releases, forbidden_edits
 from hypothesis import strategies as st
+from loose_calls import compare_calls
 from one_replica import snapshot_of, start
 
 import oarlock
 from oarlock._classes import _declared_errors, _initial, _lower_levels, _replicated
 from oarlock._classes._replicated import decode_answer
 from oarlock._msgpack import pack
-from oarlock._values import _records, _schema, _state, _stored_attributes
+from oarlock._values import _records, _schema, _state, _stored_attributes, _types
+from oarlock._values._active_types import ActiveTypes
 from oarlock.testing import Cluster
 
 SEED = int(os.environ.get("OARLOCK_SEED", "0"))
@@ -61,6 +63,9 @@ class BareGroup:
     def snapshot(self, server):
         if not self.replicas[server]._inspection()["dropped"]:
             self.stored[server] = len(self.log), snapshot_of(self.replicas[server])
+
+    def admit(self, server, command):
+        self.replicas[server].admit(command)
 
     def propose(self, command):
         self.log.append(oarlock.Entry(len(self.log) + 1, 1, len(self.log), command))
@@ -140,6 +145,9 @@ class RealGroup:
 
     def snapshot(self, server):
         self.cluster.server(server).snapshot(TIMEOUT)
+
+    def admit(self, server, command):
+        """The real leader does this in ``propose``."""
 
     def propose(self, command):
         result = self.client.propose(command, TIMEOUT)
@@ -249,6 +257,8 @@ class Rollouts:
     def call(self):
         name, n = self.active.release.commands[-1], self.draw(st.integers(1, 3))
         self.pay(n)
+        if self.active.release.loose != "never":
+            compare_calls(self, n)
         assert decode_answer(self.group.propose(pack({"Method": name, "Args": {"N": n}}))) == getattr(self.plain, name)(n)
         for server, application in self.running.items():
             self.check_state(server, application)
@@ -316,9 +326,9 @@ def test_a_replay_on_another_initial_value_is_reported(place):
 
 
 class _TrustingMethod(oarlock._replica.ActiveMethod):
-    def __init__(self, model, schema, kind, name):
+    def __init__(self, model, types, kind, name):
         members = [item for item in model.items if " member=" in item or "|" in item]
-        super().__init__(model, _schema.Schema([*schema.items, *members]), kind, name)
+        super().__init__(model, ActiveTypes(_schema.Schema([*types.schema.items, *members]), model.classes), kind, name)
 
 
 def _validating_build(record, blank, given, defaults, keys, build=_records.ModelRecord.build):
@@ -344,6 +354,8 @@ BUGS = {
     "a declared exception does not wait for the schema": (
         _declared_errors.ActiveErrors, "_is_active", lambda self, cls: cls in self._declared.classes.values()
     ),
+    "a corrected result does not wait for the schema": (ActiveTypes, "result", lambda self, declared: self.schema.restrict(declared)),
+    "a loose result has inactive fields": (_types.LooseClasses, "active", property(lambda self: self.union)),
     "a read shows an inactive field": (oarlock._classes._inactive, "_is_initial", lambda *_: True),
 }
 

@@ -350,3 +350,9 @@ def test_a_failing_search_refuses_nothing(load, monkeypatch, caplog):
     assert serve(load(desk("")))[1] == []
     assert "cannot compare" in caplog.text
     caplog.clear()
+
+
+def test_the_search_follows_a_property_through_a_field_without_annotation(load):
+    classes = "class Item:\n    def __init__(self, n): self.n = n\n    @property\n    def luck(self): return random.random()"
+    source = desk(classes, "self.items = []", "self.items.append(n); self.items[0].luck", parameter="n: Item")
+    assert require_warning_if_random(load, source, "Item(1)")

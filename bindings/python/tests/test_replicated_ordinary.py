@@ -317,12 +317,6 @@ class Options(argparse.Namespace):
 @pytest.mark.parametrize(
     "source, message",
     [
-        (item("x", "self.x = x"), "Item.x needs a type"),
-        (item("x=None", "self.x = x or 1"), "Item.x needs a type"),
-        (item("", "self.x = []"), "Item.x needs a type"),
-        (item("", "self.x = None"), "Item.x needs a type"),
-        (item("x: str", "x = x.split(); self.x = x"), "Item.x needs a type"),
-        (item("x: str", "self.x, self.y = x"), "Item.y needs a type"),
         (item("x: 'Missing'", "self.x = x"), "Item.x: cannot evaluate `Missing`"),
         (item("", "self.x = set()"), "the order of a set"),
         (item("", "self.x = self._x = 1"), "would both be sent as 'X'"),
@@ -333,7 +327,6 @@ class Options(argparse.Namespace):
         ("Item = Options", "a base class from Python's library"),
         ("Item = type(threading.Lock())", "a class of your own"),
         ("from queue import Queue as Item", "a class of your own"),
-        ("from fractions import Fraction as Item", "use str"),
         ("Item = dict[Tally, int]", "the keys of a dict must be"),
         ("Item = Priced", "a union of the classes that implement it"),
         (f"exec({item('', 'self.x = 1')!r})", "the source of __init__ is not available"),
@@ -343,6 +336,15 @@ def test_a_refusal_advises_no_edit_that_loses_data(define, source, message):
     with pytest.raises(TypeError, match=message) as raised:
         holder(list[define(source)], [])
     assert "use a dataclass" not in str(raised.value) and ("local=" in str(raised.value)) == ("local=" in message)
+
+
+@pytest.mark.parametrize(
+    "parameters, body",
+    [("x", "self.x = x"), ("x=None", "self.x = x or 1"), ("", "self.x = []"), ("", "self.x = None"), ("x: str", "x = x.split(); self.x = x"),
+     ("x: str", "self.y, self.x = x")],
+)  # fmt: skip
+def test_an_attribute_of_unknown_type_is_loose(define, parameters, body):
+    assert "state.Value[].X loose" in oarlock.Replica(holder(list[define(item(parameters, body))], [])).schema()
 
 
 class OverdrawnError(Exception):

@@ -158,7 +158,7 @@ def test_a_new_field_is_gated_and_an_old_caller_leaves_it_unset():
 
 
 class Guarded(BaseModel):
-    _lock: object = PrivateAttr(default_factory=threading.Lock)
+    _lock: type(threading.Lock()) = PrivateAttr(default_factory=threading.Lock)
 
 
 def test_a_local_private_attribute_comes_from_its_default():

@@ -287,3 +287,10 @@ def test_generated_calls_have_the_bytes_results_and_errors_of_the_release_at_eac
     program = f"import generated_calls; generated_calls.print_history({os.environ.get('OARLOCK_PYTHON_SEEDS', 4)}, {release != '0.4.0'})"
     lines = output_of(HERE.parent, program).splitlines()
     assert lines and lines == output_of(package_of_the_release, program).splitlines()
+
+
+@pytest.mark.parametrize("release", ["0.6.0"], indirect=True)
+def test_generated_programs_keep_the_rules_of_the_release_for_properties_exceptions_and_attributes(package_of_the_release):
+    program = f"import released_skipped_types as r; r.print_history({SEED}, {2000 if SEED else 120})"
+    lines = output_of(HERE.parent, program).splitlines()
+    assert lines and lines == output_of(package_of_the_release, program).splitlines()

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from typing import Any, Generic, Optional, TypeVar
 
+from .._values._active_types import ActiveTypes
 from .._values._codecs import Rules, decoder, encoder, initial_value
 from .._values._generated import UsualCall, answer_writer, usual_call
 from .._values._generated_packers import has_distinct_keys
-from .._values._schema import ProgramMismatch, Schema, items_of, lacks_version
+from .._values._schema import ProgramMismatch, items_of, lacks_version
 from .._values._types import Field
 from ._pages import PAGE_BYTES_MAX, USUAL_TAIL, with_page_size
 from ._replicated import Method, Model
@@ -19,19 +20,17 @@ T = TypeVar("T")
 class ActiveMethod:
     """A method as the active schema describes it. This program may have a different one, or none."""
 
-    def __init__(self, model: Model, schema: Schema, kind: str, name: str) -> None:
+    def __init__(self, model: Model, types: ActiveTypes, kind: str, name: str) -> None:
+        schema = types.schema
         self._model, self._schema, self._name, self._version = model, schema, name, schema.versions[kind, name]
-        path, own = f"{kind} {name}/{self._version}", set(model.items)
+        path = f"{kind} {name}/{self._version}"
         self.check = schema.checker(path, model.labels)
         self._method = next((method for method in model.methods.values() if method.call.path == path), None)
-        self._complete = self._method is not None and schema.below(path) <= own
         if self._method is not None:
-            self._call = schema.with_awaited(self._method.call)
+            self._call = schema.with_awaited(types.of(self._method.call))
+            self._complete = types.covers(self._call)
             self._decoders = {field.key: (field.name, decoder(field.type, Rules.CALL)) for field in self._call.fields}
-            result = self._method.result
-            # Encode only the active fields of the result, so that all replicas return the same bytes. That is possible
-            # only if this program has all of those fields.
-            self._result = schema.restrict(result) if schema.below(result.path) <= own else result
+            self._result = types.result(self._method.result)
             self._check_result = result_check(self._result)
             self._write_answer = answer_writer(self._result, self._check_result)
 
@@ -41,7 +40,7 @@ class ActiveMethod:
         if method is None:
             raise lacks_version(self._model.kind, self._name, self._version)
         if not self._complete:
-            self._schema.require_value(method.call, checked)
+            self._schema.require_value(self._call, checked)
         if len(checked) < len(self._decoders):
             for field in method.call.fields:
                 if field.default is None and field.key not in checked:
@@ -54,21 +53,21 @@ class ActiveMethod:
         method, decoders = self.require(checked), self._decoders
         arguments = {decoders[key][0]: decoders[key][1](value) for key, value in checked.items()}
         if len(arguments) < len(decoders):
-            arguments.update((field.name, _copy_default(field)) for field in method.call.fields if field.key not in checked)
-        return self._write_answer(method.function(method.owner.find(state), **arguments))
+            arguments.update((field.name, _copy_default(field)) for field in self._call.fields if field.key not in checked)
+        return self._write_answer(method.invoke(method.owner.find(state), **arguments))
 
     def usual_calls(self) -> dict[bytes, UsualCall]:
         """Returns generated code by the head of its calls. It accepts only calls that ``execute`` would run with the same
         arguments. There is none unless the schema describes exactly this program's arguments."""
         method, schema, labels = self._method, self._schema, self._model.labels
-        if method is None or schema.below(method.call.path) != set(items_of(method.call)) or not has_distinct_keys(method.call):
+        if method is None or not self._complete or not schema.items.issuperset(items_of(self._call)) or not has_distinct_keys(method.call):
             return {}
         find = method.owner.find if method.owner.attributes else None
         head, tail = method.call_head, b""
         if method.kind == "query":
             head, tail = with_page_size(head, PAGE_BYTES_MAX).removesuffix(USUAL_TAIL), USUAL_TAIL
         usual = usual_call(
-            head, tail, self._call, lambda t: schema.checker(t.path, labels), method.function, find, self._result, self._check_result
+            head, tail, self._call, lambda t: schema.checker(t.path, labels), method.invoke, find, self._result, self._check_result
         )
         return {head: usual}
 

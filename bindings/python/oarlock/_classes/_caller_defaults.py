@@ -54,12 +54,16 @@ def with_caller_defaults(method: F) -> F:
         return method
     names, values = function.__code__.co_varnames[: function.__code__.co_argcount], function.__defaults__ or ()
     defaults = [*zip(names[len(names) - len(values) :], values), *(function.__kwdefaults__ or {}).items()]
+    by_name = dict(defaults)
     defaults = [(name, value) for name, value in defaults if type(value) is CallerDefault]
     if not defaults:
         return method
 
     @functools.wraps(method)
     def call(*arguments: Any, **named: Any) -> Any:
+        omitted = names[len(arguments) : function.__code__.co_posonlyargcount]  # These cannot be passed by name.
+        if omitted and omitted[0] in by_name:
+            arguments += tuple(evaluated(name, by_name[name]) for name in omitted)
         given = {*names[: len(arguments)], *named}
         return method(*arguments, **named, **{name: evaluated(name, value) for name, value in defaults if name not in given})
 

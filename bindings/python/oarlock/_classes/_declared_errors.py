@@ -27,10 +27,11 @@ from .._errors import Error
 from .._machine import CommandError
 from .._msgpack import pack
 from .._topics import NotYet
-from .._values._codecs import Convert, Rules, decoder, encoder
+from .._values._active_types import ActiveTypes
+from .._values._codecs import Convert, encoder, tolerant_decoder
 from .._values._describer import Describer
 from .._values._forms import FORMS
-from .._values._schema import Schema, items_of
+from .._values._schema import items_of
 from .._values._types import SCALARS, Type
 
 log = logging.getLogger("oarlock")
@@ -109,8 +110,9 @@ def _attributes_of(error: Exception) -> dict[str, Any]:
 
 
 def _own_types(roots: Iterable[Type]) -> list[Type]:
-    """Returns the positions whose values have a class of the application."""
-    return [t for root in roots for t in root.walk() if t.cls is not None and t.cls.__module__ != "builtins" and t.cls not in FORMS]
+    """Returns the positions whose values have a class of the application. The name of a generic one is ambiguous."""
+    positions = (t for root in roots for t in root.walk() if t.cls is not None and not t.parameters)
+    return [t for t in positions if t.cls.__module__ != "builtins" and t.cls not in FORMS]
 
 
 def _annotated_types(cls: type, kind: type, describer: Describer) -> Iterator[Type]:
@@ -128,7 +130,7 @@ def _annotated_types(cls: type, kind: type, describer: Describer) -> Iterator[Ty
             trial.check_declarations()
         except (NameError, TypeError):
             continue
-        if _own_types([described]):
+        if _own_types([described]) and not trial.is_extended:  # The schema of a class that oarlock 0.6.0 accepts must stay.
             yield describer.describe(hint, *position)
 
 
@@ -141,7 +143,7 @@ class DeclaredErrors:
             self._add(kind.__name__, cls)
         annotated = [t for _, cls in sorted(self.classes.items()) for t in _annotated_types(cls, kind, describer)]
         self.items = {*map(_item_of, self.classes.values()), *(item for t in annotated for item in items_of(t))}
-        self.roots = [*annotated, *roots]
+        self.roots, self._loose_classes = [*annotated, *roots], describer.classes
         self._types = [*_FORM_TYPES, *_own_types(self.roots)]
 
     def _add(self, owner: str, cls: Any) -> None:
@@ -188,7 +190,7 @@ class DeclaredErrors:
         found = {t.cls: t for t in self._types if t.cls.__name__ == name}
         if len(found) != 1:
             raise TypeError(f"it has {len(found)} types with the name {name:.100}")
-        return decoder(found.popitem()[1], Rules.RESULT)(contents)
+        return tolerant_decoder(found.popitem()[1], self._loose_classes)(contents)
 
     def as_text(self, text: str) -> CommandError:
         """Returns the error for an exception that has arrived only as a text."""
@@ -224,8 +226,8 @@ def _names_exception(name: str) -> bool:
 class ActiveErrors:
     """Encodes exceptions as the active schema describes them, so that old and new programs return the same bytes."""
 
-    def __init__(self, declared: DeclaredErrors, schema: Schema) -> None:
-        self._declared, self._schema = declared, schema
+    def __init__(self, declared: DeclaredErrors, types: ActiveTypes) -> None:
+        self._declared, self._types, self._schema = declared, types, types.schema
 
     def details(self, error: Exception, is_query: bool = False) -> Optional[dict[str, Any]]:
         """Returns the second item of the answer."""
@@ -262,6 +264,6 @@ class ActiveErrors:
 
     @functools.cached_property
     def _encoders(self) -> dict[type, Convert]:
-        own = _own_types(map(self._schema.restrict, self._declared.roots))
+        own = _own_types(self._schema.restrict(self._types.of(root)) for root in self._declared.roots)
         active = {t.cls: t for t in own if f"{t.path} {t.kind}" in self._schema.items}
         return {t.cls: encoder(t) for t in (*_FORM_TYPES, *active.values())}

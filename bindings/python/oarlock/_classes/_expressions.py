@@ -1,7 +1,6 @@
 """Finds the type and the constant value of an expression in a constructor (design/python.md#plain-classes).
 
-Schemas depend on these types, and the results of old entries on these values. A later release may infer a type that is
-unknown today, and must change nothing else.
+Schemas depend on these types, and the results of old entries on these values. A later release must change neither.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ from types import FunctionType
 from typing import Any, NamedTuple, Optional
 
 from .._failures import is_ours
-from .._values._hints import alternatives, annotations_of
+from .._values._hints import alternatives, annotations_of, type_parameters
 from .._values._objects import RESOURCES
 from .._values._types import SCALARS, has_form
 from ._call_search import visible_names
@@ -66,7 +65,7 @@ def evaluate(annotation: Any, names: dict[str, Any]) -> Any:
 def names_in_class(cls: type) -> dict[str, Any]:
     """Returns the names that the annotations in the body of a class can use."""
     inner = {name: member for name, member in vars(cls).items() if isinstance(member, type)}
-    return {**getattr(sys.modules.get(cls.__module__), "__dict__", {}), cls.__name__: cls, **inner}
+    return {**getattr(sys.modules.get(cls.__module__), "__dict__", {}), **type_parameters(cls), cls.__name__: cls, **inner}
 
 
 def hint_of(value: Any) -> Any:

@@ -11,11 +11,14 @@ from typing import Any
 from .._running import prefix_of, running
 from .._values._schema import lacks_version
 from ._caller_defaults import evaluated
+from ._parameters import taking_names
 
 _Key = tuple[str, str]  # "command" or "query", and the name that callers use.
 
 # Each wrapper, with the newer versions that it overrides.
 _dispatchers: weakref.WeakKeyDictionary[Callable[..., Any], set[int]] = weakref.WeakKeyDictionary()
+
+_taking_names = functools.lru_cache(maxsize=1024)(taking_names)
 
 
 def dispatch_versions(kind: type, outdated: Container[_Key] = ()) -> None:
@@ -91,7 +94,9 @@ def _dispatcher(function: Callable[..., Any], key: _Key, version: int, inherited
         except TypeError:  # No proxy could send these arguments, so only the method itself can accept or refuse them.
             return function(self, *arguments, **named)
         bound.apply_defaults()  # A proxy also sends these defaults, and all arguments by name.
-        return getattr(self, attributes[active])(**{each: evaluated(each, value) for each, value in list(bound.arguments.items())[1:]})
+        values = {each: evaluated(each, value) for each, value in list(bound.arguments.items())[1:]}
+        invoke = _taking_names(method := getattr(type(self), attributes[active]))
+        return getattr(self, attributes[active])(**values) if invoke is method else invoke(self, **values)
 
     @functools.wraps(function)
     def dispatch(self: Any, /, *arguments: Any, **named: Any) -> Any:

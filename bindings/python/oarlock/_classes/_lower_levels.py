@@ -12,7 +12,7 @@ from .._running import Group, following
 from .._values import _state_hash
 from .._values._codecs import Rules, decoder, encoder
 from .._values._forms import Form
-from .._values._types import ANY, Type
+from .._values._types import ANY, LOOSE, Type
 
 
 def initial_state(root: Type, observe: Callable[[Any], None] = lambda constructed: None) -> Any:
@@ -21,6 +21,8 @@ def initial_state(root: Type, observe: Callable[[Any], None] = lambda constructe
     ``observe`` gets the state as the constructor has returned it."""
 
     def keep_container(t: Type) -> Type:
+        if t.kind == LOOSE:
+            return dataclasses.replace(t, kind="copy")
         return t if t.container is None else dataclasses.replace(t, cls=t.container, form=Form(t.container, copy.copy, copy.copy, None))
 
     root = root.map(keep_container)

@@ -6,7 +6,6 @@ Its constructor takes arguments and may read a clock, so this module reads the s
 from __future__ import annotations
 
 import ast
-import copy
 import functools
 import inspect
 import sys
@@ -18,7 +17,7 @@ from typing import Any, Optional, Union
 
 from .._values._hints import annotations_of, local_advice
 from .._values._objects import RESOURCES
-from .._values._records import Declared
+from .._values._records import Declared, copied
 from .._values._types import Layout, unannotated
 from ._expressions import Inferred, Scope, Untyped, evaluate, hint_of, names_in_class
 from ._source import definition_of
@@ -188,13 +187,13 @@ def _assigned_on_self(cls: type) -> set[str]:
     return found
 
 
-def _type_of(name: str, hints: tuple[Any, ...]) -> Any:
-    """Raises TypeError, whose text continues the attribute's name, unless all its assignments have a known type."""
+def _type_of(hints: tuple[Any, ...]) -> Any:
+    """Raises TypeError, whose text continues the attribute's name, if an annotation cannot be evaluated."""
     reasons = [hint.reason for hint in hints if isinstance(hint, Untyped)]
     if any(reasons):
         raise TypeError(f": {max(reasons)}")
     if reasons or all(hint is type(None) for hint in hints):
-        raise TypeError(f" needs a type: annotate it in __init__, as in `self.{name}: TYPE = ...`, or in the body of the class")
+        return object
     union: Any = Union
     return hints[0] if len(hints) == 1 else union[hints]
 
@@ -214,11 +213,7 @@ def _with_class_value(cls: type, name: str, assigned: Optional[Inferred]) -> Inf
 
 def copy_constant(make: Callable[[], Any]) -> Any:
     """Returns a default that shares no object with a constant of the program, unless that refuses to be copied."""
-    value = make()
-    try:
-        return copy.deepcopy(value)
-    except (AttributeError, TypeError):  # An immutable class with slots does so.
-        return value
+    return copied(make())
 
 
 def layout_of(cls: Any, local: frozenset[str], known: dict[str, type]) -> Optional[Layout]:
@@ -253,7 +248,7 @@ def _add_attribute(layout: Layout, name: str, hint: Any, assigned: Optional[Infe
             if make is None:
                 layout.refusals.append(f"{where} cannot be created without __init__. {local_advice(where)}")
             return
-        hint = _type_of(name, hints if hint in (None, typing.Final) else (hint,))
+        hint = _type_of(hints if hint in (None, typing.Final) else (hint,))
     except TypeError as error:
         layout.refusals.append(f"{where}{error}")
         hint = Any

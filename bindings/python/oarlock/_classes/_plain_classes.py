@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import ast
-import collections
 import dataclasses
 import functools
 import inspect
@@ -11,18 +10,14 @@ import typing
 from collections.abc import Iterable
 from typing import Any, Optional
 
-from .._values._hints import local_advice, refusal
+from .._values._forms import ALL_FORMS
+from .._values._hints import BARE, local_advice, refusal, type_parameters
 from .._values._objects import RESOURCES, attributes_of
 from .._values._records import is_model, record_of
 from .._values._types import SCALARS, has_form
 from ._call_search import visible_names
 from ._ordinary_classes import is_ordinary
 from ._source import definition_of
-
-_EXAMPLES: dict[type, str] = {
-    dict: "dict[..., ...]", list: "list[...]", tuple: "tuple[...]", type(None): "Optional[...]",
-    **{cls: f"{cls.__name__}[...]" for cls in (collections.Counter, collections.deque)}, collections.defaultdict: "defaultdict[..., ...]",
-}  # fmt: skip
 
 
 def is_plain(kind: type) -> bool:
@@ -98,7 +93,7 @@ def _annotated_assignments(kind: type) -> Optional[_Annotations]:
         definition = definition_of(function)
         if definition is None:
             return None
-        names = {**visible_names(function), base.__name__: base}
+        names = {**visible_names(function), **type_parameters(base), base.__name__: base}
         for node in ast.walk(definition):
             if not isinstance(node, ast.AnnAssign) or not isinstance(node.target, ast.Attribute):
                 continue
@@ -113,7 +108,7 @@ def _annotated_assignments(kind: type) -> Optional[_Annotations]:
 def _type_of(kind: type, name: str, value: Any, assigned: Optional[_Annotations]) -> Any:
     """Returns the type of an attribute that the class's body does not annotate. Raises TypeError if it is not known."""
     cls, where = type(value), f"{kind.__name__}.{name}"
-    advice = f"add the line `{name}: {_EXAMPLES.get(cls, cls.__name__)}` to the body of the class"
+    advice = f"add the line `{name}: {'object' if value is None else cls.__name__}` to the body of the class"
     if assigned is None:  # Infer nothing, because a server that has the source might find another type.
         raise TypeError(f"{where} needs a type, and the source of __init__ is not available: {advice}")
     if name in assigned:
@@ -122,8 +117,8 @@ def _type_of(kind: type, name: str, value: Any, assigned: Optional[_Annotations]
             return typing.get_type_hints(type("Holder", (), {"__annotations__": {name: text}}), names, names)[name]
         except (NameError, AttributeError, TypeError) as error:
             raise TypeError(f"{where}: cannot evaluate `{text}` ({error}): define or import its types before the class") from None
-    if cls in _EXAMPLES:
-        raise TypeError(f"{where} needs a type: {advice}")
-    if cls in SCALARS or has_form(cls) or dataclasses.is_dataclass(cls) or record_of(cls) is not None or is_ordinary(cls):
+    if value is None or (cls in BARE and cls is not object):
+        return object
+    if cls in SCALARS or cls in ALL_FORMS or has_form(cls) or dataclasses.is_dataclass(cls) or record_of(cls) is not None or is_ordinary(cls):
         return cls
     raise TypeError(f"{refusal(cls, where)}. {local_advice(name)}")

@@ -76,7 +76,7 @@ def _linked_types(program: Program) -> Iterator[tuple[str, ...]]:
 
 
 def _occurs_outside(t: Type, cls: type, other: type) -> bool:
-    return t.cls is cls or (t.cls is not other and any(_occurs_outside(inner, cls, other) for inner in t.inner))
+    return t.cls is cls or (t.cls is not other and any(_occurs_outside(inner, cls, other) for inner in t.inner if inner not in t.held))
 
 
 def _mutual_links(program: Program, bodies: list[Body]) -> Iterator[tuple[str, ...]]:

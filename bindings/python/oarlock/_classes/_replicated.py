@@ -18,22 +18,23 @@ from typing import Any, NamedTuple, Optional, TypeVar, Union, overload
 from .._machine import CommandError
 from .._msgpack import pack, unpack, unpack_at
 from .._running import prefix_of, running
-from .._values._codecs import Convert, Rules, decoder, encoder, initial_value
+from .._values._codecs import Convert, Rules, decoder, encoder, initial_value, tolerant_decoder
 from .._values._describer import Describer
 from .._values._generated import SUCCESS_HEAD, answer_reader, answer_writer, call_writer
 from .._values._hints import without_parameters
 from .._values._schema import STRICT_ITEM, items_of, unknown_argument
 from .._values._state import Writer
 from .._values._subclasses import own_names
-from .._values._types import ANY, Field, Type, go_name, unannotated
+from .._values._types import ANY, LOOSE, Field, Type, go_name, unannotated
 from . import _lower_levels
-from ._caller_defaults import CallerDefault, evaluated, with_caller_defaults
+from ._caller_defaults import evaluated, with_caller_defaults
 from ._changed_results import ChangedResults
 from ._declared_errors import DeclaredErrors
 from ._inference import Entrance, Program
 from ._initial import InitialStates
 from ._inner_calls import dispatch_versions
 from ._ordinary_classes import layout_of
+from ._parameters import are_named, default_of, hint_of, parameters_of, taking_names
 from ._plain_classes import declare_fields, is_plain, no_initial_state
 from ._sent_values import checking_calls, result_check
 
@@ -207,31 +208,44 @@ class Method:
         where, hints = f"{owner.kind.__name__}.{attribute}", typing.get_type_hints(function)
         path = f"{self.kind} {self.name}/{self.version}"
         self.arguments: dict[str, Field] = {}
-        for parameter in list(self.signature.parameters.values())[1:]:
-            name = parameter.name
-            if parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD, parameter.POSITIONAL_ONLY):
-                types.refuse(f"{where}: parameter {parameter} is not supported, because arguments are sent by name: use a named parameter")
-            elif name not in hints:
-                types.refuse(f"{where}: the argument {name} needs a type annotation")
-            key = go_name(name)
-            kind = types.describe(hints.get(name, Any), f"{path}.{key}", f"{where}({name})")
-            self.arguments[name] = Field(name, key, key, kind, _default_of(parameter))
-        if "return" not in hints:
-            types.refuse(f"{where} needs a return type; use None if it returns nothing")
+        parameters, self._classes = parameters_of(function), types.classes
+        self.invoke, self._is_named = taking_names(function), are_named(parameters)
+        types.is_extended |= not self._is_named
+        for parameter in parameters:
+            name, key = parameter.name, go_name(parameter.name)
+            kind = types.describe(hint_of(parameter, hints.get(name, object)), f"{path}.{key}", f"{where}({name})", owner.kind)
+            self.arguments[name] = Field(name, key, key, kind, default_of(parameter))
         # If two arguments share a key, the later one receives the value.
         self.call = Type("object", path, where, fields=tuple({field.key: field for field in self.arguments.values()}.values()))
         result_path = f"result {self.kind} {self.name}/{self.version}"
-        self.result = types.describe(hints.get("return"), result_path, f"the return value of {where}")
+        self.result = types.describe(hints.get("return", object), result_path, f"the return value of {where}", owner.kind)
+        self._refuse_unusable(types)
         self.decode_result = decoder(self.result, Rules.RESULT)
         self.write_answer, self.read_answer = answer_writer(self.result, result_check(self.result)), answer_reader(self.result)
         self._decoders = {field.key: (field.name, decoder(field.type, Rules.LEGACY)) for field in self.call.fields}
-        parameters = list(self.signature.parameters.values())[1:]
         self._positional = [p.name for p in parameters if p.kind is p.POSITIONAL_OR_KEYWORD]
         self._defaults = {p.name: p.default for p in parameters if p.default is not p.empty}
         self.call_head = pack({"Method": self.name, "Args": None})[:-1]  # A call continues with the dict of its arguments.
-        write_call = call_writer(self.call_head, list(self.arguments.values()), len(self._positional) == len(parameters), self._in_order)
         # It takes the positional and the named arguments of a call.
-        self.encode_call = checking_calls(write_call, self.arguments, self.kind == "command")
+        self.encode_call = self.call_encoder(self.arguments)
+
+    def _refuse_unusable(self, types: Describer) -> None:
+        where, first = self.call.where, next(iter(self.signature.parameters.values()), None)
+        if self.result.kind == LOOSE and self.kind == "command" and inspect.isgeneratorfunction(self.function):
+            types.refuse(f"{where} is a generator, whose body a command would not run: return a list")
+        if first is not None and first.kind is first.VAR_POSITIONAL and (self.result.kind == LOOSE or not self._is_named):
+            types.refuse(f"{where} has no parameter self: if a decorator has replaced the method, give its wrapper @functools.wraps")
+
+    def call_encoder(self, fields: dict[str, Field]) -> Callable[[tuple[Any, ...], dict[str, Any]], bytes]:
+        """Returns an ``encode_call`` for these types of the arguments."""
+        positional = not self._is_named or len(self._positional) == len(fields)
+        write = checking_calls(call_writer(self.call_head, list(fields.values()), positional, self._in_order), fields, self.kind == "command")
+        return write if self._is_named else lambda arguments, named: write(self._in_order(arguments, named), {})
+
+    @functools.cached_property
+    def decode_loose_result(self) -> Convert:
+        """Takes the place of ``decode_result`` for an answer that may hold a loose value."""
+        return tolerant_decoder(self.result, self._classes)
 
     def _in_order(self, arguments: tuple[Any, ...], named: dict[str, Any]) -> tuple[Any, ...]:
         """Returns a value for each argument. Defaults are filled in here, so a logged command keeps its meaning if the
@@ -241,7 +255,7 @@ class Method:
 
     def _bind(self, positional: Mapping[str, Any], arguments: tuple[Any, ...], named: dict[str, Any]) -> Mapping[str, Any]:
         values = {**self._defaults, **positional, **named}
-        if len(positional) == len(arguments) and values.keys() == self.arguments.keys() and positional.keys().isdisjoint(named):
+        if self._is_named and len(positional) == len(arguments) and values.keys() == self.arguments.keys() and positional.keys().isdisjoint(named):
             return values
         try:  # Signature.bind is slow, but it explains what is wrong.
             bound = self.signature.bind(None, *arguments, **named)
@@ -263,7 +277,7 @@ class Method:
 
     @functools.cached_property
     def _readers(self) -> list[tuple[str, Field, Convert]]:
-        return [(field.key, field, decoder(field.type, Rules.RESULT)) for field in self.call.fields]
+        return [(field.key, field, tolerant_decoder(field.type, self._classes)) for field in self.call.fields]
 
     def execute(self, state: Any, sent: dict[str, Any]) -> bytes:
         """Calls the method under the rules of a group that is not finalized, and returns the answer."""
@@ -271,17 +285,13 @@ class Method:
         if unknown:
             raise unknown_argument(self.name, self.version, unknown[0])
         arguments = {self._decoders[key][0]: self._decoders[key][1](value) for key, value in sent.items()}
-        return self.write_answer(self.function(self.owner.find(state), **arguments))
+        return self.write_answer(self.invoke(self.owner.find(state), **arguments))
 
 
 def _warn_if_async(function: Any, mark: _MethodMark) -> None:
     if inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function):
         text = f"the {mark.kind} {function.__qualname__} is async, so servers never run its body: remove `async`, even for callers in asyncio"
         warnings.warn_explicit(text, RuntimeWarning, function.__code__.co_filename, function.__code__.co_firstlineno, function.__module__)
-
-
-def _default_of(parameter: inspect.Parameter) -> Optional[Callable[[], Any]]:
-    return None if parameter.default is parameter.empty or type(parameter.default) is CallerDefault else lambda: parameter.default
 
 
 class _Options(NamedTuple):
@@ -322,10 +332,19 @@ class Model:
         self.migrations: dict[int, Callable[[Any], object]] = {}
         self.parts: list[Part] = []
         self.root = self._add_part(Part(kind, "", ()), types)
+        if types.is_extended:  # No earlier release has run this class, so its properties can have any type.
+            for owner in self.parts:
+                for attribute in [name for name, refusal in owner.properties.items() if refusal]:
+                    self._add_property(owner, attribute, types, extended=True)
         roots = [self.state, *(t for method in self.methods.values() for t in (method.call, method.result))]
         listed = [*options.errors, *(cls for inner in self.parts[1:] for cls in get_model(inner.kind).options.errors)]
         self.errors = DeclaredErrors(kind, listed, roots, types)
+        self.classes = types.classes
+        if any(root.holds_loose_values for root in roots):
+            roots.append(self.classes.union)
         types.check_declarations()
+        if self.state.holds_loose_values:
+            self.state = self.state.with_held(self.classes.union.inner)
         self.versions = self._version_range()
         legacy = sorted(key for key, method in self.commands.items() if method.legacy)
         self.newest = {name: max(v for n, v in legacy if n == name) for name, _ in self.commands if name in dict(legacy)}
@@ -350,7 +369,7 @@ class Model:
         self.encode_state = encoder(self.state)
         self.initial, self.lower_state = InitialStates(self.state, options.strict), _lower_levels.state_type(self.state)
         self._changed_results = ChangedResults(self.state, self.packages)
-        self._compares_with_0_3_0 = not options.strict and not is_plain(kind)  # That release refused a plain class.
+        self._compares_with_0_3_0 = not options.strict and not is_plain(kind) and not types.is_extended  # That release refused the others.
         try:
             if self._compares_with_0_3_0:
                 self._changed_results.create_initial_state()
@@ -396,15 +415,17 @@ class Model:
                 if mark.version > 1 or any(name == owner.prefix + attribute for name, _ in self.queries):
                     advice = "use oarlock.active_version(self) in it, or add a query with a new name"
                     raise TypeError(f"{owner.kind.__name__}.{attribute} is a property, which cannot have versions: {advice}")
-                self._add_property(owner, attribute, functools.partial(Method, owner, attribute, member.fget, mark), types)
+                self._add_property(owner, attribute, types, extended=False)
         for name, inner in _parts_of(owner.kind).items():
             prefix = f"{owner.prefix}{types.first_name(owner.kind, name)}."
             owner.parts[name] = self._add_part(Part(inner, prefix, (*owner.attributes, name)), types)
         return owner
 
-    def _add_property(self, owner: Part, attribute: str, describe: Callable[[Describer], Method], types: Describer) -> None:
+    def _add_property(self, owner: Part, attribute: str, types: Describer, extended: bool) -> None:
+        getter = getattr(owner.kind, attribute).fget
+        describe = functools.partial(Method, owner, attribute, getter, getter.__oarlock__)
         # Earlier releases ignored the mark, so an unsupported type must fail only a read of the property, not the class.
-        owner.properties[attribute] = types.refusals_of(describe)
+        owner.properties[attribute] = types.refusals_of(describe, extended)
         if not owner.properties[attribute]:
             owner.methods[attribute] = describe(types)
             self._add_method(owner.prefix + attribute, owner.methods[attribute])
@@ -442,6 +463,11 @@ class Model:
         extra = [field for field in new.arguments.values() if field.name not in old.arguments and field.default is None]
         if extra or not set(old.arguments) <= set(new.arguments):
             raise TypeError(f"{self.kind.__name__}: version {version} of {name} must accept every call of version {before}")
+        # Callers of the old version can neither send nor read a type that they do not know.
+        pairs = [(old.result, new.result), *((field.type, new.arguments[field.name].type) for field in old.arguments.values())]
+        for first, second in pairs:
+            if first.kind == LOOSE and second.kind not in (LOOSE, "NoneType"):
+                raise TypeError(f"{second.where} has an annotation, so {first.where} needs the same one")
 
 
 def get_model(kind: Any) -> Model:

@@ -21,7 +21,7 @@ from .._errors import TooLarge
 from .._values._codecs import new_container, progress
 from .._values._objects import RESOURCES, attributes_of, settings_of
 from .._values._records import watched_fields
-from .._values._types import SCALARS, Field, Type
+from .._values._types import LOOSE, SCALARS, Field, Type
 from ._changed_results import show_warning
 from ._constructors import resets
 from ._derived import has_changed
@@ -68,7 +68,7 @@ def checking_calls(encode: _Encode, fields: Mapping[str, Field], is_command: boo
         finally:
             progress.check_size = None
 
-    has_any_depth = any(t.target or t.kind == "any" for field in fields.values() for t in field.type.walk())
+    has_any_depth = any(t.target or t.kind in ("any", LOOSE) for field in fields.values() for t in field.type.walk())
     return limiting if has_any_depth else checking
 
 
@@ -82,7 +82,7 @@ def result_check(t: Type) -> Optional[Callable[[Any], None]]:
 
     if any(inner.inactive - inner.attributes for inner in t.walk()):  # Attributes are never active in a result.
         return None
-    return check if any(inner.has_fields for inner in t.walk()) else None
+    return check if t.holds_loose_values or any(inner.has_fields for inner in t.walk()) else None
 
 
 class _Sample:
@@ -135,6 +135,9 @@ class _Sample:
 
 def _type_of(t: Type, value: Any) -> Type:
     t = t.target or t
+    if t.classes is not None:
+        variant = t.classes.union.by_class.get(type(value))
+        return t if variant is None else variant.type
     variant = t.by_class.get(type(value)) or next((variant for variant in t.variants if isinstance(value, variant.cls)), None)
     return t if variant is None else variant.type.target or variant.type
 
@@ -146,7 +149,7 @@ def _inside(t: Type, value: Any) -> Iterable[_Item]:
         own = attributes_of(value) if t.record is None else t.record.values(value, t.keys)
         return [(field.type, own[field.name], field.default) for field in t.fields if field.name in own]
     base: Any = next((base for base in (dict, list, tuple, collections.deque) if isinstance(value, base)), None)
-    may_have_items = bool(t.children) or t.kind == "any"
+    may_have_items = bool(t.children) or t.kind in ("any", LOOSE)
     if base is None or not may_have_items:
         return ()
     types = t.children if t.fixed else itertools.repeat(t.children[0] if t.children else t)

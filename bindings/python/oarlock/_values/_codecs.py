@@ -15,11 +15,12 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple, Optional
 
 from .._msgpack import DEPTH_MAX
+from . import _loose
 from ._after_restore import marked_names, rebuilt
 from ._forms import Form
 from ._objects import Undo, attributes_of, set_attribute
-from ._records import EXTRA
-from ._types import KEYS, RECURSIVE, SCALARS, Field, SentAsInt, Type
+from ._records import EXTRA, copied
+from ._types import KEYS, LOOSE, RECURSIVE, SCALARS, Field, LooseClasses, SentAsInt, Type
 
 Convert = Callable[[Any], Any]
 
@@ -58,6 +59,8 @@ def _count_container() -> None:
 
 def type_mismatch(value: Any, wanted: str) -> TypeError:
     """Returns the error for a value of the wrong type."""
+    if _loose.is_marked(value):
+        return TypeError(_loose.ANNOTATED)
     # This text can be part of a replicated result: do not reword it.
     return TypeError(f"{type(value).__name__} where {wanted} is needed: {value!r:.100}")
 
@@ -78,6 +81,12 @@ def encoder(t: Type, arguments: bool = False) -> Convert:
 def decoder(t: Type, rules: Rules, default: Optional[Callable[[], Any]] = None) -> Convert:
     """Returns a function that converts plain values to values of type ``t``. ``default`` is that of their field."""
     return _Decoders(rules).of(t, default)
+
+
+def tolerant_decoder(t: Type, classes: LooseClasses) -> Convert:
+    """Returns a decoder for results that also accepts a loose value at any position, because the servers may not have
+    the caller's annotations yet."""
+    return _TolerantDecoders(classes).of(t)
 
 
 class _Converters:
@@ -138,8 +147,18 @@ class _Decoders(_Converters):
         return lambda value: new_container(t, convert(value), default and default())
 
 
+class _TolerantDecoders(_Decoders):
+    def __init__(self, classes: LooseClasses) -> None:
+        super().__init__(Rules.RESULT)
+        self._classes = classes
+
+    def _build(self, t: Type, default: Optional[Callable[[], Any]]) -> Convert:
+        typed, loose = super()._build(t, default), _loose_decoder(t.path, self._classes, self.rules)
+        return lambda value: loose(value) if _loose.is_marked(value) else typed(value)
+
+
 def new_container(t: Type, contents: Any, like: Any) -> Any:
-    """Returns a Counter, defaultdict or deque. Plain values lack its factory or maximum length, so ``like`` supplies
+    """Returns the ``container`` of a type. Plain values lack its factory or maximum length, so ``like`` supplies
     that, unless items would be lost."""
     if t.container is collections.deque:
         maxlen = getattr(like, "maxlen", None)
@@ -260,7 +279,7 @@ def sequence_converter(element: Convert, name: str, source: Any, target: Any) ->
 
 
 def _sequence_encoder(t: Type, encoders: _Encoders) -> Convert:
-    cls = Sequence if t.abstract else t.container or t.cls
+    cls = Iterable if t.container in (list, iter) else Sequence if t.abstract else t.container or t.cls
     convert = sequence_converter(encoders.of(t.children[0]), cls.__name__, cls, list)
 
     def encode(value: Any) -> Any:
@@ -485,9 +504,12 @@ def _union_encoder(t: Type, encoders: _Encoders) -> Convert:
     return encode
 
 
-def _recursion_encoder(t: Type, encoders: _Encoders) -> Convert:
+def _levels_of(path: str) -> int:
+    return len(re.findall(r"[.\[|]", path))
+
+
+def _limiting_depth(convert: Convert, levels: int) -> Convert:
     """Counts the levels itself, because a RecursionError depends on the server and would stop the replica."""
-    convert, levels = encoders.repeated(t), len(re.findall(r"[.\[|]", t.kind))
 
     def encode(value: Any) -> Any:
         _count_container()
@@ -504,6 +526,52 @@ def _recursion_encoder(t: Type, encoders: _Encoders) -> Convert:
     return encode
 
 
+def _loose_encoder(t: Type, encoders: _Encoders) -> Convert:
+    classes, arguments, path = t.classes, encoders.arguments, t.path
+    assert classes is not None
+
+    def write_other(value: Any) -> Any:
+        variant = (classes.union if arguments else classes.active).by_class.get(type(value))
+        if variant is None:
+            return _loose.write_built_in(value, path, write)
+        if (key := (variant.name, arguments)) not in classes.converters:
+            classes.converters[key] = encoder(variant.type, arguments)
+        return {variant.name: classes.converters[key](value)}
+
+    def write(value: Any) -> Any:
+        return value if type(value) in SCALARS else write_inner(value)
+
+    write_inner, write_whole = _limiting_depth(write_other, 1), _limiting_depth(write_other, _levels_of(path) + 2)
+    # This text can be part of a replicated result: do not reword it.
+    context = "the command has run, but its result cannot be sent: " if path.startswith("result command ") else f"{t.where}: " if arguments else ""
+
+    def encode(value: Any) -> Any:
+        try:
+            return _loose.marked(value if type(value) in SCALARS else write_whole(value))
+        except TypeError as error:
+            if not context or path.startswith(LOOSE):
+                raise
+            raise TypeError(f"{context}{error}") from None
+
+    return encode
+
+
+def _loose_decoder(path: str, classes: LooseClasses, rules: Rules) -> Convert:
+    def read_object(name: str, contents: Any) -> Any:
+        if (key := (name, rules)) not in classes.converters:
+            if (t := classes.union.by_name.get(name)) is None:
+                raise TypeError(f"no annotation of this program names the class {name!s:.100}")
+            classes.converters[key] = tolerant_decoder(t, classes) if rules is Rules.RESULT else decoder(t, Rules.CALL)
+        return classes.converters[key](contents)
+
+    def decode(value: Any) -> Any:
+        if rules is Rules.RESULT and not _loose.is_marked(value):
+            raise TypeError(_loose.ANNOTATED)
+        return _loose.read(_loose.unmarked(value), path, read_object)
+
+    return decode
+
+
 class _Codec(NamedTuple):
     """What calls need for one family of types. Each function gets the type."""
 
@@ -514,8 +582,10 @@ class _Codec(NamedTuple):
 
 _CODECS = {
     "any": _Codec(lambda t, _: _encode_any, lambda t, _: lambda value: value, lambda t: None),
+    LOOSE: _Codec(_loose_encoder, lambda t, decoders: _loose_decoder(t.path, t.classes, decoders.rules), lambda t: None),
+    "copy": _Codec(lambda t, _: copied, lambda t, _: lambda value: value, lambda t: None),  # It stays in the process.
     "scalar": _Codec(lambda t, encoders: encoders.scalar(t.cls), lambda t, _: scalar_converter(t.cls), lambda t: t.cls()),
-    "form": _Codec(lambda t, encoders: encoders.form(t), lambda t, _: form_decoder(t.cls.__name__, t.form), lambda t: t.form.empty),
+    "form": _Codec(lambda t, encoders: encoders.form(t), lambda t, _: form_decoder(t.cls.__name__, t.form), lambda t: bytearray() if t.cls is bytearray else t.form.empty),
     "sequence": _Codec(
         _sequence_encoder,
         lambda t, decoders: sequence_converter(decoders.of(t.children[0]), (t.container or t.cls).__name__, list, t.cls),
@@ -537,14 +607,16 @@ _CODECS = {
         lambda t, decoders: union_converter({name: decoders.of(inner) for name, inner in t.by_name.items()}, keep_name=False),
         lambda t: None,
     ),
-    "recursion": _Codec(_recursion_encoder, lambda t, decoders: decoders.repeated(t), lambda t: None),
+    "recursion": _Codec(
+        lambda t, encoders: _limiting_depth(encoders.repeated(t), _levels_of(t.kind)), lambda t, decoders: decoders.repeated(t), lambda t: None
+    ),
 }
 
 
 def _codec(t: Type) -> _Codec:
     if t.layout is not None:
         return _CODECS["ordinary"]
-    if t.kind in ("any", "object", "union"):
+    if t.kind in ("any", LOOSE, "copy", "object", "union"):
         return _CODECS[t.kind]
     if t.kind.startswith(RECURSIVE):
         return _CODECS["recursion"]

@@ -11,12 +11,12 @@ import typing
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Optional
 
-from ._forms import FORMS, enum_form, enum_members
-from ._hints import ABSTRACT, FORM_NAMES, alternatives, by_class, refusal
+from ._forms import ALL_FORMS, FORMS, enum_form, enum_members
+from ._hints import ABSTRACT, BARE, FORM_NAMES, ITERABLES, alternatives, by_class, refusal, substituted, variables_of
 from ._records import Record, record_of
 from ._types import (
-    ANY, KEYS, MAPPINGS, RECURSIVE, SCALARS, UNION, Field, Layout, Type, Variant, assigned_names, go_name, has_form, set_by_post_init,
-    unannotated, untyped_fields,
+    ANY, KEYS, LOOSE, MAPPINGS, RECURSIVE, SCALARS, UNION, Field, Layout, LooseClasses, Type, Variant, assigned_names, go_name, has_form,
+    loose_type, set_by_post_init, unannotated, untyped_fields,
 )  # fmt: skip
 
 POSITIONS_MAX = 20_000  # With recursive types, their number can grow exponentially. No schema could hold so many.
@@ -25,13 +25,23 @@ POSITIONS_MAX = 20_000  # With recursive types, their number can grow exponentia
 FindLayout = Callable[[Any, frozenset[str], dict[str, type]], Optional[Layout]]
 
 
-def _is_tuple_key(key: Type) -> bool:
-    """Reports whether the values are tuples that can be hashed, and that equal their decoded copies."""
+def _is_released_key_part(t: Type) -> bool:
+    return bool(t.cls is tuple or t.kind == "NamedTuple" or (t.form and t.cls is not bytearray) or t.variants or t.cls in SCALARS - {float})
 
-    def is_tuple(t: Type) -> bool:
-        return t.cls is tuple or t.kind == "NamedTuple"
 
-    return is_tuple(key) and all(is_tuple(t) or t.form or t.variants or t.cls in SCALARS - {float} for t in key.walk())
+def _is_key(key: Type) -> bool:
+    """Reports whether the values can be hashed, and equal their decoded copies."""
+
+    def is_frozen(t: Type) -> bool:
+        return t.kind == "object" and t.layout is None and t.cls.__dataclass_params__.frozen and t.cls.__eq__ is not object.__eq__
+
+    if key.kind != LOOSE and (key.optional or key.variants or key.cls in (bool, type(None))):
+        return False
+    return all(_is_released_key_part(t) or t.kind in (LOOSE, "float") or is_frozen(t) for t in key.walk())
+
+
+def _member_name(cls: Any) -> str:
+    return re.sub(r"\W", "_", getattr(cls, "__name__", ""))
 
 
 class Describer:
@@ -46,6 +56,10 @@ class Describer:
         self._root, self._find_layout = root, find_layout
         self._layouts: dict[type, Layout] = {}
         self._is_trial = False
+        self.is_extended = False  # It has described something that oarlock 0.6.0 refuses.
+        self.classes = LooseClasses(lambda: copy.copy(self)._describe_declared())
+        self._declared: set[type] = set()
+        self._self: Any = root  # What Self means outside all classes.
         self._assigned = assigned_names(root) - {field.name for field in dataclasses.fields(root)}  # Maybe on nested objects.
         self._dropped: set[tuple[str, str]] = set()
         self._local: set[tuple[str, str]] = set()
@@ -78,29 +92,70 @@ class Describer:
         self._refusals.setdefault((owner, where.rpartition(".")[2], text.removeprefix(where)) if owner else text, text)
         return ANY
 
-    def refusals_of(self, describe: Callable[[Describer], object]) -> str:
-        """Tries a description on a copy, and returns what it refuses."""
+    def refusals_of(self, describe: Callable[[Describer], object], extended: bool) -> str:
+        """Tries a description on a copy, and returns what it refuses. Unless it may be ``extended``, that includes what
+        earlier releases left out of the schema."""
         trial = copy.deepcopy(self)
         trial._refusals.clear()
-        trial._is_trial = True
+        trial._is_trial, trial.is_extended = not extended, False
         try:
             describe(trial)
         except (AttributeError, NameError, SyntaxError, TypeError) as error:  # An annotation cannot be evaluated.
             return f"{type(error).__name__}: {error}"
+        if trial.is_extended and not extended:
+            trial.refuse("the result of this property needs a complete annotation with other types: add one, or use a method")
         return "; ".join(trial._refusals.values())
 
-    def _owner(self) -> type:
-        return next((key for key, _ in reversed(self._open) if isinstance(key, type)), self._root)
+    def _innermost(self, otherwise: Any) -> Any:
+        """Returns the class around the current position, with its parameters."""
+        return next((key for key, _ in reversed(self._open) if not isinstance(key, dict)), otherwise)
 
-    def describe(self, hint: Any, path: str, where: str) -> Type:
-        """Returns the type of a state, an argument or a result. It is valid only if ``check_declarations`` passes."""
-        return self._describe(hint, path, where).linked()
+    def _owner(self) -> type:
+        owner: type = self._innermost(self._root)
+        return typing.get_origin(owner) or owner
+
+    def describe(self, hint: Any, path: str, where: str, owner: Optional[type] = None) -> Type:
+        """Returns the type of a state, or of an argument or a result of a method of ``owner``. It is valid only if
+        ``check_declarations`` passes."""
+        self._self = owner or self._root
+        t = self._describe_in_class(hint, path, where).linked()
+        self._declared.update(inner.cls for inner in t.walk() if inner.declares_class and inner.kind != "TypedDict")
+        return t
+
+    def _describe_declared(self) -> Type:
+        """Describes the classes for loose values. Those name their class, so two classes with one name are left out."""
+        self._open, self._around, self._positions = [], [], 0
+        classes = self._declared - {self._root}
+        names = {cls: self._former.get((UNION, _member_name(cls)), _member_name(cls)) for cls in classes}
+        counts = collections.Counter(names.values())
+        variants = [Variant(name, cls, self._describe(cls, f"{LOOSE}|{name}", cls.__name__)) for cls, name in names.items() if counts[name] == 1]
+        return self._union(variants, LOOSE, "a value without an annotation").linked()
+
+    def _describe_in_class(self, hint: Any, path: str, where: str) -> Type:
+        """Describes an annotation that may use the type variables of its class."""
+        if self._needs_variables(hint):
+            self.is_extended = True
+            hint = substituted(hint, variables_of(self._innermost(self._self)))
+        return self._describe(hint, path, where)
+
+    def _needs_variables(self, hint: Any) -> bool:
+        """Reports whether a type has variables, apart from those that are ignored, as in Queue[T]."""
+        has_variables = bool(getattr(hint, "__parameters__", None))
+        members = alternatives(hint, self._owner().__module__) if has_variables else [hint]
+        inner = (argument for member in members if has_variables for argument in typing.get_args(member))
+        return any(isinstance(member, typing.TypeVar) for member in members) or any(map(self._needs_variables, inner))
+
+    def _resolved(self, member: Any) -> Any:
+        if getattr(member, "_name", None) == "Self" and not isinstance(member, type):
+            self.is_extended = True
+            return self._innermost(self._self)
+        return object if isinstance(member, typing.TypeVar) else member
 
     def _describe(self, hint: Any, path: str, where: str) -> Type:
         self._positions += bool(self._positions)
         if self._positions > POSITIONS_MAX:
             return self.refuse(f"{self._root.__name__} has too many classes that contain each other: keep them in dicts, and refer to them by key")
-        members = alternatives(hint, self._owner().__module__)
+        members = list(map(self._resolved, alternatives(hint, self._owner().__module__)))
         if (members, len(self._open)) in self._around:
             return self.refuse(f"{where} has an alias that contains itself: use a class or a union for the repeated part", where)
         self._around.append((members, len(self._open)))
@@ -142,18 +197,38 @@ class Describer:
             return dataclasses.replace(self._describe(classes.pop(), path, where), choices=parameters, optional=None in parameters)
         if isinstance(hint, type) and hint in SCALARS:
             return Type(hint.__name__, path, where, hint)
-        if has_form(hint):
+        if has_form(hint) or (isinstance(hint, type) and origin is None and hint in ALL_FORMS):
             return self._describe_form(hint, path, where)
-        if dataclasses.is_dataclass(hint) and isinstance(hint, type):
-            return self._enclosing(hint, path, where, self._describe_dataclass)
-        if (record := record_of(hint)) is not None:
-            return self._enclosing(hint, path, where, lambda *_: self._describe_record(record, path, where))
-        if (layout := self._layout_of(hint)) is not None:
-            return self._enclosing(hint, path, where, lambda *_: self._describe_ordinary(layout, path, where))
+        if (t := self._describe_class(hint, path, where)) is not None:
+            return t
+        if (origin or hint) in tuple(ITERABLES) and path.startswith("result query ") and not self._open:
+            self.is_extended = True
+            item = self._describe(parameters[0] if parameters else object, path + "[]", where)
+            return Type("list", path, where, list, container=ITERABLES[origin or hint], children=(item,))
+        if not parameters and (origin or hint) in BARE:
+            self.is_extended = True
+            return loose_type(path, where, self.classes)
         t = self._describe_container(ABSTRACT.get(origin, origin), parameters, path, where) if parameters else None
         if t is None:
             return self.refuse(refusal(hint, where), where)
         return dataclasses.replace(t, abstract=True) if origin in ABSTRACT else t
+
+    def _describe_class(self, hint: Any, path: str, where: str) -> Optional[Type]:
+        """Returns None unless a type is a class with fields, such as Order or Box[int]."""
+        origin = typing.get_origin(hint)
+        cls = origin if getattr(origin, "__parameters__", ()) else hint
+        if dataclasses.is_dataclass(cls) and isinstance(cls, type):
+            t = self._enclosing(hint, path, where, lambda *_: self._describe_dataclass(cls, path, where))
+        elif (record := record_of(cls)) is not None:
+            t = self._enclosing(hint, path, where, lambda *_: self._describe_record(record, path, where))
+        elif (layout := self._layout_of(cls)) is not None:
+            t = self._enclosing(hint, path, where, lambda *_: self._describe_ordinary(layout, path, where))
+        else:
+            return None
+        if cls is hint:
+            return t
+        self.is_extended = True
+        return dataclasses.replace(t, parameters=typing.get_args(hint))
 
     def _describe_container(self, origin: Any, parameters: tuple[Any, ...], path: str, where: str) -> Optional[Type]:
         if origin is list or (origin is tuple and parameters[1:] == (Ellipsis,)):
@@ -170,8 +245,10 @@ class Describer:
 
     def _describe_mapping(self, cls: Any, key_hint: Any, value_hint: Any, path: str, where: str) -> Type:
         key = self._describe(key_hint, path + "[key]", where)
-        if key is not ANY and (key.optional or not (key.cls in KEYS or key.form or _is_tuple_key(key))):
-            self.refuse(f"{where}: the keys of a dict must be str, int, bytes, {FORM_NAMES}, or a tuple or NamedTuple of these", where)
+        if key is not ANY and not _is_key(key):
+            allowed = f"str, int, float, bytes, {FORM_NAMES}, or a tuple, NamedTuple or frozen dataclass of these"
+            self.refuse(f"{where}: the keys of a dict must be {allowed}", where)
+        self.is_extended |= cls is collections.OrderedDict or not all(map(_is_released_key_part, key.walk()))
         return Type(
             f"{cls.__name__}[{key.kind}]", path, where, dict, container=None if cls is dict else cls, key=key.cls,
             key_choices=key.choices, key_type=None if key.cls in KEYS else key, children=(self._describe(value_hint, path + "[]", where),),
@@ -181,7 +258,7 @@ class Describer:
         """Names each member after its class, so that neither its position nor the other members matter."""
         variants: list[Variant] = []
         for cls, members in groups.items():
-            record, present = record_of(cls), re.sub(r"\W", "_", getattr(cls, "__name__", ""))
+            record, present = record_of(cls), _member_name(cls)
             self._classes.setdefault(UNION, set()).add(present)
             name = self._former.get((UNION, present), present)
             for member in members:
@@ -192,6 +269,9 @@ class Describer:
                     text = "its members must differ in their names and in the classes of their values: use classes with different names"
                     self.refuse(f"{where}: the union cannot tell {member!r} from another member; {text}", where)
                 variants.append(variant)
+        return self._union(variants, path, where)
+
+    def _union(self, variants: list[Variant], path: str, where: str) -> Type:
         dropped = frozenset(name for owner, name in self._dropped if owner == UNION)
         return Type("union", path, where, variants=tuple(sorted(variants, key=lambda v: v.name)), dropped=dropped, indirect=True)
 
@@ -212,7 +292,7 @@ class Describer:
                 self.refuse(f"{inner} is a field, so it cannot be local: {advice}", inner)
             if key in dropped or any(key == other.key for other in fields) or not re.fullmatch(r"[\w-]+", key):
                 self.refuse(f"{inner} would be sent as {key!r}, which is taken or has other characters than a name: use another name", inner)
-            t = self._describe(hint, f"{path}.{key}", inner)
+            t = self._describe_in_class(hint, f"{path}.{key}", inner)
             if getattr(cls, "model_config", {}).get("use_enum_values") and any(part.members for part in t.walk()):
                 self.refuse(f"{inner} does not hold its Enum, because the model has use_enum_values: use a Literal of the values", inner)
             fields.append(Field(name, key, key, t, default, omissible=omissible))
@@ -223,7 +303,8 @@ class Describer:
 
     def _describe_form(self, cls: type, path: str, where: str) -> Type:
         if not issubclass(cls, enum.Enum):
-            return Type(cls.__name__, path, where, cls, form=FORMS[cls])
+            self.is_extended |= cls not in FORMS
+            return Type(cls.__name__, path, where, cls, form=ALL_FORMS[cls])
         members = frozenset(enum_members(cls))
         if not members or not all(name.isidentifier() for name in members):
             return self.refuse(f"{where}: {cls.__name__} needs at least one member, and each name must be an identifier", where)
@@ -259,7 +340,7 @@ class Describer:
             if field.stored != field.key:
                 self.refuse(f"{t.cls.__name__}.{field.name} and another field would both be sent as {field.key!r}: use another name")
         # A schema has no attributes for a result, so they would stay inactive there, and be omitted in silence.
-        attributes = t.attributes.difference(layout.local) if path.startswith("state") else frozenset()
+        attributes = t.attributes.difference(layout.local) if path.startswith(("state", LOOSE)) else frozenset()
         return dataclasses.replace(t, local=t.local.union(layout.local), attributes=attributes)
 
     def _describe_object(self, t: Type, hints: dict[str, Any]) -> Type:
@@ -274,7 +355,7 @@ class Describer:
             if key in dropped or (len(rivals) > 1 and former[field.name] != field.name):
                 self.refuse(f"{where}.{field.name}: the name of a dropped or renamed field cannot be used again", f"{where}.{field.name}")
             stored = key if field.name == min(rivals, key=lambda name: (len(name), name)) else "_" + field.name
-            inner = self._describe(hints[field.name], f"{path}.{stored}", f"{where}.{field.name}")
+            inner = self._describe_in_class(hints[field.name], f"{path}.{stored}", f"{where}.{field.name}")
             fields.append(field._replace(key=key, stored=stored, type=inner))
         return self._with_attributes(dataclasses.replace(t, fields=tuple(fields), dropped=dropped))
 
@@ -298,6 +379,7 @@ class Describer:
         """Raises one TypeError for all refusals, and for each entry of ``dropped``, ``renamed`` or ``local`` that does
         not fit the classes that were described."""
         root = self._root.__name__
+        self._classes.setdefault(UNION, set()).update(map(_member_name, self._declared))  # A loose value can name each.
         for option, names in (("dropped", self._dropped), ("local", self._local)):
             for owner, name in sorted(names):
                 if owner not in self._classes:

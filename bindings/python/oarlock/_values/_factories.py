@@ -10,7 +10,7 @@ import inspect
 from typing import Any
 
 from ._objects import attributes_of
-from ._types import ANY, Type
+from ._types import ANY, LOOSE, Type
 
 DEPTH_MAX = 8  # The search ends at this depth, because a factory may create ever deeper defaultdicts.
 
@@ -38,7 +38,7 @@ class Factories:
             if t.has_fields:
                 found[f"{t.path} class"] = t.cls
             for field in t.fields:
-                if field.default is not None and field.type.cls is dict:
+                if field.default is not None and (field.type.cls is dict or field.type.kind == LOOSE):
                     _search(found, field.type, f"{field.type.path} default", field.default(), 0)
         return found
 

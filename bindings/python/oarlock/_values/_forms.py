@@ -1,4 +1,4 @@
-"""The classes that calls and snapshots hold as one string or number: enums, dates, times, Decimal and UUID.
+"""The classes that calls and snapshots hold as one string or number: enums, dates, times, Decimal, UUID and others.
 
 Every server must accept the same values, and the parsers of the standard library accept more with each version of
 Python. So a pattern decides what is valid here. Logs contain these forms, so they must not change.
@@ -9,8 +9,11 @@ from __future__ import annotations
 import datetime
 import decimal
 import enum
+import fractions
 import functools
+import ipaddress
 import operator
+import pathlib
 import re
 import sys
 import uuid
@@ -96,6 +99,45 @@ FORMS: dict[type, Form] = {
     decimal.Decimal: Form(str, _write_decimal, _read_decimal, decimal.Decimal()),
     uuid.UUID: Form(str, str, _read_uuid, uuid.UUID(int=0)),
 }
+
+
+def _canonical(write: Callable[[Any], str], parse: Callable[[str], Any], empty: Any) -> Form:
+    """Returns a form that reads only what it writes, whatever else ``parse`` accepts."""
+
+    def read(text: str) -> Any:
+        value = parse(text)
+        if write(value) != text:
+            raise ValueError(text)
+        return value
+
+    return Form(str, write, read, empty)
+
+
+def _write_fraction(value: fractions.Fraction) -> str:
+    return f"{value.numerator:#x}/{value.denominator:#x}"  # A setting of Python limits the length of decimal numbers.
+
+
+def _parse_fraction(text: str) -> fractions.Fraction:
+    return fractions.Fraction(*(int(part, 16) for part in _groups("(-?0x[0-9a-f]+)/(0x[1-9a-f][0-9a-f]*)", text)))
+
+
+def _write_ipv6(value: Any) -> str:
+    """Writes all digits, because the short form of some addresses has changed in Python 3.13."""
+    address = getattr(value, "network_address", value)
+    text = address.packed.hex(":", 2) + (f"%{address.scope_id}" if address.scope_id else "")
+    return str(text) if type(value) is ipaddress.IPv6Address else f"{text}/{getattr(value, 'network', value).prefixlen}"
+
+
+BYTEARRAY = Form(bytes, bytes, bytearray, bytearray())
+
+# Like an enum, such a class has its form only in a program that declares it. In others, a path may be a server's own.
+DECLARED_FORMS: dict[type, Form] = {
+    fractions.Fraction: _canonical(_write_fraction, _parse_fraction, fractions.Fraction()),
+    **{cls: _canonical(str, cls, cls()) for cls in (type(pathlib.Path()), pathlib.PurePosixPath)},
+    **{cls: _canonical(str, cls, cls(0)) for cls in (ipaddress.IPv4Address, ipaddress.IPv4Interface, ipaddress.IPv4Network)},
+    **{cls: _canonical(_write_ipv6, cls, cls(0)) for cls in (ipaddress.IPv6Address, ipaddress.IPv6Interface, ipaddress.IPv6Network)},
+}
+ALL_FORMS = {**FORMS, **DECLARED_FORMS, bytearray: BYTEARRAY}
 
 
 def member_names(kind: str, text: str) -> list[str]:

@@ -136,6 +136,8 @@ class _Reader:
         general = [f"{value}, at = unpack_at(data, at, {depth})"]
         if t.cls in SCALARS:
             general.append(f"if type({value}) not in {self._source.constant(classes)}: return None")
+        elif t.kind == "any":
+            general.append(f"if type({value}) is dict and None in {value}: return None")  # It may be a loose value.
         self._lines += general if t.kind == "any" else unpacking_lines(self._source, [t.form.plain] if t.form else classes, value, general)
         return value
 

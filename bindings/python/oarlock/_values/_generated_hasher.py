@@ -44,7 +44,7 @@ def _flat_cases(source: Source, t: Type, value: str) -> list[Case]:
     for cls in scalar_classes(t):
         is_short = f" and len({value}) <= {Hasher.bytes_max}" if cls in (str, bytes) else ""
         cases.append((f"type({value}) is {constant(cls)}{is_short}", value))
-    if t.kind == "any":
+    if t.is_any:
         cases += (case for text in TEXT_TYPES for case in _flat_cases(source, text, value))
     return cases + tuple_cases(source, t, value, tuple, functools.partial(_flat_cases, source), f"{constant(_condensed)}(parts)")
 

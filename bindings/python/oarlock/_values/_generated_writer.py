@@ -12,7 +12,7 @@ from ._generator import (
     own_fields, packing_cases, per_type, set_fields, type_of_class,
 )  # fmt: skip
 from ._records import EXTRA, FIELDS_SET
-from ._state import COPIED_STRING_MAX, PACK_DEPTH, Attribute, Unstorable, Writer, Written, classes_in
+from ._state import COPIED_STRING_MAX, PACK_DEPTH, Attribute, Unstorable, Writer, Written, classes_in, locations_in
 from ._subclasses import class_name
 from ._types import ANY, SCALARS, Type
 
@@ -32,10 +32,8 @@ REFERENCE_HEAD = head_of("shared")
 @per_type
 def shared_classes(root: Type) -> dict[type, tuple[bytes, Type]]:
     """Returns, for each class with generated code, the head and the type of its instances in the table of shared values."""
-    return {
-        cls: (head_of("at", [other.path for other in root.walk() if other.cls is cls], cls.__name__), t)
-        for cls, t in classes_in(root).items() if is_class(t)
-    }  # fmt: skip
+    locations = locations_in(root)
+    return {cls: (head_of("at", *locations[cls]), t) for cls, t in classes_in(root).items() if is_class(t)}
 
 
 @per_type
@@ -68,7 +66,7 @@ def _packing_lines(source: Source, t: Type, value: str, scans: bool = False) -> 
 
 def _scanning_lines(source: Source, t: Type, value: str) -> list[str]:
     """Has the effects of ``_packing_lines`` on the Writer."""
-    if t.kind == "any":
+    if t.is_any:
         is_short = f"type({value}) in {source.constant(SCALARS - {str, bytes})} or type({value}) is str and len({value}) <= {COPIED_STRING_MAX}"
         return [f"if not ({is_short}): writer.pack_instance({source.constant(t)}, {value}, depth)"]
     if t.cls not in SCALARS:

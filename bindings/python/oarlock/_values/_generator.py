@@ -147,7 +147,7 @@ _PACKED_SCALARS: dict[type, Case] = {
 
 def scalar_classes(t: Type) -> list[type]:
     """Returns the classes of the scalars that are usual at a position."""
-    return [cls for cls in _PACKED_SCALARS if cls is t.cls or t.kind == "any" or (t.optional and cls is type(None))]
+    return [cls for cls in _PACKED_SCALARS if cls is t.cls or t.is_any or (t.optional and cls is type(None))]
 
 
 def form_cases(source: Source, t: Type, value: str, of_member: Callable[[str], Any], of_text: str) -> list[Case]:

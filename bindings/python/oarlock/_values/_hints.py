@@ -15,7 +15,12 @@ from ._forms import FORMS
 
 FORM_NAMES = ", ".join(["an Enum", *(cls.__name__ for cls in FORMS)])
 ABSTRACT: dict[Any, type] = {abc.Sequence: list, abc.MutableSequence: list, abc.Mapping: dict, abc.MutableMapping: dict}
+# The results of queries that are sent as lists, and the ``container`` of each.
+ITERABLES: dict[Any, Any] = {abc.Iterable: list, abc.Collection: list, abc.Iterator: iter, abc.Generator: iter}
+# These are loose if they have no parameters.
+BARE = (object, list, tuple, dict, collections.deque, collections.Counter, collections.defaultdict, collections.OrderedDict, *ABSTRACT)
 
+_PATHS = {pathlib.Path: type(pathlib.Path()), pathlib.PurePath: pathlib.PurePosixPath}  # The classes of their instances.
 _UNIONS = (Union, getattr(types, "UnionType", Union))
 _QUALIFIERS = ("Annotated", "Final", "Required", "NotRequired", "ReadOnly")
 # These classes of pydantic only select a validator. The values have another class.
@@ -32,6 +37,11 @@ def annotations_of(owner: Any) -> dict[str, Any]:
 
         return annotationlib.get_annotations(owner, format=annotationlib.Format.FORWARDREF)
     return dict(vars(owner).get("__annotations__", {}) if isinstance(owner, type) else owner.__annotations__)
+
+
+def type_parameters(cls: type) -> dict[str, Any]:
+    """Returns the T of ``class Box[T]``, by name."""
+    return {parameter.__name__: parameter for parameter in vars(cls).get("__type_params__", ())}
 
 
 def local_advice(name: str) -> str:
@@ -52,11 +62,30 @@ def qualifiers(hint: Any) -> list[str]:
 
 def _alias_value(hint: Any) -> Any:
     alias = typing.get_origin(hint) or hint
-    value, arguments = alias.__value__, dict(zip(alias.__type_params__, typing.get_args(hint)))
-    if isinstance(value, typing.TypeVar):
-        return arguments.get(value, value)
-    parameters = getattr(value, "__parameters__", ()) if arguments else ()
-    return value[tuple(arguments.get(parameter, parameter) for parameter in parameters)] if parameters else value
+    return substituted(alias.__value__, dict(zip(alias.__type_params__, typing.get_args(hint))))
+
+
+def substituted(hint: Any, variables: dict[Any, Any]) -> Any:
+    """Replaces type variables with their values."""
+    if isinstance(hint, typing.TypeVar):
+        return variables.get(hint, hint)
+    parameters = getattr(hint, "__parameters__", ()) if variables else ()
+    is_bare_class = isinstance(hint, type) and typing.get_origin(hint) is None and not hasattr(hint, "__pydantic_root_model__")
+    return hint[tuple(variables.get(parameter, parameter) for parameter in parameters)] if parameters and not is_bare_class else hint
+
+
+def variables_of(hint: Any) -> dict[Any, Any]:
+    """Returns the values of the type variables of a class such as ``Box[int]``, and of its bases. A variable that has no
+    value, or several, stands for itself."""
+    cls = typing.get_origin(hint) or hint
+    parameters = getattr(cls, "__parameters__", ())
+    own = dict(zip(parameters, typing.get_args(hint) or parameters))
+    found = dict(own)
+    for base in vars(cls).get("__orig_bases__", getattr(cls, "__bases__", ())):
+        for variable, value in variables_of(base).items():
+            value = substituted(value, own)
+            found[variable] = value if found.get(variable, value) == value else variable
+    return {variable: value for variable, value in found.items() if isinstance(variable, typing.TypeVar)}
 
 
 def without_parameters(hint: Any) -> Any:
@@ -87,6 +116,8 @@ def alternatives(hint: Any, module: str) -> list[Any]:
         inner = [hint.__supertype__]
     elif isinstance(hint, type) and hint.__module__.startswith("pydantic.") and hint.__name__ in _VALIDATED:
         return [_VALIDATED[hint.__name__]]
+    elif hint is pathlib.Path or hint is pathlib.PurePath:
+        return [_PATHS[hint]]
     else:
         return [type(None) if hint is None else without_parameters(hint)]
     return [member for item in inner for member in alternatives(item, module)]
@@ -113,10 +144,7 @@ def by_class(members: list[Any]) -> dict[Any, list[Any]]:
 # The first row that matches a class applies.
 _REPLACEMENTS: list[tuple[Any, str]] = [
     ((bytes, bytearray, memoryview), "bytes"), ((str, pathlib.PurePath), "str"), (int, "int"), (float, "float"),
-    (complex, "tuple[float, float]"), (collections.Counter, "Counter[...] with the type of its keys"),
-    (abc.Mapping, "dict[..., ...] with the types of its keys and values"),
-    (tuple, "tuple[...] with the types of its items, or a NamedTuple with annotations"),
-    (collections.deque, "deque[...] with the type of its items"), (abc.Iterable, "list[...] with the type of its items"),
+    (complex, "tuple[float, float]"), (abc.Mapping, "dict"), (tuple, "tuple, or a NamedTuple"), (abc.Iterable, "list"),
     (datetime.tzinfo, "str, for the name of the zone"), (abc.Callable, "an Enum whose members select the code"),
 ]  # fmt: skip
 
@@ -125,15 +153,13 @@ def _replacement(hint: Any) -> Optional[str]:
     cls = typing.get_origin(hint) or hint
     if cls is typing.Final:
         return "Final[...] with the type of its value"
-    if isinstance(cls, typing.TypeVar) or (cls is not hint and typing.Generic in getattr(cls, "__mro__", ())):
-        return "a type without type variables"
-    if not isinstance(cls, type) or cls is object:
+    if not isinstance(cls, type):
         return None
     if getattr(cls, "_is_protocol", False):
         return "a union of the classes that implement it"
     if any(base.__module__.startswith("pydantic") and base.__name__ == "BaseModel" for base in cls.__mro__):
         return "a BaseModel of pydantic 2"
-    if cls.__module__.startswith(("pydantic", "ipaddress", "fractions")):
+    if cls.__module__.startswith("pydantic"):
         return "str"
     own = "a class of your own that keeps all its data in attributes, without __new__ or a base class from Python's library"
     return next((name for bases, name in _REPLACEMENTS if issubclass(cls, bases)), own)

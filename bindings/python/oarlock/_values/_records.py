@@ -70,7 +70,7 @@ class NamedTupleRecord(Record):
 
     def fields(self) -> list[Declared]:
         hints, defaults = typing.get_type_hints(self.cls), self.cls._field_defaults
-        return [Declared(name, hints.get(name), _copier(defaults[name]) if name in defaults else None) for name in self.cls._fields]
+        return [Declared(name, hints.get(name, object), _copier(defaults[name]) if name in defaults else None) for name in self.cls._fields]
 
     def values(self, instance: Any, keys: Keys) -> dict[str, Any]:
         return {name: item for name, item in zip(self.cls._fields, instance) if name in keys}
@@ -185,6 +185,14 @@ class ModelRecord(Record):
 RECORD_KINDS = frozenset(record.kind for record in (ModelRecord, NamedTupleRecord, TypedDictRecord))
 
 
+def copied(value: Any) -> Any:
+    """Returns a deep copy, or the value itself if it refuses to be copied."""
+    try:
+        return copy.deepcopy(value)
+    except (AttributeError, TypeError):  # A lock does so, and an immutable class with slots.
+        return value
+
+
 def _copier(value: Any) -> Callable[[], Any]:
     return functools.partial(copy.deepcopy, value)
 
@@ -220,7 +228,7 @@ def record_of(hint: Any) -> Optional[Record]:
         return None
     if is_model(hint):
         return ModelRecord(hint)
-    if issubclass(hint, tuple) and hasattr(hint, "_fields") and typing.get_type_hints(hint).keys() >= set(hint._fields):
+    if issubclass(hint, tuple) and hasattr(hint, "_fields"):
         return NamedTupleRecord(hint)
     if issubclass(hint, dict) and hasattr(hint, "__optional_keys__"):
         return TypedDictRecord(hint)

@@ -13,6 +13,9 @@ An item is a path, a space and a fact. Snapshots and logs contain the items, so 
     state.Payment member=Card             one of its members, which is named after its class
     state.Payment|Card object             the type of that member; also "BaseModel", "NamedTuple" or "TypedDict"
     state.Tree.Kids[] recursive:.Kids[]   the type at the path without that ending, here state.Tree
+    state.Notes loose                     no annotation names all its types
+    loose union                           the program has a loose value, which can hold each of its declared classes
+    loose member=Card                     one of those classes; its type is at loose|Card
     state attribute=cache                 an attribute that is not a field
     state attributes=stored               the class is strict, so snapshots also hold its unchanged attributes
     command add/1 object                  version 1 of the command add, whose arguments are described like fields
@@ -32,6 +35,7 @@ from typing import Any, Optional
 
 from .._failures import Explained
 from .._msgpack import pack, unpack
+from . import _loose
 from ._codecs import (
     Convert,
     dict_converter,
@@ -46,14 +50,14 @@ from ._codecs import (
     union_converter,
     unknown_field,
 )
-from ._forms import FORMS, member_names
+from ._forms import ALL_FORMS, member_names
 from ._records import EXTRA, RECORD_KINDS
-from ._types import RECURSIVE, SCALARS, UNION, Field, Type, assigned_names, go_name, repeated_path
+from ._types import LOOSE, RECURSIVE, SCALARS, UNION, Field, Type, assigned_names, go_name, repeated_path
 
 STRICT_ITEM = "state attributes=stored"
 DEFAULT_BYTES_MAX = 64  # A longer default is not copied into the schema.
 _CLASSES = {cls.__name__: cls for cls in SCALARS}
-_FORMS = {cls.__name__: form for cls, form in FORMS.items()}
+_FORMS = {cls.__name__: form for cls, form in ALL_FORMS.items()}
 
 
 class ProgramMismatch(Explained, RuntimeError):
@@ -62,17 +66,16 @@ class ProgramMismatch(Explained, RuntimeError):
 
 def items_of(t: Type) -> Iterator[str]:
     """Yields the items that describe the state, the arguments of a method, or its result."""
-    root = t.path.partition(" ")[0]
     for inner in t.walk():
         yield f"{inner.path} {inner.kind}"
         if inner.optional:
             yield f"{inner.path} optional"
         yield from (f"{inner.path} member={name}" for name in (*inner.members, *inner.by_name))
-        if root == "state":
+        if inner.path.startswith(("state", LOOSE)):
             yield from (f"{inner.path} attribute={inner.first_name(name)}" for name in inner.attributes)
         for field in inner.fields:
             yield f"{inner.path} field={field.stored}"
-            if root in ("command", "query") and (field.default is not None or field.omissible):
+            if inner.path.startswith(("command ", "query ", LOOSE)) and (field.default is not None or field.omissible):
                 packed = _packed_default(field) if field.constant else None
                 value = "own" if packed is None or len(packed) > DEFAULT_BYTES_MAX else packed.hex()
                 yield f"{field.type.path} default={value}"
@@ -95,6 +98,7 @@ class Schema:
         for item in sorted(self.items):
             path, _, fact = item.rpartition(" ")
             self._facts.setdefault(path, []).append(fact)
+        self._class_checkers: dict[str, Convert] = {}
         self.versions: dict[tuple[str, str], int] = {}  # The highest version for each kind and name of a method.
         for path in self._facts:
             kind, _, rest = path.partition(" ")
@@ -102,7 +106,7 @@ class Schema:
             if kind in ("command", "query") and version.isdigit():
                 self.versions[kind, name] = max(int(version), self.versions.get((kind, name), 0))
 
-    def _kind(self, path: str) -> Optional[str]:
+    def kind(self, path: str) -> Optional[str]:
         """Returns None if the members disagreed on the type when the path became active."""
         return next((fact for fact in self._facts.get(path, ()) if "=" not in fact and fact != "optional"), None)
 
@@ -173,7 +177,7 @@ class Schema:
     def _restrict(self, t: Type) -> Type:
         if not t.inner and not t.attributes and t.target is None:
             return t
-        if self._kind(t.path) != t.kind:
+        if self.kind(t.path) != t.kind:
             return t.map(lambda same: same)  # Copy it, because its recursions get other targets.
         keys, attributes = self._values(t.path, "field"), self._attributes(t)
         # A field is also active if the schema has it as an attribute without an annotation, because it already holds
@@ -190,7 +194,7 @@ class Schema:
 
     def require_state(self, t: Type) -> None:
         """Raises ProgramMismatch unless the program can hold every state that this schema allows."""
-        kind = self._kind(t.path)
+        kind = self.kind(t.path)
         if kind is None:
             return
         if kind != t.kind or (self._optional(t.path) and not t.optional):
@@ -215,18 +219,38 @@ class Schema:
         return self._checker(path, labels, {})
 
     def _checker(self, path: str, labels: dict[str, str], built: dict[str, Convert]) -> Convert:
-        kind = self._kind(path)
+        kind = self.kind(path)
         if kind is not None and kind.startswith(RECURSIVE):
             convert = _deferred(built, repeated_path(path, kind))
+        elif kind == LOOSE:
+            convert = self._loose_checker(path)
         elif kind is not None:
             convert = built[path] = self._kind_checker(kind, path, labels, lambda step: self._checker(path + step, labels, built))
         else:
             convert = _refuse_disputed
         return (lambda value: None if value is None else convert(value)) if self._optional(path) and kind != "any" else convert
 
+    def _loose_checker(self, path: str) -> Convert:
+        names = set(self._values(LOOSE, "member"))
+
+        def check_object(name: str, contents: Any) -> Any:
+            if name not in names:
+                # This text can be part of a replicated result: do not reword it.
+                raise TypeError(f"the class {name!s:.100} is not active: it becomes so when every member of the group declares it")
+            if name not in self._class_checkers:
+                self._class_checkers[name] = self.checker(f"{LOOSE}|{name}", {f"{LOOSE}|{name}": name})
+            return self._class_checkers[name](contents)
+
+        def check(value: Any) -> Any:
+            plain = _loose.unmarked(value)
+            _loose.read(plain, path, lambda name, contents: None)  # It checks the built-in types.
+            return _loose.marked(_loose.with_objects(plain, check_object))
+
+        return check
+
     def _kind_checker(self, kind: str, path: str, labels: dict[str, str], inner: Callable[[str], Convert]) -> Convert:
         if kind == "any":
-            return lambda value: value
+            return _refuse_loose
         if kind in _CLASSES:
             return scalar_converter(_CLASSES[kind])
         if kind in _FORMS:
@@ -241,9 +265,9 @@ class Schema:
             return sequence_converter(inner("[]"), kind.partition("[")[0], list, list)
         if kind.startswith("tuple["):
             return tuple_converter([inner(f"[{i}]") for i in range(int(kind[6:-1]))], list)
-        if kind.startswith(("dict[", "Counter[", "defaultdict[")):
+        if kind.startswith(("dict[", "Counter[", "defaultdict[", "OrderedDict[")):
             key = kind.partition("[")[2][:-1]
-            if key.startswith(("tuple[", "NamedTuple")):
+            if key.startswith(("tuple[", "NamedTuple", "object", "float", LOOSE)):
                 return pairs_converter(inner("[key]"), inner("[]"), list)
             return dict_converter(scalar_converter(_CLASSES[key]) if key in _CLASSES else inner("[key]"), inner("[]"))
         return _refuse_disputed
@@ -281,12 +305,12 @@ class Schema:
         program lacks if they have their default value."""
         if value is None and (t.optional or t.kind == "any"):
             return
-        if self._kind(t.path) != t.kind or (value is None and t.cls is not type(None)):
+        if self.kind(t.path) != t.kind or (value is None and t.cls is not type(None)):
             raise ProgramMismatch(
                 f"the call has {type(value).__name__} for {t.where}, whose type has changed in this program: keep the "
                 "old type, and add a method or an argument with a new name"
             )
-        for name in member_names(t.kind, value) if t.members else split_variant(value)[:1] if t.variants else ():
+        for name in member_names(t.kind, value) if t.members else split_variant(value)[:1] if t.kind == "union" else ():
             if name not in t.members and name not in t.by_name:
                 raise ProgramMismatch(lacks_member("the call", t, name))
         if t.has_fields:
@@ -299,14 +323,17 @@ class Schema:
     def omit_defaults(self, t: Type, value: Any, path: str) -> None:
         """Removes from plain arguments each default that is outside this schema. ``path`` is the position of the
         arguments in this schema, whose version of the method may not be the caller's."""
-        if value is None or self._kind(path) != t.kind:
+        if value is None or self.kind(path) != t.kind:
             return
         for field in t.fields:
             if field.stored == field.key and field.key in value and field.key not in self._values(path, "field"):
                 if pack(value[field.key]) == _packed_default(field):
                     del value[field.key]
         for inner, item in _parts(t, value):
-            self.omit_defaults(inner, item, repeated_path(path, t.kind) if inner is t.target else path + inner.path[len(t.path) :])
+            if t.kind == LOOSE:
+                self.omit_defaults(inner, item, LOOSE)
+            else:
+                self.omit_defaults(inner, item, repeated_path(path, t.kind) if inner is t.target else path + inner.path[len(t.path) :])
 
 
 def may_hold_default(t: Type, value: Any) -> bool:
@@ -323,6 +350,10 @@ def _parts(t: Type, value: Any) -> Iterable[tuple[Type, Any]]:
     """Returns the plain values directly inside a plain value, with their types."""
     if t.target is not None:
         return [(t.target, value)]
+    if t.classes is not None:
+        objects: list[Any] = []
+        _loose.with_objects(_loose.unmarked(value), lambda name, contents: objects.append([name, contents]))
+        return [(t.classes.union, item) for item in objects]
     if t.variants:
         name, item = split_variant(value)
         return [(t.by_name[name], item)]
@@ -358,6 +389,12 @@ def _member_checker(kind: str, label: str, members: set[str]) -> Convert:
         return value
 
     return check
+
+
+def _refuse_loose(value: Any) -> Any:
+    if _loose.is_marked(value):
+        raise TypeError(_loose.ANNOTATED)
+    return value
 
 
 def _refuse_disputed(value: Any) -> Any:

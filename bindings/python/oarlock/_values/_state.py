@@ -1,7 +1,8 @@
 """Converts the state of a replicated class to plain values and back, without changing it.
 
-A value that has its declared type is written as in a call, except that a TypedDict is written as if declared as Any, and
-a dict with tuples as keys is tagged. Python does not enforce annotations, so any other value is written as a Tagged list:
+A value that has its declared type is written as in a call, except that a TypedDict and a loose value are written as if
+declared as Any, and that a bytearray and a ``paired`` dict are tagged. Python does not enforce annotations, so any other
+value is written as a Tagged list:
 
     is VALUE                      a scalar of another type than the declared one
     list, tuple, set, frozenset   followed by the items; deque has its maximum length first
@@ -51,7 +52,7 @@ from ._schema import lacks_field, lacks_member
 from ._schema import ProgramMismatch
 from ._stored_attributes import StoredAttributes, is_used
 from ._subclasses import Subclasses, class_name, find_class
-from ._types import ANY, KEYS, SCALARS, Type, go_name
+from ._types import ANY, KEYS, LOOSE, SCALARS, Type, go_name
 
 # A state may nest this many levels deeper than a call, because it stores arguments inside its own containers.
 EXTRA_DEPTH = 50
@@ -114,9 +115,24 @@ class Attribute(NamedTuple):
     value: Any
 
 
+def _class_positions(root: Type) -> list[Type]:
+    """Leaves out the positions inside the ``held`` classes, because their classes are held too, once they are active."""
+    positions = (t for t in root.walk() if t.declares_class and (not t.path.startswith(LOOSE) or t in root.held))
+    return sorted(positions, key=lambda t: t.path if t.parameters else "")  # The order of fields must not choose the parameters.
+
+
 def classes_in(root: Type) -> dict[type, Type]:
-    """Returns the first position of each enum and each class with fields in a type."""
-    return {t.cls: t for t in reversed(list(root.walk())) if t.has_fields or t.members}
+    """Returns the first position of each declared class in a type."""
+    return {t.cls: t for t in reversed(_class_positions(root))}
+
+
+def locations_in(root: Type) -> dict[type, tuple[list[str], str]]:
+    """Returns the PATHS and the NAME of each declared class. Neither leads from Box[date] to Box[str]."""
+    positions = _class_positions(root)
+    return {
+        cls: ([other.path for other in positions if other.cls is cls and other.parameters == t.parameters], cls.__name__ + "[...]" * bool(t.parameters))
+        for cls, t in classes_in(root).items()
+    }
 
 
 def element_types(t: Type, mapping: bool, count: int) -> Iterable[Type]:
@@ -156,9 +172,9 @@ class Writer:
         self._level, self._subclasses = level, Subclasses(self._classes)
         self._string_max = COPIED_STRING_MAX if level >= 2 else sys.maxsize
         # Below level 2, name factories only for a class that oarlock 0.3.0 cannot run.
-        self._factories = factories if level >= 2 or any(t.container is collections.defaultdict for t in root.walk()) else None
+        self._factories = factories if level >= 2 or any(t.container is collections.defaultdict or t.classes for t in root.walk()) else None
         self._strings: dict[tuple[type, Any], Any] = {}
-        self._paths = {cls: [t.path for t in root.walk() if t.cls is cls] for cls in self._classes}
+        self._locations = locations_in(root)
         self._seen: dict[int, Any] = {}  # It holds the objects, so that their ids are not reused.
         self._numbers: dict[int, int] = {}  # The ids of values with several references.
         self._shared: dict[int, Any] = {}
@@ -201,7 +217,7 @@ class Writer:
             if (variant := t.by_class.get(cls)) is not None:
                 plain = self._value(variant.type, value, where, depth + (cls not in SCALARS))
                 return plain if cls in SCALARS else [variant.name, plain]
-            if t.kind == "TypedDict":  # Count it as tagged, because a call has it in another form.
+            if t.kind in ("TypedDict", LOOSE):  # Count it as tagged, because a call has it in another form.
                 t, self.tagged = ANY, True
         if cls in SCALARS:
             if length_hint(value) <= self._string_max:
@@ -226,7 +242,7 @@ class Writer:
         return self._tag("shared", number)
 
     def _in_form(self, t: Type, value: Any) -> Any:
-        return None if t.form is None or self._zone(value) else write_exactly(t.form, value)
+        return None if t.form is None or t.cls is bytearray or self._zone(value) else write_exactly(t.form, value)
 
     def _zone(self, value: Any) -> list[str]:
         return [name] if self._level >= 2 and (name := zone_name(value)) is not None else []
@@ -249,7 +265,7 @@ class Writer:
         if (declared := self._classes.get(cls)) is not None:
             plain = write_exactly(declared.form, value) if declared.form else self._contents(declared, value, cls, where, depth + 1)
             if plain is not None:
-                return self._tag("at", self._paths[cls], cls.__name__, plain)
+                return self._tag("at", *self._locations[cls], plain)
         name, base = class_name(cls), _base_of(cls)
         if find_class(name) is cls:
             if isinstance(value, enum.Enum):
@@ -264,7 +280,10 @@ class Writer:
         if cls in (datetime.datetime, datetime.time):
             detail = "fold=1" if value.fold else f"a time zone of type {type(value.tzinfo).__name__}"
             return self._refuse(value, f"{where} holds a {cls.__name__} with {detail}", "convert it to datetime.timezone.utc, with fold=0")
-        return self._refuse(value, f"{where} holds a value of type {cls.__name__}")
+        problem = f"{where} holds a value of type {cls.__name__}"
+        if self._root.holds_loose_values and cls.__module__ != "builtins":
+            return self._refuse(value, problem, f"name its class in an annotation, such as list[{cls.__name__}], or replace the value")
+        return self._refuse(value, problem)
 
     def _refuse(self, value: Any, problem: str, advice: str = "replace it with a value of the declared type") -> Tagged:
         if self._copying:
@@ -418,8 +437,8 @@ class Reader:
         self.subclass_names: dict[str, set[str]] = collections.defaultdict(set)  # The stored fields and attributes.
         self._where = root.where  # The field that is being read.
         self._attributes = StoredAttributes(root, initial, self._subclasses)
-        self._paths = {t.path: t for t in root.walk() if t.has_fields or t.members}
-        self._names = {cls.__name__: t for cls, t in classes_in(root).items()}
+        self._paths = {t.path: t for t in root.walk() if t.declares_class}
+        self._names = {cls.__name__: t for cls, t in classes_in(root).items() if not t.parameters}
         self._shared: dict[int, Any] = {}
         self._built: dict[int, Any] = {}
         self._unconstructed: list[Unconstructed] = []
@@ -462,7 +481,7 @@ class Reader:
             t = t.target or t
             if t.kind == "union" and cls is not Tagged:
                 return self._variant(t, plain, initial)
-            if t.kind == "TypedDict":
+            if t.kind in ("TypedDict", LOOSE):
                 return decoder(t, Rules.CALL)(plain) if self._legacy else self._value(ANY, plain, None, number)
         if cls is Tagged:
             return self._tagged(t, plain[0], plain[1:], initial, number)

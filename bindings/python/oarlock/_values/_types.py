@@ -8,16 +8,17 @@ import dis
 import enum
 import functools
 import inspect
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, NamedTuple, Optional
 
-from ._forms import FORMS, Form
+from ._forms import DECLARED_FORMS, FORMS, Form
 from ._hints import annotations_of
 from ._records import Declared, Record
 
 SCALARS = frozenset((int, float, str, bytes, bool, type(None)))
 KEYS = (str, int, bytes)
-MAPPINGS = (dict, collections.Counter, collections.defaultdict)
+MAPPINGS = (dict, collections.Counter, collections.defaultdict, collections.OrderedDict)
+LOOSE = "loose"  # The kind of a loose value, and the path of the union of all declared classes.
 RECURSIVE = "recursive:"  # The kind continues with the path that leads from the repeated type to this position.
 UNION = "Union"  # In ``dropped`` and ``renamed``, this class stands for all unions.
 
@@ -80,12 +81,12 @@ class Type:
     where: str  # The position in messages.
     cls: Any = None  # The class of the values; None for Any, unions, recursion and the arguments of a method.
     optional: bool = False
-    container: Any = None  # Counter, defaultdict or deque. They are sent like ``cls``, which is then dict or list.
+    container: Any = None  # Such as Counter or deque. It is sent like ``cls``, which is then dict or list.
     choices: tuple[Any, ...] = ()  # The values of a Literal. They are not in the schema, so only callers check them.
     key: Any = None  # The class of a dict's keys.
     key_choices: tuple[Any, ...] = ()
-    key_type: Optional[Type] = None  # The type of a dict's keys, if they have a form or are tuples.
-    form: Optional[Form] = None  # How the values are written, if the class is an enum or is in FORMS.
+    key_type: Optional[Type] = None  # The type of a dict's keys, unless they are in KEYS.
+    form: Optional[Form] = None  # How the values are written, if the class is an enum or is in ALL_FORMS.
     members: frozenset[str] = frozenset()  # The names of an enum's members.
     children: tuple[Type, ...] = ()  # The elements of a container: one type for all, or one for each.
     fields: tuple[Field, ...] = ()
@@ -104,7 +105,10 @@ class Type:
     layout: Optional[Layout] = None  # It is set for an ordinary class, whose kind is "object" too.
     variants: tuple[Variant, ...] = ()  # The members of a union, sorted by name.
     target: Optional[Type] = dataclasses.field(default=None, repr=False)  # The enclosing type that this one repeats.
-    indirect: bool = False  # A state stores the values under another type: this is a union, a TypedDict or a recursion.
+    indirect: bool = False  # A state stores the values under another type: this is loose, a union, a TypedDict or a recursion.
+    classes: Optional[LooseClasses] = dataclasses.field(default=None, repr=False)  # It is set for a loose value.
+    held: tuple[Type, ...] = ()  # For a whole state, the declared classes that its loose values can hold.
+    parameters: tuple[Any, ...] = ()  # The int of Box[int], if the class is generic.
 
     @property
     def has_fields(self) -> bool:
@@ -112,8 +116,23 @@ class Type:
         return self.kind == "object" or self.record is not None
 
     @property
+    def declares_class(self) -> bool:
+        """Whether values of this class are known only through an annotation."""
+        return self.cls is not None and (self.has_fields or bool(self.members) or (self.form is not None and self.cls in DECLARED_FORMS))
+
+    @property
+    def is_any(self) -> bool:
+        """Whether the values are written like Any. Loose values are, but only in a state."""
+        return self.kind == "any" or (self.kind == LOOSE and self.path.startswith(("state", LOOSE)))
+
+    @functools.cached_property
+    def holds_loose_values(self) -> bool:
+        """Whether this type, or one inside it, is loose."""
+        return any(t.kind == LOOSE for t in self.walk())
+
+    @property
     def paired(self) -> bool:
-        """Whether this is a dict with tuples as keys, which is sent as a list of pairs."""
+        """Whether this is a dict whose keys MessagePack cannot hold, so that it is sent as a list of pairs."""
         return self.key_type is not None and self.key_type.form is None
 
     @functools.cached_property
@@ -140,7 +159,8 @@ class Type:
     def ordinary_classes(self) -> tuple[type, ...]:
         """The ordinary classes that a value can hold."""
         outer = (t.target for t in self.walk() if t.target is not None and len(t.target.path) < len(self.path))
-        return tuple({t.cls for t in self.walk() if t.layout is not None}.union(*(t.ordinary_classes for t in outer)))
+        held = (member for t in self.walk() if t.classes is not None for member in t.classes.union.inner)
+        return tuple({t.cls for t in (*self.walk(), *held) if t.layout is not None}.union(*(t.ordinary_classes for t in outer)))
 
     @property
     def fixed(self) -> bool:
@@ -162,7 +182,7 @@ class Type:
     @functools.cached_property
     def inner(self) -> list[Type]:
         """The types directly inside this one."""
-        found = [*self.children, *[part.type for part in self.fields], *[part.type for part in self.variants]]
+        found = [*self.children, *[part.type for part in self.fields], *[part.type for part in self.variants], *self.held]
         return found if self.key_type is None else [self.key_type, *found]
 
     def with_inner(self, change: Callable[[Type], Type]) -> Type:
@@ -173,7 +193,13 @@ class Type:
             children=tuple(map(change, self.children)),
             fields=tuple(field._replace(type=change(field.type)) for field in self.fields),
             variants=tuple(variant._replace(type=change(variant.type)) for variant in self.variants),
+            held=tuple(map(change, self.held)),
         )
+
+    def with_held(self, held: Iterable[Type]) -> Type:
+        """Returns the type of a state whose loose values can hold these classes."""
+        held = tuple(held)
+        return dataclasses.replace(self, held=held).map(lambda same: same) if held or self.held else self
 
     def map(self, change: Callable[[Type], Type]) -> Type:
         """Returns the result of changing this type and all types inside it. Recursions lead to the changed types."""
@@ -199,6 +225,29 @@ class Type:
 
 
 ANY = Type("any", "", "")
+
+
+class LooseClasses:
+    """The declared classes that loose values can hold. They are found at their first use, when all types exist."""
+
+    def __init__(self, find: Callable[[], Type], restrict: Callable[[Type], Type] = lambda same: same) -> None:
+        self._find, self._restrict = find, restrict
+        self.converters: dict[Any, Callable[[Any], Any]] = {}  # The cache of the codecs.
+
+    @functools.cached_property
+    def union(self) -> Type:
+        """A union with one member for each class."""
+        return self._find()
+
+    @functools.cached_property
+    def active(self) -> Type:
+        """The part of ``union`` that a result may have."""
+        return self._restrict(self.union)
+
+
+def loose_type(path: str, where: str, classes: LooseClasses) -> Type:
+    """Returns the type of a position whose annotation is missing, or does not name all its types."""
+    return Type(LOOSE, path, where, optional=True, indirect=True, classes=classes)
 
 
 def repeated_path(path: str, kind: str) -> str:

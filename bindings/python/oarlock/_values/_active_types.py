@@ -1,0 +1,75 @@
+"""The types with which a program executes the entries of one schema (design/python.md#corrected-types).
+
+A release may widen an int to a float, or annotate a loose value. Until it is active, the old type stays in use.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from typing import Optional
+
+from ._schema import Schema, items_of
+from ._types import LOOSE, LooseClasses, Type, Variant, loose_type
+
+
+class ActiveTypes:
+    """Adapts the types of a program to a schema. ``own`` holds the classes that the program declares."""
+
+    def __init__(self, schema: Schema, own: LooseClasses) -> None:
+        self.schema = schema
+        self._has_loose_values = schema.kind(LOOSE) is not None
+        self.classes = LooseClasses(lambda: schema.with_awaited(self.of(own.union)), schema.restrict)
+
+    def of(self, root: Type, path: Optional[str] = None) -> Type:
+        """Returns a type without the corrections that are not active. ``path`` is its position in the schema, if the
+        active version of its method is another one."""
+
+        def active(t: Type) -> Type:
+            kind = self.schema.kind(t.path if path is None else path + t.path.removeprefix(root.path))
+            if kind == LOOSE:
+                return loose_type(t.path, t.where, self.classes)
+            if (kind, t.kind) == ("int", "float"):
+                return dataclasses.replace(t, kind="int", cls=int, choices=())
+            return t
+
+        return root if all(active(t) is t for t in root.walk()) else root.map(active)
+
+    def covers(self, t: Type) -> bool:
+        """Reports whether an adapted type has all that the schema allows at its position."""
+        if not self.schema.below(t.path).issubset(items_of(t)):
+            return False
+        return t.path == LOOSE or not t.holds_loose_values or self.covers(self.classes.union)
+
+    def result(self, declared: Type) -> Type:
+        """Returns the type in which a result is sent."""
+        t = self.of(declared)
+        # Encode only the active fields, so that all replicas return the same bytes. That is possible only if this
+        # program has all of those fields.
+        if self.schema.below(t.path).issubset(items_of(t)):
+            t = self.schema.restrict(t)
+        if not declared.path.startswith("result query "):
+            return t
+        # The answer of a query is not replicated, so it may have a float at once. An int stays one, for older callers.
+        widened = {inner.path for inner in declared.walk() if (self.schema.kind(inner.path), inner.kind) == ("int", "float")}
+        return t.map(lambda inner: _int_or_float(inner) if inner.path in widened else inner) if widened else t
+
+    def with_classes(self, state: Type) -> Type:
+        """Returns the type of a state with the classes that its loose values can hold under this schema."""
+        held: list[Type] = []
+        if self._has_loose_values and any(self.schema.kind(t.path) == LOOSE for t in state.walk() if t.path.startswith("state")):
+            members = self.classes.union.by_name.values()
+            held = [t for t in members if self.schema.kind(t.path) is not None]
+            # An activation needs a snapshot, so a class that only its annotation makes storable cannot wait for one.
+            bases = tuple(t.cls for t in held if t.kind == "object")
+            held += [t for t in members if t not in held and _needs_annotation(t) and not issubclass(t.cls, bases)]
+        return state.with_held(held)
+
+
+def _needs_annotation(t: Type) -> bool:
+    """Reports whether a snapshot refuses the instances of a class unless it is declared."""
+    return t.layout is not None or t.kind == "BaseModel" or (t.form is not None and not t.members)
+
+
+def _int_or_float(t: Type) -> Type:
+    variants = (Variant(cls.__name__, cls, Type(cls.__name__, f"{t.path}|{cls.__name__}", t.where, cls)) for cls in (float, int))
+    return Type("union", t.path, t.where, optional=t.optional, variants=tuple(variants))
