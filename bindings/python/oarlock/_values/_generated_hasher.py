@@ -149,7 +149,7 @@ def _positions_agree(root: Type) -> bool:
         return [(inner.kind, inner.cls, inner.inactive, inner.renamed) for inner in t.walk()]
 
     shapes = {cls: shape(t) for cls, t in classes_in(root).items()}
-    return all(shape(t) == shapes[t.cls] for t in root.walk() if t.has_fields)
+    return all(shape(t) == shapes.get(t.cls) for t in root.walk() if t.has_fields)
 
 
 class GeneratedHasher(Hasher):
