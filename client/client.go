@@ -58,7 +58,7 @@ type Options struct {
 	Group raft.GroupID
 	// Cluster is the expected cluster id. The client rejects servers that belong to a different cluster. If Cluster is
 	// zero, the client adopts the cluster id of the first server that responds. Among separate clusters with the same id,
-	// the client stays with the one that has served it, for as long as one of that cluster's voters answers.
+	// the client stays with the one that has served it, for as long as a majority of that cluster's voters answers.
 	Cluster raft.ClusterID
 	// Dial opens a connection to address. It is called on a separate goroutine and must return when ctx is done.
 	// Default: plain TCP, which tries the last known addresses of a host name while its lookups fail or are slow. For

@@ -67,7 +67,7 @@ func proposeWithin(limit time.Duration, c *client.Client, command string) error 
 	return err
 }
 
-func TestClientStaysInItsHistoryWhileAVoterAnswers(t *testing.T) {
+func TestClientStaysInItsHistoryWhileAMajorityAnswers(t *testing.T) {
 	slowtest.Mark(t)
 	seed := testcluster.Seed(t)
 	for run := range uint64(8) {
@@ -79,9 +79,9 @@ func TestClientStaysInItsHistoryWhileAVoterAnswers(t *testing.T) {
 			time.Sleep(time.Minute) // The client has connected before the bootstrap, so it learns the history from a later hello.
 
 			order := random.Perm(3)
-			gone, stopped, last := w.first.servers[order[0]], w.first.servers[order[1]], w.first.servers[order[2]]
+			gone, cut, last := w.first.servers[order[0]], w.first.servers[order[1]], w.first.servers[order[2]]
 			w.free(gone)
-			w.first.stop(stopped)
+			w.first.net.Partition([]raft.ServerID{cut.id}, []raft.ServerID{last.id})
 			w.second.start(w.second.servers[order[0]]) // It has no history until the other two start.
 			outcome := make(chan error, 1)
 			go func() { outcome <- proposeWithin(time.Hour, c, "during") }()
@@ -94,11 +94,11 @@ func TestClientStaysInItsHistoryWhileAVoterAnswers(t *testing.T) {
 			_, err = c.ServerStatus(t.Context(), memnet.Address(gone.id))
 			require.NoError(t, err)
 
-			w.first.start(stopped)
+			w.first.net.Heal()
 			require.NoError(t, <-outcome)
 			require.Empty(t, w.second.leader().machine.copyCounts())
 
-			w.free(stopped)
+			w.free(cut)
 			w.free(last)
 			if err := proposeWithin(time.Minute, c, "first"); err != nil {
 				require.ErrorIs(t, err, client.ErrHistoryLost)
@@ -109,7 +109,7 @@ func TestClientStaysInItsHistoryWhileAVoterAnswers(t *testing.T) {
 	}
 }
 
-func TestBackupsLeaveAHistoryOfWhichOnlyALearnerAnswers(t *testing.T) {
+func TestBackupsLeaveAHistoryWhoseMajorityWouldNeedALearner(t *testing.T) {
 	withTwoClusters(t, func(t *testing.T, w *twoClusters) {
 		w.startSecond(1)
 		w.second.stop(w.second.servers[2])
@@ -117,15 +117,19 @@ func TestBackupsLeaveAHistoryOfWhichOnlyALearnerAnswers(t *testing.T) {
 		require.NoError(t, w.first.client(client.Options{}).Barrier(t.Context()))
 		_, err := c.Backup(t.Context(), io.Discard, client.BackupOptions{})
 		require.NoError(t, err)
+		w.free(w.first.servers[0])
+		_, err = c.Backup(t.Context(), io.Discard, client.BackupOptions{Server: 1})
+		require.ErrorContains(t, err, "different history")
+
+		w.freed.Clear()
+		w.first.start(w.first.servers[0])
+		time.Sleep(5 * time.Second)
 		demote := raft.MembershipChange{Changes: []raft.Change{{Kind: raft.ChangeDemote, Member: raft.Member{ID: 3}}}}
 		_, err = c.ChangeMembership(t.Context(), demote)
 		require.NoError(t, err)
 		time.Sleep(time.Second)
 
 		w.free(w.first.servers[0])
-		_, err = c.Backup(t.Context(), io.Discard, client.BackupOptions{Server: 1})
-		require.ErrorContains(t, err, "different history")
-		w.free(w.first.servers[1])
 		time.Sleep(2 * time.Second)
 		_, err = c.Backup(t.Context(), io.Discard, client.BackupOptions{Server: 1})
 		require.NoError(t, err)
@@ -148,26 +152,42 @@ func TestClientLeavesAStrayServerThatHasOnlyAnswered(t *testing.T) {
 	})
 }
 
-func TestTimeoutNamesTheVoterThatHoldsTheClient(t *testing.T) {
+func TestTimeoutNamesTheVotersThatHoldTheClient(t *testing.T) {
 	withTwoClusters(t, func(t *testing.T, w *twoClusters) {
 		w.startSecond(1)
 		c := w.client(client.Options{})
 		require.NoError(t, proposeWithin(time.Minute, c, "before"))
 		w.free(w.first.servers[0])
-		w.first.stop(w.first.servers[1])
+		w.first.net.Partition([]raft.ServerID{2}, []raft.ServerID{3})
 		time.Sleep(10 * time.Second)
 		err := proposeWithin(time.Minute, c, "held")
 		rebuilt, _ := w.second.leader().server.GroupStatus(raft.DefaultGroup)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		require.ErrorContains(t, err, "has history "+rebuilt.History)
-		require.ErrorContains(t, err, "the voter at "+memnet.Address(3))
+		require.ErrorContains(t, err, "the voters at "+memnet.Address(2)+", "+memnet.Address(3))
 
 		w.freed.Clear()
-		w.first.start(w.first.servers[1])
+		w.first.net.Heal()
 		require.NoError(t, proposeWithin(time.Minute, c, "served"))
 		w.first.stop(w.first.servers[1])
 		err = proposeWithin(time.Minute, c, "later")
 		require.ErrorIs(t, err, context.DeadlineExceeded)
-		require.NotContains(t, err.Error(), "the voter at")
+		require.NotContains(t, err.Error(), "the voters at")
+	})
+}
+
+func TestForgottenVoterDoesNotKeepAClientFromARebuiltCluster(t *testing.T) {
+	withTwoClusters(t, func(t *testing.T, w *twoClusters) {
+		w.startSecond(1)
+		c := w.client(client.Options{})
+		require.NoError(t, proposeWithin(time.Minute, c, "before"))
+		w.free(w.first.servers[0])
+		w.free(w.first.servers[1])
+		time.Sleep(10 * time.Second)
+		if err := proposeWithin(time.Minute, c, "first"); err != nil {
+			require.ErrorIs(t, err, client.ErrHistoryLost)
+		}
+		require.NoError(t, proposeWithin(time.Minute, c, "rebuilt"))
+		require.Equal(t, 1, w.second.leader().machine.copyCounts()["rebuilt"])
 	})
 }

@@ -3,6 +3,9 @@ package remote
 import (
 	"context"
 	"fmt"
+	"maps"
+	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -11,7 +14,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// reviewPause is the least time between two searches for a voter. During a failover, a client meets the same server of
+// reviewPause is the least time between two searches for voters. During a failover, a client meets the same server of
 // another cluster many times a second.
 const reviewPause = time.Second
 
@@ -35,7 +38,7 @@ type HistoryGuard struct {
 	early atomic.Pointer[wire.ClientHello]
 
 	reviewing   chan struct{} // a lock in the form of a channel with capacity 1
-	confirmedAt time.Time     // when a review last found a voter; guarded by reviewing
+	confirmedAt time.Time     // when a review last found a majority; guarded by reviewing
 }
 
 // NewHistoryGuard returns a guard that has no history yet. addresses returns all servers that the client knows.
@@ -123,8 +126,8 @@ func (g *HistoryGuard) admit(ctx context.Context, d Dialer, hello *wire.ClientHe
 	return compareHistories(g.kept.Load(), hello)
 }
 
-// Review gives up the history in which the client has worked if none of its voters answers, so that a program outlives a
-// cluster that was built again. It returns at once unless Check has refused a server.
+// Review gives up the history in which the client has worked unless a majority of its voters answers, so that a program
+// outlives a cluster that was built again. It returns at once unless Check has refused a server.
 func (g *HistoryGuard) Review(ctx context.Context, d Dialer) {
 	other := g.doubted.Load()
 	if other == nil {
@@ -141,12 +144,12 @@ func (g *HistoryGuard) Review(ctx context.Context, d Dialer) {
 	if kept == nil || time.Since(g.confirmedAt) < reviewPause {
 		return
 	}
-	switch voter := g.findVoter(ctx, d, *kept); {
-	case voter != "":
+	switch voters := g.findMajority(ctx, d, *kept); {
+	case voters != nil:
 		g.confirmedAt = time.Now()
 		if *other != "" {
-			hold := fmt.Sprintf("another cluster with this name has history %s, but the client stays with history %s while the voter "+
-				"at %s answers; if that voter is left over from a cluster that was replaced, stop it", *other, *kept, voter)
+			hold := fmt.Sprintf("another cluster with this name has history %s, but the client stays with history %s while the voters "+
+				"at %s answer; if they are left over from a cluster that was replaced, stop them", *other, *kept, strings.Join(voters, ", "))
 			g.hold.Store(&hold)
 		}
 	case ctx.Err() == nil:
@@ -155,7 +158,7 @@ func (g *HistoryGuard) Review(ctx context.Context, d Dialer) {
 	}
 }
 
-// Explain adds to the error of a call that has waited in vain which voter keeps the client from another history, if one does.
+// Explain adds to the error of a call that has waited in vain which voters keep the client from another history, if any do.
 func (g *HistoryGuard) Explain(err error) error {
 	if g != nil {
 		if hold := g.hold.Load(); hold != nil {
@@ -165,17 +168,24 @@ func (g *HistoryGuard) Explain(err error) error {
 	return err
 }
 
-// findVoter returns the address of a voter of the history that answers, or "". A removed server or a learner may be a leftover.
-func (g *HistoryGuard) findVoter(ctx context.Context, d Dialer, history string) string {
+// findMajority returns the addresses of a majority of the history's voters, or nil if fewer answer. Those cannot elect a
+// leader, and may be left over from a cluster that was replaced.
+func (g *HistoryGuard) findMajority(ctx context.Context, d Dialer, history string) []string {
 	d.ResponseBytesMax = 0
 	// The search must end before the timeout of the connection that waits for it.
 	progress.Note(ctx)
 	question := Question{Dialer: d.AnyHistory(), Group: raft.DefaultGroup, NeedsGroup: true, Timeout: d.Timeout() * 2 / 3, Repeat: true}
 	survey := Survey{Question: question, Addresses: g.addresses()}
+	voters := make(map[raft.ServerID]string)
 	for a := range survey.Answers(ctx) {
-		if a.history() == history && a.Replica().Membership.Membership.IsVoter(a.Server, a.Status.Store) {
-			return a.Address
+		membership := a.Replica().Membership.Membership
+		if a.history() != history || !membership.IsVoter(a.Server, a.Status.Store) {
+			continue
+		}
+		voters[a.Server] = a.Address
+		if len(voters) > len(membership.Voters)/2 {
+			return slices.Sorted(maps.Values(voters))
 		}
 	}
-	return ""
+	return nil
 }

@@ -23,14 +23,11 @@ func (w *world) reuseAddress() {
 	defer w.retire(other.servers...)
 	defer w.disturbArchive()()
 	for range 2 {
-		stopped := []*server{w.leader()}
-		if w.oneIn(2) { // A client keeps to its cluster only while a voter answers.
-			stopped = without(w.cluster.servers, pick(w, w.voters()...))
-		}
-		w.kill(stopped...)
+		stopped := w.leader() // A client keeps to its cluster only while a majority answers.
+		w.kill(stopped)
 		w.service.stir()
 		w.allow(5 * time.Second)
-		w.start(stopped...)
+		w.start(stopped)
 		w.must("member", "wait", w.cluster.file)
 		w.requireUntouched(other)
 	}
