@@ -94,7 +94,8 @@ type testCluster struct {
 	servers []*testServer
 	serving sync.WaitGroup
 
-	manualFinalize bool
+	manualFinalize       bool
+	privateDefaultGroups bool // each server is the only member of its own group 1
 }
 
 type testServer struct {
@@ -145,6 +146,9 @@ func (h *testCluster) start(r *testServer) {
 	var initialMembers []raft.Member
 	for id := raft.ServerID(1); id <= 3; id++ {
 		initialMembers = append(initialMembers, raft.Member{ID: id, Address: memnet.Address(id)})
+	}
+	if h.privateDefaultGroups {
+		initialMembers = initialMembers[r.id-1 : r.id]
 	}
 	r.runs++
 	r.files, r.machine = files, &countingMachine{counts: map[string]int{}}

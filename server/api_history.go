@@ -22,8 +22,16 @@ func (g *group) hasHistory() bool { return g.replica.history.Load() != 0 }
 func (s *Server) announcedHistory() *string {
 	history := s.InternalPlacement().History()
 	servesOtherGroup := func(g *group) bool { return g.id != raft.DefaultGroup && g.hasHistory() }
-	if history == "" && slices.ContainsFunc(s.sortedGroups(), servesOtherGroup) {
+	if history == "" && slices.ContainsFunc(s.sortedGroups(), servesOtherGroup) || s.hasPrivateDefaultGroup() {
 		return nil
 	}
 	return &history
+}
+
+// hasPrivateDefaultGroup reports whether the default group has one voter, while a group of the application has several. Each
+// of those may have a default group of its own, so that history does not identify the cluster.
+func (s *Server) hasPrivateDefaultGroup() bool {
+	isShared := func(g *group) bool { return g.replica.voters.Load() > 1 && !s.shared.catalogOwns(g.id) }
+	own := s.group(raft.DefaultGroup)
+	return own != nil && own.replica.voters.Load() == 1 && slices.ContainsFunc(s.sortedGroups(), isShared)
 }

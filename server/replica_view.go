@@ -22,6 +22,7 @@ type replicaView struct {
 
 	leaderTerm atomic.Uint64 // see placement.LeaderTerm
 	history    atomic.Uint64 // the hash of the complete bootstrap record, or 0
+	voters     atomic.Int32  // the number of voters
 
 	// These fields never change, and their values are safe for concurrent use.
 	options    *GroupOptions
@@ -45,6 +46,7 @@ func (v *replicaView) load(s *shared, g GroupOptions, now time.Duration, current
 }
 
 func (v *replicaView) publishHistory() {
+	v.voters.Store(int32(len(v.core.membership.Voters)))
 	if v.history.Load() != 0 {
 		return
 	}

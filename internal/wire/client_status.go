@@ -44,7 +44,7 @@ type ClientHello struct {
 	// List is omitted unless the server was started from a list of members, or refuses commands after such a start.
 	List *ClientList `msgpack:"list,omitempty"`
 	// HistoryID is the history of the default group, as in its status. It is "" while no group of the server has a history.
-	// It is nil for releases before 0.7.0, and for a server that is a member of other groups only.
+	// It is nil for releases before 0.7.0, and for a server that shares only other groups with its peers.
 	HistoryID *string `msgpack:"history_id,omitempty"`
 }
 
