@@ -3,6 +3,7 @@ package oarlock
 import (
 	"cmp"
 	"context"
+	"errors"
 	"log/slog"
 	"net"
 
@@ -10,6 +11,7 @@ import (
 	"github.com/oarlock/oarlock/internal/launch"
 	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server"
 )
 
 // Options configures a node. ID and Dir are always required, and Machine unless Witness is set. Run also requires
@@ -122,7 +124,7 @@ func (o Options) groupOpener() func(func(node.Group) error) error {
 		var stopped error
 		err := o.OpenGroups(func(group uint64, machine StateMachine, initial ...ServerID) error {
 			err := open(node.Group{ID: raft.GroupID(group), StateMachine: machine, Founders: initial})
-			if node.StopsStore(err) {
+			if errors.Is(err, server.ErrFenced) { // No group can run, but the later ones must still be rescued.
 				stopped = cmp.Or(stopped, err)
 				return nil
 			}

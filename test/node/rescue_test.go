@@ -261,3 +261,33 @@ func TestStartWithARefusedLogSavesEveryDatabase(t *testing.T) {
 		})
 	}
 }
+
+// damageEndOfGroup leaves a log that opens, and in which only the given group cannot be loaded.
+func (s *diskServer) damageEndOfGroup(group raft.GroupID) {
+	const key = "the last key"
+	s.options.Settings["log.segment_bytes"], s.options.Settings["snapshots.log_bytes"] = "64 KiB", "64 MiB"
+	create := func(o oarlock.Options) (*oarlock.Node, error) { return oarlock.Create(o) }
+	require.NoError(s.t, s.run(create, func(n *oarlock.Node) {
+		ctx := testcluster.Context(s.t)
+		s.put(n, group, 0)
+		_, err := n.Server().Propose(ctx, group, kv.Put([]byte(key), nil))
+		require.NoError(s.t, err)
+		require.NoError(s.t, n.Server().CloseGroup(ctx, group))
+		for range 12 {
+			s.put(n, raft.DefaultGroup, 16<<10)
+		}
+	}))
+	s.flip(key)
+}
+
+func TestProgramMayStartWithoutAGroupThatCannotBeLoaded(t *testing.T) {
+	slowtest.Mark(t)
+	t.Parallel()
+	s := newDiskServer(t, node.LogSegments, rand.New(rand.NewPCG(1, 1)))
+	s.damageEndOfGroup(7)
+	s.options.OpenGroups = func(open func(uint64, oarlock.StateMachine, ...oarlock.ServerID) error) error {
+		require.ErrorIs(t, open(7, s.openDatabase(7), 1), persistentlog.ErrDamaged)
+		return open(8, s.openDatabase(8), 1)
+	}
+	require.NoError(t, s.run(oarlock.Start, func(n *oarlock.Node) { s.put(n, 8, 0) }))
+}
