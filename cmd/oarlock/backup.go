@@ -137,7 +137,8 @@ func (f *backupFlags) showsOneGroup() bool {
 
 // takeBackup writes a backup to a file, or to standard output.
 func takeBackup(ctx context.Context, configPath, path string, f backupFlags) (err error) {
-	conf, err := target{path: configPath, observes: f.server != 0}.load(ctx) // --server can save a minority's history.
+	// --server can save a minority's history.
+	conf, err := target{path: configPath, observes: f.server != 0, server: raft.ServerID(f.server)}.load(ctx)
 	if err != nil {
 		return err
 	}

@@ -75,6 +75,8 @@ type target struct {
 	redirects bool
 	// exit is the command's exit status for a cluster that gives no result, if that is not exitFailed.
 	exit int
+	// server is the only server that the command uses, or 0.
+	server raft.ServerID
 	// onClash, if set, gets the error for two given servers with one id. The command then continues with one of them.
 	onClash func(error)
 }
@@ -179,7 +181,7 @@ func (t target) awaitServers(ctx context.Context, cluster inspect.Cluster, addre
 
 // takeMembers replaces the members of conf with those that were found.
 func (t target) takeMembers(conf *config.Config, found *inspect.Discovery) (err error) {
-	if err := found.CheckGiven(); err != nil {
+	if err := found.CheckGiven(t.server); err != nil {
 		if t.onClash == nil {
 			return withCode(cmp.Or(t.exit, exitFailed), err)
 		}

@@ -284,4 +284,8 @@ func TestDataDirectoryKeepsItsHistoryBesideAStray(t *testing.T) {
 	for _, config := range []string{c.config(1), c.data(1), c.data(3)} {
 		awaitOutput(t, "is leader in term", "leader", "show", config).succeeds(t)
 	}
+	// Only the id 1 is ambiguous.
+	all, file := c.address(1)+","+c.address(2)+","+c.address(3), filepath.Join(t.TempDir(), "backup")
+	awaitOutput(t, "from server 2", "backup", all, file, "--server", "2").succeeds(t)
+	awaitOutput(t, "different histories", "backup", all, file, "--server", "1").fails(t, exitFailed)
 }

@@ -112,10 +112,12 @@ func (c Cluster) briefSurvey(addresses []string) *remote.Survey {
 func (d *Discovery) Source() remote.Answer { return d.given[0] }
 
 // CheckGiven fails if two of the given addresses have different servers with one id. Members returns only one of them.
-func (d *Discovery) CheckGiven() error {
+// Unless only is 0, it checks just that id.
+func (d *Discovery) CheckGiven(only raft.ServerID) error {
 	for i, a := range d.given {
 		for _, other := range d.given[:i] {
 			switch {
+			case only != 0 && a.Server != only:
 			case a.IsCopyOf(other):
 				return fmt.Errorf("server %d runs at %s and at %s, on copies of one data directory; stop the copy, or give only "+
 					"the addresses that you mean", a.Server, min(a.Address, other.Address), max(a.Address, other.Address))
