@@ -227,6 +227,9 @@ func (n *Node) giveUp(cause error) error {
 	if n.closing.Err() != nil {
 		cause = server.ErrClosed
 	}
+	if !errors.Is(cause, server.ErrClosed) { // No replica has failed, so nothing else logs this stop.
+		n.spec.componentLogger(cmp.Or(n.options.Logger, discardLogger), "server").Error("the server cannot start", "error", cause)
+	}
 	return errors.Join(cause, n.current.Load().retire())
 }
 

@@ -108,8 +108,10 @@ def test_a_renamed_field_is_printed_while_the_program_waits(start, serve):
     assert "coins" in line
 
 
-def test_a_lost_disk_is_printed_although_no_replica_has_failed(stderr_of):
-    err = stderr_of("""
+@pytest.mark.parametrize("set_up", ["pass", "logging.basicConfig(level=logging.ERROR)"])
+def test_a_lost_disk_is_printed_although_no_replica_has_failed(stderr_of, set_up):
+    err = stderr_of(f"""
+        {set_up}
         nodes = [oarlock.Node(options(i, 3), i, Fragile()).start() for i in (1, 2, 3)]
         for node in nodes:
             node.wait_ready()
@@ -118,7 +120,10 @@ def test_a_lost_disk_is_printed_although_no_replica_has_failed(stderr_of):
         with oarlock.Node(options(3, 3), 3, Fragile()) as node:
             assert node.stopped_future().exception()
     """)
-    assert_one_report(err, "replace_disk=True")
+    if set_up == "pass":
+        assert_one_report(err, "replace_disk=True")
+    else:
+        assert err.count("the server cannot start") == 1 and "has stopped:" not in err
 
 
 def test_a_failed_disk_is_printed_once_for_all_groups(stderr_of):
