@@ -4,8 +4,8 @@ package raft
 // has it (Leader Completeness, dissertation 3.6.3). It returns zero if the terms in m prove no such thing.
 //
 // No loss or delay of messages causes a contradiction. It means that the group has two histories, usually because stores
-// were restored from different moments. Step drops such a message. Call Contradiction before Step, and stop the replica
-// if the result is not zero.
+// were restored from different moments. Step drops such a message. Call Contradiction before Step. If the result is not
+// zero, stop the replica once the sender has committed an entry of its own term.
 func (n *Node) Contradiction(m *Message) Index {
 	index := n.contradictedEntry(m)
 	if index == 0 || n.validateMessage(m) != nil {

@@ -7,7 +7,7 @@ import (
 
 // A turn touches about 200 cache lines of its group. With a thousand busy groups, they have left the processor's cache
 // since the previous turn, and loading them one by one takes several times as long as the work itself. So a server with
-// several groups prefetches them together (design/server.md#budgets). This file affects only performance.
+// several groups prefetches them together (design/server.md#fast-paths). This file affects only performance.
 
 // prefetchInboxes prefetches the groups and inboxes to which a batch of messages is about to be delivered.
 func (s *Server) prefetchInboxes(messages []raft.Message) {
