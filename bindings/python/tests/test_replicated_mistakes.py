@@ -174,6 +174,7 @@ STEADY = [
     "Note(**n.model_dump())", "Note(**self.draft.model_dump(), key=1)", "data = self.draft.model_dump(); data['key'] = 1; Note(**data)",
     "Note.model_validate(n.model_dump())", "Note(**{**self.draft.model_dump(), 'key': 1})", "Checked(c=1)", "self.checked.c = 1",
     "Whole.model_construct()", "Either(n.key)", "Either(at=n.key + 1)", "Either(n.maybe or 1)", "Branch(at=n.key)", "Late(n.key)", "Outer(Late(1))",
+    "dataclasses.replace(Late(1))", "isinstance(self.rule, Lottery); self.rule.fee()",
     "self.lates.get(1)", "Touched().fee()", "self.rule.total()",
 ]  # fmt: skip
 
@@ -218,6 +219,7 @@ def test_a_property_that_is_only_logged_gets_no_warning(load):
         ("self.tiers[0] == LOW", "LOW"), ("LOW is self.tiers[0]", "LOW"), ("self.tiers[0] in (LOW, None)", "LOW"), ("self.tiers.count(LOW)", "LOW"),
         ("FEES.get(self.tiers[0])", "FEES"), ("self.tiers[0].is_low", "LOW"), ("self.tiers[0].rank == LOW.rank", None), ("LOW.is_low", None),
         ("FEES[LOW]", None), ("self.tiers[0] is None", None), ("Tier(1) is LOW", None),
+        ("(LOW if n >= 0 else self.tiers[0]) is LOW", None),
     ],
 )  # fmt: skip
 def test_a_constant_gets_a_warning_if_its_copy_compares_differently(load, has_eq, result, name):
@@ -318,6 +320,17 @@ def test_links_get_a_warning_if_they_stop_snapshots(load, in_a, in_b, link, fail
         client.replica.state.step(n)
     assert raises(lambda: client.replica.snapshot(io.BytesIO()), "nesting") == fails
     assert ["A.to and " in text for text in texts] == [True] * fails
+
+
+def test_a_lazy_cache_in_a_result_gets_no_warning(load):
+    classes = "@dataclass\nclass Tile:\n    side: int\n    def __post_init__(self): self._area = None\n    def area(self):\n"
+    classes += "        if self._area is None: self._area = self.side ** 2\n        return self._area"
+    members = "@oarlock.query\n    def get(self) -> Tile: return self.tile"
+    client, _ = serve(load(desk(classes, "self.tile = Tile(3)", "self.tile.area()", members=members)))
+    with client.connect() as proxy, warnings.catch_warnings(record=True) as caught:
+        proxy.step(1)
+        assert proxy.get().area() == 9
+    assert not caught
 
 
 def test_a_tree_of_alternating_classes_gets_no_warning(load):

@@ -85,6 +85,17 @@ def _is_counter(t: Type, name: str) -> bool:
     return bool(methods) and not any(mention(functions, field) for functions in methods for field in t.keys)
 
 
+@functools.lru_cache(maxsize=1024)
+def is_lazy(t: Type, name: str) -> bool:
+    """Reports whether a method without arguments fills an attribute if it is None, and returns it."""
+    for function, statement in _uses(functions_from(t.cls, dir(t.cls)), name):
+        if isinstance(statement, ast.If) and function.__code__.co_argcount == 1:
+            text, later = ast.unparse(statement), (ast.unparse(other) for _, other in _uses([function], name))
+            if text.startswith(f"if self.{name} is None:") and f"self.{name} = " in text and f"return self.{name}" in later:
+                return True
+    return False
+
+
 def _copy(value: Any, budget: Iterator[int]) -> Any:
     """Raises LookupError for a value that is too large, or that has code of its own."""
     cls = type(value)

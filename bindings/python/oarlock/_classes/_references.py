@@ -45,7 +45,8 @@ def _compared_constants(program: Program, body: Body) -> Iterator[str]:
     for left, right, ignores_eq in itertools.chain.from_iterable(map(_comparisons, body.nodes)):
         for one, other in itertools.permutations((body.of(left), body.of(right))):
             copied = {value.cls for value in one if value.origin == REBUILT and value.cls in program.types}
-            for cls, _, name in sorted((value for value in other if value.cls in copied and value.origin not in ("", REBUILT)), key=str):
+            # A constant on both sides is a sentinel, as in `found = table.get(key) or MISSING`.
+            for cls, _, name in sorted((value for value in other - one if value.cls in copied and value.origin not in ("", REBUILT)), key=str):
                 by_identity = ignores_eq or member_of(cls, "__eq__") is object.__eq__
                 holders = (field for owner in program.stored for field, held, _ in _links(program, owner) if held is cls)
                 if by_identity and not any(mention(run_after_restore(program), field) for field in holders):

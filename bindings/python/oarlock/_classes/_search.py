@@ -30,7 +30,8 @@ CONSTRUCTORS = ("__init__", "__post_init__", "model_post_init")
 READINGS_MAX = 8  # A function is read for so many different arguments, and then once for unknown ones.
 
 _Arguments = Mapping[Union[int, str], Values]  # By position or name. The key "*" stands for any others.
-_NEVER_FALSE = frozenset((datetime.date, datetime.datetime, uuid.UUID))
+_FILLED = type("Filled", (), {})  # It stands for the fields of a copy, whose fallbacks have run in the original.
+_NEVER_FALSE = frozenset((datetime.date, datetime.datetime, uuid.UUID, _FILLED))
 _EVALUATED_FIRST = ("generators", "iter", "value")
 
 
@@ -72,6 +73,8 @@ class Body:
         """Returns the nodes inside one in the order of their evaluation, without the fallback for an argument that was given."""
         if isinstance(node, ast.BoolOp) and isinstance(node.op, ast.Or) and self._outcome(node.values[0]):
             return [node.values[0]]
+        if isinstance(node, ast.Call) and called_name(node) == "isinstance":  # It creates no instance of the class.
+            return list(node.args[:1])
         outcome = self._outcome(node.test) if isinstance(node, (ast.If, ast.IfExp)) else None
         skipped = ("ctx", "annotation", "returns", {True: "orelse", False: "body", None: ""}[outcome])
         parts = (getattr(node, name, None) for name in sorted(node._fields, key=lambda name: name not in _EVALUATED_FIRST) if name not in skipped)
@@ -292,7 +295,7 @@ class Search:
         for node in [keyword.value for keyword in call.keywords if keyword.arg == "key"] + (call.args[:1] if name in ("map", "filter") else []):
             self._call_named(node, {0: UNKNOWN}, body)
         if called is dataclasses.replace:
-            return union([self.construct(value.cls, {"*": UNKNOWN}) for value in self._program.objects(subject)])
+            return union([self.construct(value.cls, {"*": frozenset([Value(_FILLED)])}) for value in self._program.objects(subject)])
         if name.startswith(("model_validate", "model_construct")) and bases_of(model := resolve(getattr(call.func, "value", call), body.names)):
             self._call_named(call.func, arguments, body)
             return self.construct(model, self._unpacked(call.args[0], body) if call.args else arguments, name != "model_construct")

@@ -24,7 +24,7 @@ from .._values._records import watched_fields
 from .._values._types import LOOSE, SCALARS, Field, Type
 from ._changed_results import show_warning
 from ._constructors import resets
-from ._derived import has_changed
+from ._derived import has_changed, is_lazy
 from ._implicit import called_name
 from ._inference import member_of
 from ._ordinary_classes import copy_constant
@@ -176,7 +176,7 @@ def _lost_attributes(t: Type, value: Any) -> list[str]:
 def _comes_back(t: Type, name: str, own: dict[str, Any]) -> bool:
     """Reports whether the receiver's own code gives an attribute its present value, as far as the source shows."""
     statements, value = resets(t, name), own[name]
-    if isinstance(value, RESOURCES):
+    if isinstance(value, RESOURCES) or (t.constructed and is_lazy(t, name)):
         return True
     is_in_result = name in t.inactive
     is_assigned_once = statements is not None and [type(statement) for statement in statements] in ([], [ast.Assign], [ast.AnnAssign])
