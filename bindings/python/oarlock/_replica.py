@@ -14,7 +14,6 @@ from ._abi import PARTIAL_RESULT_BYTES
 from ._blocking import on_machine_thread
 from ._classes import _lower_levels
 from ._classes._active_methods import ActiveMethod, AdmittedCalls
-from ._classes._changed_results import show_warning
 from ._classes._declared_errors import ActiveErrors
 from ._classes._inactive import HiddenFields, InactiveWrites, inactive_values, nested_initial_values
 from ._classes._inner_calls import dispatch_versions
@@ -196,6 +195,7 @@ class Replica(Versioned, Layer, Admitter):
             # Below level 2 the initial state depends on the types, so a replay allows no correction.
             root = types.with_classes(types.of(root) if level >= 2 else root)
             schema.require_state(root)
+            types.require_held(self.model.state, root)
             root = schema.with_awaited(root)
             if level >= 2 and not self.model.options.strict and schema.dropped(root):
                 root = root.map(schema.with_respellings)
@@ -591,9 +591,8 @@ class Replica(Versioned, Layer, Admitter):
         try:
             return self._write_exact_state(converter), converter
         except _state.Unstorable as error:
-            # The decorator cannot check a loose value, so show its fault also to a program without logging.
-            if self._root.holds_loose_values and self._problems.get("state") != [str(error)]:
-                show_warning(f"snapshots and backups fail: {error}")
+            if self._root.holds_loose_values:
+                self.model.loose_warnings.show(f"snapshots and backups fail: {error}")
             self._problems["state"] = [str(error)]
             if self._schema is not None:
                 raise
@@ -610,6 +609,7 @@ class Replica(Versioned, Layer, Admitter):
                 "Only if a restart may discard its contents, annotate it as a ClassVar"
             )
         written = converter.write(self.state)
+        self.model.loose_warnings.check(converter.loose_classes)
         objects = ((t, instance, self._initial_values.get(t.path, {})) for t, instance in converter.partly_active)
         self._inactive_writes.find(self._root, objects, self._initial)
         unchanged = {name for name, value in settings_of(self.state).items() if value == self._settings.get(name)}

@@ -176,7 +176,7 @@ def forbidden_edits(draw, release, replays_checked):
     ]
     if slot.place in ("field", "inner field"):
         edits.append(_replaced(release, slot, cause=slot.first))
-        if slot.source(slot.hint) not in ("list", "dict", "object"):  # These can get any annotation.
+        if slot.source(slot.hint) != "object":  # That can get any annotation.
             other = slot._replace(shape="deque" if slot.source(slot.hint) == "int" else "int", hint="hint")
             edits.append(_replaced(release, slot, other, cause=slot.name))
     if len(release.factors) > 1:

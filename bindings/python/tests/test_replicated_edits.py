@@ -29,6 +29,9 @@ from oarlock._values import _records, _schema, _state, _stored_attributes, _type
 from oarlock._values._active_types import ActiveTypes
 from oarlock.testing import Cluster
 
+# Some generated fields hold a class that only other releases declare.
+pytestmark = pytest.mark.filterwarnings("ignore:.* but no annotation names that class:RuntimeWarning")
+
 SEED = int(os.environ.get("OARLOCK_SEED", "0"))
 SERVERS = (1, 2, 3)
 SHOW = pack({"Method": "show", "Args": {}})

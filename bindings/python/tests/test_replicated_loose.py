@@ -11,6 +11,7 @@ import typing
 from collections.abc import Generator, Iterable
 from typing import Any, Generic, Optional, TypeVar, Union
 
+import pydantic
 import pytest
 from conftest import SEED
 from generated_calls import changed, damaged
@@ -254,6 +255,37 @@ def test_a_float_argument_waits_for_the_activation():
 def test_other_changes_of_a_type_stop_the_replica(old, new, level):
     with pytest.raises(RuntimeError, match="the type of Holder.value has changed"):
         start(oarlock.Replica(holder(new, 0)), oarlock.Replica(holder(old, 0)).schema(), level)
+
+
+@pytest.mark.parametrize("new", [dict, dict[str, int]])
+def test_a_bare_list_cannot_become_a_dict(new):
+    with pytest.raises(RuntimeError, match="stores list where this program has dict"):
+        start(oarlock.Replica(holder(new, {})), oarlock.Replica(holder(list, [])).schema())
+
+
+@pytest.mark.parametrize("hints", [(int, float), (list, list[str])])
+def test_no_type_inside_a_model_can_be_corrected_because_a_replay_would_validate_with_it(hints):
+    old, new = (oarlock.Replica(holder(list[pydantic.create_model("Line", amount=(hint, ...))], [])) for hint in hints)
+    with pytest.raises(RuntimeError, match="the type of Holder.value.amount has changed"):
+        start(new, old.schema())
+
+
+def test_any_cannot_replace_the_last_loose_field_that_may_hold_a_declared_class():
+    def add(self, guest: Guest): ...
+
+    items = oarlock.Replica(program(add, guests=(list, list))).schema()
+    start(oarlock.Replica(program(add, guests=(list[object], list))), items)
+    with pytest.raises(RuntimeError, match="State.guests may hold a Guest.*write object"):
+        start(oarlock.Replica(program(add, guests=(list[Any], list))), items)
+
+
+@pytest.mark.parametrize("value, text", [({1}, "a set, whose order"), (Seat(1), r"a Seat, but no annotation.*list\[Seat\]")])
+def test_a_loose_field_gets_a_warning_for_what_an_annotation_would_refuse_or_track(value, text):
+    def add(self):
+        self.items.append({"a": value})
+
+    with OneReplica(program(add, items=(list, list))).connect() as state, pytest.warns(RuntimeWarning, match=f"State.items holds {text}"):
+        state.add()
 
 
 def test_an_old_entry_fills_a_parameter_that_was_in_its_kwargs():

@@ -248,6 +248,8 @@ def _add_attribute(layout: Layout, name: str, hint: Any, assigned: Optional[Infe
             if make is None:
                 layout.refusals.append(f"{where} cannot be created without __init__. {local_advice(where)}")
             return
+        if not hints and make is not None:  # Each assignment is an empty container.
+            hints = (type(make()),)
         hint = _type_of(hints if hint in (None, typing.Final) else (hint,))
     except TypeError as error:
         layout.refusals.append(f"{where}{error}")

@@ -117,8 +117,10 @@ def _type_of(kind: type, name: str, value: Any, assigned: Optional[_Annotations]
             return typing.get_type_hints(type("Holder", (), {"__annotations__": {name: text}}), names, names)[name]
         except (NameError, AttributeError, TypeError) as error:
             raise TypeError(f"{where}: cannot evaluate `{text}` ({error}): define or import its types before the class") from None
-    if value is None or (cls in BARE and cls is not object):
+    if value is None:
         return object
+    if cls in BARE and cls is not object:
+        return cls
     if cls in SCALARS or cls in ALL_FORMS or has_form(cls) or dataclasses.is_dataclass(cls) or record_of(cls) is not None or is_ordinary(cls):
         return cls
     raise TypeError(f"{refusal(cls, where)}. {local_advice(name)}")

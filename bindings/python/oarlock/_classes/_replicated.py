@@ -33,6 +33,7 @@ from ._declared_errors import DeclaredErrors
 from ._inference import Entrance, Program
 from ._initial import InitialStates
 from ._inner_calls import dispatch_versions
+from ._loose_state import LooseStateWarnings
 from ._ordinary_classes import layout_of
 from ._parameters import are_named, default_of, hint_of, parameters_of, taking_names
 from ._plain_classes import declare_fields, is_plain, no_initial_state
@@ -339,7 +340,7 @@ class Model:
         roots = [self.state, *(t for method in self.methods.values() for t in (method.call, method.result))]
         listed = [*options.errors, *(cls for inner in self.parts[1:] for cls in get_model(inner.kind).options.errors)]
         self.errors = DeclaredErrors(kind, listed, roots, types)
-        self.classes = types.classes
+        self.classes, self.loose_warnings = types.classes, LooseStateWarnings(kind, types.classes)
         if any(root.holds_loose_values for root in roots):
             roots.append(self.classes.union)
         types.check_declarations()

@@ -8,8 +8,8 @@ from __future__ import annotations
 import dataclasses
 from typing import Optional
 
-from ._schema import Schema, items_of
-from ._types import LOOSE, LooseClasses, Type, Variant, loose_type
+from ._schema import ProgramMismatch, Schema, items_of
+from ._types import LOOSE, LooseClasses, Type, Variant, family_of, loose_type
 
 
 class ActiveTypes:
@@ -24,10 +24,15 @@ class ActiveTypes:
         """Returns a type without the corrections that are not active. ``path`` is its position in the schema, if the
         active version of its method is another one."""
 
+        # pydantic converts and checks with the new annotation whenever a command creates a model, also in a replay.
+        validated = tuple(f"{t.path}." for t in root.walk() if t.has_fields and hasattr(t.cls, "__pydantic_validator__"))
+
         def active(t: Type) -> Type:
             kind = self.schema.kind(t.path if path is None else path + t.path.removeprefix(root.path))
+            if kind != t.kind and t.path.startswith(validated):
+                return t
             if kind == LOOSE:
-                return loose_type(t.path, t.where, self.classes)
+                return loose_type(t.path, t.where, self.classes, t.family if t.cls is None else family_of(t.cls))
             if (kind, t.kind) == ("int", "float"):
                 return dataclasses.replace(t, kind="int", cls=int, choices=())
             return t
@@ -63,6 +68,17 @@ class ActiveTypes:
             bases = tuple(t.cls for t in held if t.kind == "object")
             held += [t for t in members if t not in held and _needs_annotation(t) and not issubclass(t.cls, bases)]
         return state.with_held(held)
+
+    def require_held(self, own: Type, active: Type) -> None:
+        """Raises ProgramMismatch if Any replaces the last loose position of a state, which then holds no classes."""
+        if own.holds_loose_values:
+            return
+        loose = tuple(t.path for t in active.walk() if t.kind == LOOSE)
+        where = next((t.where for t in own.walk() if t.kind == "any" and t.path.startswith(loose)), None)
+        declared = {t.cls for t in own.walk()}
+        for t in active.held:
+            if where is not None and t.cls not in declared and _needs_annotation(t):
+                raise ProgramMismatch(f"{where} may hold a {t.where}, which a snapshot cannot store as Any: write object in place of Any")
 
 
 def _needs_annotation(t: Type) -> bool:

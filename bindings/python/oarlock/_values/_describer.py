@@ -15,8 +15,8 @@ from ._forms import ALL_FORMS, FORMS, enum_form, enum_members
 from ._hints import ABSTRACT, BARE, FORM_NAMES, ITERABLES, alternatives, by_class, refusal, substituted, variables_of
 from ._records import Record, record_of
 from ._types import (
-    ANY, KEYS, LOOSE, MAPPINGS, RECURSIVE, SCALARS, UNION, Field, Layout, LooseClasses, Type, Variant, assigned_names, go_name, has_form,
-    loose_type, set_by_post_init, unannotated, untyped_fields,
+    ANY, KEYS, LOOSE, MAPPINGS, RECURSIVE, SCALARS, UNION, Field, Layout, LooseClasses, Type, Variant, assigned_names, family_of, go_name,
+    has_form, loose_type, set_by_post_init, unannotated, untyped_fields,
 )  # fmt: skip
 
 POSITIONS_MAX = 20_000  # With recursive types, their number can grow exponentially. No schema could hold so many.
@@ -207,7 +207,7 @@ class Describer:
             return Type("list", path, where, list, container=ITERABLES[origin or hint], children=(item,))
         if not parameters and (origin or hint) in BARE:
             self.is_extended = True
-            return loose_type(path, where, self.classes)
+            return loose_type(path, where, self.classes, family_of(origin or hint))
         t = self._describe_container(ABSTRACT.get(origin, origin), parameters, path, where) if parameters else None
         if t is None:
             return self.refuse(refusal(hint, where), where)

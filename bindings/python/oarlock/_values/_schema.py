@@ -14,6 +14,7 @@ An item is a path, a space and a fact. Snapshots and logs contain the items, so 
     state.Payment|Card object             the type of that member; also "BaseModel", "NamedTuple" or "TypedDict"
     state.Tree.Kids[] recursive:.Kids[]   the type at the path without that ending, here state.Tree
     state.Notes loose                     no annotation names all its types
+    state.Notes family=list               it is a list, a tuple or a deque; "dict" for any mapping
     loose union                           the program has a loose value, which can hold each of its declared classes
     loose member=Card                     one of those classes; its type is at loose|Card
     state attribute=cache                 an attribute that is not a field
@@ -73,6 +74,8 @@ def items_of(t: Type) -> Iterator[str]:
         yield from (f"{inner.path} member={name}" for name in (*inner.members, *inner.by_name))
         if inner.path.startswith(("state", LOOSE)):
             yield from (f"{inner.path} attribute={inner.first_name(name)}" for name in inner.attributes)
+            if inner.family:
+                yield f"{inner.path} family={inner.family}"
         for field in inner.fields:
             yield f"{inner.path} field={field.stored}"
             if inner.path.startswith(("command ", "query ", LOOSE)) and (field.default is not None or field.omissible):
@@ -197,8 +200,12 @@ class Schema:
         kind = self.kind(t.path)
         if kind is None:
             return
-        if kind != t.kind or (self._optional(t.path) and not t.optional):
-            stored, own = kind + " or None" * self._optional(t.path), t.kind + " or None" * t.optional
+        stored, own = kind + " or None" * self._optional(t.path), t.kind + " or None" * t.optional
+        fits = kind == t.kind and (t.optional or not self._optional(t.path))
+        if fits and t.family:
+            stored, own = min(self._values(t.path, "family"), default=t.family), t.family
+            fits = stored == own
+        if not fits:
             raise ProgramMismatch(
                 f"the type of {t.where} has changed: the group stores {stored} where this program has {own}; keep the "
                 "old type, or add a field with a new name and fill it in a migration"
@@ -288,6 +295,7 @@ class Schema:
                 if is_call:
                     name, _, version = path.partition(" ")[2].rpartition("/")
                     raise unknown_argument(name, int(version), next(key for key in value if key not in fields))
+                _refuse_loose(value)
                 raise unknown_field(label, value.keys() - fields.keys())
             checked = {key: fields[key](item) for key, item in value.items()}
             if len(checked) < len(fields):

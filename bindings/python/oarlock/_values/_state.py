@@ -183,6 +183,7 @@ class Writer:
         self.recreated: dict[str, str] = {}  # The attributes whose data was left out: their names for ``local``, by position.
         self.attributes: list[Attribute] = []  # Those that were written, and that the program uses.
         self.partly_active: list[tuple[Type, Any]] = []  # The objects that have inactive fields or attributes.
+        self.loose_classes: dict[type, str] = {}  # The classes inside loose values, each with one position.
 
     def write(self, state: Any, t: Optional[Type] = None) -> Written:
         """Raises Unstorable, which names the field."""
@@ -217,6 +218,8 @@ class Writer:
             if (variant := t.by_class.get(cls)) is not None:
                 plain = self._value(variant.type, value, where, depth + (cls not in SCALARS))
                 return plain if cls in SCALARS else [variant.name, plain]
+            if t.kind == LOOSE and cls not in SCALARS:
+                return self._loose(value, where, depth)
             if t.kind in ("TypedDict", LOOSE):  # Count it as tagged, because a call has it in another form.
                 t, self.tagged = ANY, True
         if cls in SCALARS:
@@ -240,6 +243,13 @@ class Writer:
             return plain
         self._shared[number] = plain
         return self._tag("shared", number)
+
+    def _loose(self, value: Any, where: str, depth: int) -> Any:
+        known, self.tagged = len(self._seen), True
+        plain = self._value(ANY, value, where, depth)
+        for cls in set(map(type, itertools.islice(reversed(self._seen.values()), len(self._seen) - known))):
+            self.loose_classes.setdefault(cls, where)
+        return plain
 
     def _in_form(self, t: Type, value: Any) -> Any:
         return None if t.form is None or t.cls is bytearray or self._zone(value) else write_exactly(t.form, value)
@@ -281,7 +291,7 @@ class Writer:
             detail = "fold=1" if value.fold else f"a time zone of type {type(value.tzinfo).__name__}"
             return self._refuse(value, f"{where} holds a {cls.__name__} with {detail}", "convert it to datetime.timezone.utc, with fold=0")
         problem = f"{where} holds a value of type {cls.__name__}"
-        if self._root.holds_loose_values and cls.__module__ != "builtins":
+        if self._root.holds_loose_values and cls.__module__ != "builtins" and not isinstance(value, RESOURCES):
             return self._refuse(value, problem, f"name its class in an annotation, such as list[{cls.__name__}], or replace the value")
         return self._refuse(value, problem)
 

@@ -8,7 +8,7 @@ import dis
 import enum
 import functools
 import inspect
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple, Optional
 
 from ._forms import DECLARED_FORMS, FORMS, Form
@@ -107,6 +107,7 @@ class Type:
     target: Optional[Type] = dataclasses.field(default=None, repr=False)  # The enclosing type that this one repeats.
     indirect: bool = False  # A state stores the values under another type: this is loose, a union, a TypedDict or a recursion.
     classes: Optional[LooseClasses] = dataclasses.field(default=None, repr=False)  # It is set for a loose value.
+    family: str = ""  # "list" or "dict", for a loose value that is declared as a container.
     held: tuple[Type, ...] = ()  # For a whole state, the declared classes that its loose values can hold.
     parameters: tuple[Any, ...] = ()  # The int of Box[int], if the class is generic.
 
@@ -245,9 +246,18 @@ class LooseClasses:
         return self._restrict(self.union)
 
 
-def loose_type(path: str, where: str, classes: LooseClasses) -> Type:
+def family_of(cls: type) -> str:
+    """Returns the same name for classes that the same code could use."""
+    if cls is object:
+        return ""
+    if issubclass(cls, Mapping):
+        return "dict"
+    return "list" if issubclass(cls, Sequence) and cls not in SCALARS else cls.__name__
+
+
+def loose_type(path: str, where: str, classes: LooseClasses, family: str) -> Type:
     """Returns the type of a position whose annotation is missing, or does not name all its types."""
-    return Type(LOOSE, path, where, optional=True, indirect=True, classes=classes)
+    return Type(LOOSE, path, where, optional=True, indirect=True, classes=classes, family=family)
 
 
 def repeated_path(path: str, kind: str) -> str:
