@@ -71,7 +71,7 @@ class Hotel:
     @oarlock.command
     def remember(self, value):
         self.last = value
-        return {"set": {1}, "stranger": [Stranger()]}.get(value) if type(value) is str else value
+        return {"set": {1}, "stranger": [Stranger()], "self": self}.get(value) if type(value) is str else value
 
     @oarlock.command
     def copy(self) -> Self:
@@ -147,7 +147,7 @@ def test_an_argument_that_would_not_arrive_stays_out_of_the_log():
         doubling = [doubling, doubling]
     refusals = [
         ([Stranger()], r"Hotel.remember\(value\): .* such as `: Stranger`"), ({1}, "order of a set"), (len, "is not data"),
-        (iter([]), r"use list\("), (pathlib.Path(), "names the class"), (collections.defaultdict(lambda: 1), "factory"),
+        (iter([]), r"use list\("), (pathlib.Path(), "`: Path`"), (collections.defaultdict(lambda: 1), "factory"),
         (circle, "contains itself"), (nested(120), "levels of nesting"),
     ]  # fmt: skip
     with client.connect() as hotel:
@@ -160,7 +160,7 @@ def test_an_argument_that_would_not_arrive_stays_out_of_the_log():
         assert hotel.remember(nested(90)) == nested(90)
 
 
-@pytest.mark.parametrize("result, advice", [("set", "sorted"), ("stranger", "`-> Stranger`")])
+@pytest.mark.parametrize("result, advice", [("set", "sorted"), ("stranger", "`-> Stranger`"), ("self", "`-> Self`")])
 def test_the_error_for_a_result_says_that_the_command_has_run(result, advice):
     client = OneReplica(Hotel)
     with client.connect() as hotel, pytest.raises(TypeError, match=f"the command has run.*{advice}") as raised:

@@ -118,7 +118,7 @@ def test_a_new_field_of_a_plain_part_keeps_its_initial_value_until_it_is_active(
 
 
 def test_one_error_names_each_attribute_and_the_line_to_add():
-    with pytest.raises(TypeError, match="for 5 reasons") as raised:
+    with pytest.raises(TypeError, match="for 6 reasons") as raised:
 
         @oarlock.replicated
         class Shop:
@@ -129,11 +129,12 @@ def test_one_error_names_each_attribute_and_the_line_to_add():
                 self.items, self.last, self.clock = {}, None, time.time
                 self.later: Undefined = None  # noqa: F821
                 self.tags: set[str] = set()
+                self.groups = collections.defaultdict(set)
 
     for text in (
         "Shop.shared needs an initial value for each instance: add `self.shared = ...`", "add `self.unset = ...`",
         'local=["clock"]',
-        "Shop.later: cannot evaluate `Undefined`", "Shop.tags: the order of a set",
+        "Shop.later: cannot evaluate `Undefined`", "Shop.tags: the order of a set", "Shop.groups: the order of a set",
     ):  # fmt: skip
         assert text in str(raised.value)
 

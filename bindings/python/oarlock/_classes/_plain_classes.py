@@ -120,7 +120,7 @@ def _type_of(kind: type, name: str, value: Any, assigned: Optional[_Annotations]
     if value is None:
         return object
     if cls in BARE and cls is not object:
-        return cls
+        return set if getattr(value, "default_factory", None) is set else cls  # A set is refused with its advice.
     if cls in SCALARS or cls in ALL_FORMS or has_form(cls) or dataclasses.is_dataclass(cls) or record_of(cls) is not None or is_ordinary(cls):
         return cls
     raise TypeError(f"{refusal(cls, where)}. {local_advice(name)}")

@@ -147,6 +147,9 @@ def _unsendable(value: Any, is_result: bool) -> TypeError:
         return TypeError(f"a {name} cannot be sent here: use list(...)")
     if type(value).__module__ == "builtins":
         return TypeError(f"a value of type {name} is not data: use None, a name or an Enum")
+    if is_result and hasattr(value, "__oarlock_model__"):
+        return TypeError(f"a whole {name} needs an annotation: write `-> Self`, or return nothing")
+    name = name.replace("PosixPath", "Path")
     annotation = f"-> {name}" if is_result else f": {name}"
     return TypeError(f"no annotation of the active release names the class {name}: add one to a method or a field, such as `{annotation}`")
 
