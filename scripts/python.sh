@@ -12,7 +12,7 @@ python=${PYTHON:-python3}
 library=$PWD/build/lib/liboarlock.so.1
 venv=$PWD/build/venv
 wanted="pytest==8.4.2 pytest-xdist==3.8.0 hypothesis==6.141.1 mypy==1.18.2 setuptools==80.9.0 gunicorn==23.0.0" # the last versions for Python 3.9
-wanted="$wanted fastapi==0.128.0 uvicorn==0.39.0" # only for tests and examples: oarlock does not need them
+wanted="$wanted fastapi==0.128.0 uvicorn==0.39.0 httpx==0.28.1" # only for tests and examples: oarlock does not need them
 # No version of pydantic has wheels for all Pythons.
 wanted="$wanted pydantic==2.12.5;python_version<'3.15' pydantic==2.14.3;python_version>='3.15'"
 wanted="$wanted ruff==0.17.5" # only for scripts/lint.sh
@@ -56,7 +56,7 @@ types() {
 }
 
 # These files need most of the processor time, so the short part leaves them out.
-slow_files='checks|collections|collections_interrupts|durable|host|lifecycle|member_list|moving_in|mypy_plugin|pod|production|settings_file|shards|shortcuts|web_workers'
+slow_files='checks|collections|collections_interrupts|durable|host|lifecycle|member_list|moving_in|mypy_plugin|pod|production|settings_file|shards|shortcuts|stops|web_workers'
 slow_files="/test_($slow_files|replicated_(calls|clusters|edits|errors|generated|habits|inactive|loose|mistakes|objects|ordinary|plain|properties|pydantic|released|types)).py"
 # These test the wheel and the code in the documents.
 build_files='/test_(documents|project_readme|wheel).py'

@@ -96,6 +96,13 @@ def test_the_tests_of_the_manual_pass(tmp_path: Path, monkeypatch) -> None:
     runpy.run_path(str(tmp_path / "test_cluster.py"))["test_nothing_is_lost"]()
 
 
+def test_the_fastapi_routes_of_the_manual_run_on_a_cluster_in_memory(tmp_path: Path) -> None:
+    write_files(tmp_path, free_ports(3))
+    environment = {**os.environ, "PYTHONPATH": str(PACKAGE)}
+    subprocess.run([sys.executable, "-m", "pytest", "test_shop.py"], cwd=tmp_path, env=environment, check=True, timeout=TIMEOUT)
+    assert not (tmp_path / "data").exists()
+
+
 def test_no_deposit_fails_while_the_bank_gains_a_field(monkeypatch) -> None:
     example = PACKAGE.parents[1] / "examples" / "upgrade"
     section = (PAGES / "changing-a-class.md").read_text().partition("## Add a field without a failed call")[2].partition("\n## ")[0]
