@@ -427,8 +427,10 @@ static void cluster_grows_and_shrinks() {
 }
 
 static void one_call_serves_every_start() {
-    std::map<std::uint64_t, std::string> members;
-    for (std::uint64_t id = 1; id <= 3; id++) members[id] = node_options(id).address;
+    std::string list;
+    for (std::uint64_t id = 1; id <= 3; id++) list += std::to_string(id) + "@" + node_options(id).address + "\n";
+    auto members = oarlock::parse_members(list);
+    expect_error([&] { oarlock::parse_members(list + list); }, OAR_ERR_CONFIG);
     oarlock::NodeOptions node{"words"};
     std::vector<oarlock::Server> servers;
     const auto run = [&](std::uint64_t id) {

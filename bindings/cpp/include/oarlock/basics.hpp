@@ -1,11 +1,13 @@
-/* Basic types used throughout oarlock.hpp: bytes, timeouts, errors, handles and C structs. */
+/* Basic types used throughout oarlock.hpp: bytes, timeouts, errors, handles, C structs and lists of members. */
 #ifndef OARLOCK_BASICS_HPP
 #define OARLOCK_BASICS_HPP
 
 #include <oarlock.h>
 
 #include <chrono>
+#include <cstdint>
 #include <iterator>
+#include <map>
 #include <memory>
 #include <stdexcept>
 #include <string>
@@ -145,6 +147,17 @@ template <class F> std::string text_of(F &&call) {
     const std::unique_ptr<char, void (*)(void *)> owned(text, oar_free); /* a failed check also returns a report */
     check(status);
     return text;
+}
+
+/* Reads a list such as "1@10.0.0.1:4501,2@10.0.0.2:4501" for Server::run or Server::create; see oar_parse_members. */
+inline std::map<std::uint64_t, std::string> parse_members(const std::string &list) {
+    oar_member *array = nullptr;
+    std::size_t count = 0;
+    check(oar_parse_members(list.c_str(), sizeof *array, &array, &count));
+    const std::unique_ptr<oar_member, void (*)(void *)> owned(array, oar_free);
+    std::map<std::uint64_t, std::string> members;
+    for (std::size_t i = 0; i < count; i++) members.emplace(array[i].id, array[i].address);
+    return members;
 }
 
 } // namespace oarlock
