@@ -180,7 +180,11 @@ type GroupOptions struct {
 	// negative value turns the automatic checks off on this server; Server.Check then still compares state hashes.
 	// Default: 4 s.
 	CheckInterval time.Duration
+
+	loadedSlot
 }
+
+type loadedSlot = apply.LoadedSlot
 
 // Clock is the server's time source. Now must never decrease. NewTimer returns a channel that receives one value after
 // d has elapsed, unless stop is called first.

@@ -195,7 +195,7 @@ func newReplica(s *shared, g GroupOptions, now time.Duration) (*replica, error) 
 	r.ctx, r.cancelJobs = context.WithCancelCause(context.Background())
 	r.applier = apply.New(r.ctx, apply.Config{
 		Group: g.ID, Machine: g.StateMachine, Log: o.Log, Snapshots: o.Snapshots, Store: s.identity.Store, Waiters: &s.waiters,
-		Commands: &s.commands,
+		Commands: &s.commands, Loaded: apply.LoadedOf(&g),
 	})
 	if o.Answering != nil {
 		r.answering = func(begins bool) { o.Answering(g.ID, begins) }

@@ -33,6 +33,7 @@ type Applier struct {
 	partial      PartialApplier // if not nil, it executes batches instead of batcher
 	partialBytes int
 	querier      BatchQuerier // nil unless the machine accepts batches of queries
+	loaded       *Loaded      // Config.Loaded, until the machine is loaded
 
 	rules           atomic.Pointer[wire.Rules] // never nil
 	touched         atomic.Bool                // the machine has executed an entry or restored a state
@@ -110,6 +111,7 @@ type Config struct {
 	Store     raft.StoreID                // id of the local store, which is saved in the feed's record
 	Waiters   *WaiterLimit                // limits the waiting queries; needed only for RunWaiting
 	Commands  *atomic.Uint64              // an optional extra counter of executed commands
+	Loaded    *Loaded                     // nil unless the start rescues the state
 }
 
 // New returns an Applier that has executed nothing. It calls no method that reads or changes the machine's state.
@@ -119,7 +121,7 @@ type Config struct {
 func New(ctx context.Context, c Config) *Applier {
 	m := c.Machine
 	a := &Applier{
-		ctx: ctx, group: c.Group, machine: m, log: c.Log, snapshots: c.Snapshots,
+		ctx: ctx, group: c.Group, machine: m, log: c.Log, snapshots: c.Snapshots, loaded: c.Loaded,
 		sessions: newSessionTable(LimitsWithDefaults(raft.GroupLimits{})),
 	}
 	a.program, a.admitter = ProgramOf(m), admitterOf(m)

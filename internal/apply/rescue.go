@@ -6,11 +6,56 @@ import (
 	"fmt"
 	"io"
 	"math"
+	"reflect"
 
 	"github.com/oarlock/oarlock/internal/panics"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/statemachine"
 )
+
+// Loaded passes the result of Durable.Load from Rescue to the Start that follows with the same machine. A program may open
+// and lock its database in Load, so a start must call it only once.
+type Loaded struct {
+	machine statemachine.Durable // nil if there is no result
+	index   uint64
+	records []statemachine.Record
+}
+
+// LoadedSlot is embedded in server.GroupOptions, which thus carry a Loaded without an exported name.
+type LoadedSlot struct{ loaded *Loaded }
+
+func (s *LoadedSlot) slot() *LoadedSlot { return s }
+
+type groupOptions interface{ slot() *LoadedSlot }
+
+// SetLoaded stores l in a *server.GroupOptions.
+func SetLoaded(g groupOptions, l *Loaded) { g.slot().loaded = l }
+
+// LoadedOf returns what SetLoaded has stored, or nil.
+func LoadedOf(g groupOptions) *Loaded { return g.slot().loaded }
+
+// isOf is false if the program has wrapped or replaced its machine while it tuned the server's options.
+func (l *Loaded) isOf(m statemachine.Durable) bool {
+	return reflect.TypeOf(m) == reflect.TypeOf(l.machine) && (!reflect.ValueOf(m).Comparable() || m == l.machine)
+}
+
+// load returns the result that l holds, and forgets it. If there is none, it calls Load and holds that result. l may be nil.
+func (l *Loaded) load(m statemachine.Durable) (index uint64, records []statemachine.Record, err error) {
+	switch {
+	case l == nil:
+		return m.Load()
+	case l.isOf(m):
+		index, records = l.index, l.records
+		*l = Loaded{}
+	default:
+		index, records, err = m.Load()
+		if err == nil {
+			*l = Loaded{m, index, records}
+		}
+	}
+	return index, records, err
+}
 
 // Rescue writes the state that a durable machine has stored to a file of the RecoveryGroup, unless an intact one exists
 // (design/snapshots.md#rescue). It returns the state's last entry, or 0 if the machine has none. No replica may be using

@@ -238,7 +238,8 @@ type storedState struct {
 
 // loadMachine loads a durable machine. The result is nil if the machine is empty or holds the state of a trial restore.
 func (s *startup) loadMachine() (*storedState, error) {
-	index, records, err := s.a.durable.Load()
+	index, records, err := s.a.loaded.load(s.a.durable)
+	s.a.loaded = nil
 	if err != nil {
 		return nil, fmt.Errorf("cannot load the state machine: %w", err)
 	}

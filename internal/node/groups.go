@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
@@ -103,7 +104,7 @@ func (n *Node) OpenGroup(g Group) error {
 // OpenGroup is like that of the embedded server, but first rescues the group's state if that is necessary.
 func (s *Server) OpenGroup(g server.GroupOptions) error {
 	if s.rescue != nil {
-		s.rescue.saveGroup(g.ID, g.StateMachine)
+		apply.SetLoaded(&g, s.rescue.saveGroup(g.ID, g.StateMachine))
 	}
 	return s.Server.OpenGroup(g)
 }

@@ -21,6 +21,7 @@ import (
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/statemachine"
 )
 
@@ -34,6 +35,7 @@ type rescue struct {
 	log       persistentlog.PersistentLog // nil if it does not open
 	snapshots *persistentlog.Files
 	store     raft.StoreID
+	loaded    *apply.Loaded // of Options.Machine; nil unless that has been rescued
 
 	mu       sync.Mutex
 	pending  map[raft.GroupID]raft.GroupLimits // the groups that are yet to be saved
@@ -108,6 +110,14 @@ func (s *Server) rescueWithLog(ctx context.Context, o Options, log persistentlog
 	return nil
 }
 
+// withLoaded returns the options for server.Open. They must not serve as a template for other groups. r may be nil.
+func (r *rescue) withLoaded(o server.Options) server.Options {
+	if r != nil {
+		apply.SetLoaded(&o.Group, r.loaded)
+	}
+	return o
+}
+
 // findEndangered sets r.pending.
 func (r *rescue) findEndangered() error {
 	groups, err := r.log.Groups()
@@ -149,7 +159,11 @@ func (r *rescue) canReplay(group raft.GroupID, state persistentlog.State) bool {
 
 // saveOwnGroups saves the groups whose state machines the node can get by itself: the default group and the shards.
 func (r *rescue) saveOwnGroups() {
-	r.save(raft.DefaultGroup, r.withDefaultMachine)
+	if r.options.OpenMachine == nil {
+		r.loaded = r.saveGroup(raft.DefaultGroup, r.options.Machine)
+	} else {
+		r.save(raft.DefaultGroup, r.withDefaultMachine)
+	}
 	host := shardhost.Options{Kinds: r.options.Kinds, Dir: r.spec.shardsDir(r.store)}
 	for _, group := range slices.Sorted(maps.Keys(r.pending)) {
 		label, err := r.snapshots.ReadRecord(group, catalog.LabelRecord)
@@ -172,9 +186,6 @@ func (r *rescue) saveOwnGroups() {
 }
 
 func (r *rescue) withDefaultMachine(use func(statemachine.StateMachine) error) error {
-	if r.options.OpenMachine == nil {
-		return use(r.options.Machine)
-	}
 	if found, err := r.spec.Self.Dir.HasState(); !found {
 		return err
 	}
@@ -185,32 +196,38 @@ func (r *rescue) withDefaultMachine(use func(statemachine.StateMachine) error) e
 	return errors.Join(use(machine), machine.Close())
 }
 
-// saveGroup saves an additional group, unless that is done or unnecessary. Call it before the group is opened.
-func (r *rescue) saveGroup(group raft.GroupID, machine statemachine.StateMachine) {
-	r.save(group, func(use func(statemachine.StateMachine) error) error { return use(machine) })
+// saveGroup saves the application's machine, unless that is done or unnecessary. Open the group afterwards, with the result.
+func (r *rescue) saveGroup(group raft.GroupID, machine statemachine.StateMachine) *apply.Loaded {
+	return r.save(group, func(use func(statemachine.StateMachine) error) error { return use(machine) })
 }
 
 // save saves a pending group, and reports the outcome. withMachine lends it the group's state machine.
-func (r *rescue) save(group raft.GroupID, withMachine func(use func(statemachine.StateMachine) error) error) {
+func (r *rescue) save(group raft.GroupID, withMachine func(use func(statemachine.StateMachine) error) error) *apply.Loaded {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	limits, pending := r.pending[group]
 	if !pending {
-		return
+		return nil
 	}
 	delete(r.pending, group)
 	logger := r.logger.With("group", uint64(group))
+	loaded := new(apply.Loaded)
 	err := context.Cause(r.ctx)
 	if err == nil {
-		err = withMachine(func(machine statemachine.StateMachine) error { return r.saveMachine(group, machine, limits, logger) })
+		err = withMachine(func(machine statemachine.StateMachine) error {
+			return r.saveMachine(group, machine, limits, loaded, logger)
+		})
 	}
 	if err != nil {
 		logger.Error(rescueFailed, "error", err)
 		r.failures = cmp.Or(r.failures, fmt.Errorf("group %d: %w", group, err))
 	}
+	return loaded
 }
 
-func (r *rescue) saveMachine(group raft.GroupID, machine statemachine.StateMachine, limits raft.GroupLimits, logger *slog.Logger) error {
+func (r *rescue) saveMachine(
+	group raft.GroupID, machine statemachine.StateMachine, limits raft.GroupLimits, loaded *apply.Loaded, logger *slog.Logger,
+) error {
 	if !hasOwnStorage(machine) {
 		return nil
 	}
@@ -218,7 +235,7 @@ func (r *rescue) saveMachine(group raft.GroupID, machine statemachine.StateMachi
 		return err
 	}
 	logger.Warn("saving the state machine's storage for `oarlock recover`, because the log is damaged or contradicts the leader's")
-	config := apply.Config{Group: group, Machine: machine, Log: r.log, Snapshots: r.snapshots, Store: r.store}
+	config := apply.Config{Group: group, Machine: machine, Log: r.log, Snapshots: r.snapshots, Store: r.store, Loaded: loaded}
 	index, err := apply.Rescue(r.ctx, config, limits, func(file io.Writer) io.Writer {
 		return &sparingWriter{to: file, dir: r.spec.Self.Dir.Snapshots()}
 	})

@@ -183,7 +183,7 @@ func OpenServer(ctx context.Context, spec *Spec, o Options) (_ *Server, err erro
 	if o.beforeOpen != nil {
 		panicked = o.beforeOpen(snapshots)
 	}
-	if s.Server, err = server.Open(options); err != nil {
+	if s.Server, err = server.Open(s.rescue.withLoaded(options)); err != nil {
 		return nil, errors.Join(err, panicked)
 	}
 	if panicked != nil {
