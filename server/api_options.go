@@ -181,10 +181,10 @@ type GroupOptions struct {
 	// Default: 4 s.
 	CheckInterval time.Duration
 
-	loadedSlot
+	loadedSlot //nolint:unused // Package apply calls its unexported method.
 }
 
-type loadedSlot = apply.LoadedSlot
+type loadedSlot = apply.LoadedSlot //nolint:unused // Only that field has it.
 
 // Clock is the server's time source. Now must never decrease. NewTimer returns a channel that receives one value after
 // d has elapsed, unless stop is called first.
