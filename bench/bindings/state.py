@@ -148,7 +148,7 @@ def measure_passes(shop: Any, count: int) -> dict[str, float]:
     replica.state.add(count)
     state_bytes, hashes = peak_bytes() - empty, set()
     for _ in rounds:
-        snapshot = None
+        snapshot = b""
         hashes.add(watch.time("Hash", replica.state_hash))
         snapshot = bytes(watch.time("Snapshot", replica.prepare_snapshot))
     for _ in rounds:
