@@ -159,7 +159,8 @@ def allowed_edits(draw, release, name):
         edits += [_replaced(release, slot, slot._replace(number=slot.number + 100))] * 2
     edits += [_replaced(release, own, own._replace(place="inner field")) for own in release.slots if own.owner == "Special"] * 2
     edited = draw(st.sampled_from(edits))._replace(shows=draw(st.booleans()))
-    if edited.dropped != release.dropped or draw(st.booleans()):
+    # After a new version, the test starts the older program again, which could not hold a corrected type.
+    if edited.dropped != release.dropped or edited.factors != release.factors or draw(st.booleans()):
         return edited
     corrected = tuple(slot._replace(hint="corrected") if SHAPES[slot.shape].corrected else slot for slot in edited.slots)
     return edited._replace(slots=corrected, corrections=edited.corrections | draw(st.frozensets(st.sampled_from(loose_calls.CORRECTIONS))))
