@@ -106,9 +106,17 @@ def run_interruptibly(function: Callable[[], T]) -> T:
         return function()
     try:
         future = start_thread(function)
-    except RuntimeError:  # The process cannot start more threads, or the interpreter is exiting.
-        return function()
+    except RuntimeError as error:
+        if "lock" in str(error) and error.__context__ is not None:  # An interrupt has broken the wait inside Thread.start.
+            raise error.__context__ from None
+        return function()  # The process cannot start more threads, or the interpreter is exiting.
     try:
+        # An unlimited wait would miss a signal that comes just before it, or that another thread receives.
+        running = threading.Lock()
+        running.acquire()
+        future.add_done_callback(lambda _: running.release())
+        while not running.acquire(timeout=INTERVAL_SECONDS):
+            pass
         return future.result()
     finally:
         del future  # Avoid a reference cycle: a stored exception refers to this frame.

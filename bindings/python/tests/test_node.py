@@ -126,6 +126,23 @@ def test_ctrl_c_interrupts_join_and_closes_the_node(script, options):
             assert process.communicate(timeout=TIMEOUT) == ("open servers: 0\n", "")
 
 
+def test_ctrl_c_that_another_thread_receives_interrupts_join(script, options, tmp_path):
+    interrupting = """
+import os, signal, sys, threading, time
+def interrupt():
+    while not os.path.exists(sys.argv[1] + "/joining"):
+        time.sleep(0.01)
+    signal.pthread_kill(threading.get_ident(), signal.SIGINT)
+threading.Thread(target=interrupt).start()
+"""
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        silent.settimeout(TIMEOUT)
+        process = script(interrupting + JOINING, options(2).address, f"127.0.0.1:{silent.getsockname()[1]}")
+        with silent.accept()[0]:
+            (tmp_path / "joining").touch()
+            assert process.communicate(timeout=TIMEOUT) == ("open servers: 0\n", "")
+
+
 def test_while_leader_ignores_only_library_errors_after_the_leadership_has_ended():
     config, terms = oarlock.Config(), []
     for key, value in STABLE_LEADER.items():
