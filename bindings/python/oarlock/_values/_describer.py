@@ -103,7 +103,7 @@ class Describer:
         except (AttributeError, NameError, SyntaxError, TypeError) as error:  # An annotation cannot be evaluated.
             return f"{type(error).__name__}: {error}"
         if trial.is_extended and not extended:
-            trial.refuse("the result of this property needs a complete annotation with other types: add one, or use a method")
+            trial.refuse("the property needs a return type that is not loose, generic or one of the rarer types: add one, or use a method")
         return "; ".join(trial._refusals.values())
 
     def _innermost(self, otherwise: Any) -> Any:
