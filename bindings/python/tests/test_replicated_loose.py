@@ -120,7 +120,7 @@ def test_a_class_without_annotations_behaves_like_a_plain_object(rules):
         (list, [(1,), [2.0]]), (typing.Dict, {1.5: DAY}), (tuple, ((), [])), (object, collections.deque([1], 2)), (T, 1j),
         (Union[dict, Seat], {Seat(1): Seat(2)}), (dict[tuple, list], {(1, DAY): [b""]}), (Box, Box((DAY,))), (DayBox, DayBox(DAY)),
         (Box[Box[Optional[Seat]]], Box(Box(Seat(1)))), (pathlib.Path, pathlib.Path("/a/b")), (pathlib.PurePath, pathlib.PurePath("..")),
-        (ipaddress.IPv4Interface, ipaddress.ip_interface("10.0.0.1/8")), (ipaddress.IPv6Address, ipaddress.ip_address("fe80::1%eth0")),
+        (ipaddress.IPv4Interface, ipaddress.ip_interface("10.0.0.1/8")), (ipaddress.IPv6Address, ipaddress.ip_address("fe80::1")),
         (ipaddress.IPv6Interface, ipaddress.ip_interface("::ffff:1.2.3.4/64")), (fractions.Fraction, fractions.Fraction(-(7**99), 3)),
         (bytearray, bytearray(b"a")), (collections.OrderedDict[str, int], collections.OrderedDict(b=1, a=2)),
         (dict[float, int], {0.5: 1}), (dict[Seat, int], {Seat(1): 1}), (dict[pathlib.Path, int], {pathlib.Path("a"): 1}),
@@ -134,6 +134,14 @@ def test_a_value_keeps_its_type_in_calls_and_snapshots(hint, value, rules):
     client.restart()
     assert repr(client.replica.state.value) == repr(value)
     assert len(list(generated_values(kind))) == 15
+
+
+def test_an_ipv6_address_keeps_its_scope():
+    client, address = OneReplica(holder(Optional[ipaddress.IPv6Address], None)), ipaddress.ip_address("fe80::1%eth0")
+    with client.connect() as proxy:
+        proxy.put(address)
+        client.restart()
+        assert proxy.get().scope_id == "eth0"
 
 
 def nested(depth):
