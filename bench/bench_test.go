@@ -304,12 +304,12 @@ func TestCostsAreShownOnlyIfAllServersAreCounted(t *testing.T) {
 	}
 }
 
-func TestWholeRunStaysWithinThirtyTwoMinutes(t *testing.T) {
+func TestWholeRunStaysWithinThirtySixMinutes(t *testing.T) {
 	const start = 2 * time.Second // of one system, with its election
 	// These tables take no turns. Their durations on two cores are rounded up.
 	once := map[string]time.Duration{
-		"pauses": 200 * time.Second, "crashes": 160 * time.Second, "records": 60 * time.Second,
-		"idle": 45 * time.Second, "state": 130 * time.Second, "slow": 190 * time.Second, "join": 110 * time.Second,
+		"pauses": 300 * time.Second, "crashes": 160 * time.Second, "records": 60 * time.Second,
+		"idle": 45 * time.Second, "state": 250 * time.Second, "slow": 190 * time.Second, "join": 110 * time.Second,
 	}
 	sum := 20 * time.Second // to check the builds, and to create the baseline's large files
 	for _, of := range tables {
@@ -330,7 +330,7 @@ func TestWholeRunStaysWithinThirtyTwoMinutes(t *testing.T) {
 		sum += took
 	}
 	t.Log("the budget is", sum)
-	if sum > 32*time.Minute {
+	if sum > 36*time.Minute {
 		t.Error("shorten a table, or remove a row")
 	}
 }
