@@ -43,6 +43,9 @@ type incomingStream struct {
 
 	neededBytes int64         // the free space that the next stream needs, after one that did not fit
 	retryAt     time.Duration // when neededBytes no longer applies
+
+	failed   raft.SnapshotMeta // the latest stream that the leader counts as failed
+	failedAt time.Duration
 }
 
 // streamRestoreJob restores the state machine from a stream, and syncs it. It holds the apply queue for the whole transfer.
@@ -151,6 +154,12 @@ func (s *incomingStream) lacksSpace() bool {
 	return s.r.now < s.retryAt && space != nil && !spaceHolds(*space, s.neededBytes)
 }
 
+// admitMessage drops the offers of a stream that were under way when it failed. A rejection names only an index, so the
+// leader would apply a second one to its next stream. Later offers pass, because the first rejection may have been lost.
+func (s *incomingStream) admitMessage(now time.Duration, m *raft.Message) bool {
+	return m.Type != raft.MessageSnapshotOffer || !m.Snapshot.Same(s.failed) || now >= s.failedAt+s.r.timeoutMax()
+}
+
 // start queues the restore of an offered stream, and returns the job that must fetch it. It returns nil if the stream
 // cannot begin now. The leader repeats its offer.
 func (s *incomingStream) start(install raft.Install) *fetchJob {
@@ -247,6 +256,7 @@ func (s *incomingStream) finishJob(now time.Duration, j *streamRestoreJob) {
 		r.fetcher.reportUnfit(j.fetch.install, fmt.Errorf("group %d needs more than %s of free disk space for the leader's state: %w",
 			r.group.ID, formatMiB(s.neededBytes), why))
 	case !obsolete:
+		s.failed, s.failedAt = j.meta, now
 		r.fetcher.emitFailure(j.fetch.install, why)
 	}
 	// A lack of space must not make the leader switch to a file, which needs more.

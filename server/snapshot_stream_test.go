@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -15,12 +16,14 @@ import (
 
 	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/slowtest"
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/persistentlog/memlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/transport"
+	"github.com/oarlock/oarlock/transport/memnet"
 )
 
 // streamingLedger is a syncingLedger that streams. Its snapshots begin with padding, so that a stream has many chunks.
@@ -274,6 +277,29 @@ func TestMemberGetsAFileAfterTwoFailedStreams(t *testing.T) {
 				time.Sleep(3 * time.Minute)
 				c.requireCaughtUp(2, 1)
 			})
+		})
+	}
+}
+
+// The leader repeats its offer with each heartbeat, so on a slow link some offers arrive after their stream has failed.
+func TestLateOffersOfAFailedStreamDoNotCountAgainstTheNext(t *testing.T) {
+	slowtest.Mark(t)
+	seed := testcluster.Seed(t)
+	for run := range uint64(8) {
+		delay := time.Duration(1+rand.New(rand.NewPCG(seed, run)).IntN(100)) * time.Millisecond
+		inStreamTest(t, func(t *testing.T, c *streamTest) {
+			t.Logf("each message takes %v", delay)
+			require.NoError(t, c.net.SetFaults(memnet.Faults{DelayMin: delay, DelayMax: delay}))
+			c.setOnChunk(func(context.Context, *transport.Chunk) error {
+				time.Sleep(time.Second)
+				if c.streams.Load() == 1 {
+					return transport.ErrChunkRefused
+				}
+				return nil
+			})
+			c.behind.start()
+			time.Sleep(30 * time.Second)
+			c.requireCaughtUp(2, 0)
 		})
 	}
 }
