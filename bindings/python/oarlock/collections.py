@@ -50,6 +50,12 @@ if TYPE_CHECKING:
 else:
     _V = Any  # The schemas of the collections have this type.
 
+    class _Alias(typing._GenericAlias, _root=True):
+        def __mro_entries__(self, bases):
+            # In `class Jobs(Generic[T], Queue[T])`, typing drops Generic: it expects the later base to inherit from it.
+            dropped = any(typing.get_origin(base) is Generic for base in bases[: bases.index(self)])
+            return (self.__origin__, Generic) if dropped else (self.__origin__,)
+
     class _Holds:
         """Accepts and ignores a parameter, so that ``Queue[str]`` is the same replicated class as ``Queue``. Type
         variables stay, and so do the parameters of a subclass that declares its own."""
@@ -59,7 +65,7 @@ else:
                 return super().__class_getitem__(parameters)
             alias = types.GenericAlias(cls, parameters)
             # get_type_hints rebuilds a types.GenericAlias through this method, and fails if it gets a class.
-            return typing._GenericAlias(cls, alias.__args__) if alias.__parameters__ else cls
+            return _Alias(cls, alias.__args__) if alias.__parameters__ else cls
 
 
 # The fields of Dict, Set, Queue, Counter and Lock are what oarlock 0.2.0 reads from a snapshot, so they must not change.

@@ -4,7 +4,7 @@ uses such a subclass as a class, and changes its working directory."""
 import io
 import os
 from dataclasses import dataclass, field
-from typing import Generic, TypeVar
+from typing import Generic, TypeVar, get_args
 
 import oarlock
 from oarlock.collections import Queue
@@ -30,6 +30,11 @@ class Office:
         return len(self.desks[desk])
 
 
+class Outbox(Generic[T], Queue[T]):
+    pass
+
+
+assert get_args(Outbox[int]) == (int,)
 assert Queue[str] is Queue
 oarlock.Replica(Inbox[int]).snapshot(io.BytesIO())
 
