@@ -92,17 +92,8 @@ func (j *writeJob) writeFile() (meta raft.SnapshotMeta, err error) {
 	if err != nil {
 		return meta, err
 	}
-	committed := false
-	defer func() {
-		if !committed {
-			err = errors.Join(err, file.Abort(false))
-		}
-	}()
-	if err := j.image.Write(j.ctx, pacedWriter{spaceLimitedWriter{file, j.space}, &j.jobPace}); err != nil {
-		return meta, err
-	}
-	committed = true
-	return file.Commit()
+	to := pacedWriter{spaceLimitedWriter{file, j.space}, &j.jobPace}
+	return apply.WriteAndCommit(file, func() error { return j.image.Write(j.ctx, to) })
 }
 
 func (j *writeJob) closeImage() {

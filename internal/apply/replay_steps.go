@@ -265,7 +265,7 @@ func (a *Applier) executeBackup(file io.ReaderAt, emptied *emptying) (*Applier, 
 }
 
 // saveReplayResult writes the replayer's state to a file. After an error the state machine is still usable.
-func (a *Applier) saveReplayResult(replayer *Applier, limit func(io.Writer) io.Writer) (err error) {
+func (a *Applier) saveReplayResult(replayer *Applier, limit func(io.Writer) io.Writer) error {
 	if replayer.awaitsFirstVersion() {
 		return errNoStateYet(replayer.index)
 	}
@@ -273,18 +273,9 @@ func (a *Applier) saveReplayResult(replayer *Applier, limit func(io.Writer) io.W
 	if err != nil {
 		return err
 	}
-	committed := false
-	defer func() {
-		if !committed {
-			err = errors.Join(err, file.Abort(false))
-		}
-	}()
-	if err := replayer.writeState(limit(file)); err != nil {
+	a.replay.result, err = WriteAndCommit(file, func() error { return replayer.writeState(limit(file)) })
+	if err != nil {
 		return fmt.Errorf("cannot save the state after the backup's entries: %w", err)
-	}
-	committed = true
-	if a.replay.result, err = file.Commit(); err != nil {
-		return err
 	}
 	state := wire.RollbackState{
 		Index: uint64(replayer.index), Term: uint64(replayer.term), Time: replayer.clusterTime,

@@ -120,15 +120,5 @@ func (a *Applier) writeRecoveryFile(limit func(io.Writer) io.Writer) (_ raft.Sna
 	if file, err = a.snapshots.Create(image.Meta); err != nil {
 		return raft.SnapshotMeta{}, err
 	}
-	written := false
-	defer func() { // The machine may also panic.
-		if !written {
-			err = errors.Join(err, file.Abort(false))
-		}
-	}()
-	if err := image.Write(a.ctx, limit(file)); err != nil {
-		return raft.SnapshotMeta{}, err
-	}
-	written = true
-	return file.Commit()
+	return WriteAndCommit(file, func() error { return image.Write(a.ctx, limit(file)) })
 }

@@ -138,3 +138,18 @@ func (w cancellableWriter) Write(p []byte) (int, error) {
 	}
 	return w.to.Write(p)
 }
+
+// WriteAndCommit commits a new snapshot file after write has filled it. It deletes the file if write fails or panics.
+func WriteAndCommit(file persistentlog.SnapshotWriter, write func() error) (_ raft.SnapshotMeta, err error) {
+	written := false
+	defer func() {
+		if !written {
+			err = errors.Join(err, file.Abort(false))
+		}
+	}()
+	if err := write(); err != nil {
+		return raft.SnapshotMeta{}, err
+	}
+	written = true
+	return file.Commit()
+}

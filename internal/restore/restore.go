@@ -184,18 +184,21 @@ func writeRecords(store persistentlog.Snapshots, from backup.Info) error {
 }
 
 // writeSnapshot writes the snapshot, with this server as the only member.
-func (w *Writer) writeSnapshot(from *backup.Reader, meta raft.SnapshotMeta) (err error) {
+func (w *Writer) writeSnapshot(from *backup.Reader, meta raft.SnapshotMeta) error {
 	meta.Membership, meta.MembershipIndex, meta.Size, meta.Checksum = w.membership, 0, 0, 0
 	file, err := w.snapshots.Create(meta)
 	if err != nil {
 		return err
 	}
-	committed := false
-	defer func() {
-		if !committed {
-			err = errors.Join(err, file.Abort(false))
-		}
-	}()
+	w.meta, err = apply.WriteAndCommit(file, func() error { return w.copySnapshot(file, from, meta) })
+	if err != nil {
+		return err
+	}
+	w.next, w.term, w.time, w.chain = meta.Index+1, meta.Term, meta.Time, meta.Chain
+	return nil
+}
+
+func (w *Writer) copySnapshot(file io.Writer, from *backup.Reader, meta raft.SnapshotMeta) error {
 	buffered := bufio.NewWriterSize(file, apply.BufferBytes)
 	state := bufio.NewReaderSize(from, apply.BufferBytes)
 	at, images, err := apply.ReadHeader(state)
@@ -213,15 +216,7 @@ func (w *Writer) writeSnapshot(from *backup.Reader, meta raft.SnapshotMeta) (err
 	if _, err := io.Copy(buffered, state); err != nil {
 		return err
 	}
-	if err := buffered.Flush(); err != nil {
-		return err
-	}
-	committed = true
-	if w.meta, err = file.Commit(); err != nil {
-		return err
-	}
-	w.next, w.term, w.time, w.chain = meta.Index+1, meta.Term, meta.Time, meta.Chain
-	return nil
+	return buffered.Flush()
 }
 
 // writeLog writes the snapshot pointer, the backup's entries, and the new term. Only the last save marks the group as
