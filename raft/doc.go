@@ -16,6 +16,7 @@ run:
 	               admin requests
 	Saved          a save (an atomic disk write that the Node requested) is durable
 	Applied        the state machine has executed the log up to an index
+	Executing      the state machine's progress, from which the Node notices a hang
 	Filled         a read of old entries for a follower has completed
 	Snapshotted    a snapshot taken by this server is durable
 	Compacted      a prefix of the log was removed
@@ -27,6 +28,7 @@ run:
 	SnapshotFirst  members with an empty log get the snapshot, although the log is complete
 	CacheFrom      reports the first log index that the server has cached in memory
 	Unreachable    messages to another server were lost
+	PeerGone       another server's process has ended
 	Congested      messages to or from another server wait behind large ones
 	RaiseRoundTrip the server has measured the link to a member
 
@@ -93,11 +95,11 @@ Code, messages and documents use these terms:
 
 # Sections of the dissertation
 
-	3.3, 3.4  terms, elections, election timeouts      election.go, clock.go, timeouts.go
+	3.3, 3.4  terms, elections, election timeouts      election.go, clock.go, timeouts.go, early_election.go
 	3.5, 3.6  replication, log matching, commitment    replicate.go, follow.go, term_index.go
 	3.6.2     only own-term entries commit by counting replicate.go
 	3.8       persisted state before answering         saves.go
-	3.10      leadership transfer                      transfer.go, slow_leader.go, stall.go
+	3.10      leadership transfer                      transfer.go, readiness.go, slow_leader.go, stall.go
 	4         membership, joint consensus              membership.go, quorum.go, plan.go, change.go, change_leader.go
 	4.2.2     leaders and servers that were removed    election.go (mayLead), removal.go
 	5         snapshots                                snapshot.go
