@@ -262,9 +262,7 @@ func openClient(
 	if o.flags&C.OAR_CLIENT_READ_ANY != 0 {
 		options.ReadFrom = client.ReadAny
 	}
-	if options.CloseTimeout == 0 {
-		options.CloseTimeout = time.Second
-	}
+	options.CloseTimeout = cmp.Or(options.CloseTimeout, time.Second)
 	if o.servers != nil {
 		options.Servers = splitAddresses(o.servers)
 	}

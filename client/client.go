@@ -24,6 +24,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	crand "crypto/rand"
 	"encoding/binary"
@@ -191,8 +192,8 @@ func newWithDirectory(o Options, d *directory) (*Client, error) {
 	if err := o.Validate(); err != nil {
 		return nil, err
 	}
-	orDefault(&o.SubmittedBytesMax, 256<<20)
-	orDefault(&o.CloseTimeout, time.Second)
+	o.SubmittedBytesMax = cmp.Or(o.SubmittedBytesMax, 256<<20)
+	o.CloseTimeout = cmp.Or(o.CloseTimeout, time.Second)
 	var tcp *dialer.Dialer
 	if o.Dial == nil {
 		tcp = new(dialer.Dialer)

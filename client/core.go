@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -112,21 +113,14 @@ type coreOptions struct {
 
 // withDefaults returns o with defaults in place of its zero values.
 func (o coreOptions) withDefaults() coreOptions {
-	orDefault(&o.Group, raft.DefaultGroup)
-	orDefault(&o.OutstandingMax, 4096)
-	orDefault(&o.OutstandingBytesMax, 12<<20)
-	orDefault(&o.DialTimeout, 3*time.Second)
-	orDefault(&o.SilenceMax, defaultSilenceMax)
-	orDefault(&o.BackoffMin, 10*time.Millisecond)
-	orDefault(&o.BackoffMax, max(250*time.Millisecond, o.BackoffMin))
+	o.Group = cmp.Or(o.Group, raft.DefaultGroup)
+	o.OutstandingMax = cmp.Or(o.OutstandingMax, 4096)
+	o.OutstandingBytesMax = cmp.Or(o.OutstandingBytesMax, 12<<20)
+	o.DialTimeout = cmp.Or(o.DialTimeout, 3*time.Second)
+	o.SilenceMax = cmp.Or(o.SilenceMax, defaultSilenceMax)
+	o.BackoffMin = cmp.Or(o.BackoffMin, 10*time.Millisecond)
+	o.BackoffMax = cmp.Or(o.BackoffMax, max(250*time.Millisecond, o.BackoffMin))
 	return o
-}
-
-func orDefault[T comparable](v *T, d T) {
-	var zero T
-	if *v == zero {
-		*v = d
-	}
 }
 
 // Validate returns an error that names the first invalid setting. The message uses the field names of [Options]:

@@ -14,6 +14,7 @@ import (
 
 	"golang.org/x/net/netutil"
 
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/system/forks"
 	"github.com/oarlock/oarlock/server"
 )
@@ -90,12 +91,10 @@ func (p *Port) serve(ctx context.Context, address string, listener net.Listener)
 			}
 			p.server.SetProblem(problemName, fmt.Errorf("metrics are not served at %s: %w; the server will open the port again", address, err))
 		}
-		select {
-		case <-time.After(retryInterval):
-			listener = p.listen(address)
-		case <-ctx.Done():
+		if !clock.Sleep(ctx, retryInterval) {
 			return
 		}
+		listener = p.listen(address)
 	}
 }
 

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -202,31 +203,24 @@ func (c systemClock) NewTimer(d time.Duration) (<-chan time.Time, func() bool) {
 	return t.C, t.Stop
 }
 
-func setDefault[T comparable](v *T, d T) {
-	var zero T
-	if *v == zero {
-		*v = d
-	}
-}
-
 func (o Options) withDefaults() Options {
-	setDefault(&o.CommandBytesMax, 2<<20)
-	setDefault(&o.BlockBytesMax, 4<<20)
-	setDefault(&o.FrameBytesMax, 8<<20)
-	setDefault(&o.InflightBytesMax, 16<<20)
-	setDefault(&o.InflightMessagesMax, 256)
-	setDefault(&o.TailBytesMax, 8<<20)
+	o.CommandBytesMax = cmp.Or(o.CommandBytesMax, 2<<20)
+	o.BlockBytesMax = cmp.Or(o.BlockBytesMax, 4<<20)
+	o.FrameBytesMax = cmp.Or(o.FrameBytesMax, 8<<20)
+	o.InflightBytesMax = cmp.Or(o.InflightBytesMax, 16<<20)
+	o.InflightMessagesMax = cmp.Or(o.InflightMessagesMax, 256)
+	o.TailBytesMax = cmp.Or(o.TailBytesMax, 8<<20)
 	for _, each := range []*int{&o.InboxBytesMax, &o.UncommittedBytesMax, &o.UnappliedBytesMax} {
-		setDefault(each, 64<<20)
+		*each = cmp.Or(*each, 64<<20)
 	}
 	for _, all := range []*int{&o.InboxServerBytesMax, &o.UncommittedServerBytesMax, &o.UnappliedServerBytesMax} {
-		setDefault(all, 256<<20)
+		*all = cmp.Or(*all, 256<<20)
 	}
-	setDefault(&o.WaitersMax, 100_000)
-	setDefault(&o.CloseTimeout, 10*time.Second)
-	setDefault(&o.SlowApplyMin, 250*time.Millisecond)
+	o.WaitersMax = cmp.Or(o.WaitersMax, 100_000)
+	o.CloseTimeout = cmp.Or(o.CloseTimeout, 10*time.Second)
+	o.SlowApplyMin = cmp.Or(o.SlowApplyMin, 250*time.Millisecond)
 	if o.Witness {
-		setDefault(&o.Profile.Mark, MarkWitness)
+		o.Profile.Mark = cmp.Or(o.Profile.Mark, MarkWitness)
 	}
 	return o
 }
@@ -301,15 +295,15 @@ func (o Options) Validate() error {
 const electionTimeoutMinDefault = 300 * time.Millisecond
 
 func (g GroupOptions) withDefaults() GroupOptions {
-	setDefault(&g.ElectionTimeoutMin, electionTimeoutMinDefault)
-	setDefault(&g.ElectionTimeoutMax, 2*g.ElectionTimeoutMin)
-	setDefault(&g.HeartbeatInterval, g.ElectionTimeoutMin/5)
-	setDefault(&g.SnapshotReplayTime, time.Second)
-	setDefault(&g.SnapshotLogBytes, 256<<20)
-	setDefault(&g.SnapshotKeepBytes, 1<<30)
-	setDefault(&g.CheckInterval, 4*time.Second)
+	g.ElectionTimeoutMin = cmp.Or(g.ElectionTimeoutMin, electionTimeoutMinDefault)
+	g.ElectionTimeoutMax = cmp.Or(g.ElectionTimeoutMax, 2*g.ElectionTimeoutMin)
+	g.HeartbeatInterval = cmp.Or(g.HeartbeatInterval, g.ElectionTimeoutMin/5)
+	g.SnapshotReplayTime = cmp.Or(g.SnapshotReplayTime, time.Second)
+	g.SnapshotLogBytes = cmp.Or(g.SnapshotLogBytes, 256<<20)
+	g.SnapshotKeepBytes = cmp.Or(g.SnapshotKeepBytes, 1<<30)
+	g.CheckInterval = cmp.Or(g.CheckInterval, 4*time.Second)
 	// This limit also bounds batches: a batch takes no more commands from one session than the session can cache results for.
-	setDefault(&g.Limits.SessionResultBytes, 32<<20)
+	g.Limits.SessionResultBytes = cmp.Or(g.Limits.SessionResultBytes, 32<<20)
 	g.Limits = apply.LimitsWithDefaults(g.Limits)
 	return g
 }

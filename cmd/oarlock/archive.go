@@ -15,6 +15,7 @@ import (
 	"github.com/oarlock/oarlock/cmd/oarlock/internal/service"
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/node/datadir"
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/text/units"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -191,9 +192,7 @@ func awaitCluster(ctx context.Context, c *client.Client, destination string, log
 		if !logged && ctx.Err() == nil {
 			log.Warn("the archiver cannot reach the cluster; it will try again", "error", err)
 		}
-		select {
-		case <-time.After(time.Second):
-		case <-ctx.Done():
+		if !clock.Sleep(ctx, time.Second) {
 			return "", nil
 		}
 	}

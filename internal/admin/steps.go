@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -157,9 +158,7 @@ func (o AllGroupsOptions) repeat(ctx context.Context, request func() error) erro
 		if !mayPass(err) || time.Since(began) >= cmp.Or(o.RetryTime, retryTimeDefault) {
 			return err
 		}
-		select {
-		case <-time.After(groupsRetryPause):
-		case <-ctx.Done():
+		if !clock.Sleep(ctx, groupsRetryPause) {
 			return fmt.Errorf("%w: %w", err, context.Cause(ctx))
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/feed"
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/wire"
 )
 
@@ -179,10 +180,7 @@ func (r *Reader) runAttempt(p position, delay time.Duration, result chan<- outco
 		result <- o
 	}()
 	if delay > 0 {
-		select {
-		case <-time.After(delay):
-		case <-r.ctx.Done():
-		}
+		clock.Sleep(r.ctx, delay)
 	}
 	r.sourceMu.Lock()
 	defer r.sourceMu.Unlock()

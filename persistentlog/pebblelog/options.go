@@ -1,6 +1,7 @@
 package pebblelog
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -51,12 +52,10 @@ const (
 
 // withDefaults returns o with each zero field set to its default.
 func (o Options) withDefaults() Options {
-	o.MemtableBytes = orDefault(o.MemtableBytes, memtableBytesDefault)
-	o.CacheBytes = orDefault(o.CacheBytes, cacheBytesDefault)
-	o.OpenFilesMax = orDefault(o.OpenFilesMax, openFilesDefault)
-	if o.CloseTimeout == 0 {
-		o.CloseTimeout = closeTimeoutDefault
-	}
+	o.MemtableBytes = cmp.Or(o.MemtableBytes, memtableBytesDefault)
+	o.CacheBytes = cmp.Or(o.CacheBytes, cacheBytesDefault)
+	o.OpenFilesMax = cmp.Or(o.OpenFilesMax, openFilesDefault)
+	o.CloseTimeout = cmp.Or(o.CloseTimeout, closeTimeoutDefault)
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)
 	}
@@ -72,13 +71,6 @@ func (o Options) withDefaults() Options {
 
 // walFileBytes returns the largest expected size of a write-ahead log file for a memtable of the given size.
 func walFileBytes(memtable int64) int64 { return memtable + memtable/8 }
-
-func orDefault(value, otherwise int) int {
-	if value == 0 {
-		return otherwise
-	}
-	return value
-}
 
 // Validate returns an error that lists all invalid settings.
 func (o Options) Validate() error {

@@ -1,6 +1,7 @@
 package seglog
 
 import (
+	"cmp"
 	"crypto/rand"
 	"errors"
 	"fmt"
@@ -47,16 +48,12 @@ const (
 
 // withDefaults returns o with each zero field set to its default.
 func (o Options) withDefaults() Options {
-	if o.SegmentBytes == 0 {
-		o.SegmentBytes = segmentBytesDefault
-	}
+	o.SegmentBytes = cmp.Or(o.SegmentBytes, segmentBytesDefault)
 	if o.PrepareSegments == 0 && o.FS == nil {
 		o.PrepareSegments = 1
 	}
 	o.PrepareSegments = max(o.PrepareSegments, 0)
-	if o.CloseTimeout == 0 {
-		o.CloseTimeout = closeTimeoutDefault
-	}
+	o.CloseTimeout = cmp.Or(o.CloseTimeout, closeTimeoutDefault)
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)
 	}

@@ -26,7 +26,7 @@ var plan = []importRule{
 	{path: "internal/slowtest", floor: 1},
 	{path: "internal/threadtest", floor: 1},
 	{path: "feed", floor: 2, may: []string{"statemachine"}},
-	{path: "internal/feedread", floor: 3, may: []string{"feed", "internal/wire"}},
+	{path: "internal/feedread", floor: 3, may: []string{"internal/system/clock", "feed", "internal/wire"}},
 	{path: "internal/wire", floor: 2, may: []string{"feed", "raft"}},
 	{path: "internal/fitness", floor: 3, may: []string{"raft", "internal/wire"}},
 	{path: "internal/typed", floor: 2, may: []string{"statemachine"}},
@@ -36,7 +36,7 @@ var plan = []importRule{
 	{path: "internal/placement", floor: 3, may: []string{"raft", "statemachine", "internal/wire", "internal/catalog", "internal/spares"}},
 	{path: "internal/node/shardhost", floor: 4, may: []string{
 		"server", "client", "raft", "statemachine", "internal/wire", "internal/catalog", "internal/placement", "internal/panics",
-		"internal/node/datadir",
+		"internal/node/datadir", "internal/system/clock",
 	}},
 	{path: "internal/text/logqueue", floor: 2},
 	{path: "internal/system/descriptors", floor: 2},

@@ -5,6 +5,7 @@
 package memnet
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"sync"
@@ -169,12 +170,8 @@ func (n *Network) recordError(err error) {
 // If local.Address is empty, messages are routed to this server by id and store, regardless of the address in the
 // sender's peer list. Otherwise the address in the peer list must match local.Address.
 func (n *Network) Transport(local transport.Local) *Endpoint {
-	if local.FrameBytesMax == 0 {
-		local.FrameBytesMax = 8 << 20
-	}
-	if local.BlockBytesMax == 0 {
-		local.BlockBytesMax = 4 << 20
-	}
+	local.FrameBytesMax = cmp.Or(local.FrameBytesMax, 8<<20)
+	local.BlockBytesMax = cmp.Or(local.BlockBytesMax, 4<<20)
 	return &Endpoint{
 		network: n, local: local, peers: make(map[peerKey][]string), links: make(map[linkKey]*link),
 		unreachablePeers: make(map[peerKey]struct{}), done: make(chan struct{}),

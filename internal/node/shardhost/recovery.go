@@ -8,6 +8,7 @@ import (
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/panics"
 	"github.com/oarlock/oarlock/internal/placement"
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine"
 )
@@ -33,10 +34,7 @@ func (h *Host) awaitCatalog(ctx context.Context) {
 		if err == nil || own.Stopped || time.Since(hadLeader) >= step() {
 			return
 		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(h.timeout() / 32):
-		}
+		clock.Sleep(ctx, h.timeout()/32)
 	}
 }
 

@@ -13,14 +13,7 @@ using Factory = std::function<Machine()>;
 
 /* Adapts a Factory to oar_machine_factory. */
 inline oar_status machine_new(void *factory, std::uint64_t, void **machine) noexcept {
-    try {
-        *machine = new Host((*static_cast<const Factory *>(factory))());
-        return OAR_OK;
-    } catch (const std::exception &e) {
-        return oar_fail(e.what());
-    } catch (...) {
-        return oar_fail("the callback threw an exception that is not a std::exception");
-    }
+    return Host::guarded([&] { *machine = new Host((*static_cast<const Factory *>(factory))()); });
 }
 
 /* The names of the application in a Cluster; see oar_server_options. */
