@@ -17,6 +17,7 @@ type network struct {
 	garbageRate  float64
 	cuts         []linkCut // the active partitions; an element is nil after its fault has ended
 	scenario     scenario  // the scenario that may intercept messages; nil if none is running
+	muted        *replica  // the replica whose Raft messages are lost without a report, or nil
 	sick         sickLink
 }
 
@@ -74,6 +75,9 @@ func (n *network) send(from *host, m *raft.Message) {
 	}
 	if lost {
 		n.reportUnreachable(from, m)
+		return
+	}
+	if r := n.muted; r != nil && r.host == from && r.group == m.Group && m.Type != raft.MessageNotice {
 		return
 	}
 	if n.scenario != nil && n.scenario.intercept(from, m) {

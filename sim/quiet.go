@@ -262,6 +262,8 @@ func (w *world) checkQuietGroups() {
 	}
 	if w.failure == nil && w.plan.Seed%2 == 0 {
 		w.checkIsolatedVoterCampaigns(w.hostOf(voters[0]).replicas[g])
+	} else if w.failure == nil {
+		w.checkQuietLeaderWakesMuted(g)
 	}
 	w.waitForPreferredLeaders()
 	w.waitFor(convergenceTimeout, checkConverges, w.convergenceCondition())
@@ -305,12 +307,7 @@ func (w *world) checkQuietLeaderFails(leader *replica, fail func()) {
 	w.traceBoth("server %v, the quiet leader of group %d, fails", leader.host, leader.group)
 	least := clusterTime + int64(w.now-began-timeout)
 	fail()
-	w.waitFor(leaderWaitTimeouts*timeout, checkLeaderElected, func() string {
-		if r := w.leaderOf(g); r == nil || r == leader {
-			return sprintf("group %d has no new leader", leader.group)
-		}
-		return ""
-	})
+	w.waitForSuccessor(leader)
 	if r := w.leaderOf(g); w.failure == nil && r.seen.time < least {
 		w.fail(checkQuietTime, "group %d: the new leader's cluster time is %v too early", r.group, time.Duration(least-r.seen.time))
 	}
@@ -377,6 +374,33 @@ func (w *world) checkQuietFollowerIsCutOff(leader *replica, follower *host) {
 	end()
 	w.waitForQuiet(int(leader.group - 1))
 	w.checkSameLeader(leader, term)
+}
+
+// checkQuietLeaderWakesMuted wakes a leader whose Raft messages are lost, while the beats of its server arrive. Only those
+// can wake the followers, which must then replace it.
+func (w *world) checkQuietLeaderWakesMuted(g int) {
+	w.waitForPreferredLeaders()
+	w.waitForQuiet(g)
+	if w.failure != nil {
+		return
+	}
+	leader := w.leaderOf(g)
+	w.traceBoth("server %v, the quiet leader of group %d, wakes and is muted", leader.host, leader.group)
+	w.net.muted = leader
+	w.probeGroup(g, CallAppend)
+	w.waitForSuccessor(leader)
+	w.net.muted = nil
+	w.runUntil(w.now + settleTimeouts*w.plan.ElectionTimeoutMax)
+	w.waitFor(convergenceTimeout, checkConverges, w.convergenceCondition())
+}
+
+func (w *world) waitForSuccessor(leader *replica) {
+	w.waitFor(leaderWaitTimeouts*w.plan.ElectionTimeoutMax, checkLeaderElected, func() string {
+		if r := w.leaderOf(int(leader.group - 1)); r == nil || r == leader {
+			return sprintf("group %d has no new leader", leader.group)
+		}
+		return ""
+	})
 }
 
 // checkIsolatedVoterCampaigns isolates r's server. Its groups cannot reach a quorum, so they take turns with the few slots
