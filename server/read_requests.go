@@ -406,6 +406,18 @@ func (p *pendingReads) failDispatched(why func(*query) error) {
 	}
 }
 
+// runningQuery returns the unanswered query that the state machine is running, or nil. It does not find stale reads.
+func (p *pendingReads) runningQuery() *query {
+	for _, j := range p.jobs {
+		for i := range j.allQueries {
+			if q := &j.allQueries[i]; atomic.LoadUint32(&q.running) != 0 && atomic.LoadUint32(&q.claimed) == 0 {
+				return q
+			}
+		}
+	}
+	return nil
+}
+
 // enterQuarantine fails the confirmed reads that depend on the state.
 func (p *pendingReads) enterQuarantine() {
 	p.failDispatched(func(q *query) error {

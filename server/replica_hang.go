@@ -19,7 +19,6 @@ type hangWatch struct {
 	currentStep func() jobStep // of the apply queue; nil if a program runs the jobs itself
 	handover    handover
 
-	releaseAt    time.Duration // when a former leader lets a client repeat the running query elsewhere; zero if it does not
 	nextReportAt time.Duration // when the hang is reported again; zero if there is no hang
 	callsFailed  bool          // the calls that waited for the hung machine have been failed
 }
@@ -63,14 +62,8 @@ func (w *hangWatch) judgeLeader(now time.Duration) {
 		return
 	}
 	step := w.step()
-	follows := w.followsLeadership(step)
-	limit := step.began + stuckTimeoutsLong*r.group.ElectionTimeoutMax
-	if follows && now < limit {
+	if w.followsLeadership(step) && now < step.began+stuckTimeoutsLong*r.group.ElectionTimeoutMax {
 		r.node.ExcuseApplyLag(now)
-	}
-	w.releaseAt = 0
-	if isQuery(step.job) && !follows {
-		w.releaseAt = limit
 	}
 }
 
@@ -108,7 +101,6 @@ func (w *hangWatch) turn(now time.Duration) {
 		return
 	}
 	w.failCalls()
-	w.releaseQuery(now)
 	if now < w.nextReportAt {
 		return
 	}
@@ -121,7 +113,7 @@ func (w *hangWatch) turn(now time.Duration) {
 
 // end removes the hang from the server's status.
 func (w *hangWatch) end() {
-	w.callsFailed, w.releaseAt = false, 0
+	w.callsFailed = false
 	if w.nextReportAt != 0 {
 		w.nextReportAt = 0
 		w.r.setProblem(w.problemName(), nil)
@@ -189,7 +181,7 @@ func (w *hangWatch) describeTask(running job) string {
 // failCalls fails all calls that wait for a hung state machine, once this server is no longer the leader.
 // The calls would otherwise wait for as long as the hang lasts, although another server can serve them. The apply queue
 // still holds the calls, so each one is claimed before it is completed. Commands fail with ErrUnknown, and a client
-// with a session gets the result from the next leader. A running query is left alone, because it may be as slow everywhere.
+// with a session gets the result from the next leader. A running query is left to queryTrials, because it may be as slow everywhere.
 func (w *hangWatch) failCalls() {
 	r := w.r
 	if r.role == raft.RoleLeader {
@@ -206,20 +198,5 @@ func (w *hangWatch) failCalls() {
 			return nil
 		}
 		return r.lag.hangRefusal(q)
-	})
-}
-
-// releaseQuery fails a client's query that has cost this server its leadership, and still has not returned. The client
-// repeats it only once: on the next leader it follows leadership, and a follower releases no query.
-func (w *hangWatch) releaseQuery(now time.Duration) {
-	if !w.callsFailed || w.releaseAt == 0 || now < w.releaseAt {
-		return
-	}
-	w.releaseAt = 0
-	w.r.reads.failDispatched(func(q *query) error {
-		if q.inProcess {
-			return nil
-		}
-		return errMachineHung
 	})
 }

@@ -30,6 +30,7 @@ const (
 	topicBeat           noticeTopic = 48 // a wire.Beat
 	topicReceipt        noticeTopic = 49 // no value; the receiver's large messages are arriving over a congested link
 	topicSuccessor      noticeTopic = 50 // a successorNotice
+	topicTrial          noticeTopic = 51 // a trialNotice
 )
 
 // replicaNotices has the handlers that run in a turn. They get the encoded value, and return an error if it is malformed.
@@ -42,6 +43,7 @@ var replicaNotices = map[noticeTopic]func(r *replica, m *raft.Message, body []by
 	topicLogAnswer:      func(r *replica, m *raft.Message, b []byte) error { return r.comparison.receiveAnswer(m, b) },
 	topicLastBackup:     func(r *replica, m *raft.Message, b []byte) error { return r.lastBackup.receive(m, b) },
 	topicSuccessor:      func(r *replica, m *raft.Message, b []byte) error { return r.successor.receive(r.now, m, b) },
+	topicTrial:          func(r *replica, m *raft.Message, b []byte) error { return r.trials.receive(r.now, m, b) },
 	topicCommitRequest: func(r *replica, m *raft.Message, _ []byte) error {
 		r.commitNotices.receiveRequest(r.now, m)
 		return nil

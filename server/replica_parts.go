@@ -42,6 +42,7 @@ func (r *replica) listParts() []part {
 		&r.gate,          // keeps a shard from leading until the server has read the catalog
 		&r.inflight,      // the proposals that are in the log
 		&r.hang,          // reports a state machine that does not return
+		&r.trials,        // finds out whether a query hangs only on this server
 		&r.changes,       // membership changes
 		&r.transfers,     // leadership transfers
 		&r.replacement,   // replaces a state that has diverged
@@ -89,6 +90,7 @@ type namedParts struct {
 	gate          gateCheck
 	inflight      inflightProposals
 	hang          hangWatch
+	trials        queryTrials
 	changes       membershipChanges
 	transfers     leadershipTransfers
 	replacement   stateReplacement

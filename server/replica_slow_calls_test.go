@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -39,9 +40,12 @@ func (l *sluggishLedger) dawdle(method string) {
 	if slow := w.method.Load(); slow == nil || *slow != method {
 		return
 	}
-	w.runs.Add(1)
+	takes := w.takes[l.id-1]
+	if w.runs.Add(1) == 1 && w.firstHangs.Load() {
+		takes = time.Hour
+	}
 	select {
-	case <-time.After(w.takes[l.id-1]):
+	case <-time.After(takes):
 	case <-w.ended:
 	}
 }
@@ -86,15 +90,17 @@ func (l *sluggishLedger) Migrate(uint64, statemachine.Entry) error {
 // slowWorld is a healthy cluster in which a client writes steadily.
 type slowWorld struct {
 	*cluster
-	takes    []time.Duration // how long the slow method takes on each server
-	method   atomic.Pointer[string]
-	runs     atomic.Int64 // the slow calls that have begun
-	waitOver atomic.Bool
-	ended    chan struct{}
+	takes      []time.Duration // how long the slow method takes on each server
+	method     atomic.Pointer[string]
+	runs       atomic.Int64 // the slow calls that have begun
+	firstHangs atomic.Bool  // the first of them does not return
+	waitOver   atomic.Bool
+	ended      chan struct{}
 
-	writer  *client.Client
-	written atomic.Int64
-	events  []*server.Subscription
+	writer       *client.Client
+	written      atomic.Int64
+	longestWrite atomic.Int64 // in nanoseconds of virtual time
+	events       []*server.Subscription
 }
 
 // startSlowWorld starts one server for each duration. Each runs version 2 of the program, while version 1 is active.
@@ -124,8 +130,10 @@ func startSlowWorld(t *testing.T, takes []time.Duration, preferred raft.ServerID
 	var writing sync.WaitGroup
 	writing.Go(func() {
 		for ctx.Err() == nil {
+			began := time.Now()
 			if _, err := w.writer.Propose(ctx, []byte("x")); ctx.Err() == nil && assert.NoError(t, err) {
 				w.written.Add(1)
+				w.longestWrite.Store(max(w.longestWrite.Load(), int64(time.Since(began))))
 			}
 			time.Sleep(writeInterval)
 		}
@@ -220,51 +228,51 @@ func (w *slowWorld) snapshotAsLeader(ctx context.Context) error {
 type slowCall struct {
 	name, method string
 	task         string // how a report must describe the call
-	once         bool   // the method must run only once in the whole cluster
+	runsMax      int64  // how often the method may run in the whole cluster, including a trial; 0 if it is not counted
 	call         func(ctx context.Context, w *slowWorld) error
 }
 
 func errorOf[T any](_ T, err error) error { return err }
 
 var slowCalls = []slowCall{
-	{"query of the writer", "Query slow", "answer a query", true, func(ctx context.Context, w *slowWorld) error {
+	{"query of the writer", "Query slow", "answer a query", 2, func(ctx context.Context, w *slowWorld) error {
 		return errorOf(w.writer.Query(ctx, []byte("slow")))
 	}},
-	{"stale query of the writer", "Query slow", "answer a query", true, func(ctx context.Context, w *slowWorld) error {
+	{"stale query of the writer", "Query slow", "answer a query", 1, func(ctx context.Context, w *slowWorld) error {
 		return errorOf(w.writer.QueryLocal(ctx, []byte("slow")))
 	}},
-	{"query of a reader", "Query slow", "answer a query", true, func(ctx context.Context, w *slowWorld) error {
+	{"query of a reader", "Query slow", "answer a query", 2, func(ctx context.Context, w *slowWorld) error {
 		return errorOf(w.connect(client.Options{}).Query(ctx, []byte("slow")))
 	}},
-	{"query on any server", "Query slow", "answer a query", true, func(ctx context.Context, w *slowWorld) error {
+	{"query on any server", "Query slow", "answer a query", 2, func(ctx context.Context, w *slowWorld) error {
 		return errorOf(w.connect(client.Options{ReadFrom: client.ReadAny}).Query(ctx, []byte("slow")))
 	}},
-	{"query in the leader's process", "Query slow", "answer a query", true, func(ctx context.Context, w *slowWorld) error {
+	{"query in the leader's process", "Query slow", "answer a query", 1, func(ctx context.Context, w *slowWorld) error {
 		return errorOf(w.leader().server.Query(ctx, group, []byte("slow")))
 	}},
-	{"query in a follower's process", "Query slow", "answer a query", true, func(ctx context.Context, w *slowWorld) error {
+	{"query in a follower's process", "Query slow", "answer a query", 1, func(ctx context.Context, w *slowWorld) error {
 		return errorOf(w.others(w.leader())[0].server.Query(ctx, group, []byte("slow")))
 	}},
-	{"query of an impatient client", "Query slow", "answer a query", false, func(ctx context.Context, w *slowWorld) error {
+	{"query of an impatient client", "Query slow", "answer a query", 0, func(ctx context.Context, w *slowWorld) error {
 		return w.queryImpatiently(ctx)
 	}},
-	{"waiting query", "Query wait", "answer a query", false, func(ctx context.Context, w *slowWorld) error {
+	{"waiting query", "Query wait", "answer a query", 0, func(ctx context.Context, w *slowWorld) error {
 		time.AfterFunc(6*w.takes[0], func() { w.waitOver.Store(true) })
 		return errorOf(w.writer.Query(ctx, []byte("wait")))
 	}},
-	{"command", "Apply slow", "execute a command", false, func(ctx context.Context, w *slowWorld) error {
+	{"command", "Apply slow", "execute a command", 0, func(ctx context.Context, w *slowWorld) error {
 		return errorOf(w.writer.Propose(ctx, []byte("slow")))
 	}},
-	{"admission", "Admit slow", "admit a command", false, func(ctx context.Context, w *slowWorld) error {
+	{"admission", "Admit slow", "admit a command", 0, func(ctx context.Context, w *slowWorld) error {
 		return errorOf(w.writer.Propose(ctx, []byte("slow")))
 	}},
-	{"snapshot", "Snapshot", "take a snapshot", false, func(ctx context.Context, w *slowWorld) error {
+	{"snapshot", "Snapshot", "take a snapshot", 0, func(ctx context.Context, w *slowWorld) error {
 		return w.snapshotAsLeader(ctx)
 	}},
-	{"hash", "StateHash", "hash the state", false, func(ctx context.Context, w *slowWorld) error {
+	{"hash", "StateHash", "hash the state", 0, func(ctx context.Context, w *slowWorld) error {
 		return errorOf(w.writer.Check(ctx, client.CheckNow))
 	}},
-	{"migration", "Migrate", "migrate the state", false, func(ctx context.Context, w *slowWorld) error {
+	{"migration", "Migrate", "migrate the state", 0, func(ctx context.Context, w *slowWorld) error {
 		return errorOf(w.writer.Upgrade(ctx, client.UpgradeRelease))
 	}},
 }
@@ -277,7 +285,9 @@ func (c slowCall) check(t *testing.T, takes []time.Duration, preferred raft.Serv
 	w.method.Store(&c.method)
 	ctx, cancel := context.WithTimeout(t.Context(), 15*takes[0])
 	defer cancel()
+	began := time.Now()
 	require.NoError(t, c.call(ctx, w))
+	took := time.Since(began)
 	time.Sleep(3*takes[0] + 10*electionTimeoutMax)
 
 	_, after := w.leading()
@@ -287,8 +297,10 @@ func (c slowCall) check(t *testing.T, takes []time.Duration, preferred raft.Serv
 	}
 	require.LessOrEqual(t, int(after-before), elections, "elections")
 	require.Positive(t, w.runs.Load())
-	if c.once {
-		require.EqualValues(t, 1, w.runs.Load(), "runs")
+	if c.runsMax > 0 {
+		require.LessOrEqual(t, w.runs.Load(), c.runsMax, "runs")
+		require.Less(t, took, slices.Max(takes)+electionTimeoutMax/2, "the first run gives the answer")
+		require.Less(t, time.Duration(w.longestWrite.Load()), 3*electionTimeoutMax, "the writes continue")
 	}
 	for k, m := range w.members {
 		for _, e := range hangEvents(w.events[k]) {
@@ -387,7 +399,7 @@ func TestQueriesPassASlowOneOfTheirBatch(t *testing.T) {
 		for range 8 {
 			require.NoError(t, <-answers)
 		}
-		require.EqualValues(t, 1, w.runs.Load())
+		require.EqualValues(t, 2, w.runs.Load(), "the query and its trial")
 	})
 }
 
@@ -417,27 +429,4 @@ func TestLeaderThatTookOverFromAWitnessStillGivesWayForASlowQuery(t *testing.T) 
 		defer cancel()
 		require.NoError(t, errorOf(k.Propose(ctx, []byte("x"))))
 	})
-}
-
-func TestHungQueryIsRepeatedOnce(t *testing.T) {
-	slowtest.Mark(t)
-	for name, everywhere := range map[string]bool{"on the leader": false, "on every server": true} {
-		t.Run(name, func(t *testing.T) {
-			inBubble(t, func(t *testing.T) {
-				w := startSlowWorld(t, []time.Duration{time.Hour, time.Hour, time.Hour}, 0, time.Second)
-				for _, m := range w.others(w.leader()) {
-					if !everywhere {
-						w.takes[m.id-1] = 0
-					}
-				}
-				w.method.Store(new("Query slow"))
-				ctx, cancel := context.WithTimeout(t.Context(), 400*electionTimeoutMax)
-				defer cancel()
-				_, err := w.writer.Query(ctx, []byte("slow"))
-				require.Equal(t, everywhere, err != nil, err)
-				require.EqualValues(t, 2, w.runs.Load())
-				require.NoError(t, errorOf(w.writer.Propose(t.Context(), []byte("the third server leads"))))
-			})
-		})
-	}
 }
