@@ -10,8 +10,8 @@ from typing import Any, Optional
 
 from .._failures import LOCAL_FAILURES
 from ._codecs import initial_value
-from ._objects import Undo, set_attribute, set_attributes
-from ._types import Field, Type
+from ._objects import Undo, attributes_of, set_attribute, set_attributes
+from ._types import Field, Type, may_test_for
 
 log = logging.getLogger("oarlock")
 
@@ -20,15 +20,18 @@ _REACH_SELF = frozenset(("super", "locals", "vars", "eval", "exec", "f_locals"))
 Unconstructed = tuple[Type, Any, dict[str, Any], list[Field]]  # An instance with its stored values and its missing fields.
 
 
-def run_constructors(objects: list[Unconstructed], ordinary: tuple[type, ...]) -> None:
-    """The outermost object comes last, if it has a constructor. ``ordinary`` is as for Undo."""
+def run_constructors(objects: list[Unconstructed], ordinary: tuple[type, ...], initial: Any) -> None:
+    """The outermost object comes last, if it has a constructor. ``ordinary`` is as for Undo, and ``initial`` is a new state."""
     if not objects:
         return
-    t, _, values, _ = objects[-1]
+    t, last, values, _ = objects[-1]
     reachable = () if _only_assigns(t) else values.values()
     undo, failed = Undo([*(instance for _, instance, _, _ in objects[:-1]), *reachable], ordinary), {}
     for t, instance, values, missing in objects:
-        if (error := _construct(t, instance, values, missing)) is not None:
+        error = _construct(t, instance, values, missing)
+        if instance is last and (skipped := _skipped_attributes(t, instance, initial)):
+            error = _construct_without_fields(t, instance, values, skipped)
+        if error is not None:
             failed[t.where] = error
     undo.run()
     for where, error in failed.items():
@@ -54,6 +57,30 @@ def _only_assigns(t: Type) -> bool:
         if inspect.isdatadescriptor(inspect.getattr_static(cls, following.argval, None)):
             return False
     return True
+
+
+def _skipped_attributes(t: Type, instance: Any, initial: Any) -> set[str]:
+    """Returns the attributes of a plain outermost class that its constructor sets only if it finds no stored field.
+
+    A class that allows for a missing attribute may build it from the fields later, so that one must stay missing.
+    """
+    if t.path != "state" or hasattr(t.cls, "__post_init__") or any(field.init for field in t.fields):
+        return set()
+    absent = attributes_of(initial).keys() - attributes_of(instance).keys()
+    return {name for name in absent if not hasattr(t.cls, name) and not may_test_for(t.cls, name)}
+
+
+def _construct_without_fields(t: Type, instance: Any, values: dict[str, Any], wanted: set[str]) -> Optional[Exception]:
+    """Runs a constructor as release 0.6.0 did, and keeps only the wanted attributes of that run."""
+    own = vars(instance)
+    kept = dict(own)
+    for name in t.keys:
+        own.pop(name, None)
+    failure = _construct(t, instance, values, [])
+    kept.update((name, value) for name, value in own.items() if name in wanted)
+    own.clear()
+    own.update(kept)
+    return failure
 
 
 def _construct(t: Type, instance: Any, values: dict[str, Any], missing: list[Field]) -> Optional[Exception]:

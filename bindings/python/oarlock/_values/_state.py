@@ -475,7 +475,7 @@ class Reader:
         state = self._value(self._root, written.state, self._initial)
         if type(state) is not self._root.cls:
             raise Unreadable(f"the snapshot does not hold a {self._root.where}")
-        run_constructors(self._unconstructed, self._root.ordinary_classes)
+        run_constructors(self._unconstructed, self._root.ordinary_classes, self._initial)
         rebuild_state(self._root, state)
         return state
 
