@@ -42,7 +42,7 @@ with oarlock.testing.Cluster(lambda: oarlock.Replica(Tally)) as cluster:
         writing = threading.Thread(target=lambda: blocked.wait() and writer.add(), daemon=True)
         writing.start()
         try:
-            assert reader.total() == 2
+            assert reader.total() in (1, 2)  # The second command is concurrent.
         finally:
             ended.set()
         writing.join()
