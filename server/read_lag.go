@@ -89,9 +89,11 @@ func (l *lagWatch) stuckAt() time.Duration {
 }
 
 // hangRefusal returns the error for a read that would wait for a hung state machine, or nil. A caller in this process gets nil if
-// the leader was also slow to execute the same entries, which indicates a slow command, not a fault of this server.
+// the leader was also slow to execute the same entries, or during a trial. Neither indicates a fault of this server.
 func (l *lagWatch) hangRefusal(q *query) error {
-	if h, _ := l.r.node.Hung(); q.inProcess && l.leaderBusyAt >= h.Since+l.r.group.ElectionTimeoutMax/2 {
+	h, _ := l.r.node.Hung()
+	leaderWasSlow := l.leaderBusyAt >= h.Since+l.r.group.ElectionTimeoutMax/2
+	if q.inProcess && (leaderWasSlow || l.r.trials.isRunning()) {
 		return nil
 	}
 	return errMachineHung

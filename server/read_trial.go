@@ -111,9 +111,20 @@ func (t *queryTrials) findBlocked(now time.Duration) {
 	case t.blocked == nil || t.blocked.query != q:
 		t.blocked = &blockedQuery{
 			query: q, id: trialID(r.shared.options.runID) + trialID(now), since: h.Since,
-			refuseAt: now + stuckTimeoutsLong*r.group.ElectionTimeoutMax, // Servers up to 0.6.0 offer no trial.
+			refuseAt: now + stuckTimeoutsLong*r.group.ElectionTimeoutMax, // unless a trial begins
 		}
 	}
+}
+
+// isRunning reports whether the state machine is in the trial of another server's query.
+func (t *queryTrials) isRunning() (running bool) {
+	if !isQuery(t.r.hang.step().job) {
+		return false // This spares a search through all queued reads.
+	}
+	if q := t.r.reads.runningQuery(); q != nil {
+		_, running = q.done.(*trial)
+	}
+	return running
 }
 
 // receive handles a trialNotice.
@@ -140,12 +151,13 @@ func (t *queryTrials) receive(now time.Duration, m *raft.Message, body []byte) e
 	return nil
 }
 
-// acceptOffer sends the query to the first follower that offers. The leader is the last resort, because a slow trial there
-// blocks the writes.
+// acceptOffer sends the query to the first follower that offers. A slow trial on the leader blocks the writes, so the
+// leader is the last resort, and only for a query that its client has meant for a leader.
 func (t *queryTrials) acceptOffer(now time.Duration, m *raft.Message, n trialNotice) {
 	r, b := t.r, t.blocked
 	isFollower := r.leader != 0 && m.From != r.leader
-	if b.runner == 0 && (isFollower || now >= b.since+stuckTimeouts*r.group.ElectionTimeoutMax) {
+	mayUseLeader := b.query.leaderOnly && now >= b.since+stuckTimeouts*r.group.ElectionTimeoutMax
+	if b.runner == 0 && (isFollower || mayUseLeader) {
 		b.runner, b.runnerRun = m.From, m.FromRun
 		b.beganAt, b.refuseAt = now, raft.Never
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
+	"net"
 	"slices"
 	"testing"
 	"time"
@@ -84,6 +85,35 @@ func TestLeaderRunsATrialOnlyAsTheLastResort(t *testing.T) {
 			time.AfterFunc(100*time.Millisecond, func() { assert.NoError(t, errorOf(writer.Propose(t.Context(), []byte("x")))) })
 			require.NoError(t, queryWithin(10*electionTimeoutMax, w.connect(client.Options{}), "slow"))
 			require.EqualValues(t, runs, w.runs.Load())
+		})
+	}
+}
+
+// A client that reaches only one follower has chosen to keep its slow query away from the other servers.
+func TestSlowQueryOnAFollowerFailsNoWriteAndNoLocalReadElsewhere(t *testing.T) {
+	slowtest.Mark(t)
+	for _, servers := range []int{2, 3} {
+		inBubble(t, func(t *testing.T) {
+			w := startSlowWorld(t, slices.Repeat([]time.Duration{20 * time.Second}, servers), 0, 200*time.Millisecond)
+			chosen := w.others(w.leader())[0]
+			k, err := client.New(client.Options{
+				Servers: []string{memnet.Address(chosen.id)}, ReadFrom: client.ReadAny,
+				Dial: func(context.Context, string) (net.Conn, error) { return chosen.server.Connect(), nil },
+			})
+			require.NoError(t, err)
+			defer func() { require.NoError(t, k.Close()) }()
+			w.method.Store(new("Query slow"))
+			answer := make(chan error, 1)
+			go func() { answer <- queryWithin(time.Minute, k, "slow") }()
+			for len(answer) == 0 {
+				for _, m := range w.others(chosen) {
+					require.NoError(t, errorOf(m.server.Query(t.Context(), group, []byte("quick"))))
+				}
+				time.Sleep(100 * time.Millisecond)
+			}
+			require.NoError(t, <-answer)
+			require.EqualValues(t, servers-1, w.runs.Load())
+			require.Less(t, time.Duration(w.longestWrite.Load()), electionTimeoutMax)
 		})
 	}
 }
