@@ -342,7 +342,7 @@ func TestRandomRollbacksTellAnEmptyFileFromARestoreThatMerges(t *testing.T) {
 				require.NoError(t, err)
 				return string(answer)
 			}
-			if run > 0 { // The first backup has no command.
+			if run != 1 { // That backup has no command, which must not excuse the merge.
 				commands := append(slices.Repeat([]string{"-nail"}, r.IntN(5)), "nail", "-nail")
 				for _, command := range commands[:len(commands)-r.IntN(2)] {
 					m.server.Submit(server.Proposal{Group: group, Kind: raft.KindCommand, Command: []byte(command)}, completion(func([]byte, error) {})) // They may share a block.

@@ -106,7 +106,7 @@ func (e *emptying) needsProbe() bool {
 const probedCommandsMax = 64
 
 // probe executes the backup's entries until one changes the state, and then empties the machine again. The state may have
-// been empty if that undoes the change, or if the backup has no command to try.
+// been empty if that undoes the change.
 func (e *emptying) probe(replayer *Applier, file io.ReaderAt) error {
 	r, err := readBackupAt(file)
 	if err != nil {
@@ -138,7 +138,7 @@ func (e *emptying) probe(replayer *Applier, file io.ReaderAt) error {
 	if err := e.restore(replayer); err != nil {
 		return err
 	}
-	e.mayHaveBeenEmpty = commands == 0 || changed && e.fingerprint(replayer).matches(e.after)
+	e.mayHaveBeenEmpty = changed && e.fingerprint(replayer).matches(e.after)
 	return nil
 }
 
