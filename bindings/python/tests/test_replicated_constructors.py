@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import random
 
 import pytest
@@ -18,6 +19,9 @@ class Returns:
             return
         self.names: list[str] = []
         self.index = self.find
+
+    def sizes(self):
+        return {"index": len(self.names)}  # This string tests for nothing.
 
     def find(self, name):
         return name in self.names
@@ -71,8 +75,38 @@ class Catches(Returns):
             return self.index
 
 
+def taken_of(names):
+    return vars(names).setdefault("index", set(names.names))
+
+
+class Delegates(Returns):
+    __init__, has = Asks.__init__, Asks.has
+    taken = property(lambda self: taken_of(self))
+
+
+def building(attribute):
+    def decorate(method):
+        @functools.wraps(method)
+        def wrapper(self):
+            vars(self).setdefault(attribute, set(self.names))
+            return method(self)
+
+        return wrapper
+
+    return decorate
+
+
+class Decorates(Returns):
+    __init__, has = Asks.__init__, Asks.has
+
+    @property
+    @building("index")
+    def taken(self):
+        return self.index
+
+
 @pytest.mark.filterwarnings("ignore::RuntimeWarning")
-@pytest.mark.parametrize("base", [Returns, Raises, Asks, Catches])
+@pytest.mark.parametrize("base", [Returns, Raises, Asks, Catches, Delegates, Decorates])
 @pytest.mark.parametrize("seed", range(3))
 def test_random_restarts_leave_the_results_of_the_plain_class(base, seed):
     @oarlock.replicated(strict=True, local=["index"])

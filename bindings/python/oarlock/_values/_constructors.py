@@ -11,7 +11,8 @@ from typing import Any, Optional
 from .._failures import LOCAL_FAILURES
 from ._codecs import initial_value
 from ._objects import Undo, attributes_of, set_attribute, set_attributes
-from ._types import Field, Type, may_test_for
+from ._optional_attributes import may_test_for
+from ._types import Field, Type
 
 log = logging.getLogger("oarlock")
 

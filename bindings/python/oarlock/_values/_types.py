@@ -305,10 +305,9 @@ def set_by_post_init(cls: type) -> set[str]:
     return {step.argval for step in dis.get_instructions(function) if step.opname == "STORE_ATTR"}
 
 
-def _code_of(cls: type, properties: bool = False) -> list[Any]:
+def _code_of(cls: type) -> list[Any]:
     """Returns the code objects of the methods of a class, and of the functions inside them."""
-    found = (member.fget if properties and isinstance(member, property) else member for base in cls.__mro__ for member in vars(base).values())
-    members = (inspect.unwrap(member) for member in found if inspect.isfunction(member))
+    members = (inspect.unwrap(member) for base in cls.__mro__ for member in vars(base).values() if inspect.isfunction(member))
     codes = [member.__code__ for member in members if inspect.isfunction(member)]
     for code in codes:
         codes += filter(inspect.iscode, code.co_consts)
@@ -318,12 +317,6 @@ def _code_of(cls: type, properties: bool = False) -> list[Any]:
 def mentions(cls: type, name: str) -> bool:
     """Reports whether any method of a class has a name, also as a string."""
     return any(name in code.co_names or name in code.co_consts for code in _code_of(cls))
-
-
-def may_test_for(cls: type, name: str) -> bool:
-    """Reports whether a class may ask if an attribute exists, as in ``hasattr(self, "index")``."""
-    codes = _code_of(cls, properties=True)
-    return hasattr(cls, "__getattr__") or any(name in code.co_consts or {name, "AttributeError"} <= set(code.co_names) for code in codes)
 
 
 @functools.lru_cache(maxsize=1024)
