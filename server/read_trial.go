@@ -39,7 +39,7 @@ const trialFactor = 4
 // queryTrials asks for the trial of this server's blocked query, and runs those of other servers.
 type queryTrials struct {
 	basePart
-	blocked *blockedQuery            // nil if there is none
+	blocked *blockedQuery            // nil unless a client's query hangs
 	nextAt  time.Duration            // when to look at the running query again; zero unless the state machine hangs
 	latest  map[raft.ServerID]*trial // by the server that has asked for it
 }

@@ -108,7 +108,7 @@ class Decorates(Returns):
 @pytest.mark.filterwarnings("ignore::RuntimeWarning")
 @pytest.mark.parametrize("base", [Returns, Raises, Asks, Catches, Delegates, Decorates])
 @pytest.mark.parametrize("seed", range(3))
-def test_random_restarts_leave_the_results_of_the_plain_class(base, seed):
+def test_random_restarts_leave_the_results_of_the_plain_class(base, seed, caplog):
     @oarlock.replicated(strict=True, local=["index"])
     class Names(base):
         pass
@@ -119,3 +119,4 @@ def test_random_restarts_leave_the_results_of_the_plain_class(base, seed):
             assert names.add(name) == plain.add(name)
             if chance.random() < 0.3:
                 client.restart()
+    assert ("initialized twice" in caplog.text) == (base is Raises)

@@ -31,7 +31,7 @@ def run_constructors(objects: list[Unconstructed], ordinary: tuple[type, ...], i
     for t, instance, values, missing in objects:
         error = _construct(t, instance, values, missing)
         if instance is last and (skipped := _skipped_attributes(t, instance, initial)):
-            error = _construct_without_fields(t, instance, values, skipped)
+            error = _construct_without_fields(t, instance, values, skipped) or error
         if error is not None:
             failed[t.where] = error
     undo.run()

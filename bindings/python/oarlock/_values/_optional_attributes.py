@@ -16,8 +16,8 @@ _CATCH_IT = frozenset(("AttributeError", "Exception", "BaseException"))
 
 @functools.lru_cache(maxsize=1024)
 def may_test_for(cls: type, name: str) -> bool:
-    """Reports whether a class may ask if an attribute exists, as in ``hasattr(self, "index")``. In doubt it may,
-    because a wrong True leads to an AttributeError, but a wrong False to wrong results."""
+    """Reports whether a class may ask if an attribute exists, as in ``hasattr(self, "index")``. If in doubt, it returns
+    True. A wrong True only causes an AttributeError, while a wrong False causes wrong results."""
     found = list(_reachable_from(cls))
     codes = [item for item in found if type(item) is CodeType]
     has_string = any(type(item) is str and item == name for item in found)
