@@ -5,8 +5,6 @@ import (
 	"fmt"
 	"hash/crc32"
 	"io"
-	"math/rand/v2"
-	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -16,9 +14,6 @@ import (
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/slowtest"
-	"github.com/oarlock/oarlock/internal/testcluster"
-	"github.com/oarlock/oarlock/raft"
-	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/statemachine"
 )
 
@@ -309,57 +304,36 @@ func TestSnapshotWithoutBytesAfterCommandsGetsANote(t *testing.T) {
 	})
 }
 
-// pagedStock is like a database file: its snapshots keep their length when it is emptied, but its hash covers only the
-// items. Its commands set or delete one item, so executing them again leads to the same state.
-type pagedStock struct{ *stock }
+// lockedStock stores each name once, and uses its total as a lock.
+type lockedStock struct{ hashedStock }
 
-func (s pagedStock) Apply(e statemachine.Entry) []byte {
-	s.padding = strings.Repeat(" ", 4096)
-	if name, deletes := strings.CutPrefix(string(e.Command), "-"); deletes {
-		delete(s.Items, name)
-	} else {
-		s.Items[name] = 1
+func (s lockedStock) Apply(e statemachine.Entry) []byte {
+	switch command := string(e.Command); command {
+	case "lock":
+		s.Total = 1
+	case "unlock":
+		s.Total = 0
+	default:
+		s.Items[command] = 1
 	}
 	return nil
 }
 
-func (s pagedStock) StateHash() uint64 { return uint64(crc32.ChecksumIEEE(fmt.Append(nil, s.Items))) }
-
-func TestRandomRollbacksTellAnEmptyFileFromARestoreThatMerges(t *testing.T) {
-	seed := testcluster.Seed(t)
-	for run := range uint64(24) {
-		r := rand.New(rand.NewPCG(seed, run))
-		merges := run%2 == 1
+// Restore resets the lock, but keeps the items. Neither backup's entries show that.
+func TestRollbackIsRefusedIfRestoreLeavesALargeStateUnchanged(t *testing.T) {
+	for _, commands := range [][]string{nil, {"lock", "nail", "unlock"}} {
 		inBubble(t, func(t *testing.T) {
 			c := newCluster(t, 1, func(c *cluster) {
 				c.machine = func(*member) statemachine.StateMachine {
-					return pagedStock{&stock{Items: map[string]int{}, stockProgram: stockProgram{merges: merges}}}
+					return lockedStock{hashedStock{&stock{Items: map[string]int{}, stockProgram: stockProgram{merges: true, resets: true}}}}
 				}
 			}).start()
-			m := c.leader()
-			state := func() string {
-				answer, err := m.server.Query(t.Context(), group, nil)
-				require.NoError(t, err)
-				return string(answer)
+			for _, command := range commands {
+				c.propose(command)
 			}
-			if run != 1 { // That backup has no command, which must not excuse the merge.
-				commands := append(slices.Repeat([]string{"-nail"}, r.IntN(5)), "nail", "-nail")
-				for _, command := range commands[:len(commands)-r.IntN(2)] {
-					m.server.Submit(server.Proposal{Group: group, Kind: raft.KindCommand, Command: []byte(command)}, completion(func([]byte, error) {})) // They may share a block.
-				}
-				c.propose("-screw")
-			}
-			file, want := m.takeBackup(true), state()
-			c.propose("screw")
-			if merges {
-				want = state()
-				require.ErrorContains(t, c.rollBackTo(file, 0, client.RollbackOptions{}), "did not empty the state machine")
-			} else {
-				c.propose("-screw")
-				c.propose("-nail")
-				require.NoError(t, c.rollBackTo(file, 0, client.RollbackOptions{}))
-			}
-			require.Equal(t, want, state())
+			file := c.leader().takeBackup(true)
+			c.propose(strings.Repeat("screw", 100))
+			require.ErrorContains(t, c.rollBackTo(file, 0, client.RollbackOptions{}), "did not empty the state machine")
 		})
 	}
 }

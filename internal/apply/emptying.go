@@ -5,10 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
-	"io"
 
 	"github.com/oarlock/oarlock/internal/wire"
-	"github.com/oarlock/oarlock/raft"
 )
 
 // A replay empties the state machine by restoring the snapshot of the empty state. If Restore merges, the backup's entries
@@ -59,10 +57,9 @@ func (f fingerprint) differs(other fingerprint) bool {
 type emptying struct {
 	empty []byte // the snapshot of the empty state
 
-	before, after    fingerprint
-	unproven         bool // the emptied machine has another snapshot than a new one
-	mayHaveBeenEmpty bool // see probe
-	suspect          bool // see Gaps.MaybeNotEmpty
+	before, after fingerprint
+	unproven      bool // the emptied machine has another snapshot than a new one
+	suspect       bool // see Gaps.MaybeNotEmpty
 }
 
 func (e *emptying) restore(replayer *Applier) error {
@@ -96,52 +93,6 @@ func (e *emptying) keptMostOfIt() bool {
 	return e.after.snapshot != e.before.snapshot && kept <= had && 2*kept > had
 }
 
-// needsProbe reports whether Restore has had no effect on a state that looks full. Either it merges, or the state was
-// already empty and its snapshots never shrink.
-func (e *emptying) needsProbe() bool {
-	return e.after.Hashed && e.looksFull() && e.after.matches(e.before)
-}
-
-// probedCommandsMax limits a probe, which hashes the state after each command.
-const probedCommandsMax = 64
-
-// probe executes the backup's entries until one changes the state, and then empties the machine again. The state may have
-// been empty if that undoes the change.
-func (e *emptying) probe(replayer *Applier, file io.ReaderAt) error {
-	r, err := readBackupAt(file)
-	if err != nil {
-		return err
-	}
-	if err := replayer.executeBackupUntil(r, 0); err != nil {
-		return err
-	}
-	var b raft.Block
-	commands, changed := 0, false
-	for last := raft.Index(0); !changed && commands < probedCommandsMax && replayer.index < r.Info().Last; {
-		for last <= replayer.index {
-			if b, err = r.Next(); err != nil {
-				return err
-			}
-			last = b.Next() - 1
-		}
-		if err := replayer.applyBlock(b, b.ChainAfter(), replayer.index+2, new(Batch)); err != nil {
-			return err
-		}
-		if err := replayer.flushBatch(); err != nil {
-			return err
-		}
-		if b.Kind() == raft.KindCommand {
-			commands++
-			changed = replayer.Observe(true).Hash != e.after.Hash
-		}
-	}
-	if err := e.restore(replayer); err != nil {
-		return err
-	}
-	e.mayHaveBeenEmpty = changed && e.fingerprint(replayer).matches(e.after)
-	return nil
-}
-
 // confirm empties the machine again after the backup's entries, if run has left a doubt. It returns errNotEmptied if the
 // two empty states differ, or if Restore has had no effect both times.
 func (e *emptying) confirm(replayer *Applier) error {
@@ -154,8 +105,7 @@ func (e *emptying) confirm(replayer *Applier) error {
 	}
 	after := e.fingerprint(replayer)
 	noEffect := e.after.matches(e.before) && after.matches(before)
-	wasFull := e.looksFull() && !e.mayHaveBeenEmpty
-	if after.differs(e.after) || noEffect && (wasFull || !after.matches(e.after)) {
+	if after.differs(e.after) || noEffect && (e.looksFull() || !after.matches(e.after)) {
 		return errNotEmptied
 	}
 	e.suspect = noEffect || e.looksFull() || e.keptMostOfIt()

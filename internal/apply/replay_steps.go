@@ -251,27 +251,17 @@ func (a *Applier) executeBackup(file io.ReaderAt, emptied *emptying) (*Applier, 
 	if err != nil {
 		return nil, err
 	}
-	replayer := a.newReplayer(file)
-	if r.Info().Snapshot.Index == 0 {
-		if err := emptied.run(replayer); err != nil {
-			return nil, err
-		}
-	}
-	if emptied.needsProbe() {
-		if err := emptied.probe(a.newReplayer(file), file); err != nil {
-			return nil, err
-		}
-	}
-	return replayer, replayer.executeBackupUntil(r, r.Info().Last)
-}
-
-func (a *Applier) newReplayer(file io.ReaderAt) *Applier {
 	replayer := New(a.ctx, Config{Group: a.group, Machine: a.machine})
 	replayer.upload.history = backupHistory(file)
 	if a.durable != nil {
 		replayer.durable = markedDurable{a.durable}
 	}
-	return replayer
+	if r.Info().Snapshot.Index == 0 {
+		if err := emptied.run(replayer); err != nil {
+			return nil, err
+		}
+	}
+	return replayer, replayer.executeBackupUntil(r, r.Info().Last)
 }
 
 // saveReplayResult writes the replayer's state to a file. After an error the state machine is still usable.
