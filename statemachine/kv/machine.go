@@ -8,8 +8,8 @@ import (
 
 	"github.com/tidwall/btree"
 
+	"github.com/oarlock/oarlock/internal/items"
 	"github.com/oarlock/oarlock/statemachine"
-	"github.com/oarlock/oarlock/statemachine/internal/items"
 )
 
 // treeDegree gives the B-trees up to 31 items per node. The first write to a node after a snapshot copies the whole

@@ -4,7 +4,7 @@ import (
 	"encoding/binary"
 	"math"
 
-	"github.com/oarlock/oarlock/statemachine/internal/items"
+	"github.com/oarlock/oarlock/internal/items"
 )
 
 // This package encodes and decodes MessagePack without a library. Every server decodes every command, and a reader that

@@ -6,8 +6,8 @@ import (
 
 	"github.com/tidwall/btree"
 
+	"github.com/oarlock/oarlock/internal/items"
 	"github.com/oarlock/oarlock/statemachine"
-	"github.com/oarlock/oarlock/statemachine/internal/items"
 )
 
 // ErrBadSnapshot means that the stream is not a complete, undamaged snapshot of this package. The state is unchanged.

@@ -3,7 +3,7 @@ package pebblestate
 import (
 	"encoding/binary"
 
-	"github.com/oarlock/oarlock/statemachine/internal/items"
+	"github.com/oarlock/oarlock/internal/items"
 )
 
 // The first byte of a database key selects a key space. The comments list the remaining parts of the key

@@ -6,8 +6,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 
+	"github.com/oarlock/oarlock/internal/items"
 	"github.com/oarlock/oarlock/statemachine"
-	"github.com/oarlock/oarlock/statemachine/internal/items"
 )
 
 // A Tx executes one command. Its reads see its own writes. The writes are committed when the function that received the

@@ -7,8 +7,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 
+	"github.com/oarlock/oarlock/internal/items"
 	"github.com/oarlock/oarlock/statemachine"
-	"github.com/oarlock/oarlock/statemachine/internal/items"
 )
 
 // A View reads one consistent state. It is valid until the function that received it returns, and only on its goroutine.
