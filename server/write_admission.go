@@ -111,9 +111,11 @@ func (a *admission) waitsForJob(now time.Duration) bool {
 func (a *admission) startJob(now time.Duration) {
 	r := a.r
 	if r.upgrades.lacksActiveVersion() {
-		programs, _ := r.upgrades.memberPrograms()
-		a.failAll(fmt.Errorf("%w: group %d has no version that every member implements: %s", ErrNotReady, r.group.ID,
-			describeBlockers(upgradeBlockers(r.applier.Rules(), programs))))
+		a.failAsNotReady("has no version that every member implements")
+		return
+	}
+	if r.upgrades.expectsFirstSchema() {
+		a.failAsNotReady("waits for its first schema, which its tables need")
 		return
 	}
 	size, count := 0, 0
@@ -142,6 +144,13 @@ func (a *admission) startJob(now time.Duration) {
 	j.refusals = append(j.refusals[:0], make([]error, len(j.commands))...)
 	a.job, a.probeAt = j, now+r.group.ElectionTimeoutMin
 	r.addJob(j)
+}
+
+// failAsNotReady fails all proposals with an error that clients retry, and that names the members that the group waits for.
+func (a *admission) failAsNotReady(cause string) {
+	r := a.r
+	programs, _ := r.upgrades.memberPrograms()
+	a.failAll(fmt.Errorf("%w: group %d %s: %s", ErrNotReady, r.group.ID, cause, describeBlockers(upgradeBlockers(r.applier.Rules(), programs))))
 }
 
 func (a *admission) finishJob(j *admitJob) {
