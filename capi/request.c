@@ -237,7 +237,7 @@ static oar_status propose_request(struct oar_request *r, const oar_propose_optio
     r->body = command;
     r->body_len = len;
     if (options == NULL) return OAR_OK;
-    OAR_TRY(oar_struct_copy_in(&o, sizeof o, options, "oar_propose_options", sizeof o));
+    OAR_TRY(oar_struct_copy_in(&o, sizeof o, options, "oar_propose_options", OAR_SIZE_BEFORE(oar_propose_options, term)));
     if ((o.flags & ~OAR_PROPOSE_MORE) != 0)
         return oar_failed(OAR_ERR_FLAGS, "oar_propose_options.flags is %#x, but must be 0 or OAR_PROPOSE_MORE", o.flags);
     r->more = o.flags & OAR_PROPOSE_MORE;
@@ -246,6 +246,7 @@ static oar_status propose_request(struct oar_request *r, const oar_propose_optio
     r->session = o.session;
     r->sequence = o.sequence;
     r->floor = o.floor;
+    r->term = o.term;
     r->timeout = o.timeout > 0 ? o.timeout : 0;
     if (o.session == 0 && (o.sequence != 0 || o.floor != 0))
         return oar_failed(OAR_ERR_ARGUMENT, "sequence and floor must be 0 unless session is set");
@@ -287,6 +288,7 @@ static oar_status query_request(struct oar_request *r, const oar_query_options *
 static oar_status check_client_request(const struct oar_request *r, uint64_t group) {
     if (group != 0) return oar_failed(OAR_ERR_ARGUMENT, "group must be 0: a client's group is set by oar_client_open");
     if (r->session != 0) return oar_failed(OAR_ERR_ARGUMENT, "session must be 0: a client manages its own session");
+    if (r->term != 0) return oar_failed(OAR_ERR_ARGUMENT, "term must be 0: a client follows the leader, so propose to the server instead");
     return OAR_OK;
 }
 

@@ -484,6 +484,31 @@ static void leadership_and_problems_are_reported(void) {
     free_members();
 }
 
+static void proposal_is_executed_only_in_its_term(void) {
+    oar_propose_options old, current;
+    oar_call *call;
+    OAR_INIT(&old), OAR_INIT(&current);
+    machine_init(&members[0].machine);
+    oar_client *client;
+    oar_server *server = start_single_with_client(&machine_plain, &members[0].machine, &client);
+    OK(oar_server_wait_leading(server, WAIT_MAX, &old.term));
+    OK(oar_propose(server, &old, "+1", 2, WAIT_MAX, NULL, NULL));
+    OK(oar_step_down(server, 0, WAIT_MAX));
+    OK(oar_server_wait_deposed(server, old.term, WAIT_MAX));
+    OK(oar_server_wait_leading(server, WAIT_MAX, &current.term));
+    FAILS_WITH(oar_propose(server, &old, "+10", 3, WAIT_MAX, NULL, NULL), OAR_ERR_NOT_LEADER, "in term");
+    OK(oar_propose_start(server, &old, "+10", 3, &call));
+    IS(oar_call_wait(call, WAIT_MAX, NULL, NULL), OAR_ERR_NOT_LEADER);
+    OK(oar_call_free(call));
+    FAILS_WITH(oar_client_propose(client, &current, "+10", 3, WAIT_MAX, NULL, NULL), OAR_ERR_ARGUMENT, "term must be 0");
+    OK(oar_propose(server, &current, "+1", 2, WAIT_MAX, NULL, NULL));
+    old.struct_size = offsetof(oar_propose_options, term); /* a program for ABI 1.8 has other data there */
+    OK(oar_propose(server, &old, "+1", 2, WAIT_MAX, NULL, NULL));
+    CHECK(sum_of(server) == 3);
+    OK(oar_client_free(client));
+    OK(oar_server_free(server));
+}
+
 /* Calls go through random members while others restart and leadership moves. A local sum is the oracle. */
 static void random_members_execute_each_command_once(void) {
     unsigned seed = test_seed();
@@ -638,6 +663,7 @@ const struct test node_tests[] = {
     TEST(node, running_server_repairs_itself_in_pull_mode),
     TEST(node, server_without_snapshots_is_repaired_at_restart),
     TEST(node, leadership_and_problems_are_reported),
+    TEST(node, proposal_is_executed_only_in_its_term),
     TEST(node, random_members_execute_each_command_once),
     TEST(node, invalid_arguments_change_nothing),
     TEST(node, configured_server_can_join_but_not_create),

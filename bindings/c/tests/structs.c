@@ -86,7 +86,7 @@ static void input_structs_accept_older_and_newer_sizes(void) {
     OAR_INIT(&options);
     options.flags = OAR_SERVER_PULL;
     CHECK_INPUT(take_runtime, runtime);
-    CHECK_INPUT(call_propose_with_options, propose);
+    CHECK_GROWN_INPUT(call_propose_with_options, propose, term);
     CHECK_GROWN_INPUT(take_query, query, max_age);
     CHECK_GROWN_INPUT(take_client, client, waiting_bytes_max);
     CHECK_INPUT(take_events, events);

@@ -502,6 +502,11 @@ static void work_runs_once_in_each_term() {
     server.while_leader([&](const oarlock::Leadership &leadership) {
         terms.push_back(leadership.term);
         CHECK(!leadership.ended());
+        oarlock::ProposeOptions bound;
+        bound.term = terms.front();
+        if (terms.size() > 1) expect_error([&] { (void)server.propose("a", wait_max, bound); }, OAR_ERR_NOT_LEADER);
+        bound.term = leadership.term;
+        CHECK(server.propose("a", wait_max, bound) == std::to_string(terms.size()));
         oarlock::check(terms.size() < 3 ? oar_step_down(server.handle(), 0, OAR_FOREVER) : oar_server_close(server.handle()));
         CHECK(leadership.ended(wait_max));
     });

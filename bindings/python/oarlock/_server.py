@@ -455,7 +455,8 @@ class Server(AdminCaller):
         return self._translate_errors(lambda: _abi.call_for_handle(function, self._handle.number, _abi.byref(options)))
 
     def propose(
-        self, command: BytesLike, timeout: Optional[float] = None, *, session: int = 0, sequence: int = 0, floor: int = 0
+        self, command: BytesLike, timeout: Optional[float] = None, *, session: int = 0, sequence: int = 0, floor: int = 0,
+        term: int = 0,
     ) -> bytes:
         """Executes a command and returns its result. Makes a single attempt on this server, and raises NotLeader if
         this server is not the leader.
@@ -464,25 +465,30 @@ class Server(AdminCaller):
         executed later: check the exception's ``maybe_committed``. In a session, you can safely retry with the same
         ``sequence``; the command is executed only once. Set ``floor`` to the lowest sequence number whose result you
         have not yet received, so that the servers can discard older results.
+
+        With ``term=leadership.term``, the command enters the log only during that ``Leadership``. Afterwards, the call
+        raises NotLeader or NoLeader. Use it for a command that depends on what this server has read as leader.
         """
-        if session or sequence or floor:
-            return self._propose(command, timeout, session=session, sequence=sequence, floor=floor)
+        if session or sequence or floor or term != 0:
+            return self._propose(command, timeout, session=session, sequence=sequence, floor=floor, term=term)
         return self._propose(command, timeout)
 
     def propose_future(
-        self, command: BytesLike, timeout: Optional[float] = None, *, session: int = 0, sequence: int = 0, floor: int = 0
+        self, command: BytesLike, timeout: Optional[float] = None, *, session: int = 0, sequence: int = 0, floor: int = 0,
+        term: int = 0,
     ) -> CallFuture:
         """Like ``propose``, but returns a future. If the command is rejected immediately, for example with Busy, this
         method raises the error instead of returning a future. A state machine may call this method."""
-        if session or sequence or floor:
-            return self._propose_future(command, timeout, session=session, sequence=sequence, floor=floor)
+        if session or sequence or floor or term != 0:
+            return self._propose_future(command, timeout, session=session, sequence=sequence, floor=floor, term=term)
         return self._propose_future(command, timeout)
 
     def propose_indexed(
-        self, command: BytesLike, timeout: Optional[float] = None, *, session: int = 0, sequence: int = 0, floor: int = 0
+        self, command: BytesLike, timeout: Optional[float] = None, *, session: int = 0, sequence: int = 0, floor: int = 0,
+        term: int = 0,
     ) -> tuple[bytes, int]:
         """Like ``propose``, but returns the result and the command's log index. See ``Client.propose_indexed``."""
-        return self._propose_indexed(command, timeout, session=session, sequence=sequence, floor=floor)
+        return self._propose_indexed(command, timeout, session=session, sequence=sequence, floor=floor, term=term)
 
     def feed(self, start: int, timeout: Optional[float] = None, *, chain: int = 0, snapshots: bool = False) -> Feed:
         """Like ``Client.feed``, but prefers this server's log, and ends when this server is closed."""

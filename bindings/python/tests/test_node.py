@@ -143,6 +143,25 @@ threading.Thread(target=interrupt).start()
             assert process.communicate(timeout=TIMEOUT) == ("open servers: 0\n", "")
 
 
+def test_a_proposal_is_executed_only_in_its_term(serve):
+    server = serve(Counter())
+    old = server.wait_leading(TIMEOUT)
+    server.step_down(TIMEOUT)
+    assert old.wait_ended(TIMEOUT)
+    current = server.wait_leading(TIMEOUT)
+    forms = (
+        lambda term: server.propose(b"1", TIMEOUT, term=term),
+        lambda term: server.propose_future(b"1", TIMEOUT, term=term).result(),
+        lambda term: server.propose_indexed(b"1", TIMEOUT, term=term)[0],
+    )
+    for count, propose in enumerate(forms, 1):
+        with pytest.raises(oarlock.NotLeader, match=f"in term {old.term}"):
+            propose(old.term)
+        with pytest.raises(TypeError, match="term"):
+            propose(None)
+        assert int(propose(current.term)) == count
+
+
 def test_while_leader_ignores_only_library_errors_after_the_leadership_has_ended():
     config, terms = oarlock.Config(), []
     for key, value in STABLE_LEADER.items():
