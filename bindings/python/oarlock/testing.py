@@ -131,7 +131,10 @@ def simulate_calls(
         settings.update(clusters=clusters, clusters_from=clusters_from)
     try:
         function = "state_machine_check" if clusters == 0 else "sim_run"
-        return run_checks(function, lambda: CheckedReplica(kind, invariant), *calls, settings, True, older)
+        report = run_checks(function, lambda: CheckedReplica(kind, invariant), *calls, settings, True, older)
     except CheckFailed as failure:
         failure.args = (f"{failure}{describe_calls(kind, failure.report.findings)}",)
         raise
+    if previous is not None and get_model(previous).versions[1] == model.versions[1]:  # Otherwise a migration may convert them.
+        report.unchecked.extend(model.containers.changed_since(get_model(previous).containers))
+    return report
