@@ -28,7 +28,14 @@ from test_replicated_types import Expression, Point
 import oarlock
 
 DATA = HERE.parents[2] / "internal" / "compat" / "testdata"
-LEVELS = {"0.3.0": 1, "0.4.0": 2, "0.5.0": 2, "0.6.0": 2}  # The releases that wrote test data, and the level of their new groups.
+# The releases that wrote test data, and the level of their new groups.
+LEVELS = {"0.3.0": 1, "0.4.0": 2, "0.5.0": 2, "0.6.0": 2, "0.7.0": 2}
+
+
+def since(first):
+    """Limits a test to a release and all later ones."""
+    releases = list(LEVELS)
+    return pytest.mark.parametrize("release", releases[releases.index(first) :], indirect=True)
 
 
 def histories(release, name):
@@ -88,7 +95,7 @@ def test_a_store_of_the_release_continues_at_level_2(release, files, recorded):
         assert shop.show() == recorded["final"]
 
 
-@pytest.mark.parametrize("release", ["0.5.0", "0.6.0"], indirect=True)
+@since("0.5.0")
 def test_a_store_with_the_types_of_0_5_0_replays_and_continues(release, tmp_path):
     import released_types
 
@@ -96,12 +103,21 @@ def test_a_store_with_the_types_of_0_5_0_replays_and_continues(release, tmp_path
     assert released_types.continued(unpacked(DATA / release / "types.zip", tmp_path), free_ports(1)) == recorded
 
 
-@pytest.mark.parametrize("release", ["0.6.0"], indirect=True)
+@since("0.6.0")
 def test_a_store_with_ordinary_classes_and_a_settings_file_replays_and_continues(release, tmp_path):
     import released_ordinary
 
     recorded = json.loads((DATA / release / "ordinary.json").read_text())
     assert released_ordinary.continued(unpacked(DATA / release / "ordinary.zip", tmp_path), free_ports(1)) == recorded
+
+
+@since("0.7.0")
+@pytest.mark.parametrize("program", ["same", "corrected"])
+def test_a_store_with_loose_values_replays_and_continues(release, program, tmp_path):
+    import released_loose
+
+    recorded = json.loads((DATA / release / "loose.json").read_text())[program]
+    assert released_loose.continued(unpacked(DATA / release / "loose.zip", tmp_path), free_ports(1), program == "corrected") == recorded
 
 
 def test_each_level_keeps_the_results_hashes_and_snapshots_of_its_release(release):
@@ -237,14 +253,14 @@ def test_generated_classes_have_the_hashes_and_snapshots_of_the_release(release,
     assert output_of(HERE.parent, program).splitlines() == output_of(package_of_the_release, program).splitlines()
 
 
-@pytest.mark.parametrize("release", ["0.6.0"], indirect=True)
+@since("0.6.0")
 def test_subclasses_attributes_and_class_defaults_have_the_bytes_hashes_and_problems_of_the_release(package_of_the_release):
     program = f"import random_objects; random_objects.print_histories(range({SEED}, {SEED} + {os.environ.get('OARLOCK_PYTHON_SEEDS', 4)}))"
     lines = output_of(HERE.parent, program).splitlines()
     assert lines and lines == output_of(package_of_the_release, program).splitlines()
 
 
-@pytest.mark.parametrize("release", ["0.5.0", "0.6.0"], indirect=True)
+@since("0.5.0")
 def test_generated_programs_restart_in_new_processes_with_the_bytes_and_hashes_of_the_release(release, package_of_the_release):
     stored = dict.fromkeys(range(SEED, SEED + (200 if SEED else 6)))
     for generation in range(GENERATIONS):
@@ -256,7 +272,7 @@ def test_generated_programs_restart_in_new_processes_with_the_bytes_and_hashes_o
         stored = {seed: steps[-1] for seed, steps in ours.items() if steps}
 
 
-@pytest.mark.parametrize("release", ["0.5.0", "0.6.0"], indirect=True)
+@since("0.5.0")
 def test_generated_programs_agree_in_a_mixed_cluster(package_of_the_release, make_config, tmp_path):
     config, kind = make_config(2), program_of(SEED, 0, True).kind  # Each entry needs both servers.
     config.write(path := tmp_path / "cluster.toml")
@@ -271,7 +287,7 @@ def test_generated_programs_agree_in_a_mixed_cluster(package_of_the_release, mak
             assert client.verify(timeout=TIMEOUT).differences
 
 
-@pytest.mark.parametrize("release", ["0.5.0", "0.6.0"], indirect=True)
+@since("0.5.0")
 def test_the_release_restores_a_time_that_pydantic_has_parsed(package_of_the_release):
     replica = oarlock.Replica(oarlock.collections.Dict)
     replica.state["due"] = due = pydantic.TypeAdapter(datetime.datetime).validate_python("2031-05-06T07:08:09+05:30")
@@ -282,14 +298,14 @@ def test_the_release_restores_a_time_that_pydantic_has_parsed(package_of_the_rel
     assert output_of(package_of_the_release, program, snapshot_of(replica)).decode() == f"{due} {due.tzname()} {replica.state_hash()}"
 
 
-@pytest.mark.parametrize("release", ["0.4.0", "0.5.0", "0.6.0"], indirect=True)
+@since("0.4.0")
 def test_generated_calls_have_the_bytes_results_and_errors_of_the_release_at_each_level(release, package_of_the_release):
     program = f"import generated_calls; generated_calls.print_history({os.environ.get('OARLOCK_PYTHON_SEEDS', 4)}, {release != '0.4.0'})"
     lines = output_of(HERE.parent, program).splitlines()
     assert lines and lines == output_of(package_of_the_release, program).splitlines()
 
 
-@pytest.mark.parametrize("release", ["0.6.0"], indirect=True)
+@since("0.6.0")
 def test_generated_programs_keep_the_rules_of_the_release_for_properties_exceptions_and_attributes(package_of_the_release):
     program = f"import released_skipped_types as r; r.print_history({SEED}, {2000 if SEED else 120})"
     lines = output_of(HERE.parent, program).splitlines()
