@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import functools
 import random
+import textwrap
 
 import pytest
+from conftest import SEED
 from one_replica import OneReplica
 
 import oarlock
+from oarlock._values._optional_attributes import may_test_for
 
 
 class Returns:
@@ -84,6 +87,21 @@ class Delegates(Returns):
     taken = property(lambda self: taken_of(self))
 
 
+class Comprehends(Returns):
+    __init__, has = Asks.__init__, Asks.has
+    taken = property(lambda self: [taken_of(each) for each in [self]].pop())
+
+
+class CatchesOthers(Returns):
+    def has(self, name):
+        try:
+            return self.index(name)
+        except (KeyError, ValueError):
+            return False
+        finally:
+            self.names.sort()
+
+
 def building(attribute):
     def decorate(method):
         @functools.wraps(method)
@@ -106,7 +124,7 @@ class Decorates(Returns):
 
 
 @pytest.mark.filterwarnings("ignore::RuntimeWarning")
-@pytest.mark.parametrize("base", [Returns, Raises, Asks, Catches, Delegates, Decorates])
+@pytest.mark.parametrize("base", [Returns, Raises, Asks, Catches, Delegates, Decorates, Comprehends, CatchesOthers])
 @pytest.mark.parametrize("seed", range(3))
 def test_random_restarts_leave_the_results_of_the_plain_class(base, seed, caplog):
     @oarlock.replicated(strict=True, local=["index"])
@@ -120,3 +138,35 @@ def test_random_restarts_leave_the_results_of_the_plain_class(base, seed, caplog
             if chance.random() < 0.3:
                 client.restart()
     assert ("initialized twice" in caplog.text) == (base is Raises)
+
+
+OTHER_TYPES = ["KeyError", "(OSError, ValueError)", "LookupError as error"]
+FITTING_TYPES = ["AttributeError", "Exception", "ALIAS", "(ALIAS, KeyError)", "(KeyError, ALIAS)", "EOFError", "(ALIAS if self else KeyError)"]
+BODIES = ["pass", "return 1", "raise ValueError", "; ".join(["str(self)"] * 90)]
+
+
+def random_try(chance, depth):
+    if not depth:
+        return chance.choice(["self.index", "[self.index for _ in 'a']", "return {x: {self.index for _ in x} for x in 'a'}"])
+    types = chance.choices(OTHER_TYPES * 9 + FITTING_TYPES, k=chance.randrange(3)) + [""] * (chance.random() < 0.1)
+    clauses = [f"except {each}: {chance.choice(BODIES)}" for each in types]
+    if not clauses or chance.random() < 0.3:
+        clauses.append("finally:" + chance.choice(["str(self)", "self and str(self)", "\n for _ in 'a': pass", "return"]))
+    return "\n".join(["try:", textwrap.indent(random_try(chance, depth - 1), " "), *clauses])
+
+
+@pytest.mark.seeded
+@pytest.mark.filterwarnings("ignore::SyntaxWarning")
+def test_a_handler_counts_as_a_test_if_it_stops_an_attribute_error():
+    chance = random.Random(SEED)
+    for _ in range(150):
+        body = textwrap.indent(random_try(chance, chance.randint(1, 2)), "  ")
+        names = {"ALIAS": AttributeError, "EOFError": AttributeError}
+        source = f"class Names:\n index: set\n def fields(self): return vars(self)\n def read(self):\n{body}"
+        exec(compile(source, "names.py", "exec", dont_inherit=True), names)
+        stops = True
+        try:
+            names["Names"]().read()
+        except (AttributeError, ValueError) as error:
+            stops = isinstance(error, ValueError)
+        assert may_test_for(names["Names"], "index") == stops, source
