@@ -17,6 +17,7 @@ class Shelf:
         self.titles: list[str] = ["b", "a"]
         self.{cache}: dict[str, int] = {{}}
         self.__reads = 0
+        self.loans, self.queue = {{}}, []
 
     @property
     def counted(self):
@@ -54,6 +55,9 @@ def changes_state(client):
     [
         ("if 'a' not in self.found: self.found['a'] = 1", "found"),
         ("self.found.setdefault('a', 1)", "found"),
+        ("self.loans.setdefault('a', [])", "loans"),
+        ("self.queue.append(1)", "queue"),
+        ("self.loans.get('a')", None),
         ("self.titles.sort()", "titles"),
         ("del self.titles[0]", "titles"),
         ("self.counted", "_Shelf__reads"),

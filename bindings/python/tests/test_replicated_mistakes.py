@@ -160,6 +160,7 @@ class Dealt(Rule):
     def __post_init__(self): random.random()
 DEALT = Dealt()
 RULES = {"lottery": Lottery}
+def note(**given): return Note(**given)
 def chance(item): return random.random()
 def unless(flag=None): return flag or random.random()
 """
@@ -183,6 +184,22 @@ STEADY = [
 def test_a_default_a_validator_or_an_override_gets_a_warning_if_it_runs(load, step):
     fields = "self.draft = Draft(); self.checked = Checked(); self.rule = Rule(); self.lates: collections.defaultdict[int, Late] = collections.defaultdict(Late)"
     assert require_warning_if_random(load, desk(CREATED, fields, step, parameter="n: Note"), "Note(key=1)") == (step in RANDOM)
+
+
+@pytest.mark.parametrize("create", ["Note(**{})", "Note.model_validate({})", "Slip(**{})", "note(**{})"])
+@pytest.mark.parametrize(
+    ("before", "data"),
+    [
+        ("pass", "n"), ("pass", "dict(n)"), ("pass", "{**n}"), ("n['title'] = ''", "n"), ("data = n.copy()", "data"), ("n = {**n}", "n"),
+        ("pass", "dict(n, key=1)"), ("pass", "n | {'key': 1}"), ("n['key'] = 1", "n"), ("n.update(key=1)", "n"), ("n |= {'key': 1}", "n"),
+        ("n.setdefault('key', 1)", "n"), ("n = {**n, 'key': 1}", "n"), ("data: dict = {'key': 1}; data.update(n)", "data"),
+        ("pass", "Slip('', key=1).__dict__"),
+    ],
+)  # fmt: skip
+def test_an_unpacked_dict_gets_a_warning_unless_the_command_adds_the_random_field(load, create, before, data):
+    classes = f"{CREATED}@dataclass\nclass Slip:\n    title: str\n    key: float = field(default_factory=random.random)"
+    source = desk(classes, step=f"{before}; {create.format(data)}", parameter="n: dict[str, str]")
+    assert require_warning_if_random(load, source, "{'title': 'a'}") == ("key" not in before + data)
 
 
 @pytest.mark.parametrize(("default", "argument"), [("None", "None"), ("oarlock.from_caller(random.random)", "1")])
@@ -232,6 +249,34 @@ def test_a_constant_that_a_restore_puts_back_gets_no_warning(load):
     members = "@oarlock.after_restore\n    def intern(self): self.tiers[:] = [LOW for _ in self.tiers]"
     source = desk("class Tier: rank: int = 0\nLOW = Tier()", "self.tiers: list[Tier] = []", "self.tiers.append(LOW)", "self.tiers[0] is LOW", members=members)
     require_warning_if_lost(load, source, None)
+
+
+@pytest.mark.parametrize(("has_eq", "hint"), [(False, ""), (False, ": list[Tier]"), (True, "")])
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "r = n in self.tiers", "r = self.tiers.count(n)", "r = [t == n for t in self.tiers]", "r = self.tiers and n != self.tiers[0]",
+        "r = self.has(n)", "self.fees[n] = 1; r = len(self.fees)", "r = self.fees.setdefault(n, len(self.fees))",
+        "r = n is None", "r = n.rank in self.fees", "r = self.get(n)", "seen = {}; seen[n] = 1; r = n in seen", "r = n in [n]",
+        "self.tiers.insert(0, n); r = self.tiers.index(n)", "n = self.fees.setdefault(n.rank, n); r = n in self.tiers",
+    ],
+)  # fmt: skip
+def test_an_argument_gets_a_warning_if_its_copy_compares_differently(load, has_eq, hint, statement):
+    classes = f"@dataclass(frozen=True, eq={has_eq})\nclass Tier:\n    rank: int"
+    members = "def has(self, tier): return tier in self.tiers\n    def get(self, tier): return tier.rank"
+    module = load(desk(classes, f"self.tiers{hint} = []; self.fees = {{}}", f"{statement}; self.tiers.append(n)", "r", "n: Tier", members=members))
+    client, texts = serve(module)
+    plain, tier = module.Desk(), module.Tier(1)
+    with client.connect() as proxy:
+        differs = [proxy.step(tier), proxy.step(tier)] != [plain.step(tier), plain.step(tier)]
+    assert ["an argument of class Tier" in text for text in texts] == [True] * differs
+
+
+@pytest.mark.parametrize(("mark", "result", "count"), [("command", "self", 1), ("command", "self.count", 0), ("query", "self", 0)])
+def test_a_command_gets_a_warning_if_it_invites_chained_calls(load, mark, result, count):
+    members = f"@oarlock.{mark}\n    def enrol(self): return {result}\n    def helper(self): return self"
+    _, texts = serve(load(desk("", step="self.helper()", members=members)))
+    assert ["Desk.enrol returns self" in text for text in texts] == [True] * count
 
 
 BELLS = {

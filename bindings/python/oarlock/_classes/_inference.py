@@ -17,7 +17,8 @@ from ._call_search import namespace
 CONTAINERS_MAX = 4  # Nothing is known of a value inside more containers.
 ITEMS_MAX = 30  # So many items stand for a global container.
 
-REBUILT = "<rebuilt>"  # The origin of the state and of arguments.
+REBUILT = "<rebuilt>"  # The origin of the state.
+RECEIVED = "<received>"  # The origin of arguments.
 
 
 class Value(NamedTuple):
@@ -25,7 +26,7 @@ class Value(NamedTuple):
 
     cls: Any
     around: tuple[type, ...] = ()  # The containers around the instance, outermost first. Each is list or dict.
-    origin: str = ""  # REBUILT, the name of a global, or nothing for a new object.
+    origin: str = ""  # REBUILT, RECEIVED, the name of a global, or nothing for a new object.
 
 
 Values = frozenset[Value]

@@ -7,10 +7,14 @@ import itertools
 from collections.abc import Iterator
 
 from .._values._types import Type
+from ._call_search import unwrap
 from ._constructors import mention, run_after_restore
 from ._implicit import called_name
-from ._inference import REBUILT, Program, member_of
+from ._inference import NONE, REBUILT, RECEIVED, UNKNOWN, Program, member_of
 from ._search import Body, Search, read_commands
+
+_LOOKUPS = ("get", "count", "index", "pop", "remove", "setdefault")
+_COPIES = (REBUILT, RECEIVED)
 
 
 def fragile_references(program: Program) -> Iterator[str]:
@@ -27,6 +31,8 @@ def fragile_references(program: Program) -> Iterator[str]:
         search.enter(query)
     for body in (*bodies, *search.bodies):
         yield from _compared_constants(program, body)
+        yield from _compared_arguments(program, body)
+    yield from _returned_owners(program, bodies)
 
 
 def _comparisons(node: ast.AST) -> Iterator[tuple[ast.AST, ast.AST, bool]]:
@@ -37,16 +43,16 @@ def _comparisons(node: ast.AST) -> Iterator[tuple[ast.AST, ast.AST, bool]]:
                 yield left, right, isinstance(operator, (ast.Is, ast.IsNot))
     elif isinstance(node, ast.Subscript):
         yield node.value, node.slice, False
-    elif isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute) and node.func.attr in ("get", "count", "index", "remove") and node.args:
+    elif isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute) and node.func.attr in _LOOKUPS and node.args:
         yield node.func.value, node.args[0], False
 
 
 def _compared_constants(program: Program, body: Body) -> Iterator[str]:
     for left, right, ignores_eq in itertools.chain.from_iterable(map(_comparisons, body.nodes)):
         for one, other in itertools.permutations((body.of(left), body.of(right))):
-            copied = {value.cls for value in one if value.origin == REBUILT and value.cls in program.types}
+            copied = {value.cls for value in one if value.origin in _COPIES and value.cls in program.types}
             # A constant on both sides is a sentinel, as in `found = table.get(key) or MISSING`.
-            for cls, _, name in sorted((value for value in other - one if value.cls in copied and value.origin not in ("", REBUILT)), key=str):
+            for cls, _, name in sorted((value for value in other - one if value.cls in copied and value.origin not in ("", *_COPIES)), key=str):
                 by_identity = ignores_eq or member_of(cls, "__eq__") is object.__eq__
                 holders = (field for owner in program.stored for field, held, _ in _links(program, owner) if held is cls)
                 if by_identity and not any(mention(run_after_restore(program), field) for field in holders):
@@ -54,6 +60,54 @@ def _compared_constants(program: Program, body: Body) -> Iterator[str]:
                         f"{body.function.__qualname__} compares a {cls.__name__} with {name} by identity, but a restore or a call "
                         f"makes a copy, which is another object: compare a field of it, or give {cls.__name__} an __eq__ and use =="
                     )
+
+
+def _compared_arguments(program: Program, body: Body) -> Iterator[str]:
+    stored: set[str] = set()  # The state holds these very objects until the command ends.
+    for node in body.nodes:
+        if isinstance(node, ast.Call) and called_name(node) in ("append", "appendleft", "insert"):
+            stored.update(map(ast.unparse, node.args))
+        elif isinstance(node, ast.Assign) and not isinstance(node.targets[0], ast.Name):
+            stored.add(ast.unparse(node.value))
+        for left, right, _ in _comparisons(node):
+            for other, argument in [(left, right), (right, left)] if isinstance(node, ast.Compare) else [(left, right)]:
+                values = body.of(argument) - NONE
+                if any(value.origin != RECEIVED for value in values) or ast.unparse(argument) in stored:
+                    continue
+                for cls, *_ in program.objects(values):
+                    if member_of(cls, "__eq__") is object.__eq__ and _may_hold(program, body, other, cls):
+                        yield (
+                            f"{body.function.__qualname__} compares an argument of class {cls.__name__} or uses it as a key, but each "
+                            f"call brings a copy, which matches no stored object: use a field of it, or give {cls.__name__} __eq__ and "
+                            "__hash__. If a cluster already runs such a command, use the field in a new version of it"
+                        )
+
+
+def _may_hold(program: Program, body: Body, node: ast.AST, cls: type) -> bool:
+    """Reports whether an expression may be a stored instance of a class, or a container of the state with one."""
+    values = body.of(node)
+    if program.objects(values):  # Their own methods decide what a lookup means.
+        return isinstance(body.parents[node], ast.Compare) and (cls, (), REBUILT) in values
+    return any(value.origin == REBUILT for value in values) or (bool(values & UNKNOWN) and _is_in_state(node, body))
+
+
+def _is_in_state(node: ast.AST, body: Body) -> bool:
+    """Recognizes ``self.rows[0]``, ``self.rows.values()`` and the variable of a loop over them, whatever their types."""
+    loops = {ast.unparse(loop.target): loop.iter for loop in body.nodes if isinstance(loop, (ast.For, ast.comprehension))}
+    node = loops.get(ast.unparse(node), node)
+    while isinstance(node, (ast.Attribute, ast.Subscript, ast.Call)):
+        node = node.func if isinstance(node, ast.Call) else node.value
+    return any(value.origin == REBUILT for value in body.of(node))
+
+
+def _returned_owners(program: Program, bodies: list[Body]) -> Iterator[str]:
+    commands = {unwrap(command.function): command for command in program.commands}
+    for body in (body for body in bodies if body.function in commands):
+        if any(isinstance(node, ast.Return) and ast.unparse(node) == "return self" for node in body.nodes):
+            yield (
+                f"the command {commands[body.function]} returns self, but its caller gets a copy, so a chained call changes only "
+                "that copy: make each call on the object from serve or connect"
+            )
 
 
 def _links(program: Program, cls: type) -> list[tuple[str, type, bool]]:
