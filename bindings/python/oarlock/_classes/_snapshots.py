@@ -7,7 +7,8 @@ From level 2, SHARED can have the key -1. It maps the names of subclasses to tho
 
 The older format has only values of the declared types. If it would change the state, the map ACTIVE begins with a
 duplicate of its first key, whose value is [STATE, SHARED] as bytes. oarlock 0.2.0 keeps the later value of a key, and so
-discards that one.
+discards that one. A new group counts as not finalized until its first entry, so an initial state that the older format
+cannot hold at all gets the newer one.
 """
 
 from __future__ import annotations
@@ -55,6 +56,8 @@ def encode_legacy_snapshot(
     try:
         fields = pack(model.encode_state(state) if written is None or tagged else written.state, EXTRA_DEPTH - 1)
     except _ENCODING_ERRORS as error:
+        if written is not None and not active and not has:
+            return encode_snapshot(written, time, {})
         raise _unstorable(model, state, written, error) from None
     entries = list(active.items())
     # Add the exact state, unless no command is active: the state is then still the initial one.
