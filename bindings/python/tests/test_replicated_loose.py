@@ -26,6 +26,8 @@ T = TypeVar("T")
 DAY = datetime.date(2030, 1, 2)
 RULES = ["finalized", "level 1", "legacy"]
 
+pytestmark = pytest.mark.filterwarnings("ignore:the command Hotel.copy returns self")
+
 
 @dataclasses.dataclass(frozen=True)
 class Seat:

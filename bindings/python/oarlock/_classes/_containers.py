@@ -22,19 +22,20 @@ class InitialContainers:
 
     def __init__(self, root: Type, state: Any) -> None:
         self._root = root
-        self._found = {field.type.path: (field, cls) for field, cls in _containers(root, state)}
+        self._found = list(_containers(root, state))
+        self._by_path = {field.type.path: cls for field, cls in self._found}
 
     def missing_in(self, state: Any) -> Iterator[str]:
         """Explains each field of a restored state that has another class, unless a method may have put it there."""
         for field, stored in _containers(self._root, state):
-            _, initial = self._found.get(field.type.path, (field, stored))
+            initial = self._by_path.get(field.type.path, stored)
             if stored is not initial and set(self._assigned_to(field.name)) <= {initial.__name__}:
                 yield _explain(field, stored, initial)
 
     def changed_since(self, previous: InitialContainers) -> Iterator[str]:
         """Explains each field that starts with another class than in the previous release."""
-        for path, (field, initial) in self._found.items():
-            _, stored = previous._found.get(path, (field, initial))
+        for field, initial in self._found:
+            stored = previous._by_path.get(field.type.path, initial)
             if stored.__name__ != initial.__name__:  # Each release has its own subclasses.
                 yield _explain(field, stored, initial)
 
