@@ -66,16 +66,17 @@ class ClientOptions(SizedStruct):
 
 
 class DeclarationStruct(SizedStruct):
-    _fields_ = struct_fields("struct_size u32, reserved u32, version_min u64, version_max u64, schema texts, schema_count size, level_max u64")
+    _fields_ = struct_fields("struct_size u32, reserved u32, version_min u64, version_max u64, schema texts, schema_count size, level_max u64, has_tables u64")
 
 
 C_TYPES["declaration"] = POINTER(DeclarationStruct)
 
 
-def declaration_pointer(version_min: int, version_max: int, schema: list[bytes], level_max: int = 0) -> Any:
+def declaration_pointer(version_min: int, version_max: int, schema: list[bytes], has_tables: bool, level_max: int) -> Any:
     """Returns a pointer to a new oar_declaration. The pointer keeps the struct and its strings alive."""
     items = (c_char_p * len(schema))(*schema)
     declared = DeclarationStruct(version_min=version_min, version_max=version_max, schema=items, schema_count=len(schema), level_max=level_max)
+    declared.has_tables = has_tables
     return ctypes.pointer(declared)
 
 

@@ -8,7 +8,7 @@ import functools
 import logging
 import sys
 import weakref
-from typing import Any
+from typing import Any, Optional
 
 from .._running import LEVEL_MAX, Group, following
 from .._values._codecs import Rules, decoder, encoder
@@ -60,11 +60,12 @@ class InitialStates:
         """Returns a fingerprint that also covers the values which only level 2 can store."""
         return _StandardZoneWriter(self._root, {}, LEVEL_MAX, self.factories).fingerprint(value)
 
-    def without_constants(self, state: Any) -> Any:
-        """Returns a state, or a copy of it if the defaults of its fields refer to mutable constants of the program."""
+    def without_constants(self, state: Any, root: Optional[Type] = None) -> Any:
+        """Returns a state, or a copy of it if the defaults of its fields refer to mutable constants of the program. A
+        replica passes a ``root`` that leads to its tables."""
         if not self._holds_constants:
             return state
-        return Reader(self._root, state, LEVEL_MAX, self.factories).read(self._copier(state).write(state))
+        return Reader(root or self._root, state, LEVEL_MAX, self.factories).read(self._copier(state).write(state))
 
     def _copier(self, state: Any) -> Writer:
         return Writer(self._root, fingerprints(self._root, state), LEVEL_MAX, self.factories, copying=True)

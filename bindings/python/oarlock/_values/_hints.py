@@ -11,6 +11,7 @@ import typing
 from collections import abc
 from typing import Any, Optional, Union
 
+from .._table import Table
 from ._forms import FORMS
 
 FORM_NAMES = ", ".join(["an Enum", *(cls.__name__ for cls in FORMS)])
@@ -143,6 +144,7 @@ def by_class(members: list[Any]) -> dict[Any, list[Any]]:
 
 # The first row that matches a class applies.
 _REPLACEMENTS: list[tuple[Any, str]] = [
+    (Table, "an annotation with the types of its keys and rows, such as oarlock.Table[str, User]"),
     ((bytes, bytearray, memoryview), "bytes"), ((str, pathlib.PurePath), "str"), (int, "int"), (float, "float"),
     (complex, "tuple[float, float]"), (abc.Mapping, "dict"), (tuple, "tuple, or a NamedTuple"), (abc.Iterable, "list"),
     (datetime.tzinfo, "str, for the name of the zone"), (abc.Callable, "an Enum whose members select the code"),
