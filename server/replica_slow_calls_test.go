@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"net"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -34,10 +35,10 @@ type sluggishLedger struct {
 	version uint64
 }
 
-// dawdle makes the call slow if it is the world's slow method.
+// dawdle makes the call slow if it is among the world's slow methods.
 func (l *sluggishLedger) dawdle(method string) {
 	w := l.world
-	if slow := w.method.Load(); slow == nil || *slow != method {
+	if slow := w.method.Load(); slow == nil || !slices.Contains(strings.Split(*slow, ", "), method) {
 		return
 	}
 	takes := w.takes[l.id-1]
@@ -104,7 +105,7 @@ type slowWorld struct {
 }
 
 // startSlowWorld starts one server for each duration. Each runs version 2 of the program, while version 1 is active.
-func startSlowWorld(t *testing.T, takes []time.Duration, preferred raft.ServerID, writeInterval time.Duration) *slowWorld {
+func startSlowWorld(t *testing.T, takes []time.Duration, preferred raft.ServerID, writeInterval time.Duration, edits ...func(*server.Options)) *slowWorld {
 	w := &slowWorld{takes: takes, ended: make(chan struct{})}
 	w.cluster = newCluster(t, len(takes), func(c *cluster) {
 		c.machine = func(m *member) statemachine.StateMachine {
@@ -114,6 +115,9 @@ func startSlowWorld(t *testing.T, takes []time.Duration, preferred raft.ServerID
 			o.Group.CheckInterval, o.Group.SnapshotReplayTime = time.Hour, time.Hour
 			if o.Group.StateMachine.(*sluggishLedger).id == preferred {
 				o.Group.Priority = 1
+			}
+			for _, edit := range edits {
+				edit(o)
 			}
 		}
 	}).start()
@@ -341,6 +345,60 @@ func TestRandomSlowCallsLeaveAHealthyClusterAlone(t *testing.T) {
 			inBubble(t, func(t *testing.T) { c.check(t, takes, preferred, writeInterval) })
 		})
 	}
+}
+
+func TestWritesPassASlowQuerySoonAfterAnOperatorsTransfer(t *testing.T) {
+	slowtest.Mark(t)
+	r := rand.New(rand.NewPCG(testcluster.Seed(t), 0))
+	for run := range 8 {
+		inBubble(t, func(t *testing.T) {
+			preferred := raft.ServerID(run % 2) // Its priority causes a second transfer.
+			w := startSlowWorld(t, slices.Repeat([]time.Duration{10 * time.Second}, 3), preferred, 50*time.Millisecond<<r.IntN(6))
+			require.NoError(t, w.writer.TransferLeadership(t.Context(), w.others(w.leader())[r.IntN(2)].id))
+			for preferred != 0 && w.leader().id != preferred {
+				time.Sleep(100 * time.Millisecond)
+			}
+			time.Sleep(time.Duration(r.Int64N(int64(3 * time.Second))))
+			w.method.Store(new("Query slow"))
+			require.NoError(t, errorOf(w.leader().server.Query(t.Context(), group, []byte("slow"))))
+			time.Sleep(time.Second)
+			require.Less(t, time.Duration(w.longestWrite.Load()), 3*electionTimeoutMax, "run %d", run)
+		})
+	}
+}
+
+func TestSlowActivationCausesNoElectionAndNoReport(t *testing.T) {
+	slowtest.Mark(t)
+	r := rand.New(rand.NewPCG(testcluster.Seed(t), 0))
+	for range 6 {
+		inBubble(t, func(t *testing.T) {
+			takes := make([]time.Duration, 3)
+			for k := range takes {
+				takes[k] = time.Second + time.Duration(r.Int64N(int64(5*time.Second)))
+			}
+			w := startSlowWorld(t, takes, 0, 100*time.Millisecond)
+			_, before := w.leading()
+			w.method.Store(new("Migrate, StateHash, Snapshot"))
+			require.NoError(t, errorOf(w.writer.Upgrade(t.Context(), client.UpgradeRelease)))
+			time.Sleep(20 * time.Second)
+			_, after := w.leading()
+			require.Equal(t, before, after, "%v", takes)
+			for _, events := range w.events {
+				require.Empty(t, hangEvents(events), "%v", takes)
+			}
+		})
+	}
+}
+
+func TestLeaderGivesWayIfItsMigrationHangs(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		w := startSlowWorld(t, []time.Duration{time.Hour, 0, 0}, 1, time.Second)
+		w.method.Store(new("Migrate"))
+		ctx, cancel := context.WithTimeout(t.Context(), 35*time.Second)
+		defer cancel()
+		require.NoError(t, errorOf(w.writer.Upgrade(ctx, client.UpgradeRelease)))
+		require.ErrorContains(t, hangEvents(w.events[0])[0].Err, "its task is to migrate the state")
+	})
 }
 
 func TestWritesAndOtherQueriesPassASlowQuery(t *testing.T) {
