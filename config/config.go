@@ -102,6 +102,8 @@ type Timing struct {
 	ReplaceAfter time.Duration `json:",omitempty" msgpack:",omitempty"`
 	// EarlyElections is "on" or "off", or empty for the default of server.GroupOptions.EarlyElections.
 	EarlyElections string `json:",omitempty" msgpack:",omitempty"`
+	// NoQueryTrials sets server.GroupOptions.NoQueryTrials.
+	NoQueryTrials bool `json:",omitempty" msgpack:",omitempty"`
 }
 
 // Log selects and tunes a server's log implementation. It corresponds to the [log] table.

@@ -252,6 +252,12 @@ func TestEarlyElectionsReachTheFileAndTheServerOnlyIfSet(t *testing.T) {
 	require.ErrorContains(t, err, `"yes" is neither "on" nor "off"`)
 }
 
+func TestNoQueryTrialsReachesTheServer(t *testing.T) {
+	c, err := Parse("cluster.toml", []byte(strings.Replace(threeMemberFile, "[timing]", "[timing]\nno_query_trials = true", 1)))
+	require.NoError(t, err)
+	require.True(t, c.ServerOptions(c.Members[0], nil).Group.NoQueryTrials)
+}
+
 func TestMissingFileMatchesErrNotExist(t *testing.T) {
 	_, err := Load(filepath.Join(t.TempDir(), "none.toml"))
 	require.ErrorIs(t, err, os.ErrNotExist)

@@ -151,6 +151,9 @@ type GroupOptions struct {
 	// EarlyElections lets followers elect a leader at once if the transport reports that the leader's process has ended.
 	// Default: true, unless ElectionTimeoutMin is above its default. Set the same value on all servers.
 	EarlyElections *bool `json:",omitempty" msgpack:",omitempty"`
+	// NoQueryTrials keeps a client's slow query on this server. By default, one other server runs it too, so that the
+	// client can move on if the query hangs only here. Set the same value on all servers.
+	NoQueryTrials bool `json:",omitempty" msgpack:",omitempty"`
 
 	// Priority is this server's leadership priority; 0 is the lowest. A leader transfers leadership to a voter with a
 	// higher priority once that voter has caught up. Priorities do not affect elections.

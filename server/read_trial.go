@@ -74,7 +74,7 @@ func (t *trial) Complete(_ []byte, err error) {
 // turn refuses the blocked query, or asks the other servers about it. It keeps asking, because any notice may be lost.
 func (t *queryTrials) turn(now time.Duration) {
 	r := t.r
-	if !r.hang.callsFailed {
+	if !r.hang.callsFailed || r.group.NoQueryTrials {
 		t.blocked, t.nextAt = nil, 0
 		return
 	}

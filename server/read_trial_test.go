@@ -15,6 +15,7 @@ import (
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
+	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/transport/memnet"
 )
@@ -63,6 +64,16 @@ func TestRandomHungQueriesGetOneTrial(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestWithoutTrialsALongQueryRunsOnceAndIsAnswered(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		const takes = 120 * electionTimeoutMax // A query that waits for its trial is refused before that.
+		w := startSlowWorld(t, []time.Duration{takes, takes, takes}, 0, time.Second, func(o *server.Options) { o.Group.NoQueryTrials = true })
+		w.method.Store(new("Query slow"))
+		require.NoError(t, queryWithin(takes+time.Second, w.writer, "slow"))
+		require.EqualValues(t, 1, w.runs.Load())
+	})
 }
 
 func TestLeaderRunsATrialOnlyAsTheLastResort(t *testing.T) {
