@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/apply"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/statemachine/smtest/parts"
@@ -41,6 +42,15 @@ func describeProgram(number int, m statemachine.StateMachine) program {
 	}
 	p.admits = parts.Admitter(m) != nil
 	return p
+}
+
+// upgradeEntryBytes returns a size that suffices for any upgrade entry of the programs, apart from an initial state.
+func upgradeEntryBytes(programs []program) int {
+	rules := wire.Rules{Level: wire.LevelMax}
+	for _, p := range programs {
+		rules.Schema = append(rules.Schema, p.schema...) // During an upgrade, items of both can be active.
+	}
+	return len(wire.AppendRules(nil, rules)) + 2*commandBytes
 }
 
 // newUserUpgrade returns a plan that starts all servers with programs[0], and then upgrades them to programs[1], if that exists.

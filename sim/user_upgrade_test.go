@@ -3,6 +3,7 @@ package sim_test
 import (
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"io"
 	"math/rand/v2"
 	"testing"
@@ -58,6 +59,34 @@ func (m *meter) Snapshot() (statemachine.Snapshot, error) {
 }
 
 func (m *meter) Restore(r io.Reader) error { return binary.Read(r, binary.BigEndian, &m.total) }
+
+// typedMeter is a meter whose schema has a number of items.
+type typedMeter struct {
+	meter
+	items int
+}
+
+func (*typedMeter) SetSchema(statemachine.Schema) error { return nil }
+func (*typedMeter) ChangeSchema([]string) error         { return nil }
+
+func (m *typedMeter) Schema() (items []string) {
+	for i := range m.items {
+		items = append(items, fmt.Sprintf("state.Customers[].Field%d string", i))
+	}
+	return items
+}
+
+func TestClustersHaveRoomForALargeSchema(t *testing.T) {
+	slowtest.Mark(t)
+	for _, items := range []int{20, 200} {
+		report, err := sim.CheckClusters(func() statemachine.StateMachine { return &typedMeter{meter{highest: 2}, items} }, smtest.Options{
+			Examples: [][]byte{[]byte("a"), []byte("abc")},
+			Previous: func() statemachine.StateMachine { return &typedMeter{meter{highest: 1}, items / 2} },
+		}, sim.Clusters{Runs: 2, ShrinkRuns: -1})
+		require.NoError(t, err)
+		require.NoError(t, report.Err(), "%d items", items)
+	}
+}
 
 func TestClustersGoThroughARollingUpgrade(t *testing.T) {
 	slowtest.Mark(t)
