@@ -9,7 +9,7 @@ import pathlib
 import random
 import uuid
 from collections.abc import Callable, Iterable
-from typing import Any, NoReturn, Optional, cast
+from typing import Any, BinaryIO, NoReturn, Optional, cast
 
 from ._classes._replicated import Method, Model
 from ._connection import Connection, Options, Target
@@ -120,11 +120,16 @@ def call_generator(model: Model, kind: str, make_call: Optional[MakeCall]) -> Op
 
 
 class CheckedReplica(Replica):
-    """A Replica that fails if its object breaks an invariant."""
+    """A Replica that fails if its object breaks an invariant. It adds to ``losses`` the stored data that its release discards."""
 
-    def __init__(self, kind: type, invariant: Optional[Callable[[Any], object]]) -> None:
+    def __init__(self, kind: type, invariant: Optional[Callable[[Any], object]], losses: dict[str, str]) -> None:
         super().__init__(kind)
         self._invariant = invariant
+        self._losses = losses
+
+    def restore(self, reader: BinaryIO) -> None:
+        super().restore(reader)
+        self._losses.update(self._next.endangered)
 
     def apply(self, entry: Entry) -> bytes:
         result = super().apply(entry)

@@ -129,12 +129,14 @@ def simulate_calls(
     settings = {"flags": _check_flags(False, True), "seed": seed, "commands": commands}
     if clusters != 0:
         settings.update(clusters=clusters, clusters_from=clusters_from)
+    losses: dict[str, str] = {}
     try:
         function = "state_machine_check" if clusters == 0 else "sim_run"
-        report = run_checks(function, lambda: CheckedReplica(kind, invariant), *calls, settings, True, older)
+        report = run_checks(function, lambda: CheckedReplica(kind, invariant, losses), *calls, settings, True, older)
     except CheckFailed as failure:
         failure.args = (f"{failure}{describe_calls(kind, failure.report.findings)}",)
         raise
     if previous is not None and get_model(previous).versions[1] == model.versions[1]:  # Otherwise a migration may convert them.
         report.unchecked.extend(model.containers.changed_since(get_model(previous).containers))
+    report.unchecked.extend(losses.values())
     return report

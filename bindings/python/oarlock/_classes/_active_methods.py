@@ -24,15 +24,17 @@ class ActiveMethod:
         schema = types.schema
         self._model, self._schema, self._name, self._version = model, schema, name, schema.versions[kind, name]
         path = f"{kind} {name}/{self._version}"
-        self.check = schema.checker(path, model.labels)
+        self._labels = model.labels
         self._method = next((method for method in model.methods.values() if method.call.path == path), None)
         if self._method is not None:
             self._call = schema.with_awaited(types.of(self._method.call))
+            self._labels = {**{t.path: t.cls.__name__ for t in self._call.walk() if t.cls and (t.has_fields or t.members)}, **model.labels}
             self._complete = types.covers(self._call)
             self._decoders = {field.key: (field.name, decoder(field.type, Rules.CALL)) for field in self._call.fields}
             self._result = types.result(self._method.result)
             self._check_result = result_check(self._result)
             self._write_answer = answer_writer(self._result, self._check_result)
+        self.check = schema.checker(path, self._labels)
 
     def require(self, checked: dict[str, Any]) -> Method:
         """Raises ProgramMismatch unless this program can execute a call that ``check`` has returned."""
@@ -59,7 +61,7 @@ class ActiveMethod:
     def usual_calls(self) -> dict[bytes, UsualCall]:
         """Returns generated code by the head of its calls. It accepts only calls that ``execute`` would run with the same
         arguments. There is none unless the schema describes exactly this program's arguments."""
-        method, schema, labels = self._method, self._schema, self._model.labels
+        method, schema, labels = self._method, self._schema, self._labels
         if method is None or not self._complete or not schema.items.issuperset(items_of(self._call)) or not has_distinct_keys(method.call):
             return {}
         find = method.owner.find if method.owner.attributes else None

@@ -104,6 +104,8 @@ class Type:
     record: Optional[Record] = None  # How the fields are read and set, if the class is not a dataclass.
     layout: Optional[Layout] = None  # It is set for an ordinary class, whose kind is "object" too.
     variants: tuple[Variant, ...] = ()  # The members of a union, sorted by name.
+    annotated: str = ""  # How ``widened`` refers to the field, the argument or the result that has this union.
+    widened_from: Optional[type] = None  # The class that ``widened`` gives for it.
     target: Optional[Type] = dataclasses.field(default=None, repr=False)  # The enclosing type that this one repeats.
     indirect: bool = False  # A state stores the values under another type: this is loose, a union, a TypedDict or a recursion.
     classes: Optional[LooseClasses] = dataclasses.field(default=None, repr=False)  # It is set for a loose value.
@@ -115,6 +117,11 @@ class Type:
     def has_fields(self) -> bool:
         """Whether the values are sent as a map of fields."""
         return self.kind == "object" or self.record is not None
+
+    @property
+    def is_validated(self) -> bool:
+        """Whether pydantic converts and checks the fields with the program's own annotations, also in a replay."""
+        return self.has_fields and hasattr(self.cls, "__pydantic_validator__")
 
     @property
     def declares_class(self) -> bool:
