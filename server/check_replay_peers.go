@@ -19,6 +19,7 @@ type peerReplay struct {
 	stage    peerStage
 	previous uint64     // the previous build
 	last     raft.Index // the last entry to compare; until the replica has caught up, the end of its stored log
+	replayed raft.Index // the last of them that the previous build may have executed on this server
 
 	askAt    time.Duration
 	giveUpAt time.Duration
@@ -80,7 +81,7 @@ func (p *peerReplay) deadline() time.Duration {
 
 func (p *peerReplay) finishObserving(now time.Duration, o apply.Observation) {
 	r := p.r
-	p.last = o.LastExecution
+	p.last, p.replayed = o.LastExecution, o.LastReplayed
 	switch {
 	case p.stage != peersObserving:
 	case p.last <= r.replay.agreed:
@@ -176,9 +177,10 @@ func (p *peerReplay) end(stage peerStage) {
 	r.checks.reportNote("replay", note)
 }
 
-// unchecked names the entries that no peer has confirmed, or returns "".
+// unchecked names the entries that no peer has confirmed, or returns "". Entries that are new to this server need no
+// confirmation once the wait is over: any server that has executed them with the previous build compares them itself.
 func (p *peerReplay) unchecked() string {
-	if p.stage != peersAwaited && p.stage != peersMissing {
+	if p.stage != peersAwaited && (p.stage != peersMissing || p.replayed <= p.r.replay.agreed) {
 		return ""
 	}
 	return fmt.Sprintf("a new program has executed entries %d to %d, and neither a stored hash nor a server with the previous "+

@@ -3,9 +3,11 @@ package server_test
 import (
 	"math/rand/v2"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/internal/slowtest"
@@ -74,6 +76,57 @@ func TestRolloutWithLastSnapshotsLeavesNothingUnchecked(t *testing.T) {
 			require.Empty(t, m.noteText())
 		}
 	})
+}
+
+func TestRolloutWithCleanStopsUnderLoadLeavesNothingUnchecked(t *testing.T) {
+	slowtest.Mark(t)
+	random := rand.New(rand.NewPCG(testcluster.Seed(t), 0))
+	for round := range 8 {
+		inBubble(t, func(t *testing.T) {
+			c := startTills(t, 3, uint64(1+round%2), longLog)
+			c.options = func(o *server.Options) { o.Group.CheckInterval = time.Hour }
+			for release := range 3 {
+				for _, k := range random.Perm(3) {
+					m, closing := c.members[k], c.members[k].server
+					if m == c.leader() {
+						require.NoError(t, closing.TransferLeadership(t.Context(), group, c.others(m)[0].id))
+					}
+					c.sell(1)
+					leader, during := c.leader().server, random.IntN(3)
+					var selling sync.WaitGroup
+					selling.Go(func() {
+						for range during {
+							time.Sleep(20 * time.Millisecond)
+							assert.NoError(t, errorOf(leader.Propose(t.Context(), group, []byte("sale"))))
+						}
+					})
+					m.stopBy(byClose)
+					selling.Wait()
+					c.sales += during
+					c.sell(random.IntN(2))
+					c.programs[m.id] = tillProgram{release: release, slowness: 50 * time.Millisecond}
+					m.start()
+					time.Sleep(time.Second)
+					require.Empty(t, m.awaitReplay().ReplayUnchecked+m.noteText()+m.problems(), "round %d, release %d", round, release)
+					c.requireAllSales(m)
+				}
+			}
+			// A clean stop must not excuse the entries of a later run.
+			c.sell(1)
+			time.Sleep(time.Second)
+			for _, m := range c.members {
+				m.stopBy(byKill)
+				c.programs[m.id] = tillProgram{release: 9}
+			}
+			for _, m := range c.members {
+				m.start()
+			}
+			time.Sleep(time.Second)
+			for _, m := range c.members {
+				require.NotEmpty(t, m.awaitReplay().ReplayUnchecked)
+			}
+		})
+	}
 }
 
 func TestChecksNameWhatTheyLeaveOut(t *testing.T) {

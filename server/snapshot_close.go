@@ -106,6 +106,7 @@ type closeSnapshot struct {
 	index    raft.Index    // the last entry to protect
 	skipped  error         // set if the time was too short
 
+	led            bool // the replica has been the leader during Close, and may thus have answered later entries
 	tried          bool // the last snapshot was started or left out
 	starting       bool // it is being started
 	hashesSnapshot bool // the time also suffices for its hash
@@ -165,6 +166,9 @@ func (c *closeSnapshot) turn(now time.Duration) {
 	if c.compactionDue && r.hasState() && r.applied >= newest {
 		c.compact()
 	}
+	if c.begun && r.replay.enabled {
+		c.markLaterEntries(now)
+	}
 	switch {
 	case c.done == nil || c.ending:
 	case !r.hasState() || newest >= c.index:
@@ -172,6 +176,18 @@ func (c *closeSnapshot) turn(now time.Duration) {
 	case r.applied < c.index || r.snapshots.running || len(r.hashes.running) > 0:
 	case !c.startSnapshot(now):
 		c.storeHash(now)
+	}
+}
+
+// markLaterEntries records that no caller has got this program's results for the entries that arrive during Close. The
+// next program would otherwise report them as unconfirmed after every stop under load.
+func (c *closeSnapshot) markLaterEntries(now time.Duration) {
+	r := c.r
+	c.led = c.led || r.role == raft.RoleLeader
+	if c.led {
+		r.replay.setClosed(0)
+	} else if last := max(c.index, r.replay.replayEnd); r.tail.Next-1 > last && c.reserve(now, 0, 1) {
+		r.replay.setClosed(last)
 	}
 }
 
