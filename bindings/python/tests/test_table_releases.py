@@ -9,6 +9,7 @@ import contextlib
 import copy
 import io
 import random
+import threading
 import types
 from typing import Any, Optional
 
@@ -19,6 +20,7 @@ from one_replica import announce, snapshot_of
 from test_replicated_edits import SERVERS, SHOW, RealGroup
 
 import oarlock
+from oarlock._classes._changed_results import ChangedResults
 from oarlock._msgpack import pack, unpack
 from oarlock._tables import _records, _row_codec, _sections
 from oarlock._tables._declarations import Declaration
@@ -174,6 +176,7 @@ class Series:
 def run_series(number: int, monkeypatch: pytest.MonkeyPatch, real: bool = False) -> None:
     monkeypatch.setattr(_records, "PAGE_BYTES", [40, 300, 2048][number % 3])
     monkeypatch.setattr(_sections, "FRAME_BYTES", [97, 1 << 20][number % 2])
+    monkeypatch.setattr(ChangedResults, "warn_of_mistakes", lambda *_: None)  # Searching the generator would take half the time.
     series = Series(1000 * SEED + number, real)
     with contextlib.closing(series.group):
         series.run()
@@ -198,7 +201,7 @@ def _extend_with_own_defaults(self: Declaration, *arguments: Any) -> Any:
 
 
 def _run_without_handler(self: TableSet, function: Any, state: Any, call: Any) -> Any:
-    self._command.thread = oarlock._tables._rows.get_ident()
+    self._command.thread = threading.get_ident()
     result = function(state, call)
     self._end_command(state)
     self._command.thread = 0
@@ -217,11 +220,14 @@ BUGS = {
 }
 
 
+def test_every_known_bug_replaces_something_that_exists() -> None:
+    assert [bug for bug, (owner, name, _) in BUGS.items() if not hasattr(owner, name)] == []
+
+
+@pytest.mark.skipif(not SEED, reason="only for `make long RUN=python`")
 @pytest.mark.parametrize("bug", BUGS)
 def test_generated_programs_with_tables_find_a_known_bug(bug: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(*BUGS[bug])
-    if not SEED:
-        pytest.skip("only for `make long RUN=python`")
     with pytest.raises((AssertionError, ValueError)):
         for number in range(300):
             run_series(number, monkeypatch)

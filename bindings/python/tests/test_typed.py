@@ -105,3 +105,14 @@ def fill(client: oarlock.Client) -> None:
     with oarlock.connect(Dict, client) as values:
         values["a"] = values.get("b") + values.pop("c").count
         values["b"] = (1, "two")
+
+
+def test_a_table_is_generic_in_its_keys_and_rows() -> None:
+    prices: oarlock.Table[tuple[str, int], float] = oarlock.Table()
+    prices["bolt", 4] = 0.5
+    assert [name.upper() * size for (name, size), price in prices.range(("bolt",)) if price.hex()] == ["BOLT" * 4]
+    if TYPE_CHECKING:
+        prices["bolt"]  # type: ignore[index]
+        prices["bolt", 4] = "cheap"  # type: ignore[assignment]
+        prices.range("bolt")  # type: ignore[arg-type]
+        next(prices.range())[1].upper()  # type: ignore[attr-defined]
