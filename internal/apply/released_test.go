@@ -208,6 +208,18 @@ func (m *durableSizedResults) RestoreDurable(io.Reader, uint64, []statemachine.R
 	return nil
 }
 
+// limitedSizedResults is a BatchLimiter that fails on a larger batch.
+type limitedSizedResults struct{ *durableSizedResults }
+
+func (limitedSizedResults) BatchCommandsMax() int { return 2 }
+
+func (m limitedSizedResults) ApplyDurable(entries []statemachine.Entry, results [][]byte, through uint64, changes func() []statemachine.Record) error {
+	if len(entries) > m.BatchCommandsMax() {
+		return fmt.Errorf("the batch has %d commands", len(entries))
+	}
+	return m.durableSizedResults.ApplyDurable(entries, results, through, changes)
+}
+
 // storedSessions decodes the session table from the stored records.
 func (m *durableSizedResults) storedSessions(t *testing.T) []SessionImage {
 	var records []statemachine.Record
@@ -321,7 +333,7 @@ func (s outcomeRecorder) Complete(result []byte, err error) { *s.answer += forma
 func TestOutcomesMatchTheReleasedVersionForAnyBatching(t *testing.T) {
 	slowtest.Mark(t)
 	for seed := range uint64(100) {
-		for _, kind := range []string{"plain", "batches", "bounded", "partial", "durable"} {
+		for _, kind := range []string{"plain", "batches", "bounded", "partial", "durable", "limited"} {
 			compareWithReleased(t, seed, kind)
 		}
 	}
@@ -349,6 +361,8 @@ func compareWithReleased(t *testing.T, seed uint64, kind string) {
 		machine, own = m, &m.sizedResults
 	case "durable":
 		machine, own = durable, &durable.sizedResults
+	case "limited":
+		machine, own = limitedSizedResults{durable}, &durable.sizedResults
 	}
 	a := New(t.Context(), Config{Group: 1, Machine: machine})
 	a.feed.marking = true
