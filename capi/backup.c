@@ -1,5 +1,6 @@
 /* Backup and restore. */
 #include "internal.h"
+#include "kv.h"
 
 #include "_cgo_export.h"
 
@@ -78,7 +79,7 @@ oar_status oar_backup_machine(const oar_backup_source *source, const char *path,
     if (path == NULL) return oar_failed(OAR_ERR_ARGUMENT, "path is NULL");
     OAR_TRY(oar_check_application(s.application, s.application_version));
     OAR_TRY(oar_check_may_wait());
-    OAR_TRY(oar_machine_new(s.machine, s.machine_user_data, &m));
+    OAR_TRY(oar_machine_new_without_kv(s.machine, s.machine_user_data, &m));
     oar_status status = OAR_GO(oargo_backup_machine(m, &s, (char *)(uintptr_t)path, &made));
     oar_machine_free(m);
     return status == OAR_OK ? copy_info_out(info, &made) : status;

@@ -85,7 +85,7 @@ static oar_status copy_vtable(struct oar_check *c, const oar_state_machine *vtab
     c->vtable = m->vtable;
     c->vtable.struct_size = sizeof c->vtable;
     oar_machine_free(m);
-    if (c->vtable.snapshot_write != NULL) return OAR_OK;
+    if (c->vtable.snapshot_write != NULL || c->vtable.flags & OAR_MACHINE_KV) return OAR_OK;
     return oar_failed(OAR_ERR_ARGUMENT, "the check compares states using snapshots: set snapshot_write and restore in oar_state_machine");
 }
 

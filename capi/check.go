@@ -9,6 +9,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"math/rand/v2"
 	"time"
 	"unsafe"
@@ -25,13 +26,13 @@ var errCheckFailed = errors.New("the state machine failed the check")
 // and therefore on the caller's thread.
 type checkRun struct {
 	c               *C.struct_oar_check
-	previous        *C.struct_oar_check     // the program before an upgrade; its factory is nil if there is none
-	machinesCreated uint64                  // the number of state machines created so far
-	openMachines    map[*checkHost]struct{} // the state machines that have not been closed
-	threads         *checkThreads           // the threads that run callbacks; nil to use the calling thread
-	withStorage     bool                    // treat reopenable machines as Durable; false in simulations, which lack storage
-	timeout         time.Duration           // the time limit for one callback; 0 if there is none
-	abortErr        error                   // why the application aborted the run; once set, no callback is called
+	previous        *C.struct_oar_check      // the program before an upgrade; its factory is nil if there is none
+	machinesCreated uint64                   // the number of state machines created so far
+	openMachines    map[*checkHost]io.Closer // the state machines that have not been closed
+	threads         *checkThreads            // the threads that run callbacks; nil to use the calling thread
+	withStorage     bool                     // treat reopenable machines as Durable; false in simulations, which lack storage
+	timeout         time.Duration            // the time limit for one callback; 0 if there is none
+	abortErr        error                    // why the application aborted the run; once set, no callback is called
 }
 
 // errAborted is the failure of every state machine after the application has aborted the run.
@@ -76,10 +77,10 @@ func (r *checkRun) watch(callback string) (returned func()) {
 //export oargo_check
 func oargo_check(c, previous *C.struct_oar_check, o *C.oar_check_options, clusters C.bool, out **C.char) (status C.oar_status) {
 	defer recoverAsStatus(&status)
-	r := &checkRun{c: c, previous: previous, timeout: time.Duration(o.callback_timeout), openMachines: make(map[*checkHost]struct{})}
+	r := &checkRun{c: c, previous: previous, timeout: time.Duration(o.callback_timeout), openMachines: make(map[*checkHost]io.Closer)}
 	report, failed := r.check(o, bool(clusters))
-	for h := range r.openMachines {
-		h.release()
+	for _, machine := range r.openMachines {
+		failed = errors.Join(failed, machine.Close())
 	}
 	if r.abortErr != nil {
 		failed = r.abortErr
@@ -202,15 +203,26 @@ func (r *checkRun) reopen(machine statemachine.StateMachine) (statemachine.State
 // adopt wraps a C state machine in the Go interface that the checks use, and adds it to r.openMachines.
 func (r *checkRun) adopt(program *C.struct_oar_check, m *C.struct_oar_machine) statemachine.StateMachine {
 	h := &checkHost{run: r, program: program, m: m, push: &pushHost{m: m}, openSnapshots: make(map[*checkSnapshot]struct{})}
-	r.openMachines[h] = struct{}{}
+	r.openMachines[h] = h
 	v, durable := &program.vtable, r.withStorage && program.reopen != nil
 	h.durable = durable
-	return newStateMachine(h, machineFeatures{
+	features := machineFeatures{
 		durable: durable, syncs: durable && v.sync != nil,
 		scheduled: v.next_due != nil, hashed: v.state_hash != nil, concurrent: v.flags&C.OAR_MACHINE_CONCURRENT_QUERIES != 0,
 		admits: v.admit != nil, inspects: v.inspect != nil, resultsRepeat: v.flags&C.OAR_MACHINE_RESULTS_VARY == 0,
 		machineMetadata: machineMetadata{declaration: declarationFromC(v.declaration)},
-	})
+	}
+	kv := newKVProgram(m, h, features)
+	if kv == nil {
+		return newStateMachine(h, features)
+	}
+	machine, err := kv.open(kvStorage{})
+	if err != nil {
+		r.abort(err)
+		return nil
+	}
+	r.openMachines[h] = machine
+	return machine
 }
 
 // generate calls the application's generator to get a command or a query. If the generator fails, the run is aborted.

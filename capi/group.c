@@ -1,5 +1,6 @@
 /* Additional groups of a server. */
 #include "internal.h"
+#include "kv.h"
 
 #include "_cgo_export.h"
 
@@ -21,7 +22,7 @@ static oar_status check_options(const struct oar_server_object *s, const oar_gro
 static oar_status open_group(struct oar_server_object *s, uint64_t group, oar_group_options *o) {
     struct oar_machine *m = NULL;
     OAR_TRY(check_options(s, o));
-    if (o->machine != NULL) OAR_TRY(oar_machine_new(o->machine, o->machine_user_data, &m));
+    if (o->machine != NULL) OAR_TRY(oar_machine_new_without_kv(o->machine, o->machine_user_data, &m));
     oar_status status = OAR_IN_BACKGROUND(oargo_server_open_group(s->go, group, o, m, &task));
     if (status == OAR_OK && m != NULL)
         /* Nothing reads the list until the handle is freed, so m->next may be set after m is published. */

@@ -1,5 +1,6 @@
 /* The kinds of a server, which create the state machines of its shards. */
 #include "internal.h"
+#include "kv.h"
 
 #include "_cgo_export.h"
 
@@ -77,7 +78,7 @@ oar_status oar_shard_attach(const oar_shard *shard, const oar_shard_machine *mac
     if (shard == NULL) return oar_failed(OAR_ERR_ARGUMENT, "shard is NULL");
     OAR_TRY(oar_struct_copy_in(&o, sizeof o, machine, "oar_shard_machine", sizeof o));
     OAR_TRY(check_shard_machine(&o));
-    if (o.machine != NULL) OAR_TRY(oar_machine_new(o.machine, o.machine_user_data, &m));
+    if (o.machine != NULL) OAR_TRY(oar_machine_new_without_kv(o.machine, o.machine_user_data, &m));
     oar_status status = OAR_GO(oargo_shard_attach(shard->token, &o, m));
     if (status != OAR_OK) oar_machine_free(m);
     return status;

@@ -1,5 +1,6 @@
 /* Push mode: calling the application's callbacks, and the buffers and streams that the callbacks use. */
 #include "internal.h"
+#include "kv.h"
 
 #include <stdio.h>
 
@@ -139,7 +140,7 @@ static oar_status begin_results(struct oar_results *r, size_t count, char **text
 oar_status oar_machine_apply(struct oar_machine *m, const oar_entry *entries, size_t count, char **text) {
     struct oar_results *r = &m->results;
     OAR_TRY(begin_results(r, count, text));
-    oar_status status = CALL_WITH_TOPICS("apply", &m->changed, NULL, m->vtable.apply(m->user_data, entries, count, r));
+    oar_status status = CALL_WITH_TOPICS("apply", &m->changed, NULL, OAR_WITH_KV(m, true, m->vtable.apply(m->user_data, entries, count, r)));
     /* the callback left its last result open */
     if (status == OAR_OK && r->bytes.len > r->current_start) (void)oar_results_end(r);
     return status;
@@ -149,7 +150,7 @@ struct oar_query_outcome oar_machine_query(struct oar_machine *m, const char *qu
     struct oar_query_outcome out = {0};
     struct oar_buf answer = {0};
     char **text = &out.text;
-    out.status = CALL_WITH_TOPICS("query", NULL, &out.awaited, m->vtable.query(m->user_data, query, query_len, &answer));
+    out.status = CALL_WITH_TOPICS("query", NULL, &out.awaited, OAR_WITH_KV(m, false, m->vtable.query(m->user_data, query, query_len, &answer)));
     if (out.status != OAR_ERR_NOT_YET) oar_bytes_free(&out.awaited);
     if (out.status == OAR_OK) out.answer_len = answer.bytes.len;
     if (out.answer_len > sizeof out.short_answer) {
@@ -248,7 +249,7 @@ oar_status oar_machine_set_version(struct oar_machine *m, uint64_t active, char 
 oar_status oar_machine_migrate(struct oar_machine *m, uint64_t to, const oar_entry *entry, char **text) {
     *text = NULL;
     if (m->vtable.migrate == NULL) return OAR_OK;
-    return CALL_WITH_TOPICS("migrate", &m->changed, NULL, m->vtable.migrate(m->user_data, to, entry));
+    return CALL_WITH_TOPICS("migrate", &m->changed, NULL, OAR_WITH_KV(m, true, m->vtable.migrate(m->user_data, to, entry)));
 }
 
 oar_status oar_machine_set_schema(struct oar_machine *m, const char *const *items, size_t count, uint32_t flags, char **text) {
@@ -268,7 +269,7 @@ oar_status oar_machine_admit(struct oar_machine *m, const oar_entry *commands, s
     for (size_t i = 0; i < count; i++) {
         char *message;
         oar_callback_enter();
-        oar_status status = m->vtable.admit(m->user_data, commands[i].command, commands[i].command_len);
+        oar_status status = OAR_WITH_KV(m, false, m->vtable.admit(m->user_data, commands[i].command, commands[i].command_len));
         oar_callback_message(&message, oar_callback_leave(), status, "admit");
         /* An empty reason would admit the command. */
         const char *reason = status == OAR_OK ? "" : message != NULL && *message != 0 ? message : "admit gave no reason";

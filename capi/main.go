@@ -29,6 +29,7 @@
 //	machine.c, machine.go, push.go         state machines in push mode
 //	work.c, pull.go                        state machines in pull mode
 //	features.go, durable.go                optional features of state machines
+//	kv.c, kv.go, kv_machine.go             state machines on the library's key-value store
 //	upgrade.go                             versions, schemas and admission
 //	host_wrappers.go                       comparing replayed results; emptying a state machine for a repair
 //	parts.*, database.go, network*.go      the host's database and network, and their checks

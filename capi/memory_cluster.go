@@ -122,12 +122,27 @@ func (m *memoryCluster) configureClient(o *client.Options) {
 // open starts the member's server. The C code never starts two servers of a cluster at once.
 func (m *memoryMember) open(launchOptions launch.Options) (*node.Node, error) {
 	host := launchOptions.Node
+	closeMachine := func() error { return nil }
+	if host.OpenMachine != nil {
+		machine, err := host.OpenMachine("", host.Logger)
+		if err != nil {
+			return nil, err
+		}
+		host.Machine, closeMachine = machine, machine.Close
+	}
+	stop := func() error {
+		err := m.stop()
+		if errors.Is(err, server.ErrStuck) {
+			return err
+		}
+		return errors.Join(err, closeMachine())
+	}
 	m.machine, m.options = host.Machine, func(o *server.Options) {
 		o.Logger, o.TraceLogger = host.Logger.With(config.ComponentKey, "server"), host.Logger.With(config.ComponentKey, "raft")
 		host.Tune(o)
 	}
 	if err := m.cluster.Start(m.id); err != nil {
-		return nil, err
+		return nil, errors.Join(err, closeMachine())
 	}
 	m.mu.Lock()
 	m.crash = false
@@ -136,9 +151,9 @@ func (m *memoryMember) open(launchOptions launch.Options) (*node.Node, error) {
 	host.Started(s)
 	var others client.Options
 	m.cluster.configureClient(&others)
-	n, err := node.Adopt(s, m.stop, others)
+	n, err := node.Adopt(s, stop, others)
 	if err != nil {
-		return nil, errors.Join(err, m.stop())
+		return nil, errors.Join(err, stop())
 	}
 	return n, nil
 }

@@ -254,6 +254,7 @@ var cAdvice = strings.NewReplacer(
 	"Options.Settings", "oar_node_options.settings",
 	"Options.Name", "oar_node_options.name",
 	"Options.Tags", "oar_node_options.tags",
+	"pebblestate: CacheBytes", "kv.cache_bytes",
 	"Open in Go", "oar_server_open",
 )
 

@@ -46,7 +46,7 @@ round() {
 	python) "${MAKE:-make}" -s lib && OARLOCK_SEED=$seed TEST_JOBS=${TEST_JOBS:-2} sh scripts/python.sh -o faulthandler_timeout=0 -k "test_replicated_edits or test_generated_programs" ;;
 	bindings)
 		export OARLOCK_SEED="$seed"
-		"${MAKE:-make}" -s lib && sh scripts/c.sh node.random waiting.waiters_and_feed && sh scripts/python.sh -m seeded &&
+		"${MAKE:-make}" -s lib && sh scripts/c.sh node.random kv.random waiting.waiters_and_feed && sh scripts/python.sh -m seeded &&
 			sh scripts/parity.sh -run Random
 		;;
 	soak) OARLOCK_SEED=$seed check ./cmd/oarlock -run TestHistoryIsLinearizable -v -exec "sh '$PWD/scripts/alone.sh'" ;;

@@ -118,6 +118,9 @@ func Restore(o Options, file string) (*node.Node, error) {
 	if err != nil {
 		return nil, err
 	}
+	if err := o.refuseFormerState(c); err != nil {
+		return nil, err
+	}
 	info, err := c.RestoreFile(o.ID, file, config.RestoreOptions{File: o.dir().ClusterFile()})
 	if err != nil {
 		return nil, err
@@ -130,6 +133,22 @@ func Restore(o Options, file string) (*node.Node, error) {
 		return nil, fmt.Errorf("%w; the store was restored, so call Start once the cause is removed", err)
 	}
 	return n, nil
+}
+
+// refuseFormerState keeps a restore from overwriting a database that the node opens, and that has lost its log. The
+// configuration cannot check that, because it does not know the program.
+func (o Options) refuseFormerState(c *config.Config) error {
+	if o.Node.OpenMachine == nil {
+		return nil
+	}
+	if formatted, err := o.dir().HasStore(); err != nil || formatted {
+		return err
+	}
+	spec, err := o.spec(c)
+	if err != nil {
+		return err
+	}
+	return node.RefuseFormerState(spec)
 }
 
 // Join starts a server, formatting its store if necessary, and waits until the server is a member of the cluster. The

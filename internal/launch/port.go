@@ -19,6 +19,7 @@ func (o Options) spec(c *config.Config) (*node.Spec, error) {
 	if err := o.checkListener(c); err != nil {
 		return nil, err
 	}
+	spec.OpensState = spec.OpensState || o.Node.OpenMachine != nil
 	return spec, spec.UsePort(o.Listener, o.Dial)
 }
 

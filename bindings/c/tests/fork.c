@@ -186,6 +186,11 @@ static void call_other_functions(void) {
     FORKED(oar_events_open(server, NULL, &v));
     FORKED(oar_events_next(events, OAR_FOREVER, &e));
     FORKED(oar_events_free(events));
+    FORKED(oar_kv_get(NULL, 0, NULL, NULL));
+    FORKED(oar_kv_put(NULL, 0, NULL, 0));
+    FORKED(oar_kv_release(NULL));
+    FORKED(oar_kv_delete(NULL, 0));
+    FORKED(oar_kv_scan(NULL, 0, NULL, 0, NULL, NULL));
 }
 
 /* Runs in the child. The functions that oarlock.h allows there must work, and all others must fail. */

@@ -48,6 +48,7 @@ AREA(feed);
 AREA(fork);
 AREA(groups);
 AREA(hung);
+AREA(kv);
 AREA(leaks);
 AREA(machine);
 AREA(members);

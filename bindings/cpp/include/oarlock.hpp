@@ -22,6 +22,7 @@
 
 #include <oarlock/basics.hpp>    // IWYU pragma: export
 #include <oarlock/machine.hpp>   // IWYU pragma: export
+#include <oarlock/kv.hpp>        // IWYU pragma: export
 #include <oarlock/kinds.hpp>     // IWYU pragma: export
 #include <oarlock/parts.hpp>     // IWYU pragma: export
 #include <oarlock/feed.hpp>      // IWYU pragma: export

@@ -626,6 +626,8 @@ static void checks_compare_two_programs() {
 
 #include "applications.hpp"
 
+#include "kv.hpp"
+
 #define TEST(run) {#run, run}
 
 int main(int argc, char **argv) {
@@ -657,6 +659,7 @@ int main(int argc, char **argv) {
         TEST(durable_syncer_is_asked_to_sync),
         TEST(check_finds_a_sync_that_does_nothing),
         TEST(shards_route_keys_and_release_machines),
+        TEST(kv_machine_keeps_its_keys_on_disk),
     };
     int failed = 0;
     std::setbuf(stdout, nullptr);

@@ -3,6 +3,7 @@
 #define OARLOCK_MACHINE_HPP
 
 #include <oarlock/basics.hpp>
+#include <oarlock/kv.hpp>
 
 #include <cstddef>
 #include <cstdint>
@@ -114,6 +115,14 @@ class StateMachine {
     /* Replaces the state with the contents of a snapshot. It must read the entire snapshot. If it throws, the replica
      * stops. */
     virtual void restore(Reader &reader) = 0;
+};
+
+/* Base class for a state machine whose state the library keeps on disk. Implement apply and query with the functions of
+ * oarlock::kv, and keep no replicated state in members. Of the optional base classes, it may have Versioned, Admitter
+ * and ResultsVary. See OAR_MACHINE_KV. */
+class KvMachine : public StateMachine {
+    Snapshot snapshot() final { throw std::logic_error("oarlock: the library takes the snapshots of a KvMachine"); }
+    void restore(Reader &) final { throw std::logic_error("oarlock: the library restores a KvMachine"); }
 };
 
 /* ---- Optional base classes for a state machine ------------------------------------------------------------------- */
@@ -269,8 +278,13 @@ class Host {
         Defaults<oar_state_machine> m;
         if (dynamic_cast<ConcurrentQueries *>(machine_.get()) != nullptr) m.flags |= OAR_MACHINE_CONCURRENT_QUERIES;
         if (dynamic_cast<ResultsVary *>(machine_.get()) != nullptr) m.flags |= OAR_MACHINE_RESULTS_VARY;
-        m.apply = apply, m.query = query, m.restore = restore;
-        m.snapshot_prepare = prepare, m.snapshot_write = write, m.snapshot_release = release;
+        m.apply = apply, m.query = query;
+        if (dynamic_cast<KvMachine *>(machine_.get()) != nullptr) {
+            m.flags |= OAR_MACHINE_KV;
+        } else {
+            m.restore = restore;
+            m.snapshot_prepare = prepare, m.snapshot_write = write, m.snapshot_release = release;
+        }
         if (timers_ != nullptr) m.next_due = next_due, m.expire = expire;
         if (hashed_ != nullptr) m.state_hash = state_hash;
         if (durable_ != nullptr) m.load = load, m.commit = commit;
