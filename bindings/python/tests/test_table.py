@@ -53,7 +53,7 @@ class Running:
 
     def write(self, function: Callable[[Any], Any]) -> Any:
         self._function = function
-        return decode_answer(self.replica.apply(oarlock.Entry(1, 1, 1, pack({"Method": "write", "Args": {}}))))
+        return decode_answer(self.replica.apply(oarlock.Entry(1, 1, 1, pack({"Method": "write", "Args": {}}))), self.replica.model.errors)
 
     def put(self, key: Any, row: Any) -> Running:
         self.write(lambda state: state.rows.update({key: row}))
@@ -117,6 +117,17 @@ def test_a_failed_write_back_does_not_hide_a_failure_of_the_server() -> None:
         raise MemoryError
 
     pytest.raises(MemoryError, Running(Table[int, User]).put(1, User()).write, change)
+
+
+def test_a_declared_exception_can_carry_a_row() -> None:
+    class Taken(Exception):
+        pass
+
+    def refuse(state: Any) -> None:
+        raise Taken(state.rows[1])
+
+    running = Running(Table[int, User], errors=[Taken]).put(1, User(4))
+    assert pytest.raises(Taken, running.write, refuse).value.args == (User(4),)
 
 
 def changed(row: Any, change: Callable[[Any], Any]) -> Any:
