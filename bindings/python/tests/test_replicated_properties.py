@@ -39,6 +39,7 @@ def change(rng, *replicas):
 @pytest.mark.parametrize("level", [0, 1, 2])
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("domain", [False, True])
+@pytest.mark.filterwarnings("ignore:.* an existing cluster keeps its")  # The commands store containers of any class.
 def test_a_restored_replica_equals_one_that_replayed(seed, level, domain):
     rng, legacy = random.Random(seed), level == 0
     root, rare = random_root(rng, GENERATIONS, domain), rng.choice([0, 0.02] if legacy else [0.1, 0.4])
@@ -63,6 +64,7 @@ def test_a_restored_replica_equals_one_that_replayed(seed, level, domain):
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("level", [1, 2])
 @pytest.mark.parametrize("domain", [False, True])
+@pytest.mark.filterwarnings("ignore:.* an existing cluster keeps its")  # The commands store containers of any class.
 def test_replicas_agree_through_rolling_upgrades(seed, level, domain):
     rng = random.Random(seed)
     root, rare = random_root(rng, GENERATIONS, domain), rng.choice([0, 0.1])
