@@ -71,11 +71,11 @@ func TestClientSwitchesFromASilentLeaderToTheNewLeader(t *testing.T) {
 	require.NoError(t, s.completed["a"].Err)
 	require.NoError(t, s.completed["q"].Err)
 	require.Less(t, s.now, time.Second)
-	require.Contains(t, s.hangups, two, "the spare link is closed")
+	require.Contains(t, s.hangups, two, "the candidate link is closed")
 }
 
 // An open connection produces no further event, so the core must send on it immediately after the redirect.
-func TestRedirectReusesAnOpenSpareConnection(t *testing.T) {
+func TestRedirectReusesAnOpenCandidateLink(t *testing.T) {
 	s, one := newDriverWithLeader(t, coreOptions{})
 	s.start(OpPropose, "a")
 	first := s.takeRequest(one, wire.MethodPropose)
@@ -214,8 +214,8 @@ func TestReadAnySwitchesFromASilentServerWithoutProbing(t *testing.T) {
 	require.Less(t, s.now, 500*time.Millisecond)
 }
 
-// The server answers a ping just before the spare connection becomes ready, and then falls silent again.
-func TestReadAnyReusesItsSpareConnectionAtTheSecondSilence(t *testing.T) {
+// The server answers a ping just before the candidate link becomes ready, and then falls silent again.
+func TestReadAnyReusesItsCandidateLinkAtTheSecondSilence(t *testing.T) {
 	s := newCoreDriver(t, coreOptions{Addresses: threeAddresses, ReadFrom: ReadAny, Seed: 1})
 	s.startQuery("first", Consistency{})
 	id, _ := s.connectWithIndexes()
