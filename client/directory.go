@@ -43,7 +43,7 @@ func newDirectory(o coreOptions) *directory {
 	for _, id := range slices.Sorted(maps.Keys(o.ByID)) {
 		d.configured, d.identified[o.ByID[id]] = appendNew(d.configured, o.ByID[id]), true
 	}
-	d.guard = remote.NewHistoryGuard(d.all)
+	d.guard = remote.NewHistoryGuard(d.configured, d.all)
 	d.noteChange()
 	return d
 }

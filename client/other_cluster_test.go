@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/admin"
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
@@ -132,6 +133,9 @@ func TestBackupsLeaveAHistoryWhoseMajorityWouldNeedALearner(t *testing.T) {
 		w.free(w.first.servers[0])
 		time.Sleep(2 * time.Second)
 		_, err = c.Backup(t.Context(), io.Discard, client.BackupOptions{Server: 1})
+		require.ErrorContains(t, err, "different history", "the other voter may be restarting")
+		time.Sleep(time.Minute)
+		_, err = c.Backup(t.Context(), io.Discard, client.BackupOptions{Server: 1})
 		require.NoError(t, err)
 	})
 }
@@ -184,10 +188,51 @@ func TestForgottenVoterDoesNotKeepAClientFromARebuiltCluster(t *testing.T) {
 		w.free(w.first.servers[0])
 		w.free(w.first.servers[1])
 		time.Sleep(10 * time.Second)
-		if err := proposeWithin(time.Minute, c, "first"); err != nil {
+		if err := proposeWithin(5*time.Second, c, "first"); err != nil {
 			require.ErrorIs(t, err, client.ErrHistoryLost)
 		}
 		require.NoError(t, proposeWithin(time.Minute, c, "rebuilt"))
 		require.Equal(t, 1, w.second.leader().machine.copyCounts()["rebuilt"])
+	})
+}
+
+func TestMinorityHoldsAClientThroughEachRestartButNotForEver(t *testing.T) {
+	slowtest.Mark(t)
+	random := rand.New(rand.NewPCG(testcluster.Seed(t), 0))
+	withTwoClusters(t, func(t *testing.T, w *twoClusters) {
+		w.startSecond(3)
+		c := w.client(client.Options{Seed: random.Uint64()})
+		require.NoError(t, proposeWithin(time.Minute, c, "before"))
+		w.free(w.first.servers[2])
+		for range 3 {
+			time.Sleep(time.Duration(random.IntN(40)) * time.Second) // The client may dial the other cluster for a spare.
+			restarted := w.first.servers[random.IntN(2)]
+			w.first.stop(restarted)
+			require.ErrorContains(t, proposeWithin(40*time.Second, c, "held"), "for up to a minute")
+			w.first.start(restarted)
+			require.NoError(t, proposeWithin(time.Minute, c, "served"))
+		}
+		require.Empty(t, w.second.leader().machine.copyCounts())
+
+		w.first.stop(w.first.servers[0])
+		if err := proposeWithin(2*time.Minute, c, "first"); err != nil {
+			require.ErrorIs(t, err, client.ErrHistoryLost)
+		}
+		require.NoError(t, proposeWithin(time.Minute, c, "moved"))
+		require.Equal(t, 1, w.second.leader().machine.copyCounts()["moved"])
+	})
+}
+
+func TestCommandBeginsInTheHistoryAtMostOfItsAddresses(t *testing.T) {
+	withTwoClusters(t, func(t *testing.T, w *twoClusters) {
+		w.startSecond(3)
+		w.free(w.first.servers[2])
+		for seed := range uint64(10) {
+			c := w.client(client.Options{Seed: 1 + seed})
+			dialer := admin.Of(c).Servers().Dialer
+			dialer.History.PreferCommonest(t.Context(), dialer)
+			require.NoError(t, proposeWithin(time.Minute, c, "write"))
+		}
+		require.Empty(t, w.second.leader().machine.copyCounts())
 	})
 }

@@ -14,8 +14,10 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/cmd/oarlock/internal/inspect"
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/admin"
 	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/internal/node/datadir"
 	"github.com/oarlock/oarlock/internal/system/clock"
@@ -110,6 +112,18 @@ func (t target) loadWithOriginal(ctx context.Context) (conf *config.Config, writ
 		return conf, nil, nil // The command waits for the servers in the file, or reports why they do not answer.
 	}
 	return conf, nil, t.takeMembers(conf, found)
+}
+
+// preferCommonestHistory keeps the client of a command that redirects away from another cluster at one of a file's
+// addresses. For addresses on the command line, load has already compared the histories. timeout may be 0.
+func preferCommonestHistory(ctx context.Context, conf *config.Config, c *client.Client, timeout time.Duration) {
+	if addressesIn(conf.Path()) != nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, cmp.Or(min(timeout/4, time.Second), time.Second))
+	defer cancel()
+	dialer := admin.Of(c).Servers().Dialer
+	dialer.History.PreferCommonest(ctx, dialer)
 }
 
 // followFile follows the servers of a file that have moved. It fails if that leads from a copy to the originals.

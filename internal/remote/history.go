@@ -1,6 +1,7 @@
 package remote
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -18,6 +19,9 @@ import (
 // another cluster many times a second.
 const reviewPause = time.Second
 
+// minorityHold is how long a minority of its history keeps a client from another one. It covers the restart of a server.
+const minorityHold = time.Minute
+
 var (
 	errOtherHistory = wire.Reword(wire.ErrCluster, "the server has a different history than this client's cluster: "+
 		"it was created or restored separately under the same name")
@@ -27,6 +31,7 @@ var (
 // HistoryGuard keeps all connections of a client in one history, because two clusters can have the same name
 // (design/clients.md#histories). It is safe for concurrent use. A nil guard accepts every server.
 type HistoryGuard struct {
+	given     []string        // the addresses that the client was configured with
 	addresses func() []string // all servers that the client knows
 	own       func() string   // see Bind; nil unless the client belongs to a member
 
@@ -37,13 +42,15 @@ type HistoryGuard struct {
 	// early identifies a connection that has served data, but whose hello was answered before the cluster had a history.
 	early atomic.Pointer[wire.ClientHello]
 
-	reviewing   chan struct{} // a lock in the form of a channel with capacity 1
-	confirmedAt time.Time     // when a review last found a majority; guarded by reviewing
+	reviewing     chan struct{} // a lock in the form of a channel with capacity 1
+	confirmedAt   time.Time     // when a review last kept the history; guarded by reviewing, like the next fields
+	minoritySince time.Time     // when a review first found only a minority; zero if none has since the last majority
+	minorityNext  raft.Index    // the end of the longest log at that time
 }
 
 // NewHistoryGuard returns a guard that has no history yet. addresses returns all servers that the client knows.
-func NewHistoryGuard(addresses func() []string) *HistoryGuard {
-	return &HistoryGuard{addresses: addresses, reviewing: make(chan struct{}, 1)}
+func NewHistoryGuard(given []string, addresses func() []string) *HistoryGuard {
+	return &HistoryGuard{given: given, addresses: addresses, reviewing: make(chan struct{}, 1)}
 }
 
 // Bind makes the guard accept only the history of a member's own server. own must not block, and returns "" while that
@@ -103,6 +110,11 @@ func (g *HistoryGuard) Check(hello *wire.ClientHello) error {
 	return err
 }
 
+// Accepts reports whether Check would succeed. It causes no review.
+func (g *HistoryGuard) Accepts(hello *wire.ClientHello) bool {
+	return g == nil || hello.HistoryID == nil || compareHistories(cmp.Or(g.boundHistory(), g.kept.Load()), hello) == nil
+}
+
 func compareHistories(expected *string, hello *wire.ClientHello) error {
 	switch {
 	case expected == nil || *expected == *hello.HistoryID:
@@ -126,7 +138,7 @@ func (g *HistoryGuard) admit(ctx context.Context, d Dialer, hello *wire.ClientHe
 	return compareHistories(g.kept.Load(), hello)
 }
 
-// Review gives up the history in which the client has worked unless a majority of its voters answers, so that a program
+// Review gives up the history in which the client has worked if too few of its servers answer, so that a program
 // outlives a cluster that was built again. It returns at once unless Check has refused a server.
 func (g *HistoryGuard) Review(ctx context.Context, d Dialer) {
 	other := g.doubted.Load()
@@ -144,18 +156,80 @@ func (g *HistoryGuard) Review(ctx context.Context, d Dialer) {
 	if kept == nil || time.Since(g.confirmedAt) < reviewPause {
 		return
 	}
-	switch voters := g.findMajority(ctx, d, *kept); {
-	case voters != nil:
-		g.confirmedAt = time.Now()
-		if *other != "" {
-			hold := fmt.Sprintf("another cluster with this name has history %s, but the client stays with history %s while the voters "+
-				"at %s answer; if they are left over from a cluster that was replaced, stop them", *other, *kept, strings.Join(voters, ", "))
-			g.hold.Store(&hold)
-		}
-	case ctx.Err() == nil:
-		g.kept.CompareAndSwap(kept, nil)
-		g.hold.Store(nil)
+	found := g.search(ctx, d, *kept)
+	if ctx.Err() != nil {
+		return
 	}
+	// A log that has grown shows that the history has had a leader since the last review, so this is another outage.
+	if g.minoritySince.IsZero() || found.next > g.minorityNext {
+		g.minoritySince, g.minorityNext = time.Now(), found.next
+	}
+	switch commonest := CommonestHistory(found.given); {
+	case found.majority != nil:
+		g.minoritySince = time.Time{}
+		g.stay(*kept, *other, "while the voters at "+strings.Join(found.majority, ", "))
+	case len(found.own) > 0 && commonest != "" && commonest != *kept:
+		g.move(&commonest)
+	case len(found.own) > 0 && time.Since(g.minoritySince) < minorityHold:
+		slices.Sort(found.own)
+		g.stay(*kept, *other, "for up to a minute, while the servers at "+strings.Join(found.own, ", "))
+	default:
+		g.move(nil)
+	}
+}
+
+func (g *HistoryGuard) stay(kept, other, while string) {
+	g.confirmedAt = time.Now()
+	if other != "" {
+		hold := fmt.Sprintf("another cluster with this name has history %s, but the client stays with history %s %s answer; "+
+			"if they are left over from a cluster that was replaced, stop them", other, kept, while)
+		g.hold.Store(&hold)
+	}
+}
+
+// move changes to a history. With nil, the client takes the next one that serves it.
+func (g *HistoryGuard) move(to *string) {
+	g.minoritySince = time.Time{}
+	g.kept.Store(to)
+	g.hold.Store(nil)
+}
+
+// PreferCommonest makes a new client begin in the history that answers at most of its given addresses, and at two or more.
+// It waits until more than half of them agree, all have answered, or ctx ends.
+func (g *HistoryGuard) PreferCommonest(ctx context.Context, d Dialer) {
+	if len(g.given) < 3 {
+		return
+	}
+	survey := Survey{Question: Question{Dialer: d.AnyHistory(), Group: raft.DefaultGroup, NeedsGroup: true}, Addresses: g.given}
+	var answers []Answer
+	counts := make(map[string]int)
+	for a := range survey.Answers(ctx) {
+		answers = append(answers, a)
+		counts[a.history()]++
+		if counts[a.history()] > len(g.given)/2 {
+			break
+		}
+	}
+	if history := CommonestHistory(answers); history != "" && counts[history] > 1 {
+		g.kept.CompareAndSwap(nil, &history)
+	}
+}
+
+// CommonestHistory returns the history that more answers report than any other, or "" if there is none.
+func CommonestHistory(answers []Answer) (commonest string) {
+	counts, most := make(map[string]int), 0
+	for i := range answers {
+		history := answers[i].history()
+		counts[history]++
+		switch {
+		case history == "":
+		case counts[history] > most:
+			commonest, most = history, counts[history]
+		case counts[history] == most:
+			commonest = ""
+		}
+	}
+	return commonest
 }
 
 // Explain adds to the error of a call that has waited in vain which voters keep the client from another history, if any do.
@@ -168,9 +242,15 @@ func (g *HistoryGuard) Explain(err error) error {
 	return err
 }
 
-// findMajority returns the addresses of a majority of the history's voters, or nil if fewer answer. Those cannot elect a
-// leader, and may be left over from a cluster that was replaced.
-func (g *HistoryGuard) findMajority(ctx context.Context, d Dialer, history string) []string {
+// historySearch is what the servers have answered about one history. If it has a majority, its other fields are incomplete.
+type historySearch struct {
+	majority []string   // the addresses of a majority of the history's voters, or nil if fewer answer
+	own      []string   // the addresses of all its servers that answer
+	next     raft.Index // the end of the longest log among those
+	given    []Answer   // from the given addresses, of any history
+}
+
+func (g *HistoryGuard) search(ctx context.Context, d Dialer, history string) (found historySearch) {
 	d.ResponseBytesMax = 0
 	// The search must end before the timeout of the connection that waits for it.
 	progress.Note(ctx)
@@ -178,14 +258,22 @@ func (g *HistoryGuard) findMajority(ctx context.Context, d Dialer, history strin
 	survey := Survey{Question: question, Addresses: g.addresses()}
 	voters := make(map[raft.ServerID]string)
 	for a := range survey.Answers(ctx) {
+		if slices.Contains(g.given, a.Address) {
+			found.given = append(found.given, a)
+		}
+		if a.history() != history {
+			continue
+		}
+		found.own, found.next = append(found.own, a.Address), max(found.next, a.Replica().Next)
 		membership := a.Replica().Membership.Membership
-		if a.history() != history || !membership.IsVoter(a.Server, a.Status.Store) {
+		if !membership.IsVoter(a.Server, a.Status.Store) {
 			continue
 		}
 		voters[a.Server] = a.Address
 		if len(voters) > len(membership.Voters)/2 {
-			return slices.Sorted(maps.Values(voters))
+			found.majority = slices.Sorted(maps.Values(voters))
+			break
 		}
 	}
-	return nil
+	return found
 }

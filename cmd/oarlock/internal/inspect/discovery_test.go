@@ -1,8 +1,10 @@
 package inspect
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -75,4 +77,28 @@ func TestStatusOfAnotherHistoryStaysAtItsAddress(t *testing.T) {
 	answers := creditAnswers([]Answer{own, stray})
 	require.Equal(t, []Answer{own, stray}, answers)
 	require.Len(t, FindConflicts(answers), 2)
+}
+
+func TestNamesakeAtOneAddressHidesNoGivenServer(t *testing.T) {
+	t.Parallel()
+	answer := func(history string, id raft.ServerID) remote.Answer {
+		a := answerOn(history, id, history)
+		a.Status.Groups[0].History, a.Members = history, nil
+		for member := range uint64(3) {
+			a.Members = append(a.Members, wire.ClientAddress{ID: member + 1, Address: fmt.Sprint(history, ":", member+1)})
+		}
+		return a
+	}
+	for namesake, third := range map[raft.ServerID]string{3: "demo:3", 1: "live:3"} {
+		for position := range 3 {
+			given := slices.Insert([]remote.Answer{answer("live", 1), answer("live", 2)}, position, answer("demo", namesake))
+			d := &Discovery{given: given, answers: append(slices.Clone(given), answer("demo", 2))}
+			var addresses []string
+			for _, m := range d.Members() {
+				addresses = append(addresses, cmp.Or(m.ClientAddress, m.Address))
+			}
+			require.Equal(t, []string{"live:1", "live:2", third}, addresses)
+			require.Contains(t, d.Source().Address, "live")
+		}
+	}
 }
