@@ -617,6 +617,7 @@ func TestClientStaysConnectedDuringASlowCommand(t *testing.T) {
 		})
 		_, err := c.Propose(t.Context(), []byte("first"))
 		require.NoError(t, err)
+		time.Sleep(40 * time.Second) // The client opens its spare connections, in virtual time.
 		before := dials.Load()
 		gate := make(chan struct{})
 		for _, r := range h.servers {

@@ -31,6 +31,7 @@ func runWithFaults(seed uint64, f modelFaults, calls int) *model {
 	}
 	// A lagging follower does not recover.
 	m.faults = modelFaults{oldServers: f.oldServers, laggingAnswersBusy: f.laggingAnswersBusy, responseBytesMax: f.responseBytesMax, finalized: f.finalized}
+	m.faults.spareServers = f.spareServers
 	m.leader = 1 + m.random.IntN(m.servers)
 	m.run(m.now + 5*time.Second) // wait until no server is frozen, because a frozen server could lose the next entry
 	m.start(OpPropose, 1)        // the last query may be waiting for this entry
@@ -92,7 +93,7 @@ func drawFaults(t *rapid.T) modelFaults {
 		readAny: rapid.Bool().Draw(t, "read any"), oldServers: p("old", 1) == 1, staysBehind: p("behind", 0.3),
 		followerLag: p("sicken", 0.02), laggingAnswersBusy: rapid.Bool().Draw(t, "sick says busy"), responseBytesMax: int(p("small responses", 60)),
 		finalized: rapid.Bool().Draw(t, "finalized"), localServer: rapid.IntRange(0, 3).Draw(t, "local server"),
-		blocking: rapid.SampledFrom([]float64{0, 0.5, 1}).Draw(t, "blocking"),
+		blocking: rapid.SampledFrom([]float64{0, 0.5, 1}).Draw(t, "blocking"), spareServers: int(p("spares", 3)),
 	}
 }
 
@@ -244,7 +245,7 @@ func TestModelTriggersEachKindOfFault(t *testing.T) {
 func TestFailoverFromASilentLeaderTakesLessThanASecond(t *testing.T) {
 	slowtest.Mark(t)
 	for seed := range uint64(30) {
-		m := newModel(seed, modelFaults{readAny: seed%3 == 0})
+		m := newModel(seed, modelFaults{readAny: seed%3 == 0, spareServers: 3 * int(seed%2)})
 		for range 6 {
 			m.freeze(m.leader, 4*time.Second)
 			for end := m.now + 5*time.Second; m.now < end; {
@@ -267,7 +268,7 @@ func TestCallsSucceedQuicklyDespiteALaggingFollower(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		m := newModel(rapid.Uint64().Draw(t, "seed"), modelFaults{
 			laggingAnswersBusy: rapid.Bool().Draw(t, "sick says busy"), readAny: rapid.Bool().Draw(t, "read any"),
-			sessionless: rapid.Bool().Draw(t, "sessionless"),
+			sessionless: rapid.Bool().Draw(t, "sessionless"), spareServers: 3 * rapid.IntRange(0, 1).Draw(t, "spares"),
 		})
 		ops := rapid.SampledFrom([][]Op{{OpPropose}, {OpQuery}, {OpPropose, OpQuery}}).Draw(t, "operations")
 		level := rapid.SampledFrom([]Consistency{{}, {Level: Stale}, {Level: Lease}}).Draw(t, "level")

@@ -74,6 +74,8 @@ type modelFaults struct {
 	laggingAnswersBusy bool    // such a follower answers ErrBusy to everything, as version 0.2.0 does
 	responseBytesMax   int     // the client's limit; 0 means none
 
+	spareServers int // how many servers are announced for spare connections
+
 	finalized   bool    // session ids are random, so the client may have several sessions
 	blocking    float64 // a proposal comes from a blocked caller, who may use a loan
 	localServer int     // the server in the client's process; 0 if there is none
@@ -306,6 +308,9 @@ func (m *model) deliverRequests(id connID) {
 			}
 			continue
 		}
+		if string(message) == wire.SpareMark {
+			continue
+		}
 		request, _, err := wire.ParseClientRequest(r.Keep(message))
 		if err != nil {
 			panic(err)
@@ -394,7 +399,7 @@ func (m *model) refuse(conn *modelConn, id uint32, err error) {
 func (m *model) serve(conn *modelConn, r wire.ClientRequest) {
 	switch r.Method {
 	case wire.MethodHello:
-		raw, err := wire.AppendClientValue(nil, r.ID, wire.ClientHello{Version: 1, Cluster: bytes.Repeat([]byte{7}, 16), Server: uint64(conn.server), CommandBytesMax: 1000, Indexes: !m.faults.oldServers})
+		raw, err := wire.AppendClientValue(nil, r.ID, m.announceSpares(wire.ClientHello{Version: 1, Cluster: bytes.Repeat([]byte{7}, 16), Server: uint64(conn.server), CommandBytesMax: 1000, Indexes: !m.faults.oldServers}))
 		if err != nil {
 			panic(err)
 		}

@@ -36,6 +36,8 @@ type multiplexer struct {
 	reading    *socket       // the socket whose responses the current event delivers
 	checkAt    time.Duration // when checkSockets must run
 
+	handshakeTimeouts map[string]int // as in route, for each address since it last answered
+
 	refreshAt, refreshedAt, refreshInterval time.Duration // the schedule for refreshing the member list
 	refreshDials                            int           // counts the dials for the member list, which take the addresses in turn
 	searchDials                             int           // see core.searchDials
@@ -74,6 +76,7 @@ func newMultiplexer(o coreOptions, d *directory) *multiplexer {
 		options: o, random: rand.New(rand.NewPCG(o.Seed, 0x67726f757073)), cluster: o.Cluster, directory: d,
 		groups: make(map[raft.GroupID]*groupCore), sets: make(map[raft.GroupID]*Shards), shards: make(map[raft.GroupID]shardAt),
 		sockets: make(map[string]*socket), byConn: make(map[connID]*socket), checkAt: never, refreshAt: never,
+		handshakeTimeouts: make(map[string]int),
 	}
 }
 

@@ -32,6 +32,7 @@ type socket struct {
 	openedAt   time.Duration
 	hello      *wire.ClientHello // the server's response to hello; nil until it arrives
 	output     []byte
+	accepted   bool // the dial has made progress
 	isLocal    bool // see link.isLocal
 	isOutsider bool // the server was not a member at its latest response to hello
 
@@ -272,6 +273,7 @@ func (m *multiplexer) Connected(now time.Duration, conn connID) {
 	m.beginEvent(now)
 	if s := m.byConn[conn]; s != nil {
 		s.heardAt, s.pingedAt = m.now, m.now // hello is the first ping
+		s.accepted = true
 		s.sendHello()
 	}
 }
@@ -302,7 +304,7 @@ func (m *multiplexer) Heard(now time.Duration, conn connID) {
 	if s.pinging && s.heardAt <= s.pingedAt {
 		s.roundTrip = max(s.roundTrip, m.now-s.pingedAt)
 	}
-	s.heardAt = m.now
+	s.heardAt, s.accepted = m.now, true
 	if s.hello != nil {
 		m.reading, s.suspect = s, false
 		s.answerListeners()
@@ -384,6 +386,7 @@ func (s *socket) handleHello(r *wire.ClientResponse) {
 		// Stay one request below the server's limit, because at the limit the server stops reading, even pings.
 		s.hello, s.heardAt, s.requestsMax = hello, m.now, max(1, cmp.Or(hello.OutstandingMax, outstandingDefault)-1)
 		s.roundTrip = m.now - s.pingedAt
+		delete(m.handshakeTimeouts, s.address)
 		s.answerListeners()
 	}
 	m.directory.guard.Refresh(s.hello, hello)
@@ -436,7 +439,10 @@ func (m *multiplexer) checkSockets() {
 			delete(m.sockets, address)
 			continue
 		case s.lost != nil:
-		case s.hello == nil && m.now >= s.heardAt+o.DialTimeout:
+		case s.hello == nil && m.now >= s.heardAt+o.DialTimeout*o.handshakeFactor(m.handshakeTimeouts[address]) && s.accepted:
+			m.handshakeTimeouts[address]++
+			s.lose(errDialTimeout)
+		case s.hello == nil && m.now >= s.heardAt+o.DialTimeout && !s.accepted:
 			s.lose(errDialTimeout)
 		case s.hello == nil:
 		case s.pinging && m.now >= max(s.heardAt+remote.SilenceLimit(o.SilenceMax, s.roundTrip), s.pingedAt+o.SilenceMax/3):

@@ -28,6 +28,8 @@ const (
 	sawStatus
 	sawMembers
 	sawNotLeader
+	sawSpareReused
+	sawSpareClosed
 	sawBusy
 	sawUnknownOutcome
 	sawCancelled
@@ -159,6 +161,7 @@ var situationNames = [situationCount]string{
 	sawDuplicateCaught: "a session recognized a repeated command", sawSessionExpired: "a session expired",
 	sawSequenceRefused: "a sequence number was refused", sawReadRefused: "a read was refused", sawReadServed: "a linearizable read was served",
 	sawLocalRead: "a local read was served", sawBarrier: "a barrier was answered", sawStatus: "a status request was answered", sawMembers: "a request for the members was answered",
+	sawSpareReused: "a spare connection was used again", sawSpareClosed: "a full server closed a spare connection",
 	sawNotLeader: "a request was redirected", sawBusy: "a request was refused as busy",
 	sawUnknownOutcome: "an outcome was unknown", sawCancelled: "a call was cancelled", sawTooLarge: "a command was over the limit",
 	sawResultTooLarge: "a result was over the limit", sawResponseLost: "a response was lost after its command was executed",

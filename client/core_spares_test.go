@@ -1,0 +1,56 @@
+package client
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/internal/wire"
+)
+
+// announceSpares adds the model's servers to a response to hello, if they keep spares.
+func (m *model) announceSpares(hello wire.ClientHello) wire.ClientHello {
+	for id := range uint64(m.faults.spareServers) {
+		hello.Members = append(hello.Members, wire.ClientAddress{ID: id + 1, Address: fmt.Sprint("s", id+1)})
+		hello.SpareServers = append(hello.SpareServers, id+1)
+	}
+	return hello
+}
+
+func modelWithSpares(t *testing.T) *model {
+	m := newModel(1, modelFaults{spareServers: 3, sessionless: true})
+	m.start(OpPropose, 1)
+	m.run(40 * time.Second)
+	require.Len(t, m.core.links, 3)
+	return m
+}
+
+func TestSpareThatHasDiedUnnoticedLeavesNoOutcomeUnknown(t *testing.T) {
+	m := modelWithSpares(t)
+	m.conns[m.core.spareTo("s2").id].open = false
+	m.leader = 2
+	k := m.start(OpPropose, 1)
+	m.run(m.now + time.Second)
+	m.check(t)
+	require.NoError(t, k.err)
+}
+
+func TestClientLeavesAFullServerAloneForAMinute(t *testing.T) {
+	m := modelWithSpares(t)
+	m.respond(m.conns[m.core.spareTo("s2").id], wire.AppendClientNotice(nil, wire.ErrBusy))
+	m.run(m.now + time.Minute)
+	require.Nil(t, m.core.spareTo("s2"))
+	m.run(m.now + 2*time.Minute)
+	require.NotNil(t, m.core.spareTo("s2"))
+}
+
+func TestSparesFollowTheAnnouncement(t *testing.T) {
+	m := modelWithSpares(t)
+	for _, servers := range []int{2, 0, 3} {
+		m.faults.spareServers = servers
+		m.run(m.now + time.Minute)
+		require.Len(t, m.core.links, max(1, servers))
+	}
+}
