@@ -28,6 +28,8 @@ type Config struct {
 	// ShardsFollowVoters keeps the majority of each shard in the zone that has the majority of the voters, if there are exactly
 	// two zones.
 	ShardsFollowVoters bool `json:",omitempty" msgpack:",omitempty"`
+	// TableStorage is where a Go model keeps the rows of its tables: "memory" or "disk". Empty means "memory".
+	TableStorage string `json:",omitempty" msgpack:",omitempty"`
 	// Members are the servers, in the order in which the file lists them.
 	Members []Member
 

@@ -107,6 +107,7 @@ var settings = []setting{
 
 	{name: "kv.storage", kind: Text, doc: "Where `oarlock node` keeps keys and values: in `memory`, or on `disk` for [states that are larger than memory](../build/large-states.md#the-key-value-store-on-disk). The servers of a cluster may differ.", field: func(c *Config) any { return &c.KV.Storage }},
 	{name: "kv.cache_bytes", kind: Size, doc: "For `disk`: the size of the cache for the database's files. Each shard set has another.", field: func(c *Config) any { return &c.KV.CacheBytes }},
+	{name: "tables.storage", kind: Text, doc: "Where a Go model keeps the rows of its tables: in `memory`, which is the default, or [on `disk`](../go/tables.md#keep-the-rows-on-disk). The servers of a cluster may differ.", field: func(c *Config) any { return &c.TableStorage }},
 
 	{name: "archive.directory", kind: Text, doc: "The directory in which the server keeps an [archive](../operate/archive.md). If it is empty, the server does not archive. `{cluster}` is replaced with the cluster id. A relative path is resolved against the directory of the configuration file.", field: func(c *Config) any { return &c.Archive.Directory }},
 	{name: "archive.retention", kind: Duration, doc: "How far back every state can be restored from the archive.", field: func(c *Config) any { return &c.Archive.Retention }},

@@ -23,15 +23,22 @@ const (
 // checkKV validates the [kv] table.
 func (c *Config) checkKV() error {
 	const cacheBytesMin = 1 << 20
-	switch kinds := []string{KVMemory, KVDisk}; {
-	case c.KV.Storage != "" && !slices.Contains(kinds, c.KV.Storage):
-		return c.invalid("kv.storage", "%q is neither %q nor %q%s", c.KV.Storage, KVMemory, KVDisk, spelling.DidYouMean(c.KV.Storage, kinds))
-	case c.KV.Storage != KVDisk:
-		return nil
-	case c.Log.Kind == LogMemory:
-		return c.invalid("kv.storage", "keys on disk need a log on disk, but log.kind is %q: remove one of the two keys", LogMemory)
-	case c.KV.CacheBytes < cacheBytesMin:
+	if err := c.checkStorage("kv.storage", "keys", c.KV.Storage); err != nil {
+		return err
+	}
+	if c.KV.Storage == KVDisk && c.KV.CacheBytes < cacheBytesMin {
 		return c.invalid("kv.cache_bytes", "%s must be at least 1MiB", c.describeKey("kv.cache_bytes"))
+	}
+	return nil
+}
+
+// checkStorage validates a key that chooses between memory and disk for some data.
+func (c *Config) checkStorage(key, data, value string) error {
+	switch kinds := []string{KVMemory, KVDisk}; {
+	case value != "" && !slices.Contains(kinds, value):
+		return c.invalid(key, "%q is neither %q nor %q%s", value, KVMemory, KVDisk, spelling.DidYouMean(value, kinds))
+	case value == KVDisk && c.Log.Kind == LogMemory:
+		return c.invalid(key, "%s on disk need a log on disk, but log.kind is %q: remove one of the two keys", data, LogMemory)
 	}
 	return nil
 }

@@ -42,6 +42,7 @@ round() {
 		# shellcheck disable=SC2046
 		check $(echo "$found" | sed 's|[^/]*=.*||; s|^|./|' | sort -u) -run "$tests" && (cd hashicorp && check ./...)
 		;;
+	tables) OARLOCK_SEED=$seed check ./test/tables -run 'PlainMaps|EqualHashes|FailingDisk|DamagedRows' -histories=100 ;;
 	edits) OARLOCK_SEED=$seed check ./test/edits -edits.series=24 -edits.rollouts=6 ;;
 	python) "${MAKE:-make}" -s lib && OARLOCK_SEED=$seed TEST_JOBS=${TEST_JOBS:-2} sh scripts/python.sh -o faulthandler_timeout=0 -k "test_replicated_edits or test_generated_programs" ;;
 	bindings)
@@ -51,7 +52,7 @@ round() {
 		;;
 	soak) OARLOCK_SEED=$seed check ./cmd/oarlock -run TestHistoryIsLinearizable -v -exec "sh '$PWD/scripts/alone.sh'" ;;
 	race) check -race ./... || exit 1 ;;
-	*) wrong "RUN must be world, bugs, sim, shards, torture, random, edits, python, bindings, soak, fuzz or race: \"$RUN\"" ;;
+	*) wrong "RUN must be world, bugs, sim, shards, torture, random, edits, tables, python, bindings, soak, fuzz or race: \"$RUN\"" ;;
 	esac
 }
 

@@ -101,8 +101,12 @@ func (n *Node) OpenGroup(g Group) error {
 	return n.current.Load().opened.OpenGroup(options)
 }
 
-// OpenGroup is like that of the embedded server, but first rescues the group's state if that is necessary.
+// OpenGroup is like that of the embedded server, but first rescues the group's state if that is necessary. It also applies
+// tables.storage.
 func (s *Server) OpenGroup(g server.GroupOptions) error {
+	if err := s.tables.attach(g.StateMachine); err != nil {
+		return fmt.Errorf("group %d: %w", g.ID, err)
+	}
 	if s.rescue != nil {
 		apply.SetLoaded(&g, s.rescue.saveGroup(g.ID, g.StateMachine))
 	}

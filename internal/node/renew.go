@@ -53,8 +53,9 @@ func renewFromSnapshot(machine statemachine.StateMachine) (Renew, error) {
 			return nil, fmt.Errorf("cannot take a snapshot of the initial state: %w", initialErr)
 		}
 		// Check that the executed commands have changed the fingerprint. Otherwise the comparison below could not detect a
-		// Restore that keeps the old state, after which every command would be executed twice.
-		if executed {
+		// Restore that keeps the old state, after which every command would be executed twice. The Restore of a model
+		// with tables is our own, and its rows on disk are gone by now.
+		if executed && holderOf(machine) == nil {
 			if before, err := fingerprint(machine, io.Discard); err != nil {
 				return nil, fmt.Errorf("cannot take a snapshot: %w", err)
 			} else if before == initial {

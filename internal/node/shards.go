@@ -15,7 +15,7 @@ import (
 // startShards makes the server follow the catalog. Every member needs that, even if its program has registered no kinds of shard.
 func (s *Server) startShards(options server.Options, o Options, logger *slog.Logger) {
 	host := shardhost.Options{
-		Server: s.Server, Kinds: o.Kinds, Zone: options.Profile.Tags[shardhost.ZoneTag], Group: options.Group,
+		Server: s.Server, Kinds: s.tables.attaching(o.Kinds), Zone: options.Profile.Tags[shardhost.ZoneTag], Group: options.Group,
 		ReplaceAfter: options.ReplaceAfter, FollowVoters: options.ShardsFollowVoters, Logger: s.spec.componentLogger(logger, "server"),
 		Connect: func() (*client.Client, error) { return s.newOwnClient(0) },
 	}

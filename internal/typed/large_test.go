@@ -193,7 +193,7 @@ func TestCheckOfASnapshotAgreesWithRestore(t *testing.T) {
 		s := randomMarkedState(t, r)
 		snapshot, err := s.capture(1 + r.IntN(1+r.IntN(200)))
 		require.NoError(t, err)
-		c := snapshot.(*checkedSnapshot)
+		c := snapshot
 		data, restored := bytes.Join(c.chunks, nil), c.blank
 		var stored bytes.Buffer
 		size, err := c.WriteTo(&stored)

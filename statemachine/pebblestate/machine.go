@@ -42,7 +42,8 @@ type Options struct {
 	// FS overrides the file system, for tests. Default: the operating system's file system.
 	FS vfs.FS
 
-	memtableBytes int // overrides the memtable size, so that tests trigger flushes and compactions
+	memtableBytes int  // overrides the memtable size, so that tests trigger flushes and compactions
+	forRows       bool // see rowStore
 }
 
 // Machine is a state machine with its own database. Pass it to one node; the node calls its methods.

@@ -54,7 +54,7 @@ func (s *stagedTables) add(key, value []byte) error {
 
 func (s *stagedTables) startTable() error {
 	o := s.db.options
-	path := o.FS.PathJoin(s.db.dir, databaseName, fmt.Sprintf(stagedNameFormat, len(s.paths)))
+	path := o.FS.PathJoin(s.db.dir, databaseName, fmt.Sprintf(stagedNameFormat, s.db.stagedCount.Add(1)))
 	file, err := o.FS.Create(path, vfs.WriteCategoryUnspecified)
 	if err != nil {
 		return err
@@ -95,8 +95,10 @@ func (s *stagedTables) ingest() error {
 	}
 	// Sync the earlier transactions first. A crash could otherwise keep these tables but lose the previous restore's switch.
 	// Their keys would then be two generations ahead, where Open does not delete them, and would join a later state.
-	if err := s.db.LogData(nil, pebble.Sync); err != nil {
-		return err
+	if !s.db.options.DisableWAL {
+		if err := s.db.LogData(nil, pebble.Sync); err != nil {
+			return err
+		}
 	}
 	if err := cmp.Or(s.db.Ingest(context.Background(), s.paths), s.db.err()); err != nil {
 		return err

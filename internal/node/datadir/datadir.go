@@ -34,6 +34,7 @@ const (
 	HostedName      = "hosted"       // a directory with one empty file for each group except the default group
 	MissedName      = "missed"       // the groups that Join has skipped, and that the server is not a member of yet
 	ShardsName      = "shards"       // the storage of the shards' state machines, by store and group
+	TablesName      = "tables"       // the working space of the tables of models
 	DamageName      = "damage"       // the damage that a running server found in its store
 	RepairName      = "repair"       // marker: a repair has begun, and the new store is not a member yet
 	DamagedName     = "damaged"      // the store that a repair replaced, laid out like a data directory

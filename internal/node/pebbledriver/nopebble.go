@@ -3,12 +3,20 @@
 package pebbledriver
 
 import (
+	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 
 	"github.com/oarlock/oarlock/internal/node"
+	"github.com/oarlock/oarlock/internal/rows"
 	"github.com/oarlock/oarlock/persistentlog"
 )
+
+// OpenRows always fails, because this build does not include Pebble.
+func OpenRows(string, *slog.Logger) (rows.Store, io.Closer, error) {
+	return nil, nil, errors.New("that needs Pebble, but this program was built with the tag nopebble: build it without that tag")
+}
 
 // New returns a driver that refuses every call, because this build does not include Pebble.
 func New(Settings) node.LogDriver {

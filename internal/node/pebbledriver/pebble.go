@@ -3,12 +3,16 @@
 package pebbledriver
 
 import (
+	"io"
 	"log/slog"
 
 	"github.com/oarlock/oarlock/internal/node"
+	"github.com/oarlock/oarlock/internal/rows"
+	"github.com/oarlock/oarlock/internal/rows/diskrows"
 	"github.com/oarlock/oarlock/internal/system/descriptors"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/persistentlog/pebblelog"
+	_ "github.com/oarlock/oarlock/statemachine/pebblestate" // sets diskrows.Open
 )
 
 // New returns the driver for node.LogPebble.
@@ -22,6 +26,11 @@ func New(s Settings) node.LogDriver {
 			return pebblelog.Open(dir, s.Options(logger))
 		},
 	}
+}
+
+// OpenRows is the node.OpenRows for tables on disk.
+func OpenRows(dir string, logger *slog.Logger) (rows.Store, io.Closer, error) {
+	return diskrows.Open(dir, diskrows.Options{Logger: logger})
 }
 
 // Options returns the options with which the driver opens a log.

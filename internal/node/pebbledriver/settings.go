@@ -1,5 +1,5 @@
-// Package pebbledriver connects the Pebble log to package node. It is a separate package so that programs that use only
-// the default log do not link Pebble. The build tag nopebble leaves Pebble out of all other programs, too.
+// Package pebbledriver connects the Pebble log and the tables on disk to package node. It is a separate package so that
+// programs that use neither do not link Pebble. The build tag nopebble leaves Pebble out of all other programs, too.
 package pebbledriver
 
 import "time"
