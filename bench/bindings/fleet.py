@@ -3,10 +3,15 @@
     fleet.py JOB
 
 JOB is the type job of ../worker.go, in JSON. With an id, the program runs that server until SIGTERM. Without one, it
-calls the servers at a steady rate, with the protocol of ../steady.go.
+calls the servers at a steady rate, with the protocol of ../steady.go. It answers the line "costs SECONDS" with the
+rate of commands and some processor times.
 """
 
+import asyncio
 import bisect
+import collections
+import gc
+import io
 import json
 import random
 import signal
@@ -14,17 +19,26 @@ import statistics
 import sys
 import threading
 import time
+from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass
-from typing import NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import oarlock
+import oarlock.aio
 
 JOB = json.loads(sys.argv[1])
 UPGRADED: bool = JOB["Upgraded"]
 TIMEOUT = 30
 GROWTH_MAX = 1000
 THREADS = 64
+IN_FLIGHT = 256
+WINDOWS = 5
+
+if TYPE_CHECKING or JOB.get("Table"):
+    Devices = oarlock.Table
+else:
+    Devices = dict
 
 
 @dataclass
@@ -41,7 +55,7 @@ class Device:
 @oarlock.replicated(application="fleet", strict=True, show_inactive_fields=UPGRADED)
 class Fleet:
     def __init__(self) -> None:
-        self.devices: dict[int, Device] = {}
+        self.devices: Devices[int, Device] = Devices()
 
     @oarlock.command
     def grow(self, total: int) -> int:
@@ -120,11 +134,57 @@ def keep_rate(fleet: Fleet, threads: ThreadPoolExecutor, stop: threading.Event) 
     }
 
 
+async def command_rate(window: float) -> float:
+    """Returns the median of several windows, so that a pause does not count. Each command changes a random record."""
+    counts: collections.Counter[int] = collections.Counter()
+
+    async def keep_calling(fleet: Any, began: float) -> None:
+        rename = fleet.rename_at if UPGRADED else fleet.rename
+        while (elapsed := time.monotonic() - began) < WINDOWS * window:
+            await rename(random.randrange(JOB["Keys"]), f"device {elapsed:.6f}")
+            counts[int(elapsed / window)] += 1
+
+    async with oarlock.aio.connect(Fleet, JOB["Path"], timeout=TIMEOUT) as fleet:
+        await fleet.grow(0)
+        await asyncio.gather(*(keep_calling(fleet, time.monotonic()) for _ in range(IN_FLIGHT)))
+    return statistics.median(counts.values()) / window
+
+
+def processor_time(work: Callable[[], object]) -> float:
+    began = time.thread_time()
+    work()
+    return time.thread_time() - began
+
+
+def replica_costs() -> dict[str, float]:
+    """Measures a replica without a server."""
+    source, replica, snapshot = oarlock.Replica(Fleet), oarlock.Replica(Fleet), io.BytesIO()
+
+    def entry(method: str, *arguments: object) -> oarlock.Entry:
+        return oarlock.Entry(1, 1, 1, replica.model.methods[method].encode_call(arguments, {}))
+
+    while len(source.state.devices) < JOB["Records"]:
+        source.apply(entry("grow", JOB["Records"]))
+    source.snapshot(snapshot)
+    del source
+    gc.collect()
+    snapshot.seek(0)
+    entries = [entry("rename_at" if UPGRADED else "rename", random.randrange(JOB["Keys"]), f"device {n}") for n in range(20_000)]
+    return {
+        "Restore": processor_time(lambda: replica.restore(snapshot)),
+        "Command": processor_time(lambda: list(map(replica.apply, entries))) / len(entries),
+        "Loop": processor_time(lambda: sum(device.rack for device in replica.state.devices.values())),
+    }
+
+
 def call_steadily() -> None:
     with oarlock.connect(Fleet, JOB["Path"], timeout=TIMEOUT) as fleet, ThreadPoolExecutor(1 + THREADS) as threads:
         while fleet.grow(JOB["Records"]) < JOB["Records"]:
             pass
-        while sys.stdin.readline():
+        while line := sys.stdin.readline():
+            if line.startswith("costs"):
+                print(json.dumps({"Rate": asyncio.run(command_rate(float(line.split()[1]))), **replica_costs()}), flush=True)
+                continue
             stop = threading.Event()
             period = threads.submit(keep_rate, fleet, threads, stop)
             print("{}", flush=True)
