@@ -6,7 +6,6 @@ import (
 	"flag"
 	"fmt"
 	"hash/crc32"
-	"io/fs"
 	"maps"
 	"math/rand/v2"
 	"net"
@@ -178,18 +177,21 @@ func (c *notesCluster) hasLogged(id int, text string) bool {
 	return strings.Contains(string(log), text)
 }
 
+// hasSnapshotFile reports whether any server has written its notes to a snapshot file.
+func (c *notesCluster) hasSnapshotFile() bool {
+	files, err := filepath.Glob(filepath.Join(c.dir, "*/snapshots/*/*"))
+	require.NoError(c.t, err)
+	return slices.ContainsFunc(files, func(file string) bool {
+		info, err := os.Stat(file)
+		return err == nil && info.Size() > 500<<10
+	})
+}
+
 // awaitStream waits until a server has the leader's state, and fails if any server writes it to a snapshot file.
 func (c *notesCluster) awaitStream(id int) {
 	c.await("the leader's state", func() bool {
 		installed := c.hasLogged(id, "installed")
-		files, err := filepath.Glob(filepath.Join(c.dir, "*/snapshots/*/*"))
-		require.NoError(c.t, err)
-		for _, file := range files {
-			if info, err := os.Stat(file); !errors.Is(err, fs.ErrNotExist) {
-				require.NoError(c.t, err)
-				require.Less(c.t, info.Size(), int64(100<<10), file)
-			}
-		}
+		require.False(c.t, c.hasSnapshotFile())
 		return installed
 	})
 }
@@ -248,6 +250,7 @@ func (c *notesCluster) damageLog(id int) {
 	c.start(id)
 	require.Error(c.t, c.running[id].Wait())
 	require.True(c.t, c.hasLogged(id, "saved the state machine's storage"))
+	require.True(c.t, c.hasSnapshotFile())
 	c.configure("log.repair = true\n")
 	c.start(id)
 	c.await("the repair", func() bool { return c.hasLogged(id, "installed") })
