@@ -130,7 +130,10 @@ func (s site) spawnPython(name string, args ...string) (*process, error) {
 	return s.spawn(name, append(command, args...)...)
 }
 
-func cCounter(s site, c *cluster, l load) error {
+func cCounter(s site, c *cluster, l load) error { return s.startC(c, l, false) }
+func cOnDisk(s site, c *cluster, l load) error  { return s.startC(c, l, true) }
+
+func (s site) startC(c *cluster, l load, onDisk bool) error {
 	lib, libErr := s.from.libraryDir()
 	conf, err := s.newConfig()
 	if err = cmp.Or(libErr, err); err != nil {
@@ -139,7 +142,8 @@ func cCounter(s site, c *cluster, l load) error {
 	err = execute(s.ctx, "gcc", "-std=gnu11", "-O2", "-pthread", "-I"+s.from.root+"/bindings/c/include", "bindings/worker.c",
 		"-L"+lib, "-loarlock", "-Wl,-rpath,"+lib, "-o", s.path("worker"))
 	if err == nil {
-		c.worker, err = s.spawn(s.system, s.path("worker"), conf.Path(), fmt.Sprint(l.Clients), fmt.Sprint(l.Async), fmt.Sprint(l.Reads))
+		c.worker, err = s.spawn(s.system, s.path("worker"), conf.Path(), fmt.Sprint(l.Clients), fmt.Sprint(l.Async), fmt.Sprint(l.Reads),
+			fmt.Sprint(onDisk))
 	}
 	return err
 }

@@ -158,6 +158,12 @@ var tables = []table{
 		ratios:  []ratio{{title: "÷ Go", of: "c", to: []string{"go"}}, toRelease("c")},
 	},
 	{
+		name: "disk", unit: "writes a second", showsCPU: true,
+		rows:    []row{inFlight.lasting(15 * time.Second)},
+		systems: []system{{name: "c", title: "C", start: cOnDisk}, {name: "go", title: "`pebblestate`", start: embedded("pebblestate")}},
+		ratios:  []ratio{{title: "÷ `pebblestate`", of: "c", to: []string{"go"}}},
+	},
+	{
 		name: "replicated", unit: "calls a second",
 		rows: []row{
 			oneThread,

@@ -46,6 +46,8 @@ func (j job) open() (target, error) {
 		return j.openNodes(func() oarlock.StateMachine { return tallyModel.New() })
 	case "server":
 		return j.openNodes(func() oarlock.StateMachine { return &sumMachine{} })
+	case "pebblestate":
+		return j.openPebbleNodes()
 	case "store", "shards":
 		return j.callStore(j.connectOarlock)
 	case "fleet":

@@ -1,8 +1,9 @@
 /* The worker for the C library, which runs three servers. ../worker.go describes the protocol.
  *
- *     worker CONFIG CLIENTS ASYNC READS
+ *     worker CONFIG CLIENTS ASYNC READS DISK
  *
- * If ASYNC is "true", the clients are callbacks instead of threads. If READS is "true", they send queries. */
+ * If ASYNC is "true", the clients are callbacks instead of threads. If READS is "true", they send queries. If DISK
+ * is "true", the state is in the library's key-value store. */
 #include <pthread.h>
 #include <semaphore.h>
 #include <stdatomic.h>
@@ -49,6 +50,32 @@ static oar_status apply(void *at, const oar_entry *entries, size_t count, oar_re
     }
     return OAR_OK;
 }
+
+#ifdef OAR_MACHINE_KV /* The worker is also compiled for older releases. */
+/* Does the same as addOnDisk in ../disk.go. */
+static oar_status add_on_disk(void *unused, const oar_entry *entry, size_t count, oar_results *results) {
+    uint64_t key = entry->index * 7919 % 100000, value[16] = {0};
+    const void *old;
+    size_t len;
+    (void)unused;
+    (void)count;
+    must(oar_kv_get(&key, sizeof key, &old, &len), "get");
+    if (old != NULL) memcpy(value, old, sizeof value);
+    value[0]++;
+    must(oar_kv_put(&key, sizeof key, value, sizeof value), "put");
+    return oar_results_add(results, value, sizeof value[0]);
+}
+
+static void use_disk(oar_state_machine *machine) {
+    machine->flags = OAR_MACHINE_KV;
+    machine->apply = add_on_disk;
+}
+#else
+static void use_disk(oar_state_machine *machine) {
+    (void)machine;
+    must(OAR_ERR_UNSUPPORTED, "the key-value store");
+}
+#endif
 
 static oar_status query(void *at, const void *q, size_t q_len, oar_buf *answer) {
     (void)q;
@@ -148,7 +175,7 @@ static void take_turn(double lead, double turn, bool async) {
 int main(int argc, char **argv) {
     static uint64_t counters[SERVERS];
     oar_config *config;
-    if (argc != 5) return 2;
+    if (argc != 6) return 2;
     clients = atoi(argv[2]);
     bool async = strcmp(argv[3], "true") == 0;
     reads = strcmp(argv[4], "true") == 0;
@@ -160,6 +187,7 @@ int main(int argc, char **argv) {
         OAR_INIT(&machine);
         machine.apply = apply;
         machine.query = query;
+        if (strcmp(argv[5], "true") == 0) use_disk(&machine);
         OAR_INIT(&options);
         options.machine = &machine;
         options.machine_user_data = &counters[i];
