@@ -37,6 +37,7 @@ func (o *rollout) backUp(next int) (restore func()) {
 		o.t.Log("a new cluster starts from a backup of the previous release; with history:", options.History)
 		saved.activate(p)
 		o.restoreElsewhere(file.Bytes(), next, saved.clone())
+		o.usedHistory = options.History
 		o.t.Log("the cluster rolls back to that backup")
 		_, err := o.cluster.Client().RollbackToEntry(o.ctx, bytes.NewReader(file.Bytes()), 0, client.RollbackOptions{})
 		require.NoError(o.t, err)

@@ -31,9 +31,14 @@ type rollout struct {
 	releases []Release // the compiled form of each program
 	cluster  *servertest.Cluster
 	runs     map[raft.ServerID]int // the position in series of each server's program
+	alarms   []*alarms
 	plain    plain
 	// replays avoids clean stops, backups and requested snapshots, because they hide the faults of a replay.
 	replays bool
+	// uncovered has the servers on which no comparable snapshot or hash may cover the entries of another program, because
+	// of a crash or a dropped field in the current release.
+	uncovered   map[raft.ServerID]bool
+	usedHistory bool // the current release has executed the entries of a backup
 }
 
 // Run rolls the series of a seed out on several clusters. The file from Source calls it with the compiled programs.
@@ -57,13 +62,16 @@ func (o *rollout) run() {
 	first := o.series[0]
 	o.cluster = servertest.Start(o.t, servertest.Options{
 		Servers: pick(o.r, 1, 3, 3, 3), Seed: o.r.Uint64(), FailuresExpected: true,
-		Configure: func(_ raft.ServerID, options *server.Options) { options.Group.ManualFinalize = first.level == 1 },
-		Machine:   func(id raft.ServerID) statemachine.StateMachine { return o.newMachine(o.runs[id]) },
+		Configure: func(id raft.ServerID, options *server.Options) {
+			options.Group.ManualFinalize, options.Logger = first.level == 1, o.newLogger(id)
+		},
+		Machine: func(id raft.ServerID) statemachine.StateMachine { return o.newMachine(o.runs[id]) },
 	})
 	o.plain = plain{first, o.plain.view(first)}
 	time.Sleep(pause)
 	require.Equal(o.t, first.level, o.upgrade(client.UpgradeFinalize).Level)
 	for next := 1; next < len(o.series); next++ {
+		o.uncovered, o.usedHistory = map[raft.ServerID]bool{}, false
 		o.call()
 		p, restore := o.series[next], o.backUp(next)
 		if p.level > o.plain.active.level {
@@ -79,6 +87,7 @@ func (o *rollout) run() {
 		default:
 			o.deploy(next)
 			restore()
+			o.requireNoAlarm()
 		}
 	}
 }
@@ -91,7 +100,7 @@ func (o *rollout) newMachine(release int) statemachine.StateMachine {
 func (o *rollout) deploy(next int) {
 	held, order := o.r.IntN(2) == 0, o.shuffled()
 	step := func(id raft.ServerID, release int) {
-		require.NoError(o.t, o.restart(id, release), "violation: server %d does not start", id)
+		o.restartWithCalls(id, release)
 		if !held && !slices.ContainsFunc(order, func(id raft.ServerID) bool { return o.runs[id] != next }) {
 			time.Sleep(pause)
 			o.plain.activate(o.series[next])
@@ -155,7 +164,7 @@ func (o *rollout) exercise() {
 	o.call()
 	switch id, fault := pick(o.r, o.cluster.IDs()...), o.r.IntN(8); {
 	case fault == 0:
-		require.NoError(o.t, o.restart(id, o.runs[id]), "violation: server %d does not start", id)
+		o.restartWithCalls(id, o.runs[id])
 	case fault == 1 && !o.replays:
 		o.t.Logf("server %d takes a snapshot", id)
 		o.compare()
@@ -234,14 +243,32 @@ func (o *rollout) upgrade(action client.UpgradeAction) client.UpgradeStatus {
 }
 
 func (o *rollout) restart(id raft.ServerID, release int) error {
+	o.stop(id, release)
+	return o.cluster.Start(id)
+}
+
+// restartWithCalls lets the other servers execute commands while the server is down.
+func (o *rollout) restartWithCalls(id raft.ServerID, release int) {
+	o.stop(id, release)
+	if len(o.cluster.IDs()) > 1 {
+		o.call()
+	}
+	require.NoError(o.t, o.cluster.Start(id), "violation: server %d does not start", id)
+}
+
+// stop ends a server, and installs a release on it.
+func (o *rollout) stop(id raft.ServerID, release int) {
 	stop, how := o.cluster.Crash, "crashes"
-	if !o.replays && o.r.IntN(2) == 0 {
+	crashes := o.replays || o.r.IntN(2) == 0
+	if crashes || len(o.series[release].dropped) != len(o.series[o.runs[id]].dropped) {
+		o.uncovered[id] = true
+	}
+	if !crashes {
 		stop, how = o.cluster.Stop, "stops"
 	}
 	o.t.Logf("server %d %s, and starts release %d", id, how, release)
 	require.NoError(o.t, stop(id))
 	o.runs[id] = release
-	return o.cluster.Start(id)
 }
 
 func (o *rollout) replaceDisk(id raft.ServerID) {
