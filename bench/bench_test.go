@@ -39,8 +39,9 @@ func TestEveryLibraryIsMeasured(t *testing.T) {
 		"model -rows write256,read1 -systems model",
 		"languages -rows query256 -systems go",
 		"groups -systems oarlock,dragonboat",
-		"pauses -systems model -objects 10",
-		"records -systems oarlock -objects 10",
+		"pauses -systems map,disk -records 10",
+		"records -records 100",
+		"fleet -systems table -records 10 -turn 10ms",
 	} {
 		if err := run(strings.Fields(args + " -time 10ms")); err != nil {
 			t.Error(err)
@@ -125,10 +126,13 @@ func TestOnlyATableOfAPartialRunHasItsOwnLineOnTheMachine(t *testing.T) {
 }
 
 func TestPagesHaveASectionForEachTableAndNoOther(t *testing.T) {
-	sections := map[string][]string{"../docs/reference/performance.md": {machineSection}, "../README.md": {"servers", "pauses"}}
+	sections := map[string][]string{"../docs/reference/performance.md": {machineSection, plotSection}, "../" + pythonPage: {costsSection}}
 	for _, of := range tables {
 		path := "../" + cmp.Or(of.page, "docs/reference/performance.md")
 		sections[path] = append(sections[path], of.name)
+		if of.readme != nil {
+			sections["../README.md"] = append(sections["../README.md"], of.name)
+		}
 	}
 	for path, wanted := range sections {
 		page, err := os.ReadFile(path)
@@ -147,8 +151,11 @@ func TestPagesHaveASectionForEachTableAndNoOther(t *testing.T) {
 }
 
 func TestInvalidArgumentsAreRejected(t *testing.T) {
-	for _, args := range []string{"other", "writes -rows 1", "reads -systems hashicorp", "reads -write -rows 1", "-time -1s", "join -state 0"} {
-		if _, err := new(bench).parse(strings.Fields(args)); err == nil {
+	for _, args := range []string{
+		"other", "writes -rows 1", "reads -systems hashicorp", "reads -write -rows 1", "-time -1s", "join -state 0",
+		"-release -write", "-release -against ..", "capacity -write", "-records 0",
+	} {
+		if _, err := (&bench{own: new(checkout)}).parse(strings.Fields(args)); err == nil {
 			t.Errorf("%q was accepted", args)
 		}
 	}
@@ -215,16 +222,15 @@ func TestPauseLastsUntilAnyWriteSucceeds(t *testing.T) {
 	})
 }
 
-func TestReadmeQuotesThePausesOfBothStores(t *testing.T) {
-	got := pausesHeadline([][]string{
-		pauseHeading,
-		{ownStore.title, killRow.title, "700", "1 ms", "4 ms"},
-		{ownStore.title, freezeRow.title, "700", "2 ms", "5 ms"},
-		{etcdStore.title, killRow.title, "700", "3 ms", "6 ms"},
-		notMeasured(len(pauseHeading), etcdStore.title, freezeRow.title),
-	})
-	if !strings.Contains(got, "crashes | 1 ms | 3 ms |") || !strings.Contains(got, "failed | 2 ms | not measured |") {
-		t.Error(got)
+func TestPauseOfATableIsDividedOnlyByAStateOfItsSize(t *testing.T) {
+	column := func(of system, records int, longest float64) pauseColumn {
+		return pauseColumn{system: of, records: records, events: map[string]observation{"event": {period: period{Longest: longest}}}}
+	}
+	got := pauseCells(pauseFigures([]row{{title: "event"}}), []pauseColumn{
+		column(goMap, 10, 2), column(goTable, 10, 0.01), {system: goDisk, broken: true}, column(pythonDict, 1, 1), column(pythonTable, 10, 0.5),
+	})[2]
+	if want := []string{"event", "2,000 ms", "10 ms (0.005)", "not measured", "1,000 ms", "500 ms"}; !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
 	}
 }
 
@@ -308,10 +314,10 @@ func TestWholeRunStaysWithinThirtySixMinutes(t *testing.T) {
 	const start = 2 * time.Second // of one system, with its election
 	// These tables take no turns. Their durations on two cores are rounded up.
 	once := map[string]time.Duration{
-		"pauses": 300 * time.Second, "crashes": 160 * time.Second, "records": 60 * time.Second,
-		"idle": 45 * time.Second, "state": 250 * time.Second, "slow": 190 * time.Second, "join": 110 * time.Second,
+		"pauses": 600 * time.Second, "crashes": 80 * time.Second, "records": 70 * time.Second,
+		"idle": 45 * time.Second, "state": 190 * time.Second, "slow": 190 * time.Second, "join": 110 * time.Second,
 	}
-	sum := 20 * time.Second // to check the builds, and to create the baseline's large files
+	sum := 70 * time.Second // to check the builds, to fill the fleets, and to create the baseline's large files
 	for _, of := range tables {
 		if of.once != nil {
 			if once[of.name] == 0 {

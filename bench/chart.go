@@ -36,7 +36,7 @@ const (
 
 // chartColours can be distinguished with red-green colour blindness.
 var chartColours = []struct{ light, dark string }{
-	{"#1f5fbf", "#6ea8fe"}, {"#d9822b", "#f0a35e"},
+	{"#1f5fbf", "#6ea8fe"}, {"#d9822b", "#f0a35e"}, {"#57606a", "#c9d1d9"},
 }
 
 func (c chart) svg() string {
@@ -49,15 +49,7 @@ func (c chart) svg() string {
 	}
 	scale := (chartWidth - chartLabelWidth - chartNumberWidth) / longest
 	var b strings.Builder
-	fmt.Fprintf(&b, `<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 %d %.0f" role="img" aria-label="%s">`+"\n",
-		chartWidth, height, html.EscapeString(c.title))
-	b.WriteString(c.style())
-	fmt.Fprintf(&b, `<text class="title" x="0" y="16">%s</text>`+"\n", html.EscapeString(c.title))
-	for i, name := range c.series {
-		x := i * chartWidth / len(c.series)
-		fmt.Fprintf(&b, `<rect class="c%d" x="%d" y="28" width="10" height="10"/><text x="%d" y="37">%s</text>`+"\n",
-			i, x, x+15, html.EscapeString(name))
-	}
+	b.WriteString(svgHead(c.title, c.series, height))
 	if c.referenceValue > 0 {
 		x := chartLabelWidth + c.referenceValue*scale
 		fmt.Fprintf(&b, `<line x1="%.1f" y1="%d" x2="%.1f" y2="%.0f"/><text class="unit" x="%.1f" y="%d">%s</text>`+"\n",
@@ -81,12 +73,27 @@ func (c chart) svg() string {
 	return b.String() + "</svg>\n"
 }
 
-func (c chart) style() string {
+// svgHead begins a picture with its style, title and legend.
+func svgHead(title string, series []string, height float64) string {
+	var b strings.Builder
+	fmt.Fprintf(&b, `<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 %d %.0f" role="img" aria-label="%s">`+"\n",
+		chartWidth, height, html.EscapeString(title))
+	b.WriteString(svgStyle(len(series)))
+	fmt.Fprintf(&b, `<text class="title" x="0" y="16">%s</text>`+"\n", html.EscapeString(title))
+	for i, name := range series {
+		x := i * chartWidth / len(series)
+		fmt.Fprintf(&b, `<rect class="c%d" x="%d" y="28" width="10" height="10"/><text x="%d" y="37">%s</text>`+"\n",
+			i, x, x+15, html.EscapeString(name))
+	}
+	return b.String()
+}
+
+func svgStyle(colours int) string {
 	light, dark := "", ""
-	for i := range c.series {
+	for i := range colours {
 		colour := chartColours[i%len(chartColours)]
-		light += fmt.Sprintf(".c%d{fill:%s}", i, colour.light)
-		dark += fmt.Sprintf(".c%d{fill:%s}", i, colour.dark)
+		light += fmt.Sprintf(".c%d{fill:%s}.s%[1]d{stroke:%[2]s}", i, colour.light)
+		dark += fmt.Sprintf(".c%d{fill:%s}.s%[1]d{stroke:%[2]s}", i, colour.dark)
 	}
 	return "<style>text{font:11px system-ui,sans-serif;fill:#24292f}.title{font-size:14px;font-weight:600}" +
 		".group{text-anchor:end}.unit{text-anchor:middle}line{stroke:#24292f;stroke-dasharray:3 3}" + light +

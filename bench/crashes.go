@@ -16,7 +16,8 @@ const (
 // crash describes one row of the table "crashes".
 type crash struct {
 	setup
-	clients, rounds int
+	kind   string // of its job
+	rounds int
 }
 
 var (
@@ -25,34 +26,36 @@ var (
 		{name: "tls", title: "TLS"},
 		{name: "shards", title: "32 shards"},
 		{name: "leases", title: "leases"},
-		{name: "clients", title: "TLS and 1,000 clients"},
+		{name: "etcd", title: "etcd"},
 	}
 	crashes = map[string]crash{
-		"plain":   {setup{}, 1, 20},
-		"tls":     {setup{tls: true}, 1, 20},
-		"shards":  {setup{shards: 32}, 1, 20},
-		"leases":  {setup{leases: true}, 1, roundsMin},
-		"clients": {setup{tls: true}, 1000, 1}, // Its handshakes can keep a small machine busy for many seconds.
+		"plain":  {setup{}, "store", 20},
+		"tls":    {setup{tls: true}, "store", 20},
+		"shards": {setup{shards: 32}, "shards", 20},
+		"leases": {setup{leases: true}, "store", roundsMin},
+		"etcd":   {setup{}, "etcd", 3},
 	}
 )
 
-// measureCrashes kills the leaders of two clusters in turns.
-func measureCrashes(t *trial, from *checkout) (cells [][]string, failures error) {
-	rows, rowErr := choose("row", crashRows, t.rows)
-	sites, err := t.chooseSites(from)
-	if err = cmp.Or(rowErr, err); err != nil {
+// measureCrashes kills the leader of each build in turns.
+func measureCrashes(t *trial, _ *checkout) (cells [][]string, failures error) {
+	sites := t.pairedSites()
+	rows, err := choose("row", crashRows, t.rows)
+	if err != nil {
 		return nil, err
 	}
-	cells = [][]string{append(seriesHeading("longest call", sites), "failed calls", "rounds")}
+	heading := seriesHeading("", sites)
+	heading[1] = "longest call"
+	cells = [][]string{append(heading, "pause of writes", "failed calls", "rounds")}
 	for _, r := range rows {
 		c := crashes[r.name]
 		c.rounds = cmp.Or(t.rounds, c.rounds)
 		line := notMeasured(len(cells[0]), r.title)
 		failures = errors.Join(failures, t.inTrial(t.name+"-"+r.name, func(in *trial) error {
 			return c.deployAll(in, sites, nil, func(all []*deployment) error {
-				longest, failedCalls, err := c.takeRounds(all)
+				longest, pause, failedCalls, err := c.takeRounds(all)
 				if err == nil {
-					line = append(longest.cells(r.title, formatMillis), fmt.Sprint(failedCalls), fmt.Sprint(c.rounds))
+					line = append(longest.cells(r.title, formatMillis), formatMillis(median(pause[0])), fmt.Sprint(failedCalls), fmt.Sprint(c.rounds))
 				}
 				return err
 			})
@@ -67,31 +70,28 @@ func (c crash) deployAll(in *trial, sites []site, running []*deployment, work fu
 	if len(sites) == 0 {
 		return work(running)
 	}
-	j := steadyJob("store", crashesRate)
-	j.Connections = c.clients
-	if c.shards > 0 {
-		j.Kind = "shards"
-	}
+	j := steadyJob(c.kind, crashesRate)
 	return site{in, sites[0].from, sites[0].system}.deploy(j, c.setup, func(d *deployment) error {
 		return c.deployAll(in, sites[1:], append(running, d), work)
 	})
 }
 
-func (c crash) takeRounds(all []*deployment) (longest series, failedCalls int, err error) {
-	longest = make(series, len(all))
+func (c crash) takeRounds(all []*deployment) (longest, pause series, failedCalls int, err error) {
+	longest, pause = make(series, len(all)), make(series, len(all))
 	for range c.rounds {
 		for i, d := range all {
 			calls, err := c.killLeader(d)
 			if err != nil {
-				return nil, 0, fmt.Errorf("%s: %w", d.system, err)
+				return nil, nil, 0, fmt.Errorf("%s: %w", d.system, err)
 			}
 			longest[i], failedCalls = append(longest[i], calls.Longest), failedCalls+calls.Failed
+			pause[i] = append(pause[i], calls.Pause)
 		}
 	}
 	for i, d := range all {
 		fmt.Printf("%s, %s: the longest calls took %.3f s\n", d.name, d.system, longest[i])
 	}
-	return longest, failedCalls, nil
+	return longest, pause, failedCalls, nil
 }
 
 // killLeader also starts the server again, so that the next turn finds an idle machine.
@@ -102,7 +102,9 @@ func (c crash) killLeader(d *deployment) (calls period, err error) {
 	}
 	calls, err = d.callDuring(crashMargin, func() error {
 		err := d.stop(before.leader, syscall.SIGKILL)
-		time.Sleep(time.Duration(c.clients) * time.Second / crashesRate) // Each client then has found the new leader.
+		if c.kind == "etcd" { // Its client repeats no write, so only a new one can end the pause.
+			time.Sleep(eventTime)
+		}
 		return err
 	})
 	if err = cmp.Or(err, d.start(before.leader)); err != nil {

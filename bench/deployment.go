@@ -22,7 +22,7 @@ import (
 )
 
 // stepTimeout ends a step of an operator that hangs.
-const stepTimeout = 90 * time.Second
+const stepTimeout = 4 * time.Minute
 
 // deployment is three servers that can be stopped and started, and a worker that calls them at a steady rate. Servers are
 // numbered from 0.
@@ -31,6 +31,8 @@ type deployment struct {
 	job     job // of the caller; its kind also selects the servers
 	servers processes
 	caller  *process
+	timeout time.Duration // replaces stepTimeout
+	starts  []float64     // the seconds until each restarted server was ready
 
 	config *config.Config // nil for etcd
 	client *client.Client
@@ -93,7 +95,7 @@ func (d *deployment) prepareEtcd() (err error) {
 	return err
 }
 
-func (d *deployment) prepareOarlock(with setup) (err error) {
+func (d *deployment) prepareOarlock(with setup, changes ...func(*config.Config)) (err error) {
 	if d.job.Records == 0 {
 		if err := d.from.build(d.ctx, &d.from.oarlock, "oarlock", ".", "./cmd/oarlock"); err != nil {
 			return err
@@ -101,6 +103,12 @@ func (d *deployment) prepareOarlock(with setup) (err error) {
 	}
 	var certsErr error
 	d.config, err = d.newConfig(func(c *config.Config) {
+		for _, change := range changes {
+			change(c)
+		}
+		if d.job.Disk {
+			withTables.selectDisk(c)
+		}
 		if with.leases {
 			c.Timing.ClockDriftPPM = 200
 		}
@@ -190,7 +198,7 @@ func (d *deployment) stop(server int, with syscall.Signal) error {
 	select {
 	case <-p.ended:
 		return nil
-	case <-time.After(callTimeout):
+	case <-time.After(stepTimeout):
 		return p.failure(errors.New("it does not stop"))
 	}
 }
@@ -201,19 +209,21 @@ func (d *deployment) restartAll() error {
 		if err := d.stop(server, syscall.SIGTERM); err != nil {
 			return err
 		}
+		began := time.Now()
 		if err := d.start(server); err != nil {
 			return err
 		}
 		if _, err := d.awaitReady(); err != nil {
 			return err
 		}
+		d.starts = append(d.starts, time.Since(began).Seconds())
 	}
 	return nil
 }
 
 // step runs a step of an operator.
 func (d *deployment) step(do func(context.Context) error) error {
-	ctx, cancel := context.WithTimeout(d.ctx, stepTimeout)
+	ctx, cancel := context.WithTimeout(d.ctx, cmp.Or(d.timeout, stepTimeout))
 	defer cancel()
 	return do(ctx)
 }
@@ -227,6 +237,42 @@ func (d *deployment) backUp(ctx context.Context) error {
 		return err
 	}
 	return errors.Join(writeSynced(d.path("backup"), stream), stream.Close())
+}
+
+func (d *deployment) takeSnapshots(ctx context.Context) error {
+	for _, m := range d.config.Members {
+		if _, err := d.client.TakeSnapshot(ctx, m.Address); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (d *deployment) checkStates(ctx context.Context) error {
+	result, err := d.client.Check(ctx, client.CheckNow)
+	if err == nil && !result.Agrees() {
+		err = fmt.Errorf("the replicas do not agree: %+v", result)
+	}
+	return err
+}
+
+// peakBytes returns the largest resident set that a server has had since its start.
+func (d *deployment) peakBytes() (peak int64, err error) {
+	var m meter
+	for _, server := range d.servers {
+		peak = max(peak, m.usage(processes{server}).peakBytes)
+	}
+	return peak, m.err
+}
+
+// withLogs ends the servers, and adds their logs to an error.
+func (d *deployment) withLogs(err error) error {
+	for _, p := range d.servers {
+		if p != nil {
+			err = p.failure(err)
+		}
+	}
+	return err
 }
 
 // replica is what one server reports of one group.
@@ -277,9 +323,7 @@ func (d *deployment) awaitReady() (l leadership, err error) {
 		})
 	})
 	if err != nil {
-		for _, p := range d.servers {
-			err = p.failure(err)
-		}
+		err = d.withLogs(err)
 	}
 	return l, err
 }

@@ -4,13 +4,17 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
+	"math/rand/v2"
 	"net/netip"
 	"os/signal"
+	"slices"
 	"syscall"
 	"time"
 
 	"github.com/oarlock/oarlock"
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/config"
 )
 
 // The fleet is an application with many records. Its second release adds the field Place to each record, as
@@ -36,19 +40,48 @@ type (
 	renameAt struct{ Key, Name, Place string }
 )
 
+// devices is a state that has its records in a map or in a table.
+type devices[D any] interface {
+	get(key string) D
+	put(key string, d D)
+	size() int
+}
+
+func (s *fleet[D]) get(key string) D    { return s.Devices[key] }
+func (s *fleet[D]) put(key string, d D) { s.Devices[key] = d }
+func (s *fleet[D]) size() int           { return len(s.Devices) }
+
+// withTables is set by fleet_table.go. The compared release has no tables, and is built without that file.
+var withTables struct {
+	newMachine func(upgraded bool) oarlock.StateMachine
+	selectDisk func(*config.Config)
+	attachDisk func(machine oarlock.StateMachine, dir string) (io.Closer, error)
+}
+
+var (
+	goMap    = system{name: "map", title: "Go map", start: fleetServers("map")}
+	goTable  = system{name: "table", title: "Go table", start: fleetServers("table"), unreleased: true}
+	goDisk   = system{name: "disk", title: "Go table on disk", start: fleetServers("disk"), unreleased: true}
+	goFleets = []system{goMap, goTable, goDisk}
+)
+
 // growthMax is the number of records that one command adds.
 const growthMax = 10_000
 
-var (
-	firstFleet = oarlock.NewModel(&fleet[device]{map[string]device{}}, func(s *fleet[device], _ oarlock.Entry, c rename) (bool, error) {
-		d := s.Devices[c.Key]
+// Callers also use these for a table, which has the same commands and queries.
+var firstFleet, growFleet, deviceName = firstRelease(&fleet[device]{map[string]device{}})
+
+func firstRelease[S devices[device]](empty S) (*oarlock.Model[S, rename, bool], *oarlock.Command[S, int, int], *oarlock.Query[string, string]) {
+	model := oarlock.NewModel(empty, func(s S, _ oarlock.Entry, c rename) (bool, error) {
+		d := s.get(c.Key)
 		d.Name = c.Name
-		s.Devices[c.Key] = d
+		s.put(c.Key, d)
 		return true, nil
 	}).Named("fleet").Strict()
-	growFleet  = oarlock.NewCommand(firstFleet, "grow", growWith(newDevice))
-	deviceName = oarlock.NewQuery(firstFleet, "name", func(s *fleet[device], key string) (string, error) { return s.Devices[key].Name, nil })
-)
+	grow := oarlock.NewCommand(model, "grow", growWith[S](newDevice))
+	name := oarlock.NewQuery(model, "name", func(s S, key string) (string, error) { return s.get(key).Name, nil })
+	return model, grow, name
+}
 
 func newDevice(n int) device {
 	return device{
@@ -59,56 +92,53 @@ func newDevice(n int) device {
 }
 
 // growWith returns a command that adds records towards a total, and returns their number.
-func growWith[D any](create func(n int) D) func(*fleet[D], oarlock.Entry, int) (int, error) {
-	return func(s *fleet[D], _ oarlock.Entry, total int) (int, error) {
-		for n, end := len(s.Devices), min(total, len(s.Devices)+growthMax); n < end; n++ {
-			s.Devices[storeKey(n)] = create(n)
+func growWith[S devices[D], D any](create func(n int) D) func(S, oarlock.Entry, int) (int, error) {
+	return func(s S, _ oarlock.Entry, total int) (int, error) {
+		for n, end := s.size(), min(total, s.size()+growthMax); n < end; n++ {
+			s.put(storeKey(n), create(n))
 		}
-		return len(s.Devices), nil
+		return s.size(), nil
 	}
 }
 
-type placedFleet = oarlock.Model[*fleet[placedDevice], renameAt, bool]
+var secondFleet = secondRelease(&fleet[placedDevice]{map[string]placedDevice{}})
 
-func secondFleet() (*placedFleet, error) {
-	apply := func(writesPlace bool) func(*fleet[placedDevice], oarlock.Entry, renameAt) (bool, error) {
-		return func(s *fleet[placedDevice], _ oarlock.Entry, c renameAt) (bool, error) {
-			d := s.Devices[c.Key]
+func secondRelease[S devices[placedDevice]](empty S) *oarlock.Model[S, renameAt, bool] {
+	apply := func(writesPlace bool) func(S, oarlock.Entry, renameAt) (bool, error) {
+		return func(s S, _ oarlock.Entry, c renameAt) (bool, error) {
+			d := s.get(c.Key)
 			d.Name = c.Name
 			if writesPlace {
 				d.Place = c.Place
 			}
-			s.Devices[c.Key] = d
+			s.put(c.Key, d)
 			return true, nil
 		}
 	}
-	model := oarlock.NewModel(&fleet[placedDevice]{map[string]placedDevice{}}, apply(false)).Named("fleet").Strict().Version(2, nil, apply(true))
-	oarlock.NewCommand(model, "grow", growWith(func(n int) placedDevice {
+	model := oarlock.NewModel(empty, apply(false)).Named("fleet").Strict().Version(2, nil, apply(true))
+	oarlock.NewCommand(model, "grow", growWith[S](func(n int) placedDevice {
 		d := newDevice(n)
 		return placedDevice{Address: d.Address, Name: d.Name, Owner: d.Owner, Seen: d.Seen, Tags: d.Tags}
 	}))
-	oarlock.NewQuery(model, "name", func(s *fleet[placedDevice], key string) (string, error) { return s.Devices[key].Name, nil })
-	// This file must also compile with the compared release.
-	showing, ok := any(model).(interface{ ShowInactiveFields() *placedFleet })
-	if !ok {
-		return nil, errors.New("this oarlock lacks Model.ShowInactiveFields")
+	oarlock.NewQuery(model, "name", func(s S, key string) (string, error) { return s.get(key).Name, nil })
+	return model.ShowInactiveFields()
+}
+
+func (j job) newFleet() oarlock.StateMachine {
+	switch {
+	case j.Table:
+		return withTables.newMachine(j.Upgraded)
+	case j.Upgraded:
+		return secondFleet.New()
 	}
-	return showing.ShowInactiveFields(), nil
+	return firstFleet.New()
 }
 
 // serveFleet runs one server until SIGTERM.
 func (j job) serveFleet() error {
 	running, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
-	machine := firstFleet.New()
-	if j.Upgraded {
-		model, err := secondFleet()
-		if err != nil {
-			return err
-		}
-		machine = model.New()
-	}
-	n, err := oarlock.Open(j.Path, j.IDs[0], machine)
+	n, err := oarlock.Open(j.Path, j.IDs[0], j.newFleet())
 	if err != nil {
 		return err
 	}
@@ -136,19 +166,41 @@ func (j job) connectFleet() (store, error) {
 	s.put = func(ctx context.Context, key string, name []byte) error {
 		return failed(firstFleet.Propose(ctx, c, rename{key, string(name)}))
 	}
-	if j.Upgraded && err == nil {
-		s.put, err = renameWithPlace(c)
+	if j.Upgraded {
+		s.put = renameWithPlace(c)
 	}
 	return s, err
 }
 
-func renameWithPlace(c *client.Client) (func(ctx context.Context, key string, name []byte) error, error) {
-	model, err := secondFleet()
+func renameWithPlace(c *client.Client) func(ctx context.Context, key string, name []byte) error {
 	return func(ctx context.Context, key string, name []byte) error {
-		_, err := model.Propose(ctx, c, renameAt{Key: key, Name: string(name), Place: "hall"})
+		_, err := secondFleet.Propose(ctx, c, renameAt{Key: key, Name: string(name), Place: "hall"})
 		if errors.Is(err, oarlock.ErrRejected) { // Place is not active yet.
-			_, err = model.Propose(ctx, c, renameAt{Key: key, Name: string(name)})
+			_, err = secondFleet.Propose(ctx, c, renameAt{Key: key, Name: string(name)})
 		}
 		return err
-	}, err
+	}
+}
+
+// fleetServers fills three servers, and starts a worker that renames random devices.
+func fleetServers(form string) starter {
+	return func(s site, c *cluster, l load) error {
+		return s.deploy(s.steadyJobOf(form), setup{}, func(d *deployment) (err error) {
+			if err := errors.Join(d.caller.finish(), failed(d.awaitReady()), d.step(d.takeSnapshots)); err != nil {
+				return err
+			}
+			s.running = slices.DeleteFunc(s.running, func(p *process) bool { return p == d.caller })
+			c.servers = d.servers
+			c.worker, err = s.startWorker(s.system, job{Kind: "fleet-writes", Path: d.job.Path, Records: d.job.Records, load: l})
+			return err
+		})
+	}
+}
+
+func (j job) renameDevices() (target, error) {
+	s, err := j.connectFleet()
+	call := func(int, []byte) error {
+		return s.put(context.Background(), storeKey(rand.IntN(j.Records)), fmt.Append(nil, "device number ", rand.IntN(j.Records)))
+	}
+	return target{call: call, close: s.close}, err
 }

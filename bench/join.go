@@ -51,13 +51,7 @@ func measureJoin(t *trial, from *checkout) (cells [][]string, err error) {
 	ctx, cancel := context.WithTimeout(t.ctx, joinTimeout)
 	defer cancel()
 	j := &join{ctx: ctx, keys: t.stateMiB << 20 / joinValueBytes}
-	j.nodes, err = site{t, from, "oarlock"}.startNodes(func(c *config.Config) {
-		c.KV.Storage = config.KVDisk
-		if t.stateMiB < fullLogStateMiB { // Shrink the log too, or the new member would replay it and need no snapshot.
-			c.Snapshots.LogBytes = c.Snapshots.LogBytes / fullLogStateMiB * t.stateMiB
-			c.Snapshots.KeepBytes = c.Snapshots.KeepBytes / fullLogStateMiB * t.stateMiB
-		}
-	})
+	j.nodes, err = site{t, from, "oarlock"}.startNodes(t.shrinkLog, func(c *config.Config) { c.KV.Storage = config.KVDisk })
 	if err != nil {
 		return nil, err
 	}
@@ -73,6 +67,14 @@ func measureJoin(t *trial, from *checkout) (cells [][]string, err error) {
 		return nil, err
 	}
 	return j.compareJoins(fill)
+}
+
+// shrinkLog keeps the log below the size of the state. Otherwise a new member would replay it, and need no snapshot.
+func (b *bench) shrinkLog(c *config.Config) {
+	if b.stateMiB < fullLogStateMiB {
+		c.Snapshots.LogBytes = c.Snapshots.LogBytes / fullLogStateMiB * b.stateMiB
+		c.Snapshots.KeepBytes = c.Snapshots.KeepBytes / fullLogStateMiB * b.stateMiB
+	}
 }
 
 // compareJoins returns the table, whose first row is fill.

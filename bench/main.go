@@ -21,8 +21,8 @@ import (
 type bench struct {
 	ctx           context.Context // ends all child processes
 	dir           string          // holds all data files
-	own, before   *checkout       // before is nil without -against
-	release       *checkout       // nil until a system needs it
+	own, before   *checkout       // before is nil without -against or -release
+	release       bool            // before is the release
 	rows, systems []string
 	time, turn    time.Duration
 	profiles      string
@@ -31,6 +31,7 @@ type bench struct {
 	writers       int
 	idleShards    int
 	objects       int
+	records       int
 	rounds        int
 }
 
@@ -59,7 +60,13 @@ func run(args []string) (err error) {
 	var stop context.CancelFunc
 	b.ctx, stop = signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
 	defer stop()
-	return errors.Join(b.runTables(chosen), os.RemoveAll(b.dir))
+	if b.release {
+		err = b.prepareRelease(b.before.root)
+	}
+	if err == nil {
+		err = b.runTables(chosen)
+	}
+	return errors.Join(err, os.RemoveAll(b.dir))
 }
 
 func (b *bench) flags() *flag.FlagSet {
@@ -67,18 +74,20 @@ func (b *bench) flags() *flag.FlagSet {
 	f.Func("rows", "measure only the rows in this comma-separated `list`", func(s string) error { b.rows = strings.Split(s, ","); return nil })
 	f.Func("systems", "run only the systems in this comma-separated `list`", func(s string) error { b.systems = strings.Split(s, ","); return nil })
 	f.Func("against", "compare with the oarlock in this `checkout`", func(s string) error { b.before = &checkout{root: s}; return nil })
+	f.BoolVar(&b.release, "release", false, "compare with release "+releaseVersion)
 	f.DurationVar(&b.time, "time", 0, "time for each system in each row (default: 5s in most rows)")
 	f.DurationVar(&b.turn, "turn", 0, "measured time of a turn (default: 100ms in most tables)")
 	f.StringVar(&b.profiles, "profile", "", "write CPU and allocation profiles to this `directory`")
 	f.BoolVar(&b.write, "write", false, "write each finished table to its page in docs, and to README.md")
-	f.Int64Var(&b.stateMiB, "state", 1024, "size of the state in MiB (table join)")
+	f.Int64Var(&b.stateMiB, "state", 1024, "size of the state in MiB (tables join and capacity)")
 	f.IntVar(&b.writers, "writers", 4, "clients that write during the second join (table join)")
 	f.IntVar(&b.idleShards, "shards", 1024, "number of shards (table idle)")
-	f.IntVar(&b.objects, "objects", 100_000, "number of objects (table state); a model has ten times as many (tables pauses and records)")
-	f.IntVar(&b.rounds, "rounds", 0, "number of rounds (tables crashes and records; default: up to 20)")
+	f.IntVar(&b.objects, "objects", 100_000, "number of objects in a Python dict")
+	f.IntVar(&b.records, "records", 1_000_000, "number of records in a Go map, and in a table")
+	f.IntVar(&b.rounds, "rounds", 0, "number of rounds (table crashes; default: up to 20)")
 	f.Usage = func() {
 		rows := [][]string{{"table", "rows", "systems"}}
-		for _, t := range tables {
+		for _, t := range slices.Concat(tables, unpublished) {
 			rows = append(rows, []string{t.name, strings.Join(names(t.rows), ","), strings.Join(names(t.systems), ",")})
 		}
 		fmt.Fprintf(f.Output(), "usage: sh scripts/bench.sh [TABLE...] [flags]\n\n%s\n", textTable(rows))
@@ -98,13 +107,23 @@ func (b *bench) parse(args []string) ([]table, error) {
 			break
 		}
 	}
-	if b.time < 0 || b.turn < 0 || b.writers < 0 || b.rounds < 0 || b.stateMiB < 1 || b.idleShards < 1 || b.objects < 1 {
-		return nil, errors.New("-time, -turn, -writers and -rounds must not be negative, and -state, -shards and -objects must be positive")
+	if b.time < 0 || b.turn < 0 || b.writers < 0 || b.rounds < 0 || b.stateMiB < 1 || b.idleShards < 1 || b.objects < 1 || b.records < 1 {
+		return nil, errors.New("-time, -turn, -writers and -rounds must not be negative, and -state, -shards, -objects and -records must be positive")
+	}
+	if b.release {
+		if b.before != nil {
+			return nil, errors.New("-release cannot be combined with -against")
+		}
+		b.before = b.releaseCheckout()
 	}
 	if b.write && (b.rows != nil || b.systems != nil || b.before != nil || b.profiles != "" || b.turn != 0) {
-		return nil, errors.New("-write cannot be combined with -rows, -systems, -against, -profile or -turn")
+		return nil, errors.New("-write cannot be combined with -rows, -systems, -against, -release, -profile or -turn")
 	}
-	chosen, err := choose("table", tables, wanted)
+	available := tables
+	if wanted != nil && !b.write && b.before == nil {
+		available = slices.Concat(tables, unpublished)
+	}
+	chosen, err := choose("table", available, wanted)
 	for i := 0; i < len(chosen) && err == nil; i++ {
 		chosen[i], err = b.narrow(chosen[i])
 	}
@@ -136,7 +155,7 @@ func (b *bench) narrow(t table) (_ table, err error) {
 	if t.systems, err = choose("system", t.systems, b.systems); err != nil || t.once != nil {
 		return t, err
 	}
-	if b.before != nil {
+	if b.before != nil && (!b.release || !t.systems[0].unreleased) {
 		if b.systems == nil {
 			t.systems = t.systems[:1]
 		}
@@ -221,8 +240,8 @@ func (b *bench) runTable(t table) (string, error) {
 		page = filepath.Join(b.own.root, t.page)
 	}
 	err = errors.Join(err, rewriteSection(page, t.name, markdown+"\n"+machine))
-	if t.headline {
-		err = errors.Join(err, writeHeadline(b.own.root, t, results))
+	if t.readme != nil {
+		err = errors.Join(err, t.readme(b.own.root, t, results))
 	}
 	return markdown, err
 }
@@ -280,7 +299,7 @@ func (b *bench) measureOnce(t table) (cells [][]string, err error) {
 			return err
 		})
 	}
-	if err = measure(b.own, ""); err == nil && b.before != nil {
+	if err = measure(b.own, ""); err == nil && b.before != nil && !t.paired {
 		err = measure(b.before, "before-")
 	}
 	return cells, err

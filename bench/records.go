@@ -2,98 +2,208 @@ package main
 
 import (
 	"bufio"
+	"bytes"
 	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"os"
+	"path/filepath"
 	"runtime"
+	"slices"
 	"time"
 
 	"github.com/oarlock/oarlock"
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/statemachine"
 )
 
-// recordsPerObject is how many more records a model has than a Python class has objects.
-const recordsPerObject = 10
+const (
+	recordsRounds = 5
+	// plotSection is the section of the page that shows plotFile.
+	plotSection = "plot"
+	plotFile    = "performance-pauses.svg"
+)
 
-// measureRecords lets a process of each system hash a large model and take a snapshot of it, in turns.
+var blockingSteps = []string{"snapshot", "state check", "activation"}
+
+// recordsCost has times in seconds.
+type recordsCost struct {
+	Blocks  [3]float64 // for each of blockingSteps
+	Restore float64
+}
+
+// measureRecords times each form of the fleet at three sizes, without a server.
 func measureRecords(t *trial, from *checkout) ([][]string, error) {
-	sites, err := t.chooseSites(from)
+	systems, err := t.chooseSystems(goFleets, from)
 	if err != nil {
 		return nil, err
 	}
-	records, workers := recordsPerObject*t.objects, make(processes, len(sites))
-	for i, s := range sites {
-		if workers[i], err = s.startWorker(s.system, job{Kind: "fleet-walks", Records: records}); err == nil {
-			err = workers[i].ask(new(stateCost)) // It waits for the records, and is the warm-up.
-		}
-		if err != nil {
-			return nil, err
-		}
-	}
-	snapshots, hashes, peaks := make(series, len(sites)), make(series, len(sites)), make(series, len(sites))
-	var cost stateCost
-	for range cmp.Or(t.rounds, roundsMin) {
-		for i, p := range workers {
-			if err := p.ask(&cost); err != nil {
-				return nil, err
+	sizes := []int{max(1, t.records/100), max(1, t.records/10), t.records}
+	picture := plot{title: "How long commands wait, by the number of records", panels: blockingSteps, sizes: sizes}
+	cells := [][]string{slices.Concat([]string{"state", "records"}, blockingSteps, []string{"restore (÷ map)"})}
+	mapRestores := map[int]float64{}
+	for _, s := range systems {
+		var smaller recordsCost
+		line := plotLine{label: s.title, seconds: make([][]float64, len(blockingSteps))}
+		for _, size := range sizes {
+			cost, err := t.timeRecords(from, s, size)
+			if err != nil {
+				return cells, err
 			}
-			snapshots[i], hashes[i] = append(snapshots[i], cost.Snapshot), append(hashes[i], cost.Hash)
+			row := []string{s.title, formatCount(float64(size))}
+			for step, took := range cost.Blocks {
+				row = append(row, formatMillis(took)+formatRatio(took, smaller.Blocks[step]))
+				line.seconds[step] = append(line.seconds[step], took)
+			}
+			cells = append(cells, append(row, formatMillis(cost.Restore)+formatRatio(cost.Restore, mapRestores[size])))
+			if s.name == goMap.name {
+				mapRestores[size] = cost.Restore
+			}
+			smaller = cost
 		}
+		picture.lines = append(picture.lines, line)
 	}
-	var m meter
-	for i, p := range workers {
-		peaks[i] = []float64{float64(m.usage(processes{p}).peakBytes)}
+	if !t.write {
+		return cells, nil
 	}
-	formatPeak := func(bytes float64) string { return formatMemory(int64(bytes), cost.StateBytes) }
-	return [][]string{
-		seriesHeading(formatCount(float64(records))+" records", sites),
-		snapshots.cells("pause of a snapshot", formatMillis),
-		hashes.cells("pause of a hash", formatMillis),
-		peaks.cells("peak memory (÷ state)", formatPeak),
-	}, m.err
+	if err := os.WriteFile(filepath.Join(filepath.Dir(t.page()), plotFile), []byte(picture.svg()), 0o644); err != nil {
+		return cells, err
+	}
+	return cells, rewriteSection(t.page(), plotSection, fmt.Sprintf("![%s](%s)", picture.title, plotFile))
 }
 
-// filledFleet returns a state machine with that many records, and the size of their live heap.
-func filledFleet(records int) (machine oarlock.StateMachine, bytes int64) {
-	live := func() int64 {
-		var memory runtime.MemStats
-		runtime.GC()
-		runtime.ReadMemStats(&memory)
-		return int64(memory.HeapAlloc)
-	}
-	before := live()
-	machine = firstFleet.NewWith(func(s *fleet[device]) {
-		for n := range records {
-			s.Devices[storeKey(n)] = newDevice(n)
-		}
-	})
-	return machine, live() - before
-}
-
-// walkFleet answers each line of input with a stateCost. Snapshot is only the part for which commands wait.
-func (j job) walkFleet() error {
-	machine, bytes := filledFleet(j.Records)
-	input, output := bufio.NewScanner(os.Stdin), json.NewEncoder(os.Stdout)
-	for input.Scan() {
-		cost, began := stateCost{StateBytes: bytes}, time.Now()
-		machine.(interface{ StateHash() uint64 }).StateHash()
-		cost.Hash = time.Since(began).Seconds()
-
-		began = time.Now()
-		snapshot, err := machine.Snapshot()
-		cost.Snapshot = time.Since(began).Seconds()
+func (t *trial) timeRecords(from *checkout, of system, records int) (cost recordsCost, err error) {
+	err = t.inTrial(t.name+"-"+of.name, func(in *trial) error {
+		j := t.steadyJobOf(of.name)
+		j.Kind = "fleet-walks"
+		j.Path, j.Records = in.data, records
+		p, err := site{in, from, of.name}.startWorker(of.name, j)
 		if err != nil {
 			return err
 		}
-		if err := errors.Join(failed(snapshot.WriteTo(io.Discard)), snapshot.Close()); err != nil {
-			return fmt.Errorf("write the snapshot: %w", err)
+		if err := p.output.Decode(&cost); err != nil { // No timeout suits every size.
+			return p.failure(err)
 		}
-		runtime.GC() // Otherwise a collection could run during the other system's turn.
-		if err := output.Encode(cost); err != nil {
+		return p.finish()
+	})
+	return cost, err
+}
+
+type fleetMachine interface {
+	statemachine.StateMachine
+	statemachine.Typed
+	statemachine.Hasher
+	statemachine.Versioned
+}
+
+// walkFleet prints a recordsCost, and ends with its input. It makes the calls of a server: the first release fills a
+// state and saves it, and the second restores it and activates its new field.
+func (j job) walkFleet() error {
+	var cost recordsCost
+	path := filepath.Join(j.Path, "snapshot")
+	active := statemachine.Schema{Level: wire.LevelMax}
+	err := j.withMachine(func(m fleetMachine) error {
+		active.Items = m.Schema()
+		if err := cmp.Or(m.SetSchema(statemachine.Schema{Legacy: true}), m.ChangeSchema(active.Items), m.SetSchema(active)); err != nil {
 			return err
 		}
+		for count := 0; count < j.Records; count += growthMax {
+			m.Apply(oarlock.Entry{Command: growFleet.Encode(j.Records)})
+		}
+		return cmp.Or(cost.timeWalks(m), saveSnapshot(m, path))
+	})
+	if err != nil {
+		return err
 	}
-	return input.Err()
+	j.Upgraded = true
+	err = j.withMachine(func(m fleetMachine) error {
+		return cmp.Or(cost.timeUpgrade(m, active, path), checkLastRecord(m, j.Records))
+	})
+	if err != nil {
+		return err
+	}
+	return cmp.Or(json.NewEncoder(os.Stdout).Encode(cost), failed(io.Copy(io.Discard, os.Stdin)))
+}
+
+func (j job) withMachine(work func(fleetMachine) error) error {
+	m := j.newFleet().(fleetMachine)
+	m.SetVersion(1)
+	if !j.Disk {
+		return work(m)
+	}
+	dir, err := os.MkdirTemp(j.Path, "rows")
+	if err != nil {
+		return err
+	}
+	database, err := withTables.attachDisk(m, dir)
+	if err != nil {
+		return err
+	}
+	return errors.Join(work(m), m.(io.Closer).Close(), database.Close())
+}
+
+// secondsAfterWrite times work on a state that has just changed, so that no earlier result can serve.
+func secondsAfterWrite(m fleetMachine, work func()) float64 {
+	m.Apply(oarlock.Entry{Command: firstFleet.Encode(rename{"changing", time.Now().String()})})
+	began := time.Now()
+	work()
+	return time.Since(began).Seconds()
+}
+
+func (c *recordsCost) timeWalks(m fleetMachine) (err error) {
+	var snapshots, hashes []float64
+	runtime.GC()
+	for range recordsRounds {
+		var snapshot oarlock.Snapshot
+		snapshots = append(snapshots, secondsAfterWrite(m, func() { snapshot, err = m.Snapshot() }))
+		if err != nil {
+			return err
+		}
+		if err := snapshot.Close(); err != nil {
+			return err
+		}
+		hashes = append(hashes, secondsAfterWrite(m, func() { m.StateHash() }))
+	}
+	c.Blocks[0], c.Blocks[1] = median(snapshots), median(hashes)
+	return nil
+}
+
+func saveSnapshot(m fleetMachine, path string) error {
+	snapshot, err := m.Snapshot()
+	if err != nil {
+		return err
+	}
+	file, err := os.Create(path)
+	if err != nil {
+		return errors.Join(err, snapshot.Close())
+	}
+	buffered := bufio.NewWriter(file)
+	return errors.Join(failed(snapshot.WriteTo(buffered)), buffered.Flush(), file.Sync(), file.Close(), snapshot.Close())
+}
+
+func (c *recordsCost) timeUpgrade(m fleetMachine, active statemachine.Schema, path string) error {
+	file, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	runtime.GC()
+	began := time.Now()
+	if err := errors.Join(m.SetSchema(active), m.Restore(bufio.NewReader(file)), m.SetSchema(active), file.Close()); err != nil {
+		return err
+	}
+	c.Restore = time.Since(began).Seconds()
+	runtime.GC()
+	c.Blocks[2] = secondsAfterWrite(m, func() { err = m.ChangeSchema(m.Schema()) })
+	return err
+}
+
+// checkLastRecord keeps a state that has refused its records from looking fast.
+func checkLastRecord(m fleetMachine, records int) error {
+	answer, err := m.Query(deviceName.Encode(storeKey(records - 1)))
+	if err == nil && !bytes.Contains(answer, []byte(newDevice(records-1).Name)) {
+		err = fmt.Errorf("the last record is missing: %q", answer)
+	}
+	return err
 }

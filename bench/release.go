@@ -7,66 +7,52 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
+	"slices"
 )
 
-// The tables compare with this release. internal/compat/releases.txt has its commit.
+// The flag -release compares with this release. internal/compat/releases.txt has its commit.
 const (
-	releaseVersion = "0.6.0"
-	releaseCommit  = "337b9fb0"
+	releaseVersion = "0.7.0"
+	releaseCommit  = "3362cf49"
 )
 
-// released returns a system whose servers, client, C library and Python package are those of the release.
-func released(start starter) system {
-	return system{name: "release", title: releaseVersion, start: func(s site, c *cluster, l load) (err error) {
-		if s.from, err = s.releaseCheckout(); err != nil {
-			return err
-		}
-		return start(s, c, l)
-	}}
+func (b *bench) releaseCheckout() *checkout {
+	return &checkout{root: filepath.Join(b.own.root, "build/bench", releaseVersion+"-"+runtime.Version())}
 }
 
-// ownAndRelease are the systems of a table that has a series for each.
-var ownAndRelease = []system{{name: "oarlock"}, {name: "release"}}
-
-func toRelease(of string) ratio {
-	return ratio{title: "÷ " + releaseVersion, of: of, to: []string{"release"}}
+// chooseSystems applies -systems, and leaves out those that a checkout lacks.
+func (b *bench) chooseSystems(all []system, from *checkout) ([]system, error) {
+	chosen, err := choose("system", all, b.systems)
+	return slices.DeleteFunc(chosen, func(s system) bool { return s.unreleased && b.release && from == b.before }), err
 }
 
-// chooseSites applies -systems to ownAndRelease.
-func (t *trial) chooseSites(from *checkout) (sites []site, err error) {
-	systems, err := choose("system", ownAndRelease, t.systems)
-	for i := 0; i < len(systems) && err == nil; i++ {
-		sites = append(sites, site{t, from, systems[i].name})
-		if systems[i].name == "release" {
-			sites[i].from, err = t.releaseCheckout()
-		}
+// pairedSites returns the builds of a table that lets them take turns by itself.
+func (t *trial) pairedSites() []site {
+	sites := []site{{t, t.own, "oarlock"}}
+	if t.before != nil {
+		sites = append(sites, site{t, t.before, "before"})
 	}
-	return sites, err
+	return sites
 }
 
-// releaseCheckout returns the release with today's benchmark in it, so that both sides of a ratio make the same calls.
+// prepareRelease puts today's benchmark into the release, so that both sides of a ratio make the same calls.
 // The checkout and its C library are kept for later runs with the same Go.
-func (b *bench) releaseCheckout() (*checkout, error) {
-	if b.release != nil {
-		return b.release, nil
-	}
-	root := filepath.Join(b.own.root, "build/bench", releaseVersion+"-"+runtime.Version())
+func (b *bench) prepareRelease(root string) error {
 	_, err := os.Stat(filepath.Join(root, "build/lib/liboarlock.so")) // installRelease creates it last.
 	if errors.Is(err, fs.ErrNotExist) {
 		err = b.installRelease(root)
 	}
 	if err != nil {
-		return nil, err
+		return err
 	}
 	workers := filepath.Join(root, "bench")
 	if err := os.RemoveAll(workers); err != nil {
-		return nil, err
+		return err
 	}
 	if err := os.CopyFS(workers, os.DirFS(filepath.Join(b.own.root, "bench"))); err != nil {
-		return nil, err
+		return err
 	}
-	b.release = &checkout{root: root}
-	return b.release, nil
+	return os.Remove(filepath.Join(workers, "fleet_table.go"))
 }
 
 // installRelease extracts the release from the repository's history, and builds its C library.

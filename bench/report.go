@@ -115,7 +115,21 @@ func formatMemory(bytes, stateBytes int64) string {
 	return fmt.Sprintf("%s (%.1f)", formatMiB(bytes), float64(bytes)/float64(stateBytes))
 }
 
+// formatRatio returns a suffix for a figure, which is empty if base is 0.
+func formatRatio(figure, base float64) string {
+	switch {
+	case base == 0:
+		return ""
+	case figure < base/10:
+		return fmt.Sprintf(" (%.3f)", figure/base)
+	}
+	return fmt.Sprintf(" (%.2f)", figure/base)
+}
+
 func formatMillis(seconds float64) string {
+	if seconds < 0.0001 {
+		return fmt.Sprintf("%.3f ms", 1000*seconds)
+	}
 	if seconds < 0.01 {
 		return fmt.Sprintf("%.1f ms", 1000*seconds)
 	}
@@ -187,6 +201,17 @@ func costCells(title string, clusters []*cluster) [][]string {
 		})
 	}
 	return rows
+}
+
+// writeComparison writes every row of a table to the README, with only the columns on other libraries.
+func writeComparison(root string, t table, results []result) error {
+	t.systems = slices.DeleteFunc(slices.Clone(t.systems), func(s system) bool { return s.name == baseline.name })
+	t.ratios = t.ratios[:1]
+	cells := t.cells(results)
+	for i, line := range cells {
+		cells[i] = line[:len(line)-1] // without the rounds
+	}
+	return rewriteSection(filepath.Join(root, "README.md"), t.name, markdownTable(cells))
 }
 
 // writeHeadline writes the README's chart and sentence from the results of the table "servers".

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"math"
 	"slices"
-	"strings"
 )
 
 func median[T cmp.Ordered](values []T) T { return slices.Sorted(slices.Values(values))[len(values)/2] }
@@ -77,16 +76,16 @@ func (r result) compare(q ratio) (worst estimate) {
 	return worst
 }
 
-// series holds the figure of each round for one system, or for oarlock and the release.
+// series holds the figure of each round for one system, or for two builds.
 type series [][]float64
 
 func seriesHeading(title string, sites []site) []string {
 	heading := []string{title}
 	for _, s := range sites {
-		heading = append(heading, strings.Replace(s.system, "release", releaseVersion, 1))
+		heading = append(heading, s.system)
 	}
 	if len(sites) == 2 {
-		heading = append(heading, "÷ "+releaseVersion)
+		heading = append(heading, "÷ before")
 	}
 	return heading
 }

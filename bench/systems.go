@@ -69,7 +69,10 @@ func (s site) newConfig(changes ...func(*config.Config)) (*config.Config, error)
 	if err := cmp.Or(os.MkdirAll(s.path(""), 0o700), c.Write(s.path("cluster.toml"))); err != nil {
 		return nil, err
 	}
-	return c, cmp.Or(c.Format(1), c.Format(2), c.Format(3))
+	for _, m := range c.Members {
+		err = cmp.Or(err, c.Format(m.ID))
+	}
+	return c, err
 }
 
 // library runs three members of another library in one worker.

@@ -13,12 +13,15 @@ type table struct {
 	ratios     []ratio
 	pace       pace // zero selects usualPace
 	showsCPU   bool // a cell also has the CPU time of a call
-	headline   bool // the README quotes this table
+
+	readme func(root string, t table, results []result) error // writes its part of the README, if it has one
 
 	page string // the page that has this table instead, always with its own line on the machine
 
 	// once measures something that cannot be divided into turns. Such a table uses only the names of its rows and systems.
 	once func(*trial, *checkout) ([][]string, error)
+	// paired means that once also measures the build of -against.
+	paired bool
 }
 
 type row struct {
@@ -48,6 +51,7 @@ type system struct {
 	start       starter
 	from        *checkout // nil selects this checkout
 	ratioOnly   bool      // it has no column, because another table has its figure
+	unreleased  bool      // the compared release lacks it
 }
 
 // ratio is a column that divides one system by the best of some others.
@@ -111,6 +115,8 @@ var (
 	// Groups go quiet about 180 ms after a command. Only a longer lead-in reaches the mix of quiet and awake groups that a
 	// steady load has.
 	groupsPace = pace{lead: 300 * time.Millisecond, turn: 200 * time.Millisecond, time: 10 * time.Second}
+	// With short turns, snapshots and compactions would run mostly between them.
+	fleetPace = pace{lead: 100 * time.Millisecond, turn: time.Second, time: 22 * time.Second}
 
 	oneThread       = newRow("wait1", "commands, 1 thread", load{Clients: 1, Bytes: 8})
 	inFlight        = newRow("async256", "commands, 256 in flight", load{Clients: 256, Bytes: 8, Async: true})
@@ -120,91 +126,91 @@ var (
 
 var tables = []table{
 	{
-		name: "servers", unit: "calls a second", headline: true,
+		name: "servers", unit: "calls a second", readme: writeHeadline,
 		rows: []row{calls("put", 1), calls("put", 256), calls("get", 1), calls("get", 256)},
 		systems: []system{
 			{name: "oarlock", title: "oarlock", start: oarlockServers},
-			released(oarlockServers),
 			{name: "etcd", title: "etcd", start: etcdServers},
 		},
-		ratios: []ratio{{title: "÷ etcd", of: "oarlock", to: []string{"etcd"}}, toRelease("oarlock")},
+		ratios: []ratio{{title: "÷ etcd", of: "oarlock", to: []string{"etcd"}}},
 	},
 	{
-		name: "writes", unit: "writes a second",
-		rows:    []row{writes(128, 1).lasting(12 * time.Second), writes(128, 256), writes(16384, 256)},
-		systems: []system{oarlockLibrary, released(oarlockLibrary.start), baseline, etcdRaft, hashicorp, dragonboat},
-		ratios:  []ratio{toBestPeer, toBaseline, toRelease("oarlock")},
+		name: "writes", unit: "writes a second", readme: writeComparison,
+		rows:    []row{writes(128, 1).lasting(8 * time.Second), writes(128, 256), writes(16384, 256)},
+		systems: []system{oarlockLibrary, baseline, etcdRaft, hashicorp, dragonboat},
+		ratios:  []ratio{toBestPeer, toBaseline},
 	},
 	{
-		name: "reads", unit: "reads a second",
-		rows:    []row{reads(1).lasting(10 * time.Second), reads(256).lasting(10 * time.Second)},
-		systems: []system{oarlockLibrary, released(oarlockLibrary.start), baseline, etcdRaft, dragonboat},
-		ratios:  []ratio{toBestPeer, toBaseline, toRelease("oarlock")},
+		name: "reads", unit: "reads a second", readme: writeComparison,
+		rows:    []row{reads(1).lasting(7 * time.Second), reads(256).lasting(7 * time.Second)},
+		systems: []system{oarlockLibrary, baseline, etcdRaft, dragonboat},
+		ratios:  []ratio{toBestPeer, toBaseline},
 	},
 	{
 		name: "model", unit: "calls a second",
-		rows: []row{calls("write", 256), calls("read", 1), calls("read", 256).lasting(10 * time.Second)},
+		rows: []row{calls("write", 256), calls("read", 1), calls("read", 256)},
 		systems: []system{
 			{name: "model", title: "`Model`", start: embedded("model")},
-			released(embedded("model")),
 			{name: "oarlock", title: "hand-written", start: oarlockLibrary.start, ratioOnly: true},
 		},
-		ratios: []ratio{{title: "÷ hand-written", of: "model", to: []string{"oarlock"}}, toRelease("model")},
+		ratios: []ratio{{title: "÷ hand-written", of: "model", to: []string{"oarlock"}}},
+	},
+	{
+		name: "fleet", unit: "writes a second", pace: fleetPace,
+		rows:    []row{newRow("256", clientsTitle(256), load{Clients: 256})},
+		systems: goFleets,
+		ratios:  []ratio{{title: "table ÷ map", of: "table", to: []string{"map"}}, {title: "on disk ÷ map", of: "disk", to: []string{"map"}}},
 	},
 	{
 		name: "languages", unit: "calls a second",
 		rows:    []row{oneThread, inFlight, oneReader, queriesInFlight},
-		systems: []system{{name: "c", title: "C", start: cCounter}, released(cCounter), {name: "go", title: "Go", start: embedded("server")}},
-		ratios:  []ratio{{title: "÷ Go", of: "c", to: []string{"go"}}, toRelease("c")},
+		systems: []system{{name: "c", title: "C", start: cCounter}, {name: "go", title: "Go", start: embedded("server")}},
+		ratios:  []ratio{{title: "÷ Go", of: "c", to: []string{"go"}}},
 	},
 	{
 		name: "disk", unit: "writes a second", showsCPU: true,
 		rows:    []row{inFlight.lasting(15 * time.Second)},
-		systems: []system{{name: "c", title: "C", start: cOnDisk}, {name: "go", title: "`pebblestate`", start: embedded("pebblestate")}},
+		systems: []system{{name: "c", title: "C", start: cOnDisk, unreleased: true}, {name: "go", title: "`pebblestate`", start: embedded("pebblestate")}},
 		ratios:  []ratio{{title: "÷ `pebblestate`", of: "c", to: []string{"go"}}},
 	},
 	{
-		name: "replicated", unit: "calls a second",
+		name: "replicated", unit: "calls a second", readme: writeComparison,
 		rows: []row{
 			oneThread,
 			newRow("wait64", "commands, 64 threads", load{Clients: 64, Bytes: 8}),
 			inFlight,
-			newRow("dataclass256", "the same, with a dataclass", load{Clients: 256, Async: true, Argument: "dataclass"}).lasting(14 * time.Second),
+			newRow("dataclass256", "the same, with a dataclass", load{Clients: 256, Async: true, Argument: "dataclass"}).lasting(8 * time.Second),
 			newRow("pydantic256", "the same, with a pydantic model", load{Clients: 256, Async: true, Argument: "pydantic"}),
 		},
-		systems: []system{pythonClass, released(pythonClass.start), {name: "pysyncobj", title: "PySyncObj", start: pythonMembers("pysyncobj")}},
+		systems: []system{pythonClass, {name: "pysyncobj", title: "PySyncObj", start: pythonMembers("pysyncobj")}},
 		ratios: []ratio{
 			// One thread waits for each sync, and PySyncObj has none.
 			{title: "÷ PySyncObj", of: "replicated", to: []string{"pysyncobj"}, omit: oneThread.name},
-			toRelease("replicated"),
 		},
 	},
 	{
 		name: "queries", unit: "calls a second",
 		rows: []row{
 			oneReader,
-			queriesInFlight.lasting(10 * time.Second),
-			newRow("busy256", "the same, beside a computing thread", load{Clients: 256, Reads: true, Async: true, Busy: true}).lasting(25 * time.Second),
+			queriesInFlight,
+			newRow("busy256", "the same, beside a computing thread", load{Clients: 256, Reads: true, Async: true, Busy: true}).lasting(10 * time.Second),
 		},
-		systems: []system{pythonClass, released(pythonClass.start)},
-		ratios:  []ratio{toRelease("replicated")},
+		systems: []system{pythonClass},
 	},
 	{
 		name: "shards", unit: "calls a second", pace: groupsPace, showsCPU: true,
 		rows: []row{calls("put", 256)},
 		systems: []system{
 			{name: "shards", title: "256 shards", start: sharded(256)},
-			released(sharded(256)),
 			{name: "shards32", title: "32 shards", start: sharded(32)},
 			{name: "group", title: "one group", start: sharded(0)},
 		},
-		ratios: []ratio{toRelease("shards")},
 	},
 	{
 		name: "groups", unit: "writes a second", pace: groupsPace, showsCPU: true,
 		rows:    []row{groupWrites(32, 256)},
-		systems: []system{{name: "oarlock", title: "oarlock", start: embedded("groups")}, released(embedded("groups")), dragonboat},
-		ratios:  []ratio{{title: "÷ dragonboat", of: "oarlock", to: []string{"dragonboat"}}, toRelease("oarlock")},
+		systems: []system{{name: "oarlock", title: "oarlock", start: embedded("groups")}, dragonboat},
+		ratios:  []ratio{{title: "÷ dragonboat", of: "oarlock", to: []string{"dragonboat"}}},
 	},
 	{
 		name: "control", unit: "writes a second",
@@ -213,10 +219,13 @@ var tables = []table{
 		ratios:  []ratio{{title: "oarlock ÷ a second oarlock", of: "oarlock", to: []string{"twin"}}},
 	},
 	{name: "pauses", once: measurePauses, rows: pauseRows, systems: pauseSystems},
-	{name: "crashes", once: measureCrashes, rows: crashRows, systems: ownAndRelease},
-	{name: "records", once: measureRecords, systems: ownAndRelease},
+	{name: "crashes", once: measureCrashes, rows: crashRows, paired: true},
+	{name: "records", once: measureRecords, systems: goFleets},
 	{name: "idle", once: measureIdleShards},
-	{name: "state", once: measureState, rows: stateRows, page: "docs/reference/python-size.md"},
+	{name: "state", once: measureState, rows: stateRows, paired: true, page: pythonPage},
 	{name: "slow", once: measureSlow, rows: slowRows, systems: slowSystems},
 	{name: "join", once: measureJoin},
 }
+
+// unpublished tables run only if they are named, and without -write, -against or -release.
+var unpublished = []table{{name: "capacity", once: measureCapacity}}

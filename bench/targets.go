@@ -50,6 +50,8 @@ func (j job) open() (target, error) {
 		return j.openPebbleNodes()
 	case "store", "shards":
 		return j.callStore(j.connectOarlock)
+	case "fleet-writes":
+		return j.renameDevices()
 	case "fleet":
 		return j.callStore(j.connectFleet)
 	case "etcd":

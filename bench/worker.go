@@ -35,6 +35,7 @@ type job struct {
 	Rate              int                // calls a second; if it is not 0, the worker has the protocol of callSteadily
 	Records           int                // of the fleet
 	Upgraded          bool               // the fleet's second release runs
+	Table, Disk       bool               // the fleet is in a table, and that is on disk
 }
 
 // turn is the answer of a worker.

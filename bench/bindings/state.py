@@ -2,7 +2,6 @@
 
     state.py passes KIND COUNT    times a snapshot, a hash and a restore; KIND may end with "+index"
     state.py turns KIND COUNT     times them once for each line on its standard input
-    state.py member CONFIG ID     runs a server, and executes the requests on its standard input
 """
 
 import gc
@@ -13,16 +12,12 @@ import statistics
 import sys
 import time
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from typing import Any
 
 import pydantic
 
 import oarlock
-
-TIMEOUT = 120
-BATCH = 1000
 
 
 @dataclass
@@ -176,47 +171,8 @@ def take_turns(shop: Any, count: int) -> None:
         print(json.dumps(watch.medians()), flush=True)
 
 
-def longest_call(shop: Any, work: Callable[[float], Any]) -> float:
-    """Sends one command after another while ``work`` runs."""
-    longest = 0.0
-    with ThreadPoolExecutor(1) as pool:
-        running = pool.submit(work, TIMEOUT)
-        while not running.done():
-            began = time.monotonic()
-            shop.add(0)
-            longest = max(longest, time.monotonic() - began)
-        if not running.result():
-            raise RuntimeError(f"the state check has failed: {running.result()}")
-    return longest
-
-
-def run_member(config: str, server_id: int) -> None:
-    kind, began = shop_of("dataclass"), time.monotonic()
-    with oarlock.serve(kind, config, server_id, timeout=TIMEOUT) as shop:
-        node = oarlock.node_of(shop)
-        for request, *arguments in map(str.split, sys.stdin):
-            answer = {}
-            if request == "fill":
-                while shop.add(BATCH) < int(arguments[0]):
-                    pass
-            elif request == "check":
-                answer["Hash"] = statistics.median(longest_call(shop, node.verify) for _ in range(3))
-            elif request == "snapshot":
-                node.server.snapshot(TIMEOUT)
-            elif request == "follow":
-                node.transfer_leadership(int(arguments[0]), TIMEOUT)
-            elif request == "ready":  # A start ends when this server has executed a new command.
-                shop.add(0)
-                while node.server.group_info().applied_index < node.seen:
-                    time.sleep(0.005)
-                answer["Restore"] = time.monotonic() - began
-            print(json.dumps(answer), flush=True)
-
-
 if sys.argv[1] == "passes":
     print(json.dumps(measure_passes(shop_of(sys.argv[2]), int(sys.argv[3]))), flush=True)
     sys.stdin.read()
-elif sys.argv[1] == "turns":
-    take_turns(shop_of(sys.argv[2]), int(sys.argv[3]))
 else:
-    run_member(sys.argv[2], int(sys.argv[3]))
+    take_turns(shop_of(sys.argv[2]), int(sys.argv[3]))
