@@ -100,6 +100,7 @@ func (k *conn) connectAndRead(address string) (err error) {
 	if socket == nil {
 		return fmt.Errorf("client: Dial returned neither a connection nor an error for %s", address)
 	}
+	k.client.watched.noteConnection(address)
 	closeSocket := func() { _ = socket.Close() } // an error from Close changes nothing here
 	defer closeSocket()
 	defer context.AfterFunc(k.ctx, closeSocket)()

@@ -12,6 +12,7 @@ import (
 
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/system/clock"
+	"github.com/oarlock/oarlock/internal/system/progress"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -179,6 +180,7 @@ func (c *Client) startCatalog(ctx context.Context) error {
 		if c.open.Err() != nil {
 			return ErrClosed
 		}
+		ctx = progress.Mute(ctx)
 		if !clock.Sleep(ctx, catalogPause) {
 			return fmt.Errorf("%w: %w: the cluster's first set needs all voters, and one has not joined the catalog; check `oarlock status`",
 				ErrNotSent, context.Cause(ctx))

@@ -9,6 +9,7 @@ import (
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/internal/system/clock"
+	"github.com/oarlock/oarlock/internal/system/progress"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -223,7 +224,7 @@ func (c *Client) catalogStage(ctx context.Context) (none UpgradeStatus, _ error)
 		} else if err != nil {
 			return none, err
 		}
-		before = g
+		before, ctx = g, progress.Mute(ctx)
 	}
 	return UpgradeStatus{Catalog: true}, nil
 }

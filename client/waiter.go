@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"sync/atomic"
 
+	"github.com/oarlock/oarlock/internal/system/progress"
 	"github.com/oarlock/oarlock/internal/wire"
 )
 
@@ -41,6 +42,10 @@ func (c *Client) call(ctx context.Context, op Op, body []byte, consistency ...Co
 func (c *Client) callIndexed(ctx context.Context, op Op, body []byte, consistency ...Consistency) (result []byte, index uint64, err error) {
 	if err := ctx.Err(); err != nil {
 		return nil, 0, fmt.Errorf("%w: %w", ErrNotSent, context.Cause(ctx))
+	}
+	if op != OpPropose && !op.isQuery() && progress.IsWatched(ctx) {
+		finish := c.driver().watched.add(ctx)
+		defer func() { finish(err) }()
 	}
 	w := c.waiters.Get().(*waiter)
 	w.answered.Store(nil)

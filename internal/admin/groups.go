@@ -8,6 +8,7 @@ import (
 
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/system/progress"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -45,7 +46,7 @@ func (a *Admin) ApplicationGroups(ctx context.Context) (groups []raft.GroupID, h
 	if err != nil || reserved == len(groups) {
 		return groups, false, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, stepRetryMax)
+	ctx, cancel := progress.WithTimeout(ctx, stepRetryMax)
 	defer cancel()
 	switch status, err := a.CatalogStage(ctx); {
 	case err != nil:

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/oarlock/oarlock/internal/system/progress"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -105,7 +106,7 @@ func (a *Admin) transferShard(ctx context.Context, from, to raft.ServerID) ([]ra
 
 // membersAndLeader returns the committed membership, and the leader that has confirmed it.
 func (a *Admin) membersAndLeader(ctx context.Context) (at raft.MembershipAt, leader raft.ServerID, err error) {
-	for leader == 0 {
+	for ; leader == 0; ctx = progress.Mute(ctx) {
 		if at, err = a.Members(ctx); err != nil {
 			return at, 0, err
 		}

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/system/progress"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -165,7 +166,7 @@ func Ask(ctx context.Context, to Caller, r Request, consistency ...raft.Consiste
 // Load reads the whole state, page by page. The pages may come from different revisions, but Load retries until the sets
 // and the group records are consistent.
 func Load(ctx context.Context, to Caller, consistency ...raft.Consistency) (*State, error) {
-	for {
+	for ; ; ctx = progress.Mute(ctx) {
 		state, err := loadPages(ctx, to, consistency)
 		if err != nil || state.isWhole() {
 			return state, err
@@ -186,6 +187,7 @@ func loadPages(ctx context.Context, to Caller, consistency []raft.Consistency) (
 		default:
 			state.Sets, state.Groups = append(state.Sets, a.State.Sets...), append(state.Groups, a.State.Groups...)
 		}
+		progress.Note(ctx)
 		from = a.Next
 	}
 	slices.SortFunc(state.Sets, func(a, b *Set) int { return strings.Compare(a.Name, b.Name) })

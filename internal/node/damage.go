@@ -12,6 +12,7 @@ import (
 
 	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/system/errno"
+	"github.com/oarlock/oarlock/internal/system/progress"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -116,7 +117,7 @@ func (s *Spec) repairAtStart(ctx context.Context, machine statemachine.StateMach
 		return fmt.Errorf("the state machine has storage of its own, which must be emptied together with the log: "+
 			"run `oarlock repair %s %d`, empty that storage, and start the server", s.fileName(), s.Self.ID)
 	}
-	ctx, cancel := context.WithTimeout(ctx, repairTimeout)
+	ctx, cancel := progress.WithTimeout(ctx, repairTimeout)
 	defer cancel()
 	return s.replaceStore(ctx)
 }

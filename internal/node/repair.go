@@ -12,6 +12,7 @@ import (
 	"github.com/oarlock/oarlock/internal/contradiction"
 	"github.com/oarlock/oarlock/internal/node/datadir"
 	"github.com/oarlock/oarlock/internal/system/clock"
+	"github.com/oarlock/oarlock/internal/system/progress"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -210,7 +211,7 @@ func (s *Spec) awaitRepairPermission(ctx context.Context, r *raft.Repair, stores
 	}
 	defer c.Close()   //nolint:errcheck // The client has no session to close.
 	var refusal error // why a non-default group refused the repair in the last complete round
-	for {
+	for ; ; ctx = progress.Mute(ctx) {
 		err := askRepairPermission(ctx, c, r, stores)
 		if err == nil {
 			err = askGroupsPermission(ctx, c, groups, *r)
@@ -236,7 +237,7 @@ func (s *Spec) awaitRepairPermission(ctx context.Context, r *raft.Repair, stores
 }
 
 func askRepairPermission(ctx context.Context, c *client.Client, r *raft.Repair, stores []raft.StoreID) error {
-	ctx, cancel := context.WithTimeout(ctx, repairRequestTimeout)
+	ctx, cancel := progress.WithTimeout(ctx, repairRequestTimeout)
 	defer cancel()
 	at, err := c.Members(ctx)
 	if err != nil {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/system/progress"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -20,7 +21,7 @@ func loadCatalog(ctx context.Context, c *client.Client, groups []raft.GroupID) (
 	if !slices.ContainsFunc(groups, func(id raft.GroupID) bool { return id >= catalog.Group }) {
 		return nil, nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, repairRequestTimeout)
+	ctx, cancel := progress.WithTimeout(ctx, repairRequestTimeout)
 	defer cancel()
 	if _, hasCatalog, err := c.ApplicationGroups(ctx); err != nil || !hasCatalog {
 		return nil, err

@@ -10,6 +10,7 @@ import (
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/system/progress"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -81,7 +82,7 @@ func (r *Rolling) planCluster(ctx context.Context, info backup.Info) (rollbackPl
 	}
 	r.matchShards(&plan, info, state)
 	if len(plan.shards) > 0 {
-		limited, cancel := context.WithTimeout(ctx, time.Minute)
+		limited, cancel := progress.WithTimeout(ctx, time.Minute)
 		defer cancel()
 		status, err := r.Client.Status(limited)
 		plan.cluster = status.Cluster

@@ -24,6 +24,18 @@ func Watch(parent context.Context, moved func()) context.Context {
 	})
 }
 
+// Mute returns a context whose notes do not reach the watchers of parent. A loop that retries until its context ends must use it
+// after the first round, or its own requests would keep it running.
+func Mute(parent context.Context) context.Context {
+	if !IsWatched(parent) {
+		return parent
+	}
+	return context.WithValue(parent, watcherKey{}, nil)
+}
+
+// IsWatched reports whether Note has any effect.
+func IsWatched(ctx context.Context) bool { return ctx.Value(watcherKey{}) != nil }
+
 // WithTimeout is like context.WithTimeout, but each Note restarts the timeout. The deadline of parent still applies.
 func WithTimeout(parent context.Context, timeout time.Duration) (context.Context, context.CancelFunc) {
 	inner, cancel := context.WithCancelCause(parent)
