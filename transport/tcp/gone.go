@@ -1,9 +1,12 @@
 package tcp
 
 import (
+	"context"
+	"net"
 	"syscall"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/system/dialer"
 	"github.com/oarlock/oarlock/internal/system/errno"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/transport"
@@ -15,7 +18,12 @@ type goneWatch struct {
 	transport *Transport
 	handler   transport.GoneHandler // handler is nil unless the stream carries heartbeats, and the Handler wants reports.
 	lost      peerKey               // lost is the peer of the last connection, until it is reported.
+	address   net.Addr              // address is the remote end of that connection.
+	dials     int                   // dials counts the attempts since then.
 }
+
+// suspectDials is how many dials end at a refusal of the last address. The peer may have moved to another one of its name.
+const suspectDials = 5
 
 // firstPauseDivisor shortens the first pause after the end of a lasting connection. The pauses then double as usual.
 const firstPauseDivisor = 16
@@ -36,8 +44,18 @@ func (w *goneWatch) firstPause() time.Duration {
 	return max(w.transport.options.BackoffMin/firstPauseDivisor, 1)
 }
 
-func (w *goneWatch) noteConnectionEnd(remote wire.PeerIdentity) {
-	w.lost = peerKey{remote.Server, remote.Store}
+func (w *goneWatch) noteConnectionEnd(c *outboundConn) {
+	w.lost = peerKey{c.remote.Server, c.remote.Store}
+	w.address, w.dials = c.RemoteAddr(), 0
+}
+
+// beginDial returns the context for the next dial, so that a silent second address of the peer does not delay the report.
+func (w *goneWatch) beginDial(ctx context.Context) context.Context {
+	if w.handler == nil || w.lost.id == 0 || w.address == nil || w.dials == suspectDials {
+		return ctx
+	}
+	w.dials++
+	return dialer.Suspect(ctx, w.address.String())
 }
 
 // noteFailedDial reports the peer if its machine has refused the connection, and all its messages have been delivered. A

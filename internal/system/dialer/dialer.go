@@ -7,9 +7,12 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"slices"
 	"sync"
+	"syscall"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/system/errno"
 	"github.com/oarlock/oarlock/internal/system/forks"
 	"github.com/oarlock/oarlock/internal/system/progress"
 )
@@ -92,12 +95,24 @@ func (d *Dialer) cancelOnChange(ctx context.Context, cancel func(), l *lookup) *
 	}
 }
 
+type suspectKey struct{}
+
+// Suspect returns a context for a dial that asks whether the process at a numeric address has ended. If the name still has
+// that address, the dial tries it first, and returns its refusal without waiting for the other addresses.
+func Suspect(ctx context.Context, address string) context.Context {
+	return context.WithValue(ctx, suspectKey{}, address)
+}
+
 // connectAny tries the addresses in order, with overlapping attempts, and returns the first connection. If all fail, it
 // returns the error of the first address.
 func (d *Dialer) connectAny(ctx context.Context, addresses []net.IPAddr, port string) (conn net.Conn, err error) {
 	progress.Note(ctx) // The lookup may have used most of the caller's timeout.
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+	suspect := slices.IndexFunc(addresses, func(a net.IPAddr) bool { return net.JoinHostPort(a.String(), port) == ctx.Value(suspectKey{}) })
+	if suspect > 0 {
+		addresses = slices.Concat(addresses[suspect:], addresses[:suspect])
+	}
 	type outcome struct {
 		first bool
 		conn  net.Conn
@@ -130,6 +145,9 @@ func (d *Dialer) connectAny(ctx context.Context, addresses []net.IPAddr, port st
 				o.conn.Close() //nolint:errcheck // another address has already connected
 			case o.first:
 				err = o.err
+				if suspect >= 0 && errno.Is(err, syscall.ECONNREFUSED) {
+					cancel()
+				}
 			}
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"sync"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -235,5 +236,21 @@ func TestAwaitLookupLeavesTimeToTheCaller(t *testing.T) {
 		require.False(t, AwaitLookup(t.Context(), err, time.Second))
 		require.True(t, AwaitLookup(ctx, err, time.Hour))
 		require.False(t, AwaitLookup(ctx, errRefused, time.Hour))
+	})
+}
+
+func TestOnlyTheRefusalOfASuspectedAddressEndsTheDial(t *testing.T) {
+	withNetwork(t, func(t *testing.T, n *network) {
+		n.answer = []string{"192.0.2.9", "192.0.2.1", "192.0.2.2"}
+		n.servers["192.0.2.1:1"] = syscall.ECONNREFUSED
+		began := time.Now()
+		_, err := n.Dial(Suspect(t.Context(), "192.0.2.1:1"), "one.test:1")
+		require.ErrorIs(t, err, syscall.ECONNREFUSED)
+		require.Zero(t, time.Since(began))
+		for _, other := range []string{"192.0.2.9:1", "192.0.2.77:1"} {
+			conn, err := n.Dial(Suspect(t.Context(), other), "one.test:1")
+			require.NoError(t, err)
+			require.NoError(t, conn.Close())
+		}
 	})
 }

@@ -16,21 +16,26 @@ const (
 	LookupTimeout = time.Minute
 	// namesMax limits the names whose addresses a Dialer remembers.
 	namesMax = 1024
+	// unconfirmedMax is how long a family's addresses outlast answers that have only the other family. Where one search domain
+	// always fails, no lookup ever confirms that they are gone.
+	unconfirmedMax = time.Hour
 )
 
 // name is what a Dialer knows about a host name. It has addresses, a running lookup, or both.
 type name struct {
 	addresses  []net.IPAddr // the latest answer
 	answeredAt time.Time
+	doubtedAt  time.Time // since when the answers have lacked some of the addresses, or zero
 	running    *lookup
 }
 
 // lookup is one request to the resolver.
 type lookup struct {
-	host     string
-	previous []net.IPAddr // the name's addresses when the lookup began
-	began    time.Time
-	cancel   context.CancelFunc
+	host      string
+	previous  []net.IPAddr // the name's addresses when the lookup began
+	began     time.Time
+	doubtedAt time.Time // as in name; ask updates it
+	cancel    context.CancelFunc
 
 	done      chan struct{} // closed after addresses and err are set
 	addresses []net.IPAddr
@@ -56,7 +61,7 @@ func (d *Dialer) lookUp(host string) *lookup {
 	}
 	if n.running == nil {
 		ctx, cancel := context.WithTimeout(context.Background(), LookupTimeout)
-		n.running = &lookup{host: host, previous: n.addresses, began: time.Now(), cancel: cancel, done: make(chan struct{})}
+		n.running = &lookup{host: host, previous: n.addresses, doubtedAt: n.doubtedAt, began: time.Now(), cancel: cancel, done: make(chan struct{})}
 		go d.run(ctx, n, n.running)
 	}
 	return n.running
@@ -79,6 +84,7 @@ func (d *Dialer) run(ctx context.Context, n *name, l *lookup) {
 	n.running = nil
 	if isAnswer(l.err) {
 		n.addresses, n.answeredAt = l.addresses, time.Now()
+		n.doubtedAt = l.doubtedAt
 	}
 	if len(n.addresses) == 0 {
 		delete(d.names, l.host)
@@ -114,6 +120,12 @@ func (l *lookup) ask(ctx context.Context, resolver *net.Resolver) ([]net.IPAddr,
 	}
 	if len(addresses) == 0 {
 		return nil, err
+	}
+	if l.doubtedAt.IsZero() {
+		l.doubtedAt = time.Now()
+	}
+	if len(unconfirmed) == 0 || time.Since(l.doubtedAt) >= unconfirmedMax {
+		unconfirmed, l.doubtedAt = nil, time.Time{}
 	}
 	return slices.Concat(addresses, unconfirmed), nil
 }

@@ -88,3 +88,14 @@ func TestKnownNameIsForgottenOnlyIfASecondLookupConfirmsIt(t *testing.T) {
 		require.Equal(t, forgotten, isAnswer(err), err)
 	}
 }
+
+func TestUnconfirmedFamilyIsNotKeptForEver(t *testing.T) {
+	const serverFailure = 2
+	l := lookup{host: "one.test.", previous: []net.IPAddr{{IP: net.IPv4(127, 0, 0, 1)}}}
+	for _, want := range []int{2, 2, 1} {
+		addresses, err := l.ask(t.Context(), familyResolver(serverFailure, net.IPv6loopback))
+		require.NoError(t, err)
+		require.Len(t, addresses, want)
+		l.doubtedAt = l.doubtedAt.Add(-unconfirmedMax / 2)
+	}
+}
