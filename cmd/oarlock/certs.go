@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -17,6 +18,7 @@ import (
 type certsFlags struct {
 	cluster, members string
 	hosts, clients   []string
+	revoke           []string
 	valid            durationFlag
 	renew, keep      bool
 }
@@ -33,9 +35,13 @@ func newCerts() *cobra.Command {
 			"servers.\n\n" +
 			"--renew replaces the keys and certificates that --members and --client name, or else all in DIR. The\n" +
 			"authority is never replaced. An old certificate stays valid until you revoke it: DIR/serials.txt lists the\n" +
-			"serial numbers. See docs/operate/tls.md.",
+			"serial numbers. --revoke adds every certificate of a client or server, including its present one, to\n" +
+			"DIR/ca.crt.revoked. See docs/operate/tls.md.",
 		Args: exactArgs("DIR"),
 		RunE: func(c *cobra.Command, given []string) error {
+			if c.Flags().Changed("revoke") {
+				return revokeCertificates(c, given[0], f.revoke)
+			}
 			requests, err := f.requests(c)
 			if err != nil {
 				return withCode(exitUsage, err)
@@ -54,6 +60,7 @@ func newCerts() *cobra.Command {
 	c.Flags().Var(&f.valid, "valid", "lifetime of the new certificates")
 	c.Flags().BoolVar(&f.renew, "renew", false, "replace existing keys and certificates")
 	c.Flags().BoolVar(&f.keep, "keep", false, "keep the host names and the lifetime of each certificate (with --renew)")
+	c.Flags().StringArrayVar(&f.revoke, "revoke", nil, "revoke all certificates of `NAME`, such as laptop or server-1; repeatable")
 	return c
 }
 
@@ -145,5 +152,34 @@ func (f *certsFlags) write(dir string, requests []authority.Request, terms autho
 			fmt.Fprintf(stderr, "warning: %s\n", warning)
 		}
 	}
+	return nil
+}
+
+// revokeCertificates writes nothing unless the authority knows every name.
+func revokeCertificates(c *cobra.Command, dir string, names []string) error {
+	if slices.ContainsFunc([]string{"cluster", "members", "host", "client", "valid", "renew", "keep"}, c.Flags().Changed) {
+		return withCode(exitUsage, errors.New("--revoke takes no other flag; revoke first, and then create or renew certificates"))
+	}
+	ca, _, err := authority.Open(dir, false)
+	if err != nil {
+		return err
+	}
+	all := make([]authority.Issued, len(names))
+	for i, name := range names {
+		if all[i], err = ca.Find(name); err != nil {
+			return fmt.Errorf("nothing was revoked: %w", err)
+		}
+	}
+	for _, issued := range all {
+		if err := ca.Revoke(issued); err != nil {
+			return fmt.Errorf("cannot revoke %s: %w", issued.File, err)
+		}
+		fmt.Fprintf(stdout, "revoked %s: %s\n", ca.Path(issued.File), strings.Join(issued.Serials, ", "))
+		if !issued.Complete {
+			fmt.Fprintf(stderr, "warning: serials.txt may lack earlier certificates of %s; to revoke those too, add their common name "+
+				"to %s\n", issued.File, ca.Path(authority.RevokedFile))
+		}
+	}
+	fmt.Fprintf(stdout, "copy %s to every server; --renew issues a new certificate for the same name\n", ca.Path(authority.RevokedFile))
 	return nil
 }

@@ -3,6 +3,7 @@ package main
 import (
 	"crypto/tls"
 	"crypto/x509"
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -74,4 +75,31 @@ func TestCertsRefusesInvalidFlagsAndWritesNothing(t *testing.T) {
 		require.ErrorContains(t, runCerts(t, dir, flags), want, flags)
 	}
 	require.NoDirExists(t, dir)
+}
+
+func TestCertsRevokesEveryCertificateOfAKnownName(t *testing.T) {
+	dir := t.TempDir()
+	require.NoError(t, runCerts(t, dir, "--cluster s --members 1@a:1 --client laptop --client server-1"))
+	line := func(name string) string {
+		return fmt.Sprintf("serial=%X # %s.crt\n", readCertificate(t, dir, name).SerialNumber.Bytes(), name)
+	}
+	want := "desk\n" + line("client-laptop")
+	require.NoError(t, runCerts(t, dir, "--renew"))
+	want += line("client-laptop") + line("server-1")
+	require.NoError(t, os.Remove(filepath.Join(dir, "client-laptop.crt")))
+
+	file := filepath.Join(dir, "ca.crt.revoked")
+	for flags, why := range map[string]string{
+		"--revoke lapotp": "no certificate named", "--revoke ca": "no certificate named", "--revoke server-1": "can mean", "--renew": "no other flag",
+	} {
+		require.ErrorContains(t, runCerts(t, dir, "--revoke laptop "+flags), why)
+		require.NoFileExists(t, file)
+	}
+	require.NoError(t, os.WriteFile(file, []byte("desk"), 0o600))
+	require.NoError(t, runCerts(t, dir, "--revoke laptop --revoke client-laptop"))
+	require.NoError(t, os.Remove(filepath.Join(dir, "serials.txt")))
+	require.NoError(t, runCerts(t, dir, "--revoke server-1.crt"))
+	content, err := os.ReadFile(file)
+	require.NoError(t, err)
+	require.Equal(t, want, string(content))
 }

@@ -15,8 +15,21 @@ func (f *Files) Notes() []string {
 		return nil
 	}
 	active := f.active.Load()
-	notes := []string{active.pair.skipped, active.trust.skipped, f.revoked.current().doubt}
+	notes := []string{active.pair.skipped, active.trust.skipped, f.revoked.current().doubt, f.revoked.fileNameNote()}
 	return slices.DeleteFunc(notes, func(note string) bool { return note == "" })
+}
+
+// fileNameNote describes the first line that names the file of a certificate which is still accepted, or returns "".
+func (r *revocations) fileNameNote() string {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, line := range r.list.files {
+		if serial, ok := r.accepted[line.name]; ok && !r.list.has(line.name) && !r.list.has(serial) {
+			return fmt.Sprintf("%s:%d: the line may not revoke what you meant: a certificate with that name, but without %q, is "+
+				"still accepted; remove that prefix, or write \"CN=\" before the name if it is right", r.path, line.number, ClientFilePrefix)
+		}
+	}
+	return ""
 }
 
 // Digests describes the revocations and the authorities in use, for servers to compare. Order, comments and repetitions

@@ -10,6 +10,7 @@ import (
 	"log/slog"
 	"maps"
 	"net"
+	"strings"
 	"sync"
 	"time"
 	"unicode/utf8"
@@ -22,6 +23,8 @@ const (
 	RevokedSuffix = ".revoked"
 	// revokedInterval is how often the file of revoked names is read while there are open connections.
 	revokedInterval = time.Second
+	// acceptedMax limits the names that are remembered for fileNameNote.
+	acceptedMax = 1 << 14
 )
 
 // revocations watches the file of revoked names, and closes the connections to the peers that it lists.
@@ -36,12 +39,15 @@ type revocations struct {
 	list       revokedList
 	unreadable error // why the last read failed; the earlier list stays in force
 	conns      map[*revocableConn][]*x509.Certificate
-	timer      *time.Timer  // triggers the next read of the file; nil while conns is empty
-	logger     *slog.Logger // logs changes of the file; nil until report is called
+	accepted   map[string]string // for each common name in lower case, the line that revokes its latest accepted certificate
+	timer      *time.Timer       // triggers the next read of the file; nil while conns is empty
+	logger     *slog.Logger      // logs changes of the file; nil until report is called
 }
 
 func newRevocations(path string) *revocations {
-	return &revocations{path: path, interval: revokedInterval, conns: make(map[*revocableConn][]*x509.Certificate)}
+	return &revocations{
+		path: path, interval: revokedInterval, conns: make(map[*revocableConn][]*x509.Certificate), accepted: make(map[string]string),
+	}
 }
 
 // tryReload reloads the file unless another goroutine is reading it, so a hung file system delays only one caller.
@@ -149,6 +155,12 @@ func (r *revocations) watch(conn *revocableConn, chain []*x509.Certificate) erro
 		return err
 	}
 	r.conns[conn] = chain
+	if len(r.accepted) == acceptedMax {
+		clear(r.accepted)
+	}
+	if len(chain) > 0 {
+		r.accepted[strings.ToLower(chain[0].Subject.CommonName)] = serialPrefix + chain[0].SerialNumber.Text(16)
+	}
 	if r.timer == nil {
 		r.timer = time.AfterFunc(r.interval, r.poll)
 	}

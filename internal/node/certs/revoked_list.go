@@ -21,6 +21,16 @@ type revokedList struct {
 	serials map[string]bool // the serial numbers that lines with a bare number also stand for, in the same form
 	badLine error           // describes the first invalid line; the valid lines still apply
 	doubt   string          // describes the first valid line that may not revoke what its author meant
+	files   []fileLine      // the lines that look like the file name of a client's certificate
+}
+
+// ClientFilePrefix precedes a client's name in the names of the files that `oarlock certs` writes.
+const ClientFilePrefix = "client-"
+
+// fileLine is a line that consists of ClientFilePrefix and a name.
+type fileLine struct {
+	number int
+	name   string
 }
 
 func (l revokedList) has(name string) bool {
@@ -62,6 +72,9 @@ func parseRevoked(path, content string) revokedList {
 		}
 		if name != "" {
 			l.names[name] = true
+		}
+		if client, ok := strings.CutPrefix(name, ClientFilePrefix); ok && !nameLabel.MatchString(text) {
+			l.files = append(l.files, fileLine{i + 1, client})
 		}
 		serials := bareSerials(strings.Trim(text, `"`))
 		for _, number := range serials {

@@ -4,9 +4,11 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
+	"crypto/x509/pkix"
 	"errors"
 	"fmt"
 	"io"
+	"math/big"
 	"net"
 	"os"
 	"slices"
@@ -200,5 +202,21 @@ func TestErrorForAnyTLSFileIsShort(t *testing.T) {
 		_, err := Open(Paths{s.names.Key, s.names.Key, s.names.Key}, Owner{}, keepError)
 		require.Error(t, err)
 		require.Less(t, len(strings.ReplaceAll(err.Error(), s.names.Key, "")), 600)
+	}
+}
+
+func TestFileNameGetsANoteWhileItsCertificateIsAccepted(t *testing.T) {
+	files := newParty(t, testcluster.Sign(t, nil), "one", Owner{Cluster: testCluster}).files
+	r := files.revoked
+	r.activate(parseRevoked(r.path, "client-laptop"))
+	require.Empty(t, files.Notes())
+	conn := &revocableConn{revoked: r}
+	require.NoError(t, r.watch(conn, []*x509.Certificate{{Subject: pkix.Name{CommonName: "Laptop"}, SerialNumber: big.NewInt(26)}}))
+	r.forget(conn)
+	require.Regexp(t, ":1: .*still accepted", files.Notes())
+	require.NotContains(t, files.Notes()[0], "laptop", "readers see the note")
+	for _, content := range []string{"client-laptop\nlaptop", "client-laptop\nserial=1A", "CN=client-laptop", "client-desk"} {
+		r.activate(parseRevoked(r.path, content))
+		require.Empty(t, files.Notes(), content)
 	}
 }

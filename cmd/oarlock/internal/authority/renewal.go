@@ -42,15 +42,19 @@ func (a *Authority) record(name string, replaced, issued *x509.Certificate) erro
 	if replaced != nil {
 		lines = line("replaced", replaced) + lines
 	}
-	file, err := os.OpenFile(a.Path(serialsFile), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o644)
-	if err == nil {
-		_, err = file.WriteString(lines)
-		err = errors.Join(err, file.Sync(), file.Close())
-	}
-	if err != nil {
+	if err := appendText(a.Path(serialsFile), lines); err != nil {
 		return fmt.Errorf("cannot record the serial numbers: %w; add these lines to the file:\n%s", err, strings.TrimSpace(lines))
 	}
 	return nil
+}
+
+func appendText(path, text string) error {
+	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o644)
+	if err != nil {
+		return err
+	}
+	_, err = file.WriteString(text)
+	return errors.Join(err, file.Sync(), file.Close())
 }
 
 // addNames adds the alternative names of old to c, apart from the URI of a cluster.

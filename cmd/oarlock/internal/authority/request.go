@@ -57,7 +57,7 @@ func Client(name string) (Request, error) {
 		return Request{}, fmt.Errorf("%q is not a valid name for a client; use up to 64 letters, digits and characters of _.@-", name)
 	}
 	c := &x509.Certificate{Subject: pkix.Name{CommonName: name}, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}
-	return Request{"client-" + name, c}, nil
+	return Request{certs.ClientFilePrefix + name, c}, nil
 }
 
 // Existing describes all certificates in the directory that are not those of an authority.
