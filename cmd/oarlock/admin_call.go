@@ -21,6 +21,7 @@ type adminCall struct {
 	conf    *config.Config
 	written []config.Member // the members in the file, before any was followed to another address
 	cluster inspect.Cluster
+	pool    *remote.Pool
 	client  *client.Client
 	ctx     context.Context
 	group   raft.GroupID // the group that the command works on; never 0
@@ -114,7 +115,7 @@ func (g *adminCall) avoidServers(ids []raft.ServerID) error {
 	if len(ids) == 0 {
 		return nil
 	}
-	c, err := newAdminClient(g.conf, g.flags.group.id, ids...)
+	c, err := newPooledAdminClient(g.conf, g.pool, g.flags.group.id, ids...)
 	if err != nil {
 		return err
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/node/offline"
+	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -114,12 +115,17 @@ func (f *groupFlag) findIn(sets []backup.ShardSet) error {
 const statusBytesMax = 64 << 20
 
 // newAdminClient returns a client for admin requests. group is 0 unless the user has chosen one.
-func newAdminClient(conf *config.Config, group raft.GroupID, without ...raft.ServerID) (*client.Client, error) {
+func newAdminClient(conf *config.Config, group raft.GroupID) (*client.Client, error) {
+	return newPooledAdminClient(conf, nil, group)
+}
+
+// newPooledAdminClient is like newAdminClient. The client reuses the connections of pool, and does not start at the given servers.
+func newPooledAdminClient(conf *config.Config, pool *remote.Pool, group raft.GroupID, without ...raft.ServerID) (*client.Client, error) {
 	addresses := conf.ClientAddresses()
 	for _, id := range without {
 		delete(addresses, id)
 	}
-	return newClientWith(conf, client.Options{
+	return newClientWith(conf, pool, client.Options{
 		Addresses: addresses, Group: group, Sessionless: true, ResponseBytesMax: statusBytesMax,
 	})
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/cmd/oarlock/internal/keyspace"
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
@@ -191,15 +192,15 @@ func (f *kvFlags) runWithKeyspace(call func(context.Context, keyspace.Space, []s
 }
 
 func newClient(conf *config.Config, from client.ReadFrom) (*client.Client, error) {
-	return newClientWith(conf, client.Options{Addresses: conf.ClientAddresses(), ReadFrom: from})
+	return newClientWith(conf, nil, client.Options{Addresses: conf.ClientAddresses(), ReadFrom: from})
 }
 
-// newClientWith completes the options with the cluster's id and the TLS files of the command line.
-func newClientWith(conf *config.Config, o client.Options) (c *client.Client, err error) {
+// newClientWith completes the options with the cluster's id and the TLS files of the command line. pool may be nil.
+func newClientWith(conf *config.Config, pool *remote.Pool, o client.Options) (c *client.Client, err error) {
 	if o.Dial, err = newDialer(conf); err != nil {
 		return nil, err
 	}
-	o.Cluster = conf.Cluster
+	o.Cluster, o.Dial = conf.Cluster, pool.Over(o.Dial)
 	c, err = client.New(o)
 	return c, withCode(exitUsage, err)
 }

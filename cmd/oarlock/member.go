@@ -35,7 +35,8 @@ func (f *memberFlags) newAdminCommand(use, short, groupHelp string, run func(g *
 		if err := checkDurationFlags(c); err != nil {
 			return err
 		}
-		deadline, cluster := time.Now().Add(f.timeout), target{path: path, timeout: f.timeout}
+		deadline, cluster := time.Now().Add(f.timeout), target{path: path, timeout: f.timeout, pool: new(remote.Pool)}
+		defer cluster.pool.Close()
 		if c.Name() == "verify" { // Its status 1 means that replicas differ.
 			cluster.exit = exitNoResult
 		}
@@ -43,7 +44,7 @@ func (f *memberFlags) newAdminCommand(use, short, groupHelp string, run func(g *
 		if err != nil {
 			return err
 		}
-		cl, err := newAdminClient(conf, f.group.id)
+		cl, err := newPooledAdminClient(conf, cluster.pool, f.group.id)
 		if err != nil {
 			return err
 		}
@@ -51,7 +52,10 @@ func (f *memberFlags) newAdminCommand(use, short, groupHelp string, run func(g *
 		defer stop()
 		ctx, cancel := context.WithDeadline(ctx, deadline)
 		defer cancel()
-		g := &adminCall{flags: f, conf: conf, written: written, cluster: inspectCluster(conf), client: cl, ctx: ctx, group: f.group.orDefault()}
+		g := &adminCall{
+			flags: f, conf: conf, written: written, cluster: cluster.inspect(conf), pool: cluster.pool,
+			client: cl, ctx: ctx, group: f.group.orDefault(),
+		}
 		g.cluster.Limit, g.cluster.AwaitsLookups = f.timeout, f.timeout >= 2*remote.LookupWait
 		defer func() { _ = g.client.Close() }() // The client has no session to close.
 		err = run(g, words)

@@ -20,6 +20,7 @@ import (
 	"github.com/oarlock/oarlock/internal/admin"
 	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/internal/node/datadir"
+	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/text/smallfile"
 	"github.com/oarlock/oarlock/raft"
@@ -81,6 +82,15 @@ type target struct {
 	server raft.ServerID
 	// onClash, if set, gets the error for two given servers with one id. The command then continues with one of them.
 	onClash func(error)
+	// pool, if set, keeps the connections for the rest of the command.
+	pool *remote.Pool
+}
+
+// inspect is like inspectCluster, but uses the pool.
+func (t target) inspect(conf *config.Config) inspect.Cluster {
+	cluster := inspectCluster(conf)
+	cluster.Dialer.Dial = t.pool.Over(cluster.Dialer.Dial)
+	return cluster
 }
 
 // load returns a configuration with the servers' current client addresses.
@@ -99,7 +109,7 @@ func (t target) loadWithOriginal(ctx context.Context) (conf *config.Config, writ
 	if err != nil || t.redirects {
 		return conf, nil, err
 	}
-	cluster := inspectCluster(conf)
+	cluster := t.inspect(conf)
 	cluster.Limit = t.timeout
 	if conf.Path() == t.path {
 		written = slices.Clone(conf.Members)
@@ -152,7 +162,7 @@ func (t target) loadFromServers(ctx context.Context, addresses []string) (*confi
 	if _, err := newDialer(conf); err != nil {
 		return nil, err
 	}
-	found, err := t.awaitServers(ctx, inspectCluster(conf), addresses)
+	found, err := t.awaitServers(ctx, t.inspect(conf), addresses)
 	if err != nil {
 		return nil, withCode(cmp.Or(t.exit, exitFailed), err)
 	}

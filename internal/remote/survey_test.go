@@ -18,6 +18,7 @@ import (
 // fakeServer sends its status in the given number of pages, each after a delay.
 type fakeServer struct {
 	knows      string // the address of another member
+	own        string // the address that it announces
 	pages      uint64
 	delay      time.Duration
 	helloDelay time.Duration
@@ -26,11 +27,19 @@ type fakeServer struct {
 
 func (s *fakeServer) serve(ctx context.Context, conn net.Conn) {
 	defer conn.Close()
+	responses := make(chan []byte, 2) // Like a real server, it keeps reading while it writes.
+	defer close(responses)
+	go func() {
+		for out := range responses {
+			conn.Write(out)
+		}
+	}()
 	for r := wire.NewClientReader(conn, 1<<20, false); r.Fill() == nil; {
 		raw, _ := r.Buffered()
 		request, _, _ := wire.ParseClientRequest(raw)
 		var result any = wire.ClientHello{
 			Cluster: make([]byte, 16), Server: 1, StatusPages: s.pages > 0, Members: []wire.ClientAddress{{ID: 2, Address: s.knows}},
+			PeerAddress: s.own,
 		}
 		if page := uint64(request.Group); request.Method != wire.MethodHello {
 			clock.Sleep(ctx, s.delay)
@@ -39,7 +48,7 @@ func (s *fakeServer) serve(ctx context.Context, conn net.Conn) {
 			clock.Sleep(ctx, s.helloDelay)
 		}
 		out, _ := wire.AppendClientValue(nil, request.ID, result)
-		conn.Write(out)
+		responses <- out
 	}
 }
 
