@@ -70,7 +70,7 @@ type channel struct {
 	*share
 	id     connID // the link's id in its core
 	closed bool
-	waits  map[uint32]uint32 // for pending wait requests: maps the core's request id to the socket's
+	waits  map[uint32]uint32 // for pending queries and wait requests: maps the core's request id to the socket's
 }
 
 // listener is a link that waits to become ready, or for the answer to a ping.
@@ -126,9 +126,9 @@ func (m *multiplexer) openChannel(g *groupCore, d dial) {
 	g.touch().attach(m.now, ch)
 }
 
-// close ends a channel and cancels its wait requests, which the server would otherwise keep until the socket closes.
+// close ends a channel and cancels its queries, which the server would otherwise keep until the socket closes.
 func (ch *channel) close() {
-	for _, id := range ch.waits {
+	for _, id := range slices.Sorted(maps.Values(ch.waits)) {
 		ch.socket.write(&wire.ClientRequest{Notification: true, Method: wire.MethodWaitCancel, WaitID: id})
 	}
 	ch.closed, ch.waits = true, nil
@@ -164,9 +164,11 @@ func (ch *channel) write(r *wire.ClientRequest, tag any) {
 	s.pending[r.ID] = sent
 	if !sent.isWait {
 		ch.count(1, sent.bytes)
-	} else if ch.waits == nil {
-		ch.waits = map[uint32]uint32{sent.id: r.ID}
-	} else {
+	}
+	if sent.isWait || r.Method == wire.MethodQuery {
+		if ch.waits == nil {
+			ch.waits = make(map[uint32]uint32)
+		}
 		ch.waits[sent.id] = r.ID
 	}
 	if s.isLocal && r.Method == wire.MethodPropose {
@@ -348,9 +350,8 @@ func (s *socket) deliver(r *wire.ClientResponse) {
 	}
 	delete(s.pending, r.ID)
 	ch := sent.channel
-	if sent.isWait {
-		delete(ch.waits, sent.id)
-	} else {
+	delete(ch.waits, sent.id)
+	if !sent.isWait {
 		ch.count(-1, -sent.bytes)
 	}
 	if ch.closed {

@@ -160,6 +160,7 @@ type Sizes struct {
 	UnappliedBytesMax         int
 	UnappliedServerBytesMax   int
 	WaitersMax                int
+	ClientConnectionsMax      int `json:",omitempty" msgpack:",omitempty"`
 }
 
 // TLS holds the paths of the PEM files that secure server and client connections. In each path, "{id}" is replaced by
@@ -195,7 +196,8 @@ func Default() *Config {
 		Sizes: Sizes{
 			CommandBytesMax: 2 * mib, BlockBytesMax: 4 * mib, FrameBytesMax: 8 * mib,
 			InflightBytesMax: 16 * mib, InflightMessagesMax: 256, TailBytesMax: 8 * mib, WaitersMax: 100_000,
-			InboxBytesMax: 64 * mib, InboxServerBytesMax: 256 * mib,
+			ClientConnectionsMax: 4096,
+			InboxBytesMax:        64 * mib, InboxServerBytesMax: 256 * mib,
 			UncommittedBytesMax: 64 * mib, UncommittedServerBytesMax: 256 * mib,
 			UnappliedBytesMax: 64 * mib, UnappliedServerBytesMax: 256 * mib,
 		},

@@ -234,6 +234,17 @@ func TestGeneratedFileIsReadBackAndNeverOverwritten(t *testing.T) {
 }
 
 // An earlier release refuses a file with that key.
+func TestErrorForABooleanEarlyElectionsNamesTheValues(t *testing.T) {
+	_, err := Parse("cluster.toml", []byte(strings.Replace(threeMemberFile, "[timing]", "[timing]\nearly_elections = true", 1)))
+	require.ErrorContains(t, err, `"on" or "off"`)
+}
+
+func TestLimitOfClientConnectionsReachesTheServer(t *testing.T) {
+	c := Default()
+	require.NoError(t, c.Set("sizes.client_connections_max", "10000"))
+	require.Equal(t, 10_000, c.ServerOptions(Member{ID: 1}, nil).Clients.ConnectionsMax)
+}
+
 func TestEarlyElectionsReachTheFileAndTheServerOnlyIfSet(t *testing.T) {
 	for value, want := range map[string]*bool{"": nil, "on": new(true), "off": new(false)} {
 		c, err := Generate(3, "data", 7101)

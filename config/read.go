@@ -266,6 +266,9 @@ func (c *Config) setFromFile(key string, p keyValue) (wrong string) {
 	case List:
 		ok = p.kind == unstable.Array
 	}
+	if !ok && key == "timing.early_elections" {
+		return `must be written as "on" or "off"`
+	}
 	if !ok {
 		wrong = "must be written as " + exampleValues[s.kind]
 		if p.kind == unstable.String && (s.kind == Count || s.kind == Flag) {

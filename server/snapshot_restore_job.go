@@ -3,6 +3,7 @@ package server
 import (
 	"errors"
 	"fmt"
+	"sync/atomic"
 	"time"
 
 	"github.com/oarlock/oarlock/internal/apply"
@@ -19,7 +20,8 @@ type restoreJob struct {
 	applier   *apply.Applier
 	stored    apply.Stored // what to restore from; only Snapshot is set unless atStartup is true
 	atStartup bool
-	jump      *jumpWork // raises the term and index at the first start after a restore from a backup; else nil
+	running   *atomic.Int32 // shared.restores
+	jump      *jumpWork     // raises the term and index at the first start after a restore from a backup; else nil
 
 	recovery      apply.Recovery
 	restoredIndex raft.Index // the last entry that the restored state includes
@@ -34,6 +36,10 @@ func (j *restoreJob) Lane() laneID { return queueApply }
 func (j *restoreJob) Step() (done bool) {
 	done = true
 	defer panics.Recover(func() string { return fmt.Sprintf("find the next timer after entry %d", j.restoredIndex) }, &j.err)
+	if j.stored.Snapshot.Index > 0 {
+		j.running.Add(1)
+		defer j.running.Add(-1)
+	}
 	if j.atStartup {
 		j.recovery, j.err = j.applier.Start(j.stored)
 	} else {
@@ -51,9 +57,18 @@ func (j *restoreJob) Step() (done bool) {
 	return done
 }
 
+// restoreNotes reports a restore in progress. The verdict counts such a server, because it votes and stores entries.
+func (s *Server) restoreNotes() []string {
+	if s.shared.restores.Load() == 0 {
+		return nil
+	}
+	return []string{"a replica is still restoring its state from a snapshot, and can neither lead nor answer queries yet; " +
+		"run `oarlock member wait` before you stop another server"}
+}
+
 // startRestoreJob restores the machine from a fetched snapshot, once the log's pointer to it is durable.
 func (r *replica) startRestoreJob(meta raft.SnapshotMeta) {
-	r.addJob(&restoreJob{applier: r.applier, stored: apply.Stored{Snapshot: meta}})
+	r.addJob(&restoreJob{applier: r.applier, running: &r.shared.restores, stored: apply.Stored{Snapshot: meta}})
 }
 
 func (j *restoreJob) finish(r *replica, now time.Duration) {

@@ -174,7 +174,7 @@ func (s *Server) sharesGroupWith(peer raft.ServerID) bool {
 	return false
 }
 
-// detectProblems returns the current problems of the logger and of the connections to peers, and any unopened groups.
+// detectProblems returns the current problems of the logger and of the connections to peers and clients, and any unopened groups.
 func (s *Server) detectProblems() (all []detectedProblem) {
 	add := func(name string, err error) { all = append(all, detectedProblem{name, err}) }
 	if stopped := s.stoppedShardsProblem(); stopped != "" {
@@ -190,6 +190,9 @@ func (s *Server) detectProblems() (all []detectedProblem) {
 	}
 	if err := logqueue.Of(s.options.Logger).Problem(); err != nil {
 		add("logger", err)
+	}
+	if err := s.clients.Problem(); err != nil {
+		add("clients", err)
 	}
 	for _, p := range s.options.Transport.Status().Peers {
 		if p.Trouble != "" && s.sharesGroupWith(p.ID) {

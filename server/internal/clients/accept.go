@@ -82,3 +82,26 @@ func (c *Service) rejectConn(conn net.Conn, why error) {
 	}
 	_, _ = io.CopyN(io.Discard, conn, rejectedDrainBytesMax) // the connection is closed next, whatever the outcome
 }
+
+// refusalReportTime is how long a refusal counts as a problem. It spans the usual interval between two scrapes of metrics.
+const refusalReportTime = time.Minute
+
+// refusal describes a connection for which the server had no capacity.
+type refusal struct {
+	why error
+	at  time.Time
+}
+
+func (c *Service) noteRefusal(why error) {
+	if errors.Is(why, wire.ErrBusy) {
+		c.refusal.Store(&refusal{why, time.Now()})
+	}
+}
+
+// Problem returns why the server has recently refused a connection, or nil.
+func (c *Service) Problem() error {
+	if r := c.refusal.Load(); r != nil && time.Since(r.at) < refusalReportTime {
+		return fmt.Errorf("clients were refused in the last minute: %w", r.why)
+	}
+	return nil
+}
