@@ -48,8 +48,9 @@ func emptyStartAdvice(configPath string, id raft.ServerID) string {
 }
 
 // restoreHelp ends the help of the commands that write or read a backup.
-const restoreHelp = "To create a new cluster from a backup or an archive, start its servers with start.from_backup in their settings\n" +
-	"file (see docs/operate/backup.md). Servers without a list of members need `oarlock init CONFIG --from-backup FILE`."
+const restoreHelp = "To create a new cluster from a backup, copy it as restore.backup into the empty data directory of the voter with\n" +
+	"the lowest id, and start all servers (see docs/operate/backup.md). An archive needs start.from_backup in their\n" +
+	"settings file. Servers without a list of members need `oarlock init CONFIG --from-backup FILE`."
 
 // restoreAdvice tells the user how to create a new cluster from source, in the way that the recovered servers have started.
 func restoreAdvice(r *offline.Recovery, source string, partial bool) string {
@@ -57,11 +58,17 @@ func restoreAdvice(r *offline.Recovery, source string, partial bool) string {
 	if partial {
 		key = ", with start.partial = true"
 	}
-	if slices.ContainsFunc(r.Stores, func(s *offline.Stopped) bool { return isGenerated(s.Dir) }) {
-		return fmt.Sprintf("start all servers with empty directories, the same list, a new cluster name, and %s as Options.InitialBackup "+
-			"(start.from_backup in the settings file%s)", source, key)
+	switch {
+	case !slices.ContainsFunc(r.Stores, func(s *offline.Stopped) bool { return isGenerated(s.Dir) }):
+		return initCommand(source, partial)
+	case isRegular(source):
+		return fmt.Sprintf("take these steps:\n"+
+			"  1. move the data directories of all servers aside, with any database of the application\n"+
+			"  2. copy %s into the empty data directory of the voter with the lowest id, as %s\n"+
+			"  3. start all servers as always%s; an archive needs a new destination", source, datadir.PlacedBackupName, key)
 	}
-	return initCommand(source, partial)
+	return fmt.Sprintf("start all servers with empty directories, the same list, a new cluster name, and %s as Options.InitialBackup "+
+		"(start.from_backup in the settings file%s)", source, key)
 }
 
 func initCommand(source string, partial bool) string {

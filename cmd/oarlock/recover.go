@@ -220,7 +220,7 @@ func (f recoverFlags) approve(ctx context.Context, r *offline.Recovery) error {
 		return errJSONCannotAsk
 	}
 	out := noticeOutput(f.json)
-	fmt.Fprintln(out, "These servers must never start again. If they did, there would be two clusters with different data:")
+	fmt.Fprintln(out, "These servers must never start again on their old data. If they did, there would be two clusters with different data:")
 	for _, m := range slices.CompactFunc(r.Members(), func(a, b raft.Member) bool { return a.ID == b.ID }) {
 		fmt.Fprintf(out, "  server %d at %s: remove it from its supervisor, and move its data directory away\n", m.ID, m.Address)
 	}

@@ -197,7 +197,7 @@ func TestAddressNeverLeadsIntoAnotherHistoryOrCluster(t *testing.T) {
 	}
 	recovered := oarlock(t, "recover", c.data(1), "--to", filepath.Join(t.TempDir(), "b"), "--confirm", c.name)
 	require.Contains(t, recovered.succeeds(t), "create a new cluster from it: oarlock init CONFIG", "scripts read this line")
-	require.Regexp(t, "for these servers, instead .*start.from_backup", recovered.stderr)
+	require.Regexp(t, "(?s)for these servers, instead .*as restore.backup", recovered.stderr)
 	require.NotContains(t, oarlock(t, "status", c.data(1)).stderr, "oarlock node")
 
 	unmounted.start(1)

@@ -148,6 +148,11 @@ func Start(spec *Spec, o Options, addresses ...string) (_ *Node, err error) {
 // openStored opens the member's store with the program's state machine, which has executed nothing yet.
 func (n *Node) openStored(ctx context.Context) (*serverRun, error) {
 	o := n.options
+	if n.spec.List != nil {
+		if err := n.spec.renamePlacedBackup(o); err != nil {
+			return nil, err
+		}
+	}
 	if o.ReuseMachine && o.Renew == nil && n.spec.Log.Repair {
 		o.beforeOpen = func(snapshots persistentlog.Snapshots) (panicked error) {
 			n.options.Renew, panicked = renewUnlessItPanics(o.Machine, snapshots)

@@ -62,7 +62,10 @@ func (s *Spec) requireAbandoned(ctx context.Context, running *server.Server) err
 		return v.ID != s.Self.ID && (a == nil || a.Status.Store != v.Store)
 	})
 	fits := slices.EqualFunc(record.Voters, s.listedVoters(), func(v raft.Member, id raft.ServerID) bool { return v.ID == id })
-	if !born && (gone || len(record.Voters) > 0 && !fits) {
+	restores := slices.ContainsFunc(answers, func(a remote.Answer) bool {
+		return a.List.Begins == wire.BeginsFromPlacedBackup && slices.Contains(s.listedVoters(), a.Status.Server)
+	})
+	if !born && (gone || restores || len(record.Voters) > 0 && !fits) {
 		return nil
 	}
 	if err := s.requireAllEmpty(answers); !born && err != nil {

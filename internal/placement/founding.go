@@ -72,6 +72,9 @@ func (r *Reconciler) reconcileCatalog() *catalog.State {
 		r.removed, r.seenRevision = removed, 0
 	}
 	switch {
+	case r.current && mark.Cluster != r.config.Cluster:
+		// A restore has kept the cluster's id, and the catalog was ready before group 1's jump cleared the id in the mark.
+		r.adoptRestored(&own, &first)
 	case r.current:
 	case mark.IsZero():
 		return nil

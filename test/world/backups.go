@@ -294,14 +294,18 @@ func (w *world) restoreCluster() {
 // continueFrom replaces the cluster by a restored one, and adds servers while clients write.
 func (w *world) continueFrom(b backup) {
 	w.killArchiver()
-	w.retire(w.cluster.servers...)
+	old := slices.Clone(w.cluster.servers)
+	w.retire(old...)
 	if w.upgrade == upgradeHeld {
 		w.upgrade = upgradeDone
 	}
-	if w.way == fromList && len(b.args) == 1 && b.args[0] != b.cluster.archive && !w.oneIn(4) {
-		w.restoreFromList(b)
-	} else {
+	switch {
+	case w.way != fromList || len(b.args) > 1 || b.args[0] == b.cluster.archive || w.oneIn(5):
 		w.restoreByCommand(b)
+	case w.oneIn(3):
+		w.restoreFromList(b)
+	default:
+		w.restorePlaced(b, old)
 	}
 	if w.upgrade == upgradeDone {
 		w.must("upgrade", "release", w.cluster.file)

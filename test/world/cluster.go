@@ -43,6 +43,7 @@ type cluster struct {
 	temporary     bool // it only verifies a backup
 	noBootstrap   bool // the options of all servers that start from a list
 	initialBackup string
+	placedBackup  string // the backup that the operator copies into the first server's directory
 
 	archive       string // the archive's directory; empty if there is no archive
 	archiver      *virtual.Process

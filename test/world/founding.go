@@ -44,19 +44,25 @@ func (w *world) restoreFromList(b backup) {
 func (w *world) found(first state) {
 	c := w.cluster
 	w.beginEras(first)
+	if c.placedBackup != "" {
+		w.placeBackup()
+	}
 	w.startAllButOne()
 	stopWriting := w.writeWhileFounding()
+	if c.placedBackup != "" && w.mishap(2) {
+		w.crashAtEachSync()
+	}
 	if c.way == asPod {
 		w.createPod(c.servers[0])
 		w.own(os.WriteFile(filepath.Join(c.servers[0].disk(), "found"), nil, 0o600))
 	}
 	w.start(slices.DeleteFunc(slices.Clone(c.servers), func(s *server) bool { return s.process != nil })...)
 	lostDisk := w.disturbFounding()
-	if c.initialBackup != "" && hasShards(w.shape) {
+	if c.isRestored() && hasShards(w.shape) {
 		w.allow(w.upTo(time.Minute)) // The shards are copied last.
 	}
 	stopWriting()
-	if lostDisk && (c.initialBackup != "" || w.groups > 1) && w.isStuckAsDocumented() {
+	if lostDisk && (c.isRestored() || w.groups > 1) && w.isStuckAsDocumented() {
 		w.logf("  emptying all directories")
 		w.kill(c.servers...)
 		for _, s := range c.servers {
@@ -80,7 +86,7 @@ func (w *world) startAllButOne() {
 	for _, s := range order {
 		s.arriving = true
 	}
-	if c.way == fromList && w.mishap(4) {
+	if c.way == fromList && c.placedBackup == "" && w.mishap(4) {
 		why := "founding is forbidden"
 		if len(order) >= 3 && w.oneIn(2) {
 			why, order[0].ownList = "the lists differ", listOf(without(c.servers, order[1]))
@@ -124,6 +130,9 @@ func (w *world) disturbFounding() (lostDisk bool) {
 		if c.way == fromList && len(c.regulars()) >= 3 && !lostDisk && w.oneIn(3) {
 			w.logf("  server %v loses its disk", crashed[0])
 			w.wipe(crashed[0])
+			if c.placedBackup != "" && crashed[0] == c.servers[0] {
+				w.copyBackupTo(crashed[0])
+			}
 			lostDisk, crashed[0].replaceDisk = true, true
 		}
 		time.Sleep(w.upTo(10 * time.Second))
@@ -152,7 +161,7 @@ func (w *world) isStuckAsDocumented() bool {
 			}
 		}
 	}
-	if w.cluster.initialBackup != "" {
+	if w.cluster.isRestored() {
 		return !hasThreeVoters
 	}
 	return born[1] && len(born) < w.groups
@@ -162,7 +171,7 @@ func (w *world) isStuckAsDocumented() bool {
 func (w *world) writeWhileFounding() (stop func()) {
 	var writer sync.WaitGroup
 	stopped := false
-	for shard := 0; shard < w.shards && w.cluster.initialBackup != ""; shard++ {
+	for shard := 0; shard < w.shards && w.cluster.isRestored(); shard++ {
 		writer.Go(func() { w.writeToRestoredShard(shard, &stopped) })
 	}
 	writer.Go(func() {

@@ -43,7 +43,7 @@ func (w *world) writeToRestoredShard(shard int, stopped *bool) {
 // hasLostUncopiedShard reports whether a restored cluster does not become ready, and its catalog or one of its shards has
 // never had three voters.
 func (w *world) hasLostUncopiedShard() bool {
-	if w.cluster.initialBackup == "" || !hasShards(w.shape) {
+	if !w.cluster.isRestored() || !hasShards(w.shape) {
 		return false
 	}
 	if w.eventually(func() error { _, err := w.try("member", "wait", w.cluster.file); return err }) == nil {

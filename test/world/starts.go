@@ -211,5 +211,5 @@ func (w *world) requireEmpty(why string, servers ...*server) {
 
 func (s *server) hasFiles() bool {
 	entries, _ := os.ReadDir(s.dir()) // The directory may be missing.
-	return len(entries) > 0
+	return slices.ContainsFunc(entries, func(e os.DirEntry) bool { return e.Name() != placedName })
 }

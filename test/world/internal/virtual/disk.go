@@ -245,6 +245,9 @@ func (s *System) systemCall(trap, fd, mode, size uintptr) (err syscall.Errno, do
 	if file != nil && len(file.unsynced) > 0 {
 		last = file.unsynced[len(file.unsynced)-1]
 	}
+	if p.Machine.OnSync != nil {
+		p.Machine.OnSync()
+	}
 	time.Sleep(p.Machine.syncTime())
 	if p.dead {
 		return syscall.EIO, true

@@ -77,6 +77,8 @@ type Machine struct {
 	SyncDelay, NetworkDelay time.Duration
 	// SyncTime, if not 0, is the normal duration of a sync. LookupTime is that of a lookup of another machine's name.
 	SyncTime, LookupTime time.Duration
+	// OnSync, if not nil, is called when one of the machine's processes begins a sync.
+	OnSync func()
 
 	system       *System
 	processes    []*Process

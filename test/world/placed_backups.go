@@ -1,0 +1,113 @@
+//go:build linux
+
+package world
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+)
+
+// This file restores a cluster from a backup in the data directory of its first server.
+
+const placedName = "restore.backup"
+
+func (c *cluster) isRestored() bool { return c.initialBackup != "" || c.placedBackup != "" }
+
+func (s *server) placedFile() string { return filepath.Join(s.dir(), placedName) }
+
+func (s *server) hasPlacedFile() bool {
+	_, err := os.Stat(s.placedFile())
+	return err == nil
+}
+
+// restorePlaced starts a new cluster with the name of the old one, mostly on the machines of its retired servers.
+func (w *world) restorePlaced(b backup, old []*server) {
+	c := w.newCluster(pick(w, 1, 2, 3, 3, 3, 5))
+	c.id, c.founders = w.cluster.id, c.founders[:1]
+	c.placedBackup, c.noBootstrap = b.args[0], w.oneIn(2)
+	for i, s := range c.servers {
+		if i < len(old) && !w.oneIn(4) {
+			s.machine = old[i].machine
+		}
+		if w.tls {
+			w.certify(s)
+		}
+	}
+	w.writeConfig(c, c.file)
+	w.writeConfig(c, c.oldFile)
+	w.cluster = c
+	w.result.Restores++
+	w.found(b.state)
+	c.placedBackup = ""
+	if at := slices.IndexFunc(c.servers, (*server).hasPlacedFile); at >= 0 {
+		w.fail(rulePolicy, "a member could restore its placed backup again", c.servers[at])
+	}
+}
+
+func (w *world) copyBackupTo(s *server) {
+	w.logf("  placing the backup on server %v", s)
+	content, err := os.ReadFile(s.cluster.placedBackup)
+	w.own(errors.Join(err, os.MkdirAll(s.dir(), 0o700), os.WriteFile(s.placedFile(), content, 0o600)))
+}
+
+// placeBackup gives the first server the backup. Sometimes all have run before, with a file that was cut or on another server.
+func (w *world) placeBackup() {
+	c := w.cluster
+	if w.mishap(2) {
+		s := pick(w, c.servers...)
+		w.copyBackupTo(s)
+		if s == c.servers[0] {
+			stat, err := os.Stat(s.placedFile())
+			w.own(err)
+			w.own(os.Truncate(s.placedFile(), w.random.Int64N(stat.Size())))
+		}
+		w.start(c.servers...)
+		w.allow(10 * time.Second)
+		w.requireEmpty("the placed backup is unusable", c.servers...)
+		w.stop(c.servers...)
+	}
+	w.copyBackupTo(c.servers[0])
+}
+
+// crashAtEachSync starts all servers, and crashes the first one during its first sync, then during its second, and so on.
+// Once it has renamed the backup, the count begins again, for the first start on the new store.
+func (w *world) crashAtEachSync() {
+	first := w.cluster.servers[0]
+	w.kill(first)
+	w.start(slices.DeleteFunc(without(w.cluster.servers, first), func(s *server) bool { return s.process != nil })...)
+	for count := 1; first.hasPlacedFile(); count++ {
+		if !w.crashAtSync(first, count) {
+			w.fail(ruleProgress, "a placed backup is not restored", first)
+		}
+	}
+	for count := range w.random.IntN(12) {
+		w.crashAtSync(first, count+1)
+	}
+}
+
+// crashAtSync starts s, and crashes it during the given sync. It reports whether s got that far.
+func (w *world) crashAtSync(s *server, count int) (reached bool) {
+	w.logf("  crashing server %v at sync %d", s, count)
+	syncs := make(chan struct{}, count)
+	s.machine.OnSync = func() {
+		select {
+		case syncs <- struct{}{}:
+		default:
+		}
+	}
+	w.start(s)
+	reached = true
+	for ; count > 0 && reached; count-- {
+		select {
+		case <-syncs:
+		case <-time.After(time.Minute + w.callMax()):
+			reached = false
+		}
+	}
+	s.machine.OnSync = nil
+	pick(w, w.kill, w.cutPower)(s)
+	return reached
+}
