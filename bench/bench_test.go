@@ -314,7 +314,7 @@ func TestWholeRunStaysWithinThirtySixMinutes(t *testing.T) {
 	const start = 2 * time.Second // of one system, with its election
 	// These tables take no turns. Their durations on two cores are rounded up.
 	once := map[string]time.Duration{
-		"pauses": 600 * time.Second, "crashes": 80 * time.Second, "records": 70 * time.Second,
+		"pauses": 600 * time.Second, "crashes": 80 * time.Second, "crowd": 60 * time.Second, "records": 70 * time.Second,
 		"idle": 45 * time.Second, "state": 190 * time.Second, "slow": 190 * time.Second, "join": 110 * time.Second,
 	}
 	sum := 70 * time.Second // to check the builds, to fill the fleets, and to create the baseline's large files

@@ -204,7 +204,9 @@ func (d *deployment) stop(server int, with syscall.Signal) error {
 }
 
 // restartAll restarts one server after another, as docs/operate/running.md teaches.
-func (d *deployment) restartAll() error {
+func (d *deployment) restartAll() error { return d.restartWithPauses(0) }
+
+func (d *deployment) restartWithPauses(pause time.Duration) error {
 	for server := range d.servers {
 		if err := d.stop(server, syscall.SIGTERM); err != nil {
 			return err
@@ -217,6 +219,7 @@ func (d *deployment) restartAll() error {
 			return err
 		}
 		d.starts = append(d.starts, time.Since(began).Seconds())
+		time.Sleep(pause)
 	}
 	return nil
 }

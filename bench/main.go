@@ -30,6 +30,7 @@ type bench struct {
 	stateMiB      int64
 	writers       int
 	idleShards    int
+	crowdClients  int
 	objects       int
 	records       int
 	rounds        int
@@ -82,6 +83,7 @@ func (b *bench) flags() *flag.FlagSet {
 	f.Int64Var(&b.stateMiB, "state", 1024, "size of the state in MiB (tables join and capacity)")
 	f.IntVar(&b.writers, "writers", 4, "clients that write during the second join (table join)")
 	f.IntVar(&b.idleShards, "shards", 1024, "number of shards (table idle)")
+	f.IntVar(&b.crowdClients, "clients", 1000, "number of clients (table crowd)")
 	f.IntVar(&b.objects, "objects", 100_000, "number of objects in a Python dict")
 	f.IntVar(&b.records, "records", 1_000_000, "number of records in a Go map, and in a table")
 	f.IntVar(&b.rounds, "rounds", 0, "number of rounds (table crashes; default: up to 20)")
@@ -107,8 +109,8 @@ func (b *bench) parse(args []string) ([]table, error) {
 			break
 		}
 	}
-	if b.time < 0 || b.turn < 0 || b.writers < 0 || b.rounds < 0 || b.stateMiB < 1 || b.idleShards < 1 || b.objects < 1 || b.records < 1 {
-		return nil, errors.New("-time, -turn, -writers and -rounds must not be negative, and -state, -shards, -objects and -records must be positive")
+	if b.time < 0 || b.turn < 0 || b.writers < 0 || b.rounds < 0 || b.stateMiB < 1 || b.idleShards < 1 || b.crowdClients < 1 || b.objects < 1 || b.records < 1 {
+		return nil, errors.New("-time, -turn, -writers and -rounds must not be negative, and -state, -shards, -clients, -objects and -records must be positive")
 	}
 	if b.release {
 		if b.before != nil {

@@ -220,6 +220,7 @@ var tables = []table{
 	},
 	{name: "pauses", once: measurePauses, rows: pauseRows, systems: pauseSystems},
 	{name: "crashes", once: measureCrashes, rows: crashRows, paired: true},
+	{name: "crowd", once: measureCrowd},
 	{name: "records", once: measureRecords, systems: goFleets},
 	{name: "idle", once: measureIdleShards},
 	{name: "state", once: measureState, rows: stateRows, paired: true, page: pythonPage},
