@@ -30,6 +30,7 @@ class Shape(NamedTuple):
     show: str = "X"
     post_init: str = "pass"
     corrected: str = ""  # An edit can replace the hint with this one.
+    former: str = ""  # The class that ``widened`` must then name.
 
 
 SHAPES = {
@@ -57,6 +58,12 @@ SHAPES = {
     "bare list": Shape("list", "[Account(N)]", "X = [*X[-1:] * 2, Account(n), Savings(n)]", "exact(X)", corrected="list[Account]"),
     "bare dict": Shape("dict", "{0: N}", "X[n] = [n, str(n), (Cell(n), Size.S)][n - 1]", "exact(X)", corrected="dict[int, float]"),
     "object": Shape("object", "None", "X = [None, date(n, 1, 1), Tree(n)][n - 1]", "exact(X)", corrected="Optional[date]"),
+    "money": Shape("int", "N", "X = X + Decimal('0.50') if n == 1 else int(X) + n", corrected="Decimal"),
+    "optional": Shape("int", "N", "X = None if n == 1 else (X or 0) + n", corrected="Optional[int]"),
+    "one class": Shape(
+        "list[Account]", "[Account(N)]", "X = [*X[-1:] * 2, Account(n), Savings(n), str(n)]", "exact(X)", corrected="list[Union[Cell, Account, str]]"
+    ),
+    "similar classes": Shape("Cash", "Cash(N)", "X = [Cash, Tree, Cash][n - 1](X.n + n)", "exact(X)", corrected="Union[Tree, Cash]", former="Cash"),
     "generic": Shape("Box[date]", "Box(date(N, 1, 1))", "X = Box(date(n, 1, 1), Box(X.item))", "exact(X)"),
     "Path": Shape("Path", "Path('N')", "X = Path(X.name) / str(n)"),
     "address": Shape("dict[IPv4Address, Fraction]", "{}", "X[IPv4Address(n)] = sum(X.values()) + Fraction(1, n + 1)"),
@@ -68,6 +75,23 @@ SHAPES = {
 }
 ERRORS = ("Short", "Gone", "Late", "ValidationError")
 FIELD_SHAPES = [name for name, shape in SHAPES.items() if shape.hint]
+_STAGES = "[]", "X = [*X[-2:], Stage['PAID' if n == 1 else 'SENT']]", "[stage.name for stage in X]"
+_LINES = "[]", "X = [*X[-2:], Account(n), Rebate(n)]", "exact(X)"
+# A risky edit turns the first shape of a pair into the second. Its report must match the pattern.
+RISKS = {
+    "loose enum": (Shape("list", *_STAGES), Shape("list", *_STAGES), "no annotation names that enum"),
+    "enum": (Shape("list[Stage]", *_STAGES), Shape("list[Stage]", *_STAGES), None),
+    "misfit": (Shape("list", *_LINES), Shape("list[Account]", *_LINES), "with the annotations of this program.*Rebate"),
+    "fit": (Shape("list", *_LINES), Shape("list[Union[Account, Rebate]]", *_LINES), None),
+    **{
+        f"container {hint}": (
+            Shape(hint, "{}", "X[len(X)] = n", "dict(X)"), Shape(hint, "defaultdict(int)", "X[len(X)] += n", "dict(X)"), "starts as a defaultdict"
+        )
+        for hint in ("dict", "dict[int, int]")
+    },
+}  # fmt: skip
+SHAPES.update({name: risk[0] for name, risk in RISKS.items()})
+SHAPES.update({f"edited {name}": risk[1] for name, risk in RISKS.items()})
 # Each place has its class, whether its values are fields, and their shapes.
 PLACES = {
     "field": ("State", True, FIELD_SHAPES),
@@ -118,6 +142,7 @@ class Release(NamedTuple):
     shows: bool = False  # Its queries see inactive fields.
     loose: str = "never"  # It has the loose methods "always", or only those that are "correctable".
     corrections: frozenset[str] = frozenset()  # See loose_calls.
+    stages: str = "PAID SENT"  # The members of an enum, which are numbered in this order.
     cause: Optional[str] = None  # The manual forbids this release. Its refusal or problem must match this pattern.
 
 
@@ -132,6 +157,8 @@ def first_releases(draw):
     places = [*PLACES, *draw(st.lists(st.sampled_from(["field", "inner field"]), max_size=3))]
     errors = draw(st.frozensets(st.sampled_from(ERRORS)))
     first = tuple(draw(slots(f"first{i}", [place])) for i, place in enumerate(places))
+    if draw(st.booleans()):
+        first += (Slot("risk", "risk", "field", draw(st.sampled_from(list(RISKS)))),)
     return Release(first, draw(st.booleans()), errors=errors, loose=draw(st.sampled_from(["always", "correctable", "never"])))
 
 
@@ -162,8 +189,21 @@ def allowed_edits(draw, release, name):
     # After a new version, the test starts the older program again, which could not hold a corrected type.
     if edited.dropped != release.dropped or edited.factors != release.factors or draw(st.booleans()):
         return edited
-    corrected = tuple(slot._replace(hint="corrected") if SHAPES[slot.shape].corrected else slot for slot in edited.slots)
-    return edited._replace(slots=corrected, corrections=edited.corrections | draw(st.frozensets(st.sampled_from(loose_calls.CORRECTIONS))))
+    return _corrected(edited, draw(st.frozensets(st.sampled_from(loose_calls.CORRECTIONS))))
+
+
+def _corrected(release, corrections):
+    corrected = tuple(slot._replace(hint="corrected") if SHAPES[slot.shape].corrected else slot for slot in release.slots)
+    return release._replace(slots=corrected, corrections=release.corrections.union(corrections))
+
+
+def risky_edit(release):
+    """Returns a release whose harm depends on the stored values."""
+    slot = next((slot for slot in release.slots if slot.shape in RISKS), None)
+    if slot is None:
+        return release._replace(slots=(*release.slots, Slot(release.late, release.late, "field", "int")), cause=f"{release.late} is new")
+    edited = _replaced(release, slot, slot._replace(shape=f"edited {slot.shape}"), stages="NEW PAID SENT", cause=RISKS[slot.shape][2])
+    return _corrected(edited, loose_calls.CORRECTIONS)  # Any other loose field would keep all classes storable.
 
 
 @st.composite
@@ -247,6 +287,9 @@ class Savings(Account):
     def __init__(self, n, rate=3):
         super().__init__(n + 1); self.rate = rate * n
     def show(self): return super().show(), self.rate
+class Rebate:
+    def __init__(self, n: int): self.n = n
+    def show(self): return 'Rebate', self.n
 def shown(value):
     if type(value) is dict:
         return {key: shown(item) for key, item in value.items()}
@@ -284,6 +327,9 @@ STATE = """
     @query
     def detail(self) -> Detail:
         return Detail(0)
+
+    @query
+    def rebate(self) -> Rebate: ...
 
     @command
     def refuse(self, n: int) -> None:
@@ -323,6 +369,7 @@ def _class_source(release, owner, plain):
 def _domain_source(release):
     source = (DOMAIN + loose_calls.CLASSES).replace(" FIELDS", "".join(f"; unused{i}: int = 0" for i in range(release.unused)))
     source = source.replace(" ATTRIBUTES", "".join(f"; self.unused{i} = 7" for i in range(release.unused)))
+    source += f"Stage = Enum('Stage', {release.stages!r}, module=__name__)\n"
     union = ", ".join(first for first, _ in release.members)
     return f"{source}Card.__name__ = {dict(release.members).get('Card', 'Card')!r}\nPayment = TypeAliasType('Payment', Union[{union}])"
 
@@ -357,7 +404,9 @@ class Application:
         renamed.update({f"Union.{first}": name for first, name in release.members if name != first})
         errors = [getattr(self.module, name) for name in sorted(release.errors)]
         options = {"strict": release.strict, "dropped": release.dropped, "show_inactive_fields": release.shows}
-        self.kind = oarlock.replicated(renamed=renamed, errors=errors, **options)(self.module.State)
+        unions = [slot for slot in release.slots if slot.hint == "corrected" and slot.source("former")]
+        widened = {f"{slot.owner}.{slot.name}": getattr(self.module, SHAPES[slot.shape].former) for slot in unions}
+        self.kind = oarlock.replicated(renamed=renamed, widened=widened, errors=errors, **options)(self.module.State)
 
     def payment(self, member, n):
         """Returns a value of a member of the union."""
@@ -369,6 +418,7 @@ class Application:
     def adopt(self, old, release):
         """Returns a plain object with the values of one from another release. What that lacks has its initial value."""
         new, names = getattr(self.plain, type(old).__name__)(), {slot.first: slot.name for slot in release.slots}
+        names[release.late] = release.late
         for slot in self.release.slots:
             if hasattr(old, names.get(slot.first, "")):
                 setattr(new, slot.name, getattr(old, names[slot.first]))

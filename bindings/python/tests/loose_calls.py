@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 import oarlock
 
 # <NAME TEXT> is an annotation that the correction NAME adds.
-CORRECTIONS = ("filled", "day", "call")
+CORRECTIONS = ("filled", "day", "call", "price", "lid")
 
 CLASSES = """
 from collections import OrderedDict, namedtuple
@@ -36,7 +36,8 @@ class Cell:
 class Tank:
     def __init__(self, day):
         self.filled<filled : float> = 0; self.day<day : date> = day ATTRIBUTES
-    def show(self): return 'Tank', float(self.filled), self.day
+        self.price<price : Decimal> = 3; self.lid: Union[Cell<lid , Cash, str>] = Cell(4)
+    def show(self): return 'Tank', float(self.filled), self.day, str(self.price), self.lid.show()
 def exact(value):
     if hasattr(value, 'show'):
         return repr(value.show())
