@@ -14,7 +14,7 @@ from typing import Any, Optional, Union
 import pydantic
 import pytest
 from conftest import TIMEOUT, wait_until
-from one_replica import OneReplica, holder, snapshot_of, start, upgraded
+from one_replica import OneReplica, announce, holder, snapshot_of, start, upgraded
 
 import oarlock
 from oarlock.testing import Cluster, simulate_calls
@@ -92,6 +92,37 @@ def test_the_old_type_applies_until_the_activation(old: Any, new: Any, former: t
         assert proxy.put(further) == proxy.get() == further
 
 
+def test_a_rollback_replays_the_entries_of_each_earlier_type() -> None:
+    kinds = [holder(hint, 0) for hint in (int, Decimal)] + [widened_holder(Union[Decimal, Card], 0, Decimal)]
+    clients, newest = list(map(OneReplica, kinds)), OneReplica(kinds[-1])
+    announce(newest.replica, clients[0].replica.schema(), 2)
+    newest.replica.restore(io.BytesIO(clients[0].snapshot()))
+    previous: Any = 0
+    for client, value in zip(clients, (1, Decimal("1.50"), Card(1))):
+        newest.replica.change_schema(client.replica.schema())
+        assert repr(newest.replica.state.value) == repr(previous)
+        command = client.replica.model.methods["put"].encode_call((value,), {})
+        assert newest.propose(command) == client.propose(command)
+        assert newest.snapshot() == client.snapshot()
+        previous = value
+
+
+@pytest.mark.parametrize("has_table", [False, True])
+def test_a_field_widens_beside_a_table(has_table: bool) -> None:
+    def release(hint: Any, *tables: Any) -> oarlock.Replica:
+        return oarlock.Replica(oarlock.replicated(strict=True)(dataclasses.make_dataclass("State", [("value", hint, 1), *tables])))
+
+    def table() -> Any:
+        return "rows", oarlock.Table[str, int], dataclasses.field(default_factory=oarlock.Table)
+
+    old = release(int, table()) if has_table else release(int)
+    new = start(release(Union[int, Card], table()), old.schema(), source=old)
+    assert snapshot_of(new) == snapshot_of(old)
+    assert not new._inspection()["schema_blocker"]
+    new.change_schema(new.schema())
+    assert start(release(Union[int, Card], table()), new.schema(), source=new).state.value == 1
+
+
 def model_of(hint: Any) -> Any:
     return pydantic.create_model("Model", amount=(hint, ...))
 
@@ -123,6 +154,13 @@ def test_a_doubt_about_a_call_or_a_dropped_member_is_refused_at_the_start() -> N
         start(oarlock.Replica(holder(Union[Card, Voucher], Card(1), widened={"value": Card})), items)
     with pytest.raises(RuntimeError, match="has become a union"):
         start(oarlock.Replica(holder(Union[Voucher, int], 1, dropped=["Union.Card"])), items)
+
+
+def test_a_recursion_does_not_widen() -> None:
+    old, new = (dataclasses.make_dataclass("Node", ["next"]) for _ in range(2))
+    old.__annotations__["next"], new.__annotations__["next"] = Optional[old], Union[new, int, None]
+    with pytest.raises(RuntimeError, match="has changed"):
+        start(oarlock.Replica(holder(list[new], [])), oarlock.Replica(holder(list[old], [])).schema())
 
 
 def test_no_type_widens_below_level_2() -> None:
@@ -230,6 +268,7 @@ def test_a_union_that_repairs_the_snapshots_keeps_the_references() -> None:
     assert replica.state.lines[1].payment is replica.state.lines[0]
 
 
+@pytest.mark.long
 def test_an_annotation_waits_until_it_fits_and_widens_after_a_later_misfit() -> None:
     loose, narrow, wide = (program(JOURNAL, {"lines": hint}) for hint in (list, list[Payment], list[Union[Payment, Refund]]))
     replicas = []
