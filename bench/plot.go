@@ -22,7 +22,7 @@ type plotLine struct {
 }
 
 const (
-	plotLeft   = 52
+	plotLeft   = 58
 	plotTop    = 76
 	plotBottom = 286
 	plotGap    = 20 // between panels
