@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"maps"
 	"os/signal"
 	"syscall"
 	"time"
@@ -148,7 +149,7 @@ func (w *world) isSlowed(s *server) bool { return w.faultless && !s.cluster.temp
 func (w *world) newStateMachine(s *server, group raft.GroupID, dir string) oarlock.StateMachine {
 	var machine oarlock.StateMachine = kv.New()
 	if w.model {
-		machine = newRelease(s.release, w.edit, &s.defects).machine()
+		machine = w.newModel(s.release, &s.defects)
 	} else if w.onDisk && !s.isWitness() {
 		var err error
 		machine, err = diskkv.Open(dir, pebblestate.Options{CacheBytes: 1 << 20})
@@ -166,6 +167,11 @@ func (w *world) setApplication(s *server, o *oarlock.Options) {
 	w.own(err)
 	o.Logger = slog.New(levels.Handler(slog.NewTextHandler(virtual.Output{}, &slog.HandlerOptions{Level: slog.LevelDebug})))
 	o.Witness = s.isWitness()
+	if w.hasRowsOnDisk(s) {
+		settings := map[string]string{"tables.storage": "disk"}
+		maps.Copy(settings, o.Settings)
+		o.Settings = settings
+	}
 	o.Kinds = map[string]oarlock.Kind{w.kind(): {New: func(info oarlock.GroupInfo) (oarlock.StateMachine, error) {
 		if s.refusesShards {
 			return nil, errors.New("too many open files")

@@ -122,7 +122,7 @@ func (w *world) failFiles(fails func(op, path string, end int64) bool) (end func
 func (w *world) fillDisk(s *server, _ time.Duration) (end func()) {
 	w.hadFullDisk = true
 	empty := s.machine.FillDisk(w.random.Int64N(pick[int64](w, 1, 1<<16)))
-	s.mayEnd = w.onDisk || s.arriving || w.Elapsed()-s.started < time.Second && !s.hasReserve()
+	s.mayEnd = w.onDisk || w.hasRowsOnDisk(s) || s.arriving || w.Elapsed()-s.started < time.Second && !s.hasReserve()
 	return func() {
 		empty()
 		if s.mayEnd {

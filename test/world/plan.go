@@ -17,6 +17,7 @@ type shape struct {
 	zones, tls              bool
 	twoZones, followVoters  bool
 	model                   bool // the application is a Model, not the key-value store
+	tables                  bool // the Model keeps its data in tables
 	edit                    edit
 	startsAtLevel1          bool
 	onDisk                  bool // the key-value store keeps its keys on disk
@@ -140,6 +141,7 @@ var conditions = map[string]func(shape) bool{
 	"replacing":    func(s shape) bool { return s.replaceAfter > 0 },
 	"following":    func(s shape) bool { return s.followVoters && hasShards(s) },
 	"on-disk":      func(s shape) bool { return s.onDisk && s.shortLog },
+	"tables":       func(s shape) bool { return s.tables },
 	"slow-lookups": func(s shape) bool { return s.lookupTime > time.Second },
 }
 
@@ -170,6 +172,7 @@ func newPlan(seed uint64, words []string) (plan, error) {
 		if ((seed-1)/faultyShortSeeds+attempt)%2 == 1 {
 			p.faultless, p.callTime = true, oneOf(surroundings, 700*time.Millisecond, 2*time.Second, 5*time.Second, 10*time.Second)
 		}
+		p.tables = p.model && (seed+attempt/2)%2 == 0
 		p.useHostNames()
 		if slices.ContainsFunc(words, func(word string) bool { return conditions[word] != nil && !conditions[word](p.shape) }) {
 			continue
@@ -254,6 +257,7 @@ func (s shape) String() string {
 	}{
 		{s.faultless, fmt.Sprint("no faults, slow calls of ", s.callTime)},
 		{s.model, "a Model whose second release has " + string(s.edit)},
+		{s.tables, "tables"},
 		{!s.model, "the key-value store"},
 		{s.onDisk, "keys on disk"},
 		{s.startsAtLevel1, "level 1"},

@@ -8,6 +8,7 @@ import (
 	"regexp"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/rows"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/statemachine/kv"
@@ -190,6 +191,7 @@ func (m *slowDiskKeys) RestoreDurable(snapshot io.Reader, index uint64, records 
 
 type modelFeatures interface {
 	commonFeatures
+	rows.Holder
 	statemachine.Admitter
 	statemachine.Inspector
 	statemachine.Typed
