@@ -120,16 +120,20 @@ func ReadSnapshot(stream io.Reader, limits Limits, add func(Item) error) error {
 
 // snapshotReader reads a snapshot, and tracks the checksum of the bytes read so far.
 type snapshotReader struct {
-	in        *bufio.Reader
-	crc       uint32
-	err       error   // the first error
-	numberBuf [8]byte // scratch space for readNumber
+	in *bufio.Reader
+	// window is the content of in's buffer, and unread is its rest. A checksum of each small read would take most of the time.
+	window, unread []byte
+	crc            uint32  // of the bytes before window
+	err            error   // the first error
+	numberBuf      [8]byte // scratch space for readNumber
 }
 
 // readEnd reads the checksum, after which the stream must end.
 func (s *snapshotReader) readEnd() error {
+	s.consume()
 	crc := s.crc
 	claimed := s.readNumber(0xce, 4)
+	s.consume()
 	if s.err != nil {
 		return s.err
 	}
@@ -205,13 +209,29 @@ func (s *snapshotReader) readBytes(n int) []byte {
 }
 
 func (s *snapshotReader) readFull(b []byte) {
-	if s.err != nil {
-		return
+	for s.err == nil && len(b) > 0 {
+		if len(s.unread) == 0 {
+			s.refill()
+		}
+		n := copy(b, s.unread)
+		b, s.unread = b[n:], s.unread[n:]
 	}
-	n, err := io.ReadFull(s.in, b)
-	s.crc = crc32.Update(s.crc, castagnoli, b[:n])
-	switch {
+}
+
+// consume adds the bytes that were read from the window to the checksum, and removes them from the buffer.
+func (s *snapshotReader) consume() {
+	read := s.window[:len(s.window)-len(s.unread)]
+	s.crc = crc32.Update(s.crc, castagnoli, read)
+	_, _ = s.in.Discard(len(read)) // This cannot fail for buffered bytes.
+	s.window, s.unread = nil, nil
+}
+
+func (s *snapshotReader) refill() {
+	s.consume()
+	switch _, err := s.in.Peek(1); {
 	case err == nil:
+		s.window, s.err = s.in.Peek(s.in.Buffered())
+		s.unread = s.window
 	case errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF):
 		s.setDamaged("unexpected end of data")
 	default:
