@@ -24,6 +24,7 @@ type shape struct {
 	pebbleLog, autoRepair   bool
 	shortLog                bool // the servers take many snapshots, and keep little log
 	slowTiming, leaseReads  bool
+	earlyElections          bool // turns them on although the timing is slow
 	replaceAfter            time.Duration
 	archive                 archiveKind
 	faults                  []fault
@@ -172,7 +173,11 @@ func newPlan(seed uint64, words []string) (plan, error) {
 		if ((seed-1)/faultyShortSeeds+attempt)%2 == 1 {
 			p.faultless, p.callTime = true, oneOf(surroundings, 700*time.Millisecond, 2*time.Second, 5*time.Second, 10*time.Second)
 		}
+<<<<<<< ours
 		p.tables = p.model && (seed+attempt/2)%2 == 0
+=======
+		p.earlyElections = p.slowTiming && rand.New(rand.NewPCG(seed, 3)).IntN(2) == 0
+>>>>>>> theirs
 		p.useHostNames()
 		if slices.ContainsFunc(words, func(word string) bool { return conditions[word] != nil && !conditions[word](p.shape) }) {
 			continue
@@ -269,6 +274,7 @@ func (s shape) String() string {
 		{s.autoRepair, "log.repair"},
 		{s.shortLog, "a short log"},
 		{s.slowTiming, "slow timing"},
+		{s.earlyElections, "early elections"},
 		{s.leaseReads, "lease reads"},
 		{s.replaceAfter > 0, fmt.Sprint("replacement after ", s.replaceAfter)},
 		{s.archive == archiveByCommand, "an archiver"},
