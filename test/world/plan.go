@@ -173,11 +173,8 @@ func newPlan(seed uint64, words []string) (plan, error) {
 		if ((seed-1)/faultyShortSeeds+attempt)%2 == 1 {
 			p.faultless, p.callTime = true, oneOf(surroundings, 700*time.Millisecond, 2*time.Second, 5*time.Second, 10*time.Second)
 		}
-<<<<<<< ours
 		p.tables = p.model && (seed+attempt/2)%2 == 0
-=======
 		p.earlyElections = p.slowTiming && rand.New(rand.NewPCG(seed, 3)).IntN(2) == 0
->>>>>>> theirs
 		p.useHostNames()
 		if slices.ContainsFunc(words, func(word string) bool { return conditions[word] != nil && !conditions[word](p.shape) }) {
 			continue
