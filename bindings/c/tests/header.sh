@@ -53,9 +53,9 @@ same liboarlock.a "$work/archived"
 readelf -d "$lib/liboarlock.so.1" | grep -q 'soname: \[liboarlock.so.1\]' || fail "the library's soname is not liboarlock.so.1"
 printf 'exports: %s functions\n' "$(wc -l <"$work/declared")"
 
-# An application's signal handler must not run on a goroutine's stack, so C may call Go only through two macros of
+# An application's signal handler must not run on a goroutine's stack, so C may call Go only through the macros of
 # internal.h.
-grep -n 'oargo_[a-z_]*(' capi/*.c | grep -v 'OAR_GO(oargo_\|OAR_IN_BACKGROUND(oargo_' && fail "these lines call Go without OAR_GO or OAR_IN_BACKGROUND"
+grep -n 'oargo_[a-z_]*(' capi/*.c | grep -v 'OAR_GO(oargo_\|OAR_GO_IN_CALLBACK([^,]*, oargo_\|OAR_IN_BACKGROUND(oargo_' && fail "these lines call Go without OAR_GO or OAR_IN_BACKGROUND"
 echo "calls into Go: ok"
 
 gcc -std=gnu99 -Wall -Wextra -Werror -Ibindings/c/include bindings/c/tests/programs/loads.c -lpthread -ldl -o "$work/loads" || exit 1
