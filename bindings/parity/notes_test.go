@@ -105,11 +105,11 @@ func (w *noteWriter) change() []byte {
 // A notesCluster runs the servers 1 to size of examples/c-notes.
 type notesCluster struct {
 	*cluster
-	ctx              context.Context
-	program, oarlock string
-	size             int
-	running          map[int]*exec.Cmd
-	writers          []*noteWriter
+	ctx     context.Context
+	program string
+	size    int
+	running map[int]*exec.Cmd
+	writers []*noteWriter
 }
 
 func newNotesCluster(t *testing.T) *notesCluster {
@@ -118,7 +118,7 @@ func newNotesCluster(t *testing.T) *notesCluster {
 	c.ctx, cancel = context.WithTimeout(t.Context(), 5*waitMax+time.Duration(*notesMiB)*3*time.Second)
 	t.Cleanup(cancel)
 	library := os.Getenv("OARLOCK_LIBRARY")
-	c.program, c.oarlock = filepath.Join(c.dir, "notes"), filepath.Join(filepath.Dir(library), "../bin/oarlock")
+	c.program = filepath.Join(c.dir, "notes")
 	c.run("gcc", "-std=c99", "-Wall", "-Werror", "-I../c/include", "../../examples/c-notes/notes.c", library,
 		"-Wl,-rpath,"+filepath.Dir(library), "-o", c.program)
 	return c
@@ -223,18 +223,15 @@ func (c *notesCluster) deleteDatabase(id int) {
 func (c *notesCluster) join(int) {
 	c.size++
 	c.t.Log("adding server", c.size)
-	for id := 1; id < c.size; id++ { // The members need the new list.
+	for id := 1; id < c.size; id++ { // A server joins by itself once all members list it.
 		c.killOne(id)
 	}
 	c.start(c.size)
-	for id := 1; id <= c.size; id++ {
-		c.await("a start", func() bool { return c.hasLogged(id, "listening") })
-	}
-	for id := 1; id < c.size; id++ {
-		c.awaitCurrent(id)
-	}
-	c.run(c.oarlock, "member", "add", c.address(1), c.member(c.size), "--timeout", "1h")
 	c.awaitStream(c.size)
+	c.await("the end of the join", func() bool {
+		_, err := os.Stat(filepath.Join(c.dataDir(c.size), "joining"))
+		return errors.Is(err, os.ErrNotExist)
+	})
 }
 
 // damageLog makes a server refuse its log, and then repair it.
