@@ -23,7 +23,7 @@ from one_replica import snapshot_of, start
 
 import oarlock
 from oarlock._msgpack import pack
-from oarlock._values import _constructors, _objects, _state, _state_hash
+from oarlock._values import _constructors, _objects, _state, _state_hash, _state_reader
 
 SEEDS = range(int(os.environ.get("OARLOCK_PYTHON_SEEDS", "3")))
 
@@ -154,7 +154,7 @@ def test_generated_and_general_code_agree_on_a_rare_subclass(name):
 def general_calls(monkeypatch):
     """Returns a list that grows whenever the general code sees a value."""
     calls = []
-    for owner, method in ((_state.Writer, "_value"), (_state.Reader, "_value"), (_state_hash.Hasher, "normalize")):
+    for owner, method in ((_state.Writer, "_value"), (_state_reader.Reader, "_value"), (_state_hash.Hasher, "normalize")):
         original = getattr(owner, method)
         monkeypatch.setattr(owner, method, lambda *arguments, original=original: calls.append(1) or original(*arguments))
     return calls

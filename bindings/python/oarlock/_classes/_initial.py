@@ -14,7 +14,8 @@ from .._running import LEVEL_MAX, Group, following
 from .._values._codecs import Rules, decoder, encoder
 from .._values._factories import Factories
 from .._values._objects import attributes_of, set_attribute
-from .._values._state import Reader, Writer, fingerprints
+from .._values._state import Writer, fingerprints
+from .._values._state_reader import Reader
 from .._values._types import Field, Type
 from . import _lower_levels
 

@@ -20,7 +20,8 @@ from ._generator import (
     parsing_cases, per_type, scalar_classes, setting_lines, tuple_cases, unpacking_lines,
 )  # fmt: skip
 from ._records import FIELDS_SET
-from ._state import PACK_DEPTH, Reader
+from ._state import PACK_DEPTH
+from ._state_reader import Reader
 from ._types import ANY, SCALARS, Type
 
 _DICT_CODES = frozenset((*range(0x80, 0x90), 0xDE, 0xDF))

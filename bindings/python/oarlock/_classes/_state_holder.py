@@ -1,0 +1,140 @@
+"""Converts a replica's state under the active rules, and reports what a snapshot would lose."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from collections.abc import Container
+from typing import Any, Optional
+
+from .._running import Group
+from .._values import _state
+from .._values._factories import Factories
+from .._values._generated_writer import GeneratedWriter
+from .._values._hints import local_advice
+from .._values._objects import settings_of
+from .._values._schema import STRICT_ITEM, Schema
+from .._values._types import Type
+from ._inactive import InactiveWrites
+from ._replicated import Model
+from ._snapshots import decode_snapshot, encode_snapshot, require_legacy_types
+
+log = logging.getLogger("oarlock")
+
+WARNINGS_MAX = 100  # A warning can quote a value, so there may be any number of different ones.
+
+
+class StateHolder:
+    """The base of Replica, which keeps these attributes up to date."""
+
+    model: Model
+    state: Any
+    active: dict[str, int]
+    has: dict[int, dict[str, int]]
+    _group: Group
+    _schema: Optional[Schema]
+    _root: Type
+    _fields: Type
+    _factories: Factories
+    _initial: dict[str, bytes]
+    _initial_values: dict[str, dict[str, Any]]
+    _settings: dict[str, Any]
+
+    def __init__(self) -> None:
+        self._problems: dict[str, list[str]] = {}  # The keys are the steps that find them.
+        self._warned: set[str] = set()
+        self._inactive_writes = InactiveWrites()
+
+    @property
+    def _generates(self) -> bool:
+        """Whether generated code handles the state."""
+        return self._group.level >= 2
+
+    def _writer(self, fields: Type, copying: bool = False, general: bool = False) -> _state.Writer:
+        level, initial = self._group.level, self._initial
+        if level >= 2 and self._schema is not None and STRICT_ITEM in self._schema.items:
+            initial = dict.fromkeys(initial, b"")  # No attribute counts as unchanged.
+        kind = GeneratedWriter if self._generates and not general else _state.Writer
+        return kind(fields, initial, level, self._factories, copying)
+
+    def _scanner(self, fields: Type) -> _state.Writer:
+        """Returns a Writer that only finds whether this program could store the state with other types."""
+        writer = GeneratedWriter(fields, self._initial, self._group.level, self.model.initial.factories)
+        writer.scans = True
+        return writer
+
+    def _can_store(self, fields: Type) -> bool:
+        try:
+            self._scanner(fields).write(self.state)
+        except _state.Unstorable:
+            return False
+        return True
+
+    def _copy_fields(self, fields: Type, lists_objects: bool = False) -> tuple[_state.Writer, _state.Written, Optional[Type]]:
+        """Returns what a snapshot with these fields would hold, even if it could not be stored, and the ``active`` type for
+        its Reader. With ``lists_objects``, the Writer lists all partly active objects if an inner one was written."""
+        if self._generates:
+            with contextlib.suppress(_state.Unstorable):
+                writer = self._writer(fields, copying=True)
+                written = writer.write(self.state)
+                if not lists_objects or all(t is fields for t, _ in writer.partly_active):
+                    return writer, decode_snapshot(encode_snapshot(written, 0, {}), fields).written, fields
+        writer = self._writer(fields, copying=True, general=True)
+        return writer, writer.write(self.state), None
+
+    def _write_state(self, scans: bool = False, omitted: Container[int] = ()) -> tuple[Optional[_state.Written], _state.Writer]:
+        """Returns the state as plain values, and the Writer that has converted it. In a group that is not finalized,
+        the state is None if it cannot be written exactly. The arguments are those of a GeneratedWriter."""
+        converter = self._writer(self._fields)
+        if isinstance(converter, GeneratedWriter):
+            converter.scans, converter.omitted = scans, omitted
+        try:
+            return self._write_exact_state(converter), converter
+        except _state.Unstorable as error:
+            if self._root.holds_loose_values:
+                self.model.loose_warnings.show(f"snapshots and backups fail: {error}")
+            self._problems["state"] = [str(error)]
+            if self._schema is not None:
+                raise
+            # Only warn. Earlier releases may take this snapshot and lose the value, and their programs must keep
+            # working.
+            self._warn_once(f"a restart from a snapshot cannot bring back the exact state: {error}")
+            return None, converter
+
+    def _write_exact_state(self, converter: _state.Writer) -> _state.Written:
+        changed = self.model.changed_class_attribute()
+        if changed is not None:
+            raise _state.Unstorable(
+                f"{changed} has changed, but it has no annotation and so belongs to the class: annotate it as a field. "
+                "Only if a restart may discard its contents, annotate it as a ClassVar"
+            )
+        written = converter.write(self.state)
+        self.model.loose_warnings.check(converter.loose_classes)
+        objects = ((t, instance, self._initial_values.get(t.path, {})) for t, instance in converter.partly_active)
+        self._inactive_writes.find(self._root, objects, self._initial)
+        unchanged = {name for name, value in settings_of(self.state).items() if value == self._settings.get(name)}
+        lost = [
+            f"a snapshot cannot store {where}, so a restore resets it: keep its data in a field. {local_advice(name)}"
+            for where, name in sorted(converter.recreated.items())
+            if name not in unchanged or self.model.options.strict
+        ]
+        if lost and self.model.options.strict:
+            raise _state.Unstorable(lost[0])
+        self._report("state", lost)
+        return written
+
+    def _require_storable(self, omitted: Container[int] = ()) -> _state.Writer:
+        written, converter = self._write_state(scans=True, omitted=omitted)
+        if self._schema is None and (written is None or (converter.tagged and (self.active or self.has))):
+            require_legacy_types(self.model, self.state, written)
+        return converter
+
+    def _report(self, step: str, problems: list[str]) -> None:
+        self._problems[step] = problems
+        for text in problems:
+            self._warn_once(text)
+
+    def _warn_once(self, text: str, detail: str = "") -> None:
+        if text not in self._warned and len(self._warned) < WARNINGS_MAX:
+            self._warned.add(text)
+            log.warning("%s%s", text, detail)
