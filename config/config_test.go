@@ -322,3 +322,15 @@ func TestErrorsDoNotAttributeSetValuesToTheFile(t *testing.T) {
 	require.NoError(t, c.Set("member.1.address", "127.0.0.1:1"))
 	require.NoError(t, new(Config).Set("timing.close_timeout", "1s"), "also without a file")
 }
+
+// A program that fills in Sizes itself may not know this field. Commands parse the value that its servers report.
+func TestUnsetConnectionLimitCanBeReadBack(t *testing.T) {
+	c, err := Parse("cluster.toml", []byte(threeMemberFile))
+	require.NoError(t, err)
+	c.Sizes.ClientConnectionsMax = 0
+	require.NoError(t, c.Validate())
+	var file strings.Builder
+	require.NoError(t, c.Encode(&file))
+	_, err = Parse("cluster.toml", []byte(file.String()))
+	require.NoError(t, err)
+}

@@ -104,7 +104,7 @@ var settings = []setting{
 	{name: "sizes.unapplied_bytes_max", kind: Size, doc: "Maximum total size of committed entries and queries waiting to be executed, per group.", field: func(c *Config) any { return &c.Sizes.UnappliedBytesMax }},
 	{name: "sizes.unapplied_server_bytes_max", kind: Size, doc: "Maximum total size of committed entries and queries waiting to be executed, across all groups on a server.", field: func(c *Config) any { return &c.Sizes.UnappliedServerBytesMax }},
 	{name: "sizes.waiters_max", kind: Count, doc: "Maximum number of queries that wait for a change, across all groups on a server.", field: func(c *Config) any { return &c.Sizes.WaitersMax }},
-	{name: "sizes.client_connections_max", kind: Count, doc: "Maximum number of client connections to a server. Each needs a file descriptor, so check `ulimit -n` too.", field: func(c *Config) any { return &c.Sizes.ClientConnectionsMax }},
+	{name: "sizes.client_connections_max", kind: Count, allowsZero: true, doc: "Maximum number of client connections to a server. Each needs a file descriptor, so check `ulimit -n` too. 0 means the default.", field: func(c *Config) any { return &c.Sizes.ClientConnectionsMax }},
 
 	{name: "kv.storage", kind: Text, doc: "Where `oarlock node` keeps keys and values: in `memory`, or on `disk` for [states that are larger than memory](../build/large-states.md#the-key-value-store-on-disk). The servers of a cluster may differ.", field: func(c *Config) any { return &c.KV.Storage }},
 	{name: "kv.cache_bytes", kind: Size, doc: "For `disk`: the size of the cache for the database's files. Each shard set has another.", field: func(c *Config) any { return &c.KV.CacheBytes }},
