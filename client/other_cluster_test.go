@@ -5,7 +5,9 @@ import (
 	"io"
 	"math/rand/v2"
 	"net"
+	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -226,13 +228,37 @@ func TestMinorityHoldsAClientThroughEachRestartButNotForEver(t *testing.T) {
 func TestCommandBeginsInTheHistoryAtMostOfItsAddresses(t *testing.T) {
 	withTwoClusters(t, func(t *testing.T, w *twoClusters) {
 		w.startSecond(3)
-		w.free(w.first.servers[2])
+		w.first.stop(w.first.servers[2])
+		time.Sleep(5 * time.Second)
+		dial := func(ctx context.Context, address string) (net.Conn, error) {
+			if address == memnet.Address(3) {
+				return w.second.net.DialAddress(ctx, address)
+			}
+			return w.first.net.DialAddress(ctx, strings.TrimPrefix(address, "live-"))
+		}
+		given := []string{"live-" + memnet.Address(1), "live-" + memnet.Address(2), memnet.Address(3)}
 		for seed := range uint64(10) {
-			c := w.client(client.Options{Seed: 1 + seed})
-			dialer := admin.Of(c).Servers().Dialer
-			dialer.History.PreferCommonest(t.Context(), dialer)
-			require.NoError(t, proposeWithin(time.Minute, c, "write"))
+			c := openClient(t, client.Options{Servers: given, Dial: dial, Seed: 1 + seed})
+			admin.Of(c).Servers().Dialer.History.PreferCommonest(time.Second)
+			require.NoError(t, proposeWithin(500*time.Millisecond, []*client.Client{c, c.Group(raft.DefaultGroup)}[seed%2], "write"))
 		}
 		require.Empty(t, w.second.leader().machine.copyCounts())
+	})
+}
+
+func TestCommandAsksNoOtherAddressIfTheServerNamesThem(t *testing.T) {
+	withCluster(t, func(t *testing.T, h *testCluster) {
+		time.Sleep(5 * time.Second)
+		var dials atomic.Int32
+		c := openClient(t, client.Options{
+			Servers: []string{memnet.Address(1), memnet.Address(2), memnet.Address(3)},
+			Dial: func(ctx context.Context, address string) (net.Conn, error) {
+				dials.Add(1)
+				return h.net.DialAddress(ctx, address)
+			},
+		})
+		admin.Of(c).Servers().Dialer.History.PreferCommonest(time.Second)
+		require.NoError(t, proposeWithin(time.Minute, c, "write"))
+		require.LessOrEqual(t, dials.Load(), int32(2), "any server, and then the leader")
 	})
 }

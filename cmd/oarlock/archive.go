@@ -129,7 +129,7 @@ func runArchive(ctx context.Context, conf *config.Config, destination string, gr
 	if err := watchClientTLS(ctx, conf, o.Logger); err != nil {
 		return err
 	}
-	preferCommonestHistory(ctx, conf, c, 0)
+	preferCommonestHistory(conf, c, 0)
 	if destination, err = awaitCluster(ctx, c, destination, o.Logger); err != nil || ctx.Err() != nil {
 		return err
 	}

@@ -177,7 +177,7 @@ func (f *kvFlags) runWithKeyspace(call func(context.Context, keyspace.Space, []s
 		}()
 		ctx, stop := signalContext(cmd.Context())
 		defer stop()
-		preferCommonestHistory(ctx, conf, c, f.timeout)
+		preferCommonestHistory(conf, c, f.timeout)
 		if !f.anyApplication {
 			if err := refuseOtherApplication(ctx, conf, c, f.timeout); err != nil {
 				return err

@@ -64,7 +64,7 @@ func newTail(group *groupFlag) *cobra.Command {
 		defer func() { err = errors.Join(err, t.client.Close()) }()
 		ctx, stop := signalContext(c.Context())
 		defer stop()
-		preferCommonestHistory(ctx, conf, t.client, t.timeout)
+		preferCommonestHistory(conf, t.client, t.timeout)
 		ctx, stopWatching := untilOutputCloses(ctx)
 		defer stopWatching()
 		t.out = bufio.NewWriter(verbatim(stdout))

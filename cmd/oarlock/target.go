@@ -126,14 +126,11 @@ func (t target) loadWithOriginal(ctx context.Context) (conf *config.Config, writ
 
 // preferCommonestHistory keeps the client of a command that redirects away from another cluster at one of a file's
 // addresses. For addresses on the command line, load has already compared the histories. timeout may be 0.
-func preferCommonestHistory(ctx context.Context, conf *config.Config, c *client.Client, timeout time.Duration) {
+func preferCommonestHistory(conf *config.Config, c *client.Client, timeout time.Duration) {
 	if addressesIn(conf.Path()) != nil {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, cmp.Or(min(timeout/4, time.Second), time.Second))
-	defer cancel()
-	dialer := admin.Of(c).Servers().Dialer
-	dialer.History.PreferCommonest(ctx, dialer)
+	admin.Of(c).Servers().Dialer.History.PreferCommonest(cmp.Or(min(timeout/4, time.Second), time.Second))
 }
 
 // followFile follows the servers of a file that have moved. It fails if that leads from a copy to the originals.

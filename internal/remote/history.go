@@ -25,6 +25,8 @@ const minorityHold = time.Minute
 var (
 	errOtherHistory = wire.Reword(wire.ErrCluster, "the server has a different history than this client's cluster: "+
 		"it was created or restored separately under the same name")
+	// ErrStranger postpones a server until the review of PreferCommonest. Its address has not failed.
+	ErrStranger  = wire.Reword(wire.ErrNotReady, "the server names other addresses than the configured ones, so the client first asks those")
 	errNoHistory = wire.Reword(wire.ErrNotReady, "the server is waiting for a cluster")
 )
 
@@ -41,6 +43,8 @@ type HistoryGuard struct {
 	hold    atomic.Pointer[string] // why a review has kept the history; nil once a server has served data
 	// early identifies a connection that has served data, but whose hello was answered before the cluster had a history.
 	early atomic.Pointer[wire.ClientHello]
+	// choiceWait is the argument of PreferCommonest, until the given addresses have been asked. Otherwise it is nil.
+	choiceWait atomic.Pointer[time.Duration]
 
 	reviewing     chan struct{} // a lock in the form of a channel with capacity 1
 	confirmedAt   time.Time     // when a review last kept the history; guarded by reviewing, like the next fields
@@ -103,7 +107,7 @@ func (g *HistoryGuard) Check(hello *wire.ClientHello) error {
 	if bound := g.boundHistory(); bound != nil {
 		return compareHistories(bound, hello)
 	}
-	err := compareHistories(g.kept.Load(), hello)
+	err := g.compare(g.kept.Load(), hello)
 	if err != nil {
 		g.doubted.Store(hello.HistoryID)
 	}
@@ -112,7 +116,24 @@ func (g *HistoryGuard) Check(hello *wire.ClientHello) error {
 
 // Accepts reports whether Check would succeed. It causes no review.
 func (g *HistoryGuard) Accepts(hello *wire.ClientHello) bool {
-	return g == nil || hello.HistoryID == nil || compareHistories(cmp.Or(g.boundHistory(), g.kept.Load()), hello) == nil
+	return g == nil || hello.HistoryID == nil || g.compare(cmp.Or(g.boundHistory(), g.kept.Load()), hello) == nil
+}
+
+// compare is like compareHistories, but also refuses a server for which PreferCommonest needs a review.
+func (g *HistoryGuard) compare(expected *string, hello *wire.ClientHello) error {
+	if expected != nil || g.choiceWait.Load() == nil || !hello.HasHistory() {
+		return compareHistories(expected, hello)
+	}
+	named := 0
+	for _, address := range g.given {
+		if slices.ContainsFunc(hello.Members, func(m wire.ClientAddress) bool { return m.Address == address }) {
+			named++
+		}
+	}
+	if named <= len(g.given)/2 {
+		return ErrStranger
+	}
+	return nil
 }
 
 func compareHistories(expected *string, hello *wire.ClientHello) error {
@@ -153,6 +174,10 @@ func (g *HistoryGuard) Review(ctx context.Context, d Dialer) {
 	}
 	defer g.doubted.Store(nil)
 	kept := g.kept.Load()
+	if wait := g.choiceWait.Load(); wait != nil && kept == nil {
+		g.chooseCommonest(ctx, d, *wait)
+		g.choiceWait.Store(nil)
+	}
 	if kept == nil || time.Since(g.confirmedAt) < reviewPause {
 		return
 	}
@@ -195,11 +220,17 @@ func (g *HistoryGuard) move(to *string) {
 }
 
 // PreferCommonest makes a new client begin in the history that answers at most of its given addresses, and at two or more.
-// It waits until more than half of them agree, all have answered, or ctx ends.
-func (g *HistoryGuard) PreferCommonest(ctx context.Context, d Dialer) {
-	if len(g.given) < 3 {
-		return
+// The client asks them, for at most wait, only if it meets a server that does not name most of them as its members.
+func (g *HistoryGuard) PreferCommonest(wait time.Duration) {
+	if len(g.given) >= 3 {
+		g.choiceWait.Store(&wait)
 	}
+}
+
+// chooseCommonest returns as soon as more than half of the given addresses agree.
+func (g *HistoryGuard) chooseCommonest(ctx context.Context, d Dialer, wait time.Duration) {
+	ctx, cancel := context.WithTimeout(ctx, wait)
+	defer cancel()
 	survey := Survey{Question: Question{Dialer: d.AnyHistory(), Group: raft.DefaultGroup, NeedsGroup: true}, Addresses: g.given}
 	var answers []Answer
 	counts := make(map[string]int)
