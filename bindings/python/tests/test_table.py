@@ -254,9 +254,19 @@ def test_a_migration_writes_rows_and_after_restore_finds_them() -> None:
 
     first = oarlock.Replica(First)
     first.migrate(2, oarlock.Entry(1, 1, 1, b""))
+    assert start(oarlock.Replica(First), first.schema(), source=first).state.largest == 7  # Only the rows differ from a new state.
     second = start(oarlock.Replica(Second), first.schema(), source=first)
     second.change_schema(second.schema())
     assert (second.state.largest, second.state.rows) == (7, {7: User(1)})
+
+
+@pytest.mark.parametrize("assigned, stored", [({}, {1: 1}), ({2: 2}, {})])
+def test_a_restore_replaces_the_rows_of_an_assigned_state(assigned: dict[int, int], stored: dict[int, int]) -> None:
+    source, running = Running(Table[int, int]), Running(Table[int, int])
+    source.write(lambda state: state.rows.update(stored))
+    running.replica.state = running.replica.model.kind(Table(assigned))
+    running.replica.restore(io.BytesIO(snapshot_of(source.replica)))
+    assert running.put(3, 3).rows == {**stored, 3: 3}
 
 
 class Keys(TypedDict):

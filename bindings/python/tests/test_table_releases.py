@@ -52,6 +52,8 @@ class BareGroup:
         elif how == "join":
             self.stored[server] = self.stored[server % 3 + 1]
         replica, index = program.replica(), 0
+        if server == 2:  # A program may supply the object.
+            replica.state = program.kind()
         announce(replica, None, 0)
         if self.stored[server]:
             index, items, writer, prepared = self.stored[server]
