@@ -17,7 +17,7 @@ type (
 	UpgradeBlocker = wire.UpgradeBlocker
 )
 
-// The actions of Upgrade. docs/operate/upgrades.md describes the procedures.
+// The actions of Upgrade. docs/reference/upgrade-notes.md describes the procedures.
 const (
 	// UpgradeShow changes nothing, and needs only the right to read.
 	UpgradeShow = wire.UpgradeShow

@@ -8,7 +8,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// UpgradeAction is what Server.Upgrade does. docs/operate/upgrades.md describes the procedures.
+// UpgradeAction is what Server.Upgrade does. docs/reference/upgrade-notes.md describes the procedures.
 type UpgradeAction = wire.UpgradeAction
 
 // The actions of Server.Upgrade.

@@ -7,7 +7,7 @@ import (
 
 const internalMethods = "Internal methods"
 
-// ownUseNames counts the exported names that are public only for oarlock's own use (docs/operate/upgrades.md). Counting is
+// ownUseNames counts the exported names that are public only for oarlock's own use (docs/reference/upgrade-notes.md). Counting is
 // enough to notice a new one, because scripts/compatible.sh forbids the removal of a released one.
 var ownUseNames = map[string]int{
 	"client/clientcore":         8,
