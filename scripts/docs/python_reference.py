@@ -11,6 +11,23 @@ LINE_MAX = 110
 DECORATORS = {"classmethod", "staticmethod", "contextmanager", "contextlib.contextmanager", "command", "query"}  # The others are internal.
 Names = dict[str, str]  # It maps the path of a definition to its first public name.
 
+# The sections of the module oarlock, with their names in order. Exceptions that are not listed go to "Handle errors".
+TASKS = {
+    "Write a replicated class": "replicated command query part Table from_caller cluster_time log_index after_restore",
+    "Change a class": "migration active_version",
+    "Run a server": "serve NodeOptions parse_members TLS node_of Node Leadership Replica Server Config format format_joining",
+    "Call a cluster": "connect using Client Consistency Level ReadFrom CallFuture Session",
+    "Follow changes": "NotYet changed Feed FeedItem FeedKind decode_call Call",
+    "Write a raw state machine": "StateMachine Entry Durable DurableSyncer Versioned Typed Admitter",
+    "Use shards": "Kind Shards shard_of ShardInfo ShardSetInfo",
+    "Change members": "Member Membership Change ChangeKind MembershipPlan PlanMember OrderFuture",
+    "Back up and restore": "BackupInfo backup_machine restore",
+    "Upgrade and verify": "UpgradeAction UpgradeStatus UpgradeBlocker CheckResult ReplicaCheck Difference",
+    "Watch a server": "Role Profile GroupInfo Events Event EventKind",
+    "Inspect the library": "version __version__ runtime_configure debug_counts Counts",
+    "Handle errors": "Error Status",
+}
+
 
 def definition(member: Union[griffe.Object, griffe.Alias]) -> griffe.Object:
     return member.final_target if isinstance(member, griffe.Alias) else member
@@ -94,6 +111,38 @@ def exports(module: griffe.Object) -> list[str]:
     return sorted(map(str, module.exports or []), key=str.lower)
 
 
+def is_exception(item: griffe.Object) -> bool:
+    return isinstance(item, griffe.Class) and any("Exception" in map(str, kind.bases) for kind in (item, *item.mro()))
+
+
+def tasks(package: griffe.Object) -> dict[str, list[str]]:
+    """Returns the names of the package by task."""
+    groups = {task: text.split() for task, text in TASKS.items()}
+    others = [name for name in exports(package) if not any(name in group for group in groups.values())]
+    unlisted = [name for name in others if not is_exception(definition(package[name]))]
+    if unlisted:
+        raise ValueError(f"add {', '.join(unlisted)} to TASKS in {__file__}")
+    groups["Handle errors"] += others
+    return groups
+
+
+def links(module: griffe.Object, group: list[str]) -> str:
+    return ", ".join(f"[`{name}`](#{module.path}.{name})" for name in group)
+
+
+def entries(module: griffe.Object, group: list[str], names: Names) -> Iterator[str]:
+    for name in group:
+        item = definition(module[name])
+        path = f"{module.path}.{name}"
+        yield f"### `{path.removeprefix('oarlock.')}` {{#{path}}}"
+        if names[item.path] != path:
+            yield f"The same as [`{names[item.path]}`](#{names[item.path]})."
+            continue
+        yield from describe(item, name)
+        if isinstance(item, griffe.Class):
+            yield from members(item, path, names)
+
+
 def generate() -> Iterator[str]:
     """Yields the Markdown blocks of all public modules."""
     package = definition(griffe.load("oarlock", search_paths=["bindings/python"], try_relative_path=False, allow_inspection=False))
@@ -106,14 +155,12 @@ def generate() -> Iterator[str]:
         yield f"## `{module.path}` {{#{module.path}}}"
         if module.docstring:
             yield prose(module.docstring.value, "python")
-        yield ", ".join(f"[`{name}`](#{module.path}.{name})" for name in exports(module))
-        for name in exports(module):
-            item = definition(module[name])
-            path = f"{module.path}.{name}"
-            yield f"### `{path.removeprefix('oarlock.')}` {{#{path}}}"
-            if names[item.path] != path:
-                yield f"The same as [`{names[item.path]}`](#{names[item.path]})."
-                continue
-            yield from describe(item, name)
-            if isinstance(item, griffe.Class):
-                yield from members(item, path, names)
+        if module is package:
+            groups = tasks(package)
+            yield "\n".join(f"- {task}: {links(package, group)}" for task, group in groups.items())
+            for task, group in groups.items():
+                yield f"## {task}"
+                yield from entries(package, group, names)
+        else:
+            yield links(module, exports(module))
+            yield from entries(module, exports(module), names)
