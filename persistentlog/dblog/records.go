@@ -10,7 +10,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// The first byte of a key is the kind of the record. docs/reference/formats.md specifies the layouts.
+// The first byte of a key is the kind of the record. docs/dev/internal-formats.md specifies the layouts.
 const (
 	kindHead  = 1 // the single record that describes the store
 	kindEnd   = 2 // a group's next index and commit index, which change with most saves
