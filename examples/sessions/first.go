@@ -1,6 +1,7 @@
 package main
 
 import (
+	"errors"
 	"slices"
 	"time"
 
@@ -21,7 +22,17 @@ type login struct {
 	Lifetime    time.Duration
 }
 
+func (l login) check() error {
+	if len(l.Token) > 256 || len(l.User) > 256 {
+		return errors.New("a token and a user may each have 256 bytes")
+	}
+	return nil
+}
+
 func (u users) logIn(leases *oarlock.Timers, e oarlock.Entry, l login) (struct{}, error) {
+	if err := l.check(); err != nil {
+		return struct{}{}, err
+	}
 	u[l.Token] = l.User
 	leases.Set(e, l.Token, l.Lifetime)
 	return struct{}{}, nil
