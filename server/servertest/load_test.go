@@ -51,6 +51,23 @@ type outcome chan error
 
 func (o outcome) Complete(_ []byte, err error) { o <- err }
 
+// leavingOutcome is like the completion of the C library.
+type leavingOutcome struct{ outcome }
+
+func (leavingOutcome) EndsWithContext() {}
+
+func TestSubmittedQueryIsAnsweredAlthoughItsContextHasEnded(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := servertest.Start(t, servertest.Options{Machine: newBusyMachine})
+		leader, _ := leaderAndFollower(t.Context(), t, c)
+		ctx, cancel := context.WithCancel(t.Context())
+		cancel()
+		done := make(outcome, 1)
+		c.Server(leader).SubmitQueryContext(ctx, raft.DefaultGroup, time.Now().AppendFormat(nil, time.RFC3339Nano), done)
+		require.NoError(t, <-done)
+	})
+}
+
 func TestQueryIsSkippedExactlyIfItsCallerHasLeft(t *testing.T) {
 	random := rand.New(rand.NewPCG(testcluster.Seed(t), 0))
 	synctest.Test(t, func(t *testing.T) {
@@ -68,7 +85,7 @@ func TestQueryIsSkippedExactlyIfItsCallerHasLeft(t *testing.T) {
 			},
 			func(ctx context.Context, q []byte, level ...raft.Consistency) ([]byte, error) {
 				done := make(outcome, 1)
-				s.SubmitQueryContext(ctx, raft.DefaultGroup, q, done, level...)
+				s.SubmitQueryContext(ctx, raft.DefaultGroup, q, leavingOutcome{done}, level...)
 				return nil, <-done
 			},
 		}
