@@ -61,8 +61,9 @@ SHAPES = {
     "money": Shape("int", "N", "X = X + Decimal('0.50') if n == 1 else int(X) + n", corrected="Decimal"),
     "optional": Shape("int", "N", "X = None if n == 1 else (X or 0) + n", corrected="Optional[int]"),
     "one class": Shape(
-        "list[Account]", "[Account(N)]", "X = [*X[-1:] * 2, Account(n), Savings(n), str(n)]", "exact(X)", corrected="list[Union[Cell, Account, str]]"
-    ),
+        "list[Account]", "[Account(N)]", "X = [*X[-1:] * 2, Account(n), Savings(n), str(n)]", "exact(X)",
+        corrected="list[Union[Cell, Account, str]]", former="Account",
+    ),  # fmt: skip
     "similar classes": Shape("Cash", "Cash(N)", "X = [Cash, Tree, Cash][n - 1](X.n + n)", "exact(X)", corrected="Union[Tree, Cash]", former="Cash"),
     "generic": Shape("Box[date]", "Box(date(N, 1, 1))", "X = Box(date(n, 1, 1), Box(X.item))", "exact(X)"),
     "Path": Shape("Path", "Path('N')", "X = Path(X.name) / str(n)"),
@@ -406,6 +407,8 @@ class Application:
         options = {"strict": release.strict, "dropped": release.dropped, "show_inactive_fields": release.shows}
         unions = [slot for slot in release.slots if slot.hint == "corrected" and slot.source("former")]
         widened = {f"{slot.owner}.{slot.name}": getattr(self.module, SHAPES[slot.shape].former) for slot in unions}
+        if "lid" in release.corrections and release.loose != "never":
+            widened["Tank.lid"] = self.module.Cell
         self.kind = oarlock.replicated(renamed=renamed, widened=widened, errors=errors, **options)(self.module.State)
 
     def payment(self, member, n):

@@ -21,6 +21,7 @@ from oarlock.testing import Cluster, simulate_calls
 
 DAY = datetime.date(2030, 1, 2)
 Colour = enum.Enum("Colour", "RED BLUE")
+RenamedCard = dataclasses.make_dataclass("Card", [("digits", int)])  # Only Voucher still has the field of Card.
 
 
 @dataclasses.dataclass
@@ -64,9 +65,9 @@ def widened_holder(hint: Any, initial: Any, former: type | None) -> Any:
         (int, Union[Decimal, str], None, 2, "a"),
         (int, Union[float, str], None, 2, 0.5),
         (list[int], list[Union[int, str, None]], None, [2], [None]),
-        (Card, Union[Tree, Card], None, Card(1), Tree([])),
+        (Card, Union[Tree, Card], Card, Card(1), Tree([])),
         (Card, Union[Voucher, Card], Card, Card(1), Voucher(1)),
-        (Optional[Tree], Union[Tree, Card, None], None, Tree([Tree([])]), Card(1)),
+        (Optional[Tree], Union[Tree, Card, None], Tree, Tree([Tree([])]), Card(1)),
         (list[Tally], list[Union[Tally, int]], None, [Tally()], [1]),
         (Line, Union[Line, Card], None, Line(text="a"), Card(1)),
         (dict[str, int], Union[dict[str, Decimal], str], None, {"a": 1}, "a"),
@@ -131,6 +132,8 @@ def model_of(hint: Any) -> Any:
     ("old", "new", "former", "text"),
     [
         (Card, Union[Card, Voucher], None, r'widened={"Holder.value": Card} or widened={"Holder.value": Voucher}'),
+        (Card, Union[RenamedCard, Voucher], None, r'widened={"Holder.value": Card} or'),
+        (Card, Union[RenamedCard, Voucher], RenamedCard, "no member"),
         (Colour, Union[Colour, int], None, r'widened={"Holder.value": Colour}'),
         (Card, Union[Card, Tree], Tree, "no member"),
         (str, Union[int, bytes], None, "no member"),
@@ -255,14 +258,14 @@ def test_the_trial_knows_the_classes_of_a_new_field_and_ignores_its_values() -> 
 
 @pytest.mark.parametrize("fields", [{"lines": list[Union[Payment, Card]]}, {"lines": list[Union[Payment, Refund]], "new": list[int]}])
 def test_a_failed_snapshot_is_not_excused_if_the_union_does_not_fit_or_a_field_is_reset(fields: dict[str, Any]) -> None:
-    replica = after_a_refund(list[Payment], program(JOURNAL, fields))
+    replica = after_a_refund(list[Payment], program(JOURNAL, fields, widened={"lines": Payment}))
     with pytest.raises(TypeError, match="Refund"):
         snapshot_of(replica)
     assert not replica._inspection()["needs_no_snapshot"]
 
 
 def test_a_union_that_repairs_the_snapshots_keeps_the_references() -> None:
-    replica = after_a_refund(list[Payment], program(JOURNAL, {"lines": list[Union[Payment, Refund]]}))
+    replica = after_a_refund(list[Payment], program(JOURNAL, {"lines": list[Union[Payment, Refund]]}, widened={"lines": Payment}))
     replica.change_schema(replica.schema())
     replica.restore(io.BytesIO(snapshot_of(replica)))
     assert replica.state.lines[1].payment is replica.state.lines[0]
@@ -270,7 +273,8 @@ def test_a_union_that_repairs_the_snapshots_keeps_the_references() -> None:
 
 @pytest.mark.long
 def test_an_annotation_waits_until_it_fits_and_widens_after_a_later_misfit() -> None:
-    loose, narrow, wide = (program(JOURNAL, {"lines": hint}) for hint in (list, list[Payment], list[Union[Payment, Refund]]))
+    loose, narrow = (program(JOURNAL, {"lines": hint}) for hint in (list, list[Payment]))
+    wide = program(JOURNAL, {"lines": list[Union[Payment, Refund]]}, widened={"lines": Payment})
     replicas = []
 
     def restart(kind: type) -> None:

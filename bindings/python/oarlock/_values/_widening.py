@@ -44,14 +44,14 @@ def _former(t: Type, schema: Schema, position: str) -> Type:
 
 
 def _former_member(t: Type, schema: Schema, position: str) -> Variant:
-    """A schema names no class. The best fit would be a guess, because the right class may have gained fields."""
-    fitting = [v for v in t.variants if v.type.kind == schema.kind(position) and schema.fits_into(v.type, position)]
-    fitting = [v for v in fitting if t.widened_from in (None, v.type.cls)]
+    """A schema names no class. Its fields are no proof, because the right class may have lost one by mistake."""
+    candidates = [v for v in t.variants if v.type.kind == schema.kind(position) and t.widened_from in (None, v.type.cls)]
+    fitting = [v for v in candidates if schema.fits_into(v.type, position)]
     if not fitting:
-        raise _refusal(t, f"no member of the union can take the place of the group's {schema.kind(position)}")
+        raise _refusal(t, f"no member of the union can take the place of the group's {schema.kind(position)}, with all that it holds")
     # The right class may also have been dropped. A caller has no schema, so it must be told what a string stands for.
-    if t.widened_from is None and (len(fitting) > 1 or t.dropped or fitting[0].type.form is not None):
-        choices = " or ".join(f'widened={{"{t.annotated}": {v.type.cls.__name__}}}' for v in fitting)
+    if t.widened_from is None and (len(candidates) > 1 or t.dropped or fitting[0].type.form is not None):
+        choices = " or ".join(f'widened={{"{t.annotated}": {v.type.cls.__name__}}}' for v in candidates)
         raise ProgramMismatch(f"{t.where} has become a union: name the class that it had before, by passing {choices} to @oarlock.replicated")
     return fitting[0]
 
