@@ -43,3 +43,27 @@ func BetweenBuilds(differences []wire.Difference, builds map[raft.ServerID]uint6
 	}
 	return sides
 }
+
+// AfterReplay returns a server whose unconfirmed replay explains a difference of states, or 0. That requires a difference
+// within one build while another still runs. If the other build is involved too, the rollout may be the cure.
+func AfterReplay(differences []wire.Difference, builds map[raft.ServerID]uint64, unconfirmed []raft.ServerID) raft.ServerID {
+	at := slices.IndexFunc(differences, func(d wire.Difference) bool { return d.Kind == wire.DifferenceState })
+	if at < 0 {
+		return 0
+	}
+	involved := slices.Concat(differences[at].Servers, differences[at].Others)
+	at = slices.IndexFunc(involved, func(id raft.ServerID) bool { return slices.Contains(unconfirmed, id) })
+	if at < 0 {
+		return 0
+	}
+	suspect := involved[at]
+	if slices.ContainsFunc(involved, func(id raft.ServerID) bool { return builds[id] != builds[suspect] }) {
+		return 0
+	}
+	for _, build := range builds {
+		if build != 0 && build != builds[suspect] {
+			return suspect
+		}
+	}
+	return 0
+}

@@ -60,6 +60,7 @@ func (r Readiness) obstaclesOfGroups(answers []Answer) map[raft.GroupID]*notRead
 		}
 	}
 	builds, differences := make(map[raft.GroupID]map[raft.ServerID]uint64), make(map[raft.GroupID][]wire.Difference)
+	unconfirmed := make(map[raft.GroupID][]raft.ServerID)
 	for _, a := range answers {
 		for i := range a.Status.Groups {
 			g := &a.Status.Groups[i]
@@ -67,12 +68,19 @@ func (r Readiness) obstaclesOfGroups(answers []Answer) map[raft.GroupID]*notRead
 				builds[g.Group] = make(map[raft.ServerID]uint64)
 			}
 			builds[g.Group][a.Status.Server] = g.Checks.Build
+			if g.Checks.ReplayUnchecked != "" && !g.Checks.ReplayPending {
+				unconfirmed[g.Group] = append(unconfirmed[g.Group], a.Status.Server)
+			}
 			if g.Role == raft.RoleLeader.String() {
 				differences[g.Group] = g.Checks.Differences
 			}
 		}
 	}
 	for group := range differences {
+		id := fitness.AfterReplay(differences[group], builds[group], unconfirmed[group])
+		if j := fitness.Judge(fitness.Replica{ReplayDiffers: id != 0}); j.Gate != fitness.Proceed {
+			obstacles[group] = &notReadyError{server: id, reason: j.GateReason, detail: replayAdvice, permanent: j.Gate == fitness.Stop}
+		}
 		sides := fitness.BetweenBuilds(differences[group], builds[group])
 		if j := fitness.Judge(fitness.Replica{BuildsDiffer: sides != nil}); j.Gate != fitness.Proceed {
 			obstacles[group] = &notReadyError{server: sides[0][0], reason: j.GateReason, detail: buildsAdvice(sides), permanent: j.Gate == fitness.Stop}
@@ -99,6 +107,10 @@ func (r Readiness) reportsWithNewLinks(answers []Answer) []wire.ReplicaReport {
 	}
 	return reports
 }
+
+const replayAdvice = ": it has executed old entries with a new program, and differs from another server with that program; " +
+	"give no further server the new program, start the previous one on this server, and then run `oarlock verify`; " +
+	"if the difference is older than the rollout, `oarlock verify --dismiss` lets it go on"
 
 func buildsAdvice(sides [][]raft.ServerID) string {
 	var names []string

@@ -65,3 +65,23 @@ func TestRolloutStopsOnlyWhileBuildsDiffer(t *testing.T) {
 	answers[2].Status.Groups[0].Checks.Build = 1
 	require.Empty(t, r.obstaclesOfGroups(answers))
 }
+
+func TestRolloutStopsIfAnUnconfirmedReplayDiffersWithinTheNewBuild(t *testing.T) {
+	r, answers := Readiness{Cluster: Cluster{Config: config.Default()}}, healthyAnswers()
+	checks := func(id int) *wire.CheckStatus { return &answers[id-1].Status.Groups[0].Checks }
+	checks(3).Build = 2
+	checks(1).Differences = []wire.Difference{{Kind: wire.DifferenceState, Servers: []raft.ServerID{1, 2}}}
+	require.Empty(t, r.obstaclesOfGroups(answers), "no replay explains the difference")
+
+	checks(2).ReplayUnchecked = "entries 44 to 47"
+	why := r.obstaclesOfGroups(answers)[7]
+	require.ErrorContains(t, why, "server 2 has changed its state")
+	require.True(t, why.permanent)
+
+	checks(3).Build = 1
+	require.Empty(t, r.obstaclesOfGroups(answers), "no rollout is left to stop")
+
+	checks(3).Build = 2
+	checks(1).Differences[0].Servers = []raft.ServerID{1, 2, 3}
+	require.Empty(t, r.obstaclesOfGroups(answers), "the new build may be the cure")
+}
