@@ -8,6 +8,7 @@ import functools
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from .._values._misfits import find_misfits
 from .._values._state import Unstorable, Writer, classes_in
 from .._values._types import Type
 
@@ -22,6 +23,7 @@ class NextSchema:
         self.repairs_snapshots = False  # Only the next types can store the state.
         self.endangered: dict[str, str] = {}  # A warning for each stored attribute that the activation resets.
         self._misfits: list[str] = []
+        self._wrong_annotations: list[str] = []
 
     @functools.cached_property
     def _types(self) -> Type | None:
@@ -31,6 +33,7 @@ class NextSchema:
         """Writes a state with the next types. ``is_storable`` is the outcome with the active ones."""
         if self._types is None:
             return
+        self.check_annotations(state)
         failure = self._failure(state, new_writer(self._types))
         self.repairs_snapshots = not is_storable and not failure and only_adds_classes(self._active, self._own)
         self.blocker, self._misfits = "", []
@@ -49,6 +52,17 @@ class NextSchema:
             return str(error)
         return f"a snapshot cannot store {min(writer.recreated)}: replace its value" if writer.recreated and self._strict else ""
 
+    def check_annotations(self, state: Any) -> None:
+        """Warns of values that contradict a new annotation. Snapshots keep them, so the activation does not wait."""
+        if self._types is None:
+            return
+        self._wrong_annotations = [
+            f"{where} holds {what}; correct the annotation before the release is active, because afterwards it can only widen to a union"
+            for where, what in sorted(find_misfits(state, self._active, self._types).items())
+        ]
+        for text in self._wrong_annotations:
+            self._warn(text)
+
     def check_attributes(self, counts: Mapping[tuple[str, str], int]) -> None:
         """Takes the number of values that a restore has found for each path and name of an attribute."""
         found: collections.Counter[str] = collections.Counter()
@@ -64,7 +78,7 @@ class NextSchema:
 
     def notes(self) -> list[str]:
         """Returns the texts for the server's status."""
-        return [*self.endangered.values(), *self._misfits]
+        return [*self.endangered.values(), *self._misfits, *self._wrong_annotations]
 
 
 def _next_types(own: Type, active: Type) -> Type | None:
