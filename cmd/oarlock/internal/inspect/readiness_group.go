@@ -109,7 +109,7 @@ func (r Readiness) reportsWithNewLinks(answers []Answer) []wire.ReplicaReport {
 }
 
 const replayAdvice = ": it has executed old entries with a new program, and differs from another server with that program; " +
-	"give no further server the new program, start the previous one on this server, and then run `oarlock verify`; " +
+	"give no further server the new program, restart every server that has it with the previous one, and then run `oarlock verify`; " +
 	"if the difference is older than the rollout, `oarlock verify --dismiss` lets it go on"
 
 func buildsAdvice(sides [][]raft.ServerID) string {
