@@ -129,6 +129,50 @@ func TestRolloutWithCleanStopsUnderLoadLeavesNothingUnchecked(t *testing.T) {
 	}
 }
 
+func TestEqualHashConfirmsAProgramThatLacksAnActiveItem(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := startTills(t, 1, 1, longLog)
+		m, full := c.members[0], tillProgram{extra: "refund"}
+		c.restart(m, byClose, full)
+		time.Sleep(5 * time.Second)
+		c.mustUpgrade(server.UpgradeHold)
+		for _, next := range []tillProgram{{}, full} {
+			c.sell(2)
+			c.restart(m, byClose, next)
+			require.Empty(t, m.awaitReplay().ReplayUnchecked+m.noteText()+m.problems())
+		}
+		c.restart(m, byClose, tillProgram{surcharge: 1})
+		require.NotEmpty(t, m.awaitReplay().ReplayUnchecked)
+	})
+}
+
+func TestStopDuringAComparisonExcusesOnlyTheEntriesOfTheSameBuild(t *testing.T) {
+	first := tillProgram{dropsTips: true} // No peer can confirm its state.
+	for _, next := range []tillProgram{first, {dropsTips: true, release: 2}} {
+		inBubble(t, func(t *testing.T) {
+			c := startTills(t, 5, 2, longLog)
+			followers := c.others(c.leader())
+			m := followers[0]
+			followers[1].stopBy(byKill) // The comparison waits for its report.
+			c.sell(1)
+			time.Sleep(time.Second)
+			m.stopBy(byClose)
+			c.sell(1)
+			c.programs[m.id] = first
+			for range 2 {
+				m.start()
+				require.Eventually(t, func() bool { return m.checks().ReplayUnchecked != "" }, time.Minute, time.Millisecond)
+				require.True(t, m.checks().ReplayPending)
+				m.stopBy(byClose)
+			}
+			c.programs[m.id] = next
+			m.start()
+			time.Sleep(time.Second)
+			require.Equal(t, next != first, m.awaitReplay().ReplayUnchecked != "")
+		})
+	}
+}
+
 func TestChecksNameWhatTheyLeaveOut(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := startTills(t, 2, 2, longLog)

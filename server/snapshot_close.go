@@ -225,6 +225,9 @@ func (c *closeSnapshot) storeHash(now time.Duration) {
 		c.ending = true
 		r.hashes.addObserveJob(true, hashOnRequest, func(now time.Duration, o apply.Observation) {
 			r.replay.add(now, o)
+			if r.replay.peers.isPending() { // The hash is held back, so the next run must know which entries were this build's.
+				r.replay.setPending(r.checks.build, r.replay.lastOfOtherBuilds())
+			}
 			c.finish(now)
 		})
 	}
