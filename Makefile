@@ -16,8 +16,8 @@
 ## make test     run the short tests of Go, C and Python, with real processes (at most 8 minutes)
 ## make test-all run all tests; parts: test-race test-slow test-builds test-c test-python test-parity
 ##               not included: test-s3 test-wheel test-arm64 test-kubernetes test-systemd test-wine
-## make long     run a randomized test with new seeds for LONG (5m); SEED=n repeats a failure
-##               RUN=world bugs sim shards torture random edits tables python bindings soak fuzz race
+## make long     run a randomized test with new seeds for LONG (5m); SEED=n repeats one; RUN=world bugs
+##               sim shards torture random edits tables python python-bugs bindings soak fuzz race
 ## make sim      simulate RUNS (1000) clusters, starting at seed FROM (random)
 ## make torture  test each log with disk faults: RUNS (2000) histories, starting at FROM
 ## make mutants  check that the simulator finds each known bug; ONLY=pattern selects bugs

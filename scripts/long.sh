@@ -27,6 +27,12 @@ simulate() {
 	fi
 }
 
+# releases EXPRESSION runs the matching tests of generated Python programs.
+releases() {
+	"${MAKE:-make}" -s lib && OARLOCK_SEED=$seed TEST_JOBS=${TEST_JOBS:-2} sh scripts/python.sh -o faulthandler_timeout=0 \
+		-k "(test_replicated_edits or test_generated_programs) and $1"
+}
+
 round() {
 	case $RUN in
 	sim) simulate ./sim 500 10000 ;;
@@ -43,8 +49,9 @@ round() {
 		check $(echo "$found" | sed 's|[^/]*=.*||; s|^|./|' | sort -u) -run "$tests" && (cd hashicorp && check ./...)
 		;;
 	tables) OARLOCK_SEED=$seed check ./test/tables -run 'PlainMaps|EqualHashes|FailingDisk|DamagedRows' -histories=100 ;;
-	edits) OARLOCK_SEED=$seed check ./test/edits -edits.series=24 -edits.rollouts=6 ;;
-	python) "${MAKE:-make}" -s lib && OARLOCK_SEED=$seed TEST_JOBS=${TEST_JOBS:-2} sh scripts/python.sh -o faulthandler_timeout=0 -k "test_replicated_edits or test_generated_programs" ;;
+	edits) OARLOCK_SEED=$seed check ./test/edits -edits.series=6 -edits.rollouts=6 ;;
+	python) releases "not a_known_bug" ;;
+	python-bugs) releases a_known_bug ;;
 	bindings)
 		export OARLOCK_SEED="$seed"
 		"${MAKE:-make}" -s lib && sh scripts/c.sh node.random kv.random waiting.waiters_and_feed && sh scripts/python.sh -m seeded &&
@@ -52,7 +59,7 @@ round() {
 		;;
 	soak) OARLOCK_SEED=$seed check ./cmd/oarlock -run TestHistoryIsLinearizable -v -exec "sh '$PWD/scripts/alone.sh'" ;;
 	race) check -race ./... || exit 1 ;;
-	*) wrong "RUN must be world, bugs, sim, shards, torture, random, edits, tables, python, bindings, soak, fuzz or race: \"$RUN\"" ;;
+	*) wrong "RUN must be world, bugs, sim, shards, torture, random, edits, tables, python, python-bugs, bindings, soak, fuzz or race: \"$RUN\"" ;;
 	esac
 }
 

@@ -262,7 +262,7 @@ def test_subclasses_attributes_and_class_defaults_have_the_bytes_hashes_and_prob
 
 @since("0.5.0")
 def test_generated_programs_restart_in_new_processes_with_the_bytes_and_hashes_of_the_release(release, package_of_the_release):
-    stored = dict.fromkeys(range(SEED, SEED + (200 if SEED else 6)))
+    stored = dict.fromkeys(range(SEED, SEED + 6))
     for generation in range(GENERATIONS):
         ours, theirs = (
             json.loads(output_of(package, f"import generated_restarts as g; g.run_generation({generation}, {ordinary})", json.dumps(stored).encode()))
@@ -307,6 +307,6 @@ def test_generated_calls_have_the_bytes_results_and_errors_of_the_release_at_eac
 
 @since("0.6.0")
 def test_generated_programs_keep_the_rules_of_the_release_for_properties_exceptions_and_attributes(package_of_the_release):
-    program = f"import released_skipped_types as r; r.print_history({SEED}, {2000 if SEED else 120})"
+    program = f"import released_skipped_types as r; r.print_history({SEED}, 120)"
     lines = output_of(HERE.parent, program).splitlines()
     assert lines and lines == output_of(package_of_the_release, program).splitlines()

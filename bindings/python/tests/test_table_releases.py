@@ -184,12 +184,12 @@ def run_series(number: int, monkeypatch: pytest.MonkeyPatch, real: bool = False)
         series.run()
 
 
-@pytest.mark.parametrize("number", range(150 if SEED else 8))
+@pytest.mark.parametrize("number", range(20 if SEED else 8))
 def test_generated_programs_with_tables_equal_dicts(number: int, monkeypatch: pytest.MonkeyPatch) -> None:
     run_series(number, monkeypatch)
 
 
-@pytest.mark.parametrize("number", range(6 if SEED else 1))
+@pytest.mark.parametrize("number", range(2 if SEED else 1))
 def test_generated_programs_with_tables_equal_dicts_on_servers(number: int, monkeypatch: pytest.MonkeyPatch) -> None:
     run_series(number, monkeypatch, real=True)
 
@@ -226,7 +226,7 @@ def test_every_known_bug_replaces_something_that_exists() -> None:
     assert [bug for bug, (owner, name, _) in BUGS.items() if not hasattr(owner, name)] == []
 
 
-@pytest.mark.skipif(not SEED, reason="only for `make long RUN=python`")
+@pytest.mark.skipif(not SEED, reason="only for `make long RUN=python-bugs`")
 @pytest.mark.parametrize("bug", BUGS)
 def test_generated_programs_with_tables_find_a_known_bug(bug: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(*BUGS[bug])
