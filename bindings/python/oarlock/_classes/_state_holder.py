@@ -39,6 +39,7 @@ class StateHolder:
     _initial: dict[str, bytes]
     _initial_values: dict[str, dict[str, Any]]
     _settings: dict[str, Any]
+    _untouched: bool
 
     def __init__(self) -> None:
         self._problems: dict[str, list[str]] = {}  # The keys are the steps that find them.
@@ -120,7 +121,8 @@ class StateHolder:
         ]
         if lost and self.model.options.strict:
             raise _state.Unstorable(lost[0])
-        self._report("state", lost)
+        # A new group captures its empty state at level 0, which can store less. A reset loses nothing of that state.
+        self._report("state", [] if self._group.level == 0 and self._untouched else lost)
         return written
 
     def _require_storable(self, omitted: Container[int] = ()) -> _state.Writer:
