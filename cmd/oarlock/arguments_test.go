@@ -140,7 +140,7 @@ func TestMistypedFlagIsNeverStoredAsAValue(t *testing.T) {
 // A new flag that accepts an empty value needs an entry in emptyFlags, or a reason here.
 func TestEveryEmptyFlagIsRefusedReportedOrHarmless(t *testing.T) {
 	harmless := slices.Concat(
-		[]string{"config", "consistency", "kind", "cluster", "members", "host", "client", "settings"}, // The command fails.
+		[]string{"config", "consistency", "kind", "cluster", "members", "host", "client", "settings", "revoke"}, // The command fails.
 		[]string{"confirm"}, // The command asks.
 		[]string{"after", "scratch", "dir", "data", "listen", "zone"},      // The default applies.
 		[]string{"from", "address", "client-address", "store"},             // The value comes from the file or the server.

@@ -29,7 +29,8 @@ func BenchmarkMillionRows(b *testing.B) {
 			keys[n] = fmt.Sprintf("key-%08d", n)
 			s.Rows.Put(keys[n], device{
 				netip.AddrFrom4([4]byte{10, 0, 0, byte(n)}), "device number " + keys[n], "owner-12345@example.com",
-				time.Unix(int64(n), 0), []string{"rack-123", "model-12"},
+				time.Unix(int64(n), 0),
+				[]string{"rack-123", "model-12"},
 			})
 		}
 	}))
