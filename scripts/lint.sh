@@ -5,6 +5,7 @@ cd "$(dirname "$0")/.." || exit 1
 . scripts/provide.sh
 exempt=db27038b
 failed=0
+package_files= # Those of the Python package import each other, so one run of mypy checks them all.
 
 if [ $# -gt 0 ]; then
 	files=$(printf '%s\n' "$@")
@@ -25,9 +26,16 @@ lint_python() {
 
 # Tests are not type-checked, because their older helpers have no types.
 check_types() {
-	case /$1 in */tests/* | */test_*.py | */testdata/* | /internal/compat/*) return ;; esac
+	case /$1 in
+	*/tests/* | */test_*.py | */testdata/* | /internal/compat/*) ;;
+	/bindings/python/oarlock/*) package_files="$package_files $1" ;;
+	*) run_mypy "$1" ;;
+	esac
+}
+
+run_mypy() {
 	MYPYPATH=bindings/python build/venv/bin/mypy --config-file bindings/python/pyproject.toml --cache-dir build/venv/mypy-new \
-		--follow-imports=silent --no-error-summary "$1"
+		--follow-imports=silent --no-error-summary "$@"
 }
 
 lint_shell() (provide shellcheck 0.11.0 && shellcheck --external-sources "$1")
@@ -56,4 +64,6 @@ while IFS= read -r file <&3; do
 done 3<<END
 $files
 END
+# shellcheck disable=SC2086
+[ -z "$package_files" ] || run_mypy $package_files || failed=1
 exit "$failed"
