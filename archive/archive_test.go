@@ -13,12 +13,12 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -34,7 +34,12 @@ type scene struct {
 }
 
 func play(t *testing.T, script func(s scene)) {
-	synctest.Test(t, func(t *testing.T) { script(scene{t, newFakeCluster(), newMemoryStore(1)}) })
+	bubble.Test(t, func(t *testing.T) { script(scene{t, newFakeCluster(), newMemoryStore(1)}) })
+}
+
+// playWithin is play for a script that lets days pass.
+func playWithin(t *testing.T, limit time.Duration, script func(s scene)) {
+	bubble.TestWithin(t, limit, func(t *testing.T) { script(scene{t, newFakeCluster(), newMemoryStore(1)}) })
 }
 
 func (s scene) start(o Options) *process { return startProcess(s.T, s.cluster, s.store, o, 1) }
@@ -67,7 +72,7 @@ func TestRetentionDeletesOldStatesAndKeepsTheRest(t *testing.T) {
 }
 
 func TestArchiverThatRunsOnlyBrieflyTakesFullBackupsAndDeletesOldOnes(t *testing.T) {
-	play(t, func(s scene) {
+	playWithin(t, 17*24*time.Hour, func(s scene) {
 		for range 16 {
 			s.archive(Options{}, time.Minute)
 			time.Sleep(24 * time.Hour)
@@ -89,7 +94,7 @@ func TestIdleClusterIsRestoredAtAnyTimeAndItsArchiveStaysSmall(t *testing.T) {
 }
 
 func TestClocksThatJumpAheadTogetherDoNotEmptyTheArchive(t *testing.T) {
-	play(t, func(s scene) {
+	playWithin(t, 366*24*time.Hour, func(s scene) {
 		o := Options{Retention: 4 * time.Minute, FullInterval: time.Minute}
 		s.archive(o, 3*time.Minute)
 		before := s.ago(2 * time.Minute)

@@ -10,7 +10,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -18,6 +17,7 @@ import (
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -29,7 +29,7 @@ import (
 // The other tests use a fake cluster. This one has real servers, and executes what it exports.
 func TestEveryStateOfARealClusterIsRestoredAcrossLeaderChangesAndARollback(t *testing.T) {
 	slowtest.Mark(t)
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		ctx := t.Context()
 		cluster := servertest.Start(t, servertest.Options{Machine: func(raft.ServerID) statemachine.StateMachine { return kv.New() }})
 		c, store := cluster.Client(), newMemoryStore(1)
@@ -107,7 +107,7 @@ func TestEveryStateOfARealClusterIsRestoredAcrossLeaderChangesAndARollback(t *te
 
 // Once the new cluster has compacted its log past the archive's end, no chain hash can be compared.
 func TestClusterCreatedAgainWithTheSameIDIsRefusedAfterItHasOvertakenTheArchive(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		ctx, store, file := t.Context(), newMemoryStore(1), filepath.Join(t.TempDir(), "state.backup")
 		// The stores of a test cluster have fixed ids, so its size makes the bootstrap record differ.
 		live := func(servers, writes int) (archiveErr, fileErr error) {

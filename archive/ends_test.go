@@ -5,11 +5,11 @@ import (
 	"maps"
 	"slices"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/bubble"
 	shards "github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
@@ -55,7 +55,7 @@ func (h *shardHistory) withLostEnd(group raft.GroupID, at Point, check func(warn
 }
 
 func TestCheckFailsForAShardThatHasLostItsEnd(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		h := newShardHistory(t, 1, 1)
 		h.create("users")
 		stop := h.archive(Options{})
@@ -80,7 +80,7 @@ func TestCheckFailsForAShardThatHasLostItsEnd(t *testing.T) {
 }
 
 func TestCheckPassesWhileAnArchiverStartsOrHasALongInterval(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		h, o := newShardHistory(t, 1, 1), Options{Interval: 5 * time.Second}
 		h.create("users")
 		check := func() string {
@@ -109,7 +109,7 @@ func TestCheckPassesWhileAnArchiverStartsOrHasALongInterval(t *testing.T) {
 
 func TestCheckFailsForAShardWithoutAMajority(t *testing.T) {
 	slowtest.Mark(t)
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		ctx, h := t.Context(), newShardHistory(t, 1, 5)
 		h.create("users")
 		require.NoError(t, h.cluster.Settle(ctx))
@@ -141,7 +141,7 @@ func TestCheckFailsForAShardWithoutAMajority(t *testing.T) {
 }
 
 func TestOnlyAGroupThatMustWorkAndDoesNotWaitIsStalled(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		const additional, waiting, failing = 2, shards.Group + 1, shards.Group + 2
 		p := &progress{interval: time.Second, groups: map[raft.GroupID]groupProgress{}}
 		for _, group := range []raft.GroupID{raft.DefaultGroup, additional, waiting, failing} {

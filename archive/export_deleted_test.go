@@ -2,11 +2,11 @@ package archive
 
 import (
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/bubble"
 	shards "github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
@@ -15,7 +15,7 @@ import (
 func TestEachDeletedSetOfANameIsExportedWithAllArchivedWrites(t *testing.T) {
 	slowtest.Mark(t)
 	for _, fullInterval := range []time.Duration{4 * time.Second, time.Hour} {
-		synctest.Test(t, func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
 			h := newShardHistory(t, 1, 3)
 			h.create("users")
 			stop := h.archive(Options{FullInterval: fullInterval})
@@ -66,7 +66,7 @@ func TestEachDeletedSetOfANameIsExportedWithAllArchivedWrites(t *testing.T) {
 
 func TestGapInTheCatalogDoesNotBringAnOlderDeletedSetBack(t *testing.T) {
 	slowtest.Mark(t)
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		ctx, h := t.Context(), newShardHistory(t, 1, 3)
 		h.create("users")
 		stop := h.archive(Options{FullInterval: 4 * time.Second})
@@ -88,7 +88,7 @@ func TestGapInTheCatalogDoesNotBringAnOlderDeletedSetBack(t *testing.T) {
 }
 
 func TestSetThatWasDeletedWhileNoArchiverRanGetsAWarning(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		h := newShardHistory(t, 1, 1)
 		h.create("users")
 		stop := h.archive(Options{})

@@ -9,12 +9,12 @@ import (
 	"slices"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -30,7 +30,7 @@ func TestEveryReachableStateIsRestoredUnderRandomFaults(t *testing.T) {
 	slowtest.Mark(t)
 	for seed := *fromSeed; seed < *fromSeed+*runs; seed++ {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) { newWorld(t, seed).run() })
+			bubble.Test(t, func(t *testing.T) { newWorld(t, seed).run() })
 		})
 	}
 }

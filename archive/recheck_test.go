@@ -109,7 +109,7 @@ func TestCheckFailsExactlyIfALostObjectPreventsTheRestore(t *testing.T) {
 }
 
 func TestOnlyAWorkingArchiverWithAnExplicitRetentionShortensIt(t *testing.T) {
-	play(t, func(s scene) {
+	playWithin(t, 13*24*time.Hour, func(s scene) {
 		const day = 24 * time.Hour
 		first, long, short := Point{Time: s.cluster.now().Add(2 * time.Second)}, Options{Retention: 30 * day}, Options{Retention: day}
 		for range 12 {
@@ -150,7 +150,7 @@ func TestObjectsBelowAFormerMountPointAreNoGoodBackup(t *testing.T) {
 }
 
 func TestDryRunPredictsWhatAShorterRetentionDeletes(t *testing.T) {
-	play(t, func(s scene) {
+	playWithin(t, 12*24*time.Hour, func(s scene) {
 		const day = 24 * time.Hour
 		for range 10 {
 			s.archive(Options{Retention: 30 * day}, 4*time.Second)

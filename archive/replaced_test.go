@@ -7,12 +7,12 @@ import (
 	"log/slog"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server/servertest"
 	"github.com/oarlock/oarlock/statemachine"
@@ -20,7 +20,7 @@ import (
 )
 
 func TestNoBackupExecutesEntriesAcrossAForcedReplacementInAnIdleGroup(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		ctx, stop := context.WithCancel(t.Context())
 		defer stop()
 		cluster := servertest.Start(t, servertest.Options{Machine: func(raft.ServerID) statemachine.StateMachine { return kv.New() }})
@@ -72,7 +72,7 @@ func (otherBuild) SetVersion(uint64)                        {}
 func (otherBuild) Migrate(uint64, statemachine.Entry) error { return nil }
 
 func TestDifferingStateIsCopiedLastAndItsReplacementRenewsTheArchive(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		ctx, stop := context.WithCancel(t.Context())
 		defer stop()
 		cluster := servertest.Start(t, servertest.Options{Machine: func(id raft.ServerID) statemachine.StateMachine {
@@ -119,7 +119,7 @@ func TestDifferingStateIsCopiedLastAndItsReplacementRenewsTheArchive(t *testing.
 }
 
 func TestArchiverReportsNoRecoveryWhileItReachesNoServer(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		ctx, stop := context.WithCancel(t.Context())
 		defer stop()
 		cluster := servertest.Start(t, servertest.Options{Machine: func(raft.ServerID) statemachine.StateMachine { return kv.New() }})

@@ -10,7 +10,6 @@ import (
 	"math/rand/v2"
 	"slices"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -18,6 +17,7 @@ import (
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/bubble"
 	shards "github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
@@ -212,7 +212,7 @@ func TestShardsAreRestoredAtAnyTimeOfARandomHistory(t *testing.T) {
 	slowtest.Mark(t)
 	for seed := uint64(1); seed <= *shardSeeds; seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			bubble.Test(t, func(t *testing.T) {
 				h, o := newShardHistory(t, seed, 3), Options{FullInterval: 20 * time.Second}
 				h.create("moved")
 				h.create("users")
@@ -261,7 +261,7 @@ func TestShardsAreRestoredAtAnyTimeOfARandomHistory(t *testing.T) {
 
 func TestDeletedShardsExpireAndALostShardFailsTheRestore(t *testing.T) {
 	slowtest.Mark(t)
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		ctx, h := t.Context(), newShardHistory(t, 1, 3)
 		stop := h.archive(Options{Retention: 40 * time.Second, FullInterval: 8 * time.Second})
 		h.create("doomed")
@@ -311,7 +311,7 @@ func TestDeletedShardsExpireAndALostShardFailsTheRestore(t *testing.T) {
 
 func TestShardsAreArchivedAcrossARecovery(t *testing.T) {
 	slowtest.Mark(t)
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		ctx, h := t.Context(), newShardHistory(t, 1, 5)
 		h.create("users")
 		require.NoError(t, h.cluster.Settle(ctx))
@@ -348,7 +348,7 @@ func TestShardsAreArchivedAcrossARecovery(t *testing.T) {
 }
 
 func TestRestoreWaitsForIdleShardsOnlyWhileAnObjectIsDue(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		h := newShardHistory(t, 1, 1)
 		h.create("users")
 		stop := h.archive(Options{})
@@ -377,7 +377,7 @@ func TestRestoreWaitsForIdleShardsOnlyWhileAnObjectIsDue(t *testing.T) {
 }
 
 func TestObjectFromAClockThatWasAheadDoesNotProlongTheWait(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		h := newShardHistory(t, 1, 1)
 		h.create("users")
 		stop := h.archive(Options{})
@@ -400,7 +400,7 @@ func TestObjectFromAClockThatWasAheadDoesNotProlongTheWait(t *testing.T) {
 func TestRestoreWaitsForTheFirstTimeOfANewShard(t *testing.T) {
 	slowtest.Mark(t)
 	for seed := uint64(1); seed <= 8; seed++ {
-		synctest.Test(t, func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
 			h := newShardHistory(t, seed, 1)
 			h.create("users")
 			interval := time.Duration(10+h.random.IntN(10)) * time.Millisecond
@@ -417,7 +417,7 @@ func TestRestoreWaitsForTheFirstTimeOfANewShard(t *testing.T) {
 // An archiver needs some seconds to notice the first set. A wait could end before that, with a backup that has no shards.
 func TestRestoreOfAnArchiveWithoutShardsDoesNotWait(t *testing.T) {
 	for _, hasSecondGroup := range []bool{false, true} {
-		synctest.Test(t, func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
 			h := newShardHistory(t, 1, 1)
 			if hasSecondGroup {
 				h.openSecondGroup()
@@ -438,7 +438,7 @@ func TestRestoreHasAGroupThatTheArchiverNoticesDuringTheWait(t *testing.T) {
 	slowtest.Mark(t)
 	noticed := 0
 	for seed := uint64(1); seed <= 12; seed++ {
-		synctest.Test(t, func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
 			h := newShardHistory(t, seed, 1)
 			h.create("users")
 			defer h.archive(Options{})()
@@ -478,7 +478,7 @@ func (h *shardHistory) openSecondGroup() {
 }
 
 func TestArchiverIsNotBlamedForAShardThatAwaitsItsData(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		h, create := newShardHistory(t, 1, 1), shards.Create{Name: "orders", Kind: "kv", Count: 1, Replicas: 3, Missing: true}
 		h.create("users")
 		require.NoError(t, shards.Do(t.Context(), h.cluster.Client().Group(shards.Group), shards.Command{Create: &create}))
@@ -495,7 +495,7 @@ func TestArchiverIsNotBlamedForAShardThatAwaitsItsData(t *testing.T) {
 func TestListingsDoNotGrowWithTheShards(t *testing.T) {
 	slowtest.Mark(t)
 	count := func(sets int) (upkeep, reading int) {
-		synctest.Test(t, func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
 			h := newShardHistory(t, 1, 3)
 			for i := range sets {
 				h.create(fmt.Sprint("set", i))
@@ -520,7 +520,7 @@ func TestListingsDoNotGrowWithTheShards(t *testing.T) {
 }
 
 func TestLostTailsOfAShardAreBypassedWithinThreeMinutes(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		h := newShardHistory(t, 1, 1)
 		h.create("users")
 		h.faulty = true

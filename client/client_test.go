@@ -14,6 +14,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/bubble"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -28,7 +29,7 @@ func openClient(t *testing.T, o client.Options) *client.Client {
 
 // withFakeCluster runs a test against a fake cluster in virtual time. It returns once all goroutines have exited.
 func withFakeCluster(t *testing.T, story func(t *testing.T, f *fakeCluster)) {
-	synctest.Test(t, func(t *testing.T) { story(t, newFakeCluster()) })
+	bubble.Test(t, func(t *testing.T) { story(t, newFakeCluster()) })
 }
 
 func TestCallsReachTheLeaderThroughAnyServer(t *testing.T) {

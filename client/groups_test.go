@@ -9,12 +9,12 @@ import (
 	"net"
 	"slices"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/persistentlog/memlog"
@@ -114,7 +114,7 @@ func TestGroupsListsEveryGroupOfAReachableServer(t *testing.T) {
 				}
 			}
 		}
-		synctest.Test(t, func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
 			dial := startPlacedServers(t, placements)
 			c := newGroupsClient(t, dial, 0)
 			groups, err := c.Groups(t.Context())
@@ -133,7 +133,7 @@ func TestGroupsListsEveryGroupOfAReachableServer(t *testing.T) {
 
 func TestRequireSingleGroupFailsIfNoServerAnswers(t *testing.T) {
 	for _, p := range []groupPlacement{{refuses: true}, {hangs: true}} {
-		synctest.Test(t, func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
 			c := newGroupsClient(t, startPlacedServers(t, []groupPlacement{p}), 0)
 			require.ErrorIs(t, c.RequireSingleGroup(t.Context()), client.ErrNotSent)
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
@@ -146,7 +146,7 @@ func TestRequireSingleGroupFailsIfNoServerAnswers(t *testing.T) {
 }
 
 func TestServerStatusListsAllGroupsUnlessOneIsChosen(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		dial := startPlacedServers(t, []groupPlacement{{open: []raft.GroupID{2}, unopened: []raft.GroupID{3}}})
 		for chosen, want := range map[raft.GroupID]string{0: "[1 2] [3]", 2: "[2] []", 3: "[] [3]", 4: "[] []"} {
 			status, err := newGroupsClient(t, dial, chosen).ServerStatus(t.Context(), memnet.Address(1))
@@ -175,7 +175,7 @@ func (m stuckMachine) Apply(statemachine.Entry) []byte {
 func TestChangeOfAChosenGroupNeedsNoReadOfTheDefaultGroup(t *testing.T) {
 	const large = 1 << 50 // A shard could have this id.
 	for _, group := range []raft.GroupID{raft.DefaultGroup, large} {
-		synctest.Test(t, func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
 			dial := startPlacedServers(t, []groupPlacement{{open: []raft.GroupID{large}, machine: stuckMachine{kv.New(), t.Context().Done()}}})
 			within := func(limit time.Duration) context.Context {
 				ctx, cancel := context.WithTimeout(t.Context(), limit)

@@ -7,12 +7,12 @@ import (
 	"runtime"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
@@ -89,7 +89,7 @@ func serveWithLimits(conn net.Conn, requestsMax, bytesMax int) {
 
 func TestGroupsWhoseCallsHangDoNotBlockTheOthers(t *testing.T) {
 	for _, body := range [][]byte{nil, make([]byte, 1<<20)} {
-		synctest.Test(t, func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
 			dials := 0
 			c := openClient(t, client.Options{Servers: []string{"s1"}, Dial: func(context.Context, string) (net.Conn, error) {
 				near, far := net.Pipe()

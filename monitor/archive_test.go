@@ -6,13 +6,13 @@ import (
 	"strconv"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/archive"
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -39,7 +39,7 @@ func (c *shardCluster) archiveIsBehind() (behind, watched bool) {
 
 func TestArchiveIsBehindFromMinutesAfterTheArchiverStopsUntilItReportsOrABackupIsTaken(t *testing.T) {
 	slowtest.Mark(t)
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c, store := startShardCluster(t, 3, 1), archive.Directory(t.TempDir())
 		after := func(wait time.Duration) []bool {
 			time.Sleep(wait)
@@ -88,7 +88,7 @@ func TestArchiveIsBehindFromMinutesAfterTheArchiverStopsUntilItReportsOrABackupI
 
 func TestArchiveOfIdleShardsIsNeverBehindWhileTheArchiverWorks(t *testing.T) {
 	slowtest.Mark(t)
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := startShardCluster(t, 3, 1)
 		shard := c.create("users", 1).Shard(0).ChosenGroup()
 		ctx, cancel := context.WithCancel(t.Context())

@@ -9,11 +9,11 @@ import (
 	"os/exec"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/monitor"
 	"github.com/oarlock/oarlock/server"
@@ -55,7 +55,7 @@ const maliciousAddress = "<script>document.title='owned'</script><img src=x oner
 
 // recordResponses returns what server 1 answers on the page's routes, one minute after server 3 has crashed.
 func recordResponses(t *testing.T) (responses map[string]*httptest.ResponseRecorder) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := startCluster(t)
 		require.NoError(t, c.Settle(t.Context()))
 		h := monitor.Handler(c.Server(1), monitor.Options{})

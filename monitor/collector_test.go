@@ -7,13 +7,13 @@ import (
 	"os"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/monitor"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -29,7 +29,7 @@ func startCluster(t *testing.T) *servertest.Cluster {
 
 // withCluster runs a test in virtual time, with three servers that have executed ten commands.
 func withCluster(t *testing.T, story func(t *testing.T, leader *server.Server, followers []*server.Server)) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := startCluster(t)
 		for range 10 {
 			_, err := c.Propose(t.Context(), kv.Put([]byte("key"), []byte("value")))
@@ -117,7 +117,7 @@ func TestStatusJSONUsesReadableNames(t *testing.T) {
 }
 
 func TestMetricsWithoutAHandlerShowOnlyACurrentVerdict(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := startCluster(t)
 		s := c.Server(1)
 		require.Contains(t, metricLines(t, s), `oarlock_verdict{server="1"} 2`)

@@ -7,10 +7,10 @@ import (
 	"net/http/httptest"
 	"strings"
 	"testing"
-	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/monitor"
 	"github.com/oarlock/oarlock/server"
@@ -81,7 +81,7 @@ func TestPageLoadsNothingFromOtherHosts(t *testing.T) {
 
 // An isolated server has applied every entry that it knows of, so it cannot tell by itself that it is behind.
 func TestIsolatedServerIsLiveButNotReady(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := startCluster(t)
 		leader, err := c.Leader(t.Context())
 		require.NoError(t, err)

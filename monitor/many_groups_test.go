@@ -4,12 +4,12 @@ import (
 	"net/http"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/node/health"
 	"github.com/oarlock/oarlock/monitor"
 	"github.com/oarlock/oarlock/raft"
@@ -25,7 +25,7 @@ type panickingStore struct{ statemachine.StateMachine }
 func (panickingStore) Apply(statemachine.Entry) []byte { panic("broken") }
 
 func TestManyGroupsAreCountedAndProbedWithoutReadingThem(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := servertest.Start(t, servertest.Options{
 			Servers: 1, FailuresExpected: true, Machine: func(raft.ServerID) statemachine.StateMachine { return kv.New() },
 		})
@@ -72,7 +72,7 @@ func TestManyGroupsAreCountedAndProbedWithoutReadingThem(t *testing.T) {
 }
 
 func TestRemovedAndErasedReplicasDoNotCountForReadiness(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := startCluster(t)
 		var initial []raft.Member
 		for _, id := range c.IDs() {

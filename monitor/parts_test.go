@@ -9,11 +9,11 @@ import (
 	"net/http"
 	"slices"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -110,7 +110,7 @@ func TestHealthCheckIsAnsweredWhileOthersHoldConnections(t *testing.T) {
 }
 
 func TestConnectionWithoutARequestIsClosedBeforeARunningOne(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		table := &connectionTable{open: make(map[net.Conn]connectionState)}
 		var last net.Conn
 		for i := range connectionsMax {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/system/forks"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server/servertest"
@@ -26,7 +27,7 @@ func (failingListener) Accept() (net.Conn, error) { return nil, syscall.EPROTO }
 func TestPortOpensAgainAfterAnAcceptError(t *testing.T) {
 	listen := forks.Listen
 	defer func() { forks.Listen = listen }()
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		s := servertest.Start(t, servertest.Options{Servers: 1, Machine: func(raft.ServerID) statemachine.StateMachine { return kv.New() }}).Server(1)
 		listeners := make(chan net.Listener, 2)
 		listeners <- failingListener{sharedport.NewInbox(nil)}

@@ -19,6 +19,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/node/health"
 	"github.com/oarlock/oarlock/internal/slowtest"
@@ -121,7 +122,7 @@ type shardMap struct {
 func TestShardsThatComeMoveAndGoRaiseNoAlarm(t *testing.T) {
 	slowtest.Mark(t)
 	seed := testcluster.Seed(t)
-	synctest.Test(t, func(t *testing.T) { churnShards(t, seed) })
+	bubble.Test(t, func(t *testing.T) { churnShards(t, seed) })
 }
 
 func churnShards(t *testing.T, seed uint64) {
@@ -187,7 +188,7 @@ func churnShards(t *testing.T, seed uint64) {
 }
 
 func TestOneStoppedShardTakesNoServerOutOfService(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := startShardCluster(t, 3, 1)
 		users := c.create("users", 3)
 		require.NoError(t, c.Settle(c.ctx))
@@ -224,7 +225,7 @@ func TestOneStoppedShardTakesNoServerOutOfService(t *testing.T) {
 }
 
 func TestServerWithShardsStopsWithItsDefaultGroup(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := startShardCluster(t, 1, 1)
 		c.create("users", 2)
 		h := monitor.Handler(c.Server(1), monitor.Options{})
@@ -241,7 +242,7 @@ func TestServerWithShardsStopsWithItsDefaultGroup(t *testing.T) {
 }
 
 func TestServerIsNotReadyUntilItHasOpenedItsShards(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := startShardCluster(t, 1, 1)
 		c.create("users", 2)
 		require.NoError(t, c.Stop(1))
@@ -256,7 +257,7 @@ func TestServerIsNotReadyUntilItHasOpenedItsShards(t *testing.T) {
 }
 
 func TestUnknownShardIsReportedAndAnErasedOneIsNot(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := startShardCluster(t, 2, 1)
 		c.create("users", 1)
 		const unknown, erased = catalog.Group + 1000, catalog.Group + 1001
@@ -283,7 +284,7 @@ func TestUnknownShardIsReportedAndAnErasedOneIsNot(t *testing.T) {
 }
 
 func TestMapAndLogOfManyShardsStayBounded(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := startShardCluster(t, 1, 1)
 		c.create("users", 300)
 		h := monitor.Handler(c.Server(1), monitor.Options{})
@@ -301,7 +302,7 @@ func TestMapAndLogOfManyShardsStayBounded(t *testing.T) {
 }
 
 func TestOldestBackupCoversEveryShardAndSurvivesAMove(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := startShardCluster(t, 4, 1)
 		c.create("users", 1)
 		require.NoError(t, c.Settle(c.ctx))
@@ -329,7 +330,7 @@ func TestOldestBackupCoversEveryShardAndSurvivesAMove(t *testing.T) {
 
 func TestPageAccountsForTheWorkAndTheLeaderOfEveryShard(t *testing.T) {
 	slowtest.Mark(t)
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := startShardCluster(t, 4, 1)
 		users := c.create("users", 12)
 		require.NoError(t, c.Settle(c.ctx))

@@ -9,11 +9,11 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/monitor"
 	"github.com/oarlock/oarlock/raft"
@@ -60,7 +60,7 @@ func handlers(c *servertest.Cluster) map[raft.ServerID]http.Handler {
 const calmTime = 7 * time.Second
 
 func TestEveryPageNoticesAServerThatFallsSilentAndReturns(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := startCluster(t)
 		pages := handlers(c)
 		leader, err := c.Leader(t.Context())
@@ -103,7 +103,7 @@ func TestEveryPageNoticesAServerThatFallsSilentAndReturns(t *testing.T) {
 func TestEveryPageJudgesRandomCrashesAndPartitions(t *testing.T) {
 	seed := testcluster.Seed(t)
 	r := rand.New(rand.NewPCG(seed, 0))
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		n := 3 + r.IntN(3)
 		c := servertest.Start(t, servertest.Options{Servers: n, Machine: func(raft.ServerID) statemachine.StateMachine { return kv.New() }})
 		require.NoError(t, c.Settle(t.Context()))
@@ -163,7 +163,7 @@ func (m *brittleMachine) Apply(e statemachine.Entry) []byte {
 }
 
 func TestStoppedLeaderIsNotShownAsLeader(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := servertest.Start(t, servertest.Options{FailuresExpected: true, Machine: func(id raft.ServerID) statemachine.StateMachine {
 			return &brittleMachine{kv.New(), id}
 		}})
@@ -190,7 +190,7 @@ func TestStoppedLeaderIsNotShownAsLeader(t *testing.T) {
 
 // There are more groups than a survey asks about at once.
 func TestVerdictNamesTheGroupThatAServerHasNotOpened(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		const last = 40
 		c := startCluster(t)
 		require.NoError(t, c.Settle(t.Context()))
@@ -216,7 +216,7 @@ func TestVerdictNamesTheGroupThatAServerHasNotOpened(t *testing.T) {
 }
 
 func TestPageOpensWithTheLastFifteenMinutes(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := servertest.Start(t, servertest.Options{Servers: 1, Machine: func(raft.ServerID) statemachine.StateMachine { return kv.New() }})
 		require.NoError(t, c.Settle(t.Context()))
 		h := monitor.Handler(c.Server(1), monitor.Options{})
@@ -242,7 +242,7 @@ func TestPageOpensWithTheLastFifteenMinutes(t *testing.T) {
 }
 
 func TestDifferentSettingsAreReportedUntilARollingChangeEnds(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		name, interval := "ada", "1s"
 		c := servertest.Start(t, servertest.Options{
 			Machine: func(raft.ServerID) statemachine.StateMachine { return kv.New() },

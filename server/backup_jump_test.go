@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/persistentlog"
@@ -157,7 +158,7 @@ func TestEachRestoredClusterHasHigherFencingTokensThanAllBeforeIt(t *testing.T) 
 func TestRestoreExceedsABackupThatIsAheadOfTheClock(t *testing.T) {
 	var taken []byte
 	var last server.GroupStatus
-	inBubble(t, func(t *testing.T) {
+	bubble.TestWithin(t, 25*time.Hour, func(t *testing.T) {
 		first := newCluster(t, 1).start()
 		first.propose("x")
 		file := first.members[0].takeBackup(false)
@@ -176,7 +177,7 @@ func TestRestoreExceedsABackupThatIsAheadOfTheClock(t *testing.T) {
 }
 
 func TestRestoreRefusesAClockThatLeavesNoRoomBelow2To53(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
+	bubble.TestWithin(t, 120*365*24*time.Hour+time.Hour, func(t *testing.T) {
 		old := newCluster(t, 1).start()
 		old.propose("x")
 		taken := old.members[0].takeBackup(false)

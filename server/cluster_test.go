@@ -6,12 +6,12 @@ import (
 	"fmt"
 	"slices"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/persistentlog/memlog"
 	"github.com/oarlock/oarlock/raft"
@@ -53,7 +53,7 @@ type member struct {
 var clusterID = raft.ClusterID{1}
 
 // inBubble runs a test in virtual time.
-func inBubble(t *testing.T, f func(*testing.T)) { synctest.Test(t, f) }
+func inBubble(t *testing.T, f func(*testing.T)) { bubble.Test(t, f) }
 
 func newCluster(t *testing.T, n int, change ...func(*cluster)) *cluster {
 	c := &cluster{t: t, net: memnet.New(1), options: func(*server.Options) {}}

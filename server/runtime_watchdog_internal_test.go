@@ -3,14 +3,15 @@ package server
 import (
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/internal/bubble"
 )
 
 func TestLargeProcessIsSampledLessOften(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		for range stackSampleInterval/stackSampleIntervalEach + 1 {
 			go func() { <-t.Context().Done() }()
 		}

@@ -7,11 +7,13 @@ import (
 	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/internal/bubble"
 )
 
 func TestNoFunctionOfThePoolWaitsForOneThatBlocks(t *testing.T) {
 	for seed := range uint64(20) {
-		synctest.Test(t, func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
 			var pool workerPool
 			var begun atomic.Int64
 			random, release, want := rand.New(rand.NewPCG(seed, 0)), make(chan struct{}), int64(0)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/transport"
@@ -33,7 +34,7 @@ func (n lateCancelTransport) FetchChunk(ctx context.Context, from raft.Member, _
 }
 
 func TestFetchWaitsForTheCancelledFetchBeforeIt(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		files, err := persistentlog.OpenFiles(t.TempDir(), persistentlog.FilesOptions{})
 		require.NoError(t, err)
 		network := lateCancelTransport{release: make(chan struct{})}
@@ -98,7 +99,7 @@ func (n instantTransport) FetchChunk(_ context.Context, _ raft.Member, r transpo
 // A fetch must keep downloading while the disk is busy, but must not hold the whole snapshot in memory.
 func TestFetchBuffersUpToALimitWhileTheDiskIsBusy(t *testing.T) {
 	for _, cancelled := range []bool{false, true} {
-		synctest.Test(t, func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
 			files, err := persistentlog.OpenFiles(t.TempDir(), persistentlog.FilesOptions{})
 			require.NoError(t, err)
 			stream := bytes.Repeat([]byte("oarlock "), 3*fetchAheadBytesMax/8)
@@ -150,7 +151,7 @@ func (n firstChunkLostTransport) FetchChunk(ctx context.Context, from raft.Membe
 }
 
 func TestFetchBuffersUpToALimitWhileAChunkIsMissing(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		files, err := persistentlog.OpenFiles(t.TempDir(), persistentlog.FilesOptions{})
 		require.NoError(t, err)
 		stream := bytes.Repeat([]byte("oarlock "), 3*fetchAheadBytesMax/8)
@@ -234,7 +235,7 @@ func (n *linkTransport) fetchAll(t *testing.T, groups, size int) time.Duration {
 
 func TestSnapshotsCrossALinkOnceAndAtNearlyItsSpeed(t *testing.T) {
 	for _, link := range []struct{ groups, size, rate int }{{1, 5 << 20, 125_000}, {6, 3 << 20, 125_000}, {1, 24 << 20, 1_000_000}} {
-		synctest.Test(t, func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
 			n := &linkTransport{roundTrip: 700 * time.Millisecond, rate: func(int64) int64 { return int64(link.rate) }}
 			took := n.fetchAll(t, link.groups, link.size)
 			require.Greater(t, float64(link.groups*link.size)/took.Seconds(), 0.9*float64(link.rate), "%+v", link)
@@ -244,7 +245,7 @@ func TestSnapshotsCrossALinkOnceAndAtNearlyItsSpeed(t *testing.T) {
 }
 
 func TestChunksAreNotRequestedAgainWhenALinkBecomesNarrow(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		n := &linkTransport{rate: func(sent int64) int64 {
 			if sent < 6<<20 {
 				return 100_000_000

@@ -7,11 +7,11 @@ import (
 	"net"
 	"syscall"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/sharedport"
 )
@@ -38,7 +38,7 @@ func (p scriptedPort) Accept() (net.Conn, error) {
 
 func TestSplitOutlastsRandomAcceptErrorsAndEndsWithItsPort(t *testing.T) {
 	random := rand.New(rand.NewPCG(testcluster.Seed(t), 0))
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		port := scriptedPort{sharedport.NewInbox(nil), make(chan error)}
 		_, application := sharedport.Split(port)
 		faults := []struct {

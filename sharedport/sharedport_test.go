@@ -7,12 +7,12 @@ import (
 	"math/rand/v2"
 	"net"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 	"golang.org/x/net/http2"
 
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/sharedport"
@@ -77,7 +77,7 @@ func connect(t *testing.T, port *sharedport.Inbox) net.Conn {
 
 func TestEachOwnerGetsAllBytesHoweverTheyArrive(t *testing.T) {
 	all, seed := openings(t), testcluster.Seed(t)
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		random, port := rand.New(rand.NewPCG(seed, 0)), sharedport.NewInbox(nil)
 		node, application := sharedport.Split(port)
 		defer port.Close()
@@ -101,7 +101,7 @@ func TestEachOwnerGetsAllBytesHoweverTheyArrive(t *testing.T) {
 }
 
 func TestSilentConnectionDelaysNobodyAndGoesToTheApplication(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		port, began := sharedport.NewInbox(nil), time.Now()
 		node, application := sharedport.Split(port)
 		defer port.Close()
@@ -121,7 +121,7 @@ func TestSilentConnectionDelaysNobodyAndGoesToTheApplication(t *testing.T) {
 }
 
 func TestPortClosesWithItsSecondListener(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		port := sharedport.NewInbox(nil)
 		node, application := sharedport.Split(port)
 		require.NoError(t, application.Close())

@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -17,6 +16,7 @@ import (
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/text/units"
 )
@@ -83,7 +83,7 @@ func TestFlagsOfAllCommandsAreRegular(t *testing.T) {
 }
 
 func TestUntilTakesAnAge(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		o, err := parseUntil("1d10m ago")
 		require.NoError(t, err)
 		require.Equal(t, 24*time.Hour+10*time.Minute, time.Since(o.UntilTime))
@@ -95,7 +95,7 @@ func TestUntilTakesAnAge(t *testing.T) {
 }
 
 func TestNamesOfShardsNeverDelayAMessagePastTheTimeout(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		for _, c := range []struct {
 			message, lookup time.Duration
 			sets            int

@@ -15,6 +15,7 @@ import (
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -161,7 +162,7 @@ func TestOperatorAddsMovesReplacesAndDrainsWithTLSAndOnlyAsAnAdmin(t *testing.T)
 }
 
 func TestWaitForMovesReportsThatNoProgressArrives(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		var out strings.Builder
 		_, stop := printMoveProgress(&out)
 		defer stop()

@@ -9,7 +9,6 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -17,6 +16,7 @@ import (
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/cmd/oarlock/internal/inspect"
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/system/clock"
@@ -72,7 +72,7 @@ func TestLastBackupOfAClusterIsThatOfItsWorstShard(t *testing.T) {
 }
 
 func TestStatusNamesWrongClocksButNotSlowConnections(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := servertest.Start(t, servertest.Options{
 			Machine: func(raft.ServerID) statemachine.StateMachine { return kv.New() },
 			Configure: func(id raft.ServerID, o *server.Options) {
@@ -110,7 +110,7 @@ func TestStatusExplainsWhyAHostNameDoesNotAnswer(t *testing.T) {
 }
 
 func TestSearchForTheLeaderOutlastsASlowLookup(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := servertest.Start(t, servertest.Options{Machine: func(raft.ServerID) statemachine.StateMachine { return kv.New() }})
 		conf := config.Default()
 		var serve []func(net.Conn) // A dial that the search has abandoned can arrive after the cluster has stopped.

@@ -2,14 +2,15 @@ package admin
 
 import (
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/internal/bubble"
 )
 
 func TestGroupStopsWaitingForTheOutputBeforeItsBackupExpiresOnANarrowLink(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		const partBytes, bytesPerSecond, expiry = 1 << 20, 125_000, time.Minute
 		requested := time.Now()
 		time.Sleep(setGroupsAtOnce * partBytes * time.Second / bytesPerSecond)

@@ -11,7 +11,6 @@ import (
 	"path/filepath"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -19,6 +18,7 @@ import (
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/admin"
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -242,7 +242,7 @@ func TestBackupFailsOnWriteErrorServerErrorOrCancellation(t *testing.T) {
 
 func TestBackupReportsALostConnection(t *testing.T) {
 	content := exampleBackup(t)
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := backupClient(t, &fakeBackupServer{id: 2, content: content, stopsAfterFirstPart: true})
 		_, err := c.Backup(t.Context(), io.Discard, client.BackupOptions{})
 		require.ErrorContains(t, err, "the connection was lost after 100 bytes")
@@ -251,7 +251,7 @@ func TestBackupReportsALostConnection(t *testing.T) {
 }
 
 func TestBackupIsNotReadFasterThanItsLimit(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		content := exampleBackup(t)
 		c := backupClient(t, &fakeBackupServer{id: 2, leader: 1, content: content})
 		var got bytes.Buffer
@@ -274,7 +274,7 @@ func TestBackupIsNotReadFasterThanItsLimit(t *testing.T) {
 }
 
 func TestBackupWaitsForAClusterThatIsBeingBootstrapped(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		s := &fakeBackupServer{id: 1, leader: 1, content: exampleBackup(t), bootstrapReports: 3}
 		_, err := backupClient(t, s).Backup(t.Context(), io.Discard, client.BackupOptions{})
 		require.NoError(t, err)
@@ -282,7 +282,7 @@ func TestBackupWaitsForAClusterThatIsBeingBootstrapped(t *testing.T) {
 }
 
 func TestBackupFailsIfTheServerSendsNoMoreParts(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := backupClient(t, &fakeBackupServer{id: 2, content: exampleBackup(t), hangsAfterFirstPart: true})
 		_, err := c.Backup(t.Context(), io.Discard, client.BackupOptions{})
 		require.ErrorIs(t, err, client.ErrBackup)
@@ -310,7 +310,7 @@ func TestServerThatDoesNotWatchArchivesRecordsOneAsABackup(t *testing.T) {
 }
 
 func TestBackupNoticesShardsOfAServerThatWasStillReplayingItsLog(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := backupClient(t, &fakeBackupServer{id: 1, leader: 1, content: exampleBackup(t), replaysCatalog: true})
 		var written bytes.Buffer
 		_, err := admin.Of(c).BackupAsWholeCluster(t.Context(), &written)
@@ -320,7 +320,7 @@ func TestBackupNoticesShardsOfAServerThatWasStillReplayingItsLog(t *testing.T) {
 }
 
 func TestSnapshotWaitsForShardsThatAreBeingOpenedButNotForever(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		for delay, groups := range map[time.Duration]int{3 * time.Second: 2, time.Hour: 1} {
 			c := backupClient(t, &fakeBackupServer{id: 1, shardOpensAt: time.Now().Add(delay)})
 			results, _, err := admin.Of(c).SnapshotServers(t.Context(), map[raft.ServerID]string{1: "a"}, true)

@@ -3,10 +3,10 @@ package admin
 import (
 	"context"
 	"testing"
-	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/raft"
@@ -33,7 +33,7 @@ func (c *changingCatalog) Query(context.Context, []byte, ...raft.Consistency) ([
 }
 
 func TestNewServersGetTimeToReportTheirKindsButNotForEver(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		lost := &catalog.State{Revision: 1, Cluster: raft.ClusterID{7}, Servers: []catalog.Server{{Registered: true}}}
 		silent := &catalog.State{Revision: 2, Servers: []catalog.Server{{}}}
 		ready := &catalog.State{Revision: 3, Servers: []catalog.Server{{Registered: true}, {Down: true}}}

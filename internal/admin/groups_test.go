@@ -3,12 +3,12 @@ package admin_test
 import (
 	"context"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/internal/admin"
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -22,7 +22,7 @@ func (leaderlessCatalog) CatalogStage(ctx context.Context) (wire.UpgradeStatus, 
 }
 
 func TestListOfShardsWaitsUntilTheCallersDeadlineButNotForEver(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 		defer cancel()
 		waitOf := func(ctx context.Context) time.Duration {

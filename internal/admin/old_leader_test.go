@@ -2,17 +2,17 @@ package admin_test
 
 import (
 	"testing"
-	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
 
 func TestUpgradeStatusListsTheOldServersUnderAnOldLeader(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		var members raft.MembershipAt
 		for id := range byte(4) {
 			members.Membership.Voters = append(members.Membership.Voters, raft.Member{ID: raft.ServerID(id + 1), Store: raft.StoreID{id + 1}, Address: string('a' + id)})

@@ -5,12 +5,12 @@ import (
 	"io"
 	"net"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server/servertest"
@@ -45,7 +45,7 @@ func (c distantConn) Read(p []byte) (int, error) {
 }
 
 func TestProbeWaitsForTheTLSHandshakeOfADistantServer(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		network := distantNetwork{delay: 1500 * time.Millisecond, dial: func(context.Context, string) (net.Conn, error) {
 			near, far := net.Pipe()
 			go io.Copy(io.Discard, far)
@@ -58,7 +58,7 @@ func TestProbeWaitsForTheTLSHandshakeOfADistantServer(t *testing.T) {
 }
 
 func TestRepairGetsTheAnswerOfADistantLeader(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		cluster := servertest.Start(t, servertest.Options{Servers: 1, Machine: func(raft.ServerID) statemachine.StateMachine { return kv.New() }})
 		at, err := cluster.Client().Members(t.Context())
 		require.NoError(t, err)

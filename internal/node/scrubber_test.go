@@ -3,11 +3,11 @@ package node
 import (
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -38,7 +38,7 @@ func (l *flawedLog) Blocks(_ raft.GroupID, from, _ raft.Index, _ int) ([]raft.Bl
 }
 
 func TestScrubberReportsWhenTheDamagedEntryIsCompacted(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		log, reports := new(flawedLog), make(chan error, 8)
 		log.first.Store(1)
 		s := startScrubber(log, log.firstIndex, func(damage error) { reports <- damage })

@@ -5,11 +5,11 @@ import (
 	"net"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/sharedport"
 )
 
@@ -28,7 +28,7 @@ func (l *unsteadyListener) Accept() (net.Conn, error) {
 }
 
 func TestProgramsListenerIsRetriedOnlyWhileAServerUsesIt(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		listener := &unsteadyListener{Inbox: sharedport.NewInbox(nil)}
 		listener.failing.Store(true)
 		var spec Spec

@@ -4,14 +4,15 @@ import (
 	"io"
 	"net"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/internal/bubble"
 )
 
 func TestPoolReusesOnlyAWorkingConnectionToAServersOwnAddress(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		servers := map[string]*fakeServer{"a": {own: "a"}, "balancer": {own: "a"}, "shared": {own: "shared", knows: "shared"}}
 		var pool Pool
 		defer pool.Close() // Otherwise synctest reports the goroutines of the servers.

@@ -5,11 +5,11 @@ import (
 	"fmt"
 	"net"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/system/dialer"
 	"github.com/oarlock/oarlock/internal/wire"
@@ -70,7 +70,7 @@ func surveyOf(t *testing.T, servers map[string]*fakeServer, first ...string) *Su
 }
 
 func TestSurveyAsksEachAddressOnceAndKeepsTheOrder(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		s := surveyOf(t, map[string]*fakeServer{"hung": {delay: time.Hour}, "a": {knows: "b"}, "b": {knows: "a", drops: 2}}, "hung", "a", "down")
 		s.Repeat = true
 		var got []string
@@ -82,7 +82,7 @@ func TestSurveyAsksEachAddressOnceAndKeepsTheOrder(t *testing.T) {
 }
 
 func TestSurveyThatHasEnoughWaitsOnlyForServersThatSendPages(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		servers := map[string]*fakeServer{"a": {}, "hung": {delay: time.Hour}, "large": {pages: 5, delay: time.Second}}
 		for other, want := range map[string]time.Duration{"hung": time.Millisecond, "large": 5 * time.Second} {
 			s, began := surveyOf(t, servers, "a", other), time.Now()
@@ -106,7 +106,7 @@ func TestQuestionWaitsForASlowLookupUnlessItIsStrict(t *testing.T) {
 		{Question{Timeout: 2 * time.Second, Strict: true}, false},
 		{Question{Timeout: 20 * time.Second, Strict: true}, true},
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
 			tcp := &dialer.Dialer{
 				Connect: surveyOf(t, map[string]*fakeServer{"192.0.2.1:1": {}}).Dialer.Dial,
 				Lookup: func(ctx context.Context, _ string) ([]net.IPAddr, error) {
@@ -125,7 +125,7 @@ func TestQuestionWaitsForASlowLookupUnlessItIsStrict(t *testing.T) {
 func TestQuestionReachesADistantServerWheneverItsLookupEnds(t *testing.T) {
 	for _, timeout := range []time.Duration{0, 2 * time.Second, 5 * time.Second} {
 		for lookupTime := 50 * time.Millisecond; lookupTime < LookupWait; lookupTime += 200 * time.Millisecond {
-			synctest.Test(t, func(t *testing.T) {
+			bubble.Test(t, func(t *testing.T) {
 				connect := surveyOf(t, map[string]*fakeServer{"192.0.2.1:1": {}}).Dialer.Dial
 				tcp := &dialer.Dialer{
 					Connect: func(ctx context.Context, address string) (net.Conn, error) {
@@ -148,7 +148,7 @@ func TestQuestionReachesADistantServerWheneverItsLookupEnds(t *testing.T) {
 }
 
 func TestEachAnswerRestartsTheTimeoutUpToTheUsersLimit(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		q := surveyOf(t, map[string]*fakeServer{"far": {helloDelay: 1500 * time.Millisecond, delay: 1500 * time.Millisecond}}).Question
 		require.NoError(t, q.Ask(t.Context(), "far").Err)
 		q.Limit = 2500 * time.Millisecond
@@ -159,7 +159,7 @@ func TestEachAnswerRestartsTheTimeoutUpToTheUsersLimit(t *testing.T) {
 }
 
 func TestQuestionIsNotRepeatedForEverIfEachDialSucceeds(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		q := surveyOf(t, map[string]*fakeServer{"closing": {drops: 1000}}).Question
 		q.Repeat = true
 		require.Error(t, q.Ask(t.Context(), "closing").Err)
@@ -167,7 +167,7 @@ func TestQuestionIsNotRepeatedForEverIfEachDialSucceeds(t *testing.T) {
 }
 
 func TestSurveyThatHasEnoughWaitsForADistantServer(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		const roundTrip = 700 * time.Millisecond
 		s := surveyOf(t, map[string]*fakeServer{"near": {}, "far": {helloDelay: roundTrip, delay: roundTrip}}, "near", "far")
 		var answered []string

@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/testcluster"
 )
 
@@ -63,7 +64,7 @@ func TestStreamArrivesWholeInChunksOfAnySize(t *testing.T) {
 }
 
 func TestSenderKeepsTheWindowAndNoMore(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		state, s := randomState(2*ringBytes), NewSender()
 		produced := produce(s, state, nil)
 		synctest.Wait()
@@ -93,7 +94,7 @@ func TestFailedSnapshotGetsNoTrailer(t *testing.T) {
 }
 
 func TestReceiverHoldsBackTheLastByteAndDetectsEveryChange(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		s := NewSender()
 		produce(s, randomState(30), nil)
 		whole, _, err := s.Chunk(0, chunkBytes)

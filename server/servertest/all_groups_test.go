@@ -8,12 +8,12 @@ import (
 	"math/rand/v2"
 	"slices"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -61,7 +61,7 @@ func TestChangeInAllGroupsIsCompleteExactlyIfItSucceeds(t *testing.T) {
 	slowtest.Mark(t)
 	for seed := range *allGroupsSeeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) { exchangeServer(t, seed) })
+			bubble.Test(t, func(t *testing.T) { exchangeServer(t, seed) })
 		})
 	}
 }
@@ -118,7 +118,7 @@ func exchangeServer(t *testing.T, seed uint64) {
 }
 
 func TestStatusOfManyGroupsArrivesInPages(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		cluster := startKVCluster(t, 1, 0)
 		want := []raft.GroupID{1}
 		for group := raft.GroupID(3); len(want) < 600; group += 2 {

@@ -15,6 +15,7 @@ import (
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/admin"
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/node/rollback"
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
@@ -108,7 +109,7 @@ func (h *gateCluster) requireNoService() {
 func TestReplacedGroupDoesNotServeAfterAStartOrAPause(t *testing.T) {
 	slowtest.Mark(t)
 	for _, paused := range []bool{false, true} {
-		synctest.Test(t, func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
 			h := startGateCluster(t, 5)
 			h.recoverWithoutPair()
 			if paused {
@@ -131,7 +132,7 @@ func TestReplacedGroupDoesNotServeAfterAStartOrAPause(t *testing.T) {
 }
 
 func TestLoneReplicaStepsDownAfterAPauseAndLeadsAgain(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		h := startGateCluster(t, 1)
 		synctest.Wait()
 		h.clock.skipped.Add(int64(time.Minute))
@@ -142,7 +143,7 @@ func TestLoneReplicaStepsDownAfterAPauseAndLeadsAgain(t *testing.T) {
 }
 
 func TestForcedStartServesNewClientsUntilTheNextPause(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		h := startGateCluster(t, 5)
 		h.each(h.Crash, h.IDs()...)
 		h.each(h.Start, h.pair...)
@@ -165,7 +166,7 @@ func TestForcedStartServesNewClientsUntilTheNextPause(t *testing.T) {
 }
 
 func TestRestartedServerFollowsWithoutTheCatalogAndDelaysNoWrite(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		h := startGateCluster(t, 5)
 		shard := h.open(h.Client(), "users").Shard(0)
 		h.each(h.Crash, h.rest...)
@@ -184,7 +185,7 @@ func TestRestartedServerFollowsWithoutTheCatalogAndDelaysNoWrite(t *testing.T) {
 
 func TestWritesOfAMajorityThatWasCutOffAreReportedUntilTheyAreDiscarded(t *testing.T) {
 	slowtest.Mark(t)
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		h := startGateCluster(t, 5)
 		h.recoverWithoutPair()
 		id := h.pair[0]
@@ -206,7 +207,7 @@ func TestWritesOfAMajorityThatWasCutOffAreReportedUntilTheyAreDiscarded(t *testi
 
 func TestWritesThatARecoveryFromAStaleReplicaDropsAreReportedAndComeBack(t *testing.T) {
 	slowtest.Mark(t)
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		h, file := startGateCluster(t, 5), filepath.Join(t.TempDir(), "backup")
 		stale := slices.DeleteFunc(h.info().Servers, func(id raft.ServerID) bool { return slices.Contains(h.pair, id) })
 		h.each(h.Crash, stale...)
@@ -247,7 +248,7 @@ func TestShardIsRefilledFromAGroupThatHasJumpedWhileTheClockWasAhead(t *testing.
 		_, err := rollback.Run(h.ctx, h.Client(), file, rollback.Options{Shards: "users", OtherCluster: true})
 		require.NoError(t, err)
 	}
-	synctest.Test(t, func(t *testing.T) {
+	bubble.TestWithin(t, 25*time.Hour, func(t *testing.T) {
 		time.Sleep(24 * time.Hour)
 		h := startGateCluster(t, 3)
 		backUp(h)
@@ -255,7 +256,7 @@ func TestShardIsRefilledFromAGroupThatHasJumpedWhileTheClockWasAhead(t *testing.
 		h.write(h.open(h.Client(), "users").Shard(0), "a", "2")
 		backUp(h)
 	})
-	synctest.Test(t, func(t *testing.T) { // The clock begins a day earlier again.
+	bubble.Test(t, func(t *testing.T) { // The clock begins a day earlier again.
 		h := startGateCluster(t, 3)
 		refill(h)
 		h.write(h.open(h.Client(), "users").Shard(0), "a", "3")

@@ -9,11 +9,11 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server/servertest"
 	"github.com/oarlock/oarlock/statemachine"
@@ -63,7 +63,7 @@ func (fragileMachine) indexOutOfRange(n int) int { return []int{1, 2}[n] }
 // runFragileCluster runs a test on a cluster of fragileMachines, and returns the errors reported to the test. Only the
 // listed servers panic, or all of them if none is listed.
 func runFragileCluster(t *testing.T, o servertest.Options, test func(t *testing.T, c *servertest.Cluster, fixed *atomic.Bool), on ...raft.ServerID) (reported []string) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		var fixed, alwaysFixed atomic.Bool
 		alwaysFixed.Store(true)
 		o.Machine = func(id raft.ServerID) statemachine.StateMachine {

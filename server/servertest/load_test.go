@@ -7,13 +7,13 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/system/progress"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
@@ -57,7 +57,7 @@ type leavingOutcome struct{ outcome }
 func (leavingOutcome) EndsWithContext() {}
 
 func TestSubmittedQueryIsAnsweredAlthoughItsContextHasEnded(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := servertest.Start(t, servertest.Options{Machine: newBusyMachine})
 		leader, _ := leaderAndFollower(t.Context(), t, c)
 		ctx, cancel := context.WithCancel(t.Context())
@@ -70,7 +70,7 @@ func TestSubmittedQueryIsAnsweredAlthoughItsContextHasEnded(t *testing.T) {
 
 func TestQueryIsSkippedExactlyIfItsCallerHasLeft(t *testing.T) {
 	random := rand.New(rand.NewPCG(testcluster.Seed(t), 0))
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := servertest.Start(t, servertest.Options{Machine: newBusyMachine})
 		leader, _ := leaderAndFollower(t.Context(), t, c)
 		s := c.Server(leader)
@@ -112,7 +112,7 @@ func TestQueryIsSkippedExactlyIfItsCallerHasLeft(t *testing.T) {
 }
 
 func TestFullLeaderIsNamedByItsStatusAndByItsClients(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := servertest.Start(t, servertest.Options{
 			Machine: newBusyMachine, Configure: func(_ raft.ServerID, o *server.Options) { o.Clients.ConnectionsMax = 1 },
 		})
@@ -133,7 +133,7 @@ func TestFullLeaderIsNamedByItsStatusAndByItsClients(t *testing.T) {
 }
 
 func TestRestoringVoterHasANote(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := servertest.Start(t, servertest.Options{Machine: newBusyMachine})
 		_, follower := leaderAndFollower(t.Context(), t, c)
 		require.NoError(t, c.Server(follower).TakeSnapshot(t.Context(), raft.DefaultGroup))
@@ -147,7 +147,7 @@ func TestRestoringVoterHasANote(t *testing.T) {
 }
 
 func TestAdminCallsRestartAnInnerTimeoutButTheirRetriesDoNot(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := servertest.Start(t, servertest.Options{Machine: newBusyMachine})
 		hung, endHung := context.WithTimeout(t.Context(), time.Minute)
 		defer endHung()

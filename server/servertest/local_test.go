@@ -10,13 +10,13 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
@@ -116,7 +116,7 @@ func TestLocalProposalsAreExecutedAtMostOnceUnderRandomFaults(t *testing.T) {
 	fresh := testcluster.Seed(t)
 	// Run fixed seeds too, because the last two checks need faults that a new seed may lack.
 	for _, seed := range []uint64{0, 1, 2, 3, 4, 5, fresh, fresh + 1, fresh + 2} {
-		synctest.Test(t, func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
 			c, random := startLocalCluster(t, seed+1, nil), rand.New(rand.NewPCG(seed, 0))
 			require.NoError(t, c.Settle(t.Context()))
 			outcomes := map[string]*localOutcome{}
@@ -162,7 +162,7 @@ func TestLocalProposalsAreExecutedAtMostOnceUnderRandomFaults(t *testing.T) {
 }
 
 func TestSubmittedLocalProposalsKeepTheirOrder(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := startLocalCluster(t, 1, nil)
 		require.NoError(t, c.Settle(t.Context()))
 		done := make([]outcomeChannel, 2000)
@@ -184,7 +184,7 @@ func (readOnlyClients) Authorize(net.Conn) server.Client {
 }
 
 func TestLocalProposalsKeepToRightsAndSizeLimits(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := startLocalCluster(t, 1, func(_ raft.ServerID, o *server.Options) { o.Clients.Authorizer = readOnlyClients{} })
 		sessionless, err := c.NewClient(client.Options{Sessionless: true, Dial: func(context.Context, string) (net.Conn, error) {
 			return c.Server(1).Connect(), nil

@@ -13,6 +13,7 @@ import (
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -44,7 +45,7 @@ func keepLog(bytes int64) func(*server.GroupOptions) {
 }
 
 func TestFollowerRefusesAPositionOfAnotherLogOrOneThatWasCompacted(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		w := startTimeWorld(t, 1, keepLog(16<<10))
 		w.mustWrite(3, 4)
 		batch, err := w.readLog(client.LogPosition{}, 0)
@@ -71,7 +72,7 @@ func TestFollowerRefusesAPositionOfAnotherLogOrOneThatWasCompacted(t *testing.T)
 }
 
 func TestOnlyAServerWithALeaderVouchesForAnIdlePeriod(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		w := startTimeWorld(t, 1, nil)
 		w.mustWrite(1, 4)
 		first, err := w.readLog(client.LogPosition{}, 0)
@@ -97,7 +98,7 @@ func TestOnlyAServerWithALeaderVouchesForAnIdlePeriod(t *testing.T) {
 
 // A server without a wall clock writes the same entries as release 0.2.0.
 func TestEntriesOfALeaderWithoutAnchorsAreTimedOnlyByWhatAFollowerSaw(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		w := &timeWorld{t: t, start: time.Now().Add(-time.Hour)}
 		w.Cluster = servertest.Start(t, servertest.Options{
 			Machine:   func(raft.ServerID) statemachine.StateMachine { return &ledgerMachine{w} },
@@ -127,7 +128,7 @@ func TestEntriesOfALeaderWithoutAnchorsAreTimedOnlyByWhatAFollowerSaw(t *testing
 
 func TestHistoryHasMostOfTheRetainedLogHoweverManySnapshotsFollow(t *testing.T) {
 	slowtest.Mark(t)
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		const keep, size = 512 << 10, 8 << 10
 		w := startTimeWorld(t, 1, keepLog(keep))
 		for round := range 60 {
@@ -152,7 +153,7 @@ func TestHistoryHasMostOfTheRetainedLogHoweverManySnapshotsFollow(t *testing.T) 
 }
 
 func TestServerThatFetchedASnapshotKnowsTheTimesOfLaterWrites(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		w := startTimeWorld(t, 1, keepLog(1<<10))
 		w.mustWrite(1, 4)
 		leader, err := w.Leader(t.Context())
@@ -195,7 +196,7 @@ func TestBackupWithHistoryHoldsTheLogWithinALimit(t *testing.T) {
 		fails bool
 	}{"within the limit": {keep * 3 / 2, false}, "beyond it": {keep * 3, true}} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			bubble.Test(t, func(t *testing.T) {
 				w := startTimeWorld(t, 1, keepLog(keep))
 				grow := func(bytes int) {
 					for range bytes / size / 2 {

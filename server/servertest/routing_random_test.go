@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
@@ -27,7 +28,7 @@ func TestShardsExecuteEachWriteOnceWhileConnectionsLeadersAndReplicasChange(t *t
 	first := testcluster.Seed(t)
 	for seed := first; seed < first+3; seed++ {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) { runShardFaults(t, seed) })
+			bubble.Test(t, func(t *testing.T) { runShardFaults(t, seed) })
 		})
 	}
 }

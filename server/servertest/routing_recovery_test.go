@@ -3,12 +3,12 @@ package servertest_test
 import (
 	"slices"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -31,7 +31,7 @@ func (h *shardCluster) each(do func(raft.ServerID) error, servers []raft.ServerI
 }
 
 func TestRecoveryIsRefusedIfTheMajorityReturnsBeforeItIsConfirmed(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		h, group, lost := startWithOneShard(t)
 		h.each(h.Crash, lost)
 		_, err := h.Client().RecoverShard(h.ctx, group, client.RecoverOptions{Empty: true, Confirm: func(client.Recovery) error {
@@ -45,7 +45,7 @@ func TestRecoveryIsRefusedIfTheMajorityReturnsBeforeItIsConfirmed(t *testing.T) 
 }
 
 func TestRepeatedRecoveryDoesNotStopAGroupThatWasPublishedMeanwhile(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		h, group, lost := startWithOneShard(t)
 		h.each(h.Crash, lost)
 		do := func(c catalog.Command) error { return catalog.Do(h.ctx, h.Client().Group(catalog.Group), c) }
@@ -65,7 +65,7 @@ func TestRepeatedRecoveryDoesNotStopAGroupThatWasPublishedMeanwhile(t *testing.T
 
 // The catalog forgets that a removed server holds a group, and then drops the record of a group that is discarded.
 func TestServersThatAreAddedBackStopAGroupThatWasReplaced(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		h, group, lost := startWithOneShard(t)
 		idle, _ := h.connect(client.Options{})
 		outdated := h.open(idle, "users")

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/wire"
@@ -39,7 +40,7 @@ func (h *shardCluster) join() raft.ServerID {
 // The catalog's voters are the first three servers, and the shard moves to three that the client does not know.
 func TestShardIsFoundOnNewServersWhileTheCatalogHasNoLeader(t *testing.T) {
 	slowtest.Mark(t)
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		h := startShardCluster(t, 3)
 		group := h.create("users", 1).Shard(0).ChosenGroup()
 		require.NoError(t, h.Client().PauseBalancing(h.ctx, true))
@@ -68,7 +69,7 @@ func TestShardIsFoundOnNewServersWhileTheCatalogHasNoLeader(t *testing.T) {
 }
 
 func TestCallsWaitWhileAllServersOfAShardAreDown(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		h := startShardCluster(t, 4)
 		shard := h.create("users", 1).Shard(0)
 		require.NoError(t, h.Settle(h.ctx))
@@ -96,7 +97,7 @@ func TestCallsWaitWhileAllServersOfAShardAreDown(t *testing.T) {
 }
 
 func TestCallsToADeletedSetFailEvenIfItsNameIsUsedAgain(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		h := startShardCluster(t, 3)
 		own := h.create("users", 2)
 		c, wires := h.connect(client.Options{})
@@ -126,7 +127,7 @@ func TestCallsToADeletedSetFailEvenIfItsNameIsUsedAgain(t *testing.T) {
 }
 
 func TestOnlyCallsWithoutAnEffectFollowAShardIntoItsRecoveredGroup(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		h := startShardCluster(t, 5)
 		h.create("users", 1)
 		require.NoError(t, h.Settle(h.ctx))
@@ -159,7 +160,7 @@ func TestOnlyCallsWithoutAnEffectFollowAShardIntoItsRecoveredGroup(t *testing.T)
 }
 
 func TestSeveralProgramsCreateTheFirstSetAtOnce(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		h := startShardCluster(t, 3)
 		var programs sync.WaitGroup
 		groups, errs := make([]raft.GroupID, 6), make([]error, 6)
@@ -193,7 +194,7 @@ func TestSeveralProgramsCreateTheFirstSetAtOnce(t *testing.T) {
 }
 
 func TestClusterWithoutACatalogHasNoSets(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		h := startShardCluster(t, 3)
 		_, err := h.Client().Group(catalog.Group).Query(h.ctx, []byte("a"))
 		require.ErrorIs(t, err, client.ErrNoGroup)
@@ -214,7 +215,7 @@ func TestClusterWithoutACatalogHasNoSets(t *testing.T) {
 }
 
 func TestIdleClientLetsItsSessionsExpireAndOpensNewOnes(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		h := startShardCluster(t, 3, func(o *server.Options) { o.Group.Limits.SessionExpiryNanos = int64(6 * time.Second) })
 		h.create("users", 1)
 		require.NoError(t, h.Settle(h.ctx))
@@ -236,7 +237,7 @@ func TestIdleClientLetsItsSessionsExpireAndOpensNewOnes(t *testing.T) {
 
 // The connection stays open for the other groups, so the server would otherwise keep the query for ever.
 func TestWaitingQueryLeavesNothingOnTheServerThatItsShardHasLeft(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		h := startShardCluster(t, 3)
 		h.create("users", 1)
 		require.NoError(t, h.Client().PauseBalancing(h.ctx, true))
@@ -256,7 +257,7 @@ func TestWaitingQueryLeavesNothingOnTheServerThatItsShardHasLeft(t *testing.T) {
 }
 
 func TestShardMapIsReloadedBehindLargeCommands(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		h := startShardCluster(t, 3)
 		h.create("users", 1)
 		h.create("load", 3)

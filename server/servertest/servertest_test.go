@@ -7,13 +7,13 @@ import (
 	"io"
 	"math/rand/v2"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/server/servertest"
@@ -28,7 +28,7 @@ func newKVMachine(raft.ServerID) statemachine.StateMachine { return kv.New() }
 
 // runCluster runs a test on a new cluster in virtual time.
 func runCluster(t *testing.T, o servertest.Options, test func(t *testing.T, ctx context.Context, c *servertest.Cluster)) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		if o.Machine == nil {
 			o.Machine = newKVMachine
 		}
@@ -271,7 +271,7 @@ func TestSharingOneMachineBetweenServersIsRefused(t *testing.T) {
 }
 
 func TestNewStartsNoServer(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c, err := servertest.New(servertest.Options{Machine: newKVMachine})
 		require.NoError(t, err)
 		for _, id := range c.IDs() {
@@ -286,7 +286,7 @@ func TestNewStartsNoServer(t *testing.T) {
 }
 
 func TestServersAreAddedReplacedAndRemoved(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := servertest.Start(t, servertest.Options{Machine: newKVMachine, Servers: 1})
 		put(t.Context(), t, c, "a", "1")
 		change := func(kind raft.ChangeKind, m raft.Member) {

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server/servertest"
@@ -27,7 +28,7 @@ func shardedOptions(newShard func() statemachine.StateMachine) servertest.Option
 
 func TestShardsKeepTheirDataWhenServersCrashAndJoin(t *testing.T) {
 	slowtest.Mark(t)
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 		defer cancel()
 		c := servertest.Start(t, shardedOptions(func() statemachine.StateMachine { return kv.New() }))
@@ -67,7 +68,7 @@ type brokenShard struct{ statemachine.StateMachine }
 func (brokenShard) Apply(statemachine.Entry) []byte { panic("broken shard") }
 
 func TestPanicOfAShardIsAFailure(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		o := shardedOptions(func() statemachine.StateMachine { return brokenShard{kv.New()} })
 		o.Servers, o.FailuresExpected = 1, true
 		c := servertest.Start(t, o)
@@ -86,7 +87,7 @@ func TestPanicOfAShardIsAFailure(t *testing.T) {
 
 func TestTimeoutSaysThatShardsAreStillBeingCreated(t *testing.T) {
 	slowtest.Mark(t)
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := servertest.Start(t, shardedOptions(func() statemachine.StateMachine { return nil }))
 		// A whole number of seconds ends at the same moment as a pause between two lookups.
 		for range 8 {

@@ -6,12 +6,12 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/raft"
@@ -82,7 +82,7 @@ func (c spareCluster) requireSpares(marked, ready int, note string) {
 }
 
 func TestSpareTakesTheVoteInEveryQuietGroupAndTheReturnedServerIsTheNextSpare(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := startSpareCluster(t, 3, replaceAfter, 3, 4)
 		for _, id := range c.IDs() {
 			openKVGroup(t, c.Server(id), 7, 1, 2, 3)
@@ -113,7 +113,7 @@ func TestSpareTakesTheVoteInEveryQuietGroupAndTheReturnedServerIsTheNextSpare(t 
 
 func TestNoVoteMovesWithoutTheMarkOrWithoutTheSetting(t *testing.T) {
 	for after, marked := range map[time.Duration][]raft.ServerID{replaceAfter: nil, 0: {4}} {
-		synctest.Test(t, func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
 			c := startSpareCluster(t, 3, after, marked...)
 			c.addLearner()
 			require.NoError(t, c.Crash(3))
@@ -126,7 +126,7 @@ func TestNoVoteMovesWithoutTheMarkOrWithoutTheSetting(t *testing.T) {
 
 func TestShardsAndVotesMoveOnlyForOneSilentServerAndOutsideAPause(t *testing.T) {
 	slowtest.Mark(t)
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := startSpareCluster(t, 5, replaceAfter, 6, 7)
 		c.addLearner()
 		c.addLearner()

@@ -11,7 +11,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -19,6 +18,7 @@ import (
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
@@ -259,7 +259,7 @@ func TestTimesMatchTheLedgerUnderRandomFaults(t *testing.T) {
 	slowtest.Mark(t)
 	for seed := range uint64(*timeSeeds) {
 		t.Run(fmt.Sprint("seed-", seed+1), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) { checkTimesUnderFaults(t, seed+1) })
+			bubble.Test(t, func(t *testing.T) { checkTimesUnderFaults(t, seed+1) })
 		})
 	}
 }

@@ -4,12 +4,12 @@ import (
 	"context"
 	"fmt"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/monitor"
 	"github.com/oarlock/oarlock/raft"
@@ -37,7 +37,7 @@ func startInZones(t *testing.T, letters string, follow bool) (*servertest.Cluste
 func TestLossOfTheSmallerZoneStopsWhatTheStatusSaysAndNothingIfShardsFollowTheVoters(t *testing.T) {
 	slowtest.Mark(t)
 	for _, follow := range []bool{false, true} {
-		synctest.Test(t, func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
 			const shards = 16
 			c, ctx := startInZones(t, "aaabb", follow)
 			set, err := c.Client().CreateShards(ctx, "users", client.ShardOptions{Kind: "kv", Count: shards})
@@ -71,7 +71,7 @@ func TestLossOfTheSmallerZoneStopsWhatTheStatusSaysAndNothingIfShardsFollowTheVo
 func TestDrainKeepsTheVoteInItsZoneIfShardsFollowTheVoters(t *testing.T) {
 	slowtest.Mark(t)
 	for follow, successor := range map[bool]raft.ServerID{false: 4, true: 5} {
-		synctest.Test(t, func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
 			c, ctx := startInZones(t, "aabba", follow)
 			_, err := c.Client().ChangeMembership(ctx, raft.MembershipChange{Changes: []raft.Change{
 				{Kind: raft.ChangeDemote, Member: raft.Member{ID: 4}}, {Kind: raft.ChangeDemote, Member: raft.Member{ID: 5}},
@@ -89,7 +89,7 @@ func TestDrainKeepsTheVoteInItsZoneIfShardsFollowTheVoters(t *testing.T) {
 }
 
 func TestOnlyServerWithoutAZoneHasANote(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c, ctx := startInZones(t, "ab-", false)
 		require.NoError(t, c.Settle(ctx))
 		time.Sleep(time.Second) // for the heartbeats that spread the tags
@@ -99,7 +99,7 @@ func TestOnlyServerWithoutAZoneHasANote(t *testing.T) {
 }
 
 func TestZonesWithSimilarNamesHaveANote(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c, ctx := startInZones(t, "aAb", false)
 		require.NoError(t, c.Settle(ctx))
 		time.Sleep(time.Second) // for the heartbeats that spread the tags

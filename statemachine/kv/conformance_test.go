@@ -4,9 +4,9 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"testing"
-	"testing/synctest"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/statemachine/smtest"
@@ -53,7 +53,7 @@ func randomQuery(r *rand.Rand) []byte {
 func TestMachinePassesTheConformanceSuite(t *testing.T) {
 	slowtest.Mark(t)
 	for seed := range uint64(4) {
-		synctest.Test(t, func(t *testing.T) {
+		bubble.TestWithin(t, 365*24*time.Hour, func(t *testing.T) { // Each rerun of a failed check lets another day pass.
 			smtest.Run(t, func() statemachine.StateMachine { return New() }, smtest.Options{
 				Command: randomCommand, Query: randomQuery, Commands: 1000, Seed: seed + 1,
 				Pass: func() { time.Sleep(24 * time.Hour) },

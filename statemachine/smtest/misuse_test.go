@@ -4,11 +4,11 @@ import (
 	"math/rand/v2"
 	"runtime"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/statemachine/smtest"
 	"github.com/oarlock/oarlock/statemachine/smtest/parts"
@@ -83,7 +83,7 @@ func (s slowLedger) Apply(e statemachine.Entry) []byte {
 }
 
 func TestSlowMachineIsNotReportedAsStuck(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		defer time.Sleep(time.Minute) // Give the abandoned check's goroutine time to exit.
 		report, err := smtest.Check(func() statemachine.StateMachine { return slowLedger{newLedger("")} }, smtest.Options{Command: ledgerCommand})
 		require.NoError(t, err)

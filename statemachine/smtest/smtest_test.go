@@ -8,11 +8,11 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/statemachine/smtest"
@@ -56,7 +56,7 @@ func run(t *testing.T, kind, fault string, o smtest.Options) (told recordingT) {
 		smtest.Run(&told, func() statemachine.StateMachine { return machines[kind](fault) }, o)
 		return told
 	}
-	synctest.Test(t, func(*testing.T) {
+	bubble.TestWithin(t, 365*24*time.Hour, func(*testing.T) { // Each rerun of a failed check lets another day pass.
 		smtest.Run(&told, func() statemachine.StateMachine { return machines[kind](fault) }, o)
 	})
 	return told

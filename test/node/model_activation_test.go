@@ -4,12 +4,12 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock"
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
@@ -42,7 +42,7 @@ func TestRepairIsActivatedWithoutASnapshotUnlessTheVersionOrAStoredTypeChanges(t
 		agenda struct{ Days map[time.Time]bool }
 		larger struct{ Days, Holidays map[time.Time]bool }
 	)
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		days := func(s *agenda) *map[time.Time]bool { return &s.Days }
 		first := agendaModel(days)
 		program := first.New
@@ -92,7 +92,7 @@ func TestMigrationWaitsForFieldsThatDoNotFitIntoAnEntry(t *testing.T) {
 	r := rand.New(rand.NewPCG(testcluster.Seed(t), 0))
 	for run := range 8 {
 		t.Run(fmt.Sprint(run), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			bubble.Test(t, func(t *testing.T) {
 				servers, program, count := 1+2*min(run, 1), before.New, 0
 				small := 1 + r.IntN(1<<servers-1) // a bit for each server
 				cluster := servertest.Start(t, servertest.Options{

@@ -10,7 +10,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -19,6 +18,7 @@ import (
 
 	"github.com/oarlock/oarlock"
 	"github.com/oarlock/oarlock/feed"
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/server"
@@ -116,7 +116,7 @@ func requireSameOutcome[R any](t *testing.T, want R, wantErr error, got R, err e
 // come from a session that was replayed or restored.
 func TestRemoteCallsEqualLocalCalls(t *testing.T) {
 	for seed := range uint64(3) {
-		synctest.Test(t, func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
 			t.Log("seed", seed)
 			ctx, r := t.Context(), rand.New(rand.NewPCG(seed, 0))
 			cluster := servertest.Start(t, servertest.Options{Seed: seed + 1, Machine: func(oarlock.ServerID) oarlock.StateMachine { return shopModel.New() }})
@@ -300,7 +300,7 @@ func TestModelGetsACommandAndTimersInARollingUpgrade(t *testing.T) {
 		return s.Sum, nil
 	})
 	for seed := range uint64(3) {
-		synctest.Test(t, func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
 			t.Log("seed", seed)
 			ctx, r, sum := t.Context(), rand.New(rand.NewPCG(seed, 0)), 0
 			rollOut(t, before.New, after.New, func(cluster *servertest.Cluster, upgraded int) {

@@ -7,13 +7,13 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock"
 	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -95,7 +95,7 @@ func TestRenamingOrDroppingAFieldReportsNoDifference(t *testing.T) {
 		"dropped": oarlock.NewModel(&dropped{}, func(s *dropped, _ oarlock.Entry, n int) (int, error) { s.Sum += n; return s.Sum, nil }).New,
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			bubble.Test(t, func(t *testing.T) {
 				rollOut(t, before.New, after, func(cluster *servertest.Cluster, upgraded int) {
 					sum, err := before.Propose(t.Context(), cluster, 1)
 					require.NoError(t, err)
@@ -132,7 +132,7 @@ func TestArrayHasOneMeaningWhileProgramsOrderTheirFieldsDifferently(t *testing.T
 		s[0] = s[0]*c.Times + c.Add
 		return s[0], nil
 	})
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		rollOut(t, before.New, after.New, func(cluster *servertest.Cluster, upgraded int) {
 			_, err := cluster.Propose(t.Context(), []byte{0x92, 1, 2})
 			require.NoError(t, err)
@@ -161,7 +161,7 @@ func TestModelSinceALaterVersionTakesOverAGroup(t *testing.T) {
 	after := oarlock.NewModel(&state{Sum: 1000}, add(10)).Since(2).Version(3, plus(5000), add(100))
 	lowest, highest := after.New().(statemachine.Versioned).Versions()
 	require.Equal(t, []uint64{2, 3}, []uint64{lowest, highest})
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		rollOut(t, before.New, after.New, func(cluster *servertest.Cluster, upgraded int) {
 			sum, err := after.Propose(t.Context(), cluster, 1)
 			require.NoError(t, err)
@@ -189,7 +189,7 @@ func TestReplicaStopsAtACommandThatUsesAFieldItLacks(t *testing.T) {
 		s[0] += c.Add
 		return s[0], nil
 	})
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		var wentBack atomic.Bool
 		cluster := servertest.Start(t, servertest.Options{FailuresExpected: true, Machine: func(oarlock.ServerID) oarlock.StateMachine {
 			if wentBack.Load() {

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock"
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/server/servertest"
 	"github.com/oarlock/oarlock/statemachine"
@@ -53,7 +54,7 @@ func crashAndSettle(t *testing.T, cluster *servertest.Cluster) {
 }
 
 func TestProblemOfACallLeavesThePastProtected(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		before, after := countingModel[password, int](500), countingModel[password, int](0)
 		command, program := before.Encode("secret"), before.New
 		cluster := startAtLevel(t, 2, &program)
@@ -71,7 +72,7 @@ func TestProblemOfACallLeavesThePastProtected(t *testing.T) {
 }
 
 func TestEnumThatGainsMarshalTextStaysANumber(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		before, after := countingModel[bool, int](0), countingModel[bool, rank](0)
 		program := before.New
 		cluster := startAtLevel(t, 1, &program)
@@ -101,7 +102,7 @@ func TestEnumThatGainsMarshalTextStaysANumber(t *testing.T) {
 // With 0.3.0, such a model worked for callers that read the text.
 func TestEnumThatWasAlwaysTextStaysTextUntilTheModelIsStrict(t *testing.T) {
 	for _, level := range []uint64{1, 2} {
-		synctest.Test(t, func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
 			m := countingModel[bool, rank](0)
 			program := m.New
 			cluster := startAtLevel(t, level, &program)
@@ -157,7 +158,7 @@ func TestReplayWithoutADroppedFieldIsComparedByTheOtherFields(t *testing.T) {
 		}
 	)
 	for fees := range 2 {
-		synctest.Test(t, func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
 			old := oarlock.NewModel(&[]before{{Fee: 1}}, func(s *[]before, _ oarlock.Entry, n int) (int, error) {
 				(*s)[0].Total += n + fees*(*s)[0].Fee
 				return 0, nil
@@ -178,7 +179,7 @@ func TestReplayWithoutADroppedFieldIsComparedByTheOtherFields(t *testing.T) {
 }
 
 func TestWriteToANilMapNamesTheRemedy(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		type state struct{ Seen map[int]bool }
 		m := oarlock.NewModel(&state{}, func(s *state, _ oarlock.Entry, n int) (int, error) { s.Seen[n] = true; return n, nil })
 		cluster := servertest.Start(t, servertest.Options{

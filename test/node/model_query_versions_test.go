@@ -2,11 +2,11 @@ package oarlock_test
 
 import (
 	"testing"
-	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock"
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/server/servertest"
 )
 
@@ -27,7 +27,7 @@ func TestQueryGivesOneAnswerWhileAMigrationMovesItsData(t *testing.T) {
 		return nil
 	}, nil).Version(3, nil, nil)
 	reading := oarlock.NewQuery(after, "reading", narrowReading).Version(2, wideReading)
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		rollOut(t, before.New, after.New, func(cluster *servertest.Cluster, upgraded int) {
 			got, err := reading.Ask(t.Context(), cluster.Client(), struct{}{})
 			require.NoError(t, err)

@@ -3,12 +3,12 @@ package oarlock_test
 import (
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock"
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/server/servertest"
 )
@@ -20,7 +20,7 @@ func TestStatusNamesARejectedFieldOnlyDuringARollout(t *testing.T) {
 	)
 	before := oarlock.NewModel(map[int]int{}, func(map[int]int, oarlock.Entry, oldCommand) (int, error) { return 0, nil })
 	after := oarlock.NewModel(map[int]int{}, func(map[int]int, oarlock.Entry, command) (int, error) { return 0, nil })
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		rollOut(t, before.New, after.New, func(cluster *servertest.Cluster, upgraded int) {
 			notes := func() (all []string) {
 				for _, id := range cluster.IDs() {

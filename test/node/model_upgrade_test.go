@@ -8,12 +8,12 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock"
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/server/servertest"
 	"github.com/oarlock/oarlock/statemachine/smtest"
 )
@@ -34,7 +34,7 @@ func TestModelGetsFieldsAndAVersionInARollingUpgrade(t *testing.T) {
 		return s.Sum, nil
 	}).Version(2, func(s *state, _ oarlock.Entry) error { s.Sum *= 10; return nil }, nil)
 	after.Query = func(s *state, _ []byte) ([]byte, error) { return fmt.Append(nil, *s), nil }
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		var upgraded atomic.Uint64
 		cluster := servertest.Start(t, servertest.Options{Machine: func(id oarlock.ServerID) oarlock.StateMachine {
 			if uint64(id) <= upgraded.Load() {

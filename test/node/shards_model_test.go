@@ -11,7 +11,6 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -19,6 +18,7 @@ import (
 	"github.com/oarlock/oarlock"
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/feed"
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/server/servertest"
 )
 
@@ -38,7 +38,7 @@ func TestModelWorksAsAShardThatMoves(t *testing.T) {
 	before, times, above := newModel()
 	after, _, _ := newModel()
 	after.Version(2, func(s *state, _ oarlock.Entry) error { s.Sum += 1000; return nil }, nil)
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 		defer cancel()
 		cluster := servertest.Start(t, servertest.Options{

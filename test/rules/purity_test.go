@@ -159,9 +159,9 @@ func hostInterference(s *source, virtual bool) []string {
 
 func TestLibrariesLeaveSignalsOutputAndExitToTheHost(t *testing.T) {
 	all := sources(t)
-	virtual := make(map[string]bool)
+	virtual := map[string]bool{"internal/bubble": true}
 	for _, s := range all {
-		_, is := s.imports()["testing/synctest"]
+		_, is := s.imports()[modulePath+"/internal/bubble"]
 		virtual[s.pkg] = virtual[s.pkg] || is
 	}
 	var found []string

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/transport"
 	"github.com/oarlock/oarlock/transport/memnet"
@@ -99,7 +100,7 @@ func roundsUpTo(count int) (list []raft.Round) {
 }
 
 func TestCutDropsMessagesInOneDirectionOnly(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		n := memnet.New(1)
 		e, r := startCluster(t, n, 2)
 		n.Cut(1, 2)
@@ -116,7 +117,7 @@ func TestCutDropsMessagesInOneDirectionOnly(t *testing.T) {
 }
 
 func TestPartitionSeparatesSidesAndHealJoinsThem(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		n := memnet.New(1)
 		e, r := startCluster(t, n, 5)
 		exchange := func() map[string]bool {
@@ -149,7 +150,7 @@ func TestPartitionSeparatesSidesAndHealJoinsThem(t *testing.T) {
 }
 
 func TestCutDropsMessagesInFlight(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		n := memnet.New(1)
 		e, r := startCluster(t, n, 2)
 		require.NoError(t, n.SetFaults(memnet.Faults{DelayMin: time.Second, DelayMax: time.Second}))
@@ -165,7 +166,7 @@ func TestCutDropsMessagesInFlight(t *testing.T) {
 
 // runWithFaults sends 500 heartbeats under the given faults, and returns those that arrived.
 func runWithFaults(t *testing.T, seed uint64, f memnet.Faults) (arrivals []arrival) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		n := memnet.New(seed)
 		e, r := startCluster(t, n, 2)
 		require.NoError(t, n.SetFaultsBetween(1, 2, f))
@@ -227,7 +228,7 @@ func TestInvalidFaultsAreRejected(t *testing.T) {
 }
 
 func TestFetchAcrossACutFailsAfterOneSecond(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		n := memnet.New(1)
 		e, _ := startCluster(t, n, 2)
 		request := transport.ChunkRequest{Snapshot: raft.SnapshotMeta{Group: 1, Index: 5}, BytesMax: 100}
@@ -246,7 +247,7 @@ func TestFetchAcrossACutFailsAfterOneSecond(t *testing.T) {
 }
 
 func TestServersOfDifferentClustersCannotConnect(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		n := memnet.New(1)
 		e, _ := startCluster(t, n, 1)
 		other := n.Transport(transport.Local{Cluster: raft.ClusterID{2}, Server: 2, Store: raft.StoreID{2}})
@@ -272,7 +273,7 @@ func TestSameServerCannotBeStartedTwice(t *testing.T) {
 }
 
 func TestUndecodableMessageIsReportedAsANetworkError(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		n := memnet.New(1)
 		e := n.Transport(transport.Local{Cluster: raft.ClusterID{1}, Server: 1, Store: raft.StoreID{1}})
 		require.NoError(t, e.Start(&recorder{}))
@@ -286,7 +287,7 @@ func TestUndecodableMessageIsReportedAsANetworkError(t *testing.T) {
 }
 
 func TestReceiverSharesNoMemoryWithTheSender(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		n := memnet.New(1)
 		e, r := startCluster(t, n, 2)
 		buf := raft.AppendEntry(make([]byte, raft.BlockHeaderSize), []byte("before"))

@@ -3,11 +3,11 @@ package memnet_test
 import (
 	"fmt"
 	"testing"
-	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/transport"
 	"github.com/oarlock/oarlock/transport/memnet"
 	"github.com/oarlock/oarlock/transport/transporttest"
@@ -33,7 +33,7 @@ func TestMemnetPassesTheConformanceSuite(t *testing.T) {
 		}
 		for _, story := range transporttest.Stories() {
 			t.Run(story.Name, func(t *testing.T) {
-				synctest.Test(t, func(t *testing.T) { story.Check(t, factory) })
+				bubble.Test(t, func(t *testing.T) { story.Check(t, factory) })
 			})
 		}
 	}

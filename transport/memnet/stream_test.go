@@ -7,12 +7,12 @@ import (
 	"net"
 	"os"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 	"golang.org/x/net/nettest"
 
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/transport/memnet"
 )
 
@@ -37,7 +37,7 @@ func TestConnectionPassesTheNetConnSuite(t *testing.T) {
 }
 
 func TestWriteBlocksWhenTheBufferIsFull(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		client, server, l := newConnPair(t, memnet.New(1))
 		require.NoError(t, client.SetWriteDeadline(time.Now().Add(time.Minute)))
 		since := time.Now()

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/transport"
@@ -32,7 +33,7 @@ type virtualNetwork struct {
 // inVirtualTime runs a test in virtual time, and waits for all its goroutines to end.
 func inVirtualTime(t *testing.T, story func(*testing.T, *virtualNetwork)) {
 	t.Helper()
-	synctest.Test(t, func(t *testing.T) { story(t, &virtualNetwork{Network: memnet.New(1)}) })
+	bubble.Test(t, func(t *testing.T) { story(t, &virtualNetwork{Network: memnet.New(1)}) })
 }
 
 func (n *virtualNetwork) listen(t *testing.T, id raft.ServerID) net.Listener {

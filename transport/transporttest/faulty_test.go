@@ -7,10 +7,10 @@ import (
 	"slices"
 	"sync"
 	"testing"
-	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/transport"
 	"github.com/oarlock/oarlock/transport/memnet"
@@ -151,7 +151,7 @@ func (v *failureRecorder) Errorf(format string, args ...any) {
 
 func runCheck(t *testing.T, story transporttest.Story, spoil func(*faultyTransport)) []string {
 	v := &failureRecorder{}
-	synctest.Test(t, func(*testing.T) {
+	bubble.Test(t, func(*testing.T) {
 		story.Check(v, func() (transporttest.Network, error) { return network{memnet.New(1), spoil}, nil })
 	})
 	return v.failures

@@ -6,14 +6,15 @@ import (
 	"regexp"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/internal/bubble"
 )
 
 func TestClientLogsEachStepTowardsTheExpiryOnceAndThenTheRenewal(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		s := newServerFixture(t)
 		s.installPair(s.sign(func(c *x509.Certificate) { c.NotBefore, c.NotAfter = time.Now(), time.Now().Add(48*time.Minute) }))
 		files, err := Open(s.names, Owner{}, func(_ string, err error) error { return err })

@@ -5,11 +5,11 @@ import (
 	"errors"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/node/health"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/persistentlog/memlog"
@@ -91,7 +91,7 @@ func waitReady(s *server.Server, group raft.GroupID) error {
 }
 
 func TestServerIsReadyOnlyAfterEveryStoredGroupIsOpenAndApplied(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		log := memlog.New(identity)
 		s := openLoneServer(t, log)
 		require.NoError(t, s.OpenGroup(loneGroup(2, kv.New())))
@@ -130,7 +130,7 @@ type unlistableLog struct{ *memlog.Log }
 func (unlistableLog) Groups() ([]raft.GroupID, error) { panic("this log cannot list its groups") }
 
 func TestServerRunsAndReportsALogThatCannotListItsGroups(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		s := openLoneServer(t, unlistableLog{memlog.New(identity)})
 		require.NoError(t, waitReady(s, 0))
 		require.Contains(t, strings.Join(health.Problems(s.Status()), "\n"), "cannot list the groups")
@@ -138,7 +138,7 @@ func TestServerRunsAndReportsALogThatCannotListItsGroups(t *testing.T) {
 }
 
 func TestRemovedServerIsReadyOnlyInItsOtherGroups(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := servertest.Start(t, servertest.Options{Machine: func(raft.ServerID) statemachine.StateMachine { return kv.New() }})
 		leader, err := c.Leader(t.Context())
 		require.NoError(t, err)

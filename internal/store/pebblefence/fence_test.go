@@ -5,13 +5,13 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/store/storedir"
 )
 
@@ -35,7 +35,7 @@ func (u *unreadableTables) Open(name string, options ...vfs.OpenOption) (vfs.Fil
 // Pebble reads the statistics of every table after Open, and repeats that until it succeeds.
 func TestUnreadableTableCausesNoBusyLoop(t *testing.T) {
 	for _, instead := range []string{"missing", "damaged"} {
-		synctest.Test(t, func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
 			open := func(disk vfs.FS) (*Fence, *pebble.DB) {
 				fence := New(storedir.Kind{}, slog.New(slog.DiscardHandler))
 				options := &pebble.Options{FS: fence.Guard(disk)}

@@ -8,6 +8,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/store/storedir"
 )
 
@@ -106,7 +107,7 @@ func TestAllCompactionsRunWithinTheConcurrencyLimit(t *testing.T) {
 
 // During a long compaction, level 0 grows so much that Pebble allows a second compaction in parallel.
 func TestWaitingCompactionStartsWhenTheLimitRises(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		d := newFakeCompactingDB()
 		d.scheduler.enable()
 		d.remaining = 2

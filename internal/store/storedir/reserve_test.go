@@ -6,12 +6,12 @@ import (
 	"log/slog"
 	"syscall"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/persistentlog"
 )
 
@@ -205,7 +205,7 @@ func TestPrepareStopsWhenOtherProgramsFillTheDisk(t *testing.T) {
 // The cause of a failed allocation can disappear without any change in free space, for example when a quota is raised.
 // The store must not stay full in that case.
 func TestFailedReserveAllocationIsRetriedAfterADelay(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		d, r := newDiskWithReserve(t, 8000*kib)
 		mustLook(t, r)
 		d.refuseWrites = true

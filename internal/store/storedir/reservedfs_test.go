@@ -7,11 +7,12 @@ import (
 	"runtime"
 	"syscall"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/internal/bubble"
 )
 
 // shortWriteFile writes only half of the bytes and returns ENOSPC while its isFull function returns true.
@@ -78,7 +79,7 @@ func TestShortWriteContinuesUsingTheReserve(t *testing.T) {
 // Once the reserve is used up, a write waits for free space until diskFullTimeout. It does not wait if the log is being
 // closed.
 func TestWriteWaitsForFreeSpaceUntilATimeout(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		began := time.Now()
 		written, _, err := writeOnFullDisk(t, vfs.InvalidFd, newFence(), func(*Reserve) bool { return time.Since(began) < diskFullTimeout/2 })
 		require.NoError(t, err)

@@ -8,10 +8,11 @@ import (
 	"sync"
 	"syscall"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/internal/bubble"
 )
 
 // network is a resolver and some servers in virtual time. An address that is neither open nor refusing never answers.
@@ -104,7 +105,7 @@ func (n *network) requireReaches(t *testing.T, want string, took time.Duration) 
 
 // withNetwork runs a test in which one.test is 192.0.2.1, and 192.0.2.1 and 192.0.2.2 accept connections.
 func withNetwork(t *testing.T, test func(*testing.T, *network)) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		n := &network{answer: []string{"192.0.2.1"}, servers: map[string]error{"192.0.2.1:1": nil, "192.0.2.2:1": nil}}
 		n.Lookup, n.Connect = n.resolve, n.accept
 		defer n.CancelLookups() // Otherwise synctest fails the tests that end during a lookup.

@@ -4,14 +4,15 @@ import (
 	"context"
 	"errors"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/internal/bubble"
 )
 
 func TestTimeoutCountsFromTheLastNoteOfAnyDerivedContext(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		outer, cancel := WithTimeout(t.Context(), 2*time.Second)
 		defer cancel()
 		inner, cancel := WithTimeout(outer, time.Hour)
@@ -33,7 +34,7 @@ func TestTimeoutCountsFromTheLastNoteOfAnyDerivedContext(t *testing.T) {
 }
 
 func TestNotesDoNotPostponeTheCallersDeadline(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		cause := errors.New("the caller's deadline")
 		caller, cancel := context.WithTimeoutCause(t.Context(), 3500*time.Millisecond, cause)
 		defer cancel()

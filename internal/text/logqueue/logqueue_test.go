@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/internal/bubble"
 )
 
 // fakeOutput is a log destination that can block or fail.
@@ -61,7 +63,7 @@ func newQueuedLogger(r *fakeOutput) (*slog.Logger, *Queue) {
 }
 
 func TestLinesKeepTheirOrderAndAttributes(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		r := &fakeOutput{}
 		log, q := newQueuedLogger(r)
 		log.With("a", 1).WithGroup("g").Info("first", "b", 2)
@@ -75,7 +77,7 @@ func TestLinesKeepTheirOrderAndAttributes(t *testing.T) {
 }
 
 func TestBlockedOutputDropsLinesInsteadOfBlockingCallers(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		r := &fakeOutput{blocked: make(chan struct{})}
 		log, q := newQueuedLogger(r)
 		for range linesMax + 101 { // One line is being written, linesMax are queued, and 100 are lost.
@@ -103,7 +105,7 @@ func TestBlockedOutputDropsLinesInsteadOfBlockingCallers(t *testing.T) {
 }
 
 func TestQueueSizeIsLimitedInBytes(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		r := &fakeOutput{blocked: make(chan struct{})}
 		log, q := newQueuedLogger(r)
 		for range 10 {
@@ -116,7 +118,7 @@ func TestQueueSizeIsLimitedInBytes(t *testing.T) {
 }
 
 func TestLinesLostToAFullDiskAreReportedAfterRecovery(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		r := &fakeOutput{err: errors.New("no space left on device")}
 		log, q := newQueuedLogger(r)
 		for range 3 {
@@ -149,7 +151,7 @@ func (h misbehavingHandler) Handle(ctx context.Context, r slog.Record) error {
 func TestHandlerPanicOrExitLosesOnlyOneLine(t *testing.T) {
 	for name, do := range map[string]func(){"panics": func() { panic("no") }, "exits": runtime.Goexit} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			bubble.Test(t, func(t *testing.T) {
 				r := &fakeOutput{}
 				log, q := Wrap(slog.New(misbehavingHandler{slog.NewTextHandler(r, nil), do}))
 				log.Info("rude")
@@ -165,7 +167,7 @@ func TestHandlerPanicOrExitLosesOnlyOneLine(t *testing.T) {
 }
 
 func TestCloseFlushesButTimesOutOnBlockedOutput(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		r := &fakeOutput{}
 		log, q := newQueuedLogger(r)
 		log.Info("last words")

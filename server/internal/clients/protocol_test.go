@@ -7,10 +7,10 @@ import (
 	"regexp"
 	"strings"
 	"testing"
-	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/wire"
 )
 
@@ -29,7 +29,7 @@ func TestDocumentedExchangesMatchTheServer(t *testing.T) {
 	methods := map[wire.Method]int{}
 	for at := 0; at < len(lines); at++ {
 		if lines[at] == "```exchange" {
-			synctest.Test(t, func(t *testing.T) { at = playExchange(t, lines, at+1, methods) })
+			bubble.Test(t, func(t *testing.T) { at = playExchange(t, lines, at+1, methods) })
 		}
 	}
 	for m := wire.MethodHello; m <= wire.MethodLast; m++ {

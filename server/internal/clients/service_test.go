@@ -16,6 +16,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/system/descriptors"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/internal/wire"
@@ -26,7 +27,7 @@ import (
 // exited.
 func withService(t *testing.T, o Options, story func(t *testing.T, f *fakeBackend, c *Service)) {
 	t.Helper()
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		f := newFakeBackend()
 		c := New(f, o, nil)
 		t.Cleanup(c.Close)
@@ -409,7 +410,7 @@ type panickyBackend struct{ *fakeBackend }
 func (panickyBackend) Status(raft.GroupID) (wire.ClientStatus, error) { panic("no status") }
 
 func TestPanicEndsTheConnectionAndNotTheProcess(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		var log bytes.Buffer
 		c := New(panickyBackend{newFakeBackend()}, Options{}, slog.New(slog.NewTextHandler(&log, nil)))
 		v := connectClient(t, c)
@@ -421,7 +422,7 @@ func TestPanicEndsTheConnectionAndNotTheProcess(t *testing.T) {
 }
 
 func TestLogOfBadClientsIsBounded(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		var log bytes.Buffer
 		c := New(newFakeBackend(), Options{}, slog.New(slog.NewTextHandler(&log, nil)))
 		bad := func() {

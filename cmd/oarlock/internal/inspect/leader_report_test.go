@@ -4,12 +4,12 @@ import (
 	"context"
 	"net"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server/servertest"
@@ -30,7 +30,7 @@ func (c distantConn) Write(p []byte) (int, error) {
 }
 
 func TestDistantLeaderConfirmsItsMembers(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		const roundTrip = 700 * time.Millisecond
 		servers := servertest.Start(t, servertest.Options{Servers: 1, Machine: func(raft.ServerID) statemachine.StateMachine { return kv.New() }})
 		require.NoError(t, servers.Client().Barrier(t.Context()))

@@ -8,12 +8,12 @@ import (
 	"slices"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/node/health"
 	"github.com/oarlock/oarlock/internal/slowtest"
@@ -29,7 +29,7 @@ import (
 func TestStatusReportsExactlyTheShardsThatHaveLostServers(t *testing.T) {
 	slowtest.Mark(t)
 	seed := testcluster.Seed(t)
-	synctest.Test(t, func(t *testing.T) { judgeRandomShards(t, seed) })
+	bubble.Test(t, func(t *testing.T) { judgeRandomShards(t, seed) })
 }
 
 func judgeRandomShards(t *testing.T, seed uint64) {
@@ -111,7 +111,7 @@ func judgeRandomShards(t *testing.T, seed uint64) {
 }
 
 func TestShardThatMovesAwayFromADeadServerIsDegraded(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := servertest.Start(t, servertest.Options{
 			Machine: func(raft.ServerID) statemachine.StateMachine { return kv.New() },
 			Kinds: func(raft.ServerID) map[string]statemachine.Kind {

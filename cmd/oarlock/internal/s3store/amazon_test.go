@@ -4,10 +4,11 @@ import (
 	"net/http"
 	"strings"
 	"testing"
-	"testing/synctest"
 
 	"github.com/minio/minio-go/v7/pkg/signer"
 	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/internal/bubble"
 )
 
 // recorder answers every request itself, so nothing reaches the network.
@@ -31,7 +32,7 @@ func TestRequestsGoToTheNamedHostOrToThatOfTheRegion(t *testing.T) {
 		{"", "cn-north-1", "logs", "logs.s3.dualstack.cn-north-1.amazonaws.com.cn"},
 		{"https://s3.amazonaws.com", "eu-south-1", "logs", "logs.s3.dualstack.eu-south-1.amazonaws.com"},
 	} {
-		synctest.Test(t, func(t *testing.T) { // a signature includes the time
+		bubble.Test(t, func(t *testing.T) { // a signature includes the time
 			var sent recorder
 			env := environment{"AWS_ENDPOINT_URL": c.endpoint, "AWS_REGION": c.region, "AWS_ACCESS_KEY_ID": "id", "AWS_SECRET_ACCESS_KEY": "secret"}
 			s, err := openOn(&sent, Scheme+c.bucket, env.get)

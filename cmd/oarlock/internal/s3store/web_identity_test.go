@@ -13,11 +13,11 @@ import (
 	"regexp"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/slowtest"
 )
 
@@ -168,7 +168,7 @@ func TestWebIdentityOutlastsFailuresOfTheTokenService(t *testing.T) {
 		"<Error><Code>AccessDenied</Code></Error>":                              `"AccessDenied"; check that the role`,
 		"a proxy's page": "the HTTP status 400",
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
 			failures := attemptsMax - 1
 			identity, err := newWebIdentity(env.get, serviceInMemory(func(w http.ResponseWriter, r *http.Request) {
 				failures--
