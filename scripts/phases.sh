@@ -4,6 +4,7 @@
 #
 # A command reports what it skips in lines "skipped: WHAT". If it fails, each line "repeat: ARGUMENTS" gives the arguments with
 # which it repeats one failure. A script whose phases are no commands of their own sets `again` to the command that repeats it.
+# Lines such as "slow: 12s TEST" name its slowest tests, and `finish` lists three for each phase.
 
 logs=build/test
 mkdir -p "$logs" || exit 1
@@ -12,6 +13,7 @@ phases=0
 failed_phases=0
 failures=
 skips=
+slowest=
 
 duration() { # seconds, as people say them
 	if [ "$1" -lt 60 ]; then
@@ -34,13 +36,18 @@ timed() {
 # outcome STATUS COMMAND ends the line of the phase whose output is in $log.
 outcome() {
 	skips=$(printf '%s\n' "$skips" && grep '^skipped: ' "$log")
+	slowest=$(
+		printf '%s\n' "$slowest"
+		sed -n 's/^slow: //p' "$log" | sort -rn |
+			awk -v phase="${title%%[:,]*}" 'NR <= 3 { time = $1; $1 = ""; printf "%8s %s (%s)\n", time, $0, phase }'
+	)
 	if [ "$1" = 0 ]; then
 		printf 'ok    %8s\n' "$(cat "$log.time")"
 		return
 	fi
 	printf 'FAILED %7s\n\n' "$(cat "$log.time")"
 	# Omit the packages that passed. The log file has the full output.
-	grep -v -e '^ok  	' -e '\[no test files\]$' -e '^skipped: ' -e '^repeat: ' "$log" | tail -n 200 | cut -c 1-1000
+	grep -v -e '^ok  	' -e '\[no test files\]$' -e '^skipped: ' -e '^slow: ' -e '^repeat: ' "$log" | tail -n 200 | cut -c 1-1000
 	echo
 	failed_phases=$((failed_phases + 1))
 	failures=$(
@@ -89,6 +96,7 @@ await() {
 }
 
 finish() {
+	[ -z "$slowest" ] || printf '\n  the slowest tests of each phase:\n%s\n' "$(printf '%s\n' "$slowest" | sort -rn)"
 	[ -z "$skips" ] || printf '%s\n' "$skips" | awk '!seen[$0]++' | sed 's/^s/  s/'
 	took=$(duration $(($(date +%s) - began)))
 	if [ "$failed_phases" -gt 0 ]; then

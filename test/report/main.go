@@ -1,6 +1,6 @@
 // Command report runs `go test` with its own arguments, and prints only what a reader needs: the output of each test that
-// failed, and one line for each package. It ends with the lines that scripts/phases.sh collects: "skipped: TEST: REASON" and,
-// for each failure, "repeat: PACKAGE [TEST]".
+// failed, and one line for each package. It ends with the lines that scripts/phases.sh collects: "skipped: TEST: REASON",
+// "slow: SECONDS PACKAGE TEST" and, for each failure, "repeat: PACKAGE [TEST]".
 package main
 
 import (
@@ -10,6 +10,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"os/exec"
 	"slices"
@@ -17,7 +18,10 @@ import (
 )
 
 // event is one line of `go test -json`.
-type event struct{ Action, Package, Test, Output string }
+type event struct {
+	Action, Package, Test, Output string
+	Elapsed                       float64 // in seconds
+}
 
 // subject is a test function with all its subtests, or a package if test is empty.
 type subject struct{ folder, test string }
@@ -26,6 +30,7 @@ type report struct {
 	module  string
 	out     io.Writer
 	output  map[subject][]string // of the subjects that have not ended
+	seconds map[subject]float64  // of the tests that took a second or more
 	failed  []subject
 	skipped []string
 	passed  int
@@ -41,6 +46,9 @@ func (r *report) add(e event) {
 		r.output[s] = append(r.output[s], e.Output)
 	case e.Action == "skip" && e.Test != "":
 		r.noteSkip(s, e.Test)
+	}
+	if e.Test != "" && e.Elapsed >= 1 {
+		r.seconds[s] = max(r.seconds[s], e.Elapsed) // The time of a function leaves out its parallel subtests.
 	}
 	if isSubtest || !slices.Contains([]string{"pass", "fail", "skip"}, e.Action) {
 		return
@@ -95,9 +103,17 @@ func (r *report) endPackage(p subject, action string) {
 	}
 }
 
+// printSlowest prints the ten slowest tests, the slowest first.
+func (r *report) printSlowest() {
+	tests := slices.SortedFunc(maps.Keys(r.seconds), func(a, b subject) int { return cmp.Compare(r.seconds[b], r.seconds[a]) })
+	for _, s := range tests[:min(len(tests), 10)] {
+		fmt.Fprintf(r.out, "slow: %.0fs %s %s\n", r.seconds[s], s.folder, s.test)
+	}
+}
+
 // summarize reads the events of one `go test` in a module, and writes the report.
 func summarize(module string, events io.Reader, out io.Writer) error {
-	r := &report{module: module, out: out, output: make(map[subject][]string)}
+	r := &report{module: module, out: out, output: make(map[subject][]string), seconds: make(map[subject]float64)}
 	lines := bufio.NewScanner(events)
 	lines.Buffer(nil, 64<<20)
 	for lines.Scan() {
@@ -108,6 +124,7 @@ func summarize(module string, events io.Reader, out io.Writer) error {
 		}
 		r.add(e)
 	}
+	r.printSlowest()
 	for _, line := range r.skipped {
 		fmt.Fprintln(out, "skipped:", line)
 	}

@@ -2,18 +2,21 @@ package main
 
 import (
 	"encoding/json"
+	"strconv"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 )
 
-// reportOf returns the report of events that are written as "action|folder|test|output".
+// reportOf returns the report of events that are written as "action|folder|test|output|seconds".
 func reportOf(t *testing.T, lines ...string) (string, error) {
 	var events, out strings.Builder
 	for _, line := range lines {
-		part := strings.Split(line+"|||", "|")
-		require.NoError(t, json.NewEncoder(&events).Encode(event{part[0], "module" + part[1], part[2], part[3] + "\n"}))
+		part := strings.Split(line+"||||", "|")
+		seconds, err := strconv.ParseFloat("0"+part[4], 64)
+		require.NoError(t, err)
+		require.NoError(t, json.NewEncoder(&events).Encode(event{part[0], "module" + part[1], part[2], part[3] + "\n", seconds}))
 	}
 	err := summarize("module", strings.NewReader(events.String()), &out)
 	return out.String(), err
@@ -50,6 +53,18 @@ repeat: ./a TestBad
 repeat: ./a
 repeat: ./b
 0 passed, 3 failed
+`, out)
+}
+
+func TestSlowestTestsComeFirstAndIncludeTheirParallelSubtests(t *testing.T) {
+	out, err := reportOf(t,
+		"pass|/a|TestFast||0.9", "fail|/a|TestBad||2.1", "pass|/a|TestParallel/one||12", "pass|/a|TestParallel||1", "fail|/a|||16",
+	)
+	require.NoError(t, err)
+	require.Equal(t, `slow: 12s ./a TestParallel
+slow: 2s ./a TestBad
+repeat: ./a TestBad
+2 passed, 1 failed
 `, out)
 }
 

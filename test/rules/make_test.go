@@ -169,6 +169,30 @@ func TestFailedPhaseHidesNoLaterOneAndIsListedWithItsCommand(t *testing.T) {
 	}
 }
 
+func TestThreeSlowestTestsOfEachPhaseAreListed(t *testing.T) {
+	printed, failed := runScript(t, `
+		. scripts/phases.sh
+		phase 'Go: all' printf 'slow: %s\n' '1s ./a A' '9s ./a B' '100s ./b C' '3s ./b D'
+		phase none true
+		phase Python sh -c 'echo slow: 20s a.py::e; echo the cause; exit 1'
+		finish`, "scripts")
+	const want = `
+
+the cause
+
+
+  the slowest tests of each phase:
+    100s  ./b C (Go)
+     20s  a.py::e (Python)
+      9s  ./a B (Go)
+      3s  ./b D (Go)
+
+  FAILED Python`
+	if !failed || !strings.Contains(printed, want) {
+		t.Errorf("the script must fail, and print%s\nbut it printed:\n%s", want, printed)
+	}
+}
+
 func TestWholeProductIsSkippedForAnotherGoExceptInCI(t *testing.T) {
 	if runtime.GOOS != "linux" {
 		t.Skip("the test of the whole product needs Linux")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import collections
 import contextlib
 import itertools
 import os
@@ -48,6 +49,13 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 def pytest_terminal_summary(terminalreporter) -> None:
     """Prints the lines that scripts/phases.sh collects."""
+    seconds = collections.Counter()  # of each test function, with its fixtures and all its parameters
+    for report in itertools.chain(*terminalreporter.stats.values()):
+        if isinstance(report, pytest.TestReport):
+            seconds[f"{report.location[0]}::{report.location[2].partition('[')[0]}"] += report.duration
+    for test, took in seconds.most_common(10):
+        if took >= 1:
+            terminalreporter.write_line(f"slow: {took:.0f}s {test}")
     for report in terminalreporter.stats.get("skipped", []):
         terminalreporter.write_line(f"skipped: Python, {report.location[0]}: {report.longrepr[2].removeprefix('Skipped: ')}")
     for report in (*terminalreporter.stats.get("failed", []), *terminalreporter.stats.get("error", [])):
