@@ -9,7 +9,11 @@ permissions:
   contents: read
 
 jobs:
-  test:
+  make:
+    strategy:
+      fail-fast: false # A failure does not hide the other targets.
+      matrix:
+        target: [check, test, test-race, test-slow]
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     steps:
@@ -25,4 +29,4 @@ jobs:
           python-version: "3.11"
       - uses: mamba-org/setup-micromamba@v2 # It fetches the linters and an S3 server.
       # As root, the script installs the programs that some tests need, and those tests can create network namespaces.
-      - run: sudo env "PATH=$PATH" .ci/run
+      - run: sudo env "PATH=$PATH" .ci/run ${{ matrix.target }}
