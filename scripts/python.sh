@@ -49,6 +49,7 @@ fi
 unset PYTHONDONTWRITEBYTECODE
 export PYTHONPYCACHEPREFIX="$venv/bytecode" HYPOTHESIS_STORAGE_DIRECTORY="$venv/hypothesis"
 export OARLOCK_LIBRARY="$library" PYTHONPATH="$PWD/bindings/python" MYPYPATH="$PWD/bindings/python"
+# One run of mypy checks for one version of Python, and the example with SQLite needs 3.11.
 types() {
 	cd bindings/python && "$venv/bin/mypy" --cache-dir "$venv/mypy" oarlock tests/test_typed.py \
 		../../examples/python-jobs/jobs.py ../../examples/python-broken/raffles.py ../../examples/languages/stock.py &&
