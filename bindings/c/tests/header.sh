@@ -36,6 +36,11 @@ snippet gcc c c README.md
 snippet gcc c c docs/build/shards.md
 snippet g++ cpp c++ docs/build/shards.md
 
+if command -v g++ >/dev/null 2>&1; then
+	g++ -std=c++17 -Ibindings/c/include -Ibindings/cpp/include -fsyntax-only bindings/cpp/tests/own_names.cpp ||
+		fail "oarlock.hpp takes a name that applications use"
+fi
+
 # The library, the archive and the linker's version script must list exactly the functions of the header.
 tr '\n' ' ' <bindings/c/include/oarlock.h | sed 's/;/;\n/g' | sed -n 's/.*OAR_API \([^(]*[ *]\)\(oar_[a-z_]*\)(.*/\2/p' | sort >"$work/declared"
 [ "$(wc -l <"$work/declared")" -gt 70 ] || fail "the functions of the header were not found"

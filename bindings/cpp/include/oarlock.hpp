@@ -15,14 +15,14 @@
  *   - For features without a C++ wrapper, pass handle() to the C function in oarlock.h, and pass the returned status to
  *     oarlock::check.
  *
- * Requires exceptions and RTTI. For tests, include <oarlock/testing.hpp>.
+ * Requires exceptions and RTTI. For tests, include <oarlock/testing.hpp>, and for the library's key-value store,
+ * <oarlock/kv.hpp>.
  */
 #ifndef OARLOCK_HPP
 #define OARLOCK_HPP
 
 #include <oarlock/basics.hpp>    // IWYU pragma: export
 #include <oarlock/machine.hpp>   // IWYU pragma: export
-#include <oarlock/kv.hpp>        // IWYU pragma: export
 #include <oarlock/kinds.hpp>     // IWYU pragma: export
 #include <oarlock/parts.hpp>     // IWYU pragma: export
 #include <oarlock/feed.hpp>      // IWYU pragma: export

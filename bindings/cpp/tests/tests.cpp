@@ -1,5 +1,6 @@
 /* Tests of the C++ interface, run with AddressSanitizer. `tests [NAME]` runs the tests whose names begin with NAME. */
 #include <oarlock.hpp>
+#include <oarlock/kv.hpp>
 #include <oarlock/testing.hpp>
 
 #include <array>

@@ -1,12 +1,27 @@
-/* The functions of the library's key-value store. */
+/* The library's key-value store. oarlock.hpp does not include it, because an application's own kv or KvMachine would be
+ * ambiguous after `using namespace oarlock`. */
 #ifndef OARLOCK_KV_HPP
 #define OARLOCK_KV_HPP
 
 #include <oarlock/basics.hpp>
+#include <oarlock/machine.hpp>
 
 #include <exception>
 #include <functional>
 #include <optional>
+#include <stdexcept>
+
+namespace oarlock {
+
+/* Base class for a state machine whose state the library keeps on disk. Implement apply and query with the functions of
+ * oarlock::kv, and keep no replicated state in members. Of the optional base classes, it may have Versioned, Admitter
+ * and ResultsVary. See OAR_MACHINE_KV. */
+class KvMachine : public detail::StoredByLibrary {
+    Snapshot snapshot() final { throw std::logic_error("oarlock: the library takes the snapshots of a KvMachine"); }
+    void restore(Reader &) final { throw std::logic_error("oarlock: the library restores a KvMachine"); }
+};
+
+} // namespace oarlock
 
 /* A KvMachine calls these functions, on the thread of its apply, query, admit or migrate. Only apply and migrate may write.
  * A failure throws Error. Except for OAR_ERR_TOO_LARGE, it fails that member function even if you catch the exception. */

@@ -3,7 +3,6 @@
 #define OARLOCK_MACHINE_HPP
 
 #include <oarlock/basics.hpp>
-#include <oarlock/kv.hpp>
 
 #include <cstddef>
 #include <cstdint>
@@ -117,13 +116,10 @@ class StateMachine {
     virtual void restore(Reader &reader) = 0;
 };
 
-/* Base class for a state machine whose state the library keeps on disk. Implement apply and query with the functions of
- * oarlock::kv, and keep no replicated state in members. Of the optional base classes, it may have Versioned, Admitter
- * and ResultsVary. See OAR_MACHINE_KV. */
-class KvMachine : public StateMachine {
-    Snapshot snapshot() final { throw std::logic_error("oarlock: the library takes the snapshots of a KvMachine"); }
-    void restore(Reader &) final { throw std::logic_error("oarlock: the library restores a KvMachine"); }
-};
+namespace detail {
+/* How a Host recognizes the KvMachine of kv.hpp. */
+class StoredByLibrary : public StateMachine {};
+} // namespace detail
 
 /* ---- Optional base classes for a state machine ------------------------------------------------------------------- */
 
@@ -279,7 +275,7 @@ class Host {
         if (dynamic_cast<ConcurrentQueries *>(machine_.get()) != nullptr) m.flags |= OAR_MACHINE_CONCURRENT_QUERIES;
         if (dynamic_cast<ResultsVary *>(machine_.get()) != nullptr) m.flags |= OAR_MACHINE_RESULTS_VARY;
         m.apply = apply, m.query = query;
-        if (dynamic_cast<KvMachine *>(machine_.get()) != nullptr) {
+        if (dynamic_cast<detail::StoredByLibrary *>(machine_.get()) != nullptr) {
             m.flags |= OAR_MACHINE_KV;
         } else {
             m.restore = restore;
