@@ -9,6 +9,7 @@ from collections.abc import Callable
 from typing import Any
 
 from .._running import Group, following
+from .._tables._declarations import require_declared_tables
 from .._values import _state_hash
 from .._values._codecs import Rules, decoder, encoder
 from .._values._forms import Form
@@ -28,6 +29,7 @@ def initial_state(root: Type, observe: Callable[[Any], None] = lambda constructe
     root = root.map(keep_container)
     with following(Group(0)):
         constructed = root.cls()
+        require_declared_tables(root, constructed)
         plain = encoder(root)(constructed)
         observe(constructed)
         del constructed  # It may hold a port or a lock that the next instance needs.

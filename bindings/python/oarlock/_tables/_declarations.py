@@ -14,6 +14,7 @@ from .._table import KEY_NAMES, Table
 from .._values._after_restore import marked_names
 from .._values._forms import Form
 from .._values._generator import key_type, own_fields
+from .._values._objects import attributes_of
 from .._values._records import EXTRA
 from .._values._schema import ProgramMismatch, Schema, items_of
 from .._values._types import LOOSE, SCALARS, Field, Type
@@ -192,6 +193,24 @@ def split_tables(state: Type, refuse: Callable[[str], object]) -> tuple[Type, li
     if tables and any(t.target is state for t in state.walk()):
         refuse(f"{state.where} has a Table, so it cannot contain itself: use another class for the inner objects")
     return (dataclasses.replace(state, fields=tuple(fields)) if tables else state), tables
+
+
+def require_declared_tables(root: Type, state: Any) -> None:
+    """Raises TypeError if a new state has a Table that a replica would turn into a dict, or could not store."""
+    declared = {id(getattr(state, field.name, None)) for field in root.fields if field.type.cls is Table}
+    pending = [(root, state)]
+    for t, instance in pending:
+        types = {field.name: field.type for field in t.fields}
+        for name, value in attributes_of(instance).items():
+            if issubclass(type(value), Table):
+                is_allowed = types[name].cls is Table if name in types else name in t.local or id(value) in declared
+                if not is_allowed:
+                    raise TypeError(
+                        f"{t.where}.{name} holds a Table, so it must be a field of the outermost class, with an annotation such as "
+                        "oarlock.Table[str, User]"
+                    )
+            elif name in types and types[name].has_fields:
+                pending.append((types[name], value))
 
 
 def require_new_tables(kind: type, tables: list[Declaration]) -> None:
