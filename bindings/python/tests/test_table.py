@@ -13,7 +13,7 @@ import random
 import time
 import types
 import uuid
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, MutableMapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, make_dataclass
 from typing import Any, Optional, TypedDict, Union
@@ -296,6 +296,32 @@ def test_a_table_must_begin_new_and_empty() -> None:
     shared: Table[int, int] = Table()
     for factory in (lambda: shared, lambda: Table({1: 1})):
         pytest.raises(TypeError, Running, Table[int, int], factory=factory).match("State.rows must begin as a new, empty Table")
+
+
+@pytest.mark.parametrize("hint", [MutableMapping[int, int], Optional[Mapping[int, int]], dict[int, int], dict, Any])
+def test_a_table_with_another_annotation_is_refused(hint: Any) -> None:
+    pytest.raises(TypeError, Running, hint).match("State.rows holds a Table")
+    inner = make_dataclass("Inner", [("deep", hint, field(default_factory=Table))])
+    pytest.raises(TypeError, Running, inner, factory=inner).match("State.rows.deep holds a Table")
+
+
+def test_a_table_outside_the_fields_must_be_local_or_that_of_a_field() -> None:
+    @dataclass
+    class State:
+        rows: Table[int, int] = field(default_factory=Table)
+
+        def __post_init__(self) -> None:
+            self.alias = self.rows
+            self.cache: Table[int, int] = Table()
+
+    pytest.raises(TypeError, oarlock.replicated, State).match("State.cache holds a Table")
+    oarlock.replicated(local=["cache"])(State)
+
+
+def test_importing_all_names_keeps_the_table_of_another_library() -> None:
+    names: dict[str, Any] = {"Table": User}
+    exec("from oarlock import *", names)
+    assert (names["Table"], names["serve"]) == (User, oarlock.serve)
 
 
 @dataclass
