@@ -20,11 +20,9 @@ var tableDocs = map[string]string{
 		"Set the heartbeat interval to a fifth of the election timeout.",
 	"log":     "",
 	"logging": "",
-	"metrics": "Monitoring uses a separate port. If that port is already in use, the server runs without it, reports the problem in its\n" +
-		"status, and keeps retrying. **Anyone who can connect to the port can read the cluster's addresses, errors and metrics,**\n" +
+	"metrics": "**Anyone who can connect to the port can read the cluster's addresses, errors and metrics,**\n" +
 		"but not its data.",
 	"snapshots": "",
-	"kv":        "The key-value store of `oarlock node`. Other applications ignore this table.",
 	"archive":   "`oarlock archive` also uses these keys, except `directory`, unless its flags override them.",
 	"limits": "**Changing these settings has no effect on an existing cluster.** All servers must apply the same limits, so the values\n" +
 		"are fixed at bootstrap. They are taken from the initial member with the lowest id.",
@@ -36,19 +34,15 @@ var tableDocs = map[string]string{
 		"address, unless `cluster.insecure = true`.\n\n" +
 		"With a list of members, one port serves servers and clients. Servers that start in another way\n" +
 		"[need a `client_address`](starting.md#tls-with-a-file).\n\n" +
-		"[A cluster with TLS](../operate/tls.md#a-cluster-with-tls) describes the certificate requirements, and how to create and\n" +
-		"renew certificates. To shut out a leaked certificate, [revoke it](../operate/tls.md#revoke-a-certificate).",
+		"[TLS](../operate/tls.md) describes how to create, renew and revoke certificates.",
 	"rights": "These lists grant access to clients based on the names in their certificates. **If no client is listed, every client has\n" +
 		"full access.** Otherwise, a client that is not listed can connect but do nothing else. `\"*\"` matches all clients.\n\n" +
 		"A listed name must match one of the certificate's subject alternative names (`DNS`, `URI`, `email`, `IP`) in full. The\n" +
 		"common name is used only if the certificate has no such names. Server certificates always have full access.\n\n" +
-		"```toml\n[rights]\nread = [\"dashboard\"]\nwrite = [\"shop.example\", \"spiffe://example/billing\"]\nadmin = [\"ops\"]\n" +
-		"feed = [\"indexer\", \"shop.example\"]\n```\n\n" +
 		"**Set `feed` whenever you list clients.** Without that key, every client with read access can see all commands in the\n" +
 		"log, including values that were deleted since, and `oarlock status` prints a note.\n\n" +
 		"`openssl x509 -in FILE -noout -subject -ext subjectAltName` shows the names of a certificate.\n\n" +
-		"Update the settings on every server, because each server enforces the rights in its own copy. Then restart\n" +
-		"the servers one by one.",
+		"Each server enforces its own copy, so [change the rights on all](../operate/tls.md#limit-what-clients-may-do).",
 	"pod": "This table replaces the `[[member]]` tables for servers that [run as pods](../operate/kubernetes.md). The pod NAME-0 runs server 1,\n" +
 		"and so on. The name is `OARLOCK_NAME`, or else the host name. `OARLOCK_METRICS` overrides `metrics.listen`. Without TLS,\n" +
 		"`cluster.id` is optional: the first pod generates it, and the others ask for it.",
@@ -66,7 +60,7 @@ const settingsFileDoc = "\n" +
 	"|---|---|\n" +
 	"| `cluster.name` | the cluster's name |\n" +
 	"| `start.no_bootstrap` | `true` [forbids a new cluster](../operate/running.md#forbid-a-new-cluster-in-production) |\n" +
-	"| `start.from_backup` | the backup file or the archive's directory that a new cluster [starts from](../operate/backup.md#restore-a-cluster) |\n" +
+	"| `start.from_backup` | the backup file or the archive's directory that a new cluster [starts from](backups.md#restore-under-a-new-name) |\n" +
 	"| `start.until` | the state to restore: a log index, or a time with a zone, such as `\"2026-01-31T14:05:00Z\"` |\n" +
 	"| `start.partial` | `true` accepts a backup that lacks shards or other groups. **Their data is not restored** |\n" +
 	"| `replace_store` in a `[[member]]` | the id of that server's [lost store](../failures/lost-disk.md#replace-the-lost-disk) |\n" +
@@ -92,8 +86,6 @@ A server takes these settings from its [settings file](../operate/running.md#the
 
 An unknown key causes an error that suggests the closest valid key. If two settings conflict, the error shows both,
 with their values and line numbers. An error lists at most ten problems. A file may have 1 MiB and 1,000 members.
-
-The environment variable ` + "`OARLOCK_LOG`" + ` sets [what is logged](logging.md).
 
 This page is generated from the table of keys in package ` + "`config`" + `: ` + "`go test ./config -run Documentation -update`" + `.
 `)

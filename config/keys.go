@@ -77,7 +77,7 @@ var settings = []setting{
 
 	{name: "checks.interval", kind: Duration, allowsZero: true, doc: "Time between two state checks, which compare the replicas while commands arrive. The servers wait longer if hashing the state would take over 1% of the time. `\"0s\"` turns the automatic checks off; `oarlock verify` still works. Set the same value on all servers.", field: func(c *Config) any { return &c.Checks.Interval }},
 
-	{name: "upgrade.manual_finalize", kind: Flag, doc: "If `true`, a new cluster stays readable by oarlock 0.2.0 until you [finalize](upgrade-notes.md#finalize-the-upgrade) it. Otherwise a new cluster finalizes itself if all its initial members support that, at the highest [level](upgrade-notes.md#raise-the-level) that they have. An existing cluster never finalizes itself.", field: func(c *Config) any { return &c.Upgrade.ManualFinalize }},
+	{name: "upgrade.manual_finalize", kind: Flag, doc: "If `true`, a new cluster [stays readable by older releases](upgrade-notes.md#finalize-the-upgrade).", field: func(c *Config) any { return &c.Upgrade.ManualFinalize }},
 
 	{name: "metrics.listen", kind: Text, doc: "Address for [metrics, health checks and the status page](../operate/monitoring.md). Specify either a port, which is then reachable only from this machine, or a full address such as `\"0.0.0.0:7190\"`. If empty, no port is opened. `{id}` is replaced with the member id.", field: func(c *Config) any { return &c.Metrics.Listen }},
 	{name: "metrics.profiles", kind: Flag, doc: "Serves Go profiles at `/debug/pprof/` on the monitoring port.", field: func(c *Config) any { return &c.Metrics.Profiles }},
@@ -107,7 +107,7 @@ var settings = []setting{
 	{name: "sizes.client_connections_max", kind: Count, allowsZero: true, doc: "Maximum number of client connections to a server. Each needs a file descriptor, so check `ulimit -n` too. 0 means the default.", field: func(c *Config) any { return &c.Sizes.ClientConnectionsMax }},
 
 	{name: "kv.storage", kind: Text, doc: "Where `oarlock node` keeps keys and values: in `memory`, or on `disk` for [states that are larger than memory](../build/large-states.md#the-key-value-store-on-disk). The servers of a cluster may differ.", field: func(c *Config) any { return &c.KV.Storage }},
-	{name: "kv.cache_bytes", kind: Size, doc: "For `disk`: the size of the cache for the database's files. Each shard set has another.", field: func(c *Config) any { return &c.KV.CacheBytes }},
+	{name: "kv.cache_bytes", kind: Size, doc: "For `disk`, and for [the store of C and C++](../c/guide.md#keep-the-state-on-disk): the size of the cache for the database's files. Each shard set has another.", field: func(c *Config) any { return &c.KV.CacheBytes }},
 	{name: "tables.storage", kind: Text, doc: "Where a Go model keeps the rows of its tables: in `memory`, which is the default, or [on `disk`](../go/tables.md#keep-the-rows-on-disk). The servers of a cluster may differ.", field: func(c *Config) any { return &c.TableStorage }},
 
 	{name: "archive.directory", kind: Text, doc: "The directory in which the server keeps an [archive](../operate/archive.md). If it is empty, the server does not archive. `{cluster}` is replaced with the cluster id. A relative path is resolved against the directory of the configuration file.", field: func(c *Config) any { return &c.Archive.Directory }},

@@ -6,7 +6,8 @@ import (
 	"github.com/oarlock/oarlock/internal/text/spelling"
 )
 
-// KV configures the key-value store of `oarlock node`. It corresponds to the [kv] table. Other applications ignore it.
+// KV configures the key-value store of `oarlock node`. It corresponds to the [kv] table. Other applications ignore it,
+// except that CacheBytes also applies to the store of the C library.
 type KV struct {
 	// Storage is KVMemory or KVDisk. Empty means KVMemory.
 	Storage string

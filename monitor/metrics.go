@@ -143,7 +143,7 @@ var (
 	waitersRefused  = counter("waiters_refused", "Queries refused because of sizes.waiters_max.", "group")
 	queryPanics     = counter("query_panics", "Queries at which the state machine panicked.", "group")
 	activeVersion   = gauge("application_version", "Active version of the application.", "group")
-	finalized       = gauge("finalized", "1 if the group is finalized, so that no server can go back to oarlock 0.2.0.", "group")
+	finalized       = gauge("finalized", "1 if the group is finalized.", "group")
 	rulesLevel      = gauge("rules_level", "The level of oarlock's rules in the group; 0 until it is finalized.", "group")
 	finalizeDue     = gauge("finalize_due", "1 on the leader if the group is not finalized, although every member is ready for that.", "group")
 	upgradeHeld     = gauge("upgrade_held", "1 if an operator holds the activation of new versions and schemas.", "group")

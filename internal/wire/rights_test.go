@@ -13,8 +13,10 @@ func TestEveryMethodsRightMatchesTheDocumentation(t *testing.T) {
 	page, err := os.ReadFile("../../docs/reference/client-protocol.md")
 	require.NoError(t, err)
 	named := make(map[string]string)
-	for _, row := range regexp.MustCompile("(?m)^\\| `([a-z_]+)` \\| (none|read|feed|write|admin) \\|$").FindAllSubmatch(page, -1) {
-		named[string(row[1])] = string(row[2])
+	for _, row := range regexp.MustCompile(`(?m)^\| (none|read|feed|write|admin) \| (.+) \|$`).FindAllStringSubmatch(string(page), -1) {
+		for _, method := range regexp.MustCompile("`([a-z_]+)`").FindAllStringSubmatch(row[2], -1) {
+			named[method[1]] = row[1]
+		}
 	}
 	words := map[Right]string{RightNone: "none", RightRead: "read", RightWrite: "write", RightAdmin: "admin"}
 	used := 0
