@@ -155,6 +155,9 @@ func (s *Spec) requireNoOtherCluster(ctx context.Context, p *placedBackup) error
 
 // renamePlacedBackup ensures that no later start restores a file in the directory. Call it before a store serves or joins.
 func (s *Spec) renamePlacedBackup(o Options) error {
+	if s.List.Backup != nil { // The setting takes precedence, and may name this very file.
+		return nil
+	}
 	dir := s.Self.Dir
 	if found, err := dir.HasPlacedBackup(); err != nil || !found {
 		return err
@@ -162,8 +165,8 @@ func (s *Spec) renamePlacedBackup(o Options) error {
 	logger := s.componentLogger(cmp.Or(o.Logger, discardLogger), "server")
 	renamed, err := dir.RenamePlacedBackup()
 	switch p := s.List.placed; {
-	case err != nil && s.List.Backup != nil: // The setting may name this very file, on a read-only mount.
-		logger.Warn("cannot rename the backup; remove it together with start.from_backup", "error", err)
+	case err != nil && p == nil && !s.wasRestoredUnderItsName(): // It may be a mount that start.from_backup once named.
+		logger.Warn("cannot rename the backup; move it away, or a start of all servers without their stores restores it", "error", err)
 	case err != nil:
 		return fmt.Errorf("%s must not be restored at a later start: move it away: %w", dir.PlacedBackup(), err)
 	case p != nil && p.restored:
@@ -172,4 +175,10 @@ func (s *Spec) renamePlacedBackup(o Options) error {
 		logger.Warn("renamed the backup, which has no effect once the server has a store", "file", renamed)
 	}
 	return nil
+}
+
+// wasRestoredUnderItsName reports whether the store comes from a backup of this cluster, which only a placed one can be.
+func (s *Spec) wasRestoredUnderItsName() bool {
+	old, _, err := s.Self.Dir.OldCluster() // watchOldCluster reports the error.
+	return err == nil && old.Cluster == s.Cluster.String()
 }

@@ -70,6 +70,17 @@ func TestPlacedBackupIsRestoredOnce(t *testing.T) {
 	}
 }
 
+func TestInitialBackupStaysAtThePathOfAPlacedOne(t *testing.T) {
+	c := newListedCluster(t, 1)
+	saved := c.runAndBackUp(1)
+	c.loseDisks(1)
+	file := placeBackup(t, c.Dir(1), saved)
+	c.change = func(o *oarlock.Options) { o.Cluster, o.InitialBackup = "restored", file }
+	c.run(1)
+	c.requireOneHistory()
+	require.FileExists(t, file)
+}
+
 func TestMistakesWithAPlacedBackupBeginNoCluster(t *testing.T) {
 	slowtest.Mark(t)
 	c := newListedCluster(t, 2)
