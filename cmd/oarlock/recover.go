@@ -167,12 +167,18 @@ func recoverCluster(ctx context.Context, dirs []string, configPath string, f rec
 		fmt.Fprintf(stderr, "warning: the directories of the servers %v are missing, and may have newer acknowledged writes. "+
 			"Pass every directory that still exists, also that of a witness\n", absent)
 	}
-	f.compareDirectories(ctx, configPath, r)
+	instead := f.compareDirectories(ctx, configPath, r)
 	if f.outputFile == "" {
 		printRecoveryDryRun(r)
 		return nil
 	}
-	return f.writeBackup(ctx, r)
+	if err := f.writeBackup(ctx, r); err != nil {
+		return err
+	}
+	if instead != "" && !f.dryRun { // An operator follows the last steps on the screen.
+		fmt.Fprintf(stderr, "warning: %s lacks writes that the compared source has; %s", f.outputFile, instead)
+	}
+	return nil
 }
 
 func (f recoverFlags) writeBackup(ctx context.Context, r *offline.Recovery) error {

@@ -133,8 +133,8 @@ func (f recoverFlags) judgeShardSources(s admin.RecoverySources, location string
 }
 
 // compareDirectories reports the groups for which a backup is newer than the data directories. path is the
-// configuration file, which need not exist.
-func (f recoverFlags) compareDirectories(ctx context.Context, path string, r *offline.Recovery) {
+// configuration file, which need not exist. If the backup should replace the recovered file, instead says how.
+func (f recoverFlags) compareDirectories(ctx context.Context, path string, r *offline.Recovery) (instead string) {
 	var conf *config.Config
 	if f.compare == "" {
 		conf, _ = config.Load(path) // A recovery needs no configuration, and compareAdvice says that nothing was compared.
@@ -144,7 +144,7 @@ func (f recoverFlags) compareDirectories(ctx context.Context, path string, r *of
 		if f.outputFile != "" {
 			fmt.Fprintln(stderr, compareAdvice)
 		}
-		return
+		return ""
 	}
 	var newer []raft.GroupID
 	older, source := 0, shellWord(location)
@@ -167,9 +167,9 @@ func (f recoverFlags) compareDirectories(ctx context.Context, path string, r *of
 	case len(newer) == 0:
 		fmt.Fprintf(stderr, "%s is not newer than the selected logs\n", location)
 	case r.IsShard():
-		fmt.Fprintf(stderr, "to keep those writes, run instead:\n  oarlock recover CONFIG --group %d --from-backup %s\n", newer[0], source)
+		instead = fmt.Sprintf("to keep those writes, run instead:\n  oarlock recover CONFIG --group %d --from-backup %s\n", newer[0], source)
 	case older == 0:
-		fmt.Fprintf(stderr, "to keep those writes, restore that source instead:\n  %s\n", restoreAdvice(r, source, false))
+		instead = fmt.Sprintf("to keep those writes, restore that source instead:\n  %s\n", restoreAdvice(r, source, false))
 	default:
 		fmt.Fprintf(stderr, "the directories are newer for %d other groups\n", older)
 		for _, group := range newer {
@@ -179,6 +179,8 @@ func (f recoverFlags) compareDirectories(ctx context.Context, path string, r *of
 			}
 		}
 	}
+	fmt.Fprint(stderr, instead)
+	return instead
 }
 
 // shellWord quotes a path for a suggested command, if that is necessary.

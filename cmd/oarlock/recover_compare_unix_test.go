@@ -3,7 +3,9 @@
 package main
 
 import (
+	"os"
 	"os/exec"
+	"path/filepath"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -30,4 +32,25 @@ func TestComparisonWithASlowSourceShowsProgress(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, source.Close())
 	n.awaitLog("/dev/stdin is not newer")
+}
+
+func TestRecoveryEndsWithTheStepsForANewerSource(t *testing.T) {
+	slowtest.Mark(t)
+	t.Parallel()
+	c := startedCluster(t, 1)
+	oarlock(t, "kv", "put", "-c", c.path, "key", "old").succeeds(t)
+	c.stop()
+	stale, newer := t.TempDir(), filepath.Join(t.TempDir(), "newer.backup")
+	require.NoError(t, os.CopyFS(stale, os.DirFS(c.dataDir(1))))
+	c.start(1)
+	oarlock(t, "kv", "put", "-c", c.path, "key", "new").succeeds(t)
+	oarlock(t, "backup", c.path, newer).succeeds(t)
+	c.stop()
+
+	result, _ := c.recoverToNewFile("--compare", newer, stale)
+	require.Contains(t, result.succeeds(t), "create a new cluster from it: oarlock init CONFIG", "scripts read this line")
+	require.Regexp(t, `lacks writes .* instead:\n.*newer\.backup'?\n$`, result.stderr)
+	result, _ = c.recoverToNewFile("--compare", newer, c.dataDir(1))
+	result.succeeds(t)
+	require.NotContains(t, result.stderr, "lacks writes")
 }
