@@ -1,18 +1,22 @@
 package oarlock_test
 
 import (
+	"io"
 	"os"
 	"regexp"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock"
+	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/node/certs"
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -50,4 +54,32 @@ func TestServersNoteDifferentRevocationsAndAuthoritiesUntilTheFilesAgree(t *test
 		testcluster.Replace(t, path+certs.RevokedSuffix, []byte("laptop\nCN=John Smith\n"))
 	}
 	testcluster.Wait(t, "the end of the notes", func() bool { return !regexp.MustCompile("differ|revoke").MatchString(notes()) })
+}
+
+func TestRevocationClosesASpareConnection(t *testing.T) {
+	slowtest.Mark(t)
+	c, cluster, authority := newListedCluster(t, 1), raft.ClusterID{7}, testcluster.NewAuthority(t)
+	server, laptop := authority.Issue("server", certs.ServerURI(cluster)), authority.Issue("laptop", "")
+	c.change = func(o *oarlock.Options) { o.Cluster, o.TLS = cluster.String(), oarlock.TLS(server) }
+	c.run(1)
+	c.requireOneHistory()
+	dial, err := config.ClientDial(config.TLS(laptop))
+	require.NoError(t, err)
+	conn, err := dial(c.ctx, c.Address(1))
+	require.NoError(t, err)
+	defer conn.Close()
+	require.NoError(t, conn.SetDeadline(time.Now().Add(30*time.Second)))
+	_, err = conn.Write(wire.AppendClientRequest(nil, &wire.ClientRequest{ID: 1, Method: wire.MethodPing}))
+	require.NoError(t, err)
+	responses := wire.NewResponseReader(conn, 0)
+	require.NoError(t, responses.Fill())
+	response, complete, err := responses.Next()
+	require.True(t, complete, err)
+	require.NoError(t, response.Err)
+	_, err = io.WriteString(conn, wire.SpareMark)
+	require.NoError(t, err)
+
+	testcluster.Replace(t, server.Authorities+certs.RevokedSuffix, []byte("laptop\n"))
+	_, err = io.ReadAll(conn)
+	require.NotErrorIs(t, err, os.ErrDeadlineExceeded)
 }
