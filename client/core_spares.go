@@ -42,6 +42,11 @@ func (c *core) isSpare(l *link) bool { return l.route == &c.spares.route }
 
 func (c *core) spareTo(address string) *link { return c.linkTo(&c.spares.route, address) }
 
+func (c *core) hasReadySpare(address string) bool {
+	l := c.spareTo(address)
+	return l != nil && l.ready
+}
+
 // ownAddress returns an address that leads only to one server, or "" if none is known. Any other may be that of a load
 // balancer, where only a new connection reaches another server.
 func (c *core) ownAddress(id uint64, members []wire.ClientAddress) string {

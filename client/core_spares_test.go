@@ -2,6 +2,7 @@ package client
 
 import (
 	"fmt"
+	"io"
 	"testing"
 	"time"
 
@@ -35,6 +36,14 @@ func TestSpareThatHasDiedUnnoticedLeavesNoOutcomeUnknown(t *testing.T) {
 	m.run(m.now + time.Second)
 	m.check(t)
 	require.NoError(t, k.err)
+}
+
+func TestIdleClientTakesASpareInsteadOfDialingARestartedLeader(t *testing.T) {
+	m := modelWithSpares(t)
+	dials := m.core.lastConnID
+	m.core.Disconnected(m.now, m.core.leaderRoute.active.id, io.EOF)
+	require.Equal(t, dials, m.core.lastConnID)
+	require.True(t, m.core.leaderRoute.active.reused)
 }
 
 func TestClientLeavesAFullServerAloneForAMinute(t *testing.T) {
