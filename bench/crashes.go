@@ -11,6 +11,8 @@ import (
 const (
 	crashesRate = 500
 	crashMargin = 100 * time.Millisecond
+	// uptimeMin exceeds the transport's BackoffMax. Peers treat an earlier end as part of a crash loop, and dial again slowly.
+	uptimeMin = 1200 * time.Millisecond
 )
 
 // crash describes one row of the table "crashes".
@@ -79,6 +81,7 @@ func (c crash) deployAll(in *trial, sites []site, running []*deployment, work fu
 func (c crash) takeRounds(all []*deployment) (longest, pause series, failedCalls int, err error) {
 	longest, pause = make(series, len(all)), make(series, len(all))
 	for range c.rounds {
+		time.Sleep(uptimeMin)
 		for i, d := range all {
 			calls, err := c.killLeader(d)
 			if err != nil {
