@@ -187,6 +187,11 @@ func (s *snapshotReader) readExpiry() int64 {
 
 // readNumber reads a big-endian number of size bytes. If tag is not 0, that tag must precede the number.
 func (s *snapshotReader) readNumber(tag byte, size int) uint64 {
+	if tag == 0 && size == 1 && len(s.unread) > 0 && s.err == nil { // A small item has five such numbers.
+		number := s.unread[0]
+		s.unread = s.unread[1:]
+		return uint64(number)
+	}
 	b := s.numberBuf[:]
 	if tag != 0 {
 		s.readFull(b[:1])

@@ -3,7 +3,6 @@ package rows
 import (
 	"bytes"
 	"iter"
-	"slices"
 	"unsafe"
 
 	"github.com/tidwall/btree"
@@ -28,7 +27,7 @@ type entry struct {
 }
 
 func newEntry(key, row []byte) entry {
-	return entry{unsafe.SliceData(slices.Concat(key, row)), uint32(len(key)), uint32(len(row))}
+	return entry{unsafe.SliceData(bytes.Join([][]byte{key, row}, nil)), uint32(len(key)), uint32(len(row))}
 }
 
 // probe returns an entry for a search, which shares the memory of key.
