@@ -20,6 +20,7 @@ import (
 // tillProgram is a release of a till.
 type tillProgram struct {
 	dropsTips  bool
+	hasTables  bool   // the sales count as rows
 	surcharge  int    // changes the command, without a new version
 	extra      string // an additional schema item
 	unstorable bool   // the till finds a problem when it writes its state after a sale
@@ -100,8 +101,13 @@ func (m *till) SetSchema(active statemachine.Schema) error {
 
 func (*till) ChangeSchema([]string) error { return nil }
 
+func (m *till) DeclaresTables() bool { return m.hasTables }
+
 func (m *till) Inspect() statemachine.Inspection {
 	found := statemachine.Inspection{AttributeHash: m.attributes}
+	if m.hasTables {
+		found.FieldHashes = map[string]uint64{"sales": uint64(m.state.Sales)}
+	}
 	if m.dropsTips && slices.Contains(m.active, "tips") {
 		found.Dropped = []string{"tips"}
 	}

@@ -119,6 +119,19 @@ func upgradeBlockers(active wire.Rules, programs []memberProgram) (blockers []Up
 	return blockers
 }
 
+// removalBlockers returns the members that may need the previous program to rebuild their rows, if next removes a schema
+// item. After the removal, that program could no longer run (design/upgrades.md#the-way-back).
+func removalBlockers(active, next wire.Rules, programs []memberProgram) (blockers []UpgradeBlocker) {
+	isRemoved := func(item string) bool { return !hasItem(next.Schema, item) }
+	for _, p := range programs {
+		if p.report != nil && p.report.Doubted && slices.ContainsFunc(active.Schema, isRemoved) {
+			reason := "its replay differs from the previous program's, or is still being compared: `oarlock status` shows a difference"
+			blockers = append(blockers, UpgradeBlocker{Server: p.id, Reason: reason})
+		}
+	}
+	return blockers
+}
+
 // describeBlockers returns the blockers as one line of text.
 func describeBlockers(blockers []UpgradeBlocker) string {
 	texts := make([]string, len(blockers))

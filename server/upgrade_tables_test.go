@@ -2,12 +2,15 @@ package server_test
 
 import (
 	"errors"
+	"math/rand/v2"
 	"slices"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/slowtest"
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/statemachine"
@@ -66,6 +69,63 @@ func TestCommandsForTablesAreRejectedOnlyIfNoFirstSchemaCanCome(t *testing.T) {
 			require.ErrorContains(t, err, "waits for its first schema")
 			time.Sleep(30 * time.Second) // virtual
 			c.propose("late")
+		})
+	}
+}
+
+// restartTogether kills the given members, closes the others, and then starts a program on all.
+func (c *tills) restartTogether(killed []*member, program tillProgram) {
+	for _, m := range c.members {
+		if slices.Contains(killed, m) {
+			m.stopBy(byKill)
+		} else {
+			m.stopBy(byClose)
+		}
+		c.programs[m.id] = program
+	}
+	for _, m := range c.members {
+		m.start()
+	}
+	time.Sleep(time.Minute)
+}
+
+// The faulty release is like one that replays a move into a table without the map: its commands add no rows.
+func TestRemovalWaitsExactlyWhileAReplayHasLostRows(t *testing.T) {
+	slowtest.Mark(t)
+	random := rand.New(rand.NewPCG(testcluster.Seed(t), 0))
+	for round := range 18 {
+		inBubble(t, func(t *testing.T) {
+			c := startTills(t, 1+round/6, 1+random.Uint64N(2), longLog)
+			previous := tillProgram{hasTables: true}
+			c.restartTogether(nil, previous)
+			c.sell(1 + random.IntN(3))
+			c.check(server.CheckNow)
+			time.Sleep(time.Second)
+
+			next := tillProgram{hasTables: true, dropsTips: true, slowness: time.Duration(random.IntN(2)) * time.Second}
+			killed := c.members[random.IntN(len(c.members)):]
+			if isFaulty := round%3 > 0; isFaulty {
+				faulty := next
+				faulty.surcharge = -1
+				c.restartTogether(killed, faulty)
+				status := c.mustUpgrade(server.UpgradeShow)
+				require.Equal(t, 2, status.SchemaItems, "round %d", round)
+				require.GreaterOrEqual(t, len(status.Blockers), len(killed))
+			}
+			if acceptsLoss := round%3 == 2; acceptsLoss {
+				c.check(server.CheckDismiss)
+				time.Sleep(time.Minute)
+			} else {
+				for _, program := range []tillProgram{previous, next} {
+					c.restartTogether(killed, program)
+					for _, m := range c.members {
+						c.requireAllSales(m)
+					}
+				}
+			}
+			status := c.mustUpgrade(server.UpgradeShow)
+			require.Equal(t, 1, status.SchemaItems, "round %d", round)
+			require.Empty(t, status.Blockers)
 		})
 	}
 }
