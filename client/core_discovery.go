@@ -137,8 +137,12 @@ func (c *core) searchMember() { c.searchDials, c.refreshDue = len(c.addresses), 
 // servers that accept and then drop this client are not dialed in a loop.
 func (c *core) scheduleRefreshAfterLoss(l *link) {
 	c.followDirectory()
+	hasLasted := l.ready && c.now-l.openedAt >= refreshIntervalMin
 	switch {
-	case l.ready && c.now-l.openedAt >= refreshIntervalMin:
+	case hasLasted && c.hasAnyReadySpare(): // Members remain, and a crowd that asked them at once would delay its own calls.
+		c.refreshInterval, c.searchDials = refreshIntervalMin, len(c.addresses)
+		c.refreshDue = min(c.refreshDue, c.now+c.jitter(refreshIntervalMin))
+	case hasLasted:
 		c.refreshInterval = refreshIntervalMin
 		c.searchMember()
 	case c.searchDials > 0:

@@ -14,8 +14,10 @@ import (
 // a new connection. So a change of leader needs no TLS handshake (design/clients.md#spare-connections).
 
 const (
-	// spareDialInterval spreads the handshakes of a crowd. The first spare is dialed this long after the first result.
-	spareDialInterval = 5 * time.Second
+	// firstSpareDelay follows the first result, so that a short-lived client opens no spare.
+	firstSpareDelay = 5 * time.Second
+	// spareDialInterval spreads the handshakes of a crowd over the 10 s that an operator leaves between two restarts.
+	spareDialInterval = 8 * time.Second
 	// spareCheckInterval is below the usual idle timeouts of proxies.
 	spareCheckInterval = 30 * time.Second
 	// An address is left alone for sparePauseStep longer after each lost spare, and for sparePauseMax after a refusal.
@@ -46,6 +48,8 @@ func (c *core) hasReadySpare(address string) bool {
 	l := c.spareTo(address)
 	return l != nil && l.ready
 }
+
+func (c *core) hasAnyReadySpare() bool { return slices.ContainsFunc(c.addresses, c.hasReadySpare) }
 
 // ownAddress returns an address that leads only to one server, or "" if none is known. Any other may be that of a load
 // balancer, where only a new connection reaches another server.
@@ -154,13 +158,12 @@ func (c *core) updateSpares(hello *wire.ClientHello) {
 	if c.spares.dialAt == 0 || c.now < c.spares.dialAt {
 		return
 	}
-	c.scheduleSpareDial() // Also without a dial, or all clients would dial a restarted server at their next refresh.
+	// Do this also without a dial, or all clients would dial a restarted server at their next refresh.
+	c.spares.dialAt = c.now + c.jitter(spareDialInterval)
 	if len(missing) > 0 {
 		c.openLink(&c.spares.route, missing[c.random.IntN(len(missing))])
 	}
 }
-
-func (c *core) scheduleSpareDial() { c.spares.dialAt = c.now + c.jitter(spareDialInterval) }
 
 // redialRound counts the intervals that the route has spent on retries since its last success.
 func (r *route) redialRound() int { return int(r.retriedFor / redialInterval) }

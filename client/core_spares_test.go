@@ -40,9 +40,9 @@ func TestSpareThatHasDiedUnnoticedLeavesNoOutcomeUnknown(t *testing.T) {
 
 func TestIdleClientTakesASpareInsteadOfDialingARestartedLeader(t *testing.T) {
 	m := modelWithSpares(t)
-	dials := m.core.lastConnID
 	m.core.Disconnected(m.now, m.core.leaderRoute.active.id, io.EOF)
-	require.Equal(t, dials, m.core.lastConnID)
+	require.Nil(t, m.core.leaderRoute.active, "the clients of a crowd must not all ask at once")
+	m.run(m.now + refreshIntervalMin)
 	require.True(t, m.core.leaderRoute.active.reused)
 }
 
