@@ -103,6 +103,7 @@ func TestFailedSaveStopsEveryGroupOfTheStore(t *testing.T) {
 		<-s.Done()
 		require.ErrorIs(t, s.GroupErr(group), errDisk)
 		require.ErrorIs(t, s.GroupErr(2), errDisk)
+		require.EqualError(t, s.GroupErr(2), s.GroupErr(group).Error(), "a host prints equal errors once")
 	})
 }
 

@@ -70,7 +70,7 @@ func (w *logWriter) run() {
 		w.prefetchSaved()
 		for i := range w.jobs {
 			w.jobs[i].group.savesPending.Add(-1)
-			w.jobs[i].job.Finish(failed)
+			w.jobs[i].job.err = failed // Groups without a save get the same error, so a host can report it once.
 			w.jobs[i].lazy = lazyKinds(w.jobs[i].job)
 			w.jobs[i].group.inbox.addFinishedJob(w.jobs[i].job)
 		}

@@ -71,12 +71,17 @@ func (j *saveJob) Update() persistentlog.Update { return j.update }
 func (j *saveJob) Bytes() int { return j.bytes }
 
 // Finish records the result of the PersistentLog.Save call that included this job's update.
-func (j *saveJob) Finish(err error) { j.err = err }
+func (j *saveJob) Finish(err error) {
+	if err != nil {
+		err = fmt.Errorf("save: %w", err)
+	}
+	j.err = err
+}
 
 // Step implements job.
 func (j *saveJob) Step() bool {
 	defer panics.Recover(func() string { return "save" }, &j.err)
-	j.err = j.log.Save([]persistentlog.Update{j.update})
+	j.Finish(j.log.Save([]persistentlog.Update{j.update}))
 	return true
 }
 
@@ -184,7 +189,7 @@ func (q *saveQueue) startJob(a *raft.Actions) {
 func (q *saveQueue) finishJob(now time.Duration, j *saveJob) {
 	r := q.r
 	if j.err != nil {
-		r.failStore(fmt.Errorf("save: %w", j.err))
+		r.failStore(j.err)
 		return
 	}
 	r.batching.recordSave(now - j.queuedAt)
