@@ -169,9 +169,15 @@ func (c *contradictions) problemName(p peerTerm) string {
 	return fmt.Sprintf("group %d contradiction %s", c.r.group.ID, p.member.Store)
 }
 
-// turn ends the disputes with silent runs, and the reports about stores that have left the group.
+// turn ends the disputes with silent runs, and the reports about stores that have left the group. It also asks
+// disputed leaders again, because one may commit after its answer, and then go quiet.
 func (c *contradictions) turn(now time.Duration) {
 	c.endDisputes(now)
+	for i := range c.disputes {
+		if d := &c.disputes[i]; now >= d.askAt+c.r.timeoutMax() {
+			c.ask(d)
+		}
+	}
 	c.ignored = slices.DeleteFunc(c.ignored, func(p peerTerm) bool {
 		_, member := c.r.membership.Find(p.member.ID, p.member.Store)
 		if !member {
@@ -195,7 +201,8 @@ func (c *contradictions) endDisputes(at time.Duration) {
 func (c *contradictions) deadline() time.Duration {
 	at := raft.Never
 	for i := range c.disputes {
-		at = min(at, c.disputes[i].heardAt+c.r.identity.conflictLifetime())
+		d := &c.disputes[i]
+		at = min(at, d.heardAt+c.r.identity.conflictLifetime(), d.askAt+c.r.timeoutMax())
 	}
 	return at
 }

@@ -39,3 +39,9 @@ func TestSuspendedReplicaAsksAQuietLeaderAgain(t *testing.T) {
 	require.Nil(t, w.failure)
 	require.NotZero(t, w.counts.situations[sawContradiction])
 }
+
+// In this seed, the majority's leader answers a dispute just before its first commit, and then goes quiet.
+func TestAbandonedHistoryStopsEvenIfTheLeaderGoesQuiet(t *testing.T) {
+	slowtest.Mark(t)
+	require.Nil(t, Run(NewPlan(93812227701174), RunOptions{}).Failure)
+}
