@@ -48,7 +48,7 @@ round() {
 		# shellcheck disable=SC2046
 		check $(echo "$found" | sed 's|[^/]*=.*||; s|^|./|' | sort -u) -run "$tests" && (cd hashicorp && check ./...)
 		;;
-	tables) OARLOCK_SEED=$seed check ./test/tables -run 'PlainMaps|EqualHashes|FailingDisk|DamagedRows' -histories=100 ;;
+	tables) OARLOCK_SEED=$seed check ./test/tables -run 'PlainMaps|EqualHashes|FailingDisk|DamagedRows|MovedRows' -histories=100 ;;
 	edits) OARLOCK_SEED=$seed check ./test/edits -edits.series=6 -edits.rollouts=6 ;;
 	python) releases "not a_known_bug" ;;
 	python-bugs) releases a_known_bug ;;

@@ -294,6 +294,7 @@ func (c *stateChecks) recordObservation(own *ownCheck, o apply.Observation) {
 	own.membership = c.r.withoutWitnesses(o.Membership)
 	report.Hashed, report.StateHash, report.Declared = o.Hashed, o.Hash, o.Declared
 	report.AttributeHash = o.AttributeHash
+	c.r.replay.rows.addToReport(own, o)
 	if own.request.Action != "" {
 		report.Unchecked = unhashedNotes(c.r.applier.Inspection().Unhashed)
 		if c.r.replay.peers.stage == peersMissing {
@@ -365,6 +366,7 @@ func (c *stateChecks) conclude(check *wire.CheckRequest) {
 	if c.r.inspection.isLayer {
 		c.r.inspection.compareAttributes(report, check.Reports)
 	}
+	c.r.replay.rows.conclude(check, report)
 	c.r.replay.peers.conclude(check, report, own.membership.Voters)
 	c.r.quarantine.applyVerdict(compare.VerdictFor(report, check.Reports, own.membership), check.Index)
 }

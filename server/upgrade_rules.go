@@ -125,7 +125,8 @@ func removalBlockers(active, next wire.Rules, programs []memberProgram) (blocker
 	isRemoved := func(item string) bool { return !hasItem(next.Schema, item) }
 	for _, p := range programs {
 		if p.report != nil && p.report.Doubted && slices.ContainsFunc(active.Schema, isRemoved) {
-			reason := "its replay differs from the previous program's, or is still being compared: `oarlock status` shows a difference"
+			reason := "its replay differs from the previous program's or is not confirmed, so it may lack rows: if this lasts, start the " +
+				"previous program and run `oarlock snapshot` before this release, or accept the state with `oarlock verify --dismiss`"
 			blockers = append(blockers, UpgradeBlocker{Server: p.id, Reason: reason})
 		}
 	}
