@@ -80,9 +80,11 @@ func (w *world) missLogs() {
 			w.formatStrayLog(s)
 		}
 		c.noBootstrap = true
-		// On a log, the server opens its database and its records, which renames some files.
+		// On a log, the server opens its database and its records, which renames some files. It also creates the working
+		// space of its tables anew, as at every start.
 		w.startWithoutLogs(listed, func(path string) bool {
-			return strings.HasSuffix(path, ".snapshot") || strings.Contains(path, "marker.format-version")
+			isDatabase := strings.Contains(path, "marker.format-version") && !strings.Contains(path, "/oarlock-rows.tmp/")
+			return strings.HasSuffix(path, ".snapshot") || isDatabase
 		})
 	}
 	c.noBootstrap = noBootstrap
