@@ -141,3 +141,7 @@ func (n *Node) AwaitsAcknowledgement() bool {
 // SetStorageHung tells the Node whether another group's write to the shared log is stuck. If so, the Node acts as if its
 // own write were stuck.
 func (n *Node) SetStorageHung(hung bool) { n.saves.othersHung = hung }
+
+// SetStorageProgress tells the Node when the shared log has last completed a write of any group. The time that the Node's
+// own write has waited behind those does not count as a hang.
+func (n *Node) SetStorageProgress(at time.Duration) { n.saves.othersProgressedAt = at }

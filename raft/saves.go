@@ -15,6 +15,8 @@ type saveTracker struct {
 	pending    []pendingSave
 	// progressedAt is when a save last completed, or when a save was issued while none was pending.
 	progressedAt time.Duration
+	// othersProgressedAt is when the shared log last completed a write of any group.
+	othersProgressedAt time.Duration
 	// pauseGraceUsed is true if progressedAt was reset because the process had been paused, and there has been no progress since.
 	pauseGraceUsed bool
 	hardStateSeq   SaveSeq // hardStateSeq is the save that contains the current hard state.

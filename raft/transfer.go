@@ -421,5 +421,5 @@ func (n *Node) handleTransferRequest(now time.Duration, m *Message) {
 // group's write is stuck.
 func (n *Node) isStorageHung() bool {
 	s := &n.saves
-	return s.othersHung || s.lastIssued > s.lastCompleted && n.clock.now-s.progressedAt >= n.timeoutMax()
+	return s.othersHung || s.lastIssued > s.lastCompleted && n.clock.now-max(s.progressedAt, s.othersProgressedAt) >= n.timeoutMax()
 }

@@ -443,3 +443,15 @@ func TestTransferWaitsBrieflyForTheLastEntriesToCommit(t *testing.T) {
 		})
 	}
 }
+
+func TestWriteThatWaitsBehindOtherGroupsIsNotHung(t *testing.T) {
+	p := startScripted(t, 3, nil, nil)
+	p.becomeLeader(2, 3)
+	writeTime := p.h.node.config.ElectionTimeoutMax * 2 / 3
+	hangDiskFor(p, writeTime, 2, 3)
+	p.h.node.SetStorageProgress(p.now)
+	for _, want := range []bool{false, true} {
+		p.respondFor(writeTime, 2, 3)
+		require.Equal(t, want, p.h.node.Status().StorageHung)
+	}
+}

@@ -125,7 +125,12 @@ func Open(o Options) (*Server, error) {
 	}
 	s.scheduler = newScheduler(workers)
 	s.deadlines = newDeadlineTimer(s.clock)
-	s.writer = newLogWriter(s.options.Log, s.clock, &s.shared.latency.disk, s.watchUnreadable(), s.stopAfterStoreFailure)
+	checkUnreadable := s.watchUnreadable()
+	saved := func(now time.Duration) {
+		s.shared.savedAt.Store(int64(now))
+		checkUnreadable()
+	}
+	s.writer = newLogWriter(s.options.Log, s.clock, &s.shared.latency.disk, saved, s.stopAfterStoreFailure)
 	shared.OnWake(s.wakeGroup)
 	s.wrapLoggers()
 	s.reserved = make(map[raft.GroupID]bool)

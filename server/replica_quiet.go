@@ -58,6 +58,7 @@ func (q *quietMode) beginTurn(now time.Duration, in *inputs) {
 		q.shareWindows()
 	}
 	r.node.SetStorageHung(table.DiskHung())
+	r.node.SetStorageProgress(time.Duration(r.shared.savedAt.Load()))
 	q.busy = in.busy && table.Active()
 	r.node.SetBusy(q.busy)
 	q.born = q.born || r.node.Bootstrap().Complete

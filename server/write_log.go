@@ -14,8 +14,8 @@ import (
 // them durable with one call and one sync. Saves that arrive while the disk is busy form the next batch.
 type logWriter struct {
 	log          persistentlog.PersistentLog
-	onSaved      func()      // called after each successful save
-	onFailure    func(error) // called for the first failed save; no later save is attempted
+	onSaved      func(now time.Duration) // called after each successful save
+	onFailure    func(error)             // called for the first failed save; no later save is attempted
 	mu           sync.Mutex
 	nonEmpty     *sync.Cond
 	queuedGroups []*group // the groups that have queued saves, each listed once
@@ -44,7 +44,7 @@ type savedJob struct {
 	lazy  uint32 // the result of lazyKinds for job
 }
 
-func newLogWriter(log persistentlog.PersistentLog, clock Clock, took *histogram, saved func(), fail func(error)) *logWriter {
+func newLogWriter(log persistentlog.PersistentLog, clock Clock, took *histogram, saved func(time.Duration), fail func(error)) *logWriter {
 	w := &logWriter{log: log, clock: clock, saveLatency: took, onSaved: saved, onFailure: fail, done: make(chan struct{})}
 	w.nonEmpty = sync.NewCond(&w.mu)
 	go w.run()
@@ -134,7 +134,7 @@ func (w *logWriter) save() (err error) {
 		took := w.clock.Now() - began
 		w.saveLatency.add(took)
 		w.lastSaves[w.calls.Load()%uint64(len(w.lastSaves))].Store(int64(took))
-		w.onSaved()
+		w.onSaved(began + took)
 		w.calls.Add(1)
 		w.saves.Add(uint64(len(w.jobs)))
 	} else {
