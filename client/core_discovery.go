@@ -177,7 +177,7 @@ func (c *core) resolveHint(hint *wire.NotLeaderError) (address string) {
 
 // isUnreachable reports whether an address has failed recently, or a connection attempt to it is taking long.
 func (c *core) isUnreachable(address string) bool {
-	if at, failed := c.failedAt[address]; failed && c.now < at+failureMemory {
+	if c.hasFailedRecently(address) {
 		return true
 	}
 	for _, l := range c.links {
@@ -186,6 +186,11 @@ func (c *core) isUnreachable(address string) bool {
 		}
 	}
 	return false
+}
+
+func (c *core) hasFailedRecently(address string) bool {
+	at, failed := c.failedAt[address]
+	return failed && c.now < at+failureMemory
 }
 
 // markUnreachable records that an address could not be reached. The server may have moved, so the client adds the

@@ -209,6 +209,7 @@ func (c *core) renewSessions(l *link) {
 func (c *core) handleKeepAlive(l *link, session uint64, sent time.Duration, err error) {
 	switch {
 	case err == nil:
+		l.route.refusals = refusals{}
 		if s := c.findSession(session); s != nil {
 			s.usedAt = max(s.usedAt, sent)
 		}

@@ -48,6 +48,7 @@ type model struct {
 	calls []*modelCall
 	log   modelLog
 
+	dialTime      [4]time.Duration // how much longer than usual a dial of each server takes
 	frozenUntil   [4]time.Duration // when each server resumes
 	frozenHangups int              // how often the client closed a connection to a frozen server
 
@@ -74,7 +75,8 @@ type modelFaults struct {
 	laggingAnswersBusy bool    // such a follower answers ErrBusy to everything, as version 0.2.0 does
 	responseBytesMax   int     // the client's limit; 0 means none
 
-	spareServers int // how many servers are announced for spare connections
+	spareServers    int  // how many servers are announced for spare connections
+	onlyLeaderHosts bool // the other servers answer ErrNoGroup
 
 	finalized   bool    // session ids are random, so the client may have several sessions
 	blocking    float64 // a proposal comes from a blocked caller, who may use a loan
@@ -265,7 +267,7 @@ func (m *model) dial(d dial) {
 	m.addTrace("dial %d %s", d.Conn, d.Address)
 	conn := &modelConn{id: d.Conn, server: server, lent: map[uint32]*loanCall{}}
 	m.conns[d.Conn] = conn
-	m.scheduleAfter(m.randomDelay(), func() {
+	m.scheduleAfter(m.dialTime[server]+m.randomDelay(), func() {
 		if m.chance(m.faults.connectionLoss) {
 			m.core.Disconnected(m.now, conn.id, errors.New("connection refused"))
 		} else {
@@ -397,6 +399,10 @@ func (m *model) refuse(conn *modelConn, id uint32, err error) {
 }
 
 func (m *model) serve(conn *modelConn, r wire.ClientRequest) {
+	if m.faults.onlyLeaderHosts && conn.server != m.leader && r.Method != wire.MethodHello && r.Method != wire.MethodPing {
+		m.refuse(conn, r.ID, wire.ErrNoGroup)
+		return
+	}
 	switch r.Method {
 	case wire.MethodHello:
 		raw, err := wire.AppendClientValue(nil, r.ID, m.announceSpares(wire.ClientHello{Version: 1, Cluster: bytes.Repeat([]byte{7}, 16), Server: uint64(conn.server), CommandBytesMax: 1000, Indexes: !m.faults.oldServers}))

@@ -1,0 +1,55 @@
+package client
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"pgregory.net/rapid"
+)
+
+// modelWithOneHost returns a model in which only the leader hosts the group. Its client is new, or has all its spares.
+func modelWithOneHost(t *rapid.T, sessionless bool) *model {
+	m := newModel(rapid.Uint64().Draw(t, "seed"), modelFaults{
+		spareServers: rapid.IntRange(0, 3).Draw(t, "spares"),
+		readAny:      rapid.Bool().Draw(t, "read any"),
+		sessionless:  sessionless,
+	})
+	if rapid.Bool().Draw(t, "has worked before") {
+		m.start(OpPropose, 1)
+		m.run(40 * time.Second)
+	}
+	m.faults.onlyLeaderHosts = true
+	for server := 1; server <= m.servers; server++ {
+		m.dialTime[server] = rapid.SampledFrom([]time.Duration{0, 300 * time.Millisecond, 2 * time.Second}).Draw(t, "dial time")
+	}
+	return m
+}
+
+func TestClientFindsTheOnlyServerThatHostsItsGroup(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		m := modelWithOneHost(t, rapid.Bool().Draw(t, "sessionless"))
+		for range 3 {
+			m.leader = rapid.IntRange(1, m.servers).Draw(t, "host")
+			k := m.start(rapid.SampledFrom([]Op{OpPropose, OpQuery}).Draw(t, "op"), 1)
+			m.run(m.now + 5*time.Second)
+			require.NoError(t, k.err)
+			m.check(t)
+		}
+	})
+}
+
+func TestMissingGroupIsReportedAlsoIfAServerNeverAnswers(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		m := modelWithOneHost(t, true) // A call that is always in flight behind a refused keep-alive ends only at its deadline.
+		m.leader = 0
+		silent := rapid.IntRange(0, m.servers).Draw(t, "silent server")
+		m.frozenUntil[silent] = time.Hour
+		if rapid.Bool().Draw(t, "accepts no connection") {
+			m.dialTime[silent] = time.Hour
+		}
+		k := m.start(OpQuery, 1)
+		m.run(m.now + 20*time.Second)
+		require.ErrorIs(t, k.err, ErrNoGroup)
+	})
+}
