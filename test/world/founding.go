@@ -76,7 +76,7 @@ func (w *world) found(first state) {
 	}
 	w.awaitMembership(c.servers...)
 	w.checkOneHistory()
-	c.noBootstrap = c.way == fromList && w.oneIn(3)
+	c.noBootstrap = c.way == fromList && (w.oneIn(3) || c.noBootstrap) // With a placed backup, the servers may already run with it.
 }
 
 // startAllButOne starts the servers that must still wait. Sometimes all have run before, with options that forbid a start.
