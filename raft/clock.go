@@ -217,6 +217,8 @@ func (n *Node) Tick(now time.Duration) {
 	case now < n.electionDueAt():
 	case now < n.election.timerEnd():
 		n.campaignEarly(now)
+	case n.role == RoleCandidate && n.saves.pendingSeq(n.saves.hardStateSeq) != 0:
+		n.restartElectionTimer(now) // Its requests have not left yet, and a new vote would only wait behind this one.
 	case n.canCampaign():
 		if !n.delayCampaignIfBehind(now) {
 			n.startPreVote(now)

@@ -434,3 +434,17 @@ func TestStateMachineOnASlowDiskIsNotHung(t *testing.T) {
 		require.Equal(t, want, hangs)
 	}
 }
+
+func TestCandidateWaitsForTheSaveOfItsOwnVote(t *testing.T) {
+	for seed := range uint64(20) {
+		c := newCluster(t, seed)
+		c.timing.diskDelay = [2]time.Duration{time.Second, 3 * time.Second}
+		c.addHosts(1, 0, nil)
+		c.presetBootstrap()
+		c.startAll()
+		node := c.host(1).node
+		c.runUntil(time.Minute, "the server campaigns", func() bool { return node.role == RoleCandidate })
+		term := node.hardState.Term
+		require.Equal(t, term, c.awaitLeader(time.Minute).node.hardState.Term, "seed %d", seed)
+	}
+}
