@@ -7,6 +7,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -142,6 +143,7 @@ func TestRestoringVoterHasANote(t *testing.T) {
 		time.Sleep(time.Second)
 		require.Regexp(t, "still restoring", c.Server(follower).Status().Notes)
 		require.NoError(t, c.Settle(t.Context()))
+		synctest.Wait() // Settle can see the restored index just before the job returns.
 		require.Empty(t, c.Server(follower).Status().Notes)
 	})
 }
