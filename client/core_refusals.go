@@ -11,6 +11,7 @@ type refusals struct {
 	count       int      // one server may count several times
 	callsBefore uint64   // the arrivalNumber of the last call that started before the series
 	tried       []string // the addresses that have refused or failed during the series
+	noGroup     error    // the refusal that only waits for an untried server; a call gets it if its deadline comes first
 }
 
 func (s *refusals) noteTried(address string) {
@@ -42,6 +43,7 @@ func (c *core) handlePermanentRefusal(l *link, why error) {
 		r.refusals = refusals{}
 	case wire.CodeOf(why) == wire.CodeNoGroup && slices.ContainsFunc(c.addresses, func(a string) bool { return c.isUntried(r, a) }):
 		// Servers with an open connection can refuse many times during one dial of the server that hosts the group.
+		r.refusals.noGroup = why
 	default:
 		r.refusals = refusals{}
 		c.failQueuedCalls(r, why)

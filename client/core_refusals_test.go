@@ -1,6 +1,7 @@
 package client
 
 import (
+	"context"
 	"testing"
 	"time"
 
@@ -51,5 +52,21 @@ func TestMissingGroupIsReportedAlsoIfAServerNeverAnswers(t *testing.T) {
 		k := m.start(OpQuery, 1)
 		m.run(m.now + 20*time.Second)
 		require.ErrorIs(t, k.err, ErrNoGroup)
+	})
+}
+
+func TestMissingGroupIsReportedAtADeadlineBeforeTheEndOfAHungDial(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		m := newModel(rapid.Uint64().Draw(t, "seed"), modelFaults{sessionless: rapid.Bool().Draw(t, "sessionless"), onlyLeaderHosts: true})
+		m.leader = 0
+		m.dialTime[rapid.IntRange(1, m.servers).Draw(t, "hung server")] = time.Hour
+		k := m.start(rapid.SampledFrom([]Op{OpPropose, OpQuery}).Draw(t, "op"), 1)
+		m.scheduleAfter(time.Duration(rapid.IntRange(1500, 2900).Draw(t, "deadline"))*time.Millisecond, func() {
+			m.core.Cancel(m.now, k.handle, context.DeadlineExceeded)
+			m.performActions()
+		})
+		m.run(m.now + 3*time.Second)
+		require.ErrorIs(t, k.err, ErrNoGroup)
+		require.NotErrorIs(t, k.err, ErrNotSent, "C and Python would report only that error")
 	})
 }
