@@ -37,6 +37,30 @@ type Readiness struct {
 	compared *sync.Map // from a group whose builds differ to whether a new state check has succeeded
 	// patientUntil is when Wait stops waiting for links that are too new to count in the verdict.
 	patientUntil time.Time
+	passes       groupPasses
+}
+
+// groupPasses holds the times of the checks that each group has passed.
+type groupPasses map[raft.GroupID]struct{ firstEnded, latestBegan time.Time }
+
+// add records that a group has passed a check which has just ended.
+func (p groupPasses) add(group raft.GroupID, began time.Time) {
+	times, known := p[group]
+	if !known {
+		times.firstEnded = time.Now()
+	}
+	times.latestBegan = began
+	p[group] = times
+}
+
+// allPassedTwice reports whether each group has passed two checks with at least the given time between them.
+func (p groupPasses) allPassedTwice(gap time.Duration) bool {
+	for _, times := range p {
+		if times.latestBegan.Sub(times.firstEnded) < gap {
+			return false
+		}
+	}
+	return len(p) > 0
 }
 
 // notReadyError says why a server is not ready yet.
@@ -46,6 +70,7 @@ type notReadyError struct {
 	reason    string
 	detail    string // appended to reason; if only detail changes, Wait does not report it again
 	permanent bool   // waiting does not help
+	lagging   bool   // the server runs and is healthy, but has not executed the newest entries yet
 }
 
 func (n *notReadyError) Error() string {
@@ -62,24 +87,36 @@ func (n *notReadyError) Error() string {
 // waitQuietTime is how long Wait stays silent before it reports what it is waiting for.
 const waitQuietTime = 2 * time.Second
 
-// Wait waits until all servers are ready in two checks that are an election timeout apart. One check is not
+// Wait waits until all servers are ready in two checks that are at least an election timeout apart. One check is not
 // enough, because a process that has just received SIGTERM keeps answering for a moment.
 func (r Readiness) Wait(ctx context.Context) ([]ReadyMember, error) {
-	began := time.Now()
-	r.checked, r.compared, r.patientUntil = new(sync.Map), new(sync.Map), began.Add(r.Timeout/2)
+	r.checked, r.compared, r.patientUntil = new(sync.Map), new(sync.Map), time.Now().Add(r.Timeout/2)
+	r.passes = make(groupPasses)
+	return r.awaitTwoChecks(ctx, func() ([]ReadyMember, *notReadyError) {
+		r.Follow(ctx, true) // A server announces its client address only once it runs.
+		return r.checkAllGroups(ctx)
+	})
+}
+
+// awaitTwoChecks repeats a check until all groups pass it together, and each has passed it before. A failure cancels the
+// earlier passes, unless a server only lags: if a state machine has slow calls, some replica often does.
+func (r Readiness) awaitTwoChecks(ctx context.Context, check func() ([]ReadyMember, *notReadyError)) ([]ReadyMember, error) {
+	began, gap := time.Now(), r.Config.Timing.ElectionTimeoutMax
 	var printed notReadyError
 	var last *notReadyError
 	for confirmed := false; ; {
-		r.Follow(ctx, true) // A server announces its client address only once it runs.
-		ready, why := r.checkAllGroups(ctx)
+		ready, why := check()
 		if why == nil {
-			if confirmed || !clock.Sleep(ctx, r.Config.Timing.ElectionTimeoutMax) && errors.Is(ctx.Err(), context.DeadlineExceeded) {
+			if confirmed || r.passes.allPassedTwice(gap) || !clock.Sleep(ctx, gap) && errors.Is(ctx.Err(), context.DeadlineExceeded) {
 				return ready, nil
 			}
-			confirmed = true
+			confirmed, last = true, nil
 			continue
 		}
 		confirmed = false
+		if !why.lagging {
+			clear(r.passes)
+		}
 		switch {
 		case why.permanent:
 			return nil, why
@@ -138,6 +175,7 @@ func (r Readiness) checkAllGroups(ctx context.Context) ([]ReadyMember, *notReady
 	nameGroups := !slices.Equal(groups, []raft.GroupID{raft.DefaultGroup})
 	results, reasons := make([][]ReadyMember, len(groups)), make([]*notReadyError, len(groups))
 	var failed atomic.Bool // Stop at the first group that is not ready: each further one could take an election timeout.
+	began := time.Now()
 	var proven map[raft.GroupID][]ReadyMember
 	if len(groups) > health.GroupsListedMax || shards != nil {
 		proven = r.readyByStatus(ctx, required)
@@ -150,6 +188,14 @@ func (r Readiness) checkAllGroups(ctx context.Context) ([]ReadyMember, *notReady
 			failed.Store(true)
 		}
 	})
+	for i, group := range groups {
+		switch why := reasons[i]; {
+		case why == nil && results[i] != nil:
+			r.passes.add(group, began)
+		case why != nil && !why.lagging: // The caller may see only the lag of another group.
+			delete(r.passes, group)
+		}
+	}
 	var ready []ReadyMember
 	for i, group := range groups {
 		if why := reasons[i]; why != nil {
@@ -320,7 +366,9 @@ func (r Readiness) checkMember(ctx context.Context, at *LeaderReport, m raft.Mem
 				brokenLinks: status.BrokenLinks,
 			}, nil
 		case time.Since(began) > max(r.Config.Timing.ElectionTimeoutMax, at.Group.RaisedTimeout) || ctx.Err() != nil:
-			return notReady("is still executing its log", ": it is at entry %d, and the leader has committed entry %d", group.Applied, at.Group.Commit)
+			_, why := notReady("is still executing its log", ": it is at entry %d, and the leader has committed entry %d", group.Applied, at.Group.Commit)
+			why.lagging = true
+			return one, why
 		}
 	}
 }
