@@ -24,16 +24,21 @@ type LeaderReport struct {
 	fromList      bool // the leader was started from a list, so no file need have all members
 }
 
+var errNoLongerLeader = errors.New("the server is no longer the leader")
+
 // AskLeader finds the leader and asks it for the members, which confirms its leadership. If that fails, it returns the
 // other members' answers with the error. If since is not zero, AskLeader waits until every member has answered the
 // leader after that moment, so that a server which has just died is not reported as running.
 func (c Cluster) AskLeader(ctx context.Context, group raft.GroupID, waitMax time.Duration, since time.Time) (at LeaderReport, o *LeaderSearch, err error) {
-	for began := time.Now(); ; {
+	for began, extended := time.Now(), false; ; {
 		if o, err = c.FindLeader(ctx, group, waitMax-time.Since(began)); err != nil {
 			return at, o, err
 		}
 		if at, err = c.queryLeader(ctx, group, o.Leader, since); err == nil {
 			return at, o, nil
+		}
+		if errors.Is(err, errNoLongerLeader) && !extended { // The old leader's slow answer may have used up the time for its successor.
+			began, extended = time.Now(), true
 		}
 		if time.Since(began) >= waitMax || ctx.Err() != nil {
 			return at, o, fmt.Errorf("server %d reports itself as leader but did not confirm it: %w", o.Leader.ID, err)
@@ -63,7 +68,7 @@ func (c Cluster) queryLeader(ctx context.Context, group raft.GroupID, leader *An
 			return at, err
 		}
 		if at.Group, _ = FindGroup(at.Status, group); at.Group.Role != raft.RoleLeader.String() {
-			return at, errors.New("the server is no longer the leader")
+			return at, errNoLongerLeader
 		}
 		at.recentSilence = asked.Sub(since)
 		// A live follower answers every heartbeat, so waiting for one election timeout is enough.

@@ -1,11 +1,14 @@
 package inspect
 
 import (
+	"bytes"
 	"context"
 	"net"
+	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/config"
@@ -18,14 +21,14 @@ import (
 	"github.com/oarlock/oarlock/transport/memnet"
 )
 
-// distantConn delays each request by a round trip.
-type distantConn struct {
+// watchedConn calls a function before it sends a request.
+type watchedConn struct {
 	net.Conn
-	roundTrip time.Duration
+	before func(request []byte)
 }
 
-func (c distantConn) Write(p []byte) (int, error) {
-	time.Sleep(c.roundTrip)
+func (c watchedConn) Write(p []byte) (int, error) {
+	c.before(p)
 	return c.Conn.Write(p)
 }
 
@@ -37,7 +40,7 @@ func TestDistantLeaderConfirmsItsMembers(t *testing.T) {
 		c := Cluster{Config: config.Default(), Dialer: remote.Dialer{Dial: func(ctx context.Context, address string) (net.Conn, error) {
 			time.Sleep(2 * roundTrip)
 			conn, err := servers.Network().DialAddress(ctx, address)
-			return distantConn{conn, roundTrip}, err
+			return watchedConn{conn, func([]byte) { time.Sleep(roundTrip) }}, err
 		}}}
 		for leader := range c.AskEach(map[raft.ServerID]string{1: memnet.Address(1)}, raft.DefaultGroup, StatusTimeout) {
 			require.NoError(t, leader.Err)
@@ -45,5 +48,36 @@ func TestDistantLeaderConfirmsItsMembers(t *testing.T) {
 			require.NoError(t, err)
 		}
 		time.Sleep(roundTrip) // A last ping may be on its way.
+	})
+}
+
+func TestSuccessorIsAskedIfLeadershipMovesDuringASlowAnswer(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		const waitMax = 20 * time.Millisecond
+		servers := servertest.Start(t, servertest.Options{Servers: 3, Machine: func(raft.ServerID) statemachine.StateMachine { return kv.New() }})
+		require.NoError(t, servers.Client().Barrier(t.Context()))
+		old, err := servers.Leader(t.Context())
+		require.NoError(t, err)
+		successor := old%3 + 1
+		var statusRequests atomic.Int32
+		moveBeforeSecondStatus := func(request []byte) { // The first one belongs to the search.
+			if bytes.Contains(request, []byte("status")) && statusRequests.Add(1) == 2 {
+				assert.NoError(t, servers.Server(old).TransferLeadership(t.Context(), raft.DefaultGroup, successor))
+				time.Sleep(waitMax)
+			}
+		}
+		c := Cluster{Config: config.Default(), Dialer: remote.Dialer{Dial: func(ctx context.Context, address string) (net.Conn, error) {
+			conn, err := servers.Network().DialAddress(ctx, address)
+			if address != memnet.Address(old) {
+				return conn, err
+			}
+			return watchedConn{conn, moveBeforeSecondStatus}, err
+		}}}
+		for _, id := range servers.IDs() {
+			c.Config.Members = append(c.Config.Members, config.Member{ID: id, Address: memnet.Address(id)})
+		}
+		at, _, err := c.AskLeader(t.Context(), raft.DefaultGroup, waitMax, time.Time{})
+		require.NoError(t, err)
+		require.Equal(t, successor, at.Status.Server)
 	})
 }
