@@ -56,8 +56,8 @@ type BalanceOptions struct {
 type ShardMove = admin.ShardMove
 
 // Balance waits until the shards' replicas and leaders are balanced across the servers. The cluster balances its shards
-// by itself, so the call changes nothing. Servers that are down keep their replicas. If balancing is paused and would
-// move something, the error matches ErrPlacement.
+// by itself, so the call changes nothing. Servers that are down keep their replicas, and a server that is far from the
+// majority gets no leadership. If balancing is paused and would move something, the error matches ErrPlacement.
 func (c *Client) Balance(ctx context.Context, o BalanceOptions) error {
 	return admin.Of(c).Balance(ctx, admin.BalanceOptions(o))
 }

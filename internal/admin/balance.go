@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/placement"
@@ -22,11 +23,16 @@ type ShardMove struct {
 	From, To ShardInfo
 }
 
+// distantWait is how long Balance waits for a preferred leader that counts as distant. Such a server gets no leadership,
+// but a near one can seem distant after a pause.
+const distantWait = 30 * time.Second
+
 // Balance implements client.Client.Balance.
 func (a *Admin) Balance(ctx context.Context, o BalanceOptions) error {
 	if _, err := a.currentCatalog(ctx); err != nil {
 		return fmt.Errorf("balance the shards: %w", err)
 	}
+	distantSince := make(map[raft.GroupID]time.Time)
 	err := a.watchCatalog(ctx, func(state *catalog.State) (string, error) {
 		if pending, err := a.pendingServers(ctx, state); pending != "" || err != nil {
 			return pending, err
@@ -49,6 +55,14 @@ func (a *Admin) Balance(ctx context.Context, o BalanceOptions) error {
 			return "", err
 		}
 		for _, r := range state.Groups {
+			switch since, known := distantSince[r.ID]; {
+			case !census.isDistant(r.ID, r.Leader):
+				delete(distantSince, r.ID)
+			case !known:
+				distantSince[r.ID] = time.Now()
+			case time.Since(since) >= distantWait:
+				continue
+			}
 			if s := state.Server(r.Leader); r.Phase == catalog.Active && s != nil && !s.Down && census.leaders[r.ID].server != r.Leader {
 				p.add(state, r)
 			}

@@ -25,6 +25,7 @@ type groupCensus struct {
 	groups  []raft.GroupID // in ascending order
 	opened  map[raft.StoreID]map[raft.GroupID]bool
 	leaders map[raft.GroupID]termLeader // each group's leader in the highest reported term
+	distant map[termMember]bool         // the members that a leader counts as distant
 	catalog bool                        // set by groupsToCover if the cluster has a catalog
 }
 
@@ -33,13 +34,31 @@ type termLeader struct {
 	server raft.ServerID
 }
 
+// termMember is a member as the leader of one term sees it.
+type termMember struct {
+	group  raft.GroupID
+	term   raft.Term
+	server raft.ServerID
+}
+
+// isDistant reports whether a group's leader counts a member as distant.
+func (c *groupCensus) isDistant(group raft.GroupID, member raft.ServerID) bool {
+	return c.distant[termMember{group, c.leaders[group].term, member}]
+}
+
 // note records a server's answer.
 func (c *groupCensus) note(s *remote.Status) {
 	c.opened[s.Store] = openedGroups(s)
 	c.groups = append(c.groups, s.UnopenedGroups...)
 	for i := range s.Groups {
-		c.groups = append(c.groups, s.Groups[i].Group)
-		if g, known := &s.Groups[i], c.leaders[s.Groups[i].Group]; g.Term > known.term || g.Term == known.term && g.Leader != 0 {
+		g := &s.Groups[i]
+		c.groups = append(c.groups, g.Group)
+		for _, p := range g.Progress {
+			if p.Distant {
+				c.distant[termMember{g.Group, g.Term, p.ID}] = true
+			}
+		}
+		if known := c.leaders[g.Group]; g.Term > known.term || g.Term == known.term && g.Leader != 0 {
 			c.leaders[g.Group] = termLeader{g.Term, g.Leader}
 		}
 	}
@@ -72,7 +91,11 @@ func (a *Admin) tryCensus(ctx context.Context) (none groupCensus, mayPass bool, 
 	survey.Discover = func(from *remote.Answer, id raft.ServerID) bool {
 		return from.Err == nil && id != from.Server && configured[id] == ""
 	}
-	census := groupCensus{opened: make(map[raft.StoreID]map[raft.GroupID]bool), leaders: make(map[raft.GroupID]termLeader)}
+	census := groupCensus{
+		opened:  make(map[raft.StoreID]map[raft.GroupID]bool),
+		leaders: make(map[raft.GroupID]termLeader),
+		distant: make(map[termMember]bool),
+	}
 	var failures error
 	for s := range survey.Answers(ctx) {
 		switch {

@@ -156,6 +156,8 @@ type Progress struct {
 	Executing bool
 	// Stalled is true if the member lacks entries, and those that are sent to it keep getting lost.
 	Stalled bool
+	// Distant is true if the member is so far from the majority that neither priority nor balancing makes it the leader.
+	Distant bool
 }
 
 // ParseStatus decodes the result of a status request.
@@ -229,7 +231,7 @@ func groupStatus(g wire.ClientGroup) (s GroupStatus, err error) {
 func progressOf(p wire.ClientProgress) (Progress, error) {
 	m := Progress{
 		ID: raft.ServerID(p.ID), State: p.State, Match: raft.Index(p.Match), Silent: time.Duration(p.Silent), CaughtUp: p.CaughtUp, Left: p.Left,
-		Applied: raft.Index(p.Applied), Executing: p.Executing, Stalled: p.Stalled,
+		Applied: raft.Index(p.Applied), Executing: p.Executing, Stalled: p.Stalled, Distant: p.Distant,
 	}
 	if p.Silent < 0 {
 		m.Silent = raft.Never
