@@ -255,6 +255,8 @@ func (n *Node) handlePreVoteRequest(now time.Duration, m *Message) {
 		n.rejectVote(m, MessagePreVoteResponse, "there is a leader")
 	case !n.isLogUpToDate(m.LastIndex, m.LastTerm):
 		n.rejectVote(m, MessagePreVoteResponse, "its log is behind")
+	case n.hardState.Vote == m.From && n.saves.pendingSeq(n.saves.hardStateSeq) != 0:
+		// Do not answer. A new vote would wait behind the one that is too late, so the candidate would only use up a term.
 	default:
 		response := Message{Type: MessagePreVoteResponse, To: m.From, ToStore: m.FromStore, Term: m.Term}
 		response.setAskedAt(m.askedAt())

@@ -448,3 +448,18 @@ func TestCandidateWaitsForTheSaveOfItsOwnVote(t *testing.T) {
 		require.Equal(t, term, c.awaitLeader(time.Minute).node.hardState.Term, "seed %d", seed)
 	}
 }
+
+func TestVoterGrantsNoPreVoteToACandidateWhoseVoteItIsStillSaving(t *testing.T) {
+	p := startScripted(t, 3, nil, nil)
+	p.timing.diskDelay = [2]time.Duration{200 * time.Millisecond, 200 * time.Millisecond}
+	grants := func(candidate ServerID) bool {
+		p.receive(candidate, Message{Type: MessagePreVoteRequest, Term: 3})
+		answers := p.takeSentTo(candidate, MessagePreVoteResponse)
+		return len(answers) == 1 && !answers[0].Reject
+	}
+	p.receive(2, Message{Type: MessageVoteRequest, Term: 2})
+	require.False(t, grants(2))
+	require.True(t, grants(3))
+	p.runFor(200 * time.Millisecond)
+	require.True(t, grants(2))
+}
