@@ -188,14 +188,7 @@ func (r Readiness) checkAllGroups(ctx context.Context) ([]ReadyMember, *notReady
 			failed.Store(true)
 		}
 	})
-	for i, group := range groups {
-		switch why := reasons[i]; {
-		case why == nil && results[i] != nil:
-			r.passes.add(group, began)
-		case why != nil && !why.lagging: // The caller may see only the lag of another group.
-			delete(r.passes, group)
-		}
-	}
+	r.recordPasses(began, groups, results, reasons)
 	var ready []ReadyMember
 	for i, group := range groups {
 		if why := reasons[i]; why != nil {
@@ -223,6 +216,18 @@ func (r Readiness) checkAllGroups(ctx context.Context) ([]ReadyMember, *notReady
 		}
 	}
 	return ready, nil
+}
+
+// recordPasses records the outcome of a check for each group. A group that was skipped has neither a result nor a reason.
+func (r Readiness) recordPasses(began time.Time, groups []raft.GroupID, results [][]ReadyMember, reasons []*notReadyError) {
+	for i, group := range groups {
+		switch why := reasons[i]; {
+		case why == nil && results[i] != nil:
+			r.passes.add(group, began)
+		case why != nil && !why.lagging: // The caller may see only the lag of another group.
+			delete(r.passes, group)
+		}
+	}
 }
 
 // onlyServers returns the members that have one of the ids, or all if ids is empty.
