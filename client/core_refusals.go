@@ -25,6 +25,11 @@ func (c *core) isUntried(r *route, address string) bool {
 	return !slices.Contains(r.refusals.tried, address) && !c.hasFailedRecently(address)
 }
 
+// usesUntriedServer reports whether the route is connected to a server that has not refused it, and so may host the group.
+func (c *core) usesUntriedServer(r *route) bool {
+	return r.active != nil && r.active.ready && !slices.Contains(r.refusals.tried, r.active.address)
+}
+
 // handlePermanentRefusal switches away from a server that can never serve this client. Once every known server has
 // refused in a row or is unreachable, retrying is pointless, so the queued calls fail.
 func (c *core) handlePermanentRefusal(l *link, why error) {

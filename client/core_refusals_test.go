@@ -70,3 +70,18 @@ func TestMissingGroupIsReportedAtADeadlineBeforeTheEndOfAHungDial(t *testing.T) 
 		require.NotErrorIs(t, k.err, ErrNotSent, "C and Python would report only that error")
 	})
 }
+
+func TestDeadlineReportsNoMissingGroupOnceItsHostIsConnected(t *testing.T) {
+	m := newModel(1, modelFaults{onlyLeaderHosts: true})
+	m.leader = m.servers
+	m.dialTime[m.leader] = 2 * time.Second
+	k, r := m.start(OpPropose, 1), &m.core.leaderRoute
+	for r.refusals.noGroup == nil || !m.core.usesUntriedServer(r) {
+		require.Less(t, m.now, 10*time.Second, "the client has not reached the host after the refusals")
+		m.scheduleAfter(50*time.Microsecond, func() {})
+		m.run(m.now + 100*time.Microsecond)
+	}
+	m.core.Cancel(m.now, k.handle, context.DeadlineExceeded)
+	m.performActions()
+	require.ErrorIs(t, k.err, ErrNotSent)
+}
