@@ -411,6 +411,10 @@ func (n *Node) updateMatch(now time.Duration, p *progress, m *Message) {
 	case ProgressSnapshot:
 		// A member acknowledges a stream late, so a newer one may be on offer by then.
 		if m.Match >= p.offeredSnapshot.Index || news && p.stream.accepted && m.Match >= n.terms.first {
+			if n.usesStream(p) {
+				// The member's request is older than this response. If it still needs a stream, it asks again.
+				p.need.index = 0
+			}
 			p.enterState(ProgressProbe, p.match+1)
 			n.withdrawStream(p)
 			n.traceProgress(p)

@@ -261,3 +261,33 @@ func TestWitnessIsOfferedOnlyASnapshotThatItWants(t *testing.T) {
 	require.EqualValues(t, 2, offerFor(2), "a download continues")
 	require.EqualValues(t, 4, offerFor(3))
 }
+
+// Only heartbeat responses carry the request for a snapshot, so the acknowledgement of a stream arrives while it still stands.
+func TestMemberThatHasInstalledAStreamGetsNoSecondOne(t *testing.T) {
+	entries := logOf(1, 1, 1, 1)
+	p := startScripted(t, 3, func(c *Config) { c.SnapshotsOnDemand = true }, func(d *disk) {
+		d.hardState, d.commit = HardState{Term: 1}, 4
+		d.log.replaceFrom(1, entries)
+		d.snapshot = SnapshotMeta{Group: DefaultGroup, Index: 4, Term: 1, Chain: entries[3].chain, Membership: d.bootstrap.Membership}.AsSyncPoint()
+	})
+	term, n := p.becomeLeader(3), p.h.node
+	respond := func(from ServerID, m Message) []StreamDemand {
+		m.Term, m.Round = term, n.leadership.round
+		m.SetAcceptsStreams(true)
+		p.receive(from, m)
+		return n.StreamDemands(nil, p.now, time.Minute)
+	}
+	p.h.compactTo(4)
+	respond(2, Message{Type: MessageAppendResponse, Reject: true, PrevIndex: 4})
+	demands := respond(2, Message{Type: MessageHeartbeatResponse, WantSnapshot: true})
+	require.Len(t, demands, 1)
+	require.Equal(t, ProgressSnapshot, n.leadership.progressOf(2, storeOf(2, 1)).state)
+
+	stream := SnapshotMeta{Group: DefaultGroup, Index: 5, Term: term}.AsStream(1)
+	n.OfferStream(p.now, demands[0].Member, stream)
+	n.Fetched(p.now, 2, storeOf(2, 1), stream, stream.Size)
+	require.Empty(t, respond(2, Message{Type: MessageAppendResponse, Match: 5, LastIndex: 5}))
+
+	again := Message{Type: MessageHeartbeatResponse, Match: 5, LastIndex: 5, LastTerm: term, WantSnapshot: true}
+	require.Len(t, respond(2, again), 1, "a member that still lacks its state gets a stream")
+}
