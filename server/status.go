@@ -171,6 +171,8 @@ func (r *replica) Status() GroupStatus {
 		Commands: r.applier.Commands(), TailBytes: r.tail.Bytes, Inbox: r.bounds.inbox.Status(),
 		Uncommitted: r.bounds.uncommitted.Status(), Unapplied: r.bounds.unapplied.Status(), NoSnapshot: newStatusError(r.restoreErr), Fenced: newStatusError(r.stopErr),
 	}
+	// A restore's job can find a state on disk that is ahead of the saved commit index. That counts once the job has finished.
+	st.Applied = min(st.Applied, max(st.Commit, r.applied))
 	st.Timers = r.applier.HasTimers()
 	if r.stopErr != nil { // Report a stopped replica as a follower. Its Node would keep its last role forever.
 		st.Role, st.Leader, st.Progress, st.Votes = raft.RoleFollower, 0, nil, nil

@@ -131,6 +131,9 @@ func (c *chaos) stepDelay(id raft.ServerID, j replicacore.Job) time.Duration {
 // onJobDone sometimes crashes a server after a job has changed the disk, but before the replica has seen the result.
 func (c *chaos) onJobDone(id raft.ServerID, j replicacore.Job) {
 	c.coverage[fmt.Sprintf("%T", j)]++
+	if st := c.servers[id-1].member.Replica().Status(); st.Applied > st.Commit {
+		c.t.Errorf("after a %T, server %d reports entry %d as applied, but only %d as committed", j, id, st.Applied, st.Commit)
+	}
 	p := 0.001
 	switch j.(type) {
 	case *replicacore.WriteJob, *replicacore.CompactJob, *replicacore.CaptureJob:
