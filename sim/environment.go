@@ -31,8 +31,8 @@ const (
 )
 
 // chooseEnvironment gives some plans slow links and disks. Half of those keep their faults. The others are replaced by a
-// plan with a steady load and no faults.
-func (p *Plan) chooseEnvironment(r *rand.Rand) {
+// plan with a steady load and no faults, whose scale comes from scaleOf.
+func (p *Plan) chooseEnvironment(r *rand.Rand, scaleOf func(*environment) int) {
 	if r.IntN(slowSeedInterval) != 0 {
 		return
 	}
@@ -44,6 +44,7 @@ func (p *Plan) chooseEnvironment(r *rand.Rand) {
 		bufferBytes:    pick(r, 0, 0, 64<<10, 512<<10),
 	}
 	if r.IntN(2) == 0 {
+		e.scale = scaleOf(e)
 		*p = *newLoadPlan(p.Seed, e, r)
 		return
 	}

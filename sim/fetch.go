@@ -37,7 +37,11 @@ func (r *replica) startFetch(j *replicacore.FetchJob) {
 		h.expectedDiskError, h.store.disk.rand = errDisk, w.diskRand
 		h.store.disk.syncFailCountdown, h.store.disk.syncFailSuffix = 1, ".partial"
 	}
-	for range 1 + r.host.world.jobRand.IntN(4) {
+	workers := 1 + r.host.world.jobRand.IntN(4)
+	if e := r.host.world.plan.environment; e != nil && e.scale == 1 {
+		workers = 1 // A server would shrink its chunks on this narrow link. These keep their size, and take 8 s each.
+	}
+	for range workers {
 		r.chunkWorkers++
 		r.host.after(r.stepDelay(j), func() { r.requestChunk(j) })
 	}

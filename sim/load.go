@@ -22,7 +22,7 @@ var (
 	checkEconomy      = &check{135, "without faults, a follower receives at most 1.3 times the entries and snapshots that it needs", nil}
 )
 
-// loadPlan describes what the clients and the operator do in a run without faults. Sizes are scaled down.
+// loadPlan describes what the clients and the operator do in a run without faults. See loadScale for its sizes.
 type loadPlan struct {
 	bytesPerSecond int // the rate at which the clients write, in all groups together
 	largeBytes     int // the size of a large command
@@ -31,8 +31,17 @@ type loadPlan struct {
 	transfers      bool
 }
 
-// loadScale is the factor by which the default size limits are reduced in a run with a load.
-const loadScale = 128
+// usualLoadScale is the factor by which the default size limits are reduced in most runs with a load.
+const usualLoadScale = 128
+
+// loadScale returns the scale of a run with a load. A narrow link with a buffer gets the real sizes, because a leader must be
+// able to explain that queue by its bytes in flight (design/consensus.md#bad-links).
+func loadScale(e *environment) int {
+	if e.bufferBytes > 0 && e.bytesPerSecond > 0 && e.bytesPerSecond <= 2*megabit {
+		return 1
+	}
+	return usualLoadScale
+}
 
 // newLoadPlan returns a plan without faults. Its servers have the default settings, except for those of snapshots.
 func newLoadPlan(seed uint64, e *environment, r *rand.Rand) *Plan {
@@ -41,10 +50,10 @@ func newLoadPlan(seed uint64, e *environment, r *rand.Rand) *Plan {
 		Batches: r.IntN(2) == 0, Segments: r.IntN(4) == 0, Durable: r.IntN(2) == 0,
 		ElectionTimeoutMin: 300 * time.Millisecond, ElectionTimeoutMax: 600 * time.Millisecond, HeartbeatInterval: 60 * time.Millisecond,
 		JoinTimeout: 30 * time.Second, ClockDriftPPM: pick[uint32](r, 0, 1000), DelayMax: time.Millisecond, StepMax: time.Millisecond,
-		CommandBytesMax: 2 << 20 / loadScale, BlockBytesMax: 4 << 20 / loadScale, InflightBytesMax: 16 << 20 / loadScale,
-		InflightMessagesMax: 256, UncommittedBytesMax: 64 << 20 / loadScale, UnappliedBytesMax: 64 << 20 / loadScale,
-		ServerBytesFactor: 4, TailBytesMax: 8 << 20 / loadScale,
-		SnapshotReplayTime: time.Hour, SnapshotLogBytes: 256 << 20 / loadScale, SnapshotKeepBytes: 1 << 30 / loadScale,
+		CommandBytesMax: 2 << 20 / e.scale, BlockBytesMax: 4 << 20 / e.scale, InflightBytesMax: 16 << 20 / e.scale,
+		InflightMessagesMax: 256, UncommittedBytesMax: 64 << 20 / e.scale, UnappliedBytesMax: 64 << 20 / e.scale,
+		ServerBytesFactor: 4, TailBytesMax: 8 << 20 / e.scale,
+		SnapshotReplayTime: time.Hour, SnapshotLogBytes: 256 << 20 / int64(e.scale), SnapshotKeepBytes: 1 << 30 / int64(e.scale),
 		Limits: raft.GroupLimits{
 			SessionsMax: 100, SessionResultsMax: 256, SessionResultBytes: 1 << 20, ResultBytesMax: 1000, SessionExpiryNanos: int64(time.Hour),
 		},
@@ -55,13 +64,12 @@ func newLoadPlan(seed uint64, e *environment, r *rand.Rand) *Plan {
 	for k := range 2 * p.Groups {
 		p.Clients = append(p.Clients, ClientPlan{Group: raft.GroupID(k/2 + 1), ReadAny: k%2 == 1})
 	}
-	linkBytes := 8 * megabit / loadScale // A faster link gets no more load, which would only make the run expensive.
+	linkBytes := 8 * megabit / e.scale // A faster link gets no more load, which would only make the run expensive.
 	if e.bytesPerSecond > 0 {
-		linkBytes = min(linkBytes, e.bytesPerSecond/loadScale)
+		linkBytes = min(linkBytes, e.bytesPerSecond/e.scale)
 	}
-	e.scale = loadScale
 	e.load = &loadPlan{bytesPerSecond: linkBytes / 2, addsMember: r.IntN(4) > 0, transfers: r.IntN(2) == 0}
-	e.load.largeBytes = pick(r, 100_000/loadScale, 100_000/loadScale, 1_000_000/loadScale, p.CommandBytesMax)
+	e.load.largeBytes = pick(r, 100_000/e.scale, 100_000/e.scale, 1_000_000/e.scale, p.CommandBytesMax)
 	e.load.burst = min(pick(r, 1, 4, 16), p.CommandBytesMax/e.load.largeBytes)
 	if r.IntN(3) > 0 {
 		// The log holds what a follower can lack without a fault, and mostly less than is written while a state is sent.

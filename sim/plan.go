@@ -126,9 +126,12 @@ type Call struct {
 }
 
 // NewPlan generates the plan for a seed.
-func NewPlan(seed uint64) *Plan {
+func NewPlan(seed uint64) *Plan { return newScaledPlan(seed, loadScale) }
+
+// newScaledPlan is like NewPlan, but scaleOf chooses the scale of a plan with a load.
+func newScaledPlan(seed uint64, scaleOf func(*environment) int) *Plan {
 	p := newFastPlan(seed)
-	p.chooseEnvironment(rand.New(rand.NewPCG(seed, 130)))
+	p.chooseEnvironment(rand.New(rand.NewPCG(seed, 130)), scaleOf)
 	p.addWitnesses(rand.New(rand.NewPCG(seed, 140)))
 	p.restoresVolumes = mixHash(seed, 150)%4 == 0
 	return p

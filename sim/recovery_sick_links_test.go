@@ -8,6 +8,12 @@ import (
 	"github.com/oarlock/oarlock/internal/slowtest"
 )
 
+// reducedPlan returns a seed's plan with reduced sizes on any link. The leader's bytes in flight then explain no queue, so only
+// the other rules can keep it from giving way.
+func reducedPlan(seed uint64) *Plan {
+	return newScaledPlan(seed, func(*environment) int { return usualLoadScale })
+}
+
 // In the first run, an idle group's fast follower sleeps, while a new member answers over a full link. In the second, another
 // group's entries fill the link until just before the followers measure it. The third is alike, but all links are long.
 // In the fourth, heartbeats pass steadily through a full buffer, so no congestion is reported.
@@ -15,6 +21,14 @@ import (
 func TestHealthyLeaderDoesNotGiveWayForAFullLink(t *testing.T) {
 	slowtest.Mark(t)
 	for _, seed := range []uint64{73190400165, 73190400845, 72000173, 1221, 7310421440} {
+		require.Nil(t, Run(reducedPlan(seed), RunOptions{}).Failure, "seed %d", seed)
+	}
+}
+
+// In each run, a large command of one group fills the link's buffer for over ten seconds, while another group is awake.
+func TestLeaderExplainsAQueueByTheEntriesOfOtherGroups(t *testing.T) {
+	slowtest.Mark(t)
+	for _, seed := range []uint64{6580, 176697917901605} {
 		require.Nil(t, Run(NewPlan(seed), RunOptions{}).Failure, "seed %d", seed)
 	}
 }
@@ -24,6 +38,6 @@ func TestHealthyLeaderDoesNotGiveWayForAFullLink(t *testing.T) {
 func TestLongRoundTripsCostNoExtraElection(t *testing.T) {
 	slowtest.Mark(t)
 	for _, seed := range []uint64{7310420772, 7310420042, 8401180898} {
-		require.Nil(t, Run(NewPlan(seed), RunOptions{}).Failure, "seed %d", seed)
+		require.Nil(t, Run(reducedPlan(seed), RunOptions{}).Failure, "seed %d", seed)
 	}
 }
