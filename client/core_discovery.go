@@ -76,10 +76,13 @@ func (c *core) recordMembers(members []wire.ClientAddress) {
 	}
 }
 
+// asksForOwnView reports whether a server can answer the call without its cluster.
+func (k *call) asksForOwnView() bool { return k.op == OpStatus || k.consistency.Level == Stale }
+
 // enableDiscoveryFor enables discovery unless the call asks only for one server's own view. A client that only requests
 // a status or stale reads must keep to its configured servers, or it would report on the wrong server.
 func (c *core) enableDiscoveryFor(k *call) {
-	if k.op != OpStatus && k.consistency.Level != Stale || c.directory != nil && c.directory.usesAllMembers.Load() {
+	if !k.asksForOwnView() || c.directory != nil && c.directory.usesAllMembers.Load() {
 		c.enableDiscovery()
 	}
 }

@@ -165,5 +165,12 @@ func (c *core) updateSpares(hello *wire.ClientHello) {
 	}
 }
 
+// countRefusedWait adds the time of a refused request to retriedFor. A server may wait long for a leader before it refuses.
+// Requests that have waited at the same time count once.
+func (r *route) countRefusedWait(sentAt, now time.Duration) {
+	r.retriedFor += now - max(sentAt, r.refusedAt)
+	r.refusedAt = now
+}
+
 // redialRound counts the intervals that the route has spent on retries since its last success.
 func (r *route) redialRound() int { return int(r.retriedFor / redialInterval) }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"pgregory.net/rapid"
 
 	"github.com/oarlock/oarlock/internal/wire"
 )
@@ -62,4 +63,32 @@ func TestSparesFollowTheAnnouncement(t *testing.T) {
 		m.run(m.now + time.Minute)
 		require.Len(t, m.core.links, max(1, servers))
 	}
+}
+
+// Only a new connection reaches the process that now has an address. The old processes may refuse slowly, and still answer
+// stale queries.
+func TestClientDialsAgainIfItsConnectionsLeadToReplacedServers(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		m := newModel(rapid.Uint64().Draw(t, "seed"), modelFaults{
+			spareServers: 3,
+			readAny:      rapid.Bool().Draw(t, "read any"),
+			sessionless:  rapid.Bool().Draw(t, "sessionless"),
+			leaderWait:   rapid.SampledFrom([]time.Duration{0, 100 * time.Millisecond, 1200 * time.Millisecond}).Draw(t, "wait"),
+		})
+		m.start(OpPropose, 1)
+		m.run(40 * time.Second)
+		for _, conn := range m.conns {
+			conn.replaced = true
+		}
+		k := m.start(rapid.SampledFrom([]Op{OpPropose, OpQuery}).Draw(t, "op"), 1)
+		polls := rapid.Bool().Draw(t, "polls")
+		for end := m.now + 3*redialInterval; m.now < end; {
+			if polls {
+				m.start(OpQuery, 1, Consistency{Level: Stale})
+			}
+			m.run(m.now + 500*time.Millisecond)
+		}
+		require.Equal(t, 1, k.completions)
+		require.NoError(t, k.err)
+	})
 }

@@ -78,6 +78,8 @@ type modelFaults struct {
 	spareServers    int  // how many servers are announced for spare connections
 	onlyLeaderHosts bool // the other servers answer ErrNoGroup
 
+	leaderWait time.Duration // how long a replaced server waits for a leader before it refuses a request
+
 	finalized   bool    // session ids are random, so the client may have several sessions
 	blocking    float64 // a proposal comes from a blocked caller, who may use a loan
 	localServer int     // the server in the client's process; 0 if there is none
@@ -102,6 +104,8 @@ type modelConn struct {
 	lastRequestAt  time.Duration // when the latest request arrives; later requests must not overtake it
 	lastResponseAt time.Duration
 	lent           map[uint32]*loanCall // the proposals under a loan, by an id that the core does not use
+	// replaced is true if the address has since been given to another process. The old one still runs, without a leader.
+	replaced bool
 }
 
 type modelCall struct {
@@ -422,6 +426,8 @@ func (m *model) serve(conn *modelConn, r wire.ClientRequest) {
 		return
 	}
 	switch {
+	case conn.replaced && r.Consistency.Level != raft.Stale:
+		m.scheduleAfter(m.faults.leaderWait, func() { m.refuse(conn, r.ID, wire.ErrNoLeader) })
 	case m.refuseIfLagging(conn, r):
 	case m.chance(m.faults.busy):
 		m.refuse(conn, r.ID, wire.ErrBusy)
