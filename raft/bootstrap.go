@@ -266,3 +266,15 @@ func (n *Node) inferBootstrapComplete(m *Message) bool {
 	n.completeBootstrap()
 	return true
 }
+
+// askForBootstrap answers a message that this server cannot process before the bootstrap is complete.
+func (n *Node) askForBootstrap(m *Message) {
+	switch {
+	case n.hardState.Lost:
+	case n.bootstrap.record.IsZero():
+		n.refuse(m, RefusalNotBootstrapped)
+	case n.HasSavedBootstrap():
+		// The sender has joined later. The other initial members may all have left, so only it can confirm the record.
+		n.queueMessage(Message{Type: MessageBootstrapRequest, To: m.From, ToStore: m.FromStore, Birth: n.bootstrap.record}, 0)
+	}
+}

@@ -580,3 +580,27 @@ func TestNewLeaderCountsOnlyFollowersThatHaveResponded(t *testing.T) {
 	p.receiveAck(2, 3)
 	require.EqualValues(t, 3, p.h.node.commit)
 }
+
+// The other initial members have been replaced while this one was down, so they can no longer report that the bootstrap is complete.
+func TestInitialMemberLearnsOfTheBootstrapFromALaterMember(t *testing.T) {
+	for _, kind := range []MessageType{MessageHeartbeatRequest, MessagePreVoteRequest} {
+		p := startScripted(t, 4, nil, func(d *disk) {
+			d.bootstrap = Birth{Membership: Membership{Voters: d.bootstrap.Membership.Voters[:3]}}
+		})
+		p.receive(4, Message{Type: kind, Term: 2})
+		requests := p.takeSentTo(4)
+		require.Len(t, requests, 1)
+		require.Equal(t, MessageBootstrapRequest, requests[0].Type)
+		require.Equal(t, p.h.disk.bootstrap, requests[0].Birth)
+
+		other := requests[0].Birth
+		other.Complete, other.Limits.SessionsMax = true, 7
+		p.receive(4, Message{Type: MessageBootstrapResponse, Birth: other})
+		require.False(t, p.h.node.bootstrapped, "another record proves nothing")
+
+		own := requests[0].Birth
+		own.Complete = true
+		p.receive(4, Message{Type: MessageBootstrapResponse, Birth: own})
+		require.True(t, p.h.node.bootstrapped)
+	}
+}

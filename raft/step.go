@@ -47,9 +47,7 @@ func (n *Node) Step(now time.Duration, m *Message) {
 		return
 	}
 	if !n.bootstrapped && !n.inferBootstrapComplete(m) {
-		if n.bootstrap.record.IsZero() && !n.hardState.Lost {
-			n.refuse(m, RefusalNotBootstrapped)
-		}
+		n.askForBootstrap(m)
 		return
 	}
 	if n.refusal.By == m.From && n.refusal.Reason != RefusalLostLog {
