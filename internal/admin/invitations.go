@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/oarlock/oarlock/internal/remote"
@@ -64,13 +65,8 @@ func (a *Admin) admit(ctx context.Context, change raft.MembershipChange, o AllGr
 	if err != nil {
 		return nil, err
 	}
-	for i, c := range d.change.Changes {
-		if address, invited := d.addresses[c.Member.ID]; invited {
-			d.invitation.Server, d.invitation.Replace = uint64(c.Member.ID), c.Kind == raft.ChangeReplace
-			if d.change.Changes[i].Member.Store, err = a.invite(ctx, address, d.invitation); err != nil {
-				return nil, fmt.Errorf("cannot invite server %d at %s, so the members are unchanged: %w", c.Member.ID, address, err)
-			}
-		}
+	if err := a.inviteAll(ctx, &d); err != nil {
+		return nil, err
 	}
 	parts, err := awaitTurn(ctx, change, func() ([]GroupChange, error) { return a.ChangeAllGroups(ctx, d.change, o) })
 	if len(parts) > 0 {
@@ -238,6 +234,36 @@ func (d *admission) checkLists(answers []remote.Answer, m raft.Membership, added
 		d.refusal = fmt.Errorf("%w: servers %v do not list server %d, so they could begin a second cluster if they lost their disks; nothing "+
 			"was changed: restart them one at a time with this release and %s, or with the new list", wire.ErrChangeImpossible, lacking, added, wire.NoBootstrapOption)
 	}
+}
+
+// inviteAll puts the stores of the invited servers into the change. It invites them together, because each may need many
+// syncs to create its store. It returns the first failure, which ends the other attempts.
+func (a *Admin) inviteAll(ctx context.Context, d *admission) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	var invitations sync.WaitGroup
+	var failed sync.Once
+	var failure error
+	for i := range d.change.Changes {
+		c := &d.change.Changes[i]
+		address, invited := d.addresses[c.Member.ID]
+		if !invited {
+			continue
+		}
+		invitation := d.invitation
+		invitation.Server, invitation.Replace = uint64(c.Member.ID), c.Kind == raft.ChangeReplace
+		invitations.Go(func() {
+			var err error
+			if c.Member.Store, err = a.invite(ctx, address, invitation); err != nil {
+				failed.Do(func() {
+					failure = fmt.Errorf("cannot invite server %d at %s, so the members are unchanged: %w", c.Member.ID, address, err)
+					cancel()
+				})
+			}
+		})
+	}
+	invitations.Wait()
+	return failure
 }
 
 // invite returns the id of a server's store, once that is ready to be added. The server closes its connections when it

@@ -86,6 +86,28 @@ func TestConcurrentAdditionsOfWaitingServersAllSucceed(t *testing.T) {
 	c.requireOneHistory()
 }
 
+func TestOneChangeInvitesSeveralServersOrNamesTheOneThatRefuses(t *testing.T) {
+	slowtest.Mark(t)
+	c := newListedCluster(t, 1)
+	c.beginForProduction(1)
+	first := c.Nodes[1].Client()
+	add := func(a, b oarlock.Member) error {
+		change := changeOf(raft.ChangeAddVoter, b, raft.Change{Kind: raft.ChangeAddVoter, Member: a})
+		_, err := first.ChangeAllGroups(c.ctx, change, client.AllGroupsOptions{})
+		return err
+	}
+	second, third := c.runUnlisted(2), c.runUnlisted(3)
+	c.members, c.change = c.Members(5)[4:], func(*oarlock.Options) {}
+	c.run(5)
+	require.NoError(t, c.Nodes[5].WaitReady(c.ctx))
+	require.ErrorContains(t, add(second, c.runUnlisted(4, c.members...)), "cannot invite server 4")
+	require.Equal(t, []oarlock.ServerID{1}, c.Nodes[1].Status().Voters)
+	c.Stop(4, 5)
+
+	require.NoError(t, add(second, third))
+	testcluster.Wait(t, "the voters", func() bool { return slices.Equal([]oarlock.ServerID{1, 2, 3}, c.Nodes[1].Status().Voters) })
+}
+
 func TestAdditionOfAWaitingServerOutlastsAnOpenChange(t *testing.T) {
 	slowtest.Mark(t)
 	c := newListedCluster(t, 1)
