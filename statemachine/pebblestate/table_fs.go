@@ -32,10 +32,14 @@ func (t tableFS) Remove(name string) error {
 	return err
 }
 
+func isTable(name string) bool {
+	return strings.HasSuffix(name, ".sst") || strings.HasSuffix(name, stagedSuffix)
+}
+
 // Create buffers the writes to a table. Pebble writes about 4 KiB at a time, which costs the kernel twice the time.
 func (t tableFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
 	file, err := t.FS.Create(name, category)
-	if err != nil || !strings.HasSuffix(name, ".sst") && !strings.HasSuffix(name, stagedSuffix) {
+	if err != nil || !isTable(name) {
 		return file, err
 	}
 	return bufferedFile{file, bufio.NewWriterSize(file, tableBufferBytes)}, nil

@@ -126,3 +126,20 @@ func TestDamagedRowsReachNoCommandAndNoSnapshot(t *testing.T) {
 		require.NotErrorIs(t, err, persistentlog.ErrDamaged, "the log needs no repair")
 	}
 }
+
+func TestTablesOnDiskOpenWithOneSync(t *testing.T) {
+	var syncs atomic.Int64
+	disk := errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
+		if op.Kind == errorfs.OpFileSync || op.Kind == errorfs.OpFileSyncData {
+			syncs.Add(1)
+		}
+		return nil
+	}))
+	store := openDisk(t, disk)
+	require.LessOrEqual(t, syncs.Swap(0), int64(1)) // Pebble's options have the suffix of a staged table while they are written.
+
+	m := newMachine[blobs]()
+	m.start(t, store, m.Schema())
+	require.NoError(t, m.load(blobSnapshot(t), m.Schema()))
+	require.Positive(t, syncs.Load(), "a failed write of rows must be noticed")
+}
