@@ -122,8 +122,12 @@ func (w *world) requireCatchUp() error {
 // then restarts the archiver.
 func (w *world) checkArchiverFollows() {
 	w.require(w.requireCatchUp(), ruleProgress, "the archiver has lost the cluster")
+	killed := w.Elapsed()
 	w.killArchiver()
 	w.startArchiver()
+	if w.shortLog { // Such a log may lack the anchor that dates the entries between the two archivers.
+		w.excused = append(w.excused, period{killed - 31*time.Second, w.Elapsed() + 10*time.Second + w.slack()})
+	}
 }
 
 // restoreArchiveEnd restores the archive's newest state, and then tries a time in the future, as an operator might after

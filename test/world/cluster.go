@@ -237,9 +237,8 @@ func (w *world) sharedSettings(c *cluster) string {
 	put(true, "[metrics]\nlisten = \"0.0.0.0:%d\"\n[timing]", metricsPort)
 	put(w.slowTiming, "election_timeout_min = \"1s\"\nelection_timeout_max = \"2s\"\nheartbeat_interval = \"300ms\"")
 	put(w.earlyElections, `early_elections = "on"`)
-	// A stop may wait for one snapshot, and then take another.
 	closeTimeout := config.Default().Timing.CloseTimeout
-	put(2*w.callTime >= closeTimeout, "close_timeout = %q", closeTimeout+2*w.callTime)
+	put(2*w.callTime >= closeTimeout, "close_timeout = %q", closeTimeout+w.slowCloseTime())
 	put(w.replaceAfter > 0, "replace_after = %q", w.replaceAfter)
 	put(w.leaseReads, "clock_drift_ppm = 200")
 	put(true, "[log]\nrepair = %t\nsegment_bytes = \"1 MiB\"\nmemtable_bytes = \"1 MiB\"", w.autoRepair)

@@ -30,6 +30,15 @@ const (
 	migrationCalls callKind = "migrations"
 )
 
+// slowCloseTime returns what slow calls add to a stop. It may wait for one snapshot, and then take another. With shards, one
+// can also begin just before the last quarter of timing.close_timeout, and must then fit into that quarter.
+func (w *world) slowCloseTime() time.Duration {
+	if hasShards(w.shape) {
+		return 4 * w.callTime
+	}
+	return 2 * w.callTime
+}
+
 // slowName returns a new name. A command or a query that contains it takes the given time, each time that it runs.
 func (w *world) slowName(length time.Duration) string {
 	return fmt.Sprintf("<%v %s>", length, w.newName("call"))
