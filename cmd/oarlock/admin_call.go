@@ -29,6 +29,9 @@ type adminCall struct {
 	sharded bool
 	// answers are those of awaitLeader's last search.
 	answers []inspect.Answer
+	// These are from refuseIncompatible, so that several new servers cost few more questions than one.
+	comparedLeader  *inspect.Answer
+	acceptedProgram *client.UpgradeStatus
 }
 
 // intendedMember returns a member as the operator has described it. A change must probe the place that it is about to

@@ -154,17 +154,9 @@ func (g *adminCall) refuseIncompatible(status client.Status) error {
 	if !opened {
 		return nil
 	}
-	search := g.cluster.SearchLeaderOtherThan(g.group, status.Server)
-	if search.Leader == nil {
-		if err := g.awaitLeader(); err != nil {
-			return err
-		}
-		search = g.cluster.SearchLeaderOtherThan(g.group, status.Server)
-	}
-	// Compare with the leader. If it is unreachable, use another member, which has the same history and application.
-	current, _ := search.MostCurrent()
-	if current = cmp.Or(search.Leader, current); current == nil {
-		return nil // The configuration lists no other running member to compare with.
+	current, err := g.memberToCompare(status.Server)
+	if current == nil {
+		return err
 	}
 	leader, _ := current.Group(g.group)
 	if _, member := leader.Membership.Membership.Find(status.Server, status.Store); member {
@@ -182,5 +174,36 @@ func (g *adminCall) refuseIncompatible(status client.Status) error {
 		return fmt.Errorf("server %d runs %s, but the cluster runs %s; nothing was changed: %s",
 			status.Server, appname.Describe(theirs), appname.Describe(own), appname.Advice(theirs, own))
 	}
-	return node.RefuseOtherVersion(g.ctx, g.client, status.Server, added.Upgrade)
+	return g.refuseOtherVersion(status.Server, added.Upgrade)
+}
+
+// refuseOtherVersion checks a program only if it differs from the last one, because each check asks all servers.
+func (g *adminCall) refuseOtherVersion(id raft.ServerID, program client.UpgradeStatus) error {
+	last := g.acceptedProgram
+	if last != nil && last.VersionMin == program.VersionMin && last.VersionMax == program.VersionMax && last.LevelMax == program.LevelMax {
+		return nil
+	}
+	if err := node.RefuseOtherVersion(g.ctx, g.client, id, program); err != nil {
+		return err
+	}
+	g.acceptedProgram = &program
+	return nil
+}
+
+// memberToCompare returns the answer of the leader, unless that is the added server. If the leader is unreachable, it
+// returns that of another member, which has the same history and application. It returns nil if no other member runs.
+func (g *adminCall) memberToCompare(added raft.ServerID) (*inspect.Answer, error) {
+	if g.comparedLeader != nil && g.comparedLeader.Status.Server != added {
+		return g.comparedLeader, nil
+	}
+	search := g.cluster.SearchLeaderOtherThan(g.group, added)
+	if search.Leader == nil {
+		if err := g.awaitLeader(); err != nil {
+			return nil, err
+		}
+		search = g.cluster.SearchLeaderOtherThan(g.group, added)
+	}
+	g.comparedLeader = search.Leader
+	current, _ := search.MostCurrent()
+	return cmp.Or(search.Leader, current), nil
 }

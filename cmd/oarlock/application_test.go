@@ -82,6 +82,24 @@ func TestMemberAddRefusesAnotherApplicationOrVersion(t *testing.T) {
 	oarlock(t, "member", "add", c.path, "2", "--learner").succeeds(t)
 }
 
+func TestMemberAddChecksTheProgramOfEachServer(t *testing.T) {
+	slowtest.Mark(t)
+	t.Parallel()
+	c := startedCluster(t, 1)
+	c.write(c.connect(), ackedWrites{}, "before", 1, 10)
+	for _, id := range []string{"2", "3"} {
+		oarlock(t, "join", c.path, id, "--address", fmt.Sprintf("127.0.0.1:%d", testPorts(t, 1))).succeeds(t)
+	}
+	c.reloadConfig()
+	c.start(2)
+	c.awaitAnswer(2)
+	s, err := c.conf.OpenServer(3, futureMachine{kv.New()}, nil)
+	require.NoError(t, err)
+	oarlock(t, "member", "add", c.path, "2", "3", "--learner").fails(t, exitFailed, "the program of server 3 implements versions 90 to 91")
+	require.NoError(t, s.Close())
+	require.Equal(t, voters(1), c.roles())
+}
+
 func TestMemberAddAndRecoverRefuseAnotherHistory(t *testing.T) {
 	slowtest.Mark(t)
 	t.Parallel()

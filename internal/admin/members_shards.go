@@ -48,12 +48,16 @@ func limitVoters(change raft.MembershipChange, at raft.MembershipAt) raft.Member
 // awaitCatalog waits until the catalog has followed a change of the default group, and no shard has a store that was
 // replaced or removed.
 func (a *Admin) awaitCatalog(ctx context.Context, changes []raft.Change, index raft.Index, o AllGroupsOptions) error {
+	var ids []raft.ServerID
+	for _, change := range changes {
+		ids = append(ids, change.Member.ID)
+	}
 	total := 0
 	err := a.watchCatalog(ctx, func(state *catalog.State) (string, error) {
+		if pending, err := a.pendingMirror(ctx, state, index, ids...); pending != "" || err != nil {
+			return pending, err
+		}
 		for _, change := range changes {
-			if pending, err := a.pendingMirror(ctx, state, index, change.Member.ID); pending != "" || err != nil {
-				return pending, err
-			}
 			// Do not wait for an added learner to register, because it may not be running yet.
 			s := state.Server(change.Member.ID)
 			if s != nil && !s.Registered && (change.Kind == raft.ChangeAddVoter || change.Kind == raft.ChangeReplace) {
@@ -185,22 +189,27 @@ func voteSwap(state *catalog.State, added []raft.Change, leader raft.ServerID) [
 	}
 }
 
-// pendingMirror returns "" once the catalog gives server id the same role as the default group's membership at index,
-// or a later one. Until then, it returns a text that describes the wait.
-func (a *Admin) pendingMirror(ctx context.Context, state *catalog.State, index raft.Index, id raft.ServerID) (pending string, err error) {
-	pending = fmt.Sprintf("the catalog has yet to follow the change of server %d", id)
-	if state.ServersIndex < index {
-		return pending, nil
-	}
-	at, err := a.group(catalog.Group).Members(ctx)
-	if err != nil {
-		return pending, err
-	}
-	m, isMember := at.Membership.Member(id)
-	switch s := state.Server(id); {
-	case at.Membership.Joint():
-	case s == nil && !isMember, s != nil && m == s.Member() && slices.Contains(at.Membership.Voters, m) == s.Voter:
+// pendingMirror returns "" once the catalog gives each of the servers the same role as the default group's membership at
+// index, or a later one. Until then, it returns a text that describes the wait.
+func (a *Admin) pendingMirror(ctx context.Context, state *catalog.State, index raft.Index, ids ...raft.ServerID) (pending string, err error) {
+	const text = "the catalog has yet to follow the change of server %d"
+	if len(ids) == 0 {
 		return "", nil
 	}
-	return pending, nil
+	if state.ServersIndex < index {
+		return fmt.Sprintf(text, ids[0]), nil
+	}
+	at, err := a.group(catalog.Group).Members(ctx)
+	if err != nil || at.Membership.Joint() {
+		return fmt.Sprintf(text, ids[0]), err
+	}
+	for _, id := range ids {
+		m, isMember := at.Membership.Member(id)
+		s := state.Server(id)
+		mirrored := s == nil && !isMember || s != nil && m == s.Member() && slices.Contains(at.Membership.Voters, m) == s.Voter
+		if !mirrored {
+			return fmt.Sprintf(text, id), nil
+		}
+	}
+	return "", nil
 }
