@@ -42,6 +42,11 @@ type Status struct {
 	// BrokenLinks lists the peers with which the server lacks a connection, including those that are down. Servers older than
 	// 0.7.0 report none.
 	BrokenLinks []wire.BrokenLink `json:"-" msgpack:"-"`
+	// RestoreReports says what became of the backups that the server was given: restored, not restored, or restored without
+	// some data. They are not problems. Servers older than 0.9.0 report none.
+	RestoreReports []string `json:"-" msgpack:"-"`
+	// RestoredFrom identifies the backup from which the server's store was created, or is empty.
+	RestoredFrom string `json:"-" msgpack:"-"`
 }
 
 // GroupStatus is what one server knows about one group. On a server that is not the leader, it may be out of date.
@@ -172,6 +177,7 @@ func ParseStatus(raw []byte) (Status, error) {
 func statusOf(answer *wire.ClientStatus) (Status, error) {
 	s := Status{Server: raft.ServerID(answer.Server), Troubles: answer.Troubles, Notes: answer.Notes, Stopping: answer.Stopping, Version: answer.Version}
 	s.Zones, s.BrokenLinks = answer.Zones, answer.BrokenLinks
+	s.RestoreReports, s.RestoredFrom = answer.RestoreReports, answer.RestoredFrom
 	copy(s.Cluster[:], answer.Cluster)
 	copy(s.Store[:], answer.Store)
 	for _, id := range answer.Unopened {
