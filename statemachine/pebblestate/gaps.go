@@ -11,18 +11,15 @@ import (
 // pay for all earlier jobs whenever it looks for the next. So a scan records the ranges in which it has found nothing at
 // a high cost, and later scans seek past them. These gaps are only a cache: they never change what a scan returns.
 
-const (
-	// gapCostMin is the number of an iterator's steps and seeks from which a gap is worth recording.
-	gapCostMin = 32
-	// gapOverheadBytes is the memory of a gap or a recent key, without the bytes of the keys.
-	gapOverheadBytes = 48
-)
+// gapOverheadBytes is the memory of a gap or a recent key, without the bytes of the keys.
+const gapOverheadBytes = 48
 
 // gapSet holds ranges of database keys that are empty in the state that a new reader sees, and in all changes since.
 // Transactions and queries have separate sets, because only transactions see uncommitted deletions. A gapSet is safe for
 // concurrent use.
 type gapSet struct {
 	bytesMax int // limits gapBytes, and also recentBytes
+	stepsMin int // the number of an iterator's steps and seeks from which a gap is worth recording
 
 	mu       sync.Mutex
 	gaps     btree.Map[string, string] // from the end of each gap to its start; the gaps are disjoint
@@ -137,7 +134,7 @@ func (v gapView) walk(cursor *pebble.Iterator, lower, upper []byte, visit func()
 	recordUpTo := func(key []byte) {
 		stats, before := cursor.Stats(), cost
 		cost = stats.ForwardStepCount[pebble.InternalIterCall] + stats.ForwardSeekCount[pebble.InterfaceCall]
-		if cost-before >= gapCostMin && v.set != nil && cursor.Error() == nil {
+		if v.set != nil && cost-before >= v.set.stepsMin && cursor.Error() == nil {
 			v.record(string(rest), string(key))
 		}
 	}

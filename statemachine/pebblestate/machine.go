@@ -10,6 +10,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/oarlock/oarlock/internal/rows/diskrows"
 	"github.com/oarlock/oarlock/internal/system/workdir"
 	"github.com/oarlock/oarlock/statemachine"
 )
@@ -44,6 +45,8 @@ type Options struct {
 
 	memtableBytes int  // overrides the memtable size, so that tests trigger flushes and compactions
 	forRows       bool // see rowStore
+
+	sizes diskrows.Sizes // only tests set them
 }
 
 // Machine is a state machine with its own database. Pass it to one node; the node calls its methods.
@@ -118,7 +121,7 @@ func Open(dir string, o Options) (*Machine, error) {
 func (m *Machine) resetTx(stored meta) {
 	batch := m.db.NewIndexedBatch()
 	m.tx = Tx{View: View{db: m.db, reader: batch, meta: stored}, batch: batch, topics: &m.topics}
-	m.tx.ownGaps = &gapSet{bytesMax: m.db.gaps.bytesMax}
+	m.tx.ownGaps = &gapSet{bytesMax: m.db.gaps.bytesMax, stepsMin: m.db.gaps.stepsMin}
 	m.tx.gaps = func() gapView {
 		m.tx.ownGaps.publish() // A transaction sees its own writes.
 		return m.tx.ownGaps.view(func() {})

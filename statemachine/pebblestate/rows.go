@@ -26,7 +26,7 @@ type rowStore struct {
 func init() { diskrows.Open = openRows }
 
 func openRows(dir string, o diskrows.Options) (rows.Store, io.Closer, error) {
-	db, err := openDatabase(dir, Options{Logger: o.Logger, FS: o.FS, Share: o.Share, forRows: true})
+	db, err := openDatabase(dir, Options{Logger: o.Logger, FS: o.FS, Share: o.Share, memtableBytes: o.MemtableBytes, sizes: o.Sizes, forRows: true})
 	if err != nil {
 		return nil, nil, err
 	}
@@ -139,7 +139,8 @@ func (t *rowTree) Set(key, row []byte) {
 }
 
 func (t *rowTree) Delete(key []byte) {
-	t.lastKey, t.lastFound = t.prefix.key(t.lastKey[:0], key), false
+	t.lastKey = t.prefix.key(t.lastKey[:0], key)
+	t.lastRow, t.lastFound = t.lastRow[:0], false
 	t.store.mustUse(func() error { return t.store.db.Delete(t.lastKey, pebble.NoSync) })
 }
 
@@ -175,10 +176,6 @@ func (t *rowTree) FinishLoad() error {
 	return t.store.use(t.staged.ingest)
 }
 
-// singleDeletesMax is the number of rows up to which Drop deletes them one by one. Each deleted range slows all reads until
-// the next flush, and a program may clear a small table in every command.
-const singleDeletesMax = 128
-
 func (t *rowTree) Drop() {
 	db, discardErr := t.store.db, t.staged.discard()
 	_ = t.store.use(func() (err error) { // The store keeps its error.
@@ -186,9 +183,9 @@ func (t *rowTree) Drop() {
 		scanErr := t.scan(nil, func(key, _ []byte) bool {
 			deleted++
 			err = db.Delete(t.prefix.key(nil, key), pebble.NoSync)
-			return err == nil && deleted < singleDeletesMax
+			return err == nil && deleted < db.sizes.SingleDeletes
 		})
-		if bounds := t.prefix.from(nil); err == nil && deleted == singleDeletesMax {
+		if bounds := t.prefix.from(nil); err == nil && deleted == db.sizes.SingleDeletes {
 			err = db.DeleteRange(bounds.LowerBound, bounds.UpperBound, pebble.NoSync)
 		}
 		return errors.Join(discardErr, scanErr, err)
@@ -229,7 +226,7 @@ func (v *rowView) visitPart(from []byte, visit func(key, row []byte) bool) (next
 	partBytes := 0
 	for cursor.First(); cursor.Valid(); cursor.Next() {
 		key := cursor.Key()[treePrefixBytes:]
-		if partBytes > v.store.db.memtableBytes/8 {
+		if partBytes > v.store.db.sizes.PartBytes {
 			return bytes.Clone(key), nil
 		}
 		row, err := cursor.ValueAndErr()

@@ -60,7 +60,7 @@ func (s *snapshot) checkedItems(yield func(items.Item) bool) {
 		more = false
 		partBytes := 0
 		for it := range s.view.scanItems(from, nil) {
-			if more = partBytes > s.machine.db.memtableBytes/8; more {
+			if more = partBytes > s.machine.db.sizes.PartBytes; more {
 				from = bytes.Clone(it.Key)
 				break
 			}

@@ -18,6 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/internal/rows"
+	"github.com/oarlock/oarlock/internal/rows/diskrows"
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/statemachine"
@@ -284,7 +285,9 @@ func TestTablesEqualPlainMapsThroughReleasesRestartsAndRollbacks(t *testing.T) {
 	seed := testcluster.Seed(t)
 	for i := range uint64(*histories) {
 		t.Run(fmt.Sprint(i), func(t *testing.T) {
-			h := history{t: t, r: rand.New(rand.NewPCG(seed, i)), disk: openDisk(t, vfs.NewMem())}
+			r := rand.New(rand.NewPCG(seed, i))
+			options := diskrows.Options{FS: vfs.NewMem(), Share: pick(r, 1, 1000), MemtableBytes: 32 << 10 << r.IntN(6), Sizes: diskrows.RandomSizes(r)}
+			h := history{t: t, r: r, disk: openDiskWith(t, options)}
 			h.run()
 		})
 	}

@@ -5,6 +5,7 @@ package diskrows
 import (
 	"io"
 	"log/slog"
+	"math/rand/v2"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
@@ -16,6 +17,25 @@ type Options struct {
 	Logger *slog.Logger
 	FS     vfs.FS
 	Share  int
+
+	// Only tests set these.
+	MemtableBytes int
+	Sizes         Sizes
+}
+
+// Sizes has the thresholds of a database that small data would never reach. None of them may change a result. A zero
+// selects the default.
+type Sizes struct {
+	PartBytes     int // a snapshot takes a new iterator after this much
+	GapBytes      int // limits the memory of the known gaps
+	GapSteps      int // a gap is worth recording if it saves this many of Pebble's steps
+	SingleDeletes int // a tree with this many rows is dropped as one range
+}
+
+// RandomSizes returns sizes for a random test, most of which a few rows exceed.
+func RandomSizes(r *rand.Rand) Sizes {
+	upTo := func(bits int) int { return 1 + r.IntN(1<<r.IntN(bits+1)) }
+	return Sizes{PartBytes: upTo(10), GapBytes: 100 * upTo(10), GapSteps: upTo(5), SingleDeletes: upTo(7)}
 }
 
 // Open creates a store in an empty directory. Close it after the servers that use it.
