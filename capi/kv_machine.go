@@ -173,6 +173,11 @@ func (m *durableKVMachine) SyncDurable(through uint64) error {
 	return asBroken(m.kv.db.SyncDurable(through))
 }
 
+// FlushDurable implements apply.Flusher.
+func (m *durableKVMachine) FlushDurable(through uint64) (uint64, error) {
+	return m.kv.db.FlushDurable(through)
+}
+
 // StreamingMachine implements statemachine.Streamer.
 func (m *durableKVMachine) StreamingMachine() statemachine.StateMachine { return m }
 

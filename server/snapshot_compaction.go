@@ -119,6 +119,8 @@ type compactJob struct {
 	log              persistentlog.PersistentLog
 	snapshots        persistentlog.Snapshots
 	group            raft.GroupID
+	applier          *apply.Applier
+	compactedBefore  raft.Index // the last entry that earlier compactions deleted
 	compactedThrough raft.Index // the last entry that the job deleted
 	retryableErr     error
 }
@@ -209,6 +211,12 @@ func (j *compactJob) compactBehindOnly() {
 // compactBehindSynced removes old snapshots and compacts the log after the state machine has made j.synced durable. It
 // removes the snapshots first, so that the log still has the entries after every snapshot that can be listed.
 func (j *compactJob) compactBehindSynced() {
+	// The state must also be flushed up to the entries that are gone already, because only the snapshots may cover them.
+	flushed, err := j.applier.Flush(max(j.limit, j.compactedBefore))
+	if err != nil {
+		j.retryableErr = err
+		return
+	}
 	j.retryableErr = j.snapshots.Remove(j.synced.AsSyncPoint()) // removes abandoned transfers and unreadable files
 	j.retryableErr = errors.Join(j.retryableErr, removeSnapshots(j.snapshots, j.group, func(meta raft.SnapshotMeta) bool {
 		// Keep any snapshot with a higher index, because its installation may be in progress. If it is never used, a later
@@ -221,7 +229,7 @@ func (j *compactJob) compactBehindSynced() {
 	if j.retryableErr != nil {
 		j.retryableErr = fmt.Errorf("cannot remove the snapshots that are no longer needed: %w", j.retryableErr)
 	}
-	j.compactLog(j.limit)
+	j.compactLog(min(j.limit, flushed))
 }
 
 // compactLog deletes the entries up to through, if there are any. It returns false if the log has failed.

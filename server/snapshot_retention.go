@@ -164,5 +164,8 @@ func (l *logRetention) compact(now time.Duration, kind compactionKind, covered r
 	plan := planCompaction(kind, covered, l.facts(now))
 	l.compactingThrough, l.compactions = max(l.compactingThrough, plan.limit), l.compactions+1
 	l.passesFallback = l.passesFallback || kind == compactToNewest
-	r.addJob(&compactJob{compaction: plan, jobPace: pace, ctx: r.ctx, log: o.Log, snapshots: o.Snapshots, group: r.group.ID})
+	r.addJob(&compactJob{
+		compaction: plan, jobPace: pace, ctx: r.ctx, log: o.Log, snapshots: o.Snapshots, group: r.group.ID,
+		applier: r.applier, compactedBefore: l.compacted,
+	})
 }

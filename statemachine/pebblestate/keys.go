@@ -12,6 +12,7 @@ const (
 	spaceDeadlines = 'd' // generation, expiry time, key; the value is empty
 	spaceItems     = 'i' // generation, key; the value is the expiry time as a varint, and the application's value
 	spaceMeta      = 'm' // no further parts; the value is the encoded meta struct
+	spaceBatches   = 'n' // the number of a batch; the value is empty
 	spaceRecords   = 'r' // generation, key of one of the server's records
 )
 
@@ -62,4 +63,9 @@ type meta struct {
 	Version    uint64 // the active application version, stored so that queries read it with the state
 	// Filled is true if the state was changed outside of a server. Other servers would not have such changes.
 	Filled bool
+}
+
+func parseMeta(encoded []byte) (m meta, err error) {
+	_, err = binary.Decode(encoded, binary.BigEndian, &m)
+	return m, err
 }

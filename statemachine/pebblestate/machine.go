@@ -141,6 +141,9 @@ func (m *Machine) Close() error {
 	for s := range m.snapshots {
 		errs = append(errs, s.Close())
 	}
+	if m.tx.meta.Filled && !m.db.fence.Failed() { // No log could replace a deleted write-ahead log.
+		errs = append(errs, m.db.flushIfSpace())
+	}
 	return errors.Join(append(errs, m.db.close())...)
 }
 

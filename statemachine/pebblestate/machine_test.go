@@ -257,6 +257,8 @@ func TestDatabaseHasFormat1(t *testing.T) {
 		"d 0000000000000000000000c801 = ",
 		"i 0000000001 = c801030163",
 		fmt.Sprintf("m  = 00000000%016x%016x%016x%016x00", 7, 1, m.StateHash(), 0),
+		"n 0000000000000000 = ",
+		"n 0000000000000001 = ",
 		"r 00000000aa = bb",
 	}, stored)
 	require.Equal(t, pebble.FormatMajorVersion(24), m.db.FormatMajorVersion())

@@ -144,7 +144,9 @@ func (m *Machine) restore(snapshot io.Reader, next meta, records []statemachine.
 		return err
 	}
 	m.resetTx(next)
-	return nil
+	// The log may have no entries before this state, so the switch must not depend on a write-ahead log. Without the
+	// switch, the tables of the next restore would also be two generations ahead, where Open does not delete them.
+	return m.db.flush()
 }
 
 var generationSpaces = []byte{spaceDeadlines, spaceItems, spaceRecords}

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"sync"
 
-	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/objstorage/objstorageprovider"
 	"github.com/cockroachdb/pebble/v2/sstable"
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -92,13 +91,6 @@ func (s *stagedTables) finishTables() error { return errors.Join(s.startClosing(
 func (s *stagedTables) ingest() error {
 	if err := s.finishTables(); err != nil || len(s.paths) == 0 {
 		return err
-	}
-	// Sync the earlier transactions first. A crash could otherwise keep these tables but lose the previous restore's switch.
-	// Their keys would then be two generations ahead, where Open does not delete them, and would join a later state.
-	if !s.db.options.DisableWAL {
-		if err := s.db.LogData(nil, pebble.Sync); err != nil {
-			return err
-		}
 	}
 	if err := cmp.Or(s.db.Ingest(context.Background(), s.paths), s.db.err()); err != nil {
 		return err
