@@ -82,8 +82,16 @@ func (f *fenceFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File,
 	})
 }
 
+// ReuseForWrite creates a new file if the old one is gone. Pebble keeps obsolete write-ahead logs for reuse, and a job that
+// deletes old *.log files would otherwise stop all servers, although nothing is lost.
 func (f *fenceFS) ReuseForWrite(oldname, newname string, category vfs.DiskWriteCategory) (vfs.File, error) {
-	return f.openForWrite("reuse", newname, func() (vfs.File, error) { return f.FS.ReuseForWrite(oldname, newname, category) })
+	return f.openForWrite("reuse", newname, func() (vfs.File, error) {
+		file, err := f.FS.ReuseForWrite(oldname, newname, category)
+		if errors.Is(err, fs.ErrNotExist) {
+			return f.FS.Create(newname, category)
+		}
+		return file, err
+	})
 }
 
 func (f *fenceFS) OpenReadWrite(name string, category vfs.DiskWriteCategory, opts ...vfs.OpenOption) (vfs.File, error) {
