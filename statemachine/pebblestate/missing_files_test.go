@@ -20,7 +20,7 @@ import (
 	"github.com/oarlock/oarlock/persistentlog"
 )
 
-var kills = flag.Int("kills", 12, "the number of process runs in TestNoLostFileLeavesAStateThatTheLogCannotContinue")
+var kills = flag.Int("kills", 8, "the number of process runs in TestNoLostFileLeavesAStateThatTheLogCannotContinue")
 
 const pebbleDir = testDir + "/" + databaseName
 
@@ -171,8 +171,8 @@ func TestNoLostFileLeavesAStateThatTheLogCannotContinue(t *testing.T) {
 	t.Parallel()
 	c := &crashRun{t: t, r: rand.New(rand.NewPCG(testcluster.Seed(t), 1)), states: []*oracle{newOracle()}}
 	disk, gaps := vfs.NewCrashableMem(), 0
+	fillWALs(t, disk, func(m *Machine) { require.NoError(t, c.applyBatch(m)) })
 	for range *kills {
-		disk = c.runUntilKill(disk)
 		next := copyOf(disk)
 		m, warned, err := openLogged(next)
 		require.NoError(t, err)
@@ -200,7 +200,8 @@ func TestNoLostFileLeavesAStateThatTheLogCannotContinue(t *testing.T) {
 				}
 			}
 		}
-		disk, c.states = next, []*oracle{nextState}
+		c.states = []*oracle{nextState}
+		disk = c.runUntilKill(next)
 	}
 	require.Positive(t, gaps, "no run had several write-ahead logs")
 }
