@@ -120,12 +120,18 @@ def call_generator(model: Model, kind: str, make_call: Optional[MakeCall]) -> Op
 
 
 class CheckedReplica(Replica):
-    """A Replica that fails if its object breaks an invariant. It adds to ``losses`` the stored data that its release discards."""
+    """A Replica that fails if its object breaks an invariant. It adds to ``losses`` the stored data that its release discards,
+    and to ``refusals`` the first write that each of its tables refuses."""
 
-    def __init__(self, kind: type, invariant: Optional[Callable[[Any], object]], losses: dict[str, str]) -> None:
+    def __init__(self, kind: type, invariant: Optional[Callable[[Any], object]], losses: dict[str, str], refusals: dict[str, str]) -> None:
         super().__init__(kind)
         self._invariant = invariant
         self._losses = losses
+
+        def keep_first(table: str, cause: str) -> None:
+            refusals.setdefault(table, cause)
+
+        self._tables.report_refusals(keep_first)
 
     def restore(self, reader: BinaryIO) -> None:
         super().restore(reader)

@@ -8,6 +8,7 @@ from typing import Optional, TypeVar
 
 from . import _abi_testing
 from ._checks import Examples, Reopen, run_checks
+from ._classes._changed_results import show_warning
 from ._classes._replicated import get_model
 from ._cluster import Cluster
 from ._machine import StateMachine
@@ -122,6 +123,8 @@ def simulate_calls(
     ``invariant`` receives the object after each command. It fails the check if it raises an exception, or returns a
     false value other than None. ``previous`` is the class before an upgrade. With ``clusters=0``, only
     ``check_state_machine`` runs.
+
+    A write that a ``Table`` refuses fails only its call, on all replicas alike. So it gives a RuntimeWarning, and no finding.
     """
     model = get_model(kind)
     calls = call_generator(model, "command", command), call_generator(model, "query", query)
@@ -130,12 +133,16 @@ def simulate_calls(
     if clusters != 0:
         settings.update(clusters=clusters, clusters_from=clusters_from)
     losses: dict[str, str] = {}
+    refusals: dict[str, str] = {}
     try:
         function = "state_machine_check" if clusters == 0 else "sim_run"
-        report = run_checks(function, lambda: CheckedReplica(kind, invariant, losses), *calls, settings, True, older)
+        report = run_checks(function, lambda: CheckedReplica(kind, invariant, losses, refusals), *calls, settings, True, older)
     except CheckFailed as failure:
         failure.args = (f"{failure}{describe_calls(kind, failure.report.findings)}",)
         raise
+    finally:
+        for table, cause in refusals.items():
+            show_warning(f"{table} has refused a write in the simulation, as it would on a server: {cause}")
     if previous is not None and get_model(previous).versions[1] == model.versions[1]:  # Otherwise a migration may convert them.
         report.unchecked.extend(model.containers.changed_since(get_model(previous).containers))
     report.unchecked.extend(losses.values())

@@ -11,6 +11,7 @@ import io
 import random
 import threading
 import types
+import warnings
 from typing import Any, Optional
 
 import pytest
@@ -180,8 +181,10 @@ def run_series(number: int, monkeypatch: pytest.MonkeyPatch, real: bool = False)
     monkeypatch.setattr(_sections, "FRAME_BYTES", [97, 1 << 20][number % 2])
     monkeypatch.setattr(ChangedResults, "warn_of_mistakes", lambda *_: None)  # Searching the generator would take half the time.
     series = Series(1000 * SEED + number, real)
-    with contextlib.closing(series.group):
+    with contextlib.closing(series.group), warnings.catch_warnings(record=True) as caught:
         series.run()
+    # The commands move rows and raise exceptions. Only the other tables may get one constant under two keys.
+    assert not [each.message for each in caught if "State.main" in str(each.message)]
 
 
 @pytest.mark.parametrize("number", range(20 if SEED else 8))

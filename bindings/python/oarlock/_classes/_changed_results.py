@@ -98,9 +98,12 @@ def show_warning(text: str) -> None:
         frame = frame.f_back
     file, line = frame.f_code.co_filename, frame.f_lineno
     try:
-        warnings.warn_explicit(text, RuntimeWarning, file, line, frame.f_globals.get("__name__", file))
-    except RuntimeWarning as warning:
-        warnings.showwarning(warning, RuntimeWarning, file, line, None, None)
+        try:
+            warnings.warn_explicit(text, RuntimeWarning, file, line, frame.f_globals.get("__name__", file))
+        except RuntimeWarning as warning:
+            warnings.showwarning(warning, RuntimeWarning, file, line, None, None)
+    except Exception:  # The program's own showwarning, or a closed stderr, would fail a command on one server alone.
+        log.warning("%s", text, exc_info=True)
 
 
 def _inner_calls(root: Type, packages: frozenset[str]) -> Iterator[str]:

@@ -26,7 +26,6 @@ from ._changed_results import show_warning
 from ._constructors import resets
 from ._derived import has_changed, is_lazy
 from ._implicit import called_name
-from ._inference import member_of
 from ._ordinary_classes import copy_constant
 
 log = logging.getLogger("oarlock")
@@ -159,9 +158,7 @@ def _inside(t: Type, value: Any) -> Iterable[_Item]:
 def _is_mutable(t: Type, value: Any) -> bool:
     if not t.has_fields or isinstance(value, tuple):
         return isinstance(value, _MUTABLE)
-    is_frozen_dataclass = getattr(member_of(t.cls, "__dataclass_params__"), "frozen", False)
-    is_frozen_model = getattr(t.cls, "model_config", {}).get("frozen")
-    return not (is_frozen_dataclass or is_frozen_model)
+    return not t.is_frozen
 
 
 def _lost_attributes(t: Type, value: Any) -> list[str]:

@@ -119,6 +119,13 @@ class Type:
         return self.kind == "object" or self.record is not None
 
     @property
+    def is_frozen(self) -> bool:
+        """Whether the class of a type with fields refuses assignments to them."""
+        is_frozen_dataclass = getattr(inspect.getattr_static(self.cls, "__dataclass_params__", None), "frozen", False)
+        is_frozen_model = getattr(self.cls, "model_config", {}).get("frozen")
+        return bool(is_frozen_dataclass or is_frozen_model) or issubclass(self.cls, tuple)
+
+    @property
     def is_validated(self) -> bool:
         """Whether pydantic converts and checks the fields with the program's own annotations, also in a replay."""
         return self.has_fields and hasattr(self.cls, "__pydantic_validator__")
