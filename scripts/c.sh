@@ -95,6 +95,7 @@ linking() {
 interfaces() {
 	step header sh bindings/c/tests/header.sh
 	step abi sh bindings/c/tests/abi.sh
+	step released sh bindings/c/tests/released.sh
 	step glibc sh bindings/c/tests/glibc.sh
 	step cpp cpp build/cpp build/lib ""
 }

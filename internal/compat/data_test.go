@@ -177,3 +177,38 @@ func continueListedCluster(t *testing.T, version string) {
 	require.NoError(t, behind.Close())
 	require.Equal(t, append(stored, "upgraded", "again"), c.write(first, "again"))
 }
+
+// forHarbors runs a parallel subtest for each storage that wrote a store with tables, and for each storage that opens it.
+func forHarbors(t *testing.T, test func(t *testing.T, dir, storage string, want harborRecording)) {
+	forRecordedReleases(t, "0.8.0", func(t *testing.T, version string) {
+		for _, written := range []string{"memory", "disk"} {
+			for _, storage := range []string{"memory", "disk"} {
+				t.Run(written+" to "+storage, func(t *testing.T) {
+					t.Parallel()
+					dir, want := unpack[harborRecording](t, version, "harbor-"+written)
+					test(t, dir, storage, want)
+				})
+			}
+		}
+	})
+}
+
+func TestTablesOfTheReleaseReplayToTheSameResultsAndContinue(t *testing.T) {
+	forHarbors(t, func(t *testing.T, dir, storage string, want harborRecording) {
+		require.NotEmpty(t, want.Sessions)
+		require.Equal(t, want, continueHarbor(t, dir, storage, want.Sessions))
+	})
+}
+
+func TestBackupWithTablesOfTheReleaseIsRestoredAndContinues(t *testing.T) {
+	slowtest.Mark(t)
+	forHarbors(t, func(t *testing.T, old, storage string, want harborRecording) {
+		dir := t.TempDir()
+		require.NoError(t, os.Mkdir(filepath.Join(dir, "data"), 0o700))
+		require.NoError(t, os.Rename(filepath.Join(old, "last.backup"), filepath.Join(dir, "data", "restore.backup")))
+		got := continueHarbor(t, dir, storage, nil)
+		require.Equal(t, want.Stored, got.Stored)
+		require.Equal(t, want.Results, got.Results)
+		require.Equal(t, want.Final, got.Final)
+	})
+}
