@@ -5,13 +5,13 @@ import functools
 import threading
 import warnings
 from collections import defaultdict, deque
-from dataclasses import InitVar, dataclass, field
+from dataclasses import InitVar, dataclass, field, make_dataclass
 from http import HTTPStatus
 from typing import Any, Optional, Union
 
 import pydantic
 import pytest
-from one_replica import OneReplica, holder
+from one_replica import OneReplica, holder, start
 
 import oarlock
 from oarlock._classes import _sent_values
@@ -122,13 +122,39 @@ def test_a_result_gets_a_warning_only_for_missing_data():
     assert len(caught) == 1
 
 
-def test_a_failing_check_changes_no_result(monkeypatch, caplog):
-    monkeypatch.setattr(warnings, "showwarning", None)
+@pytest.mark.parametrize("owner, name, logged", [(warnings, "showwarning", "loses Crate.fruit"), (_sent_values, "_inside", "cannot check")])
+def test_a_failing_check_changes_no_result(owner, name, logged, monkeypatch, caplog):
+    monkeypatch.setattr(owner, name, None)
     client = OneReplica(holder(list[Crate], []))
     client.replica.state.value = [Crate("fig")]
     with client.connect() as proxy:
         assert len(proxy.get()) == 1
-    assert "cannot check" in caplog.text
+    assert logged in caplog.text
+
+
+def test_the_advice_for_a_stored_attribute_in_a_result_keeps_its_values():
+    def release(fields, **options):
+        user = make_dataclass("User", [("name", str), *fields])
+
+        def update(self, name: str, changes: dict[str, str]):
+            vars(self.users.setdefault(name, user(name))).update(changes)
+            return self.users[name]
+
+        def move(self):
+            for each in self.users.values():
+                each.address = vars(each).pop("email")
+
+        update.__annotations__["return"] = user
+        methods = {"update": oarlock.command(update), **({"move": oarlock.migration(to=2)(move)} if options else {})}
+        return oarlock.replicated(**options)(make_dataclass("Users", [("users", dict[str, user], field(default_factory=dict))], namespace=methods))
+
+    client = OneReplica(release([]))
+    with client.connect() as proxy, pytest.warns(RuntimeWarning, match="loses User.email.* a new name, and fill it in a migration"):
+        proxy.update("ada", {"email": "ada@example.org"})
+    replica = start(oarlock.Replica(release([("address", str, "")], version=2)), client.replica.schema(), source=client.replica)
+    replica.change_schema(replica.schema())
+    replica.migrate(2, oarlock.Entry(2, 1, 1, b""))
+    assert replica.state.users["ada"].address == "ada@example.org"
 
 
 def test_few_calls_are_checked_but_the_first_of_each_class(monkeypatch):

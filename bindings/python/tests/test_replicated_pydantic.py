@@ -109,7 +109,7 @@ def test_undeclared_data_of_a_model_is_not_lost_in_silence():
     with client.connect() as proxy, pytest.raises(TypeError, match="Line has no colour"):
         proxy.put(line)
     client.replica.state.value = line
-    with pytest.raises(TypeError, match="Holder.value has the attribute colour"):
+    with pytest.raises(TypeError, match="Holder.value has the attribute colour.* discards the present values"):
         client.snapshot()
 
 

@@ -124,7 +124,8 @@ class _Sample:
             for name in _lost_attributes(t, value):
                 yield (
                     f"{t.where} loses {type(value).__name__}.{name}, because a call carries only fields: "
-                    "declare it as a field, with an annotation in the body of the class"
+                    "declare a field, with an annotation in the body of the class. If the state of a cluster already has this attribute, "
+                    "give the field a new name, and fill it in a migration: a new field with the same name discards the stored values"
                 )
             if self._is_stored and (lost := _lost_behaviour(t, value, default)):
                 yield f"{t.where} loses {lost}, which a call does not carry: set it in the command"

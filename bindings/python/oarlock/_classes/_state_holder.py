@@ -11,7 +11,7 @@ from .._running import Group
 from .._values import _state
 from .._values._factories import Factories
 from .._values._generated_writer import GeneratedWriter
-from .._values._hints import local_advice
+from .._values._hints import FIELD_DISCARDS, local_advice
 from .._values._objects import settings_of
 from .._values._schema import STRICT_ITEM, Schema
 from .._values._types import Type
@@ -107,6 +107,7 @@ class StateHolder:
         if changed is not None:
             raise _state.Unstorable(
                 f"{changed} has changed, but it has no annotation and so belongs to the class: annotate it as a field. "
+                f"{FIELD_DISCARDS}. "
                 "Only if a restart may discard its contents, annotate it as a ClassVar"
             )
         written = converter.write(self.state)

@@ -45,6 +45,10 @@ def type_parameters(cls: type) -> dict[str, Any]:
     return {parameter.__name__: parameter for parameter in vars(cls).get("__type_params__", ())}
 
 
+# No snapshot holds the values that this follows, so a migration could not rely on them.
+FIELD_DISCARDS = "On an existing cluster the new field discards the present values, so read them first, and write them again afterwards"
+
+
 def local_advice(name: str) -> str:
     """Offers ``local`` for an attribute, together with its cost."""
     return (
