@@ -265,6 +265,7 @@ func (l *checkLeader) advanceRound(now time.Duration, round *checkRound) {
 		round.request.Reports, fresh = slices.Clip(round.reports), true
 		l.r.checks.conclude(&round.request)
 		l.r.checks.noteComplete(&round.request)
+		l.r.upgrades.noteCheck(&round.request)
 	}
 	if fresh || now >= round.resendAt {
 		l.sendRound(now, round, fresh)

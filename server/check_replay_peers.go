@@ -101,7 +101,7 @@ func (p *peerReplay) keepWaiting(now time.Duration) {
 
 // ask asks the leader for a check, until one has begun or the time is up.
 func (p *peerReplay) ask(now time.Duration) {
-	r, wanted := p.r, &wire.CheckWanted{Now: true}
+	r := p.r
 	p.askAt = now + r.timeoutMax()
 	isWanted := func(own *ownCheck) bool { return own.request.Action != "" && own.request.Index >= p.last }
 	p.checkBegan = p.checkBegan || slices.ContainsFunc(r.checks.own, isWanted)
@@ -110,11 +110,8 @@ func (p *peerReplay) ask(now time.Duration) {
 		p.keepWaiting(now)
 	case now >= p.giveUpAt:
 		p.decide()
-	case p.checkBegan:
-	case r.role == raft.RoleLeader:
-		r.checkLeader.handleWanted(wanted)
-	default:
-		r.checks.notifyLeader(wire.CheckNotice{Wanted: wanted})
+	case !p.checkBegan:
+		r.checks.askForCheckNow()
 	}
 }
 

@@ -189,7 +189,7 @@ func (c *stateChecks) join(now time.Duration, request *wire.CheckRequest) {
 	c.own = append(c.own, own)
 	if request.Action == CheckDismiss {
 		c.r.quarantine.changeFindings(func(f *compare.Findings) { f.Dismissed, f.Restore = max(f.Dismissed, request.Index), 0 })
-		c.r.replay.dismiss()
+		c.r.replay.dismiss(request.Index)
 	}
 	c.dispatch(now)
 }
@@ -295,6 +295,7 @@ func (c *stateChecks) recordObservation(own *ownCheck, o apply.Observation) {
 	report.Hashed, report.StateHash, report.Declared = o.Hashed, o.Hash, o.Declared
 	report.AttributeHash = o.AttributeHash
 	c.r.replay.rows.addToReport(own, o)
+	c.r.replay.early.addToReport(report, o)
 	if own.request.Action != "" {
 		report.Unchecked = unhashedNotes(c.r.applier.Inspection().Unhashed)
 		if c.r.replay.peers.stage == peersMissing {
@@ -356,6 +357,9 @@ func (c *stateChecks) conclude(check *wire.CheckRequest) {
 		c.count++
 		c.unchecked, c.askAt, c.askDelay = false, 0, 0
 	}
+	if check.ID.Compare(c.decided) >= 0 {
+		c.r.replay.early.conclude(check, own)
+	}
 	if !report.Hashed || check.ID.Compare(c.decided) < 0 {
 		return
 	}
@@ -407,6 +411,16 @@ func (c *stateChecks) askForCheck(now time.Duration) {
 		c.askDelay = min(max(2*c.askDelay, interval+c.publishDelay()), max(interval, checkResendMax))
 		c.askAt = now + c.askDelay + c.cycle()
 		c.notifyLeader(wire.CheckNotice{Wanted: new(wire.CheckWanted)})
+	}
+}
+
+// askForCheckNow asks the leader for a check that no time budget delays.
+func (c *stateChecks) askForCheckNow() {
+	wanted := &wire.CheckWanted{Now: true}
+	if c.r.role == raft.RoleLeader {
+		c.r.checkLeader.handleWanted(wanted)
+	} else {
+		c.notifyLeader(wire.CheckNotice{Wanted: wanted})
 	}
 }
 

@@ -9,8 +9,9 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// wayBack keeps the data that the previous program needs, while this program drops an active field or may execute old
-// entries differently. It does so by *freezing* the log's snapshot pointer, which also stops compaction there.
+// wayBack keeps the data that the previous program needs, while this program drops an active field, may execute old
+// entries differently, or has refused a write to an inactive table. It does so by *freezing* the log's snapshot pointer, which
+// also stops compaction there.
 //
 // Callers still get their snapshots. The file is then *detached*: the log does not point to it, as after a crash just
 // before the pointer is saved. Backups and feeds read the newest file, but restarts and followers use the pointer.
@@ -46,13 +47,18 @@ func (w *wayBack) load(stored *raft.State) error {
 
 // isFrozen reports whether the snapshot pointer must stay, unless a snapshot is required.
 func (w *wayBack) isFrozen() bool {
-	return len(w.r.inspection.dropped) > 0 || w.r.replay.doubtsProgram()
+	return len(w.r.inspection.dropped) > 0 || w.mayNeedReplay()
+}
+
+// mayNeedReplay reports whether the previous program may have to execute entries again that this one has executed differently.
+func (w *wayBack) mayNeedReplay() bool {
+	return w.r.replay.doubtsProgram() || w.r.replay.early.writes().Exist()
 }
 
 // isLost reports whether the log points to a snapshot from which the previous program cannot rebuild its state.
 func (w *wayBack) isLost() bool {
 	record := w.r.replay.record
-	return record.LostFields != "" || record.Difference.Saved
+	return record.LostFields != "" || record.Difference.Saved || record.LostWrites
 }
 
 // turn limits the log of a frozen replica. It may outgrow its limit for as long as the disk is known to have space.
@@ -95,9 +101,10 @@ func (w *wayBack) admits(index raft.Index, dropped []string) bool {
 		if r.replay.rejectsProgram() {
 			r.replay.changeFindings(func(f *wire.ReplayRecord) { f.Difference.Saved = true })
 		}
+		r.replay.early.noteRequiredSnapshot(index)
 		return true
 	case fields == "":
-		return !r.replay.doubtsProgram()
+		return !w.mayNeedReplay()
 	}
 	r.emitEvent(Event{Kind: EventProblem, Err: fmt.Errorf("the snapshot at %d lacks %s, which this program drops, so no restart "+
 		"uses it; a backup has that data only if it is taken with history", index, fields)})

@@ -63,6 +63,9 @@ func (a *Applier) Execute(batch *Batch) (done bool, err error) {
 	if err == nil {
 		err = a.flushBatch()
 	}
+	if err == nil {
+		a.findEarlyWrites()
+	}
 	if hasWaiters && err == nil {
 		a.wakeMarked()
 	}

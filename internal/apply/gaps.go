@@ -13,6 +13,7 @@ type Gaps struct {
 	LackedItem    string   // likewise, any schema item that the program lacks
 	InitialValues bool     // the empty state or an added field has come from the program
 	MaybeNotEmpty bool     // there are signs, but no proof, that Restore has kept data before the entries
+	EarlyWrites   bool     // the program has refused a write to a table that was not active yet
 }
 
 // Gaps returns the gaps of all entries since New. It is zero unless the machine is a layer.

@@ -114,6 +114,7 @@ func (a *Applier) executeBackupUntil(r *backup.Reader, until raft.Index) error {
 		return err
 	}
 	a.Inspect()
+	a.watchEarlyWritesFromHere()
 	for pending := 0; a.index < until; {
 		b, err := r.Next()
 		if err != nil {
@@ -130,7 +131,11 @@ func (a *Applier) executeBackupUntil(r *backup.Reader, until raft.Index) error {
 			pending = 0
 		}
 	}
-	return a.flushBatch()
+	if err := a.flushBatch(); err != nil {
+		return err
+	}
+	a.findEarlyWrites()
+	return nil
 }
 
 // writeState writes a snapshot stream without sessions.

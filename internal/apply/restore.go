@@ -68,6 +68,8 @@ func (a *Applier) Restore(meta raft.SnapshotMeta) (err error) {
 		err := a.restoreFile(meta)
 		if errors.Is(err, ErrSnapshotUnusable) {
 			unusable, err = err, nil
+		} else {
+			a.forgetEarlyWrites()
 		}
 		return err
 	})
@@ -351,6 +353,7 @@ func (a *Applier) replaceState(action string, replace func() error) (err error) 
 	defer panics.Recover(func() string { return action }, &err)
 	if err = replace(); err == nil {
 		a.Inspect()
+		a.watchEarlyWritesFromHere()
 	}
 	return err
 }

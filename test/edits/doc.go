@@ -6,4 +6,7 @@
 // any other edit, a replica must either equal the plain value or name the cause.
 //
 // While a new field is not active, a note must name it if commands write to it. Otherwise reads must not copy the state.
+//
+// A release that adds a table, and writes to it before it is active, must end with every acknowledged command, at the latest
+// after going back.
 package edits

@@ -1,0 +1,275 @@
+package server
+
+import (
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/oarlock/oarlock/internal/apply"
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server/internal/compare"
+)
+
+// earlyWriteCheck finds out whether this program has refused a command that the previous program has completed, because
+// the command now writes to a table that is not active yet. Until that is known, the previous program must be able to
+// start again without a false report (design/tables.md#early-writes).
+type earlyWriteCheck struct {
+	r       *replica
+	enabled bool
+
+	checked    raft.Index // the latest check that member wait no longer waits for
+	harmless   raft.Index // the latest check that has found the early writes of all members harmless
+	isSuspect  bool       // a later check has found otherwise, perhaps only for another member
+	lacksProof bool       // all members were checked, and none could end this replica's doubt
+	listed     error      // the problem in the status, or nil
+
+	awaited    raft.Index    // the entry that the requested check must cover; zero if none is requested
+	askedAt    time.Duration // when that check was first requested
+	askAt      time.Duration
+	quietUntil time.Duration // keeps a stream of refused commands from causing a stream of checks
+}
+
+// writes returns the early writes on which the current state depends.
+func (e *earlyWriteCheck) writes() apply.EarlyWrites {
+	if !e.enabled {
+		return apply.EarlyWrites{}
+	}
+	return e.r.applier.EarlyWrites()
+}
+
+// doubted returns the last of the given writes that needs a proof, or zero.
+func (e *earlyWriteCheck) doubted(writes apply.EarlyWrites) raft.Index {
+	last := max(writes.LastReplayed, e.r.replay.record.EarlyDiffers)
+	if !writes.Exist() || last <= e.r.replay.record.EarlyConfirmed {
+		return 0
+	}
+	return max(last, writes.First)
+}
+
+func (e *earlyWriteCheck) isInDoubt() bool { return e.doubted(e.writes()) != 0 }
+
+// hasDiffered reports whether a check has found a difference, and no proof has followed.
+func (e *earlyWriteCheck) hasDiffered() bool {
+	return e.r.replay.record.EarlyDiffers > e.r.replay.record.EarlyConfirmed
+}
+
+// withholds reports whether a state with the given writes may be wrong, so that the build is not accepted and its hash not
+// stored. The previous program would otherwise be compared with that state, and be blamed for the difference.
+func (e *earlyWriteCheck) withholds(writes apply.EarlyWrites) bool {
+	return e.enabled && (e.isSuspect || writes.Last > e.harmless || e.doubted(writes) != 0)
+}
+
+// applyLimit ends an apply job where the replay ends, so that no later write is taken for a replayed one.
+func (e *earlyWriteCheck) applyLimit(limit raft.Index) raft.Index {
+	if end := e.r.replay.lastOfOtherBuilds(); e.enabled && e.r.nextToApply <= end {
+		return min(limit, end+1)
+	}
+	return limit
+}
+
+// hasCaughtUp reports whether the replay is over. Until then, a later entry may still activate the table.
+func (e *earlyWriteCheck) hasCaughtUp() bool {
+	r := e.r
+	return r.leader != 0 && r.hasState() && r.applied >= max(r.lag.catchUpTo, min(r.replay.replayEnd, r.tail.Next-1))
+}
+
+func (e *earlyWriteCheck) turn(now time.Duration) {
+	r := e.r
+	if !e.enabled {
+		return
+	}
+	writes, awaitsTable := e.writes(), len(r.applier.InactiveTables()) > 0
+	if !awaitsTable {
+		e.isSuspect = false
+	}
+	if !writes.Exist() {
+		e.end()
+	}
+	if writes.Exist() || awaitsTable && r.applier.Rules().Finalized() && e.hasCaughtUp() {
+		e.recordFirstStart()
+	}
+	if e.withholds(writes) {
+		r.replay.withdrawBuild()
+	}
+	if e.awaited == 0 && e.needsCheck() && now >= e.quietUntil {
+		e.awaited, e.askedAt, e.askAt = writes.Last, raft.Never, now
+	}
+	if e.awaited != 0 && e.hasCaughtUp() && now >= e.askAt {
+		e.ask(now)
+	}
+	if problem := e.problem(); !errors.Is(problem, e.listed) {
+		e.listed = problem
+		r.checks.reportProblem("early writes", problem)
+	}
+}
+
+// end forgets the findings about writes on which the state no longer depends.
+func (e *earlyWriteCheck) end() {
+	e.awaited, e.lacksProof = 0, false
+	if e.r.replay.record.EarlyDiffers != 0 && e.hasCaughtUp() {
+		e.r.replay.changeFindings(func(f *wire.ReplayRecord) { f.EarlyDiffers = 0 })
+	}
+}
+
+// recordFirstStart stores where the log ended when this build first started. Without it, a restart would put this build's
+// own refusals in doubt.
+func (e *earlyWriteCheck) recordFirstStart() {
+	r := e.r
+	r.replay.setPending(r.checks.build, max(r.replay.lastOfOtherBuilds(), 1)) // Zero would mean that nothing is recorded.
+}
+
+func (e *earlyWriteCheck) awaitsProof() bool { return e.isInDoubt() && e.problem() == nil }
+
+func (e *earlyWriteCheck) needsCheck() bool { return e.writes().Last > e.checked || e.awaitsProof() }
+
+// isPending reports whether member wait must wait. A doubt never ends by a timeout.
+func (e *earlyWriteCheck) isPending() bool {
+	return e.awaited != 0 || e.awaitsProof() || e.needsCheck() && e.r.now >= e.quietUntil
+}
+
+func (e *earlyWriteCheck) deadline() time.Duration {
+	switch {
+	case e.awaited != 0 && e.hasCaughtUp():
+		return e.askAt
+	case e.awaited == 0 && e.needsCheck():
+		return e.quietUntil
+	}
+	return raft.Never
+}
+
+// ask requests a check, at growing intervals. The leader ignores the request while a requested check runs.
+func (e *earlyWriteCheck) ask(now time.Duration) {
+	e.askedAt = min(e.askedAt, now)
+	e.askAt = now + max(e.r.timeoutMax(), min(now-e.askedAt, checkResendMax))
+	e.r.checks.askForCheckNow()
+}
+
+func (e *earlyWriteCheck) addToReport(report *wire.CheckReport, o apply.Observation) {
+	if e.enabled {
+		report.EarlyWrite, report.EarlyDoubt = o.EarlyWrites.First, e.doubted(o.EarlyWrites)
+	}
+}
+
+// confirm records the proof for the early writes up to an entry.
+func (e *earlyWriteCheck) confirm(index raft.Index) {
+	if !e.enabled || len(e.r.applier.InactiveTables()) == 0 {
+		return
+	}
+	e.recordFirstStart() // The proof belongs to this build.
+	if index > e.r.replay.record.EarlyConfirmed {
+		e.r.replay.changeFindings(func(f *wire.ReplayRecord) { f.EarlyConfirmed = index })
+	}
+}
+
+// conclude draws the conclusions from the reports of a check. The leader may publish further reports of the same check later.
+func (e *earlyWriteCheck) conclude(check *wire.CheckRequest, own *ownCheck) {
+	r := e.r
+	isOutdated := own.report.EarlyWrite != e.writes().First && own.report.EarlyWrite != 0
+	if !e.enabled || !check.Hash || own.report.HashDeferred || isOutdated || len(r.applier.InactiveTables()) == 0 {
+		return
+	}
+	reports, isComplete := e.completeReports(check.Reports, own), len(compare.Unchecked(check, own.membership)) == 0
+	verdict := compare.JudgeEarlyWrites(&own.report, reports)
+	switch {
+	case verdict == compare.EarlyDiffers:
+		e.recordDifference(check.Index)
+	case own.report.EarlyDoubt == 0:
+	case verdict == compare.EarlyHarmless:
+		e.confirm(check.Index)
+	case isComplete:
+		e.lacksProof = true
+	}
+	isHarmful := func(report wire.CheckReport) bool {
+		return compare.JudgeEarlyWrites(&report, reports) != compare.EarlyHarmless
+	}
+	if slices.ContainsFunc(reports, isHarmful) {
+		e.isSuspect = true
+	} else if isComplete {
+		e.isSuspect, e.harmless = false, max(e.harmless, check.Index)
+		r.replay.addHeld(check.Index)
+	}
+	// A member that is down must not keep member wait from passing for the others.
+	hasWaited := e.awaited != 0 && r.now-e.askedAt >= peerWaitTimeouts*r.timeoutMax()+4*r.hashes.cost
+	if own.report.EarlyWrite != 0 && (isComplete || hasWaited || verdict == compare.EarlyDiffers) {
+		e.finishCheck(check.Index)
+	}
+}
+
+// completeReports returns the reports with their early writes. A leader of release 0.8.0 omits those when it passes the
+// reports on, so any peer that does not run the leader's own build may then have refused a write.
+func (e *earlyWriteCheck) completeReports(reports []wire.CheckReport, own *ownCheck) []wire.CheckReport {
+	if compare.ReportOf(reports, e.r.checks.self).EarlyWrite == own.report.EarlyWrite {
+		return reports
+	}
+	leader := slices.IndexFunc(reports, func(report wire.CheckReport) bool { return report.Replica.Server == e.r.leader })
+	completed := slices.Clone(reports)
+	for i := range completed {
+		switch report := &completed[i]; {
+		case report.Replica == e.r.checks.self:
+			*report = own.report
+		case leader < 0 || report.Build != reports[leader].Build:
+			report.EarlyWrite = own.report.EarlyWrite
+		}
+	}
+	return completed
+}
+
+// recordDifference stores the finding, so that it outlasts the peers that have shown it.
+func (e *earlyWriteCheck) recordDifference(index raft.Index) {
+	isOverruled := index < e.r.replay.record.EarlyConfirmed
+	if e.hasDiffered() || isOverruled {
+		return
+	}
+	e.recordFirstStart()
+	e.r.replay.changeFindings(func(f *wire.ReplayRecord) { f.EarlyDiffers, f.EarlyConfirmed = index, 0 })
+}
+
+func (e *earlyWriteCheck) finishCheck(index raft.Index) {
+	r := e.r
+	if index < e.awaited {
+		return
+	}
+	e.checked, e.awaited = max(e.checked, index), 0
+	e.quietUntil = r.now + max(r.group.CheckInterval, time.Duration(hashPauseFactors[hashForCheck])*r.hashes.cost)
+}
+
+// noteRequiredSnapshot records that the previous program can no longer execute the refused commands on this server.
+func (e *earlyWriteCheck) noteRequiredSnapshot(index raft.Index) {
+	writes := e.writes()
+	wasNeverChecked := writes.First > e.harmless
+	if writes.Exist() && writes.First <= index && (wasNeverChecked || e.isInDoubt()) {
+		e.r.replay.changeFindings(func(f *wire.ReplayRecord) { f.LostWrites = true })
+	}
+}
+
+const earlyWriteAdvice = "start the previous program on every server, which then executes the refused commands, and replace no " +
+	"state before that; then release a program that writes the table only in a new version; to accept the loss instead, make " +
+	"all replicas equal, and run `oarlock verify --dismiss`"
+
+var (
+	errEarlyWriteDiffers = errors.New("this program has refused commands because they write to a table that is not active yet, " +
+		"and another server has completed them, so this server lacks acknowledged writes; " + earlyWriteAdvice)
+	errEarlyWriteUnproven = errors.New("this program has refused old commands of the log because they write to a table that is not " +
+		"active yet; the previous program may have completed them, and neither a stored hash nor another server shows that it has " +
+		"not; " + earlyWriteAdvice)
+	errEarlyWriteLost = errors.New("a program has refused commands because they wrote to a table that was not active yet, and the " +
+		"log's size or a repair required a snapshot of that state, so this server may lack acknowledged writes; " +
+		repairAdvice + "; " + dismissAdvice)
+	errEarlyWriteInBackup = errors.New("a backup's entries were executed by a program that refused some of them because they write " +
+		"to a table that was not active yet, so the restored state is wrong if the original program completed them; " +
+		restoreAdvice + "; " + dismissAdvice)
+)
+
+// problem returns why a rollout must stop, or nil.
+func (e *earlyWriteCheck) problem() error {
+	switch {
+	case !e.isInDoubt():
+		return nil
+	case e.hasDiffered():
+		return errEarlyWriteDiffers
+	case e.lacksProof:
+		return errEarlyWriteUnproven
+	}
+	return nil
+}
