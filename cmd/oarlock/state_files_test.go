@@ -1,83 +1,93 @@
 package main
 
 import (
-	"bufio"
 	"bytes"
-	"math/rand/v2"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
-	"github.com/vmihailenco/msgpack/v5"
 
-	"github.com/oarlock/oarlock/internal/testcluster"
+	"github.com/oarlock/oarlock/internal/slowtest"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/statemachine"
+	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
-func valuesOf(state []byte) (string, error) {
-	var text strings.Builder
-	err := writeValues(bufio.NewReader(bytes.NewReader(state)), &text)
-	return text.String(), err
+// fixedState is a key-value store whose snapshots have given bytes.
+type fixedState struct {
+	statemachine.StateMachine
+	state []byte
 }
 
-func TestStateAsTextHasOneLineForEachValue(t *testing.T) {
-	state, err := msgpack.Marshal(struct {
-		Accounts map[[2]int][]any
-		Empty    []int
-		At       time.Time
-	}{map[[2]int][]any{{1, 2}: {"a\nb", []byte{0xff}, -0.1, nil}}, []int{}, time.Unix(1, 0)})
-	require.NoError(t, err)
-	text, err := valuesOf(state)
-	require.NoError(t, err)
-	require.Equal(t, `state["Accounts"][1, 2][0] = "a\nb"
-state["Accounts"][1, 2][1] = "\xff"
-state["Accounts"][1, 2][2] = -0.1
-state["Accounts"][1, 2][3] = <nil>
-state["Empty"] = []
-state["At"] = extension -1 "\x00\x00\x00\x01"
-`, text)
+func (m fixedState) Snapshot() (statemachine.Snapshot, error) { return m, nil }
+func (m fixedState) WriteTo(w io.Writer) (int64, error)       { return bytes.NewReader(m.state).WriteTo(w) }
+func (fixedState) Close() error                               { return nil }
 
-	others := [][]byte{append(state, 0), {0xc1}, {0xc6, 0x7f, 0xff, 0xff, 0xff}, bytes.Repeat([]byte{0x91}, 1<<20)}
-	for cut := range state {
-		others = append(others, state[:cut])
+// clusterWith runs a server in this process for each machine.
+func clusterWith(t *testing.T, machines ...statemachine.StateMachine) *testCluster {
+	c := newTestCluster(t, len(machines))
+	oarlock(t, "init", c.path).succeeds(t)
+	for i, machine := range machines {
+		s, err := c.conf.OpenServer(raft.ServerID(i+1), machine, nil)
+		require.NoError(t, err)
+		t.Cleanup(func() { require.NoError(t, s.Close()) })
 	}
-	for _, other := range others {
-		_, err := valuesOf(other)
-		require.ErrorIs(t, err, errOtherFormat, "%.40q", other)
-	}
+	oarlock(t, "member", "wait", c.path).succeeds(t)
+	return c
 }
 
-func TestChangeOfOneValueChangesOneLineOfTheStateAsText(t *testing.T) {
-	seed := testcluster.Seed(t)
-	random := rand.New(rand.NewPCG(seed, 0))
-	var numbers []*int
-	var generate func(depth int) any
-	generate = func(depth int) any {
-		switch random.IntN(3) * min(depth, 1) {
-		case 1:
-			return []any{generate(depth - 1), generate(depth - 1)}
-		case 2:
-			return struct{ A, B any }{generate(depth - 1), generate(depth - 1)}
-		}
-		number := random.IntN(1 << 20)
-		numbers = append(numbers, &number)
-		return &number
-	}
-	for range 200 {
-		numbers = nil
-		state := generate(6)
-		lines := func() []string {
-			encoded, err := msgpack.Marshal(state)
-			require.NoError(t, err)
-			text, err := valuesOf(encoded)
-			require.NoError(t, err)
-			return strings.Split(strings.TrimSuffix(text, "\n"), "\n")
-		}
-		want, changed := lines(), random.IntN(len(numbers))
-		require.Len(t, want, len(numbers), "seed %d", seed)
-		*numbers[changed] = -1
-		path, _, _ := strings.Cut(want[changed], " = ")
-		want[changed] = path + " = -1"
-		require.Equal(t, want, lines(), "seed %d", seed)
-	}
+// saveStatesOnSmallDisk runs `state save` on a new file system. It returns the output, the exit status and the files.
+func (c *testCluster) saveStatesOnSmallDisk(kibibytes int) string {
+	script := inNamespace(c.t, fmt.Sprintf(`mount -t tmpfs -o size=%dk tmpfs "$0" || exit 9
+		"$1" state save "$2" --dir "$0" --json 2>&1; echo "status $?"; ls "$0" | sed 's/.*-server-//' | xargs`, kibibytes))
+	out, err := exec.Command(script[0], append(script[1:], c.t.TempDir(), binary, c.path)...).CombinedOutput()
+	require.NoError(c.t, err, "%s", out)
+	return string(out)
+}
+
+func TestTextOfRowsNeverMakesStateSaveFailOnAFullDisk(t *testing.T) {
+	slowtest.Mark(t)
+	t.Parallel()
+	c := clusterWith(t, kv.New(), kv.New())
+	_, err := c.connect().Propose(t.Context(), kv.Put([]byte("key"), make([]byte, 500<<10)))
+	require.NoError(t, err)
+	dir := t.TempDir()
+	require.Equal(t, 2, strings.Count(oarlock(t, "state", "save", c.path, "--dir", dir).succeeds(t), ".txt\n"))
+	texts, err := filepath.Glob(filepath.Join(dir, "*.txt"))
+	require.NoError(t, err)
+	text, err := os.ReadFile(texts[1])
+	require.NoError(t, err)
+	require.True(t, string(text) == `state["key"] = "`+strings.Repeat(`\x00`, 500<<10)+"\"\n", "%.100s", text)
+
+	// The backups and the states need 2,000 KiB, and so does each text. The first text would fit before the second state.
+	out := c.saveStatesOnSmallDisk(3800)
+	require.Regexp(t, `warning: the state is saved in \S+-server-2.state, but has no text: .*no space left on device`, out)
+	require.Contains(t, out, "status 0\n1.backup 1.state 2.backup 2.state\n")
+}
+
+func TestStateSaveFailsIfTheTextOfMessagePackDoesNotFit(t *testing.T) {
+	slowtest.Mark(t)
+	t.Parallel()
+	zeros := append([]byte{0xdc, 0xff, 0xff}, make([]byte, 0xffff)...)
+	out := clusterWith(t, fixedState{kv.New(), zeros}).saveStatesOnSmallDisk(500)
+	require.Contains(t, out, "no space left on device")
+	require.Contains(t, out, "status 1\n1.backup 1.state\n")
+}
+
+func TestStateSaveWarnsOfDamagedRowsButNotOfAnotherFormat(t *testing.T) {
+	slowtest.Mark(t)
+	t.Parallel()
+	c := clusterWith(t, fixedState{kv.New(), []byte("\xc1T\x01damaged")}, fixedState{kv.New(), []byte("another format")})
+	dir := t.TempDir()
+	e := oarlock(t, "state", "save", c.path, "--dir", dir)
+	require.Zero(t, e.code, e.stderr)
+	require.Regexp(t, `^warning: .*-server-1.state, but has no text: .*cannot read the types of the tables: unexpected EOF\n$`, e.stderr)
+	texts, err := filepath.Glob(filepath.Join(dir, "*.txt"))
+	require.NoError(t, err)
+	require.Empty(t, texts)
 }

@@ -198,7 +198,8 @@ func newState() *cobra.Command {
 				clientTLS.Certificate, clientTLS.Key, clientTLS.Authorities)
 		})
 	save.Long = "Writes every replica's state at one entry. NAME.backup is a backup, and NAME.state has only the bytes of the\n" +
-		"state machine's snapshot. If those are MessagePack, NAME.txt has one line for each value; compare them with diff."
+		"state machine's snapshot. NAME.txt has one line for each value and each row; compare those files with diff. A state\n" +
+		"machine with its own format, other than MessagePack, gets no text."
 	save.Flags().StringVar(&dir, "dir", "states", "directory for the files")
 	save.Flags().Uint64Var(&replaced, "replaced", 0, "instead fetch the old state that server `ID` kept when its state was replaced")
 	release := newStateCommand("release [CONFIG] ID", "Let a quarantined server serve again, although its state differs", groupRequiredHelp,
@@ -223,17 +224,18 @@ func (g *adminCall) saveStates(dir string, replaced raft.ServerID) error {
 	if err != nil {
 		return err
 	}
-	saved := []object{}
+	saved, files := []object{}, stateFiles{report: textOutput(g.flags.json)}
 	for _, r := range a.SaveGroupStates(g.ctx, groups, dir) {
 		err = errors.Join(err, r.Failure())
 		for _, one := range r.Value.Check.Replicas {
 			if path, ok := r.Value.Files[one.Server]; ok {
 				fmt.Fprintf(textOutput(g.flags.json), "wrote %s (%s)\n", path, one.Outcome)
-				err = errors.Join(err, extractState(path, textOutput(g.flags.json)))
+				err = errors.Join(err, files.extract(path))
 				saved = append(saved, object{"group": r.Group, "server": one.Server, "file": path, "outcome": one.Outcome})
 			}
 		}
 	}
+	files.writeOptionalTexts(stderr)
 	return errors.Join(err, printJSONIf(g.flags.json, saved))
 }
 
@@ -250,7 +252,9 @@ func (g *adminCall) saveReplacedState(dir string, id raft.ServerID) error {
 		return err
 	}
 	fmt.Fprintln(textOutput(g.flags.json), "wrote "+path)
-	err = extractState(path, textOutput(g.flags.json))
+	files := stateFiles{report: textOutput(g.flags.json)}
+	err = files.extract(path)
+	files.writeOptionalTexts(stderr)
 	return errors.Join(err, printJSONIf(g.flags.json, []object{{"group": g.group, "server": id, "file": path}}))
 }
 

@@ -1,0 +1,205 @@
+package statetext
+
+import (
+	"bytes"
+	"encoding/binary"
+	"fmt"
+	"io"
+	"math"
+	"math/big"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// A rowWriter builds the line of one row. Unlike leafText, it gives different values different texts, also 1 and 1.0.
+type rowWriter struct {
+	*decoder
+	encoded *bytes.Reader // the decoder's input
+	line    []byte
+	depth   int
+	// hasBigIntegers is true for Python. In Go, the same extension belongs to the application.
+	hasBigIntegers bool
+}
+
+func newRowWriter() *rowWriter {
+	encoded := new(bytes.Reader)
+	return &rowWriter{decoder: newDecoder(encoded), encoded: encoded}
+}
+
+// tablePath returns the beginning of a table's lines, given its path in the schema.
+func tablePath(schemaPath string) string {
+	return fmt.Sprintf("%s[%q]", root, strings.TrimPrefix(schemaPath, root+"."))
+}
+
+// writeRow writes one line. value must add the row to it.
+func (w *rowWriter) writeRow(to io.Writer, table string, key []string, row []byte, value func() error) error {
+	w.encoded.Reset(row)
+	w.line = fmt.Appendf(w.line[:0], "%s[%s] = ", table, strings.Join(key, ", "))
+	if err := value(); err != nil {
+		return err
+	}
+	if err := w.finish(); err != nil {
+		return err
+	}
+	w.add("\n")
+	_, err := to.Write(w.line)
+	return err
+}
+
+func (w *rowWriter) add(text string) { w.line = append(w.line, text...) }
+
+// nested calls part for each index, one level deeper.
+func (w *rowWriter) nested(length int, part func(i int) error) (err error) {
+	if w.depth == depthMax {
+		return errTooDeep
+	}
+	w.depth++
+	for i := 0; i < length && err == nil; i++ {
+		err = part(i)
+	}
+	w.depth--
+	return err
+}
+
+// list adds elements in their stored order, between two brackets.
+func (w *rowWriter) list(opening, closing string, length int, element func(i int) error) error {
+	w.add(opening)
+	err := w.nested(length, func(i int) error {
+		if i > 0 {
+			w.add(", ")
+		}
+		return element(i)
+	})
+	w.add(closing)
+	return err
+}
+
+// sorted adds the entries of a map or a struct in the order of their texts. An entry may add nothing.
+func (w *rowWriter) sorted(length int, entry func(i int) error) error {
+	var entries []string
+	start := len(w.line)
+	err := w.nested(length, func(i int) error {
+		err := entry(i)
+		if len(w.line) > start {
+			entries = append(entries, string(w.line[start:]))
+			w.line = w.line[:start]
+		}
+		return err
+	})
+	slices.Sort(entries)
+	w.add("{" + strings.Join(entries, ", ") + "}")
+	return err
+}
+
+// entry adds the next key of a map, and then its value.
+func (w *rowWriter) entry(value func() error) error {
+	if err := w.untyped(); err != nil {
+		return err
+	}
+	w.add(": ")
+	return value()
+}
+
+// untyped adds the next value, of which the schema has no description.
+func (w *rowWriter) untyped() error {
+	t, err := w.next()
+	if err != nil {
+		return err
+	}
+	return w.untypedFrom(t)
+}
+
+// untypedFrom is like untyped, for a value whose first token is read.
+func (w *rowWriter) untypedFrom(t token) error {
+	switch t.kind {
+	case arrayToken:
+		return w.list("[", "]", t.length, func(int) error { return w.untyped() })
+	case mapToken:
+		return w.sorted(t.length, func(int) error { return w.entry(w.untyped) })
+	case tagToken:
+		return errTag
+	case bytesToken:
+		w.add(bytesText(t.data))
+	case extensionToken:
+		w.add(w.extensionText(t))
+	case simpleToken:
+		w.add(simpleText(t.simple))
+	default:
+		w.add(stringText(t.data))
+	}
+	return nil
+}
+
+func stringText(data []byte) string { return strconv.Quote(string(data)) }
+func bytesText(data []byte) string  { return "b" + stringText(data) }
+
+func simpleText(value any) string {
+	switch v := value.(type) {
+	case nil:
+		return "nil"
+	case float32:
+		return floatText(float64(v), 32)
+	case float64:
+		return floatText(v, 64)
+	}
+	return fmt.Sprint(value)
+}
+
+// floatText never returns the text of an integer.
+func floatText(f float64, bits int) string {
+	size := math.Abs(f)
+	if isPlain := size == 0 || size >= 1e-4 && size < 1e16; !isPlain {
+		return strconv.FormatFloat(f, 'e', -1, bits)
+	}
+	text := strconv.FormatFloat(f, 'f', -1, bits)
+	if !strings.Contains(text, ".") {
+		text += ".0"
+	}
+	return text
+}
+
+const (
+	bigIntegerExtension = 0
+	timeExtension       = -1
+)
+
+func (w *rowWriter) extensionText(t token) string {
+	switch b := t.data; {
+	case t.extension == bigIntegerExtension && w.hasBigIntegers:
+		return bigInteger(b, len(b) > 0 && b[0] >= 0x80).String()
+	case t.extension != timeExtension:
+	case len(b) == 4:
+		return timeText(int64(binary.BigEndian.Uint32(b)), 0)
+	case len(b) == 8:
+		const secondsBits = 34
+		both := binary.BigEndian.Uint64(b)
+		return timeText(int64(both&(1<<secondsBits-1)), uint32(both>>secondsBits))
+	case len(b) == 12:
+		return timeText(int64(binary.BigEndian.Uint64(b[4:])), binary.BigEndian.Uint32(b))
+	}
+	return leafText(t)
+}
+
+// bigInteger decodes big-endian bytes in two's complement.
+func bigInteger(data []byte, isNegative bool) *big.Int {
+	n := new(big.Int).SetBytes(data)
+	if isNegative {
+		n.Sub(n, new(big.Int).Lsh(big.NewInt(1), 8*uint(len(data))))
+	}
+	return n
+}
+
+// These are the Unix times at which the years 1 and 10000 begin.
+const (
+	firstSecond = -62135596800
+	endSecond   = 253402300800
+)
+
+func timeText(seconds int64, nanos uint32) string {
+	if hasDate := seconds >= firstSecond && seconds < endSecond && nanos < 1e9; !hasDate {
+		return fmt.Sprintf("time(%d, %d)", seconds, nanos)
+	}
+	return time.Unix(seconds, int64(nanos)).UTC().Format(time.RFC3339Nano)
+}
