@@ -1,42 +1,146 @@
 package pebblestate
 
 import (
+	"bytes"
 	"fmt"
+	"math/rand/v2"
+	"sync/atomic"
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/internal/testcluster"
 )
 
-// stepsToFirstItem returns how much work Pebble does for a scan that stops at the first key.
-func stepsToFirstItem(t *testing.T, v *View) int {
-	lower, upper := v.meta.Generation.key(nil, spaceItems, nil), v.meta.Generation.end(spaceItems)
-	cursor, err := v.reader.NewIter(&pebble.IterOptions{LowerBound: lower, UpperBound: upper})
-	require.NoError(t, err)
-	defer cursor.Close()
-	v.gaps().walk(cursor, lower, upper, func() bool { return false })
-	return cursor.Stats().ForwardStepCount[pebble.InternalIterCall] + cursor.Stats().ForwardSeekCount[pebble.InternalIterCall]
+// A stepCounter counts Pebble's steps over old values and tombstones, each of which tests two keys for equality. Unlike an
+// iterator's statistics, that includes Get.
+type stepCounter struct{ steps atomic.Int64 }
+
+// options returns those of a database with the default sizes, which these tests never flush. It counts the steps of all
+// databases until the test ends, so the test must not be parallel.
+func (c *stepCounter) options(t *testing.T) Options {
+	equal := pebble.DefaultComparer.Equal
+	t.Cleanup(func() { pebble.DefaultComparer.Equal = equal })
+	pebble.DefaultComparer.Equal = func(a, b []byte) bool {
+		c.steps.Add(1)
+		return bytes.Equal(a, b)
+	}
+	o := testOptions(vfs.NewMem())
+	o.memtableBytes = 0
+	return o
+}
+
+func (c *stepCounter) during(work func()) int {
+	before := c.steps.Load()
+	work()
+	return int(c.steps.Load() - before)
+}
+
+// forEachStore runs a test on an empty store of each kind.
+func forEachStore(t *testing.T, test func(t *testing.T, store workloadStore, counter *stepCounter)) {
+	for name, open := range workloadStores {
+		t.Run(name, func(t *testing.T) {
+			var counter stepCounter
+			store := open(t, testDir, counter.options(t))
+			test(t, store, &counter)
+			require.NoError(t, store.close())
+		})
+	}
 }
 
 func TestScanDoesNotPayForEarlierDeletions(t *testing.T) {
-	const jobs = 1000
-	for name, stride := range map[string]int{"rising keys": 1, "falling keys": jobs - 1, "scattered keys": 377} {
-		options := testOptions(vfs.NewMem())
-		options.memtableBytes = 0
-		m, inCommands, inQueries := mustOpen(t, options), 0, 0
-		for i := range jobs {
-			key := fmt.Appendf(nil, "%04d", i*stride%jobs)
-			m.tx.Set(key, nil)
-			inCommands += stepsToFirstItem(t, &m.tx.View)
-			m.tx.Delete(key)
-			require.NoError(t, m.ApplyDurable(nil, nil, 1, noRecords))
-			snapshot, view := m.capture()
-			inQueries += stepsToFirstItem(t, view)
-			require.NoError(t, snapshot.Close())
+	const jobs = 500
+	for name, stride := range map[string]uint64{"rising keys": 1, "falling keys": jobs - 1, "scattered keys": 377} {
+		t.Run(name, func(t *testing.T) {
+			forEachStore(t, func(t *testing.T, store workloadStore, counter *stepCounter) {
+				w := workload{workloadStore: store, command: func(s keySet, n uint64) {
+					s.put(n * stride % jobs)
+					s.remove(s.list(1)[0])
+					s.list(1)
+				}}
+				require.Less(t, counter.during(func() { w.advance(jobs) }), jobs*gapStepsDefault)
+			})
+		})
+	}
+}
+
+func TestReusedKeysCostNoSteps(t *testing.T) {
+	for name, command := range reusingWorkloads {
+		t.Run(name, func(t *testing.T) {
+			forEachStore(t, func(t *testing.T, store workloadStore, counter *stepCounter) {
+				w := workload{workloadStore: store, command: command}
+				w.advance(poolSize * gapStepsDefault * 3 / 2)
+				require.LessOrEqual(t, counter.during(func() { w.advance(100) }), 100) // A query reads the meta record.
+			})
+		})
+	}
+}
+
+// The set loses its gaps when it is full, and the keys may never be written again.
+func TestReadsLearnTheGapsOfReusedKeysAgain(t *testing.T) {
+	const writes, deleted = 10 * gapStepsDefault, 1
+	forEachStore(t, func(t *testing.T, store workloadStore, counter *stepCounter) {
+		for n := range uint64(3 * writes) {
+			store.run(func(s keySet) { s.put(n % 3) })
 		}
-		require.Less(t, inCommands, jobs*gapStepsDefault, name)
-		require.Less(t, inQueries, jobs*gapStepsDefault, name)
-		require.NoError(t, m.Close())
+		store.run(func(s keySet) { s.remove(deleted) })
+		for _, read := range []func(keySet){
+			func(s keySet) { require.False(t, s.has(deleted)) },
+			func(s keySet) { require.Equal(t, []uint64{0, 2}, s.list(3)) },
+		} {
+			store.db.gaps.forget()
+			store.run(func(s keySet) { s.put(0) })
+			require.Greater(t, counter.during(func() { store.run(read) }), writes)
+			require.Less(t, counter.during(func() { store.run(read) }), gapStepsDefault)
+			store.run(func(s keySet) { s.put(0) })
+			require.Less(t, counter.during(func() { store.run(read) }), gapStepsDefault, "after a commit")
+		}
+	})
+}
+
+func TestQueryDuringACommandDoesNotPayForAReusedKey(t *testing.T) {
+	var counter stepCounter
+	m, key := mustOpen(t, counter.options(t)), []byte("lock")
+	for range 5 * gapStepsDefault {
+		m.tx.Set(key, nil)
+		m.tx.Delete(key)
+	}
+	require.NoError(t, m.ApplyDurable(nil, nil, 1, noRecords))
+	m.tx.Set(key, make([]byte, m.db.sizes.GapBytes)) // It is too large to be kept, so it splits the gap.
+	snapshot, view := m.capture()
+	require.Zero(t, counter.during(func() { require.Zero(t, view.Due(key)) }))
+	require.NoError(t, snapshot.Close())
+	require.NoError(t, m.Close())
+}
+
+func TestRandomKeysStayOutOfTheGaps(t *testing.T) {
+	r := rand.New(rand.NewPCG(testcluster.Seed(t), 0))
+	m := mustOpen(t, testOptions(vfs.NewMem()))
+	for range 4000 {
+		key := fmt.Append(nil, r.Uint64())
+		m.tx.Set(key, nil)
+		m.tx.Delete(key)
+		require.Zero(t, m.db.gaps.gaps.Len())
+	}
+	require.NoError(t, m.Close())
+}
+
+// requireBoundedMemory adds up what a set holds, and compares that with its counts and its limit.
+func requireBoundedMemory(t *testing.T, s *gapSet) {
+	gapBytes, recentBytes := 0, 0
+	add := func(a, b string) bool {
+		gapBytes += len(a) + len(b) + gapOverheadBytes
+		return true
+	}
+	s.gaps.Scan(add)
+	s.kept.Scan(add)
+	for _, key := range s.recent {
+		recentBytes += len(key) + gapOverheadBytes
+	}
+	requireSame(t, []int{gapBytes, recentBytes}, []int{s.gapBytes, s.recentBytes})
+	if max(gapBytes, recentBytes) > s.bytesMax {
+		t.Fatalf("the gaps have %d bytes and the recent keys %d, but the limit is %d", gapBytes, recentBytes, s.bytesMax)
 	}
 }

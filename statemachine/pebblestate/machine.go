@@ -120,12 +120,8 @@ func Open(dir string, o Options) (*Machine, error) {
 // resetTx prepares the transaction for a state that was loaded or restored.
 func (m *Machine) resetTx(stored meta) {
 	batch := m.db.NewIndexedBatch()
-	m.tx = Tx{View: View{db: m.db, reader: batch, meta: stored}, batch: batch, topics: &m.topics}
-	m.tx.ownGaps = &gapSet{bytesMax: m.db.gaps.bytesMax, stepsMin: m.db.gaps.stepsMin}
-	m.tx.gaps = func() gapView {
-		m.tx.ownGaps.publish() // A transaction sees its own writes.
-		return m.tx.ownGaps.view(func() {})
-	}
+	m.tx = Tx{View: View{db: m.db, reader: batch, meta: stored, gaps: &m.db.gaps}, batch: batch, topics: &m.topics}
+	m.db.gaps.forget()
 }
 
 // Close closes the database. Close the node first. A second Close does nothing.
@@ -227,7 +223,7 @@ func (m *Machine) migrateWithoutServer() error {
 
 func (m *Machine) commitFilled() error {
 	m.tx.meta.Filled = true
-	return m.db.commit(m.tx.batch, m.tx.meta)
+	return m.commit(m.tx.batch, m.tx.meta)
 }
 
 // Apply executes a command without a server, like Fill. A server calls ApplyDurable instead.
@@ -281,7 +277,7 @@ func (m *Machine) ApplyDurable(entries []statemachine.Entry, results [][]byte, t
 		}
 		m.tx.check(writeRecords(m.tx.batch, m.tx.meta.Generation, changes()))
 		m.tx.meta.Index = through
-		return m.db.commit(m.tx.batch, m.tx.meta)
+		return m.commit(m.tx.batch, m.tx.meta)
 	})
 }
 
@@ -318,18 +314,6 @@ func (m *Machine) Query(query []byte) (result []byte, err error) {
 		result, err = m.options.Query(view, query)
 	})
 	return result, err
-}
-
-// capture returns a view of the committed state, which is valid until the snapshot is closed.
-func (m *Machine) capture() (*pebble.Snapshot, *View) {
-	var snapshot *pebble.Snapshot
-	gaps := m.db.gaps.view(func() { snapshot = m.db.NewSnapshot() })
-	view := &View{db: m.db, reader: snapshot, gaps: func() gapView { return gaps }}
-	var err error
-	if view.meta, err = m.db.readMeta(snapshot); err != nil {
-		view.check(errors.Join(err, snapshot.Close()))
-	}
-	return snapshot, view
 }
 
 // ConcurrentQuery implements statemachine.ConcurrentQuerier.

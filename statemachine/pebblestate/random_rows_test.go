@@ -145,6 +145,9 @@ func (h *treeHistory) run() {
 	h.openView(h.trees[0])
 	for range 800 {
 		h.step(0)
+		if disk, ok := h.store.(*rowStore); ok {
+			requireBoundedMemory(h.t, &disk.db.gaps)
+		}
 	}
 	h.closeView()
 }

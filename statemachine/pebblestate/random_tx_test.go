@@ -2,9 +2,12 @@ package pebblestate
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"maps"
 	"math/rand/v2"
+	"sync"
+	"sync/atomic"
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -114,8 +117,15 @@ func (h *txHistory) betweenCommands() {
 	h.current.before = maps.Clone(h.current.items)
 }
 
+// commit may begin a query after the commit has begun, but before Pebble shows its writes.
 func (h *txHistory) commit() {
 	h.current.index++
+	if h.r.IntN(3) == 0 {
+		next := h.m.tx.meta
+		next.Index = h.current.index
+		h.m.db.gaps.announce(h.m.db.gaps.fork(), next)
+		h.replaceQuery()
+	}
 	require.NoError(h.t, h.m.ApplyDurable(nil, nil, h.current.index, noRecords))
 	h.committed = h.current.clone()
 }
@@ -141,6 +151,8 @@ func (h *txHistory) run() {
 			h.step(0)
 		}
 		h.betweenCommands()
+		requireBoundedMemory(h.t, &h.m.db.gaps)
+		requireBoundedMemory(h.t, h.m.db.gaps.committed)
 	}
 	for _, query := range h.queries {
 		require.NoError(h.t, query.snapshot.Close())
@@ -156,4 +168,47 @@ func TestCommandsAndOlderQueriesEqualPlainMapsWithAnySizes(t *testing.T) {
 		h.run()
 		require.NoError(t, h.m.Close())
 	}
+}
+
+// Each commit replaces the only key, so any mix of one state with the gaps of another is visible.
+func TestQueriesDuringCommitsSeeTheGapsOfTheirOwnState(t *testing.T) {
+	keyAt := func(index uint64) []byte { return []byte{byte(index % 5)} }
+	options := testOptions(vfs.NewMem())
+	options.memtableBytes, options.sizes.GapSteps = 0, 1
+	options.Query = func(view *View, _ []byte) ([]byte, error) {
+		var got []pair
+		for key, value := range view.Scan(nil, nil) {
+			got = append(got, pair{string(key), string(value)})
+		}
+		want := pair{string(keyAt(view.meta.Index)), fmt.Sprint(view.meta.Index)}
+		if len(got) != 1 || got[0] != want {
+			return nil, fmt.Errorf("got %q, want %q", got, want)
+		}
+		return nil, nil
+	}
+	m := mustOpen(t, options)
+	commit := func(index uint64) {
+		m.tx.Delete(keyAt(index - 1))
+		m.tx.Set(keyAt(index), fmt.Append(nil, index))
+		m.tx.forgetUndo()
+		require.NoError(t, m.ApplyDurable(nil, nil, index, noRecords))
+	}
+	commit(1)
+	var queries sync.WaitGroup
+	var isDone atomic.Bool
+	errs := make([]error, 2)
+	for i := range errs {
+		queries.Go(func() {
+			for errs[i] == nil && !isDone.Load() {
+				_, errs[i] = m.Query(nil)
+			}
+		})
+	}
+	for index := range uint64(3000) {
+		commit(index + 2)
+	}
+	isDone.Store(true)
+	queries.Wait()
+	require.NoError(t, errors.Join(errs...))
+	require.NoError(t, m.Close())
 }

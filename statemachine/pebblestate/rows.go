@@ -110,31 +110,24 @@ type rowTree struct {
 }
 
 func (t *rowTree) Get(key []byte) ([]byte, bool) {
-	t.store.mustUse(func() error {
+	db := t.store.db
+	t.store.mustUse(func() (err error) {
 		if len(t.lastKey) > 0 && bytes.Equal(t.lastKey[treePrefixBytes:], key) {
 			return nil
 		}
 		t.lastKey = t.prefix.key(t.lastKey[:0], key)
-		row, closer, err := t.store.db.Get(t.lastKey)
-		t.lastRow, t.lastFound = append(t.lastRow[:0], row...), err == nil
-		if errors.Is(err, pebble.ErrNotFound) {
-			return nil
-		} else if err != nil {
-			return err
-		}
-		return closer.Close()
+		t.lastRow, t.lastFound, err = db.gaps.get(db.DB, t.lastKey, t.lastRow[:0])
+		return err
 	})
 	return t.lastRow, t.lastFound
 }
 
 func (t *rowTree) Set(key, row []byte) {
 	db := t.store.db
-	if _, existed := t.Get(key); !existed {
-		db.gaps.insert(string(t.lastKey))
-		db.gaps.publish() // Only this goroutine scans the tree.
-	}
+	_, existed := t.Get(key)
 	db.throttle(len(t.lastKey) + len(row))
 	t.store.mustUse(func() error { return db.Set(t.lastKey, row, pebble.NoSync) })
+	db.gaps.afterSet(t.lastKey, row, !existed)
 	t.lastRow, t.lastFound = append(t.lastRow[:0], row...), true
 }
 
@@ -142,6 +135,7 @@ func (t *rowTree) Delete(key []byte) {
 	t.lastKey = t.prefix.key(t.lastKey[:0], key)
 	t.lastRow, t.lastFound = t.lastRow[:0], false
 	t.store.mustUse(func() error { return t.store.db.Delete(t.lastKey, pebble.NoSync) })
+	t.store.db.gaps.afterDelete(t.lastKey)
 }
 
 func (t *rowTree) Scan(from []byte) iter.Seq2[[]byte, []byte] {
@@ -150,20 +144,11 @@ func (t *rowTree) Scan(from []byte) iter.Seq2[[]byte, []byte] {
 	}
 }
 
-func (t *rowTree) scan(from []byte, visit func(key, row []byte) bool) (err error) {
+func (t *rowTree) scan(from []byte, visit func(key, row []byte) bool) error {
 	db, bounds := t.store.db, t.prefix.from(from)
-	var cursor *pebble.Iterator
-	gaps := db.gaps.view(func() { cursor, err = db.NewIter(bounds) })
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, cursor.Close()) }()
-	gaps.walk(cursor, bounds.LowerBound, bounds.UpperBound, func() bool {
-		var row []byte
-		row, err = cursor.ValueAndErr()
-		return err == nil && visit(cursor.Key()[treePrefixBytes:], row)
+	return db.gaps.view().scan(db.DB, bounds.LowerBound, bounds.UpperBound, func(key, row []byte) bool {
+		return visit(key[treePrefixBytes:], row)
 	})
-	return err
 }
 
 func (t *rowTree) Load(key, row []byte) error {

@@ -22,4 +22,6 @@ func (d *database) setSizes(chosen diskrows.Sizes) {
 	}
 	d.batchBytesMax = batchBytesMax
 	d.gaps.bytesMax, d.gaps.stepsMin = d.sizes.GapBytes, d.sizes.GapSteps
+	d.gaps.writes = newWriteCounts(d.memtableBytes)
+	d.gaps.committed = d.gaps.fork()
 }

@@ -140,7 +140,7 @@ func (m *Machine) restore(snapshot io.Reader, next meta, records []statemachine.
 	m.tx.check(tables.ingest())
 	m.tx.check(writeRecords(batch, next.Generation, records))
 	m.tx.check(deleteGeneration(batch, previous))
-	if err := m.db.commit(batch, next); err != nil {
+	if err := m.commit(batch, next); err != nil {
 		return err
 	}
 	m.resetTx(next)

@@ -16,7 +16,6 @@ type Tx struct {
 	View
 	batch   *pebble.Batch // the changes of all commands since the last commit
 	scratch []byte
-	ownGaps *gapSet // the gaps of the state that includes batch
 
 	// undo lists the items that the current command has replaced. They share the memory of undoBytes.
 	undo      []replaced
@@ -94,10 +93,6 @@ func (tx *Tx) replace(old items.Item, existed bool, next items.Item, exists bool
 	if existed {
 		tx.meta.Count--
 		tx.meta.Hash -= old.Hash()
-	} else {
-		key := string(tx.lastKey)
-		tx.ownGaps.insert(key)
-		tx.db.gaps.insert(key)
 	}
 	if old.Due != 0 && old.Due != next.Due {
 		tx.scratch = g.deadlineKey(tx.scratch[:0], old.Due, next.Key)
@@ -106,8 +101,7 @@ func (tx *Tx) replace(old items.Item, existed bool, next items.Item, exists bool
 	}
 	if next.Due != 0 && old.Due != next.Due {
 		tx.scratch = g.deadlineKey(tx.scratch[:0], next.Due, next.Key)
-		tx.ownGaps.insert(string(tx.scratch))
-		tx.setStored(tx.scratch, nil)
+		tx.setStored(tx.scratch, nil, true)
 		if tx.noneIsDue || next.Due <= tx.dueFloor {
 			tx.dueFloor, tx.floorIsDue, tx.noneIsDue = next.Due, true, false
 		}
@@ -117,21 +111,23 @@ func (tx *Tx) replace(old items.Item, existed bool, next items.Item, exists bool
 		tx.meta.Count++
 		tx.meta.Hash += next.Hash()
 		tx.lastStored = appendStored(tx.lastStored[:0], next)
-		tx.setStored(tx.lastKey, tx.lastStored)
+		tx.setStored(tx.lastKey, tx.lastStored, !existed)
 	} else {
 		tx.deleteStored(tx.lastKey)
 	}
 	tx.topics.ChangedBytes(next.Key)
 }
 
-func (tx *Tx) setStored(key, value []byte) {
+func (tx *Tx) setStored(key, value []byte, isNew bool) {
 	tx.checkSpace(len(key) + len(value))
 	tx.check(tx.batch.Set(key, value, nil))
+	tx.gaps.afterSet(key, value, isNew)
 }
 
 func (tx *Tx) deleteStored(key []byte) {
 	tx.checkSpace(len(key))
 	tx.check(tx.batch.Delete(key, nil))
+	tx.gaps.afterDelete(key)
 }
 
 // checkSpace stops the replica if the batch cannot take size more bytes. Pebble would panic with a corruption error.
@@ -173,7 +169,7 @@ func (tx *Tx) expire(now int64) {
 // callback returns false.
 func (tx *Tx) scanDeadlines(last int64, each func(due int64, key []byte) bool) {
 	g := tx.meta.Generation
-	tx.scanStored(tx.gaps(), g.deadlineKey(nil, tx.dueFloor, nil), g.end(spaceDeadlines), func(stored, _ []byte) bool {
+	tx.scanStored(tx.gaps.view(), g.deadlineKey(nil, tx.dueFloor, nil), g.end(spaceDeadlines), func(stored, _ []byte) bool {
 		due, key := parseDeadlineKey(stored)
 		return due <= last && each(due, key)
 	})

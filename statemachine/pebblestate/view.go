@@ -2,7 +2,6 @@ package pebblestate
 
 import (
 	"bytes"
-	"errors"
 	"iter"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -16,7 +15,7 @@ type View struct {
 	db     *database
 	reader pebble.Reader
 	meta   meta
-	gaps   func() gapView // returns the gaps of the state that a new iterator sees
+	gaps   *gapSet // of the state that reader sees
 
 	// These fields cache the latest lookup. A command usually reads a key and then writes it, and the write needs the
 	// old item again.
@@ -62,14 +61,9 @@ func (v *View) Version() uint64 { return max(v.meta.Version, 1) }
 func (v *View) lookUp(key []byte) (it items.Item, found bool) {
 	if len(v.lastKey) == 0 || !bytes.Equal(v.lastKey[prefixBytes:], key) {
 		v.lastKey = v.meta.Generation.key(v.lastKey[:0], spaceItems, key)
-		stored, closer, err := v.reader.Get(v.lastKey)
-		if v.lastFound = err == nil; v.lastFound {
-			v.lastStored = append(v.lastStored[:0], stored...)
-			err = closer.Close()
-		}
-		if !errors.Is(err, pebble.ErrNotFound) {
-			v.check(err)
-		}
+		var err error
+		v.lastStored, v.lastFound, err = v.gaps.get(v.reader, v.lastKey, v.lastStored[:0])
+		v.check(err)
 	}
 	if !v.lastFound {
 		return it, false
@@ -84,26 +78,14 @@ func (v *View) scanItems(from, to []byte) iter.Seq[items.Item] {
 		upper = g.key(nil, spaceItems, to)
 	}
 	return func(yield func(items.Item) bool) {
-		v.scanStored(v.gaps(), lower, upper, func(key, stored []byte) bool { return yield(parseStored(key[prefixBytes:], stored)) })
+		v.scanStored(v.gaps.view(), lower, upper, func(key, stored []byte) bool { return yield(parseStored(key[prefixBytes:], stored)) })
 	}
 }
 
 // scanStored calls the callback for every database key in the range [lower, upper). It stops if the callback returns false.
 // gaps must be the zero value unless the range holds items or deadlines of the view's generation.
 func (v *View) scanStored(gaps gapView, lower, upper []byte, each func(key, value []byte) bool) {
-	if bytes.Compare(lower, upper) >= 0 {
-		return
-	}
-	cursor, err := v.reader.NewIter(&pebble.IterOptions{LowerBound: lower, UpperBound: upper})
-	v.check(err)
-	defer func() { v.check(cursor.Close()) }() // Close returns the error that ended the loop, if any.
-	gaps.walk(cursor, lower, upper, func() bool {
-		value, err := cursor.ValueAndErr()
-		v.check(err)
-		key := cursor.Key()
-		// Clip the slices, so that an append cannot write into Pebble's cache.
-		return each(key[:len(key):len(key)], value[:len(value):len(value)])
-	})
+	v.check(gaps.scan(v.reader, lower, upper, each))
 }
 
 // check panics if err is not nil, which stops the replica. It first marks the database as failed, so that the replica
