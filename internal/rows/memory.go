@@ -58,7 +58,9 @@ func (t *memoryTree) unshared() *btree.BTreeG[entry] {
 	return t.entries
 }
 
-func (t *memoryTree) Scan(from []byte) iter.Seq2[[]byte, []byte] {
+func (t *memoryTree) Scan(from []byte) iter.Seq2[[]byte, []byte] { return t.Range(Span{From: from}) }
+
+func (t *memoryTree) Range(span Span) iter.Seq2[[]byte, []byte] {
 	return func(yield func(key, row []byte) bool) {
 		entries := t.entries
 		t.loops++
@@ -67,7 +69,27 @@ func (t *memoryTree) Scan(from []byte) iter.Seq2[[]byte, []byte] {
 				t.loops--
 			}
 		}()
-		entries.Ascend(probe(from), func(e entry) bool { return yield(e.key(), e.row()) })
+		if span.Backward {
+			descend(entries, span, yield)
+		} else {
+			entries.Ascend(probe(span.From), func(e entry) bool { return !span.endsBefore(e) && yield(e.key(), e.row()) })
+		}
+	}
+}
+
+func (s Span) endsBefore(e entry) bool { return s.To != nil && bytes.Compare(e.key(), s.To) >= 0 }
+
+func descend(entries *btree.BTreeG[entry], span Span, yield func(key, row []byte) bool) {
+	visit := func(e entry) bool {
+		if span.endsBefore(e) { // Descend includes the key at which it begins.
+			return true
+		}
+		return bytes.Compare(e.key(), span.From) >= 0 && yield(e.key(), e.row())
+	}
+	if span.To == nil {
+		entries.Reverse(visit)
+	} else {
+		entries.Descend(probe(span.To), visit)
 	}
 }
 

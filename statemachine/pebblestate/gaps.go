@@ -163,6 +163,18 @@ func (s *gapSet) clear() {
 	s.gapBytes = 0
 }
 
+// gapBefore returns the last gap that begins before key, or empty strings.
+func gapBefore(gaps *btree.Map[string, string], key string) (from, to string) {
+	if start, end := gapAfter(gaps, key); end != "" && start < key {
+		return start, end
+	}
+	gaps.Descend(key, func(end, start string) bool {
+		from, to = start, end
+		return false
+	})
+	return from, to
+}
+
 // gapAfter returns the first gap that ends after key, or empty strings.
 func gapAfter(gaps *btree.Map[string, string], key string) (from, to string) {
 	gaps.Ascend(key, func(end, start string) bool {

@@ -11,6 +11,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/rows"
 	"github.com/oarlock/oarlock/internal/testcluster"
 )
 
@@ -75,6 +76,36 @@ func TestReusedKeysCostNoSteps(t *testing.T) {
 				require.LessOrEqual(t, counter.during(func() { w.advance(100) }), 100) // A query reads the meta record.
 			})
 		})
+	}
+}
+
+// Each command overwrites the two rows at the bottom of the stack, pushes a row, and pops it in a loop over all rows.
+func TestStackDoesNotPayForEarlierRows(t *testing.T) {
+	const commands, gapBytes = 400, 64 * keptValuesMin
+	keys := map[string]func(n uint64) uint64{
+		"one key":      func(uint64) uint64 { return 9 },
+		"rising keys":  func(n uint64) uint64 { return 9 + n },
+		"falling keys": func(n uint64) uint64 { return 9 + commands - n },
+	}
+	for name, keyOf := range keys {
+		for size, row := range map[string][]byte{"small": nil, "too large to keep": make([]byte, gapBytes/keptValuesMin)} {
+			var counter stepCounter
+			options := counter.options(t)
+			options.sizes.GapBytes = gapBytes
+			store := openTreeKeys(t, testDir, options)
+			tree := (&rowStore{db: store.db}).NewTree()
+			steps := counter.during(func() {
+				for n := range uint64(commands) {
+					for _, key := range []uint64{1, 2, keyOf(n)} {
+						tree.Set(encodeKey(key), row)
+					}
+					requireSame(t, []uint64{keyOf(n), 2, 1}, firstKeys(tree.Range(rows.Span{Backward: true}), 4))
+					tree.Delete(encodeKey(keyOf(n)))
+				}
+			})
+			require.Less(t, steps, commands*gapStepsDefault, "%s, %s", name, size)
+			require.NoError(t, store.close())
+		}
 	}
 }
 

@@ -97,11 +97,17 @@ func (h *treeHistory) step(depth int) {
 
 // scan checks a loop that may end early, and whose body makes further calls.
 func (h *treeHistory) scan(tree *checkedTree, depth int) {
-	from := pick(h.r, "", pick(h.r, h.keys...))
-	want := sortedPairs(tree.want, func(key string) bool { return key >= from })
+	bound := func() []byte { return pick(h.r, nil, []byte(pick(h.r, h.keys...))) }
+	span := rows.Span{From: bound(), To: bound(), Backward: h.r.IntN(2) == 0}
+	want := sortedPairs(tree.want, func(key string) bool {
+		return key >= string(span.From) && (span.To == nil || key < string(span.To))
+	})
+	if span.Backward {
+		slices.Reverse(want)
+	}
 	count := pick(h.r, 1, 1+h.r.IntN(len(h.keys)), len(h.keys)+1)
 	var got []pair
-	for key, row := range tree.Scan([]byte(from)) {
+	for key, row := range tree.Range(span) {
 		got = append(got, pair{string(key), string(row)})
 		if len(got) == count {
 			break

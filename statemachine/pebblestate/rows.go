@@ -138,15 +138,21 @@ func (t *rowTree) Delete(key []byte) {
 	t.store.db.gaps.afterDelete(t.lastKey)
 }
 
-func (t *rowTree) Scan(from []byte) iter.Seq2[[]byte, []byte] {
+func (t *rowTree) Scan(from []byte) iter.Seq2[[]byte, []byte] { return t.Range(rows.Span{From: from}) }
+
+func (t *rowTree) Range(span rows.Span) iter.Seq2[[]byte, []byte] {
 	return func(yield func(key, row []byte) bool) {
-		t.store.mustUse(func() error { return t.scan(from, yield) })
+		t.store.mustUse(func() error { return t.scan(span, yield) })
 	}
 }
 
-func (t *rowTree) scan(from []byte, visit func(key, row []byte) bool) error {
-	db, bounds := t.store.db, t.prefix.from(from)
-	return db.gaps.view().scan(db.DB, bounds.LowerBound, bounds.UpperBound, func(key, row []byte) bool {
+func (t *rowTree) scan(span rows.Span, visit func(key, row []byte) bool) error {
+	db, bounds := t.store.db, t.prefix.from(span.From)
+	if span.To != nil {
+		bounds.UpperBound = t.prefix.key(nil, span.To)
+	}
+	stored := rows.Span{From: bounds.LowerBound, To: bounds.UpperBound, Backward: span.Backward}
+	return db.gaps.view().scan(db.DB, stored, func(key, row []byte) bool {
 		return visit(key[treePrefixBytes:], row)
 	})
 }
@@ -165,7 +171,7 @@ func (t *rowTree) Drop() {
 	db, discardErr := t.store.db, t.staged.discard()
 	_ = t.store.use(func() (err error) { // The store keeps its error.
 		deleted := 0
-		scanErr := t.scan(nil, func(key, _ []byte) bool {
+		scanErr := t.scan(rows.Span{}, func(key, _ []byte) bool {
 			deleted++
 			err = db.Delete(t.prefix.key(nil, key), pebble.NoSync)
 			return err == nil && deleted < db.sizes.SingleDeletes

@@ -7,6 +7,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 
 	"github.com/oarlock/oarlock/internal/items"
+	"github.com/oarlock/oarlock/internal/rows"
 	"github.com/oarlock/oarlock/statemachine"
 )
 
@@ -85,7 +86,7 @@ func (v *View) scanItems(from, to []byte) iter.Seq[items.Item] {
 // scanStored calls the callback for every database key in the range [lower, upper). It stops if the callback returns false.
 // gaps must be the zero value unless the range holds items or deadlines of the view's generation.
 func (v *View) scanStored(gaps gapView, lower, upper []byte, each func(key, value []byte) bool) {
-	v.check(gaps.scan(v.reader, lower, upper, each))
+	v.check(gaps.scan(v.reader, rows.Span{From: lower, To: upper}, each))
 }
 
 // check panics if err is not nil, which stops the replica. It first marks the database as failed, so that the replica

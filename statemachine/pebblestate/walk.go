@@ -2,9 +2,12 @@ package pebblestate
 
 import (
 	"slices"
+	"strings"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/tidwall/btree"
+
+	"github.com/oarlock/oarlock/internal/rows"
 )
 
 // gapView has the gaps of the state that one scan sees. The zero value has none, and records none.
@@ -37,18 +40,22 @@ type walk struct {
 	kv     []byte // holds a kept key and its value for visit
 }
 
-// scan passes the keys in the range [lower, upper) and their values to visit, until that returns false. The slices are
-// read-only, and valid until visit returns.
-func (v gapView) scan(reader pebble.Reader, lower, upper []byte, visit func(key, value []byte) bool) (err error) {
-	w := walk{gapView: v, lower: string(lower), upper: string(upper), visit: visit}
+// scan passes the keys of a span and their values to visit, until that returns false. The span must have an end. The slices
+// are read-only, and valid until visit returns.
+func (v gapView) scan(reader pebble.Reader, span rows.Span, visit func(key, value []byte) bool) (err error) {
+	w := walk{gapView: v, lower: string(span.From), upper: string(span.To), visit: visit}
 	if w.lower >= w.upper {
 		return nil
 	}
-	if w.cursor, err = reader.NewIter(&pebble.IterOptions{LowerBound: lower, UpperBound: upper}); err != nil {
+	if w.cursor, err = reader.NewIter(&pebble.IterOptions{LowerBound: span.From, UpperBound: span.To}); err != nil {
 		return err
 	}
 	defer func() { err = w.cursor.Close() }() // Close returns the error that ended the walk, if any.
-	w.forward()
+	if span.Backward {
+		w.backward()
+	} else {
+		w.forward()
+	}
 	return nil
 }
 
@@ -98,6 +105,66 @@ func (w *walk) ascendStored(from, to string) bool {
 	return w.passed(rest, limit, string(rest) == from)
 }
 
+func (w *walk) backward() {
+	for at := w.upper; at > w.lower; {
+		from, to := gapBefore(&w.gaps, at)
+		from, to = max(from, w.lower), max(min(to, at), w.lower)
+		if to < at && !w.descendStored(to, at) {
+			return
+		}
+		if !w.descendKept(from, to) {
+			return
+		}
+		at = from
+	}
+}
+
+func (w *walk) descendKept(from, to string) (more bool) {
+	more = true
+	w.kept.Descend(to, func(key, value string) bool {
+		if key < from {
+			return false
+		}
+		if key < to {
+			more = w.visitKept(key, value)
+		}
+		return more
+	})
+	return more
+}
+
+func (w *walk) descendStored(from, to string) bool {
+	rest, limit := []byte(to), []byte(from) // rest is the last visited key
+	var after []byte
+	visit := func() bool {
+		after = append(append(after[:0], w.cursor.Key()...), 0)
+		w.passed(after, rest, false)
+		rest = append(rest[:0], w.cursor.Key()...)
+		return w.visitStored()
+	}
+	// Going backward, Pebble meets a key's oldest value first. If there are many, an earlier walk has recorded a gap that
+	// begins just after the key. So seek that key from the front.
+	end := to
+	if last, ok := strings.CutSuffix(to, "\x00"); ok && last >= from {
+		isFound := w.cursor.SeekGEWithLimit([]byte(last), []byte(to)) == pebble.IterValid && string(w.cursor.Key()) == last
+		if w.cursor.Error() != nil {
+			return false
+		}
+		if isFound && !visit() {
+			return false
+		}
+		end = last
+	}
+	state := w.cursor.SeekLTWithLimit([]byte(end), limit)
+	for state == pebble.IterValid && string(w.cursor.Key()) >= from { // Pebble may return a key beyond the limit.
+		if !visit() {
+			return false
+		}
+		state = w.cursor.PrevWithLimit(limit)
+	}
+	return w.passed(limit, rest, string(rest) == to)
+}
+
 // passed follows a move of the cursor that has found nothing in the range [from, to). isStretch is true if that is a whole
 // stretch. It returns false after an error, which the next seek would forget.
 func (w *walk) passed(from, to []byte, isStretch bool) bool {
@@ -105,7 +172,7 @@ func (w *walk) passed(from, to []byte, isStretch bool) bool {
 		return false
 	}
 	stats, before := w.cursor.Stats(), w.steps
-	w.steps = stats.ForwardStepCount[pebble.InternalIterCall]
+	w.steps = stats.ForwardStepCount[pebble.InternalIterCall] + stats.ReverseStepCount[pebble.InternalIterCall]
 	// An empty stretch beside a gap only makes that gap longer, and saves a seek.
 	extendsGap := isStretch && (string(from) != w.lower || string(to) != w.upper)
 	if w.set != nil && (extendsGap || w.steps-before >= w.set.stepsMin) {

@@ -102,7 +102,7 @@ func (k treeKeys) remove(key uint64) {
 	}
 }
 
-func (k treeKeys) list(countMax int) []uint64 { return firstKeys(k.tree.Scan(nil), countMax) }
+func (k treeKeys) list(countMax int) []uint64 { return firstKeys(k.tree.Range(rows.Span{}), countMax) }
 
 // txKeys makes the calls of a Go application, which are also those of C's store.
 type txKeys struct{ tx *Tx }
