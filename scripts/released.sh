@@ -3,7 +3,7 @@
 # Usage: sh scripts/released.sh [--quick] [PART...]. Without a part, it runs all.
 #   go, c, python  each release's examples, unchanged, with their own tests and the pages that those tests read
 #   programs       the shell and Python programs in internal/compat/programs
-#   mixed          a @replicated class in clusters of a release and the current code; builds each release's C library
+#   mixed          a @replicated class and C's store in clusters of a release and the current code; builds each release's C library
 # --quick leaves out the "broken" examples, which only run the state machine checker and need most of the processor time.
 # OARLOCK_ONLY_LAST_RELEASE leaves out the older releases, except in the part "programs", which builds nothing.
 cd "$(dirname "$0")/.." || exit 1
@@ -127,7 +127,7 @@ for part in $parts; do
 	programs) sh scripts/programs.sh ;;
 	mixed)
 		OARLOCK_MIXED_LIBRARY=$root/build/lib/liboarlock.so.1 "${GO:-go}" test -vet=off -count=1 -timeout 30m ./cmd/oarlock \
-			-run TestReplicatedClassGivesTheResultsOfTheReleaseInAMixedCluster
+			-run 'Test(ReplicatedClass|StoreOfC)GivesTheResultsOfTheReleaseInAMixedCluster'
 		;;
 	*) test_examples "$part" ;;
 	esac &

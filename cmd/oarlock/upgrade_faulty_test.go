@@ -61,8 +61,17 @@ func (app typedApplication) changeSchemaInAMixedCluster(t *testing.T) {
 		"b.Accounts[c.Account] = a": "a.Calls++; b.Accounts[c.Account] = a",
 		"model.Query = show":        "model.Version(2, nil, nil).Query = show",
 	}
-	old := releasedModel(t, app.release, "faulty", edits)
-	current := buildModel(t, ".", "faulty", "second", edits)
+	app.activateInAMixedCluster(t, releasedModel(t, app.release, "faulty", edits), buildModel(t, ".", "faulty", "second", edits), currentServer)
+}
+
+// During activateInAMixedCluster, these servers run the release of oarlock and the current code.
+const (
+	oldServer     raft.ServerID = 2
+	currentServer raft.ServerID = 3
+)
+
+// activateInAMixedCluster rolls out the application's version 2, which old and current have, under the given leader.
+func (app typedApplication) activateInAMixedCluster(t *testing.T, old, current string, leader raft.ServerID) {
 	c, single := app.startWithOracle(t)
 	compare := func() {
 		c.runUnderEachLeader()
@@ -70,9 +79,10 @@ func (app typedApplication) changeSchemaInAMixedCluster(t *testing.T) {
 	}
 	compare()
 	oarlock(t, "upgrade", "hold", c.path).succeeds(t)
-	c.restartAs(current, 1, 3) // Server 3 will lead the activation.
-	c.restartAs(old, 2)
+	c.restartAs(current, 1, currentServer)
+	c.restartAs(old, oldServer)
 	compare()
+	eventually(t, "leadership is transferred", func() error { return c.toCluster.TransferLeadership(t.Context(), leader) })
 
 	require.Zero(t, single.nodes[1].terminate())
 	single.startAs(old, 1)
@@ -87,7 +97,7 @@ func (app typedApplication) changeSchemaInAMixedCluster(t *testing.T) {
 		})
 	}
 	compare()
-	c.restartAs(old, 1, 3)
+	c.restartAs(old, 1, currentServer)
 	compare()
 }
 

@@ -28,9 +28,10 @@ const (
 	release020 = "0.2.0"
 	release030 = "0.3.0"
 	release050 = "0.5.0"
+	release080 = "0.8.0"
 )
 
-// releaseBuilds maps a version to the function that builds its command, at most once for all tests.
+// releaseBuilds maps a version, or the path of its library, to the function that builds it, at most once for all tests.
 var releaseBuilds sync.Map
 
 // skipOlderRelease keeps the time of CI from growing with each release, which is another build of the product.
@@ -70,6 +71,20 @@ func releasedProgram(t *testing.T, version, name string) string {
 	main, err := filepath.Abs(filepath.Join("testdata", name, "main.go"))
 	require.NoError(t, err)
 	goBuild(t, source, "-o", path, main)
+	return path
+}
+
+// releasedLibrary returns the path of a release's C library, which lies in the root of that release's source.
+func releasedLibrary(t *testing.T, version string) string {
+	t.Helper()
+	source := filepath.Dir(releasedBinary(t, version))
+	path := filepath.Join(source, "liboarlock.so.1")
+	build, _ := releaseBuilds.LoadOrStore(path, sync.OnceValues(func() ([]byte, error) {
+		return exec.Command("go", "-C", source, "build", "-buildmode=c-shared", "-ldflags=-w -extldflags=-Wl,-soname,liboarlock.so.1",
+			"-o", path, "./capi").CombinedOutput()
+	}))
+	out, err := build.(func() ([]byte, error))()
+	require.NoError(t, err, "building the library of %s: %s", version, out)
 	return path
 }
 

@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -30,6 +31,7 @@ type typedApplication struct {
 	readyResult []any
 	// extraOperations take no arguments. Each leader executes all of them after its random commands.
 	extraOperations []string
+	tableStorage    string // the setting tables.storage, if it is not empty
 }
 
 func TestModelGivesTheResultsOfTheReleaseInAMixedCluster(t *testing.T) {
@@ -75,47 +77,71 @@ func TestReleaseRebuildsAFieldThatANewProgramHasDropped(t *testing.T) {
 func modelLedger(t *testing.T, release, current string) typedApplication {
 	return typedApplication{
 		release: release, old: releasedModel(t, release, "ledger", nil), current: current, readyResult: []any{"", int8(0)},
-		encode: func(operation string, arguments map[string]any) any {
-			arguments["Op"] = operation
-			return arguments
-		},
+		encode: modelCommand,
 	}
 }
 
-// The test needs the current C library, so scripts/released.sh runs it.
-func TestReplicatedClassGivesTheResultsOfTheReleaseInAMixedCluster(t *testing.T) {
+func modelCommand(operation string, arguments map[string]any) any {
+	arguments["Op"] = operation
+	return arguments
+}
+
+// currentLibrary returns the path of the current C library. Only scripts/released.sh runs the tests that need it.
+func currentLibrary(t *testing.T) string {
 	library := os.Getenv("OARLOCK_MIXED_LIBRARY")
 	if library == "" {
 		t.Skip("make test-all runs it, and so does make lib && sh scripts/released.sh mixed")
 	}
+	return library
+}
+
+// writeLauncher returns the path of a script that passes its arguments to a shell command.
+func writeLauncher(t *testing.T, name, command string) string {
+	path := filepath.Join(t.TempDir(), name)
+	require.NoError(t, os.WriteFile(path, []byte("#!/bin/sh\n"+command+` "$@"`+"\n"), 0o700))
+	return path
+}
+
+func TestReplicatedClassGivesTheResultsOfTheReleaseInAMixedCluster(t *testing.T) {
+	library := currentLibrary(t)
+	t.Parallel()
+	t.Run("without tables", func(t *testing.T) {
+		forReleasesSince(t, release020, func(t *testing.T, version string) {
+			if version == release020 {
+				pythonLedger(t, version, library, "Ledger").upgradeAndDowngrade(t)
+				return
+			}
+			app := pythonLedger(t, version, library, "BoxOffice")
+			app.extraOperations = []string{"rotate_seats", "visit", "close_day", "fee", "charge"}
+			app.upgradeAndDowngrade(t)
+		})
+	})
+	t.Run("with tables", func(t *testing.T) {
+		forReleasesSince(t, release080, func(t *testing.T, version string) {
+			pythonLedger(t, version, library, "Journal").upgradeAndDowngrade(t)
+		})
+	})
+}
+
+// pythonLedger returns a class of ledger.py.
+func pythonLedger(t *testing.T, release, library, class string) typedApplication {
 	here, err := os.Getwd()
 	require.NoError(t, err)
 	call := func(method string, arguments map[string]any) any {
 		return map[string]any{"Method": method, "Args": arguments}
 	}
-	forReleasesSince(t, release020, func(t *testing.T, version string) {
-		source := filepath.Dir(releasedBinary(t, version))
-		oldLibrary := filepath.Join(source, "liboarlock.so.1")
-		goBuild(t, source, "-buildmode=c-shared", "-o", oldLibrary, "./capi")
-		launcher := func(name, root, library string) string {
-			path := filepath.Join(t.TempDir(), name)
-			// Without cached bytecode, each start would compile the package.
-			script := fmt.Sprintf("#!/bin/sh\nunset PYTHONDONTWRITEBYTECODE\nexport LEDGER_RELEASE='%s'\n"+
-				"OARLOCK_LIBRARY='%s' PYTHONPATH='%s/bindings/python' PYTHONPYCACHEPREFIX='%s' exec python3 '%s' \"$@\"\n",
-				version, library, root, t.TempDir(), filepath.Join(here, "testdata", "ledger", "ledger.py"))
-			require.NoError(t, os.WriteFile(path, []byte(script), 0o700))
-			return path
-		}
-		app := typedApplication{
-			release: version, old: launcher("ledger-"+version, source, oldLibrary),
-			current: launcher("ledger", filepath.Join(here, "..", ".."), library),
-			encode:  call, query: call("show", map[string]any{}), readyResult: []any{"", nil},
-		}
-		if version != release020 {
-			app.extraOperations = []string{"rotate_seats", "visit", "close_day", "fee", "charge"}
-		}
-		app.upgradeAndDowngrade(t)
-	})
+	launcher := func(name, root, library string) string {
+		// Without cached bytecode, each start would compile the package.
+		return writeLauncher(t, name, fmt.Sprintf("unset PYTHONDONTWRITEBYTECODE\nexport LEDGER_CLASS='%s'\n"+
+			"OARLOCK_LIBRARY='%s' PYTHONPATH='%s/bindings/python' PYTHONPYCACHEPREFIX='%s' exec python3 '%s'",
+			class, library, root, t.TempDir(), filepath.Join(here, "testdata", "ledger", "ledger.py")))
+	}
+	oldLibrary := releasedLibrary(t, release)
+	return typedApplication{
+		release: release, old: launcher("ledger-"+release, filepath.Dir(oldLibrary), oldLibrary),
+		current: launcher("ledger", filepath.Join(here, "..", ".."), library),
+		encode:  call, query: call("show", map[string]any{}), readyResult: []any{"", nil},
+	}
 }
 
 // typedCluster sends each command that a cluster executes to a single server of the release as well. That server is the
@@ -179,6 +205,13 @@ func (app typedApplication) upgradeAndDowngrade(t *testing.T) {
 func (app typedApplication) startReleased(t *testing.T, servers int) *typedCluster {
 	c := &typedCluster{
 		testCluster: releasedCluster(t, releasedBinary(t, app.release), servers), app: app, running: make(map[raft.ServerID]string),
+	}
+	if app.tableStorage != "" {
+		text, err := os.ReadFile(c.path)
+		require.NoError(t, err)
+		require.Contains(t, string(text), "[tables]\n")
+		edited := strings.Replace(string(text), "[tables]\n", fmt.Sprintf("[tables]\nstorage = %q\n", app.tableStorage), 1)
+		require.NoError(t, os.WriteFile(c.path, []byte(edited), 0o600))
 	}
 	for _, m := range c.conf.Members {
 		c.startAs(app.old, m.ID)

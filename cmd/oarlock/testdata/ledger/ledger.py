@@ -1,5 +1,5 @@
 """An application that runs on the Python package of 0.2.0 and on every later one. One command changes the state before
-it raises an exception, which 0.2.0 tolerated. LEDGER_RELEASE names the oldest release in the cluster.
+it raises an exception, which 0.2.0 tolerated. LEDGER_CLASS names the class to serve.
 Usage: ledger.py node CONFIG ID"""
 
 import itertools
@@ -101,6 +101,49 @@ def box_office() -> type:
     return BoxOffice
 
 
+@dataclass
+class Account:
+    balance: int = 0
+    rates: list[float] = field(default_factory=list)
+
+
+def journal() -> type:
+    """Returns a ledger with tables, which need 0.8.0."""
+
+    @oarlock.replicated
+    class Journal:
+        def __init__(self) -> None:
+            self.accounts: oarlock.Table[str, Account] = oarlock.Table()
+            self.deposits: oarlock.Table[tuple[str, int], int] = oarlock.Table()
+
+        @oarlock.command
+        def nothing(self) -> None:
+            pass
+
+        @oarlock.command
+        def add(self, account: str, amount: int = 1, weight: int = 1, rate: float = 0.0) -> int:
+            row = self.accounts.setdefault(account, Account())
+            row.balance += amount
+            row.rates = [*row.rates[-3:], rate]
+            self.deposits[account, weight] = amount
+            return row.balance
+
+        @oarlock.command
+        def take(self, account: str, amount: int = 1, weight: int = 1, rate: float = 0.0) -> int:
+            for key, _ in itertools.islice(self.deposits.range((account, weight)), 1):
+                del self.deposits[key]  # This stays after an exception.
+            if self.accounts[account].balance < amount:
+                raise ValueError(f"{account} had only {self.accounts.pop(account).balance}, and is closed")
+            self.accounts[account].balance -= amount
+            return len(self.deposits)
+
+        @oarlock.query
+        def show(self) -> str:
+            return repr((list(self.accounts.items()), list(self.deposits.items())))
+
+    return Journal
+
+
 class ExitOnError(logging.StreamHandler):
     """Ends the process at the first error. In 0.2.0, ``serve`` reports a stopped replica only in the log."""
 
@@ -112,7 +155,7 @@ class ExitOnError(logging.StreamHandler):
 
 logging.basicConfig(level=logging.INFO, handlers=[ExitOnError()])
 signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
-kind = Ledger if os.environ["LEDGER_RELEASE"] == "0.2.0" else box_office()
+kind = {"Ledger": lambda: Ledger, "BoxOffice": box_office, "Journal": journal}[os.environ["LEDGER_CLASS"]]()
 with oarlock.serve(kind, sys.argv[2], int(sys.argv[3])):
     while True:
         time.sleep(0.05)  # Wake up to run the handler: signal.pause() misses a signal that another thread receives.
