@@ -10,6 +10,7 @@ import (
 	"log/slog"
 	"net"
 	"syscall"
+	"time"
 
 	"github.com/oarlock/oarlock/internal/node/certs"
 	"github.com/oarlock/oarlock/internal/system/errno"
@@ -74,7 +75,7 @@ func (s *Server) openTransport(log persistentlog.PersistentLog, logger *slog.Log
 	if own, ok := spec.Network.(*Listening); ok {
 		options.Dial = own.DialFunc
 	}
-	if options.Listener, err = s.listen(spec.lent, cmp.Or(spec.Self.Listen, spec.Self.Address), files, settings); err != nil {
+	if options.Listener, err = s.listen(spec.lent, cmp.Or(spec.Self.Listen, spec.Self.Address), files, allowSlowHandshakes(settings)); err != nil {
 		return nil, adviseOnListen(err, "set listen to an address of this machine; address is where the other servers connect")
 	}
 	s.peerBound = options.Listener.Addr()
@@ -129,6 +130,26 @@ func (s *Server) listen(lent *lentListener, address string, files *certs.Files, 
 	}
 	s.components = append(s.components, func() error { return CloseListener(listener) })
 	return files.Listen(listener, settings), nil
+}
+
+// begunHandshakeTimeout limits a TLS handshake after its first message. It exceeds the 12 s to which a client's default
+// timeout grows (design/clients.md#spare-connections).
+const begunHandshakeTimeout = 15 * time.Second
+
+// allowSlowHandshakes extends the deadline of a connection once it has begun a TLS handshake. The transport cannot do that: it
+// sees the first byte only after the handshake, and must soon close a connection that sends nothing. settings may be nil.
+func allowSlowHandshakes(settings *tls.Config) *tls.Config {
+	if settings == nil {
+		return nil
+	}
+	extended := settings.Clone()
+	extended.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+		if err := hello.Conn.SetDeadline(time.Now().Add(begunHandshakeTimeout)); err != nil {
+			return nil, err
+		}
+		return settings.GetConfigForClient(hello)
+	}
+	return extended
 }
 
 // adviseOnListen adds advice to the error of a listener whose address is not this machine's, or cannot be looked up.
