@@ -22,7 +22,8 @@ func Open(c *config.Config, id raft.ServerID, o node.Options) (*node.Node, error
 func StartFromBase(o Options) (*node.Node, error) { return o.start(o.Base) }
 
 // Start starts a server from its existing store.
-func Start(o Options) (*node.Node, error) {
+func Start(o Options) (_ *node.Node, err error) {
+	defer func() { err = o.dir().ExplainDenial(err) }()
 	if err := o.validate(false); err != nil {
 		return nil, err
 	}
@@ -33,7 +34,8 @@ func Start(o Options) (*node.Node, error) {
 	return o.start(c)
 }
 
-func (o Options) start(c *config.Config, addresses ...string) (*node.Node, error) {
+func (o Options) start(c *config.Config, addresses ...string) (_ *node.Node, err error) {
+	defer func() { err = o.dir().ExplainDenial(err) }()
 	spec, err := o.spec(c)
 	if err != nil {
 		return nil, err
@@ -62,7 +64,8 @@ func (o Options) start(c *config.Config, addresses ...string) (*node.Node, error
 
 // Create formats and starts an initial member of a new cluster. After a failure, Create can be repeated, unless the store
 // is already complete. In that case the error says to call Start.
-func Create(o Options, members ...raft.Member) (*node.Node, error) {
+func Create(o Options, members ...raft.Member) (_ *node.Node, err error) {
+	defer func() { err = o.dir().ExplainDenial(err) }()
 	o.pinDir()
 	if err := errors.Join(o.validate(true), o.checkInitialMembers(members)); err != nil {
 		return nil, err
@@ -106,7 +109,8 @@ func Create(o Options, members ...raft.Member) (*node.Node, error) {
 }
 
 // Restore creates the first server of a new cluster from a backup file, and starts it.
-func Restore(o Options, file string) (*node.Node, error) {
+func Restore(o Options, file string) (_ *node.Node, err error) {
+	defer func() { err = o.dir().ExplainDenial(err) }()
 	if o.Node.Witness {
 		return nil, errors.New("oarlock: a witness cannot restore a backup; restore it on a server that runs the application")
 	}
@@ -153,7 +157,8 @@ func (o Options) refuseFormerState(c *config.Config) error {
 
 // Join starts a server, formatting its store if necessary, and waits until the server is a member of the cluster. The
 // addresses are client addresses of the cluster's servers.
-func Join(ctx context.Context, o Options, addresses ...string) (*node.Node, error) {
+func Join(ctx context.Context, o Options, addresses ...string) (_ *node.Node, err error) {
+	defer func() { err = o.dir().ExplainDenial(err) }()
 	if o.inPod() {
 		return joinAsPod(ctx, o)
 	}

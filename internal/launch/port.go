@@ -2,7 +2,9 @@ package launch
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
+	"io/fs"
 	"net"
 
 	"github.com/oarlock/oarlock/config"
@@ -50,6 +52,9 @@ func (o Options) profile(c *config.Config, id raft.ServerID) (p config.Profile, 
 	var stored config.Profile
 	if o.Base == nil {
 		if err := o.dir().Profile(&stored); err != nil && (o.Name == "" || o.Tags == nil) {
+			if errors.Is(err, fs.ErrPermission) { // The file may be intact, or not exist.
+				return p, fmt.Errorf("oarlock: %w", err)
+			}
 			return p, fmt.Errorf("oarlock: %w; delete the file, and pass Options.Name and Options.Tags again", err)
 		}
 		p.Name = cmp.Or(p.Name, stored.Name)

@@ -11,3 +11,6 @@ func (Owner) RunAsRoot(write func() error) error { return write() }
 
 // Give does nothing.
 func (Owner) Give(string) error { return nil }
+
+// ExplainDenial returns err, because files on Windows have no such owners and modes.
+func (Dir) ExplainDenial(err error) error { return err }
