@@ -28,15 +28,10 @@ oar_status oar_call_factory(oar_machine_factory factory, void *user_data, uint64
     *machine_user_data = NULL;
     oar_callback_enter();
     oar_status status = factory(user_data, number, machine_user_data);
-    char *message = oar_callback_leave();
-    if (status != OAR_OK) {
-        if (message != NULL) {
-            (void)oar_failed_because(OAR_ERR_STATE_MACHINE, OAR_ERR_STATE_MACHINE, message);
-        } else {
-            (void)oar_failed(OAR_ERR_STATE_MACHINE, "machine_new returned %d (%s)", (int)status, oar_status_name(status));
-        }
-        status = OAR_ERR_STATE_MACHINE;
-    }
+    char *message;
+    oar_callback_message(&message, oar_callback_leave(), status, "machine_new");
+    if (status != OAR_OK)
+        status = oar_failed_because(OAR_ERR_STATE_MACHINE, OAR_ERR_STATE_MACHINE, message != NULL ? message : "machine_new failed");
     free(message);
     return status;
 }

@@ -156,6 +156,7 @@ bool oar_kv_visit(struct oar_kv_scan_state *scan, const char *key, size_t key_le
     const void *key_copy = oar_kv_keep(a, key, key_len);
     const void *value_copy = oar_kv_keep(a, value, value_len);
     if (key_copy != NULL && value_copy != NULL) {
+        scan->failures_before = a->thread->failures;
         oar_use_host_signals(a->thread);
         scan->status = scan->visit(scan->user_data, key_copy, key_len, value_copy, value_len);
         oar_use_go_signals(a->thread);
@@ -175,8 +176,11 @@ oar_status oar_kv_scan(const void *from, size_t from_len, const void *to, size_t
     OAR_TRY(check_buffer(a, "oar_kv_scan: to", to, to_len));
     if (visit == NULL) return record(a, oar_failed(OAR_ERR_ARGUMENT, "oar_kv_scan: visit is NULL"));
     struct oar_kv_scan_state scan = {.access = a, .visit = visit, .user_data = user_data};
-    (void)record(a, OAR_GO_IN_CALLBACK(a->thread, oargo_kv_scan(&scan, (void *)(uintptr_t)from, from_len, (void *)(uintptr_t)to, to_len)));
+    void *go_from = OAR_FOR_GO(from, from_len), *go_to = OAR_FOR_GO(to, to_len);
+    (void)record(a, OAR_GO_IN_CALLBACK(a->thread, oargo_kv_scan(&scan, go_from, from_len, go_to, to_len)));
     OAR_TRY(earlier_failure(a));
     if (scan.status == OAR_OK || scan.status == OAR_KV_STOP) return OAR_OK;
-    return oar_failed(scan.status, "oar_kv_scan: the visitor returned %d (%s)", (int)scan.status, oar_status_name(scan.status));
+    const char *cause = oar_explanation_of(scan.status, scan.failures_before);
+    return oar_failed(scan.status, "oar_kv_scan: the visitor returned %d (%s)%s%s", (int)scan.status, oar_status_name(scan.status),
+                      cause ? ": " : "", cause ? cause : "");
 }

@@ -39,7 +39,8 @@ struct oar_kv_scan_state {
     struct oar_kv_access *access;
     oar_kv_visitor visit;
     void *user_data;
-    oar_status status; /* of the last visit */
+    oar_status status;        /* of the last visit */
+    uint64_t failures_before; /* the number of the thread's failures before that visit */
 };
 
 /* Passes one key to the visitor, and returns whether the scan continues. */

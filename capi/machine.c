@@ -97,12 +97,17 @@ oar_status oar_reader_read(oar_reader *reader, void *buffer, size_t buffer_len, 
 
 /* ---- Calling the callbacks ---- */
 
+/* Returns the message for a callback that has just failed without calling oar_fail, or NULL if memory runs out. */
+static char *describe_status(oar_status status, const char *what) {
+    const struct oar_thread *t = oar_current_thread();
+    const char *cause = t == NULL ? NULL : oar_explanation_of(status, t->failures_before_callback);
+    char *message;
+    int n = asprintf(&message, "%s returned %d (%s)%s%s", what, (int)status, oar_status_name(status), cause ? ": " : "", cause ? cause : "");
+    return n < 0 ? NULL : message;
+}
+
 void oar_callback_message(char **text, char *message, oar_status status, const char *what) {
-    if (status != OAR_OK && message == NULL) {
-        char line[160];
-        (void)snprintf(line, sizeof line, "%s returned %d (%s)", what, (int)status, oar_status_name(status));
-        message = strdup(line);
-    }
+    if (status != OAR_OK && message == NULL) message = describe_status(status, what);
     if (status == OAR_OK) {
         free(message);
         message = NULL;

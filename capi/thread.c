@@ -63,6 +63,7 @@ uint32_t oar_class_of(oar_status status, oar_status cause) {
 oar_status oar_failed_with(const struct oar_failure *f) {
     struct oar_thread *t = oar_current_thread();
     if (t == NULL) return f->status;
+    t->failures++;
     t->detail.status = f->status;
     t->detail.cause = f->cause;
     t->detail.class_bits = oar_class_of(f->status, f->cause);
@@ -119,6 +120,7 @@ void oar_callback_enter(void) {
     /* Without memory for the thread's state, the library only loses its detection of calls that would deadlock. */
     if (t == NULL) return;
     t->callbacks++;
+    t->failures_before_callback = t->failures;
     oar_use_host_signals(t);
 }
 
@@ -129,6 +131,11 @@ char *oar_callback_leave(void) {
     char *text = current->fail_text;
     current->fail_text = NULL;
     return text;
+}
+
+const char *oar_explanation_of(oar_status status, uint64_t failures_before) {
+    if (current == NULL || current->failures == failures_before || current->detail.status != status) return NULL;
+    return oar_last_error();
 }
 
 oar_status oar_fail(const char *text) {

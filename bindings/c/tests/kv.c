@@ -259,6 +259,45 @@ static void slow_extreme_sizes_survive_a_restore(void) {
     finish();
 }
 
+static oar_status put_too_much(void) { return oar_kv_put("a", 1, large, sizeof large); }
+
+static oar_status visit_with_too_much(void *unused, const void *key, size_t key_len, const void *value, size_t len) {
+    (void)unused, (void)key, (void)key_len, (void)value, (void)len;
+    return put_too_much();
+}
+
+static oar_status put_too_much_in_a_scan(void) { return oar_kv_scan(NULL, 0, NULL, 0, visit_with_too_much, NULL); }
+
+static void returned_status_stops_the_server_with_its_explanation(void) {
+    oar_status (*const commands[])(void) = {put_too_much, put_too_much_in_a_scan};
+    for (int i = 0; i < 2; i++) {
+        step = put_a;
+        restart(&stepping, NULL);
+        OK(in_apply(put_a));
+        FAILS_WITH(in_apply(commands[i]), OAR_ERR_UNKNOWN, "apply returned 11 (OAR_ERR_TOO_LARGE): oar_kv_");
+        FAILS_WITH(oar_server_wait_stopped(server, WAIT_MAX), OAR_ERR_FENCED, "oar_kv_put: the key has 1 bytes and the value 16777217");
+    }
+    finish();
+}
+
+static oar_status return_failure(void) { return oar_buf_append(NULL, "", 0); }
+static oar_status return_own_status(void) { return OAR_ERR_ARGUMENT; }
+static oar_status return_other_status(void) { return return_failure() == OAR_OK ? OAR_OK : OAR_ERR_MALFORMED; }
+static oar_status return_own_text(void) { return return_failure() == OAR_OK ? OAR_OK : oar_fail("my own words"); }
+static oar_status fail_before_a_visitor(void) { return scan_with(return_failure()); }
+
+static void unrelated_failure_is_no_explanation(void) {
+    oar_status (*const unexplained[])(void) = {return_own_status, return_other_status, return_own_text, fail_before_a_visitor};
+    restart(&stepping, NULL);
+    OK(in_apply(put_a));
+    for (int i = 0; i < 40; i++) { /* The queries may run on several threads. */
+        FAILS_WITH(in_query(return_failure), OAR_ERR_QUERY, "buf is NULL");
+        IS(in_query(unexplained[i % 4]), OAR_ERR_QUERY);
+        CHECK(strstr(oar_last_error(), "buf is NULL") == NULL);
+    }
+    finish();
+}
+
 static oar_status put_noise(void) {
     enum { NOISE_BYTES = 20000 };
     for (int i = 0; i < NOISE_BYTES; i++) large[i] = (char)rand_r(&seed);
@@ -549,6 +588,8 @@ const struct test kv_tests[] = {
     TEST(kv, misuse_gives_errors_and_changes_nothing),
     TEST(kv, failed_command_stores_nothing),
     TEST(kv, slow_extreme_sizes_survive_a_restore),
+    TEST(kv, returned_status_stops_the_server_with_its_explanation),
+    TEST(kv, unrelated_failure_is_no_explanation),
     TEST(kv, command_that_ignores_damage_is_not_committed),
     TEST(kv, damage_in_query_stops_the_replica),
     TEST(kv, damage_in_admit_stops_the_replica),
