@@ -60,6 +60,7 @@ static oar_status check_options(oar_cluster_options *o) {
 /* Copies and validates the options. In push mode, it also copies and validates the callbacks. */
 static oar_status copy_options(oar_cluster_options *o, oar_state_machine *vtable, const oar_cluster_options *options) {
     OAR_TRY(oar_struct_copy_in(o, sizeof *o, options, "oar_cluster_options", OAR_SIZE_BEFORE(oar_cluster_options, pull_declaration)));
+    o->former_names = OAR_FOR_GO(o->former_names, o->former_name_count);
     OAR_TRY(check_options(o));
     OAR_INIT(vtable);
     if (o->machine == NULL) return OAR_OK;
@@ -379,7 +380,7 @@ oar_status oar_cluster_split(oar_cluster *cluster, const uint64_t *server_ids, s
     if (server_ids == NULL && count > 0) return oar_failed(OAR_ERR_ARGUMENT, "server_ids is NULL, but count is %zu", count);
     struct oar_cluster_object *c = oar_handle_enter(cluster, OAR_CLUSTER);
     if (c == NULL) return OAR_ERR_HANDLE;
-    oar_status status = OAR_GO(oargo_cluster_split(c->go, (uint64_t *)(uintptr_t)server_ids, count));
+    oar_status status = OAR_GO(oargo_cluster_split(c->go, OAR_FOR_GO(server_ids, count), count));
     oar_handle_leave(cluster);
     return status;
 }

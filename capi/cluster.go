@@ -13,7 +13,6 @@ import (
 	"slices"
 	"sync"
 	"time"
-	"unsafe"
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
@@ -305,7 +304,7 @@ func oargo_cluster_split(h C.uintptr_t, ids *C.uint64_t, count C.size_t) (status
 	b := clusterOf(h)
 	var sides [2][]raft.ServerID
 	one := make(map[raft.ServerID]bool)
-	for _, id := range unsafe.Slice(ids, int(count)) {
+	for _, id := range callersItems(ids, count) {
 		if _, err := b.member(raft.ServerID(id)); err != nil {
 			return fail(err, C.OAR_ERR_NOT_FOUND)
 		}

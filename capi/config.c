@@ -44,7 +44,7 @@ oar_status oar_config_parse(const char *toml, size_t toml_len, const char *path,
     OAR_ENTER();
     OAR_TRY(clear_output(config, "config"));
     if (toml == NULL && toml_len > 0) return oar_failed(OAR_ERR_ARGUMENT, "text is NULL, but text_len is %zu", toml_len);
-    return finish_open(OAR_GO(oargo_config_parse((char *)(uintptr_t)toml, toml_len, (char *)(uintptr_t)path, &go)), &go, config);
+    return finish_open(OAR_GO(oargo_config_parse(OAR_FOR_GO(toml, toml_len), toml_len, (char *)(uintptr_t)path, &go)), &go, config);
 }
 
 oar_status oar_config_generate(uint32_t members, const char *data_dir, uint16_t port_first, oar_config **config) {
@@ -92,7 +92,7 @@ oar_status oar_config_members(oar_config *config, uint64_t *ids, size_t room, si
     *count = 0;
     uintptr_t go = enter_config(config);
     if (go == 0) return OAR_ERR_HANDLE;
-    oar_status status = OAR_GO(oargo_config_members(go, ids, room, count));
+    oar_status status = OAR_GO(oargo_config_members(go, OAR_FOR_GO(ids, room), room, count));
     oar_handle_leave(config);
     return status;
 }

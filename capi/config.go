@@ -6,6 +6,7 @@ package main
 import "C"
 
 import (
+	"bytes"
 	"runtime/cgo"
 	"strings"
 	"sync"
@@ -60,7 +61,7 @@ func oargo_config_load(path *C.char, out *C.uintptr_t) (status C.oar_status) {
 //export oargo_config_parse
 func oargo_config_parse(text *C.char, n C.size_t, path *C.char, out *C.uintptr_t) (status C.oar_status) {
 	defer recoverAsStatus(&status)
-	c, err := config.Parse(C.GoString(path), C.GoBytes(unsafe.Pointer(text), C.int(n)))
+	c, err := config.Parse(C.GoString(path), bytes.Clone(callersBytes(unsafe.Pointer(text), n)))
 	return newConfig(c, err, out)
 }
 
@@ -108,7 +109,7 @@ func oargo_config_members(h C.uintptr_t, ids *C.uint64_t, room C.size_t, count *
 	b := configOf(h)
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	to := unsafe.Slice(ids, int(room))
+	to := callersItems(ids, room)
 	for i, m := range b.config.Members {
 		if i < len(to) {
 			to[i] = C.uint64_t(m.ID)

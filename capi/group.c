@@ -36,6 +36,7 @@ oar_status oar_server_open_group(oar_server *server, uint64_t group, const oar_g
     OAR_ENTER();
     oar_group_options o;
     OAR_TRY(oar_struct_copy_in(&o, sizeof o, options, "oar_group_options", OAR_SIZE_BEFORE(oar_group_options, pull_declaration)));
+    o.members = OAR_FOR_GO(o.members, o.member_count);
     OAR_TRY(oar_check_may_wait());
     struct oar_server_object *s = oar_handle_enter(server, OAR_SERVER);
     if (s == NULL) return OAR_ERR_HANDLE;

@@ -11,7 +11,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"unsafe"
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/apply"
@@ -73,7 +72,7 @@ func (s *serverBinding) openGroup(id raft.GroupID, o *C.oar_group_options, m *C.
 		ID: id, New: o.flags&C.OAR_OPEN_NEW_GROUP != 0,
 		StateMachine: newStateMachine(withResultCheck(h, features, extra.resultCheck), features),
 	}
-	for _, member := range unsafe.Slice(o.members, o.member_count) {
+	for _, member := range callersItems(o.members, o.member_count) {
 		g.Founders = append(g.Founders, raft.ServerID(member))
 	}
 	if pending := (pendingGroup{g, extra.resultCheck}); atStart {

@@ -78,6 +78,7 @@ oar_status oar_shard_attach(const oar_shard *shard, const oar_shard_machine *mac
     if (shard == NULL) return oar_failed(OAR_ERR_ARGUMENT, "shard is NULL");
     OAR_TRY(oar_struct_copy_in(&o, sizeof o, machine, "oar_shard_machine", sizeof o));
     OAR_TRY(check_shard_machine(&o));
+    o.former_names = OAR_FOR_GO(o.former_names, o.former_name_count);
     if (o.machine != NULL) OAR_TRY(oar_machine_new_without_kv(o.machine, o.machine_user_data, &m));
     oar_status status = OAR_GO(oargo_shard_attach(shard->token, &o, m));
     if (status != OAR_OK) oar_machine_free(m);

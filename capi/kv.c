@@ -114,7 +114,8 @@ oar_status oar_kv_get(const void *key, size_t key_len, const void **value, size_
     OAR_TRY(enter(false, &a));
     OAR_TRY(check_buffer(a, "oar_kv_get: key", key, key_len));
     if (value == NULL || value_len == NULL) return record(a, oar_failed(OAR_ERR_ARGUMENT, "oar_kv_get: value or value_len is NULL"));
-    return record(a, OAR_GO_IN_CALLBACK(a->thread, oargo_kv_get(a, (void *)(uintptr_t)key, key_len, (void **)(uintptr_t)value, value_len)));
+    void *go_key = OAR_FOR_GO(key, key_len);
+    return record(a, OAR_GO_IN_CALLBACK(a->thread, oargo_kv_get(a, go_key, key_len, (void **)(uintptr_t)value, value_len)));
 }
 
 oar_status oar_kv_release(const void *value) {
@@ -139,14 +140,15 @@ oar_status oar_kv_put(const void *key, size_t key_len, const void *value, size_t
     if (key_len > OAR_KV_BYTES_MAX || value_len > OAR_KV_BYTES_MAX)
         return oar_failed(OAR_ERR_TOO_LARGE, "oar_kv_put: the key has %zu bytes and the value %zu, but the limit for each is %u: "
                                              "spread the data over several keys", key_len, value_len, OAR_KV_BYTES_MAX);
-    return record(a, OAR_GO_IN_CALLBACK(a->thread, oargo_kv_put(a, (void *)(uintptr_t)key, key_len, (void *)(uintptr_t)value, value_len)));
+    void *go_key = OAR_FOR_GO(key, key_len), *go_value = OAR_FOR_GO(value, value_len);
+    return record(a, OAR_GO_IN_CALLBACK(a->thread, oargo_kv_put(a, go_key, key_len, go_value, value_len)));
 }
 
 oar_status oar_kv_delete(const void *key, size_t key_len) {
     struct oar_kv_access *a = NULL;
     OAR_TRY(enter(true, &a));
     OAR_TRY(check_buffer(a, "oar_kv_delete: key", key, key_len));
-    return record(a, OAR_GO_IN_CALLBACK(a->thread, oargo_kv_delete(a, (void *)(uintptr_t)key, key_len)));
+    return record(a, OAR_GO_IN_CALLBACK(a->thread, oargo_kv_delete(a, OAR_FOR_GO(key, key_len), key_len)));
 }
 
 bool oar_kv_visit(struct oar_kv_scan_state *scan, const char *key, size_t key_len, const char *value, size_t value_len) {

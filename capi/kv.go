@@ -65,20 +65,12 @@ func recoverKV(status *C.oar_status) {
 	}
 }
 
-// viewOfC returns a slice that points into C memory, or nil if n is 0.
-func viewOfC(at unsafe.Pointer, n C.size_t) []byte {
-	if n == 0 {
-		return nil
-	}
-	return unsafe.Slice((*byte)(at), n)
-}
-
 func charsOf(b []byte) *C.char { return (*C.char)(unsafe.Pointer(unsafe.SliceData(b))) }
 
 //export oargo_kv_get
 func oargo_kv_get(a *C.struct_oar_kv_access, key unsafe.Pointer, keyLen C.size_t, out *unsafe.Pointer, outLen *C.size_t) (status C.oar_status) {
 	defer recoverKV(&status)
-	value, found := kvAccessOf(a).view.Get(viewOfC(key, keyLen))
+	value, found := kvAccessOf(a).view.Get(callersBytes(key, keyLen))
 	if !found {
 		return C.OAR_OK
 	}
@@ -94,8 +86,8 @@ func oargo_kv_get(a *C.struct_oar_kv_access, key unsafe.Pointer, keyLen C.size_t
 func oargo_kv_put(a *C.struct_oar_kv_access, key unsafe.Pointer, keyLen C.size_t, value unsafe.Pointer, valueLen C.size_t) (status C.oar_status) {
 	defer recoverKV(&status)
 	access := kvAccessOf(a)
-	access.tx.Set(viewOfC(key, keyLen), viewOfC(value, valueLen))
-	access.topics.ChangedBytes(viewOfC(key, keyLen))
+	access.tx.Set(callersBytes(key, keyLen), callersBytes(value, valueLen))
+	access.topics.ChangedBytes(callersBytes(key, keyLen))
 	return C.OAR_OK
 }
 
@@ -103,8 +95,8 @@ func oargo_kv_put(a *C.struct_oar_kv_access, key unsafe.Pointer, keyLen C.size_t
 func oargo_kv_delete(a *C.struct_oar_kv_access, key unsafe.Pointer, keyLen C.size_t) (status C.oar_status) {
 	defer recoverKV(&status)
 	access := kvAccessOf(a)
-	if access.tx.Delete(viewOfC(key, keyLen)) {
-		access.topics.ChangedBytes(viewOfC(key, keyLen))
+	if access.tx.Delete(callersBytes(key, keyLen)) {
+		access.topics.ChangedBytes(callersBytes(key, keyLen))
 	}
 	return C.OAR_OK
 }
@@ -112,7 +104,7 @@ func oargo_kv_delete(a *C.struct_oar_kv_access, key unsafe.Pointer, keyLen C.siz
 //export oargo_kv_scan
 func oargo_kv_scan(scan *C.struct_oar_kv_scan_state, from unsafe.Pointer, fromLen C.size_t, to unsafe.Pointer, toLen C.size_t) (status C.oar_status) {
 	defer recoverKV(&status)
-	for key, value := range kvAccessOf(scan.access).view.Scan(viewOfC(from, fromLen), viewOfC(to, toLen)) {
+	for key, value := range kvAccessOf(scan.access).view.Scan(callersBytes(from, fromLen), callersBytes(to, toLen)) {
 		if !C.oar_kv_visit(scan, charsOf(key), C.size_t(len(key)), charsOf(value), C.size_t(len(value))) {
 			break
 		}

@@ -36,6 +36,8 @@ oar_status oar_server_open_node(const oar_node_options *node, const oar_server_o
     struct oar_server_object *s;
     OAR_TRY(oar_struct_copy_in(&n, sizeof n, node, "oar_node_options", OAR_SIZE_BEFORE(oar_node_options, name)));
     OAR_TRY(check_node_options(&n));
+    n.settings = OAR_FOR_GO(n.settings, n.setting_count);
+    n.tags = OAR_FOR_GO(n.tags, n.tag_count);
     OAR_TRY(oar_server_copy_options(&o, options));
     oar_status status = oar_server_object_new(&o, &s);
     if (status == OAR_OK) status = OAR_GO(oargo_server_open_node(&n, s, &o, &s->go));

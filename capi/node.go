@@ -67,7 +67,7 @@ func oargo_server_open_node(
 		Settings: make(map[string]string),
 		Node:     node.Options{DefaultGroupOnly: n.flags&C.OAR_NODE_DEFAULT_GROUP_ONLY != 0},
 	}
-	for _, setting := range unsafe.Slice(n.settings, n.setting_count) {
+	for _, setting := range callersItems(n.settings, n.setting_count) {
 		key, value, _ := strings.Cut(C.GoString(setting), "=")
 		member.Settings[key] = value
 	}

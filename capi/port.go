@@ -109,7 +109,7 @@ func oargo_server_accept(h C.uintptr_t, fd C.int, head unsafe.Pointer, n C.size_
 	if port == nil {
 		return fail(errors.New("the server was opened without OAR_SERVER_SHARED_PORT"), C.OAR_ERR_ORDER)
 	}
-	return fail(port.accept(int(fd), unsafe.Slice((*byte)(head), int(n))), C.OAR_ERR_IO)
+	return fail(port.accept(int(fd), callersBytes(head, n)), C.OAR_ERR_IO)
 }
 
 // oargo_recognize decides from a connection's first bytes whether it is for oarlock or for the application. The results
@@ -118,7 +118,7 @@ func oargo_server_accept(h C.uintptr_t, fd C.int, head unsafe.Pointer, n C.size_
 //export oargo_recognize
 func oargo_recognize(head unsafe.Pointer, n C.size_t, owner *C.uint32_t) (status C.oar_status) {
 	defer recoverAsStatus(&status)
-	*owner = C.uint32_t(sharedport.Recognize(unsafe.Slice((*byte)(head), int(min(n, sharedport.HeadBytesMax)))))
+	*owner = C.uint32_t(sharedport.Recognize(callersBytes(head, min(n, sharedport.HeadBytesMax))))
 	return C.OAR_OK
 }
 

@@ -92,7 +92,7 @@ func oargo_work_done(h C.uintptr_t, with C.oar_status, data unsafe.Pointer, n C.
 	if outcomes.len > 0 { // These precede the output of a batch of queries, and also count if the batch has failed.
 		w.copyOutput(unsafe.Slice((*byte)(outcomes.at), int(outcomes.len)))
 	}
-	answer := unsafe.Slice((*byte)(data), int(n))
+	answer := callersBytes(data, n)
 	if with == C.OAR_ERR_NOT_YET && w.query && topics != nil {
 		w.done <- notYet(topics)
 		return C.OAR_OK

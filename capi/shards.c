@@ -165,7 +165,7 @@ oar_status oar_shard_of(const void *key, size_t key_len, uint32_t count, uint32_
     if (key == NULL && key_len > 0) return oar_failed(OAR_ERR_ARGUMENT, "key is NULL, but its length is %zu", key_len);
     if (key_len > INT32_MAX) return oar_failed(OAR_ERR_ARGUMENT, "the key exceeds the limit of 2 GiB");
     if (count == 0) return oar_failed(OAR_ERR_ARGUMENT, "count must not be 0");
-    *number = OAR_GO(oargo_shard_of((void *)(uintptr_t)key, key_len, count));
+    *number = OAR_GO(oargo_shard_of(OAR_FOR_GO(key, key_len), key_len, count));
     return OAR_OK;
 }
 

@@ -109,7 +109,7 @@ func oargo_shard_client_free(h C.uintptr_t) { cgo.Handle(h).Delete() }
 
 //export oargo_shard_of
 func oargo_shard_of(key unsafe.Pointer, n C.size_t, count C.uint32_t) C.uint32_t {
-	return C.uint32_t(client.ShardOf(unsafe.Slice((*byte)(key), int(n)), int(count)))
+	return C.uint32_t(client.ShardOf(callersBytes(key, n), int(count)))
 }
 
 //export oargo_client_list_shards

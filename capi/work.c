@@ -404,7 +404,7 @@ static oar_status complete_item(const oar_server *server, struct oar_work_queue 
     if (status == OAR_OK && item->writer.failed != OAR_OK) status = item->writer.failed;
     struct oar_thread *t = oar_current_thread();
     struct oar_bytes *topics = t == NULL ? NULL : &t->work_topics;
-    if (item->go != 0) outcome = OAR_GO(oargo_work_done(item->go, status, (void *)(uintptr_t)data, data_len, topics, &item->outcomes));
+    if (item->go != 0) outcome = OAR_GO(oargo_work_done(item->go, status, OAR_FOR_GO(data, data_len), data_len, topics, &item->outcomes));
     oar_bytes_free(&item->outcomes);
     oar_release(item, sizeof *item);
     return outcome;

@@ -122,7 +122,7 @@ static const struct test *const areas[] = {
     machine_tests, hung_tests, deadlock_tests, signals_tests, durable_tests, events_tests, pull_tests, closing_tests,
     fork_tests, damage_tests, cluster_tests, members_tests, reads_tests, check_tests, leaks_tests, backup_tests,
     groups_tests, database_tests, network_tests, node_tests, upgrades_tests, waiting_tests, feed_tests, moving_in_tests,
-    shards_tests, kv_tests,
+    shards_tests, kv_tests, empty_buffers_tests,
 };
 
 enum { AREAS = sizeof areas / sizeof areas[0], TEST_SECONDS = 300 };

@@ -41,6 +41,7 @@ AREA(damage);
 AREA(database);
 AREA(deadlock);
 AREA(durable);
+AREA(empty_buffers);
 AREA(errors);
 AREA(event_loops);
 AREA(events);
