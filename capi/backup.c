@@ -74,7 +74,7 @@ oar_status oar_backup_machine(const oar_backup_source *source, const char *path,
     oar_backup_info made = {.struct_size = sizeof made};
     struct oar_machine *m;
     OAR_TRY(copy_info_out(info, &made));
-    OAR_TRY(oar_struct_copy_in(&s, sizeof s, source, "oar_backup_source", sizeof s));
+    OAR_TRY(oar_struct_copy_in(&s, sizeof s, source, "oar_backup_source", OAR_SIZE_BEFORE(oar_backup_source, level)));
     if (s.flags != 0) return oar_failed(OAR_ERR_FLAGS, "oar_backup_source.flags (%#x) contains an unknown flag", s.flags);
     if (path == NULL) return oar_failed(OAR_ERR_ARGUMENT, "path is NULL");
     OAR_TRY(oar_check_application(s.application, s.application_version));

@@ -94,7 +94,7 @@ func oargo_backup_machine(m *C.struct_oar_machine, source *C.oar_backup_source, 
 	features.machineMetadata = machineMetadata{
 		application: C.GoString(source.application), version: C.GoString(source.application_version), declaration: declarationOf(m, nil),
 	}
-	options := server.MachineBackupOptions{Index: uint64(source.index), Version: uint64(source.version)}
+	options := server.MachineBackupOptions{Index: uint64(source.index), Version: uint64(source.version), Level: uint64(source.level)}
 	info, err := server.BackupMachine(context.Background(), C.GoString(path), newStateMachine(h, features), options)
 	if errors.Is(err, backup.ErrExists) {
 		return fail(err, C.OAR_ERR_EXISTS)

@@ -71,6 +71,9 @@ type MachineBackupOptions struct {
 	// Version is the version that the state is in (see statemachine.Versioned). The new cluster migrates from there.
 	// Default: the highest version that the state machine implements.
 	Version uint64
+	// Level is the level of oarlock's rules that the new cluster follows (see docs/reference/upgrade-notes.md). Set it to 2,
+	// which a cluster that begins empty gets. A group below level 2 cannot be rolled back to such a backup. Default: 1.
+	Level uint64
 }
 
 // BackupMachine writes the state of a state machine to a backup file, from which a new cluster can be restored. Fill
@@ -80,8 +83,8 @@ type MachineBackupOptions struct {
 // The snapshot is streamed to the file and read back. The file appears only when it is complete and durable. If path already has
 // content, the error matches backup.ErrExists. If ctx is cancelled, the writer passed to Snapshot.WriteTo returns an error.
 //
-// BackupMachine calls Load on a statemachine.Durable. If a server has used that storage, the backup takes the version
-// and the cluster time from it.
+// BackupMachine calls Load on a statemachine.Durable. If a server has used that storage, the backup takes the level,
+// the version and the cluster time from it.
 func BackupMachine(ctx context.Context, path string, machine statemachine.StateMachine, o MachineBackupOptions) (backup.Info, error) {
-	return restore.BackupMachine(ctx, path, machine, o.Index, o.Version)
+	return restore.BackupMachine(ctx, path, machine, apply.MachineBackupOptions(o))
 }

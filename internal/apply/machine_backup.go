@@ -16,10 +16,15 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// BackupMachine implements server.BackupMachine. The index and the version may be 0.
-func BackupMachine(ctx context.Context, path string, machine statemachine.StateMachine, index, version uint64) (info backup.Info, err error) {
+// MachineBackupOptions is server.MachineBackupOptions. Each field may be 0.
+type MachineBackupOptions struct {
+	Index, Version, Level uint64
+}
+
+// BackupMachine implements server.BackupMachine.
+func BackupMachine(ctx context.Context, path string, machine statemachine.StateMachine, o MachineBackupOptions) (info backup.Info, err error) {
 	defer panics.Recover(func() string { return "back up the state machine" }, &err)
-	at, err := describeMachine(machine, index, version)
+	at, err := describeMachine(machine, o)
 	if err != nil {
 		return info, err
 	}
@@ -48,23 +53,29 @@ func BackupMachine(ctx context.Context, path string, machine statemachine.StateM
 }
 
 // describeMachine builds the first snapshot record, without a membership, for a machine that no server uses. It also
-// announces the record's rules (version and schema) to the machine.
-func describeMachine(machine statemachine.StateMachine, index, version uint64) (wire.Applied, error) {
+// announces the record's rules (level, version and schema) to the machine.
+func describeMachine(machine statemachine.StateMachine, o MachineBackupOptions) (wire.Applied, error) {
 	program := ProgramOf(machine)
 	if err := program.Validate(); err != nil {
 		return wire.Applied{}, err
 	}
+	if o.Level > program.LevelMax {
+		return wire.Applied{}, fmt.Errorf("the highest level of rules for this state machine is %d, not %d: lower the level", program.LevelMax, o.Level)
+	}
 	at := wire.Applied{
-		Index: max(index, 1), Term: 1,
-		Rules: wire.Rules{Level: 1, Version: cmp.Or(version, program.VersionMax), Schema: program.Schema},
+		Index: max(o.Index, 1), Term: 1,
+		Rules: wire.Rules{Level: max(o.Level, 1), Version: cmp.Or(o.Version, program.VersionMax), Schema: program.Schema},
 	}
 	if durable, ok := machine.(statemachine.Durable); ok {
 		if err := adoptStoredPosition(durable, &at); err != nil {
 			return at, fmt.Errorf("cannot load the state machine: %w", err)
 		}
 	}
-	if version != 0 && version != at.Rules.Version {
-		return at, fmt.Errorf("the state machine's storage records version %d, not version %d: leave the version unset", at.Rules.Version, version)
+	if o.Version != 0 && o.Version != at.Rules.Version {
+		return at, fmt.Errorf("the state machine's storage records version %d, not version %d: leave the version unset", at.Rules.Version, o.Version)
+	}
+	if o.Level != 0 && o.Level != at.Rules.Level {
+		return at, fmt.Errorf("the state machine's storage records level %d, not level %d: leave the level unset", at.Rules.Level, o.Level)
 	}
 	if err := program.checkRules(at.Rules); err != nil {
 		return at, fmt.Errorf("cannot back up the state: %w", err)

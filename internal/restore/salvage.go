@@ -119,15 +119,15 @@ func NameBackup(info *backup.Info, stores ...persistentlog.Snapshots) error {
 	return nil
 }
 
-// BackupMachine writes the state of a state machine to a backup file, with the given last index and version.
-func BackupMachine(ctx context.Context, path string, machine statemachine.StateMachine, index, version uint64) (backup.Info, error) {
+// BackupMachine writes the state of a state machine to a backup file.
+func BackupMachine(ctx context.Context, path string, machine statemachine.StateMachine, o apply.MachineBackupOptions) (backup.Info, error) {
 	switch {
 	case machine == nil:
 		return backup.Info{}, fmt.Errorf("server: cannot write %s: the state machine is nil", path)
-	case index >= jumpMax-1:
-		return backup.Info{}, fmt.Errorf("server: cannot write %s: the index %d is too high: use one below 2^52 - 1", path, index)
+	case o.Index >= jumpMax-1:
+		return backup.Info{}, fmt.Errorf("server: cannot write %s: the index %d is too high: use one below 2^52 - 1", path, o.Index)
 	}
-	info, err := apply.BackupMachine(ctx, path, machine, index, version)
+	info, err := apply.BackupMachine(ctx, path, machine, o)
 	if err != nil {
 		return backup.Info{}, fmt.Errorf("server: cannot write %s: %w", path, err)
 	}

@@ -234,7 +234,7 @@ func TestFilledStateHasTheVersionOfItsBackup(t *testing.T) {
 			require.Equal(t, []any{c.version, c.version == 2}, []any{tx.Version(), migrated}, name)
 			return nil
 		}))
-		info, err := apply.BackupMachine(t.Context(), filepath.Join(t.TempDir(), "filled.backup"), m, 0, c.option)
+		info, err := apply.BackupMachine(t.Context(), filepath.Join(t.TempDir(), "filled.backup"), m, apply.MachineBackupOptions{Version: c.option})
 		require.NoError(t, err, name)
 		require.Equal(t, []any{c.version, c.time}, []any{m.tx.Version(), info.Snapshot.Time}, name) // It announces its version.
 		require.NoError(t, m.Close())

@@ -78,12 +78,18 @@ func TestNodeRefusesAFilledModelBeforeItCreatesAStore(t *testing.T) {
 
 func TestClusterContinuesFromTheBackupOfAModel(t *testing.T) {
 	t.Parallel()
+	t.Run("default level", func(t *testing.T) { continueFromTheBackupOfAModel(t, 0, 1) })
+	t.Run("level 2", func(t *testing.T) { continueFromTheBackupOfAModel(t, 2, 2) })
+}
+
+func continueFromTheBackupOfAModel(t *testing.T, levelOption, level uint64) {
+	t.Parallel()
 	ctx, file := testcluster.Context(t), filepath.Join(t.TempDir(), "shop.backup")
 	const index = 1 << 51 // beyond the number that a restore takes from the clock
 	filled := movedShopModel(2).NewWith(func(s *movedShop) { s.Stock["oar"] = 5 })
 	_, err := oarlock.BackupMachine(ctx, file, filled, oarlock.MachineBackupOptions{Version: 1})
 	require.ErrorContains(t, err, "highest version")
-	info, err := oarlock.BackupMachine(ctx, file, filled, oarlock.MachineBackupOptions{Index: index})
+	info, err := oarlock.BackupMachine(ctx, file, filled, oarlock.MachineBackupOptions{Index: index, Level: levelOption})
 	require.NoError(t, err)
 	require.Equal(t, "shop", info.Application)
 
@@ -106,6 +112,9 @@ func TestClusterContinuesFromTheBackupOfAModel(t *testing.T) {
 	check, err := nodes[1].Verify(ctx)
 	require.NoError(t, err)
 	require.True(t, check.Agrees())
+	upgrade, err := nodes[1].Upgrade(ctx, oarlock.UpgradeShow)
+	require.NoError(t, err)
+	require.Equal(t, level, upgrade.Level)
 
 	// Such a backup also replaces the state of a running cluster. A machine that was never used has run its migrations
 	// too.
@@ -150,6 +159,8 @@ func TestClusterContinuesFromTheBackupOfADurableMachine(t *testing.T) {
 	// The storage of a stopped server brings its index and its cluster time along.
 	applied := nodes[1].Status().Applied
 	require.NoError(t, nodes[1].Close())
+	_, err = oarlock.BackupMachine(ctx, file+"2", last, oarlock.MachineBackupOptions{Level: 2})
+	require.ErrorContains(t, err, "records level 1, not level 2")
 	info, err := oarlock.BackupMachine(ctx, file+"2", last, oarlock.MachineBackupOptions{})
 	require.NoError(t, err)
 	require.GreaterOrEqual(t, uint64(info.Last), applied)
@@ -180,7 +191,9 @@ func TestFailedBackupOfAMachineLeavesNoFile(t *testing.T) {
 		require.ErrorContains(t, err, want)
 		require.Equal(t, 1, m.closed)
 	}
-	for want, o := range map[string]oarlock.MachineBackupOptions{"too high": {Index: 1 << 52}, "only version 1": {Version: 2}} {
+	for want, o := range map[string]oarlock.MachineBackupOptions{
+		"too high": {Index: 1 << 52}, "only version 1": {Version: 2}, "lower the level": {Level: 3},
+	} {
 		_, err := oarlock.BackupMachine(ctx, file, &counter{}, o)
 		require.ErrorContains(t, err, want)
 	}

@@ -29,7 +29,7 @@ class InfoStruct(SizedStruct):
 class SourceStruct(SizedStruct):
     _fields_ = struct_fields(
         "struct_size u32, flags u32, machine pointer, machine_user_data pointer, application text, "
-        "application_version text, index u64, version u64"
+        "application_version text, index u64, version u64, level u64"
     )
 
 

@@ -16,13 +16,16 @@ from ._replica import Replica
 
 
 def backup_machine(
-    path: Path, machine: object, *, index: int = 0, version: int = 0, application: str = "", application_version: str = ""
+    path: Path, machine: object, *, index: int = 0, version: int = 0, level: int = 0, application: str = "", application_version: str = ""
 ) -> BackupInfo:
     """Writes the state of a ``StateMachine``, or of an instance of a ``replicated`` class, to a new backup file. This
     is how existing data enters a cluster::
 
-        oarlock.backup_machine("first.backup", Stock(items=load_from_old_database()))
+        oarlock.backup_machine("first.backup", Stock(items=load_from_old_database()), level=2)
         node = oarlock.Node(options, 1, oarlock.Replica(Stock)).create_from_backup("first.backup")
+
+    Pass ``level=2``, the level of rules that a cluster gets if it begins empty. The default is level 1, where a replicated
+    class does not behave as in a unit test: a call such as ``self.add()`` always runs version 1.
 
     ``index`` is the last log index that the data has used, if it comes from another replicated log; new entries get
     higher ones. ``version`` is the version that the state is in, by default the machine's highest. No migration runs.
@@ -42,7 +45,7 @@ def backup_machine(
     if flags & _abi.PULL_NO_SNAPSHOTS:
         raise TypeError(f"{type(machine).__name__} takes no snapshots, but a backup needs one: implement snapshot and restore")
     vtable = callbacks.vtable(flags, declaration(machine))
-    source = SourceStruct(machine=_abi.addressof(vtable), machine_user_data=callbacks.add(machine), index=index, version=version)
+    source = SourceStruct(machine=_abi.addressof(vtable), machine_user_data=callbacks.add(machine), index=index, version=version, level=level)
     source.application = _abi.checked_text(application or getattr(machine, "_replicated_name", ""), "application")
     source.application_version = _abi.checked_text(application_version, "application_version")
     machine_threads.add(threading.get_ident())

@@ -7,8 +7,10 @@ import contextlib
 import http.client
 import http.server
 import random
+import re
 import socket
 import threading
+import warnings
 from dataclasses import dataclass, field
 
 import pytest
@@ -50,6 +52,45 @@ def test_a_replicated_object_becomes_the_state_of_a_new_cluster(options, tmp_pat
             assert second.machine.state.items == expected
     with pytest.raises(oarlock.Error, match="stock"):
         oarlock.Node(options(3), 3, Counter(), application="counter").create_from_backup(path)
+
+
+@pytest.mark.parametrize(
+    "start, strict, ran, warned",
+    [("level 2", True, 2, []), ("empty", True, 2, []), ("default", True, 1, ["level 1"]), ("default", False, 1, []), ("raised", True, 2, []),
+     ("not finalized", True, 1, ["level 0"])],
+)  # fmt: skip
+def test_a_strict_class_runs_the_active_version_in_an_inner_call_or_warns(options, tmp_path, start, strict, ran, warned):  # noqa: F811
+    @oarlock.replicated(strict=strict)
+    class Orders:
+        def __init__(self) -> None:
+            self.count: int = 0
+
+        @oarlock.command
+        def add(self) -> int:
+            return 1
+
+        @oarlock.command(replaces="add", version=2)
+        def add_anew(self) -> int:
+            return 2
+
+        @oarlock.command
+        def add_inside(self) -> tuple[int, int]:
+            return self.add(), self.count
+
+    filled, imports = Orders(), start not in ("empty", "not finalized")
+    filled.count = 7
+    oarlock.backup_machine(tmp_path / "first.backup", filled, **{"level": 2} if start == "level 2" else {})
+    own = options(
+        1, address="", members={1: options(1).address}, settings={"upgrade.manual_finalize": start == "not finalized"},
+        **{"initial_backup": tmp_path / "first.backup"} if imports else {},
+    )  # fmt: skip
+    with warnings.catch_warnings(record=True) as caught:
+        for _ in range(2):  # The restart replays the entries of lower levels.
+            with oarlock.serve(Orders, own, 1, timeout=TIMEOUT) as orders:
+                if start == "raised":
+                    oarlock.node_of(orders).upgrade(oarlock.UpgradeAction.LEVEL_2, TIMEOUT)
+                assert orders.add_inside() == (ran, 7 * imports)
+    assert re.findall(r"Orders is strict, but its group has (level \d)", "".join(str(each.message) for each in caught)) == warned
 
 
 @pytest.mark.parametrize("durable", [False, True])

@@ -12,7 +12,7 @@ namespace oarlock {
 /* Options for backup_machine; see oar_backup_source. */
 struct MachineBackupOptions {
     std::string application{}, application_version{};
-    std::uint64_t index = 0, version = 0;
+    std::uint64_t index = 0, version = 0, level = 0;
 };
 
 /* Writes the state of a state machine to a new backup file, from which Server::create_from_backup starts a cluster. The
@@ -24,6 +24,7 @@ inline Defaults<oar_backup_info> backup_machine(Machine machine, const std::stri
     Defaults<oar_backup_info> info;
     source.machine = &callbacks, source.machine_user_data = &host, source.index = options.index, source.version = options.version;
     source.application = options.application.c_str(), source.application_version = options.application_version.c_str();
+    source.level = options.level;
     check(oar_backup_machine(&source, path.c_str(), &info));
     return info;
 }
