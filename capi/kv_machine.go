@@ -15,6 +15,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/statemachine/pebblestate"
@@ -147,6 +148,8 @@ type durableKVMachine struct {
 	kvMachine
 	kv *kvHost
 }
+
+var _ apply.Flusher = (*durableKVMachine)(nil)
 
 // Load implements statemachine.Durable.
 func (m *durableKVMachine) Load() (uint64, []statemachine.Record, error) { return m.kv.db.Load() }
