@@ -56,9 +56,6 @@ func (m timedMachine[S, C, R]) NextDue() (nanos int64, ok bool) { return m.ready
 // Expire implements statemachine.Scheduled.
 func (m timedMachine[S, C, R]) Expire(index uint64, nanos int64) {
 	m.ready().Expire(nanos, func(field int, key string) {
-		_ = m.change(func(state S) error { // A timer has no caller, so only Inspect reports a failed write to a table.
-			m.model.onTimer[field](state, Entry{Index: index, Time: nanos}, key)
-			return nil
-		})
+		m.state.Fire(field, key, func() { m.model.onTimer[field](m.state.Modify().(S), Entry{Index: index, Time: nanos}, key) })
 	})
 }

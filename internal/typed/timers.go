@@ -27,6 +27,7 @@ type timerQueue struct {
 	// order is a heap of the timers, built at its first use. It contains every timer in the map due, and may contain
 	// stale entries for timers that were stopped or rescheduled.
 	order timerHeap
+	undo  *undoLog // nil until an atomic function runs
 }
 
 type timer struct {
@@ -73,6 +74,7 @@ func (t *Timers) Set(key string, due int64) {
 	if q.due == nil {
 		q.due = map[string]int64{}
 	}
+	q.undo.recordTimer(q, key)
 	q.due[key] = due
 	// Discard the heap if most of its entries are stale; earliest rebuilds it. Otherwise it would grow with every renewal
 	// of a long lease.
@@ -84,7 +86,11 @@ func (t *Timers) Set(key string, due int64) {
 }
 
 // Stop removes a timer, if it exists.
-func (t *Timers) Stop(key string) { delete(t.content().due, key) }
+func (t *Timers) Stop(key string) {
+	q := t.content()
+	q.undo.recordTimer(q, key)
+	delete(q.due, key)
+}
 
 // Due returns the cluster time at which a timer fires, and whether the timer exists.
 func (t *Timers) Due(key string) (due int64, ok bool) {

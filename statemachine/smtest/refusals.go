@@ -55,7 +55,8 @@ func (m *subject) executeRefused(st step, reason string) error {
 	}
 	after, err := m.stepState()
 	if err == nil && after.hash != before.hash {
-		err = fmt.Errorf("%s was refused (%q), but changed the state; return the error before the first change", st, reason)
+		err = fmt.Errorf("%s was refused (%q), but changed the state; return the error before the first change, "+
+			"or call Model.Atomic", st, reason)
 	}
 	return err
 }

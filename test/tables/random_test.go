@@ -1,6 +1,7 @@
 package tables
 
 import (
+	"errors"
 	"flag"
 	"fmt"
 	"iter"
@@ -40,7 +41,13 @@ func (p plainTable) Delete(k key) bool {
 	return found
 }
 
-func (p plainTable) Put(k key, r row)         { p[k] = r }
+func (p plainTable) Put(k key, r row) {
+	if k.Text == tooLongText {
+		panic(errRefused)
+	}
+	p[k] = r
+}
+
 func (p plainTable) Len() int                 { return len(p) }
 func (p plainTable) Clear()                   { clear(p) }
 func (p plainTable) All() iter.Seq2[key, row] { return p.From(key{Count: math.MinInt16}) }
@@ -129,6 +136,31 @@ func operate(r *rand.Rand, t table, show func(row) string, depth int) (seen stri
 	return fmt.Sprint(seen, t.Len())
 }
 
+var errRefused = errors.New("the command refuses")
+
+// A failingTable lets a certain Put fail, which may be inside any loop.
+type failingTable struct {
+	table
+	putsLeft int
+}
+
+func (f *failingTable) Put(k key, r row) {
+	f.putsLeft--
+	if f.putsLeft != 0 {
+		f.table.Put(k, r)
+		return
+	}
+	f.table.Put(key{Text: tooLongText}, r)
+}
+
+// A program is a release, which may declare atomic commands.
+type program struct {
+	release int
+	trait   trait
+}
+
+func (p program) schema() []string { return releases[p.release](p.trait).Schema() }
+
 // A history runs three replicas and the oracle. During a rollout, each replica has one of two releases.
 type history struct {
 	t        *testing.T
@@ -137,7 +169,7 @@ type history struct {
 	replicas [3]*machine[tables]
 	oracle   tables
 
-	release, next int
+	current, next program
 	schema        []string
 	common        paths // what both releases have
 	backups       []*backup
@@ -160,31 +192,57 @@ func pathsOf(schema, other []string) paths {
 	return both
 }
 
-func (h *history) newReplica(release int) *machine[tables] {
-	m := releases[release]()
+func (h *history) newReplica(p program) *machine[tables] {
+	m := releases[p.release](p.trait)
 	m.start(h.t, pick[rows.Store](h.r, h.disk, rows.Memory{}), h.schema)
 	return m
 }
 
+// command makes some calls, and may then be refused, or end at a failed Put.
 func (h *history) command() {
-	name, seed := pick(h.r, "Main", "Main", "Side"), h.r.Uint64()
-	if !h.common["state."+name] {
-		return
+	seed, calls, failingPut := h.r.Uint64(), pick(h.r, 1, 1, 4), pick(h.r, 0, 0, 0, 1+h.r.IntN(4))
+	refusal := pick(h.r, nil, nil, nil, errRefused)
+	run := func(all tables, seen *string) {
+		r := rand.New(rand.NewPCG(seed, 0))
+		for range calls {
+			if name := pick(r, "Main", "Main", "Side"); h.common["state."+name] {
+				show := func(r row) string { return fmt.Sprint(masked(r, name, h.common)) }
+				*seen += operate(r, &failingTable{all[name], failingPut}, show, 0)
+			}
+		}
 	}
-	run := func(all tables) string {
-		return operate(rand.New(rand.NewPCG(seed, 0)), all[name], func(r row) string { return fmt.Sprint(masked(r, name, h.common)) }, 0)
+	var want string
+	before := tables{"Main": maps.Clone(h.oracle["Main"].(plainTable)), "Side": maps.Clone(h.oracle["Side"].(plainTable))}
+	fails := endsAtFailedPut(func() { run(h.oracle, &want) }) || refusal != nil
+	if fails && isAtomic(h.schema) {
+		h.oracle = before
 	}
-	want := run(h.oracle)
 	for _, m := range h.replicas {
-		require.NoError(h.t, m.write(func(all tables) { require.Equal(h.t, want, run(all)) }))
+		var got string
+		err := m.refuse(refusal, func(all tables) { run(all, &got) })
+		require.Equal(h.t, fails, err != nil, "%v", err)
+		require.Equal(h.t, want, got)
 	}
 }
 
-// restart gives a replica a release, and the snapshot of any replica.
-func (h *history) restart(i, release int) {
+// endsAtFailedPut runs a function on plain tables.
+func endsAtFailedPut(function func()) (hasFailed bool) {
+	defer func() {
+		cause := recover()
+		hasFailed = cause == any(errRefused)
+		if cause != nil && !hasFailed {
+			panic(cause)
+		}
+	}()
+	function()
+	return false
+}
+
+// restart gives a replica a program, and the snapshot of any replica.
+func (h *history) restart(i int, p program) {
 	snapshot := pick(h.r, h.replicas[:]...).save(h.t)
 	require.NoError(h.t, h.replicas[i].Close())
-	h.replicas[i] = h.newReplica(release)
+	h.replicas[i] = h.newReplica(p)
 	require.NoError(h.t, h.replicas[i].load(snapshot, h.schema))
 }
 
@@ -204,14 +262,24 @@ func (h *history) rollBack() {
 	}
 	for _, m := range h.replicas {
 		require.NoError(h.t, m.load(b.data, b.schema))
+	}
+	// The entries of a backup run under its own schema.
+	past := *h
+	past.schema, past.common = b.schema, pathsOf(b.schema, b.schema)
+	maps.DeleteFunc(past.common, func(path string, _ bool) bool { return !h.common[path] })
+	past.oracle = plainCopy(b.oracle, past.common)
+	for range h.r.IntN(5) {
+		past.command()
+	}
+	for _, m := range h.replicas {
 		require.NoError(h.t, m.ChangeSchema(h.schema))
 	}
-	h.oracle = plainCopy(b.oracle, h.common)
+	h.oracle = plainCopy(past.oracle, past.common)
 }
 
 // advance finishes the rollout, takes a backup, and may begin the next rollout.
 func (h *history) advance() {
-	next := releases[h.next]().Schema()
+	next := h.next.schema()
 	for i, m := range h.replicas {
 		if !slices.Equal(m.Schema(), next) {
 			h.restart(i, h.next)
@@ -221,7 +289,7 @@ func (h *history) advance() {
 		require.NoError(h.t, m.ChangeSchema(next))
 	}
 	h.oracle = plainCopy(h.oracle, h.common)
-	h.release, h.schema = h.next, next
+	h.current, h.schema = h.next, next
 	h.common = pathsOf(next, next)
 	h.compare()
 
@@ -229,8 +297,8 @@ func (h *history) advance() {
 	require.NoError(h.t, err)
 	h.t.Cleanup(func() { require.NoError(h.t, snapshot.Close()) })
 	h.backups = append(h.backups, &backup{open: snapshot, schema: next, oracle: plainCopy(h.oracle, h.common)})
-	h.next = pick(h.r, h.next, 0, 0, 1, 2, h.r.IntN(len(releases)))
-	h.common = pathsOf(next, releases[h.next]().Schema())
+	h.next = program{pick(h.r, h.next.release, 0, 0, 1, 2, h.r.IntN(len(releases))), pick(h.r, plainProgram, atomicProgram)}
+	h.common = pathsOf(next, h.next.schema())
 }
 
 // compare checks the rows of each replica, and that its sums depend on nothing else.
@@ -258,7 +326,7 @@ func (h *history) compare() {
 func (h *history) run() {
 	h.schema = releases[0]().Schema()
 	for i := range h.replicas {
-		h.replicas[i] = h.newReplica(0)
+		h.replicas[i] = h.newReplica(program{})
 	}
 	h.advance()
 	for range 300 {
@@ -266,7 +334,7 @@ func (h *history) run() {
 		case n < 80:
 			h.command()
 		case n < 88:
-			h.restart(h.r.IntN(len(h.replicas)), pick(h.r, h.release, h.next, h.next))
+			h.restart(h.r.IntN(len(h.replicas)), pick(h.r, h.current, h.next, h.next))
 		case n < 90:
 			h.failRestore()
 		case n < 92:

@@ -1,0 +1,310 @@
+package tables
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"math"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock"
+	"github.com/oarlock/oarlock/internal/rows"
+	"github.com/oarlock/oarlock/internal/rows/diskrows"
+	"github.com/oarlock/oarlock/internal/slowtest"
+	"github.com/oarlock/oarlock/internal/testcluster"
+	"github.com/oarlock/oarlock/statemachine"
+)
+
+// The histories of random_test.go vary the types of rows. Those of this file have one type of state, with every kind of field.
+
+type plant struct {
+	oarlock.Topics
+	Jobs   oarlock.Table[pair, job]
+	Alarms oarlock.Timers
+	Meters meters
+}
+
+type meters struct {
+	Count int
+	Notes [2]string
+}
+
+type pair struct {
+	Name string
+	Rank int64
+}
+
+func comparePairs(a, b pair) int {
+	return cmp.Or(strings.Compare(a.Name, b.Name), cmp.Compare(a.Rank, b.Rank))
+}
+
+func randomPair(r *rand.Rand) pair {
+	return pair{pick(r, "", "a", "a\x00", "a\xff", "ab"), pick(r, math.MinInt64, -256, -1, 0, 255, math.MaxInt64, r.Int64N(300)-150)}
+}
+
+type job struct {
+	Tags  []pair
+	Level uint64
+}
+
+// plainPlant is the oracle.
+type plainPlant struct {
+	jobs   map[pair]job
+	alarms map[string]int64
+	meters meters
+}
+
+func (p plainPlant) clone() plainPlant {
+	return plainPlant{maps.Clone(p.jobs), maps.Clone(p.alarms), p.meters}
+}
+
+// earliest returns the alarm that is due first.
+func (p plainPlant) earliest() (name string, due int64, exists bool) {
+	for other, otherDue := range p.alarms {
+		if !exists || otherDue < due {
+			name, due, exists = other, otherDue, true
+		}
+	}
+	return name, due, exists
+}
+
+const (
+	alarmCount = 3
+	// roundNanos separates the due times that two rounds choose, and makes equal ones unlikely.
+	roundNanos = 1 << 40
+)
+
+// A worker makes the same random calls to a state and to the oracle.
+type worker struct {
+	t     *testing.T
+	r     *rand.Rand
+	state *plant
+	want  *plainPlant
+	round int64
+}
+
+func (w *worker) put(k pair) {
+	j := job{Level: pick[uint64](w.r, 0, 1, 7, math.MaxUint64)}
+	for range w.r.IntN(4) {
+		j.Tags = append(j.Tags, randomPair(w.r))
+	}
+	w.state.Jobs.Put(k, j)
+	w.want.jobs[k] = j
+}
+
+func (w *worker) delete(k pair) {
+	_, found := w.want.jobs[k]
+	require.Equal(w.t, found, w.state.Jobs.Delete(k))
+	delete(w.want.jobs, k)
+}
+
+func (w *worker) step(isInLoop bool) {
+	k, alarm := randomPair(w.r), fmt.Sprint(w.r.IntN(alarmCount))
+	switch n := w.r.IntN(200); {
+	case n < 60:
+		w.put(k)
+	case n < 80:
+		w.delete(k)
+	case n < 84:
+		w.state.Jobs.Clear()
+		clear(w.want.jobs)
+	case n < 86: // Many rows give the B-tree several nodes, and the disk gaps.
+		for k.Rank = -70; k.Rank < 70; k.Rank++ {
+			w.put(k)
+		}
+	case n < 88:
+		for range 40 {
+			w.put(k)
+		}
+	case n < 120:
+		due := w.round*roundNanos + w.r.Int64N(roundNanos)
+		w.state.Alarms.Set(oarlock.Entry{}, alarm, time.Duration(due))
+		w.want.alarms[alarm] = due
+	case n < 128:
+		w.state.Alarms.Stop(alarm)
+		delete(w.want.alarms, alarm)
+	case n < 131:
+		w.state.Alarms = oarlock.Timers{}
+		clear(w.want.alarms)
+	case n < 145 || isInLoop:
+		for _, m := range []*meters{&w.state.Meters, &w.want.meters} {
+			m.Count++
+			m.Notes[1] = alarm
+		}
+		w.state.Changed(alarm)
+	default:
+		w.loop()
+	}
+}
+
+func (w *worker) loop() {
+	before, first := maps.Clone(w.want.jobs), randomPair(w.r)
+	want := slices.DeleteFunc(slices.SortedFunc(maps.Keys(before), comparePairs), func(k pair) bool { return comparePairs(k, first) < 0 })
+	var got []pair
+	for k, j := range w.state.Jobs.From(first) {
+		require.Equal(w.t, before[k], j)
+		got = append(got, k)
+		if len(got) < 5 {
+			w.step(true)
+		}
+	}
+	require.True(w.t, slices.Equal(want, got))
+}
+
+// A plantHistory runs replicas with random programs and stores, and the oracle.
+type plantHistory struct {
+	t        *testing.T
+	r        *rand.Rand
+	disk     rows.Store
+	replicas [3]*machine[*plant]
+	schema   []string
+	oracle   plainPlant
+	round    int64
+}
+
+func (h *plantHistory) newReplica() *machine[*plant] {
+	m := newMachine[plant](pick(h.r, plainProgram, atomicProgram))
+	m.start(h.t, pick[rows.Store](h.r, h.disk, rows.Memory{}), h.schema)
+	return m
+}
+
+// The ways in which a function can end.
+const (
+	withSuccess = iota
+	withFailedPut
+	withAssignment
+	withRefusal
+)
+
+// function returns the same calls for each replica. They leave in after what the oracle holds at their end.
+func (h *plantHistory) function(end int, after *plainPlant) func(*plant) {
+	seed, steps := h.r.Uint64(), h.r.IntN(8)
+	return func(s *plant) {
+		*after = h.oracle.clone()
+		w := worker{h.t, rand.New(rand.NewPCG(seed, 0)), s, after, h.round}
+		for range steps {
+			w.step(false)
+		}
+		switch end {
+		case withFailedPut:
+			s.Jobs.Put(pair{Name: tooLongText}, job{})
+		case withAssignment:
+			w.put(pair{})
+			s.Jobs = oarlock.Table[pair, job]{}
+		}
+	}
+}
+
+func (h *plantHistory) command() {
+	var after plainPlant
+	end := pick(h.r, withSuccess, withSuccess, withSuccess, withFailedPut, withAssignment, withRefusal)
+	function, hash := h.function(end, &after), h.replicas[0].StateHash()
+	for _, m := range h.replicas {
+		err := m.refuse(map[int]error{withRefusal: errRefused}[end], function)
+		require.Equal(h.t, end == withSuccess, err == nil, "%v", err)
+	}
+	if end == withSuccess || !isAtomic(h.schema) {
+		h.oracle = after
+	} else {
+		require.Equal(h.t, hash, h.replicas[0].StateHash())
+	}
+}
+
+func (h *plantHistory) fireAlarm() {
+	name, due, exists := h.oracle.earliest()
+	if !exists {
+		return
+	}
+	delete(h.oracle.alarms, name)
+	var after plainPlant
+	end := pick(h.r, withSuccess, withFailedPut, withAssignment)
+	function := h.function(end, &after)
+	for _, m := range h.replicas {
+		m.next = function
+		m.modelMachine.(statemachine.Scheduled).Expire(1, due)
+	}
+	if end == withSuccess || !isAtomic(h.schema) {
+		h.oracle = after
+	} else if next, isSetAgain := after.alarms[name]; isSetAgain {
+		h.oracle.alarms[name] = next
+	}
+}
+
+// restore restores a snapshot that was taken before the latest function, and is written only now.
+func (h *plantHistory) restore(snapshot statemachine.Snapshot) {
+	data := written(h.t, snapshot)
+	for i, m := range h.replicas {
+		if h.r.IntN(2) == 0 {
+			require.NoError(h.t, m.Close())
+			h.replicas[i] = h.newReplica()
+		}
+		require.NoError(h.t, h.replicas[i].load(data, h.schema))
+	}
+}
+
+func (h *plantHistory) compare() {
+	for _, m := range h.replicas {
+		require.Equal(h.t, h.replicas[0].StateHash(), m.StateHash())
+		require.NoError(h.t, m.read(func(s *plant) {
+			got := plainPlant{maps.Collect(s.Jobs.All()), map[string]int64{}, s.Meters}
+			for n := range alarmCount {
+				if due, isSet := s.Alarms.Due(fmt.Sprint(n)); isSet {
+					got.alarms[fmt.Sprint(n)] = due
+				}
+			}
+			require.Equal(h.t, h.oracle, got)
+			require.Len(h.t, h.oracle.jobs, s.Jobs.Len())
+		}))
+		_, want, _ := h.oracle.earliest()
+		due, _ := m.modelMachine.(statemachine.Scheduled).NextDue()
+		require.Equal(h.t, want, due)
+	}
+}
+
+func (h *plantHistory) run() {
+	for i := range h.replicas {
+		h.replicas[i] = h.newReplica()
+	}
+	for h.round = 1; h.round <= 300; h.round++ {
+		snapshot, err := pick(h.r, h.replicas[:]...).Snapshot()
+		require.NoError(h.t, err)
+		before := h.oracle.clone()
+		pick(h.r, h.command, h.command, h.fireAlarm)()
+		h.compare()
+		if h.r.IntN(10) == 0 {
+			h.restore(snapshot)
+			h.oracle = before
+			h.compare()
+		}
+		require.NoError(h.t, snapshot.Close())
+		if h.r.IntN(20) == 0 {
+			h.schema = newMachine[plant](pick(h.r, plainProgram, atomicProgram, atomicProgram)).Schema()
+			for _, m := range h.replicas {
+				require.NoError(h.t, m.ChangeSchema(h.schema))
+			}
+		}
+	}
+}
+
+func TestCommandsAndTimersThatFailAtAnyPointEqualPlainMaps(t *testing.T) {
+	slowtest.Mark(t)
+	seed := testcluster.Seed(t)
+	for i := range uint64(*histories) {
+		t.Run(fmt.Sprint(i), func(t *testing.T) {
+			r := rand.New(rand.NewPCG(seed, i))
+			options := diskrows.Options{FS: vfs.NewMem(), Share: pick(r, 1, 1000), MemtableBytes: 32 << 10 << r.IntN(6), Sizes: diskrows.RandomSizes(r)}
+			h := plantHistory{
+				t: t, r: r, disk: openDiskWith(t, options), schema: newMachine[plant](atomicProgram).Schema(),
+				oracle: plainPlant{jobs: map[pair]job{}, alarms: map[string]int64{}},
+			}
+			h.run()
+		})
+	}
+}
