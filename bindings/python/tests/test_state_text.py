@@ -127,7 +127,7 @@ def plain_text(value: Any) -> str:
     if isinstance(value, list):
         return "[" + ", ".join(map(plain_text, value)) + "]"
     if isinstance(value, dict):
-        return braces(sorted(f"{plain_text(key)}: {plain_text(item)}" for key, item in value.items()))
+        return braces([f"{plain_text(key)}: {plain_text(item)}" for key, item in value.items()])
     return {"None": "nil", "True": "true", "False": "false", "inf": "+Inf", "nan": "NaN"}.get(repr(value), repr(value))
 
 
@@ -160,8 +160,7 @@ def row_text(shape: Any, value: Any) -> str:
     if kind == "pair":
         return f"[{plain_text(value[0])}, {row_text(inner, value[1])}]"
     if kind in ("dict", "OrderedDict"):
-        entries = [f"{plain_text(key)}: {row_text(inner, item)}" for key, item in value.items()]
-        return braces(sorted(entries) if kind == "dict" else entries)
+        return braces([f"{plain_text(key)}: {row_text(inner, item)}" for key, item in value.items()])
     items = "[" + ", ".join(row_text(inner, item) for item in value) + "]"
     return f"deque(maxlen={plain_text(value.maxlen)}, {items})" if kind == "deque" else items
 

@@ -51,7 +51,7 @@ func writePythonState(to io.Writer, from *bufio.Reader) error {
 
 func (t *pythonTable) write(to io.Writer, records *bufio.Reader) error {
 	w := newRowWriter()
-	w.hasBigIntegers = true
+	w.isPython = true
 	before, err := records.ReadBytes(recordMark)
 	if len(bytes.TrimSuffix(before, []byte{recordMark})) > 0 {
 		return errors.New("unexpected bytes precede the first row")

@@ -112,10 +112,8 @@ func (t *pythonType) add(w *rowWriter) error {
 		return fmt.Errorf("%q has no type", t.path)
 	case t.kind == "any" || first.kind != arrayToken && first.kind != mapToken:
 		return w.untypedFrom(first)
-	case first.kind == mapToken && strings.HasPrefix(t.kind, "OrderedDict["): // Its order is a part of its value.
-		return w.list("{", "}", first.length, func(int) error { return w.entry(element) })
 	case first.kind == mapToken:
-		return w.sorted(first.length, func(int) error { return w.entry(element) })
+		return w.mapEntries(first.length, element)
 	case t.kind == "list" || t.kind == "tuple[...]":
 		return w.list("[", "]", first.length, func(int) error { return element() })
 	case strings.HasPrefix(t.kind, "tuple["):

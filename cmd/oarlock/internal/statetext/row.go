@@ -19,8 +19,9 @@ type rowWriter struct {
 	encoded *bytes.Reader // the decoder's input
 	line    []byte
 	depth   int
-	// hasBigIntegers is true for Python. In Go, the same extension belongs to the application.
-	hasBigIntegers bool
+	// isPython means that maps have an order, and that one extension holds big integers. In Go, that extension belongs to
+	// the application.
+	isPython bool
 }
 
 func newRowWriter() *rowWriter {
@@ -93,6 +94,15 @@ func (w *rowWriter) sorted(length int, entry func(i int) error) error {
 	return err
 }
 
+// mapEntries adds a map. The order of a Python dict is a part of the state, so replicas can differ in it alone.
+func (w *rowWriter) mapEntries(length int, value func() error) error {
+	entry := func(int) error { return w.entry(value) }
+	if w.isPython {
+		return w.list("{", "}", length, entry)
+	}
+	return w.sorted(length, entry)
+}
+
 // entry adds the next key of a map, and then its value.
 func (w *rowWriter) entry(value func() error) error {
 	if err := w.untyped(); err != nil {
@@ -117,7 +127,7 @@ func (w *rowWriter) untypedFrom(t token) error {
 	case arrayToken:
 		return w.list("[", "]", t.length, func(int) error { return w.untyped() })
 	case mapToken:
-		return w.sorted(t.length, func(int) error { return w.entry(w.untyped) })
+		return w.mapEntries(t.length, w.untyped)
 	case tagToken:
 		return errTag
 	case bytesToken:
@@ -167,7 +177,7 @@ const (
 
 func (w *rowWriter) extensionText(t token) string {
 	switch b := t.data; {
-	case t.extension == bigIntegerExtension && w.hasBigIntegers:
+	case t.extension == bigIntegerExtension && w.isPython:
 		return bigInteger(b, len(b) > 0 && b[0] >= 0x80).String()
 	case t.extension != timeExtension:
 	case len(b) == 4:
