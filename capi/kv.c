@@ -151,6 +151,12 @@ oar_status oar_kv_delete(const void *key, size_t key_len) {
     return record(a, OAR_GO_IN_CALLBACK(a->thread, oargo_kv_delete(a, OAR_FOR_GO(key, key_len), key_len)));
 }
 
+oar_status oar_kv_rollback(void) {
+    struct oar_kv_access *a = NULL;
+    OAR_TRY(enter(true, &a));
+    return record(a, OAR_GO_IN_CALLBACK(a->thread, oargo_kv_rollback(a)));
+}
+
 bool oar_kv_visit(struct oar_kv_scan_state *scan, const char *key, size_t key_len, const char *value, size_t value_len) {
     struct oar_kv_access *a = scan->access;
     struct oar_kv_copy *outer = a->copies;

@@ -46,6 +46,7 @@ type kvAccess struct {
 	tx interface {
 		Set(key, value []byte) (existed bool)
 		Delete(key []byte) (existed bool)
+		Rollback()
 	}
 	topics *statemachine.Topics
 }
@@ -98,6 +99,13 @@ func oargo_kv_delete(a *C.struct_oar_kv_access, key unsafe.Pointer, keyLen C.siz
 	if access.tx.Delete(callersBytes(key, keyLen)) {
 		access.topics.ChangedBytes(callersBytes(key, keyLen))
 	}
+	return C.OAR_OK
+}
+
+//export oargo_kv_rollback
+func oargo_kv_rollback(a *C.struct_oar_kv_access) (status C.oar_status) {
+	defer recoverKV(&status)
+	kvAccessOf(a).tx.Rollback() // The topics stay marked, which at worst repeats a waiting query.
 	return C.OAR_OK
 }
 

@@ -190,6 +190,7 @@ static void call_other_functions(void) {
     FORKED(oar_kv_put(NULL, 0, NULL, 0));
     FORKED(oar_kv_release(NULL));
     FORKED(oar_kv_delete(NULL, 0));
+    FORKED(oar_kv_rollback());
     FORKED(oar_kv_scan(NULL, 0, NULL, 0, NULL, NULL));
 }
 

@@ -74,7 +74,7 @@ static const char *const keys[KEYS] = {"", "a", "aa", "ab", "b", "c", "\x80", "\
 static const char *const values[] = {"", "x", "a longer value"};
 static struct model {
     const char *values[KEYS];
-} model;
+} model, before_command;
 static unsigned seed;
 
 struct expected_scan {
@@ -104,7 +104,10 @@ static oar_status compare_visit(void *at, const void *key, size_t key_len, const
 static void random_call(bool writes, int depth) {
     int k = rand_r(&seed) % KEYS, to = rand_r(&seed) % KEYS, action = rand_r(&seed) % 5;
     const char *before = get(keys[k]), *expected = model.values[k];
-    if (action < 2 && writes) {
+    if (writes && rand_r(&seed) % 40 == 0) {
+        model = before_command;
+        OK(oar_kv_rollback());
+    } else if (action < 2 && writes) {
         model.values[k] = values[rand_r(&seed) % 3];
         OK(put(keys[k], model.values[k]));
     } else if (action == 2 && writes) {
@@ -121,8 +124,22 @@ static void random_call(bool writes, int depth) {
 }
 
 static oar_status random_writes(void) {
+    before_command = model;
     for (int i = 0; i < 20; i++) random_call(true, 0);
-    return OAR_OK;
+    if (rand_r(&seed) % 4 != 0) return OAR_OK;
+    model = before_command;
+    return oar_kv_rollback();
+}
+
+/* These commands may share a transaction, in which a rollback must keep the writes of the earlier ones. */
+static void propose_several_at_once(void) {
+    oar_call *calls[5];
+    step = random_writes;
+    for (int i = 0; i < 5; i++) OK(oar_propose_start(server, NULL, NULL, 0, &calls[i]));
+    for (int i = 0; i < 5; i++) {
+        OK(oar_call_wait(calls[i], WAIT_MAX, NULL, NULL));
+        OK(oar_call_free(calls[i]));
+    }
 }
 
 static oar_status random_reads(void) {
@@ -136,6 +153,7 @@ static void random_calls_agree_with_an_array(void) {
         if (round % 30 == 0) restart(&stepping, NULL);
         OK(in_query(random_reads));
         OK(in_apply(random_writes));
+        if (round % 9 == 0) propose_several_at_once();
     }
     finish();
 }
@@ -149,6 +167,7 @@ static void *expect_no_access(void *unused) {
     CHECK(value == NULL && len == 0);
     IS(put("a", "2"), OAR_ERR_ORDER);
     IS(oar_kv_delete("a", 1), OAR_ERR_ORDER);
+    IS(oar_kv_rollback(), OAR_ERR_ORDER);
     IS(oar_kv_release(&len), OAR_ERR_ORDER);
     IS(scan_with(OAR_OK), OAR_ERR_ORDER);
     return unused;
@@ -189,6 +208,7 @@ static void misuse_gives_errors_and_changes_nothing(void) {
     expect_no_access(NULL);
     OK(in_apply(use_another_thread));
     FAILS_WITH(in_query(ignore_refused_write), OAR_ERR_QUERY, "must not write");
+    FAILS_WITH(in_query(oar_kv_rollback), OAR_ERR_QUERY, "must not write");
     FAILS_WITH(in_query(release_twice), OAR_ERR_QUERY, "oar_kv_release");
     FAILS_WITH(in_query(fail_in_visitors), OAR_ERR_QUERY, "memory");
     stepping.admit = admit_step;
@@ -460,6 +480,8 @@ static oar_status set_version(void *unused, uint64_t active) {
 
 static oar_status migrate(void *unused, uint64_t to, const oar_entry *entry) {
     (void)unused, (void)entry;
+    store_count(1000);
+    OK(oar_kv_rollback()); /* It must keep the writes of the previous migration, and of commands. */
     store_count(stored_count() * (long)to);
     return OAR_OK;
 }

@@ -1,11 +1,13 @@
 /* The test of the library's key-value store. tests.cpp includes this file after its helpers. */
 
-/* A command adds a name, or removes it if it exists. A query lists two names, from the given one up to "x". */
+/* A command adds a name, or removes it if it exists. One name is banned. A query lists two names, from the given one up to "x". */
 class Guests : public oarlock::KvMachine {
     std::string apply(const oarlock::Entry &entry) override {
         if (!oarlock::kv::get(entry.command)) {
             oarlock::kv::put(entry.command, "");
-            return "came";
+            if (entry.command != "banned") return "came";
+            oarlock::kv::rollback();
+            return "sent away";
         }
         oarlock::kv::erase(entry.command);
         return "left";
@@ -28,6 +30,7 @@ static void kv_machine_keeps_its_keys_on_disk() {
         auto first = oarlock::Server::create(node, std::make_unique<Guests>());
         first.wait_ready(wait_max);
         for (const char *name : {"d", "c", "b", "a", "throw", "w", "x"}) CHECK(first.propose(name, wait_max) == "came");
+        CHECK(first.propose("banned", wait_max) == "sent away");
         CHECK(first.propose("b", wait_max) == "left");
     }
     CHECK(std::filesystem::exists(node.data_dir + "/kv-state"));

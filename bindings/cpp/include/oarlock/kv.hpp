@@ -44,6 +44,9 @@ inline void put(Bytes key, Bytes value) { check(oar_kv_put(key.data(), key.size(
 /* Deletes a key, if it exists. */
 inline void erase(Bytes key) { check(oar_kv_delete(key.data(), key.size())); }
 
+/* Undoes all writes that the running apply or migrate has made so far. Call it before you reject a command. */
+inline void rollback() { check(oar_kv_rollback()); }
+
 /* Returns whether a scan continues. The views are valid until it returns. It may write, and may throw. */
 using Visitor = std::function<bool(Bytes key, Bytes value)>;
 
