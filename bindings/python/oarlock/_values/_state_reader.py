@@ -16,6 +16,7 @@ from .._msgpack import Tagged
 from ._after_restore import rebuild_state
 from ._codecs import Rules, adopt_extra, decoder, form_decoder, initial_value, new_container, split_variant, type_mismatch
 from ._constructors import Unconstructed, run_constructors
+from ._dropped_data import DroppedData
 from ._factories import Factories
 from ._forms import RESTORED_FORMS, member_names
 from ._objects import set_attribute
@@ -45,6 +46,7 @@ class Reader:
         self._shared: dict[int, Any] = {}
         self._built: dict[int, Any] = {}
         self._unconstructed: list[Unconstructed] = []
+        self.dropped: Optional[DroppedData] = None  # If it is set, it gets the values that ``read`` leaves out.
 
     def check(self, written: Written) -> None:
         """Raises Unstorable, which names the field, if ``read`` would fail. It runs no constructor, and changes nothing."""
@@ -137,6 +139,8 @@ class Reader:
         assert t.record is not None
         if unknown := stored.keys() - t.dropped - set(t.keys.values()):
             raise Unreadable(lacks_field("the snapshot", t, min(map(str, unknown))))
+        if t.dropped and self.dropped is not None:
+            self.dropped.add_fields(t, stored)
         blank, where = t.record.blank(), self._where
         if blank is not None:
             self._keep(blank, number)
@@ -257,6 +261,9 @@ class Reader:
     def _object(self, t: Type, stored: dict[Any, Any], attributes: dict[str, Any], initial: Any, number: Optional[int]) -> Any:
         blank = (t.cls if t.path else object).__new__(t.cls) if t.layout is None else t.layout.blank()
         instance, where = self._keep(blank, number), self._where
+        if t.dropped and self.dropped is not None:
+            self.dropped.add_fields(t, stored)
+            self.dropped.add_attributes(t, attributes)
         attributes = attributes and self._present_attributes(t, stored, attributes)
         if type(initial) is not t.cls or (self._legacy and initial is not self._initial):
             initial = None
