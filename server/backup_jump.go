@@ -26,6 +26,7 @@ type jumpWork struct {
 	snapshot   raft.SnapshotMeta // the durable snapshot at the new index
 	machineErr error             // why the state machine could not produce that snapshot
 	gaps       apply.Gaps
+	dropped    map[string]uint64 // the elements of the backup's snapshot that the program has left out, by field
 }
 
 // newJumpWork returns the work that prepares a restored store's jump, or nil if no jump is due.
@@ -40,6 +41,7 @@ func (r *replica) newJumpWork(s raft.State) *jumpWork {
 // run executes the log, and writes the snapshot at the new index. After an error the replica must stop.
 func (w *jumpWork) run(a *apply.Applier, stored apply.Stored) (err error) {
 	defer panics.Recover(func() string { return "take the first snapshot of the restored group" }, &err)
+	w.dropped = a.Inspection().DroppedElements
 	if err := w.reuseSnapshot(); err != nil || !w.snapshot.IsZero() {
 		return err
 	}
@@ -132,6 +134,7 @@ func (w *errorKeepingWriter) Write(p []byte) (int, error) {
 // returns false. The backup may be the only copy of the data, and a command may be needed to make its state encodable again.
 func (r *replica) installJump(now time.Duration, w *jumpWork) bool {
 	r.replay.reportBackup(w.gaps)
+	r.reportDroppedData(w.dropped)
 	if w.machineErr != nil {
 		err := fmt.Errorf("group %d continues at the index of its backup, because its state machine cannot take a snapshot: "+
 			"do not use indexes as fencing tokens until you have restored the group again from a new backup: %w", w.group, w.machineErr)

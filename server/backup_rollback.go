@@ -16,12 +16,14 @@ type rollbacks struct {
 	basePart
 	lastAppended  raft.Index // the latest rollback entry in the log
 	lastReported  raft.Index // the latest entry for which EventRollback was emitted
+	storedNext    raft.Index // the end of the log when the replica started
 	runningTrials int        // the number of trial restores and replays in the apply queue
 	unused        bool       // a recovery has just created the group empty, and it has had no command or rollback
 }
 
 func (b *rollbacks) load(stored *raft.State) error {
 	b.unused = stored.Next == 2 && restore.PendingJump(*stored) != 0 // Such a group begins with one no-op.
+	b.storedNext = stored.Next
 	return nil
 }
 
@@ -207,7 +209,17 @@ func (b *rollbacks) reportFinished() {
 		b.unused = false
 		b.r.snapshots.noteRollback()
 		b.r.emitEvent(Event{Kind: EventRollback, Index: at})
+		if b.isNew(at) {
+			b.r.reportDroppedData(b.r.applier.DroppedByRollback())
+		}
 	}
+}
+
+// isNew reports whether an entry was written while this replica ran. A start or a join also executes old rollbacks,
+// perhaps with a later program, and no operator is waiting for their outcome.
+func (b *rollbacks) isNew(index raft.Index) bool {
+	joinedAt := b.r.lag.catchUpTo
+	return index >= b.storedNext && joinedAt != 0 && index > joinedAt
 }
 
 // rollbackJob answers a step of a rollback that is not a log entry.

@@ -76,9 +76,13 @@ func (t *problemSet) withdraw(name string) {
 
 // logResolved logs the end of a problem. It emits no event, because users count and alert on EventProblem.
 func (s *shared) logResolved(problem error) {
+	s.logInfo("resolved: "+EventProblem.String(), "error", problem)
+}
+
+func (s *shared) logInfo(message string, attributes ...any) {
 	defer func() { _ = recover() }() // If the logger panics, only this line is lost.
 	if s.logger != nil {
-		s.logger.Info("resolved: "+EventProblem.String(), "error", problem)
+		s.logger.Info(message, attributes...)
 	}
 }
 

@@ -1,7 +1,12 @@
 package main
 
 import (
+	"cmp"
+	"context"
+	"errors"
 	"fmt"
+	"maps"
+	"slices"
 
 	"github.com/spf13/cobra"
 
@@ -24,6 +29,7 @@ func newMemberWait() *cobra.Command {
 			Cluster: g.cluster, Client: g.client, Servers: ids, Timeout: f.timeout,
 			Waiting: func(reason error) { fmt.Fprintf(stderr, "waiting: %v\n", reason) },
 		}.Wait(g.ctx)
+		defer g.printRestoreReports(ready)
 		if err != nil && len(ids) == 0 {
 			return g.cluster.ExplainSilentLearners(err)
 		}
@@ -42,9 +48,27 @@ func newMemberWait() *cobra.Command {
 		"Voters that run but cannot reach each other are not ready, if the cluster then survives fewer failures.\n" +
 		"The command fails at once if the state of a new program differs from that of the previous one, or if a\n" +
 		"server's files were deleted.\n\n" +
+		"Notes about a restore, and about a backup that was not restored, follow on standard error.\n\n" +
 		"When you restart a server, stop its old process before you run this command. Otherwise the command\n" +
 		"reports the old process as ready."
 	return c
+}
+
+// printRestoreReports prints what the ready servers report about backups. Without any, it asks all servers, because a
+// backup under the wrong name may be why the cluster does not start.
+func (g *adminCall) printRestoreReports(ready []inspect.ReadyMember) {
+	if errors.Is(g.ctx.Err(), context.Canceled) {
+		return
+	}
+	addresses := g.cluster.Config.ClientAddresses()
+	if len(ready) > 0 { // Do not wait for another server, which may be down.
+		maps.DeleteFunc(addresses, func(id raft.ServerID, _ string) bool {
+			return !slices.ContainsFunc(ready, func(m inspect.ReadyMember) bool { return m.ID == id })
+		})
+	}
+	answers := slices.Collect(g.cluster.AskEach(addresses, g.group, noteTimeout))
+	slices.SortFunc(answers, func(a, b inspect.Answer) int { return cmp.Compare(a.ID, b.ID) })
+	printRestoreReports(stderr, answers)
 }
 
 func (g *adminCall) printReady(ready []inspect.ReadyMember) error {

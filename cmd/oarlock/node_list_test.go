@@ -188,7 +188,7 @@ func TestCommandsSayThatAWaitingServerHasNoStore(t *testing.T) {
 	second.kill()
 	oarlock(t, "member", "replace", c.config(1), "2").fails(t, exitFailed, "needs replace_store")
 	second = c.start(2, "--no-bootstrap")
-	second.awaitLog("oarlock recover")
+	second.awaitLog("If server 1 is lost, see docs/failures/lost-majority.md")
 	require.NotContains(t, oarlock(t, "status", c.config(1)).stdout, "member replace")
 }
 

@@ -28,8 +28,8 @@ func newStatus() *cobra.Command {
 			"In a cluster with shards, further tables show the sets, the replicas and leaders of each server, the moves,\n" +
 			"and the shards that have problems. No shard is woken.\n\n" +
 			"A verdict follows on standard error, such as \"2 of 3 servers up; one more failure stops the cluster\",\n" +
-			"and then the time of the last good backup, if there is one, notes about settings, addresses and clocks, and\n" +
-			"what the loss of each zone would stop.\n\n" +
+			"and then the time of the last good backup, if there is one, notes about restores, settings, addresses and\n" +
+			"clocks, and what the loss of each zone would stop.\n\n" +
 			"Without --timeout, the command also waits up to 10 s longer for a slow lookup of a host name.\n\n" +
 			"The table also shows members that CONFIG does not list, but they do not affect the exit status. With TLS\n" +
 			"or --json, they are only named on standard error.\n\n" +
@@ -147,6 +147,7 @@ func printStatus(cluster inspect.Cluster, group raft.GroupID, timeout time.Durat
 		printVerdict(o.All, o.Shards, conf.Timing.ElectionTimeoutMax)
 		printLastBackups(stderr, o.All, o.Shards, time.Now())
 	}
+	printRestoreReports(stderr, o.All)
 	printShardNotes(o.Shards)
 	printServerNotes(stderr, o.All)
 	printZoneLosses(stderr, o, zones)

@@ -97,6 +97,23 @@ func printServerNotes(to io.Writer, answers []inspect.Answer) {
 	}
 }
 
+// printRestoreReports prints each of Status.RestoreReports once, with the servers that report it.
+func printRestoreReports(to io.Writer, answers []inspect.Answer) {
+	servers := make(map[string][]raft.ServerID)
+	var reports []string // A server's order is kept, because it names the restore before what that has dropped.
+	for _, a := range answers {
+		for _, report := range a.Status.RestoreReports {
+			if servers[report] == nil {
+				reports = append(reports, report)
+			}
+			servers[report] = append(servers[report], a.ID)
+		}
+	}
+	for _, report := range reports {
+		fmt.Fprintf(to, "note for servers %v: %s\n", servers[report], tableCell(report))
+	}
+}
+
 // dialNotes explains why a server with a host name may not have answered. A refused connection usually means that the
 // server is stopped, so it gets a note only if no group has a leader. Otherwise the server's peers know more.
 func dialNotes(a inspect.Answer, noLeader bool) []string {

@@ -35,7 +35,8 @@ type replayFiles struct {
 	input       persistentlog.SnapshotWriter // writes the uploaded backup; non-nil only while the backup is being received
 	result      raft.SnapshotMeta
 	gaps        Gaps
-	description []byte // the encoded wire.RollbackState of result; nil until the entries have been executed
+	dropped     map[string]uint64 // the elements of the backup's snapshot that result lacks, by field
+	description []byte            // the encoded wire.RollbackState of result; nil until the entries have been executed
 }
 
 // DiscardReplay deletes the temporary files of a replay. The server calls it last when it closes.
@@ -284,7 +285,7 @@ func (a *Applier) saveReplayResult(replayer *Applier, limit func(io.Writer) io.W
 	if rules := replayer.Rules(); rules.Finalized() {
 		state.Version = rules.PackedVersion()
 	}
-	a.replay.gaps = replayer.Gaps()
+	a.replay.gaps, a.replay.dropped = replayer.Gaps(), replayer.Inspection().DroppedElements
 	a.replay.description, err = wire.EncodeClientValue(state)
 	return err
 }

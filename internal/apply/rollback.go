@@ -122,6 +122,7 @@ func (a *Applier) decodeAndFinishUpload(b raft.Block, i raft.Index, body []byte)
 			return err
 		}
 		a.forgetEarlyWrites()
+		a.noteDroppedByRollback()
 		a.recordChanges.records = nil // Drop the pending changes: the restore has replaced their records.
 		a.sessions.restore(receipt)
 		a.setUpload(wire.Upload{})

@@ -21,8 +21,10 @@ type uploadState struct {
 	wire.Upload                // the replicated part of the state
 	openID       atomic.Uint64 // a copy of ID for the event loop
 	lastRollback atomic.Uint64 // the latest entry that replaced the state in this process run
-	history      historyReader // reads the uploaded parts again
-	pin          logPin
+	// dropped is what that entry's backup has lost, by field. It is stored before lastRollback.
+	dropped atomic.Pointer[map[string]uint64]
+	history historyReader // reads the uploaded parts again
+	pin     logPin
 }
 
 // historyReader reads a range of executed entries again. Each call to next returns the following block.

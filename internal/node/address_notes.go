@@ -29,11 +29,14 @@ const (
 	addressChecksMin = 3
 )
 
-// watchedTransport is a transport that also supplies the notes of watchAddresses, and its TLS files, to its server.
+// watchedTransport is a transport that also supplies the notes of watchAddresses, the outcome of restores, and its TLS
+// files to its server.
 type watchedTransport struct {
 	*tcp.Transport
 	files *certs.Files // nil without TLS
 	notes atomic.Pointer[[]string]
+	// describeBackups is set before a client is served.
+	describeBackups func() (reports []string, source string)
 }
 
 // AddressNotes returns the part of server.Status.Notes that concerns addresses.

@@ -172,6 +172,7 @@ func (s *Spec) renamePlacedBackup(o Options) error {
 	case p != nil && p.restored:
 		logger.Info("renamed the restored backup", "file", renamed)
 	default:
+		s.List.skipped = renamed
 		logger.Warn("renamed the backup, which has no effect once the server has a store", "file", renamed)
 	}
 	return nil

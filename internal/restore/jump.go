@@ -35,6 +35,11 @@ func chooseJump(now time.Time, info backup.Info, term raft.Term) (uint64, error)
 // HasJumped reports whether a term is that of a restored or recovered group.
 func HasJumped(term raft.Term) bool { return term >= jumpMin }
 
+// HasJumpedSince reports whether a term is that of a group which was restored after a backup was taken.
+func HasJumpedSince(term raft.Term, taken time.Time) bool {
+	return HasJumped(term) && int64(term) >= taken.UnixMicro()
+}
+
 // PendingJump returns the index to which a restored group must still jump. It returns 0 unless a Writer has written the
 // group and the group has had no leader since.
 func PendingJump(s raft.State) raft.Index {

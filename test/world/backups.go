@@ -288,6 +288,9 @@ func (w *world) requireWholeOrNothing(failure error, replaced state) {
 func (w *world) restoreCluster() {
 	b := w.earlierState()
 	w.service.suspend()
+	if w.way == fromList && b.args[0] != b.cluster.archive && w.mishap(2) {
+		w.placeBesideAStore(b.args[0])
+	}
 	w.continueFrom(b)
 }
 

@@ -76,6 +76,7 @@ func (w *world) found(first state) {
 	}
 	w.awaitMembership(c.servers...)
 	w.checkOneHistory()
+	w.checkRestoreReports()
 	c.noBootstrap = c.way == fromList && (w.oneIn(3) || c.noBootstrap) // With a placed backup, the servers may already run with it.
 }
 

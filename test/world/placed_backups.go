@@ -7,7 +7,10 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"time"
+
+	"github.com/oarlock/oarlock/internal/restore"
 )
 
 // This file restores a cluster from a backup in the data directory of its first server.
@@ -70,6 +73,51 @@ func (w *world) placeBackup() {
 		w.stop(c.servers...)
 	}
 	w.copyBackupTo(c.servers[0])
+}
+
+// placeBesideAStore restarts a server with a backup, as if the operator had forgotten to move its data away.
+func (w *world) placeBesideAStore(file string) {
+	s := pick(w, w.cluster.servers...)
+	if _, g, err := w.ask(s); err != nil || restore.HasJumped(g.Term) { // The cluster may come from this very backup.
+		return
+	}
+	w.logf("  placing a backup beside the store of server %v", s)
+	content, err := os.ReadFile(file)
+	w.own(errors.Join(err, os.WriteFile(s.placedFile(), content, 0o600)))
+	w.stop(s)
+	w.start(s)
+	w.require(w.eventually(func() error {
+		if output, _ := w.try("status", w.cluster.file); !strings.Contains(output, placedName+" was not restored") {
+			return errors.New(output)
+		}
+		return nil
+	}), ruleTruth, "a skipped restore is not reported")
+}
+
+// checkRestoreReports compares what the servers of a new cluster report with how it has begun.
+func (w *world) checkRestoreReports() {
+	c := w.cluster
+	if c.servers[0].replaceDisk { // It may have joined with the file, and has lost the record of its restore.
+		return
+	}
+	for i, s := range c.servers {
+		status, g, err := w.ask(s)
+		if err != nil {
+			continue
+		}
+		mayReport := c.isRestored() && i == 0
+		reports := strings.Join(status.RestoreReports, "\n")
+		isReported := len(status.RestoreReports) == 1 && strings.HasPrefix(reports, "the cluster was restored")
+		if reports != "" && !(isReported && mayReport) {
+			w.fail(ruleTruth, "a report about a backup is wrong", errors.New(reports))
+		}
+		if mayReport && !isReported && g.LastBackup.IsZero() {
+			w.fail(ruleTruth, "a restore is not reported", s)
+		}
+		if log := s.process.Output(); w.faultless && c.isRestored() && (strings.Contains(log, "oarlock recover") || strings.Contains(log, "member add")) {
+			w.fail(ruleCalm, "an ordinary restore logs advice for lost servers", errors.New(log))
+		}
+	}
 }
 
 // crashAtEachSync starts all servers, and crashes the first one during its first sync, then during its second, and so on.

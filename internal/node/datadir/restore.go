@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"time"
 
 	"github.com/oarlock/oarlock/internal/system/osfile"
 	"github.com/oarlock/oarlock/internal/text/smallfile"
@@ -24,6 +25,12 @@ type Origin struct {
 type OldCluster struct {
 	Cluster string            `json:"cluster"`
 	Servers map[string]string `json:"servers"` // addresses by server id
+
+	// Releases before 0.9.0 omit these fields.
+	Store    string    `json:"store,omitempty"`   // the store that was restored
+	Taken    time.Time `json:"taken,omitzero"`    // when the backup was taken
+	Restored time.Time `json:"restored,omitzero"` // when the store was complete
+	State    string    `json:"state,omitempty"`   // describes the chosen state, unless it is the backup's last one
 }
 
 // restoreRecord is the content of the file RestoringName.

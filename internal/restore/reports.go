@@ -1,0 +1,35 @@
+package restore
+
+import (
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+)
+
+const (
+	// ReportLifetime is how long a status mentions a finished restore or rollback at most.
+	ReportLifetime = 24 * time.Hour
+	// ReportLogMessage is the message of the log lines that repeat those reports.
+	ReportLogMessage = "outcome of a restore"
+)
+
+const droppedDataPrefix = "a backup was restored without "
+
+// DescribeDroppedData tells the operator that the backups of some groups had data in a field that the program drops.
+func DescribeDroppedData(field string, elements uint64, groups []raft.GroupID) string {
+	amount, where := fmt.Sprintf("%d elements", elements), "groups "+wire.NameGroups(groups)
+	if elements == 1 {
+		amount = "1 element"
+	}
+	if len(groups) == 1 {
+		where = fmt.Sprintf("group %d", groups[0])
+	}
+	return fmt.Sprintf("%s%s, which had %s in %s, because the program has dropped that field; if you need the data, "+
+		"restore the backup with a release that still has the field", droppedDataPrefix, field, amount, where)
+}
+
+// DescribesDroppedData reports whether a server's report is a result of DescribeDroppedData.
+func DescribesDroppedData(report string) bool { return strings.HasPrefix(report, droppedDataPrefix) }
